@@ -6,7 +6,7 @@ use common::{http_get, until, Member, Scratch, GOSSIP, PORTS};
 
 mod common;
 
-const RULES: &str = "limits:\n- {name: a, domain: d, rate: 3r/m, descriptors: [{key: k}]}\n";
+const RULES: &str = "limits:\n- {name: a, domain: d, rate: 3r/h, descriptors: [{key: k}]}\n";
 
 fn start(kubeconfig: &str, discovery: &str) -> Member {
     let config = format!("{PORTS}{GOSSIP}discovery: {{{discovery}}}\n{RULES}");

@@ -5,7 +5,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::sync::Arc;
 
-use gabion_driver::ClusterClock;
+use gabion_driver::{monotonic_ns, ClusterClock};
 use gabion_rule::policy::parse_limits;
 use gabion_rule::{limiter_name, KeyHasher, Order, RuleTable};
 use gabion_server::config::{Answers, Observe, Storage, When};
@@ -102,9 +102,11 @@ fn engine() -> Engine {
         denials_per_second: 1_000,
         ..Observe::default()
     };
+    // The clock starts on the hour, so that no window ends during a test.
+    let offset = 3_600_000_000_000 * 490_000 - i64::try_from(monotonic_ns()).unwrap();
     Engine::new(
         Policy::new(parts, None),
-        Arc::new(ClusterClock::from_wall_clock()),
+        Arc::new(ClusterClock::with_offset(offset)),
     )
     .watched_by(Arc::new(Observer::new(&observe)))
 }

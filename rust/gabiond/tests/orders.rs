@@ -1,9 +1,12 @@
 //! Resets and flags: what a member's decisions make of them, alone and in a cluster.
 #![allow(clippy::unwrap_used)] // a test fails by panicking
 
+mod common;
+
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use common::PATIENCE;
 use gabion_driver::OrderError;
 use gabion_node::Reach;
 use gabion_rule::Share;
@@ -11,8 +14,6 @@ use gabion_server::config::{Config, Variables};
 use gabion_server::member::Member;
 use gabion_server::orders::OrderFailure;
 use gabion_server::protocol::{descriptor, request, Code};
-
-const PATIENCE: Duration = Duration::from_secs(30);
 
 const RULES: &str = "flags: {new: {default: off}, some: {default: 30%}}\nlimits:\n\
     - {name: a, domain: d, limiter: l, rate: 3r/d, descriptors: [{key: k}]}\n\
@@ -23,8 +24,8 @@ const RULES: &str = "flags: {new: {default: off}, some: {default: 30%}}\nlimits:
 
 fn start(more: &str) -> Member {
     let text = format!("admin_bind: off\n{RULES}{more}");
-    let none = Variables::new(std::iter::empty());
-    Member::start(Config::parse("test", &text, &none).unwrap()).unwrap()
+    let clock = Variables::new([common::clock_shift()]);
+    Member::start(Config::parse("test", &text, &clock).unwrap()).unwrap()
 }
 
 fn ask(member: &Member, domain: &str, key: &str, value: &str) -> Code {

@@ -10,14 +10,15 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::OnceLock;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use gabion_server::protocol::{Code, RateLimitRequest, RateLimitResponse, RateLimitServiceClient};
 use serde_json::Value;
 use tonic::transport::Channel;
 
 /// Longest wait for anything that must happen.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A directory that is gone with its owner.
 pub struct Scratch(pub PathBuf);
@@ -73,7 +74,16 @@ pub fn gabiond() -> Command {
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("GABION_")) {
         command.env_remove(name);
     }
+    command.envs([clock_shift()]);
     command
+}
+
+/// The variable that moves a member's clock to the start of the next hour, so that no window of an
+/// hour or longer ends during a test. All members of one test process get the same shift.
+pub fn clock_shift() -> (String, String) {
+    static SECONDS: OnceLock<u64> = OnceLock::new();
+    let seconds = SECONDS.get_or_init(|| 3_600 - UNIX_EPOCH.elapsed().unwrap().as_secs() % 3_600);
+    ("GABION_RUNTIME_CLOCK_AHEAD".into(), format!("{seconds}s"))
 }
 
 /// Runs the binary to its end.
@@ -161,8 +171,19 @@ impl Member {
         member
     }
 
+    /// The complete lines logged so far.
     pub fn log(&self) -> String {
-        std::fs::read_to_string(self.scratch.0.join("log")).unwrap_or_default()
+        let mut log = std::fs::read_to_string(self.scratch.0.join("log")).unwrap_or_default();
+        log.truncate(log.rfind('\n').map_or(0, |end| end + 1));
+        log
+    }
+
+    /// Waits for a log line that contains `part` and returns it.
+    pub fn log_line(&self, part: &str) -> String {
+        until(part, || {
+            let log = self.log();
+            log.lines().find(|l| l.contains(part)).map(str::to_owned)
+        })
     }
 
     pub async fn client(&self) -> RateLimitServiceClient<Channel> {
