@@ -10,6 +10,7 @@
 
 pub mod answer;
 pub mod board;
+pub mod body;
 pub mod catalog;
 pub mod error;
 #[cfg(feature = "ngx-module")]

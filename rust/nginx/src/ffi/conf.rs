@@ -2,19 +2,20 @@
 
 use std::ffi::{c_char, c_void};
 use std::ptr;
+use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 
 use gabion_rule::{KeyHasher, Place};
 use gabion_table::RawMem;
-use nginx_sys::{ngx_command_t, ngx_conf_t, ngx_http_complex_value_t, ngx_int_t, ngx_str_t};
+use nginx_sys::{ngx_command_t, ngx_conf_t, ngx_int_t, ngx_str_t};
 
+use super::body::Body;
 use super::text::{self, Text};
 use super::{caught, code, log, pool, shm, vars};
 use crate::catalog::{Bound, Catalog};
 use crate::error::ConfError;
 use crate::gossip::shared_hasher;
 use crate::level::{Domain, Level, Names};
-use crate::limits::BODY_TYPE_DEFAULT;
 use crate::settings::Settings;
 use crate::zone::{Kept, Zone};
 
@@ -54,18 +55,11 @@ pub(super) struct MainConf {
     pub(super) ready: Option<Ready>,
 }
 
-/// A response of one's own to a rejected request.
-#[derive(Clone, Copy)]
-pub(super) struct Body {
-    pub(super) value: ngx_http_complex_value_t,
-    pub(super) content_type: ngx_str_t,
-}
-
 /// The module's part of a location.
 #[derive(Default)]
 pub(super) struct LocConf {
     pub(super) level: Level,
-    pub(super) body: Option<Body>,
+    pub(super) body: Option<Rc<Body>>,
     /// Whether requests are asked here.
     pub(super) asks: bool,
     /// Whether each rule here is asked by its bindings alone, and knows of no other.
@@ -235,7 +229,7 @@ unsafe fn take_names(cf: *mut ngx_conf_t, name: &str, args: &[&str]) {
     known.extend(named.map(|name| (*name).to_owned()));
 }
 
-/// `gabion_reject_body TEXT [TYPE]`.
+/// `gabion_reject_body TEXT [TYPE] [escape=FORMAT]`.
 pub(super) unsafe extern "C" fn body_directive(
     cf: *mut ngx_conf_t,
     _command: *mut ngx_command_t,
@@ -252,24 +246,8 @@ pub(super) unsafe extern "C" fn body_directive(
                     "it was given at this level already; keep one of the two",
                 ));
             }
-            let kind = words.get(2).copied().unwrap_or(BODY_TYPE_DEFAULT);
-            if !kind.contains('/') {
-                return Err(bad(
-                    "the second value is a content type, such as application/json",
-                ));
-            }
-            // SAFETY: `cf` is valid, its pool too.
-            unsafe {
-                let no_memory = || bad("nginx has no memory");
-                let value =
-                    text::complex(cf, words[1]).ok_or_else(|| bad("it cannot be compiled"))?;
-                let content_type =
-                    pool::copied((*cf).pool, kind.as_bytes()).ok_or_else(no_memory)?;
-                loc.body = Some(Body {
-                    value,
-                    content_type,
-                });
-            }
+            // SAFETY: `cf` is valid.
+            loc.body = Some(Rc::new(unsafe { Body::compile(cf, &words[1..]) }?));
             Ok(())
         });
         // SAFETY: `cf` is valid.
@@ -354,17 +332,8 @@ unsafe fn compiled(cf: *mut ngx_conf_t, bound: &Bound) -> Result<Compiled, ConfE
     let text = denial.and_then(|denial| denial.body.as_deref());
     let body = text.map(|text| {
         let kind = denial.and_then(|denial| denial.content_type.as_deref());
-        let kind = kind.unwrap_or(BODY_TYPE_DEFAULT);
-        // SAFETY: `cf` is valid, its pool too.
-        let made = unsafe {
-            let kind = pool::copied((*cf).pool, kind.as_bytes());
-            text::plain(cf, text).zip(kind)
-        };
-        let (value, content_type) = made.ok_or_else(|| fault(text))?;
-        Ok(Body {
-            value,
-            content_type,
-        })
+        // SAFETY: `cf` is valid.
+        unsafe { Body::literal(cf, text, kind) }.ok_or_else(|| fault(text))
     });
     Ok(Compiled {
         bindings: bindings.collect::<Result<_, _>>()?,
@@ -384,7 +353,7 @@ pub(super) unsafe extern "C" fn merge_loc(
         // SAFETY: nginx hands two different values that `create_loc` made.
         let (above, loc) = unsafe { (&*above.cast::<LocConf>(), &mut *conf.cast::<LocConf>()) };
         loc.level.inherit(&above.level);
-        loc.body = loc.body.or(above.body);
+        loc.body = loc.body.take().or_else(|| above.body.clone());
         // SAFETY: `cf` is within `http`.
         let main = unsafe { shm::main_conf_of(cf) };
         let result = main.map_or(Ok(()), |main| resolve(loc, main));

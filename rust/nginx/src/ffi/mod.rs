@@ -10,8 +10,10 @@
 //! are set before any handler runs.
 
 mod ask;
+mod body;
 mod conf;
 mod guard;
+mod headers;
 mod log;
 mod phase;
 mod policy;

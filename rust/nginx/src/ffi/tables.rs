@@ -9,13 +9,14 @@ use nginx_sys::{
     ngx_array_push, ngx_command_t, ngx_conf_t, ngx_http_conf_ctx_t, ngx_http_core_main_conf_t,
     ngx_http_core_module, ngx_http_handler_pt, ngx_http_module_t,
     ngx_http_phases_NGX_HTTP_LOG_PHASE as LOG,
+    ngx_http_phases_NGX_HTTP_POST_READ_PHASE as POST_READ,
     ngx_http_phases_NGX_HTTP_PREACCESS_PHASE as PREACCESS, ngx_http_request_t, ngx_int_t,
     ngx_module_t, ngx_str_t, ngx_uint_t, NGX_CONF_1MORE, NGX_CONF_NOARGS, NGX_CONF_TAKE1,
-    NGX_CONF_TAKE12, NGX_HTTP_LOC_CONF, NGX_HTTP_LOC_CONF_OFFSET, NGX_HTTP_MAIN_CONF,
+    NGX_CONF_TAKE123, NGX_HTTP_LOC_CONF, NGX_HTTP_LOC_CONF_OFFSET, NGX_HTTP_MAIN_CONF,
     NGX_HTTP_MAIN_CONF_OFFSET, NGX_HTTP_MODULE, NGX_HTTP_SRV_CONF,
 };
 
-use super::{caught, code, conf, phase, process, shm, status, vars};
+use super::{caught, code, conf, headers, phase, process, shm, status, vars};
 use crate::{level, settings};
 
 type Setter =
@@ -88,7 +89,7 @@ const fn commands() -> [ngx_command_t; COUNT] {
         all[i] = command(i, kind, conf::loc_directive, loc);
         i += 1;
     }
-    let kind = anywhere | NGX_CONF_TAKE12;
+    let kind = anywhere | NGX_CONF_TAKE123;
     all[i] = command(i, kind, conf::body_directive, loc);
     let kind = NGX_HTTP_LOC_CONF | NGX_CONF_NOARGS | NGX_CONF_TAKE1;
     all[i + 1] = command(i + 1, kind, status::directive, loc);
@@ -131,12 +132,40 @@ unsafe extern "C" fn after(cf: *mut ngx_conf_t) -> ngx_int_t {
                 }
                 *entry.cast::<ngx_http_handler_pt>() = Some(handler);
             }
+            run_after_realip(core);
+            headers::install_filter();
             if let Some(ready) = ready {
                 vars::name_unknown(cf, ready);
             }
         }
         code::OK
     })
+}
+
+/// Moves the pre-access handler that was just added so that it runs right after realip's, and still
+/// before `limit_req`: a dry run beside `limit_req` must see the requests which that rejects.
+///
+/// nginx runs the handlers of a phase from last to first. realip exports no symbol for its handler,
+/// but registers the same function in the post-read phase too. A realip that is loaded after this
+/// module runs first anyway.
+///
+/// # Safety
+/// `core` is the core module's main configuration, during `postconfiguration`.
+unsafe fn run_after_realip(core: *mut ngx_http_core_main_conf_t) {
+    // SAFETY: both arrays hold function pointers, and they are distinct.
+    let (post_read, preaccess) = unsafe {
+        (
+            (*core).phases[POST_READ as usize]
+                .handlers
+                .as_slice::<*const ()>(),
+            (*core).phases[PREACCESS as usize]
+                .handlers
+                .as_slice_mut::<*const ()>(),
+        )
+    };
+    if let Some(realip) = preaccess.iter().position(|h| post_read.contains(h)) {
+        preaccess[realip..].rotate_right(1);
+    }
 }
 
 #[no_mangle]

@@ -1,16 +1,11 @@
 //! What a request is told: headers, a line in the log, a response.
 
-use std::ptr;
-
 use gabion_admit::headers::{headers, Families};
-use nginx_sys::{
-    ngx_http_finalize_request, ngx_http_send_response, ngx_int_t, ngx_list_push, ngx_table_elt_t,
-    ngx_uint_t,
-};
+use nginx_sys::{ngx_http_finalize_request, ngx_http_send_response, ngx_int_t, ngx_uint_t};
 
 use super::ask::Asked;
 use super::log::Seldom;
-use super::{code, log, pool};
+use super::{code, headers, log, pool};
 use crate::answer::{Answer, Status};
 use crate::catalog::Bound;
 use crate::lines::fields;
@@ -78,14 +73,15 @@ impl Asked<'_> {
     fn reject(&self, answer: &Answer) -> ngx_int_t {
         let status = self.loc.level.status();
         let rule = answer.shown.map(|(rule, _)| usize::from(rule));
-        let of_rule = rule.and_then(|at| self.ready.compiled.get(at)?.body);
-        let Some(body) = of_rule.or(self.loc.body) else {
-            return ngx_int_t::try_from(status).unwrap_or(429);
-        };
-        // SAFETY: the request is valid; type and value live as long as the configuration. The
-        // response ends the request, as for `return` of nginx's own.
+        let of_rule = rule.and_then(|at| self.ready.compiled.get(at)?.body.as_ref());
+        let body = of_rule.or(self.loc.body.as_deref());
+        // SAFETY: the request is valid; the type lives as long as the configuration. The response
+        // ends the request, as for `return` of nginx's own.
         unsafe {
-            let (mut kind, mut value) = (body.content_type, body.value);
+            let Some((body, mut value)) = body.and_then(|b| Some((b, b.render(self.r)?))) else {
+                return ngx_int_t::try_from(status).unwrap_or(429);
+            };
+            let mut kind = pool::lasting(&body.content_type);
             let sent = ngx_http_send_response(self.r, status.into(), &mut kind, &mut value);
             ngx_http_finalize_request(self.r, sent);
         }
@@ -120,19 +116,8 @@ impl Asked<'_> {
 
     /// A name lives as long as the configuration.
     fn header(&self, name: &str, value: &[u8]) -> Result<(), ()> {
-        // SAFETY: the request is valid; the list gives room for one entry, which is cleared, since
-        // later versions have a field more.
-        unsafe {
-            let entry = ngx_list_push(&mut (*self.r).headers_out.headers).cast::<ngx_table_elt_t>();
-            if entry.is_null() {
-                return Err(());
-            }
-            ptr::write_bytes(entry, 0, 1); // a hash of 0: left out, if the copy below fails
-            (*entry).key = pool::lasting(name);
-            (*entry).value = pool::copied((*self.r).pool, value).ok_or(())?;
-            (*entry).hash = 1;
-        }
-        Ok(())
+        // SAFETY: the request is valid.
+        unsafe { headers::add(self.r, name, value) }
     }
 
     fn logs(&self, level: ngx_uint_t) -> bool {

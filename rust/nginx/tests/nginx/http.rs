@@ -23,6 +23,15 @@ impl Response {
         found.map(|(_, value)| value.as_str())
     }
 
+    /// The values of every header of this name.
+    pub(crate) fn all(&self, name: &str) -> Vec<&str> {
+        let named = self
+            .headers
+            .iter()
+            .filter(|(key, _)| key.eq_ignore_ascii_case(name));
+        named.map(|(_, value)| value.as_str()).collect()
+    }
+
     pub(crate) fn number(&self, name: &str) -> u64 {
         let text = self
             .header(name)

@@ -1,0 +1,80 @@
+//! Differential tests: one nginx serves each site twice, limited by the module and by `limit_req`.
+
+use crate::http::Connection;
+use crate::server::Nginx;
+
+/// A path and header lines.
+type Request = (String, String);
+
+/// Sends the requests to both copies of `site`, where `LIMIT name;` applies the limit of that name:
+/// two requests for each value of its key. Asserts equal answers, and returns how many were denied.
+fn compare(keys: &[(&str, &str)], site: &str, requests: &[Request]) -> usize {
+    let mut http = "gabion_limit_zone zone=z:1m; limit_req_status 429; root DIR/html;
+        large_client_header_buffers 4 64k; add_header X-Client $remote_addr always;"
+        .to_owned();
+    let (ours, mut theirs) = (site.replace("LIMIT", "gabion_limit"), site.to_owned());
+    for (name, key) in keys {
+        http += &format!(
+            "gabion_limit_rule {name} {key} rate=1r/m burst=2;
+             limit_req_zone {key} zone={name}:4m rate=1r/m;"
+        );
+        let limit = format!("limit_req zone={name} burst=1 nodelay;");
+        theirs = theirs.replace(&format!("LIMIT {name};"), &limit);
+    }
+    for (host, site) in [("ours", ours), ("theirs", theirs)] {
+        http += &format!("server {{ listen 127.0.0.1:PORT; server_name {host}; {site} }}");
+    }
+    let nginx = Nginx::start("1", &http);
+    let mut denied = 0;
+    for (path, headers) in requests {
+        let [ours, theirs] = ["ours", "theirs"].map(|host| {
+            let mut connection = Connection::open(nginx.port).expect("nginx listens");
+            let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\n{headers}\r\n");
+            connection.send_raw(&request).expect("sent");
+            let response = connection.receive().expect("a response");
+            (response.status, response.all("X-Client").concat())
+        });
+        assert_eq!(ours, theirs, "{path:.80} {headers:.80}");
+        denied += usize::from(ours.0 == 429);
+    }
+    denied
+}
+
+#[test]
+fn realip_runs_first_at_every_level() {
+    let realip = "set_real_ip_from 127.0.0.1; real_ip_header X-Forwarded-For;";
+    let requests: Vec<Request> = (0..15)
+        .map(|n| {
+            (
+                "/a".into(),
+                format!("X-Forwarded-For: 192.0.2.{}\r\n", n % 5),
+            )
+        })
+        .collect();
+    for site in [
+        format!("{realip} location / {{ LIMIT ip; empty_gif; }}"),
+        format!("location / {{ {realip} LIMIT ip; empty_gif; }}"),
+        format!("LIMIT ip; location / {{ {realip} location /a {{ empty_gif; }} }}"),
+        format!(
+            "location / {{ try_files /none @app; }}
+             location @app {{ {realip} LIMIT ip; empty_gif; }}"
+        ),
+    ] {
+        assert_eq!(
+            compare(&[("ip", "$remote_addr")], &site, &requests),
+            5,
+            "{site}"
+        );
+    }
+}
+
+#[test]
+fn a_dry_run_sees_the_requests_that_limit_req_rejects() {
+    let http = "gabion_limit_zone zone=z:1m; limit_req_zone $remote_addr zone=old:1m rate=1r/m;
+        gabion_limit_rule new $remote_addr rate=1r/w burst=1 dry_run;
+        server { listen 127.0.0.1:PORT; location = /state { gabion_status; }
+            location / { gabion_limit new; limit_req zone=old; empty_gif; } }";
+    let nginx = Nginx::start("1", http);
+    assert_eq!(nginx.statuses("/", 3), [200, 503, 503]);
+    assert_eq!(nginx.count("new", "rejected_dry_run"), 2);
+}
