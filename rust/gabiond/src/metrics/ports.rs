@@ -29,6 +29,13 @@ pub(super) fn write(ports: &[(&'static str, View)], page: &mut Page<'_, '_>) -> 
         "What happened to connections, by event",
         events,
     )?;
+    let grpc = ports.iter().filter(|(port, _)| *port == "envoy");
+    let resets = grpc.flat_map(|(_, view)| view.events().resets.counts());
+    page.counters(
+        "gabion_grpc_streams_reset",
+        "gRPC streams reset before a decision, by reason",
+        resets.map(|(reason, count)| ([("reason", reason)], count)),
+    )?;
     let tls = || {
         ports
             .iter()

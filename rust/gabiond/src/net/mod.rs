@@ -26,9 +26,11 @@ use crate::limits::ACCEPT_PAUSE;
 use crate::tls::Source;
 
 mod listener;
+mod resets;
 
 pub use listener::SocketFile;
 use listener::{Listener, Socket};
+use resets::{FrameScanner, Resets};
 
 /// What a port lets in.
 #[derive(Clone, Debug)]
@@ -66,6 +68,7 @@ pub struct Events {
     stuck: AtomicU64,
     handshakes_failed: AtomicU64,
     open: AtomicU64,
+    pub(crate) resets: Resets,
 }
 
 impl Events {
@@ -195,16 +198,17 @@ impl Gate {
     }
 
     fn visitor(&self, socket: Socket, place: OwnedSemaphorePermit) -> Visitor {
+        let peer = socket.peer();
         let wire = match &self.tls {
             None => Wire::Plain(socket),
-            Some(source) => {
-                let peer = socket.peer();
-                let accept = Box::new(source.acceptor().accept(socket));
-                Wire::Shaking { accept, peer }
-            }
+            Some(source) => Wire::Shaking {
+                accept: Box::new(source.acceptor().accept(socket)),
+            },
         };
         Visitor {
             wire,
+            peer,
+            frames: None,
             idle: Idle {
                 limit: self.bounds.idle,
                 heard: false,
@@ -221,7 +225,8 @@ impl Gate {
     /// The connections as a stream that never ends, for tonic.
     pub fn into_stream(self) -> impl Stream<Item = io::Result<Visitor>> {
         futures_util::stream::unfold(self, |mut gate| async move {
-            let visitor = gate.next().await;
+            let mut visitor = gate.next().await;
+            visitor.frames = Some(FrameScanner::default());
             Some((Ok(visitor), gate))
         })
     }
@@ -247,7 +252,6 @@ enum Wire {
     /// for it.
     Shaking {
         accept: Box<Accept<Socket>>,
-        peer: String,
     },
     Tls(Box<TlsStream<Socket>>),
     /// The handshake failed.
@@ -257,6 +261,9 @@ enum Wire {
 /// One connection; its place is free again when it is dropped.
 pub struct Visitor {
     wire: Wire,
+    peer: String,
+    /// Set on HTTP/2 connections.
+    frames: Option<FrameScanner>,
     idle: Idle,
     stuck: Stuck,
     place: Place,
@@ -334,6 +341,19 @@ impl Stuck {
 }
 
 impl Visitor {
+    /// Records the stream resets in the part of `slices` that a write accepted.
+    fn scan(&mut self, slices: &[io::IoSlice<'_>], written: &Poll<io::Result<usize>>) {
+        let (Some(frames), &Poll::Ready(Ok(mut left))) = (&mut self.frames, written) else {
+            return;
+        };
+        let resets = &self.place.events.resets;
+        for slice in slices {
+            let sent = &slice[..left.min(slice.len())];
+            frames.scan(sent, |code| resets.record(code, &self.peer));
+            left -= sent.len();
+        }
+    }
+
     /// What a write came to, unless it has waited for too long.
     fn written<T>(
         &mut self,
@@ -349,7 +369,7 @@ impl Visitor {
 
     /// Pending while the handshake goes on; an error when it failed or took too long.
     fn poll_wire(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Wire::Shaking { accept, peer } = &mut self.wire else {
+        let Wire::Shaking { accept } = &mut self.wire else {
             return Poll::Ready(Ok(()));
         };
         match Pin::new(accept).poll(cx) {
@@ -359,7 +379,7 @@ impl Visitor {
             }
             Poll::Ready(Err(error)) => {
                 count(&self.place.events.handshakes_failed);
-                tracing::info!("a TLS handshake with {peer} failed: {error}");
+                tracing::info!("a TLS handshake with {} failed: {error}", self.peer);
                 self.wire = Wire::Dead;
                 Poll::Ready(Err(error))
             }
@@ -427,6 +447,7 @@ impl AsyncWrite for Visitor {
     ) -> Poll<io::Result<usize>> {
         let this = &mut *self;
         let written = on_wire!(this, cx, stream => stream.poll_write(cx, bytes));
+        this.scan(&[io::IoSlice::new(bytes)], &written);
         this.written(cx, written)
     }
 
@@ -437,6 +458,7 @@ impl AsyncWrite for Visitor {
     ) -> Poll<io::Result<usize>> {
         let this = &mut *self;
         let written = on_wire!(this, cx, stream => stream.poll_write_vectored(cx, slices));
+        this.scan(slices, &written);
         this.written(cx, written)
     }
 

@@ -1,0 +1,116 @@
+//! Counts and logs the HTTP/2 streams that the server resets.
+//!
+//! h2 resets a malformed request before any service sees it and has no callback for that, while
+//! Envoy fails open. The resets are therefore read from the frame headers that the server writes.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+// Frame layout and error codes: RFC 9113, sections 4.1, 6.4 and 7.
+const HEADER_BYTES: usize = 9;
+const RST_STREAM_BYTES: usize = HEADER_BYTES + 4;
+const RST_STREAM: u8 = 3;
+const PROTOCOL_ERROR: u32 = 1;
+const FLOW_CONTROL_ERROR: u32 = 3;
+const FRAME_SIZE_ERROR: u32 = 6;
+const REFUSED_STREAM: u32 = 7;
+
+/// The streams of one port that were reset without an answer.
+#[derive(Debug, Default)]
+pub(crate) struct Resets {
+    protocol_error: AtomicU64,
+    refused: AtomicU64,
+}
+
+impl Resets {
+    /// The counts by reason.
+    pub(crate) fn counts(&self) -> [(&'static str, u64); 2] {
+        [
+            ("protocol_error", &self.protocol_error),
+            ("refused", &self.refused),
+        ]
+        .map(|(reason, count)| (reason, count.load(Ordering::Relaxed)))
+    }
+
+    /// Records one reset. The logger throttles each message.
+    pub(super) fn record(&self, code: u32, peer: &str) {
+        match code {
+            PROTOCOL_ERROR | FLOW_CONTROL_ERROR | FRAME_SIZE_ERROR => {
+                tracing::warn!(
+                    peer,
+                    "a gRPC stream was reset for an HTTP/2 protocol error, so its request was not \
+                     counted. The usual cause is an :authority that is not a host name: Envoy \
+                     sends its cluster name, such as Istio's outbound|8081||name. Set \
+                     grpc_service.envoy_grpc.authority (and grpc_health_check.authority) to a \
+                     host name. If it is one, check server.max_header_bytes"
+                );
+                super::count(&self.protocol_error);
+            }
+            REFUSED_STREAM => {
+                tracing::warn!(
+                    peer,
+                    "a gRPC stream was refused, so its request was not counted. Raise \
+                     server.max_streams_per_connection, or lower max_concurrent_streams in \
+                     Envoy's cluster"
+                );
+                super::count(&self.refused);
+            }
+            // The other codes close streams that were already answered, cancelled or reset.
+            _ => {}
+        }
+    }
+}
+
+/// Finds RST_STREAM frames in the output of one connection, however the writes split it.
+#[derive(Debug, Default)]
+pub(super) struct FrameScanner {
+    frame: [u8; RST_STREAM_BYTES],
+    filled: usize,
+    payload_left: usize,
+}
+
+impl FrameScanner {
+    /// Consumes the next bytes and calls `on_reset` with the error code of each reset.
+    pub(super) fn scan(&mut self, mut bytes: &[u8], mut on_reset: impl FnMut(u32)) {
+        loop {
+            let skipped = self.payload_left.min(bytes.len());
+            self.payload_left -= skipped;
+            let Some((byte, rest)) = bytes[skipped..].split_first() else {
+                return;
+            };
+            bytes = rest;
+            self.frame[self.filled] = *byte;
+            self.filled += 1;
+            match (self.filled, self.frame) {
+                (HEADER_BYTES, [a, b, c, kind, ..]) if kind != RST_STREAM => {
+                    self.payload_left = u32::from_be_bytes([0, a, b, c]) as usize;
+                    self.filled = 0;
+                }
+                (RST_STREAM_BYTES, [.., a, b, c, d]) => {
+                    on_reset(u32::from_be_bytes([a, b, c, d]));
+                    self.filled = 0;
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn resets_are_found_at_any_write_size_and_never_inside_a_payload() {
+        let reset = |code: u8| vec![0, 0, 4, RST_STREAM, 0, 0, 0, 0, 1, 0, 0, 0, code];
+        let empty_settings = vec![0, 0, 0, 4, 0, 0, 0, 0, 0];
+        let data = [vec![0, 1, 4, 0, 0, 0, 0, 0, 1], reset(2).repeat(20)].concat();
+        let output = [empty_settings, reset(1), data, reset(7), reset(1)].concat();
+        for size in 1..=output.len() {
+            let (mut scanner, mut codes) = (FrameScanner::default(), Vec::new());
+            for chunk in output.chunks(size) {
+                scanner.scan(chunk, |code| codes.push(code));
+            }
+            assert_eq!(codes, [1, 7, 1], "writes of {size} bytes");
+        }
+    }
+}
