@@ -4,6 +4,8 @@
 //! error before anything is served, that SIGTERM lets open calls finish, and that the process ends
 //! within its drain time whatever its clients do.
 
+mod lame_duck;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,6 +16,7 @@ use tokio::signal::unix::{signal, SignalKind};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
+use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Server;
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::server::HealthReporter;
@@ -30,9 +33,10 @@ use crate::reload::{self, Origin, Reloads};
 use crate::service::Service;
 use crate::systemd;
 use crate::tls::{self, Source, TlsError};
+use lame_duck::HealthChecks;
 
-/// Longest wait for the gossip socket before the ports file is written without it.
-const GOSSIP_PATIENCE: Duration = Duration::from_secs(1);
+/// Longest wait for the first attempt to bind the gossip socket.
+const GOSSIP_PATIENCE: Duration = Duration::from_secs(30);
 /// How often an awaited condition is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(2);
 
@@ -150,13 +154,8 @@ async fn serve(
         ("json", json.as_ref()),
     ];
     announce(&member, gates, ports_file).await?;
-    for gate in [Some(&envoy), admin.as_ref(), json.as_ref()]
-        .into_iter()
-        .flatten()
-    {
-        if let Some(source) = gate.view().tls() {
-            tokio::spawn(Arc::clone(source).watch());
-        }
+    for source in member.ports().iter().filter_map(|(_, port)| port.tls()) {
+        tokio::spawn(Arc::clone(source).watch());
     }
     tokio::spawn(watch_decisions(Arc::clone(member.observer())));
     let reloads = start_reloads(&member, origin)?;
@@ -168,11 +167,12 @@ async fn serve(
     reporter
         .set_serving::<RateLimitServiceServer<Service>>()
         .await;
+    let (checks, port) = (HealthChecks::default(), envoy.view());
     let mut grpc = tokio::spawn(serve_grpc(
         envoy,
         server,
         Arc::clone(&member),
-        health,
+        InterceptedService::new(health, checks.clone()),
         wait_for(&stopped),
     ));
     let admin = admin.map(|gate| serve_http(gate, admin::router(Arc::clone(&member))));
@@ -187,8 +187,11 @@ async fn serve(
             return Err(ServeError::Ended { which: "gRPC", why });
         }
     }
-    drain(&member, &reporter, &stop).await;
-    end(member, (grpc, json), drain_timeout).await;
+    let until = Instant::now() + drain_timeout;
+    report_not_serving(&member, &reporter).await;
+    lame_duck::wait(&checks, &port, member.engine().tally(), drain_timeout).await;
+    stop.send_replace(true);
+    end(member, (grpc, json), drain_timeout, until).await;
     if let Some(admin) = admin {
         admin.abort();
     }
@@ -196,13 +199,13 @@ async fn serve(
     Ok(())
 }
 
-/// Lets open calls finish and says goodbye to the peers, for at most `drain_timeout`.
+/// Lets open calls finish and says goodbye to the peers, by `until`, the end of `drain_timeout`.
 async fn end<T, J>(
     member: Arc<Member>,
     (grpc, json): (JoinHandle<T>, Option<JoinHandle<J>>),
     drain_timeout: Duration,
+    until: Instant,
 ) {
-    let until = Instant::now() + drain_timeout;
     let all = async {
         let _ = grpc.await;
         if let Some(json) = json {
@@ -301,7 +304,13 @@ async fn announce(
         tracing::info!("{notice}");
     }
     let patience = Instant::now() + GOSSIP_PATIENCE;
-    while member.has_gossip() && member.addresses().gossip.is_none() && Instant::now() < patience {
+    let bind_failed = || {
+        member
+            .gossip()
+            .is_some_and(|gossip| gossip.stats.bind_failures > 0)
+    };
+    let binding = || member.addresses().gossip.is_none() && !bind_failed();
+    while member.has_gossip() && binding() && Instant::now() < patience {
         tokio::time::sleep(LOOK_EVERY).await;
     }
     let bound = gates.map(|(_, gate)| gate.map(|gate| gate.bound().clone()));
@@ -385,7 +394,7 @@ async fn serve_grpc(
     gate: Gate,
     bounds: config::Server,
     member: Arc<Member>,
-    health: HealthServer<impl Health>,
+    health: InterceptedService<HealthServer<impl Health>, HealthChecks>,
     stopped: impl std::future::Future<Output = ()>,
 ) -> Result<(), tonic::transport::Error> {
     let service = RateLimitServiceServer::new(Service::new(Arc::clone(member.engine())))
@@ -402,8 +411,7 @@ async fn serve_grpc(
         .await
 }
 
-/// Says NOT_SERVING, then stops accepting.
-async fn drain(member: &Member, reporter: &HealthReporter, stop: &watch::Sender<bool>) {
+async fn report_not_serving(member: &Member, reporter: &HealthReporter) {
     systemd::stopping();
     member.start_draining();
     for name in ["", SERVICE_NAME] {
@@ -411,7 +419,6 @@ async fn drain(member: &Member, reporter: &HealthReporter, stop: &watch::Sender<
             .set_service_status(name, tonic_health::ServingStatus::NotServing)
             .await;
     }
-    stop.send_replace(true);
 }
 
 fn wait_for(stopped: &watch::Receiver<bool>) -> impl std::future::Future<Output = ()> + 'static {

@@ -1,0 +1,59 @@
+//! The first phase of a graceful stop: report NOT_SERVING but keep answering.
+//!
+//! Envoy polls the health service. If the port closed at once, Envoy would keep choosing this
+//! member until its next poll, and each of those requests would fail open.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tonic::service::Interceptor;
+
+use crate::net::View;
+use crate::tally::Tally;
+
+/// Upper bound on the time without calls that shows that traffic has moved away.
+const MAX_QUIET: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Counts calls to the gRPC health service.
+#[derive(Clone, Debug, Default)]
+pub(super) struct HealthChecks(Arc<AtomicU64>);
+
+impl HealthChecks {
+    fn count(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+impl Interceptor for HealthChecks {
+    fn call(&mut self, request: tonic::Request<()>) -> Result<tonic::Request<()>, tonic::Status> {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        Ok(request)
+    }
+}
+
+/// Waits until a health check has seen NOT_SERVING and calls have stopped, for at most half of
+/// `drain_timeout`. Returns at once if no client is connected or none ever checked health.
+pub(super) async fn wait(
+    checks: &HealthChecks,
+    port: &View,
+    tally: &Tally,
+    drain_timeout: Duration,
+) {
+    let checks_before = checks.count();
+    if checks_before == 0 {
+        return;
+    }
+    let deadline = Instant::now() + drain_timeout / 2;
+    let quiet = (drain_timeout / 5).min(MAX_QUIET);
+    let calls = || tally.allowed.get() + tally.denied.get();
+    let (mut calls_seen, mut quiet_since) = (calls(), Instant::now());
+    while port.open() > 0 && Instant::now() < deadline && quiet_since.elapsed() < quiet {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        if calls() != calls_seen || checks.count() == checks_before {
+            (calls_seen, quiet_since) = (calls(), Instant::now());
+        }
+    }
+}
