@@ -41,12 +41,19 @@ fn refused(member: &Member) -> u64 {
 
 /// Changes the file and waits until it is in force.
 fn reload(member: &Member, text: &str) {
-    let before = done(member);
     put(&path(member), text);
-    common::signal(&member.child, "HUP");
-    until("the reload is done", || {
-        (done(member) > before).then_some(())
-    });
+    let (status, _, body) = member.send("POST", "/reload", "");
+    assert_eq!(status, 200, "{body}");
+}
+
+/// Makes a change of several steps with the member stopped, so that it falls between two polls
+/// however slow the test is. The watcher's unit tests cover polls in the middle of a change.
+fn between_polls(member: &Member, change: impl FnOnce()) {
+    use rustix::process::{waitpid, Pid, WaitOptions};
+    common::signal(&member.child, "STOP");
+    waitpid(Some(Pid::from_child(&member.child)), WaitOptions::UNTRACED).unwrap();
+    change();
+    common::signal(&member.child, "CONT");
 }
 
 /// Hits that pass before the first denial.
@@ -189,10 +196,9 @@ async fn case_05_every_way_of_changing_the_file_is_picked_up_once_and_whole() {
         )])
     };
     let in_force = |n: u32, reloads: u64| {
-        until("it is in force", || {
-            let snapshot = member.snapshot();
-            (snapshot["rules"][0]["limit"] == n).then_some(())
-        });
+        // The new rules are visible before the reload is counted, so wait for the count.
+        until("the reload", || (done(&member) >= reloads).then_some(()));
+        assert_eq!(member.snapshot()["rules"][0]["limit"], n);
         assert_eq!(done(&member), reloads);
     };
     put(&at, &limits(11));
@@ -200,9 +206,11 @@ async fn case_05_every_way_of_changing_the_file_is_picked_up_once_and_whole() {
     // In place, in two writes: a half of it would be a good file with fewer rules.
     let text = limits(12).replace("limits:", "# a comment\nlimits:");
     let (first, second) = text.split_at(text.len() / 2);
-    let mut file = std::fs::File::create(&at).unwrap();
-    std::io::Write::write_all(&mut file, first.as_bytes()).unwrap();
-    std::io::Write::write_all(&mut file, second.as_bytes()).unwrap();
+    between_polls(&member, || {
+        let mut file = std::fs::File::create(&at).unwrap();
+        std::io::Write::write_all(&mut file, first.as_bytes()).unwrap();
+        std::io::Write::write_all(&mut file, second.as_bytes()).unwrap();
+    });
     in_force(12, 2);
     // A link that points elsewhere.
     let versions = ["one", "two"].map(|name| member.scratch.0.join(name));
@@ -218,7 +226,9 @@ async fn case_05_every_way_of_changing_the_file_is_picked_up_once_and_whole() {
     link(&versions[1]);
     in_force(14, 4);
     // Touched, or replaced by its equal: nothing to do. A later change shows that it was seen.
-    std::fs::write(&versions[1], limits(14)).unwrap();
+    between_polls(&member, || {
+        std::fs::write(&versions[1], limits(14)).unwrap()
+    });
     link(&versions[1]);
     put(&at, &limits(15));
     in_force(15, 5);
@@ -242,7 +252,7 @@ async fn case_06_what_is_no_configuration_is_refused_with_a_reason() {
         ("cannot be read", &|| std::fs::remove_dir(&at).unwrap()),
     ];
     for (n, (word, change)) in (1..).zip(wanted) {
-        change();
+        between_polls(&member, change);
         until("it is refused", || (refused(&member) == n).then_some(()));
         let said = member.snapshot()["config"]["reloads"]["last_refusal"].to_string();
         assert!(said.contains(word), "{word}: {said}");

@@ -150,12 +150,10 @@ async fn plain_clients_and_those_that_trust_another_are_refused() {
         Err(_) => true,
     };
     assert!(refused);
-    assert!(count(&member, "/handshakes_failed") >= 2);
-    assert!(
-        member.log().contains("a TLS handshake with 127.0.0.1:"),
-        "{}",
-        member.log()
-    );
+    until("both failures are counted and logged", || {
+        let logged = member.log().contains("a TLS handshake with 127.0.0.1:");
+        (logged && count(&member, "/handshakes_failed") >= 2).then_some(())
+    });
     assert!(is_served(&member, &authority, None).await);
 }
 
@@ -219,18 +217,23 @@ async fn new_files_are_taken_without_a_restart_and_bad_ones_are_not() {
 async fn who_never_ends_the_handshake_holds_up_nobody_and_is_closed() {
     let authority = Authority::new();
     let files = Files::new(&authority.sign());
-    // Long enough for the client that does shake hands, on a machine with other work.
-    let server = "server: {handshake_timeout: 3s}\n";
-    let member = Member::start(&format!("{}{server}{RULES}", files.section("tls", "")));
-    let mute = |words: &[u8]| {
+    let start = |timeout: &str| {
+        let server = format!("server: {{handshake_timeout: {timeout}}}\n");
+        Member::start(&format!("{}{server}{RULES}", files.section("tls", "")))
+    };
+    let mute = |member: &Member, words: &[u8]| {
         let mut stream = TcpStream::connect(member.envoy).unwrap();
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         stream.write_all(words).unwrap();
         stream
     };
-    let silent = [mute(b""), mute(b"\x16\x03\x01\x02\x00\x01")];
+    let silent = |member: &Member| [mute(member, b""), mute(member, b"\x16\x03\x01\x02\x00\x01")];
+    let member = start("10m");
+    let _held = silent(&member);
     assert!(is_served(&member, &authority, None).await);
-    for mut stream in silent {
+    assert_eq!(count(&member, "/closed_silent"), 0);
+    let member = start("3s");
+    for mut stream in silent(&member) {
         let end = stream.read_to_end(&mut Vec::new());
         assert!(end.is_ok() || end.unwrap_err().kind() == std::io::ErrorKind::ConnectionReset);
     }

@@ -23,8 +23,19 @@ fn with(server: &str) -> Member {
     Member::start(&format!("server: {{{server}}}\n{RULES}"))
 }
 
+/// A counter of the gRPC port. Retries, because a short `handshake_timeout` applies to the admin
+/// port too.
 fn count(member: &Member, name: &str) -> u64 {
-    member.snapshot()["ports"]["envoy"][name].as_u64().unwrap()
+    let snapshot: Value = until("a snapshot", || {
+        let mut answer = String::new();
+        let mut stream = mute(
+            member.admin,
+            b"GET /snapshot HTTP/1.0\r\nHost: localhost\r\n\r\n",
+        );
+        stream.read_to_string(&mut answer).ok()?;
+        serde_json::from_str(answer.split_once("\r\n\r\n")?.1).ok()
+    });
+    snapshot["ports"]["envoy"][name].as_u64().unwrap()
 }
 
 async fn client_of(path: &Path) -> RateLimitServiceClient<Channel> {
@@ -140,22 +151,34 @@ fn a_file_that_is_no_socket_is_left_alone_and_an_errand_socket_is_not_removed() 
     assert!(path.exists());
 }
 
-#[tokio::test]
-async fn a_client_that_answers_no_ping_is_closed_and_one_that_does_is_kept() {
+/// Skips frames until one of this type arrives; returns its payload.
+fn next_frame(stream: &mut TcpStream, kind: u8) -> Vec<u8> {
+    loop {
+        let mut head = [0; 9];
+        stream.read_exact(&mut head).unwrap();
+        let mut payload = vec![0; usize::from(head[1]) << 8 | usize::from(head[2])];
+        stream.read_exact(&mut payload).unwrap();
+        if head[3] == kind {
+            return payload;
+        }
+    }
+}
+
+#[test]
+fn a_client_that_answers_no_ping_is_closed_and_one_that_does_is_kept() {
+    const PING: u8 = 6;
     let member = with("keepalive_interval: 50ms, keepalive_timeout: 50ms, idle_timeout: off");
-    let mut living = member.client().await;
-    is_served(&mut living, "a").await;
-    let dead = mute(member.envoy, PREFACE);
-    tokio::task::spawn_blocking(move || is_closed(dead))
-        .await
-        .unwrap();
-    is_served(&mut living, "a").await;
-    assert_eq!(
-        count(&member, "accepted"),
-        2,
-        "the living one did not have to come back"
-    );
+    is_closed(mute(member.envoy, PREFACE));
     assert_eq!(count(&member, "closed_silent"), 0);
+    // The server sends the next ping only once it has accepted the answer to the previous one.
+    let member = with("keepalive_interval: 50ms, keepalive_timeout: 10m, idle_timeout: off");
+    let mut living = mute(member.envoy, PREFACE);
+    for _ in 0..3 {
+        let payload = next_frame(&mut living, PING);
+        living.write_all(&[0, 0, 8, PING, 1, 0, 0, 0, 0]).unwrap();
+        living.write_all(&payload).unwrap();
+    }
+    assert_eq!(count(&member, "open"), 1);
 }
 
 #[test]
@@ -233,13 +256,7 @@ async fn a_request_larger_than_the_bound_is_refused_alone() {
 fn an_aged_connection_is_told_to_go() {
     const GOAWAY: u8 = 7;
     let member = with("max_connection_age: 50ms");
-    let mut stream = mute(member.envoy, PREFACE);
-    let mut head = [0; 9];
-    while head[3] != GOAWAY {
-        stream.read_exact(&mut head).unwrap(); // or not in time
-        let length = usize::from(head[1]) << 8 | usize::from(head[2]);
-        stream.read_exact(&mut vec![0; length]).unwrap();
-    }
+    next_frame(&mut mute(member.envoy, PREFACE), GOAWAY);
 }
 
 #[tokio::test]
