@@ -10,6 +10,9 @@ import { chromium } from 'playwright-core';
 export const here = dirname(fileURLToPath(import.meta.url));
 export const folder = resolve(process.env.SIMULATOR ?? process.argv[2] ?? 'dist');
 
+/** The deadline for anything that must happen. Only a failing test waits this long. */
+const DEADLINE_MS = 600_000;
+
 const TYPES = {
   '.html': 'text/html; charset=utf-8',
   '.js': 'text/javascript',
@@ -51,6 +54,7 @@ export async function visit(browser, address, options = {}, hash = '') {
     reducedMotion: 'no-preference',
     ...options,
   });
+  context.setDefaultTimeout(DEADLINE_MS);
   const page = await context.newPage();
   page.wrong = [];
   page.asked = [];
@@ -66,18 +70,31 @@ export async function visit(browser, address, options = {}, hash = '') {
 
 /** Waits until a run is open and where it was to be opened. */
 export async function settled(page) {
-  await page.waitForFunction(
-    () => {
-      const { app, engine } = globalThis.gabion ?? {};
-      return app?.last && engine.info && !engine.busy;
-    },
-    null,
-    { timeout: 60_000 },
+  await page.waitForFunction(() => {
+    const { app, engine } = globalThis.gabion ?? {};
+    return app?.last && engine.info && !engine.busy;
+  });
+}
+
+/** Waits until the page has drawn a whole frame. */
+export function drawn(page) {
+  return page.evaluate(
+    () => new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done))),
+  );
+}
+
+/** Waits until the page has drawn and its CSS transitions have ended. */
+export async function atRest(page) {
+  // Panels refresh in the first frame that is 120 ms after their last refresh.
+  await page.waitForTimeout(120);
+  await drawn(page);
+  await page.waitForFunction(() =>
+    document.getAnimations().every((one) => !(one instanceof CSSTransition)),
   );
 }
 
 /** Pauses, and goes to a virtual time. */
-export async function goTo(page, at, timeout = 120_000) {
+export async function goTo(page, at, timeout = DEADLINE_MS) {
   await page.evaluate((to) => {
     const { engine } = globalThis.gabion;
     engine.pause();
@@ -144,7 +161,7 @@ export async function reopened(page, deed) {
 export async function spot(page, member, ring = 0) {
   let last = await read(page, member, ring);
   for (;;) {
-    await page.waitForTimeout(60);
+    await atRest(page);
     const next = await read(page, member, ring);
     if (next.x === last.x && next.y === last.y) return next;
     last = next;
@@ -163,7 +180,7 @@ function read(page, member, ring) {
 }
 
 /** Waits for a condition on the numbers. */
-export async function until(page, what, why, timeout = 30_000) {
+export async function until(page, what, why, timeout = DEADLINE_MS) {
   const end = Date.now() + timeout;
   for (;;) {
     const held = await numbers(page);

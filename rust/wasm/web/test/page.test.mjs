@@ -8,7 +8,9 @@ import { join } from 'node:path';
 import { after, afterEach, before, test } from 'node:test';
 import { brotliCompressSync, gzipSync } from 'node:zlib';
 import {
+  atRest,
   choose,
+  drawn,
   folder,
   goTo,
   launch,
@@ -78,12 +80,21 @@ test('all that is loaded is small', () => {
 
 test('who opens the page sees a burst spread and the disagreement fall to zero', async () => {
   const page = await open();
-  await until(page, (held) => held.disagreement > 0, 'no burst was seen');
+  // Disagreement lasts a few frames, which polling could miss: replay and watch every tick.
+  assert.ok(await page.evaluate(() => globalThis.gabion.engine.playing));
+  await goTo(page, await page.evaluate(() => globalThis.gabion.engine.info.start_ns));
+  await page.evaluate(() => {
+    const DISAGREEMENT = 5;
+    const { engine } = globalThis.gabion;
+    engine.listen({ tick: (tick) => (globalThis.disagreed ||= tick.clusters[DISAGREEMENT] > 0) });
+    engine.play();
+  });
+  await page.waitForFunction(() => globalThis.disagreed);
   await until(page, (held) => held.truth > 0 && held.disagreement === 0, 'members never agreed');
   await page.waitForFunction(() => /agree on/.test(document.querySelector('#story').textContent));
 });
 
-test('every scene ends where its file says, as in native runs', { timeout: 600_000 }, async () => {
+test('every scene ends where its file says, as in native runs', async () => {
   const page = await open();
   const ids = await page.$$eval('[data-preset]', (all) => all.map((one) => one.dataset.preset));
   assert.ok(ids.length >= 9, ids.join());
@@ -135,7 +146,7 @@ test('a stroke cuts the network, sides go apart, and Heal brings them together',
   await page.click('#tab-network');
   await page.click('#heal');
   await until(page, (held) => held.cuts === 0, 'still cut');
-  await until(page, (held) => held.disagreement === 0, 'members never agreed', 60_000);
+  await until(page, (held) => held.disagreement === 0, 'members never agreed');
   const steps = await page.$$eval('.coach li.done', (all) => all.length);
   assert.ok(steps >= 3, `${steps} of the first steps are checked off`);
 });
@@ -209,7 +220,8 @@ test('seek: earlier times come out as they were, and later ones again', async ()
 test('one gossip round is one step', async () => {
   const page = await open();
   await page.evaluate(() => globalThis.gabion.engine.pause());
-  await page.waitForTimeout(100);
+  // The worker answers in order, so every earlier tick arrives before the trace.
+  await trace(page);
   const before = await numbers(page);
   await page.click('#round');
   const after = await until(page, (held) => held.reached > before.reached, 'no step');
@@ -350,7 +362,7 @@ for (const [name, width, height] of [
 ]) {
   test(`the page fits ${name}`, async () => {
     const page = await open({ viewport: { width, height } });
-    await page.waitForTimeout(300);
+    await atRest(page);
     const seen = await page.evaluate(() => {
       const canvas = document.querySelector('.front');
       return {
@@ -367,7 +379,7 @@ for (const [name, width, height] of [
 }
 
 for (const colorScheme of ['light', 'dark']) {
-  test(`axe finds nothing, ${colorScheme}`, { timeout: 300_000 }, async () => {
+  test(`axe finds nothing, ${colorScheme}`, async () => {
     for (const [scene, width] of [
       ['first-steps', 1440],
       ['paces', 1440],
@@ -381,7 +393,7 @@ for (const colorScheme of ['light', 'dark']) {
       await page.click('#table summary');
       for (const tab of ['member', 'network', 'rule']) {
         await page.click(`#tab-${tab}`);
-        await page.waitForTimeout(250);
+        await atRest(page);
         await page.evaluate(AXE);
         const found = await page.evaluate(() => globalThis.axe.run());
         const said = found.violations.map((one) =>
@@ -393,12 +405,14 @@ for (const colorScheme of ['light', 'dark']) {
   });
 }
 
-test('256 members do not freeze the page', { timeout: 300_000 }, async () => {
+test('256 members do not freeze the page', async () => {
   const page = await open();
   const run = await page.evaluate(async () => {
     const { engine } = globalThis.gabion;
     const held = JSON.parse(await engine.ask({ what: 'preset', name: 'members-64' }));
     held.scenario.members = 256;
+    // Fast-forwarding 256 members to the scene's start would take most of the test's time.
+    held.start_ns = 0;
     delete held.ends;
     return JSON.stringify(held);
   });
@@ -411,17 +425,21 @@ test('256 members do not freeze the page', { timeout: 300_000 }, async () => {
     }, run),
   );
   const start = await numbers(page);
-  await page.evaluate(() => {
-    globalThis.gabion.engine.play();
-    globalThis.gabion.meter.clear();
-  });
-  await page.waitForTimeout(5000);
-  const gaps = await page.evaluate(() => globalThis.gabion.meter.gaps);
-  const end = await numbers(page);
-  const longest = Math.max(...gaps);
-  const passed = (end.reached - start.reached) / 1e6;
-  console.log(`# 256 members: ${gaps.length} pictures in 5 s, longest ${longest.toFixed(0)} ms`);
-  console.log(`# 256 members: ${passed.toFixed(0)} ms of virtual time passed`);
-  assert.ok(end.reached > start.reached, 'time stands still');
-  assert.ok(longest < 1000, 'the page froze');
+  // CPU time of the page's thread, unlike wall time, does not grow with the machine's load.
+  const devtools = await page.context().newCDPSession(page);
+  await devtools.send('Performance.enable', { timeDomain: 'threadTicks' });
+  const cpuMs = async () => {
+    const { metrics } = await devtools.send('Performance.getMetrics');
+    return 1000 * metrics.find((one) => one.name === 'TaskDuration').value;
+  };
+  await page.evaluate(() => globalThis.gabion.engine.play());
+  const samples = [await cpuMs()];
+  while (samples.length <= 60) {
+    await drawn(page);
+    samples.push(await cpuMs());
+  }
+  await until(page, (held) => held.reached > start.reached && held.frames > 0, 'no gossip');
+  const longest = Math.max(...samples.slice(1).map((ms, i) => ms - samples[i]));
+  console.log(`# 256 members: at most ${longest.toFixed(0)} ms of CPU time between frames`);
+  assert.ok(longest > 0 && longest < 1000, `${longest} ms between frames`);
 });
