@@ -1,4 +1,4 @@
-# Alerts for gabiond, in the form of Prometheus rule files. docs/operating.md says what to do about each.
+# Alerts for gabiond, in the form of Prometheus rule files. docs/operations/monitoring.md says what to do about each.
 # The job of the members is taken from gabiond's own metrics; only GabionDown asks for a job whose
 # name contains "gabion".
 groups:
@@ -38,6 +38,14 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} counts not every key"
       description: "{{ $value | humanize }} requests per second were let through uncounted because a table is full."
+  - alert: GabionEvictions
+    expr: sum by (instance) (increase(gabion_table_evicted_rows_total[15m])) > 0
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.instance }} evicts live counts"
+      description: >-
+        {{ $value | humanize }} keys lost their counts in 15 minutes, so their clients can exceed a limit.
+        Raise storage.table_bytes (gabiond), the zone's size (nginx) or the rule's cardinality.
   - alert: GabionTableFilling
     expr: gabion_rule_live_keys / (gabion_rule_capacity_keys > 0) > 0.85
     for: 10m

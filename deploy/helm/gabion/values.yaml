@@ -1,5 +1,5 @@
 # Every value of the chart, with its default. values.schema.json refuses what is not here.
-# docs/kubernetes.md is the guide.
+# docs/guides/kubernetes.md is the guide.
 
 # -- Names. By default objects are called like the release, or RELEASE-gabion when the release's name
 # does not hold "gabion".
@@ -27,15 +27,14 @@ policy: |
   # Without rules everything is admitted.
   limits: []
 
-# -- Any other setting of gabiond (docs/operating.md), such as `log: {format: json}`.
+# -- Any other setting of gabiond (docs/reference/configuration.md), such as `log: {format: json}`.
 # What the chart sets itself (addresses, gossip, discovery, rules_file) is refused here. A change of
 # these restarts the members, one after the other.
 settings:
   storage:
-    # Own counters: 64 bytes a row.
+    # The counter table. Gossip's memory follows from it; `gabiond check` prints the total, which
+    # resources.limits.memory must cover.
     table_bytes: 64m
-    # Counters of other members, some 60 bytes each. Both are bounds, and fit resources.limits.memory.
-    max_cells: 4000000
 
 # -- What gabiond listens on. `*` is every address of both families; 0.0.0.0 is for nodes whose kernel
 # has no IPv6.
@@ -53,7 +52,7 @@ gossip:
   # the value of the label `gabion/cluster` that makes a pod a member.
   cluster: ""
   auth:
-    # -- A Secret with the keys `gossip.keys` and `counters.secret` (docs/kubernetes.md). Without it
+    # -- A Secret with the keys `gossip.keys` and `counters.secret` (docs/guides/kubernetes.md). Without it
     # whoever can send to the gossip port can raise counts; the NetworkPolicy below is all there is.
     existingSecret: ""
     # -- Or the contents of both, from which the chart makes a Secret: lines `id:hex`, the first one
@@ -124,7 +123,7 @@ autoscaling:
   targetCPUUtilizationPercentage: 70
 
 resources:
-  # -- docs/kubernetes.md says how to size both. There is no CPU limit: throttling makes news late.
+  # -- docs/guides/kubernetes.md says how to size both. There is no CPU limit: throttling makes news late.
   requests: {cpu: 100m, memory: 128Mi}
   limits: {memory: 512Mi}
 

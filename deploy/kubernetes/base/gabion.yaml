@@ -85,7 +85,6 @@ data:
       cluster_id: gabion
     rules_file: policy.yaml
     storage:
-      max_cells: 4000000
       table_bytes: 64m
   policy.yaml: |
     # One policy for both doors: gabiond and nginx read this text as it is (docs/spec/policy.md).
@@ -246,7 +245,7 @@ spec:
       annotations:
         kubectl.kubernetes.io/default-container: gabiond
         # Rules are taken up while members run. What gabiond.yaml says is for the start.
-        checksum/settings: "c5d3ba1668df353f3a00c361244f36c93f217864a5b5cf4fa2d3e038d2c3080d"
+        checksum/settings: "6dec782f9cbc6b5dd5cfe9bb7c0735fa62be634d5e97dcfe5ae3beabf8ee223c"
     spec:
       serviceAccountName: gabion
       automountServiceAccountToken: true

@@ -15,7 +15,7 @@ policy: |
     descriptors: [{key: route, value: login}, {key: remote_address}]
     rate: 10r/m
 settings:
-  storage: {table_bytes: 256m, max_cells: 4000000}
+  storage: {table_bytes: 256m}
   server: {max_connection_age: 10m}
   log: {format: json}
   tls: {cert_file: /etc/gabion/tls/tls.crt, key_file: /etc/gabion/tls/tls.key}
