@@ -1,7 +1,4 @@
 """Plants one violation of each kind in a scratch tree and checks that tidy finds exactly that one.
-
-Owns: the planted violations. Promises: a rule that stops working fails here. Never: touches the
-project's own files.
 """
 
 import os
@@ -19,13 +16,14 @@ CLEAN = {
     "rust/table/Cargo.toml": CARGO.format("table") + "[dev-dependencies]\nserde.workspace = true\n",
     "rust/table/src/lib.rs": "//! A module.\n// SAFETY: none needed\nunsafe impl Send for A {}\n",
     "docs/spec/abc.md": "# Abc\n\n- [abc-1] One.\n- [abc-2] Two, see\n[abc-1].\n",
-    "docs/dependencies.md": "| `serde` | why |\n",
+    "docs/dev/dependencies.md": "| `serde` | why |\n",
     "MODULE.bazel": '"//rust/rule:Cargo.toml" "//rust/table:Cargo.toml"\n',
     "nginx-matrix/BUILD.bazel": '"rule" "//rust/table"',
     "rust/rule/BUILD.bazel": "",
     "rust/table/BUILD.bazel": "",
     "Cargo.toml": '[workspace.package]\nversion = "1.0"\n[workspace.dependencies]\nserde = "1"\n',
-    "README.md": "[spec](docs/spec/abc.md#abc) and http://127.0.0.1:1/\n",
+    "README.md": "[spec](docs/spec/abc.md#abc), [why](docs/dev/dependencies.md)"
+                 " and http://127.0.0.1:1/\n",
     "tools/go": "#!/usr/bin/env bash\nset -euo pipefail\ntrue\n",
 }
 LONG_FN = "fn long() {\n" + "    work();\n" * 69 + "}\n"
@@ -50,17 +48,19 @@ PLANTED = [
     ("README.md", "http" + "://10.1.2.3/\n", "address `10.1.2.3`"),
     ("README.md", "[gone](docs/gone.md)\n", "link to `docs/gone.md`, which is not there"),
     ("README.md", "[gone](docs/spec/abc.md#gone)\n", "which has no such heading"),
+    ("README.md", "```sh\n# gone\n```\n[gone](#gone)\n", "which has no such heading"),
+    ("docs/spec/lost.md", "[itself](lost.md)\n", "no chain of links"),
     ("rust/rule/clippy.toml", None, "must ban std::time::Instant::now"),
     ("rust/rule/Cargo.toml", "[dependencies]\ngabion-table.workspace = true\n",
      "`rule` may not import `table`"),
     ("rust/table/Cargo.toml", "[dependencies]\ngabion-node.workspace = true\n",
      "`table` may not import `node`"),
     ("rust/rule/Cargo.toml", "[dependencies]\ntokio.workspace = true\n",
-     "`tokio` in the pure room"),
+     "`tokio` in the sans-I/O crate"),
     ("rust/table/Cargo.toml", '[dependencies]\nserde = "1"\n', "take it from"),
     ("rust/wire/Cargo.toml", '[package]\nname = "gabion-wire"\n', "no `[lints] workspace"),
-    ("Cargo.toml", 'rand = "1"\n', "`rand` has no line in docs/dependencies.md"),
-    ("Cargo.toml", 'other = "1"\n', "no room uses `other`"),
+    ("Cargo.toml", 'rand = "1"\n', "`rand` has no line in docs/dev/dependencies.md"),
+    ("Cargo.toml", 'other = "1"\n', "no crate uses `other`"),
     ("tools/bazel/rust.bzl", 'VERSION = "0.9"\n', "not the version in Cargo.toml, 1.0"),
     ("MODULE.bazel", '    version = "0.9",\n', "not the version in Cargo.toml, 1.0"),
     ("deploy/helm/x/Chart.yaml", "version: 0.9\n", "not the version in Cargo.toml, 1.0"),

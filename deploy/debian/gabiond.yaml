@@ -1,4 +1,4 @@
-# gabiond's configuration. Every setting: /usr/share/doc/gabiond/operating.md.
+# gabiond's configuration. Every setting: /usr/share/doc/gabiond/reference/configuration.md.
 # After a change: gabiond check /etc/gabion/gabiond.yaml && systemctl reload gabiond
 
 # Where Envoy asks. Without TLS, keep it on a network that only Envoy reaches.

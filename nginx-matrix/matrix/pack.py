@@ -40,7 +40,7 @@ or newer.
    the right one.
 
 `tools/install-module` of the sources does all that, and takes it back when `nginx -t` fails.
-What to write next: docs/nginx.md. What it is made of: sbom.cdx.json (CycloneDX).
+What to write next: docs/guides/nginx.md. What it is made of: sbom.cdx.json (CycloneDX).
 """
 
 
@@ -136,7 +136,9 @@ def deb(row, module, folder):
         made.mkdir(parents=True)
     shutil.copyfile(module.path, modules / NAME)
     shutil.copyfile(ROOT / "LICENSE", doc / "copyright")
-    shutil.copyfile(ROOT / "docs" / "nginx.md", doc / "nginx.md")
+    for page in ("guides/nginx.md", "reference/directives.md", "reference/rules.md",
+                 "operations/troubleshooting.md"):
+        shutil.copyfile(ROOT / "docs" / page, doc / page.split("/")[1])
     (available / "mod-http-gabion.conf").write_text(f"load_module modules/{NAME};\n",
                                                     encoding="utf-8")
     sizes = sum(path.stat().st_size for path in root.rglob("*") if path.is_file())

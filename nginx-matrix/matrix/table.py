@@ -1,6 +1,6 @@
 """What became of each row: the records of real runs, and the table made from them.
 
-Owns: the records in the cache and docs/matrix.md. Promises: a cell is filled only from the record
+Owns: the records in the cache and PAGE. Promises: a cell is filled only from the record
 of a run. Never: runs anything.
 """
 
@@ -11,7 +11,7 @@ import platform
 from . import fetch
 from .rows import ROOT
 
-PAGE = ROOT / "docs" / "matrix.md"
+PAGE = ROOT / "docs" / "reference" / "nginx-versions.md"
 START, END = "<!-- table: written by tools/matrix -->", "<!-- end of the table -->"
 
 
@@ -78,7 +78,7 @@ def show(rows):
 
 
 def write(rows):
-    """Renews the table in docs/matrix.md; returns whether it changed."""
+    """Renews the table in PAGE; returns whether it changed."""
     text = PAGE.read_text(encoding="utf-8")
     before, _, rest = text.partition(START)
     _, _, after = rest.partition(END)

@@ -185,7 +185,7 @@ fn text<'n>(node: &'n Node, key: &str) -> &'n str {
 fn the_alerts_ask_for_what_is_exported_and_the_manual_helps_with_each() {
     let exported = exported();
     let alerts = yaml::parse("alerts.yaml", &file("deploy/grafana/alerts.yaml")).unwrap();
-    let manual = file("docs/operating.md");
+    let manual = file("docs/operations/monitoring.md");
     let groups = alerts.get("groups").and_then(Node::as_list).unwrap();
     let rules = groups[0].get("rules").and_then(Node::as_list).unwrap();
     assert!(rules.len() > 15);

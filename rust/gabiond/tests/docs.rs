@@ -12,8 +12,8 @@ const RULES: &str = "flags: {on: }\nlimits:\n- {name: ip, domain: edge, rate: 3r
     descriptors: [{key: ip}], \
                      metric_values: [ip]}\n";
 
-fn manual() -> String {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operating.md");
+fn page(name: &str) -> String {
+    let path = format!("{}/../../docs/{name}", env!("CARGO_MANIFEST_DIR"));
     std::fs::read_to_string(path).unwrap()
 }
 
@@ -37,7 +37,7 @@ fn every_name_of_the_snapshot_is_in_the_manual() {
     ];
     introduce(&[&members[0], &members[1]]);
     let snapshot = members[0].snapshot();
-    let manual = manual();
+    let manual = page("reference/status.md") + &page("operations/troubleshooting.md");
     for part in ["fail_open", "table", "decisions"] {
         let mut names = Vec::new();
         keys(&snapshot[part], &mut names);
@@ -66,7 +66,7 @@ fn every_name_of_the_snapshot_is_in_the_manual() {
 
 /// The rows of the manual's table of metrics: name and labels.
 fn documented_metrics() -> Vec<(String, Vec<String>)> {
-    let manual = manual();
+    let manual = page("reference/metrics.md");
     let rows = manual.lines().filter(|line| {
         ["| `gabion_", "| `process_"]
             .iter()

@@ -6,14 +6,21 @@
 mod common;
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use common::{gabiond, http, http_get, signal, text, until, Member, Scratch};
 use rcgen::{generate_simple_self_signed, CertifiedKey};
 
-const DOCUMENTS: [&str; 3] = ["operating.md", "reference-service.md", "envoy.md"];
+/// Directories under `docs` whose pages are all run, except for those in `NOT_RUN`.
+const DIRECTORIES: [&str; 4] = ["guides", "reference", "operations", "design"];
+/// Pages whose commands need nginx or Kubernetes; their own suites check them.
+const NOT_RUN: [&str; 3] = [
+    "guides/nginx.md",
+    "guides/kubernetes.md",
+    "reference/nginx-versions.md",
+];
 /// What commands begin with, where they stand in a line of text.
 const STARTS: [&str; 9] = [
     "gabiond ",
@@ -38,6 +45,7 @@ const COMMANDS: [&str; 7] = [
 ];
 const RULES: &str = "limits:
 - {name: ip, domain: edge, rate: 100r/m, descriptors: [{key: ip}], if_flag: some}
+- {name: per_tenant, domain: edge, rate: 100r/h, descriptors: [{key: tenant}]}
 flags: {some: {default: on}}
 json_bind: 127.0.0.1:0
 ";
@@ -52,6 +60,21 @@ fn root() -> PathBuf {
 
 fn document(name: &str) -> String {
     std::fs::read_to_string(root().join("docs").join(name)).unwrap()
+}
+
+/// The pages to run, relative to `docs`.
+fn documents() -> BTreeSet<String> {
+    let mut names = BTreeSet::from(["performance.md".to_owned()]);
+    for directory in DIRECTORIES {
+        for entry in std::fs::read_dir(root().join("docs").join(directory)).unwrap() {
+            let name = entry.unwrap().file_name();
+            names.insert(format!("{directory}/{}", name.to_str().unwrap()));
+        }
+    }
+    for name in NOT_RUN {
+        assert!(names.remove(name), "{name} does not exist");
+    }
+    names
 }
 
 /// A fenced block: its language and its lines.
@@ -91,14 +114,11 @@ fn commands(document: &str) -> BTreeSet<String> {
             "" | "sh" | "bash" => {
                 found.extend(lines.replace("\\\n", "").lines().map(str::to_owned))
             }
-            "yaml" | "text" => {}
+            "yaml" | "text" | "nginx" => {}
             other => panic!("a block of {other}: say here what becomes of it"),
         }
     }
-    let is_command = |span: &&str| {
-        let starts = STARTS.iter().any(|start| span.starts_with(start));
-        starts && !span.starts_with("gabiond ... ") // a log line
-    };
+    let is_command = |span: &&str| STARTS.iter().any(|start| span.starts_with(start));
     found.extend(spans(&text).filter(is_command).map(str::to_owned));
     found.retain(|command| !command.trim().is_empty());
     found
@@ -170,6 +190,7 @@ impl World {
     fn word(&self, word: &str) -> String {
         match word {
             "CONFIG.yaml" | "OLD.yaml" | "FILE.toml" => self.path(word),
+            "gabiond.yaml" => self.path("CONFIG.yaml"),
             "DIR" | "/srv/runtime_data/current/ratelimit/config" => self.path("ratelimit/config"),
             "FILE" => self.path("ports.json"),
             "FOLDER" => self.path("man"),
@@ -195,9 +216,6 @@ impl World {
             .map(|w| self.word(w))
             .collect();
         let first = words[0].clone();
-        if form.starts_with("gabiond check FILE ") {
-            words[1] = self.path("CONFIG.yaml");
-        }
         if words
             .iter()
             .any(|word| word == "--help" || word == "--version")
@@ -289,7 +307,7 @@ impl World {
             ("override:UNIT", "override:minute"),
             ("requests=N", "requests=3"),
             ("domain=D", "domain=edge"),
-            ("entry=KEY=VALUE", "entry=ip=1.2.3.4"),
+            ("KEY=VALUE", "ip=1.2.3.4"),
         ]
         .iter()
         .fold(path.to_owned(), |path, (from, to)| path.replace(from, to));
@@ -328,12 +346,16 @@ impl World {
                 let known = self.shell(&format!("{command} && complete -p gabiond"));
                 assert!(known.contains("gabiond"), "{known}");
             }
-            "openssl" if Command::new("openssl").arg("version").output().is_err() => {
+            "openssl" | "(umask" if Command::new("openssl").arg("version").output().is_err() => {
                 println!("not run, as openssl is not here: {command}");
             }
             "openssl" => {
                 let bytes: usize = command.rsplit(' ').next().unwrap().parse().unwrap();
                 assert_eq!(self.shell(command).trim().len(), 2 * bytes, "{command}");
+            }
+            "mkdir" | "(umask" => {
+                assert!(command.contains(" /etc/gabion"), "{command}");
+                self.shell(&command.replace("/etc/gabion", &self.path("")));
             }
             "systemctl" => {
                 assert_eq!(command, "systemctl reload gabiond");
@@ -354,20 +376,22 @@ impl World {
 #[test]
 fn every_command_of_the_documents_does_what_it_says() {
     let world = World::new();
-    for name in DOCUMENTS {
-        let all = commands(&document(name));
-        assert!(name == "envoy.md" || all.len() > 3, "{name}: {all:?}");
-        for command in all {
-            println!("{name}: {command}");
-            world.run(&command);
+    let mut seen = BTreeSet::new();
+    for name in documents() {
+        for command in commands(&document(&name)) {
+            if seen.insert(command.clone()) {
+                println!("{name}: {command}");
+                world.run(&command);
+            }
         }
     }
-    let guide = commands(&document("operating.md"));
+    assert!(seen.len() >= 45, "{seen:?}");
+    let guide = commands(&document("reference/cli.md"));
     for command in COMMANDS {
         let shown = guide
             .iter()
             .any(|line| line.starts_with(&format!("gabiond {command}")));
-        assert!(shown, "operating.md does not show gabiond {command}");
+        assert!(shown, "reference/cli.md does not show gabiond {command}");
     }
 }
 
@@ -383,8 +407,8 @@ fn every_option_of_the_documents_is_known_to_the_binary() {
     }
     // The guide names those of the benchmarks as well; the script begins with its synopsis.
     known += &std::fs::read_to_string(root().join("tools/bench")).unwrap();
-    for name in ["operating.md", "reference-service.md"] {
-        let (_, text) = blocks(&document(name));
+    for name in documents() {
+        let (_, text) = blocks(&document(&name));
         for span in spans(&text).filter(|span| span.starts_with("--")) {
             let option = span.split([' ', '=']).next().unwrap();
             let is_known =
@@ -418,10 +442,10 @@ fn files(scratch: &Scratch) -> Vec<(&'static str, String)> {
 /// YAML that is another program's, by its first word.
 const NOT_OURS: [&str; 5] = [
     "apiVersion:",
-    "scrape_configs:",
+    "http_filters:",
     "load_assignment:",
     "transport_socket:",
-    "rule:",
+    "typed_per_filter_config:",
 ];
 
 #[test]
@@ -429,8 +453,10 @@ fn every_configuration_of_the_documents_is_served() {
     let scratch = Scratch::new();
     let files = files(&scratch);
     let mut served = 0;
-    for name in DOCUMENTS {
-        for (language, yaml) in blocks(&document(name)).0 {
+    let peers = ["10.0.0.7:7946", "10.0.0.8:7946"];
+    let peers = peers.map(|address| (address, UdpSocket::bind("127.0.0.1:0").unwrap()));
+    for name in documents().into_iter().chain(["../README.md".to_owned()]) {
+        for (language, yaml) in blocks(&document(&name)).0 {
             let first = yaml.trim_start().split([' ', '\n']).next().unwrap();
             if language != "yaml" || NOT_OURS.contains(&first) {
                 continue;
@@ -447,6 +473,9 @@ fn every_configuration_of_the_documents_is_served() {
             for (path, here) in &files {
                 config = config.replace(path, here);
             }
+            for (address, socket) in &peers {
+                config = config.replace(address, &socket.local_addr().unwrap().to_string());
+            }
             config = config.replace("bind: 0.0.0.0:7946", "bind: 127.0.0.1:0");
             assert!(
                 !config.contains("/etc/"),
@@ -459,7 +488,7 @@ fn every_configuration_of_the_documents_is_served() {
             served += 1;
         }
     }
-    assert!(served >= 5, "{served}");
+    assert!(served >= 9, "{served}");
 }
 
 #[test]

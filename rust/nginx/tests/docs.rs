@@ -1,4 +1,4 @@
-//! docs/nginx.md says of every directive what the code says, and its runbook quotes real lines.
+//! Checks the directive reference and the troubleshooting page against the code.
 #![forbid(unsafe_code)]
 
 use std::collections::BTreeMap;
@@ -11,25 +11,38 @@ use gabion_nginx::limits;
 use gabion_nginx::settings::{self, Settings};
 use gabion_rule::Place;
 
+const DIRECTIVES: &str = "reference/directives.md";
+const ANY_LEVEL: &str = "http, server, location";
 /// The two directives that nginx's table of commands adds to those of `http` and of a level.
-const OWN: [(&str, &str); 2] = [("gabion_reject_body", "H S L"), ("gabion_status", "L")];
+const OWN: [(&str, &str); 2] = [
+    ("gabion_reject_body", ANY_LEVEL),
+    ("gabion_status", "location"),
+];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-fn guide() -> String {
-    fs::read_to_string(root().join("docs/nginx.md")).expect("the guide")
+fn page(name: &str) -> String {
+    fs::read_to_string(root().join("docs").join(name)).expect(name)
 }
 
-/// Cells of the rows of a section's table, without backticks.
-fn rows(section: &str) -> Vec<Vec<String>> {
-    let guide = guide();
-    let (_, rest) = guide
-        .split_once(&format!("\n## {section}\n"))
-        .expect(section);
-    let end = rest.find("\n## ").unwrap_or(rest.len());
-    let lines = rest[..end].lines().filter(|line| line.starts_with('|'));
+/// The text between a heading and the next one.
+fn section(name: &str, heading: &str) -> String {
+    let page = page(name);
+    let (_, rest) = page.split_once(&format!("# {heading}\n")).expect(heading);
+    rest[..rest.find("\n#").unwrap_or(rest.len())].to_owned()
+}
+
+/// The code spans of a text.
+fn spans(text: &str) -> impl Iterator<Item = &str> {
+    text.split('`').skip(1).step_by(2)
+}
+
+/// The cells of each row of a section's table.
+fn rows(name: &str, heading: &str) -> Vec<Vec<String>> {
+    let section = section(name, heading);
+    let lines = section.lines().filter(|line| line.starts_with('|'));
     lines
         .skip(2) // the head
         .map(|line| {
@@ -48,18 +61,41 @@ struct Row {
     contexts: String,
 }
 
+/// Syntax, default and context of each directive, however the page presents it.
+fn entries() -> Vec<[String; 3]> {
+    let page = page(DIRECTIVES);
+    let mut entries = Vec::new();
+    for block in page.split("```text\n").skip(1) {
+        let mut lines = block.lines();
+        entries.push(["Syntax:", "Default:", "Context:"].map(|label| {
+            let value = lines.next().and_then(|line| line.strip_prefix(label));
+            value.expect(label).trim_matches([' ', ';', '—']).to_owned()
+        }));
+    }
+    for cells in rows(DIRECTIVES, "Cluster and storage") {
+        entries.push([0, 1, 2].map(|column| cells[column].clone()));
+    }
+    for name in spans(&section(DIRECTIVES, "Ignored directives")) {
+        entries.push([format!("{name} VALUE"), String::new(), "http".to_owned()]);
+    }
+    entries
+}
+
+fn runbook() -> Vec<Vec<String>> {
+    ["Gossip log lines", "nginx log lines", "Discovery errors"]
+        .map(|heading| rows("operations/troubleshooting.md", heading))
+        .concat()
+}
+
 fn reference() -> BTreeMap<String, Row> {
     let mut all = BTreeMap::new();
-    for cells in rows("Directives") {
-        let [syntax, default, contexts, _] = &cells[..] else {
-            panic!("four cells: {cells:?}");
-        };
+    for [syntax, default, contexts] in entries() {
         let syntax = syntax.trim_matches('`');
         let (name, words) = syntax.split_once(' ').expect("a directive with its words");
         let row = Row {
             words: words.to_owned(),
             default: default.trim_matches('`').to_owned(),
-            contexts: contexts.clone(),
+            contexts,
         };
         assert!(
             all.insert(name.to_owned(), row).is_none(),
@@ -72,8 +108,8 @@ fn reference() -> BTreeMap<String, Row> {
 #[test]
 fn the_reference_has_every_directive_with_its_contexts_and_no_other() {
     let mut known: BTreeMap<&str, &str> = BTreeMap::from(OWN);
-    known.extend(settings::DIRECTIVES.map(|name| (name, "H")));
-    known.extend(level::DIRECTIVES.map(|name| (name, "H S L")));
+    known.extend(settings::DIRECTIVES.map(|name| (name, "http")));
+    known.extend(level::DIRECTIVES.map(|name| (name, ANY_LEVEL)));
     let reference = reference();
     for (name, contexts) in &known {
         let row = reference
@@ -185,11 +221,7 @@ fn the_defaults_of_the_reference_are_those_of_the_code() {
 
 #[test]
 fn every_setting_of_a_rule_stands_in_the_guide() {
-    let guide = guide();
-    let (_, words) = guide
-        .split_once("Words of `gabion_limit_rule`")
-        .expect("the words");
-    let words = &words[..words.find("\n\n").expect("its end")];
+    let words = section(DIRECTIVES, "gabion_limit_rule");
     for setting in gabion_nginx::words::SETTINGS {
         let written =
             words.contains(&format!("`{setting}`")) || words.contains(&format!("`{setting}="));
@@ -230,12 +262,11 @@ fn every_line_of_the_runbook_is_one_that_the_code_writes() {
         "rust/table/src",
         "rust/discovery/src",
     ]);
-    let runbook = rows("Runbook");
+    let runbook = runbook();
     assert!(runbook.len() > 10, "{runbook:?}");
     for cells in runbook {
         // The parts in backticks; names in quotes and what follows a blank are filled in.
-        let quoted = cells[0].split('`').skip(1).step_by(2);
-        for part in quoted {
+        for part in spans(&cells[0]) {
             let fixed = part.split('"').next().unwrap_or(part).trim();
             assert!(sources.contains(fixed), "no such line: {part}");
         }
@@ -244,7 +275,7 @@ fn every_line_of_the_runbook_is_one_that_the_code_writes() {
 
 #[test]
 fn every_warning_of_a_request_and_of_gossip_stands_in_the_runbook() {
-    let runbook: String = rows("Runbook")
+    let runbook: String = runbook()
         .into_iter()
         .map(|cells| cells[0].clone())
         .collect();

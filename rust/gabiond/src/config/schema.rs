@@ -202,7 +202,10 @@ mod tests {
 
     #[test]
     fn the_manual_names_every_setting() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operating.md");
+        let path = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../docs/reference/configuration.md"
+        );
         let manual = std::fs::read_to_string(path).expect("the manual is part of the tree");
         for (section, keys) in SECTIONS {
             for key in keys {

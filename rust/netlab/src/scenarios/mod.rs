@@ -191,13 +191,16 @@ mod tests {
 
     #[test]
     fn names_are_distinct_and_in_the_document() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/netlab.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/dev/netlab.md");
         let document = std::fs::read_to_string(path).unwrap();
         let mut names = BTreeSet::new();
         for scenario in ALL {
             assert!(names.insert(scenario.name), "{} twice", scenario.name);
             let row = format!("| `{}` |", scenario.name);
-            assert!(document.contains(&row), "{row} is not in docs/netlab.md");
+            assert!(
+                document.contains(&row),
+                "{row} is not in docs/dev/netlab.md"
+            );
         }
     }
 }

@@ -1,16 +1,30 @@
-//! The configurations of docs/nginx.md: nginx takes each of them, and they do what they promise.
+//! The configurations of the manual: nginx takes each of them, and they do what they promise.
 
 use std::path::Path;
 
 use crate::server::{check_in, module, tcp_port, whole_file_check, Folder, Nginx};
 
-fn blocks() -> Vec<String> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/nginx.md");
-    let guide = std::fs::read_to_string(path).expect("the guide");
-    let parts = guide.split("```nginx\n").skip(1);
+/// Pages with nginx examples, relative to `docs`.
+const PAGES: [&str; 5] = [
+    "guides/nginx.md",
+    "guides/migrate-limit-req.md",
+    "guides/policies.md",
+    "operations/security.md",
+    "operations/tenants.md",
+];
+
+fn blocks_of(page: &str, language: &str) -> Vec<String> {
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs");
+    let text = std::fs::read_to_string(docs.join(page)).expect(page);
+    let fence = format!("```{language}\n");
+    let parts = text.split(&fence).skip(1);
     parts
         .map(|part| part.split("```").next().unwrap_or_default().to_owned())
         .collect()
+}
+
+fn blocks() -> Vec<String> {
+    PAGES.map(|page| blocks_of(page, "nginx")).concat()
 }
 
 /// The block about this.
@@ -27,6 +41,7 @@ fn block(mark: &str) -> String {
 fn as_http(block: &str) -> String {
     let mut http = block
         .replace("/var/log/nginx/limits.log", "DIR/limits.log")
+        .replace("/etc/gabion", "DIR")
         .replace("0.0.0.0:7946", "127.0.0.1:0")
         .replace("server {", "server { listen 127.0.0.1:PORT; root DIR/html;");
     if !http.contains("gabion_limit_zone") {
@@ -42,7 +57,10 @@ fn as_http(block: &str) -> String {
 #[test]
 fn nginx_takes_every_configuration_of_the_guide() {
     let (folder, blocks) = (Folder::new(), blocks());
-    assert!(blocks.len() >= 10, "{}", blocks.len());
+    assert!(blocks.len() >= 15, "{}", blocks.len());
+    folder.write("policy.yaml", &blocks_of("guides/policies.md", "yaml")[0]);
+    folder.write("gossip.keys", &format!("1:{}\n", "ab".repeat(32)));
+    folder.write("counters.secret", &"0123456789abcdef".repeat(2));
     for block in blocks {
         let (taken, said) = match block.contains("load_module") {
             true => {
@@ -50,7 +68,7 @@ fn nginx_takes_every_configuration_of_the_guide() {
                 let file = block
                     .replace("modules/ngx_http_gabion_module.so", &module)
                     .replace("listen 80", &format!("listen 127.0.0.1:{}", tcp_port()))
-                    .replace("/var/www", "/");
+                    .replace("/var/www/html", "/");
                 whole_file_check(&folder, &file)
             }
             false => check_in(&folder, &as_http(&block)),
@@ -102,6 +120,21 @@ fn an_ipv6_client_has_one_counter_for_its_64_however_it_is_written() {
         200,
         "line breaks in the network"
     );
+}
+
+#[test]
+fn ipv4_mapped_clients_are_counted_by_their_ipv4_address() {
+    let nginx = with_addresses("net64");
+    assert!((0..300).any(|_| from(&nginx, "::ffff:192.0.2.1", "") == 429));
+    assert_eq!(from(&nginx, "192.0.2.1", ""), 429);
+    assert_eq!(from(&nginx, "::ffff:192.0.2.2", ""), 200);
+}
+
+#[test]
+fn an_exempted_tenant_is_unblocked_and_others_are_not() {
+    let nginx = with_addresses("$exempt_tenant");
+    assert!((0..300).any(|_| from(&nginx, "192.0.2.1", "X-Tenant: other\r\n") == 429));
+    assert!((0..300).all(|_| from(&nginx, "192.0.2.1", "X-Tenant: acme\r\n") == 200));
 }
 
 #[test]
