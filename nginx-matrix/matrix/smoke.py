@@ -72,10 +72,11 @@ def run(row, server, module, tests, log):
         env["GABION_LUA"] = str(server.libc)
     elif row.smoke:
         raise row.fail("its Lua module is not among its packages", "add it to `packages`")
+    skipped = ["--skip", ONLY_DEBUG] + ([] if "GABION_LUA" in env else ["--skip", "lua::"])
     fetch.say(f"{row.name}: running the behaviour tests (log {log})")
     start = time.monotonic()
     with open(log, "w", encoding="utf-8") as out:
-        done = subprocess.run([tests.program, *row.smoke, "--skip", ONLY_DEBUG],
+        done = subprocess.run([tests.program, *row.smoke, *skipped],
                               cwd=ROOT / "rust/nginx", env=env, stdin=subprocess.DEVNULL,
                               stdout=out, stderr=subprocess.STDOUT, check=False)
     text = Path(log).read_text(encoding="utf-8", errors="replace")

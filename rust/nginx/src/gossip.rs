@@ -393,7 +393,7 @@ mod tests {
             }
             let posted = zone.board().read(zone.head());
             let again = matches!(posted, Posted::Text(text) if text.contains("\"session\":10"));
-            if again || began.elapsed() > Duration::from_secs(20) {
+            if again || began.elapsed() > Duration::from_secs(90) {
                 stop.ask();
             }
             false

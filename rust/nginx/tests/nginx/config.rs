@@ -1,7 +1,6 @@
 //! What nginx takes, and which builds of it the module refuses.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
 use crate::server::{check, check_preloading, check_with, library, nginx_binary, Folder, Nginx};
@@ -73,22 +72,39 @@ fn case_35_another_build_of_the_same_version_is_refused() {
         .enumerate()
         .filter_map(|(at, window)| (window == from).then_some(at))
         .collect();
+    let disguise = if places.is_empty() {
+        "debian12"
+    } else {
+        "nginx"
+    };
     if places.is_empty() {
-        eprintln!("NOT TESTED: a disguise of Debian's nginx; this server is not Debian's");
-        return;
+        // Any other build is disguised as Debian's.
+        let label = b"configure arguments:";
+        let at = binary
+            .windows(label.len())
+            .position(|window| window == label);
+        binary[at.unwrap() + label.len()..][..from.len()].copy_from_slice(from);
     }
     for at in places {
         binary[at..at + to.len()].copy_from_slice(to);
     }
     let folder = Folder::new();
-    let path = folder.0.join("nginx-as-released");
-    fs::write(&path, binary).unwrap();
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+    let (bytes, path) = (folder.0.join("bytes"), folder.0.join("nginx-disguised"));
+    fs::write(&bytes, binary).unwrap();
+    // Another process writes the executable: a concurrent fork could keep it open for writing.
+    assert!(Command::new("install")
+        .args([&bytes, &path])
+        .status()
+        .unwrap()
+        .success());
     let (taken, said) = check_with(&path, &server("gabion_limit a;"));
     // Only in 1.22.1 do Debian's structures differ from those of the release.
     if version() == "1.22.1" {
         assert!(!taken, "{said}");
-        assert!(said.contains("take the artefact named nginx"), "{said}");
+        assert!(
+            said.contains(&format!("take the artefact named {disguise}")),
+            "{said}"
+        );
     } else {
         assert!(taken, "{said}");
     }

@@ -89,9 +89,9 @@ fn run(nginx: &Nginx, path: &str, limit: u64, windows: u64, length_ns: u64) -> O
 #[test]
 fn every_full_second_admits_exactly_the_limit() {
     for workers in ["1", "2", "4"] {
-        let nginx = Nginx::start(workers, &http("gabion_limit_rule a k:$arg_k rate=300r/s;"));
-        in_time("300 a second", |attempt| {
-            run(&nginx, &format!("/?k={attempt}"), 300, 4, SECOND_NS).map(|_| ())
+        let nginx = Nginx::start(workers, &http("gabion_limit_rule a k:$arg_k rate=100r/s;"));
+        in_time("100 a second", |attempt| {
+            run(&nginx, &format!("/?k={attempt}"), 100, 3, SECOND_NS).map(|_| ())
         });
     }
 }

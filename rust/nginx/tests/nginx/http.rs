@@ -2,10 +2,8 @@
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
-use std::time::Duration;
 
-/// Longest wait for any byte.
-const PATIENCE: Duration = Duration::from_secs(20);
+use crate::server::PATIENCE;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Response {
@@ -65,8 +63,8 @@ impl Connection {
     }
 
     /// Sends these bytes as they are.
-    pub(crate) fn send_raw(&mut self, text: &str) -> std::io::Result<()> {
-        self.reader.get_mut().write_all(text.as_bytes())
+    pub(crate) fn send_raw(&mut self, bytes: &(impl AsRef<[u8]> + ?Sized)) -> std::io::Result<()> {
+        self.reader.get_mut().write_all(bytes.as_ref())
     }
 
     /// An answer up to its body.

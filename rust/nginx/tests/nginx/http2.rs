@@ -5,7 +5,8 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::time::Duration;
+
+use crate::server::PATIENCE;
 
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
@@ -20,9 +21,7 @@ pub(crate) struct Http2 {
 impl Http2 {
     pub(crate) fn open(port: u16) -> Http2 {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("nginx listens");
-        stream
-            .set_read_timeout(Some(Duration::from_secs(20)))
-            .expect("a timeout");
+        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
         stream
             .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
             .expect("sent");
@@ -47,7 +46,7 @@ impl Http2 {
             for (index, value) in [(4, *path), (1, "localhost")] {
                 // Literals without indexing, of the names :path and :authority.
                 block.push(index);
-                block.push(u8::try_from(value.len()).expect("less than 127 bytes"));
+                push_length(&mut block, value.len());
                 block.extend(value.as_bytes());
             }
             self.frame(HEADERS, END_STREAM_AND_HEADERS, id(at), &block);
@@ -69,6 +68,19 @@ impl Http2 {
         }
         statuses
     }
+}
+
+/// An HPACK integer with a 7-bit prefix (RFC 7541, 5.1).
+fn push_length(block: &mut Vec<u8>, length: usize) {
+    block.push(length.min(127).to_le_bytes()[0]);
+    let Some(mut rest) = length.checked_sub(127) else {
+        return;
+    };
+    while rest >= 128 {
+        block.push(rest.to_le_bytes()[0] | 128);
+        rest >>= 7;
+    }
+    block.push(rest.to_le_bytes()[0]);
 }
 
 fn status(block: &[u8]) -> u16 {

@@ -137,14 +137,13 @@ fn instances_find_each_other_by_endpoint_slices_on_the_drivers_thread() {
     wait_for("peers", || {
         one.log().contains("peer up") && two.log().contains("peer up")
     });
-    assert_eq!(one.statuses("/?k=x", 100), [200; 100]);
-    wait_for("the counts at the other", || two.get("/?k=x").status == 429);
+    assert_eq!(one.statuses("/?k=x", 60), [200; 60]);
+    two.wait_for_remaining("/?k=x", 40);
     for nginx in [&one, &two] {
         wait_for("the state", || source(nginx)["peers"] == 1);
         assert_eq!(source(nginx)["source"], "kubernetes");
-        let metrics = nginx.get("/metrics").body;
         let line = r#"gabion_discovery_peers{source="kubernetes"} 1"#;
-        assert!(metrics.contains(line), "{metrics}");
+        wait_for(line, || nginx.get("/metrics").body.contains(line));
         // The workers have no environment, and tokio no threads of its own.
         let leader = nginx.state()["gossip"]["leader_pid"]
             .as_u64()

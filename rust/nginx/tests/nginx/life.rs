@@ -1,6 +1,5 @@
 //! Reloads, crashes, upgrades: counters live on.
 
-use std::io::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::http::Connection;
@@ -143,8 +142,7 @@ fn case_34_an_upgrade_in_place_serves_on() {
 fn old_workers_end_in_time_though_a_client_is_slow() {
     let rule = "gabion_limit_rule a k:$server_port rate=10r/w;";
     let nginx = Nginx::start("1", &with("1m", rule));
-    let mut slow = std::net::TcpStream::connect(("127.0.0.1", nginx.port)).unwrap();
-    slow.write_all(b"GET / HTTP/1.1\r\nHost: x\r\n").unwrap();
+    let slow = nginx.slow_client("/");
     let old = nginx.workers();
     nginx.signal(nginx.master_pid(), "HUP");
     wait_for("the new worker", || {

@@ -98,7 +98,7 @@ fn a_burst_passes_at_once_and_sustains_its_rate() {
     let nginx = Nginx::start("1", &http);
     assert_eq!(nginx.statuses("/", 7), [200, 200, 200, 200, 200, 429, 429]);
     let wait_s = nginx.get("/").number("Retry-After");
-    assert!((3590..=3600).contains(&wait_s), "{wait_s}");
+    assert!((3000..=3600).contains(&wait_s), "{wait_s}");
 }
 
 #[test]

@@ -7,20 +7,10 @@ use std::path::PathBuf;
 
 use crate::server::{Around, Folder, Nginx};
 
-/// The folder, or `None` with a loud reason.
-fn lua() -> Option<PathBuf> {
-    let folder = std::env::var_os("GABION_LUA").map(PathBuf::from)?;
-    let there = folder.join("usr/lib/nginx/modules/ngx_http_lua_module.so");
-    assert!(there.is_file(), "{} is missing", there.display());
-    Some(folder)
-}
-
 #[test]
 fn lua_and_limits_work_side_by_side() {
-    let Some(lua) = lua() else {
-        eprintln!("NOT TESTED: Lua beside the module; GABION_LUA is not set");
-        return;
-    };
+    let lua = std::env::var_os("GABION_LUA").map(PathBuf::from);
+    let lua = lua.expect("GABION_LUA is not set: run tools/nginx-module test, or --skip lua::");
     let modules = lua.join("usr/lib/nginx/modules");
     let load = |name: &str| format!("load_module {}/{name}_module.so; ", modules.display());
     let more = load("ndk_http") + &load("ngx_http_lua");

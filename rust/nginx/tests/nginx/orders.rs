@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake};
-use std::time::Duration;
 
 use gabion_discovery::StaticPeers;
 use gabion_driver::{
@@ -15,7 +14,7 @@ use gabion_rule::{flag_name, limiter_name, CounterIdentity, Share};
 use gabion_table::{SubSpec, Table};
 use gabion_wire::KeyRing;
 
-use crate::server::{udp_port, wait_for, Folder, Nginx};
+use crate::server::{udp_port, wait_for, Folder, Nginx, PATIENCE};
 
 const KEY: &str = "1:000102030405060708090a0b0c0d0e0f";
 
@@ -112,7 +111,7 @@ fn a_reset_and_a_flag_reach_nginx_and_outlive_a_reload_without_peers() {
     wait_for("the flag", || nginx.get("/?j=y").status == 429);
     assert_eq!(admitted(&nginx, "/?j=z"), 2);
     // Nobody is there to tell the next workers: the zone is.
-    assert!(operator.shutdown(Duration::from_secs(5)));
+    assert!(operator.shutdown(PATIENCE));
     nginx.reload(&config(own, other));
     assert_eq!(
         admitted(&nginx, "/?k=x"),

@@ -2,15 +2,16 @@
 
 use std::process::{Child, Command, Stdio};
 
-use serde_json::Value;
+use serde_json::{json, Value};
 
-use crate::http::get_with;
+use crate::http::{get_with, Connection};
 use crate::server::{program, wait_for, Folder};
 
 pub(crate) struct Gabiond {
     child: Child,
     pub(crate) folder: Folder,
     admin: u16,
+    json: u16,
 }
 
 impl Gabiond {
@@ -20,7 +21,8 @@ impl Gabiond {
         let yaml = folder.write(
             "gabiond.yaml",
             &format!(
-                "envoy_bind: 127.0.0.1:0\nadmin_bind: 127.0.0.1:0\nlimits:\n{limits}\
+                "envoy_bind: 127.0.0.1:0\nadmin_bind: 127.0.0.1:0\njson_bind: 127.0.0.1:0\n\
+                 limits:\n{limits}\
                  gossip: {{bind: '127.0.0.1:{own}', cluster_id: test}}\n\
                  discovery: {{static: ['127.0.0.1:{peer}']}}\n"
             ),
@@ -45,14 +47,41 @@ impl Gabiond {
             child,
             folder,
             admin: 0,
+            json: 0,
         };
         wait_for("gabiond", || ports.is_file());
         let text = std::fs::read_to_string(&ports).expect("its ports");
         let bound: Value = serde_json::from_str(&text).expect("JSON");
-        let admin = bound["admin"].as_str().expect("an address");
-        let (_, port) = admin.rsplit_once(':').expect("a port");
-        gabiond.admin = port.parse().expect("a number");
+        [gabiond.admin, gabiond.json] = ["admin", "json"].map(|name| {
+            let address = bound[name].as_str().expect("an address");
+            address
+                .parse::<std::net::SocketAddr>()
+                .expect("an address")
+                .port()
+        });
         gabiond
+    }
+
+    /// Charges one hit in the domain `edge`; returns the HTTP status and the hits that remain.
+    pub(crate) fn hit(&self, entries: &[(&str, &str)]) -> (u16, u64) {
+        let entries = entries
+            .iter()
+            .map(|(key, value)| json!({"key": key, "value": value}));
+        let descriptor = json!({"entries": entries.collect::<Value>()});
+        let body = json!({"domain": "edge", "descriptors": [descriptor]}).to_string();
+        let length = body.len();
+        let request =
+            format!("POST /json HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\n\r\n{body}");
+        let mut connection = Connection::open(self.json).expect("gabiond listens");
+        connection.send_raw(&request).expect("sent");
+        let response = connection.receive().expect("a response");
+        let answer: Value = serde_json::from_str(&response.body).expect("JSON");
+        (
+            response.status,
+            answer["statuses"][0]["limitRemaining"]
+                .as_u64()
+                .unwrap_or(0),
+        )
     }
 
     pub(crate) fn snapshot(&self) -> Value {

@@ -76,11 +76,14 @@ fn under_load(nginx: &Nginx, asked: &AtomicU64, mut done: impl FnMut()) {
         for client in 0..4 {
             let load = &load;
             scope.spawn(move || {
-                while load.goes_on() {
+                loop {
                     // A connection each: nginx closes idle ones at a reload, as it may.
                     let path = format!("/?c={client}");
                     assert_eq!(nginx.get(&path).status, 200);
                     asked.fetch_add(1, Ordering::Relaxed);
+                    if !load.goes_on() {
+                        break;
+                    }
                 }
             });
         }
@@ -94,7 +97,11 @@ fn reload_under_load(nginx: &Nginx, http: &str, threads: usize, (first, all): (u
     let asked = AtomicU64::new(0);
     let reloads = |count| {
         under_load(nginx, &asked, || {
-            (0..count).for_each(|_| nginx.reload(http))
+            for _ in 0..count {
+                let before = asked.load(Ordering::Relaxed);
+                nginx.reload(http);
+                wait_for("requests", || asked.load(Ordering::Relaxed) > before + 1);
+            }
         })
     };
     reloads(first);

@@ -7,10 +7,10 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::http::{get_with, Response};
+use crate::http::{get_with, Connection, Response};
 
 /// Longest wait for anything that must happen.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
 
 static NUMBER: AtomicU32 = AtomicU32::new(0);
 
@@ -69,6 +69,20 @@ pub(crate) fn wait_for(what: &str, mut is: impl FnMut() -> bool) {
         assert!(Instant::now() < until, "waited in vain for: {what}");
         std::thread::sleep(Duration::from_millis(5));
     }
+}
+
+/// Waits until hits from elsewhere leave exactly `remaining`, not counting the probes, and returns
+/// what the probes left. Each probe costs a hit, so they back off and cannot use the limit up.
+pub(crate) fn wait_for_remaining(remaining: u64, probe: impl Fn() -> u64) -> u64 {
+    for probes in 1..=14 {
+        std::thread::sleep(Duration::from_millis(3 << probes));
+        let left = probe();
+        if left + probes <= remaining {
+            assert_eq!(left + probes, remaining);
+            return left;
+        }
+    }
+    panic!("the counter never fell to {remaining}");
 }
 
 /// Tells threads of load to end, also when the test fails between.
@@ -199,6 +213,7 @@ impl Nginx {
     ) -> Nginx {
         let Around { more, env } = *around;
         let binary = nginx_binary();
+        crate::clock::avoid_midnight();
         // Another process may take the port before nginx does; then the next one is tried.
         for _ in 0..5 {
             let port = tcp_port();
@@ -209,6 +224,7 @@ impl Nginx {
                 .arg(&folder.0)
                 .arg("-c")
                 .arg(&conf)
+                .env_remove("KUBERNETES_SERVICE_HOST")
                 .envs(env.iter().cloned())
                 .stdin(Stdio::null())
                 .stderr(Stdio::null())
@@ -240,6 +256,21 @@ impl Nginx {
     /// Statuses of `count` requests, each on a connection of its own.
     pub(crate) fn statuses(&self, path: &str, count: usize) -> Vec<u16> {
         (0..count).map(|_| self.get(path).status).collect()
+    }
+
+    /// [`wait_for_remaining`] on the counter of `path`.
+    pub(crate) fn wait_for_remaining(&self, path: &str, remaining: u64) -> u64 {
+        wait_for_remaining(remaining, || self.get(path).number("X-RateLimit-Remaining"))
+    }
+
+    /// Opens a connection whose unfinished request a worker has begun to read.
+    pub(crate) fn slow_client(&self, path: &str) -> Connection {
+        let mut slow = Connection::open(self.port).expect("nginx listens");
+        let requests =
+            format!("GET /state HTTP/1.1\r\nHost: x\r\n\r\nGET {path} HTTP/1.1\r\nHost: x\r\n");
+        slow.send_raw(&requests).expect("sent");
+        slow.receive().expect("the first response");
+        slow
     }
 
     pub(crate) fn log(&self) -> String {

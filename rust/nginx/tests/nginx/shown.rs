@@ -44,8 +44,8 @@ fn the_rules_of_every_zone_are_shared() {
     });
     assert_eq!(one.statuses("/a?k=x", 40), [200; 40]);
     assert_eq!(one.statuses("/b?k=x", 30), [200; 30]);
-    wait_for("the first zone's counts", || left(&two, "/a?k=x") <= 59);
-    wait_for("the second zone's counts", || left(&two, "/b?k=x") <= 19);
+    two.wait_for_remaining("/a?k=x", 60);
+    two.wait_for_remaining("/b?k=x", 20);
     // One member for all its zones.
     let state = one.state();
     let zones = state["zones"].as_array().unwrap();
@@ -63,7 +63,7 @@ fn the_rules_of_every_zone_are_shared() {
         zones[0]["incarnation"]
     );
     assert_eq!(one.statuses("/a?k=z", 20), [200; 20]);
-    wait_for("counts after the reload", || left(&two, "/a?k=z") <= 79);
+    two.wait_for_remaining("/a?k=z", 80);
 }
 
 /// With every rule of every zone, once the peer is caught up with.
@@ -71,14 +71,15 @@ fn bounds_are_shown(nginx: &Nginx) {
     wait_for("the peer to be caught up with", || {
         nginx.state()["gossip"]["unreachable_peers"] == 0
     });
-    let zones = nginx.state()["zones"].clone();
-    for zone in zones.as_array().unwrap() {
-        let over = &zone["rules"][0]["over_admission"];
-        // One other member: its one hit, and what of the ten may be under way as fast again.
-        let bound = over["bound_hits"].as_u64().unwrap();
-        assert!((1..=50).contains(&bound), "{over}");
-        assert!(over["staleness_ns"].as_u64().unwrap() > 0, "{over}");
-    }
+    wait_for("a bound for each rule", || {
+        let state = nginx.state();
+        (0..2).all(|zone| {
+            let over = &state["zones"][zone]["rules"][0]["over_admission"];
+            // One other member: its one hit, and what of the ten may be under way as fast again.
+            matches!(over["bound_hits"].as_u64(), Some(1..=50))
+                && over["staleness_ns"].as_u64() > Some(0)
+        })
+    });
 }
 
 #[test]
@@ -87,14 +88,13 @@ fn every_worker_shows_the_state_of_gossip() {
     let limits = "- {name: a, domain: edge, rate: 100r/w, descriptors: [{key: k}]}\n\
                   - {name: b, domain: edge, rate: 50r/w, descriptors: [{key: k}]}\n";
     let gabiond = Gabiond::start(limits, b, a);
-    let nginx = Nginx::start("4", &two_zones(a, b));
+    let nginx = Nginx::start("4", &two_zones(a, b).replace("PORT;", "PORT reuseport;"));
     wait_for("the peer", || is_up(&nginx.state()));
     assert_eq!(nginx.statuses("/both?k=x", 10), [200; 10]);
     let mut asked = BTreeSet::new();
     wait_for("answers of two workers", || {
         let state = nginx.state();
-        assert!(is_up(&state), "{state}");
-        asked.insert(state["pid"].as_u64().unwrap());
+        asked.extend(state["pid"].as_u64().filter(|_| is_up(&state)));
         asked.len() > 1
     });
     let shows = |state: &Value, name: &str, least: u64| {
@@ -105,7 +105,7 @@ fn every_worker_shows_the_state_of_gossip() {
     wait_for("counters", || {
         let state = nginx.state();
         let gossip = &state["gossip"];
-        gossip["peers"][0]["rtt_ns"].as_u64().unwrap() > 0
+        gossip["peers"][0]["rtt_ns"].as_u64() > Some(0)
             && ["rows_out", "rows_adopted", "received"]
                 .iter()
                 .all(|name| shows(&state, name, 1))
@@ -117,8 +117,11 @@ fn every_worker_shows_the_state_of_gossip() {
     for (name, value) in theirs.as_object().unwrap() {
         assert!(ours.get(name).is_some(), "{name}: {value}");
     }
-    assert!(ours["age_ms"].as_u64().unwrap() < 5_000, "{ours}");
-    assert_eq!(ours["peers"][0]["node"], theirs["node"]);
+    wait_for("a fresh state that names the peer", || {
+        let ours = &nginx.state()["gossip"];
+        matches!(ours["age_ms"].as_u64(), Some(..5_000))
+            && ours["peers"][0]["node"] == theirs["node"]
+    });
     assert_eq!(ours["differences"], serde_json::json!([]));
     let text = nginx.get("/metrics").body;
     let lines: Vec<&str> = text.lines().collect();
@@ -132,14 +135,13 @@ fn every_worker_shows_the_state_of_gossip() {
         "gabion_gossip_staleness_seconds ",
         "gabion_gossip_peers_unreachable 0",
         "gabion_rule_over_admission_bound_hits{domain=\"edge\",rule=\"b\"} ",
-        "gabion_rule_staleness_seconds{domain=\"edge\",rule=\"a\"} 0.0",
+        "gabion_rule_staleness_seconds{domain=\"edge\",rule=\"a\"} 0.",
         "gabion_peer_round_trip_seconds{peer=\"127.0.0.1:",
         "gabion_gossip_events_total{event=\"rows_adopted\",part=\"pump\"} ",
     ] {
-        assert!(
-            lines.iter().any(|l| l.starts_with(start)),
-            "{start}: {text}"
-        );
+        wait_for(start, || {
+            nginx.get("/metrics").body.contains(&format!("\n{start}"))
+        });
     }
     let mut types: Vec<&&str> = lines.iter().filter(|l| l.starts_with("# TYPE")).collect();
     let all = types.len();
@@ -161,11 +163,11 @@ fn other_numbers_for_one_rule_are_shown_on_both_sides() {
         list.filter(|list| list.len() == 1)
             .map(|list| list[0].clone())
     };
-    wait_for("the difference at nginx", || one(&nginx.state()).is_some());
-    wait_for("the difference at gabiond", || {
-        one(&gabiond.snapshot()).is_some()
+    let (mut state, mut snapshot) = (Value::Null, Value::Null);
+    wait_for("the difference on both sides", || {
+        (state, snapshot) = (nginx.state(), gabiond.snapshot());
+        one(&state).is_some() && one(&snapshot).is_some()
     });
-    let (state, snapshot) = (nginx.state(), gabiond.snapshot());
     let (here, there) = (one(&state).unwrap(), one(&snapshot).unwrap());
     assert!(
         here["rule"].as_str().unwrap().contains("rate=50r/w"),

@@ -1,7 +1,7 @@
 //! An upgrade in place (USR2): the new instance has new memory, and the counts come back.
 
 use crate::peer::Gabiond;
-use crate::server::{children, signal_to, udp_port, wait_for, Nginx};
+use crate::server::{children, signal_to, udp_port, wait_for, wait_for_remaining, Nginx};
 
 fn member(own: u16, peers: &str) -> String {
     format!(
@@ -46,19 +46,18 @@ fn case_34_counts_come_back_from_the_old_instance_while_it_still_runs() {
         wait_for("both to hear each other", || {
             nginx.log().matches("peer up").count() >= 2
         });
+        // Both instances accept connections; only the old one has passed requests.
+        wait_for("the new instance to catch up", || {
+            let state = nginx.state();
+            let is_new = state["zones"][0]["rules"][0]["counts"]["passed"] == 0;
+            is_new && state["gossip"]["node_counters"]["cells"].as_u64() >= Some(1)
+        });
     });
-    wait_for("the old instance's counts", || {
-        nginx.get("/?k=x").number("X-RateLimit-Remaining") <= 39
-    });
+    let left = nginx.wait_for_remaining("/?k=x", 40);
     wait_for("its own port", || {
         nginx.state()["gossip"]["bound"] == format!("127.0.0.1:{own}")
     });
-    assert!(nginx.get("/?k=x").number("X-RateLimit-Remaining") <= 39);
-    let mut passed = 0;
-    while nginx.get("/?k=x").status == 200 {
-        passed += 1;
-    }
-    assert!(passed <= 39, "{passed}");
+    assert_eq!(nginx.get("/?k=x").number("X-RateLimit-Remaining"), left - 1);
     end(&nginx, new_master);
 }
 
@@ -72,28 +71,20 @@ fn case_34_counts_come_back_from_a_peer() {
     wait_for("the peer", || {
         nginx.state()["gossip"]["peers"][0]["up"] == true
     });
-    assert_eq!(nginx.statuses("/?k=x", 70), [200; 70]);
-    wait_for("the counts at the peer", || {
-        let cells = gabiond.snapshot()["gossip"]["node_counters"]["cells"].as_u64();
-        cells.unwrap_or(0) >= 1
-    });
+    assert_eq!(nginx.statuses("/?k=x", 60), [200; 60]);
+    let left = wait_for_remaining(40, || gabiond.hit(&[("k", "x")]).1);
     // The old instance is gone before the new one is asked anything.
     let new_master = upgrade(&nginx, |_| {});
-    wait_for("the counts of before", || {
-        nginx.get("/?k=x").number("X-RateLimit-Remaining") <= 29
-    });
+    nginx.wait_for_remaining("/?k=x", left);
     end(&nginx, new_master);
 }
 
 #[test]
 fn what_an_old_worker_counts_in_replaced_memory_is_told_when_it_ends() {
-    use std::io::Write as _;
     let of = |size: &str| member(udp_port(), "").replace("zone=z:1m", &format!("zone=z:{size}"));
     let nginx = Nginx::start("1", &of("1m"));
     assert_eq!(nginx.statuses("/?k=x", 4), [200; 4]);
-    let mut slow = std::net::TcpStream::connect(("127.0.0.1", nginx.port)).expect("connects");
-    let begun = slow.write_all(b"GET /?k=x HTTP/1.1\r\nHost: x\r\n");
-    begun.expect("sent");
+    let mut slow = nginx.slow_client("/?k=x");
     let old = nginx.workers();
     nginx.change(&of("2m"));
     nginx.signal(nginx.master_pid(), "HUP");
@@ -102,7 +93,7 @@ fn what_an_old_worker_counts_in_replaced_memory_is_told_when_it_ends() {
     });
     let shut = "gracefully shutting down";
     wait_for("the old worker to leave", || nginx.log().contains(shut));
-    slow.write_all(b"Connection: close\r\n\r\n").expect("sent");
+    slow.send_raw("Connection: close\r\n\r\n").expect("sent");
     wait_for("the old worker's end", || {
         nginx.workers().iter().all(|pid| !old.contains(pid))
     });

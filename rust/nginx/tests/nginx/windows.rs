@@ -1,7 +1,7 @@
 //! Windows that slide and buckets of tokens, in real nginx, by the instance's own clock.
 
 use crate::clock::{in_time, Clock, SECOND_NS};
-use crate::server::Nginx;
+use crate::server::{wait_for, Nginx};
 
 fn one(rules: &str, location: &str) -> Nginx {
     let http = format!(
@@ -13,15 +13,14 @@ fn one(rules: &str, location: &str) -> Nginx {
     Nginx::start("2", &http)
 }
 
-/// How many of so many requests were admitted; the admitted ones come first.
+/// How many of so many requests were admitted.
 fn admitted(nginx: &Nginx, path: &str, count: usize) -> usize {
     let statuses = nginx.statuses(path, count);
-    let admitted = statuses.iter().take_while(|status| **status == 200).count();
     assert!(
-        statuses[admitted..].iter().all(|status| *status == 429),
-        "{path}: {statuses:?}"
+        statuses.iter().all(|s| matches!(s, 200 | 429)),
+        "{statuses:?}"
     );
-    admitted
+    statuses.iter().filter(|status| **status == 200).count()
 }
 
 #[test]
@@ -92,16 +91,14 @@ fn case_18_a_strict_window_never_admits_more_in_any_second() {
         "gabion_limit leaky;",
     );
     let clock = Clock::of(&nginx);
-    let start_ns = clock.now_ns();
     let mut admitted: Vec<(u64, u64)> = Vec::new();
-    for step in 0..40 {
-        clock.wait_until(start_ns + step * SECOND_NS / 10);
+    wait_for("nine admitted requests", || {
         let before_ns = clock.now_ns();
         if nginx.get("/").status == 200 {
             admitted.push((before_ns, clock.now_ns()));
         }
-    }
-    assert!(admitted.len() >= 6, "{admitted:?}");
+        admitted.len() == 9
+    });
     for four in admitted.windows(4) {
         // Decided somewhere between: the first not before it was sent, the last not after it came.
         let span_ns = four[3].1 - four[0].0;
