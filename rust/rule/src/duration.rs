@@ -6,6 +6,7 @@
 use std::fmt;
 
 use crate::error::RuleError;
+use crate::scalar::Decimal;
 
 /// Units from long to short with their length in nanoseconds.
 // spec: rule-2
@@ -22,8 +23,29 @@ const UNITS: [(&str, u64); 8] = [
 
 const HINT: &str = "a duration like 500ms, 30s or 2h30m";
 
+/// The length of a unit in nanoseconds, by any of its usual names.
+pub(crate) fn unit_ns(name: &str) -> Option<u64> {
+    let (times, unit) = match name.to_ascii_lowercase().as_str() {
+        // A month in nginx and a minute elsewhere.
+        "m" if name == "M" => return None,
+        "y" | "yr" | "yrs" | "year" | "years" => (365, "d"),
+        "mo" | "mon" | "month" | "months" => (30, "d"),
+        "w" | "wk" | "wks" | "week" | "weeks" => (1, "w"),
+        "d" | "day" | "days" => (1, "d"),
+        "h" | "hr" | "hrs" | "hour" | "hours" => (1, "h"),
+        "m" | "min" | "mins" | "minute" | "minutes" => (1, "m"),
+        "s" | "sec" | "secs" | "second" | "seconds" => (1, "s"),
+        "ms" | "msec" | "millis" | "millisecond" | "milliseconds" => (1, "ms"),
+        "us" | "\u{b5}s" | "\u{3bc}s" | "usec" | "microsecond" | "microseconds" => (1, "us"),
+        "ns" | "nsec" | "nanosecond" | "nanoseconds" => (1, "ns"),
+        _ => return None,
+    };
+    let (_, ns) = UNITS.into_iter().find(|(name, _)| *name == unit)?;
+    Some(times * ns)
+}
+
 /// Parses a duration into nanoseconds. Parts go from long units to short ones, each unit once:
-/// `1w2d3h4m5s6ms`. `setting` names what is parsed, for the error.
+/// `2h30m`, `1.5h`, `1 hour 30 min`. `setting` names what is parsed, for the error.
 ///
 /// # Errors
 /// [`RuleError::Malformed`] when the text does not follow the grammar, and
@@ -35,49 +57,45 @@ pub fn parse_duration_ns(setting: &'static str, text: &str) -> Result<u64, RuleE
         why,
         hint: HINT,
     };
-    let mut rest = text;
-    let mut total: u128 = 0;
-    let mut next_unit = 0;
+    let out_of_range = || RuleError::OutOfRange {
+        setting,
+        text: shorten(text),
+        why: "it is longer than 584 years".into(),
+    };
+    let mut rest = text.trim();
+    let (mut total, mut previous_unit) = (0u64, u64::MAX);
     if rest.is_empty() {
         return Err(malformed("it is empty".into()));
     }
     while !rest.is_empty() {
-        let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-        if digits == 0 {
-            return Err(malformed(format!(
-                "a digit is expected at {:?}",
-                shorten(rest)
-            )));
-        }
-        let after = &rest[digits..];
-        let letters = after.bytes().take_while(u8::is_ascii_lowercase).count();
-        let unit = &after[..letters];
-        if unit.is_empty() {
+        let (number, after) = Decimal::split(rest)
+            .ok_or_else(|| malformed(format!("a number is expected at {:?}", shorten(rest))))?;
+        let letters = after.find(|c: char| !c.is_alphabetic());
+        let (name, after) = after.split_at(letters.unwrap_or(after.len()));
+        if name.is_empty() {
             return Err(malformed("a unit is missing (w d h m s ms)".into()));
         }
-        let Some(index) = UNITS.iter().position(|(name, _)| *name == unit) else {
-            return Err(malformed(format!(
-                "unit {:?} is not known (w d h m s ms)",
-                shorten(unit)
-            )));
-        };
-        if index < next_unit {
+        let unit = unit_ns(name).ok_or_else(|| {
+            malformed(format!(
+                "unit {:?} is not known (y mo w d h m s ms)",
+                shorten(name)
+            ))
+        })?;
+        if unit >= previous_unit {
             return Err(malformed("units go from long to short, each once".into()));
         }
-        next_unit = index + 1;
-        let out_of_range = || RuleError::OutOfRange {
-            setting,
-            text: shorten(text),
-            why: "it is longer than 584 years".into(),
-        };
-        let number: u64 = rest[..digits].parse().map_err(|_| out_of_range())?;
-        total += u128::from(number) * u128::from(UNITS[index].1);
-        if total > u128::from(u64::MAX) {
-            return Err(out_of_range());
+        let scaled = number
+            .digits
+            .checked_mul(unit.into())
+            .ok_or_else(out_of_range)?;
+        if scaled % number.scale != 0 {
+            return Err(malformed("it is finer than a nanosecond".into()));
         }
-        rest = &after[letters..];
+        let ns = u64::try_from(scaled / number.scale).map_err(|_| out_of_range())?;
+        total = total.checked_add(ns).ok_or_else(out_of_range)?;
+        (previous_unit, rest) = (unit, after.trim_start());
     }
-    u64::try_from(total).map_err(|_| malformed("it is too long".into()))
+    Ok(total)
 }
 
 /// Prints nanoseconds in the duration grammar, longest units first; zero is `0s`.
@@ -139,7 +157,7 @@ mod tests {
     #[test]
     fn refuses_everything_else() {
         for text in [
-            "", "30", "s", "30 s", "-1s", "1.5h", "30m2h", "1s1s", "1x", "1S", "１s", "1m ",
+            "", "30", "s", "3 0s", "-1s", "1.5ns", "30m2h", "1s1s", "1x", "1M", "１s", "1m 3",
         ] {
             assert!(parse(text).is_err(), "{text:?}");
         }

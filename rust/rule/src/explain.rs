@@ -8,10 +8,11 @@ use std::fmt;
 use crate::attributes::{AttributeRef, Found};
 use crate::canonical::Sorted;
 use crate::condition::{Alternative, Clause};
+use crate::index::Index;
 use crate::request::{Dropped, Values};
 use crate::rule::{DescriptorPattern, Matching, Mode, Rule};
 use crate::silence::covers;
-use crate::table::{Matches, RuleIdx, RuleTable};
+use crate::table::{RuleIdx, RuleTable};
 use crate::wants::{Refs, STATUS};
 
 /// Why a rule does not apply to a descriptor.
@@ -106,10 +107,10 @@ impl RuleTable {
     /// For each rule, in configuration order: nothing when it applies to the descriptor, else why
     /// it does not. `replaces` is about whole requests, and not looked at here.
     pub fn explain(&self, domain: &[u8], entries: &[(&[u8], &[u8])]) -> Vec<Option<Miss>> {
-        let mut matches = Matches::new();
-        let report = self.match_descriptor(domain, entries, &mut matches);
+        let mut matches = Vec::new();
+        let report = self.for_each_match(domain, entries, |rule| matches.push(rule));
         let miss = |(rule, index): (&Rule, RuleIdx)| {
-            if matches.iter().any(|matched| matched == index) {
+            if matches.binary_search(&index).is_ok() {
                 return None;
             }
             if rule.domain.as_bytes() != domain {
@@ -164,55 +165,47 @@ impl RuleTable {
     /// Rules that no request can meet, though they are not switched off: each with the rule that
     /// always stands before it.
     pub fn never_apply(&self) -> Vec<(RuleIdx, Miss)> {
-        let rules: Vec<(&Rule, RuleIdx)> = self.rules().iter().zip(0..).collect();
-        let never = |(rule, index): &(&Rule, RuleIdx)| {
-            let always = rules.iter().find_map(|(other, at)| {
-                let how = (at != index).then(|| stands_before(self, (other, *at), (rule, *index)));
-                let rule = other.name.clone();
-                how.flatten().map(|how| Miss::Behind { rule, how })
-            });
-            always.map(|miss| (*index, miss))
+        let rules = self.rules();
+        // A rule with a flag, condition or tier does not hide another from every request.
+        let paths = Index::new(rules, |rule| {
+            rule.matching == Matching::Path && rule.is_plain()
+        });
+        let overriding = Index::new(rules, |rule| {
+            let overrides = rule.mode == Mode::Unlimited || !rule.replaces.is_empty();
+            rule.matching == Matching::All && rule.is_plain() && overrides
+        });
+        let hidden = |(rule, index): (&Rule, RuleIdx)| {
+            let (by, how) = match rule.matching {
+                _ if rule.mode == Mode::Disabled => None,
+                Matching::Request => None,
+                Matching::Path => {
+                    let first = *paths.covering(rule).filter_map(<[_]>::first).min()?;
+                    (first < index).then_some((first, Behind::Earlier))
+                }
+                Matching::All => overriding
+                    .covering(rule)
+                    .flatten()
+                    .filter_map(|by| Some((*by, self.overrides(*by, index)?)))
+                    .min_by_key(|(by, _)| *by),
+            }?;
+            let rule = self.rule(by)?.name.clone();
+            Some((index, Miss::Behind { rule, how }))
         };
-        let on = |(rule, _): &&(&Rule, RuleIdx)| rule.mode != Mode::Disabled;
-        rules.iter().filter(on).filter_map(never).collect()
+        rules
+            .iter()
+            .zip(0..=RuleIdx::MAX)
+            .filter_map(hidden)
+            .collect()
     }
-}
 
-/// How `other` keeps `rule` from every request that fits it, if it does.
-fn stands_before(
-    table: &RuleTable,
-    (other, at): (&Rule, RuleIdx),
-    (rule, index): (&Rule, RuleIdx),
-) -> Option<Behind> {
-    // What hangs on a request, too, keeps nothing from all of them.
-    let hangs = other.matching == Matching::Request || !other.is_plain();
-    if hangs || other.mode == Mode::Disabled || other.domain != rule.domain {
-        return None;
-    }
-    let paths = other.matching == Matching::Path && rule.matching == Matching::Path;
-    let same_keys = match (paths, other.matching == rule.matching) {
-        (true, _) => keys_of(other).eq(keys_of(rule)),
-        (false, true) => {
-            let sorted = |rule| {
-                let mut keys: Vec<&[u8]> = keys_of(rule).collect();
-                keys.sort_unstable();
-                keys
-            };
-            sorted(other) == sorted(rule)
+    /// How rule `by`, which matches everything that rule `index` does, keeps it from applying.
+    fn overrides(&self, by: RuleIdx, index: RuleIdx) -> Option<Behind> {
+        let (wide, rule) = (self.rule(by)?, self.rule(index)?);
+        if wide.mode == Mode::Unlimited && rule.mode != Mode::Unlimited && covers(rule, wide) {
+            return Some(Behind::Shielded);
         }
-        (false, false) => false,
-    };
-    if !same_keys || !covers(other, rule) {
-        return None;
+        self.replaces(by, index).then_some(Behind::Replaced)
     }
-    if paths {
-        // One rule of a path applies, the first: a later one does not even shield from it.
-        return (at < index).then_some(Behind::Earlier);
-    }
-    if other.mode == Mode::Unlimited && rule.mode != Mode::Unlimited && covers(rule, other) {
-        return Some(Behind::Shielded);
-    }
-    table.replaces(at, index).then_some(Behind::Replaced)
 }
 
 fn keys_of(rule: &Rule) -> impl Iterator<Item = &[u8]> {

@@ -12,6 +12,7 @@ use siphasher::sip128::{Hasher128, SipHasher24};
 
 use crate::attributes::Glob;
 use crate::condition::{Clause, Test};
+use crate::overdraft::Overdraft;
 use crate::rule::{Algorithm, DescriptorPattern, Matching, Rule, Sliding, ValuePattern};
 
 /// Version of the encoding below. A change starts new counters everywhere.
@@ -238,6 +239,10 @@ fn encode_vocabulary(rule: &Rule, out: &mut Encoder) {
     }
     if rule.last {
         part("last", &[]);
+    }
+    // `Overdraft::Reference` is omitted so that reference configurations keep their digests.
+    if rule.overdraft == Overdraft::On {
+        part("overdraft", &[]);
     }
 }
 

@@ -19,11 +19,14 @@ mod duration;
 mod error;
 mod explain;
 mod identity;
+mod index;
 mod key;
 pub mod limits;
 mod log_line;
 mod marks;
+mod matches;
 mod operator;
+mod overdraft;
 mod override_unit;
 mod pace;
 pub mod policy;
@@ -31,7 +34,9 @@ mod rate;
 pub mod reference;
 pub mod registry;
 mod request;
+mod request_index;
 mod rule;
+mod scalar;
 mod silence;
 mod spec;
 mod table;
@@ -47,9 +52,11 @@ pub use identity::{CounterIdentity, LimitDigest};
 pub use key::{Key, KeyHasher};
 pub use limits::MAX_MATCHED_RULES;
 pub use log_line::{LogLine, LogValues};
+pub use matches::{MatchReport, Matches};
 pub use operator::{
     applied, concerns, flag_name, limiter_name, Flag, Order, Orders, Share, ShareError, Switch,
 };
+pub use overdraft::Overdraft;
 pub use override_unit::OverrideUnit;
 pub use pace::Pace;
 pub use rate::Rate;
@@ -57,9 +64,11 @@ pub use request::{
     without_query, Applies, Aside, Context, Counted, Dropped, Entries, FlagIdx, FlagStates,
     KeyEntries, Values,
 };
+pub use request_index::Scan;
 pub use rule::{
     Algorithm, DescriptorPattern, Fallback, Matching, Mode, Rule, Sliding, ValuePattern,
 };
+pub use scalar::{parse_bool, parse_size_bytes, strip_bom};
 pub use spec::{DescriptorSpec, RuleSpec, TiersSpec};
-pub use table::{MatchReport, Matches, RuleIdx, RuleTable};
+pub use table::{RuleIdx, RuleTable};
 pub use tier::{ChargeAfter, Tier, Tiers};

@@ -5,7 +5,7 @@
 
 /// Rules one configuration may hold. A rule is named by a `u16`; the last value stays free.
 pub const MAX_RULES: usize = 65_535;
-/// Rules one descriptor may match; the rest is skipped and counted.
+/// Capacity of [`crate::Matches`] and of the output of [`crate::RuleTable::gather`].
 pub const MAX_MATCHED_RULES: usize = 16;
 /// Entries one descriptor may have, in a rule and in a request.
 pub const MAX_DESCRIPTOR_ENTRIES: usize = 32;
@@ -16,8 +16,8 @@ pub const MAX_NAME_BYTES: usize = 1024;
 pub const MAX_SIGNATURES_PER_GROUP: usize = 256;
 /// Limiters one rule may replace.
 pub const MAX_REPLACED: usize = 256;
-/// Comparisons of two rules that the search for rules that never match may take; beyond them it
-/// ends without having found all.
+/// Index lookups after which the search for rules that never match gives up on a set of keys with
+/// more than [`MAX_SIGNATURES_PER_GROUP`] signatures.
 pub const MAX_NEVER_MATCH_COMPARISONS: usize = 4_000_000;
 /// Buckets whose hits still count at one time, the current one included.
 pub const MAX_LIVE_BUCKETS: u64 = 64;
@@ -36,24 +36,31 @@ pub const DEFAULT_ERROR_BUDGET_PPM: u32 = 10_000;
 /// Largest error budget: all of the limit.
 pub const MAX_ERROR_BUDGET_PPM: u32 = 1_000_000;
 /// Bytes of one policy document.
-pub const MAX_DOCUMENT_BYTES: usize = 16 << 20;
+pub const MAX_DOCUMENT_BYTES: usize = 64 << 20;
 /// Nodes of one policy document after its aliases are expanded.
-pub const MAX_DOCUMENT_NODES: usize = 2_000_000;
+pub const MAX_DOCUMENT_NODES: usize = 4_000_000;
 /// Nodes that aliases and merge keys alone may add, so that a small document stays small.
 pub const MAX_ALIAS_NODES: usize = 100_000;
 /// Text bytes that aliases and merge keys alone may add.
 pub const MAX_ALIAS_BYTES: usize = 4 << 20;
+/// Nodes that aliases may add per written node, where that exceeds [`MAX_ALIAS_NODES`].
+pub const ALIAS_NODES_PER_NODE: usize = 32;
+/// Bytes that aliases may add per written node, where that exceeds [`MAX_ALIAS_BYTES`].
+pub const ALIAS_BYTES_PER_NODE: usize = 512;
 /// Depth of a policy document's nesting.
 pub const MAX_DOCUMENT_DEPTH: usize = 64;
 /// Errors of one document that are kept in full; the rest is counted.
 pub const MAX_REPORTED_ERRORS: usize = 64;
+/// Unknown names in `replaces` that get a suggestion, which costs a scan of all limiters.
+pub const MAX_SUGGESTED_LIMITERS: usize = 8;
 /// Flags one configuration may declare: as many as a member keeps for its cluster.
 pub const MAX_FLAGS: usize = 1_024;
 /// Bytes of the body of a rule's denials.
 pub const MAX_RAW_BODY_BYTES: usize = 16 << 10;
 /// Bytes of its `content-type`.
 pub const MAX_CONTENT_TYPE_BYTES: usize = 128;
-/// Rules with `match: request` that one domain may have: they are asked one after the other.
+/// Rules with `match: request` up to which a domain is scanned in full, so that metrics count why
+/// each rule did not apply. A larger domain is searched through an index.
 pub const MAX_REQUEST_RULES: usize = 256;
 /// Alternatives of one `only_if` or `except_if`.
 pub const MAX_ALTERNATIVES: usize = 16;
@@ -85,7 +92,7 @@ pub const MAX_SOURCE_ATTRIBUTES: usize = 4_096;
 pub const MAX_LOOKUP_VALUES: usize = 100_000;
 /// Networks of one list, with those of its presets.
 pub const MAX_NETWORKS: usize = 10_000;
-/// Elements of a forwarded header that are read, from the right.
+/// Not enforced: a forwarded header may have any length. Kept for source compatibility.
 pub const MAX_FORWARDED_HOPS: usize = 64;
-/// Bytes of a forwarded header that are read, from the right.
+/// Not enforced: a forwarded header may have any length. Kept for source compatibility.
 pub const MAX_FORWARDED_BYTES: usize = 4_096;

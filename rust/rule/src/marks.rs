@@ -1,14 +1,11 @@
 //! What a table knows of each rule beside the rule itself.
 //!
-//! I own the positions of flags, the attributes that rules ask for, and the lists of the rules that
-//! pick their keys from a request. I promise that all of it is found when the table is built. I
-//! never look at a request.
+//! Flag positions and attribute references are resolved once, when the table is built.
 
 use std::collections::BTreeMap;
 
 use crate::attributes::{BoundAttributes, SourceNames};
 use crate::error::RuleError;
-use crate::limits::MAX_REQUEST_RULES;
 use crate::operator::{Flag, Switch};
 use crate::request::FlagIdx;
 use crate::rule::{Matching, Mode, Rule};
@@ -42,7 +39,7 @@ pub(crate) struct Marks {
 
 impl Marks {
     /// # Errors
-    /// All rules that ask for more names than there may be.
+    /// The first rule that asks for more names than there may be.
     pub(crate) fn of(
         rules: &[Rule],
         attributes: BoundAttributes,
@@ -56,7 +53,6 @@ impl Marks {
                 .any(|rule| rule.last || !rule.replaces.is_empty()),
             ..Marks::default()
         };
-        let mut errors = Vec::new();
         let mut known = BTreeMap::new();
         for rule in rules {
             let charge = rule
@@ -74,10 +70,8 @@ impl Marks {
             let is_request = rule.matching == Matching::Request && rule.mode != Mode::Disabled;
             let mut wants = None;
             if is_request || !rule.is_plain() {
-                match Wants::of(rule, &mut marks.attributes, &mut marks.sources) {
-                    Ok(found) => wants = Some(Box::new(found)),
-                    Err(error) => errors.push(error),
-                }
+                let found = Wants::of(rule, &mut marks.attributes, &mut marks.sources);
+                wants = Some(Box::new(found.map_err(|error| vec![error])?));
             }
             marks.of_rules.push(Mark {
                 shared: shared_positions(rule),
@@ -86,12 +80,7 @@ impl Marks {
                 wants,
             });
         }
-        if errors.is_empty() {
-            Ok(marks)
-        } else {
-            errors.truncate(1);
-            Err(errors)
-        }
+        Ok(marks)
     }
 }
 
@@ -103,62 +92,20 @@ fn shared_positions(rule: &Rule) -> u32 {
     bits.fold(0, |bits, (_, at)| bits | 1u32.checked_shl(at).unwrap_or(0))
 }
 
-/// The rules with `match: request` that are not disabled, by domain.
-#[derive(Debug, Default)]
-pub(crate) struct Requests {
-    /// Sorted by domain.
-    domains: Vec<(Box<[u8]>, Vec<RuleIdx>)>,
-}
-
-impl Requests {
-    /// # Errors
-    /// Every domain with more of them than there may be.
-    // spec: pol-2
-    pub(crate) fn of(rules: &[Rule]) -> Result<Self, Vec<RuleError>> {
-        let mut domains = BTreeMap::<&str, Vec<RuleIdx>>::new();
-        for (rule, index) in rules.iter().zip(0..=RuleIdx::MAX) {
-            if rule.matching == Matching::Request && rule.mode != Mode::Disabled {
-                domains.entry(&rule.domain).or_default().push(index);
-            }
-        }
-        let too_many = |(domain, of): (&&str, &Vec<RuleIdx>)| {
-            (of.len() > MAX_REQUEST_RULES).then(|| RuleError::TooManyRequestRules {
-                domain: (*domain).to_owned(),
-                count: of.len(),
-                most: MAX_REQUEST_RULES,
-            })
-        };
-        let errors: Vec<RuleError> = domains.iter().filter_map(too_many).collect();
-        if !errors.is_empty() {
-            return Err(errors);
-        }
-        let domains = domains.into_iter();
-        let domains = domains.map(|(domain, rules)| (domain.as_bytes().into(), rules));
-        Ok(Requests {
-            domains: domains.collect(),
-        })
-    }
-
-    pub(crate) fn rules(&self, domain: &[u8]) -> &[RuleIdx] {
-        let found = self
-            .domains
-            .binary_search_by(|(name, _)| (**name).cmp(domain));
-        found.map_or(&[], |at| &self.domains[at].1)
-    }
-}
-
 impl RuleTable {
     /// Whether any rule picks its keys from a request, so that [`RuleTable::gather`] need not be
     /// asked.
     #[inline]
     pub fn any_requests(&self) -> bool {
-        !self.requests.domains.is_empty()
+        !self.requests.is_empty()
     }
 
     /// The rules with `match: request` of a domain that are not disabled, in the order of the
     /// configuration.
     pub fn request_rules(&self, domain: &[u8]) -> &[RuleIdx] {
-        self.requests.rules(domain)
+        self.requests
+            .domain(domain)
+            .map_or(&[], |domain| &domain.rules)
     }
 
     /// Whether any rule replaces others or is the last one, so that

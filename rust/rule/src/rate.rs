@@ -1,4 +1,4 @@
-//! Rates (`100r/s`, `600r/m`, `0.5r/s`, `10/h`, `1000r/mo`) and shares of a limit (`1%`, `50bps`).
+//! Rates (`100r/s`, `0.5r/s`, `100/min`, `10r/30s`) and shares of a limit (`1%`, `50bps`).
 //!
 //! I own parsing and printing of rates and the arithmetic from a rate to a limit. I promise that a
 //! rate is held exactly, as a ratio of integers, and that nothing overflows. I never round a rate
@@ -7,9 +7,10 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::duration::{shorten, DurationText};
+use crate::duration::{parse_duration_ns, shorten, unit_ns, DurationText};
 use crate::error::RuleError;
-use crate::limits::{MAX_ERROR_BUDGET_PPM, MAX_RATE_DIGITS};
+use crate::limits::{MAX_ERROR_BUDGET_PPM, MAX_RATE_DIGITS, MAX_WINDOW_NS, MIN_BUCKET_NS};
+use crate::scalar::Decimal;
 
 /// Units of a rate with their length in nanoseconds.
 // spec: rule-1
@@ -43,8 +44,8 @@ impl Rate {
         per_ns: 1_000_000_000,
     };
 
-    /// The unit the rate was written with, in nanoseconds: the default window. A rate made by hand
-    /// with another period is its own unit.
+    /// The period with which the rate prints, in nanoseconds. `5r/10s` and `0.5r/s` are the same
+    /// rate, so a rule's window may differ from this even where it was not written.
     pub fn unit_ns(&self) -> u64 {
         // No unit is a power of ten times another one, so this finds at most one.
         self.unit().map_or(self.per_ns, |(_, unit_ns, _)| unit_ns)
@@ -57,7 +58,9 @@ impl Rate {
             }
             let scale = self.per_ns / unit_ns;
             let power = scale.ilog10();
-            (10u64.pow(power) == scale).then_some((name, unit_ns, power))
+            // A fraction never ends in 0, so `10r/10s` was not written as one.
+            (10u64.pow(power) == scale && (power == 0 || self.hits % 10 != 0))
+                .then_some((name, unit_ns, power))
         })
     }
 
@@ -95,59 +98,91 @@ impl FromStr for Rate {
     type Err = RuleError;
 
     fn from_str(text: &str) -> Result<Self, RuleError> {
+        Rate::parse_with_period(text).map(|(rate, _)| rate)
+    }
+}
+
+impl Rate {
+    /// Parses a rate and also returns its period as written, which is the default window.
+    // spec: rule-1
+    pub(crate) fn parse_with_period(text: &str) -> Result<(Rate, u64), RuleError> {
         let malformed = |why: &str| RuleError::Malformed {
             setting: "rate",
             text: shorten(text),
             why: why.to_owned(),
             hint: HINT,
         };
-        let (number, unit) = text
-            .split_once('/')
-            .ok_or_else(|| malformed("no / in it"))?;
-        let number = number.strip_suffix('r').unwrap_or(number);
-        let (_, unit_ns) = UNITS
-            .into_iter()
-            .find(|(name, _)| *name == unit)
-            .ok_or_else(|| malformed("the unit is not one of s m h d w mo y"))?;
-        let (whole, fraction) = match number.split_once('.') {
-            Some((_, "")) => return Err(malformed("no digits after the point")),
-            Some((whole, fraction)) => (whole, fraction),
-            None => (number, ""),
-        };
-        let all_digits = |t: &str| t.bytes().all(|b| b.is_ascii_digit());
-        if whole.is_empty() || !all_digits(whole) || !all_digits(fraction) {
-            return Err(malformed(
-                "the number is not plain digits with at most one point",
-            ));
-        }
-        let whole = whole.trim_start_matches('0');
-        let fraction = fraction.trim_end_matches('0');
         let out_of_range = |why: &str| RuleError::OutOfRange {
             setting: "rate",
             text: shorten(text),
             why: why.to_owned(),
         };
-        if whole.len() + fraction.len() > MAX_RATE_DIGITS {
-            return Err(out_of_range("a rate has at most 18 digits"));
+        let (count, period) = split_rate(text.trim()).ok_or_else(|| malformed("no / in it"))?;
+        let period_ns = unit_ns(period.trim())
+            .or_else(|| parse_duration_ns("rate", period).ok())
+            .ok_or_else(|| malformed("the unit is not one of s m h d w mo y, nor a duration"))?;
+        if period_ns == 0 {
+            return Err(out_of_range("the period must be longer than 0"));
         }
-        let digits = format!("{whole}{fraction}");
-        let hits = if digits.is_empty() {
-            0
-        } else {
-            digits.parse::<u64>().unwrap_or(u64::MAX)
-        };
-        if hits == 0 {
-            return Err(RuleError::ZeroRate {
-                text: shorten(text),
-            });
+        let count = parse_count(count)
+            .ok_or_else(|| malformed("the number is not plain digits with at most one point"))?;
+        if count.digits == 0 {
+            let text = shorten(text);
+            return Err(RuleError::ZeroRate { text });
         }
-        let per_ns = u32::try_from(fraction.len())
+        let hits = u64::try_from(count.digits)
             .ok()
-            .and_then(|n| 10u64.checked_pow(n))
-            .and_then(|scale| unit_ns.checked_mul(scale))
-            .ok_or_else(|| out_of_range("too many digits after the point for this unit"))?;
-        Ok(Rate { hits, per_ns })
+            .filter(|hits| (hits.ilog10() as usize) < MAX_RATE_DIGITS)
+            .ok_or_else(|| out_of_range("a rate has at most 18 digits"))?;
+        let per_ns = u64::try_from(count.scale.saturating_mul(period_ns.into()))
+            .map_err(|_| out_of_range("too many digits after the point for this unit"))?;
+        Ok((Rate { hits, per_ns }, period_ns))
     }
+}
+
+/// Splits `100r/s`, `100 per second` or `100rps` into count and period.
+fn split_rate(text: &str) -> Option<(&str, &str)> {
+    let abbreviated = || {
+        let (count, suffix) = text.split_at_checked(text.len().checked_sub(3)?)?;
+        match suffix.to_ascii_lowercase().as_str() {
+            "rps" | "qps" => Some((count, "s")),
+            "rpm" | "qpm" => Some((count, "m")),
+            "rph" => Some((count, "h")),
+            "rpd" => Some((count, "d")),
+            _ => None,
+        }
+    };
+    text.split_once('/')
+        .or_else(|| text.split_once(" per "))
+        .or_else(abbreviated)
+}
+
+/// Parses `100`, `0.5r`, `100 requests` or `2.5k`.
+fn parse_count(text: &str) -> Option<Decimal> {
+    const NOUNS: [&str; 8] = ["", "r", "req", "reqs", "request", "requests", "hit", "hits"];
+    let (mut count, mut noun) = Decimal::split(text)?;
+    if let Some(rest) = noun.strip_prefix(['k', 'K']) {
+        let cancelled = count.scale.min(1_000);
+        count.digits = count.digits.saturating_mul(1_000 / cancelled);
+        count.scale /= cancelled;
+        noun = rest;
+    }
+    NOUNS
+        .contains(&noun.trim().to_ascii_lowercase().as_str())
+        .then_some(count)
+}
+
+/// Checks that the period of a rate can serve as its window.
+pub(crate) fn bounded_period(rate: Rate, period_ns: u64) -> Result<u64, RuleError> {
+    if (MIN_BUCKET_NS..=MAX_WINDOW_NS).contains(&period_ns) {
+        return Ok(period_ns);
+    }
+    let (min, max) = (DurationText(MIN_BUCKET_NS), DurationText(MAX_WINDOW_NS));
+    Err(RuleError::OutOfRange {
+        setting: "rate",
+        text: rate.to_string(),
+        why: format!("its period is the window, which must be {min} to {max}"),
+    })
 }
 
 impl fmt::Display for Rate {
@@ -181,7 +216,7 @@ pub(crate) fn parse_ppm(text: &str) -> Result<u32, RuleError> {
     let units = [("%", 10_000u32, 4), ("bps", 100, 2), ("ppm", 1, 0)];
     let found = units
         .iter()
-        .find_map(|(u, ppm, d)| text.strip_suffix(u).map(|n| (n, *ppm, *d)));
+        .find_map(|(u, ppm, d)| text.strip_suffix(u).map(|n| (n.trim(), *ppm, *d)));
     let (number, ppm, decimals) = found.ok_or_else(|| malformed("a unit is missing"))?;
     let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
     let digits = |t: &str| !t.is_empty() && t.bytes().all(|b| b.is_ascii_digit());
@@ -271,9 +306,9 @@ mod tests {
     #[test]
     fn refuses_everything_else() {
         for text in [
-            "", "100", "r/s", "/s", "100r/", "100r/x", "100r/ms", "1 r/s", "-1r/s", "+1r/s",
-            ".5r/s", "5.r/s", "1e3r/s", "1rr/s", "1r/s/s", "100r/S", "1,000r/s", "0x10r/s",
-            "1r/2s",
+            "", "100", "r/s", "/s", "100r/", "100r/x", "100r/M", "1 0r/s", "-1r/s", "+1r/s",
+            ".5r/s", "5.r/s", "1e3r/s", "1rr/s", "1r/s/s", "100r/30", "1,000r/s", "0x10r/s",
+            "1r/0s",
         ] {
             assert!(text.parse::<Rate>().is_err(), "{text:?}");
         }

@@ -1,7 +1,7 @@
 //! One request against the rules: which apply, with which key and limit, and why others do not.
 //!
 //! I own the order of business that both doors follow: phase, flags, conditions and keys, then
-//! `replaces`, then `last`, then the cap. I promise that each flag is read once per request, that
+//! `replaces`, then `last`. I promise that each flag is read once per request, that
 //! nothing here allocates or locks, and that what cannot be evaluated leaves its rule out under its
 //! own name. I never count and never decide: that is for `table`.
 
@@ -13,11 +13,10 @@ use arrayvec::ArrayVec;
 use crate::attributes::{AttributeRef, Found, Resolver, Source};
 use crate::condition::any_holds;
 use crate::key::{Key, KeyHasher};
-use crate::limits::{
-    MAX_DESCRIPTOR_ENTRIES, MAX_FLAGS, MAX_MATCHED_RULES, MAX_REQUEST_RULES, MAX_STANDING,
-};
+use crate::limits::{MAX_DESCRIPTOR_ENTRIES, MAX_FLAGS, MAX_MATCHED_RULES, MAX_STANDING};
 use crate::marks::Mark;
 use crate::operator::{flag_key, Flag, Share, Switch};
+use crate::request_index::Scan;
 use crate::rule::{DescriptorPattern, Rule};
 use crate::table::{RuleIdx, RuleTable};
 use crate::tier::ChargeAfter;
@@ -217,10 +216,9 @@ impl Aside {
 }
 
 impl RuleTable {
-    /// The rules with `match: request` of a domain that apply to one set of attributes, in the
-    /// order of the configuration, with `aside` taking part and being added to. `out` is
-    /// overwritten; every other rule of them is told to `dropped`. Never allocates.
-    // spec: pol-4
+    /// Overwrites `out` with the first [`MAX_MATCHED_RULES`] rules with `match: request` that apply
+    /// and passes every other one to `dropped`. Decisions should use
+    /// [`RuleTable::for_each_request_rule`], which has no cap.
     pub fn gather(
         &self,
         domain: &[u8],
@@ -231,34 +229,49 @@ impl RuleTable {
         dropped: &mut dyn FnMut(RuleIdx, Dropped),
     ) {
         out.clear();
-        let rules = self.request_rules(domain);
-        if rules.is_empty() {
+        let visit = |index, outcome| match outcome {
+            Ok(_) if out.is_full() => dropped(index, Dropped::TooMany),
+            Ok(applies) => out.push(applies),
+            Err(why) => dropped(index, why),
+        };
+        self.for_each_request_rule(domain, values, context, aside, Scan::All, visit);
+    }
+
+    /// Evaluates a domain's rules with `match: request` against one set of attributes and visits
+    /// each outcome in configuration order. `aside` is both honoured and updated. Never allocates.
+    // spec: pol-4
+    pub fn for_each_request_rule(
+        &self,
+        domain: &[u8],
+        values: &impl Values,
+        context: &Context<'_>,
+        aside: &mut Aside,
+        scan: Scan,
+        mut visit: impl FnMut(RuleIdx, Result<Applies, Dropped>),
+    ) {
+        let Some(rules) = self.requests.domain(domain) else {
             return;
-        }
-        let mut fit: ArrayVec<(RuleIdx, Counted), MAX_REQUEST_RULES> = ArrayVec::new();
-        for index in rules.iter().copied() {
-            let asked = self.asked(index, values, context);
-            match asked.and_then(|asked| asked.fits()) {
-                Ok(counted) => {
+        };
+        // A rule can replace an earlier one, so these are found first.
+        if self.any_aside() {
+            rules.for_each(scan, values, |index| {
+                let overrides = self.asked(index, values, context).is_ok_and(|asked| {
+                    (asked.rule.last || !asked.rule.replaces.is_empty()) && asked.fits().is_ok()
+                });
+                if overrides {
                     aside.note(self, index);
-                    // There are no more rules than places.
-                    let _ = fit.try_push((index, counted));
                 }
-                Err(why) => dropped(index, why),
-            }
+            });
         }
-        for (index, counted) in fit {
-            let asked = self.asked(index, values, context);
-            let kept = match self.stands_aside(aside, index) {
+        let evaluate = |index| {
+            let asked = self.asked(index, values, context)?;
+            let counted = asked.fits()?;
+            match self.stands_aside(aside, index) {
                 Some(why) => Err(why),
-                None if out.is_full() => Err(Dropped::TooMany),
-                None => asked.and_then(|asked| asked.charge(counted)),
-            };
-            match kept {
-                Ok(applies) => out.push(applies),
-                Err(why) => dropped(index, why),
+                None => asked.charge(counted),
             }
-        }
+        };
+        rules.for_each(scan, values, |index| visit(index, evaluate(index)));
     }
 
     /// One rule with `match: request`, whatever its place: phase, flag, conditions and key, but not

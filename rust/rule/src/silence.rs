@@ -8,7 +8,10 @@
 use std::collections::BTreeMap;
 
 use crate::error::RuleError;
-use crate::limits::MAX_NEVER_MATCH_COMPARISONS;
+use crate::index::Index;
+use crate::limits::{
+    MAX_NEVER_MATCH_COMPARISONS, MAX_SIGNATURES_PER_GROUP, MAX_SUGGESTED_LIMITERS,
+};
 use crate::policy::yaml::nearest;
 use crate::rule::{DescriptorPattern, Matching, Mode, Rule, ValuePattern};
 use crate::table::RuleIdx;
@@ -88,7 +91,9 @@ pub(crate) fn unknown_replaced(rules: &[Rule]) -> Vec<(usize, RuleError)> {
         let unknown = |name: &&String| !numbers.contains_key(&(domain, name.as_str()));
         for name in rule.replaces.iter().filter(unknown) {
             let known = numbers.keys().filter(|(of, _)| *of == domain);
-            let near = nearest(name, known.map(|(_, limiter)| *limiter));
+            let near = (errors.len() < MAX_SUGGESTED_LIMITERS)
+                .then(|| nearest(name, known.map(|(_, limiter)| *limiter)))
+                .flatten();
             errors.push((
                 index,
                 RuleError::UnknownReplaced {
@@ -132,45 +137,20 @@ fn covers_value(wide: &ValuePattern, narrow: &ValuePattern) -> bool {
 /// of the later and the earlier.
 // spec: rule-23
 pub(crate) fn never_match(rules: &[Rule]) -> Vec<(usize, usize)> {
-    let mut groups: BTreeMap<(&str, Vec<&[u8]>), Vec<usize>> = BTreeMap::new();
-    for (at, rule) in rules.iter().enumerate() {
-        if rule.matching == Matching::Path && rule.mode != Mode::Disabled {
-            let keys = rule.descriptors.iter().map(|d| d.key.as_slice()).collect();
-            groups.entry((&rule.domain, keys)).or_default().push(at);
+    let is_path = |rule: &Rule| rule.matching == Matching::Path && rule.mode != Mode::Disabled;
+    let paths = Index::new(rules, is_path);
+    let mut lookups_left = MAX_NEVER_MATCH_COMPARISONS;
+    let hidden = |(at, rule)| {
+        let lists = paths.covering(rule);
+        // Such a group is refused when the table is built; do not delay that error.
+        if lists.len() > MAX_SIGNATURES_PER_GROUP {
+            lookups_left = lookups_left.checked_sub(lists.len())?;
         }
-    }
-    let mut found = Vec::new();
-    let mut left = MAX_NEVER_MATCH_COMPARISONS;
-    for group in groups.values() {
-        found.extend(hidden_in(rules, group, &mut left));
-    }
-    found.sort_unstable();
-    found
-}
-
-/// The hidden rules of one group of keys; `left` comparisons may be made.
-fn hidden_in(rules: &[Rule], group: &[usize], left: &mut usize) -> Vec<(usize, usize)> {
-    let is_exact = |d: &DescriptorPattern| matches!(d.value, ValuePattern::Exact(_));
-    let mut wide: Vec<usize> = Vec::new();
-    let mut exact: BTreeMap<&[DescriptorPattern], usize> = BTreeMap::new();
-    let mut found = Vec::new();
-    for &at in group {
-        let rule = &rules[at];
-        let same = exact.get(rule.descriptors.as_slice()).copied();
-        *left = left.saturating_sub(wide.len());
-        if *left == 0 {
-            break;
-        }
-        let wider = || wide.iter().copied().find(|by| covers(&rules[*by], rule));
-        if let Some(by) = same.or_else(wider) {
-            found.push((at, by));
-        } else if rule.descriptors.iter().all(is_exact) {
-            exact.insert(&rule.descriptors, at);
-        } else {
-            wide.push(at);
-        }
-    }
-    found
+        let first = usize::from(*lists.filter_map(<[_]>::first).min()?);
+        (first < at).then_some((at, first))
+    };
+    let candidates = rules.iter().enumerate().filter(|(_, rule)| is_path(rule));
+    candidates.filter_map(hidden).collect()
 }
 
 #[cfg(test)]

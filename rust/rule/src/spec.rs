@@ -14,9 +14,11 @@ use crate::limits::{
 };
 use crate::log_line::LogLine;
 use crate::operator::Switch;
+use crate::overdraft::Overdraft;
 use crate::pace::{check_pace, pace_of, Pace};
-use crate::rate::{parse_ppm, Rate};
+use crate::rate::{bounded_period, parse_ppm, Rate};
 use crate::rule::{Algorithm, Fallback, Matching, Mode, Rule, Sliding, ValuePattern, QUOTA};
+use crate::scalar::Decimal;
 use crate::tier::ChargeAfter;
 
 mod descriptors;
@@ -54,7 +56,7 @@ pub struct RuleSpec {
     pub replaces: Vec<String>,
     /// `100r/s`; required for `enforce` and `dry_run`.
     pub rate: Option<String>,
-    /// `1m`; the rate's unit by default.
+    /// `1m`; the rate's period by default.
     pub window: Option<String>,
     /// `1s`; the window by default.
     pub bucket: Option<String>,
@@ -74,6 +76,8 @@ pub struct RuleSpec {
     pub members: Option<String>,
     /// `1%`, `100bps` or `10000ppm`; 1 % by default.
     pub error_budget: Option<String>,
+    /// `false` (default), `true` or `reference`; only with `pace=fast`.
+    pub overdraft: Option<String>,
     /// The declared flag that switches the rule: `if_flag` or `unless_flag`.
     pub switch: Option<Switch>,
     /// The rule applies only if one of these holds.
@@ -124,6 +128,7 @@ impl RuleSpec {
         let mode = check.mode();
         check.metric_values();
         let pace = check.pace();
+        let overdraft = check.overdraft(pace.unwrap_or_default());
         let sliding = check.sliding();
         let cardinality = check.cardinality();
         let budget = check.error_budget();
@@ -155,6 +160,8 @@ impl RuleSpec {
                     pace: pace.unwrap_or_default(),
                     cardinality,
                     error_budget_ppm: budget.unwrap_or(DEFAULT_ERROR_BUDGET_PPM),
+                    error_budget_explicit: budget.is_some(),
+                    overdraft: overdraft.unwrap_or_default(),
                     switch: self.switch.clone(),
                     only_if: self.only_if.clone(),
                     except_if: self.except_if.clone(),
@@ -338,6 +345,11 @@ impl Check<'_> {
         self.keep(pace)
     }
 
+    fn overdraft(&mut self, pace: Pace) -> Option<Overdraft> {
+        let parsed = Overdraft::parse(self.spec.overdraft.as_deref()?, pace);
+        self.keep(parsed)
+    }
+
     fn sliding(&mut self) -> Sliding {
         let Some(text) = self.spec.sliding.as_deref() else {
             return Sliding::Live;
@@ -358,7 +370,7 @@ impl Check<'_> {
     /// A whole number from 1 to 2^32 - 1.
     fn whole(&mut self, setting: &'static str, text: &str) -> Option<u32> {
         let hint = "a whole number";
-        if text.is_empty() || !text.bytes().all(|b| b.is_ascii_digit()) {
+        let Some((Decimal { digits, scale: 1 }, "")) = Decimal::split(text) else {
             let why = "it is not plain digits".to_owned();
             self.errors.push(RuleError::Malformed {
                 setting,
@@ -367,8 +379,8 @@ impl Check<'_> {
                 hint,
             });
             return None;
-        }
-        let number = text.parse::<u32>().ok().filter(|n| *n > 0);
+        };
+        let number = u32::try_from(digits).ok().filter(|n| *n > 0);
         if number.is_none() {
             let why = match setting {
                 "burst" => "it is 1 to 4294967295; burst=1 spaces hits evenly",
@@ -399,7 +411,7 @@ impl Check<'_> {
                 if !used {
                     self.notice(NoticeKind::RateUnused { mode: mode.word() });
                 }
-                let parsed = text.parse::<Rate>();
+                let parsed = Rate::parse_with_period(text);
                 self.keep(parsed)
             }
             None if used => {
@@ -409,10 +421,10 @@ impl Check<'_> {
                 });
                 None
             }
-            None => Some(Rate::UNUSED),
+            None => Some((Rate::UNUSED, Rate::UNUSED.per_ns)),
         };
         match spec.burst.as_deref() {
-            Some(burst) => self.token_bucket(rate, burst),
+            Some(burst) => self.token_bucket(rate.map(|(rate, _)| rate), burst),
             None => self.window(rate, sliding),
         }
     }
@@ -462,7 +474,7 @@ impl Check<'_> {
     }
 
     // spec: rule-3, rule-4, rule-5
-    fn window(&mut self, rate: Option<Rate>, sliding: Sliding) -> Option<(Rate, Algorithm)> {
+    fn window(&mut self, rate: Option<(Rate, u64)>, sliding: Sliding) -> Option<(Rate, Algorithm)> {
         let spec = self.spec;
         let before = self.errors.len();
         let given = |setting, text: &Option<String>| {
@@ -471,11 +483,11 @@ impl Check<'_> {
         };
         let window = given("window", &spec.window).and_then(|result| self.keep(result));
         let bucket = given("bucket", &spec.bucket).and_then(|result| self.keep(result));
-        let rate = rate?;
+        let (rate, period_ns) = rate?;
         if self.errors.len() > before {
             return None;
         }
-        let window_ns = window.unwrap_or_else(|| rate.unit_ns());
+        let window_ns = window.or_else(|| self.keep(bounded_period(rate, period_ns)))?;
         let bucket_ns = bucket.unwrap_or(window_ns);
         if bucket_ns > window_ns {
             self.errors.push(RuleError::OutOfRange {

@@ -7,7 +7,10 @@ use std::cell::Cell;
 use gabion_rule::attributes::{AttributeRef, Found, Resolver};
 use gabion_rule::policy::parse_limits;
 use gabion_rule::reference::{read, Options, SourceFile};
-use gabion_rule::{DescriptorSpec, KeyHasher, Matches, Rule, RuleSpec, RuleTable};
+use gabion_rule::{
+    Aside, Context, DescriptorSpec, Entries, FlagStates, KeyHasher, Matches, Matching, Rule,
+    RuleSpec, RuleTable, Scan,
+};
 
 thread_local! {
     /// Allocations of this thread, so that the test harness's own threads do not count.
@@ -89,6 +92,30 @@ fn the_counter_counts() {
         allocations_of(|| drop(std::hint::black_box(Vec::<u8>::with_capacity(9)))),
         1
     );
+}
+
+#[test]
+fn indexed_request_rules_allocate_nothing() {
+    let mut rules = table(1_000).rules().to_vec();
+    for rule in &mut rules {
+        rule.matching = Matching::Request;
+    }
+    let table = RuleTable::build(rules).unwrap();
+    let context = Context {
+        hasher: &KeyHasher::new([1; 16]),
+        era: &|_| 0,
+        flags: &FlagStates::new(&|_| None),
+    };
+    let values = Entries {
+        entries: &[(b"path", b"/7"), (b"ip", &[b'1'; 5_000])],
+        has_query: true,
+    };
+    let (mut aside, mut applied) = (Aside::default(), 0);
+    let allocations = allocations_of(|| {
+        let count = |_, outcome: Result<_, _>| applied += usize::from(outcome.is_ok());
+        table.for_each_request_rule(b"d", &values, &context, &mut aside, Scan::Indexed, count);
+    });
+    assert_eq!((allocations, applied), (0, 41));
 }
 
 #[test]

@@ -393,7 +393,6 @@ fn words(rule: &Rule) -> String {
     let usual = RuleSpec {
         sliding: Some(Sliding::default().word().to_owned()),
         pace: Some(Pace::default().word().to_owned()),
-        error_budget: Some("10000ppm".to_owned()),
         bucket: spec.window.clone(),
         ..RuleSpec::default()
     };

@@ -1,14 +1,13 @@
 //! Who the client is, behind proxies.
 //!
 //! I own the walk over a forwarded header. I promise that only trusted hops are believed, read from
-//! the right; that what an untrusted peer sends changes nothing; and that the walk is bounded
-//! whatever is sent. I never allocate.
+//! the right; that what an untrusted peer sends changes nothing; and that the walk is linear
+//! in what is sent. I never allocate.
 
 use std::net::IpAddr;
 
 use super::address::{is_private, parse_hop, trim};
 use super::networks::Networks;
-use crate::limits::{MAX_FORWARDED_BYTES, MAX_FORWARDED_HOPS};
 
 /// What the walk found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +33,7 @@ pub(crate) fn client<'f, E>(
     if trusted.contains(peer) {
         return Ok(Client::Address(walk(peer, trusted, forwarded()?)));
     }
-    let from_private = is_private(peer) && !trim(forwarded()?).is_empty();
+    let from_private = is_private(peer) && forwarded().is_ok_and(|text| !trim(text).is_empty());
     Ok(match from_private {
         true => Client::PrivatePeer(peer),
         false => Client::Address(peer),
@@ -42,18 +41,10 @@ pub(crate) fn client<'f, E>(
 }
 
 /// From the right: the first address that is not trusted, or the last one before something that is
-/// no address, before the bounds, or before the end.
+/// no address or before the end.
 fn walk(peer: IpAddr, trusted: &Networks, forwarded: &[u8]) -> IpAddr {
     let mut client = peer;
-    // An element that begins before the bound is cut by it: it would be read as something else.
-    let cut = forwarded.len().saturating_sub(MAX_FORWARDED_BYTES);
-    let bounded = &forwarded[cut..];
-    let whole = match (cut, bounded.iter().position(|b| *b == b',')) {
-        (0, _) => bounded,
-        (_, Some(comma)) => &bounded[comma + 1..],
-        (_, None) => return client,
-    };
-    for element in whole.rsplit(|b| *b == b',').take(MAX_FORWARDED_HOPS) {
+    for element in forwarded.rsplit(|b| *b == b',') {
         // Empty elements of a list mean nothing (RFC 9110, 5.6.1).
         if trim(element).is_empty() {
             continue;
@@ -136,26 +127,21 @@ mod tests {
     fn the_header_is_not_read_when_it_does_not_matter() {
         let found = client(b"203.0.113.1", &trusted(), || Err::<&[u8], _>("read"));
         assert_eq!(found, Ok(address("203.0.113.1")));
+        let found = client(b"192.168.0.1", &trusted(), || Err::<&[u8], _>("read"));
+        assert_eq!(found, Ok(address("192.168.0.1")));
         let found = client(b"10.0.0.1", &trusted(), || Err::<&[u8], _>("read"));
         assert_eq!(found, Err("read"));
     }
 
     #[test]
-    fn the_walk_is_bounded() {
-        let hops = |n: usize| vec!["10.0.0.9"; n].join(",");
-        let most = MAX_FORWARDED_HOPS;
-        let forwarded = format!("203.0.113.50,{}", hops(most - 1));
-        assert_eq!(of("10.0.0.1", &forwarded), address("203.0.113.50"));
-        let forwarded = format!("203.0.113.50,{}", hops(most));
-        assert_eq!(of("10.0.0.1", &forwarded), address("10.0.0.9"));
-        // An element that the bound of bytes would cut is not read at all: 3.0.113.50 is nobody.
-        let spaces = " ".repeat(MAX_FORWARDED_BYTES - "3.0.113.50,10.0.0.9".len());
-        let forwarded = format!("203.0.113.50,{spaces}10.0.0.9");
-        assert_eq!(of("10.0.0.1", &forwarded), address("10.0.0.9"));
-        let forwarded = format!("203.0.113.50,{}10.0.0.9", &spaces[2..]);
-        assert_eq!(of("10.0.0.1", &forwarded), address("203.0.113.50"));
-        let long = "1".repeat(MAX_FORWARDED_BYTES + 1);
-        assert_eq!(of("10.0.0.1", &long), address("10.0.0.1"));
+    fn padding_does_not_change_the_client() {
+        for before in ["198.51.100.1, ", "unknown,", "1", "[", "\0"] {
+            for after in ["", ",10.0.0.9", ",", " "] {
+                let (before, after) = (before.repeat(5_000), after.repeat(5_000));
+                let forwarded = format!("{before},203.0.113.50{after}");
+                assert_eq!(of("10.0.0.1", &forwarded), address("203.0.113.50"));
+            }
+        }
     }
 
     /// The same in the words of the clause, over lists and with no regard for work.

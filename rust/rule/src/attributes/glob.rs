@@ -109,6 +109,19 @@ impl Glob {
         self.find(value).is_some()
     }
 
+    /// The text with which every matching value starts, if there is any.
+    pub(crate) fn leading_text(&self) -> Option<&[u8]> {
+        match self.pieces.first()? {
+            Piece::Text(text) => Some(text),
+            _ => None,
+        }
+    }
+
+    /// Whether the pattern matches exactly one non-empty value.
+    pub(crate) fn is_literal(&self) -> bool {
+        matches!(*self.pieces, [Piece::Text(_)])
+    }
+
     /// What stands at the place of `{}`, never empty; `None` when the value does not match.
     pub(crate) fn capture<'v>(&self, value: &'v [u8]) -> Option<&'v [u8]> {
         let (start, end) = self.find(value)?;

@@ -1,6 +1,7 @@
 //! Misses, in words, and against the index.
 
 use super::*;
+use crate::matches::Matches;
 use crate::policy::parse_limits;
 use proptest::prelude::*;
 

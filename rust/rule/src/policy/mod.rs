@@ -8,6 +8,7 @@ use std::fmt;
 
 use crate::attributes::Attributes;
 use crate::error::{Notice, Place, RuleError};
+use crate::limits::MAX_RULES;
 use crate::rule::Rule;
 use crate::silence::never_match;
 use crate::spec::{DescriptorSpec, RuleSpec};
@@ -115,6 +116,12 @@ pub fn read_limits(map: &mut MapReader<'_, '_>, problems: &Problems) -> Policy {
     let flags = flags::read_flags(map, problems);
     let path = map.path_of("limits");
     let items = map.list("limits").unwrap_or_default();
+    if let Some(excess) = items.get(MAX_RULES) {
+        let (count, most) = (items.len(), MAX_RULES);
+        let error = RuleError::TooManyRules { count, most };
+        problems.at(excess.pos, &path, error.to_string());
+        return Policy::default();
+    }
     let mut rules = Vec::with_capacity(items.len());
     let mut notices = Vec::new();
     for (index, item) in items.iter().enumerate() {
@@ -165,6 +172,7 @@ fn read_rule(
         pace: word("pace"),
         members: word("members"),
         error_budget: word("error_budget"),
+        overdraft: word("overdraft"),
         matching: word("match"),
         place: Some(problems.place(node.pos)),
         ..RuleSpec::default()

@@ -7,7 +7,6 @@ use std::fmt::Write as _;
 
 use super::{attributes_to_yaml, FlagSpec, Policy};
 use crate::condition::Test;
-use crate::limits::DEFAULT_ERROR_BUDGET_PPM;
 use crate::pace::Pace;
 use crate::rate::Rate;
 use crate::rule::{Algorithm, Matching, Mode, Rule, Sliding};
@@ -76,8 +75,10 @@ fn one(rule: &Rule, out: &mut String) {
     given("pace", spec.pace.filter(|_| rule.pace != Pace::Fast));
     given("members", spec.members);
     given("last", spec.last.then(|| "true".to_owned()));
-    let budget = rule.error_budget_ppm != DEFAULT_ERROR_BUDGET_PPM;
-    given("error_budget", spec.error_budget.filter(|_| budget));
+    given("error_budget", spec.error_budget);
+    if let Some(overdraft) = spec.overdraft {
+        let _ = writeln!(out, "  overdraft: {overdraft}");
+    }
     if !rule.replaces.is_empty() {
         let names: Vec<String> = rule.replaces.iter().map(|name| scalar(name)).collect();
         let _ = writeln!(out, "  replaces: [{}]", names.join(", "));

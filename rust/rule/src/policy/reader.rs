@@ -13,6 +13,7 @@ use super::PolicyError;
 use crate::duration::{parse_duration_ns, shorten, DurationText};
 use crate::error::{Place, RuleError};
 use crate::limits::MAX_REPORTED_ERRORS;
+use crate::scalar::{parse_bool, parse_size_bytes};
 
 /// The faults found in one file so far. Shared by reference between readers of one document.
 #[derive(Debug)]
@@ -211,16 +212,14 @@ impl<'d, 'p> MapReader<'d, 'p> {
         self.text(key)
     }
 
-    /// `true` or `false`.
+    /// A boolean, as [`parse_bool`] reads it.
     pub fn bool(&mut self, key: &'static str) -> Option<bool> {
-        match self.text(key)? {
-            "true" => Some(true),
-            "false" => Some(false),
-            other => {
-                self.problem(key, format!("{} is neither true nor false", shorten(other)));
-                None
-            }
+        let text = self.text(key)?;
+        let value = parse_bool(text);
+        if value.is_none() {
+            self.problem(key, format!("{} is neither true nor false", shorten(text)));
         }
+        value
     }
 
     /// A whole number in a range; decimal, or hexadecimal with `0x`; `_` may group digits.
@@ -257,11 +256,10 @@ impl<'d, 'p> MapReader<'d, 'p> {
         None
     }
 
-    /// A size in bytes, in a range: `4096`, `64k`, `512m`, `2g` (powers of 1,024; a `b` or `ib` may
-    /// follow, case does not matter).
+    /// A size in bytes, in a range, as [`parse_size_bytes`] reads it.
     pub fn size_bytes(&mut self, key: &'static str, range: RangeInclusive<u64>) -> Option<u64> {
         let text = self.text(key)?;
-        let message = match parse_size(text) {
+        let message = match parse_size_bytes(text) {
             Some(size) if range.contains(&size) => return Some(size),
             Some(_) => format!(
                 "{text} is outside {} to {} bytes",
@@ -370,17 +368,4 @@ fn parse_u64(text: &str) -> Option<u64> {
         return None;
     }
     u64::from_str_radix(&digits.replace('_', ""), radix).ok()
-}
-
-fn parse_size(text: &str) -> Option<u64> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let number: u64 = text[..digits].parse().ok()?;
-    let unit = match text[digits..].to_ascii_lowercase().as_str() {
-        "" | "b" => 1u64,
-        "k" | "kb" | "kib" => 1 << 10,
-        "m" | "mb" | "mib" => 1 << 20,
-        "g" | "gb" | "gib" => 1 << 30,
-        _ => return None,
-    };
-    number.checked_mul(unit)
 }

@@ -166,7 +166,7 @@ fn case_06_files_that_are_no_policy_give_clear_errors() {
 }
 
 #[test]
-fn case_06_fifty_megabytes_of_aliases_stay_small() {
+fn case_06_aliases_and_huge_documents_stay_bounded() {
     let mut bomb = String::from("a0: &a0 [x, x, x, x, x, x, x, x, x]\n");
     for i in 1..12 {
         let row = vec![format!("*a{}", i - 1); 9].join(", ");
@@ -181,8 +181,8 @@ fn case_06_fifty_megabytes_of_aliases_stay_small() {
     );
     let merge = format!("a: &a {{k: {text}}}\nb: [{}]\n", ["{<<: *a}"; 6].join(","));
     assert!(error(&merge).contains("aliases expand to more than"));
-    let large = "limits: [*a, *a]\n".repeat((50 << 20) / 17);
-    assert!(error(&large).contains("more than the 16777216 that are read"));
+    let large = "limits: [*a, *a]\n".repeat(MAX_DOCUMENT_BYTES / 17 + 1);
+    assert!(error(&large).contains("more than the 67108864 that are read"));
     let deep = "[".repeat(100_000);
     assert!(error(&deep).contains("p.yaml:1:"));
     let block: String = (0..200).map(|i| format!("{}a:\n", " ".repeat(i))).collect();
@@ -271,7 +271,7 @@ fn a_flood_of_errors_is_cut_and_counted() {
 
 #[test]
 fn the_typed_getters_check_kinds_and_ranges() {
-    let yaml = "id: 0xFF_ff\nn: 256\nbig: 99999999999999999999\nneg: -1\non: true\noff: 'no'\n\
+    let yaml = "id: 0xFF_ff\nn: 256\nbig: 99999999999999999999\nneg: -1\non: true\noff: 'nah'\n\
                 tick: 10ms\nslow: 2h\nsize: 64m\nhuge: 99999999999g\nlist: [a, b]\none: c\n\
                 bad: [a, [b]]\nword: bleu\nsub: {x: 1, y: 2}\nnot: {}\n";
     let root = yaml::parse("c.yaml", yaml).unwrap();
@@ -309,7 +309,7 @@ fn the_typed_getters_check_kinds_and_ranges() {
         "c.yaml:2:4: n: 256 is outside 0 to 255",
         "c.yaml:3:6: big: 99999999999999999999 is outside 0 to 18446744073709551615",
         "c.yaml:4:6: neg: -1 is not a whole number",
-        "c.yaml:6:6: off: no is neither true nor false",
+        "c.yaml:6:6: off: nah is neither true nor false",
         "c.yaml:8:7: slow: 2h is outside 1ns to 1s",
         "c.yaml:10:7: huge: 99999999999g is not a size like 4096, 64k, 512m or 2g",
         "c.yaml:13:10: bad[1]: a list stands here; a single value is expected",

@@ -9,6 +9,7 @@ use ::toml::de::{DeTable, DeValue};
 use super::yaml::{Entry, Node, Pos, Value};
 use super::{PolicyError, Problems};
 use crate::limits::MAX_DOCUMENT_BYTES;
+use crate::scalar::strip_bom;
 
 /// Parses one document.
 ///
@@ -16,6 +17,7 @@ use crate::limits::MAX_DOCUMENT_BYTES;
 /// Every fault of the text with its place, and one when it is longer than [`MAX_DOCUMENT_BYTES`].
 // spec: attr-11
 pub fn parse(file: &str, text: &str) -> Result<Node, Vec<PolicyError>> {
+    let text = strip_bom(text);
     let problems = Problems::new(file);
     let places = Places::of(text);
     if text.len() > MAX_DOCUMENT_BYTES {
@@ -47,7 +49,10 @@ pub fn parse(file: &str, text: &str) -> Result<Node, Vec<PolicyError>> {
 /// Whether the value at a place of a document is a text in quotes, and no number or truth.
 pub fn is_quoted(text: &str, pos: Pos) -> bool {
     let before = |n: u32| usize::try_from(n.saturating_sub(1)).unwrap_or(usize::MAX);
-    let line = text.split('\n').nth(before(pos.line)).unwrap_or("");
+    let line = strip_bom(text)
+        .split('\n')
+        .nth(before(pos.line))
+        .unwrap_or("");
     matches!(line.chars().nth(before(pos.column)), Some('"' | '\''))
 }
 

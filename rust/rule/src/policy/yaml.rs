@@ -12,8 +12,10 @@ use granit_parser::{Event, Options, Parser, ScalarStyle, ScanError, Span, StrInp
 
 use super::{PolicyError, Problems};
 use crate::limits::{
-    MAX_ALIAS_BYTES, MAX_ALIAS_NODES, MAX_DOCUMENT_BYTES, MAX_DOCUMENT_DEPTH, MAX_DOCUMENT_NODES,
+    ALIAS_BYTES_PER_NODE, ALIAS_NODES_PER_NODE, MAX_ALIAS_BYTES, MAX_ALIAS_NODES,
+    MAX_DOCUMENT_BYTES, MAX_DOCUMENT_DEPTH, MAX_DOCUMENT_NODES,
 };
+use crate::scalar::strip_bom;
 
 /// A place in a document. Both count from 1; a column counts characters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -172,6 +174,7 @@ pub fn parse_bytes(file: &str, bytes: &[u8]) -> Result<Node, Vec<PolicyError>> {
 /// uses keys that are not scalars or custom tags, or passes one of the bounds in
 /// [`crate::limits`]. Nothing is returned then.
 pub fn parse(file: &str, text: &str) -> Result<Node, Vec<PolicyError>> {
+    let text = strip_bom(text);
     let start = Pos { line: 1, column: 1 };
     if text.len() > MAX_DOCUMENT_BYTES {
         let message = format!(
@@ -261,6 +264,8 @@ impl<'i> Builder<'i> {
             match event {
                 Event::StreamEnd => break,
                 Event::StreamStart | Event::DocumentStart(..) | Event::DocumentEnd => {}
+                // Templates and concatenation leave empty documents around the real one.
+                Event::Scalar(text, ScalarStyle::Plain, ..) if matches!(&*text, "" | "~") => {}
                 _ if root.is_some() => {
                     return Err(Fault(
                         pos,
@@ -376,11 +381,14 @@ impl<'i> Builder<'i> {
     }
 
     fn alias(&mut self, id: usize, pos: Pos) -> Result<Node, Fault> {
+        // The allowance grows with the document, so every rule of a large file can use aliases.
+        let nodes = (self.nodes * ALIAS_NODES_PER_NODE).clamp(MAX_ALIAS_NODES, MAX_DOCUMENT_NODES);
+        let bytes = (self.nodes * ALIAS_BYTES_PER_NODE).clamp(MAX_ALIAS_BYTES, MAX_DOCUMENT_BYTES);
         let too_large = || {
             Fault(
                 pos,
                 format!(
-                    "aliases expand to more than {MAX_ALIAS_NODES} values or {MAX_ALIAS_BYTES} \
+                    "aliases expand to more than {nodes} values or {bytes} \
                      bytes; write the values out"
                 ),
             )
@@ -392,7 +400,7 @@ impl<'i> Builder<'i> {
             .as_ref()
             .ok_or_else(too_large)?;
         self.aliased = self.aliased.plus(target.size());
-        if self.aliased.nodes > MAX_ALIAS_NODES || self.aliased.bytes > MAX_ALIAS_BYTES {
+        if self.aliased.nodes > nodes || self.aliased.bytes > bytes {
             return Err(too_large());
         }
         Ok(Node {

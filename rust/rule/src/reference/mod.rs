@@ -7,6 +7,8 @@
 //!
 //! What is honoured and what differs is in `docs/reference-service.md`.
 
+use std::collections::BTreeMap;
+
 use crate::conflicts::check_conflicts;
 use crate::error::Place;
 use crate::limits::MAX_REPORTED_ERRORS;
@@ -43,9 +45,10 @@ pub struct Options {
 // spec: rule-24
 pub fn read(files: &[SourceFile], options: Options) -> Result<Policy, Vec<PolicyError>> {
     let (mut domains, mut errors, mut notices) = (Vec::new(), Vec::new(), Vec::new());
+    let mut positions = BTreeMap::new();
     for file in files {
         match read::domain(file, options, &mut notices) {
-            Ok(domain) => tree::add(&mut domains, domain, options, &mut errors),
+            Ok(domain) => tree::add(&mut domains, &mut positions, domain, options, &mut errors),
             Err(found) => errors.extend(found),
         }
     }

@@ -4,9 +4,10 @@
 use super::*;
 use crate::error::NoticeKind;
 use crate::key::{Key, KeyHasher};
+use crate::matches::Matches;
 use crate::policy::{parse_limits, to_yaml};
 use crate::rule::Mode;
-use crate::table::{Matches, RuleIdx, RuleTable};
+use crate::table::{RuleIdx, RuleTable};
 
 mod bad;
 mod examples;

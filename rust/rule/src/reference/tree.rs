@@ -82,12 +82,15 @@ impl Branch {
 /// Adds what one file holds. A domain that is there already is an error, or is added to.
 pub(super) fn add(
     domains: &mut Vec<Domain>,
+    positions: &mut BTreeMap<String, usize>,
     domain: Domain,
     options: Options,
     errors: &mut Vec<PolicyError>,
 ) {
-    let known = domains.iter_mut().find(|known| known.name == domain.name);
-    match known {
+    let at = *positions
+        .entry(domain.name.clone())
+        .or_insert(domains.len());
+    match domains.get_mut(at) {
         Some(known) if options.merge_domains => known.branches.extend(domain.branches),
         Some(known) => errors.push(PolicyError {
             message: format!(

@@ -2,8 +2,9 @@
 
 use crate::error::Place;
 use crate::key::KeyHasher;
+use crate::matches::Matches;
 use crate::policy::parse_limits;
-use crate::table::{Matches, RuleTable};
+use crate::table::RuleTable;
 use crate::{MatchReport, RuleIdx};
 use proptest::prelude::*;
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::*;
 use crate::error::Place;
 use crate::key::KeyHasher;
+use crate::rule::ValuePattern;
 use crate::spec::{DescriptorSpec, RuleSpec};
 use crate::{Key, Sliding};
 use proptest::prelude::*;

@@ -1,0 +1,302 @@
+//! The index over rules that match whole descriptors.
+//!
+//! Rules are grouped by domain and keys, then by signature: which positions are exact, any, or a
+//! prefix of a given length. A query costs one binary search per signature and does not allocate.
+
+use std::cmp::Ordering;
+
+use crate::error::RuleError;
+use crate::limits::MAX_SIGNATURES_PER_GROUP;
+use crate::rule::{Matching, Mode, Rule, ValuePattern};
+use crate::table::RuleIdx;
+
+/// What one position of a signature looks at.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Shape {
+    /// The whole value.
+    Exact,
+    /// Nothing.
+    Any,
+    /// This many leading bytes.
+    Prefix(usize),
+}
+
+impl Shape {
+    pub(crate) fn of(pattern: &ValuePattern) -> (Shape, &[u8]) {
+        match pattern {
+            ValuePattern::Exact(value) => (Shape::Exact, value),
+            ValuePattern::Any => (Shape::Any, &[]),
+            ValuePattern::Prefix(prefix) if prefix.is_empty() => (Shape::Any, &[]),
+            ValuePattern::Prefix(prefix) => (Shape::Prefix(prefix.len()), prefix),
+        }
+    }
+
+    /// The part of a value that this shape compares; `None` when the value is too short.
+    pub(crate) fn part(self, value: &[u8]) -> Option<&[u8]> {
+        match self {
+            Shape::Exact => Some(value),
+            Shape::Any => Some(&[]),
+            Shape::Prefix(len) => value.get(..len),
+        }
+    }
+}
+
+/// What a rule compares at each position: in canonical order, or in its own when it matches by
+/// path.
+type Parts = Box<[Box<[u8]>]>;
+
+/// Rules of one signature, sorted by (parts, index).
+#[derive(Debug)]
+pub(crate) struct Signature {
+    shapes: Box<[Shape]>,
+    /// Every value fits, so there is nothing to compare.
+    is_open: bool,
+    rules: Vec<RuleIdx>,
+    /// What each of `rules` compares.
+    parts: Vec<Parts>,
+}
+
+/// Rules over one domain and one list of keys: sorted, or in the order of a path.
+#[derive(Debug)]
+struct Group {
+    /// [`mark_of`] its domain and keys.
+    mark: u64,
+    domain: Box<[u8]>,
+    keys: Parts,
+    signatures: Vec<Signature>,
+}
+
+/// Groups of rules, sorted by mark.
+#[derive(Debug)]
+pub(crate) struct Index {
+    groups: Vec<Group>,
+}
+
+impl Index {
+    /// Indexes the enabled rules that `select` accepts. They must share one [`Matching`].
+    pub(crate) fn new(rules: &[Rule], select: impl Fn(&Rule) -> bool) -> Self {
+        let live = rules
+            .iter()
+            .zip(0..=RuleIdx::MAX)
+            .filter(|(rule, _)| select(rule) && rule.mode != Mode::Disabled);
+        let mut rows: Vec<Row<'_>> = live.map(|(rule, index)| Row::new(rule, index)).collect();
+        rows.sort_by(Row::order);
+        let own = |texts: &[&[u8]]| texts.iter().map(|text| Box::from(*text)).collect::<Parts>();
+        let signature = |rows: &[Row<'_>]| Signature {
+            shapes: rows[0].shapes.as_slice().into(),
+            is_open: rows[0].shapes.iter().all(|shape| *shape == Shape::Any),
+            rules: rows.iter().map(|row| row.index).collect(),
+            parts: rows.iter().map(|row| own(&row.parts)).collect(),
+        };
+        let group = |rows: &[Row<'_>]| Group {
+            mark: mark_of(rows[0].domain, rows[0].keys.iter().copied()),
+            domain: rows[0].domain.into(),
+            keys: own(&rows[0].keys),
+            signatures: rows
+                .chunk_by(|a, b| a.shapes == b.shapes)
+                .map(signature)
+                .collect(),
+        };
+        let mut groups: Vec<Group> = rows
+            .chunk_by(|a, b| a.order_of_groups(b) == Ordering::Equal)
+            .map(group)
+            .collect();
+        groups.sort_by_key(|group| group.mark);
+        Self { groups }
+    }
+
+    /// The signatures of the group over a domain and keys; none when there is no such group.
+    pub(crate) fn signatures<'k, K: Iterator<Item = &'k [u8]>>(
+        &self,
+        domain: &[u8],
+        keys: impl Fn() -> K,
+    ) -> &[Signature] {
+        let groups = &self.groups;
+        let mark = mark_of(domain, keys());
+        let start = groups.partition_point(|group| group.mark < mark);
+        let mut alike = groups[start..].iter().take_while(|g| g.mark == mark);
+        let found = alike.find(|group| {
+            order(&group.domain, domain).then_with(|| order_all(&group.keys, keys()))
+                == Ordering::Equal
+        });
+        found.map_or(&[], |group| &group.signatures)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.groups.is_empty()
+    }
+
+    /// The indexed rules that match everything `rule` matches, as one sorted list per signature.
+    pub(crate) fn covering<'i>(
+        &'i self,
+        rule: &'i Rule,
+    ) -> impl ExactSizeIterator<Item = &'i [RuleIdx]> {
+        let row = Row::new(rule, 0);
+        let signatures = self.signatures(row.domain, || row.keys.iter().copied());
+        signatures.iter().map(move |signature| {
+            let mut shapes = signature.shapes.iter().zip(&row.shapes);
+            if shapes.any(|(wide, narrow)| *wide == Shape::Exact && *narrow != Shape::Exact) {
+                return &[][..];
+            }
+            signature.run(|at| row.parts[at])
+        })
+    }
+
+    /// An upper bound on the rules that match one descriptor.
+    pub(crate) fn max_matches(&self) -> usize {
+        let longest = |of: &Signature| of.parts.chunk_by(|a, b| a == b).map(<[_]>::len).max();
+        let bound = |group: &Group| group.signatures.iter().filter_map(longest).sum();
+        self.groups.iter().map(bound).max().unwrap_or(0)
+    }
+
+    /// An error for each group that has too many signatures.
+    pub(crate) fn errors(&self) -> impl Iterator<Item = RuleError> + '_ {
+        self.groups.iter().filter_map(too_many_signatures)
+    }
+}
+
+/// A number by which a group is looked for before its texts are compared. It is no secret: only
+/// who writes the rules could make two of them alike, and would only make them slower.
+fn mark_of<'k>(domain: &[u8], keys: impl Iterator<Item = &'k [u8]>) -> u64 {
+    const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
+    let stir = |mark: u64, word: u64| (mark ^ word).wrapping_mul(ODD).rotate_left(29);
+    let add = |mark: u64, text: &[u8]| {
+        let mut words = text.chunks_exact(8);
+        let mark = words
+            .by_ref()
+            .fold(stir(mark, text.len() as u64), |mark, word| {
+                stir(
+                    mark,
+                    word.iter()
+                        .fold(0, |word, byte| word << 8 | u64::from(*byte)),
+                )
+            });
+        let rest = words.remainder().iter();
+        stir(
+            mark,
+            rest.fold(0, |word, byte| word << 8 | u64::from(*byte)),
+        )
+    };
+    keys.fold(add(0, domain), add)
+}
+
+impl Signature {
+    /// The rules whose parts equal those of the values at each position, in ascending order.
+    pub(crate) fn run<'v>(&self, value: impl Fn(usize) -> &'v [u8]) -> &[RuleIdx] {
+        if self.is_open {
+            return &self.rules;
+        }
+        let mut fits = self.shapes.iter().zip(0..);
+        if !fits.all(|(shape, at)| shape.part(value(at)).is_some()) {
+            return &[];
+        }
+        let compare = |parts: &[Box<[u8]>]| -> Ordering {
+            for ((part, shape), at) in parts.iter().zip(&self.shapes).zip(0..) {
+                let order = order(part, shape.part(value(at)).unwrap_or_default());
+                if order != Ordering::Equal {
+                    return order;
+                }
+            }
+            Ordering::Equal
+        };
+        let start = self
+            .parts
+            .partition_point(|parts| compare(parts) == Ordering::Less);
+        let rest = &self.parts[start..];
+        let equal = |parts: &Parts| compare(parts) == Ordering::Equal;
+        // Mostly none or one rule has these parts, so the end is looked for near the start.
+        let near = rest.iter().take(2).take_while(|rule| equal(rule)).count();
+        let len = if near < 2 {
+            near
+        } else {
+            rest.partition_point(equal)
+        };
+        &self.rules[start..start + len]
+    }
+}
+
+/// Any total order serves an index, so lengths come first and most comparisons end there. Empty
+/// texts are compared without a call: reading zero bytes at the address of an empty slice costs
+/// some processors 200 ns (a masked load whose fault is suppressed).
+fn order(a: &[u8], b: &[u8]) -> Ordering {
+    a.len().cmp(&b.len()).then_with(|| {
+        if a.is_empty() {
+            Ordering::Equal
+        } else {
+            a.cmp(b)
+        }
+    })
+}
+
+/// The order of lists: position by position, then by length.
+fn order_all<'a, 'b, A: AsRef<[u8]> + 'a>(
+    a: impl IntoIterator<Item = &'a A>,
+    b: impl IntoIterator<Item = &'b [u8]>,
+) -> Ordering {
+    let (mut a, mut b) = (a.into_iter(), b.into_iter());
+    loop {
+        match (a.next(), b.next()) {
+            (None, None) => return Ordering::Equal,
+            (None, Some(_)) => return Ordering::Less,
+            (Some(_), None) => return Ordering::Greater,
+            (Some(a), Some(b)) => match order(a.as_ref(), b) {
+                Ordering::Equal => {}
+                other => return other,
+            },
+        }
+    }
+}
+
+/// One rule in the form it is matched in, while the index is built.
+struct Row<'r> {
+    domain: &'r [u8],
+    keys: Vec<&'r [u8]>,
+    shapes: Vec<Shape>,
+    parts: Vec<&'r [u8]>,
+    index: RuleIdx,
+}
+
+impl<'r> Row<'r> {
+    fn new(rule: &'r Rule, index: RuleIdx) -> Self {
+        let mut sorted: Vec<_> = rule.descriptors.iter().collect();
+        if rule.matching == Matching::All {
+            sorted.sort_by(|a, b| a.key.cmp(&b.key));
+        }
+        let keys = sorted.iter().map(|d| d.key.as_slice()).collect();
+        let (shapes, parts) = sorted.iter().map(|d| Shape::of(&d.value)).unzip();
+        Row {
+            domain: rule.domain.as_bytes(),
+            keys,
+            shapes,
+            parts,
+            index,
+        }
+    }
+
+    fn order_of_groups(&self, other: &Row<'r>) -> Ordering {
+        order(self.domain, other.domain)
+            .then_with(|| order_all(&self.keys, other.keys.iter().copied()))
+    }
+
+    fn order(&self, other: &Row<'r>) -> Ordering {
+        self.order_of_groups(other)
+            .then_with(|| self.shapes.cmp(&other.shapes))
+            .then_with(|| order_all(&self.parts, other.parts.iter().copied()))
+            .then_with(|| self.index.cmp(&other.index))
+    }
+}
+
+fn too_many_signatures(group: &Group) -> Option<RuleError> {
+    let count = group.signatures.len();
+    (count > MAX_SIGNATURES_PER_GROUP).then(|| RuleError::TooManySignatures {
+        domain: String::from_utf8_lossy(&group.domain).into_owned(),
+        keys: group
+            .keys
+            .iter()
+            .map(|k| String::from_utf8_lossy(k))
+            .collect::<Vec<_>>()
+            .join(", "),
+        count,
+        most: MAX_SIGNATURES_PER_GROUP,
+    })
+}

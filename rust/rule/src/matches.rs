@@ -1,0 +1,100 @@
+//! Match results, and an allocation-free merge of rule lists into configuration order.
+
+use crate::limits::MAX_MATCHED_RULES;
+use crate::table::RuleIdx;
+
+/// Visits the rules of several sorted, disjoint lists in ascending order and returns their number.
+///
+/// The merge fills one fixed-size batch at a time and calls `lists` once per batch, so any number
+/// of rules fits in constant memory.
+#[inline]
+pub(crate) fn merge<'l, L: Iterator<Item = &'l [RuleIdx]>>(
+    lists: impl Fn() -> L,
+    mut visit: impl FnMut(RuleIdx),
+) -> u32 {
+    let (mut visited, mut last) = (0, None);
+    loop {
+        let (mut batch, mut left) = (Matches::new(), 0);
+        lists().for_each(|list| {
+            let done = last.map_or(0, |last| list.partition_point(|rule| *rule <= last));
+            left += list.len() - done;
+            for rule in list[done..].iter().take(MAX_MATCHED_RULES) {
+                batch.insert(*rule);
+            }
+        });
+        batch.iter().for_each(&mut visit);
+        visited += u32::from(batch.len);
+        if left == batch.len() {
+            return visited;
+        }
+        last = batch.as_slice().last().copied();
+    }
+}
+
+/// The rules that match one descriptor, in configuration order; at most [`MAX_MATCHED_RULES`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Matches {
+    rules: [RuleIdx; MAX_MATCHED_RULES],
+    len: u8,
+}
+
+impl Matches {
+    /// No rules.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// How many rules matched and were kept.
+    pub fn len(&self) -> usize {
+        usize::from(self.len)
+    }
+
+    /// Whether no rule matched.
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// The rules in configuration order.
+    pub fn as_slice(&self) -> &[RuleIdx] {
+        &self.rules[..self.len()]
+    }
+
+    /// The rules in configuration order.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = RuleIdx> + '_ {
+        self.as_slice().iter().copied()
+    }
+
+    /// Keeps the lowest indices, sorted.
+    pub(crate) fn insert(&mut self, rule: RuleIdx) {
+        let mut slot = self.len();
+        if slot == MAX_MATCHED_RULES {
+            if rule > self.rules[MAX_MATCHED_RULES - 1] {
+                return;
+            }
+            slot -= 1;
+        } else {
+            self.len += 1;
+        }
+        while slot > 0 && self.rules[slot - 1] > rule {
+            self.rules[slot] = self.rules[slot - 1];
+            slot -= 1;
+        }
+        self.rules[slot] = rule;
+    }
+}
+
+/// What a match found beyond the rules themselves.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MatchReport {
+    /// Rules that matched, kept or not; of those that match by path only the one that applies.
+    pub matched: u32,
+    /// Rules that did not fit [`Matches`]. Always 0 for [`crate::RuleTable::for_each_match`].
+    pub skipped: u32,
+    /// The descriptor had more entries than [`crate::limits::MAX_DESCRIPTOR_ENTRIES`] and was
+    /// skipped.
+    pub too_many_entries: bool,
+    /// Rules that an unlimited one shields this descriptor from; they are not among the matches.
+    pub shielded: u32,
+    /// Ordered lookups done: the work of the match.
+    pub lookups: u32,
+}

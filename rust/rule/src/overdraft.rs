@@ -1,0 +1,56 @@
+//! The `overdraft` option, for costs that are known only after the work is done.
+
+use crate::duration::shorten;
+use crate::error::RuleError;
+use crate::pace::Pace;
+use crate::scalar::parse_bool;
+
+/// Whether a rule records a cost that crosses its limit.
+// spec: rule-34
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Overdraft {
+    /// A denied request charges nothing.
+    #[default]
+    Off,
+    /// The cost is recorded, and a check with 0 hits is denied once usage reaches the limit.
+    On,
+    /// The behaviour of envoyproxy/ratelimit, where a check with 0 hits is denied once usage
+    /// exceeds the limit. Every rule read from a reference configuration has this value.
+    Reference,
+}
+
+impl Overdraft {
+    /// The value as written in a configuration.
+    pub fn word(self) -> &'static str {
+        match self {
+            Overdraft::Off => "false",
+            Overdraft::On => "true",
+            Overdraft::Reference => "reference",
+        }
+    }
+
+    /// Parses the option for a rule with the given pace.
+    pub(crate) fn parse(text: &str, pace: Pace) -> Result<Self, RuleError> {
+        let overdraft = match parse_bool(text) {
+            Some(false) => return Ok(Overdraft::Off),
+            Some(true) => Overdraft::On,
+            None if text == Overdraft::Reference.word() => Overdraft::Reference,
+            None => {
+                return Err(RuleError::UnknownWord {
+                    setting: "overdraft",
+                    text: shorten(text),
+                    suggestion: None,
+                    known: "true, false, reference",
+                })
+            }
+        };
+        if pace != Pace::Fast {
+            return Err(RuleError::Conflict {
+                first: "pace",
+                second: "overdraft",
+                why: "a member cannot both stay within its share and overdraw it; use pace=fast",
+            });
+        }
+        Ok(overdraft)
+    }
+}

@@ -1,0 +1,196 @@
+//! Selects the `match: request` rules that can apply to a request.
+//!
+//! A rule that requires an attribute to have an exact value or a prefix, in its descriptors or in
+//! a single `only_if` alternative, is indexed by that value. Other rules are always candidates.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::attributes::{AttributeRef, Found, Glob};
+use crate::condition::Test;
+use crate::index::Shape;
+use crate::limits::MAX_REQUEST_RULES;
+use crate::marks::Marks;
+use crate::matches::merge;
+use crate::request::Values;
+use crate::rule::{Matching, Mode, Rule};
+use crate::table::RuleIdx;
+use crate::wants::Wants;
+
+/// Which rules [`crate::RuleTable::for_each_request_rule`] reports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scan {
+    /// In a domain of more than [`MAX_REQUEST_RULES`] such rules, skips those that require another
+    /// value of some attribute. For decisions.
+    Indexed,
+    /// Reports every rule of the domain. For explanations.
+    All,
+}
+
+/// The enabled `match: request` rules, by domain.
+#[derive(Debug)]
+pub(crate) struct RequestIndex(BTreeMap<Box<[u8]>, DomainIndex>);
+
+impl RequestIndex {
+    // spec: pol-2
+    pub(crate) fn new(rules: &[Rule], marks: &Marks) -> Self {
+        let mut domains = BTreeMap::<&str, Vec<_>>::new();
+        for ((rule, mark), index) in rules.iter().zip(&marks.of_rules).zip(0..=RuleIdx::MAX) {
+            if rule.matching == Matching::Request && rule.mode != Mode::Disabled {
+                let required = mark.wants.as_ref().map(|wants| requirements(rule, wants));
+                let domain = domains.entry(&rule.domain).or_default();
+                domain.push((index, required.unwrap_or_default()));
+            }
+        }
+        let indexed = domains
+            .iter()
+            .map(|(name, rules)| (name.as_bytes().into(), DomainIndex::new(rules)));
+        Self(indexed.collect())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn domain(&self, name: &[u8]) -> Option<&DomainIndex> {
+        self.0.get(name)
+    }
+
+    /// An upper bound on the rules that apply to one set of attributes.
+    pub(crate) fn max_matches(&self) -> usize {
+        let longest = |lookup: &Lookup| lookup.by_value.values().map(Vec::len).max();
+        let bound = |domain: &DomainIndex| {
+            domain.unindexed.len() + domain.lookups.iter().filter_map(longest).sum::<usize>()
+        };
+        self.0.values().map(bound).max().unwrap_or(0)
+    }
+}
+
+/// The rules of one domain. Each is in `unindexed` or in exactly one lookup.
+#[derive(Debug)]
+pub(crate) struct DomainIndex {
+    pub(crate) rules: Vec<RuleIdx>,
+    unindexed: Vec<RuleIdx>,
+    lookups: Vec<Lookup>,
+}
+
+impl DomainIndex {
+    /// Indexes each rule by the requirement that it shares with the fewest other rules.
+    fn new(rules: &[(RuleIdx, Vec<Requirement<'_>>)]) -> Self {
+        let mut uses = BTreeMap::<&Requirement<'_>, usize>::new();
+        for requirement in rules.iter().flat_map(|(_, required)| required) {
+            *uses.entry(requirement).or_default() += 1;
+        }
+        let (mut unindexed, mut lookups) = (Vec::new(), BTreeMap::new());
+        for (rule, required) in rules {
+            let Some(rarest) = required.iter().min_by_key(|one| uses.get(one)) else {
+                unindexed.push(*rule);
+                continue;
+            };
+            let entry = lookups.entry((rarest.attribute, rarest.shape));
+            let lookup = entry.or_insert_with(|| Lookup {
+                name: rarest.name.into(),
+                attribute: rarest.attribute,
+                shape: rarest.shape,
+                rules: Vec::new(),
+                by_value: BTreeMap::new(),
+            });
+            lookup.rules.push(*rule);
+            for &value in &rarest.values {
+                lookup.by_value.entry(value.into()).or_default().push(*rule);
+            }
+        }
+        Self {
+            rules: rules.iter().map(|(rule, _)| *rule).collect(),
+            unindexed,
+            lookups: lookups.into_values().collect(),
+        }
+    }
+
+    /// Visits the candidates for a request in configuration order.
+    pub(crate) fn for_each(&self, scan: Scan, values: &impl Values, visit: impl FnMut(RuleIdx)) {
+        if scan == Scan::All || self.rules.len() <= MAX_REQUEST_RULES {
+            return self.rules.iter().copied().for_each(visit);
+        }
+        let indexed = || self.lookups.iter().map(|lookup| lookup.candidates(values));
+        merge(|| indexed().chain([self.unindexed.as_slice()]), visit);
+    }
+}
+
+/// Rules that compare the same part of the same attribute.
+#[derive(Debug)]
+struct Lookup {
+    name: Box<[u8]>,
+    attribute: AttributeRef,
+    shape: Shape,
+    rules: Vec<RuleIdx>,
+    by_value: BTreeMap<Box<[u8]>, Vec<RuleIdx>>,
+}
+
+impl Lookup {
+    fn candidates(&self, values: &impl Values) -> &[RuleIdx] {
+        match values.value(&self.name, self.attribute) {
+            Found::Value(value) => {
+                let rules = self
+                    .shape
+                    .part(value)
+                    .and_then(|part| self.by_value.get(part));
+                rules.map_or(&[], Vec::as_slice)
+            }
+            Found::Absent => &[],
+            // Evaluating the rules is what reports the failure.
+            Found::Failed => &self.rules,
+        }
+    }
+}
+
+/// A necessary condition of a rule: the `shape` part of an attribute is one of `values`.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Requirement<'r> {
+    attribute: AttributeRef,
+    shape: Shape,
+    values: BTreeSet<&'r [u8]>,
+    name: &'r [u8],
+}
+
+fn requirements<'r>(rule: &'r Rule, wants: &Wants) -> Vec<Requirement<'r>> {
+    let mut found = Vec::new();
+    let mut add = |name, attribute, (shape, values)| {
+        found.push(Requirement {
+            attribute,
+            shape,
+            values,
+            name,
+        });
+    };
+    for (entry, attribute) in rule.descriptors.iter().zip(&wants.keys) {
+        let (shape, value) = Shape::of(&entry.value);
+        if shape != Shape::Any && entry.fallback.is_none() {
+            add(&entry.key, *attribute, (shape, BTreeSet::from([value])));
+        }
+    }
+    if let ([alternative], [attributes]) = (&*rule.only_if, &*wants.only_if) {
+        for (clause, attribute) in alternative.clauses.iter().zip(attributes) {
+            if let Some(literals) = literals(&clause.test) {
+                add(&clause.key, *attribute, literals);
+            }
+        }
+    }
+    found
+}
+
+/// The exact values of a test, or else its patterns' leading text cut to a common length.
+fn literals(test: &Test) -> Option<(Shape, BTreeSet<&[u8]>)> {
+    let Test::Like(patterns) = test else {
+        return None;
+    };
+    let leading: BTreeSet<_> = patterns
+        .iter()
+        .map(Glob::leading_text)
+        .collect::<Option<_>>()?;
+    if patterns.iter().all(Glob::is_literal) {
+        return Some((Shape::Exact, leading));
+    }
+    let len = leading.iter().map(|text| text.len()).min()?;
+    let prefixes = leading.into_iter().map(|text| &text[..len]);
+    Some((Shape::Prefix(len), prefixes.collect()))
+}

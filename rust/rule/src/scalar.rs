@@ -1,0 +1,62 @@
+//! Numbers, sizes and booleans as people write them, shared by every configuration format.
+
+/// Removes a leading UTF-8 byte-order mark, which some editors add to text files.
+pub fn strip_bom(text: &str) -> &str {
+    text.strip_prefix('\u{feff}').unwrap_or(text)
+}
+
+/// Parses `true`, `yes`, `on` and `false`, `no`, `off`, ignoring case.
+pub fn parse_bool(text: &str) -> Option<bool> {
+    match text.to_ascii_lowercase().as_str() {
+        "true" | "yes" | "on" => Some(true),
+        "false" | "no" | "off" => Some(false),
+        _ => None,
+    }
+}
+
+/// Parses a size such as `4096`, `64k`, `64Mi`, `64 MB` or `1.5GiB`.
+///
+/// Units ignore case and are always powers of 1,024, as in nginx. The result is rounded down to
+/// whole bytes. Returns `None` for any other text and for sizes above `u64::MAX`.
+// spec: rule-35
+pub fn parse_size_bytes(text: &str) -> Option<u64> {
+    let (number, unit) = Decimal::split(text.trim())?;
+    let shift = match unit.to_ascii_lowercase().as_str() {
+        "" | "b" | "bytes" if number.scale == 1 => 0,
+        "k" | "kb" | "ki" | "kib" => 10,
+        "m" | "mb" | "mi" | "mib" => 20,
+        "g" | "gb" | "gi" | "gib" => 30,
+        "t" | "tb" | "ti" | "tib" => 40,
+        _ => return None,
+    };
+    u64::try_from(number.digits.checked_mul(1 << shift)? / number.scale).ok()
+}
+
+/// An exact non-negative decimal number: `digits / scale`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Decimal {
+    /// Saturates at `u128::MAX`, which is out of range for every caller.
+    pub(crate) digits: u128,
+    /// The smallest power of ten that makes `digits` whole.
+    pub(crate) scale: u128,
+}
+
+impl Decimal {
+    /// Splits a leading `12`, `1_000` or `0.5` from the text after it, dropping spaces in between.
+    pub(crate) fn split(text: &str) -> Option<(Decimal, &str)> {
+        let rest = text.trim_start_matches(|c: char| c.is_ascii_digit() || c == '_' || c == '.');
+        let number = &text[..text.len() - rest.len()];
+        let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
+        let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit());
+        if !whole.split('_').all(is_digits) || !is_digits(fraction) {
+            return None;
+        }
+        let fraction = fraction.trim_end_matches('0');
+        let digits = whole.replace('_', "") + fraction;
+        let decimal = Decimal {
+            digits: digits.parse().unwrap_or(u128::MAX),
+            scale: 10u128.checked_pow(u32::try_from(fraction.len()).ok()?)?,
+        };
+        Some((decimal, rest.trim_start()))
+    }
+}
