@@ -16,6 +16,9 @@ use super::words::GossipPort;
 /// The label that names a slice's Service.
 pub(super) const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 
+/// A port name that is accepted in place of the default, `gossip`.
+const ALTERNATE_PORT_NAME: &str = "gabion";
+
 /// `discovery.k8s.io/v1` EndpointSlice, without what nobody here reads.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -147,6 +150,13 @@ fn find(ports: &[Port], wanted: &GossipPort, named: bool) -> Result<u16, Box<str
                 .iter()
                 .filter(|port| port.name.as_deref() == Some(name) && number(port).is_some())
                 .collect();
+            if *wanted == GossipPort::default() {
+                // UDP only: a TCP port of this name is more likely the gRPC service.
+                fits.extend(ports.iter().filter(|port| {
+                    port.name.as_deref() == Some(ALTERNATE_PORT_NAME)
+                        && port.protocol.as_deref() == Some("UDP")
+                }));
+            }
             fits.sort_by_key(|port| port.protocol.as_deref() != Some("UDP"));
             fits.first().and_then(|port| number(port))
         }
@@ -215,6 +225,20 @@ mod tests {
         let listed = "http (80 TCP), gossip (7946 TCP), gossip (7947 UDP)";
         assert_eq!(other.port, Err(listed.into()));
         assert!(other.ends.is_empty(), "strangers are not kept");
+    }
+
+    #[test]
+    fn the_default_falls_back_to_a_udp_port_named_gabion() {
+        let gabion = json!({ "name": "gabion", "port": 9000, "protocol": "UDP" });
+        let gossip = json!({ "name": "gossip", "port": 7946, "protocol": "UDP" });
+        let grpc = json!({ "name": "gabion", "port": 8081, "protocol": "TCP" });
+        assert_eq!(kept(json!([gabion]), "gossip", false).port, Ok(9000));
+        assert_eq!(
+            kept(json!([gabion, gossip]), "gossip", false).port,
+            Ok(7946)
+        );
+        assert!(kept(json!([grpc]), "gossip", false).port.is_err());
+        assert!(kept(json!([gabion]), "mesh", false).port.is_err());
     }
 
     #[test]

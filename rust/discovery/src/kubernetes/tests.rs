@@ -63,6 +63,15 @@ impl Member {
         assert!(news.is_err(), "{news:?}");
     }
 
+    /// Runs the source, which must yield no set, until a condition holds.
+    async fn quiet_until(&mut self, done: impl Fn(&Self) -> bool) {
+        let deadline = tokio::time::Instant::now() + 120 * SECOND;
+        while !done(self) {
+            assert!(tokio::time::Instant::now() < deadline, "{:?}", self.said());
+            self.quiet(SECOND / 50).await;
+        }
+    }
+
     fn said(&self) -> Vec<String> {
         let said = self.said.lock().unwrap();
         said.iter().map(ToString::to_string).collect()

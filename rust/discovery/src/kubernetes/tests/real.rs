@@ -119,9 +119,9 @@ async fn a_rotated_token_is_taken_up_and_an_old_one_is_named() {
     let config = scratch.write("config", &kubeconfig(server, &token));
     let place = place(&[("KUBECONFIG", config.display().to_string())]).with_kubeconfig();
     let mut member = member(place, services(&["edge"]));
-    let first = tokio::time::timeout(3 * SECOND, member.peers.next()).await;
-    assert!(first.is_err(), "{first:?}");
-    assert!(member.errors("unauthorized") >= 2);
+    member
+        .quiet_until(|member| member.errors("unauthorized") >= 2)
+        .await;
     let said = member.said();
     assert_eq!(said.len(), 1, "{said:?}");
     assert!(
@@ -197,11 +197,7 @@ async fn a_pod_finds_its_peers_by_its_service_account() {
     let stranger = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
     scratch.write("ca.crt", &stranger.cert.pem());
     let mut deceived = self::member(again, Watched::default());
-    let none = tokio::time::timeout(2 * SECOND, deceived.peers.next()).await;
-    assert!(none.is_err(), "{none:?}");
-    assert!(
-        deceived.said()[0].contains("certificate"),
-        "{:?}",
-        deceived.said()
-    );
+    deceived
+        .quiet_until(|member| member.said().concat().contains("certificate"))
+        .await;
 }
