@@ -9,19 +9,27 @@ use std::collections::BTreeSet;
 use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::error::{to_log, DiscoveryError, Report, Thinned};
+use crate::error::{DiscoveryError, Report, Thinned};
 use crate::limits::{
     DNS_MAX_REFRESH_MS, DNS_MAX_RETRY_MS, DNS_MIN_REFRESH_MS, DNS_MIN_RETRY_MS,
-    DNS_NEGATIVE_GRACE_MS, DNS_RESOLVE_TIMEOUT_MS, MAX_PEERS,
+    DNS_NEGATIVE_GRACE_MS, DNS_RESOLVE_TIMEOUT_MS,
 };
-use crate::{canonical, usable, Health, PeerDiscovery, PeerSet, PeerStream};
+use crate::listed::{PeerList, Source};
+use crate::{canonical, usable, Health, PeerAddress, PeerDiscovery, PeerSet, PeerStream};
 
 mod system;
+
+pub use system::Resolver;
+
+/// The kinds of error that resolving names can report.
+pub(crate) const ERROR_KINDS: [&str; 3] = ["resolve", "no_address", "too_many"];
 
 /// What one family (A or AAAA) of a name resolved to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +42,12 @@ pub(crate) enum Family {
     Failed(String),
 }
 
+impl Family {
+    fn is_found(&self) -> bool {
+        matches!(self, Family::Found(..))
+    }
+}
+
 /// What a name resolved to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Answer {
@@ -41,11 +55,29 @@ pub(crate) struct Answer {
     pub(crate) v6: Family,
 }
 
+impl Answer {
+    const NOTHING: Answer = Answer {
+        v4: Family::Nothing,
+        v6: Family::Nothing,
+    };
+
+    fn failed(why: String) -> Answer {
+        Answer {
+            v4: Family::Failed(why.clone()),
+            v6: Family::Failed(why),
+        }
+    }
+
+    fn is_found(&self) -> bool {
+        self.v4.is_found() || self.v6.is_found()
+    }
+}
+
 pub(crate) type Resolving<'r> = Pin<Box<dyn Future<Output = Answer> + Send + 'r>>;
 
 /// Resolves one name, again and again. Never fails for good.
-pub(crate) trait Resolve: Send {
-    fn resolve<'r>(&'r mut self, name: &'r str) -> Resolving<'r>;
+pub(crate) trait Resolve: Send + Sync {
+    fn resolve<'r>(&'r self, name: &'r str) -> Resolving<'r>;
 }
 
 /// All addresses of a name, A and AAAA, with one port: a Kubernetes headless service, or a list
@@ -53,22 +85,24 @@ pub(crate) trait Resolve: Send {
 ///
 /// A member that has addresses of both families is named twice; `node` knows it by its node id.
 pub struct DnsPeers {
-    name: String,
-    port: u16,
-    report: Report,
-    resolver: Box<dyn Resolve>,
-    health: Health,
+    names: PeerList,
+    source: Source,
 }
 
 impl DnsPeers {
     /// Peers at `port` of every address of `name`.
     pub fn new(name: impl Into<String>, port: u16) -> Self {
+        Self::many([PeerAddress::new(name, port)])
+    }
+
+    /// Peers at every address of several names, each with its own port.
+    pub fn many(names: impl IntoIterator<Item = PeerAddress>) -> Self {
         DnsPeers {
-            name: name.into(),
-            port,
-            report: to_log(),
-            resolver: Box::new(system::System::new(Vec::new())),
-            health: Health::new("dns", &["resolve", "no_address", "too_many"]),
+            names: names.into_iter().collect(),
+            source: Source {
+                ages_with_dns: true,
+                ..Source::new(Health::new("dns", &ERROR_KINDS))
+            },
         }
     }
 
@@ -96,126 +130,103 @@ impl DnsPeers {
     }
 
     /// Asks these name servers instead of the system's.
-    pub fn asking(mut self, servers: Vec<SocketAddr>) -> Self {
-        self.resolver = Box::new(system::System::new(servers));
-        self
+    pub fn asking(self, servers: Vec<SocketAddr>) -> Self {
+        self.resolving(Resolver::with_servers(servers))
+    }
+
+    /// Resolves names with `resolver` instead of the system's configuration.
+    pub fn with_resolver(self, resolver: Resolver) -> Self {
+        self.resolving(resolver)
     }
 
     /// Reports problems to `report` instead of the log.
     pub fn reporting(mut self, report: Report) -> Self {
-        self.report = report;
+        self.source.report = report;
         self
     }
 
-    #[cfg(test)]
     fn resolving(mut self, resolver: impl Resolve + 'static) -> Self {
-        self.resolver = Box::new(resolver);
+        self.source.resolver = Arc::new(resolver);
         self
     }
 }
 
 impl PeerDiscovery for DnsPeers {
     fn peers(self: Box<Self>) -> PeerStream {
-        let watch = Watch {
-            known: Known::default(),
-            name: self.name,
-            port: self.port,
-            thinned: Thinned::new(self.report, self.health.clone()),
-            health: self.health,
-            resolver: self.resolver,
-            last: None,
-            pause: Duration::ZERO,
-        };
-        Box::pin(stream::unfold(watch, |mut watch| async move {
-            let set = watch.next().await;
-            Some((set, watch))
-        }))
+        self.source.resolve(stream::iter([self.names]).boxed())
     }
 
     fn health(&self) -> Vec<Health> {
-        vec![self.health.clone()]
+        vec![self.source.health.clone()]
     }
+}
+
+/// The state of a name after one attempt to resolve it.
+pub(crate) struct Resolution {
+    pub(crate) name: PeerAddress,
+    /// The last known addresses; `None` until a server has answered.
+    pub(crate) peers: Option<PeerSet>,
+    pub(crate) succeeded: bool,
+}
+
+/// Resolves a name repeatedly and yields the result of every attempt.
+pub(crate) fn watch(name: PeerAddress, source: &Source) -> BoxStream<'static, Resolution> {
+    let watch = Watch {
+        known: Known::default(),
+        name,
+        thinned: source.reporter(),
+        resolver: source.resolver.clone(),
+        permits: source.permits.clone(),
+        pause: Duration::ZERO,
+    };
+    Box::pin(stream::unfold(watch, |mut watch| async move {
+        Some((watch.next().await, watch))
+    }))
 }
 
 struct Watch {
     known: Known,
-    name: String,
-    port: u16,
+    name: PeerAddress,
     thinned: Thinned,
-    health: Health,
-    resolver: Box<dyn Resolve>,
-    /// The set last given.
-    last: Option<PeerSet>,
+    resolver: Arc<dyn Resolve>,
+    permits: Arc<Semaphore>,
     pause: Duration,
 }
 
 impl Watch {
-    async fn next(&mut self) -> PeerSet {
-        loop {
-            tokio::time::sleep(self.pause).await;
-            let answer = self.ask().await;
-            self.say(&answer);
-            self.pause = self.known.take(answer, Instant::now());
-            if let Some(set) = self.changed() {
-                return set;
-            }
-        }
-    }
-
-    async fn ask(&mut self) -> Answer {
-        if let Ok(ip) = self.name.parse::<IpAddr>() {
-            let found = Family::Found(
-                BTreeSet::from([ip]),
-                Duration::from_millis(DNS_MAX_REFRESH_MS),
-            );
-            return Answer {
-                v4: found,
-                v6: Family::Nothing,
-            };
-        }
+    async fn next(&mut self) -> Resolution {
+        tokio::time::sleep(self.pause).await;
+        let _permit = self.permits.acquire().await;
         let limit = Duration::from_millis(DNS_RESOLVE_TIMEOUT_MS);
-        let answer = tokio::time::timeout(limit, self.resolver.resolve(&self.name)).await;
-        answer.unwrap_or_else(|_| {
-            let failed = || Family::Failed(format!("no answer within {} s", limit.as_secs()));
-            Answer {
-                v4: failed(),
-                v6: failed(),
-            }
-        })
+        let answer = tokio::time::timeout(limit, self.resolver.resolve(&self.name.host()))
+            .await
+            .unwrap_or_else(|_| Answer::failed(format!("no answer within {} s", limit.as_secs())));
+        let error = self.error_of(&answer);
+        let succeeded = error.is_none();
+        match error {
+            Some(error) => self.thinned.report(error),
+            None => self.thinned.clear(),
+        }
+        self.pause = self.known.take(answer, Instant::now());
+        Resolution {
+            name: self.name.clone(),
+            peers: self.known.set(self.name.port()),
+            succeeded,
+        }
     }
 
-    fn say(&mut self, answer: &Answer) {
-        let name = self.name.clone();
+    fn error_of(&self, answer: &Answer) -> Option<DiscoveryError> {
+        let name = self.name.host();
         match (&answer.v4, &answer.v6) {
+            // Many IPv4-only networks drop or refuse AAAA queries.
+            (Family::Found(..), _) if self.known.v6.is_empty() => None,
             (Family::Failed(why), _) | (_, Family::Failed(why)) => {
-                self.thinned.report(DiscoveryError::Resolve {
-                    name,
-                    why: why.clone(),
-                });
+                let why = why.clone();
+                Some(DiscoveryError::Resolve { name, why })
             }
-            (Family::Nothing, Family::Nothing) => {
-                self.thinned.report(DiscoveryError::NoAddress { name });
-            }
-            _ => {
-                self.thinned.clear();
-                self.health.fresh();
-            }
+            (Family::Nothing, Family::Nothing) => Some(DiscoveryError::NoAddress { name }),
+            _ => None,
         }
-    }
-
-    fn changed(&mut self) -> Option<PeerSet> {
-        let mut set = self.known.set(self.port)?;
-        if set.len() > MAX_PEERS {
-            self.thinned
-                .report(DiscoveryError::TooMany { found: set.len() });
-            set = set.into_iter().take(MAX_PEERS).collect();
-        }
-        if self.last.as_ref() == Some(&set) {
-            return None;
-        }
-        self.health.found(set.len());
-        self.last = Some(set.clone());
-        Some(set)
     }
 }
 

@@ -1,32 +1,34 @@
 //! Peers from a watched file.
 //!
-//! I own the grammar of the peer file (an address with its port per line, `#` starts a comment) and
+//! I own the grammar of the peer file (one `host:port` per line, `#` starts a comment) and
 //! the watch over it. I promise that a change by rename, by symlink swap or by truncate-and-write
 //! is taken once and whole, and that a file that is away, unreadable or wrong leaves the last peers
 //! in force. I never block the runtime: reading happens on its blocking threads.
 
 use std::fs::File;
 use std::io::Read;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream;
 use tokio::time::Instant;
 
-use crate::error::{to_log, DiscoveryError, Report, Thinned};
-use crate::limits::{FILE_POLL_MS, FILE_SETTLE_MS, FILE_UNFINISHED_MS, MAX_FILE_BYTES, MAX_PEERS};
-use crate::{canonical, usable, Health, PeerDiscovery, PeerSet, PeerStream};
+use crate::error::{DiscoveryError, Report, Thinned};
+use crate::limits::{FILE_POLL_MS, FILE_SETTLE_MS, FILE_UNFINISHED_MS, MAX_FILE_BYTES};
+use crate::listed::{PeerList, Source};
+use crate::{canonical, usable, Health, PeerAddress, PeerDiscovery, PeerStream, Resolver};
 
-/// A file that names the peers, watched.
+const BOM: &[u8] = "\u{feff}".as_bytes();
+
+/// A watched file that lists the peers by address or host name.
 ///
 /// The content is compared every second, so that neither the way it is replaced nor the precision
 /// of its times matters. A change is believed when a second look finds the same; a file that looks
 /// unfinished must stay as it is for three seconds.
 pub struct FilePeers {
     path: PathBuf,
-    report: Report,
-    health: Health,
+    source: Source,
 }
 
 impl FilePeers {
@@ -34,14 +36,22 @@ impl FilePeers {
     pub fn new(path: impl Into<PathBuf>) -> Self {
         FilePeers {
             path: path.into(),
-            report: to_log(),
-            health: Health::new("file", &["file", "line", "not_text", "too_many"]),
+            source: Source::new(Health::new(
+                "file",
+                &["file", "line", "not_text", "too_many"],
+            )),
         }
+    }
+
+    /// Resolves names with `resolver` instead of the system's configuration.
+    pub fn with_resolver(mut self, resolver: Resolver) -> Self {
+        self.source.resolver = Arc::new(resolver);
+        self
     }
 
     /// Reports problems to `report` instead of the log.
     pub fn reporting(mut self, report: Report) -> Self {
-        self.report = report;
+        self.source.report = report;
         self
     }
 }
@@ -50,22 +60,23 @@ impl PeerDiscovery for FilePeers {
     fn peers(self: Box<Self>) -> PeerStream {
         let watch = Watch {
             path: self.path,
-            thinned: Thinned::new(self.report, self.health.clone()),
-            health: self.health,
+            thinned: self.source.reporter(),
+            health: self.source.health.clone(),
             good: false,
             judged: None,
             fresh: None,
             last: None,
             pause: Duration::ZERO,
         };
-        Box::pin(stream::unfold(watch, |mut watch| async move {
+        let lists = stream::unfold(watch, |mut watch| async move {
             let set = watch.next().await;
             Some((set, watch))
-        }))
+        });
+        self.source.resolve(Box::pin(lists))
     }
 
     fn health(&self) -> Vec<Health> {
-        vec![self.health.clone()]
+        vec![self.source.health.clone()]
     }
 }
 
@@ -81,12 +92,12 @@ struct Watch {
     /// Content that differs from it, and when it was first seen.
     fresh: Option<(Vec<u8>, Instant)>,
     /// The set last given.
-    last: Option<PeerSet>,
+    last: Option<PeerList>,
     pause: Duration,
 }
 
 impl Watch {
-    async fn next(&mut self) -> PeerSet {
+    async fn next(&mut self) -> PeerList {
         loop {
             tokio::time::sleep(self.pause).await;
             self.pause = Duration::from_millis(FILE_POLL_MS);
@@ -107,7 +118,7 @@ impl Watch {
     }
 
     /// Judges what was read; gives a set when it is new.
-    fn look(&mut self, content: Vec<u8>) -> Option<PeerSet> {
+    fn look(&mut self, content: Vec<u8>) -> Option<PeerList> {
         if self.judged.as_ref() == Some(&content) {
             self.fresh = None;
             if self.good {
@@ -138,9 +149,7 @@ impl Watch {
         match parsed {
             Ok(set) => {
                 self.thinned.clear();
-                let set = self.bounded(set);
                 self.health.fresh();
-                self.health.found(set.len());
                 let changed = self.last.as_ref() != Some(&set);
                 self.last = Some(set.clone());
                 changed.then_some(set)
@@ -150,15 +159,6 @@ impl Watch {
                 None
             }
         }
-    }
-
-    fn bounded(&mut self, set: PeerSet) -> PeerSet {
-        if set.len() <= MAX_PEERS {
-            return set;
-        }
-        self.thinned
-            .report(DiscoveryError::TooMany { found: set.len() });
-        set.into_iter().take(MAX_PEERS).collect()
     }
 }
 
@@ -198,16 +198,19 @@ fn read_bounded(path: &Path) -> Result<Vec<u8>, DiscoveryError> {
             path: path.to_owned(),
         });
     }
+    if content.starts_with(BOM) {
+        content.drain(..BOM.len());
+    }
     Ok(content)
 }
 
-fn parse(path: &Path, content: &[u8]) -> Result<PeerSet, DiscoveryError> {
+fn parse(path: &Path, content: &[u8]) -> Result<PeerList, DiscoveryError> {
     let Ok(text) = std::str::from_utf8(content) else {
         return Err(DiscoveryError::NotText {
             path: path.to_owned(),
         });
     };
-    let mut set = PeerSet::new();
+    let mut set = PeerList::new();
     let mut bad: Option<(usize, &str)> = None;
     let mut others = 0;
     for (line, written) in (1usize..).zip(text.lines()) {
@@ -215,9 +218,13 @@ fn parse(path: &Path, content: &[u8]) -> Result<PeerSet, DiscoveryError> {
         if entry.is_empty() {
             continue;
         }
-        match entry.parse::<SocketAddr>().map(canonical) {
-            Ok(addr) if usable(&addr) => {
-                set.insert(addr);
+        match entry.parse::<PeerAddress>() {
+            Ok(peer)
+                if peer
+                    .socket_addr()
+                    .is_none_or(|addr| usable(&canonical(addr))) =>
+            {
+                set.insert(peer);
             }
             _ if bad.is_some() => others += 1,
             _ => bad = Some((line, entry)),

@@ -14,6 +14,7 @@ use std::pin::Pin;
 
 use futures_core::Stream;
 
+mod address;
 mod dns;
 mod error;
 mod file;
@@ -21,15 +22,18 @@ mod fixed;
 mod health;
 pub mod kubernetes;
 pub mod limits;
+mod listed;
 mod merged;
 mod own;
 
-pub use dns::DnsPeers;
+pub use address::PeerAddress;
+pub use dns::{DnsPeers, Resolver};
 pub use error::{DiscoveryError, Report};
 pub use file::FilePeers;
 pub use fixed::StaticPeers;
 pub use health::{Health, HealthView};
 pub use kubernetes::KubernetesPeers;
+pub use listed::ListedPeers;
 pub use merged::MergedPeers;
 pub use own::{SelfAddress, WithoutSelf};
 

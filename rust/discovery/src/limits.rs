@@ -28,6 +28,16 @@ pub const DNS_NEGATIVE_GRACE_MS: u64 = 30_000;
 pub const DNS_QUERY_TIMEOUT_MS: u64 = 2_000;
 /// Time one resolution, all servers and both families, may take.
 pub const DNS_RESOLVE_TIMEOUT_MS: u64 = 10_000;
+/// Time the A or AAAA query for one absolute name may take, including retries.
+pub const DNS_FAMILY_TIMEOUT_MS: u64 = 6_500;
+/// How long a name of the search list may stay unanswered before the next is queried as well.
+pub const DNS_SEARCH_STAGGER_MS: u64 = 250;
+/// How long a new peer list waits for its host names before the other peers are used.
+pub const DNS_FIRST_ANSWER_MS: u64 = 2_500;
+/// Pause between two resolutions of a name that is in the hosts file.
+pub const HOSTS_REFRESH_MS: u64 = 2_000;
+/// Names that one source resolves at the same time, which bounds its open sockets.
+pub const MAX_CONCURRENT_RESOLUTIONS: usize = 32;
 /// How long an unchanged problem is not reported again.
 pub const REPORT_AGAIN_MS: u64 = 60_000;
 /// How long an unchanged problem whose text is long advice is not reported again.

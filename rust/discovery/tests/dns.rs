@@ -3,11 +3,15 @@
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
-use gabion_discovery::{DnsPeers, PeerDiscovery, PeerSet, PeerStream, Report};
+use gabion_discovery::{
+    DnsPeers, FilePeers, ListedPeers, PeerAddress, PeerDiscovery, PeerSet, PeerStream, Report,
+    Resolver,
+};
 use tokio::time::timeout;
 
 const A: u16 = 1;
@@ -24,6 +28,24 @@ struct Zone {
     codes: [u8; 2],
     /// Answers over UDP are cut, so that the client comes again over TCP.
     truncate: bool,
+    /// Queries of this type get no reply.
+    dropped: Option<u16>,
+    /// Records by name. When there are any, no other name exists.
+    named: Vec<(&'static str, &'static str)>,
+}
+
+impl Zone {
+    /// Narrows the zone to the records of one name.
+    fn select(&mut self, name: &str) {
+        let records = self.named.iter().filter(|(owner, _)| *owner == name);
+        self.addresses
+            .extend(records.map(|(_, ip)| ip.parse::<IpAddr>().expect("an address")));
+        if name.starts_with("broken.") {
+            self.codes = [SERVFAIL; 2];
+        } else if !self.named.is_empty() && self.addresses.is_empty() {
+            self.codes = [NXDOMAIN; 2];
+        }
+    }
 }
 
 #[derive(Clone)]
@@ -86,7 +108,7 @@ impl Server {
     }
 
     fn answer(&self, question: &[u8], tcp: bool) -> Option<Vec<u8>> {
-        let zone = self.zone.lock().expect("the zone").clone();
+        let mut zone = self.zone.lock().expect("the zone").clone();
         let mut at = 12;
         let mut name = String::new();
         while *question.get(at)? != 0 {
@@ -97,7 +119,11 @@ impl Server {
         }
         let kind = u16::from_be_bytes([*question.get(at + 1)?, *question.get(at + 2)?]);
         let asked = question.get(12..at + 5)?;
-        self.names.lock().expect("the names").insert(name);
+        self.names.lock().expect("the names").insert(name.clone());
+        if zone.dropped == Some(kind) {
+            return None;
+        }
+        zone.select(&name);
         let code = zone.codes[usize::from(kind != A)];
         let cut = zone.truncate && !tcp;
         let wanted = |ip: &&IpAddr| code == 0 && !cut && ip.is_ipv4() == (kind == A);
@@ -160,10 +186,26 @@ fn watch(server: &Server) -> (PeerStream, Arc<Mutex<Vec<String>>>) {
 
 /// The next set; the bound is far beyond what is expected, so that a slow machine does not matter.
 async fn next(peers: &mut PeerStream) -> PeerSet {
-    timeout(Duration::from_secs(20), peers.next())
+    timeout(Duration::from_secs(120), peers.next())
         .await
         .expect("no set")
         .expect("it ended")
+}
+
+/// Runs the source, which must yield no set, until it reports another problem.
+async fn await_report(peers: &mut PeerStream, said: &Mutex<Vec<String>>) {
+    said.lock().expect("the list").clear();
+    let deadline = Instant::now() + Duration::from_secs(120);
+    while said.lock().expect("the list").is_empty() {
+        assert!(Instant::now() < deadline, "nothing was reported");
+        let set = timeout(Duration::from_millis(20), peers.next()).await;
+        assert!(set.is_err(), "a failure must not change the peers: {set:?}");
+    }
+}
+
+/// Waits for exactly these peers. Subsets may come first when some replies are slow.
+async fn await_peers(peers: &mut PeerStream, expected: &[&str]) {
+    while next(peers).await != set(expected) {}
 }
 
 fn set(addresses: &[&str]) -> PeerSet {
@@ -177,14 +219,17 @@ fn set(addresses: &[&str]) -> PeerSet {
 async fn both_families_are_found_and_changes_follow_by_time_to_live() {
     let server = Server::start(zone(&["10.0.0.1", "10.0.0.2", "fd00::1"]));
     let (mut peers, said) = watch(&server);
-    let first = set(&["10.0.0.1:7946", "10.0.0.2:7946", "[fd00::1]:7946"]);
-    assert_eq!(next(&mut peers).await, first);
+    await_peers(
+        &mut peers,
+        &["10.0.0.1:7946", "10.0.0.2:7946", "[fd00::1]:7946"],
+    )
+    .await;
     assert_eq!(
         *server.names.lock().expect("the names"),
         BTreeSet::from(["peers.gabion.test.".into()])
     );
     server.set(|z| *z = zone(&["10.0.0.3"]));
-    assert_eq!(next(&mut peers).await, set(&["10.0.0.3:7946"]));
+    await_peers(&mut peers, &["10.0.0.3:7946"]).await;
     assert!(said.lock().expect("the list").is_empty());
 }
 
@@ -195,8 +240,7 @@ async fn case_45_a_name_server_that_fails_keeps_the_peers_and_is_asked_again() {
         ..zone(&["10.0.0.1"])
     });
     let (mut peers, said) = watch(&server);
-    let early = timeout(Duration::from_millis(300), peers.next()).await;
-    assert!(early.is_err(), "a failure is no set: {early:?}");
+    await_report(&mut peers, &said).await;
     server.set(|z| z.codes = [0; 2]);
     assert_eq!(next(&mut peers).await, set(&["10.0.0.1:7946"]));
     assert!(said.lock().expect("the list")[0].contains("peers.gabion.test."));
@@ -207,8 +251,7 @@ async fn case_45_a_name_server_that_fails_keeps_the_peers_and_is_asked_again() {
             ..zone(&["10.0.0.2"])
         }
     });
-    let outage = timeout(Duration::from_millis(1_500), peers.next()).await;
-    assert!(outage.is_err(), "the peers stay: {outage:?}");
+    await_report(&mut peers, &said).await;
     server.set(|z| {
         *z = Zone {
             codes: [0, SERVFAIL],
@@ -242,4 +285,130 @@ async fn case_42_five_hundred_peers_come_over_tcp_when_the_answer_is_cut() {
     });
     let (mut peers, _) = watch(&server);
     assert_eq!(next(&mut peers).await.len(), 500);
+}
+
+/// A name server with its own `resolv.conf` and hosts file.
+struct Host {
+    server: Server,
+    dir: PathBuf,
+}
+
+impl Host {
+    fn new(named: &[(&'static str, &'static str)]) -> Host {
+        let server = Server::start(Zone {
+            named: named.to_vec(),
+            ..Zone::default()
+        });
+        let name = format!("gabion-dns-{}-{}", std::process::id(), server.addr.port());
+        let dir = std::env::temp_dir().join(name);
+        std::fs::create_dir_all(&dir).expect("a directory");
+        Host { server, dir }
+    }
+
+    fn write(&self, name: &str, content: impl AsRef<[u8]>) {
+        std::fs::write(self.dir.join("new"), content).expect("a file");
+        std::fs::rename(self.dir.join("new"), self.dir.join(name)).expect("a rename");
+    }
+
+    fn resolver(&self) -> Resolver {
+        Resolver::with_servers(vec![self.server.addr])
+            .files(self.dir.join("resolv.conf"), self.dir.join("hosts"))
+    }
+
+    fn listed(&self, peers: &[&str]) -> PeerStream {
+        Box::new(ListedPeers::new(list(peers)).with_resolver(self.resolver())).peers()
+    }
+}
+
+impl Drop for Host {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_dir_all(&self.dir);
+    }
+}
+
+fn list(peers: &[&str]) -> Vec<PeerAddress> {
+    peers.iter().map(|peer| peer.parse().expect(peer)).collect()
+}
+
+#[tokio::test]
+async fn dropped_queries_of_one_family_do_not_hide_the_end_of_the_search_list() {
+    let case = |dropped, ip, peer| async move {
+        let host = Host::new(&[("edge.f.test.", ip)]);
+        host.server.set(|zone| zone.dropped = Some(dropped));
+        host.write(
+            "resolv.conf",
+            "search a.test b.test c.test d.test e.test f.test\n",
+        );
+        assert_eq!(next(&mut host.listed(&["edge:1"])).await, set(&[peer]));
+    };
+    tokio::join!(
+        case(AAAA, "10.0.0.1", "10.0.0.1:1"),
+        case(A, "fd00::1", "[fd00::1]:1")
+    );
+}
+
+#[tokio::test]
+async fn unknown_parts_of_resolv_conf_are_ignored_and_the_rest_applies() {
+    let host = Host::new(&[
+        ("edge.ns.", "10.0.0.1"),
+        ("edge.ns.a.test.", "10.0.0.2"),
+        ("edge.ns.b.test.", "fd00::3"),
+    ]);
+    for (ndots, expected) in [(1, "10.0.0.1:1"), (5, "10.0.0.2:1")] {
+        let options = format!("options strict-error retrans:1 ndots:{ndots} timeout:x\n");
+        let rest = b"unknown \xFF\nnameserver nonsense\nsearch a..b a.test b.test .\r\n";
+        host.write("resolv.conf", [options.as_bytes(), rest].concat());
+        assert_eq!(
+            next(&mut host.listed(&["edge.ns:1"])).await,
+            set(&[expected])
+        );
+    }
+}
+
+#[tokio::test]
+async fn the_hosts_file_takes_precedence_and_is_read_again() {
+    let host = Host::new(&[("edge_1.a.test.", "10.0.0.9")]);
+    host.write("resolv.conf", "search a.test\n");
+    host.write("hosts", "10.0.0.1 edge-1.example edge_1\n");
+    let mut peers = host.listed(&["Edge_1:1"]);
+    assert_eq!(next(&mut peers).await, set(&["10.0.0.1:1"]));
+    host.write("hosts", "10.0.0.2 edge_1\n");
+    assert_eq!(next(&mut peers).await, set(&["10.0.0.2:1"]));
+    assert!(host.server.names.lock().expect("the names").is_empty());
+}
+
+#[tokio::test]
+async fn a_listed_name_follows_its_address_beside_names_that_fail() {
+    let host = Host::new(&[("a.test.", "10.0.0.1")]);
+    let mut peers = host.listed(&["a.test:1", "late.test:2", "broken.test:3", "10.0.0.4:4"]);
+    await_peers(&mut peers, &["10.0.0.1:1", "10.0.0.4:4"]).await;
+    host.server
+        .set(|zone| zone.named = vec![("a.test.", "10.0.0.5"), ("late.test.", "10.0.0.2")]);
+    await_peers(&mut peers, &["10.0.0.5:1", "10.0.0.2:2", "10.0.0.4:4"]).await;
+}
+
+#[tokio::test]
+async fn several_dns_names_are_one_source() {
+    let host = Host::new(&[("a.test.", "10.0.0.1"), ("b_1.test.", "10.0.0.2")]);
+    let source = DnsPeers::many(list(&["a.test:1", "b_1.test:2"])).with_resolver(host.resolver());
+    let [health] = &source.health()[..] else {
+        panic!("metrics need one series per source")
+    };
+    await_peers(&mut Box::new(source).peers(), &["10.0.0.1:1", "10.0.0.2:2"]).await;
+    assert_eq!(health.view().peers, Some(2));
+    assert!(health.view().age_s.is_some());
+}
+
+#[tokio::test]
+async fn a_peer_file_follows_both_its_names_and_its_edits() {
+    let host = Host::new(&[("a.test.", "10.0.0.1")]);
+    host.write("peers", "\u{feff}a.test:1\r\n10.0.0.4:4\r\n");
+    let source = FilePeers::new(host.dir.join("peers")).with_resolver(host.resolver());
+    let mut peers = Box::new(source).peers();
+    await_peers(&mut peers, &["10.0.0.1:1", "10.0.0.4:4"]).await;
+    host.server
+        .set(|zone| zone.named = vec![("a.test.", "10.0.0.2")]);
+    assert_eq!(next(&mut peers).await, set(&["10.0.0.2:1", "10.0.0.4:4"]));
+    host.write("peers", "10.0.0.4:4\n");
+    assert_eq!(next(&mut peers).await, set(&["10.0.0.4:4"]));
 }

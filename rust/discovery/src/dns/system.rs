@@ -1,115 +1,248 @@
-//! Resolution by hickory, with the system's configuration or with given name servers.
+//! Name resolution that follows glibc: the hosts file first, then DNS along the search list.
 //!
-//! I own the resolver and its options. I promise that nothing is cached here, since the caller asks
-//! by time to live, and that a changed `resolv.conf` is read after a failure. I never panic on what
-//! a server answers.
+//! `getaddrinfo` itself reports no TTL and cannot be cancelled, so hickory sends the queries. No
+//! answer is cached, and both files are read for every resolution.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::time::Duration;
 
-use hickory_resolver::config::{NameServerConfigGroup, ResolverConfig};
+use futures_util::future::{select, Either};
+use futures_util::stream::{FuturesOrdered, StreamExt};
+use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig};
+use hickory_resolver::lookup::Lookup;
 use hickory_resolver::name_server::TokioConnectionProvider;
-use hickory_resolver::proto::op::ResponseCode;
+use hickory_resolver::proto::op::{Query, ResponseCode};
 use hickory_resolver::proto::rr::RecordType;
+use hickory_resolver::proto::xfer::Protocol;
 use hickory_resolver::proto::ProtoErrorKind;
-use hickory_resolver::{ResolveError, TokioResolver};
+use hickory_resolver::{Hosts, Name, TokioResolver};
+use resolv_conf::Config;
+use tokio::time::timeout;
 
 use super::{Answer, Family, Resolve, Resolving};
-use crate::limits::DNS_QUERY_TIMEOUT_MS;
+use crate::limits::{
+    DNS_FAMILY_TIMEOUT_MS, DNS_QUERY_TIMEOUT_MS, DNS_SEARCH_STAGGER_MS, HOSTS_REFRESH_MS,
+};
 
-/// The resolver, made when it is first needed and again after a failure.
-pub(crate) struct System {
+const QUERY_TIMEOUT: Duration = Duration::from_millis(DNS_QUERY_TIMEOUT_MS);
+
+/// Where host names are looked up. The default uses `/etc/hosts` and `/etc/resolv.conf`.
+#[derive(Clone, Debug)]
+pub struct Resolver {
     servers: Vec<SocketAddr>,
-    resolver: Option<TokioResolver>,
+    resolv_conf: Option<PathBuf>,
+    hosts: PathBuf,
 }
 
-impl System {
-    /// Asks `servers`, or those of the system when there are none.
-    pub(crate) fn new(servers: Vec<SocketAddr>) -> Self {
-        System {
+impl Default for Resolver {
+    fn default() -> Self {
+        Self::with_servers(Vec::new())
+    }
+}
+
+impl Resolver {
+    /// Queries `servers` without a search list. An empty list selects the system's configuration.
+    pub fn with_servers(servers: Vec<SocketAddr>) -> Self {
+        Self {
+            resolv_conf: servers.is_empty().then(|| "/etc/resolv.conf".into()),
             servers,
-            resolver: None,
+            hosts: "/etc/hosts".into(),
         }
     }
 
-    fn build(&self) -> Result<TokioResolver, ResolveError> {
-        let mut builder = if self.servers.is_empty() {
-            TokioResolver::builder_tokio()?
-        } else {
-            let mut group = NameServerConfigGroup::new();
-            for server in &self.servers {
-                let one =
-                    NameServerConfigGroup::from_ips_clear(&[server.ip()], server.port(), true);
-                group.merge(one);
-            }
-            let config = ResolverConfig::from_parts(None, Vec::new(), group);
-            TokioResolver::builder_with_config(config, TokioConnectionProvider::default())
+    /// Reads these files instead of the system's. Explicit servers override `nameserver` lines.
+    pub fn files(mut self, resolv_conf: impl Into<PathBuf>, hosts: impl Into<PathBuf>) -> Self {
+        self.resolv_conf = Some(resolv_conf.into());
+        self.hosts = hosts.into();
+        self
+    }
+
+    /// Reads both files. As in glibc, missing files and unknown lines or options are ignored.
+    fn read_files(&self) -> (Config, Hosts) {
+        let read = |path: &Path| {
+            let bytes = std::fs::read(path).unwrap_or_default();
+            String::from_utf8_lossy(&bytes).replace('\u{feff}', "")
         };
+        let mut hosts = Hosts::default();
+        // Reading valid UTF-8 from memory cannot fail.
+        let _ = hosts.read_hosts_conf(read(&self.hosts).as_bytes());
+        let Some(mut text) = self.resolv_conf.as_deref().map(read) else {
+            return (Config::new(), hosts);
+        };
+        for (variable, keyword) in [("LOCALDOMAIN", "search"), ("RES_OPTIONS", "options")] {
+            if let Ok(value) = std::env::var(variable) {
+                text += &format!("\n{keyword} {value}");
+            }
+        }
+        let (mut config, _ignored) = Config::parse_with_errors(text.as_bytes());
+        if config.get_last_search_or_domain().next().is_none() {
+            config.set_search(config.get_system_domain().into_iter().collect());
+        }
+        (config, hosts)
+    }
+
+    fn client(&self, config: &Config) -> TokioResolver {
+        let mut servers = self.servers.clone();
+        if servers.is_empty() {
+            let ips = config.get_nameservers_or_local();
+            servers.extend(ips.iter().map(|ip| SocketAddr::new(ip.into(), 53)));
+        }
+        let mut upstreams = ResolverConfig::new();
+        for address in servers {
+            let udp = (!config.use_vc).then_some(Protocol::Udp);
+            for protocol in udp.into_iter().chain([Protocol::Tcp]) {
+                let mut server = NameServerConfig::new(address, protocol);
+                server.trust_negative_responses = false;
+                upstreams.add_name_server(server);
+            }
+        }
+        let provider = TokioConnectionProvider::default();
+        let mut builder = TokioResolver::builder_with_config(upstreams, provider);
         let options = builder.options_mut();
         options.cache_size = 0;
-        options.timeout = Duration::from_millis(DNS_QUERY_TIMEOUT_MS);
+        options.use_hosts_file = ResolveHosts::Never;
+        options.timeout = QUERY_TIMEOUT;
         options.attempts = 2;
         // Large sets of peers come in one answer rather than by a second question over TCP.
         options.edns0 = true;
-        Ok(builder.build())
+        builder.build()
     }
-}
 
-impl Resolve for System {
-    fn resolve<'r>(&'r mut self, name: &'r str) -> Resolving<'r> {
-        Box::pin(async move {
-            let resolver = match self.resolver.take().map_or_else(|| self.build(), Ok) {
-                Ok(resolver) => resolver,
-                Err(error) => {
-                    let failed = || Family::Failed(format!("resolver configuration: {error}"));
-                    return Answer {
-                        v4: failed(),
-                        v6: failed(),
-                    };
-                }
-            };
-            let (v4, v6) = futures_util::future::join(
-                family(&resolver, name, RecordType::A),
-                family(&resolver, name, RecordType::AAAA),
-            )
-            .await;
-            let both_failed = matches!((&v4, &v6), (Family::Failed(_), Family::Failed(_)));
-            self.resolver = (!both_failed).then_some(resolver);
-            Answer { v4, v6 }
-        })
-    }
-}
-
-async fn family(resolver: &TokioResolver, name: &str, kind: RecordType) -> Family {
-    match resolver.lookup(name, kind).await {
-        Ok(lookup) => {
-            let addresses: BTreeSet<_> = lookup.iter().filter_map(|data| data.ip_addr()).collect();
-            // Aliases on the way to the addresses count as well: the shortest life decides.
-            let ttl_s = lookup
-                .record_iter()
-                .map(|record| record.ttl())
-                .min()
-                .unwrap_or(0);
-            if addresses.is_empty() {
-                Family::Nothing
-            } else {
-                Family::Found(addresses, Duration::from_secs(u64::from(ttl_s)))
-            }
+    async fn lookup(&self, name: &str) -> Result<Answer, String> {
+        let name = Name::from_str_relaxed(name).map_err(|error| error.to_string())?;
+        let this = self.clone();
+        let files = tokio::task::spawn_blocking(move || this.read_files()).await;
+        let (config, hosts) = files.map_err(|error| error.to_string())?;
+        let listed = |kind| {
+            let found = hosts.lookup_static_host(&Query::query(name.clone(), kind));
+            found.map_or(Family::Nothing, |found| {
+                addresses(&found, Duration::from_millis(HOSTS_REFRESH_MS))
+            })
+        };
+        let (v4, v6) = (listed(RecordType::A), listed(RecordType::AAAA));
+        if v4.is_found() || v6.is_found() {
+            return Ok(Answer { v4, v6 });
         }
-        Err(error) if is_nothing(&error) => Family::Nothing,
-        Err(error) => Family::Failed(error.to_string()),
+        Ok(search(&self.client(&config), &name, &config).await)
     }
 }
 
-/// Whether a server said that there is no such name or no such record. Refusals and server failures
-/// come as the same kind of error, with another code.
-fn is_nothing(error: &ResolveError) -> bool {
-    matches!(
-        error.proto().map(|proto| proto.kind()),
-        Some(ProtoErrorKind::NoRecordsFound {
-            response_code: ResponseCode::NXDomain | ResponseCode::NoError,
-            ..
-        })
-    )
+impl Resolve for Resolver {
+    fn resolve<'r>(&'r self, name: &'r str) -> Resolving<'r> {
+        Box::pin(async move { self.lookup(name).await.unwrap_or_else(Answer::failed) })
+    }
+}
+
+/// The absolute names to try, in the order that resolv.conf(5) specifies.
+fn candidates(name: &Name, config: &Config) -> Vec<Name> {
+    let mut absolute = name.clone();
+    absolute.set_fqdn(true);
+    if name.is_fqdn() || name.is_localhost() {
+        return vec![absolute];
+    }
+    let qualify = |domain| {
+        name.clone()
+            .append_domain(&Name::from_str_relaxed(domain).ok()?)
+            .ok()
+    };
+    let mut names: Vec<Name> = config
+        .get_last_search_or_domain()
+        .filter_map(qualify)
+        .collect();
+    let has_enough_dots = u32::from(name.num_labels()) > config.ndots;
+    names.insert(if has_enough_dots { 0 } else { names.len() }, absolute);
+    names
+}
+
+/// Returns the addresses of the first candidate that has any.
+///
+/// When a candidate is slow, the next one starts early. Otherwise the timeouts of dropped queries
+/// would add up along the search list.
+async fn search(client: &TokioResolver, name: &Name, config: &Config) -> Answer {
+    let mut waiting = candidates(name, config).into_iter();
+    let mut running = FuturesOrdered::new();
+    let mut outcome = Answer::NOTHING;
+    loop {
+        if let Some(name) = waiting.next() {
+            running.push_back(both_families(client, name, config.no_aaaa));
+        }
+        match timeout(Duration::from_millis(DNS_SEARCH_STAGGER_MS), running.next()).await {
+            Ok(Some(answer)) if answer.is_found() => return answer,
+            Ok(Some(answer)) if outcome == Answer::NOTHING => outcome = answer,
+            Ok(None) => return outcome,
+            Ok(Some(_)) | Err(_) => {}
+        }
+    }
+}
+
+/// Queries A and AAAA together. After a conclusive reply, the other query is not retried.
+async fn both_families(client: &TokioResolver, name: Name, no_aaaa: bool) -> Answer {
+    let a = pin!(query(client, &name, RecordType::A));
+    let aaaa = pin!(query(client, &name, RecordType::AAAA));
+    let late = |kind| Some(no_reply(kind));
+    let (v4, v6) = if no_aaaa {
+        (a.await, None)
+    } else {
+        match select(a, aaaa).await {
+            // Only NXDOMAIN for A is conclusive: some servers send it for AAAA of existing names.
+            Either::Left((None, aaaa)) => (None, timeout(QUERY_TIMEOUT, aaaa).await.ok().flatten()),
+            Either::Left((v4 @ Some(Family::Found(..)), aaaa)) => {
+                let v6 = timeout(QUERY_TIMEOUT, aaaa).await;
+                (v4, v6.unwrap_or_else(|_| late(RecordType::AAAA)))
+            }
+            Either::Right((v6 @ Some(Family::Found(..)), a)) => {
+                let v4 = timeout(QUERY_TIMEOUT, a).await;
+                (v4.unwrap_or_else(|_| late(RecordType::A)), v6)
+            }
+            Either::Left((v4, aaaa)) => (v4, aaaa.await),
+            Either::Right((v6, a)) => (a.await, v6),
+        }
+    };
+    Answer {
+        v4: v4.unwrap_or(Family::Nothing),
+        v6: v6.unwrap_or(Family::Nothing),
+    }
+}
+
+/// Queries one record type. `None` means that the name does not exist (NXDOMAIN).
+async fn query(client: &TokioResolver, name: &Name, kind: RecordType) -> Option<Family> {
+    let limit = Duration::from_millis(DNS_FAMILY_TIMEOUT_MS);
+    let error = match timeout(limit, client.lookup(name.clone(), kind)).await {
+        Ok(Ok(found)) => {
+            // The shortest TTL decides, including those of aliases.
+            let ttl_s = found.record_iter().map(|record| record.ttl()).min();
+            return Some(addresses(
+                &found,
+                Duration::from_secs(ttl_s.unwrap_or(0).into()),
+            ));
+        }
+        Ok(Err(error)) => error,
+        Err(_) => return Some(no_reply(kind)),
+    };
+    // Refusals and server failures have the same error kind, with another response code.
+    let code = match error.proto().map(|proto| proto.kind()) {
+        Some(ProtoErrorKind::NoRecordsFound { response_code, .. }) => Some(*response_code),
+        _ => None,
+    };
+    match code {
+        Some(ResponseCode::NXDomain) => None,
+        Some(ResponseCode::NoError) => Some(Family::Nothing),
+        _ => Some(Family::Failed(error.to_string())),
+    }
+}
+
+fn no_reply(kind: RecordType) -> Family {
+    Family::Failed(format!("the {kind} query timed out"))
+}
+
+fn addresses(found: &Lookup, ttl: Duration) -> Family {
+    let addresses: BTreeSet<_> = found.iter().filter_map(|data| data.ip_addr()).collect();
+    if addresses.is_empty() {
+        Family::Nothing
+    } else {
+        Family::Found(addresses, ttl)
+    }
 }

@@ -10,18 +10,19 @@ use super::*;
 
 /// Gives one answer after the other, and the last one for ever; notes when it was asked.
 struct Script {
-    answers: VecDeque<Answer>,
+    answers: Mutex<VecDeque<Answer>>,
     asked: Arc<Mutex<Vec<Instant>>>,
 }
 
 impl Resolve for Script {
-    fn resolve<'r>(&'r mut self, name: &'r str) -> Resolving<'r> {
+    fn resolve<'r>(&'r self, name: &'r str) -> Resolving<'r> {
         assert_eq!(name, "peers.example");
         self.asked.lock().unwrap().push(Instant::now());
-        let answer = match self.answers.len() {
+        let mut answers = self.answers.lock().unwrap();
+        let answer = match answers.len() {
             0 => panic!("an empty script"),
-            1 => self.answers[0].clone(),
-            _ => self.answers.pop_front().unwrap(),
+            1 => answers[0].clone(),
+            _ => answers.pop_front().unwrap(),
         };
         Box::pin(async move { answer })
     }
@@ -43,10 +44,7 @@ fn v4(addresses: &[&str], ttl_s: u64) -> Answer {
     }
 }
 
-const NOTHING: Answer = Answer {
-    v4: Family::Nothing,
-    v6: Family::Nothing,
-};
+const NOTHING: Answer = Answer::NOTHING;
 
 struct Run {
     sets: PeerStream,
@@ -60,7 +58,7 @@ fn run(answers: impl IntoIterator<Item = Answer>) -> Run {
     let sink = said.clone();
     let report: Report = Arc::new(move |error| sink.lock().unwrap().push(error.to_string()));
     let script = Script {
-        answers: answers.into_iter().collect(),
+        answers: Mutex::new(answers.into_iter().collect()),
         asked: Arc::clone(&asked),
     };
     let peers = DnsPeers::new("peers.example", 7946)
@@ -223,7 +221,7 @@ async fn case_45_a_name_without_addresses_at_start_is_an_empty_set_at_once() {
 async fn a_resolver_that_never_answers_is_given_up_in_time() {
     struct Silent;
     impl Resolve for Silent {
-        fn resolve<'r>(&'r mut self, _: &'r str) -> Resolving<'r> {
+        fn resolve<'r>(&'r self, _: &'r str) -> Resolving<'r> {
             Box::pin(std::future::pending())
         }
     }

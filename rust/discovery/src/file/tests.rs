@@ -7,6 +7,8 @@ use futures_util::StreamExt;
 use tokio::time::timeout;
 
 use super::*;
+use crate::limits::MAX_PEERS;
+use crate::PeerSet;
 
 static DIRS: AtomicU32 = AtomicU32::new(0);
 
@@ -186,7 +188,7 @@ async fn a_bad_line_is_reported_once_with_its_place_and_the_old_set_stays() {
     next(&mut sets).await;
     dir.write(
         "peers",
-        "10.0.0.2:1\n# fine\n10.0.0.3\nlocalhost:1\n0.0.0.0:1\n",
+        "10.0.0.2:1\n# fine\n10.0.0.3\nlocalhost\n0.0.0.0:1\n",
     );
     quiet(&mut sets, 30).await;
     {

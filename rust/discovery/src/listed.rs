@@ -1,0 +1,211 @@
+//! Turns lists of addresses and host names into peer sets.
+//!
+//! Each name is resolved on its own schedule, so one that fails does not affect the others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::{self, AbortHandle, BoxStream, SelectAll, StreamExt};
+use tokio::sync::Semaphore;
+use tokio::time::{sleep_until, Instant};
+
+use crate::dns::{self, Resolution, Resolve};
+use crate::error::{to_log, DiscoveryError, Report, Thinned};
+use crate::limits::{DNS_FIRST_ANSWER_MS, MAX_CONCURRENT_RESOLUTIONS, MAX_PEERS};
+use crate::{canonical, usable, Health, PeerAddress, PeerDiscovery, PeerSet, PeerStream, Resolver};
+
+pub(crate) type PeerList = BTreeSet<PeerAddress>;
+
+/// A fixed list of addresses and host names. Names are resolved again as their TTLs expire.
+pub struct ListedPeers {
+    list: PeerList,
+    source: Source,
+}
+
+impl ListedPeers {
+    /// The peers of a list. Addresses that nothing can be sent to are left out.
+    pub fn new(peers: impl IntoIterator<Item = PeerAddress>) -> Self {
+        let list: PeerList = peers.into_iter().collect();
+        let has_names = list.iter().any(|peer| peer.socket_addr().is_none());
+        let health = Health::new("static", if has_names { &dns::ERROR_KINDS } else { &[] });
+        let source = Source::new(health);
+        Self { list, source }
+    }
+
+    /// Resolves names with `resolver` instead of the system's configuration.
+    pub fn with_resolver(mut self, resolver: Resolver) -> Self {
+        self.source.resolver = Arc::new(resolver);
+        self
+    }
+
+    /// Reports problems to `report` instead of the log.
+    pub fn reporting(mut self, report: Report) -> Self {
+        self.source.report = report;
+        self
+    }
+}
+
+impl PeerDiscovery for ListedPeers {
+    fn peers(self: Box<Self>) -> PeerStream {
+        self.source.resolve(stream::iter([self.list]).boxed())
+    }
+
+    fn health(&self) -> Vec<Health> {
+        vec![self.source.health.clone()]
+    }
+}
+
+/// The settings common to every source that accepts host names.
+pub(crate) struct Source {
+    pub(crate) resolver: Arc<dyn Resolve>,
+    pub(crate) permits: Arc<Semaphore>,
+    pub(crate) report: Report,
+    pub(crate) health: Health,
+    /// Whether the source's age is the time since a name last resolved.
+    pub(crate) ages_with_dns: bool,
+}
+
+impl Source {
+    pub(crate) fn new(health: Health) -> Self {
+        Self {
+            resolver: Arc::new(Resolver::default()),
+            permits: Arc::new(Semaphore::new(MAX_CONCURRENT_RESOLUTIONS)),
+            report: to_log(),
+            health,
+            ages_with_dns: false,
+        }
+    }
+
+    pub(crate) fn reporter(&self) -> Thinned {
+        Thinned::new(self.report.clone(), self.health.clone())
+    }
+
+    /// Yields the addresses of the latest list whenever they change.
+    pub(crate) fn resolve(self, lists: BoxStream<'static, PeerList>) -> PeerStream {
+        let state = State {
+            reporter: self.reporter(),
+            source: self,
+            lists: lists.chain(stream::pending()).boxed(),
+            addresses: PeerSet::new(),
+            names: BTreeMap::new(),
+            resolutions: SelectAll::new(),
+            hold_until: None,
+            last: None,
+        };
+        Box::pin(stream::unfold(state, |mut state| async move {
+            Some((state.next().await, state))
+        }))
+    }
+}
+
+/// A host name that is being watched. Dropping it stops its queries.
+struct WatchedName {
+    watch: AbortHandle,
+    attempted: bool,
+    peers: Option<PeerSet>,
+}
+
+impl Drop for WatchedName {
+    fn drop(&mut self) {
+        self.watch.abort();
+    }
+}
+
+struct State {
+    source: Source,
+    reporter: Thinned,
+    lists: BoxStream<'static, PeerList>,
+    addresses: PeerSet,
+    names: BTreeMap<PeerAddress, WatchedName>,
+    resolutions: SelectAll<BoxStream<'static, Resolution>>,
+    /// A new list waits briefly for its names, so that no peer disappears just to come back.
+    hold_until: Option<Instant>,
+    last: Option<PeerSet>,
+}
+
+impl State {
+    async fn next(&mut self) -> PeerSet {
+        loop {
+            let hold = sleep_until(self.hold_until.unwrap_or_else(Instant::now));
+            tokio::select! {
+                Some(list) = self.lists.next() => self.replace_list(list),
+                Some(resolution) = self.resolutions.next() => {
+                    if !self.update_name(resolution) {
+                        continue;
+                    }
+                }
+                () = hold, if self.hold_until.is_some() => self.hold_until = None,
+            }
+            if let Some(set) = self.changed() {
+                return set;
+            }
+        }
+    }
+
+    fn replace_list(&mut self, mut list: PeerList) {
+        let addresses = list.iter().filter_map(PeerAddress::socket_addr);
+        self.addresses = addresses.map(canonical).filter(usable).collect();
+        list.retain(|peer| peer.socket_addr().is_none());
+        let list = self.bounded(list);
+        self.names.retain(|name, _| list.contains(name));
+        for name in list {
+            self.names.entry(name).or_insert_with_key(|name| {
+                let (stream, watch) = stream::abortable(dns::watch(name.clone(), &self.source));
+                self.resolutions.push(stream.boxed());
+                WatchedName {
+                    watch,
+                    attempted: false,
+                    peers: None,
+                }
+            });
+        }
+        self.hold_until = Some(Instant::now() + Duration::from_millis(DNS_FIRST_ANSWER_MS));
+    }
+
+    /// Records a resolution and returns whether it changed anything.
+    fn update_name(&mut self, resolution: Resolution) -> bool {
+        if resolution.succeeded && self.source.ages_with_dns {
+            self.source.health.fresh();
+        }
+        let Some(name) = self.names.get_mut(&resolution.name) else {
+            return false;
+        };
+        let changed = !name.attempted || name.peers != resolution.peers;
+        (name.attempted, name.peers) = (true, resolution.peers);
+        changed
+    }
+
+    fn changed(&mut self) -> Option<PeerSet> {
+        if self.hold_until.is_some() && self.names.values().any(|name| !name.attempted) {
+            return None;
+        }
+        self.hold_until = None;
+        let resolved = || self.names.values().filter_map(|name| name.peers.as_ref());
+        // A DNS outage is not an empty cluster.
+        if self.addresses.is_empty() && !self.names.is_empty() && resolved().next().is_none() {
+            return None;
+        }
+        let set = resolved()
+            .flatten()
+            .chain(&self.addresses)
+            .copied()
+            .collect();
+        let set = self.bounded(set);
+        if self.last.as_ref() == Some(&set) {
+            return None;
+        }
+        self.source.health.found(set.len());
+        self.last = Some(set.clone());
+        Some(set)
+    }
+
+    fn bounded<T: Ord>(&mut self, set: BTreeSet<T>) -> BTreeSet<T> {
+        let found = set.len();
+        if found <= MAX_PEERS {
+            return set;
+        }
+        self.reporter.report(DiscoveryError::TooMany { found });
+        set.into_iter().take(MAX_PEERS).collect()
+    }
+}
