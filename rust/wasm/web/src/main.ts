@@ -194,7 +194,7 @@ function note(): void {
   const box = byId('stage-note');
   const slow = engine.playing && engine.pace < 0.6;
   const text = engine.busy
-    ? 'Running there from the seed …'
+    ? 'Replaying from the seed …'
     : slow
       ? 'This machine is slower than the chosen speed.'
       : stage.flights.stretched > 0.5

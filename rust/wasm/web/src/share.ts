@@ -23,7 +23,7 @@ export class Share {
   ) {
     const link = button(
       'Copy link',
-      'This run with its seed, settings and all that was done',
+      'This run with its seed, settings and actions',
       () => void this.copy(),
     );
     link.id = 'share';

@@ -34,10 +34,10 @@ export class Facts {
       root.append(box);
       return { box, value, note };
     };
-    this.truth = tile('Really admitted', 'fact-truth');
+    this.truth = tile('Total admitted', 'fact-truth');
     this.apart = tile('Disagreement', 'fact-apart');
-    this.over = tile('Beyond the limit', 'fact-over');
-    this.bytes = tile('Gossip of one member', 'fact-bytes');
+    this.over = tile('Over-admission', 'fact-over');
+    this.bytes = tile('Gossip per member', 'fact-bytes');
   }
 
   /** Some times a second. */
@@ -61,8 +61,8 @@ export class Facts {
     say(
       this.apart.note,
       most(C.apart) === 0
-        ? 'All members know the same.'
-        : 'Hits between who knows most and who knows least.',
+        ? 'All members agree.'
+        : 'Highest minus lowest count among members.',
     );
     const many = app.groups.length > 1;
     this.fill(
@@ -73,8 +73,8 @@ export class Facts {
     say(
       this.over.note,
       many
-        ? 'Behind it: as many as members say is possible.'
-        : `Members say that at most ${count(most(C.bound))} are possible now.`,
+        ? 'The second number is the reported bound.'
+        : `Members report a bound of ${count(most(C.bound))}.`,
     );
     this.gossip();
   }

@@ -24,16 +24,16 @@ export function drawLegend(root: HTMLElement): void {
     shape('path', { d: 'M3.2 13.2h11.6a7.5 7.5 0 0 1-11.6 0z', class: 'own' }),
   ];
   const items: [SVGElement, string][] = [
-    [picture(...vessel()), 'a member fills: own hits, hits of others'],
+    [picture(...vessel()), 'a member: local hits, remote hits'],
     [
       picture(shape('circle', { cx: '9', cy: '9', r: '3.5', class: 'news' })),
-      'news, as large as its bytes',
+      'update, sized by bytes',
     ],
     [
       picture(shape('rect', { x: '7.5', y: '7.5', width: '3', height: '3', class: 'quiet' })),
       'acknowledgements, heartbeats',
     ],
-    [picture(shape('path', { d: 'M4.5 4.5l9 9m0-9l-9 9', class: 'lost' })), 'lost on the way'],
+    [picture(shape('path', { d: 'M4.5 4.5l9 9m0-9l-9 9', class: 'lost' })), 'lost frame'],
     [picture(shape('circle', { cx: '9', cy: '9', r: '6.5', class: 'admit' })), 'admitted'],
     [picture(shape('path', { d: 'M9 1.5L16.5 9 9 16.5 1.5 9z', class: 'deny' })), 'denied'],
   ];

@@ -9,27 +9,27 @@ import { bytes, count, duration, plural } from '../format';
 /** What is shown of a member: name, how it reads, what it means. */
 type Row = [name: string, id: string, read: (app: App, member: number) => string];
 
-const STATES = ['up', 'down', 'slow: its driver stands still', 'not there'];
+const STATES = ['up', 'down', 'slow: gossip is stalled', 'absent'];
 
 const ROWS: Row[] = [
   ['State', 'state', (app, m) => STATES[app.value(m, M.state)] ?? ''],
   ['Sees', 'used', (app, m) => count(app.value(m, M.used))],
-  ['Admitted itself', 'own', (app, m) => count(app.value(m, M.own))],
+  ['Local hits', 'own', (app, m) => count(app.value(m, M.own))],
   ['Really', 'truth', (app, m) => count(app.value(m, M.truth))],
-  ['Left, it says', 'remaining', (app, m) => count(app.value(m, M.remaining))],
+  ['Remaining', 'remaining', (app, m) => count(app.value(m, M.remaining))],
   ['Requests admitted', 'admitted', (app, m) => count(app.value(m, M.admitted))],
   ['Requests denied', 'denied', (app, m) => count(app.value(m, M.denied))],
-  ['May be over by', 'bound', (app, m) => count(app.value(m, M.bound))],
-  ['News may be old by', 'stale', (app, m) => duration(app.value(m, M.stale))],
-  ['Hears peers', 'peers', (app, m) => count(app.value(m, M.peersUp))],
-  ['Does not reach', 'unreachable', (app, m) => count(app.value(m, M.unreachable))],
-  ['Clock is wrong by', 'clock', (app, m) => duration(app.value(m, M.clockError))],
-  ['Corrects its clock by', 'offset', (app, m) => duration(app.value(m, M.clockOffset))],
-  ['Counters it holds', 'rows', (app, m) => count(app.value(m, M.rows))],
+  ['Excess bound', 'bound', (app, m) => count(app.value(m, M.bound))],
+  ['Staleness', 'stale', (app, m) => duration(app.value(m, M.stale))],
+  ['Peers up', 'peers', (app, m) => count(app.value(m, M.peersUp))],
+  ['Unreachable peers', 'unreachable', (app, m) => count(app.value(m, M.unreachable))],
+  ['Clock error', 'clock', (app, m) => duration(app.value(m, M.clockError))],
+  ['Clock correction', 'offset', (app, m) => duration(app.value(m, M.clockOffset))],
+  ['Counters', 'rows', (app, m) => count(app.value(m, M.rows))],
   ['Frames sent', 'frames-sent', (app, m) => count(app.value(m, M.framesSent))],
   ['Bytes sent', 'sent', (app, m) => bytes(app.value(m, M.bytesSent))],
-  ['Frames heard', 'frames-heard', (app, m) => count(app.value(m, M.framesHeard))],
-  ['Bytes heard', 'heard', (app, m) => bytes(app.value(m, M.bytesHeard))],
+  ['Frames received', 'frames-heard', (app, m) => count(app.value(m, M.framesHeard))],
+  ['Bytes received', 'heard', (app, m) => bytes(app.value(m, M.bytesHeard))],
 ];
 
 export class MemberPanel {
@@ -51,13 +51,13 @@ export class MemberPanel {
       this.values.set(id, value);
       list.append(h('dt', {}, name), value);
     }
-    list.append(h('dt', {}, 'May hold back'), this.budget);
-    this.life = button('Kill', 'Ends its process: its memory is lost', () => this.kill());
+    list.append(h('dt', {}, 'Error budget'), this.budget);
+    this.life = button('Kill', 'Kills the process and discards its counters', () => this.kill());
     this.life.id = 'kill';
     this.life.className = 'warn';
     root.append(
       h('h3', {}, this.title),
-      field('Which member', 'Or click one on the stage.', this.list),
+      field('Which member', 'Or click one in the cluster view.', this.list),
       this.deeds(),
       this.skew(),
       h('hr', {}),
@@ -105,7 +105,7 @@ export class MemberPanel {
   private deeds(): HTMLElement {
     const burst = button(
       'Send a burst',
-      'As many requests as stand below the stage',
+      'Sends a burst of the configured size',
       () => this.app.burst(this.app.selected),
       'strong',
     );
@@ -131,15 +131,15 @@ export class MemberPanel {
     });
     list.id = 'skew';
     return field(
-      'Set its clock wrong',
-      'Members agree on a cluster time; wrong clocks are found.',
+      'Skew its clock',
+      'Members follow the median of their clocks.',
       list,
     );
   }
 
   private links(): HTMLElement {
     const head = h('tr', {});
-    for (const name of ['Peer', 'State', 'Round trip', 'Silent', 'Untold']) {
+    for (const name of ['Peer', 'State', 'Round trip', 'Silent', 'Backlog']) {
       head.append(h('th', { scope: 'col' }, name));
     }
     return h(

@@ -6,7 +6,7 @@ import { cutInHalf } from './story';
 
 /** One way, nanoseconds: least and most, and what it is like. */
 const DELAYS: [string, string][] = [
-  ['50000 300000', 'one room: 0.05 to 0.3 ms'],
+  ['50000 300000', 'one rack: 0.05 to 0.3 ms'],
   ['400000 1200000', 'one building: 0.4 to 1.2 ms'],
   ['4000000 6000000', 'one city: 4 to 6 ms'],
   ['18000000 24000000', 'one continent: about 20 ms'],
@@ -38,12 +38,12 @@ export class NetworkPanel {
     half.className = 'warn';
     const heal = button(
       'Heal',
-      'All links carry again, none loses frames',
+      'Restores all links and ends packet loss',
       () => this.heal(),
       'strong',
     );
     heal.id = 'heal';
-    this.delay = select([['', 'as the scene has it'], ...DELAYS], '', () => this.setDelay());
+    this.delay = select([['', 'preset default'], ...DELAYS], '', () => this.setDelay());
     this.delay.id = 'delay';
     this.loss.addEventListener('input', () => say(this.lossText, `${this.loss.value} %`));
     this.loss.addEventListener('change', () =>
@@ -51,15 +51,15 @@ export class NetworkPanel {
     );
     const start = button('Start', 'Requests at random times, at all members', () => this.start());
     start.id = 'load-start';
-    this.stop = button('Stop', 'No more of them', () => app.command({ stop_loads: {} }));
+    this.stop = button('Stop', 'Stops the load', () => app.command({ stop_loads: {} }));
     this.stop.id = 'load-stop';
     root.append(
       h('h3', {}, 'The network'),
       h(
         'p',
         { class: 'hint' },
-        'A cut network is safe to try: each side goes on by what it knows, ' +
-          'and admits a limit of its own at most.',
+        'In a partition, each side keeps deciding on its own counts ' +
+          'and can admit the full limit.',
       ),
       h('div', { class: 'row' }, half, heal),
       this.lossField(),
@@ -90,20 +90,20 @@ export class NetworkPanel {
     return h(
       'div',
       { class: 'field' },
-      h('label', { for: 'loss' }, 'Frames that are lost: ', this.lossText),
+      h('label', { for: 'loss' }, 'Packet loss: ', this.lossText),
       this.loss,
       h(
         'p',
         { class: 'hint', id: 'loss-hint' },
-        'A lost row is noticed and told again, as it is by then.',
+        'Lost rows are retransmitted with their current count.',
       ),
     );
   }
 
   private delayField(): HTMLElement {
     return field(
-      'How long frames take',
-      'News cannot be faster than its links: meanwhile members decide by older numbers.',
+      'Link latency',
+      'Members decide on stale counts while updates are in flight.',
       this.delay,
     );
   }

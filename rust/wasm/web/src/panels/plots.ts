@@ -50,7 +50,7 @@ function views(history: History, app: App): Line[] {
   if (app.groups.length <= 1) {
     const many = (app.info?.members ?? 1) > LINES_TO;
     history.used.forEach((values, i) => {
-      const label = many ? (i === 0 ? 'who knows least' : 'who knows most') : 'members';
+      const label = many ? (i === 0 ? 'lowest count' : 'highest count') : 'members';
       lines.push({
         label,
         colour: many ? 'news' : 'admit',
@@ -61,7 +61,7 @@ function views(history: History, app: App): Line[] {
     });
   }
   lines.push(
-    ...perGroup(app, history.truth, 'truth', 'the truth').map((line) => ({
+    ...perGroup(app, history.truth, 'truth', 'true count').map((line) => ({
       ...line,
       dash: app.groups.length > 1 ? (line.dash ?? []) : [6, 4],
     })),
@@ -103,15 +103,15 @@ const KINDS: Kind[] = [
   {
     id: 'views',
     title: 'What each member sees',
-    hint: 'Where lines meet, all know the same.',
+    hint: 'The lines meet when members converge.',
     lines: views,
-    now: (app) => `Truth ${each(app, C.truth)}; most that somebody lacks: ${each(app, C.unknown)}.`,
+    now: (app) => `True count ${each(app, C.truth)}; largest gap: ${each(app, C.unknown)}.`,
     value: count,
   },
   {
     id: 'apart',
     title: 'Disagreement',
-    hint: 'Hits between who knows most and who knows least.',
+    hint: 'Highest minus lowest count among members.',
     lines: (history, app) =>
       perGroup(app, history.apart, 'news', 'disagreement').map((line) => ({ ...line, fill: true })),
     now: (app) => `Now ${each(app, C.apart)}.`,
@@ -119,27 +119,27 @@ const KINDS: Kind[] = [
   },
   {
     id: 'over',
-    title: 'Beyond the limit',
-    hint: 'What was admitted too much, and what was said to be possible.',
+    title: 'Over-admission',
+    hint: 'Hits over the limit, and the bound that members report.',
     lines: (history, app) => [
-      ...perGroup(app, history.over, 'deny', 'admitted too much').map((line) => ({
+      ...perGroup(app, history.over, 'deny', 'over-admitted').map((line) => ({
         ...line,
         fill: true,
       })),
       ...(app.groups.length > 1 ? [] : history.bound).map((values): Line => ({
-        label: 'stated as possible',
+        label: 'reported bound',
         colour: 'other',
         values,
         dash: [6, 4],
       })),
     ],
-    now: (app) => `Now ${each(app, C.over)}, stated as possible ${each(app, C.bound)}.`,
+    now: (app) => `Now ${each(app, C.over)}, reported bound ${each(app, C.bound)}.`,
     value: count,
   },
   {
     id: 'bytes',
-    title: 'Bytes a member sends in a second',
-    hint: 'Gossip costs what changes.',
+    title: 'Bytes sent per member per second',
+    hint: 'Only changed counters are sent.',
     lines: bytesLines,
     now: (_, history) => `Now ${bytes(last(rates(history.at, history.mean)))} a second.`,
     value: (value) => bytes(value),

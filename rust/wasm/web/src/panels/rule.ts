@@ -8,15 +8,15 @@ import { count, duration } from '../format';
 import { type Key, KEYS, putTogether, takeApart, type Words } from '../rules';
 
 const HINTS: Record<Key, [label: string, hint: string]> = {
-  rate: ['Rate', 'How many in which time: 100/s, 600/m, 1000/h.'],
+  rate: ['Rate', 'Hits per unit of time: 100/s, 600/m, 1000/h.'],
   window: ['Window', 'The time it is enforced over: 10s, 1m. Empty: the unit of the rate.'],
-  bucket: ['Bucket', 'The grain inside a sliding window: 1s. Empty: a fixed window.'],
-  burst: ['Burst', 'Depth of a token bucket: so many at once. Instead of a window.'],
-  error_budget: ['Error budget', 'What may stay untold, as a share of what is left: 1%.'],
+  bucket: ['Bucket', 'Granularity of a sliding window: 1s. Empty: a fixed window.'],
+  burst: ['Burst', 'Capacity of a token bucket, used instead of a window.'],
+  error_budget: ['Error budget', 'Share of the remaining quota that may be unreplicated: 1%.'],
   pace: [
     'Pace',
-    'fast: never denies while there is room. paced: shares out near the limit. ' +
-      'strict: each member has its own part.',
+    'fast: never denies below the limit. paced: rations the remaining quota. ' +
+      'strict: each member has a fixed share.',
   ],
 };
 
@@ -57,7 +57,7 @@ export class RulePanel {
       h('summary', {}, 'As text'),
       this.withFault(
         'text',
-        field('Rules, one a line', 'NAME key=value ..., as the simulator reads it.', this.text),
+        field('Rules, one per line', 'NAME key=value ..., as the simulator reads it.', this.text),
       ),
     );
     root.append(
@@ -73,7 +73,7 @@ export class RulePanel {
         'div',
         { class: 'pair' },
         this.withFault('members', field('Members', '2 to 256.', this.members)),
-        field('Seed', 'Chooses everything random.', this.seed),
+        field('Seed', 'Determines every random choice.', this.seed),
       ),
       h('div', { class: 'row' }, this.apply),
     );
@@ -228,7 +228,7 @@ function fits(what: unknown, members: number): boolean {
 
 function meaning(rule: RuleInfo): string {
   const rest =
-    `At rest members may be over by ${count(rule.bound_at_rest_hits)}; ` +
+    `At low load the excess bound is ${count(rule.bound_at_rest_hits)}; ` +
     `counted in steps of ${duration(rule.epoch_ns)}.`;
   return [rule.describe, rest, ...rule.notices].join(' ');
 }

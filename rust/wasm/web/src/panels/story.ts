@@ -17,7 +17,7 @@ export function words(command: Command): string {
   }
   if ('kill' in command)
     return `${capital(named(command.kill.member))} is killed: its memory is lost.`;
-  if ('start' in command) return `${capital(named(command.start.member))} starts, knowing nothing.`;
+  if ('start' in command) return `${capital(named(command.start.member))} starts with no counts.`;
   if ('load' in command) {
     const where = command.load.at === undefined ? 'all members' : named(command.load.at);
     return `${count(command.load.per_second)} requests a second at ${where} from now on.`;
@@ -43,7 +43,7 @@ function linkWords(links: {
 }
 
 function faultWords(fault: Fault): string {
-  if (fault === 'heal') return 'The network is healed: all links carry again.';
+  if (fault === 'heal') return 'The network is healed: all links are up.';
   if ('partition' in fault) {
     const side = fault.partition.side.map((member) => member + 1);
     const few = side.length <= 8 ? side.join(', ') : plural(side.length, 'member');
@@ -54,7 +54,7 @@ function faultWords(fault: Fault): string {
   }
   if ('mend' in fault) {
     const { one, other } = fault.mend;
-    return `The link between ${named(one)} and ${named(other)} carries again.`;
+    return `The link between ${named(one)} and ${named(other)} is restored.`;
   }
   if ('clock_step' in fault) {
     const { member, by_ns } = fault.clock_step;
@@ -100,7 +100,7 @@ export class Story {
   private begin(): void {
     this.list.replaceChildren();
     const { info } = this.app;
-    this.tell(`${info?.members ?? 0} members meet, each with an empty memory.`, 0);
+    this.tell(`${info?.members ?? 0} members start with no counts.`, 0);
     this.apartSince = -1;
     this.full = false;
     this.over = false;
@@ -125,7 +125,7 @@ export class Story {
     this.window(tick);
     this.agreement(tick);
     this.limit(tick);
-    for (const text of tick.violations) this.tell(`A checker of the simulator objects: ${text}`);
+    for (const text of tick.violations) this.tell(`An invariant check failed: ${text}`);
   }
 
   private members(tick: Tick): void {
@@ -144,7 +144,7 @@ export class Story {
   private links(tick: Tick): void {
     const cuts = tick.cuts.length / 2;
     if (this.cuts >= 0 && cuts !== this.cuts && !tick.busy) {
-      if (cuts === 0) this.tell('All links carry.');
+      if (cuts === 0) this.tell('All links are up.');
       else if (this.cuts === 0) this.tell(`${plural(Math.ceil(cuts / 2), 'link')} cut.`);
     }
     this.cuts = cuts;
@@ -185,11 +185,11 @@ export class Story {
     const limit = tick.clusters[C.limit] ?? 0;
     const over = tick.clusters[C.over] ?? 0;
     if (!this.full && limit > 0 && truth >= limit) {
-      this.tell(`The limit of ${count(limit)} is reached: who knows it denies.`, tick.now);
+      this.tell(`The limit of ${count(limit)} is reached: members start denying.`, tick.now);
       this.full = true;
     }
     if (truth < limit) this.full = false;
-    if (!this.over && over > 0) this.tell('More than the limit was admitted: news was late.');
+    if (!this.over && over > 0) this.tell('More than the limit was admitted: updates were late.');
     this.over = over > 0;
   }
 }
@@ -203,7 +203,7 @@ export class Coach {
   constructor(root: HTMLElement, app: App) {
     const steps: [string, string, string][] = [
       ['burst', 'Send a burst.', 'Click a member: requests arrive there, and it fills.'],
-      ['agree', 'Watch the news travel.', 'Dots are frames. Disagreement falls to 0.'],
+      ['agree', 'Watch it replicate.', 'Dots are frames. Disagreement falls to 0.'],
       [
         'cut',
         'Break the network.',

@@ -5,17 +5,17 @@ import { M, State } from '../columns';
 import { h, say } from '../dom';
 import { bytes, count, duration } from '../format';
 
-const STATES = ['up', 'down', 'slow', 'not there'];
+const STATES = ['up', 'down', 'slow', 'absent'];
 const HEADS = [
   'Member',
   'State',
   'Sees',
-  'Admitted itself',
+  'Local hits',
   'Truth',
   'Denied',
-  'May be over by',
-  'News old by',
-  'Clock wrong by',
+  'Excess bound',
+  'Staleness',
+  'Clock error',
   'Sent',
   'Do',
 ];
@@ -35,7 +35,7 @@ export class MemberTable {
       h(
         'table',
         {},
-        h('caption', { class: 'hidden' }, 'Members, as on the stage'),
+        h('caption', { class: 'hidden' }, 'Cluster members'),
         h('thead', {}, head),
         this.body,
       ),

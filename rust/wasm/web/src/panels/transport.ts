@@ -57,7 +57,7 @@ export class Transport {
     private readonly app: App,
     again: () => void,
   ) {
-    const round = button('', 'Runs until the next news has been sent and has arrived (.)', () =>
+    const round = button('', 'Runs until the next update has been sent and has arrived (.)', () =>
       app.engine.round(),
     );
     icon(round, ICONS.round, 'One gossip round');
