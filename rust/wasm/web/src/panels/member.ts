@@ -157,7 +157,7 @@ export class MemberPanel {
         row = h('tr', {}, h('th', { scope: 'row' }), h('td'), h('td'), h('td'), h('td'));
         this.body.append(row);
       }
-      const state = !link.up ? 'down' : link.hears_us ? 'up' : 'deaf';
+      const state = !link.up ? 'down' : link.hears_us ? 'up' : 'one-way';
       const cells = [
         String(link.to + 1),
         state,
