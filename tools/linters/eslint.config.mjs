@@ -1,0 +1,13 @@
+// The eslint configuration of tools/lint: the recommended rules for JavaScript and TypeScript.
+
+import { createRequire } from 'node:module';
+
+// tools/lint installs the packages outside this tree, and only `require` honours NODE_PATH.
+const require = createRequire(import.meta.url);
+const globals = require('globals');
+
+export default [
+  require('@eslint/js').configs.recommended,
+  ...require('typescript-eslint').configs.recommended,
+  { languageOptions: { globals: { ...globals.browser, ...globals.node } } },
+];
