@@ -196,7 +196,8 @@ static_resources:
         interval: 1s
         base_ejection_time: 5s
         max_ejection_percent: 50
-      # Asks the members themselves. A member that drains says so before it stops.
+      # Asks the members themselves. A stopping member serves until this check has seen it, for
+      # at most half of its drain_timeout: keep the interval below that.
       health_checks:
         - grpc_health_check:
             service_name: envoy.service.ratelimit.v3.RateLimitService

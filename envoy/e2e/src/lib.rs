@@ -25,11 +25,18 @@ use tonic::transport::Endpoint;
 /// What a test fails with.
 pub type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
-/// How long members may take to agree on a count on loopback.
-const AGREE_S: u64 = 5;
+/// The deadline for anything that must happen. Only a failing test waits this long.
+pub const PATIENCE: Duration = Duration::from_secs(120);
 
-/// How long a line of Envoy's access log may take.
-const LOGGED_S: u64 = 20;
+/// Sleeps past midnight UTC if it is near, so that no daily window ends during a test.
+fn avoid_midnight() {
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let seconds_left = 86_400 - now.as_secs() % 86_400;
+    if seconds_left <= 300 {
+        eprintln!("waiting {seconds_left} s for the daily windows to restart");
+        std::thread::sleep(Duration::from_secs(seconds_left + 1));
+    }
+}
 
 /// Envoy, two members and an upstream. Everything ends when this is dropped.
 #[derive(Debug)]
@@ -64,6 +71,7 @@ impl Edge {
 
     async fn start_with(limits: &str, timeouts: Timeouts) -> Result<Edge, AnyError> {
         let program = gabiond()?;
+        avoid_midnight();
         let envoy_program = envoy::find()?;
         let dir = RunDir::new("gabion-envoy-e2e")?;
         let spec = ClusterSpec {
@@ -109,7 +117,7 @@ impl Edge {
     /// # Errors
     /// They do not come in time, or are no JSON.
     pub async fn access_log(&self, lines: usize) -> Result<Vec<serde_json::Value>, AnyError> {
-        let give_up = Instant::now() + Duration::from_secs(LOGGED_S);
+        let give_up = Instant::now() + PATIENCE;
         loop {
             let log = std::fs::read_to_string(self.dir.path().join("envoy.log"))?;
             let whole = log.rsplit_once('\n').map_or("", |(whole, _)| whole);
@@ -155,7 +163,7 @@ impl Edge {
     /// # Errors
     /// A member does not answer, or they do not agree in time.
     pub async fn agree(&self, entries: &[(&str, &str)], remaining: u32) -> Result<(), AnyError> {
-        let give_up = Instant::now() + Duration::from_secs(AGREE_S);
+        let give_up = Instant::now() + PATIENCE;
         for member in &self.members {
             loop {
                 let status = ask(member, entries, 0).await?;
@@ -210,14 +218,14 @@ pub async fn ask(
 /// # Errors
 /// There is no `gabiond`, or it does not start.
 pub async fn start_alone(dir: &Path, config: &str) -> Result<Process, AnyError> {
+    avoid_midnight();
     let (file, ports) = (dir.join("gabiond.yaml"), dir.join("ports.json"));
     std::fs::write(&file, config)?;
     let mut command = without_settings(gabiond()?);
     command.arg(&file).arg("--ports-file").arg(&ports);
     let mut process = Process::start("gabiond", command, dir, "build it")?;
-    let patience = Duration::from_secs(20);
     process
-        .wait_until(patience, || ports.exists().then_some(()))
+        .wait_until(PATIENCE, || ports.exists().then_some(()))
         .await?;
     Ok(process)
 }

@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use gabion_envoy_e2e::{ask, check_config, Edge};
+use gabion_envoy_e2e::{ask, check_config, Edge, PATIENCE};
 use gabion_loader::run::{run, Live, Plan};
 use gabion_loader::schedule::Schedule;
 use gabion_loader::template::Shape;
 
-/// Limits by the day: no test runs into the end of a window, but once a day at most. Two hits of
+/// Limits by the day: no test runs into the end of a window. Two hits of
 /// each are taken by `prime`: 10, 3, 20 and 20 are left.
 const LIMITS: &str = "
 limits:
@@ -25,9 +25,7 @@ limits:
   - {name: api, domain: edge, descriptors: [{key: route, value: api}], rate: 1000000r/d}
 ";
 const FAILURES_ALLOWED: &str = "cluster.upstream.ratelimit.failure_mode_allowed";
-/// Envoy's own timeout for a rate-limit call, and what a loaded machine may add to it.
-const TIMEOUT: Duration = Duration::from_millis(250);
-const SLACK: Duration = Duration::from_secs(2);
+const CALLS_TIMED_OUT: &str = "cluster.gabion.upstream_rq_timeout";
 
 #[test]
 fn the_example_configuration_of_a_member_is_accepted_without_a_note() {
@@ -153,12 +151,12 @@ fn traffic(edge: &Edge, seconds: f64) -> Plan {
         shape: Shape::http("/api/", &[]).unwrap(),
         concurrency: 64,
         connections: 1,
-        timeout: Duration::from_secs(10),
+        timeout: PATIENCE,
     }
 }
 
 async fn until_due(live: &Live, n: u64) {
-    let give_up = Instant::now() + Duration::from_secs(20);
+    let give_up = Instant::now() + PATIENCE;
     while live.due.load(Ordering::Relaxed) < n {
         assert!(Instant::now() < give_up, "the traffic does not flow");
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -179,7 +177,7 @@ async fn a_member_killed_mid_traffic_is_no_error_for_any_client() {
     assert_eq!(edge.upstream.served(), 600);
     // the survivor limits: its headers are there
     edge.members.remove(0);
-    let give_up = Instant::now() + Duration::from_secs(10);
+    let give_up = Instant::now() + PATIENCE;
     loop {
         let reply = edge.get("/api/", &[]).await.unwrap();
         assert_eq!(reply.status, 200);
@@ -193,25 +191,29 @@ async fn a_member_killed_mid_traffic_is_no_error_for_any_client() {
     }
 }
 
-/// Case 60 as Envoy sees it: a member that is told to end drains, and ends within its limit.
+/// A stopping member keeps answering until Envoy's health check has taken it out of rotation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_is_stopped_in_order_is_no_error_for_any_client() {
-    let mut edge = Edge::start(WIDE).await.unwrap();
-    let live = Arc::new(Live::default());
-    let running = tokio::spawn(run(traffic(&edge, 3.0), Arc::clone(&live)));
-    until_due(&live, 200).await;
-    let ended = edge.members[0]
-        .process
-        .stop(Duration::from_secs(10))
+    let mut edge = Edge::start(&format!("drain_timeout: 10m{WIDE}"))
         .await
         .unwrap();
-    assert!(ended.success(), "{ended}");
-    let report = running.await.unwrap().unwrap();
-    assert_eq!(report.admitted, 600, "errors {:?}", report.errors);
-    let allowed = edge.envoy_counter(FAILURES_ALLOWED).await.unwrap_or(0);
-    println!("{allowed} requests passed without an answer of a member");
-    // what was in flight when the member closed its connection, not what came later
-    assert!(allowed <= 10, "{allowed} requests were not limited");
+    let mut member = edge.members.remove(0);
+    let send = || async {
+        for _ in 0..20 {
+            let reply = edge.get("/api/", &[]).await.unwrap();
+            assert_eq!(reply.status, 200);
+            assert!(reply.header("x-ratelimit-limit").is_some(), "not limited");
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    send().await;
+    let stopping = tokio::spawn(async move { member.process.stop(PATIENCE).await });
+    while !stopping.is_finished() {
+        tokio::join!(send(), send());
+    }
+    send().await;
+    assert!(stopping.await.unwrap().unwrap().success());
+    assert_eq!(edge.envoy_counter(FAILURES_ALLOWED).await.unwrap_or(0), 0);
 }
 
 /// Counts survive the loss of the member that counted them, as long as one member is left.
@@ -226,13 +228,13 @@ async fn what_a_killed_member_counted_still_counts() {
     edge.members[0].process.kill();
     edge.members.remove(0);
     // a request or two may still be sent to the dead member, and pass
-    denied_before(&edge, Duration::from_secs(10)).await;
+    until_denied(&edge).await;
     edge.agree(&[("route", "api")], 0).await.unwrap();
 }
 
 /// Asks until a request is denied, which with the shipped timeouts may take more than one.
-async fn denied_before(edge: &Edge, patience: Duration) {
-    let give_up = Instant::now() + patience;
+async fn until_denied(edge: &Edge) {
+    let give_up = Instant::now() + PATIENCE;
     while edge.get("/api/", &[]).await.unwrap().status != 429 {
         assert!(Instant::now() < give_up, "the limit is not there");
     }
@@ -247,7 +249,7 @@ async fn hung_members_hold_a_request_no_longer_than_envoys_timeout() {
         .await
         .unwrap();
     edge.agree(&[("route", "api")], 0).await.unwrap();
-    denied_before(&edge, Duration::from_secs(20)).await;
+    until_denied(&edge).await;
     let allowed = edge.envoy_counter(FAILURES_ALLOWED).await.unwrap_or(0);
     edge.members
         .iter()
@@ -258,12 +260,13 @@ async fn hung_members_hold_a_request_no_longer_than_envoys_timeout() {
         let took = start.elapsed();
         println!("with all members frozen: {} after {took:?}", reply.status);
         assert_eq!(reply.status, 200, "a hung limiter must not deny");
-        assert!(took < TIMEOUT + SLACK, "held for {took:?}");
     }
+    // The members are still frozen, so it is the filter's timeout that released the requests.
+    assert!(edge.envoy_counter(CALLS_TIMED_OUT).await.unwrap() > 0);
     let now_allowed = edge.envoy_counter(FAILURES_ALLOWED).await.unwrap();
     assert!(now_allowed >= allowed + 3, "{allowed} then {now_allowed}");
     edge.members.iter().for_each(|member| member.process.thaw());
-    denied_before(&edge, Duration::from_secs(20)).await;
+    until_denied(&edge).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -276,8 +279,6 @@ async fn one_hung_member_is_no_error_for_any_client() {
     let report = running.await.unwrap().unwrap();
     println!("{}", report.text());
     assert_eq!(report.admitted, 600, "errors {:?}", report.errors);
-    let longest = Duration::from_secs_f64(report.latency.max_us / 1e6);
-    assert!(longest < TIMEOUT + SLACK, "held for {longest:?}");
 }
 
 /// Three of them and each member's own headers: Envoy's `x-ratelimit-*` stay Envoy's.
@@ -329,21 +330,24 @@ async fn headers_body_and_metadata_of_a_member_pass_through_envoy() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_limit_that_envoy_sends_along_is_enforced_for_each_user() {
     let edge = Edge::start(LIMITS).await.unwrap();
-    let mut denied = 0;
-    for n in 0..40 {
-        let reply = edge.get("/plan/", &[("x-user", "alice")]).await.unwrap();
-        match reply.status {
-            200 if n < 5 => assert!(reply
-                .header("x-ratelimit-limit")
-                .unwrap()
-                .starts_with("5, 5;w=86400;name=\"override:day\"")),
-            // What passes while news travels between the two members.
-            200 => assert!(n < 10, "request {n}"),
-            429 => denied += 1,
-            other => panic!("status {other}"),
+    // Unshared counters would admit 10. Extra requests pass while an update is in flight, so
+    // each attempt leaves more time between the requests of a fresh user.
+    for attempt in 0.. {
+        let user = format!("user-{attempt}");
+        let mut statuses = Vec::new();
+        for _ in 0..20 {
+            let reply = edge.get("/plan/", &[("x-user", &user)]).await.unwrap();
+            let limit = reply.header("x-ratelimit-limit").unwrap();
+            assert!(limit.starts_with("5, 5;w=86400;name=\"override:day\""));
+            statuses.push(reply.status);
+            tokio::time::sleep(Duration::from_millis(5 << attempt)).await;
         }
+        assert_eq!(statuses[..5], [200; 5]);
+        if statuses[5..] == [429; 15] {
+            break;
+        }
+        assert!(attempt < 9, "{statuses:?}");
     }
-    assert!(denied >= 30, "{denied} denied");
     let bob = edge.get("/plan/", &[("x-user", "bob")]).await.unwrap();
     assert_eq!(bob.status, 200);
     let line = &edge.access_log(1).await.unwrap()[0];

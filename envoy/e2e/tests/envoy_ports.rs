@@ -1,10 +1,10 @@
-//! Real Envoy asks gabiond over a Unix socket and over mTLS, as docs/envoy.md says.
+//! Real Envoy asks gabiond over a Unix socket and over mTLS, as docs/guides/envoy.md says.
 #![allow(clippy::unwrap_used)] // a test fails by panicking
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use gabion_envoy_e2e::start_alone;
+use gabion_envoy_e2e::{start_alone, PATIENCE};
 use gabion_loader::local::envoy::{self, Envoy};
 use gabion_loader::local::upstream::Upstream;
 use gabion_loader::local::{http, source_root, RunDir};
@@ -13,9 +13,9 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 const LIMITS: &str = "limits:\n- {name: api, domain: edge, rate: 2r/d, \
                       descriptors: [{key: route, value: api}]}\n";
 
-/// The blocks of YAML in docs/envoy.md that belong into the cluster `gabion`.
+/// The blocks of YAML in docs/guides/envoy.md that belong into the cluster `gabion`.
 fn blocks() -> Vec<String> {
-    let manual = std::fs::read_to_string(source_root().join("docs/envoy.md")).unwrap();
+    let manual = std::fs::read_to_string(source_root().join("docs/guides/envoy.md")).unwrap();
     let blocks = manual.split("```yaml\n").skip(1);
     let blocks = blocks.map(|rest| rest.split("```").next().unwrap().to_owned());
     blocks.filter(|block| block.starts_with("      ")).collect()
@@ -26,10 +26,7 @@ fn example(end: &str) -> String {
     let example = std::fs::read_to_string(source_root().join("envoy/envoy.yaml")).unwrap();
     let at = example.find("      load_assignment:\n        cluster_name: gabion\n");
     let head = &example[..at.unwrap()];
-    let patient = head
-        .replace("timeout: 0.25s", "timeout: 30s")
-        .replace("timeout: 0.5s", "timeout: 30s");
-    format!("{patient}{end}")
+    envoy::patient(head) + end
 }
 
 async fn start_envoy(dir: &Path, upstream: &Upstream, end: &str) -> Envoy {
@@ -46,7 +43,7 @@ async fn start_envoy(dir: &Path, upstream: &Upstream, end: &str) -> Envoy {
 
 /// Two pass, the others are denied: so gabiond was asked.
 async fn limits_hold(envoy: &Envoy) {
-    let give_up = Instant::now() + Duration::from_secs(30);
+    let give_up = Instant::now() + PATIENCE;
     let mut passed = 0;
     loop {
         let reply = http::get(envoy.listener, "/api/", &[]).await.unwrap();

@@ -39,7 +39,7 @@ fn config(variant: usize) -> Config {
     };
     let mebibytes = if variant % 10 < 5 { 16 } else { 24 };
     let text = format!("limits: [{rules}]\nstorage: {{table_bytes: {mebibytes}MiB}}\n");
-    Config::parse("soak", &text, &Variables::default()).unwrap()
+    Config::parse("soak", &text, &Variables::new([common::clock_shift()])).unwrap()
 }
 
 struct Load<'m> {

@@ -29,6 +29,12 @@ const TICK_SHARE: u64 = 1000;
 /// # Errors
 /// What differs.
 pub fn same(one: &Answer, other: &Answer) -> Result<(), String> {
+    same_within(one, other, 0)
+}
+
+/// Compares two answers whose times may be a further `delay_s` seconds apart.
+pub(super) fn same_within(one: &Answer, other: &Answer, delay_s: u64) -> Result<(), String> {
+    let between_s = BETWEEN_S + delay_s;
     if one.status != other.status {
         return Err(format!("status {} and {}", one.status, other.status));
     }
@@ -46,7 +52,7 @@ pub fn same(one: &Answer, other: &Answer) -> Result<(), String> {
         let seconds = |answer: &Answer| answer.header(name).map(|text| text.parse::<u64>());
         match (seconds(one), seconds(other)) {
             (None, None) => {}
-            (Some(Ok(a)), Some(Ok(b))) if a.abs_diff(b) <= BETWEEN_S + a.max(b) / TICK_SHARE => {}
+            (Some(Ok(a)), Some(Ok(b))) if a.abs_diff(b) <= between_s + a.max(b) / TICK_SHARE => {}
             (a, b) => return Err(format!("{name}: {a:?} and {b:?}")),
         }
     }

@@ -10,7 +10,7 @@ pub mod wire;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use gabion_loader::local::envoy::{self, render, Envoy};
@@ -22,11 +22,9 @@ use gabion_loader::local::{source_root, RunDir};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
-use crate::AnyError;
+use crate::{AnyError, PATIENCE};
 pub use wire::Answer;
 
-/// Longest wait for anything that must happen.
-const PATIENCE: Duration = Duration::from_secs(20);
 /// Pause between two looks.
 const POLL: Duration = Duration::from_millis(5);
 /// How often nginx is started before its port, which another program may take, is given up.
@@ -88,11 +86,13 @@ pub struct Doors {
     master: Process,
     /// The gabiond that Envoy asks.
     pub member: Member,
-    _envoy: Envoy,
+    proxy: Envoy,
     _nobody: Option<UdpSocket>,
     programs: Programs,
     policy: &'static str,
     turn: AtomicUsize,
+    /// The longest that a pair of compared requests has taken, in seconds.
+    slowest_pair_s: AtomicU64,
     dir: RunDir,
     _runtime: Runtime,
 }
@@ -113,6 +113,7 @@ impl Doors {
         cluster: Cluster,
         change: Change<'_>,
     ) -> Result<Doors, AnyError> {
+        crate::avoid_midnight();
         let runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = { runtime }.worker_threads(2).enable_all().build()?;
         let dir = RunDir::new("gabion-example")?;
@@ -159,11 +160,12 @@ impl Doors {
             upstream,
             master,
             member,
-            _envoy: envoy,
+            proxy: envoy,
             _nobody: nobody,
             programs,
             policy,
             turn: AtomicUsize::new(0),
+            slowest_pair_s: AtomicU64::new(0),
             dir,
             _runtime: runtime,
         })
@@ -183,12 +185,15 @@ impl Doors {
     /// No answer, or the doors differ.
     pub fn both_from(&self, from: Ipv4Addr, line: &str, headers: &[(&str, &str)]) -> Answer {
         let ask = |door| wire::ask_from(from, door, line, headers);
+        let start = Instant::now();
         let (nginx, envoy) = (ask(self.nginx), ask(self.envoy));
+        let took_s = start.elapsed().as_secs();
+        let delay_s = took_s + self.slowest_pair_s.fetch_max(took_s, Ordering::Relaxed);
         let (nginx, envoy) = match (nginx, envoy) {
             (Ok(nginx), Ok(envoy)) => (nginx, envoy),
             (nginx, envoy) => panic!("nginx: {nginx:?}\nEnvoy: {envoy:?}"),
         };
-        if let Err(difference) = compare::same(&nginx, &envoy) {
+        if let Err(difference) = compare::same_within(&nginx, &envoy, delay_s) {
             panic!("{line} {headers:?}: {difference}\nnginx: {nginx:?}\nEnvoy: {envoy:?}");
         }
         nginx
@@ -202,6 +207,11 @@ impl Doors {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let door = [self.nginx, self.envoy][turn % 2];
         wire::ask(door, line, headers).unwrap_or_else(|error| panic!("{error}"))
+    }
+
+    /// Envoy's admin address.
+    pub fn envoy_admin(&self) -> SocketAddr {
+        self.proxy.admin
     }
 
     /// One request to gabiond's admin address.
@@ -300,7 +310,7 @@ impl Drop for Doors {
 /// Looks until there is an answer.
 ///
 /// # Errors
-/// A look fails, or there is none in 20 s.
+/// A look fails, or there is none in time.
 pub fn until<T>(
     what: &str,
     mut look: impl FnMut() -> Result<Option<T>, AnyError>,

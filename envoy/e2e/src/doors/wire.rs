@@ -1,18 +1,15 @@
 //! A small HTTP/1.1 client that sends a request line exactly as it is written.
 //!
 //! Owns: one connection. Promises: no path is normalised on the way, an answer is read whole, the
-//! address that a request comes from is the caller's choice. Never: waits longer than 20 s.
+//! address that a request comes from is the caller's choice. Never: waits for ever.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::time::Duration;
 
 use socket2::{Domain, Socket, Type};
 
-use crate::AnyError;
+use crate::{AnyError, PATIENCE};
 
-/// Longest wait for any byte.
-const PATIENCE: Duration = Duration::from_secs(20);
 /// Longest body that is read.
 const MAX_BODY_BYTES: usize = 4 << 20;
 

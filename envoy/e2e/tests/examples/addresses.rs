@@ -118,6 +118,7 @@ fn forged_headers_from_others_are_ignored_and_take_no_memory() {
 #[test]
 fn a_warning_names_the_untrusted_private_peer_once_in_a_while() {
     let doors = registry(Cluster::Apart, &settings("\"127.0.0.1\""));
+    let start = std::time::Instant::now();
     for _ in 0..50 {
         doors.both_from(STRANGER, LINE, &[("X-Forwarded-For", "203.0.113.50")]);
     }
@@ -128,7 +129,8 @@ fn a_warning_names_the_untrusted_private_peer_once_in_a_while() {
             let count = doors.log(program).matches(advice).count();
             Ok((count > 0).then_some(count))
         });
-        assert!(lines.unwrap() <= 10, "{program}");
+        let most = 10.max(2 * (start.elapsed().as_secs() + 1));
+        assert!(lines.unwrap() as u64 <= most, "{program}");
     }
     // A trusted peer, and a peer without the header, are nothing to warn of.
     let calm = registry(Cluster::Apart, &settings("\"127.0.0.1\""));

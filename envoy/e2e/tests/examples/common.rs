@@ -1,8 +1,10 @@
 //! What the tests of both examples use.
 
+use std::ops::RangeInclusive;
 use std::process::{Command, Output};
+use std::time::Duration;
 
-use gabion_envoy_e2e::doors::{Answer, Cluster, Doors, Programs};
+use gabion_envoy_e2e::doors::{until, Answer, Cluster, Doors, Programs};
 use gabion_loader::local::process::without_settings;
 
 pub(crate) const OCI_BODY: &str =
@@ -23,10 +25,14 @@ pub(crate) fn registry_at(cluster: Cluster, level: &str, settings: &str) -> Door
     Doors::start(Programs::find().unwrap(), "registry", cluster, &change).unwrap()
 }
 
-/// The doors of the package registries, with these replacements in the policy.
+/// The doors of the package registries, with these replacements in the policy. Every window
+/// becomes a day, so that none ends during a test.
 pub(crate) fn packages(cluster: Cluster, replace: &[(&str, &str)]) -> Doors {
     let change = |name: &str, text: String| match name {
-        "policy.yaml" => replaced(text, replace),
+        "policy.yaml" => replaced(text, replace)
+            .replace("16000r/m\n  window: 15s", "4000r/d")
+            .replace("r/m", "r/d")
+            .replace("r/h", "r/d"),
         _ => text,
     };
     let programs = Programs::find().unwrap();
@@ -62,6 +68,30 @@ pub(crate) fn statuses(
     (0..count)
         .map(|_| doors.both(line, headers).status)
         .collect()
+}
+
+/// Checks that `requests` for one key, spread over both adapters, admit a number in `admitted`.
+///
+/// The excess depends on gossip latency, so an attempt that exceeds it is repeated more slowly with
+/// a fresh key, which `send` derives from its argument. Unshared counters fail every attempt.
+pub(crate) fn assert_shared(
+    requests: usize,
+    admitted: RangeInclusive<usize>,
+    send: impl Fn(u32) -> Answer,
+) {
+    let mut attempt = 0;
+    until("one count at both adapters", || {
+        attempt += 1;
+        let status = |_| {
+            std::thread::sleep(Duration::from_micros(500 << attempt));
+            send(attempt).status
+        };
+        let statuses: Vec<u16> = (0..requests).map(status).collect();
+        let passed = statuses.iter().filter(|status| **status == 200).count();
+        assert!(passed >= *admitted.start(), "{statuses:?}");
+        Ok((admitted.contains(&passed) && statuses.ends_with(&[429; 2])).then_some(()))
+    })
+    .unwrap();
 }
 
 /// Asks both doors; the rule that denied, or "passed".

@@ -1,11 +1,10 @@
 //! Package registries behind general throttles, at both doors: what the flag changes, and what not.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use gabion_envoy_e2e::doors::{until, wire, Cluster, Doors};
 
-use crate::common::{denied_by, name, packages, statuses};
+use crate::common::{assert_shared, denied_by, name, packages, statuses};
 
 const FLAG: &str = "virtual_registries_skip_authenticated_throttles";
 const MAVEN: &str =
@@ -39,31 +38,19 @@ fn user(name: &str) -> [(&str, &str); 2] {
     [("X-User", name), ("X-Forwarded-For", "203.0.113.50")]
 }
 
-/// B.5: the general limit 5 per 60 s.
+/// B.5: a general limit of 5.
 #[test]
 fn flag_off_the_sixth_request_is_denied_and_flag_on_none_is_by_that_rule() {
-    let five = [("rate: 2000r/m", "rate: 5r/m")];
+    let five = [("rate: 2000r/m", "rate: 5r/d")];
     let off = packages(Cluster::Apart, &five);
-    // All six in one minute of the clock, by which the windows go.
-    let minute = || {
-        SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap()
-            .as_secs()
-            / 60
-    };
-    for attempt in ["ann", "bea", "cora"] {
-        let began = minute();
-        let five = statuses(&off, 5, MAVEN, &user(attempt));
-        let sixth = off.both(MAVEN, &user(attempt));
-        if minute() == began {
-            assert_eq!(five, [200; 5]);
-            assert_eq!((sixth.status, name(&sixth).as_str()), (429, GENERAL));
-            assert!((1..=60).contains(&sixth.number("retry-after")), "{sixth:?}");
-            assert_eq!(sixth.body, "Retry later\n");
-            break;
-        }
-    }
+    assert_eq!(statuses(&off, 5, MAVEN, &user("ann")), [200; 5]);
+    let until_midnight = || 86_400 - std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() % 86_400;
+    let most = until_midnight() + 1;
+    let sixth = off.both(MAVEN, &user("ann"));
+    assert_eq!((sixth.status, name(&sixth).as_str()), (429, GENERAL));
+    let wait = sixth.number("retry-after");
+    assert!((until_midnight() - 1..=most).contains(&wait), "{sixth:?}");
+    assert_eq!(sixth.body, "Retry later\n");
     let on = packages(
         Cluster::Apart,
         &[&five[..], &[("default: off", "default: on")]].concat(),
@@ -387,12 +374,12 @@ fn the_dedicated_limit_is_rolled_out_in_dry_run() {
     assert_eq!(denied_by(&doors, MAVEN, &user("ann")), DEDICATED);
 }
 
-/// B.5: ten jobs as one user. A tenth of the time and of the counts: 200 in 6 s, 400 in 1.5 s.
+/// B.5: ten jobs as one user. A tenth of the shipped limits.
 #[test]
 fn ten_jobs_as_one_user() {
     let scaled = [
-        ("rate: 2000r/m", "rate: 2000r/m\n  window: 6s"),
-        ("window: 15s", "window: 1500ms"),
+        ("rate: 2000r/m", "rate: 200r/d"),
+        ("rate: 16000r/m\n  window: 15s", "rate: 400r/d"),
     ];
     let off = packages(Cluster::Apart, &scaled);
     let on = packages(
@@ -400,25 +387,17 @@ fn ten_jobs_as_one_user() {
         &[&scaled[..], &[("default: off", "default: on")]].concat(),
     );
     for door in [off.nginx, off.envoy] {
-        let (_, general, _) = ten_jobs(door, 60);
-        assert!(
-            general > 0,
-            "600 requests in a few seconds, and 200 in 6 s may pass"
-        );
+        assert_eq!(ten_jobs(door, 50), (200, 300, 0));
     }
     for door in [on.nginx, on.envoy] {
-        let (passed, general, dedicated) = ten_jobs(door, 120);
-        assert_eq!(general, 0);
-        assert!(dedicated > 0, "{passed} passed");
+        assert_eq!(ten_jobs(door, 50), (400, 0, 100));
     }
 }
 
-/// Ten clients send `each` requests; how many pass, and how many each limit denies. In no window of
-/// the dedicated limit more may pass than it has.
+/// Ten clients send `each` requests; how many pass, and how many each limit denies.
 fn ten_jobs(door: std::net::SocketAddr, each: usize) -> (usize, usize, usize) {
     let (general, dedicated, passed) = Default::default();
     let counts: [&AtomicUsize; 3] = [&general, &dedicated, &passed];
-    let began = Instant::now();
     std::thread::scope(|scope| {
         for _ in 0..10 {
             scope.spawn(move || {
@@ -436,13 +415,7 @@ fn ten_jobs(door: std::net::SocketAddr, each: usize) -> (usize, usize, usize) {
             });
         }
     });
-    let windows = began.elapsed().as_millis() / Duration::from_millis(1_500).as_millis() + 2;
     let [general, dedicated, passed] = counts.map(|count| count.load(Ordering::Relaxed));
-    println!("{passed} passed, denied: general {general}, dedicated {dedicated}");
-    assert!(
-        (passed as u128) <= 400 * windows,
-        "{passed} in {windows} windows"
-    );
     (passed, general, dedicated)
 }
 
@@ -456,11 +429,10 @@ fn both_doors_share_the_dedicated_count() {
             ("default: off", "default: on"),
         ],
     );
-    let statuses: Vec<u16> = (0..150)
-        .map(|_| doors.either(MAVEN, &user("ann")).status)
-        .collect();
-    let passed = statuses.iter().filter(|status| **status == 200).count();
-    assert!((100..=104).contains(&passed), "{passed}");
+    assert_shared(150, 100..=104, |key| {
+        let client = format!("203.0.113.{key}");
+        doors.either(MAVEN, &[("X-User", "ann"), ("X-Forwarded-For", &client)])
+    });
 }
 
 /// Acceptance: `explain` shows each rule's decision and why.

@@ -2,6 +2,8 @@
 
 use gabion_envoy_e2e::doors::{Cluster, Doors, Programs};
 
+use crate::common::assert_shared;
+
 const RULE: &str = "limits:\n- {name: per, domain: registry, rate: 3r/d, raw_body: later, \
                     descriptors: [{key: path}, {key: peer}]}\n";
 
@@ -43,11 +45,8 @@ fn doors_that_count_apart_give_the_same_answers() {
 fn doors_that_are_joined_share_one_count() {
     let programs = Programs::find().unwrap();
     let doors = Doors::start(programs, "registry", Cluster::Joined, &plain).unwrap();
-    let statuses: Vec<u16> = (0..12)
-        .map(|_| doors.either("GET /v2/x", &[]).status)
-        .collect();
-    let passed = statuses.iter().filter(|status| **status == 200).count();
     // Each door may admit one that the other has not heard of.
-    assert!((3..=5).contains(&passed), "{statuses:?}");
-    assert_eq!(statuses[10..], [429, 429], "{statuses:?}");
+    assert_shared(12, 3..=5, |key| {
+        doors.either(&format!("GET /v2/{key}"), &[])
+    });
 }

@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 use gabion_envoy_e2e::doors::{until, wire, Cluster, Doors};
 use gabion_loader::local::source_root;
 
-use crate::common::{checked, denied_by, name, registry, registry_at, said, statuses, OCI_BODY};
+use crate::common::{
+    assert_shared, checked, denied_by, name, registry, registry_at, said, statuses, OCI_BODY,
+};
 
 /// Rates at which nothing comes back while a test runs, and a proxy on this host.
 const STILL: &str = "global_rps = 0.001\nper_ip_rps = 0.001\nburst = 5\n\
@@ -169,13 +171,12 @@ fn both_the_global_and_the_address_limit_must_pass() {
 fn a_denied_address_drains_neither_limiter() {
     let doors = registry(
         Cluster::Apart,
-        "global_rps = 20.0\nper_ip_rps = 0.01\nburst = 10\ntrusted_proxies = [\"127.0.0.1\"]",
+        "global_rps = 20.0\nper_ip_rps = 0.001\nburst = 10\ntrusted_proxies = [\"127.0.0.1\"]",
     );
     for door in [doors.nginx, doors.envoy] {
         let ask = |client: &str| wire::ask(door, V2, &from(client)).unwrap();
-        let start = Instant::now();
-        while ask("203.0.113.50").status == 200 {
-            assert!(start.elapsed() < Duration::from_secs(20));
+        for _ in 0..10 {
+            assert_eq!(ask("203.0.113.50").status, 200);
         }
         let first = ask("203.0.113.50");
         // While the global limit, all used up, fills again, the address is denied 20 times over.
@@ -198,18 +199,21 @@ fn a_denied_address_drains_neither_limiter() {
     }
 }
 
-/// A.2: 100 at once at 50 a second, then about two seconds to the next 100.
+/// A.2: the default ratio of burst to rate, scaled down so that any machine outruns the refill.
 #[test]
 fn a_full_burst_is_back_after_two_seconds() {
-    let doors = registry(Cluster::Apart, "trusted_proxies = [\"127.0.0.1\"]");
+    let doors = registry(
+        Cluster::Apart,
+        "per_ip_rps = 2\nburst = 4\ntrusted_proxies = [\"127.0.0.1\"]",
+    );
     for (door, client) in [(doors.nginx, "203.0.113.50"), (doors.envoy, "203.0.113.51")] {
         let mut connection = wire::Connection::open(door, [127, 0, 0, 1].into()).unwrap();
         let mut ask = || connection.ask(V2, &from(client)).unwrap();
         let start = Instant::now();
-        for n in 0..100 {
+        for n in 0..4 {
             assert_eq!(ask().status, 200, "{n}");
         }
-        let mut passed = 100;
+        let mut passed = 4;
         let denied = loop {
             let answer = ask();
             match answer.status {
@@ -219,12 +223,12 @@ fn a_full_burst_is_back_after_two_seconds() {
             assert!(passed < 5_000, "nothing is denied");
         };
         let took = start.elapsed();
-        let most = 101 + took.as_millis() / 20;
+        let most = 5 + took.as_millis() / 500;
         assert!(passed <= most, "{passed} in {took:?}");
         assert_eq!(denied.number("retry-after"), 1);
         // The passing of time is what is tested.
-        std::thread::sleep(Duration::from_millis(2_000));
-        for n in 0..100 {
+        std::thread::sleep(Duration::from_millis(2_010));
+        for n in 0..4 {
             assert_eq!(ask().status, 200, "{n} after two seconds");
         }
     }
@@ -234,6 +238,7 @@ fn a_full_burst_is_back_after_two_seconds() {
 #[test]
 fn a_denial_is_what_registry_clients_understand() {
     let doors = registry(Cluster::Apart, BY_ADDRESS);
+    let start = Instant::now();
     for (line, body, version) in [
         (V2, OCI_BODY, Some("registry/2.0")),
         ("GET /auth/token", OCI_BODY, Some("registry/2.0")),
@@ -248,7 +253,8 @@ fn a_denial_is_what_registry_clients_understand() {
         assert_eq!(answer.body, body);
         // One request at 0.001 a second takes 1,000 s to come back.
         let wait = answer.number("retry-after");
-        assert!((990..=1_000).contains(&wait), "{answer:?}");
+        let least = 995_u64.saturating_sub(start.elapsed().as_secs());
+        assert!((least..=1_000).contains(&wait), "{answer:?}");
     }
 }
 
@@ -256,6 +262,7 @@ fn a_denial_is_what_registry_clients_understand() {
 #[test]
 fn a_denial_is_one_line_of_logfmt_and_a_flood_is_thinned() {
     let doors = registry(Cluster::Apart, BY_ADDRESS);
+    let start = Instant::now();
     for _ in 0..500 {
         let answer = wire::ask(doors.envoy, V2, &from("203.0.113.50"));
         answer.unwrap();
@@ -267,7 +274,11 @@ fn a_denial_is_one_line_of_logfmt_and_a_flood_is_thinned() {
     })
     .unwrap();
     let lines = doors.log("gabiond").matches("rate limit exceeded").count();
-    assert!(lines <= 20, "{lines} lines of 495 denials");
+    // At most one line per second.
+    assert!(
+        lines as u64 <= start.elapsed().as_secs() + 2,
+        "{lines} lines of 495 denials"
+    );
 }
 
 /// A.4
@@ -321,12 +332,9 @@ fn both_doors_share_one_count() {
         Cluster::Joined,
         "global_rps = 100000.0\nper_ip_rps = 0.001\nburst = 50\ntrusted_proxies = [\"127.0.0.1\"]",
     );
-    let client = from("203.0.113.50");
-    let statuses: Vec<u16> = (0..200).map(|_| doors.either(V2, &client).status).collect();
-    let passed = statuses.iter().filter(|status| **status == 200).count();
-    // What either admits before it has heard of the other's last hits.
-    assert!((50..=55).contains(&passed), "{passed}");
-    assert_eq!(statuses[150..], [429; 50]);
+    assert_shared(120, 50..=55, |key| {
+        doors.either(V2, &from(&format!("203.0.113.{key}")))
+    });
 }
 
 /// Paths that mean the same to a registry are the same to both doors.

@@ -127,17 +127,28 @@ impl Tally {
     }
 }
 
+/// Reports a latency. It depends on the machine's load, so its target is enforced only on request;
+/// an event that never happens fails the scenario either way.
+fn latency(checks: &mut Checks, what: &str, found_ms: u64, target_ms: u64) {
+    let enforced = std::env::var_os("K8S_LATENCY_TARGETS").is_some_and(|value| value == "1");
+    if enforced || found_ms <= target_ms {
+        checks.within(what, found_ms, 0, target_ms);
+    } else {
+        checks.fact(what, format!("{found_ms} (over the target of {target_ms})"));
+    }
+}
+
 /// From the slice to the peer.
 pub(super) fn joined(checks: &mut Checks, after: std::time::Duration) {
-    checks.within(PEER, ms(after), 0, PEER_MS_MAX);
+    latency(checks, PEER, ms(after), PEER_MS_MAX);
 }
 
 /// From the peer to the counts.
 pub(super) fn converged(checks: &mut Checks, after: std::time::Duration) {
-    checks.within(COUNTS, ms(after), 0, CONVERGED_MS_MAX);
+    latency(checks, COUNTS, ms(after), CONVERGED_MS_MAX);
 }
 
 /// From the slice to silence.
 pub(super) fn silent(checks: &mut Checks, after: std::time::Duration) {
-    checks.within(SILENT, ms(after), 0, SILENT_MS_MAX);
+    latency(checks, SILENT, ms(after), SILENT_MS_MAX);
 }

@@ -13,7 +13,7 @@ use super::process::Process;
 use super::{http, source_root, LocalError};
 
 /// How long Envoy may take to start.
-const START_S: u64 = 30;
+const START_S: u64 = 120;
 const INSTALL: &str = "Envoy is needed: run `./tools/test --install`, or set ENVOY_BINARY to one";
 
 /// Which timeouts Envoy gets.
@@ -21,7 +21,7 @@ const INSTALL: &str = "Envoy is needed: run `./tools/test --install`, or set ENV
 pub enum Timeouts {
     /// Those of the example configuration: a call that takes longer than 0.25 s is let through.
     AsShipped,
-    /// Half a minute each, for tests of what members answer: on a machine that is busy with other
+    /// Two minutes each, for tests of what members answer: on a machine that is busy with other
     /// things, too, an answer that comes late is not one that failed.
     Patient,
 }
@@ -167,7 +167,7 @@ fn listener_address(listeners: &serde_json::Value) -> Option<SocketAddr> {
 pub fn patient(text: &str) -> String {
     let line = |line: &str| match line.split_once("timeout: ") {
         Some((before, _)) if matches!(before.trim(), "" | "connect_") => {
-            format!("{before}timeout: 30s\n")
+            format!("{before}timeout: 120s\n")
         }
         _ => format!("{line}\n"),
     };
@@ -237,7 +237,7 @@ mod tests {
     #[test]
     fn patience_is_for_timeouts_alone() {
         let text = "# timeout: 1s\n  timeout: 0.25s\nconnect_timeout: 1s\nidle_timeout: 9s\n";
-        let want = "# timeout: 1s\n  timeout: 30s\nconnect_timeout: 30s\nidle_timeout: 9s\n";
+        let want = "# timeout: 1s\n  timeout: 120s\nconnect_timeout: 120s\nidle_timeout: 9s\n";
         assert_eq!(patient(text), want);
     }
 

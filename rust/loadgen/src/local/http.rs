@@ -15,7 +15,7 @@ use super::LocalError;
 use crate::limits::MAX_BODY_BYTES;
 
 /// How long one request may take.
-const TIMEOUT_S: u64 = 10;
+const TIMEOUT_S: u64 = 120;
 
 /// An answer.
 #[derive(Clone, Debug)]

@@ -13,9 +13,9 @@ use super::process::{without_settings, Process};
 use super::{http, LocalError};
 
 /// How long a member may take to start.
-const START_S: u64 = 20;
+const START_S: u64 = 120;
 /// How long members may take to find each other.
-const CONNECT_S: u64 = 10;
+const CONNECT_S: u64 = 120;
 
 /// What a cluster is made of.
 #[derive(Clone, Debug)]
@@ -109,7 +109,7 @@ impl Member {
     /// Asks `/readyz` until it says 200.
     ///
     /// # Errors
-    /// It did not within 20 s.
+    /// It did not in time.
     pub async fn wait_ready(&self) -> Result<(), LocalError> {
         let give_up = tokio::time::Instant::now() + Duration::from_secs(START_S);
         loop {
@@ -127,7 +127,7 @@ impl Member {
     /// Waits until `peers` others are up and hear this one.
     ///
     /// # Errors
-    /// They are not within 10 s.
+    /// They are not in time.
     pub async fn wait_connected(&self, peers: usize) -> Result<(), LocalError> {
         let give_up = tokio::time::Instant::now() + Duration::from_secs(CONNECT_S);
         loop {

@@ -12,7 +12,7 @@ use super::process::Process;
 use super::{http, LocalError};
 
 /// How long nginx may take to start.
-const START_S: u64 = 20;
+const START_S: u64 = 120;
 const INSTALL: &str = "nginx is needed: run `./tools/nginx-module`, which installs and builds";
 
 /// What nginx is started with.

@@ -229,7 +229,7 @@ mod tests {
         command.args(["-c", "echo bad luck; exit 3"]);
         let mut child = Process::start("unlucky", command, dir.path(), "").unwrap();
         let never = child
-            .wait_until(Duration::from_secs(10), || None::<()>)
+            .wait_until(Duration::from_secs(120), || None::<()>)
             .await;
         let text = never.unwrap_err().to_string();
         assert!(
@@ -244,7 +244,7 @@ mod tests {
         let mut command = Command::new("sleep");
         command.arg("600");
         let mut child = Process::start("sleeper", command, dir.path(), "").unwrap();
-        let status = child.stop(Duration::from_secs(10)).await.unwrap();
+        let status = child.stop(Duration::from_secs(120)).await.unwrap();
         assert!(!status.success());
         let mut command = Command::new("sleep");
         command.arg("600");

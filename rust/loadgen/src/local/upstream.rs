@@ -1,4 +1,5 @@
 //! The smallest useful upstream: answers 200, or what a request's `x-answer` asks for, and counts.
+//! It reports a request's `x-answer-tokens` as the response's cost, in `x-tokens-used`.
 //!
 //! Owns: a listener and its connections. Promises: counts every request that got through to it.
 //! Never: limits anything itself.
@@ -66,6 +67,9 @@ async fn serve(listener: TcpListener, served: Arc<AtomicU64>) {
             served.fetch_add(1, Ordering::SeqCst);
             let mut reply = hyper::Response::new(Full::new(Bytes::from_static(b"upstream\n")));
             *reply.status_mut() = asked_for(&request).unwrap_or_default();
+            if let Some(tokens) = request.headers().get("x-answer-tokens") {
+                reply.headers_mut().insert("x-tokens-used", tokens.clone());
+            }
             async move { Ok::<_, Infallible>(reply) }
         });
         let connection = hyper::server::conn::http1::Builder::new()

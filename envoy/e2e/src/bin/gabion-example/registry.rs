@@ -13,21 +13,28 @@ const CLIENT: [(&str, &str); 1] = [("X-Forwarded-For", "203.0.113.50")];
 /// Runs the example with the policy as it is shipped.
 pub(crate) fn show() -> Result<(), AnyError> {
     let as_shipped = |_: &str, text: String| text;
-    let doors = Doors::start(Programs::find()?, "registry", Cluster::Joined, &as_shipped)?;
+    let mut doors = Doors::start(Programs::find()?, "registry", Cluster::Joined, &as_shipped)?;
     introduce(&doors);
     one_address(&doors)?;
+    two_seconds(&doors)?;
+    denials(&mut doors)?;
     others(&doors)?;
     strangers(&doors)?;
-    two_seconds(&doors)?;
     reasons(&doors)
 }
 
 fn one_address(doors: &Doors) -> Result<(), AnyError> {
     part("One address sends 400 requests, in turn to both doors. 100 at once, then 50 a second");
-    let (passed, denied) = burst(doors, 400, MANIFEST, &CLIENT)?;
+    let (passed, _) = burst(doors, 400, MANIFEST, &CLIENT)?;
     println!("{passed} passed: the burst of 100, and what came back meanwhile. One count for both");
-    must(denied.is_some(), "some of 400 requests at once are denied")?;
-    must(passed >= 100, "a burst of 100 passes")?;
+    must(passed >= 100, "a burst of 100 passes")
+}
+
+fn denials(doors: &mut Doors) -> Result<(), AnyError> {
+    // A busy machine may not outrun a refill of 50 a second.
+    part("A reload slows the refill to 1 a second, and the address sends 200 more");
+    doors.reload(&|text| text.replace("per_ip_rps = 50", "per_ip_rps = 1"))?;
+    println!("{} passed", burst(doors, 200, MANIFEST, &CLIENT)?.0);
     part("A denial, at each door: the same answer, in the registry's own words");
     for (name, door) in named(doors) {
         // A request may have come back meanwhile.
@@ -77,11 +84,13 @@ fn strangers(doors: &Doors) -> Result<(), AnyError> {
 
 fn two_seconds(doors: &Doors) -> Result<(), AnyError> {
     part("After two seconds the address has its 100 again");
-    // The passing of time is what is shown.
-    std::thread::sleep(Duration::from_secs(2));
-    let (passed, _) = burst(doors, 100, MANIFEST, &CLIENT)?;
-    println!("{passed} of 100 passed");
-    must(passed >= 98, "100 are back after two seconds")
+    // A delayed update from the other member delays the refill, so it may take another attempt.
+    until("100 to be back after two seconds", || {
+        std::thread::sleep(Duration::from_secs(2));
+        let (passed, _) = burst(doors, 100, MANIFEST, &CLIENT)?;
+        println!("{passed} of 100 passed");
+        Ok((passed >= 98).then_some(()))
+    })
 }
 
 fn reasons(doors: &Doors) -> Result<(), AnyError> {
