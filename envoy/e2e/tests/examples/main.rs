@@ -4,8 +4,10 @@
 
 mod addresses;
 mod common;
+mod ideal;
 mod packages;
 mod plain;
 mod registry;
 mod runs;
+mod token_budget;
 mod vocabulary;

@@ -1,0 +1,93 @@
+# A token budget: Envoy checks it before each request and charges the cost that the upstream
+# reports in x-tokens-used afterwards. An authenticating filter or proxy must set x-user.
+#
+#   gabiond examples/token-budget/gabiond.yaml
+#   envoy -c examples/token-budget/envoy.yaml
+
+admin:
+  address:
+    socket_address:
+      address: 127.0.0.1
+      port_value: 9901 # port: envoy-admin
+
+static_resources:
+  listeners:
+    - name: edge
+      address:
+        socket_address:
+          address: 127.0.0.1
+          port_value: 10000 # port: envoy
+      filter_chains:
+        - filters:
+            - name: envoy.filters.network.http_connection_manager
+              typed_config:
+                "@type": type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
+                stat_prefix: edge
+                http_filters:
+                  - name: envoy.filters.http.ratelimit
+                    typed_config:
+                      "@type": type.googleapis.com/envoy.extensions.filters.http.ratelimit.v3.RateLimit
+                      domain: edge
+                      timeout: 0.25s
+                      failure_mode_deny: false
+                      rate_limit_service:
+                        transport_api_version: V3
+                        grpc_service:
+                          envoy_grpc:
+                            cluster_name: gabion
+                  - name: envoy.filters.http.router
+                    typed_config:
+                      "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
+                route_config:
+                  virtual_hosts:
+                    - name: edge
+                      domains: ["*"]
+                      routes:
+                        - match: { prefix: / }
+                          route: { cluster: upstream }
+                          # Envoy honours hits_addend here, but not in route.rate_limits.
+                          typed_per_filter_config:
+                            envoy.filters.http.ratelimit:
+                              "@type": type.googleapis.com/envoy.extensions.filters.http.ratelimit.v3.RateLimitPerRoute
+                              rate_limits:
+                                # Before the request: check the budget and charge nothing.
+                                - actions:
+                                    - request_headers: { header_name: x-user, descriptor_key: token_user }
+                                  hits_addend: { number: 0 }
+                                # After the response: charge its cost.
+                                - actions:
+                                    - request_headers: { header_name: x-user, descriptor_key: token_user }
+                                  hits_addend: { format: "%RESP(x-tokens-used)%" }
+                                  apply_on_stream_done: true
+
+  clusters:
+    - name: upstream
+      type: STATIC
+      connect_timeout: 1s
+      load_assignment:
+        cluster_name: upstream
+        endpoints:
+          - lb_endpoints:
+              - endpoint:
+                  address:
+                    socket_address:
+                      address: 127.0.0.1
+                      port_value: 8080 # port: upstream
+
+    - name: gabion
+      type: STATIC
+      connect_timeout: 0.25s
+      typed_extension_protocol_options:
+        envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
+          "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions
+          explicit_http_config:
+            http2_protocol_options: {}
+      load_assignment:
+        cluster_name: gabion
+        endpoints:
+          - lb_endpoints:
+              - endpoint:
+                  address:
+                    socket_address:
+                      address: 127.0.0.1
+                      port_value: 8081 # port: gabiond

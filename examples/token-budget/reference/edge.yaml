@@ -1,0 +1,8 @@
+# The same budget in the format of envoyproxy/ratelimit, which needs no overdraft setting:
+#
+#   gabiond --reference examples/token-budget/reference
+
+domain: edge
+descriptors:
+  - key: token_user
+    rate_limit: {unit: day, requests_per_unit: 1000}
