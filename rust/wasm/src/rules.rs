@@ -8,7 +8,8 @@ use gabion_node::bound_at_rest_hits;
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::policy::{parse_limits, PolicyError};
 use gabion_rule::{
-    Algorithm, DescriptorSpec, DurationText, Mode, Notice, Pace, Rule, RuleError, RuleSpec, Sliding,
+    Algorithm, DescriptorSpec, DurationText, Mode, Notice, Overdraft, Pace, Rule, RuleError,
+    RuleSpec, Sliding,
 };
 use gabion_sim::config::{SimRule, WorldConfig};
 use gabion_sim::scenario::{validate, ScenarioError};
@@ -304,6 +305,9 @@ fn understood(rule: &Rule, notices: &[Notice], members: usize) -> Understood {
     if rule.tiers.is_some() || !rule.only_if.is_empty() || !rule.except_if.is_empty() {
         notices.push("conditions and tiers are left out here: the limit alone is run".to_owned());
     }
+    if rule.overdraft != Overdraft::Off {
+        notices.push("overdraft is not simulated: a denied request charges nothing".to_owned());
+    }
     let mut info = info(&rule.name, &sim, members);
     info.words = words(rule);
     info.notices = notices;
@@ -452,6 +456,13 @@ mod tests {
             assert_eq!(one.rule.pace, other.rule.pace);
         }
         assert!(printed[3].ends_with("pace=strict members=6"), "{printed:?}");
+    }
+
+    #[test]
+    fn an_overdraft_rule_gets_a_notice() {
+        let yaml = "limits: [{name: a, domain: d, match: request, rate: 9/min, overdraft: true}]";
+        let rules = read(yaml, 3).unwrap();
+        assert!(rules[0].info.notices[0].starts_with("overdraft is not simulated"));
     }
 
     #[test]
