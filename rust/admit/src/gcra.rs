@@ -14,6 +14,8 @@ pub struct GcraPlan {
     tick_shift: u32,
     depth_ticks: u64,
     slack_ticks: u64,
+    /// How far costs that are already spent may take the debt past the depth.
+    overdraft_ticks: u64,
     /// now in ticks = now_ns * to_ticks >> to_ticks_shift, rounded up when made.
     to_ticks: u64,
     to_ticks_shift: u32,
@@ -46,6 +48,7 @@ impl GcraPlan {
             tick_shift,
             depth_ticks: u64::from(burst) << tick_shift,
             slack_ticks: 0,
+            overdraft_ticks: 0,
             to_ticks,
             to_ticks_shift,
             to_ns,
@@ -54,6 +57,20 @@ impl GcraPlan {
         };
         plan.slack_ticks = plan.ticks(FOLD_SLACK_NS).clamp(1, 1 << 43);
         plan
+    }
+
+    /// The same bucket, able to owe more than its depth. spec: adm-38
+    pub fn with_overdraft(self) -> GcraPlan {
+        GcraPlan {
+            overdraft_ticks: u64::from(u32::MAX) << self.tick_shift,
+            ..self
+        }
+    }
+
+    /// The ticks by which a remote total may be late.
+    #[inline]
+    pub fn slack_ticks(&self) -> u64 {
+        self.slack_ticks
     }
 
     /// Depth, hits.
@@ -87,10 +104,10 @@ impl GcraPlan {
         self.depth_ticks
     }
 
-    /// The most debt that anything can leave: the depth and the slack of a fold.
+    /// The most debt that anything can leave: the depth, any overdraft and the slack of a fold.
     #[inline]
     pub fn debt_max_ticks(&self) -> u64 {
-        self.depth_ticks + self.slack_ticks
+        self.depth_ticks + self.overdraft_ticks + self.slack_ticks
     }
 
     /// Epoch of `now_ns`, and the ns since it began.
@@ -136,11 +153,11 @@ impl GcraPlan {
         }
     }
 
-    /// Adds `hits` without refusing, up to the depth: what a dry run does. Never lowers the debt.
+    /// Adds `hits` without refusing, up to the depth and any overdraft. Never lowers the debt.
     #[inline]
     pub fn saturate(&self, debt: u64, hits: u32) -> u64 {
         let after = debt.saturating_add(u64::from(hits) << self.tick_shift);
-        after.min(self.depth_ticks).max(debt)
+        after.min(self.depth_ticks + self.overdraft_ticks).max(debt)
     }
 
     /// Adds `increase` remote hits, capped at the depth and the slack; never lowers the debt.

@@ -126,7 +126,7 @@ impl Shown {
     pub fn reset_s(&self) -> u64 {
         let reset_s = self.reading.reset_ns.div_ceil(SECOND_NS);
         match self.denied_for_ns {
-            Some(_) => reset_s.max(1),
+            Some(wait_ns) => retry_after_seconds(wait_ns),
             None => reset_s,
         }
     }

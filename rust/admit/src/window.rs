@@ -144,9 +144,11 @@ impl WindowPlan {
         };
         // After `step` bucket ends the oldest that counts had age `closed - step` today; what is
         // younger counts whole until then.
+        let mut rest: u128 = (0..=closed).map(|age| u128::from(at(age))).sum();
         for step in 0..=closed {
             let oldest_age = closed - step;
-            let younger = (0..oldest_age).fold(0u64, |sum, age| sum.saturating_add(at(age)));
+            rest -= u128::from(at(oldest_age));
+            let younger = clamp_u64(rest);
             let Some(room) =
                 u64::from(self.limit).checked_sub(younger.saturating_add(u64::from(hits)))
             else {

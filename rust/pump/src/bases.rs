@@ -50,6 +50,12 @@ impl Bases {
         }
     }
 
+    /// The first rule from `from` on that has a base.
+    pub(crate) fn next_rule(&self, from: RuleIdx) -> Option<RuleIdx> {
+        let mut rest = self.map.range((from, 0, Key { a: 0, b: 0 })..);
+        rest.next().map(|(entry, _)| entry.0)
+    }
+
     /// Drops at most `budget` bases of `rule` older than `oldest` (an epoch).
     pub(crate) fn expire(&mut self, rule: RuleIdx, oldest: u64, budget: usize) {
         let low = (rule, 0, Key { a: 0, b: 0 });
@@ -87,6 +93,12 @@ impl Early {
         true
     }
 
+    /// The first rule from `from` on that has an entry.
+    pub(crate) fn next_rule(&self, from: RuleIdx) -> Option<RuleIdx> {
+        let mut rest = self.set.range((from, 0, Key { a: 0, b: 0 })..);
+        rest.next().map(|entry| entry.0)
+    }
+
     /// Takes one of `rule` whose epoch is `epoch_now` or older.
     pub(crate) fn take(&mut self, rule: RuleIdx, epoch_now: u64) -> Option<(u64, Key)> {
         let low = (rule, 0, Key { a: 0, b: 0 });
@@ -118,16 +130,17 @@ pub(crate) enum Sight {
 /// Which (generation, key) the pump last saw in each row: 4 bytes per row.
 ///
 /// A wrong "changed" would announce a count twice, a wrong "same" only delays a base until the
-/// count is found lower than announced. So an index out of range answers "same".
+/// count is found lower than announced. So an unknown rule answers "same".
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
-    rules: Vec<Vec<u32>>,
+    /// For each rule: the rule that keeps the slots of its pool, and the slots that it keeps.
+    rules: Vec<(RuleIdx, Vec<u32>)>,
 }
 
 impl Seen {
-    /// Gives rule number `rules.len()` room for `rows` rows. Pages are touched when used.
-    pub(crate) fn push_rule(&mut self, rows: usize) {
-        self.rules.push(vec![0; rows]);
+    /// Adds the next rule, with room for `rows` rows. Pages are touched when used.
+    pub(crate) fn push_rule(&mut self, pool: RuleIdx, rows: usize) {
+        self.rules.push((pool, vec![0; rows]));
     }
 
     pub(crate) fn ready(&self) -> bool {
@@ -141,9 +154,13 @@ impl Seen {
         let [a, ..] = key.a.to_le_bytes();
         let [b, ..] = key.b.to_le_bytes();
         let tag = u32::from(generation) << 16 | u32::from(a) << 8 | u32::from(b) | 1;
-        let slot = usize::try_from(row)
-            .ok()
-            .and_then(|row| self.rules.get_mut(usize::from(rule))?.get_mut(row));
+        let pool = self.rules.get(usize::from(rule)).map(|(pool, _)| *pool);
+        let slots = pool.and_then(|pool| self.rules.get_mut(usize::from(pool)));
+        let slot = slots.map(|(_, slots)| {
+            // Counters that do not describe their pools may name rows beyond a rule's capacity.
+            slots.resize(slots.len().max(row as usize + 1), 0);
+            &mut slots[row as usize]
+        });
         match slot.map(|slot| std::mem::replace(slot, tag)) {
             Some(0) => Sight::First,
             Some(held) if held != tag => Sight::Changed,
@@ -206,7 +223,7 @@ mod tests {
     fn a_row_is_new_once_per_generation_or_key() {
         let mut seen = Seen::default();
         assert!(!seen.ready());
-        seen.push_rule(4);
+        seen.push_rule(0, 4);
         assert_eq!(
             seen.visit(0, 3, 0, key(0)),
             Sight::First,
@@ -219,7 +236,7 @@ mod tests {
             Sight::Changed,
             "a wrapped generation"
         );
-        assert_eq!(seen.visit(0, 4, 1, key(2)), Sight::Same, "out of range");
+        assert_eq!(seen.visit(0, 4, 1, key(2)), Sight::First, "it grows");
         assert_eq!(seen.visit(1, 0, 1, key(2)), Sight::Same, "no such rule");
     }
 }

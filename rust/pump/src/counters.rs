@@ -11,8 +11,14 @@ use gabion_table::{DirtyRow, Mem, Publish, Table};
 
 /// Counters that a pump can serve. The methods mean what they mean of a [`Table`].
 pub trait Counters {
-    /// Row slots of a rule; 0 when there is no such rule.
+    /// The most rows that a rule can hold; 0 when there is no such rule.
     fn capacity(&self, rule: RuleIdx) -> u64;
+
+    /// The first rule that shares its slots with `rule`, and the number of those slots. By default
+    /// each rule has its own.
+    fn pool(&self, rule: RuleIdx) -> (RuleIdx, u64) {
+        (rule, self.capacity(rule))
+    }
 
     /// Calls `f` with rows that changed; at most `budget`. Returns how many rows.
     fn drain_dirty(&self, budget: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) -> usize;
@@ -50,6 +56,10 @@ pub trait Counters {
 impl<M: Mem> Counters for Table<M> {
     fn capacity(&self, rule: RuleIdx) -> u64 {
         Table::capacity(self, rule)
+    }
+
+    fn pool(&self, _: RuleIdx) -> (RuleIdx, u64) {
+        (0, self.slots())
     }
 
     fn drain_dirty(&self, budget: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) -> usize {
@@ -91,9 +101,6 @@ impl<M: Mem> Counters for Table<M> {
     }
 }
 
-/// Tables that are joined; nginx has at most as many zones.
-const PARTS_MAX: usize = 64;
-
 struct Part<M: Mem> {
     table: Arc<Table<M>>,
     /// Number of its first rule.
@@ -109,18 +116,18 @@ pub struct Joined<M: Mem> {
 }
 
 impl<M: Mem> Joined<M> {
-    /// Joins tables, each with its number of rules; those without rules, rules beyond 65,535 and
-    /// tables beyond 64 are left out.
+    /// Joins tables, each with its number of rules; those without rules and rules beyond 65,535
+    /// are left out.
     pub fn new(tables: impl IntoIterator<Item = (Arc<Table<M>>, usize)>) -> Self {
         let mut parts = Vec::new();
         let mut first: RuleIdx = 0;
         for (table, rules) in tables {
             let room = RuleIdx::MAX - first;
             let rules = RuleIdx::try_from(rules).unwrap_or(RuleIdx::MAX).min(room);
-            if rules == 0 || parts.len() == PARTS_MAX {
+            if rules == 0 {
                 continue;
             }
-            let rows = (0..rules).map(|rule| table.capacity(rule)).sum();
+            let rows = table.slots();
             parts.push(Part {
                 table,
                 first,
@@ -151,25 +158,27 @@ impl<M: Mem> Counters for Joined<M> {
         self.part_of(rule).map_or(0, |(table, r)| table.capacity(r))
     }
 
+    fn pool(&self, rule: RuleIdx) -> (RuleIdx, u64) {
+        self.part_of(rule)
+            .map_or((rule, 0), |(table, r)| (rule - r, table.slots()))
+    }
+
     fn drain_dirty(&self, budget: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) -> usize {
         let share = (budget / self.parts.len().max(1)).max(1);
         let mut left = budget;
-        // First each has its share; then what is left goes to those that used theirs up.
-        let mut hungry = u64::MAX;
+        // First each has its share; then, if one used its share up, what is left goes round.
         for most in [share, budget] {
-            for (at, part) in self.parts.iter().enumerate() {
-                let most = most.min(left);
-                if most == 0 || hungry >> at & 1 == 0 {
-                    continue;
-                }
-                let first = part.first;
+            let mut hungry = false;
+            for part in &self.parts {
+                let (most, first) = (most.min(left), part.first);
                 let taken = part
                     .table
                     .drain_dirty(most, now_ns, &mut |row| f(numbered(first, row)));
                 left = left.saturating_sub(taken);
-                if taken < most {
-                    hungry &= !(1 << at);
-                }
+                hungry |= taken == most;
+            }
+            if !hungry {
+                break;
             }
         }
         budget - left
@@ -308,6 +317,17 @@ mod tests {
     }
 
     #[test]
+    fn the_last_of_a_thousand_tables_is_drained() {
+        let table = |_| Arc::new(Table::private(1 << 12, &[sub(1)]).unwrap());
+        let tables: Vec<_> = (0..1_000).map(table).collect();
+        hit(&tables[999], 0, 7);
+        let joined = Joined::new(tables.into_iter().map(|table| (table, 1)));
+        let mut rules = Vec::new();
+        joined.drain_dirty(2_048, NOW_NS, &mut |row| rules.push(row.rule));
+        assert_eq!(rules, [999]);
+    }
+
+    #[test]
     fn a_flooded_table_leaves_the_other_its_share_and_the_budget_is_kept() {
         let (tables, joined) = tables();
         (1..=400).for_each(|key| hit(&tables[0], 0, key));
@@ -330,7 +350,7 @@ mod tests {
             hit(&tables[0], 1, key);
             hit(&tables[1], 0, key);
         }
-        let total: u64 = (0..3).map(|rule| joined.capacity(rule)).sum();
+        let total: u64 = tables.iter().map(|table| table.slots()).sum();
         for step in [1, 17, 100_000] {
             let (mut cursor, mut seen, mut visited) = (total - 3, BTreeMap::new(), 0);
             while visited < total {

@@ -204,11 +204,12 @@ impl Pump {
     }
 
     fn size_up<T: Counters + ?Sized>(&mut self, table: &T) {
-        for rule in 0..self.rules.len() {
-            let rows = RuleIdx::try_from(rule).map_or(0, |rule| table.capacity(rule));
+        for rule in (0..=RuleIdx::MAX).take(self.rules.len()) {
+            let (pool, slots) = table.pool(rule);
+            let rows = if pool == rule { slots } else { 0 };
             self.scrub.rows_total = self.scrub.rows_total.saturating_add(rows);
             self.seen
-                .push_rule(usize::try_from(rows).unwrap_or(usize::MAX));
+                .push_rule(pool, usize::try_from(rows).unwrap_or(usize::MAX));
         }
     }
 
@@ -319,11 +320,10 @@ impl Pump {
     /// Publishes the totals that waited for an epoch that has begun. spec: pmp-11
     fn begin_epochs<T: Counters + ?Sized>(&mut self, table: &T, node: &Node, now: Now) -> usize {
         let mut published = 0;
-        for index in 0..self.rules.len() {
-            let Ok(rule) = RuleIdx::try_from(index) else {
-                break;
-            };
-            let epoch_now = self.rules[index].plan.epoch_of(now.cluster_ns);
+        let mut from = Some(0);
+        while let Some(rule) = from.and_then(|from| self.early.next_rule(from)) {
+            from = rule.checked_add(1);
+            let epoch_now = self.rules[usize::from(rule)].plan.epoch_of(now.cluster_ns);
             while published < self.tunables.effects_per_turn {
                 let Some((epoch, key)) = self.early.take(rule, epoch_now) else {
                     break;
@@ -466,13 +466,10 @@ impl Pump {
     }
 
     fn expire(&mut self, now: Now) {
-        if self.bases.len() == 0 {
-            return;
-        }
-        for (index, rule) in self.rules.iter().enumerate() {
-            let Ok(index) = RuleIdx::try_from(index) else {
-                return;
-            };
+        let mut from = Some(0);
+        while let Some(index) = from.and_then(|from| self.bases.next_rule(from)) {
+            from = index.checked_add(1);
+            let rule = &self.rules[usize::from(index)];
             // One epoch more than is live, for members whose clock is behind.
             let oldest = rule.live(now.cluster_ns).start().saturating_sub(1);
             self.bases

@@ -14,16 +14,17 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use crate::evict::Door;
-use crate::layout::{Sub, HEAD, KEY_A, KEY_B, TAG_LINE};
+use crate::layout::Sub;
 use crate::limits::CARRY_ROWS_PER_PAUSE;
 use crate::mem::Mem;
+use crate::pool::Row;
 use crate::probe::Place;
 use crate::row::Spot;
 use crate::stats::Stat;
 use crate::types::{FailOpen, SubSpec};
 use crate::word::{
-    epoch_ahead, key_word, tagged, tagged_count, tagged_epoch, tagged_is_of, tat_ahead, with_tat,
-    HeadFormat, KEY_MASK, TAT_MASK,
+    epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of, tat_ahead, with_tat, HeadFormat,
+    TAT_MASK,
 };
 use crate::Table;
 use gabion_admit::{GcraPlan, Plan};
@@ -93,48 +94,40 @@ impl<M: Mem> Table<M> {
         pause: &mut dyn FnMut(),
     ) -> Carried {
         let mut carried = Carried::default();
+        let heirs = self
+            .layout
+            .subs
+            .iter()
+            .filter_map(|sub| Some((sub.heir_of?, sub)));
+        let heirs: BTreeMap<RuleIdx, &Sub> = heirs.collect();
+        if heirs.is_empty() {
+            return carried;
+        }
         // The exhausted first: when there is little room, it is theirs.
         for exhausted in [true, false] {
-            for sub in &self.layout.subs {
-                let Some(from) = sub.heir_of.and_then(|at| old.sub(at)) else {
-                    continue;
-                };
-                let mut seen = 0usize;
-                for slot in old.used_slots(from) {
-                    seen += 1;
-                    if seen % CARRY_ROWS_PER_PAUSE == 0 {
-                        pause();
-                    }
-                    self.take_over_row(sub, (old, from, slot), exhausted, now, &mut carried);
+            let pools = old.layout.pools.iter();
+            let rows = pools.flat_map(|pool| (0..pool.sets).flat_map(|set| old.rows_in(pool, set)));
+            for (seen, row) in (1usize..).zip(rows) {
+                if seen % CARRY_ROWS_PER_PAUSE == 0 {
+                    pause();
+                }
+                if let Some(sub) = heirs.get(&row.sub.rule) {
+                    self.take_over_row(sub, (old, row), exhausted, now, &mut carried);
                 }
             }
         }
         carried
     }
 
-    /// Slots whose tag was ever set, without touching the rows of empty sets.
-    fn used_slots<'s>(&'s self, sub: &'s Sub) -> impl Iterator<Item = usize> + 's {
-        let sets = sub.row_count() / sub.ways;
-        let used = move |set: &usize| {
-            let line = sub.tags + set * TAG_LINE;
-            (line..line + sub.tag_words).any(|at| self.mem.load(at) != 0)
-        };
-        (0..sets)
-            .filter(used)
-            .flat_map(move |set| set * sub.ways..(set + 1) * sub.ways)
-    }
-
     fn take_over_row(
         &self,
         sub: &Sub,
-        (old, from, slot): (&Table<M>, &Sub, usize),
+        (old, row): (&Table<M>, Row<'_>),
         exhausted: bool,
         now: &dyn Fn() -> u64,
         carried: &mut Carried,
     ) {
-        let Some((key, spot)) = old.key_of(from, slot) else {
-            return;
-        };
+        let (from, key, spot) = (row.sub, row.key, row.spot);
         let now_ns = now();
         let worth = old.worth(from, from.format, spot, now_ns);
         if worth.dead || worth.exhausted != exhausted {
@@ -154,20 +147,6 @@ impl<M: Mem> Table<M> {
             }
             None => {} // it died on the way
         }
-    }
-
-    /// The key of a live row.
-    fn key_of(&self, sub: &Sub, slot: usize) -> Option<(Key, Spot)> {
-        let base = sub.row(slot);
-        let head = self.mem.load(base + HEAD);
-        let generation = sub.format.generation(head);
-        let (a, b) = (self.mem.load(base + KEY_A), self.mem.load(base + KEY_B));
-        let key = Key {
-            a: a & KEY_MASK,
-            b: b & KEY_MASK,
-        };
-        let whole = a == key_word(generation, key.a) && b == key_word(generation, key.b);
-        (sub.format.is_live(head) && whole).then_some((key, Spot { slot, head }))
     }
 
     /// A row for a key that counts in the old table: found here, or claimed with what counts there.
@@ -239,7 +218,7 @@ impl<M: Mem> Ancestor<M> {
         &self.old.layout.subs[usize::from(self.rule)]
     }
 
-    fn worth(&self, now_ns: u64) -> crate::evict::Worth {
+    fn worth(&self, now_ns: u64) -> crate::worth::Worth {
         let sub = self.sub();
         self.old.worth(sub, sub.format, self.spot, now_ns)
     }
@@ -248,7 +227,8 @@ impl<M: Mem> Ancestor<M> {
     /// `None` when it is not of this life.
     pub(crate) fn word(&self, i: usize, generation: u64) -> Option<u64> {
         let sub = self.sub();
-        let word = self.old.mem.load(sub.row(self.spot.slot) + i);
+        let at = (i < sub.words).then(|| sub.row(self.spot.slot) + sub.offset(i))?;
+        let word = self.old.mem.load(at);
         tagged_is_of(word, sub.format.generation(self.spot.head))
             .then(|| tagged(generation, tagged_epoch(word), tagged_count(word)))
     }

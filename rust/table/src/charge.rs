@@ -112,9 +112,8 @@ impl<M: Mem> Table<M> {
                 return self.refuse_window(sub, plan, fmt, spot, &view, (hits, act), now_ns);
             }
             if hits == 0 || matches!(act, Act::Read | Act::Peek) {
-                let alive = self.still_alive(sub, fmt, spot);
-                return alive
-                    .then(|| Verdict::allowed(window_reading(plan, now, &view, view.used)));
+                let verdict = Verdict::allowed(self.reading(sub, plan, spot, now, &view));
+                return self.still_alive(sub, fmt, spot).then_some(verdict);
             }
             if view.epoch != now.0 || view.head_age != 0 || view.void {
                 // Rare: once per row and epoch.
@@ -139,7 +138,8 @@ impl<M: Mem> Table<M> {
                 Ok(_) => {
                     self.mark_reserved(sub, spot.slot);
                     let used = view.used.saturating_add(u64::from(hits));
-                    let mut reading = window_reading(plan, now, &view, used);
+                    spot.head = new;
+                    let mut reading = self.reading(sub, plan, spot, now, &View { used, ..view });
                     if fits {
                         return Some(Verdict::allowed(reading));
                     }
@@ -170,14 +170,18 @@ impl<M: Mem> Table<M> {
         now_ns: u64,
     ) -> Option<Verdict> {
         let now = plan.split(now_ns);
-        let wait = self.window_wait_ns(sub, plan, fmt, spot, now, hits);
+        let next = if act == Act::Read { 1 } else { hits };
+        let wait = self.window_wait_ns(sub, plan, fmt, spot, now, next);
         if !self.still_alive(sub, fmt, spot) {
             return None;
         }
         if act != Act::Read {
             self.refer(sub, spot.slot, now.0);
         }
-        let reading = window_reading(plan, now, view, view.used);
+        let mut reading = window_reading(plan, now, view, view.used);
+        if plan.closed > 0 {
+            reading.reset_ns = wait; // spec: adm-39
+        }
         Some(Verdict::denied(reading, wait))
     }
 
@@ -205,7 +209,7 @@ impl<M: Mem> Table<M> {
         }
         let base = sub.row(spot.slot);
         let epoch = view.epoch.wrapping_sub(view.head_age);
-        let at = base + RING + ring_index(sub, epoch);
+        let at = base + sub.offset(RING + ring_index(sub, epoch));
         let generation = fmt.generation(spot.head);
         let closing = tagged(generation, epoch, u32::try_from(count).unwrap_or(u32::MAX));
         loop {
@@ -234,7 +238,7 @@ impl<M: Mem> Table<M> {
     /// in `close`. spec: adm-23
     fn forget_from(&self, sub: &Sub, fmt: HeadFormat, spot: Spot, epoch: u64) -> Result<(), u64> {
         let base = sub.row(spot.slot);
-        for at in base + RING..base + RING + sub.ring {
+        for at in (RING..RING + sub.ring).map(|i| base + sub.offset(i)) {
             let word = self.mem.load(at);
             let later = epoch_ahead(&self.mem, tagged_epoch(word), epoch) >= 0;
             if !later || !tagged_is_of(word, fmt.generation(spot.head)) {

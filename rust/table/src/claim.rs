@@ -7,8 +7,8 @@
 //! withdraw, and whoever meets a complete pending row of its key finishes it. So a claimer may stop
 //! at any step. spec: adm-25
 
-use crate::evict::{Choice, Door, Victim};
-use crate::layout::{Sub, HEAD, KEY_A, KEY_B, RING, TAG_LINE};
+use crate::evict::{Choice, Door};
+use crate::layout::{Sub, HEAD, KEY_A, KEY_B, LINE, RING, TAG_LINE};
 use crate::limits::{CLAIM_ATTEMPTS_MAX, CLAIM_STALE_NS, STAMP_SHIFT};
 use crate::mem::{Fault, Mem};
 use crate::probe::Place;
@@ -16,12 +16,15 @@ use crate::row::{ring_index, Spot};
 use crate::stats::Stat;
 use crate::types::FailOpen;
 use crate::word::{
-    key_word, sign_extend, tagged, tagged_is_of, with_tag_half, with_tat, HeadFormat, State,
-    TAT_BITS, TAT_MASK,
+    sign_extend, tagged, tagged_is_of, with_tag_half, with_tat, HeadFormat, State, TAT_BITS,
+    TAT_MASK,
 };
 use crate::Table;
 use gabion_admit::Plan;
 use gabion_rule::Key;
+
+/// The fingerprint of a tail line. Those of keys are odd.
+const TAIL_FP: u64 = 2;
 
 impl<M: Mem> Table<M> {
     /// A live row for `key`, found or claimed.
@@ -40,7 +43,7 @@ impl<M: Mem> Table<M> {
         for _ in 0..CLAIM_ATTEMPTS_MAX {
             let choice = match self.find(sub, fmt, place, key) {
                 Some(spot) => Choice::Ours(spot),
-                None => self.choose(sub, fmt, place, key, now_ns, door)?,
+                None => self.choose(sub, place, key, now_ns, door)?,
             };
             let victim = match choice {
                 Choice::Ours(spot) if fmt.is_live(spot.head) => return Ok(spot),
@@ -50,9 +53,10 @@ impl<M: Mem> Table<M> {
                     }
                     continue;
                 }
+                Choice::Again => continue,
                 Choice::Row(victim) => victim,
             };
-            let Some(spot) = self.seize(sub, fmt, victim, now_ns) else {
+            let Some(spot) = self.seize(sub, victim, now_ns) else {
                 continue;
             };
             if self.fill(sub, fmt, place, key, spot, now_ns) {
@@ -60,40 +64,6 @@ impl<M: Mem> Table<M> {
             }
         }
         Err(FailOpen::TableFull)
-    }
-
-    /// Makes the chosen row pending in its next generation.
-    fn seize(&self, sub: &Sub, fmt: HeadFormat, victim: Victim, now_ns: u64) -> Option<Spot> {
-        let Victim {
-            spot: Spot { slot, head: old },
-            own_hits,
-            exhausted,
-        } = victim;
-        let was = fmt.state(old);
-        let keeps = match was {
-            State::Pending => self.mem.planted(Fault::TakeoverKeepsGeneration),
-            _ => self.mem.planted(Fault::ClaimKeepsGeneration),
-        };
-        let generation = if keeps {
-            fmt.generation(old)
-        } else {
-            fmt.next_generation(old)
-        };
-        let head = fmt.make(generation, State::Pending, stamp(now_ns));
-        self.mem.cas(sub.row(slot) + HEAD, old, head).ok()?;
-        match was {
-            State::Empty => {}
-            State::Pending => self.note(Stat::Takeovers, 1),
-            State::Live => {
-                self.note(Stat::Live, u64::MAX);
-                if own_hits > 0 || exhausted {
-                    self.note(Stat::EvictedRows, 1);
-                    self.note(Stat::EvictedHits, own_hits);
-                    self.note(Stat::EvictedExhausted, u64::from(exhausted));
-                }
-            }
-        }
-        Some(Spot { slot, head })
     }
 
     /// Writes what the new life starts with, the key last, then the tag. False when the claim was
@@ -110,13 +80,15 @@ impl<M: Mem> Table<M> {
         let base = sub.row(spot.slot);
         let generation = fmt.generation(spot.head);
         let ancestor = self.ancestor(sub, key);
-        let words = RING..sub.slice_at.map_or(sub.remote_at + sub.remote, |at| at + 1);
-        let cleared = { words }.all(|i| {
+        self.clear_reference(sub, spot.slot);
+        let cleared = (RING..sub.words).all(|i| {
             let inherited = ancestor.as_ref().and_then(|a| a.word(i, generation));
-            self.put(base, spot, base + i, |old| match inherited {
+            self.put(base, spot, base + sub.offset(i), |old| match inherited {
                 Some(word) => word,
                 // Only a word whose short generation has come round again could be taken for ours.
                 None if tagged_is_of(old, generation) => 0,
+                // A key word left in a tail line could match a later claim of that line.
+                None if sub.offset(i) % LINE < HEAD => 0,
                 None => old,
             })
         });
@@ -124,7 +96,7 @@ impl<M: Mem> Table<M> {
             (Plan::Window(_), None) => true,
             (Plan::Window(w), Some(ancestor)) => {
                 let (epoch, word) = ancestor.head_as_word(w.split(now_ns).0, generation);
-                let at = base + RING + ring_index(sub, epoch);
+                let at = base + sub.offset(RING + ring_index(sub, epoch));
                 self.put(base, spot, at, |_| word)
             }
             (Plan::Gcra(_), Some(_)) => true, // its words say since when it lives
@@ -135,19 +107,21 @@ impl<M: Mem> Table<M> {
                 self.put(base, spot, at, |_| tagged(generation, epoch, 0))
             }
         };
+        let [a, b] = sub.key_words(generation, key);
         cleared
+            && (1..sub.lines).all(|line| self.put_tag(sub, spot, line, TAIL_FP))
             && born
-            && self.put(base, spot, base + KEY_A, |_| key_word(generation, key.a))
-            && self.put(base, spot, base + KEY_B, |_| key_word(generation, key.b))
-            && (self.mem.planted(Fault::TagAfterLive) || self.put_tag(sub, fmt, place, spot))
+            && self.put(base, spot, base + KEY_A, |_| a)
+            && self.put(base, spot, base + KEY_B, |_| b)
+            && (self.mem.planted(Fault::TagAfterLive) || self.put_tag(sub, spot, 0, place.fp()))
     }
 
-    fn put_tag(&self, sub: &Sub, fmt: HeadFormat, place: &Place, spot: Spot) -> bool {
-        let way = spot.slot % sub.ways;
-        let at = sub.tags + spot.slot / sub.ways * TAG_LINE + way / 2;
-        let generation = fmt.generation(spot.head);
+    fn put_tag(&self, sub: &Sub, spot: Spot, line: usize, fp: u64) -> bool {
+        let (set, way) = sub.pool.set_and_way(spot.slot + line);
+        let at = sub.pool.tags + set * TAG_LINE + way / 2;
+        let generation = sub.format.generation(spot.head);
         self.put(sub.row(spot.slot), spot, at, |old| {
-            with_tag_half(old, way, generation, place.fp())
+            with_tag_half(old, way, generation, fp)
         })
     }
 
@@ -186,7 +160,7 @@ impl<M: Mem> Table<M> {
             self.mem.fence();
         }
         let base = sub.row(spot.slot);
-        let empty = fmt.make(fmt.generation(spot.head), State::Empty, 0);
+        let empty = fmt.emptied(spot.head);
         if !self.mem.planted(Fault::SkipRescan) && !self.wins(sub, fmt, place, key, spot) {
             if self.mem.cas(base + HEAD, spot.head, empty).is_ok() {
                 self.note(Stat::Withdrawals, 1);
@@ -204,18 +178,10 @@ impl<M: Mem> Table<M> {
             if ancestor.is_some() {
                 self.mark_dirty(sub, spot.slot);
             }
-            self.note(Stat::Live, 1);
+            self.count_rows(sub, 1);
             self.note(Stat::Claims, 1);
             if self.mem.planted(Fault::TagAfterLive) {
-                self.put_tag(
-                    sub,
-                    fmt,
-                    place,
-                    Spot {
-                        slot: spot.slot,
-                        head: live,
-                    },
-                );
+                self.put_tag(sub, Spot { head: live, ..spot }, 0, place.fp());
             }
         }
     }
@@ -229,7 +195,7 @@ impl<M: Mem> Table<M> {
                 if fmt.is_live(rival.head) || rival.slot < spot.slot {
                     return false;
                 }
-                let empty = fmt.make(fmt.generation(rival.head), State::Empty, 0);
+                let empty = fmt.emptied(rival.head);
                 let killed = self
                     .mem
                     .cas(sub.row(rival.slot) + HEAD, rival.head, empty)
@@ -251,6 +217,6 @@ impl<M: Mem> Table<M> {
 }
 
 /// Coarse time in the 46 bits that every head has beside generation and state.
-fn stamp(now_ns: u64) -> u64 {
+pub(crate) fn stamp(now_ns: u64) -> u64 {
     now_ns >> STAMP_SHIFT & TAT_MASK
 }

@@ -8,8 +8,8 @@ use crate::mem::{Fault, Mem};
 use crate::probe::Place;
 use crate::row::Spot;
 use crate::stats::Stat;
-use crate::types::{Charge, Decision, FailOpen};
-use crate::word::{HeadFormat, NARROW, WIDE};
+use crate::types::{Charge, Decision, FailOpen, Overdraft};
+use crate::word::{HeadFormat, NARROW};
 use crate::Table;
 use gabion_admit::{Outcome, Reading, Verdict};
 use gabion_rule::{Key, Mode, RuleIdx};
@@ -17,7 +17,7 @@ use gabion_rule::{Key, Mode, RuleIdx};
 impl<M: Mem> Table<M> {
     /// Decides a request: reads all charges, denies by the longest wait, else reserves, tightest
     /// first. Writes a verdict into each charge; their order stays. Never allocates. When denied
-    /// nothing was charged but [`Decision::phantom_hits`]. spec: adm-18
+    /// nothing was charged but overdrafts and [`Decision::phantom_hits`]. spec: adm-18
     #[inline]
     pub fn decide(&self, charges: &mut [Charge], now_ns: u64) -> Decision {
         match charges {
@@ -42,7 +42,7 @@ impl<M: Mem> Table<M> {
 
     #[inline(always)]
     fn decide_one(&self, charge: &mut Charge, now_ns: u64) -> Decision {
-        let enforced = charge.mode == Mode::Enforce;
+        let enforced = charge.mode == Mode::Enforce && charge.overdraft.is_none();
         if let (true, Some(sub)) = (enforced, self.sub(charge.rule)) {
             if charge.limit.is_some() {
                 return self.decide_own(sub, charge, now_ns);
@@ -125,7 +125,7 @@ impl<M: Mem> Table<M> {
             if let Some(sub) = self.sub(charge.rule) {
                 let place = Place::of(sub, charge.key);
                 self.mem
-                    .prefetch(sub.tags + place.sets[0] * crate::layout::TAG_LINE);
+                    .prefetch(sub.pool.tags + place.sets[0] * crate::layout::TAG_LINE);
             }
         }
     }
@@ -156,10 +156,26 @@ impl<M: Mem> Table<M> {
                 charge.verdict = Verdict::denied(reading, reset_ns);
             }
             Mode::Enforce | Mode::DryRun => {
-                let ask = charge.ask(hits.max(charge.peek), Act::Peek);
+                let least = u32::from(charge.overdraft == Some(Overdraft::AtLimit));
+                let ask = charge.ask(hits.max(charge.peek).max(least), Act::Peek);
                 (charge.verdict, charge.spot) = self.peek(sub, charge.key, ask, now_ns);
+                if charge.overdraft.is_some() && hits > 0 {
+                    self.overdraw(sub, charge, hits, now_ns);
+                }
             }
         }
+    }
+
+    /// Records a cost that is already spent, whatever the request's outcome. spec: adm-38
+    #[inline(never)]
+    fn overdraw(&self, sub: &Sub, charge: &mut Charge, hits: u32, now_ns: u64) {
+        let ask = charge.ask(hits, Act::Saturate);
+        let (mut verdict, fail_open) = self.charge(sub, charge.key, ask, charge.spot, now_ns);
+        if verdict.outcome == Outcome::Denied {
+            // The cost is not asked for again, so the wait is until the budget reopens.
+            verdict = Verdict::denied(verdict.reading, verdict.reading.reset_ns);
+        }
+        (charge.verdict, charge.fail_open) = (verdict, fail_open);
     }
 
     /// What `ask` would meet, and where the row is.
@@ -203,6 +219,9 @@ impl<M: Mem> Table<M> {
             let (Some(hits), Some(sub)) = (charge.merged, self.sub(charge.rule)) else {
                 continue;
             };
+            if charge.overdraft.is_some() {
+                continue;
+            }
             let act = match charge.mode {
                 Mode::Enforce => Act::Enforce,
                 _ => Act::Saturate,
@@ -248,7 +267,7 @@ impl<M: Mem> Table<M> {
         if sub.format == NARROW {
             self.charge_as(sub, NARROW, key, ask, spot, now_ns)
         } else {
-            self.charge_as(sub, WIDE, key, ask, spot, now_ns)
+            self.charge_as(sub, sub.format, key, ask, spot, now_ns)
         }
     }
 
@@ -347,6 +366,7 @@ fn merge(charges: &mut [Charge]) {
             .find(|c| c.merged.is_some() && c.is_like(charge));
         if let Some(first) = first {
             first.merged = first.merged.map(|sum| sum.saturating_add(hits));
+            first.overdraft = first.overdraft.or(charge.overdraft);
             charge.merged = None;
         }
     }

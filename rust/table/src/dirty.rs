@@ -4,14 +4,13 @@
 //! then looks at the row. Both sides are SeqCst, so of a decider that found the bit still set and a
 //! driver that cleared it, the driver sees the decider's count. spec: adm-29
 
-use crate::layout::{Sub, AT_DRAIN, AT_SWEEP, HEAD, KEY_A, KEY_B, RING};
+use crate::layout::{Pool, Sub, AT_DRAIN, AT_SWEEP, HEAD, RING};
 use crate::limits::EXPORT_LOOKBACK_NS;
 use crate::mem::{Fault, Mem};
+use crate::pool::Row;
 use crate::row::Spot;
 use crate::types::DirtyRow;
-use crate::word::{
-    epoch_ahead, index, key_word, tagged_count, tagged_epoch, tagged_is_of, HeadFormat, KEY_MASK,
-};
+use crate::word::{epoch_ahead, index, tagged_count, tagged_epoch, tagged_is_of, HeadFormat};
 use crate::Table;
 use gabion_admit::{Plan, WindowPlan};
 use gabion_rule::{Key, RuleIdx};
@@ -21,7 +20,7 @@ impl<M: Mem> Table<M> {
     /// known may have been killed between the two levels: the driver's sweep finds it.)
     #[inline(always)]
     pub(crate) fn mark_dirty(&self, sub: &Sub, slot: usize) {
-        let bit = sub.first_bit + slot;
+        let bit = sub.pool.first_bit + slot;
         let (low, high) = (bit / 64, bit / 64 / 64);
         // SeqCst load after the CAS of the head; pairs with the driver's swap.
         if self.mem.load_seq(self.layout.dirty0 + low) >> (bit % 64) & 1 == 0 {
@@ -49,7 +48,7 @@ impl<M: Mem> Table<M> {
 
     /// Whether the driver has yet to look at the row.
     pub(crate) fn is_dirty(&self, sub: &Sub, slot: usize) -> bool {
-        let bit = sub.first_bit + slot;
+        let bit = sub.pool.first_bit + slot;
         self.mem.load(self.layout.dirty0 + bit / 64) >> (bit % 64) & 1 == 1
     }
 
@@ -122,44 +121,29 @@ impl<M: Mem> Table<M> {
     }
 
     fn drain_row(&self, bit: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) {
-        let after = self.layout.subs.partition_point(|s| s.first_bit <= bit);
-        let Some(sub) = after.checked_sub(1).and_then(|i| self.layout.subs.get(i)) else {
-            return;
-        };
-        let Ok(rule) = RuleIdx::try_from(after - 1) else {
-            return;
-        };
-        self.export(rule, sub, bit - sub.first_bit, now_ns, f);
+        let (pool, slot) = self.layout.locate(bit);
+        self.export(pool, slot, now_ns, f);
     }
 
     /// Calls `f` with the own counts of row `slot`, if it is live. A row that gets another key
     /// meanwhile is read again or left to its next mark.
     pub(crate) fn export(
         &self,
-        rule: RuleIdx,
-        sub: &Sub,
+        pool: &Pool,
         slot: usize,
         now_ns: u64,
         f: &mut dyn FnMut(DirtyRow),
     ) {
-        let fmt = sub.format;
-        let base = sub.row(slot);
+        let base = pool.row(slot);
         // SeqCst: after the swap of the dirty word; pairs with the decider's CAS of the head.
         let mut head = self.mem.load_seq(base + HEAD);
-        while fmt.is_live(head) {
-            let spot = Spot { slot, head };
-            let generation = fmt.generation(head);
-            let (a, b) = (self.mem.load(base + KEY_A), self.mem.load(base + KEY_B));
-            let key = Key {
-                a: a & KEY_MASK,
-                b: b & KEY_MASK,
-            };
-            let whole = a == key_word(generation, key.a) && b == key_word(generation, key.b);
-            let mut counts = Counts {
-                row: blank(rule, key, slot, generation),
-                f: &mut *f,
-            };
-            if whole {
+        while self.layout.format_in(pool).is_live(head) {
+            if let Some(Row { sub, key, spot }) = self.identify(pool, Spot { slot, head }) {
+                let (fmt, generation) = (sub.format, sub.format.generation(head));
+                let mut counts = Counts {
+                    row: blank(sub.rule, key, pool.first_bit + slot, generation),
+                    f: &mut *f,
+                };
                 match &sub.plan {
                     Plan::Window(plan) => {
                         if let Err(newer) =
@@ -209,7 +193,7 @@ impl<M: Mem> Table<M> {
         let mut closed = [(0u64, 0u32); 8];
         let mut n = 0;
         for i in RING..RING + sub.ring {
-            let word = self.mem.load(base + i);
+            let word = self.mem.load(base + sub.offset(i));
             let age = epoch_ahead(&self.mem, epoch, tagged_epoch(word));
             let counts = tagged_is_of(word, fmt.generation(spot.head)) && tagged_count(word) > 0;
             if counts && age >= 1 && age <= lookback {

@@ -1,24 +1,25 @@
-//! Which row a newcomer gets.
+//! Which slot a new key gets.
 //!
-//! Free rows first: never used, empty, dead (nothing in them counts), or a claim whose owner
-//! stopped. When there is none, a newcomer must come twice (the doorkeeper), unless it brings a
-//! good part of the limit at once; then the least valuable row goes. Exhausted rows are the most
-//! valuable, and among them those that were asked for lately: forgetting one would let its key
-//! start afresh. Among equals the highest slot goes, so that a flood of equals churns through one
-//! row of a set. spec: adm-28
+//! Free slots come first, then rows of a rule that holds more of the pool, then the least valuable
+//! row of the key's own rule. For the last, a newcomer must come twice (the doorkeeper), unless it
+//! brings a good part of the limit at once. Among equals the last one goes, so that a flood of
+//! equals churns through one row of a set. spec: adm-28, adm-35, adm-36
 
-use crate::layout::{Sub, HEAD, REFS_A_WORD, RING, TAG_LINE};
-use crate::limits::{DOORKEEPER_SHARE, FIRST_SET_FILL_WAYS, OPEN_LIMIT, WAYS};
-use crate::mem::Mem;
+use std::cmp::Reverse;
+
+use crate::layout::Sub;
+use crate::limits::{
+    CAPPED_ROWS_PER_SET, CAPPED_SAMPLE_ROWS, DOORKEEPER_SHARE, FIRST_SET_FILL_WAYS,
+    FIRST_SET_FILL_WAYS_MIXED, HOARDING_PERCENT, STARVED_RATIO, WAYS,
+};
+use crate::mem::{Fault, Mem};
+use crate::pool::{Occupant, Row};
 use crate::probe::Place;
 use crate::row::Spot;
 use crate::types::FailOpen;
-use crate::word::{
-    epoch_ahead, tag_half, tagged_count, tagged_epoch, tagged_is_of, tat_ahead, HeadFormat, State,
-    TAT_MASK,
-};
+use crate::word::State;
+use crate::worth::{Worth, RANK_EXHAUSTED};
 use crate::Table;
-use gabion_admit::{GcraPlan, Plan, WindowPlan};
 use gabion_rule::Key;
 
 /// Who wants a row.
@@ -26,304 +27,277 @@ use gabion_rule::Key;
 pub(crate) enum Door {
     /// A request of this many hits under this limit.
     Request { hits: u32, limit: u32 },
-    /// The driver, for a remote total; never at the cost of an exhausted row.
+    /// The driver, for a remote total; never at the cost of an exhausted row of its rule.
     Remote,
 }
 
-/// A row that may be taken, as it was seen.
+/// What is lost by taking a slot, least first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Cost {
+    Nothing,
+    /// A row that has just stopped counting, or an abandoned claim.
+    Expired,
+    /// A row of a larger rule: that rule's weight, and the row's rank.
+    Foreign(Reverse<u64>, u64),
+    /// A row of the same rule, by rank.
+    Own(u64),
+    Forbidden,
+}
+
+/// Who loses a slot.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Victim {
-    pub(crate) spot: Spot,
-    pub(crate) own_hits: u64,
-    pub(crate) exhausted: bool,
+pub(crate) enum Loser<'t> {
+    Nobody,
+    Claim(Spot),
+    Row(Row<'t>, Worth),
+}
+
+/// A slot that may be taken, as it was seen.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Victim<'t> {
+    pub(crate) line: Spot,
+    pub(crate) loser: Loser<'t>,
+    pub(crate) cost: Cost,
 }
 
 /// What a key without a row gets.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Choice {
-    /// This row, if it is still as it was seen.
-    Row(Victim),
+pub(crate) enum Choice<'t> {
+    /// The row that starts here, if it is still as it was seen. The cost covers all its lines.
+    Row(Victim<'t>),
     /// It has a row by now.
     Ours(Spot),
+    /// Somebody else changed the row that was to make room.
+    Again,
 }
 
-/// What a live row is worth.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Worth {
-    pub(crate) dead: bool,
-    pub(crate) exhausted: bool,
-    pub(crate) own_hits: u64,
-    /// Used, in 1024ths of the limit, at most 1023.
-    share: u64,
-    /// Epochs it will still count.
-    life: u64,
-}
-
-/// Ranks from here on are of exhausted rows.
-const RANK_EXHAUSTED: u64 = 1 << 32;
-const RANK_REFERENCED: u64 = 1 << 33;
-/// What an unannounced count adds to the share: a few percent.
-const DIRTY_SHARE: u64 = 32;
-
-struct Survey {
+struct Survey<'t> {
     occupied: usize,
-    free: Option<Victim>,
-    least: Option<(u64, Victim)>,
+    cheapest: Victim<'t>,
 }
 
 impl<M: Mem> Table<M> {
-    /// Chooses a row in the two candidate sets of a key that had none when it was looked for;
-    /// `None` when it has one by now.
+    /// Chooses a row in the two candidate sets of a key that had none when it was looked for.
     pub(crate) fn choose(
         &self,
         sub: &Sub,
-        fmt: HeadFormat,
         place: &Place,
         key: Key,
         now_ns: u64,
         door: Door,
-    ) -> Result<Choice, FailOpen> {
-        if let Some(victim) = self.never_used(sub, fmt, place) {
-            return Ok(Choice::Row(victim));
+    ) -> Result<Choice<'_>, FailOpen> {
+        if sub.cap.is_some_and(|cap| self.held(sub) >= cap) {
+            if let Some(victim) = self.least_of_rule(sub, place, key, now_ns) {
+                self.permit(sub, place, victim.cost, door, now_ns)?;
+                if !self.evict(sub, victim.loser) {
+                    return Ok(Choice::Again);
+                }
+            }
         }
-        let mut free: Option<(usize, Victim)> = None;
-        let mut least: Option<(u64, Victim)> = None;
+        let fill_ways = if sub.pool.mixed {
+            FIRST_SET_FILL_WAYS_MIXED
+        } else if let Some(victim) = self.never_used(sub, place) {
+            return Ok(Choice::Row(victim));
+        } else {
+            FIRST_SET_FILL_WAYS
+        };
+        let mut best: Option<Survey<'_>> = None;
         for &set in place.distinct() {
-            let found = match self.survey(sub, fmt, set, key, now_ns) {
+            let found = match self.survey(sub, set, key, now_ns) {
                 Ok(found) => found,
                 Err(ours) => return Ok(Choice::Ours(ours)),
             };
-            if let Some(victim) = found.free {
-                // The second set only when it is emptier.
-                if free.is_none_or(|(occupied, _)| found.occupied < occupied) {
-                    free = Some((found.occupied, victim));
-                }
-                if found.occupied * WAYS < FIRST_SET_FILL_WAYS * sub.ways {
-                    break;
-                }
+            if found.occupied * WAYS < fill_ways * sub.pool.ways {
+                return Ok(Choice::Row(found.cheapest));
             }
-            if let Some((rank, victim)) = found.least {
-                if least.is_none_or(|(least_rank, _)| rank <= least_rank) {
-                    least = Some((rank, victim));
-                }
+            // The emptier set; of two full ones, that with the cheaper row.
+            let better = |best: &Survey<'_>| match best.occupied == sub.pool.ways {
+                true => found.cheapest.cost <= best.cheapest.cost,
+                false => found.occupied < best.occupied,
+            };
+            if best.as_ref().is_none_or(better) {
+                best = Some(found);
             }
         }
-        if let Some((_, victim)) = free {
-            return Ok(Choice::Row(victim));
-        }
-        match door {
-            Door::Request { hits, limit } => {
-                let large = hits.saturating_mul(DOORKEEPER_SHARE) >= limit;
-                if !large && !self.known_at_the_door(sub, place, now_ns) {
-                    return Err(FailOpen::Doorkeeper);
-                }
+        let victim = best.ok_or(FailOpen::TableFull)?.cheapest;
+        self.permit(sub, place, victim.cost, door, now_ns)?;
+        Ok(Choice::Row(victim))
+    }
+
+    /// Whether this newcomer may have a row at this cost.
+    fn permit(
+        &self,
+        sub: &Sub,
+        place: &Place,
+        cost: Cost,
+        door: Door,
+        now_ns: u64,
+    ) -> Result<(), FailOpen> {
+        match (cost, door) {
+            (Cost::Forbidden, _) | (Cost::Own(RANK_EXHAUSTED..), Door::Remote) => {
+                Err(FailOpen::TableFull)
             }
-            Door::Remote => {
-                least = least.filter(|&(rank, _)| rank < RANK_EXHAUSTED);
+            (Cost::Own(_), Door::Request { hits, limit })
+                if hits.saturating_mul(DOORKEEPER_SHARE) < limit
+                    && !self.known_at_the_door(sub, place, now_ns) =>
+            {
+                Err(FailOpen::Doorkeeper)
             }
+            _ => Ok(()),
         }
-        least
-            .map(|(_, victim)| Choice::Row(victim))
-            .ok_or(FailOpen::TableFull)
     }
 
     /// A row whose tag was never set, found without touching other rows.
-    fn never_used(&self, sub: &Sub, fmt: HeadFormat, place: &Place) -> Option<Victim> {
+    fn never_used(&self, sub: &Sub, place: &Place) -> Option<Victim<'_>> {
+        let pool = &sub.pool;
         let mut best: Option<(usize, usize)> = None;
         for &set in place.distinct() {
-            let line = sub.tags + set * TAG_LINE;
-            let (mut used, mut first_unused) = (0, None);
-            for way in 0..sub.ways {
-                if tag_half(self.mem.load(line + way / 2), way) != 0 {
-                    used += 1;
-                } else if first_unused.is_none() {
-                    first_unused = Some(set * sub.ways + way);
-                }
+            let mut unused = (0..pool.ways).filter(|&way| !self.was_used(pool, set, way));
+            let Some(way) = unused.next() else { continue };
+            let used = pool.ways - 1 - unused.count();
+            if best.is_none_or(|(least, _)| used < least) {
+                best = Some((used, pool.slot(set, way)));
             }
-            if let Some(slot) = first_unused {
-                if best.is_none_or(|(least, _)| used < least) {
-                    best = Some((used, slot));
-                }
-                if used * WAYS < FIRST_SET_FILL_WAYS * sub.ways {
-                    break;
-                }
+            if used * WAYS < FIRST_SET_FILL_WAYS * pool.ways {
+                break;
             }
         }
-        let (_, slot) = best?;
-        let head = self.mem.load(sub.row(slot) + HEAD);
-        let empty = fmt.state(head) == State::Empty;
-        let spot = Spot { slot, head };
-        empty.then_some(Victim {
-            spot,
-            own_hits: 0,
-            exhausted: false,
+        let line = self.spot(pool, best?.1);
+        (sub.format.state(line.head) == State::Empty).then_some(Victim {
+            line,
+            loser: Loser::Nobody,
+            cost: Cost::Nothing,
         })
     }
 
     /// `Err` when a live row of the set is `key`'s own by now: it must not become its victim.
-    fn survey(
-        &self,
-        sub: &Sub,
-        fmt: HeadFormat,
-        set: usize,
+    fn survey(&self, sub: &Sub, set: usize, key: Key, now_ns: u64) -> Result<Survey<'_>, Spot> {
+        let pool = &sub.pool;
+        let way = |n: usize| if sub.from_top { pool.ways - 1 - n } else { n };
+        let appraise = |n: usize| {
+            let victim = self.appraise_row(sub, pool.slot(set, way(n)), now_ns);
+            // A row that becomes the key's own after this is not taken: the CAS is from its head.
+            match victim.loser {
+                Loser::Row(row, _) if (row.sub.rule, row.key) == (sub.rule, key) => Err(row.spot),
+                _ => Ok(victim),
+            }
+        };
+        (0..pool.ways).for_each(|way| self.mem.prefetch(sub.row(pool.slot(set, way))));
+        let mut cheapest = appraise(0)?;
+        let mut occupied = usize::from(cheapest.cost > Cost::Expired);
+        for n in 1..pool.ways {
+            if cheapest.cost == Cost::Nothing && !self.was_used(pool, set, way(n)) {
+                continue;
+            }
+            let victim = appraise(n)?;
+            let taken = victim.cost > Cost::Expired;
+            occupied += usize::from(taken);
+            if victim.cost < cheapest.cost || taken && victim.cost == cheapest.cost {
+                cheapest = victim;
+            }
+        }
+        Ok(Survey { occupied, cheapest })
+    }
+
+    /// The first line of a row of `sub` at `slot`, with the cost of its most valuable line.
+    fn appraise_row(&self, sub: &Sub, slot: usize, now_ns: u64) -> Victim<'_> {
+        let mut first = self.appraise(sub, self.spot(&sub.pool, slot), now_ns);
+        let mut last = first;
+        while first.cost != Cost::Forbidden {
+            let next = match last.loser {
+                Loser::Row(row, _) => row.spot.slot + row.sub.lines,
+                _ => last.line.slot + 1,
+            };
+            if next >= slot + sub.lines {
+                break;
+            }
+            last = self.appraise(sub, self.spot(&sub.pool, next), now_ns);
+            first.cost = first.cost.max(last.cost);
+        }
+        first
+    }
+
+    /// What it costs `sub` to take one line. The line is read again if it has changed hands.
+    pub(crate) fn appraise(&self, sub: &Sub, mut line: Spot, now_ns: u64) -> Victim<'_> {
+        let mut occupant = self.occupant(&sub.pool, line);
+        if matches!(occupant, Occupant::Changed) {
+            line = self.spot(&sub.pool, line.slot);
+            occupant = self.occupant(&sub.pool, line);
+        }
+        let (loser, cost) = match occupant {
+            Occupant::Nobody => (Loser::Nobody, Cost::Nothing),
+            Occupant::Claim(spot) if self.is_stale_claim(spot.head, now_ns) => {
+                (Loser::Claim(spot), Cost::Expired)
+            }
+            Occupant::Claim(_) | Occupant::Changed => (Loser::Nobody, Cost::Forbidden),
+            Occupant::Live(row) => self.price(sub, row, now_ns),
+        };
+        Victim { line, loser, cost }
+    }
+
+    fn price<'t>(&self, sub: &Sub, row: Row<'t>, now_ns: u64) -> (Loser<'t>, Cost) {
+        let worth = self.worth(row.sub, row.sub.format, row.spot, now_ns);
+        let rank = || self.rank(row.sub, &worth, row.spot.slot, now_ns);
+        let cost = if worth.dead {
+            match self.is_forgotten(row.sub, row.spot, now_ns) {
+                true => Cost::Nothing,
+                false => Cost::Expired,
+            }
+        } else if row.sub.rule == sub.rule || self.mem.planted(Fault::EvictsAnyRule) {
+            Cost::Own(rank())
+        } else {
+            let weight = self.weight(sub, row.sub, worth.exhausted);
+            weight.map_or(Cost::Forbidden, |weight| {
+                Cost::Foreign(Reverse(weight), rank())
+            })
+        };
+        (Loser::Row(row, worth), cost)
+    }
+
+    /// How readily `owner` gives a row to `taker`; `None` when it keeps it. spec: adm-35
+    fn weight(&self, taker: &Sub, owner: &Sub, exhausted: bool) -> Option<u64> {
+        let wanted = (self.held(taker) + 1) * taker.lines as u64;
+        let owned = self.held(owner) * owner.lines as u64;
+        let hoards = owned * 100 > owner.pool.slots() as u64 * HOARDING_PERCENT;
+        if exhausted && !hoards {
+            return (owned > wanted * STARVED_RATIO).then_some(owned * 2 / STARVED_RATIO);
+        }
+        // The margin keeps two rules of one size from evicting each other in turn.
+        (owned > wanted + wanted / 8).then_some(owned)
+    }
+
+    /// The least valuable row in a sample of the rule's rows, other than `key`'s. spec: adm-36
+    fn least_of_rule<'t>(
+        &'t self,
+        sub: &'t Sub,
+        place: &Place,
         key: Key,
         now_ns: u64,
-    ) -> Result<Survey, Spot> {
-        let mut found = Survey {
-            occupied: 0,
-            free: None,
-            least: None,
-        };
-        let mut free_is_empty = false;
-        let slots = set * sub.ways..(set + 1) * sub.ways;
-        slots
-            .clone()
-            .for_each(|slot| self.mem.prefetch(sub.row(slot)));
-        for slot in slots {
-            let head = self.mem.load(sub.row(slot) + HEAD);
-            let spot = Spot { slot, head };
-            let mut victim = Victim {
-                spot,
-                own_hits: 0,
-                exhausted: false,
-            };
-            // A row that turns into the key's own after this is not taken: the CAS is from `head`.
-            // A pending one is left alone: it may have no tag yet, and must not go live without.
-            if fmt.is_live(head) {
-                let ours = self.row_of(sub, fmt, slot, key);
-                if let Some(head) = ours.filter(|&head| fmt.is_live(head)) {
-                    return Err(Spot { slot, head });
-                }
+    ) -> Option<Victim<'t>> {
+        let looks = sub.sets.min(CAPPED_SAMPLE_ROWS / CAPPED_ROWS_PER_SET);
+        // A stride that depends on the key keeps the sets without expired rows from forming runs.
+        let stride = 1 + (place.fp() >> 1) % (sub.sets / looks);
+        let start = (place.sets[0] / sub.lines) as u64;
+        let rows = (0..looks)
+            .flat_map(|n| self.rows_in(&sub.pool, sub.set((start + n * stride) % sub.sets)))
+            .filter(|row| row.sub.rule == sub.rule && row.key != key);
+        let mut least: Option<Victim<'t>> = None;
+        for (_, row) in (0..CAPPED_SAMPLE_ROWS).zip(rows) {
+            let (line, (loser, cost)) = (row.spot, self.price(sub, row, now_ns));
+            if least.is_none_or(|least| cost <= least.cost) {
+                least = Some(Victim { line, loser, cost });
             }
-            match fmt.state(head) {
-                State::Empty => {
-                    if !free_is_empty {
-                        (found.free, free_is_empty) = (Some(victim), true);
-                    }
-                }
-                State::Pending => {
-                    found.occupied += 1;
-                    if self.is_stale_claim(head, now_ns) {
-                        found.free = found.free.or(Some(victim));
-                    }
-                }
-                State::Live => {
-                    let worth = self.worth(sub, fmt, spot, now_ns);
-                    if worth.dead {
-                        found.free = found.free.or(Some(victim));
-                        continue;
-                    }
-                    found.occupied += 1;
-                    (victim.own_hits, victim.exhausted) = (worth.own_hits, worth.exhausted);
-                    let rank = self.rank(sub, &worth, slot, now_ns);
-                    if found.least.as_ref().is_none_or(|(least, _)| rank <= *least) {
-                        found.least = Some((rank, victim));
-                    }
-                }
+            if cost <= Cost::Expired {
+                break;
             }
         }
-        Ok(found)
-    }
-
-    fn rank(&self, sub: &Sub, worth: &Worth, slot: usize, now_ns: u64) -> u64 {
-        let dirty = if self.is_dirty(sub, slot) {
-            DIRTY_SHARE
-        } else {
-            0
-        };
-        let mut rank = (worth.share + dirty) << 8 | worth.life.min(255);
-        if worth.exhausted {
-            rank += RANK_EXHAUSTED;
-            if self.is_referenced(sub, slot, now_ns) {
-                rank += RANK_REFERENCED;
-            }
-        }
-        rank
-    }
-
-    /// What a live row is worth; own and remote hits count alike.
-    pub(crate) fn worth(&self, sub: &Sub, fmt: HeadFormat, spot: Spot, now_ns: u64) -> Worth {
-        match &sub.plan {
-            Plan::Window(plan) => self.window_worth(sub, plan, fmt, spot, now_ns),
-            Plan::Gcra(plan) => self.gcra_worth(sub, plan, fmt, spot, now_ns),
-        }
-    }
-
-    fn window_worth(
-        &self,
-        sub: &Sub,
-        plan: &WindowPlan,
-        fmt: HeadFormat,
-        spot: Spot,
-        now_ns: u64,
-    ) -> Worth {
-        let view = self.view(sub, plan, fmt, spot, plan.split(now_ns));
-        let closed = u64::from(plan.closed);
-        let counts = view.head_age <= closed && !view.void;
-        let mut own_hits = if counts { fmt.count(spot.head) } else { 0 };
-        if closed > 0 {
-            let generation = fmt.generation(spot.head);
-            for i in RING..RING + sub.ring {
-                let word = self.mem.load(sub.row(spot.slot) + i);
-                let age = epoch_ahead(&self.mem, view.epoch, tagged_epoch(word)).unsigned_abs();
-                if tagged_is_of(word, generation) && age > view.head_age && age <= closed {
-                    own_hits += u64::from(tagged_count(word));
-                }
-            }
-        }
-        let (exhausted, share) = if plan.limit == OPEN_LIMIT {
-            // spec: adm-30. The row does not say its limit: who was denied lately is exhausted, and
-            // many hits are worth more than few.
-            let denied = view.used > 0 && self.is_referenced(sub, spot.slot, now_ns);
-            let bits = u64::from(u64::BITS - view.used.leading_zeros());
-            (denied, (bits * 31).min(1023))
-        } else {
-            let share = (view.used.saturating_mul(1024) / u64::from(plan.limit)).min(1023);
-            // A strict rule loses more with a row whose part is used up than with one at its limit.
-            let part = u64::from(plan.pacing.part_of(plan.limit));
-            let spent = sub.shares && own_hits >= part;
-            (spent || !plan.fits(view.used, 1), share)
-        };
-        Worth {
-            dead: view.used == 0 && !counts,
-            exhausted,
-            own_hits,
-            share,
-            life: closed.saturating_sub(view.head_age),
-        }
-    }
-
-    fn gcra_worth(
-        &self,
-        sub: &Sub,
-        plan: &GcraPlan,
-        fmt: HeadFormat,
-        spot: Spot,
-        now_ns: u64,
-    ) -> Worth {
-        let ahead = tat_ahead(spot.head & TAT_MASK, plan.ticks(now_ns));
-        let debt = plan.debt(ahead);
-        let reading = plan.reading(debt);
-        let generation = fmt.generation(spot.head);
-        let own: u64 = (RING..RING + sub.ring)
-            .map(|i| self.mem.load(sub.row(spot.slot) + i))
-            .filter(|&word| tagged_is_of(word, generation))
-            .map(|word| u64::from(tagged_count(word)))
-            .sum();
-        Worth {
-            // A row just claimed has no debt either: it gets as long as a remote total may be late.
-            dead: ahead < 0 && ahead.unsigned_abs() > plan.debt_max_ticks() - plan.depth_ticks(),
-            exhausted: reading.remaining == 0,
-            own_hits: own.min(reading.used),
-            share: (reading.used.saturating_mul(1024) / u64::from(reading.limit)).min(1023),
-            life: 0,
-        }
+        least
     }
 
     /// Whether this newcomer was here before, lately; remembers it if not. Two fingerprints a set:
     /// `fp24 | epoch8` each, the newer in the low half.
     fn known_at_the_door(&self, sub: &Sub, place: &Place, now_ns: u64) -> bool {
-        let at = sub.door + place.sets[0];
+        let at = sub.pool.door + place.sets[0];
         let epoch = sub.plan.epoch_of(now_ns) & 0xff;
         let old = self.mem.load(at);
         let known = |half: u64| half >> 8 == place.fp() && epoch.wrapping_sub(half) & 0xff <= 1;
@@ -333,35 +307,5 @@ impl<M: Mem> Table<M> {
         // Lost to somebody else's fingerprint: then it is not remembered, which costs one more try.
         let _ = self.mem.cas(at, old, old << 32 | place.fp() << 8 | epoch);
         false
-    }
-
-    /// Remembers that somebody was denied on this row in this epoch: at most one CAS per row and
-    /// epoch, outside the row. `epoch32 | rows asked for in the epoch before | rows asked for in
-    /// it`.
-    #[inline(always)]
-    pub(crate) fn refer(&self, sub: &Sub, slot: usize, epoch: u64) {
-        let at = sub.refs + slot / REFS_A_WORD;
-        let bit = 1u64 << (slot % REFS_A_WORD);
-        let old = self.mem.load(at);
-        let epoch = epoch & 0xffff_ffff;
-        let new = match epoch.wrapping_sub(old >> 32) & 0xffff_ffff {
-            0 if old & bit != 0 => return,
-            0 => old | bit,
-            1 => epoch << 32 | (old & 0xffff) << 16 | bit,
-            _ => epoch << 32 | bit,
-        };
-        // Lost to a neighbour: the next denial sets it.
-        let _ = self.mem.cas(at, old, new);
-    }
-
-    fn is_referenced(&self, sub: &Sub, slot: usize, now_ns: u64) -> bool {
-        let word = self.mem.load(sub.refs + slot / REFS_A_WORD);
-        let way = slot % REFS_A_WORD;
-        let (now, before) = (word >> way & 1 == 1, word >> (way + 16) & 1 == 1);
-        match sub.plan.epoch_of(now_ns).wrapping_sub(word >> 32) & 0xffff_ffff {
-            0 => now || before,
-            1 => now,
-            _ => false,
-        }
     }
 }

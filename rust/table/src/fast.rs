@@ -38,10 +38,11 @@ impl<M: Mem> Table<M> {
         charge: &mut Charge,
         now_ns: u64,
     ) -> Option<Outcome> {
-        let mix = Mix::of(charge.key);
+        let mix = Mix::of(sub, charge.key);
         if sub.large {
             // Its line may be needed, and would come after that of the first.
-            self.mem.prefetch(sub.tags + mix.second(sub) * TAG_LINE);
+            self.mem
+                .prefetch(sub.pool.tags + mix.second(sub) * TAG_LINE);
         }
         let fp_twice = mix.fp_twice();
         let found = match self.find_in(sub, fmt, mix.first(sub), fp_twice, charge.key, usize::MAX) {
@@ -83,7 +84,11 @@ impl<M: Mem> Table<M> {
             self.mark_dirty(sub, slot);
         }
         // spec: adm-3. The count has room: it is at most the limit, and that fits.
-        if self.mem.cas(base + HEAD, head, head + hits).is_err() {
+        let new = match fmt {
+            NARROW => head + hits,
+            _ => fmt.with(head, fmt.epoch(head), used - remote),
+        };
+        if self.mem.cas(base + HEAD, head, new).is_err() {
             return None;
         }
         self.mark_reserved(sub, slot);

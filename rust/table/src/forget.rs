@@ -2,13 +2,10 @@
 
 use gabion_rule::{Key, RuleIdx};
 
-use crate::layout::HEAD;
 use crate::limits::CLAIM_ATTEMPTS_MAX;
 use crate::mem::Mem;
 use crate::probe::Place;
-use crate::stats::Stat;
 use crate::types::Forget;
-use crate::word::State;
 use crate::Table;
 
 impl<M: Mem> Table<M> {
@@ -26,10 +23,7 @@ impl<M: Mem> Table<M> {
             };
             // Live to empty in its generation, as the scrub does it: a decider's CAS from the old
             // head fails, and the next claim raises the generation over every word left here.
-            let empty = fmt.make(fmt.generation(spot.head), State::Empty, 0);
-            let at = sub.row(spot.slot) + HEAD;
-            if fmt.is_live(spot.head) && self.mem.cas(at, spot.head, empty).is_ok() {
-                self.note(Stat::Live, u64::MAX);
+            if fmt.is_live(spot.head) && self.release(sub, spot) {
                 return Forget::Forgotten;
             }
         }

@@ -1,10 +1,10 @@
 //! Looking at a table from outside: for tests, explorers and traces. Loads only.
 
 use crate::layout::{
-    Sub, AT_DRAIN, AT_STATS, HEAD, HEADER_WORDS, KEY_A, KEY_B, REFS_A_WORD, RING, TAG_LINE,
+    Pool, AT_DRAIN, AT_STATS, HEAD, HEADER_WORDS, KEY_A, KEY_B, REFS_A_WORD, RING, TAG_LINE,
 };
 use crate::mem::Mem;
-use crate::word::{key_word, tagged_count, tagged_epoch, tagged_is_of, State, KEY_MASK, TAT_MASK};
+use crate::word::{tagged_count, tagged_epoch, tagged_is_of, State, TAT_MASK};
 use crate::Table;
 use gabion_rule::{Key, RuleIdx};
 
@@ -12,7 +12,7 @@ use gabion_rule::{Key, RuleIdx};
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RowState {
-    /// Free.
+    /// No row starts here.
     Free,
     /// Being claimed; its key is not complete.
     Claiming,
@@ -28,7 +28,7 @@ pub enum RowState {
 pub struct RowView {
     /// Rule.
     pub rule: RuleIdx,
-    /// Row of the rule.
+    /// Slot in the pool.
     pub row: u32,
     /// Generation of the head.
     pub generation: u64,
@@ -54,26 +54,22 @@ impl<M: Mem> Table<M> {
     /// Every row.
     #[doc(hidden)]
     pub fn inspect(&self, f: &mut dyn FnMut(RowView)) {
-        for (rule, sub) in self.layout.subs.iter().enumerate() {
-            for slot in 0..sub.row_count() {
-                f(self.row_view(u16::try_from(rule).unwrap_or(u16::MAX), sub, slot));
-            }
+        for pool in &self.layout.pools {
+            (0..pool.slots()).for_each(|slot| f(self.row_view(pool, slot)));
         }
     }
 
-    fn row_view(&self, rule: RuleIdx, sub: &Sub, slot: usize) -> RowView {
-        let base = sub.row(slot);
-        let head = self.mem.load(base + HEAD);
+    fn row_view(&self, pool: &Pool, slot: usize) -> RowView {
+        let (base, spot) = (pool.row(slot), self.spot(pool, slot));
+        let (head, row) = (spot.head, self.identify(pool, spot));
+        let rule = row.map(|row| row.sub.rule).or(pool.owner).unwrap_or(0);
+        let (sub, whole) = (&self.layout.subs[usize::from(rule)], row.is_some());
         let generation = sub.format.generation(head);
-        let (a, b) = (self.mem.load(base + KEY_A), self.mem.load(base + KEY_B));
-        let key = Key {
-            a: a & KEY_MASK,
-            b: b & KEY_MASK,
-        };
-        let whole = a == key_word(generation, key.a) && b == key_word(generation, key.b);
+        let key = Key::new(self.mem.load(base + KEY_A), self.mem.load(base + KEY_B));
         let words = |from: usize, n: usize| -> Vec<(u64, u32)> {
             (from..from + n)
-                .map(|i| self.mem.load(base + i))
+                .filter(|_| whole)
+                .map(|i| self.mem.load(base + sub.offset(i)))
                 .filter(|&w| tagged_is_of(w, generation))
                 .map(|w| (tagged_epoch(w), tagged_count(w)))
                 .collect()
@@ -83,7 +79,7 @@ impl<M: Mem> Table<M> {
             row: u32::try_from(slot).unwrap_or(u32::MAX),
             generation,
             state: match sub.format.state(head) {
-                State::Empty => RowState::Free,
+                State::Empty | State::Tail => RowState::Free,
                 State::Pending if whole => RowState::Pending,
                 State::Pending => RowState::Claiming,
                 State::Live => RowState::Live,
@@ -98,7 +94,7 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// What word `i` is, such as `rule0.row1.head`.
+    /// What word `i` is, such as `row1.head`.
     #[doc(hidden)]
     pub fn describe(&self, i: usize) -> String {
         let layout = &self.layout;
@@ -117,11 +113,10 @@ impl<M: Mem> Table<M> {
                 return format!("dirty.l{level}[{}]", i - at);
             }
         }
-        let found = layout
-            .subs
-            .iter()
-            .enumerate()
-            .find_map(|(n, s)| within(n, s, i));
+        if let Some(sub) = layout.subs.iter().find(|sub| sub.held_at() == Some(i)) {
+            return format!("rule{}.held", sub.rule);
+        }
+        let found = layout.pools.iter().find_map(|pool| within(pool, i));
         found.unwrap_or_else(|| format!("padding[{i}]"))
     }
 
@@ -150,31 +145,25 @@ impl<M: Mem> Table<M> {
     }
 }
 
-fn within(rule: usize, sub: &Sub, i: usize) -> Option<String> {
-    let sets = sub.row_count() / sub.ways;
+fn within(pool: &Pool, i: usize) -> Option<String> {
+    let sets = pool.sets;
     let at = |start: usize, n: usize| (start..start + n).contains(&i).then(|| i - start);
-    if let Some(k) = at(sub.tags, sets * TAG_LINE) {
-        return Some(format!(
-            "rule{rule}.set{}.tag[{}]",
-            k / TAG_LINE,
-            k % TAG_LINE
-        ));
+    if let Some(k) = at(pool.tags, sets * TAG_LINE) {
+        return Some(format!("set{}.tag[{}]", k / TAG_LINE, k % TAG_LINE));
     }
-    if let Some(k) = at(sub.refs, sub.row_count().div_ceil(REFS_A_WORD)) {
-        return Some(format!("rule{rule}.refs[{k}]"));
+    if let Some(k) = at(pool.refs, pool.slots().div_ceil(REFS_A_WORD)) {
+        return Some(format!("refs[{k}]"));
     }
-    if let Some(k) = at(sub.door, sets) {
-        return Some(format!("rule{rule}.set{k}.door"));
+    if let Some(k) = at(pool.door, sets) {
+        return Some(format!("set{k}.door"));
     }
-    let k = at(sub.rows, sub.row_count() * sub.row_words)?;
-    let (row, word) = (k / sub.row_words, k % sub.row_words);
+    let k = at(pool.rows, pool.slots() * pool.slot_words)?;
+    let (row, word) = (k / pool.slot_words, k % pool.slot_words);
     let name = match word {
         KEY_A => "key_a".into(),
         KEY_B => "key_b".into(),
         HEAD => "head".into(),
-        w if w < sub.remote_at => format!("ring[{}]", w - RING),
-        w if w < sub.remote_at + sub.remote => format!("remote[{}]", w - sub.remote_at),
-        w => format!("pad[{w}]"),
+        w => format!("word[{w}]"),
     };
-    Some(format!("rule{rule}.row{row}.{name}"))
+    Some(format!("row{row}.{name}"))
 }

@@ -1,26 +1,33 @@
-//! Where everything is: a header, one sub-table per rule, the dirty bitmap.
+//! Where everything is: a header, the pool of rows that all rules share, the dirty bitmap.
 //!
 //! ```text
 //! header   64 words: magic, version, digest, rules, drain cursor, statistics
-//! per rule tags   8 words a set   (one cache line, two tags a word)
-//!          refs   1 word  16 rows (which were asked for lately)
-//!          door   1 word  a set   (fingerprints of newcomers)
-//!          rows   ways x row_words a set
-//! dirty    level 0: a bit per row; level 1: a bit per level-0 word
+//! held     1 word  a rule  (its live rows)
+//! tags     8 words a set   (one cache line, two tags a word)
+//! refs     4 bits  a line  (when its row last denied)
+//! door     1 word  a set   (fingerprints of newcomers)
+//! lines    8 words each: way 0 of every set, then way 1, and so on
+//! dirty    level 0: a bit per line; level 1: a bit per level-0 word
 //! ```
+//!
+//! A row of `n` lines takes the same way of `n` neighbouring sets, which is contiguous memory.
+//! spec: adm-34
+
+mod v1;
 
 use crate::limits::{
-    HEAD_AHEAD_EPOCHS_MIN, HEAD_AHEAD_NS, LARGE_FROM_ROWS, RULES_MAX, SETS_MAX, SLOTS_PERCENT, WAYS,
+    CAPPED_ROWS_PER_SET, HEAD_AHEAD_EPOCHS_MIN, HEAD_AHEAD_NS, LARGE_FROM_ROWS, RULES_MAX,
+    SETS_MAX, SLOTS_PERCENT, WAYS,
 };
 use crate::mem::Mem;
 use crate::types::{SubSpec, TableError};
-use crate::word::{HeadFormat, NARROW, WIDE};
+use crate::word::{index, HeadFormat, COMMON_GEN_MASK, KEY_MASK, NARROW, WIDE};
 use gabion_admit::{GcraPlan, Pacing, Plan, WindowPlan};
-use gabion_rule::RuleIdx;
+use gabion_rule::{Key, RuleIdx};
 
 pub(crate) const MAGIC: u64 = u64::from_le_bytes(*b"gabiontb");
 /// Raise it when the meaning of any word changes.
-pub(crate) const VERSION: u64 = 1;
+pub(crate) const VERSION: u64 = 2;
 
 pub(crate) const HEADER_WORDS: usize = 64;
 pub(crate) const AT_MAGIC: usize = 0;
@@ -34,6 +41,9 @@ pub(crate) const AT_BORN: usize = 10;
 /// A [`gabion_admit::Crowd`]. spec: pace-3
 pub(crate) const AT_CROWD: usize = 11;
 pub(crate) const AT_STATS: usize = 16;
+
+/// Words of a line of the pool.
+pub(crate) const LINE: usize = 8;
 
 /// Words of a tag line.
 pub(crate) const TAG_LINE: usize = 8;
@@ -56,13 +66,82 @@ const NARROW_LIMIT: u32 = 1 << 23;
 pub struct Geometry {
     /// Rows of a set, 1..=16.
     pub ways: usize,
-    /// Sets of each rule, at least 1.
+    /// Sets that each rule adds to the pool, for each line of its rows; at least 1.
     pub sets: u64,
 }
 
-/// A sub-table: the counters of one rule.
+/// Set-associative slots for rows. A table has one pool; in layout 1 each rule has its own.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Pool {
+    /// The only rule that uses it, in layout 1.
+    pub(crate) owner: Option<RuleIdx>,
+    pub(crate) sets: usize,
+    pub(crate) ways: usize,
+    /// Tag words in use of a line.
+    pub(crate) tag_words: usize,
+    /// Its rows differ in length.
+    pub(crate) mixed: bool,
+    /// Distance in slots between neighbouring sets, and between neighbouring ways.
+    set_stride: usize,
+    way_stride: usize,
+    pub(crate) slot_words: usize,
+    /// First words.
+    pub(crate) tags: usize,
+    pub(crate) refs: usize,
+    pub(crate) door: usize,
+    pub(crate) rows: usize,
+    /// Index of its first slot in the dirty bitmap.
+    pub(crate) first_bit: usize,
+}
+
+impl Pool {
+    /// Takes the addresses of a pool, stored way by way.
+    fn new(sets: usize, ways: usize, slot_words: usize, end: &mut usize) -> Pool {
+        let slots = sets.saturating_mul(ways);
+        Pool {
+            sets,
+            ways,
+            tag_words: ways.div_ceil(2),
+            set_stride: 1,
+            way_stride: sets,
+            slot_words,
+            tags: take(end, sets.saturating_mul(TAG_LINE)),
+            refs: take(end, slots.div_ceil(REFS_A_WORD)),
+            door: take(end, sets),
+            rows: take(end, slots.saturating_mul(slot_words)),
+            ..Pool::default()
+        }
+    }
+
+    pub(crate) fn slots(&self) -> usize {
+        self.sets * self.ways
+    }
+
+    #[inline(always)]
+    pub(crate) fn slot(&self, set: usize, way: usize) -> usize {
+        set * self.set_stride + way * self.way_stride
+    }
+
+    /// The inverse of [`Pool::slot`].
+    pub(crate) fn set_and_way(&self, slot: usize) -> (usize, usize) {
+        (
+            slot / self.set_stride % self.sets,
+            slot / self.way_stride % self.ways,
+        )
+    }
+
+    /// First word of `slot`.
+    #[inline(always)]
+    pub(crate) fn row(&self, slot: usize) -> usize {
+        self.rows + slot * self.slot_words
+    }
+}
+
+/// One rule's view of its pool.
 #[derive(Clone, Debug)]
 pub(crate) struct Sub {
+    pub(crate) rule: RuleIdx,
+    pub(crate) pool: Pool,
     pub(crate) plan: Plan,
     pub(crate) format: HeadFormat,
     /// The plan of a fixed window, which `fast.rs` decides.
@@ -73,11 +152,20 @@ pub(crate) struct Sub {
     pub(crate) slice_at: Option<usize>,
     /// The sub-table is larger than caches: its lines are asked for early.
     pub(crate) large: bool,
+    /// Its keys hash to this many sets, `lines` apart, from `first_set` on.
     pub(crate) sets: u64,
-    pub(crate) ways: usize,
-    /// Tag words in use of a line.
-    pub(crate) tag_words: usize,
-    pub(crate) row_words: usize,
+    pub(crate) first_set: usize,
+    /// Slots of a row.
+    pub(crate) lines: usize,
+    /// Words of a row, without the heads of its tail lines.
+    pub(crate) words: usize,
+    /// Its rows fill a set from the last way, away from the pool's shortest rows.
+    pub(crate) from_top: bool,
+    /// The most rows that its cardinality allows.
+    pub(crate) cap: Option<u64>,
+    /// The rule index as the two key words carry it, and the bits that they have of a generation.
+    pub(crate) key_marks: [u64; 2],
+    key_gen_mask: u64,
     /// A head further ahead of now is void: epochs of a window, ticks of a token bucket.
     pub(crate) ahead_max: i64,
     /// Words of closed buckets (windows) or own counts (token buckets).
@@ -85,13 +173,6 @@ pub(crate) struct Sub {
     /// Offset in a row and number of the remote words.
     pub(crate) remote_at: usize,
     pub(crate) remote: usize,
-    /// First words.
-    pub(crate) tags: usize,
-    pub(crate) refs: usize,
-    pub(crate) door: usize,
-    pub(crate) rows: usize,
-    /// Index of its first row in the dirty bitmap.
-    pub(crate) first_bit: usize,
     /// The rule of the old table whose counters these go on with.
     pub(crate) heir_of: Option<RuleIdx>,
 }
@@ -100,6 +181,11 @@ pub(crate) struct Sub {
 #[derive(Clone, Debug)]
 pub(crate) struct Layout {
     pub(crate) subs: Box<[Sub]>,
+    pub(crate) pools: Box<[Pool]>,
+    /// Slots of all pools.
+    pub(crate) slots: usize,
+    /// The rows that all rules together can hold.
+    pub(crate) rows: u64,
     pub(crate) dirty0: usize,
     pub(crate) dirty0_words: usize,
     pub(crate) dirty1: usize,
@@ -118,11 +204,7 @@ fn row_shape(plan: &Plan) -> (usize, usize, usize) {
         Plan::Gcra(_) => (2, 3),
     };
     let slice = usize::from(plan.pacing() == Pacing::Paced);
-    (
-        ring,
-        remote,
-        (RING + ring + remote + slice).next_multiple_of(8),
-    )
+    (ring, remote, RING + ring + remote + slice)
 }
 
 /// How far ahead of now a head still counts. spec: adm-23
@@ -137,10 +219,12 @@ fn ahead_max(plan: &Plan) -> i64 {
 }
 
 impl Sub {
-    fn new(spec: &SubSpec, ways: usize) -> Sub {
-        let (ring, remote, row_words) = row_shape(&spec.plan);
+    fn new(rule: RuleIdx, spec: &SubSpec) -> Sub {
+        let (ring, remote, words) = row_shape(&spec.plan);
         let wide = matches!(spec.plan, Plan::Window(w) if w.limit >= NARROW_LIMIT);
         Sub {
+            rule,
+            pool: Pool::default(),
             plan: spec.plan,
             format: if wide { WIDE } else { NARROW },
             fast: match spec.plan {
@@ -151,37 +235,63 @@ impl Sub {
             slice_at: (spec.plan.pacing() == Pacing::Paced).then_some(RING + ring + remote),
             large: false,
             sets: 1,
-            ways,
-            tag_words: ways.div_ceil(2),
-            row_words,
+            first_set: 0,
+            lines: (words - 1).div_ceil(LINE - 1),
+            words,
+            from_top: false,
+            cap: spec.cardinality.map(rows_for),
+            key_marks: rule.to_le_bytes().map(|byte| u64::from(byte) << 56),
+            key_gen_mask: COMMON_GEN_MASK,
             ahead_max: ahead_max(&spec.plan),
             ring,
             remote_at: RING + ring,
             remote,
-            tags: 0,
-            refs: 0,
-            door: 0,
-            rows: 0,
-            first_bit: 0,
             heir_of: None,
         }
     }
 
-    /// 64ths of a word that one more set costs, dirty bits and rounding included.
-    fn set_cost_64ths(&self) -> u64 {
-        ((self.ways * self.row_words + TAG_LINE + 2) * 64 + self.ways + 1) as u64
+    /// The most rows that the rule can hold.
+    pub(crate) fn capacity(&self) -> u64 {
+        (self.sets * self.pool.ways as u64).min(self.cap.unwrap_or(u64::MAX))
     }
 
-    pub(crate) fn row_count(&self) -> usize {
-        usize::try_from(self.sets)
-            .unwrap_or(usize::MAX)
-            .saturating_mul(self.ways)
+    /// The pool's number for the rule's set `n`.
+    #[inline(always)]
+    pub(crate) fn set(&self, n: u64) -> usize {
+        self.first_set + index(n) * self.lines
     }
 
     /// First word of row `slot`.
     #[inline(always)]
     pub(crate) fn row(&self, slot: usize) -> usize {
-        self.rows + slot * self.row_words
+        self.pool.row(slot)
+    }
+
+    /// Offset of a row's word `i`, from [`RING`] on. It skips the head of each tail line.
+    #[inline(always)]
+    pub(crate) fn offset(&self, i: usize) -> usize {
+        // Division by 7, exact for every length of row.
+        let seventh = if self.lines > 1 { 9_363 } else { 0 };
+        i + (((i - RING) * seventh) >> 16)
+    }
+
+    /// The key words of the rule's row for `key` in one generation.
+    #[inline(always)]
+    pub(crate) fn key_words(&self, generation: u64, key: Key) -> [u64; 2] {
+        let generation = (generation & self.key_gen_mask) << 48;
+        let [a, b] = self.key_marks;
+        [
+            a | generation | key.a & KEY_MASK,
+            b | generation | key.b & KEY_MASK,
+        ]
+    }
+
+    /// The word that counts the rule's live rows; layout 1 has none.
+    pub(crate) fn held_at(&self) -> Option<usize> {
+        self.pool
+            .owner
+            .is_none()
+            .then_some(HEADER_WORDS + usize::from(self.rule))
     }
 
     #[inline(always)]
@@ -201,29 +311,171 @@ impl Layout {
         rules: &[SubSpec],
         geometry: Option<Geometry>,
     ) -> Result<Layout, TableError> {
-        if rules.is_empty() {
-            return Err(TableError::NoRules);
-        }
-        if rules.len() > RULES_MAX {
-            return Err(TableError::TooManyRules {
-                rules: rules.len(),
-                max: RULES_MAX,
-            });
-        }
+        let mut subs = subs_of(rules)?;
         let ways = geometry.map_or(WAYS, |g| g.ways.clamp(1, WAYS));
-        let mut subs: Vec<Sub> = rules.iter().map(|r| Sub::new(r, ways)).collect();
-        match geometry {
-            Some(g) => subs
-                .iter_mut()
-                .for_each(|s| s.sets = g.sets.clamp(1, SETS_MAX)),
-            None => share(words, rules, &mut subs)?,
+        let lines = || subs.iter().map(|sub| sub.lines);
+        let sets = match geometry {
+            Some(g) => index(g.sets.clamp(1, SETS_MAX)) * lines().sum::<usize>(),
+            None => sets_in(words, &subs)?,
+        };
+        let shortest = lines().min().unwrap_or(1);
+        let mut end = HEADER_WORDS;
+        take(&mut end, subs.len());
+        let pool = Pool {
+            mixed: lines().any(|lines| lines != shortest),
+            ..Pool::new(sets, ways, LINE, &mut end)
+        };
+        let mut next_set = 0usize;
+        for sub in &mut subs {
+            sub.pool = pool;
+            sub.large = pool.slots() >= LARGE_FROM_ROWS;
+            sub.from_top = sub.lines > shortest;
+            sub.sets = (sets / sub.lines) as u64;
+            if let Some(cap) = sub.cap {
+                // Capped rules take turns round the pool, so that they overlap little.
+                sub.sets = sub.sets.min(cap.div_ceil(CAPPED_ROWS_PER_SET));
+                sub.first_set = next_set.next_multiple_of(sub.lines);
+                if sub.set(sub.sets) > sets {
+                    sub.first_set = 0;
+                }
+                next_set = sub.set(sub.sets);
+            }
         }
-        let layout = place(subs, rules, words);
-        if layout.words > words {
-            return Err(too_small(words, layout.words, rules.len()));
+        Layout::finish(VERSION, subs, vec![pool], rules, end, words)
+    }
+
+    /// The layout of the table in `mem`, which must have been made for `rules`.
+    pub(crate) fn of<M: Mem>(
+        mem: &M,
+        rules: &[SubSpec],
+        geometry: Option<Geometry>,
+    ) -> Result<Layout, TableError> {
+        if mem.len() < HEADER_WORDS || mem.load(AT_MAGIC) != MAGIC {
+            Layout::plan(mem.len(), rules, geometry)?;
+            return Err(TableError::NotATable);
+        }
+        let layout = match mem.load(AT_VERSION) {
+            VERSION => Layout::plan(mem.len(), rules, geometry)?,
+            v1::VERSION => v1::plan(mem.len(), rules)?,
+            found => {
+                return Err(TableError::OtherVersion {
+                    found,
+                    ours: VERSION,
+                })
+            }
+        };
+        if mem.load(AT_DIGEST) != layout.digest {
+            return Err(TableError::OtherLayout);
         }
         Ok(layout)
     }
+
+    /// Adds the dirty bitmap at `end`, and checks that everything fits into `words`.
+    fn finish(
+        version: u64,
+        subs: Vec<Sub>,
+        pools: Vec<Pool>,
+        rules: &[SubSpec],
+        mut end: usize,
+        words: usize,
+    ) -> Result<Layout, TableError> {
+        let slots: usize = pools.iter().map(Pool::slots).sum();
+        let dirty0_words = slots.div_ceil(64);
+        let dirty1_words = dirty0_words.div_ceil(64);
+        let dirty0 = take(&mut end, dirty0_words);
+        let dirty1 = take(&mut end, dirty1_words);
+        if end > words {
+            return Err(too_small(words, end, rules.len()));
+        }
+        let shortest = subs.iter().map(|sub| sub.lines).min().unwrap_or(1);
+        let capacities: u64 = subs.iter().map(Sub::capacity).sum();
+        Ok(Layout {
+            rows: capacities.min((slots / shortest) as u64),
+            digest: digest(version, &subs, rules, words),
+            subs: subs.into(),
+            pools: pools.into(),
+            slots,
+            dirty0,
+            dirty0_words,
+            dirty1,
+            dirty1_words,
+            words: end,
+        })
+    }
+
+    /// The pool and the slot in it of a bit of the dirty bitmap.
+    pub(crate) fn locate(&self, bit: usize) -> (&Pool, usize) {
+        let pool = &self.pools[self.pools.partition_point(|p| p.first_bit <= bit) - 1];
+        (pool, bit - pool.first_bit)
+    }
+
+    /// A format that reads the state of any head in `pool`.
+    pub(crate) fn format_in(&self, pool: &Pool) -> HeadFormat {
+        pool.owner
+            .map_or(NARROW, |rule| self.subs[usize::from(rule)].format)
+    }
+}
+
+fn subs_of(rules: &[SubSpec]) -> Result<Vec<Sub>, TableError> {
+    if rules.is_empty() {
+        return Err(TableError::NoRules);
+    }
+    if rules.len() > RULES_MAX {
+        return Err(TableError::TooManyRules {
+            rules: rules.len(),
+            max: RULES_MAX,
+        });
+    }
+    let numbered = (0..=RuleIdx::MAX).zip(rules);
+    Ok(numbered.map(|(rule, spec)| Sub::new(rule, spec)).collect())
+}
+
+/// Takes `words` words at `end`, and moves `end` to the next line after them.
+fn take(end: &mut usize, words: usize) -> usize {
+    std::mem::replace(end, end.saturating_add(words).next_multiple_of(LINE))
+}
+
+/// Rows for a declared cardinality.
+fn rows_for(keys: u32) -> u64 {
+    let rows = (u64::from(keys) * SLOTS_PERCENT).div_ceil(100);
+    rows.max(1).next_multiple_of(WAYS as u64)
+}
+
+/// 64ths of a word that a set of slots costs, with its tags and dirty bits.
+fn set_cost_64ths(slot_words: usize) -> u64 {
+    ((WAYS * slot_words.next_multiple_of(LINE) + TAG_LINE + 2) * 64 + WAYS + 1) as u64
+}
+
+/// The sets that fit into `words`: at least a line for each rule, and a set of the longest rows.
+fn sets_in(words: usize, subs: &[Sub]) -> Result<usize, TableError> {
+    // Five areas are rounded up to a line.
+    let fixed = HEADER_WORDS + subs.len() + 5 * LINE;
+    let words_for = |sets: u64, slot_words| {
+        fixed.saturating_add(index((sets * set_cost_64ths(slot_words)).div_ceil(64)))
+    };
+    let least = subs
+        .iter()
+        .map(|sub| sub.lines)
+        .fold(subs.len().div_ceil(WAYS), usize::max);
+    let need = words_for(least as u64, LINE);
+    if need > words {
+        return Err(too_small(words, need, subs.len()));
+    }
+    // Caps may add up to more than the pool, but one that is out of reach alone is a mistake.
+    let needs = subs
+        .iter()
+        .filter_map(|sub| Some(words_for(sub.cap? / WAYS as u64, sub.words)));
+    if let Some(need) = needs.max().filter(|need| *need > words) {
+        return Err(TableError::CardinalityTooLarge {
+            have_bytes: words as u64 * 8,
+            need_bytes: need as u64 * 8,
+        });
+    }
+    let sets = ((words - fixed) as u64).saturating_mul(64) / set_cost_64ths(LINE);
+    // When every rule is capped, sets that none would use are left out.
+    let usable = |sub: &Sub| Some(sub.cap?.div_ceil(CAPPED_ROWS_PER_SET) * sub.lines as u64);
+    let usable = subs.iter().map(usable).sum::<Option<u64>>();
+    Ok(index(sets.min(usable.unwrap_or(sets)).min(SETS_MAX)))
 }
 
 fn too_small(have: usize, need: usize, rules: usize) -> TableError {
@@ -234,106 +486,22 @@ fn too_small(have: usize, need: usize, rules: usize) -> TableError {
     }
 }
 
-/// Gives declared cardinalities what they need and shares the rest equally, by bytes.
-fn share(words: usize, rules: &[SubSpec], subs: &mut [Sub]) -> Result<(), TableError> {
-    // Each area is rounded up to a line (8 words), six areas and two bitmaps.
-    let fixed_64ths = (HEADER_WORDS + 24 * subs.len() + 32) as u64 * 64;
-    let have_64ths = words as u64 * 64;
-    let least: u64 = subs.iter().map(Sub::set_cost_64ths).sum::<u64>() + fixed_64ths;
-    if least > have_64ths {
-        let need = usize::try_from(least.div_ceil(64)).unwrap_or(usize::MAX);
-        return Err(too_small(words, need, rules.len()));
-    }
-    let mut spent = fixed_64ths;
-    let mut sharers = 0u64;
-    for (rule, sub) in rules.iter().zip(subs.iter_mut()) {
-        match rule.cardinality {
-            Some(keys) => {
-                let slots = (u64::from(keys) * SLOTS_PERCENT).div_ceil(100);
-                sub.sets = slots.div_ceil(sub.ways as u64).clamp(1, SETS_MAX);
-                spent = spent.saturating_add(sub.sets.saturating_mul(sub.set_cost_64ths()));
-            }
-            None => sharers += 1,
-        }
-    }
-    let sharers_least: u64 = rules
-        .iter()
-        .zip(subs.iter())
-        .filter(|(r, _)| r.cardinality.is_none())
-        .map(|(_, s)| s.set_cost_64ths())
-        .sum();
-    if spent.saturating_add(sharers_least) > have_64ths {
-        return Err(TableError::CardinalityTooLarge {
-            have_bytes: have_64ths / 8,
-            need_bytes: spent.saturating_add(sharers_least).div_ceil(8),
-        });
-    }
-    if sharers > 0 {
-        // A rule with longer rows may need more than an equal share for its one set: then the
-        // others share what is left.
-        let mut left = have_64ths - spent;
-        let mut order: Vec<usize> = (0..subs.len())
-            .filter(|&i| rules[i].cardinality.is_none())
-            .collect();
-        order.sort_by_key(|&i| std::cmp::Reverse(subs[i].set_cost_64ths()));
-        for (done, &i) in order.iter().enumerate() {
-            let cost = subs[i].set_cost_64ths();
-            let part = left / (order.len() - done) as u64;
-            subs[i].sets = (part / cost).clamp(1, SETS_MAX);
-            left = left.saturating_sub(subs[i].sets * cost);
-        }
-    }
-    Ok(())
-}
-
-/// Assigns addresses.
-fn place(mut subs: Vec<Sub>, rules: &[SubSpec], words: usize) -> Layout {
-    let mut at = HEADER_WORDS;
-    let mut take = |n: usize| {
-        let start = at;
-        at = at.saturating_add(n).next_multiple_of(8);
-        start
-    };
-    let mut bit = 0usize;
-    for sub in &mut subs {
-        let sets = sub.row_count() / sub.ways;
-        sub.tags = take(sets.saturating_mul(TAG_LINE));
-        sub.refs = take(sub.row_count().div_ceil(REFS_A_WORD));
-        sub.door = take(sets);
-        sub.rows = take(sub.row_count().saturating_mul(sub.row_words));
-        sub.first_bit = bit;
-        sub.large = sub.row_count() >= LARGE_FROM_ROWS;
-        bit = bit.saturating_add(sub.row_count());
-    }
-    let dirty0_words = bit.div_ceil(64);
-    let dirty1_words = dirty0_words.div_ceil(64);
-    let dirty0 = take(dirty0_words);
-    let dirty1 = take(dirty1_words);
-    let digest = digest(&subs, rules, words);
-    Layout {
-        subs: subs.into(),
-        dirty0,
-        dirty0_words,
-        dirty1,
-        dirty1_words,
-        digest,
-        words: at,
-    }
-}
-
 /// Names a layout and what the rows in it mean: two processes may share memory only when they
 /// agree. Limits of windows are not in it (a reload may change them, SEMANTICS 1), but the rate of
 /// a token bucket is: it is the unit of its TAT.
-fn digest(subs: &[Sub], rules: &[SubSpec], words: usize) -> u64 {
+fn digest(version: u64, subs: &[Sub], rules: &[SubSpec], words: usize) -> u64 {
     let mut hash = Fnv(0xcbf2_9ce4_8422_2325);
-    hash.eat(VERSION);
+    hash.eat(version);
     hash.eat(words as u64);
     for (sub, rule) in subs.iter().zip(rules) {
         rule.identity.0.iter().for_each(|&b| hash.eat(u64::from(b)));
         hash.eat(sub.sets);
-        hash.eat(sub.ways as u64);
-        hash.eat(sub.row_words as u64);
-        hash.eat(u64::from(sub.format == WIDE));
+        hash.eat(sub.pool.ways as u64);
+        hash.eat((sub.lines * sub.pool.slot_words) as u64);
+        hash.eat(u64::from(sub.format != NARROW));
+        if version != v1::VERSION {
+            hash.eat(sub.first_set as u64);
+        }
         hash.eat(sub.plan.epoch_ns());
         hash.eat(u64::from(sub.plan.live_epochs()));
         if let Plan::Gcra(g) = &sub.plan {
@@ -371,22 +539,4 @@ pub(crate) fn write_header<M: Mem>(mem: &M, layout: &Layout, rules: usize) {
     mem.swap(AT_DIGEST, layout.digest);
     mem.swap(AT_RULES, rules as u64);
     mem.swap(AT_MAGIC, MAGIC);
-}
-
-/// Checks that the memory holds a table of this layout.
-pub(crate) fn check_header<M: Mem>(mem: &M, layout: &Layout) -> Result<(), TableError> {
-    if mem.load(AT_MAGIC) != MAGIC {
-        return Err(TableError::NotATable);
-    }
-    let found = mem.load(AT_VERSION);
-    if found != VERSION {
-        return Err(TableError::OtherVersion {
-            found,
-            ours: VERSION,
-        });
-    }
-    if mem.load(AT_DIGEST) != layout.digest {
-        return Err(TableError::OtherLayout);
-    }
-    Ok(())
 }

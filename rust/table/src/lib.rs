@@ -2,7 +2,7 @@
 //!
 //! I own the rows that counters live in: their layout, finding and claiming them, reserving hits,
 //! showing remote totals, eviction, and the marks that tell a driver what changed. I promise: what
-//! is admitted locally never exceeds the allowance in any window while the rule's sub-table has
+//! is admitted locally never exceeds the allowance in any window while the table has
 //! room; one row never serves two keys and one key never has two live rows; a denied request
 //! charges nothing but counted races; no lock, no system call and no allocation in a decision;
 //! somebody killed at any step blocks nobody. I never hold a clock, a thread, a file, or anything
@@ -24,17 +24,20 @@ mod layout;
 pub mod limits;
 mod mem;
 mod occupancy;
+mod pool;
 mod probe;
 mod raw;
 mod remote;
 mod row;
 mod scrub;
+mod seize;
 mod share;
 mod stats;
 #[cfg(test)]
 mod tests;
 mod types;
 mod word;
+mod worth;
 
 pub use carry::{carry, Carried};
 pub use inspect::{RowState, RowView};
@@ -42,8 +45,8 @@ pub use layout::Geometry;
 pub use mem::{Fault, Mem};
 pub use raw::RawMem;
 pub use types::{
-    Charge, Decision, DirtyRow, FailOpen, Forget, Occupancy, Publish, SubSpec, TableError,
-    TableStats,
+    Charge, Decision, DirtyRow, FailOpen, Forget, Occupancy, Overdraft, Publish, SubSpec,
+    TableError, TableStats,
 };
 
 use carry::Heritage;
@@ -73,8 +76,16 @@ impl Table<RawMem> {
     /// # Errors
     /// When the bytes are too few for the rules, or not to be had; nothing was changed.
     pub fn private(bytes: usize, rules: &[SubSpec]) -> Result<Table<RawMem>, TableError> {
-        Layout::plan(bytes / 8, rules, None)?;
+        Table::validate(bytes, rules)?;
         Table::format(RawMem::private(bytes)?, rules)
+    }
+
+    /// Checks that a table of `bytes` can hold `rules`, without allocating it.
+    ///
+    /// # Errors
+    /// As [`Table::format`].
+    pub fn validate(bytes: usize, rules: &[SubSpec]) -> Result<(), TableError> {
+        Layout::plan(bytes / 8, rules, None).map(drop)
     }
 }
 
@@ -144,8 +155,7 @@ impl<M: Mem> Table<M> {
     }
 
     fn join(mem: M, rules: &[SubSpec], g: Option<Geometry>) -> Result<Table<M>, TableError> {
-        let layout = Layout::plan(mem.len(), rules, g)?;
-        layout::check_header(&mem, &layout)?;
+        let layout = Layout::of(&mem, rules, g)?;
         Ok(Table {
             mem,
             layout,
@@ -164,9 +174,15 @@ impl<M: Mem> Table<M> {
         &self.mem
     }
 
-    /// Row slots of a rule; 0 when the table has no such rule.
+    /// The most rows that a rule can hold; 0 when the table has no such rule. Rules share the
+    /// table, so capacities do not add up.
     pub fn capacity(&self, rule: RuleIdx) -> u64 {
-        self.sub(rule).map_or(0, |s| s.row_count() as u64)
+        self.sub(rule).map_or(0, Sub::capacity)
+    }
+
+    /// The slots that one pass of [`Table::scrub`] visits. A long row takes several.
+    pub fn slots(&self) -> u64 {
+        self.layout.slots as u64
     }
 
     #[inline(always)]

@@ -7,7 +7,7 @@ pub const HUGE_FROM_BYTES: usize = 32 << 20;
 pub const LARGE_FROM_ROWS: usize = 1 << 17;
 
 /// Rules a table can hold.
-pub const RULES_MAX: usize = 4096;
+pub const RULES_MAX: usize = u16::MAX as usize;
 
 /// Ways of a set.
 pub const WAYS: usize = 16;
@@ -21,6 +21,25 @@ pub const SLOTS_PERCENT: u64 = 125;
 
 /// A newcomer takes its second set only when the first has this many rows, per 16 ways.
 pub const FIRST_SET_FILL_WAYS: usize = 12;
+
+/// The same where rows differ in length: evenly filled sets leave longer runs of free lines.
+pub(crate) const FIRST_SET_FILL_WAYS_MIXED: usize = 3;
+
+/// Lines of the longest row: a paced window of 64 closed buckets.
+pub(crate) const ROW_LINES_MAX: usize = 20;
+
+/// A rule with a cardinality uses one set for every this many rows: few enough to leave the sets
+/// to other rules, and enough to find one of its rows quickly.
+pub(crate) const CAPPED_ROWS_PER_SET: u64 = 3;
+
+/// Rows that a rule at its cap samples for one to give up.
+pub(crate) const CAPPED_SAMPLE_ROWS: u64 = 48;
+
+/// A rule may evict another's exhausted rows while it holds this many times less memory ...
+pub(crate) const STARVED_RATIO: u64 = 16;
+
+/// ... or while the other holds more of the pool than this, which is past its rated load of 80 %.
+pub(crate) const HOARDING_PERCENT: u64 = 82;
 
 /// A window of this limit is *open*: its charges bring their own limits, and its rows are
 /// ranked without one. spec: adm-30

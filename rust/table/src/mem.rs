@@ -25,7 +25,7 @@ pub trait Mem: Sync {
     /// SeqCst; returns the earlier value.
     fn swap(&self, i: usize, v: u64) -> u64;
 
-    /// Relaxed, wrapping: statistics only, the table never decides on it.
+    /// Relaxed, wrapping: statistics, and the row counts that guide eviction.
     fn fetch_add(&self, i: usize, v: u64) -> u64;
 
     /// SeqCst fence.
@@ -145,4 +145,10 @@ pub enum Fault {
     DrainClearsAfterRead,
     /// Several rules are reserved in the order given.
     FixedOrderReserve,
+    /// A tail line is taken without ending its row.
+    TailLooksFree,
+    /// A long row's generation follows only that of its first line.
+    GenerationIgnoresTails,
+    /// Rows of other rules are evicted like the rule's own.
+    EvictsAnyRule,
 }

@@ -2,11 +2,9 @@
 
 use gabion_rule::RuleIdx;
 
-use crate::layout::{HEAD, TAG_LINE};
+use crate::layout::Sub;
 use crate::mem::Mem;
-use crate::row::Spot;
 use crate::types::Occupancy;
-use crate::word::{tag_half, State};
 use crate::Table;
 
 impl<M: Mem> Table<M> {
@@ -17,28 +15,42 @@ impl<M: Mem> Table<M> {
         let Some(sub) = self.sub(rule) else {
             return Occupancy::default();
         };
-        let sets = sub.row_count() / sub.ways;
-        let wanted = usize::try_from(rows_max).unwrap_or(usize::MAX) / sub.ways;
-        let looks = wanted.clamp(1, sets.max(1)).min(sets);
-        let mut found = Occupancy::default();
-        for look in 0..looks {
-            let set = look * sets / looks;
-            let line = sub.tags + set * TAG_LINE;
-            for way in 0..sub.ways {
-                found.looked_at += 1;
-                // A row without a tag was never used: its line is not touched.
-                if tag_half(self.mem.load(line + way / 2), way) == 0 {
-                    continue;
-                }
-                let slot = set * sub.ways + way;
-                let head = self.mem.load(sub.row(slot) + HEAD);
-                let spot = Spot { slot, head };
-                let live = sub.format.state(head) == State::Live
-                    && !self.worth(sub, sub.format, spot, now_ns).dead;
-                found.live += u64::from(live);
+        self.sample(sub, now_ns, rows_max).0
+    }
+
+    /// The keys of a rule that still count something, from the number of its rows and the share of
+    /// expired ones among at most `rows_max` slots. Unlike [`Occupancy::estimate`], it never misses
+    /// a rule with few keys in a large table.
+    pub fn live_keys(&self, rule: RuleIdx, now_ns: u64, rows_max: u64) -> u64 {
+        let Some(sub) = self.sub(rule) else { return 0 };
+        let (found, rows) = self.sample(sub, now_ns, rows_max);
+        if found.looked_at == sub.capacity() || sub.held_at().is_none() {
+            return found.estimate(sub.capacity());
+        }
+        let held = self.held(sub);
+        (held * found.live).checked_div(rows).unwrap_or(held)
+    }
+
+    /// The rule's occupancy, and how many of its rows were seen, expired ones included.
+    fn sample(&self, sub: &Sub, now_ns: u64, rows_max: u64) -> (Occupancy, u64) {
+        let mut found = Occupancy {
+            live: 0,
+            looked_at: sub.capacity(),
+        };
+        if sub.held_at().is_some() && self.held(sub) == 0 {
+            return (found, 0);
+        }
+        let looks = (rows_max.min(sub.capacity()) * sub.sets / sub.capacity()).max(1);
+        found.looked_at = sub.capacity() * looks / sub.sets;
+        let sets = (0..looks).map(|look| sub.set(look * sub.sets / looks));
+        let mut rows = 0;
+        for row in sets.flat_map(|set| self.rows_in(&sub.pool, set)) {
+            if row.sub.rule == sub.rule {
+                rows += 1;
+                found.live += u64::from(!self.worth(sub, sub.format, row.spot, now_ns).dead);
             }
         }
-        found
+        (found, rows)
     }
 }
 
@@ -72,6 +84,9 @@ mod tests {
             0,
             "all over"
         );
+        one(&table, 1, 7, 1, T0);
+        assert_eq!([0, 1].map(|rule| table.live_keys(rule, T0, 16)), [1_000, 1]);
+        assert_eq!(table.live_keys(0, T0 + 10 * S, 1_000), 0);
         assert_eq!(table.occupancy(9, T0, 10), Occupancy::default());
     }
 }

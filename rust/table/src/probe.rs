@@ -3,7 +3,7 @@
 use crate::layout::{Sub, HEAD, KEY_A, KEY_B, TAG_LINE};
 use crate::mem::Mem;
 use crate::row::Spot;
-use crate::word::{index, key_word, tag_hits, HeadFormat, FP_MASK};
+use crate::word::{tag_hits, HeadFormat, FP_MASK};
 use crate::Table;
 use gabion_rule::Key;
 
@@ -25,28 +25,29 @@ pub(crate) struct Mix {
 
 impl Mix {
     #[inline(always)]
-    pub(crate) fn of(key: Key) -> Mix {
+    pub(crate) fn of(sub: &Sub, key: Key) -> Mix {
+        // With the rule in it, so that rules with equal keys do not crowd the same sets.
+        let [a, b] = sub.key_words(0, key);
         Mix {
-            once: (key.a ^ key.b.rotate_left(24)).wrapping_mul(0x9e37_79b9_7f4a_7c15),
+            once: (a ^ b.rotate_left(24)).wrapping_mul(0x9e37_79b9_7f4a_7c15),
         }
     }
 
     #[inline(always)]
     pub(crate) fn first(self, sub: &Sub) -> usize {
-        index((self.once >> 32).wrapping_mul(sub.sets) >> 32)
+        sub.set(scale(self.once, sub.sets))
     }
 
     /// Another set than the first, unless there is only one.
     #[inline(always)]
     pub(crate) fn second(self, sub: &Sub) -> usize {
         let twice = (self.once ^ self.once >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93);
-        let second = index((twice >> 32).wrapping_mul(sub.sets) >> 32);
-        let first = self.first(sub);
-        match second == first {
+        let (first, second) = (scale(self.once, sub.sets), scale(twice, sub.sets));
+        sub.set(match second == first {
             false => second,
-            true if (first as u64) + 1 < sub.sets => first + 1,
+            true if first + 1 < sub.sets => first + 1,
             true => 0,
-        }
+        })
     }
 
     #[inline(always)]
@@ -57,10 +58,16 @@ impl Mix {
     }
 }
 
+/// Maps a hash to `0..n`.
+#[inline(always)]
+fn scale(hash: u64, n: u64) -> u64 {
+    (hash >> 32).wrapping_mul(n) >> 32
+}
+
 impl Place {
     #[inline(always)]
     pub(crate) fn of(sub: &Sub, key: Key) -> Place {
-        let mix = Mix::of(key);
+        let mix = Mix::of(sub, key);
         let fp_twice = mix.fp_twice();
         Place {
             sets: [mix.first(sub), mix.second(sub)],
@@ -122,13 +129,13 @@ impl<M: Mem> Table<M> {
         key: Key,
         except: usize,
     ) -> Option<Spot> {
-        let line = sub.tags + set * TAG_LINE;
-        for i in 0..sub.tag_words {
+        let line = sub.pool.tags + set * TAG_LINE;
+        for i in 0..sub.pool.tag_words {
             let mut hits = tag_hits(self.mem.load(line + i), fp_twice);
             while hits != 0 {
                 // Bits 31 and 63 stand for the low and the high half.
                 let way = i * 2 + (hits.trailing_zeros() >> 5) as usize;
-                let slot = set * sub.ways + way;
+                let slot = sub.pool.slot(set, way);
                 if slot != except {
                     if let Some(head) = self.row_of(sub, fmt, slot, key) {
                         return Some(Spot { slot, head });
@@ -149,10 +156,8 @@ impl<M: Mem> Table<M> {
     pub(crate) fn row_of(&self, sub: &Sub, fmt: HeadFormat, slot: usize, key: Key) -> Option<u64> {
         const { assert!(KEY_A == 0 && KEY_B == 1 && HEAD == 2) };
         let [a, b, head] = self.mem.load3(sub.row(slot));
-        let generation = fmt.generation(head);
-        let ours = a == key_word(generation, key.a)
-            && b == key_word(generation, key.b)
-            && fmt.is_taken(head);
+        let [our_a, our_b] = sub.key_words(fmt.generation(head), key);
+        let ours = a == our_a && b == our_b && fmt.is_taken(head);
         ours.then_some(head)
     }
 }

@@ -86,7 +86,7 @@ impl<M: Mem> Table<M> {
         let fmt = sub.format;
         let base = sub.row(spot.slot);
         let generation = fmt.generation(spot.head);
-        let at = base + sub.remote_at + remote_index(sub, epoch);
+        let at = base + sub.offset(sub.remote_at + remote_index(sub, epoch));
         let lived_before = self.lived_before(sub, generation, base, epoch);
         let before = loop {
             let old = self.mem.load(at);

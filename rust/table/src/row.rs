@@ -11,6 +11,7 @@ use crate::word::{
 use crate::Table;
 use gabion_admit::limits::CLOSED_BUCKETS_MAX;
 use gabion_admit::{Reading, WindowPlan};
+use gabion_rule::Sliding;
 
 /// Where a row is, and its head when it was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +35,8 @@ pub(crate) struct View {
     pub(crate) void: bool,
     /// Own and remote hits that count.
     pub(crate) used: u64,
+    /// Age of the oldest bucket that has any of them.
+    pub(crate) oldest_age: u64,
 }
 
 /// How a head stands to the epoch of now.
@@ -88,17 +91,13 @@ impl<M: Mem> Table<M> {
         let stand = self.stand(sub, fmt, spot.head, now);
         let count = if stand.void { 0 } else { fmt.count(spot.head) };
         let current = if stand.head_age == 0 { count } else { 0 };
-        let used = if plan.closed == 0 {
+        let (used, oldest_age) = if plan.closed == 0 {
             let at = sub.row(spot.slot) + sub.remote_at + remote_index(sub, stand.epoch);
             let word = self.mem.load(at);
             let of_now = tagged(fmt.generation(spot.head), stand.epoch, 0) >> 32;
             let counts = word >> 32 == of_now || self.mem.planted(Fault::RejectSkipsRecheck);
-            current
-                + if counts {
-                    u64::from(tagged_count(word))
-                } else {
-                    0
-                }
+            let remote = if counts { tagged_count(word) } else { 0 };
+            (current + u64::from(remote), 0)
         } else {
             self.sum(sub, plan, fmt, spot, stand, count)
         };
@@ -109,6 +108,7 @@ impl<M: Mem> Table<M> {
             head_age: stand.head_age,
             void: stand.void,
             used,
+            oldest_age,
         }
     }
 
@@ -120,17 +120,21 @@ impl<M: Mem> Table<M> {
         spot: Spot,
         stand: Stand,
         count: u64,
-    ) -> u64 {
+    ) -> (u64, u64) {
         let closed = u64::from(plan.closed);
-        let (mut younger, mut oldest) = (0u64, 0u64);
+        let (mut younger, mut oldest, mut oldest_age) = (0u64, 0u64, 0u64);
         self.each_counted(sub, plan, fmt, spot, stand, count, |age, hits| {
+            if hits > 0 {
+                oldest_age = oldest_age.max(age);
+            }
             if age == closed {
                 oldest += hits;
             } else {
                 younger += hits;
             }
         });
-        younger.saturating_add(plan.oldest_share(oldest, stand.into_ns))
+        let used = younger.saturating_add(plan.oldest_share(oldest, stand.into_ns));
+        (used, oldest_age)
     }
 
     /// Calls `f(age, hits)` for every word that counts in a sliding window.
@@ -157,14 +161,14 @@ impl<M: Mem> Table<M> {
         // Closed buckets: only those older than the head. One of the head's own epoch was put there
         // by somebody who is about to roll it, and is already counted in the head.
         for i in RING..RING + sub.ring {
-            let word = self.mem.load(base + i);
+            let word = self.mem.load(base + sub.offset(i));
             let age = epoch_ahead(&self.mem, stand.epoch, tagged_epoch(word));
             if age > head_age && age <= closed && (any || tagged_is_of(word, generation)) {
                 f(age.unsigned_abs(), u64::from(tagged_count(word)));
             }
         }
         for i in sub.remote_at..sub.remote_at + sub.remote {
-            let word = self.mem.load(base + i);
+            let word = self.mem.load(base + sub.offset(i));
             let age = epoch_ahead(&self.mem, stand.epoch, tagged_epoch(word));
             if age >= 0 && age <= closed && (any || tagged_is_of(word, generation)) {
                 f(age.unsigned_abs(), u64::from(tagged_count(word)));
@@ -198,6 +202,30 @@ impl<M: Mem> Table<M> {
         plan.wait_ns(&by_age, stand.into_ns, hits) + lag_ns(plan, now, stand.epoch)
     }
 
+    /// What a row shows. The reset of a sliding window is when `remaining` next rises. spec: adm-39
+    #[inline(always)]
+    pub(crate) fn reading(
+        &self,
+        sub: &Sub,
+        plan: &WindowPlan,
+        spot: Spot,
+        now: (u64, u64),
+        view: &View,
+    ) -> Reading {
+        let mut reading = window_reading(plan, now, view, view.used);
+        if plan.closed == 0 || view.used == 0 {
+            return reading;
+        }
+        if plan.sliding != Sliding::Weighted && plan.fits(view.used, 0) {
+            let buckets = u64::from(plan.closed) - view.oldest_age;
+            reading.reset_ns = reading.reset_ns.saturating_add(buckets * plan.bucket_ns);
+        } else {
+            let more = reading.remaining.saturating_add(1);
+            reading.reset_ns = self.window_wait_ns(sub, plan, sub.format, spot, now, more);
+        }
+        reading
+    }
+
     /// Own hits that count in a window: the head's and those of closed buckets, without remote
     /// totals.
     pub(crate) fn own_used(
@@ -220,7 +248,7 @@ impl<M: Mem> Table<M> {
         let mut own = counted(stand.head_age, count);
         let (base, generation) = (sub.row(spot.slot), fmt.generation(spot.head));
         for i in RING..RING + sub.ring {
-            let word = self.mem.load(base + i);
+            let word = self.mem.load(base + sub.offset(i));
             let age = epoch_ahead(&self.mem, stand.epoch, tagged_epoch(word));
             let younger = u64::try_from(age).is_ok_and(|age| age > stand.head_age);
             if younger && tagged_is_of(word, generation) {

@@ -2,37 +2,31 @@
 //! comes round again. Whoever runs it must visit every row within a quarter of the shortest epoch
 //! period (2^20 buckets), also when there is no gossip. spec: adm-22
 
-use crate::layout::{Sub, HEAD, RING};
+use crate::layout::{Pool, Sub, HEAD, RING};
 use crate::limits::SCRUB_AGE_EPOCHS;
 use crate::mem::Mem;
+use crate::pool::Row;
 use crate::row::Spot;
 use crate::stats::Stat;
 use crate::types::DirtyRow;
 use crate::word::{epoch_ahead, tagged_count, tagged_epoch, tagged_is_of, State};
 use crate::Table;
 use gabion_admit::Plan;
-use gabion_rule::RuleIdx;
 
 impl<M: Mem> Table<M> {
-    /// Visits `rows` rows from `cursor` (any number; it is advanced and wraps), and calls `f` with
+    /// Visits `rows` slots from `cursor` (any number; it is advanced and wraps), and calls `f` with
     /// the own counts of live ones, as [`Table::drain_dirty`] does, for the pump to compare with
     /// what it announced.
     pub fn scrub(&self, cursor: &mut u64, rows: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) {
-        let total: usize = self.layout.subs.iter().map(Sub::row_count).sum();
+        let total = self.layout.slots;
         for _ in 0..rows.min(total) {
             let bit = usize::try_from(*cursor % total as u64).unwrap_or(0);
             *cursor = (bit as u64 + 1) % total as u64;
-            let after = self.layout.subs.partition_point(|s| s.first_bit <= bit);
-            let Some(sub) = after.checked_sub(1).and_then(|i| self.layout.subs.get(i)) else {
-                continue;
-            };
-            let Ok(rule) = RuleIdx::try_from(after - 1) else {
-                continue;
-            };
+            let (pool, slot) = self.layout.locate(bit);
             if bit % 64 == 0 {
                 self.repair_mark(bit / 64);
             }
-            self.scrub_row(rule, sub, bit - sub.first_bit, now_ns, f);
+            self.scrub_row(pool, slot, now_ns, f);
         }
     }
 
@@ -46,46 +40,39 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    fn scrub_row(
-        &self,
-        rule: RuleIdx,
-        sub: &Sub,
-        slot: usize,
-        now_ns: u64,
-        f: &mut dyn FnMut(DirtyRow),
-    ) {
-        let fmt = sub.format;
-        let at = sub.row(slot) + HEAD;
+    fn scrub_row(&self, pool: &Pool, slot: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) {
+        let fmt = self.layout.format_in(pool);
+        let at = pool.row(slot) + HEAD;
         let head = self.mem.load(at);
-        let empty = fmt.make(fmt.generation(head), State::Empty, 0);
+        let empty = fmt.emptied(head);
         match fmt.state(head) {
-            State::Empty => {}
+            State::Empty | State::Tail => {}
             State::Pending => {
                 if self.is_stale_claim(head, now_ns) && self.mem.cas(at, head, empty).is_ok() {
                     self.note(Stat::Takeovers, 1);
                 }
             }
             State::Live => {
-                let spot = Spot { slot, head };
-                if self.is_long_dead(sub, spot, now_ns) {
-                    if self.mem.cas(at, head, empty).is_ok() {
-                        self.note(Stat::Scrubbed, 1);
-                        self.note(Stat::Live, u64::MAX);
-                    }
+                let Some(Row { sub, spot, .. }) = self.identify(pool, Spot { slot, head }) else {
+                    return;
+                };
+                let dead = self.worth(sub, sub.format, spot, now_ns).dead;
+                if dead && self.is_forgotten(sub, spot, now_ns) {
+                    self.note(Stat::Scrubbed, u64::from(self.release(sub, spot)));
                     return;
                 }
+                if !self.is_referenced(sub, slot, now_ns) {
+                    self.clear_reference(sub, slot);
+                }
                 self.clear_old(sub, spot, now_ns);
-                self.export(rule, sub, slot, now_ns, f);
+                self.export(pool, slot, now_ns, f);
             }
         }
     }
 
-    /// Dead, and nothing in it is worth exporting any more.
-    fn is_long_dead(&self, sub: &Sub, spot: Spot, now_ns: u64) -> bool {
+    /// Whether nothing in a dead row is worth exporting any more.
+    pub(crate) fn is_forgotten(&self, sub: &Sub, spot: Spot, now_ns: u64) -> bool {
         let fmt = sub.format;
-        if !self.worth(sub, fmt, spot, now_ns).dead {
-            return false;
-        }
         let now = sub.plan.epoch_of(now_ns);
         match &sub.plan {
             Plan::Window(plan) => {
@@ -107,7 +94,7 @@ impl<M: Mem> Table<M> {
         let base = sub.row(spot.slot);
         let now = sub.plan.epoch_of(now_ns);
         for i in RING..sub.remote_at + sub.remote {
-            let word = self.mem.load(base + i);
+            let word = self.mem.load(base + sub.offset(i));
             let age = epoch_ahead(&self.mem, now, tagged_epoch(word)).abs();
             let old = age > SCRUB_AGE_EPOCHS && tagged_count(word) > 0;
             if old && tagged_is_of(word, fmt.generation(spot.head)) {
@@ -115,7 +102,7 @@ impl<M: Mem> Table<M> {
                 if !fmt.same_life(self.mem.load(base + HEAD), spot.head) {
                     return;
                 }
-                let _ = self.mem.cas(base + i, word, 0);
+                let _ = self.mem.cas(base + sub.offset(i), word, 0);
             }
         }
     }

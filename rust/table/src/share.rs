@@ -102,7 +102,7 @@ impl<M: Mem> Shares<'_, M> {
         let Some(offset) = self.sub.slice_at else {
             return 0;
         };
-        let at = self.sub.row(spot.slot) + offset;
+        let at = self.sub.row(spot.slot) + self.sub.offset(offset);
         let generation = self.fmt.generation(spot.head);
         let old = self.table.mem.load(at);
         let of_slice = tagged_is_of(old, generation) && tagged_epoch(old) == slice & EPOCH_MASK;

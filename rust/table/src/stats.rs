@@ -60,11 +60,17 @@ impl<M: Mem> Table<M> {
         }
     }
 
+    /// [`TableStats::evicted_rows`], in one load.
+    #[inline]
+    pub fn evicted_rows(&self) -> u64 {
+        self.stat(Stat::EvictedRows)
+    }
+
     /// The counters, each read on its own.
     pub fn stats(&self) -> TableStats {
         let of = |stat: Stat| self.stat(stat);
         TableStats {
-            rows: self.layout.subs.iter().map(|s| s.row_count() as u64).sum(),
+            rows: self.layout.rows,
             // A worker killed between a claim and its count leaves it off by one.
             live: u64::try_from(of(Stat::Live) as i64).unwrap_or(0),
             claims: of(Stat::Claims),

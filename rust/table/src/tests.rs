@@ -189,7 +189,7 @@ fn case_9_a_budget_too_small_is_refused() {
         panic!("{error}")
     };
     let t = Table::private(need_bytes as usize, &rules).unwrap();
-    assert_eq!((t.capacity(0), t.capacity(1), t.capacity(2)), (16, 16, 0));
+    assert_eq!((t.capacity(0), t.capacity(1), t.capacity(2)), (320, 16, 0));
     assert!(Table::private(need_bytes as usize - 8, &rules).is_err());
     assert_eq!(
         Table::private(1 << 20, &[]).unwrap_err(),

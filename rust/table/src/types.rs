@@ -10,7 +10,7 @@ pub struct SubSpec {
     pub identity: CounterIdentity,
     /// How it decides.
     pub plan: Plan,
-    /// Keys to hold; without it, an equal share of the bytes that are left.
+    /// The most keys to hold; without it, as many as the table has room for.
     pub cardinality: Option<u32>,
 }
 
@@ -30,6 +30,9 @@ impl SubSpec {
     pub fn least(rule: &Rule) -> SubSpec {
         let plan = match (rule.tiers.is_some(), Plan::new(&rule.algorithm)) {
             (true, Plan::Window(window)) => Plan::Window(window.with_limit(rule.limit_min())),
+            (_, Plan::Gcra(bucket)) if rule.overdraft != gabion_rule::Overdraft::Off => {
+                Plan::Gcra(bucket.with_overdraft())
+            }
             (_, plan) => plan,
         };
         SubSpec {
@@ -62,6 +65,8 @@ pub struct Charge {
     pub verdict: Verdict,
     /// Out: why it was let through uncounted, if it was.
     pub fail_open: Option<FailOpen>,
+    /// See [`Charge::with_overdraft`].
+    pub(crate) overdraft: Option<Overdraft>,
     /// Where the row was when it was read.
     pub(crate) spot: Option<crate::row::Spot>,
     /// Hits to reserve after equal keys were merged; `None` when merged into another charge.
@@ -86,6 +91,7 @@ impl Charge {
                 used: 0,
             }),
             fail_open: None,
+            overdraft: None,
             spot: None,
             merged: Some(hits),
         }
@@ -107,6 +113,22 @@ impl Charge {
         let limit = Some(limit);
         Charge { limit, ..self }
     }
+
+    /// The same charge for a cost that is already spent: its hits are recorded even when the
+    /// request is denied. spec: adm-38
+    pub fn with_overdraft(self, overdraft: Overdraft) -> Charge {
+        let overdraft = Some(overdraft);
+        Charge { overdraft, ..self }
+    }
+}
+
+/// When a budget that can be overdrawn denies a check of 0 hits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Overdraft {
+    /// Once nothing remains.
+    AtLimit,
+    /// Once more than the limit is used, as in envoyproxy/ratelimit.
+    PastLimit,
 }
 
 /// Why a charge was admitted without being counted.
@@ -141,7 +163,7 @@ pub struct DirtyRow {
     pub rule: RuleIdx,
     /// Which counter.
     pub key: Key,
-    /// Index of the row within its rule: below [`crate::Table::capacity`].
+    /// Index of the row in the table: below [`crate::Table::slots`].
     pub row: u32,
     /// Raised each time the row is given to another key (modulo 2^16, or 2^8 for wide rules).
     pub generation: u16,
@@ -167,7 +189,7 @@ pub enum Publish {
 /// Counters of the table: all but the first two only ever grow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TableStats {
-    /// Row slots.
+    /// Rows that the table can hold, if all are of its shortest kind.
     pub rows: u64,
     /// Rows that hold a key (dead ones included until they are reused or scrubbed).
     pub live: u64,
@@ -246,7 +268,7 @@ pub enum TableError {
         /// How many fit.
         max: usize,
     },
-    /// The memory cannot hold one set of rows per rule.
+    /// The memory cannot hold a line for each rule, or one set of the longest rows.
     #[error(
         "{have_bytes} bytes are too small: {rules} rules need at least {need_bytes}; memory is \
          untouched; enlarge it, or give fewer rules or longer buckets"
@@ -259,7 +281,7 @@ pub enum TableError {
         /// For how many rules.
         rules: usize,
     },
-    /// The declared cardinalities need more than there is.
+    /// A declared cardinality needs more than there is.
     #[error(
         "{have_bytes} bytes are too small: the declared cardinalities need {need_bytes}; memory is \
          untouched; enlarge it or lower them"
@@ -267,7 +289,7 @@ pub enum TableError {
     CardinalityTooLarge {
         /// What was given.
         have_bytes: u64,
-        /// What the declared cardinalities and one set for each other rule need.
+        /// What the largest declared cardinality needs.
         need_bytes: u64,
     },
     /// The operating system gave no memory.

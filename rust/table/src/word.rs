@@ -1,11 +1,12 @@
 //! The bits of every word, and comparison of numbers that wrap.
 //!
 //! ```text
-//! key     gen16                | key48            two of them
-//! head    gen16 | state2 | epoch22 | count24      limit < 2^23
-//! head    gen8  | state2 | epoch22 | count32      any limit
-//! head    gen16 | state2 | tat46                  token bucket
-//! head    gen   | pending  | stamp46              claim under way
+//! key     rule8  | gen8 | key48                   two of them; each has half the rule index
+//! head    gen16         | state2 | epoch22 | count24   limit < 2^23
+//! head    count8 | gen8 | state2 | epoch22 | count24   any limit; the count's high byte first
+//! head    gen16         | state2 | tat46               token bucket
+//! head    gen           | pending | stamp46            claim under way
+//! head    gen           | tail    | distance           a later line of a long row
 //! tagged  gen10 | epoch22 | count32               closed bucket, remote total, own count
 //! tag     gen8  | fp24                            two to a word, low half first
 //! ```
@@ -37,27 +38,51 @@ pub(crate) enum State {
     Pending = 1,
     /// Counting for its key.
     Live = 2,
+    /// A later line of a long row; free once the row's first line has left its generation.
+    Tail = 3,
 }
 
 /// Where the fields of a head are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HeadFormat {
     count_bits: u32,
+    /// Mask of the bits above the generation that extend the count.
+    count_high: u64,
 }
 
 /// Limits below 2^23, and token buckets.
-pub(crate) const NARROW: HeadFormat = HeadFormat { count_bits: 24 };
-/// Any limit; generations of 8 bits.
-pub(crate) const WIDE: HeadFormat = HeadFormat { count_bits: 32 };
+pub(crate) const NARROW: HeadFormat = HeadFormat {
+    count_bits: 24,
+    count_high: 0,
+};
+/// Any limit; generations of 8 bits. State and generation are where [`NARROW`] has them, so both
+/// can be read before the row's rule is known.
+pub(crate) const WIDE: HeadFormat = HeadFormat {
+    count_bits: 24,
+    count_high: 0xff << 56,
+};
+/// Any limit, in layout 1: `gen8 | state2 | epoch22 | count32`.
+pub(crate) const WIDE_V1: HeadFormat = HeadFormat {
+    count_bits: 32,
+    count_high: 0,
+};
+
+/// The bits of a generation that every format has.
+pub(crate) const COMMON_GEN_MASK: u64 = 0xff;
 
 impl HeadFormat {
     #[inline(always)]
     pub(crate) fn generation_mask(self) -> u64 {
-        (1 << (64 - 24 - self.count_bits)) - 1
+        self.generation(u64::MAX)
     }
     #[inline(always)]
     pub(crate) fn generation(self, head: u64) -> u64 {
-        head >> (self.count_bits + 24)
+        (head & !self.count_high) >> (self.count_bits + 24)
+    }
+    /// The head that frees a row and keeps its generation.
+    #[inline(always)]
+    pub(crate) fn emptied(self, head: u64) -> u64 {
+        self.make(self.generation(head), State::Empty, 0)
     }
     #[inline(always)]
     pub(crate) fn next_generation(self, head: u64) -> u64 {
@@ -68,13 +93,14 @@ impl HeadFormat {
         match head >> (self.count_bits + EPOCH_BITS) & 3 {
             1 => State::Pending,
             2 => State::Live,
+            3 => State::Tail,
             _ => State::Empty,
         }
     }
     /// Pending or live.
     #[inline(always)]
     pub(crate) fn is_taken(self, head: u64) -> bool {
-        head >> (self.count_bits + EPOCH_BITS) & 3 != State::Empty as u64
+        matches!(self.state(head), State::Pending | State::Live)
     }
     /// Live and of this very epoch: one comparison of the two fields.
     #[inline(always)]
@@ -93,12 +119,12 @@ impl HeadFormat {
     }
     #[inline(always)]
     pub(crate) fn count(self, head: u64) -> u64 {
-        head & self.count_max()
+        head & ((1 << self.count_bits) - 1) | (head & self.count_high) >> 32
     }
     /// The largest own count; counts saturate at it.
     #[inline(always)]
     pub(crate) fn count_max(self) -> u64 {
-        (1 << self.count_bits) - 1
+        self.count(u64::MAX)
     }
     /// A head of this generation and state, with `payload` in the 46 bits that all formats have.
     #[inline(always)]
@@ -108,13 +134,14 @@ impl HeadFormat {
     /// A live head of the same generation.
     #[inline(always)]
     pub(crate) fn with(self, head: u64, epoch: u64, count: u64) -> u64 {
-        let keep = !((1 << (self.count_bits + EPOCH_BITS)) - 1);
+        let keep = !((1 << (self.count_bits + EPOCH_BITS)) - 1) & !self.count_high;
+        let count = count & ((1 << self.count_bits) - 1) | count << 32 & self.count_high;
         head & keep | (epoch & EPOCH_MASK) << self.count_bits | count
     }
     /// The part of a head that must stay while the row serves its key: generation and state.
     #[inline(always)]
     pub(crate) fn same_life(self, a: u64, b: u64) -> bool {
-        (a ^ b) >> (self.count_bits + EPOCH_BITS) == 0
+        ((a ^ b) & !self.count_high) >> (self.count_bits + EPOCH_BITS) == 0
     }
 }
 
@@ -164,11 +191,6 @@ pub(crate) fn tagged_count(word: u64) -> u32 {
     word as u32
 }
 
-#[inline(always)]
-pub(crate) fn key_word(generation: u64, half: u64) -> u64 {
-    generation << 48 | half & KEY_MASK
-}
-
 /// Half `way & 1` of a tag word.
 #[inline(always)]
 pub(crate) fn tag_half(word: u64, way: usize) -> u64 {
@@ -198,7 +220,7 @@ mod tests {
 
     #[test]
     fn heads_keep_their_fields() {
-        for f in [NARROW, WIDE] {
+        for f in [NARROW, WIDE, WIDE_V1] {
             let g = f.generation_mask();
             let h = f.with(f.make(g, State::Live, 0), EPOCH_MASK, f.count_max());
             assert_eq!(h, !(1 << (f.count_bits + EPOCH_BITS)));

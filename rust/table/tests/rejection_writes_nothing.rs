@@ -10,7 +10,7 @@ use gabion_table::{Mem, RawMem, Table};
 /// Every word of memory that is part of a row.
 fn row_words(table: &Table<RawMem>) -> Vec<(usize, u64)> {
     (0..table.mem().len())
-        .filter(|&i| table.describe(i).contains(".row"))
+        .filter(|&i| table.describe(i).starts_with("row"))
         .map(|i| (i, table.mem().load(i)))
         .collect()
 }

@@ -1,0 +1,114 @@
+//! Who occupies a slot of the pool, and how many rows each rule holds. spec: adm-34
+
+use crate::layout::{Pool, Sub, HEAD, KEY_A, KEY_B, TAG_LINE};
+use crate::mem::{Fault, Mem};
+use crate::row::Spot;
+use crate::stats::Stat;
+use crate::word::{index, tag_half, State, COMMON_GEN_MASK, TAT_MASK};
+use crate::Table;
+use gabion_rule::Key;
+
+/// A row with its rule and key.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Row<'t> {
+    pub(crate) sub: &'t Sub,
+    pub(crate) key: Key,
+    pub(crate) spot: Spot,
+}
+
+/// What a slot belongs to. For a tail line, the spot is that of the row's first line.
+pub(crate) enum Occupant<'t> {
+    Nobody,
+    Claim(Spot),
+    Live(Row<'t>),
+    /// The row changed hands while it was read.
+    Changed,
+}
+
+impl<M: Mem> Table<M> {
+    pub(crate) fn spot(&self, pool: &Pool, slot: usize) -> Spot {
+        let head = self.mem.load(pool.row(slot) + HEAD);
+        Spot { slot, head }
+    }
+
+    /// The row that starts at `spot`; `None` when its key words are of another generation.
+    pub(crate) fn identify(&self, pool: &Pool, spot: Spot) -> Option<Row<'_>> {
+        let [a, b] = [KEY_A, KEY_B].map(|i| self.mem.load(pool.row(spot.slot) + i));
+        let marked = u16::from_le_bytes([a, b].map(|word| word.to_be_bytes()[0]));
+        let sub = self.sub(pool.owner.unwrap_or(marked))?;
+        let key = Key::new(a, b);
+        let whole = sub.key_words(sub.format.generation(spot.head), key) == [a, b];
+        // Key words of two lives could name a rule whose rows do not fit here.
+        (whole && spot.slot + sub.lines <= pool.slots()).then_some(Row { sub, key, spot })
+    }
+
+    /// The live row that starts at `slot`.
+    pub(crate) fn live_row(&self, pool: &Pool, slot: usize) -> Option<Row<'_>> {
+        let spot = self.spot(pool, slot);
+        let live = self.layout.format_in(pool).is_live(spot.head);
+        live.then(|| self.identify(pool, spot))?
+    }
+
+    /// The live rows that start in `set`. Slots that were never used are not touched.
+    pub(crate) fn rows_in<'t>(
+        &'t self,
+        pool: &'t Pool,
+        set: usize,
+    ) -> impl Iterator<Item = Row<'t>> {
+        (0..pool.ways)
+            .filter(move |&way| self.was_used(pool, set, way))
+            .filter_map(move |way| self.live_row(pool, pool.slot(set, way)))
+    }
+
+    /// Whether a claim has ever set the slot's tag.
+    pub(crate) fn was_used(&self, pool: &Pool, set: usize, way: usize) -> bool {
+        tag_half(self.mem.load(pool.tags + set * TAG_LINE + way / 2), way) != 0
+    }
+
+    pub(crate) fn occupant(&self, pool: &Pool, line: Spot) -> Occupant<'_> {
+        let fmt = self.layout.format_in(pool);
+        let mut first = line;
+        if fmt.state(line.head) == State::Tail {
+            // The first line was claimed before its tail, so a life that is not there has ended.
+            first = self.spot(pool, line.slot.saturating_sub(index(line.head & TAT_MASK)));
+            let differs = fmt.generation(first.head ^ line.head) & COMMON_GEN_MASK != 0;
+            if differs || self.mem.planted(Fault::TailLooksFree) {
+                return Occupant::Nobody;
+            }
+        }
+        match fmt.state(first.head) {
+            State::Empty | State::Tail => Occupant::Nobody,
+            State::Pending => Occupant::Claim(first),
+            State::Live => match self.identify(pool, first) {
+                // The generation has come round again, in a shorter row.
+                Some(row) if first.slot + row.sub.lines <= line.slot => Occupant::Nobody,
+                Some(row) => Occupant::Live(row),
+                None => Occupant::Changed,
+            },
+        }
+    }
+
+    /// Frees a live row, tail lines included. False when its head has changed.
+    pub(crate) fn release(&self, sub: &Sub, spot: Spot) -> bool {
+        let (at, empty) = (sub.row(spot.slot) + HEAD, sub.format.emptied(spot.head));
+        let released = self.mem.cas(at, spot.head, empty).is_ok();
+        if released {
+            self.count_rows(sub, -1);
+        }
+        released
+    }
+
+    /// Records that a rule gained or lost a row. A worker killed just before leaves it off by one.
+    pub(crate) fn count_rows(&self, sub: &Sub, change: i64) {
+        self.note(Stat::Live, change as u64);
+        if let Some(at) = sub.held_at() {
+            self.mem.fetch_add(at, change as u64);
+        }
+    }
+
+    /// Rows of a rule, including expired ones that are not freed yet; 0 in layout 1.
+    pub(crate) fn held(&self, sub: &Sub) -> u64 {
+        let count = sub.held_at().map_or(0, |at| self.mem.load(at));
+        u64::try_from(count as i64).unwrap_or(0)
+    }
+}

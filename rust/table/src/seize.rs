@@ -1,0 +1,114 @@
+//! The first step of a claim: taking a row's lines from whoever had them.
+//!
+//! The first line becomes pending, and then each further line becomes its tail. A tail line is only
+//! taken from a row that has ended, so no line ever serves two rows. spec: adm-34
+
+use crate::claim::stamp;
+use crate::evict::{Cost, Loser, Victim};
+use crate::layout::{Sub, HEAD};
+use crate::limits::ROW_LINES_MAX;
+use crate::mem::{Fault, Mem};
+use crate::row::Spot;
+use crate::stats::Stat;
+use crate::word::{sign_extend, HeadFormat, State, COMMON_GEN_MASK};
+use crate::Table;
+
+impl<M: Mem> Table<M> {
+    /// Makes the chosen row pending in a new generation; `None` when somebody else was faster.
+    pub(crate) fn seize(&self, sub: &Sub, victim: Victim<'_>, now_ns: u64) -> Option<Spot> {
+        let (fmt, slot) = (sub.format, victim.line.slot);
+        let mut lines = [victim.line; ROW_LINES_MAX];
+        let lines = lines.get_mut(..sub.lines)?;
+        for (n, line) in lines.iter_mut().enumerate().skip(1) {
+            *line = self.spot(&sub.pool, slot + n);
+        }
+        let keeps = match fmt.state(victim.line.head) {
+            State::Pending => Fault::TakeoverKeepsGeneration,
+            _ => Fault::ClaimKeepsGeneration,
+        };
+        let generation = if self.mem.planted(keeps) {
+            fmt.generation(victim.line.head)
+        } else if self.mem.planted(Fault::GenerationIgnoresTails) {
+            fmt.next_generation(victim.line.head)
+        } else {
+            generation_after(fmt, lines)
+        };
+        let head = fmt.make(generation, State::Pending, stamp(now_ns));
+        if !self.take(sub, victim, head) {
+            return None;
+        }
+        for (distance, &line) in (1..).zip(&lines[1..]) {
+            let tail = self.appraise(sub, line, now_ns);
+            // Evictions change the rules' weights, so only the kind of cost can be compared.
+            let affordable = tail.cost <= Cost::Expired
+                || victim.cost > Cost::Expired && tail.cost != Cost::Forbidden;
+            let marked = fmt.make(generation, State::Tail, distance);
+            if !(affordable && tail.line == line && self.take(sub, tail, marked)) {
+                let _ = self.mem.cas(sub.row(slot) + HEAD, head, fmt.emptied(head));
+                return None;
+            }
+        }
+        Some(Spot { slot, head })
+    }
+
+    /// Gives one line the head `new`, which ends the row that it belonged to.
+    fn take(&self, sub: &Sub, victim: Victim<'_>, new: u64) -> bool {
+        let Victim { line, loser, .. } = victim;
+        let replace = || {
+            self.mem
+                .cas(sub.row(line.slot) + HEAD, line.head, new)
+                .is_ok()
+        };
+        if sub.format.state(line.head) == State::Tail {
+            return self.evict(sub, loser) && replace();
+        }
+        let replaced = replace();
+        if replaced {
+            self.count_loss(loser);
+        }
+        replaced
+    }
+
+    /// Ends a row or a claim in the pool of `sub`. False when its head has changed.
+    pub(crate) fn evict(&self, sub: &Sub, loser: Loser<'_>) -> bool {
+        let (spot, fmt) = match loser {
+            Loser::Nobody => return true,
+            Loser::Claim(spot) => (spot, self.layout.format_in(&sub.pool)),
+            Loser::Row(row, _) => (row.spot, row.sub.format),
+        };
+        let at = sub.row(spot.slot) + HEAD;
+        let ended = self.mem.cas(at, spot.head, fmt.emptied(spot.head)).is_ok();
+        if ended {
+            self.count_loss(loser);
+        }
+        ended
+    }
+
+    fn count_loss(&self, loser: Loser<'_>) {
+        match loser {
+            Loser::Nobody => {}
+            Loser::Claim(_) => self.note(Stat::Takeovers, 1),
+            Loser::Row(row, worth) => {
+                self.count_rows(row.sub, -1);
+                if !worth.dead && (worth.own_hits > 0 || worth.exhausted) {
+                    self.note(Stat::EvictedRows, 1);
+                    self.note(Stat::EvictedHits, worth.own_hits);
+                    self.note(Stat::EvictedExhausted, u64::from(worth.exhausted));
+                }
+            }
+        }
+    }
+}
+
+/// A generation later than that of every line, so that a late write for any of their rows reads
+/// as nothing.
+fn generation_after(fmt: HeadFormat, lines: &[Spot]) -> u64 {
+    let generations = || lines.iter().map(|line| fmt.generation(line.head));
+    let (first, mask) = (fmt.generation(lines[0].head), fmt.generation_mask());
+    let ahead = generations().map(|g| sign_extend(g.wrapping_sub(first), mask.count_ones()));
+    let mut next = first.wrapping_add_signed(ahead.max().unwrap_or(0));
+    while generations().any(|g| (g ^ next) & COMMON_GEN_MASK == 0) {
+        next += 1;
+    }
+    next & mask
+}
