@@ -144,12 +144,13 @@ mod tests {
 
     #[test]
     fn a_fresh_clock_agrees_with_the_wall_clock() {
-        let clock = ClusterClock::from_wall_clock();
-        let before = wall_clock_ns();
-        let now = clock.now_ns();
-        assert!(now.abs_diff(before) < SECOND_NS, "{now} against {before}");
-        let ahead = ClusterClock::ahead_of_wall_clock(30 * SECOND_NS).now_ns();
-        assert!(ahead.abs_diff(before + 30 * SECOND_NS) < SECOND_NS);
+        for ahead_ns in [0, 3_600 * SECOND_NS] {
+            // The two clocks are read one after the other, so the result lies between these.
+            let (wall_ns, mono_ns) = (wall_clock_ns(), monotonic_ns());
+            let clock = ClusterClock::ahead_of_wall_clock(ahead_ns);
+            assert!(clock.now_ns() >= wall_ns + ahead_ns);
+            assert!(clock.at(mono_ns) <= wall_clock_ns() + ahead_ns);
+        }
     }
 
     #[test]

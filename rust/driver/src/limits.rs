@@ -34,6 +34,8 @@ pub const STAND_IN_LOOK_NS: u64 = 500_000_000;
 pub const SEND_ERRORS_BEFORE_REBIND: u32 = 64;
 /// How often the snapshot for people is renewed.
 pub const SNAPSHOT_EVERY_NS: u64 = 200_000_000;
+/// A snapshot has an entry per rule, so beyond 10,000 rules the interval is this much per rule.
+pub const SNAPSHOT_PER_RULE_NS: u64 = 20_000;
 /// Fastest that the cluster clock is bent: 500 parts per million.
 pub const SLEW_PPM: u64 = 500;
 /// Longest time that the last frames get at shutdown.

@@ -13,6 +13,7 @@ use gabion_table::SubSpec;
 use crate::clock::{monotonic_ns, ClusterClock};
 use crate::driver::DriverConfig;
 use crate::entropy::Entropy;
+use crate::memory::size_pump;
 use crate::replace::Next;
 use crate::stats::{DriverSnapshot, DriverStats};
 use crate::view::{RuleName, RuleNames};
@@ -95,7 +96,8 @@ impl Machine {
 
     /// A fresh pump; its first scrub finds every live row again.
     pub(crate) fn pump(&self) -> Pump {
-        Pump::new(&self.rules, self.members_hint, self.pump_tunables)
+        let tunables = size_pump(self.pump_tunables, &self.node.tunables);
+        Pump::new(&self.rules, self.members_hint, tunables)
     }
 
     pub(crate) fn entropy(&self) -> Entropy {

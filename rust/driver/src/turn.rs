@@ -19,7 +19,7 @@ use crate::driver::Shared;
 use crate::entropy::Entropy;
 use crate::limits::{
     BURST_PAUSE_MAX_NS, EFFECTS_PER_TURN, FAREWELL_NS, POLL_MAX_NS, POLL_MIN_NS, RECEIVES_PER_TURN,
-    RECEIVE_BUFFER_BYTES, SENDS_PER_TURN, SNAPSHOT_EVERY_NS, TIMER_EARLY_NS,
+    RECEIVE_BUFFER_BYTES, SENDS_PER_TURN, SNAPSHOT_EVERY_NS, SNAPSHOT_PER_RULE_NS, TIMER_EARLY_NS,
 };
 use crate::machine::Machine;
 use crate::orders::{Desk, Told};
@@ -362,7 +362,8 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         if mono_ns < self.snapshot_due_ns {
             return;
         }
-        self.snapshot_due_ns = mono_ns.saturating_add(SNAPSHOT_EVERY_NS);
+        let interval_ns = SNAPSHOT_PER_RULE_NS * self.machine.names.len() as u64;
+        self.snapshot_due_ns = mono_ns.saturating_add(interval_ns.max(SNAPSHOT_EVERY_NS));
         let (node, incarnation) = self.machine.identity();
         let bounds = self.node.bounds(self.now());
         self.shared.snapshot.store(Arc::new(DriverSnapshot {
@@ -423,15 +424,18 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
 
     /// The last counts, and a goodbye if there is one, as far as they go out at once.
     async fn farewell(&mut self, goodbye: Option<Input<'_>>) {
-        let until_ns = monotonic_ns().saturating_add(FAREWELL_NS);
         self.receive();
         self.pump_if_due(true);
         let now = self.now();
         if let Some(goodbye) = goodbye {
             self.node.handle(goodbye, now);
         }
-        while monotonic_ns() < until_ns && self.port.is_open() {
+        let until_ns = monotonic_ns().saturating_add(FAREWELL_NS);
+        while self.port.is_open() {
             let sent = self.transmit();
+            if monotonic_ns() >= until_ns {
+                return;
+            }
             if self.waiting.is_some() {
                 let left = Duration::from_nanos(until_ns.saturating_sub(monotonic_ns()));
                 let _ = tokio::time::timeout(left, self.port.writable()).await;

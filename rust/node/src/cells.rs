@@ -1,23 +1,31 @@
 //! The cell store: counts per (limiter, epoch, key) and origin.
 //!
-//! I own every count this member knows. Cells of one (limiter, epoch) live on one *shelf*, so
-//! expiry gives its memory back segment by segment: no sweep. A cell is 25 bytes (key, own and
-//! published count, place in the dirty log, chain), an index slot 7, each two remote origins 16.
-//!
-//! I promise: counts only rise; memory stays within the bounds given; an origin creates no more
-//! cells than its share; what is refused is named. I never look at a clock. spec: rep-1, rep-2
+//! All rules draw cells (29 bytes each) and chunks (16 bytes for two remote origins) from two
+//! bounded pools. The cells of one (limiter, epoch) are indexed by one *shelf* and expire together.
+//! A count only rises until its cell expires or is evicted. spec: rep-1, rep-2
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use gabion_rule::Key;
 use gabion_wire::{partition_of, row_digest};
 use thiserror::Error;
 
+mod evict;
+mod expiry;
+mod index;
+mod pool;
+mod shelf;
+mod usage;
 mod whole;
-use crate::index::Index;
+
+use crate::api::LimiterSpec;
 use crate::limits::Tunables;
 use crate::origins::{OriginIdx, Origins, NO_ORIGIN};
-use crate::pool::{Arena, Pool};
+use evict::{Claim, Resource};
+use index::{Index, Remains};
+use pool::Pool;
+pub(crate) use shelf::{Backoff, OriginSum, Shelf};
+use usage::Usage;
 
 /// Chunk ids take 29 bits of a cell's chain word; three bits are flags.
 const CHAIN_BITS: u32 = 29;
@@ -38,7 +46,7 @@ pub enum Refused {
     /// The store holds `max_cells` or `max_chunks`: raise them, or shorten windows.
     #[error("cell store is full: the count was not kept; raise max_cells or max_chunks")]
     Full,
-    /// The origin created its share of cells: look at what that member counts by.
+    /// The store is full and the origin holds its share: look at what that member counts by.
     #[error("origin used its share of the cell store: the count was not kept")]
     OriginShare,
     /// More origins than `max_origins` within the live epochs.
@@ -49,8 +57,8 @@ pub enum Refused {
     Shelves,
 }
 
-/// 25 bytes, packed: there may be ten million of them.
-#[derive(Clone, Copy, Debug, Default)]
+/// 29 bytes, packed: there may be ten million of them.
+#[derive(Clone, Copy, Debug)]
 #[repr(C, packed)]
 pub(crate) struct Cell {
     key: [u8; 12],
@@ -62,6 +70,21 @@ pub(crate) struct Cell {
     /// the latest, which costs a row sent twice.
     pub(crate) pos: u8,
     chain: u32,
+    shelf: u32,
+}
+
+/// What a free id reads as: no counts and no shelf.
+impl Default for Cell {
+    fn default() -> Self {
+        Cell {
+            key: [0; 12],
+            own: 0,
+            emitted: 0,
+            pos: 0,
+            chain: CHAIN_END,
+            shelf: u32::MAX,
+        }
+    }
 }
 
 impl Cell {
@@ -93,80 +116,37 @@ impl Default for Chunk {
     }
 }
 
-/// When a digest may be repaired again.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Backoff {
-    pub(crate) next_ns: u64,
-    pub(crate) doublings: u8,
-}
-
-/// What one shelf holds of one origin.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct OriginSum {
-    pub(crate) origin: OriginIdx,
-    pub(crate) rows: u32,
-    pub(crate) sum: u64,
-    /// Rows of it that were refused: it is then known why digests differ. spec: rep-9
-    pub(crate) refused: u32,
-    created: u32,
-    pub(crate) backoff: Backoff,
-    /// Lowest peer that announced the same digest, and when: it serves, we stay quiet. spec: rep-10
-    pub(crate) served_by: u64,
-    pub(crate) served_at_ns: u64,
-}
-
-/// All cells of one (limiter, epoch).
-#[derive(Debug)]
-pub(crate) struct Shelf {
-    pub(crate) limiter: u16,
-    pub(crate) epoch: u64,
-    pub(crate) own_rows: u32,
-    pub(crate) own_sum: u64,
-    pub(crate) own_backoff: Backoff,
-    pub(crate) origins: Vec<OriginSum>,
-    index: Index,
-    cells: Arena,
-    chunks: Arena,
-    cell_count: u32,
-}
-
-impl Shelf {
-    pub(crate) fn origin(&self, origin: OriginIdx) -> Option<&OriginSum> {
-        self.origins
-            .binary_search_by_key(&origin, |s| s.origin)
-            .ok()
-            .map(|i| &self.origins[i])
-    }
-
-    pub(crate) fn origin_mut(&mut self, origin: OriginIdx) -> Option<&mut OriginSum> {
-        let i = self
-            .origins
-            .binary_search_by_key(&origin, |s| s.origin)
-            .ok()?;
-        Some(&mut self.origins[i])
-    }
-}
-
 #[derive(Debug)]
 pub(crate) struct Cells {
-    shelves: Vec<Option<Shelf>>,
+    shelves: Vec<Option<Box<Shelf>>>,
     free_shelves: Vec<u32>,
     by_epoch: BTreeMap<(u16, u64), u32>,
     /// Shelves out of every index whose memory is being given back.
     /// Their slot is reused only when nothing of them is left, so that an old id names no new
     /// shelf.
-    dying: VecDeque<(u32, Shelf)>,
+    dying: VecDeque<(u32, Remains)>,
+    /// Shelves that count, by the cluster time at which they stop.
+    live: BTreeSet<(u64, u32)>,
+    /// Shelves in their grace period, by the cluster time at which it ends.
+    ended: BTreeSet<(u64, u32)>,
+    limiters: Vec<LimiterSpec>,
+    cell_usage: Usage,
+    chunk_usage: Usage,
+    /// Where the next eviction takes its sample.
+    hand: u64,
+    evicted: u64,
     cells: Pool<Cell>,
     chunks: Pool<Chunk>,
     pub(crate) origins: Origins,
     count: u32,
-    max_cells: u32,
+    /// Origin digests that may still be created.
+    sums_left: u64,
     max_shelves: u32,
     share: u32,
 }
 
 impl Cells {
-    pub(crate) fn new(t: &Tunables) -> Cells {
+    pub(crate) fn new(t: &Tunables, limiters: &[LimiterSpec]) -> Cells {
         let share =
             u64::from(t.max_cells) * u64::from(t.origin_share_ppm.min(1_000_000)) / 1_000_000;
         Cells {
@@ -174,15 +154,18 @@ impl Cells {
             free_shelves: Vec::new(),
             by_epoch: BTreeMap::new(),
             dying: VecDeque::new(),
-            cells: Pool::new(
-                t.max_cells
-                    .saturating_add(t.max_shelves.saturating_mul(256)),
-                32,
-            ),
-            chunks: Pool::new(t.max_chunks, CHAIN_BITS),
+            live: BTreeSet::new(),
+            ended: BTreeSet::new(),
+            limiters: limiters.to_vec(),
+            cell_usage: Usage::new(limiters.len()),
+            chunk_usage: Usage::new(limiters.len()),
+            hand: 0,
+            evicted: 0,
+            cells: Pool::new(t.max_cells),
+            chunks: Pool::new(t.max_chunks.min(CHAIN_END)),
             origins: Origins::new(t.max_origins),
             count: 0,
-            max_cells: t.max_cells,
+            sums_left: t.max_origin_sums(),
             max_shelves: t.max_shelves,
             share: u32::try_from(share).unwrap_or(u32::MAX).max(1),
         }
@@ -197,11 +180,11 @@ impl Cells {
     }
 
     pub(crate) fn shelf(&self, at: u32) -> Option<&Shelf> {
-        self.shelves.get(at as usize)?.as_ref()
+        self.shelves.get(at as usize)?.as_deref()
     }
 
     pub(crate) fn shelf_mut(&mut self, at: u32) -> Option<&mut Shelf> {
-        self.shelves.get_mut(at as usize)?.as_mut()
+        self.shelves.get_mut(at as usize)?.as_deref_mut()
     }
 
     pub(crate) fn shelf_count(&self) -> usize {
@@ -220,7 +203,7 @@ impl Cells {
         if let Some(at) = self.shelf_at(limiter, epoch) {
             return Ok(at);
         }
-        if self.by_epoch.len() >= self.max_shelves as usize {
+        if self.by_epoch.len() >= self.max_shelves as usize && !self.drop_ended_shelf(None) {
             return Err(Refused::Shelves);
         }
         let shelf = Shelf {
@@ -231,8 +214,8 @@ impl Cells {
             own_backoff: Backoff::default(),
             origins: Vec::new(),
             index: Index::new(),
-            cells: Arena::default(),
-            chunks: Arena::default(),
+            lossy: false,
+            chunk_count: 0,
             cell_count: 0,
         };
         let at = match self.free_shelves.pop() {
@@ -242,7 +225,8 @@ impl Cells {
                 u32::try_from(self.shelves.len() - 1).map_err(|_| Refused::Shelves)?
             }
         };
-        self.shelves[at as usize] = Some(shelf);
+        self.shelves[at as usize] = Some(Box::new(shelf));
+        self.live.insert((self.deadlines_ns(limiter, epoch).0, at));
         self.by_epoch.insert((limiter, epoch), at);
         Ok(at)
     }
@@ -253,50 +237,47 @@ impl Cells {
             .find(key, &|id| self.cells.get(id).key())
     }
 
-    /// The cell of a key, created if need be on account of `creator` (`None` = this member, which
-    /// has no share but the cap).
+    /// The cell of a key, created if need be for a `count` of `origin` (`None` = this member).
     pub(crate) fn find_or_insert(
         &mut self,
         shelf: u32,
         key: Key,
-        creator: Option<OriginIdx>,
+        origin: Option<OriginIdx>,
+        count: u32,
     ) -> Result<u32, Refused> {
         if let Some(id) = self.find(shelf, key) {
             return Ok(id);
         }
-        if self.count >= self.max_cells {
-            return Err(Refused::Full);
-        }
-        if creator.is_some_and(|o| self.origins.created(o) >= self.share) {
-            return Err(Refused::OriginShare);
-        }
+        self.make_room(
+            Resource::Cell,
+            Claim {
+                shelf,
+                cell: None,
+                origin,
+                count,
+            },
+        )?;
         let Some(Some(s)) = self.shelves.get_mut(shelf as usize) else {
             return Err(Refused::Shelves);
         };
-        let id = s.cells.alloc(&mut self.cells, shelf).ok_or(Refused::Full)?;
-        if let Some(cell) = self.cells.get_mut(id) {
-            *cell = Cell {
-                key: key.to_bytes(),
-                chain: CHAIN_END,
-                ..Cell::default()
-            };
-        }
+        let cell = Cell {
+            key: key.to_bytes(),
+            shelf,
+            ..Cell::default()
+        };
+        let id = self.cells.insert(cell).ok_or(Refused::Full)?;
         let cells = &self.cells;
         s.index.insert(key, id, &|id| cells.get(id).key());
         s.cell_count += 1;
         self.count += 1;
-        if let Some(origin) = creator {
-            self.origins.count_created(origin);
-            if let Some(sum) = self.sum_of(shelf, origin) {
-                sum.created += 1;
-            }
-        }
+        self.cell_usage.add(s.limiter);
         Ok(id)
     }
 
-    /// The shelf of a cell; `None` when its shelf was dropped.
+    /// The shelf of a cell; `None` when the cell is gone. Ids are reused, so whoever keeps one
+    /// across calls must look up its shelf again.
     pub(crate) fn shelf_of(&self, id: u32) -> Option<u32> {
-        self.cells.owner(id).filter(|at| self.shelf(*at).is_some())
+        Some(self.cell(id).shelf).filter(|at| self.shelf(*at).is_some())
     }
 
     pub(crate) fn cell(&self, id: u32) -> Cell {
@@ -382,27 +363,29 @@ impl Cells {
         origin: OriginIdx,
         count: u32,
     ) -> Result<(), Refused> {
+        self.sum_of(shelf, origin).ok_or(Refused::Origins)?;
         let (at, slot) = match gap {
             Some(place) => place,
             None => {
+                let claim = Claim {
+                    shelf,
+                    cell: Some(id),
+                    origin: Some(origin),
+                    count,
+                };
+                self.make_room(Resource::Chunk, claim)?;
                 let Some(Some(s)) = self.shelves.get_mut(shelf as usize) else {
                     return Err(Refused::Shelves);
                 };
-                let new = s
-                    .chunks
-                    .alloc(&mut self.chunks, shelf)
-                    .ok_or(Refused::Full)?;
-                let Some(cell) = self.cells.get_mut(id) else {
-                    return Err(Refused::Full);
+                let cell = self.cells.get_mut(id).ok_or(Refused::Full)?;
+                let chunk = Chunk {
+                    next: cell.chain & CHAIN_MASK,
+                    ..Chunk::default()
                 };
-                let next = cell.chain & CHAIN_MASK;
+                let new = self.chunks.insert(chunk).ok_or(Refused::Full)?;
                 cell.chain = cell.chain & !CHAIN_MASK | new;
-                if let Some(chunk) = self.chunks.get_mut(new) {
-                    *chunk = Chunk {
-                        next,
-                        ..Chunk::default()
-                    };
-                }
+                s.chunk_count += 1;
+                self.chunk_usage.add(s.limiter);
                 (new, 0)
             }
         };
@@ -426,6 +409,10 @@ impl Cells {
         let i = match s.origins.binary_search_by_key(&origin, |o| o.origin) {
             Ok(i) => i,
             Err(i) => {
+                self.sums_left = self.sums_left.checked_sub(1)?;
+                if s.origins.len() == s.origins.capacity() {
+                    s.origins.reserve_exact(s.origins.len() / 4 + 1);
+                }
                 self.origins.hold(origin);
                 s.origins.insert(
                     i,
@@ -445,6 +432,11 @@ impl Cells {
         for s in self.shelves.iter_mut().flatten() {
             s.origin_mut(origin).into_iter().for_each(&mut *f);
         }
+    }
+
+    /// Sum of all origins.
+    pub(crate) fn total(&self, id: u32) -> u64 {
+        u64::from(self.cell(id).own) + self.remote_total(id)
     }
 
     /// Sum of all origins but this incarnation.
@@ -532,56 +524,22 @@ impl Cells {
         ids
     }
 
-    /// Drops the shelves of `limiter` outside `oldest..=newest`; gives how many rows of remote
-    /// origins lay in the future (void heads). Their memory follows in [`Cells::give_back`].
-    pub(crate) fn expire(&mut self, limiter: u16, oldest: u64, newest: u64) -> u64 {
-        let mut void = 0;
-        loop {
-            let range = (limiter, 0)..=(limiter, u64::MAX);
-            let dead = self
-                .by_epoch
-                .range(range)
-                .find(|((_, e), _)| *e < oldest || *e > newest);
-            let Some((name, at)) = dead.map(|(n, at)| (*n, *at)) else {
-                return void;
-            };
-            self.by_epoch.remove(&name);
-            if let Some(shelf) = self.shelves[at as usize].take() {
-                if name.1 > newest {
-                    void += u64::from(shelf.cell_count);
-                }
-                for sum in &shelf.origins {
-                    self.origins.release(sum.origin, sum.created);
-                }
-                self.count -= shelf.cell_count;
-                self.dying.push_back((at, shelf));
-            }
-        }
-    }
-
-    /// Gives at most `segments` segments of dropped shelves back; true when more are left.
-    pub(crate) fn give_back(&mut self, segments: usize) -> bool {
-        for _ in 0..segments {
-            let Some((at, shelf)) = self.dying.front_mut() else {
-                return false;
-            };
-            let chunk = shelf.chunks.free_one(&mut self.chunks);
-            let cell = shelf.cells.free_one(&mut self.cells);
-            if !chunk && !cell {
-                self.free_shelves.push(*at);
-                self.dying.pop_front();
-            }
-        }
-        !self.dying.is_empty()
-    }
-
     /// Bytes held by cells, chunks and indexes.
     pub(crate) fn bytes(&self) -> usize {
-        let index = |s: &Shelf| s.index.bytes();
-        let live: usize = self.shelves.iter().flatten().map(index).sum();
-        let dying: usize = self.dying.iter().map(|(_, s)| index(s)).sum();
-        live + dying + self.cells.bytes() + self.chunks.bytes()
+        let indexes: usize = self.shelves.iter().flatten().map(|s| s.index.bytes()).sum();
+        indexes + self.cells.bytes() + self.chunks.bytes()
     }
+}
+
+/// Frees a cell and its chunks; returns how many chunks it had.
+fn free_cell(cells: &mut Pool<Cell>, chunks: &mut Pool<Chunk>, id: u32) -> u32 {
+    let mut next = cells.remove(id).unwrap_or_default().chain & CHAIN_MASK;
+    let mut freed = 0;
+    while let Some(chunk) = chunks.remove(next) {
+        next = chunk.next;
+        freed += 1;
+    }
+    freed
 }
 
 /// The low byte of a place in the dirty log.
@@ -595,6 +553,6 @@ pub(crate) fn low_half(pos: u64) -> u32 {
 }
 
 fn move_sum(sum: u64, key: Key, old: u32, new: u32) -> u64 {
-    let was = if old > 0 { row_digest(key, old) } else { 0 };
-    sum.wrapping_sub(was).wrapping_add(row_digest(key, new))
+    let digest = |count| if count > 0 { row_digest(key, count) } else { 0 };
+    sum.wrapping_sub(digest(old)).wrapping_add(digest(new))
 }

@@ -4,14 +4,12 @@
 //! time, so a caller that waits for it never spins and never comes late.
 
 use crate::api::Effect;
-use gabion_rule::RuleIdx;
-
 use crate::limits::{MS, SECOND};
 use crate::link::{Link, REPAIR_BATCH_ROWS};
-use crate::node::Node;
+use crate::node::{newest_epoch, Node};
 
-/// Segments of dropped shelves given back per call: bounds the time one call takes.
-const SEGMENTS_PER_CALL: usize = 64;
+/// Cells of dropped shelves given back per call: bounds the time one call takes.
+const CELLS_PER_CALL: usize = 4_096;
 /// Time between looks at duplicates, one-way links, skews and bounds, nanoseconds.
 const UPKEEP_EVERY_NS: u64 = SECOND;
 /// Cluster time that moves this far against monotonic time was set, nanoseconds.
@@ -42,13 +40,13 @@ impl Node {
             .min(self.clock_base.wrapping_sub(base));
         if now >= self.expire_next_ns || set > CLOCK_SET_NS {
             self.clock_base = base;
-            self.expire();
+            self.expire(set > CLOCK_SET_NS);
         }
         if set > CLOCK_SET_NS {
             self.ask_all(); // not when a step is asked for: by the old clock answers are refused
         }
         if self.giving_back {
-            self.giving_back = self.cells.give_back(SEGMENTS_PER_CALL);
+            self.giving_back = self.cells.give_back(CELLS_PER_CALL);
         }
         if now >= self.upkeep_next_ns {
             self.upkeep_next_ns = now + UPKEEP_EVERY_NS;
@@ -80,23 +78,15 @@ impl Node {
     }
 
     /// Drops what no longer counts. spec: time-5
-    fn expire(&mut self) {
-        let smallest = self
-            .limiters
-            .iter()
-            .map(|l| l.epoch_ns)
-            .min()
-            .unwrap_or(SECOND);
-        self.expire_next_ns = self.now.mono_ns + smallest.clamp(EXPIRE_MIN_NS, EXPIRE_MAX_NS);
-        for i in 0..self.limiters.len() {
-            let Ok(limiter) = RuleIdx::try_from(i) else {
-                break;
-            };
-            let Some((oldest, newest)) = self.epochs(limiter) else {
-                continue;
-            };
-            self.stats.void_cells += self.cells.expire(limiter, oldest, newest);
+    fn expire(&mut self, clock_stepped: bool) {
+        let period_ns = self.shortest_epoch_ns.clamp(EXPIRE_MIN_NS, EXPIRE_MAX_NS);
+        self.expire_next_ns = self.now.mono_ns + period_ns;
+        if clock_stepped {
+            let newest =
+                |limiter| newest_epoch(&self.limiters[usize::from(limiter)], &self.t, self.now);
+            self.stats.void_cells += self.cells.drop_future(newest);
         }
+        self.cells.expire(self.now.cluster_ns);
         self.giving_back = true;
     }
 

@@ -6,7 +6,7 @@
 
 use gabion_wire::{Digest, Origin, Scope};
 
-use crate::cells::{Backoff, OriginSum};
+use crate::cells::{low_half, Backoff, OriginSum};
 use crate::limits::{MAX_REPAIRS, SECOND};
 use crate::link::Link;
 use crate::node::Node;
@@ -187,7 +187,7 @@ impl Node {
             self.mark_served(shelf, origin, 0, now);
         }
         if rows > 0 {
-            self.want_repair(at, shelf, origin, rows);
+            self.want_repair(at, shelf, origin, rows, low_half(hash));
         }
     }
 
@@ -208,11 +208,8 @@ impl Node {
         let Some(idx) = self.cells.origins.find(origin) else {
             return;
         };
-        self.cells.each_sum(idx, &mut |sum| {
-            if sum.refused == 0 {
-                sum.backoff = Backoff::default();
-            }
-        });
+        self.cells
+            .each_sum(idx, &mut |sum| sum.backoff = Backoff::default());
     }
 
     /// Rows we hold of an origin on a shelf.
@@ -245,17 +242,11 @@ impl Node {
         Some(&mut self.cells.sum_of(shelf, idx)?.backoff)
     }
 
-    /// Queues a repair unless the same digest is backed off. What was refused is not asked for
-    /// again soon: it would be refused again. spec: rep-9
-    fn want_repair(&mut self, at: usize, shelf: u32, origin: Origin, rows: u32) {
+    /// Queues a repair unless the same digest is backed off or its rows would not fit. spec: rep-9
+    fn want_repair(&mut self, at: usize, shelf: u32, origin: Origin, rows: u32, hash: u32) {
         let (now, base) = (self.now.mono_ns, self.t.repair_backoff_ns);
-        let refused = self
-            .cells
-            .origins
-            .find(origin)
-            .and_then(|o| self.cells.shelf(shelf)?.origin(o))
-            .is_some_and(|s| s.refused > 0);
-        let full = self.repairs.len() >= MAX_REPAIRS;
+        let less = rows < self.rows_of(shelf, origin);
+        let full = self.repairs.len() >= MAX_REPAIRS || self.cells.is_saturated(shelf);
         let Some(s) = self.cells.shelf(shelf) else {
             return;
         };
@@ -264,22 +255,17 @@ impl Node {
         let Some(backoff) = self.backoff(shelf, origin) else {
             return;
         };
-        if refused && backoff.next_ns == 0 {
-            backoff.next_ns = now + (base << MAX_DOUBLINGS);
-        }
-        if now < backoff.next_ns || full || queued {
+        // A peer that evicted rows differs for good, and has nothing new while its digest stands.
+        let futile = less && backoff.doublings == MAX_DOUBLINGS && backoff.hash == hash;
+        if now < backoff.next_ns || full || queued || futile {
             self.stats.repairs_backed_off += 1;
             return;
         }
-        let doublings = if refused {
-            MAX_DOUBLINGS
-        } else {
-            backoff.doublings
-        };
-        backoff.next_ns = now + (base << doublings);
+        backoff.hash = hash;
+        backoff.next_ns = now + (base << backoff.doublings);
         backoff.doublings = (backoff.doublings + 1).min(MAX_DOUBLINGS);
         let mut repair = Repair::new(at, limiter, epoch, origin, rows);
-        repair.less = rows < self.rows_of(shelf, origin);
+        repair.less = less;
         self.repairs.push(repair);
     }
 }

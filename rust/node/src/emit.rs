@@ -73,7 +73,7 @@ impl Node {
         let cell = self
             .cells
             .shelf_or_new(limiter, epoch)
-            .and_then(|shelf| Ok((shelf, self.cells.find_or_insert(shelf, key, None)?)));
+            .and_then(|shelf| Ok((shelf, self.cells.find_or_insert(shelf, key, None, count)?)));
         match cell {
             Ok((shelf, id)) => {
                 let cell = self.cells.cell(id);
@@ -172,7 +172,7 @@ impl Node {
             return false;
         };
         let members = self.members;
-        let here = u64::from(self.cells.cell(id).own) + self.cells.remote_total(id);
+        let here = self.cells.total(id);
         let most = share(spec, here, members);
         if most <= 1 || pending >= most {
             return pending >= most;
@@ -197,7 +197,7 @@ impl Node {
                 continue;
             };
             if let Some(other) = self.cells.find(at, key) {
-                used += u64::from(self.cells.cell(other).own) + self.cells.remote_total(other);
+                used += self.cells.total(other);
             }
         }
         if read == 0 {
@@ -251,7 +251,7 @@ impl Node {
             .and_then(|s| self.cells.shelf(s))
             .and_then(|s| self.limiters.get(usize::from(s.limiter)))
             .map_or(1, |l| u64::from(l.limit.max(1)));
-        let count = u64::from(self.cells.cell(id).own) + self.cells.remote_total(id);
+        let count = self.cells.total(id);
         count.saturating_mul(1_000_000) / limit
     }
 

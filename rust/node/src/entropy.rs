@@ -6,7 +6,7 @@
 use gabion_rule::RuleIdx;
 use gabion_wire::{Digest, DigestRequest, Origin, Scope, WholeDigest};
 
-use crate::cells::{low_half, Backoff};
+use crate::cells::low_half;
 use crate::limits::{MAX_JOBS_PER_LINK, MAX_REPAIRS};
 use crate::link::{Job, Link, REPAIR_BATCH_ROWS};
 use crate::node::Node;
@@ -26,9 +26,10 @@ const WHOLE_BYTES: usize = 3 + 1 + 1 + 8 + 7 + 5 + 8;
 const ANSWER_QUEUE: usize = 32;
 /// Answers one link owes at a time.
 const ANSWERS_MAX: usize = 32;
-/// Doublings of the wait of half a second: to 1 s, and to 128 s for what is refused. spec: dis-8
+/// Doublings of the wait of half a second. spec: dis-8
 const DOUBLINGS: u8 = 1;
-const DOUBLINGS_REFUSED: u8 = 8;
+/// Fruitless repairs in a row after which peers that hold fewer rows are no longer asked.
+const FRUITLESS_MAX: u8 = 16;
 
 /// Whole digests to be sent on one link.
 #[derive(Clone, Copy, Debug)]
@@ -40,7 +41,9 @@ pub(crate) struct WholeList {
 /// When a shelf is repaired as a whole again.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Waits {
-    backoff: Backoff,
+    next_ns: u64,
+    /// Repairs in a row that changed nothing.
+    fruitless: u8,
     /// What this member held at the last repair.
     held: (u32, u64),
 }
@@ -167,7 +170,7 @@ impl Node {
             }
         }
         if rows > 0 {
-            self.want_whole(at, shelf, name, held, rows.max(held.0));
+            self.want_whole(at, shelf, name, held, rows);
         }
     }
 
@@ -175,29 +178,24 @@ impl Node {
     fn want_whole(&mut self, at: usize, shelf: u32, name: (u16, u64), held: (u32, u64), rows: u32) {
         let now = self.now.mono_ns;
         let queued = self.repairs.iter().any(|r| r.is_of(name.0, name.1, ALL));
-        let refused = self.cells.any_refused(shelf);
+        let full = self.repairs.len() >= MAX_REPAIRS || self.cells.is_saturated(shelf);
         let wait = self.spread.waits.entry(name).or_default();
-        let full = self.repairs.len() >= MAX_REPAIRS;
-        if now < wait.backoff.next_ns || queued || full {
-            self.stats.repairs_backed_off += 1;
-            return;
-        }
-        let most = if refused {
-            DOUBLINGS_REFUSED
-        } else {
-            DOUBLINGS
-        };
-        let fruitless = wait.held == held;
-        wait.backoff.doublings = if fruitless {
-            (wait.backoff.doublings + 1).min(most)
+        let fruitless = if wait.held == held {
+            wait.fruitless.saturating_add(1)
         } else {
             0
         };
+        let futile = fruitless > FRUITLESS_MAX && rows < held.0;
+        if now < wait.next_ns || queued || full || futile {
+            self.stats.repairs_backed_off += 1;
+            return;
+        }
+        wait.fruitless = fruitless;
         wait.held = held;
         let base = self.t.repair_backoff_ns / 4;
-        wait.backoff.next_ns = now + (base << wait.backoff.doublings);
+        wait.next_ns = now + (base << fruitless.min(DOUBLINGS));
         self.repairs
-            .push(Repair::new(at, name.0, name.1, ALL, rows));
+            .push(Repair::new(at, name.0, name.1, ALL, rows.max(held.0)));
     }
 
     /// This member's whole sums for a request.

@@ -11,12 +11,8 @@ pub(crate) const MS: u64 = 1_000_000;
 /// One second in nanoseconds.
 pub(crate) const SECOND: u64 = 1_000 * MS;
 
-/// Records in one segment of the cell store (25 bytes each).
-pub(crate) const SEGMENT_CELLS: u32 = 256;
-/// Origin chunks in one segment (16 bytes each, two origins).
-pub(crate) const SEGMENT_CHUNKS: u32 = 256;
 /// Slots of a new index page.
-pub(crate) const PAGE_SLOTS_MIN: usize = 64;
+pub(crate) const PAGE_SLOTS_MIN: usize = 7;
 /// Slots at which an index page splits instead of growing.
 pub(crate) const PAGE_SLOTS_SPLIT: usize = 896;
 /// Deepest split of the index directory: 2^20 pages.
@@ -126,7 +122,8 @@ pub struct Tunables {
     pub max_cells: u32,
     /// Most pairs of per-origin counts held (16 bytes each).
     pub max_chunks: u32,
-    /// Share of `max_cells` that rows of one remote origin may create, parts per million.
+    /// Share of `max_cells` beyond which a remote origin's counts displace only lower ones from a
+    /// full store, parts per million.
     pub origin_share_ppm: u32,
     /// Most origins (node, incarnation) known at once.
     pub max_origins: u16,

@@ -34,6 +34,7 @@ pub struct Node {
     pub(crate) cluster: u32,
     pub(crate) keys: Option<KeyRing>,
     pub(crate) limiters: Vec<LimiterSpec>,
+    pub(crate) shortest_epoch_ns: u64,
     /// Which part of strict rules this member has. spec: pace-6
     pub(crate) place: Option<u32>,
     pub(crate) by_short: BTreeMap<u64, RuleIdx>,
@@ -126,33 +127,33 @@ fn name_limiters(limiters: &mut [LimiterSpec]) -> BTreeMap<u64, RuleIdx> {
     by_short
 }
 
+/// The furthest epoch of a limiter that is accepted at `now`. spec: time-5
+pub(crate) fn newest_epoch(spec: &LimiterSpec, t: &Tunables, now: Now) -> u64 {
+    let ahead = t.max_skew_ns.div_ceil(spec.epoch_ns).min(FUTURE_EPOCHS_MAX);
+    (now.cluster_ns / spec.epoch_ns).saturating_add(ahead)
+}
+
 impl Node {
     /// A node without peers. Limiters beyond [`MAX_LIMITERS`] are ignored, and so is one with the
     /// wire name of an earlier one; an epoch length of 0 is taken as 1 ns, a node id of 0 as 1.
     pub fn new(config: Config, now_ns: u64) -> Self {
-        let Config {
-            node,
-            incarnation,
-            session,
-            cluster,
-            keys,
-            mut limiters,
-            tunables,
-        } = config;
+        let (incarnation, session) = (config.incarnation, config.session);
+        let (mut limiters, tunables) = (config.limiters, config.tunables);
         limiters.truncate(MAX_LIMITERS);
         let by_short = name_limiters(&mut limiters);
         let smallest = limiters.iter().map(|l| l.epoch_ns).min().unwrap_or(SECOND);
         Node {
             me: Origin {
-                node: node.max(1),
+                node: config.node.max(1),
                 incarnation,
             },
             session,
-            cluster,
-            keys,
+            cluster: config.cluster,
+            keys: config.keys,
             by_short,
+            shortest_epoch_ns: smallest,
             place: None,
-            cells: Cells::new(&tunables),
+            cells: Cells::new(&tunables, &limiters),
             log: DirtyLog::new(tunables.dirty_log_entries),
             emit: Emitter::new(),
             marks: Marks::default(),
@@ -225,6 +226,11 @@ impl Node {
             Input::Peers(set) => self.on_peers(set),
             Input::Leave => self.leave(),
             Input::Tick => self.on_time(),
+        }
+        let evicted = self.cells.take_evicted();
+        if evicted > 0 {
+            self.stats.refused_full += evicted;
+            self.note(crate::api::Note::CellsFull);
         }
         self.stats.cells = u64::from(self.cells.len());
         self.stats.cells_max = self.stats.cells_max.max(self.stats.cells);
@@ -337,6 +343,15 @@ impl Node {
     pub(crate) fn tell(&mut self, id: u32) {
         if !self.cells.cell(id).has(crate::cells::TOLD) {
             self.cells.set_flag(id, crate::cells::TOLD);
+            // Evicted cells leave their ids behind, and reuse would queue those again.
+            let cells = self.t.max_cells as usize;
+            if self.told.len() == self.told.capacity() && self.told.len() >= cells {
+                let mut ids = Vec::from(std::mem::take(&mut self.told));
+                ids.sort_unstable();
+                ids.dedup();
+                ids.reserve_exact(cells / 4);
+                self.told = ids.into();
+            }
             self.told.push_back(id);
         }
     }
@@ -363,12 +378,10 @@ impl Node {
         let spec = self.limiters.get(usize::from(limiter))?;
         let now = self.now.cluster_ns / spec.epoch_ns;
         let back = u64::from(spec.live_epochs) - 1 + GRACE_EPOCHS;
-        let ahead = self
-            .t
-            .max_skew_ns
-            .div_ceil(spec.epoch_ns)
-            .min(FUTURE_EPOCHS_MAX);
-        Some((now.saturating_sub(back), now.saturating_add(ahead)))
+        Some((
+            now.saturating_sub(back),
+            newest_epoch(spec, &self.t, self.now),
+        ))
     }
 
     /// Does a shelf live long enough to be worth a digest? spec: rep-6

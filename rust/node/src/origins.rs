@@ -18,8 +18,6 @@ pub(crate) struct Origins {
     names: Vec<Option<Origin>>,
     /// Shelves that hold counts of it; a free slot is reused only at 0.
     shelves: Vec<u32>,
-    /// Cells it created, against its share.
-    created: Vec<u32>,
     free: Vec<OriginIdx>,
     max: u16,
 }
@@ -30,7 +28,6 @@ impl Origins {
             by_name: BTreeMap::new(),
             names: Vec::new(),
             shelves: Vec::new(),
-            created: Vec::new(),
             free: Vec::new(),
             max: max.min(NO_ORIGIN - 1),
         }
@@ -57,13 +54,11 @@ impl Origins {
             None if self.names.len() < usize::from(self.max) => {
                 self.names.push(None);
                 self.shelves.push(0);
-                self.created.push(0);
                 u16::try_from(self.names.len() - 1).ok()?
             }
             None => return None,
         };
         self.names[usize::from(idx)] = Some(name);
-        self.created[usize::from(idx)] = 0;
         self.by_name.insert(name, idx);
         Some(idx)
     }
@@ -86,18 +81,9 @@ impl Origins {
         self.shelves[usize::from(idx)] += 1;
     }
 
-    pub(crate) fn release(&mut self, idx: OriginIdx, created: u32) {
+    pub(crate) fn release(&mut self, idx: OriginIdx) {
         let i = usize::from(idx);
         self.shelves[i] = self.shelves[i].saturating_sub(1);
-        self.created[i] = self.created[i].saturating_sub(created);
-    }
-
-    pub(crate) fn created(&self, idx: OriginIdx) -> u32 {
-        self.created[usize::from(idx)]
-    }
-
-    pub(crate) fn count_created(&mut self, idx: OriginIdx) {
-        self.created[usize::from(idx)] += 1;
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -125,7 +111,7 @@ mod tests {
         o.hold(a);
         o.hold(b);
         assert_eq!(o.intern(name(3)), None);
-        o.release(b, 0);
+        o.release(b);
         let c = o.intern(name(3)).unwrap();
         assert_eq!((c, o.name(a), o.name(c)), (b, Some(name(1)), Some(name(3))));
         assert_eq!(o.find(name(2)), None);

@@ -244,7 +244,7 @@ impl Node {
         for row in rows.rows {
             let raised = self
                 .cells
-                .find_or_insert(shelf, row.key, Some(idx))
+                .find_or_insert(shelf, row.key, Some(idx), row.count)
                 .and_then(|id| Ok((id, self.cells.raise_remote(shelf, id, idx, row.count)?)));
             match raised {
                 Ok((_, 0)) => {}
@@ -255,12 +255,7 @@ impl Node {
                     self.requeue(shelf, id);
                     relays.iter().for_each(|to| self.relay(*to, id, idx));
                 }
-                Err(why) => {
-                    if let Some(sum) = self.cells.sum_of(shelf, idx) {
-                        sum.refused = sum.refused.saturating_add(1);
-                    }
-                    self.refused(why, Some(origin));
-                }
+                Err(why) => self.refused(why, Some(origin)),
             }
         }
         // What is caught up with was not under way. spec: bnd-5
@@ -285,7 +280,7 @@ impl Node {
     /// the table evicted the row): they are ours and are published as ours. spec: rep-11
     fn on_own_echo(&mut self, shelf: u32, rows: &Rows<'_>) {
         for row in rows.rows {
-            match self.cells.find_or_insert(shelf, row.key, None) {
+            match self.cells.find_or_insert(shelf, row.key, None, row.count) {
                 Ok(id) => {
                     if self.cells.raise_own(id, row.count) {
                         self.stats.rows_raised += 1;
@@ -337,12 +332,7 @@ impl Node {
         if now < self.clock.settled_ns() + 10_000 * MS {
             return;
         }
-        let epoch = self
-            .limiters
-            .iter()
-            .map(|l| l.epoch_ns)
-            .min()
-            .unwrap_or(u64::MAX);
+        let epoch = self.shortest_epoch_ns;
         let nodes: Vec<u64> = self
             .each_link()
             .filter(|l| l.up)

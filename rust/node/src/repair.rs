@@ -374,8 +374,11 @@ impl Node {
             job.differ = Some(parts);
         }
         loop {
-            if let Some(id) = job.ids.pop() {
-                return Some((shelf, id, origin));
+            while let Some(id) = job.ids.pop() {
+                // An evicted cell's id may belong to another rule or epoch by now.
+                if self.cells.shelf_of(id) == Some(shelf) {
+                    return Some((shelf, id, origin));
+                }
             }
             let part = job.differ.as_mut()?.pop()?;
             job.ids = self

@@ -39,7 +39,7 @@ const SECTIONS_MAX: usize = 60;
 /// Digests in one list frame.
 const LIST_DIGESTS: usize = 20;
 /// Limits in one list frame.
-const LIST_LIMITS: usize = 8;
+const LIST_LIMITS: usize = 56;
 
 /// A liveness part rides on other frames in the last quarter of its time.
 const BEAT_EARLY_PART: u64 = 4;

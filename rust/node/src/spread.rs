@@ -477,11 +477,14 @@ impl Node {
         let creator = counts.first().map(|(origin, _)| *origin);
         let creator = if own > 0 { None } else { creator };
         let all = counts.clone();
-        let id = match self.cells.find_or_insert(shelf, key, creator) {
+        let total = all
+            .iter()
+            .fold(own, |sum, (_, count)| sum.saturating_add(*count));
+        let id = match self.cells.find_or_insert(shelf, key, creator, total) {
             Ok(id) => id,
             Err(why) => {
                 counts.clear();
-                return self.refused_all(shelf, why, &all);
+                return self.refused_all(why, &all);
             }
         };
         // A peer kept counts of this very incarnation: they are ours. spec: rep-11
@@ -495,7 +498,7 @@ impl Node {
                 .filter(|(origin, _)| self.cells.count_of(id, *origin) == 0)
                 .copied()
                 .collect();
-            self.refused_all(shelf, why, &refused);
+            self.refused_all(why, &refused);
         }
         if counts.is_empty() {
             return;
@@ -510,11 +513,8 @@ impl Node {
         }
     }
 
-    fn refused_all(&mut self, shelf: u32, why: Refused, counts: &[(OriginIdx, u32)]) {
+    fn refused_all(&mut self, why: Refused, counts: &[(OriginIdx, u32)]) {
         for (origin, _) in counts {
-            if let Some(sum) = self.cells.sum_of(shelf, *origin) {
-                sum.refused = sum.refused.saturating_add(1);
-            }
             let name = self.cells.origins.name(*origin);
             self.refused(why, name);
         }

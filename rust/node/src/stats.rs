@@ -120,7 +120,7 @@ node_stats! {
     drop_own,
     /// Cells dropped because a backward clock step put them in the future.
     void_cells,
-    /// Counts refused because the cell store is full.
+    /// Counts refused or evicted because the cell store is full.
     refused_full,
     /// Counts refused because their origin used its share.
     refused_origin_share,

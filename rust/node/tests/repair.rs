@@ -217,43 +217,6 @@ fn a_member_that_is_cut_off_itself_keeps_nobody_from_relaying() {
 }
 
 #[test]
-fn a_full_store_refuses_by_name_and_does_not_ask_again_and_again() {
-    let mut net = Net::mesh(5, 2, &[hour()]);
-    let mut small = config(3, 3, &[hour()]);
-    small.tunables.max_cells = 500;
-    net.add(small);
-    net.introduce();
-    net.run(SECOND);
-    load(&mut net, 0, 0..1_000, 60);
-    load(&mut net, 1, 2_000..2_100, 60);
-    net.run(SECOND);
-    let s = net.members[2].node.stats().clone();
-    assert_eq!(
-        s.cells, 350,
-        "half of all cells for one flooding origin: {s:?}"
-    );
-    assert_eq!(s.refused_origin_share, 750);
-    let e = net.epoch(&hour());
-    assert!(
-        (2_000..2_100).all(|k| net.total(2, 0, key(k), e) == 60),
-        "others have room"
-    );
-    assert!(net.members[2]
-        .notes
-        .contains(&Note::OriginShareFull { node: 1 }));
-    load(&mut net, 2, 5_000..6_000, 1);
-    assert_eq!(net.members[2].node.stats().cells_max, 500);
-    assert!(net.members[2].node.stats().refused_full >= 850);
-    net.run(3_000 * SECOND);
-    let s = net.members[2].node.stats();
-    assert!(
-        s.repairs_started <= 3_000 / 128 + 2,
-        "{} repairs in 50 minutes",
-        s.repairs_started
-    );
-}
-
-#[test]
 fn memory_comes_back_when_epochs_end() {
     let second = LimiterSpec {
         epoch_ns: SECOND,

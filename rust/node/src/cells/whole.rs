@@ -137,12 +137,6 @@ impl Cells {
         }
         ids
     }
-
-    /// Were rows of any origin refused on a shelf?
-    pub(crate) fn any_refused(&self, shelf: u32) -> bool {
-        let held = self.shelf(shelf);
-        held.is_some_and(|s| s.origins.iter().any(|o| o.refused > 0))
-    }
 }
 
 #[cfg(test)]
@@ -151,6 +145,15 @@ mod tests {
     use super::*;
     use crate::limits::Tunables;
     use gabion_rule::Key;
+
+    const LIMITER: crate::LimiterSpec = crate::LimiterSpec {
+        short: 1,
+        digest: 1,
+        epoch_ns: 1,
+        live_epochs: 1,
+        limit: 100,
+        error_budget_ppm: 0,
+    };
 
     fn name(n: u64) -> Origin {
         Origin {
@@ -162,7 +165,7 @@ mod tests {
     #[test]
     fn many_counts_at_once_are_what_they_are_one_by_one() {
         let t = Tunables::default();
-        let (mut many, mut each) = (Cells::new(&t), Cells::new(&t));
+        let (mut many, mut each) = (Cells::new(&t, &[LIMITER]), Cells::new(&t, &[LIMITER]));
         for cells in [&mut many, &mut each] {
             (1..60).for_each(|n| assert!(cells.origins.intern(name(n)).is_some()));
             cells.shelf_or_new(0, 1).unwrap();
@@ -179,8 +182,8 @@ mod tests {
                 .collect();
             counts.sort_unstable();
             counts.dedup_by_key(|c| c.0);
-            let a = many.find_or_insert(0, key, Some(0)).unwrap();
-            let b = each.find_or_insert(0, key, Some(0)).unwrap();
+            let a = many.find_or_insert(0, key, Some(0), 1).unwrap();
+            let b = each.find_or_insert(0, key, Some(0), 1).unwrap();
             let mut rose = Vec::new();
             for (origin, count) in &counts {
                 let rise = each.raise_remote(0, b, *origin, *count).unwrap();
@@ -206,13 +209,57 @@ mod tests {
     }
 
     #[test]
+    fn digests_and_indexes_stay_consistent_under_eviction() {
+        let t = Tunables {
+            max_cells: 2_000,
+            max_chunks: 2_100,
+            ..Tunables::default()
+        };
+        let mut cells = Cells::new(&t, &[LIMITER; 3]);
+        (1..9).for_each(|n| assert!(cells.origins.intern(name(n)).is_some()));
+        let mut x = 5u64;
+        let mut draw = |n: u64| {
+            x = x.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (x >> 33) % n
+        };
+        for step in 0..30_000 {
+            let shelf = cells.shelf_or_new((step / 10_000) as u16, draw(2)).unwrap();
+            let hash = draw(1_500).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+            let count = draw(90) as u32 + 1;
+            if let Ok(id) = cells.find_or_insert(shelf, Key::new(hash >> 16, hash), None, count) {
+                cells.raise_own(id, count);
+                cells.publish(shelf, id, step);
+                let _ = cells.raise_remote(shelf, id, draw(8) as u16, count);
+            }
+        }
+        assert!(cells.take_evicted() > 5_000);
+        let (me, mut found) = (name(99), 0);
+        for shelf in 0..6 {
+            assert_eq!(
+                cells.whole_sums(shelf, me, 0, 0, 1),
+                [cells.whole_of(shelf, me).1]
+            );
+            for id in cells.whole_ids(shelf, 0, 0) {
+                assert_eq!(cells.find(shelf, cells.cell(id).key()), Some(id));
+                found += 1;
+            }
+        }
+        assert_eq!(found, cells.len());
+        cells.expire(u64::MAX);
+        assert!(!cells.give_back(usize::MAX));
+        assert!(cells.bytes() < 1_000, "{} bytes leaked", cells.bytes());
+    }
+
+    #[test]
     fn a_count_under_another_origin_changes_the_whole_digest() {
         let t = Tunables::default();
         let whole = |origin: u64| {
-            let mut cells = Cells::new(&t);
+            let mut cells = Cells::new(&t, &[LIMITER]);
             let idx = cells.origins.intern(name(origin)).unwrap();
             let shelf = cells.shelf_or_new(0, 1).unwrap();
-            let id = cells.find_or_insert(shelf, Key::new(1, 2), None).unwrap();
+            let id = cells
+                .find_or_insert(shelf, Key::new(1, 2), None, 1)
+                .unwrap();
             cells.raise_many(shelf, id, &mut vec![(idx, 4)]).unwrap();
             cells.whole_of(shelf, name(9))
         };

@@ -222,7 +222,8 @@ impl Net {
                     total,
                 } => {
                     let old = m.totals.insert((limiter, key, epoch), total).unwrap_or(0);
-                    assert!(total >= old, "a remote total fell");
+                    let evicts = m.node.stats().refused_full > 0;
+                    assert!(total >= old || evicts, "a remote total fell");
                 }
                 Effect::ClockOffset { offset_ns, step } => {
                     m.offset_ns = offset_ns;

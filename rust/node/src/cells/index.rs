@@ -36,6 +36,25 @@ impl Page {
         self.slots[at] = id;
         self.used += 1;
     }
+
+    fn resize(&mut self, slots: usize, key_of: &impl Fn(u32) -> Key) {
+        let old = std::mem::replace(self, Page::new(self.depth, slots));
+        for id in old.slots.iter().copied().filter(|id| *id != EMPTY) {
+            self.put(key_of(id), id);
+        }
+    }
+}
+
+/// The pages of a dropped index, whose cells have yet to be freed.
+#[derive(Debug)]
+pub(crate) struct Remains(Vec<Page>);
+
+impl Remains {
+    /// Takes the ids of one page.
+    pub(crate) fn pop_page(&mut self) -> Option<impl Iterator<Item = u32>> {
+        let slots = self.0.pop()?.slots.into_vec();
+        Some(slots.into_iter().filter(|id| *id != EMPTY))
+    }
 }
 
 #[derive(Debug)]
@@ -102,18 +121,46 @@ impl Index {
                 return;
             }
             if slots < PAGE_SLOTS_SPLIT || !self.split(at, key_of) {
-                self.grow(at, key_of);
+                self.pages[at].resize(bigger(slots), key_of);
             }
         }
     }
 
-    fn grow(&mut self, at: usize, key_of: &impl Fn(u32) -> Key) {
-        let old = &self.pages[at];
-        let mut page = Page::new(old.depth, bigger(old.slots.len()));
-        for id in old.slots.iter().copied().filter(|id| *id != EMPTY) {
-            page.put(key_of(id), id);
+    /// Removes a key. A page that falls below a third full is halved.
+    pub(crate) fn remove(&mut self, key: Key, key_of: &impl Fn(u32) -> Key) {
+        let page = &mut self.pages[self.directory[prefix(key, self.depth)] as usize];
+        let slots = page.slots.len();
+        let mut at = home(key, slots);
+        // Linear probing: the rest of the run is inserted again, which closes the gap.
+        while page.slots[at] != EMPTY {
+            let id = std::mem::replace(&mut page.slots[at], EMPTY);
+            page.used -= 1;
+            let other = key_of(id);
+            if other != key {
+                page.put(other, id);
+            }
+            at = (at + 1) % slots;
         }
-        self.pages[at] = page;
+        if slots >= 2 * PAGE_SLOTS_MIN && page.used as usize * 3 < slots {
+            page.resize(slots / 2, key_of);
+        }
+    }
+
+    /// Every id once, starting at a position that `seed` selects.
+    pub(crate) fn ids_from(&self, seed: u64) -> impl Iterator<Item = u32> + '_ {
+        let mixed = (seed ^ seed >> 31).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let start = Key::new(mixed >> 16, seed);
+        let first = self.directory[prefix(start, self.depth)] as usize;
+        let pages = self.pages[first..].iter().chain(&self.pages[..first]);
+        let slots = pages.flat_map(move |page| {
+            let (before, after) = page.slots.split_at(home(start, page.slots.len()));
+            after.iter().chain(before)
+        });
+        slots.copied().filter(|id| *id != EMPTY)
+    }
+
+    pub(crate) fn into_remains(self) -> Remains {
+        Remains(self.pages)
     }
 
     /// Splits a page by its next bit; false (nothing changed) when that would not help.
@@ -140,12 +187,7 @@ impl Index {
         for id in ids() {
             let side = if one(id) { &mut high } else { &mut low };
             while (side.used as usize + 1) * 5 > side.slots.len() * 4 {
-                let mut wide = Page::new(depth + 1, bigger(side.slots.len()));
-                side.slots
-                    .iter()
-                    .filter(|i| **i != EMPTY)
-                    .for_each(|i| wide.put(key_of(*i), *i));
-                *side = wide;
+                side.resize(bigger(side.slots.len()), key_of);
             }
             side.put(key_of(id), id);
         }

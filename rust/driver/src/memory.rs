@@ -1,0 +1,58 @@
+//! Sizes replication from the counter table, and states a member's total memory. spec: rep-14
+
+use gabion_node::Tunables;
+use gabion_table::SubSpec;
+
+/// Table bytes per cell: about two cells for each row of a full table.
+const TABLE_BYTES_PER_CELL: u64 = 40;
+/// The same with sliding windows, where a key needs a cell for each bucket that it was hit in.
+const SLIDING_TABLE_BYTES_PER_CELL: u64 = 16;
+const MIN_CELLS: u64 = 4_096;
+const MAX_CELLS: u64 = 1 << 28;
+/// Per entry of the pump's ordered maps, with half-empty tree nodes.
+const PUMP_ENTRY_BYTES: u64 = 96;
+/// Per rule in the pump and the driver: plans, names and the bounds of three snapshots.
+const RULE_BYTES: u64 = 1_024;
+/// The gossip thread's stack, runtime and batch buffers.
+const THREAD_BYTES: u64 = 4 << 20;
+
+/// The number of replication cells that suits a table of `table_bytes` with these rules.
+pub fn default_max_cells(table_bytes: u64, rules: &[SubSpec]) -> u32 {
+    let per_cell = match rules.iter().any(|rule| rule.plan.live_epochs() > 2) {
+        true => SLIDING_TABLE_BYTES_PER_CELL,
+        false => TABLE_BYTES_PER_CELL,
+    };
+    u32::try_from((table_bytes / per_cell).clamp(MIN_CELLS, MAX_CELLS)).unwrap_or(u32::MAX)
+}
+
+/// Sets every capacity in `tunables` for a table. `max_cells` is the operator's own budget, if any.
+/// With several tables, pass their total size and all their rules.
+pub fn size_tunables(
+    tunables: &mut Tunables,
+    table_bytes: u64,
+    rules: &[SubSpec],
+    max_cells: Option<u32>,
+) {
+    let cells = max_cells.unwrap_or_else(|| default_max_cells(table_bytes, rules));
+    tunables.set_cell_budget(cells, rules.iter().map(|rule| rule.plan.live_epochs()));
+}
+
+/// The most memory, in bytes, that the table and its replication hold together.
+pub fn memory_bound(table_bytes: u64, rules: &[SubSpec], tunables: &Tunables) -> u64 {
+    let pump = size_pump(gabion_pump::Tunables::default(), tunables);
+    // The pump keeps 8 bytes for each table row, and a row takes at least 64.
+    let beside = table_bytes / 8
+        + PUMP_ENTRY_BYTES * (pump.bases_max + pump.early_max) as u64
+        + RULE_BYTES * rules.len() as u64
+        + THREAD_BYTES
+        + tunables.memory_bound(rules.len());
+    table_bytes.saturating_add(beside)
+}
+
+/// Lowers the pump's capacities to suit the node's cell budget.
+pub(crate) fn size_pump(mut pump: gabion_pump::Tunables, node: &Tunables) -> gabion_pump::Tunables {
+    let cells = node.max_cells as usize;
+    pump.bases_max = pump.bases_max.min(cells);
+    pump.early_max = pump.early_max.min(cells / 2);
+    pump
+}

@@ -1,0 +1,155 @@
+//! Makes room in a full store. spec: rep-2, rep-13
+//!
+//! Epochs that no longer count go first. After that the largest rule gives up one of its lowest
+//! counts, which shares the pools max-min fairly between rules.
+
+use super::usage::Usage;
+use super::{Cells, Refused, Shelf, CHAIN_END, CHAIN_MASK};
+use crate::origins::OriginIdx;
+
+/// Cells compared to choose one victim.
+const SAMPLE_CELLS: usize = 16;
+/// Cells visited at most to fill that sample.
+const SEARCH_CELLS: usize = 2_048;
+
+/// One of the two pools that rules share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Resource {
+    Cell,
+    Chunk,
+}
+
+/// A count that needs a record.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Claim {
+    pub(super) shelf: u32,
+    /// The cell that the count belongs to, if it exists; it is never the victim.
+    pub(super) cell: Option<u32>,
+    /// `None` for this member's own count.
+    pub(super) origin: Option<OriginIdx>,
+    pub(super) count: u32,
+}
+
+impl Shelf {
+    fn records(&self, resource: Resource) -> u32 {
+        match resource {
+            Resource::Cell => self.cell_count,
+            Resource::Chunk => self.chunk_count,
+        }
+    }
+}
+
+impl Cells {
+    /// Whether repairing a shelf is pointless: it has dropped counts and would drop them again.
+    pub(crate) fn is_saturated(&self, shelf: u32) -> bool {
+        self.shelf(shelf).is_some_and(|s| {
+            let cells = self.cells.has_headroom() || self.cell_usage.is_small(s.limiter);
+            let chunks = self.chunks.has_headroom() || self.chunk_usage.is_small(s.limiter);
+            s.lossy && !(cells && chunks)
+        })
+    }
+
+    /// Live cells evicted since the last call.
+    pub(crate) fn take_evicted(&mut self) -> u64 {
+        std::mem::take(&mut self.evicted)
+    }
+
+    /// Ensures that the pool of `resource` has a free record.
+    pub(super) fn make_room(&mut self, resource: Resource, claim: Claim) -> Result<(), Refused> {
+        while self.is_full(resource) {
+            if !self.dying.is_empty() {
+                self.give_back(1);
+            } else if !self.drop_ended_shelf(Some(claim.shelf)) {
+                let victim = self.choose_victim(resource, claim);
+                if let (Err(_), Some(shelf)) = (victim, self.shelf_mut(claim.shelf)) {
+                    shelf.lossy = true;
+                }
+                self.evict(victim?);
+            }
+        }
+        Ok(())
+    }
+
+    fn is_full(&self, resource: Resource) -> bool {
+        match resource {
+            Resource::Cell => self.cells.is_full(),
+            Resource::Chunk => self.chunks.is_full(),
+        }
+    }
+
+    fn usage(&self, resource: Resource) -> &Usage {
+        match resource {
+            Resource::Cell => &self.cell_usage,
+            Resource::Chunk => &self.chunk_usage,
+        }
+    }
+
+    fn choose_victim(&mut self, resource: Resource, claim: Claim) -> Result<u32, Refused> {
+        self.hand = self.hand.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let shelf = self.shelf(claim.shelf).ok_or(Refused::Shelves)?;
+        let donor = self.usage(resource).donor_for(shelf.limiter);
+        let victim = self.lowest_of(donor, resource, claim.cell);
+        let victim = victim.ok_or(Refused::Full)?;
+        let total = u64::from(claim.count) + claim.cell.map_or(0, |id| self.total(id));
+        let limit = self.limiters[usize::from(shelf.limiter)].limit;
+        if donor != shelf.limiter || 2 * total >= u64::from(limit) {
+            return Ok(victim);
+        }
+        let held = claim.origin.and_then(|origin| shelf.origin(origin));
+        let floods = held.is_some_and(|sum| sum.rows >= self.share);
+        match total.cmp(&self.total(victim)) {
+            std::cmp::Ordering::Less => Err(Refused::Full),
+            std::cmp::Ordering::Equal if floods => Err(Refused::OriginShare),
+            _ => Ok(victim),
+        }
+    }
+
+    /// The least valuable of a sample of a rule's cells that hold `resource`.
+    fn lowest_of(&self, rule: u16, resource: Resource, spare: Option<u32>) -> Option<u32> {
+        let mut skip = ((self.hand >> 32) * u64::from(self.usage(resource).of(rule))) >> 32;
+        let epochs = self.by_epoch.range((rule, 0)..=(rule, u64::MAX));
+        let shelf = epochs.filter_map(|(_, at)| self.shelf(*at)).find(|shelf| {
+            let rest = skip.checked_sub(u64::from(shelf.records(resource)));
+            skip = rest.unwrap_or(0);
+            rest.is_none()
+        })?;
+        let holds =
+            |id: u32| resource == Resource::Cell || self.cell(id).chain & CHAIN_MASK != CHAIN_END;
+        let ids = shelf.index.ids_from(self.hand).take(SEARCH_CELLS);
+        let sample = ids.filter(|id| Some(*id) != spare && holds(*id));
+        // Among equals, queued cells stay, then own counts, which the table would offer again.
+        sample.take(SAMPLE_CELLS).min_by_key(|id| {
+            let cell = self.cell(*id);
+            (self.total(*id), cell.has(!CHAIN_MASK), cell.own > 0)
+        })
+    }
+
+    /// Removes a cell from its shelf, from the shelf's digests and from the pools.
+    fn evict(&mut self, id: u32) {
+        let cell = self.cell(id);
+        let key = cell.key();
+        let mut counts = Vec::new();
+        self.counts_of(id, &mut counts);
+        let Some(Some(shelf)) = self.shelves.get_mut(cell.shelf as usize) else {
+            return;
+        };
+        shelf.lossy = true;
+        shelf.own_sum = super::move_sum(shelf.own_sum, key, cell.emitted, 0);
+        shelf.own_rows -= u32::from(cell.emitted > 0);
+        for &(origin, count) in &counts {
+            if let Some(sum) = shelf.origin_mut(origin) {
+                sum.sum = super::move_sum(sum.sum, key, count, 0);
+                sum.rows -= 1;
+            }
+        }
+        let cells = &self.cells;
+        shelf.index.remove(key, &|id| cells.get(id).key());
+        let chunks = super::free_cell(&mut self.cells, &mut self.chunks, id);
+        shelf.cell_count -= 1;
+        shelf.chunk_count -= chunks;
+        self.cell_usage.subtract(shelf.limiter, 1);
+        self.chunk_usage.subtract(shelf.limiter, chunks);
+        self.count -= 1;
+        self.evicted += 1;
+    }
+}

@@ -1,0 +1,89 @@
+//! Drops shelves whose epoch is over and frees their records in bounded slices. spec: time-5
+//!
+//! Shelves are queued by deadline, so the cost follows the shelves that expire and not the rules.
+
+use super::Cells;
+use crate::limits::GRACE_EPOCHS;
+
+impl Cells {
+    /// The cluster times at which an epoch stops counting and at which its grace period ends.
+    pub(super) fn deadlines_ns(&self, limiter: u16, epoch: u64) -> (u64, u64) {
+        let spec = &self.limiters[usize::from(limiter)];
+        let start_of = |later: u64| epoch.saturating_add(later).saturating_mul(spec.epoch_ns);
+        let live = u64::from(spec.live_epochs);
+        (start_of(live), start_of(live + GRACE_EPOCHS))
+    }
+
+    /// Drops the shelves whose grace period is over at `cluster_ns`.
+    pub(crate) fn expire(&mut self, cluster_ns: u64) {
+        while let Some(&(_, at)) = self.live.first().filter(|due| due.0 <= cluster_ns) {
+            self.live.pop_first();
+            if let Some(shelf) = self.shelf(at) {
+                let (_, drop_ns) = self.deadlines_ns(shelf.limiter, shelf.epoch);
+                self.ended.insert((drop_ns, at));
+            }
+        }
+        while let Some(&(_, at)) = self.ended.first().filter(|due| due.0 <= cluster_ns) {
+            self.drop_shelf(at);
+        }
+    }
+
+    /// After a clock step: drops the shelves beyond each limiter's `newest` epoch, and returns how
+    /// many cells they held. The others count as live until the next [`Cells::expire`].
+    pub(crate) fn drop_future(&mut self, newest: impl Fn(u16) -> u64) -> u64 {
+        let before = self.count;
+        self.ended.clear();
+        for ((limiter, epoch), at) in self.by_epoch.clone() {
+            self.live.insert((self.deadlines_ns(limiter, epoch).0, at));
+            if epoch > newest(limiter) {
+                self.drop_shelf(at);
+            }
+        }
+        u64::from(before - self.count)
+    }
+
+    /// Cuts short the grace period of one shelf other than `spare`; false when there is none.
+    pub(super) fn drop_ended_shelf(&mut self, spare: Option<u32>) -> bool {
+        let mut ended = self.ended.iter().map(|(_, at)| *at);
+        let Some(at) = ended.find(|at| Some(*at) != spare) else {
+            return false;
+        };
+        self.drop_shelf(at);
+        true
+    }
+
+    fn drop_shelf(&mut self, at: u32) {
+        let Some(shelf) = self.shelves[at as usize].take() else {
+            return;
+        };
+        let (end_ns, drop_ns) = self.deadlines_ns(shelf.limiter, shelf.epoch);
+        self.live.remove(&(end_ns, at));
+        self.ended.remove(&(drop_ns, at));
+        self.by_epoch.remove(&(shelf.limiter, shelf.epoch));
+        for sum in &shelf.origins {
+            self.origins.release(sum.origin);
+        }
+        self.sums_left += shelf.origins.len() as u64;
+        self.count -= shelf.cell_count;
+        self.cell_usage.subtract(shelf.limiter, shelf.cell_count);
+        self.chunk_usage.subtract(shelf.limiter, shelf.chunk_count);
+        self.dying.push_back((at, shelf.index.into_remains()));
+    }
+
+    /// Frees about `cells` cells of dropped shelves; true when more are left.
+    pub(crate) fn give_back(&mut self, mut cells: usize) -> bool {
+        while let (true, Some((at, remains))) = (cells > 0, self.dying.front_mut()) {
+            cells -= 1;
+            let Some(ids) = remains.pop_page() else {
+                self.free_shelves.push(*at);
+                self.dying.pop_front();
+                continue;
+            };
+            for id in ids {
+                super::free_cell(&mut self.cells, &mut self.chunks, id);
+                cells = cells.saturating_sub(1);
+            }
+        }
+        !self.dying.is_empty()
+    }
+}

@@ -1,0 +1,123 @@
+//! A bounded slab of fixed-size records.
+//!
+//! Records live in pages, so ids stay valid while the slab grows and there is no reallocation
+//! spike. The lowest free id is used first, and an empty page returns to the allocator.
+
+use std::collections::BTreeSet;
+
+/// Records per page: one for each bit of the occupancy mask.
+const PAGE_RECORDS: u32 = u128::BITS;
+
+#[derive(Debug)]
+struct Page<T> {
+    occupied: u128,
+    records: [T; PAGE_RECORDS as usize],
+}
+
+#[derive(Debug)]
+pub(super) struct Pool<T> {
+    pages: Vec<Option<Box<Page<T>>>>,
+    /// Pages with a free slot, allocated or not.
+    open: BTreeSet<u32>,
+    len: u32,
+    capacity: u32,
+}
+
+impl<T: Copy + Default> Pool<T> {
+    pub(super) fn new(capacity: u32) -> Self {
+        Pool {
+            pages: Vec::new(),
+            open: BTreeSet::new(),
+            len: 0,
+            capacity,
+        }
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.len >= self.capacity
+    }
+
+    /// Whether at least an eighth of the capacity is free.
+    pub(super) fn has_headroom(&self) -> bool {
+        self.capacity - self.len > self.capacity / 8
+    }
+
+    /// Stores a record under an id below the capacity; `None` when the pool is full.
+    pub(super) fn insert(&mut self, record: T) -> Option<u32> {
+        if self.is_full() {
+            return None;
+        }
+        if self.open.is_empty() {
+            self.open.insert(u32::try_from(self.pages.len()).ok()?);
+            self.pages.push(None);
+        }
+        let number = *self.open.first()?;
+        let page = self.pages[number as usize].get_or_insert_with(|| {
+            Box::new(Page {
+                occupied: 0,
+                records: [T::default(); PAGE_RECORDS as usize],
+            })
+        });
+        let slot = page.occupied.trailing_ones();
+        page.occupied |= 1 << slot;
+        page.records[slot as usize] = record;
+        if page.occupied == u128::MAX {
+            self.open.remove(&number);
+        }
+        self.len += 1;
+        Some(number * PAGE_RECORDS + slot)
+    }
+
+    pub(super) fn remove(&mut self, id: u32) -> Option<T> {
+        let record = std::mem::take(self.get_mut(id)?);
+        let number = id / PAGE_RECORDS;
+        let page = self.pages[number as usize].as_mut()?;
+        if page.occupied == u128::MAX {
+            self.open.insert(number);
+        }
+        page.occupied &= !(1 << (id % PAGE_RECORDS));
+        if page.occupied == 0 {
+            self.pages[number as usize] = None;
+        }
+        self.len -= 1;
+        Some(record)
+    }
+
+    /// The record under an id; the default record when the id is free.
+    pub(super) fn get(&self, id: u32) -> T {
+        match self.pages.get((id / PAGE_RECORDS) as usize) {
+            Some(Some(page)) => page.records[(id % PAGE_RECORDS) as usize],
+            _ => T::default(),
+        }
+    }
+
+    /// `None` when the id is free.
+    pub(super) fn get_mut(&mut self, id: u32) -> Option<&mut T> {
+        let page = self.pages.get_mut((id / PAGE_RECORDS) as usize)?.as_mut()?;
+        let slot = id % PAGE_RECORDS;
+        (page.occupied >> slot & 1 == 1).then(|| &mut page.records[slot as usize])
+    }
+
+    /// Bytes held.
+    pub(super) fn bytes(&self) -> usize {
+        self.pages.iter().flatten().count() * size_of::<Page<T>>()
+            + self.pages.capacity() * size_of::<usize>()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_are_reused_lowest_first_and_empty_pages_are_freed() {
+        let mut pool = Pool::<u32>::new(300);
+        (0..300).for_each(|id| assert_eq!(pool.insert(id + 1), Some(id)));
+        assert_eq!(pool.insert(0), None);
+        assert_eq!((pool.remove(200), pool.remove(7)), (Some(201), Some(8)));
+        assert_eq!((pool.remove(7), pool.get(7)), (None, 0));
+        assert_eq!((pool.insert(1), pool.insert(1)), (Some(7), Some(200)));
+        (0..300).for_each(|id| assert!(pool.remove(id).is_some()));
+        assert!(pool.bytes() < size_of::<Page<u32>>());
+    }
+}

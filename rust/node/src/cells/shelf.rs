@@ -1,0 +1,58 @@
+//! The index and the digests of one (limiter, epoch).
+
+use super::index::Index;
+use crate::origins::OriginIdx;
+
+/// When a digest may be repaired again.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Backoff {
+    pub(crate) next_ns: u64,
+    pub(crate) doublings: u8,
+    /// Low half of the digest that the last repair was for.
+    pub(crate) hash: u32,
+}
+
+/// What one shelf holds of one origin.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct OriginSum {
+    pub(crate) origin: OriginIdx,
+    pub(crate) rows: u32,
+    pub(crate) sum: u64,
+    pub(crate) backoff: Backoff,
+    /// Lowest peer that announced the same digest, and when: it serves, we stay quiet. spec: rep-10
+    pub(crate) served_by: u64,
+    pub(crate) served_at_ns: u64,
+}
+
+/// All cells of one (limiter, epoch).
+#[derive(Debug)]
+pub(crate) struct Shelf {
+    pub(crate) limiter: u16,
+    pub(crate) epoch: u64,
+    pub(crate) own_rows: u32,
+    pub(crate) own_sum: u64,
+    pub(crate) own_backoff: Backoff,
+    pub(crate) origins: Vec<OriginSum>,
+    /// Counts were refused or evicted, which explains why digests differ. spec: rep-9
+    pub(super) lossy: bool,
+    pub(super) index: Index,
+    pub(super) cell_count: u32,
+    pub(super) chunk_count: u32,
+}
+
+impl Shelf {
+    pub(crate) fn origin(&self, origin: OriginIdx) -> Option<&OriginSum> {
+        self.origins
+            .binary_search_by_key(&origin, |s| s.origin)
+            .ok()
+            .map(|i| &self.origins[i])
+    }
+
+    pub(crate) fn origin_mut(&mut self, origin: OriginIdx) -> Option<&mut OriginSum> {
+        let i = self
+            .origins
+            .binary_search_by_key(&origin, |s| s.origin)
+            .ok()?;
+        Some(&mut self.origins[i])
+    }
+}

@@ -1,0 +1,56 @@
+//! Derives the node's capacities from one cell budget, and states the memory they allow.
+//! spec: rep-14
+
+use crate::limits::{Tunables, FUTURE_EPOCHS_MAX, GRACE_EPOCHS};
+
+/// Per cell: the record (30), index slots at their lowest load (14), queued totals (8).
+const CELL_BYTES: u64 = 52;
+/// Per pair of remote counts, page overhead included.
+const CHUNK_BYTES: u64 = 17;
+/// Per (limiter, epoch): the shelf, its smallest index, and entries in the ordered maps.
+const SHELF_BYTES: u64 = 640;
+/// Per digest of one origin on one shelf, spare vector capacity included.
+const SUM_BYTES: u64 = 60;
+/// Per limiter: its settings, wire name, usage counters and own hit rate.
+const LIMITER_BYTES: u64 = 384;
+/// Everything that does not grow with keys or rules: links, hit rates, origins, repairs,
+/// forwarding buffers and registers.
+const FIXED_BYTES: u64 = 12 << 20;
+
+impl Tunables {
+    /// Sets `max_cells` and every capacity that follows from it. `live_epochs` has one item for
+    /// each limiter.
+    pub fn set_cell_budget(&mut self, cells: u32, live_epochs: impl IntoIterator<Item = u32>) {
+        let defaults = Tunables::default();
+        // One more than are accepted at a time, since expiry runs a little late.
+        let kept = |live| u64::from(live) + GRACE_EPOCHS + FUTURE_EPOCHS_MAX + 1;
+        let epochs: u64 = live_epochs.into_iter().map(kept).sum();
+        let epochs = u32::try_from(epochs).unwrap_or(u32::MAX);
+        self.max_cells = cells;
+        self.max_chunks = cells.saturating_mul(2);
+        self.max_shelves = epochs.clamp(256, defaults.max_shelves.max(cells / 4));
+        self.dirty_log_entries = defaults.dirty_log_entries.min(cells.max(1 << 16));
+        self.cold_queue_rows = defaults.cold_queue_rows.min(cells as usize);
+        self.urgent_rows = defaults.urgent_rows.min(cells as usize);
+    }
+
+    /// The most heap memory that a node with these tunables holds, whatever keys it is given.
+    pub fn memory_bound(&self, limiters: usize) -> u64 {
+        let queues = 4 * u64::from(self.dirty_log_entries).next_power_of_two()
+            + 32 * self.cold_queue_rows as u64
+            + 24 * self.urgent_rows as u64;
+        FIXED_BYTES
+            + queues
+            + CELL_BYTES * u64::from(self.max_cells)
+            + CHUNK_BYTES * u64::from(self.max_chunks)
+            + SHELF_BYTES * u64::from(self.max_shelves)
+            + SUM_BYTES * self.max_origin_sums()
+            + LIMITER_BYTES * limiters as u64
+    }
+
+    /// Most (limiter, epoch, origin) digests held at once.
+    pub(crate) fn max_origin_sums(&self) -> u64 {
+        let (shelves, origins) = (u64::from(self.max_shelves), u64::from(self.max_origins));
+        (shelves * origins).min(8 * (shelves + origins) + u64::from(self.max_chunks) / 8)
+    }
+}
