@@ -8,7 +8,8 @@ use arrayvec::ArrayVec;
 use gabion_admit::headers::Shown;
 use gabion_admit::Outcome;
 use gabion_rule::{Counted, Dropped, Key, Mode};
-use gabion_table::{Charge, Mem, Table};
+use gabion_table::limits::CHARGES_MAX;
+use gabion_table::{Charge, FailOpen, Mem, Overdraft, Table};
 
 use crate::limits::RULES_PER_REQUEST_MAX;
 use crate::zone::Stat;
@@ -61,8 +62,9 @@ pub struct Ask {
 }
 
 impl Ask {
-    fn charge(&self, tag: u8) -> Charge {
-        let mut charge = Charge::new(self.index, self.key, 1, self.mode, tag);
+    /// The charge of one request.
+    pub fn charge(&self) -> Charge {
+        let mut charge = Charge::new(self.index, self.key, 1, self.mode, 0);
         charge.limit = self.limit;
         match self.counted {
             Counted::Now => charge,
@@ -111,86 +113,91 @@ pub fn decide<'t, M: Mem + 't>(
     table: &dyn Fn(u16) -> Option<&'t Table<M>>,
     note: &mut dyn FnMut(&Ask, Stat),
 ) -> Answer {
-    let mut charges = Charges::new();
-    for (tag, ask) in (0u8..).zip(asks) {
-        charges.push(ask.charge(tag));
-    }
-    let (outcome, decider) = match asks.first() {
-        None => return nothing(Status::Exempted),
-        Some(first) if asks.iter().all(|ask| ask.zone == first.zone) => match table(first.zone) {
-            Some(table) => {
-                let decision = table.decide(&mut charges, now_ns);
-                (decision.outcome, decision.decider)
-            }
-            None => {
-                asks.iter().for_each(|ask| note(ask, Stat::FailOpen));
-                return nothing(Status::Bypassed);
-            }
-        },
-        Some(_) => over_zones(asks, &mut charges, now_ns, table),
-    };
-    sum_up(asks, &charges, outcome, decider, note)
+    let mut charges: Charges = asks.iter().map(Ask::charge).collect();
+    let zones = Zones { table, overdraft: &|_| false, now_ns };
+    zones.decide(asks, &mut charges, note).0
 }
 
-fn nothing(status: Status) -> Answer {
-    Answer {
-        status,
-        shown: None,
-        in_headers: false,
-    }
+/// The rule that response headers describe, and its reading. A dry-run rule is never that rule.
+pub type InHeaders = Option<(u16, Shown)>;
+
+/// The tables that a request is decided in.
+pub struct Zones<'z, 't, M: Mem> {
+    /// The table of a zone.
+    pub table: &'z dyn Fn(u16) -> Option<&'t Table<M>>,
+    /// Whether a rule also records the hits of denied requests.
+    pub overdraft: &'z dyn Fn(&Ask) -> bool,
+    /// Cluster time, ns.
+    pub now_ns: u64,
 }
 
-/// Rules of several zones: all are read before any is charged, then each zone decides its own.
-fn over_zones<'t, M: Mem + 't>(
-    asks: &Asks,
-    charges: &mut Charges,
-    now_ns: u64,
-    table: &dyn Fn(u16) -> Option<&'t Table<M>>,
-) -> (Outcome, Option<u8>) {
-    // A denial of one zone stops the request before another is charged; what is read here may
-    // change until it is charged, which costs at most one hit of the zones before it.
-    let mut denier: Option<(u64, u8)> = None;
-    for (charge, ask) in charges.iter_mut().zip(asks) {
-        let Some(table) = table(ask.zone) else {
-            continue;
+impl<M: Mem> Zones<'_, '_, M> {
+    /// Decides a request with any number of rules. `charges` holds [`Ask::charge`] of each ask.
+    pub fn decide(
+        &self,
+        asks: &[Ask],
+        charges: &mut [Charge],
+        note: &mut dyn FnMut(&Ask, Stat),
+    ) -> (Answer, InHeaders) {
+        let (outcome, decider) = match asks.len() <= CHARGES_MAX && asks.iter().all(|ask| ask.zone == asks[0].zone) {
+            true => self.decide_batch(asks, charges),
+            false => self.decide_batches(asks, charges),
         };
-        let mut one = [ask.charge(charge.tag).peeking()];
-        if table.decide(&mut one, now_ns).outcome == Outcome::Denied {
-            charge.verdict = one[0].verdict;
-            let wait_ns = charge.verdict.retry_after_ns;
-            if denier.is_none_or(|(longest, _)| wait_ns > longest) {
-                denier = Some((wait_ns, charge.tag));
+        sum_up(asks, charges, outcome, decider, note)
+    }
+
+    /// Decides rules of one zone in one call. Returns the index of the rule that decided.
+    fn decide_batch(&self, asks: &[Ask], charges: &mut [Charge]) -> (Outcome, Option<usize>) {
+        let Some(table) = asks.first().and_then(|ask| (self.table)(ask.zone)) else {
+            for charge in charges {
+                charge.fail_open = Some(FailOpen::UnknownRule);
             }
-        }
-    }
-    if let Some((_, tag)) = denier {
-        return (Outcome::Denied, Some(tag));
-    }
-    let mut nearest: Option<(u32, u8)> = None;
-    let mut zones: ArrayVec<u16, RULES_PER_REQUEST_MAX> = asks.iter().map(|a| a.zone).collect();
-    zones.sort_unstable();
-    for (at, zone) in zones.iter().enumerate() {
-        let Some(table) = table(*zone).filter(|_| at == 0 || zones[at - 1] != *zone) else {
-            continue;
+            return (Outcome::Allowed, None);
         };
-        let of_zone = |c: &Charge| asks[usize::from(c.tag)].zone == *zone;
-        let mut part: Charges = charges.iter().filter(|c| of_zone(c)).cloned().collect();
-        let decision = table.decide(&mut part, now_ns);
-        for charge in part {
-            let at = usize::from(charge.tag);
-            charges[at] = charge;
-        }
-        if decision.outcome == Outcome::Denied {
-            return (Outcome::Denied, decision.decider);
-        }
-        if let Some(tag) = decision.decider {
-            let left = charges[usize::from(tag)].verdict.reading.remaining;
-            if nearest.is_none_or(|(least, _)| left < least) {
-                nearest = Some((left, tag));
+        for ((charge, ask), tag) in charges.iter_mut().zip(asks).zip(0u8..=u8::MAX) {
+            if self.overdraws(ask) {
+                *charge = ask.charge().with_overdraft(Overdraft::AtLimit);
             }
+            charge.tag = tag;
         }
+        let decision = table.decide(charges, self.now_ns);
+        (decision.outcome, decision.decider.map(usize::from))
     }
-    (Outcome::Allowed, nearest.map(|(_, tag)| tag))
+
+    /// Reads every rule before charging any. A counter that fills up in between costs the earlier
+    /// batches at most one hit each.
+    fn decide_batches(&self, asks: &[Ask], charges: &mut [Charge]) -> (Outcome, Option<usize>) {
+        let mut denied = false;
+        for (charge, ask) in charges.iter_mut().zip(asks) {
+            let mut peek = [ask.charge().peeking()];
+            let decision = (self.table)(ask.zone).map(|table| table.decide(&mut peek, self.now_ns));
+            denied |= decision.is_some_and(|decision| decision.outcome == Outcome::Denied);
+            charge.verdict = peek[0].verdict;
+        }
+        let zones = asks.chunk_by(|a, b| a.zone == b.zone);
+        let mut batches = zones.flat_map(|zone| zone.chunks(CHARGES_MAX));
+        let (mut done, mut tightest) = (0, None);
+        while let (false, Some(batch)) = (denied, batches.next()) {
+            let (outcome, decider) = self.decide_batch(batch, &mut charges[done..][..batch.len()]);
+            let both = tightest.into_iter().chain(decider.map(|at| done + at));
+            tightest = both.min_by_key(|at| charges[*at].verdict.reading.remaining);
+            denied = outcome == Outcome::Denied;
+            done += batch.len();
+        }
+        if !denied {
+            return (Outcome::Allowed, tightest);
+        }
+        for at in (done..asks.len()).filter(|at| self.overdraws(&asks[*at])) {
+            self.decide_batch(&asks[at..=at], &mut charges[at..=at]);
+        }
+        let denies = |c: &Charge| c.mode != Mode::DryRun && c.verdict.outcome == Outcome::Denied;
+        let deniers = (0..asks.len()).rev().filter(|at| denies(&charges[*at]));
+        (Outcome::Denied, deniers.max_by_key(|at| charges[*at].verdict.retry_after_ns))
+    }
+
+    fn overdraws(&self, ask: &Ask) -> bool {
+        ask.counted == Counted::Now && (self.overdraft)(ask)
+    }
 }
 
 /// Charges what was only read, once the response is known: never denied, and beyond the limit, too.
@@ -206,7 +213,7 @@ pub fn charge_late<'t, M: Mem + 't>(
             counted: Counted::Late,
             ..*ask
         };
-        let mut charge = [late.charge(0)];
+        let mut charge = [late.charge()];
         let counted = table(ask.zone).is_some_and(|table| {
             table.decide(&mut charge, now_ns);
             charge[0].fail_open.is_none()
@@ -223,36 +230,35 @@ pub fn charge_late<'t, M: Mem + 't>(
 }
 
 fn sum_up(
-    asks: &Asks,
-    charges: &Charges,
+    asks: &[Ask],
+    charges: &[Charge],
     outcome: Outcome,
-    decider: Option<u8>,
+    decider: Option<usize>,
     note: &mut dyn FnMut(&Ask, Stat),
-) -> Answer {
-    let ask_of = |charge: &Charge| asks.get(usize::from(charge.tag));
-    let show = |tag: Option<u8>| {
-        let charge = charges.iter().find(|c| Some(c.tag) == tag)?;
+) -> (Answer, InHeaders) {
+    let show = |at: Option<usize>| {
+        let charge = charges.get(at?)?;
         let denied = charge.verdict.outcome == Outcome::Denied;
         let shown = Shown {
             reading: charge.verdict.reading,
             denied_for_ns: denied.then_some(charge.verdict.retry_after_ns),
         };
-        Some((ask_of(charge)?.rule, shown))
+        Some((asks.get(at?)?.rule, shown))
     };
+    let enforced = show(decider);
     if outcome == Outcome::Denied {
-        let by = decider.and_then(|tag| asks.get(usize::from(tag)));
+        let by = decider.and_then(|at| asks.get(at));
         by.into_iter().for_each(|ask| note(ask, Stat::Rejected));
-        let shown = show(decider);
-        return Answer {
+        let answer = Answer {
             status: Status::Rejected,
-            shown,
-            in_headers: shown.is_some(),
+            shown: enforced,
+            in_headers: enforced.is_some(),
         };
+        return (answer, enforced);
     }
     let mut counted = false;
-    let mut dry: Option<(bool, u32, u8)> = None;
-    for charge in charges {
-        let Some(ask) = ask_of(charge) else { continue };
+    let mut dry: Option<(bool, u32, usize)> = None;
+    for (at, (ask, charge)) in asks.iter().zip(charges).enumerate() {
         let would_deny = charge.verdict.outcome == Outcome::Denied;
         let stat = match (charge.fail_open, would_deny) {
             (Some(_), _) => Stat::FailOpen,
@@ -262,27 +268,23 @@ fn sum_up(
         note(ask, stat);
         counted |= charge.fail_open.is_none();
         if charge.mode == Mode::DryRun && charge.fail_open.is_none() {
-            let rank = (!would_deny, charge.verdict.reading.remaining, charge.tag);
+            let rank = (!would_deny, charge.verdict.reading.remaining, at);
             dry = Some(dry.map_or(rank, |least| least.min(rank)));
         }
     }
     let would_deny = dry.is_some_and(|(passes, ..)| !passes);
     let status = match (counted, would_deny) {
+        (false, _) if asks.is_empty() => Status::Exempted,
         (false, _) => Status::Bypassed,
         (true, true) => Status::RejectedDryRun,
         (true, false) => Status::Passed,
     };
-    let dry_tag = dry.map(|(.., tag)| tag);
-    let tag = if would_deny {
-        dry_tag
-    } else {
-        decider.or(dry_tag)
+    let in_headers = !would_deny && enforced.is_some();
+    let shown = match in_headers {
+        true => enforced,
+        false => show(dry.map(|(.., at)| at)),
     };
-    Answer {
-        status,
-        shown: show(tag),
-        in_headers: !would_deny && decider.is_some(),
-    }
+    (Answer { status, shown, in_headers }, enforced)
 }
 
 #[cfg(test)]

@@ -8,16 +8,16 @@ pub const ZONE_BYTES_MAX: u64 = 1 << 40;
 pub const ZONES_MAX: usize = 64;
 /// Rules of one configuration.
 pub const RULES_MAX: usize = 4096;
-/// Rules that apply to one request; more at one level are refused when the file is read.
+/// Rules that `gabion_limit` may name at one level. Those of `gabion_domain` are not limited.
 pub const RULES_PER_REQUEST_MAX: usize = 16;
 /// Bindings of one rule.
 pub const BINDINGS_MAX: usize = 8;
 /// Attributes that one configuration binds.
 pub const BINDS_MAX: usize = 128;
-/// Values of one descriptor that are looked at, and the bound of `gabion_storage_max_key_bytes`.
-pub const KEY_BYTES_DEFAULT: u64 = 4 << 10;
-/// Default of `gabion_storage_max_descriptor_bytes`: more in one request is answered with 400.
-pub const DESCRIPTOR_BYTES_DEFAULT: u64 = 64 << 10;
+/// Default of `gabion_storage_max_key_bytes`: every value that nginx accepts is counted.
+pub const KEY_BYTES_DEFAULT: u64 = u64::MAX;
+/// Default of `gabion_storage_max_descriptor_bytes`: nginx's own buffers bound a request.
+pub const DESCRIPTOR_BYTES_DEFAULT: u64 = u64::MAX;
 /// Largest value of both.
 pub const DESCRIPTOR_BYTES_MAX: u64 = 4 << 20;
 /// Bytes of a file of rules.

@@ -57,6 +57,11 @@ pub fn page<M: Mem>(view: &View<'_, M>) -> String {
     rules(view, &mut page);
     bounds(view, &state, &mut page);
     tables(view, &mut page);
+    page.family(
+        "gabion_fail_open_total",
+        "What was let through undecided, or answered without a decision, by cause",
+        view.fail_open().into_iter().map(|(cause, n)| (label("cause", cause), n as f64)),
+    );
     gossip(&state, &mut page);
     page.0
 }
@@ -149,7 +154,7 @@ fn bounds<M: Mem>(view: &View<'_, M>, state: &Value, page: &mut Page) {
 /// Name, help and value of a metric of a zone's table.
 type TableMetric = (&'static str, &'static str, fn(&TableStats) -> u64);
 
-const TABLE: [TableMetric; 9] = [
+const TABLE: [TableMetric; 10] = [
     ("gabion_table_rows", "Row slots", |s| s.rows),
     ("gabion_table_live_rows", "Rows that hold a key", |s| s.live),
     ("gabion_table_claims_total", "Rows given to a key", |s| {
@@ -174,6 +179,11 @@ const TABLE: [TableMetric; 9] = [
         "gabion_table_evicted_hits_total",
         "Own hits that were forgotten with them",
         |s| s.evicted_hits,
+    ),
+    (
+        "gabion_table_evicted_exhausted_total",
+        "Evicted rows whose key was at its limit",
+        |s| s.evicted_exhausted,
     ),
     (
         "gabion_table_phantom_hits_total",

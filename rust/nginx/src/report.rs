@@ -2,6 +2,7 @@
 //!
 //! I own the form of both. I only read words of zones; a report costs nothing to requests.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use gabion_driver::{bound_json, unpacked};
@@ -15,7 +16,7 @@ use crate::board::Posted;
 use crate::catalog::{Bound, Catalog, ZonePlan};
 use crate::prometheus;
 use crate::settings::Settings;
-use crate::zone::{Zone, STATS};
+use crate::zone::{Event, Stat, Zone, STATS};
 
 /// A configuration with its zones' memory, by index; `None`: the zone has none.
 pub struct View<'v, M: Mem> {
@@ -53,6 +54,7 @@ impl<M: Mem> View<'_, M> {
             "pid": self.pid,
             "gossip": gossip,
             "zones": zones,
+            "fail_open": self.fail_open(),
             "flags": self.flags(),
             "attributes": self.attributes(),
             "untrusted_forwarded_requests": self.untrusted_peers(),
@@ -61,6 +63,30 @@ impl<M: Mem> View<'_, M> {
         let mut text = serde_json::to_string_pretty(&report).unwrap_or_else(|_| "{}".to_owned());
         text.push('\n');
         text
+    }
+
+    /// Totals of what was not counted, under gabiond's names for the causes.
+    pub(crate) fn fail_open(&self) -> BTreeMap<&'static str, u64> {
+        let mut totals = BTreeMap::new();
+        for (plan, zone) in self.catalog.zones.iter().zip(&self.zones) {
+            let Some(zone) = zone else { continue };
+            let table = zone.table_stats();
+            let of_rules = |stat| (0..plan.rules.len()).map(|at| zone.count(at, stat)).sum();
+            for (cause, count) in [
+                ("table_full", table.full_admits),
+                ("doorkeeper", table.doorkeeper_hits),
+                ("unknown_rule", table.unknown_rules),
+                ("bad_clock", table.bad_clock),
+                ("key_too_long", of_rules(Stat::KeyTooLong)),
+                ("predicate_failed", of_rules(Stat::PredicateFailed)),
+                ("untrusted_forwarded", zone.untrusted_peers()),
+                ("internal", zone.events(Event::Internal)),
+                ("too_large", zone.events(Event::TooLarge)),
+            ] {
+                *totals.entry(cause).or_default() += count;
+            }
+        }
+        totals
     }
 
     /// Every declared flag with the share that is in force.

@@ -440,7 +440,13 @@ impl Settings {
                 let place = number(name, text, 0..=65_534)?;
                 self.member_place = u32::try_from(place).ok();
             }
-            "gabion_storage_max_key_bytes" => self.key_bytes_max = size_of(name, text, bytes)?,
+            "gabion_storage_max_key_bytes" => {
+                self.key_bytes_max = size_of(name, text, bytes)?;
+                self.notices.push(format!(
+                    "\"{name}\" lets a client skip a rule by sending a longer value; remove it to \
+                     count every value, which takes no extra memory"
+                ));
+            }
             _ => {
                 return Err(ConfError::new(
                     name,

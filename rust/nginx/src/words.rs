@@ -107,6 +107,8 @@ pub fn rule_words(args: &[&str], place: Place) -> Result<RuleWords, ConfError> {
             words.bindings.push(binding);
         } else if *word == "dry_run" {
             set(&mut words, "mode", "dry_run", word)?;
+        } else if *word == "overdraft" {
+            set(&mut words, "overdraft", "on", word)?;
         } else if *word == "last" {
             words.spec.last = true;
             words.bare = false;
@@ -209,6 +211,7 @@ fn set(words: &mut RuleWords, setting: &str, value: &str, word: &str) -> Result<
         "pace" => &mut spec.pace,
         "members" => &mut spec.members,
         "error_budget" => &mut spec.error_budget,
+        "overdraft" => &mut spec.overdraft,
         "except_if" => &mut words.except_if,
         "only_if" => &mut words.only_if,
         "fallback" => &mut words.fallback,
@@ -218,7 +221,7 @@ fn set(words: &mut RuleWords, setting: &str, value: &str, word: &str) -> Result<
         _ => {
             let near = match setting {
                 "flag" => Some("if_flag"), // what it was called once
-                _ => nearest(setting, SETTINGS),
+                _ => nearest(setting, SETTINGS.into_iter().chain(["overdraft"])),
             };
             let near = near.map_or(String::new(), |n| format!("; did you mean {n}=?"));
             let why = format!("\"{setting}\" is no setting of a rule{near}");

@@ -13,7 +13,7 @@ use gabion_table::{Mem, Table, TableStats};
 
 use crate::board::Board;
 use crate::lease::{release, step, Lease, Step};
-use crate::limits::{BOARD_BYTES_MAX, BOARD_BYTES_MIN, STAT_SLOTS};
+use crate::limits::{BOARD_BYTES_MAX, BOARD_BYTES_MIN, LOG_EVERY_S, STAT_SLOTS};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"gabionzn");
 /// Raise it when the meaning of any word changes.
@@ -34,6 +34,12 @@ const AT_TABLE_WORDS: usize = 11;
 const AT_BOARD: usize = 12;
 const AT_RETIRED: usize = 13;
 const AT_UNTRUSTED: usize = 14;
+/// The table's evicted rows, hits and exhausted rows as of the last report.
+const AT_EVICTIONS: usize = 15; // to 17
+/// Monotonic time before which evictions are not reported again, ns.
+const AT_NEXT_REPORT: usize = 18;
+/// One counter for each [`Event`].
+const AT_EVENTS: usize = 24;
 
 /// Flags that one rule may name: its own, and that of its charge.
 pub const FLAGS_OF_RULE: usize = 2;
@@ -72,6 +78,24 @@ pub enum Stat {
     Skipped,
     /// Counted once the response was known.
     Charged,
+}
+
+impl Stat {
+    /// Whether the rule should have counted the request and could not.
+    #[inline]
+    pub fn is_uncounted(self) -> bool {
+        matches!(self, Stat::FailOpen | Stat::KeyTooLong | Stat::PredicateFailed | Stat::Skipped)
+    }
+}
+
+/// Why a whole request was not decided.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Event {
+    /// An internal error.
+    Internal,
+    /// Its values exceed `gabion_storage_max_descriptor_bytes`.
+    TooLarge,
 }
 
 /// All of them with their names, in the order of their words.
@@ -352,6 +376,37 @@ impl<M: Mem> Zone<M> {
     /// How many there were.
     pub fn untrusted_peers(&self) -> u64 {
         self.head.load(AT_UNTRUSTED)
+    }
+
+    /// Counts an event.
+    pub fn note_event(&self, event: Event) {
+        self.head.fetch_add(AT_EVENTS + event as usize, 1);
+    }
+
+    /// How often an event happened.
+    pub fn events(&self, event: Event) -> u64 {
+        self.head.load(AT_EVENTS + event as usize)
+    }
+
+    /// Whether live keys were evicted since the last [`Zone::take_evictions`].
+    #[inline]
+    pub fn has_unreported_evictions(&self) -> bool {
+        self.head.load(AT_EVICTIONS) != self.table.evicted_rows()
+    }
+
+    /// The rows, hits and exhausted rows evicted since the last report. Among all workers, one
+    /// caller gets them every [`LOG_EVERY_S`] seconds.
+    pub fn take_evictions(&self, now_mono_ns: u64) -> Option<[u64; 3]> {
+        let due_ns = self.head.load(AT_NEXT_REPORT);
+        let next_ns = now_mono_ns + LOG_EVERY_S * 1_000_000_000;
+        if now_mono_ns < due_ns || self.head.cas(AT_NEXT_REPORT, due_ns, next_ns).is_err() {
+            return None;
+        }
+        let stats = self.table.stats();
+        let totals = [stats.evicted_rows, stats.evicted_hits, stats.evicted_exhausted];
+        Some(std::array::from_fn(|at| {
+            totals[at].saturating_sub(self.head.swap(AT_EVICTIONS + at, totals[at]))
+        }))
     }
 
     /// Counts what happened to rule `rule` in a worker's slot.

@@ -2,29 +2,28 @@
 //!
 //! I promise that what fails admits, and that nothing is taken from the system's heap.
 
+use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use arrayvec::ArrayVec;
 use gabion_driver::monotonic_ns;
-use gabion_rule::{Counted, Key, Mode};
+use gabion_rule::limits::MAX_DESCRIPTOR_ENTRIES;
+use gabion_rule::{Counted, Key, Matching, Mode, Overdraft};
+use gabion_table::Charge;
 use nginx_sys::{ngx_http_request_t, ngx_int_t, ngx_worker};
 
 use super::conf::{LocConf, Ready, SharedZone};
-use super::log::Seldom;
+use super::phase::Evaluation;
 use super::text::{self, Text};
-use super::{code, log, phase, planted};
-use crate::answer::{charge_late, decide, Answer, Ask, Asks, Status};
+use super::{phase, planted};
+use crate::answer::{charge_late, Answer, Ask, InHeaders, Status, Zones};
 use crate::catalog::Bound;
-use crate::limits::BINDINGS_MAX;
 use crate::truth::is_true;
 use crate::zone::Stat;
 
 /// Status of a request whose descriptors are too long.
 const TOO_LARGE: ngx_int_t = 400;
 
-static KEY_TOO_LONG: Seldom = Seldom::new();
-static NOT_COUNTED: Seldom = Seldom::new();
-static NOT_BUILT: Seldom = Seldom::new();
 /// Relaxed: a number for people, in one thread.
 static COUNTED_LATE: AtomicU64 = AtomicU64::new(0);
 
@@ -41,51 +40,85 @@ pub(super) struct Asked<'r> {
     pub(super) ready: &'r Ready,
 }
 
-/// What gathering a request's rules has seen.
-#[derive(Default)]
-pub(super) struct Seen {
-    /// Bytes of all values.
-    pub(super) bytes: u64,
-    /// Whether a rule was left out that should have counted.
-    pub(super) lost: bool,
+/// A worker's buffers for one decision. They have room for every rule, so they never grow.
+pub(super) struct Scratch {
+    /// The rules that apply.
+    pub(super) asks: Vec<Ask>,
+    charges: Vec<Charge>,
+    /// What happened to each rule, by its index in the catalog.
+    pub(super) outcomes: Vec<(u16, Stat)>,
+    /// Bytes of all values that were read.
+    pub(super) bytes: Cell<u64>,
+}
+
+impl Scratch {
+    pub(super) fn new(rules: usize) -> Self {
+        Scratch {
+            asks: Vec::with_capacity(rules),
+            charges: Vec::with_capacity(rules),
+            outcomes: Vec::with_capacity(rules),
+            bytes: Cell::new(0),
+        }
+    }
+
+    fn clear(&mut self) {
+        self.asks.clear();
+        self.charges.clear();
+        self.outcomes.clear();
+        self.bytes.set(0);
+    }
 }
 
 /// Keys and values of a descriptor.
-pub(super) type Pairs<'a> = ArrayVec<(&'a [u8], &'a [u8]), BINDINGS_MAX>;
+pub(super) type Pairs<'a> = ArrayVec<(&'a [u8], &'a [u8]), MAX_DESCRIPTOR_ENTRIES>;
 
 impl Asked<'_> {
-    pub(super) fn ask(&self) -> ngx_int_t {
+    /// `earlier` is the evaluation in the location that redirected here, which counted nothing.
+    pub(super) fn ask(&self, earlier: Option<&Evaluation<'_>>) -> ngx_int_t {
         planted("decision");
-        let (mut asks, mut seen) = (Asks::new(), Seen::default());
+        let mut scratch = self.ready.scratch.borrow_mut();
+        scratch.clear();
         match self.loc.is_plain {
-            true => self.gather_plain(&mut asks, &mut seen),
-            false => self.gather(&mut asks, &mut seen),
+            true => self.gather_plain(&mut scratch),
+            false => self.gather(&mut scratch),
         }
-        if seen.bytes > self.ready.settings.descriptor_bytes_max {
-            self.line(
-                log::ERROR,
-                "the request's descriptors are longer than \
-                 gabion_storage_max_descriptor_bytes; answered with 400",
-            );
+        if scratch.bytes.get() > self.ready.settings.descriptor_bytes_max {
+            self.report_too_large();
             return TOO_LARGE;
         }
-        let mut answer = self.decide(&asks);
-        if answer.status != Status::Rejected {
-            self.count_late(&asks);
+        if let Some(earlier) = earlier {
+            scratch.asks.retain(|ask| !earlier.any(ask.rule, |stat| self.is_final(ask, stat)));
+            scratch.outcomes.retain(|&(rule, now)| !earlier.any(rule, |stat| stat == now));
         }
-        if seen.lost && answer.status == Status::Exempted {
-            answer.status = Status::Bypassed;
-        }
+        let (answer, in_headers) = self.decide(&mut scratch);
+        let counts = |c: &Charge| c.hits > 0 && c.mode.counts() && c.fail_open.is_none();
+        let counted = scratch.charges.iter().any(counts);
         // SAFETY: the request is valid.
-        if !unsafe { phase::remember(self.r, answer, &asks) } {
-            return code::DECLINED;
+        if unsafe { phase::remember(self.r, answer, counted, &mut scratch) }.is_none() {
+            self.report_internal_error();
         }
-        self.tell(&answer)
+        // Sending a response calls back into the module.
+        drop(scratch);
+        self.tell(&answer, in_headers, earlier.is_some())
+    }
+
+    /// Whether a rule's outcome in an earlier location still holds after an internal redirect.
+    fn is_final(&self, ask: &Ask, earlier: Stat) -> bool {
+        match earlier {
+            Stat::Passed | Stat::RejectedDryRun | Stat::Replaced | Stat::AfterLast => true,
+            // A policy exempts the path that the client asked for, whatever it is rewritten to.
+            Stat::Exempted => self.bound(ask.rule).rule.matching == Matching::Request,
+            _ => false,
+        }
+    }
+
+    pub(super) fn bound(&self, rule: u16) -> &Bound {
+        &self.ready.catalog.rules[usize::from(rule)]
     }
 
     /// The rules that are named here, when none of them knows of another or has conditions in its
     /// file.
-    fn gather_plain(&self, asks: &mut Asks, seen: &mut Seen) {
+    fn gather_plain(&self, scratch: &mut Scratch) {
         let (Some(hasher), catalog) = (self.ready.hasher.get(), &self.ready.catalog) else {
             return;
         };
@@ -97,15 +130,15 @@ impl Asked<'_> {
                 continue;
             }
             let mut pairs = Pairs::new();
-            match self.read(usize::from(at), seen, &mut pairs) {
+            match self.read(usize::from(at), &scratch.bytes, &mut pairs) {
                 Ok(()) => {
                     let era = self.era(bound);
                     let Some(key) = catalog.table.key(hasher, at, &pairs, era) else {
                         continue; // the table has every rule
                     };
-                    asks.push(ask_of(at, bound, key, None, Counted::Now));
+                    scratch.asks.push(ask_of(at, bound, key, None, Counted::Now));
                 }
-                Err(Some(stat)) => self.leave_out(bound, stat, seen),
+                Err(Some(stat)) => scratch.outcomes.push((at, stat)),
                 Err(None) => {}
             }
         }
@@ -117,68 +150,51 @@ impl Asked<'_> {
         zone.map_or(0, |zone| zone.era(usize::from(bound.index)))
     }
 
-    /// Counts a rule that is left out.
-    pub(super) fn leave_out(&self, bound: &Bound, stat: Stat, seen: &mut Seen) {
-        seen.lost |= matches!(
-            stat,
-            Stat::FailOpen | Stat::KeyTooLong | Stat::PredicateFailed | Stat::Skipped
-        );
-        self.note(bound.zone, bound.index, stat);
-    }
-
-    fn decide(&self, asks: &Asks) -> Answer {
-        let table = |at: u16| self.zone(usize::from(at)).map(|zone| &*zone.table);
-        decide(asks, self.now_ns(asks), &table, &mut |ask, stat| {
-            self.told(ask, stat)
-        })
+    fn decide(&self, scratch: &mut Scratch) -> (Answer, InHeaders) {
+        let Scratch { asks, charges, outcomes, .. } = scratch;
+        let zones = Zones {
+            table: &|at| self.zone(usize::from(at)).map(|zone| &*zone.table),
+            overdraft: &|ask| self.bound(ask.rule).rule.overdraft == Overdraft::On,
+            now_ns: self.now_ns(asks),
+        };
+        charges.extend(asks.iter().map(Ask::charge));
+        let (mut answer, in_headers) =
+            zones.decide(asks, charges, &mut |ask, stat| outcomes.push((ask.rule, stat)));
+        for &(rule, stat) in outcomes.iter() {
+            self.note(rule, stat);
+            if stat.is_uncounted() && answer.status == Status::Exempted {
+                answer.status = Status::Bypassed;
+            }
+        }
+        if answer.status != Status::Rejected {
+            self.count_late(asks);
+        }
+        (answer, in_headers)
     }
 
     /// The response is known: what was only read is charged, if the response is of the kind.
-    pub(super) fn charge_late(&self, asks: &Asks) {
-        let Some(status) = self
-            .ready
-            .status
-            .as_ref()
-            .and_then(|text| self.evaluate(text))
-        else {
-            return self.seldom(
-                &NOT_BUILT,
-                "a rule was left out: its values could not be evaluated",
-            );
+    pub(super) fn charge_late(&self, ask: &Ask) {
+        let Some(status) = self.ready.status.as_ref().and_then(|text| self.evaluate(text)) else {
+            return self.note(ask.rule, Stat::PredicateFailed);
         };
-        let fits = |ask: &&Ask| {
-            let bound = self.ready.catalog.rules.get(usize::from(ask.rule));
-            let charge = bound.and_then(|bound| bound.rule.charge.as_ref());
-            charge.is_some_and(|charge| charge.fits(status))
-        };
-        let asks: Asks = asks.iter().filter(fits).copied().collect();
-        self.count_late(&asks);
-        let table = |at: u16| self.zone(usize::from(at)).map(|zone| &*zone.table);
-        charge_late(&asks, self.now_ns(&asks), &table, &mut |ask, stat| {
-            self.told(ask, stat)
-        });
+        let charge = self.bound(ask.rule).rule.charge.as_ref();
+        if charge.is_some_and(|charge| charge.fits(status)) {
+            let asks = std::slice::from_ref(ask);
+            self.count_late(asks);
+            let table = |at: u16| self.zone(usize::from(at)).map(|zone| &*zone.table);
+            charge_late(asks, self.now_ns(asks), &table, &mut |ask, stat| self.note(ask.rule, stat));
+        }
     }
 
-    fn now_ns(&self, asks: &Asks) -> u64 {
+    fn now_ns(&self, asks: &[Ask]) -> u64 {
         let zone = asks
             .first()
             .and_then(|ask| self.zone(usize::from(ask.zone)));
         monotonic_ns().saturating_add_signed(zone.map_or(0, SharedZone::offset_ns))
     }
 
-    fn told(&self, ask: &Ask, stat: Stat) {
-        self.note(usize::from(ask.zone), ask.index, stat);
-        if stat == Stat::FailOpen {
-            self.seldom(
-                &NOT_COUNTED,
-                "a request was admitted uncounted: the zone has no room \
-                 for its key; see gabion_status, and enlarge the zone or set cardinality=",
-            );
-        }
-    }
-
     /// What is charged here is lost when a reload has replaced the memory.
-    fn count_late(&self, asks: &Asks) {
+    fn count_late(&self, asks: &[Ask]) {
         let zone = |ask: &Ask| self.zone(usize::from(ask.zone));
         if asks
             .iter()
@@ -192,11 +208,19 @@ impl Asked<'_> {
         Some(&**self.ready.zones.get(at)?.get()?)
     }
 
-    fn note(&self, zone: usize, index: u16, stat: Stat) {
+    /// Counts a rule's outcome, and warns if counts were lost.
+    fn note(&self, rule: u16, stat: Stat) {
         // SAFETY: a number that nginx sets before a worker serves.
         let slot = unsafe { ngx_worker };
-        if let Some(zone) = self.zone(zone) {
-            zone.note(slot, usize::from(index), stat);
+        let bound = self.bound(rule);
+        if let Some(zone) = self.zone(bound.zone) {
+            zone.note(slot, usize::from(bound.index), stat);
+            if zone.has_unreported_evictions() {
+                self.report_evictions(bound, zone);
+            }
+        }
+        if stat.is_uncounted() {
+            self.report_uncounted(bound, stat);
         }
     }
 
@@ -207,7 +231,7 @@ impl Asked<'_> {
     pub(super) fn read<'s>(
         &'s self,
         at: usize,
-        seen: &mut Seen,
+        bytes: &Cell<u64>,
         pairs: &mut Pairs<'s>,
     ) -> Result<(), Option<Stat>> {
         let (bound, compiled) = (&self.ready.catalog.rules[at], &self.ready.compiled[at]);
@@ -215,7 +239,7 @@ impl Asked<'_> {
             match condition.as_ref().map(|text| self.evaluate(text)) {
                 Some(Some(value)) if is_true(value) == applies_if => {}
                 Some(Some(_)) => return Err(Some(Stat::Exempted)),
-                Some(None) => return self.unreadable(Stat::PredicateFailed),
+                Some(None) => return Err(Some(Stat::PredicateFailed)),
                 None => {}
             }
         }
@@ -223,7 +247,7 @@ impl Asked<'_> {
         let bindings = bound.bindings.iter().zip(&compiled.bindings);
         for ((binding, value), pattern) in bindings.zip(patterns) {
             let Some(mut value) = self.evaluate(value) else {
-                return self.unreadable(Stat::FailOpen);
+                return Err(Some(Stat::PredicateFailed));
             };
             if value.is_empty() {
                 let Some(fallback) = &bound.fallback else {
@@ -231,41 +255,24 @@ impl Asked<'_> {
                 };
                 value = fallback.as_bytes();
             }
-            if !self.has_room(value, seen) {
+            if !self.has_room(value, bytes) {
                 return Err(Some(Stat::KeyTooLong));
             }
             if !pattern.value.matches(value) {
                 return Err(None);
             }
             if pairs.try_push((binding.key.as_bytes(), value)).is_err() {
-                return self.unreadable(Stat::FailOpen);
+                return Err(Some(Stat::PredicateFailed));
             }
         }
         Ok(())
     }
 
     /// Whether a value is short enough to be counted.
-    pub(super) fn has_room(&self, value: &[u8], seen: &mut Seen) -> bool {
+    pub(super) fn has_room(&self, value: &[u8], bytes: &Cell<u64>) -> bool {
         let length = value.len() as u64;
-        seen.bytes = seen.bytes.saturating_add(length);
-        if length > self.ready.settings.key_bytes_max {
-            self.seldom(
-                &KEY_TOO_LONG,
-                "a rule was left out: a value is longer than \
-                 gabion_storage_max_key_bytes",
-            );
-            return false;
-        }
-        true
-    }
-
-    #[cold]
-    pub(super) fn unreadable(&self, stat: Stat) -> Result<(), Option<Stat>> {
-        self.seldom(
-            &NOT_BUILT,
-            "a rule was left out: its values could not be evaluated",
-        );
-        Err(Some(stat))
+        bytes.set(bytes.get().saturating_add(length));
+        length <= self.ready.settings.key_bytes_max
     }
 
     /// The text for this request.

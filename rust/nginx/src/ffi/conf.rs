@@ -1,5 +1,6 @@
 //! The configuration: creating, reading, merging, building.
 
+use std::cell::RefCell;
 use std::ffi::{c_char, c_void};
 use std::ptr;
 use std::rc::Rc;
@@ -9,6 +10,7 @@ use gabion_rule::{KeyHasher, Place};
 use gabion_table::RawMem;
 use nginx_sys::{ngx_command_t, ngx_conf_t, ngx_int_t, ngx_str_t};
 
+use super::ask::Scratch;
 use super::body::Body;
 use super::text::{self, Text};
 use super::{caught, code, log, pool, shm, vars};
@@ -38,6 +40,7 @@ pub(super) struct Ready {
     /// Set with the first zone's memory when nobody else shares it.
     pub(super) hasher: OnceLock<KeyHasher>,
     pub(super) compiled: Vec<Compiled>,
+    pub(super) scratch: RefCell<Scratch>,
     /// By slot of the attributes that rules ask for.
     pub(super) sources: Vec<Text>,
     /// The status, for rules that are charged once it is known.
@@ -307,6 +310,7 @@ unsafe fn build(cf: *mut ngx_conf_t, mut settings: Settings) -> Result<Ready, Co
     Ok(Ready {
         hasher: hasher.map_or_else(OnceLock::new, OnceLock::from),
         identity: OnceLock::new(),
+        scratch: RefCell::new(Scratch::new(catalog.rules.len())),
         zones: catalog.zones.iter().map(|_| OnceLock::new()).collect(),
         settings: Arc::new(settings),
         catalog,

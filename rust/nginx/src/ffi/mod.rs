@@ -25,8 +25,11 @@ mod tables;
 mod tell;
 mod text;
 mod vars;
+mod warnings;
 
 pub use tables::{ngx_http_gabion_module, ngx_module_names, ngx_module_order, ngx_modules};
+
+const INTERNAL_ERROR: &str = "gabion failed inside; requests are admitted. Please report this";
 
 /// Runs `body`; a panic gives `otherwise`. Nothing of Rust may unwind into nginx.
 fn caught<T>(otherwise: T, body: impl FnOnce() -> T) -> T {
@@ -35,7 +38,7 @@ fn caught<T>(otherwise: T, body: impl FnOnce() -> T) -> T {
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(body)).unwrap_or_else(|_| {
         log::say(
             log::ERROR,
-            "gabion failed inside; requests are admitted. Please report this",
+            INTERNAL_ERROR,
         );
         otherwise
     })

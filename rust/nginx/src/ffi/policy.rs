@@ -3,22 +3,22 @@
 //! I own the reading of attributes from nginx: each at most once, and only when a rule asks. What
 //! applies is decided where every door has it decided, in `gabion_rule`.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 
 use arrayvec::ArrayVec;
 use gabion_rule::attributes::{AttributeRef, Found, Resolver, Source};
 use gabion_rule::{
     Applies, Aside, Context, Dropped, Entries, FlagIdx, FlagStates, LogValues, Matching, Mode,
-    Share, Values, MAX_MATCHED_RULES,
+    Scan, Share, Values,
 };
 use nginx_sys::ngx_http_request_t;
 
-use super::ask::{ask_of, Asked, Pairs, Seen};
+use super::ask::{ask_of, Asked, Pairs, Scratch};
 use super::conf::Ready;
-use super::log::Seldom;
+use super::log::{self, Seldom};
 use super::phase;
-use crate::answer::{stat_of, Asks};
-use crate::limits::BINDS_MAX;
+use crate::answer::{stat_of};
+use crate::limits::{BINDS_MAX, RULES_PER_REQUEST_MAX};
 use crate::zone::Stat;
 
 static UNTRUSTED_PEER: Seldom = Seldom::new();
@@ -27,7 +27,7 @@ static UNTRUSTED_PEER: Seldom = Seldom::new();
 struct Sent<'a, 'r> {
     asked: &'a Asked<'r>,
     known: ArrayVec<Cell<Option<Found<'a>>>, BINDS_MAX>,
-    seen: RefCell<Seen>,
+    bytes: Cell<u64>,
     too_long: Cell<bool>,
 }
 
@@ -37,8 +37,16 @@ impl<'a, 'r> Sent<'a, 'r> {
         Sent {
             asked,
             known: slots.map(|_| Cell::new(None)).collect(),
-            seen: RefCell::default(),
+            bytes: Cell::new(0),
             too_long: Cell::new(false),
+        }
+    }
+
+    /// What a rule that does not apply counts as.
+    fn stat_of(&self, why: Dropped) -> Option<Stat> {
+        match why {
+            Dropped::Unreadable if self.too_long.get() => Some(Stat::KeyTooLong),
+            why => stat_of(why),
         }
     }
 
@@ -52,7 +60,7 @@ impl<'a, 'r> Sent<'a, 'r> {
             return Found::Absent; // until the response is known
         }
         match self.asked.evaluate(text) {
-            Some(value) if self.asked.has_room(value, &mut self.seen.borrow_mut()) => {
+            Some(value) if self.asked.has_room(value, &self.bytes) => {
                 Found::of(value)
             }
             Some(_) => {
@@ -79,21 +87,10 @@ impl<'x, 'a: 'x> Source<'x> for Sent<'a, '_> {
     }
 }
 
-/// What the parts of gathering share.
-struct Parts<'p, 'a, 'r> {
-    sent: &'p Sent<'a, 'r>,
-    context: &'p Context<'p>,
-    aside: Aside,
-    seen: &'p mut Seen,
-}
-
-/// Rules that apply.
-type AllApply = ArrayVec<Applies, MAX_MATCHED_RULES>;
-
 impl Asked<'_> {
     /// The rules that are named here and those of the domain, as they stand to each other.
     // spec: pol-4
-    pub(super) fn gather(&self, asks: &mut Asks, seen: &mut Seen) {
+    pub(super) fn gather(&self, scratch: &mut Scratch) {
         let (Some(hasher), catalog) = (self.ready.hasher.get(), &self.ready.catalog) else {
             return;
         };
@@ -111,124 +108,62 @@ impl Asked<'_> {
         };
         let sent = Sent::new(self);
         let values = Resolver::new(table.attributes(), &sent);
-        let mut parts = Parts {
-            sent: &sent,
-            context: &context,
-            aside: Aside::default(),
-            seen,
+        let mut aside = Aside::default();
+        let mut named = ArrayVec::<Applies, RULES_PER_REQUEST_MAX>::new();
+        for &rule in &self.loc.rules {
+            match self.named(rule, &sent, &values, &context) {
+                Ok(applies) => {
+                    aside.note(table, rule);
+                    named.push(applies);
+                }
+                Err(stat) => scratch.outcomes.extend(stat.map(|stat| (rule, stat))),
+            }
+        }
+        let record = |scratch: &mut Scratch, rule, result: Result<Applies, Dropped>| match result {
+            Ok(a) => scratch.asks.push(ask_of(rule, self.bound(rule), a.key, a.limit, a.counted)),
+            Err(why) => scratch.outcomes.extend(sent.stat_of(why).map(|stat| (rule, stat))),
         };
-        let named = self.named(&values, &mut parts);
-        let of_domain = self.of_domain(&values, &mut parts);
-        for applies in &named {
-            let aside = table.stands_aside(&parts.aside, applies.rule);
-            self.push(applies, aside, &mut parts, asks);
+        if let Some(domain) = self.loc.domain.as_deref().map(str::as_bytes) {
+            let visit = |rule, result| {
+                if !self.loc.rules.contains(&rule) {
+                    record(scratch, rule, result);
+                }
+            };
+            table.for_each_request_rule(domain, &values, &context, &mut aside, Scan::Indexed, visit);
         }
-        for applies in &of_domain {
-            self.push(applies, None, &mut parts, asks);
+        let of_domain = scratch.asks.len();
+        for applies in named {
+            let dropped = table.stands_aside(&aside, applies.rule);
+            record(scratch, applies.rule, dropped.map_or(Ok(applies), Err));
         }
+        // Named rules come first, which breaks ties between equally tight rules.
+        scratch.asks.rotate_left(of_domain);
         if let Some(peer) = values.untrusted_peer() {
             self.warn_of(peer);
         }
-        seen.bytes = seen.bytes.saturating_add(sent.seen.borrow().bytes);
+        scratch.bytes.set(sent.bytes.get());
     }
 
-    /// The rules that are named here.
-    fn named(&self, values: &impl Values, parts: &mut Parts<'_, '_, '_>) -> AllApply {
-        let (table, mut named) = (&*self.ready.catalog.table, AllApply::new());
-        for &at in &self.loc.rules {
-            let Some(bound) = self.ready.catalog.rules.get(usize::from(at)) else {
-                continue;
-            };
-            let applies = match bound.rule.matching {
-                _ if bound.rule.mode == Mode::Disabled => continue,
-                Matching::Request => table.ask(at, values, parts.context),
-                _ => {
-                    let mut pairs = Pairs::new();
-                    if let Err(stat) = self.read(usize::from(at), parts.seen, &mut pairs) {
-                        if let Some(stat) = stat {
-                            self.leave_out(bound, stat, parts.seen);
-                        }
-                        continue;
-                    }
-                    let entries = Entries {
-                        entries: &pairs,
-                        has_query: false,
-                    };
-                    table.ask_entries(at, entries, parts.context)
-                }
-            };
-            match applies {
-                Ok(applies) => {
-                    parts.aside.note(table, at);
-                    let _ = named.try_push(applies); // a level names no more
-                }
-                Err(why) => self.drop_rule(at, why, parts.sent, parts.seen),
-            }
-        }
-        named
-    }
-
-    /// The rules of the domain but those that are named as well.
-    fn of_domain(&self, values: &impl Values, parts: &mut Parts<'_, '_, '_>) -> AllApply {
-        let mut all = AllApply::new();
-        let Some(domain) = &self.loc.domain else {
-            return all;
-        };
-        let Parts {
-            sent,
-            context,
-            aside,
-            seen,
-        } = parts;
-        let is_named = |rule: u16| self.loc.rules.contains(&rule);
-        let mut dropped = |rule, why| {
-            if !is_named(rule) {
-                self.drop_rule(rule, why, sent, seen);
-            }
-        };
-        let (table, domain) = (&*self.ready.catalog.table, domain.as_bytes());
-        table.gather(domain, values, context, aside, &mut all, &mut dropped);
-        all.retain(|applies| !is_named(applies.rule));
-        all
-    }
-
-    fn push(
+    /// Evaluates a rule that `gabion_limit` names. Errors are those of [`Asked::read`].
+    fn named(
         &self,
-        applies: &Applies,
-        aside: Option<Dropped>,
-        parts: &mut Parts<'_, '_, '_>,
-        asks: &mut Asks,
-    ) {
-        let (rule, catalog) = (applies.rule, &self.ready.catalog);
-        let why = match (aside, catalog.rules.get(usize::from(rule))) {
-            (None, Some(_)) if asks.is_full() => Dropped::TooMany,
-            (None, Some(bound)) => {
-                let Applies {
-                    key,
-                    limit,
-                    counted,
-                    ..
-                } = *applies;
-                return asks.push(ask_of(rule, bound, key, limit, counted));
+        at: u16,
+        sent: &Sent<'_, '_>,
+        values: &impl Values,
+        context: &Context<'_>,
+    ) -> Result<Applies, Option<Stat>> {
+        let (table, rule) = (&self.ready.catalog.table, &self.bound(at).rule);
+        let applies = match rule.matching {
+            _ if rule.mode == Mode::Disabled => return Err(None),
+            Matching::Request => table.ask(at, values, context),
+            _ => {
+                let mut pairs = Pairs::new();
+                self.read(usize::from(at), &sent.bytes, &mut pairs)?;
+                let entries = Entries { entries: &pairs, has_query: false };
+                table.ask_entries(at, entries, context)
             }
-            (Some(why), _) => why,
-            (None, None) => return,
         };
-        self.drop_rule(rule, why, parts.sent, parts.seen);
-    }
-
-    fn drop_rule(&self, rule: u16, why: Dropped, sent: &Sent<'_, '_>, seen: &mut Seen) {
-        let bound = self.ready.catalog.rules.get(usize::from(rule));
-        let stat = match why {
-            Dropped::Unreadable if sent.too_long.get() => Some(Stat::KeyTooLong),
-            why => stat_of(why),
-        };
-        if stat == Some(Stat::PredicateFailed) {
-            let _ = self.unreadable(Stat::PredicateFailed); // says so, seldom
-        }
-        if let (Some(bound), Some(stat)) = (bound, stat) {
-            self.leave_out(bound, stat, seen);
-        }
+        applies.map_err(|why| sent.stat_of(why))
     }
 
     /// The attributes that a rule's log line shows.
@@ -253,7 +188,7 @@ impl Asked<'_> {
         if let Some(zone) = zones.next() {
             zone.note_untrusted_peer();
         }
-        self.seldom_of(&UNTRUSTED_PEER, &|| {
+        self.throttled(&UNTRUSTED_PEER, log::WARN, &|| {
             format!(
                 "forwarded headers from untrusted peer {peer}; add it to trusted_proxies if it is \
                  your proxy"
@@ -266,9 +201,9 @@ impl Asked<'_> {
 ///
 /// # Safety
 /// `r` is a valid request.
-pub(super) unsafe fn attribute<'r>(
+pub(super) unsafe fn attribute(
     r: *mut ngx_http_request_t,
-    ready: &'r Ready,
+    ready: &Ready,
     name: &[u8],
     give: &mut dyn FnMut(&[u8]),
 ) -> bool {

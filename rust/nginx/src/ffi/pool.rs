@@ -3,7 +3,7 @@
 use std::ffi::c_void;
 use std::ptr;
 
-use nginx_sys::{ngx_pnalloc, ngx_pool_cleanup_add, ngx_pool_t, ngx_str_t};
+use nginx_sys::{ngx_palloc, ngx_pnalloc, ngx_pool_cleanup_add, ngx_pool_t, ngx_str_t};
 
 /// Puts `value` on the heap and drops it with the pool. Null when the pool has no memory.
 ///
@@ -45,6 +45,23 @@ pub(super) unsafe fn copied(pool: *mut ngx_pool_t, bytes: &[u8]) -> Option<ngx_s
     unsafe { ptr::copy_nonoverlapping(bytes.as_ptr(), data, bytes.len()) };
     let len = bytes.len();
     Some(ngx_str_t { len, data })
+}
+
+/// Copies a slice into a pool.
+///
+/// # Safety
+/// `pool` is a valid pool that lives for `'p`.
+pub(super) unsafe fn copied_slice<'p, T: Copy>(pool: *mut ngx_pool_t, items: &[T]) -> Option<&'p [T]> {
+    const { assert!(align_of::<T>() <= align_of::<usize>()) };
+    if items.is_empty() {
+        return Some(&[]);
+    }
+    // SAFETY: the pool returns new, word-aligned memory of this size, or null.
+    unsafe {
+        let data = ptr::NonNull::new(ngx_palloc(pool, size_of_val(items)).cast::<T>())?.as_ptr();
+        ptr::copy_nonoverlapping(items.as_ptr(), data, items.len());
+        Some(std::slice::from_raw_parts(data, items.len()))
+    }
 }
 
 /// nginx's view of text that lives as long as the program.

@@ -6,7 +6,7 @@ use nginx_sys::{ngx_http_finalize_request, ngx_http_send_response, ngx_int_t, ng
 use super::ask::Asked;
 use super::log::Seldom;
 use super::{code, headers, log, pool};
-use crate::answer::{Answer, Status};
+use crate::answer::{Answer, InHeaders, Status};
 use crate::catalog::Bound;
 use crate::lines::fields;
 
@@ -18,15 +18,14 @@ const ON_SHARE: &str = ", on this member's share";
 
 impl Asked<'_> {
     /// Headers, log line, response.
-    pub(super) fn tell(&self, answer: &Answer) -> ngx_int_t {
+    pub(super) fn tell(&self, answer: &Answer, in_headers: InHeaders, redirected: bool) -> ngx_int_t {
         let shown = answer.shown.and_then(|(rule, shown)| {
             Some((self.ready.catalog.rules.get(usize::from(rule))?, shown))
         });
         let families = self.loc.level.families();
-        let sends = answer.in_headers && families != Families::NONE;
-        let mut sent = Ok(());
-        if let (true, Some((bound, shown))) = (sends, &shown) {
-            sent = headers(families, &bound.text, shown, &mut |name, value| {
+        let (mut sent, mut may_repeat) = (Ok(()), redirected);
+        if let Some((rule, shown)) = in_headers.filter(|_| families != Families::NONE) {
+            sent = headers(families, &self.bound(rule).text, &shown, &mut |name, value| {
                 self.header(name, value)
             });
         }
@@ -34,7 +33,12 @@ impl Asked<'_> {
             let own = bound.rule.denial.iter().flat_map(|denial| &denial.headers);
             for (name, value) in own {
                 sent = sent.and_then(|()| self.header(name, value.as_bytes()));
+                may_repeat = true;
             }
+        }
+        if may_repeat {
+            // SAFETY: the request is valid.
+            unsafe { headers::deduplicate(self.r) };
         }
         if sent.is_err() {
             self.line(
@@ -120,7 +124,7 @@ impl Asked<'_> {
         unsafe { headers::add(self.r, name, value) }
     }
 
-    fn logs(&self, level: ngx_uint_t) -> bool {
+    pub(super) fn logs(&self, level: ngx_uint_t) -> bool {
         // SAFETY: a request's connection and its log are valid.
         unsafe { (*(*(*self.r).connection).log).log_level >= level }
     }
@@ -130,19 +134,11 @@ impl Asked<'_> {
         unsafe { log::line((*(*self.r).connection).log, level, text) };
     }
 
+    /// Logs a line unless one of its kind was logged recently.
     #[cold]
-    pub(super) fn seldom(&self, kind: &Seldom, text: &str) {
-        self.seldom_of(kind, &|| text.to_owned());
-    }
-
-    /// As [`Asked::seldom`]; the text is made when it is written.
-    #[cold]
-    pub(super) fn seldom_of(&self, kind: &Seldom, text: &dyn Fn() -> String) {
-        if let Some(held_back) = kind.pass() {
-            self.line(
-                log::WARN,
-                &format!("{} ({held_back} more were not logged)", text()),
-            );
+    pub(super) fn throttled(&self, kind: &Seldom, level: ngx_uint_t, text: &dyn Fn() -> String) {
+        if let Some(held_back) = self.logs(level).then(|| kind.pass()).flatten() {
+            self.line(level, &format!("{} ({held_back} more were not logged)", text()));
         }
     }
 }

@@ -25,7 +25,8 @@ fn case_56_a_panic_in_a_decision_ends_at_the_border_and_the_request_is_admitted(
     let nginx = planted("decision", "");
     let workers = nginx.workers();
     assert_eq!(nginx.statuses("/?k=x", 20), [200; 20]);
-    assert!(nginx.log().contains("gabion failed inside"), "it is said");
+    assert!((1..20).contains(&nginx.log().matches("gabion failed inside").count()));
+    assert_eq!(nginx.state()["fail_open"]["internal"], 20);
     assert_eq!(nginx.workers(), workers, "no worker died");
     assert_eq!(nginx.count("a", "passed"), 0);
 }

@@ -78,3 +78,40 @@ fn a_dry_run_sees_the_requests_that_limit_req_rejects() {
     assert_eq!(nginx.statuses("/", 3), [200, 503, 503]);
     assert_eq!(nginx.count("new", "rejected_dry_run"), 2);
 }
+
+#[test]
+fn a_location_that_counted_nothing_leaves_the_request_to_the_next() {
+    let keys = [("bot", "$http_bot"), ("app", "$remote_addr"), ("set", "$key")];
+    // Bots are counted in the first location, and only there.
+    let headers = ["Bot: a\r\n", "", "Bot: b\r\n"].repeat(4);
+    let requests: Vec<Request> = headers.iter().map(|h| ("/".into(), (*h).into())).collect();
+    for redirect in [
+        "try_files /none /app;",
+        "try_files /none @app;",
+        "try_files /none /hop;",
+        "index /app;",
+        "error_page 404 = /app; try_files /none =404;",
+        "proxy_pass http://127.0.0.1:PORT/accel;",
+        "LIMIT set; try_files /none /set;",
+    ] {
+        let site = format!(
+            "set $key ''; location = / {{ LIMIT bot; {redirect} }}
+             location = /hop {{ LIMIT bot; try_files /none /app; }}
+             location = /accel {{ add_header X-Accel-Redirect /app; return 204; }}
+             location = /set {{ set $key x; LIMIT set; empty_gif; }}
+             location = /app {{ LIMIT app; empty_gif; }} location @app {{ LIMIT app; empty_gif; }}"
+        );
+        assert_eq!(compare(&keys, &site, &requests), 6, "{redirect}");
+    }
+}
+
+#[test]
+fn long_and_repeated_headers_are_keys_like_any_other() {
+    let mut headers = vec!["K: a\r\nK: b\r\n".to_owned(), "K: c\r\n".repeat(500)];
+    for length in [4_096, 5_000, 60_000] {
+        headers.extend([1, 2].map(|last| format!("K: {}{last}\r\n", "k".repeat(length))));
+    }
+    let requests: Vec<Request> = (0..24).map(|n| ("/".into(), headers[n % 8].clone())).collect();
+    let keys = [("a", "$http_k"), ("b", "$http_k")];
+    assert_eq!(compare(&keys, "location / { LIMIT a; LIMIT b; empty_gif; }", &requests), 8);
+}

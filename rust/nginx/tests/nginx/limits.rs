@@ -227,6 +227,8 @@ fn case_57_keys_are_bytes_and_too_long_ones_are_left_out() {
         .contains("longer than gabion_storage_max_key_bytes"));
     assert!(nginx.access_log().contains("200 BYPASSED"));
     assert_eq!(nginx.get(&format!("/?k={}", "a".repeat(65))).status, 400);
+    let causes = &nginx.state()["fail_open"];
+    assert_eq!([&causes["key_too_long"], &causes["too_large"]], [3, 1]);
 }
 
 #[test]

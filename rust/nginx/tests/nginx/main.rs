@@ -2,6 +2,7 @@
 //! ports from the kernel. `tools/nginx-module test` builds what they need and runs them.
 #![forbid(unsafe_code)]
 
+mod capacity;
 mod clock;
 mod config;
 mod cost;
@@ -18,6 +19,7 @@ mod limit_req;
 mod limits;
 mod lua;
 mod orders;
+mod overdraft;
 mod pacing;
 mod peer;
 mod policy;
@@ -30,5 +32,6 @@ mod responses;
 mod server;
 mod shown;
 mod upgrade;
+mod values;
 mod windows;
 mod words;

@@ -315,7 +315,7 @@ fn a_shadow_beside_an_enforced_rule_shows_what_it_would_deny() {
         said.iter().map(|r| r.status).collect::<Vec<_>>(),
         [200, 200, 200, 200, 429]
     );
-    assert_eq!(said[4].header("RateLimit-Name"), Some("old"));
+    assert!(said.iter().all(|r| r.all("RateLimit-Name") == ["old"]));
     let counts = |rule: &str, what: [&str; 3]| what.map(|what| nginx.count(rule, what));
     let what = ["passed", "rejected", "rejected_dry_run"];
     assert_eq!(counts("old", what), [4, 1, 0]);

@@ -1,0 +1,75 @@
+//! Throttled log lines about requests and counts that were lost.
+
+use gabion_driver::monotonic_ns;
+
+use super::ask::Asked;
+use super::conf::SharedZone;
+use super::log::{self, Seldom};
+use crate::catalog::Bound;
+use crate::zone::{Event, Stat};
+
+static KEY_TOO_LONG: Seldom = Seldom::new();
+static UNREADABLE: Seldom = Seldom::new();
+static NO_ROOM: Seldom = Seldom::new();
+static TOO_LARGE: Seldom = Seldom::new();
+static INTERNAL: Seldom = Seldom::new();
+
+impl Asked<'_> {
+    #[cold]
+    pub(super) fn report_uncounted(&self, bound: &Bound, stat: Stat) {
+        let (throttle, text) = match stat {
+            Stat::KeyTooLong => (
+                &KEY_TOO_LONG,
+                "a rule was left out: a value is longer than gabion_storage_max_key_bytes",
+            ),
+            Stat::PredicateFailed => (
+                &UNREADABLE,
+                "a rule was left out: its values could not be evaluated",
+            ),
+            _ => (
+                &NO_ROOM,
+                "a request was admitted uncounted: the zone has no room for its key; see \
+                 gabion_status, and enlarge the zone or raise cardinality=",
+            ),
+        };
+        self.throttled(throttle, log::WARN, &|| format!("{text}, rule \"{}\"", bound.rule.name));
+    }
+
+    #[cold]
+    pub(super) fn report_evictions(&self, bound: &Bound, zone: &SharedZone) {
+        // A location that discards warnings must not use up the zone's report.
+        if !self.logs(log::WARN) {
+            return;
+        }
+        if let Some([rows, hits, exhausted]) = zone.take_evictions(monotonic_ns()) {
+            let name = &self.ready.catalog.zones[bound.zone].name;
+            let text = format!(
+                "the counter table is full: evicted {rows} live keys ({hits} hits, {exhausted} \
+                 keys at their limit), so their clients can exceed a limit; raise the size of zone \
+                 \"{name}\" or the rule's cardinality"
+            );
+            self.line(log::WARN, &text);
+        }
+    }
+
+    #[cold]
+    pub(super) fn report_too_large(&self) {
+        let text = "the request's descriptors are longer than gabion_storage_max_descriptor_bytes; \
+                    answered with 400";
+        self.count_event(Event::TooLarge);
+        self.throttled(&TOO_LARGE, log::ERROR, &|| text.to_owned());
+    }
+
+    /// A panic, or no memory in the request's pool.
+    #[cold]
+    pub(super) fn report_internal_error(&self) {
+        self.count_event(Event::Internal);
+        self.throttled(&INTERNAL, log::ERROR, &|| super::INTERNAL_ERROR.to_owned());
+    }
+
+    fn count_event(&self, event: Event) {
+        if let Some(zone) = self.ready.zones.iter().find_map(|zone| zone.get()) {
+            zone.note_event(event);
+        }
+    }
+}
