@@ -114,7 +114,11 @@ pub fn decide<'t, M: Mem + 't>(
     note: &mut dyn FnMut(&Ask, Stat),
 ) -> Answer {
     let mut charges: Charges = asks.iter().map(Ask::charge).collect();
-    let zones = Zones { table, overdraft: &|_| false, now_ns };
+    let zones = Zones {
+        table,
+        overdraft: &|_| false,
+        now_ns,
+    };
     zones.decide(asks, &mut charges, note).0
 }
 
@@ -139,10 +143,11 @@ impl<M: Mem> Zones<'_, '_, M> {
         charges: &mut [Charge],
         note: &mut dyn FnMut(&Ask, Stat),
     ) -> (Answer, InHeaders) {
-        let (outcome, decider) = match asks.len() <= CHARGES_MAX && asks.iter().all(|ask| ask.zone == asks[0].zone) {
-            true => self.decide_batch(asks, charges),
-            false => self.decide_batches(asks, charges),
-        };
+        let (outcome, decider) =
+            match asks.len() <= CHARGES_MAX && asks.iter().all(|ask| ask.zone == asks[0].zone) {
+                true => self.decide_batch(asks, charges),
+                false => self.decide_batches(asks, charges),
+            };
         sum_up(asks, charges, outcome, decider, note)
     }
 
@@ -192,7 +197,10 @@ impl<M: Mem> Zones<'_, '_, M> {
         }
         let denies = |c: &Charge| c.mode != Mode::DryRun && c.verdict.outcome == Outcome::Denied;
         let deniers = (0..asks.len()).rev().filter(|at| denies(&charges[*at]));
-        (Outcome::Denied, deniers.max_by_key(|at| charges[*at].verdict.retry_after_ns))
+        (
+            Outcome::Denied,
+            deniers.max_by_key(|at| charges[*at].verdict.retry_after_ns),
+        )
     }
 
     fn overdraws(&self, ask: &Ask) -> bool {
@@ -284,7 +292,14 @@ fn sum_up(
         true => enforced,
         false => show(dry.map(|(.., at)| at)),
     };
-    (Answer { status, shown, in_headers }, enforced)
+    (
+        Answer {
+            status,
+            shown,
+            in_headers,
+        },
+        enforced,
+    )
 }
 
 #[cfg(test)]

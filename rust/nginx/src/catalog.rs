@@ -10,7 +10,6 @@ use std::sync::Arc;
 use gabion_admit::headers::RuleText;
 use gabion_admit::{Pacing, Plan};
 use gabion_node::LimiterSpec;
-use gabion_rule::limits::DEFAULT_ERROR_BUDGET_PPM;
 use gabion_rule::policy::declared;
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::{
@@ -19,6 +18,7 @@ use gabion_rule::{
 use gabion_table::SubSpec;
 
 use crate::error::ConfError;
+use crate::limits::RULES_MAX;
 use crate::orders::{switches, Names};
 use crate::settings::Settings;
 use crate::words::{Binding, RuleWords, DOMAIN_DEFAULT};
@@ -121,24 +121,11 @@ impl Catalog {
     /// # Errors
     /// The first rule that cannot be, or cannot be beside another.
     pub fn build(settings: &Settings, hasher: Option<&KeyHasher>) -> Result<Catalog, ConfError> {
-        let (mut notices, mut rules) = (Vec::new(), Vec::new());
-        let is_of_file = |words: &&RuleWords| {
-            let rules = &settings.file_rules;
-            words.bare && rules.iter().any(|rule| is_same(words, rule))
-        };
-        let (of_file, own): (Vec<_>, Vec<_>) = settings.rules.iter().partition(is_of_file);
-        for words in own {
-            rules.push(bind_words(words, settings, &mut notices)?);
-        }
-        // The file keeps its order, since it may matter.
-        for rule in &settings.file_rules {
-            let words = of_file.iter().copied().find(|words| is_same(words, rule));
-            rules.push(bind_file_rule(rule, words, settings)?);
-        }
+        let mut notices = Vec::new();
+        let mut rules = bind_all(settings, &mut notices)?;
         for bound in &mut rules {
-            let budget = settings.error_budget_ppm;
-            if let (Some(ppm), DEFAULT_ERROR_BUDGET_PPM) = (budget, bound.rule.error_budget_ppm) {
-                bound.rule.error_budget_ppm = ppm;
+            if let Some(ppm) = settings.error_budget_ppm {
+                bound.rule.inherit_error_budget(ppm);
             }
             let place = settings.member_place;
             if let (Some(_), None) = (bound.rule.pace.members(), place) {
@@ -170,27 +157,30 @@ impl Catalog {
     }
 
     fn place_flags(&mut self) {
-        let place = |flag: &gabion_rule::Flag| {
-            let of = |bound: &Bound| {
-                let is_it = |switch: &Option<&Switch>| switch.is_some_and(|s| s.flag == *flag);
-                let slot = switches(&bound.rule).iter().position(is_it)?;
-                Some(FlagPlace {
+        let mut places = BTreeMap::new();
+        for bound in &self.rules {
+            for (slot, switch) in switches(&bound.rule).into_iter().enumerate() {
+                let Some(switch) = switch else { continue };
+                places.entry(&switch.flag.name).or_insert(FlagPlace {
                     zone: bound.zone,
                     index: bound.index,
                     slot,
                     name: bound.order_names.flags[slot],
-                })
-            };
-            self.rules.iter().find_map(of)
-        };
+                });
+            }
+        }
+        let place = |flag: &gabion_rule::Flag| places.get(&flag.name).copied();
         self.flags = self.table.flags().iter().filter_map(place).collect();
     }
 
     fn give_to_zones(&mut self, settings: &Settings, hasher: Option<&KeyHasher>) {
-        for (at, words) in settings.zones.iter().enumerate() {
-            let mut rules: Vec<usize> = (0..self.rules.len())
-                .filter(|i| self.rules[*i].zone == at)
-                .collect();
+        let mut by_zone = vec![Vec::new(); settings.zones.len()];
+        for (at, bound) in self.rules.iter().enumerate() {
+            if let Some(rules) = by_zone.get_mut(bound.zone) {
+                rules.push(at);
+            }
+        }
+        for (words, mut rules) in settings.zones.iter().zip(by_zone) {
             rules.sort_by_key(|i| self.rules[*i].identity.0);
             for (index, rule) in rules.iter().enumerate() {
                 self.rules[*rule].index = u16::try_from(index).unwrap_or(u16::MAX);
@@ -222,6 +212,13 @@ impl Catalog {
                 order_names,
             });
         }
+    }
+
+    /// The total size of the zones that hold rules, and all of those rules.
+    pub(crate) fn capacity_specs(&self) -> (u64, Vec<SubSpec>) {
+        let used = self.zones.iter().filter(|zone| !zone.rules.is_empty());
+        let rules = used.clone().flat_map(|zone| zone.pump.clone());
+        (used.map(|zone| zone.bytes).sum(), rules.collect())
     }
 
     /// Whether a rule is asked by its bindings alone, and says nothing of others.
@@ -284,10 +281,59 @@ fn at(words: &RuleWords) -> String {
     place.map_or(String::new(), |place| format!(" (rule at {place})"))
 }
 
-/// Whether the words are about this rule of the file.
-fn is_same(words: &RuleWords, rule: &Rule) -> bool {
-    let domain = words.spec.domain.as_ref();
-    words.bare && words.spec.name == rule.name && domain.is_none_or(|d| *d == rule.domain)
+/// Indices of zones by name.
+type ZoneIndex<'s> = BTreeMap<&'s str, usize>;
+
+/// Binds the rules of directives, then those of the file, whose order may matter.
+fn bind_all(settings: &Settings, notices: &mut Vec<String>) -> Result<Vec<Bound>, ConfError> {
+    let zones: ZoneIndex<'_> = settings
+        .zones
+        .iter()
+        .map(|zone| &*zone.name)
+        .zip(0..)
+        .collect();
+    let in_file: BTreeMap<_, _> = settings
+        .file_rules
+        .iter()
+        .map(|r| (&r.name, &r.domain))
+        .collect();
+    let (of_file, own): (Vec<_>, Vec<_>) = settings.rules.iter().partition(|words| {
+        let same_domain = |domain: &&String| words.spec.domain.iter().all(|d| d == *domain);
+        words.bare && in_file.get(&words.spec.name).is_some_and(same_domain)
+    });
+    let count = own.len() + settings.file_rules.len();
+    if count > RULES_MAX {
+        let why = format!("{count} rules are more than {RULES_MAX}; merge similar ones with tiers");
+        return Err(ConfError::new("gabion_rules_file", "", why));
+    }
+    // The first directive for a rule of the file wins.
+    let of_file: BTreeMap<_, _> = of_file
+        .into_iter()
+        .rev()
+        .map(|w| (&w.spec.name, w))
+        .collect();
+    let mut rules = Vec::with_capacity(count);
+    for words in own {
+        let rule = build_rule(words, notices)?;
+        rules.push(bound(
+            rule,
+            words.bindings.clone(),
+            Some(words),
+            settings,
+            &zones,
+        )?);
+    }
+    for rule in &settings.file_rules {
+        let words = of_file.get(&rule.name).copied();
+        rules.push(bound(
+            rule.clone(),
+            file_bindings(rule, words)?,
+            words,
+            settings,
+            &zones,
+        )?);
+    }
+    Ok(rules)
 }
 
 /// `gabion_limit` could not tell two rules of one name apart.
@@ -308,11 +354,7 @@ fn check_names(rules: &[Bound]) -> Result<(), ConfError> {
     Ok(())
 }
 
-fn bind_words(
-    words: &RuleWords,
-    settings: &Settings,
-    notices: &mut Vec<String>,
-) -> Result<Bound, ConfError> {
+fn build_rule(words: &RuleWords, notices: &mut Vec<String>) -> Result<Rule, ConfError> {
     let name = &words.spec.name;
     if words.bindings.is_empty() {
         let why = "it says not what to count by; write a binding such as $binary_remote_addr";
@@ -325,17 +367,13 @@ fn bind_words(
         ConfError::new(DIRECTIVE, name, lines.join("; ") + &at(words))
     })?;
     notices.extend(said.iter().map(ToString::to_string));
-    bound(rule, words.bindings.clone(), Some(words), settings)
+    Ok(rule)
 }
 
 /// A rule of the file: bound as its directive says, or each key to the variable of its name.
-fn bind_file_rule(
-    rule: &Rule,
-    words: Option<&RuleWords>,
-    settings: &Settings,
-) -> Result<Bound, ConfError> {
+fn file_bindings(rule: &Rule, words: Option<&RuleWords>) -> Result<Vec<Binding>, ConfError> {
     if rule.matching == Matching::Request {
-        return bind_request_rule(rule, words, settings);
+        return check_request_rule(words).map(|()| Vec::new());
     }
     let mut bindings = Vec::new();
     let mut given: Vec<&Binding> = words.iter().flat_map(|w| &w.bindings).collect();
@@ -370,15 +408,11 @@ fn bind_file_rule(
         );
         return Err(ConfError::new(DIRECTIVE, &extra.key, why));
     }
-    bound(rule.clone(), bindings, words, settings)
+    Ok(bindings)
 }
 
 /// A rule that picks its keys from the request's attributes.
-fn bind_request_rule(
-    rule: &Rule,
-    words: Option<&RuleWords>,
-    settings: &Settings,
-) -> Result<Bound, ConfError> {
+fn check_request_rule(words: Option<&RuleWords>) -> Result<(), ConfError> {
     let bad = |value: &str, why: &str| {
         let place = words.map_or(String::new(), at);
         Err(ConfError::new(DIRECTIVE, value, why.to_owned() + &place))
@@ -395,7 +429,7 @@ fn bind_request_rule(
                    that they hold at every door";
         return bad(text, why);
     }
-    bound(rule.clone(), Vec::new(), words, settings)
+    Ok(())
 }
 
 fn bound(
@@ -403,19 +437,17 @@ fn bound(
     bindings: Vec<Binding>,
     words: Option<&RuleWords>,
     settings: &Settings,
+    zones: &ZoneIndex<'_>,
 ) -> Result<Bound, ConfError> {
     let wanted = words.and_then(|w| w.zone.as_deref());
     let zone = match wanted {
         None => 0,
-        Some(name) => {
-            let at = settings.zones.iter().position(|zone| zone.name == name);
-            at.ok_or_else(|| {
-                let near = nearest(name, settings.zones.iter().map(|z| z.name.as_str()));
-                let near = near.map_or(String::new(), |n| format!("; did you mean {n}?"));
-                let why = format!("there is no such zone; declare it with gabion_limit_zone{near}");
-                ConfError::new(DIRECTIVE, format!("zone={name}"), why)
-            })?
-        }
+        Some(name) => zones.get(name).copied().ok_or_else(|| {
+            let near = nearest(name, settings.zones.iter().map(|z| z.name.as_str()));
+            let near = near.map_or(String::new(), |n| format!("; did you mean {n}?"));
+            let why = format!("there is no such zone; declare it with gabion_limit_zone{near}");
+            ConfError::new(DIRECTIVE, format!("zone={name}"), why)
+        })?,
     };
     if let Some(switch) = words
         .map(|words| switch(words, settings))

@@ -29,7 +29,8 @@ fn text(path: &str, most: u64) -> Result<String, String> {
     if bytes.len() as u64 > most {
         return Err(format!("it has more than {most} bytes"));
     }
-    String::from_utf8(bytes).map_err(|_| "it is not text in UTF-8".to_owned())
+    let text = std::str::from_utf8(&bytes).map_err(|_| "it is not text in UTF-8")?;
+    Ok(gabion_rule::strip_bom(text).to_owned())
 }
 
 /// What to say of a file of keys that everybody on this machine can read.

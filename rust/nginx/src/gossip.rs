@@ -11,7 +11,8 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use gabion_discovery::{
-    DnsPeers, FilePeers, KubernetesPeers, MergedPeers, PeerDiscovery, PeerSet, StaticPeers,
+    DnsPeers, FilePeers, KubernetesPeers, ListedPeers, MergedPeers, PeerAddress, PeerDiscovery,
+    PeerSet,
 };
 use gabion_driver::{monotonic_ns, node_id_from_seed, ClusterClock, DriverConfig, DriverHandle};
 use gabion_node::LimiterSpec;
@@ -217,7 +218,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
             keys: settings.keys.clone(),
             rule_names: self.parts.iter().flat_map(|p| p.names.clone()).collect(),
             discovery: discovery(settings, bind, known),
-            members_hint: u32::try_from(settings.peers.len()).unwrap_or(u32::MAX),
+            members_hint: u32::try_from(settings.listed_peers().len()).unwrap_or(u32::MAX),
             node_tunables: settings.tunables.clone(),
             pump_tunables: gabion_pump::Tunables::default(),
             rng_seed: settings.rng_seed,
@@ -264,7 +265,12 @@ fn post<M: Mem>(lead: &Zone<M>, running: &mut Running) {
         return;
     }
     running.posted_mono_ns = snapshot.taken_mono_ns;
-    let (mut peers, mut rules) = (snapshot.peers.len(), snapshot.bounds.rules.len());
+    // The bounds of many rules must not crowd out the peers: they get about half of the board.
+    let rules_max = lead.board().room_bytes() / 2 / "[1,1,0,0,10000000],".len();
+    let (mut peers, mut rules) = (
+        snapshot.peers.len(),
+        snapshot.bounds.rules.len().min(rules_max),
+    );
     loop {
         let mut state = snapshot.json(peers);
         state["bounds"] = snapshot.packed_bounds(rules);
@@ -307,18 +313,22 @@ fn discovery(settings: &Settings, bind: SocketAddr, known: PeerSet) -> Box<dyn P
         sources.push(Box::new(pods.capacity(most)));
     }
     if let Some((name, port)) = &settings.dns {
-        sources.push(Box::new(DnsPeers::new(name.clone(), *port)));
+        let names = std::iter::once(PeerAddress::new(name, *port));
+        sources.push(Box::new(DnsPeers::many(
+            names.chain(settings.more_dns.clone()),
+        )));
     }
     if let Some(path) = &settings.peers_file {
         sources.push(Box::new(FilePeers::new(path.clone())));
     }
-    let known = if sources.is_empty() {
+    let known = if sources.is_empty() && settings.peer_names.is_empty() {
         PeerSet::new()
     } else {
         known
     };
-    if !settings.peers.is_empty() || sources.is_empty() {
-        sources.push(Box::new(StaticPeers::new(settings.peers.iter().copied())));
+    let listed = settings.listed_peers();
+    if !listed.is_empty() || sources.is_empty() {
+        sources.push(Box::new(ListedPeers::new(listed)));
     }
     Box::new(MergedPeers::new(sources).remembering(known))
 }

@@ -79,7 +79,10 @@ impl Level {
             "gabion" => self.on.is_some(),
             "gabion_domain" => self.domain.is_some(),
             "gabion_reject_status" => self.reject_status.is_some(),
-            "gabion_headers" => self.headers.is_some(),
+            // Lists of families add up; `on` and `off` stand alone.
+            "gabion_headers" => self
+                .headers
+                .is_some_and(|earlier| earlier == Families::NONE || matches!(args, ["on" | "off"])),
             "gabion_log_level" => self.log_level.is_some(),
             _ => false,
         };
@@ -99,7 +102,7 @@ impl Level {
                 return bad("", "a domain of the rules file is expected, or off")
             }
             ("gabion_domain", [name]) => self.domain = Some(Domain::Of((*name).to_owned())),
-            ("gabion_headers", _) => self.headers = Some(families(args)?),
+            ("gabion_headers", _) => self.headers = Some(families(self.headers, args)?),
             ("gabion_log_level", [word]) => self.log_level = Some(severity(word)?),
             ("gabion_reject_status", [text]) => {
                 let digits = text.len() == 3 && text.bytes().all(|b| b.is_ascii_digit());
@@ -182,9 +185,9 @@ impl Level {
     }
 }
 
-fn families(words: &[&str]) -> Result<Families, ConfError> {
+fn families(earlier: Option<Families>, words: &[&str]) -> Result<Families, ConfError> {
     let known = ["x", "ietf", "retry_after", "name", "on", "off"];
-    let mut sent = Families::NONE;
+    let mut sent = earlier.unwrap_or(Families::NONE);
     for word in words {
         match *word {
             word if sent.add(word) => {}

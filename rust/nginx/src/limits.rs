@@ -5,9 +5,9 @@ pub const ZONE_BYTES_MIN: u64 = 64 << 10;
 /// Largest zone.
 pub const ZONE_BYTES_MAX: u64 = 1 << 40;
 /// Zones of one configuration.
-pub const ZONES_MAX: usize = 64;
-/// Rules of one configuration.
-pub const RULES_MAX: usize = 4096;
+pub const ZONES_MAX: usize = 4_096;
+/// Rules of one configuration: directives and rules file together.
+pub const RULES_MAX: usize = 65_000;
 /// Rules that `gabion_limit` may name at one level. Those of `gabion_domain` are not limited.
 pub const RULES_PER_REQUEST_MAX: usize = 16;
 /// Bindings of one rule.
@@ -21,7 +21,7 @@ pub const DESCRIPTOR_BYTES_DEFAULT: u64 = u64::MAX;
 /// Largest value of both.
 pub const DESCRIPTOR_BYTES_MAX: u64 = 4 << 20;
 /// Bytes of a file of rules.
-pub const RULES_FILE_BYTES_MAX: u64 = 16 << 20;
+pub const RULES_FILE_BYTES_MAX: u64 = gabion_rule::limits::MAX_DOCUMENT_BYTES as u64;
 /// Bytes of a file of keys.
 pub const KEY_FILE_BYTES_MAX: u64 = 64 << 10;
 /// Default status of a rejected request.

@@ -3,10 +3,11 @@
 //! I own the way of an order into every zone. I promise that eras live as long as the counters they
 //! belong to, and that a rule's two flags do not disturb each other. I never send anything.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use gabion_driver::{Registers, StandingOrders};
-use gabion_rule::{applied, concerns, flag_name, Order, Orders, Rule, Switch};
+use gabion_rule::{applied, concerns, flag_name, Order, Orders, Rule, Share, Switch};
 use gabion_table::Mem;
 use gabion_wire::EraEntry;
 
@@ -80,26 +81,40 @@ fn take<M: Mem>((zone, names): &NamedZone<M>, order: Order) {
 
 /// Copies the eras, and the flags as they are, from the zones of the configuration before.
 pub fn carry<M: Mem>(old: &[(&Zone<M>, &[Names])], new: (&Zone<M>, &[Names])) {
-    for (rule, names) in new.1.iter().enumerate() {
-        let mut orders = [Orders::default(); FLAGS_OF_RULE];
-        for (zone, held) in old {
-            for (was, held) in held.iter().enumerate() {
-                if held.limiter == names.limiter {
-                    orders[0] = orders[0].with_era(zone.era(was));
-                }
-                for (slot, flag) in held.flags.into_iter().enumerate() {
-                    let share = zone.orders(was, slot, flag).share();
-                    for (orders, name) in orders.iter_mut().zip(names.flags) {
-                        if flag.is_some() && flag == name {
-                            *orders = orders.with_share(share);
-                        }
-                    }
+    Saved::read(old).write(new.0, new.1);
+}
+
+/// The reset generations and flag settings of a configuration, by name.
+#[derive(Default)]
+pub(crate) struct Saved {
+    eras: BTreeMap<u64, u32>,
+    shares: BTreeMap<u64, Option<Share>>,
+}
+
+impl Saved {
+    pub(crate) fn read<M: Mem>(zones: &[(&Zone<M>, &[Names])]) -> Saved {
+        let mut saved = Saved::default();
+        for (zone, rules) in zones {
+            for (rule, names) in rules.iter().enumerate() {
+                let era = saved.eras.entry(names.limiter).or_default();
+                *era = zone.era(rule).max(*era);
+                for (slot, flag) in names.flags.into_iter().enumerate() {
+                    let share = zone.orders(rule, slot, flag).share();
+                    saved.shares.extend(flag.map(|flag| (flag, share)));
                 }
             }
         }
-        for (slot, orders) in orders.into_iter().enumerate() {
-            new.0
-                .change_orders(rule, slot, names.flags[slot], &|_| orders);
+        saved
+    }
+
+    pub(crate) fn write<M: Mem>(&self, zone: &Zone<M>, rules: &[Names]) {
+        for (rule, names) in rules.iter().enumerate() {
+            for (slot, flag) in names.flags.into_iter().enumerate() {
+                let era = self.eras.get(&names.limiter).filter(|_| slot == 0);
+                let share = flag.and_then(|flag| *self.shares.get(&flag)?);
+                let orders = Orders::default().with_era(era.copied().unwrap_or(0));
+                zone.change_orders(rule, slot, flag, &|_| orders.with_share(share));
+            }
         }
     }
 }

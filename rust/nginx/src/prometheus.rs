@@ -60,7 +60,9 @@ pub fn page<M: Mem>(view: &View<'_, M>) -> String {
     page.family(
         "gabion_fail_open_total",
         "What was let through undecided, or answered without a decision, by cause",
-        view.fail_open().into_iter().map(|(cause, n)| (label("cause", cause), n as f64)),
+        view.fail_open()
+            .into_iter()
+            .map(|(cause, n)| (label("cause", cause), n as f64)),
     );
     gossip(&state, &mut page);
     page.0

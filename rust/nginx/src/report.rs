@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use gabion_driver::{bound_json, unpacked};
+use gabion_driver::{bound_json, memory_bound, unpacked};
 use gabion_node::RuleBound;
 use gabion_rule::policy::FlagSpec;
 use gabion_rule::{Pace, Share};
@@ -54,6 +54,7 @@ impl<M: Mem> View<'_, M> {
             "pid": self.pid,
             "gossip": gossip,
             "zones": zones,
+            "memory": self.memory(),
             "fail_open": self.fail_open(),
             "flags": self.flags(),
             "attributes": self.attributes(),
@@ -63,6 +64,17 @@ impl<M: Mem> View<'_, M> {
         let mut text = serde_json::to_string_pretty(&report).unwrap_or_else(|_| "{}".to_owned());
         text.push('\n');
         text
+    }
+
+    /// The upper bound of the memory for counters: the zones, plus the heap of the one worker that
+    /// runs gossip.
+    pub(crate) fn memory(&self) -> Value {
+        let (table_bytes, rules) = self.catalog.capacity_specs();
+        let total_bytes = match self.settings.bind.is_some() && !rules.is_empty() {
+            true => memory_bound(table_bytes, &rules, &self.settings.tunables),
+            false => table_bytes,
+        };
+        json!({ "table_bytes": table_bytes, "total_bytes": total_bytes })
     }
 
     /// Totals of what was not counted, under gabiond's names for the causes.

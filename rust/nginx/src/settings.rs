@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use gabion_discovery::DnsPeers;
+use gabion_discovery::PeerAddress;
 use gabion_driver::ClusterId;
 use gabion_node::Fanout;
 use gabion_rule::attributes::Attributes;
@@ -22,6 +22,7 @@ use gabion_rule::policy::FlagSpec;
 use gabion_rule::{policy, Place, Rule, Share};
 use gabion_wire::KeyRing;
 
+use crate::catalog::Catalog;
 use crate::error::ConfError;
 use crate::files;
 use crate::limits::{
@@ -33,7 +34,7 @@ use crate::words::{rule_words, RuleWords};
 use kubernetes::is_kubernetes;
 pub use kubernetes::Kubernetes;
 use unneeded::is_unneeded;
-use values::{address, duration, number, one, size_of};
+use values::{add, address, duration, number, one, peer, size_of, words};
 
 const MS_NS: u64 = 1_000_000;
 const HOUR_NS: u64 = 3_600_000 * MS_NS;
@@ -96,12 +97,16 @@ pub struct Settings {
     pub error_budget_ppm: Option<u32>,
     /// The node's tunables.
     pub tunables: gabion_node::Tunables,
-    /// `gabion_peers`.
+    /// The addresses in `gabion_peers`.
     pub peers: Vec<SocketAddr>,
+    /// The host names in `gabion_peers`.
+    pub peer_names: Vec<PeerAddress>,
     /// `gabion_peers_file`.
     pub peers_file: Option<PathBuf>,
-    /// `gabion_discovery_dns`.
+    /// The first name of `gabion_discovery_dns`.
     pub dns: Option<(String, u16)>,
+    /// Its other names.
+    pub more_dns: Vec<PeerAddress>,
     /// `gabion_discovery_kubernetes` and its kin.
     pub kubernetes: Kubernetes,
     /// `gabion_discovery_self_addr`.
@@ -138,8 +143,10 @@ impl Default for Settings {
             error_budget_ppm: None,
             tunables: gabion_node::Tunables::default(),
             peers: Vec::new(),
+            peer_names: Vec::new(),
             peers_file: None,
             dns: None,
+            more_dns: Vec::new(),
             kubernetes: Kubernetes::default(),
             self_addr: None,
             node_id_seed: None,
@@ -208,6 +215,9 @@ impl Settings {
             "gabion_limit_zone"
                 | "gabion_limit_rule"
                 | "gabion_peers"
+                | "gabion_discovery_dns"
+                | "gabion_discovery_namespace_allow"
+                | "gabion_discovery_service_allow"
                 | "gabion_flag"
                 | "gabion_bind"
         );
@@ -219,6 +229,7 @@ impl Settings {
             "gabion_limit_zone" => self.zone(args),
             "gabion_limit_rule" => self.rule(args, place),
             "gabion_peers" => self.add_peers(args),
+            "gabion_discovery_dns" => self.add_dns_names(args),
             "gabion_flag" => self.flag(args, place),
             "gabion_bind" => self.bind_key(args, place),
             "gabion_gossip_cluster" | "gabion_node_id_seed" | "gabion_runtime_rng_seed" => {
@@ -334,17 +345,29 @@ impl Settings {
     }
 
     fn add_peers(&mut self, args: &[&str]) -> Result<(), ConfError> {
-        for text in args {
-            match text.parse::<SocketAddr>() {
-                Ok(addr) if addr.port() != 0 => self.peers.push(addr),
-                _ => {
-                    let why = "it is no address with a port; write 10.0.0.7:7946 or [::1]:7946 \
-                               (for names: gabion_discovery_dns)";
-                    return Err(ConfError::new("gabion_peers", *text, why));
-                }
+        for peer in words("gabion_peers", args, peer)? {
+            match peer.socket_addr() {
+                Some(address) => add(&mut self.peers, [address]),
+                None => add(&mut self.peer_names, [peer]),
             }
         }
         Ok(())
+    }
+
+    fn add_dns_names(&mut self, args: &[&str]) -> Result<(), ConfError> {
+        for name in words("gabion_discovery_dns", args, peer)? {
+            match self.dns {
+                None => self.dns = Some((name.host(), name.port())),
+                Some(_) => self.more_dns.push(name),
+            }
+        }
+        Ok(())
+    }
+
+    /// Every entry of `gabion_peers`.
+    pub(crate) fn listed_peers(&self) -> Vec<PeerAddress> {
+        let addresses = self.peers.iter().copied().map(PeerAddress::from);
+        addresses.chain(self.peer_names.clone()).collect()
     }
 
     fn identity(&mut self, name: &str, text: &str) -> Result<(), ConfError> {
@@ -400,11 +423,6 @@ impl Settings {
         match name {
             "gabion_gossip_bind" => self.bind = Some(address(name, text)?),
             "gabion_discovery_self_addr" => self.self_addr = Some(address(name, text)?),
-            "gabion_discovery_dns" => {
-                DnsPeers::parse(text).map_err(|e| ConfError::new(name, text, e.to_string()))?;
-                let parts = text.rsplit_once(':');
-                self.dns = parts.and_then(|(host, port)| Some((host.into(), port.parse().ok()?)));
-            }
             "gabion_gossip_target_err_bps" => {
                 let bps = u32::try_from(number(name, text, 1..=10_000)?).unwrap_or(10_000);
                 self.error_budget_ppm = Some(bps * 100);
@@ -431,7 +449,6 @@ impl Settings {
                 let cells = size_of(name, text, 1_024..=1 << 31)?;
                 let cells = u32::try_from(cells).unwrap_or(1 << 31);
                 self.tunables.max_cells = cells;
-                self.tunables.max_chunks = cells.saturating_mul(2);
             }
             "gabion_storage_max_descriptor_bytes" => {
                 self.descriptor_bytes_max = size_of(name, text, bytes)?;
@@ -469,7 +486,8 @@ impl Settings {
             return Err(ConfError::new("gabion_limit_zone", "", why));
         }
         self.finish_kubernetes()?;
-        let discovers = !self.peers.is_empty() || self.dns.is_some() || self.peers_file.is_some();
+        let discovers =
+            !self.listed_peers().is_empty() || self.dns.is_some() || self.peers_file.is_some();
         let Some(bind) = self.bind else {
             if discovers {
                 let why = "peers are named and gossip has no address of its own; write \
@@ -504,6 +522,14 @@ impl Settings {
             );
         }
         Ok(())
+    }
+
+    /// Derives the cell budget from the sizes of the zones, unless it is set explicitly.
+    pub fn size_tunables(&mut self, catalog: &Catalog) {
+        let (zone_bytes, rules) = catalog.capacity_specs();
+        let explicit = self.seen.contains("gabion_storage_max_cells");
+        let max_cells = explicit.then_some(self.tunables.max_cells);
+        gabion_driver::size_tunables(&mut self.tunables, zone_bytes, &rules, max_cells);
     }
 
     /// The cluster, or the default one.

@@ -13,11 +13,18 @@ use gabion_table::{Mem, Table, TableStats};
 
 use crate::board::Board;
 use crate::lease::{release, step, Lease, Step};
-use crate::limits::{BOARD_BYTES_MAX, BOARD_BYTES_MIN, LOG_EVERY_S, STAT_SLOTS};
+use crate::limits::LOG_EVERY_S;
+
+mod layout;
+
+pub use layout::Layout;
+use layout::ORDER_WORDS;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"gabionzn");
 /// Raise it when the meaning of any word changes.
-const VERSION: u64 = 4;
+const VERSION: u64 = 5;
+/// Version 4 is version 5 with zeros in the header from [`AT_EVICTIONS`] on.
+const OLDEST_VERSION: u64 = 4;
 /// Words before the statistics.
 pub const HEADER_WORDS: usize = 64;
 const AT_MAGIC: usize = 0;
@@ -38,16 +45,12 @@ const AT_UNTRUSTED: usize = 14;
 const AT_EVICTIONS: usize = 15; // to 17
 /// Monotonic time before which evictions are not reported again, ns.
 const AT_NEXT_REPORT: usize = 18;
+const AT_SLOTS: usize = 19;
 /// One counter for each [`Event`].
 const AT_EVENTS: usize = 24;
 
 /// Flags that one rule may name: its own, and that of its charge.
 pub const FLAGS_OF_RULE: usize = 2;
-/// Words of one rule's orders: for each flag what is in force, and the flag that it was said of.
-/// The first holds the era, too.
-const ORDER_WORDS: usize = 2 * FLAGS_OF_RULE;
-/// Words of one rule's statistics in one slot: two cache lines, what is usual in the first.
-const STAT_WORDS: usize = 16;
 
 /// What happened to a rule in a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,7 +87,10 @@ impl Stat {
     /// Whether the rule should have counted the request and could not.
     #[inline]
     pub fn is_uncounted(self) -> bool {
-        matches!(self, Stat::FailOpen | Stat::KeyTooLong | Stat::PredicateFailed | Stat::Skipped)
+        matches!(
+            self,
+            Stat::FailOpen | Stat::KeyTooLong | Stat::PredicateFailed | Stat::Skipped
+        )
     }
 }
 
@@ -146,22 +152,16 @@ pub enum ZoneError {
     },
 }
 
-fn words_before_board(rules: usize) -> usize {
-    HEADER_WORDS + STAT_SLOTS * rules * STAT_WORDS + (rules * ORDER_WORDS).next_multiple_of(8)
-}
-
 /// Words before the table of a zone of `bytes` bytes with `rules` rules: whole cache lines.
 pub fn words_before_table(rules: usize, bytes: u64) -> usize {
-    let board_bytes = (bytes / 8).clamp(BOARD_BYTES_MIN, BOARD_BYTES_MAX);
-    let board = usize::try_from(board_bytes / 64).unwrap_or(0) * 8;
-    words_before_board(rules) + board
+    Layout::full(rules).words_before_table(bytes)
 }
 
 /// The header and statistics of a zone, and its table.
 #[derive(Debug)]
 pub struct Zone<M: Mem> {
     head: M,
-    rules: usize,
+    layout: Layout,
     /// The counters.
     pub table: Arc<Table<M>>,
 }
@@ -169,17 +169,27 @@ pub struct Zone<M: Mem> {
 impl<M: Mem> Zone<M> {
     /// Makes a zone of zeroed memory. `head` is the words before the table, `table` is formatted.
     pub fn format(head: M, table: Table<M>, rules: usize, kept: &Kept) -> Self {
+        Self::format_with(head, table, Layout::full(rules), kept)
+    }
+
+    /// As [`Zone::format`], for a `head` of [`Layout::words_before_table`] words.
+    pub fn format_with(head: M, table: Table<M>, layout: Layout, kept: &Kept) -> Self {
         let table = Arc::new(table);
         for word in 0..HEADER_WORDS {
             head.swap(word, 0);
         }
-        for rule in 0..rules {
-            let at = orders_at(rules, rule);
+        for rule in 0..layout.rules {
+            let at = layout.orders(rule);
             for word in at..at + ORDER_WORDS {
                 head.swap(word, 0);
             }
         }
-        let zone = Zone { head, rules, table };
+        let zone = Zone {
+            head,
+            layout,
+            table,
+        };
+        zone.store(AT_SLOTS, layout.slots as u64);
         zone.store(AT_TABLE_WORDS, zone.table.mem().len() as u64);
         zone.store(AT_VERSION, VERSION);
         zone.store(AT_INCARNATION, kept.incarnation);
@@ -203,7 +213,7 @@ impl<M: Mem> Zone<M> {
             return Err(ZoneError::NotAZone);
         }
         match head.load(AT_VERSION) {
-            VERSION => Ok(()),
+            OLDEST_VERSION..=VERSION => Ok(()),
             found => Err(ZoneError::OtherVersion {
                 found,
                 ours: VERSION,
@@ -219,7 +229,12 @@ impl<M: Mem> Zone<M> {
     /// A zone that exists, after [`Zone::check`].
     pub fn attach(head: M, table: Table<M>, rules: usize) -> Self {
         let table = Arc::new(table);
-        Zone { head, rules, table }
+        let layout = Layout::read(&head, rules);
+        Zone {
+            head,
+            layout,
+            table,
+        }
     }
 
     fn store(&self, at: usize, value: u64) {
@@ -312,7 +327,7 @@ impl<M: Mem> Zone<M> {
     pub fn board(&self) -> Board {
         Board {
             pointer: AT_BOARD,
-            start: words_before_board(self.rules),
+            start: self.layout.board(),
             end: self.head.len(),
         }
     }
@@ -332,10 +347,10 @@ impl<M: Mem> Zone<M> {
     /// with a flag.
     #[inline]
     pub fn orders(&self, rule: usize, slot: usize, flag: Option<u64>) -> Orders {
-        if rule >= self.rules || slot >= FLAGS_OF_RULE {
+        if rule >= self.layout.rules || slot >= FLAGS_OF_RULE {
             return Orders::default();
         }
-        let at = orders_at(self.rules, rule) + 2 * slot;
+        let at = self.layout.orders(rule) + 2 * slot;
         let orders = Orders::from_word(self.head.load(at));
         match flag {
             // Said of the flag that the rule had in an earlier configuration.
@@ -353,10 +368,10 @@ impl<M: Mem> Zone<M> {
         flag: Option<u64>,
         change: &dyn Fn(Orders) -> Orders,
     ) {
-        if rule >= self.rules || slot >= FLAGS_OF_RULE {
+        if rule >= self.layout.rules || slot >= FLAGS_OF_RULE {
             return;
         }
-        let at = orders_at(self.rules, rule) + 2 * slot;
+        let at = self.layout.orders(rule) + 2 * slot;
         loop {
             let before = self.head.load(at);
             let after = change(self.orders(rule, slot, flag)).word();
@@ -403,7 +418,11 @@ impl<M: Mem> Zone<M> {
             return None;
         }
         let stats = self.table.stats();
-        let totals = [stats.evicted_rows, stats.evicted_hits, stats.evicted_exhausted];
+        let totals = [
+            stats.evicted_rows,
+            stats.evicted_hits,
+            stats.evicted_exhausted,
+        ];
         Some(std::array::from_fn(|at| {
             totals[at].saturating_sub(self.head.swap(AT_EVICTIONS + at, totals[at]))
         }))
@@ -412,18 +431,20 @@ impl<M: Mem> Zone<M> {
     /// Counts what happened to rule `rule` in a worker's slot.
     #[inline]
     pub fn note(&self, slot: usize, rule: usize, stat: Stat) {
-        let slot = slot % STAT_SLOTS;
-        if rule < self.rules {
-            let line = HEADER_WORDS + (slot * self.rules + rule) * STAT_WORDS;
+        let slot = slot & (self.layout.slots - 1);
+        if rule < self.layout.rules {
+            let line = self.layout.stats(slot, rule);
             self.head.fetch_add(line + stat as usize, 1);
         }
     }
 
     /// How often it happened, over all workers.
     pub fn count(&self, rule: usize, stat: Stat) -> u64 {
-        let at = |slot| HEADER_WORDS + (slot * self.rules + rule) * STAT_WORDS + stat as usize;
-        match rule < self.rules {
-            true => (0..STAT_SLOTS).map(|slot| self.head.load(at(slot))).sum(),
+        let at = |slot| self.layout.stats(slot, rule) + stat as usize;
+        match rule < self.layout.rules {
+            true => (0..self.layout.slots)
+                .map(|slot| self.head.load(at(slot)))
+                .sum(),
             false => 0,
         }
     }
@@ -434,112 +455,9 @@ impl<M: Mem> Zone<M> {
     }
 }
 
-/// First word of a rule's orders.
-fn orders_at(rules: usize, rule: usize) -> usize {
-    HEADER_WORDS + STAT_SLOTS * rules * STAT_WORDS + rule * ORDER_WORDS
-}
-
 fn be(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |word, b| word << 8 | u64::from(*b))
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
-    use super::*;
-    use gabion_admit::Plan;
-    use gabion_rule::{Algorithm, CounterIdentity, Sliding};
-    use gabion_table::{RawMem, SubSpec};
-
-    const KEPT: Kept = Kept {
-        incarnation: 11,
-        node: 12,
-        offset_ns: -5,
-        secret: *b"0123456789abcdef",
-        session: 3,
-    };
-
-    fn zone() -> (Arc<RawMem>, Zone<Arc<RawMem>>) {
-        let words = words_before_table(2, 0);
-        let head = Arc::new(RawMem::private(words * 8).unwrap());
-        (Arc::clone(&head), Zone::format(head, table(), 2, &KEPT))
-    }
-
-    /// A zone for so many rules.
-    pub(crate) fn small(rules: usize) -> Zone<Arc<RawMem>> {
-        let words = words_before_table(rules, 0);
-        let head = Arc::new(RawMem::private(words * 8).unwrap());
-        Zone::format(head, table(), rules, &KEPT)
-    }
-
-    fn table() -> Table<Arc<RawMem>> {
-        let sub = SubSpec {
-            identity: CounterIdentity([1; 16]),
-            plan: Plan::new(&Algorithm::Window {
-                limit: 5,
-                window_ns: 1_000_000_000,
-                bucket_ns: 1_000_000_000,
-                sliding: Sliding::Live,
-            }),
-            cardinality: None,
-        };
-        let memory = Arc::new(RawMem::private(1 << 16).unwrap());
-        Table::format(memory, &[sub]).unwrap()
-    }
-
-    #[test]
-    fn what_is_kept_is_read_again() {
-        let (head, zone) = zone();
-        assert_eq!(Zone::check(&head), Ok(()));
-        assert_eq!(zone.kept(), KEPT);
-        zone.raise_session(4);
-        zone.raise_session(2);
-        assert_eq!(zone.kept().session, 4);
-        zone.set_offset(i64::MIN);
-        assert_eq!(zone.offset_ns(), i64::MIN);
-    }
-
-    #[test]
-    fn memory_of_somebody_else_or_another_release_is_refused() {
-        let blank = RawMem::private(words_before_table(2, 0) * 8).unwrap();
-        assert_eq!(Zone::check(&blank), Err(ZoneError::NotAZone));
-        let (head, _zone) = zone();
-        head.swap(AT_VERSION, 9);
-        let error = Zone::check(&head).unwrap_err();
-        assert_eq!(error, ZoneError::OtherVersion { found: 9, ours: 4 });
-    }
-
-    #[test]
-    fn one_worker_holds_the_lease() {
-        let (_, zone) = zone();
-        assert_eq!(zone.leader(), (0, 0));
-        assert_eq!(zone.look_at_lease(7, 100, 50), (true, true));
-        assert_eq!(zone.look_at_lease(8, 101, 51), (false, false));
-        assert_eq!(zone.look_at_lease(7, 100, 52), (true, false));
-        assert_eq!(zone.leader(), (100, 1));
-        zone.give_lease_up(8);
-        assert_eq!(zone.leader(), (100, 1));
-        zone.give_lease_up(7);
-        assert_eq!(zone.leader(), (0, 1));
-        assert_eq!(zone.look_at_lease(8, 101, 53), (true, true));
-    }
-
-    #[test]
-    fn statistics_add_up_over_slots_and_stay_in_their_rule() {
-        let (_, zone) = zone();
-        for slot in 0..20 {
-            zone.note(slot, 1, Stat::Rejected);
-        }
-        zone.note(0, 9, Stat::Rejected);
-        assert_eq!(zone.count(1, Stat::Rejected), 20);
-        assert_eq!(zone.count(0, Stat::Rejected), 0);
-        assert_eq!(zone.count(1, Stat::FailOpen), 0);
-        assert_eq!(zone.count(9, Stat::FailOpen), 0);
-        // What is posted touches no statistics, and the other way round.
-        assert!(zone
-            .board()
-            .post(zone.head(), &"x".repeat(zone.board().room_bytes())));
-        assert_eq!(zone.count(1, Stat::Rejected), 20);
-        let words = STATS.map(|(stat, _)| stat as usize);
-        assert!(words.iter().copied().eq(0..STATS.len()) && words.len() <= STAT_WORDS);
-    }
-}
+pub(crate) mod tests;

@@ -221,3 +221,34 @@ fn counters_of_a_rule_with_tiers_are_open_and_each_charge_brings_its_limit() {
     );
     assert_eq!(zone.subs[usize::from(free.index)].cardinality, Some(1));
 }
+
+#[test]
+fn an_explicit_error_budget_survives_the_global_one() {
+    let lines = [
+        ZONE,
+        "gabion_gossip_target_err_bps 2000",
+        "gabion_limit_rule a $a rate=5r/s error_budget=1%",
+        "gabion_limit_rule b $b rate=5r/s",
+    ];
+    let rules = catalog(&lines).unwrap().rules;
+    assert_eq!(
+        [0, 1].map(|at| rules[at].rule.error_budget_ppm),
+        [10_000, 200_000]
+    );
+}
+
+#[test]
+fn the_rules_of_the_file_count_towards_the_limit() {
+    let rule = catalog(&[ZONE, "gabion_limit_rule a $a rate=5r/s"])
+        .unwrap()
+        .rules
+        .remove(0)
+        .rule;
+    let mut settings = Settings::default();
+    settings.file_rules = vec![rule; 65_001];
+    let error = Catalog::build(&settings, None).unwrap_err();
+    assert!(
+        error.why.contains("65001 rules are more than 65000"),
+        "{error}"
+    );
+}

@@ -87,8 +87,12 @@ impl Asked<'_> {
             return TOO_LARGE;
         }
         if let Some(earlier) = earlier {
-            scratch.asks.retain(|ask| !earlier.any(ask.rule, |stat| self.is_final(ask, stat)));
-            scratch.outcomes.retain(|&(rule, now)| !earlier.any(rule, |stat| stat == now));
+            scratch
+                .asks
+                .retain(|ask| !earlier.any(ask.rule, |stat| self.is_final(ask, stat)));
+            scratch
+                .outcomes
+                .retain(|&(rule, now)| !earlier.any(rule, |stat| stat == now));
         }
         let (answer, in_headers) = self.decide(&mut scratch);
         let counts = |c: &Charge| c.hits > 0 && c.mode.counts() && c.fail_open.is_none();
@@ -136,7 +140,9 @@ impl Asked<'_> {
                     let Some(key) = catalog.table.key(hasher, at, &pairs, era) else {
                         continue; // the table has every rule
                     };
-                    scratch.asks.push(ask_of(at, bound, key, None, Counted::Now));
+                    scratch
+                        .asks
+                        .push(ask_of(at, bound, key, None, Counted::Now));
                 }
                 Err(Some(stat)) => scratch.outcomes.push((at, stat)),
                 Err(None) => {}
@@ -151,15 +157,21 @@ impl Asked<'_> {
     }
 
     fn decide(&self, scratch: &mut Scratch) -> (Answer, InHeaders) {
-        let Scratch { asks, charges, outcomes, .. } = scratch;
+        let Scratch {
+            asks,
+            charges,
+            outcomes,
+            ..
+        } = scratch;
         let zones = Zones {
             table: &|at| self.zone(usize::from(at)).map(|zone| &*zone.table),
             overdraft: &|ask| self.bound(ask.rule).rule.overdraft == Overdraft::On,
             now_ns: self.now_ns(asks),
         };
         charges.extend(asks.iter().map(Ask::charge));
-        let (mut answer, in_headers) =
-            zones.decide(asks, charges, &mut |ask, stat| outcomes.push((ask.rule, stat)));
+        let (mut answer, in_headers) = zones.decide(asks, charges, &mut |ask, stat| {
+            outcomes.push((ask.rule, stat))
+        });
         for &(rule, stat) in outcomes.iter() {
             self.note(rule, stat);
             if stat.is_uncounted() && answer.status == Status::Exempted {
@@ -174,7 +186,12 @@ impl Asked<'_> {
 
     /// The response is known: what was only read is charged, if the response is of the kind.
     pub(super) fn charge_late(&self, ask: &Ask) {
-        let Some(status) = self.ready.status.as_ref().and_then(|text| self.evaluate(text)) else {
+        let Some(status) = self
+            .ready
+            .status
+            .as_ref()
+            .and_then(|text| self.evaluate(text))
+        else {
             return self.note(ask.rule, Stat::PredicateFailed);
         };
         let charge = self.bound(ask.rule).rule.charge.as_ref();
@@ -182,7 +199,9 @@ impl Asked<'_> {
             let asks = std::slice::from_ref(ask);
             self.count_late(asks);
             let table = |at: u16| self.zone(usize::from(at)).map(|zone| &*zone.table);
-            charge_late(asks, self.now_ns(asks), &table, &mut |ask, stat| self.note(ask.rule, stat));
+            charge_late(asks, self.now_ns(asks), &table, &mut |ask, stat| {
+                self.note(ask.rule, stat)
+            });
         }
     }
 

@@ -1,6 +1,7 @@
 //! The configuration: creating, reading, merging, building.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::ffi::{c_char, c_void};
 use std::ptr;
 use std::rc::Rc;
@@ -37,6 +38,10 @@ pub(super) struct Compiled {
 pub(super) struct Ready {
     pub(super) settings: Arc<Settings>,
     pub(super) catalog: Catalog,
+    /// Indices of the rules that `gabion_limit` names.
+    named: BTreeMap<String, usize>,
+    /// What new zones take over from the previous configuration; set with the first of them.
+    pub(super) inherited: OnceLock<shm::Inherited>,
     /// Set with the first zone's memory when nobody else shares it.
     pub(super) hasher: OnceLock<KeyHasher>,
     pub(super) compiled: Vec<Compiled>,
@@ -279,6 +284,7 @@ unsafe fn build(cf: *mut ngx_conf_t, mut settings: Settings) -> Result<Ready, Co
     settings.finish()?;
     let hasher = shared_hasher(&settings);
     let catalog = Catalog::build(&settings, hasher.as_ref())?;
+    settings.size_tunables(&catalog);
     // SAFETY: `cf` is valid.
     let compiled = catalog
         .rules
@@ -307,7 +313,11 @@ unsafe fn build(cf: *mut ngx_conf_t, mut settings: Settings) -> Result<Ready, Co
         // SAFETY: the log of a valid configuration.
         unsafe { log::line((*cf).log, log::NOTICE, notice) };
     }
+    let names = catalog.rules.iter().map(|bound| &bound.rule.name).zip(0..);
+    let named = names.filter(|(name, _)| settings.named.rules.contains(*name));
     Ok(Ready {
+        named: named.map(|(name, at)| (name.clone(), at)).collect(),
+        inherited: OnceLock::new(),
         hasher: hasher.map_or_else(OnceLock::new, OnceLock::from),
         identity: OnceLock::new(),
         scratch: RefCell::new(Scratch::new(catalog.rules.len())),
@@ -373,7 +383,8 @@ fn resolve(loc: &mut LocConf, main: &MainConf) -> Result<(), ConfError> {
     let (catalog, mut rules) = (&ready.catalog, Vec::new());
     if let Some(Names::Rules(names)) = &loc.level.names {
         for name in names {
-            let at = catalog.find(name)?;
+            let at = ready.named.get(name).copied();
+            let at = at.map_or_else(|| catalog.find(name), Ok)?;
             rules.push(u16::try_from(at).unwrap_or(u16::MAX));
         }
     }

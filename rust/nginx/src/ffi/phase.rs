@@ -138,9 +138,13 @@ pub(super) unsafe fn remember(
 ///
 /// # Safety
 /// `r` is a valid request.
-unsafe fn guarded(r: *mut ngx_http_request_t, body: impl FnOnce(&Asked<'_>) -> ngx_int_t) -> ngx_int_t {
+unsafe fn guarded(
+    r: *mut ngx_http_request_t,
+    body: impl FnOnce(&Asked<'_>) -> ngx_int_t,
+) -> ngx_int_t {
     // SAFETY: guaranteed by the caller.
-    let (true, Some(loc), Some(ready)) = (unsafe { (r == (*r).main, loc_of(r), main_of(r)) }) else {
+    let (true, Some(loc), Some(ready)) = (unsafe { (r == (*r).main, loc_of(r), main_of(r)) })
+    else {
         return code::DECLINED;
     };
     let asked = Asked { r, loc, ready };
@@ -158,7 +162,10 @@ pub(super) unsafe extern "C" fn log_handler(r: *mut ngx_http_request_t) -> ngx_i
             // spec: pol-16. What is denied is never charged.
             let admitted = latest(r).filter(|latest| latest.answer.status != Status::Rejected);
             for evaluation in admitted.into_iter().flat_map(Evaluation::history) {
-                evaluation.late.iter().for_each(|ask| asked.charge_late(ask));
+                evaluation
+                    .late
+                    .iter()
+                    .for_each(|ask| asked.charge_late(ask));
             }
             code::OK
         })

@@ -17,7 +17,7 @@ use super::ask::{ask_of, Asked, Pairs, Scratch};
 use super::conf::Ready;
 use super::log::{self, Seldom};
 use super::phase;
-use crate::answer::{stat_of};
+use crate::answer::stat_of;
 use crate::limits::{BINDS_MAX, RULES_PER_REQUEST_MAX};
 use crate::zone::Stat;
 
@@ -60,9 +60,7 @@ impl<'a, 'r> Sent<'a, 'r> {
             return Found::Absent; // until the response is known
         }
         match self.asked.evaluate(text) {
-            Some(value) if self.asked.has_room(value, &self.bytes) => {
-                Found::of(value)
-            }
+            Some(value) if self.asked.has_room(value, &self.bytes) => Found::of(value),
             Some(_) => {
                 self.too_long.set(true);
                 Found::Failed
@@ -120,8 +118,12 @@ impl Asked<'_> {
             }
         }
         let record = |scratch: &mut Scratch, rule, result: Result<Applies, Dropped>| match result {
-            Ok(a) => scratch.asks.push(ask_of(rule, self.bound(rule), a.key, a.limit, a.counted)),
-            Err(why) => scratch.outcomes.extend(sent.stat_of(why).map(|stat| (rule, stat))),
+            Ok(a) => scratch
+                .asks
+                .push(ask_of(rule, self.bound(rule), a.key, a.limit, a.counted)),
+            Err(why) => scratch
+                .outcomes
+                .extend(sent.stat_of(why).map(|stat| (rule, stat))),
         };
         if let Some(domain) = self.loc.domain.as_deref().map(str::as_bytes) {
             let visit = |rule, result| {
@@ -129,7 +131,14 @@ impl Asked<'_> {
                     record(scratch, rule, result);
                 }
             };
-            table.for_each_request_rule(domain, &values, &context, &mut aside, Scan::Indexed, visit);
+            table.for_each_request_rule(
+                domain,
+                &values,
+                &context,
+                &mut aside,
+                Scan::Indexed,
+                visit,
+            );
         }
         let of_domain = scratch.asks.len();
         for applies in named {
@@ -159,7 +168,10 @@ impl Asked<'_> {
             _ => {
                 let mut pairs = Pairs::new();
                 self.read(usize::from(at), &sent.bytes, &mut pairs)?;
-                let entries = Entries { entries: &pairs, has_query: false };
+                let entries = Entries {
+                    entries: &pairs,
+                    has_query: false,
+                };
                 table.ask_entries(at, entries, context)
             }
         };

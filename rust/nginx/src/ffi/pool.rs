@@ -51,7 +51,10 @@ pub(super) unsafe fn copied(pool: *mut ngx_pool_t, bytes: &[u8]) -> Option<ngx_s
 ///
 /// # Safety
 /// `pool` is a valid pool that lives for `'p`.
-pub(super) unsafe fn copied_slice<'p, T: Copy>(pool: *mut ngx_pool_t, items: &[T]) -> Option<&'p [T]> {
+pub(super) unsafe fn copied_slice<'p, T: Copy>(
+    pool: *mut ngx_pool_t,
+    items: &[T],
+) -> Option<&'p [T]> {
     const { assert!(align_of::<T>() <= align_of::<usize>()) };
     if items.is_empty() {
         return Some(&[]);

@@ -1,5 +1,6 @@
 //! Zones in shared memory: adding, making, finding again.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::c_void;
 use std::ptr::{self, NonNull};
 use std::sync::Arc;
@@ -18,12 +19,46 @@ use super::{caught, code, log, pool};
 use crate::catalog::ZonePlan;
 use crate::error::ConfError;
 use crate::orders;
-use crate::zone::{words_before_table, Kept, Zone};
+use crate::zone::{Kept, Layout, Zone, HEADER_WORDS};
 
 /// What a zone's callback needs.
 struct Place {
     main: *const MainConf,
     index: usize,
+}
+
+/// An index of the previous configuration, so that a reload takes time linear in the rules.
+pub(super) struct Inherited {
+    /// The old zones that hold each counter identity.
+    zones: BTreeMap<CounterIdentity, Vec<usize>>,
+    orders: orders::Saved,
+}
+
+impl Inherited {
+    fn of(old: &Ready) -> Inherited {
+        let mut zones: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for bound in &old.catalog.rules {
+            zones.entry(bound.identity).or_default().push(bound.zone);
+        }
+        let mapped = old.catalog.zones.iter().zip(&old.zones);
+        let mapped = mapped.filter_map(|(plan, zone)| Some((&**zone.get()?, &*plan.order_names)));
+        let orders = orders::Saved::read(&mapped.collect::<Vec<_>>());
+        Inherited { zones, orders }
+    }
+
+    /// The old zones to carry counts from. A zone of new rules takes any one, since a table also
+    /// passes on how long this member has been counting.
+    fn sources(&self, plan: &ZonePlan) -> BTreeSet<usize> {
+        let of_rules = plan
+            .subs
+            .iter()
+            .filter_map(|sub| self.zones.get(&sub.identity));
+        let mut sources: BTreeSet<usize> = of_rules.flatten().copied().collect();
+        if sources.is_empty() {
+            sources.extend(self.zones.values().flatten().next());
+        }
+        sources
+    }
 }
 
 /// Asks nginx for the memory of every zone that holds a rule.
@@ -109,17 +144,17 @@ unsafe fn find(zone: *mut ngx_shm_zone_t, plan: &ZonePlan) -> Result<SharedZone,
     unsafe {
         let slab = (*zone).shm.addr.cast::<ngx_slab_pool_t>();
         let start = (*slab).data.cast::<u64>();
-        let before = words_before_table(plan.subs.len(), plan.bytes);
-        let head = words(start, before)?;
-        Zone::check(&head).map_err(|error| error.to_string())?;
-        let count = Zone::table_words(&head);
+        let header = words(start, HEADER_WORDS)?;
+        Zone::check(&header).map_err(|error| error.to_string())?;
+        let before = Layout::read(&header, plan.subs.len()).words_before_table(plan.bytes);
+        let count = Zone::table_words(&header);
         let room = ((*slab).end as usize).saturating_sub(start as usize) / 8;
         if before.saturating_add(count) > room {
             return Err("its memory is smaller than it says; restart nginx".to_owned());
         }
         let table = Table::attach(words(start.add(before), count)?, &plan.subs);
         let table = table.map_err(|error| error.to_string())?;
-        Ok(Zone::attach(head, table, plan.subs.len()))
+        Ok(Zone::attach(words(start, before)?, table, plan.subs.len()))
     }
 }
 
@@ -139,19 +174,26 @@ unsafe fn make(
         let bytes = (*slab).pfree.saturating_sub(1) * ngx_pagesize;
         (slab, ngx_slab_alloc(slab, bytes).cast::<u64>(), bytes)
     };
-    let before = words_before_table(plan.subs.len(), plan.bytes);
+    let rules = plan.subs.len();
+    let layout = Layout::fitted(rules, plan.bytes);
+    let before = layout.words_before_table(plan.bytes);
     let Some(rest) = (bytes / 8).checked_sub(before).filter(|_| !start.is_null()) else {
-        return Err(format!("{} bytes are too few; enlarge it", plan.bytes));
+        return Err(format!(
+            "{} bytes are too few for {rules} rules; enlarge it",
+            plan.bytes
+        ));
     };
     let previous = previous(ready);
     let kept = *ready.identity.get_or_init(|| identity(ready, previous));
     // SAFETY: the piece has `bytes` bytes, is aligned, and ours alone.
     let (head, memory) = unsafe { (words(start, before)?, words(start.add(before), rest)?) };
     let mut table = Table::format(memory, &plan.subs).map_err(|error| error.to_string())?;
-    if let Some(old) = previous.filter(|old| same_keys(old, ready)) {
+    let previous = previous.filter(|old| same_keys(old, ready));
+    let inherited = previous.map(|old| ready.inherited.get_or_init(|| Inherited::of(old)));
+    if let Some((old, inherited)) = previous.zip(inherited) {
         let now_ns = monotonic_ns().saturating_add_signed(kept.offset_ns);
-        let zones = old.catalog.zones.iter().zip(&old.zones);
-        let zones = zones.filter_map(|(old_plan, zone)| Some((old_plan, zone.get()?)));
+        let zones = inherited.sources(plan).into_iter();
+        let zones = zones.filter_map(|at| Some((&old.catalog.zones[at], old.zones[at].get()?)));
         let rows: u64 = zones
             .map(|(old_plan, zone)| {
                 let from = (&zone.table, &*old_plan.subs);
@@ -166,11 +208,9 @@ unsafe fn make(
         // SAFETY: the log of a zone that is being made.
         unsafe { log::line((*zone).shm.log, log::NOTICE, &text) };
     }
-    let made = Zone::format(head, table, plan.subs.len(), &kept);
-    if let Some(old) = previous.filter(|old| same_keys(old, ready)) {
-        let zones = old.catalog.zones.iter().zip(&old.zones);
-        let zones = zones.filter_map(|(plan, zone)| Some((&**zone.get()?, &*plan.order_names)));
-        orders::carry(&zones.collect::<Vec<_>>(), (&made, &plan.order_names));
+    let made = Zone::format_with(head, table, layout, &kept);
+    if let Some(inherited) = inherited {
+        inherited.orders.write(&made, &plan.order_names);
     }
     // SAFETY: the pool's user pointer is for us.
     unsafe { (*slab).data = start.cast() };

@@ -18,16 +18,24 @@ const ON_SHARE: &str = ", on this member's share";
 
 impl Asked<'_> {
     /// Headers, log line, response.
-    pub(super) fn tell(&self, answer: &Answer, in_headers: InHeaders, redirected: bool) -> ngx_int_t {
+    pub(super) fn tell(
+        &self,
+        answer: &Answer,
+        in_headers: InHeaders,
+        redirected: bool,
+    ) -> ngx_int_t {
         let shown = answer.shown.and_then(|(rule, shown)| {
             Some((self.ready.catalog.rules.get(usize::from(rule))?, shown))
         });
         let families = self.loc.level.families();
         let (mut sent, mut may_repeat) = (Ok(()), redirected);
         if let Some((rule, shown)) = in_headers.filter(|_| families != Families::NONE) {
-            sent = headers(families, &self.bound(rule).text, &shown, &mut |name, value| {
-                self.header(name, value)
-            });
+            sent = headers(
+                families,
+                &self.bound(rule).text,
+                &shown,
+                &mut |name, value| self.header(name, value),
+            );
         }
         if let (Status::Rejected, Some((bound, _))) = (answer.status, &shown) {
             let own = bound.rule.denial.iter().flat_map(|denial| &denial.headers);
@@ -138,7 +146,10 @@ impl Asked<'_> {
     #[cold]
     pub(super) fn throttled(&self, kind: &Seldom, level: ngx_uint_t, text: &dyn Fn() -> String) {
         if let Some(held_back) = self.logs(level).then(|| kind.pass()).flatten() {
-            self.line(level, &format!("{} ({held_back} more were not logged)", text()));
+            self.line(
+                level,
+                &format!("{} ({held_back} more were not logged)", text()),
+            );
         }
     }
 }

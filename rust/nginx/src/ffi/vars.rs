@@ -8,6 +8,7 @@ use nginx_sys::{
     ngx_http_core_main_conf_t, ngx_http_core_module, ngx_http_request_t, ngx_http_variable_t,
     ngx_http_variable_value_t, ngx_int_t, ngx_str_t, NGX_HTTP_VAR_NOCACHEABLE, NGX_HTTP_VAR_PREFIX,
 };
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use gabion_rule::policy::yaml::nearest;
@@ -76,12 +77,14 @@ pub(super) unsafe fn name_unknown(cf: *mut ngx_conf_t, ready: &Ready) {
             unsafe { log::line((*cf).log, log::WARN, &text) };
         }
     }
+    let mut checked = BTreeSet::new();
     for bound in &ready.catalog.rules {
         let templates = bound.bindings.iter().map(|binding| &binding.template);
         for name in templates
             .chain(&bound.except_if)
             .chain(&bound.only_if)
             .flat_map(|text| variables(text))
+            .filter(|name| checked.insert(name.clone()))
         {
             // SAFETY: the caller's promise.
             if unsafe { is_known(cf, &name) } {

@@ -32,7 +32,9 @@ impl Asked<'_> {
                  gabion_status, and enlarge the zone or raise cardinality=",
             ),
         };
-        self.throttled(throttle, log::WARN, &|| format!("{text}, rule \"{}\"", bound.rule.name));
+        self.throttled(throttle, log::WARN, &|| {
+            format!("{text}, rule \"{}\"", bound.rule.name)
+        });
     }
 
     #[cold]
@@ -54,7 +56,8 @@ impl Asked<'_> {
 
     #[cold]
     pub(super) fn report_too_large(&self) {
-        let text = "the request's descriptors are longer than gabion_storage_max_descriptor_bytes; \
+        let text =
+            "the request's descriptors are longer than gabion_storage_max_descriptor_bytes; \
                     answered with 400";
         self.count_event(Event::TooLarge);
         self.throttled(&TOO_LARGE, log::ERROR, &|| text.to_owned());

@@ -1,11 +1,9 @@
 //! The directives of discovery through Kubernetes.
 
-use std::fmt::Display;
-
 use gabion_discovery::kubernetes::{namespace, GossipPort, Place, Watched};
 use gabion_node::limits::MAX_PEERS;
 
-use super::values::{one, size_of};
+use super::values::{add, one, size_of, words};
 use super::Settings;
 use crate::error::ConfError;
 
@@ -52,10 +50,10 @@ impl Settings {
         let to = &mut self.kubernetes;
         match name {
             "gabion_discovery_namespace_allow" => {
-                to.watched.namespaces = words(name, args, namespace)?;
+                add(&mut to.watched.namespaces, words(name, args, namespace)?);
             }
             "gabion_discovery_service_allow" => {
-                to.watched.services = words(name, args, str::parse)?;
+                add(&mut to.watched.services, words(name, args, str::parse)?);
             }
             "gabion_discovery_gossip_port" => {
                 let text = one(name, args)?;
@@ -108,16 +106,4 @@ impl Settings {
         to.place = Some(place);
         Ok(())
     }
-}
-
-fn words<T, E: Display>(
-    name: &str,
-    args: &[&str],
-    read: impl Fn(&str) -> Result<T, E>,
-) -> Result<Vec<T>, ConfError> {
-    let words = args.iter().map(|text| {
-        let read = read(text);
-        read.map_err(|error| ConfError::new(name, *text, error.to_string()))
-    });
-    words.collect()
 }

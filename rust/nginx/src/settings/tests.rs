@@ -88,7 +88,7 @@ fn case_61_numbers_beyond_their_range_are_refused_not_truncated() {
         ("gabion_storage_max_key_bytes -1", "from 1 to"),
         ("gabion_runtime_rng_seed +5", "a whole number"),
         ("gabion_node_id_seed ", "leave it out"),
-        ("gabion_peers edge:1", "gabion_discovery_dns"),
+        ("gabion_peers edge", "port"),
         ("gabion_peers 127.0.0.1:0", "no address with a port"),
         ("gabion_discovery_dns edge", "port"),
         ("gabion_discovery_self_addr a b", "exactly one value"),
@@ -175,4 +175,43 @@ fn every_directive_of_the_table_is_known() {
             "{name}: {text}"
         );
     }
+}
+
+#[test]
+fn list_directives_add_up() {
+    let mut settings = Settings::default();
+    for line in [
+        "gabion_gossip_bind 127.0.0.1:1",
+        "gabion_peers a.test:1 127.0.0.1:2",
+        "gabion_peers b.test:3 a.test:1",
+        "gabion_discovery_dns c.test:4 d.test:5",
+        "gabion_discovery_dns e.test:6",
+        "gabion_discovery_namespace_allow one",
+        "gabion_discovery_namespace_allow two one",
+        "gabion_discovery_service_allow one",
+        "gabion_discovery_service_allow two",
+    ] {
+        apply(&mut settings, line).unwrap();
+    }
+    settings.finish().unwrap();
+    let texts = |list: &[PeerAddress]| list.iter().map(ToString::to_string).collect::<Vec<_>>();
+    assert_eq!(
+        texts(&settings.listed_peers()),
+        ["127.0.0.1:2", "a.test:1", "b.test:3"]
+    );
+    assert_eq!(settings.dns, Some(("c.test".into(), 4)));
+    assert_eq!(texts(&settings.more_dns), ["d.test:5", "e.test:6"]);
+    let (watched, ..) = settings.kubernetes.wanted().unwrap();
+    assert_eq!((watched.namespaces.len(), watched.services.len()), (2, 2));
+}
+
+#[test]
+fn one_zone_too_many_is_refused_with_the_limit() {
+    let mut settings = Settings::default();
+    let mut zone = |n| apply(&mut settings, &format!("gabion_limit_zone zone=z{n}:64Ki"));
+    (0..4_096).try_for_each(&mut zone).unwrap();
+    assert!(zone(4_096)
+        .unwrap_err()
+        .to_string()
+        .contains("more than 4096 zones"));
 }

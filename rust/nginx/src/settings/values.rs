@@ -1,8 +1,10 @@
 //! Forms of values that several directives share.
 
+use std::fmt::Display;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use gabion_rule::parse_duration_ns;
+use gabion_discovery::PeerAddress;
+use gabion_rule::{parse_duration_ns, parse_size_bytes};
 
 use crate::error::ConfError;
 
@@ -37,17 +39,9 @@ pub(super) fn number(name: &str, text: &str, range: Range) -> Result<u64, ConfEr
     })
 }
 
-/// `64m`, `16k`, `1g`, or plain digits.
+/// `64m`, `16Ki`, `1.5g`, or plain digits.
 pub(super) fn size_of(name: &str, text: &str, range: Range) -> Result<u64, ConfError> {
-    let (digits, shift) = match text.as_bytes().last() {
-        Some(b'k' | b'K') => (&text[..text.len() - 1], 10),
-        Some(b'm' | b'M') => (&text[..text.len() - 1], 20),
-        Some(b'g' | b'G') => (&text[..text.len() - 1], 30),
-        _ => (text, 0),
-    };
-    let plain = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit());
-    let bytes = digits.parse::<u64>().ok().filter(|_| plain);
-    let bytes = bytes.and_then(|n| n.checked_mul(1 << shift));
+    let bytes = parse_size_bytes(text);
     bytes.filter(|n| range.contains(n)).ok_or_else(|| {
         let why = format!(
             "a number from {} to {} is expected, such as 64k or 64m",
@@ -86,4 +80,35 @@ pub(super) fn address(name: &str, text: &str) -> Result<SocketAddr, ConfError> {
         let why = "it is no address with a port from 0 to 65535; write 0.0.0.0:7946 or [::]:7946";
         ConfError::new(name, text, why)
     })
+}
+
+/// An address or a host name, with a port.
+pub(super) fn peer(text: &str) -> Result<PeerAddress, &'static str> {
+    let peer = text
+        .parse::<PeerAddress>()
+        .ok()
+        .filter(|peer| peer.port() != 0);
+    peer.ok_or("it is no address with a port; write 10.0.0.7:7946, [::1]:7946 or host.example:7946")
+}
+
+/// Parses every argument of a list directive.
+pub(super) fn words<T, E: Display>(
+    name: &str,
+    args: &[&str],
+    read: impl Fn(&str) -> Result<T, E>,
+) -> Result<Vec<T>, ConfError> {
+    let words = args.iter().map(|text| {
+        let read = read(text);
+        read.map_err(|error| ConfError::new(name, *text, error.to_string()))
+    });
+    words.collect()
+}
+
+/// Appends the items that the list does not have yet.
+pub(super) fn add<T: PartialEq>(list: &mut Vec<T>, items: impl IntoIterator<Item = T>) {
+    for item in items {
+        if !list.contains(&item) {
+            list.push(item);
+        }
+    }
 }

@@ -1,7 +1,7 @@
 //! Zones that are full, and configurations that are large.
 
 use crate::http::Connection;
-use crate::server::Nginx;
+use crate::server::{check, udp_port, wait_for, Nginx};
 
 fn config(http: &str) -> String {
     format!(
@@ -16,12 +16,20 @@ fn config(http: &str) -> String {
 fn evictions_are_logged_sparingly_and_exported() {
     let http = "gabion_limit_zone zone=z:64k; gabion_limit_rule r0 $arg_k rate=5r/w;";
     let nginx = Nginx::start("1", &config(http));
-    let warnings = || nginx.log().matches("the counter table is full: evicted").count();
+    let warnings = || {
+        nginx
+            .log()
+            .matches("the counter table is full: evicted")
+            .count()
+    };
     assert_eq!(nginx.get("/?k=x").status, 200);
     assert_eq!(warnings(), 0);
     let mut connection = Connection::open(nginx.port).unwrap();
     for n in 0..3_000 {
-        assert_eq!(connection.get(&format!("/?k={}", n / 2)).unwrap().status, 200);
+        assert_eq!(
+            connection.get(&format!("/?k={}", n / 2)).unwrap().status,
+            200
+        );
     }
     let state = nginx.state();
     let evicted = state["zones"][0]["table"]["evicted_rows"].as_u64().unwrap();
@@ -34,4 +42,76 @@ fn evictions_are_logged_sparingly_and_exported() {
     ] {
         assert!(metrics.contains(&line), "{line} in {metrics}");
     }
+}
+
+fn rules(count: usize) -> String {
+    let rules = (0..count).map(|n| format!("gabion_limit_rule r{n} $arg_k rate=50r/w;"));
+    rules.collect::<Vec<_>>().join("\n")
+}
+
+#[test]
+fn the_stated_memory_follows_the_zones() {
+    let memory = |http: &str| {
+        let state = Nginx::start("1", &config(&(rules(1) + http))).state();
+        ["table_bytes", "total_bytes"].map(|name| state["memory"][name].as_u64().unwrap())
+    };
+    let small = "gabion_limit_zone zone=z:1m; gabion_limit_zone zone=unused:8m;";
+    assert_eq!(memory(small), [1 << 20; 2]);
+    let small = format!("{small} gabion_gossip_bind 127.0.0.1:0;");
+    let [table, total] = memory(&small);
+    assert!(table < total && total < 48 << 20, "{total}");
+    assert!(memory(&small.replace("z:1m", "z:16m"))[1] > total + (30 << 20));
+    assert!(memory(&(small + "gabion_storage_max_cells 1m;"))[1] > total + (30 << 20));
+}
+
+#[test]
+fn idle_rules_leave_the_zone_to_a_busy_one() {
+    let [alone, crowded] = [1, 1_001].map(|count| {
+        let nginx = Nginx::start(
+            "1",
+            &config(&(rules(count) + "gabion_limit_zone zone=z:4m;")),
+        );
+        nginx.state()["zones"][0]["rules"][0]["capacity"]
+            .as_u64()
+            .unwrap()
+    });
+    assert!(
+        alone > 40_000 && crowded * 10 >= alone * 8,
+        "{crowded} of {alone}"
+    );
+}
+
+#[test]
+fn the_last_of_a_thousand_zones_is_replicated() {
+    let zones = (0..1_000).rev().map(|n| {
+        format!(
+            "gabion_limit_zone zone=z{n}:64k; gabion_limit_rule r{n} $arg_k rate=50r/w zone=z{n};"
+        )
+    });
+    let zones = zones.collect::<Vec<_>>().join("\n");
+    let (a, b) = (udp_port(), udp_port());
+    let [one, two] = [(a, b), (b, a)].map(|(own, peer)| {
+        let gossip = format!("gabion_gossip_bind 127.0.0.1:{own}; gabion_peers 127.0.0.1:{peer};");
+        Nginx::start("1", &config(&(gossip + &zones)))
+    });
+    assert_eq!(one.statuses("/?k=x", 30), [200; 30]);
+    two.wait_for_remaining("/?k=x", 20);
+    wait_for("the peer in the status", || {
+        one.state()["gossip"]["peers"][0]["up"] == true
+    });
+}
+
+#[test]
+fn fifty_thousand_rules_keep_their_counts_when_one_is_added() {
+    let of = |count| config(&(rules(count) + "gabion_limit_zone zone=z:32m;"));
+    let nginx = Nginx::start("1", &of(50_000));
+    assert_eq!(nginx.get("/?k=x").number("X-RateLimit-Remaining"), 49);
+    nginx.reload(&of(50_001));
+    assert_eq!(nginx.get("/?k=x").number("X-RateLimit-Remaining"), 48);
+}
+
+#[test]
+fn a_zone_too_small_for_its_rules_is_refused() {
+    let (loaded, said) = check(&config(&(rules(1_000) + "gabion_limit_zone zone=z:64k;")));
+    assert!(!loaded && said.contains("too few for 1000 rules"), "{said}");
 }

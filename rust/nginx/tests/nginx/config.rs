@@ -3,7 +3,9 @@
 use std::fs;
 use std::process::Command;
 
-use crate::server::{check, check_preloading, check_with, library, nginx_binary, Folder, Nginx};
+use crate::server::{
+    check, check_preloading, check_with, library, nginx_binary, udp_port, wait_for, Folder, Nginx,
+};
 
 const ZONE: &str =
     "gabion_limit_zone zone=z:1m; gabion_limit_rule a $binary_remote_addr rate=9r/w;";
@@ -58,6 +60,44 @@ fn a_configuration_as_deployed_loads() {
     assert_eq!(nginx.statuses("/x.txt", 4), [200, 200, 200, 429]);
     assert_eq!(nginx.get("/x.txt").header("RateLimit-Name"), Some("edge"));
     assert_eq!(nginx.state()["gossip"]["cluster"], "0x1f");
+}
+
+#[test]
+fn ordinary_spellings_and_byte_order_marks_load() {
+    let folder = Folder::new();
+    let ports = [(); 4].map(|()| udp_port());
+    let [in_file, listed, first, second] = ports;
+    let rules = "limits: [{name: b, domain: d, descriptors: [{key: host}], rate: 100/min}]\n---";
+    for (name, text) in [
+        ("rules.yaml", rules),
+        ("keys", "1:000102030405060708090a0b0c0d0e0f"),
+        ("secret", "000102030405060708090a0b0c0d0e0f"),
+        ("peers", &format!("127.0.0.1:{in_file}")),
+    ] {
+        folder.write(name, &format!("\u{feff}{text}\r\n"));
+    }
+    let http = format!(
+        "gabion_limit_zone zone=z:1Mi; gabion_limit_rule a $host rate=10r/30s;
+         gabion_rules_file rules.yaml; gabion_auth_key_file keys; gabion_key_secret_file secret;
+         gabion_gossip_bind 127.0.0.1:0; gabion_peers_file peers; gabion_peers localhost:{listed};
+         gabion_discovery_dns localhost:{first}; gabion_discovery_dns localhost:{second};
+         gabion_headers ietf; gabion_headers name;
+         server {{ listen 127.0.0.1:PORT; location = /state {{ gabion_status; }}
+             location /a {{ gabion_limit a; }} location /b {{ gabion_limit b; }} }}"
+    );
+    let nginx = Nginx::start_in(folder, "1", &http);
+    assert_eq!(nginx.get("/a").all("RateLimit-Policy"), ["\"a\";q=10;w=30"]);
+    assert_eq!(
+        nginx.get("/b").all("RateLimit-Policy"),
+        ["\"b\";q=100;w=60"]
+    );
+    assert_eq!(nginx.get("/b").all("RateLimit-Name"), ["b"]);
+    wait_for("the peers of every source", || {
+        let peers = nginx.state()["gossip"]["peers"].to_string();
+        ports
+            .iter()
+            .all(|port| peers.contains(&format!("127.0.0.1:{port}")))
+    });
 }
 
 #[test]

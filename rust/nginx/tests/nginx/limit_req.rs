@@ -81,7 +81,11 @@ fn a_dry_run_sees_the_requests_that_limit_req_rejects() {
 
 #[test]
 fn a_location_that_counted_nothing_leaves_the_request_to_the_next() {
-    let keys = [("bot", "$http_bot"), ("app", "$remote_addr"), ("set", "$key")];
+    let keys = [
+        ("bot", "$http_bot"),
+        ("app", "$remote_addr"),
+        ("set", "$key"),
+    ];
     // Bots are counted in the first location, and only there.
     let headers = ["Bot: a\r\n", "", "Bot: b\r\n"].repeat(4);
     let requests: Vec<Request> = headers.iter().map(|h| ("/".into(), (*h).into())).collect();
@@ -111,7 +115,16 @@ fn long_and_repeated_headers_are_keys_like_any_other() {
     for length in [4_096, 5_000, 60_000] {
         headers.extend([1, 2].map(|last| format!("K: {}{last}\r\n", "k".repeat(length))));
     }
-    let requests: Vec<Request> = (0..24).map(|n| ("/".into(), headers[n % 8].clone())).collect();
+    let requests: Vec<Request> = (0..24)
+        .map(|n| ("/".into(), headers[n % 8].clone()))
+        .collect();
     let keys = [("a", "$http_k"), ("b", "$http_k")];
-    assert_eq!(compare(&keys, "location / { LIMIT a; LIMIT b; empty_gif; }", &requests), 8);
+    assert_eq!(
+        compare(
+            &keys,
+            "location / { LIMIT a; LIMIT b; empty_gif; }",
+            &requests
+        ),
+        8
+    );
 }

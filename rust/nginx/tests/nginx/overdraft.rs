@@ -23,6 +23,10 @@ fn denied_requests_are_charged_only_to_rules_with_overdraft() {
         assert_eq!(nginx.statuses("/all", 5), [200, 200, 429, 429, 429]);
         nginx.reload(&http.replace("rate=2r/w", "rate=20r/w"));
         let left = |path| nginx.get(path).number("X-RateLimit-Remaining");
-        assert_eq!(["/plain", "/tight", "/file"].map(left), [17, 14, 14], "{zone}");
+        assert_eq!(
+            ["/plain", "/tight", "/file"].map(left),
+            [17, 14, 14],
+            "{zone}"
+        );
     }
 }

@@ -240,7 +240,7 @@ const OF_HTTP: &[(&str, &str, &str)] = &[
         "DIR/unbound.yaml",
         "gabion_limit_rule f user-id:$var",
     ),
-    ("gabion_peers", "edge:7946", "gabion_discovery_dns"),
+    ("gabion_peers", "edge", "port"),
     ("gabion_peers", "127.0.0.1", "write 10.0.0.7:7946"),
     ("gabion_peers", "127.0.0.1:0", "write 10.0.0.7:7946"),
     ("gabion_peers", "127.0.0.1:65536", "write 10.0.0.7:7946"),

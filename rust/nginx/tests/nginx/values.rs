@@ -33,11 +33,20 @@ fn a_padded_request_has_the_same_counter_in_nginx_and_gabiond() {
          gabion_peers localhost:{other};"
     );
     let nginx = start(POLICY, "", &gossip);
-    let (path, user) = (format!("/api/{}", "p".repeat(30_000)), "\u{fc}".repeat(15_000));
+    let (path, user) = (
+        format!("/api/{}", "p".repeat(30_000)),
+        "\u{fc}".repeat(15_000),
+    );
     let forged = "192.0.2.9, ".repeat(3_000) + "192.0.2.8";
-    let headers = format!("User: {user}\r\nX-Forwarded-For: {forged}\r\nX-Forwarded-For: 192.0.2.1\r\n");
+    let headers =
+        format!("User: {user}\r\nX-Forwarded-For: {forged}\r\nX-Forwarded-For: 192.0.2.1\r\n");
     for left in (20..30).rev() {
-        assert_eq!(nginx.get_with(&path, &headers).number("X-RateLimit-Remaining"), left);
+        assert_eq!(
+            nginx
+                .get_with(&path, &headers)
+                .number("X-RateLimit-Remaining"),
+            left
+        );
     }
     let entries = [
         ("path", &*path),
@@ -54,8 +63,16 @@ fn values_that_are_not_utf_8_are_counted_byte_for_byte() {
     let mut connection = Connection::open(nginx.port).unwrap();
     for (user, left) in [(0xff, 29), (0xfe, 29), (0xff, 28)] {
         let head = b"GET /api/%ff HTTP/1.1\r\nHost: x\r\nX-Forwarded-For: \xff\r\nUser: ";
-        connection.send_raw(&[&head[..], &[user], b"\r\n\r\n"].concat()).unwrap();
-        assert_eq!(connection.receive().unwrap().number("X-RateLimit-Remaining"), left);
+        connection
+            .send_raw(&[&head[..], &[user], b"\r\n\r\n"].concat())
+            .unwrap();
+        assert_eq!(
+            connection
+                .receive()
+                .unwrap()
+                .number("X-RateLimit-Remaining"),
+            left
+        );
     }
 }
 
@@ -87,8 +104,14 @@ fn matching_many_rules_does_not_push_another_out() {
 #[test]
 fn a_rule_of_a_file_counts_by_more_keys_than_a_directive_can_bind() {
     let keys: Vec<_> = (0..12).map(|n| format!("{{key: arg_k{n}}}")).collect();
-    let rule = format!("- {{name: wide, domain: d, rate: 1r/w, descriptors: [{}]}}", keys.join(","));
+    let rule = format!(
+        "- {{name: wide, domain: d, rate: 1r/w, descriptors: [{}]}}",
+        keys.join(",")
+    );
     let nginx = start(&(rule + POLICY), "", "gabion_limit wide;");
     let query: Vec<_> = (0..12).map(|n| format!("k{n}=x")).collect();
-    assert_eq!(nginx.statuses(&format!("/?{}", query.join("&")), 2), [200, 429]);
+    assert_eq!(
+        nginx.statuses(&format!("/?{}", query.join("&")), 2),
+        [200, 429]
+    );
 }

@@ -1,0 +1,76 @@
+//! Offsets of the per-rule words between a zone's header and its table.
+
+use gabion_table::Mem;
+
+use super::{AT_SLOTS, FLAGS_OF_RULE, HEADER_WORDS, STATS};
+use crate::limits::{BOARD_BYTES_MAX, BOARD_BYTES_MIN, STAT_SLOTS};
+
+/// Words of one rule's orders: for each flag its setting and its name. The first also holds the
+/// reset generation.
+pub(super) const ORDER_WORDS: usize = 2 * FLAGS_OF_RULE;
+/// Words of one rule's statistics in one of several slots: two cache lines.
+const PADDED_STAT_WORDS: usize = 16;
+/// Statistics get more than one slot only while they fit into this fraction of the zone.
+const STATS_FRACTION: u64 = 32;
+
+/// The number of rules in a zone, and of the slots that workers keep their statistics in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Layout {
+    pub(super) rules: usize,
+    /// A power of two.
+    pub(super) slots: usize,
+}
+
+impl Layout {
+    /// All [`STAT_SLOTS`] slots, as in every zone of version 4.
+    pub(super) fn full(rules: usize) -> Layout {
+        Layout {
+            rules,
+            slots: STAT_SLOTS,
+        }
+    }
+
+    /// The layout of a new zone. With many rules workers share slots, to leave room for counters.
+    pub fn fitted(rules: usize, zone_bytes: u64) -> Layout {
+        let mut layout = Layout::full(rules);
+        while layout.slots > 1 && layout.orders(0) as u64 * 8 > zone_bytes / STATS_FRACTION {
+            layout.slots /= 2;
+        }
+        layout
+    }
+
+    /// The layout of an existing zone.
+    pub fn read<M: Mem>(header: &M, rules: usize) -> Layout {
+        match usize::try_from(header.load(AT_SLOTS)) {
+            Ok(slots @ 1..STAT_SLOTS) => Layout { rules, slots },
+            _ => Layout::full(rules),
+        }
+    }
+
+    /// Words before the table: whole cache lines.
+    pub fn words_before_table(self, zone_bytes: u64) -> usize {
+        let board_bytes = (zone_bytes / 8).clamp(BOARD_BYTES_MIN, BOARD_BYTES_MAX);
+        self.board() + usize::try_from(board_bytes / 64).unwrap_or(0) * 8
+    }
+
+    /// The first word of a rule's statistics in a slot.
+    #[inline]
+    pub(super) fn stats(self, slot: usize, rule: usize) -> usize {
+        let words = match self.slots {
+            1 => STATS.len(),
+            _ => PADDED_STAT_WORDS,
+        };
+        HEADER_WORDS + (slot * self.rules + rule) * words
+    }
+
+    /// The first word of a rule's orders.
+    #[inline]
+    pub(super) fn orders(self, rule: usize) -> usize {
+        self.stats(self.slots, 0).next_multiple_of(8) + rule * ORDER_WORDS
+    }
+
+    /// The first word of the board.
+    pub(super) fn board(self) -> usize {
+        self.orders(self.rules).next_multiple_of(8)
+    }
+}
