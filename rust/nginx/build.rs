@@ -23,7 +23,7 @@ fn main() {
         assert!(
             features.split(',').any(|feature| feature == needed),
             "the nginx sources are configured without {needed}; configure them with --with-compat, \
-             and with PCRE installed (docs/building-module.md)"
+             and with PCRE installed (docs/install.md)"
         );
     }
     let config = Path::new(&of("DEP_NGINX_BUILD_DIR")).join("ngx_auto_config.h");

@@ -60,7 +60,7 @@ pub fn mismatch(built: Flavour, built_for: &str, running: Flavour) -> Option<Str
         format!(
             "this module was built for {built_for} ({}), and this server is a build whose \
              structures differ ({}); take the artefact named {}, or build it from this server's \
-             headers (docs/building-module.md)",
+             headers (docs/install.md)",
             built.word(),
             running.word(),
             running.word()

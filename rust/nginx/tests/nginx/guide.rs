@@ -92,7 +92,8 @@ fn with_addresses(mark: &str) -> Nginx {
         "location / {",
         &format!("{locations} location / {{ try_files /x.txt =404;"),
     );
-    Nginx::start("2", &http)
+    // Weekly windows, so that none ends during the test.
+    Nginx::start("2", &http.replace("r/m", "r/w"))
 }
 
 fn from(nginx: &Nginx, address: &str, extra: &str) -> u16 {

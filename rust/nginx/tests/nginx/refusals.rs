@@ -16,7 +16,7 @@ const OF_HTTP: &[(&str, &str, &str)] = &[
     ("gabion_limit_zone", "zone=:64m", "write zone=NAME:SIZE"),
     ("gabion_limit_zone", "zone=y", "write zone=NAME:SIZE"),
     ("gabion_limit_zone", "zone=y:8k", "from 65536 to"),
-    ("gabion_limit_zone", "zone=y:64mb", "from 65536 to"),
+    ("gabion_limit_zone", "zone=y:64mx", "from 65536 to"),
     ("gabion_limit_zone", "zone=y:-1", "from 65536 to"),
     (
         "gabion_limit_zone",
@@ -256,7 +256,7 @@ const OF_HTTP: &[(&str, &str, &str)] = &[
     ("gabion_gossip_fanout", "many", "is expected"),
     ("gabion_gossip_target_err_bps", "0", "from 1 to 10000"),
     ("gabion_gossip_target_err_bps", "10001", "from 1 to 10000"),
-    ("gabion_gossip_min_emit_interval", "1y", "duration"),
+    ("gabion_gossip_min_emit_interval", "1x", "duration"),
     ("gabion_gossip_heartbeat_interval", "1ms", "not between"),
     ("gabion_gossip_packets_per_second", "1", "from 10 to"),
     ("gabion_gossip_max_payload_bytes", "big", "is expected"),
