@@ -16,8 +16,8 @@ use crate::config::{Discovery, Kubernetes};
 /// ones by the source that knows pods.
 pub(crate) fn from(config: Discovery, bind: SocketAddr) -> Box<dyn PeerDiscovery> {
     let mut sources: Vec<Box<dyn PeerDiscovery>> = Vec::new();
-    if let Some((name, port)) = config.dns {
-        sources.push(Box::new(DnsPeers::new(name, port)));
+    if config.dns.is_some() {
+        sources.push(Box::new(DnsPeers::many(config.names())));
     }
     if let Some(path) = config.file {
         sources.push(Box::new(FilePeers::new(path)));

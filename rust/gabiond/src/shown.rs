@@ -130,7 +130,6 @@ fn unit_of(window_ns: u64) -> Option<Unit> {
 
 fn rate_per_unit(rate: Rate) -> (u32, Unit) {
     let written_ns = rate.unit_ns();
-    let mut last = (0, Unit::Unknown);
     for (unit, unit_ns) in UNITS
         .into_iter()
         .filter(|(_, unit_ns)| *unit_ns >= written_ns)
@@ -140,12 +139,11 @@ fn rate_per_unit(rate: Rate) -> (u32, Unit) {
         let Ok(whole) = u32::try_from(hits / per_ns) else {
             break;
         };
-        last = (whole, unit);
         if hits % per_ns == 0 && whole > 0 {
-            break;
+            return (whole, unit);
         }
     }
-    last
+    (0, Unit::Unknown)
 }
 
 #[cfg(test)]

@@ -119,7 +119,7 @@ fn read(tls: &Tls) -> Result<Content, TlsError> {
 
 fn build(tls: &Tls, content: &Content, protocols: &[&[u8]]) -> Result<Loaded, TlsError> {
     let chain = certificates(TlsFile::Certificate, tls, &content.certificate)?;
-    let key = PrivateKeyDer::from_pem_slice(&content.key).map_err(|error| {
+    let key = PrivateKeyDer::from_pem_slice(&pem(&content.key)).map_err(|error| {
         let why =
             format!("no private key in it ({error}); a PEM file without a password is needed");
         fault(TlsFile::Key, tls, why)
@@ -156,12 +156,20 @@ fn build(tls: &Tls, content: &Content, protocols: &[&[u8]]) -> Result<Loaded, Tl
     })
 }
 
+/// A bundle joined from several files can have a byte-order mark before each section. The PEM
+/// parser would silently skip those sections.
+fn pem(bytes: &[u8]) -> Vec<u8> {
+    String::from_utf8_lossy(bytes)
+        .replace('\u{feff}', "")
+        .into_bytes()
+}
+
 fn certificates(
     file: TlsFile,
     tls: &Tls,
     bytes: &[u8],
 ) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(bytes).collect();
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem(bytes)).collect();
     match all {
         Ok(all) if !all.is_empty() => Ok(all),
         Ok(_) => Err(fault(

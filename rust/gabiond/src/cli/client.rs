@@ -17,7 +17,7 @@ use super::Member;
 /// How long one request may take.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Largest answer that is read, bytes.
-const ANSWER_BYTES_MAX: usize = 16 << 20;
+const ANSWER_BYTES_MAX: usize = 256 << 20;
 
 /// Where a member's admin server is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -132,11 +132,17 @@ impl Member {
         let Some(path) = &self.token_file else {
             return Ok(None);
         };
-        let text = std::fs::read_to_string(path).map_err(|error| ClientError::Token {
+        let bytes = std::fs::read(path).map_err(|error| ClientError::Token {
             path: path.clone(),
             error,
         })?;
-        Ok(Some(text.trim().to_owned()))
+        let bytes = crate::config::without_bom(bytes);
+        let text = String::from_utf8_lossy(&bytes);
+        Ok(text
+            .trim()
+            .lines()
+            .next()
+            .map(|line| line.trim().to_owned()))
     }
 
     fn ask(&self, method: hyper::Method, path: &str) -> Result<String, ClientError> {

@@ -1,15 +1,30 @@
 //! The section `discovery`.
 
 use std::fmt::Display;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use gabion_discovery::kubernetes::{namespace, Watched};
-use gabion_discovery::DnsPeers;
+use gabion_discovery::PeerAddress;
 use gabion_rule::policy::MapReader;
 
 use super::read::address;
 use super::{Discovery, Kubernetes};
+
+impl Discovery {
+    /// Every name to resolve: the host names of `discovery.static`, then `discovery.dns`.
+    pub fn names(&self) -> impl Iterator<Item = PeerAddress> + '_ {
+        self.dns.iter().flat_map(|(list, port)| {
+            let (others, last) = list.rsplit_once(',').unwrap_or(("", list));
+            let others = others.split(',').filter_map(|name| name.parse().ok());
+            others.chain([PeerAddress::new(last, *port)])
+        })
+    }
+
+    /// How many peers to expect before discovery has answered.
+    pub(crate) fn members_hint(&self) -> u32 {
+        u32::try_from(self.addresses.len() + self.names().count()).unwrap_or(u32::MAX)
+    }
+}
 
 /// `None` when the section is absent.
 pub(super) fn discovery(
@@ -18,25 +33,25 @@ pub(super) fn discovery(
 ) -> Option<Discovery> {
     let mut map = map.map("discovery")?;
     let mut found = Discovery::default();
-    for text in map.texts("static").unwrap_or_default() {
-        match text.parse::<SocketAddr>() {
-            Ok(addr) if addr.port() != 0 => found.addresses.push(addr),
-            _ => map.problem(
-                "static",
-                format!("`{text}` is no address with a port; write 10.0.0.7:7946 or [::1]:7946"),
-            ),
-        }
-    }
-    if let Some(text) = map.text("dns") {
-        match DnsPeers::parse(text) {
-            Ok(_) => {
-                found.dns = text
-                    .rsplit_once(':')
-                    .and_then(|(name, port)| port.parse().ok().map(|port| (name.to_owned(), port)))
+    let mut names = Vec::new();
+    for key in ["static", "dns"] {
+        for peer in words(&mut map, key, str::parse::<PeerAddress>) {
+            match peer.socket_addr() {
+                Some(address) if address.port() == 0 => {
+                    map.problem(
+                        key,
+                        format!("`{address}` has port 0; write the peer's gossip port"),
+                    );
+                }
+                Some(address) => found.addresses.push(address),
+                _ => names.push(peer.to_string()),
             }
-            Err(error) => map.problem("dns", error.to_string()),
         }
     }
+    let names = names.join(",");
+    found.dns = names
+        .rsplit_once(':')
+        .and_then(|(list, port)| Some((list.to_owned(), port.parse().ok()?)));
     found.file = map.text("file").map(PathBuf::from);
     found.self_addr = address(&mut map, "self_addr");
     found.kubernetes = kubernetes(&mut map, peers_max);
@@ -77,7 +92,8 @@ fn words<T, E: Display>(
     read: impl Fn(&str) -> Result<T, E>,
 ) -> Vec<T> {
     let mut all = Vec::new();
-    for text in map.texts(key).unwrap_or_default() {
+    let texts = map.texts(key).unwrap_or_default();
+    for text in texts.iter().flat_map(|text| text.split(',')).map(str::trim) {
         match read(text) {
             Ok(word) => all.push(word),
             Err(error) => map.problem(key, error.to_string()),

@@ -55,8 +55,13 @@ impl Variables {
     /// nothing.
     pub(super) fn lay_over(&self, root: &mut Node) -> Result<Vec<String>, Vec<PolicyError>> {
         let (mut notices, mut errors) = (Vec::new(), Vec::new());
+        // An empty file is reported as empty, unless a variable says where the rules are.
+        let sources = ["GABION_RULES_FILE", "GABION_REFERENCE_DIRECTORY"];
+        let has_rules = self.all.iter().any(|(name, _)| sources.contains(&&**name));
+        let is_empty = root.value == Value::Null && !has_rules;
         for (index, (name, value)) in self.all.iter().enumerate() {
             match setting_of(name) {
+                Some(_) if is_empty => {}
                 Some((section, key)) => put(root, section, key, value, origin(index)),
                 None if OTHERS.contains(&name.as_str()) || is_service_link(name, value) => {}
                 None => match unknown(name) {

@@ -16,7 +16,7 @@ pub(super) fn read_config(path: &Path) -> Result<Vec<u8>, ConfigError> {
     read_bounded(path, CONFIG_BYTES)
 }
 
-/// The bytes of a file of at most `most` bytes.
+/// The content of a text file of at most `most` bytes, without its byte-order mark.
 pub(crate) fn read_bounded(path: &Path, most: u64) -> Result<Vec<u8>, ConfigError> {
     let name = || path.display().to_string();
     let unreadable = |error| ConfigError::Unreadable {
@@ -41,7 +41,22 @@ pub(crate) fn read_bounded(path: &Path, most: u64) -> Result<Vec<u8>, ConfigErro
             most,
         });
     }
-    Ok(bytes)
+    Ok(without_bom(bytes))
+}
+
+/// Removes a byte-order mark, and converts the UTF-16 that Windows PowerShell writes to UTF-8.
+/// Anything else is returned as it is, for its parser to judge.
+pub(crate) fn without_bom(bytes: Vec<u8>) -> Vec<u8> {
+    let (rest, unit): (_, fn([u8; 2]) -> u16) = match bytes.as_slice() {
+        [0xef, 0xbb, 0xbf, rest @ ..] => return rest.to_vec(),
+        [0xff, 0xfe, rest @ ..] => (rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => (rest, u16::from_be_bytes),
+        _ => return bytes,
+    };
+    let units = rest.chunks(2).map(|pair| pair.try_into().ok().map(unit));
+    let units: Option<Vec<u16>> = units.collect();
+    let text = units.and_then(|units| String::from_utf16(&units).ok());
+    text.map_or(bytes, String::into_bytes)
 }
 
 fn not_a_file(about: &Metadata) -> Option<&'static str> {
@@ -114,6 +129,7 @@ impl std::fmt::Debug for AdminToken {
 pub(super) fn admin_token(path: &str) -> Result<AdminToken, String> {
     let bytes = read_bounded(Path::new(path), SECRET_BYTES).map_err(|e| e.to_string())?;
     let line = bytes
+        .trim_ascii()
         .split(|byte| *byte == b'\n')
         .next()
         .unwrap_or_default();

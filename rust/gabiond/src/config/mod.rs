@@ -34,8 +34,8 @@ mod schema;
 pub use answers::{Answers, When};
 pub use env::Variables;
 pub use error::ConfigError;
-pub(crate) use files::read_bounded;
 pub use files::AdminToken;
+pub(crate) use files::{read_bounded, without_bom};
 pub use listen::{Bind, Server, Tls};
 pub use reference::{read_directory, Directory, Reading};
 
@@ -183,7 +183,8 @@ pub struct Gossip {
 pub struct Discovery {
     /// Addresses.
     pub addresses: Vec<SocketAddr>,
-    /// `name:port` to be resolved again and again.
+    /// Names that are re-resolved periodically: a comma-separated list of `name:port`, split at its
+    /// last colon. [`Discovery::names`] lists them.
     pub dns: Option<(String, u16)>,
     /// A file with one address per line.
     pub file: Option<PathBuf>,
