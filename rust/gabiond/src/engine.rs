@@ -1,28 +1,31 @@
 //! One request, decided.
 //!
-//! I own the way from a protobuf request to charges and verdicts. I promise that a denied request
-//! charges nothing, and that whatever cannot be decided is let through and counted. I never lock or
-//! allocate, and wait only for the moment in which a reload moves counters.
+//! Turns a protobuf request into charges and verdicts. A denied request charges only rules with
+//! overdraft; whatever cannot be decided is admitted, counted and logged. A decision takes no lock,
+//! allocates only for an unusually large request, and waits only while a reload moves counters.
 
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use arrayvec::ArrayVec;
 use gabion_admit::Outcome;
 use gabion_driver::ClusterClock;
-use gabion_rule::{Counted, Dropped, Key, Mode, RuleIdx};
-use gabion_table::Charge;
+use gabion_rule::{Counted, Dropped, Key, Mode, RuleIdx, Scan};
+use gabion_table::{Charge, Overdraft};
+use smallvec::SmallVec;
 
 use crate::answer::{too_large, Decided};
-use crate::limits::CHARGES_MAX;
+use crate::limits::{CHARGES_MAX, DESCRIPTORS_MAX};
 use crate::logging::Seldom;
 use crate::observe::{decisions_are_shown, Observer, OwnWords, Seen, Take, Values, Verdict, Watch};
 use crate::policy::Policy;
 use crate::protocol::{RateLimitDescriptor, RateLimitRequest, RateLimitResponse};
 use crate::tally::{is_near, Cause, Said, Tally};
 
+mod batch;
 pub mod explain;
+mod fail_open;
 mod gather;
+mod overdraft;
 mod own_words;
 mod switch;
 
@@ -36,17 +39,9 @@ pub struct Engine {
     policy: ArcSwap<InForce>,
     clock: Arc<ClusterClock>,
     tally: Arc<Tally>,
-    warned: Warned,
+    /// One throttle for each cause; `None` in an engine that only explains.
+    warnings: Option<[Seldom; Cause::ALL.len()]>,
     observer: Arc<Observer>,
-}
-
-/// When each warning about requests was logged last.
-#[derive(Debug, Default)]
-struct Warned {
-    own_limit: Seldom,
-    hits_back: Seldom,
-    too_many_rules: Seldom,
-    untrusted_peer: Seldom,
 }
 
 /// One descriptor under one rule, before it is charged.
@@ -62,16 +57,25 @@ pub(crate) struct Wanted {
     pub(crate) refund: bool,
     /// When it is counted.
     pub(crate) counted: Counted,
+    /// Set when the hits are recorded even if the request is denied.
+    pub(crate) overdraft: Option<Overdraft>,
     /// Which descriptor of the request.
     pub(crate) descriptor: usize,
 }
 
 impl Wanted {
-    /// The charge of so many hits; now, or not before the response is known.
+    /// Its charge. In a request that is already `denied`, only an overdraft keeps its hits.
     // spec: pol-16
-    fn charge(&self, hits: u32, tag: u8) -> Charge {
-        let mut charge = Charge::new(self.rule, self.key, hits, self.mode, tag);
+    fn charge(&self, denied: bool) -> Charge {
+        let hits = match self.overdraft {
+            None if denied => 0,
+            _ => u32::try_from(self.hits).unwrap_or(u32::MAX),
+        };
+        let mut charge = Charge::new(self.rule, self.key, hits, self.mode, 0);
         charge.limit = self.limit;
+        if let Some(overdraft) = self.overdraft {
+            charge = charge.with_overdraft(overdraft);
+        }
         match self.counted {
             Counted::Read => charge.peeking(),
             Counted::Now | Counted::Late => charge,
@@ -89,13 +93,16 @@ impl Wanted {
     }
 }
 
-type AllWanted = ArrayVec<Wanted, CHARGES_MAX>;
-type Charges = ArrayVec<Charge, CHARGES_MAX>;
+type AllWanted = SmallVec<[Wanted; CHARGES_MAX]>;
+type Charges = SmallVec<[Charge; CHARGES_MAX]>;
 
 impl Engine {
     /// An engine that decides by `policy`.
     pub fn new(policy: Policy, clock: Arc<ClusterClock>) -> Self {
-        Self::over(Arc::new(policy), clock)
+        Self {
+            warnings: Some(Default::default()),
+            ..Self::over(Arc::new(policy), clock)
+        }
     }
 
     fn over(policy: Arc<Policy>, clock: Arc<ClusterClock>) -> Self {
@@ -103,7 +110,7 @@ impl Engine {
             policy: ArcSwap::from_pointee(InForce::new(policy, true)),
             clock,
             tally: Arc::default(),
-            warned: Warned::default(),
+            warnings: None,
             observer: Arc::default(),
         }
     }
@@ -159,31 +166,22 @@ impl Engine {
     ) -> RateLimitResponse {
         let descriptors = &request.descriptors;
         self.tally.descriptors.add(descriptors.len() as u64);
-        if bytes_of(descriptors) > policy.bounds.max_descriptor_bytes {
-            self.tally.cause(Cause::TooLarge, 1);
-            self.tally.denied.add(1);
-            return too_large(policy, descriptors.len());
+        if descriptors.len() > DESCRIPTORS_MAX as usize {
+            return self.deny_too_large(policy, 0);
         }
-        let wanted = self.gather(policy, request, &mut |_, rule, why| {
+        if bytes_of(descriptors) > policy.bounds.max_descriptor_bytes {
+            return self.deny_too_large(policy, descriptors.len());
+        }
+        let wanted = self.gather(policy, request, Scan::Indexed, &mut |_, rule, why| {
             self.left_out(policy, rule, why);
         });
-        // Nothing may be charged then, so everything is only read.
         let impossible = wanted.iter().any(Wanted::is_beyond);
-        let mut charges: Charges = ArrayVec::new();
-        for (tag, want) in (0u8..).zip(&wanted) {
-            let hits = if impossible {
-                0
-            } else {
-                u32::try_from(want.hits).unwrap_or(u32::MAX)
-            };
-            charges.push(want.charge(hits, tag));
-        }
+        let mut charges = Charges::new();
+        charges.extend(wanted.iter().map(|want| want.charge(impossible)));
         let now_ns = self.clock.now_ns();
-        let decided = match &policy.counters {
-            Some(counters) if !charges.is_empty() => counters.decide(&mut charges, now_ns).outcome,
-            _ => Outcome::Allowed,
-        };
-        let denied = impossible || decided == Outcome::Denied;
+        let counters = policy.counters.as_ref();
+        let over = counters.is_some_and(|all| batch::decide(all, &wanted, &mut charges, now_ns));
+        let denied = impossible || over;
         self.count(policy, request, &charges, &wanted, denied);
         self.show(policy, request, watch, &charges, &wanted, now_ns);
         policy.respond(&Decided {
@@ -194,11 +192,19 @@ impl Engine {
         })
     }
 
+    /// Denies a request that is too large to evaluate, with that many statuses.
+    #[cold]
+    pub(crate) fn deny_too_large(&self, policy: &Policy, statuses: usize) -> RateLimitResponse {
+        self.fail_open(Cause::TooLarge, 1);
+        self.tally.denied.add(1);
+        too_large(policy, statuses)
+    }
+
     /// Counts that a rule was left out.
     // spec: pol-9
     fn left_out(&self, policy: &Policy, rule: RuleIdx, why: Dropped) {
         if why == Dropped::Unreadable {
-            self.tally.cause(Cause::PredicateFailed, 1);
+            self.fail_open(Cause::PredicateFailed, 1);
         }
         if let Some(tally) = policy.tallies.get(usize::from(rule)) {
             tally.left_out(why);
@@ -221,13 +227,18 @@ impl Engine {
         .add(1);
         for (charge, want) in charges.iter().zip(wanted) {
             if let Some(cause) = charge.fail_open {
-                self.tally.cause(cause.into(), 1);
+                self.fail_open(cause.into(), 1);
             }
             let said = said(charge, want);
             let reading = &charge.verdict.reading;
             let near = is_near(reading.used, reading.limit);
-            let hits = if denied { 0 } else { charge.hits };
+            let recorded = !denied || want.overdraft.is_some();
+            let hits = if recorded { charge.hits } else { 0 };
             if let Some(tally) = policy.tallies.get(usize::from(want.rule)) {
+                overdraft::observe(policy, tally, want, said);
+                if said == Said::Denied && recorded {
+                    tally.add_late(hits);
+                }
                 match want.counted {
                     Counted::Now | Counted::Read => tally.add(said, near, hits),
                     // The request was counted when it was asked.

@@ -69,20 +69,22 @@ pub const REFERENCE_FILES: usize = 4_096;
 /// How deep its directories may be nested.
 pub const REFERENCE_DEPTH: usize = 16;
 
-/// Descriptors that one request may carry by default.
-pub const DESCRIPTORS_DEFAULT: u32 = 64;
-/// Descriptors that a configuration may allow per request.
-pub const DESCRIPTORS_MAX: u32 = 1_024;
-/// Entries of one descriptor; a descriptor with more is skipped and counted.
-pub const ENTRIES_MAX: usize = 32;
-/// Bytes of keys and values that one request may carry by default.
-pub const DESCRIPTOR_BYTES_DEFAULT: u64 = 256 << 10;
+/// Descriptors of one request that are evaluated by default: all.
+pub const DESCRIPTORS_DEFAULT: u32 = DESCRIPTORS_MAX;
+/// Most descriptors in one request. A request with more is denied as too large.
+pub const DESCRIPTORS_MAX: u32 = 4_096;
+/// Most entries of a descriptor that is matched whole. `match: request` rules read any number.
+pub const ENTRIES_MAX: usize = gabion_rule::limits::MAX_DESCRIPTOR_ENTRIES;
+/// Bytes of keys and values in one request by default: whatever fits in a message.
+pub const DESCRIPTOR_BYTES_DEFAULT: u64 = DESCRIPTOR_BYTES_MAX;
 /// Bytes of keys and values that a configuration may allow per request.
-pub const DESCRIPTOR_BYTES_MAX: u64 = 4 << 20;
-/// Bytes of the entries of one descriptor by default; a longer one is skipped and counted.
-pub const KEY_BYTES_DEFAULT: u64 = 128 << 10;
-/// Charges of one request: (descriptor, rule) pairs. The rest is skipped and counted.
+pub const DESCRIPTOR_BYTES_MAX: u64 = REQUEST_BYTES_MAX;
+/// Bytes of the entries of one descriptor by default: whatever fits in a message.
+pub const KEY_BYTES_DEFAULT: u64 = DESCRIPTOR_BYTES_MAX;
+/// (Descriptor, rule) pairs of one request that fit on the stack. More move to the heap.
 pub const CHARGES_MAX: usize = 64;
+/// Rules that do not apply which an explanation lists for each descriptor.
+pub const EXPLAINED_MISSES: usize = 1_000;
 
 /// Counters of each unit for limits that requests bring, by default.
 pub const OVERRIDES_DEFAULT: u32 = 16_384;
@@ -99,6 +101,11 @@ pub const TABLE_BYTES_DEFAULT: u64 = 64 << 20;
 pub const TABLE_BYTES_MIN: u64 = 64 << 10;
 /// Most table memory that a configuration may ask for.
 pub const TABLE_BYTES_MAX: u64 = 1 << 40;
+
+/// Memory allowed for the program, its threads and its connections in the stated total.
+pub const PROCESS_BYTES: u64 = 32 << 20;
+/// Memory allowed for one rule in the stated total, parsing it included.
+pub const RULE_BYTES: u64 = 4 << 10;
 
 /// Time that open calls get at shutdown, by default.
 pub const DRAIN_DEFAULT: Duration = Duration::from_secs(5);
@@ -155,7 +162,7 @@ pub const LABEL_BYTES: usize = 64;
 pub const FILL_ROWS_A_SCRAPE: u64 = 2 << 20;
 
 /// Largest configuration file.
-pub const CONFIG_BYTES: u64 = 16 << 20;
+pub const CONFIG_BYTES: u64 = gabion_rule::limits::MAX_DOCUMENT_BYTES as u64;
 /// Largest file with a key or a secret.
 pub const SECRET_BYTES: u64 = 64 << 10;
 /// Shortest admin token.

@@ -232,7 +232,7 @@ fn json(time: &str, level: &str, target: &str, fields: &Fields, suppressed: u64)
     line
 }
 
-/// Lets one message per second pass without a lock: for what a request may cause.
+/// Lets one message per [`LOG_WINDOW`] pass without a lock: for what a request may cause.
 #[derive(Debug, Default)]
 pub(crate) struct Seldom {
     next_ns: AtomicU64,
@@ -244,7 +244,7 @@ impl Seldom {
     pub(crate) fn pass(&self, now_ns: u64) -> bool {
         // Relaxed: the number carries no other memory, and the exchange lets only one thread win.
         let next_ns = self.next_ns.load(Ordering::Relaxed);
-        let later_ns = now_ns.saturating_add(1_000_000_000);
+        let later_ns = now_ns.saturating_add(LOG_WINDOW.as_secs() * 1_000_000_000);
         // A clock that was stepped back must not silence the message for long.
         let due = now_ns >= next_ns || next_ns > later_ns;
         due && self
@@ -344,13 +344,13 @@ mod tests {
     }
 
     #[test]
-    fn a_seldom_message_passes_once_per_second_also_after_a_step_back() {
+    fn a_seldom_message_passes_once_per_window_also_after_a_step_back() {
         const SECOND_NS: u64 = 1_000_000_000;
         let seldom = Seldom::default();
         assert!(seldom.pass(50 * SECOND_NS));
         assert!(!seldom.pass(50 * SECOND_NS + 1));
-        assert!(!seldom.pass(51 * SECOND_NS - 1));
-        assert!(seldom.pass(51 * SECOND_NS));
+        assert!(!seldom.pass(60 * SECOND_NS - 1));
+        assert!(seldom.pass(60 * SECOND_NS));
         assert!(seldom.pass(7 * SECOND_NS), "the clock was stepped back");
         assert!(!seldom.pass(7 * SECOND_NS + 1));
     }

@@ -10,10 +10,12 @@ use std::sync::Arc;
 
 use gabion_rule::policy::FlagSpec;
 use gabion_rule::{
-    Context, CounterIdentity, Entries, FlagStates, Key, KeyHasher, OverrideUnit, RuleIdx, RuleTable,
+    Context, CounterIdentity, Entries, FlagStates, Key, KeyHasher, Overdraft, OverrideUnit,
+    RuleIdx, RuleTable,
 };
 
 use crate::config::{Answers, Storage};
+use crate::limits::FILL_ROWS_A_SCRAPE;
 use crate::observe::{Counted, Values};
 use crate::orders::{Board, Known};
 use crate::overrides;
@@ -58,6 +60,10 @@ pub struct Policy {
     pub(crate) values: Option<Values>,
     /// Whether a rule is a quota, so that answers may have to say so.
     pub(crate) any_quota: bool,
+    /// Whether any rule records the hits of denied requests.
+    pub(crate) any_overdraft: bool,
+    /// Limit overrides follow the reference service when its configuration is served.
+    pub(crate) override_overdraft: Overdraft,
     pub(crate) bounds: Storage,
     pub(crate) answers: Answers,
     flags: Vec<FlagSpec>,
@@ -98,9 +104,14 @@ impl Policy {
             let values = before.values.as_ref()?;
             Some((values, before.rules.rules(), &*before.tallies))
         });
+        let mut overdrafts = rules.iter().map(|rule| rule.overdraft);
         Self {
             values: Values::new(parts.value_series, rules, &tallies, values_before),
             any_quota: rules.iter().any(|rule| rule.quota),
+            any_overdraft: overdrafts.clone().any(|each| each != Overdraft::Off),
+            override_overdraft: overdrafts
+                .find(|each| *each == Overdraft::Reference)
+                .unwrap_or_default(),
             tallies,
             shown: rules.iter().map(Shown::new).chain(units).collect(),
             overrides: parts.overrides,
@@ -127,6 +138,19 @@ impl Policy {
     /// Where they count; `None` when there are no rules.
     pub fn counters(&self) -> Option<&Arc<Counters>> {
         self.counters.as_ref()
+    }
+
+    /// How many rows each of `rules` may sample to count its keys. Idle rules need none.
+    pub(crate) fn rows_to_sample(&self, rules: impl Iterator<Item = usize>, now_ns: u64) -> u64 {
+        let Some(counters) = &self.counters else {
+            return 0;
+        };
+        let busy = rules
+            .filter_map(|index| RuleIdx::try_from(index).ok())
+            .filter(|rule| {
+                counters.occupancy(*rule, now_ns, 0).looked_at < counters.capacity(*rule)
+            });
+        FILL_ROWS_A_SCRAPE / (busy.count() as u64).max(1)
     }
 
     /// The reset era of a rule's counters.

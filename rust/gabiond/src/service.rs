@@ -31,18 +31,17 @@ impl Service {
     /// # Errors
     /// What is missing in it; nothing was decided then.
     pub fn decide(&self, request: &RateLimitRequest) -> Result<RateLimitResponse, &'static str> {
-        let tally = self.engine.tally();
         if request.domain.is_empty() {
-            tally.cause(Cause::NoDomain, 1);
+            self.engine.fail_open(Cause::NoDomain, 1);
             return Err("the request names no domain");
         }
         if request.descriptors.is_empty() {
-            tally.cause(Cause::NoDescriptors, 1);
+            self.engine.fail_open(Cause::NoDescriptors, 1);
             return Err("the request has no descriptors");
         }
         let answer = catch_unwind(AssertUnwindSafe(|| self.engine.answer(request)));
         Ok(answer.unwrap_or_else(|_panic| {
-            tally.cause(Cause::Internal, 1);
+            self.engine.fail_open(Cause::Internal, 1);
             let ok = DescriptorStatus {
                 code: Code::Ok.into(),
                 ..DescriptorStatus::default()

@@ -3,15 +3,16 @@
 //! I own the counters of decisions and of everything that was let through undecided. I promise that
 //! counting is one relaxed addition. I never decide.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use gabion_rule::Dropped;
 use gabion_table::FailOpen;
 
+use crate::logging::Seldom;
 use crate::observe::Gate;
 
-/// Why something was admitted undecided, or answered without a decision. Documented in
-/// `docs/operating.md`, by these names.
+/// Why something was admitted undecided, or answered without a decision. The manual lists
+/// the causes by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     /// The rule's sub-table had no row to give.
@@ -28,7 +29,7 @@ pub enum Cause {
     TooManyEntries,
     /// A descriptor longer than `max_key_bytes`.
     KeyTooLong,
-    /// Rules that matched beyond the cap per descriptor or per request.
+    /// Always 0: every rule that matches is charged. Kept for dashboards that name it.
     TooManyRules,
     /// A descriptor that asks for hits to be given back; read, not charged.
     NegativeHits,
@@ -136,6 +137,10 @@ pub struct RuleTally {
     near_limit: AtomicU64,
     hits: AtomicU64,
     gate: Gate,
+    /// Whether a request has checked this rule with 0 hits.
+    pub(crate) checked: AtomicBool,
+    /// Throttles the warning that this rule needs `overdraft`.
+    pub(crate) overdraft_warning: Seldom,
     left_out: [AtomicU64; LEFT_OUT.len()],
 }
 

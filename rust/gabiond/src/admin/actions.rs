@@ -11,7 +11,7 @@ use axum::http::StatusCode;
 use axum::Json;
 use gabion_driver::OrderError;
 use gabion_node::Reach;
-use gabion_rule::{Matches, OverrideUnit, Share};
+use gabion_rule::{OverrideUnit, Share};
 use gabion_table::Forget;
 use serde_json::{json, Value};
 
@@ -157,12 +157,12 @@ fn reset_key(member: &Member, target: &Target) -> Answer {
         if rule.limiter != target.limiter || !of_domain(&rule.domain) {
             continue;
         }
-        let mut matches = Matches::new();
-        rules.match_descriptor(rule.domain.as_bytes(), &entries, &mut matches);
+        let mut matched = false;
+        rules.for_each_match(rule.domain.as_bytes(), &entries, |at| {
+            matched |= at == index
+        });
         let key = policy.key_in_force(index, &entries);
-        let (Some(counters), Some(key), true) =
-            (policy.counters(), key, matches.iter().any(|m| m == index))
-        else {
+        let (Some(counters), Some(key), true) = (policy.counters(), key, matched) else {
             continue;
         };
         let result = words(counters.forget(index, key));

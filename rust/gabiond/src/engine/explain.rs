@@ -4,19 +4,19 @@
 //! which rules apply is decided by the same code that decides requests. I am for people: I allocate
 //! and look at every rule.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
-use arrayvec::ArrayVec;
 use gabion_admit::Outcome;
 use gabion_rule::attributes::Resolver;
-use gabion_rule::{Counted, Dropped, Entries, Matching, Miss, Mode, Rule, RuleIdx};
+use gabion_rule::{Counted, Dropped, Entries, Matching, Miss, Mode, Rule, RuleIdx, Scan};
 use gabion_table::Charge;
 use serde_json::{json, Value};
 
 use super::gather::{counted_by, raw};
-use super::{AllWanted, Charges, Engine, Wanted};
+use super::{batch, AllWanted, Charges, Engine, Wanted};
 use crate::answer::Decided;
-use crate::limits::ENTRIES_MAX;
+use crate::limits::{ENTRIES_MAX, EXPLAINED_MISSES};
 use crate::observe::pair;
 use crate::policy::Policy;
 use crate::protocol::{Code, RateLimitDescriptor, RateLimitRequest};
@@ -24,14 +24,28 @@ use crate::protocol::{Code, RateLimitDescriptor, RateLimitRequest};
 /// What is known of the over-admission of the rule at an index; null when nothing is.
 pub type BoundOf<'a> = dyn Fn(usize, &Rule) -> Value + 'a;
 
+/// A request that costs `hits`. The protocol can say 0 hits only on each descriptor.
+pub(crate) fn request_costing(
+    domain: &str,
+    descriptors: Vec<RateLimitDescriptor>,
+    hits: u32,
+) -> RateLimitRequest {
+    let mut request = crate::protocol::request(domain, descriptors);
+    request.hits_addend = hits;
+    for descriptor in &mut request.descriptors {
+        descriptor.hits_addend = (hits == 0).then_some(0);
+    }
+    request
+}
+
 /// Explains one request as it would be answered now.
 pub fn explain(engine: &Engine, request: &RateLimitRequest, bound: &BoundOf<'_>) -> Value {
     // Counts and warnings of gathering go to an engine that nobody looks at.
     let policy = engine.policy();
     let aside = Engine::over(Arc::clone(&policy), Arc::clone(&engine.clock));
-    let mut dropped = Vec::new();
-    let wanted = aside.gather(&policy, request, &mut |at, rule, why| {
-        dropped.push((at, rule, why))
+    let mut dropped = HashMap::new();
+    let wanted = aside.gather(&policy, request, Scan::All, &mut |at, rule, why| {
+        dropped.entry((at, rule)).or_insert(why);
     });
     let charges = read(&policy, &wanted, engine.now_ns());
     let denied = wanted.iter().zip(&charges).any(|(want, charge)| {
@@ -49,8 +63,8 @@ pub fn explain(engine: &Engine, request: &RateLimitRequest, bound: &BoundOf<'_>)
                 dropped: &dropped,
                 bound,
             };
-            let rules = rules_of(&asked, &wanted, &charges);
-            json!({"descriptor": text(descriptor), "rules": rules})
+            let (rules, omitted) = rules_of(&asked, &wanted, &charges);
+            json!({"descriptor": text(descriptor), "rules": rules, "rules_omitted": omitted})
         })
         .collect();
     let answer = policy.respond(&Decided {
@@ -74,19 +88,17 @@ pub fn explain(engine: &Engine, request: &RateLimitRequest, bound: &BoundOf<'_>)
 
 /// The charges of a request with the verdicts they would get, in the request's order.
 fn read(policy: &Policy, wanted: &AllWanted, now_ns: u64) -> Charges {
-    let mut charges: Charges = ArrayVec::new();
-    for (tag, want) in (0u8..).zip(wanted) {
-        let mut charge = Charge::new(want.rule, want.key, 0, want.mode, tag);
-        charge.limit = want.limit;
-        charges.push(charge);
+    let mut charges: Charges = wanted.iter().map(|want| want.charge(false)).collect();
+    if let Some(counters) = policy.counters() {
+        batch::preview(counters, &mut charges, now_ns);
     }
-    if let Some(counters) = policy.counters().filter(|_| !charges.is_empty()) {
-        counters.decide(&mut charges, now_ns);
-    }
+    // A preview leaves out dry runs, and hits beyond what a counter holds.
     for (charge, want) in charges.iter_mut().zip(wanted) {
         let verdict = &mut charge.verdict;
         let fits = want.hits <= u64::from(verdict.reading.remaining);
-        if !fits && want.mode != Mode::Unlimited && !want.is_mute() {
+        if want.is_mute() {
+            verdict.outcome = Outcome::Allowed;
+        } else if !fits && want.mode != Mode::Unlimited && verdict.outcome == Outcome::Allowed {
             verdict.outcome = Outcome::Denied;
             verdict.retry_after_ns = verdict.retry_after_ns.max(verdict.reading.reset_ns).max(1);
         }
@@ -100,11 +112,12 @@ struct Asked<'a> {
     domain: &'a [u8],
     at: usize,
     descriptor: &'a RateLimitDescriptor,
-    dropped: &'a [(usize, RuleIdx, Dropped)],
+    dropped: &'a HashMap<(usize, RuleIdx), Dropped>,
     bound: &'a BoundOf<'a>,
 }
 
-fn rules_of(asked: &Asked<'_>, wanted: &AllWanted, charges: &Charges) -> Vec<Value> {
+/// The rules of the domain, and how many that do not apply were left off the list.
+fn rules_of(asked: &Asked<'_>, wanted: &AllWanted, charges: &Charges) -> (Vec<Value>, usize) {
     let Asked { policy, at, .. } = *asked;
     let entries: Vec<(&[u8], &[u8])> = asked
         .descriptor
@@ -113,7 +126,7 @@ fn rules_of(asked: &Asked<'_>, wanted: &AllWanted, charges: &Charges) -> Vec<Val
         .map(|entry| (&*entry.key, &*entry.value))
         .collect();
     let misses = policy.rules.explain(asked.domain, &entries);
-    let mut said = Vec::new();
+    let (mut said, mut missed) = (Vec::new(), 0);
     for ((rule, miss), index) in policy.rules.rules().iter().zip(misses).zip(0..) {
         if rule.domain.as_bytes() != asked.domain {
             continue;
@@ -122,23 +135,30 @@ fn rules_of(asked: &Asked<'_>, wanted: &AllWanted, charges: &Charges) -> Vec<Val
         said.push(match wanted.iter().position(of_this) {
             Some(place) => applies(asked, rule, &wanted[place], &charges[place]),
             None => {
+                missed += 1;
+                if missed > EXPLAINED_MISSES {
+                    continue;
+                }
                 let why = left_out(asked, rule, index, miss);
                 json!({"rule": rule.name, "applies": false, "why": why})
             }
         });
     }
-    said
+    (said, missed.saturating_sub(EXPLAINED_MISSES))
 }
 
 fn applies(asked: &Asked<'_>, rule: &Rule, want: &Wanted, charge: &Charge) -> Value {
     let reading = &charge.verdict.reading;
     let over = charge.verdict.outcome == Outcome::Denied;
     let on_share = charge.verdict.is_on_share();
+    let overdraft = want.overdraft.is_some() && want.mode.counts();
     let verdict = match (want.mode, over) {
         (Mode::Unlimited, _) => "allows: unlimited",
         (Mode::DryRun, true) if on_share => "would deny on this member's share: dry run",
         (Mode::DryRun, true) => "would deny: dry run",
         (_, true) if on_share => "denies on this member's share; the limit has room",
+        (_, true) if overdraft && want.hits == 0 => "denies: the budget is spent",
+        (_, true) if overdraft && charge.hits > 0 => "denies, and records the hits: overdraft",
         (_, true) => "denies",
         (_, false) if want.counted == Counted::Late => "charged: the response is known",
         (_, false) if want.counted == Counted::Read => "allows; charged when the response is known",
@@ -160,6 +180,7 @@ fn applies(asked: &Asked<'_>, rule: &Rule, want: &Wanted, charge: &Charge) -> Va
         "remaining": reading.remaining,
         "reset_seconds": reading.reset_ns.div_ceil(1_000_000_000),
         "on_share": on_share,
+        "overdraft": overdraft,
         "verdict": verdict,
         "over_admission": (asked.bound)(usize::from(want.rule), rule),
     })
@@ -168,8 +189,7 @@ fn applies(asked: &Asked<'_>, rule: &Rule, want: &Wanted, charge: &Charge) -> Va
 /// Why a rule is not charged.
 fn left_out(asked: &Asked<'_>, rule: &Rule, index: RuleIdx, miss: Option<Miss>) -> String {
     let Asked { policy, at, .. } = *asked;
-    let mut told = asked.dropped.iter();
-    if let Some((_, _, why)) = told.find(|told| (told.0, told.1) == (at, index)) {
+    if let Some(why) = asked.dropped.get(&(at, index)) {
         let source = |slot| raw(policy.rules.sources().name(slot), asked.descriptor);
         let values = Resolver::new(policy.rules.attributes(), &source);
         if rule.matching == Matching::Request {
@@ -191,7 +211,7 @@ fn left_out(asked: &Asked<'_>, rule: &Rule, index: RuleIdx, miss: Option<Miss>) 
         _ if asked.descriptor.limit.is_some() => {
             "the request brings a limit of its own, which is counted instead".to_owned()
         }
-        _ => "the request is larger, or matches more rules, than is looked at".to_owned(),
+        _ => "the request exceeds storage.max_key_bytes or max_descriptor_count".to_owned(),
     }
 }
 

@@ -2,16 +2,16 @@
 //!
 //! I own the way from descriptors to [`Wanted`]. I promise that a request sees each flag in one
 //! state, and that I charge nothing and count nothing but causes: what is left out is told to the
-//! caller. I never allocate.
+//! caller.
 
-use arrayvec::ArrayVec;
 use gabion_rule::attributes::{Found, Resolver};
 use gabion_rule::{
-    without_query, Applies, Aside, Context, Counted, Dropped, Entries, Key, Matches, Mode,
-    OverrideUnit, RuleIdx, MAX_MATCHED_RULES,
+    without_query, Applies, Aside, Context, Counted, Dropped, Entries, Key, Mode, OverrideUnit,
+    RuleIdx, Scan,
 };
+use smallvec::SmallVec;
 
-use super::{bytes_of, AllWanted, Engine, Wanted};
+use super::{bytes_of, overdraft, AllWanted, Engine, Wanted};
 use crate::limits::ENTRIES_MAX;
 use crate::overrides;
 use crate::policy::Policy;
@@ -21,7 +21,7 @@ use crate::tally::Cause;
 /// Is told which rule a descriptor is not charged by, and why.
 pub(super) type Told<'t> = dyn FnMut(usize, RuleIdx, Dropped) + 't;
 
-type KeysAndValues<'d> = ArrayVec<(&'d [u8], &'d [u8]), ENTRIES_MAX>;
+type KeysAndValues<'d> = SmallVec<[(&'d [u8], &'d [u8]); ENTRIES_MAX]>;
 
 /// A request while its rules are gathered.
 struct Gathering<'g> {
@@ -30,8 +30,7 @@ struct Gathering<'g> {
     context: &'g Context<'g>,
     aside: Aside,
     wanted: AllWanted,
-    /// Rules that there was no room for.
-    skipped: u64,
+    scan: Scan,
 }
 
 /// A descriptor's part in it.
@@ -65,6 +64,7 @@ impl Part<'_> {
             limit,
             refund,
             counted,
+            overdraft: None,
             descriptor: self.index,
         }
     }
@@ -76,8 +76,7 @@ impl Gathering<'_> {
             return;
         };
         self.aside.note(&self.policy.rules, applies.rule);
-        let want = part.wants(applies, rule.mode);
-        self.skipped += u64::from(self.wanted.try_push(want).is_err());
+        self.wanted.push(part.wants(applies, rule.mode));
     }
 }
 
@@ -88,6 +87,7 @@ impl Engine {
         &self,
         policy: &Policy,
         request: &RateLimitRequest,
+        scan: Scan,
         told: &mut Told<'_>,
     ) -> AllWanted {
         policy.asked(|context| {
@@ -97,7 +97,7 @@ impl Engine {
                 context,
                 aside: Aside::default(),
                 wanted: AllWanted::new(),
-                skipped: 0,
+                scan,
             };
             self.gather_all(&mut gathering, told);
             gathering.wanted
@@ -112,7 +112,7 @@ impl Engine {
             .min(request.descriptors.len());
         let beyond = request.descriptors.len() - looked_at;
         if beyond > 0 {
-            self.tally.cause(Cause::TooManyDescriptors, beyond as u64);
+            self.fail_open(Cause::TooManyDescriptors, beyond as u64);
         }
         for (index, descriptor) in request.descriptors.iter().take(looked_at).enumerate() {
             let part = Part {
@@ -130,20 +130,14 @@ impl Engine {
                     .is_none()
             });
         }
-        if gathering.skipped > 0 {
-            self.too_many_rules(gathering.skipped);
+        if policy.any_overdraft {
+            overdraft::assign(policy, request, &mut gathering.wanted);
         }
     }
 
     fn hits_of(&self, request: &RateLimitRequest, descriptor: &RateLimitDescriptor) -> u64 {
         if descriptor.is_negative_hits {
-            self.tally.cause(Cause::NegativeHits, 1);
-            if self.warned.hits_back.pass(self.now_ns()) {
-                tracing::warn!(
-                    "a request wants hits back; counters only grow, so it was read without \
-                     charging. Charge late instead of giving back"
-                );
-            }
+            self.fail_open(Cause::NegativeHits, 1);
             return 0;
         }
         descriptor
@@ -163,13 +157,7 @@ impl Engine {
         let brought = descriptor.limit.as_ref()?;
         let unit = overrides::unit_of(brought).filter(|_| policy.overrides);
         let Some(unit) = unit else {
-            self.tally.cause(Cause::OverrideIgnored, 1);
-            if self.warned.own_limit.pass(self.now_ns()) {
-                tracing::warn!(
-                    "a request brings its own limit, and it is ignored: it names no unit, or \
-                     storage.override_cardinality is 0. The configured rules decide"
-                );
-            }
+            self.fail_open(Cause::OverrideIgnored, 1);
             return None;
         };
         let limit = brought.requests_per_unit;
@@ -180,11 +168,8 @@ impl Engine {
     fn gather_one(&self, gathering: &mut Gathering<'_>, part: &Part<'_>, told: &mut Told<'_>) {
         let (policy, descriptor) = (gathering.policy, part.descriptor);
         let domain = &*gathering.request.domain;
-        if descriptor.entries.len() > ENTRIES_MAX {
-            return self.tally.cause(Cause::TooManyEntries, 1);
-        }
         if bytes_of(std::slice::from_ref(descriptor)) > policy.bounds.max_key_bytes {
-            return self.tally.cause(Cause::KeyTooLong, 1);
+            return self.fail_open(Cause::KeyTooLong, 1);
         }
         let entries = keys_and_values(descriptor);
         if let Some((unit, limit, key)) = self.override_of(policy, domain, descriptor, &entries) {
@@ -194,16 +179,9 @@ impl Engine {
                 limit: Some(limit),
                 counted: Counted::Now,
             };
-            let want = part.wants(own, Mode::Enforce);
-            gathering.skipped += u64::from(gathering.wanted.try_push(want).is_err());
-            return;
+            return gathering.wanted.push(part.wants(own, Mode::Enforce));
         }
-        let mut matches = Matches::new();
-        let report = policy
-            .rules
-            .match_descriptor(domain, &entries, &mut matches);
-        gathering.skipped += u64::from(report.skipped);
-        for rule in matches.iter() {
+        let report = policy.rules.for_each_match(domain, &entries, |rule| {
             let entries = Entries {
                 entries: &entries,
                 has_query: true,
@@ -212,10 +190,14 @@ impl Engine {
                 Ok(applies) => gathering.take(part, applies),
                 Err(why) => told(part.index, rule, why),
             }
+        });
+        let picked = policy.rules.any_requests() && self.gather_request(gathering, part, told);
+        if report.matched > 0 || picked {
+            return;
         }
-        let met = report.matched > 0
-            || (policy.rules.any_requests() && self.gather_request(gathering, part, told));
-        if !met {
+        if report.too_many_entries {
+            self.fail_open(Cause::TooManyEntries, 1);
+        } else {
             self.tally.unmatched.add(1);
         }
     }
@@ -231,58 +213,35 @@ impl Engine {
         let rules = &gathering.policy.rules;
         let source = |slot| raw(rules.sources().name(slot), part.descriptor);
         let values = Resolver::new(rules.attributes(), &source);
-        let mut all: ArrayVec<Applies, MAX_MATCHED_RULES> = ArrayVec::new();
-        let (mut met, mut skipped) = (false, 0);
-        rules.gather(
+        let mut met = false;
+        rules.for_each_request_rule(
             &gathering.request.domain,
             &values,
             gathering.context,
             &mut gathering.aside,
-            &mut all,
-            &mut |rule, why| {
-                met |= matches!(why, Dropped::Phase | Dropped::Status);
-                skipped += u64::from(why == Dropped::TooMany);
-                told(part.index, rule, why);
+            gathering.scan,
+            |index, result| match result {
+                Ok(applies) => {
+                    met = true;
+                    if let Some(rule) = rules.rule(index) {
+                        gathering.wanted.push(part.wants(applies, rule.mode));
+                    }
+                }
+                Err(why) => {
+                    met |= matches!(why, Dropped::Phase | Dropped::Status);
+                    told(part.index, index, why);
+                }
             },
         );
-        gathering.skipped += skipped;
-        met |= !all.is_empty();
-        for applies in all {
-            gathering.take(part, applies);
-        }
         if let Some(peer) = values.untrusted_peer() {
             self.untrusted_peer(peer);
         }
         met
     }
-
-    #[cold]
-    fn untrusted_peer(&self, peer: std::net::IpAddr) {
-        self.tally.cause(Cause::UntrustedForwarded, 1);
-        if self.warned.untrusted_peer.pass(self.now_ns()) {
-            tracing::warn!(
-                %peer,
-                "forwarded headers from untrusted peer {peer}; add it to trusted_proxies if it is \
-                 your proxy"
-            );
-        }
-    }
-
-    #[cold]
-    fn too_many_rules(&self, skipped: u64) {
-        self.tally.cause(Cause::TooManyRules, skipped);
-        if self.warned.too_many_rules.pass(self.now_ns()) {
-            tracing::warn!(
-                skipped,
-                "a request matches more rules than are looked at; the rest was not counted. Split \
-                 the rules over domains"
-            );
-        }
-    }
 }
 
 pub(super) fn keys_and_values(descriptor: &RateLimitDescriptor) -> KeysAndValues<'_> {
-    let entries = descriptor.entries.iter().take(ENTRIES_MAX);
+    let entries = descriptor.entries.iter();
     entries.map(|entry| (&*entry.key, &*entry.value)).collect()
 }
 

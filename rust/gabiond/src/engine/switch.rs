@@ -71,7 +71,7 @@ impl Engine {
     #[cold]
     pub(super) fn wait_until_open(&self, in_force: &InForce) {
         if !wait(2 * SWITCH_PATIENCE, || in_force.is_open()) {
-            self.tally.cause(Cause::ReloadRace, 1);
+            self.fail_open(Cause::ReloadRace, 1);
         }
     }
 }

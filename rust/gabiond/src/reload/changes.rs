@@ -94,6 +94,9 @@ pub fn changes(before: &RuleTable, after: &RuleTable) -> Vec<Change> {
 }
 
 fn differences(was: &Rule, is: &Rule) -> Vec<(&'static str, String, String)> {
+    if was == is {
+        return Vec::new();
+    }
     let pairs = facets(was).into_iter().zip(facets(is));
     let mut parts: Vec<_> = pairs
         .filter(|((_, was), (_, is))| was != is)
@@ -153,6 +156,7 @@ fn facets(rule: &Rule) -> Vec<(&'static str, String)> {
             "cardinality",
             rule.cardinality.map_or_else(none, |keys| keys.to_string()),
         ),
+        ("overdraft", rule.overdraft.word().to_owned()),
         ("metric values", rule.metric_values.join(", ")),
         ("error budget (ppm)", rule.error_budget_ppm.to_string()),
     ]

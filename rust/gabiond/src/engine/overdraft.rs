@@ -1,0 +1,59 @@
+//! Budgets that are checked before a request and charged after its response.
+//!
+//! Envoy ignores the verdict of the second call, so its cost has to be recorded even when it
+//! crosses the limit. Native rules opt in with `overdraft`. Reference configurations have no such
+//! setting and the protocol does not mark the second call, so the pattern is recognised: the call
+//! states a cost, or the rule has been checked with 0 hits.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use gabion_rule::{Mode, Overdraft as Setting};
+use gabion_table::Overdraft;
+
+use super::Wanted;
+use crate::policy::Policy;
+use crate::protocol::RateLimitRequest;
+use crate::tally::{RuleTally, Said};
+
+/// Marks the charges of `request` that are recorded even if it is denied.
+pub(super) fn assign(policy: &Policy, request: &RateLimitRequest, wanted: &mut [Wanted]) {
+    let mut descriptors = request.descriptors.iter();
+    let has_cost = request.hits_addend > 1 || descriptors.any(|d| d.hits_addend.is_some());
+    for want in wanted.iter_mut().filter(|want| !want.refund) {
+        let rule = policy.rules.rule(want.rule);
+        let tally = policy.tallies.get(usize::from(want.rule));
+        let checked = || tally.is_some_and(|tally| tally.checked.load(Relaxed));
+        want.overdraft = match rule.map_or(policy.override_overdraft, |rule| rule.overdraft) {
+            Setting::On => Some(Overdraft::AtLimit),
+            Setting::Reference if has_cost || checked() => Some(Overdraft::PastLimit),
+            _ => None,
+        };
+    }
+}
+
+/// Remembers a 0-hit check, and warns when a checked rule without `overdraft` drops a cost.
+#[inline]
+pub(super) fn observe(policy: &Policy, tally: &RuleTally, want: &Wanted, said: Said) {
+    if want.hits == 0 && !want.refund {
+        tally.checked.store(true, Relaxed);
+    } else if said == Said::Denied && want.overdraft.is_none() && tally.checked.load(Relaxed) {
+        warn(policy, tally, want);
+    }
+}
+
+#[cold]
+fn warn(policy: &Policy, tally: &RuleTally, want: &Wanted) {
+    let rule = policy.rules.rule(want.rule);
+    let Some(rule) = rule.filter(|rule| rule.mode == Mode::Enforce) else {
+        return;
+    };
+    if tally.overdraft_warning.pass(gabion_driver::monotonic_ns()) {
+        tracing::warn!(
+            rule = rule.name,
+            domain = rule.domain,
+            hits = want.hits,
+            "a rule that is checked with 0 hits denied a cost without recording it. If costs are \
+             charged after the response, this budget never runs out; set overdraft: true"
+        );
+    }
+}
