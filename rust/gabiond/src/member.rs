@@ -24,12 +24,13 @@ use crate::config::{self, Bind, Config, Discovery, Gossip, Observe, Runtime};
 use crate::discovery;
 use crate::engine::Engine;
 use crate::limits::READY_AT_LATEST;
+use crate::memory::Memory;
 use crate::net::View;
 use crate::observe::{Observer, Traces};
 use crate::orders::{self, FlagState, Known, OrderFailure, Reset};
 use crate::policy::{Policy, PolicyParts};
 use crate::reload::{Fixed, Reloads};
-use crate::specs::{self, Specs};
+use crate::specs::{self, Prepared, Specs};
 use crate::Counters;
 
 /// Why a member could not be made. Nothing runs then.
@@ -146,6 +147,7 @@ pub struct Member {
     reloader: OnceLock<Reloads>,
     orders: Arc<Known>,
     notices: ArcSwap<Vec<String>>,
+    memory: Mutex<Memory>,
     addresses: OnceLock<Addresses>,
     ports: OnceLock<Vec<(&'static str, View)>>,
     started: Instant,
@@ -159,22 +161,16 @@ impl Member {
     /// # Errors
     /// [`StartError`]; nothing runs then.
     pub fn start(config: Config) -> Result<Self, StartError> {
+        let Prepared {
+            config,
+            specs,
+            memory,
+        } = Prepared::new(config)?;
         let guard = Guard::new(config.admin_bind.as_ref(), config.admin_token.clone());
         let fixed = Fixed::of(&config);
-        let Config {
-            rules,
-            gossip,
-            storage,
-            runtime,
-            flags,
-            answers,
-            observe,
-            traces,
-            mut notices,
-            ..
-        } = config;
-        let rules = Arc::new(specs::placed(rules, gossip.as_ref(), runtime.member_place));
-        let made = specs::counters(&rules, &storage, &mut notices, None)?;
+        let (gossip, runtime, observe) = (config.gossip, config.runtime, config.observe);
+        let mut notices = config.notices;
+        let made = specs::counters(specs, &config.storage, None)?;
         let counters = made.counters;
         let clock = Arc::new(ClusterClock::ahead_of_wall_clock(runtime.clock_ahead_ns));
         let hasher = hasher(gossip.as_ref());
@@ -197,18 +193,18 @@ impl Member {
             }
         };
         let parts = PolicyParts {
-            rules,
+            rules: Arc::new(config.rules),
             hasher,
             counters,
             overrides: made.specs.overrides,
-            bounds: storage,
-            answers,
-            flags,
+            bounds: config.storage,
+            answers: config.answers,
+            flags: config.flags,
             orders: Arc::clone(&orders),
             value_series: observe.value_series,
         };
         let engine = Engine::new(Policy::new(parts, None), clock)
-            .watched_by(Arc::new(observer(&observe, traces.as_ref())));
+            .watched_by(Arc::new(observer(&observe, config.traces.as_ref())));
         Ok(Self {
             engine: Arc::new(engine),
             observe,
@@ -219,6 +215,7 @@ impl Member {
             reloader: OnceLock::new(),
             orders,
             notices: ArcSwap::from_pointee(notices),
+            memory: Mutex::new(memory),
             addresses: OnceLock::new(),
             ports: OnceLock::new(),
             started: Instant::now(),
@@ -275,6 +272,15 @@ impl Member {
     /// What operators ordered so far.
     pub(crate) fn orders(&self) -> &Arc<Known> {
         &self.orders
+    }
+
+    /// The memory that the active configuration can use.
+    pub(crate) fn memory(&self) -> Memory {
+        *lock(&self.memory)
+    }
+
+    pub(crate) fn set_memory(&self, memory: Memory) {
+        *lock(&self.memory) = memory;
     }
 
     pub(crate) fn set_notices(&self, notices: Vec<String>) {
@@ -461,7 +467,7 @@ fn start_driver(
         cluster: gossip.cluster.tag(),
         keys: gossip.keys,
         rule_names: specs.names.clone(),
-        members_hint: u32::try_from(gossip.discovery.addresses.len()).unwrap_or(u32::MAX),
+        members_hint: gossip.discovery.members_hint(),
         discovery: discovery::from(gossip.discovery, gossip.bind),
         node_tunables: gossip.tunables,
         pump_tunables: gabion_pump::Tunables::default(),

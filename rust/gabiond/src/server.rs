@@ -28,6 +28,7 @@ use crate::limits;
 use crate::member::{Addresses, Member, StartError};
 use crate::net::{Bounds, Gate};
 use crate::observe::{Observer, DRAIN_EVERY};
+use crate::oversize::SizeLimited;
 use crate::protocol::{RateLimitServiceServer, FILE_DESCRIPTORS, SERVICE_NAME};
 use crate::reload::{self, Origin, Reloads};
 use crate::service::Service;
@@ -158,6 +159,7 @@ async fn serve(
         tokio::spawn(Arc::clone(source).watch());
     }
     tokio::spawn(watch_decisions(Arc::clone(member.observer())));
+    tokio::spawn(crate::evictions::report(Arc::clone(member.engine())));
     let reloads = start_reloads(&member, origin)?;
     let (stop, stopped) = watch::channel(false);
     let body_bytes = server.max_request_bytes;
@@ -397,8 +399,7 @@ async fn serve_grpc(
     health: InterceptedService<HealthServer<impl Health>, HealthChecks>,
     stopped: impl std::future::Future<Output = ()>,
 ) -> Result<(), tonic::transport::Error> {
-    let service = RateLimitServiceServer::new(Service::new(Arc::clone(member.engine())))
-        .max_decoding_message_size(bounds.max_request_bytes);
+    let service = SizeLimited::new(Arc::clone(member.engine()), bounds.max_request_bytes);
     // Descriptors are part of the program: that they parse is proven by a test.
     let v1 = reflection(&bounds).and_then(|builder| builder.build_v1().ok());
     let v1alpha = reflection(&bounds).and_then(|builder| builder.build_v1alpha().ok());

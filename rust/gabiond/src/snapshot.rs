@@ -1,10 +1,11 @@
 //! The state of a member as JSON, for people and tests.
 //!
-//! I own the form of `/snapshot`. Its names are documented in `docs/operating.md`. I only read.
+//! I own the form of `/snapshot`. The manual documents its fields. I only read.
 
 use gabion_driver::DriverSnapshot;
-use gabion_rule::{Algorithm, OverrideUnit, Rule};
+use gabion_rule::{Algorithm, Overdraft, OverrideUnit, Rule};
 use gabion_table::TableStats;
+use serde::{Serialize, Serializer};
 use serde_json::{json, Value};
 
 use crate::bound;
@@ -15,14 +16,33 @@ use crate::overrides;
 use crate::policy::Policy;
 use crate::tally::{Cause, RuleCounts, Tally, LEFT_OUT};
 
+/// A JSON array whose items are built one at a time, so that only the text of a long one is held.
+pub(crate) struct Streamed<I>(pub(crate) I);
+
+impl<I: Iterator<Item = Value> + Clone> Serialize for Streamed<I> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.0.clone())
+    }
+}
+
+#[derive(Serialize)]
+struct Page<R> {
+    #[serde(flatten)]
+    rest: Value,
+    rules: R,
+}
+
 /// Everything `/snapshot` says.
 pub fn of(member: &Member) -> Value {
+    json!(page(member))
+}
+
+/// The same, for writing straight to text.
+pub(crate) fn page(member: &Member) -> impl Serialize {
     let engine = member.engine();
     let policy = engine.policy();
     let driver = member.gossip();
-    let rules = 0..policy.rules().rules().len();
-    let rules = rules.filter_map(|index| rule(&policy, index, driver.as_deref()));
-    json!({
+    let rest = json!({
         "version": env!("CARGO_PKG_VERSION"),
         "state": member.state().word(),
         "uptime_ms": member.uptime().as_millis(),
@@ -37,12 +57,15 @@ pub fn of(member: &Member) -> Value {
         },
         "decisions": decisions(engine.tally()),
         "fail_open": causes(engine.tally()),
-        "rules": rules.collect::<Vec<_>>(),
+        "memory": member.memory(),
         "flags": member.flags().iter().map(flag_json).collect::<Value>(),
         "overrides": policy.overrides.then(|| units(&policy)),
         "table": policy.counters().map(|counters| table_json(&counters.stats())),
         "gossip": driver.as_ref().map(|driver| driver.json(usize::MAX)),
-    })
+    });
+    let rules = 0..policy.rules().rules().len();
+    let rules = Streamed(rules.filter_map(move |index| rule(&policy, index, driver.as_deref())));
+    Page { rest, rules }
 }
 
 /// A declared flag as it is now.
@@ -167,6 +190,7 @@ fn rule_json(rule: &Rule, counts: RuleCounts, capacity: u64) -> Value {
         "window_ms": window_ns.map(|ns| ns / 1_000_000),
         "bucket_ms": bucket_ns.map(|ns| ns / 1_000_000),
         "mode": rule.mode_word(),
+        "overdraft": rule.overdraft != Overdraft::Off,
         "error_budget_ppm": rule.error_budget_ppm,
         "capacity_keys": capacity,
         "counts": counts_json(counts),

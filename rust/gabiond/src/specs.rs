@@ -6,11 +6,12 @@
 use std::sync::Arc;
 
 use gabion_node::LimiterSpec;
-use gabion_rule::limits::DEFAULT_ERROR_BUDGET_PPM;
 use gabion_rule::{OverrideUnit, Rule, RuleTable};
 use gabion_table::{Mem as _, SubSpec, Table, TableError};
 
-use crate::config::{Gossip, Storage};
+use crate::config::{Config, Gossip, Storage};
+use crate::member::StartError;
+use crate::memory::Memory;
 use crate::overrides;
 use crate::Counters;
 
@@ -46,6 +47,59 @@ impl Specs {
         }
         specs
     }
+
+    /// The counters of `rules`, if they fit. Limit overrides have theirs after those of the rules;
+    /// without a setting they are left out of a table that is too small for both.
+    fn fitting(
+        rules: &RuleTable,
+        storage: &Storage,
+        notices: &mut Vec<String>,
+    ) -> Result<Self, TableError> {
+        let with_overrides = |keys| {
+            let specs = Self::of(rules, keys);
+            if !specs.table.is_empty() {
+                Counters::validate(table_bytes(storage), &specs.table)?;
+            }
+            Ok(specs)
+        };
+        let all = with_overrides(overrides::cardinality(storage));
+        if all.is_ok() || storage.override_cardinality.is_some() {
+            return all;
+        }
+        notices.push(
+            "storage.table_bytes has no room for limits that requests bring, so these are \
+             ignored; enlarge it, or set storage.override_cardinality: 0"
+                .to_owned(),
+        );
+        with_overrides(0)
+    }
+}
+
+/// A configuration that is known to fit. `check`, start-up and reload all begin with one, so they
+/// accept the same configurations. Making it allocates no table.
+pub(crate) struct Prepared {
+    pub(crate) config: Config,
+    pub(crate) specs: Specs,
+    pub(crate) memory: Memory,
+}
+
+impl Prepared {
+    pub(crate) fn new(mut config: Config) -> Result<Self, StartError> {
+        let gossip = config.gossip.as_ref();
+        config.rules = placed(config.rules, gossip, config.runtime.member_place);
+        let specs = Specs::fitting(&config.rules, &config.storage, &mut config.notices)?;
+        let tunables = gossip.map(|gossip| &gossip.tunables);
+        let memory = Memory::of(config.storage.table_bytes, &specs.pump, tunables);
+        Ok(Self {
+            config,
+            specs,
+            memory,
+        })
+    }
+}
+
+fn table_bytes(storage: &Storage) -> usize {
+    usize::try_from(storage.table_bytes).unwrap_or(usize::MAX)
 }
 
 /// Counters, ready to be used.
@@ -60,32 +114,9 @@ pub(crate) struct Made {
     pub(crate) kept: bool,
 }
 
-/// The counters of `rules`: the memory of those before when its layout is the same; else new
-/// memory, the heir of those before. Limits that requests bring have theirs behind those of the
-/// rules; without a setting they are left out where there is no room.
+/// The table for `specs`: the memory of the one before when its layout is the same; else new
+/// memory that inherits from it.
 pub(crate) fn counters(
-    rules: &RuleTable,
-    storage: &Storage,
-    notices: &mut Vec<String>,
-    before: Option<(&Arc<Counters>, &Specs)>,
-) -> Result<Made, TableError> {
-    let keys = overrides::cardinality(storage);
-    if keys > 0 {
-        match make(Specs::of(rules, keys), storage, before) {
-            Ok(made) => return Ok(made),
-            Err(error) if storage.override_cardinality.is_some() => return Err(error),
-            Err(_) if rules.rules().is_empty() => {}
-            Err(_) => notices.push(
-                "storage.table_bytes has no room for limits that requests bring, so these are \
-                 ignored; enlarge it, or set storage.override_cardinality: 0"
-                    .to_owned(),
-            ),
-        }
-    }
-    make(Specs::of(rules, 0), storage, before)
-}
-
-fn make(
     specs: Specs,
     storage: &Storage,
     before: Option<(&Arc<Counters>, &Specs)>,
@@ -100,7 +131,7 @@ fn make(
     if subs.is_empty() {
         return Ok(made);
     }
-    let bytes = usize::try_from(storage.table_bytes).unwrap_or(usize::MAX);
+    let bytes = table_bytes(storage);
     let Some((old, old_specs)) = before else {
         made.counters = Some(Arc::new(Table::private(bytes, subs)?));
         return Ok(made);
@@ -142,15 +173,15 @@ fn limiter(rule: &Rule, sub: &SubSpec) -> LimiterSpec {
 
 /// The same rules with what the member says for all of them: `gossip.target_err_bps` for those that
 /// name no budget of their own, and its place for those that are strict.
-pub(crate) fn placed(rules: RuleTable, gossip: Option<&Gossip>, place: Option<u32>) -> RuleTable {
+fn placed(rules: RuleTable, gossip: Option<&Gossip>, place: Option<u32>) -> RuleTable {
     let budget_ppm = gossip.and_then(|gossip| gossip.error_budget_ppm);
     if budget_ppm.is_none() && place.is_none() {
         return rules;
     }
     let attributes = rules.attributes().attributes().clone();
     let changed = rules.rules().iter().cloned().map(|mut rule| {
-        if let (Some(ppm), DEFAULT_ERROR_BUDGET_PPM) = (budget_ppm, rule.error_budget_ppm) {
-            rule.error_budget_ppm = ppm;
+        if let Some(ppm) = budget_ppm {
+            rule.inherit_error_budget(ppm);
         }
         rule.pace = rule.pace.at(place);
         rule

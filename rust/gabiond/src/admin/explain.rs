@@ -4,15 +4,14 @@ use std::sync::Arc;
 
 use axum::extract::{Query, State as Shared};
 use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
 use axum::Json;
 use gabion_rule::Rule;
-use serde_json::Value;
 
-use super::{refusal, Refusal};
+use super::{blocking, refusal, Refusal};
 use crate::bound;
-use crate::engine::explain::{explain, parse_descriptor};
+use crate::engine::explain::{explain, parse_descriptor, request_costing};
 use crate::member::Member;
-use crate::protocol::request;
 
 /// Descriptors that are explained at once.
 const DESCRIPTORS_MAX: usize = 64;
@@ -21,7 +20,7 @@ const DESCRIPTORS_MAX: usize = 64;
 pub(super) async fn page(
     Shared(member): Shared<Arc<Member>>,
     Query(words): Query<Vec<(String, String)>>,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Response, Refusal> {
     let bad = |why: String| refusal(StatusCode::BAD_REQUEST, why);
     let (mut domain, mut descriptors, mut hits) = (None, Vec::new(), 1);
     for (name, value) in words {
@@ -48,9 +47,11 @@ pub(super) async fn page(
             "a domain and a descriptor are needed: {example}"
         )));
     };
-    let mut request = request(&domain, descriptors);
-    request.hits_addend = hits;
-    let driver = member.gossip();
-    let bound = |index, rule: &Rule| bound::now(driver.as_deref(), index, rule);
-    Ok(Json(explain(member.engine(), &request, &bound)))
+    let request = request_costing(&domain, descriptors, hits);
+    blocking(move || {
+        let driver = member.gossip();
+        let bound = |index, rule: &Rule| bound::now(driver.as_deref(), index, rule);
+        Ok(Json(explain(member.engine(), &request, &bound)).into_response())
+    })
+    .await
 }

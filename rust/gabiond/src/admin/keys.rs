@@ -11,8 +11,8 @@ use gabion_rule::{CounterIdentity, OverrideUnit, Rule};
 use serde::Deserialize;
 use serde_json::{json, Value};
 
-use super::{refusal, Refusal};
-use crate::limits::{FILL_ROWS_A_SCRAPE, KEYS_PER_RULE, KEYS_SHOWN};
+use super::{blocking, refusal, Refusal};
+use crate::limits::{KEYS_PER_RULE, KEYS_SHOWN};
 use crate::member::Member;
 use crate::observe::HALF_LIFE_S;
 use crate::overrides;
@@ -82,12 +82,11 @@ pub(super) async fn rules(
     query: Asked,
 ) -> Result<Response, Refusal> {
     let which = asked(query)?;
-    // It looks at many rows: not on a thread that serves.
-    let list = tokio::task::spawn_blocking(move || {
+    blocking(move || {
         let policy = member.engine().policy();
         let found = which.of(&policy)?;
-        let rows_max = FILL_ROWS_A_SCRAPE / (found.len() as u64).max(1);
         let now_ns = member.engine().now_ns();
+        let rows_max = policy.rows_to_sample(found.iter().copied(), now_ns);
         let driver = member.gossip();
         let all = found.into_iter();
         let all = all.filter_map(|index| {
@@ -97,9 +96,9 @@ pub(super) async fn rules(
             rule["live_keys_exact"] = json!(exact);
             Some(rule)
         });
-        Ok(Json(all.collect::<Vec<Value>>()).into_response())
-    });
-    answer_of(list.await)
+        Ok(Json(snapshot::Streamed(all)).into_response())
+    })
+    .await
 }
 
 fn live_keys(policy: &Policy, index: usize, now_ns: u64, rows_max: u64) -> (u64, bool) {
@@ -107,8 +106,11 @@ fn live_keys(policy: &Policy, index: usize, now_ns: u64, rows_max: u64) -> (u64,
         return (0, true);
     };
     let capacity = counters.capacity(index);
-    let found = counters.occupancy(index, now_ns, rows_max);
-    (found.estimate(capacity), found.looked_at == capacity)
+    let idle = counters.occupancy(index, now_ns, 0).looked_at == capacity;
+    (
+        counters.live_keys(index, now_ns, rows_max),
+        idle || rows_max >= capacity,
+    )
 }
 
 /// The most used keys of a rule, with what their counters show at this moment.
@@ -125,7 +127,7 @@ pub(super) async fn keys(
         let error = "which rule? Ask /keys?rule=NAME; GET /rules lists the names";
         return Err(refusal(StatusCode::BAD_REQUEST, error));
     }
-    let list = tokio::task::spawn_blocking(move || {
+    blocking(move || {
         let policy = member.engine().policy();
         let unit = which.unit(&policy);
         let found = match unit {
@@ -147,8 +149,8 @@ pub(super) async fn keys(
             "rules": rules.collect::<Vec<Value>>(),
         });
         Ok(Json(answer).into_response())
-    });
-    answer_of(list.await)
+    })
+    .await
 }
 
 fn keys_of(member: &Member, policy: &Policy, index: usize, most: usize) -> Option<Value> {
@@ -188,13 +190,4 @@ fn keys_at(
         "keys_held": top.held,
         "keys": keys.collect::<Vec<Value>>(),
     }))
-}
-
-fn answer_of(
-    done: Result<Result<Response, Refusal>, tokio::task::JoinError>,
-) -> Result<Response, Refusal> {
-    done.unwrap_or_else(|_panic| {
-        let error = "a fault inside gabiond; please report it with the log";
-        Err(refusal(StatusCode::INTERNAL_SERVER_ERROR, error))
-    })
 }

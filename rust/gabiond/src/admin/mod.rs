@@ -1,7 +1,7 @@
 //! The admin server: what operators, probes and Prometheus ask a member.
 //!
 //! I own the HTTP face. `guard` says who may ask, `keys` shows rules and keys, `actions` is what
-//! may be changed; `docs/operating.md` lists every address. I promise that a GET changes nothing. I
+//! may be changed; the manual lists every address. I promise that a GET changes nothing. I
 //! never decide a request.
 
 mod actions;
@@ -45,10 +45,7 @@ pub fn router(member: Arc<Member>) -> Router {
         .route("/", get(|| async { INDEX }))
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
-        .route(
-            "/snapshot",
-            get(|Shared(member): Shared<Arc<Member>>| async move { Json(snapshot::of(&member)) }),
-        )
+        .route("/snapshot", get(state))
         .route("/metrics", get(scrape))
         .route("/rules", get(keys::rules))
         .route("/keys", get(keys::keys))
@@ -77,6 +74,21 @@ impl IntoResponse for Refusal {
 
 fn refusal(status: StatusCode, error: impl Into<String>) -> Refusal {
     Refusal(status, error.into())
+}
+
+/// Renders a page whose cost grows with the rules, away from the threads that serve requests.
+async fn blocking(
+    render: impl FnOnce() -> Result<Response, Refusal> + Send + 'static,
+) -> Result<Response, Refusal> {
+    let done = tokio::task::spawn_blocking(render).await;
+    done.unwrap_or_else(|_panic| {
+        let error = "internal error in gabiond; please report it with the log";
+        Err(refusal(StatusCode::INTERNAL_SERVER_ERROR, error))
+    })
+}
+
+async fn state(Shared(member): Shared<Arc<Member>>) -> Result<Response, Refusal> {
+    blocking(move || Ok(Json(snapshot::page(&member)).into_response())).await
 }
 
 async fn scrape(Shared(member): Shared<Arc<Member>>, headers: HeaderMap) -> Response {

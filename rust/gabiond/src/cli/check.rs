@@ -9,16 +9,21 @@ use gabion_rule::policy::{policy_to_yaml, Policy};
 use super::{load, ReferenceArgs};
 use crate::config::Config;
 use crate::reload::{changes, Fixed};
+use crate::specs::Prepared;
 
 /// Check a configuration.
 #[derive(Debug, clap::Args)]
 pub struct Check {
     /// The YAML file, a policy file, or a registry's TOML file.
-    #[arg(required_unless_present = "reference")]
+    #[arg(required_unless_present_any = ["reference", "reference_env"])]
     config: Option<PathBuf>,
     /// Check the files of this directory, which are those of Envoy's reference service.
     #[arg(long, value_name = "DIR")]
     reference: Option<PathBuf>,
+    /// Check what the environment of Envoy's reference service says, as `gabiond --reference-env`
+    /// would serve it.
+    #[arg(long, conflicts_with = "reference")]
+    reference_env: bool,
     #[command(flatten)]
     how: ReferenceArgs,
     /// Say what a reload from this configuration to the checked one would change. A directory is
@@ -37,22 +42,22 @@ impl Check {
     /// All faults, each with its place.
     pub fn run(self) -> Result<String, String> {
         let (file, directory) = (self.config.as_deref(), self.reference.as_deref());
-        let config = load(file, directory, &self.how)?;
+        let config = load(file, directory, self.reference_env, &self.how)?;
+        let checked = file.or(directory).unwrap_or(Path::new("environment"));
+        // Expanded rules are shown as written, without this member's defaults.
+        let expanded = self.expand.then(|| expand(&config));
+        let Prepared { config, memory, .. } = prepare(config, checked)?;
         if let Some(old) = self.diff.as_deref() {
             let (file, directory) = match old.is_dir() {
                 true => (None, Some(old)),
                 false => (Some(old), None),
             };
-            return Ok(difference(&load(file, directory, &self.how)?, &config));
+            let old = prepare(load(file, directory, false, &self.how)?, old)?;
+            return Ok(difference(&old.config, &config));
         }
         let rules = config.rules.rules();
-        if self.expand {
-            return Ok(policy_to_yaml(&Policy {
-                attributes: config.attributes,
-                flags: config.flags,
-                rules: rules.to_vec(),
-                notices: Vec::new(),
-            }));
+        if let Some(expanded) = expanded {
+            return Ok(expanded);
         }
         let notes = config
             .notices
@@ -69,11 +74,27 @@ impl Check {
             ))
         });
         let rules_said = rules.iter().map(ToString::to_string);
-        let checked = file.or(directory).unwrap_or(Path::new(""));
         let last = format!("{}: ok, {} rules", checked.display(), rules.len());
-        let lines: Vec<String> = notes.chain(never).chain(rules_said).chain([last]).collect();
+        let lines: Vec<String> = notes
+            .chain(never)
+            .chain(rules_said)
+            .chain([memory.to_string(), last])
+            .collect();
         Ok(lines.join("\n") + "\n")
     }
+}
+
+fn prepare(config: Config, path: &Path) -> Result<Prepared, String> {
+    Prepared::new(config).map_err(|error| format!("{}: {error}", path.display()))
+}
+
+fn expand(config: &Config) -> String {
+    policy_to_yaml(&Policy {
+        attributes: config.attributes.clone(),
+        flags: config.flags.clone(),
+        rules: config.rules.rules().to_vec(),
+        notices: Vec::new(),
+    })
 }
 
 /// What a reload would change, as its log lines would say it.

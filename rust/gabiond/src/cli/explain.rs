@@ -12,8 +12,7 @@ use super::client::escaped;
 use super::{load, Member, ReferenceArgs};
 use crate::bound;
 use crate::config::Gossip;
-use crate::engine::explain::{explain, parse_descriptor};
-use crate::protocol::request;
+use crate::engine::explain::{explain, parse_descriptor, request_costing};
 
 /// Explain what would happen to a request, and why; nothing is charged.
 #[derive(Debug, clap::Args)]
@@ -23,7 +22,7 @@ pub struct Explain {
     /// Descriptors: key=value,key=value each; a comma of a value is written `\,`.
     #[arg(required = true)]
     descriptors: Vec<String>,
-    /// How many hits the request brings.
+    /// How many hits the request costs; 0 only checks.
     #[arg(long, default_value_t = 1)]
     hits: u32,
     /// Ask this configuration instead of a running member: nothing is used yet there.
@@ -52,11 +51,10 @@ impl Explain {
         let (file, directory) = (self.config.as_deref(), self.reference.as_deref());
         let said = match file.or(directory) {
             Some(_) => {
-                let mut config = load(file, directory, &ReferenceArgs::default())?;
+                let mut config = load(file, directory, false, &ReferenceArgs::default())?;
                 let members = members_of(config.gossip.take().as_ref());
                 let member = crate::member::Member::start(config).map_err(|e| e.to_string())?;
-                let mut request = request(&self.domain, descriptors);
-                request.hits_addend = self.hits;
+                let request = request_costing(&self.domain, descriptors, self.hits);
                 let law = |_, rule: &Rule| bound::by_law(rule, members);
                 explain(member.engine(), &request, &law)
             }
@@ -108,7 +106,7 @@ fn members_of(gossip: Option<&Gossip>) -> u64 {
     let others = peers
         .iter()
         .filter(|peer| Some(**peer) != own && **peer != gossip.bind);
-    1 + others.count() as u64
+    1 + (others.count() + gossip.discovery.names().count()) as u64
 }
 
 /// How far all members together may be over the limit of this key.
@@ -173,6 +171,9 @@ fn words(said: &Value) -> String {
             } else {
                 let _ = writeln!(text, "  {name}: does not apply: {}", word(rule, "why"));
             }
+        }
+        if let Some(more @ 1..) = descriptor["rules_omitted"].as_u64() {
+            let _ = writeln!(text, "  {more} more rules do not apply");
         }
     }
     let _ = writeln!(text, "answer: {}", word(&said["answer"], "code"));

@@ -142,6 +142,7 @@ struct ReferenceArgs {
 fn load(
     file: Option<&Path>,
     directory: Option<&Path>,
+    reference_env: bool,
     how: &ReferenceArgs,
 ) -> Result<Config, String> {
     let mut variables = Variables::of_process();
@@ -156,11 +157,21 @@ fn load(
             }
         }
     }
+    let mut notes = Vec::new();
+    if reference_env {
+        let (settings, said) = reference::settings_of_process()?;
+        for (name, value) in settings {
+            variables.set_default(&name, &value);
+        }
+        notes = said;
+    }
     let loaded = match file {
         Some(path) => Config::load(path, &variables),
         None => Config::without_file(&variables),
     };
-    loaded.map_err(|error| error.to_string())
+    let mut config = loaded.map_err(|error| error.to_string())?;
+    config.notices.extend(notes);
+    Ok(config)
 }
 
 /// Does what the arguments of this process say.
@@ -197,26 +208,9 @@ pub fn main() -> ExitCode {
 impl Serve {
     /// The configuration that the arguments, the file and the environment give.
     fn load(&self) -> Result<Config, String> {
-        let mut variables = Variables::of_process();
-        let mut notes = Vec::new();
-        if let Some(directory) = &self.reference {
-            let directory = directory.to_string_lossy();
-            variables.set("GABION_REFERENCE_DIRECTORY", &directory);
-        }
-        if self.reference_env {
-            let (settings, said) = reference::settings_of_process()?;
-            for (name, value) in settings {
-                variables.set_default(&name, &value);
-            }
-            notes = said;
-        }
-        let loaded = match self.config.as_ref().or(self.config_option.as_ref()) {
-            Some(path) => Config::load(path, &variables),
-            None => Config::without_file(&variables),
-        };
-        let mut config = loaded.map_err(|error| error.to_string())?;
-        config.notices.extend(notes);
-        Ok(config)
+        let file = self.config.as_deref().or(self.config_option.as_deref());
+        let how = ReferenceArgs::default();
+        load(file, self.reference.as_deref(), self.reference_env, &how)
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! I own how two states of a member, some time apart, become a page of rates. I only read.
 
+use std::collections::HashMap;
 use std::fmt::Write as _;
 use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
@@ -107,11 +108,14 @@ fn rate(before: u64, now: u64, seconds: f64) -> f64 {
 }
 
 fn lines<'v>(before: &Value, now: &'v Value, seconds: f64) -> Vec<Line<'v>> {
-    let same = |a: &Value, b: &Value| a["domain"] == b["domain"] && a["name"] == b["name"];
+    let before: HashMap<_, _> = list(before, "/rules")
+        .iter()
+        .map(|rule| ((&rule["domain"], &rule["name"]), rule))
+        .collect();
     let mut lines: Vec<Line> = list(now, "/rules")
         .iter()
         .map(|rule| {
-            let old = list(before, "/rules").iter().find(|old| same(old, rule));
+            let old = before.get(&(&rule["domain"], &rule["name"]));
             let per_second = |what: &str| {
                 let old = old.map_or(0, |old| count(old, what));
                 rate(old, count(rule, what), seconds)

@@ -116,6 +116,33 @@ pub struct Tls {
     pub only_tls13: bool,
 }
 
+/// Reports listeners that could not be bound together.
+pub(super) fn check_distinct(
+    map: &MapReader<'_, '_>,
+    envoy: &Bind,
+    admin: Option<&Bind>,
+    json: Option<&Bind>,
+) {
+    let (envoy, admin) = (("envoy_bind", Some(envoy)), ("admin_bind", admin));
+    let json = ("json_bind", json);
+    for ((other, a), (key, b)) in [(envoy, admin), (envoy, json), (admin, json)] {
+        if let Some((a, b)) = a.zip(b).filter(|(a, b)| overlap(a, b)) {
+            let text = format!("{b} cannot be bound beside {other} ({a}); change one of them");
+            map.problem(key, text);
+        }
+    }
+}
+
+fn overlap(a: &Bind, b: &Bind) -> bool {
+    let (Some(a), Some(b)) = (a.tcp(), b.tcp()) else {
+        return a == b;
+    };
+    let covers = |any: SocketAddr, one: SocketAddr| {
+        any.ip().is_unspecified() && (any.is_ipv6() || one.is_ipv4())
+    };
+    a.port() != 0 && a.port() == b.port() && (a == b || covers(a, b) || covers(b, a))
+}
+
 /// `None` when the key is absent or was reported.
 pub(super) fn bind(map: &mut MapReader<'_, '_>, key: &'static str) -> Option<Bind> {
     let text = map.text(key)?;

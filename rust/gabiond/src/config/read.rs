@@ -9,6 +9,7 @@ use std::time::Duration;
 use gabion_driver::ClusterId;
 use gabion_rule::policy::{read_limits, MapReader, Policy, Problems};
 use gabion_rule::{Rule, RuleTable};
+use gabion_table::SubSpec;
 
 use super::answers::answers;
 use super::discovery::discovery;
@@ -16,7 +17,7 @@ use super::{
     files, listen, observe, reference, rules_file, Bind, Config, Discovery, Gossip, Runtime,
     Storage,
 };
-use crate::limits;
+use crate::{limits, overrides};
 
 const ENVOY_BIND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 8081);
 const ADMIN_BIND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9090);
@@ -99,6 +100,7 @@ pub(super) fn config(
     let envoy_bind = listen::bind(&mut map, "envoy_bind").unwrap_or(ENVOY_BIND.into());
     let admin_bind = admin_bind(&mut map);
     let json_bind = listen::bind(&mut map, "json_bind");
+    listen::check_distinct(&map, &envoy_bind, admin_bind.as_ref(), json_bind.as_ref());
     let server = listen::server(&mut map);
     let tls = listen::tls(&mut map, "tls");
     let admin_tls = listen::tls(&mut map, "admin_tls");
@@ -117,7 +119,8 @@ pub(super) fn config(
     }
     let admin_token = file_of(&mut map, "admin_token_file", files::admin_token);
     let discovery = discovery(&mut map, storage.peers_max);
-    let gossip = gossip(&mut map, discovery, &storage, &mut notices, &mut watched);
+    let gossip = gossip(&mut map, discovery, &mut notices, &mut watched);
+    let gossip = gossip.map(|gossip| storage.size(gossip, &policy.rules));
     check_place(&policy.rules, &runtime, &map);
     let rules = match RuleTable::with_attributes(policy.rules, &policy.attributes) {
         Ok(rules) => Some(rules),
@@ -237,6 +240,17 @@ struct StorageRead {
     peers_max: Option<usize>,
 }
 
+impl StorageRead {
+    /// Sets the cell budget: `max_cells`, or the default for the table's size.
+    fn size(&self, mut gossip: Gossip, rules: &[Rule]) -> Gossip {
+        let overrides = overrides::pump_specs(overrides::cardinality(&self.settings));
+        let specs: Vec<SubSpec> = rules.iter().map(SubSpec::least).chain(overrides).collect();
+        let table_bytes = self.settings.table_bytes;
+        gabion_driver::size_tunables(&mut gossip.tunables, table_bytes, &specs, self.max_cells);
+        gossip
+    }
+}
+
 fn storage(map: &mut MapReader<'_, '_>, notices: &mut Vec<String>) -> StorageRead {
     let mut read = StorageRead {
         settings: Storage {
@@ -270,6 +284,13 @@ fn storage(map: &mut MapReader<'_, '_>, notices: &mut Vec<String>) -> StorageRea
     }
     if let Some(bytes) = map.size_bytes("max_key_bytes", bytes) {
         settings.max_key_bytes = bytes;
+    }
+    if settings.max_key_bytes < settings.max_descriptor_bytes {
+        notices.push(
+            "storage.max_key_bytes: a client can avoid a limit by sending a longer value; remove \
+             the setting to count values of any length"
+                .to_owned(),
+        );
     }
     read.max_cells = map
         .u64_in("max_cells", 1_024..=1 << 31)
@@ -356,7 +377,6 @@ fn check_place(rules: &[Rule], runtime: &Runtime, map: &MapReader<'_, '_>) {
 fn gossip(
     map: &mut MapReader<'_, '_>,
     discovery: Option<Discovery>,
-    storage: &StorageRead,
     notices: &mut Vec<String>,
     watched: &mut Vec<PathBuf>,
 ) -> Option<Gossip> {
@@ -391,7 +411,7 @@ fn gossip(
     }
     let keys = file_of(&mut map, "auth_key_file", files::key_ring);
     let key_secret = file_of(&mut map, "key_secret_file", files::key_secret);
-    let tunables = tunables(&mut map, storage);
+    let tunables = tunables(&mut map);
     let error_budget_ppm = map
         .u64_in("target_err_bps", 1..=10_000)
         .and_then(|bps| u32::try_from(bps.saturating_mul(100)).ok());
@@ -460,7 +480,7 @@ fn file_of<T>(
     }
 }
 
-fn tunables(map: &mut MapReader<'_, '_>, storage: &StorageRead) -> gabion_node::Tunables {
+fn tunables(map: &mut MapReader<'_, '_>) -> gabion_node::Tunables {
     let mut tunables = gabion_node::Tunables::default();
     if let Some(ns) = map.duration_ns("min_emit_interval", 100_000..=HOUR_NS) {
         tunables.min_emit_interval_ns = ns;
@@ -479,10 +499,6 @@ fn tunables(map: &mut MapReader<'_, '_>, storage: &StorageRead) -> gabion_node::
                 tunables.fanout = gabion_node::Fanout::of_number(members);
             }
         }
-    }
-    if let Some(cells) = storage.max_cells {
-        tunables.max_cells = cells;
-        tunables.max_chunks = cells.saturating_mul(2);
     }
     tunables
 }

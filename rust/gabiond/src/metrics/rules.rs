@@ -8,7 +8,6 @@ use gabion_rule::{Matching, OverrideUnit, Rule, RuleIdx};
 
 use super::page::{label, seconds, Page};
 use crate::bound;
-use crate::limits::FILL_ROWS_A_SCRAPE;
 use crate::member::Member;
 use crate::overrides;
 use crate::policy::Policy;
@@ -68,9 +67,7 @@ fn facts(policy: &Policy, now_ns: u64, index: usize, rule: &Rule, rows_max: u64)
     let (mut capacity, mut live) = (0, 0);
     if let (Ok(index), Some(counters)) = (u16::try_from(index), policy.counters()) {
         capacity = counters.capacity(index);
-        live = counters
-            .occupancy(index, now_ns, rows_max)
-            .estimate(capacity);
+        live = counters.live_keys(index, now_ns, rows_max);
     }
     Facts {
         domain: label(&rule.domain),
@@ -104,9 +101,7 @@ fn of_unit(policy: &Policy, now_ns: u64, unit: OverrideUnit) -> Facts {
     let (mut capacity, mut live) = (0, 0);
     if let Some(counters) = policy.counters() {
         capacity = counters.capacity(index);
-        live = counters
-            .occupancy(index, now_ns, OVERRIDE_ROWS)
-            .estimate(capacity);
+        live = counters.live_keys(index, now_ns, OVERRIDE_ROWS);
     }
     Facts {
         domain: overrides::DOMAIN.to_owned(),
@@ -132,7 +127,7 @@ fn gather(
     series_max: usize,
 ) -> Vec<Facts> {
     let rules = policy.rules().rules();
-    let rows_max = FILL_ROWS_A_SCRAPE / (rules.len() as u64).max(1);
+    let rows_max = policy.rows_to_sample(0..rules.len(), now_ns);
     let mut own = Vec::new();
     let mut shared: Option<Facts> = None;
     // A name that is taken must not appear twice: the whole page would be refused.
@@ -157,6 +152,10 @@ fn gather(
                 })
                 .add(&facts);
         }
+    }
+    if let (Some(shared), Some(counters)) = (&mut shared, policy.counters()) {
+        // Rules draw on one pool, so their capacities overlap.
+        shared.capacity = shared.capacity.min(counters.stats().rows);
     }
     own.extend(shared);
     if policy.overrides {
@@ -246,7 +245,7 @@ fn gauges(all: &[Facts], page: &mut Page<'_, '_>) -> fmt::Result {
     };
     gauge(
         "gabion_rule_capacity_keys",
-        "Keys that the rule's table can hold",
+        "Most keys that the rule can hold; rules share the table",
         |f| f.capacity,
     )?;
     gauge(

@@ -88,9 +88,11 @@ impl Values {
         if rules.iter().all(|rule| rule.metric_values.is_empty()) {
             return None;
         }
+        let old_tallies = before.into_iter().flat_map(|(.., tallies)| tallies);
+        let positions: BTreeMap<_, usize> = old_tallies.map(Arc::as_ptr).zip(0..).collect();
         let was = |tally: &Arc<RuleTally>, rule: &Rule| {
-            let (values, rules, tallies) = before?;
-            let at = tallies.iter().position(|was| Arc::ptr_eq(was, tally))?;
+            let (values, rules, _) = before?;
+            let at = *positions.get(&Arc::as_ptr(tally))?;
             let same = rules.get(at)?.metric_values == rule.metric_values;
             values.rest.get(at)?.as_ref().filter(|_| same)
         };

@@ -19,7 +19,7 @@ use crate::discovery;
 use crate::limits::GOSSIP_REST;
 use crate::member::{InForce, Link, Member, StartError};
 use crate::policy::{Policy, PolicyParts};
-use crate::specs::{self, Made, Specs};
+use crate::specs::{self, Made, Prepared, Specs};
 use crate::Counters;
 
 /// What became of the counters.
@@ -90,18 +90,18 @@ impl Member {
     /// [`StartError`]; nothing has changed then.
     pub fn apply(&self, config: Config) -> Result<Applied, StartError> {
         let started = Instant::now();
+        let Prepared {
+            config,
+            specs,
+            memory,
+        } = Prepared::new(config)?;
         let mut in_force = self.in_force();
         let restart = in_force.fixed.differences(&Fixed::of(&config));
         let before = self.engine().policy();
-        let rules = Arc::new(specs::placed(
-            config.rules,
-            config.gossip.as_ref(),
-            config.runtime.member_place,
-        ));
+        let rules = Arc::new(config.rules);
         let changes = changes(before.rules(), &rules);
-        let mut notices = config.notices;
         let old = before.counters().map(|old| (old, &*in_force.specs));
-        let made = specs::counters(&rules, &config.storage, &mut notices, old)?;
+        let made = specs::counters(specs, &config.storage, old)?;
         let unchanged = made.kept && made.specs == in_force.specs;
         let next = match (&made.counters, config.gossip) {
             (None, _) => None,
@@ -144,11 +144,12 @@ impl Member {
             replacer.resume(next);
             since.elapsed()
         });
-        self.set_notices(notices.clone());
+        self.set_notices(config.notices.clone());
+        self.set_memory(memory);
         Ok(Applied {
             changes,
             restart,
-            notices,
+            notices: config.notices,
             counts,
             rules: rules.rules().len(),
             took,
@@ -210,7 +211,7 @@ impl InForce {
             rule_names: specs.names.clone(),
             keys: link.keys.clone(),
             node_tunables: link.tunables.clone(),
-            members_hint: u32::try_from(link.discovery.addresses.len()).unwrap_or(u32::MAX),
+            members_hint: link.discovery.members_hint(),
             discovery: other_peers.then(|| discovery::from(link.discovery.clone(), before.bind)),
         };
         self.gossip = Some(link);

@@ -1,0 +1,55 @@
+//! The memory that a configuration can use, as `check` and `/snapshot` state it.
+
+use std::fmt;
+
+use gabion_node::Tunables;
+use gabion_table::SubSpec;
+use serde::Serialize;
+
+use crate::limits::{PROCESS_BYTES, RULE_BYTES};
+
+/// Memory with a full table, by purpose.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(crate) struct Memory {
+    table_bytes: u64,
+    gossip_bytes: u64,
+    /// An allowance for the program, its connections and its rules.
+    process_bytes: u64,
+    /// A reload briefly holds a second table and a second set of rules.
+    reload_bytes: u64,
+    total_bytes: u64,
+}
+
+impl Memory {
+    pub(crate) fn of(table_bytes: u64, rules: &[SubSpec], gossip: Option<&Tunables>) -> Self {
+        let counters_bytes = gossip.map_or(table_bytes, |tunables| {
+            gabion_driver::memory_bound(table_bytes, rules, tunables)
+        });
+        let rules_bytes = rules.len() as u64 * RULE_BYTES;
+        let process_bytes = PROCESS_BYTES + rules_bytes;
+        let reload_bytes = table_bytes + rules_bytes;
+        Self {
+            table_bytes,
+            gossip_bytes: counters_bytes - table_bytes,
+            process_bytes,
+            reload_bytes,
+            total_bytes: counters_bytes + process_bytes + reload_bytes,
+        }
+    }
+}
+
+impl fmt::Display for Memory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
+        write!(
+            f,
+            "memory: {} MiB in total (table {:.1}, gossip {:.1}, process and rules {:.1}, \
+             reload {:.1})",
+            mib(self.total_bytes).ceil(),
+            mib(self.table_bytes),
+            mib(self.gossip_bytes),
+            mib(self.process_bytes),
+            mib(self.reload_bytes),
+        )
+    }
+}
