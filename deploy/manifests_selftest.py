@@ -20,7 +20,7 @@ PLANTED = [
     ("helm-default", "runAsNonRoot: true", "runAsNonRoot: false", "may run as root"),
     ("helm-default", "type: RuntimeDefault", "type: Unconfined", "no seccomp profile"),
     ("helm-default", "- ALL", "- KILL", "keeps capabilities"),
-    ("helm-default", "memory: 512Mi", "cpu: 1", "no bound on its memory"),
+    ("helm-default", "memory: 768Mi", "cpu: 1", "no bound on its memory"),
     ("kustomize-nginx", "readOnlyRootFilesystem: true", "readOnlyRootFilesystem: false",
      "its root can be written"),
     ("helm-default", "publishNotReadyAddresses: true", "publishNotReadyAddresses: false",

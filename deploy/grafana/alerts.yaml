@@ -47,11 +47,13 @@ groups:
         {{ $value | humanize }} keys lost their counts in 15 minutes, so their clients can exceed a limit.
         Raise storage.table_bytes (gabiond), the zone's size (nginx) or the rule's cardinality.
   - alert: GabionTableFilling
-    expr: gabion_rule_live_keys / (gabion_rule_capacity_keys > 0) > 0.85
+    expr: >-
+      gabion_rule_live_keys / (gabion_rule_capacity_keys > 0) > 0.85
+      or sum by (instance) (gabion_rule_live_keys) / sum by (instance) (gabion_table_rows > 0) > 0.85
     for: 10m
     labels: {severity: warning}
     annotations:
-      summary: "The table of {{ $labels.domain }}/{{ $labels.rule }} on {{ $labels.instance }} is nearly full"
+      summary: "Counters are nearly full on {{ $labels.instance }} {{ $labels.domain }} {{ $labels.rule }}"
       description: "{{ $value | humanizePercentage }} of its keys are in use."
   - alert: GabionRequestsTooLarge
     expr: >-

@@ -125,7 +125,7 @@ autoscaling:
 resources:
   # -- docs/guides/kubernetes.md says how to size both. There is no CPU limit: throttling makes news late.
   requests: {cpu: 100m, memory: 128Mi}
-  limits: {memory: 512Mi}
+  limits: {memory: 768Mi}
 
 # -- Replaces the chart's own, which spreads members over zones and nodes where it can.
 topologySpreadConstraints: []

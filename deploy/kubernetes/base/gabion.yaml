@@ -296,7 +296,7 @@ spec:
             preStop: {sleep: {seconds: 5}}
           resources:
             limits:
-              memory: 512Mi
+              memory: 768Mi
             requests:
               cpu: 100m
               memory: 128Mi

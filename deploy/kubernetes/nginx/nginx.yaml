@@ -58,7 +58,7 @@ spec:
             preStop: {sleep: {seconds: 5}}
           resources:
             requests: {cpu: 100m, memory: 96Mi}
-            limits: {memory: 256Mi}
+            limits: {memory: 384Mi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -31,8 +31,8 @@ maxSurge: 25%
 podDisruptionBudget: {enabled: true, maxUnavailable: 25%}
 autoscaling: {enabled: true, minReplicas: 4, maxReplicas: 20, targetCPUUtilizationPercentage: 60}
 resources:
-  requests: {cpu: "1", memory: 1Gi}
-  limits: {memory: 1Gi}
+  requests: {cpu: "1", memory: 2560Mi}
+  limits: {memory: 2560Mi}
 priorityClassName: system-cluster-critical
 podAnnotations: {example.com/team: edge}
 extraVolumes: [{name: tls, secret: {secretName: gabion-tls, defaultMode: 0440}}]

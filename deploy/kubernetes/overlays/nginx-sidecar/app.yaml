@@ -55,7 +55,7 @@ spec:
             preStop: {sleep: {seconds: 5}}
           resources:
             requests: {cpu: 50m, memory: 64Mi}
-            limits: {memory: 128Mi}
+            limits: {memory: 256Mi}
           securityContext: &unprivileged
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

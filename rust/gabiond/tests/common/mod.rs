@@ -348,3 +348,10 @@ pub fn ended_with(output: &Output, code: i32) -> String {
 pub fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
+
+/// A member inside the test's process, for tests that need many decisions and no transport.
+pub fn in_process(config: &str) -> gabion_server::member::Member {
+    use gabion_server::config::{Config, Variables};
+    let config = Config::parse("test", config, &Variables::new([clock_shift()]));
+    gabion_server::member::Member::start(config.unwrap()).unwrap()
+}
