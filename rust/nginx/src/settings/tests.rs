@@ -56,7 +56,7 @@ fn a_configuration_as_deployed_loads_and_unneeded_knobs_are_noted() {
         (settings.key_bytes_max, settings.descriptor_bytes_max),
         (256, 4096)
     );
-    assert_eq!(settings.notices.len(), 11, "{:#?}", settings.notices);
+    assert_eq!(settings.notices.len(), 12, "{:#?}", settings.notices);
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn case_61_numbers_beyond_their_range_are_refused_not_truncated() {
         ),
         ("gabion_gossip_target_err_bps 0", "from 1 to 10000"),
         ("gabion_gossip_target_err_bps 10001", "from 1 to 10000"),
-        ("gabion_gossip_min_emit_interval 1y", "duration"),
+        ("gabion_gossip_min_emit_interval 1x", "duration"),
         ("gabion_gossip_heartbeat_interval 1ms", "not between"),
         (
             "gabion_gossip_send_queue_capacity 4294967296",
