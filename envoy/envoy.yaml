@@ -4,8 +4,8 @@
 #   envoy -c envoy/envoy.yaml
 #   curl -i http://127.0.0.1:10000/api/
 #
-# docs/envoy.md explains each choice. The end-to-end tests and tools/demo run this very file: they
-# replace the ports on the lines that are marked `# port: NAME`, and nothing else.
+# docs/guides/envoy.md explains each choice. The end-to-end tests and tools/demo run this very file:
+# they replace the ports on the lines that are marked `# port: NAME`, and nothing else.
 
 admin:
   address:

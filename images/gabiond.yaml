@@ -1,5 +1,5 @@
 # What gabiond starts with in the image when nothing else is mounted over /etc/gabion/gabiond.yaml.
-# Every setting: docs/operating.md.
+# Every setting: docs/reference/configuration.md.
 
 # In a container, only the container's own network reaches these.
 envoy_bind: 0.0.0.0:8081

@@ -1,5 +1,5 @@
 # For forks: what needs the network at large, and so is not in .ci/run. The versions exercised here are
-# the left column of docs/building.md.
+# the left column of docs/dev/building.md.
 name: build
 on:
   push:

@@ -104,7 +104,8 @@ def install(all_rows):
             refused(row, root, all_rows)
             statuses = serve(row, root)
             if statuses != [200, 200, 200, 429]:
-                raise row.fail(f"the installed module answered {statuses}", "see docs/nginx.md")
+                raise row.fail(f"the installed module answered {statuses}",
+                               "see docs/guides/nginx.md")
             package(row, root)
         print(f"{row.name}: tarball installed, accepted by nginx -t, limits; a wrong one was taken "
               "back; the package's files load too")

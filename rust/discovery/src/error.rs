@@ -32,9 +32,9 @@ pub enum DiscoveryError {
     },
     /// A line of the peer file is no address.
     #[error(
-        "peer file {}:{line}: {text:?} is no address with a port, write 10.0.0.7:7946, [::1]:7946 \
-         or gabion.example:7946 ({others} more such lines); the last peers stay until the \
-         file is right",
+        "peer file {}:{line}: {text:?} is not an address with a port, write 10.0.0.7:7946, \
+         [::1]:7946 or gabion.example:7946 ({others} more such lines); the last peers stay \
+         until the file is right",
         path.display()
     )]
     Line {

@@ -34,7 +34,8 @@ use space::{Access, News, Space};
 use tap::Line;
 pub use words::{namespace, GossipPort, ServiceName};
 
-/// The kinds of failure that metrics show; `docs/operating.md` says what to do about each.
+/// The kinds of failure that metrics show; `docs/operations/troubleshooting.md` says what to do
+/// about each.
 const KINDS: [&str; 14] = [
     "access",
     "broken_off",

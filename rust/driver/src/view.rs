@@ -1,7 +1,7 @@
 //! The driver's snapshot as JSON: the part about gossip of gabiond's `/snapshot` and of nginx's
 //! `gabion_status`, the same in both.
 //!
-//! I own its form; its names are documented in `docs/operating.md`. I only read.
+//! I own its form; its names are documented in `docs/reference/status.md`. I only read.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
 //! Metadata of an answer, for Envoy's access log and later filters.
 //!
-//! I own the names of its fields; `docs/envoy.md` lists them. I never decide.
+//! I own the names of its fields; `docs/reference/responses.md` lists them. I never decide.
 
 use gabion_rule::Rule;
 use prost_types::value::Kind;

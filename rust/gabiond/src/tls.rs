@@ -177,7 +177,7 @@ fn certificates(
             tls,
             "no certificate in it; a PEM file is needed",
         )),
-        Err(error) => Err(fault(file, tls, format!("it is no PEM file: {error}"))),
+        Err(error) => Err(fault(file, tls, format!("it is not a PEM file: {error}"))),
     }
 }
 

@@ -112,7 +112,7 @@ fn explain_reads_a_configuration_without_a_member() {
     let law = "over-admission: at most 2 hits while all 3 members reach each other, 18 when none";
     assert!(said.contains(law), "{said}");
     let none = stdout(&["explain", "--config", text(&file), "nowhere", "a=b"]);
-    assert!(none.contains("no rule is of this domain"), "{none}");
+    assert!(none.contains("this domain has no rules"), "{none}");
 }
 
 const REGISTRY: &str = "[api.rate_limit]
@@ -156,8 +156,8 @@ fn explain_reads_policy_files_without_a_member() {
     has(
         &denied,
         &[
-            "registry_global: denies (0 of 3 used, 3 left, reset in 0 s; the request \
-             brings 4 hits)",
+            "registry_global: denies (0 of 3 used, 3 left, reset in 0 s; the request costs 4 \
+             hits)",
             "one counter for all, key ",
             "counter of client_ip=192.0.2.7, key ",
             "admin_global: does not apply: only_if does not hold: path=/admin/* (path is \
@@ -276,9 +276,9 @@ fn all_faults_of_all_files_of_a_directory_are_said_at_once() {
         let all: Vec<&str> = command.iter().copied().chain([text(&bad.0)]).collect();
         let stderr = ended_with(&run(&all), 1);
         for fault in [
-            "one.yaml:3:4: descriptors[0].kee: this key is not known; did you mean key?",
+            "one.yaml:3:4: descriptors[0].kee: unknown key; did you mean key?",
             "one.yaml:4:29: descriptors[1].share_threshold: ",
-            "two.yaml:3:31: descriptors[0].rate_limit.unit: fortnight is none of",
+            "two.yaml:3:31: descriptors[0].rate_limit.unit: fortnight is not one of",
             "requests_per_unit: this key is required",
         ] {
             assert!(stderr.contains(fault), "{fault}: {stderr}");
@@ -295,7 +295,7 @@ fn check_warns_of_rules_that_never_apply() {
 ";
     let file = scratch.file("never.yaml", rules);
     let said = stdout(&["check", text(&file)]);
-    let want = "never.yaml:3:3: lost: never applies: the unlimited rule all shields from it";
+    let want = "never.yaml:3:3: lost: never applies: the unlimited rule all exempts the request";
     assert!(said.contains("warning: ") && said.contains(want), "{said}");
 }
 

@@ -288,7 +288,7 @@ fn a_variable_that_is_nearly_a_setting_is_refused_and_a_strange_one_is_noted() {
 #[test]
 fn case_06_what_is_no_configuration_is_refused_with_a_clear_word() {
     assert!(refusal("").contains("empty"), "{}", refusal(""));
-    assert!(refusal("- a\n- b\n").contains("a list stands here"));
+    assert!(refusal("- a\n- b\n").contains("found a list"));
     assert!(refusal("a: [").contains("not YAML"));
     assert!(refusal("{}").contains("limits"), "{}", refusal("{}"));
     assert!(load("limits: []\n").is_ok());
@@ -445,7 +445,7 @@ fn what_policy_files_declare_otherwise_or_wrongly_is_refused_with_its_place() {
     for (change, advice) in [
         (
             ("default: off", "default: on"),
-            "flag new is declared otherwise at",
+            "flag new is declared differently at",
         ),
         (("[127.0.0.1]", "[127.0.0.2]"), "client_ip"),
         (("name: per", "name: per, limiter: other"), "a.yaml:"),

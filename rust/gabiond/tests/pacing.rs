@@ -23,8 +23,8 @@ fn a_strict_rule_without_a_place_is_refused_with_what_to_write() {
     let out = run(&["check", file.to_str().unwrap()]);
     let said = String::from_utf8_lossy(&out.stderr).into_owned();
     assert!(!out.status.success(), "{said}");
-    let wanted = "runtime: rule a is pace=strict, so each member has one part of its limit, and \
-                  this one does not say which; set runtime.member_place";
+    let wanted = "runtime: rule a is pace=strict, so each member needs a unique ordinal; set \
+                  runtime.member_place";
     assert!(said.contains(wanted), "{said}");
     let placed = format!("{PORTS}runtime: {{member_place: 3}}\nlimits: [{STRICT}]\n");
     let file = scratch.file("d.yaml", &placed);

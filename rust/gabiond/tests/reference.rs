@@ -278,7 +278,7 @@ fn case_06_what_is_no_configuration_gives_a_clear_error() {
     let said = wrong(&[("a.yaml", ""), ("sub/b.yaml", "domain: d\nx: 1\n")]);
     assert!(said.contains("DIR/a.yaml:1:1: the file is empty"), "{said}");
     assert!(
-        said.contains("DIR/sub/b.yaml:2:1: x: this key is not known"),
+        said.contains("DIR/sub/b.yaml:2:1: x: unknown key"),
         "{said}"
     );
     let said = ended_with(&run(&["import", "/no/such/directory"]), 1);
@@ -401,7 +401,7 @@ fn a_directory_or_the_reference_services_environment_is_enough() {
     child.wait().unwrap();
     let log = std::fs::read_to_string(own.0.join("log")).unwrap();
     assert!(
-        log.contains("these variables have no meaning here: REDIS_URL"),
+        log.contains("these variables have no effect: REDIS_URL"),
         "{log}"
     );
 }

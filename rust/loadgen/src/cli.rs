@@ -72,9 +72,9 @@ pub enum HitsOn {
 /// How requests are spread.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum ArrivalsWord {
-    /// Each at a moment of its own, as those of many clients.
+    /// At independent random times, as from many clients.
     Independent,
-    /// At equal distances.
+    /// At regular intervals.
     Even,
 }
 
@@ -93,7 +93,7 @@ pub struct Common {
     /// How the requests are spread over that time.
     #[arg(long, value_enum, default_value = "independent")]
     pub arrivals: ArrivalsWord,
-    /// Most requests in flight; more wait, and their wait is in their latency.
+    /// Maximum requests in flight; time spent waiting for a slot counts as latency.
     #[arg(long, default_value_t = DEFAULT_CONCURRENCY)]
     pub concurrency: usize,
     /// single[:KEY], uniform:N, zipf:S:N or tenants:NAME=WEIGHT[xHITS],...

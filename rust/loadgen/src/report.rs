@@ -235,7 +235,7 @@ impl Report {
         let _ = writeln!(
             out,
             "  {:<28}{}",
-            "(of it waiting to be sent)",
+            "(time queued before send)",
             line(&self.send_lag)
         );
         out

@@ -129,9 +129,8 @@ impl Catalog {
             }
             let place = settings.member_place;
             if let (Some(_), None) = (bound.rule.pace.members(), place) {
-                let why = "a rule is pace=strict, so each member has one part of its limit, and \
-                           this one does not say which; write gabion_runtime_member_place 0 on \
-                           the first, 1 on the next, and so on";
+                let why = "a rule is pace=strict, so each member needs a unique ordinal; write \
+                           gabion_runtime_member_place 0 on the first, 1 on the next, and so on";
                 return Err(ConfError::new(DIRECTIVE, &bound.rule.name, why));
             }
             bound.rule.pace = bound.rule.pace.at(place);
@@ -198,7 +197,7 @@ impl Catalog {
             let order_names = rules.iter().map(|i| self.rules[*i].order_names).collect();
             if rules.is_empty() {
                 let name = &words.name;
-                let text = format!("zone \"{name}\" holds no rule; its memory is not taken");
+                let text = format!("zone \"{name}\" holds no rule; no memory is allocated");
                 self.notices.push(text);
             }
             self.zones.push(ZonePlan {
@@ -344,7 +343,7 @@ fn check_names(rules: &[Bound]) -> Result<(), ConfError> {
         let other = names.insert(&bound.rule.name, domain);
         if let Some(other) = other.filter(|other| *other != domain) {
             let why = format!(
-                "the name stands for rules of two domains, {other} and {domain}; gabion_limit \
+                "the name is used by rules in two domains, {other} and {domain}; gabion_limit \
                  could not tell them apart: rename one and give it limiter={}",
                 bound.rule.limiter
             );
@@ -357,7 +356,7 @@ fn check_names(rules: &[Bound]) -> Result<(), ConfError> {
 fn build_rule(words: &RuleWords, notices: &mut Vec<String>) -> Result<Rule, ConfError> {
     let name = &words.spec.name;
     if words.bindings.is_empty() {
-        let why = "it says not what to count by; write a binding such as $binary_remote_addr";
+        let why = "it has no key to count by; write a binding such as $binary_remote_addr";
         return Err(ConfError::new(DIRECTIVE, name, why.to_owned() + &at(words)));
     }
     let mut spec = words.spec.clone();
@@ -425,8 +424,8 @@ fn check_request_rule(words: Option<&RuleWords>) -> Result<(), ConfError> {
     }
     let conditions = words.map(|w| [&w.except_if, &w.only_if, &w.fallback]);
     if let Some(text) = conditions.into_iter().flatten().flatten().next() {
-        let why = "conditions and fallbacks of a rule with match: request stand in its file, so \
-                   that they hold at every door";
+        let why = "conditions and fallbacks of a rule with match: request belong in its file, \
+                   so that nginx and gabiond both apply them";
         return bad(text, why);
     }
     Ok(())

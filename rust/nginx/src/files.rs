@@ -29,7 +29,7 @@ fn text(path: &str, most: u64) -> Result<String, String> {
     if bytes.len() as u64 > most {
         return Err(format!("it has more than {most} bytes"));
     }
-    let text = std::str::from_utf8(&bytes).map_err(|_| "it is not text in UTF-8")?;
+    let text = std::str::from_utf8(&bytes).map_err(|_| "it is not valid UTF-8")?;
     Ok(gabion_rule::strip_bom(text).to_owned())
 }
 
@@ -39,8 +39,8 @@ pub(crate) fn open_to_all(path: &str) -> Option<String> {
     let open = mode & 0o004 != 0;
     open.then(|| {
         format!(
-            "everybody on this machine can read the key file {path} (mode {mode:03o}), and who has \
-             a key can forge gossip. Run chmod 640 on it, or less"
+            "everybody on this machine can read the key file {path} (mode {mode:03o}), and \
+             anyone with the key can forge gossip. Run chmod 640 on it"
         )
     })
 }

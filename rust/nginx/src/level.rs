@@ -122,7 +122,7 @@ impl Level {
         let off = args.contains(&"off");
         if off && (args.len() > 1 || self.names.is_some()) || !off && self.names == Some(Names::Off)
         {
-            let why = "off stands alone: name rules or switch them off at one level, not both";
+            let why = "off cannot be combined with rule names at one level";
             return bad(&args.join(" "), why.into());
         }
         if off {
@@ -194,13 +194,13 @@ fn families(earlier: Option<Families>, words: &[&str]) -> Result<Families, ConfE
             "off" if words.len() == 1 => {}
             "on" if words.len() == 1 => sent = Families::ALL,
             "on" | "off" => {
-                let why = "it stands alone; or name families: x ietf retry_after name";
+                let why = "use it alone, or list families: x ietf retry_after name";
                 return Err(ConfError::new("gabion_headers", *word, why));
             }
             _ => {
                 let near = nearest(word, known);
                 let near = near.map_or(String::new(), |n| format!("; did you mean {n}?"));
-                let why = format!("it is none of x, ietf, retry_after, name, on, off{near}");
+                let why = format!("it is not one of x, ietf, retry_after, name, on, off{near}");
                 return Err(ConfError::new("gabion_headers", *word, why));
             }
         }
@@ -215,7 +215,7 @@ fn severity(word: &str) -> Result<Severity, ConfError> {
         "notice" => Ok(Severity::Notice),
         "info" => Ok(Severity::Info),
         _ => {
-            let why = "it is none of info, notice, warn, error";
+            let why = "it is not one of info, notice, warn, error";
             Err(ConfError::new("gabion_log_level", word, why))
         }
     }
@@ -279,14 +279,14 @@ mod tests {
                 vec!["gabion on", "gabion off"],
                 "given at this level already",
             ),
-            (vec!["gabion_limit a off"], "off stands alone"),
+            (vec!["gabion_limit a off"], "off cannot be combined"),
             (
                 vec!["gabion_limit off", "gabion_limit a"],
-                "off stands alone",
+                "off cannot be combined",
             ),
             (
                 vec!["gabion_limit a", "gabion_limit off"],
-                "off stands alone",
+                "off cannot be combined",
             ),
             (vec!["gabion_limit a a"], "named twice"),
             (
@@ -297,8 +297,8 @@ mod tests {
             (vec!["gabion_reject_status +42"], "from 400 to 599"),
             (vec!["gabion_reject_status 600"], "from 400 to 599"),
             (vec!["gabion_headers itf"], "did you mean ietf?"),
-            (vec!["gabion_headers x off"], "stands alone"),
-            (vec!["gabion_log_level debug"], "none of info"),
+            (vec!["gabion_headers x off"], "use it alone"),
+            (vec!["gabion_log_level debug"], "not one of info"),
             (vec!["gabion_domain a b"], "exactly one value"),
             (vec!["gabion_domain a", "gabion_domain off"], "already"),
         ] {

@@ -468,7 +468,7 @@ impl Settings {
                 return Err(ConfError::new(
                     name,
                     text,
-                    "it is no directive of this version",
+                    "this version has no such directive",
                 ));
             }
         }
@@ -490,7 +490,7 @@ impl Settings {
             !self.listed_peers().is_empty() || self.dns.is_some() || self.peers_file.is_some();
         let Some(bind) = self.bind else {
             if discovers {
-                let why = "peers are named and gossip has no address of its own; write \
+                let why = "peers are configured but gossip has no bind address; write \
                            gabion_gossip_bind 0.0.0.0:7946";
                 return Err(ConfError::new("gabion_gossip_bind", "", why));
             }

@@ -99,7 +99,7 @@ pub fn rule_words(args: &[&str], place: Place) -> Result<RuleWords, ConfError> {
         if let Some(binding) = binding(word)? {
             if words.bindings.iter().any(|b| b.key == binding.key) {
                 let why = format!(
-                    "the key \"{}\" is bound twice; name it otherwise",
+                    "the key \"{}\" is bound twice; rename one of them",
                     binding.key
                 );
                 return Err(bad(word, why));
@@ -143,7 +143,7 @@ fn binding(word: &str) -> Result<Option<Binding>, ConfError> {
         let braces = variable.strip_prefix('{').and_then(|v| v.strip_suffix('}'));
         let name = braces.unwrap_or(variable);
         if name.is_empty() || !name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_') {
-            return bad("it is no variable; a text with variables needs a key: key:\"a-$b\"");
+            return bad("it is not a variable; text with variables needs a key: key:\"a-$b\"");
         }
         return Ok(Some(Binding {
             key: name.to_owned(),
@@ -224,7 +224,7 @@ fn set(words: &mut RuleWords, setting: &str, value: &str, word: &str) -> Result<
                 _ => nearest(setting, SETTINGS.into_iter().chain(["overdraft"])),
             };
             let near = near.map_or(String::new(), |n| format!("; did you mean {n}=?"));
-            let why = format!("\"{setting}\" is no setting of a rule{near}");
+            let why = format!("\"{setting}\" is not a rule option{near}");
             return Err(ConfError::new(DIRECTIVE, word, why));
         }
     };
@@ -242,14 +242,14 @@ fn set(words: &mut RuleWords, setting: &str, value: &str, word: &str) -> Result<
         return Err(ConfError::new(DIRECTIVE, word, why));
     }
     if setting == "fallback" && value.contains('$') {
-        let why = "it is one text for all, without variables; a map can choose between values";
+        let why = "it must be a constant, without variables; a map can choose between values";
         return Err(ConfError::new(DIRECTIVE, word, why));
     }
     *slot = Some(value.to_owned());
     let of_limit = !condition && !OF_ANY_RULE.contains(&setting);
     words.bare &= !of_limit;
     if words.if_flag.is_some() && words.unless_flag.is_some() {
-        let why = "a rule goes by one flag: keep if_flag= or unless_flag=";
+        let why = "a rule can have only one flag: keep if_flag= or unless_flag=";
         return Err(ConfError::new(DIRECTIVE, word, why));
     }
     Ok(())
@@ -335,7 +335,7 @@ mod tests {
             ("r key:text rate=1r/s", "no variable"),
             ("r :$a", "the key before the colon"),
             ("r key:\"a $b", "the quote is not closed"),
-            ("r $a-b", "it is no variable"),
+            ("r $a-b", "it is not a variable"),
             ("r $a except_if=internal", "write except_if=$name"),
             ("r $a only_if=internal", "write only_if=$name"),
             (

@@ -80,12 +80,12 @@ impl Denial {
         let token = |b: u8| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b);
         let fits = |text: &str| (1..=MAX_RAW_HEADER_BYTES).contains(&text.len());
         if !fits(name) || !name.bytes().all(token) {
-            let why = "it is no name of a header".to_owned();
+            let why = "it is not a valid header name".to_owned();
             return Err(bad(name, why, "a name like X-Registry"));
         }
         let lower = name.to_ascii_lowercase();
         if NOT_OURS.contains(&lower.as_str()) {
-            let why = "this header is not a rule's to set".to_owned();
+            let why = "a rule cannot set this header".to_owned();
             return Err(bad(name, why, "another header; a body has raw_body_type"));
         }
         let good = |b: u8| b == b' ' || b == b'\t' || b.is_ascii_graphic();

@@ -71,7 +71,7 @@ fn shown(bytes: &[u8]) -> String {
 impl fmt::Display for Miss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Miss::Domain => f.write_str("it is of another domain"),
+            Miss::Domain => f.write_str("it belongs to another domain"),
             Miss::Keys { missing, extra } => {
                 let list = |keys: &[String]| keys.join(", ");
                 match (missing.is_empty(), extra.is_empty()) {
@@ -85,15 +85,15 @@ impl fmt::Display for Miss {
                     ),
                 }
             }
-            Miss::Order => f.write_str(
-                "the keys stand in another order, which counts for a rule that matches by path",
-            ),
+            Miss::Order => {
+                f.write_str("the keys are in another order, which matters with match: path")
+            }
             Miss::Value { key, wants, has } => {
                 write!(f, "{key}: the rule wants \"{wants}\", not \"{has}\"")
             }
             Miss::Disabled => f.write_str("it is switched off (mode: disabled)"),
             Miss::Behind { rule, how } => match how {
-                Behind::Shielded => write!(f, "the unlimited rule {rule} shields from it"),
+                Behind::Shielded => write!(f, "the unlimited rule {rule} exempts the request"),
                 Behind::Earlier => write!(f, "{rule} comes first on the path"),
                 Behind::Replaced => write!(f, "{rule} replaces it"),
             },
@@ -252,7 +252,7 @@ impl RuleTable {
                         shown(&part.value.text()),
                         shown(values.value(&part.key, *at).value().unwrap_or_default())
                     ),
-                    None => "a value does not fit".to_owned(),
+                    None => "a value does not match".to_owned(),
                 }
             }
             Dropped::Unreadable => "an attribute that it needs could not be read".to_owned(),

@@ -127,7 +127,7 @@ pub(crate) fn flag_key(hasher: &KeyHasher, flag: &str, value: &[u8]) -> Key {
 
 /// Why a text is no share. Nothing changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0} is none of: on, off, a whole number of per cent like 25%")]
+#[error("{0} is not one of: on, off, a whole percentage like 25%")]
 pub struct ShareError(String);
 
 impl FromStr for Share {

@@ -70,7 +70,7 @@ fn block<'d>(root: &'d Node, problems: &Problems) -> Option<(&'d Node, &'static 
         let slip = inner.find(|entry| nearest(&entry.key, ["rate_limit"]).is_some());
         if let Some(slip) = slip {
             let path = format!("api.{}", shorten(&slip.key));
-            problems.at_with(slip.pos, &path, "this table is not known", "rate_limit");
+            problems.at_with(slip.pos, &path, "unknown table", "rate_limit");
             return None;
         }
     } else if entries
@@ -139,7 +139,7 @@ fn is_plain(map: &mut MapReader<'_, '_>, text: &str, key: &'static str, like: &s
     if quoted {
         let written = shorten(map.text(key).unwrap_or_default());
         let message = format!(
-            "\"{written}\" stands in quotes, which makes it a text; write it without them, like \
+            "\"{written}\" is in quotes, which makes it a string; write it without them, like \
              {key} = {like}"
         );
         map.problem(key, message);
@@ -168,7 +168,7 @@ fn rate(map: &mut MapReader<'_, '_>, key: &'static str, default: &str) -> Option
 
 /// A number of TOML without its sign and its exponent.
 fn plain_decimal(text: &str) -> Result<String, &'static str> {
-    const NO_NUMBER: &str = "it is no number; write requests per second, like 50.0";
+    const NO_NUMBER: &str = "it is not a number; write requests per second, like 50.0";
     const MOST_EXPONENT: i32 = 30;
     let number = text.strip_prefix('+').unwrap_or(text).to_ascii_lowercase();
     let (minus, number) = match number.strip_prefix('-') {

@@ -1,4 +1,5 @@
-//! What a world is made of, and what is done to it. As JSON this is a scenario: `docs/sim.md`.
+//! What a world is made of, and what is done to it. As JSON this is a scenario:
+//! `docs/dev/simulator.md`.
 
 use gabion_admit::Plan;
 use gabion_node::Tunables as NodeTunables;

@@ -5,7 +5,7 @@
 //! production runs; each checker is shown to bite by a planted fault. I never: read a real clock,
 //! open a socket, or use randomness that is not from the seed.
 //!
-//! How to run it: `docs/sim.md`.
+//! How to run it: `docs/dev/simulator.md`.
 #![forbid(unsafe_code)]
 
 mod bound;

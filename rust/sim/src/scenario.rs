@@ -1,4 +1,4 @@
-//! Worlds as files: the JSON form of a [`WorldConfig`], documented in `docs/sim.md`.
+//! Worlds as files: the JSON form of a [`WorldConfig`], documented in `docs/dev/simulator.md`.
 //!
 //! I own reading, writing and refusing them. I promise: a world that was written is read back the
 //! same; a file that cannot be run is refused with the place or the name of what is wrong, before
@@ -34,8 +34,10 @@ pub enum ScenarioError {
         source: std::io::Error,
     },
     /// It is not JSON, or has a name or a value that is not known there. The place is the one to
-    /// correct; `docs/sim.md` lists all names.
-    #[error("{path}:{line}:{column}: {what} (docs/sim.md lists what a scenario may hold)")]
+    /// correct; `docs/dev/simulator.md` lists all names.
+    #[error(
+        "{path}:{line}:{column}: {what} (docs/dev/simulator.md lists what a scenario may hold)"
+    )]
     Json {
         /// Which file.
         path: PathBuf,

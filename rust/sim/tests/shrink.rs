@@ -86,7 +86,7 @@ fn a_wrong_scenario_is_refused_with_its_place_or_its_name() {
         "{unknown}"
     );
     assert!(
-        unknown.contains("`members`") && unknown.contains("docs/sim.md"),
+        unknown.contains("`members`") && unknown.contains("docs/dev/simulator.md"),
         "{unknown}"
     );
     let cut = parse(Path::new("x.json"), &whole[..whole.len() / 2])

@@ -6,8 +6,8 @@
 //! I never: decide anything about counters, read a clock, or draw random numbers.
 //!
 //! [`session`] and what is beside it are plain Rust, used and tested natively; [`face`] alone knows
-//! that there is a browser. `docs/simulator.md` says how it is built; the meaning of each record is
-//! in `web/src/bridge.d.ts`.
+//! that there is a browser. `docs/dev/browser-simulator.md` says how it is built; the meaning of
+//! each record is in `web/src/bridge.d.ts`.
 #![forbid(unsafe_code)]
 
 pub mod error;

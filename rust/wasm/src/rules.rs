@@ -196,7 +196,7 @@ fn read_lines(text: &str, members: usize) -> Result<Vec<Built>, Vec<RuleFault>> 
         let Some(name) = words.first() else { continue };
         match read_line(&words, members) {
             Ok(built) if rules.iter().any(|(rule, _)| rule.name == built.0.name) => {
-                let message = format!("a rule {} is there already; name it otherwise", name.text);
+                let message = format!("a rule {} already exists; rename it", name.text);
                 faults.push(name.fault("name", message, None));
             }
             Ok(built) => rules.push(built),
@@ -261,7 +261,7 @@ fn of_rule(error: &RuleError, words: &[Word<'_>]) -> RuleFault {
 
 fn set(spec: &mut RuleSpec, word: &Word<'_>) -> Result<(), RuleFault> {
     let Some((setting, value)) = word.text.split_once('=') else {
-        let message = "it is no setting; write setting=value, like rate=10/s".to_owned();
+        let message = "it is not an option; write setting=value, like rate=10/s".to_owned();
         return Err(word.fault("", message, None));
     };
     let slot = match setting {
@@ -276,7 +276,7 @@ fn set(spec: &mut RuleSpec, word: &Word<'_>) -> Result<(), RuleFault> {
         "cardinality" => &mut spec.cardinality,
         "mode" => &mut spec.mode,
         _ => {
-            let message = format!("\"{setting}\" is no setting of a rule here");
+            let message = format!("\"{setting}\" is not a rule option here");
             return Err(word.fault(setting, message, nearest(setting, SETTINGS)));
         }
     };
@@ -365,7 +365,7 @@ fn describe(rule: &SimRule) -> String {
             let window = DurationText(window_ns);
             let grain = match (window_ns == bucket_ns, sliding) {
                 (true, Sliding::Weighted) => ", the last window counted in part".to_owned(),
-                (true, _) => ", from one multiple of it to the next".to_owned(),
+                (true, _) => ", fixed window".to_owned(),
                 (false, sliding) => {
                     let bucket = DurationText(bucket_ns);
                     format!(", sliding by {bucket} ({})", sliding.word())
@@ -384,9 +384,9 @@ fn describe(rule: &SimRule) -> String {
         }
     };
     let how = match rule.pace {
-        Pace::Fast => "each member decides on what it knows",
-        Pace::Paced => "each member takes a part of what is left",
-        Pace::Strict { .. } => "each member has a fixed part of its own: never more in all",
+        Pace::Fast => "each member decides on its latest counts",
+        Pace::Paced => "each member takes a share of the remaining quota",
+        Pace::Strict { .. } => "each member has a fixed share, so the limit is never exceeded",
     };
     format!("{what}; {how}")
 }
@@ -490,8 +490,8 @@ mod tests {
             ("limits: []", "number of rules"),
             ("limits: [{nme: a}]", "name"),
             ("a rate=1/s rate=2/s", "already"),
-            ("a rate", "no setting"),
-            ("a rate=1/s\na rate=2/s", "is there already"),
+            ("a rate", "not an option"),
+            ("a rate=1/s\na rate=2/s", "already exists"),
         ] {
             let found = faults(text);
             assert!(

@@ -47,7 +47,7 @@ pub struct Run {
     /// What holds at the end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ends: Option<Ends>,
-    /// The world, as `docs/sim.md` has it.
+    /// The world, as `docs/dev/simulator.md` has it.
     pub scenario: Value,
 }
 

@@ -8,7 +8,8 @@ spec:
       containers:
         - name: gabiond
           env:
-            # A variable is a setting (docs/operating.md), so gabiond.yaml stays as it is.
+            # A variable is a setting (docs/reference/configuration.md), so gabiond.yaml stays as it
+            # is.
             - {name: GABION_GOSSIP_AUTH_KEY_FILE, value: /etc/gabion-keys/gossip.keys}
             - {name: GABION_GOSSIP_KEY_SECRET_FILE, value: /etc/gabion-keys/counters.secret}
           volumeMounts:

@@ -4,7 +4,7 @@
 #     --from-literal=gossip.keys="1:$(openssl rand -hex 32)" \
 #     --from-literal=counters.secret="$(openssl rand -hex 16)"
 #
-# docs/gossip.md says how keys are replaced without a gap.
+# docs/operations/security.md says how keys are replaced without a gap.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: gabion

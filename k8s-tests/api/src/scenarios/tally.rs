@@ -101,7 +101,7 @@ impl Tally {
     ) -> Result<(), SuiteError> {
         let (key, lab) = ((RULE, KEY), &mut cluster.lab);
         // a member that was never asked has no row, and shows others' counts only when they are
-        // many (docs/operating.md)
+        // many (docs/limitations.md)
         for i in members {
             match lab.members[*i].ask(RULE, KEY, 1).await? {
                 true => self.admitted += 1,

@@ -1,4 +1,4 @@
-//! Scenarios that the figures of docs/gossip.md are drawn from. All are simulated.
+//! Scenarios that the figures of docs/performance.md are drawn from. All are simulated.
 //!
 //! I own what is varied in them. A figure's name ends in `: ` and the name of its curve, by which
 //! tools/figures finds it.

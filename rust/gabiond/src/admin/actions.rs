@@ -28,8 +28,8 @@ type Answer = Result<Json<Value>, Refusal>;
 
 const RESET: &str = "POST /reset?limiter=NAME, &domain=D for one domain, &entry=KEY=VALUE (once \
                      per entry) for the counter of one descriptor on this member; \
-                     limiter=override:UNIT&requests=N&domain=D&entry=KEY=VALUE for that of a limit \
-                     that requests brought";
+                     limiter=override:UNIT&requests=N&domain=D&entry=KEY=VALUE for a limit \
+                     override";
 const FLAG: &str = "POST /flags/NAME?value=on, off, 25% or default";
 
 fn bad(what: &str, usage: &str) -> Refusal {
@@ -79,7 +79,7 @@ impl Target {
                 "domain" => target.domain.replace(value),
                 "requests" => {
                     let Ok(number) = value.parse() else {
-                        return Err(bad("requests is no number up to 4,294,967,295", RESET));
+                        return Err(bad("requests is not a number up to 4,294,967,295", RESET));
                     };
                     target.requests.replace(number).map(|_| String::new())
                 }
@@ -108,10 +108,7 @@ pub(super) async fn reset(Shared(member): Shared<Arc<Member>>, asked: Asked) -> 
         return reset_brought(&member, &target, unit);
     }
     if target.requests.is_some() {
-        return Err(bad(
-            "requests is for limits that requests bring only",
-            RESET,
-        ));
+        return Err(bad("requests applies only to limit overrides", RESET));
     }
     if !target.entries.is_empty() {
         return reset_key(&member, &target);
@@ -122,7 +119,7 @@ pub(super) async fn reset(Shared(member): Shared<Arc<Member>>, asked: Asked) -> 
     let everywhere = done.iter().all(|reset| reset.reach == Reach::Cluster);
     let domains: Vec<&str> = done.iter().map(|reset| reset.domain.as_str()).collect();
     let message = format!(
-        "the counters of limiter {limiter} of domain {} start afresh {}",
+        "the counters of limiter {limiter} of domain {} were reset {}",
         domains.join(", "),
         if everywhere {
             "here and, within moments, on every member"
@@ -182,9 +179,9 @@ fn reset_key(member: &Member, target: &Target) -> Answer {
         "limiter": target.limiter,
         "reach": "local",
         "counters": rows,
-        "message": "on this member only: what others counted comes back with their next news, and \
-                    what this member had counted still counts there. To start everywhere, reset \
-                    the limiter without entry=",
+        "message": "on this member only: peers keep the old count and restore it with their \
+                    next update. To reset every key on every member, reset the limiter without \
+                    entry=",
     })))
 }
 
@@ -201,14 +198,13 @@ fn words(forgotten: Forget) -> &'static str {
 fn reset_brought(member: &Member, target: &Target, unit: OverrideUnit) -> Answer {
     let policy = member.engine().policy();
     let (Some(counters), true) = (policy.counters(), policy.overrides) else {
-        let error = "limits that requests bring are ignored here (storage.override_cardinality)";
+        let error = "limit overrides are ignored here (storage.override_cardinality)";
         return Err(refusal(StatusCode::NOT_FOUND, error));
     };
     let (Some(requests), Some(domain), false) =
         (target.requests, &target.domain, target.entries.is_empty())
     else {
-        let what = "counters of limits that requests bring start afresh one by one, and all of a \
-                    unit when it ends";
+        let what = "limit overrides can only be reset one by one";
         return Err(bad(what, RESET));
     };
     let entries = target.entries.iter();
@@ -229,8 +225,8 @@ fn reset_brought(member: &Member, target: &Target, unit: OverrideUnit) -> Answer
         "limiter": rule,
         "reach": "local",
         "counters": [{"domain": domain, "rule": rule, "result": result}],
-        "message": "on this member only: what others counted comes back with their next news, and \
-                    what this member had counted still counts there",
+        "message": "on this member only: peers keep the old count and restore it with their \
+                    next update",
     })))
 }
 

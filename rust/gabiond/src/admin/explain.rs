@@ -32,7 +32,7 @@ pub(super) async fn page(
             "descriptor" => descriptors.push(parse_descriptor(&value).map_err(bad)?),
             "hits" => {
                 let number = value.parse();
-                hits = number.map_err(|_| bad(format!("hits: \"{value}\" is no number")))?;
+                hits = number.map_err(|_| bad(format!("hits: \"{value}\" is not a number")))?;
             }
             _ => {
                 return Err(bad(format!(

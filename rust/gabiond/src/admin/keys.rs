@@ -53,7 +53,7 @@ impl Which {
             let hint = meant.map_or(String::new(), |name| format!(", did you mean `{name}`?"));
             let unit = self.rule.as_deref().and_then(overrides::unit_named);
             let where_to = match unit {
-                Some(_) => "limits that requests bring are under `overrides` in GET /snapshot",
+                Some(_) => "limit overrides are under `overrides` in GET /snapshot",
                 None => "GET /rules lists all",
             };
             let error = format!("no rule has that name and domain{hint}; {where_to}");

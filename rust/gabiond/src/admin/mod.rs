@@ -27,7 +27,7 @@ use crate::snapshot;
 const INDEX: &str = "\
 gabiond
 GET  /healthz   200 while the process serves
-GET  /readyz    200 while it wants traffic
+GET  /readyz    200 while ready for traffic
 GET  /metrics   counters for Prometheus
 GET  /snapshot  its state as JSON
 GET  /rules     its rules with their counts as JSON; ?domain=D&rule=NAME for some of them
@@ -35,8 +35,8 @@ GET  /keys      the most used keys of a rule as JSON; ?rule=NAME, &domain=D, &to
 GET  /explain   what would happen to a request; ?domain=D&descriptor=key=value,key=value&hits=N
 GET  /flags     the declared flags as JSON; /flags/NAME for one
 POST /flags/NAME?value=on|off|25%|default    sets a flag
-POST /reset?limiter=NAME    all its counters start afresh; &domain=D, &entry=KEY=VALUE
-POST /reload    reads the configuration again, and says what became of it
+POST /reset?limiter=NAME    resets its counters; &domain=D, &entry=KEY=VALUE
+POST /reload    reloads the configuration and reports the result
 ";
 
 /// The routes over one member.

@@ -17,20 +17,20 @@ pub struct Check {
     /// The YAML file, a policy file, or a registry's TOML file.
     #[arg(required_unless_present_any = ["reference", "reference_env"])]
     config: Option<PathBuf>,
-    /// Check the files of this directory, which are those of Envoy's reference service.
+    /// Check a directory of envoyproxy/ratelimit configuration files.
     #[arg(long, value_name = "DIR")]
     reference: Option<PathBuf>,
-    /// Check what the environment of Envoy's reference service says, as `gabiond --reference-env`
-    /// would serve it.
+    /// Check envoyproxy/ratelimit's environment and its files, as `gabiond --reference-env`
+    /// would load them.
     #[arg(long, conflicts_with = "reference")]
     reference_env: bool,
     #[command(flatten)]
     how: ReferenceArgs,
-    /// Say what a reload from this configuration to the checked one would change. A directory is
-    /// one of Envoy's reference service.
+    /// Show what a reload from this configuration to the checked one would change. A directory is
+    /// read as envoyproxy/ratelimit configuration.
     #[arg(long, value_name = "OLD")]
     diff: Option<PathBuf>,
-    /// Print the rules that it stands for, as a policy file.
+    /// Print the resulting rules as a native policy file.
     #[arg(long, conflicts_with = "diff")]
     expand: bool,
 }

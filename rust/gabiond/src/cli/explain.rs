@@ -19,16 +19,16 @@ use crate::engine::explain::{explain, parse_descriptor, request_costing};
 pub struct Explain {
     /// The domain of the request.
     domain: String,
-    /// Descriptors: key=value,key=value each; a comma of a value is written `\,`.
+    /// Descriptors: key=value,key=value each; a comma in a value is written `\,`.
     #[arg(required = true)]
     descriptors: Vec<String>,
     /// How many hits the request costs; 0 only checks.
     #[arg(long, default_value_t = 1)]
     hits: u32,
-    /// Ask this configuration instead of a running member: nothing is used yet there.
+    /// Evaluate this configuration, with empty counters, instead of a running member.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// The same of a directory of Envoy's reference service.
+    /// Evaluate a directory of envoyproxy/ratelimit files instead of a running member.
     #[arg(long, value_name = "DIR")]
     reference: Option<PathBuf>,
     /// Print JSON.
@@ -83,7 +83,7 @@ fn word<'v>(value: &'v Value, what: &str) -> &'v str {
 fn brought(rule: &Value) -> String {
     match rule["hits"].as_u64() {
         Some(1) | None => String::new(),
-        Some(hits) => format!("; the request brings {hits} hits"),
+        Some(hits) => format!("; the request costs {hits} hits"),
     }
 }
 
@@ -127,8 +127,8 @@ fn over_admission(bound: &Value) -> String {
     #[allow(clippy::cast_precision_loss)] // a time for people
     let stale_ms = hits("staleness_ns") as f64 / 1e6;
     format!(
-        "    over-admission: at most {} hits now ({} held back, {} under way, {} of members that \
-         are not reached); news is at most {stale_ms:.1} ms old\n",
+        "    over-admission: at most {} hits now ({} held back, {} in flight, {} from \
+         unreachable members); updates are at most {stale_ms:.1} ms old\n",
         hits("bound_hits"),
         hits("held_back_hits"),
         hits("under_way_hits"),
@@ -148,7 +148,7 @@ fn words(said: &Value) -> String {
         );
         let rules = list(&descriptor["rules"]);
         if rules.is_empty() {
-            text.push_str("  no rule is of this domain: the request is admitted\n");
+            text.push_str("  this domain has no rules: the request is admitted\n");
         }
         for rule in &rules {
             let name = word(rule, "rule");

@@ -48,47 +48,47 @@ struct Serve {
     /// The YAML file to serve.
     #[arg(required_unless_present_any = ["config_option", "reference", "reference_env"])]
     config: Option<PathBuf>,
-    /// The same as an option.
+    /// The YAML file, given as an option.
     #[arg(long = "config", value_name = "FILE", conflicts_with = "config")]
     config_option: Option<PathBuf>,
-    /// Serve the limits of this directory, whose files are those of Envoy's reference service.
+    /// Serve a directory of envoyproxy/ratelimit configuration files.
     #[arg(long, value_name = "DIR")]
     reference: Option<PathBuf>,
-    /// Serve what the environment of Envoy's reference service says: RUNTIME_ROOT,
+    /// Read envoyproxy/ratelimit's environment variables: RUNTIME_ROOT,
     /// RUNTIME_SUBDIRECTORY, GRPC_PORT, PORT and others.
     #[arg(long, conflicts_with = "reference")]
     reference_env: bool,
     /// Write the bound addresses to this file, as JSON, once all are bound.
     #[arg(long, value_name = "FILE")]
     ports_file: Option<PathBuf>,
-    /// What to log: error, warn, info, debug, trace, or a tracing filter.
+    /// Log level: error, warn, info, debug, trace, or a tracing filter.
     #[arg(long, value_name = "LEVEL", env = "GABION_LOG", default_value = "info")]
     log: String,
-    /// How log lines look: text, json or logfmt; before the setting log.format.
+    /// Log format; overrides log.format.
     #[arg(long, value_name = "FORM", value_parser = LogFormat::WORDS)]
     log_format: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Check a configuration: print its faults with their places, and end with 1 if it has any.
+    /// Validate a configuration; print errors with file and line, and exit 1 on failure.
     Check(check::Check),
     /// Explain what would happen to a request, rule by rule; nothing is charged.
     Explain(explain::Explain),
-    /// Print a directory of Envoy's reference service's files as native YAML.
+    /// Convert envoyproxy/ratelimit configuration files to native YAML.
     Import(reference::Import),
-    /// Show a running member live: rules by use, keys, peers.
+    /// Show a running member's busiest rules, keys and peers.
     Top(top::Top),
-    /// Let all counters of a limiter start afresh, on every member of the cluster.
+    /// Reset all of a limiter's counters on every member of the cluster.
     Reset(Reset),
-    /// Print a script that completes gabiond's arguments in a shell.
+    /// Print a shell completion script.
     Completions {
-        /// Which shell.
+        /// The shell to generate completions for.
         shell: clap_complete::Shell,
     },
     /// Print the man page, or write a page for each command into a folder.
     Man {
-        /// The folder; it must be there.
+        /// An existing directory.
         folder: Option<PathBuf>,
     },
 }
@@ -96,7 +96,7 @@ enum Command {
 /// Where the member is that a command asks.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Member {
-    /// Its admin address: HOST:PORT, http://HOST:PORT, or unix:PATH.
+    /// The member's admin address: HOST:PORT, http://HOST:PORT, or unix:PATH.
     #[arg(
         long = "member",
         value_name = "ADDRESS",
@@ -104,7 +104,7 @@ pub struct Member {
         default_value = "127.0.0.1:9090"
     )]
     target: Target,
-    /// File with the token of the admin server; only what changes something needs one.
+    /// File containing the admin token; needed only for writes.
     #[arg(long, value_name = "FILE", env = "GABION_TOKEN_FILE")]
     token_file: Option<PathBuf>,
 }
@@ -116,11 +116,11 @@ struct Reset {
     /// Only in this domain, where several domains have a limiter of this name.
     #[arg(long)]
     domain: Option<String>,
-    /// Only the counter of one descriptor, and only at the member that is asked; once for each of
+    /// Reset one descriptor's counter, on this member only; repeat the option for each of
     /// its entries.
     #[arg(long = "entry", value_name = "KEY=VALUE")]
     entries: Vec<String>,
-    /// With a limiter like override:minute: the limit per unit that requests brought.
+    /// With a limiter like override:minute: the override's requests per unit.
     #[arg(long, value_name = "N", requires = "entries", requires = "domain")]
     requests: Option<u32>,
     #[command(flatten)]
@@ -130,10 +130,10 @@ struct Reset {
 /// A directory of Envoy's reference service in place of a file.
 #[derive(Clone, Debug, Default, clap::Args)]
 struct ReferenceArgs {
-    /// Files there may add to a domain that another file began.
+    /// Allow a domain to span several files.
     #[arg(long)]
     merge_domains: bool,
-    /// Skip files and directories there whose names begin with a point.
+    /// Skip files and directories whose names start with a dot.
     #[arg(long)]
     ignore_dot_files: bool,
 }

@@ -94,7 +94,9 @@ pub(super) fn settings(
     let switch = |name: &str| match text(name, "false").as_str() {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        other => Err(format!("environment variable {name}: {other} is no switch")),
+        other => Err(format!(
+            "environment variable {name}: {other} is not a boolean"
+        )),
     };
     if text("CONFIG_TYPE", "FILE") != "FILE" {
         return Err(
@@ -105,7 +107,7 @@ pub(super) fn settings(
     if switch("GRPC_SERVER_USE_TLS")? {
         return Err(
             "environment variable GRPC_SERVER_USE_TLS: certificates are set by \
-             GABION_TLS_CERT_FILE and GABION_TLS_KEY_FILE; set these and take it away"
+             GABION_TLS_CERT_FILE and GABION_TLS_KEY_FILE; set those and unset this one"
                 .to_owned(),
         );
     }
@@ -156,14 +158,14 @@ fn notes_on(names: &[String]) -> Vec<String> {
     let mut notes = Vec::new();
     if !unused.is_empty() {
         let unused = unused.join(", ");
-        notes.push(format!("these variables have no meaning here: {unused}"));
+        notes.push(format!("these variables have no effect: {unused}"));
     }
     if names
         .iter()
         .any(|name| name.starts_with("LIMIT_") && name.ends_with("_HEADER"))
     {
         notes.push(
-            "headers keep their own names; LIMIT_*_HEADER have no meaning here, see \
+            "headers keep their own names; LIMIT_*_HEADER have no effect, see \
              response_headers"
                 .to_owned(),
         );

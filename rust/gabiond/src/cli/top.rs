@@ -22,10 +22,10 @@ const NAME_MAX: usize = 32;
 /// Show a running member live.
 #[derive(Debug, clap::Args)]
 pub struct Top {
-    /// Seconds between two pages.
+    /// Seconds between refreshes.
     #[arg(long, short = 'd', default_value_t = 1.0, value_name = "SECONDS")]
     delay: f64,
-    /// So many pages, then end; without it until Ctrl-C.
+    /// Exit after this many refreshes; by default, run until interrupted.
     #[arg(long, short = 'n', value_name = "PAGES")]
     pages: Option<u64>,
     #[command(flatten)]
@@ -164,8 +164,8 @@ fn page(before: &Value, now: &Value, seconds: f64) -> String {
     let undecided = rate(fail_open(before), fail_open(now), seconds);
     let _ = writeln!(
         page,
-        "gabiond {}  {}  up {}\nrequests/s: {:.0} allowed, {:.0} denied; {:.0} causes to fail \
-         open or refuse; {} rows live",
+        "gabiond {}  {}  up {}\nrequests/s: {:.0} allowed, {:.0} denied; {:.0} fail-open or \
+         invalid; {} rows live",
         text(now, "/version"),
         text(now, "/state"),
         span(count(now, "/uptime_ms")),
@@ -194,7 +194,7 @@ fn page(before: &Value, now: &Value, seconds: f64) -> String {
         );
     }
     if lines.len() > ROWS_MAX {
-        let _ = writeln!(page, "and {} rules more", lines.len() - ROWS_MAX);
+        let _ = writeln!(page, "and {} more rules", lines.len() - ROWS_MAX);
     }
     page.push_str(&peers_part(now));
     page
@@ -233,7 +233,7 @@ fn peers_part(now: &Value) -> String {
     if peers.is_empty() {
         part.push_str("none known yet\n");
     } else if peers.len() > ROWS_MAX {
-        let _ = writeln!(part, "and {} peers more", peers.len() - ROWS_MAX);
+        let _ = writeln!(part, "and {} more peers", peers.len() - ROWS_MAX);
     }
     part
 }

@@ -129,6 +129,6 @@ fn unknown(map: &MapReader<'_, '_>, key: &'static str, word: &str, known: &[&[&'
     let near = near.map_or(String::new(), |near| format!("; did you mean {near}?"));
     map.problem(
         key,
-        format!("{word} is none of: {}{near}", words.join(", ")),
+        format!("{word} is not one of: {}{near}", words.join(", ")),
     );
 }

@@ -76,8 +76,8 @@ pub(super) fn open_to_all(path: &str) -> Option<String> {
     let open = mode & 0o004 != 0;
     open.then(|| {
         format!(
-            "everybody on this machine can read the key file {path} (mode {mode:03o}), and who has \
-             a key can forge gossip. Run chmod 640 on it, or less"
+            "everybody on this machine can read the key file {path} (mode {mode:03o}), and \
+             anyone with the key can forge gossip. Run chmod 640 on it"
         )
     })
 }

@@ -236,8 +236,9 @@ fn times(map: &mut MapReader<'_, '_>, server: &mut Server) {
             map.problem(
                 "idle_timeout",
                 format!(
-                    "{idle:?} is less than keepalive_interval ({every:?}): clients that live would \
-                     be closed before they are asked. Raise it, or lower keepalive_interval"
+                    "{idle:?} is less than keepalive_interval ({every:?}): healthy clients \
+                     would be disconnected before the first ping. Raise it, or lower \
+                     keepalive_interval"
                 ),
             );
         }
@@ -264,7 +265,10 @@ fn socket_mode(map: &mut MapReader<'_, '_>) -> Option<u32> {
     match u32::from_str_radix(digits, 8) {
         Ok(mode) if mode <= 0o777 && !digits.starts_with('+') => Some(mode),
         _ => {
-            let message = format!("`{text}` is no mode; write three octal digits, such as 0660");
+            let message = format!(
+                "`{text}` is not a file mode; write three octal digits, such \
+                                   as 0660"
+            );
             map.problem("socket_mode", message);
             None
         }

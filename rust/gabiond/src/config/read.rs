@@ -21,7 +21,7 @@ use crate::{limits, overrides};
 
 const ENVOY_BIND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 8081);
 const ADMIN_BIND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9090);
-pub(super) const ADDRESS_ADVICE: &str = "no address with a port from 0 to 65535; write \
+pub(super) const ADDRESS_ADVICE: &str = "not an address with a port from 0 to 65535; write \
      127.0.0.1:8081, [::1]:8081, or :8081 for every address";
 const MS_NS: u64 = 1_000_000;
 const HOUR_NS: u64 = 3_600_000 * MS_NS;
@@ -38,7 +38,7 @@ const UNNEEDED_GOSSIP: [(&str, Kind, &str); 6] = [
     (
         "tick_interval",
         Kind::Time,
-        "the driver looks every 1 to 10 ms by itself",
+        "the driver polls every 1 to 10 ms automatically",
     ),
     (
         "max_payload_bytes",
@@ -48,7 +48,7 @@ const UNNEEDED_GOSSIP: [(&str, Kind, &str); 6] = [
     (
         "max_cells_per_frame",
         Kind::Count,
-        "a frame is filled to its bytes",
+        "frames are limited by size",
     ),
     (
         "max_cells_per_tick",
@@ -72,12 +72,12 @@ const UNNEEDED_STORAGE: [(&str, Kind, &str); 4] = [
     (
         "rule_dictionary_capacity",
         Kind::Count,
-        "rules are indexed as they are",
+        "rules need no dictionary",
     ),
     (
         "node_dictionary_capacity",
         Kind::Count,
-        "the node's own bound holds 4,096 origins",
+        "the limit is fixed at 4,096 origins",
     ),
     (
         "local_dirty_capacity",
@@ -308,7 +308,7 @@ fn peers_max(map: &mut MapReader<'_, '_>, notices: &mut Vec<String>) -> Option<u
     let count = usize::try_from(count).ok().filter(|count| *count > 0)?;
     if count > room {
         notices.push(format!(
-            "{}: {count} is more than the {room} peers that have room; {room} is used",
+            "{}: {count} exceeds the maximum of {room} peers; {room} is used",
             map.path_of("peer_capacity")
         ));
     }
@@ -365,9 +365,8 @@ fn check_place(rules: &[Rule], runtime: &Runtime, map: &MapReader<'_, '_>) {
     let strict = rules.iter().find(|rule| rule.pace.members().is_some());
     if let (Some(rule), None) = (strict, runtime.member_place) {
         let text = format!(
-            "rule {} is pace=strict, so each member has one part of its limit, and this one does \
-             not say which; set runtime.member_place to 0 on the first member, 1 on the next, and \
-             so on",
+            "rule {} is pace=strict, so each member needs a unique ordinal; set \
+             runtime.member_place to 0 on the first member, 1 on the next, and so on",
             rule.name
         );
         map.problem("runtime", text);
@@ -521,8 +520,8 @@ fn warnings(
     if key_secret.is_none() && !local {
         notices.push(
             "counter keys are hashed under a secret that follows from the cluster id, so \
-             collisions are computable by who knows it. Set gossip.key_secret_file, the same on \
-             all members"
+             collisions are computable by anyone who knows it. Set gossip.key_secret_file, the \
+             same on all members"
                 .to_owned(),
         );
     }

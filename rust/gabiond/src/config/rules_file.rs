@@ -84,7 +84,7 @@ pub(super) fn join(all: &mut Policy, more: Policy) -> Vec<String> {
             Some(known) => {
                 let place = known.place.as_ref().map(|place| format!(" at {place}"));
                 faults.push(format!(
-                    "flag {} is declared otherwise{}; declare it alike",
+                    "flag {} is declared differently{}; make the declarations match",
                     flag.name,
                     place.unwrap_or_default()
                 ));

@@ -162,7 +162,7 @@ mod tests {
         for (section, keys) in SECTIONS {
             for key in keys {
                 let said = complaint(section, key);
-                assert!(!said.contains("is not known"), "{section}.{key}: {said}");
+                assert!(!said.contains("unknown key"), "{section}.{key}: {said}");
             }
         }
     }
@@ -172,7 +172,7 @@ mod tests {
         for (section, keys) in SECTIONS {
             let said = complaint(section, "qqqqqqqq");
             let known = said
-                .split("known are: ")
+                .split("expected one of: ")
                 .nth(1)
                 .map(|rest| rest.lines().next());
             let known = known.flatten().unwrap_or_default();

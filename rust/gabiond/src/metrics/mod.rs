@@ -1,9 +1,9 @@
 //! `/metrics`: everything this member counts, for Prometheus.
 //!
-//! I own the names, labels and help texts of metrics; `docs/operating.md` lists them and a test
-//! compares. I promise a bounded number of series: rules and peers beyond a bound share one or have
-//! none, and no label holds more than `LABEL_BYTES` of anybody's name. Counters are read where they
-//! are, at the time of a scrape; nothing is counted for me. I only read.
+//! I own the names, labels and help texts of metrics; `docs/reference/metrics.md` lists them and a
+//! test compares. I promise a bounded number of series: rules and peers beyond a bound share one or
+//! have none, and no label holds more than `LABEL_BYTES` of anybody's name. Counters are read where
+//! they are, at the time of a scrape; nothing is counted for me. I only read.
 
 mod gossip;
 mod page;

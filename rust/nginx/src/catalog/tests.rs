@@ -97,7 +97,7 @@ fn rules_that_cannot_be_are_refused_with_what_to_write() {
         ),
         (
             vec![ZONE, "gabion_limit_rule a rate=5r/s"],
-            "not what to count by",
+            "no key to count by",
         ),
         (vec![ZONE, "gabion_limit_rule a $a"], "rate is missing"),
         (

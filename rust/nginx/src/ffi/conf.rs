@@ -113,7 +113,7 @@ pub(super) unsafe fn words<'a>(cf: *mut ngx_conf_t) -> Result<Vec<&'a str>, Conf
             Err(_) => {
                 let directive = words.first().copied().unwrap_or("gabion");
                 let value = String::from_utf8_lossy(bytes);
-                return Err(ConfError::new(directive, value, "it is not text in UTF-8"));
+                return Err(ConfError::new(directive, value, "it is not valid UTF-8"));
             }
         }
     }

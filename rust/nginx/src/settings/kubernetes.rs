@@ -74,7 +74,7 @@ impl Settings {
                 to.peers_max = count.map(|count| count.min(MAX_PEERS));
                 if count > Some(MAX_PEERS) {
                     self.notices.push(format!(
-                        "\"{name}\": {MAX_PEERS} peers have room; {MAX_PEERS} is used"
+                        "\"{name}\": the maximum is {MAX_PEERS} peers; {MAX_PEERS} is used"
                     ));
                 }
             }

@@ -66,10 +66,10 @@ fn case_61_numbers_beyond_their_range_are_refused_not_truncated() {
         ("gabion_limit_zone zone=api:", "from 65536 to"),
         ("gabion_limit_zone zone=api:8k", "from 65536 to"),
         ("gabion_limit_zone zone=api:99999999999g", "from 65536 to"),
-        ("gabion_gossip_bind nowhere", "no address with a port"),
+        ("gabion_gossip_bind nowhere", "not an address with a port"),
         (
             "gabion_gossip_bind 127.0.0.1:65536",
-            "no address with a port",
+            "not an address with a port",
         ),
         (
             "gabion_gossip_cluster 18446744073709551616",
@@ -89,7 +89,7 @@ fn case_61_numbers_beyond_their_range_are_refused_not_truncated() {
         ("gabion_runtime_rng_seed +5", "a whole number"),
         ("gabion_node_id_seed ", "leave it out"),
         ("gabion_peers edge", "port"),
-        ("gabion_peers 127.0.0.1:0", "no address with a port"),
+        ("gabion_peers 127.0.0.1:0", "not an address with a port"),
         ("gabion_discovery_dns edge", "port"),
         ("gabion_discovery_self_addr a b", "exactly one value"),
         ("gabion_discovery_namespace_allow a A", "lower-case"),
@@ -101,7 +101,7 @@ fn case_61_numbers_beyond_their_range_are_refused_not_truncated() {
         ("gabion_rules_file /", "a directory"),
         ("gabion_flag a b", "write gabion_flag NAME default=on"),
         ("gabion_flag default=on", "write gabion_flag NAME"),
-        ("gabion_flag a default=101%", "none of: on, off"),
+        ("gabion_flag a default=101%", "not one of: on, off"),
         ("gabion_flag a default=on x", "write gabion_flag NAME"),
     ] {
         let error = apply(&mut Settings::default(), line)
@@ -170,10 +170,7 @@ fn every_directive_of_the_table_is_known() {
     for name in DIRECTIVES {
         let error = Settings::default().apply(name, &["\u{1}"], Place::new("f", 1, 0));
         let text = error.err().map(|e| e.to_string()).unwrap_or_default();
-        assert!(
-            !text.contains("no directive of this version"),
-            "{name}: {text}"
-        );
+        assert!(!text.contains("no such directive"), "{name}: {text}");
     }
 }
 

@@ -9,7 +9,7 @@ const UNNEEDED: [(&str, Kind, &str); 11] = [
     (
         "gabion_gossip_tick_interval",
         Kind::Time,
-        "the driver looks every 1 to 10 ms by itself",
+        "the driver polls every 1 to 10 ms automatically",
     ),
     (
         "gabion_gossip_max_payload_bytes",
@@ -19,7 +19,7 @@ const UNNEEDED: [(&str, Kind, &str); 11] = [
     (
         "gabion_gossip_max_cells_per_frame",
         Kind::Count,
-        "a frame is filled to its bytes",
+        "frames are limited by size",
     ),
     (
         "gabion_gossip_max_cells_per_tick",
@@ -39,12 +39,12 @@ const UNNEEDED: [(&str, Kind, &str); 11] = [
     (
         "gabion_storage_rule_dictionary_capacity",
         Kind::Count,
-        "rules are indexed as they are",
+        "rules need no dictionary",
     ),
     (
         "gabion_storage_node_dictionary_capacity",
         Kind::Count,
-        "4,096 origins have room",
+        "the limit is fixed at 4,096 origins",
     ),
     (
         "gabion_storage_local_dirty_capacity",

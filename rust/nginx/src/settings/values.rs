@@ -77,7 +77,8 @@ pub(super) fn address(name: &str, text: &str) -> Result<SocketAddr, ConfError> {
         text.parse().ok()
     };
     parsed.ok_or_else(|| {
-        let why = "it is no address with a port from 0 to 65535; write 0.0.0.0:7946 or [::]:7946";
+        let why = "it is not an address with a port from 0 to 65535; write 0.0.0.0:7946 or \
+                   [::]:7946";
         ConfError::new(name, text, why)
     })
 }
@@ -88,7 +89,10 @@ pub(super) fn peer(text: &str) -> Result<PeerAddress, &'static str> {
         .parse::<PeerAddress>()
         .ok()
         .filter(|peer| peer.port() != 0);
-    peer.ok_or("it is no address with a port; write 10.0.0.7:7946, [::1]:7946 or host.example:7946")
+    peer.ok_or(
+        "it is not an address with a port; write 10.0.0.7:7946, [::1]:7946 or \
+                host.example:7946",
+    )
 }
 
 /// Parses every argument of a list directive.

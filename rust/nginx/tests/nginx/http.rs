@@ -35,7 +35,7 @@ impl Response {
             .header(name)
             .unwrap_or_else(|| panic!("no {name} in {self:?}"));
         text.parse()
-            .unwrap_or_else(|_| panic!("{name}: {text} is no number"))
+            .unwrap_or_else(|_| panic!("{name}: {text} is not a number"))
     }
 }
 

@@ -34,8 +34,8 @@ const OF_HTTP: &[(&str, &str, &str)] = &[
         "$uri rate=1r/s",
         "first word is the rule's name",
     ),
-    ("gabion_limit_rule", "b", "not what to count by"),
-    ("gabion_limit_rule", "b rate=1r/s", "not what to count by"),
+    ("gabion_limit_rule", "b", "no key to count by"),
+    ("gabion_limit_rule", "b rate=1r/s", "no key to count by"),
     ("gabion_limit_rule", "b $uri", "rate is missing"),
     ("gabion_limit_rule", "b $uri rate=", "write rate=VALUE"),
     ("gabion_limit_rule", "b $uri rate=fast", "rate=fast"),
@@ -175,7 +175,7 @@ const OF_HTTP: &[(&str, &str, &str)] = &[
     (
         "gabion_limit_rule",
         "b $uri-x rate=1r/s",
-        "it is no variable",
+        "it is not a variable",
     ),
     ("gabion_limit_rule", "b $nosuch rate=1r/s", "is not defined"),
     (
@@ -233,7 +233,7 @@ const OF_HTTP: &[(&str, &str, &str)] = &[
     ),
     ("gabion_rules_file", "/no/such", "it cannot be read"),
     ("gabion_rules_file", "/proc", "a directory"),
-    ("gabion_rules_file", "DIR/latin.yaml", "not text in UTF-8"),
+    ("gabion_rules_file", "DIR/latin.yaml", "not valid UTF-8"),
     ("gabion_rules_file", "DIR/misspelt.yaml", "misspelt.yaml:3:"),
     (
         "gabion_rules_file",
@@ -245,7 +245,11 @@ const OF_HTTP: &[(&str, &str, &str)] = &[
     ("gabion_peers", "127.0.0.1:0", "write 10.0.0.7:7946"),
     ("gabion_peers", "127.0.0.1:65536", "write 10.0.0.7:7946"),
     ("gabion_peers_file", "a b", "exactly one value"),
-    ("gabion_gossip_bind", "nowhere", "no address with a port"),
+    (
+        "gabion_gossip_bind",
+        "nowhere",
+        "not an address with a port",
+    ),
     ("gabion_gossip_bind", "127.0.0.1:65536", "from 0 to 65535"),
     (
         "gabion_gossip_cluster",
@@ -272,7 +276,7 @@ const OF_HTTP: &[(&str, &str, &str)] = &[
         "0x10",
         "from 0 to 4294967295",
     ),
-    ("gabion_flag", "a default=200%", "none of: on, off"),
+    ("gabion_flag", "a default=200%", "not one of: on, off"),
     ("gabion_auth_key_file", "/no/such", "No such file"),
     (
         "gabion_auth_key_file",
@@ -288,7 +292,7 @@ const OF_HTTP: &[(&str, &str, &str)] = &[
     (
         "gabion_discovery_self_addr",
         "edge",
-        "no address with a port",
+        "not an address with a port",
     ),
     ("gabion_discovery_kubernetes", "yes", "on or off"),
     ("gabion_discovery_namespace_allow", "Edge", "lower-case"),
@@ -314,7 +318,7 @@ const OF_LOCATION: &[(&str, &str, &str)] = &[
     ("gabion", "on off", "write gabion on or gabion off"),
     ("gabion_limit", "b", "there is no such rule"),
     ("gabion_limit", "aa", "did you mean a?"),
-    ("gabion_limit", "a off", "off stands alone"),
+    ("gabion_limit", "a off", "off cannot be combined"),
     ("gabion_limit", "a a", "named twice"),
     (
         "gabion_limit",
@@ -338,16 +342,16 @@ const OF_LOCATION: &[(&str, &str, &str)] = &[
     ("gabion_reject_status", "0429", "from 400 to 599"),
     ("gabion_reject_status", "teapot", "from 400 to 599"),
     ("gabion_headers", "itf", "did you mean ietf?"),
-    ("gabion_headers", "x off", "stands alone"),
+    ("gabion_headers", "x off", "use it alone"),
     (
         "gabion_log_level",
         "loud",
-        "none of info, notice, warn, error",
+        "not one of info, notice, warn, error",
     ),
     (
         "gabion_log_level",
         "debug",
-        "none of info, notice, warn, error",
+        "not one of info, notice, warn, error",
     ),
     (
         "gabion_reject_body",
@@ -448,7 +452,7 @@ const OF_POLICY: &[(&str, &str, &str)] = &[
     (
         "gabion_limit_rule",
         "gabion_limit_rule p except_if=$http_x_free;",
-        "stand in its file",
+        "belong in its file",
     ),
 ];
 
@@ -544,7 +548,10 @@ fn a_directive_at_the_wrong_place_or_twice_at_one_level_is_refused() {
             "gabion_reject_body a; gabion_reject_body b;",
             "given at this level already",
         ),
-        ("gabion_limit a; gabion_limit off;", "off stands alone"),
+        (
+            "gabion_limit a; gabion_limit off;",
+            "off cannot be combined",
+        ),
         ("gabion_limit a; gabion_limit a;", "named twice"),
         (
             "gabion_limit;",

@@ -51,8 +51,8 @@ impl Glob {
         Err(RuleError::Malformed {
             setting,
             text: shorten(&String::from_utf8_lossy(text)),
-            why: format!("it has {captures} times {{}}"),
-            hint: "{} once, where the wanted part stands, like /users/{}/*",
+            why: format!("it contains {{}} {captures} times"),
+            hint: "{} once, in place of the part to capture, like /users/{}/*",
         })
     }
 

@@ -111,7 +111,7 @@ impl LookupTable {
             return Err(RuleError::Malformed {
                 setting,
                 text: shorten(&two[0].0),
-                why: "it is there twice".to_owned(),
+                why: "it is listed twice".to_owned(),
                 hint: "each value once",
             });
         }

@@ -202,11 +202,13 @@ fn one(setting: &'static str, entry: &str) -> Result<(IpAddr, IpAddr), RuleError
     };
     let Some((address, length)) = entry.split_once('/') else {
         let address = parse_address(entry.as_bytes())
-            .ok_or_else(|| malformed("it is no address".to_owned()))?;
+            .ok_or_else(|| malformed("it is not an address".to_owned()))?;
         return Ok((address, address));
     };
-    let (address, length) = parse_block(address.as_bytes(), length.as_bytes())
-        .ok_or_else(|| malformed("it is no address with a length from 0 to 32 or 128".into()))?;
+    let (address, length) =
+        parse_block(address.as_bytes(), length.as_bytes()).ok_or_else(|| {
+            malformed("it is not an address with a length from 0 to 32 or 128".into())
+        })?;
     let (first, last) = network_of(address, length);
     if first != address {
         return Err(RuleError::Malformed {

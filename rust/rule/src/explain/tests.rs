@@ -35,7 +35,7 @@ fn each_rule_says_why_it_does_not_apply() {
         [
             "the descriptor lacks user",
             "route: the rule wants \"web*\", not \"api\"",
-            "it is of another domain",
+            "it belongs to another domain",
             "it is switched off (mode: disabled)",
             "applies"
         ]
@@ -68,7 +68,7 @@ fn rules_that_stand_before_others_are_named() {
     let gold = misses(&table, &[("tier", "gold")]);
     assert_eq!(
         gold[..2],
-        ["applies", "the unlimited rule free shields from it"]
+        ["applies", "the unlimited rule free exempts the request"]
     );
     let path = misses(&table, &[("a", "x"), ("b", "1")]);
     assert_eq!(path[2..], ["applies", "first comes first on the path"]);
@@ -98,7 +98,7 @@ fn case_2_rules_that_never_apply_are_found() {
         .collect();
     let want = [
         (1, "wide comes first on the path"),
-        (4, "the unlimited rule free shields from it"),
+        (4, "the unlimited rule free exempts the request"),
         (6, "better replaces it"),
         (8, "first comes first on the path"),
     ];

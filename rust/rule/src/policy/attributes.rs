@@ -25,10 +25,7 @@ pub(super) fn read_attributes(map: &mut MapReader<'_, '_>, problems: &Problems) 
         return Attributes::default();
     };
     let Some(entries) = node.as_map() else {
-        let message = format!(
-            "{} stands here; a mapping of attributes is expected",
-            node.kind()
-        );
+        let message = format!("expected a mapping of attributes, found {}", node.kind());
         problems.at(node.pos, &path, message);
         return Attributes::default();
     };
@@ -76,10 +73,7 @@ fn read_derivation(node: &Node, path: &str, problems: &Problems) -> Option<Deriv
             })
         }
         [] => {
-            map.problem(
-                "",
-                format!("it says not how it is derived: write one of {KINDS}"),
-            );
+            map.problem("", format!("its source is missing: write one of {KINDS}"));
             None
         }
         [_, second, ..] => {
@@ -163,10 +157,7 @@ fn read_lookup(mut map: MapReader<'_, '_>, problems: &Problems) -> Option<Deriva
     map.finish();
     let node = node?;
     let Some(entries) = node.as_map() else {
-        let message = format!(
-            "{} stands here; a mapping of values is expected",
-            node.kind()
-        );
+        let message = format!("expected a mapping of values, found {}", node.kind());
         problems.at(node.pos, &path, message);
         return None;
     };
@@ -190,10 +181,7 @@ fn read_lookup(mut map: MapReader<'_, '_>, problems: &Problems) -> Option<Deriva
 fn pair<'e>(entry: &'e Entry, path: &str, problems: &Problems) -> Option<(&'e str, &'e str)> {
     let path = || format!("{path}.{}", shorten(&entry.key));
     let Some(value) = entry.value.as_text() else {
-        let message = format!(
-            "{} stands here; a single value is expected",
-            entry.value.kind()
-        );
+        let message = format!("expected a single value, found {}", entry.value.kind());
         problems.at(entry.value.pos, &path(), message);
         return None;
     };
@@ -214,7 +202,7 @@ fn fault(problems: &Problems, pos: Pos, path: &str, error: &RuleError) {
             known,
             suggestion,
             ..
-        } => (format!("{text} is none of: {known}"), suggestion.clone()),
+        } => (format!("{text} is not one of: {known}"), suggestion.clone()),
         _ => (error.to_string(), None),
     };
     problems.report(problems.place(pos), path, message, suggestion);
@@ -333,7 +321,7 @@ limits: []
         ),
         (
             "  a: {client_address: {trusted_proxy: []}}",
-            "p.yaml:3:24: attributes.a.client_address.trusted_proxy: this key is not known; \
+            "p.yaml:3:24: attributes.a.client_address.trusted_proxy: unknown key; \
                  did you mean trusted_proxies?",
         ),
         (
@@ -342,7 +330,7 @@ limits: []
         ),
         (
             "  a: {client_address: {trusted_proxies: [{}]}}",
-            "a single value is expected",
+            "expected a single value",
         ),
         (
             "  a: {client_address: }",
@@ -374,7 +362,7 @@ limits: []
         ),
         (
             "  a: {lookup: {from: path, values: {x: }}}",
-            "attributes.a.lookup.values.x: nothing stands here",
+            "attributes.a.lookup.values.x: expected a single value, found nothing",
         ),
         (
             "  a: {lookup: {from: path, values: {x: ''}}}",
@@ -382,7 +370,7 @@ limits: []
         ),
         (
             "  a: {lookup: {from: path, values: [x]}}",
-            "a mapping of values is expected",
+            "expected a mapping of values",
         ),
         ("  a: {}", "write one of client_address, capture, lookup"),
         ("  a: {captures: {}}", "did you mean capture?"),
@@ -391,7 +379,7 @@ limits: []
             "an attribute has one of",
         ),
         ("  a:", "attributes.a: "),
-        ("  - a", "a mapping of attributes is expected"),
+        ("  - a", "expected a mapping of attributes"),
         (
             "  '': {capture: {from: path, pattern: '{}'}}",
             "a name has 1 to 1024 bytes",

@@ -49,16 +49,13 @@ pub(super) fn read_flags(map: &mut MapReader<'_, '_>, problems: &Problems) -> Ve
         return Vec::new();
     };
     let Some(entries) = node.as_map() else {
-        let message = format!(
-            "{} stands here; a mapping of flags is expected",
-            node.kind()
-        );
+        let message = format!("expected a mapping of flags, found {}", node.kind());
         problems.at(node.pos, &path, message);
         return Vec::new();
     };
     if entries.len() > MAX_FLAGS {
         let message = format!(
-            "{} flags, more than the {MAX_FLAGS} there may be",
+            "{} flags, more than the maximum of {MAX_FLAGS}",
             entries.len()
         );
         problems.at(node.pos, &path, message);

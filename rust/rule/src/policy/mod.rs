@@ -220,7 +220,7 @@ fn report(map: &MapReader<'_, '_>, node: &Node, problems: &Problems, error: &Rul
         _ => None,
     };
     let message = match error {
-        RuleError::UnknownWord { text, known, .. } => format!("{text} is none of: {known}"),
+        RuleError::UnknownWord { text, known, .. } => format!("{text} is not one of: {known}"),
         _ => error.to_string(),
     };
     problems.report(

@@ -129,7 +129,7 @@ impl<'d, 'p> MapReader<'d, 'p> {
         if node.as_map().is_none() {
             let message = match (&node.value, path) {
                 (Value::Null, "") => "the file is empty; a mapping is expected".to_owned(),
-                _ => format!("{} stands here; a mapping of keys is expected", node.kind()),
+                _ => format!("expected a mapping, found {}", node.kind()),
             };
             problems.at(node.pos, path, message);
             return None;
@@ -197,7 +197,7 @@ impl<'d, 'p> MapReader<'d, 'p> {
         if node.as_text().is_none() {
             self.problem(
                 key,
-                format!("{} stands here; a single value is expected", node.kind()),
+                format!("expected a single value, found {}", node.kind()),
             );
         }
         node.as_text()
@@ -278,7 +278,7 @@ impl<'d, 'p> MapReader<'d, 'p> {
         if let Some(word) = words.iter().find(|word| **word == text) {
             return Some(word);
         }
-        let message = format!("{} is none of: {}", shorten(text), words.join(", "));
+        let message = format!("{} is not one of: {}", shorten(text), words.join(", "));
         let pos = self.node.get(key).map_or(self.node.pos, |node| node.pos);
         match nearest(text, words.iter().copied()) {
             Some(near) => self
@@ -293,10 +293,7 @@ impl<'d, 'p> MapReader<'d, 'p> {
     pub fn list(&mut self, key: &'static str) -> Option<&'d [Node]> {
         let node = self.node(key)?;
         if node.as_list().is_none() {
-            self.problem(
-                key,
-                format!("{} stands here; a list is expected", node.kind()),
-            );
+            self.problem(key, format!("expected a list, found {}", node.kind()));
         }
         node.as_list()
     }
@@ -314,8 +311,7 @@ impl<'d, 'p> MapReader<'d, 'p> {
                 Some(text) => texts.push(text),
                 None => {
                     let path = format!("{}[{index}]", self.path_of(key));
-                    let message =
-                        format!("{} stands here; a single value is expected", item.kind());
+                    let message = format!("expected a single value, found {}", item.kind());
                     self.problems.at(item.pos, &path, message);
                 }
             }
@@ -338,12 +334,9 @@ impl<'d, 'p> MapReader<'d, 'p> {
             let path = self.path_of(&shorten(&entry.key));
             let near = nearest(&entry.key, self.known.iter().copied());
             match near {
-                Some(near) => {
-                    self.problems
-                        .at_with(entry.pos, &path, "this key is not known", near)
-                }
+                Some(near) => self.problems.at_with(entry.pos, &path, "unknown key", near),
                 None => {
-                    let message = format!("this key is not known; known are: {}", self.words());
+                    let message = format!("unknown key; expected one of: {}", self.words());
                     self.problems.at(entry.pos, &path, message);
                 }
             }

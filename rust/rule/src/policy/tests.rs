@@ -74,12 +74,12 @@ fn case_01_a_misspelt_key_is_refused_with_place_and_suggestion() {
     let text = GOOD.replace("cardinality", "cardinalty");
     assert_eq!(
         error(&text),
-        "p.yaml:10:5: limits[0].cardinalty: this key is not known; did you mean cardinality?"
+        "p.yaml:10:5: limits[0].cardinalty: unknown key; did you mean cardinality?"
     );
     let text = GOOD.replace("value: 404", "vale: 404");
     assert_eq!(
         error(&text),
-        "p.yaml:20:9: limits[1].descriptors[1].vale: this key is not known; did you mean value?"
+        "p.yaml:20:9: limits[1].descriptors[1].vale: unknown key; did you mean value?"
     );
     let text = GOOD.replace("limits:", "limit:");
     let all = errors(&text);
@@ -91,7 +91,7 @@ fn case_01_a_misspelt_key_is_refused_with_place_and_suggestion() {
     let text = GOOD.replace("mode: dry_run", "mode: dryrun");
     assert_eq!(
         error(&text),
-        "p.yaml:11:11: limits[0].mode: dryrun is none of: enforce, dry_run, quota, disabled, \
+        "p.yaml:11:11: limits[0].mode: dryrun is not one of: enforce, dry_run, quota, disabled, \
          deny, unlimited; did you mean dry_run?"
     );
 }
@@ -104,13 +104,13 @@ fn all_faults_are_reported_at_once_in_the_order_of_the_file() {
     let starts = [
         "p.yaml:2:3: limits[0].domain: domain is missing",
         "p.yaml:3:9: limits[0].rate: rate=10: no / in it",
-        "p.yaml:4:16: limits[0].descriptors: a single value stands here; a list is expected",
-        "p.yaml:5:3: limits[1]: a single value stands here; a mapping of keys is expected",
-        "p.yaml:6:9: limits[2].name: a list stands here; a single value is expected",
+        "p.yaml:4:16: limits[0].descriptors: expected a list, found a single value",
+        "p.yaml:5:3: limits[1]: expected a mapping, found a single value",
+        "p.yaml:6:9: limits[2].name: expected a single value, found a list",
         "p.yaml:8:9: limits[2].rate: 0r/s admits nothing",
-        "p.yaml:9:33: limits[2].descriptors[0].value: a mapping stands here",
+        "p.yaml:9:33: limits[2].descriptors[0].value: expected a single value, found a mapping",
         "p.yaml:9:38: limits[2].descriptors[1].key: this key is required",
-        "p.yaml:9:50: limits[2].descriptors[2]: a single value stands here",
+        "p.yaml:9:50: limits[2].descriptors[2]: expected a mapping, found a single value",
     ];
     assert_eq!(all.len(), starts.len(), "{all:#?}");
     for (line, start) in all.iter().zip(starts) {
@@ -144,8 +144,8 @@ fn case_06_files_that_are_no_policy_give_clear_errors() {
         error("# only a comment\n"),
         "p.yaml:1:1: the file is empty; a mapping is expected"
     );
-    assert!(error("hello").contains("a single value stands here; a mapping of keys is expected"));
-    assert!(error("- 1\n- 2").contains("a list stands here"));
+    assert!(error("hello").contains("expected a mapping, found a single value"));
+    assert!(error("- 1\n- 2").contains("found a list"));
     assert!(error("{}").contains("limits: this key is required"));
     let broken = error("limits: [a, b\nname: {");
     assert!(
@@ -154,7 +154,7 @@ fn case_06_files_that_are_no_policy_give_clear_errors() {
     );
     assert!(error("limits: []\n---\nlimits: []").starts_with("p.yaml:3:1: a second document"));
     assert!(error("limits: []\nlimits: []").contains("key limits is already given at 1:1"));
-    assert!(error("limits: !custom []").contains("tag !custom means nothing here"));
+    assert!(error("limits: !custom []").contains("tag !custom is not supported"));
     assert!(error("? [a]\n: b").contains("a key is a single value"));
     let not_utf8 = yaml::parse_bytes("p.yaml", b"a: 1\nb\xFF").unwrap_err();
     assert_eq!(
@@ -182,7 +182,7 @@ fn case_06_aliases_and_huge_documents_stay_bounded() {
     let merge = format!("a: &a {{k: {text}}}\nb: [{}]\n", ["{<<: *a}"; 6].join(","));
     assert!(error(&merge).contains("aliases expand to more than"));
     let large = "limits: [*a, *a]\n".repeat(MAX_DOCUMENT_BYTES / 17 + 1);
-    assert!(error(&large).contains("more than the 67108864 that are read"));
+    assert!(error(&large).contains("more than the maximum of 67108864"));
     let deep = "[".repeat(100_000);
     assert!(error(&deep).contains("p.yaml:1:"));
     let block: String = (0..200).map(|i| format!("{}a:\n", " ".repeat(i))).collect();
@@ -312,11 +312,11 @@ fn the_typed_getters_check_kinds_and_ranges() {
         "c.yaml:6:6: off: nah is neither true nor false",
         "c.yaml:8:7: slow: 2h is outside 1ns to 1s",
         "c.yaml:10:7: huge: 99999999999g is not a size like 4096, 64k, 512m or 2g",
-        "c.yaml:13:10: bad[1]: a list stands here; a single value is expected",
-        "c.yaml:14:7: word: bleu is none of: red, blue; did you mean blue?",
+        "c.yaml:13:10: bad[1]: expected a single value, found a list",
+        "c.yaml:14:7: word: bleu is not one of: red, blue; did you mean blue?",
         "c.yaml:15:10: sub.x: told so",
-        "c.yaml:15:13: sub.y: this key is not known; did you mean x?",
-        "c.yaml:16:6: not: a mapping stands here; a single value is expected",
+        "c.yaml:15:13: sub.y: unknown key; did you mean x?",
+        "c.yaml:16:6: not: expected a single value, found a mapping",
     ];
     assert_eq!(all, expected);
 }
@@ -473,20 +473,17 @@ fn a_flag_that_is_not_declared_is_refused_with_the_one_that_was_meant() {
     for (flags, says) in [
         (
             "{a: {default: 101%}}",
-            "flags.a.default: 101% is none of: on, off",
+            "flags.a.default: 101% is not one of: on, off",
         ),
         (
             "{a: {defalt: on}}",
-            "flags.a.defalt: this key is not known; did you mean default?",
+            "flags.a.defalt: unknown key; did you mean default?",
         ),
         (
             "{a: off}",
-            "flags.a: a single value stands here; a mapping of keys is expected",
+            "flags.a: expected a mapping, found a single value",
         ),
-        (
-            "[a]",
-            "flags: a list stands here; a mapping of flags is expected",
-        ),
+        ("[a]", "flags: expected a mapping of flags, found a list"),
         ("{\"\": }", "a flag's name has 1 to 1024 bytes"),
     ] {
         let all = errors(&format!("flags: {flags}\nlimits: []\n"));
@@ -521,7 +518,7 @@ fn a_denial_s_body_is_read_and_refused_at_its_place() {
         ),
         (
             "raw_body: {a: b}",
-            "p:3:14: limits[0].raw_body: a mapping stands here",
+            "p:3:14: limits[0].raw_body: expected a single value, found a mapping",
         ),
     ] {
         let errors = parse_limits("p", &rule(rest)).unwrap_err();

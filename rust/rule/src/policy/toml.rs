@@ -22,7 +22,7 @@ pub fn parse(file: &str, text: &str) -> Result<Node, Vec<PolicyError>> {
     let places = Places::of(text);
     if text.len() > MAX_DOCUMENT_BYTES {
         let message = format!(
-            "the file has {} bytes, more than the {MAX_DOCUMENT_BYTES} that are read; split it",
+            "the file has {} bytes, more than the maximum of {MAX_DOCUMENT_BYTES}; split it",
             text.len()
         );
         problems.at(places.at(0), "", message);

@@ -32,8 +32,8 @@ pub(super) fn read_conditions(
                 None => item.kind(),
             };
             let message = format!(
-                "{kind} stands here; a mapping of attributes to patterns is expected, like {{path: \
-                 \"/api/*\"}}"
+                "expected a mapping of attributes to patterns, like {{path: \"/api/*\"}}, found \
+                 {kind}"
             );
             problems.at(item.pos, &path, message);
             continue;
@@ -64,8 +64,7 @@ fn read_test(
         problems.at(
             value.pos,
             path,
-            "a pattern is expected; write \"\" for an absent attribute, \"*\" for any that is \
-             there",
+            "a pattern is expected; write \"\" for an absent attribute, \"*\" for any value",
         );
         return None;
     }
@@ -75,7 +74,7 @@ fn read_test(
     let mut patterns = Vec::new();
     for (path, node) in one_or_more(value, path) {
         let Some(text) = node.as_text() else {
-            let message = format!("{} stands here; a pattern is expected", node.kind());
+            let message = format!("expected a pattern, found {}", node.kind());
             problems.at(node.pos, &path, message);
             continue;
         };
@@ -111,7 +110,7 @@ fn read_within(node: &Node, path: &str, problems: &Problems) -> Option<Networks>
     if map.node("networks").is_none() {
         map.problem(
             "networks",
-            "this key is required; patterns stand without a mapping",
+            "this key is required; write patterns directly, without a mapping",
         );
         map.finish();
         return None;
@@ -142,7 +141,7 @@ pub(super) fn read_tiers(map: &mut MapReader<'_, '_>, problems: &Problems) -> Op
                     None => problems.at(
                         entry.value.pos,
                         &format!("{path}.{}", shorten(&entry.key)),
-                        format!("{} stands here; a rate is expected", entry.value.kind()),
+                        format!("expected a rate, found {}", entry.value.kind()),
                     ),
                 }
             }
@@ -151,7 +150,7 @@ pub(super) fn read_tiers(map: &mut MapReader<'_, '_>, problems: &Problems) -> Op
             node.pos,
             &path,
             format!(
-                "{} stands here; a mapping of values to rates is expected",
+                "expected a mapping of values to rates, found {}",
                 node.kind()
             ),
         ),
@@ -195,15 +194,12 @@ pub(super) fn read_charge(
             None => problems.at(
                 node.pos,
                 &path,
-                format!(
-                    "{} stands here; a status like 401 or 5* is expected",
-                    node.kind()
-                ),
+                format!("expected a status like 401 or 5*, found {}", node.kind()),
             ),
         }
     }
     if statuses.len() > crate::limits::MAX_PATTERNS {
-        charge.problem("status", "these are more patterns than there may be");
+        charge.problem("status", "too many patterns");
     }
     let switch = flags::read_switch(&mut charge, flags, problems);
     if after == Some("request") && (listed.is_some() || switch.is_some()) {
@@ -272,10 +268,7 @@ pub(super) fn read_denial(map: &mut MapReader<'_, '_>, problems: &Problems) -> O
         return denial;
     };
     let Some(entries) = headers.as_map() else {
-        let message = format!(
-            "{} stands here; a mapping of headers is expected",
-            headers.kind()
-        );
+        let message = format!("expected a mapping of headers, found {}", headers.kind());
         problems.at(headers.pos, &path, message);
         return denial;
     };
@@ -283,7 +276,7 @@ pub(super) fn read_denial(map: &mut MapReader<'_, '_>, problems: &Problems) -> O
     for entry in entries {
         let path = format!("{path}.{}", shorten(&entry.key));
         let Some(value) = entry.value.as_text() else {
-            let message = format!("{} stands here; a value is expected", entry.value.kind());
+            let message = format!("expected a value, found {}", entry.value.kind());
             problems.at(entry.value.pos, &path, message);
             continue;
         };

@@ -178,7 +178,7 @@ pub fn parse(file: &str, text: &str) -> Result<Node, Vec<PolicyError>> {
     let start = Pos { line: 1, column: 1 };
     if text.len() > MAX_DOCUMENT_BYTES {
         let message = format!(
-            "the file has {} bytes, more than the {MAX_DOCUMENT_BYTES} that are read; split it",
+            "the file has {} bytes, more than the maximum of {MAX_DOCUMENT_BYTES}; split it",
             text.len()
         );
         return Err(one(file, start, message));
@@ -269,7 +269,7 @@ impl<'i> Builder<'i> {
                 _ if root.is_some() => {
                     return Err(Fault(
                         pos,
-                        "a second document starts; one file is one".into(),
+                        "a second document starts here; use one document per file".into(),
                     ))
                 }
                 event => root = Some(self.node(event, pos, 0)?),
@@ -440,7 +440,7 @@ fn no_tag(tag: Option<&Tag>, core: &str, pos: Pos) -> Result<(), Fault> {
     match tag {
         Some(tag) if tag.core_suffix() != Some(core) => Err(Fault(
             pos,
-            format!("tag {}{} means nothing here", tag.handle(), tag.suffix()),
+            format!("tag {}{} is not supported", tag.handle(), tag.suffix()),
         )),
         _ => Ok(()),
     }

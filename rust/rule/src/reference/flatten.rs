@@ -164,7 +164,9 @@ fn spec(
     let mode = match rate {
         None => Some("unlimited"),
         Some((0, _)) if branch.watch || branch.quota => {
-            say("0 requests that only watch deny nothing, and are not counted here".to_owned());
+            say(
+                "a limit of 0 in shadow or quota mode denies nothing and is not counted".to_owned(),
+            );
             Some("unlimited")
         }
         Some((0, _)) => Some("deny"),

@@ -5,7 +5,7 @@
 //! that a descriptor gets the one limit that the service's documentation gives it. I never read a
 //! directory: the edge hands me names and bytes.
 //!
-//! What is honoured and what differs is in `docs/reference-service.md`.
+//! What is honoured and what differs is in `docs/guides/migrate-ratelimit.md`.
 
 use std::collections::BTreeMap;
 

@@ -96,8 +96,7 @@ impl Reading<'_, '_> {
         if key.ends_with('*') && value == BranchValue::Absent {
             map.problem(
                 "key",
-                "a key that ends in * matches nothing by its beginning here; only values do. \
-                 Write the keys out",
+                "a key that ends in * is not a wildcard; only values can be. List each key",
             );
         }
         let limit = self.limit(&mut map, &key);
@@ -120,7 +119,7 @@ impl Reading<'_, '_> {
             self.say(
                 &key,
                 node,
-                "shadow_mode and quota_mode say nothing without a limit",
+                "shadow_mode and quota_mode have no effect without a limit",
             );
         }
         let place = self.place_of(node);
@@ -165,7 +164,7 @@ impl Reading<'_, '_> {
                 self.say(
                     key,
                     node,
-                    "unlimited: requests_per_unit says nothing beside it",
+                    "unlimited: requests_per_unit has no effect with it",
                 );
             }
             None
@@ -243,7 +242,7 @@ fn unit_of(
     let found = UNITS.iter().find(|(word, _)| *word == plain);
     if found.is_none() {
         let words = UNITS.map(|(word, _)| word);
-        let message = format!("{text} is none of: {}", words.join(", "));
+        let message = format!("{text} is not one of: {}", words.join(", "));
         let pos = map.node("unit").map_or_else(|| map.pos(), |node| node.pos);
         match nearest(&plain, words) {
             Some(near) => problems.at_with(pos, &map.path_of("unit"), message, near),

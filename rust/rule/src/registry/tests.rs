@@ -163,26 +163,26 @@ const FAULTS: [(&str, &str); 27] = [
     ("per_ip_rps = -1.5", "per_ip_rps: -1.5: it admits nothing"),
     (
         "per_ip_rps = nan",
-        "per_ip_rps: nan: it is no number; write requests per second",
+        "per_ip_rps: nan: it is not a number; write requests per second",
     ),
-    ("per_ip_rps = inf", "per_ip_rps: inf: it is no number"),
-    ("per_ip_rps = -inf", "it is no number"),
+    ("per_ip_rps = inf", "per_ip_rps: inf: it is not a number"),
+    ("per_ip_rps = -inf", "it is not a number"),
     ("per_ip_rps = 1e400", "it is out of range"),
     (
         "per_ip_rps = '50.0'",
-        "r.toml:1:14: per_ip_rps: \"50.0\" stands in quotes, which makes it a text; write it \
+        "r.toml:1:14: per_ip_rps: \"50.0\" is in quotes, which makes it a string; write it \
          without them, like per_ip_rps = 50",
     ),
     (
         "[api.rate_limit]\nburst = \"50\"",
-        "r.toml:2:9: api.rate_limit.burst: \"50\" stands in quotes, which makes it a text; write \
+        "r.toml:2:9: api.rate_limit.burst: \"50\" is in quotes, which makes it a string; write \
          it without them, like burst = 100",
     ),
-    ("global_rps = \"\"\"5\"\"\"", "\"5\" stands in quotes"),
+    ("global_rps = \"\"\"5\"\"\"", "\"5\" is in quotes"),
     ("enabled = 'true'", "like enabled = true"),
     (
         "per_ip_rps = []",
-        "per_ip_rps: a list stands here; a single value is expected",
+        "per_ip_rps: expected a single value, found a list",
     ),
     ("per_ip_rps = 5e9", "r.toml:1:14: per_ip_rps: "),
     ("per_ip_rps = 0.00000001", "r.toml:1:14: per_ip_rps: "),
@@ -198,7 +198,7 @@ const FAULTS: [(&str, &str); 27] = [
     ("enabled = 1", "enabled: 1 is neither true nor false"),
     (
         "trusted_proxies = ['127.0.0.1', 'proxy.example']",
-        "r.toml:1:33: trusted_proxies[1]: trusted_proxies=proxy.example: it is no address",
+        "r.toml:1:33: trusted_proxies[1]: trusted_proxies=proxy.example: it is not an address",
     ),
     (
         "trusted_proxies = ['10.0.0.1/8']",
@@ -206,21 +206,20 @@ const FAULTS: [(&str, &str); 27] = [
     ),
     (
         "[api.rate_limit]\nper_ip_rsp = 5\n",
-        "r.toml:2:1: api.rate_limit.per_ip_rsp: this key is \
-                                             not known; did you mean per_ip_rps?",
+        "r.toml:2:1: api.rate_limit.per_ip_rsp: unknown key; did you mean per_ip_rps?",
     ),
     (
         "per_ip_rsp = 5\n",
-        "r.toml:1:1: per_ip_rsp: this key is not known; did you mean per_ip_rps?",
+        "r.toml:1:1: per_ip_rsp: unknown key; did you mean per_ip_rps?",
     ),
     (
         "[api.rate_limits]\nburst = 5\n",
-        "r.toml:1:6: api.rate_limits: this table is not known; did \
+        "r.toml:1:6: api.rate_limits: unknown table; did \
                                         you mean rate_limit?",
     ),
     (
         "[[api.rate_limit]]\nburst = 5\n",
-        "api.rate_limit: a list stands here; a mapping",
+        "api.rate_limit: expected a mapping, found a list",
     ),
     (
         "[storage]\npath = '/x'\n",

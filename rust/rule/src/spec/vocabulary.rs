@@ -55,8 +55,8 @@ impl Check<'_> {
             self.errors.push(RuleError::Conflict {
                 first: "only_if and except_if",
                 second: "mode",
-                why: "an unlimited rule shields whole descriptors; write match: request, and \
-                      replaces or last to say what is spared",
+                why: "an unlimited rule exempts whole descriptors; write match: request, and \
+                      replaces or last to choose the rules to skip",
             });
         }
         if spec.charge.is_some() {
@@ -70,9 +70,7 @@ impl Check<'_> {
             self.errors.push(RuleError::Malformed {
                 setting: "descriptors",
                 text: text(&part.key),
-                why: "its fallback stands for a key that is absent, and only match: request looks \
-                      at descriptors that lack one"
-                    .to_owned(),
+                why: "fallback replaces a missing key, which only match: request allows".to_owned(),
                 hint: "match: request, or leave fallback out",
             });
         }
@@ -140,7 +138,7 @@ impl Check<'_> {
                 self.errors.push(RuleError::Malformed {
                     setting: "descriptors",
                     text: key.clone(),
-                    why: "the key stands here twice".to_owned(),
+                    why: "the key is listed twice".to_owned(),
                     hint: "each attribute once",
                 });
             }

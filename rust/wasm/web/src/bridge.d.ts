@@ -220,8 +220,8 @@ export interface Run {
   groups?: { title: string; rule: number }[];
   /** Of presets: what holds at `end_ns`. */
   ends?: Ends;
-  /** Everything else, as docs/sim.md has it, without `rules`. Loads and faults that were commanded
-   *  are in here with their times. */
+  /** Everything else, as docs/dev/simulator.md has it, without `rules`. Loads and faults that
+   *  were commanded are in here with their times. */
   scenario: Scenario;
 }
 /** Of the focused counter and the cluster, at the end of a preset; also in native tests. */
@@ -235,7 +235,7 @@ export interface Ends {
   bytes: number;
   trace: string;
 }
-/** docs/sim.md, "Scenarios as JSON". Only what the page may want to write. */
+/** docs/dev/simulator.md, "Scenarios as JSON". Only what the page may want to write. */
 export interface Scenario {
   seed: number;
   members: number;

@@ -66,7 +66,7 @@ impl Cluster {
             let asked = [members[0].envoy, members[1].envoy];
             let (upstream, timeouts) = (behind_envoy.address(), Timeouts::AsShipped);
             let envoy = envoy::start(&envoy_program, dir.path(), upstream, asked, timeouts).await?;
-            println!("  Envoy      {}  (asks both gabiond)", envoy.listener);
+            println!("  Envoy      {}  (calls both gabiond)", envoy.listener);
             Ok::<_, AnyError>((members, nginx, envoy))
         };
         let (members, nginx, envoy) = match started.await {
@@ -164,7 +164,7 @@ fn nginx_spec(programs: &Programs, gossip: &[SocketAddr], upstream: SocketAddr) 
 
 fn nginx_line(nginx: &Nginx, gossip: SocketAddr) -> String {
     let (listener, pid) = (nginx.listener, nginx.process.id());
-    format!("{listener}  2 workers that decide themselves  gossip {gossip}  (pid {pid})")
+    format!("{listener}  2 workers, deciding locally  gossip {gossip}  (pid {pid})")
 }
 
 fn member_line(member: &Member) -> String {

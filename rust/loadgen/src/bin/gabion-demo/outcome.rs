@@ -98,7 +98,7 @@ impl Outcome {
     pub(crate) fn table(&self) -> String {
         let ms = |us: f64| format!("{:.2} ms", us / 1_000.0);
         let mut table =
-            String::from("door        offered  admitted  rejected       p50       p99\n");
+            String::from("target      offered  admitted  rejected       p50       p99\n");
         for door in &self.doors {
             table.push_str(&format!(
                 "{:<10}{:>9}{:>10}{:>10}{:>10}{:>10}\n",
@@ -126,8 +126,8 @@ impl Outcome {
             (
                 "over-admitted",
                 format!(
-                    "{} = {} % (bound {}: {ERROR_BUDGET_PCT} % error budget, and what arrives \
-                     while news travels)",
+                    "{} = {} % (bound {}: {ERROR_BUDGET_PCT} % error budget, plus hits during \
+                     replication)",
                     self.over_admitted, self.over_admitted_pct, self.bound
                 ),
             ),
@@ -180,7 +180,7 @@ impl Outcome {
         }
         if self.convergence_max_us > MAX_NEWS_US {
             wrong.push(format!(
-                "a hit took {} us to get around",
+                "a hit took {} us to replicate",
                 self.convergence_max_us
             ));
         }

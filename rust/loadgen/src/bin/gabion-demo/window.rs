@@ -42,7 +42,7 @@ pub(crate) async fn wait_for_room() {
     }
     let tty = std::io::stderr().is_terminal();
     eprintln!(
-        "The limit counts by the minute of UTC, and this one is nearly over: waiting {} s for the \
+        "The limit resets every clock minute, and this one is nearly over: waiting {} s for the \
          next, so that all requests fall into one.",
         wait.div_ceil(1_000)
     );

@@ -14,28 +14,28 @@ const CASES: &[Case] = &[
     (
         REQUEST, ", only_if: x",
         &[
-            "4:66: only_if: a single value stands here; a list is expected",
+            "4:66: only_if: expected a list, found a single value",
         ],
     ),
     (
         REQUEST, ", only_if: [x]",
         &[
-            "4:67: only_if[0]: a single value stands here; a mapping of attributes to \
-             patterns is expected, like {path: \"/api/*\"}",
+            "4:67: only_if[0]: expected a mapping of attributes to patterns, like {path: \
+             \"/api/*\"}, found a single value",
         ],
     ),
     (
         REQUEST, ", only_if: [{}]",
         &[
-            "4:67: only_if[0]: an empty mapping stands here; a mapping of attributes to \
-             patterns is expected, like {path: \"/api/*\"}",
+            "4:67: only_if[0]: expected a mapping of attributes to patterns, like {path: \
+             \"/api/*\"}, found an empty mapping",
         ],
     ),
     (
         REQUEST, ", only_if: [{path: }]",
         &[
             "4:72: only_if[0].path: a pattern is expected; write \"\" for an absent \
-             attribute, \"*\" for any that is there",
+             attribute, \"*\" for any value",
         ],
     ),
     (
@@ -47,15 +47,15 @@ const CASES: &[Case] = &[
     (
         REQUEST, ", only_if: [{path: [a, {b: c}]}]",
         &[
-            "4:78: only_if[0].path[1]: a mapping stands here; a pattern is expected",
+            "4:78: only_if[0].path[1]: expected a pattern, found a mapping",
         ],
     ),
     (
         REQUEST, ", except_if: [{ip: {nets: [10.0.0.0/8]}}]",
         &[
-            "4:74: except_if[0].ip.networks: this key is required; patterns stand without \
-             a mapping",
-            "4:75: except_if[0].ip.nets: this key is not known; known are: networks",
+            "4:74: except_if[0].ip.networks: this key is required; write patterns directly, \
+             without a mapping",
+            "4:75: except_if[0].ip.nets: unknown key; expected one of: networks",
         ],
     ),
     (
@@ -69,14 +69,14 @@ const CASES: &[Case] = &[
     (
         REQUEST, ", except_if: [{ip: {networks: [here]}}]",
         &[
-            "4:86: except_if[0].ip.networks[0]: networks=here: it is no address; write an \
+            "4:86: except_if[0].ip.networks[0]: networks=here: it is not an address; write an \
              address (192.0.2.1, 2001:db8::1), a network (10.0.0.0/8) or preset:NAME",
         ],
     ),
     (
         REQUEST, ", except_if: [{ip: {networks: [preset:cloudflar]}}]",
         &[
-            "4:86: except_if[0].ip.networks[0]: preset:cloudflar is none of: \
+            "4:86: except_if[0].ip.networks[0]: preset:cloudflar is not one of: \
              preset:private, preset:loopback, preset:link-local, preset:cloudflare; did \
              you mean preset:cloudflare?",
         ],
@@ -90,7 +90,7 @@ const CASES: &[Case] = &[
     (
         REQUEST, ", ony_if: [{path: /a}]",
         &[
-            "4:57: ony_if: this key is not known; did you mean only_if?",
+            "4:57: ony_if: unknown key; did you mean only_if?",
         ],
     ),
     (
@@ -112,9 +112,9 @@ const CASES: &[Case] = &[
     (
         WHOLE, ", mode: unlimited, only_if: [{k: a}]",
         &[
-            "4:47: mode: only_if and except_if and mode exclude each other: an unlimited \
-             rule shields whole descriptors; write match: request, and replaces or last \
-             to say what is spared",
+            "4:47: mode: only_if and except_if and mode exclude each other: an unlimited rule \
+             exempts whole descriptors; write match: request, and replaces or last to choose \
+             the rules to skip",
         ],
     ),
     (
@@ -149,7 +149,7 @@ const CASES: &[Case] = &[
     (
         REQUEST, ", tiers: 5",
         &[
-            "4:64: tiers: a single value stands here; a mapping of keys is expected",
+            "4:64: tiers: expected a mapping, found a single value",
         ],
     ),
     (
@@ -174,14 +174,13 @@ const CASES: &[Case] = &[
     (
         REQUEST, ", tiers: {by: plan, rates: [a]}",
         &[
-            "4:82: tiers.rates: a list stands here; a mapping of values to rates is \
-             expected",
+            "4:82: tiers.rates: expected a mapping of values to rates, found a list",
         ],
     ),
     (
         REQUEST, ", tiers: {by: plan, rates: {a: [b]}}",
         &[
-            "4:86: tiers.rates.a: a list stands here; a rate is expected",
+            "4:86: tiers.rates.a: expected a rate, found a list",
         ],
     ),
     (
@@ -225,7 +224,7 @@ const CASES: &[Case] = &[
         REQUEST, ", tiers: {by: plan, rate: {a: 1r/s}}",
         &[
             "4:64: tiers.rates: this key is required: a rate for each value",
-            "4:75: tiers.rate: this key is not known; did you mean rates?",
+            "4:75: tiers.rate: unknown key; did you mean rates?",
         ],
     ),
     (
@@ -251,7 +250,7 @@ const CASES: &[Case] = &[
     (
         REQUEST, ", charge: late",
         &[
-            "4:65: charge: a single value stands here; a mapping of keys is expected",
+            "4:65: charge: expected a mapping, found a single value",
         ],
     ),
     (
@@ -263,14 +262,13 @@ const CASES: &[Case] = &[
     (
         REQUEST, ", charge: {after: reply}",
         &[
-            "4:73: charge.after: reply is none of: request, response",
+            "4:73: charge.after: reply is not one of: request, response",
         ],
     ),
     (
         REQUEST, ", charge: {after: response, status: [[1]]}",
         &[
-            "4:92: charge.status[0]: a list stands here; a status like 401 or 5* is \
-             expected",
+            "4:92: charge.status[0]: expected a status like 401 or 5*, found a list",
         ],
     ),
     (
@@ -290,7 +288,7 @@ const CASES: &[Case] = &[
     (
         REQUEST, ", charge: {after: response, stauts: [401]}",
         &[
-            "4:83: charge.stauts: this key is not known; did you mean status?",
+            "4:83: charge.stauts: unknown key; did you mean status?",
         ],
     ),
     (
@@ -317,20 +315,19 @@ const CASES: &[Case] = &[
     (
         REQUEST, ", raw_headers: x",
         &[
-            "4:70: raw_headers: a single value stands here; a mapping of headers is \
-             expected",
+            "4:70: raw_headers: expected a mapping of headers, found a single value",
         ],
     ),
     (
         REQUEST, ", raw_headers: {X-A: [b]}",
         &[
-            "4:76: raw_headers.X-A: a list stands here; a value is expected",
+            "4:76: raw_headers.X-A: expected a value, found a list",
         ],
     ),
     (
         REQUEST, ", raw_headers: {\"X A\": b}",
         &[
-            "4:71: raw_headers.X A: raw_headers=X A: it is no name of a header; write a \
+            "4:71: raw_headers.X A: raw_headers=X A: it is not a valid header name; write a \
              name like X-Registry",
         ],
     ),
@@ -344,8 +341,8 @@ const CASES: &[Case] = &[
     (
         REQUEST, ", raw_headers: {Content-Length: 5}",
         &[
-            "4:71: raw_headers.Content-Length: raw_headers=Content-Length: this header is \
-             not a rule's to set; write another header; a body has raw_body_type",
+            "4:71: raw_headers.Content-Length: raw_headers=Content-Length: a rule cannot set \
+             this header; write another header; a body has raw_body_type",
         ],
     ),
     (
@@ -407,7 +404,7 @@ const CASES: &[Case] = &[
     (
         "", "match: request, rate: 1r/s, descriptors: [{key: k}, {key: k}]",
         &[
-            "4:52: descriptors: descriptors=k: the key stands here twice; write each \
+            "4:52: descriptors: descriptors=k: the key is listed twice; write each \
              attribute once",
         ],
     ),
@@ -422,9 +419,8 @@ const CASES: &[Case] = &[
     (
         "", "rate: 1r/s, descriptors: [{key: k, fallback: b}]",
         &[
-            "4:36: descriptors: descriptors=k: its fallback stands for a key that is \
-             absent, and only match: request looks at descriptors that lack one; write \
-             match: request, or leave fallback out",
+            "4:36: descriptors: descriptors=k: fallback replaces a missing key, which only \
+             match: request allows; write match: request, or leave fallback out",
         ],
     ),
     (
@@ -436,7 +432,7 @@ const CASES: &[Case] = &[
     (
         "", "match: requests, rate: 1r/s, descriptors: [{key: k}]",
         &[
-            "4:11: match: requests is none of: all, path, request; did you mean request?",
+            "4:11: match: requests is not one of: all, path, request; did you mean request?",
         ],
     ),
 ];

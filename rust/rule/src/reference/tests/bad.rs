@@ -30,12 +30,12 @@ fn case_01_a_misspelt_key_is_refused_with_place_and_suggestion() {
         error(&with(
             "  rate_limit: {unlimied: true, unit: day, requests_per_unit: 1}"
         )),
-        "c.yaml:4:16: descriptors[0].rate_limit.unlimied: this key is not known; did you mean \
+        "c.yaml:4:16: descriptors[0].rate_limit.unlimied: unknown key; did you mean \
          unlimited?"
     );
     assert_eq!(
         error(&with("  ratelimit: {unit: day, requests_per_unit: 1}")),
-        "c.yaml:4:3: descriptors[0].ratelimit: this key is not known; did you mean rate_limit?"
+        "c.yaml:4:3: descriptors[0].ratelimit: unknown key; did you mean rate_limit?"
     );
     assert!(error("domain: d\ndescriptor: []\n").ends_with("did you mean descriptors?"));
     let unit = error(&with("  rate_limit: {unit: days, requests_per_unit: 1}"));
@@ -116,8 +116,8 @@ fn case_06_files_that_are_none_give_clear_errors() {
         error("# only a comment\n"),
         "c.yaml:1:1: the file is empty; a mapping is expected"
     );
-    assert!(error("- domain: d\n").contains("a list stands here"));
-    assert!(error("domain: {a: b}\n").contains("a single value is expected"));
+    assert!(error("- domain: d\n").contains("found a list"));
+    assert!(error("domain: {a: b}\n").contains("expected a single value"));
     let latin = SourceFile {
         name: "latin.yaml".to_owned(),
         bytes: b"domain: d\n# \xE9\n".to_vec(),
@@ -153,7 +153,7 @@ fn what_the_service_refuses_is_refused_here() {
         ),
         (
             "domain: d\ndescriptors: [text]\n".to_owned(),
-            "a mapping of keys is expected",
+            "expected a mapping",
         ),
         (
             with("  rate_limit: {requests_per_unit: 1}"),
@@ -165,7 +165,7 @@ fn what_the_service_refuses_is_refused_here() {
         ),
         (
             with("  rate_limit: {unit: unknown, requests_per_unit: 1}"),
-            "is none of",
+            "is not one of",
         ),
         (
             with("  rate_limit: {unit: day, requests_per_unit: -1}"),
@@ -208,7 +208,7 @@ fn what_contradicts_itself_is_refused() {
         ),
         (
             "domain: d\ndescriptors: [{key: 'k*'}]\n".to_owned(),
-            "only values do",
+            "only values can be",
         ),
         ("domain: d\ndomain: e\n".to_owned(), "already given"),
     ]);
@@ -255,9 +255,9 @@ descriptors:
     );
     let said = notices(&policy).join("\n");
     for part in [
-        "c.yaml:4:3: rule a: shadow_mode and quota_mode say nothing without a limit",
-        "c.yaml:5:3: rule b: 0 requests that only watch deny nothing",
-        "c.yaml:6:24: rule c: unlimited: requests_per_unit says nothing beside it",
+        "c.yaml:4:3: rule a: shadow_mode and quota_mode have no effect without a limit",
+        "c.yaml:5:3: rule b: a limit of 0 in shadow or quota mode denies nothing",
+        "c.yaml:6:24: rule c: unlimited: requests_per_unit has no effect with it",
         "c.yaml:7:3: rule e: it replaces gone, and no limit of the domain has this name",
     ] {
         assert!(said.contains(part), "{part}\n{said}");
