@@ -1,0 +1,156 @@
+//! The algorithms, each computed from the full log of admitted hits.
+
+use std::ops::Range;
+
+/// Absorbs floating-point rounding, in hits.
+pub(crate) const EPSILON: f64 = 1e-6;
+
+/// A rate limit. Windows are aligned to time zero.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Policy {
+    /// A fixed or sliding window.
+    Window {
+        /// Hits per window.
+        limit: u32,
+        /// The step by which the window slides.
+        bucket_ns: u64,
+        /// Buckets that count in full, including the current one; 1 for a fixed window.
+        buckets: u64,
+        /// Whether one more bucket counts by its overlap with the window, rounded down.
+        weighted: bool,
+    },
+    /// A token bucket that starts full.
+    TokenBucket {
+        /// Tokens added per second.
+        rate: f64,
+        /// Capacity.
+        burst: u32,
+    },
+}
+
+impl Policy {
+    /// The limit or burst.
+    pub fn limit(self) -> u32 {
+        let (Policy::Window { limit, .. } | Policy::TokenBucket { burst: limit, .. }) = self;
+        limit
+    }
+
+    fn rate(self) -> f64 {
+        match self {
+            Policy::Window { .. } => 0.0,
+            Policy::TokenBucket { rate, .. } => rate,
+        }
+    }
+}
+
+/// Which way to resolve uncertainty about the time of an event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Estimate {
+    Lowest,
+    Highest,
+}
+
+/// A policy and its later changes. Hits that are used stay used through a change.
+#[derive(Clone, Debug)]
+pub struct Rule {
+    initial: Policy,
+    changes: Vec<(Range<u64>, Policy)>,
+}
+
+impl Rule {
+    /// A rule that starts with `policy`.
+    pub fn new(policy: Policy) -> Self {
+        Rule {
+            initial: policy,
+            changes: Vec::new(),
+        }
+    }
+
+    /// Records a new limit, rate or burst that members adopt at some point `during` a period.
+    pub fn change(&mut self, during: Range<u64>, policy: Policy) {
+        self.changes.push((during, policy));
+    }
+
+    /// Whether `hits` more fit at `now_ns`, given the admitted `(time, hits)` in time order.
+    pub fn admits(&self, log: &[(u64, u32)], hits: u32, now_ns: u64) -> bool {
+        let used = self.used(log, now_ns, Estimate::Highest);
+        used + f64::from(hits) <= self.limit(now_ns..now_ns, Estimate::Lowest) + EPSILON
+    }
+
+    pub(crate) fn is_token_bucket(&self) -> bool {
+        matches!(self.initial, Policy::TokenBucket { .. })
+    }
+
+    /// The lowest or highest limit that any member has during a period.
+    pub(crate) fn limit(&self, period: Range<u64>, estimate: Estimate) -> f64 {
+        let begun = self
+            .changes
+            .iter()
+            .filter(|(during, _)| during.start <= period.end);
+        let limit = begun.fold(
+            self.initial.limit(),
+            |limit, (during, new)| match estimate {
+                _ if during.end < period.start => new.limit(),
+                Estimate::Lowest => limit.min(new.limit()),
+                Estimate::Highest => limit.max(new.limit()),
+            },
+        );
+        f64::from(limit)
+    }
+
+    /// Hits that count at `now_ns`. This exceeds the limit if too many were admitted.
+    pub(crate) fn used(&self, log: &[(u64, u32)], now_ns: u64, estimate: Estimate) -> f64 {
+        let Policy::Window {
+            bucket_ns,
+            buckets,
+            weighted,
+            ..
+        } = self.initial
+        else {
+            return self
+                .debts(log, now_ns, estimate)
+                .map(|(_, debt)| debt)
+                .fold(0.0, f64::max);
+        };
+        let since = |buckets: u64| -> f64 {
+            let start_ns = (now_ns / bucket_ns + 1).saturating_sub(buckets) * bucket_ns;
+            let recent = log.iter().rev().take_while(|(at_ns, _)| *at_ns >= start_ns);
+            recent.map(|(_, hits)| f64::from(*hits)).sum()
+        };
+        let whole = since(buckets);
+        if !weighted {
+            return whole;
+        }
+        let overlap = (bucket_ns - now_ns % bucket_ns) as f64;
+        whole + ((since(buckets + 1) - whole) * overlap / bucket_ns as f64).floor()
+    }
+
+    /// For the time of each hit, newest first: tokens taken since, less tokens added since.
+    /// The largest of these is how far the bucket is from full.
+    pub(crate) fn debts<'a>(
+        &'a self,
+        log: &'a [(u64, u32)],
+        now_ns: u64,
+        estimate: Estimate,
+    ) -> impl Iterator<Item = (u64, f64)> + 'a {
+        log.iter().rev().scan(0.0, move |taken, &(at_ns, hits)| {
+            *taken += f64::from(hits);
+            Some((at_ns, *taken - self.refill(at_ns, now_ns, estimate)))
+        })
+    }
+
+    /// Tokens added between two times; negative if clock skew reverses their order.
+    fn refill(&self, from_ns: u64, to_ns: u64, estimate: Estimate) -> f64 {
+        let seconds_after =
+            |ns: u64| to_ns.max(ns).wrapping_sub(from_ns.max(ns)) as i64 as f64 / 1e9;
+        let mut rate = self.initial.rate();
+        let mut tokens = rate * seconds_after(0);
+        for (during, new) in &self.changes {
+            let early = (new.rate() < rate) == (estimate == Estimate::Highest);
+            let switch_ns = if early { during.start } else { during.end };
+            tokens += (new.rate() - rate) * seconds_after(switch_ns);
+            rate = new.rate();
+        }
+        tokens
+    }
+}
