@@ -9,6 +9,7 @@
 #![allow(clippy::cast_precision_loss)]
 
 pub mod checks;
+mod client;
 pub mod command;
 pub mod error;
 pub mod lab;

@@ -15,6 +15,7 @@ use gabion_loader::rls::{self, Descriptor, Entry, RateLimitRequest, UInt64Value}
 use serde_json::Value;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::client::Client;
 use crate::lab::{until, Programs};
 use crate::limits::{CALL_TIMEOUT, NGINX_WORKERS, PATIENCE};
 use crate::net::{address, namespace};
@@ -111,6 +112,8 @@ pub struct Member {
     process: Option<Process>,
     starts: usize,
     channel: Channel,
+    /// Further lines of the `gossip:` section.
+    gossip_options: String,
 }
 
 /// Where load on member `i` is sent, as the load generator writes it.
@@ -123,7 +126,7 @@ pub fn target(door: Door, i: usize) -> String {
 }
 
 /// A request of some hits on one key of a rule; 0 hits only read.
-fn request(rule: &str, key: &str, hits: u64) -> RateLimitRequest {
+pub(crate) fn request(rule: &str, key: &str, hits: u64) -> RateLimitRequest {
     let entry = Entry {
         key: rule.to_owned(),
         value: key.to_owned(),
@@ -180,6 +183,7 @@ impl Member {
             process: None,
             starts: 0,
             channel: endpoint.connect_lazy(),
+            gossip_options: String::new(),
         })
     }
 
@@ -202,6 +206,19 @@ impl Member {
         SocketAddr::from((self.address(), port))
     }
 
+    pub(crate) fn client(&self) -> Client {
+        Client {
+            door: self.door(),
+            admin: self.admin(),
+            channel: self.channel.clone(),
+        }
+    }
+
+    /// Sets a key of gabiond's `gossip:` section for the next start.
+    pub(crate) fn set_gossip_option(&mut self, key: &str, value: &str) {
+        let _ = writeln!(self.gossip_options, "  {key}: {value}");
+    }
+
     fn config_text(&self, peers: &Path) -> String {
         let spec = &self.spec;
         let mut text = format!(
@@ -215,6 +232,7 @@ impl Member {
             "gossip:\n  bind: {bind}\n  cluster_id: {}",
             spec.cluster
         );
+        text.push_str(&self.gossip_options);
         if let Some(keys) = &spec.keys {
             let _ = writeln!(text, "  auth_key_file: {}", keys.display());
         }
@@ -345,6 +363,37 @@ impl Member {
             } else {
                 Err(format!("{now} reloads"))
             })
+        })
+        .await
+    }
+
+    /// Reloads it with other numbers for the same rules, and waits until only those apply.
+    pub(crate) async fn change_limits(
+        &mut self,
+        dir: &Path,
+        limits: String,
+    ) -> Result<(), LabError> {
+        self.spec.limits = limits;
+        let name = self.start_name(self.starts);
+        let (file, text) = match self.door() {
+            Door::Gabiond => (
+                format!("{name}.yaml"),
+                self.config_text(&self.peers_file(dir)),
+            ),
+            Door::Nginx => (
+                format!("{name}/limits.yaml"),
+                nginx::rules_text(&self.spec.limits),
+            ),
+        };
+        let old_workers: Vec<_> = self.pids().into_iter().skip(1).collect();
+        std::fs::write(dir.join(file), text)?;
+        self.reload().await?;
+        until("the old workers exit", PATIENCE, || async {
+            let running = self
+                .pids()
+                .into_iter()
+                .find(|pid| old_workers.contains(pid));
+            Ok(running.map_or(Ok(()), |pid| Err(format!("{pid} still runs"))))
         })
         .await
     }

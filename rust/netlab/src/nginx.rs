@@ -43,7 +43,7 @@ fn rules(limits: &str) -> Vec<&str> {
 }
 
 /// The rules, which readers are not charged by.
-fn rules_text(limits: &str) -> String {
+pub(crate) fn rules_text(limits: &str) -> String {
     let mut text = format!("flags:\n  reads: {{default: 99%, by: reader}}\n{limits}");
     for name in rules(limits) {
         let whole = format!("name: {name},");
@@ -110,6 +110,7 @@ http {{
         listen {HTTP_PORT};
         root html;
         location = /snapshot {{ gabion off; gabion_status; }}
+        location = /readyz {{ gabion off; gabion_status; }}
 {locations}    }}
 }}
 ",

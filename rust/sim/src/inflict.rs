@@ -174,6 +174,21 @@ impl World {
         self.rediscover(index);
     }
 
+    /// Stops a member gracefully and starts one with another identity and address in its place.
+    pub(crate) fn replace(&mut self, index: usize, wall_error_ns: i64) {
+        self.leave(index);
+        self.members[index].identity.node = self.rng.next_u64() | 1;
+        self.restart(index, 0, true, wall_error_ns);
+    }
+
+    /// Makes a member adopt the world's current rules, after a last turn under the old ones.
+    pub(crate) fn reload(&mut self, index: usize) {
+        self.members[index].pump_due_ns = self.now_ns;
+        self.serve(index);
+        self.members[index].carry_table(&self.config, self.now_ns);
+        self.change_leader(index);
+    }
+
     fn rediscover(&mut self, but: usize) {
         for other in (0..self.members.len()).filter(|&other| other != but) {
             let at_ns = self.now_ns + self.rng.between(0, DISCOVERY_NS);

@@ -13,6 +13,7 @@ mod budget;
 mod check;
 pub mod clock;
 pub mod config;
+pub mod differential;
 pub mod flock;
 mod forms;
 mod inflict;

@@ -385,7 +385,7 @@ impl World {
         &self.config
     }
 
-    fn programme_fault(&mut self, at_ns: u64, fault: Fault) {
+    pub(crate) fn programme_fault(&mut self, at_ns: u64, fault: Fault) {
         self.config.faults.push((at_ns, fault));
         self.programme(at_ns, Event::Fault(self.config.faults.len() - 1));
     }

@@ -8,7 +8,8 @@ use std::sync::mpsc;
 
 use clap::Parser;
 use gabion_sim::config::{Plant, WorldConfig};
-use gabion_sim::run::{run_caught, run_seed, run_watched};
+use gabion_sim::differential::Workload;
+use gabion_sim::run::{run_caught, run_oracle, run_seed, run_watched};
 use gabion_sim::shrink::{shrink, TRIES};
 use gabion_sim::{scenario, swarm, Report, Violation};
 
@@ -42,6 +43,9 @@ struct Args {
     /// Plant a fault in the code under test (`list` names them).
     #[arg(long)]
     plant: Option<String>,
+    /// Run or replay only the comparison with a single limiter, without the fault scenarios.
+    #[arg(long, conflicts_with_all = ["plant", "export", "watch"])]
+    oracle: bool,
     /// Threads.
     #[arg(long, default_value_t = 2)]
     jobs: u64,
@@ -81,6 +85,7 @@ fn main() -> ExitCode {
     };
     let done = match (&args.export, &args.replay) {
         (Some(words), _) => export(words, plant),
+        (None, Some(seed)) if args.oracle => replay_oracle(seed),
         (None, Some(what)) => replay(what, plant, &args),
         (None, None) => Ok(sweep(&args, plant)),
     };
@@ -166,20 +171,43 @@ fn make_smaller(seed: u64, config: WorldConfig, violation: Violation, args: &Arg
     say!("  replay: ./tools/sim --replay {}", file.display());
 }
 
+fn replay_oracle(seed: &str) -> Result<ExitCode, String> {
+    let seed = seed
+        .parse()
+        .map_err(|_| format!("--oracle --replay: {seed} is not a seed"))?;
+    say!("{:?}", Workload::new(seed));
+    let result = run_oracle(seed);
+    match &result {
+        Ok(summary) => say!("{seed}: {summary}"),
+        Err(violation) => say!("{seed}: {violation}"),
+    }
+    Ok(ExitCode::from(u8::from(result.is_err())))
+}
+
 fn sweep(args: &Args, plant: Plant) -> ExitCode {
+    let faults_pass = args.oracle || sweep_faults(args, plant);
+    let oracle_passes = plant != Plant::None || sweep_oracle(args);
+    ExitCode::from(u8::from(!(faults_pass && oracle_passes)))
+}
+
+/// Runs the seeds in parallel and returns the failures, each printed with the `flags` to replay it.
+fn each_seed<T: Send>(
+    args: &Args,
+    flags: &str,
+    run: impl Fn(u64) -> Result<T, Violation> + Sync,
+    mut passed: impl FnMut(T),
+) -> Vec<(u64, Violation)> {
     let next = AtomicU64::new(args.from);
     let end = args.from.saturating_add(args.seeds);
-    let (sender, results) = mpsc::channel::<(u64, Result<Report, Violation>)>();
-    let mut failures = 0u64;
+    let (sender, results) = mpsc::channel();
     let mut failed = Vec::new();
-    let mut sum = Report::default();
     std::thread::scope(|scope| {
         for _ in 0..args.jobs.max(1) {
-            let (sender, next) = (sender.clone(), &next);
+            let (sender, next, run) = (sender.clone(), &next, &run);
             scope.spawn(move || loop {
                 // Relaxed: the counter hands out numbers; results travel through the channel.
                 let seed = next.fetch_add(1, Ordering::Relaxed);
-                if seed >= end || sender.send((seed, run_seed(seed, plant))).is_err() {
+                if seed >= end || sender.send((seed, run(seed))).is_err() {
                     return;
                 }
             });
@@ -187,15 +215,10 @@ fn sweep(args: &Args, plant: Plant) -> ExitCode {
         drop(sender);
         for (seed, result) in results {
             match result {
-                Ok(report) => add(&mut sum, &report),
+                Ok(report) => passed(report),
                 Err(violation) => {
-                    failures += 1;
-                    let planted = args.plant.as_ref().map(|name| format!(" --plant {name}"));
                     say!("seed {seed} FAILS: {violation}");
-                    say!(
-                        "  replay: ./tools/sim --replay {seed}{}",
-                        planted.unwrap_or_default()
-                    );
+                    say!("  replay: ./tools/sim --replay {seed}{flags}");
                     if !args.keep_going {
                         next.store(end, Ordering::Relaxed);
                     }
@@ -204,6 +227,34 @@ fn sweep(args: &Args, plant: Plant) -> ExitCode {
             }
         }
     });
+    failed
+}
+
+fn sweep_oracle(args: &Args) -> bool {
+    let (mut passed, mut requests, mut admitted, mut ideal) = (0, 0, 0, 0);
+    let failed = each_seed(args, " --oracle", run_oracle, |summary| {
+        passed += 1;
+        requests += summary.requests;
+        admitted += summary.admitted;
+        ideal += summary.ideal;
+    });
+    say!(
+        "oracle: {passed} seeds passed, {} failed; {requests} requests, {admitted} admitted, \
+         {ideal} by one limiter",
+        failed.len()
+    );
+    failed.is_empty()
+}
+
+fn sweep_faults(args: &Args, plant: Plant) -> bool {
+    let end = args.from.saturating_add(args.seeds);
+    let flags = args.plant.as_ref().map(|name| format!(" --plant {name}"));
+    let mut sum = Report::default();
+    let run = |seed| run_seed(seed, plant);
+    let failed = each_seed(args, &flags.unwrap_or_default(), run, |report| {
+        add(&mut sum, &report)
+    });
+    let failures = failed.len();
     for (seed, violation) in failed.into_iter().take(SHRINK_MOST) {
         say!("seed {seed} is made smaller ..");
         make_smaller(seed, swarm::world(seed, plant), violation, args);
@@ -230,11 +281,7 @@ fn sweep(args: &Args, plant: Plant) -> ExitCode {
         sum.budget_permille[1] / 10,
         sum.budget_permille[2] / 10,
     );
-    if failures == 0 {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    failures == 0
 }
 
 fn add(sum: &mut Report, report: &Report) {

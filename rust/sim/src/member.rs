@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 
 use gabion_admit::{Pacing, Reading};
 use gabion_node::{Config as NodeConfig, Effect, Input, LimiterSpec, Node, Note, Now};
@@ -84,6 +85,8 @@ pub struct Member {
     pub inbox: Vec<(SocketAddr, Vec<u8>)>,
     /// The place of each of the world's rules in this member's configuration.
     places: Vec<Option<RuleIdx>>,
+    /// The rules that its table was made for.
+    specs: Vec<SubSpec>,
     rng: Rng,
 }
 
@@ -260,6 +263,7 @@ impl Member {
             traffic: Traffic::default(),
             inbox: Vec::new(),
             places: places(config, start.index),
+            specs: sub_specs(config, start.index),
             rng,
         }
     }
@@ -332,6 +336,21 @@ impl Member {
     /// Runs its driver now.
     pub fn driving(&self, now_ns: u64) -> bool {
         self.here(now_ns) && now_ns >= self.stopped_until_ns
+    }
+
+    /// Moves its counters to a new table for the rules of `config`.
+    pub(crate) fn carry_table(&mut self, config: &WorldConfig, now_ns: u64) {
+        let old = Arc::new(std::mem::replace(
+            &mut self.table,
+            make_table(config, self.index),
+        ));
+        let old_specs = std::mem::replace(&mut self.specs, sub_specs(config, self.index));
+        let cluster_ns = self.clock.cluster_ns(now_ns);
+        gabion_table::carry(
+            (&old, &old_specs),
+            (&mut self.table, &self.specs),
+            cluster_ns,
+        );
     }
 
     /// Another driver over the same memory.

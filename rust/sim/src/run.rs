@@ -3,7 +3,13 @@
 //! I promise: a panic of the code under test is a violation like any other, and where two runs of
 //! one world are compared, any difference is one, too.
 
+use std::panic::UnwindSafe;
+
+use gabion_oracle::Summary;
+
+use crate::clock::WORLD_UNIX_NS;
 use crate::config::{Plant, WorldConfig};
+use crate::differential::Workload;
 use crate::swarm;
 use crate::world::{Report, World};
 use crate::Violation;
@@ -56,7 +62,28 @@ fn violation(checker: &'static str, detail: String) -> Violation {
 /// # Errors
 /// The first violation.
 pub fn run_caught(config: WorldConfig) -> Result<Report, Violation> {
-    std::panic::catch_unwind(|| run(config)).unwrap_or_else(|panic| {
+    caught(|| run(config))
+}
+
+/// Compares the [`Workload`] of `seed` with a single limiter.
+///
+/// # Errors
+/// The oracle's first finding, or a panic.
+pub fn run_oracle(seed: u64) -> Result<Summary, Violation> {
+    let summary = caught(|| Ok(Workload::new(seed).run()))?;
+    match summary.findings.first() {
+        None => Ok(summary),
+        Some(first) => Err(Violation {
+            checker: first.kind.name(),
+            at_ns: first.at_ns - WORLD_UNIX_NS,
+            member: first.member,
+            detail: summary.to_string(),
+        }),
+    }
+}
+
+fn caught<T>(work: impl FnOnce() -> Result<T, Violation> + UnwindSafe) -> Result<T, Violation> {
+    std::panic::catch_unwind(work).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
         Err(violation(

@@ -114,6 +114,8 @@ pub struct World {
     pub(crate) troubled_ns: u64,
     /// See [`World::hit_from_outside`].
     pub(crate) hit_from_outside: bool,
+    /// Whether the periodic checkers run. They need all requests to pass [`World::request`].
+    pub(crate) sweeps: bool,
     /// What was admitted lately.
     pub(crate) lately: crate::bound::Lately,
     /// What operators ordered so far.
@@ -154,6 +156,7 @@ impl World {
             violation: None,
             troubled_ns: 0,
             hit_from_outside: false,
+            sweeps: true,
             lately: Default::default(),
             given: Vec::new(),
             rng: rng.fork(2),
@@ -360,6 +363,7 @@ impl World {
             Event::Sample(sample) => self.check_sample(&sample),
             Event::Back(index) => self.on_back(index),
             Event::Discover(index) => self.tell_peers(index),
+            Event::Sweep if !self.sweeps => {}
             Event::Sweep => {
                 self.note_trouble();
                 self.sweep();
@@ -379,7 +383,7 @@ impl World {
         self.serve(index);
     }
 
-    fn serve(&mut self, index: usize) {
+    pub(crate) fn serve(&mut self, index: usize) {
         for (from, bytes) in std::mem::take(&mut self.members[index].inbox) {
             self.hear(index, from, &bytes);
         }

@@ -10,6 +10,7 @@ mod life;
 mod links;
 mod many;
 mod mixed;
+mod oracle;
 mod rotation;
 mod shares;
 mod small;
@@ -162,6 +163,36 @@ pub const ALL: &[Scenario] = &[
         "heal-many",
         many::heal_100_000_rows,
         "a cut heals with 100,000 live rows"
+    ),
+    scenario!(
+        "oracle-steady",
+        oracle::steady,
+        "compared with one limiter: every algorithm, moving clients, simultaneous requests"
+    ),
+    scenario!(
+        "oracle-forwarding",
+        oracle::forwarding,
+        "compared with one limiter: forwarding over 40 ms links"
+    ),
+    scenario!(
+        "oracle-rollout",
+        oracle::rollout,
+        "compared with one limiter: a rolling restart that waits for readiness"
+    ),
+    scenario!(
+        "oracle-policy",
+        oracle::policy,
+        "compared with one limiter: a reload that tightens every rule"
+    ),
+    scenario!(
+        "oracle-clock",
+        oracle::clock,
+        "compared with one limiter: a newcomer one hour ahead"
+    ),
+    scenario!(
+        "oracle-secret",
+        oracle::secret,
+        "compared with one limiter: different key secrets"
     ),
 ];
 

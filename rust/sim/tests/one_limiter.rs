@@ -1,0 +1,208 @@
+//! A cluster answers like a single limiter: named cases, each checked by the oracle.
+
+use gabion_oracle::{Kind, Summary};
+use gabion_rule::Sliding;
+use gabion_sim::config::{Plant, SimRule, WorldConfig, MS, SECOND};
+use gabion_sim::differential::Trial;
+use gabion_sim::rng::Rng;
+use gabion_sim::swarm::{bucket, fixed, sliding};
+
+const MINUTE: u64 = 60 * SECOND;
+const HOUR: u64 = 60 * MINUTE;
+
+fn config(members: usize, delay_ms: u64, rules: &[SimRule]) -> WorldConfig {
+    let mut config = WorldConfig::calm(1, members, rules.to_vec());
+    (config.calm.delay_min_ns, config.calm.delay_max_ns) = (delay_ms * MS, delay_ms * MS);
+    config
+}
+
+fn cluster(members: usize, delay_ms: u64, rules: &[SimRule]) -> Trial {
+    Trial::new(config(members, delay_ms, rules))
+}
+
+fn every_algorithm(limit: u32) -> [SimRule; 5] {
+    let window = |kind| sliding(limit, 10 * MINUTE, 5 * MINUTE, kind);
+    [
+        fixed(limit, 10 * MINUTE),
+        window(Sliding::Live),
+        window(Sliding::Strict),
+        window(Sliding::Weighted),
+        bucket(1, MINUTE, limit),
+    ]
+}
+
+/// Sends `count` requests for one key at once; returns how many were admitted.
+fn burst(trial: &mut Trial, member: usize, count: usize) -> usize {
+    (0..count)
+        .filter(|_| trial.request(member, &[(0, 0, 1)]))
+        .count()
+}
+
+#[track_caller]
+fn verified(trial: Trial) -> Summary {
+    let summary = trial.finish();
+    println!("{summary}");
+    assert_eq!(summary.findings.first(), None);
+    summary
+}
+
+#[test]
+fn a_bucket_holds_its_rate_when_all_members_are_asked_at_once() {
+    let mut trial = cluster(8, 2, &[bucket(10, SECOND, 20)]);
+    for _ in 0..150 {
+        for member in 0..8 {
+            burst(&mut trial, member, 1);
+        }
+        trial.run_for(100 * MS);
+    }
+    let summary = verified(trial);
+    assert_eq!(summary.ideal, 169);
+    // All eight may take the last token.
+    assert!((168..=169 + 7).contains(&summary.admitted));
+}
+
+#[test]
+fn a_bucket_is_within_two_percent_at_ten_times_its_rate_over_slow_links() {
+    let mut trial = cluster(8, 40, &[bucket(10, SECOND, 10)]);
+    let mut rng = Rng::new(1);
+    for _ in 0..6_000 {
+        burst(&mut trial, rng.index(8), 1);
+        trial.run_for(rng.exponential(10 * MS));
+    }
+    let summary = verified(trial);
+    assert!(summary.admitted.abs_diff(summary.ideal) * 50 <= summary.ideal);
+}
+
+#[test]
+fn a_bucket_emptied_at_one_member_is_empty_at_another() {
+    for start_s in (0..70).step_by(7) {
+        let mut trial = cluster(2, 2, &[bucket(10, MINUTE, 10)]);
+        trial.run_for(start_s * SECOND);
+        burst(&mut trial, 0, 20);
+        trial.run_for(700 * MS);
+        burst(&mut trial, 1, 20);
+        assert_eq!(verified(trial).admitted, 10);
+    }
+}
+
+#[test]
+fn a_client_under_its_rate_keeps_its_burst_after_a_partition() {
+    for after_heal in [2, 8, 16, 32] {
+        let mut trial = cluster(3, 2, &[bucket(10, SECOND, 50)]);
+        trial.partition(0b001, 13 * SECOND);
+        for tick in 0..104 + after_heal {
+            burst(&mut trial, tick % 3, 1);
+            trial.run_for(125 * MS);
+        }
+        burst(&mut trial, 0, 40);
+        let summary = verified(trial);
+        assert_eq!(summary.admitted, summary.requests);
+    }
+}
+
+#[test]
+fn an_exhausted_bucket_stays_exhausted_when_tightened() {
+    for (rate, depth) in [(2, 10), (9, 10), (10, 3), (1, 2)] {
+        let mut trial = cluster(3, 2, &[bucket(10, MINUTE, 10)]);
+        burst(&mut trial, 0, 20);
+        trial.run_for(SECOND);
+        trial.change_rule(0, bucket(rate, MINUTE, depth));
+        trial.complete_operations();
+        for member in 0..3 {
+            burst(&mut trial, member, 20);
+            trial.run_for(SECOND);
+        }
+        assert_eq!(verified(trial).admitted, 10);
+    }
+}
+
+#[test]
+fn the_bound_of_a_bucket_covers_a_long_partition() {
+    let mut trial = cluster(2, 2, &[bucket(10, SECOND, 5)]);
+    trial.partition(0b01, 30 * SECOND);
+    for tick in 0..2_000 {
+        burst(&mut trial, tick % 2, 1);
+        trial.run_for(20 * MS);
+    }
+    let summary = verified(trial);
+    // Each side refills on its own for 30 s.
+    assert!(summary.peak_excess >= 300.0 && summary.bound_at_peak <= 400);
+}
+
+#[test]
+fn a_rollout_keeps_every_quota() {
+    const KEYS: u32 = 5_000;
+    for rule in every_algorithm(5) {
+        let mut trial = Trial::new(WorldConfig {
+            table_bytes: 4 << 20,
+            ..config(3, 2, &[rule])
+        });
+        for key in 0..KEYS {
+            trial.request(key as usize % 3, &[(0, key, 5)]);
+        }
+        trial.roll_out();
+        trial.complete_operations();
+        for key in 0..KEYS {
+            trial.request(key as usize % 3, &[(0, key, 1)]);
+        }
+        assert_eq!(verified(trial).admitted, u64::from(KEYS));
+    }
+}
+
+#[test]
+fn a_newcomer_with_a_wrong_clock_frees_no_quota() {
+    let errors = [HOUR, 5 * SECOND, 365 * 24 * HOUR].map(|ns| ns as i64);
+    for error_ns in errors.into_iter().flat_map(|ns| [ns, -ns]) {
+        for rule in every_algorithm(10) {
+            let mut trial = cluster(2, 2, &[rule]);
+            burst(&mut trial, 0, 10);
+            trial.replace(1, error_ns);
+            for tick in 0..100 {
+                trial.run_for(100 * MS);
+                burst(&mut trial, tick % 2, 1);
+            }
+            assert_eq!(verified(trial).admitted, 10);
+        }
+    }
+}
+
+#[test]
+fn remaining_follows_a_client_to_another_member() {
+    for used in [160, 1] {
+        for rule in every_algorithm(1_000) {
+            let mut trial = cluster(3, 2, &[rule]);
+            burst(&mut trial, 0, used);
+            trial.run_for(SECOND);
+            burst(&mut trial, 1, 1);
+            verified(trial);
+        }
+    }
+}
+
+#[test]
+fn the_bound_covers_members_with_different_key_secrets() {
+    let mut trial = cluster(2, 2, &[fixed(100, HOUR)]);
+    trial.change_secret(1);
+    for tick in 0..300 {
+        trial.run_for(20 * MS);
+        burst(&mut trial, tick % 2, 1);
+    }
+    let summary = trial.finish();
+    assert_eq!((summary.admitted, summary.bound_at_peak), (200, 100));
+}
+
+#[test]
+fn the_oracle_notices_a_member_that_does_not_replicate() {
+    let mut trial = Trial::new(WorldConfig {
+        plant: Plant::Unmarked,
+        ..config(2, 2, &[fixed(100, HOUR)])
+    });
+    for tick in 0..200 {
+        trial.run_for(10 * MS);
+        burst(&mut trial, tick % 2, 1);
+    }
+    let summary = trial.finish();
+    for kind in [Kind::Excess, Kind::RemainingTooHigh] {
+        assert!(summary.of(kind).count() > 0, "{summary}");
+    }
+}
