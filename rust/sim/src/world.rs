@@ -194,22 +194,26 @@ impl World {
                 world.wake(index, 0);
             }
         }
-        for load in 0..world.config.loads.len() {
-            let from_ns = world.config.loads[load].from_ns;
-            world.push(from_ns, Event::Load(load));
-        }
-        for fault in 0..world.config.faults.len() {
-            let at_ns = world.config.faults[fault].0;
-            world.push(at_ns, Event::Fault(fault));
-        }
-        for order in 0..world.config.orders.len() {
-            let at_ns = world.config.orders[order].0;
-            world.push(at_ns, Event::Order(order));
-        }
-        world.programmed = world.sequence;
-        world.sequence += PROGRAMME_MOST;
+        world.schedule_scenario();
         world.push(SWEEP_NS, Event::Sweep);
         world
+    }
+
+    fn schedule_scenario(&mut self) {
+        for load in 0..self.config.loads.len() {
+            let from_ns = self.config.loads[load].from_ns;
+            self.push(from_ns, Event::Load(load));
+        }
+        for fault in 0..self.config.faults.len() {
+            let at_ns = self.config.faults[fault].0;
+            self.push(at_ns, Event::Fault(fault));
+        }
+        for order in 0..self.config.orders.len() {
+            let at_ns = self.config.orders[order].0;
+            self.push(at_ns, Event::Order(order));
+        }
+        self.programmed = self.sequence;
+        self.sequence += PROGRAMME_MOST;
     }
 
     pub(crate) fn fresh_member(
