@@ -2,13 +2,18 @@
 //!
 //! I own the one number that turns monotonic time into cluster time. I promise that reading it is
 //! one vDSO clock read and one atomic load, and that cluster time never runs backwards while it is
-//! slewed. I never look at the wall clock after start, so that setting it changes nothing.
+//! slewed. Setting the wall clock never steps it.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
+use gabion_node::limits::DECAY_MAX_PPM;
+use gabion_node::Now;
 use rustix::time::{clock_gettime, ClockId, Timespec};
 
 use crate::limits::SLEW_PPM;
+
+/// Readings of two clocks further apart than this are not compared.
+const READING_MAX_NS: u64 = 500_000;
 
 /// Monotonic time in nanoseconds, the same for every process of this host since its boot.
 pub fn monotonic_ns() -> u64 {
@@ -32,6 +37,8 @@ fn nanoseconds(time: Timespec) -> u64 {
 #[derive(Debug)]
 pub struct ClusterClock {
     offset_ns: AtomicI64,
+    /// How far the host's clock is taken to be ahead of the real one.
+    host_ahead_ns: u64,
 }
 
 impl ClusterClock {
@@ -44,13 +51,17 @@ impl ClusterClock {
     /// clock that is wrong.
     pub fn ahead_of_wall_clock(ahead_ns: u64) -> Self {
         let wall_ns = wall_clock_ns().saturating_add(ahead_ns);
-        Self::with_offset(difference_ns(wall_ns, monotonic_ns()))
+        Self {
+            host_ahead_ns: ahead_ns,
+            ..Self::with_offset(difference_ns(wall_ns, monotonic_ns()))
+        }
     }
 
     /// A clock with a known offset (kept by an earlier driver), in nanoseconds.
     pub fn with_offset(offset_ns: i64) -> Self {
         Self {
             offset_ns: AtomicI64::new(offset_ns),
+            host_ahead_ns: 0,
         }
     }
 
@@ -73,6 +84,18 @@ impl ClusterClock {
         self.offset_ns.load(Ordering::Relaxed)
     }
 
+    /// The host's wall clock and the other clocks at one moment; `None` when the thread was
+    /// preempted between the readings.
+    pub(crate) fn read_host(&self) -> Option<(u64, Now)> {
+        let mono_ns = monotonic_ns();
+        let host_ns = wall_clock_ns().saturating_add(self.host_ahead_ns);
+        let now = Now {
+            mono_ns,
+            cluster_ns: self.at(mono_ns),
+        };
+        (monotonic_ns() - mono_ns < READING_MAX_NS).then_some((host_ns, now))
+    }
+
     /// Sets the offset. For the one driver of this clock.
     pub fn set_offset(&self, offset_ns: i64) {
         self.offset_ns.store(offset_ns, Ordering::Relaxed);
@@ -85,13 +108,14 @@ pub(crate) fn difference_ns(a: u64, b: u64) -> i64 {
     i64::try_from(wide).unwrap_or(if wide < 0 { i64::MIN } else { i64::MAX })
 }
 
-/// Brings an offset to where the node wants it: at once, or by at most [`SLEW_PPM`].
+/// Brings an offset to where the node wants it: at once, or gradually.
 #[derive(Debug, Clone)]
 pub(crate) struct Steering {
     base_ns: i64,
     target_ns: i64,
     current_ns: i64,
     moved_at_mono_ns: u64,
+    slew_ppm: u64,
 }
 
 impl Steering {
@@ -102,6 +126,7 @@ impl Steering {
             target_ns: offset_ns,
             current_ns: offset_ns,
             moved_at_mono_ns: mono_ns,
+            slew_ppm: SLEW_PPM,
         }
     }
 
@@ -112,12 +137,15 @@ impl Steering {
         if step {
             self.current_ns = self.target_ns;
         }
+        // A decaying offset needs more than the ordinary pace: spread it over two seconds.
+        let needed_ppm = self.target_ns.abs_diff(self.current_ns) / 2_000;
+        self.slew_ppm = needed_ppm.clamp(SLEW_PPM, SLEW_PPM + DECAY_MAX_PPM);
     }
 
     /// Moves towards the target for the time that passed; returns the offset to use now.
     pub(crate) fn advance(&mut self, mono_ns: u64) -> i64 {
         let passed_ns = mono_ns.saturating_sub(self.moved_at_mono_ns);
-        let most_ns = passed_ns.saturating_mul(SLEW_PPM) / 1_000_000;
+        let most_ns = passed_ns.saturating_mul(self.slew_ppm) / 1_000_000;
         if most_ns == 0 && self.current_ns != self.target_ns {
             return self.current_ns; // too soon for a whole nanosecond: let the time add up
         }
@@ -128,11 +156,6 @@ impl Steering {
             .current_ns
             .saturating_add(missing_ns.clamp(most_ns.saturating_neg(), most_ns));
         self.current_ns
-    }
-
-    /// The part of the correction that is already in force.
-    pub(crate) fn applied_ns(&self) -> i64 {
-        self.current_ns.saturating_sub(self.base_ns)
     }
 }
 
@@ -158,7 +181,6 @@ mod tests {
         let mut steering = Steering::new(1_000, 0);
         steering.correct(-20_000_000_000, true, 5);
         assert_eq!(steering.advance(5), 1_000 - 20_000_000_000);
-        assert_eq!(steering.applied_ns(), -20_000_000_000);
     }
 
     #[test]
@@ -182,6 +204,15 @@ mod tests {
             assert!(now >= last, "went back from {last} to {now}");
             last = now;
         }
+    }
+
+    #[test]
+    fn slewing_keeps_up_with_a_decay_of_one_percent() {
+        let mut steering = Steering::new(0, 0);
+        for second in 0..100 {
+            steering.correct(-10_000_000 * (second + 1), false, second as u64 * SECOND_NS);
+        }
+        assert!((-1_000_000_000..-985_000_000).contains(&steering.advance(100 * SECOND_NS)));
     }
 
     #[test]

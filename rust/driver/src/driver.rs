@@ -6,7 +6,7 @@
 
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{mpsc, Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use gabion_discovery::{PeerDiscovery, PeerSet};
 use gabion_node::{LimiterSpec, Reach};
 use gabion_pump::Counters;
-use gabion_rule::Share;
+use gabion_rule::{CounterIdentity, KeyHasher, Share};
 use gabion_table::SubSpec;
 use gabion_wire::KeyRing;
 use tokio::runtime::{Builder, Runtime};
@@ -24,7 +24,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::clock::{monotonic_ns, ClusterClock, Steering};
 use crate::error::DriverError;
-use crate::limits::{ORDERS_WAITING, RESTART_MAX_NS, RESTART_MIN_NS};
+use crate::limits::{HAND_OVER_MAX_NS, ORDERS_WAITING, RESTART_MAX_NS, RESTART_MIN_NS};
 use crate::machine::Machine;
 use crate::orders::{Command, Desk, OrderError, Registers, StandingOrders};
 use crate::replace::{pair, Replaced, Replacer, Rest};
@@ -73,6 +73,10 @@ pub(crate) struct Shared {
     pub(crate) snapshot: ArcSwap<DriverSnapshot>,
     pub(crate) registers: ArcSwap<Registers>,
     pub(crate) turns: AtomicU64,
+    pub(crate) ready: AtomicBool,
+    pub(crate) key_fingerprint: AtomicU32,
+    /// How long the loop may spend on its hand-over once it is told to stop.
+    pub(crate) hand_over_ns: AtomicU64,
 }
 
 /// A running driver. Dropping it asks the thread to end, and does not wait.
@@ -89,6 +93,23 @@ impl DriverHandle {
     /// The driver as it was at most about 200 ms ago.
     pub fn snapshot(&self) -> Arc<DriverSnapshot> {
         self.shared.snapshot.load_full()
+    }
+
+    /// Whether the table holds the counts that the peers had when this driver started, or the wait
+    /// for them has timed out. Once true, it stays true. For readiness probes.
+    pub fn is_caught_up(&self) -> bool {
+        self.shared.ready.load(Ordering::Acquire)
+    }
+
+    /// Names the hasher of this member's counter keys, so that peers with another secret are
+    /// reported. Peers see 32 bits of one keyed hash, never the secret.
+    pub fn set_key_hasher(&self, hasher: &KeyHasher) {
+        let key = hasher.key(&CounterIdentity(*b"key fingerprint "), &[], 0);
+        let [a, b, c, d, ..] = key.to_bytes();
+        let fingerprint = u32::from_le_bytes([a, b, c, d]).max(1);
+        self.shared
+            .key_fingerprint
+            .store(fingerprint, Ordering::Relaxed);
     }
 
     /// Raises the reset era of a limiter (`gabion_rule::limiter_name`) on all members; gives the
@@ -149,9 +170,13 @@ impl DriverHandle {
         thread.as_ref().is_some_and(|thread| !thread.is_finished())
     }
 
-    /// Says goodbye to the peers and ends the thread. Waits at most `patience`; returns whether
-    /// the thread has ended. May be called again.
+    /// Hands counts over to the peers for up to half of `patience`, says goodbye and ends the
+    /// thread. Waits at most `patience`; returns whether the thread has ended. May be called again.
     pub fn shutdown(&self, patience: Duration) -> bool {
+        let half_ns = u64::try_from(patience.as_nanos() / 2).unwrap_or(u64::MAX);
+        self.shared
+            .hand_over_ns
+            .store(half_ns.min(HAND_OVER_MAX_NS), Ordering::Relaxed);
         self.stop.send_replace(true);
         let ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
         // Disconnected means ended, too: the sender dies with the thread.
@@ -227,11 +252,15 @@ pub(crate) fn spawn_with<T: Counters + Send + Sync + 'static, B: Binder>(
         snapshot: ArcSwap::from_pointee(machine.first_snapshot()),
         registers: ArcSwap::from_pointee(known),
         turns: AtomicU64::new(0),
+        ready: AtomicBool::new(false),
+        key_fingerprint: AtomicU32::new(0),
+        hand_over_ns: AtomicU64::new(0),
     });
     let lasting = Lasting {
         binder,
         steering: Steering::new(clock.offset_ns(), monotonic_ns()),
         stats: DriverStats::default(),
+        started_ns: monotonic_ns(),
         bound: None,
         port: None,
         desk: Desk::new(orders),

@@ -3,7 +3,7 @@
 //! I own the gossip thread of a member, its socket, the cluster clock and the entropy. I promise
 //! that every deadline of the node is served, that neither a socket error nor a panic ends gossip
 //! for good, and that deciders never wait for me: they share only the table and one atomic number.
-//! I never decide a request and never read the wall clock after start.
+//! I never decide a request.
 #![forbid(unsafe_code)]
 
 mod clock;
@@ -11,6 +11,7 @@ mod cluster;
 mod driver;
 mod entropy;
 mod error;
+mod health;
 pub mod limits;
 mod machine;
 mod memory;

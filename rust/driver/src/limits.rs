@@ -36,7 +36,7 @@ pub const SEND_ERRORS_BEFORE_REBIND: u32 = 64;
 pub const SNAPSHOT_EVERY_NS: u64 = 200_000_000;
 /// A snapshot has an entry per rule, so beyond 10,000 rules the interval is this much per rule.
 pub const SNAPSHOT_PER_RULE_NS: u64 = 20_000;
-/// Fastest that the cluster clock is bent: 500 parts per million.
+/// How fast a small correction of the cluster clock is applied: 500 parts per million.
 pub const SLEW_PPM: u64 = 500;
 /// Longest time that the last frames get at shutdown.
 pub const FAREWELL_NS: u64 = 50_000_000;
@@ -48,3 +48,13 @@ pub const RESTART_MAX_NS: u64 = 5_000_000_000;
 pub const ORDERS_WAITING: usize = 64;
 /// Orders that one turn carries out.
 pub const ORDERS_PER_TURN: usize = 64;
+/// How long a starting member waits for discovery and for peers that do not answer.
+pub const CONNECT_TIMEOUT_NS: u64 = 5_000_000_000;
+/// How long a starting member waits for its peers' counts.
+pub const CATCH_UP_TIMEOUT_NS: u64 = 60_000_000_000;
+/// How long a leaving member waits at most for its counts to be acknowledged.
+pub const HAND_OVER_MAX_NS: u64 = 5_000_000_000;
+/// An offset between cluster time and the host's clock beyond this is logged.
+pub const CLOCK_OFFSET_WARN_NS: u64 = 1_000_000_000;
+/// How often a warning about a lasting condition is repeated.
+pub const WARN_EVERY_NS: u64 = 60_000_000_000;

@@ -11,7 +11,7 @@ const MIN_CELLS: u64 = 4_096;
 const MAX_CELLS: u64 = 1 << 28;
 /// Per entry of the pump's ordered maps, with half-empty tree nodes.
 const PUMP_ENTRY_BYTES: u64 = 96;
-/// Per rule in the pump and the driver: plans, names and the bounds of three snapshots.
+/// Per rule in the table, the pump and the driver: plans, names and the bounds of three snapshots.
 const RULE_BYTES: u64 = 1_024;
 /// The gossip thread's stack, runtime and batch buffers.
 const THREAD_BYTES: u64 = 4 << 20;
@@ -40,8 +40,8 @@ pub fn size_tunables(
 /// The most memory, in bytes, that the table and its replication hold together.
 pub fn memory_bound(table_bytes: u64, rules: &[SubSpec], tunables: &Tunables) -> u64 {
     let pump = size_pump(gabion_pump::Tunables::default(), tunables);
-    // The pump keeps 8 bytes for each table row, and a row takes at least 64.
-    let beside = table_bytes / 8
+    // The pump keeps 4 bytes for each 64-byte line of the table.
+    let beside = table_bytes / 16
         + PUMP_ENTRY_BYTES * (pump.bases_max + pump.early_max) as u64
         + RULE_BYTES * rules.len() as u64
         + THREAD_BYTES

@@ -74,7 +74,7 @@ pub struct DriverSnapshot {
     pub pump_stats: PumpStats,
     /// Counters of the loop.
     pub stats: DriverStats,
-    /// Correction of the cluster clock that is in force, nanoseconds.
+    /// Cluster time minus this host's wall clock, nanoseconds, in whole milliseconds.
     pub clock_correction_ns: i64,
     /// Monotonic time at which this was taken.
     pub taken_mono_ns: u64,

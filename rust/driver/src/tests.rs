@@ -538,7 +538,7 @@ fn a_member_that_replaces_another_at_its_port_hears_it_out_and_then_takes_the_po
     assert_ne!(stand_in, port);
     assert_eq!(new.driver.snapshot().stands_in_for, Some(port));
     new.hit(1);
-    until_true("the counts of before", || new.used() == 31);
+    until_true("all that the old one knew", || new.used() == 32);
     new.hit(5);
     until_true("both count together", || old.used() == 37);
     assert!(old.driver.shutdown(PATIENCE));
@@ -547,7 +547,7 @@ fn a_member_that_replaces_another_at_its_port_hears_it_out_and_then_takes_the_po
         snapshot.local_addr == Some(port) && snapshot.stands_in_for.is_none()
     });
     assert_eq!(new.driver.snapshot().session, 2);
-    assert!(new.used() >= 36, "nothing is forgotten on the way");
+    assert!(new.used() >= 37, "nothing is forgotten on the way");
     until_true("the third hears the new one", || third.used() == 37);
     third.hit(4);
     until_true("and the new one the third", || new.used() == 41);

@@ -10,13 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gabion_discovery::{Health, PeerSet, SelfAddress};
-use gabion_node::{Effect, Input, Node, Note, Now, PeerView};
+use gabion_node::{Effect, Input, Node, Note, Now, PeerView, Progress};
 use gabion_pump::{Counters, Pump};
 use tokio::sync::watch;
 
-use crate::clock::{monotonic_ns, Steering};
+use crate::clock::{difference_ns, monotonic_ns, Steering};
 use crate::driver::Shared;
 use crate::entropy::Entropy;
+use crate::health::{becomes_ready, Warnings};
 use crate::limits::{
     BURST_PAUSE_MAX_NS, EFFECTS_PER_TURN, FAREWELL_NS, POLL_MAX_NS, POLL_MIN_NS, RECEIVES_PER_TURN,
     RECEIVE_BUFFER_BYTES, SENDS_PER_TURN, SNAPSHOT_EVERY_NS, SNAPSHOT_PER_RULE_NS, TIMER_EARLY_NS,
@@ -39,6 +40,7 @@ pub(crate) enum End {
 /// What outlives one life of the loop.
 pub(crate) struct Lasting<B> {
     pub(crate) binder: B,
+    pub(crate) started_ns: u64,
     pub(crate) steering: Steering,
     pub(crate) stats: DriverStats,
     /// The address that the kernel gave first; later sockets ask for the same one.
@@ -70,6 +72,9 @@ pub(crate) struct Loop<'a, T: Counters, B> {
     discovered: Option<usize>,
     pump_due_ns: u64,
     snapshot_due_ns: u64,
+    /// Cluster time minus the host's clock at the last reading.
+    clock_offset_ns: i64,
+    warnings: Warnings,
 }
 
 impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
@@ -100,6 +105,8 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             discovered: None,
             pump_due_ns: 0,
             snapshot_due_ns: 0,
+            clock_offset_ns: 0,
+            warnings: Warnings::default(),
             table,
             machine,
             lasting,
@@ -113,6 +120,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
     pub(crate) async fn run(&mut self, pause: &AtomicBool) -> End {
         loop {
             if *self.stopped.borrow() || self.stopped.has_changed().is_err() {
+                self.hand_over().await;
                 self.farewell(Some(Input::Leave)).await;
                 return End::Stopped;
             }
@@ -146,6 +154,8 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         self.ensure_port();
         self.take_peers();
         self.take_orders();
+        let fingerprint = self.shared.key_fingerprint.load(Ordering::Relaxed);
+        self.node.set_key_fingerprint(fingerprint);
         let received = self.receive();
         self.tell_orders();
         let pump_busy = self.pump_if_due(received > 0);
@@ -160,6 +170,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         let sent = self.transmit();
         self.steer(now.mono_ns);
         self.publish_if_due(now.mono_ns);
+        self.check_readiness(now.mono_ns);
         received == RECEIVES_PER_TURN || sent == SENDS_PER_TURN || pump_busy
     }
 
@@ -358,12 +369,39 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         }
     }
 
+    fn check_readiness(&mut self, mono_ns: u64) {
+        if self.shared.ready.load(Ordering::Relaxed) {
+            return;
+        }
+        let connected = self.discovered.is_some() && self.port.is_open();
+        let progress = match self.node.progress() {
+            Progress::CaughtUp if !connected => Progress::Connecting,
+            progress => progress,
+        };
+        if becomes_ready(progress, mono_ns.saturating_sub(self.lasting.started_ns)) {
+            // Whoever sees the member ready also sees the peers that made it so.
+            self.snapshot_due_ns = 0;
+            self.publish_if_due(mono_ns);
+            self.shared.ready.store(true, Ordering::Release);
+        }
+    }
+
+    fn check_health(&mut self, mono_ns: u64) {
+        if let Some((host_ns, now)) = self.machine.clock.read_host() {
+            self.node.set_host_time(host_ns, now);
+            self.clock_offset_ns = difference_ns(now.cluster_ns, host_ns) / 1_000_000 * 1_000_000;
+        }
+        self.warnings
+            .check(&self.node, self.clock_offset_ns, mono_ns);
+    }
+
     fn publish_if_due(&mut self, mono_ns: u64) {
         if mono_ns < self.snapshot_due_ns {
             return;
         }
         let interval_ns = SNAPSHOT_PER_RULE_NS * self.machine.names.len() as u64;
         self.snapshot_due_ns = mono_ns.saturating_add(interval_ns.max(SNAPSHOT_EVERY_NS));
+        self.check_health(mono_ns);
         let (node, incarnation) = self.machine.identity();
         let bounds = self.node.bounds(self.now());
         self.shared.snapshot.store(Arc::new(DriverSnapshot {
@@ -381,7 +419,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             node_stats: self.node.stats().clone(),
             pump_stats: self.pump.stats(),
             stats: self.lasting.stats,
-            clock_correction_ns: self.lasting.steering.applied_ns(),
+            clock_correction_ns: self.clock_offset_ns,
             taken_mono_ns: mono_ns,
             running: true,
         }));
@@ -419,6 +457,28 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             () = port.readable() => {}
             () = port.writable(), if full => {}
             () = tokio::time::sleep(pause) => {}
+        }
+    }
+
+    /// Keeps gossiping until the peers have acknowledged this member's counts. spec: rep-17
+    async fn hand_over(&mut self) {
+        let until_ns = monotonic_ns() + self.shared.hand_over_ns.load(Ordering::Relaxed);
+        if monotonic_ns() >= until_ns || !self.port.is_open() || self.node.peers_up() == 0 {
+            return;
+        }
+        while self.pump_if_due(true) && monotonic_ns() < until_ns {}
+        self.node.hand_over(self.now());
+        while !self.node.has_handed_over() {
+            if monotonic_ns() >= until_ns {
+                tracing::warn!("gossip: hand-over timed out; peers may lack some counts");
+                return;
+            }
+            if self.turn() {
+                tokio::task::yield_now().await;
+            } else {
+                let pause = Duration::from_nanos(POLL_MIN_NS);
+                let _ = tokio::time::timeout(pause, self.port.readable()).await;
+            }
         }
     }
 

@@ -33,6 +33,8 @@ pub(crate) struct Held {
     pub(crate) packets: Option<Range>,
     /// Registers changed behind this place. spec: ord-10
     pub(crate) orders: Option<u64>,
+    /// This member's status. spec: link-17
+    pub(crate) status: bool,
 }
 
 const RING: usize = 8;
@@ -87,6 +89,10 @@ impl Tx {
 
     pub(crate) fn in_flight(&self) -> usize {
         self.in_flight.len()
+    }
+
+    pub(crate) fn is_in_flight(&self, seq: u64) -> bool {
+        self.in_flight.binary_search_by_key(&seq, |s| s.seq).is_ok()
     }
 
     /// Part of a list of digests, or relayed rows, are in flight.

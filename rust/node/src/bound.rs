@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use gabion_rule::RuleIdx;
 
 use crate::api::{LimiterSpec, Now};
+use crate::emit::is_far_from_limit;
 use crate::limits::{MS, SECOND};
 use crate::link::Link;
 use crate::node::Node;
@@ -142,14 +143,15 @@ impl Node {
     pub(crate) fn find_caught_up(&mut self) {
         let now = self.now.mono_ns;
         for at in 0..self.links.len() {
-            let repaired = !self.repairs.iter().any(|r| r.link == at);
+            let repaired =
+                !self.repairs.iter().any(|r| r.link == at) && !self.catch_up.is_running();
             let Some(link) = self.links[at].as_mut() else {
                 continue;
             };
             let since = link.peer.as_ref().map_or(now, |p| p.since_ns);
             let through = link.list.is_none() && link.jobs.is_empty() && !link.tx.relists();
             let long = now >= since + self.t.idle_heartbeat_ns;
-            link.caught_up |= link.up && long && through && repaired;
+            link.caught_up |= link.up && long && through && repaired && !link.snapshot.is_running();
         }
     }
 
@@ -158,6 +160,7 @@ impl Node {
         let silent = now_ns.saturating_sub(link.last_in_ns);
         link.up
             && link.caught_up
+            && !self.has_other_secret(link)
             && link.hears_us(now_ns, &self.t)
             && silent <= self.t.idle_heartbeat_ns * link.slow * 5 / 2
     }
@@ -255,6 +258,9 @@ impl Node {
         // All members that are reached and this one, less the one that contributes least: who
         // admits last knows its own hits.
         let (mut sum, mut busy, mut least) = (0u64, 0u64, u64::MAX);
+        let lately_ns = now_ns.saturating_sub(self.t.heartbeat_ns + reach.unacknowledged_ns);
+        let batches = self.emit.held_since(lately_ns) && is_far_from_limit(spec, 1, self.members);
+        let waits = held > 1 || batches;
         let mut staleness_ns = reach.inward_ns;
         for (origin, flow) in self.flows.of(limiter, now_ns) {
             let lag = match origin {
@@ -268,7 +274,7 @@ impl Node {
             (sum, busy, least) = (sum.saturating_add(unseen), busy + 1, least.min(unseen));
             if origin == NO_ORIGIN {
                 staleness_ns =
-                    staleness_ns.max(self.outward_ns(flow.run_ns(), held, reach, now_ns));
+                    staleness_ns.max(self.outward_ns(flow.run_ns(), waits, reach, now_ns));
             }
         }
         let calm = (reach.reached + 1).saturating_sub(busy);
@@ -292,10 +298,9 @@ impl Node {
     }
 
     /// How old own news may be that a peer lacks: nothing when there was none lately. spec: bnd-7
-    fn outward_ns(&self, (first, last): (u64, u64), held: u64, reach: &Reach, now: u64) -> u64 {
+    fn outward_ns(&self, (first, last): (u64, u64), waits: bool, reach: &Reach, now: u64) -> u64 {
         let wait = self.t.heartbeat_ns;
-        // One hit is never held back for longer than a round.
-        let held_ns = match held > 1 {
+        let held_ns = match waits {
             true => wait.min(now.saturating_sub(first)),
             false => 0,
         };

@@ -135,6 +135,8 @@ pub(crate) struct Cells {
     /// Where the next eviction takes its sample.
     hand: u64,
     evicted: u64,
+    /// Published own counts and remote counts on all live shelves.
+    counts: u64,
     cells: Pool<Cell>,
     chunks: Pool<Chunk>,
     pub(crate) origins: Origins,
@@ -161,6 +163,7 @@ impl Cells {
             chunk_usage: Usage::new(limiters.len()),
             hand: 0,
             evicted: 0,
+            counts: 0,
             cells: Pool::new(t.max_cells),
             chunks: Pool::new(t.max_chunks.min(CHAIN_END)),
             origins: Origins::new(t.max_origins),
@@ -173,6 +176,15 @@ impl Cells {
 
     pub(crate) fn len(&self) -> u32 {
         self.count
+    }
+
+    pub(crate) fn counts(&self) -> u64 {
+        self.counts
+    }
+
+    /// Every cell's id is below this.
+    pub(crate) fn id_limit(&self) -> u32 {
+        self.cells.id_limit()
     }
 
     pub(crate) fn shelf_at(&self, limiter: u16, epoch: u64) -> Option<u32> {
@@ -317,6 +329,7 @@ impl Cells {
         if let Some(s) = self.shelf_mut(shelf) {
             s.own_sum = move_sum(s.own_sum, key, old, new);
             s.own_rows += u32::from(old == 0 && new > 0);
+            self.counts += u64::from(old == 0 && new > 0);
         }
     }
 
@@ -400,6 +413,7 @@ impl Cells {
         if let Some(s) = self.sum_of(shelf, origin) {
             s.sum = move_sum(s.sum, key, old, new);
             s.rows += u32::from(old == 0);
+            self.counts += u64::from(old == 0);
         }
     }
 

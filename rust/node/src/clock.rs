@@ -1,13 +1,16 @@
 //! The cluster clock: offsets of peers, their median with this member itself, steps and slews.
 //!
-//! I promise: halves that disagree meet instead of swapping (self takes part in the median); a step
-//! only when far off or before anything was published; never more than the stated slew otherwise.
-//! I never read a clock. spec: time-1, time-2,
-//! time-3, time-4
+//! Members follow the median of their cluster clocks. When that is a tie between distant clocks,
+//! the side of the longest-running member wins. Together they drift towards the time that most of
+//! their hosts show. spec: time-1 to time-4, time-6, time-7
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+mod hosts;
+
+use crate::api::Now;
 use crate::limits::{Tunables, MS, SECOND};
+use hosts::Hosts;
 
 /// Samples kept per peer.
 const SAMPLES: usize = 8;
@@ -19,6 +22,10 @@ const ADJUST_EVERY_NS: u64 = SECOND;
 const FIRST_ADJUST_NS: u64 = 50 * MS;
 /// Offsets below this are noise, nanoseconds.
 const DEAD_BAND_NS: i64 = 20_000;
+/// Ages this close count as equal, nanoseconds. The margin doubles while a tie lasts, in case the
+/// two sides measured differently.
+const AGE_MARGIN_NS: u64 = 10 * MS;
+const AGE_MARGIN_DOUBLINGS: u32 = 7;
 
 #[derive(Clone, Copy, Debug)]
 struct Sample {
@@ -38,6 +45,12 @@ pub(crate) struct Clock {
     step_ns: i64,
     slew_ppm: i64,
     settled_ns: u64,
+    node: u64,
+    hosts: Hosts,
+    /// Adjustments in a row that found a tie.
+    ties: u32,
+    /// The last adjustment had samples of peers and needed no large step.
+    compared: bool,
 }
 
 /// After a step, smaller ones may follow for this long, nanoseconds.
@@ -52,7 +65,7 @@ pub(crate) struct Correction {
 }
 
 impl Clock {
-    pub(crate) fn new(t: &Tunables, smallest_epoch_ns: u64) -> Clock {
+    pub(crate) fn new(t: &Tunables, smallest_epoch_ns: u64, node: u64, now_ns: u64) -> Clock {
         let step = t.clock_step_ns.min(smallest_epoch_ns / 4).max(1);
         Clock {
             peers: BTreeMap::new(),
@@ -62,6 +75,10 @@ impl Clock {
             step_ns: i64::try_from(step).unwrap_or(i64::MAX),
             slew_ppm: i64::try_from(t.clock_slew_ppm).unwrap_or(0),
             settled_ns: 0,
+            node,
+            hosts: Hosts::new(now_ns),
+            ties: 0,
+            compared: false,
         }
     }
 
@@ -76,6 +93,9 @@ impl Clock {
 
     /// Takes a sample: peer's clock minus ours, with the round trip that bounds its error.
     pub(crate) fn sample(&mut self, peer: u64, offset_ns: i64, rtt_ns: u64, now_ns: u64) {
+        if self.peers.is_empty() {
+            self.schedule(now_ns, FIRST_ADJUST_NS);
+        }
         let samples = self.peers.entry(peer).or_default();
         let new = Sample {
             offset_ns,
@@ -93,10 +113,40 @@ impl Clock {
             samples.remove(0);
         }
         samples.push(new);
+    }
+
+    fn schedule(&mut self, now_ns: u64, wait_ns: u64) {
         if self.next_ns.is_none() {
-            self.next_ns = Some(now_ns + FIRST_ADJUST_NS);
             self.last_ns = now_ns;
         }
+        self.next_ns = Some(self.next_ns.unwrap_or(u64::MAX).min(now_ns + wait_ns));
+    }
+
+    /// Takes a reading of the host's clock; true when peers need a new report.
+    pub(crate) fn read_host(&mut self, host_ns: u64, now: Now) -> bool {
+        self.schedule(now.mono_ns, ADJUST_EVERY_NS);
+        self.hosts.read(host_ns, now)
+    }
+
+    /// The host's offset from cluster time and this clock's age, in milliseconds.
+    pub(crate) fn report(&self, now_ns: u64) -> (i64, u64) {
+        (self.hosts.offset_ms(), self.hosts.own_age_ns(now_ns) / MS)
+    }
+
+    pub(crate) fn on_report(&mut self, peer: u64, report: (i64, u64), now_ns: u64) {
+        self.hosts.on_report(peer, report, now_ns);
+    }
+
+    pub(crate) fn retain_reports(&mut self, peers: &BTreeSet<u64>) {
+        self.hosts.retain(|peer| peers.contains(&peer));
+    }
+
+    pub(crate) fn is_tied(&self) -> bool {
+        self.ties > 0
+    }
+
+    pub(crate) fn is_compared(&self) -> bool {
+        self.compared
     }
 
     pub(crate) fn forget(&mut self, peer: u64) {
@@ -115,7 +165,12 @@ impl Clock {
     }
 
     /// The correction due now, if any. `published` = this member's counts were already sent.
-    pub(crate) fn adjust(&mut self, now_ns: u64, published: bool) -> Option<Correction> {
+    pub(crate) fn adjust(
+        &mut self,
+        now_ns: u64,
+        published: bool,
+        members: usize,
+    ) -> Option<Correction> {
         if self.next_ns.is_none_or(|n| n > now_ns) {
             return None;
         }
@@ -126,17 +181,11 @@ impl Clock {
         let elapsed = now_ns.saturating_sub(self.last_ns);
         self.last_ns = now_ns;
         self.next_ns = (!self.peers.is_empty()).then_some(now_ns + ADJUST_EVERY_NS);
-        let ids: Vec<u64> = self.peers.keys().copied().collect();
-        let best: Vec<(i64, u64)> = ids.iter().filter_map(|id| self.peer(*id)).collect();
-        let mut offsets: Vec<i64> = best.iter().map(|(o, _)| *o).collect();
-        let mut trips: Vec<u64> = best.iter().map(|(_, r)| *r).collect();
-        if offsets.is_empty() {
-            return None;
-        }
-        offsets.push(0);
+        let mut trips: Vec<u64> = self.estimates().map(|(_, _, rtt)| rtt).collect();
         trips.sort_unstable();
-        let noise = i64::try_from(trips[trips.len() / 2]).unwrap_or(i64::MAX);
-        let by = median(&mut offsets);
+        let noise = trips.get(trips.len() / 2).copied().unwrap_or(0);
+        let noise = i64::try_from(noise).unwrap_or(i64::MAX);
+        let by = self.consensus(noise, now_ns);
         let far = by.abs() > self.step_ns.max(noise).max(DEAD_BAND_NS);
         // What a step leaves over, because the others moved too, is stepped as well. spec: time-3
         let settling = self.settled_ns > 0 && now_ns < self.settled_ns + SETTLE_NS;
@@ -147,10 +196,16 @@ impl Clock {
             self.settled_ns = now_ns.max(1);
         }
         let by = if step { by } else { self.slewed(by, elapsed) };
-        if by == 0 {
+        self.compared = !far && !self.peers.is_empty();
+        // Peers decay at the same pace, so their samples stay as they are.
+        let decay = match far || self.is_tied() {
+            true => 0,
+            false => self.hosts.decay_ns(self.peers.keys().copied(), members),
+        };
+        if by == 0 && decay == 0 {
             return None;
         }
-        self.offset_ns = self.offset_ns.saturating_add(by);
+        self.offset_ns = self.offset_ns.saturating_add(by).saturating_add(decay);
         for s in self.peers.values_mut().flatten() {
             s.offset_ns = s.offset_ns.saturating_sub(by);
         }
@@ -158,6 +213,54 @@ impl Clock {
             offset_ns: self.offset_ns,
             step,
         })
+    }
+
+    /// Each peer with its offset and round trip.
+    fn estimates(&self) -> impl Iterator<Item = (u64, i64, u64)> + '_ {
+        self.peers
+            .keys()
+            .filter_map(|id| self.peer(*id).map(|(offset, rtt)| (*id, offset, rtt)))
+    }
+
+    /// The offset to follow: the median of all members, this one included. spec: time-2, time-6
+    fn consensus(&mut self, noise_ns: i64, now_ns: u64) -> i64 {
+        let mut offsets: Vec<i64> = self
+            .estimates()
+            .map(|(_, offset, _)| offset)
+            .chain([0])
+            .collect();
+        offsets.sort_unstable();
+        let (low, high) = (offsets[(offsets.len() - 1) / 2], offsets[offsets.len() / 2]);
+        if high.saturating_sub(low) / 2 <= self.step_ns.max(noise_ns) {
+            self.ties = 0;
+            return low + (high - low) / 2;
+        }
+        let senior = self.senior_offset(now_ns);
+        self.ties = self.ties.saturating_add(1);
+        senior.clamp(low, high)
+    }
+
+    /// The offset of the longest-running member; among equals, of the lowest node id.
+    fn senior_offset(&self, now_ns: u64) -> i64 {
+        let peers = self.estimates().filter_map(|(id, offset, rtt)| {
+            Some((
+                self.hosts.age_ns(id, now_ns)?.saturating_add(rtt / 2),
+                id,
+                offset,
+            ))
+        });
+        let members: Vec<_> = peers
+            .chain([(self.hosts.own_age_ns(now_ns), self.node, 0)])
+            .collect();
+        let oldest = members.iter().map(|(age, ..)| *age).max().unwrap_or(0);
+        let margin = AGE_MARGIN_NS << self.ties.min(AGE_MARGIN_DOUBLINGS);
+        let seniors = members
+            .into_iter()
+            .filter(|(age, ..)| oldest - age <= margin);
+        seniors
+            .map(|(_, id, offset)| (id, offset))
+            .min()
+            .map_or(0, |(_, offset)| offset)
     }
 
     fn slewed(&self, by: i64, elapsed_ns: u64) -> i64 {
@@ -170,14 +273,6 @@ impl Clock {
     }
 }
 
-/// The middle, or the mean of the two in the middle.
-fn median(values: &mut [i64]) -> i64 {
-    values.sort_unstable();
-    let n = values.len();
-    let (low, high) = (values[(n - 1) / 2], values[n / 2]);
-    low + (high - low) / 2
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -186,16 +281,19 @@ mod tests {
     fn run(at: &[i64], seconds: u64, published: bool) -> (Vec<i64>, u64) {
         let t = Tunables::default();
         let mut truth = at.to_vec();
-        let mut clocks: Vec<Clock> = at.iter().map(|_| Clock::new(&t, SECOND)).collect();
+        let mut clocks: Vec<Clock> = (0..at.len() as u64)
+            .map(|id| Clock::new(&t, SECOND, id, 0))
+            .collect();
         let mut steps = 0;
         for round in 0..seconds * 2 {
             let now = round * SECOND / 2;
             for i in 0..truth.len() {
                 for j in (0..truth.len()).filter(|j| *j != i) {
                     clocks[i].sample(j as u64, truth[j] - truth[i], MS, now);
+                    clocks[i].on_report(j as u64, (0, now / MS), now);
                 }
                 let before = clocks[i].offset_ns();
-                if let Some(c) = clocks[i].adjust(now, published) {
+                if let Some(c) = clocks[i].adjust(now, published, at.len()) {
                     truth[i] += c.offset_ns - before;
                     steps += u64::from(c.step);
                 }

@@ -25,7 +25,8 @@ impl Node {
         self.emit_due();
         self.links_on_time();
         self.repairs_on_time();
-        if let Some(c) = self.clock.adjust(now, self.emit.published) {
+        let members = usize::try_from(self.members).unwrap_or(1);
+        if let Some(c) = self.clock.adjust(now, self.emit.published, members) {
             self.stats.clock_steps += u64::from(c.step);
             self.stats.clock_slews += u64::from(!c.step);
             self.effect(Effect::ClockOffset {
@@ -44,6 +45,7 @@ impl Node {
         }
         if set > CLOCK_SET_NS {
             self.ask_all(); // not when a step is asked for: by the old clock answers are refused
+            self.restart_catch_up();
         }
         if self.giving_back {
             self.giving_back = self.cells.give_back(CELLS_PER_CALL);
@@ -54,6 +56,8 @@ impl Node {
             self.find_shared_places();
             self.find_one_way();
             self.find_skew();
+            self.choose_snapshot_source();
+            self.review_clock_reports();
             self.find_caught_up();
             self.flows.forget_idle(now);
             self.choose_dissemination();
@@ -68,6 +72,15 @@ impl Node {
             self.stats.staleness_ns = oldest.unwrap_or(0);
         }
         self.update_gauges();
+    }
+
+    /// Forgets the reports of departed peers. During a tie, peers get a fresh one. spec: time-6
+    fn review_clock_reports(&mut self) {
+        let nodes = self.by_identity.keys().map(|(origin, _)| origin.node);
+        self.clock.retain_reports(&nodes.collect());
+        if self.clock.is_tied() {
+            self.announce_status();
+        }
     }
 
     fn update_gauges(&mut self) {
@@ -180,6 +193,8 @@ impl Node {
                 if self.has_rows(l)
                     || self.registers.is_behind(l.orders)
                     || l.list_due()
+                    || l.status.is_owed()
+                    || l.snapshot.has_rows()
                     || self.has_ask(at)
                     || !l.not_kept.is_empty()
                 {

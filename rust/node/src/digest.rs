@@ -187,12 +187,12 @@ impl Node {
             self.mark_served(shelf, origin, 0, now);
         }
         if rows > 0 {
-            self.want_repair(at, shelf, origin, rows, low_half(hash));
+            self.want_repair(at, shelf, origin, rows, hash);
         }
     }
 
     /// Do our counts of `origin` agree?
-    fn compare(&self, shelf: u32, origin: Origin, rows: u32, hash: u64) -> bool {
+    pub(crate) fn compare(&self, shelf: u32, origin: Origin, rows: u32, hash: u64) -> bool {
         let Some(s) = self.cells.shelf(shelf) else {
             return false;
         };
@@ -243,7 +243,7 @@ impl Node {
     }
 
     /// Queues a repair unless the same digest is backed off or its rows would not fit. spec: rep-9
-    fn want_repair(&mut self, at: usize, shelf: u32, origin: Origin, rows: u32, hash: u32) {
+    fn want_repair(&mut self, at: usize, shelf: u32, origin: Origin, rows: u32, hash: u64) {
         let (now, base) = (self.now.mono_ns, self.t.repair_backoff_ns);
         let less = rows < self.rows_of(shelf, origin);
         let full = self.repairs.len() >= MAX_REPAIRS || self.cells.is_saturated(shelf);
@@ -256,16 +256,17 @@ impl Node {
             return;
         };
         // A peer that evicted rows differs for good, and has nothing new while its digest stands.
-        let futile = less && backoff.doublings == MAX_DOUBLINGS && backoff.hash == hash;
+        let futile = less && backoff.doublings == MAX_DOUBLINGS && backoff.hash == low_half(hash);
         if now < backoff.next_ns || full || queued || futile {
             self.stats.repairs_backed_off += 1;
             return;
         }
-        backoff.hash = hash;
+        backoff.hash = low_half(hash);
         backoff.next_ns = now + (base << backoff.doublings);
         backoff.doublings = (backoff.doublings + 1).min(MAX_DOUBLINGS);
         let mut repair = Repair::new(at, limiter, epoch, origin, rows);
         repair.less = less;
+        repair.announced = (rows, hash);
         self.repairs.push(repair);
     }
 }

@@ -1,11 +1,8 @@
 //! When an own count is published.
 //!
-//! I own the two queues between an own count and the dirty log: urgent rows leave with the next
-//! emission round, the others with the heartbeat. I promise: a row whose unpublished hits reach its
-//! share of the error budget waits at most one round; no row waits longer than the heartbeat;
-//! rounds keep their floor. spec: rep-3, rep-4
-
-use std::collections::VecDeque;
+//! Urgent rows leave with the next emission round. All others wait for one shared flush, at most a
+//! heartbeat after the oldest of them changed, so that they fill frames together.
+//! spec: rep-3, rep-4, rep-18
 
 use gabion_rule::{Key, RuleIdx};
 
@@ -26,11 +23,34 @@ const SAVED_PACKETS_PART: u64 = 20;
 const CLOSER: u64 = 8;
 /// Live epochs looked at when a share is worked out; more are extrapolated.
 const EPOCHS_READ: u32 = 8;
+/// Cold rows leave early beyond this many: half a link's window, so urgent rows find room behind.
+const FLUSH_ROWS: usize = 2_560;
+/// A member sends single hits that could wait at once, up to one frame in this time on average.
+const EAGER_FRAME_NS: u64 = 100 * MS;
+/// Such frames that a quiet member saves up.
+const EAGER_BURST_FRAMES: u64 = 32;
+
+/// When a row's unpublished hits leave.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Urgency {
+    /// With the next round.
+    Urgent,
+    /// With the next round on a quiet member, with the flush on a busy one.
+    Eager,
+    /// With the flush.
+    Cold,
+}
 
 #[derive(Debug)]
 pub(crate) struct Emitter {
     urgent: Vec<u32>,
-    cold: VecDeque<(u32, u64)>,
+    cold: Vec<u32>,
+    /// When the cold rows leave, if there are any.
+    flush_ns: u64,
+    /// When the allowance of eager frames is whole again.
+    eager_ns: u64,
+    /// When a single hit was last held back for want of allowance.
+    held_ns: Option<u64>,
     /// When the last round ran.
     last_ns: Option<u64>,
     /// When all rounds that ran would have, a floor apart: ahead of now, credit is in use.
@@ -43,11 +63,46 @@ impl Emitter {
     pub(crate) fn new() -> Emitter {
         Emitter {
             urgent: Vec::new(),
-            cold: VecDeque::new(),
+            cold: Vec::new(),
+            flush_ns: 0,
+            eager_ns: 0,
+            held_ns: None,
             last_ns: None,
             paced_ns: 0,
             published: false,
         }
+    }
+
+    /// Spends the allowance for one eager round. Cold rows join its frames.
+    fn take_eager_round(&mut self, peers: u64, now_ns: u64) -> bool {
+        let allowed = self.eager_ns < now_ns + EAGER_BURST_FRAMES * EAGER_FRAME_NS;
+        if allowed {
+            self.eager_ns = self.eager_ns.max(now_ns) + peers * EAGER_FRAME_NS;
+            self.flush_ns = now_ns;
+        } else {
+            self.held_ns = Some(now_ns);
+        }
+        allowed
+    }
+
+    /// Whether a single hit was held back at `since_ns` or later.
+    pub(crate) fn held_since(&self, since_ns: u64) -> bool {
+        self.held_ns.is_some_and(|at| at >= since_ns)
+    }
+}
+
+/// Whether a key would stay within half its limit even if every member held back one hit.
+pub(crate) fn is_far_from_limit(spec: &LimiterSpec, used: u64, members: u64) -> bool {
+    spec.error_budget_ppm > 0 && used + members <= u64::from(spec.limit / 2)
+}
+
+fn urgency(spec: &LimiterSpec, pending: u64, used: u64, members: u64) -> Urgency {
+    if pending < share(spec, used, members) {
+        Urgency::Cold
+    } else if pending == 1 && is_far_from_limit(spec, used, members) {
+        Urgency::Eager
+    } else {
+        Urgency::Urgent
     }
 }
 
@@ -144,7 +199,13 @@ impl Node {
         if pending == 0 || cell.has(URGENT) {
             return;
         }
-        if self.is_urgent(shelf, id, pending) {
+        let now = self.now.mono_ns;
+        let urgent = match self.urgency_of(shelf, id, pending) {
+            Urgency::Urgent => true,
+            Urgency::Eager => self.emit.take_eager_round(self.stats.peers_up, now),
+            Urgency::Cold => false,
+        };
+        if urgent {
             if self.emit.urgent.len() >= self.t.urgent_rows {
                 self.publish(shelf, id);
                 return;
@@ -155,29 +216,30 @@ impl Node {
             self.cells.set_flag(id, COLD);
             // The turns of two resting pumps and the way there fit into the rest. spec: rep-3
             let early_ns = COLD_EARLY_NS.min(self.t.heartbeat_ns / 4);
-            let leaves_ns = self.now.mono_ns + self.t.heartbeat_ns - early_ns;
-            self.emit.cold.push_back((id, leaves_ns));
-            if self.emit.cold.len() > self.t.cold_queue_rows {
-                self.stats.cold_overflow += 1;
-                self.publish_oldest_cold();
+            if self.emit.cold.is_empty() {
+                self.emit.flush_ns = now + self.t.heartbeat_ns - early_ns;
+            }
+            self.emit.cold.push(id);
+            if self.emit.cold.len() > self.t.cold_queue_rows.min(FLUSH_ROWS) {
+                if self.emit.cold.len() > self.t.cold_queue_rows {
+                    self.stats.cold_overflow += self.emit.cold.len() as u64;
+                }
+                self.flush_cold();
             }
         }
     }
 
-    fn is_urgent(&self, shelf: u32, id: u32, pending: u64) -> bool {
+    fn urgency_of(&self, shelf: u32, id: u32, pending: u64) -> Urgency {
         let Some(s) = self.cells.shelf(shelf) else {
-            return false;
+            return Urgency::Cold;
         };
-        let Some(spec) = self.limiters.get(usize::from(s.limiter)) else {
-            return false;
-        };
-        let members = self.members;
+        let spec = &self.limiters[usize::from(s.limiter)];
+        let by = |used| urgency(spec, pending, used, self.members);
         let here = self.cells.total(id);
-        let most = share(spec, here, members);
-        if most <= 1 || pending >= most {
-            return pending >= most;
+        match by(here) {
+            Urgency::Urgent => Urgency::Urgent,
+            _ => by(here + self.used_before(shelf, id, spec)),
         }
-        pending >= share(spec, here + self.used_before(shelf, id, spec), members)
     }
 
     /// Hits of the same key in the other live epochs.
@@ -218,8 +280,8 @@ impl Node {
     /// Publishes what is due.
     pub(crate) fn emit_due(&mut self) {
         let now = self.now.mono_ns;
-        while self.emit.cold.front().is_some_and(|(_, due)| *due <= now) {
-            self.publish_oldest_cold();
+        if now >= self.emit.flush_ns {
+            self.flush_cold();
         }
         if self.emit.urgent.is_empty() || now < self.next_round_ns() {
             return;
@@ -255,16 +317,14 @@ impl Node {
         count.saturating_mul(1_000_000) / limit
     }
 
-    fn publish_oldest_cold(&mut self) {
-        let Some((id, _)) = self.emit.cold.pop_front() else {
-            return;
-        };
-        // An id may have been given to another cell since: only a flagged one is meant.
-        let cell = self.cells.cell(id);
-        if cell.has(COLD) {
-            self.cells.clear_flag(id, COLD);
-            if let (Some(shelf), true) = (self.cells.shelf_of(id), cell.own > cell.emitted) {
-                self.publish(shelf, id);
+    fn flush_cold(&mut self) {
+        for id in std::mem::take(&mut self.emit.cold) {
+            // An id may have been given to another cell since: only a flagged one is meant.
+            if self.cells.cell(id).has(COLD) {
+                self.cells.clear_flag(id, COLD);
+                if let Some(shelf) = self.cells.shelf_of(id) {
+                    self.publish(shelf, id);
+                }
             }
         }
     }
@@ -290,9 +350,11 @@ impl Node {
     pub(crate) fn leave(&mut self) {
         self.leaving = true;
         self.stale = true;
-        while !self.emit.cold.is_empty() {
-            self.publish_oldest_cold();
-        }
+        self.publish_all();
+    }
+
+    pub(crate) fn publish_all(&mut self) {
+        self.flush_cold();
         self.emit.last_ns = None;
         self.emit_due();
     }
@@ -300,7 +362,7 @@ impl Node {
     /// When something is to be published.
     pub(crate) fn emit_deadline_ns(&self) -> Option<u64> {
         let round = (!self.emit.urgent.is_empty()).then(|| self.next_round_ns());
-        let cold = self.emit.cold.front().map(|(_, due)| *due);
+        let cold = (!self.emit.cold.is_empty()).then_some(self.emit.flush_ns);
         round.into_iter().chain(cold).min()
     }
 }

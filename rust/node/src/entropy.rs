@@ -170,12 +170,19 @@ impl Node {
             }
         }
         if rows > 0 {
-            self.want_whole(at, shelf, name, held, rows);
+            self.want_whole(at, shelf, name, held, (rows, hash));
         }
     }
 
     /// Queues a repair of all origins unless it waits. spec: dis-8
-    fn want_whole(&mut self, at: usize, shelf: u32, name: (u16, u64), held: (u32, u64), rows: u32) {
+    fn want_whole(
+        &mut self,
+        at: usize,
+        shelf: u32,
+        name: (u16, u64),
+        held: (u32, u64),
+        (rows, hash): (u32, u64),
+    ) {
         let now = self.now.mono_ns;
         let queued = self.repairs.iter().any(|r| r.is_of(name.0, name.1, ALL));
         let full = self.repairs.len() >= MAX_REPAIRS || self.cells.is_saturated(shelf);
@@ -194,8 +201,9 @@ impl Node {
         wait.held = held;
         let base = self.t.repair_backoff_ns / 4;
         wait.next_ns = now + (base << fruitless.min(DOUBLINGS));
-        self.repairs
-            .push(Repair::new(at, name.0, name.1, ALL, rows.max(held.0)));
+        let mut repair = Repair::new(at, name.0, name.1, ALL, rows.max(held.0));
+        repair.announced = (rows, hash);
+        self.repairs.push(repair);
     }
 
     /// This member's whole sums for a request.

@@ -17,6 +17,7 @@
 mod acks;
 mod api;
 mod bound;
+mod catch_up;
 mod cells;
 mod clock;
 mod deadline;
@@ -44,13 +45,16 @@ mod registers;
 mod relay;
 mod repair;
 mod send;
+mod snapshot;
 mod spread;
 mod stalls;
 mod standing;
 mod stats;
+mod status;
 
 pub use api::{Config, Effect, Input, LimiterSpec, Note, Now, PeerView};
 pub use bound::{bound_at_rest_hits, share_hits, Bounds, RuleBound, REST_TURN_NS};
+pub use catch_up::Progress;
 pub use cells::Refused;
 pub use differences::Differences;
 pub use limits::{Fanout, Tunables};

@@ -13,7 +13,9 @@ use crate::differences::Differences;
 use crate::limits::{Tunables, MAX_RESEND_RANGES};
 use crate::origins::OriginIdx;
 use crate::passed::Passed;
+use crate::snapshot::SnapshotSender;
 use crate::spread::LinkSpread;
+use crate::status::Exchange;
 
 /// The member proven at an address.
 #[derive(Debug)]
@@ -117,6 +119,8 @@ pub(crate) struct Link {
     /// How much longer silence is waited for: liveness frames of a side are rare. spec: dis-9
     pub(crate) slow: u64,
     pub(crate) spread: LinkSpread,
+    pub(crate) status: Exchange,
+    pub(crate) snapshot: SnapshotSender,
     /// Of the proven member.
     pub(crate) differences: Differences,
     /// Its place in strict rules, as it says.
@@ -179,6 +183,8 @@ impl Link {
             spread: LinkSpread::default(),
             differences: Differences::default(),
             place: None,
+            status: Exchange::default(),
+            snapshot: SnapshotSender::default(),
         }
     }
 
@@ -215,6 +221,13 @@ impl Link {
             });
         }
         wanted
+    }
+
+    /// Tells the peer when its snapshot has been acknowledged in full.
+    pub(crate) fn settle_snapshot(&mut self) {
+        if self.snapshot.settle(|seq| self.tx.is_in_flight(seq)) {
+            self.status.resend();
+        }
     }
 
     /// Remembers a lost range; false when too many are remembered (then: repair by digest).

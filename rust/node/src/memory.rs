@@ -30,14 +30,12 @@ impl Tunables {
         self.max_chunks = cells.saturating_mul(2);
         self.max_shelves = epochs.clamp(256, defaults.max_shelves.max(cells / 4));
         self.dirty_log_entries = defaults.dirty_log_entries.min(cells.max(1 << 16));
-        self.cold_queue_rows = defaults.cold_queue_rows.min(cells as usize);
         self.urgent_rows = defaults.urgent_rows.min(cells as usize);
     }
 
     /// The most heap memory that a node with these tunables holds, whatever keys it is given.
     pub fn memory_bound(&self, limiters: usize) -> u64 {
         let queues = 4 * u64::from(self.dirty_log_entries).next_power_of_two()
-            + 32 * self.cold_queue_rows as u64
             + 24 * self.urgent_rows as u64;
         FIXED_BYTES
             + queues

@@ -7,6 +7,7 @@ use gabion_rule::{Key, RuleIdx};
 use gabion_wire::{Digest, KeyRing, Origin};
 
 use crate::api::{Config, Effect, Input, LimiterSpec, Now, PeerView};
+use crate::catch_up::CatchUp;
 use crate::cells::{Cells, Refused};
 use crate::clock::Clock;
 use crate::due::Due;
@@ -23,6 +24,7 @@ use crate::repair::Repair;
 use crate::spread::Spreader;
 use crate::stalls::Stalls;
 use crate::stats::NodeStats;
+use crate::status::Legacy;
 
 /// Room for totals that wait to be polled is given back beyond this, entries.
 const TOLD_KEPT: usize = 1 << 14;
@@ -67,6 +69,10 @@ pub struct Node {
     /// Largest sequence number used on any link: new links start above it. spec: link-3
     pub(crate) seq_max: u64,
     pub(crate) clock: Clock,
+    pub(crate) catch_up: CatchUp,
+    pub(crate) legacy: Legacy,
+    /// Of the secret that counter keys are hashed with; 0 when unknown.
+    pub(crate) key_fingerprint: u32,
     pub(crate) repairs: Vec<Repair>,
     /// Walk over the digests of origins that are gone. spec: rep-10
     pub(crate) foreign_turn: (Option<(u16, u64)>, usize),
@@ -170,7 +176,10 @@ impl Node {
             by_identity: BTreeMap::new(),
             turn: 0,
             seq_max: first_number(incarnation, session),
-            clock: Clock::new(&tunables, smallest),
+            clock: Clock::new(&tunables, smallest, config.node.max(1), now_ns),
+            catch_up: CatchUp::default(),
+            key_fingerprint: 0,
+            legacy: Legacy::default(),
             repairs: Vec::new(),
             foreign_turn: (None, 0),
             asked_peers: 0,
@@ -234,6 +243,18 @@ impl Node {
         }
         self.stats.cells = u64::from(self.cells.len());
         self.stats.cells_max = self.stats.cells_max.max(self.stats.cells);
+    }
+
+    /// Gives the node this host's wall clock, in nanoseconds of Unix time, as read at `now`. Call
+    /// it about once a second. A node that is never told takes cluster time to be right.
+    pub fn set_host_time(&mut self, host_ns: u64, now: Now) {
+        if self.clock.read_host(host_ns, now) {
+            self.announce_status();
+        }
+    }
+
+    pub(crate) fn has_unpolled_totals(&self) -> bool {
+        !self.told.is_empty()
     }
 
     /// The next consequence, if any. Poll until `None` after each input.

@@ -239,6 +239,7 @@ impl Node {
         link.relay.clear();
         link.relay_of.clear();
         link.unreached.clear();
+        link.status = Default::default();
         link.differences = Default::default();
         link.place = None;
         self.by_identity.insert((name, session), at);
@@ -268,6 +269,7 @@ impl Node {
             return;
         };
         peer.nonce = nonce;
+        link.status.restart();
         link.differences = Default::default();
         link.place = None;
         peer.window = ReplayWindow::new(peer.origin.incarnation, peer.session);
@@ -329,6 +331,9 @@ impl Node {
         link.cursor = link.resume.take().unwrap_or(fresh);
         link.up_at = head;
         link.orders = 0;
+        link.status.resend();
+        link.snapshot
+            .request(link.status.peer().map_or(0, |peer| peer.snapshot_wanted));
         link.forget_lost();
         link.list = Some(List::default());
         link.caught_up = false;
@@ -348,6 +353,7 @@ impl Node {
             incarnation: name.incarnation,
         });
         self.forget_backoff(name);
+        self.choose_snapshot_source();
         self.ask_someone();
     }
 
@@ -370,10 +376,12 @@ impl Node {
         link.list = None;
         link.jobs.clear();
         link.forget_packets();
+        link.snapshot = Default::default();
         link.relay.clear();
         let (addr, node) = (link.addr, link.origin().map_or(0, |o| o.node));
         self.repairs.retain(|r| r.link != at);
         self.clock.forget(node);
+        self.choose_snapshot_source();
         self.free_aliases(at);
         self.count_peers();
         if self.each_link().all(|l| !l.up) {

@@ -122,7 +122,15 @@ impl Node {
         link.rx.received(h.seq, h.wants_ack(), now, &self.t);
         self.heard(at);
         self.heard_sparse(at, h.is_sparse());
-        self.stats.sections_unknown += frame.unknown_sections() as u64;
+        if h.version < gabion_wire::VERSION_WITH_STATUS {
+            self.on_legacy_frame();
+        }
+        let status = frame.status();
+        self.stats.sections_unknown +=
+            frame.unknown_sections() as u64 - u64::from(status.is_some());
+        if let Some(status) = status {
+            self.on_status(at, h.node, h.seq, status);
+        }
         for section in frame.sections() {
             match section {
                 Section::Ack(ack) => self.on_ack(at, h, &ack),
@@ -173,6 +181,10 @@ impl Node {
         };
         for sent in lost {
             self.stats.frames_lost += 1;
+            link.snapshot.lost(sent.seq);
+            if sent.held.status {
+                link.status.resend();
+            }
             let fits = sent.held.range.is_none_or(|r| link.lost(r));
             link.caught_up &= fits;
             if sent.held.relist || !fits {
@@ -181,6 +193,7 @@ impl Node {
             // Everything from there on again: rare, absolute, and at most some frames.
             link.orders = link.orders.min(sent.held.orders.unwrap_or(u64::MAX));
         }
+        link.settle_snapshot();
         for packets in lost.iter().rev().filter_map(|sent| sent.held.packets) {
             self.packets_lost(at, packets);
         }

@@ -45,6 +45,8 @@ pub(crate) struct Repair {
     pub(crate) raised: u64,
     /// The peer announced fewer rows than we hold: it has nothing more to give.
     pub(crate) less: bool,
+    /// The rows and hash that the peer announced.
+    pub(crate) announced: (u32, u64),
 }
 
 impl Repair {
@@ -67,6 +69,7 @@ impl Repair {
             answered: false,
             raised: 0,
             less: false,
+            announced: (0, 0),
         }
     }
 
@@ -154,7 +157,7 @@ impl Node {
             .find(|r| r.active && is_foreign(r, self))
             .map(|r| r.link);
         for i in 0..self.repairs.len() {
-            if active >= self.t.active_repairs {
+            if active >= self.t.active_repairs || self.catch_up.is_running() {
                 return;
             }
             let foreign = is_foreign(&self.repairs[i], self);
@@ -173,6 +176,25 @@ impl Node {
             self.stats.repairs_started += 1;
             active += 1;
         }
+    }
+
+    /// After a snapshot: drops the waiting repairs that it has made needless. spec: rep-15
+    pub(crate) fn drop_matching_repairs(&mut self) {
+        let mut repairs = std::mem::take(&mut self.repairs);
+        repairs.retain(|r| {
+            let (rows, hash) = r.announced;
+            self.cells
+                .shelf_at(r.limiter, r.epoch)
+                .is_some_and(|shelf| {
+                    let matches = match r.origin {
+                        ALL => self.cells.whole_of(shelf, self.me) == r.announced,
+                        origin => self.compare(shelf, origin, rows, hash),
+                    };
+                    !matches && !self.cells.is_saturated(shelf)
+                })
+        });
+        self.repairs = repairs;
+        self.stale = true;
     }
 
     /// What helped, and what went unanswered (it may have been lost), is tried again soon; only
@@ -196,7 +218,8 @@ impl Node {
     }
 
     pub(crate) fn repairs_deadline_ns(&self) -> Option<u64> {
-        let free = self.repairs.iter().filter(|r| r.active).count() < self.t.active_repairs;
+        let free = self.repairs.iter().filter(|r| r.active).count() < self.t.active_repairs
+            && !self.catch_up.is_running();
         let now = self.now.mono_ns;
         // A request that is due already waits for its link, whose own deadline tells when.
         let active = self

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 
 use gabion_wire::{
     Auth, Digest, EraEntry, FlagEntry, FrameWriter, Header, Hello, LimitEntry, NotKept, Receiver,
-    Scope, FLAG_INTRODUCTION, FLAG_WANT_ACK, MAX_FRAME_BYTES,
+    Scope, Status, FLAG_INTRODUCTION, FLAG_WANT_ACK, MAX_FRAME_BYTES,
 };
 
 use crate::acks::{Held, Range};
@@ -19,6 +19,7 @@ use crate::repair::Ask;
 use crate::spread::SpreadPlan;
 
 mod count;
+mod plan;
 
 /// Bytes of the longest header, and of the trailer.
 const HEADER_BYTES: usize = 42;
@@ -34,8 +35,6 @@ const REGISTERS_BYTES: usize = 6 + FLAG_BYTES * REGISTERS_PER_FRAME;
 const SCOPE_BYTES: usize = 36;
 const REQUEST_BYTES: usize = SCOPE_BYTES + 8 + 4 * crate::repair::SUMS_PER_REQUEST as usize;
 const NOT_KEPT_BYTES: usize = SCOPE_BYTES + 5;
-/// Rows sections in one frame: more shelves than this wait for the next.
-const SECTIONS_MAX: usize = 60;
 /// Digests in one list frame.
 const LIST_DIGESTS: usize = 20;
 /// Limits in one list frame.
@@ -70,6 +69,7 @@ struct Plan {
     orders: Option<u64>,
     unreached: Option<Vec<u64>>,
     place: Option<u32>,
+    status: Option<Status>,
     leave: bool,
     rows: Vec<Row>,
     /// Rows sections the rows need.
@@ -80,70 +80,10 @@ struct Plan {
     resent: bool,
     relayed: u64,
     repaired: u64,
+    snapshot_rows: u64,
     beat: bool,
     listed: bool,
     spread: SpreadPlan,
-}
-
-impl Plan {
-    fn take(&mut self, bytes: usize) -> bool {
-        let fits = bytes <= self.room;
-        if fits {
-            self.room -= bytes;
-        }
-        fits
-    }
-
-    /// Adds a row if it fits.
-    fn row(&mut self, shelf: u32, origin: Option<u16>, id: u32, count: u32) -> bool {
-        let scope = (shelf, origin);
-        let new = !self.scopes.contains(&scope);
-        if new && self.scopes.len() >= SECTIONS_MAX {
-            return false;
-        }
-        let head = if new {
-            SCOPE_BYTES - if origin.is_none() { 16 } else { 0 }
-        } else {
-            0
-        };
-        if !self.take(head + 12 + varint_len(count)) {
-            return false;
-        }
-        if new {
-            self.scopes.push(scope);
-        }
-        let order = u32::try_from(self.rows.len()).unwrap_or(u32::MAX);
-        self.rows.push(Row {
-            shelf,
-            origin,
-            order,
-            id,
-        });
-        true
-    }
-
-    fn wants_ack(&self) -> bool {
-        !self.rows.is_empty()
-            || self.spread.wants_ack()
-            || self.ask.is_some()
-            || !self.not_kept.is_empty()
-            || !self.limits.is_empty()
-            || !self.eras.is_empty()
-            || !self.flags.is_empty()
-    }
-
-    fn is_empty(&self) -> bool {
-        !self.wants_ack()
-            && !self.ack
-            && !self.beat
-            && !self.leave
-            && self.digests.is_empty()
-            && self.spread.is_empty()
-    }
-}
-
-fn varint_len(count: u32) -> usize {
-    (u32::BITS - (count | 1).leading_zeros()).div_ceil(7) as usize
 }
 
 impl Node {
@@ -225,6 +165,7 @@ impl Node {
             self.session,
         );
         Header {
+            version: gabion_wire::VERSION_WITH_STATUS,
             flags,
             seq,
             sent_at_us,
@@ -285,6 +226,7 @@ impl Node {
         };
         let may_send = link.tx.may_send();
         if may_send {
+            self.plan_status(at, link, &mut plan);
             self.plan_orders(link, &mut plan);
             self.feed_whole_jobs(link);
             plan.spread = self.plan_packets(link, &mut plan.room);
@@ -307,6 +249,9 @@ impl Node {
         };
         if now + early >= link.beat_next_ns {
             self.plan_beat(link, drained, &mut plan);
+        }
+        if may_send && !self.leaving {
+            self.plan_snapshot(at, link, &mut plan);
         }
         if self.leaving && (drained || !may_send) {
             plan.leave = true;
@@ -440,6 +385,26 @@ impl Node {
         link.spend_tokens(plan.repaired);
     }
 
+    /// Fills what is left of a frame with snapshot rows. spec: rep-15
+    fn plan_snapshot(&self, at: usize, link: &mut Link, plan: &mut Plan) {
+        if !link.snapshot.has_rows() {
+            return;
+        }
+        let add = |shelf, origin, id, count| plan.row(shelf, origin, id, count);
+        plan.snapshot_rows = link.snapshot.fill(&self.cells, link.tx.next_seq, add);
+        if plan.snapshot_rows == 0 {
+            // Nothing was left to send, so no ack may come to complete it.
+            link.settle_snapshot();
+            self.plan_status(at, link, plan);
+        }
+    }
+
+    fn plan_status(&self, at: usize, link: &mut Link, plan: &mut Plan) {
+        if link.status.is_owed() && plan.take(Status::MAX_BYTES) {
+            plan.status = Some(self.take_status(at, link));
+        }
+    }
+
     /// Limits and digests of everything, after a link came up. spec: rep-8
     fn plan_list(&mut self, link: &mut Link, plan: &mut Plan) {
         let Some(list) = link.list.as_mut() else {
@@ -542,6 +507,7 @@ impl Node {
             whole &= w.heard(true, names).is_ok();
         }
         whole &= plan.place.is_none_or(|place| w.place(place).is_ok());
+        whole &= plan.status.is_none_or(|status| w.status(&status).is_ok());
         whole &= self.write_packets(&mut w, &plan.spread);
         whole &= self.write_rows(&mut w, &plan.rows);
         // After the rows: a receiver compares what it then holds.
@@ -558,6 +524,7 @@ impl Node {
             range: plan.range,
             relist: plan.relayed + plan.repaired > 0 || plan.listed || !whole,
             orders: plan.orders,
+            status: plan.status.is_some(),
             packets: plan.spread.held(),
         };
         link.tx.sent(now, wants_ack, held);

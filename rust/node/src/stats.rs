@@ -60,7 +60,7 @@ node_stats! {
     rows_forwarded,
     /// News dropped because too much waited for a round; left to digests.
     news_overflow,
-    /// Rows sent in answer to a digest request.
+    /// Rows sent in answer to a digest request, or in a snapshot.
     rows_repaired,
     /// Rows published to the dirty log.
     rows_published,

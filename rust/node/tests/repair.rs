@@ -7,7 +7,7 @@ use gabion_node::{Config, Input, LimiterSpec, Note};
 use net::{addr, config, hour, key, load, minute, Net, MS, SECOND};
 
 #[test]
-fn a_newcomer_gets_every_count_once_and_not_from_everybody() {
+fn a_newcomer_takes_one_snapshot_and_not_one_from_everybody() {
     let mut net = Net::mesh(1, 8, &[hour()]);
     net.run(SECOND);
     for i in 0..8 {
@@ -20,6 +20,8 @@ fn a_newcomer_gets_every_count_once_and_not_from_everybody() {
     net.members[7].alive = false;
     net.run(6 * SECOND);
     let before: u64 = net.members.iter().map(|m| m.node.stats().rows_out).sum();
+    // In order: overtaken frames would be taken for lost and sent again.
+    net.delay_ns = (MS, MS);
     net.add(config(50, 50, &[hour()]));
     net.introduce();
     net.run(20 * SECOND);
@@ -33,8 +35,8 @@ fn a_newcomer_gets_every_count_once_and_not_from_everybody() {
         .map(|m| m.node.stats().rows_out)
         .sum::<u64>()
         - before;
-    // 8 origins x 2,000 rows are needed.
-    assert!((16_000..18_000).contains(&sent), "{sent} rows for 16,000");
+    // A snapshot of 8 origins, and the short dirty logs of the 7 live members.
+    assert_eq!(sent, (8 + 7) * 2_000);
 }
 
 #[test]

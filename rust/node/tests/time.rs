@@ -142,3 +142,79 @@ fn a_clock_that_cannot_be_set_is_reported() {
         "the majority stays"
     );
 }
+
+/// Runs while each member is told its host's clock, which is wrong by `host_errors_s`.
+fn run_with_hosts(net: &mut Net, host_errors_s: &[i64], seconds: u64) {
+    for _ in 0..seconds {
+        for (member, error_s) in host_errors_s.iter().enumerate() {
+            let host_ns = (net::START + net.now).saturating_add_signed(error_s * SECOND as i64);
+            let now = net.clock(member);
+            net.members[member].node.set_host_time(host_ns, now);
+            net.drain(member);
+        }
+        net.run(SECOND);
+    }
+}
+
+fn error_ms(net: &Net, member: usize) -> i64 {
+    (net.members[member].error_ns + net.members[member].offset_ns) / MS as i64
+}
+
+#[test]
+fn a_wrong_newcomer_follows_a_single_good_member_and_gets_its_counts() {
+    for error_s in [2, 3_600, 365 * 86_400].into_iter().flat_map(|s| [s, -s]) {
+        let mut net = Net::new(1);
+        net.add(config(5, 5, &[minute()]));
+        let epoch = net.epoch(&minute());
+        net.own(0, 0, key(1), epoch, 100);
+        net.run(200 * MS);
+        net.add(config(1, 1, &[minute()]));
+        net.members[1].error_ns = error_s * SECOND as i64;
+        net.introduce();
+        run_with_hosts(&mut net, &[0, error_s], 30);
+        assert_eq!(
+            (error_ms(&net, 0), error_ms(&net, 1)),
+            (0, 0),
+            "{error_s} s"
+        );
+        assert!(net.all_see(0, key(1), epoch, 100), "{error_s} s");
+    }
+}
+
+#[test]
+fn an_offset_decays_by_one_percent_once_most_hosts_agree() {
+    for sign in [1, -1] {
+        let mut net = with_errors(&[sign * 3_000; 3]);
+        run_with_hosts(&mut net, &[0, sign * 3, sign * 3], 30);
+        assert!(
+            (error_ms(&net, 0) - sign * 3_000).abs() < 5,
+            "one host is outvoted"
+        );
+        run_with_hosts(&mut net, &[0, 0, sign * 3], 100);
+        assert!(
+            (1_900..2_100).contains(&(sign * error_ms(&net, 0))),
+            "{}",
+            error_ms(&net, 0)
+        );
+        assert!(spread_ns(&net) < 25 * MS);
+        run_with_hosts(&mut net, &[0, 0, sign * 3], 600);
+        assert!((0..3).all(|member| error_ms(&net, member).abs() < 25));
+    }
+}
+
+#[test]
+fn a_member_whose_host_slept_follows_a_younger_peer() {
+    let mut net = with_errors(&[0]);
+    run_with_hosts(&mut net, &[0], 10);
+    net.add(config(2, 2, &[second()]));
+    net.introduce();
+    run_with_hosts(&mut net, &[0, 0], 10);
+    // An hour passes for everything but the first member's monotonic clock.
+    net.members[1].error_ns += 3_600 * SECOND as i64;
+    let now = net.clock(0);
+    net.members[0]
+        .node
+        .set_host_time(now.cluster_ns + 3_600 * SECOND, now);
+    run_with_hosts(&mut net, &[3_600], 5);
+    assert!((0..2).all(|member| (error_ms(&net, member) - 3_600_000).abs() < 5));
+}

@@ -4,6 +4,7 @@ use crate::error::WireError;
 use crate::header::{split_header, Header};
 use crate::limits::{MAX_SECTIONS_PER_FRAME, TRAILER_BYTES};
 use crate::section::{read_section, Section};
+use crate::status::{Status, STATUS_KIND};
 use crate::varint::Cursor;
 
 /// A frame whose every section was checked. Whether it is *believed* is another matter: see the
@@ -24,7 +25,18 @@ impl<'a> Frame<'a> {
         }
     }
 
-    /// How many sections are of kinds this release does not know. To be counted. spec: wire-14
+    /// The sender's status, if the frame holds a readable one. spec: wire-90
+    pub fn status(&self) -> Option<Status> {
+        let mut cursor = Cursor::new(self.sections);
+        while self.unknown > 0 && !cursor.is_empty() {
+            if let (STATUS_KIND, body) = next_body(&mut cursor).ok()? {
+                return Status::read(body).ok();
+            }
+        }
+        None
+    }
+
+    /// How many sections are [`Section::Unknown`], a status included. spec: wire-14
     pub fn unknown_sections(&self) -> usize {
         self.unknown
     }
@@ -50,10 +62,15 @@ impl<'a> Iterator for Sections<'a> {
 }
 
 fn next_section<'a>(c: &mut Cursor<'a>) -> Result<Section<'a>, WireError> {
+    let (kind, body) = next_body(c)?;
+    read_section(kind, body)
+}
+
+fn next_body<'a>(c: &mut Cursor<'a>) -> Result<(u8, &'a [u8]), WireError> {
     let kind = c.u8(WireError::SectionOverrun)?;
     let len = usize::try_from(c.varint()?).map_err(|_| WireError::SectionOverrun)?;
     let body = c.bytes(len, WireError::SectionOverrun)?;
-    read_section(kind, body)
+    Ok((kind, body))
 }
 
 /// Reads a frame. Total: any bytes give a frame or a named error. Does not look at the MAC:

@@ -9,6 +9,8 @@ use crate::varint::{Cursor, Sink};
 /// What this release writes: layout 1 (high nibble), revision 0 (low nibble). A reader takes any
 /// revision of its own layout. spec: wire-10
 pub const VERSION: u8 = 0x10;
+/// Revision 1 of the same layout: the sender exchanges [`crate::Status`]. spec: wire-90
+pub const VERSION_WITH_STATUS: u8 = 0x11;
 
 /// Flag: a trailer (key id and MAC) ends the frame.
 pub const FLAG_SIGNED: u8 = 0x01;
@@ -32,7 +34,7 @@ const FLAGS_CRITICAL: u8 = 0xf0;
 /// What every frame starts with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// Layout and revision; see [`VERSION`]. Set by the writer.
+    /// Layout and revision; see [`VERSION`]. A writer keeps it within the versions it knows.
     pub version: u8,
     /// [`FLAG_WANT_ACK`] is the caller's; [`FLAG_INTRODUCTION`] too, unless the frame is signed
     /// (then it follows from the receiver); [`FLAG_SIGNED`] is the writer's.

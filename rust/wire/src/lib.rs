@@ -26,6 +26,7 @@ mod register;
 mod replay;
 mod section;
 mod spread;
+mod status;
 mod varint;
 mod writer;
 
@@ -35,6 +36,7 @@ pub use digest::{origin_weight, partition_of, row_digest};
 pub use error::{WireError, WriteError};
 pub use header::{
     peek_header, Header, FLAG_INTRODUCTION, FLAG_SIGNED, FLAG_SPARSE, FLAG_WANT_ACK, VERSION,
+    VERSION_WITH_STATUS,
 };
 pub use limits::MAX_FRAME_BYTES;
 pub use register::{EraEntry, FlagEntry};
@@ -44,4 +46,5 @@ pub use section::{
     NotKept, Origin, Row, Rows, RowsIter, Scope, Section, SectionKind, SumIter,
 };
 pub use spread::{encode_spread, Spread, SpreadCounts, SpreadKeys, SpreadRow, WholeDigest};
+pub use status::Status;
 pub use writer::{FrameWriter, RowsWriter};

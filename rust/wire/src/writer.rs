@@ -4,7 +4,9 @@ use gabion_rule::Key;
 
 use crate::auth::Auth;
 use crate::error::WriteError;
-use crate::header::{Header, FLAGS_OF_CALLER, FLAG_INTRODUCTION, FLAG_SIGNED, VERSION};
+use crate::header::{
+    Header, FLAGS_OF_CALLER, FLAG_INTRODUCTION, FLAG_SIGNED, VERSION, VERSION_WITH_STATUS,
+};
 use crate::limits::{MAX_FRAME_BYTES, MAX_PLACE, MAX_SECTIONS_PER_FRAME, TRAILER_BYTES};
 use crate::register::{EraEntry, FlagEntry};
 use crate::section::{
@@ -67,7 +69,7 @@ impl<'b> FrameWriter<'b> {
         }
         let mut sink = Sink::new(&mut buf[..end]);
         Header {
-            version: VERSION,
+            version: header.version.clamp(VERSION, VERSION_WITH_STATUS),
             flags,
             ..*header
         }

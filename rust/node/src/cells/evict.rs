@@ -150,6 +150,7 @@ impl Cells {
         self.cell_usage.subtract(shelf.limiter, 1);
         self.chunk_usage.subtract(shelf.limiter, chunks);
         self.count -= 1;
+        self.counts -= counts.len() as u64 + u64::from(cell.emitted > 0);
         self.evicted += 1;
     }
 }

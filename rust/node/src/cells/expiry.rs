@@ -62,7 +62,9 @@ impl Cells {
         self.by_epoch.remove(&(shelf.limiter, shelf.epoch));
         for sum in &shelf.origins {
             self.origins.release(sum.origin);
+            self.counts -= u64::from(sum.rows);
         }
+        self.counts -= u64::from(shelf.own_rows);
         self.sums_left += shelf.origins.len() as u64;
         self.count -= shelf.cell_count;
         self.cell_usage.subtract(shelf.limiter, shelf.cell_count);

@@ -33,6 +33,11 @@ impl<T: Copy + Default> Pool<T> {
         }
     }
 
+    /// Every id in use is below this.
+    pub(super) fn id_limit(&self) -> u32 {
+        u32::try_from(self.pages.len() * PAGE_RECORDS as usize).unwrap_or(u32::MAX)
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.len >= self.capacity
     }

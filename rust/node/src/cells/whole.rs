@@ -246,6 +246,7 @@ mod tests {
         }
         assert_eq!(found, cells.len());
         cells.expire(u64::MAX);
+        assert_eq!(cells.counts(), 0);
         assert!(!cells.give_back(usize::MAX));
         assert!(cells.bytes() < 1_000, "{} bytes leaked", cells.bytes());
     }

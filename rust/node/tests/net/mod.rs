@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use gabion_node::{Config, Effect, Input, LimiterSpec, Node, Note, Now, Tunables};
 use gabion_rule::Key;
-use gabion_wire::KeyRing;
+use gabion_wire::{decode, FrameWriter, KeyRing, Section, VERSION};
 
 pub(crate) const MS: u64 = 1_000_000;
 pub(crate) const SECOND: u64 = 1_000 * MS;
@@ -37,6 +37,8 @@ pub(crate) struct Member {
     pub(crate) offset_ns: i64,
     /// Its driver ignores corrections.
     pub(crate) stubborn: bool,
+    /// Its frames look like those of wire revision 0, which has no status section.
+    pub(crate) legacy: bool,
     pub(crate) alive: bool,
     /// Its next deadline.
     pub(crate) due: Option<u64>,
@@ -206,6 +208,11 @@ impl Net {
             let rng = &mut self.rng;
             let sent = m.node.poll_transmit(now, &mut buf, &mut || rng.next());
             let Some((to, len)) = sent else { break };
+            let len = if m.legacy {
+                downgrade(&mut buf, len)
+            } else {
+                len
+            };
             m.bytes_out += len as u64;
             self.largest = self.largest.max(len);
             frames += 1;
@@ -332,6 +339,21 @@ impl Net {
     }
 }
 
+/// Rewrites an unsigned frame as revision 0; returns its new length.
+fn downgrade(buf: &mut [u8], len: usize) -> usize {
+    let bytes = buf[..len].to_vec();
+    let mut frame = decode(&bytes).unwrap();
+    frame.header.version = VERSION;
+    let mut writer = FrameWriter::new(buf, &frame.header, None).unwrap();
+    for section in frame
+        .sections()
+        .filter(|s| !matches!(s, Section::Unknown { .. }))
+    {
+        writer.copy(&section).unwrap();
+    }
+    writer.finish()
+}
+
 fn member(config: Config, addr: SocketAddr, now: u64) -> Member {
     Member {
         node: Node::new(config, now),
@@ -339,6 +361,7 @@ fn member(config: Config, addr: SocketAddr, now: u64) -> Member {
         error_ns: 0,
         offset_ns: 0,
         stubborn: false,
+        legacy: false,
         alive: true,
         due: Some(0),
         totals: BTreeMap::new(),

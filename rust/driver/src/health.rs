@@ -1,0 +1,72 @@
+//! Readiness, and warnings about conditions that persist: a clock offset or another secret.
+
+use gabion_node::{Node, Progress};
+
+use crate::limits::{CATCH_UP_TIMEOUT_NS, CLOCK_OFFSET_WARN_NS, CONNECT_TIMEOUT_NS, WARN_EVERY_NS};
+
+/// Whether a member that started `waited_ns` ago may take traffic. Logs the reason when it may,
+/// so the caller stops asking then. spec: rep-16
+pub(crate) fn becomes_ready(progress: Progress, waited_ns: u64) -> bool {
+    let waited_ms = waited_ns / 1_000_000;
+    match progress {
+        Progress::CaughtUp => tracing::info!(waited_ms, "gossip: caught up with all known peers"),
+        Progress::Connecting if waited_ns >= CONNECT_TIMEOUT_NS => tracing::warn!(
+            waited_ms,
+            "gossip: ready without an answer from every peer, so counts may be missing; check \
+             discovery and the gossip port"
+        ),
+        _ if waited_ns >= CATCH_UP_TIMEOUT_NS => tracing::warn!(
+            waited_ms,
+            "gossip: catch-up timed out and continues in the background; until it ends, this \
+             member may admit more than the limits allow"
+        ),
+        _ => return false,
+    }
+    true
+}
+
+/// When each warning may be logged again.
+#[derive(Debug, Default)]
+pub(crate) struct Warnings {
+    clock_ns: u64,
+    secret_ns: u64,
+}
+
+impl Warnings {
+    pub(crate) fn check(&mut self, node: &Node, clock_offset_ns: i64, now_ns: u64) {
+        if clock_offset_ns.unsigned_abs() > CLOCK_OFFSET_WARN_NS && now_ns >= self.clock_ns {
+            self.clock_ns = now_ns + WARN_EVERY_NS;
+            tracing::warn!(
+                offset_ms = clock_offset_ns / 1_000_000,
+                "gossip: cluster time differs from this host's clock; check NTP. If most hosts \
+                 agree, the offset decays by 36 s an hour; stopping all members clears it"
+            );
+        }
+        let mismatched = node.peers_with_other_secret().next();
+        if let Some(peer) = mismatched.filter(|_| now_ns >= self.secret_ns) {
+            self.secret_ns = now_ns + WARN_EVERY_NS;
+            tracing::warn!(
+                %peer,
+                "gossip: a peer uses a different key secret, so the two share no counters and \
+                 each admits the full limit; give all members the same key secret file"
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transfer_is_awaited_longer_than_a_silent_peer_but_not_forever() {
+        assert!(becomes_ready(Progress::CaughtUp, 0));
+        assert!(!becomes_ready(Progress::Connecting, CONNECT_TIMEOUT_NS - 1));
+        assert!(becomes_ready(Progress::Connecting, CONNECT_TIMEOUT_NS));
+        assert!(!becomes_ready(
+            Progress::Transferring,
+            CATCH_UP_TIMEOUT_NS - 1
+        ));
+        assert!(becomes_ready(Progress::Transferring, CATCH_UP_TIMEOUT_NS));
+    }
+}

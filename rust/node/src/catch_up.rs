@@ -1,0 +1,186 @@
+//! Catch-up when a member joins, and hand-over when it leaves. spec: rep-15, rep-16, rep-17
+
+use std::collections::BTreeMap;
+
+use crate::api::Now;
+use crate::link::Link;
+use crate::node::Node;
+use crate::origins::NO_ORIGIN;
+
+/// Retransmission time-outs in a row after which a leaving member stops waiting for a peer.
+const HAND_OVER_TIME_OUTS: u32 = 3;
+
+/// How far a member has caught up with its peers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Progress {
+    /// A configured peer has not answered, or the clock has not been compared yet.
+    Connecting,
+    /// Counts are arriving.
+    Transferring,
+    /// The member holds what its peers held when it joined.
+    CaughtUp,
+}
+
+/// Decides which peer to take a snapshot from, one at a time.
+#[derive(Debug, Default)]
+pub(crate) struct CatchUp {
+    /// How many counts each new peer announced, by link, until it is used or found needless.
+    offers: BTreeMap<usize, u64>,
+    source: Option<usize>,
+    request: u32,
+    /// The largest offer taken so far.
+    taken: Option<u64>,
+    /// The head of the dirty log when the hand-over began.
+    hand_over_head: u64,
+}
+
+impl CatchUp {
+    pub(crate) fn is_running(&self) -> bool {
+        self.source.is_some()
+    }
+
+    /// The number of the snapshot wanted from a link; 0 for none.
+    pub(crate) fn wanted_from(&self, link: usize) -> u32 {
+        if self.source == Some(link) {
+            self.request
+        } else {
+            0
+        }
+    }
+
+    pub(crate) fn offer(&mut self, link: usize, counts: u64) {
+        self.offers.insert(link, counts);
+    }
+
+    /// Whether `served` completes the running snapshot.
+    pub(crate) fn complete(&mut self, link: usize, served: u32) -> bool {
+        let done = self.source == Some(link) && served == self.request;
+        if done {
+            self.source = None;
+            self.taken = self.taken.max(self.offers.remove(&link));
+        }
+        done
+    }
+
+    /// Keeps the source while it is usable, or else picks the largest offer worth taking.
+    fn choose(&mut self, held: u64, usable: impl Fn(usize) -> bool) {
+        if self.source.is_some_and(&usable) {
+            return;
+        }
+        // After one snapshot, digests repair a small difference more cheaply than another would.
+        let enough = self.taken.map_or(held, |taken| {
+            let known = taken.max(held);
+            known.saturating_add(known / 16)
+        });
+        self.offers.retain(|_, counts| *counts > enough);
+        let offers = self.offers.iter().filter(|(link, _)| usable(**link));
+        self.source = offers.max_by_key(|offer| offer.1).map(|offer| *offer.0);
+        self.request += u32::from(self.source.is_some());
+    }
+}
+
+impl Node {
+    /// How far this member has caught up. Looks at every link.
+    pub fn progress(&self) -> Progress {
+        let peers = || self.each_link().filter(|link| link.alias_of.is_none());
+        // An older release sends no status and no snapshot; digests fetch its counts.
+        let pending =
+            |link: &Link| self.is_two_way(link) && link.status.peer().is_none() && !link.caught_up;
+        let unmet = |link: &Link| link.configured && !(link.confirmed && self.is_two_way(link));
+        if self.catch_up.is_running() || self.has_unpolled_totals() || peers().any(pending) {
+            Progress::Transferring
+        } else if peers().any(unmet) || (self.stats.peers_up > 0 && !self.clock.is_compared()) {
+            Progress::Connecting
+        } else {
+            Progress::CaughtUp
+        }
+    }
+
+    /// Prepares for [`crate::Input::Leave`]: publishes what is pending and sends the counts of
+    /// departed origins to the newest peer, which is likely to stay longest. Keep driving the node
+    /// until [`Node::has_handed_over`].
+    pub fn hand_over(&mut self, now: Now) {
+        self.told(now);
+        self.publish_all();
+        self.catch_up.hand_over_head = self.log.head();
+        let live = self.each_link().filter(|l| l.up).filter_map(Link::origin);
+        let mut skipped: Vec<_> = live.filter_map(|o| self.cells.origins.find(o)).collect();
+        let candidates = (0..self.links.len()).filter_map(|at| {
+            let link = self.links[at].as_deref().filter(|l| self.can_share(l))?;
+            Some((link.peer.as_ref()?.since_ns, at))
+        });
+        let Some(heir) = candidates.max().and_then(|(_, at)| self.links[at].as_mut()) else {
+            return;
+        };
+        skipped.extend(heir.caught_up.then_some(NO_ORIGIN));
+        heir.snapshot.hand_over(skipped);
+        self.stale = true;
+    }
+
+    /// Whether every responsive peer has acknowledged what [`Node::hand_over`] sent.
+    pub fn has_handed_over(&self) -> bool {
+        let responsive = |l: &&Link| self.is_two_way(l) && l.tx.time_outs() < HAND_OVER_TIME_OUTS;
+        self.each_link().filter(responsive).all(|link| {
+            !link.snapshot.is_running() && link.oldest_unacked() >= self.catch_up.hand_over_head
+        })
+    }
+
+    fn is_two_way(&self, link: &Link) -> bool {
+        link.up && link.hears_us(self.now.mono_ns, &self.t)
+    }
+
+    fn can_share(&self, link: &Link) -> bool {
+        self.is_two_way(link) && !self.has_other_secret(link)
+    }
+
+    /// Starts a snapshot if one is needed, and gives up on a source that has gone silent.
+    pub(crate) fn choose_snapshot_source(&mut self) {
+        let mut catch_up = std::mem::take(&mut self.catch_up);
+        let before = catch_up.source;
+        catch_up.choose(self.cells.counts(), |at| {
+            let link = self.links[at].as_deref();
+            link.is_some_and(|link| link.status.peer().is_some() && self.can_share(link))
+        });
+        if catch_up.source != before {
+            self.stale = true;
+            for at in before.into_iter().chain(catch_up.source) {
+                self.links[at].iter_mut().for_each(|l| l.status.resend());
+            }
+        }
+        self.catch_up = catch_up;
+    }
+
+    /// After a clock step: rows that were refused for their epoch may count now.
+    pub(crate) fn restart_catch_up(&mut self) {
+        (self.catch_up.source, self.catch_up.taken) = (None, None);
+        for (at, link) in self.links.iter().enumerate() {
+            if let Some(status) = link.as_ref().and_then(|link| link.status.peer()) {
+                self.catch_up.offer(at, status.counts);
+            }
+        }
+        self.announce_status();
+        self.choose_snapshot_source();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_largest_usable_offer_is_taken_and_similar_ones_are_dropped() {
+        let mut catch_up = CatchUp::default();
+        for (link, counts) in [(0, 10), (1, 1_000), (2, 1_010)] {
+            catch_up.offer(link, counts);
+        }
+        catch_up.choose(0, |_| true);
+        assert_eq!(catch_up.wanted_from(2), 1);
+        catch_up.choose(500, |link| link != 2);
+        assert_eq!((catch_up.wanted_from(2), catch_up.wanted_from(1)), (0, 2));
+        assert!(!catch_up.complete(1, 1) && catch_up.complete(1, 2));
+        // The store kept only half, and would keep no more of another snapshot.
+        catch_up.choose(500, |_| true);
+        assert!(!catch_up.is_running());
+    }
+}

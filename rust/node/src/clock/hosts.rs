@@ -1,0 +1,107 @@
+//! What members report about their hosts' wall clocks and their own seniority. spec: time-6, time-7
+
+use std::collections::BTreeMap;
+
+use super::MS_I64;
+use crate::limits::{DECAY_MAX_PPM, MS};
+
+/// A host clock that moves this far against the monotonic clock was set, or the host slept.
+const JUMP_NS: u128 = 1_000_000_000;
+/// Offsets from the hosts up to this are left alone.
+const DEAD_BAND_MS: u64 = 20;
+
+#[derive(Clone, Copy, Debug)]
+struct Report {
+    offset_ms: i64,
+    age_ns: u64,
+    received_ns: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Hosts {
+    /// This host's clock minus cluster time, as last announced.
+    offset_ms: i64,
+    /// This host's clock minus monotonic time at the last reading.
+    base_ns: Option<i128>,
+    undisturbed_since_ns: u64,
+    peers: BTreeMap<u64, Report>,
+}
+
+impl Hosts {
+    pub(super) fn new(now_ns: u64) -> Self {
+        Hosts {
+            offset_ms: 0,
+            base_ns: None,
+            undisturbed_since_ns: now_ns,
+            peers: BTreeMap::new(),
+        }
+    }
+
+    /// Takes a reading of this host's clock; true when peers need a new report.
+    pub(super) fn read(&mut self, host_ns: u64, now: crate::Now) -> bool {
+        let base_ns = i128::from(host_ns) - i128::from(now.mono_ns);
+        let before = self.base_ns.replace(base_ns);
+        let jumped = before.is_some_and(|before| before.abs_diff(base_ns) > JUMP_NS);
+        if jumped {
+            self.undisturbed_since_ns = now.mono_ns;
+        }
+        let offset_ms = (host_ns / MS) as i64 - (now.cluster_ns / MS) as i64;
+        let tolerance_ms = (offset_ms.unsigned_abs() / 64).max(2);
+        let changed = jumped || offset_ms.abs_diff(self.offset_ms) > tolerance_ms;
+        if changed {
+            self.offset_ms = offset_ms;
+        }
+        changed
+    }
+
+    pub(super) fn offset_ms(&self) -> i64 {
+        self.offset_ms
+    }
+
+    pub(super) fn own_age_ns(&self, now_ns: u64) -> u64 {
+        now_ns.saturating_sub(self.undisturbed_since_ns)
+    }
+
+    /// `None` for a peer that has not reported.
+    pub(super) fn age_ns(&self, peer: u64, now_ns: u64) -> Option<u64> {
+        let report = self.peers.get(&peer)?;
+        Some(
+            report
+                .age_ns
+                .saturating_add(now_ns.saturating_sub(report.received_ns)),
+        )
+    }
+
+    pub(super) fn on_report(&mut self, peer: u64, (offset_ms, age_ms): (i64, u64), now_ns: u64) {
+        let report = Report {
+            offset_ms,
+            age_ns: age_ms.saturating_mul(MS),
+            received_ns: now_ns,
+        };
+        self.peers.insert(peer, report);
+    }
+
+    pub(super) fn retain(&mut self, is_known: impl Fn(u64) -> bool) {
+        self.peers.retain(|peer, _| is_known(*peer));
+    }
+
+    /// How far cluster time moves towards the hosts in one second: a hundredth of the offset that
+    /// more than half of all `members` see. Only the `heard` peers and this member have a vote.
+    pub(super) fn decay_ns(&self, heard: impl Iterator<Item = u64>, members: usize) -> i64 {
+        let reports = heard.filter_map(|peer| self.peers.get(&peer));
+        let mut votes: Vec<i64> = reports
+            .map(|r| r.offset_ms)
+            .chain([self.offset_ms])
+            .collect();
+        votes.resize(votes.len().max(members), 0);
+        votes.sort_unstable();
+        let agreed_ms = 0.clamp(votes[(votes.len() - 1) / 2], votes[votes.len() / 2]);
+        if agreed_ms.unsigned_abs() <= DEAD_BAND_MS {
+            return 0;
+        }
+        let most_ns = DECAY_MAX_PPM as i64 * 1_000;
+        agreed_ms
+            .saturating_mul(MS_I64 / 100)
+            .clamp(-most_ns, most_ns)
+    }
+}

@@ -1,0 +1,157 @@
+//! Sends every count that this member holds to one peer. spec: rep-15
+//!
+//! The sender walks the cell store by id and emits ordinary rows, paced by the link's window. Rows
+//! of a lost frame are queued again. The cost follows the counts held, whatever the number of
+//! rules, epochs and origins they belong to.
+
+use std::collections::VecDeque;
+
+use crate::cells::Cells;
+use crate::origins::{OriginIdx, NO_ORIGIN};
+
+/// Rows read ahead and sorted, so that rows of one shelf and origin share a section.
+const BATCH_ROWS: usize = 2_048;
+
+/// One count: a cell id and an origin, [`NO_ORIGIN`] for this member.
+pub(crate) type RowRef = (u32, OriginIdx);
+
+#[derive(Debug, Default)]
+struct Transfer {
+    /// The peer's number for it; 0 for a hand-over, which the peer did not ask for.
+    request: u32,
+    /// Origins to leave out, sorted.
+    skipped: Vec<OriginIdx>,
+    next_id: u32,
+    scanned: bool,
+    queue: VecDeque<RowRef>,
+    /// The rows of each unacknowledged frame, by sequence number.
+    in_flight: Vec<(u64, Vec<RowRef>)>,
+}
+
+impl Transfer {
+    fn refill(&mut self, cells: &Cells) {
+        let (mut batch, mut counts) = (Vec::new(), Vec::new());
+        while batch.len() < BATCH_ROWS && self.next_id < cells.id_limit() {
+            let id = self.next_id;
+            self.next_id += 1;
+            let Some(shelf) = cells.shelf_of(id) else {
+                continue;
+            };
+            cells.counts_of(id, &mut counts);
+            let origins = counts.iter().map(|count| count.0).chain([NO_ORIGIN]);
+            let origins = origins.filter(|origin| self.skipped.binary_search(origin).is_err());
+            batch.extend(origins.map(|origin| (shelf, origin, id)));
+        }
+        self.scanned = self.next_id >= cells.id_limit();
+        batch.sort_unstable();
+        self.queue
+            .extend(batch.into_iter().map(|(_, origin, id)| (id, origin)));
+    }
+}
+
+/// The sending side of snapshots on one link.
+#[derive(Debug, Default)]
+pub(crate) struct SnapshotSender {
+    served: u32,
+    transfer: Option<Box<Transfer>>,
+}
+
+impl SnapshotSender {
+    /// The number of the last snapshot that was acknowledged in full.
+    pub(crate) fn served(&self) -> u32 {
+        self.served
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        self.transfer.is_some()
+    }
+
+    pub(crate) fn has_rows(&self) -> bool {
+        self.transfer
+            .as_ref()
+            .is_some_and(|t| !t.scanned || !t.queue.is_empty())
+    }
+
+    /// Follows the peer's wish: a new number starts a snapshot, and 0 cancels one.
+    pub(crate) fn request(&mut self, request: u32) {
+        if request != self.transfer.as_ref().map_or(0, |t| t.request) {
+            let wanted = request != 0 && request != self.served;
+            self.transfer = wanted.then(|| {
+                Box::new(Transfer {
+                    request,
+                    ..Transfer::default()
+                })
+            });
+        }
+    }
+
+    /// Sends the counts of all but the `skipped` origins unasked, unless a snapshot is running.
+    pub(crate) fn hand_over(&mut self, mut skipped: Vec<OriginIdx>) {
+        skipped.sort_unstable();
+        self.transfer.get_or_insert_with(|| {
+            Box::new(Transfer {
+                skipped,
+                ..Transfer::default()
+            })
+        });
+    }
+
+    /// Offers (shelf, origin, cell, count) to `add` until it refuses one. The accepted rows travel
+    /// in frame `seq`; returns their number.
+    pub(crate) fn fill(
+        &mut self,
+        cells: &Cells,
+        seq: u64,
+        mut add: impl FnMut(u32, Option<OriginIdx>, u32, u32) -> bool,
+    ) -> u64 {
+        let Some(transfer) = &mut self.transfer else {
+            return 0;
+        };
+        let mut sent = Vec::new();
+        loop {
+            if transfer.queue.is_empty() && !transfer.scanned {
+                transfer.refill(cells);
+            }
+            let Some(&(id, origin)) = transfer.queue.front() else {
+                break;
+            };
+            let remote = (origin != NO_ORIGIN).then_some(origin);
+            if let (Some(shelf), count @ 1..) = (cells.shelf_of(id), cells.announced(id, remote)) {
+                if !add(shelf, remote, id, count) {
+                    break;
+                }
+                sent.push((id, origin));
+            }
+            transfer.queue.pop_front();
+        }
+        let rows = sent.len() as u64;
+        if rows > 0 {
+            transfer.in_flight.push((seq, sent));
+        }
+        rows
+    }
+
+    /// Queues the rows of a lost frame again.
+    pub(crate) fn lost(&mut self, seq: u64) {
+        let Some(transfer) = &mut self.transfer else {
+            return;
+        };
+        if let Some(at) = transfer.in_flight.iter().position(|frame| frame.0 == seq) {
+            transfer.queue.extend(transfer.in_flight.swap_remove(at).1);
+        }
+    }
+
+    /// Forgets acknowledged frames; true when that completes the transfer.
+    pub(crate) fn settle(&mut self, is_in_flight: impl Fn(u64) -> bool) -> bool {
+        let Some(transfer) = &mut self.transfer else {
+            return false;
+        };
+        transfer.in_flight.retain(|frame| is_in_flight(frame.0));
+        let done = transfer.scanned && transfer.queue.is_empty() && transfer.in_flight.is_empty();
+        if done {
+            self.served = self.served.max(transfer.request);
+            self.transfer = None;
+        }
+        done
+    }
+}

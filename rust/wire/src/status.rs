@@ -1,0 +1,108 @@
+//! The status section: what a member tells each peer about itself. spec: wire-90
+//!
+//! Older members skip it. [`crate::Frame::sections`] yields it as an unknown section too, and
+//! [`crate::Frame::status`] reads it.
+
+use crate::error::{WireError, WriteError};
+use crate::varint::Cursor;
+use crate::writer::FrameWriter;
+
+pub(crate) const STATUS_KIND: u8 = 16;
+
+/// A member's state. Each status replaces those in frames with lower sequence numbers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Status {
+    /// Identifies the secret that counter keys are hashed with; 0 when unknown.
+    pub key_fingerprint: u32,
+    /// The host's wall clock minus the sender's cluster clock, milliseconds.
+    pub host_offset_ms: i64,
+    /// How long the sender's clock has run undisturbed, milliseconds.
+    pub clock_age_ms: u64,
+    /// How many (limiter, epoch, key, origin) counts the sender holds.
+    pub counts: u64,
+    /// The number of the snapshot that the sender wants from the receiver; 0 for none.
+    pub snapshot_wanted: u32,
+    /// The number of the last snapshot that the receiver has acknowledged in full; 0 for none.
+    pub snapshot_served: u32,
+    /// For how many more seconds the sender remembers having heard a member of revision 0.
+    pub legacy_for_s: u32,
+}
+
+impl Status {
+    /// The longest encoding, section header included.
+    pub const MAX_BYTES: usize = 3 + 4 + 3 * 10 + 3 * 5;
+
+    /// Bytes after the known fields belong to a later release and are ignored.
+    pub(crate) fn read(body: &[u8]) -> Result<Status, WireError> {
+        let mut body = Cursor::new(body);
+        let unzigzag = |n: u64| (n >> 1) as i64 ^ -((n & 1) as i64);
+        Ok(Status {
+            key_fingerprint: body.u32(WireError::BadSection)?,
+            host_offset_ms: unzigzag(body.varint()?),
+            clock_age_ms: body.varint()?,
+            counts: body.varint()?,
+            snapshot_wanted: body.varint_u32(WireError::BadSection)?,
+            snapshot_served: body.varint_u32(WireError::BadSection)?,
+            legacy_for_s: body.varint_u32(WireError::BadSection)?,
+        })
+    }
+}
+
+impl FrameWriter<'_> {
+    /// Writes the sender's status.
+    ///
+    /// # Errors
+    /// As [`FrameWriter::ack`].
+    pub fn status(&mut self, status: &Status) -> Result<(), WriteError> {
+        self.section(STATUS_KIND, |out| {
+            out.u32(status.key_fingerprint);
+            out.varint((status.host_offset_ms << 1 ^ status.host_offset_ms >> 63) as u64);
+            out.varint(status.clock_age_ms);
+            out.varint(status.counts);
+            out.varint(u64::from(status.snapshot_wanted));
+            out.varint(u64::from(status.snapshot_served));
+            out.varint(u64::from(status.legacy_for_s));
+            Ok(())
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{decode, Header, Section, MAX_FRAME_BYTES};
+
+    #[test]
+    fn a_status_round_trips_and_is_an_unknown_section_to_other_readers() {
+        for host_offset_ms in [0, 1, -1, i64::MIN, i64::MAX] {
+            let status = Status {
+                key_fingerprint: 7,
+                host_offset_ms,
+                clock_age_ms: u64::MAX,
+                counts: u64::MAX - 1,
+                snapshot_wanted: u32::MAX,
+                snapshot_served: u32::MAX - 1,
+                legacy_for_s: u32::MAX - 2,
+            };
+            let mut buf = [0; MAX_FRAME_BYTES];
+            let mut writer = FrameWriter::new(&mut buf, &Header::new(1, 2, 3, 4), None).unwrap();
+            writer.leave().unwrap();
+            writer.status(&status).unwrap();
+            let len = writer.finish();
+            let frame = decode(&buf[..len]).unwrap();
+            assert_eq!(frame.status(), Some(status));
+            let Some(Section::Unknown { kind: 16, len }) = frame.sections().last() else {
+                panic!("{frame:?}");
+            };
+            assert!(len + 3 <= Status::MAX_BYTES);
+        }
+    }
+
+    #[test]
+    fn a_truncated_status_is_an_error_and_a_longer_one_is_read() {
+        let body = [7, 0, 0, 0, 3, 4, 5, 6, 7, 8, 99];
+        assert!((0..10).all(|len| Status::read(&body[..len]).is_err()));
+        assert_eq!(Status::read(&body).unwrap().host_offset_ms, -2);
+    }
+}
