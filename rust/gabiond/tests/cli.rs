@@ -80,7 +80,7 @@ async fn explain_says_what_would_happen_and_charges_nothing() {
     let gold = explain(&["tier=gold"]);
     assert!(gold.contains("free: allows: unlimited"), "{gold}");
     assert!(
-        gold.contains("tier: does not apply: the unlimited rule free shields"),
+        gold.contains("tier: does not apply: the unlimited rule free exempts"),
         "{gold}"
     );
     let json: serde_json::Value = serde_json::from_str(&explain(&["--json"])).unwrap();

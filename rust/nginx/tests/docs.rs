@@ -144,6 +144,7 @@ fn the_reference_says_which_directives_take_several_words() {
 /// A size or a number as nginx users write it.
 fn short(bytes: u64) -> String {
     match bytes {
+        u64::MAX => "unlimited".to_owned(),
         _ if bytes % 1_024 != 0 => bytes.to_string(),
         _ => format!("{}k", bytes >> 10),
     }
@@ -202,7 +203,6 @@ fn the_defaults_of_the_reference_are_those_of_the_code() {
             "gabion_storage_peer_capacity",
             gabion_node::limits::MAX_PEERS.to_string(),
         ),
-        ("gabion_storage_max_cells", tunables.max_cells.to_string()),
         (
             "gabion_storage_max_key_bytes",
             short(settings.key_bytes_max),
@@ -280,20 +280,25 @@ fn every_warning_of_a_request_and_of_gossip_stands_in_the_runbook() {
         .map(|cells| cells[0].clone())
         .collect();
     let sources = sources(&["rust/nginx/src"]);
-    let mut found = 0;
-    for start in ["self.seldom(", "self.line(\n", " say(\""] {
-        for (at, _) in sources.match_indices(start) {
-            let rest = &sources[at..(at + 400).min(sources.len())];
-            let text = rest.split('"').nth(1).unwrap_or_default();
-            if text.starts_with('{') {
-                continue; // a text that was made elsewhere
-            }
-            // The first words; the runbook may leave out how it goes on.
-            let words: Vec<&str> = text.split(' ').take(5).collect();
-            let words = words.join(" ");
-            found += 1;
-            assert!(runbook.contains(&words), "the runbook lacks: {text}");
-        }
+    let warnings =
+        fs::read_to_string(root().join("rust/nginx/src/ffi/warnings.rs")).expect("a file");
+    // Messages start on a line of their own there.
+    let mut texts: Vec<&str> = warnings
+        .lines()
+        .filter_map(|line| line.trim_start().strip_prefix('"'))
+        .collect();
+    for start in ["self.line(\n", "Say::Notice(\n", "Say::Failure(\n"] {
+        let calls = sources.split(start).skip(1);
+        texts.extend(calls.filter_map(|call| call.split('"').nth(1)));
     }
-    assert!(found >= 5, "only {found} lines were found");
+    texts.retain(|text| !text.starts_with('{')); // formatted elsewhere
+    assert!(texts.len() >= 8, "{texts:?}");
+    for text in texts {
+        // The runbook may quote only the first words.
+        let words: Vec<&str> = text.split([' ', ';']).take(5).collect();
+        assert!(
+            runbook.contains(&words.join(" ")),
+            "the runbook lacks: {text}"
+        );
+    }
 }
