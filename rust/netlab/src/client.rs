@@ -49,7 +49,7 @@ impl Client {
     /// The over-admission bound that the member reports for each rule, by name.
     pub(crate) async fn bounds(&self) -> Result<Vec<(String, u64)>, LabError> {
         let (path, pointer) = match self.door {
-            Door::Gabiond => ("/rules", "/rules"),
+            Door::Gabiond => ("/rules", ""),
             Door::Nginx => ("/snapshot", "/zones/0/rules"),
         };
         let page = http::get_json(self.admin, path).await?;

@@ -15,6 +15,7 @@ use crate::relay::LinkFaults;
 use crate::LabError;
 use traffic::{unix_ns, Traffic};
 
+const DAY_S: u64 = 86_400;
 /// How long traffic runs before an operation, and again after it.
 const PHASE: Duration = Duration::from_secs(6);
 /// Members report each other as unreachable for about this long after they meet.
@@ -33,15 +34,19 @@ struct Limit {
 
 /// One rule of each algorithm, with limits in proportion to `scale`.
 fn limits(scale: u32) -> Vec<Limit> {
-    let window = |name, limit: u32, unit, options, (bucket_s, buckets): (u64, u64)| Limit {
-        name,
-        yaml: rule(name, u64::from(limit * scale), unit, options),
-        policy: Policy::Window {
-            limit: limit * scale,
-            bucket_ns: bucket_s * 1_000_000_000,
-            buckets,
-            weighted: name == "weighted",
-        },
+    let window = |name, limit: u32, (window_s, bucket_s): (u64, u64), sliding| {
+        let limit = limit * scale;
+        let options = format!(", window: {window_s}s, bucket: {bucket_s}s, sliding: {sliding}");
+        Limit {
+            name,
+            yaml: rule(name, u64::from(limit) * DAY_S / window_s, "d", &options),
+            policy: Policy::Window {
+                limit,
+                bucket_ns: bucket_s * 1_000_000_000,
+                buckets: window_s / bucket_s + u64::from(sliding == "strict"),
+                weighted: sliding == "weighted",
+            },
+        }
     };
     let bucket = |name, per_minute: u32, burst: u32| Limit {
         name,
@@ -57,17 +62,11 @@ fn limits(scale: u32) -> Vec<Limit> {
         },
     };
     vec![
-        window("daily", 50, "d", "", (86_400, 1)),
-        window("fixed", 10, "2s", "", (2, 1)),
-        window("live", 15, "4s", ", bucket: 1s", (1, 4)),
-        window("strict", 15, "4s", ", bucket: 1s, sliding: strict", (1, 5)),
-        window(
-            "weighted",
-            15,
-            "4s",
-            ", bucket: 2s, sliding: weighted",
-            (2, 2),
-        ),
+        window("daily", 50, (DAY_S, DAY_S), "live"),
+        window("fixed", 10, (2, 2), "live"),
+        window("live", 15, (4, 1), "live"),
+        window("strict", 15, (4, 1), "strict"),
+        window("weighted", 15, (4, 2), "weighted"),
         bucket("fast", 120, 10),
         bucket("slow", 5, 5 + 5 * scale),
     ]
@@ -198,7 +197,7 @@ pub(super) async fn clock(programs: &Programs, checks: &mut Checks) -> Result<()
 pub(super) async fn secret(programs: &Programs, checks: &mut Checks) -> Result<(), LabError> {
     let mut lab = Lab::prepare(programs, spec(2, 2)).await?;
     let file = lab.dir().join("key-secret");
-    std::fs::write(&file, "5a".repeat(32))?;
+    std::fs::write(&file, "5a".repeat(16))?;
     std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o600))?;
     lab.members[1].set_gossip_option("key_secret_file", &file.to_string_lossy());
     let summary = compare(programs, &mut lab, REPLICATION, async |_, _| Ok(())).await?;
