@@ -46,6 +46,18 @@ pub trait Counters {
         now_ns: u64,
     ) -> Publish;
 
+    /// As `publish_remote`, but claims a row if there is room to spare.
+    fn publish_remote_if_room(
+        &self,
+        rule: RuleIdx,
+        key: Key,
+        epoch: u64,
+        total: u64,
+        now_ns: u64,
+    ) -> Publish {
+        self.publish_remote(rule, key, epoch, total, now_ns)
+    }
+
     /// Says who is there, for rules that are paced.
     fn set_crowd(&self, crowd: Crowd);
 
@@ -90,6 +102,17 @@ impl<M: Mem> Counters for Table<M> {
         now_ns: u64,
     ) -> Publish {
         Table::publish_remote_or_claim(self, rule, key, epoch, total, now_ns)
+    }
+
+    fn publish_remote_if_room(
+        &self,
+        rule: RuleIdx,
+        key: Key,
+        epoch: u64,
+        total: u64,
+        now_ns: u64,
+    ) -> Publish {
+        Table::publish_remote_if_room(self, rule, key, epoch, total, now_ns)
     }
 
     fn set_crowd(&self, crowd: Crowd) {
@@ -237,6 +260,19 @@ impl<M: Mem> Counters for Joined<M> {
         let part = self.part_of(rule);
         part.map_or(Publish::Stale, |(table, rule)| {
             table.publish_remote_or_claim(rule, key, epoch, total, now_ns)
+        })
+    }
+
+    fn publish_remote_if_room(
+        &self,
+        rule: RuleIdx,
+        key: Key,
+        epoch: u64,
+        total: u64,
+        now_ns: u64,
+    ) -> Publish {
+        self.part_of(rule).map_or(Publish::Stale, |(table, rule)| {
+            table.publish_remote_if_room(rule, key, epoch, total, now_ns)
         })
     }
 

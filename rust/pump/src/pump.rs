@@ -39,7 +39,7 @@ pub struct PumpStats {
     pub bases_refused: u64,
     /// Counts lower than announced in an unchanged row ([pmp-12]).
     pub shrunk_counts: u64,
-    /// Remote totals that stay in the node: no row, and small.
+    /// Remote totals that stay in the node: small, and no row to spare.
     pub remote_left: u64,
     /// Rows claimed for a remote total.
     pub remote_claims: u64,
@@ -414,20 +414,23 @@ impl Pump {
         let sum = live
             .clone()
             .fold(0u64, |sum, epoch| sum.saturating_add(total_of(epoch)));
-        if sum <= plan.limit / self.members(node).saturating_mul(2) {
-            self.stats.remote_left += 1;
-            return;
-        }
+        let small = sum <= plan.limit / self.members(node).saturating_mul(2);
+        let publish = match small {
+            true => T::publish_remote_if_room,
+            false => T::publish_remote_or_claim,
+        };
         let mut claimed = false;
         for epoch in live {
             let total = total_of(epoch);
             if total > 0 {
-                let answer = table.publish_remote_or_claim(rule, key, epoch, total, now.cluster_ns);
+                let answer = publish(table, rule, key, epoch, total, now.cluster_ns);
                 claimed |= answer == Publish::Published;
             }
         }
         if claimed {
             self.stats.remote_claims += 1;
+        } else if small {
+            self.stats.remote_left += 1;
         } else {
             self.stats.remote_claims_refused += 1;
         }

@@ -232,8 +232,9 @@ fn own_counts_go_out_and_remote_totals_come_in() {
 
 #[test]
 fn a_new_row_gets_what_the_node_holds_within_one_turn() {
-    // 20 of 1,000 is below limit / (2 x 2): no row is claimed for it.
-    let mut pair = Pair::new(&rules(1_000, HOUR, HOUR, 1_000));
+    // 20 of 1,000 is below limit / (2 x 2): no row is evicted for it.
+    let mut pair = Pair::new(&rules(1_000, HOUR, HOUR, 1));
+    assert!((2..18).all(|n| pair.members[1].hit(n, 1)));
     assert!(pair.members[0].hit(1, 20));
     pair.run(SECOND);
     assert_eq!(
@@ -241,9 +242,17 @@ fn a_new_row_gets_what_the_node_holds_within_one_turn() {
         (0, 20)
     );
     assert!(pair.members[1].pump.stats().remote_left > 0);
-    assert!(pair.members[1].hit(1, 1), "asked for");
+    assert!(pair.members[1].hit(1, 125), "asked for");
     pair.members[1].turn();
-    assert_eq!(pair.members[1].used(1), 21);
+    assert_eq!(pair.members[1].used(1), 145);
+}
+
+#[test]
+fn a_small_remote_total_takes_a_free_row() {
+    let mut pair = Pair::new(&rules(1_000, HOUR, HOUR, 1_000));
+    assert!(pair.members[0].hit(1, 20));
+    pair.run(SECOND);
+    assert_eq!(pair.members[1].used(1), 20);
 }
 
 #[test]
@@ -368,7 +377,7 @@ fn sliding_windows_carry_every_live_bucket() {
         assert!(pair.members[0].hit(1, 10));
         pair.run(SECOND);
     }
-    assert!(pair.members[1].hit(1, 1), "asked for");
+    assert!(pair.members[1].hit(1, 125), "asked for");
     pair.run(600 * MS); // one hit of many left waits for the heartbeat
     assert_eq!((pair.members[0].used(1), pair.members[1].used(1)), (51, 51));
     pair.run(20 * SECOND);

@@ -29,6 +29,8 @@ pub(crate) enum Door {
     Request { hits: u32, limit: u32 },
     /// The driver, for a remote total; never at the cost of an exhausted row of its rule.
     Remote,
+    /// The driver, for a small remote total; only where it leaves room for requests.
+    Spare,
 }
 
 /// What is lost by taking a slot, least first.
@@ -94,9 +96,9 @@ impl<M: Mem> Table<M> {
                 }
             }
         }
-        let fill_ways = if sub.pool.mixed {
+        let fill_ways = if sub.pool.mixed || sub.cap.is_some() {
             FIRST_SET_FILL_WAYS_MIXED
-        } else if let Some(victim) = self.never_used(sub, place) {
+        } else if let Some(victim) = self.never_used(sub, place.sets[0]) {
             return Ok(Choice::Row(victim));
         } else {
             FIRST_SET_FILL_WAYS
@@ -119,6 +121,9 @@ impl<M: Mem> Table<M> {
                 best = Some(found);
             }
         }
+        let crowded =
+            |best: &Survey<'_>| best.occupied * WAYS >= FIRST_SET_FILL_WAYS * sub.pool.ways;
+        let best = best.filter(|best| !(matches!(door, Door::Spare) && crowded(best)));
         let victim = best.ok_or(FailOpen::TableFull)?.cheapest;
         self.permit(sub, place, victim.cost, door, now_ns)?;
         Ok(Choice::Row(victim))
@@ -134,9 +139,9 @@ impl<M: Mem> Table<M> {
         now_ns: u64,
     ) -> Result<(), FailOpen> {
         match (cost, door) {
-            (Cost::Forbidden, _) | (Cost::Own(RANK_EXHAUSTED..), Door::Remote) => {
-                Err(FailOpen::TableFull)
-            }
+            (Cost::Forbidden, _)
+            | (Cost::Own(_), Door::Spare)
+            | (Cost::Own(RANK_EXHAUSTED..), Door::Remote) => Err(FailOpen::TableFull),
             (Cost::Own(_), Door::Request { hits, limit })
                 if hits.saturating_mul(DOORKEEPER_SHARE) < limit
                     && !self.known_at_the_door(sub, place, now_ns) =>
@@ -147,22 +152,15 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// A row whose tag was never set, found without touching other rows.
-    fn never_used(&self, sub: &Sub, place: &Place) -> Option<Victim<'_>> {
+    /// A slot that was never used, in a set with room to spare, found without touching other rows.
+    fn never_used(&self, sub: &Sub, set: usize) -> Option<Victim<'_>> {
         let pool = &sub.pool;
-        let mut best: Option<(usize, usize)> = None;
-        for &set in place.distinct() {
-            let mut unused = (0..pool.ways).filter(|&way| !self.was_used(pool, set, way));
-            let Some(way) = unused.next() else { continue };
-            let used = pool.ways - 1 - unused.count();
-            if best.is_none_or(|(least, _)| used < least) {
-                best = Some((used, pool.slot(set, way)));
-            }
-            if used * WAYS < FIRST_SET_FILL_WAYS * pool.ways {
-                break;
-            }
+        let mut unused = (0..pool.ways).filter(|&way| !self.was_used(pool, set, way));
+        let way = unused.next()?;
+        if (pool.ways - 1 - unused.count()) * WAYS >= FIRST_SET_FILL_WAYS * pool.ways {
+            return None;
         }
-        let line = self.spot(pool, best?.1);
+        let line = self.spot(pool, pool.slot(set, way));
         (sub.format.state(line.head) == State::Empty).then_some(Victim {
             line,
             loser: Loser::Nobody,

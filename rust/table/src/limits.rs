@@ -22,7 +22,7 @@ pub const SLOTS_PERCENT: u64 = 125;
 /// A newcomer takes its second set only when the first has this many rows, per 16 ways.
 pub const FIRST_SET_FILL_WAYS: usize = 12;
 
-/// The same where rows differ in length: evenly filled sets leave longer runs of free lines.
+/// The same for capped rules, and where rows differ in length: both need evenly filled sets.
 pub(crate) const FIRST_SET_FILL_WAYS_MIXED: usize = 3;
 
 /// Lines of the longest row: a paced window of 64 closed buckets.

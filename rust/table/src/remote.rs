@@ -56,11 +56,35 @@ impl<M: Mem> Table<M> {
         total: u64,
         now_ns: u64,
     ) -> Publish {
+        self.claim_and_raise(rule, key, (epoch, total), now_ns, Door::Remote)
+    }
+
+    /// As [`Table::publish_remote_or_claim`], but only takes a free row, in a set that is less than
+    /// three quarters full.
+    pub fn publish_remote_if_room(
+        &self,
+        rule: RuleIdx,
+        key: Key,
+        epoch: u64,
+        total: u64,
+        now_ns: u64,
+    ) -> Publish {
+        self.claim_and_raise(rule, key, (epoch, total), now_ns, Door::Spare)
+    }
+
+    fn claim_and_raise(
+        &self,
+        rule: RuleIdx,
+        key: Key,
+        (epoch, total): (u64, u64),
+        now_ns: u64,
+        door: Door,
+    ) -> Publish {
         let Some(sub) = self.accepting(rule, epoch, now_ns) else {
             return Publish::Stale;
         };
         let place = Place::of(sub, key);
-        match self.claim(sub, sub.format, &place, key, now_ns, Door::Remote) {
+        match self.claim(sub, sub.format, &place, key, now_ns, door) {
             Ok(spot) => self.raise(sub, spot, epoch, total, now_ns),
             Err(_) => Publish::Absent,
         }

@@ -89,7 +89,7 @@ fn rows_of_different_lengths_never_share_or_leak_a_line() {
         race(key_on(1), u32::MAX, expired).holds();
     }
     let short = key_on(1);
-    with_fault(Fault::TailLooksFree, || race(short, 9, None)).fails_with("serves two rows");
+    with_fault(Fault::TailLooksFree, || race(short, 9, None)).fails_with("shows 0");
 }
 
 /// A remote total is written to a row while the other rule evicts it.

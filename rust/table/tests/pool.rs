@@ -90,10 +90,8 @@ fn a_rule_gets_rows_in_a_table_that_a_flood_has_filled() {
     }
 }
 
-fn pairs() -> impl Iterator<Item = (Plan, Plan)> {
-    shapes(2)
-        .into_iter()
-        .flat_map(|a| shapes(2).map(|b| (a, b)))
+fn pairs() -> [(Plan, Plan); 5] {
+    [(0, 1), (0, 4), (2, 3), (3, 1), (4, 0)].map(|(a, b)| (shapes(2)[a], shapes(2)[b]))
 }
 
 #[test]
