@@ -2,7 +2,9 @@
 //! clock. A hit is exactly 2^k ticks, so rates have no rounding error that could add up.
 
 use crate::divide::{clamp_u32, clamp_u64, low, Divisor};
-use crate::limits::{FOLD_SLACK_NS, TICK_FINEST_SHIFT, TICK_SHIFT_MAX};
+use crate::limits::{
+    FOLD_SLACK_NS, SLOTS_PER_EPOCH, SLOT_MIN_NS, SLOT_SHIFT_MAX, TICK_FINEST_SHIFT, TICK_SHIFT_MAX,
+};
 use crate::Reading;
 
 /// A token bucket, made ready to decide.
@@ -23,6 +25,7 @@ pub struct GcraPlan {
     to_ns: u64,
     to_ns_shift: u32,
     epochs: Divisor,
+    lineage: Option<u64>,
 }
 
 /// Why a token bucket refuses: how many ticks of debt must drain first.
@@ -54,6 +57,7 @@ impl GcraPlan {
             to_ns,
             to_ns_shift,
             epochs: Divisor::new(epoch_ns),
+            lineage: None,
         };
         plan.slack_ticks = plan.ticks(FOLD_SLACK_NS).clamp(1, 1 << 43);
         plan
@@ -65,6 +69,48 @@ impl GcraPlan {
             overdraft_ticks: u64::from(u32::MAX) << self.tick_shift,
             ..self
         }
+    }
+
+    /// The same bucket, replicated by replaying hits at the time they happened. `lineage` names its
+    /// counters whatever the rate and burst; `None` goes back to totals per epoch. spec: bkt-1
+    pub fn with_lineage(self, lineage: Option<u64>) -> GcraPlan {
+        GcraPlan { lineage, ..self }
+    }
+
+    /// The name of a replayed bucket's counters.
+    #[inline]
+    pub fn lineage(&self) -> Option<u64> {
+        self.lineage
+    }
+
+    /// The same bucket with slots for epochs: a quarter to an eighth of its fill time. spec: bkt-2
+    pub fn in_slots(self) -> GcraPlan {
+        let shift = (self.epoch_ns() / SLOTS_PER_EPOCH / SLOT_MIN_NS).checked_ilog2();
+        let epochs = Divisor::new(SLOT_MIN_NS << shift.unwrap_or(0).min(SLOT_SHIFT_MAX));
+        GcraPlan { epochs, ..self }
+    }
+
+    /// The same counter as a caller with a smaller burst sees it. spec: bkt-8
+    pub fn with_burst(self, burst: u32) -> GcraPlan {
+        let burst = burst.min(self.burst);
+        let depth_ticks = u64::from(burst) << self.tick_shift;
+        // Other callers may still fill it to its whole depth.
+        let slack_ticks = self.slack_ticks + self.depth_ticks - depth_ticks;
+        GcraPlan {
+            burst,
+            depth_ticks,
+            slack_ticks,
+            ..self
+        }
+    }
+
+    /// Nanoseconds until a bucket that admitted a request with `reading` owes at most `hits`.
+    pub fn drain_ns(&self, reading: &Reading, hits: u32) -> u64 {
+        let whole = reading.used.checked_sub(u64::from(hits) + 1);
+        whole.map_or(0, |whole| {
+            self.ticks_to_ns(whole << self.tick_shift)
+                .saturating_add(reading.reset_ns)
+        })
     }
 
     /// The ticks by which a remote total may be late.

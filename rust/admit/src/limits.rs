@@ -11,6 +11,15 @@ pub const CLOSED_BUCKETS_MAX: usize = 64;
 /// staleness: less over-admits under load, more denies longer after a partition heals.
 pub const FOLD_SLACK_NS: u64 = 20_000_000;
 
+/// The shortest slot of a replayed token bucket; others are a power of two times as long.
+pub const SLOT_MIN_NS: u64 = 256_000_000;
+
+/// Slots in one epoch of a replayed token bucket, which is at least its fill time.
+pub(crate) const SLOTS_PER_EPOCH: u64 = 8;
+
+/// Slots are at most 2^this times the shortest: two years.
+pub(crate) const SLOT_SHIFT_MAX: u32 = 28;
+
 /// A token bucket counts at most 2^this ticks for one hit.
 pub const TICK_SHIFT_MAX: u32 = 10;
 

@@ -95,9 +95,11 @@ impl Machine {
     }
 
     /// A fresh pump; its first scrub finds every live row again.
-    pub(crate) fn pump(&self) -> Pump {
+    pub(crate) fn pump(&self, node: &mut Node) -> Pump {
         let tunables = size_pump(self.pump_tunables, &self.node.tunables);
-        Pump::new(&self.rules, self.members_hint, tunables)
+        let pump = Pump::new(&self.rules, self.members_hint, tunables);
+        pump.prepare(node);
+        pump
     }
 
     pub(crate) fn entropy(&self) -> Entropy {

@@ -12,13 +12,13 @@ const MAX_CELLS: u64 = 1 << 28;
 /// Per entry of the pump's ordered maps, with half-empty tree nodes.
 const PUMP_ENTRY_BYTES: u64 = 96;
 /// Per rule in the table, the pump and the driver: plans, names and the bounds of three snapshots.
-const RULE_BYTES: u64 = 1_024;
+const RULE_BYTES: u64 = 2_048;
 /// The gossip thread's stack, runtime and batch buffers.
 const THREAD_BYTES: u64 = 4 << 20;
 
 /// The number of replication cells that suits a table of `table_bytes` with these rules.
 pub fn default_max_cells(table_bytes: u64, rules: &[SubSpec]) -> u32 {
-    let per_cell = match rules.iter().any(|rule| rule.plan.live_epochs() > 2) {
+    let per_cell = match rules.iter().any(|rule| shelves(rule) > 2) {
         true => SLIDING_TABLE_BYTES_PER_CELL,
         false => TABLE_BYTES_PER_CELL,
     };
@@ -34,7 +34,17 @@ pub fn size_tunables(
     max_cells: Option<u32>,
 ) {
     let cells = max_cells.unwrap_or_else(|| default_max_cells(table_bytes, rules));
-    tunables.set_cell_budget(cells, rules.iter().map(|rule| rule.plan.live_epochs()));
+    tunables.set_cell_budget(cells, rules.iter().map(shelves));
+}
+
+/// The epochs that a rule keeps. A token bucket's slots have one for hits and one for checkpoints.
+fn shelves(rule: &SubSpec) -> u32 {
+    let slots = if matches!(rule.plan, gabion_admit::Plan::Gcra(_)) {
+        gabion_node::Slot::LIVE + 1
+    } else {
+        0
+    };
+    rule.plan.live_epochs() + 2 * slots
 }
 
 /// The most memory, in bytes, that the table and its replication hold together.
@@ -42,7 +52,7 @@ pub fn memory_bound(table_bytes: u64, rules: &[SubSpec], tunables: &Tunables) ->
     let pump = size_pump(gabion_pump::Tunables::default(), tunables);
     // The pump keeps 4 bytes for each 64-byte line of the table.
     let beside = table_bytes / 16
-        + PUMP_ENTRY_BYTES * (pump.bases_max + pump.early_max) as u64
+        + PUMP_ENTRY_BYTES * 2 * (pump.bases_max + pump.early_max) as u64
         + RULE_BYTES * rules.len() as u64
         + THREAD_BYTES
         + tunables.memory_bound(rules.len());

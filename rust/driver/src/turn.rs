@@ -91,11 +91,12 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         lasting.steering = Steering::new(machine.clock.offset_ns(), monotonic_ns());
         let port = lasting.port.take();
         let mut node = machine.node();
+        let pump = machine.pump(&mut node);
         let told = Told::start(&mut node, &shared.registers.load());
         Self {
             node,
             told,
-            pump: machine.pump(),
+            pump,
             port: port.unwrap_or_else(|| Port::new(lasting.bound.unwrap_or(machine.bind))),
             entropy: machine.entropy(),
             received: vec![0; RECEIVE_BUFFER_BYTES].into_boxed_slice(),

@@ -25,6 +25,7 @@ mod batch;
 pub mod explain;
 mod fail_open;
 mod gather;
+mod legacy;
 mod overdraft;
 mod own_words;
 mod switch;
@@ -180,8 +181,12 @@ impl Engine {
         charges.extend(wanted.iter().map(|want| want.charge(impossible)));
         let now_ns = self.clock.now_ns();
         let counters = policy.counters.as_ref();
+        let upgrading = legacy::import(policy, request, &wanted, now_ns);
         let over = counters.is_some_and(|all| batch::decide(all, &wanted, &mut charges, now_ns));
         let denied = impossible || over;
+        if upgrading {
+            legacy::export(policy, request, &wanted, denied, now_ns);
+        }
         self.count(policy, request, &charges, &wanted, denied);
         self.show(policy, request, watch, &charges, &wanted, now_ns);
         policy.respond(&Decided {

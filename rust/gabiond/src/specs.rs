@@ -28,9 +28,11 @@ pub(crate) struct Specs {
 
 impl Specs {
     fn of(rules: &RuleTable, override_keys: u32) -> Self {
-        let rules = rules.rules();
-        let table: Vec<SubSpec> = rules.iter().map(|r| fitted(r, SubSpec::of(r))).collect();
-        let pump: Vec<SubSpec> = rules.iter().map(|r| fitted(r, SubSpec::least(r))).collect();
+        let of = |spec: fn(&Rule) -> SubSpec| -> Vec<SubSpec> {
+            let one = |(at, rule)| fitted(rule, spec(rule)).replayed(rules.lineage(at));
+            (0..=u16::MAX).zip(rules.rules()).map(one).collect()
+        };
+        let (table, pump, rules) = (of(SubSpec::of), of(SubSpec::least), rules.rules());
         let limiters = rules.iter().zip(&pump);
         let mut specs = Self {
             limiters: limiters.map(|(rule, sub)| limiter(rule, sub)).collect(),
@@ -187,5 +189,6 @@ fn placed(rules: RuleTable, gossip: Option<&Gossip>, place: Option<u32>) -> Rule
         rule
     });
     // Neither is part of what can conflict; if one were, the rules stay as they are.
-    RuleTable::with_attributes(changed.collect(), &attributes).unwrap_or(rules)
+    RuleTable::with_attributes(changed.collect(), &attributes)
+        .map_or(rules, RuleTable::with_replayed_buckets)
 }

@@ -143,7 +143,7 @@ impl Catalog {
         })?;
         let sources = sources::of(&table, settings, &mut notices)?;
         let mut catalog = Catalog {
-            table: Arc::new(table),
+            table: Arc::new(table.with_replayed_buckets()),
             flags: Vec::new(),
             sources,
             rules,
@@ -185,8 +185,11 @@ impl Catalog {
                 self.rules[*rule].index = u16::try_from(index).unwrap_or(u16::MAX);
             }
             let of = |spec: fn(&Rule) -> SubSpec| -> Vec<SubSpec> {
-                let rules = rules.iter().map(|i| &self.rules[*i].rule);
-                rules.map(|rule| fitted(rule, spec(rule))).collect()
+                let one = |&i: &usize| {
+                    let (rule, at) = (&self.rules[i].rule, u16::try_from(i).ok());
+                    fitted(rule, spec(rule)).replayed(at.and_then(|at| self.table.lineage(at)))
+                };
+                rules.iter().map(one).collect()
             };
             let (subs, pump) = (of(SubSpec::of), of(SubSpec::least));
             let limiters = rules

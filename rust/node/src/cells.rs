@@ -199,6 +199,12 @@ impl Cells {
         self.shelves.get_mut(at as usize)?.as_deref_mut()
     }
 
+    /// The epochs of a limiter with their shelves.
+    pub(crate) fn shelves_of(&self, limiter: u16) -> impl Iterator<Item = (u64, u32)> + '_ {
+        let shelves = self.by_epoch.range((limiter, 0)..=(limiter, u64::MAX));
+        shelves.map(|(name, at)| (name.1, *at))
+    }
+
     pub(crate) fn shelf_count(&self) -> usize {
         self.by_epoch.len()
     }
@@ -470,7 +476,7 @@ impl Cells {
         found
     }
 
-    fn each_origin(&self, id: u32, f: &mut dyn FnMut(OriginIdx, u32)) {
+    pub(crate) fn each_origin(&self, id: u32, f: &mut dyn FnMut(OriginIdx, u32)) {
         let mut at = self.cells.get(id).chain & CHAIN_MASK;
         while at != CHAIN_END {
             let chunk = self.chunks.get(at);

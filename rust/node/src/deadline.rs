@@ -6,7 +6,7 @@
 use crate::api::Effect;
 use crate::limits::{MS, SECOND};
 use crate::link::{Link, REPAIR_BATCH_ROWS};
-use crate::node::{newest_epoch, Node};
+use crate::node::{is_future, Node};
 
 /// Cells of dropped shelves given back per call: bounds the time one call takes.
 const CELLS_PER_CALL: usize = 4_096;
@@ -95,9 +95,15 @@ impl Node {
         let period_ns = self.shortest_epoch_ns.clamp(EXPIRE_MIN_NS, EXPIRE_MAX_NS);
         self.expire_next_ns = self.now.mono_ns + period_ns;
         if clock_stepped {
-            let newest =
-                |limiter| newest_epoch(&self.limiters[usize::from(limiter)], &self.t, self.now);
-            self.stats.void_cells += self.cells.drop_future(newest);
+            let future = |limiter, epoch| {
+                is_future(
+                    &self.limiters[usize::from(limiter)],
+                    epoch,
+                    &self.t,
+                    self.now,
+                )
+            };
+            self.stats.void_cells += self.cells.drop_future(future);
         }
         self.cells.expire(self.now.cluster_ns);
         self.giving_back = true;

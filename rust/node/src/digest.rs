@@ -31,7 +31,7 @@ impl Node {
                 (sum.rows, sum.sum, Some(self.cells.origins.name(o)?))
             }
         };
-        let limiter = self.limiters.get(usize::from(s.limiter))?.short;
+        let limiter = self.wire_name(s.limiter, s.epoch)?;
         (rows > 0).then_some(Digest {
             scope: Scope {
                 limiter,

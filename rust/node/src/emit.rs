@@ -12,6 +12,7 @@ use crate::cells::{COLD, URGENT};
 use crate::limits::{COLD_EARLY_NS, MS, SECOND};
 use crate::node::Node;
 use crate::origins::NO_ORIGIN;
+use crate::slot::{hits_between, Slot};
 
 /// Rows of about one frame: fewer are not worth ordering.
 const ORDER_FROM_ROWS: usize = 64;
@@ -116,8 +117,8 @@ impl Node {
     /// Input::Own.
     pub(crate) fn on_own(&mut self, limiter: RuleIdx, key: Key, epoch: u64, count: u32) {
         let accepted = self
-            .epochs(limiter)
-            .is_some_and(|(old, new)| (old..=new).contains(&epoch));
+            .place_epoch(limiter, epoch)
+            .is_some_and(|place| place.is_eq());
         if !accepted {
             self.stats.drop_own += 1;
             return;
@@ -133,8 +134,8 @@ impl Node {
             Ok((shelf, id)) => {
                 let cell = self.cells.cell(id);
                 if self.cells.raise_own(id, count) {
-                    let hits = u64::from(count.saturating_sub(cell.own));
-                    let news = (hits, count.saturating_sub(cell.emitted));
+                    let hits = u64::from(hits_between(epoch, cell.own, count));
+                    let news = (hits, hits_between(epoch, cell.emitted, count));
                     self.note_flow(limiter, NO_ORIGIN, news);
                     self.queue(shelf, id);
                 }
@@ -194,13 +195,18 @@ impl Node {
 
     /// Puts a cell with unpublished hits where it belongs.
     pub(crate) fn queue(&mut self, shelf: u32, id: u32) {
+        self.queue_owing(shelf, id, 0);
+    }
+
+    /// The same for a cell that may be of a token bucket, which owes `owed` hits. spec: bkt-3
+    pub(crate) fn queue_owing(&mut self, shelf: u32, id: u32, owed: u64) {
         let cell = self.cells.cell(id);
         let pending = u64::from(cell.own.saturating_sub(cell.emitted));
         if pending == 0 || cell.has(URGENT) {
             return;
         }
         let now = self.now.mono_ns;
-        let urgent = match self.urgency_of(shelf, id, pending) {
+        let urgent = match self.urgency_of(shelf, id, pending, owed) {
             Urgency::Urgent => true,
             Urgency::Eager => self.emit.take_eager_round(self.stats.peers_up, now),
             Urgency::Cold => false,
@@ -229,11 +235,18 @@ impl Node {
         }
     }
 
-    fn urgency_of(&self, shelf: u32, id: u32, pending: u64) -> Urgency {
+    fn urgency_of(&self, shelf: u32, id: u32, pending: u64, owed: u64) -> Urgency {
         let Some(s) = self.cells.shelf(shelf) else {
             return Urgency::Cold;
         };
         let spec = &self.limiters[usize::from(s.limiter)];
+        if Slot::of(s.epoch).is_some() {
+            let cell = self.cells.cell(id);
+            return match hits_between(s.epoch, cell.emitted, cell.own) {
+                0 => Urgency::Urgent, // a checkpoint
+                hits => urgency(spec, hits.into(), owed, self.members),
+            };
+        }
         let by = |used| urgency(spec, pending, used, self.members);
         let here = self.cells.total(id);
         match by(here) {

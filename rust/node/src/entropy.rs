@@ -134,7 +134,7 @@ impl Node {
         }
         let shelf = self.cells.shelf_at(limiter, epoch)?;
         let (rows, hash) = self.cells.whole_of(shelf, self.me);
-        let limiter = self.limiters.get(usize::from(limiter))?.short;
+        let limiter = self.wire_name(limiter, epoch)?;
         let scope = Scope {
             limiter,
             epoch,

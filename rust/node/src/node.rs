@@ -1,5 +1,6 @@
 //! The node: its state, its inputs and outputs. Behaviour is in the files beside this one.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 
@@ -14,13 +15,14 @@ use crate::due::Due;
 use crate::emit::Emitter;
 use crate::flood::Flood;
 use crate::flows::Flows;
-use crate::limits::{Tunables, FUTURE_EPOCHS_MAX, GRACE_EPOCHS, MAX_EFFECTS, MAX_LIMITERS, SECOND};
+use crate::limits::{Tunables, FUTURE_EPOCHS_MAX, MAX_EFFECTS, MAX_LIMITERS, SECOND};
 use crate::link::Link;
 use crate::log::DirtyLog;
 use crate::marks::Marks;
 use crate::notes::Notes;
 use crate::registers::Registers;
 use crate::repair::Repair;
+use crate::slot::Slot;
 use crate::spread::Spreader;
 use crate::stalls::Stalls;
 use crate::stats::NodeStats;
@@ -40,6 +42,8 @@ pub struct Node {
     /// Which part of strict rules this member has. spec: pace-6
     pub(crate) place: Option<u32>,
     pub(crate) by_short: BTreeMap<u64, RuleIdx>,
+    /// Wire names of the slots of replayed token buckets.
+    pub(crate) bucket_names: BTreeMap<RuleIdx, u64>,
     pub(crate) t: Tunables,
     /// The ack delay as configured; the one of `t` follows the rounds.
     pub(crate) ack_delay_ns: u64,
@@ -133,10 +137,12 @@ fn name_limiters(limiters: &mut [LimiterSpec]) -> BTreeMap<u64, RuleIdx> {
     by_short
 }
 
-/// The furthest epoch of a limiter that is accepted at `now`. spec: time-5
-pub(crate) fn newest_epoch(spec: &LimiterSpec, t: &Tunables, now: Now) -> u64 {
-    let ahead = t.max_skew_ns.div_ceil(spec.epoch_ns).min(FUTURE_EPOCHS_MAX);
-    (now.cluster_ns / spec.epoch_ns).saturating_add(ahead)
+/// Whether an epoch of a limiter is too far ahead to be accepted at `now`. spec: time-5
+pub(crate) fn is_future(spec: &LimiterSpec, epoch: u64, t: &Tunables, now: Now) -> bool {
+    let numbered = |slot: Slot| (slot.start_ns / slot.width_ns, slot.width_ns);
+    let (epoch, epoch_ns) = Slot::of(epoch).map_or((epoch, spec.epoch_ns), numbered);
+    let ahead = t.max_skew_ns.div_ceil(epoch_ns).min(FUTURE_EPOCHS_MAX);
+    epoch > (now.cluster_ns / epoch_ns).saturating_add(ahead)
 }
 
 impl Node {
@@ -157,6 +163,7 @@ impl Node {
             cluster: config.cluster,
             keys: config.keys,
             by_short,
+            bucket_names: BTreeMap::new(),
             shortest_epoch_ns: smallest,
             place: None,
             cells: Cells::new(&tunables, &limiters),
@@ -394,25 +401,25 @@ impl Node {
         }
     }
 
-    /// Epochs of a limiter that are kept and accepted now. spec: time-5
-    pub(crate) fn epochs(&self, limiter: RuleIdx) -> Option<(u64, u64)> {
+    /// Whether an epoch is before, among or after those that are accepted now. spec: time-5
+    pub(crate) fn place_epoch(&self, limiter: RuleIdx, epoch: u64) -> Option<Ordering> {
         let spec = self.limiters.get(usize::from(limiter))?;
-        let now = self.now.cluster_ns / spec.epoch_ns;
-        let back = u64::from(spec.live_epochs) - 1 + GRACE_EPOCHS;
-        Some((
-            now.saturating_sub(back),
-            newest_epoch(spec, &self.t, self.now),
-        ))
+        let unnamed = self.wire_name(limiter, epoch).is_none();
+        Some(if unnamed || is_future(spec, epoch, &self.t, self.now) {
+            Ordering::Greater
+        } else if self.cells.deadlines_ns(limiter, epoch).1 <= self.now.cluster_ns {
+            Ordering::Less
+        } else {
+            Ordering::Equal
+        })
     }
 
     /// Does a shelf live long enough to be worth a digest? spec: rep-6
     pub(crate) fn is_lasting(&self, limiter: RuleIdx, epoch: u64) -> bool {
-        let Some(spec) = self.limiters.get(usize::from(limiter)) else {
+        if usize::from(limiter) >= self.limiters.len() {
             return false;
-        };
-        let end = epoch
-            .saturating_add(u64::from(spec.live_epochs))
-            .saturating_mul(spec.epoch_ns);
+        }
+        let (end, _) = self.cells.deadlines_ns(limiter, epoch);
         end > self.now.cluster_ns.saturating_add(self.t.idle_heartbeat_ns)
     }
 }

@@ -66,7 +66,7 @@ impl Node {
         let Some(shelf) = self.cells.shelf(at) else {
             return;
         };
-        let Some(spec) = self.limiters.get(usize::from(shelf.limiter)) else {
+        let Some(limiter) = self.wire_name(shelf.limiter, shelf.epoch) else {
             return;
         };
         let cell = self.cells.cell(id);
@@ -86,7 +86,7 @@ impl Node {
                 (Some(name), counts[i].1)
             };
             if count > 0 {
-                builder.push((spec.short, shelf.epoch), cell.key(), name, count);
+                builder.push((limiter, shelf.epoch), cell.key(), name, count);
             }
         }
     }

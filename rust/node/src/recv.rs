@@ -16,6 +16,7 @@ use crate::api::Note;
 use crate::limits::{MAX_RELAY_ROWS, MAX_UNREACHED, MS};
 use crate::link::List;
 use crate::node::Node;
+use crate::slot::hits_between;
 
 impl Node {
     /// Input::Datagram.
@@ -205,10 +206,10 @@ impl Node {
             self.stats.drop_unknown_limiter += rows;
             return None;
         };
-        let (oldest, newest) = self.epochs(limiter)?;
-        if epoch < oldest {
+        let place = self.place_epoch(limiter, epoch)?;
+        if place.is_lt() {
             self.stats.drop_old_epoch += rows;
-        } else if epoch > newest {
+        } else if place.is_gt() {
             self.stats.drop_future_epoch += rows;
         } else {
             return Some(limiter);
@@ -262,6 +263,7 @@ impl Node {
             match raised {
                 Ok((_, 0)) => {}
                 Ok((id, rise)) => {
+                    let rise = hits_between(rows.scope.epoch, row.count - rise, row.count);
                     (hits, jump) = (hits + u64::from(rise), jump.max(rise));
                     self.stats.rows_raised += 1;
                     self.tell(id);

@@ -294,7 +294,7 @@ impl Node {
             }
             _ => vec![0; n as usize],
         };
-        let short = self.limiters.get(usize::from(limiter))?.short;
+        let short = self.wire_name(limiter, epoch)?;
         let named = (!whole && (peer != Some(origin) || own)).then_some(origin);
         self.stats.requests_out += 1;
         Some(Ask {

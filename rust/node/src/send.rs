@@ -544,12 +544,12 @@ impl Node {
                 let Some(s) = self.cells.shelf(run[0].shelf) else {
                     return true;
                 };
-                let Some(spec) = self.limiters.get(usize::from(s.limiter)) else {
+                let Some(limiter) = self.wire_name(s.limiter, s.epoch) else {
                     return true;
                 };
                 let origin = run[0].origin.and_then(|o| self.cells.origins.name(o));
                 let scope = Scope {
-                    limiter: spec.short,
+                    limiter,
                     epoch: s.epoch,
                     origin,
                 };

@@ -506,6 +506,7 @@ impl Node {
         self.stats.rows_raised += counts.len() as u64;
         self.tell(id);
         self.requeue(shelf, id);
+        self.rises_in_hits(shelf, id, counts);
         if forward {
             for (origin, _) in counts.iter() {
                 self.is_news(shelf, id, *origin);

@@ -50,8 +50,17 @@ impl Bases {
         }
     }
 
+    /// [`Bases::expire`] for each rule that has a base.
+    pub(crate) fn expire_all(&mut self, oldest: impl Fn(RuleIdx) -> u64, budget: usize) {
+        let mut from = Some(0);
+        while let Some(rule) = from.and_then(|from| self.next_rule(from)) {
+            from = rule.checked_add(1);
+            self.expire(rule, oldest(rule), budget);
+        }
+    }
+
     /// The first rule from `from` on that has a base.
-    pub(crate) fn next_rule(&self, from: RuleIdx) -> Option<RuleIdx> {
+    fn next_rule(&self, from: RuleIdx) -> Option<RuleIdx> {
         let mut rest = self.map.range((from, 0, Key { a: 0, b: 0 })..);
         rest.next().map(|(entry, _)| entry.0)
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use gabion_admit::Crowd;
 use gabion_rule::{Key, RuleIdx};
-use gabion_table::{DirtyRow, Mem, Publish, Table};
+use gabion_table::{DirtyRow, Level, Mem, Publish, Table};
 
 /// Counters that a pump can serve. The methods mean what they mean of a [`Table`].
 pub trait Counters {
@@ -57,6 +57,20 @@ pub trait Counters {
     ) -> Publish {
         self.publish_remote(rule, key, epoch, total, now_ns)
     }
+
+    /// Raises the debt of a replayed token bucket. Counters without any need not implement it.
+    fn merge_level(
+        &self,
+        _rule: RuleIdx,
+        _key: Key,
+        _debt_ticks: u64,
+        _now_ns: u64,
+    ) -> Option<Level> {
+        None
+    }
+
+    /// Says whether members of release 0.1 are in the cluster.
+    fn set_legacy_peers(&self, _present: bool) {}
 
     /// Says who is there, for rules that are paced.
     fn set_crowd(&self, crowd: Crowd);
@@ -113,6 +127,14 @@ impl<M: Mem> Counters for Table<M> {
         now_ns: u64,
     ) -> Publish {
         Table::publish_remote_if_room(self, rule, key, epoch, total, now_ns)
+    }
+
+    fn merge_level(&self, rule: RuleIdx, key: Key, debt_ticks: u64, now_ns: u64) -> Option<Level> {
+        Table::merge_level(self, rule, key, debt_ticks, now_ns)
+    }
+
+    fn set_legacy_peers(&self, present: bool) {
+        Table::set_legacy_peers(self, present);
     }
 
     fn set_crowd(&self, crowd: Crowd) {
@@ -274,6 +296,17 @@ impl<M: Mem> Counters for Joined<M> {
         self.part_of(rule).map_or(Publish::Stale, |(table, rule)| {
             table.publish_remote_if_room(rule, key, epoch, total, now_ns)
         })
+    }
+
+    fn merge_level(&self, rule: RuleIdx, key: Key, debt_ticks: u64, now_ns: u64) -> Option<Level> {
+        let (table, rule) = self.part_of(rule)?;
+        table.merge_level(rule, key, debt_ticks, now_ns)
+    }
+
+    fn set_legacy_peers(&self, present: bool) {
+        self.parts
+            .iter()
+            .for_each(|p| p.table.set_legacy_peers(present));
     }
 
     fn set_crowd(&self, crowd: Crowd) {

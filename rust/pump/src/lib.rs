@@ -10,10 +10,12 @@
 #![forbid(unsafe_code)]
 
 mod bases;
+mod buckets;
 mod counters;
 pub mod limits;
 mod pace;
 mod pump;
+mod replay;
 mod shares;
 
 pub use counters::{Counters, Joined};

@@ -3,11 +3,12 @@
 use std::collections::VecDeque;
 
 use gabion_admit::Plan;
-use gabion_node::{Effect, Input, Node, Now};
+use gabion_node::{Effect, Input, Node, Now, Slot};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::{DirtyRow, Publish, SubSpec};
 
 use crate::bases::{Bases, Early, Seen, Sight};
+use crate::buckets::{Buckets, Member};
 use crate::counters::Counters;
 use crate::limits::{self, Tunables};
 use crate::pace::Scrub;
@@ -97,6 +98,7 @@ pub struct Pump {
     members_hint: u32,
     tunables: Tunables,
     bases: Bases,
+    buckets: Buckets,
     seen: Seen,
     early: Early,
     handed_on: VecDeque<Effect>,
@@ -113,6 +115,7 @@ impl Pump {
     /// A pump for the rules of a table, in the table's order. `members_hint`: how many members the
     /// cluster is expected to have at least (0 counts as 1).
     pub fn new(rules: &[SubSpec], members_hint: u32, tunables: Tunables) -> Self {
+        let buckets = Buckets::new(rules, &tunables);
         let rules: Vec<RulePlan> = rules
             .iter()
             .map(|rule| RulePlan {
@@ -134,6 +137,7 @@ impl Pump {
         Pump {
             rules,
             members_hint,
+            buckets,
             bases: Bases::new(tunables.bases_max),
             seen: Seen::default(),
             early: Early::new(tunables.early_max),
@@ -148,11 +152,17 @@ impl Pump {
         }
     }
 
+    /// Makes a new node accept the history of replayed token buckets. The first turn does it too.
+    pub fn prepare(&self, node: &mut Node) {
+        self.buckets.register(node);
+    }
+
     /// One turn. Work is bounded by the tunables; the caller sleeps `next_turn_ns` or until its
     /// socket is readable, whichever comes first, and then turns again.
     pub fn turn<T: Counters + ?Sized>(&mut self, table: &T, node: &mut Node, now: Now) -> Turn {
         if !self.seen.ready() {
             self.size_up(table);
+            self.prepare(node);
         }
         self.members = None;
         self.shares.turn(table, node, now);
@@ -162,6 +172,10 @@ impl Pump {
         let remote_totals = remote_totals + begun;
         let found_rows = self.scrub(table, node, now);
         self.expire(now);
+        self.buckets.turn(
+            &mut Member { table, node, now },
+            self.tunables.effects_per_turn,
+        );
         let idle = dirty_rows == 0 && remote_totals == 0 && found_rows == 0;
         let full = dirty_rows >= self.tunables.dirty_rows_per_turn || more_effects;
         self.pause_ns = match (idle, self.scrub.first_pass_done) {
@@ -237,10 +251,16 @@ impl Pump {
         if usize::from(row.rule) >= self.rules.len() {
             return false;
         }
-        match self.seen.visit(row.rule, row.row, row.generation, row.key) {
-            Sight::Same => {}
-            Sight::First => self.adopt(table, node, now, row, self.scrub.first_pass_done),
-            Sight::Changed => self.adopt(table, node, now, row, true),
+        let sight = self.seen.visit(row.rule, row.row, row.generation, row.key);
+        let claimed =
+            sight == Sight::Changed || sight == Sight::First && self.scrub.first_pass_done;
+        if row.is_replayed() {
+            return self
+                .buckets
+                .absorb(&mut Member { table, node, now }, row, claimed);
+        }
+        if sight != Sight::Same {
+            self.adopt(table, node, now, row, claimed);
         }
         let mut news = false;
         for &(epoch, count) in row.counts.iter().take(usize::from(row.n)) {
@@ -367,7 +387,15 @@ impl Pump {
                     total,
                 }) => {
                     totals += 1;
-                    self.publish(table, node, now, limiter, key, epoch, total);
+                    match Slot::of(epoch) {
+                        Some(_) => self.buckets.replay(
+                            &mut Member { table, node, now },
+                            limiter,
+                            key,
+                            false,
+                        ),
+                        None => self.publish(table, node, now, limiter, key, epoch, total),
+                    }
                 }
                 Some(other) => self.handed_on.push_back(other),
             }
@@ -469,14 +497,10 @@ impl Pump {
     }
 
     fn expire(&mut self, now: Now) {
-        let mut from = Some(0);
-        while let Some(index) = from.and_then(|from| self.bases.next_rule(from)) {
-            from = index.checked_add(1);
-            let rule = &self.rules[usize::from(index)];
-            // One epoch more than is live, for members whose clock is behind.
-            let oldest = rule.live(now.cluster_ns).start().saturating_sub(1);
-            self.bases
-                .expire(index, oldest, self.tunables.dirty_rows_per_turn);
-        }
+        // One epoch more than is live, for members whose clock is behind.
+        let live = |rule| self.rules[usize::from(rule)].live(now.cluster_ns);
+        let oldest = |rule| live(rule).start().saturating_sub(1);
+        self.bases
+            .expire_all(oldest, self.tunables.dirty_rows_per_turn);
     }
 }

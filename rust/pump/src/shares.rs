@@ -11,6 +11,7 @@ pub(crate) struct Shares {
     /// A resting driver looks at its rows this much later.
     rest_ns: u64,
     due_ns: u64,
+    legacy_peers: Option<bool>,
     /// Cluster time ahead of monotonic time at the last turn.
     offset_ns: Option<i128>,
 }
@@ -20,6 +21,7 @@ impl Shares {
         Shares {
             rest_ns,
             due_ns: 0,
+            legacy_peers: None,
             offset_ns: None,
         }
     }
@@ -29,6 +31,10 @@ impl Shares {
         let before_ns = self.offset_ns.replace(offset_ns).unwrap_or(offset_ns);
         if (offset_ns - before_ns).unsigned_abs() > u128::from(CLOCK_JUMP_NS) {
             table.forget_before(now.cluster_ns);
+        }
+        let legacy_peers = node.has_legacy_peer();
+        if self.legacy_peers.replace(legacy_peers) != Some(legacy_peers) {
+            table.set_legacy_peers(legacy_peers);
         }
         if now.mono_ns < self.due_ns {
             return;

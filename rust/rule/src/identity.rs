@@ -5,6 +5,7 @@
 //! and that the encoding only changes together with its version byte. I never look at names that
 //! only people read, nor at the place of a rule.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::hash::Hasher;
 
@@ -83,6 +84,31 @@ impl Encoder {
 }
 
 pub(crate) fn identity_of(rule: &Rule) -> CounterIdentity {
+    CounterIdentity(encode_identity(rule, true).0.finish128().as_bytes())
+}
+
+/// The identities of `rules` with rate and burst left out of those of token buckets.
+// spec: bkt-1
+pub(crate) fn stable_identities(rules: &[Rule]) -> Vec<CounterIdentity> {
+    let finish = |out: &Encoder| CounterIdentity(out.0.finish128().as_bytes());
+    let encoded: Vec<Encoder> = rules
+        .iter()
+        .map(|rule| encode_identity(rule, false))
+        .collect();
+    let mut uses = BTreeMap::<CounterIdentity, u32>::new();
+    for out in &encoded {
+        *uses.entry(finish(out)).or_default() += 1;
+    }
+    let identity = |(mut out, rule): (Encoder, &Rule)| {
+        if uses[&finish(&out)] > 1 {
+            out.text(rule.name.as_bytes());
+        }
+        finish(&out)
+    };
+    encoded.into_iter().zip(rules).map(identity).collect()
+}
+
+fn encode_identity(rule: &Rule, with_epoch: bool) -> Encoder {
     let mut out = Encoder::new(IDENTITY_KEY);
     out.text(rule.domain.as_bytes());
     out.text(rule.limiter.as_bytes());
@@ -121,11 +147,11 @@ pub(crate) fn identity_of(rule: &Rule) -> CounterIdentity {
         }
         Algorithm::TokenBucket { epoch_ns, .. } => {
             out.byte(4);
-            out.number(epoch_ns);
+            out.number(if with_epoch { epoch_ns } else { 0 });
         }
     }
     encode_order(rule, &mut out);
-    CounterIdentity(out.0.finish128().as_bytes())
+    out
 }
 
 /// Of the limits that callers bring, in fixed windows of `window_ns`.

@@ -327,7 +327,7 @@ impl RuleTable {
     ) -> Result<Option<u32>, Dropped> {
         let asked = self.asked(index, &values, context)?;
         let key = || {
-            let key = self.key(context.hasher, index, values.entries, 0);
+            let key = self.legacy_key(context.hasher, index, values.entries, 0);
             key.ok_or(Dropped::Unreadable)
         };
         asked.is_switched_on(key)?;
@@ -400,7 +400,7 @@ impl<V: Values> Asked<'_, V> {
     /// What says yes here is charged unless another rule takes it out.
     fn fits(&self) -> Result<Counted, Dropped> {
         let counted = self.counted()?;
-        self.is_switched_on(|| self.key(0))?;
+        self.is_switched_on(|| self.flag_key())?;
         self.conditions_hold()?;
         let keys = self.rule.descriptors.iter().zip(&self.wants.keys);
         let mut values = keys.map(|(part, at)| key_value(part, *at, self.values));
@@ -484,7 +484,7 @@ impl<V: Values> Asked<'_, V> {
             return Ok(true);
         };
         let (flag, by) = (self.mark.charge_flag, self.wants.charge_flag_by);
-        match self.is_as_wanted(switch, flag, by, || self.key(0)) {
+        match self.is_as_wanted(switch, flag, by, || self.flag_key()) {
             Ok(()) => Ok(true),
             Err(Dropped::Flag) => Ok(false),
             Err(why) => Err(why),
@@ -516,6 +516,15 @@ impl<V: Values> Asked<'_, V> {
             Found::Absent => Ok(own),
             Found::Failed => Err(Dropped::Unreadable),
         }
+    }
+
+    /// The key that partial flags go by.
+    fn flag_key(&self) -> Result<Key, Dropped> {
+        let entries = key_entries(self.rule, self.wants, self.values)?;
+        let key = self
+            .table
+            .legacy_key(self.context.hasher, self.index, &entries, 0);
+        key.ok_or(Dropped::Unreadable)
     }
 
     /// The rule's key in an era.

@@ -4,7 +4,7 @@ use crate::attributes::{Attributes, BoundAttributes, SourceNames};
 use crate::canonical::Sorted;
 use crate::conflicts::check_conflicts;
 use crate::error::RuleError;
-use crate::identity::{fingerprint_of, CounterIdentity, LimitDigest};
+use crate::identity::{fingerprint_of, stable_identities, CounterIdentity, LimitDigest};
 use crate::index::Index;
 use crate::key::{Key, KeyHasher};
 use crate::limits::MAX_MATCHED_RULES;
@@ -22,6 +22,8 @@ pub type RuleIdx = u16;
 pub struct RuleTable {
     rules: Vec<Rule>,
     identities: Vec<CounterIdentity>,
+    /// What keys are hashed with: the same, except for replayed token buckets.
+    key_identities: Vec<CounterIdentity>,
     digests: Vec<LimitDigest>,
     /// All rules, sorted by domain and name.
     names: Vec<RuleIdx>,
@@ -69,12 +71,13 @@ impl RuleTable {
         let mut sources = SourceNames::default();
         let bound = BoundAttributes::bind(attributes, &mut sources).map_err(|error| vec![error])?;
         let marks = Marks::of(&rules, bound, sources)?;
-        let identities = rules.iter().map(Rule::identity).collect();
+        let identities: Vec<CounterIdentity> = rules.iter().map(Rule::identity).collect();
         let digests = rules.iter().map(Rule::digest).collect();
         let mut names: Vec<RuleIdx> = (0..=RuleIdx::MAX).take(rules.len()).collect();
         names.sort_by_key(|index| full_name(&rules, *index));
         Ok(RuleTable {
             names,
+            key_identities: identities.clone(),
             identities,
             digests,
             groups,
@@ -87,6 +90,19 @@ impl RuleTable {
         })
     }
 
+    /// The same rules, with keys of token buckets that do not depend on rate or burst.
+    // spec: bkt-1
+    pub fn with_replayed_buckets(mut self) -> RuleTable {
+        self.key_identities = stable_identities(&self.rules);
+        self
+    }
+
+    /// The name of a replayed token bucket's counters; `None` for any other rule.
+    pub fn lineage(&self, rule: RuleIdx) -> Option<u64> {
+        let stable = self.key_identities.get(usize::from(rule))?;
+        (*stable != self.identities[usize::from(rule)]).then(|| stable.short())
+    }
+
     /// The key of a descriptor that matched `rule`, in one reset era. `None` when there is no such
     /// rule. Never allocates.
     // spec: rule-14, rule-22
@@ -97,7 +113,31 @@ impl RuleTable {
         entries: &[(&[u8], &[u8])],
         era: u32,
     ) -> Option<Key> {
-        let identity = self.identities.get(usize::from(rule))?;
+        self.key_among(&self.key_identities, hasher, rule, entries, era)
+    }
+
+    /// [`RuleTable::key`] as release 0.1 computes it. Partial flags also go by this key.
+    // spec: bkt-9
+    pub fn legacy_key(
+        &self,
+        hasher: &KeyHasher,
+        rule: RuleIdx,
+        entries: &[(&[u8], &[u8])],
+        era: u32,
+    ) -> Option<Key> {
+        self.key_among(&self.identities, hasher, rule, entries, era)
+    }
+
+    #[inline]
+    fn key_among(
+        &self,
+        identities: &[CounterIdentity],
+        hasher: &KeyHasher,
+        rule: RuleIdx,
+        entries: &[(&[u8], &[u8])],
+        era: u32,
+    ) -> Option<Key> {
+        let identity = identities.get(usize::from(rule))?;
         let shared = self.mark(rule).map_or(0, |mark| mark.shared);
         Some(hasher.key_sharing(identity, entries, era, shared))
     }

@@ -65,12 +65,16 @@ impl<M: Mem> Table<M> {
     /// It takes over rows as they are asked for while somebody holds `old`; see
     /// [`Table::take_over`] for the rest.
     pub fn inherit(&mut self, rules: &[SubSpec], old: &Arc<Table<M>>, old_rules: &[SubSpec]) {
-        let places = (0..).zip(old_rules).map(|(at, o)| (o.identity, at));
-        let places: BTreeMap<CounterIdentity, RuleIdx> = places.collect();
-        for (sub, rule) in self.layout.subs.iter_mut().zip(rules) {
-            let of = places.get(&rule.identity).copied();
+        debug_assert_eq!(
+            (rules.len(), old_rules.len()),
+            (self.layout.rules, old.layout.rules)
+        );
+        let ancestors = old.layout.subs.iter().map(|sub| (sub.identity, sub));
+        let ancestors: BTreeMap<CounterIdentity, &Sub> = ancestors.collect();
+        for sub in &mut self.layout.subs {
             // The identity says as much; rows are copied word by word, so it is looked at again.
-            sub.heir_of = of.filter(|&at| old.sub(at).is_some_and(|o| alike(o, sub)));
+            let ancestor = ancestors.get(&sub.identity).filter(|old| alike(old, sub));
+            sub.heir_of = ancestor.map(|old| old.rule);
         }
         self.heritage = Some(Arc::downgrade(old));
         self.inherit_shares(old);
@@ -191,7 +195,7 @@ impl<M: Mem> Table<M> {
 fn alike(old: &Sub, new: &Sub) -> bool {
     let same_kind = match (&old.plan, &new.plan) {
         (Plan::Window(a), Plan::Window(b)) => (a.bucket_ns, a.closed) == (b.bucket_ns, b.closed),
-        (Plan::Gcra(a), Plan::Gcra(b)) => a.epoch_ns() == b.epoch_ns(),
+        (Plan::Gcra(a), Plan::Gcra(b)) => new.is_replayed() || a.epoch_ns() == b.epoch_ns(),
         _ => false,
     };
     same_kind && (old.ring, old.remote) == (new.ring, new.remote)
@@ -207,7 +211,7 @@ pub(crate) struct Ancestor<M: Mem> {
 impl<M: Mem> Ancestor<M> {
     #[cold]
     fn find(old: Arc<Table<M>>, rule: RuleIdx, key: Key) -> Option<Self> {
-        let sub = old.sub(rule)?;
+        let sub = old.layout.subs.get(usize::from(rule))?;
         let place = Place::of(sub, key);
         let spot = old.find(sub, sub.format, &place, key);
         let spot = spot.filter(|spot| sub.format.is_live(spot.head))?;
@@ -225,8 +229,13 @@ impl<M: Mem> Ancestor<M> {
 
     /// Word `i` of the row, a closed bucket, remote total or own count, for another generation;
     /// `None` when it is not of this life.
-    pub(crate) fn word(&self, i: usize, generation: u64) -> Option<u64> {
+    pub(crate) fn word(&self, heir: &Sub, i: usize, generation: u64) -> Option<u64> {
         let sub = self.sub();
+        // Slots of another rate or width are already replicated as such. spec: bkt-7
+        let slots = |sub: &Sub| sub.gcra().map(|g| (g.rate(), g.tick_shift(), g.epoch_ns()));
+        if heir.is_replayed() && slots(heir) != slots(sub) {
+            return None;
+        }
         let at = (i < sub.words).then(|| sub.row(self.spot.slot) + sub.offset(i))?;
         let word = self.old.mem.load(at);
         tagged_is_of(word, sub.format.generation(self.spot.head))
@@ -266,7 +275,7 @@ impl<M: Mem> Ancestor<M> {
 
 /// A TAT in the ticks of another rate: the same hits are owed, rounded up.
 fn tat_between(from: &GcraPlan, to: &GcraPlan, tat: u64, now_ns: u64) -> u64 {
-    if (from.rate(), from.tick_shift()) == (to.rate(), to.tick_shift()) {
+    if from == to {
         return tat;
     }
     let debt = from.debt(tat_ahead(tat, from.ticks(now_ns)));

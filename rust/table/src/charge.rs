@@ -40,6 +40,7 @@ impl Ask {
     pub(crate) fn limit_in(self, sub: &Sub) -> u32 {
         match (&sub.plan, self.limit) {
             (Plan::Window(_), Some(limit)) => limit,
+            (Plan::Gcra(plan), Some(burst)) if plan.lineage().is_some() => burst.min(plan.burst()),
             (plan, _) => plan.limit(),
         }
     }
@@ -66,6 +67,9 @@ impl<M: Mem> Table<M> {
             }
             (Plan::Window(plan), Some(limit)) => {
                 self.charge_limited(sub, plan.with_limit(limit), fmt, spot, (hits, act), now_ns)
+            }
+            (Plan::Gcra(plan), Some(burst)) if plan.lineage().is_some() => {
+                self.charge_bucket(sub, &plan.with_burst(burst), fmt, spot, hits, act, now_ns)
             }
             (Plan::Gcra(plan), _) => self.charge_bucket(sub, plan, fmt, spot, hits, act, now_ns),
         }
@@ -270,7 +274,8 @@ impl<M: Mem> Table<M> {
         let at = sub.row(spot.slot) + HEAD;
         loop {
             let ahead = tat_ahead(spot.head & TAT_MASK, now);
-            let debt = plan.debt(ahead);
+            let debt = self.debt(sub, plan, spot, ahead);
+            let void = ahead - debt.saturating_sub(plan.debt_max_ticks()) as i64 > sub.ahead_max;
             let admitted = plan.admit(debt, hits);
             let after = match admitted {
                 Ok(after) => after,
@@ -279,20 +284,16 @@ impl<M: Mem> Table<M> {
                     if !self.still_alive(sub, fmt, spot) {
                         return None;
                     }
-                    if act == Act::Read {
-                        return Some(Verdict::denied(plan.reading(debt), plan.wait_ns(refusal)));
+                    if act != Act::Read {
+                        self.refer(sub, spot.slot, plan.split(now_ns).0);
                     }
-                    if ahead > sub.ahead_max {
+                    if void && act != Act::Read {
                         // A clock was set back: without this the bucket would not drain until the
                         // clock is there again. Less ahead, it is we who stood still. spec: adm-13
                         self.note(Stat::VoidEpochs, 1);
-                        let _ = self.mem.cas(
-                            at,
-                            spot.head,
-                            with_tat(spot.head, now.wrapping_add(debt)),
-                        );
+                        let drains = with_tat(spot.head, now.wrapping_add(debt));
+                        let _ = self.mem.cas(at, spot.head, drains);
                     }
-                    self.refer(sub, spot.slot, plan.split(now_ns).0);
                     return Some(Verdict::denied(plan.reading(debt), plan.wait_ns(refusal)));
                 }
             };
@@ -304,15 +305,19 @@ impl<M: Mem> Table<M> {
                 self.mark_dirty(sub, spot.slot);
             }
             // A dry run by somebody who stood still must not lower what others wrote meanwhile.
-            let stays = after == debt && ahead > 0 && ahead <= sub.ahead_max;
-            let tat = if stays {
-                spot.head
-            } else {
-                now.wrapping_add(after)
+            let tat = match after == debt && ahead > 0 && !void {
+                true => spot.head,
+                false => now.wrapping_add(after),
             };
+            let mut recorded = hits;
+            if plan.lineage().is_some() {
+                // What a dry run could not add here must not become debt elsewhere.
+                recorded = u32::try_from((after - debt) >> plan.tick_shift()).unwrap_or(hits);
+                self.note_first_hit(sub, plan, spot, now_ns);
+            }
             match self.mem.cas(at, spot.head, with_tat(spot.head, tat)) {
                 Ok(_) => {
-                    self.add_own(sub, plan, fmt, spot, hits, now_ns);
+                    self.add_own(sub, plan, fmt, spot, recorded, now_ns);
                     self.mark_reserved(sub, spot.slot);
                     let reading = plan.reading(after);
                     return Some(match admitted {
@@ -357,7 +362,7 @@ impl<M: Mem> Table<M> {
                 return;
             }
             if self.mem.cas(at, old, new).is_ok() {
-                if !ours || ahead != 0 {
+                if (!ours || ahead != 0) && plan.lineage().is_none() {
                     self.keep_birth(sub, fmt, spot, epoch);
                 }
                 return;

@@ -82,7 +82,7 @@ impl<M: Mem> Table<M> {
         let ancestor = self.ancestor(sub, key);
         self.clear_reference(sub, spot.slot);
         let cleared = (RING..sub.words).all(|i| {
-            let inherited = ancestor.as_ref().and_then(|a| a.word(i, generation));
+            let inherited = ancestor.as_ref().and_then(|a| a.word(sub, i, generation));
             self.put(base, spot, base + sub.offset(i), |old| match inherited {
                 Some(word) => word,
                 // Only a word whose short generation has come round again could be taken for ours.

@@ -255,7 +255,7 @@ impl<M: Mem> Table<M> {
 
     /// Charges what is asked to `key`, in the row it has (`spot`, when known) or one it gets.
     #[inline(always)]
-    fn charge(
+    pub(crate) fn charge(
         &self,
         sub: &Sub,
         key: Key,

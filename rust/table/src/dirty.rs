@@ -141,7 +141,12 @@ impl<M: Mem> Table<M> {
             if let Some(Row { sub, key, spot }) = self.identify(pool, Spot { slot, head }) {
                 let (fmt, generation) = (sub.format, sub.format.generation(head));
                 let mut counts = Counts {
-                    row: blank(sub.rule, key, pool.first_bit + slot, generation),
+                    row: blank(
+                        sub.twin.map_or(sub.rule, |twin| twin.min(sub.rule)),
+                        key,
+                        pool.first_bit + slot,
+                        generation,
+                    ),
                     f: &mut *f,
                 };
                 match &sub.plan {
@@ -151,6 +156,11 @@ impl<M: Mem> Table<M> {
                         {
                             head = newer;
                             continue;
+                        }
+                    }
+                    Plan::Gcra(plan) if plan.lineage().is_some() => {
+                        for (first_ns, hits) in self.own_slots(sub, plan, spot, now_ns) {
+                            counts.push(first_ns | DirtyRow::TIMED, hits);
                         }
                     }
                     Plan::Gcra(plan) => {

@@ -2,6 +2,7 @@
 
 use gabion_rule::{Key, RuleIdx};
 
+use crate::layout::Sub;
 use crate::limits::CLAIM_ATTEMPTS_MAX;
 use crate::mem::Mem;
 use crate::probe::Place;
@@ -12,9 +13,11 @@ impl<M: Mem> Table<M> {
     /// Frees the row of a key with everything in it; its next hit claims a row and counts from 0.
     /// What other members counted comes back with the next news of it. spec: adm-32
     pub fn forget(&self, rule: RuleIdx, key: Key) -> Forget {
-        let Some(sub) = self.sub(rule) else {
-            return Forget::Absent;
-        };
+        self.sub(rule)
+            .map_or(Forget::Absent, |sub| self.forget_in(sub, key))
+    }
+
+    pub(crate) fn forget_in(&self, sub: &Sub, key: Key) -> Forget {
         let fmt = sub.format;
         let place = Place::of(sub, key);
         for _ in 0..CLAIM_ATTEMPTS_MAX {

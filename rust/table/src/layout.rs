@@ -23,7 +23,7 @@ use crate::mem::Mem;
 use crate::types::{SubSpec, TableError};
 use crate::word::{index, HeadFormat, COMMON_GEN_MASK, KEY_MASK, NARROW, WIDE};
 use gabion_admit::{GcraPlan, Pacing, Plan, WindowPlan};
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{CounterIdentity, Key, RuleIdx};
 
 pub(crate) const MAGIC: u64 = u64::from_le_bytes(*b"gabiontb");
 /// Raise it when the meaning of any word changes.
@@ -40,6 +40,8 @@ pub(crate) const AT_SWEEP: usize = 9;
 pub(crate) const AT_BORN: usize = 10;
 /// A [`gabion_admit::Crowd`]. spec: pace-3
 pub(crate) const AT_CROWD: usize = 11;
+/// Not 0 while members of release 0.1 are in the cluster. spec: bkt-9
+pub(crate) const AT_LEGACY: usize = 12;
 pub(crate) const AT_STATS: usize = 16;
 
 /// Words of a line of the pool.
@@ -141,6 +143,11 @@ impl Pool {
 #[derive(Clone, Debug)]
 pub(crate) struct Sub {
     pub(crate) rule: RuleIdx,
+    /// What its rows are inherited by.
+    pub(crate) identity: CounterIdentity,
+    /// For a replayed token bucket, the hidden rule that counts as release 0.1 does; for that
+    /// rule, the bucket. spec: bkt-9
+    pub(crate) twin: Option<RuleIdx>,
     pub(crate) pool: Pool,
     pub(crate) plan: Plan,
     pub(crate) format: HeadFormat,
@@ -180,7 +187,9 @@ pub(crate) struct Sub {
 /// A whole table.
 #[derive(Clone, Debug)]
 pub(crate) struct Layout {
+    /// The `rules` rules, then the twins of replayed token buckets.
     pub(crate) subs: Box<[Sub]>,
+    pub(crate) rules: usize,
     pub(crate) pools: Box<[Pool]>,
     /// Slots of all pools.
     pub(crate) slots: usize,
@@ -224,6 +233,8 @@ impl Sub {
         let wide = matches!(spec.plan, Plan::Window(w) if w.limit >= NARROW_LIMIT);
         Sub {
             rule,
+            identity: spec.identity,
+            twin: None,
             pool: Pool::default(),
             plan: spec.plan,
             format: if wide { WIDE } else { NARROW },
@@ -316,7 +327,7 @@ impl Layout {
         let lines = || subs.iter().map(|sub| sub.lines);
         let sets = match geometry {
             Some(g) => index(g.sets.clamp(1, SETS_MAX)) * lines().sum::<usize>(),
-            None => sets_in(words, &subs)?,
+            None => sets_in(words, &subs, rules.len())?,
         };
         let shortest = lines().min().unwrap_or(1);
         let mut end = HEADER_WORDS;
@@ -388,11 +399,12 @@ impl Layout {
             return Err(too_small(words, end, rules.len()));
         }
         let shortest = subs.iter().map(|sub| sub.lines).min().unwrap_or(1);
-        let capacities: u64 = subs.iter().map(Sub::capacity).sum();
+        let capacities: u64 = subs[..rules.len()].iter().map(Sub::capacity).sum();
         Ok(Layout {
             rows: capacities.min((slots / shortest) as u64),
             digest: digest(version, &subs, rules, words),
             subs: subs.into(),
+            rules: rules.len(),
             pools: pools.into(),
             slots,
             dirty0,
@@ -427,7 +439,24 @@ fn subs_of(rules: &[SubSpec]) -> Result<Vec<Sub>, TableError> {
         });
     }
     let numbered = (0..=RuleIdx::MAX).zip(rules);
-    Ok(numbered.map(|(rule, spec)| Sub::new(rule, spec)).collect())
+    let mut subs: Vec<Sub> = numbered.map(|(rule, spec)| Sub::new(rule, spec)).collect();
+    for (rule, spec) in (0..=RuleIdx::MAX).zip(rules) {
+        let Plan::Gcra(bucket) = spec.plan else {
+            continue;
+        };
+        let Some(lineage) = bucket.lineage() else {
+            continue;
+        };
+        let twin = RuleIdx::try_from(subs.len()).ok();
+        subs.extend(twin.map(|twin| Sub {
+            twin: Some(rule),
+            ..Sub::new(twin, &spec.clone().replayed(None))
+        }));
+        let sub = &mut subs[usize::from(rule)];
+        sub.identity = CounterIdentity(u128::from(lineage).to_le_bytes());
+        (sub.plan, sub.twin) = (Plan::Gcra(bucket.in_slots()), twin);
+    }
+    Ok(subs)
 }
 
 /// Takes `words` words at `end`, and moves `end` to the next line after them.
@@ -447,7 +476,7 @@ fn set_cost_64ths(slot_words: usize) -> u64 {
 }
 
 /// The sets that fit into `words`: at least a line for each rule, and a set of the longest rows.
-fn sets_in(words: usize, subs: &[Sub]) -> Result<usize, TableError> {
+fn sets_in(words: usize, subs: &[Sub], rules: usize) -> Result<usize, TableError> {
     // Five areas are rounded up to a line.
     let fixed = HEADER_WORDS + subs.len() + 5 * LINE;
     let words_for = |sets: u64, slot_words| {
@@ -456,10 +485,10 @@ fn sets_in(words: usize, subs: &[Sub]) -> Result<usize, TableError> {
     let least = subs
         .iter()
         .map(|sub| sub.lines)
-        .fold(subs.len().div_ceil(WAYS), usize::max);
+        .fold(rules.div_ceil(WAYS), usize::max);
     let need = words_for(least as u64, LINE);
     if need > words {
-        return Err(too_small(words, need, subs.len()));
+        return Err(too_small(words, need, rules));
     }
     // Caps may add up to more than the pool, but one that is out of reach alone is a mistake.
     let needs = subs
@@ -505,6 +534,9 @@ fn digest(version: u64, subs: &[Sub], rules: &[SubSpec], words: usize) -> u64 {
         hash.eat(sub.plan.epoch_ns());
         hash.eat(u64::from(sub.plan.live_epochs()));
         if let Plan::Gcra(g) = &sub.plan {
+            g.lineage()
+                .into_iter()
+                .for_each(|lineage| hash.eat(lineage));
             let (multiplier, shift) = g.rate();
             hash.eat(multiplier);
             hash.eat(u64::from(shift));

@@ -11,6 +11,7 @@
 //! The clauses cited as `spec: adm-N` are in `docs/spec/admission.md`, `spec: pace-N` in
 //! `docs/spec/pacing.md`.
 
+mod bucket;
 mod carry;
 mod charge;
 mod claim;
@@ -21,6 +22,7 @@ mod fast;
 mod forget;
 mod inspect;
 mod layout;
+mod legacy;
 pub mod limits;
 mod mem;
 mod occupancy;
@@ -39,6 +41,7 @@ mod types;
 mod word;
 mod worth;
 
+pub use bucket::Level;
 pub use carry::{carry, Carried};
 pub use inspect::{RowState, RowView};
 pub use layout::Geometry;
@@ -187,6 +190,10 @@ impl<M: Mem> Table<M> {
 
     #[inline(always)]
     fn sub(&self, rule: RuleIdx) -> Option<&Sub> {
-        self.layout.subs.get(usize::from(rule))
+        let rule = usize::from(rule);
+        self.layout
+            .subs
+            .get(rule)
+            .filter(|_| rule < self.layout.rules)
     }
 }

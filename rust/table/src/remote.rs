@@ -93,6 +93,11 @@ impl<M: Mem> Table<M> {
     /// The rule's sub-table when totals of `epoch` are taken now.
     fn accepting(&self, rule: RuleIdx, epoch: u64, now_ns: u64) -> Option<&Sub> {
         let sub = self.sub(rule)?;
+        let sub = if sub.is_replayed() {
+            self.twin(sub)?
+        } else {
+            sub
+        };
         let ahead = epoch.wrapping_sub(sub.plan.epoch_of(now_ns)) as i64;
         let (past, coming) = match &sub.plan {
             Plan::Window(w) => (
@@ -199,7 +204,7 @@ impl<M: Mem> Table<M> {
                 Before::Count(old) => plan.fold(debt, total.saturating_sub(old)),
                 Before::Nothing if lived_before => plan.fold(debt, total),
                 Before::Nothing => {
-                    plan.fold_ticks(debt, plan.debt_without_baseline(total, epoch, now_ns))
+                    plan.fold_ticks(debt, self.undated_debt(sub, plan, (epoch, total), now_ns))
                 }
             };
             if after == debt {

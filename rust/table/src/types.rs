@@ -41,6 +41,15 @@ impl SubSpec {
             cardinality: rule.cardinality,
         }
     }
+
+    /// The same counters, replicated by replay if they are a token bucket. `lineage` is that of
+    /// [`gabion_rule::RuleTable::lineage`]. spec: bkt-1
+    pub fn replayed(mut self, lineage: Option<u64>) -> SubSpec {
+        if let Plan::Gcra(bucket) = &mut self.plan {
+            *bucket = bucket.with_lineage(lineage);
+        }
+        self
+    }
 }
 
 /// One descriptor's charge against one rule.
@@ -57,7 +66,7 @@ pub struct Charge {
     /// The rule's mode.
     pub mode: Mode,
     /// What the window admits for this charge, in place of the rule's own limit; `None`: the
-    /// rule's. Token buckets have no use for it. spec: adm-30
+    /// rule's. For a replayed token bucket it lowers the burst. spec: adm-30, bkt-8
     pub limit: Option<u32>,
     /// The caller's mark (say, its index), by which a decision names the charge that decided.
     pub tag: u8,
@@ -171,6 +180,24 @@ pub struct DirtyRow {
     pub counts: [(u64, u32); 2],
     /// How many of `counts` are meant: 1 or 2.
     pub n: u8,
+}
+
+impl DirtyRow {
+    /// Marks an epoch of `counts` as the time of the first hit in a slot.
+    pub(crate) const TIMED: u64 = 1 << 63;
+
+    /// Whether it is the row of a replayed token bucket, whose counts are [`DirtyRow::slots`].
+    pub fn is_replayed(&self) -> bool {
+        self.counts[0].0 & Self::TIMED != 0
+    }
+
+    /// For each slot, the cluster time of its first own hit and the number of own hits.
+    pub fn slots(&self) -> impl Iterator<Item = (u64, u32)> + '_ {
+        let counts = self.counts.iter().take(usize::from(self.n));
+        counts
+            .map(|&(at, hits)| (at & !Self::TIMED, hits))
+            .filter(|(_, hits)| *hits > 0)
+    }
 }
 
 /// What became of a remote total.

@@ -162,6 +162,10 @@ fn reset_key(member: &Member, target: &Target) -> Answer {
         let (Some(counters), Some(key), true) = (policy.counters(), key, matched) else {
             continue;
         };
+        let era = policy.era(usize::from(index));
+        if let Some(legacy_key) = rules.legacy_key(&policy.hasher, index, &entries, era) {
+            counters.forget_legacy(index, legacy_key);
+        }
         let result = words(counters.forget(index, key));
         rows.push(json!({"domain": rule.domain, "rule": rule.name, "result": result}));
     }

@@ -123,7 +123,7 @@ pub(super) fn config(
     let gossip = gossip.map(|gossip| storage.size(gossip, &policy.rules));
     check_place(&policy.rules, &runtime, &map);
     let rules = match RuleTable::with_attributes(policy.rules, &policy.attributes) {
-        Ok(rules) => Some(rules),
+        Ok(rules) => Some(rules.with_replayed_buckets()),
         Err(_) if !problems.is_empty() => None, // said already, with its place
         Err(errors) => {
             errors

@@ -47,6 +47,7 @@ pub fn explain(engine: &Engine, request: &RateLimitRequest, bound: &BoundOf<'_>)
     let wanted = aside.gather(&policy, request, Scan::All, &mut |at, rule, why| {
         dropped.entry((at, rule)).or_insert(why);
     });
+    super::legacy::import(&policy, request, &wanted, engine.now_ns());
     let charges = read(&policy, &wanted, engine.now_ns());
     let denied = wanted.iter().zip(&charges).any(|(want, charge)| {
         let enforced = matches!(want.mode, Mode::Enforce | Mode::DenyAll);

@@ -3,7 +3,7 @@
 //! I own the comparison and its words. I promise that every rule that is added, removed or changed
 //! is named once, and whether its counts are kept. I only read.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use gabion_rule::{Algorithm, Rule, RuleTable};
@@ -72,14 +72,19 @@ pub fn changes(before: &RuleTable, after: &RuleTable) -> Vec<Change> {
             what,
         });
     };
-    for rule in after.rules() {
+    let lineages = (0..=u16::MAX).take(before.rules().len());
+    let lineages: BTreeSet<u64> = lineages.filter_map(|at| before.lineage(at)).collect();
+    for (at, rule) in (0..=u16::MAX).zip(after.rules()) {
         let was = old.get_mut(&(rule.domain.as_str(), rule.name.as_str()));
         match was.and_then(Vec::pop) {
             None => note(rule, What::Added(rule.describe())),
             Some(was) => {
                 let parts = differences(was, rule);
                 if !parts.is_empty() {
-                    let kept = was.identity() == rule.identity();
+                    let kept = was.identity() == rule.identity()
+                        || after
+                            .lineage(at)
+                            .is_some_and(|name| lineages.contains(&name));
                     note(rule, What::Changed { parts, kept });
                 }
             }

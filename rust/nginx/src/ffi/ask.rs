@@ -9,7 +9,7 @@ use arrayvec::ArrayVec;
 use gabion_driver::monotonic_ns;
 use gabion_rule::limits::MAX_DESCRIPTOR_ENTRIES;
 use gabion_rule::{Counted, Key, Matching, Mode, Overdraft};
-use gabion_table::Charge;
+use gabion_table::{Charge, RawMem, Table};
 use nginx_sys::{ngx_http_request_t, ngx_int_t, ngx_worker};
 
 use super::conf::{LocConf, Ready, SharedZone};
@@ -169,6 +169,9 @@ impl Asked<'_> {
             now_ns: self.now_ns(asks),
         };
         charges.extend(asks.iter().map(Ask::charge));
+        let upgrading = self.each_legacy(asks, |table, ask, key| {
+            table.import_legacy(ask.index, ask.key, key, zones.now_ns);
+        });
         let (mut answer, in_headers) = zones.decide(asks, charges, &mut |ask, stat| {
             outcomes.push((ask.rule, stat))
         });
@@ -180,8 +183,25 @@ impl Asked<'_> {
         }
         if answer.status != Status::Rejected {
             self.count_late(asks);
+            if upgrading {
+                self.each_legacy(asks, |table, ask, key| {
+                    table.export_legacy(ask.index, key, ask.charge().hits, zones.now_ns);
+                });
+            }
         }
         (answer, in_headers)
+    }
+
+    /// Calls `f` for each token bucket that is shared with release 0.1; true if there is one.
+    // spec: bkt-9
+    fn each_legacy(&self, asks: &[Ask], f: impl Fn(&Table<RawMem>, &Ask, Key)) -> bool {
+        let shared = asks.iter().filter_map(|ask| {
+            let table = &self.zone(usize::from(ask.zone))?.table;
+            let needed = table.needs_legacy_key(ask.index) && ask.mode.counts();
+            f(table, ask, needed.then(|| self.legacy_key(ask.rule))??);
+            Some(())
+        });
+        shared.count() > 0
     }
 
     /// The response is known: what was only read is charged, if the response is of the kind.
@@ -197,6 +217,9 @@ impl Asked<'_> {
         let charge = self.bound(ask.rule).rule.charge.as_ref();
         if charge.is_some_and(|charge| charge.fits(status)) {
             let asks = std::slice::from_ref(ask);
+            self.each_legacy(asks, |table, ask, key| {
+                table.export_legacy(ask.index, key, 1, self.now_ns(asks))
+            });
             self.count_late(asks);
             let table = |at: u16| self.zone(usize::from(at)).map(|zone| &*zone.table);
             charge_late(asks, self.now_ns(asks), &table, &mut |ask, stat| {

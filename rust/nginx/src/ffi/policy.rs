@@ -178,6 +178,21 @@ impl Asked<'_> {
         applies.map_err(|why| sent.stat_of(why))
     }
 
+    /// The request's key under a rule that applies, as release 0.1 computes it.
+    #[cold]
+    pub(super) fn legacy_key(&self, rule: u16) -> Option<gabion_rule::Key> {
+        let (table, bound) = (&*self.ready.catalog.table, self.bound(rule));
+        let (hasher, era) = (self.ready.hasher.get()?, self.era(bound));
+        let sent = Sent::new(self);
+        if bound.rule.matching == Matching::Request {
+            let values = Resolver::new(table.attributes(), &sent);
+            return table.legacy_key(hasher, rule, &table.counted_by(rule, &values)?, era);
+        }
+        let mut pairs = Pairs::new();
+        self.read(usize::from(rule), &sent.bytes, &mut pairs).ok()?;
+        table.legacy_key(hasher, rule, &pairs, era)
+    }
+
     /// The attributes that a rule's log line shows.
     pub(super) fn log_values(&self, rule: u16, show: &mut dyn FnMut(&LogValues<'_>)) {
         let table = &*self.ready.catalog.table;

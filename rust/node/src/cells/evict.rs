@@ -92,7 +92,8 @@ impl Cells {
         let victim = victim.ok_or(Refused::Full)?;
         let total = u64::from(claim.count) + claim.cell.map_or(0, |id| self.total(id));
         let limit = self.limiters[usize::from(shelf.limiter)].limit;
-        if donor != shelf.limiter || 2 * total >= u64::from(limit) {
+        let hits = crate::slot::hits_between(shelf.epoch, 0, total.try_into().unwrap_or(u32::MAX));
+        if donor != shelf.limiter || 2 * u64::from(hits) >= u64::from(limit) {
             return Ok(victim);
         }
         let held = claim.origin.and_then(|origin| shelf.origin(origin));

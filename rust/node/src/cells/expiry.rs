@@ -4,10 +4,14 @@
 
 use super::Cells;
 use crate::limits::GRACE_EPOCHS;
+use crate::slot::Slot;
 
 impl Cells {
     /// The cluster times at which an epoch stops counting and at which its grace period ends.
-    pub(super) fn deadlines_ns(&self, limiter: u16, epoch: u64) -> (u64, u64) {
+    pub(crate) fn deadlines_ns(&self, limiter: u16, epoch: u64) -> (u64, u64) {
+        if let Some(slot) = Slot::of(epoch) {
+            return (slot.after_ns(Slot::LIVE), slot.after_ns(Slot::LIVE));
+        }
         let spec = &self.limiters[usize::from(limiter)];
         let start_of = |later: u64| epoch.saturating_add(later).saturating_mul(spec.epoch_ns);
         let live = u64::from(spec.live_epochs);
@@ -28,14 +32,14 @@ impl Cells {
         }
     }
 
-    /// After a clock step: drops the shelves beyond each limiter's `newest` epoch, and returns how
+    /// After a clock step: drops the shelves whose epoch is too far ahead, and returns how
     /// many cells they held. The others count as live until the next [`Cells::expire`].
-    pub(crate) fn drop_future(&mut self, newest: impl Fn(u16) -> u64) -> u64 {
+    pub(crate) fn drop_future(&mut self, is_future: impl Fn(u16, u64) -> bool) -> u64 {
         let before = self.count;
         self.ended.clear();
         for ((limiter, epoch), at) in self.by_epoch.clone() {
             self.live.insert((self.deadlines_ns(limiter, epoch).0, at));
-            if epoch > newest(limiter) {
+            if is_future(limiter, epoch) {
                 self.drop_shelf(at);
             }
         }

@@ -1,0 +1,108 @@
+//! The node's interface for the history of replayed token buckets. spec: bkt-2, bkt-3
+
+use gabion_rule::{Key, RuleIdx};
+
+use crate::api::{Input, Now};
+use crate::node::Node;
+use crate::origins::OriginIdx;
+use crate::slot::{hits_between, Record, Slot};
+
+/// Hits wait at most a heartbeat, which is two of the shortest slots.
+const WAITING_SLOTS: u64 = 2;
+
+impl Node {
+    /// Gives the slots of a limiter their name on the wire. Its plain epochs keep theirs.
+    pub fn name_bucket(&mut self, limiter: RuleIdx, name: u64) {
+        if usize::from(limiter) < self.limiters.len() {
+            self.bucket_names.insert(limiter, name);
+            self.by_short.entry(name).or_insert(limiter);
+        }
+    }
+
+    /// The name under which one epoch of a limiter travels.
+    pub(crate) fn wire_name(&self, limiter: RuleIdx, epoch: u64) -> Option<u64> {
+        match Slot::of(epoch) {
+            Some(_) => self.bucket_names.get(&limiter).copied(),
+            None => self
+                .limiters
+                .get(usize::from(limiter))
+                .map(|spec| spec.short),
+        }
+    }
+
+    /// Raises this incarnation's record of a key in a slot. False when it knew as much.
+    pub fn record(
+        &mut self,
+        limiter: RuleIdx,
+        key: Key,
+        slot: Slot,
+        record: Record,
+        now: Now,
+    ) -> bool {
+        let (epoch, count) = slot.encode(record);
+        let raises = count > self.own_count(limiter, key, epoch);
+        if raises {
+            self.handle(
+                Input::Own {
+                    limiter,
+                    key,
+                    epoch,
+                    count,
+                },
+                now,
+            );
+        }
+        raises
+    }
+
+    /// This incarnation's hits of a key in a slot, and the time of the first.
+    pub fn own_hits(&self, limiter: RuleIdx, key: Key, slot: Slot) -> Option<(u32, u64)> {
+        match slot.decode(slot.epoch(), self.own_count(limiter, key, slot.epoch())) {
+            Record::Hits { hits, first_ns } if hits > 0 => Some((hits, first_ns)),
+            _ => None,
+        }
+    }
+
+    /// Calls `f` with every origin's records of a key, this incarnation's included.
+    pub fn each_record(&self, limiter: RuleIdx, key: Key, f: &mut dyn FnMut(Slot, Record)) {
+        for (epoch, shelf) in self.cells.shelves_of(limiter) {
+            let Some((id, slot)) = self
+                .cells
+                .find(shelf, key)
+                .and_then(|id| Some((id, Slot::of(epoch)?)))
+            else {
+                continue;
+            };
+            let own = self.cells.cell(id).own;
+            if own > 0 {
+                f(slot, slot.decode(epoch, own));
+            }
+            self.cells
+                .each_origin(id, &mut |_, value| f(slot, slot.decode(epoch, value)));
+        }
+    }
+
+    /// Converts the rises of a cell's counts into hits, which differ on a slot's shelf.
+    pub(crate) fn rises_in_hits(&self, shelf: u32, id: u32, rises: &mut [(OriginIdx, u32)]) {
+        let epoch = self.cells.shelf(shelf).map_or(0, |shelf| shelf.epoch);
+        if Slot::of(epoch).is_some() {
+            for (origin, rise) in rises {
+                let count = self.cells.count_of(id, *origin);
+                *rise = hits_between(epoch, count.saturating_sub(*rise), count);
+            }
+        }
+    }
+
+    /// Says that a key owes `used` hits in the `current` slot, so its waiting hits may be urgent.
+    pub fn reconsider(&mut self, limiter: RuleIdx, key: Key, current: Slot, used: u64) {
+        for back in 0..=WAITING_SLOTS {
+            let slot = current.at(current.start_ns.saturating_sub(back * current.width_ns));
+            let Some(shelf) = self.cells.shelf_at(limiter, slot.epoch()) else {
+                continue;
+            };
+            if let Some(id) = self.cells.find(shelf, key) {
+                self.queue_owing(shelf, id, used);
+            }
+        }
+    }
+}

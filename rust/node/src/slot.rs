@@ -1,0 +1,170 @@
+//! How the history of a replayed token bucket is written as epochs and counts.
+//!
+//! ```text
+//! epoch       1 | midpoint35 | rate11 | checkpoint1
+//! hits        hits22 | first10
+//! checkpoint  debt32
+//! ```
+//!
+//! The midpoint is in units of 128 ms, so its lowest set bit gives the slot's width. Hits and debt
+//! are floating-point numbers, rounded down, that order like integers. spec: bkt-2, bkt-3
+
+const UNIT_NS: u64 = 128_000_000;
+const MARK_BIT: u32 = 47;
+const MIDPOINT_SHIFT: u32 = 12;
+const MIDPOINT_MASK: u64 = (1 << (MARK_BIT - MIDPOINT_SHIFT)) - 1;
+const FIRST_BITS: u32 = 10;
+const HITS_MANTISSA_BITS: u32 = 18;
+const DEBT_MANTISSA_BITS: u32 = 27;
+
+/// A stretch of time in the history of a replayed token bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Slot {
+    /// Cluster time at which it starts: a multiple of its width.
+    pub start_ns: u64,
+    /// 256 ms times a power of two.
+    pub width_ns: u64,
+    /// A code for the rate that its writer enforces, at most [`Slot::RATE_MAX`].
+    pub rate: u16,
+}
+
+/// What one origin says about one key in one slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Record {
+    /// The hits that it admitted.
+    Hits {
+        /// How many.
+        hits: u32,
+        /// Cluster time before which none of them came.
+        first_ns: u64,
+    },
+    /// After the hits up to this slot's end, the bucket owes at least what this many 1024ths of a
+    /// hit at the slot's start would leave.
+    Checkpoint(u64),
+}
+
+impl Slot {
+    /// Slots of one width that are kept.
+    pub const LIVE: u32 = 16;
+    /// The largest rate code.
+    pub const RATE_MAX: u16 = 0x7ff;
+
+    /// The slot of the same width and rate that holds `at_ns`.
+    pub fn at(self, at_ns: u64) -> Slot {
+        Slot {
+            start_ns: at_ns - at_ns % self.width_ns,
+            ..self
+        }
+    }
+
+    /// When the slot that comes `slots` later starts.
+    pub fn after_ns(self, slots: u32) -> u64 {
+        self.start_ns
+            .saturating_add(self.width_ns.saturating_mul(u64::from(slots)))
+    }
+
+    /// The slot that an epoch number stands for; `None` for the epoch of a window.
+    pub fn of(epoch: u64) -> Option<Slot> {
+        let midpoint = epoch >> MIDPOINT_SHIFT & MIDPOINT_MASK;
+        let half = midpoint & midpoint.wrapping_neg();
+        (epoch >> MARK_BIT == 1 && half > 0).then(|| Slot {
+            start_ns: (midpoint - half) * UNIT_NS,
+            width_ns: 2 * half * UNIT_NS,
+            rate: u16::try_from(epoch >> 1 & u64::from(Slot::RATE_MAX)).unwrap_or(0),
+        })
+    }
+
+    /// The epoch number of its hits; that of its checkpoints is one more.
+    pub(crate) fn epoch(self) -> u64 {
+        let midpoint = ((self.start_ns + self.width_ns / 2) / UNIT_NS) & MIDPOINT_MASK;
+        1 << MARK_BIT | midpoint << MIDPOINT_SHIFT | u64::from(self.rate) << 1
+    }
+
+    /// The epoch number and count that carry `record`.
+    pub(crate) fn encode(self, record: Record) -> (u64, u32) {
+        let (epoch, value) = match record {
+            Record::Hits { hits, first_ns } => {
+                let first = first_ns % self.width_ns / (self.width_ns >> FIRST_BITS);
+                (
+                    self.epoch(),
+                    compress(hits.into(), HITS_MANTISSA_BITS) << FIRST_BITS | first,
+                )
+            }
+            Record::Checkpoint(debt) => (self.epoch() | 1, compress(debt, DEBT_MANTISSA_BITS)),
+        };
+        (epoch, u32::try_from(value).unwrap_or(u32::MAX))
+    }
+
+    pub(crate) fn decode(self, epoch: u64, value: u32) -> Record {
+        let value = u64::from(value);
+        if epoch & 1 == 1 {
+            return Record::Checkpoint(expand(value, DEBT_MANTISSA_BITS));
+        }
+        Record::Hits {
+            hits: u32::try_from(expand(value >> FIRST_BITS, HITS_MANTISSA_BITS))
+                .unwrap_or(u32::MAX),
+            first_ns: self.start_ns + value % (1 << FIRST_BITS) * (self.width_ns >> FIRST_BITS),
+        }
+    }
+}
+
+/// The hits between two counts of any epoch. A checkpoint adds none.
+pub(crate) fn hits_between(epoch: u64, old: u32, new: u32) -> u32 {
+    let hits = |value| match Slot::of(epoch).map(|slot| slot.decode(epoch, value)) {
+        None => value,
+        Some(Record::Hits { hits, .. }) => hits,
+        Some(Record::Checkpoint(_)) => 0,
+    };
+    hits(new).saturating_sub(hits(old))
+}
+
+/// Exact below 2^(`bits` + 1).
+fn compress(value: u64, bits: u32) -> u64 {
+    let shift = (value >> bits).checked_ilog2().unwrap_or(0);
+    (u64::from(shift) << bits) + (value >> shift)
+}
+
+fn expand(code: u64, bits: u32) -> u64 {
+    let shift = (code >> bits).saturating_sub(1);
+    (code - (shift << bits)) << shift
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_come_back_rounded_down_and_in_order() {
+        for shift in 0..=28 {
+            let first_ns = 1_800_000_000_123_456_789;
+            let slot = Slot {
+                start_ns: 0,
+                width_ns: 256_000_000 << shift,
+                rate: 1_234,
+            }
+            .at(first_ns);
+            let mut last = 0;
+            for sent in [1, 2, 524_287, 524_289, 9_999_999, u32::MAX] {
+                let (epoch, value) = slot.encode(Record::Hits {
+                    hits: sent,
+                    first_ns,
+                });
+                assert_eq!((Slot::of(epoch), epoch >> 48), (Some(slot), 0));
+                assert!(value > std::mem::replace(&mut last, value));
+                let Record::Hits {
+                    hits,
+                    first_ns: at_ns,
+                } = slot.decode(epoch, value)
+                else {
+                    panic!("hits")
+                };
+                assert!(sent - hits <= sent >> 18 && first_ns - at_ns < slot.width_ns / 1_024);
+            }
+            for debt in [1, 1 << 42] {
+                let (epoch, value) = slot.encode(Record::Checkpoint(debt));
+                assert_eq!(slot.decode(epoch, value), Record::Checkpoint(debt));
+            }
+        }
+        assert_eq!(Slot::of(1_800_000_000_123), None);
+    }
+}

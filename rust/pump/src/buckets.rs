@@ -1,0 +1,245 @@
+//! Moves replayed token buckets between the table and the node: own hits and checkpoints out,
+//! replayed debt in. spec: bkt-3 to bkt-7
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gabion_admit::{GcraPlan, Plan};
+use gabion_node::{Node, Now, Record, Slot};
+use gabion_rule::{Key, RuleIdx};
+use gabion_table::{DirtyRow, SubSpec};
+
+use crate::bases::Bases;
+use crate::counters::Counters;
+use crate::limits::Tunables;
+use crate::replay::{order, rate_code, Entry, Replay, Replayed};
+
+/// A slot this old has had all its hits replicated: at least a second.
+const SETTLED_SLOTS: u32 = 5;
+/// Debt that depends on a slot this old gets a checkpoint ...
+const RENEW_SLOTS: u32 = 11;
+/// ... if it would last until the slot is this old, shortly before it expires.
+const OUTLIVE_SLOTS: u32 = Slot::LIVE - 2;
+
+#[derive(Clone, Copy, Debug)]
+struct Bucket {
+    plan: GcraPlan,
+    /// The width and rate of the slots that this member writes.
+    series: Slot,
+}
+
+/// What one step works on.
+pub(crate) struct Member<'m, T: ?Sized> {
+    pub(crate) table: &'m T,
+    pub(crate) node: &'m mut Node,
+    pub(crate) now: Now,
+}
+
+#[derive(Debug)]
+pub(crate) struct Buckets {
+    rules: BTreeMap<RuleIdx, Bucket>,
+    /// Own hits of earlier rows, by the start of their slot.
+    bases: Bases,
+    /// Keys to replay again at a cluster time. Beyond the cap, the scrub comes to them.
+    timers: BTreeSet<(u64, RuleIdx, Key)>,
+    timers_max: usize,
+    /// Reused, so that a replay does not allocate.
+    history: Vec<Entry>,
+}
+
+impl Buckets {
+    pub(crate) fn new(specs: &[SubSpec], tunables: &Tunables) -> Self {
+        let bucket = |(rule, spec): (RuleIdx, &SubSpec)| match spec.plan {
+            Plan::Gcra(plan) if plan.lineage().is_some() => {
+                let (width_ns, rate) = (plan.in_slots().epoch_ns(), rate_code(&plan));
+                let series = Slot {
+                    start_ns: 0,
+                    width_ns,
+                    rate,
+                };
+                Some((rule, Bucket { plan, series }))
+            }
+            _ => None,
+        };
+        Buckets {
+            rules: (0..=RuleIdx::MAX).zip(specs).filter_map(bucket).collect(),
+            bases: Bases::new(tunables.bases_max),
+            timers: BTreeSet::new(),
+            timers_max: tunables.early_max,
+            history: Vec::new(),
+        }
+    }
+
+    pub(crate) fn register(&self, node: &mut Node) {
+        for (rule, bucket) in &self.rules {
+            node.name_bucket(*rule, bucket.plan.lineage().unwrap_or(0));
+        }
+    }
+
+    /// Gives the node a row's own hits; true when it lacked some. `claimed` says that the row
+    /// started from nothing since the last visit. spec: pmp-2, pmp-12
+    pub(crate) fn absorb<T: Counters + ?Sized>(
+        &mut self,
+        m: &mut Member<'_, T>,
+        row: &DirtyRow,
+        claimed: bool,
+    ) -> bool {
+        let (rule, key, now_ns) = (row.rule, row.key, m.now.cluster_ns);
+        let Some(&Bucket { series, .. }) = self.rules.get(&rule) else {
+            return false;
+        };
+        let mut raised = false;
+        for (first_ns, hits) in row.slots() {
+            let slot = series.at(first_ns);
+            if slot.after_ns(Slot::LIVE) <= now_ns {
+                continue;
+            }
+            let (known, known_first_ns) = m.node.own_hits(rule, key, slot).unwrap_or((0, first_ns));
+            let mut base = self.bases.get(rule, slot.start_ns, key);
+            let least = if claimed {
+                known
+            } else {
+                known.saturating_sub(hits)
+            };
+            if least > base && self.bases.set(rule, slot.start_ns, key, least) {
+                base = least;
+            }
+            // The node may have evicted its record of when the base's hits came.
+            let undated = base > 0 && known == 0;
+            let first_ns = if undated {
+                slot.start_ns
+            } else {
+                first_ns.min(known_first_ns)
+            };
+            let hits = base.saturating_add(hits);
+            raised |= m
+                .node
+                .record(rule, key, slot, Record::Hits { hits, first_ns }, m.now);
+        }
+        if claimed
+            && !row
+                .slots()
+                .any(|(at_ns, _)| series.at(at_ns) == series.at(now_ns))
+        {
+            if let Some((known, _)) = m.node.own_hits(rule, key, series.at(now_ns)) {
+                self.bases.set(rule, series.at(now_ns).start_ns, key, known);
+            }
+        }
+        self.replay(m, rule, key, true);
+        raised
+    }
+
+    /// Raises a row to the debt that its history gives. With `own_row`, debt that only the row
+    /// knows is replicated in turn.
+    pub(crate) fn replay<T: Counters + ?Sized>(
+        &mut self,
+        m: &mut Member<'_, T>,
+        rule: RuleIdx,
+        key: Key,
+        own_row: bool,
+    ) {
+        let Some(&Bucket { plan, series }) = self.rules.get(&rule) else {
+            return;
+        };
+        let now_ns = m.now.cluster_ns;
+        let replay = Replay {
+            plan: &plan,
+            now_ns,
+        };
+        self.gather(m.node, rule, key, series.at(now_ns), now_ns);
+        let ours = |(slot, _): &Entry| (slot.width_ns, slot.rate) == (series.width_ns, series.rate);
+        let mut debt = 0;
+        if !self.history.iter().all(ours) {
+            debt = replay.mixed_debt_ticks(&self.history);
+            self.history.retain(ours);
+        }
+        let mut replayed = replay.run(self.history.iter());
+        debt = debt.max(replayed.debt_ticks());
+        let level = m.table.merge_level(rule, key, debt, now_ns);
+        // spec: bkt-6
+        let tolerance = (plan.depth_ticks() / 100).max((1 << plan.tick_shift()) / 8);
+        if let Some(level) =
+            level.filter(|level| own_row && level.debt_ticks > replayed.debt_ticks() + tolerance)
+        {
+            let (slot, tat) = (series.at(level.through_ns), level.debt_ticks as i64);
+            m.node
+                .record(rule, key, slot, replay.checkpoint(slot, tat), m.now);
+            if replayed.debt_ticks() == 0 {
+                replayed = Replayed {
+                    tat,
+                    anchor: Some(slot),
+                };
+            }
+        }
+        let used = level
+            .map_or(debt, |level| level.debt_ticks)
+            .div_ceil(1 << plan.tick_shift());
+        m.node.reconsider(rule, key, series.at(now_ns), used);
+        self.keep_debt(m, (rule, key), &replay, replayed);
+    }
+
+    /// Collects a key's history in order, leaving for later what a faster clock wrote.
+    fn gather(&mut self, node: &Node, rule: RuleIdx, key: Key, current: Slot, now_ns: u64) {
+        self.history.clear();
+        let mut early = false;
+        node.each_record(rule, key, &mut |slot, record| {
+            let due = match record {
+                Record::Hits { first_ns, .. } => first_ns < current.after_ns(1),
+                Record::Checkpoint(_) => slot.start_ns <= now_ns,
+            };
+            early |= !due;
+            self.history.extend(due.then_some((slot, record)));
+        });
+        self.history.sort_unstable_by_key(order);
+        if early {
+            self.wake(current.after_ns(1), rule, key);
+        }
+    }
+
+    /// Writes a checkpoint before the slots that a debt depends on expire. spec: bkt-5
+    fn keep_debt<T: ?Sized>(
+        &mut self,
+        m: &mut Member<'_, T>,
+        (rule, key): (RuleIdx, Key),
+        replay: &Replay<'_>,
+        replayed: Replayed,
+    ) {
+        let outlives =
+            |slot: &Slot| replayed.tat > replay.ticks(slot.after_ns(OUTLIVE_SLOTS)).max(0);
+        let Some(mut anchor) = replayed.anchor.filter(outlives) else {
+            return;
+        };
+        if replay.now_ns >= anchor.after_ns(RENEW_SLOTS) {
+            anchor = anchor.at(replay.now_ns - u64::from(SETTLED_SLOTS) * anchor.width_ns);
+            let settled = self
+                .history
+                .iter()
+                .take_while(|entry| order(entry) < anchor.after_ns(1));
+            let checkpoint = replay.checkpoint(anchor, replay.run(settled).tat);
+            m.node.record(rule, key, anchor, checkpoint, m.now);
+        }
+        if outlives(&anchor) {
+            self.wake(anchor.after_ns(RENEW_SLOTS), rule, key);
+        }
+    }
+
+    fn wake(&mut self, at_ns: u64, rule: RuleIdx, key: Key) {
+        if self.timers.len() < self.timers_max {
+            self.timers.insert((at_ns, rule, key));
+        }
+    }
+
+    /// Runs at most `budget` timers that are due, and drops expired bases.
+    pub(crate) fn turn<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>, budget: usize) {
+        let now_ns = m.now.cluster_ns;
+        for _ in 0..budget {
+            let Some(&(_, rule, key)) = self.timers.first().filter(|timer| timer.0 <= now_ns)
+            else {
+                break;
+            };
+            self.timers.pop_first();
+            self.replay(m, rule, key, false);
+        }
+        let oldest = |rule| now_ns.saturating_sub(3 * self.rules[&rule].series.width_ns);
+        self.bases.expire_all(oldest, budget);
+    }
+}

@@ -1,0 +1,180 @@
+//! Rows of replayed token buckets: when own hits happened, and the level that the driver computes.
+//!
+//! ```text
+//! head     the theoretical arrival time (TAT)
+//! 2 words  own hits of the last two slots
+//! 2 words  when the first of them came, in 1024ths of the slot
+//! 1 word   the debt that the driver last set beyond the burst, in hits
+//! ```
+
+use crate::evict::Door;
+use crate::layout::{Sub, HEAD, RING};
+use crate::mem::Mem;
+use crate::probe::Place;
+use crate::row::Spot;
+use crate::word::{
+    epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of, tat_ahead, with_tat, NARROW,
+    TAT_MASK,
+};
+use crate::Table;
+use gabion_admit::GcraPlan;
+use gabion_rule::{Key, RuleIdx};
+
+const FIRST_HIT: usize = RING + 2;
+const CEILING: usize = RING + 4;
+const SLOT_PARTS: u64 = 1024;
+
+/// What a token bucket's row owes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Level {
+    /// Debt at the time that was asked about, in the plan's ticks.
+    pub debt_ticks: u64,
+    /// A time in the latest slot whose hits the debt can include.
+    pub through_ns: u64,
+}
+
+impl Sub {
+    #[inline]
+    pub(crate) fn is_replayed(&self) -> bool {
+        self.gcra().is_some_and(|plan| plan.lineage().is_some())
+    }
+}
+
+impl<M: Mem> Table<M> {
+    /// Raises a replayed bucket's debt to at least `debt_ticks`, claiming a row if need be.
+    /// Returns its level, or `None` when it has no row or was written by a later clock.
+    /// spec: bkt-4
+    pub fn merge_level(
+        &self,
+        rule: RuleIdx,
+        key: Key,
+        debt_ticks: u64,
+        now_ns: u64,
+    ) -> Option<Level> {
+        let sub = self.sub(rule).filter(|sub| sub.is_replayed())?;
+        let (plan, place) = (sub.gcra()?, Place::of(sub, key));
+        let debt_ticks = debt_ticks.min(u64::from(u32::MAX) << plan.tick_shift());
+        let door = if debt_ticks > plan.depth_ticks() / 8 {
+            Door::Remote
+        } else {
+            Door::Spare
+        };
+        let mut spot = match self.find(sub, NARROW, &place, key) {
+            Some(spot) if NARROW.is_live(spot.head) => spot,
+            _ if debt_ticks == 0 => return None,
+            _ => self.claim(sub, NARROW, &place, key, now_ns, door).ok()?,
+        };
+        let (now, slot) = (plan.ticks(now_ns), plan.split(now_ns).0);
+        let ahead = |spot: Spot| tat_ahead(spot.head & TAT_MASK, now);
+        while debt_ticks > ahead(spot).max(0).unsigned_abs() {
+            if debt_ticks > plan.debt_max_ticks() {
+                let hits = u32::try_from((debt_ticks >> plan.tick_shift()) + 1);
+                self.write_word(sub, spot, CEILING, slot, |_| Some(hits.unwrap_or(u32::MAX)));
+            }
+            let raised = with_tat(spot.head, now.wrapping_add(debt_ticks));
+            match self.mem.cas(sub.row(spot.slot) + HEAD, spot.head, raised) {
+                Ok(_) => spot.head = raised,
+                Err(head) if NARROW.same_life(head, spot.head) => spot.head = head,
+                Err(_) => return None,
+            }
+        }
+        // Read after the head: a decider notes its slot before it changes the TAT.
+        let firsts = [0, 1].map(|i| self.read_word(sub, spot, FIRST_HIT + i, slot));
+        let latest = firsts
+            .into_iter()
+            .flatten()
+            .fold(slot, |latest, (of, _)| latest.max(of));
+        (latest <= slot + 1 && self.still_alive(sub, NARROW, spot)).then(|| Level {
+            debt_ticks: self.debt(sub, plan, spot, ahead(spot)),
+            through_ns: latest * plan.epoch_ns(),
+        })
+    }
+
+    /// The debt of a row whose TAT is `ahead` ticks after now. More than anybody put there comes
+    /// from a clock that was set back, and does not count. spec: adm-13
+    #[inline(always)]
+    pub(crate) fn debt(&self, sub: &Sub, plan: &GcraPlan, spot: Spot, ahead: i64) -> u64 {
+        let debt = plan.debt(ahead);
+        if debt < plan.debt_max_ticks() || plan.lineage().is_none() {
+            return debt;
+        }
+        let ceiling = self
+            .read_word(sub, spot, CEILING, 0)
+            .map_or(0, |(_, hits)| u64::from(hits));
+        (ceiling << plan.tick_shift()).clamp(debt, ahead.unsigned_abs())
+    }
+
+    /// Records the time of the slot's first hit. One load when it has had one.
+    #[inline]
+    pub(crate) fn note_first_hit(&self, sub: &Sub, plan: &GcraPlan, spot: Spot, now_ns: u64) {
+        let (slot, into_ns) = plan.split(now_ns);
+        self.write_word(
+            sub,
+            spot,
+            FIRST_HIT + (slot & 1) as usize,
+            slot,
+            |old| match old {
+                // As with the count, a decider that stood still leaves the later slot alone.
+                Some(0 | 2) => None,
+                _ => u32::try_from(into_ns / (plan.epoch_ns() / SLOT_PARTS)).ok(),
+            },
+        );
+    }
+
+    /// The time of the first hit and the own hits of the row's two slots.
+    pub(crate) fn own_slots(
+        &self,
+        sub: &Sub,
+        plan: &GcraPlan,
+        spot: Spot,
+        now_ns: u64,
+    ) -> [(u64, u32); 2] {
+        let now = plan.split(now_ns).0;
+        [0, 1].map(|i| {
+            let (slot, hits) = self.read_word(sub, spot, RING + i, now).unwrap_or((now, 0));
+            let first = self
+                .read_word(sub, spot, FIRST_HIT + i, now)
+                .filter(|(of, _)| *of == slot);
+            let into_ns =
+                first.map_or(0, |(_, parts)| u64::from(parts)) * (plan.epoch_ns() / SLOT_PARTS);
+            (
+                slot.saturating_mul(plan.epoch_ns()).saturating_add(into_ns),
+                hits,
+            )
+        })
+    }
+
+    /// The slot and value in word `i`, if it is of this life.
+    fn read_word(&self, sub: &Sub, spot: Spot, i: usize, now: u64) -> Option<(u64, u32)> {
+        // SeqCst: after the driver's swap of the dirty word; pairs with the decider's CAS.
+        let word = self.mem.load_seq(sub.row(spot.slot) + i);
+        let slot = now.saturating_add_signed(epoch_ahead(&self.mem, tagged_epoch(word), now));
+        (word != 0 && tagged_is_of(word, NARROW.generation(spot.head)))
+            .then_some((slot, tagged_count(word)))
+    }
+
+    /// Writes word `i` while the row lives. `value` is told how many slots ahead the old word is.
+    /// spec: adm-24
+    #[inline(always)]
+    fn write_word(
+        &self,
+        sub: &Sub,
+        spot: Spot,
+        i: usize,
+        slot: u64,
+        value: impl Fn(Option<i64>) -> Option<u32>,
+    ) {
+        let (at, generation) = (sub.row(spot.slot) + i, NARROW.generation(spot.head));
+        loop {
+            let old = self.mem.load(at);
+            let ahead = epoch_ahead(&self.mem, tagged_epoch(old), slot);
+            let Some(value) = value(tagged_is_of(old, generation).then_some(ahead)) else {
+                return;
+            };
+            let new = tagged(generation, slot, value);
+            if !self.still_alive(sub, NARROW, spot) || self.mem.cas(at, old, new).is_ok() {
+                return;
+            }
+        }
+    }
+}

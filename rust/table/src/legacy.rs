@@ -1,0 +1,89 @@
+//! Sharing token buckets with members of release 0.1 during a rolling upgrade.
+//!
+//! Those members hash a bucket's keys differently and replicate totals per epoch. Each replayed
+//! bucket therefore has a hidden twin that counts their way, under their keys. spec: bkt-9
+
+use crate::charge::{Act, Ask};
+use crate::layout::{Sub, AT_LEGACY};
+use crate::mem::Mem;
+use crate::probe::Place;
+use crate::word::{tat_ahead, NARROW, TAT_MASK};
+use crate::Table;
+use gabion_admit::GcraPlan;
+use gabion_rule::{Key, RuleIdx};
+
+/// Buckets with shorter epochs refill within a rollout, so their undated hits may be forgiven.
+const SLOW_EPOCH_NS: u64 = 30_000_000_000;
+
+impl<M: Mem> Table<M> {
+    /// Says whether members of release 0.1 are in the cluster. For the driver.
+    pub fn set_legacy_peers(&self, present: bool) {
+        self.mem.swap(AT_LEGACY, u64::from(present));
+    }
+
+    /// Whether a decision on `rule` needs [`Table::import_legacy`] and [`Table::export_legacy`].
+    #[inline]
+    pub fn needs_legacy_key(&self, rule: RuleIdx) -> bool {
+        let twin = self.sub(rule).and_then(|sub| self.twin(sub));
+        twin.is_some_and(|twin| self.has_legacy_peers() || self.held(twin) > 0)
+    }
+
+    /// Before a decision: raises the debt of `key` to what is owed under `legacy_key`.
+    pub fn import_legacy(&self, rule: RuleIdx, key: Key, legacy_key: Key, now_ns: u64) {
+        let debt = || {
+            let twin = self.twin(self.sub(rule)?)?;
+            let (plan, place) = (twin.gcra()?, Place::of(twin, legacy_key));
+            let spot = self.find_or_inherit(twin, NARROW, &place, legacy_key, now_ns)?;
+            let ahead = tat_ahead(spot.head & TAT_MASK, plan.ticks(now_ns));
+            NARROW.is_live(spot.head).then(|| plan.debt(ahead))
+        };
+        if let Some(debt) = debt() {
+            self.merge_level(rule, key, debt, now_ns);
+        }
+    }
+
+    /// After a decision that recorded `hits`: counts them for members of release 0.1 as well.
+    pub fn export_legacy(&self, rule: RuleIdx, legacy_key: Key, hits: u32, now_ns: u64) {
+        let twin = self.sub(rule).and_then(|sub| self.twin(sub));
+        if let Some(twin) = twin.filter(|_| self.has_legacy_peers()) {
+            let ask = Ask {
+                hits,
+                limit: None,
+                act: Act::Saturate,
+            };
+            self.charge(twin, legacy_key, ask, None, now_ns);
+        }
+    }
+
+    /// [`Table::forget`] for what is owed under `legacy_key`.
+    pub fn forget_legacy(&self, rule: RuleIdx, legacy_key: Key) {
+        if let Some(twin) = self.sub(rule).and_then(|sub| self.twin(sub)) {
+            self.forget_in(twin, legacy_key);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn twin(&self, sub: &Sub) -> Option<&Sub> {
+        self.layout.subs.get(usize::from(sub.twin?))
+    }
+
+    #[inline]
+    fn has_legacy_peers(&self) -> bool {
+        self.mem.load(AT_LEGACY) != 0
+    }
+
+    /// The debt for a total whose hits came at unknown times of `epoch`. During an upgrade a slow
+    /// bucket takes them to be as recent as they can be, so that no quota is freed. spec: adm-15
+    pub(crate) fn undated_debt(
+        &self,
+        sub: &Sub,
+        plan: &GcraPlan,
+        (epoch, total): (u64, u32),
+        now_ns: u64,
+    ) -> u64 {
+        if sub.twin.is_some() && plan.epoch_ns() >= SLOW_EPOCH_NS && self.has_legacy_peers() {
+            return plan.debt_without_baseline(total.min(plan.burst()), epoch + 1, now_ns);
+        }
+        plan.debt_without_baseline(total, epoch, now_ns)
+    }
+}

@@ -1,0 +1,114 @@
+//! Rows of replayed token buckets: debt, bursts, reloads and members of release 0.1.
+
+mod common;
+
+use std::sync::Arc;
+
+use common::{bucket, charge, hit, key, sub, SECOND_NS, START_NS};
+use gabion_admit::{Outcome, Plan};
+use gabion_rule::Mode;
+use gabion_table::{carry, Charge, DirtyRow, RawMem, SubSpec, Table};
+
+/// Ticks of one hit at the rates used here.
+const HIT: u64 = 1_024;
+
+fn rules(seconds_per_hit: u64, burst: u32) -> [SubSpec; 1] {
+    [sub(1, bucket(1, seconds_per_hit * SECOND_NS, burst)).replayed(Some(7))]
+}
+
+fn table(rules: &[SubSpec]) -> Table<RawMem> {
+    Table::private(1 << 16, rules).expect("the rule fits")
+}
+
+fn admitted(table: &Table<RawMem>, now_ns: u64) -> usize {
+    (0..500).filter(|_| hit(table, key(1), 1, now_ns)).count()
+}
+
+fn drained(table: &Table<RawMem>) -> Vec<DirtyRow> {
+    let mut rows = Vec::new();
+    table.drain_dirty(9, START_NS, &mut |row| rows.push(row));
+    rows
+}
+
+#[test]
+fn debt_beyond_the_burst_is_paid_back_once() {
+    let table = table(&rules(1, 10));
+    for _ in 0..3 {
+        table.merge_level(0, key(1), 80 * HIT, START_NS);
+    }
+    assert_eq!(
+        [0, 30, 70, 75].map(|s| admitted(&table, START_NS + s * SECOND_NS)),
+        [0, 0, 0, 5]
+    );
+}
+
+#[test]
+fn a_clock_set_back_creates_no_debt_beyond_the_burst_and_replicates_none() {
+    let (table, earlier_ns) = (table(&rules(1, 10)), START_NS - 3_600 * SECOND_NS);
+    assert_eq!(admitted(&table, START_NS), 10);
+    assert_eq!(table.merge_level(0, key(1), 0, earlier_ns), None);
+    assert_eq!(
+        [0, 11].map(|s| admitted(&table, earlier_ns + s * SECOND_NS)),
+        [0, 10]
+    );
+}
+
+#[test]
+fn a_change_of_rate_or_burst_keeps_the_hits_owed() {
+    for (after, left) in [(rules(60, 100), 0), (rules(1, 3), 0), (rules(1, 130), 30)] {
+        let (old, mut new) = (Arc::new(table(&rules(1, 100))), table(&after));
+        assert_eq!(admitted(&old, START_NS), 100);
+        carry((&old, &rules(1, 100)), (&mut new, &after), START_NS);
+        assert_eq!(admitted(&new, START_NS), left);
+    }
+}
+
+#[test]
+fn callers_with_different_bursts_share_the_debt_and_learn_their_delay() {
+    let rules = rules(2, 10);
+    let (table, Plan::Gcra(plan)) = (table(&rules), rules[0].plan) else {
+        unreachable!()
+    };
+    let answers = [2, 2, 2, 5, 5, 2].map(|burst| {
+        let mut charges = [charge(0, key(1), 1).with_limit(burst)];
+        let outcome = table.decide(&mut charges, START_NS).outcome;
+        match (outcome, charges[0].verdict) {
+            (Outcome::Allowed, verdict) => Ok(plan.drain_ns(&verdict.reading, 1) / SECOND_NS),
+            (Outcome::Denied, verdict) => Err(verdict.retry_after_ns / SECOND_NS),
+        }
+    });
+    assert_eq!(answers, [Ok(0), Ok(2), Err(2), Ok(4), Ok(6), Err(6)]);
+}
+
+#[test]
+fn a_dry_run_replicates_only_the_hits_that_fit() {
+    let table = table(&rules(1, 10));
+    for _ in 0..50 {
+        table.decide(&mut [Charge::new(0, key(1), 1, Mode::DryRun, 0)], START_NS);
+    }
+    let slots: Vec<_> = drained(&table)[0].slots().collect();
+    assert_eq!(slots, [(START_NS, 10)]);
+}
+
+#[test]
+fn counts_pass_both_ways_between_a_bucket_and_its_legacy_twin() {
+    let rules = rules(3_600, 10);
+    let (table, epoch) = (table(&rules), rules[0].plan.epoch_of(START_NS));
+    assert!(!table.needs_legacy_key(0));
+    table.set_legacy_peers(true);
+    table.publish_remote_or_claim(0, key(2), epoch, 6, START_NS);
+    for _ in 0..3 {
+        table.import_legacy(0, key(1), key(2), START_NS);
+        assert!(hit(&table, key(1), 1, START_NS));
+        table.export_legacy(0, key(2), 1, START_NS);
+    }
+    assert_eq!(admitted(&table, START_NS), 1);
+    let twin = drained(&table)
+        .into_iter()
+        .find(|row| !row.is_replayed())
+        .unwrap();
+    assert_eq!(
+        (twin.rule, twin.key, twin.counts[0]),
+        (0, key(2), (epoch, 3))
+    );
+}
