@@ -78,6 +78,13 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} and {{ $labels.peer }} disagree about the time"
       description: "Their clocks are {{ $value | humanizeDuration }} apart."
+  - alert: GabionClockOffset
+    expr: abs(gabion_clock_correction_seconds) > 1
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "Cluster time differs from the host clock of {{ $labels.instance }}"
+      description: "They are {{ $value | humanizeDuration }} apart. Check NTP on this host; if all members alert, cluster time is wrong."
   - alert: GabionGossipDown
     expr: gabion_gossip_configured == 1 and gabion_gossip_up == 0
     for: 1m

@@ -46,7 +46,7 @@ spec:
             - {name: status, containerPort: 9090, protocol: TCP}
             - {name: gossip, containerPort: 7946, protocol: UDP}
           readinessProbe:
-            httpGet: {path: /healthz, port: status}
+            httpGet: {path: /readyz, port: status}
             periodSeconds: 2
           livenessProbe:
             httpGet: {path: /healthz, port: status}

@@ -111,8 +111,9 @@ pub const RULE_BYTES: u64 = 4 << 10;
 pub const DRAIN_DEFAULT: Duration = Duration::from_secs(5);
 /// Longest drain that may be configured.
 pub const DRAIN_MAX: Duration = Duration::from_secs(600);
-/// A member counts as ready at the latest this long after it started, with or without peers.
-pub const READY_AT_LATEST: Duration = Duration::from_secs(5);
+/// How long readiness waits for peers that do not answer. Catch-up itself may take longer.
+pub const READY_AT_LATEST: Duration =
+    Duration::from_nanos(gabion_driver::limits::CONNECT_TIMEOUT_NS);
 
 /// Messages of one kind that are logged in one [`LOG_WINDOW`]; the rest is counted.
 pub const LOG_MESSAGES_PER_WINDOW: u32 = 10;

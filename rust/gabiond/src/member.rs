@@ -23,7 +23,6 @@ use crate::admin::Guard;
 use crate::config::{self, Bind, Config, Discovery, Gossip, Observe, Runtime};
 use crate::discovery;
 use crate::engine::Engine;
-use crate::limits::READY_AT_LATEST;
 use crate::memory::Memory;
 use crate::net::View;
 use crate::observe::{Observer, Traces};
@@ -389,32 +388,19 @@ impl Member {
         self.started_at
     }
 
-    /// Where the member is in its life. Ready: its addresses are bound, gossip has its socket, and
-    /// each peer was heard or there are none; or [`READY_AT_LATEST`] has passed, since a member
-    /// without peers decides all the same.
+    /// Where the member is in its life. It is ready when its addresses are bound and gossip, if
+    /// any, has caught up with the peers or timed out.
     pub fn state(&self) -> State {
         if self.draining.load(Ordering::Relaxed) != 0 {
             return State::Draining;
         }
         let bound = self.addresses.get().is_some();
-        if bound && (self.uptime() >= READY_AT_LATEST || self.peers_heard()) {
+        let driver = self.driver.load();
+        if bound && driver.as_ref().is_none_or(|driver| driver.is_caught_up()) {
             State::Ready
         } else {
             State::Starting
         }
-    }
-
-    fn peers_heard(&self) -> bool {
-        let Some(snapshot) = self.gossip() else {
-            return true;
-        };
-        snapshot.local_addr.is_some()
-            && snapshot.discovered.is_some()
-            && snapshot
-                .peers
-                .iter()
-                .filter(|peer| peer.configured)
-                .all(|peer| peer.up)
     }
 
     /// From now on the member counts as draining.
@@ -455,6 +441,7 @@ fn start_driver(
     orders: &Arc<Known>,
 ) -> Result<(DriverHandle, Replacer<Counters>), DriverError> {
     let known = Arc::clone(orders);
+    let hasher = hasher(Some(&gossip));
     let config = DriverConfig {
         bind: gossip.bind,
         self_addr: gossip.discovery.self_addr,
@@ -481,6 +468,7 @@ fn start_driver(
     };
     let (pump, limiters) = (specs.pump.clone(), specs.limiters.clone());
     gabion_driver::spawn_replaceable(config, Arc::clone(counters), pump, limiters)
+        .inspect(|(driver, _)| driver.set_key_hasher(&hasher))
 }
 
 fn hasher(gossip: Option<&Gossip>) -> KeyHasher {

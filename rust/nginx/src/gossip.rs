@@ -100,6 +100,8 @@ struct Running {
     driver: DriverHandle,
     /// Whether it begins with peers of the driver before it; the board keeps them until it does.
     remembers: bool,
+    /// Whether this driver or an earlier one has caught up, so that a reload keeps readiness.
+    ready: bool,
     posted_mono_ns: u64,
 }
 
@@ -234,13 +236,16 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         let subs = self.parts.iter().flat_map(|p| p.subs.clone()).collect();
         let limiters = self.parts.iter().flat_map(|p| p.limiters.clone());
         let spawned = gabion_driver::spawn(config, tables, subs, limiters.collect());
-        spawned
-            .map_err(|error| error.to_string())
-            .map(|driver| Running {
-                driver,
-                remembers,
-                posted_mono_ns: 0,
-            })
+        let driver = spawned.map_err(|error| error.to_string())?;
+        if let Some(hasher) = shared_hasher(settings) {
+            driver.set_key_hasher(&hasher);
+        }
+        Ok(Running {
+            driver,
+            remembers,
+            ready: posted(lead)["ready"] == true,
+            posted_mono_ns: 0,
+        })
     }
 }
 
@@ -267,6 +272,7 @@ fn post<M: Mem>(lead: &Zone<M>, running: &mut Running) {
     running.posted_mono_ns = snapshot.taken_mono_ns;
     // The bounds of many rules must not crowd out the peers: they get about half of the board.
     let rules_max = lead.board().room_bytes() / 2 / "[1,1,0,0,10000000],".len();
+    running.ready |= running.driver.is_caught_up();
     let (mut peers, mut rules) = (
         snapshot.peers.len(),
         snapshot.bounds.rules.len().min(rules_max),
@@ -274,6 +280,7 @@ fn post<M: Mem>(lead: &Zone<M>, running: &mut Running) {
     loop {
         let mut state = snapshot.json(peers);
         state["bounds"] = snapshot.packed_bounds(rules);
+        state["ready"] = running.ready.into();
         state["taken_mono_ns"] = snapshot.taken_mono_ns.into();
         if lead.board().post(lead.head(), &state.to_string()) || (peers, rules) == (0, 0) {
             return;
@@ -291,12 +298,17 @@ fn end(running: &mut Option<Running>) {
     }
 }
 
+/// The state that was posted last; null when there is none.
+fn posted<M: Mem>(lead: &Zone<M>) -> serde_json::Value {
+    match lead.board().read(lead.head()) {
+        Posted::Text(text) => serde_json::from_str(&text).unwrap_or_default(),
+        Posted::Nothing | Posted::Torn => serde_json::Value::Null,
+    }
+}
+
 /// The peers that the sources of the driver before this one had named, as far as it posted them.
 fn known<M: Mem>(lead: &Zone<M>) -> PeerSet {
-    let Posted::Text(text) = lead.board().read(lead.head()) else {
-        return PeerSet::new();
-    };
-    let state: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
+    let state = posted(lead);
     let peers = state["peers"].as_array().into_iter().flatten();
     let named = peers.filter(|peer| peer["configured"] == true);
     named

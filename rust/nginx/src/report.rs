@@ -66,6 +66,12 @@ impl<M: Mem> View<'_, M> {
         text
     }
 
+    /// Whether this instance has caught up with its peers, or has no gossip to wait for.
+    pub fn is_ready(&self) -> bool {
+        let idle = self.catalog.zones.iter().all(|zone| zone.rules.is_empty());
+        self.settings.bind.is_none() || idle || self.gossip()["ready"] == true
+    }
+
     /// The upper bound of the memory for counters: the zones, plus the heap of the one worker that
     /// runs gossip.
     pub(crate) fn memory(&self) -> Value {

@@ -49,7 +49,7 @@ spec:
             periodSeconds: 1
             failureThreshold: 60
           readinessProbe:
-            httpGet: {path: /healthz, port: status}
+            httpGet: {path: /readyz, port: status}
             periodSeconds: 2
           lifecycle:
             preStop: {sleep: {seconds: 5}}

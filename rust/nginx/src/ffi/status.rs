@@ -18,12 +18,13 @@ use crate::report::View;
 pub(super) enum Form {
     Json,
     Prometheus,
+    Ready,
 }
 
 const METHOD_NOT_ALLOWED: ngx_int_t = 405;
 const INTERNAL_ERROR: ngx_int_t = 500;
 
-/// `gabion_status [json|prometheus]`.
+/// `gabion_status [json|prometheus|ready]`.
 pub(super) unsafe extern "C" fn directive(
     cf: *mut ngx_conf_t,
     _command: *mut ngx_command_t,
@@ -38,10 +39,11 @@ pub(super) unsafe extern "C" fn directive(
             let form = conf::words(cf).and_then(|words| match words.get(1).copied() {
                 None | Some("json") => Ok(Form::Json),
                 Some("prometheus") => Ok(Form::Prometheus),
+                Some("ready") => Ok(Form::Ready),
                 Some(word) => Err(ConfError::new(
                     "gabion_status",
                     word,
-                    "it is neither json nor prometheus",
+                    "expected json, prometheus or ready",
                 )),
             });
             match form {
@@ -78,9 +80,11 @@ unsafe extern "C" fn handler(r: *mut ngx_http_request_t) -> ngx_int_t {
             pid: std::process::id(),
             now_mono_ns: gabion_driver::monotonic_ns(),
         };
-        let (text, kind) = match form {
-            Form::Json => (view.json(), "application/json"),
-            Form::Prometheus => (view.prometheus(), "text/plain; version=0.0.4"),
+        let (status, text, kind) = match form {
+            Form::Json => (200, view.json(), "application/json"),
+            Form::Prometheus => (200, view.prometheus(), "text/plain; version=0.0.4"),
+            Form::Ready if view.is_ready() => (200, "ready\n".to_owned(), "text/plain"),
+            Form::Ready => (503, "starting\n".to_owned(), "text/plain"),
         };
         // SAFETY: the request is valid; the text is copied into its pool, and a value without
         // variables is its text.
@@ -90,7 +94,7 @@ unsafe extern "C" fn handler(r: *mut ngx_http_request_t) -> ngx_int_t {
             };
             let mut value: ngx_http_complex_value_t = std::mem::zeroed();
             value.value = text;
-            ngx_http_send_response(r, 200, &mut pool::fixed(kind), &mut value)
+            ngx_http_send_response(r, status, &mut pool::fixed(kind), &mut value)
         }
     })
 }

@@ -15,6 +15,7 @@ fn member(own: u16, peers: &[u16], more: &str) -> String {
          gabion_gossip_bind 127.0.0.1:{own}; gabion_gossip_cluster test; gabion_peers{peers};
          server {{ listen 127.0.0.1:PORT; root DIR/html;
              location = /state {{ gabion off; gabion_status; }}
+             location = /readyz {{ gabion off; gabion_status ready; }}
              location / {{ gabion_limit shared; gabion_log_level info; try_files /x.txt =404; }} }}"
     )
 }
@@ -117,4 +118,51 @@ fn case_52_the_same_rule_in_nginx_and_in_gabiond_is_one_set_of_counters() {
         assert_eq!(nginx.get("/?k=x").status, 200);
     }
     assert_eq!(nginx.get("/?k=x").status, 429);
+}
+
+fn wait_until_ready(nginx: &Nginx) {
+    wait_for("readiness", || {
+        let status = nginx.get("/readyz").status;
+        assert!([200, 503].contains(&status), "{status}");
+        status == 200
+    });
+}
+
+#[test]
+fn an_instance_is_ready_once_it_has_its_peers_counts_and_stays_so_through_a_reload() {
+    let (a, b) = (udp_port(), udp_port());
+    let one = Nginx::start("1", &member(a, &[b], ""));
+    assert_eq!(one.statuses("/?k=x", 100), [200; 100]);
+    wait_until_ready(&one);
+    wait_for("the warning", || {
+        one.log()
+            .contains("ready without an answer from every peer")
+    });
+    let two = Nginx::start("1", &member(b, &[a], ""));
+    wait_until_ready(&two);
+    assert_eq!(two.get("/?k=x").status, 429);
+    drop(one);
+    let session = |nginx: &Nginx| nginx.state()["gossip"]["session"].as_u64();
+    let before = session(&two);
+    two.reload(&member(b, &[a], ""));
+    wait_for("the next driver", || session(&two) > before);
+    assert_eq!(two.get("/readyz").status, 200);
+}
+
+#[test]
+fn instances_with_different_key_secrets_warn() {
+    let (a, b) = (udp_port(), udp_port());
+    let folder = crate::server::Folder::new();
+    folder.write("secret", &"5a".repeat(16));
+    let one = Nginx::start_in(
+        folder,
+        "1",
+        &member(a, &[b], "gabion_key_secret_file DIR/secret;"),
+    );
+    let two = Nginx::start("1", &member(b, &[a], ""));
+    for nginx in [&one, &two] {
+        wait_for("the warning", || {
+            nginx.log().contains("uses a different key secret")
+        });
+    }
 }

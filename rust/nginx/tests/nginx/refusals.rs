@@ -363,7 +363,7 @@ const OF_LOCATION: &[(&str, &str, &str)] = &[
         "$nosuch",
         "unknown \"nosuch\" variable",
     ),
-    ("gabion_status", "xml", "neither json nor prometheus"),
+    ("gabion_status", "xml", "json, prometheus or ready"),
     ("gabion_limit", "''", "there is no such rule"),
 ];
 
