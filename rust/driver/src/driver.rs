@@ -29,6 +29,7 @@ use crate::machine::Machine;
 use crate::orders::{Command, Desk, OrderError, Registers, StandingOrders};
 use crate::replace::{pair, Replaced, Replacer, Rest};
 use crate::socket::{Binder, UdpBinder};
+use crate::state::{self, Persistence};
 use crate::stats::{DriverSnapshot, DriverStats};
 use crate::turn::{End, Lasting, Loop};
 
@@ -86,6 +87,7 @@ pub struct DriverHandle {
     stop: watch::Sender<bool>,
     commands: tokio::sync::mpsc::Sender<Command>,
     ended: Mutex<mpsc::Receiver<()>>,
+    saved: Option<Mutex<mpsc::Receiver<()>>>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -193,6 +195,15 @@ impl DriverHandle {
         }
         true
     }
+
+    /// After [`DriverHandle::shutdown`], waits up to 20 seconds for the state file's last save.
+    pub fn wait_until_saved(&self) {
+        let Some(saved) = &self.saved else { return };
+        let saved = saved.lock().unwrap_or_else(PoisonError::into_inner);
+        if saved.recv_timeout(state::LAST_SAVE_TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
+            tracing::error!("state file: the last save timed out; the previous file is kept");
+        }
+    }
 }
 
 impl Drop for DriverHandle {
@@ -214,7 +225,7 @@ pub fn spawn<T: Counters + Send + Sync + 'static>(
     rules: Vec<SubSpec>,
     limiters: Vec<LimiterSpec>,
 ) -> Result<DriverHandle, DriverError> {
-    spawn_with(config, table, rules, limiters, UdpBinder).map(|(handle, _replacer)| handle)
+    spawn_persistent(config, table, rules, limiters, None).map(|(handle, _replacer)| handle)
 }
 
 /// As [`spawn`], with the means to give the driver another table later.
@@ -227,7 +238,21 @@ pub fn spawn_replaceable<T: Counters + Send + Sync + 'static>(
     rules: Vec<SubSpec>,
     limiters: Vec<LimiterSpec>,
 ) -> Result<(DriverHandle, Replacer<T>), DriverError> {
-    spawn_with(config, table, rules, limiters, UdpBinder)
+    spawn_persistent(config, table, rules, limiters, None)
+}
+
+/// As [`spawn_replaceable`], with an optional state file.
+///
+/// # Errors
+/// As [`spawn`]. A file that cannot be loaded or saved is logged and counted, and is no error.
+pub fn spawn_persistent<T: Counters + Send + Sync + 'static>(
+    config: DriverConfig,
+    table: Arc<T>,
+    rules: Vec<SubSpec>,
+    limiters: Vec<LimiterSpec>,
+    persistence: Option<Persistence>,
+) -> Result<(DriverHandle, Replacer<T>), DriverError> {
+    spawn_with(config, table, rules, limiters, UdpBinder, persistence)
 }
 
 pub(crate) fn spawn_with<T: Counters + Send + Sync + 'static, B: Binder>(
@@ -236,6 +261,7 @@ pub(crate) fn spawn_with<T: Counters + Send + Sync + 'static, B: Binder>(
     rules: Vec<SubSpec>,
     limiters: Vec<LimiterSpec>,
     binder: B,
+    persistence: Option<Persistence>,
 ) -> Result<(DriverHandle, Replacer<T>), DriverError> {
     let runtime = Builder::new_current_thread()
         .enable_all()
@@ -246,6 +272,8 @@ pub(crate) fn spawn_with<T: Counters + Send + Sync + 'static, B: Binder>(
     let (ending, ended) = mpsc::channel();
     let clock = Arc::clone(&config.clock);
     let mut config = config;
+    let state = persistence.map(|file| state::start(file, config.cluster, config.incarnation));
+    let (state, saved) = state.transpose().map_err(DriverError::Thread)?.unzip();
     let known = std::mem::take(&mut config.orders.kept);
     let machine = Machine::new(config, rules, limiters);
     let shared = Arc::new(Shared {
@@ -264,6 +292,7 @@ pub(crate) fn spawn_with<T: Counters + Send + Sync + 'static, B: Binder>(
         bound: None,
         port: None,
         desk: Desk::new(orders),
+        state,
     };
     let (replacer, replaced) = pair();
     let supervisor = Supervisor {
@@ -287,6 +316,7 @@ pub(crate) fn spawn_with<T: Counters + Send + Sync + 'static, B: Binder>(
         stop,
         commands,
         ended: Mutex::new(ended),
+        saved: saved.map(Mutex::new),
         thread: Mutex::new(Some(thread)),
     };
     Ok((handle, replacer))
@@ -381,9 +411,10 @@ impl<T: Counters + Send + Sync + 'static, B: Binder> Supervisor<T, B> {
             let stopped = self.stopped.clone();
             let (table, machine, lasting) = (&*self.table, &self.machine, &mut self.lasting);
             let pause = &*self.replaced.pause;
-            Loop::new(table, machine, lasting, &self.shared, peers, stopped)
-                .run(pause)
-                .await
+            let mut life = Loop::new(table, machine, lasting, &self.shared, peers, stopped);
+            let end = life.run(pause).await;
+            life.finish(&end);
+            end
         });
         runtime.block_on(life.catch_unwind()).ok()
     }

@@ -19,6 +19,7 @@ mod orders;
 mod port;
 mod replace;
 mod socket;
+mod state;
 mod stats;
 #[cfg(test)]
 mod tests;
@@ -27,11 +28,12 @@ mod view;
 
 pub use clock::{monotonic_ns, wall_clock_ns, ClusterClock};
 pub use cluster::{node_id_from_seed, ClusterId};
-pub use driver::{spawn, spawn_replaceable, DriverConfig, DriverHandle};
+pub use driver::{spawn, spawn_persistent, spawn_replaceable, DriverConfig, DriverHandle};
 pub use entropy::{random_incarnation, random_node_id};
 pub use error::{ClusterIdError, DriverError};
 pub use memory::{default_max_cells, memory_bound, size_tunables};
 pub use orders::{OrderError, Registers, StandingOrders};
 pub use replace::{Next, Replacer};
+pub use state::{KeySecret, Persistence, StateFile, StateMetric, StateStatus, StatusWords};
 pub use stats::{DriverSnapshot, DriverStats};
 pub use view::{bound_json, unpacked, RuleName, RuleNames};

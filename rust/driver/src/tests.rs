@@ -126,8 +126,15 @@ impl Member {
             on_offset: None,
             orders,
         };
-        let (driver, replacer) =
-            spawn_with(config, Arc::clone(&table), vec![sub], vec![limiter], binder).unwrap();
+        let (driver, replacer) = spawn_with(
+            config,
+            Arc::clone(&table),
+            vec![sub],
+            vec![limiter],
+            binder,
+            None,
+        )
+        .unwrap();
         Member {
             table,
             driver,

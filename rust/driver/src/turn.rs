@@ -26,6 +26,7 @@ use crate::machine::Machine;
 use crate::orders::{Desk, Told};
 use crate::port::{Port, Sent, Step};
 use crate::socket::{canonical, here, Binder};
+use crate::state::{Jobs, StateLink, FLUSH_MAX_NS};
 use crate::stats::{DriverSnapshot, DriverStats};
 
 /// Why a loop ended by itself.
@@ -49,6 +50,7 @@ pub(crate) struct Lasting<B> {
     pub(crate) port: Option<Port>,
     /// Where orders of operators arrive.
     pub(crate) desk: Desk,
+    pub(crate) state: Option<StateLink>,
 }
 
 /// One life of the loop.
@@ -75,6 +77,7 @@ pub(crate) struct Loop<'a, T: Counters, B> {
     /// Cluster time minus the host's clock at the last reading.
     clock_offset_ns: i64,
     warnings: Warnings,
+    state: Option<Jobs>,
 }
 
 impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
@@ -108,6 +111,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             snapshot_due_ns: 0,
             clock_offset_ns: 0,
             warnings: Warnings::default(),
+            state: lasting.state.as_ref().map(StateLink::connect),
             table,
             machine,
             lasting,
@@ -140,6 +144,27 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         }
     }
 
+    /// Hands the node over for a last save. At shutdown it first gets all that is in the table.
+    pub(crate) fn finish(mut self, end: &End) {
+        if self.state.is_some() && *end == End::Stopped {
+            let until_ns = monotonic_ns() + FLUSH_MAX_NS;
+            while (self.pump_if_due(true) || self.pump.stats().scrub_passes == 0)
+                && monotonic_ns() < until_ns
+            {}
+        }
+        let now = self.now();
+        if let Some(jobs) = self.state {
+            jobs.finish(self.node, now);
+        }
+    }
+
+    fn holds_gossip(&self) -> bool {
+        self.lasting
+            .state
+            .as_ref()
+            .is_some_and(StateLink::holds_gossip)
+    }
+
     fn now(&self) -> Now {
         let mono_ns = monotonic_ns();
         Now {
@@ -152,15 +177,23 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
     fn turn(&mut self) -> bool {
         self.lasting.stats.turns += 1;
         self.shared.turns.fetch_add(1, Ordering::Relaxed);
-        self.ensure_port();
-        self.take_peers();
+        if self.holds_gossip() {
+            self.lasting.started_ns = monotonic_ns();
+        } else {
+            self.ensure_port();
+            self.take_peers();
+        }
         self.take_orders();
         let fingerprint = self.shared.key_fingerprint.load(Ordering::Relaxed);
         self.node.set_key_fingerprint(fingerprint);
         let received = self.receive();
         self.tell_orders();
-        let pump_busy = self.pump_if_due(received > 0);
+        let has_job = self.state.as_mut().is_some_and(Jobs::has_job);
+        let pump_busy = self.pump_if_due(received > 0 || has_job);
         let now = self.now();
+        if let Some(jobs) = &mut self.state {
+            jobs.run(&mut self.node, now, pump_busy);
+        }
         if self
             .node
             .next_deadline()
@@ -236,6 +269,9 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             return false;
         }
         let turn = self.pump.turn(self.table, &mut self.node, now);
+        if let Some(jobs) = self.state.as_mut().filter(|_| !turn.idle) {
+            jobs.note_change();
+        }
         let pause_ns = turn.next_turn_ns.min(POLL_MAX_NS);
         self.pump_due_ns = now.mono_ns.saturating_add(pause_ns);
         for _ in 0..EFFECTS_PER_TURN {
@@ -434,7 +470,8 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             // A deadline that is past after a turn waits for the socket, so do not spin on it.
             due_ns = due_ns.min(deadline_ns.max(mono_ns.saturating_add(POLL_MIN_NS)));
         }
-        if let Some(retry_ns) = self.port.retry_at_ns() {
+        let held = self.holds_gossip();
+        if let Some(retry_ns) = self.port.retry_at_ns().filter(|_| !held) {
             due_ns = due_ns.min(retry_ns);
         }
         let pause_ns = due_ns
@@ -453,8 +490,9 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         tokio::select! {
             biased;
             _ = stopped.changed() => {}
-            _ = peers.changed(), if !discovery_ended => { peers.mark_changed(); }
+            _ = peers.changed(), if !discovery_ended && !held => { peers.mark_changed(); }
             () = desk.wait() => {}
+            () = Jobs::wait(self.state.as_mut()) => {}
             () = port.readable() => {}
             () = port.writable(), if full => {}
             () = tokio::time::sleep(pause) => {}

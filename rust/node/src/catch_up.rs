@@ -31,11 +31,17 @@ pub(crate) struct CatchUp {
     request: u32,
     /// The largest offer taken so far.
     taken: Option<u64>,
+    restored: bool,
     /// The head of the dirty log when the hand-over began.
     hand_over_head: u64,
 }
 
 impl CatchUp {
+    /// Restored counts may be stale, so their number does not make a first snapshot needless.
+    pub(crate) fn note_restore(&mut self) {
+        self.restored = true;
+    }
+
     pub(crate) fn is_running(&self) -> bool {
         self.source.is_some()
     }
@@ -69,7 +75,8 @@ impl CatchUp {
             return;
         }
         // After one snapshot, digests repair a small difference more cheaply than another would.
-        let enough = self.taken.map_or(held, |taken| {
+        let fresh = if self.restored { 0 } else { held };
+        let enough = self.taken.map_or(fresh, |taken| {
             let known = taken.max(held);
             known.saturating_add(known / 16)
         });
@@ -167,6 +174,15 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn restored_counts_do_not_replace_the_first_snapshot() {
+        let mut catch_up = CatchUp::default();
+        catch_up.note_restore();
+        catch_up.offer(0, 100);
+        catch_up.choose(100, |_| true);
+        assert_eq!(catch_up.wanted_from(0), 1);
+    }
 
     #[test]
     fn the_largest_usable_offer_is_taken_and_similar_ones_are_dropped() {

@@ -27,6 +27,7 @@ mod digest;
 mod due;
 mod emit;
 mod entropy;
+mod export;
 mod flood;
 mod flows;
 pub mod limits;
@@ -59,6 +60,7 @@ pub use bound::{bound_at_rest_hits, share_hits, Bounds, RuleBound, REST_TURN_NS}
 pub use catch_up::Progress;
 pub use cells::Refused;
 pub use differences::Differences;
+pub use export::Count;
 pub use limits::{Fanout, Tunables};
 pub use node::Node;
 pub use registers::{OrderError, Reach};

@@ -1,0 +1,149 @@
+//! How the state thread reaches the node: by short jobs while the driver's loop runs, and by
+//! owning the node once that loop has ended.
+
+use std::io;
+use std::sync::mpsc;
+use std::time::Duration;
+
+use gabion_node::{Node, Now};
+use tokio::sync::mpsc::{unbounded_channel, UnboundedReceiver, UnboundedSender};
+
+use super::StateStatus;
+
+/// Differs after counts, resets or flags have changed or expired.
+pub(super) type Revision = [u64; 3];
+
+/// The loop's state when it runs a job.
+#[derive(Clone, Copy)]
+pub(super) struct Moment {
+    pub(super) now: Now,
+    pub(super) revision: Revision,
+    /// The pump has more to move between the node and the table.
+    pub(super) pump_busy: bool,
+}
+
+type Job = Box<dyn FnOnce(&mut Node, Moment) + Send>;
+type Ended = Box<(Node, Moment)>;
+
+/// Connects each run of the driver's loop to the state thread, which ends after this is dropped.
+pub(crate) struct StateLink {
+    pub(super) runs: mpsc::Sender<Access>,
+    pub(super) status: StateStatus,
+    pub(super) standalone: bool,
+}
+
+impl StateLink {
+    /// Announces a new node. The file is merged into it before it is saved.
+    pub(crate) fn connect(&self) -> Jobs {
+        let (jobs, queue) = unbounded_channel();
+        let (end, ending) = mpsc::channel();
+        let _ = self.runs.send(Access {
+            jobs,
+            ending,
+            ended: None,
+        });
+        Jobs {
+            queue,
+            next: None,
+            end,
+            changes: 0,
+        }
+    }
+
+    /// Gossip waits for the first load, so that peers are offered the restored counts.
+    pub(crate) fn holds_gossip(&self) -> bool {
+        self.standalone || self.status.is_loading()
+    }
+}
+
+/// The loop's end. At most one job waits at a time.
+pub(crate) struct Jobs {
+    queue: UnboundedReceiver<Job>,
+    next: Option<Job>,
+    end: mpsc::Sender<Ended>,
+    changes: u64,
+}
+
+impl Jobs {
+    pub(crate) fn note_change(&mut self) {
+        self.changes += 1;
+    }
+
+    pub(crate) fn has_job(&mut self) -> bool {
+        self.next = self.next.take().or_else(|| self.queue.try_recv().ok());
+        self.next.is_some()
+    }
+
+    /// Resolves when a job waits; never without a state file.
+    pub(crate) async fn wait(jobs: Option<&mut Self>) {
+        if let Some(jobs) = jobs {
+            if jobs.next.is_none() {
+                jobs.next = jobs.queue.recv().await;
+            }
+            if jobs.next.is_some() {
+                return;
+            }
+        }
+        std::future::pending().await
+    }
+
+    pub(crate) fn run(&mut self, node: &mut Node, now: Now, pump_busy: bool) {
+        if let Some(job) = self.next.take() {
+            job(node, self.moment(node, now, pump_busy));
+        }
+    }
+
+    /// Gives the node to the state thread for a last save.
+    pub(crate) fn finish(self, node: Node, now: Now) {
+        let moment = self.moment(&node, now, false);
+        let _ = self.end.send(Box::new((node, moment)));
+    }
+
+    fn moment(&self, node: &Node, now: Now, pump_busy: bool) -> Moment {
+        Moment {
+            now,
+            revision: [self.changes, node.orders_head(), node.stats().cells],
+            pump_busy,
+        }
+    }
+}
+
+/// The state thread's end.
+pub(super) struct Access {
+    jobs: UnboundedSender<Job>,
+    ending: mpsc::Receiver<Ended>,
+    ended: Option<Ended>,
+}
+
+impl Access {
+    /// Runs `job` on the node. Fails with [`io::ErrorKind::Interrupted`] if the loop ends first.
+    pub(super) fn call<R: Send + 'static>(
+        &mut self,
+        job: impl FnOnce(&mut Node, Moment) -> R + Send + 'static,
+    ) -> io::Result<R> {
+        if let Some((node, moment)) = self.ended.as_deref_mut() {
+            return Ok(job(node, *moment));
+        }
+        let (reply, result) = mpsc::sync_channel(1);
+        let _ = self.jobs.send(Box::new(move |node, moment| {
+            let _ = reply.send(job(node, moment));
+        }));
+        loop {
+            // A job that is sent while the queue closes may be neither run nor dropped.
+            match result.recv_timeout(Duration::from_millis(100)) {
+                Err(mpsc::RecvTimeoutError::Timeout) if !self.jobs.is_closed() => {}
+                result => return result.map_err(|_| io::ErrorKind::Interrupted.into()),
+            }
+        }
+    }
+
+    /// Waits up to `pause`; true once the loop has ended.
+    pub(super) fn ends_within(&mut self, pause: Duration) -> bool {
+        match self.ending.recv_timeout(pause) {
+            Ok(ended) => self.ended = Some(ended),
+            Err(mpsc::RecvTimeoutError::Timeout) => return false,
+            Err(mpsc::RecvTimeoutError::Disconnected) => {}
+        }
+        true
+    }
+}

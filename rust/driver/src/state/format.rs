@@ -1,0 +1,276 @@
+//! Encodes and decodes version 1 of the state file. spec: state-2
+
+use std::hash::Hasher as _;
+use std::io::{self, BufRead, Read, Seek, Write};
+
+use gabion_node::Count;
+use gabion_rule::{CounterIdentity, Key};
+use gabion_wire::limits::MAX_FLAG_VERSION;
+use gabion_wire::{EraEntry, FlagEntry, Origin};
+use siphasher::sip::SipHasher13;
+use thiserror::Error;
+
+use super::KeySecret;
+use crate::orders::Registers;
+
+const MAGIC: [u8; 8] = *b"gabionst";
+const VERSION: u32 = 1;
+const END: u8 = 0;
+const COUNTS: u8 = 1;
+const RESET: u8 = 2;
+const FLAG: u8 = 3;
+const DEFAULT_SHARE: u8 = 255;
+
+/// Why a file is not used.
+#[derive(Debug, Error)]
+pub(super) enum Rejection {
+    #[error("it is truncated or corrupt")]
+    Corrupt,
+    #[error("it is foreign: {0}")]
+    Foreign(&'static str),
+    #[error("it is from a newer release: format version {0}, and this release reads {VERSION}")]
+    Newer(u32),
+    #[error("it is dated {0} s in the future; check this host's clock")]
+    Future(u64),
+    #[error("it is unreadable: {0}")]
+    Unreadable(io::Error),
+}
+
+impl From<io::Error> for Rejection {
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::UnexpectedEof => Rejection::Corrupt,
+            _ => Rejection::Unreadable(error),
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Header {
+    /// The cluster tag; 0 for a standalone member.
+    cluster: u32,
+    fingerprint: [u8; 12],
+    secret: [u8; 16],
+    /// The writer's incarnation.
+    pub(super) writer: u64,
+    pub(super) written_ns: u64,
+}
+
+fn fingerprint(secret: &KeySecret) -> [u8; 12] {
+    let identity = CounterIdentity(*b"state file check");
+    secret.hasher().key(&identity, &[], 0).to_bytes()
+}
+
+fn array<const N: usize>(input: &mut impl Read) -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    input.read_exact(&mut bytes).map(|()| bytes)
+}
+
+fn read_u32(input: &mut impl Read) -> io::Result<u32> {
+    array(input).map(u32::from_le_bytes)
+}
+
+fn read_u64(input: &mut impl Read) -> io::Result<u64> {
+    array(input).map(u64::from_le_bytes)
+}
+
+impl Header {
+    pub(super) fn new(secret: &KeySecret, cluster: u32, writer: u64) -> Self {
+        Self {
+            cluster,
+            fingerprint: fingerprint(secret),
+            secret: match secret {
+                KeySecret::Generated(secret) => *secret,
+                KeySecret::Shared(_) => [0; 16],
+            },
+            writer,
+            written_ns: 0,
+        }
+    }
+
+    pub(super) fn read(input: &mut impl Read) -> Result<Self, Rejection> {
+        for expected in MAGIC {
+            if array(input)? != [expected] {
+                return Err(Rejection::Foreign("not a Gabion state file"));
+            }
+        }
+        match read_u32(input)? {
+            0 => Err(Rejection::Corrupt),
+            VERSION => Ok(Self {
+                cluster: read_u32(input)?,
+                fingerprint: array(input)?,
+                secret: array(input)?,
+                writer: read_u64(input)?,
+                written_ns: read_u64(input)?,
+            }),
+            newer => Err(Rejection::Newer(newer)),
+        }
+    }
+
+    /// The stored secret, if there is one and it is intact.
+    pub(super) fn secret(&self) -> Option<[u8; 16]> {
+        (fingerprint(&KeySecret::Generated(self.secret)) == self.fingerprint).then_some(self.secret)
+    }
+
+    pub(super) fn check_owner(&self, ours: &Header) -> Result<(), Rejection> {
+        if self.cluster != ours.cluster && self.cluster != 0 && ours.cluster != 0 {
+            Err(Rejection::Foreign("written by another cluster"))
+        } else if self.fingerprint != ours.fingerprint {
+            Err(Rejection::Foreign("written under another key secret"))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Verifies a whole file of `length` bytes and leaves `input` at its first record.
+pub(super) fn verify(input: &mut (impl BufRead + Seek), length: u64) -> Result<Header, Rejection> {
+    Header::read(input)?;
+    input.rewind()?;
+    let mut checksum = SipHasher13::new();
+    let mut body = input.by_ref().take(length.saturating_sub(8));
+    while let bytes @ [_, ..] = body.fill_buf()? {
+        checksum.write(bytes);
+        let read = bytes.len();
+        body.consume(read);
+    }
+    if read_u64(input)? != checksum.finish() {
+        return Err(Rejection::Corrupt);
+    }
+    input.rewind()?;
+    Header::read(input)
+}
+
+/// Consecutive records of a file.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Batch {
+    pub(super) counts: Vec<Count>,
+    pub(super) resets: Vec<EraEntry>,
+    pub(super) flags: Vec<FlagEntry>,
+    pub(super) is_last: bool,
+}
+
+impl Batch {
+    /// Reads records until it has at least `entries` entries or the file ends.
+    pub(super) fn read(input: &mut impl Read, entries: usize) -> Result<Self, Rejection> {
+        let mut batch = Batch::default();
+        while !batch.is_last
+            && batch.counts.len() + batch.resets.len() + batch.flags.len() < entries
+        {
+            match array(input)? {
+                [END] => batch.is_last = true,
+                [COUNTS] => batch.read_counts(input)?,
+                [RESET] => batch.resets.push(EraEntry {
+                    limiter: read_u64(input)?,
+                    era: read_u32(input)?,
+                }),
+                [FLAG] => batch.flags.push(read_flag(input)?),
+                _ => return Err(Rejection::Corrupt),
+            }
+        }
+        Ok(batch)
+    }
+
+    fn read_counts(&mut self, input: &mut impl Read) -> Result<(), Rejection> {
+        let (limiter, epoch) = (read_u64(input)?, read_u64(input)?);
+        let origin = Origin {
+            node: read_u64(input)?,
+            incarnation: read_u64(input)?,
+        };
+        if origin.node == 0 {
+            return Err(Rejection::Corrupt);
+        }
+        let [rows] = array(input)?;
+        for _ in 0..rows {
+            self.counts.push(Count {
+                limiter,
+                epoch,
+                origin,
+                key: Key::from_bytes(array(input)?),
+                value: read_u32(input)?,
+            });
+        }
+        Ok(())
+    }
+}
+
+fn read_flag(input: &mut impl Read) -> Result<FlagEntry, Rejection> {
+    let flag = FlagEntry {
+        flag: read_u64(input)?,
+        version: read_u64(input)?,
+        node: read_u64(input)?,
+        percent: match array(input)? {
+            [DEFAULT_SHARE] => None,
+            [percent @ 0..=100] => Some(percent),
+            _ => return Err(Rejection::Corrupt),
+        },
+    };
+    let valid = flag.node != 0 && (1..=MAX_FLAG_VERSION).contains(&flag.version);
+    valid.then_some(flag).ok_or(Rejection::Corrupt)
+}
+
+/// Writes a file batch by batch.
+pub(super) struct Encoder<W> {
+    output: W,
+    pending: Vec<u8>,
+    checksum: SipHasher13,
+}
+
+impl<W: Write> Encoder<W> {
+    pub(super) fn new(output: W, header: &Header) -> Self {
+        let fields: [&[u8]; 7] = [
+            &MAGIC,
+            &VERSION.to_le_bytes(),
+            &header.cluster.to_le_bytes(),
+            &header.fingerprint,
+            &header.secret,
+            &header.writer.to_le_bytes(),
+            &header.written_ns.to_le_bytes(),
+        ];
+        Self {
+            output,
+            pending: fields.concat(),
+            checksum: SipHasher13::new(),
+        }
+    }
+
+    fn record(&mut self, tag: u8, words: &[u64], rest: &[u8]) {
+        self.pending.push(tag);
+        self.pending
+            .extend(words.iter().flat_map(|word| word.to_le_bytes()));
+        self.pending.extend(rest);
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.checksum.write(&self.pending);
+        self.output.write_all(self.pending.drain(..).as_slice())
+    }
+
+    pub(super) fn counts(&mut self, counts: &mut [Count]) -> io::Result<()> {
+        let scope = |c: &Count| [c.limiter, c.epoch, c.origin.node, c.origin.incarnation];
+        counts.sort_by_key(scope);
+        let groups = counts.chunk_by(|a, b| scope(a) == scope(b));
+        for rows in groups.flat_map(|group| group.chunks(u8::MAX.into())) {
+            let length = u8::try_from(rows.len()).unwrap_or(u8::MAX);
+            self.record(COUNTS, &scope(&rows[0]), &[length]);
+            for row in rows {
+                self.pending.extend_from_slice(&row.key.to_bytes());
+                self.pending.extend_from_slice(&row.value.to_le_bytes());
+            }
+        }
+        self.flush()
+    }
+
+    pub(super) fn finish(mut self, registers: &Registers) -> io::Result<()> {
+        for reset in registers.eras() {
+            self.record(RESET, &[reset.limiter], &reset.era.to_le_bytes());
+        }
+        for flag in registers.flags() {
+            let share = flag.percent.unwrap_or(DEFAULT_SHARE);
+            self.record(FLAG, &[flag.flag, flag.version, flag.node], &[share]);
+        }
+        self.record(END, &[], &[]);
+        self.flush()?;
+        self.output.write_all(&self.checksum.finish().to_le_bytes())
+    }
+}

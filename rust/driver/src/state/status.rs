@@ -1,0 +1,160 @@
+//! Load progress and metrics of the state file, in words that several processes can share.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Storage for [`StateStatus::WORDS`] words that start at zero.
+pub trait StatusWords: Send + Sync {
+    /// Reads a word, with acquire ordering.
+    fn get(&self, index: usize) -> u64;
+    /// Writes a word, with release ordering.
+    fn set(&self, index: usize, value: u64);
+}
+
+impl StatusWords for [AtomicU64; StateStatus::WORDS] {
+    fn get(&self, index: usize) -> u64 {
+        self[index].load(Ordering::Acquire)
+    }
+
+    fn set(&self, index: usize, value: u64) {
+        self[index].store(value, Ordering::Release);
+    }
+}
+
+/// The order is part of the nginx zone layout.
+#[derive(Clone, Copy)]
+pub(super) enum Word {
+    Loading,
+    HasPredecessor,
+    Failing,
+    Saves,
+    SavedAt,
+    Bytes,
+    Corrupt,
+    Foreign,
+    Newer,
+    Future,
+    Read,
+    Write,
+}
+
+/// One Prometheus metric family.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct StateMetric {
+    /// Counters end in `_total`; the others are gauges.
+    pub name: &'static str,
+    /// The help text.
+    pub help: &'static str,
+    /// Each value with its `cause` label, if the family has one.
+    pub series: Vec<(Option<&'static str>, u64)>,
+}
+
+/// A shared view of the state file's status. The default is private to this process.
+#[derive(Clone)]
+pub struct StateStatus(Arc<dyn StatusWords>);
+
+impl Default for StateStatus {
+    fn default() -> Self {
+        Self(Arc::new([const { AtomicU64::new(0) }; Self::WORDS]))
+    }
+}
+
+impl StateStatus {
+    /// The number of words in use or reserved.
+    pub const WORDS: usize = 15;
+
+    /// A status that lives in `words`.
+    pub fn new(words: Arc<dyn StatusWords>) -> Self {
+        Self(words)
+    }
+
+    /// Declares that the table is empty, so requests and gossip should wait for the file.
+    /// `has_predecessor`: the process being replaced still runs and has newer counts.
+    pub fn expect_load(&self, has_predecessor: bool) {
+        self.set(Word::HasPredecessor, has_predecessor.into());
+        self.set(Word::Loading, 1);
+    }
+
+    /// Blocks until the expected load has reached the table or failed, for at most 30 seconds.
+    // spec: state-4
+    pub fn wait_until_loaded(&self) {
+        let started = Instant::now();
+        while self.is_loading() {
+            if started.elapsed() > LOAD_TIMEOUT {
+                tracing::warn!(
+                    "state file: still loading after {LOAD_TIMEOUT:?}; serving with incomplete \
+                     counts until it is done"
+                );
+                self.increment(Word::Read);
+                self.set(Word::Loading, 0);
+            }
+            std::thread::sleep(Duration::from_millis(2));
+        }
+    }
+
+    /// The metrics that both adapters export.
+    pub fn metrics(&self) -> [StateMetric; 5] {
+        let single = |name, help, word| StateMetric {
+            name,
+            help,
+            series: vec![(None, self.get(word))],
+        };
+        let causes = [
+            ("corrupt", Word::Corrupt),
+            ("foreign", Word::Foreign),
+            ("newer", Word::Newer),
+            ("clock", Word::Future),
+            ("read", Word::Read),
+            ("write", Word::Write),
+        ];
+        [
+            StateMetric {
+                name: "gabion_state_file_errors_total",
+                help: "Failed attempts to load or save the state file, by cause",
+                series: causes
+                    .map(|(cause, word)| (Some(cause), self.get(word)))
+                    .into(),
+            },
+            single(
+                "gabion_state_file_failing",
+                "1 while a rejected state file exists or the last save failed",
+                Word::Failing,
+            ),
+            single(
+                "gabion_state_file_saves_total",
+                "Completed saves of the state file",
+                Word::Saves,
+            ),
+            single(
+                "gabion_state_file_saved_timestamp_seconds",
+                "Unix time at which the state file was last known to be current",
+                Word::SavedAt,
+            ),
+            single(
+                "gabion_state_file_bytes",
+                "Size of the last saved state file",
+                Word::Bytes,
+            ),
+        ]
+    }
+
+    pub(super) fn is_loading(&self) -> bool {
+        self.get(Word::Loading) != 0
+    }
+
+    pub(super) fn get(&self, word: Word) -> u64 {
+        self.0.get(word as usize)
+    }
+
+    pub(super) fn set(&self, word: Word, value: u64) {
+        self.0.set(word as usize, value);
+    }
+
+    pub(super) fn increment(&self, word: Word) {
+        self.set(word, self.get(word) + 1);
+    }
+}

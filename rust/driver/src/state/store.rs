@@ -1,0 +1,116 @@
+//! File-system operations on the state file: names, change detection, locking, atomic replacement.
+
+use std::fs::{self, File, Metadata, OpenOptions};
+use std::io::{self, BufReader};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use rustix::fs::{flock, FlockOperation, Mode, OFlags};
+use rustix::io::Errno;
+
+use super::format::Header;
+
+const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The configured file, then the files that are used while those before them are rejected.
+pub(super) fn candidates(path: &Path) -> [PathBuf; 3] {
+    // Renaming over a symbolic link would replace the link instead of its target.
+    let path = fs::read_link(path).map_or_else(|_| path.to_owned(), |to| directory(path).join(to));
+    ["", ".recovery", ".recovery2"].map(|suffix| with_suffix(&path, suffix))
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+fn directory(path: &Path) -> &Path {
+    let parent = path.parent().filter(|parent| *parent != Path::new(""));
+    parent.unwrap_or(Path::new("."))
+}
+
+/// The header of a file, which is not verified.
+pub(super) fn header(path: &Path) -> Option<Header> {
+    Header::read(&mut BufReader::with_capacity(64, open(path).ok()?)).ok()
+}
+
+/// The secret of the most recently changed file that stores one.
+pub(super) fn stored_secret(path: &Path) -> Option<[u8; 16]> {
+    let dated = |path: &PathBuf| Some((Stamp::of(path).ok()??.changed, header(path)?.secret()?));
+    Some(candidates(path).iter().filter_map(dated).max()?.1)
+}
+
+fn require_regular(metadata: &Metadata) -> io::Result<()> {
+    match metadata.is_file() {
+        true => Ok(()),
+        false => Err(io::Error::other("not a regular file")),
+    }
+}
+
+/// Opens a regular file. A FIFO or a device could block forever.
+pub(super) fn open(path: &Path) -> io::Result<File> {
+    require_regular(&fs::metadata(path)?)?;
+    File::open(path)
+}
+
+/// Changes whenever a file is replaced, modified or given other permissions.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Stamp {
+    inode: u64,
+    changed: (i64, i64),
+    pub(super) bytes: u64,
+}
+
+impl Stamp {
+    /// `None` if there is no such file.
+    pub(super) fn of(path: &Path) -> io::Result<Option<Self>> {
+        match fs::metadata(path) {
+            Ok(file) => Ok(Some(Self {
+                inode: file.ino(),
+                changed: (file.ctime(), file.ctime_nsec()),
+                bytes: file.len(),
+            })),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Excludes other writers of `path` until the result is dropped. spec: state-6
+pub(super) fn lock(path: &Path) -> io::Result<File> {
+    if let Ok(existing) = fs::metadata(path) {
+        require_regular(&existing)?;
+    }
+    fs::create_dir_all(directory(path))?;
+    let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let file = rustix::fs::open(with_suffix(path, ".lock"), flags, Mode::RUSR | Mode::WUSR)?;
+    let started = Instant::now();
+    // Any other error means a file system without locks, where a single writer still works.
+    while flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK) {
+        if started.elapsed() > LOCK_TIMEOUT {
+            return Err(io::Error::other("another process holds its lock"));
+        }
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    Ok(file.into())
+}
+
+/// Replaces `path` with what `fill` writes, or leaves it as it was. spec: state-3
+pub(super) fn replace(path: &Path, fill: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
+    let temporary = with_suffix(path, ".tmp");
+    let _ = fs::remove_file(&temporary); // left by a killed writer
+    let file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&temporary)?;
+    fill(&file)
+        .and_then(|()| file.sync_all())
+        .and_then(|()| fs::rename(&temporary, path))
+        .inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+    // Some file systems cannot sync a directory; the file is complete either way.
+    let _ = File::open(directory(path)).and_then(|directory| directory.sync_all());
+    Ok(())
+}

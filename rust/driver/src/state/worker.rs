@@ -1,0 +1,327 @@
+//! The state thread: merges the file into each new node and saves that node periodically.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::fs::{self, File};
+use std::io::{self, BufReader, ErrorKind::Interrupted};
+use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+
+use super::access::{Access, Revision, StateLink};
+use super::format::{verify, Batch, Encoder, Header, Rejection};
+use super::status::Word;
+use super::store::{self, Stamp};
+use super::{Persistence, StateStatus};
+use crate::clock::wall_clock_ns;
+use crate::orders::Registers;
+
+/// Counts per job, which bounds how long the driver's loop is occupied.
+const BATCH: usize = 2_048;
+/// How often the file is checked for a save by another process.
+const POLL: Duration = Duration::from_millis(100);
+const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(5);
+const LOG_EVERY: Duration = Duration::from_secs(60);
+/// A file dated further ahead may hold counts that the node does not accept yet.
+const FUTURE_MAX_S: u64 = 3_600;
+const WRITERS_MAX: usize = 4_096;
+const SECOND_NS: u64 = 1_000_000_000;
+
+/// Starts the thread. The receiver disconnects after the last save.
+pub(crate) fn start(
+    persistence: Persistence,
+    cluster: u32,
+    incarnation: u64,
+) -> io::Result<(StateLink, mpsc::Receiver<()>)> {
+    let (runs, nodes) = mpsc::channel();
+    let (ending, ended) = mpsc::channel();
+    let link = StateLink {
+        runs,
+        status: persistence.status.clone(),
+        standalone: persistence.standalone,
+    };
+    let cluster = if link.standalone { 0 } else { cluster };
+    let header = Header::new(&persistence.secret, cluster, incarnation);
+    let thread = std::thread::Builder::new().name("gabion-state".to_owned());
+    thread.spawn(move || {
+        let _ending: mpsc::Sender<()> = ending;
+        for node in nodes {
+            Worker::new(&persistence, header, node).run(persistence.file.interval);
+        }
+    })?;
+    Ok((link, ended))
+}
+
+/// The state file or one of its recovery files, as last seen.
+struct Candidate {
+    path: PathBuf,
+    stamp: Option<Stamp>,
+    rejection: Option<Rejection>,
+}
+
+/// Serves one node, from a start or reload until the next reload or the shutdown.
+struct Worker {
+    node: Access,
+    header: Header,
+    status: StateStatus,
+    files: [Candidate; 3],
+    /// The node's revision that is on disk.
+    saved: Option<Revision>,
+    save_failed: bool,
+    standalone: bool,
+    /// The other processes whose files were merged.
+    other_writers: BTreeSet<u64>,
+    merges: u64,
+    logged: [Option<Instant>; StateStatus::WORDS],
+}
+
+impl Worker {
+    fn new(persistence: &Persistence, header: Header, node: Access) -> Self {
+        let unseen = |path| Candidate {
+            path,
+            stamp: None,
+            rejection: None,
+        };
+        Self {
+            node,
+            header,
+            status: persistence.status.clone(),
+            files: store::candidates(&persistence.file.path).map(unseen),
+            saved: None,
+            save_failed: false,
+            standalone: persistence.standalone,
+            other_writers: BTreeSet::new(),
+            merges: 0,
+            logged: Default::default(),
+        }
+    }
+
+    fn run(mut self, interval: Duration) {
+        // If the loop ends meanwhile, the next worker loads again.
+        if self.load().is_ok() {
+            self.status.set(Word::Loading, 0);
+        }
+        let mut due = Instant::now();
+        while !self
+            .node
+            .ends_within(POLL.min(due.saturating_duration_since(Instant::now())))
+        {
+            if self.finds_new_writer() {
+                // A successor waits for an answer to its first save.
+                (self.saved, due) = (None, Instant::now());
+            }
+            if Instant::now() >= due {
+                due = Instant::now() + interval;
+                self.save();
+            }
+        }
+        self.save();
+    }
+
+    /// Merges what other processes have saved. Gossip already brings the counts of known members
+    /// that share the file, so theirs can wait for the next save.
+    fn finds_new_writer(&mut self) -> bool {
+        let known = self.other_writers.len();
+        let is_known = |header: Header| self.other_writers.contains(&header.writer);
+        if self.standalone
+            || known == 0
+            || !store::header(&self.files[0].path).is_some_and(is_known)
+        {
+            let _ = self.merge_changed_files(); // a save repeats this and reports its error
+        }
+        self.other_writers.len() != known
+    }
+
+    /// Returns once the saved counts are in the table.
+    fn load(&mut self) -> io::Result<()> {
+        let _ = self.merge_changed_files();
+        let has_predecessor =
+            self.status.is_loading() && self.status.get(Word::HasPredecessor) != 0;
+        if has_predecessor && self.merges > 0 {
+            self.save();
+            let (merges, started) = (self.merges, Instant::now());
+            while self.merges == merges
+                && !self.save_failed
+                && started.elapsed() < PREDECESSOR_TIMEOUT
+            {
+                std::thread::sleep(POLL / 10);
+                let _ = self.merge_changed_files();
+            }
+        }
+        while self.status.is_loading() && self.node.call(|_, moment| moment.pump_busy)? {}
+        Ok(())
+    }
+
+    fn merge_changed_files(&mut self) -> io::Result<()> {
+        for at in 0..self.files.len() {
+            let stamp = Stamp::of(&self.files[at].path)?;
+            if stamp == self.files[at].stamp {
+                continue;
+            }
+            let path = self.files[at].path.clone();
+            let rejection = match stamp.map(|_| self.merge(&path)) {
+                Some(Err(Rejection::Unreadable(error))) if error.kind() == Interrupted => {
+                    return Err(error);
+                }
+                Some(Err(rejection)) => Some(rejection),
+                _ => None,
+            };
+            if let Some(rejection) = &rejection {
+                self.report_rejection(&path, rejection);
+            }
+            if stamp.is_none() || rejection.is_some() || self.files[at].rejection.is_some() {
+                self.saved = None;
+            }
+            self.files[at] = Candidate {
+                path,
+                stamp,
+                rejection,
+            };
+            self.update_health();
+        }
+        Ok(())
+    }
+
+    fn merge(&mut self, path: &Path) -> Result<(), Rejection> {
+        let started = Instant::now();
+        let file = store::open(path)?;
+        let length = file.metadata()?.len();
+        let mut input = BufReader::with_capacity(1 << 16, file);
+        let header = verify(&mut input, length)?;
+        header.check_owner(&self.header)?;
+        let (mut counts, mut live, mut done) = (0, 0, false);
+        while !done {
+            let batch = Batch::read(&mut input, BATCH)?;
+            (counts, done) = (counts + batch.counts.len(), batch.is_last);
+            live += self.node.call(move |node, moment| {
+                node.remember(&batch.resets, &batch.flags);
+                node.restore(&batch.counts, moment.now)
+            })?;
+        }
+        let now_ns = self.node.call(|_, moment| moment.now.cluster_ns)?;
+        let ahead_s = header.written_ns.saturating_sub(now_ns) / SECOND_NS;
+        if live < counts && ahead_s > FUTURE_MAX_S {
+            return Err(Rejection::Future(ahead_s));
+        }
+        if header.writer != self.header.writer {
+            if self.other_writers.len() == WRITERS_MAX {
+                self.other_writers.clear();
+            }
+            self.other_writers.insert(header.writer);
+        }
+        self.merges += 1;
+        if self.status.is_loading() {
+            tracing::info!(
+                "state file {}: loaded {live} counts in {} ms; {} more had expired or have no rule",
+                path.display(),
+                started.elapsed().as_millis(),
+                counts - live,
+            );
+        }
+        Ok(())
+    }
+
+    fn save(&mut self) {
+        for file in &mut self.files {
+            // These can clear up while the file stays the same.
+            if let Some(Rejection::Unreadable(_) | Rejection::Future(_)) = file.rejection {
+                (file.stamp, file.rejection, self.saved) = (None, None, None);
+            }
+        }
+        let (path, started_s) = (self.files[0].path.clone(), wall_clock_ns() / SECOND_NS);
+        match self.save_if_changed() {
+            Ok(()) => {
+                self.status.set(Word::SavedAt, started_s);
+                if std::mem::take(&mut self.save_failed) {
+                    tracing::info!("state file {}: saving works again", path.display());
+                }
+            }
+            Err(error) if error.kind() == Interrupted => return,
+            Err(error) => {
+                self.save_failed = true;
+                let advice = "The previous file is kept and requests are served. Check that the \
+                              directory has free space and is writable by this process's user";
+                self.report(
+                    Word::Write,
+                    &path,
+                    format_args!("cannot be saved: {error}. {advice}"),
+                );
+            }
+        }
+        self.update_health();
+    }
+
+    fn save_if_changed(&mut self) -> io::Result<()> {
+        let moment = self.node.call(|_, moment| moment)?;
+        if self.saved == Some(moment.revision) {
+            return Ok(());
+        }
+        let _lock = store::lock(&self.files[0].path)?;
+        self.merge_changed_files()?;
+        let mut usable = self
+            .files
+            .iter_mut()
+            .filter(|file| file.rejection.is_none());
+        let target = usable
+            .next()
+            .ok_or_else(|| io::Error::other("its recovery files are rejected too"))?;
+        self.header.written_ns = moment.now.cluster_ns;
+        store::replace(&target.path, |file| {
+            write(file, &self.header, &mut self.node)
+        })?;
+        target.stamp = Stamp::of(&target.path)?;
+        for superseded in usable.filter(|file| file.stamp.is_some()) {
+            fs::remove_file(&superseded.path)?;
+            superseded.stamp = None;
+        }
+        self.saved = Some(moment.revision);
+        self.status
+            .set(Word::Bytes, target.stamp.map_or(0, |stamp| stamp.bytes));
+        self.status.increment(Word::Saves);
+        Ok(())
+    }
+
+    fn update_health(&self) {
+        let failing = self.save_failed || self.files.iter().any(|file| file.rejection.is_some());
+        self.status.set(Word::Failing, failing.into());
+    }
+
+    // spec: state-7
+    fn report_rejection(&mut self, path: &Path, rejection: &Rejection) {
+        let cause = match rejection {
+            Rejection::Corrupt => Word::Corrupt,
+            Rejection::Foreign(_) => Word::Foreign,
+            Rejection::Newer(_) => Word::Newer,
+            Rejection::Future(_) => Word::Future,
+            Rejection::Unreadable(_) => Word::Read,
+        };
+        let advice = "The file is kept and requests are served. Until it is removed or replaced, \
+                      counts are saved in a .recovery file beside it";
+        self.report(
+            cause,
+            path,
+            format_args!("cannot be loaded: {rejection}. {advice}"),
+        );
+    }
+
+    fn report(&mut self, cause: Word, path: &Path, problem: fmt::Arguments<'_>) {
+        self.status.set(Word::Failing, 1);
+        self.status.increment(cause);
+        let logged = &mut self.logged[cause as usize];
+        if logged.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
+            *logged = Some(Instant::now());
+            tracing::error!("state file {} {problem}", path.display());
+        }
+    }
+}
+
+fn write(file: &File, header: &Header, node: &mut Access) -> io::Result<()> {
+    let mut encoder = Encoder::new(file, header);
+    let mut cursor = Some(0);
+    while let Some(from) = cursor {
+        let (mut counts, next) = node.call(move |node, _| node.export(from, BATCH))?;
+        encoder.counts(&mut counts)?;
+        cursor = next;
+    }
+    encoder.finish(&node.call(|node, _| Registers::new(node.eras(), node.flags()))?)
+}
