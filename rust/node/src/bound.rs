@@ -1,8 +1,8 @@
 //! The over-admission bound that holds now, per limiter, and how old news may be.
 //!
 //! I own the law: what members may admit beyond a limit, from links, rates and hits held back. I
-//! promise: work in proportion to links, limiters and flows, never to keys; no more than the law
-//! allows with certainty ((members - 1) x limit). I never decide, and nothing here changes what is
+//! promise: work in proportion to links, limiters and flows, never to keys; for a window, no more
+//! than is certain ((members - 1) x limit). I never decide, and nothing here changes what is
 //! sent. spec: bnd-1 to bnd-8
 
 use std::collections::BTreeMap;
@@ -90,6 +90,8 @@ fn unseen_milli(held: u64, jump: u64, per_second: u64, spacing_ns: u64, lag_ns: 
 /// What is known of the links, for all limiters alike.
 struct Reach {
     unreachable: u64,
+    /// For how long those peers have been unreachable, summed.
+    unreachable_ns: u64,
     reached: u64,
     /// How old news from each origin that is reached may be.
     lags: BTreeMap<OriginIdx, u64>,
@@ -145,9 +147,15 @@ impl Node {
         for at in 0..self.links.len() {
             let repaired =
                 !self.repairs.iter().any(|r| r.link == at) && !self.catch_up.is_running();
+            let reached = self.links[at]
+                .as_deref()
+                .filter(|link| self.is_reached(link, now));
+            let acked_ns =
+                reached.map(|link| now.saturating_sub(self.unacknowledged_ns(link, now)));
             let Some(link) = self.links[at].as_mut() else {
                 continue;
             };
+            link.reached_ns = acked_ns.map_or(link.reached_ns, |ns| ns.min(link.last_in_ns));
             let since = link.peer.as_ref().map_or(now, |p| p.since_ns);
             let through = link.list.is_none() && link.jobs.is_empty() && !link.tx.relists();
             let long = now >= since + self.t.idle_heartbeat_ns;
@@ -198,6 +206,7 @@ impl Node {
     fn reach(&self, now_ns: u64) -> Reach {
         let mut reach = Reach {
             unreachable: 0,
+            unreachable_ns: 0,
             reached: 0,
             lags: BTreeMap::new(),
             own_lag_ns: 0,
@@ -218,6 +227,8 @@ impl Node {
             }
             if !self.is_reached(link, now_ns) {
                 reach.unreachable += 1;
+                let apart_ns = now_ns.saturating_sub(link.reached_ns);
+                reach.unreachable_ns = reach.unreachable_ns.saturating_add(apart_ns);
                 continue;
             }
             reach.reached += 1;
@@ -253,8 +264,16 @@ impl Node {
         now_ns: u64,
     ) -> RuleBound {
         let limit = u64::from(spec.limit);
-        let held = share_hits(limit, spec.error_budget_ppm, self.members).min(limit);
-        let (each, most) = (held.saturating_mul(MILLI), limit.saturating_mul(MILLI));
+        let series = self.bucket_names.get(&limiter).map(|(_, series)| *series);
+        let refill = |ns| series.map_or(0, |series| series.refill_milli(ns)); // spec: bnd-11
+        let share = share_hits(limit, spec.error_budget_ppm, self.members);
+        let waits = share > 1 || is_far_from_limit(spec, 1, self.members);
+        // A token bucket holds back a share in each slot that a heartbeat touches.
+        let slots = series.filter(|_| waits).map_or(1, |series| {
+            self.t.heartbeat_ns.div_ceil(series.width_ns.max(1)) + 1
+        });
+        let held = share.saturating_mul(slots).min(limit);
+        let each = held * MILLI;
         // All members that are reached and this one, less the one that contributes least: who
         // admits last knows its own hits.
         let (mut sum, mut busy, mut least) = (0u64, 0u64, u64::MAX);
@@ -270,6 +289,7 @@ impl Node {
             };
             let Some(lag) = lag else { continue };
             let spacing = self.floor_ns();
+            let most = refill(lag).saturating_add(limit * MILLI);
             let unseen = unseen_milli(held, flow.jump(), flow.per_second(), spacing, lag).min(most);
             (sum, busy, least) = (sum.saturating_add(unseen), busy + 1, least.min(unseen));
             if origin == NO_ORIGIN {
@@ -284,12 +304,16 @@ impl Node {
         let all = sum
             .saturating_add(each.saturating_mul(calm))
             .saturating_sub(least);
-        let reached = all.div_ceil(MILLI);
-        let unreachable = reach.unreachable.saturating_mul(limit);
-        let certain = limit.saturating_mul(reach.reached + reach.unreachable);
+        // Replay dates a hit up to a slot early, by a clock that may be off by the link's delay.
+        let early_ns = series
+            .filter(|_| reach.reached > 0)
+            .map_or(0, |series| series.width_ns + reach.inward_ns);
+        let reached = all.saturating_add(refill(early_ns)).div_ceil(MILLI);
+        let unreachable = (reach.unreachable * limit)
+            .saturating_add(refill(reach.unreachable_ns).div_ceil(MILLI));
         let held_back = held.saturating_mul(reach.reached).min(reached);
         RuleBound {
-            bound_hits: reached.saturating_add(unreachable).min(certain),
+            bound_hits: reached.saturating_add(unreachable),
             held_back_hits: held_back,
             under_way_hits: reached - held_back,
             unreachable_hits: unreachable,

@@ -12,9 +12,10 @@ const WAITING_SLOTS: u64 = 2;
 
 impl Node {
     /// Gives the slots of a limiter their name on the wire. Its plain epochs keep theirs.
-    pub fn name_bucket(&mut self, limiter: RuleIdx, name: u64) {
+    /// `series` has the width and rate of the slots that this member writes.
+    pub fn name_bucket(&mut self, limiter: RuleIdx, name: u64, series: Slot) {
         if usize::from(limiter) < self.limiters.len() {
-            self.bucket_names.insert(limiter, name);
+            self.bucket_names.insert(limiter, (name, series));
             self.by_short.entry(name).or_insert(limiter);
         }
     }
@@ -22,7 +23,7 @@ impl Node {
     /// The name under which one epoch of a limiter travels.
     pub(crate) fn wire_name(&self, limiter: RuleIdx, epoch: u64) -> Option<u64> {
         match Slot::of(epoch) {
-            Some(_) => self.bucket_names.get(&limiter).copied(),
+            Some(_) => self.bucket_names.get(&limiter).map(|(name, _)| *name),
             None => self
                 .limiters
                 .get(usize::from(limiter))

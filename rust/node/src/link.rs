@@ -67,6 +67,8 @@ pub(crate) struct Link {
     pub(crate) confirmed: bool,
     /// Nothing older than its coming up is missing on either side. spec: bnd-6
     pub(crate) caught_up: bool,
+    /// When updates were last known to pass both ways. spec: bnd-11
+    pub(crate) reached_ns: u64,
     /// This member said farewell here and says nothing more.
     pub(crate) left: bool,
     /// Another link leads to the same member; this one rests.
@@ -143,6 +145,7 @@ impl Link {
             up: false,
             confirmed: false,
             caught_up: false,
+            reached_ns: now,
             left: false,
             alias_of: None,
             my_nonce: 0,

@@ -42,8 +42,8 @@ pub struct Node {
     /// Which part of strict rules this member has. spec: pace-6
     pub(crate) place: Option<u32>,
     pub(crate) by_short: BTreeMap<u64, RuleIdx>,
-    /// Wire names of the slots of replayed token buckets.
-    pub(crate) bucket_names: BTreeMap<RuleIdx, u64>,
+    /// Wire name, width and rate of the slots of replayed token buckets.
+    pub(crate) bucket_names: BTreeMap<RuleIdx, (u64, Slot)>,
     pub(crate) t: Tunables,
     /// The ack delay as configured; the one of `t` follows the rounds.
     pub(crate) ack_delay_ns: u64,

@@ -63,6 +63,12 @@ impl Slot {
             .saturating_add(self.width_ns.saturating_mul(u64::from(slots)))
     }
 
+    /// Thousandths of a hit that refill in `ns` at this slot's rate, rounded up.
+    pub(crate) fn refill_milli(self, ns: u64) -> u64 {
+        let scaled = u128::from(32 + (self.rate & 31)) * u128::from(ns) * 1_000;
+        u64::try_from(scaled.div_ceil(1 << (63 - (self.rate >> 5 & 63)))).unwrap_or(u64::MAX)
+    }
+
     /// The slot that an epoch number stands for; `None` for the epoch of a window.
     pub fn of(epoch: u64) -> Option<Slot> {
         let midpoint = epoch >> MIDPOINT_SHIFT & MIDPOINT_MASK;

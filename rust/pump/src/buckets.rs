@@ -71,7 +71,7 @@ impl Buckets {
 
     pub(crate) fn register(&self, node: &mut Node) {
         for (rule, bucket) in &self.rules {
-            node.name_bucket(*rule, bucket.plan.lineage().unwrap_or(0));
+            node.name_bucket(*rule, bucket.plan.lineage().unwrap_or(0), bucket.series);
         }
     }
 
