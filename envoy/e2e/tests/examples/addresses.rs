@@ -142,7 +142,7 @@ fn a_warning_names_the_untrusted_private_peer_once_in_a_while() {
 }
 
 #[test]
-fn a_chain_of_very_many_hops_is_bounded() {
+fn a_chain_of_very_many_hops_is_read_to_its_end() {
     let doors = registry(Cluster::Apart, &settings("\"127.0.0.1\", \"10.0.0.0/8\""));
     let long: Vec<String> = (0..300)
         .map(|n| format!("10.1.{}.{}", n / 100, n % 100))
@@ -152,12 +152,10 @@ fn a_chain_of_very_many_hops_is_bounded() {
         .map(|_| doors.both(LINE, &[("X-Forwarded-For", &long)]).status)
         .collect();
     assert_eq!(statuses, [200, 200, 429]);
-    // What stands further left than the bound changes nothing.
-    let longer = format!("10.99.99.99, {long}");
-    assert_eq!(
-        doors.both(LINE, &[("X-Forwarded-For", &longer)]).status,
-        429
-    );
+    // The first untrusted hop is the client, however many trusted ones follow it.
+    let longer = format!("6.6.6.6, 203.0.113.1, {long}");
+    assert!(!is(&doors, &longer, "6.6.6.6"));
+    assert!(is(&doors, &longer, "203.0.113.1"));
 }
 
 #[test]
