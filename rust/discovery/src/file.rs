@@ -213,7 +213,7 @@ fn parse(path: &Path, content: &[u8]) -> Result<PeerList, DiscoveryError> {
     let mut set = PeerList::new();
     let mut bad: Option<(usize, &str)> = None;
     let mut others = 0;
-    for (line, written) in (1usize..).zip(text.lines()) {
+    for (line, written) in (1usize..).zip(text.lines().flat_map(|line| line.split('\r'))) {
         let entry = written.split('#').next().unwrap_or_default().trim();
         if entry.is_empty() {
             continue;

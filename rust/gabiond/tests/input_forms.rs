@@ -108,3 +108,53 @@ fn peers_are_found_by_host_name_and_by_several_dns_names() {
         (peers.filter(|peer| peer["up"] == true).count() == 3).then_some(())
     });
 }
+
+#[test]
+fn key_and_peer_files_may_end_their_lines_with_a_carriage_return() {
+    let scratch = Scratch::new();
+    let keys = scratch.file(
+        "keys",
+        &format!("# keys\r1:{}\r", "0123456789abcdef".repeat(4)),
+    );
+    let gossip = format!(
+        "gossip: {{bind: '127.0.0.1:0', auth_key_file: {}}}\n",
+        text(&keys)
+    );
+    let config = rule("rate: 1r/h") + &gossip;
+    let peer = Member::start(&config);
+    let peers = scratch.file("peers", &format!("# peers\r{}\r", peer.gossip.unwrap()));
+    let member = Member::start(&format!("{config}discovery: {{file: {}}}", text(&peers)));
+    until("the peer is up", || {
+        (member.snapshot()["gossip"]["peers"][0]["up"] == true).then_some(())
+    });
+}
+
+#[test]
+fn a_no_break_space_is_named_with_its_line() {
+    let pasted = "drain_timeout:\u{a0}5s\nlimits: []\n";
+    let error = Config::parse("g", pasted, &Variables::default())
+        .unwrap_err()
+        .to_string();
+    assert!(error.contains("line 1 has a no-break space"), "{error}");
+}
+
+#[test]
+fn check_reads_the_environment_of_the_reference_service() {
+    let scratch = Scratch::new();
+    std::fs::create_dir_all(scratch.0.join("rl/config")).unwrap();
+    scratch.file(
+        "rl/config/d.yaml",
+        "domain: d\ndescriptors: [{key: k, rate_limit: {unlimited: true}}]",
+    );
+    let mut check = common::gabiond();
+    check
+        .args(["check", "--reference-env"])
+        .env("RUNTIME_ROOT", &scratch.0)
+        .env("RUNTIME_SUBDIRECTORY", "rl");
+    assert!(check.output().unwrap().stdout.ends_with(b": ok, 1 rules\n"));
+    let clash = check
+        .envs([("PORT", "8081"), ("GRPC_PORT", "8081")])
+        .output()
+        .unwrap();
+    assert!(ended_with(&clash, 1).contains("beside envoy_bind"));
+}

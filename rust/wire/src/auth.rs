@@ -117,7 +117,7 @@ impl KeyRing {
     /// [`KeyFileError`] with the line; it never quotes the line.
     pub fn parse(text: &str) -> Result<KeyRing, KeyFileError> {
         let mut keys: Vec<(u8, HmacSha256)> = Vec::new();
-        for (i, raw) in text.lines().enumerate() {
+        for (i, raw) in text.lines().flat_map(|line| line.split('\r')).enumerate() {
             let (line, text) = (i + 1, raw.trim());
             if text.is_empty() || text.starts_with('#') {
                 continue;

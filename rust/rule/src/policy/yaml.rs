@@ -204,6 +204,17 @@ fn with_hint(text: &str, pos: Pos, message: String) -> String {
     if line.chars().nth(before(pos.column)) == Some('*') {
         return format!("{message}; write a value that starts with a star in quotes, like \"*\"");
     }
+    // The parser may notice a no-break space only some lines later.
+    let mut lines = text.lines().take(before(pos.line).saturating_add(1));
+    let misplaced = |line: &str| {
+        line.contains(":\u{a0}") || line.trim_start_matches([' ', '-']).starts_with('\u{a0}')
+    };
+    if let Some(at) = lines.position(misplaced) {
+        return format!(
+            "{message}; line {} has a no-break space (U+00A0): use a plain space",
+            at + 1
+        );
+    }
     message
 }
 
