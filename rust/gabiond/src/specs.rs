@@ -65,14 +65,13 @@ impl Specs {
             Ok(specs)
         };
         let all = with_overrides(overrides::cardinality(storage));
-        if all.is_ok() || storage.override_cardinality.is_some() {
-            return all;
+        match all {
+            Err(error) if storage.override_cardinality.is_none() => notices.push(format!(
+                "the table has no room for limits that requests bring, so these are ignored \
+                 (storage.override_cardinality: 0 silences this): {error}"
+            )),
+            all => return all,
         }
-        notices.push(
-            "storage.table_bytes has no room for limits that requests bring, so these are \
-             ignored; enlarge it, or set storage.override_cardinality: 0"
-                .to_owned(),
-        );
         with_overrides(0)
     }
 }

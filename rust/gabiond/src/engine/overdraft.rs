@@ -16,6 +16,7 @@ use crate::protocol::RateLimitRequest;
 use crate::tally::{RuleTally, Said};
 
 /// Marks the charges of `request` that are recorded even if it is denied.
+// spec: rule-34
 pub(super) fn assign(policy: &Policy, request: &RateLimitRequest, wanted: &mut [Wanted]) {
     let mut descriptors = request.descriptors.iter();
     let has_cost = request.hits_addend > 1 || descriptors.any(|d| d.hits_addend.is_some());
