@@ -184,6 +184,6 @@ impl World {
         for rule in 0..self.config.rules.len() {
             floors.push(floor(gabion_rule::RuleIdx::try_from(rule).unwrap_or(0)));
         }
-        Some(self.truth.rows_from(&floors))
+        Some(self.truth.rows_from(&floors) + self.truth.slot_rows())
     }
 }

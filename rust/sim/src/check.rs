@@ -9,9 +9,11 @@
 use std::fmt;
 
 use gabion_admit::{Plan, Verdict};
+use gabion_oracle::Rule;
 use gabion_rule::{Key, Pace, RuleIdx};
 
 use crate::config::SECOND;
+use crate::differential::policy;
 use crate::member::Member;
 use crate::truth::EpochTruth;
 use crate::world::{head_ahead, ms, Event, World};
@@ -141,8 +143,8 @@ impl World {
         }
     }
 
-    /// A token bucket never locks out for longer than its hits take plus the slack of a fold, and
-    /// never while nobody was admitted within its memory.
+    /// A token bucket denies only what one bucket charged with all admitted hits would, and asks
+    /// for no longer a wait.
     fn check_bucket_denial(
         &mut self,
         member: usize,
@@ -151,36 +153,16 @@ impl World {
         hits: u32,
         verdict: &Verdict,
     ) {
-        let gabion_rule::Algorithm::TokenBucket {
-            hits: rate,
-            per_ns,
-            epoch_ns,
-            ..
-        } = self.config.rules[usize::from(rule)].algorithm
-        else {
+        let ideal = Rule::new(policy(&self.config.rules[usize::from(rule)].algorithm));
+        let now_ns = self.members[member].clock.cluster_ns(self.now_ns);
+        let Plan::Gcra(plan) = self.plan(rule) else {
             return;
         };
-        let each_ns = per_ns / rate.max(1) + 1;
-        let slack_ns = gabion_admit::limits::FOLD_SLACK_NS;
-        let longest_ns = each_ns
-            .saturating_mul(u64::from(hits) + 1)
-            .saturating_add(slack_ns);
-        let epochs = self.counting(member, rule, key);
-        // A fold may come as late as a row is accepted: the live epochs, and one of grace; what it
-        // charges lasts at most one more.
-        // And folds come from the epoch ahead, or from one that a clock that went back was in.
-        let peak = self
-            .plan(rule)
-            .epoch_of(self.members[member].peak_cluster_ns);
-        let epochs = epochs.start().saturating_sub(2)..=peak.max(*epochs.end()) + 1;
-        let used = self.truth.window(rule, key, epochs.clone());
-        if verdict.retry_after_ns > longest_ns.max(epoch_ns / 1_000) {
-            let waits = verdict.retry_after_ns;
-            let detail = format!("rule {rule} {key:?}: waits {waits} ns, bound {longest_ns} ns");
-            self.violate("early-denial", member, detail);
-        } else if used == 0 {
+        // The wait is rounded up to a tick of the rule's clock, and counted from the last one.
+        let wait_ns = verdict.retry_after_ns.saturating_sub(plan.ticks_to_ns(2));
+        if ideal.admits(self.truth.log(rule, key), hits, now_ns + wait_ns) {
             let detail =
-                format!("rule {rule} {key:?}: {verdict:?} in {epochs:?} with nothing admitted");
+                format!("rule {rule} {key:?}: one bucket admits {hits} sooner: {verdict:?}");
             self.violate("early-denial", member, detail);
         }
     }

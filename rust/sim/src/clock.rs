@@ -29,6 +29,8 @@ pub struct Clock {
     since_mono_ns: u64,
     /// Wall clock minus monotonic clock, read when the driver started.
     base_ns: i64,
+    /// The same for the host's clock, which no correction changes.
+    host_base_ns: i64,
     /// What the node added.
     offset_ns: i64,
 }
@@ -41,6 +43,7 @@ impl Clock {
             since_true_ns: now_ns,
             since_mono_ns: mono_ns,
             base_ns: 0,
+            host_base_ns: 0,
             offset_ns: 0,
         };
         clock.read_wall(now_ns, fault.wall_error_ns);
@@ -55,6 +58,13 @@ impl Clock {
         self.base_ns =
             i64::try_from(i128::from(wall) - i128::from(self.mono_ns(now_ns))).unwrap_or(i64::MAX);
         self.offset_ns = 0;
+        self.host_base_ns = self.base_ns;
+    }
+
+    /// The host's wall clock at true time `now_ns`.
+    pub(crate) fn host_ns(&self, now_ns: u64) -> u64 {
+        self.mono_ns(now_ns)
+            .saturating_add_signed(self.host_base_ns)
     }
 
     /// Monotonic reading at true time `now_ns`.

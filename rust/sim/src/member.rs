@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use gabion_admit::{Pacing, Reading};
-use gabion_node::{Config as NodeConfig, Effect, Input, LimiterSpec, Node, Note, Now};
+use gabion_admit::{Pacing, Plan, Reading};
+use gabion_node::{
+    Config as NodeConfig, Effect, Input, LimiterSpec, Node, Note, Now, Record, Slot,
+};
 use gabion_pump::Pump;
 use gabion_rule::{CounterIdentity, Key, Pace, RuleIdx};
 use gabion_table::{Fault, RawMem, SubSpec, Table};
@@ -23,6 +25,8 @@ pub type SimTable = Table<SimMem>;
 
 /// Frames one service sends at most before the world goes on.
 const FRAMES_PER_SERVICE: usize = 512;
+/// How often the driver reads the host's clock.
+const HOST_CLOCK_EVERY_NS: u64 = 200 * MS;
 
 /// Who a member is: what a restart changes and what it keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,6 +91,7 @@ pub struct Member {
     places: Vec<Option<RuleIdx>>,
     /// The rules that its table was made for.
     specs: Vec<SubSpec>,
+    host_clock_due_ns: u64,
     rng: Rng,
 }
 
@@ -133,10 +138,13 @@ fn pacing(config: &WorldConfig, rule: usize, index: usize) -> Pacing {
 
 /// The rules of member `index` as a table needs them.
 pub fn sub_specs(config: &WorldConfig, index: usize) -> Vec<SubSpec> {
-    let spec = |&rule: &usize| SubSpec {
-        identity: identity_of(rule),
-        plan: config.rules[rule].plan().paced(pacing(config, rule, index)),
-        cardinality: config.rules[rule].cardinality,
+    let spec = |&rule: &usize| {
+        SubSpec {
+            identity: identity_of(rule),
+            plan: config.rules[rule].plan().paced(pacing(config, rule, index)),
+            cardinality: config.rules[rule].cardinality,
+        }
+        .replayed(Some(mix(identity_of(rule).short())))
     };
     rules_of(config, index).iter().map(spec).collect()
 }
@@ -264,6 +272,7 @@ impl Member {
             inbox: Vec::new(),
             places: places(config, start.index),
             specs: sub_specs(config, start.index),
+            host_clock_due_ns: 0,
             rng,
         }
     }
@@ -284,13 +293,41 @@ impl Member {
     /// What the others admitted, as its node knows it.
     pub fn remote(&self, rule: RuleIdx, key: Key, epoch: u64) -> u64 {
         self.local(rule)
-            .map_or(0, |rule| self.node.remote_total(rule, key, epoch))
+            .map_or(0, |rule| match self.bucket_hits(rule, key, epoch) {
+                Some((own, all)) => all - own,
+                None => self.node.remote_total(rule, key, epoch),
+            })
     }
 
     /// What it admitted, as its node knows it.
     pub fn own(&self, rule: RuleIdx, key: Key, epoch: u64) -> u64 {
         self.local(rule)
-            .map_or(0, |rule| u64::from(self.node.own_count(rule, key, epoch)))
+            .map_or(0, |rule| match self.bucket_hits(rule, key, epoch) {
+                Some((own, _)) => own,
+                None => u64::from(self.node.own_count(rule, key, epoch)),
+            })
+    }
+
+    /// Own hits and all hits in the slots of one epoch; `None` unless the rule is a token bucket.
+    fn bucket_hits(&self, local: RuleIdx, key: Key, epoch: u64) -> Option<(u64, u64)> {
+        let plan @ Plan::Gcra(_) = &self.specs[usize::from(local)].plan else {
+            return None;
+        };
+        let (mut own, mut all, mut last) = (0, 0, None::<Slot>);
+        self.node
+            .each_record(local, key, &mut |slot, record| match record {
+                Record::Hits { hits, .. } if plan.epoch_of(slot.start_ns) == epoch => {
+                    all += u64::from(hits);
+                    if last.replace(slot) != Some(slot) {
+                        own += self
+                            .node
+                            .own_hits(local, key, slot)
+                            .map_or(0, |(hits, _)| u64::from(hits));
+                    }
+                }
+                _ => {}
+            });
+        Some((own, all))
     }
 
     /// What its table shows at true time `now_ns`.
@@ -323,6 +360,13 @@ impl Member {
             Ok(forward_ns) => self.clock.jump(now_ns, forward_ns),
             Err(_) => self.clock.set_back(by_ns.unsigned_abs()),
         }
+    }
+
+    /// Drains the table and starts handing its counts to the peers.
+    pub(crate) fn hand_over(&mut self, now_ns: u64) {
+        let now = self.now(now_ns);
+        while self.pump.turn(&self.table, &mut self.node, now).dirty_rows > 0 {}
+        self.node.hand_over(now);
     }
 
     /// The last round of an orderly stop: everything is published, then a farewell.
@@ -408,6 +452,10 @@ impl Member {
     fn turn(&mut self, plant: Plant, now_ns: u64) {
         self.received = false;
         let now = self.now(now_ns);
+        if now_ns >= self.host_clock_due_ns {
+            self.host_clock_due_ns = now_ns + HOST_CLOCK_EVERY_NS;
+            self.node.set_host_time(self.clock.host_ns(now_ns), now);
+        }
         if plant == Plant::SkipKeys && self.rng.below(4) == 0 {
             self.table.drain_dirty(1, now.cluster_ns, &mut |_| {});
         }

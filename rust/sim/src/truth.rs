@@ -38,6 +38,8 @@ impl EpochTruth {
 #[derive(Clone, Debug, Default)]
 pub struct Truth {
     counters: BTreeMap<(RuleIdx, Key), BTreeMap<u64, EpochTruth>>,
+    /// Cluster time and hits of each admission by a token bucket.
+    logs: BTreeMap<(RuleIdx, Key), Vec<(u64, u32)>>,
 }
 
 impl Truth {
@@ -65,6 +67,25 @@ impl Truth {
             other.ambiguous = true;
             *other.by_life.entry(life).or_default() += hits;
         }
+    }
+
+    /// Logs an admission by a token bucket. A slow clock does not date it before an earlier one.
+    pub(crate) fn log_hit(&mut self, rule: RuleIdx, key: Key, cluster_ns: u64, hits: u32) {
+        let log = self.logs.entry((rule, key)).or_default();
+        log.push((
+            log.last().map_or(cluster_ns, |last| last.0.max(cluster_ns)),
+            hits,
+        ));
+    }
+
+    pub(crate) fn log(&self, rule: RuleIdx, key: Key) -> &[(u64, u32)] {
+        self.logs.get(&(rule, key)).map_or(&[], Vec::as_slice)
+    }
+
+    /// The most cells that token buckets need: hits and a checkpoint for each slot that is kept,
+    /// and as many again for slots that faster clocks wrote or that await expiry.
+    pub(crate) fn slot_rows(&self) -> u64 {
+        self.logs.len() as u64 * 4 * u64::from(gabion_node::Slot::LIVE)
     }
 
     /// All hits of (rule, key) in `epochs`.

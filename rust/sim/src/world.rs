@@ -527,6 +527,9 @@ impl World {
         }
         self.truth
             .admit(rule, key, epoch, &maybe, held.life, u64::from(hits));
+        if matches!(plan, Plan::Gcra(_)) {
+            self.truth.log_hit(rule, key, cluster_ns, hits);
+        }
         self.check_strict(member, rule, key, epoch);
         self.check_bound(member, rule, key, hits);
         self.sample(rule, key, epoch);

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use gabion_admit::Outcome;
-use gabion_node::Fanout;
+use gabion_node::{Fanout, Progress};
 use gabion_oracle::{BoundReport, History, Request, Rule, Summary};
 use gabion_rule::{Mode, RuleIdx};
 use gabion_table::Charge;
@@ -26,6 +26,8 @@ const PARTITION_NOTICED_NS: u64 = 2_500 * MS + SCRAPE_NS;
 const REPAIR_NS: u64 = 5 * SECOND;
 /// Two turns of an idle driver, one at each end, and the pause between emission rounds.
 const PROCESSING_NS: u64 = 25 * MS;
+/// A member that is still catching up or handing over after this long goes ahead anyway.
+const STEP_TIMEOUT_NS: u64 = 5 * SECOND;
 
 /// One step of an operation on a member.
 #[derive(Clone, Copy, Debug)]
@@ -43,8 +45,9 @@ pub struct Trial {
     /// Members that the load balancer sends requests to.
     serving: Vec<bool>,
     /// Each member's key secret.
-    secrets: Vec<u64>,
+    secrets: Vec<u32>,
     steps: VecDeque<(usize, Step)>,
+    step_started_ns: u64,
     /// When the last partition has been repaired.
     repaired_ns: u64,
 }
@@ -64,6 +67,7 @@ impl Trial {
             serving: vec![true; config.members],
             secrets: vec![0; config.members],
             steps: VecDeque::new(),
+            step_started_ns: 0,
             repaired_ns: 0,
             world: World::new(config),
         };
@@ -137,7 +141,7 @@ impl Trial {
             .unwrap_or(member);
         let charge = |&(rule, key, hits): &(RuleIdx, u32, u32)| {
             let mut key = member::key(rule, key);
-            key.b ^= self.secrets[member];
+            key.b ^= u64::from(self.secrets[member]);
             Charge::new(rule, key, hits, Mode::Enforce, 0)
         };
         let mut decided: Vec<Charge> = charges.iter().map(charge).collect();
@@ -200,7 +204,10 @@ impl Trial {
 
     /// Gives `member` a key secret that the others do not have.
     pub fn change_secret(&mut self, member: usize) {
-        self.secrets[member] = member as u64 + 1;
+        self.secrets[member] = self.secrets.iter().max().map_or(0, |last| last + 1);
+        for (member, secret) in self.world.members.iter_mut().zip(&self.secrets) {
+            member.node.set_key_fingerprint(secret + 1);
+        }
     }
 
     /// Cuts the members whose bit is set in `side` off from the others for a while.
@@ -236,15 +243,23 @@ impl Trial {
         let Some(&(index, step)) = self.steps.front() else {
             return;
         };
+        let now_ns = self.world.now_ns;
+        let waits = now_ns < self.step_started_ns + STEP_TIMEOUT_NS;
+        let member = &mut self.world.members[index];
         match step {
             Step::Drain => {
                 self.serving[index] = false;
+                member.hand_over(now_ns);
+                self.world.wake(index, now_ns);
             }
+            Step::Replace { .. } if waits && !member.node.has_handed_over() => return,
+            Step::AwaitReady if waits && member.node.progress() != Progress::CaughtUp => return,
             Step::Replace { clock_error_ns } => self.world.replace(index, clock_error_ns),
             Step::AwaitReady => self.serving[index] = true,
             Step::Reload => self.world.reload(index),
         }
         self.steps.pop_front();
+        self.step_started_ns = now_ns;
     }
 
     fn scrape(&mut self) {
