@@ -5,12 +5,13 @@ use std::path::Path;
 use crate::server::{check_in, module, tcp_port, whole_file_check, Folder, Nginx};
 
 /// Pages with nginx examples, relative to `docs`.
-const PAGES: [&str; 5] = [
+const PAGES: [&str; 6] = [
     "guides/nginx.md",
     "guides/migrate-limit-req.md",
     "guides/policies.md",
     "operations/security.md",
     "operations/tenants.md",
+    "operations/upgrades.md",
 ];
 
 fn blocks_of(page: &str, language: &str) -> Vec<String> {
@@ -67,8 +68,7 @@ fn nginx_takes_every_configuration_of_the_guide() {
                 let module = module().display().to_string();
                 let file = block
                     .replace("modules/ngx_http_gabion_module.so", &module)
-                    .replace("listen 80", &format!("listen 127.0.0.1:{}", tcp_port()))
-                    .replace("/var/www/html", "/");
+                    .replace("listen 80", &format!("listen 127.0.0.1:{}", tcp_port()));
                 whole_file_check(&folder, &file)
             }
             false => check_in(&folder, &as_http(&block)),
