@@ -46,6 +46,12 @@ impl Node {
         if set > CLOCK_SET_NS {
             self.ask_all(); // not when a step is asked for: by the old clock answers are refused
             self.restart_catch_up();
+            // The table dropped or misdated the totals that it got under the old clock.
+            for id in 0..self.cells.id_limit() {
+                if self.cells.shelf_of(id).is_some() {
+                    self.tell(id);
+                }
+            }
         }
         if self.giving_back {
             self.giving_back = self.cells.give_back(CELLS_PER_CALL);
