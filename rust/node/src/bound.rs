@@ -79,12 +79,20 @@ pub fn bound_at_rest_hits(limit: u32, error_budget_ppm: u32, members: u64) -> u6
 }
 
 /// What one member may have admitted that another does not know, thousandths of hits. spec: bnd-5
-fn unseen_milli(held: u64, jump: u64, per_second: u64, spacing_ns: u64, lag_ns: u64) -> u64 {
+fn unseen_milli(
+    held: u64,
+    jump: u64,
+    (burst_milli, per_second): (u64, u64),
+    spacing_ns: u64,
+    lag_ns: u64,
+) -> u64 {
+    let within_lag = |burst_milli: u64, per_second: u64| {
+        let steady = u128::from(per_second) * u128::from(lag_ns) / u128::from(SECOND / MILLI);
+        let at_once = held.max(jump).saturating_mul(MILLI).max(burst_milli);
+        at_once.saturating_add(u64::try_from(steady).unwrap_or(u64::MAX))
+    };
     let by_jumps = jump.saturating_mul(SECOND) / spacing_ns.max(1);
-    let rate = u128::from(per_second.min(by_jumps));
-    let under_way = rate * u128::from(lag_ns) * u128::from(MILLI) / u128::from(SECOND);
-    let under_way = u64::try_from(under_way).unwrap_or(u64::MAX);
-    (held.max(jump).saturating_mul(MILLI)).saturating_add(under_way)
+    within_lag(burst_milli, per_second).min(within_lag(0, by_jumps))
 }
 
 /// What is known of the links, for all limiters alike.
@@ -267,7 +275,9 @@ impl Node {
         let series = self.bucket_names.get(&limiter).map(|(_, series)| *series);
         let refill = |ns| series.map_or(0, |series| series.refill_milli(ns)); // spec: bnd-11
         let share = share_hits(limit, spec.error_budget_ppm, self.members);
-        let waits = share > 1 || is_far_from_limit(spec, 1, self.members);
+        let lately_ns = now_ns.saturating_sub(self.t.heartbeat_ns + reach.unacknowledged_ns);
+        let batches = self.emit.held_since(lately_ns) && is_far_from_limit(spec, 1, self.members);
+        let waits = share > 1 || batches;
         // A token bucket holds back a share in each slot that a heartbeat touches.
         let slots = series.filter(|_| waits).map_or(1, |series| {
             self.t.heartbeat_ns.div_ceil(series.width_ns.max(1)) + 1
@@ -277,9 +287,6 @@ impl Node {
         // All members that are reached and this one, less the one that contributes least: who
         // admits last knows its own hits.
         let (mut sum, mut busy, mut least) = (0u64, 0u64, u64::MAX);
-        let lately_ns = now_ns.saturating_sub(self.t.heartbeat_ns + reach.unacknowledged_ns);
-        let batches = self.emit.held_since(lately_ns) && is_far_from_limit(spec, 1, self.members);
-        let waits = held > 1 || batches;
         let mut staleness_ns = reach.inward_ns;
         for (origin, flow) in self.flows.of(limiter, now_ns) {
             let lag = match origin {
@@ -290,7 +297,8 @@ impl Node {
             let Some(lag) = lag else { continue };
             let spacing = self.floor_ns();
             let most = refill(lag).saturating_add(limit * MILLI);
-            let unseen = unseen_milli(held, flow.jump(), flow.per_second(), spacing, lag).min(most);
+            let all_keys = (flow.burst_milli(), flow.per_second());
+            let unseen = unseen_milli(held, flow.jump(), all_keys, spacing, lag).min(most);
             (sum, busy, least) = (sum.saturating_add(unseen), busy + 1, least.min(unseen));
             if origin == NO_ORIGIN {
                 staleness_ns =
@@ -367,9 +375,11 @@ mod tests {
     #[test]
     fn what_is_under_way_is_the_lower_rate_times_the_lag() {
         // 100 a second for 20 ms, two at once at most.
-        assert_eq!(unseen_milli(1, 2, 100, MS, 20 * MS), 4_000);
+        assert_eq!(unseen_milli(1, 2, (2_000, 100), MS, 20 * MS), 4_000);
+        // The same rate in clumps of seven.
+        assert_eq!(unseen_milli(1, 2, (7_000, 100), MS, 20 * MS), 9_000);
         // Very many keys: no key of theirs rises faster than one a round.
-        assert_eq!(unseen_milli(1, 1, 1_000_000, MS, 2 * MS), 3_000);
-        assert_eq!(unseen_milli(9, 0, 0, MS, SECOND), 9_000);
+        assert_eq!(unseen_milli(1, 1, (900_000, 1_000_000), MS, 2 * MS), 3_000);
+        assert_eq!(unseen_milli(9, 0, (0, 0), MS, SECOND), 9_000);
     }
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use gabion_rule::RuleIdx;
 
-use crate::limits::{FLOWS_MAX, FLOW_SLOT_NS};
+use crate::limits::{FLOWS_MAX, FLOW_SLOT_NS, MS};
 use crate::origins::{OriginIdx, NO_ORIGIN};
 
 /// Slots in one period; the last one or two periods count.
@@ -26,6 +26,10 @@ pub(crate) struct Flow {
     peak: [u64; 2],
     /// Largest rise of one count at once, in this and in the last period.
     jump: [u32; 2],
+    /// Level of a leaky bucket that takes the hits and drains at the peak rate, in thousandths.
+    backlog_milli: u64,
+    /// Its highest level in this and in the last period.
+    burst_milli: [u64; 2],
     /// First and last hit of a run without a pause as long as the heartbeat.
     run_ns: (u64, u64),
 }
@@ -41,8 +45,14 @@ impl Flow {
             1 => {
                 self.peak = [0, self.peak[0]];
                 self.jump = [0, self.jump[0]];
+                self.burst_milli = [0, self.burst_milli[0]];
             }
-            _ => (self.peak, self.jump) = ([0; 2], [0; 2]),
+            _ => {
+                *self = Flow {
+                    run_ns: self.run_ns,
+                    ..Flow::default()
+                }
+            }
         }
         (self.slot, self.in_slot) = (slot, 0);
     }
@@ -52,6 +62,13 @@ impl Flow {
         self.in_slot = self.in_slot.saturating_add(hits);
         self.peak[0] = self.peak[0].max(self.in_slot);
         self.jump[0] = self.jump[0].max(jump);
+        let drained = self
+            .per_second()
+            .saturating_mul(now_ns.saturating_sub(self.run_ns.1))
+            / MS;
+        let left = self.backlog_milli.saturating_sub(drained);
+        self.backlog_milli = left.saturating_add(hits.saturating_mul(1_000));
+        self.burst_milli[0] = self.burst_milli[0].max(self.backlog_milli);
         if self.run_ns.1 == 0 || now_ns > self.run_ns.1.saturating_add(pause_ns) {
             self.run_ns.0 = now_ns;
         }
@@ -68,6 +85,11 @@ impl Flow {
     pub(crate) fn per_second(&self) -> u64 {
         let peak = self.peak[0].max(self.peak[1]);
         peak.saturating_mul(SLOTS_PER_SECOND)
+    }
+
+    /// The most that any interval had beyond [`Flow::per_second`], in thousandths of a hit.
+    pub(crate) fn burst_milli(&self) -> u64 {
+        self.burst_milli[0].max(self.burst_milli[1])
     }
 
     /// The largest jump of one count, hits.
