@@ -14,9 +14,10 @@ mod worker;
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use gabion_rule::KeyHasher;
+use gabion_rule::{Key, KeyHasher};
 
 pub(crate) use access::{Jobs, StateLink};
 pub use status::{StateMetric, StateStatus, StatusWords};
@@ -86,4 +87,36 @@ pub struct Persistence {
     pub status: StateStatus,
     /// The driver opens no socket and only serves the file.
     pub standalone: bool,
+    forgotten: Arc<Mutex<Vec<Key>>>,
+}
+
+impl Persistence {
+    /// Takes the public fields.
+    pub fn new(file: StateFile, secret: KeySecret, status: StateStatus, standalone: bool) -> Self {
+        Self {
+            file,
+            secret,
+            status,
+            standalone,
+            forgotten: Arc::default(),
+        }
+    }
+
+    /// Drops the saved counts of `keys`. Call it, and remove their rows from the table, while the
+    /// driver is paused ([`crate::Replacer`]). spec: state-9
+    pub fn forget(&self, keys: impl IntoIterator<Item = Key>) {
+        self.forgotten
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .extend(keys);
+    }
+
+    fn take_forgotten(&self) -> Vec<Key> {
+        std::mem::take(
+            &mut self
+                .forgotten
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner),
+        )
+    }
 }

@@ -10,17 +10,20 @@ use std::time::{Duration, Instant, SystemTime};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use gabion_driver::{
     node_id_from_seed, random_incarnation, random_node_id, ClusterClock, DriverConfig, DriverError,
-    DriverHandle, DriverSnapshot, Replacer, StandingOrders,
+    DriverHandle, DriverSnapshot, KeySecret, Persistence, Replacer, StandingOrders, StateFile,
+    StateStatus,
 };
 use gabion_node::Reach;
-use gabion_rule::{KeyHasher, Share};
+use gabion_rule::{Key, KeyHasher, Share};
 use gabion_table::TableError;
 use gabion_wire::KeyRing;
 use serde::Serialize;
 use thiserror::Error;
 
 use crate::admin::Guard;
-use crate::config::{self, Bind, Config, Discovery, Gossip, Observe, Runtime};
+use crate::config::{
+    self, Bind, Config, Discovery, FullConfig, Gossip, Observe, Runtime, StateSettings,
+};
 use crate::discovery;
 use crate::engine::Engine;
 use crate::memory::Memory;
@@ -141,6 +144,7 @@ pub struct Member {
     observe: Observe,
     guard: Guard,
     driver: ArcSwapOption<DriverHandle>,
+    persistence: Option<Persistence>,
     in_force: Mutex<InForce>,
     reloads: Mutex<ReloadRecord>,
     reloader: OnceLock<Reloads>,
@@ -160,36 +164,44 @@ impl Member {
     /// # Errors
     /// [`StartError`]; nothing runs then.
     pub fn start(config: Config) -> Result<Self, StartError> {
+        Self::start_full(config.into())
+    }
+
+    /// As [`Member::start`]; also loads the state file, and keeps it until [`Member::leave`].
+    ///
+    /// # Errors
+    /// As [`Member::start`].
+    pub fn start_full(full: FullConfig) -> Result<Self, StartError> {
         let Prepared {
             config,
             specs,
             memory,
-        } = Prepared::new(config)?;
+        } = Prepared::new(full.config)?;
         let guard = Guard::new(config.admin_bind.as_ref(), config.admin_token.clone());
-        let fixed = Fixed::of(&config);
+        let fixed = Fixed::of(&config, &full.state);
         let (gossip, runtime, observe) = (config.gossip, config.runtime, config.observe);
         let mut notices = config.notices;
         let made = specs::counters(specs, &config.storage, None)?;
         let counters = made.counters;
         let clock = Arc::new(ClusterClock::ahead_of_wall_clock(runtime.clock_ahead_ns));
-        let hasher = hasher(gossip.as_ref());
+        let cluster = gossip.as_ref().filter(|_| !full.state.standalone);
+        if cluster.is_none() {
+            notices.push("gossip is not configured: this member counts alone".to_owned());
+        } else if counters.is_none() {
+            notices.push("there are no rules, so there is nothing to gossip about".to_owned());
+        }
+        let (hasher, persistence) = keys_and_state(cluster, full.state);
         let orders = Arc::<Known>::default();
         let mut in_force = InForce::new(fixed, &made.specs, gossip.as_ref());
         let driver = match (gossip, &counters) {
             (Some(gossip), Some(counters)) => {
+                let settings = (gossip, &runtime, persistence.clone());
                 let (driver, replacer) =
-                    start_driver(gossip, &runtime, &made.specs, counters, &clock, &orders)?;
+                    start_driver(settings, &made.specs, counters, &clock, &orders)?;
                 in_force.replacer = Some(replacer);
                 Some(Arc::new(driver))
             }
-            (Some(_), None) => {
-                notices.push("there are no rules, so there is nothing to gossip about".to_owned());
-                None
-            }
-            (None, _) => {
-                notices.push("gossip is not configured: this member counts alone".to_owned());
-                None
-            }
+            _ => None,
         };
         let parts = PolicyParts {
             rules: Arc::new(config.rules),
@@ -209,6 +221,7 @@ impl Member {
             observe,
             guard,
             driver: ArcSwapOption::from(driver),
+            persistence,
             in_force: Mutex::new(in_force),
             reloads: Mutex::default(),
             reloader: OnceLock::new(),
@@ -230,7 +243,42 @@ impl Member {
 
     /// The gossip driver as it was a moment ago; `None` when this member counts alone.
     pub fn gossip(&self) -> Option<Arc<DriverSnapshot>> {
-        self.driver.load().as_ref().map(|driver| driver.snapshot())
+        self.gossip_driver().map(|driver| driver.snapshot())
+    }
+
+    fn gossip_driver(&self) -> Option<Arc<DriverHandle>> {
+        self.driver.load_full().filter(|_| !self.is_standalone())
+    }
+
+    /// Whether the driver only keeps the state file.
+    pub(crate) fn is_standalone(&self) -> bool {
+        self.persistence.as_ref().is_some_and(|p| p.standalone)
+    }
+
+    /// Runs `remove_rows`, and keeps a standalone member's state file from restoring `keys`.
+    pub(crate) fn forget<R>(
+        &self,
+        keys: impl IntoIterator<Item = Key>,
+        remove_rows: impl FnOnce() -> R,
+    ) -> R {
+        let Some(persistence) = self.persistence.as_ref().filter(|p| p.standalone) else {
+            return remove_rows();
+        };
+        let in_force = self.in_force();
+        let replacer = in_force.replacer.as_ref();
+        if replacer.is_some_and(|replacer| !replacer.pause(Duration::from_secs(10))) {
+            tracing::warn!("state file: the driver did not pause; the reset may need repeating");
+        }
+        let removed = remove_rows();
+        persistence.forget(keys);
+        replacer.inspect(|replacer| replacer.resume(None));
+        removed
+    }
+
+    /// All zeros without a state file.
+    pub(crate) fn state_status(&self) -> StateStatus {
+        let status = self.persistence.as_ref().map(|p| p.status.clone());
+        status.unwrap_or_default()
     }
 
     /// What an operator should know about the configuration.
@@ -296,7 +344,8 @@ impl Member {
     ) -> Result<(), DriverError> {
         let (clock, orders) = (self.engine.clock(), &self.orders);
         in_force.gossip = Some(Link::of(&gossip));
-        let (driver, replacer) = start_driver(gossip, runtime, specs, counters, clock, orders)?;
+        let settings = (gossip, runtime, self.persistence.clone());
+        let (driver, replacer) = start_driver(settings, specs, counters, clock, orders)?;
         in_force.replacer = Some(replacer);
         self.driver.store(Some(Arc::new(driver)));
         Ok(())
@@ -345,7 +394,7 @@ impl Member {
 
     /// Whether gossip is configured.
     pub fn has_gossip(&self) -> bool {
-        self.driver.load().is_some()
+        self.gossip_driver().is_some()
     }
 
     /// Starts the counters of a limiter afresh on all members, in one domain or in all that have
@@ -360,7 +409,13 @@ impl Member {
     ) -> Result<Vec<Reset>, OrderFailure> {
         let policy = self.engine.policy();
         let driver = self.driver.load_full();
-        orders::reset_limiter(&self.orders, driver.as_deref(), &policy, limiter, domain).await
+        let mut resets =
+            orders::reset_limiter(&self.orders, driver.as_deref(), &policy, limiter, domain)
+                .await?;
+        if self.is_standalone() {
+            resets.iter_mut().for_each(|done| done.reach = Reach::Local);
+        }
+        Ok(resets)
     }
 
     /// Sets a declared flag, on all members if gossip has keys; `None`: back to its default.
@@ -395,7 +450,7 @@ impl Member {
             return State::Draining;
         }
         let bound = self.addresses.get().is_some();
-        let driver = self.driver.load();
+        let driver = self.gossip_driver();
         if bound && driver.as_ref().is_none_or(|driver| driver.is_caught_up()) {
             State::Ready
         } else {
@@ -408,16 +463,18 @@ impl Member {
         self.draining.store(1, Ordering::Relaxed); // one flag that carries no other memory
     }
 
-    /// Tells the peers goodbye, and writes what was not logged yet; waits at most `patience`.
+    /// Tells the peers goodbye, and writes what was not logged yet; waits at most `patience`,
+    /// and then for the last save of the state file.
     pub fn leave(&self, patience: Duration) {
         self.observer().drain();
         if let Some(traces) = self.observer().traces() {
             traces.end(patience / 2);
         }
         if let Some(driver) = self.driver.load_full() {
-            if !driver.shutdown(patience) {
+            if !driver.shutdown(patience) && self.has_gossip() {
                 tracing::warn!("gossip did not end in time; peers will time this member out");
             }
+            driver.wait_until_saved();
         }
     }
 }
@@ -433,15 +490,14 @@ fn observer(observe: &Observe, traces: Option<&config::Traces>) -> Observer {
 }
 
 fn start_driver(
-    gossip: Gossip,
-    runtime: &Runtime,
+    (gossip, runtime, persistence): (Gossip, &Runtime, Option<Persistence>),
     specs: &Specs,
     counters: &Arc<Counters>,
     clock: &Arc<ClusterClock>,
     orders: &Arc<Known>,
 ) -> Result<(DriverHandle, Replacer<Counters>), DriverError> {
     let known = Arc::clone(orders);
-    let hasher = hasher(Some(&gossip));
+    let hasher = shared_hasher(&gossip);
     let config = DriverConfig {
         bind: gossip.bind,
         self_addr: gossip.discovery.self_addr,
@@ -467,21 +523,36 @@ fn start_driver(
         },
     };
     let (pump, limiters) = (specs.pump.clone(), specs.limiters.clone());
-    gabion_driver::spawn_replaceable(config, Arc::clone(counters), pump, limiters)
-        .inspect(|(driver, _)| driver.set_key_hasher(&hasher))
+    let status = persistence.as_ref().map(|p| p.status.clone());
+    let status = status.inspect(|status| status.expect_load(false));
+    let (driver, replacer) =
+        gabion_driver::spawn_persistent(config, Arc::clone(counters), pump, limiters, persistence)?;
+    driver.set_key_hasher(&hasher);
+    status.inspect(StateStatus::wait_until_loaded);
+    Ok((driver, replacer))
 }
 
-fn hasher(gossip: Option<&Gossip>) -> KeyHasher {
-    match gossip {
-        Some(Gossip {
-            key_secret: Some(secret),
-            ..
-        }) => KeyHasher::new(*secret),
-        Some(gossip) => KeyHasher::derived_from_cluster(gossip.cluster.text()),
-        // Alone, nobody else needs the secret.
+fn shared_hasher(gossip: &Gossip) -> KeyHasher {
+    let derived = || KeyHasher::derived_from_cluster(gossip.cluster.text());
+    gossip.key_secret.map_or_else(derived, KeyHasher::new)
+}
+
+/// A member without a cluster takes its key secret from the state file, or generates one.
+fn keys_and_state(
+    cluster: Option<&Gossip>,
+    state: StateSettings,
+) -> (KeyHasher, Option<Persistence>) {
+    let secret = match cluster {
+        Some(gossip) => KeySecret::Shared(shared_hasher(gossip)),
         None => {
-            let (a, b) = (random_incarnation(), random_incarnation());
-            KeyHasher::new(((u128::from(a) << 64) | u128::from(b)).to_be_bytes())
+            let random = u128::from(random_incarnation()) << 64 | u128::from(random_incarnation());
+            let stored = state.file.as_ref().and_then(StateFile::stored_secret);
+            KeySecret::Generated(stored.unwrap_or(random.to_be_bytes()))
         }
-    }
+    };
+    let hasher = secret.hasher();
+    let persistence = state
+        .file
+        .map(|file| Persistence::new(file, secret, StateStatus::default(), state.standalone));
+    (hasher, persistence)
 }

@@ -148,7 +148,7 @@ async fn serve(
     let gates = [Some(&mut envoy), admin.as_mut(), json.as_mut()];
     // Removed when this function ends, however it ends.
     let _files = gates.map(|gate| gate.and_then(Gate::take_file));
-    let member = Arc::new(Member::start(config)?);
+    let member = Arc::new(Member::start_full(origin.complete(config))?);
     let gates = [
         ("envoy", Some(&envoy)),
         ("admin", admin.as_ref()),
@@ -443,6 +443,10 @@ impl Signals {
                 error,
             })
         };
+        // A state file above the file size limit must fail its save, not end the process.
+        drop(listen(SignalKind::from_raw(
+            rustix::process::Signal::XFSZ.as_raw(),
+        ))?);
         Ok(Self {
             term: listen(SignalKind::terminate())?,
             int: listen(SignalKind::interrupt())?,

@@ -25,6 +25,7 @@ use crate::lease::tick_of;
 use crate::limits::{LEASE_LOOK_MS, LEAVE_PATIENCE_MS, POST_EVERY_MS, RETRY_AFTER_FAILURE_MS};
 use crate::orders::{standing, Names};
 use crate::settings::Settings;
+use crate::state;
 use crate::zone::Zone;
 
 /// The keys' hasher when the cluster shares it; `None` when the instance is alone.
@@ -151,8 +152,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         let pause = Duration::from_millis(LEASE_LOOK_MS);
         loop {
             if leaving() {
-                end(&mut running);
-                lead.give_lease_up(self.me);
+                self.resign(lead, running.take());
             } else {
                 self.look(lead, &mut running, settings, say);
             }
@@ -167,7 +167,34 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
                 break;
             }
         }
-        end(&mut running);
+        self.resign(lead, running);
+        if settings.state_file().is_some() {
+            self.save_late_requests(lead, settings, say);
+        }
+    }
+
+    /// Stops the driver and frees the lease, and only then waits for the last save.
+    fn resign(&self, lead: &Zone<M>, mut running: Option<Running>) {
+        if running.is_some() {
+            state::mark_saved(&self.parts);
+        }
+        let driver = end(&mut running);
+        lead.give_lease_up(self.me);
+        driver.inspect(DriverHandle::wait_until_saved);
+    }
+
+    /// In a graceful shutdown, requests can end after the leader has resigned. spec: state-8
+    fn save_late_requests(&self, lead: &Zone<M>, settings: &Settings, say: &dyn Fn(&Say<'_>)) {
+        if !state::has_unsaved(&self.parts) {
+            return;
+        }
+        // After a reload, a new worker takes the lease within this time and saves them.
+        std::thread::sleep(Duration::from_millis(2 * LEASE_LOOK_MS));
+        if state::has_unsaved(&self.parts) {
+            let mut running = None;
+            self.look(lead, &mut running, settings, say);
+            self.resign(lead, running);
+        }
     }
 
     fn look(
@@ -179,7 +206,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
     ) {
         let now = tick_of(monotonic_ns());
         let (mine, taken) = lead.look_at_lease(self.me, self.pid, now);
-        if taken {
+        if taken && settings.bind.is_some() {
             say(&Say::Notice("this worker runs gossip from now on"));
         }
         match (mine, running.is_some()) {
@@ -201,7 +228,8 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
     }
 
     fn start(&self, settings: &Settings) -> Result<Running, String> {
-        let bind = settings.bind.ok_or("no address")?;
+        // Without an address the driver only keeps the state file, and binds nothing.
+        let bind = settings.bind.unwrap_or(([127, 0, 0, 1], 0).into());
         let lead = &self.parts.first().ok_or("no zone")?.zone;
         let kept = lead.kept();
         let seed = settings.node_id_seed.as_deref();
@@ -235,8 +263,10 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         let tables = Arc::new(Joined::new(tables));
         let subs = self.parts.iter().flat_map(|p| p.subs.clone()).collect();
         let limiters = self.parts.iter().flat_map(|p| p.limiters.clone());
-        let spawned = gabion_driver::spawn(config, tables, subs, limiters.collect());
-        let driver = spawned.map_err(|error| error.to_string())?;
+        let state = state::persistence(settings, lead);
+        let spawned =
+            gabion_driver::spawn_persistent(config, tables, subs, limiters.collect(), state);
+        let (driver, _) = spawned.map_err(|error| error.to_string())?;
         if let Some(hasher) = shared_hasher(settings) {
             driver.set_key_hasher(&hasher);
         }
@@ -290,12 +320,10 @@ fn post<M: Mem>(lead: &Zone<M>, running: &mut Running) {
 }
 
 /// The socket is closed before the lease is given up, so that the next holder can bind.
-fn end(running: &mut Option<Running>) {
-    if let Some(running) = running.take() {
-        running
-            .driver
-            .shutdown(Duration::from_millis(LEAVE_PATIENCE_MS));
-    }
+fn end(running: &mut Option<Running>) -> Option<DriverHandle> {
+    let driver = running.take()?.driver;
+    driver.shutdown(Duration::from_millis(LEAVE_PATIENCE_MS));
+    Some(driver)
 }
 
 /// The state that was posted last; null when there is none.

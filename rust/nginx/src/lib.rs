@@ -27,6 +27,7 @@ pub mod orders;
 pub mod prometheus;
 pub mod report;
 pub mod settings;
+pub mod state;
 pub mod truth;
 pub mod words;
 pub mod zone;

@@ -64,8 +64,24 @@ pub fn page<M: Mem>(view: &View<'_, M>) -> String {
             .into_iter()
             .map(|(cause, n)| (label("cause", cause), n as f64)),
     );
+    state_file(view, &mut page);
     gossip(&state, &mut page);
     page.0
+}
+
+fn state_file<M: Mem>(view: &View<'_, M>, page: &mut Page) {
+    let lead = view
+        .settings
+        .state_file()
+        .and(view.zones.iter().flatten().next());
+    let status = lead.map(|zone| crate::state::snapshot(zone));
+    for metric in status.unwrap_or_default().metrics() {
+        let series = metric.series.iter().map(|(cause, value)| {
+            let labels = cause.map(|cause| label("cause", cause));
+            (labels.unwrap_or_default(), *value as f64)
+        });
+        page.family(metric.name, metric.help, series);
+    }
 }
 
 fn rules<M: Mem>(view: &View<'_, M>, page: &mut Page) {

@@ -76,7 +76,7 @@ impl<M: Mem> View<'_, M> {
     /// runs gossip.
     pub(crate) fn memory(&self) -> Value {
         let (table_bytes, rules) = self.catalog.capacity_specs();
-        let total_bytes = match self.settings.bind.is_some() && !rules.is_empty() {
+        let total_bytes = match self.settings.needs_driver() && !rules.is_empty() {
             true => memory_bound(table_bytes, &rules, &self.settings.tunables),
             false => table_bytes,
         };

@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use gabion_discovery::PeerAddress;
-use gabion_driver::ClusterId;
+use gabion_driver::{ClusterId, StateFile};
 use gabion_node::Fanout;
 use gabion_rule::attributes::Attributes;
 use gabion_rule::limits::MAX_FLAGS;
@@ -123,6 +123,8 @@ pub struct Settings {
     pub descriptor_bytes_max: u64,
     /// What the operator should know.
     pub notices: Vec<String>,
+    state_path: Option<PathBuf>,
+    state_interval_ns: Option<u64>,
     seen: BTreeSet<String>,
 }
 
@@ -155,13 +157,15 @@ impl Default for Settings {
             key_bytes_max: KEY_BYTES_DEFAULT,
             descriptor_bytes_max: DESCRIPTOR_BYTES_DEFAULT,
             notices: Vec::new(),
+            state_path: None,
+            state_interval_ns: None,
             seen: BTreeSet::new(),
         }
     }
 }
 
 /// The directives that [`Settings::apply`] knows, for nginx's table of commands.
-pub const DIRECTIVES: [&str; 40] = [
+pub const DIRECTIVES: [&str; 42] = [
     "gabion_limit_zone",
     "gabion_limit_rule",
     "gabion_rules_file",
@@ -202,6 +206,8 @@ pub const DIRECTIVES: [&str; 40] = [
     "gabion_runtime_rng_seed",
     "gabion_node_id_seed",
     "gabion_runtime_member_place",
+    "gabion_state_file",
+    "gabion_state_interval",
 ];
 
 impl Settings {
@@ -399,6 +405,12 @@ impl Settings {
                 self.key_secret = Some(files::key_secret(path).map_err(bad)?);
                 self.notices.extend(files::open_to_all(path));
             }
+            "gabion_state_file" if path.is_empty() || path.ends_with('/') => {
+                return Err(bad(
+                    "expected a file such as /var/lib/gabion/state, or off".into()
+                ));
+            }
+            "gabion_state_file" => self.state_path = (path != "off").then(|| path.into()),
             "gabion_peers_file" => self.peers_file = Some(PathBuf::from(path)),
             _ => {
                 let text = files::rules_text(path).map_err(bad)?;
@@ -434,6 +446,11 @@ impl Settings {
             "gabion_gossip_heartbeat_interval" => {
                 let range = 10 * MS_NS..=60_000 * MS_NS;
                 self.tunables.heartbeat_ns = duration(name, text, range)?;
+            }
+            "gabion_state_interval" => {
+                let bad = |_| ConfError::new(name, text, "expected a time from 100ms to 24h");
+                let interval_ns = duration(name, text, StateFile::INTERVALS_NS).map_err(bad)?;
+                self.state_interval_ns = Some(interval_ns);
             }
             "gabion_gossip_fanout" => {
                 self.tunables.fanout = match text {
@@ -485,6 +502,10 @@ impl Settings {
                        gabion_limit_zone zone=gabion:16m";
             return Err(ConfError::new("gabion_limit_zone", "", why));
         }
+        if self.state_interval_ns.is_some() && !self.seen.contains("gabion_state_file") {
+            let notice = "gabion_state_interval has no effect without gabion_state_file";
+            self.notices.push(notice.to_owned());
+        }
         self.finish_kubernetes()?;
         let discovers =
             !self.listed_peers().is_empty() || self.dns.is_some() || self.peers_file.is_some();
@@ -530,6 +551,19 @@ impl Settings {
         let explicit = self.seen.contains("gabion_storage_max_cells");
         let max_cells = explicit.then_some(self.tunables.max_cells);
         gabion_driver::size_tunables(&mut self.tunables, zone_bytes, &rules, max_cells);
+    }
+
+    /// `gabion_state_file` with its interval.
+    pub fn state_file(&self) -> Option<StateFile> {
+        Some(StateFile::new(
+            self.state_path.as_ref()?,
+            self.state_interval_ns,
+        ))
+    }
+
+    /// Whether one worker runs the driver: for gossip, for the state file, or both.
+    pub fn needs_driver(&self) -> bool {
+        self.bind.is_some() || self.state_path.is_some()
     }
 
     /// The cluster, or the default one.

@@ -48,6 +48,9 @@ const AT_NEXT_REPORT: usize = 18;
 const AT_SLOTS: usize = 19;
 /// One counter for each [`Event`].
 const AT_EVENTS: usize = 24;
+/// The zone's requests as of the last save of the state file by a leaving worker.
+pub(crate) const AT_SAVED_REQUESTS: usize = 44;
+pub(crate) const AT_STATE_STATUS: usize = 45; // to 59
 
 /// Flags that one rule may name: its own, and that of its charge.
 pub const FLAGS_OF_RULE: usize = 2;

@@ -6,9 +6,10 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use gabion_node::{Node, Now};
+use gabion_rule::Key;
 use tokio::sync::mpsc::{unbounded_channel, UnboundedReceiver, UnboundedSender};
 
-use super::StateStatus;
+use super::Persistence;
 
 /// Differs after counts, resets or flags have changed or expired.
 pub(super) type Revision = [u64; 3];
@@ -28,8 +29,7 @@ type Ended = Box<(Node, Moment)>;
 /// Connects each run of the driver's loop to the state thread, which ends after this is dropped.
 pub(crate) struct StateLink {
     pub(super) runs: mpsc::Sender<Access>,
-    pub(super) status: StateStatus,
-    pub(super) standalone: bool,
+    pub(super) persistence: Persistence,
 }
 
 impl StateLink {
@@ -41,6 +41,7 @@ impl StateLink {
             jobs,
             ending,
             ended: None,
+            forgotten: self.persistence.take_forgotten(),
         });
         Jobs {
             queue,
@@ -52,7 +53,7 @@ impl StateLink {
 
     /// Gossip waits for the first load, so that peers are offered the restored counts.
     pub(crate) fn holds_gossip(&self) -> bool {
-        self.standalone || self.status.is_loading()
+        self.persistence.standalone || self.persistence.status.is_loading()
     }
 }
 
@@ -113,6 +114,8 @@ pub(super) struct Access {
     jobs: UnboundedSender<Job>,
     ending: mpsc::Receiver<Ended>,
     ended: Option<Ended>,
+    /// Keys to leave out when the file is merged, until it has been saved without them.
+    pub(super) forgotten: Vec<Key>,
 }
 
 impl Access {

@@ -37,16 +37,25 @@ pub(crate) fn start(
     let (ending, ended) = mpsc::channel();
     let link = StateLink {
         runs,
-        status: persistence.status.clone(),
-        standalone: persistence.standalone,
+        persistence: persistence.clone(),
     };
-    let cluster = if link.standalone { 0 } else { cluster };
+    let cluster = if persistence.standalone { 0 } else { cluster };
     let header = Header::new(&persistence.secret, cluster, incarnation);
     let thread = std::thread::Builder::new().name("gabion-state".to_owned());
     thread.spawn(move || {
         let _ending: mpsc::Sender<()> = ending;
-        for node in nodes {
-            Worker::new(&persistence, header, node).run(persistence.file.interval);
+        let mut forgotten = Vec::new();
+        for mut node in &nodes {
+            // After several quick reloads only the last node matters: it has the table's counts.
+            for newer in nodes.try_iter() {
+                forgotten.append(&mut node.forgotten);
+                node = newer;
+            }
+            node.forgotten.append(&mut forgotten);
+            node.forgotten.sort_unstable();
+            let mut worker = Worker::new(&persistence, header, node);
+            worker.run(persistence.file.interval);
+            forgotten = worker.node.forgotten;
         }
     })?;
     Ok((link, ended))
@@ -96,7 +105,7 @@ impl Worker {
         }
     }
 
-    fn run(mut self, interval: Duration) {
+    fn run(&mut self, interval: Duration) {
         // If the loop ends meanwhile, the next worker loads again.
         if self.load().is_ok() {
             self.status.set(Word::Loading, 0);
@@ -191,7 +200,11 @@ impl Worker {
         header.check_owner(&self.header)?;
         let (mut counts, mut live, mut done) = (0, 0, false);
         while !done {
-            let batch = Batch::read(&mut input, BATCH)?;
+            let mut batch = Batch::read(&mut input, BATCH)?;
+            let forgotten = &self.node.forgotten;
+            batch
+                .counts
+                .retain(|count| forgotten.binary_search(&count.key).is_err());
             (counts, done) = (counts + batch.counts.len(), batch.is_last);
             live += self.node.call(move |node, moment| {
                 node.remember(&batch.resets, &batch.flags);
@@ -275,6 +288,7 @@ impl Worker {
             superseded.stamp = None;
         }
         self.saved = Some(moment.revision);
+        self.node.forgotten.clear();
         self.status
             .set(Word::Bytes, target.stamp.map_or(0, |stamp| stamp.bytes));
         self.status.increment(Word::Saves);

@@ -163,10 +163,13 @@ fn reset_key(member: &Member, target: &Target) -> Answer {
             continue;
         };
         let era = policy.era(usize::from(index));
-        if let Some(legacy_key) = rules.legacy_key(&policy.hasher, index, &entries, era) {
-            counters.forget_legacy(index, legacy_key);
-        }
-        let result = words(counters.forget(index, key));
+        let legacy_key = rules.legacy_key(&policy.hasher, index, &entries, era);
+        let result = words(member.forget(legacy_key.into_iter().chain([key]), || {
+            if let Some(legacy_key) = legacy_key {
+                counters.forget_legacy(index, legacy_key);
+            }
+            counters.forget(index, key)
+        }));
         rows.push(json!({"domain": rule.domain, "rule": rule.name, "result": result}));
     }
     if rows.is_empty() {
@@ -219,7 +222,7 @@ fn reset_brought(member: &Member, target: &Target, unit: OverrideUnit) -> Answer
     let key = policy
         .hasher
         .override_key(unit, requests, domain.as_bytes(), &entries);
-    let result = words(counters.forget(index, key));
+    let result = words(member.forget([key], || counters.forget(index, key)));
     let rule = overrides::name(unit);
     tracing::info!(
         limiter = rule,
@@ -271,7 +274,7 @@ pub(super) async fn set_flag(
     let where_to = match reach {
         Reach::Cluster => "here and, within moments, on every member",
         Reach::Local => {
-            "on this member only, until it restarts: gossip has no keys (gossip.auth_key_file) or \
+            "on this member only: gossip has no keys (gossip.auth_key_file) or \
              is not configured"
         }
     };

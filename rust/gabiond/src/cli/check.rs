@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use gabion_rule::policy::{policy_to_yaml, Policy};
 
 use super::{load, ReferenceArgs};
-use crate::config::Config;
+use crate::config::{Config, FullConfig};
 use crate::reload::{changes, Fixed};
 use crate::specs::Prepared;
 
@@ -42,7 +42,7 @@ impl Check {
     /// All faults, each with its place.
     pub fn run(self) -> Result<String, String> {
         let (file, directory) = (self.config.as_deref(), self.reference.as_deref());
-        let config = load(file, directory, self.reference_env, &self.how)?;
+        let FullConfig { config, state } = load(file, directory, self.reference_env, &self.how)?;
         let checked = file.or(directory).unwrap_or(Path::new("environment"));
         // Expanded rules are shown as written, without this member's defaults.
         let expanded = self.expand.then(|| expand(&config));
@@ -52,8 +52,10 @@ impl Check {
                 true => (None, Some(old)),
                 false => (Some(old), None),
             };
-            let old = prepare(load(file, directory, false, &self.how)?, old)?;
-            return Ok(difference(&old.config, &config));
+            let before = load(file, directory, false, &self.how)?;
+            let old = prepare(before.config, old)?.config;
+            let fixed = Fixed::of(&old, &before.state).differences(&Fixed::of(&config, &state));
+            return Ok(difference(&old, &config, &fixed));
         }
         let rules = config.rules.rules();
         if let Some(expanded) = expanded {
@@ -98,12 +100,11 @@ fn expand(config: &Config) -> String {
 }
 
 /// What a reload would change, as its log lines would say it.
-fn difference(old: &Config, new: &Config) -> String {
+fn difference(old: &Config, new: &Config, fixed: &[&str]) -> String {
     let mut lines: Vec<String> = changes(&old.rules, &new.rules)
         .iter()
         .map(ToString::to_string)
         .collect();
-    let fixed = Fixed::of(old).differences(&Fixed::of(new));
     if !fixed.is_empty() {
         let fixed = fixed.join(", ");
         lines.push(format!("takes effect at the next start only: {fixed}"));

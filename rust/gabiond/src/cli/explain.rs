@@ -51,7 +51,8 @@ impl Explain {
         let (file, directory) = (self.config.as_deref(), self.reference.as_deref());
         let said = match file.or(directory) {
             Some(_) => {
-                let mut config = load(file, directory, false, &ReferenceArgs::default())?;
+                let mut config =
+                    load(file, directory, false, &ReferenceArgs::default())?.without_state();
                 let members = members_of(config.gossip.take().as_ref());
                 let member = crate::member::Member::start(config).map_err(|e| e.to_string())?;
                 let request = request_costing(&self.domain, descriptors, self.hits);

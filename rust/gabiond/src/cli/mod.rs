@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 
-use crate::config::{Config, LogFormat, Variables};
+use crate::config::{FullConfig, LogFormat, Variables};
 
 pub mod check;
 pub mod client;
@@ -144,7 +144,7 @@ fn load(
     directory: Option<&Path>,
     reference_env: bool,
     how: &ReferenceArgs,
-) -> Result<Config, String> {
+) -> Result<FullConfig, String> {
     let mut variables = Variables::of_process();
     if let Some(directory) = directory {
         variables.set("GABION_REFERENCE_DIRECTORY", &directory.to_string_lossy());
@@ -166,11 +166,11 @@ fn load(
         notes = said;
     }
     let loaded = match file {
-        Some(path) => Config::load(path, &variables),
-        None => Config::without_file(&variables),
+        Some(path) => FullConfig::load(path, &variables),
+        None => FullConfig::without_file(&variables),
     };
     let mut config = loaded.map_err(|error| error.to_string())?;
-    config.notices.extend(notes);
+    config.config.notices.extend(notes);
     Ok(config)
 }
 
@@ -207,7 +207,7 @@ pub fn main() -> ExitCode {
 
 impl Serve {
     /// The configuration that the arguments, the file and the environment give.
-    fn load(&self) -> Result<Config, String> {
+    fn load(&self) -> Result<FullConfig, String> {
         let file = self.config.as_deref().or(self.config_option.as_deref());
         let how = ReferenceArgs::default();
         load(file, self.reference.as_deref(), self.reference_env, &how)
@@ -222,7 +222,7 @@ fn serve(arguments: Serve) -> ExitCode {
         let arguments = Arc::clone(&arguments);
         move || arguments.load()
     };
-    let mut origin = Origin::new(known, Box::new(load));
+    let mut origin = Origin::full(known, Box::new(load));
     let config = match origin.load() {
         Ok(config) => config,
         Err(error) => {

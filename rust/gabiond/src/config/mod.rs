@@ -30,6 +30,7 @@ mod read;
 mod reference;
 mod rules_file;
 mod schema;
+mod state;
 
 pub use answers::{Answers, When};
 pub use env::Variables;
@@ -38,6 +39,8 @@ pub use files::AdminToken;
 pub(crate) use files::{read_bounded, without_bom};
 pub use listen::{Bind, Server, Tls};
 pub use reference::{read_directory, Directory, Reading};
+pub use state::FullConfig;
+pub(crate) use state::StateSettings;
 
 /// Everything gabiond runs on.
 #[derive(Debug)]
@@ -235,12 +238,38 @@ pub struct Runtime {
 }
 
 impl Config {
+    /// As [`FullConfig::load`], without the state file.
+    ///
+    /// # Errors
+    /// As [`FullConfig::load`].
+    pub fn load(path: &Path, variables: &Variables) -> Result<Config, ConfigError> {
+        FullConfig::load(path, variables).map(FullConfig::without_state)
+    }
+
+    /// As [`FullConfig::without_file`], without the state file.
+    ///
+    /// # Errors
+    /// As [`FullConfig::load`].
+    pub fn without_file(variables: &Variables) -> Result<Config, ConfigError> {
+        FullConfig::without_file(variables).map(FullConfig::without_state)
+    }
+
+    /// As [`FullConfig::parse`], without the state file.
+    ///
+    /// # Errors
+    /// As [`FullConfig::load`].
+    pub fn parse(name: &str, text: &str, variables: &Variables) -> Result<Config, ConfigError> {
+        FullConfig::parse(name, text, variables).map(FullConfig::without_state)
+    }
+}
+
+impl FullConfig {
     /// Reads a configuration file and lays the environment over it. A registry's TOML file stands
     /// for a configuration that has no more than its rules.
     ///
     /// # Errors
     /// [`ConfigError`] with every fault that can be found at once. Nothing has changed then.
-    pub fn load(path: &Path, variables: &Variables) -> Result<Config, ConfigError> {
+    pub fn load(path: &Path, variables: &Variables) -> Result<Self, ConfigError> {
         let bytes = files::read_config(path)?;
         let name = path.display().to_string();
         let root = match rules_file::is_alone(path) {
@@ -250,7 +279,7 @@ impl Config {
         let root = root.map_err(ConfigError::Faults)?;
         let base = path.parent().unwrap_or(Path::new(""));
         let mut config = Self::from_tree(&name, base, root, variables)?;
-        config.watched.push(path.to_owned());
+        config.config.watched.push(path.to_owned());
         Ok(config)
     }
 
@@ -258,16 +287,16 @@ impl Config {
     /// reference service are.
     ///
     /// # Errors
-    /// As [`Config::load`].
-    pub fn without_file(variables: &Variables) -> Result<Config, ConfigError> {
+    /// As [`FullConfig::load`].
+    pub fn without_file(variables: &Variables) -> Result<Self, ConfigError> {
         Self::parse("no configuration file", "", variables)
     }
 
-    /// Reads a configuration from text, as [`Config::load`] does from a file.
+    /// Reads a configuration from text, as [`FullConfig::load`] does from a file.
     ///
     /// # Errors
-    /// As [`Config::load`].
-    pub fn parse(name: &str, text: &str, variables: &Variables) -> Result<Config, ConfigError> {
+    /// As [`FullConfig::load`].
+    pub fn parse(name: &str, text: &str, variables: &Variables) -> Result<Self, ConfigError> {
         let root = yaml::parse(name, text).map_err(ConfigError::Faults)?;
         Self::from_tree(name, Path::new(""), root, variables)
     }
@@ -277,7 +306,7 @@ impl Config {
         base: &Path,
         mut root: yaml::Node,
         variables: &Variables,
-    ) -> Result<Config, ConfigError> {
+    ) -> Result<Self, ConfigError> {
         let notices = variables.lay_over(&mut root).map_err(ConfigError::Faults)?;
         let problems = Problems::new(name);
         let read = MapReader::new(&root, "", &problems)

@@ -13,6 +13,7 @@ use gabion_table::SubSpec;
 
 use super::answers::answers;
 use super::discovery::discovery;
+use super::state::{self, FullConfig, StateSettings};
 use super::{
     files, listen, observe, reference, rules_file, Bind, Config, Discovery, Gossip, Runtime,
     Storage,
@@ -96,7 +97,7 @@ pub(super) fn config(
     base: &Path,
     problems: &Problems,
     mut notices: Vec<String>,
-) -> Option<Config> {
+) -> Option<FullConfig> {
     let envoy_bind = listen::bind(&mut map, "envoy_bind").unwrap_or(ENVOY_BIND.into());
     let admin_bind = admin_bind(&mut map);
     let json_bind = listen::bind(&mut map, "json_bind");
@@ -111,7 +112,7 @@ pub(super) fn config(
     let drain_ns = map.duration_ns("drain_timeout", 0..=nanoseconds(limits::DRAIN_MAX));
     let answers = answers(&mut map);
     let (policy, mut watched) = policy(&mut map, base, problems, &mut notices);
-    let storage = storage(&mut map, &mut notices);
+    let storage = storage(&mut map, base, &mut notices);
     let runtime = runtime(&mut map);
     let (log, observe, traces) = observe::read(&mut map);
     if let Some(path) = map.text("admin_token_file") {
@@ -120,7 +121,7 @@ pub(super) fn config(
     let admin_token = file_of(&mut map, "admin_token_file", files::admin_token);
     let discovery = discovery(&mut map, storage.peers_max);
     let gossip = gossip(&mut map, discovery, &mut notices, &mut watched);
-    let gossip = gossip.map(|gossip| storage.size(gossip, &policy.rules));
+    let (gossip, state) = storage.driver(gossip, &policy.rules);
     check_place(&policy.rules, &runtime, &map);
     let rules = match RuleTable::with_attributes(policy.rules, &policy.attributes) {
         Ok(rules) => Some(rules.with_replayed_buckets()),
@@ -133,7 +134,7 @@ pub(super) fn config(
         }
     };
     map.finish();
-    Some(Config {
+    let config = Config {
         envoy_bind,
         admin_bind,
         json_bind,
@@ -155,7 +156,8 @@ pub(super) fn config(
         admin_token,
         watched,
         notices,
-    })
+    };
+    Some(FullConfig { config, state })
 }
 
 /// Every rule, flag and attribute, wherever it is written, and the files to watch for changes.
@@ -238,9 +240,19 @@ struct StorageRead {
     settings: Storage,
     max_cells: Option<u32>,
     peers_max: Option<usize>,
+    state_file: Option<gabion_driver::StateFile>,
 }
 
 impl StorageRead {
+    /// The driver's settings. A state file needs a driver even without gossip.
+    fn driver(&self, gossip: Option<Gossip>, rules: &[Rule]) -> (Option<Gossip>, StateSettings) {
+        let file = self.state_file.clone();
+        let standalone = gossip.is_none() && file.is_some();
+        let driver = gossip.or_else(|| standalone.then(state::standalone_driver));
+        let sized = driver.map(|driver| self.size(driver, rules));
+        (sized, StateSettings { file, standalone })
+    }
+
     /// Sets the cell budget: `max_cells`, or the default for the table's size.
     fn size(&self, mut gossip: Gossip, rules: &[Rule]) -> Gossip {
         let overrides = overrides::pump_specs(overrides::cardinality(&self.settings));
@@ -251,7 +263,7 @@ impl StorageRead {
     }
 }
 
-fn storage(map: &mut MapReader<'_, '_>, notices: &mut Vec<String>) -> StorageRead {
+fn storage(map: &mut MapReader<'_, '_>, base: &Path, notices: &mut Vec<String>) -> StorageRead {
     let mut read = StorageRead {
         settings: Storage {
             table_bytes: limits::TABLE_BYTES_DEFAULT,
@@ -262,6 +274,7 @@ fn storage(map: &mut MapReader<'_, '_>, notices: &mut Vec<String>) -> StorageRea
         },
         max_cells: None,
         peers_max: None,
+        state_file: None,
     };
     let Some(mut map) = map.map("storage") else {
         return read;
@@ -295,6 +308,7 @@ fn storage(map: &mut MapReader<'_, '_>, notices: &mut Vec<String>) -> StorageRea
     read.max_cells = map
         .u64_in("max_cells", 1_024..=1 << 31)
         .and_then(|cells| u32::try_from(cells).ok());
+    read.state_file = state::read(&mut map, base, notices);
     read.peers_max = peers_max(&mut map, notices);
     unneeded(&mut map, &UNNEEDED_STORAGE, notices);
     map.finish();

@@ -85,6 +85,8 @@ pub(super) const SECTIONS: [(&str, &[&str]); 13] = [
         "storage",
         &[
             "table_bytes",
+            "state_file",
+            "state_interval",
             "override_cardinality",
             "max_cells",
             "rule_dictionary_capacity",

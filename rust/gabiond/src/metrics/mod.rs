@@ -84,9 +84,26 @@ impl Collector for Scrape {
         rules::write(&self.0, &mut page)?;
         values::write(&self.0, &mut page)?;
         table(&self.0, &mut page)?;
+        state_file(&self.0, &mut page)?;
         gossip::write(self.0.gossip().as_deref(), &mut page)?;
         process::write(&mut page, self.0.started_at())
     }
+}
+
+fn state_file(member: &Member, page: &mut Page<'_, '_>) -> fmt::Result {
+    for metric in member.state_status().metrics() {
+        match (metric.name.strip_suffix("_total"), &metric.series[..]) {
+            (None, [(None, value)]) => page.gauge(metric.name, metric.help, *value)?,
+            (Some(name), [(None, value)]) => page.counter(name, metric.help, *value)?,
+            (name, series) => {
+                let series = series
+                    .iter()
+                    .filter_map(|&(cause, n)| Some(([("cause", cause?)], n)));
+                page.counters(name.unwrap_or(metric.name), metric.help, series)?;
+            }
+        }
+    }
+    Ok(())
 }
 
 fn member(member: &Member, page: &mut Page<'_, '_>) -> fmt::Result {

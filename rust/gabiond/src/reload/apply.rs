@@ -14,7 +14,7 @@ use gabion_driver::Next;
 use gabion_table::Carried;
 
 use super::{changes, Change, Fixed};
-use crate::config::{Config, Gossip};
+use crate::config::{Config, FullConfig, Gossip};
 use crate::discovery;
 use crate::limits::GOSSIP_REST;
 use crate::member::{InForce, Link, Member, StartError};
@@ -89,21 +89,30 @@ impl Member {
     /// # Errors
     /// [`StartError`]; nothing has changed then.
     pub fn apply(&self, config: Config) -> Result<Applied, StartError> {
+        self.apply_full(config.into())
+    }
+
+    /// As [`Member::apply`], for a member with a state file.
+    ///
+    /// # Errors
+    /// As [`Member::apply`].
+    pub fn apply_full(&self, full: FullConfig) -> Result<Applied, StartError> {
         let started = Instant::now();
         let Prepared {
             config,
             specs,
             memory,
-        } = Prepared::new(config)?;
+        } = Prepared::new(full.config)?;
         let mut in_force = self.in_force();
-        let restart = in_force.fixed.differences(&Fixed::of(&config));
+        let restart = in_force.fixed.differences(&Fixed::of(&config, &full.state));
         let before = self.engine().policy();
         let rules = Arc::new(config.rules);
         let changes = changes(before.rules(), &rules);
         let old = before.counters().map(|old| (old, &*in_force.specs));
         let made = specs::counters(specs, &config.storage, old)?;
         let unchanged = made.kept && made.specs == in_force.specs;
-        let next = match (&made.counters, config.gossip) {
+        let same_mode = full.state.standalone == self.is_standalone();
+        let next = match (&made.counters, config.gossip.filter(|_| same_mode)) {
             (None, _) => None,
             (Some(counters), gossip) if in_force.replacer.is_some() => {
                 in_force.next(gossip, unchanged, &made.specs, counters)

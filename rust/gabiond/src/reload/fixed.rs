@@ -5,7 +5,7 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
-use crate::config::{Config, Gossip, Runtime};
+use crate::config::{Config, Gossip, Runtime, StateSettings};
 
 /// Each such setting with its value in words, to be compared.
 #[derive(Clone, Debug, Default)]
@@ -13,8 +13,9 @@ pub(crate) struct Fixed(Vec<(&'static str, String)>);
 
 impl Fixed {
     /// Those of a configuration.
-    pub(crate) fn of(config: &Config) -> Self {
-        let gossip = config.gossip.as_ref();
+    pub(crate) fn of(config: &Config, state: &StateSettings) -> Self {
+        let gossip = config.gossip.as_ref().filter(|_| !state.standalone);
+        let file = state.file.as_ref();
         let of_gossip = |value: &dyn Fn(&Gossip) -> String| gossip.map_or(String::new(), value);
         let secret = |gossip: &Gossip| mark(&gossip.key_secret);
         Self(vec![
@@ -35,6 +36,11 @@ impl Fixed {
                         ..config.runtime.clone()
                     }
                 ),
+            ),
+            ("storage.state_file", mark(&file.map(|file| &file.path))),
+            (
+                "storage.state_interval",
+                mark(&file.map(|file| file.interval)),
             ),
             ("log", format!("{:?}", config.log)),
             ("observe", format!("{:?}", config.observe)),

@@ -21,7 +21,7 @@ pub use apply::{Applied, Counts};
 pub use changes::{changes, Change, What};
 pub(crate) use fixed::Fixed;
 
-use crate::config::{read_bounded, Config};
+use crate::config::{read_bounded, Config, FullConfig, StateSettings};
 use crate::limits::{CHANGES_LOGGED, CONFIG_BYTES, WATCH_EVERY};
 use crate::member::Member;
 use crate::systemd;
@@ -32,10 +32,14 @@ use watch::Watch;
 /// Errors say all faults.
 pub type Load = Box<dyn Fn() -> Result<Config, String> + Send>;
 
+type LoadFull = Box<dyn Fn() -> Result<FullConfig, String> + Send>;
+
 /// Where a configuration comes from.
 pub struct Origin {
-    load: Load,
+    load: LoadFull,
     watch: Watch,
+    /// Of the configuration that was loaded last.
+    state: StateSettings,
 }
 
 impl Origin {
@@ -43,7 +47,18 @@ impl Origin {
     /// `watched`: files and directories whose change means another configuration, as far as they
     /// are known yet; those that a configuration names itself come with it.
     pub fn new(watched: Vec<PathBuf>, load: Load) -> Self {
+        Self::full(watched, Box::new(move || load().map(FullConfig::from)))
+    }
+
+    /// Adds the state file to the configuration that was loaded last.
+    pub(crate) fn complete(&self, config: Config) -> FullConfig {
+        let state = self.state.clone();
+        FullConfig { config, state }
+    }
+
+    pub(crate) fn full(watched: Vec<PathBuf>, load: LoadFull) -> Self {
         Self {
+            state: StateSettings::default(),
             load,
             watch: Watch::new(watched),
         }
@@ -54,7 +69,8 @@ impl Origin {
     /// # Errors
     /// All its faults.
     pub fn load(&mut self) -> Result<Config, String> {
-        let config = (self.load)()?;
+        let FullConfig { config, state } = (self.load)()?;
+        self.state = state;
         self.watch.set_paths(&config.watched);
         Ok(config)
     }
@@ -153,7 +169,8 @@ impl Reloader {
         let since = Instant::now();
         let applied = self.origin.load().and_then(|config| {
             let read = since.elapsed();
-            let mut applied = member.apply(config).map_err(|error| error.to_string())?;
+            let applied = member.apply_full(self.origin.complete(config));
+            let mut applied = applied.map_err(|error| error.to_string())?;
             applied.took += read;
             Ok(applied)
         });

@@ -179,7 +179,8 @@ pub(super) unsafe extern "C" fn main_directive(
             Some((name, args)) => {
                 // SAFETY: `cf` is valid.
                 let (folder, place) = unsafe { (folder(cf), place(cf)) };
-                let path = (args.len() == 1 && name.ends_with("_file"))
+                let is_off = words == ["gabion_state_file", "off"];
+                let path = (args.len() == 1 && name.ends_with("_file") && !is_off)
                     .then(|| in_folder(&folder, args[0]));
                 match &path {
                     Some(path) => main.settings.apply(name, &[path], place),

@@ -105,9 +105,13 @@ unsafe fn start(cycle: *mut ngx_cycle_t) {
             })
         })
         .collect();
-    if ready.settings.bind.is_none() || parts.is_empty() {
+    if !ready.settings.needs_driver() || parts.is_empty() {
         return;
     }
+    let state = ready
+        .settings
+        .state_file()
+        .map(|_| crate::state::status(&parts[0].zone));
     let random = gabion_driver::random_node_id();
     let leader = Leader {
         parts,
@@ -135,6 +139,8 @@ unsafe fn start(cycle: *mut ngx_cycle_t) {
         Ok(thread) => {
             let mut running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
             *running = Some((stop, thread));
+            // Connections wait in the listen queue meanwhile.
+            state.inspect(gabion_driver::StateStatus::wait_until_loaded);
         }
         Err(error) => log::say(
             log::ERROR,

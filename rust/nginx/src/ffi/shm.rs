@@ -108,8 +108,17 @@ unsafe extern "C" fn init(zone: *mut ngx_shm_zone_t, old: *mut c_void) -> ngx_in
                 Ok(found) => {
                     let secret = found.kept().secret;
                     ready.hasher.get_or_init(|| KeyHasher::new(secret));
+                    let found = Arc::new(found);
+                    let is_first = ready.zones.iter().all(|zone| zone.get().is_none());
+                    if is_first
+                        && previous(ready).is_none()
+                        && ready.settings.state_file().is_some()
+                    {
+                        // Listening sockets are inherited in a binary upgrade.
+                        crate::state::status(&found).expect_load(nginx_sys::ngx_inherited != 0);
+                    }
                     // Set once: nginx calls once for each configuration.
-                    let _ = ready.zones[place.index].set(Arc::new(found));
+                    let _ = ready.zones[place.index].set(found);
                     code::OK
                 }
                 Err(why) => {
@@ -242,7 +251,7 @@ fn identity(ready: &Ready, previous: Option<&Ready>) -> Kept {
     let zones = previous.iter().flat_map(|old| &old.zones);
     let zones: Vec<Kept> = zones.filter_map(|zone| Some(zone.get()?.kept())).collect();
     let (Some(old), Some(first)) = (previous, zones.first()) else {
-        return fresh();
+        return fresh(ready);
     };
     let session = zones.iter().map(|kept| kept.session).max().unwrap_or(0);
     match same_keys(old, ready) {
@@ -250,18 +259,22 @@ fn identity(ready: &Ready, previous: Option<&Ready>) -> Kept {
         false => Kept {
             node: first.node,
             offset_ns: first.offset_ns,
-            ..fresh()
+            ..fresh(ready)
         },
     }
 }
 
-fn fresh() -> Kept {
+fn fresh(ready: &Ready) -> Kept {
+    let stored = ready
+        .settings
+        .state_file()
+        .and_then(|file| file.stored_secret());
     let (a, b) = (random_incarnation(), random_incarnation());
     Kept {
         incarnation: random_incarnation(),
         node: random_node_id(),
         offset_ns: ClusterClock::from_wall_clock().offset_ns(),
-        secret: (u128::from(a) << 64 | u128::from(b)).to_be_bytes(),
+        secret: stored.unwrap_or((u128::from(a) << 64 | u128::from(b)).to_be_bytes()),
         session: 0,
     }
 }

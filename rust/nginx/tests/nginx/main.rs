@@ -31,6 +31,7 @@ mod reloads;
 mod responses;
 mod server;
 mod shown;
+mod state_file;
 mod upgrade;
 mod values;
 mod windows;

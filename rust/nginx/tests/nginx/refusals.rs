@@ -309,6 +309,8 @@ const OF_HTTP: &[(&str, &str, &str)] = &[
     ("gabion_storage_max_key_bytes", "5m", "from 1 to"),
     ("gabion_runtime_rng_seed", "+5", "a whole number"),
     ("gabion_runtime_member_place", "65535", "65534"),
+    ("gabion_state_file", "/var/lib/", "expected a file"),
+    ("gabion_state_interval", "1ms", "100ms"),
     ("gabion_node_id_seed", "''", "leave it out"),
 ];
 

@@ -15,7 +15,7 @@ fn member(own: u16, peers: &str) -> String {
 
 /// Starts the new instance beside the old one and waits until it alone takes requests; the old one
 /// is not asked to quit its master. Returns the new master.
-fn upgrade(nginx: &Nginx, meanwhile: impl FnOnce(u32)) -> u32 {
+pub(crate) fn upgrade(nginx: &Nginx, meanwhile: impl FnOnce(u32)) -> u32 {
     let old = nginx.workers();
     signal_to(nginx.master_pid(), "USR2");
     wait_for("the new master", || nginx.workers().len() > old.len());
@@ -28,7 +28,7 @@ fn upgrade(nginx: &Nginx, meanwhile: impl FnOnce(u32)) -> u32 {
     new_master
 }
 
-fn end(nginx: &Nginx, new_master: u32) {
+pub(crate) fn end(nginx: &Nginx, new_master: u32) {
     signal_to(new_master, "TERM");
     wait_for("its end", || !nginx.workers().contains(&new_master));
 }

@@ -1,0 +1,68 @@
+//! Connects the driver's state file to the zones. Its status lives in the first zone's header.
+
+use std::sync::Arc;
+
+use gabion_driver::{KeySecret, Persistence, StateStatus, StatusWords};
+use gabion_table::Mem;
+
+use crate::gossip::{shared_hasher, Part};
+use crate::settings::Settings;
+use crate::zone::{Stat, Zone, AT_SAVED_REQUESTS, AT_STATE_STATUS};
+
+impl<M: Mem + Send + Sync> StatusWords for Zone<M> {
+    fn get(&self, index: usize) -> u64 {
+        self.head().load(AT_STATE_STATUS + index)
+    }
+
+    fn set(&self, index: usize, value: u64) {
+        self.head().swap(AT_STATE_STATUS + index, value);
+    }
+}
+
+/// The status that all workers share.
+pub fn status<M: Mem + Send + Sync + 'static>(lead: &Arc<Zone<M>>) -> StateStatus {
+    StateStatus::new(Arc::<Zone<M>>::clone(lead))
+}
+
+/// A copy of the status, for reporting.
+pub(crate) fn snapshot<M: Mem>(lead: &Zone<M>) -> StateStatus {
+    let words: [std::sync::atomic::AtomicU64; StateStatus::WORDS] =
+        std::array::from_fn(|index| lead.head().load(AT_STATE_STATUS + index).into());
+    StateStatus::new(Arc::new(words))
+}
+
+pub(crate) fn persistence<M: Mem + Send + Sync + 'static>(
+    settings: &Settings,
+    lead: &Arc<Zone<M>>,
+) -> Option<Persistence> {
+    let generated = KeySecret::Generated(lead.kept().secret);
+    let secret = shared_hasher(settings).map_or(generated, KeySecret::Shared);
+    let (file, standalone) = (settings.state_file()?, settings.bind.is_none());
+    Some(Persistence::new(file, secret, status(lead), standalone))
+}
+
+/// Rises with every request that may have been charged in a zone.
+fn requests<M: Mem>(part: &Part<M>) -> u64 {
+    let stats = [
+        Stat::Passed,
+        Stat::Rejected,
+        Stat::RejectedDryRun,
+        Stat::Charged,
+    ];
+    let of_rule = |rule| stats.map(|stat| part.zone.count(rule, stat));
+    (0..part.subs.len()).flat_map(of_rule).sum()
+}
+
+/// Records that the save which is about to start covers all requests so far.
+pub(crate) fn mark_saved<M: Mem>(parts: &[Part<M>]) {
+    for part in parts {
+        part.zone.head().swap(AT_SAVED_REQUESTS, requests(part));
+    }
+}
+
+/// Whether requests arrived after [`mark_saved`]. Not so once a reload has replaced the first zone:
+/// its lease no longer excludes the current leader.
+pub(crate) fn has_unsaved<M: Mem>(parts: &[Part<M>]) -> bool {
+    let changed = |part: &Part<M>| part.zone.head().load(AT_SAVED_REQUESTS) != requests(part);
+    parts.first().is_some_and(|lead| !lead.zone.is_retired()) && parts.iter().any(changed)
+}
