@@ -6,6 +6,10 @@ envoy_bind: 127.0.0.1:8081
 # For operators, probes and Prometheus.
 admin_bind: 127.0.0.1:9090
 
+# Counts, resets and flags survive a restart. `off` disables this.
+storage:
+  state_file: /var/lib/gabiond/state
+
 # Members that share counters; without this section this one counts alone.
 #gossip:
 #  bind: 0.0.0.0:7946

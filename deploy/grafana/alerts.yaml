@@ -171,6 +171,13 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} is nearly out of file descriptors"
       description: "{{ $value | humanizePercentage }} are open."
+  - alert: GabionStateFileFailing
+    expr: gabion_state_file_failing > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.instance }} cannot load or save its state file"
+      description: Quotas may be lost in a restart. The log names the file and the cause.
   - alert: GabionCertificateEnds
     expr: gabion_tls_certificate_expiry_timestamp_seconds - time() < 7 * 86400
     labels: {severity: warning}

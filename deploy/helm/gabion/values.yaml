@@ -96,6 +96,20 @@ service:
   # -- [IPv4], [IPv6] or both, the first one first.
   ipFamilies: []
 
+persistence:
+  # -- Saves counts, resets and flags in a state file, so that they survive a restart of all pods.
+  # All pods share one volume and one file.
+  enabled: false
+  # -- The time between two saves by each pod.
+  interval: 30s
+  # -- A PersistentVolumeClaim to use; if empty, the chart creates one from the values below.
+  existingClaim: ""
+  # -- The cluster's default if empty. The file system must support flock.
+  storageClass: ""
+  # -- ReadWriteOnce works only if all pods run on one node.
+  accessModes: [ReadWriteMany]
+  size: 1Gi
+
 shutdown:
   # -- Time between the order to end and SIGTERM, in which the pod serves on and the others learn that
   # it goes. 0 = none.

@@ -26,6 +26,7 @@ gossip:
 service:
   annotations: {example.com/owner: edge}
   trafficDistribution: PreferClose
+persistence: {enabled: true, storageClass: shared}
 shutdown: {delaySeconds: 10, drainSeconds: 30}
 maxSurge: 25%
 podDisruptionBudget: {enabled: true, maxUnavailable: 25%}

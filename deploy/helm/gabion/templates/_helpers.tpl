@@ -119,6 +119,10 @@ namespace_allow: {{ toJson (concat (list .Release.Namespace) $d.namespaces | uni
 {{- $_ := set $settings "envoy_bind" (printf "%s:%d" $listen (int .Values.ports.grpc)) -}}
 {{- $_ := set $settings "admin_bind" (printf "%s:%d" $listen (int .Values.ports.admin)) -}}
 {{- $_ := set $settings "drain_timeout" (printf "%ds" (int .Values.shutdown.drainSeconds)) -}}
+{{- if (.Values.persistence).enabled -}}
+{{- $state := dict "state_file" "/var/lib/gabion/state" "state_interval" .Values.persistence.interval -}}
+{{- $_ := set $settings "storage" (merge (default dict $settings.storage) $state) -}}
+{{- end -}}
 {{- $_ := set $settings "rules_file" "policy.yaml" -}}
 {{- $_ := set $settings "discovery" (include "gabion.discovery" . | fromYaml) -}}
 {{- toYaml $settings -}}

@@ -90,6 +90,9 @@ spec:
             {{- if $secret }}
             - {name: keys, mountPath: /etc/gabion-keys, readOnly: true}
             {{- end }}
+            {{- if (.Values.persistence).enabled }}
+            - {name: state, mountPath: /var/lib/gabion}
+            {{- end }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -99,6 +102,11 @@ spec:
         {{- if $secret }}
         - name: keys
           secret: {secretName: {{ $secret }}, defaultMode: 0440}
+        {{- end }}
+        {{- if (.Values.persistence).enabled }}
+        - name: state
+          persistentVolumeClaim:
+            claimName: {{ .Values.persistence.existingClaim | default (include "gabion.fullname" .) | quote }}
         {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
