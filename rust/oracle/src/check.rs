@@ -166,7 +166,7 @@ impl<'a> Checker<'a> {
             0
         };
         rule.limit(request.sent_ns..request.answered_ns, Estimate::Highest)
-            - rule.used(&log, request.latest_ns(), Estimate::Lowest)
+            - rule.least_counted(&log, request.latest_ns())
             - f64::from(charged)
     }
 

@@ -35,6 +35,12 @@ impl Policy {
         limit
     }
 
+    /// Members replicate one timestamp for hits this close: a quarter of the time that the bucket
+    /// takes to fill, and at least 256 ms.
+    fn resolution_ns(self) -> f64 {
+        (f64::from(self.limit()) / self.rate() * 1e9 / 4.0).max(256e6)
+    }
+
     fn rate(self) -> f64 {
         match self {
             Policy::Window { .. } => 0.0,
@@ -123,6 +129,41 @@ impl Rule {
         }
         let overlap = (bucket_ns - now_ns % bucket_ns) as f64;
         whole + ((since(buckets + 1) - whole) * overlap / bucket_ns as f64).floor()
+    }
+
+    /// The least that a member which knows all of `log` may count at `now_ns`. For a window that is
+    /// everything. A bucket may date a hit at an earlier one within its resolution. After a change
+    /// it owes the later hits or the earlier ones, the latter up to the burst.
+    pub(crate) fn least_counted(&self, log: &[(u64, u32)], now_ns: u64) -> f64 {
+        if !self.is_token_bucket() {
+            return self.used(log, now_ns, Estimate::Lowest);
+        }
+        let begun = || {
+            self.changes
+                .iter()
+                .filter(|(during, _)| during.start <= now_ns)
+        };
+        let resolution_ns = begun()
+            .map(|(_, new)| new.resolution_ns())
+            .fold(self.initial.resolution_ns(), f64::max);
+        let backdate = |&(at_ns, hits): &(u64, u32)| {
+            let first =
+                log.partition_point(|(ns, _)| at_ns.saturating_sub(*ns) as f64 > resolution_ns);
+            (log[first].0, hits)
+        };
+        let dated: Vec<_> = log.iter().map(backdate).collect();
+        let Some((during, _)) = begun().next_back() else {
+            return self.used(&dated, now_ns, Estimate::Lowest);
+        };
+        let position = |ns| log.partition_point(|(at_ns, _)| *at_ns <= ns);
+        let earlier = self.used(
+            &dated[..position(during.start)],
+            during.start,
+            Estimate::Lowest,
+        );
+        let carried = earlier.min(self.limit(during.clone(), Estimate::Lowest));
+        let later = self.used(&dated[position(during.end)..], now_ns, Estimate::Lowest);
+        later.max(carried - self.refill(during.start, now_ns, Estimate::Lowest))
     }
 
     /// For the time of each hit, newest first: tokens taken since, less tokens added since.

@@ -1,7 +1,7 @@
 //! Differential testing: a simulated cluster and a textbook limiter get the same arrivals.
 //!
 //! [`Trial`] operates a cluster as its users would and records the answers. [`Workload`] generates
-//! traffic and operations from a seed.
+//! traffic and operations from a seed. spec: bnd-12
 
 mod trial;
 mod workload;

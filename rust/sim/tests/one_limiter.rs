@@ -86,6 +86,17 @@ fn a_bucket_emptied_at_one_member_is_empty_at_another() {
 }
 
 #[test]
+fn a_bucket_that_refilled_within_one_slot_is_still_empty_at_another_member() {
+    let mut trial = cluster(2, 2, &[bucket(1, SECOND, 1_000)]);
+    burst(&mut trial, 0, 1);
+    trial.run_for(30 * SECOND);
+    assert_eq!(burst(&mut trial, 0, 1_100), 1_000);
+    trial.run_for(100 * MS);
+    assert_eq!(burst(&mut trial, 1, 100), 0);
+    verified(trial);
+}
+
+#[test]
 fn a_client_under_its_rate_keeps_its_burst_after_a_partition() {
     for after_heal in [2, 8, 16, 32] {
         let mut trial = cluster(3, 2, &[bucket(10, SECOND, 50)]);
@@ -151,7 +162,7 @@ fn a_rollout_keeps_every_quota() {
 
 #[test]
 fn a_newcomer_with_a_wrong_clock_frees_no_quota() {
-    let errors = [HOUR, 5 * SECOND, 365 * 24 * HOUR].map(|ns| ns as i64);
+    let errors = [5 * SECOND, 10 * MINUTE, HOUR, 365 * 24 * HOUR].map(|ns| ns as i64);
     for error_ns in errors.into_iter().flat_map(|ns| [ns, -ns]) {
         for rule in every_algorithm(10) {
             let mut trial = cluster(2, 2, &[rule]);
@@ -189,6 +200,18 @@ fn the_bound_covers_members_with_different_key_secrets() {
     }
     let summary = trial.finish();
     assert_eq!((summary.admitted, summary.bound_at_peak), (200, 100));
+}
+
+#[test]
+fn the_bound_covers_a_burst_shorter_than_the_link_delay() {
+    let mut trial = cluster(4, 10, &[fixed(10, HOUR)]);
+    for _ in 0..10 {
+        for member in 0..4 {
+            burst(&mut trial, member, 1);
+        }
+        trial.run_for(2 * MS);
+    }
+    assert!(verified(trial).peak_excess >= 10.0);
 }
 
 #[test]

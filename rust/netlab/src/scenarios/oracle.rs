@@ -1,4 +1,4 @@
-//! Compares real members with a textbook limiter, under every algorithm at once.
+//! Compares real members with a textbook limiter, under every algorithm at once. spec: bnd-12
 
 mod traffic;
 

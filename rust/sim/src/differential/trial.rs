@@ -48,7 +48,7 @@ pub struct Trial {
     secrets: Vec<u32>,
     steps: VecDeque<(usize, Step)>,
     step_started_ns: u64,
-    /// When the last partition has been repaired.
+    /// When replication has recovered from the last partition or reload.
     repaired_ns: u64,
 }
 
@@ -256,7 +256,12 @@ impl Trial {
             Step::AwaitReady if waits && member.node.progress() != Progress::CaughtUp => return,
             Step::Replace { clock_error_ns } => self.world.replace(index, clock_error_ns),
             Step::AwaitReady => self.serving[index] = true,
-            Step::Reload => self.world.reload(index),
+            Step::Reload => {
+                self.world.reload(index);
+                // The new session shakes hands in two round trips, and its flush timer restarts.
+                let handshake_ns = 4 * self.world.config.calm.delay_max_ns;
+                self.interrupt_replication(handshake_ns + self.replication_ns());
+            }
         }
         self.steps.pop_front();
         self.step_started_ns = now_ns;
