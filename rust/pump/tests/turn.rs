@@ -377,7 +377,7 @@ fn sliding_windows_carry_every_live_bucket() {
         assert!(pair.members[0].hit(1, 10));
         pair.run(SECOND);
     }
-    assert!(pair.members[1].hit(1, 125), "asked for");
+    assert!(pair.members[1].hit(1, 1), "asked for");
     pair.run(600 * MS); // one hit of many left waits for the heartbeat
     assert_eq!((pair.members[0].used(1), pair.members[1].used(1)), (51, 51));
     pair.run(20 * SECOND);

@@ -67,11 +67,11 @@ impl<M: Mem> Table<M> {
     pub fn inherit(&mut self, rules: &[SubSpec], old: &Arc<Table<M>>, old_rules: &[SubSpec]) {
         debug_assert_eq!(
             (rules.len(), old_rules.len()),
-            (self.layout.rules, old.layout.rules)
+            (self.layout.subs.len(), old.layout.subs.len())
         );
-        let ancestors = old.layout.subs.iter().map(|sub| (sub.identity, sub));
+        let ancestors = old.layout.all().map(|sub| (sub.identity, sub));
         let ancestors: BTreeMap<CounterIdentity, &Sub> = ancestors.collect();
-        for sub in &mut self.layout.subs {
+        for sub in self.layout.subs.iter_mut().chain(&mut self.layout.twins) {
             // The identity says as much; rows are copied word by word, so it is looked at again.
             let ancestor = ancestors.get(&sub.identity).filter(|old| alike(old, sub));
             sub.heir_of = ancestor.map(|old| old.rule);
@@ -100,8 +100,7 @@ impl<M: Mem> Table<M> {
         let mut carried = Carried::default();
         let heirs = self
             .layout
-            .subs
-            .iter()
+            .all()
             .filter_map(|sub| Some((sub.heir_of?, sub)));
         let heirs: BTreeMap<RuleIdx, &Sub> = heirs.collect();
         if heirs.is_empty() {
@@ -211,7 +210,7 @@ pub(crate) struct Ancestor<M: Mem> {
 impl<M: Mem> Ancestor<M> {
     #[cold]
     fn find(old: Arc<Table<M>>, rule: RuleIdx, key: Key) -> Option<Self> {
-        let sub = old.layout.subs.get(usize::from(rule))?;
+        let sub = old.layout.any(rule)?;
         let place = Place::of(sub, key);
         let spot = old.find(sub, sub.format, &place, key);
         let spot = spot.filter(|spot| sub.format.is_live(spot.head))?;
@@ -219,7 +218,8 @@ impl<M: Mem> Ancestor<M> {
     }
 
     fn sub(&self) -> &Sub {
-        &self.old.layout.subs[usize::from(self.rule)]
+        let layout = &self.old.layout;
+        layout.any(self.rule).unwrap_or(&layout.subs[0])
     }
 
     fn worth(&self, now_ns: u64) -> crate::worth::Worth {

@@ -2,12 +2,12 @@
 //! interferes. The same steps as `charge.rs` takes for a fixed window, without what those
 //! cases do not need. Anything else is left, untouched, to the general way.
 
-use crate::layout::{Sub, HEAD, TAG_LINE};
+use crate::layout::{Sub, HEAD, LINE, NARROW_LIMIT, RING, TAG_LINE};
 use crate::mem::{Fault, Mem};
 use crate::probe::Mix;
 use crate::row::Spot;
 use crate::types::Charge;
-use crate::word::{tagged, tagged_count, tagged_epoch, HeadFormat, NARROW, WIDE};
+use crate::word::{tagged, tagged_count, tagged_epoch, HeadFormat, COMMON_GEN_MASK, NARROW, WIDE};
 use crate::Table;
 use gabion_admit::{Outcome, Verdict, WindowPlan};
 
@@ -22,7 +22,7 @@ impl<M: Mem> Table<M> {
     ) -> Option<Outcome> {
         let plan = sub.fast.as_ref()?;
         // Constant formats, so that shifts are constants.
-        if sub.format == NARROW {
+        if plan.limit < NARROW_LIMIT {
             self.decide_fixed(sub, plan, NARROW, charge, now_ns)
         } else {
             self.decide_fixed(sub, plan, WIDE, charge, now_ns)
@@ -38,6 +38,7 @@ impl<M: Mem> Table<M> {
         charge: &mut Charge,
         now_ns: u64,
     ) -> Option<Outcome> {
+        let [key_a, key_b] = sub.key_words(0, charge.key);
         let mix = Mix::of(sub, charge.key);
         if sub.large {
             // Its line may be needed, and would come after that of the first.
@@ -45,18 +46,23 @@ impl<M: Mem> Table<M> {
                 .prefetch(sub.pool.tags + mix.second(sub) * TAG_LINE);
         }
         let fp_twice = mix.fp_twice();
-        let found = match self.find_in(sub, fmt, mix.first(sub), fp_twice, charge.key, usize::MAX) {
-            Some(spot) => Some(spot),
-            None => self.find_in(sub, fmt, mix.second(sub), fp_twice, charge.key, usize::MAX),
+        let slot = match self.first_tagged(sub, mix.first(sub), fp_twice) {
+            Some(slot) => slot,
+            None => self.first_tagged(sub, mix.second(sub), fp_twice)?,
         };
-        let Spot { slot, head } = found?;
-        let base = sub.row(slot);
+        let base = sub.pool.rows + slot * LINE;
+        let [a, b, head] = self.mem.load3(base);
+        // As in `row_of`: the key words differ from the key's only by the head's generation.
+        let generation = head & COMMON_GEN_MASK << 48;
+        if a ^ key_a != generation || b ^ key_b != generation {
+            return None;
+        }
         let (epoch, into_ns) = plan.split(now_ns);
         if !fmt.is_live_in(head, epoch) || charge.hits == 0 {
             return None;
         }
-        // A fixed window has four remote words.
-        let remote = self.mem.load(base + sub.remote_at + (epoch & 3) as usize);
+        // A fixed window has one ring word and four remote words.
+        let remote = self.mem.load(base + RING + 1 + (epoch & 3) as usize);
         let of_now = tagged(fmt.generation(head), epoch, 0) >> 32;
         let counts = remote >> 32 == of_now
             || self.mem.planted(Fault::RejectSkipsRecheck)
@@ -84,11 +90,8 @@ impl<M: Mem> Table<M> {
             self.mark_dirty(sub, slot);
         }
         // spec: adm-3. The count has room: it is at most the limit, and that fits.
-        let new = match fmt {
-            NARROW => head + hits,
-            _ => fmt.with(head, fmt.epoch(head), used - remote),
-        };
-        if self.mem.cas(base + HEAD, head, new).is_err() {
+        let carries = fmt == WIDE && NARROW.count(head) + hits > NARROW.count_max();
+        if carries || self.mem.cas(base + HEAD, head, head + hits).is_err() {
             return None;
         }
         self.mark_reserved(sub, slot);

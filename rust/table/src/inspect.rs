@@ -62,8 +62,9 @@ impl<M: Mem> Table<M> {
     fn row_view(&self, pool: &Pool, slot: usize) -> RowView {
         let (base, spot) = (pool.row(slot), self.spot(pool, slot));
         let (head, row) = (spot.head, self.identify(pool, spot));
-        let rule = row.map(|row| row.sub.rule).or(pool.owner).unwrap_or(0);
-        let (sub, whole) = (&self.layout.subs[usize::from(rule)], row.is_some());
+        let unowned = &self.layout.subs[usize::from(pool.owner.unwrap_or(0))];
+        let sub = row.map_or(unowned, |row| row.sub);
+        let (rule, whole) = (sub.rule, row.is_some());
         let generation = sub.format.generation(head);
         let key = Key::new(self.mem.load(base + KEY_A), self.mem.load(base + KEY_B));
         let words = |from: usize, n: usize| -> Vec<(u64, u32)> {

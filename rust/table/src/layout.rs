@@ -60,7 +60,7 @@ pub(crate) const RING: usize = 3;
 pub(crate) const REFS_A_WORD: usize = 16;
 
 /// Limits from here on need the wide head.
-const NARROW_LIMIT: u32 = 1 << 23;
+pub(crate) const NARROW_LIMIT: u32 = 1 << 23;
 
 /// Sizes chosen by a test instead of the memory's size.
 #[doc(hidden)]
@@ -187,9 +187,9 @@ pub(crate) struct Sub {
 /// A whole table.
 #[derive(Clone, Debug)]
 pub(crate) struct Layout {
-    /// The `rules` rules, then the twins of replayed token buckets.
     pub(crate) subs: Box<[Sub]>,
-    pub(crate) rules: usize,
+    /// The twins of replayed token buckets, numbered on from `subs`.
+    pub(crate) twins: Box<[Sub]>,
     pub(crate) pools: Box<[Pool]>,
     /// Slots of all pools.
     pub(crate) slots: usize,
@@ -384,7 +384,7 @@ impl Layout {
     /// Adds the dirty bitmap at `end`, and checks that everything fits into `words`.
     fn finish(
         version: u64,
-        subs: Vec<Sub>,
+        mut subs: Vec<Sub>,
         pools: Vec<Pool>,
         rules: &[SubSpec],
         mut end: usize,
@@ -403,8 +403,8 @@ impl Layout {
         Ok(Layout {
             rows: capacities.min((slots / shortest) as u64),
             digest: digest(version, &subs, rules, words),
+            twins: subs.split_off(rules.len()).into(),
             subs: subs.into(),
-            rules: rules.len(),
             pools: pools.into(),
             slots,
             dirty0,
@@ -413,6 +413,20 @@ impl Layout {
             dirty1_words,
             words: end,
         })
+    }
+
+    /// A rule or a twin.
+    #[inline]
+    pub(crate) fn any(&self, rule: RuleIdx) -> Option<&Sub> {
+        let at = usize::from(rule);
+        self.subs
+            .get(at)
+            .or_else(|| self.twins.get(at - self.subs.len()))
+    }
+
+    /// The rules, then the twins.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Sub> {
+        self.subs.iter().chain(&self.twins)
     }
 
     /// The pool and the slot in it of a bit of the dirty bitmap.

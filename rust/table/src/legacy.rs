@@ -64,7 +64,7 @@ impl<M: Mem> Table<M> {
 
     #[inline]
     pub(crate) fn twin(&self, sub: &Sub) -> Option<&Sub> {
-        self.layout.subs.get(usize::from(sub.twin?))
+        self.layout.any(sub.twin?)
     }
 
     #[inline]

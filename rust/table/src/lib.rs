@@ -190,10 +190,6 @@ impl<M: Mem> Table<M> {
 
     #[inline(always)]
     fn sub(&self, rule: RuleIdx) -> Option<&Sub> {
-        let rule = usize::from(rule);
-        self.layout
-            .subs
-            .get(rule)
-            .filter(|_| rule < self.layout.rules)
+        self.layout.subs.get(usize::from(rule))
     }
 }

@@ -35,10 +35,7 @@ impl<M: Mem> Table<M> {
     pub(crate) fn identify(&self, pool: &Pool, spot: Spot) -> Option<Row<'_>> {
         let [a, b] = [KEY_A, KEY_B].map(|i| self.mem.load(pool.row(spot.slot) + i));
         let marked = u16::from_le_bytes([a, b].map(|word| word.to_be_bytes()[0]));
-        let sub = self
-            .layout
-            .subs
-            .get(usize::from(pool.owner.unwrap_or(marked)))?;
+        let sub = self.layout.any(pool.owner.unwrap_or(marked))?;
         let key = Key::new(a, b);
         let whole = sub.key_words(sub.format.generation(spot.head), key) == [a, b];
         // Key words of two lives could name a rule whose rows do not fit here.

@@ -118,6 +118,17 @@ impl<M: Mem> Table<M> {
         }
     }
 
+    /// The first slot of `set` with this fingerprint, in layout 2. It may hold another key.
+    #[inline(always)]
+    pub(crate) fn first_tagged(&self, sub: &Sub, set: usize, fp_twice: u64) -> Option<usize> {
+        let line = sub.pool.tags + set * TAG_LINE;
+        (0..sub.pool.tag_words).find_map(|i| {
+            let hits = tag_hits(self.mem.load(line + i), fp_twice);
+            (hits != 0)
+                .then(|| set + (i * 2 + (hits.trailing_zeros() >> 5) as usize) * sub.pool.sets)
+        })
+    }
+
     /// The first row of `key` in one set, other than `except`.
     #[inline(always)]
     pub(crate) fn find_in(

@@ -52,14 +52,7 @@ fn a_decision_makes_no_system_call() {
         .env(CHILD, "1")
         .stdout(std::process::Stdio::null())
         .status();
-    let status = match status {
-        Ok(status) => status,
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
-            println!("SKIPPED: strace is not installed, so system calls were not counted");
-            return;
-        }
-        Err(e) => panic!("strace: {e}"),
-    };
+    let status = status.expect("strace is installed: tools/test --install");
     assert!(status.success(), "{status}");
     let text = std::fs::read_to_string(&log).expect("a trace");
     std::fs::remove_dir_all(&dir).expect("the directory goes");

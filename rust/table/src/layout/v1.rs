@@ -27,10 +27,10 @@ pub(super) fn plan(words: usize, rules: &[SubSpec]) -> Result<Layout, TableError
             )
         };
         first_bit += sub.pool.slots();
-        (sub.lines, sub.cap) = (1, None);
+        (sub.lines, sub.cap, sub.fast) = (1, None, None);
         (sub.key_marks, sub.key_gen_mask) = ([0; 2], u64::MAX);
         if sub.format == WIDE {
-            (sub.format, sub.fast) = (WIDE_V1, None);
+            sub.format = WIDE_V1;
         }
     }
     let pools = subs.iter().map(|sub| sub.pool).collect();
