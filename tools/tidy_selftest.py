@@ -49,6 +49,7 @@ PLANTED = [
     ("README.md", "[gone](docs/gone.md)\n", "link to `docs/gone.md`, which is not there"),
     ("README.md", "[gone](docs/spec/abc.md#gone)\n", "which has no such heading"),
     ("README.md", "```sh\n# gone\n```\n[gone](#gone)\n", "which has no such heading"),
+    ("tools/go", "# See docs/gone.md.\n", "the page `docs/gone.md` does not exist"),
     ("docs/spec/lost.md", "[itself](lost.md)\n", "no chain of links"),
     ("rust/rule/clippy.toml", None, "must ban std::time::Instant::now"),
     ("rust/rule/Cargo.toml", "[dependencies]\ngabion-table.workspace = true\n",

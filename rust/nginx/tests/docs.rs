@@ -150,14 +150,13 @@ fn short(bytes: u64) -> String {
     }
 }
 
-#[test]
-fn the_defaults_of_the_reference_are_those_of_the_code() {
+fn defaults() -> BTreeMap<&'static str, String> {
     let (settings, level) = (Settings::default(), Level::default());
     let ms = |ns: u64| format!("{}ms", ns / 1_000_000);
     let tunables = &settings.tunables;
     let on = |on: bool| if on { "on" } else { "off" }.to_owned();
     let bps = gabion_rule::limits::DEFAULT_ERROR_BUDGET_PPM / 100;
-    let expected = BTreeMap::from([
+    BTreeMap::from([
         ("gabion", on(level.is_on())),
         ("gabion_limit", on(level.names.is_some())),
         ("gabion_domain", on(level.domain.is_some())),
@@ -211,8 +210,18 @@ fn the_defaults_of_the_reference_are_those_of_the_code() {
             "gabion_storage_max_descriptor_bytes",
             short(settings.descriptor_bytes_max),
         ),
+        ("gabion_state_file", on(settings.state_file().is_some())),
+        (
+            "gabion_state_interval",
+            format!("{:?}", gabion_driver::StateFile::new("", None).interval),
+        ),
         ("gabion_status", "json".to_owned()), // what nginx's callback takes for no word
-    ]);
+    ])
+}
+
+#[test]
+fn the_defaults_of_the_reference_are_those_of_the_code() {
+    let expected = defaults();
     for (name, row) in reference() {
         let default = expected.get(name.as_str()).cloned().unwrap_or_default();
         assert_eq!(row.default, default, "{name}");
