@@ -129,7 +129,8 @@ struct GossipArguments {
     /// Also write scenarios and figures to this file, as JSON.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Only scenarios with this in their kind: burst, hot_row, loss, new_keys, heal, mesh, cluster.
+    /// Only scenarios with this in their kind: burst, hot_row, loss, new_keys, heal, mesh, cluster,
+    /// state_file.
     #[arg(long, value_name = "KIND")]
     only: Option<String>,
     /// The program under test.
@@ -140,6 +141,9 @@ struct GossipArguments {
 fn on_gossip(arguments: GossipArguments, report: &mut Report) -> Result<(), BenchError> {
     let scenarios = gossip::scenarios(arguments.scenarios.as_deref())?;
     let (only, json) = (arguments.only.as_deref(), arguments.json.as_deref());
+    if arguments.scenarios.is_none() && "state_file".contains(only.unwrap_or_default()) {
+        gossip::state_file::run(report);
+    }
     let work = gossip::run(scenarios, only, arguments.gabiond, json, report);
     tokio::runtime::Runtime::new()?.block_on(work)
 }

@@ -9,6 +9,7 @@ mod fanout;
 mod full_mesh;
 mod scale;
 mod skew;
+pub mod state_file;
 mod worlds;
 
 use std::path::{Path, PathBuf};
