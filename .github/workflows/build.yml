@@ -14,9 +14,12 @@ jobs:
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # tools/upgrade-test builds the previous release
       - run: rustup show
       - run: sudo ./tools/test --install
       - run: ./tools/test
+      - run: ./tools/upgrade-test
 
   bazel:
     runs-on: ubuntu-24.04
