@@ -4,7 +4,7 @@
 //! instant between request and answer, so the level has a lowest and a highest estimate, and an
 //! answer is wrong only if it is wrong under both.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::history::{Charge, History, Request};
 use crate::limiter::{Estimate, EPSILON};
@@ -34,6 +34,7 @@ fn entries(position: usize, request: &Request) -> impl Iterator<Item = Entry<'_>
 
 struct Checker<'a> {
     history: &'a History,
+    members: BTreeSet<usize>,
     /// Admitted charges by rule and key.
     admitted: BTreeMap<(usize, u32), Vec<Entry<'a>>>,
     /// `(time, bound)` by member and rule, oldest first.
@@ -98,6 +99,11 @@ impl<'a> Checker<'a> {
         }
         Checker {
             history,
+            members: history
+                .requests
+                .iter()
+                .map(|request| request.member)
+                .collect(),
             admitted,
             bounds,
             summary: Summary::default(),
@@ -190,15 +196,23 @@ impl<'a> Checker<'a> {
     /// period that ends with the admission, to the highest bound reported during that period.
     fn check_excess(&mut self, entry: Entry<'_>) {
         let (rule, request) = (&self.history.rules[entry.charge.rule], entry.request);
-        let log = self.log(entry, |other| {
+        let time_of = |other: Entry<'_>| {
             let counts = other.precedes(entry) || other.position == entry.position;
             counts.then(|| other.request.earliest_ns())
-        });
+        };
         let now_ns = request.latest_ns();
         let periods: Vec<(u64, f64)> = if rule.is_token_bucket() {
-            rule.debts(&log, now_ns, Estimate::Lowest).collect()
+            rule.debts(&self.log(entry, time_of), now_ns, Estimate::Lowest)
+                .collect()
         } else {
-            vec![(request.sent_ns, rule.used(&log, now_ns, Estimate::Lowest))]
+            // A weighted window rounds down, and members that are cut off each round on their own.
+            let used_at = |member: &usize| {
+                let log = self.log(entry, |other| {
+                    time_of(other).filter(|_| other.request.member == *member)
+                });
+                rule.used(&log, now_ns, Estimate::Lowest)
+            };
+            vec![(request.sent_ns, self.members.iter().map(used_at).sum())]
         };
         let mut largest = EPSILON;
         let mut breach = None;
