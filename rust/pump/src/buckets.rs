@@ -124,7 +124,6 @@ impl Buckets {
                 self.bases.set(rule, series.at(now_ns).start_ns, key, known);
             }
         }
-        self.replay(m, rule, key, true);
         raised
     }
 

@@ -3,6 +3,7 @@
 //! I own the joint numbering: rules and rows of the tables, one table after the other. I promise
 //! that no table starves another of a turn's budget. I never hold a count.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use gabion_admit::Crowd;
@@ -69,6 +70,16 @@ pub trait Counters {
         None
     }
 
+    /// Adjusts the given slots of each table after a backward clock step: [`Table::rewind`].
+    fn rewind(
+        &self,
+        _slots: Range<usize>,
+        _by_ns: u64,
+        _now_ns: u64,
+        _f: &mut dyn FnMut(RuleIdx, Key),
+    ) {
+    }
+
     /// Says whether members of release 0.1 are in the cluster.
     fn set_legacy_peers(&self, _present: bool) {}
 
@@ -131,6 +142,16 @@ impl<M: Mem> Counters for Table<M> {
 
     fn merge_level(&self, rule: RuleIdx, key: Key, debt_ticks: u64, now_ns: u64) -> Option<Level> {
         Table::merge_level(self, rule, key, debt_ticks, now_ns)
+    }
+
+    fn rewind(
+        &self,
+        slots: Range<usize>,
+        by_ns: u64,
+        now_ns: u64,
+        f: &mut dyn FnMut(RuleIdx, Key),
+    ) {
+        Table::rewind(self, slots, by_ns, now_ns, f);
     }
 
     fn set_legacy_peers(&self, present: bool) {
@@ -301,6 +322,21 @@ impl<M: Mem> Counters for Joined<M> {
     fn merge_level(&self, rule: RuleIdx, key: Key, debt_ticks: u64, now_ns: u64) -> Option<Level> {
         let (table, rule) = self.part_of(rule)?;
         table.merge_level(rule, key, debt_ticks, now_ns)
+    }
+
+    fn rewind(
+        &self,
+        slots: Range<usize>,
+        by_ns: u64,
+        now_ns: u64,
+        f: &mut dyn FnMut(RuleIdx, Key),
+    ) {
+        for part in &self.parts {
+            part.table
+                .rewind(slots.clone(), by_ns, now_ns, &mut |rule, key| {
+                    f(part.first + rule, key);
+                });
+        }
     }
 
     fn set_legacy_peers(&self, present: bool) {

@@ -16,6 +16,7 @@ pub mod limits;
 mod pace;
 mod pump;
 mod replay;
+mod rewind;
 mod shares;
 
 pub use counters::{Counters, Joined};

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use gabion_admit::Plan;
+use gabion_node::limits::FUTURE_EPOCHS_MAX;
 use gabion_node::{Effect, Input, Node, Now, Slot};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::{DirtyRow, Publish, SubSpec};
@@ -12,6 +13,7 @@ use crate::buckets::{Buckets, Member};
 use crate::counters::Counters;
 use crate::limits::{self, Tunables};
 use crate::pace::Scrub;
+use crate::rewind::Rewind;
 use crate::shares::Shares;
 
 /// What one turn did, and when the next one is due.
@@ -99,6 +101,7 @@ pub struct Pump {
     tunables: Tunables,
     bases: Bases,
     buckets: Buckets,
+    rewind: Rewind,
     seen: Seen,
     early: Early,
     handed_on: VecDeque<Effect>,
@@ -138,6 +141,7 @@ impl Pump {
             rules,
             members_hint,
             buckets,
+            rewind: Rewind::default(),
             bases: Bases::new(tunables.bases_max),
             seen: Seen::default(),
             early: Early::new(tunables.early_max),
@@ -166,8 +170,10 @@ impl Pump {
         }
         self.members = None;
         self.shares.turn(table, node, now);
+        self.rewind.observe(now, self.scrub.rows_total);
         let begun = self.begin_epochs(table, node, now);
         let dirty_rows = self.drain(table, node, now);
+        self.follow_clock(table, node, now);
         let (remote_totals, more_effects) = self.effects(table, node, now);
         let remote_totals = remote_totals + begun;
         let found_rows = self.scrub(table, node, now);
@@ -177,7 +183,9 @@ impl Pump {
             self.tunables.effects_per_turn,
         );
         let idle = dirty_rows == 0 && remote_totals == 0 && found_rows == 0;
-        let full = dirty_rows >= self.tunables.dirty_rows_per_turn || more_effects;
+        let full = dirty_rows >= self.tunables.dirty_rows_per_turn
+            || more_effects
+            || self.rewind.is_running();
         self.pause_ns = match (idle, self.scrub.first_pass_done) {
             (_, false) => self.tunables.pause_busy_ns,
             // There is nobody to tell.
@@ -240,6 +248,34 @@ impl Pump {
         count
     }
 
+    /// After a backward clock step, rebuilds a slice of the rows from the node. spec: pmp-14
+    fn follow_clock<T: Counters + ?Sized>(&mut self, table: &T, node: &mut Node, now: Now) {
+        let Some((slots, by_ns)) = self.rewind.take(self.tunables.scrub_rows_per_turn) else {
+            return;
+        };
+        table.rewind(slots, by_ns, now.cluster_ns, &mut |rule, key| {
+            let Some(plan @ Plan::Window(_)) =
+                self.rules.get(usize::from(rule)).map(|rule| rule.plan)
+            else {
+                return self
+                    .buckets
+                    .replay(&mut Member { table, node, now }, rule, key, false);
+            };
+            let current = plan.epoch_of(now.cluster_ns);
+            let oldest = *self.rules[usize::from(rule)].live(now.cluster_ns).start();
+            for epoch in oldest..=current + FUTURE_EPOCHS_MAX {
+                let own = node.own_count(rule, key, epoch);
+                if own > 0 {
+                    self.bases.set(rule, epoch, key, own);
+                }
+                if epoch > current && (own > 0 || node.remote_total(rule, key, epoch) > 0) {
+                    self.early.keep(rule, epoch, key);
+                }
+            }
+            self.claim(table, node, now, rule, key);
+        });
+    }
+
     /// Gives the node the own counts of one row. True when one was news. spec: pmp-1
     fn absorb<T: Counters + ?Sized>(
         &mut self,
@@ -255,9 +291,12 @@ impl Pump {
         let claimed =
             sight == Sight::Changed || sight == Sight::First && self.scrub.first_pass_done;
         if row.is_replayed() {
-            return self
-                .buckets
-                .absorb(&mut Member { table, node, now }, row, claimed);
+            let member = &mut Member { table, node, now };
+            let raised = self.buckets.absorb(member, row, claimed);
+            // A debt that is still on the old clock must not become a checkpoint.
+            self.buckets
+                .replay(member, row.rule, row.key, !self.rewind.is_running());
+            return raised;
         }
         if sight != Sight::Same {
             self.adopt(table, node, now, row, claimed);

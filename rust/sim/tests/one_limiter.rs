@@ -178,6 +178,30 @@ fn a_newcomer_with_a_wrong_clock_frees_no_quota() {
 }
 
 #[test]
+fn hits_before_a_clock_correction_create_no_debt() {
+    let errors = [HOUR, 5 * SECOND, MINUTE, 10 * MINUTE, 365 * 24 * HOUR].map(|ns| ns as i64);
+    for error_ns in errors.into_iter().flat_map(|ns| [ns, -ns]) {
+        for rule in every_algorithm(100)
+            .into_iter()
+            .chain([bucket(1, SECOND, 100)])
+        {
+            let mut trial = cluster(3, 2, std::slice::from_ref(&rule));
+            trial.replace_unprobed(1, error_ns);
+            burst(&mut trial, 1, 1);
+            trial.run_for(2 * SECOND);
+            let first = burst(&mut trial, 1, 50);
+            trial.run_for(SECOND);
+            let second = burst(&mut trial, 0, 100);
+            // The first hit may be lost with its timestamp, and one token may have refilled.
+            assert!(
+                first == 50 && (49..=51).contains(&second),
+                "{error_ns} ns, {rule:?}: {first} and {second}"
+            );
+        }
+    }
+}
+
+#[test]
 fn remaining_follows_a_client_to_another_member() {
     for used in [160, 1] {
         for rule in every_algorithm(1_000) {

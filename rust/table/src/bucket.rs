@@ -90,6 +90,33 @@ impl<M: Mem> Table<M> {
         })
     }
 
+    /// Moves a replayed bucket back with a clock that stepped back `by_ns` to `now_ns`, so that it
+    /// owes what it did before. Never raises the debt. spec: pmp-14
+    pub(crate) fn rewind_level(
+        &self,
+        sub: &Sub,
+        plan: &GcraPlan,
+        mut spot: Spot,
+        by_ns: u64,
+        now_ns: u64,
+    ) {
+        // Own hits in slots that are now far ahead would be charged again when those slots come.
+        let past = plan.split(now_ns).0.saturating_sub(2);
+        for i in RING..CEILING {
+            self.write_word(sub, spot, i, past, |ahead| (ahead? > 3).then_some(0));
+        }
+        let (now, unstepped) = (plan.ticks(now_ns), plan.ticks(now_ns.saturating_add(by_ns)));
+        loop {
+            let tat = spot.head & TAT_MASK;
+            let debt = tat_ahead(tat, unstepped).min(tat_ahead(tat, now)).max(0);
+            let rewound = with_tat(spot.head, now.wrapping_add(debt.unsigned_abs()));
+            match self.mem.cas(sub.row(spot.slot) + HEAD, spot.head, rewound) {
+                Err(head) if NARROW.same_life(head, spot.head) => spot.head = head,
+                _ => return,
+            }
+        }
+    }
+
     /// The debt of a row whose TAT is `ahead` ticks after now. More than anybody put there comes
     /// from a clock that was set back, and does not count. spec: adm-13
     #[inline(always)]

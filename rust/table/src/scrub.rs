@@ -3,6 +3,7 @@
 //! period (2^20 buckets), also when there is no gossip. spec: adm-22
 
 use crate::layout::{Pool, Sub, HEAD, RING};
+use crate::limits::CLAIM_ATTEMPTS_MAX;
 use crate::limits::SCRUB_AGE_EPOCHS;
 use crate::mem::Mem;
 use crate::pool::Row;
@@ -12,6 +13,8 @@ use crate::types::DirtyRow;
 use crate::word::{epoch_ahead, tagged_count, tagged_epoch, tagged_is_of, State};
 use crate::Table;
 use gabion_admit::Plan;
+use gabion_rule::{Key, RuleIdx};
+use std::ops::Range;
 
 impl<M: Mem> Table<M> {
     /// Visits `rows` slots from `cursor` (any number; it is advanced and wraps), and calls `f` with
@@ -27,6 +30,55 @@ impl<M: Mem> Table<M> {
                 self.repair_mark(bit / 64);
             }
             self.scrub_row(pool, slot, now_ns, f);
+        }
+    }
+
+    /// Adjusts the rows in `slots` to a clock that stepped back `by_ns` to `now_ns`: a replayed
+    /// bucket moves back with it, and a window that is now in the future is freed. Calls `f` for
+    /// each of these, so that the caller restores it from replicated counts. spec: pmp-14
+    pub fn rewind(
+        &self,
+        slots: Range<usize>,
+        by_ns: u64,
+        now_ns: u64,
+        f: &mut dyn FnMut(RuleIdx, Key),
+    ) {
+        for bit in slots.start..slots.end.min(self.layout.slots) {
+            let (pool, slot) = self.layout.locate(bit);
+            // Repeats when a decider changes the head before it is freed.
+            for _ in 0..CLAIM_ATTEMPTS_MAX {
+                let head = self.mem.load(pool.row(slot) + HEAD);
+                let live = self
+                    .layout
+                    .format_in(pool)
+                    .is_live(head)
+                    .then_some(Spot { slot, head });
+                let Some(Row { sub, key, spot }) = live.and_then(|spot| self.identify(pool, spot))
+                else {
+                    break;
+                };
+                let is_ahead = || {
+                    epoch_ahead(
+                        &self.mem,
+                        sub.format.epoch(spot.head),
+                        sub.plan.epoch_of(now_ns),
+                    ) > 0
+                };
+                match &sub.plan {
+                    Plan::Gcra(plan) if sub.is_replayed() => {
+                        self.rewind_level(sub, plan, spot, by_ns, now_ns)
+                    }
+                    // A paced row must keep its own count, which is what limits its share.
+                    Plan::Window(_) if !sub.shares && is_ahead() => {
+                        if !self.release(sub, spot) {
+                            continue;
+                        }
+                    }
+                    _ => break,
+                }
+                f(sub.rule, key);
+                break;
+            }
         }
     }
 

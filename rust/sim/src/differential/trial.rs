@@ -184,6 +184,11 @@ impl Trial {
         self.steps.extend(steps.map(|step| (member, step)));
     }
 
+    /// Replaces `member` at once and keeps sending it requests, as without a readiness probe.
+    pub fn replace_unprobed(&mut self, member: usize, clock_error_ns: i64) {
+        self.world.replace(member, clock_error_ns);
+    }
+
     /// Queues the replacement of all members, each once the previous one is ready.
     pub fn roll_out(&mut self) {
         for member in 0..self.serving.len() {

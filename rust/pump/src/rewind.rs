@@ -1,0 +1,47 @@
+//! Tracks the pass over the table that follows a backward step of cluster time. spec: pmp-14
+
+use std::ops::Range;
+
+use gabion_node::Now;
+
+/// Cluster time that falls behind monotonic time by more than this between two turns was stepped.
+const STEP_MIN_NS: u64 = 50_000_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct Rewind {
+    last: Option<Now>,
+    /// The size of the step; 0 between passes.
+    by_ns: u64,
+    unvisited: Range<usize>,
+}
+
+impl Rewind {
+    /// Starts a pass over all `rows` if the clock stepped back since the last call.
+    pub(crate) fn observe(&mut self, now: Now, rows: u64) {
+        let last = self.last.replace(now).unwrap_or(now);
+        let expected_ns = last
+            .cluster_ns
+            .saturating_add(now.mono_ns.saturating_sub(last.mono_ns));
+        let step_ns = expected_ns.saturating_sub(now.cluster_ns);
+        if step_ns > STEP_MIN_NS {
+            self.by_ns = self.by_ns.saturating_add(step_ns);
+            self.unvisited = 0..usize::try_from(rows).unwrap_or(usize::MAX);
+        }
+    }
+
+    /// Whether some rows may still be on the old clock.
+    pub(crate) fn is_running(&self) -> bool {
+        self.by_ns > 0
+    }
+
+    /// The slots to visit next, and the size of the step.
+    pub(crate) fn take(&mut self, budget: usize) -> Option<(Range<usize>, u64)> {
+        if self.unvisited.is_empty() {
+            self.by_ns = 0;
+            return None;
+        }
+        let start = self.unvisited.start;
+        self.unvisited.start = start.saturating_add(budget);
+        Some((start..self.unvisited.start, self.by_ns))
+    }
+}
