@@ -6,6 +6,7 @@
 //! I never decide a request.
 #![forbid(unsafe_code)]
 
+mod batch;
 mod clock;
 mod cluster;
 mod driver;

@@ -6,20 +6,12 @@
 
 use std::net::SocketAddr;
 
+use crate::batch::Datagram;
 use crate::limits::{
     REBIND_MAX_NS, REBIND_MIN_NS, SEND_ERRORS_BEFORE_REBIND, STAND_IN_AFTER_NS, STAND_IN_LOOK_NS,
 };
 use crate::socket::{judge, Binder, Fault, Link};
 use crate::stats::DriverStats;
-
-/// What became of a frame.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Sent {
-    /// It left, or was given up and counted.
-    Done,
-    /// The kernel has no room: keep it.
-    Later,
-}
 
 /// What an attempt to bind came to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -198,24 +190,29 @@ impl Port {
         None
     }
 
-    /// Sends one frame.
-    pub(crate) fn send(&mut self, bytes: &[u8], to: SocketAddr, stats: &mut DriverStats) -> Sent {
+    /// Returns how many frames of a non-empty batch left or were given up and counted; 0 when the
+    /// kernel has no room.
+    pub(crate) fn send(&mut self, batch: &[Datagram], stats: &mut DriverStats) -> usize {
         let Some(link) = &self.link else {
-            return Sent::Done;
+            return batch.len();
         };
-        match link.try_send(bytes, to) {
-            Ok(()) => {
-                stats.sent += 1;
-                stats.sent_bytes += bytes.len() as u64;
+        match link.try_send_batch(batch) {
+            Ok(sent) => {
+                stats.sent += sent as u64;
+                stats.sent_bytes += batch[..sent]
+                    .iter()
+                    .map(|d| d.bytes().len() as u64)
+                    .sum::<u64>();
                 self.errors_in_row = 0;
                 if !self.stands_in {
                     self.pause_ns = REBIND_MIN_NS; // it works: the next trouble starts afresh
                 }
+                return sent;
             }
             Err(error) => match judge(&error) {
                 Fault::NotReady => {
                     stats.send_waits += 1;
-                    return Sent::Later;
+                    return 0;
                 }
                 Fault::Peer => {
                     stats.send_errors += 1;
@@ -230,7 +227,7 @@ impl Port {
                 }
             },
         }
-        Sent::Done
+        1
     }
 
     fn give_up(&mut self, error: &std::io::Error, stats: &mut DriverStats) {

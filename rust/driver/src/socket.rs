@@ -12,6 +12,7 @@ use std::pin::Pin;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::UdpSocket;
 
+use crate::batch::Datagram;
 use crate::limits::SOCKET_BUFFER_BYTES;
 
 /// What the loop needs of a socket. Tests put faults behind it.
@@ -20,6 +21,11 @@ pub(crate) trait Link: Send + 'static {
     fn try_recv(&self, buf: &mut [u8]) -> io::Result<(usize, SocketAddr)>;
     /// Sends one datagram, or `WouldBlock`.
     fn try_send(&self, bytes: &[u8], to: SocketAddr) -> io::Result<()>;
+    /// Sends the first datagrams of a non-empty batch and returns how many. An error concerns
+    /// the first one.
+    fn try_send_batch(&self, batch: &[Datagram]) -> io::Result<usize> {
+        self.try_send(batch[0].bytes(), batch[0].to).map(|()| 1)
+    }
     /// The address that the kernel gave.
     fn local_addr(&self) -> SocketAddr;
     /// Granted receive and send buffers in bytes.
@@ -87,6 +93,31 @@ impl Link for UdpLink {
     fn try_send(&self, bytes: &[u8], to: SocketAddr) -> io::Result<()> {
         let to = for_family(to, self.local);
         self.socket.try_send_to(bytes, to).map(|_sent| ())
+    }
+
+    #[cfg(target_os = "linux")]
+    fn try_send_batch(&self, batch: &[Datagram]) -> io::Result<usize> {
+        use rustix::net::{sendmmsg, MMsgHdr, SendAncillaryBuffer, SendFlags, SocketAddrAny};
+
+        if let [only] = batch {
+            return self.try_send(only.bytes(), only.to).map(|()| 1);
+        }
+        let parts = batch.iter().map(|datagram| {
+            let to = SocketAddrAny::from(for_family(datagram.to, self.local));
+            (
+                to,
+                [io::IoSlice::new(datagram.bytes())],
+                SendAncillaryBuffer::default(),
+            )
+        });
+        let mut parts: Vec<_> = parts.collect();
+        let mut messages: Vec<_> = parts
+            .iter_mut()
+            .map(|(to, bytes, control)| MMsgHdr::new_with_addr(to, bytes, control))
+            .collect();
+        self.socket.try_io(tokio::io::Interest::WRITABLE, || {
+            Ok(sendmmsg(&self.socket, &mut messages, SendFlags::empty())?)
+        })
     }
 
     fn local_addr(&self) -> SocketAddr {

@@ -14,6 +14,7 @@ use gabion_node::{Effect, Input, Node, Note, Now, PeerView, Progress};
 use gabion_pump::{Counters, Pump};
 use tokio::sync::watch;
 
+use crate::batch::Batch;
 use crate::clock::{difference_ns, monotonic_ns, Steering};
 use crate::driver::Shared;
 use crate::entropy::Entropy;
@@ -24,7 +25,7 @@ use crate::limits::{
 };
 use crate::machine::Machine;
 use crate::orders::{Desk, Told};
-use crate::port::{Port, Sent, Step};
+use crate::port::{Port, Step};
 use crate::socket::{canonical, here, Binder};
 use crate::state::{Jobs, StateLink, FLUSH_MAX_NS};
 use crate::stats::{DriverSnapshot, DriverStats};
@@ -67,9 +68,8 @@ pub(crate) struct Loop<'a, T: Counters, B> {
     port: Port,
     entropy: Entropy,
     received: Box<[u8]>,
-    outgoing: Box<[u8]>,
-    /// A frame in `outgoing` that waits for room in the kernel.
-    waiting: Option<(SocketAddr, usize)>,
+    /// Between turns: the frames that wait for room in the kernel.
+    outgoing: Batch,
     discovery_ended: bool,
     discovered: Option<usize>,
     pump_due_ns: u64,
@@ -103,8 +103,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             port: port.unwrap_or_else(|| Port::new(lasting.bound.unwrap_or(machine.bind))),
             entropy: machine.entropy(),
             received: vec![0; RECEIVE_BUFFER_BYTES].into_boxed_slice(),
-            outgoing: vec![0; RECEIVE_BUFFER_BYTES].into_boxed_slice(),
-            waiting: None,
+            outgoing: Batch::new(),
             discovery_ended: false,
             discovered: None,
             pump_due_ns: 0,
@@ -205,7 +204,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         self.steer(now.mono_ns);
         self.publish_if_due(now.mono_ns);
         self.check_readiness(now.mono_ns);
-        received == RECEIVES_PER_TURN || sent == SENDS_PER_TURN || pump_busy
+        received == RECEIVES_PER_TURN || sent >= SENDS_PER_TURN || pump_busy
     }
 
     fn ensure_port(&mut self) {
@@ -227,7 +226,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         let now = self.now();
         self.node.handle(Input::Leave, now);
         self.transmit();
-        self.waiting = None;
+        self.outgoing.clear();
         self.machine.next_session();
         self.node.rejoin(self.machine.session(), self.now());
         self.port.take_wanted(&mut self.lasting.stats);
@@ -341,29 +340,28 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
 
     /// Sends what the node has to say; returns how many frames were handled.
     fn transmit(&mut self) -> usize {
-        for count in 0..SENDS_PER_TURN {
-            if !self.port.is_open() {
-                return count;
+        let (mut count, mut drained) = (0, false);
+        while count < SENDS_PER_TURN && self.port.is_open() {
+            if self.outgoing.is_empty() && !drained {
+                let now = self.now();
+                let mut draw = || self.entropy.next();
+                drained = self
+                    .outgoing
+                    .fill(|buf| self.node.poll_transmit(now, buf, &mut draw));
             }
-            let now = self.now();
-            let (to, length) = match self.waiting.take() {
-                Some(frame) => frame,
-                None => {
-                    let entropy = &mut self.entropy;
-                    let mut draw = || entropy.next();
-                    match self.node.poll_transmit(now, &mut self.outgoing, &mut draw) {
-                        Some(frame) => frame,
-                        None => return count,
-                    }
-                }
-            };
-            let bytes = self.outgoing.get(..length).unwrap_or_default();
-            if self.port.send(bytes, to, &mut self.lasting.stats) == Sent::Later {
-                self.waiting = Some((to, length));
-                return count;
+            if self.outgoing.is_empty() {
+                break;
             }
+            let sent = self
+                .port
+                .send(self.outgoing.unsent(), &mut self.lasting.stats);
+            if sent == 0 {
+                break;
+            }
+            self.outgoing.advance(sent);
+            count += sent;
         }
-        SENDS_PER_TURN
+        count
     }
 
     fn take_peers(&mut self) {
@@ -484,7 +482,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             std::thread::sleep(Duration::from_nanos(burst_ns));
             return tokio::task::yield_now().await;
         }
-        let (discovery_ended, full) = (self.discovery_ended, self.waiting.is_some());
+        let (discovery_ended, full) = (self.discovery_ended, !self.outgoing.is_empty());
         let (port, stopped, peers) = (&self.port, &mut self.stopped, &mut self.peers);
         let desk = &mut self.lasting.desk;
         tokio::select! {
@@ -535,7 +533,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             if monotonic_ns() >= until_ns {
                 return;
             }
-            if self.waiting.is_some() {
+            if !self.outgoing.is_empty() {
                 let left = Duration::from_nanos(until_ns.saturating_sub(monotonic_ns()));
                 let _ = tokio::time::timeout(left, self.port.writable()).await;
             } else if sent < SENDS_PER_TURN {

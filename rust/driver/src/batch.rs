@@ -1,0 +1,105 @@
+//! Frames on their way to the socket, collected so that one system call sends many.
+
+use std::net::SocketAddr;
+
+use gabion_wire::MAX_FRAME_BYTES;
+
+/// Frames per system call.
+pub(crate) const BATCH_FRAMES: usize = 16;
+
+#[derive(Clone)]
+pub(crate) struct Datagram {
+    pub(crate) to: SocketAddr,
+    length: usize,
+    buffer: [u8; MAX_FRAME_BYTES],
+}
+
+impl Datagram {
+    pub(crate) fn bytes(&self) -> &[u8] {
+        &self.buffer[..self.length]
+    }
+}
+
+pub(crate) struct Batch {
+    slots: Vec<Datagram>,
+    unsent: std::ops::Range<usize>,
+}
+
+impl Batch {
+    pub(crate) fn new() -> Self {
+        let empty = Datagram {
+            to: SocketAddr::from(([0; 4], 0)),
+            length: 0,
+            buffer: [0; MAX_FRAME_BYTES],
+        };
+        Batch {
+            slots: vec![empty; BATCH_FRAMES],
+            unsent: 0..0,
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.unsent.is_empty()
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.unsent = 0..0;
+    }
+
+    pub(crate) fn unsent(&self) -> &[Datagram] {
+        &self.slots[self.unsent.clone()]
+    }
+
+    /// The first `frames` unsent frames have left, or were given up.
+    pub(crate) fn advance(&mut self, frames: usize) {
+        self.unsent.start += frames;
+    }
+
+    /// Replaces the batch with the frames that `write` produces; true when it has no more.
+    pub(crate) fn fill(
+        &mut self,
+        mut write: impl FnMut(&mut [u8]) -> Option<(SocketAddr, usize)>,
+    ) -> bool {
+        self.clear();
+        for slot in &mut self.slots {
+            let Some(frame) = write(&mut slot.buffer) else {
+                return true;
+            };
+            (slot.to, slot.length) = frame;
+            self.unsent.end += 1;
+        }
+        false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::port::Port;
+    use crate::socket::UdpBinder;
+    use crate::DriverStats;
+
+    #[tokio::test]
+    async fn a_bad_address_in_a_batch_costs_only_its_own_frame() {
+        let receiver = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let good = receiver.local_addr().unwrap();
+        // The kernel refuses to send to port 0.
+        let bad = SocketAddr::new(good.ip(), 0);
+        let (mut port, mut stats, mut batch) =
+            (Port::new(bad), DriverStats::default(), Batch::new());
+        port.ensure(0, &mut UdpBinder, &mut stats);
+        let mut frames = [(good, 1), (good, 2), (bad, 3), (good, 4)].into_iter();
+        assert!(batch.fill(|_| frames.next()));
+        while !batch.is_empty() {
+            port.writable().await;
+            batch.advance(port.send(batch.unsent(), &mut stats));
+        }
+        assert_eq!((stats.sent, stats.sent_bytes, stats.send_errors), (3, 7, 1));
+        let mut lengths = Vec::new();
+        for _ in 0..3 {
+            lengths.push(receiver.recv(&mut [0; 8]).await.unwrap());
+        }
+        lengths.sort_unstable();
+        assert_eq!(lengths, [1, 2, 4]);
+    }
+}
