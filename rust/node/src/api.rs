@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use gabion_rule::{Key, RuleIdx};
 use gabion_wire::KeyRing;
 
-use crate::differences::Differences;
 use crate::limits::Tunables;
+use crate::membership::differences::Differences;
 
 /// What the node must know of one limiter. Its place in [`Config::limiters`] is its index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

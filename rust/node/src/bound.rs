@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 use gabion_rule::RuleIdx;
 
 use crate::api::{LimiterSpec, Now};
-use crate::emit::is_far_from_limit;
 use crate::limits::{MS, SECOND};
-use crate::link::Link;
+use crate::membership::link::Link;
 use crate::node::Node;
-use crate::origins::{OriginIdx, NO_ORIGIN};
+use crate::replication::emit::is_far_from_limit;
+use crate::store::origins::{OriginIdx, NO_ORIGIN};
 
 /// A driver that just had something to do looks at its rows again within this, nanoseconds: two
 /// turns of the pump, for the first of which it may have been resting a little.
@@ -130,7 +130,7 @@ impl Node {
     /// Does news pass both ways between this member and the one with that node id? spec: bnd-6
     pub fn reaches(&self, node: u64, now: Now) -> bool {
         let of = |link: &&Link| link.origin().is_some_and(|o| o.node == node);
-        let mut links = self.each_link().filter(of);
+        let mut links = self.links.iter().filter(of);
         links.any(|link| self.is_reached(link, now.mono_ns))
     }
 
@@ -138,7 +138,7 @@ impl Node {
     pub(crate) fn count_peers(&mut self) {
         self.stats.peers_up = self.peers_up() as u64;
         let named = |l: &&Link| l.alias_of.is_none() && (l.configured || l.up);
-        self.members = self.each_link().filter(named).count() as u64 + 1;
+        self.members = self.links.iter().filter(named).count() as u64 + 1;
         self.pace_acks();
     }
 
@@ -153,14 +153,11 @@ impl Node {
     pub(crate) fn find_caught_up(&mut self) {
         let now = self.now.mono_ns;
         for at in 0..self.links.len() {
-            let repaired =
-                !self.repairs.iter().any(|r| r.link == at) && !self.catch_up.is_running();
-            let reached = self.links[at]
-                .as_deref()
-                .filter(|link| self.is_reached(link, now));
+            let repaired = !self.repairs.uses(at) && !self.catch_up.is_running();
+            let reached = self.links.get(at).filter(|link| self.is_reached(link, now));
             let acked_ns =
                 reached.map(|link| now.saturating_sub(self.unacknowledged_ns(link, now)));
-            let Some(link) = self.links[at].as_mut() else {
+            let Some(link) = self.links.get_mut(at) else {
                 continue;
             };
             link.reached_ns = acked_ns.map_or(link.reached_ns, |ns| ns.min(link.last_in_ns));
@@ -184,7 +181,7 @@ impl Node {
     /// Age of the oldest published news that the peer has not acknowledged. spec: bnd-4
     pub(crate) fn unacknowledged_ns(&self, link: &Link, now_ns: u64) -> u64 {
         let oldest = link.oldest_lacked(self.log.head());
-        oldest.map_or(0, |pos| self.marks.age_ns(pos, now_ns))
+        oldest.map_or(0, |pos| self.log.age_ns(pos, now_ns))
     }
 
     /// How old the newest that is known of a peer may be, or that the peer knows of this member.
@@ -229,7 +226,7 @@ impl Node {
         };
         let busy_ns = turns(BUSY_TURN_NS);
         let rest_ns = turns(REST_TURN_NS);
-        for link in self.each_link() {
+        for link in self.links.iter() {
             if link.alias_of.is_some() || !(link.configured || link.up) {
                 continue;
             }
@@ -272,7 +269,7 @@ impl Node {
         now_ns: u64,
     ) -> RuleBound {
         let limit = u64::from(spec.limit);
-        let series = self.bucket_names.get(&limiter).map(|(_, series)| *series);
+        let series = self.limiters.series(limiter);
         let refill = |ns| series.map_or(0, |series| series.refill_milli(ns)); // spec: bnd-11
         let share = share_hits(limit, spec.error_budget_ppm, self.members);
         let lately_ns = now_ns.saturating_sub(self.t.heartbeat_ns + reach.unacknowledged_ns);

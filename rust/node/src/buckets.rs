@@ -4,8 +4,8 @@ use gabion_rule::{Key, RuleIdx};
 
 use crate::api::{Input, Now};
 use crate::node::Node;
-use crate::origins::OriginIdx;
 use crate::slot::{hits_between, Record, Slot};
+use crate::store::origins::OriginIdx;
 
 /// Hits wait at most a heartbeat, which is two of the shortest slots.
 const WAITING_SLOTS: u64 = 2;
@@ -14,21 +14,7 @@ impl Node {
     /// Gives the slots of a limiter their name on the wire. Its plain epochs keep theirs.
     /// `series` has the width and rate of the slots that this member writes.
     pub fn name_bucket(&mut self, limiter: RuleIdx, name: u64, series: Slot) {
-        if usize::from(limiter) < self.limiters.len() {
-            self.bucket_names.insert(limiter, (name, series));
-            self.by_short.entry(name).or_insert(limiter);
-        }
-    }
-
-    /// The name under which one epoch of a limiter travels.
-    pub(crate) fn wire_name(&self, limiter: RuleIdx, epoch: u64) -> Option<u64> {
-        match Slot::of(epoch) {
-            Some(_) => self.bucket_names.get(&limiter).map(|(name, _)| *name),
-            None => self
-                .limiters
-                .get(usize::from(limiter))
-                .map(|spec| spec.short),
-        }
+        self.limiters.name_bucket(limiter, name, series);
     }
 
     /// Raises this incarnation's record of a key in a slot. False when it knew as much.

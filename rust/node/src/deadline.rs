@@ -5,7 +5,7 @@
 
 use crate::api::Effect;
 use crate::limits::{MS, SECOND};
-use crate::link::{Link, REPAIR_BATCH_ROWS};
+use crate::membership::link::{Link, REPAIR_BATCH_ROWS};
 use crate::node::{is_future, Node};
 
 /// Cells of dropped shelves given back per call: bounds the time one call takes.
@@ -18,6 +18,23 @@ const CLOCK_SET_NS: u64 = 50 * MS;
 const EXPIRE_MIN_NS: u64 = 50 * MS;
 const EXPIRE_MAX_NS: u64 = SECOND;
 
+/// When the node's periodic work is due; at first, at once.
+#[derive(Debug, Default)]
+pub(crate) struct Timers {
+    expire_next_ns: u64,
+    upkeep_next_ns: u64,
+    /// Cluster time minus monotonic time when epochs were last looked at.
+    clock_base: u64,
+    /// Dropped shelves may still hold memory.
+    giving_back: bool,
+}
+
+impl Timers {
+    pub(crate) fn run_upkeep_at(&mut self, due_ns: u64) {
+        self.upkeep_next_ns = due_ns;
+    }
+}
+
 impl Node {
     /// Everything that is due now.
     pub(crate) fn on_time(&mut self) {
@@ -26,7 +43,10 @@ impl Node {
         self.links_on_time();
         self.repairs_on_time();
         let members = usize::try_from(self.members).unwrap_or(1);
-        if let Some(c) = self.clock.adjust(now, self.emit.published, members) {
+        if let Some(c) = self
+            .clock
+            .adjust(now, self.stats.rows_published > 0, members)
+        {
             self.stats.clock_steps += u64::from(c.step);
             self.stats.clock_slews += u64::from(!c.step);
             self.effect(Effect::ClockOffset {
@@ -37,10 +57,10 @@ impl Node {
         // Cluster time against monotonic time: a change is a clock that was set. spec: time-5
         let base = self.now.cluster_ns.wrapping_sub(now);
         let set = base
-            .wrapping_sub(self.clock_base)
-            .min(self.clock_base.wrapping_sub(base));
-        if now >= self.expire_next_ns || set > CLOCK_SET_NS {
-            self.clock_base = base;
+            .wrapping_sub(self.timers.clock_base)
+            .min(self.timers.clock_base.wrapping_sub(base));
+        if now >= self.timers.expire_next_ns || set > CLOCK_SET_NS {
+            self.timers.clock_base = base;
             self.expire(set > CLOCK_SET_NS);
         }
         if set > CLOCK_SET_NS {
@@ -53,11 +73,11 @@ impl Node {
                 }
             }
         }
-        if self.giving_back {
-            self.giving_back = self.cells.give_back(CELLS_PER_CALL);
+        if self.timers.giving_back {
+            self.timers.giving_back = self.cells.give_back(CELLS_PER_CALL);
         }
-        if now >= self.upkeep_next_ns {
-            self.upkeep_next_ns = now + UPKEEP_EVERY_NS;
+        if now >= self.timers.upkeep_next_ns {
+            self.timers.upkeep_next_ns = now + UPKEEP_EVERY_NS;
             self.find_duplicates();
             self.find_shared_places();
             self.find_one_way();
@@ -74,7 +94,7 @@ impl Node {
             self.ask_someone();
             self.stats.cell_bytes = self.cells.bytes() as u64;
             self.stats.spread_bytes = self.spread_bytes() as u64;
-            let oldest = self.each_link().map(|l| self.staleness_ns(l)).max();
+            let oldest = self.links.iter().map(|l| self.staleness_ns(l)).max();
             self.stats.staleness_ns = oldest.unwrap_or(0);
         }
         self.update_gauges();
@@ -82,7 +102,10 @@ impl Node {
 
     /// Forgets the reports of departed peers. During a tie, peers get a fresh one. spec: time-6
     fn review_clock_reports(&mut self) {
-        let nodes = self.by_identity.keys().map(|(origin, _)| origin.node);
+        let nodes = self
+            .links
+            .iter()
+            .filter_map(|link| Some(link.origin()?.node));
         self.clock.retain_reports(&nodes.collect());
         if self.clock.is_tied() {
             self.announce_status();
@@ -98,8 +121,11 @@ impl Node {
 
     /// Drops what no longer counts. spec: time-5
     fn expire(&mut self, clock_stepped: bool) {
-        let period_ns = self.shortest_epoch_ns.clamp(EXPIRE_MIN_NS, EXPIRE_MAX_NS);
-        self.expire_next_ns = self.now.mono_ns + period_ns;
+        let period_ns = self
+            .limiters
+            .shortest_epoch_ns()
+            .clamp(EXPIRE_MIN_NS, EXPIRE_MAX_NS);
+        self.timers.expire_next_ns = self.now.mono_ns + period_ns;
         if clock_stepped {
             let future = |limiter, epoch| {
                 is_future(
@@ -112,24 +138,25 @@ impl Node {
             self.stats.void_cells += self.cells.drop_future(future);
         }
         self.cells.expire(self.now.cluster_ns);
-        self.giving_back = true;
+        self.timers.giving_back = true;
     }
 
     /// When to call again with [`crate::Input::Tick`], on the monotonic clock; `None` = only when
     /// something happens.
     pub fn next_deadline(&self) -> Option<u64> {
-        let links = match self.stale {
+        let links = match self.due.is_stale() {
             true => (0..self.links.len()).map(|at| self.due_ns(at)).min(),
             false => self.due.soonest(),
         };
         debug_assert!(
-            self.stale || self.due_is_right(),
+            self.due.is_stale() || self.due_is_right(),
             "a link's deadline was not kept"
         );
         let links = links.filter(|d| *d < u64::MAX);
-        let cells = (self.cells.len() > 0 || self.stats.shelves > 0).then_some(self.expire_next_ns);
-        let giving = self.giving_back.then_some(self.now.mono_ns + MS);
-        let upkeep = (!self.links.is_empty()).then_some(self.upkeep_next_ns);
+        let cells =
+            (self.cells.len() > 0 || self.stats.shelves > 0).then_some(self.timers.expire_next_ns);
+        let giving = self.timers.giving_back.then_some(self.now.mono_ns + MS);
+        let upkeep = (!self.links.is_empty()).then_some(self.timers.upkeep_next_ns);
         links
             .into_iter()
             .chain(cells)
@@ -145,7 +172,7 @@ impl Node {
 
     /// When a link is due; the end of time when never.
     fn due_ns(&self, at: usize) -> u64 {
-        let link = self.links[at].as_ref();
+        let link = self.links.get(at);
         link.and_then(|l| self.link_deadline_ns(at, l))
             .unwrap_or(u64::MAX)
     }
@@ -159,18 +186,17 @@ impl Node {
 
     /// A link changed.
     pub(crate) fn touch(&mut self, at: usize) {
-        if !self.stale && at < self.due.len() {
+        if !self.due.is_stale() && at < self.due.len() {
             self.due.set(at, self.due_ns(at));
         }
     }
 
     /// Looks at every link again when something changed that concerns them all.
     pub(crate) fn refresh(&mut self) {
-        if self.stale {
+        if self.due.is_stale() {
             let mut due = std::mem::take(&mut self.due);
             due.set_all((0..self.links.len()).map(|at| self.due_ns(at)));
             self.due = due;
-            self.stale = false;
         }
     }
 
@@ -182,13 +208,13 @@ impl Node {
         let mut soonest = u64::MAX;
         let mut by = |ns: u64| soonest = soonest.min(ns);
         if l.hello_owed {
-            by(now.max(l.replied_ns + crate::peers::REPLY_GAP_NS));
+            by(now.max(l.replied_ns + crate::membership::peers::REPLY_GAP_NS));
         }
         if l.wants_hello() && !self.leaving {
             by(l.hello_next_ns);
         }
         if !l.configured && !l.up {
-            by(l.last_in_ns + crate::peers::PROVISIONAL_LIFE_NS);
+            by(l.last_in_ns + crate::membership::peers::PROVISIONAL_LIFE_NS);
         }
         if l.up {
             by(l.last_in_ns + self.t.peer_timeout_ns * l.slow);
@@ -207,7 +233,7 @@ impl Node {
                     || l.list_due()
                     || l.status.is_owed()
                     || l.snapshot.has_rows()
-                    || self.has_ask(at)
+                    || self.repairs.has_request(at, self.now.mono_ns)
                     || !l.not_kept.is_empty()
                 {
                     by(now);

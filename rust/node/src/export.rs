@@ -4,8 +4,8 @@ use gabion_rule::{Key, RuleIdx};
 use gabion_wire::Origin;
 
 use crate::api::{Input, Now};
-use crate::cells::Refused;
 use crate::node::Node;
+use crate::store::Refused;
 
 /// What one origin counted for one key in one epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,7 +35,7 @@ impl Node {
             let Some(shelf) = self.cells.shelf_of(id).and_then(|at| self.cells.shelf(at)) else {
                 continue;
             };
-            let Some(limiter) = self.wire_name(shelf.limiter, shelf.epoch) else {
+            let Some(limiter) = self.limiters.wire_name(shelf.limiter, shelf.epoch) else {
                 continue;
             };
             let cell = self.cells.cell(id);

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use gabion_rule::RuleIdx;
 
 use crate::limits::{FLOWS_MAX, FLOW_SLOT_NS, MS};
-use crate::origins::{OriginIdx, NO_ORIGIN};
+use crate::store::origins::{OriginIdx, NO_ORIGIN};
 
 /// Slots in one period; the last one or two periods count.
 const SLOTS: u64 = 50;

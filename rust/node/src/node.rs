@@ -1,35 +1,33 @@
-//! The node: its state, its inputs and outputs. Behaviour is in the files beside this one.
+//! The node: composes the components, and routes inputs and outputs between them.
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, VecDeque};
-use std::net::SocketAddr;
 
 use gabion_rule::{Key, RuleIdx};
-use gabion_wire::{Digest, KeyRing, Origin};
+use gabion_wire::{KeyRing, Origin};
 
-use crate::api::{Config, Effect, Input, LimiterSpec, Now, PeerView};
-use crate::catch_up::CatchUp;
-use crate::cells::{Cells, Refused};
+use crate::api::{Config, Effect, Input, LimiterSpec, Note, Now, PeerView};
 use crate::clock::Clock;
-use crate::due::Due;
-use crate::emit::Emitter;
-use crate::flood::Flood;
+use crate::deadline::Timers;
 use crate::flows::Flows;
-use crate::limits::{Tunables, FUTURE_EPOCHS_MAX, MAX_EFFECTS, MAX_LIMITERS, SECOND};
-use crate::link::Link;
-use crate::log::DirtyLog;
-use crate::marks::Marks;
-use crate::notes::Notes;
+use crate::forwarding::Spreader;
+use crate::limiters::Limiters;
+use crate::limits::{Tunables, FUTURE_EPOCHS_MAX};
+use crate::membership::due::Due;
+use crate::membership::flood::Flood;
+use crate::membership::link::Link;
+use crate::membership::relay::Relays;
+use crate::membership::status::Legacy;
+use crate::membership::Links;
+use crate::outbox::Outbox;
 use crate::registers::Registers;
-use crate::repair::Repair;
+use crate::repair::{Announcer, Repairs};
+use crate::replication::catch_up::CatchUp;
+use crate::replication::emit::Emitter;
+use crate::replication::log::DirtyLog;
 use crate::slot::Slot;
-use crate::spread::Spreader;
 use crate::stalls::Stalls;
 use crate::stats::NodeStats;
-use crate::status::Legacy;
-
-/// Room for totals that wait to be polled is given back beyond this, entries.
-const TOLD_KEPT: usize = 1 << 14;
+use crate::store::{Cells, Refused};
 
 /// The one protocol machine of a member.
 pub struct Node {
@@ -37,21 +35,15 @@ pub struct Node {
     pub(crate) session: u32,
     pub(crate) cluster: u32,
     pub(crate) keys: Option<KeyRing>,
-    pub(crate) limiters: Vec<LimiterSpec>,
-    pub(crate) shortest_epoch_ns: u64,
+    pub(crate) limiters: Limiters,
     /// Which part of strict rules this member has. spec: pace-6
     pub(crate) place: Option<u32>,
-    pub(crate) by_short: BTreeMap<u64, RuleIdx>,
-    /// Wire name, width and rate of the slots of replayed token buckets.
-    pub(crate) bucket_names: BTreeMap<RuleIdx, (u64, Slot)>,
     pub(crate) t: Tunables,
     /// The ack delay as configured; the one of `t` follows the rounds.
     pub(crate) ack_delay_ns: u64,
     pub(crate) cells: Cells,
     pub(crate) log: DirtyLog,
     pub(crate) emit: Emitter,
-    /// When places of the log were given out.
-    pub(crate) marks: Marks,
     /// When the driver stood still.
     pub(crate) stalls: Stalls,
     /// How fast hits are admitted, here and elsewhere.
@@ -60,48 +52,22 @@ pub struct Node {
     pub(crate) members: u64,
     pub(crate) registers: Registers,
     pub(crate) spread: Spreader,
-    /// Boxed: a link is taken out while its frame is written.
-    pub(crate) links: Vec<Option<Box<Link>>>,
-    /// When each link is due, so that a crowd of idle links costs little. `stale` = look at all.
+    pub(crate) links: Links,
+    pub(crate) relays: Relays,
+    pub(crate) outbox: Outbox,
+    /// When each link is due, so that a crowd of idle links costs little.
     pub(crate) due: Due,
-    pub(crate) stale: bool,
-    pub(crate) by_addr: BTreeMap<SocketAddr, usize>,
     pub(crate) flood: Flood,
-    pub(crate) by_identity: BTreeMap<(Origin, u32), usize>,
-    /// Next link to be asked for a frame.
-    pub(crate) turn: usize,
-    /// Largest sequence number used on any link: new links start above it. spec: link-3
-    pub(crate) seq_max: u64,
     pub(crate) clock: Clock,
     pub(crate) catch_up: CatchUp,
     pub(crate) legacy: Legacy,
     /// Of the secret that counter keys are hashed with; 0 when unknown.
     pub(crate) key_fingerprint: u32,
-    pub(crate) repairs: Vec<Repair>,
-    /// Walk over the digests of origins that are gone. spec: rep-10
-    pub(crate) foreign_turn: (Option<(u16, u64)>, usize),
-    /// Peers that were asked for digests of other origins since this member started, or was last
-    /// without any peer.
-    pub(crate) asked_peers: u32,
-    pub(crate) asked_ns: u64,
-    pub(crate) reply_tokens: (u64, u64),
-    pub(crate) expire_next_ns: u64,
-    /// Cluster time less monotonic time when epochs were last looked at.
-    pub(crate) clock_base: u64,
-    pub(crate) giving_back: bool,
+    pub(crate) repairs: Repairs,
+    pub(crate) announcer: Announcer,
     /// One last frame per peer, then nothing.
     pub(crate) leaving: bool,
-    /// This heartbeat's digest of an origin that is gone, and until when it is the one.
-    pub(crate) foreign_now: (Option<Digest>, u64),
-    pub(crate) upkeep_next_ns: u64,
-    /// Some link is relayed to. spec: link-12
-    pub(crate) relaying: bool,
-    /// Whom this member does not reach, as of the last upkeep. spec: link-12
-    pub(crate) unreached_now: Vec<u64>,
-    effects: VecDeque<Effect>,
-    /// Cells whose new total waits to be polled; each is in it once.
-    told: VecDeque<u32>,
-    pub(crate) notes: Notes,
+    pub(crate) timers: Timers,
     pub(crate) stats: NodeStats,
     pub(crate) now: Now,
 }
@@ -124,19 +90,6 @@ impl std::fmt::Debug for Node {
     }
 }
 
-/// Brings the limiters into their bounds and finds the first of each wire name.
-fn name_limiters(limiters: &mut [LimiterSpec]) -> BTreeMap<u64, RuleIdx> {
-    let mut by_short = BTreeMap::new();
-    for (i, spec) in limiters.iter_mut().enumerate() {
-        spec.epoch_ns = spec.epoch_ns.max(1);
-        spec.live_epochs = spec.live_epochs.max(1);
-        by_short
-            .entry(spec.short)
-            .or_insert(RuleIdx::try_from(i).unwrap_or(RuleIdx::MAX));
-    }
-    by_short
-}
-
 /// Whether an epoch of a limiter is too far ahead to be accepted at `now`. spec: time-5
 pub(crate) fn is_future(spec: &LimiterSpec, epoch: u64, t: &Tunables, now: Now) -> bool {
     let numbered = |slot: Slot| (slot.start_ns / slot.width_ns, slot.width_ns);
@@ -146,14 +99,12 @@ pub(crate) fn is_future(spec: &LimiterSpec, epoch: u64, t: &Tunables, now: Now) 
 }
 
 impl Node {
-    /// A node without peers. Limiters beyond [`MAX_LIMITERS`] are ignored, and so is one with the
+    /// A node without peers. Limiters beyond 65,535 are ignored, and so is one with the
     /// wire name of an earlier one; an epoch length of 0 is taken as 1 ns, a node id of 0 as 1.
     pub fn new(config: Config, now_ns: u64) -> Self {
         let (incarnation, session) = (config.incarnation, config.session);
-        let (mut limiters, tunables) = (config.limiters, config.tunables);
-        limiters.truncate(MAX_LIMITERS);
-        let by_short = name_limiters(&mut limiters);
-        let smallest = limiters.iter().map(|l| l.epoch_ns).min().unwrap_or(SECOND);
+        let (limiters, tunables) = (Limiters::new(config.limiters), config.tunables);
+        let smallest = limiters.shortest_epoch_ns();
         Node {
             me: Origin {
                 node: config.node.max(1),
@@ -162,47 +113,28 @@ impl Node {
             session,
             cluster: config.cluster,
             keys: config.keys,
-            by_short,
-            bucket_names: BTreeMap::new(),
-            shortest_epoch_ns: smallest,
             place: None,
             cells: Cells::new(&tunables, &limiters),
             log: DirtyLog::new(tunables.dirty_log_entries),
             emit: Emitter::new(),
-            marks: Marks::default(),
             stalls: Stalls::default(),
             flows: Flows::default(),
             members: 1,
             registers: Registers::default(),
             spread: Spreader::default(),
-            links: Vec::new(),
+            links: Links::new(first_number(incarnation, session)),
+            relays: Relays::default(),
+            outbox: Outbox::new(tunables.max_cells),
             due: Due::default(),
-            stale: false,
-            by_addr: BTreeMap::new(),
-            flood: Flood::new(),
-            by_identity: BTreeMap::new(),
-            turn: 0,
-            seq_max: first_number(incarnation, session),
+            flood: Flood::new(tunables.unproven_replies_per_second, now_ns),
             clock: Clock::new(&tunables, smallest, config.node.max(1), now_ns),
             catch_up: CatchUp::default(),
             key_fingerprint: 0,
             legacy: Legacy::default(),
-            repairs: Vec::new(),
-            foreign_turn: (None, 0),
-            asked_peers: 0,
-            asked_ns: 0,
-            reply_tokens: (tunables.unproven_replies_per_second, now_ns),
-            expire_next_ns: now_ns,
-            clock_base: 0,
-            giving_back: false,
+            repairs: Repairs::default(),
+            announcer: Announcer::default(),
             leaving: false,
-            foreign_now: (None, 0),
-            upkeep_next_ns: now_ns,
-            relaying: false,
-            unreached_now: Vec::new(),
-            effects: VecDeque::new(),
-            told: VecDeque::new(),
-            notes: Notes::default(),
+            timers: Timers::default(),
             stats: NodeStats::default(),
             now: Now {
                 mono_ns: now_ns,
@@ -223,8 +155,9 @@ impl Node {
             self.remove_link(at);
         }
         self.session = session;
-        self.seq_max = self.seq_max.max(first_number(self.me.incarnation, session));
-        self.asked_peers = 0;
+        self.links
+            .reserve_seq(first_number(self.me.incarnation, session));
+        self.repairs.restart_full_lists();
         self.leaving = false;
     }
 
@@ -246,7 +179,7 @@ impl Node {
         let evicted = self.cells.take_evicted();
         if evicted > 0 {
             self.stats.refused_full += evicted;
-            self.note(crate::api::Note::CellsFull);
+            self.note(Note::CellsFull);
         }
         self.stats.cells = u64::from(self.cells.len());
         self.stats.cells_max = self.stats.cells_max.max(self.stats.cells);
@@ -260,38 +193,9 @@ impl Node {
         }
     }
 
-    pub(crate) fn has_unpolled_totals(&self) -> bool {
-        !self.told.is_empty()
-    }
-
     /// The next consequence, if any. Poll until `None` after each input.
     pub fn poll_effect(&mut self) -> Option<Effect> {
-        if let Some(effect) = self.effects.pop_front() {
-            return Some(effect);
-        }
-        if self.told.is_empty() && self.told.capacity() > TOLD_KEPT {
-            self.told.shrink_to(TOLD_KEPT);
-        }
-        while let Some(id) = self.told.pop_front() {
-            self.cells.clear_flag(id, crate::cells::TOLD);
-            let Some(shelf) = self.cells.shelf_of(id) else {
-                continue;
-            };
-            let Some(s) = self.cells.shelf(shelf) else {
-                continue;
-            };
-            let (limiter, epoch, total) = (s.limiter, s.epoch, self.cells.remote_total(id));
-            if total > 0 {
-                let key = self.cells.cell(id).key();
-                return Some(Effect::RemoteTotal {
-                    limiter,
-                    key,
-                    epoch,
-                    total,
-                });
-            }
-        }
-        None
+        self.outbox.poll(&mut self.cells)
     }
 
     /// Sum over all origins but this incarnation; 0 when nothing is known.
@@ -314,7 +218,8 @@ impl Node {
     /// Every link, configured or not, for operators.
     pub fn peers(&self) -> impl Iterator<Item = PeerView> + '_ {
         let now = self.now.mono_ns;
-        self.each_link()
+        self.links
+            .iter()
             .filter(|l| l.alias_of.is_none())
             .map(move |l| PeerView {
                 addr: l.addr,
@@ -337,7 +242,7 @@ impl Node {
 
     /// How many links [`Node::peers`] would show.
     pub fn peer_count(&self) -> usize {
-        self.each_link().filter(|l| l.alias_of.is_none()).count()
+        self.links.iter().filter(|l| l.alias_of.is_none()).count()
     }
 
     pub(crate) fn staleness_ns(&self, link: &Link) -> u64 {
@@ -354,46 +259,35 @@ impl Node {
 
     /// Peers proven and heard within the time-out.
     pub fn peers_up(&self) -> usize {
-        self.each_link()
+        self.links
+            .iter()
             .filter(|l| l.up && l.alias_of.is_none())
             .count()
     }
 
     pub(crate) fn effect(&mut self, effect: Effect) {
-        if self.effects.len() >= MAX_EFFECTS {
-            self.stats.effects_dropped += 1;
-        } else {
-            self.effects.push_back(effect);
-        }
+        self.stats.effects_dropped += u64::from(!self.outbox.push(effect));
+    }
+
+    pub(crate) fn note(&mut self, note: Note) {
+        self.stats.effects_dropped += u64::from(!self.outbox.note(note, self.now.mono_ns));
     }
 
     /// A remote count of a cell rose: its total is told once, when polled.
     pub(crate) fn tell(&mut self, id: u32) {
-        if !self.cells.cell(id).has(crate::cells::TOLD) {
-            self.cells.set_flag(id, crate::cells::TOLD);
-            // Evicted cells leave their ids behind, and reuse would queue those again.
-            let cells = self.t.max_cells as usize;
-            if self.told.len() == self.told.capacity() && self.told.len() >= cells {
-                let mut ids = Vec::from(std::mem::take(&mut self.told));
-                ids.sort_unstable();
-                ids.dedup();
-                ids.reserve_exact(cells / 4);
-                self.told = ids.into();
-            }
-            self.told.push_back(id);
-        }
+        self.outbox.total_rose(&mut self.cells, id);
     }
 
     pub(crate) fn refused(&mut self, why: Refused, origin: Option<Origin>) {
         match why {
             Refused::Full => {
                 self.stats.refused_full += 1;
-                self.note(crate::api::Note::CellsFull);
+                self.note(Note::CellsFull);
             }
             Refused::OriginShare => {
                 self.stats.refused_origin_share += 1;
                 if let Some(o) = origin {
-                    self.note(crate::api::Note::OriginShareFull { node: o.node });
+                    self.note(Note::OriginShareFull { node: o.node });
                 }
             }
             Refused::Origins => self.stats.refused_origins += 1,
@@ -404,7 +298,7 @@ impl Node {
     /// Whether an epoch is before, among or after those that are accepted now. spec: time-5
     pub(crate) fn place_epoch(&self, limiter: RuleIdx, epoch: u64) -> Option<Ordering> {
         let spec = self.limiters.get(usize::from(limiter))?;
-        let unnamed = self.wire_name(limiter, epoch).is_none();
+        let unnamed = self.limiters.wire_name(limiter, epoch).is_none();
         Some(if unnamed || is_future(spec, epoch, &self.t, self.now) {
             Ordering::Greater
         } else if self.cells.deadlines_ns(limiter, epoch).1 <= self.now.cluster_ns {

@@ -122,7 +122,7 @@ impl Node {
     fn merged(&mut self, merged: Merged) {
         match merged {
             Merged::Newer => {
-                self.stale = true; // every link has something to say
+                self.due.invalidate(); // every link has something to say
                 self.stats.registers = self.registers.len() as u64;
             }
             Merged::Refused => {
@@ -135,14 +135,14 @@ impl Node {
 
     /// Was everything told to this link?
     fn is_told(&self, at: usize) -> bool {
-        let link = self.links[at].as_ref();
+        let link = self.links.get(at);
         link.is_some_and(|l| !self.registers.is_behind(l.orders))
     }
 
     /// What this link itself just said need not be told to it. spec: ord-11
     fn tell_no_more(&mut self, at: usize, told: bool) {
         let head = self.registers.head();
-        if let (true, Some(link)) = (told, self.links[at].as_mut()) {
+        if let (true, Some(link)) = (told, self.links.get_mut(at)) {
             link.orders = head;
         }
     }

@@ -11,10 +11,10 @@ use gabion_wire::{
     WireError,
 };
 
-use crate::acks::Sent;
 use crate::api::Note;
 use crate::limits::{MAX_RELAY_ROWS, MAX_UNREACHED, MS};
-use crate::link::List;
+use crate::membership::acks::Sent;
+use crate::membership::link::List;
 use crate::node::Node;
 use crate::slot::hits_between;
 
@@ -41,7 +41,7 @@ impl Node {
         if h.node == self.me.node && h.incarnation == self.me.incarnation {
             return Err(WireError::OwnNode);
         }
-        let known = self.find_link(from, &h);
+        let known = self.links.find(from, &h);
         if known.is_none() && !self.t.accept_unknown_sources {
             return Err(WireError::UnknownSource);
         }
@@ -86,12 +86,12 @@ impl Node {
             node: h.node,
             incarnation: h.incarnation,
         };
-        !h.is_introduction() && self.by_identity.contains_key(&(name, h.session))
+        !h.is_introduction() && self.links.of_session(name, h.session).is_some()
     }
 
     /// spec: link-15
     fn admits_stranger(&mut self, from: SocketAddr, known: Option<usize>) -> bool {
-        let link = known.and_then(|at| self.links.get(at)?.as_ref());
+        let link = known.and_then(|at| self.links.get(at));
         let listed = link.is_some_and(|link| link.configured);
         self.flood.admits(from, listed, self.now.mono_ns)
     }
@@ -104,7 +104,7 @@ impl Node {
         len: usize,
     ) -> Result<(), WireError> {
         let now = self.now.mono_ns;
-        let Some(link) = self.links[at].as_mut() else {
+        let Some(link) = self.links.get_mut(at) else {
             return Ok(());
         };
         if !link.is_peer(h.node, h.incarnation, h.session) {
@@ -157,7 +157,7 @@ impl Node {
 
     fn on_ack(&mut self, at: usize, h: &Header, ack: &Ack) {
         let now = self.now;
-        let Some(link) = self.links[at].as_mut() else {
+        let Some(link) = self.links.get_mut(at) else {
             return;
         };
         let acked = link.tx.on_ack(ack, now.mono_ns);
@@ -177,7 +177,7 @@ impl Node {
 
     /// Frames were lost: their rows are sent again with their current counts. spec: link-9
     pub(crate) fn on_lost(&mut self, at: usize, lost: &[Sent]) {
-        let Some(link) = self.links[at].as_mut() else {
+        let Some(link) = self.links.get_mut(at) else {
             return;
         };
         for sent in lost {
@@ -202,7 +202,7 @@ impl Node {
 
     /// Which limiter a wire name means, if this member has it and the epoch counts.
     pub(crate) fn accept_scope(&mut self, short: u64, epoch: u64, rows: u64) -> Option<RuleIdx> {
-        let Some(limiter) = self.by_short.get(&short).copied() else {
+        let Some(limiter) = self.limiters.named(short) else {
             self.stats.drop_unknown_limiter += rows;
             return None;
         };
@@ -223,7 +223,7 @@ impl Node {
         let Some(limiter) = self.accept_scope(rows.scope.limiter, rows.scope.epoch, count) else {
             return;
         };
-        let Some(peer) = self.links[at].as_ref().and_then(|l| l.origin()) else {
+        let Some(peer) = self.links.get(at).and_then(|l| l.origin()) else {
             return;
         };
         let origin = rows.scope.origin.unwrap_or(peer);
@@ -243,17 +243,9 @@ impl Node {
             return;
         }
         let Some(idx) = self.cells.origins.intern(origin) else {
-            return self.refused(crate::cells::Refused::Origins, Some(origin));
+            return self.refused(crate::store::Refused::Origins, Some(origin));
         };
-        let links = if self.relaying { self.links.len() } else { 0 };
-        let relays: Vec<usize> = (0..links)
-            .filter(|i| *i != at)
-            .filter(|i| {
-                self.links[*i]
-                    .as_ref()
-                    .is_some_and(|l| l.relay_of.contains(&origin))
-            })
-            .collect();
+        let relays = self.relays.targets(&self.links, origin, at);
         let (mut hits, mut jump) = (0u64, 0u32);
         for row in rows.rows {
             let raised = self
@@ -274,14 +266,14 @@ impl Node {
             }
         }
         // What is caught up with was not under way. spec: bnd-5
-        if hits > 0 && self.links[at].as_ref().is_some_and(|l| l.caught_up) {
+        if hits > 0 && self.links.get(at).is_some_and(|l| l.caught_up) {
             self.note_flow(limiter, idx, (hits, jump));
         }
     }
 
     fn relay(&mut self, to: usize, id: u32, origin: u16) {
-        self.stale = true;
-        let Some(link) = self.links[to].as_mut() else {
+        self.due.invalidate();
+        let Some(link) = self.links.get_mut(to) else {
             return;
         };
         if link.relay.len() < MAX_RELAY_ROWS {
@@ -309,7 +301,7 @@ impl Node {
 
     fn on_heard(&mut self, at: usize, heard: &Heard<'_>) {
         let now = self.now.mono_ns;
-        if let (true, Some(link)) = (heard.silent, self.links[at].as_mut()) {
+        if let (true, Some(link)) = (heard.silent, self.links.get_mut(at)) {
             link.unreached = heard.ids.take(MAX_UNREACHED).collect();
             link.unreached_ns = now;
         }
@@ -317,12 +309,12 @@ impl Node {
     }
 
     fn on_limits(&mut self, at: usize, limits: LimitsIter<'_>) {
-        let Some(Origin { node, .. }) = self.links[at].as_ref().and_then(|l| l.origin()) else {
+        let Some(Origin { node, .. }) = self.links.get(at).and_then(|l| l.origin()) else {
             return;
         };
         for entry in limits {
-            let ours = self.by_short.get(&entry.limiter).copied();
-            let Some(link) = self.links[at].as_mut() else {
+            let ours = self.limiters.named(entry.limiter);
+            let Some(link) = self.links.get_mut(at) else {
                 return;
             };
             let (Some(limiter), theirs) = (ours, entry.digest) else {
@@ -347,9 +339,10 @@ impl Node {
         if now < self.clock.settled_ns() + 10_000 * MS {
             return;
         }
-        let epoch = self.shortest_epoch_ns;
+        let epoch = self.limiters.shortest_epoch_ns();
         let nodes: Vec<u64> = self
-            .each_link()
+            .links
+            .iter()
             .filter(|l| l.up)
             .filter_map(|l| Some(l.origin()?.node))
             .collect();

@@ -10,13 +10,13 @@ use gabion_wire::{
     Scope, Status, FLAG_INTRODUCTION, FLAG_WANT_ACK, MAX_FRAME_BYTES,
 };
 
-use crate::acks::{Held, Range};
 use crate::api::Now;
+use crate::forwarding::SpreadPlan;
 use crate::limits::{MAX_LIMITERS, MS, REGISTERS_PER_FRAME};
-use crate::link::{Link, REPAIR_BATCH_ROWS};
+use crate::membership::acks::{Held, Range};
+use crate::membership::link::{Link, REPAIR_BATCH_ROWS};
 use crate::node::Node;
 use crate::repair::Ask;
-use crate::spread::SpreadPlan;
 
 mod count;
 mod plan;
@@ -108,20 +108,18 @@ impl Node {
         self.foreign_for_beat();
         self.refresh();
         let n = self.links.len();
-        let turn = self.turn.min(n);
+        let turn = self.links.turn();
         for (mut from, end) in [(turn, n), (0, turn)] {
             while let Some(at) = self.due.next(from, end, now.mono_ns) {
                 from = at + 1;
-                let Some(mut link) = self.links[at].take() else {
+                let Some(mut link) = self.links.check_out(at) else {
                     continue;
                 };
                 let sent = self.frame_for(at, &mut link, buf, rng);
                 let addr = link.addr;
-                self.seq_max = self.seq_max.max(link.tx.next_seq.saturating_sub(1));
-                self.links[at] = Some(link);
+                self.links.check_in(at, link, sent.is_some());
                 self.touch(at);
                 if let Some(len) = sent {
-                    self.turn = (at + 1) % n;
                     self.stats.frames_out += 1;
                     self.stats.bytes_out += len as u64;
                     return Some((addr, len));
@@ -285,7 +283,7 @@ impl Node {
             plan.not_kept.extend(link.not_kept.pop_front());
             self.stats.not_kept_out += 1;
         }
-        if self.has_ask(at) && plan.take(REQUEST_BYTES) {
+        if self.repairs.has_request(at, self.now.mono_ns) && plan.take(REQUEST_BYTES) {
             plan.ask = self.next_ask(at, link);
         }
     }
@@ -331,7 +329,7 @@ impl Node {
             };
             let cell = self.cells.cell(id);
             // Published again since: the later place carries it. spec: rep-5
-            if cell.pos != crate::cells::low_byte(pos) || cell.emitted == 0 {
+            if cell.pos != crate::store::low_byte(pos) || cell.emitted == 0 {
                 plan.passed.push((pos, Some(id)));
                 continue;
             }
@@ -424,7 +422,7 @@ impl Node {
         if list.limits < self.limiters.len() {
             return;
         }
-        if self.spread.active {
+        if self.spread.is_active() {
             link.list = None; // spec: dis-10
             return;
         }
@@ -448,21 +446,25 @@ impl Node {
 
     /// Liveness: one own digest, one of an origin that is gone, whom we do not reach. spec: link-11
     fn plan_beat(&mut self, link: &mut Link, drained: bool, plan: &mut Plan) {
-        let slow = if self.spread.active { link.slow } else { 1 };
+        let slow = if self.spread.is_active() {
+            link.slow
+        } else {
+            1
+        };
         link.beat_next_ns = self.now.mono_ns + self.t.idle_heartbeat_ns * slow;
         plan.beat = true;
-        if self.spread.active {
+        if self.spread.is_active() {
             return; // spec: dis-10
         }
         if drained && plan.take(DIGEST_BYTES) {
             plan.digests.extend(self.rotate_digest(link));
         }
-        if let Some(digest) = self.foreign_now.0 {
+        if let Some(digest) = self.announcer.digest() {
             if plan.take(DIGEST_BYTES) {
                 plan.digests.push(digest);
             }
         }
-        let names = self.unreached_now.clone();
+        let names = self.relays.unreached().to_vec();
         let told = std::mem::replace(&mut link.told_unreached, !names.is_empty());
         if (told || !names.is_empty()) && plan.take(4 + 8 * names.len()) {
             plan.unreached = Some(names);
@@ -544,7 +546,7 @@ impl Node {
                 let Some(s) = self.cells.shelf(run[0].shelf) else {
                     return true;
                 };
-                let Some(limiter) = self.wire_name(s.limiter, s.epoch) else {
+                let Some(limiter) = self.limiters.wire_name(s.limiter, s.epoch) else {
                     return true;
                 };
                 let origin = run[0].origin.and_then(|o| self.cells.origins.name(o));

@@ -4,11 +4,14 @@
 //! member that reaches both relays, with explicit origins; relays end when the announcement does.
 //! spec: link-12
 
+use gabion_wire::Origin;
+
+use super::Links;
 use crate::api::Note;
 use crate::limits::{MAX_UNREACHED, SECOND};
-use crate::link::{Link, List};
+use crate::membership::link::{Link, List};
+use crate::membership::peers::address_hash;
 use crate::node::Node;
-use crate::peers::address_hash;
 
 /// A peer that was never reached is announced after this, nanoseconds.
 const UNREACHED_AFTER_NS: u64 = 2 * SECOND;
@@ -23,14 +26,39 @@ fn means(link: &Link, name: u64) -> bool {
     name == address_hash(link.addr) || link.origin().is_some_and(|o| o.node == name)
 }
 
+/// What this member announces and relays, as of the last upkeep.
+#[derive(Debug, Default)]
+pub(crate) struct Relays {
+    unreached: Vec<u64>,
+    /// Some link is relayed to.
+    active: bool,
+}
+
+impl Relays {
+    /// The peers that this member does not reach, by node id or address hash.
+    pub(crate) fn unreached(&self) -> &[u64] {
+        &self.unreached
+    }
+
+    /// The links to which rows of `origin` are relayed when they arrive on link `from`.
+    pub(crate) fn targets(&self, links: &Links, origin: Origin, from: usize) -> Vec<usize> {
+        let wants = |at: usize| links.get(at).is_some_and(|l| l.relay_of.contains(&origin));
+        let candidates = if self.active { links.len() } else { 0 };
+        (0..candidates)
+            .filter(|at| *at != from && wants(*at))
+            .collect()
+    }
+}
+
 impl Node {
     /// Whom this member does not reach both ways.
     pub(crate) fn unreached(&self) -> Vec<u64> {
         let now = self.now.mono_ns;
-        if self.spread.active {
+        if self.spread.is_active() {
             return Vec::new(); // spec: dis-10
         }
-        self.each_link()
+        self.links
+            .iter()
             .filter(|l| l.configured && l.alias_of.is_none())
             .filter(|l| now >= l.created_ns + UNREACHED_AFTER_NS)
             .filter(|l| {
@@ -44,21 +72,21 @@ impl Node {
 
     /// Looks at once whom this member does not reach when a peer stops to acknowledge.
     pub(crate) fn look_soon(&mut self, at: usize) {
-        let time_outs = self.links[at].as_ref().map_or(0, |l| l.tx.time_outs());
+        let time_outs = self.links.get(at).map_or(0, |l| l.tx.time_outs());
         if time_outs == UNREACHED_TIME_OUTS {
-            self.upkeep_next_ns = self.now.mono_ns;
+            self.timers.run_upkeep_at(self.now.mono_ns);
         }
     }
 
     /// Whom this member does not reach, now; what is news is announced at once.
     pub(crate) fn renew_unreached(&mut self) {
         let unreached = self.unreached();
-        let news = unreached.iter().any(|n| !self.unreached_now.contains(n));
-        self.unreached_now = unreached;
+        let news = unreached.iter().any(|n| !self.relays.unreached.contains(n));
+        self.relays.unreached = unreached;
         if news {
             let now = self.now.mono_ns;
-            self.stale = true;
-            for link in self.links.iter_mut().flatten().filter(|l| l.up) {
+            self.due.invalidate();
+            for link in self.links.iter_mut().filter(|l| l.up) {
                 link.beat_next_ns = now;
             }
         }
@@ -69,13 +97,13 @@ impl Node {
         let now = self.now.mono_ns;
         let fresh =
             |l: &Link| l.up && !l.unreached.is_empty() && now < l.unreached_ns + ANNOUNCED_FOR_NS;
-        let telling = self.each_link().any(fresh);
-        let relaying = self.each_link().any(|l| !l.relay_of.is_empty());
+        let telling = self.links.iter().any(fresh);
+        let relaying = self.links.iter().any(|l| !l.relay_of.is_empty());
         if !telling && !relaying {
             return;
         }
         for to in 0..self.links.len() {
-            let Some(target) = self.links[to].as_ref() else {
+            let Some(target) = self.links.get(to) else {
                 continue;
             };
             if !target.up || target.alias_of.is_some() {
@@ -85,25 +113,27 @@ impl Node {
             let says = |l: &Link, other: &Link| {
                 fresh(l) && l.unreached.iter().any(|name| means(other, *name))
             };
-            let reaches_target = |l: &&Link| !std::ptr::eq(*l, &**target) && !says(l, target);
+            let reaches_target = |l: &&Link| !std::ptr::eq(*l, target) && !says(l, target);
             // A member that reaches both, and is asked before this one; the others stay quiet.
             let lower = |origin: &Link| {
-                self.each_link()
+                self.links
+                    .iter()
                     .filter(|l| l.up && l.hears_us(now, &self.t))
                     .filter(|l| l.origin().is_some_and(|o| o.node < self.me.node))
                     .filter(reaches_target)
                     .any(|l| !std::ptr::eq(l, origin) && !says(l, origin) && !says(origin, l))
             };
             let wanted: Vec<_> = self
-                .each_link()
+                .links
+                .iter()
                 .filter(|l| says(l, target) && !lower(l))
                 .filter_map(Link::origin)
                 .collect();
-            let Some(link) = self.links[to].as_mut() else {
+            let Some(link) = self.links.get_mut(to) else {
                 continue;
             };
             if link.relay_of != wanted {
-                self.stale = true;
+                self.due.invalidate();
                 let more = wanted.iter().any(|o| !link.relay_of.contains(o));
                 link.relay_of = wanted;
                 if more {
@@ -111,15 +141,16 @@ impl Node {
                 }
             }
         }
-        let relaying = self.each_link().any(|l| !l.relay_of.is_empty());
-        self.relaying = relaying;
+        let relaying = self.links.iter().any(|l| !l.relay_of.is_empty());
+        self.relays.active = relaying;
     }
 
     /// Tells the operator of one-way links.
     pub(crate) fn find_one_way(&mut self) {
         let now = self.now.mono_ns;
         let notes: Vec<Note> = self
-            .each_link()
+            .links
+            .iter()
             .filter(|l| l.up && l.configured && !l.hears_us(now, &self.t))
             .map(|l| Note::OneWay { addr: l.addr })
             .collect();

@@ -5,9 +5,9 @@
 
 use gabion_wire::{encode_spread, Origin, SpreadRow, MAX_FRAME_BYTES};
 
+use crate::forwarding::News;
 use crate::node::Node;
-use crate::origins::{OriginIdx, NO_ORIGIN};
-use crate::spread::News;
+use crate::store::origins::{OriginIdx, NO_ORIGIN};
 
 /// Bytes of sections in a packet: what is left of a frame after header, ack and trailer.
 const PACKET_BYTES: usize = MAX_FRAME_BYTES - 42 - 23 - gabion_wire::limits::TRAILER_BYTES;
@@ -66,7 +66,7 @@ impl Node {
         let Some(shelf) = self.cells.shelf(at) else {
             return;
         };
-        let Some(limiter) = self.wire_name(shelf.limiter, shelf.epoch) else {
+        let Some(limiter) = self.limiters.wire_name(shelf.limiter, shelf.epoch) else {
             return;
         };
         let cell = self.cells.cell(id);

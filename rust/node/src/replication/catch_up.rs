@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use crate::api::Now;
-use crate::link::Link;
+use crate::membership::link::Link;
 use crate::node::Node;
-use crate::origins::NO_ORIGIN;
+use crate::store::origins::NO_ORIGIN;
 
 /// Retransmission time-outs in a row after which a leaving member stops waiting for a peer.
 const HAND_OVER_TIME_OUTS: u32 = 3;
@@ -90,12 +90,12 @@ impl CatchUp {
 impl Node {
     /// How far this member has caught up. Looks at every link.
     pub fn progress(&self) -> Progress {
-        let peers = || self.each_link().filter(|link| link.alias_of.is_none());
+        let peers = || self.links.iter().filter(|link| link.alias_of.is_none());
         // An older release sends no status and no snapshot; digests fetch its counts.
         let pending =
             |link: &Link| self.is_two_way(link) && link.status.peer().is_none() && !link.caught_up;
         let unmet = |link: &Link| link.configured && !(link.confirmed && self.is_two_way(link));
-        if self.catch_up.is_running() || self.has_unpolled_totals() || peers().any(pending) {
+        if self.catch_up.is_running() || self.outbox.has_totals() || peers().any(pending) {
             Progress::Transferring
         } else if peers().any(unmet) || (self.stats.peers_up > 0 && !self.clock.is_compared()) {
             Progress::Connecting
@@ -111,24 +111,24 @@ impl Node {
         self.told(now);
         self.publish_all();
         self.catch_up.hand_over_head = self.log.head();
-        let live = self.each_link().filter(|l| l.up).filter_map(Link::origin);
+        let live = self.links.iter().filter(|l| l.up).filter_map(Link::origin);
         let mut skipped: Vec<_> = live.filter_map(|o| self.cells.origins.find(o)).collect();
         let candidates = (0..self.links.len()).filter_map(|at| {
-            let link = self.links[at].as_deref().filter(|l| self.can_share(l))?;
+            let link = self.links.get(at).filter(|l| self.can_share(l))?;
             Some((link.peer.as_ref()?.since_ns, at))
         });
-        let Some(heir) = candidates.max().and_then(|(_, at)| self.links[at].as_mut()) else {
+        let Some(heir) = candidates.max().and_then(|(_, at)| self.links.get_mut(at)) else {
             return;
         };
         skipped.extend(heir.caught_up.then_some(NO_ORIGIN));
         heir.snapshot.hand_over(skipped);
-        self.stale = true;
+        self.due.invalidate();
     }
 
     /// Whether every responsive peer has acknowledged what [`Node::hand_over`] sent.
     pub fn has_handed_over(&self) -> bool {
         let responsive = |l: &&Link| self.is_two_way(l) && l.tx.time_outs() < HAND_OVER_TIME_OUTS;
-        self.each_link().filter(responsive).all(|link| {
+        self.links.iter().filter(responsive).all(|link| {
             !link.snapshot.is_running() && link.oldest_unacked() >= self.catch_up.hand_over_head
         })
     }
@@ -146,13 +146,15 @@ impl Node {
         let mut catch_up = std::mem::take(&mut self.catch_up);
         let before = catch_up.source;
         catch_up.choose(self.cells.counts(), |at| {
-            let link = self.links[at].as_deref();
+            let link = self.links.get(at);
             link.is_some_and(|link| link.status.peer().is_some() && self.can_share(link))
         });
         if catch_up.source != before {
-            self.stale = true;
+            self.due.invalidate();
             for at in before.into_iter().chain(catch_up.source) {
-                self.links[at].iter_mut().for_each(|l| l.status.resend());
+                if let Some(link) = self.links.get_mut(at) {
+                    link.status.resend();
+                }
             }
         }
         self.catch_up = catch_up;
@@ -161,8 +163,8 @@ impl Node {
     /// After a clock step: rows that were refused for their epoch may count now.
     pub(crate) fn restart_catch_up(&mut self) {
         (self.catch_up.source, self.catch_up.taken) = (None, None);
-        for (at, link) in self.links.iter().enumerate() {
-            if let Some(status) = link.as_ref().and_then(|link| link.status.peer()) {
+        for at in 0..self.links.len() {
+            if let Some(status) = self.links.get(at).and_then(|link| link.status.peer()) {
                 self.catch_up.offer(at, status.counts);
             }
         }

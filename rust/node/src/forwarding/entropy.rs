@@ -6,12 +6,11 @@
 use gabion_rule::RuleIdx;
 use gabion_wire::{Digest, DigestRequest, Origin, Scope, WholeDigest};
 
-use crate::cells::low_half;
-use crate::limits::{MAX_JOBS_PER_LINK, MAX_REPAIRS};
-use crate::link::{Job, Link, REPAIR_BATCH_ROWS};
+use crate::limits::MAX_JOBS_PER_LINK;
+use crate::membership::link::{Job, Link, REPAIR_BATCH_ROWS};
 use crate::node::Node;
-use crate::origins::NO_ORIGIN;
-use crate::repair::Repair;
+use crate::store::low_half;
+use crate::store::origins::NO_ORIGIN;
 
 /// Stands for "all origins" where repairs and jobs name one: no node has the id 0.
 pub(crate) const ALL: Origin = Origin {
@@ -70,7 +69,7 @@ impl Node {
             return;
         };
         let after = self.spread.walk;
-        if let Some(link) = self.links[at].as_mut() {
+        if let Some(link) = self.links.get_mut(at) {
             link.spread.whole.get_or_insert(WholeList {
                 after,
                 left: PER_EXCHANGE,
@@ -134,7 +133,7 @@ impl Node {
         }
         let shelf = self.cells.shelf_at(limiter, epoch)?;
         let (rows, hash) = self.cells.whole_of(shelf, self.me);
-        let limiter = self.wire_name(limiter, epoch)?;
+        let limiter = self.limiters.wire_name(limiter, epoch)?;
         let scope = Scope {
             limiter,
             epoch,
@@ -164,7 +163,7 @@ impl Node {
             return;
         }
         self.stats.digests_mismatched += 1;
-        if let (false, true, Some(link)) = (whole.answer, held.0 > 0, self.links[at].as_mut()) {
+        if let (false, true, Some(link)) = (whole.answer, held.0 > 0, self.links.get_mut(at)) {
             if link.spread.answers.len() < ANSWERS_MAX && !link.spread.answers.contains(&name) {
                 link.spread.answers.push_back(name);
             }
@@ -184,8 +183,8 @@ impl Node {
         (rows, hash): (u32, u64),
     ) {
         let now = self.now.mono_ns;
-        let queued = self.repairs.iter().any(|r| r.is_of(name.0, name.1, ALL));
-        let full = self.repairs.len() >= MAX_REPAIRS || self.cells.is_saturated(shelf);
+        let queued = self.repairs.contains((name.0, name.1, ALL));
+        let full = self.repairs.is_full() || self.cells.is_saturated(shelf);
         let wait = self.spread.waits.entry(name).or_default();
         let fruitless = if wait.held == held {
             wait.fruitless.saturating_add(1)
@@ -201,9 +200,8 @@ impl Node {
         wait.held = held;
         let base = self.t.repair_backoff_ns / 4;
         wait.next_ns = now + (base << fruitless.min(DOUBLINGS));
-        let mut repair = Repair::new(at, name.0, name.1, ALL, rows.max(held.0));
-        repair.announced = (rows, hash);
-        self.repairs.push(repair);
+        self.repairs
+            .push(at, (name.0, name.1, ALL), (rows, hash), held.0);
     }
 
     /// This member's whole sums for a request.
@@ -227,7 +225,7 @@ impl Node {
             return;
         };
         let kept = self.cells.shelf_at(limiter, scope.epoch).is_some();
-        let Some(link) = self.links[at].as_mut() else {
+        let Some(link) = self.links.get_mut(at) else {
             return;
         };
         if !kept || link.jobs.len() >= MAX_JOBS_PER_LINK {
@@ -306,8 +304,7 @@ impl Node {
 
     /// Is what comes from a link on a shelf (also) the answer to a request?
     pub(crate) fn is_answer(&self, at: usize, limiter: u16, epoch: u64) -> bool {
-        let asked = |r: &Repair| r.link == at && r.is_asked() && r.is_of(limiter, epoch, ALL);
-        self.repairs.iter().any(asked)
+        self.repairs.awaits(at, (limiter, epoch, ALL))
     }
 
     /// Rows of all origins arrived: a repair is being answered.

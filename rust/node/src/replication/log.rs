@@ -3,6 +3,8 @@
 //! I promise: a place is a 64-bit number that is never reused; places older than the ring are known
 //! to be gone, so a link that fell behind notices. spec: rep-5
 
+use super::marks::Marks;
+
 /// A log of up to this many places is told whole to a new peer: about a window of frames.
 const TOLD_WHOLE: u64 = 4_096;
 
@@ -11,6 +13,7 @@ pub(crate) struct DirtyLog {
     ring: Vec<u32>,
     cap: usize,
     head: u64,
+    marks: Marks,
 }
 
 impl DirtyLog {
@@ -19,6 +22,7 @@ impl DirtyLog {
             ring: Vec::new(),
             cap: entries.clamp(1, 1 << 30).next_power_of_two() as usize,
             head: 0,
+            marks: Marks::default(),
         }
     }
 
@@ -46,7 +50,13 @@ impl DirtyLog {
         usize::try_from(pos & (self.cap as u64 - 1)).unwrap_or(0)
     }
 
-    pub(crate) fn push(&mut self, id: u32) {
+    /// How long ago an entry was appended; never less than is true.
+    pub(crate) fn age_ns(&self, pos: u64, now_ns: u64) -> u64 {
+        self.marks.age_ns(pos, now_ns)
+    }
+
+    pub(super) fn push(&mut self, id: u32, now_ns: u64) {
+        self.marks.push(self.head, now_ns);
         let slot = self.slot(self.head);
         if self.ring.len() < self.cap {
             self.ring.push(id);
@@ -73,7 +83,7 @@ mod tests {
     fn entries_are_there_until_the_ring_overran_them() {
         let mut log = DirtyLog::new(4);
         for i in 0..11u32 {
-            log.push(i * 10);
+            log.push(i * 10, 0);
             assert_eq!(log.head(), u64::from(i) + 1);
             for pos in 0..13u64 {
                 let there = pos <= u64::from(i) && pos + 4 > u64::from(i);

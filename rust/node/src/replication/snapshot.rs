@@ -6,8 +6,8 @@
 
 use std::collections::VecDeque;
 
-use crate::cells::Cells;
-use crate::origins::{OriginIdx, NO_ORIGIN};
+use crate::store::origins::{OriginIdx, NO_ORIGIN};
+use crate::store::Cells;
 
 /// Rows read ahead and sorted, so that rows of one shelf and origin share a section.
 const BATCH_ROWS: usize = 2_048;

@@ -8,7 +8,7 @@
 use std::net::SocketAddr;
 
 use crate::limits::{SECOND, STRANGER_FRAMES_PER_S, STRANGER_SOURCES, UNLISTED_FRAMES_PER_S};
-use crate::peers::address_hash;
+use crate::membership::peers::address_hash;
 
 /// So many frames in a second, and as many at once.
 #[derive(Clone, Copy, Debug)]
@@ -40,14 +40,34 @@ pub(crate) struct Flood {
     /// By a hash of the address: two may share one, which halves it.
     sources: Vec<Budget>,
     unlisted: Budget,
+    replies_per_s: u64,
+    /// Replies to unlisted sources that may be sent, and when that was last topped up.
+    replies: (u64, u64),
 }
 
 impl Flood {
-    pub(crate) fn new() -> Flood {
+    pub(crate) fn new(replies_per_s: u64, now_ns: u64) -> Flood {
         Flood {
+            replies_per_s,
+            replies: (replies_per_s, now_ns),
             sources: vec![Budget::new(STRANGER_FRAMES_PER_S); STRANGER_SOURCES],
             unlisted: Budget::new(UNLISTED_FRAMES_PER_S),
         }
+    }
+
+    /// Takes one reply to an unlisted source from the budget, if there is one. spec: link-4
+    pub(super) fn take_reply(&mut self, now_ns: u64) -> bool {
+        let (left, since_ns) = &mut self.replies;
+        let gained = now_ns
+            .saturating_sub(*since_ns)
+            .saturating_mul(self.replies_per_s)
+            / SECOND;
+        if gained > 0 {
+            (*left, *since_ns) = ((*left + gained).min(self.replies_per_s), now_ns);
+        }
+        let allowed = *left > 0;
+        *left -= u64::from(allowed);
+        allowed
     }
 
     /// Whether a frame of no proven session may be looked at.
@@ -72,7 +92,7 @@ mod tests {
 
     #[test]
     fn a_source_has_its_budget_and_no_more_however_long_it_was_silent() {
-        let mut flood = Flood::new();
+        let mut flood = Flood::new(100, 0);
         for start_s in [1, 100] {
             let now = start_s * SECOND;
             let admitted = (0..5_000).filter(|_| flood.admits(addr(1, 1), true, now));
@@ -87,7 +107,7 @@ mod tests {
 
     #[test]
     fn sources_in_no_peer_set_share_a_budget_that_listed_ones_do_not_need() {
-        let mut flood = Flood::new();
+        let mut flood = Flood::new(100, 0);
         let mut admitted = 0;
         for port in 0..60_000 {
             admitted += u64::from(flood.admits(addr(7, port), false, SECOND));

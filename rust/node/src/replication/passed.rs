@@ -5,9 +5,9 @@
 //! is, and my memory is bounded; exact for [`MAX_PASSED_ROWS`] rows, older than it is beyond.
 //! spec: bnd-4
 
-use crate::acks::Range;
 use crate::limits::MAX_PASSED_ROWS;
-use crate::link::Link;
+use crate::membership::acks::Range;
+use crate::membership::link::Link;
 use crate::node::Node;
 
 /// Places looked at to find the later one of a row; beyond, it counts as not found.

@@ -5,7 +5,7 @@
 
 use super::usage::Usage;
 use super::{Cells, Refused, Shelf, CHAIN_END, CHAIN_MASK};
-use crate::origins::OriginIdx;
+use crate::store::origins::OriginIdx;
 
 /// Cells compared to choose one victim.
 const SAMPLE_CELLS: usize = 16;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use gabion_wire::Origin;
 
 use crate::api::Note;
-use crate::link::Link;
+use crate::membership::link::Link;
 use crate::node::Node;
 
 /// Where a member stands.
@@ -28,7 +28,7 @@ impl Node {
     }
 
     pub(crate) fn on_place(&mut self, at: usize, place: u32) {
-        if let Some(link) = self.links[at].as_mut() {
+        if let Some(link) = self.links.get_mut(at) {
             link.place = Some(place);
         }
     }
@@ -38,7 +38,7 @@ impl Node {
         let mut seen: BTreeMap<u32, Origin> = BTreeMap::new();
         seen.extend(self.place.map(|place| (place, self.me)));
         let mut found = Vec::new();
-        for link in self.each_link().filter(|link| self.is_settled(link)) {
+        for link in self.links.iter().filter(|link| self.is_settled(link)) {
             let (Some(place), Some(origin)) = (link.place, link.origin()) else {
                 continue;
             };
@@ -59,7 +59,7 @@ impl Node {
             ..Standing::default()
         };
         let mut trip_ns = 0;
-        for link in self.each_link().filter(live) {
+        for link in self.links.iter().filter(live) {
             standing.members += 1;
             let before = |origin: Origin| (origin.node, origin.incarnation) < me;
             standing.place += usize::from(link.origin().is_some_and(before));

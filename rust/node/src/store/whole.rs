@@ -6,7 +6,7 @@
 use gabion_wire::{origin_weight, partition_of, row_digest, Origin};
 
 use super::{Cells, Refused, CHAIN_END, CHAIN_MASK};
-use crate::origins::{OriginIdx, NO_ORIGIN};
+use crate::store::origins::{OriginIdx, NO_ORIGIN};
 
 impl Cells {
     /// The counts of all remote origins of a cell, by origin.

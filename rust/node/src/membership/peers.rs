@@ -8,11 +8,11 @@ use std::net::{IpAddr, SocketAddr};
 
 use gabion_wire::{Header, Hello, Origin, ReplayWindow, WireError};
 
+use super::plain;
 use crate::api::{Effect, Note};
 use crate::limits::{MAX_PEERS, MS, SECOND, UNPROVEN_REPLY_FACTOR};
-use crate::link::{Link, List, Peer};
+use crate::membership::link::{Link, List, Peer};
 use crate::node::Node;
-use crate::repair::Repair;
 
 /// An unproven link to an address outside the peer set is forgotten after this, nanoseconds.
 pub(crate) const PROVISIONAL_LIFE_NS: u64 = 5 * SECOND;
@@ -39,15 +39,10 @@ pub(crate) fn address_hash(addr: SocketAddr) -> u64 {
     h.max(1)
 }
 
-/// An IPv4 address in IPv6 clothes is the IPv4 address.
-fn plain(addr: SocketAddr) -> SocketAddr {
-    SocketAddr::new(addr.ip().to_canonical(), addr.port())
-}
-
 impl Node {
     /// Input::Peers.
     pub(crate) fn on_peers(&mut self, set: &[SocketAddr]) {
-        self.stale = true;
+        self.due.invalidate();
         let mut wanted: Vec<SocketAddr> = set.iter().map(|a| plain(*a)).collect();
         wanted.sort_unstable();
         wanted.dedup();
@@ -57,17 +52,18 @@ impl Node {
             self.note(Note::TooManyPeers);
         }
         for at in 0..self.links.len() {
-            let gone = self.links[at]
-                .as_ref()
+            let gone = self
+                .links
+                .get(at)
                 .is_some_and(|l| l.configured && wanted.binary_search(&l.addr).is_err());
             if gone {
                 self.remove_link(at);
             }
         }
         for addr in wanted {
-            match self.by_addr.get(&addr) {
+            match self.links.at_address(addr) {
                 Some(at) => {
-                    if let Some(link) = self.links[*at].as_mut() {
+                    if let Some(link) = self.links.get_mut(at) {
                         link.configured = true;
                     }
                 }
@@ -80,74 +76,36 @@ impl Node {
         self.choose_dissemination();
     }
 
-    pub(crate) fn each_link(&self) -> impl Iterator<Item = &Link> {
-        self.links.iter().flatten().map(|l| &**l)
-    }
-
     pub(crate) fn add_link(&mut self, addr: SocketAddr, configured: bool) -> usize {
         // Above every number ever used, so that a member that remembers us takes it for new.
-        let seq = self.seq_max + 1;
+        let seq = self.links.unused_seq();
         let link = Link::new(addr, configured, seq, self.now.mono_ns, &self.t);
-        let at = match self.links.iter().position(Option::is_none) {
-            Some(at) => at,
-            None => {
-                self.links.push(None);
-                self.links.len() - 1
-            }
-        };
-        self.links[at] = Some(Box::new(link));
-        self.stale = true;
-        self.by_addr.insert(addr, at);
-        at
+        self.due.invalidate();
+        self.links.insert(link)
     }
 
     pub(crate) fn remove_link(&mut self, at: usize) {
         self.link_down(at);
-        self.stale = true;
-        let Some(link) = self.links[at].take() else {
-            return;
-        };
-        self.by_addr.remove(&link.addr);
-        if let Some(p) = &link.peer {
-            self.by_identity.remove(&(p.origin, p.session));
-        }
-        self.repairs.retain(|r| r.link != at);
+        self.due.invalidate();
+        self.links.remove(at);
+        self.repairs.cancel_link(at);
         self.free_aliases(at);
     }
 
     /// Links that rested because `at` led to the same member wake up.
     fn free_aliases(&mut self, at: usize) {
         let now = self.now.mono_ns;
-        let seq = self.seq_max + 1;
-        for link in self
-            .links
-            .iter_mut()
-            .flatten()
-            .filter(|l| l.alias_of == Some(at))
-        {
+        let seq = self.links.unused_seq();
+        for link in self.links.iter_mut().filter(|l| l.alias_of == Some(at)) {
             link.alias_of = None;
             link.tx.next_seq = seq;
             link.hello_next_ns = now;
         }
     }
 
-    /// The link a frame belongs to, by address or by proven identity.
-    pub(crate) fn find_link(&self, from: SocketAddr, h: &Header) -> Option<usize> {
-        let name = Origin {
-            node: h.node,
-            incarnation: h.incarnation,
-        };
-        if let Some(at) = self.by_identity.get(&(name, h.session)) {
-            return Some(*at);
-        }
-        let at = *self.by_addr.get(&plain(from))?;
-        let alias = self.links[at].as_ref().and_then(|l| l.alias_of);
-        Some(alias.unwrap_or(at))
-    }
-
     /// A link for a source that is no peer, when that is allowed. spec: link-5
     pub(crate) fn provisional(&mut self, from: SocketAddr) -> Option<usize> {
-        let others = self.each_link().filter(|l| !l.configured).count();
+        let others = self.links.iter().filter(|l| !l.configured).count();
         if !self.t.accept_unknown_sources || others >= self.t.max_provisional_links {
             self.stats.refused_provisional += 1;
             self.stats.drop_frame(WireError::UnknownSource);
@@ -159,20 +117,17 @@ impl Node {
     /// A hello arrived on a link from the member in the header.
     pub(crate) fn on_hello(&mut self, at: usize, h: &Header, hello: &Hello, bytes: usize) {
         self.stats.hellos_in += 1;
-        self.stale = true;
+        self.due.invalidate();
         let now = self.now.mono_ns;
         // An echo of another link's nonce proves that link: the member answers from another
         // address.
         let proves = |l: &Link| l.my_nonce != 0 && hello.echo == Some(l.my_nonce);
-        let proven = self
-            .links
-            .iter()
-            .position(|l| l.as_deref().is_some_and(proves));
+        let proven = (0..self.links.len()).find(|at| self.links.get(*at).is_some_and(proves));
         let name = Origin {
             node: h.node,
             incarnation: h.incarnation,
         };
-        if let Some(link) = self.links[at].as_mut() {
+        if let Some(link) = self.links.get_mut(at) {
             link.unproven_in += bytes as u64;
             let known = link.peer_nonce == Some(hello.nonce);
             link.peer_nonce = Some(hello.nonce);
@@ -185,8 +140,8 @@ impl Node {
         if let Some(proved) = proven {
             self.prove(proved, name, h.session);
         }
-        if let (true, Some(link)) = (hello.wants_digests, self.links[at].as_mut()) {
-            if link.list_wanted(now, &self.t) && self.spread.active {
+        if let (true, Some(link)) = (hello.wants_digests, self.links.get_mut(at)) {
+            if link.list_wanted(now, &self.t) && self.spread.is_active() {
                 Self::list_wholes(link);
             }
         }
@@ -195,27 +150,25 @@ impl Node {
     /// The member at a link is proven.
     fn prove(&mut self, at: usize, name: Origin, session: u32) {
         let now = self.now.mono_ns;
-        let same = self.links[at]
-            .as_ref()
+        let same = self
+            .links
+            .get(at)
             .is_some_and(|l| l.is_peer(name.node, name.incarnation, session));
         if same {
             self.restarted_in_place(at);
             self.heard(at);
             return;
         }
-        if let Some(other) = self.by_identity.get(&(name, session)).copied() {
+        if let Some(other) = self.links.of_session(name, session) {
             if !self.prefer(at, other) {
                 return;
             }
         }
         self.link_down(at);
-        if let Some(old) = self.links[at].as_ref().and_then(|l| l.peer.as_ref()) {
-            self.by_identity.remove(&(old.origin, old.session));
-        }
-        self.repairs.retain(|r| r.link != at);
+        self.repairs.cancel_link(at);
         self.doubt_others(at, name.node);
-        let above = self.seq_max + 1;
-        let Some(link) = self.links[at].as_mut() else {
+        let above = self.links.unused_seq();
+        let Some(link) = self.links.get_mut(at) else {
             return;
         };
         link.tx.next_seq = link.tx.next_seq.max(above);
@@ -223,17 +176,17 @@ impl Node {
             // The proof of the member before, if recorded, must not prove it again.
             link.my_nonce = 0;
         }
-        link.peer = Some(Peer {
+        let peer = Peer {
             nonce: link.peer_nonce,
             origin: name,
             session,
             window: ReplayWindow::new(name.incarnation, session),
             since_ns: now,
-        });
+        };
         link.confirmed = false;
         link.resume = None;
         link.tx.restart();
-        link.rx = crate::acks::Rx::default();
+        link.rx = crate::membership::acks::Rx::default();
         link.jobs.clear();
         link.not_kept.clear();
         link.relay.clear();
@@ -242,7 +195,7 @@ impl Node {
         link.status = Default::default();
         link.differences = Default::default();
         link.place = None;
-        self.by_identity.insert((name, session), at);
+        self.links.set_peer(at, Some(peer));
         self.heard(at);
     }
 
@@ -251,7 +204,7 @@ impl Node {
     /// down until who is there has answered; a living twin does at once. spec: link-16
     fn doubt_others(&mut self, at: usize, node: u64) {
         for other in (0..self.links.len()).filter(|other| *other != at) {
-            let link = self.links[other].as_ref();
+            let link = self.links.get(other);
             if link.is_some_and(|l| l.up && l.origin().is_some_and(|o| o.node == node)) {
                 self.link_down(other);
             }
@@ -261,7 +214,7 @@ impl Node {
     /// A process with the same incarnation and session but another nonce is a new one all the same
     /// (its session was not raised): its numbers start again.
     fn restarted_in_place(&mut self, at: usize) {
-        let Some(link) = self.links[at].as_mut() else {
+        let Some(link) = self.links.get_mut(at) else {
             return;
         };
         let nonce = link.peer_nonce;
@@ -273,38 +226,33 @@ impl Node {
         link.differences = Default::default();
         link.place = None;
         peer.window = ReplayWindow::new(peer.origin.incarnation, peer.session);
-        link.rx = crate::acks::Rx::default();
+        link.rx = crate::membership::acks::Rx::default();
         link.tx.restart();
         link.confirmed = false;
         // It may as well be the same process, which took another nonce when it proved this one. It
         // does not list its digests again then, so what they asked for stays to be asked for.
-        let all = std::mem::take(&mut self.repairs);
-        let (mut kept, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|r| r.link == at);
-        self.repairs = others;
+        let kept = self.repairs.suspend(at);
         self.link_down(at);
-        kept.iter_mut().for_each(Repair::start_over);
-        self.repairs.append(&mut kept);
-        if let Some(link) = self.links[at].as_mut() {
+        self.repairs.resume(kept);
+        if let Some(link) = self.links.get_mut(at) {
             link.resume = None; // it knows nothing of what was sent
         }
     }
 
     /// Two links lead to one member. True when `new` is to take over from `old`.
     fn prefer(&mut self, new: usize, old: usize) -> bool {
-        let configured = |at: usize| self.links[at].as_ref().is_some_and(|l| l.configured);
-        let up = self.links[old].as_ref().is_some_and(|l| l.up);
+        let configured = |at: usize| self.links.get(at).is_some_and(|l| l.configured);
+        let up = self.links.get(old).is_some_and(|l| l.up);
         if (configured(new) && !configured(old)) || !up {
             if configured(old) {
-                if let Some(p) = self.links[old].as_mut().and_then(|l| l.peer.take()) {
-                    self.by_identity.remove(&(p.origin, p.session));
-                }
+                self.links.set_peer(old, None);
             } else {
                 self.remove_link(old);
             }
             return true;
         }
         if configured(new) {
-            if let Some(link) = self.links[new].as_mut() {
+            if let Some(link) = self.links.get_mut(new) {
                 link.alias_of = Some(old);
                 link.hello_owed = false;
             }
@@ -318,14 +266,14 @@ impl Node {
     pub(crate) fn heard(&mut self, at: usize) {
         let now = self.now.mono_ns;
         let (head, fresh) = (self.log.head(), self.log.start());
-        let Some(link) = self.links[at].as_mut() else {
+        let Some(link) = self.links.get_mut(at) else {
             return;
         };
         link.last_in_ns = now;
         if link.up {
             return;
         }
-        self.stale = true;
+        self.due.invalidate();
         link.up = true;
         // spec: rep-12
         link.cursor = link.resume.take().unwrap_or(fresh);
@@ -359,13 +307,13 @@ impl Node {
 
     /// The member at a link is silent, replaced or removed.
     pub(crate) fn link_down(&mut self, at: usize) {
-        let Some(link) = self.links[at].as_mut() else {
+        let Some(link) = self.links.get_mut(at) else {
             return;
         };
         if !link.up {
             return;
         }
-        self.stale = true;
+        self.due.invalidate();
         link.up = false;
         link.confirmed = false;
         link.resume = Some(link.oldest_unacked());
@@ -379,18 +327,15 @@ impl Node {
         link.snapshot = Default::default();
         link.relay.clear();
         let (addr, node) = (link.addr, link.origin().map_or(0, |o| o.node));
-        self.repairs.retain(|r| r.link != at);
+        self.repairs.cancel_link(at);
         self.clock.forget(node);
         self.choose_snapshot_source();
         self.free_aliases(at);
         self.count_peers();
-        if self.each_link().all(|l| !l.up) {
+        if self.links.iter().all(|l| !l.up) {
             // Who died meanwhile is not told of when links come up again.
-            self.asked_peers = 0;
-            self.links
-                .iter_mut()
-                .flatten()
-                .for_each(|l| l.asked = false);
+            self.repairs.restart_full_lists();
+            self.links.iter_mut().for_each(|l| l.asked = false);
         }
         self.effect(Effect::PeerDown { addr, node });
     }
@@ -405,14 +350,7 @@ impl Node {
     /// May this link's hello leave? Answers to unproven sources are bounded by bytes and by rate.
     /// spec: link-4
     pub(crate) fn may_reply(&mut self, link: &mut Link) -> bool {
-        let (per_second, now) = (self.t.unproven_replies_per_second, self.now.mono_ns);
-        let gained = now
-            .saturating_sub(self.reply_tokens.1)
-            .saturating_mul(per_second)
-            / SECOND;
-        if gained > 0 {
-            self.reply_tokens = ((self.reply_tokens.0 + gained).min(per_second), now);
-        }
+        let now = self.now.mono_ns;
         if link.replied_ns > 0 && now < link.replied_ns + REPLY_GAP_NS {
             return false;
         }
@@ -422,13 +360,10 @@ impl Node {
         let within =
             link.unproven_out + HELLO_FRAME_BYTES <= UNPROVEN_REPLY_FACTOR * link.unproven_in;
         let free = link.configured;
-        if !within || (!free && self.reply_tokens.0 == 0) {
+        if !within || (!free && !self.flood.take_reply(now)) {
             link.hello_owed = false;
             self.stats.refused_replies += 1;
             return false;
-        }
-        if !free {
-            self.reply_tokens.0 -= 1;
         }
         true
     }
@@ -440,7 +375,7 @@ impl Node {
         let mut from = 0;
         while let Some(at) = self.due.next(from, self.links.len(), now) {
             from = at + 1;
-            let Some(link) = self.links[at].as_mut() else {
+            let Some(link) = self.links.get_mut(at) else {
                 continue;
             };
             let silent = now.saturating_sub(link.last_in_ns);
@@ -476,7 +411,7 @@ impl Node {
         let mut seen: std::collections::BTreeMap<u64, u64> =
             [(self.me.node, self.me.incarnation)].into();
         let mut found = Vec::new();
-        for link in self.each_link().filter(|l| self.is_settled(l)) {
+        for link in self.links.iter().filter(|l| self.is_settled(l)) {
             let Some(o) = link.origin() else { continue };
             if *seen.entry(o.node).or_insert(o.incarnation) != o.incarnation {
                 found.push(Note::DuplicateNode {

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use gabion_wire::Status;
 
 use crate::limits::SECOND;
-use crate::link::Link;
+use crate::membership::link::Link;
 use crate::node::Node;
 
 /// How long a member of wire revision 0 is remembered at least, and how often that is renewed.
@@ -89,7 +89,8 @@ impl Node {
     /// The peers that hash keys with another secret, and so share no counter with this member.
     pub fn peers_with_other_secret(&self) -> impl Iterator<Item = SocketAddr> + '_ {
         let links = self
-            .each_link()
+            .links
+            .iter()
             .filter(|l| l.up && self.has_other_secret(l));
         links.map(|link| link.addr)
     }
@@ -100,8 +101,8 @@ impl Node {
     }
 
     pub(crate) fn announce_status(&mut self) {
-        self.stale = true;
-        for link in self.links.iter_mut().flatten() {
+        self.due.invalidate();
+        for link in self.links.iter_mut() {
             link.status.resend();
         }
     }
@@ -121,7 +122,7 @@ impl Node {
     }
 
     pub(crate) fn on_status(&mut self, at: usize, node: u64, seq: u64, status: Status) {
-        let Some(link) = self.links[at].as_mut() else {
+        let Some(link) = self.links.get_mut(at) else {
             return;
         };
         let first = link.status.peer().is_none();

@@ -8,14 +8,14 @@ use std::net::SocketAddr;
 
 use gabion_wire::{NotKept, Origin, ReplayWindow};
 
-use crate::acks::{Range, Rx, Tx};
-use crate::differences::Differences;
+use crate::forwarding::LinkSpread;
 use crate::limits::{Tunables, MAX_RESEND_RANGES};
-use crate::origins::OriginIdx;
-use crate::passed::Passed;
-use crate::snapshot::SnapshotSender;
-use crate::spread::LinkSpread;
-use crate::status::Exchange;
+use crate::membership::acks::{Range, Rx, Tx};
+use crate::membership::differences::Differences;
+use crate::membership::status::Exchange;
+use crate::replication::passed::Passed;
+use crate::replication::snapshot::SnapshotSender;
+use crate::store::origins::OriginIdx;
 
 /// The member proven at an address.
 #[derive(Debug)]

@@ -1,7 +1,7 @@
 //! The index and the digests of one (limiter, epoch).
 
 use super::index::Index;
-use crate::origins::OriginIdx;
+use crate::store::origins::OriginIdx;
 
 /// When a digest may be repaired again.
 #[derive(Clone, Copy, Debug, Default)]

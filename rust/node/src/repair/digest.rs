@@ -6,12 +6,11 @@
 
 use gabion_wire::{Digest, Origin, Scope};
 
-use crate::cells::{low_half, Backoff, OriginSum};
-use crate::limits::{MAX_REPAIRS, SECOND};
-use crate::link::Link;
+use crate::limits::SECOND;
+use crate::membership::link::Link;
 use crate::node::Node;
-use crate::origins::OriginIdx;
-use crate::repair::Repair;
+use crate::store::origins::OriginIdx;
+use crate::store::{low_half, Backoff, OriginSum};
 
 /// An announcement of the same digest by a lower peer keeps us quiet for this long, nanoseconds.
 const SERVED_FOR_NS: u64 = 90 * SECOND;
@@ -19,6 +18,22 @@ const SERVED_FOR_NS: u64 = 90 * SECOND;
 const FOREIGN_STEPS: usize = 64;
 /// Longest back-off of one digest: this many doublings.
 const MAX_DOUBLINGS: u8 = 6;
+
+/// Rotates through the digests of departed origins, one per heartbeat. spec: rep-10
+#[derive(Debug, Default)]
+pub(crate) struct Announcer {
+    /// The shelf before the current one, and the next origin on the current one.
+    cursor: (Option<(u16, u64)>, usize),
+    digest: Option<Digest>,
+    until_ns: u64,
+}
+
+impl Announcer {
+    /// The digest that all links carry in this round of heartbeats.
+    pub(crate) fn digest(&self) -> Option<Digest> {
+        self.digest
+    }
+}
 
 impl Node {
     /// This member's digest of one shelf; `None` when it holds nothing of that origin.
@@ -31,7 +46,7 @@ impl Node {
                 (sum.rows, sum.sum, Some(self.cells.origins.name(o)?))
             }
         };
-        let limiter = self.wire_name(s.limiter, s.epoch)?;
+        let limiter = self.limiters.wire_name(s.limiter, s.epoch)?;
         (rows > 0).then_some(Digest {
             scope: Scope {
                 limiter,
@@ -45,7 +60,11 @@ impl Node {
 
     /// Is the origin served by nobody itself?
     pub(crate) fn is_gone(&self, origin: Origin) -> bool {
-        origin != self.me && !self.each_link().any(|l| l.up && l.origin() == Some(origin))
+        origin != self.me
+            && !self
+                .links
+                .iter()
+                .any(|l| l.up && l.origin() == Some(origin))
     }
 
     /// Digests for a link's list from where it has got to, at most `most`. Gives the next place;
@@ -106,17 +125,17 @@ impl Node {
     pub(crate) fn next_foreign(&mut self) -> Option<Digest> {
         let now = self.now.mono_ns;
         for _ in 0..FOREIGN_STEPS {
-            let (after, i) = self.foreign_turn;
+            let (after, i) = self.announcer.cursor;
             let Some((at, shelf)) = self.cells.shelf_after(after) else {
-                self.foreign_turn = (None, 0);
+                self.announcer.cursor = (None, 0);
                 return None;
             };
             let Some(sum) = shelf.origins.get(i).copied() else {
-                self.foreign_turn = (Some((shelf.limiter, shelf.epoch)), 0);
+                self.announcer.cursor = (Some((shelf.limiter, shelf.epoch)), 0);
                 continue;
             };
             let lasting = self.is_lasting(shelf.limiter, shelf.epoch);
-            self.foreign_turn = (after, i + 1);
+            self.announcer.cursor = (after, i + 1);
             let served = now < sum.served_at_ns + SERVED_FOR_NS && self.still_serves(&sum);
             let gone = self
                 .cells
@@ -135,16 +154,17 @@ impl Node {
     /// The digest of an origin that is gone for this round of heartbeats: the same for all links.
     pub(crate) fn foreign_for_beat(&mut self) {
         let now = self.now.mono_ns;
-        if now >= self.foreign_now.1 {
-            let active = self.spread.active; // spec: dis-10
+        if now >= self.announcer.until_ns {
+            let active = self.spread.is_active(); // spec: dis-10
             let digest = if active { None } else { self.next_foreign() };
-            self.foreign_now = (digest, now + self.t.idle_heartbeat_ns);
+            self.announcer.digest = digest;
+            self.announcer.until_ns = now + self.t.idle_heartbeat_ns;
         }
     }
 
     /// Is the member that announced the same digest still there, and the same process?
     fn still_serves(&self, sum: &OriginSum) -> bool {
-        self.each_link().filter(|l| l.up).any(|l| {
+        self.links.iter().filter(|l| l.up).any(|l| {
             let peer = l.peer.as_ref().filter(|p| p.origin.node == sum.served_by);
             peer.is_some_and(|p| p.since_ns <= sum.served_at_ns)
         })
@@ -157,7 +177,7 @@ impl Node {
         let Some(limiter) = self.accept_scope(scope.limiter, scope.epoch, 0) else {
             return;
         };
-        let Some(peer) = self.links[at].as_ref().and_then(|l| l.peer.as_ref()) else {
+        let Some(peer) = self.links.get(at).and_then(|l| l.peer.as_ref()) else {
             return;
         };
         let (sender, direct) = (peer.origin, scope.origin.is_none());
@@ -175,8 +195,7 @@ impl Node {
                 *backoff = Backoff::default();
             }
             // What was asked for has come, by whatever way.
-            self.repairs
-                .retain(|r| r.link != at || !r.is_of(limiter, scope.epoch, origin));
+            self.repairs.cancel(at, (limiter, scope.epoch, origin));
             if !direct && sender.node < self.me.node {
                 self.mark_served(shelf, origin, sender.node, now);
             }
@@ -245,18 +264,19 @@ impl Node {
     /// Queues a repair unless the same digest is backed off or its rows would not fit. spec: rep-9
     fn want_repair(&mut self, at: usize, shelf: u32, origin: Origin, rows: u32, hash: u64) {
         let (now, base) = (self.now.mono_ns, self.t.repair_backoff_ns);
-        let less = rows < self.rows_of(shelf, origin);
-        let full = self.repairs.len() >= MAX_REPAIRS || self.cells.is_saturated(shelf);
+        let held = self.rows_of(shelf, origin);
+        let full = self.repairs.is_full() || self.cells.is_saturated(shelf);
         let Some(s) = self.cells.shelf(shelf) else {
             return;
         };
         let (limiter, epoch) = (s.limiter, s.epoch);
-        let queued = self.repairs.iter().any(|r| r.is_of(limiter, epoch, origin));
+        let queued = self.repairs.contains((limiter, epoch, origin));
         let Some(backoff) = self.backoff(shelf, origin) else {
             return;
         };
         // A peer that evicted rows differs for good, and has nothing new while its digest stands.
-        let futile = less && backoff.doublings == MAX_DOUBLINGS && backoff.hash == low_half(hash);
+        let futile =
+            rows < held && backoff.doublings == MAX_DOUBLINGS && backoff.hash == low_half(hash);
         if now < backoff.next_ns || full || queued || futile {
             self.stats.repairs_backed_off += 1;
             return;
@@ -264,9 +284,7 @@ impl Node {
         backoff.hash = low_half(hash);
         backoff.next_ns = now + (base << backoff.doublings);
         backoff.doublings = (backoff.doublings + 1).min(MAX_DOUBLINGS);
-        let mut repair = Repair::new(at, limiter, epoch, origin, rows);
-        repair.less = less;
-        repair.announced = (rows, hash);
-        self.repairs.push(repair);
+        self.repairs
+            .push(at, (limiter, epoch, origin), (rows, hash), held);
     }
 }

@@ -2,22 +2,25 @@
 //!
 //! I own the news that waits, the packets of the last rounds and who is chosen. I promise: a round
 //! goes to few members whatever their number; news is encoded once per round; everything that
-//! waits is bounded, and what is dropped is left to [`crate::entropy`]. spec: dis-1 to dis-5
+//! waits is bounded, and what is dropped is left to [`entropy`]. spec: dis-1 to dis-5
 //!
 //! I never decide what is published when (that is `emit`), and never draw a random number: the
 //! caller gives them.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use gabion_wire::{Origin, Spread, FLAG_SPARSE};
+use gabion_wire::FLAG_SPARSE;
 
-use crate::cells::Refused;
-use crate::entropy::{Waits, WholeList};
+pub(crate) mod entropy;
+mod merge;
+mod packet;
+
+use crate::forwarding::entropy::{Waits, WholeList};
+use crate::forwarding::packet::Packet;
 use crate::limits::{Fanout, AUTO_MEMBERS, MS, SECOND};
-use crate::link::Link;
+use crate::membership::link::Link;
 use crate::node::Node;
-use crate::origins::OriginIdx;
-use crate::packet::Packet;
+use crate::store::origins::OriginIdx;
 
 /// News that waits for a round, at most. spec: dis-1
 const NEWS_MAX: usize = 1 << 16;
@@ -48,11 +51,11 @@ pub(crate) struct LinkSpread {
     /// Packets to be sent, by number.
     queue: VecDeque<u64>,
     /// The peer says that its liveness frames are rare. spec: dis-9
-    pub(crate) sparse: bool,
+    sparse: bool,
     /// Whole digests to be sent.
-    pub(crate) whole: Option<WholeList>,
+    whole: Option<WholeList>,
     /// Whole digests owed as answers: (limiter, epoch).
-    pub(crate) answers: VecDeque<(u16, u64)>,
+    answers: VecDeque<(u16, u64)>,
 }
 
 /// What goes into a frame.
@@ -80,20 +83,20 @@ impl SpreadPlan {
 #[derive(Debug, Default)]
 pub(crate) struct Spreader {
     /// Own rows go by rounds. spec: dis-11
-    pub(crate) active: bool,
+    active: bool,
     /// Members when that was last looked at, this one included.
     members: usize,
     news: Vec<News>,
-    pub(crate) packets: VecDeque<Packet>,
+    packets: VecDeque<Packet>,
     /// Number of the first packet kept.
     first: u64,
     /// The next round is not before.
-    pub(crate) next_ns: u64,
+    next_ns: u64,
     floor_ns: u64,
     heard_ns: Option<u64>,
-    pub(crate) entropy_next_ns: u64,
-    pub(crate) walk: Option<(u16, u64)>,
-    pub(crate) waits: BTreeMap<(u16, u64), Waits>,
+    entropy_next_ns: u64,
+    walk: Option<(u16, u64)>,
+    waits: BTreeMap<(u16, u64), Waits>,
     answer_tokens: (u64, u64),
 }
 
@@ -107,6 +110,11 @@ fn ceil_ln(n: usize) -> usize {
 }
 
 impl Spreader {
+    /// Whether own rows go by rounds rather than to every peer.
+    pub(crate) fn is_active(&self) -> bool {
+        self.active
+    }
+
     fn packet(&self, number: u64) -> Option<&Packet> {
         let at = number.checked_sub(self.first)?;
         self.packets.get(usize::try_from(at).ok()?)
@@ -182,7 +190,7 @@ impl Node {
     /// Members that are configured or up, this one included. spec: dis-11
     fn members_seen(&self) -> usize {
         let counts = |l: &&Link| (l.configured || l.up) && l.alias_of.is_none();
-        self.each_link().filter(counts).count() + 1
+        self.links.iter().filter(counts).count() + 1
     }
 
     /// Whom a round tells, at most. spec: dis-2
@@ -210,12 +218,12 @@ impl Node {
         if active != self.spread.active {
             self.spread.active = active;
             self.stats.forwarding = u64::from(active);
-            self.stale = true;
+            self.due.invalidate();
         }
         let slow = (members.saturating_sub(1))
             .div_ceil(BEATS_PER_SECOND)
             .max(1) as u64;
-        for link in self.links.iter_mut().flatten() {
+        for link in self.links.iter_mut() {
             link.slow = if active || link.spread.sparse {
                 slow
             } else {
@@ -226,10 +234,11 @@ impl Node {
 
     /// A frame of a peer says whether its liveness frames are rare. spec: dis-9
     pub(crate) fn heard_sparse(&mut self, at: usize, sparse: bool) {
-        let changed = self.links[at]
-            .as_ref()
+        let changed = self
+            .links
+            .get(at)
             .is_some_and(|l| l.spread.sparse != sparse);
-        if let (true, Some(link)) = (changed, self.links[at].as_mut()) {
+        if let (true, Some(link)) = (changed, self.links.get_mut(at)) {
             link.spread.sparse = sparse;
             self.choose_dissemination();
         }
@@ -282,7 +291,7 @@ impl Node {
         self.stats.spread_rounds += 1;
         self.stats.packets_built += end - from;
         for at in targets {
-            if let Some(link) = self.links[at].as_mut() {
+            if let Some(link) = self.links.get_mut(at) {
                 link.spread.queue.extend(from..end);
                 while link.spread.queue.len() > QUEUE_MAX {
                     link.spread.queue.pop_front();
@@ -295,7 +304,7 @@ impl Node {
 
     /// Links that are up are told; those that do not answer only when others do not suffice.
     fn is_good(&self, at: usize) -> Option<bool> {
-        let link = self.links.get(at)?.as_ref()?;
+        let link = self.links.get(at)?;
         let up = link.up && link.alias_of.is_none() && !link.left;
         up.then(|| link.tx.unanswered() < UNANSWERED)
     }
@@ -383,7 +392,7 @@ impl Node {
 
     /// A frame with packets was lost. spec: dis-5
     pub(crate) fn packets_lost(&mut self, at: usize, lost: (u64, u64)) {
-        let Some(link) = self.links[at].as_mut() else {
+        let Some(link) = self.links.get_mut(at) else {
             return;
         };
         if link.tx.unanswered() >= UNANSWERED {
@@ -392,132 +401,6 @@ impl Node {
         }
         for number in (lost.0..lost.1).rev() {
             link.spread.queue.push_front(number);
-        }
-    }
-
-    /// Rows of many origins arrived. spec: dis-1, dis-12, dis-13
-    pub(crate) fn on_spread(&mut self, at: usize, spread: &Spread<'_>) {
-        let now = self.now.mono_ns;
-        let rows = spread.rows().count() as u64;
-        self.stats.rows_in += rows;
-        let Some(limiter) = self.accept_scope(spread.limiter, spread.epoch, rows) else {
-            return;
-        };
-        let Some(sender) = self.links[at].as_ref().and_then(|l| l.origin()) else {
-            return;
-        };
-        let shelf = match self.cells.shelf_or_new(limiter, spread.epoch) {
-            Ok(shelf) => shelf,
-            Err(why) => return self.refused(why, Some(sender)),
-        };
-        let names: Vec<Origin> = std::iter::once(sender).chain(spread.origins()).collect();
-        let before = self.stats.rows_raised;
-        let answer = self.is_answer(at, limiter, spread.epoch);
-        if !answer {
-            self.spread.heard_ns = Some(now);
-        }
-        let forward = !answer || self.spread.may_forward(rows, now);
-        let mut rises = self.take_spread(shelf, spread, &names, forward);
-        // What is caught up with was not under way. spec: bnd-5
-        rises.sort_unstable();
-        for run in rises.chunk_by(|a, b| a.0 == b.0).filter(|_| !answer) {
-            let hits = run.iter().map(|(_, rise)| u64::from(*rise)).sum();
-            let jump = run.last().map_or(0, |(_, rise)| *rise);
-            self.note_flow(limiter, run[0].0, (hits, jump));
-        }
-        let raised = self.stats.rows_raised - before;
-        self.whole_progressed(at, limiter, spread.epoch, raised);
-    }
-
-    /// Gives what rose: origin and by how much.
-    fn take_spread(
-        &mut self,
-        shelf: u32,
-        spread: &Spread<'_>,
-        names: &[Origin],
-        forward: bool,
-    ) -> Vec<(OriginIdx, u32)> {
-        let mut rises = Vec::new();
-        let index: Vec<Option<OriginIdx>> = names
-            .iter()
-            .map(|name| {
-                let mine = *name == self.me;
-                (!mine).then(|| self.cells.origins.intern(*name)).flatten()
-            })
-            .collect();
-        let mut counts: Vec<(OriginIdx, u32)> = Vec::new();
-        for (key, each) in spread.keys() {
-            counts.clear();
-            let mut own = 0;
-            for (number, count) in each {
-                let at = usize::from(number);
-                match (index.get(at).copied().flatten(), names.get(at)) {
-                    (Some(origin), _) => counts.push((origin, count)),
-                    (None, Some(name)) if *name == self.me => own = own.max(count),
-                    (None, name) => self.refused(Refused::Origins, name.copied()),
-                }
-            }
-            // Each origin once, with its largest count.
-            counts.sort_unstable_by_key(|(origin, count)| (*origin, std::cmp::Reverse(*count)));
-            counts.dedup_by_key(|(origin, _)| *origin);
-            self.take_key(shelf, key, own, &mut counts, forward);
-            rises.append(&mut counts);
-        }
-        rises
-    }
-
-    fn take_key(
-        &mut self,
-        shelf: u32,
-        key: gabion_rule::Key,
-        own: u32,
-        counts: &mut Vec<(OriginIdx, u32)>,
-        forward: bool,
-    ) {
-        let creator = counts.first().map(|(origin, _)| *origin);
-        let creator = if own > 0 { None } else { creator };
-        let all = counts.clone();
-        let total = all
-            .iter()
-            .fold(own, |sum, (_, count)| sum.saturating_add(*count));
-        let id = match self.cells.find_or_insert(shelf, key, creator, total) {
-            Ok(id) => id,
-            Err(why) => {
-                counts.clear();
-                return self.refused_all(why, &all);
-            }
-        };
-        // A peer kept counts of this very incarnation: they are ours. spec: rep-11
-        if own > 0 && self.cells.raise_own(id, own) {
-            self.stats.rows_raised += 1;
-            self.queue(shelf, id);
-        }
-        if let Err(why) = self.cells.raise_many(shelf, id, counts) {
-            let refused: Vec<_> = all
-                .iter()
-                .filter(|(origin, _)| self.cells.count_of(id, *origin) == 0)
-                .copied()
-                .collect();
-            self.refused_all(why, &refused);
-        }
-        if counts.is_empty() {
-            return;
-        }
-        self.stats.rows_raised += counts.len() as u64;
-        self.tell(id);
-        self.requeue(shelf, id);
-        self.rises_in_hits(shelf, id, counts);
-        if forward {
-            for (origin, _) in counts.iter() {
-                self.is_news(shelf, id, *origin);
-            }
-        }
-    }
-
-    fn refused_all(&mut self, why: Refused, counts: &[(OriginIdx, u32)]) {
-        for (origin, _) in counts {
-            let name = self.cells.origins.name(*origin);
-            self.refused(why, name);
         }
     }
 
@@ -547,7 +430,8 @@ impl Node {
     pub(crate) fn spread_bytes(&self) -> usize {
         let packets: usize = self.spread.packets.iter().map(|p| p.bytes.len() + 32).sum();
         let queues: usize = self
-            .each_link()
+            .links
+            .iter()
             .map(|l| l.spread.queue.capacity() * 8 + l.spread.answers.capacity() * 16)
             .sum();
         packets + queues + self.spread.news.capacity() * std::mem::size_of::<News>()

@@ -12,11 +12,22 @@ const BLOCK: usize = 16;
 pub(crate) struct Due {
     each: Vec<u64>,
     blocks: Vec<u64>,
+    stale: bool,
 }
 
 impl Due {
+    /// Something changed that may concern every link; the times are void until [`Due::set_all`].
+    pub(crate) fn invalidate(&mut self) {
+        self.stale = true;
+    }
+
+    pub(crate) fn is_stale(&self) -> bool {
+        self.stale
+    }
+
     /// All times anew.
     pub(crate) fn set_all(&mut self, times: impl Iterator<Item = u64>) {
+        self.stale = false;
         self.each.clear();
         self.each.extend(times);
         self.blocks.clear();

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::{Effect, Note};
+use crate::api::Note;
 use crate::limits::SECOND;
-use crate::node::Node;
 
 /// The same note is not repeated within this, nanoseconds.
 const NOTE_EVERY_NS: u64 = 60 * SECOND;
@@ -18,7 +17,7 @@ pub(crate) struct Notes {
 
 impl Notes {
     /// Is it to be said now?
-    fn admit(&mut self, note: Note, now_ns: u64) -> bool {
+    pub(super) fn admit(&mut self, note: Note, now_ns: u64) -> bool {
         if self.said.len() >= NOTES_MAX {
             self.said
                 .retain(|_, at| now_ns.saturating_sub(*at) < NOTE_EVERY_NS);
@@ -35,14 +34,6 @@ impl Notes {
                 self.said.insert(subject, now_ns);
                 true
             }
-        }
-    }
-}
-
-impl Node {
-    pub(crate) fn note(&mut self, note: Note) {
-        if self.notes.admit(note, self.now.mono_ns) {
-            self.effect(Effect::Note(note));
         }
     }
 }

@@ -13,6 +13,7 @@ use thiserror::Error;
 mod evict;
 mod expiry;
 mod index;
+pub(crate) mod origins;
 mod pool;
 mod shelf;
 mod usage;
@@ -20,7 +21,7 @@ mod whole;
 
 use crate::api::LimiterSpec;
 use crate::limits::Tunables;
-use crate::origins::{OriginIdx, Origins, NO_ORIGIN};
+use crate::store::origins::{OriginIdx, Origins, NO_ORIGIN};
 use evict::{Claim, Resource};
 use index::{Index, Remains};
 use pool::Pool;

@@ -8,11 +8,11 @@ use gabion_rule::{Key, RuleIdx};
 
 use crate::api::LimiterSpec;
 use crate::bound::share_hits;
-use crate::cells::{COLD, URGENT};
 use crate::limits::{COLD_EARLY_NS, MS, SECOND};
 use crate::node::Node;
-use crate::origins::NO_ORIGIN;
 use crate::slot::{hits_between, Slot};
+use crate::store::origins::NO_ORIGIN;
+use crate::store::{COLD, URGENT};
 
 /// Rows of about one frame: fewer are not worth ordering.
 const ORDER_FROM_ROWS: usize = 64;
@@ -56,8 +56,6 @@ pub(crate) struct Emitter {
     last_ns: Option<u64>,
     /// When all rounds that ran would have, a floor apart: ahead of now, credit is in use.
     paced_ns: u64,
-    /// Something was published since start.
-    pub(crate) published: bool,
 }
 
 impl Emitter {
@@ -70,7 +68,6 @@ impl Emitter {
             held_ns: None,
             last_ns: None,
             paced_ns: 0,
-            published: false,
         }
     }
 
@@ -146,7 +143,7 @@ impl Node {
 
     /// Time between two rounds, in the mean. spec: rep-3
     pub(crate) fn floor_ns(&self) -> u64 {
-        if self.spread.active {
+        if self.spread.is_active() {
             return self.spread.floor_ns().max(self.t.min_emit_interval_ns);
         }
         let peers = self.stats.peers_up;
@@ -347,13 +344,11 @@ impl Node {
         let cell = self.cells.cell(id);
         if cell.own > cell.emitted {
             self.cells.publish(shelf, id, self.log.head());
-            self.emit.published = true;
-            if self.spread.active {
-                self.is_news(shelf, id, crate::origins::NO_ORIGIN);
+            if self.spread.is_active() {
+                self.is_news(shelf, id, crate::store::origins::NO_ORIGIN);
             } else {
-                self.marks.push(self.log.head(), self.now.mono_ns);
-                self.log.push(id);
-                self.stale = true;
+                self.log.push(id, self.now.mono_ns);
+                self.due.invalidate();
             }
             self.stats.rows_published += 1;
         }
@@ -362,7 +357,7 @@ impl Node {
     /// Input::Leave: publishes everything that waits.
     pub(crate) fn leave(&mut self) {
         self.leaving = true;
-        self.stale = true;
+        self.due.invalidate();
         self.publish_all();
     }
 

@@ -1,0 +1,74 @@
+//! The configured limiters, and the mapping between their indexes and their names on the wire.
+
+use std::collections::BTreeMap;
+
+use gabion_rule::RuleIdx;
+
+use crate::api::LimiterSpec;
+use crate::limits::{MAX_LIMITERS, SECOND};
+use crate::slot::Slot;
+
+/// Dereferences to the limiters, in the order of their indexes.
+#[derive(Debug)]
+pub(crate) struct Limiters {
+    specs: Vec<LimiterSpec>,
+    by_name: BTreeMap<u64, RuleIdx>,
+    /// Wire name, width and rate of the slots of replayed token buckets.
+    buckets: BTreeMap<RuleIdx, (u64, Slot)>,
+    shortest_epoch_ns: u64,
+}
+
+impl std::ops::Deref for Limiters {
+    type Target = [LimiterSpec];
+
+    fn deref(&self) -> &[LimiterSpec] {
+        &self.specs
+    }
+}
+
+impl Limiters {
+    /// Brings the limiters into their bounds. Of two with one name, the first has it.
+    pub(crate) fn new(mut specs: Vec<LimiterSpec>) -> Self {
+        specs.truncate(MAX_LIMITERS);
+        let mut by_name = BTreeMap::new();
+        for (index, spec) in (0..=RuleIdx::MAX).zip(&mut specs) {
+            spec.epoch_ns = spec.epoch_ns.max(1);
+            spec.live_epochs = spec.live_epochs.max(1);
+            by_name.entry(spec.short).or_insert(index);
+        }
+        Limiters {
+            shortest_epoch_ns: specs.iter().map(|s| s.epoch_ns).min().unwrap_or(SECOND),
+            specs,
+            by_name,
+            buckets: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn shortest_epoch_ns(&self) -> u64 {
+        self.shortest_epoch_ns
+    }
+
+    pub(crate) fn name_bucket(&mut self, limiter: RuleIdx, name: u64, series: Slot) {
+        if usize::from(limiter) < self.len() {
+            self.buckets.insert(limiter, (name, series));
+            self.by_name.entry(name).or_insert(limiter);
+        }
+    }
+
+    /// The width and rate of the slots that this member writes for a token bucket.
+    pub(crate) fn series(&self, limiter: RuleIdx) -> Option<Slot> {
+        self.buckets.get(&limiter).map(|(_, series)| *series)
+    }
+
+    pub(crate) fn named(&self, name: u64) -> Option<RuleIdx> {
+        self.by_name.get(&name).copied()
+    }
+
+    /// The name under which one epoch of a limiter travels.
+    pub(crate) fn wire_name(&self, limiter: RuleIdx, epoch: u64) -> Option<u64> {
+        match Slot::of(epoch) {
+            Some(_) => self.buckets.get(&limiter).map(|(name, _)| *name),
+            None => self.get(usize::from(limiter)).map(|spec| spec.short),
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! The table of links, indexed by number, by address and by proven session. spec: link-1, link-3
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use gabion_wire::{Header, Origin};
+
+use super::link::{Link, Peer};
+use super::plain;
+
+#[derive(Debug, Default)]
+pub(crate) struct Links {
+    /// Boxed, because a link is checked out while its frame is written.
+    slots: Vec<Option<Box<Link>>>,
+    by_address: BTreeMap<SocketAddr, usize>,
+    by_session: BTreeMap<(Origin, u32), usize>,
+    /// The largest sequence number used on any link.
+    used_seq: u64,
+    turn: usize,
+}
+
+impl Links {
+    pub(crate) fn new(used_seq: u64) -> Self {
+        Links {
+            used_seq,
+            ..Links::default()
+        }
+    }
+
+    /// Every link's number is below this.
+    pub(crate) fn len(&self) -> usize {
+        self.slots.len()
+    }
+
+    /// Whether there has never been a link.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.slots.is_empty()
+    }
+
+    pub(crate) fn get(&self, at: usize) -> Option<&Link> {
+        self.slots.get(at)?.as_deref()
+    }
+
+    pub(crate) fn get_mut(&mut self, at: usize) -> Option<&mut Link> {
+        self.slots.get_mut(at)?.as_deref_mut()
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Link> {
+        self.slots.iter().filter_map(Option::as_deref)
+    }
+
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Link> {
+        self.slots.iter_mut().filter_map(Option::as_deref_mut)
+    }
+
+    pub(super) fn at_address(&self, addr: SocketAddr) -> Option<usize> {
+        self.by_address.get(&plain(addr)).copied()
+    }
+
+    pub(crate) fn of_session(&self, origin: Origin, session: u32) -> Option<usize> {
+        self.by_session.get(&(origin, session)).copied()
+    }
+
+    /// The link that a frame belongs to: by proven session, or else by address. spec: link-6
+    pub(crate) fn find(&self, from: SocketAddr, header: &Header) -> Option<usize> {
+        let origin = Origin {
+            node: header.node,
+            incarnation: header.incarnation,
+        };
+        self.of_session(origin, header.session).or_else(|| {
+            let at = self.at_address(from)?;
+            Some(self.get(at)?.alias_of.unwrap_or(at))
+        })
+    }
+
+    pub(super) fn insert(&mut self, link: Link) -> usize {
+        let at = self
+            .slots
+            .iter()
+            .position(Option::is_none)
+            .unwrap_or_else(|| {
+                self.slots.push(None);
+                self.slots.len() - 1
+            });
+        self.by_address.insert(link.addr, at);
+        self.slots[at] = Some(Box::new(link));
+        at
+    }
+
+    pub(super) fn remove(&mut self, at: usize) {
+        self.set_peer(at, None);
+        if let Some(link) = self.slots[at].take() {
+            self.by_address.remove(&link.addr);
+        }
+    }
+
+    /// Replaces the member that is proven on a link.
+    pub(super) fn set_peer(&mut self, at: usize, peer: Option<Peer>) {
+        let Some(link) = &mut self.slots[at] else {
+            return;
+        };
+        if let Some(old) = std::mem::replace(&mut link.peer, peer) {
+            self.by_session.remove(&(old.origin, old.session));
+        }
+        if let Some(new) = &link.peer {
+            self.by_session.insert((new.origin, new.session), at);
+        }
+    }
+
+    /// A sequence number above all that were used on any link.
+    pub(super) fn unused_seq(&self) -> u64 {
+        self.used_seq + 1
+    }
+
+    pub(crate) fn reserve_seq(&mut self, seq: u64) {
+        self.used_seq = self.used_seq.max(seq);
+    }
+
+    /// The link that is asked for a frame first. spec: link-10
+    pub(crate) fn turn(&self) -> usize {
+        self.turn
+    }
+
+    pub(crate) fn check_out(&mut self, at: usize) -> Option<Box<Link>> {
+        self.slots[at].take()
+    }
+
+    /// Returns a link; if it `sent` a frame, the turn passes to the next one.
+    pub(crate) fn check_in(&mut self, at: usize, link: Box<Link>, sent: bool) {
+        self.reserve_seq(link.tx.next_seq.saturating_sub(1));
+        self.slots[at] = Some(link);
+        if sent {
+            self.turn = (at + 1) % self.slots.len();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn addr(port: u16) -> SocketAddr {
+        SocketAddr::from(([127, 0, 0, 1], port))
+    }
+
+    fn add(links: &mut Links, port: u16) -> usize {
+        links.insert(Link::new(
+            addr(port),
+            true,
+            links.unused_seq(),
+            0,
+            &crate::Tunables::default(),
+        ))
+    }
+
+    fn peer(session: u32) -> Option<Peer> {
+        Some(Peer {
+            origin: Origin {
+                node: 7,
+                incarnation: 8,
+            },
+            session,
+            window: gabion_wire::ReplayWindow::new(8, session),
+            nonce: None,
+            since_ns: 0,
+        })
+    }
+
+    #[test]
+    fn a_proven_session_is_found_from_any_address_until_it_is_replaced_or_removed() {
+        let mut links = Links::new(0);
+        let (first, second) = (add(&mut links, 1), add(&mut links, 2));
+        let header = |session| Header::new(1, 7, 8, session);
+        links.set_peer(second, peer(1));
+        assert_eq!(links.find(addr(1), &header(1)), Some(second));
+        links.set_peer(second, peer(2));
+        assert_eq!(links.find(addr(1), &header(1)), Some(first));
+        links.remove(second);
+        assert_eq!(links.find(addr(2), &header(2)), None);
+        assert_eq!(add(&mut links, 3), second);
+    }
+
+    #[test]
+    fn sending_passes_the_turn_and_uses_up_sequence_numbers() {
+        let mut links = Links::new(10);
+        let (first, second) = (add(&mut links, 1), add(&mut links, 2));
+        let mut link = links.check_out(first).unwrap();
+        link.tx.next_seq += 5;
+        links.check_in(first, link, true);
+        assert_eq!((links.turn(), links.unused_seq()), (second, 16));
+    }
+}

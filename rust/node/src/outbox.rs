@@ -1,0 +1,129 @@
+//! The effects that wait to be polled: events, throttled notes, and changed totals.
+
+use std::collections::VecDeque;
+
+mod notes;
+
+use crate::api::{Effect, Note};
+use crate::limits::MAX_EFFECTS;
+use crate::store::{Cells, TOLD};
+use notes::Notes;
+
+/// Room for totals that wait to be polled is given back beyond this, entries.
+const TOTALS_KEPT: usize = 1 << 14;
+
+#[derive(Debug, Default)]
+pub(crate) struct Outbox {
+    effects: VecDeque<Effect>,
+    /// Cells whose new total waits to be polled.
+    totals: VecDeque<u32>,
+    max_cells: usize,
+    notes: Notes,
+}
+
+impl Outbox {
+    pub(crate) fn new(max_cells: u32) -> Self {
+        Outbox {
+            max_cells: max_cells as usize,
+            ..Outbox::default()
+        }
+    }
+
+    /// Queues an effect; false when the queue is full.
+    pub(crate) fn push(&mut self, effect: Effect) -> bool {
+        let fits = self.effects.len() < MAX_EFFECTS;
+        if fits {
+            self.effects.push_back(effect);
+        }
+        fits
+    }
+
+    /// Queues a note unless it is throttled; false when the queue is full.
+    pub(crate) fn note(&mut self, note: Note, now_ns: u64) -> bool {
+        !self.notes.admit(note, now_ns) || self.push(Effect::Note(note))
+    }
+
+    pub(crate) fn has_totals(&self) -> bool {
+        !self.totals.is_empty()
+    }
+
+    /// Queues a cell once, however often its total rises before it is polled.
+    pub(crate) fn total_rose(&mut self, cells: &mut Cells, id: u32) {
+        if !cells.cell(id).has(TOLD) {
+            cells.set_flag(id, TOLD);
+            // Evicted cells leave their ids behind, and reuse would queue those again.
+
+            if self.totals.len() == self.totals.capacity() && self.totals.len() >= self.max_cells {
+                let mut ids = Vec::from(std::mem::take(&mut self.totals));
+                ids.sort_unstable();
+                ids.dedup();
+                ids.reserve_exact(self.max_cells / 4);
+                self.totals = ids.into();
+            }
+            self.totals.push_back(id);
+        }
+    }
+
+    pub(crate) fn poll(&mut self, cells: &mut Cells) -> Option<Effect> {
+        if let Some(effect) = self.effects.pop_front() {
+            return Some(effect);
+        }
+        if self.totals.is_empty() && self.totals.capacity() > TOTALS_KEPT {
+            self.totals.shrink_to(TOTALS_KEPT);
+        }
+        while let Some(id) = self.totals.pop_front() {
+            cells.clear_flag(id, TOLD);
+            let Some(shelf) = cells.shelf_of(id) else {
+                continue;
+            };
+            let Some(s) = cells.shelf(shelf) else {
+                continue;
+            };
+            let (limiter, epoch, total) = (s.limiter, s.epoch, cells.remote_total(id));
+            if total > 0 {
+                let key = cells.cell(id).key();
+                return Some(Effect::RemoteTotal {
+                    limiter,
+                    key,
+                    epoch,
+                    total,
+                });
+            }
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{LimiterSpec, Tunables};
+
+    #[test]
+    fn unpolled_totals_stay_bounded_while_cells_are_evicted() {
+        let spec = LimiterSpec {
+            short: 1,
+            digest: 1,
+            epoch_ns: 1,
+            live_epochs: 1,
+            limit: 1,
+            error_budget_ppm: 0,
+        };
+        let mut cells = Cells::new(
+            &Tunables {
+                max_cells: 100,
+                ..Tunables::default()
+            },
+            &[spec],
+        );
+        let shelf = cells.shelf_or_new(0, 1).unwrap();
+        let mut outbox = Outbox::new(100);
+        for key in 0..2_000 {
+            let id = cells
+                .find_or_insert(shelf, gabion_rule::Key::new(key, key), None, 1)
+                .unwrap();
+            outbox.total_rose(&mut cells, id);
+            assert!(outbox.totals.contains(&id) && outbox.totals.capacity() <= 200);
+        }
+    }
+}

@@ -1,0 +1,390 @@
+//! Schedules repairs: which run, when each sends its next request, and when it ends.
+//! spec: rep-8, rep-9
+
+use gabion_wire::Origin;
+
+use super::SUMS_PER_REQUEST;
+use crate::forwarding::entropy::ALL;
+use crate::limits::{MAX_REPAIRS, MS, SECOND};
+use crate::stats::NodeStats;
+
+/// Rows aimed at per partition.
+const ROWS_PER_PARTITION: u32 = 64;
+/// One request is given this long for its first and its last row, nanoseconds.
+const FIRST_ROW_NS: u64 = SECOND;
+const LAST_ROW_NS: u64 = 2 * SECOND;
+/// An unanswered request is repeated this many times, after this pause, doubling, nanoseconds.
+const UNANSWERED_MAX: u32 = 5;
+const ASK_AGAIN_NS: u64 = 50 * MS;
+/// Peers a member that started asks for digests of all origins, one after the other.
+const PEERS_ASKED: u32 = 3;
+
+/// What a repair is for: limiter, epoch and origin.
+type Subject = (u16, u64, Origin);
+
+/// A digest that did not match, to be repaired from one peer.
+#[derive(Debug)]
+pub(super) struct Repair {
+    link: usize,
+    pub(super) limiter: u16,
+    pub(super) epoch: u64,
+    pub(super) origin: Origin,
+    pub(super) parts_log2: u8,
+    /// Next partition to ask for.
+    next: u32,
+    active: bool,
+    /// Times it was asked for from the start, without an answer; and when it may be again.
+    unanswered: u32,
+    rests_until_ns: u64,
+    asked_ns: u64,
+    /// No row came since this; the next request may leave when it is over.
+    quiet_ns: u64,
+    answered: bool,
+    /// Counts it raised.
+    raised: u64,
+    /// The peer announced fewer rows than we hold: it has nothing more to give.
+    less: bool,
+    /// The rows and hash that the peer announced.
+    pub(super) announced: (u32, u64),
+}
+
+impl Repair {
+    fn new(link: usize, limiter: u16, epoch: u64, origin: Origin, rows: u32) -> Repair {
+        let parts = rows.div_ceil(ROWS_PER_PARTITION).max(1);
+        let bits = u32::BITS - (parts - 1).leading_zeros();
+        let most = gabion_wire::limits::MAX_PARTITIONS_LOG2;
+        Repair {
+            link,
+            limiter,
+            epoch,
+            origin,
+            parts_log2: u8::try_from(bits).unwrap_or(most).min(most),
+            next: 0,
+            active: false,
+            unanswered: 0,
+            rests_until_ns: 0,
+            asked_ns: 0,
+            quiet_ns: 0,
+            answered: false,
+            raised: 0,
+            less: false,
+            announced: (0, 0),
+        }
+    }
+
+    fn is_of(&self, subject: Subject) -> bool {
+        (self.limiter, self.epoch, self.origin) == subject
+    }
+
+    /// Was anything asked for?
+    fn is_asked(&self) -> bool {
+        self.active && self.asked_ns > 0
+    }
+
+    fn parts(&self) -> u32 {
+        1 << self.parts_log2
+    }
+
+    /// Nothing came: request or answer may have been lost. It is asked for again, a few times.
+    /// spec: rep-9
+    fn ask_again(&mut self, now_ns: u64) -> bool {
+        if self.answered || self.less || self.unanswered >= UNANSWERED_MAX {
+            return false;
+        }
+        self.rests_until_ns = now_ns + (ASK_AGAIN_NS << self.unanswered);
+        self.unanswered += 1;
+        self.start_over();
+        true
+    }
+
+    /// As if nothing had been asked for.
+    fn start_over(&mut self) {
+        (self.active, self.answered) = (false, false);
+        self.next = 0;
+        self.asked_ns = 0;
+    }
+
+    fn has_request(&self, now_ns: u64) -> bool {
+        self.active && self.next < self.parts() && now_ns >= self.due_ns()
+    }
+
+    /// How soon the same digest may be repaired again; `None` when asking again would not help.
+    pub(super) fn retry_ns(&self, base_ns: u64) -> Option<u64> {
+        if self.raised > 0 {
+            Some(base_ns / 4)
+        } else {
+            (!self.answered && !self.less).then_some(2 * base_ns)
+        }
+    }
+
+    /// When it is its turn again.
+    fn due_ns(&self) -> u64 {
+        if self.asked_ns == 0 {
+            return 0;
+        }
+        self.quiet_ns.min(self.asked_ns + LAST_ROW_NS)
+    }
+}
+
+/// The repairs of a link that is being reset.
+pub(crate) struct Suspended(Vec<Repair>);
+
+#[derive(Debug, Default)]
+pub(crate) struct Repairs {
+    queue: Vec<Repair>,
+    /// Peers asked for the digests of all origins since this member was last alone, and when.
+    lists_asked: u32,
+    list_asked_ns: u64,
+}
+
+impl Repairs {
+    pub(crate) fn is_full(&self) -> bool {
+        self.queue.len() >= MAX_REPAIRS
+    }
+
+    pub(crate) fn contains(&self, subject: Subject) -> bool {
+        self.queue.iter().any(|r| r.is_of(subject))
+    }
+
+    pub(crate) fn uses(&self, link: usize) -> bool {
+        self.queue.iter().any(|r| r.link == link)
+    }
+
+    /// Whether a request for `subject` is out on a link.
+    pub(crate) fn awaits(&self, link: usize, subject: Subject) -> bool {
+        self.queue
+            .iter()
+            .any(|r| r.link == link && r.is_asked() && r.is_of(subject))
+    }
+
+    /// Queues a repair for a digest (rows, hash) of which this member holds `held` rows.
+    pub(crate) fn push(&mut self, link: usize, subject: Subject, announced: (u32, u64), held: u32) {
+        let (limiter, epoch, origin) = subject;
+        let (rows, less) = match origin {
+            ALL => (announced.0.max(held), false),
+            _ => (announced.0, announced.0 < held),
+        };
+        self.queue.push(Repair {
+            less,
+            announced,
+            ..Repair::new(link, limiter, epoch, origin, rows)
+        });
+    }
+
+    pub(super) fn retain(&mut self, keep: impl FnMut(&Repair) -> bool) {
+        self.queue.retain(keep);
+    }
+
+    pub(super) fn cancel(&mut self, link: usize, subject: Subject) {
+        self.retain(|r| r.link != link || !r.is_of(subject));
+    }
+
+    pub(crate) fn cancel_link(&mut self, link: usize) {
+        self.retain(|r| r.link != link);
+    }
+
+    pub(crate) fn suspend(&mut self, link: usize) -> Suspended {
+        let (taken, others) = self.queue.drain(..).partition(|r| r.link == link);
+        self.queue = others;
+        Suspended(taken)
+    }
+
+    /// Queues suspended repairs again, from their start.
+    pub(crate) fn resume(&mut self, Suspended(mut repairs): Suspended) {
+        repairs.iter_mut().for_each(Repair::start_over);
+        self.queue.append(&mut repairs);
+    }
+
+    /// Removes a repair that is over. One that went unanswered is retried a few times first.
+    pub(super) fn pop_ended(&mut self, now_ns: u64, stats: &mut NodeStats) -> Option<Repair> {
+        let over = |r: &Repair| r.active && r.next >= r.parts() && now_ns >= r.due_ns();
+        loop {
+            let at = self.queue.iter().position(over)?;
+            stats.repairs_timed_out += u64::from(!self.queue[at].answered);
+            if !self.queue[at].ask_again(now_ns) {
+                return Some(self.queue.swap_remove(at));
+            }
+        }
+    }
+
+    fn active(&self) -> impl Iterator<Item = &Repair> {
+        self.queue.iter().filter(|r| r.active)
+    }
+
+    /// Positions of the repairs that could take a free slot. Rows of a third origin come from one
+    /// peer at a time; `peer_on` names the member on a link.
+    fn startable<'a>(
+        &'a self,
+        slots: usize,
+        peer_on: &'a impl Fn(usize) -> Option<Origin>,
+    ) -> impl Iterator<Item = usize> + 'a {
+        let direct = |r: &Repair| peer_on(r.link) == Some(r.origin);
+        let source = self.active().find(|r| !direct(r)).map(|r| r.link);
+        let candidates = if self.active().count() < slots {
+            self.queue.len()
+        } else {
+            0
+        };
+        (0..candidates).filter(move |at| {
+            let r = &self.queue[*at];
+            !r.active && (direct(r) || source.is_none_or(|link| link == r.link))
+        })
+    }
+
+    /// Starts repairs until `slots` are running; returns how many it started.
+    pub(super) fn start(
+        &mut self,
+        slots: usize,
+        now_ns: u64,
+        peer_on: impl Fn(usize) -> Option<Origin>,
+    ) -> u64 {
+        let mut started = 0;
+        loop {
+            let rested = |at: &usize| now_ns >= self.queue[*at].rests_until_ns;
+            let Some(at) = self.startable(slots, &peer_on).find(rested) else {
+                return started;
+            };
+            self.queue[at].active = true;
+            started += 1;
+        }
+    }
+
+    pub(super) fn deadline_ns(
+        &self,
+        slots: usize,
+        now_ns: u64,
+        peer_on: impl Fn(usize) -> Option<Origin>,
+    ) -> Option<u64> {
+        // A request that is due already waits for its link, whose own deadline tells when.
+        let running = self
+            .active()
+            .filter(|r| !r.has_request(now_ns))
+            .map(Repair::due_ns);
+        let waiting = self
+            .startable(slots, &peer_on)
+            .map(|at| self.queue[at].rests_until_ns);
+        running.chain(waiting).min()
+    }
+
+    pub(super) fn links_with_requests(&self, now_ns: u64) -> impl Iterator<Item = usize> + '_ {
+        self.queue
+            .iter()
+            .filter(move |r| r.has_request(now_ns))
+            .map(|r| r.link)
+    }
+
+    pub(crate) fn has_request(&self, link: usize, now_ns: u64) -> bool {
+        self.links_with_requests(now_ns).any(|at| at == link)
+    }
+
+    /// The next request on a link: its repair, first partition and number of partitions.
+    pub(super) fn next_request(
+        &mut self,
+        link: usize,
+        rtt_ns: u64,
+        now_ns: u64,
+    ) -> Option<(&Repair, u32, u32)> {
+        let r = self
+            .queue
+            .iter_mut()
+            .find(|r| r.link == link && r.has_request(now_ns))?;
+        let (first, parts) = (r.next, SUMS_PER_REQUEST.min(r.parts() - r.next));
+        r.next += parts;
+        r.asked_ns = now_ns.max(1);
+        r.quiet_ns = now_ns + (8 * rtt_ns).clamp(200 * MS, FIRST_ROW_NS);
+        Some((r, first, parts))
+    }
+
+    /// Rows arrived, of which `raised` were new.
+    pub(super) fn on_rows(
+        &mut self,
+        link: usize,
+        subject: Subject,
+        raised: u64,
+        rtt_ns: u64,
+        now_ns: u64,
+    ) {
+        for r in &mut self.queue {
+            if r.active && r.link == link && r.is_of(subject) {
+                r.answered = true;
+                r.raised += raised;
+                r.quiet_ns = now_ns + (4 * rtt_ns).max(20 * MS);
+            }
+        }
+    }
+
+    /// Whether it is time to ask another peer for the digests of all origins.
+    pub(super) fn wants_full_list(&self, now_ns: u64) -> bool {
+        self.lists_asked == 0
+            || (self.lists_asked < PEERS_ASKED && now_ns >= self.list_asked_ns + SECOND)
+    }
+
+    pub(super) fn asked_for_full_list(&mut self, now_ns: u64) {
+        self.lists_asked += 1;
+        self.list_asked_ns = now_ns;
+    }
+
+    pub(crate) fn restart_full_lists(&mut self) {
+        self.lists_asked = 0;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn origin(node: u64) -> Origin {
+        Origin {
+            node,
+            incarnation: 1,
+        }
+    }
+
+    fn peer_on(link: usize) -> Option<Origin> {
+        Some(origin(link as u64))
+    }
+
+    #[test]
+    fn third_origins_are_repaired_from_one_peer_at_a_time() {
+        let mut repairs = Repairs::default();
+        for (link, node) in [(1, 8), (2, 9), (3, 3)] {
+            repairs.push(link, (0, 0, origin(node)), (10, 0), 0);
+        }
+        assert_eq!(repairs.start(0, 1, peer_on), 0);
+        assert_eq!(repairs.start(4, 1, peer_on), 2);
+        assert!(repairs.links_with_requests(1).eq([1, 3]));
+        repairs.cancel_link(1);
+        assert_eq!(repairs.start(4, 1, peer_on), 1);
+        assert!(repairs.has_request(2, 1));
+    }
+
+    #[test]
+    fn an_unanswered_repair_is_asked_for_six_times_and_then_ends() {
+        let (mut repairs, mut stats, mut requests) = (Repairs::default(), NodeStats::default(), 0);
+        repairs.push(1, (0, 0, origin(1)), (10, 0), 0);
+        let mut now_ns = 1;
+        while repairs.pop_ended(now_ns, &mut stats).is_none() {
+            repairs.start(4, now_ns, peer_on);
+            requests += u64::from(repairs.next_request(1, MS, now_ns).is_some());
+            now_ns = repairs.deadline_ns(4, now_ns, peer_on).unwrap();
+        }
+        assert_eq!((requests, stats.repairs_timed_out), (6, 6));
+        assert!(!repairs.uses(1));
+    }
+
+    #[test]
+    fn a_repair_splits_into_about_64_rows() {
+        let o = Origin {
+            node: 1,
+            incarnation: 1,
+        };
+        for (rows, bits) in [(0, 0), (1, 0), (64, 0), (65, 1), (129, 2), (10_000_000, 18)] {
+            assert_eq!(
+                Repair::new(0, 0, 0, o, rows).parts_log2,
+                bits,
+                "{rows} rows"
+            );
+        }
+        assert_eq!(Repair::new(0, 0, 0, o, u32::MAX).parts_log2, 20);
+    }
+}
