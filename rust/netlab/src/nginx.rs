@@ -110,7 +110,7 @@ http {{
         listen {HTTP_PORT};
         root html;
         location = /snapshot {{ gabion off; gabion_status; }}
-        location = /readyz {{ gabion off; gabion_status; }}
+        location = /readyz {{ gabion off; gabion_status ready; }}
 {locations}    }}
 }}
 ",

@@ -16,8 +16,6 @@ use crate::LabError;
 use traffic::{unix_ns, Traffic};
 
 const DAY_S: u64 = 86_400;
-/// How long traffic runs before an operation, and again after it.
-const PHASE: Duration = Duration::from_secs(6);
 /// Members report each other as unreachable for about this long after they meet.
 const WARM_UP: Duration = Duration::from_secs(3);
 /// Time for a hit to reach every member: a 0.5 s flush, the link, and scheduling on a busy host.
@@ -92,9 +90,9 @@ async fn compare(
     sleep(WARM_UP).await;
     let traffic = Traffic::new(lab, &limits(2), replication);
     let operate = async {
-        sleep(PHASE).await;
+        traffic.phase().await;
         operation(lab, &traffic).await?;
-        sleep(PHASE).await;
+        traffic.phase().await;
         Ok(())
     };
     traffic.run_during(programs.seed, operate).await

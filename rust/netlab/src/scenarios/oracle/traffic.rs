@@ -17,6 +17,9 @@ use crate::client::Client;
 use crate::lab::Lab;
 use crate::LabError;
 
+/// A phase outlasts the sliding windows, and exhausts a limit however slow the host is.
+const PHASE: Duration = Duration::from_secs(6);
+const PHASE_REQUESTS: usize = 600;
 const PAUSE: Duration = Duration::from_millis(5);
 const SCRAPE: Duration = Duration::from_millis(250);
 const KEYS: u64 = 200;
@@ -60,6 +63,16 @@ impl Traffic {
                 report_delay_ns: nanos(replication),
                 ..History::default()
             }),
+        }
+    }
+
+    /// Waits for one phase of traffic.
+    pub(super) async fn phase(&self) {
+        let answered = || self.history.borrow().requests.len();
+        let target = answered() + PHASE_REQUESTS;
+        sleep(PHASE).await;
+        while answered() < target {
+            sleep(SCRAPE).await;
         }
     }
 
