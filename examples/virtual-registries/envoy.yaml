@@ -53,6 +53,13 @@ static_resources:
                     typed_config:
                       "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
                 route_config:
+                  # The upstream's own, which would appear beside those of the rate-limit filter.
+                  response_headers_to_remove:
+                    - x-ratelimit-limit
+                    - x-ratelimit-remaining
+                    - x-ratelimit-reset
+                    - ratelimit
+                    - ratelimit-policy
                   request_headers_to_add:
                     - header:
                         key: x-forwarded-for

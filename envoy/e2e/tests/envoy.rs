@@ -41,7 +41,8 @@ async fn one_limit_over_two_members_as_a_client_sees_it() {
     edge.prime(&[("route", "api")]).await.unwrap();
     edge.agree(&[("route", "api")], 10).await.unwrap();
     for i in 0..10 {
-        let reply = edge.get("/api/", &[]).await.unwrap();
+        let reply = edge.get("/api/", &[("x-answer-limit", "7")]).await.unwrap();
+        assert_eq!(reply.headers.get_all("x-ratelimit-limit").iter().count(), 1);
         assert_eq!(
             (reply.status, reply.body.as_str()),
             (200, "upstream\n"),

@@ -22,7 +22,8 @@ pub(crate) async fn report(engine: Arc<Engine>) {
             tracing::warn!(
                 "the counter table is full: evicted {rows} live keys ({hits} hits, {exhausted} \
                  keys at their limit), so their clients can exceed a limit; raise \
-                 storage.table_bytes or the rule's cardinality"
+                 the rule's cardinality if it has one, or storage.table_bytes. GET /rules shows \
+                 which rule is full"
             );
         }
         before = now;

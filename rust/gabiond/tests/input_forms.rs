@@ -158,3 +158,17 @@ fn check_reads_the_environment_of_the_reference_service() {
         .unwrap();
     assert!(ended_with(&clash, 1).contains("beside envoy_bind"));
 }
+
+#[test]
+fn check_warns_of_a_socket_in_a_missing_directory() {
+    let scratch = Scratch::new();
+    let bind = format!("envoy_bind: unix:{}/run/rls.sock\n", scratch.0.display());
+    let file = scratch.file("gabiond.yaml", &(bind + &rule("rate: 1r/s")));
+    let warns = || {
+        let output = common::gabiond().arg("check").arg(&file).output().unwrap();
+        String::from_utf8_lossy(&output.stdout).contains("warning: envoy_bind: gabiond will not start")
+    };
+    assert!(warns());
+    std::fs::create_dir(scratch.0.join("run")).unwrap();
+    assert!(!warns());
+}

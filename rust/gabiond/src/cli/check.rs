@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use gabion_rule::policy::{policy_to_yaml, Policy};
 
 use super::{load, ReferenceArgs};
-use crate::config::{Config, FullConfig};
+use crate::config::{Bind, Config, FullConfig};
 use crate::reload::{changes, Fixed};
 use crate::specs::Prepared;
 
@@ -79,11 +79,28 @@ impl Check {
         let last = format!("{}: ok, {} rules", checked.display(), rules.len());
         let lines: Vec<String> = notes
             .chain(never)
+            .chain(missing_directories(&config))
             .chain(rules_said)
             .chain([memory.to_string(), last])
             .collect();
         Ok(lines.join("\n") + "\n")
     }
+}
+
+/// Only warnings: a service manager may create a socket's directory when it starts gabiond.
+fn missing_directories(config: &Config) -> impl Iterator<Item = String> + '_ {
+    let binds = [
+        ("envoy_bind", Some(&config.envoy_bind)),
+        ("admin_bind", config.admin_bind.as_ref()),
+        ("json_bind", config.json_bind.as_ref()),
+    ];
+    binds.into_iter().filter_map(|(key, bind)| {
+        let Bind::Unix(path) = bind? else { return None };
+        let missing = path.parent().filter(|parent| !parent.is_dir())?.display();
+        Some(format!(
+            "warning: {key}: gabiond will not start until the directory {missing} exists"
+        ))
+    })
 }
 
 fn prepare(config: Config, path: &Path) -> Result<Prepared, String> {

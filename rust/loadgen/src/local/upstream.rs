@@ -70,6 +70,11 @@ async fn serve(listener: TcpListener, served: Arc<AtomicU64>) {
             if let Some(tokens) = request.headers().get("x-answer-tokens") {
                 reply.headers_mut().insert("x-tokens-used", tokens.clone());
             }
+            if let Some(limit) = request.headers().get("x-answer-limit") {
+                reply
+                    .headers_mut()
+                    .insert("x-ratelimit-limit", limit.clone());
+            }
             async move { Ok::<_, Infallible>(reply) }
         });
         let connection = hyper::server::conn::http1::Builder::new()

@@ -45,10 +45,15 @@ impl Asked<'_> {
         }
         if let Some([rows, hits, exhausted]) = zone.take_evictions(monotonic_ns()) {
             let name = &self.ready.catalog.zones[bound.zone].name;
+            let mut remedy = format!("raise the size of zone \"{name}\"");
+            if let Some(keys) = bound.rule.cardinality {
+                let rule = &bound.rule.name;
+                remedy = format!("raise cardinality={keys} of rule \"{rule}\", or {remedy}");
+            }
             let text = format!(
                 "the counter table is full: evicted {rows} live keys ({hits} hits, {exhausted} \
-                 keys at their limit), so their clients can exceed a limit; raise the size of zone \
-                 \"{name}\" or the rule's cardinality"
+                 keys at their limit) since the last report, so their clients can exceed a limit; \
+                 {remedy}. gabion_status has the totals"
             );
             self.line(log::WARN, &text);
         }
