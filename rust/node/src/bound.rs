@@ -309,11 +309,9 @@ impl Node {
         let all = sum
             .saturating_add(each.saturating_mul(calm))
             .saturating_sub(least);
-        // Replay dates a hit up to a slot early, by a clock that may be off by the link's delay.
-        let early_ns = series
-            .filter(|_| reach.reached > 0)
-            .map_or(0, |series| series.width_ns + reach.inward_ns);
-        let reached = all.saturating_add(refill(early_ns)).div_ceil(MILLI);
+        let reached = all
+            .saturating_add(self.misdated_milli(limiter, reach, now_ns))
+            .div_ceil(MILLI);
         let unreachable = (reach.unreachable * limit)
             .saturating_add(refill(reach.unreachable_ns).div_ceil(MILLI));
         let held_back = held.saturating_mul(reach.reached).min(reached);
@@ -324,6 +322,20 @@ impl Node {
             unreachable_hits: unreachable,
             staleness_ns: if reach.reached > 0 { staleness_ns } else { 0 },
         }
+    }
+
+    /// Replay dates a hit up to a slot early, by a clock that may be off by the link's delay. That
+    /// forgives what refills in this time, if there were as many hits. spec: bnd-11
+    fn misdated_milli(&self, limiter: RuleIdx, reach: &Reach, now_ns: u64) -> u64 {
+        let Some(series) = self.limiters.series(limiter).filter(|_| reach.reached > 0) else {
+            return 0;
+        };
+        let early_ns = series.width_ns + reach.inward_ns;
+        let hits = self.flows.of(limiter, now_ns).map(|(_, flow)| {
+            (flow.per_second().saturating_mul(early_ns) / MS).saturating_add(flow.burst_milli())
+        });
+        hits.fold(0, u64::saturating_add)
+            .min(series.refill_milli(early_ns))
     }
 
     /// How old own news may be that a peer lacks: nothing when there was none lately. spec: bnd-7

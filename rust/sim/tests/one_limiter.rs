@@ -141,6 +141,14 @@ fn the_bound_of_a_bucket_covers_a_long_partition() {
 }
 
 #[test]
+fn an_idle_bucket_reports_one_hit_for_each_peer() {
+    let trial = cluster(3, 2, &[bucket(1_000, SECOND, 100)]);
+    let member = trial.world().member(0);
+    let bounds = member.node.bounds(member.now(trial.world().now_ns()));
+    assert_eq!(bounds.rules[0].bound_hits, 2);
+}
+
+#[test]
 fn a_rollout_keeps_every_quota() {
     const KEYS: u32 = 5_000;
     for rule in every_algorithm(5) {

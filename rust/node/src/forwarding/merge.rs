@@ -31,8 +31,12 @@ impl Node {
         let forward = !answer || self.spread.may_forward(rows, now);
         let mut rises = self.take_spread(shelf, spread, &names, forward);
         // What is caught up with was not under way. spec: bnd-5
+        let caught_up = self.links.get(at).is_some_and(|link| link.caught_up);
         rises.sort_unstable();
-        for run in rises.chunk_by(|a, b| a.0 == b.0).filter(|_| !answer) {
+        for run in rises
+            .chunk_by(|a, b| a.0 == b.0)
+            .filter(|_| !answer || caught_up)
+        {
             let hits = run.iter().map(|(_, rise)| u64::from(*rise)).sum();
             let jump = run.last().map_or(0, |(_, rise)| *rise);
             self.note_flow(limiter, run[0].0, (hits, jump));
