@@ -411,9 +411,14 @@ impl<T: Counters + Send + Sync + 'static, B: Binder> Supervisor<T, B> {
             let stopped = self.stopped.clone();
             let (table, machine, lasting) = (&*self.table, &self.machine, &mut self.lasting);
             let pause = &*self.replaced.pause;
+            let durable = lasting
+                .state
+                .as_ref()
+                .is_some_and(|s| s.persistence.is_durable());
             let mut life = Loop::new(table, machine, lasting, &self.shared, peers, stopped);
             let end = life.run(pause).await;
-            life.finish(&end);
+            // Without a state file, a stop needs no more from the table than a pause does.
+            life.finish(if durable { &end } else { &End::Paused });
             end
         });
         runtime.block_on(life.catch_unwind()).ok()

@@ -6,10 +6,12 @@
 
 mod access;
 mod format;
+mod handoff;
 mod status;
 mod store;
 #[cfg(test)]
 mod tests;
+mod transfer;
 mod worker;
 
 use std::ops::RangeInclusive;
@@ -49,6 +51,14 @@ impl StateFile {
         }
     }
 
+    /// A warning for configuration checks if the path names a directory, a device or the like.
+    pub fn warning(&self) -> Option<String> {
+        let path = &self.path;
+        let problem = "is not a regular file, so nothing will be saved; name a file";
+        (path.exists() && !path.is_file())
+            .then(|| format!("state file {} {problem}", path.display()))
+    }
+
     /// The generated key secret that an earlier run stored. A member without a shared secret must
     /// reuse it, or the saved keys would match no client. spec: state-5
     pub fn stored_secret(&self) -> Option<[u8; 16]> {
@@ -76,11 +86,16 @@ impl KeySecret {
     }
 }
 
-/// What a driver needs to keep a state file.
+#[derive(Clone)]
+enum Medium {
+    Disk(StateFile),
+    Memory(handoff::Handoff),
+}
+
+/// Where a driver keeps its counts beyond a reload: in a state file, or in memory.
 #[derive(Clone)]
 pub struct Persistence {
-    /// The operator's settings.
-    pub file: StateFile,
+    medium: Medium,
     /// A file that was written under another secret is rejected.
     pub secret: KeySecret,
     /// Receives load progress and metrics.
@@ -91,15 +106,34 @@ pub struct Persistence {
 }
 
 impl Persistence {
-    /// Takes the public fields.
+    /// Keeps counts in a state file.
     pub fn new(file: StateFile, secret: KeySecret, status: StateStatus, standalone: bool) -> Self {
         Self {
-            file,
+            medium: Medium::Disk(file),
             secret,
             status,
             standalone,
             forgotten: Arc::default(),
         }
+    }
+
+    /// Carries counts over reloads only, also between child processes that are forked later.
+    ///
+    /// # Errors
+    /// The system provides no anonymous file.
+    pub fn in_memory(secret: KeySecret) -> std::io::Result<Self> {
+        Ok(Self {
+            medium: Medium::Memory(handoff::Handoff::new()?),
+            secret,
+            status: StateStatus::default(),
+            standalone: false,
+            forgotten: Arc::default(),
+        })
+    }
+
+    /// Whether there is a state file.
+    pub fn is_durable(&self) -> bool {
+        matches!(self.medium, Medium::Disk(_))
     }
 
     /// Drops the saved counts of `keys`. Call it, and remove their rows from the table, while the

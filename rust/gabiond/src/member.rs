@@ -255,19 +255,20 @@ impl Member {
         self.persistence.as_ref().is_some_and(|p| p.standalone)
     }
 
-    /// Runs `remove_rows`, and keeps a standalone member's state file from restoring `keys`.
+    /// Runs `remove_rows`, and makes the driver forget `keys` too unless a peer would restore them.
     pub(crate) fn forget<R>(
         &self,
         keys: impl IntoIterator<Item = Key>,
         remove_rows: impl FnOnce() -> R,
     ) -> R {
-        let Some(persistence) = self.persistence.as_ref().filter(|p| p.standalone) else {
+        let alone = self.gossip().is_none_or(|g| g.peers.iter().all(|p| !p.up));
+        let Some(persistence) = self.persistence.as_ref().filter(|_| alone) else {
             return remove_rows();
         };
         let in_force = self.in_force();
         let replacer = in_force.replacer.as_ref();
         if replacer.is_some_and(|replacer| !replacer.pause(Duration::from_secs(10))) {
-            tracing::warn!("state file: the driver did not pause; the reset may need repeating");
+            tracing::warn!("the driver did not pause; the reset may need repeating");
         }
         let removed = remove_rows();
         persistence.forget(keys);
@@ -474,7 +475,13 @@ impl Member {
             if !driver.shutdown(patience) && self.has_gossip() {
                 tracing::warn!("gossip did not end in time; peers will time this member out");
             }
-            driver.wait_until_saved();
+            if self
+                .persistence
+                .as_ref()
+                .is_some_and(Persistence::is_durable)
+            {
+                driver.wait_until_saved();
+            }
         }
     }
 }
@@ -523,7 +530,8 @@ fn start_driver(
         },
     };
     let (pump, limiters) = (specs.pump.clone(), specs.limiters.clone());
-    let status = persistence.as_ref().map(|p| p.status.clone());
+    let durable = persistence.as_ref().filter(|p| p.is_durable());
+    let status = durable.map(|p| p.status.clone());
     let status = status.inspect(|status| status.expect_load(false));
     let (driver, replacer) =
         gabion_driver::spawn_persistent(config, Arc::clone(counters), pump, limiters, persistence)?;
@@ -551,8 +559,17 @@ fn keys_and_state(
         }
     };
     let hasher = secret.hasher();
-    let persistence = state
-        .file
-        .map(|file| Persistence::new(file, secret, StateStatus::default(), state.standalone));
+    let persistence = match state.file {
+        Some(file) => Some(Persistence::new(
+            file,
+            secret,
+            StateStatus::default(),
+            state.standalone,
+        )),
+        None if cluster.is_none() => None,
+        None => Persistence::in_memory(secret)
+            .inspect_err(|error| tracing::warn!("reloads will drop peers' counts: {error}"))
+            .ok(),
+    };
     (hasher, persistence)
 }

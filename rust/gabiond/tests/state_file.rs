@@ -155,11 +155,6 @@ async fn a_bad_file_is_reported_and_kept_and_counts_are_saved_beside_it() {
             "foreign",
             "foreign: not a Gabion state file",
         ),
-        (
-            &good,
-            "foreign",
-            "foreign: written under another key secret",
-        ),
         (b"gabionst\x02\0\0\0", "newer", "from a newer release"),
     ] {
         let disk = Scratch::new();
@@ -256,4 +251,77 @@ fn check_and_explain_leave_the_disk_alone() {
         0,
     );
     assert_eq!(fs::read_dir(&disk.0).unwrap().count(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn turning_gossip_on_moves_the_file_aside_and_says_why() {
+    let disk = Scratch::new();
+    stop(Member::start(&config(&disk, "1h")));
+    let old = fs::read(disk.0.join("state")).unwrap();
+    let member = Member::start_gossiping(&config(&disk, "100ms"));
+    member.log_line("changes when gossip is turned on");
+    hit(&member, 5).await;
+    wait_for_save(&member);
+    assert_eq!(metric(&member, "errors_total{cause=\"foreign\"}"), 1);
+    assert_eq!(metric(&member, "failing"), 0);
+    stop(member);
+    assert_eq!(fs::read(disk.0.join("state.old1")).unwrap(), old);
+    assert_eq!(
+        hit(&Member::start_gossiping(&config(&disk, "1h")), 1).await,
+        [94; 3]
+    );
+}
+
+#[test]
+fn a_directory_is_reported_by_check_and_in_the_log() {
+    let disk = Scratch::new();
+    fs::create_dir(disk.0.join("state")).unwrap();
+    let file = disk.file("gabiond.yaml", &config(&disk, "1s"));
+    let notes = common::run(&["check", common::text(&file)]).stdout;
+    assert!(String::from_utf8_lossy(&notes).contains("is not a regular file"));
+    Member::start(&config(&disk, "1s")).log_line("Nothing is saved until");
+}
+
+/// Waits until the node of `session` holds a cell for each of the three rules.
+fn wait_for_cells(member: &Member, session: u64) {
+    until("three cells", || {
+        let gossip = &member.snapshot()["gossip"];
+        let cells = gossip["node_counters"]["cells"].as_u64();
+        (gossip["session"] == session && cells >= Some(3)).then_some(())
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_file_a_reload_between_two_rollouts_keeps_the_counts() {
+    let config = format!("storage: {{table_bytes: 2m}}\n{RULES}");
+    let replace = |old: Member| {
+        let new = Member::start_gossiping(&config);
+        introduce(&[&old, &new]);
+        wait_for_cells(&new, 1);
+        stop(old);
+        new
+    };
+    let first = Member::start_gossiping(&config);
+    hit(&first, 60).await;
+    let second = replace(first);
+    let text = fs::read_to_string(second.scratch.0.join("gabiond.yaml")).unwrap();
+    second
+        .scratch
+        .file("gabiond.yaml", &text.replace("bytes: 2m", "bytes: 3m"));
+    post(&second, "/reload");
+    let third = replace(second);
+    assert_eq!(hit(&third, 1).await, [39; 3]);
+
+    until("no peer is up", || {
+        let peers = &third.snapshot()["gossip"]["peers"];
+        peers
+            .as_array()?
+            .iter()
+            .all(|peer| peer["up"] == false)
+            .then_some(())
+    });
+    post(&third, "/reset?limiter=fixed&domain=d&entry=fixed%3Dx");
+    assert_eq!(hit(&third, 1).await, [99, 38, 38]);
+    wait_for_cells(&third, 2);
+    assert_eq!(hit(&third, 1).await, [98, 37, 37]);
 }

@@ -506,6 +506,8 @@ impl Settings {
             let notice = "gabion_state_interval has no effect without gabion_state_file";
             self.notices.push(notice.to_owned());
         }
+        self.notices
+            .extend(self.state_file().and_then(|file| file.warning()));
         self.finish_kubernetes()?;
         let discovers =
             !self.listed_peers().is_empty() || self.dns.is_some() || self.peers_file.is_some();

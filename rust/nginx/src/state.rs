@@ -1,6 +1,6 @@
 //! Connects the driver's state file to the zones. Its status lives in the first zone's header.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use gabion_driver::{KeySecret, Persistence, StateStatus, StatusWords};
 use gabion_table::Mem;
@@ -17,6 +17,20 @@ impl<M: Mem + Send + Sync> StatusWords for Zone<M> {
     fn set(&self, index: usize, value: u64) {
         self.head().swap(AT_STATE_STATUS + index, value);
     }
+}
+
+/// Created by the master, so that the workers of all its configurations inherit it.
+static IN_MEMORY: OnceLock<Persistence> = OnceLock::new();
+
+/// Lets each leader pass its counts to the next one without a state file. For the master.
+///
+/// # Errors
+/// The system provides no anonymous file.
+pub fn prepare_handoff(settings: &Settings) -> std::io::Result<()> {
+    if let (None, Some(hasher)) = (IN_MEMORY.get(), shared_hasher(settings)) {
+        let _ = IN_MEMORY.set(Persistence::in_memory(KeySecret::Shared(hasher))?);
+    }
+    Ok(())
 }
 
 /// The status that all workers share.
@@ -37,7 +51,12 @@ pub(crate) fn persistence<M: Mem + Send + Sync + 'static>(
 ) -> Option<Persistence> {
     let generated = KeySecret::Generated(lead.kept().secret);
     let secret = shared_hasher(settings).map_or(generated, KeySecret::Shared);
-    let (file, standalone) = (settings.state_file()?, settings.bind.is_none());
+    let Some(file) = settings.state_file() else {
+        let mut in_memory = IN_MEMORY.get()?.clone();
+        in_memory.secret = secret;
+        return Some(in_memory);
+    };
+    let standalone = settings.bind.is_none();
     Some(Persistence::new(file, secret, status(lead), standalone))
 }
 

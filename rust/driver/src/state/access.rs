@@ -29,7 +29,7 @@ type Ended = Box<(Node, Moment)>;
 /// Connects each run of the driver's loop to the state thread, which ends after this is dropped.
 pub(crate) struct StateLink {
     pub(super) runs: mpsc::Sender<Access>,
-    pub(super) persistence: Persistence,
+    pub(crate) persistence: Persistence,
 }
 
 impl StateLink {

@@ -26,8 +26,13 @@ const DEFAULT_SHARE: u8 = 255;
 pub(super) enum Rejection {
     #[error("it is truncated or corrupt")]
     Corrupt,
-    #[error("it is foreign: {0}")]
-    Foreign(&'static str),
+    #[error("it is foreign: not a Gabion state file")]
+    Foreign,
+    #[error(
+        "it is foreign: written under another key secret, which changes when gossip is turned on \
+         or off, or with the cluster id or the key secret file"
+    )]
+    OtherSecret,
     #[error("it is from a newer release: format version {0}, and this release reads {VERSION}")]
     Newer(u32),
     #[error("it is dated {0} s in the future; check this host's clock")]
@@ -47,7 +52,7 @@ impl From<io::Error> for Rejection {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Header {
-    /// The cluster tag; 0 for a standalone member.
+    /// The cluster tag, for diagnosis; 0 for a standalone member.
     cluster: u32,
     fingerprint: [u8; 12],
     secret: [u8; 16],
@@ -91,7 +96,7 @@ impl Header {
     pub(super) fn read(input: &mut impl Read) -> Result<Self, Rejection> {
         for expected in MAGIC {
             if array(input)? != [expected] {
-                return Err(Rejection::Foreign("not a Gabion state file"));
+                return Err(Rejection::Foreign);
             }
         }
         match read_u32(input)? {
@@ -113,12 +118,9 @@ impl Header {
     }
 
     pub(super) fn check_owner(&self, ours: &Header) -> Result<(), Rejection> {
-        if self.cluster != ours.cluster && self.cluster != 0 && ours.cluster != 0 {
-            Err(Rejection::Foreign("written by another cluster"))
-        } else if self.fingerprint != ours.fingerprint {
-            Err(Rejection::Foreign("written under another key secret"))
-        } else {
-            Ok(())
+        match self.fingerprint == ours.fingerprint {
+            true => Ok(()),
+            false => Err(Rejection::OtherSecret),
         }
     }
 }

@@ -114,3 +114,12 @@ pub(super) fn replace(path: &Path, fill: impl FnOnce(&File) -> io::Result<()>) -
     let _ = File::open(directory(path)).and_then(|directory| directory.sync_all());
     Ok(())
 }
+
+/// Renames a file to the first free name among `FILE.old1`, `FILE.old2` and so on.
+pub(super) fn set_aside(path: &Path) -> io::Result<PathBuf> {
+    let mut names = (1..=u16::MAX).map(|n| with_suffix(path, &format!(".old{n}")));
+    let aside = names
+        .find(|name| !name.exists())
+        .ok_or(io::ErrorKind::AlreadyExists)?;
+    fs::rename(path, &aside).map(|()| aside)
+}

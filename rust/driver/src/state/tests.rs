@@ -106,7 +106,7 @@ fn a_shared_secret_identifies_the_file_and_is_not_stored() {
         header(SECRET, 0).check_owner(&ours).is_ok(),
         "was standalone"
     );
-    assert!(header(SECRET, 8).check_owner(&ours).is_err());
+    assert!(header(SECRET, 8).check_owner(&ours).is_ok());
     assert!(header([1; 16], 7).check_owner(&ours).is_err());
 }
 

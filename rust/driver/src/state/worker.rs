@@ -2,24 +2,21 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::fs::{self, File};
-use std::io::{self, BufReader, ErrorKind::Interrupted};
+use std::fs;
+use std::io::{self, ErrorKind::Interrupted};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use super::access::{Access, Revision, StateLink};
-use super::format::{verify, Batch, Encoder, Header, Rejection};
+use super::format::{Header, Rejection};
 use super::status::Word;
 use super::store::{self, Stamp};
-use super::{Persistence, StateStatus};
+use super::{transfer, Medium, Persistence, StateStatus};
 use crate::clock::wall_clock_ns;
-use crate::orders::Registers;
 
-/// Counts per job, which bounds how long the driver's loop is occupied.
-const BATCH: usize = 2_048;
 /// How often the file is checked for a save by another process.
-const POLL: Duration = Duration::from_millis(100);
+pub(super) const POLL: Duration = Duration::from_millis(100);
 const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(5);
 const LOG_EVERY: Duration = Duration::from_secs(60);
 /// A file dated further ahead may hold counts that the node does not accept yet.
@@ -53,9 +50,17 @@ pub(crate) fn start(
             }
             node.forgotten.append(&mut forgotten);
             node.forgotten.sort_unstable();
-            let mut worker = Worker::new(&persistence, header, node);
-            worker.run(persistence.file.interval);
-            forgotten = worker.node.forgotten;
+            forgotten = match &persistence.medium {
+                Medium::Disk(file) => {
+                    let mut worker = Worker::new(&persistence, &file.path, header, node);
+                    worker.run(file.interval);
+                    worker.node.forgotten
+                }
+                Medium::Memory(handoff) => {
+                    handoff.serve(&header, &mut node);
+                    node.forgotten
+                }
+            };
         }
     })?;
     Ok((link, ended))
@@ -76,6 +81,7 @@ struct Worker {
     files: [Candidate; 3],
     /// The node's revision that is on disk.
     saved: Option<Revision>,
+    has_saved: bool,
     save_failed: bool,
     standalone: bool,
     /// The other processes whose files were merged.
@@ -85,7 +91,7 @@ struct Worker {
 }
 
 impl Worker {
-    fn new(persistence: &Persistence, header: Header, node: Access) -> Self {
+    fn new(persistence: &Persistence, path: &Path, header: Header, node: Access) -> Self {
         let unseen = |path| Candidate {
             path,
             stamp: None,
@@ -95,8 +101,9 @@ impl Worker {
             node,
             header,
             status: persistence.status.clone(),
-            files: store::candidates(&persistence.file.path).map(unseen),
+            files: store::candidates(path).map(unseen),
             saved: None,
+            has_saved: false,
             save_failed: false,
             standalone: persistence.standalone,
             other_writers: BTreeSet::new(),
@@ -194,23 +201,7 @@ impl Worker {
     fn merge(&mut self, path: &Path) -> Result<(), Rejection> {
         let started = Instant::now();
         let file = store::open(path)?;
-        let length = file.metadata()?.len();
-        let mut input = BufReader::with_capacity(1 << 16, file);
-        let header = verify(&mut input, length)?;
-        header.check_owner(&self.header)?;
-        let (mut counts, mut live, mut done) = (0, 0, false);
-        while !done {
-            let mut batch = Batch::read(&mut input, BATCH)?;
-            let forgotten = &self.node.forgotten;
-            batch
-                .counts
-                .retain(|count| forgotten.binary_search(&count.key).is_err());
-            (counts, done) = (counts + batch.counts.len(), batch.is_last);
-            live += self.node.call(move |node, moment| {
-                node.remember(&batch.resets, &batch.flags);
-                node.restore(&batch.counts, moment.now)
-            })?;
-        }
+        let (header, counts, live) = transfer::read(&file, &self.header, &mut self.node)?;
         let now_ns = self.node.call(|_, moment| moment.now.cluster_ns)?;
         let ahead_s = header.written_ns.saturating_sub(now_ns) / SECOND_NS;
         if live < counts && ahead_s > FUTURE_MAX_S {
@@ -244,12 +235,13 @@ impl Worker {
         let (path, started_s) = (self.files[0].path.clone(), wall_clock_ns() / SECOND_NS);
         match self.save_if_changed() {
             Ok(()) => {
-                self.status.set(Word::SavedAt, started_s);
                 if std::mem::take(&mut self.save_failed) {
                     tracing::info!("state file {}: saving works again", path.display());
                 }
+                self.update_health();
+                self.status.set(Word::SavedAt, started_s);
             }
-            Err(error) if error.kind() == Interrupted => return,
+            Err(error) if error.kind() == Interrupted => {}
             Err(error) => {
                 self.save_failed = true;
                 let advice = "The previous file is kept and requests are served. Check that the \
@@ -261,7 +253,6 @@ impl Worker {
                 );
             }
         }
-        self.update_health();
     }
 
     fn save_if_changed(&mut self) -> io::Result<()> {
@@ -271,6 +262,9 @@ impl Worker {
         }
         let _lock = store::lock(&self.files[0].path)?;
         self.merge_changed_files()?;
+        if !self.has_saved {
+            self.set_other_secrets_aside()?;
+        }
         let mut usable = self
             .files
             .iter_mut()
@@ -280,14 +274,14 @@ impl Worker {
             .ok_or_else(|| io::Error::other("its recovery files are rejected too"))?;
         self.header.written_ns = moment.now.cluster_ns;
         store::replace(&target.path, |file| {
-            write(file, &self.header, &mut self.node)
+            transfer::write(file, &self.header, &mut self.node)
         })?;
         target.stamp = Stamp::of(&target.path)?;
         for superseded in usable.filter(|file| file.stamp.is_some()) {
             fs::remove_file(&superseded.path)?;
             superseded.stamp = None;
         }
-        self.saved = Some(moment.revision);
+        (self.saved, self.has_saved) = (Some(moment.revision), true);
         self.node.forgotten.clear();
         self.status
             .set(Word::Bytes, target.stamp.map_or(0, |stamp| stamp.bytes));
@@ -295,8 +289,24 @@ impl Worker {
         Ok(())
     }
 
+    /// Only before the first save, so that two live processes do not keep displacing each other.
+    fn set_other_secrets_aside(&mut self) -> io::Result<()> {
+        for file in &mut self.files {
+            if let Some(Rejection::OtherSecret) = file.rejection {
+                let aside = store::set_aside(&file.path)?;
+                tracing::warn!(
+                    "state file {} was moved to {}",
+                    file.path.display(),
+                    aside.display()
+                );
+                (file.stamp, file.rejection) = (None, None);
+            }
+        }
+        Ok(())
+    }
+
     fn update_health(&self) {
-        let failing = self.save_failed || self.files.iter().any(|file| file.rejection.is_some());
+        let failing = self.save_failed || self.files[0].rejection.is_some();
         self.status.set(Word::Failing, failing.into());
     }
 
@@ -304,13 +314,22 @@ impl Worker {
     fn report_rejection(&mut self, path: &Path, rejection: &Rejection) {
         let cause = match rejection {
             Rejection::Corrupt => Word::Corrupt,
-            Rejection::Foreign(_) => Word::Foreign,
+            Rejection::Foreign | Rejection::OtherSecret => Word::Foreign,
             Rejection::Newer(_) => Word::Newer,
             Rejection::Future(_) => Word::Future,
             Rejection::Unreadable(_) => Word::Read,
         };
-        let advice = "The file is kept and requests are served. Until it is removed or replaced, \
-                      counts are saved in a .recovery file beside it";
+        let advice = match rejection {
+            Rejection::OtherSecret if !self.has_saved => {
+                "Quotas start from zero and the file is moved aside. To keep quotas through such \
+                 changes, configure a key secret file from the start"
+            }
+            _ if !path.is_file() => "Nothing is saved until the setting names a regular file",
+            _ => {
+                "The file is kept and requests are served. Until it is removed or replaced, counts \
+                 are saved in a .recovery file beside it"
+            }
+        };
         self.report(
             cause,
             path,
@@ -327,15 +346,4 @@ impl Worker {
             tracing::error!("state file {} {problem}", path.display());
         }
     }
-}
-
-fn write(file: &File, header: &Header, node: &mut Access) -> io::Result<()> {
-    let mut encoder = Encoder::new(file, header);
-    let mut cursor = Some(0);
-    while let Some(from) = cursor {
-        let (mut counts, next) = node.call(move |node, _| node.export(from, BATCH))?;
-        encoder.counts(&mut counts)?;
-        cursor = next;
-    }
-    encoder.finish(&node.call(|node, _| Registers::new(node.eras(), node.flags()))?)
 }

@@ -64,7 +64,8 @@ pub(super) fn read(
             "expected a file such as /var/lib/gabion/state, or off",
         );
     }
-    (path != "off").then(|| StateFile::new(base.join(path), interval_ns))
+    let file = (path != "off").then(|| StateFile::new(base.join(path), interval_ns));
+    file.inspect(|file| notices.extend(file.warning()))
 }
 
 /// Settings for a driver that has no peers and binds no socket.

@@ -25,6 +25,14 @@ pub(super) unsafe extern "C" fn init_module(cycle: *mut ngx_cycle_t) -> ngx_int_
             log::use_log((*cycle).log);
             retire_zones((*cycle).old_cycle, cycle);
         }
+        // SAFETY: nginx hands a valid cycle.
+        let ready = unsafe { shm::main_conf_in(cycle) }.and_then(|main| main.ready.as_ref());
+        if let Some(Err(error)) = ready.map(|r| crate::state::prepare_handoff(&r.settings)) {
+            log::say(
+                log::WARN,
+                &format!("reloads will drop peers' counts: {error}"),
+            );
+        }
         // A single process has no worker that ends with the old configuration, whose memory is
         // about to be unmapped: its thread must not outlive it.
         if stop() {

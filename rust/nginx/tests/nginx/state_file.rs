@@ -146,11 +146,6 @@ fn a_bad_file_is_reported_and_kept_and_counts_are_saved_beside_it() {
             "foreign",
             "foreign: not a Gabion state file",
         ),
-        (
-            &good,
-            "foreign",
-            "foreign: written under another key secret",
-        ),
         (b"gabionst\x02\0\0\0", "newer", "from a newer release"),
     ] {
         let disk = Folder::new();
@@ -200,4 +195,55 @@ fn a_failed_save_is_reported_and_keeps_the_file() {
     assert_eq!(hit(&nginx), [98; 2]);
     quit(nginx);
     assert_eq!(hit(&Nginx::start("1", &site(&disk, "1h"))), [98; 2]);
+}
+
+#[test]
+fn turning_gossip_on_keeps_quotas_only_with_a_key_secret_file() {
+    let keys = Folder::new();
+    let secret = keys.write("secret", "0123456789abcdef0123456789abcdef");
+    let secret = format!("gabion_key_secret_file {};", secret.display());
+    for (secret, lost) in [(&*secret, false), ("", true)] {
+        let disk = Folder::new();
+        let site = site(&disk, "100ms") + secret;
+        let nginx = Nginx::start("1", &site);
+        hit(&nginx);
+        quit(nginx);
+        let nginx = Nginx::start("1", &(site + GOSSIP));
+        assert_eq!(hit(&nginx), [98 + u64::from(lost); 2]);
+        wait_for_save(&nginx);
+        assert_eq!(metric(&nginx, "failing"), 0);
+        assert_eq!(
+            nginx.log().contains("changes when gossip is turned on"),
+            lost
+        );
+        assert_eq!(disk.0.join("state.old1").exists(), lost);
+    }
+}
+
+#[test]
+fn without_a_file_reloads_between_two_rollouts_keep_the_counts() {
+    let disk = Folder::new();
+    let site = site(&disk, "1h").replace(&format!("{}/state", disk.0.display()), "off") + GOSSIP;
+    let wait_for_cells = |nginx: &Nginx, session: u64| {
+        wait_for("a cell for each rule", || {
+            let gossip = &nginx.state()["gossip"];
+            gossip["session"].as_u64() >= Some(session) && gossip["node_counters"]["cells"] == 2
+        });
+    };
+    let replace = |old: Nginx| {
+        let peer = format!("gabion_peers {};", old.state()["gossip"]["bound"]);
+        let new = Nginx::start("1", &(site.clone() + &peer));
+        wait_for_cells(&new, 1);
+        quit(old);
+        new
+    };
+    let first = Nginx::start("1", &site);
+    hit(&first);
+    wait_for_cells(&first, 1);
+    let second = replace(first);
+    second.reload(&site);
+    wait_for_cells(&second, 2);
+    second.reload(&site.replace("z:1m", "z:2m"));
+    wait_for_cells(&second, 3);
+    assert_eq!(hit(&replace(second)), [98; 2]);
 }

@@ -1,0 +1,72 @@
+//! Without a state file, carries the counts of one node to the next through an anonymous file in
+//! memory. Counts of departed members exist only in nodes, so a reload of all members at once would
+//! otherwise lose them. spec: state-10
+
+use std::fs::File;
+use std::io::{self, ErrorKind::Interrupted, Seek as _};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use rustix::fs::{fcntl_lock, FlockOperation};
+
+use super::access::Access;
+use super::format::{Header, Rejection};
+use super::transfer;
+use super::worker::POLL;
+
+/// Empty except during a reload. Child processes share it with their parent.
+#[derive(Clone)]
+pub(super) struct Handoff(Arc<Mutex<File>>);
+
+impl Handoff {
+    #[cfg(target_os = "linux")]
+    pub(super) fn new() -> io::Result<Self> {
+        let file = rustix::fs::memfd_create("gabion-handoff", rustix::fs::MemfdFlags::CLOEXEC)?;
+        Ok(Self(Arc::new(Mutex::new(file.into()))))
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    pub(super) fn new() -> io::Result<Self> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Gives `node` what its predecessors leave, and leaves its counts for its successor.
+    pub(super) fn serve(&self, header: &Header, node: &mut Access) {
+        loop {
+            // In nginx the previous leader may still be writing when this one starts.
+            let _ = self.locked(|file| take(file, header, node));
+            if node.ends_within(POLL) {
+                break;
+            }
+        }
+        let left = self.locked(|mut file| {
+            take(file, header, node)?;
+            file.rewind()?;
+            transfer::write(file, header, node)
+        });
+        if let Some(error) = left.err().filter(|error| error.kind() != Interrupted) {
+            tracing::warn!("gossip: counts cannot be carried over the reload: {error}");
+        }
+    }
+
+    /// Unlike `flock`, a POSIX lock excludes processes that share one open file.
+    fn locked(&self, body: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
+        let file = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        fcntl_lock(&*file, FlockOperation::LockExclusive)?;
+        let result = body(&file);
+        fcntl_lock(&*file, FlockOperation::Unlock)?;
+        result
+    }
+}
+
+/// Merges and empties the file. One from a killed writer, or under another secret, is dropped.
+fn take(mut file: &File, header: &Header, node: &mut Access) -> io::Result<()> {
+    if file.metadata()?.len() > 0 {
+        file.rewind()?;
+        if let Err(Rejection::Unreadable(error)) = transfer::read(file, header, node) {
+            return Err(error);
+        }
+        file.set_len(0)?;
+    }
+    node.forgotten.clear();
+    Ok(())
+}

@@ -1,0 +1,48 @@
+//! Moves counts, resets and flags between a file and the node, batch by batch.
+
+use std::fs::File;
+use std::io::{self, BufReader};
+
+use super::access::Access;
+use super::format::{verify, Batch, Encoder, Header, Rejection};
+use crate::orders::Registers;
+
+/// Counts per job, which bounds how long the driver's loop is occupied.
+const BATCH: usize = 2_048;
+
+/// Verifies and merges a file. Returns its header, its number of counts, and how many are live.
+pub(super) fn read(
+    file: &File,
+    ours: &Header,
+    node: &mut Access,
+) -> Result<(Header, usize, usize), Rejection> {
+    let length = file.metadata()?.len();
+    let mut input = BufReader::with_capacity(1 << 16, file);
+    let header = verify(&mut input, length)?;
+    header.check_owner(ours)?;
+    let (mut counts, mut live, mut done) = (0, 0, false);
+    while !done {
+        let mut batch = Batch::read(&mut input, BATCH)?;
+        let forgotten = &node.forgotten;
+        batch
+            .counts
+            .retain(|count| forgotten.binary_search(&count.key).is_err());
+        (counts, done) = (counts + batch.counts.len(), batch.is_last);
+        live += node.call(move |node, moment| {
+            node.remember(&batch.resets, &batch.flags);
+            node.restore(&batch.counts, moment.now)
+        })?;
+    }
+    Ok((header, counts, live))
+}
+
+pub(super) fn write(file: &File, header: &Header, node: &mut Access) -> io::Result<()> {
+    let mut encoder = Encoder::new(file, header);
+    let mut cursor = Some(0);
+    while let Some(from) = cursor {
+        let (mut counts, next) = node.call(move |node, _| node.export(from, BATCH))?;
+        encoder.counts(&mut counts)?;
+        cursor = next;
+    }
+    encoder.finish(&node.call(|node, _| Registers::new(node.eras(), node.flags()))?)
+}
