@@ -22,6 +22,8 @@ const ADJUST_EVERY_NS: u64 = SECOND;
 const FIRST_ADJUST_NS: u64 = 50 * MS;
 /// Offsets below this are noise, nanoseconds.
 const DEAD_BAND_NS: i64 = 20_000;
+/// Adjustments for which a tie waits for members that have not been heard. spec: time-8
+const TIE_WAIT_ROUNDS: u32 = 3;
 /// Ages this close count as equal, nanoseconds. The margin doubles while a tie lasts, in case the
 /// two sides measured differently.
 const AGE_MARGIN_NS: u64 = 10 * MS;
@@ -129,12 +131,15 @@ impl Clock {
     }
 
     /// The host's offset from cluster time and this clock's age, in milliseconds.
-    pub(crate) fn report(&self, now_ns: u64) -> (i64, u64) {
-        (self.hosts.offset_ms(), self.hosts.own_age_ns(now_ns) / MS)
+    pub(crate) fn report(&self, now: Now) -> (i64, u64) {
+        (
+            self.hosts.offset_ms(now),
+            self.hosts.own_age_ns(now.mono_ns) / MS,
+        )
     }
 
-    pub(crate) fn on_report(&mut self, peer: u64, report: (i64, u64), now_ns: u64) {
-        self.hosts.on_report(peer, report, now_ns);
+    pub(crate) fn on_report(&mut self, peer: u64, report: (i64, u64), sent_ns: u64, now_ns: u64) {
+        self.hosts.on_report(peer, report, sent_ns, now_ns);
     }
 
     pub(crate) fn retain_reports(&mut self, peers: &BTreeSet<u64>) {
@@ -167,10 +172,11 @@ impl Clock {
     /// The correction due now, if any. `published` = this member's counts were already sent.
     pub(crate) fn adjust(
         &mut self,
-        now_ns: u64,
+        now: Now,
         published: bool,
         members: usize,
     ) -> Option<Correction> {
+        let now_ns = now.mono_ns;
         if self.next_ns.is_none_or(|n| n > now_ns) {
             return None;
         }
@@ -186,6 +192,13 @@ impl Clock {
         let noise = trips.get(trips.len() / 2).copied().unwrap_or(0);
         let noise = i64::try_from(noise).unwrap_or(i64::MAX);
         let by = self.consensus(noise, now_ns);
+        let undecided =
+            (1..=TIE_WAIT_ROUNDS).contains(&self.ties) && self.peers.len() + 1 < members;
+        let by = if undecided { 0 } else { by };
+        let by = self
+            .hosts
+            .overrule(by, self.peers.keys().copied(), members, now)
+            .unwrap_or(by);
         let far = by.abs() > self.step_ns.max(noise).max(DEAD_BAND_NS);
         // What a step leaves over, because the others moved too, is stepped as well. spec: time-3
         let settling = self.settled_ns > 0 && now_ns < self.settled_ns + SETTLE_NS;
@@ -196,7 +209,7 @@ impl Clock {
             self.settled_ns = now_ns.max(1);
         }
         let by = if step { by } else { self.slewed(by, elapsed) };
-        self.compared = !far && !self.peers.is_empty();
+        self.compared = !far && !undecided && !self.peers.is_empty();
         // Peers decay at the same pace, so their samples stay as they are.
         let decay = match far || self.is_tied() {
             true => 0,
@@ -253,7 +266,11 @@ impl Clock {
             .chain([(self.hosts.own_age_ns(now_ns), self.node, 0)])
             .collect();
         let oldest = members.iter().map(|(age, ..)| *age).max().unwrap_or(0);
-        let margin = AGE_MARGIN_NS << self.ties.min(AGE_MARGIN_DOUBLINGS);
+        let margin = AGE_MARGIN_NS
+            << self
+                .ties
+                .saturating_sub(TIE_WAIT_ROUNDS)
+                .min(AGE_MARGIN_DOUBLINGS);
         let seniors = members
             .into_iter()
             .filter(|(age, ..)| oldest - age <= margin);
@@ -290,10 +307,17 @@ mod tests {
             for i in 0..truth.len() {
                 for j in (0..truth.len()).filter(|j| *j != i) {
                     clocks[i].sample(j as u64, truth[j] - truth[i], MS, now);
-                    clocks[i].on_report(j as u64, (0, now / MS), now);
+                    clocks[i].on_report(j as u64, (0, now / MS), now, now);
                 }
                 let before = clocks[i].offset_ns();
-                if let Some(c) = clocks[i].adjust(now, published, at.len()) {
+                if let Some(c) = clocks[i].adjust(
+                    Now {
+                        mono_ns: now,
+                        cluster_ns: now,
+                    },
+                    published,
+                    at.len(),
+                ) {
                     truth[i] += c.offset_ns - before;
                     steps += u64::from(c.step);
                 }

@@ -45,7 +45,7 @@ impl Node {
         let members = usize::try_from(self.members).unwrap_or(1);
         if let Some(c) = self
             .clock
-            .adjust(now, self.stats.rows_published > 0, members)
+            .adjust(self.now, self.stats.rows_published > 0, members)
         {
             self.stats.clock_steps += u64::from(c.step);
             self.stats.clock_slews += u64::from(!c.step);

@@ -130,7 +130,7 @@ impl Node {
         self.stats.sections_unknown +=
             frame.unknown_sections() as u64 - u64::from(status.is_some());
         if let Some(status) = status {
-            self.on_status(at, h.node, h.seq, status);
+            self.on_status(at, h, status);
         }
         for section in frame.sections() {
             match section {

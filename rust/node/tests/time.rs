@@ -218,3 +218,27 @@ fn a_member_whose_host_slept_follows_a_younger_peer() {
     run_with_hosts(&mut net, &[3_600], 5);
     assert!((0..2).all(|member| (error_ms(&net, member) - 3_600_000).abs() < 5));
 }
+
+#[test]
+fn a_wrong_host_that_starts_first_is_outvoted_however_the_others_join() {
+    for (error_s, gap_s) in [(3_600, 1), (-3_600, 1), (3_600, 20), (-365 * 86_400, 20)] {
+        let mut net = with_errors(&[error_s * 1_000, 0, 0]);
+        (1..3).for_each(|member| net.members[member].alive = false);
+        run_with_hosts(&mut net, &[error_s], 1);
+        net.restart(1, config(2, 2, &[second()]));
+        run_with_hosts(&mut net, &[error_s, 0], gap_s);
+        assert_eq!(
+            error_ms(&net, 1) == 0,
+            gap_s == 1,
+            "a tie waits, but not for long"
+        );
+        net.restart(2, config(3, 3, &[second()]));
+        for seconds in [10, 80] {
+            run_with_hosts(&mut net, &[error_s, 0, 0], seconds);
+            assert!(
+                (0..3).all(|member| error_ms(&net, member).abs() < 5),
+                "{error_s} s, {gap_s} s"
+            );
+        }
+    }
+}

@@ -3,10 +3,13 @@
 use std::collections::BTreeMap;
 
 use super::MS_I64;
-use crate::limits::{DECAY_MAX_PPM, MS};
+use crate::limits::{DECAY_MAX_PPM, MS, SECOND};
+use crate::Now;
 
 /// A host clock that moves this far against the monotonic clock was set, or the host slept.
 const JUMP_NS: u128 = 1_000_000_000;
+/// Until some member's clock is this old, a majority of hosts overrules cluster time.
+const ESTABLISHED_NS: u64 = 60 * SECOND;
 /// Offsets from the hosts up to this are left alone.
 const DEAD_BAND_MS: u64 = 20;
 
@@ -15,6 +18,8 @@ struct Report {
     offset_ms: i64,
     age_ns: u64,
     received_ns: u64,
+    /// The peer's host clock minus this member's monotonic time, which no step changes.
+    base_ns: i128,
 }
 
 #[derive(Debug)]
@@ -24,7 +29,16 @@ pub(super) struct Hosts {
     /// This host's clock minus monotonic time at the last reading.
     base_ns: Option<i128>,
     undisturbed_since_ns: u64,
+    has_jumped: bool,
+    /// Added to the age of a clock that was already corrected when this node took it over.
+    inherited_ns: u64,
     peers: BTreeMap<u64, Report>,
+}
+
+/// A host's clock minus this member's cluster time.
+fn offset_ns(base_ns: i128, now: Now) -> i64 {
+    let offset_ns = base_ns + i128::from(now.mono_ns) - i128::from(now.cluster_ns);
+    i64::try_from(offset_ns).unwrap_or(i64::MAX).max(-i64::MAX)
 }
 
 impl Hosts {
@@ -32,18 +46,23 @@ impl Hosts {
         Hosts {
             offset_ms: 0,
             base_ns: None,
+            has_jumped: false,
+            inherited_ns: 0,
             undisturbed_since_ns: now_ns,
             peers: BTreeMap::new(),
         }
     }
 
     /// Takes a reading of this host's clock; true when peers need a new report.
-    pub(super) fn read(&mut self, host_ns: u64, now: crate::Now) -> bool {
+    pub(super) fn read(&mut self, host_ns: u64, now: Now) -> bool {
         let base_ns = i128::from(host_ns) - i128::from(now.mono_ns);
         let before = self.base_ns.replace(base_ns);
         let jumped = before.is_some_and(|before| before.abs_diff(base_ns) > JUMP_NS);
         if jumped {
             self.undisturbed_since_ns = now.mono_ns;
+            (self.has_jumped, self.inherited_ns) = (true, 0);
+        } else if before.is_none() && u128::from(host_ns.abs_diff(now.cluster_ns)) > JUMP_NS {
+            self.inherited_ns = ESTABLISHED_NS;
         }
         let offset_ms = (host_ns / MS) as i64 - (now.cluster_ns / MS) as i64;
         let tolerance_ms = (offset_ms.unsigned_abs() / 64).max(2);
@@ -54,12 +73,40 @@ impl Hosts {
         changed
     }
 
-    pub(super) fn offset_ms(&self) -> i64 {
-        self.offset_ms
+    /// This host's clock minus cluster time at `now`.
+    pub(super) fn offset_ms(&self, now: Now) -> i64 {
+        self.base_ns
+            .map_or(0, |base_ns| offset_ns(base_ns, now) / MS_I64)
+    }
+
+    /// While the cluster is new: the offset that most hosts show, if that is far from the
+    /// `followed_ns` that the members' clocks suggest. spec: time-8
+    pub(super) fn overrule(
+        &self,
+        followed_ns: i64,
+        heard: impl Iterator<Item = u64>,
+        members: usize,
+        now: Now,
+    ) -> Option<i64> {
+        if members < 3 || self.has_jumped || self.own_age_ns(now.mono_ns) >= ESTABLISHED_NS {
+            return None;
+        }
+        let mut votes = vec![offset_ns(self.base_ns?, now)];
+        for peer in heard {
+            self.age_ns(peer, now.mono_ns)
+                .filter(|age| *age < ESTABLISHED_NS)?;
+            votes.push(offset_ns(self.peers.get(&peer)?.base_ns, now));
+        }
+        let is_near = |a: i64, b: i64| u128::from(a.abs_diff(b)) <= JUMP_NS;
+        votes.sort_unstable();
+        let median = votes[votes.len() / 2];
+        let agreeing = votes.iter().filter(|vote| is_near(**vote, median)).count();
+        let step_ns = if is_near(median, 0) { 0 } else { median };
+        (2 * agreeing > members && !is_near(median, followed_ns)).then_some(step_ns)
     }
 
     pub(super) fn own_age_ns(&self, now_ns: u64) -> u64 {
-        now_ns.saturating_sub(self.undisturbed_since_ns)
+        now_ns.saturating_sub(self.undisturbed_since_ns) + self.inherited_ns
     }
 
     /// `None` for a peer that has not reported.
@@ -72,11 +119,19 @@ impl Hosts {
         )
     }
 
-    pub(super) fn on_report(&mut self, peer: u64, (offset_ms, age_ms): (i64, u64), now_ns: u64) {
+    pub(super) fn on_report(
+        &mut self,
+        peer: u64,
+        (offset_ms, age_ms): (i64, u64),
+        sent_ns: u64,
+        now_ns: u64,
+    ) {
+        let host_ns = i128::from(sent_ns) + i128::from(offset_ms) * i128::from(MS);
         let report = Report {
             offset_ms,
             age_ns: age_ms.saturating_mul(MS),
             received_ns: now_ns,
+            base_ns: host_ns - i128::from(now_ns),
         };
         self.peers.insert(peer, report);
     }

@@ -5,7 +5,7 @@
 
 use std::net::SocketAddr;
 
-use gabion_wire::Status;
+use gabion_wire::{Header, Status};
 
 use crate::limits::SECOND;
 use crate::membership::link::Link;
@@ -112,7 +112,7 @@ impl Node {
         link.status.owed = false;
         let mut status = Status::default();
         status.key_fingerprint = self.key_fingerprint;
-        (status.host_offset_ms, status.clock_age_ms) = self.clock.report(self.now.mono_ns);
+        (status.host_offset_ms, status.clock_age_ms) = self.clock.report(self.now);
         status.counts = self.cells.counts();
         status.snapshot_wanted = self.catch_up.wanted_from(at);
         status.snapshot_served = link.snapshot.served();
@@ -121,17 +121,22 @@ impl Node {
         status
     }
 
-    pub(crate) fn on_status(&mut self, at: usize, node: u64, seq: u64, status: Status) {
+    pub(crate) fn on_status(&mut self, at: usize, header: &Header, status: Status) {
         let Some(link) = self.links.get_mut(at) else {
             return;
         };
         let first = link.status.peer().is_none();
-        if !link.status.receive(seq, status) {
+        if !link.status.receive(header.seq, status) {
             return;
         }
         link.snapshot.request(status.snapshot_wanted);
         let report = (status.host_offset_ms, status.clock_age_ms);
-        self.clock.on_report(node, report, self.now.mono_ns);
+        self.clock.on_report(
+            header.node,
+            report,
+            header.sent_at_us * 1_000,
+            self.now.mono_ns,
+        );
         let until_ns = self.now.mono_ns + u64::from(status.legacy_for_s) * SECOND;
         self.legacy.reported_until_ns = self.legacy.reported_until_ns.max(until_ns);
         if first {
