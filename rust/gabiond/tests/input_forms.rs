@@ -166,7 +166,8 @@ fn check_warns_of_a_socket_in_a_missing_directory() {
     let file = scratch.file("gabiond.yaml", &(bind + &rule("rate: 1r/s")));
     let warns = || {
         let output = common::gabiond().arg("check").arg(&file).output().unwrap();
-        String::from_utf8_lossy(&output.stdout).contains("warning: envoy_bind: gabiond will not start")
+        String::from_utf8_lossy(&output.stdout)
+            .contains("warning: envoy_bind: gabiond will not start")
     };
     assert!(warns());
     std::fs::create_dir(scratch.0.join("run")).unwrap();

@@ -28,7 +28,7 @@ const PATIENCE_NS: u64 = 60 * SECOND;
 /// Keys that are looked for at every member.
 const SAMPLED: u32 = 10_000;
 /// Bytes of a cell, of its place in the index, and of two remote origins' counts.
-const CELL_BYTES: f64 = 25.0;
+const CELL_BYTES: f64 = 29.0;
 const INDEX_BYTES: f64 = 7.0;
 const PAIR_BYTES: f64 = 16.0;
 /// How much more than that a store may hold: pages and segments that are not full.
