@@ -357,7 +357,9 @@ async fn sweep_by(member: &Member, workers: u32, from: u32, to: u32) -> u64 {
 /// Memory is what it was after a tenth of the keys, but for the table's own rows; none is lost.
 async fn keys_pass_without_growth(keys: u32) {
     let rules = RULES.replace("4000000000r/h", "1000000r/s");
-    let member = Member::start(&format!("storage: {{table_bytes: 64m}}\n{rules}"));
+    // Sized for the keys: a sparse table becomes resident by the page, not by the row.
+    let bytes = (100 * u64::from(keys)).min(64 * MIB);
+    let member = Member::start(&format!("storage: {{table_bytes: {bytes}}}\n{rules}"));
     let tenth = u64::from(keys / 10);
     assert_eq!(sweep_by(&member, 4, 0, keys / 10).await, tenth);
     let early = resident(member.child.id());

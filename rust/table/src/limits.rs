@@ -33,7 +33,7 @@ pub(crate) const ROW_LINES_MAX: usize = 20;
 pub(crate) const CAPPED_ROWS_PER_SET: u64 = 3;
 
 /// Rows that a rule at its cap samples for one to give up.
-pub(crate) const CAPPED_SAMPLE_ROWS: u64 = 48;
+pub(crate) const CAPPED_SAMPLE_ROWS: u64 = 96;
 
 /// A rule may evict another's exhausted rows while it holds this many times less memory ...
 pub(crate) const STARVED_RATIO: u64 = 16;
