@@ -83,17 +83,17 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 impl<T> Replaced<T> {
     /// Rests until there is something to go on with.
     pub(crate) fn rest(&self, stopped: impl Fn() -> bool) -> Rest<T> {
+        // Cleared before the answer: once answered, the caller may resume and pause again at once.
+        self.pause.store(false, Ordering::Relaxed);
         let _ = self.paused.send(()); // nobody waits any more: the answer comes all the same
-        let rest = loop {
+        loop {
             match self.next.recv_timeout(LOOK_EVERY) {
                 Ok(Some(next)) => break Rest::With(next),
                 Ok(None) | Err(mpsc::RecvTimeoutError::Disconnected) => break Rest::AsBefore,
                 Err(mpsc::RecvTimeoutError::Timeout) if stopped() => break Rest::Stop,
                 Err(mpsc::RecvTimeoutError::Timeout) => {}
             }
-        };
-        self.pause.store(false, Ordering::Relaxed);
-        rest
+        }
     }
 }
 
@@ -113,4 +113,23 @@ pub(crate) fn pair<T>() -> (Replacer<T>, Replaced<T>) {
         next: nexts,
     };
     (replacer, replaced)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_requested_before_the_driver_wakes_is_not_lost() {
+        let (replacer, driver) = pair::<()>();
+        replacer.pause(Duration::ZERO);
+        // `stopped` runs while the driver rests, which fixes the order of events.
+        let rest = driver.rest(|| {
+            replacer.resume(None);
+            replacer.pause(Duration::ZERO);
+            false
+        });
+        assert!(matches!(rest, Rest::AsBefore));
+        assert!(driver.pause.load(Ordering::Relaxed));
+    }
 }
