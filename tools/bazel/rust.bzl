@@ -3,6 +3,7 @@
     //rust/ROOM:ROOM            the library
     //rust/ROOM:unit_test       the tests inside it
     //rust/ROOM:NAME_test       tests/NAME.rs, for every such file
+    //rust/ROOM:it_test         tests/it/main.rs and its modules
     //rust/ROOM:example_NAME    examples/NAME.rs, for every such file
     //rust/ROOM:clippy          clippy over the library and its unit tests
     //rust/ROOM:srcs            its sources
@@ -140,12 +141,13 @@ def integration_tests(deps, data = [], env = {}, tags = {}, sizes = {}, args = {
       args: arguments for a test, by the name of its file.
     """
     shared = native.glob(["tests/*/**/*.rs"], allow_empty = True)
-    for file in native.glob(["tests/*.rs"], allow_empty = True):
-        stem = file[len("tests/"):-len(".rs")]
+    for file in native.glob(["tests/*.rs", "tests/it/main.rs"], allow_empty = True):
+        stem = file[len("tests/"):-len(".rs")].split("/")[0]
         rust_test(
             name = stem + "_test",
             size = sizes.get(stem, "medium"),
-            srcs = [file] + shared,
+            timeout = "eternal" if stem == "it" else None,
+            srcs = shared if file in shared else [file] + shared,
             args = args.get(stem, []),
             crate_root = file,
             data = data,

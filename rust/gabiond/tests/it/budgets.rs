@@ -1,0 +1,217 @@
+//! Budgets that are checked before a request and charged after its response.
+
+use std::collections::HashMap;
+
+use crate::common::{codes, in_process, run, text, Member, Scratch};
+use gabion_server::protocol::{
+    descriptor, request, Code, RateLimitDescriptor, RateLimitOverride, RateLimitRequest,
+    RateLimitUnit,
+};
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+fn cost(key: &str, hits: u64) -> RateLimitDescriptor {
+    RateLimitDescriptor {
+        hits_addend: Some(hits),
+        ..descriptor(&[(key, "v")])
+    }
+}
+
+fn native(options: &str) -> String {
+    format!("limits:\n- {{name: tokens, domain: d, descriptors: [{{key: a}}], {options}}}\n")
+}
+
+/// Serves a reference configuration with these hourly limits on the keys `a` and `b`.
+fn reference([a, b]: [u64; 2]) -> gabion_server::member::Member {
+    let scratch = Scratch::new();
+    let limit =
+        |key, n| format!("- {{key: {key}, rate_limit: {{unit: hour, requests_per_unit: {n}}}}}\n");
+    scratch.file(
+        "d.yaml",
+        &format!(
+            "domain: d\ndescriptors:\n{}{}",
+            limit("a", a),
+            limit("b", b)
+        ),
+    );
+    let directory = text(&scratch.0);
+    in_process(&format!(
+        "storage: {{table_bytes: 1m}}\nreference: {{directory: {directory}}}"
+    ))
+}
+
+/// How many of 30 requests pass their 0-hit check, when each is then charged `charge`.
+fn admitted(member: &gabion_server::member::Member, charge: &RateLimitDescriptor) -> usize {
+    let check = RateLimitDescriptor {
+        hits_addend: Some(0),
+        ..charge.clone()
+    };
+    let ask = |one: &RateLimitDescriptor| member.engine().answer(&request("d", vec![one.clone()]));
+    let passed = (0..30).filter(|_| ask(&check).overall_code() == Code::Ok);
+    passed.inspect(|_| drop(ask(charge))).count()
+}
+
+#[test]
+fn a_budget_with_overdraft_runs_out_under_every_algorithm() {
+    for algorithm in [
+        "rate: 1000r/d",
+        "rate: 1000r/d, bucket: 1h",
+        "rate: 1r/h, burst: 1000",
+    ] {
+        for (hits, expected) in [(300, 4), (250, 4), (5_000, 1), (u64::MAX, 1)] {
+            let member = in_process(&native(&format!("{algorithm}, overdraft: true")));
+            assert_eq!(
+                admitted(&member, &cost("a", hits)),
+                expected,
+                "{algorithm}: {hits}"
+            );
+        }
+    }
+    let dry = in_process(&native("rate: 1000r/d, overdraft: true, mode: dry_run"));
+    assert_eq!(admitted(&dry, &cost("a", 300)), 30);
+}
+
+#[test]
+fn a_reference_budget_admits_until_it_is_exceeded() {
+    for (budget, hits, expected) in [(1_000, 300, 4), (900, 300, 4), (5, 1, 6), (5, u64::MAX, 1)] {
+        assert_eq!(
+            admitted(&reference([budget, 1]), &cost("a", hits)),
+            expected
+        );
+    }
+    let limit = Some(RateLimitOverride {
+        requests_per_unit: 1_000,
+        unit: RateLimitUnit::Hour.into(),
+    });
+    let overridden = RateLimitDescriptor {
+        limit,
+        ..cost("a", 300)
+    };
+    assert_eq!(admitted(&reference([1, 1]), &overridden), 4);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 64,
+        rng_seed: RngSeed::Fixed(1),
+        ..ProptestConfig::default()
+    })]
+
+    /// The oracle is what envoyproxy/ratelimit does on Redis: add the hits to every counter of a
+    /// call, and answer OVER_LIMIT for each that is then above its limit.
+    #[test]
+    fn check_then_charge_gets_the_reference_services_verdicts(
+        limits in [1..30u64, 1..60u64],
+        calls in prop::collection::vec(
+            (0..3u8, 0..4u32, prop::array::uniform2(prop::option::of(0..8u64))),
+            30,
+        ),
+    ) {
+        let member = reference(limits);
+        let mut redis: HashMap<_, u64> = HashMap::new();
+        for (user, request_hits, costs) in calls {
+            for (hits_addend, costs) in [(0, [Some(0); 2]), (request_hits, costs)] {
+                let mut call = RateLimitRequest { hits_addend, ..request("d", vec![]) };
+                let mut expected = Vec::new();
+                for (at, (key, value)) in [("a", user), ("b", 0)].into_iter().enumerate() {
+                    call.descriptors.push(descriptor(&[(key, &value.to_string())]));
+                    call.descriptors[at].hits_addend = costs[at];
+                    let count = redis.entry((key, value)).or_default();
+                    *count += costs[at].unwrap_or(hits_addend.max(1).into());
+                    let code = if *count > limits[at] { Code::OverLimit } else { Code::Ok };
+                    expected.push((code, limits[at].saturating_sub(*count)));
+                }
+                let statuses = member.engine().answer(&call).statuses.into_iter();
+                let got: Vec<_> = statuses.map(|s| (s.code(), s.limit_remaining.into())).collect();
+                prop_assert_eq!(got, expected);
+            }
+        }
+    }
+}
+
+#[test]
+fn an_ordinary_denied_request_charges_no_reference_limit() {
+    let member = reference([2, 100]);
+    let both = request(
+        "d",
+        vec![descriptor(&[("a", "v")]), descriptor(&[("b", "v")])],
+    );
+    let answers: Vec<_> = (0..10).map(|_| member.engine().answer(&both)).collect();
+    assert_eq!(codes(&answers[9]), [Code::OverLimit, Code::Ok]);
+    assert_eq!(answers[9].statuses[1].limit_remaining, 98);
+}
+
+#[test]
+fn only_the_rule_with_overdraft_records_a_denied_request() {
+    let other = "- {name: calls, domain: d, rate: 50r/d, descriptors: [{key: b}]}\n";
+    for copies in [1, 300] {
+        let member = in_process(&(native("rate: 10r/d, overdraft: true") + other));
+        let ask = |descriptors| member.engine().answer(&request("d", descriptors));
+        ask([vec![cost("a", 11); copies], vec![cost("b", 5)]].concat());
+        let answer = ask(vec![cost("a", 0), cost("b", 0)]);
+        assert_eq!(codes(&answer), [Code::OverLimit, Code::Ok]);
+        assert_eq!(answer.statuses[1].limit_remaining, 50);
+        assert_eq!(member.engine().policy().counts(0).hits, 11 * copies as u64);
+    }
+}
+
+#[tokio::test]
+async fn a_rule_without_overdraft_warns_once_it_sees_the_pattern() {
+    let member = Member::start(&native("rate: 100r/d"));
+    member.ask(request("d", vec![cost("a", 300)])).await;
+    member.ask(request("d", vec![cost("a", 0)])).await;
+    assert!(!member.log().contains("overdraft"));
+    member.ask(request("d", vec![cost("a", 300)])).await;
+    let line = member.log_line("set overdraft: true");
+    assert!(
+        line.contains("WARN") && line.contains("rule=\"tokens\""),
+        "{line}"
+    );
+}
+
+#[tokio::test]
+async fn explain_and_diff_show_overdraft_and_record_nothing() {
+    let member = Member::start(&native("rate: 100r/d, overdraft: true"));
+    let explain = |hits| {
+        member
+            .get(&format!("/explain?domain=d&descriptor=a=v&hits={hits}"))
+            .1
+    };
+    assert!(explain(300).contains("denies, and records the hits"));
+    assert!(explain(0).contains("\"used\":0,\"verdict\":\"allows\""));
+    member.ask(request("d", vec![cost("a", 100)])).await;
+    assert!(explain(0).contains("the budget is spent"));
+    let old = member.scratch.file("old.yaml", &native("rate: 100r/d"));
+    let new = member.scratch.0.join("gabiond.yaml");
+    let diff = String::from_utf8(run(&["check", text(&new), "--diff", text(&old)]).stdout).unwrap();
+    assert!(
+        diff.contains("overdraft false -> true; its counts are kept"),
+        "{diff}"
+    );
+}
+
+#[test]
+fn every_reset_of_a_denial_is_its_retry_after() {
+    for algorithm in [
+        "rate: 10r/d",
+        "rate: 10r/d, bucket: 1h",
+        "rate: 1r/h, burst: 10",
+    ] {
+        for (overdraft, hits) in [(false, 1), (false, 5), (true, 0), (true, 5)] {
+            let member = in_process(&native(&format!("{algorithm}, overdraft: {overdraft}")));
+            let ask = |hits| member.engine().answer(&request("d", vec![cost("a", hits)]));
+            ask(10);
+            let answer = ask(hits);
+            let reset = answer.statuses[0].duration_until_reset.unwrap().seconds;
+            for name in ["retry-after", "x-ratelimit-reset"] {
+                let mut headers = answer.response_headers_to_add.iter();
+                let value = &headers.find(|header| header.key == name).unwrap().value;
+                assert_eq!(
+                    *value,
+                    reset.to_string(),
+                    "{name}: {algorithm}, {hits} hits"
+                );
+            }
+        }
+    }
+}

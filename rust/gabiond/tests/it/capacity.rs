@@ -1,0 +1,178 @@
+//! Memory, evictions, large policies, and the agreement of `check` with start-up.
+
+use crate::common::{ended_with, in_process, run, text, Member, Scratch, GOSSIP, PORTS};
+use gabion_rule::parse_size_bytes;
+use gabion_server::config::{Config, Variables};
+use gabion_server::protocol::{descriptor, request, Code};
+use gabion_table::SubSpec;
+use serde_json::Value;
+
+const PER_ADDRESS: &str =
+    "limits:\n- {name: ip, domain: d, rate: 2r/h, descriptors: [{key: ip}]}\n";
+
+/// A per-address rule, and a rule for each of `count` tenants.
+fn tenants(count: usize) -> String {
+    let rule = |n| {
+        format!("- {{name: t{n}, domain: d, rate: 2r/h, descriptors: [{{key: t, value: t{n}}}]}}\n")
+    };
+    PER_ADDRESS.to_owned() + &(0..count).map(rule).collect::<String>()
+}
+
+/// What stands in `text` between `start` and the next space or punctuation.
+fn after<'t>(text: &'t str, start: &str) -> &'t str {
+    let (_, rest) = text.split_once(start).expect(start);
+    rest.split(|c: char| !c.is_alphanumeric()).next().unwrap()
+}
+
+/// The total that `check` states, in bytes.
+fn stated(config: &str) -> u64 {
+    let output = run(&["check", text(&Scratch::new().file("g.yaml", config))]);
+    ended_with(&output, 0);
+    after(&String::from_utf8_lossy(&output.stdout), "\nmemory: ")
+        .parse::<u64>()
+        .unwrap()
+        << 20
+}
+
+#[test]
+fn check_and_snapshot_state_one_total_that_follows_the_table_size() {
+    let config = |storage| format!("{PER_ADDRESS}{GOSSIP}storage: {{{storage}}}\n");
+    let member = Member::start(&config("table_bytes: 1m"));
+    let memory = || member.snapshot()["memory"].clone();
+    let small = memory();
+    let total = small["total_bytes"].as_u64().unwrap();
+    assert_eq!(
+        total.next_multiple_of(1 << 20),
+        stated(&config("table_bytes: 1m"))
+    );
+    assert!(total < 80 << 20, "{small}");
+    assert!(stated(&config("table_bytes: 1m, max_cells: 4000000")) > total + (200 << 20));
+
+    member
+        .scratch
+        .file("gabiond.yaml", &(config("table_bytes: 8Mi") + PORTS));
+    assert_eq!(member.send("POST", "/reload", "").0, 200);
+    assert_eq!(memory()["table_bytes"], 8 << 20);
+    assert!(memory()["gossip_bytes"].as_u64() > small["gossip_bytes"].as_u64());
+}
+
+/// A large policy with a sliding window, which has the largest cell budget.
+fn demanding_policy() -> String {
+    tenants(1_000) + "- {name: s, domain: d, rate: 9r/h, bucket: 1m, descriptors: [{key: s}]}\n"
+}
+
+fn deployed(path: &str) -> String {
+    std::fs::read_to_string(format!(
+        "{}/../../deploy/{path}",
+        env!("CARGO_MANIFEST_DIR")
+    ))
+    .unwrap()
+}
+
+/// The memory limit of a manifest's first container.
+fn memory_limit(manifest: &str) -> u64 {
+    let words = manifest.replace('{', " ");
+    let words = words.split_whitespace().collect::<Vec<_>>().join(" ");
+    parse_size_bytes(after(&words, "limits: memory: ")).unwrap()
+}
+
+#[test]
+fn the_memory_limits_of_gabionds_manifests_cover_the_stated_total() {
+    for path in [
+        "helm/gabion/values.yaml",
+        "helm/gabion/ci/production-values.yaml",
+        "kubernetes/base/gabion.yaml",
+    ] {
+        let manifest = deployed(path);
+        assert!(!manifest.contains("max_cells:"), "{path}");
+        let (policy, table) = (demanding_policy(), after(&manifest, "table_bytes: "));
+        let total = stated(&format!(
+            "{policy}{GOSSIP}storage: {{table_bytes: {table}}}"
+        ));
+        assert!(
+            total <= memory_limit(&manifest),
+            "{path} needs {} MiB",
+            total >> 20
+        );
+    }
+}
+
+#[test]
+fn the_memory_limits_of_nginxs_manifests_cover_the_stated_total() {
+    const NGINX_ITSELF: u64 = 32 << 20;
+    let policy = Config::parse("policy", &demanding_policy(), &Variables::default()).unwrap();
+    let rules: Vec<_> = policy.rules.rules().iter().map(SubSpec::least).collect();
+    for (directory, name) in [("nginx", "nginx"), ("overlays/nginx-sidecar", "app")] {
+        let conf = deployed(&format!("kubernetes/{directory}/nginx.conf"));
+        assert!(!conf.contains("max_cells"), "{directory}");
+        let zone = parse_size_bytes(after(&conf, "zone=gabion:")).unwrap();
+        let mut tunables = gabion_node::Tunables::default();
+        gabion_driver::size_tunables(&mut tunables, zone, &rules, None);
+        // A reload briefly holds a second zone.
+        let total = gabion_driver::memory_bound(zone, &rules, &tunables) + zone + NGINX_ITSELF;
+        let limit = memory_limit(&deployed(&format!("kubernetes/{directory}/{name}.yaml")));
+        assert!(total <= limit, "{directory} needs {} MiB", total >> 20);
+    }
+}
+
+#[tokio::test]
+async fn evicting_live_counts_is_logged_with_the_remedy() {
+    let member = Member::start(&format!("{PER_ADDRESS}storage: {{table_bytes: 64k}}\n"));
+    let keys = (0..3_000).map(|n| descriptor(&[("ip", &n.to_string())]));
+    member.ask(request("d", keys.collect())).await;
+    let line = member.log_line("evicted");
+    assert!(
+        line.contains("WARN") && line.contains("storage.table_bytes"),
+        "{line}"
+    );
+    assert!(member.snapshot()["table"]["evicted_rows"].as_u64().unwrap() > 0);
+}
+
+#[test]
+fn check_refuses_what_start_up_refuses_in_the_same_words() {
+    let scratch = Scratch::new();
+    let socket = format!("unix:{}/s", text(&scratch.0));
+    for (config, reason) in [
+        (
+            format!("{PORTS}storage: {{table_bytes: 64k}}\n{}", tenants(5_000)),
+            "storage.table_bytes",
+        ),
+        (
+            format!("envoy_bind: {socket}\nadmin_bind: {socket}\nlimits: []"),
+            "beside envoy_bind",
+        ),
+    ] {
+        let file = scratch.file("g.yaml", &config);
+        let checked = ended_with(&run(&["check", text(&file)]), 1);
+        let started = ended_with(&run(&[text(&file)]), 1);
+        assert!(
+            started.contains(reason) && checked.ends_with(&started),
+            "{checked}{started}"
+        );
+    }
+}
+
+#[test]
+fn idle_rules_leave_the_table_to_a_busy_one() {
+    let member = in_process(&tenants(1_000));
+    let ask = |n: u32| request("d", vec![descriptor(&[("ip", &(n % 5_000).to_string())])]);
+    let answers = (0..15_000).map(|n| member.engine().answer(&ask(n)).overall_code());
+    assert_eq!(answers.filter(|code| *code == Code::Ok).count(), 10_000);
+}
+
+#[tokio::test]
+async fn fifty_thousand_rules_are_served_at_default_settings() {
+    let member = Member::start(&(tenants(49_999) + GOSSIP));
+    for expected in [Code::Ok, Code::Ok, Code::OverLimit] {
+        let answer = member
+            .ask(request("d", vec![descriptor(&[("t", "t49998")])]))
+            .await;
+        assert_eq!(answer.overall_code(), expected);
+    }
+    let metrics = member.get("/metrics").1;
+    assert!(metrics.contains("\ngabion_rules 50000\n") && metrics.len() < 1 << 20);
+    let explained = member.get("/explain?domain=d&descriptor=t=t49998").1;
+    let explained = &serde_json::from_str::<Value>(&explained).unwrap()["descriptors"][0];
+    assert_eq!(explained["rules"][1_000]["verdict"], "denies");
+    assert_eq!(explained["rules_omitted"], 48_999);
+}

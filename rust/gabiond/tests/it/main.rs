@@ -1,0 +1,37 @@
+//! The integration tests, in one binary so that they are linked once.
+#![allow(clippy::unwrap_used)]
+
+mod common;
+
+mod admin;
+mod budgets;
+mod capacity;
+mod cases;
+mod cli;
+mod cluster;
+mod config;
+mod decisions;
+mod deploy;
+mod docs;
+mod guide;
+mod input_forms;
+mod kubernetes;
+mod large_requests;
+mod life;
+mod load;
+mod log_lines;
+mod metrics;
+mod notify;
+mod oracle;
+mod orders;
+mod pacing;
+mod policy;
+mod protocol;
+mod reference;
+mod reload;
+mod reload_soak;
+mod state_file;
+mod tls;
+mod traces;
+mod transport;
+mod values;

@@ -1,0 +1,129 @@
+//! Rules share the cell store fairly, and a full store stays quiet.
+
+use crate::net::{config, hour, key, load, minute, Net, MS, SECOND};
+use gabion_node::{Fanout, LimiterSpec, Note};
+
+fn rules(count: u64) -> Vec<LimiterSpec> {
+    (1..=count)
+        .map(|short| LimiterSpec { short, ..hour() })
+        .collect()
+}
+
+/// A connected cluster with one member for each cell budget.
+fn cluster(budgets: &[u32], rules: &[LimiterSpec], fanout: Fanout) -> Net {
+    let mut net = Net::new(1);
+    for (id, cells) in (1..).zip(budgets) {
+        let mut config = config(id, id, rules);
+        config.tunables.fanout = fanout;
+        config
+            .tunables
+            .set_cell_budget(*cells, rules.iter().map(|rule| rule.live_epochs));
+        net.add(config);
+    }
+    net.introduce();
+    net.run(2 * SECOND);
+    net
+}
+
+/// Counts `keys` on the first rule, a hundred at a time.
+fn flood(net: &mut Net, member: usize, keys: std::ops::Range<u64>, count: u32) {
+    for first in keys.step_by(100) {
+        load(net, member, first..first + 100, count);
+        net.run(5 * MS);
+    }
+    net.run(SECOND);
+}
+
+#[test]
+fn a_key_flood_neither_evicts_nor_blocks_another_rule() {
+    let mut net = cluster(&[1_000; 2], &rules(2), Fanout::Mesh);
+    let epoch = net.epoch(&hour());
+    (0..200).for_each(|k| net.own(0, 1, key(k), epoch, 1));
+    flood(&mut net, 0, 0..5_000, 100);
+    (200..400).for_each(|k| net.own(k as usize % 2, 1, key(k), epoch, 1));
+    flood(&mut net, 0, 5_000..10_000, 100);
+    assert!((0..400).all(|k| net.all_see(1, key(k), epoch, 1)));
+    for member in &net.members {
+        assert_eq!(member.node.stats().cells_max, 1_000);
+        assert!(member.node.stats().refused_full >= 9_000);
+        assert!(member.notes.contains(&Note::CellsFull));
+    }
+}
+
+#[test]
+fn a_flood_from_many_origins_leaves_another_rule_room_for_remote_counts() {
+    let mut net = cluster(&[500; 8], &rules(2), Fanout::Mesh);
+    let epoch = net.epoch(&hour());
+    (0..8).for_each(|member| flood(&mut net, member, 0..400, 1));
+    assert!(net.members[0].node.stats().refused_full > 0);
+    for member in 0..8 {
+        (0..50).for_each(|k| net.own(member, 1, key(k), epoch, 1));
+    }
+    net.run(SECOND);
+    assert!((0..50).all(|k| net.all_see(1, key(k), epoch, 8)));
+}
+
+#[test]
+fn keys_near_their_limit_keep_replicating_on_the_flooded_rule() {
+    let mut net = cluster(&[1_000; 2], &rules(1), Fanout::Mesh);
+    flood(&mut net, 1, 0..100, 90);
+    flood(&mut net, 0, 1_000..6_000, 1);
+    flood(&mut net, 0, 100..200, 90);
+    flood(&mut net, 0, 6_000..11_000, 1);
+    let epoch = net.epoch(&hour());
+    assert!((0..200).all(|k| net.all_see(0, key(k), epoch, 90)));
+    assert!(net.members[1]
+        .notes
+        .contains(&Note::OriginShareFull { node: 1 }));
+}
+
+#[test]
+fn one_busy_rule_among_idle_ones_gets_the_whole_store() {
+    let mut net = cluster(&[2_000; 2], &rules(1_001), Fanout::Mesh);
+    flood(&mut net, 0, 0..2_000, 3);
+    let epoch = net.epoch(&hour());
+    assert!((0..2_000).all(|k| net.all_see(0, key(k), epoch, 3)));
+}
+
+#[test]
+fn the_last_window_makes_way_for_the_current_one() {
+    let mut net = cluster(&[1_000; 2], &[minute()], Fanout::Mesh);
+    let epoch = net.epoch(&minute());
+    (0..1_000).for_each(|k| net.own(0, 0, key(k), epoch, 100));
+    net.run(60 * SECOND);
+    (0..1_000).for_each(|k| net.own(0, 0, key(k), epoch + 1, 1));
+    net.run(SECOND);
+    assert!((0..1_000).all(|k| net.all_see(0, key(k), epoch + 1, 1)));
+    assert!(net.members.iter().all(|member| member.notes.is_empty()));
+}
+
+#[test]
+fn full_stores_stop_repairing_and_never_count_twice() {
+    for fanout in [Fanout::Mesh, Fanout::Members(1)] {
+        let mut net = cluster(&[300, 300, 300, 600, 10_000], &rules(1), fanout);
+        (0..5).for_each(|member| flood(&mut net, member, 0..1_000, 10));
+        let repairs = |net: &Net| -> u64 {
+            net.members
+                .iter()
+                .map(|m| m.node.stats().requests_out)
+                .sum()
+        };
+        net.run(200 * SECOND);
+        let before = repairs(&net);
+        net.run(300 * SECOND);
+        assert_eq!(repairs(&net), before, "{fanout:?}");
+        assert!(net
+            .members
+            .iter()
+            .all(|m| m.totals.values().all(|total| *total <= 40)));
+    }
+}
+
+#[test]
+fn fifty_thousand_rules_replicate() {
+    let mut net = cluster(&[400_000; 2], &rules(50_000), Fanout::Mesh);
+    let epoch = net.epoch(&hour());
+    (0..50_000).for_each(|rule| net.own(0, rule, key(1), epoch, 7));
+    net.run(2 * SECOND);
+    assert!((0..50_000).all(|rule| net.all_see(rule, key(1), epoch, 7)));
+}

@@ -1,0 +1,19 @@
+//! The integration tests, in one binary so that they are linked once.
+#![allow(clippy::cast_possible_truncation, clippy::unwrap_used)]
+
+#[path = "../net/mod.rs"]
+mod net;
+
+mod batching;
+mod bound;
+mod capacity;
+mod cases;
+mod converge;
+mod links;
+mod orders;
+mod places;
+mod repair;
+mod rollout;
+mod spread;
+mod time;
+mod trust;

@@ -1,0 +1,12 @@
+//! The integration tests, in one binary so that they are linked once.
+#![allow(clippy::unwrap_used)]
+
+mod accuracy;
+mod bound;
+mod faults;
+mod hostile;
+mod one_limiter;
+mod pacing;
+mod plants;
+mod scenarios;
+mod shrink;
