@@ -5,7 +5,7 @@
     //nginx-matrix:smoke_ROW      the module's behaviour tests on that server
     //nginx-matrix:tarball_ROW    what is shipped
 
-cargo builds the module, and not rules_rust: it is built once for each server, and only the two crates
+cargo builds the module, and not rules_rust: it is built once for each server, and only the crates
 that see nginx's headers differ. The crates from elsewhere are compiled once for all rows.
 """
 
@@ -116,7 +116,7 @@ def _crates_impl(ctx):
 python3 tools/matrix bazel module {row} $work/server '' $work/out $work/target
 cd $work/target
 # What is of the members and of one nginx is not shared.
-find . \\( -name '*gabion[-_]*' -o -name '*nginx[-_]sys-*' \\) -prune -exec rm -rf {{}} +
+find . \\( -name '*gabion[-_]*' -o -name '*nginx[-_]sys-*' -o -name '*ngx-*' \\) -prune -exec rm -rf {{}} +
 tar --sort=name --mtime=@1 --owner=0 --group=0 -cf $here/{out} .
 """.format(out = out.path, row = ctx.attr.row, server = server.path),
         files = ctx.files.manifests,

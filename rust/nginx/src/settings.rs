@@ -165,7 +165,7 @@ impl Default for Settings {
 }
 
 /// The directives that [`Settings::apply`] knows, for nginx's table of commands.
-pub const DIRECTIVES: [&str; 42] = [
+pub const DIRECTIVES: [&str; 40] = [
     "gabion_limit_zone",
     "gabion_limit_rule",
     "gabion_rules_file",
@@ -206,9 +206,10 @@ pub const DIRECTIVES: [&str; 42] = [
     "gabion_runtime_rng_seed",
     "gabion_node_id_seed",
     "gabion_runtime_member_place",
-    "gabion_state_file",
-    "gabion_state_interval",
 ];
+
+/// The directives added since 0.1. The length of [`DIRECTIVES`] is part of its public type.
+pub const LATER_DIRECTIVES: &[&str] = &["gabion_state_file", "gabion_state_interval"];
 
 impl Settings {
     /// Takes one directive.

@@ -109,6 +109,11 @@ fn reference() -> BTreeMap<String, Row> {
 fn the_reference_has_every_directive_with_its_contexts_and_no_other() {
     let mut known: BTreeMap<&str, &str> = BTreeMap::from(OWN);
     known.extend(settings::DIRECTIVES.map(|name| (name, "http")));
+    known.extend(
+        settings::LATER_DIRECTIVES
+            .iter()
+            .map(|name| (*name, "http")),
+    );
     known.extend(level::DIRECTIVES.map(|name| (name, ANY_LEVEL)));
     let reference = reference();
     for (name, contexts) in &known {
@@ -129,7 +134,7 @@ fn the_reference_says_which_directives_take_several_words() {
             continue; // nginx counts their words
         }
         let two = ["\u{1}", "\u{2}"]; // no value of any directive
-        let said = match settings::DIRECTIVES.contains(&name.as_str()) {
+        let said = match row.contexts == "http" {
             true => Settings::default().apply(&name, &two, Place::new("f", 1, 0)),
             false => Level::default().apply(&name, &two),
         };

@@ -10,11 +10,12 @@ use gabion_driver::monotonic_ns;
 use gabion_rule::limits::MAX_DESCRIPTOR_ENTRIES;
 use gabion_rule::{Counted, Key, Matching, Mode, Overdraft};
 use gabion_table::{Charge, RawMem, Table};
-use nginx_sys::{ngx_http_request_t, ngx_int_t, ngx_worker};
+use ngx::ffi::ngx_int_t;
 
 use super::conf::{LocConf, Ready, SharedZone};
 use super::phase::Evaluation;
-use super::text::{self, Text};
+use super::request::{worker, Request};
+use super::text::Text;
 use super::{phase, planted};
 use crate::answer::{charge_late, Answer, Ask, InHeaders, Status, Zones};
 use crate::catalog::Bound;
@@ -34,8 +35,7 @@ pub(super) fn counted_late() -> u64 {
 
 /// A request that is asked.
 pub(super) struct Asked<'r> {
-    /// Valid as long as the value.
-    pub(super) r: *mut ngx_http_request_t,
+    pub(super) r: Request<'r>,
     pub(super) loc: &'r LocConf,
     pub(super) ready: &'r Ready,
 }
@@ -72,7 +72,7 @@ impl Scratch {
 /// Keys and values of a descriptor.
 pub(super) type Pairs<'a> = ArrayVec<(&'a [u8], &'a [u8]), MAX_DESCRIPTOR_ENTRIES>;
 
-impl Asked<'_> {
+impl<'r> Asked<'r> {
     /// `earlier` is the evaluation in the location that redirected here, which counted nothing.
     pub(super) fn ask(&self, earlier: Option<&Evaluation<'_>>) -> ngx_int_t {
         planted("decision");
@@ -97,8 +97,7 @@ impl Asked<'_> {
         let (answer, in_headers) = self.decide(&mut scratch);
         let counts = |c: &Charge| c.hits > 0 && c.mode.counts() && c.fail_open.is_none();
         let counted = scratch.charges.iter().any(counts);
-        // SAFETY: the request is valid.
-        if unsafe { phase::remember(self.r, answer, counted, &mut scratch) }.is_none() {
+        if phase::remember(self.r, answer, counted, &mut scratch).is_none() {
             self.report_internal_error();
         }
         // Sending a response calls back into the module.
@@ -116,7 +115,7 @@ impl Asked<'_> {
         }
     }
 
-    pub(super) fn bound(&self, rule: u16) -> &Bound {
+    pub(super) fn bound(&self, rule: u16) -> &'r Bound {
         &self.ready.catalog.rules[usize::from(rule)]
     }
 
@@ -252,8 +251,7 @@ impl Asked<'_> {
 
     /// Counts a rule's outcome, and warns if counts were lost.
     fn note(&self, rule: u16, stat: Stat) {
-        // SAFETY: a number that nginx sets before a worker serves.
-        let slot = unsafe { ngx_worker };
+        let slot = worker();
         let bound = self.bound(rule);
         if let Some(zone) = self.zone(bound.zone) {
             zone.note(slot, usize::from(bound.index), stat);
@@ -318,9 +316,8 @@ impl Asked<'_> {
     }
 
     /// The text for this request.
-    pub(super) fn evaluate(&self, text: &Text) -> Option<&[u8]> {
-        // SAFETY: the request is valid as long as the value.
-        unsafe { text::evaluate(self.r, text) }
+    pub(super) fn evaluate(&self, text: &'r Text) -> Option<&'r [u8]> {
+        self.r.evaluate(text)
     }
 }
 

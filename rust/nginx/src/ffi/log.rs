@@ -1,13 +1,14 @@
 //! nginx's error log, for this module and for the driver's thread.
 
-use std::fmt::Write as _;
+use std::fmt::{Arguments, Write as _};
+use std::marker::PhantomData;
 use std::ptr;
 use std::sync::atomic::{AtomicPtr, AtomicU64, Ordering};
 
 use gabion_driver::monotonic_ns;
-use nginx_sys::{
-    ngx_conf_log_error, ngx_conf_t, ngx_log_error_core, ngx_log_t, ngx_uint_t, NGX_LOG_DEBUG,
-    NGX_LOG_EMERG, NGX_LOG_ERR, NGX_LOG_INFO, NGX_LOG_NOTICE, NGX_LOG_WARN,
+use ngx::ffi::{
+    ngx_log_t, ngx_uint_t, NGX_LOG_DEBUG, NGX_LOG_EMERG, NGX_LOG_ERR, NGX_LOG_INFO, NGX_LOG_NOTICE,
+    NGX_LOG_WARN,
 };
 use tracing::field::{Field, Visit};
 use tracing::span;
@@ -15,6 +16,7 @@ use tracing::span;
 use crate::level::Severity;
 use crate::limits::LOG_EVERY_S;
 
+pub(super) const EMERG: ngx_uint_t = NGX_LOG_EMERG as ngx_uint_t;
 pub(super) const ERROR: ngx_uint_t = NGX_LOG_ERR as ngx_uint_t;
 pub(super) const WARN: ngx_uint_t = NGX_LOG_WARN as ngx_uint_t;
 pub(super) const NOTICE: ngx_uint_t = NGX_LOG_NOTICE as ngx_uint_t;
@@ -39,7 +41,10 @@ pub(super) fn milder(level: ngx_uint_t) -> ngx_uint_t {
 }
 
 /// From now on lines that belong to no request go to `log`.
-pub(super) fn use_log(log: *mut ngx_log_t) {
+///
+/// # Safety
+/// `log` stays valid until the next call.
+pub(super) unsafe fn use_log(log: *mut ngx_log_t) {
     // Release: pairs with the acquire in `say`, so that a thread sees the log's content.
     LOG.store(log, Ordering::Release);
 }
@@ -50,33 +55,35 @@ pub(super) fn say(level: ngx_uint_t, text: &str) {
     let log = LOG.load(Ordering::Acquire);
     // SAFETY: null, or a cycle's log, which outlives the worker and its threads; nginx's own
     // threads write to it in the same way.
-    unsafe { line(log, level, text) };
+    unsafe { Log::new(log) }.line(level, text);
 }
 
-/// A line of a request or of start-up.
-///
-/// # Safety
-/// `log` is null or a valid log.
-pub(super) unsafe fn line(log: *mut ngx_log_t, level: ngx_uint_t, text: &str) {
-    // SAFETY: the caller's promise; `%*s` takes a length and a pointer to that many bytes.
-    unsafe {
-        if !log.is_null() && (*log).log_level >= level {
-            let format = c"gabion: %*s".as_ptr();
-            ngx_log_error_core(level, log, 0, format, text.len(), text.as_ptr());
-        }
+/// An error log.
+#[derive(Clone, Copy)]
+pub(super) struct Log<'l>(*mut ngx_log_t, PhantomData<&'l ()>);
+
+impl Log<'_> {
+    /// # Safety
+    /// `log` is null or outlives the result.
+    pub(super) unsafe fn new(log: *mut ngx_log_t) -> Self {
+        Log(log, PhantomData)
     }
-}
 
-/// An error of the configuration, with file and line as nginx adds them.
-///
-/// # Safety
-/// `cf` is a valid configuration.
-pub(super) unsafe fn refuse(cf: *mut ngx_conf_t, text: &str) {
-    // SAFETY: as in `line`.
-    unsafe {
-        let format = c"gabion: %*s".as_ptr();
-        let level = NGX_LOG_EMERG as ngx_uint_t;
-        ngx_conf_log_error(level, cf, 0, format, text.len(), text.as_ptr());
+    pub(super) fn enabled(self, level: ngx_uint_t) -> bool {
+        // SAFETY: null or valid, as `new` requires.
+        unsafe { self.0.as_ref() }.is_some_and(|log| log.log_level >= level)
+    }
+
+    /// Logs `text` after the module's name.
+    pub(super) fn line(self, level: ngx_uint_t, text: &str) {
+        self.write(level, format_args!("gabion: {text}"));
+    }
+
+    /// Logs `text` as it is, without allocating.
+    pub(super) fn write(self, level: ngx_uint_t, text: Arguments<'_>) {
+        if !self.0.is_null() {
+            ngx::ngx_log_error!(level, self.0, "{text}");
+        }
     }
 }
 

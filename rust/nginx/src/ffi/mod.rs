@@ -1,24 +1,22 @@
-//! The border to nginx: the room's only unsafe code.
+//! The interface to nginx, built on the `ngx` crate. This is the crate's only unsafe code.
 //!
-//! I own the module's tables, every function that nginx calls, and every call into nginx. I promise
-//! that a panic ends at the border (the request is admitted, the directive is refused), that memory
-//! of a configuration is dropped with its pool, and that the gossip thread touches nothing of nginx
-//! but atomics, its flags and its log. I never decide anything: that is done in safe code.
-//!
-//! What all blocks here rely on, and each names: nginx calls with valid pointers, from one thread;
-//! a configuration lives as long as its cycle's pool, a request as long as its own; module indices
-//! are set before any handler runs.
+//! `Request`, `Conf`, `Pool` and `Log` wrap nginx's pointers, so handlers and directives are safe
+//! code. A panic stops at the callback: the request is admitted, or the directive is refused. The
+//! gossip thread uses nothing of nginx but atomics, its exit flags and its log.
 
 mod ask;
 mod body;
 mod conf;
+mod delay;
 mod guard;
 mod headers;
 mod log;
+mod parser;
 mod phase;
 mod policy;
 mod pool;
 mod process;
+mod request;
 mod shm;
 mod status;
 mod tables;
@@ -51,9 +49,14 @@ fn planted(place: &str) {
 
 /// nginx's return codes as its functions return them.
 mod code {
-    use nginx_sys::ngx_int_t;
-    pub(super) const OK: ngx_int_t = nginx_sys::NGX_OK as ngx_int_t;
-    pub(super) const ERROR: ngx_int_t = nginx_sys::NGX_ERROR as ngx_int_t;
-    pub(super) const DECLINED: ngx_int_t = nginx_sys::NGX_DECLINED as ngx_int_t;
-    pub(super) const DONE: ngx_int_t = nginx_sys::NGX_DONE as ngx_int_t;
+    use ngx::core::Status;
+    use ngx::ffi::ngx_int_t;
+    pub(super) const OK: ngx_int_t = Status::NGX_OK.0;
+    pub(super) const ERROR: ngx_int_t = Status::NGX_ERROR.0;
+    pub(super) const AGAIN: ngx_int_t = Status::NGX_AGAIN.0;
+    pub(super) const DECLINED: ngx_int_t = Status::NGX_DECLINED.0;
+    pub(super) const DONE: ngx_int_t = Status::NGX_DONE.0;
+    /// Makes a phase finalize a request whose response was sent.
+    pub(super) const SENT: ngx_int_t = 200;
+    pub(super) const INTERNAL_SERVER_ERROR: ngx_int_t = 500;
 }

@@ -3,44 +3,29 @@
 //! As with `limit_req`, a request is evaluated in each location that it is redirected to until a
 //! rule counts or rejects it. Any failure admits the request.
 
-use std::ffi::c_void;
+use std::cell::Cell;
+use std::iter;
 use std::panic::{catch_unwind, AssertUnwindSafe};
-use std::{iter, ptr};
 
 use gabion_rule::Counted;
-use nginx_sys::{ngx_http_request_t, ngx_int_t, ngx_pool_cleanup_add};
+use ngx::ffi::{
+    ngx_http_handler_pt, ngx_http_phases_NGX_HTTP_LOG_PHASE as LOG,
+    ngx_http_phases_NGX_HTTP_POST_READ_PHASE as POST_READ,
+    ngx_http_phases_NGX_HTTP_PREACCESS_PHASE as PREACCESS, ngx_int_t,
+};
 
 use super::ask::{Asked, Scratch};
-use super::conf::{LocConf, MainConf, Ready};
-use super::tables::ngx_http_gabion_module;
-use super::{code, pool};
+use super::code;
+use super::parser::Conf;
+use super::request::Request;
 use crate::answer::{Answer, Ask, Status};
 use crate::zone::Stat;
 
-/// Our part of the configuration a request is under.
-///
-/// # Safety
-/// `r` is a valid request.
-pub(super) unsafe fn main_of<'r>(r: *mut ngx_http_request_t) -> Option<&'r Ready> {
-    // SAFETY: a request's configuration has a place for each module, and outlives the request.
-    unsafe {
-        let conf = *(*r).main_conf.add(ngx_http_gabion_module.ctx_index);
-        conf.cast::<MainConf>().as_ref()?.ready.as_ref()
-    }
+/// What the module remembers about a client's request.
+#[derive(Default)]
+pub(super) struct State<'r> {
+    latest: Cell<Option<&'r Evaluation<'r>>>,
 }
-
-/// # Safety
-/// `r` is a valid request.
-pub(super) unsafe fn loc_of<'r>(r: *mut ngx_http_request_t) -> Option<&'r LocConf> {
-    // SAFETY: as in `main_of`.
-    unsafe {
-        let conf = *(*r).loc_conf.add(ngx_http_gabion_module.ctx_index);
-        conf.cast::<LocConf>().as_ref()
-    }
-}
-
-/// Marks an answer in a request's pool; internal redirects clear the modules' own contexts.
-unsafe extern "C" fn mark(_: *mut c_void) {}
 
 /// The result of evaluating a request in one location. It lives in the request's pool.
 pub(super) struct Evaluation<'r> {
@@ -70,40 +55,17 @@ impl Evaluation<'_> {
 }
 
 /// The answer that a client's request was given, if it was asked.
-///
-/// # Safety
-/// `r` is a valid request.
-pub(super) unsafe fn answered<'r>(r: *mut ngx_http_request_t) -> Option<&'r Answer> {
-    // SAFETY: the caller's promise.
-    unsafe { latest(r) }.map(|latest| &latest.answer)
+pub(super) fn answered(r: Request<'_>) -> Option<&Answer> {
+    latest(r).map(|latest| &latest.answer)
 }
 
-/// # Safety
-/// `r` is a valid request.
-unsafe fn latest<'r>(r: *mut ngx_http_request_t) -> Option<&'r Evaluation<'r>> {
-    // SAFETY: a request's pool and its chain of cleanups are valid; an entry with our mark holds
-    // an evaluation, which is written before the mark is set.
-    unsafe {
-        let mut at = (*(*(*r).main).pool).cleanup;
-        while let Some(entry) = at.as_ref() {
-            let ours = entry.handler.is_some_and(|handler| {
-                ptr::fn_addr_eq(handler, mark as unsafe extern "C" fn(*mut c_void))
-            });
-            if ours {
-                return entry.data.cast::<Evaluation<'_>>().as_ref();
-            }
-            at = entry.next;
-        }
-    }
-    None
+fn latest(r: Request<'_>) -> Option<&Evaluation<'_>> {
+    r.state()?.latest.get()
 }
 
 /// Keeps the answer, and what is to be charged when the response is known.
-///
-/// # Safety
-/// `r` is a valid request.
-pub(super) unsafe fn remember(
-    r: *mut ngx_http_request_t,
+pub(super) fn remember(
+    r: Request<'_>,
     answer: Answer,
     counted: bool,
     scratch: &mut Scratch,
@@ -114,37 +76,25 @@ pub(super) unsafe fn remember(
         true => scratch.outcomes.clear(),
         false => scratch.outcomes.sort_unstable_by_key(|outcome| outcome.0),
     }
-    // SAFETY: the pool returns aligned memory or null, and an evaluation needs no drop.
-    unsafe {
-        let previous = latest(r);
-        let evaluation = Evaluation {
-            answer: match (previous, answer.status) {
-                (Some(previous), Status::Exempted) => previous.answer,
-                _ => answer,
-            },
-            is_final,
-            late: pool::copied_slice((*r).pool, &scratch.asks)?,
-            outcomes: pool::copied_slice((*r).pool, &scratch.outcomes)?,
-            previous,
-        };
-        let entry = ngx_pool_cleanup_add((*r).pool, size_of_val(&evaluation)).as_mut()?;
-        entry.data.cast::<Evaluation<'_>>().write(evaluation);
-        entry.handler = Some(mark);
-    }
+    let state = r.state_or_default()?;
+    let previous = state.latest.get();
+    let evaluation = Evaluation {
+        answer: match (previous, answer.status) {
+            (Some(previous), Status::Exempted) => previous.answer,
+            _ => answer,
+        },
+        is_final,
+        late: r.pool().copy(&scratch.asks)?,
+        outcomes: r.pool().copy(&scratch.outcomes)?,
+        previous,
+    };
+    state.latest.set(Some(r.pool().store(evaluation)?));
     Some(())
 }
 
 /// Runs `body` for a main request. A panic is reported, and the request goes on.
-///
-/// # Safety
-/// `r` is a valid request.
-unsafe fn guarded(
-    r: *mut ngx_http_request_t,
-    body: impl FnOnce(&Asked<'_>) -> ngx_int_t,
-) -> ngx_int_t {
-    // SAFETY: guaranteed by the caller.
-    let (true, Some(loc), Some(ready)) = (unsafe { (r == (*r).main, loc_of(r), main_of(r)) })
-    else {
+fn guarded(r: Request<'_>, body: impl FnOnce(&Asked<'_>) -> ngx_int_t) -> ngx_int_t {
+    let (true, Some(loc), Some(ready)) = (r.is_main(), r.loc(), r.ready()) else {
         return code::DECLINED;
     };
     let asked = Asked { r, loc, ready };
@@ -155,32 +105,46 @@ unsafe fn guarded(
 }
 
 /// The response is known, or there will be none.
-pub(super) unsafe extern "C" fn log_handler(r: *mut ngx_http_request_t) -> ngx_int_t {
-    // SAFETY: nginx passes a valid request.
-    unsafe {
-        guarded(r, |asked| {
-            // spec: pol-16. What is denied is never charged.
-            let admitted = latest(r).filter(|latest| latest.answer.status != Status::Rejected);
-            for evaluation in admitted.into_iter().flat_map(Evaluation::history) {
-                evaluation
-                    .late
-                    .iter()
-                    .for_each(|ask| asked.charge_late(ask));
-            }
-            code::OK
-        })
+extern "C" fn log_handler(r: Request<'_>) -> ngx_int_t {
+    guarded(r, |asked| {
+        // spec: pol-16. What is denied is never charged.
+        let admitted = latest(r).filter(|latest| latest.answer.status != Status::Rejected);
+        for evaluation in admitted.into_iter().flat_map(Evaluation::history) {
+            evaluation
+                .late
+                .iter()
+                .for_each(|ask| asked.charge_late(ask));
+        }
+        code::OK
+    })
+}
+
+extern "C" fn handler(r: Request<'_>) -> ngx_int_t {
+    if !r.loc().is_some_and(|loc| loc.asks) {
+        return code::DECLINED;
+    }
+    match latest(r) {
+        Some(earlier) if earlier.is_final => code::DECLINED,
+        earlier => guarded(r, |asked| asked.ask(earlier)),
     }
 }
 
-pub(super) unsafe extern "C" fn handler(r: *mut ngx_http_request_t) -> ngx_int_t {
-    // SAFETY: nginx passes a valid request.
-    unsafe {
-        if !loc_of(r).is_some_and(|loc| loc.asks) {
-            return code::DECLINED;
-        }
-        match latest(r) {
-            Some(earlier) if earlier.is_final => code::DECLINED,
-            earlier => guarded(r, |asked| asked.ask(earlier)),
-        }
+/// Registers the phase handlers.
+pub(super) fn install(cf: &mut Conf<'_>) -> Option<()> {
+    if cf.ready()?.status.is_some() {
+        cf.phase(LOG, &[log_handler])?;
     }
+    // The handler runs right after realip's and before `limit_req`, so that a dry run sees the
+    // requests which that rejects. realip exports no symbol, but registers the same function in
+    // the post-read phase. If it is loaded after this module, it runs first anyway.
+    let address = |handler: &ngx_http_handler_pt| handler.map(|handler| handler as usize);
+    let post_read: Vec<_> = cf.phase(POST_READ, &[])?.iter().map(address).collect();
+    let preaccess = cf.phase(PREACCESS, &[handler])?;
+    if let Some(realip) = preaccess
+        .iter()
+        .position(|h| post_read.contains(&address(h)))
+    {
+        preaccess[realip..].rotate_right(1);
+    }
+    Some(())
 }

@@ -11,12 +11,11 @@ use gabion_rule::{
     Applies, Aside, Context, Dropped, Entries, FlagIdx, FlagStates, LogValues, Matching, Mode,
     Scan, Share, Values,
 };
-use nginx_sys::ngx_http_request_t;
 
 use super::ask::{ask_of, Asked, Pairs, Scratch};
 use super::conf::Ready;
 use super::log::{self, Seldom};
-use super::phase;
+use super::request::Request;
 use crate::answer::stat_of;
 use crate::limits::{BINDS_MAX, RULES_PER_REQUEST_MAX};
 use crate::zone::Stat;
@@ -225,17 +224,13 @@ impl Asked<'_> {
 }
 
 /// An attribute of a request, by the number of a variable; `None` when there is none.
-///
-/// # Safety
-/// `r` is a valid request.
-pub(super) unsafe fn attribute(
-    r: *mut ngx_http_request_t,
-    ready: &Ready,
+pub(super) fn attribute<'r>(
+    r: Request<'r>,
+    ready: &'r Ready,
     name: &[u8],
     give: &mut dyn FnMut(&[u8]),
 ) -> bool {
-    // SAFETY: the caller's promise.
-    let Some(loc) = (unsafe { phase::loc_of(r) }) else {
+    let Some(loc) = r.loc() else {
         return false;
     };
     let asked = Asked { r, loc, ready };

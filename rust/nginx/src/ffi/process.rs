@@ -4,12 +4,12 @@ use std::ptr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
-use nginx_sys::{
-    ngx_cycle_t, ngx_exiting, ngx_int_t, ngx_process, ngx_quit, ngx_terminate, ngx_uint_t,
-    NGX_PROCESS_SINGLE, NGX_PROCESS_WORKER,
+use ngx::ffi::{
+    ngx_cycle_t, ngx_exiting, ngx_int_t, ngx_process, ngx_quit, ngx_terminate, NGX_PROCESS_SINGLE,
+    NGX_PROCESS_WORKER,
 };
 
-use super::conf::MainConf;
+use super::conf::Ready;
 use super::{ask, caught, code, log, planted, shm};
 use crate::gossip::{Leader, Part, Say, Stop};
 
@@ -21,12 +21,11 @@ pub(super) unsafe extern "C" fn init_module(cycle: *mut ngx_cycle_t) -> ngx_int_
     caught(code::OK, || {
         // SAFETY: nginx hands a valid cycle; its log outlives it in every process. The cycle before
         // is dropped, and its memory unmapped, only after this.
-        unsafe {
+        let (old, ready) = unsafe {
             log::use_log((*cycle).log);
-            retire_zones((*cycle).old_cycle, cycle);
-        }
-        // SAFETY: nginx hands a valid cycle.
-        let ready = unsafe { shm::main_conf_in(cycle) }.and_then(|main| main.ready.as_ref());
+            (shm::ready_in((*cycle).old_cycle), shm::ready_in(cycle))
+        };
+        old.inspect(|old| retire_zones(old, ready));
         if let Some(Err(error)) = ready.map(|r| crate::state::prepare_handoff(&r.settings)) {
             log::say(
                 log::WARN,
@@ -36,8 +35,7 @@ pub(super) unsafe extern "C" fn init_module(cycle: *mut ngx_cycle_t) -> ngx_int_
         // A single process has no worker that ends with the old configuration, whose memory is
         // about to be unmapped: its thread must not outlive it.
         if stop() {
-            // SAFETY: nginx hands a valid cycle.
-            unsafe { start(cycle) };
+            ready.inspect(|ready| start(ready));
         }
         code::OK
     })
@@ -46,19 +44,19 @@ pub(super) unsafe extern "C" fn init_module(cycle: *mut ngx_cycle_t) -> ngx_int_
 pub(super) unsafe extern "C" fn init_process(cycle: *mut ngx_cycle_t) -> ngx_int_t {
     caught(code::OK, || {
         // SAFETY: nginx hands a valid cycle and has set what this process is.
-        unsafe {
+        let (process, ready) = unsafe {
             log::use_log((*cycle).log);
-            // Not in the cache's helpers, which have number 0 as well.
-            let kinds = [NGX_PROCESS_WORKER, NGX_PROCESS_SINGLE];
-            if kinds.iter().any(|kind| ngx_process == *kind as ngx_uint_t) {
-                start(cycle);
-            }
+            (ngx_process, shm::ready_in(cycle))
+        };
+        // Not in the cache's helpers, which have number 0 as well.
+        if let Ok(NGX_PROCESS_WORKER | NGX_PROCESS_SINGLE) = u32::try_from(process) {
+            ready.inspect(|ready| start(ready));
         }
         code::OK
     })
 }
 
-pub(super) unsafe extern "C" fn exit_process(_cycle: *mut ngx_cycle_t) {
+pub(super) extern "C" fn exit_process(_cycle: *mut ngx_cycle_t) {
     caught((), || {
         stop();
         if let late @ 1.. = ask::counted_late() {
@@ -72,16 +70,7 @@ pub(super) unsafe extern "C" fn exit_process(_cycle: *mut ngx_cycle_t) {
 }
 
 /// Marks the zones of the configuration before that the one in force now does not go on with.
-///
-/// # Safety
-/// Both are null or valid cycles whose memory is mapped.
-unsafe fn retire_zones(before: *const ngx_cycle_t, now: *const ngx_cycle_t) {
-    // SAFETY: the caller's promise.
-    let both = unsafe { (shm::main_conf_in(before), shm::main_conf_in(now)) };
-    let ready_of = |main: Option<&'static MainConf>| main.and_then(|main| main.ready.as_ref());
-    let (Some(old), new) = (ready_of(both.0), ready_of(both.1)) else {
-        return;
-    };
+fn retire_zones(old: &Ready, new: Option<&Ready>) {
     for (plan, zone) in old.catalog.zones.iter().zip(&old.zones) {
         let goes_on = new.is_some_and(|new| {
             let mut plans = new.catalog.zones.iter();
@@ -93,14 +82,7 @@ unsafe fn retire_zones(before: *const ngx_cycle_t, now: *const ngx_cycle_t) {
     }
 }
 
-/// # Safety
-/// `cycle` is valid and in force.
-unsafe fn start(cycle: *mut ngx_cycle_t) {
-    // SAFETY: the caller's promise.
-    let Some(ready) = unsafe { shm::main_conf_in(cycle) }.and_then(|main| main.ready.as_ref())
-    else {
-        return;
-    };
+fn start(ready: &Ready) {
     let plans = ready.catalog.zones.iter().zip(&ready.zones);
     let parts: Vec<_> = plans
         .filter_map(|(plan, zone)| {

@@ -8,22 +8,26 @@ use std::sync::Arc;
 use gabion_driver::{monotonic_ns, random_incarnation, random_node_id, ClusterClock};
 use gabion_rule::{CounterIdentity, KeyHasher};
 use gabion_table::{carry, RawMem, Table};
-use nginx_sys::{
-    ngx_conf_t, ngx_cycle, ngx_cycle_t, ngx_http_conf_ctx_t, ngx_http_module, ngx_int_t,
-    ngx_pagesize, ngx_shared_memory_add, ngx_shm_zone_t, ngx_slab_alloc, ngx_slab_pool_t,
+use ngx::ffi::{
+    ngx_cycle, ngx_cycle_t, ngx_inherited, ngx_int_t, ngx_pagesize, ngx_shared_memory_add,
+    ngx_shm_zone_t, ngx_slab_alloc, ngx_slab_pool_t,
 };
+use ngx::http::HttpModuleMainConf;
 
-use super::conf::{MainConf, Ready, SharedZone};
-use super::tables::ngx_http_gabion_module;
-use super::{caught, code, log, pool};
+use super::conf::{Ready, SharedZone};
+use super::log::{self, Log};
+use super::parser::{out_of_memory, Conf};
+use super::pool::ngx_str;
+use super::tables::{ngx_http_gabion_module, Module};
+use super::{caught, code};
 use crate::catalog::ZonePlan;
 use crate::error::ConfError;
 use crate::orders;
 use crate::zone::{Kept, Layout, Zone, HEADER_WORDS};
 
 /// What a zone's callback needs.
-struct Place {
-    main: *const MainConf,
+struct Place<'c> {
+    ready: &'c Ready,
     index: usize,
 }
 
@@ -62,140 +66,143 @@ impl Inherited {
 }
 
 /// Asks nginx for the memory of every zone that holds a rule.
-///
-/// # Safety
-/// `cf` is valid, and `main` lives as long as its cycle.
-pub(super) unsafe fn add_zones(cf: *mut ngx_conf_t, main: &MainConf) -> Result<(), ConfError> {
-    let plans = main.ready.iter().flat_map(|ready| &ready.catalog.zones);
-    for (index, plan) in plans.enumerate().filter(|(_, plan)| !plan.rules.is_empty()) {
+pub(super) fn add_zones(cf: &Conf<'_>) -> Result<(), ConfError> {
+    let Some(ready) = cf.ready() else {
+        return Ok(());
+    };
+    let plans = ready.catalog.zones.iter().enumerate();
+    for (index, plan) in plans.filter(|(_, plan)| !plan.rules.is_empty()) {
         let fault = |why: &str| ConfError::new("gabion_limit_zone", &plan.name, why);
         let size = usize::try_from(plan.bytes).map_err(|_| fault("it is too large"))?;
-        // SAFETY: the caller's promise. The name is copied, since nginx keeps it.
-        unsafe {
-            let name = pool::copied((*cf).pool, plan.memory_name.as_bytes());
-            let mut name = name.ok_or_else(|| fault("nginx has no memory"))?;
-            let tag = ptr::addr_of_mut!(ngx_http_gabion_module).cast::<c_void>();
-            let zone = ngx_shared_memory_add(cf, &mut name, size, tag);
-            if zone.is_null() {
-                return Err(fault("nginx refuses the shared memory; see the line above"));
-            }
-            (*zone).init = Some(init);
-            (*zone).data = pool::boxed((*cf).pool, Place { main, index }).cast();
-            if (*zone).data.is_null() {
-                return Err(fault("nginx has no memory"));
-            }
-        }
+        let name = cf.pool().copy(plan.memory_name.as_bytes());
+        let place = cf.pool().store(Place { ready, index });
+        let (mut name, place) = name.map(ngx_str).zip(place).ok_or_else(out_of_memory)?;
+        let tag = ptr::addr_of_mut!(ngx_http_gabion_module).cast::<c_void>();
+        // SAFETY: the name is in the configuration's pool, like the zone that is returned.
+        let zone = unsafe { ngx_shared_memory_add(cf.as_ptr(), &mut name, size, tag).as_mut() };
+        let zone =
+            zone.ok_or_else(|| fault("nginx refuses the shared memory; see the line above"))?;
+        zone.init = Some(init);
+        zone.data = ptr::from_mut(place).cast();
     }
     Ok(())
 }
 
-unsafe extern "C" fn init(zone: *mut ngx_shm_zone_t, old: *mut c_void) -> ngx_int_t {
-    caught(code::ERROR, || {
-        // SAFETY: nginx hands a zone of ours whose memory is mapped; `data` is what `add_zones` put
-        // there, and the configuration it names lives as long as the zone's object.
+/// The module's part of a mapped zone: all pages of its slab pool but one.
+struct Region {
+    start: *mut u64,
+    words: usize,
+}
+
+impl Region {
+    /// Finds the region, or allocates it in a new zone.
+    ///
+    /// # Safety
+    /// `zone` belongs to this module, and stays mapped while the region's words are in use.
+    unsafe fn of(zone: &ngx_shm_zone_t) -> Region {
+        let slab = zone.shm.addr.cast::<ngx_slab_pool_t>();
+        // SAFETY: a mapped zone starts with its slab pool, whose `data` is zeroed and left to the
+        // module. The allocation is the only one, and leaves the pool's last page free.
         unsafe {
-            let place = &*(*zone).data.cast::<Place>();
-            let Some(ready) = &(*place.main).ready else {
-                return code::ERROR;
-            };
-            let plan = &ready.catalog.zones[place.index];
-            let exists = !old.is_null() || (*zone).shm.exists != 0;
-            let made = match exists {
-                true => find(zone, plan),
-                false => make(zone, plan, ready),
-            };
-            match made {
-                Ok(found) => {
-                    let secret = found.kept().secret;
-                    ready.hasher.get_or_init(|| KeyHasher::new(secret));
-                    let found = Arc::new(found);
-                    let is_first = ready.zones.iter().all(|zone| zone.get().is_none());
-                    if is_first
-                        && previous(ready).is_none()
-                        && ready.settings.state_file().is_some()
-                    {
-                        // Listening sockets are inherited in a binary upgrade.
-                        crate::state::status(&found).expect_load(nginx_sys::ngx_inherited != 0);
-                    }
-                    // Set once: nginx calls once for each configuration.
-                    let _ = ready.zones[place.index].set(found);
-                    code::OK
-                }
-                Err(why) => {
-                    let text = format!("\"gabion_limit_zone\" value \"{}\": {why}", plan.name);
-                    log::line((*zone).shm.log, nginx_sys::NGX_LOG_EMERG as _, &text);
-                    code::ERROR
-                }
+            if (*slab).data.is_null() {
+                let bytes = (*slab).pfree.saturating_sub(1) * ngx_pagesize;
+                (*slab).data = ngx_slab_alloc(slab, bytes);
+            }
+            let pages = (*slab).last.offset_from((*slab).pages).unsigned_abs();
+            Region {
+                start: (*slab).data.cast(),
+                words: pages.saturating_sub((*slab).pfree) * ngx_pagesize / 8,
             }
         }
-    })
-}
+    }
 
-/// Words at an address of a mapped zone.
-///
-/// # Safety
-/// `start` points to `words` words that stay mapped as long as the zone, 8-byte aligned, and used
-/// as atomics only.
-unsafe fn words(start: *mut u64, words: usize) -> Result<RawMem, String> {
-    let start = NonNull::new(start).ok_or("no memory")?;
-    // SAFETY: the caller's promise. A configuration, whose zones these are, ends before its memory
-    // is unmapped, or does not touch it any more.
-    Ok(unsafe { RawMem::from_raw(start, words) })
-}
-
-/// The zone that an earlier configuration made. Nothing is written: this reload may still fail.
-///
-/// # Safety
-/// `zone` is a mapped zone of ours.
-unsafe fn find(zone: *mut ngx_shm_zone_t, plan: &ZonePlan) -> Result<SharedZone, String> {
-    // SAFETY: a mapped zone starts with the slab pool; `data` is what `make` stored there. Both
-    // pieces are within the zone: `check` has seen our header, and the sum is compared.
-    unsafe {
-        let slab = (*zone).shm.addr.cast::<ngx_slab_pool_t>();
-        let start = (*slab).data.cast::<u64>();
-        let header = words(start, HEADER_WORDS)?;
-        Zone::check(&header).map_err(|error| error.to_string())?;
-        let before = Layout::read(&header, plan.subs.len()).words_before_table(plan.bytes);
-        let count = Zone::table_words(&header);
-        let room = ((*slab).end as usize).saturating_sub(start as usize) / 8;
-        if before.saturating_add(count) > room {
-            return Err("its memory is smaller than it says; restart nginx".to_owned());
-        }
-        let table = Table::attach(words(start.add(before), count)?, &plan.subs);
-        let table = table.map_err(|error| error.to_string())?;
-        Ok(Zone::attach(words(start, before)?, table, plan.subs.len()))
+    fn slice(&self, from: usize, words: usize) -> Result<RawMem, String> {
+        let start = NonNull::new(self.start).filter(|_| from.saturating_add(words) <= self.words);
+        let start = start.ok_or("its memory is smaller than it says; restart nginx")?;
+        // SAFETY: the range is inside the region, which is page-aligned and used only as atomics.
+        Ok(unsafe { RawMem::from_raw(start.add(from), words) })
     }
 }
 
-/// A zone in new memory, with the counts of the configuration in force, if there is one.
-///
-/// # Safety
-/// `zone` is a mapped zone of ours that nobody used yet.
-unsafe fn make(
-    zone: *mut ngx_shm_zone_t,
+unsafe extern "C" fn init(zone: *mut ngx_shm_zone_t, old: *mut c_void) -> ngx_int_t {
+    // SAFETY: nginx passes a mapped zone with the data that `add_zones` stored. A configuration
+    // stops using its zones before they are unmapped. The active cycle stays while one is built.
+    let (&Place { ready, index }, region, log, previous, is_upgrade) = unsafe {
+        let zone = &*zone;
+        let (place, log) = (&*zone.data.cast::<Place<'_>>(), Log::new(zone.shm.log));
+        // Listening sockets are inherited in a binary upgrade.
+        (
+            place,
+            Region::of(zone),
+            log,
+            ready_in(ngx_cycle),
+            ngx_inherited != 0,
+        )
+    };
+    caught(code::ERROR, || {
+        let plan = &ready.catalog.zones[index];
+        let previous = previous.filter(|active| !ptr::eq(*active, ready));
+        let opened = match old.is_null() {
+            true => make(&region, plan, ready, previous, log),
+            false => find(&region, plan),
+        };
+        let zone = match opened {
+            Ok(zone) => Arc::new(zone),
+            Err(why) => {
+                let error = ConfError::new("gabion_limit_zone", &plan.name, why);
+                log.line(log::EMERG, &error.to_string());
+                return code::ERROR;
+            }
+        };
+        ready
+            .hasher
+            .get_or_init(|| KeyHasher::new(zone.kept().secret));
+        let is_first = ready.zones.iter().all(|zone| zone.get().is_none());
+        if is_first && previous.is_none() && ready.settings.state_file().is_some() {
+            crate::state::status(&zone).expect_load(is_upgrade);
+        }
+        // Set once: nginx calls once for each configuration.
+        let _ = ready.zones[index].set(zone);
+        code::OK
+    })
+}
+
+/// The zone that an earlier configuration made. Nothing is written: this reload may still fail.
+fn find(region: &Region, plan: &ZonePlan) -> Result<SharedZone, String> {
+    let header = region.slice(0, HEADER_WORDS)?;
+    Zone::check(&header).map_err(|error| error.to_string())?;
+    let before = Layout::read(&header, plan.subs.len()).words_before_table(plan.bytes);
+    let table = Table::attach(
+        region.slice(before, Zone::table_words(&header))?,
+        &plan.subs,
+    );
+    let table = table.map_err(|error| error.to_string())?;
+    Ok(Zone::attach(
+        region.slice(0, before)?,
+        table,
+        plan.subs.len(),
+    ))
+}
+
+/// A zone in new memory, with the counts of the previous configuration.
+fn make(
+    region: &Region,
     plan: &ZonePlan,
     ready: &Ready,
+    previous: Option<&Ready>,
+    log: Log<'_>,
 ) -> Result<SharedZone, String> {
-    // SAFETY: a mapped zone starts with the slab pool. All its pages but one are taken in one
-    // piece, which is aligned to a page; the slab's own header and page list stay as they are.
-    let (slab, start, bytes) = unsafe {
-        let slab = (*zone).shm.addr.cast::<ngx_slab_pool_t>();
-        let bytes = (*slab).pfree.saturating_sub(1) * ngx_pagesize;
-        (slab, ngx_slab_alloc(slab, bytes).cast::<u64>(), bytes)
-    };
     let rules = plan.subs.len();
     let layout = Layout::fitted(rules, plan.bytes);
     let before = layout.words_before_table(plan.bytes);
-    let Some(rest) = (bytes / 8).checked_sub(before).filter(|_| !start.is_null()) else {
+    let Some(rest) = region.words.checked_sub(before) else {
         return Err(format!(
             "{} bytes are too few for {rules} rules; enlarge it",
             plan.bytes
         ));
     };
-    let previous = previous(ready);
     let kept = *ready.identity.get_or_init(|| identity(ready, previous));
-    // SAFETY: the piece has `bytes` bytes, is aligned, and ours alone.
-    let (head, memory) = unsafe { (words(start, before)?, words(start.add(before), rest)?) };
+    let (head, memory) = (region.slice(0, before)?, region.slice(before, rest)?);
     let mut table = Table::format(memory, &plan.subs).map_err(|error| error.to_string())?;
     let previous = previous.filter(|old| same_keys(old, ready));
     let inherited = previous.map(|old| ready.inherited.get_or_init(|| Inherited::of(old)));
@@ -214,23 +221,13 @@ unsafe fn make(
              carried over",
             plan.name
         );
-        // SAFETY: the log of a zone that is being made.
-        unsafe { log::line((*zone).shm.log, log::NOTICE, &text) };
+        log.line(log::NOTICE, &text);
     }
     let made = Zone::format_with(head, table, layout, &kept);
     if let Some(inherited) = inherited {
         inherited.orders.write(&made, &plan.order_names);
     }
-    // SAFETY: the pool's user pointer is for us.
-    unsafe { (*slab).data = start.cast() };
     Ok(made)
-}
-
-/// The configuration in force, while another one is made.
-fn previous<'a>(ready: &Ready) -> Option<&'a Ready> {
-    // SAFETY: while a configuration is built the one in force stays; both are used here only.
-    let in_force = unsafe { main_conf_in(ngx_cycle) }?.ready.as_ref()?;
-    (!ptr::eq(in_force, ready)).then_some(in_force)
 }
 
 /// Whether keys name the same counters in both: keys of another secret name other ones, whose
@@ -279,32 +276,11 @@ fn fresh(ready: &Ready) -> Kept {
     }
 }
 
-/// Our part of the configuration that is being read; `None` outside of `http`.
-///
-/// # Safety
-/// `cf` is valid and within `http`.
-pub(super) unsafe fn main_conf_of<'a>(cf: *mut ngx_conf_t) -> Option<&'a MainConf> {
-    // SAFETY: within `http`, `ctx` is the http modules' context, with a place for each of them.
-    unsafe { main_conf_at(cf).as_ref() }
-}
-
-/// The same, to be written to while directives are read; null outside of `http`.
-///
-/// # Safety
-/// As [`main_conf_of`].
-pub(super) unsafe fn main_conf_at(cf: *mut ngx_conf_t) -> *mut MainConf {
-    // SAFETY: as in `main_conf_of`.
-    unsafe {
-        let ctx = (*cf).ctx.cast::<ngx_http_conf_ctx_t>();
-        (*(*ctx).main_conf.add(ngx_http_gabion_module.ctx_index)).cast::<MainConf>()
-    }
-}
-
 /// Our part of a cycle's configuration; `None` when it has none.
 ///
 /// # Safety
 /// `cycle` is null or valid.
-pub(super) unsafe fn main_conf_in<'a>(cycle: *const ngx_cycle_t) -> Option<&'a MainConf> {
+pub(super) unsafe fn ready_in<'a>(cycle: *const ngx_cycle_t) -> Option<&'a Ready> {
     // SAFETY: the caller's promise. The first cycle of a process has no modules and no contexts. A
     // cycle that does not list us was read before we were loaded, and has no place for us.
     unsafe {
@@ -313,17 +289,11 @@ pub(super) unsafe fn main_conf_in<'a>(cycle: *const ngx_cycle_t) -> Option<&'a M
             return None;
         }
         let ours = ptr::addr_of_mut!(ngx_http_gabion_module);
-        let mut at = cycle.modules;
-        while *at != ours {
-            if (*at).is_null() {
-                return None;
-            }
-            at = at.add(1);
-        }
-        let ctx = (*cycle.conf_ctx.add(ngx_http_module.index)).cast::<ngx_http_conf_ctx_t>();
-        let ctx = ctx.as_ref()?;
-        (*ctx.main_conf.add((*ours).ctx_index))
-            .cast::<MainConf>()
-            .as_ref()
+        let modules = std::slice::from_raw_parts(cycle.modules, cycle.modules_n);
+        modules
+            .contains(&ours)
+            .then(|| Module::main_conf(cycle))??
+            .ready
+            .as_deref()
     }
 }

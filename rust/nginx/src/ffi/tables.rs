@@ -2,171 +2,180 @@
 #![allow(non_upper_case_globals)] // names that nginx looks up
 #![allow(missing_docs)]
 
-use std::ffi::c_char;
+use std::ffi::{c_char, c_void};
 use std::ptr;
 
-use nginx_sys::{
-    ngx_array_push, ngx_command_t, ngx_conf_t, ngx_http_conf_ctx_t, ngx_http_core_main_conf_t,
-    ngx_http_core_module, ngx_http_handler_pt, ngx_http_module_t,
-    ngx_http_phases_NGX_HTTP_LOG_PHASE as LOG,
-    ngx_http_phases_NGX_HTTP_POST_READ_PHASE as POST_READ,
-    ngx_http_phases_NGX_HTTP_PREACCESS_PHASE as PREACCESS, ngx_http_request_t, ngx_int_t,
-    ngx_module_t, ngx_str_t, ngx_uint_t, NGX_CONF_1MORE, NGX_CONF_NOARGS, NGX_CONF_TAKE1,
-    NGX_CONF_TAKE123, NGX_HTTP_LOC_CONF, NGX_HTTP_LOC_CONF_OFFSET, NGX_HTTP_MAIN_CONF,
-    NGX_HTTP_MAIN_CONF_OFFSET, NGX_HTTP_MODULE, NGX_HTTP_SRV_CONF,
+use ngx::core::{NGX_CONF_ERROR, NGX_CONF_OK};
+use ngx::ffi::{
+    ngx_command_t, ngx_conf_t, ngx_http_module_t, ngx_int_t, ngx_module_t, ngx_uint_t,
+    NGX_ALIGNMENT, NGX_CONF_1MORE, NGX_CONF_NOARGS, NGX_CONF_TAKE1, NGX_CONF_TAKE123,
+    NGX_HTTP_LOC_CONF, NGX_HTTP_MAIN_CONF, NGX_HTTP_MODULE, NGX_HTTP_SRV_CONF,
 };
+use ngx::http::{HttpModule, HttpModuleLocationConf, HttpModuleMainConf};
 
-use super::{caught, code, conf, headers, phase, process, shm, status, vars};
+use super::conf::{self, LocConf, MainConf};
+use super::parser::{out_of_memory, Conf};
+use super::pool::ngx_str;
+use super::{code, guard, headers, log, phase, process, vars};
+use crate::error::ConfError;
 use crate::{level, settings};
 
-type Setter =
-    unsafe extern "C" fn(*mut ngx_conf_t, *mut ngx_command_t, *mut std::ffi::c_void) -> *mut c_char;
+const ANY_LEVEL: u32 = NGX_HTTP_MAIN_CONF | NGX_HTTP_SRV_CONF | NGX_HTTP_LOC_CONF;
 
-const OF_MAIN: usize = settings::DIRECTIVES.len();
-const OF_LEVEL: usize = level::DIRECTIVES.len();
-const COUNT: usize = OF_MAIN + OF_LEVEL + 3;
+/// Directives, with their contexts and argument counts. [`conf::apply`] handles all of them.
+const GROUPS: &[(&[&str], u32)] = &[
+    (&settings::DIRECTIVES, NGX_HTTP_MAIN_CONF | NGX_CONF_1MORE),
+    (
+        settings::LATER_DIRECTIVES,
+        NGX_HTTP_MAIN_CONF | NGX_CONF_1MORE,
+    ),
+    (&level::DIRECTIVES, ANY_LEVEL | NGX_CONF_1MORE),
+    (&["gabion_reject_body"], ANY_LEVEL | NGX_CONF_TAKE123),
+    (
+        &["gabion_status"],
+        NGX_HTTP_LOC_CONF | NGX_CONF_NOARGS | NGX_CONF_TAKE1,
+    ),
+];
 
-/// Longest name of a directive, and the zero byte after it.
-const NAME_BYTES: usize = 64;
-
-/// The names as nginx compares them: up to a zero byte.
-static NAMES: [[u8; NAME_BYTES]; COUNT] = {
-    let mut all = [[0; NAME_BYTES]; COUNT];
-    let mut i = 0;
-    while i < COUNT {
-        let name = name(i).as_bytes();
-        assert!(name.len() < NAME_BYTES);
-        let mut k = 0;
-        while k < name.len() {
-            all[i][k] = name[k];
-            k += 1;
+const fn nth_directive(mut n: usize) -> Option<(&'static [u8], u32)> {
+    let mut groups = GROUPS;
+    while let [(names, flags), rest @ ..] = groups {
+        if n < names.len() {
+            return Some((names[n].as_bytes(), *flags));
         }
-        i += 1;
+        n -= names.len();
+        groups = rest;
+    }
+    None
+}
+
+const COUNT: usize = {
+    let mut n = 0;
+    while nth_directive(n).is_some() {
+        n += 1;
+    }
+    n
+};
+
+/// The names with the terminating zero that nginx compares.
+static NAMES: [[u8; 64]; COUNT] = {
+    let (mut all, mut n) = ([[0; 64]; COUNT], 0);
+    while let Some((name, _)) = nth_directive(n) {
+        assert!(name.len() < all[n].len());
+        let mut at = 0;
+        while at < name.len() {
+            all[n][at] = name[at];
+            at += 1;
+        }
+        n += 1;
     }
     all
 };
 
-const fn name(i: usize) -> &'static str {
-    if i < OF_MAIN {
-        settings::DIRECTIVES[i]
-    } else if i < OF_MAIN + OF_LEVEL {
-        level::DIRECTIVES[i - OF_MAIN]
-    } else if i == OF_MAIN + OF_LEVEL {
-        "gabion_reject_body"
-    } else if i == OF_MAIN + OF_LEVEL + 1 {
-        "gabion_status"
-    } else {
-        "" // the end
+/// An empty command ends the list.
+static mut COMMANDS: [ngx_command_t; COUNT + 1] = {
+    let (mut all, mut n) = ([ngx_command_t::empty(); COUNT + 1], 0);
+    while let Some((name, flags)) = nth_directive(n) {
+        all[n].name = ngx_str(&NAMES[n]);
+        all[n].name.len = name.len();
+        all[n].type_ = flags as ngx_uint_t;
+        all[n].set = Some(directive);
+        n += 1;
     }
-}
-
-const fn command(i: usize, kind: u32, set: Setter, conf: usize) -> ngx_command_t {
-    ngx_command_t {
-        name: ngx_str_t {
-            len: name(i).len(),
-            data: ptr::addr_of!(NAMES[i]).cast::<u8>().cast_mut(), // nginx does not write to it
-        },
-        type_: kind as ngx_uint_t,
-        set: Some(set),
-        conf: conf as ngx_uint_t,
-        offset: 0,
-        post: ptr::null_mut(),
-    }
-}
-
-const fn commands() -> [ngx_command_t; COUNT] {
-    let mut all = [ngx_command_t::empty(); COUNT];
-    let anywhere = NGX_HTTP_MAIN_CONF | NGX_HTTP_SRV_CONF | NGX_HTTP_LOC_CONF;
-    let (main, loc) = (NGX_HTTP_MAIN_CONF_OFFSET, NGX_HTTP_LOC_CONF_OFFSET);
-    let mut i = 0;
-    while i < OF_MAIN {
-        let kind = NGX_HTTP_MAIN_CONF | NGX_CONF_1MORE;
-        all[i] = command(i, kind, conf::main_directive, main);
-        i += 1;
-    }
-    while i < OF_MAIN + OF_LEVEL {
-        let kind = anywhere | NGX_CONF_1MORE;
-        all[i] = command(i, kind, conf::loc_directive, loc);
-        i += 1;
-    }
-    let kind = anywhere | NGX_CONF_TAKE123;
-    all[i] = command(i, kind, conf::body_directive, loc);
-    let kind = NGX_HTTP_LOC_CONF | NGX_CONF_NOARGS | NGX_CONF_TAKE1;
-    all[i + 1] = command(i + 1, kind, status::directive, loc);
-    all // the last stays empty: the end
-}
-
-static mut COMMANDS: [ngx_command_t; COUNT] = commands();
-
-static CONTEXT: ngx_http_module_t = ngx_http_module_t {
-    preconfiguration: Some(conf::before),
-    postconfiguration: Some(after),
-    create_main_conf: Some(conf::create_main),
-    init_main_conf: Some(conf::init_main),
-    create_srv_conf: None,
-    merge_srv_conf: None,
-    create_loc_conf: Some(conf::create_loc),
-    merge_loc_conf: Some(conf::merge_loc),
+    all
 };
 
-type Handler = unsafe extern "C" fn(*mut ngx_http_request_t) -> ngx_int_t;
+/// The results of a callback, for failure and success.
+const CONF_RESULTS: [*mut c_char; 2] = [NGX_CONF_ERROR, NGX_CONF_OK];
+const CODES: [ngx_int_t; 2] = [code::ERROR, code::OK];
 
-/// The whole configuration is read: the handlers of requests.
-unsafe extern "C" fn after(cf: *mut ngx_conf_t) -> ngx_int_t {
-    caught(code::ERROR, || {
-        // SAFETY: within `http`, the core module's main part is there and holds the phases.
-        unsafe {
-            let ctx = (*cf).ctx.cast::<ngx_http_conf_ctx_t>();
-            let core = *(*ctx).main_conf.add(ngx_http_core_module.ctx_index);
-            let core = core.cast::<ngx_http_core_main_conf_t>();
-            let ready = shm::main_conf_of(cf).and_then(|main| main.ready.as_ref());
-            let (asks, logs) = (PREACCESS as usize, LOG as usize);
-            let mut handlers: Vec<(usize, Handler)> = vec![(asks, phase::handler)];
-            if ready.is_some_and(|ready| ready.status.is_some()) {
-                handlers.push((logs, phase::log_handler));
-            }
-            for (phase, handler) in handlers {
-                let entry = ngx_array_push(&mut (*core).phases[phase].handlers);
-                if entry.is_null() {
-                    return code::ERROR;
-                }
-                *entry.cast::<ngx_http_handler_pt>() = Some(handler);
-            }
-            run_after_realip(core);
-            headers::install_filter();
-            if let Some(ready) = ready {
-                vars::name_unknown(cf, ready);
-            }
-        }
-        code::OK
-    })
+unsafe extern "C" fn directive(
+    cf: *mut ngx_conf_t,
+    _: *mut ngx_command_t,
+    _: *mut c_void,
+) -> *mut c_char {
+    let apply = |cf: &mut Conf<'_>| {
+        let words = cf.words()?;
+        let args: Vec<&str> = words[1..].iter().map(String::as_str).collect();
+        conf::apply(cf, &words[0], &args)
+    };
+    // SAFETY: `cf` comes from nginx.
+    unsafe { Conf::run(cf, CONF_RESULTS, apply) }
 }
 
-/// Moves the pre-access handler that was just added so that it runs right after realip's, and still
-/// before `limit_req`: a dry run beside `limit_req` must see the requests which that rejects.
-///
-/// nginx runs the handlers of a phase from last to first. realip exports no symbol for its handler,
-/// but registers the same function in the post-read phase too. A realip that is loaded after this
-/// module runs first anyway.
-///
-/// # Safety
-/// `core` is the core module's main configuration, during `postconfiguration`.
-unsafe fn run_after_realip(core: *mut ngx_http_core_main_conf_t) {
-    // SAFETY: both arrays hold function pointers, and they are distinct.
-    let (post_read, preaccess) = unsafe {
-        (
-            (*core).phases[POST_READ as usize]
-                .handlers
-                .as_slice::<*const ()>(),
-            (*core).phases[PREACCESS as usize]
-                .handlers
-                .as_slice_mut::<*const ()>(),
-        )
-    };
-    if let Some(realip) = preaccess.iter().position(|h| post_read.contains(h)) {
-        preaccess[realip..].rotate_right(1);
+pub(super) struct Module;
+
+// SAFETY: `CONTEXT` creates the main configuration with this type.
+unsafe impl HttpModuleMainConf for Module {
+    type MainConf = MainConf;
+}
+
+// SAFETY: `CONTEXT` creates location configurations with this type.
+unsafe impl HttpModuleLocationConf for Module {
+    type LocationConf = LocConf;
+}
+
+// ngx allocates both with the pool's default alignment.
+const _: () = assert!(align_of::<(MainConf, LocConf)>() <= NGX_ALIGNMENT);
+
+impl HttpModule for Module {
+    fn module() -> &'static ngx_module_t {
+        // SAFETY: nginx writes to it only between callbacks, when it loads a configuration.
+        unsafe { &*ptr::addr_of!(ngx_http_gabion_module) }
+    }
+
+    unsafe extern "C" fn preconfiguration(cf: *mut ngx_conf_t) -> ngx_int_t {
+        let prepare = |cf: &mut Conf<'_>| match guard::other_layout() {
+            Some(why) => Err(ConfError::new("load_module", "", why)),
+            None => vars::add(cf).ok_or_else(out_of_memory),
+        };
+        // SAFETY: `cf` comes from nginx. Its log is the active cycle's, until `init_module`.
+        unsafe {
+            log::use_log((*cf).log);
+            Conf::run(cf, CODES, prepare)
+        }
+    }
+
+    unsafe extern "C" fn init_main_conf(cf: *mut ngx_conf_t, _: *mut c_void) -> *mut c_char {
+        // SAFETY: `cf` comes from nginx.
+        unsafe { Conf::run(cf, CONF_RESULTS, conf::init_main) }
+    }
+
+    unsafe extern "C" fn postconfiguration(cf: *mut ngx_conf_t) -> ngx_int_t {
+        let install = |cf: &mut Conf<'_>| {
+            cf.ready().inspect(|ready| vars::name_unknown(cf, ready));
+            headers::install_filter(cf);
+            phase::install(cf).ok_or_else(out_of_memory)
+        };
+        // SAFETY: `cf` comes from nginx.
+        unsafe { Conf::run(cf, CODES, install) }
     }
 }
+
+/// ngx's `Merge` trait has no access to the parser, which resolving names needs.
+unsafe extern "C" fn merge(
+    cf: *mut ngx_conf_t,
+    above: *mut c_void,
+    loc: *mut c_void,
+) -> *mut c_char {
+    // SAFETY: nginx passes its parser and two distinct location configurations of this module.
+    unsafe {
+        Conf::run(cf, CONF_RESULTS, |cf| {
+            conf::merge(cf, &*above.cast(), &mut *loc.cast())
+        })
+    }
+}
+
+static CONTEXT: ngx_http_module_t = ngx_http_module_t {
+    preconfiguration: Some(Module::preconfiguration),
+    postconfiguration: Some(Module::postconfiguration),
+    create_main_conf: Some(Module::create_main_conf),
+    init_main_conf: Some(Module::init_main_conf),
+    create_srv_conf: None,
+    merge_srv_conf: None,
+    create_loc_conf: Some(Module::create_loc_conf),
+    merge_loc_conf: Some(merge),
+};
 
 #[no_mangle]
 pub static mut ngx_http_gabion_module: ngx_module_t = ngx_module_t {

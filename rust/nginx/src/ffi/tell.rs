@@ -1,11 +1,11 @@
 //! What a request is told: headers, a line in the log, a response.
 
 use gabion_admit::headers::{headers, Families};
-use nginx_sys::{ngx_http_finalize_request, ngx_http_send_response, ngx_int_t, ngx_uint_t};
+use ngx::ffi::{ngx_int_t, ngx_uint_t};
 
 use super::ask::Asked;
 use super::log::Seldom;
-use super::{code, headers, log, pool};
+use super::{code, log};
 use crate::answer::{Answer, InHeaders, Status};
 use crate::catalog::Bound;
 use crate::lines::fields;
@@ -34,19 +34,18 @@ impl Asked<'_> {
                 families,
                 &self.bound(rule).text,
                 &shown,
-                &mut |name, value| self.header(name, value),
+                &mut |name, value| self.r.add_header(name, value),
             );
         }
         if let (Status::Rejected, Some((bound, _))) = (answer.status, &shown) {
             let own = bound.rule.denial.iter().flat_map(|denial| &denial.headers);
             for (name, value) in own {
-                sent = sent.and_then(|()| self.header(name, value.as_bytes()));
+                sent = sent.and_then(|()| self.r.add_header(name, value.as_bytes()));
                 may_repeat = true;
             }
         }
         if may_repeat {
-            // SAFETY: the request is valid.
-            unsafe { headers::deduplicate(self.r) };
+            self.r.deduplicate_headers();
         }
         if sent.is_err() {
             self.line(
@@ -87,17 +86,10 @@ impl Asked<'_> {
         let rule = answer.shown.map(|(rule, _)| usize::from(rule));
         let of_rule = rule.and_then(|at| self.ready.compiled.get(at)?.body.as_ref());
         let body = of_rule.or(self.loc.body.as_deref());
-        // SAFETY: the request is valid; the type lives as long as the configuration. The response
-        // ends the request, as for `return` of nginx's own.
-        unsafe {
-            let Some((body, mut value)) = body.and_then(|b| Some((b, b.render(self.r)?))) else {
-                return ngx_int_t::try_from(status).unwrap_or(429);
-            };
-            let mut kind = pool::lasting(&body.content_type);
-            let sent = ngx_http_send_response(self.r, status.into(), &mut kind, &mut value);
-            ngx_http_finalize_request(self.r, sent);
+        match body.and_then(|body| Some((body, body.render(self.r)?))) {
+            Some((body, text)) => self.r.finish(status, &body.content_type, text),
+            None => ngx_int_t::try_from(status).unwrap_or(429),
         }
-        code::DONE
     }
 
     /// What the rule's own line says of the request.
@@ -126,20 +118,12 @@ impl Asked<'_> {
         self.line(log::DEBUG, &text);
     }
 
-    /// A name lives as long as the configuration.
-    fn header(&self, name: &str, value: &[u8]) -> Result<(), ()> {
-        // SAFETY: the request is valid.
-        unsafe { headers::add(self.r, name, value) }
-    }
-
     pub(super) fn logs(&self, level: ngx_uint_t) -> bool {
-        // SAFETY: a request's connection and its log are valid.
-        unsafe { (*(*(*self.r).connection).log).log_level >= level }
+        self.r.log().enabled(level)
     }
 
     pub(super) fn line(&self, level: ngx_uint_t, text: &str) {
-        // SAFETY: a request's connection and its log are valid.
-        unsafe { log::line((*(*self.r).connection).log, level, text) };
+        self.r.log().line(level, text);
     }
 
     /// Logs a line unless one of its kind was logged recently.

@@ -2,37 +2,55 @@
 
 use std::ptr;
 
-use nginx_sys::{
-    ngx_conf_t, ngx_http_compile_complex_value, ngx_http_compile_complex_value_t,
-    ngx_http_complex_value, ngx_http_complex_value_t, ngx_http_get_flushed_variable,
-    ngx_http_get_variable_index, ngx_http_request_t, ngx_str_t, ngx_uint_t,
+use ngx::ffi::{
+    ngx_http_compile_complex_value, ngx_http_compile_complex_value_t, ngx_http_complex_value,
+    ngx_http_complex_value_t, ngx_http_get_flushed_variable, ngx_http_get_variable_index,
+    ngx_str_t, ngx_uint_t,
 };
 
-use super::{code, pool};
+use super::code;
+use super::parser::Conf;
+use super::pool::ngx_str;
+use super::request::Request;
 
-/// nginx's compiled text.
-pub(super) enum Text {
-    /// One variable and nothing else, which nginx finds without running a script.
+/// A compiled template.
+pub(super) struct Text(Form);
+
+enum Form {
+    Literal(Box<[u8]>),
+    /// A single variable, which needs no script.
     Variable(ngx_uint_t),
-    /// Whatever else.
     Complex(ngx_http_complex_value_t),
 }
 
-/// Compiles text. nginx has said why when it gives none.
-///
-/// # Safety
-/// `cf` is a valid configuration.
-pub(super) unsafe fn compile(cf: *mut ngx_conf_t, text: &str) -> Option<Text> {
-    let Some(name) = sole_variable(text) else {
-        // SAFETY: the caller's promise.
-        return unsafe { complex(cf, text) }.map(Text::Complex);
-    };
-    // SAFETY: the caller's promise; nginx copies the name.
-    let index = unsafe {
-        let mut name = pool::copied((*cf).pool, name.as_bytes())?;
-        ngx_http_get_variable_index(cf, &mut name)
-    };
-    ngx_uint_t::try_from(index).ok().map(Text::Variable)
+impl Text {
+    pub(super) fn literal(text: &str) -> Text {
+        Text(Form::Literal(text.as_bytes().into()))
+    }
+}
+
+impl Conf<'_> {
+    /// Compiles a template. On failure nginx has logged the reason.
+    pub(super) fn compile(&self, template: &str) -> Option<Text> {
+        let variable = sole_variable(template);
+        let mut source = ngx_str(self.pool().copy(variable.unwrap_or(template).as_bytes())?);
+        // SAFETY: the source lives in the configuration's pool. Both structures start zeroed.
+        unsafe {
+            if variable.is_some() {
+                let index = ngx_http_get_variable_index(self.as_ptr(), &mut source);
+                return Some(Text(Form::Variable(index.try_into().ok()?)));
+            }
+            let mut compiled = std::mem::zeroed();
+            let mut job = ngx_http_compile_complex_value_t {
+                cf: self.as_ptr(),
+                value: &mut source,
+                complex_value: &mut compiled,
+                ..std::mem::zeroed()
+            };
+            let result = ngx_http_compile_complex_value(&mut job);
+            (result == code::OK).then_some(Text(Form::Complex(compiled)))
+        }
+    }
 }
 
 /// The name of the variable that is all of the text. Captures of regular expressions have none.
@@ -45,66 +63,29 @@ fn sole_variable(text: &str) -> Option<&str> {
     (plain && !captured && !name.is_empty()).then_some(name)
 }
 
-/// Compiles text for functions of nginx that take it so.
-///
-/// # Safety
-/// `cf` is a valid configuration.
-pub(super) unsafe fn complex(cf: *mut ngx_conf_t, text: &str) -> Option<ngx_http_complex_value_t> {
-    // SAFETY: the caller's promise; all-zero is what nginx itself starts both structures with. The
-    // text is copied, since the compiled value points to it.
-    unsafe {
-        let mut value = pool::copied((*cf).pool, text.as_bytes())?;
-        let mut compiled: ngx_http_complex_value_t = std::mem::zeroed();
-        let mut order: ngx_http_compile_complex_value_t = std::mem::zeroed();
-        order.cf = cf;
-        order.value = &mut value;
-        order.complex_value = &mut compiled;
-        (ngx_http_compile_complex_value(&mut order) == code::OK).then_some(compiled)
-    }
-}
-
-/// Text without variables, in the form of text with some.
-///
-/// # Safety
-/// `cf` is a valid configuration.
-pub(super) unsafe fn plain(cf: *mut ngx_conf_t, text: &str) -> Option<ngx_http_complex_value_t> {
-    // SAFETY: the caller's promise; a value without code is its text.
-    unsafe {
-        let mut value: ngx_http_complex_value_t = std::mem::zeroed();
-        value.value = pool::copied((*cf).pool, text.as_bytes())?;
-        Some(value)
-    }
-}
-
-/// What the text is in this request; empty when a variable is not set, `None` when one fails.
-///
-/// # Safety
-/// `r` is a valid request, as long as the result.
-pub(super) unsafe fn evaluate<'r>(r: *mut ngx_http_request_t, text: &Text) -> Option<&'r [u8]> {
-    // SAFETY: the request is valid; nginx reads a complex value only, though it takes it as
-    // mutable. What comes is the configuration's own, the connection's or in the request's pool:
-    // all live as long as the request.
-    unsafe {
-        let (data, len) = match text {
-            Text::Variable(index) => {
-                let value = ngx_http_get_flushed_variable(r, *index).as_ref()?;
-                match value.not_found() {
-                    0 => (value.data, value.len() as usize),
-                    _ => return Some(&[]),
+impl<'r> Request<'r> {
+    /// The value of a template: empty when a variable is not set, `None` when one fails.
+    pub(super) fn evaluate(self, text: &'r Text) -> Option<&'r [u8]> {
+        // SAFETY: nginx only reads a complex value. Results point into the configuration, the
+        // connection or the request's pool, which all outlive the request.
+        unsafe {
+            match &text.0 {
+                Form::Literal(bytes) => Some(bytes),
+                Form::Variable(index) => {
+                    let value = ngx_http_get_flushed_variable(self.as_ptr(), *index).as_ref()?;
+                    Some(if value.not_found() == 0 {
+                        value.as_bytes()
+                    } else {
+                        &[]
+                    })
+                }
+                Form::Complex(script) => {
+                    let (script, mut value) = (ptr::from_ref(script), ngx_str_t::empty());
+                    let result =
+                        ngx_http_complex_value(self.as_ptr(), script.cast_mut(), &mut value);
+                    (result == code::OK).then(|| &*ptr::from_ref(value.as_bytes()))
                 }
             }
-            Text::Complex(value) => {
-                let mut text = ngx_str_t::empty();
-                let value = ptr::from_ref(value).cast_mut();
-                if ngx_http_complex_value(r, value, &mut text) != code::OK {
-                    return None;
-                }
-                (text.data, text.len)
-            }
-        };
-        match len {
-            0 => Some(&[]),
-            len => Some(std::slice::from_raw_parts(data, len)),
         }
     }
 }

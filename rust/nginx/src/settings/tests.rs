@@ -167,7 +167,7 @@ fn what_only_the_whole_shows_is_refused_too() {
 
 #[test]
 fn every_directive_of_the_table_is_known() {
-    for name in DIRECTIVES {
+    for name in DIRECTIVES.iter().chain(LATER_DIRECTIVES) {
         let error = Settings::default().apply(name, &["\u{1}"], Place::new("f", 1, 0));
         let text = error.err().map(|e| e.to_string()).unwrap_or_default();
         assert!(!text.contains("no such directive"), "{name}: {text}");

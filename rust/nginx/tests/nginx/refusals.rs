@@ -506,6 +506,7 @@ fn every_directive_has_a_wrong_value_above() {
         .map(|(directive, ..)| *directive)
         .collect();
     let known = settings::DIRECTIVES.iter().chain(&level::DIRECTIVES);
+    let known = known.chain(settings::LATER_DIRECTIVES);
     let untried: Vec<&&str> = known.filter(|name| !tried.contains(*name)).collect();
     assert!(untried.is_empty(), "{untried:?}");
 }

@@ -1,0 +1,173 @@
+//! A safe handle to nginx's configuration parser.
+
+use std::marker::PhantomData;
+
+use gabion_rule::Place;
+use ngx::ffi::{
+    ngx_array_push, ngx_conf_t, ngx_hash_key_t, ngx_http_handler_pt, ngx_http_phases,
+    ngx_http_variable_t, ngx_str_t, ngx_uint_t,
+};
+use ngx::http::{HttpModuleLocationConf, HttpModuleMainConf, NgxHttpCoreModule};
+
+use super::conf::{LocConf, MainConf, Ready};
+use super::log::{self, Log};
+use super::pool::Pool;
+use super::request::{raw_handler, Handler};
+use super::tables::Module;
+use crate::error::ConfError;
+
+/// The parser during one callback inside `http`. `'c` is within the configuration's lifetime.
+pub(super) struct Conf<'c>(*mut ngx_conf_t, PhantomData<&'c ()>);
+
+/// The names of the variables in a configuration.
+pub(super) struct Variables {
+    defined: Vec<String>,
+    prefixes: Vec<String>,
+    pub(super) used: Vec<String>,
+}
+
+impl Variables {
+    pub(super) fn is_defined(&self, name: &str) -> bool {
+        self.defined.iter().any(|known| known == name)
+            || self.prefixes.iter().any(|prefix| name.starts_with(prefix))
+    }
+}
+
+impl<'c> Conf<'c> {
+    /// Runs the body of a callback. Errors and panics are logged, and return `failure`.
+    ///
+    /// # Safety
+    /// `cf` is the argument that nginx passed to a callback of this module.
+    pub(super) unsafe fn run<T: Copy>(
+        cf: *mut ngx_conf_t,
+        [failure, success]: [T; 2],
+        body: impl FnOnce(&mut Conf<'_>) -> Result<(), ConfError>,
+    ) -> T {
+        let mut cf = Conf(cf, PhantomData);
+        super::caught(failure, || {
+            let result = body(&mut cf);
+            let report = |error: ConfError| cf.report(log::EMERG, &error.to_string());
+            result.map_err(report).map_or(failure, |()| success)
+        })
+    }
+
+    pub(super) fn as_ptr(&self) -> *mut ngx_conf_t {
+        self.0
+    }
+
+    fn raw(&self) -> &ngx_conf_t {
+        // SAFETY: valid during the callback, as `run` requires.
+        unsafe { &*self.0 }
+    }
+
+    pub(super) fn pool(&self) -> Pool<'c> {
+        // SAFETY: the pool is destroyed with the configuration.
+        unsafe { Pool::new(ngx::core::Pool::from_ngx_pool(self.raw().pool)) }
+    }
+
+    pub(super) fn log(&self) -> Log<'_> {
+        // SAFETY: a parser's log outlives it.
+        unsafe { Log::new(self.raw().log) }
+    }
+
+    /// Logs a line with the current file and line number.
+    pub(super) fn report(&self, level: ngx_uint_t, text: &str) {
+        ngx::ngx_conf_log_error!(level, self.0, "gabion: {text}");
+    }
+
+    pub(super) fn main_mut(&mut self) -> &mut MainConf {
+        Module::main_conf_mut(self.raw()).expect("nginx creates it on entering http")
+    }
+
+    pub(super) fn loc_mut(&mut self) -> &mut LocConf {
+        Module::location_conf_mut(self.raw()).expect("nginx creates it on entering a block")
+    }
+
+    pub(super) fn ready(&self) -> Option<&Ready> {
+        Module::main_conf(self.raw())?.ready.as_deref()
+    }
+
+    /// The name and arguments of the current directive.
+    pub(super) fn words(&self) -> Result<Vec<String>, ConfError> {
+        // SAFETY: `args` is an array of strings.
+        let args = unsafe { (*self.raw().args).as_slice::<ngx_str_t>() };
+        let word = |arg: &ngx_str_t| {
+            let invalid = |_| ConfError::new(&text(&args[0]), text(arg), "it is not valid UTF-8");
+            arg.to_str().map(str::to_owned).map_err(invalid)
+        };
+        args.iter().map(word).collect()
+    }
+
+    /// The file and line of the current directive.
+    pub(super) fn place(&self) -> Place {
+        // SAFETY: null, or the file that is being read.
+        match unsafe { self.raw().conf_file.as_ref() } {
+            Some(at) => Place::new(text(&at.file.name), u32::try_from(at.line).unwrap_or(0), 0),
+            None => Place::new("command line", 0, 0),
+        }
+    }
+
+    /// Resolves a path against the directory of the main configuration file.
+    pub(super) fn path(&self, path: &str) -> String {
+        if path.is_empty() || path.starts_with('/') {
+            return path.to_owned();
+        }
+        // SAFETY: a parser always has a cycle.
+        text(unsafe { &(*self.raw().cycle).conf_prefix }) + path
+    }
+
+    pub(super) fn set_content_handler(&mut self, handler: Handler) {
+        if let Some(core) = NgxHttpCoreModule::location_conf_mut(self.raw()) {
+            core.handler = raw_handler(handler);
+        }
+    }
+
+    /// Appends `added` to a phase and returns all its handlers, which nginx runs
+    /// from last to first. `None` before postconfiguration, or when nginx is out of memory.
+    pub(super) fn phase(
+        &mut self,
+        phase: ngx_http_phases,
+        added: &[Handler],
+    ) -> Option<&mut [ngx_http_handler_pt]> {
+        let core = NgxHttpCoreModule::main_conf_mut(self.raw())?;
+        let array = Some(&mut core.phases[phase as usize].handlers).filter(|a| a.nalloc > 0)?;
+        // SAFETY: the array is initialised and holds handlers; a push returns room for one or null.
+        unsafe {
+            for handler in added {
+                let slot = std::ptr::NonNull::new(ngx_array_push(array))?;
+                slot.cast().write(raw_handler(*handler));
+            }
+            Some(array.as_slice_mut())
+        }
+    }
+
+    pub(super) fn variables(&self) -> Option<Variables> {
+        let core = NgxHttpCoreModule::main_conf(self.raw())?;
+        let names = |all: &[ngx_http_variable_t]| all.iter().map(|v| text(&v.name)).collect();
+        // SAFETY: these are the arrays' element types. `variables` is created on first use.
+        unsafe {
+            let keys = core
+                .variables_keys
+                .as_ref()?
+                .keys
+                .as_slice::<ngx_hash_key_t>();
+            Some(Variables {
+                defined: keys.iter().map(|key| text(&key.key)).collect(),
+                prefixes: names(core.prefix_variables.as_slice()),
+                used: match core.variables.nelts {
+                    0 => Vec::new(),
+                    _ => names(core.variables.as_slice()),
+                },
+            })
+        }
+    }
+}
+
+/// The error for a failed allocation in the configuration's pool.
+pub(super) fn out_of_memory() -> ConfError {
+    ConfError::new("http", "", "nginx has no memory")
+}
+
+fn text(string: &ngx_str_t) -> String {
+    String::from_utf8_lossy(string.as_bytes()).into_owned()
+}

@@ -1,0 +1,228 @@
+//! A safe handle to an HTTP request.
+#![allow(dead_code)]
+
+use std::cell::Cell;
+use std::ffi::c_void;
+use std::marker::PhantomData;
+use std::ptr;
+use std::{iter, mem, slice};
+
+use ngx::ffi::{
+    ngx_http_complex_value_t, ngx_http_finalize_request, ngx_http_read_client_request_body,
+    ngx_http_request_t, ngx_http_send_response, ngx_int_t, ngx_pool_cleanup_add, ngx_read_file,
+    ngx_worker, NGX_HTTP_SPECIAL_RESPONSE,
+};
+use ngx::http::{HttpModuleLocationConf, HttpModuleMainConf, NgxHttpCoreModule};
+
+use super::code;
+use super::conf::{LocConf, Ready};
+use super::log::Log;
+use super::phase::State;
+use super::pool::{ngx_str, Pool};
+use super::tables::Module;
+
+/// A request during one callback. It has the ABI of `ngx_http_request_t *`, so handlers take it
+/// directly. `'r` is invariant: what lives for `'r` outlives the request.
+#[derive(Clone, Copy)]
+#[repr(transparent)]
+pub(super) struct Request<'r>(*mut ngx_http_request_t, PhantomData<Cell<&'r ()>>);
+
+/// A phase handler, content handler, filter or event handler.
+pub(super) type Handler<T = ngx_int_t> = extern "C" fn(Request<'_>) -> T;
+type RawHandler<T> = unsafe extern "C" fn(*mut ngx_http_request_t) -> T;
+
+/// A handler with the type that nginx declares.
+pub(super) fn raw_handler<T>(handler: Handler<T>) -> Option<RawHandler<T>> {
+    // SAFETY: a `Request` is ABI-compatible with the pointer, and nginx passes valid requests.
+    Some(unsafe { mem::transmute::<Handler<T>, RawHandler<T>>(handler) })
+}
+
+/// The ordinal of this worker process.
+pub(super) fn worker() -> usize {
+    // SAFETY: nginx sets it once, before the worker serves.
+    unsafe { ngx_worker }
+}
+
+/// Identifies the pool cleanup that holds a [`State`].
+static STATE_MARKER: unsafe extern "C" fn(*mut c_void) = {
+    extern "C" fn marker(_: *mut c_void) {}
+    marker
+};
+
+impl<'r> Request<'r> {
+    /// # Safety
+    /// `r` is the request of the current callback, and the result goes to code that is generic
+    /// over `'r`.
+    pub(super) unsafe fn new(r: *mut ngx_http_request_t) -> Self {
+        Request(r, PhantomData)
+    }
+
+    pub(super) fn as_ptr(self) -> *mut ngx_http_request_t {
+        self.0
+    }
+
+    fn inner(self) -> &'r ngx::http::Request {
+        // SAFETY: ngx's type is a transparent wrapper. Callers read a field and drop the reference
+        // before nginx runs again.
+        unsafe { &*self.0.cast() }
+    }
+
+    pub(super) fn pool(self) -> Pool<'r> {
+        // SAFETY: the pool is destroyed with the main request.
+        unsafe { Pool::new(self.inner().pool()) }
+    }
+
+    pub(super) fn log(self) -> Log<'r> {
+        // SAFETY: a connection's log outlives its requests.
+        unsafe { Log::new(self.inner().log()) }
+    }
+
+    pub(super) fn ready(self) -> Option<&'r Ready> {
+        Module::main_conf(self.inner())?.ready.as_deref()
+    }
+
+    pub(super) fn loc(self) -> Option<&'r LocConf> {
+        Module::location_conf(self.inner())
+    }
+
+    pub(super) fn is_main(self) -> bool {
+        self.inner().is_main()
+    }
+
+    pub(super) fn has_upstream(self) -> bool {
+        self.inner().upstream().is_some()
+    }
+
+    /// The client's address as text, after realip.
+    pub(super) fn client(self) -> &'r [u8] {
+        // SAFETY: a connection outlives its requests, and the text is in its pool.
+        unsafe { (*self.inner().connection()).addr_text.as_bytes() }
+    }
+
+    pub(super) fn method(self) -> &'r [u8] {
+        self.inner().as_ref().method_name.as_bytes()
+    }
+
+    /// The decoded, normalised path.
+    pub(super) fn path(self) -> &'r [u8] {
+        self.inner().as_ref().uri.as_bytes()
+    }
+
+    /// The raw query string.
+    pub(super) fn args(self) -> &'r [u8] {
+        self.inner().as_ref().args.as_bytes()
+    }
+
+    /// The prefix or pattern of the current location.
+    pub(super) fn location(self) -> &'r [u8] {
+        NgxHttpCoreModule::location_conf(self.inner()).map_or(&[], |core| core.name.as_bytes())
+    }
+
+    /// The first request header called `name`.
+    pub(super) fn header(self, name: &str) -> Option<&'r [u8]> {
+        let mut headers = self.inner().headers_in_iterator();
+        let found = headers.find(|(key, _)| key.as_bytes().eq_ignore_ascii_case(name.as_bytes()));
+        found.map(|(_, value)| value.as_bytes())
+    }
+
+    /// The module's state, which subrequests share. It hangs off a pool cleanup because internal
+    /// redirects clear module contexts.
+    pub(super) fn state(self) -> Option<&'r State<'r>> {
+        let first = self.inner().pool().as_ref().cleanup;
+        // SAFETY: the cleanups form a valid list, and only `state_or_default` uses the marker.
+        unsafe {
+            iter::successors(first.as_ref(), |entry| entry.next.as_ref())
+                .find(|entry| {
+                    entry
+                        .handler
+                        .is_some_and(|h| ptr::fn_addr_eq(h, STATE_MARKER))
+                })
+                .and_then(|entry| entry.data.cast::<State<'r>>().as_ref())
+        }
+    }
+
+    /// Creates the state if needed; `None` when nginx is out of memory.
+    pub(super) fn state_or_default(self) -> Option<&'r State<'r>> {
+        self.state().or_else(|| {
+            let state = &*self.pool().store(State::default())?;
+            // SAFETY: the pool is valid, and returns a new entry or null.
+            let entry = unsafe { ngx_pool_cleanup_add(self.inner().pool().as_ptr(), 0).as_mut() }?;
+            entry.data = ptr::from_ref(state).cast_mut().cast();
+            entry.handler = Some(STATE_MARKER);
+            Some(state)
+        })
+    }
+
+    /// Sends a whole response. A content handler returns the result.
+    pub(super) fn send(self, status: u16, content_type: &str, body: &[u8]) -> ngx_int_t {
+        let copy = |bytes| self.pool().copy(bytes).map(ngx_str);
+        let (Some(mut content_type), Some(value)) = (copy(content_type.as_bytes()), copy(body))
+        else {
+            return code::ERROR;
+        };
+        // SAFETY: both strings are in the pool. A zeroed complex value evaluates to its text.
+        unsafe {
+            let mut body = ngx_http_complex_value_t {
+                value,
+                ..mem::zeroed()
+            };
+            ngx_http_send_response(self.as_ptr(), status.into(), &mut content_type, &mut body)
+        }
+    }
+
+    /// Reads the request body, then runs the location's content handler again, for which
+    /// [`Request::has_read_body`] is true. The content handler returns the result.
+    pub(super) fn read_body(self) -> ngx_int_t {
+        unsafe extern "C" fn done(r: *mut ngx_http_request_t) {
+            // SAFETY: nginx passes a valid request, with the reference that finalizing releases.
+            unsafe {
+                let result = (*r)
+                    .content_handler
+                    .map_or(code::ERROR, |handler| handler(r));
+                ngx_http_finalize_request(r, result);
+            }
+        }
+        // SAFETY: the request is valid, and the content phase keeps its own reference to it.
+        match unsafe { ngx_http_read_client_request_body(self.as_ptr(), Some(done)) } {
+            status if status >= NGX_HTTP_SPECIAL_RESPONSE as ngx_int_t => status,
+            _ => code::DONE,
+        }
+    }
+
+    /// Whether there is nothing left for [`Request::read_body`] to do.
+    pub(super) fn has_read_body(self) -> bool {
+        let raw = self.inner().as_ref();
+        !raw.request_body.is_null() || raw.discard_body() != 0 || !self.is_main()
+    }
+
+    /// The body that was read; `None` if it is longer than `max` or its file is unreadable.
+    pub(super) fn body(self, max: usize) -> Option<Vec<u8>> {
+        let mut bytes = Vec::new();
+        // SAFETY: a body is a valid chain of buffers, each a range of memory or of an open file.
+        unsafe {
+            let body = self.inner().as_ref().request_body.as_ref();
+            let first = body.and_then(|body| body.bufs.as_ref());
+            for buf in iter::successors(first, |link| link.next.as_ref()).map(|link| &*link.buf) {
+                if buf.in_file() != 0 {
+                    let len = usize::try_from(buf.file_last - buf.file_pos).ok()?;
+                    let mut part = vec![0; len.min(max.saturating_add(1))];
+                    let read = ngx_read_file(buf.file, part.as_mut_ptr(), part.len(), buf.file_pos);
+                    bytes.extend((usize::try_from(read) == Ok(part.len())).then_some(part)?);
+                } else if let len @ 1.. = buf.last as usize - buf.pos as usize {
+                    bytes.extend_from_slice(slice::from_raw_parts(buf.pos, len));
+                }
+            }
+        }
+        (bytes.len() <= max).then_some(bytes)
+    }
+
+    /// Sends a response from a phase handler, which returns the result.
+    pub(super) fn finish(self, status: u16, content_type: &str, body: &[u8]) -> ngx_int_t {
+        // Finalizing here could free the request under its handles. The phase checker finalizes
+        // with any other code than these, and treats 200 like `NGX_OK`.
+        match self.send(status, content_type, body) {
+            code::OK | code::AGAIN | code::DONE => code::SENT,
+            error => error,
+        }
+    }
+}
