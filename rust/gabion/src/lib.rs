@@ -2,6 +2,9 @@
 
 #![forbid(unsafe_code)]
 
+pub mod specs;
+pub mod stats;
+
 pub use gabion_admit as admit;
 pub use gabion_discovery as discovery;
 pub use gabion_driver as driver;

@@ -5,8 +5,9 @@
 
 use std::sync::Arc;
 
+use gabion::specs::TableSpecs;
 use gabion_node::LimiterSpec;
-use gabion_rule::{OverrideUnit, Rule, RuleTable};
+use gabion_rule::{OverrideUnit, RuleTable};
 use gabion_table::{Mem as _, SubSpec, Table, TableError};
 
 use crate::config::{Config, Gossip, Storage};
@@ -28,18 +29,18 @@ pub(crate) struct Specs {
 
 impl Specs {
     fn of(rules: &RuleTable, override_keys: u32) -> Self {
-        let of = |spec: fn(&Rule) -> SubSpec| -> Vec<SubSpec> {
-            let one = |(at, rule)| fitted(rule, spec(rule)).replayed(rules.lineage(at));
-            (0..=u16::MAX).zip(rules.rules()).map(one).collect()
-        };
-        let (table, pump, rules) = (of(SubSpec::of), of(SubSpec::least), rules.rules());
-        let limiters = rules.iter().zip(&pump);
-        let mut specs = Self {
-            limiters: limiters.map(|(rule, sub)| limiter(rule, sub)).collect(),
-            pump,
-            names: rules.iter().map(Rule::describe).collect(),
-            overrides: override_keys > 0,
+        let TableSpecs {
             table,
+            pump,
+            limiters,
+            names,
+        } = TableSpecs::of(rules);
+        let mut specs = Self {
+            table,
+            pump,
+            limiters,
+            names,
+            overrides: override_keys > 0,
         };
         if specs.overrides {
             specs.table.extend(overrides::table_specs(override_keys));
@@ -147,29 +148,6 @@ pub(crate) fn counters(
     heir.inherit(subs, old, &old_specs.table);
     (made.counters, made.heir_of) = (Some(Arc::new(heir)), Some(Arc::clone(old)));
     Ok(made)
-}
-
-fn fitted(rule: &Rule, spec: SubSpec) -> SubSpec {
-    // A rule that counts nothing needs no rows.
-    let cardinality = match rule.mode.counts() {
-        true => rule.cardinality,
-        false => Some(1),
-    };
-    SubSpec {
-        cardinality,
-        ..spec
-    }
-}
-
-fn limiter(rule: &Rule, sub: &SubSpec) -> LimiterSpec {
-    LimiterSpec {
-        short: rule.identity().short(),
-        digest: rule.digest().0,
-        epoch_ns: sub.plan.epoch_ns(),
-        live_epochs: sub.plan.live_epochs(),
-        limit: sub.plan.limit(),
-        error_budget_ppm: rule.error_budget_ppm,
-    }
 }
 
 /// The same rules with what the member says for all of them: `gossip.target_err_bps` for those that

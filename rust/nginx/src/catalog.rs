@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use gabion::specs::TableSpecs;
 use gabion_admit::headers::RuleText;
 use gabion_admit::{Pacing, Plan};
 use gabion_node::LimiterSpec;
@@ -184,19 +185,10 @@ impl Catalog {
             for (index, rule) in rules.iter().enumerate() {
                 self.rules[*rule].index = u16::try_from(index).unwrap_or(u16::MAX);
             }
-            let of = |spec: fn(&Rule) -> SubSpec| -> Vec<SubSpec> {
-                let one = |&i: &usize| {
-                    let (rule, at) = (&self.rules[i].rule, u16::try_from(i).ok());
-                    fitted(rule, spec(rule)).replayed(at.and_then(|at| self.table.lineage(at)))
-                };
-                rules.iter().map(one).collect()
-            };
-            let (subs, pump) = (of(SubSpec::of), of(SubSpec::least));
-            let limiters = rules
-                .iter()
-                .zip(&pump)
-                .map(|(i, sub)| limiter(&self.rules[*i], sub));
-            let limiters = limiters.collect();
+            let order = rules.iter().filter_map(|at| u16::try_from(*at).ok());
+            // A disabled rule keeps its rows, so that enabling it keeps the zone's memory.
+            let specs = TableSpecs::of_subset(&self.table, order, |mode| mode != Mode::Unlimited);
+            let (subs, pump, limiters) = (specs.table, specs.pump, specs.limiters);
             let order_names = rules.iter().map(|i| self.rules[*i].order_names).collect();
             if rules.is_empty() {
                 let name = &words.name;
@@ -486,29 +478,6 @@ fn switch(words: &RuleWords, settings: &Settings) -> Result<Option<Switch>, Conf
         ConfError::new(DIRECTIVE, format!("{word}={name}"), why)
     })?;
     Ok(Some(Switch { flag, on }))
-}
-
-fn fitted(rule: &Rule, spec: SubSpec) -> SubSpec {
-    // A rule that never counts needs no rows.
-    let cardinality = match rule.mode {
-        Mode::Unlimited => Some(1),
-        _ => rule.cardinality,
-    };
-    SubSpec {
-        cardinality,
-        ..spec
-    }
-}
-
-fn limiter(bound: &Bound, sub: &SubSpec) -> LimiterSpec {
-    LimiterSpec {
-        short: bound.identity.short(),
-        digest: bound.rule.digest().0,
-        epoch_ns: sub.plan.epoch_ns(),
-        live_epochs: sub.plan.live_epochs(),
-        limit: sub.plan.limit(),
-        error_budget_ppm: bound.rule.error_budget_ppm,
-    }
 }
 
 /// The limit of a window is not in the name, so that a reload may change it and keep the counts.

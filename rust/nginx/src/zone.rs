@@ -8,6 +8,7 @@
 
 use std::sync::Arc;
 
+use gabion::stats::{Cause, Counter, RuleCounts, Tally};
 use gabion_rule::Orders;
 use gabion_table::{Mem, Table, TableStats};
 
@@ -46,11 +47,13 @@ const AT_EVICTIONS: usize = 15; // to 17
 /// Monotonic time before which evictions are not reported again, ns.
 const AT_NEXT_REPORT: usize = 18;
 const AT_SLOTS: usize = 19;
-/// One counter for each [`Event`].
-const AT_EVENTS: usize = 24;
+/// One counter for each [`Cause`].
+const AT_CAUSES: usize = 24; // to 43
 /// The zone's requests as of the last save of the state file by a leaving worker.
 pub(crate) const AT_SAVED_REQUESTS: usize = 44;
 pub(crate) const AT_STATE_STATUS: usize = 45; // to 59
+/// Requests allowed, denied and without a rule, on a cache line that decisions do not read.
+const AT_REQUESTS: usize = 60; // to 62
 
 /// Flags that one rule may name: its own, and that of its charge.
 pub const FLAGS_OF_RULE: usize = 2;
@@ -97,15 +100,7 @@ impl Stat {
     }
 }
 
-/// Why a whole request was not decided.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Event {
-    /// An internal error.
-    Internal,
-    /// Its values exceed `gabion_storage_max_descriptor_bytes`.
-    TooLarge,
-}
+pub use gabion::stats::Cause as Event;
 
 /// All of them with their names, in the order of their words.
 pub const STATS: [(Stat, &str); 13] = [
@@ -396,14 +391,33 @@ impl<M: Mem> Zone<M> {
         self.head.load(AT_UNTRUSTED)
     }
 
-    /// Counts an event.
-    pub fn note_event(&self, event: Event) {
-        self.head.fetch_add(AT_EVENTS + event as usize, 1);
+    /// Counts a cause.
+    pub fn note_event(&self, cause: Cause) {
+        self.head.fetch_add(word_of(cause), 1);
     }
 
-    /// How often an event happened.
-    pub fn events(&self, event: Event) -> u64 {
-        self.head.load(AT_EVENTS + event as usize)
+    /// How often a cause was counted.
+    pub fn events(&self, cause: Cause) -> u64 {
+        self.head.load(word_of(cause))
+    }
+
+    /// Counts a request.
+    #[inline]
+    pub fn note_request(&self, denied: bool, matched: bool) {
+        let offset = if matched { usize::from(denied) } else { 2 };
+        self.head.fetch_add(AT_REQUESTS + offset, 1);
+    }
+
+    /// Adds this zone's requests and causes to `tally`. A request is counted in one zone only.
+    pub fn add_to(&self, tally: &Tally) {
+        let [allowed, denied, unmatched] = [0, 1, 2].map(|at| self.head.load(AT_REQUESTS + at));
+        tally.allowed.add(allowed + unmatched);
+        tally.denied.add(denied);
+        tally.unmatched.add(unmatched);
+        tally.descriptors.add(allowed + denied + unmatched);
+        for cause in Cause::ALL {
+            tally.cause(cause, self.events(cause));
+        }
     }
 
     /// Whether live keys were evicted since the last [`Zone::take_evictions`].
@@ -441,9 +455,27 @@ impl<M: Mem> Zone<M> {
         }
     }
 
+    /// Returns a function that adds to a rule's counters in a worker's slot.
+    #[inline]
+    pub fn counters(&self, slot: usize, rule: usize) -> Option<impl Fn(Counter, u64) + '_> {
+        let line = self.layout.stats(slot & (self.layout.slots - 1), rule);
+        (rule < self.layout.rules).then_some(move |counter, n| {
+            self.head.fetch_add(line + counter as usize, n);
+        })
+    }
+
+    /// A rule's counts over all workers.
+    pub fn rule_counts(&self, rule: usize) -> RuleCounts {
+        RuleCounts::read(|counter| self.sum(rule, counter as usize))
+    }
+
     /// How often it happened, over all workers.
     pub fn count(&self, rule: usize, stat: Stat) -> u64 {
-        let at = |slot| self.layout.stats(slot, rule) + stat as usize;
+        self.sum(rule, stat as usize)
+    }
+
+    fn sum(&self, rule: usize, word: usize) -> u64 {
+        let at = |slot| self.layout.stats(slot, rule) + word;
         match rule < self.layout.rules {
             true => (0..self.layout.slots)
                 .map(|slot| self.head.load(at(slot)))
@@ -455,6 +487,13 @@ impl<M: Mem> Zone<M> {
     /// The table's own counters.
     pub fn table_stats(&self) -> TableStats {
         self.table.stats()
+    }
+}
+
+fn word_of(cause: Cause) -> usize {
+    match cause {
+        Cause::UntrustedForwarded => AT_UNTRUSTED,
+        _ => AT_CAUSES + cause as usize,
     }
 }
 

@@ -1,15 +1,14 @@
 //! Offsets of the per-rule words between a zone's header and its table.
 
+use gabion::stats::Counter;
 use gabion_table::Mem;
 
-use super::{AT_SLOTS, FLAGS_OF_RULE, HEADER_WORDS, STATS};
+use super::{AT_SLOTS, FLAGS_OF_RULE, HEADER_WORDS};
 use crate::limits::{BOARD_BYTES_MAX, BOARD_BYTES_MIN, STAT_SLOTS};
 
 /// Words of one rule's orders: for each flag its setting and its name. The first also holds the
 /// reset generation.
 pub(super) const ORDER_WORDS: usize = 2 * FLAGS_OF_RULE;
-/// Words of one rule's statistics in one of several slots: two cache lines.
-const PADDED_STAT_WORDS: usize = 16;
 /// Statistics get more than one slot only while they fit into this fraction of the zone.
 const STATS_FRACTION: u64 = 32;
 
@@ -56,11 +55,7 @@ impl Layout {
     /// The first word of a rule's statistics in a slot.
     #[inline]
     pub(super) fn stats(self, slot: usize, rule: usize) -> usize {
-        let words = match self.slots {
-            1 => STATS.len(),
-            _ => PADDED_STAT_WORDS,
-        };
-        HEADER_WORDS + (slot * self.rules + rule) * words
+        HEADER_WORDS + (slot * self.rules + rule) * Counter::WORDS
     }
 
     /// The first word of a rule's orders.
