@@ -32,15 +32,16 @@ impl TableSpecs {
     ) -> Self {
         let mut specs = Self::default();
         for (index, rule) in order.filter_map(|index| Some((index, rules.rule(index)?))) {
+            let extensions = rules.extensions(index);
             let [table, pump] = [SubSpec::of(rule), SubSpec::least(rule)].map(|mut spec| {
                 if !needs_rows(rule.mode) {
                     spec.cardinality = Some(1);
                 }
-                spec.replayed(rules.lineage(index))
+                spec.extended(extensions).replayed(rules.lineage(index))
             });
             specs.limiters.push(LimiterSpec {
                 short: pump.identity.short(),
-                digest: rule.digest().0,
+                digest: rules.digests()[usize::from(index)].0,
                 epoch_ns: pump.plan.epoch_ns(),
                 live_epochs: pump.plan.live_epochs(),
                 limit: pump.plan.limit(),
@@ -48,7 +49,7 @@ impl TableSpecs {
             });
             specs.table.push(table);
             specs.pump.push(pump);
-            specs.names.push(rule.describe());
+            specs.names.push(extensions.describe(rule));
         }
         specs
     }

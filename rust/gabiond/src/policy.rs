@@ -104,7 +104,9 @@ impl Policy {
             let values = before.values.as_ref()?;
             Some((values, before.rules.rules(), &*before.tallies))
         });
-        let mut overdrafts = rules.iter().map(|rule| rule.overdraft);
+        let mut overdrafts = (0..)
+            .zip(rules)
+            .map(|(at, _)| parts.rules.extensions(at).overdraft);
         Self {
             values: Values::new(parts.value_series, rules, &tallies, values_before),
             any_quota: rules.iter().any(|rule| rule.quota),

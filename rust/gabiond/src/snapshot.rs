@@ -108,6 +108,8 @@ pub(crate) fn rule(
         .map_or(0, |(index, counters)| counters.capacity(index));
     let mut shown = rule_json(rule, policy.counts(index), capacity);
     shown["over_admission"] = bound;
+    let extensions = policy.rules().extensions(u16::try_from(index).ok()?);
+    shown["overdraft"] = (extensions.overdraft != Overdraft::Off).into();
     Some(shown)
 }
 
@@ -190,7 +192,6 @@ fn rule_json(rule: &Rule, counts: RuleCounts, capacity: u64) -> Value {
         "window_ms": window_ns.map(|ns| ns / 1_000_000),
         "bucket_ms": bucket_ns.map(|ns| ns / 1_000_000),
         "mode": rule.mode_word(),
-        "overdraft": rule.overdraft != Overdraft::Off,
         "error_budget_ppm": rule.error_budget_ppm,
         "capacity_keys": capacity,
         "counts": counts_json(counts),

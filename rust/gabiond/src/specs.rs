@@ -160,7 +160,9 @@ fn placed(rules: RuleTable, gossip: Option<&Gossip>, place: Option<u32>) -> Rule
     let attributes = rules.attributes().attributes().clone();
     let changed = rules.rules().iter().cloned().map(|mut rule| {
         if let Some(ppm) = budget_ppm {
-            rule.inherit_error_budget(ppm);
+            attributes
+                .extensions(&rule)
+                .inherit_error_budget(&mut rule, ppm);
         }
         rule.pace = rule.pace.at(place);
         rule

@@ -126,7 +126,10 @@ impl Catalog {
         let mut rules = bind_all(settings, &mut notices)?;
         for bound in &mut rules {
             if let Some(ppm) = settings.error_budget_ppm {
-                bound.rule.inherit_error_budget(ppm);
+                settings
+                    .attributes
+                    .extensions(&bound.rule)
+                    .inherit_error_budget(&mut bound.rule, ppm);
             }
             let place = settings.member_place;
             if let (Some(_), None) = (bound.rule.pace.members(), place) {

@@ -29,7 +29,7 @@ use crate::limits::{
     BINDS_MAX, DESCRIPTOR_BYTES_DEFAULT, DESCRIPTOR_BYTES_MAX, KEY_BYTES_DEFAULT, RULES_MAX,
     ZONES_MAX, ZONE_BYTES_MAX, ZONE_BYTES_MIN,
 };
-use crate::words::{rule_words, RuleWords};
+use crate::words::{read_rule, RuleWords};
 
 use kubernetes::is_kubernetes;
 pub use kubernetes::Kubernetes;
@@ -276,7 +276,7 @@ impl Settings {
     }
 
     fn rule(&mut self, args: &[&str], place: Place) -> Result<(), ConfError> {
-        let words = rule_words(args, place)?;
+        let words = read_rule(args, place, &mut self.attributes)?;
         if self.rules.len() >= RULES_MAX {
             let why = format!("more than {RULES_MAX} rules");
             return Err(ConfError::new("gabion_limit_rule", &words.spec.name, why));
@@ -424,7 +424,8 @@ impl Settings {
                 for flag in read.flags {
                     self.declare(flag).map_err(bad)?;
                 }
-                self.attributes = read.attributes;
+                let of_directives = std::mem::replace(&mut self.attributes, read.attributes);
+                self.attributes.add_extensions(&of_directives);
                 self.file_rules = read.rules;
             }
         }

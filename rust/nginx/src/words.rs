@@ -4,6 +4,10 @@
 //! word is understood or refused with what to write, and that a rule means the same here and in
 //! YAML, since both become a [`RuleSpec`]. I never look at nginx: templates are handed on as text.
 
+use std::collections::BTreeMap;
+
+use gabion_rule::attributes::Attributes;
+use gabion_rule::options::{directive_options, Draft};
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::{DescriptorSpec, Place, RuleSpec};
 
@@ -76,6 +80,15 @@ const OF_ANY_RULE: [&str; 5] = ["fallback", "zone", "domain", "if_flag", "unless
 /// # Errors
 /// The first word that is wrong.
 pub fn rule_words(args: &[&str], place: Place) -> Result<RuleWords, ConfError> {
+    read_rule(args, place, &mut Attributes::default())
+}
+
+/// As [`rule_words`], and stores the rule's [`gabion_rule::Extensions`] in `attributes`.
+pub(crate) fn read_rule(
+    args: &[&str],
+    place: Place,
+    attributes: &mut Attributes,
+) -> Result<RuleWords, ConfError> {
     let bad = |value: &str, why: String| ConfError::new(DIRECTIVE, value, why);
     let Some((name, rest)) = args.split_first() else {
         return Err(bad(
@@ -95,6 +108,7 @@ pub fn rule_words(args: &[&str], place: Place) -> Result<RuleWords, ConfError> {
     };
     words.spec.name = (*name).to_owned();
     words.spec.place = Some(place);
+    let mut given = BTreeMap::new();
     for word in rest {
         if let Some(binding) = binding(word)? {
             if words.bindings.iter().any(|b| b.key == binding.key) {
@@ -106,14 +120,14 @@ pub fn rule_words(args: &[&str], place: Place) -> Result<RuleWords, ConfError> {
             }
             words.bindings.push(binding);
         } else if *word == "dry_run" {
-            set(&mut words, "mode", "dry_run", word)?;
+            set(&mut words, &mut given, "mode", "dry_run", word)?;
         } else if *word == "overdraft" {
-            set(&mut words, "overdraft", "on", word)?;
+            set(&mut words, &mut given, "overdraft", "on", word)?;
         } else if *word == "last" {
             words.spec.last = true;
             words.bare = false;
         } else if let Some((setting, value)) = word.split_once('=') {
-            set(&mut words, setting, value, word)?;
+            set(&mut words, &mut given, setting, value, word)?;
         } else {
             let why = "it is neither a binding ($var, name:$var, name:\"text-$var\") nor a \
                        setting (rate=10r/s); see the directive's reference";
@@ -125,7 +139,32 @@ pub fn rule_words(args: &[&str], place: Place) -> Result<RuleWords, ConfError> {
         return Err(bad(name, why));
     }
     words.spec.descriptors = words.bindings.iter().map(descriptor).collect();
+    words.spec = with_options(words.spec, &given, attributes).map_err(|why| bad(name, why))?;
     Ok(words)
+}
+
+/// Applies the rule options in `given`. Those that a [`RuleSpec`] cannot hold are validated here.
+fn with_options(
+    spec: RuleSpec,
+    given: &BTreeMap<&str, &str>,
+    attributes: &mut Attributes,
+) -> Result<RuleSpec, String> {
+    let mut draft = Draft::default();
+    draft.spec = spec;
+    for option in directive_options() {
+        if let Some(value) = given.get(option.key) {
+            draft.set(option, value);
+        }
+    }
+    let spec = draft.spec.clone();
+    if draft.is_extended() && !spec.descriptors.is_empty() {
+        draft.spec.domain.get_or_insert(DOMAIN_DEFAULT.to_owned());
+        let (rule, _) = draft
+            .build()
+            .map_err(|errors| Vec::from_iter(errors.iter().map(ToString::to_string)).join("; "))?;
+        attributes.set_extensions(&rule.domain, &rule.name, draft.extensions);
+    }
+    Ok(spec)
 }
 
 fn descriptor(binding: &Binding) -> DescriptorSpec {
@@ -196,39 +235,34 @@ pub fn variables(template: &str) -> Vec<String> {
     names
 }
 
-fn set(words: &mut RuleWords, setting: &str, value: &str, word: &str) -> Result<(), ConfError> {
-    let spec = &mut words.spec;
-    let slot = match setting {
-        "rate" => &mut spec.rate,
-        "window" => &mut spec.window,
-        "bucket" => &mut spec.bucket,
-        "burst" => &mut spec.burst,
-        "cardinality" => &mut spec.cardinality,
-        "mode" => &mut spec.mode,
-        "domain" => &mut spec.domain,
-        "limiter" => &mut spec.limiter,
-        "sliding" => &mut spec.sliding,
-        "pace" => &mut spec.pace,
-        "members" => &mut spec.members,
-        "error_budget" => &mut spec.error_budget,
-        "overdraft" => &mut spec.overdraft,
-        "except_if" => &mut words.except_if,
-        "only_if" => &mut words.only_if,
-        "fallback" => &mut words.fallback,
-        "zone" => &mut words.zone,
-        "if_flag" => &mut words.if_flag,
-        "unless_flag" => &mut words.unless_flag,
+fn set<'w>(
+    words: &mut RuleWords,
+    given: &mut BTreeMap<&'w str, &'w str>,
+    setting: &'w str,
+    value: &'w str,
+    word: &str,
+) -> Result<(), ConfError> {
+    let options = directive_options().map(|option| option.key);
+    let text = Some(value.to_owned());
+    match setting {
+        "except_if" => words.except_if = text,
+        "only_if" => words.only_if = text,
+        "fallback" => words.fallback = text,
+        "zone" => words.zone = text,
+        "if_flag" => words.if_flag = text,
+        "unless_flag" => words.unless_flag = text,
+        _ if options.clone().any(|key| key == setting) => {}
         _ => {
             let near = match setting {
                 "flag" => Some("if_flag"), // what it was called once
-                _ => nearest(setting, SETTINGS.into_iter().chain(["overdraft"])),
+                _ => nearest(setting, SETTINGS.into_iter().chain(options)),
             };
             let near = near.map_or(String::new(), |n| format!("; did you mean {n}=?"));
             let why = format!("\"{setting}\" is not a rule option{near}");
             return Err(ConfError::new(DIRECTIVE, word, why));
         }
-    };
-    if let Some(first) = slot {
+    }
+    if let Some(first) = given.insert(setting, value) {
         let why = format!("{setting} is {first} already; keep one of them");
         return Err(ConfError::new(DIRECTIVE, word, why));
     }
@@ -245,7 +279,6 @@ fn set(words: &mut RuleWords, setting: &str, value: &str, word: &str) -> Result<
         let why = "it must be a constant, without variables; a map can choose between values";
         return Err(ConfError::new(DIRECTIVE, word, why));
     }
-    *slot = Some(value.to_owned());
     let of_limit = !condition && !OF_ANY_RULE.contains(&setting);
     words.bare &= !of_limit;
     if words.if_flag.is_some() && words.unless_flag.is_some() {

@@ -13,6 +13,7 @@ use siphasher::sip128::{Hasher128, SipHasher24};
 
 use crate::attributes::Glob;
 use crate::condition::{Clause, Test};
+use crate::extensions::Extensions;
 use crate::overdraft::Overdraft;
 use crate::rule::{Algorithm, DescriptorPattern, Matching, Rule, Sliding, ValuePattern};
 
@@ -266,10 +267,17 @@ fn encode_vocabulary(rule: &Rule, out: &mut Encoder) {
     if rule.last {
         part("last", &[]);
     }
-    // `Overdraft::Reference` is omitted so that reference configurations keep their digests.
-    if rule.overdraft == Overdraft::On {
-        part("overdraft", &[]);
+}
+
+/// The digest of a rule with its extensions. Reference configurations keep the rule's own.
+pub(crate) fn extended_digest(rule: &Rule, extensions: &Extensions) -> LimitDigest {
+    if extensions.overdraft != Overdraft::On {
+        return rule.digest();
     }
+    let mut out = Encoder::new(DIGEST_KEY);
+    out.number(rule.digest().0);
+    out.text(b"overdraft");
+    LimitDigest(out.0.finish128().h1)
 }
 
 /// One number for a whole set of rules, whatever their order.

@@ -2,7 +2,6 @@
 
 use crate::duration::shorten;
 use crate::error::RuleError;
-use crate::pace::Pace;
 use crate::scalar::parse_bool;
 
 /// Whether a rule records a cost that crosses its limit.
@@ -29,28 +28,17 @@ impl Overdraft {
         }
     }
 
-    /// Parses the option for a rule with the given pace.
-    pub(crate) fn parse(text: &str, pace: Pace) -> Result<Self, RuleError> {
-        let overdraft = match parse_bool(text) {
-            Some(false) => return Ok(Overdraft::Off),
-            Some(true) => Overdraft::On,
-            None if text == Overdraft::Reference.word() => Overdraft::Reference,
-            None => {
-                return Err(RuleError::UnknownWord {
-                    setting: "overdraft",
-                    text: shorten(text),
-                    suggestion: None,
-                    known: "true, false, reference",
-                })
-            }
-        };
-        if pace != Pace::Fast {
-            return Err(RuleError::Conflict {
-                first: "pace",
-                second: "overdraft",
-                why: "a member cannot both stay within its share and overdraw it; use pace=fast",
-            });
+    pub(crate) fn parse(text: &str) -> Result<Self, RuleError> {
+        match parse_bool(text) {
+            Some(false) => Ok(Overdraft::Off),
+            Some(true) => Ok(Overdraft::On),
+            None if text == Overdraft::Reference.word() => Ok(Overdraft::Reference),
+            None => Err(RuleError::UnknownWord {
+                setting: "overdraft",
+                text: shorten(text),
+                suggestion: None,
+                known: "true, false, reference",
+            }),
         }
-        Ok(overdraft)
     }
 }

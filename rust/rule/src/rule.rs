@@ -15,7 +15,6 @@ use crate::identity::{CounterIdentity, LimitDigest};
 use crate::limits::{DEFAULT_ERROR_BUDGET_PPM, MIN_BUCKET_NS, MIN_TOKEN_EPOCH_NS};
 use crate::log_line::LogLine;
 use crate::operator::{flag_name, limiter_name, Switch};
-use crate::overdraft::Overdraft;
 use crate::pace::Pace;
 use crate::rate::Rate;
 use crate::spec::{DescriptorSpec, RuleSpec, TiersSpec};
@@ -330,10 +329,6 @@ pub struct Rule {
     pub cardinality: Option<u32>,
     /// Error budget in parts per million of the limit.
     pub error_budget_ppm: u32,
-    /// Whether the rule itself sets `error_budget`. Part of neither identity nor digest.
-    pub error_budget_explicit: bool,
-    /// Whether a cost that crosses the limit is recorded.
-    pub overdraft: Overdraft,
     /// The flag that switches the rule, declared beside the rules. Part of neither identity nor
     /// digest: it says whether the rule is looked at, not what it counts.
     pub switch: Option<Switch>,
@@ -367,20 +362,6 @@ impl Rule {
     // spec: rule-13
     pub fn digest(&self) -> LimitDigest {
         crate::identity::digest_of(self)
-    }
-
-    /// Applies the member's default error budget, unless the rule sets its own.
-    // spec: rule-7
-    pub fn inherit_error_budget(&mut self, ppm: u32) {
-        if !self.error_budget_explicit {
-            self.error_budget_ppm = ppm;
-        }
-    }
-
-    /// The error budget as a setting, unless omitting it means the same.
-    fn error_budget_text(&self) -> Option<String> {
-        let ppm = self.error_budget_ppm;
-        (self.error_budget_explicit || ppm != DEFAULT_ERROR_BUDGET_PPM).then(|| format!("{ppm}ppm"))
     }
 
     /// The word of a configuration for what the rule does with its verdict.
@@ -426,8 +407,7 @@ impl Rule {
             metric_values: self.metric_values.clone(),
             pace: Some(self.pace.word().to_owned()),
             members: self.pace.members().map(|members| members.to_string()),
-            error_budget: self.error_budget_text(),
-            overdraft: (self.overdraft != Overdraft::Off).then(|| self.overdraft.word().to_owned()),
+            error_budget: Some(format!("{}ppm", self.error_budget_ppm)),
             switch: self.switch.clone(),
             only_if: self.only_if.clone(),
             except_if: self.except_if.clone(),
@@ -532,8 +512,8 @@ impl fmt::Display for Rule {
         if !self.replaces.is_empty() {
             write!(f, " replaces={}", self.replaces.join(","))?;
         }
-        if let Some(budget) = self.error_budget_text() {
-            write!(f, " error_budget={budget}")?;
+        if self.error_budget_ppm != DEFAULT_ERROR_BUDGET_PPM {
+            write!(f, " error_budget={}ppm", self.error_budget_ppm)?;
         }
         if !self.metric_values.is_empty() {
             write!(f, " metric_values={}", self.metric_values.join(","))?;
@@ -573,9 +553,6 @@ impl Rule {
             if let Some(switch) = &charge.switch {
                 write!(f, " {}={}", switch.word(), switch.flag.name)?;
             }
-        }
-        if self.overdraft == Overdraft::On {
-            f.write_str(" overdraft")?;
         }
         if self.last {
             f.write_str(" last")?;

@@ -14,7 +14,6 @@ use crate::limits::{
 };
 use crate::log_line::LogLine;
 use crate::operator::Switch;
-use crate::overdraft::Overdraft;
 use crate::pace::{check_pace, pace_of, Pace};
 use crate::rate::{bounded_period, parse_ppm, Rate};
 use crate::rule::{Algorithm, Fallback, Matching, Mode, Rule, Sliding, ValuePattern, QUOTA};
@@ -76,8 +75,6 @@ pub struct RuleSpec {
     pub members: Option<String>,
     /// `1%`, `100bps` or `10000ppm`; 1 % by default.
     pub error_budget: Option<String>,
-    /// `false` (default), `true` or `reference`; only with `pace=fast`.
-    pub overdraft: Option<String>,
     /// The declared flag that switches the rule: `if_flag` or `unless_flag`.
     pub switch: Option<Switch>,
     /// The rule applies only if one of these holds.
@@ -128,7 +125,6 @@ impl RuleSpec {
         let mode = check.mode();
         check.metric_values();
         let pace = check.pace();
-        let overdraft = check.overdraft(pace.unwrap_or_default());
         let sliding = check.sliding();
         let cardinality = check.cardinality();
         let budget = check.error_budget();
@@ -160,8 +156,6 @@ impl RuleSpec {
                     pace: pace.unwrap_or_default(),
                     cardinality,
                     error_budget_ppm: budget.unwrap_or(DEFAULT_ERROR_BUDGET_PPM),
-                    error_budget_explicit: budget.is_some(),
-                    overdraft: overdraft.unwrap_or_default(),
                     switch: self.switch.clone(),
                     only_if: self.only_if.clone(),
                     except_if: self.except_if.clone(),
@@ -343,11 +337,6 @@ impl Check<'_> {
         }
         let pace = pace_of(spec, members);
         self.keep(pace)
-    }
-
-    fn overdraft(&mut self, pace: Pace) -> Option<Overdraft> {
-        let parsed = Overdraft::parse(self.spec.overdraft.as_deref()?, pace);
-        self.keep(parsed)
     }
 
     fn sliding(&mut self) -> Sliding {

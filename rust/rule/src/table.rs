@@ -4,7 +4,10 @@ use crate::attributes::{Attributes, BoundAttributes, SourceNames};
 use crate::canonical::Sorted;
 use crate::conflicts::check_conflicts;
 use crate::error::RuleError;
-use crate::identity::{fingerprint_of, stable_identities, CounterIdentity, LimitDigest};
+use crate::extensions::Extensions;
+use crate::identity::{
+    extended_digest, fingerprint_of, stable_identities, CounterIdentity, LimitDigest,
+};
 use crate::index::Index;
 use crate::key::{Key, KeyHasher};
 use crate::limits::MAX_MATCHED_RULES;
@@ -21,6 +24,7 @@ pub type RuleIdx = u16;
 #[derive(Debug)]
 pub struct RuleTable {
     rules: Vec<Rule>,
+    extensions: Vec<Extensions>,
     identities: Vec<CounterIdentity>,
     /// What keys are hashed with: the same, except for replayed token buckets.
     key_identities: Vec<CounterIdentity>,
@@ -40,7 +44,7 @@ pub struct RuleTable {
 }
 
 impl RuleTable {
-    /// As [`RuleTable::with_attributes`], where nothing is derived.
+    /// As [`RuleTable::with_attributes`], with no derived attributes and no [`Extensions`].
     ///
     /// # Errors
     /// The same.
@@ -72,11 +76,20 @@ impl RuleTable {
         let bound = BoundAttributes::bind(attributes, &mut sources).map_err(|error| vec![error])?;
         let marks = Marks::of(&rules, bound, sources)?;
         let identities: Vec<CounterIdentity> = rules.iter().map(Rule::identity).collect();
-        let digests = rules.iter().map(Rule::digest).collect();
+        let extensions: Vec<_> = rules
+            .iter()
+            .map(|r| attributes.extensions(r).clone())
+            .collect();
+        let digests = rules
+            .iter()
+            .zip(&extensions)
+            .map(|(r, e)| extended_digest(r, e))
+            .collect();
         let mut names: Vec<RuleIdx> = (0..=RuleIdx::MAX).take(rules.len()).collect();
         names.sort_by_key(|index| full_name(&rules, *index));
         Ok(RuleTable {
             names,
+            extensions,
             key_identities: identities.clone(),
             identities,
             digests,
@@ -161,6 +174,14 @@ impl RuleTable {
     /// One rule.
     pub fn rule(&self, index: RuleIdx) -> Option<&Rule> {
         self.rules.get(usize::from(index))
+    }
+
+    /// The further options of one rule.
+    #[inline]
+    pub fn extensions(&self, index: RuleIdx) -> &Extensions {
+        self.extensions
+            .get(usize::from(index))
+            .unwrap_or(Extensions::NONE)
     }
 
     /// The counter identities, in the order of the rules.

@@ -1,32 +1,40 @@
 //! Ordinary spellings of values and files, and the options that must survive printing.
 
-use gabion_rule::policy::{parse_file, parse_limits, to_yaml};
+use gabion_rule::options::differences;
+use gabion_rule::policy::{parse_file, parse_limits, policy_to_yaml, Policy};
 use gabion_rule::reference::{self, Options, SourceFile};
-use gabion_rule::{parse_duration_ns, parse_size_bytes, Algorithm, Overdraft, Rule};
+use gabion_rule::{
+    parse_duration_ns, parse_size_bytes, Algorithm, Extensions, Overdraft, Rule, RuleTable,
+};
 
 fn policy(settings: &str) -> String {
     format!("limits:\n- {{name: a, domain: d, descriptors: [{{key: k}}], {settings}}}\n")
 }
 
 /// Checks that a rule loads again from its printed form.
-fn round_trip(rule: Rule) -> Rule {
-    let printed = to_yaml(std::slice::from_ref(&rule));
-    let mut again = parse_limits("p.yaml", &printed)
-        .expect(&printed)
-        .rules
-        .remove(0);
-    again.place.clone_from(&rule.place);
-    assert_eq!(again, rule, "{printed}");
-    rule
+fn round_trip(policy: &Policy) -> (Rule, Extensions) {
+    let (printed, rule) = (policy_to_yaml(policy), &policy.rules[0]);
+    let mut again = parse_limits("p.yaml", &printed).expect(&printed);
+    again.rules[0].place.clone_from(&rule.place);
+    assert_eq!(
+        (&again.rules[0], &again.attributes),
+        (rule, &policy.attributes)
+    );
+    (rule.clone(), policy.attributes.extensions(rule).clone())
+}
+
+fn load(settings: &str) -> Policy {
+    parse_limits("p.yaml", &policy(settings)).expect(settings)
 }
 
 fn rule(settings: &str) -> Rule {
-    round_trip(
-        parse_limits("p.yaml", &policy(settings))
-            .expect(settings)
-            .rules
-            .remove(0),
-    )
+    round_trip(&load(settings)).0
+}
+
+fn fingerprint(policy: Policy) -> u64 {
+    RuleTable::with_attributes(policy.rules, &policy.attributes)
+        .expect("valid rules")
+        .fingerprint()
 }
 
 fn error(settings: &str) -> String {
@@ -163,28 +171,58 @@ fn byte_order_marks_crlf_and_empty_documents_are_ignored() {
 
 #[test]
 fn an_explicit_default_error_budget_is_not_overridden() {
-    let (mut unset, mut explicit) = (rule("rate: 9/s"), rule("rate: 9/s, error_budget: 1%"));
-    assert_eq!(unset.digest(), explicit.digest());
-    unset.inherit_error_budget(500);
-    explicit.inherit_error_budget(500);
-    assert_eq!(
-        (unset.error_budget_ppm, explicit.error_budget_ppm),
-        (500, 10_000)
-    );
+    for (budget, ppm) in [
+        ("", 500),
+        ("error_budget: 1%", 10_000),
+        ("error_budget: 2%", 20_000),
+    ] {
+        let (mut rule, extensions) = round_trip(&load(&format!("rate: 9/s, {budget}")));
+        extensions.inherit_error_budget(&mut rule, 500);
+        assert_eq!(rule.error_budget_ppm, ppm);
+    }
+}
+
+#[test]
+fn a_diff_names_only_the_option_that_changed() {
+    for (base, added, expected) in [
+        ("", "pace: paced", "pace fast -> paced"),
+        ("", "overdraft: on", "overdraft false -> true"),
+        ("burst: 5,", "delay: 0", "delay none -> 0"),
+        ("", "raw_body: wait", "raw_body none -> wait"),
+        (
+            "",
+            "only_if: [{k: a}, {k: b}]",
+            "only_if none -> [{k: [a]}, {k: [b]}]",
+        ),
+    ] {
+        let [old, new] = ["", added].map(|s| round_trip(&load(&format!("rate: 9/s, {base} {s}"))));
+        let diff = differences((&old.0, &old.1), (&new.0, &new.1)).into_iter();
+        let diff: Vec<_> = diff
+            .map(|(key, a, b)| format!("{key} {a} -> {b}"))
+            .collect();
+        assert_eq!(diff, [expected]);
+    }
+}
+
+#[test]
+fn delay_needs_a_count_and_a_token_bucket() {
+    for bad in ["delay: 1", "burst: 5, delay: 1s"] {
+        assert!(error(&format!("rate: 9/m, {bad}")).contains("limits[0].delay: "));
+    }
 }
 
 #[test]
 fn overdraft_works_with_every_algorithm_and_keeps_the_counters() {
     for limit in ["rate: 9/m", "rate: 9/m, bucket: 1s", "rate: 9/m, burst: 3"] {
-        let (off, on) = (rule(limit), rule(&format!("{limit}, overdraft: true")));
-        assert_eq!(rule(&format!("{limit}, overdraft: off")), off);
+        let (off, on) = (load(limit), load(&format!("{limit}, overdraft: true")));
+        assert_eq!(load(&format!("{limit}, overdraft: off")), off);
+        let (rule, extensions) = round_trip(&on);
         assert_eq!(
-            (off.overdraft, on.overdraft),
-            (Overdraft::Off, Overdraft::On)
+            (&rule, extensions.overdraft),
+            (&off.rules[0], Overdraft::On)
         );
-        assert_eq!(on.identity(), off.identity());
-        assert_ne!(on.digest(), off.digest());
-        assert_eq!(on.to_string(), format!("{off} overdraft"));
+        assert_eq!(extensions.describe(&rule), format!("{rule} overdraft"));
+        assert_ne!(fingerprint(on), fingerprint(off));
     }
     for bad in [
         "maybe",
@@ -203,15 +241,10 @@ fn reference_rules_are_marked_and_keep_their_digest() {
         name: "d.yaml".into(),
         bytes: format!("\u{feff}{text}\n---\n").into(),
     };
-    let read = round_trip(
-        reference::read(&[file], Options::default())
-            .unwrap()
-            .rules
-            .remove(0),
-    );
-    assert_eq!(read.overdraft, Overdraft::Reference);
+    let read = reference::read(&[file], Options::default()).unwrap();
+    assert_eq!(round_trip(&read).1.overdraft, Overdraft::Reference);
     assert_eq!(
-        read.digest(),
-        rule("rate: 9/d, limiter: k, match: path").digest()
+        fingerprint(read),
+        fingerprint(load("rate: 9/d, limiter: k, match: path"))
     );
 }

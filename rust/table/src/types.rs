@@ -30,9 +30,6 @@ impl SubSpec {
     pub fn least(rule: &Rule) -> SubSpec {
         let plan = match (rule.tiers.is_some(), Plan::new(&rule.algorithm)) {
             (true, Plan::Window(window)) => Plan::Window(window.with_limit(rule.limit_min())),
-            (_, Plan::Gcra(bucket)) if rule.overdraft != gabion_rule::Overdraft::Off => {
-                Plan::Gcra(bucket.with_overdraft())
-            }
             (_, plan) => plan,
         };
         SubSpec {
@@ -40,6 +37,15 @@ impl SubSpec {
             plan: plan.paced(Pacing::of(rule.pace)),
             cardinality: rule.cardinality,
         }
+    }
+
+    /// The same counters with the rule's further options. Call it before [`SubSpec::replayed`].
+    pub fn extended(mut self, extensions: &gabion_rule::Extensions) -> SubSpec {
+        let overdraft = extensions.overdraft != gabion_rule::Overdraft::Off;
+        if let (true, Plan::Gcra(bucket)) = (overdraft, &self.plan) {
+            self.plan = Plan::Gcra(bucket.with_overdraft());
+        }
+        self
     }
 
     /// The same counters, replicated by replay if they are a token bucket. `lineage` is that of

@@ -5,11 +5,12 @@
 //! evaluate conditions, tiers or descriptors: here every request counts for a numbered key.
 
 use gabion_node::bound_at_rest_hits;
+use gabion_rule::options::{directive_options, Draft};
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::policy::{parse_limits, PolicyError};
 use gabion_rule::{
-    Algorithm, DescriptorSpec, DurationText, Mode, Notice, Overdraft, Pace, Rule, RuleError,
-    RuleSpec, Sliding,
+    Algorithm, DescriptorSpec, DurationText, Extensions, Mode, Notice, Overdraft, Pace, Rule,
+    RuleError, RuleSpec, Sliding,
 };
 use gabion_sim::config::{SimRule, WorldConfig};
 use gabion_sim::scenario::{validate, ScenarioError};
@@ -17,19 +18,6 @@ use serde::Serialize;
 
 use crate::limits::{RULES_BYTES_MAX, TABLE_BYTES};
 
-/// Settings that a line may have.
-const SETTINGS: [&str; 10] = [
-    "rate",
-    "window",
-    "bucket",
-    "burst",
-    "sliding",
-    "pace",
-    "members",
-    "error_budget",
-    "cardinality",
-    "mode",
-];
 /// Keys with which a policy file begins.
 const POLICY_KEYS: [&str; 3] = ["limits:", "flags:", "attributes:"];
 
@@ -104,14 +92,20 @@ pub fn read(text: &str, members: usize) -> Result<Vec<Understood>, Vec<RuleFault
         policy
             .rules
             .iter()
-            .map(|rule| (rule.clone(), of(rule)))
+            .map(|rule| {
+                (
+                    rule.clone(),
+                    policy.attributes.extensions(rule).clone(),
+                    of(rule),
+                )
+            })
             .collect()
     } else {
         read_lines(text, members)?
     };
     let understood: Vec<Understood> = read
         .iter()
-        .map(|(rule, notices)| understood(rule, notices, members))
+        .map(|built| understood(built, members))
         .collect();
     trial(&understood, members).map_err(|message| vec![whole(message)])?;
     Ok(understood)
@@ -187,7 +181,7 @@ fn words_of(line: &str, number: u32) -> Vec<Word<'_>> {
     }
 }
 
-type Built = (Rule, Vec<Notice>);
+type Built = (Rule, Extensions, Vec<Notice>);
 
 fn read_lines(text: &str, members: usize) -> Result<Vec<Built>, Vec<RuleFault>> {
     let (mut rules, mut faults) = (Vec::<Built>::new(), Vec::new());
@@ -195,7 +189,7 @@ fn read_lines(text: &str, members: usize) -> Result<Vec<Built>, Vec<RuleFault>> 
         let words = words_of(line, number);
         let Some(name) = words.first() else { continue };
         match read_line(&words, members) {
-            Ok(built) if rules.iter().any(|(rule, _)| rule.name == built.0.name) => {
+            Ok(built) if rules.iter().any(|(rule, ..)| rule.name == built.0.name) => {
                 let message = format!("a rule {} already exists; rename it", name.text);
                 faults.push(name.fault("name", message, None));
             }
@@ -216,7 +210,8 @@ fn read_lines(text: &str, members: usize) -> Result<Vec<Built>, Vec<RuleFault>> 
 
 fn read_line(words: &[Word<'_>], members: usize) -> Result<Built, Vec<RuleFault>> {
     let mut faults = Vec::new();
-    let mut spec = RuleSpec {
+    let mut draft = Draft::default();
+    draft.spec = RuleSpec {
         domain: Some("simulator".to_owned()),
         descriptors: vec![DescriptorSpec {
             key: b"key".to_vec(),
@@ -230,22 +225,23 @@ fn read_line(words: &[Word<'_>], members: usize) -> Result<Built, Vec<RuleFault>
         let message = "the first word is the rule's name, of letters, digits, - and _".to_owned();
         faults.push(name.fault("name", message, None));
     }
-    spec.name = name.text.to_owned();
-    for word in settings {
-        if let Err(fault) = set(&mut spec, word) {
+    draft.spec.name = name.text.to_owned();
+    for (at, word) in settings.iter().enumerate() {
+        if let Err(fault) = set(&mut draft, word, &settings[..at]) {
             faults.push(fault);
         }
     }
+    let spec = &mut draft.spec;
     if spec.pace.as_deref() == Some("strict") && spec.members.is_none() {
         spec.members = Some(members.to_string());
     }
     if !faults.is_empty() {
         return Err(faults);
     }
-    spec.build_all().map_err(|errors| {
-        let errors = errors.iter();
-        errors.map(|error| of_rule(error, words)).collect()
-    })
+    match draft.build() {
+        Ok((rule, notices)) => Ok((rule, draft.extensions, notices)),
+        Err(errors) => Err(errors.iter().map(|error| of_rule(error, words)).collect()),
+    }
 }
 
 /// An error of the real parser, at the word it is about.
@@ -259,36 +255,26 @@ fn of_rule(error: &RuleError, words: &[Word<'_>]) -> RuleFault {
     word.fault(setting, error.to_string(), None)
 }
 
-fn set(spec: &mut RuleSpec, word: &Word<'_>) -> Result<(), RuleFault> {
+fn set(draft: &mut Draft, word: &Word<'_>, earlier: &[Word<'_>]) -> Result<(), RuleFault> {
     let Some((setting, value)) = word.text.split_once('=') else {
         let message = "it is not an option; write setting=value, like rate=10/s".to_owned();
         return Err(word.fault("", message, None));
     };
-    let slot = match setting {
-        "rate" => &mut spec.rate,
-        "window" => &mut spec.window,
-        "bucket" => &mut spec.bucket,
-        "burst" => &mut spec.burst,
-        "sliding" => &mut spec.sliding,
-        "pace" => &mut spec.pace,
-        "members" => &mut spec.members,
-        "error_budget" => &mut spec.error_budget,
-        "cardinality" => &mut spec.cardinality,
-        "mode" => &mut spec.mode,
-        _ => {
-            let message = format!("\"{setting}\" is not a rule option here");
-            return Err(word.fault(setting, message, nearest(setting, SETTINGS)));
-        }
+    let Some(option) = directive_options().find(|option| option.key == setting) else {
+        let message = format!("\"{setting}\" is not a rule option here");
+        let near = nearest(setting, directive_options().map(|option| option.key));
+        return Err(word.fault(setting, message, near));
     };
-    if let Some(first) = slot {
+    let mut earlier = earlier.iter().filter_map(|word| word.text.split_once('='));
+    if let Some((_, first)) = earlier.find(|(key, _)| *key == setting) {
         let message = format!("{setting} is {first} already; keep one of them");
         return Err(word.fault(setting, message, None));
     }
-    *slot = Some(value.to_owned());
+    draft.set(option, value);
     Ok(())
 }
 
-fn understood(rule: &Rule, notices: &[Notice], members: usize) -> Understood {
+fn understood((rule, extensions, notices): &Built, members: usize) -> Understood {
     let sim = SimRule {
         algorithm: rule.algorithm,
         cardinality: rule.cardinality,
@@ -305,11 +291,14 @@ fn understood(rule: &Rule, notices: &[Notice], members: usize) -> Understood {
     if rule.tiers.is_some() || !rule.only_if.is_empty() || !rule.except_if.is_empty() {
         notices.push("conditions and tiers are left out here: the limit alone is run".to_owned());
     }
-    if rule.overdraft != Overdraft::Off {
+    if extensions.overdraft != Overdraft::Off {
         notices.push("overdraft is not simulated: a denied request charges nothing".to_owned());
     }
+    if extensions.delay.is_some() {
+        notices.push("delay is not simulated: admitted requests pass at once".to_owned());
+    }
     let mut info = info(&rule.name, &sim, members);
-    info.words = words(rule);
+    info.words = words(rule, extensions);
     info.notices = notices;
     Understood { info, rule: sim }
 }
@@ -392,29 +381,11 @@ fn describe(rule: &SimRule) -> String {
 }
 
 /// The words of a line that gives this rule again.
-fn words(rule: &Rule) -> String {
-    let spec = rule.to_spec();
-    let usual = RuleSpec {
-        sliding: Some(Sliding::default().word().to_owned()),
-        pace: Some(Pace::default().word().to_owned()),
-        bucket: spec.window.clone(),
-        ..RuleSpec::default()
-    };
-    let settings = [
-        ("rate", &spec.rate, &usual.rate),
-        ("window", &spec.window, &usual.window),
-        ("bucket", &spec.bucket, &usual.bucket),
-        ("burst", &spec.burst, &usual.burst),
-        ("sliding", &spec.sliding, &usual.sliding),
-        ("pace", &spec.pace, &usual.pace),
-        ("members", &spec.members, &usual.members),
-        ("error_budget", &spec.error_budget, &usual.error_budget),
-        ("cardinality", &spec.cardinality, &usual.cardinality),
-    ];
+fn words(rule: &Rule, extensions: &Extensions) -> String {
     let mut line = rule.name.clone();
-    for (name, value, usual) in settings {
-        if let Some(value) = value.as_ref().filter(|_| value != usual) {
-            line += &format!(" {name}={value}");
+    for option in directive_options().filter(|o| !["domain", "limiter", "mode"].contains(&o.key)) {
+        if let Some(value) = option.unless_default(rule, extensions) {
+            line += &format!(" {}={value}", option.key);
         }
     }
     line

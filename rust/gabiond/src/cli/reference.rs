@@ -6,7 +6,7 @@
 
 use std::path::PathBuf;
 
-use gabion_rule::policy::to_yaml;
+use gabion_rule::policy::policy_to_yaml;
 use gabion_rule::reference::Options;
 
 use crate::config::{read_directory, Reading};
@@ -41,7 +41,7 @@ impl Import {
             .chain(said)
             .map(|note| format!("# note: {}\n", note.replace(char::is_control, " ")))
             .collect();
-        Ok(notes + &to_yaml(&found.policy.rules))
+        Ok(notes + &policy_to_yaml(&found.policy))
     }
 }
 

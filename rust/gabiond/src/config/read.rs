@@ -184,6 +184,7 @@ fn policy(
     let reference = reference::section(map, problems);
     if let Some(found) = reference {
         notices.extend(found.notices);
+        policy.attributes.add_extensions(&found.policy.attributes);
         policy.rules.extend(found.policy.rules);
         policy.notices.extend(found.policy.notices);
         watched.extend(found.watched);

@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use gabion_rule::{Algorithm, Rule, RuleTable};
+use gabion_rule::options::differences;
+use gabion_rule::{Rule, RuleTable};
 
 /// What becomes of one rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,9 +78,10 @@ pub fn changes(before: &RuleTable, after: &RuleTable) -> Vec<Change> {
     for (at, rule) in (0..=u16::MAX).zip(after.rules()) {
         let was = old.get_mut(&(rule.domain.as_str(), rule.name.as_str()));
         match was.and_then(Vec::pop) {
-            None => note(rule, What::Added(rule.describe())),
+            None => note(rule, What::Added(after.extensions(at).describe(rule))),
             Some(was) => {
-                let parts = differences(was, rule);
+                let extensions = before.attributes().attributes().extensions(was);
+                let parts = differences((was, extensions), (rule, after.extensions(at)));
                 if !parts.is_empty() {
                     let kept = was.identity() == rule.identity()
                         || after
@@ -96,90 +98,6 @@ pub fn changes(before: &RuleTable, after: &RuleTable) -> Vec<Change> {
     });
     gone.for_each(|rule| note(rule, What::Removed));
     found
-}
-
-fn differences(was: &Rule, is: &Rule) -> Vec<(&'static str, String, String)> {
-    if was == is {
-        return Vec::new();
-    }
-    let pairs = facets(was).into_iter().zip(facets(is));
-    let mut parts: Vec<_> = pairs
-        .filter(|((_, was), (_, is))| was != is)
-        .map(|((name, was), (_, is))| (name, was, is))
-        .collect();
-    if parts.is_empty() && was.describe() != is.describe() {
-        parts.push(("it was", was.describe(), is.describe()));
-    }
-    parts
-}
-
-/// The parts of a rule in words; the same parts in the same order for every rule.
-fn facets(rule: &Rule) -> Vec<(&'static str, String)> {
-    let none = || "none".to_owned();
-    let descriptors: Vec<String> = rule.descriptors.iter().map(|d| format!("{d:?}")).collect();
-    let shown: Vec<String> = rule
-        .descriptors
-        .iter()
-        .map(|d| {
-            let (key, value) = (String::from_utf8_lossy(&d.key), d.value.text());
-            format!("{key}={}", String::from_utf8_lossy(&value))
-        })
-        .collect();
-    let (window, bucket, sliding, burst) = match rule.algorithm {
-        Algorithm::Window {
-            window_ns,
-            bucket_ns,
-            sliding,
-            ..
-        } => (
-            length(window_ns),
-            length(bucket_ns),
-            format!("{sliding:?}").to_lowercase(),
-            none(),
-        ),
-        Algorithm::TokenBucket { burst, .. } => (none(), none(), none(), burst.to_string()),
-    };
-    let shown = format!("[{}]", shown.join(", "));
-    vec![
-        ("limiter", rule.limiter.clone()),
-        // What is compared is exact, what is shown is short.
-        (
-            "descriptors",
-            if descriptors.iter().any(|d| d.contains("shared: true")) {
-                format!("{shown} (shared)")
-            } else {
-                shown
-            },
-        ),
-        ("rate", rule.rate.to_string()),
-        ("window", window),
-        ("bucket", bucket),
-        ("sliding", sliding),
-        ("burst", burst),
-        ("mode", rule.mode_word().to_owned()),
-        (
-            "cardinality",
-            rule.cardinality.map_or_else(none, |keys| keys.to_string()),
-        ),
-        ("overdraft", rule.overdraft.word().to_owned()),
-        ("metric values", rule.metric_values.join(", ")),
-        ("error budget (ppm)", rule.error_budget_ppm.to_string()),
-    ]
-}
-
-/// A length of time in the largest unit that makes it whole.
-fn length(ns: u64) -> String {
-    const UNITS: [(u64, &str); 6] = [
-        (86_400_000_000_000, "d"),
-        (3_600_000_000_000, "h"),
-        (60_000_000_000, "m"),
-        (1_000_000_000, "s"),
-        (1_000_000, "ms"),
-        (1, "ns"),
-    ];
-    let whole = UNITS.iter().find(|(unit, _)| ns % unit == 0 && ns > 0);
-    let (unit, name) = whole.copied().unwrap_or((1, "ns"));
-    format!("{}{name}", ns / unit)
 }
 
 #[cfg(test)]

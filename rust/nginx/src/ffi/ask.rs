@@ -164,7 +164,9 @@ impl<'r> Asked<'r> {
         } = scratch;
         let zones = Zones {
             table: &|at| self.zone(usize::from(at)).map(|zone| &*zone.table),
-            overdraft: &|ask| self.bound(ask.rule).rule.overdraft == Overdraft::On,
+            overdraft: &|ask| {
+                self.ready.catalog.table.extensions(ask.rule).overdraft == Overdraft::On
+            },
             now_ns: self.now_ns(asks),
         };
         charges.extend(asks.iter().map(Ask::charge));

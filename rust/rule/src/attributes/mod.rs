@@ -24,6 +24,7 @@ pub use resolve::{AttributeRef, BoundAttributes, Found, Resolver, Source, Source
 use crate::duration::shorten;
 use crate::error::{Place, RuleError};
 use crate::limits::{MAX_DERIVED_ATTRIBUTES, MAX_LOOKUP_VALUES, MAX_NAME_BYTES};
+use crate::{Extensions, Rule};
 
 /// How an attribute is derived.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -154,9 +155,13 @@ pub struct Attribute {
     pub place: Option<Place>,
 }
 
-/// The derived attributes of a configuration, in its order.
+/// The derived attributes of a configuration, in its order, and its rules' [`Extensions`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Attributes(Arc<Vec<Attribute>>);
+pub struct Attributes {
+    derived: Arc<Vec<Attribute>>,
+    /// By domain and rule name.
+    extensions: Arc<BTreeMap<(String, String), Extensions>>,
+}
 
 impl Attributes {
     /// These attributes together.
@@ -191,10 +196,36 @@ impl Attributes {
             errors.extend(circle(&list, &names));
         }
         if errors.is_empty() {
-            Ok(Attributes(Arc::new(list)))
+            Ok(Attributes {
+                derived: Arc::new(list),
+                extensions: Arc::default(),
+            })
         } else {
             Err(errors)
         }
+    }
+
+    /// The further options of `rule`.
+    pub fn extensions(&self, rule: &Rule) -> &Extensions {
+        let name = (rule.domain.clone(), rule.name.clone());
+        self.extensions.get(&name).unwrap_or(Extensions::NONE)
+    }
+
+    /// Sets the further options of the rule `name`.
+    pub fn set_extensions(&mut self, domain: &str, name: &str, extensions: Extensions) {
+        let (all, name) = (
+            Arc::make_mut(&mut self.extensions),
+            (domain.into(), name.into()),
+        );
+        match extensions == *Extensions::NONE {
+            true => all.remove(&name),
+            false => all.insert(name, extensions),
+        };
+    }
+
+    /// Adds the rule options that `other` holds.
+    pub fn add_extensions(&mut self, other: &Attributes) {
+        Arc::make_mut(&mut self.extensions).extend(BTreeMap::clone(&other.extensions));
     }
 
     /// These and those of another file of the same configuration. An attribute that both declare
@@ -203,24 +234,27 @@ impl Attributes {
     /// # Errors
     /// As [`Attributes::new`], the index counted over both in their order.
     pub fn merge(&self, other: &Attributes) -> Result<Attributes, Vec<(usize, RuleError)>> {
-        let mut list = self.0.to_vec();
+        let mut list = self.derived.to_vec();
         let alike = |one: &Attribute| {
             let same = |two: &&Attribute| two.name == one.name;
-            let declared = self.0.iter().find(same);
+            let declared = self.derived.iter().find(same);
             declared.is_some_and(|two| two.derivation == one.derivation)
         };
-        list.extend(other.0.iter().filter(|one| !alike(one)).cloned());
-        Attributes::new(list)
+        list.extend(other.derived.iter().filter(|one| !alike(one)).cloned());
+        let mut merged = Attributes::new(list)?;
+        merged.add_extensions(self);
+        merged.add_extensions(other);
+        Ok(merged)
     }
 
     /// The attributes in the order of the configuration.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Attribute> {
-        self.0.iter()
+        self.derived.iter()
     }
 
     /// Whether there are none.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.derived.is_empty()
     }
 
     /// Whether a name is that of a derived attribute.
@@ -238,7 +272,7 @@ impl Attributes {
                 continue;
             }
             match self.position(&name) {
-                Some(at) => open.extend(self.0[at].derivation.inputs().map(str::to_owned)),
+                Some(at) => open.extend(self.derived[at].derivation.inputs().map(str::to_owned)),
                 None => sources.push(name.clone()),
             }
             seen.push(name);
@@ -247,7 +281,9 @@ impl Attributes {
     }
 
     fn position(&self, name: &str) -> Option<usize> {
-        self.0.iter().position(|attribute| attribute.name == name)
+        self.derived
+            .iter()
+            .position(|attribute| attribute.name == name)
     }
 }
 

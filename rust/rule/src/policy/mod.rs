@@ -8,14 +8,16 @@ use std::fmt;
 
 use crate::attributes::Attributes;
 use crate::error::{Notice, Place, RuleError};
+use crate::extensions::Extensions;
 use crate::limits::MAX_RULES;
+use crate::options::{Draft, Input, OPTIONS};
 use crate::rule::Rule;
 use crate::silence::never_match;
 use crate::spec::{DescriptorSpec, RuleSpec};
 
 mod attributes;
 mod flags;
-mod print;
+pub(crate) mod print;
 mod reader;
 pub mod toml;
 mod vocabulary;
@@ -112,7 +114,7 @@ pub fn parse_file(file_name: &str, text: &str) -> Result<Policy, Vec<PolicyError
 /// also those between rules (equal counters, equal names); what is returned is only of use when
 /// there are none. Absent keys are empty ones.
 pub fn read_limits(map: &mut MapReader<'_, '_>, problems: &Problems) -> Policy {
-    let attributes = attributes::read_attributes(map, problems);
+    let mut attributes = attributes::read_attributes(map, problems);
     let flags = flags::read_flags(map, problems);
     let path = map.path_of("limits");
     let items = map.list("limits").unwrap_or_default();
@@ -126,7 +128,8 @@ pub fn read_limits(map: &mut MapReader<'_, '_>, problems: &Problems) -> Policy {
     let mut notices = Vec::new();
     for (index, item) in items.iter().enumerate() {
         let path = format!("{path}[{index}]");
-        if let Some((rule, said)) = read_rule(item, &path, &flags, problems) {
+        if let Some((rule, extensions, said)) = read_rule(item, &path, &flags, problems) {
+            attributes.set_extensions(&rule.domain, &rule.name, extensions);
             rules.push(rule);
             notices.extend(said);
         }
@@ -155,29 +158,20 @@ fn read_rule(
     path: &str,
     flags: &[FlagSpec],
     problems: &Problems,
-) -> Option<(Rule, Vec<Notice>)> {
+) -> Option<(Rule, Extensions, Vec<Notice>)> {
     let mut map = MapReader::new(node, path, problems)?;
-    let mut word = |key| map.text(key).map(str::to_owned);
-    let spec = RuleSpec {
-        name: word("name").unwrap_or_default(),
-        domain: word("domain"),
-        limiter: word("limiter"),
-        rate: word("rate"),
-        window: word("window"),
-        bucket: word("bucket"),
-        burst: word("burst"),
-        sliding: word("sliding"),
-        cardinality: word("cardinality"),
-        mode: word("mode"),
-        pace: word("pace"),
-        members: word("members"),
-        error_budget: word("error_budget"),
-        overdraft: word("overdraft"),
-        matching: word("match"),
+    let mut draft = Draft::default();
+    draft.spec.name = map.text("name").unwrap_or_default().to_owned();
+    for option in OPTIONS
+        .iter()
+        .filter(|o| !matches!(o.input, Input::Structured))
+    {
+        if let Some(text) = map.text(option.key) {
+            draft.set(option, text);
+        }
+    }
+    draft.spec = RuleSpec {
         place: Some(problems.place(node.pos)),
-        ..RuleSpec::default()
-    };
-    let spec = RuleSpec {
         descriptors: read_descriptors(&mut map, problems),
         replaces: names(&mut map, "replaces"),
         metric_values: names(&mut map, "metric_values"),
@@ -189,9 +183,9 @@ fn read_rule(
         charge: read_charge(&mut map, flags, problems),
         denial: read_denial(&mut map, problems),
         log: read_log(&mut map),
-        ..spec
+        ..draft.spec
     };
-    let built = spec.build_all();
+    let built = draft.build();
     if let Err(errors) = &built {
         for error in errors {
             // A value of the wrong kind was reported already; do not call it missing as well.
@@ -203,7 +197,8 @@ fn read_rule(
         }
     }
     map.finish();
-    built.ok()
+    let (rule, notices) = built.ok()?;
+    Some((rule, draft.extensions, notices))
 }
 
 fn report(map: &MapReader<'_, '_>, node: &Node, problems: &Problems, error: &RuleError) {

@@ -6,186 +6,132 @@
 use std::fmt::Write as _;
 
 use super::{attributes_to_yaml, FlagSpec, Policy};
-use crate::condition::Test;
-use crate::pace::Pace;
-use crate::rate::Rate;
-use crate::rule::{Algorithm, Matching, Mode, Rule, Sliding};
-use crate::spec::DescriptorSpec;
+use crate::attributes::Attributes;
+use crate::options::OPTIONS;
+use crate::{
+    Alternative, ChargeAfter, Clause, Denial, DescriptorPattern, LogLine, Rule, Test, Tiers,
+    ValuePattern,
+};
+
+/// Starts each item of a block list.
+const ITEM: &str = "\n  - ";
 
 /// A whole policy file.
 pub fn policy_to_yaml(policy: &Policy) -> String {
     let attributes = attributes_to_yaml(&policy.attributes);
-    attributes + &flags_to_yaml(&policy.flags) + &to_yaml(&policy.rules)
+    attributes + &flags_to_yaml(&policy.flags) + &limits(&policy.rules, &policy.attributes)
 }
 
 /// The `limits:` of a configuration file. Bytes of a value that are not UTF-8 cannot be written in
-/// YAML and are replaced.
+/// YAML and are replaced. Only [`policy_to_yaml`] includes [`crate::Extensions`].
 pub fn to_yaml(rules: &[Rule]) -> String {
+    limits(rules, &Attributes::default())
+}
+
+fn limits(rules: &[Rule], attributes: &Attributes) -> String {
     if rules.is_empty() {
         return "limits: []\n".to_owned();
     }
     let mut out = String::from("limits:\n");
-    rules.iter().for_each(|rule| one(rule, &mut out));
+    for rule in rules {
+        let _ = writeln!(out, "- name: {}", scalar(&rule.name));
+        let extensions = attributes.extensions(rule);
+        for option in OPTIONS {
+            if let Some(value) = option.unless_default(rule, extensions) {
+                let space = if value.starts_with(ITEM) { "" } else { " " };
+                let _ = writeln!(out, "  {}:{space}{value}", option.key);
+            }
+        }
+    }
     out
 }
 
-fn one(rule: &Rule, out: &mut String) {
-    let spec = rule.to_spec();
-    // Writing to a string cannot fail.
-    let mut line = |key: &str, text: &str| {
-        let lead = if key == "name" { "- " } else { "  " };
-        let _ = writeln!(out, "{lead}{key}: {}", scalar(text));
-    };
-    line("name", &rule.name);
-    line("domain", &rule.domain);
-    if rule.limiter != rule.name {
-        line("limiter", &rule.limiter);
+/// A printed value on one line, short enough for a log.
+pub(crate) fn summary(value: Option<String>) -> String {
+    let mut value = value.unwrap_or_else(|| "none".to_owned());
+    if let Some(items) = value.strip_prefix(ITEM) {
+        value = format!("[{}]", items.replace(ITEM, ", "));
     }
-    if rule.matching != Matching::All {
-        line("match", rule.matching.word());
+    if let Some((end, _)) = value.char_indices().nth(200) {
+        value.replace_range(end.., "...");
     }
-    // A rule that is switched off keeps its rate, which gives its window and so its counters.
-    if rule.mode.counts() || rule.rate != Rate::UNUSED {
-        line("rate", &rule.rate.to_string());
-    }
-    let mut given = |key: &str, text: Option<String>| {
-        text.iter().for_each(|text| line(key, text));
-    };
-    match rule.algorithm {
-        Algorithm::Window {
-            window_ns,
-            bucket_ns,
-            sliding,
-            ..
-        } => {
-            given(
-                "window",
-                spec.window.filter(|_| window_ns != rule.rate.unit_ns()),
-            );
-            given("bucket", spec.bucket.filter(|_| bucket_ns != window_ns));
-            given("sliding", spec.sliding.filter(|_| sliding != Sliding::Live));
-        }
-        Algorithm::TokenBucket { .. } => given("burst", spec.burst),
-    }
-    given("cardinality", spec.cardinality);
-    given("mode", spec.mode.filter(|_| rule.mode != Mode::Enforce));
-    if let Some(switch) = &spec.switch {
-        given(switch.word(), Some(switch.flag.name.clone()));
-    }
-    given("pace", spec.pace.filter(|_| rule.pace != Pace::Fast));
-    given("members", spec.members);
-    given("last", spec.last.then(|| "true".to_owned()));
-    given("error_budget", spec.error_budget);
-    if let Some(overdraft) = spec.overdraft {
-        let _ = writeln!(out, "  overdraft: {overdraft}");
-    }
-    if !rule.replaces.is_empty() {
-        let names: Vec<String> = rule.replaces.iter().map(|name| scalar(name)).collect();
-        let _ = writeln!(out, "  replaces: [{}]", names.join(", "));
-    }
-    if !rule.metric_values.is_empty() {
-        let keys: Vec<String> = rule.metric_values.iter().map(|key| scalar(key)).collect();
-        let _ = writeln!(out, "  metric_values: [{}]", keys.join(", "));
-    }
-    vocabulary(rule, out);
-    descriptors(&spec.descriptors, out);
+    value
 }
 
-fn descriptors(descriptors: &[DescriptorSpec], out: &mut String) {
-    if descriptors.is_empty() {
-        let _ = writeln!(out, "  descriptors: []");
-        return;
-    }
-    let _ = writeln!(out, "  descriptors:");
-    for entry in descriptors {
-        let _ = write!(
-            out,
-            "  - {{key: {}",
-            scalar(&String::from_utf8_lossy(&entry.key))
-        );
-        if let Some(value) = &entry.value {
-            let _ = write!(out, ", value: {}", scalar(&String::from_utf8_lossy(value)));
-        }
-        if let Some(fallback) = &entry.fallback {
-            let _ = write!(out, ", fallback: {}", bytes(&fallback.value));
-            if !fallback.known.is_empty() {
-                let _ = write!(
-                    out,
-                    ", known: {}",
-                    list(fallback.known.iter().map(|k| bytes(k)))
-                );
+pub(crate) fn descriptors(entries: &[DescriptorPattern]) -> String {
+    let entry = |entry: &DescriptorPattern| {
+        let fallback = entry.fallback.as_ref();
+        let known = fallback.map(|f| &f.known).filter(|known| !known.is_empty());
+        let any = entry.value == ValuePattern::Any;
+        mapping([
+            ("key", Some(bytes(&entry.key))),
+            ("value", (!any).then(|| bytes(&entry.value.text()))),
+            ("fallback", fallback.map(|f| bytes(&f.value))),
+            ("known", known.map(|all| list(all.iter().map(|k| bytes(k))))),
+            ("shared", entry.shared.then(|| "true".to_owned())),
+        ])
+    };
+    block(entries.iter().map(entry)).unwrap_or_else(|| "[]".to_owned())
+}
+
+pub(crate) fn conditions(alternatives: &[Alternative]) -> Option<String> {
+    let clause = |clause: &Clause| {
+        let test = match &clause.test {
+            Test::Like(patterns) => list(patterns.iter().map(|p| bytes(&p.text()))),
+            Test::Within(networks) => {
+                let entries = networks.entries().iter().map(|entry| scalar(entry));
+                mapping([("networks", Some(list(entries)))])
             }
-        }
-        let _ = writeln!(
-            out,
-            "{}}}",
-            if entry.shared { ", shared: true" } else { "" }
-        );
-    }
+        };
+        (bytes(&clause.key), Some(test))
+    };
+    block(
+        alternatives
+            .iter()
+            .map(|a| mapping(a.clauses.iter().map(clause))),
+    )
 }
 
-/// What picks, exempts and tiers a request, and what a denied client gets.
-fn vocabulary(rule: &Rule, out: &mut String) {
-    for (key, alternatives) in [("only_if", &rule.only_if), ("except_if", &rule.except_if)] {
-        if !alternatives.is_empty() {
-            let _ = writeln!(out, "  {key}:");
-        }
-        for alternative in alternatives {
-            let clauses = alternative.clauses.iter().map(|clause| {
-                let test = match &clause.test {
-                    Test::Like(patterns) => list(patterns.iter().map(|p| bytes(&p.text()))),
-                    Test::Within(networks) => {
-                        let entries = networks.entries().iter().map(|entry| scalar(entry));
-                        format!("{{networks: {}}}", list(entries))
-                    }
-                };
-                format!("{}: {test}", bytes(&clause.key))
-            });
-            let clauses: Vec<String> = clauses.collect();
-            let _ = writeln!(out, "  - {{{}}}", clauses.join(", "));
-        }
-    }
-    if let Some(tiers) = &rule.tiers {
-        let rates = tiers.all().iter();
-        let rates = rates.map(|t| format!("{}: {}", bytes(&t.value), scalar(&t.rate.to_string())));
-        let rates: Vec<String> = rates.collect();
-        let (by, rates) = (bytes(tiers.by()), rates.join(", "));
-        let _ = writeln!(out, "  tiers: {{by: {by}, rates: {{{rates}}}}}");
-    }
-    if let Some(charge) = &rule.charge {
-        let _ = write!(out, "  charge: {{after: response");
-        if !charge.statuses.is_empty() {
-            let statuses = charge.statuses.iter().map(|status| bytes(&status.text()));
-            let _ = write!(out, ", status: {}", list(statuses));
-        }
-        if let Some(switch) = &charge.switch {
-            let _ = write!(out, ", {}: {}", switch.word(), scalar(&switch.flag.name));
-        }
-        out.push_str("}\n");
-    }
-    if let Some(log) = &rule.log {
-        let message = log.message.iter();
-        let message = message.map(|message| format!("message: {}", scalar(message)));
-        let fields = log.fields.iter().map(|field| scalar(field));
-        let fields = (!log.fields.is_empty()).then(|| format!("fields: {}", list(fields)));
-        let parts: Vec<String> = message.chain(fields).collect();
-        let _ = writeln!(out, "  log: {{{}}}", parts.join(", "));
-    }
-    if let Some(denial) = &rule.denial {
-        if let Some(body) = &denial.body {
-            let _ = writeln!(out, "  raw_body: {}", scalar(body));
-        }
-        if let Some(content_type) = &denial.content_type {
-            let _ = writeln!(out, "  raw_body_type: {}", scalar(content_type));
-        }
-        let headers = denial.headers.iter();
-        let headers: Vec<String> = headers
-            .map(|(name, value)| format!("{}: {}", scalar(name), scalar(value)))
-            .collect();
-        if !headers.is_empty() {
-            let _ = writeln!(out, "  raw_headers: {{{}}}", headers.join(", "));
-        }
-    }
+pub(crate) fn tiers(tiers: &Tiers) -> String {
+    let rates = tiers.all().iter();
+    let rates = mapping(rates.map(|t| (bytes(&t.value), Some(scalar(&t.rate.to_string())))));
+    format!("{{by: {}, rates: {rates}}}", bytes(tiers.by()))
+}
+
+pub(crate) fn charge(charge: &ChargeAfter) -> String {
+    let statuses = charge.statuses.iter().map(|status| bytes(&status.text()));
+    let status = (!charge.statuses.is_empty()).then(|| list(statuses));
+    let flag = charge.switch.iter();
+    let flag = flag.map(|switch| (switch.word(), Some(scalar(&switch.flag.name))));
+    let entries = [("after", Some("response".to_owned())), ("status", status)];
+    mapping(entries.into_iter().chain(flag))
+}
+
+pub(crate) fn log(log: &LogLine) -> String {
+    let message = log.message.as_deref().map(scalar);
+    mapping([("message", message), ("fields", names(&log.fields))])
+}
+
+pub(crate) fn headers(denial: &Denial) -> Option<String> {
+    let headers = denial.headers.iter();
+    let headers = headers.map(|(name, value)| (scalar(name), Some(scalar(value))));
+    (!denial.headers.is_empty()).then(|| mapping(headers))
+}
+
+pub(crate) fn names(names: &[String]) -> Option<String> {
+    (!names.is_empty()).then(|| list(names.iter().map(|name| scalar(name))))
+}
+
+fn block(items: impl Iterator<Item = String>) -> Option<String> {
+    let block = items.fold(String::new(), |block, item| block + ITEM + &item);
+    (!block.is_empty()).then_some(block)
+}
+
+/// A flow mapping of the entries that have a value.
+fn mapping(entries: impl IntoIterator<Item = (impl std::fmt::Display, Option<String>)>) -> String {
+    let entries = entries.into_iter();
+    let entries = entries.filter_map(|(key, value)| Some(format!("{key}: {}", value?)));
+    format!("{{{}}}", entries.collect::<Vec<_>>().join(", "))
 }
 
 fn bytes(text: &[u8]) -> String {
@@ -212,7 +158,7 @@ pub fn flags_to_yaml(flags: &[FlagSpec]) -> String {
 }
 
 /// A scalar: bare when nothing in it can mean anything else, else in double quotes.
-pub(super) fn scalar(text: &str) -> String {
+pub(crate) fn scalar(text: &str) -> String {
     let bare = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '/' | '.');
     let starts = text.starts_with(|c: char| c.is_ascii_alphanumeric());
     let empty = ["null", "true", "false", "yes", "no", "on", "off", "y", "n"];

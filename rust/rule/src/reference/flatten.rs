@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::tree::{Branch, BranchValue, Domain, Limit};
 use crate::error::{Notice, NoticeKind};
-use crate::overdraft::Overdraft;
 use crate::policy::PolicyError;
 use crate::rule::{Rule, ValuePattern};
 use crate::silence::never_match;
@@ -192,7 +191,6 @@ fn spec(
         replaces,
         rate: rate.map(|(requests, unit)| format!("{}r/{unit}", requests.max(1))),
         mode: mode.map(str::to_owned),
-        overdraft: Some(Overdraft::Reference.word().to_owned()),
         metric_values: metric_values(item),
         place: Some(branch.place.clone()),
         name,

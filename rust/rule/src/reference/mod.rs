@@ -76,7 +76,16 @@ pub fn read(files: &[SourceFile], options: Options) -> Result<Policy, Vec<Policy
     if !errors.is_empty() {
         return Err(bounded(errors));
     }
+    let mut attributes = crate::attributes::Attributes::default();
+    for rule in &rules {
+        let extensions = crate::Extensions {
+            overdraft: crate::Overdraft::Reference,
+            ..Default::default()
+        };
+        attributes.set_extensions(&rule.domain, &rule.name, extensions);
+    }
     Ok(Policy {
+        attributes,
         rules,
         notices,
         ..Policy::default()

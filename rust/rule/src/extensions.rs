@@ -1,0 +1,84 @@
+//! Rule options that are not fields of [`Rule`].
+//!
+//! Programs build [`Rule`] and [`crate::RuleSpec`] with struct literals, so neither can gain a
+//! field. New options go here. A policy keeps them in its [`crate::attributes::Attributes`], and
+//! [`crate::RuleTable::extensions`] finds them by index.
+
+use crate::error::RuleError;
+use crate::options::{Input, OPTIONS};
+use crate::overdraft::Overdraft;
+use crate::pace::Pace;
+use crate::rule::{Algorithm, Rule};
+
+/// The options of one rule beyond the fields of [`Rule`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Extensions {
+    /// Whether the rule sets `error_budget` to the built-in default.
+    pub error_budget_explicit: bool,
+    /// Whether a cost that crosses the limit is recorded.
+    pub overdraft: Overdraft,
+    /// How many excess requests of a token bucket nginx serves before it delays the rest.
+    pub delay: Option<u32>,
+}
+
+impl Extensions {
+    /// No option set.
+    pub const NONE: &'static Extensions = &Extensions {
+        error_budget_explicit: false,
+        overdraft: Overdraft::Off,
+        delay: None,
+    };
+
+    /// Checks that these options fit `rule`.
+    ///
+    /// # Errors
+    /// The first option that does not.
+    pub fn check(&self, rule: &Rule) -> Result<(), RuleError> {
+        if self.overdraft != Overdraft::Off && rule.pace != Pace::Fast {
+            return Err(RuleError::Conflict {
+                first: "pace",
+                second: "overdraft",
+                why: "a member cannot both stay within its share and overdraw it; use pace=fast",
+            });
+        }
+        if self.delay.is_some() && matches!(rule.algorithm, Algorithm::Window { .. }) {
+            return Err(RuleError::Conflict {
+                first: "window",
+                second: "delay",
+                why: "only a token bucket delays requests; add burst=",
+            });
+        }
+        Ok(())
+    }
+
+    /// Whether `rule` has an error budget of its own.
+    pub(crate) fn sets_error_budget(&self, rule: &Rule) -> bool {
+        self.error_budget_explicit
+            || rule.error_budget_ppm != crate::limits::DEFAULT_ERROR_BUDGET_PPM
+    }
+
+    /// Gives `rule` the member's default error budget, unless it sets its own.
+    // spec: rule-7
+    pub fn inherit_error_budget(&self, rule: &mut Rule, ppm: u32) {
+        if !self.sets_error_budget(rule) {
+            rule.error_budget_ppm = ppm;
+        }
+    }
+
+    /// [`Rule::describe`], followed by these options.
+    pub fn describe(&self, rule: &Rule) -> String {
+        let mut line = rule.describe();
+        for option in OPTIONS
+            .iter()
+            .filter(|o| matches!(o.input, Input::Extension(_)))
+        {
+            match option.unless_default(rule, self).as_deref() {
+                None | Some("reference") => {}
+                Some("true") => line += &format!(" {}", option.key),
+                Some(value) => line += &format!(" {}={value}", option.key),
+            }
+        }
+        line
+    }
+}

@@ -1,0 +1,222 @@
+//! The table of rule options. It drives YAML, nginx directives, printing and diffs.
+//!
+//! A new option takes a row here and a field in [`Extensions`].
+
+use crate::duration::{shorten, DurationText};
+use crate::error::{Notice, RuleError};
+use crate::extensions::Extensions;
+use crate::limits::DEFAULT_ERROR_BUDGET_PPM;
+use crate::overdraft::Overdraft;
+use crate::policy::print::{self, scalar};
+use crate::rate::{parse_ppm, Rate};
+use crate::rule::{Algorithm, Rule, Sliding};
+use crate::spec::RuleSpec;
+
+/// Gives a value of an option as YAML, or `None` if the rule has none.
+type Value = fn(&Rule, &Extensions) -> Option<String>;
+type Parse = fn(&mut Extensions, &str) -> Result<(), RuleError>;
+
+/// One option of a rule.
+#[derive(Clone, Copy, Debug)]
+pub struct RuleOption {
+    /// Its name.
+    pub key: &'static str,
+    pub(crate) input: Input,
+    in_directives: bool,
+    value: Value,
+    default: Value,
+}
+
+/// Where an option's text goes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Input {
+    Spec(fn(&mut RuleSpec) -> &mut Option<String>),
+    Extension(Parse),
+    /// The option is not a plain scalar, and has its own reader.
+    Structured,
+}
+
+/// Every option but `name`, in the order in which they are printed.
+#[rustfmt::skip]
+pub static OPTIONS: &[RuleOption] = &[
+    spec("domain", |s| &mut s.domain, |r, _| text(&r.domain)),
+    spec("limiter", |s| &mut s.limiter, |r, _| text(&r.limiter)).or(|r, _| text(&r.name)),
+    spec("match", |s| &mut s.matching, |r, _| text(r.matching.word()))
+        .or(|_, _| text("all")).yaml_only(),
+    // A disabled rule keeps its rate, which gives its window and so its counters.
+    spec("rate", |s| &mut s.rate, |r, _| text(r.rate))
+        .or(|r, _| text(Rate::UNUSED).filter(|_| !r.mode.counts())),
+    spec("window", |s| &mut s.window, |r, _| text(window(r)?.0))
+        .or(|r, _| text(DurationText(r.rate.unit_ns()))),
+    spec("bucket", |s| &mut s.bucket, |r, _| text(window(r)?.1)).or(|r, _| text(window(r)?.0)),
+    spec("sliding", |s| &mut s.sliding, |r, _| text(window(r)?.2.word())).or(|_, _| text("live")),
+    spec("burst", |s| &mut s.burst,
+        |r, _| text(r.algorithm.limit()).filter(|_| window(r).is_none())),
+    extension("delay", |e, t| count("delay", t).map(|n| e.delay = Some(n)), |_, e| text(e.delay?)),
+    spec("cardinality", |s| &mut s.cardinality, |r, _| text(r.cardinality?)),
+    spec("mode", |s| &mut s.mode, |r, _| text(r.mode_word())).or(|_, _| text("enforce")),
+    structured("if_flag", |r, _| flag(r, "if_flag")),
+    structured("unless_flag", |r, _| flag(r, "unless_flag")),
+    spec("pace", |s| &mut s.pace, |r, _| text(r.pace.word())).or(|_, _| text("fast")),
+    spec("members", |s| &mut s.members, |r, _| text(r.pace.members()?)),
+    structured("last", |r, _| Some(r.last.to_string())).or(FALSE),
+    spec("error_budget", |s| &mut s.error_budget,
+        |r, e| e.sets_error_budget(r).then(|| format!("{}ppm", r.error_budget_ppm))),
+    extension("overdraft", |e, t| Overdraft::parse(t).map(|value| e.overdraft = value),
+        |_, e| Some(e.overdraft.word().to_owned())).or(FALSE),
+    structured("replaces", |r, _| print::names(&r.replaces)),
+    structured("metric_values", |r, _| print::names(&r.metric_values)),
+    structured("only_if", |r, _| print::conditions(&r.only_if)),
+    structured("except_if", |r, _| print::conditions(&r.except_if)),
+    structured("tiers", |r, _| r.tiers.as_ref().map(print::tiers)),
+    structured("charge", |r, _| r.charge.as_ref().map(print::charge)),
+    structured("log", |r, _| r.log.as_ref().map(print::log)),
+    structured("raw_body", |r, _| text(r.denial.as_ref()?.body.as_ref()?)),
+    structured("raw_body_type", |r, _| text(r.denial.as_ref()?.content_type.as_ref()?)),
+    structured("raw_headers", |r, _| print::headers(r.denial.as_ref()?)),
+    structured("descriptors", |r, _| Some(print::descriptors(&r.descriptors))),
+];
+
+const FALSE: Value = |_, _| Some("false".to_owned());
+
+const fn option(key: &'static str, input: Input, value: Value) -> RuleOption {
+    RuleOption {
+        key,
+        input,
+        in_directives: true,
+        value,
+        default: |_, _| None,
+    }
+}
+
+const fn spec(
+    key: &'static str,
+    field: fn(&mut RuleSpec) -> &mut Option<String>,
+    value: Value,
+) -> RuleOption {
+    option(key, Input::Spec(field), value)
+}
+
+const fn extension(key: &'static str, parse: Parse, value: Value) -> RuleOption {
+    option(key, Input::Extension(parse), value)
+}
+
+const fn structured(key: &'static str, value: Value) -> RuleOption {
+    option(key, Input::Structured, value).yaml_only()
+}
+
+impl RuleOption {
+    const fn or(self, default: Value) -> Self {
+        RuleOption { default, ..self }
+    }
+
+    const fn yaml_only(self) -> Self {
+        RuleOption {
+            in_directives: false,
+            ..self
+        }
+    }
+
+    /// The option's value as YAML, unless omitting it means the same.
+    pub fn unless_default(&self, rule: &Rule, extensions: &Extensions) -> Option<String> {
+        let value = (self.value)(rule, extensions)?;
+        ((self.default)(rule, extensions).as_ref() != Some(&value)).then_some(value)
+    }
+}
+
+/// The options that a directive writes as `key=value`.
+pub fn directive_options() -> impl Iterator<Item = &'static RuleOption> + Clone {
+    OPTIONS.iter().filter(|option| option.in_directives)
+}
+
+/// Each option in which two rules differ, with both values on one line.
+pub fn differences(
+    old: (&Rule, &Extensions),
+    new: (&Rule, &Extensions),
+) -> Vec<(&'static str, String, String)> {
+    let changed = |option: &RuleOption| {
+        let (old, new) = ((option.value)(old.0, old.1), (option.value)(new.0, new.1));
+        (old != new).then(|| (option.key, print::summary(old), print::summary(new)))
+    };
+    OPTIONS
+        .iter()
+        .filter(|_| old != new)
+        .filter_map(changed)
+        .collect()
+}
+
+/// A rule whose options are being read.
+#[derive(Clone, Debug, Default)]
+pub struct Draft {
+    /// The options that become a [`Rule`].
+    pub spec: RuleSpec,
+    /// The others.
+    pub extensions: Extensions,
+    errors: Vec<RuleError>,
+}
+
+impl Draft {
+    /// Sets a scalar option. [`Draft::build`] reports an invalid value.
+    pub fn set(&mut self, option: &RuleOption, text: &str) {
+        match option.input {
+            Input::Spec(field) => *field(&mut self.spec) = Some(text.to_owned()),
+            Input::Extension(parse) => self.errors.extend(parse(&mut self.extensions, text).err()),
+            Input::Structured => {}
+        }
+        let budget = self.spec.error_budget.as_deref().map(parse_ppm);
+        self.extensions.error_budget_explicit = budget == Some(Ok(DEFAULT_ERROR_BUDGET_PPM));
+    }
+
+    /// Whether any option outside [`Draft::spec`] was given a value, valid or not.
+    pub fn is_extended(&self) -> bool {
+        !self.errors.is_empty() || self.extensions != *Extensions::NONE
+    }
+
+    /// Validates all options and builds the rule.
+    ///
+    /// # Errors
+    /// Every error of the rule.
+    pub fn build(&self) -> Result<(Rule, Vec<Notice>), Vec<RuleError>> {
+        let built = self.spec.build_all();
+        let mut errors = match &built {
+            Ok((rule, _)) => Vec::from_iter(self.extensions.check(rule).err()),
+            Err(errors) => errors.clone(),
+        };
+        errors.extend_from_slice(&self.errors);
+        if errors.is_empty() {
+            built
+        } else {
+            Err(errors)
+        }
+    }
+}
+
+fn text(value: impl ToString) -> Option<String> {
+    Some(scalar(&value.to_string()))
+}
+
+fn window(rule: &Rule) -> Option<(DurationText, DurationText, Sliding)> {
+    let Algorithm::Window {
+        window_ns,
+        bucket_ns,
+        sliding,
+        ..
+    } = rule.algorithm
+    else {
+        return None;
+    };
+    Some((DurationText(window_ns), DurationText(bucket_ns), sliding))
+}
+
+fn flag(rule: &Rule, key: &str) -> Option<String> {
+    text(&rule.switch.as_ref().filter(|s| s.word() == key)?.flag.name)
+}
+
+fn count(setting: &'static str, text: &str) -> Result<u32, RuleError> {
+    text.parse().map_err(|_| RuleError::Malformed {
+        setting,
+        text: shorten(text),
+        why: "it is not a number of requests".to_owned(),
+        hint: "a whole number from 0",
+    })
+}
