@@ -41,7 +41,6 @@ def _env():
 def room(
         name,
         crate_name,
-        visibility,
         deps = [],
         compile_data = [],
         build_data = None,
@@ -53,7 +52,6 @@ def room(
     Args:
       name: the room.
       crate_name: as Rust code names it.
-      visibility: which rooms may import it: a package group of //rust.
       deps: libraries of other rooms. Crates from elsewhere come from Cargo.toml.
       compile_data: files that the code includes.
       build_data: files that build.rs reads; None where there is no build.rs.
@@ -93,8 +91,8 @@ def room(
         rustc_env = _env(),
         rustc_flags = FLAGS,
         version = VERSION,
-        # directions_test asks who may see whom, for which it has to see all.
-        visibility = visibility + ["//tools/bazel:__pkg__"],
+        # tools/tidy checks which crate may depend on which.
+        visibility = ["//visibility:public"],
         deps = deps + all_crate_deps(normal = True) +
                ([":build_script"] if build_data != None else []),
     )

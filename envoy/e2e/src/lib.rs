@@ -9,33 +9,26 @@ pub mod doors;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
-use gabion_loader::local::envoy::{self, Envoy, Timeouts};
-use gabion_loader::local::http::{self, Reply};
-use gabion_loader::local::member::{start_cluster, ClusterSpec, Member};
-use gabion_loader::local::process::{without_settings, Process};
-use gabion_loader::local::upstream::Upstream;
-use gabion_loader::local::RunDir;
 use gabion_loader::rls::{
     should_rate_limit, Descriptor, DescriptorStatus, Entry, RateLimitRequest, UInt64Value,
 };
+use gabion_testkit::envoy::{self, Envoy, Timeouts};
+use gabion_testkit::http::{self, Reply};
+use gabion_testkit::member::{launch, start_cluster, ClusterSpec, Member};
+use gabion_testkit::process::{without_settings, Process};
+use gabion_testkit::upstream::Upstream;
+use gabion_testkit::wait::retry;
+pub use gabion_testkit::wait::PATIENCE;
+use gabion_testkit::RunDir;
 use tonic::transport::Endpoint;
 
 /// What a test fails with.
 pub type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
-/// The deadline for anything that must happen. Only a failing test waits this long.
-pub const PATIENCE: Duration = Duration::from_secs(120);
-
 /// Sleeps past midnight UTC if it is near, so that no daily window ends during a test.
 fn avoid_midnight() {
-    let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
-    let seconds_left = 86_400 - now.as_secs() % 86_400;
-    if seconds_left <= 300 {
-        eprintln!("waiting {seconds_left} s for the daily windows to restart");
-        std::thread::sleep(Duration::from_secs(seconds_left + 1));
-    }
+    gabion_testkit::wait::avoid_midnight(300);
 }
 
 /// Envoy, two members and an upstream. Everything ends when this is dropped.
@@ -117,20 +110,15 @@ impl Edge {
     /// # Errors
     /// They do not come in time, or are no JSON.
     pub async fn access_log(&self, lines: usize) -> Result<Vec<serde_json::Value>, AnyError> {
-        let give_up = Instant::now() + PATIENCE;
-        loop {
-            let log = std::fs::read_to_string(self.dir.path().join("envoy.log"))?;
-            let whole = log.rsplit_once('\n').map_or("", |(whole, _)| whole);
-            let found: Vec<&str> = whole.lines().filter(|line| line.starts_with('{')).collect();
-            if found.len() >= lines {
-                let parse = |line: &&str| Ok(serde_json::from_str(line)?);
-                return found.iter().map(parse).collect();
-            }
-            if Instant::now() > give_up {
+        retry(|| async {
+            let log = self.envoy.process.log();
+            let found: Vec<&str> = log.lines().filter(|line| line.starts_with('{')).collect();
+            if found.len() < lines {
                 return Err(format!("{} lines of {lines}: {log}", found.len()).into());
             }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+            found.iter().map(|l| Ok(serde_json::from_str(l)?)).collect()
+        })
+        .await
     }
 
     /// The value of one of Envoy's counters.
@@ -163,19 +151,14 @@ impl Edge {
     /// # Errors
     /// A member does not answer, or they do not agree in time.
     pub async fn agree(&self, entries: &[(&str, &str)], remaining: u32) -> Result<(), AnyError> {
-        let give_up = Instant::now() + PATIENCE;
         for member in &self.members {
-            loop {
-                let status = ask(member, entries, 0).await?;
-                if status.limit_remaining == remaining {
-                    break;
+            retry(|| async {
+                match ask(member, entries, 0).await?.limit_remaining {
+                    got if got == remaining => Ok::<_, AnyError>(()),
+                    got => Err(format!("{}: {got} left, not {remaining}", member.envoy).into()),
                 }
-                if Instant::now() > give_up {
-                    let got = status.limit_remaining;
-                    let at = member.envoy;
-                    return Err(format!("{at}: {got} remaining, not {remaining}").into());
-                }
-            }
+            })
+            .await?;
         }
         Ok(())
     }
@@ -222,12 +205,8 @@ pub async fn start_alone(dir: &Path, config: &str) -> Result<Process, AnyError> 
     let (file, ports) = (dir.join("gabiond.yaml"), dir.join("ports.json"));
     std::fs::write(&file, config)?;
     let mut command = without_settings(gabiond()?);
-    command.arg(&file).arg("--ports-file").arg(&ports);
-    let mut process = Process::start("gabiond", command, dir, "build it")?;
-    process
-        .wait_until(PATIENCE, || ports.exists().then_some(()))
-        .await?;
-    Ok(process)
+    command.arg(&file);
+    Ok(launch("gabiond", command, &ports).await?.0)
 }
 
 /// Whether `gabiond check` accepts a file of the source tree, and what it says.
@@ -235,7 +214,7 @@ pub async fn start_alone(dir: &Path, config: &str) -> Result<Process, AnyError> 
 /// # Errors
 /// There is no `gabiond`.
 pub fn check_config(path: &str) -> Result<(bool, String), AnyError> {
-    let root = gabion_loader::local::source_root();
+    let root = gabion_testkit::source_root();
     let run = without_settings(gabiond()?)
         .arg("check")
         .arg(root.join(path))
@@ -279,7 +258,7 @@ fn build(profile_dir: &Path) -> Result<(), AnyError> {
         ])
         .args(["--profile", profile, "--target-dir"])
         .arg(target_dir)
-        .current_dir(gabion_loader::local::source_root())
+        .current_dir(gabion_testkit::source_root())
         .stdin(Stdio::null())
         .status()?;
     if status.success() {

@@ -1,9 +1,7 @@
 //! Open-loop load for gRPC and HTTP, with reports.
 //!
-//! Owns: the load generator, and the local cluster (members, Envoy, upstream as child processes)
-//! that the demo and the end-to-end tests run it against. Promises: the offered rate never follows
-//! the answers; memory is bounded ([`limits`]); no request disappears from the report; no child
-//! outlives its owner. Never: shares code with the server that it measures.
+//! The offered rate never follows the responses, memory is bounded by [`limits`], and every request
+//! appears in the report. No code is shared with the server under load.
 #![forbid(unsafe_code)]
 // figures for people: nothing is decided on the last bits of a double
 #![allow(clippy::cast_precision_loss)]
@@ -11,7 +9,6 @@
 pub mod cli;
 pub mod client;
 pub mod limits;
-pub mod local;
 pub mod mix;
 pub mod progress;
 pub mod report;
@@ -20,3 +17,5 @@ pub mod run;
 pub mod schedule;
 pub mod target;
 pub mod template;
+
+pub use gabion_testkit as local;

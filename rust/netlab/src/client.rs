@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use gabion_loader::local::http;
 use gabion_loader::rls::{self, RateLimitRequest};
+use gabion_testkit::http;
 use tonic::transport::Channel;
 
 use crate::member::{request, Door};

@@ -32,7 +32,7 @@ pub enum LabError {
     Odd(String),
     /// A member did not start, or ended.
     #[error(transparent)]
-    Local(#[from] gabion_loader::local::LocalError),
+    Local(#[from] gabion_testkit::LocalError),
     /// The system.
     #[error("the system: {0}")]
     Io(#[from] std::io::Error),

@@ -11,13 +11,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use gabion_loader::local::RunDir;
 use gabion_loader::mix::MixSpec;
 use gabion_loader::report::Report;
 use gabion_loader::run::{run, Live, Plan};
 use gabion_loader::schedule::{Arrivals, Schedule};
 use gabion_loader::target::Target;
 use gabion_loader::template::{HitsField, Shape};
+use gabion_testkit::RunDir;
 
 use crate::checks::Checks;
 use crate::limits::{

@@ -8,10 +8,11 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use gabion_loader::local::http;
-use gabion_loader::local::process::Process;
-use gabion_loader::local::LocalError;
 use gabion_loader::rls::{self, Descriptor, Entry, RateLimitRequest, UInt64Value};
+use gabion_testkit::member::{launch, peers_up};
+use gabion_testkit::process::Process;
+use gabion_testkit::LocalError;
+use gabion_testkit::{http, procfs};
 use serde_json::Value;
 use tonic::transport::{Channel, Endpoint};
 
@@ -19,7 +20,7 @@ use crate::client::Client;
 use crate::lab::{until, Programs};
 use crate::limits::{CALL_TIMEOUT, NGINX_WORKERS, PATIENCE};
 use crate::net::{address, namespace};
-use crate::nginx::{self, NginxPrograms, HTTP_PORT};
+use crate::nginx::{self, HTTP_PORT};
 use crate::LabError;
 
 const ENVOY_PORT: u16 = 8081;
@@ -153,20 +154,7 @@ pub struct Usage {
 
 /// A line of what the kernel says of a process, in bytes: `VmHWM` is the most that was resident.
 fn memory_bytes(pid: u32, name: &str) -> Option<u64> {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
-    let number = rest.trim_start_matches(':').split_ascii_whitespace().next();
-    let kib: u64 = number?.parse().ok()?;
-    Some(kib * 1_024)
-}
-
-/// Processor time that a process has used, ticks.
-fn ticks(pid: u32) -> Option<u64> {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // behind the name, which may have spaces, comes the third field; 14 and 15 are the times
-    let mut fields = text.rsplit_once(')')?.1.split_ascii_whitespace().skip(11);
-    let mut next = || fields.next()?.parse::<u64>().ok();
-    Some(next()? + next()?)
+    Some(procfs::status(pid, name)? * 1_024)
 }
 
 impl Member {
@@ -279,62 +267,33 @@ impl Member {
     pub async fn start(&mut self, programs: &Programs, dir: &Path) -> Result<(), LabError> {
         self.starts += 1;
         let name = self.start_name(self.starts);
-        match self.spec.door {
-            Door::Gabiond => self.start_gabiond(&programs.gabiond, dir, &name).await,
-            Door::Nginx => self.start_nginx(&programs.nginx, dir, &name).await,
-        }
+        let (spec, prefix, peers) = (&self.spec, dir.join(&name), self.peers_file(dir));
+        self.process = Some(match spec.door {
+            Door::Gabiond => {
+                let config = prefix.with_extension("yaml");
+                std::fs::write(&config, self.config_text(&peers))?;
+                let mut command = inside(self.index, spec.pod.as_ref());
+                let program = spec.gabiond.as_ref().unwrap_or(&programs.gabiond);
+                command.arg(program).arg(config);
+                let ports = prefix.with_extension("ports.json");
+                launch(&name, command, &ports).await?.0
+            }
+            Door::Nginx => {
+                let command = nginx::prepare(self.index, spec, &programs.nginx, (&prefix, &peers))?;
+                gabion_testkit::nginx::launch(command, &prefix, NGINX_WORKERS).await?
+            }
+        });
+        Ok(())
     }
 
     fn start_name(&self, start: usize) -> String {
         format!("member-{}-start-{start}", self.index + 1)
     }
 
-    async fn start_gabiond(
-        &mut self,
-        program: &Path,
-        dir: &Path,
-        name: &str,
-    ) -> Result<(), LabError> {
-        let config = dir.join(format!("{name}.yaml"));
-        let ports = dir.join(format!("{name}.ports.json"));
-        std::fs::write(&config, self.config_text(&self.peers_file(dir)))?;
-        let mut command = inside(self.index, self.spec.pod.as_ref());
-        let program = self.spec.gabiond.as_deref().unwrap_or(program);
-        command.arg(program).arg(&config);
-        command.arg("--ports-file").arg(&ports);
-        let fix = "build it: cargo build -p gabion-server; `ip` is in the package iproute2";
-        let mut process = Process::start(name, command, dir, fix)?;
-        process
-            .wait_until(PATIENCE, || std::fs::read(&ports).ok())
-            .await?;
-        self.process = Some(process);
-        Ok(())
-    }
-
-    async fn start_nginx(
-        &mut self,
-        programs: &NginxPrograms,
-        dir: &Path,
-        name: &str,
-    ) -> Result<(), LabError> {
-        let (prefix, peers) = (dir.join(name), self.peers_file(dir));
-        let command = nginx::prepare(self.index, &self.spec, programs, (&prefix, &peers))?;
-        let fix = "build the module: tools/nginx-module; `ip` is in the package iproute2";
-        let mut process = Process::start(name, command, dir, fix)?;
-        let (master, to) = (process.id(), self.admin());
-        let ready = || {
-            let up = nginx::workers(master).len() >= NGINX_WORKERS;
-            (up && std::net::TcpStream::connect(to).is_ok()).then_some(())
-        };
-        process.wait_until(PATIENCE, ready).await?;
-        self.process = Some(process);
-        Ok(())
-    }
-
     /// All its processes.
     fn pids(&self) -> Vec<u32> {
         let master = self.process.as_ref().map(Process::id);
-        let workers = master.map(nginx::workers).unwrap_or_default();
+        let workers = master.map(procfs::children).unwrap_or_default();
         master.into_iter().chain(workers).collect()
     }
 
@@ -400,13 +359,8 @@ impl Member {
 
     /// Ends it as a crash would.
     pub fn kill(&mut self) {
-        let pids = self.pids();
         if let Some(mut process) = self.process.take() {
             process.kill();
-            // workers outlive a master that is killed
-            for pid in &pids[1..] {
-                nginx::signal(*pid, "-KILL");
-            }
         }
     }
 
@@ -438,15 +392,15 @@ impl Member {
     /// The most resident memory that it ever had, bytes: of its largest process.
     pub fn resident_most_bytes(&self) -> Option<u64> {
         let each = self.pids().into_iter();
-        each.map(|pid| memory_bytes(pid, "VmHWM")).max()?
+        each.map(|pid| memory_bytes(pid, "VmHWM:")).max()?
     }
 
     /// What all its processes use.
     pub fn usage(&self) -> Usage {
         let mut all = Usage::default();
         for pid in self.pids() {
-            all.resident_bytes += memory_bytes(pid, "VmRSS").unwrap_or_default();
-            all.ticks += ticks(pid).unwrap_or_default();
+            all.resident_bytes += memory_bytes(pid, "VmRSS:").unwrap_or_default();
+            all.ticks += procfs::cpu_ticks(pid).unwrap_or_default();
         }
         all
     }
@@ -457,6 +411,7 @@ impl Member {
         let files = names.flat_map(|name| {
             [
                 dir.join(format!("{name}.log")),
+                dir.join(&name).join("nginx.log"),
                 dir.join(name).join("error.log"), // of nginx
             ]
         });
@@ -551,9 +506,6 @@ impl Member {
     /// # Errors
     /// No answer.
     pub async fn peers_up(&self) -> Result<usize, LabError> {
-        let snapshot = self.snapshot().await?;
-        let peers = snapshot.pointer("/gossip/peers").and_then(Value::as_array);
-        let both = |peer: &&Value| peer["up"] == true && peer["hears_us"] == true;
-        Ok(peers.map_or(0, |peers| peers.iter().filter(both).count()))
+        Ok(peers_up(&self.snapshot().await?))
     }
 }

@@ -1,8 +1,4 @@
-//! What is special about a member that is nginx with the module.
-//!
-//! Owns: its configuration, its folder, and the signals of its processes. Promises: it counts by
-//! the rules of the other members, under the same keys, and its workers end with it. Never: reads
-//! the system's nginx configuration.
+//! The configuration of an nginx member, and requests to it.
 //!
 //! `/R?k=KEY` charges a hit of rule `R`. `/R?k=KEY&reader=r` only reads: for readers, as a flag of
 //! theirs says, each rule waits for a response with a status that nginx never gives here.
@@ -12,7 +8,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use gabion_loader::local::http;
+use gabion_testkit::http;
+use gabion_testkit::nginx::TEMP_PATHS;
 
 use crate::limits::NGINX_WORKERS;
 use crate::member::{inside, MemberSpec};
@@ -96,8 +93,7 @@ events {{ worker_connections 2048; }}
 http {{
     access_log off;
     keepalive_requests 1000000000;
-    client_body_temp_path body; proxy_temp_path proxy;
-    fastcgi_temp_path fastcgi; uwsgi_temp_path uwsgi; scgi_temp_path scgi;
+    {TEMP_PATHS}
     gabion_limit_zone zone=lab:{bytes};
     gabion_rules_file limits.yaml;
     gabion_bind reader $arg_reader;
@@ -137,24 +133,8 @@ pub(crate) fn prepare(
     let config = config_text(spec, programs, (bind(index, spec), peers));
     std::fs::write(prefix.join("nginx.conf"), config)?;
     let mut command = inside(index, spec.pod.as_ref());
-    command.arg(&programs.nginx).arg("-p").arg(prefix);
-    command.args(["-c", "nginx.conf", "-e", "error.log"]);
+    command.arg(&programs.nginx);
     Ok(command)
-}
-
-/// Process ids of a master's workers.
-pub(crate) fn workers(master: u32) -> Vec<u32> {
-    let path = format!("/proc/{master}/task/{master}/children");
-    let text = std::fs::read_to_string(path).unwrap_or_default();
-    text.split_whitespace()
-        .filter_map(|word| word.parse().ok())
-        .collect()
-}
-
-/// Sends a signal to one process.
-pub(crate) fn signal(pid: u32, name: &str) {
-    // one that has ended meanwhile needs no signal
-    let _ = Command::new("kill").args([name, &pid.to_string()]).status();
 }
 
 /// One hit on a key; gives whether it was let through.

@@ -11,24 +11,22 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use gabion_loader::local::envoy::{self, render, Envoy};
-use gabion_loader::local::member::{free_udp_ports, Member};
-use gabion_loader::local::nginx::free_tcp_port;
-use gabion_loader::local::process::{without_settings, Process};
-use gabion_loader::local::upstream::Upstream;
-use gabion_loader::local::{source_root, RunDir};
+use gabion_testkit::envoy::{self, render, Envoy};
+use gabion_testkit::member::{free_udp_ports, Member};
+use gabion_testkit::nginx::{self, free_tcp_port};
+use gabion_testkit::process::{without_settings, Process};
+use gabion_testkit::procfs::children;
+use gabion_testkit::upstream::Upstream;
+use gabion_testkit::wait::{block_on, poll};
+use gabion_testkit::{source_root, RunDir};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
 use crate::{AnyError, PATIENCE};
 pub use wire::Answer;
 
-/// Pause between two looks.
-const POLL: Duration = Duration::from_millis(5);
-/// How often nginx is started before its port, which another program may take, is given up.
-const STARTS: usize = 3;
 /// A key that signs gossip; a fresh one for each start would do as well.
 const KEYS: &str = "1:00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff\n";
 
@@ -138,7 +136,10 @@ impl Doors {
             render(&read("gabiond.yaml")?, &gossip.of_gabiond())?,
         )?;
         let more = change("gabiond.arguments", String::new());
-        let member = runtime.block_on(start_member(&programs, dir.path(), &more, &gossip))?;
+        let mut command = without_settings(&programs.gabiond);
+        command.current_dir(dir.path()).arg("gabiond.yaml");
+        command.args(more.split_whitespace());
+        let member = runtime.block_on(Member::launch("gabiond", command, dir.path()))?;
         let conf = read("nginx.conf")?;
         let (master, nginx) = start_nginx(&programs, dir.path(), &conf, &gossip, up)?;
         let ports = [
@@ -298,12 +299,8 @@ impl Doors {
 impl Drop for Doors {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            for program in ["gabiond", "nginx", "envoy"] {
-                eprintln!("log of {program}:\n{}", self.log(program));
-            }
+            eprintln!("error log of nginx:\n{}", self.log("nginx"));
         }
-        // A killed master cannot end its workers: it is asked first.
-        self.master.end_in_order(PATIENCE);
     }
 }
 
@@ -315,16 +312,8 @@ pub fn until<T>(
     what: &str,
     mut look: impl FnMut() -> Result<Option<T>, AnyError>,
 ) -> Result<T, AnyError> {
-    let give_up = Instant::now() + PATIENCE;
-    loop {
-        if let Some(found) = look()? {
-            return Ok(found);
-        }
-        if Instant::now() > give_up {
-            return Err(format!("waited in vain for: {what}").into());
-        }
-        std::thread::sleep(POLL);
-    }
+    let found = poll(PATIENCE, || look().transpose());
+    found.ok_or_else(|| format!("not within {PATIENCE:?}: {what}"))?
 }
 
 /// The gossip addresses of nginx and gabiond, and of the peer that each has.
@@ -366,34 +355,6 @@ fn gossip_ports(cluster: Cluster) -> Result<(Gossip, Option<UdpSocket>), AnyErro
     Ok((gossip, nobody))
 }
 
-async fn start_member(
-    programs: &Programs,
-    dir: &Path,
-    more: &str,
-    gossip: &Gossip,
-) -> Result<Member, AnyError> {
-    let mut command = without_settings(&programs.gabiond);
-    command.current_dir(dir);
-    command.args(["gabiond.yaml", "--ports-file", "ports.json"]);
-    command.args(more.split_whitespace());
-    let mut process = Process::start("gabiond", command, dir, "build it: ./tools/examples")?;
-    let file = dir.join("ports.json");
-    let text = process
-        .wait_until(PATIENCE, || std::fs::read_to_string(&file).ok())
-        .await?;
-    let bound: Value = serde_json::from_str(&text)?;
-    let port = |what: &str| -> Result<SocketAddr, AnyError> {
-        let address = bound[what].as_str().and_then(|text| text.parse().ok());
-        address.ok_or_else(|| format!("no {what} in {text}").into())
-    };
-    Ok(Member {
-        envoy: port("envoy")?,
-        admin: port("admin")?,
-        gossip: SocketAddr::from((Ipv4Addr::LOCALHOST, gossip.gabiond)),
-        process,
-    })
-}
-
 fn start_nginx(
     programs: &Programs,
     dir: &Path,
@@ -404,45 +365,14 @@ fn start_nginx(
     let modules = dir.join("modules");
     std::fs::create_dir_all(&modules)?;
     std::fs::copy(&programs.module, modules.join("ngx_http_gabion_module.so"))?;
-    let mut last: AnyError = "nginx was not started".into();
-    for _ in 0..STARTS {
-        let address = free_tcp_port()?;
-        let ports = [
-            ("nginx", address.port()),
-            ("gossip-nginx", gossip.nginx),
-            ("gossip-gabiond", gossip.peer_of_nginx),
-            ("upstream", upstream),
-        ];
-        std::fs::write(dir.join("nginx.conf"), render(config, &ports)?)?;
-        let mut command = Command::new(&programs.nginx);
-        command
-            .arg("-p")
-            .arg(dir)
-            .arg("-c")
-            .arg(dir.join("nginx.conf"));
-        command.arg("-e").arg(dir.join("error.log"));
-        let mut process = Process::start("nginx", command, dir, "install it: ./tools/examples")?;
-        let answers = until("nginx to answer", || {
-            process.check_running()?;
-            let answer = wire::ask(address, "GET /gabion", &[]);
-            Ok(answer.ok().filter(|answer| answer.status == 200))
-        });
-        match answers {
-            Ok(_) => return Ok((process, address)),
-            Err(error) => last = error,
-        }
-        if !last.to_string().contains("bind() to") {
-            break;
-        }
-    }
-    Err(last)
-}
-
-/// The processes that a process has started.
-fn children(of: u32) -> Vec<u32> {
-    let list = std::fs::read_to_string(format!("/proc/{of}/task/{of}/children"));
-    let list = list.unwrap_or_default();
-    list.split_whitespace()
-        .filter_map(|pid| pid.parse().ok())
-        .collect()
+    let address = free_tcp_port()?;
+    let ports = [
+        ("nginx", address.port()),
+        ("gossip-nginx", gossip.nginx),
+        ("gossip-gabiond", gossip.peer_of_nginx),
+        ("upstream", upstream),
+    ];
+    std::fs::write(dir.join("nginx.conf"), render(config, &ports)?)?;
+    let master = block_on(nginx::launch(Command::new(&programs.nginx), dir, 2))?;
+    Ok((master, address))
 }

@@ -1,6 +1,4 @@
-//! One child process with its log.
-//!
-//! Owns: the child. Promises: it is ended and waited for on drop. Never: signals anything else.
+//! A child process that logs to a file and is ended on drop.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -10,10 +8,9 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{kill_process, waitpid, Pid, Signal, WaitOptions};
 
-use super::LocalError;
+use crate::wait::{poll, until, POLL};
+use crate::{procfs, LocalError};
 
-/// Pause between two looks at a child that is starting or ending.
-const POLL_MS: u64 = 10;
 /// Bytes of a log that an error shows.
 const LOG_TAIL_BYTES: usize = 3_000;
 
@@ -29,13 +26,23 @@ pub fn without_settings(program: impl AsRef<OsStr>) -> Command {
     command
 }
 
+/// Sends a signal such as `HUP` to a process that the caller started; returns whether it exists.
+pub fn signal(pid: u32, name: &str) -> bool {
+    let arguments = [format!("-{name}"), pid.to_string()];
+    let output = Command::new("kill").args(arguments).output();
+    output.is_ok_and(|output| output.status.success())
+}
+
 /// A running child.
 #[derive(Debug)]
 pub struct Process {
     name: String,
-    child: Child,
+    /// The underlying handle.
+    pub child: Child,
     log: PathBuf,
     released: bool,
+    /// How long it gets to obey SIGTERM on drop.
+    pub(crate) grace: Duration,
 }
 
 impl Process {
@@ -65,6 +72,7 @@ impl Process {
             child,
             log,
             released: false,
+            grace: Duration::ZERO,
         })
     }
 
@@ -91,7 +99,7 @@ impl Process {
             if Instant::now() > give_up {
                 return Err(self.failed(format!("was not ready within {patience:?}")));
             }
-            tokio::time::sleep(Duration::from_millis(POLL_MS)).await;
+            tokio::time::sleep(POLL).await;
         }
     }
 
@@ -104,6 +112,29 @@ impl Process {
             Ok(Some(status)) => Err(self.failed(format!("ended too early ({status})"))),
             _ => Ok(()),
         }
+    }
+
+    /// The complete lines logged so far.
+    pub fn log(&self) -> String {
+        let mut log = std::fs::read(&self.log).unwrap_or_default();
+        log.truncate(log.iter().rposition(|b| *b == b'\n').map_or(0, |i| i + 1));
+        String::from_utf8_lossy(&log).into_owned()
+    }
+
+    /// Waits for a log line that contains `part`; panics if none comes.
+    pub fn log_line(&self, part: &str) -> String {
+        let find = |log: String| log.lines().find(|l| l.contains(part)).map(str::to_owned);
+        until(part, || find(self.log()))
+    }
+
+    /// Sends SIGTERM.
+    pub fn terminate(&self) {
+        self.signal(Signal::TERM);
+    }
+
+    /// Waits for it to exit; panics if it does not.
+    pub fn wait(&mut self) -> ExitStatus {
+        until("the process exits", || self.child.try_wait().ok()?)
     }
 
     /// An error about this child, with the end of its log.
@@ -124,9 +155,7 @@ impl Process {
     /// still.
     pub fn freeze(&self) {
         self.signal(Signal::STOP);
-        if let Some(pid) = self.pid() {
-            let _ = waitpid(Some(pid), WaitOptions::UNTRACED);
-        }
+        let _ = waitpid(Some(Pid::from_child(&self.child)), WaitOptions::UNTRACED);
     }
 
     /// Lets a frozen child go on.
@@ -134,10 +163,16 @@ impl Process {
         self.signal(Signal::CONT);
     }
 
-    /// Ends it at once, as a crash would (SIGKILL), and waits for it.
+    /// Ends it and its children at once, as a crash would (SIGKILL), and waits for it.
     pub fn kill(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        if let Ok(None) = self.child.try_wait() {
+            let workers = procfs::children(self.id());
+            let _ = self.child.kill();
+            for worker in workers {
+                signal(worker, "KILL");
+            }
+            let _ = self.child.wait();
+        }
     }
 
     /// Asks it to end (SIGTERM) and waits at most `patience`.
@@ -172,16 +207,15 @@ impl Process {
                 self.kill();
                 return Err(error);
             }
-            tokio::time::sleep(Duration::from_millis(POLL_MS)).await;
+            tokio::time::sleep(POLL).await;
         }
     }
 
     /// As [`Process::stop`], for where nothing can be awaited; what is still there then is killed.
     pub fn end_in_order(&mut self, patience: Duration) {
-        self.signal(Signal::TERM);
-        let give_up = Instant::now() + patience;
-        while matches!(self.child.try_wait(), Ok(None)) && Instant::now() < give_up {
-            std::thread::sleep(Duration::from_millis(POLL_MS));
+        if !patience.is_zero() && matches!(self.child.try_wait(), Ok(None)) {
+            self.terminate();
+            poll(patience, || self.child.try_wait().ok()?);
         }
         self.kill();
     }
@@ -198,21 +232,17 @@ impl Process {
     }
 
     fn signal(&self, signal: Signal) {
-        // the child is not waited for yet, so its id cannot belong to another process
-        if let Some(pid) = self.pid() {
-            let _ = kill_process(pid, signal);
-        }
-    }
-
-    fn pid(&self) -> Option<Pid> {
-        i32::try_from(self.id()).ok().and_then(Pid::from_raw)
+        let _ = kill_process(Pid::from_child(&self.child), signal);
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("log of {} {}:\n{}", self.name, self.id(), self.log());
+        }
         if !self.released {
-            self.kill();
+            self.end_in_order(self.grace);
         }
     }
 }

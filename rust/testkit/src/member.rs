@@ -1,21 +1,41 @@
-//! Members (`gabiond`) of a local cluster.
-//!
-//! Owns: their configuration files and processes. Promises: all members of one cluster have the
-//! same limits and know each other; a member is ready when its `start` returns. Never: shares a
-//! port between two members.
+//! gabiond processes, alone or as a cluster.
 
 use std::fmt::Write as _;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::process::Command;
 
 use super::process::{without_settings, Process};
-use super::{http, LocalError};
+use super::wait::{retry, PATIENCE};
+use super::{http, port, LocalError};
 
-/// How long a member may take to start.
-const START_S: u64 = 120;
-/// How long members may take to find each other.
-const CONNECT_S: u64 = 120;
+/// The content of gabiond's `--ports-file`.
+#[derive(Clone, Debug)]
+pub struct Ports(pub serde_json::Value);
+
+impl Ports {
+    /// The address of `envoy`, `admin`, `json` or `gossip`, unless it is off or a Unix socket.
+    pub fn get(&self, name: &str) -> Option<SocketAddr> {
+        self.0[name].as_str()?.parse().ok()
+    }
+}
+
+/// Runs a gabiond command and waits until it listens. Its log goes beside `ports_file`.
+pub async fn launch(
+    name: &str,
+    mut command: Command,
+    ports_file: &Path,
+) -> Result<(Process, Ports), LocalError> {
+    let _ = std::fs::remove_file(ports_file); // from an earlier start
+    if !command.get_args().any(|word| word == "--ports-file") {
+        command.arg("--ports-file").arg(ports_file);
+    }
+    let fix = "build it: cargo build -p gabion-server";
+    let mut process = Process::start(name, command, &ports_file.with_file_name(""), fix)?;
+    let read = || serde_json::from_slice(&std::fs::read(ports_file).ok()?).ok();
+    let ports = process.wait_until(PATIENCE, read).await?;
+    Ok((process, Ports(ports)))
+}
 
 /// What a cluster is made of.
 #[derive(Clone, Debug)]
@@ -73,55 +93,40 @@ pub async fn start_member(
 ) -> Result<Member, LocalError> {
     let name = format!("member-{}", i + 1);
     let config = dir.join(format!("{name}.yaml"));
-    let ports = dir.join(format!("{name}.ports.json"));
     let text = config_text(&spec.limits, &name, i, gossip);
     std::fs::write(&config, text).map_err(LocalError::file(&config))?;
-    let _ = std::fs::remove_file(&ports);
     let mut command = without_settings(&spec.program);
-    command.arg(&config).arg("--ports-file").arg(&ports);
-    let mut process = Process::start(
-        &name,
-        command,
-        dir,
-        "build it: cargo build -p gabion-server",
-    )?;
-    let patience = Duration::from_secs(START_S);
-    let text = process
-        .wait_until(patience, || std::fs::read_to_string(&ports).ok())
-        .await?;
-    let parsed: serde_json::Value =
-        serde_json::from_str(&text).map_err(|e| LocalError::answer(&name, e))?;
-    let port = |what: &str| -> Result<SocketAddr, LocalError> {
-        let address = parsed.get(what).and_then(serde_json::Value::as_str);
-        let address = address.and_then(|text| text.parse().ok());
-        address.ok_or_else(|| LocalError::answer(&name, format!("no `{what}` in {text}")))
-    };
-    let (envoy, admin, gossip) = (port("envoy")?, port("admin")?, port("gossip")?);
-    Ok(Member {
-        process,
-        envoy,
-        admin,
-        gossip,
-    })
+    command.arg(&config);
+    Member::launch(&name, command, dir).await
 }
 
 impl Member {
+    /// [`launch`] for a member that binds gRPC, admin and gossip. Its files go into `dir`.
+    pub async fn launch(name: &str, command: Command, dir: &Path) -> Result<Member, LocalError> {
+        let ports_file = dir.join(format!("{name}.ports.json"));
+        let (process, ports) = launch(name, command, &ports_file).await?;
+        let missing = |what| process.failed(format!("has no {what} address"));
+        let port = |what| ports.get(what).ok_or_else(|| missing(what));
+        Ok(Member {
+            envoy: port("envoy")?,
+            admin: port("admin")?,
+            gossip: port("gossip")?,
+            process,
+        })
+    }
+
     /// Asks `/readyz` until it says 200.
     ///
     /// # Errors
     /// It did not in time.
     pub async fn wait_ready(&self) -> Result<(), LocalError> {
-        let give_up = tokio::time::Instant::now() + Duration::from_secs(START_S);
-        loop {
-            let reply = http::get(self.admin, "/readyz", &[]).await;
-            match reply {
-                Ok(reply) if reply.status == 200 => return Ok(()),
-                _ if tokio::time::Instant::now() > give_up => {
-                    return Err(self.process.failed(format!("is not ready: {reply:?}")));
-                }
-                _ => tokio::time::sleep(Duration::from_millis(20)).await,
+        retry(|| async {
+            match http::get(self.admin, "/readyz", &[]).await {
+                Ok(reply) if reply.status == 200 => Ok(()),
+                reply => Err(self.process.failed(format!("is not ready: {reply:?}"))),
             }
-        }
+        })
+        .await
     }
 
     /// Waits until `peers` others are up and hear this one.
@@ -129,19 +134,13 @@ impl Member {
     /// # Errors
     /// They are not in time.
     pub async fn wait_connected(&self, peers: usize) -> Result<(), LocalError> {
-        let give_up = tokio::time::Instant::now() + Duration::from_secs(CONNECT_S);
-        loop {
-            let snapshot = self.snapshot().await?;
-            if peers_up(&snapshot) >= peers {
-                return Ok(());
+        retry(|| async {
+            match peers_up(&self.snapshot().await?) {
+                up if up >= peers => Ok(()),
+                up => Err(self.process.failed(format!("has {up} of {peers} peers"))),
             }
-            if tokio::time::Instant::now() > give_up {
-                let found = snapshot.pointer("/gossip/peers").map(ToString::to_string);
-                let what = format!("has not found {peers} peers: {}", found.unwrap_or_default());
-                return Err(self.process.failed(what));
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        })
+        .await
     }
 
     /// Its `/snapshot`.
@@ -165,13 +164,10 @@ impl Member {
 }
 
 /// Peers in a snapshot with which frames pass in both directions.
-fn peers_up(snapshot: &serde_json::Value) -> usize {
-    let peers = snapshot
-        .pointer("/gossip/peers")
-        .and_then(serde_json::Value::as_array);
-    let yes = |peer: &serde_json::Value, what: &str| peer[what].as_bool() == Some(true);
-    let both = |peer: &&serde_json::Value| yes(peer, "up") && yes(peer, "hears_us");
-    peers.map_or(0, |peers| peers.iter().filter(both).count())
+pub fn peers_up(snapshot: &serde_json::Value) -> usize {
+    let peers = snapshot["gossip"]["peers"].as_array().into_iter().flatten();
+    let up = peers.filter(|peer| peer["up"] == true && peer["hears_us"] == true);
+    up.count()
 }
 
 fn config_text(limits: &str, name: &str, i: usize, gossip: &[SocketAddr]) -> String {
@@ -197,18 +193,7 @@ fn config_text(limits: &str, name: &str, i: usize, gossip: &[SocketAddr]) -> Str
     text
 }
 
-/// UDP ports that are free on loopback. They are let go of before the members bind them: members
-/// must know each other's addresses before they start.
-///
-/// # Errors
-/// The system has none.
+/// Reserves `n` gossip addresses with [`port::reserve`].
 pub fn free_udp_ports(n: usize) -> Result<Vec<SocketAddr>, LocalError> {
-    let fail = |e| LocalError::answer("loopback", e);
-    let sockets: Result<Vec<UdpSocket>, std::io::Error> =
-        (0..n).map(|_| UdpSocket::bind("127.0.0.1:0")).collect();
-    let sockets = sockets.map_err(fail)?;
-    sockets
-        .iter()
-        .map(|s| s.local_addr().map_err(fail))
-        .collect()
+    (0..n).map(|_| port::reserve()).collect()
 }

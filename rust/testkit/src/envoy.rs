@@ -1,19 +1,13 @@
-//! A real Envoy with the project's own example configuration.
-//!
-//! Owns: its process and its rendered configuration. Promises: only the ports marked in
-//! `envoy/envoy.yaml` differ from the file in the repository, and the timeouts where a caller asks
-//! for patience. Never: installs anything.
+//! Envoy processes that run the shipped configuration with its marked ports replaced.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use super::process::Process;
+use super::wait::{retry, PATIENCE};
 use super::{http, source_root, LocalError};
 
-/// How long Envoy may take to start.
-const START_S: u64 = 120;
 const INSTALL: &str = "Envoy is needed: run `./tools/test --install`, or set ENVOY_BINARY to one";
 
 /// Which timeouts Envoy gets.
@@ -119,41 +113,24 @@ pub async fn start_text(
             "50",
         ]);
     let mut process = Process::start("envoy", command, dir, INSTALL)?;
-    let patience = Duration::from_secs(START_S);
     let read = || {
         std::fs::read_to_string(&admin_file)
             .ok()
             .and_then(|t| t.trim().parse().ok())
     };
-    let admin: SocketAddr = process.wait_until(patience, read).await?;
-    let listener = wait_live(&process, admin, patience).await?;
+    let admin: SocketAddr = process.wait_until(PATIENCE, read).await?;
+    let listener = retry(|| async {
+        let ready = http::get(admin, "/ready", &[]).await?;
+        let listeners = http::get_json(admin, "/listeners?format=json").await?;
+        let address = listener_address(&listeners).filter(|_| ready.status == 200);
+        address.ok_or_else(|| process.failed(format!("is not ready: {ready:?}")))
+    })
+    .await?;
     Ok(Envoy {
         process,
         listener,
         admin,
     })
-}
-
-/// Waits until Envoy is live and has bound its listener; returns where.
-async fn wait_live(
-    process: &Process,
-    admin: SocketAddr,
-    patience: Duration,
-) -> Result<SocketAddr, LocalError> {
-    let give_up = tokio::time::Instant::now() + patience;
-    loop {
-        let ready = http::get(admin, "/ready", &[]).await;
-        if ready.as_ref().is_ok_and(|reply| reply.status == 200) {
-            let listeners = http::get_json(admin, "/listeners?format=json").await?;
-            if let Some(address) = listener_address(&listeners) {
-                return Ok(address);
-            }
-        }
-        if tokio::time::Instant::now() > give_up {
-            return Err(process.failed(format!("is not ready: {ready:?}")));
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
 }
 
 fn listener_address(listeners: &serde_json::Value) -> Option<SocketAddr> {

@@ -1,17 +1,25 @@
-//! A cluster on this machine: members, nginx, Envoy and an upstream, for the demo and the tests.
+//! Runs gabiond, nginx and Envoy as child processes for tests, benchmarks and the demo.
 //!
-//! Owns: child processes, their files and their ports. Promises: ports come from the kernel,
-//! everything is on loopback, a start that fails says why with the child's own last words, and no
-//! child outlives the value that owns it. Never: touches a process it did not start.
+//! A child ends when its owner is dropped, and a failed start reports the end of the child's log.
+//! The crate depends on neither gRPC nor the code under test.
+#![forbid(unsafe_code)]
 
+mod dir;
 pub mod envoy;
 pub mod http;
+pub mod kubernetes;
 pub mod member;
 pub mod nginx;
+pub mod port;
 pub mod process;
+pub mod procfs;
+pub mod raw;
 pub mod upstream;
+pub mod wait;
 
 use std::path::{Path, PathBuf};
+
+pub use dir::{RunDir, Scratch};
 
 /// Why a part of the local cluster is not there. What was started before it is ended on drop.
 #[derive(Debug, thiserror::Error)]
@@ -67,54 +75,6 @@ impl LocalError {
         LocalError::Answer {
             from: from.to_owned(),
             what: what.to_string(),
-        }
-    }
-}
-
-/// A fresh folder for the files of one cluster; removed when dropped, unless kept.
-#[derive(Debug)]
-pub struct RunDir {
-    path: PathBuf,
-    keep: bool,
-}
-
-impl RunDir {
-    /// Makes a folder whose name starts with `prefix` in the system's folder for temporary files.
-    ///
-    /// # Errors
-    /// It cannot be made.
-    pub fn new(prefix: &str) -> Result<RunDir, LocalError> {
-        let base = std::env::temp_dir();
-        for n in 0..1_000u32 {
-            let path = base.join(format!("{prefix}-{}-{n}", std::process::id()));
-            match std::fs::create_dir(&path) {
-                Ok(()) => return Ok(RunDir { path, keep: false }),
-                Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists => continue,
-                Err(e) => return Err(LocalError::File { path, source: e }),
-            }
-        }
-        Err(LocalError::answer(
-            "the temporary folder",
-            "1,000 folders of this process are in it",
-        ))
-    }
-
-    /// Where it is.
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-
-    /// Leaves the folder there for a person to read.
-    pub fn keep(&mut self) {
-        self.keep = true;
-    }
-}
-
-impl Drop for RunDir {
-    fn drop(&mut self) {
-        if !self.keep {
-            // a folder that cannot be removed is left for the system to clean up
-            let _ = std::fs::remove_dir_all(&self.path);
         }
     }
 }

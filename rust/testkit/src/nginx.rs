@@ -1,19 +1,50 @@
-//! A real nginx with the module, as one more member of a local cluster.
-//!
-//! Owns: its processes and its configuration. Promises: two workers that decide by the same rules
-//! file as the other members. Never: installs anything, reads the system's nginx configuration.
+//! nginx processes, each with its configuration, pid file and logs in its own prefix directory.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+pub use super::port::reserve as free_tcp_port;
 use super::process::Process;
-use super::{http, LocalError};
+use super::wait::PATIENCE;
+use super::{http, procfs, LocalError};
 
-/// How long nginx may take to start.
-const START_S: u64 = 120;
 const INSTALL: &str = "nginx is needed: run `./tools/nginx-module`, which installs and builds";
+
+/// Directives for `http` that keep nginx out of the distribution's directories.
+pub const TEMP_PATHS: &str = "client_body_temp_path body; proxy_temp_path proxy; \
+    fastcgi_temp_path fastcgi; uwsgi_temp_path uwsgi; scgi_temp_path scgi;";
+
+/// Runs an nginx command on `nginx.conf` in `prefix`, without waiting for it.
+pub fn spawn(mut command: Command, prefix: &Path) -> Result<Process, LocalError> {
+    command.args(["-e", "error.log", "-p"]).arg(prefix);
+    command.arg("-c").arg(prefix.join("nginx.conf"));
+    let mut process = Process::start("nginx", command, prefix, INSTALL)?;
+    process.grace = Duration::from_secs(10);
+    Ok(process)
+}
+
+/// The master's pid, once it has `workers` workers. nginx writes `nginx.pid` after it has bound
+/// its ports.
+pub fn master(prefix: &Path, workers: usize) -> Option<u32> {
+    let text = std::fs::read_to_string(prefix.join("nginx.pid")).ok()?;
+    let pid = text.strip_suffix('\n')?.parse().ok()?;
+    (procfs::children(pid).len() >= workers).then_some(pid)
+}
+
+/// [`spawn`]s nginx, whose configuration has `daemon off; pid nginx.pid;`, and waits for `workers`.
+pub async fn launch(
+    command: Command,
+    prefix: &Path,
+    workers: usize,
+) -> Result<Process, LocalError> {
+    let mut process = spawn(command, prefix)?;
+    let pid = process.id();
+    let ready = || master(prefix, workers).filter(|master| *master == pid);
+    process.wait_until(PATIENCE, ready).await?;
+    Ok(process)
+}
 
 /// What nginx is started with.
 #[derive(Clone, Debug)]
@@ -56,27 +87,8 @@ impl Nginx {
         std::fs::write(&rules, &spec.limits).map_err(LocalError::file(&rules))?;
         let config = prefix.join("nginx.conf");
         std::fs::write(&config, config_text(spec, listener)).map_err(LocalError::file(&config))?;
-        let mut command = Command::new(&spec.program);
-        command.arg("-p").arg(&prefix).arg("-c").arg(&config);
-        command.arg("-e").arg(prefix.join("error.log"));
-        let process = Process::start("nginx", command, dir, INSTALL)?;
-        let mut nginx = Nginx { process, listener };
-        nginx.wait_until_it_answers().await?;
-        Ok(nginx)
-    }
-
-    async fn wait_until_it_answers(&mut self) -> Result<(), LocalError> {
-        let give_up = tokio::time::Instant::now() + Duration::from_secs(START_S);
-        loop {
-            self.process.check_running()?;
-            match self.status().await {
-                Ok(_) => return Ok(()),
-                Err(error) if tokio::time::Instant::now() > give_up => {
-                    return Err(self.process.failed(format!("does not answer: {error}")));
-                }
-                Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
-            }
-        }
+        let process = launch(Command::new(&spec.program), &prefix, 2).await?;
+        Ok(Nginx { process, listener })
     }
 
     /// What its status page says.
@@ -99,13 +111,6 @@ impl Nginx {
     }
 }
 
-impl Drop for Nginx {
-    fn drop(&mut self) {
-        // A killed master cannot end its workers: it is asked first.
-        self.process.end_in_order(Duration::from_secs(5));
-    }
-}
-
 fn config_text(spec: &NginxSpec, listener: SocketAddr) -> String {
     let peers: Vec<String> = spec.peers.iter().map(ToString::to_string).collect();
     format!(
@@ -116,8 +121,7 @@ pid nginx.pid;
 events {{}}
 http {{
     access_log off;
-    client_body_temp_path body; proxy_temp_path proxy;
-    fastcgi_temp_path fastcgi; uwsgi_temp_path uwsgi; scgi_temp_path scgi;
+    {TEMP_PATHS}
     gabion_limit_zone zone=counters:16m;
     gabion_rules_file limits.yaml;
     {bindings}
@@ -137,14 +141,4 @@ http {{
         peers = peers.join(" "),
         locations = spec.locations,
     )
-}
-
-/// A TCP port that is free on loopback. It is let go of before nginx binds it: nginx takes no port
-/// that the kernel chooses.
-///
-/// # Errors
-/// The system has none.
-pub fn free_tcp_port() -> Result<SocketAddr, LocalError> {
-    let address = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
-    address.map_err(|error| LocalError::answer("loopback", error))
 }
