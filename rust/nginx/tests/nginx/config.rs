@@ -156,8 +156,13 @@ fn case_35_openresty_is_known_by_a_symbol_of_its_own_and_refused() {
     let library = library(&folder, "openresty", "int ngx_is_privileged_agent;\n");
     let http = server("gabion_limit a;");
     let (taken, said) = check_preloading(&nginx_binary(), &library, &http);
-    assert!(!taken, "{said}");
-    assert!(said.contains("take the artefact named openresty"), "{said}");
+    // OpenResty's versions have four parts; there the module is the right one.
+    let openresty = version().split(' ').next().unwrap().split('.').count() == 4;
+    assert_eq!(taken, openresty, "{said}");
+    assert!(
+        taken || said.contains("take the artefact named openresty"),
+        "{said}"
+    );
 }
 
 fn version() -> String {

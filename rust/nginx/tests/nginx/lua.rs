@@ -1,7 +1,7 @@
 //! Lua beside the module: its access phase comes after limits, and sees what they said.
 //!
 //! `GABION_LUA` names the folder that Debian's packages are unpacked in; `tools/nginx-module test`
-//! sets it, or says why it cannot.
+//! sets it, or says why it cannot. For OpenResty, which has Lua built in, it names the prefix.
 
 use std::path::PathBuf;
 
@@ -13,13 +13,19 @@ fn lua_and_limits_work_side_by_side() {
     let lua = lua.expect("GABION_LUA is not set: run tools/nginx-module test, or --skip lua::");
     let modules = lua.join("usr/lib/nginx/modules");
     let load = |name: &str| format!("load_module {}/{name}_module.so; ", modules.display());
-    let more = load("ndk_http") + &load("ngx_http_lua");
+    let (more, libraries) = match lua.join("lualib").is_dir() {
+        true => (String::new(), "lualib"),
+        false => (
+            load("ndk_http") + &load("ngx_http_lua"),
+            "usr/share/lua/5.1",
+        ),
+    };
     let around = Around {
         more: &more,
         ..Around::default()
     };
     let http = format!(
-        "lua_package_path '{}/usr/share/lua/5.1/?.lua;;'; access_log DIR/access.log told;
+        "lua_package_path '{}/{libraries}/?.lua;;'; access_log DIR/access.log told;
          init_worker_by_lua_block {{ started = ngx.now() }}
          gabion_limit_zone zone=z:1m; gabion_limit_rule a k:$arg_k rate=2r/w;
          gabion_limit_rule tenant tenant:$tenant rate=1r/w;
