@@ -2,6 +2,8 @@
 
 #![forbid(unsafe_code)]
 
+pub mod cluster;
+pub mod control;
 pub mod specs;
 pub mod stats;
 

@@ -1,0 +1,196 @@
+//! Starts a cluster member: peer discovery and the gossip driver.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use gabion_discovery::{
+    DnsPeers, FilePeers, ListedPeers, MergedPeers, PeerAddress, PeerDiscovery, PeerSet,
+};
+use gabion_driver::{
+    node_id_from_seed, random_incarnation, random_node_id, ClusterClock, ClusterId, DriverConfig,
+    DriverError, DriverHandle, Persistence, Replacer, StandingOrders,
+};
+use gabion_node::Tunables;
+use gabion_pump::Counters;
+use gabion_rule::KeyHasher;
+use gabion_wire::KeyRing;
+
+use crate::control::Registry;
+use crate::specs::TableSpecs;
+
+/// The address of a driver that only keeps a state file. It is never bound.
+pub const STANDALONE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+
+/// The cluster of members that name none.
+pub fn default_id() -> ClusterId {
+    ClusterId::parse("gabion").unwrap_or_else(|_| ClusterId::from_hash(0))
+}
+
+/// The hasher of counter keys that a cluster's members share.
+pub fn hasher(id: &ClusterId, secret: Option<[u8; 16]>) -> KeyHasher {
+    secret.map_or_else(
+        || KeyHasher::derived_from_cluster(id.text()),
+        KeyHasher::new,
+    )
+}
+
+/// The sources of a member's peers. Their answers are combined.
+#[derive(Default)]
+pub struct Peers {
+    /// Addresses and host names.
+    pub listed: Vec<PeerAddress>,
+    /// Names that resolve to any number of peers.
+    pub dns: Vec<PeerAddress>,
+    /// A file with one peer on each line.
+    pub file: Option<PathBuf>,
+    /// Any other source, such as Kubernetes.
+    pub other: Option<Box<dyn PeerDiscovery>>,
+    /// The peers of a previous driver, used until every source has answered.
+    pub remembered: PeerSet,
+}
+
+impl Peers {
+    /// How many peers to expect before discovery has answered.
+    pub fn expected(&self) -> u32 {
+        u32::try_from(self.listed.len() + self.dns.len()).unwrap_or(u32::MAX)
+    }
+
+    /// Combines the sources into one.
+    pub fn discovery(mut self) -> Box<dyn PeerDiscovery> {
+        let mut sources = Vec::from_iter(self.other);
+        if !self.dns.is_empty() {
+            sources.push(Box::new(DnsPeers::many(self.dns)));
+        }
+        if let Some(path) = self.file {
+            sources.push(Box::new(FilePeers::new(path)));
+        }
+        if sources.is_empty() && self.listed.iter().all(|peer| peer.socket_addr().is_some()) {
+            self.remembered.clear(); // there is no answer to wait for
+        }
+        if !self.listed.is_empty() || sources.is_empty() {
+            sources.push(Box::new(ListedPeers::new(self.listed)));
+        }
+        Box::new(MergedPeers::new(sources).remembering(self.remembered))
+    }
+}
+
+/// How a member joins its cluster.
+pub struct Cluster {
+    /// The UDP address of gossip.
+    pub bind: SocketAddr,
+    /// This member's address as discovery names it, if that is not `bind`.
+    pub self_addr: Option<SocketAddr>,
+    /// Members share counts only within one cluster.
+    pub id: ClusterId,
+    /// The keys that authenticate gossip.
+    pub keys: Option<KeyRing>,
+    /// The secret that counter keys are hashed with; derived from `id` by default.
+    pub key_secret: Option<[u8; 16]>,
+    /// Protocol settings.
+    pub tunables: Tunables,
+    /// Where to find the other members.
+    pub peers: Peers,
+    /// Fixes the node id.
+    pub node_id_seed: Option<String>,
+    /// Makes the protocol's random choices reproducible.
+    pub rng_seed: Option<u64>,
+}
+
+/// The state that a driver shares with the process that hosts it.
+pub struct Host {
+    /// The node id, unless [`Cluster::node_id_seed`] is set.
+    pub node: u64,
+    /// Identifies the table's memory.
+    pub incarnation: u64,
+    /// Rises with each driver of that memory.
+    pub session: u32,
+    /// The clock that decisions read.
+    pub clock: Arc<ClusterClock>,
+    /// Receives each change of the clock's offset, in nanoseconds.
+    pub on_offset: Option<Box<dyn Fn(i64) + Send>>,
+    /// The resets and flags known so far, and the receiver of new ones.
+    pub control: StandingOrders,
+    /// Where counts are saved.
+    pub persistence: Option<Persistence>,
+}
+
+impl Host {
+    /// A process with a new table, whose decisions read `clock` and `registry`.
+    pub fn new(clock: &Arc<ClusterClock>, registry: &Arc<Registry>) -> Self {
+        let registry = Arc::clone(registry);
+        Self {
+            node: random_node_id(),
+            incarnation: random_incarnation(),
+            session: 1,
+            clock: Arc::clone(clock),
+            on_offset: None,
+            control: StandingOrders {
+                on_order: Some(Box::new(move |order| registry.take(order))),
+                ..StandingOrders::default()
+            },
+            persistence: None,
+        }
+    }
+}
+
+impl Cluster {
+    /// The default cluster, without peers or authentication.
+    pub fn new(bind: SocketAddr) -> Self {
+        Self {
+            bind,
+            self_addr: None,
+            id: default_id(),
+            keys: None,
+            key_secret: None,
+            tunables: Tunables::default(),
+            peers: Peers::default(),
+            node_id_seed: None,
+            rng_seed: None,
+        }
+    }
+
+    /// The hasher that decisions must use for their counts to be shared.
+    pub fn hasher(&self) -> KeyHasher {
+        hasher(&self.id, self.key_secret)
+    }
+
+    /// Starts replicating `table` on a new thread. An address that is in use is retried.
+    ///
+    /// # Errors
+    /// The system provides no thread or event loop.
+    pub fn start<T: Counters + Send + Sync + 'static>(
+        self,
+        table: Arc<T>,
+        specs: &TableSpecs,
+        host: Host,
+    ) -> Result<(DriverHandle, Replacer<T>), DriverError> {
+        let hasher = self.hasher();
+        let config = DriverConfig {
+            bind: self.bind,
+            self_addr: self.self_addr,
+            node: self
+                .node_id_seed
+                .as_deref()
+                .map_or(host.node, node_id_from_seed),
+            incarnation: host.incarnation,
+            session: host.session,
+            cluster: self.id.tag(),
+            keys: self.keys,
+            rule_names: specs.names.clone(),
+            members_hint: self.peers.expected(),
+            discovery: self.peers.discovery(),
+            node_tunables: self.tunables,
+            pump_tunables: gabion_pump::Tunables::default(),
+            rng_seed: self.rng_seed,
+            clock: host.clock,
+            on_offset: host.on_offset,
+            orders: host.control,
+        };
+        let (rules, limiters) = (specs.pump.clone(), specs.limiters.clone());
+        let (driver, replacer) =
+            gabion_driver::spawn_persistent(config, table, rules, limiters, host.persistence)?;
+        driver.set_key_hasher(&hasher);
+        Ok((driver, replacer))
+    }
+}

@@ -1,0 +1,177 @@
+//! Reset generations and flag overrides of one process. Decisions read them without a lock.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use gabion_rule::{
+    applied, concerns, flag_name, limiter_name, Flag, FlagIdx, Order, Orders, Rule, RuleTable,
+    Share,
+};
+
+/// The reset generation of each rule and the override of each flag, in a rule table's order.
+#[derive(Debug)]
+pub struct Switches {
+    eras: Words,
+    flags: Words,
+}
+
+/// Words with the names of the orders that they take.
+#[derive(Debug)]
+struct Words {
+    names: Box<[(u64, Option<u64>)]>,
+    words: Box<[AtomicU64]>,
+}
+
+impl Words {
+    fn new(names: impl Iterator<Item = (u64, Option<u64>)>) -> Self {
+        let names: Box<[_]> = names.collect();
+        Self {
+            words: names.iter().map(|_| AtomicU64::new(0)).collect(),
+            names,
+        }
+    }
+
+    /// Relaxed: a word stands alone, it publishes no other memory.
+    #[inline]
+    fn of(&self, at: usize) -> Orders {
+        let word = self.words.get(at);
+        word.map_or_else(Orders::default, |word| {
+            Orders::from_word(word.load(Ordering::Relaxed))
+        })
+    }
+
+    /// Only ever called under the lock of [`Registry`], so nothing comes between load and store.
+    fn take(&self, order: Order) {
+        for (names, word) in self.names.iter().zip(&self.words) {
+            if concerns(*names, order) {
+                let before = Orders::from_word(word.load(Ordering::Relaxed));
+                word.store(applied(before, order).word(), Ordering::Relaxed); // see `of`
+            }
+        }
+    }
+}
+
+/// Every reset generation and flag override that this process knows.
+#[derive(Debug, Default)]
+pub struct Registry {
+    all: Mutex<All>,
+}
+
+#[derive(Debug, Default)]
+struct All {
+    eras: BTreeMap<u64, u32>,
+    flags: BTreeMap<u64, Option<Share>>,
+    /// Two while a policy replaces another, else one.
+    subscribers: Vec<Weak<Switches>>,
+}
+
+impl Switches {
+    fn new(rules: &RuleTable) -> Self {
+        let limiter = |rule: &Rule| (limiter_name(&rule.domain, &rule.limiter), None);
+        // No limiter is called 0.
+        let flag = |flag: &Flag| (0, Some(flag_name(&flag.name)));
+        Self {
+            eras: Words::new(rules.rules().iter().map(limiter)),
+            flags: Words::new(rules.flags().iter().map(flag)),
+        }
+    }
+
+    /// The reset era of a rule's counters.
+    #[inline]
+    pub fn era(&self, rule: usize) -> u32 {
+        self.eras.of(rule).era()
+    }
+
+    /// What a flag was set to; `None`: its declared default holds.
+    #[inline]
+    pub fn flag(&self, flag: FlagIdx) -> Option<Share> {
+        self.flags.of(usize::from(flag)).share()
+    }
+
+    fn take(&self, order: Order) {
+        self.eras.take(order);
+        self.flags.take(order);
+    }
+}
+
+impl Registry {
+    /// The current state for `rules`, kept up to date from now on.
+    pub fn board(&self, rules: &RuleTable) -> Arc<Switches> {
+        let board = Arc::new(Switches::new(rules));
+        let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
+        for (limiter, era) in &all.eras {
+            let (limiter, era) = (*limiter, *era);
+            board.take(Order::Era { limiter, era });
+        }
+        for (flag, share) in &all.flags {
+            let (flag, share) = (*flag, *share);
+            board.take(Order::Flag { flag, share });
+        }
+        all.subscribers.retain(|board| board.strong_count() > 0);
+        all.subscribers.push(Arc::downgrade(&board));
+        board
+    }
+
+    /// Applies an update. Decisions see it when this returns.
+    pub fn take(&self, order: Order) {
+        let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
+        match order {
+            Order::Era { limiter, era } => {
+                let known = all.eras.entry(limiter).or_default();
+                *known = era.max(*known);
+            }
+            Order::Flag { flag, share } => {
+                all.flags.insert(flag, share);
+            }
+        }
+        let subscribers = all.subscribers.iter().filter_map(Weak::upgrade);
+        subscribers.for_each(|board| board.take(order));
+    }
+
+    /// The era of a limiter; 0 before its first reset.
+    pub fn era(&self, limiter: u64) -> u32 {
+        let all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
+        all.eras.get(&limiter).copied().unwrap_or(0)
+    }
+
+    /// What a flag was set to; `None`: its declared default holds.
+    pub fn flag(&self, flag: u64) -> Option<Share> {
+        let all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
+        all.flags.get(&flag).copied().flatten()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use gabion_rule::policy::parse_limits;
+
+    const RULES: &str = "{flags: {f: }, limits: [\
+        {name: a, domain: d, limiter: l, rate: 1r/s, descriptors: [{key: k}], if_flag: f}, \
+        {name: b, domain: d, limiter: l, rate: 1r/s, descriptors: [{key: other}]}, \
+        {name: c, domain: e, limiter: l, rate: 1r/s, descriptors: [{key: k}], if_flag: f}]}";
+
+    #[test]
+    fn old_and_new_subscribers_see_every_update() {
+        let rules = parse_limits("test", RULES).expect("good").rules;
+        let rules = RuleTable::build(rules).expect("rules");
+        let known = Registry::default();
+        let first = known.board(&rules);
+        let limiter = limiter_name("d", "l");
+        known.take(Order::Era { limiter, era: 4 });
+        let second = known.board(&rules);
+        let flag = flag_name("f");
+        let share = Some(Share::OFF);
+        known.take(Order::Flag { flag, share });
+        known.take(Order::Era { limiter, era: 3 });
+        for board in [&first, &second] {
+            assert_eq!([0, 1, 2, 9].map(|at| board.era(at)), [4, 4, 0, 0]);
+            assert_eq!([0, 1].map(|at| board.flag(at)), [share, None]);
+        }
+        drop(first);
+        let third = known.board(&rules);
+        assert_eq!((third.era(0), third.flag(0)), (4, share));
+        assert_eq!(known.all.lock().expect("whole").subscribers.len(), 2);
+    }
+}
