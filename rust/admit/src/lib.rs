@@ -10,6 +10,7 @@
 
 #![forbid(unsafe_code)]
 
+mod calendar;
 mod divide;
 mod gcra;
 pub mod headers;

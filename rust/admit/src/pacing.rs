@@ -155,7 +155,8 @@ impl WindowPlan {
     #[inline]
     pub fn unknown_ns(&self, born_ns: u64, now_ns: u64) -> Option<u64> {
         let (epoch, into_ns) = self.split(now_ns);
-        let first = born_ns.div_ceil(self.bucket_ns) + u64::from(self.closed);
+        let first =
+            born_ns.checked_sub(1).map_or(0, |ns| self.split(ns).0 + 1) + u64::from(self.closed);
         let missing = first.checked_sub(epoch).filter(|epochs| *epochs > 0)?;
         Some(missing.saturating_mul(self.bucket_ns) - into_ns)
     }

@@ -72,6 +72,7 @@ impl Plan {
     #[inline]
     pub fn epoch_ns(&self) -> u64 {
         match self {
+            Plan::Window(w) if w.is_calendar() => w.window_ns,
             Plan::Window(w) => w.bucket_ns,
             Plan::Gcra(g) => g.epoch_ns(),
         }
@@ -82,6 +83,8 @@ impl Plan {
     #[inline]
     pub fn live_epochs(&self) -> u32 {
         match self {
+            // Replication expires a month by its mean length, which can be days early.
+            Plan::Window(w) if w.is_calendar() => 2,
             Plan::Window(w) => u32::from(w.closed) + 1,
             Plan::Gcra(_) => 2,
         }
@@ -90,10 +93,9 @@ impl Plan {
     /// ns from `now_ns` to the end of its epoch; at least 1.
     #[inline]
     pub fn epoch_rest_ns(&self, now_ns: u64) -> u64 {
-        let into = match self {
-            Plan::Window(w) => w.split(now_ns).1,
-            Plan::Gcra(g) => g.split(now_ns).1,
-        };
-        self.epoch_ns() - into
+        match self {
+            Plan::Window(w) => w.bucket_ns - w.split(now_ns).1,
+            Plan::Gcra(g) => g.epoch_ns() - g.split(now_ns).1,
+        }
     }
 }

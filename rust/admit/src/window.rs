@@ -2,7 +2,8 @@
 
 use crate::divide::{clamp_u32, clamp_u64, Divisor};
 use crate::limits::BUCKETS_MAX;
-use crate::{Pacing, Reading};
+use crate::{calendar, Pacing, Reading};
+use gabion_rule::limits::CALENDAR_MONTH_NS;
 use gabion_rule::Sliding;
 
 /// A window, made ready to decide. Counts are given by *age*: age 0 is the current epoch, age a the
@@ -11,9 +12,9 @@ use gabion_rule::Sliding;
 pub struct WindowPlan {
     /// Hits a window admits, at least 1.
     pub limit: u32,
-    /// Grain, ns, at least 1; the epoch of replication.
+    /// Grain, ns, at least 1; the epoch of replication. 31 days for calendar months.
     pub bucket_ns: u64,
-    /// Horizon, ns, at least `bucket_ns`.
+    /// Horizon, ns, at least `bucket_ns`; or [`CALENDAR_MONTH_NS`].
     pub window_ns: u64,
     /// Closed buckets that count beside the current one; 0 for a fixed window. spec: adm-4
     pub closed: u8,
@@ -41,7 +42,10 @@ impl WindowPlan {
         };
         WindowPlan {
             limit: limit.max(1),
-            bucket_ns,
+            bucket_ns: match window_ns {
+                CALENDAR_MONTH_NS => calendar::LONGEST_NS,
+                _ => bucket_ns,
+            },
             window_ns,
             closed: u8::try_from(closed).unwrap_or(u8::MAX),
             sliding,
@@ -61,9 +65,25 @@ impl WindowPlan {
         WindowPlan { pacing, ..self }
     }
 
-    /// Epoch of `now_ns`, and the ns since it began.
+    /// Whether the epochs are calendar months.
+    #[inline]
+    pub fn is_calendar(&self) -> bool {
+        self.window_ns == CALENDAR_MONTH_NS
+    }
+
+    /// Epoch of `now_ns`, and the ns since it began. A short calendar month starts above 0, so that
+    /// every epoch ends at `bucket_ns`.
     #[inline]
     pub fn split(&self, now_ns: u64) -> (u64, u64) {
+        if self.is_calendar() {
+            return calendar::split(now_ns);
+        }
+        self.split_evenly(now_ns)
+    }
+
+    /// [`WindowPlan::split`] for a window that is known not to be a calendar month.
+    #[inline]
+    pub fn split_evenly(&self, now_ns: u64) -> (u64, u64) {
         self.divisor.divide(now_ns)
     }
 

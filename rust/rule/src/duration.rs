@@ -6,6 +6,7 @@
 use std::fmt;
 
 use crate::error::RuleError;
+use crate::limits::CALENDAR_MONTH_NS;
 use crate::scalar::Decimal;
 
 /// Units from long to short with their length in nanoseconds.
@@ -20,6 +21,8 @@ const UNITS: [(&str, u64); 8] = [
     ("us", 1_000),
     ("ns", 1),
 ];
+
+pub(crate) const CALENDAR_MONTH: &str = "calendar_month";
 
 const HINT: &str = "a duration like 500ms, 30s or 2h30m";
 
@@ -51,6 +54,9 @@ pub(crate) fn unit_ns(name: &str) -> Option<u64> {
 /// [`RuleError::Malformed`] when the text does not follow the grammar, and
 /// [`RuleError::OutOfRange`] when it is longer than `u64` nanoseconds can say.
 pub fn parse_duration_ns(setting: &'static str, text: &str) -> Result<u64, RuleError> {
+    if text == CALENDAR_MONTH && matches!(setting, "window" | "bucket") {
+        return Ok(CALENDAR_MONTH_NS);
+    }
     let malformed = |why: String| RuleError::Malformed {
         setting,
         text: shorten(text),
@@ -106,6 +112,9 @@ impl fmt::Display for DurationText {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.0 == 0 {
             return f.write_str("0s");
+        }
+        if self.0 == CALENDAR_MONTH_NS {
+            return f.write_str(CALENDAR_MONTH);
         }
         let mut rest = self.0;
         for (name, ns) in UNITS {

@@ -25,6 +25,8 @@ pub const MAX_LIVE_BUCKETS: u64 = 64;
 pub const MIN_BUCKET_NS: u64 = 1_000_000;
 /// Longest window, and the longest time a token bucket may need to fill: 400 days.
 pub const MAX_WINDOW_NS: u64 = 400 * 86_400 * 1_000_000_000;
+/// The window that stands for calendar months in UTC: 1 ns less than their mean length.
+pub const CALENDAR_MONTH_NS: u64 = 2_629_746_000_000_000 - 1;
 /// Fastest rate of a token bucket, in hits per second.
 pub const MAX_HITS_PER_SECOND: u64 = u32::MAX as u64;
 /// Shortest replication epoch of a token bucket.

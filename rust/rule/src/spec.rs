@@ -20,6 +20,7 @@ use crate::rule::{Algorithm, Fallback, Matching, Mode, Rule, Sliding, ValuePatte
 use crate::scalar::Decimal;
 use crate::tier::ChargeAfter;
 
+mod calendar;
 mod descriptors;
 mod vocabulary;
 
@@ -489,6 +490,7 @@ impl Check<'_> {
             });
             return None;
         }
+        self.keep(calendar::check(window_ns, bucket_ns, sliding))?;
         let checked = limit_of(rate, window_ns);
         let limit = self.keep(checked)?;
         let bucket_ns = self.coarsened(window_ns, bucket_ns, sliding);
@@ -554,7 +556,7 @@ fn bounded(setting: &'static str, text: &str, ns: u64) -> Result<u64, RuleError>
 /// The limit of a window, or why there is none.
 // spec: rule-3
 fn limit_of(rate: Rate, window_ns: u64) -> Result<u32, RuleError> {
-    let limit = rate.limit_over(window_ns);
+    let limit = rate.limit_over(calendar::nominal_ns(rate, window_ns)?);
     let (rate_text, window) = (rate.to_string(), DurationText(window_ns).to_string());
     if limit == 0 {
         let least = DurationText(rate.least_window_ns()).to_string();

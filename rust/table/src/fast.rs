@@ -57,7 +57,7 @@ impl<M: Mem> Table<M> {
         if a ^ key_a != generation || b ^ key_b != generation {
             return None;
         }
-        let (epoch, into_ns) = plan.split(now_ns);
+        let (epoch, into_ns) = plan.split_evenly(now_ns);
         if !fmt.is_live_in(head, epoch) || charge.hits == 0 {
             return None;
         }

@@ -239,7 +239,9 @@ impl Sub {
             plan: spec.plan,
             format: if wide { WIDE } else { NARROW },
             fast: match spec.plan {
-                Plan::Window(w) if w.closed == 0 && !w.pacing.shares() => Some(w),
+                Plan::Window(w) if w.closed == 0 && !w.pacing.shares() && !w.is_calendar() => {
+                    Some(w)
+                }
                 _ => None,
             },
             shares: spec.plan.pacing().shares(),

@@ -1,0 +1,60 @@
+//! Calendar months in UTC, numbered from January 1970.
+
+use gabion_rule::limits::CALENDAR_MONTH_NS;
+
+const DAY_NS: u64 = 86_400_000_000_000;
+/// The length of the longest month.
+pub(crate) const LONGEST_NS: u64 = 31 * DAY_NS;
+
+/// When a month starts.
+pub(crate) fn start_ns(month: u64) -> u64 {
+    // Years start in March here, which puts the leap day last.
+    let from_march = month + 1970 * 12 - 2;
+    let (year, month) = (from_march / 12, from_march % 12);
+    let days = year * 365 + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5;
+    (days - 719_468).saturating_mul(DAY_NS)
+}
+
+/// The month of `now_ns`, and the offset that leaves the rest of that month until [`LONGEST_NS`].
+#[cold]
+pub(crate) fn split(now_ns: u64) -> (u64, u64) {
+    // Months start within four days of a multiple of their mean length.
+    let nearest = now_ns.saturating_add(CALENDAR_MONTH_NS / 2) / CALENDAR_MONTH_NS;
+    let month = nearest - u64::from(now_ns < start_ns(nearest));
+    let rest_ns = start_ns(month + 1).saturating_sub(now_ns).max(1);
+    (month, LONGEST_NS - rest_ns)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Plan, WindowPlan};
+    use gabion_rule::Sliding;
+
+    #[test]
+    fn every_month_of_four_centuries_is_one_epoch() {
+        let window = WindowPlan::new(5, CALENDAR_MONTH_NS, CALENDAR_MONTH_NS, Sliding::Live);
+        let (plan, mut start) = (Plan::Window(window), 0);
+        for epoch in 0..4_800 {
+            let year = 1970 + epoch / 12;
+            let days = match epoch % 12 + 1 {
+                2 => 28 + u64::from(year % 4 == 0 && (year % 100 != 0 || year % 400 == 0)),
+                4 | 6 | 9 | 11 => 30,
+                _ => 31,
+            };
+            let end = start + days * DAY_NS;
+            for now in [start, start + 15 * DAY_NS, end - 1] {
+                let (found, into) = window.split(now);
+                assert_eq!((found, plan.epoch_rest_ns(now)), (epoch, end - now));
+                assert_eq!(window.reading(1, into).reset_ns, end - now);
+                assert_eq!(window.wait_ns(&[5], into, 1), end - now);
+                assert_eq!(window.unknown_ns(start + 1, now), Some(end - now));
+                // Replication numbers epochs by division: this one is neither future nor expired.
+                let replicated = now / plan.epoch_ns();
+                assert!(epoch <= replicated + 1);
+                assert!(replicated < epoch + u64::from(plan.live_epochs()));
+            }
+            start = end;
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! The checks of `window=calendar_month`.
+
+use crate::error::RuleError;
+use crate::limits::CALENDAR_MONTH_NS;
+use crate::override_unit::OverrideUnit;
+use crate::rate::Rate;
+use crate::rule::Sliding;
+
+/// Refuses a calendar month that is not a fixed window.
+// spec: rule-36
+pub(super) fn check(window_ns: u64, bucket_ns: u64, sliding: Sliding) -> Result<(), RuleError> {
+    let is_fixed = window_ns == bucket_ns && sliding == Sliding::Live;
+    if is_fixed || ![window_ns, bucket_ns].contains(&CALENDAR_MONTH_NS) {
+        return Ok(());
+    }
+    Err(RuleError::Conflict {
+        first: "window",
+        second: if window_ns == bucket_ns {
+            "sliding"
+        } else {
+            "bucket"
+        },
+        why: "calendar_month is a fixed window; remove bucket and sliding",
+    })
+}
+
+/// The time over which `rate` gives the limit of a window.
+pub(super) fn nominal_ns(rate: Rate, window_ns: u64) -> Result<u64, RuleError> {
+    let month_ns = OverrideUnit::Month.window_ns();
+    match window_ns {
+        CALENDAR_MONTH_NS if rate.unit_ns() == month_ns => Ok(month_ns),
+        CALENDAR_MONTH_NS => Err(RuleError::Conflict {
+            first: "window",
+            second: "rate",
+            why: "months differ in length; write the rate per month, like 1000r/mo",
+        }),
+        _ => Ok(window_ns),
+    }
+}
