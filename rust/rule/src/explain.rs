@@ -158,6 +158,10 @@ impl RuleTable {
                 rule: name(found),
                 how: Behind::Shielded,
             },
+            _ if self.extensions(index).reference.is_some() => Miss::Behind {
+                rule: "another branch".to_owned(),
+                how: Behind::Earlier,
+            },
             _ => Miss::BeyondTheCap,
         }
     }

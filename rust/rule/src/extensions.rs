@@ -20,6 +20,10 @@ pub struct Extensions {
     pub overdraft: Overdraft,
     /// How many excess requests of a token bucket nginx serves before it delays the rest.
     pub delay: Option<u32>,
+    /// Set if the rule is a descriptor of a reference tree.
+    pub reference: Option<crate::reference::Entry>,
+    /// A JSON object for the dynamic metadata of requests that are within the limit.
+    pub metadata: Option<String>,
 }
 
 impl Extensions {
@@ -28,6 +32,8 @@ impl Extensions {
         error_budget_explicit: false,
         overdraft: Overdraft::Off,
         delay: None,
+        reference: None,
+        metadata: None,
     };
 
     /// Checks that these options fit `rule`.
@@ -40,6 +46,13 @@ impl Extensions {
                 first: "pace",
                 second: "overdraft",
                 why: "a member cannot both stay within its share and overdraw it; use pace=fast",
+            });
+        }
+        let is_tree = self.reference.is_some() && rule.matching == crate::Matching::Path;
+        if !is_tree && (self.reference.is_some() || self.metadata.is_some()) {
+            return Err(RuleError::Missing {
+                setting: "reference",
+                hint: "both match: path and reference: tree",
             });
         }
         if self.delay.is_some() && matches!(rule.algorithm, Algorithm::Window { .. }) {
@@ -74,7 +87,7 @@ impl Extensions {
             .filter(|o| matches!(o.input, Input::Extension(_)))
         {
             match option.unless_default(rule, self).as_deref() {
-                None | Some("reference") => {}
+                None | Some("reference" | "tree") => {}
                 Some("true") => line += &format!(" {}", option.key),
                 Some(value) => line += &format!(" {}={value}", option.key),
             }

@@ -9,6 +9,7 @@ use crate::limits::DEFAULT_ERROR_BUDGET_PPM;
 use crate::overdraft::Overdraft;
 use crate::policy::print::{self, scalar};
 use crate::rate::{parse_ppm, Rate};
+use crate::reference::{drop_native_notices, parse_metadata};
 use crate::rule::{Algorithm, Rule, Sliding};
 use crate::spec::RuleSpec;
 
@@ -64,6 +65,10 @@ pub static OPTIONS: &[RuleOption] = &[
         |r, e| e.sets_error_budget(r).then(|| format!("{}ppm", r.error_budget_ppm))),
     extension("overdraft", |e, t| Overdraft::parse(t).map(|value| e.overdraft = value),
         |_, e| Some(e.overdraft.word().to_owned())).or(FALSE),
+    extension("reference", |e, t| t.parse().map(|entry| e.reference = Some(entry)),
+        |_, e| text(e.reference?)).yaml_only(),
+    extension("metadata", |e, t| parse_metadata(t).map(|json| e.metadata = Some(json)),
+        |_, e| text(e.metadata.as_ref()?)).yaml_only(),
     structured("replaces", |r, _| print::names(&r.replaces)),
     structured("metric_values", |r, _| print::names(&r.metric_values)),
     structured("only_if", |r, _| print::conditions(&r.only_if)),
@@ -177,7 +182,10 @@ impl Draft {
     /// # Errors
     /// Every error of the rule.
     pub fn build(&self) -> Result<(Rule, Vec<Notice>), Vec<RuleError>> {
-        let built = self.spec.build_all();
+        let mut built = self.spec.build_all();
+        if let (Ok((_, notices)), Some(_)) = (&mut built, self.extensions.reference) {
+            drop_native_notices(notices);
+        }
         let mut errors = match &built {
             Ok((rule, _)) => Vec::from_iter(self.extensions.check(rule).err()),
             Err(errors) => errors.clone(),

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use crate::error::RuleError;
+use crate::extensions::Extensions;
 use crate::index::Index;
 use crate::limits::{
     MAX_NEVER_MATCH_COMPARISONS, MAX_SIGNATURES_PER_GROUP, MAX_SUGGESTED_LIMITERS,
@@ -39,7 +40,7 @@ fn numbers(rules: &[Rule]) -> BTreeMap<(&str, &str), u32> {
 impl Replacing {
     /// Names that no rule has are left out: [`unknown_replaced`] refuses them.
     // spec: rule-21
-    pub(crate) fn of(rules: &[Rule]) -> Self {
+    pub(crate) fn of(rules: &[Rule], extensions: &[Extensions]) -> Self {
         if rules.iter().all(|rule| rule.replaces.is_empty()) {
             return Self::default();
         }
@@ -53,12 +54,12 @@ impl Replacing {
             found.into_boxed_slice()
         };
         // An unlimited rule counts nothing that a request could be spared.
-        let limiter = |rule: &Rule| match rule.mode {
-            Mode::Unlimited => u32::MAX,
+        let limiter = |(rule, extensions): (&Rule, &Extensions)| match rule.mode {
+            Mode::Unlimited if !extensions.reference.is_some_and(|entry| entry.zero) => u32::MAX,
             _ => number(&rule.domain, &rule.limiter).unwrap_or(u32::MAX),
         };
         Self {
-            limiters: rules.iter().map(limiter).collect(),
+            limiters: rules.iter().zip(extensions).map(limiter).collect(),
             replaced: rules.iter().map(replaced).collect(),
         }
     }

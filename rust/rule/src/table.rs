@@ -13,6 +13,7 @@ use crate::key::{Key, KeyHasher};
 use crate::limits::MAX_MATCHED_RULES;
 use crate::marks::Marks;
 use crate::matches::{merge, MatchReport, Matches};
+use crate::reference::{self, Forest};
 use crate::request_index::RequestIndex;
 use crate::rule::{Matching, Mode, Rule};
 use crate::silence::{covers, Replacing};
@@ -35,6 +36,8 @@ pub struct RuleTable {
     groups: Index,
     /// Rules that match by path.
     paths: Index,
+    /// Rules that match as in the reference service.
+    forest: Option<Forest>,
     /// Rules that pick their keys from a request.
     pub(crate) requests: RequestIndex,
     pub(crate) marks: Marks,
@@ -67,7 +70,9 @@ impl RuleTable {
             return Err(errors);
         }
         let groups = Index::new(&rules, |rule| rule.matching == Matching::All);
-        let paths = Index::new(&rules, |rule| rule.matching == Matching::Path);
+        let paths = Index::new(&rules, |rule| {
+            rule.matching == Matching::Path && attributes.extensions(rule).reference.is_none()
+        });
         let errors: Vec<RuleError> = groups.errors().chain(paths.errors()).collect();
         if !errors.is_empty() {
             return Err(errors);
@@ -89,7 +94,6 @@ impl RuleTable {
         names.sort_by_key(|index| full_name(&rules, *index));
         Ok(RuleTable {
             names,
-            extensions,
             key_identities: identities.clone(),
             identities,
             digests,
@@ -97,7 +101,9 @@ impl RuleTable {
             paths,
             requests: RequestIndex::new(&rules, &marks),
             marks,
-            replacing: Replacing::of(&rules),
+            replacing: Replacing::of(&rules, &extensions),
+            forest: Forest::new(&rules, &extensions),
+            extensions,
             shields: rules.iter().any(|rule| rule.mode == Mode::Unlimited),
             rules,
         })
@@ -152,6 +158,16 @@ impl RuleTable {
     ) -> Option<Key> {
         let identity = identities.get(usize::from(rule))?;
         let shared = self.mark(rule).map_or(0, |mark| mark.shared);
+        if self.forest.is_some() && self.extensions(rule).reference.is_some() {
+            let key =
+                |identity: &_, entries: &[_]| hasher.key_sharing(identity, entries, era, shared);
+            return Some(reference::counter_key(
+                self.rule(rule)?,
+                identity,
+                entries,
+                key,
+            ));
+        }
         Some(hasher.key_sharing(identity, entries, era, shared))
     }
 
@@ -210,7 +226,7 @@ impl RuleTable {
     /// linear in the rules, so call it when they are loaded.
     pub fn max_matches(&self) -> usize {
         self.groups.max_matches()
-            + usize::from(!self.paths.is_empty())
+            + usize::from(!self.paths.is_empty() || self.forest.is_some())
             + self.requests.max_matches()
     }
 
@@ -281,14 +297,15 @@ impl RuleTable {
         entries: &[(&[u8], &[u8])],
         report: &mut MatchReport,
     ) -> Option<RuleIdx> {
+        let in_tree = self.forest.as_ref().and_then(|f| f.find(domain, entries));
         if self.paths.is_empty() {
-            return None;
+            return in_tree;
         }
         let keys = || entries.iter().map(|(key, _)| *key);
         let signatures = self.paths.signatures(domain, keys);
         report.lookups += lookups(signatures.len());
         let runs = signatures.iter().map(|of| of.run(|at| entries[at].1));
-        runs.filter_map(<[_]>::first).min().copied()
+        runs.filter_map(<[_]>::first).copied().chain(in_tree).min()
     }
 }
 

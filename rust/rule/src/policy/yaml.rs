@@ -6,7 +6,7 @@
 //! guess types: a scalar stays the text that was written, and the reader of a key gives it a type.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use granit_parser::{Event, Options, Parser, ScalarStyle, ScanError, Span, StrInput, Tag};
 
@@ -149,8 +149,26 @@ impl Size {
 /// # Errors
 /// As [`parse`], and one that names the place of the first byte that is not UTF-8.
 pub fn parse_bytes(file: &str, bytes: &[u8]) -> Result<Node, Vec<PolicyError>> {
+    parse(file, utf8(file, bytes)?)
+}
+
+/// The first document of a file.
+pub(crate) struct Document {
+    pub(crate) root: Node,
+    /// The scalars that are written as strings: in quotes, as a block or with a tag.
+    pub(crate) quoted: BTreeSet<Pos>,
+    /// Where another document starts.
+    pub(crate) next: Option<Pos>,
+}
+
+/// As [`parse_bytes`], but stops at a second document.
+pub(crate) fn parse_first(file: &str, bytes: &[u8]) -> Result<Document, Vec<PolicyError>> {
+    first_document(file, utf8(file, bytes)?)
+}
+
+fn utf8<'b>(file: &str, bytes: &'b [u8]) -> Result<&'b str, Vec<PolicyError>> {
     match std::str::from_utf8(bytes) {
-        Ok(text) => parse(file, text),
+        Ok(text) => Ok(text),
         Err(error) => {
             let good = std::str::from_utf8(&bytes[..error.valid_up_to()]).unwrap_or_default();
             let line_start = good.rfind('\n').map_or(0, |at| at + 1);
@@ -174,6 +192,15 @@ pub fn parse_bytes(file: &str, bytes: &[u8]) -> Result<Node, Vec<PolicyError>> {
 /// uses keys that are not scalars or custom tags, or passes one of the bounds in
 /// [`crate::limits`]. Nothing is returned then.
 pub fn parse(file: &str, text: &str) -> Result<Node, Vec<PolicyError>> {
+    let document = first_document(file, text)?;
+    let message = "a second document starts here; use one document per file";
+    match document.next {
+        Some(pos) => Err(one(file, pos, message.to_owned())),
+        None => Ok(document.root),
+    }
+}
+
+fn first_document(file: &str, text: &str) -> Result<Document, Vec<PolicyError>> {
     let text = strip_bom(text);
     let start = Pos { line: 1, column: 1 };
     if text.len() > MAX_DOCUMENT_BYTES {
@@ -191,6 +218,7 @@ pub fn parse(file: &str, text: &str) -> Result<Node, Vec<PolicyError>> {
         nodes: 0,
         anchored_nodes: 0,
         aliased: Size::default(),
+        quoted: BTreeSet::new(),
     };
     builder
         .document()
@@ -257,6 +285,7 @@ struct Builder<'i> {
     nodes: usize,
     anchored_nodes: usize,
     aliased: Size,
+    quoted: BTreeSet<Pos>,
 }
 
 impl<'i> Builder<'i> {
@@ -267,30 +296,29 @@ impl<'i> Builder<'i> {
         }
     }
 
-    fn document(&mut self) -> Result<Node, Fault> {
+    fn document(&mut self) -> Result<Document, Fault> {
         let mut root: Option<Node> = None;
-        loop {
+        let next = loop {
             let (event, span) = self.next()?;
             let pos = pos_of(&span);
             match event {
-                Event::StreamEnd => break,
+                Event::StreamEnd => break None,
                 Event::StreamStart | Event::DocumentStart(..) | Event::DocumentEnd => {}
                 // Templates and concatenation leave empty documents around the real one.
                 Event::Scalar(text, ScalarStyle::Plain, ..) if matches!(&*text, "" | "~") => {}
-                _ if root.is_some() => {
-                    return Err(Fault(
-                        pos,
-                        "a second document starts here; use one document per file".into(),
-                    ))
-                }
+                _ if root.is_some() => break Some(pos),
                 event => root = Some(self.node(event, pos, 0)?),
             }
-        }
+        };
         let nothing = Node {
             pos: Pos { line: 1, column: 1 },
             value: Value::Null,
         };
-        Ok(root.unwrap_or(nothing))
+        Ok(Document {
+            root: root.unwrap_or(nothing),
+            quoted: std::mem::take(&mut self.quoted),
+            next,
+        })
     }
 
     fn node(&mut self, event: Event<'i>, pos: Pos, depth: usize) -> Result<Node, Fault> {
@@ -310,6 +338,9 @@ impl<'i> Builder<'i> {
         let (value, anchor) = match event {
             Event::Alias(id) => return self.alias(id, pos),
             Event::Scalar(text, style, anchor, tag) => {
+                if style != ScalarStyle::Plain || tag.is_some() {
+                    self.quoted.insert(pos);
+                }
                 (scalar(text, style, tag.as_deref(), pos)?, anchor)
             }
             Event::SequenceStart(_, anchor, tag) => {
@@ -410,6 +441,9 @@ impl<'i> Builder<'i> {
             .ok_or_else(|| Fault(pos, "an alias inside its own anchor never ends".into()))?
             .as_ref()
             .ok_or_else(too_large)?;
+        if self.quoted.contains(&target.pos) {
+            self.quoted.insert(pos);
+        }
         self.aliased = self.aliased.plus(target.size());
         if self.aliased.nodes > nodes || self.aliased.bytes > bytes {
             return Err(too_large());

@@ -1,17 +1,19 @@
 //! From a tree of descriptors to native rules.
 //!
-//! I own the order of the rules: a level's exact values first, then its wildcards as written, then
-//! the key alone, each with everything below it. With `match: path`, where the first rule that fits
-//! applies, this is the service's own search, and it finds its way back from a branch that ends.
+//! Rules are ordered as the service tries them: a level's exact values, its wildcards as written,
+//! then the key alone, each followed by everything below it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::tree::{Branch, BranchValue, Domain, Limit};
+use super::{Entry, Options};
 use crate::error::{Notice, NoticeKind};
-use crate::policy::PolicyError;
+use crate::limits::MAX_NAME_BYTES;
+use crate::policy::{Policy, PolicyError};
 use crate::rule::{Rule, ValuePattern};
 use crate::silence::never_match;
 use crate::spec::{DescriptorSpec, RuleSpec};
+use crate::{Extensions, Overdraft};
 
 /// One descriptor with the way to it.
 struct Item<'b> {
@@ -37,28 +39,39 @@ impl<'b> Item<'b> {
 /// Adds the rules of one domain.
 pub(super) fn domain(
     domain: &Domain,
-    rules: &mut Vec<Rule>,
-    notices: &mut Vec<Notice>,
+    options: Options,
+    policy: &mut Policy,
     errors: &mut Vec<PolicyError>,
 ) {
+    let Policy {
+        rules,
+        notices,
+        attributes,
+        ..
+    } = policy;
     let mut items = Vec::new();
     collect(&domain.branches, &mut Vec::new(), &mut items);
     let names = Names::new(&items);
     let needed = needed(&items);
     let mut taken = names.singles.iter().map(|s| (*s).to_owned()).collect();
     let mut built = Vec::new();
-    for item in items.iter().filter(|item| needed[item.turn]) {
-        let spec = spec(domain, item, &names, &mut taken, notices);
+    let items = items.iter().filter(|item| needed[item.turn]).map(Some);
+    for item in items.chain(domain.branches.is_empty().then_some(None)) {
+        let spec = match item {
+            Some(item) => spec(domain, item, options, &names, &mut taken, notices),
+            None => placeholder(domain),
+        };
+        let branch = item.map(Item::branch);
         match spec.build_all() {
-            Ok((rule, said)) => {
-                let useless =
-                    |notice: &Notice| matches!(notice.kind, NoticeKind::RateUnused { .. });
-                notices.extend(said.into_iter().filter(|notice| !useless(notice)));
+            Ok((rule, mut said)) => {
+                drop_native_notices(&mut said);
+                notices.extend(said);
+                attributes.set_extensions(&rule.domain, &rule.name, extensions(item, options));
                 built.push(rule);
             }
             Err(found) => errors.extend(found.into_iter().map(|error| PolicyError {
-                place: item.branch().place.clone(),
-                key: item.branch().path.clone(),
+                place: branch.map_or(&domain.place, |branch| &branch.place).clone(),
+                key: branch.map_or("domain", |branch| &branch.path).to_owned(),
                 message: error.to_string(),
                 suggestion: None,
             })),
@@ -66,6 +79,65 @@ pub(super) fn domain(
     }
     leave_out_hidden(&mut built, notices);
     rules.extend(built);
+}
+
+/// Removes the notices that are wrong for a rule of a reference tree.
+pub(crate) fn drop_native_notices(notices: &mut Vec<Notice>) {
+    use NoticeKind::{LiteralStar, RateUnused};
+    notices.retain(|notice| !matches!(notice.kind, RateUnused { .. } | LiteralStar { .. }));
+}
+
+/// A disabled rule that keeps a domain without descriptors known, for limit overrides.
+fn placeholder(domain: &Domain) -> RuleSpec {
+    RuleSpec {
+        name: "no_descriptors".to_owned(),
+        domain: Some(domain.name.clone()),
+        descriptors: vec![DescriptorSpec {
+            key: b"none".to_vec(),
+            value: None,
+            shared: false,
+            fallback: None,
+        }],
+        matching: Some("path".to_owned()),
+        rate: Some("1r/s".to_owned()),
+        mode: Some("disabled".to_owned()),
+        place: Some(domain.place.clone()),
+        ..RuleSpec::default()
+    }
+}
+
+fn extensions(item: Option<&Item<'_>>, options: Options) -> Extensions {
+    let (branch, limit) = (item.map(Item::branch), item.and_then(Item::limit));
+    let levels = |has: fn(&Branch) -> bool| {
+        let way = item.iter().flat_map(|item| item.way.iter().rev());
+        way.fold(0, |bits, branch| bits << 1 | u32::from(has(branch)))
+    };
+    Extensions {
+        overdraft: Overdraft::Reference,
+        metadata: branch.and_then(|branch| branch.metadata.clone()),
+        reference: Some(Entry {
+            no_limit: limit.is_none(),
+            zero: limit.is_some_and(|limit| matches!(limit.rate, Some((0, _)))),
+            named: limit.is_some_and(|limit| limit.name.is_some()),
+            shadow: branch.is_some_and(|branch| branch.watch),
+            quota: branch.is_some_and(|branch| branch.quota),
+            global_shadow: options.shadow_mode,
+            global_quota: options.quota_mode,
+            detailed: branch.is_some_and(|branch| branch.detailed),
+            measured: levels(|branch| branch.measured),
+            stars: levels(|branch| branch.value == BranchValue::Wildcard(String::new())),
+        }),
+        ..Extensions::default()
+    }
+}
+
+/// Shortens a path that is too long for a name, keeping it distinct.
+fn bounded(path: String) -> String {
+    if path.len() <= MAX_NAME_BYTES {
+        return path;
+    }
+    let start: String = path.chars().take(MAX_NAME_BYTES / 5).collect();
+    format!("{start}~{:016x}", crate::limiter_name("", &path))
 }
 
 /// Every descriptor of a level and below, in the order in which they are tried.
@@ -137,12 +209,13 @@ impl<'b> Names<'b> {
 fn spec(
     domain: &Domain,
     item: &Item<'_>,
+    options: Options,
     names: &Names<'_>,
     taken: &mut BTreeSet<String>,
     notices: &mut Vec<Notice>,
 ) -> RuleSpec {
     let branch = item.branch();
-    let path = printable(&item.way);
+    let path = bounded(printable(&item.way));
     let given = item.limit().and_then(|limit| limit.name.as_deref());
     let name = match given {
         Some(name) if names.singles.contains(name) => name.to_owned(),
@@ -160,17 +233,17 @@ fn spec(
         });
     };
     let rate = item.limit().and_then(|limit| limit.rate);
+    let (watch, quota) = (
+        branch.watch || options.shadow_mode,
+        branch.quota || options.quota_mode,
+    );
     let mode = match rate {
         None => Some("unlimited"),
-        Some((0, _)) if branch.watch || branch.quota => {
-            say(
-                "a limit of 0 in shadow or quota mode denies nothing and is not counted".to_owned(),
-            );
-            Some("unlimited")
-        }
+        // It needs no counter: `Entry::zero` says that it is always exceeded.
+        Some((0, _)) if watch || quota => Some("unlimited"),
         Some((0, _)) => Some("deny"),
-        Some(_) if branch.quota => Some("quota"),
-        Some(_) if branch.watch => Some("dry_run"),
+        Some(_) if quota => Some("quota"),
+        Some(_) if watch => Some("dry_run"),
         Some(_) => None,
     };
     let mut replaces = Vec::new();
@@ -208,7 +281,7 @@ fn metric_values(item: &Item<'_>) -> Vec<String> {
         .is_some_and(|l| l.rate.is_some());
     let all = item.branch().detailed;
     let varies = |branch: &&&Branch| {
-        let exact = matches!(branch.value, BranchValue::Exact(_));
+        let exact = branch.turn() == 0;
         (all || branch.measured) && !branch.shared && !exact
     };
     let mut keys: Vec<String> = Vec::new();

@@ -11,12 +11,21 @@ use std::collections::BTreeMap;
 
 use crate::conflicts::check_conflicts;
 use crate::error::Place;
-use crate::limits::MAX_REPORTED_ERRORS;
+use crate::limits::{CALENDAR_MONTH_NS, MAX_REPORTED_ERRORS};
 use crate::policy::{Policy, PolicyError};
+use crate::{Algorithm, OverrideUnit};
 
+mod entry;
 mod flatten;
+mod metadata;
 mod read;
+mod search;
 mod tree;
+
+pub use entry::Entry;
+pub(crate) use flatten::drop_native_notices;
+pub(crate) use metadata::parse as parse_metadata;
+pub(crate) use search::{counter_key, Forest};
 
 /// One file, as the edge found it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,11 +43,12 @@ pub struct Options {
     pub merge_domains: bool,
     /// Whether no limit denies, and all only watch (`SHADOW_MODE`).
     pub shadow_mode: bool,
-    /// Whether no limit denies, and metadata list what is beyond one (`QUOTA_MODE`).
+    /// Whether every limit has `quota_mode` (`QUOTA_MODE`).
     pub quota_mode: bool,
 }
 
 /// The rules of a set of files: by file, and within a domain from the most specific to the least.
+/// Build their table with [`crate::RuleTable::with_attributes`] to get the service's matching.
 ///
 /// # Errors
 /// Every fault of every file that can be found at once.
@@ -47,7 +57,7 @@ pub fn read(files: &[SourceFile], options: Options) -> Result<Policy, Vec<Policy
     let (mut domains, mut errors, mut notices) = (Vec::new(), Vec::new(), Vec::new());
     let mut positions = BTreeMap::new();
     for file in files {
-        match read::domain(file, options, &mut notices) {
+        match read::domain(file, &mut notices) {
             Ok(domain) => tree::add(&mut domains, &mut positions, domain, options, &mut errors),
             Err(found) => errors.extend(found),
         }
@@ -58,13 +68,16 @@ pub fn read(files: &[SourceFile], options: Options) -> Result<Policy, Vec<Policy
     if !errors.is_empty() {
         return Err(bounded(errors));
     }
-    let mut rules = Vec::new();
+    let mut policy = Policy {
+        notices,
+        ..Policy::default()
+    };
     for domain in &domains {
-        flatten::domain(domain, &mut rules, &mut notices, &mut errors);
+        flatten::domain(domain, options, &mut policy, &mut errors);
     }
     let start = || Place::new(files.first().map_or("", |file| file.name.as_str()), 0, 0);
     errors.extend(
-        check_conflicts(&rules)
+        check_conflicts(&policy.rules)
             .into_iter()
             .map(|error| PolicyError {
                 place: error.place().cloned().unwrap_or_else(start),
@@ -76,20 +89,23 @@ pub fn read(files: &[SourceFile], options: Options) -> Result<Policy, Vec<Policy
     if !errors.is_empty() {
         return Err(bounded(errors));
     }
-    let mut attributes = crate::attributes::Attributes::default();
-    for rule in &rules {
-        let extensions = crate::Extensions {
-            overdraft: crate::Overdraft::Reference,
-            ..Default::default()
-        };
-        attributes.set_extensions(&rule.domain, &rule.name, extensions);
+    Ok(policy)
+}
+
+/// Makes the monthly limits that [`read`] returned follow calendar months.
+pub fn use_calendar_months(policy: &mut Policy) {
+    for rule in &mut policy.rules {
+        if let Algorithm::Window {
+            window_ns,
+            bucket_ns,
+            ..
+        } = &mut rule.algorithm
+        {
+            if *window_ns == OverrideUnit::Month.window_ns() {
+                (*window_ns, *bucket_ns) = (CALENDAR_MONTH_NS, CALENDAR_MONTH_NS);
+            }
+        }
     }
-    Ok(Policy {
-        attributes,
-        rules,
-        notices,
-        ..Policy::default()
-    })
 }
 
 /// The first errors in full, and how many there are beyond them.

@@ -3,10 +3,12 @@
 //! I own the keys of the file format and where they may stand. I promise that no key passes unread:
 //! it is taken, refused, or named in a notice.
 
+use std::collections::BTreeSet;
+
 use super::tree::{Branch, BranchValue, Domain, Limit};
-use super::{Options, SourceFile};
+use super::{metadata, SourceFile};
 use crate::error::{Notice, NoticeKind, Place};
-use crate::policy::yaml::{self, nearest, Node};
+use crate::policy::yaml::{self, nearest, Node, Pos};
 use crate::policy::{MapReader, PolicyError, Problems};
 
 /// Units with their letters in a native rate. A month has 30 days and a year 365, as there.
@@ -20,21 +22,26 @@ const UNITS: [(&str, &str); 7] = [
     ("year", "y"),
 ];
 
-/// Keys of a descriptor that stand in `rate_limit` by mistake: the service reads over them.
-const BESIDE_KEY: [&str; 5] = [
+/// The keys of the format by where they belong. The service ignores them elsewhere.
+const AT_TOP: &[&str] = &["domain", "name", "descriptors"];
+const BESIDE_KEY: &[&str] = &[
+    "key",
+    "value",
+    "rate_limit",
+    "descriptors",
+    "metadata",
     "shadow_mode",
     "quota_mode",
     "detailed_metric",
     "value_to_metric",
     "share_threshold",
 ];
-/// Keys of `rate_limit` that stand in the descriptor by mistake.
-const IN_LIMIT: [&str; 5] = ["unit", "requests_per_unit", "unlimited", "name", "replaces"];
+const IN_LIMIT: &[&str] = &["unit", "requests_per_unit", "unlimited", "name", "replaces"];
 
 /// The run over one file.
 struct Reading<'p, 'n> {
     problems: &'p Problems,
-    options: Options,
+    quoted: &'p BTreeSet<Pos>,
     notices: &'n mut Vec<Notice>,
 }
 
@@ -44,17 +51,20 @@ struct Reading<'p, 'n> {
 /// Every fault of the file that can be found at once.
 pub(super) fn domain(
     file: &SourceFile,
-    options: Options,
     notices: &mut Vec<Notice>,
 ) -> Result<Domain, Vec<PolicyError>> {
-    let root = yaml::parse_bytes(&file.name, &file.bytes)?;
+    let document = yaml::parse_first(&file.name, &file.bytes)?;
     let problems = Problems::new(&file.name);
     let mut reading = Reading {
         problems: &problems,
-        options,
+        quoted: &document.quoted,
         notices,
     };
-    let domain = reading.domain(&root);
+    let domain = reading.domain(&document.root);
+    if let (Some(domain), Some(pos)) = (&domain, document.next) {
+        let what = "only the first YAML document is read; move this one to its own file";
+        reading.say(&domain.name, pos, what);
+    }
     match domain {
         Some(domain) if problems.is_empty() => Ok(domain),
         _ => Err(problems.into_errors()),
@@ -67,6 +77,8 @@ impl Reading<'_, '_> {
         let name = required(&mut map, "domain").unwrap_or_default().to_owned();
         let place = self.place_of(root.get("domain").unwrap_or(root));
         let branches = self.branches(&mut map);
+        map.text("name");
+        self.misplaced(&mut map, root, &name, AT_TOP);
         map.finish();
         Some(Domain {
             name,
@@ -88,23 +100,18 @@ impl Reading<'_, '_> {
         let mut map = MapReader::new(node, &path, self.problems)?;
         let key = required(&mut map, "key").unwrap_or_default().to_owned();
         let value = map.text("value").unwrap_or_default();
+        let is_wildcard = key.contains('*') || value.contains('*');
         let value = match value.strip_suffix('*') {
             Some(prefix) => BranchValue::Wildcard(prefix.to_owned()),
             None if value.is_empty() => BranchValue::Absent,
             None => BranchValue::Exact(value.to_owned()),
         };
-        if key.ends_with('*') && value == BranchValue::Absent {
-            map.problem(
-                "key",
-                "a key that ends in * is not a wildcard; only values can be. List each key",
-            );
-        }
         let limit = self.limit(&mut map, &key);
         let shared = flag(&mut map, "share_threshold");
-        if shared && !matches!(value, BranchValue::Wildcard(_)) {
+        if shared && !is_wildcard {
             map.problem(
                 "share_threshold",
-                "only the values of a wildcard share a threshold; write a value that ends in *, \
+                "only the values of a wildcard share a threshold; write a value that contains *, \
                  or remove this key",
             );
         }
@@ -112,13 +119,15 @@ impl Reading<'_, '_> {
         let detailed = flag(&mut map, "detailed_metric");
         let measured = flag(&mut map, "value_to_metric");
         let branches = self.branches(&mut map);
-        misplaced(&mut map, &IN_LIMIT, "rate_limit");
+        let metadata = map.map("metadata").and(node.get("metadata"));
+        let metadata = metadata.map(|node| metadata::to_json(node, self.quoted));
+        self.misplaced(&mut map, node, &key, BESIDE_KEY);
         map.finish();
         let counts = limit.as_ref().is_some_and(|limit| limit.rate.is_some());
         if (watch || quota) && !counts {
             self.say(
                 &key,
-                node,
+                node.pos,
                 "shadow_mode and quota_mode have no effect without a limit",
             );
         }
@@ -128,8 +137,9 @@ impl Reading<'_, '_> {
             value,
             shared,
             limit,
-            watch: watch || self.options.shadow_mode,
-            quota: quota || self.options.quota_mode,
+            watch,
+            quota,
+            metadata,
             detailed,
             measured,
             branches,
@@ -139,12 +149,6 @@ impl Reading<'_, '_> {
     }
 
     fn limit(&mut self, map: &mut MapReader<'_, '_>, key: &str) -> Option<Limit> {
-        if map.has("rate_limit") && map.node("rate_limit").is_none() {
-            map.problem(
-                "rate_limit",
-                "this block is empty; fill it, or remove it to let the descriptor through",
-            );
-        }
         let node = map.node("rate_limit")?;
         let mut map = map.map("rate_limit")?;
         let unlimited = flag(&mut map, "unlimited");
@@ -152,18 +156,18 @@ impl Reading<'_, '_> {
         let requests = map.u64_in("requests_per_unit", 0..=u64::from(u32::MAX));
         let name = map.text("name").filter(|name| !name.is_empty());
         let replaces = replaces(&mut map, self.problems, name);
-        misplaced(&mut map, &BESIDE_KEY, "the descriptor, beside key");
+        self.misplaced(&mut map, node, key, IN_LIMIT);
         let rate = if unlimited {
-            if unit.is_some() {
+            if unit.is_some_and(|unit| UNITS.iter().any(|u| u.0.eq_ignore_ascii_case(unit))) {
                 map.problem(
                     "unit",
                     "an unlimited entry has no unit; remove one of the two",
                 );
             }
-            if requests.is_some() {
+            if requests.is_some_and(|requests| requests > 0) {
                 self.say(
                     key,
-                    node,
+                    node.pos,
                     "unlimited: requests_per_unit has no effect with it",
                 );
             }
@@ -171,9 +175,10 @@ impl Reading<'_, '_> {
         } else {
             let unit = unit_of(&mut map, self.problems, unit);
             if map.node("requests_per_unit").is_none() {
-                map.problem(
-                    "requests_per_unit",
-                    "this key is required; 0 denies all, unlimited: true lets all through",
+                self.say(
+                    key,
+                    node.pos,
+                    "requests_per_unit is missing, so it is 0: every request is denied",
                 );
             }
             // What is wrong was reported; the numbers here are never used then.
@@ -188,10 +193,32 @@ impl Reading<'_, '_> {
         })
     }
 
-    fn say(&mut self, key: &str, node: &Node, what: &str) {
+    /// Names the keys of `node` that the format knows and that are not among its `own`.
+    fn misplaced(&mut self, map: &mut MapReader<'_, '_>, node: &Node, name: &str, own: &[&str]) {
+        let entries = node.as_map().unwrap_or_default().iter();
+        for entry in entries.filter(|entry| !own.contains(&&*entry.key)) {
+            let homes = [
+                (IN_LIMIT, "in rate_limit"),
+                (BESIDE_KEY, "beside key"),
+                (AT_TOP, "at the top"),
+            ];
+            let found = homes.into_iter().find_map(|(keys, home)| {
+                Some((*keys.iter().find(|key| **key == entry.key)?, home))
+            });
+            if let Some((key, home)) = found.filter(|(key, _)| map.has(key)) {
+                self.say(
+                    name,
+                    entry.pos,
+                    &format!("{key} has no effect here; it belongs {home}"),
+                );
+            }
+        }
+    }
+
+    fn say(&mut self, key: &str, pos: Pos, what: &str) {
         self.notices.push(Notice {
             rule: key.to_owned(),
-            place: Some(self.place_of(node)),
+            place: Some(self.problems.place(pos)),
             kind: NoticeKind::Reference {
                 what: what.to_owned(),
             },
@@ -217,14 +244,10 @@ fn flag(map: &mut MapReader<'_, '_>, key: &'static str) -> bool {
     let Some(text) = map.text(key) else {
         return false;
     };
-    match text.to_ascii_lowercase().as_str() {
-        "true" | "yes" | "on" | "y" => true,
-        "false" | "no" | "off" | "n" => false,
-        _ => {
-            map.problem(key, "it is neither true nor false");
-            false
-        }
-    }
+    metadata::boolean(text).unwrap_or_else(|| {
+        map.problem(key, "it is neither true nor false");
+        false
+    })
 }
 
 fn unit_of(
@@ -268,16 +291,4 @@ fn replaces(map: &mut MapReader<'_, '_>, problems: &Problems, own: Option<&str>)
         names.extend(name.map(str::to_owned));
     }
     names
-}
-
-/// Reports keys that the format knows and that have no meaning where they stand.
-fn misplaced(map: &mut MapReader<'_, '_>, keys: &[&'static str], home: &str) {
-    for key in keys {
-        if map.has(key) {
-            map.problem(
-                key,
-                format!("this key has no meaning here; it belongs in {home}"),
-            );
-        }
-    }
 }

@@ -5,7 +5,7 @@ use super::*;
 use crate::error::NoticeKind;
 use crate::key::{Key, KeyHasher};
 use crate::matches::Matches;
-use crate::policy::{parse_limits, to_yaml};
+use crate::policy::{parse_limits, policy_to_yaml, to_yaml};
 use crate::rule::Mode;
 use crate::table::{RuleIdx, RuleTable};
 
@@ -40,7 +40,8 @@ fn load(text: &str) -> Policy {
 }
 
 fn table(policy: &Policy) -> RuleTable {
-    RuleTable::build(policy.rules.clone()).unwrap_or_else(|errors| panic!("{errors:#?}"))
+    RuleTable::with_attributes(policy.rules.clone(), &policy.attributes)
+        .unwrap_or_else(|errors| panic!("{errors:#?}"))
 }
 
 fn bytes<'a>(entries: Entries<'a>) -> Vec<(&'a [u8], &'a [u8])> {

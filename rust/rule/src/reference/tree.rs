@@ -27,12 +27,14 @@ pub(super) struct Branch {
     pub(super) limit: Option<Limit>,
     /// Whether its limit only watches (`shadow_mode`).
     pub(super) watch: bool,
-    /// Whether its limit only watches, and metadata list what is beyond it (`quota_mode`).
+    /// Whether its limit denies only once all quotas of a request are used (`quota_mode`).
     pub(super) quota: bool,
     /// Whether the values of the whole way to it are in its metrics (`detailed_metric`).
     pub(super) detailed: bool,
     /// Whether its value is in the metrics of all limits at and below it (`value_to_metric`).
     pub(super) measured: bool,
+    /// Its `metadata`, as JSON.
+    pub(super) metadata: Option<String>,
     pub(super) branches: Vec<Branch>,
     pub(super) place: Place,
     /// Path of its keys in the file, for messages.
@@ -42,9 +44,9 @@ pub(super) struct Branch {
 /// What a branch asks of a value; in the order in which the branches of a level are tried.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum BranchValue {
-    /// This text.
+    /// A text that does not end in a star.
     Exact(String),
-    /// Every text that starts with this one.
+    /// This text, followed by a star.
     Wildcard(String),
     /// None given: every text.
     Absent,
@@ -71,8 +73,9 @@ impl Branch {
 
     /// In which turn the branches of a level are tried: exact, wildcard, key alone.
     pub(super) fn turn(&self) -> u8 {
-        match self.value {
-            BranchValue::Exact(_) => 0,
+        match &self.value {
+            _ if self.key.contains('*') => 1,
+            BranchValue::Exact(value) => u8::from(value.contains('*')),
             BranchValue::Wildcard(_) => 1,
             BranchValue::Absent => 2,
         }

@@ -48,7 +48,10 @@ impl Check<'_> {
         }
         let mut pattern = DescriptorPattern::new(entry.key.clone(), value);
         pattern.shared = entry.shared;
-        if entry.shared && matches!(pattern.value, ValuePattern::Exact(_)) {
+        let has_star = key.contains('*') || value.is_some_and(|value| value.contains(&b'*'));
+        // In a reference tree, a star is a wildcard anywhere.
+        let may_vary = has_star && matching == Matching::Path;
+        if entry.shared && !may_vary && matches!(pattern.value, ValuePattern::Exact(_)) {
             self.errors.push(RuleError::Conflict {
                 first: "shared",
                 second: setting,

@@ -46,18 +46,6 @@ fn case_01_a_misspelt_key_is_refused_with_place_and_suggestion() {
 }
 
 #[test]
-fn a_key_that_stands_in_the_wrong_place_is_refused() {
-    let limit = "  rate_limit: {unit: day, requests_per_unit: 1, shadow_mode: true}";
-    let said = error(&with(limit));
-    assert!(
-        said.contains("shadow_mode: this key has no meaning here"),
-        "{said}"
-    );
-    let said = error(&with("  unlimited: true"));
-    assert!(said.contains("it belongs in rate_limit"), "{said}");
-}
-
-#[test]
 fn case_03_a_composite_key_twice_is_refused_naming_both_places() {
     let twice = "
 domain: d
@@ -160,10 +148,6 @@ fn what_the_service_refuses_is_refused_here() {
             "unit: this key is required",
         ),
         (
-            with("  rate_limit: {unit: day}"),
-            "requests_per_unit: this key is required",
-        ),
-        (
             with("  rate_limit: {unit: unknown, requests_per_unit: 1}"),
             "is not one of",
         ),
@@ -189,7 +173,7 @@ fn what_contradicts_itself_is_refused() {
             with("  rate_limit: {unlimited: perhaps}"),
             "neither true nor false",
         ),
-        (with("  rate_limit:"), "this block is empty"),
+        (with("  metadata: gold"), "expected a mapping"),
         (
             with("  share_threshold: true"),
             "only the values of a wildcard",
@@ -205,10 +189,6 @@ fn what_contradicts_itself_is_refused() {
         (
             with("  rate_limit: {unit: day, requests_per_unit: 1, name: n, replaces: [{name: n}]}"),
             "cannot replace itself",
-        ),
-        (
-            "domain: d\ndescriptors: [{key: 'k*'}]\n".to_owned(),
-            "only values can be",
         ),
         ("domain: d\ndomain: e\n".to_owned(), "already given"),
     ]);
@@ -232,8 +212,8 @@ fn all_faults_of_all_files_are_reported_at_once() {
         file("c.yaml", "domain: x\n"),
     ];
     let said = errors_of(&files, Options::default());
-    assert_eq!(said.len(), 5, "{said:#?}");
-    assert!(said[4].starts_with("b.yaml:1:1"), "{said:#?}");
+    assert_eq!(said.len(), 4, "{said:#?}");
+    assert!(said[3].starts_with("b.yaml:1:1"), "{said:#?}");
     let doubles = "{key: k},".repeat(200);
     let many = format!("domain: d\ndescriptors: [{doubles}]\n");
     let said = errors(&many);
@@ -248,15 +228,19 @@ fn what_says_nothing_is_named() {
 domain: d
 descriptors:
 - {key: a, shadow_mode: true}
-- {key: b, shadow_mode: true, rate_limit: {unit: day, requests_per_unit: 0}}
+- {key: b, rate_limit: {unit: day, shadow_mode: true}}
 - {key: c, rate_limit: {unlimited: true, requests_per_unit: 3}}
 - {key: e, rate_limit: {unit: day, requests_per_unit: 3, replaces: [{name: gone}]}}
+---
+domain: e
 ",
     );
     let said = notices(&policy).join("\n");
     for part in [
         "c.yaml:4:3: rule a: shadow_mode and quota_mode have no effect without a limit",
-        "c.yaml:5:3: rule b: a limit of 0 in shadow or quota mode denies nothing",
+        "c.yaml:5:24: rule b: requests_per_unit is missing, so it is 0",
+        "c.yaml:5:36: rule b: shadow_mode has no effect here; it belongs beside key",
+        "c.yaml:9:1: rule d: only the first YAML document is read",
         "c.yaml:6:24: rule c: unlimited: requests_per_unit has no effect with it",
         "c.yaml:7:3: rule e: it replaces gone, and no limit of the domain has this name",
     ] {

@@ -4,48 +4,6 @@ use super::*;
 use Meets::{Limit, Nothing, Unlimited};
 
 #[test]
-fn values_of_one_key_have_limits_of_their_own_and_others_none() {
-    let table = table(&load(
-        "
-domain: stores
-descriptors:
-- {key: store, value: orders, rate_limit: {unit: second, requests_per_unit: 400}}
-- {key: store, value: carts, rate_limit: {unit: second, requests_per_unit: 300}}
-",
-    ));
-    assert_eq!(meets(&table, "stores", &[("store", "orders")]), Limit(400));
-    assert_eq!(meets(&table, "stores", &[("store", "carts")]), Limit(300));
-    assert_eq!(meets(&table, "stores", &[("store", "users")]), Nothing);
-    assert_eq!(meets(&table, "stores", &[("Store", "orders")]), Nothing);
-    assert_eq!(meets(&table, "other", &[("store", "orders")]), Nothing);
-}
-
-#[test]
-fn nested_descriptors_and_each_value_of_a_key_alone_has_a_counter() {
-    let table = table(&load(
-        "
-domain: mail
-descriptors:
-- key: kind
-  value: promo
-  descriptors:
-  - {key: to, rate_limit: {unit: day, requests_per_unit: 5}}
-- {key: to, rate_limit: {unit: day, requests_per_unit: 100}}
-",
-    ));
-    let promo = |to| [("kind", "promo"), ("to", to)];
-    assert_eq!(meets(&table, "mail", &promo("555-1")), Limit(5));
-    assert_eq!(meets(&table, "mail", &[("to", "555-1")]), Limit(100));
-    assert_eq!(meets(&table, "mail", &[("kind", "promo")]), Nothing);
-    assert_ne!(
-        counter(&table, "mail", &promo("555-1")),
-        counter(&table, "mail", &promo("555-2"))
-    );
-    let both: [Entries<'_>; 2] = [&promo("555-1"), &[("to", "555-1")]];
-    assert_eq!(request(&table, "mail", &both), [Limit(5), Limit(100)]);
-}
-
-#[test]
 fn the_value_is_tried_before_the_key_alone_and_zero_denies() {
     let table = table(&load(
         "
@@ -60,31 +18,6 @@ descriptors:
         meets(&table, "edge", &[("address", "192.0.2.1")]),
         Limit(10)
     );
-}
-
-#[test]
-fn a_descriptor_matches_at_its_own_depth_and_in_its_own_order() {
-    let flat = table(&load(
-        "
-domain: d
-descriptors:
-- {key: a, value: x, rate_limit: {unit: second, requests_per_unit: 300}}
-",
-    ));
-    assert_eq!(meets(&flat, "d", &[("a", "x"), ("b", "y")]), Nothing);
-    let nested = table(&load(
-        "
-domain: d
-descriptors:
-- key: a
-  value: x
-  descriptors:
-  - {key: b, rate_limit: {unit: second, requests_per_unit: 300}}
-",
-    ));
-    assert_eq!(meets(&nested, "d", &[("a", "x"), ("b", "y")]), Limit(300));
-    assert_eq!(meets(&nested, "d", &[("b", "y"), ("a", "x")]), Nothing);
-    assert_eq!(meets(&nested, "d", &[("a", "x")]), Nothing);
 }
 
 #[test]
@@ -118,7 +51,7 @@ descriptors:
 }
 
 #[test]
-fn shadow_and_quota_only_watch() {
+fn shadow_and_quota_limits_count_as_dry_runs() {
     let policy = load(
         "
 domain: d
@@ -307,7 +240,7 @@ descriptors:
     );
     assert_eq!(of("path", "/other"), Limit(1));
     assert_eq!(of("star", "a*b"), Limit(5));
-    assert_eq!(of("star", "axb"), Nothing);
+    assert_eq!(of("star", "axb"), Limit(5));
     assert_eq!(
         of("slash", r"a\xy"),
         Limit(6),
@@ -381,7 +314,7 @@ descriptors:
 }
 
 #[test]
-fn case_02_the_search_finds_its_way_back_and_rules_that_never_match_are_named() {
+fn case_02_the_search_does_not_backtrack_and_rules_that_never_match_are_named() {
     let policy = load(
         "
 domain: d
@@ -405,9 +338,9 @@ descriptors:
     let table = table(&policy);
     let of = |tenant, key| meets(&table, "d", &[("tenant", tenant), (key, "x")]);
     assert_eq!(of("acme", "path"), Limit(1));
-    assert_eq!(of("acme", "method"), Limit(2), "back from the exact branch");
-    assert_eq!(of("acme", "size"), Limit(4), "back from two branches");
-    assert_eq!(of("other", "method"), Limit(3));
+    assert_eq!(of("acme", "method"), Nothing);
+    assert_eq!(of("acme", "size"), Nothing);
+    assert_eq!(of("acorn", "method"), Limit(2));
     let hidden: Vec<_> = policy
         .notices
         .iter()
@@ -437,4 +370,46 @@ descriptors:
     assert_eq!(meets(&table, "d", &[("a", "1"), ("b", "1")]), Limit(1));
     assert_eq!(meets(&table, "d", &[("b", "1"), ("a", "1")]), Limit(2));
     assert_ne!(table.identities()[0], table.identities()[1]);
+}
+
+#[test]
+fn metadata_keeps_its_types_through_an_import() {
+    let policy = load(
+        r#"
+name: generated
+domain: d
+descriptors:
+- key: k
+  rate_limit: null
+  metadata: {a: [1, &two "2", *two, 0x10, 1.5, yes, 'no', ~, nan], b: {c: "\"\n"}}
+"#,
+    );
+    let json = r#"{"a": [1, "2", "2", 16, 1.5, true, "no", null, "nan"], "b": {"c": "\"\u000a"}}"#;
+    let imported = parse_limits("n.yaml", &policy_to_yaml(&policy)).unwrap();
+    for policy in [policy, imported] {
+        assert_eq!(table(&policy).extensions(0).metadata.as_deref(), Some(json));
+    }
+}
+
+#[test]
+fn a_calendar_month_keeps_its_limit_and_has_its_own_counters() {
+    let mut policy = load(
+        "domain: d\ndescriptors: [{key: k, rate_limit: {unit: month, requests_per_unit: 900}}]",
+    );
+    let thirty_days = policy.rules[0].identity();
+    use_calendar_months(&mut policy);
+    assert_ne!(policy.rules[0].identity(), thirty_days);
+    let native = policy_to_yaml(&policy);
+    let imported = parse_limits("n.yaml", &native).unwrap();
+    assert_eq!(imported.rules[0].algorithm, policy.rules[0].algorithm);
+    assert_eq!(imported.rules[0].algorithm.limit(), 900);
+    for (more, error) in [
+        ("rate: 9r/d", "write the rate per month"),
+        ("rate: 9r/mo, bucket: 1d", "is a fixed window"),
+        ("rate: 9r/mo, sliding: weighted", "is a fixed window"),
+    ] {
+        let rule = "name: a, domain: d, descriptors: [{key: k}], window: calendar_month";
+        let errors = parse_limits("n.yaml", &format!("limits: [{{{rule}, {more}}}]")).unwrap_err();
+        assert!(errors[0].message.contains(error), "{errors:?}");
+    }
 }

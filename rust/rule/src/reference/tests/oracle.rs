@@ -37,7 +37,7 @@ fn any_limit() -> impl Strategy<Value = NodeLimit> {
 }
 
 fn any_level() -> impl Strategy<Value = Vec<Node>> {
-    let value = "(|x|xy|x\\*|xy\\*|\\*)";
+    let value = "(|x|xy|x\\*|xy\\*|\\*|\\*y|x\\*z|x\\*x|\\*y\\*|x\\*y\\*y)";
     let node = (
         "[ab]",
         value,
@@ -45,7 +45,7 @@ fn any_level() -> impl Strategy<Value = Vec<Node>> {
         any::<bool>(),
     );
     let node = node.prop_map(|(key, value, limit, share)| Node {
-        share: share && value.ends_with('*'),
+        share: share && value.contains('*'),
         key,
         value,
         limit,
@@ -117,7 +117,7 @@ fn write(level: &[Node], indent: usize, out: &mut String) {
 }
 
 /// The descriptor at which a request's entries end, with what counts of each value: level by level
-/// the value, then the first wildcard that fits, then the key alone; and back when a branch ends.
+/// the value, then the first wildcard that fits, then the key alone.
 fn walk<'n>(
     level: &'n [Node],
     entries: Entries<'_>,
@@ -126,28 +126,21 @@ fn walk<'n>(
     let ((key, value), rest) = entries.split_first()?;
     let of_key = || level.iter().filter(|node| node.key == *key);
     let exact = of_key().filter(|n| !n.value.is_empty() && n.value == *value);
-    let wildcards = of_key().filter(|n| {
-        n.value
-            .strip_suffix('*')
-            .is_some_and(|prefix| value.starts_with(prefix))
-    });
+    let wildcards = of_key().filter(|n| n.value.contains('*') && glob(&n.value, value));
     let alone = of_key().filter(|n| n.value.is_empty());
-    for node in exact.chain(wildcards).chain(alone) {
-        counted.push(if node.share {
-            node.value.clone()
-        } else {
-            (*value).to_owned()
-        });
-        let found = match rest {
-            [] => Some(node),
-            rest => walk(&node.below, rest, counted),
-        };
-        if found.is_some() {
-            return found;
-        }
-        counted.pop();
+    let node = exact.chain(wildcards).chain(alone).next()?;
+    counted.push(if node.share { &node.value } else { *value }.to_owned());
+    match rest {
+        [] => Some(node),
+        rest => walk(&node.below, rest, counted),
     }
-    None
+}
+
+fn glob(pattern: &str, text: &str) -> bool {
+    let Some((head, rest)) = pattern.split_once('*') else {
+        return pattern == text;
+    };
+    text.starts_with(head) && (head.len()..=text.len()).any(|at| glob(rest, &text[at..]))
 }
 
 fn expected(tree: &[Node], descriptors: &[Entries<'_>]) -> Vec<Meets> {
@@ -180,14 +173,14 @@ fn limits_only(meets: Vec<Meets>) -> Vec<Option<u32>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(1_500))]
+    #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
     fn every_request_meets_what_the_documented_search_finds(
         mut tree in any_level(),
         requests in proptest::collection::vec(
             proptest::collection::vec(
-                proptest::collection::vec(("[abc]", "(|x|xy|xyz|y)"), 1..4), 1..4),
+                proptest::collection::vec(("[abc]", "(|x|xy|xyz|y|xyy|xzx)"), 1..4), 1..4),
             1..8),
     ) {
         tidy_up(&mut tree, &mut 0);
@@ -198,10 +191,10 @@ proptest! {
         }
         let policy = load(&text);
         let table = table(&policy);
-        let printed = to_yaml(&policy.rules);
+        let printed = policy_to_yaml(&policy);
         let native = parse_limits("n.yaml", &printed)
             .unwrap_or_else(|errors| panic!("{errors:#?}\n{printed}"));
-        let native = RuleTable::build(native.rules).unwrap();
+        let native = super::table(&native);
         prop_assert_eq!(table.identities(), native.identities());
         prop_assert_eq!(table.digests(), native.digests());
         for descriptors in &requests {

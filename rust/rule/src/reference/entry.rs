@@ -1,0 +1,109 @@
+//! The `reference` option: what a descriptor of a reference tree has beyond a native rule.
+
+use std::fmt;
+use std::str::FromStr;
+
+use crate::duration::shorten;
+use crate::error::RuleError;
+use crate::limits::MAX_DESCRIPTOR_ENTRIES;
+use crate::rule::{DescriptorPattern, Rule, ValuePattern};
+
+/// Marks a rule as a descriptor of a reference tree. Its text form is a list of words.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Entry {
+    /// The descriptor has no `rate_limit`, and only ends the search.
+    pub no_limit: bool,
+    /// Its `requests_per_unit` is 0.
+    pub zero: bool,
+    /// Its limit has a name, which is the rule's limiter.
+    pub named: bool,
+    /// `shadow_mode`.
+    pub shadow: bool,
+    /// `quota_mode`.
+    pub quota: bool,
+    /// `SHADOW_MODE`.
+    pub global_shadow: bool,
+    /// `QUOTA_MODE`.
+    pub global_quota: bool,
+    /// `detailed_metric`.
+    pub detailed: bool,
+    /// One bit for each level of the path that has `value_to_metric`.
+    pub measured: u32,
+    /// One bit for each level whose value is `*`, as opposed to absent.
+    pub stars: u32,
+}
+
+impl Entry {
+    /// The composite keys of `rule`'s path: `key` or `key_value` for each level.
+    pub fn path(self, rule: &Rule) -> impl Iterator<Item = Vec<u8>> + '_ {
+        let levels = rule.descriptors.iter().zip(0..MAX_DESCRIPTOR_ENTRIES);
+        levels.map(move |(level, at)| self.composite(level, at).concat())
+    }
+
+    /// The composite key of level `at` in pieces, of which the first is the key.
+    pub fn composite(self, level: &DescriptorPattern, at: usize) -> [&[u8]; 4] {
+        match &level.value {
+            ValuePattern::Exact(value) => [&level.key, b"_", value, b""],
+            ValuePattern::Prefix(prefix) => [&level.key, b"_", prefix, b"*"],
+            ValuePattern::Any if self.stars >> at & 1 == 1 => [&level.key, b"_", b"", b"*"],
+            ValuePattern::Any => [&level.key, b"", b"", b""],
+        }
+    }
+
+    fn flags(&mut self) -> [(&'static str, &mut bool); 8] {
+        [
+            ("no_limit", &mut self.no_limit),
+            ("zero", &mut self.zero),
+            ("named", &mut self.named),
+            ("shadow", &mut self.shadow),
+            ("quota", &mut self.quota),
+            ("global_shadow", &mut self.global_shadow),
+            ("global_quota", &mut self.global_quota),
+            ("detailed", &mut self.detailed),
+        ]
+    }
+
+    fn set(&mut self, word: &str) -> Option<()> {
+        let bit = |level: &str| 1u32.checked_shl(level.parse().ok()?);
+        match word.split_once('=') {
+            Some(("measured", level)) => self.measured |= bit(level)?,
+            Some(("star", level)) => self.stars |= bit(level)?,
+            _ if word == "tree" => {}
+            _ => *self.flags().into_iter().find(|flag| flag.0 == word)?.1 = true,
+        }
+        Some(())
+    }
+}
+
+impl FromStr for Entry {
+    type Err = RuleError;
+
+    fn from_str(text: &str) -> Result<Self, RuleError> {
+        let mut entry = Entry::default();
+        for word in text.split_whitespace() {
+            entry.set(word).ok_or_else(|| RuleError::Malformed {
+                setting: "reference",
+                text: shorten(word),
+                why: "this word is unknown".to_owned(),
+                hint: "tree, or the value that gabiond import printed",
+            })?;
+        }
+        Ok(entry)
+    }
+}
+
+impl fmt::Display for Entry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("tree")?;
+        for (word, _) in { *self }.flags().into_iter().filter(|flag| *flag.1) {
+            write!(f, " {word}")?;
+        }
+        for (word, bits) in [("measured", self.measured), ("star", self.stars)] {
+            for level in (0..u32::BITS).filter(|level| bits >> level & 1 == 1) {
+                write!(f, " {word}={level}")?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,186 @@
+//! The reference service's descriptor search, without allocation.
+//!
+//! Each level takes the child named `key_value`, else the first wildcard that matches that text,
+//! else the child named `key`. The search never backtracks.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+
+use arrayvec::ArrayVec;
+
+use crate::extensions::Extensions;
+use crate::identity::CounterIdentity;
+use crate::key::{Key, KeyHasher};
+use crate::limits::MAX_DESCRIPTOR_ENTRIES;
+use crate::rule::{Mode, Rule, ValuePattern};
+use crate::table::RuleIdx;
+
+/// The trees of all domains. Node 0 is the root, and its children are the domains.
+#[derive(Debug)]
+pub(crate) struct Forest {
+    nodes: Vec<Node>,
+}
+
+#[derive(Debug, Default)]
+struct Node {
+    rule: Option<RuleIdx>,
+    /// Sorted by length, then by name.
+    children: Vec<(Box<[u8]>, usize)>,
+    /// Grouped by the length of the prefix; each group is sorted by prefix, then as written.
+    wildcards: BTreeMap<usize, Vec<Wildcard>>,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Wildcard {
+    /// The text before the first star.
+    prefix: Box<[u8]>,
+    /// Nodes are numbered in the order written.
+    node: usize,
+    /// The text after the first star.
+    rest: Box<[u8]>,
+}
+
+/// A text in three pieces, so that `key_value` need not be copied together.
+#[derive(Clone, Copy)]
+struct Joined<'t>([&'t [u8]; 3]);
+
+impl Joined<'_> {
+    fn len(self) -> usize {
+        self.0.iter().map(|piece| piece.len()).sum()
+    }
+
+    /// Compares `part` with the bytes from `offset` on, of which there must be enough.
+    fn compare(self, mut part: &[u8], mut offset: usize) -> Ordering {
+        for piece in self.0 {
+            let own = piece.get(offset..).unwrap_or_default();
+            offset = offset.saturating_sub(piece.len());
+            let (head, tail) = part.split_at(own.len().min(part.len()));
+            if !head.is_empty() {
+                match head.cmp(&own[..head.len()]) {
+                    Ordering::Equal => part = tail,
+                    order => return order,
+                }
+            }
+        }
+        Ordering::Equal
+    }
+}
+
+impl Wildcard {
+    /// The child, if `text` matches. It is known to start with the prefix.
+    fn matches(&self, text: Joined<'_>) -> Option<usize> {
+        let mut parts = self.rest.split(|byte| *byte == b'*');
+        let suffix = parts.next_back()?;
+        let end = text.len().checked_sub(suffix.len())?;
+        let mut from = self.prefix.len();
+        if from > end || text.compare(suffix, end).is_ne() {
+            return None;
+        }
+        for part in parts {
+            let mut starts = from..=end.checked_sub(part.len())?;
+            from = starts.find(|at| text.compare(part, *at).is_eq())? + part.len();
+        }
+        Some(self.node)
+    }
+}
+
+impl Node {
+    fn add(&mut self, name: &[u8], node: usize) {
+        self.children.push((name.into(), node));
+        if let Some(star) = name.iter().position(|byte| *byte == b'*') {
+            self.wildcards.entry(star).or_default().push(Wildcard {
+                prefix: name[..star].into(),
+                node,
+                rest: name[star + 1..].into(),
+            });
+        }
+    }
+
+    fn exact(&self, text: Joined<'_>) -> Option<usize> {
+        let len = text.len();
+        let order = |name: &[u8]| name.len().cmp(&len).then_with(|| text.compare(name, 0));
+        let found = self.children.binary_search_by(|(name, _)| order(name));
+        found.ok().map(|at| self.children[at].1)
+    }
+
+    fn wildcard(&self, text: Joined<'_>) -> Option<usize> {
+        let first = |(_, group): (_, &Vec<Wildcard>)| {
+            let order = |wildcard: &Wildcard| text.compare(&wildcard.prefix, 0);
+            let from = group.partition_point(|wildcard| order(wildcard).is_lt());
+            let mut candidates = group[from..].iter().take_while(|w| order(w).is_eq());
+            candidates.find_map(|wildcard| wildcard.matches(text))
+        };
+        self.wildcards.range(..=text.len()).filter_map(first).min()
+    }
+}
+
+impl Forest {
+    /// Indexes the enabled rules that have the `reference` option; `None` if there are none.
+    pub(crate) fn new(rules: &[Rule], extensions: &[Extensions]) -> Option<Self> {
+        let mut nodes = vec![Node::default()];
+        let mut known = BTreeMap::new();
+        for ((rule, extensions), index) in rules.iter().zip(extensions).zip(0..=RuleIdx::MAX) {
+            let Some(entry) = extensions.reference.filter(|_| rule.mode != Mode::Disabled) else {
+                continue;
+            };
+            let mut at = 0;
+            for name in std::iter::once(rule.domain.clone().into_bytes()).chain(entry.path(rule)) {
+                at = *known.entry((at, name)).or_insert_with_key(|(_, name)| {
+                    let child = nodes.len();
+                    nodes[at].add(name, child);
+                    nodes.push(Node::default());
+                    child
+                });
+            }
+            nodes[at].rule.get_or_insert(index);
+        }
+        for node in &mut nodes {
+            node.children
+                .sort_by(|(a, _), (b, _)| (a.len(), a).cmp(&(b.len(), b)));
+            node.wildcards.values_mut().for_each(|group| group.sort());
+        }
+        (nodes.len() > 1).then_some(Forest { nodes })
+    }
+
+    /// The rule at which a descriptor's entries end.
+    // spec: rule-24
+    pub(crate) fn find(&self, domain: &[u8], entries: &[(&[u8], &[u8])]) -> Option<RuleIdx> {
+        let mut node = &self.nodes[self.nodes[0].exact(Joined([domain, b"", b""]))?];
+        for (key, value) in entries {
+            let text = Joined([key, b"_", value]);
+            let child = node.exact(text).or_else(|| node.wildcard(text));
+            node = &self.nodes[child.or_else(|| node.exact(Joined([key, b"", b""])))?];
+        }
+        node.rule
+    }
+}
+
+/// The counter of entries that led to `rule`. Their keys can differ from the rule's, because the
+/// search joins keys and values: the entry `a=b_c` finds the descriptor `a_b=c`.
+pub(crate) fn counter_key<'e>(
+    rule: &'e Rule,
+    identity: &CounterIdentity,
+    entries: &[(&'e [u8], &'e [u8])],
+    key: impl Fn(&CounterIdentity, &[(&'e [u8], &'e [u8])]) -> Key,
+) -> Key {
+    let levels = || rule.descriptors.iter().zip(entries);
+    if levels().all(|(level, (key, _))| level.key == *key) {
+        return key(identity, entries);
+    }
+    let mut identity = *identity;
+    let mut renamed = ArrayVec::<_, MAX_DESCRIPTOR_ENTRIES>::new();
+    for (level, &(key, mut value)) in levels().take(MAX_DESCRIPTOR_ENTRIES) {
+        match &level.value {
+            ValuePattern::Exact(exact) if !exact.contains(&b'*') && !level.key.contains(&b'*') => {
+                value = exact;
+            }
+            _ if level.key == key => {}
+            _ => {
+                let mixed = KeyHasher::new([0; 16]).key(&identity, &[(b"", key)], 0);
+                identity.0[..12].copy_from_slice(&mixed.to_bytes());
+            }
+        }
+        renamed.push((&level.key[..], value));
+    }
+    key(&identity, &renamed)
+}
