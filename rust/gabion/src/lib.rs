@@ -4,6 +4,7 @@
 
 pub mod cluster;
 pub mod control;
+pub mod pipeline;
 pub mod specs;
 pub mod stats;
 

@@ -310,6 +310,16 @@ pub struct Tally {
 }
 
 impl Tally {
+    /// The count of requests with this outcome.
+    #[inline]
+    pub fn requests(&self, denied: bool) -> &Count {
+        if denied {
+            &self.denied
+        } else {
+            &self.allowed
+        }
+    }
+
     /// Counts a cause `n` times.
     pub fn cause(&self, cause: Cause, n: u64) {
         if let Some(count) = self.causes.get(cause as usize) {

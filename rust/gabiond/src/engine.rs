@@ -1,36 +1,33 @@
 //! One request, decided.
 //!
-//! Turns a protobuf request into charges and verdicts. A denied request charges only rules with
+//! Runs a protobuf request through the pipeline. A denied request charges only rules with
 //! overdraft; whatever cannot be decided is admitted, counted and logged. A decision takes no lock,
 //! allocates only for an unusually large request, and waits only while a reload moves counters.
 
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use gabion_admit::Outcome;
-use gabion_driver::ClusterClock;
-use gabion_rule::{Counted, Dropped, Key, Mode, RuleIdx, Scan};
-use gabion_table::{Charge, Overdraft};
-use smallvec::SmallVec;
+use gabion::driver::ClusterClock;
+use gabion::pipeline::{Batch, Check, Finding};
+use gabion::rule::{Dropped, RuleIdx, Scan};
 
-use crate::answer::{too_large, Decided};
-use crate::limits::{CHARGES_MAX, DESCRIPTORS_MAX};
+use crate::answer::too_large;
+use crate::limits::DESCRIPTORS_MAX;
 use crate::logging::Seldom;
 use crate::observe::{decisions_are_shown, Observer, OwnWords, Seen, Take, Values, Verdict, Watch};
 use crate::policy::Policy;
 use crate::protocol::{RateLimitDescriptor, RateLimitRequest, RateLimitResponse};
-use crate::tally::{is_near, Cause, Said, Tally};
+use crate::tally::{Cause, Said, Tally};
 
-mod batch;
 pub mod explain;
 mod fail_open;
 mod gather;
-mod legacy;
 mod overdraft;
 mod own_words;
 mod switch;
 
 pub(crate) use gather::counted_by;
+use gather::Call;
 use own_words::log_values;
 use switch::InForce;
 
@@ -44,58 +41,6 @@ pub struct Engine {
     warnings: Option<[Seldom; Cause::ALL.len()]>,
     observer: Arc<Observer>,
 }
-
-/// One descriptor under one rule, before it is charged.
-#[derive(Clone, Copy)]
-pub(crate) struct Wanted {
-    pub(crate) rule: RuleIdx,
-    pub(crate) key: Key,
-    pub(crate) hits: u64,
-    pub(crate) mode: Mode,
-    /// The limit that the request brought.
-    pub(crate) limit: Option<u32>,
-    /// It asks for hits to be given back: read only, and never a reason to deny.
-    pub(crate) refund: bool,
-    /// When it is counted.
-    pub(crate) counted: Counted,
-    /// Set when the hits are recorded even if the request is denied.
-    pub(crate) overdraft: Option<Overdraft>,
-    /// Which descriptor of the request.
-    pub(crate) descriptor: usize,
-}
-
-impl Wanted {
-    /// Its charge. In a request that is already `denied`, only an overdraft keeps its hits.
-    // spec: pol-16
-    fn charge(&self, denied: bool) -> Charge {
-        let hits = match self.overdraft {
-            None if denied => 0,
-            _ => u32::try_from(self.hits).unwrap_or(u32::MAX),
-        };
-        let mut charge = Charge::new(self.rule, self.key, hits, self.mode, 0);
-        charge.limit = self.limit;
-        if let Some(overdraft) = self.overdraft {
-            charge = charge.with_overdraft(overdraft);
-        }
-        match self.counted {
-            Counted::Read => charge.peeking(),
-            Counted::Now | Counted::Late => charge,
-        }
-    }
-
-    /// What the rule finds is no reason to say anything: hits are given back, or it is too late.
-    pub(crate) fn is_mute(&self) -> bool {
-        self.refund || self.counted == Counted::Late
-    }
-
-    /// More hits than a counter can hold are denied, like more than the limit.
-    pub(crate) fn is_beyond(&self) -> bool {
-        self.hits > u64::from(u32::MAX) && self.mode == Mode::Enforce
-    }
-}
-
-type AllWanted = SmallVec<[Wanted; CHARGES_MAX]>;
-type Charges = SmallVec<[Charge; CHARGES_MAX]>;
 
 impl Engine {
     /// An engine that decides by `policy`.
@@ -173,28 +118,20 @@ impl Engine {
         if bytes_of(descriptors) > policy.bounds.max_descriptor_bytes {
             return self.deny_too_large(policy, descriptors.len());
         }
-        let wanted = self.gather(policy, request, Scan::Indexed, &mut |_, rule, why| {
+        let (call, mut batch) = (Call { policy, request }, Batch::default());
+        self.gather(call, &mut batch, Scan::Indexed, |_, rule, why| {
             self.left_out(policy, rule, why);
         });
-        let impossible = wanted.iter().any(Wanted::is_beyond);
-        let mut charges = Charges::new();
-        charges.extend(wanted.iter().map(|want| want.charge(impossible)));
         let now_ns = self.clock.now_ns();
-        let counters = policy.counters.as_ref();
-        let upgrading = legacy::import(policy, request, &wanted, now_ns);
-        let over = counters.is_some_and(|all| batch::decide(all, &wanted, &mut charges, now_ns));
-        let denied = impossible || over;
-        if upgrading {
-            legacy::export(policy, request, &wanted, denied, now_ns);
-        }
-        self.count(policy, request, &charges, &wanted, denied);
-        self.show(policy, request, watch, &charges, &wanted, now_ns);
-        policy.respond(&Decided {
-            request,
-            charges: &charges,
-            wanted: &wanted,
-            denied,
-        })
+        let shows_all = watch.looks() || decisions_are_shown();
+        let summary = batch.decide(&call, now_ns, |finding, denied| {
+            self.count(call, finding, denied);
+            if shows_all || finding.said() != Said::Allowed {
+                self.show(call, watch, finding, now_ns);
+            }
+        });
+        self.tally.requests(summary.denied).add(1);
+        policy.respond(request, &summary)
     }
 
     /// Denies a request that is too large to evaluate, with that many statuses.
@@ -216,44 +153,23 @@ impl Engine {
         }
     }
 
-    fn count(
-        &self,
-        policy: &Policy,
-        request: &RateLimitRequest,
-        charges: &[Charge],
-        wanted: &[Wanted],
-        denied: bool,
-    ) {
-        if denied {
-            &self.tally.denied
-        } else {
-            &self.tally.allowed
+    fn count(&self, Call { policy, request }: Call<'_>, finding: Finding<'_>, denied: bool) {
+        let (check, said) = (finding.check, finding.said());
+        if let Some(cause) = finding.charge.fail_open {
+            self.fail_open(cause.into(), 1);
         }
-        .add(1);
-        for (charge, want) in charges.iter().zip(wanted) {
-            if let Some(cause) = charge.fail_open {
-                self.fail_open(cause.into(), 1);
-            }
-            let said = said(charge, want);
-            let reading = &charge.verdict.reading;
-            let near = is_near(reading.used, reading.limit);
-            let recorded = !denied || want.overdraft.is_some();
-            let hits = if recorded { charge.hits } else { 0 };
-            if let Some(tally) = policy.tallies.get(usize::from(want.rule)) {
-                overdraft::observe(policy, tally, want, said);
-                if said == Said::Denied && recorded {
-                    tally.add_late(hits);
-                }
-                match want.counted {
-                    Counted::Now | Counted::Read => tally.add(said, near, hits),
-                    // The request was counted when it was asked.
-                    Counted::Late => tally.add_late(hits),
-                }
-            }
-            if let Some(values) = &policy.values {
-                let verdict = Verdict { said, near, hits };
-                self.count_values((policy, values), request, want, verdict);
-            }
+        if let Some(tally) = policy.tallies.get(usize::from(check.rule)) {
+            overdraft::observe(policy, tally, check, said);
+            finding.count(denied, |counter, n| tally.stats.add(counter, n));
+        }
+        if let Some(values) = &policy.values {
+            let (near, hits) = (finding.is_near_limit(), finding.recorded_hits(denied));
+            self.count_values(
+                (policy, values),
+                request,
+                check,
+                Verdict { said, near, hits },
+            );
         }
     }
 
@@ -262,7 +178,7 @@ impl Engine {
         &self,
         (policy, values): (&Policy, &Values),
         request: &RateLimitRequest,
-        want: &Wanted,
+        want: &Check,
         verdict: Verdict,
     ) {
         let index = usize::from(want.rule);
@@ -279,65 +195,45 @@ impl Engine {
     }
 
     /// Shows what happened to the observer.
-    #[allow(clippy::too_many_arguments)]
     fn show(
         &self,
-        policy: &Policy,
-        request: &RateLimitRequest,
+        Call { policy, request }: Call<'_>,
         watch: &Watch,
-        charges: &[Charge],
-        wanted: &[Wanted],
+        finding: Finding<'_>,
         now_ns: u64,
     ) {
-        let all = decisions_are_shown();
-        for (charge, want) in charges.iter().zip(wanted) {
-            let said = said(charge, want);
-            if said == Said::Allowed && !watch.looks() && !all {
-                continue;
-            }
-            let index = usize::from(want.rule);
-            let (Some((rule, domain, identity)), Some(descriptor), Some(tally)) = (
-                policy.who(want.rule, &request.domain),
-                request.descriptors.get(want.descriptor),
-                policy.tallies.get(index),
-            ) else {
-                continue;
+        let (want, charge, said) = (finding.check, finding.charge, finding.said());
+        let index = usize::from(want.rule);
+        let (Some((rule, domain, identity)), Some(descriptor), Some(tally)) = (
+            policy.who(want.rule, &request.domain),
+            request.descriptors.get(want.descriptor),
+            policy.tallies.get(index),
+        ) else {
+            return;
+        };
+        let verdict = &charge.verdict;
+        let named = policy.rules.rule(want.rule);
+        let line = named.and_then(|rule| rule.log.as_ref());
+        let values = |take: &mut Take<'_>| log_values(policy, want.rule, descriptor, take);
+        counted_by(policy, want.rule, descriptor, |entries| {
+            let seen = Seen {
+                rule,
+                domain,
+                identity: &identity,
+                key: want.key,
+                era: policy.era(index),
+                entries,
+                descriptor,
+                said,
+                hits: want.hits,
+                reading: verdict.reading,
+                wait_ns: verdict.retry_after_ns,
+                now_ns,
+                gate: tally.gate(),
+                log: OwnWords::new(line, &values),
             };
-            let verdict = &charge.verdict;
-            let named = policy.rules.rule(want.rule);
-            let line = named.and_then(|rule| rule.log.as_ref());
-            let values = |take: &mut Take<'_>| log_values(policy, want.rule, descriptor, take);
-            counted_by(policy, want.rule, descriptor, |entries| {
-                let seen = Seen {
-                    rule,
-                    domain,
-                    identity: &identity,
-                    key: want.key,
-                    era: policy.era(index),
-                    entries,
-                    descriptor,
-                    said,
-                    hits: want.hits,
-                    reading: verdict.reading,
-                    wait_ns: verdict.retry_after_ns,
-                    now_ns,
-                    gate: tally.gate(),
-                    log: OwnWords::new(line, &values),
-                };
-                self.observer.saw(watch, &seen);
-            });
-        }
-    }
-}
-
-/// What a rule said by its verdict.
-fn said(charge: &Charge, want: &Wanted) -> Said {
-    let over = charge.verdict.outcome == Outcome::Denied || want.is_beyond();
-    match (over, want.mode) {
-        _ if want.is_mute() => Said::Allowed,
-        (true, Mode::DryRun) => Said::WouldDeny,
-        (true, _) => Said::Denied,
-        (false, _) => Said::Allowed,
+            self.observer.saw(watch, &seen);
+        });
     }
 }
 

@@ -14,6 +14,8 @@ pub mod body;
 pub mod catalog;
 pub mod error;
 #[cfg(feature = "ngx-module")]
+mod evaluate;
+#[cfg(feature = "ngx-module")]
 #[allow(unsafe_code)] // the border to nginx
 pub mod ffi;
 mod files;

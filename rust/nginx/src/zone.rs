@@ -89,17 +89,6 @@ pub enum Stat {
     Charged,
 }
 
-impl Stat {
-    /// Whether the rule should have counted the request and could not.
-    #[inline]
-    pub fn is_uncounted(self) -> bool {
-        matches!(
-            self,
-            Stat::FailOpen | Stat::KeyTooLong | Stat::PredicateFailed | Stat::Skipped
-        )
-    }
-}
-
 pub use gabion::stats::Cause as Event;
 
 /// All of them with their names, in the order of their words.

@@ -7,15 +7,13 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use gabion_admit::Outcome;
-use gabion_rule::attributes::Resolver;
-use gabion_rule::{Counted, Dropped, Entries, Matching, Miss, Mode, Rule, RuleIdx, Scan};
-use gabion_table::Charge;
+use gabion::pipeline::{Batch, Descriptor, Finding, Summary};
+use gabion::rule::{Counted, Dropped, Matching, Miss, Mode, Rule, RuleIdx, Scan};
+use gabion::stats::Said;
 use serde_json::{json, Value};
 
-use super::gather::{counted_by, raw};
-use super::{batch, AllWanted, Charges, Engine, Wanted};
-use crate::answer::Decided;
+use super::gather::{counted_by, keys_and_values, Call};
+use super::Engine;
 use crate::limits::{ENTRIES_MAX, EXPLAINED_MISSES};
 use crate::observe::pair;
 use crate::policy::Policy;
@@ -44,15 +42,17 @@ pub fn explain(engine: &Engine, request: &RateLimitRequest, bound: &BoundOf<'_>)
     let policy = engine.policy();
     let aside = Engine::over(Arc::clone(&policy), Arc::clone(&engine.clock));
     let mut dropped = HashMap::new();
-    let wanted = aside.gather(&policy, request, Scan::All, &mut |at, rule, why| {
+    let (call, mut batch) = (
+        Call {
+            policy: &policy,
+            request,
+        },
+        Batch::default(),
+    );
+    aside.gather(call, &mut batch, Scan::All, |at, rule, why| {
         dropped.entry((at, rule)).or_insert(why);
     });
-    super::legacy::import(&policy, request, &wanted, engine.now_ns());
-    let charges = read(&policy, &wanted, engine.now_ns());
-    let denied = wanted.iter().zip(&charges).any(|(want, charge)| {
-        let enforced = matches!(want.mode, Mode::Enforce | Mode::DenyAll);
-        enforced && charge.verdict.outcome == Outcome::Denied
-    });
+    let summary = batch.preview(&call, engine.now_ns());
     let descriptors = request.descriptors.iter().enumerate();
     let descriptors: Vec<Value> = descriptors
         .map(|(at, descriptor)| {
@@ -64,16 +64,11 @@ pub fn explain(engine: &Engine, request: &RateLimitRequest, bound: &BoundOf<'_>)
                 dropped: &dropped,
                 bound,
             };
-            let (rules, omitted) = rules_of(&asked, &wanted, &charges);
+            let (rules, omitted) = rules_of(&asked, &summary);
             json!({"descriptor": text(descriptor), "rules": rules, "rules_omitted": omitted})
         })
         .collect();
-    let answer = policy.respond(&Decided {
-        request,
-        charges: &charges,
-        wanted: &wanted,
-        denied,
-    });
+    let answer = policy.respond(request, &summary);
     let over = answer.overall_code == i32::from(Code::OverLimit);
     let headers = answer.response_headers_to_add.iter();
     let shown = |text: &[u8]| String::from_utf8_lossy(text).into_owned();
@@ -87,26 +82,6 @@ pub fn explain(engine: &Engine, request: &RateLimitRequest, bound: &BoundOf<'_>)
     })
 }
 
-/// The charges of a request with the verdicts they would get, in the request's order.
-fn read(policy: &Policy, wanted: &AllWanted, now_ns: u64) -> Charges {
-    let mut charges: Charges = wanted.iter().map(|want| want.charge(false)).collect();
-    if let Some(counters) = policy.counters() {
-        batch::preview(counters, &mut charges, now_ns);
-    }
-    // A preview leaves out dry runs, and hits beyond what a counter holds.
-    for (charge, want) in charges.iter_mut().zip(wanted) {
-        let verdict = &mut charge.verdict;
-        let fits = want.hits <= u64::from(verdict.reading.remaining);
-        if want.is_mute() {
-            verdict.outcome = Outcome::Allowed;
-        } else if !fits && want.mode != Mode::Unlimited && verdict.outcome == Outcome::Allowed {
-            verdict.outcome = Outcome::Denied;
-            verdict.retry_after_ns = verdict.retry_after_ns.max(verdict.reading.reset_ns).max(1);
-        }
-    }
-    charges
-}
-
 /// One descriptor of a request, with what was told of the rules that were left out.
 struct Asked<'a> {
     policy: &'a Policy,
@@ -118,23 +93,18 @@ struct Asked<'a> {
 }
 
 /// The rules of the domain, and how many that do not apply were left off the list.
-fn rules_of(asked: &Asked<'_>, wanted: &AllWanted, charges: &Charges) -> (Vec<Value>, usize) {
+fn rules_of(asked: &Asked<'_>, summary: &Summary<'_>) -> (Vec<Value>, usize) {
     let Asked { policy, at, .. } = *asked;
-    let entries: Vec<(&[u8], &[u8])> = asked
-        .descriptor
-        .entries
-        .iter()
-        .map(|entry| (&*entry.key, &*entry.value))
-        .collect();
+    let entries = keys_and_values(asked.descriptor);
     let misses = policy.rules.explain(asked.domain, &entries);
     let (mut said, mut missed) = (Vec::new(), 0);
     for ((rule, miss), index) in policy.rules.rules().iter().zip(misses).zip(0..) {
         if rule.domain.as_bytes() != asked.domain {
             continue;
         }
-        let of_this = |want: &Wanted| want.descriptor == at && want.rule == index;
-        said.push(match wanted.iter().position(of_this) {
-            Some(place) => applies(asked, rule, &wanted[place], &charges[place]),
+        let of_this = |f: &Finding<'_>| f.check.descriptor == at && f.check.rule == index;
+        said.push(match summary.findings().find(of_this) {
+            Some(finding) => applies(asked, rule, finding),
             None => {
                 missed += 1;
                 if missed > EXPLAINED_MISSES {
@@ -148,10 +118,11 @@ fn rules_of(asked: &Asked<'_>, wanted: &AllWanted, charges: &Charges) -> (Vec<Va
     (said, missed.saturating_sub(EXPLAINED_MISSES))
 }
 
-fn applies(asked: &Asked<'_>, rule: &Rule, want: &Wanted, charge: &Charge) -> Value {
+fn applies(asked: &Asked<'_>, rule: &Rule, finding: Finding<'_>) -> Value {
+    let (want, charge) = (finding.check, finding.charge);
     let reading = &charge.verdict.reading;
-    let over = charge.verdict.outcome == Outcome::Denied;
-    let on_share = charge.verdict.is_on_share();
+    let over = finding.said() != Said::Allowed;
+    let on_share = finding.shown().is_on_share();
     let overdraft = want.overdraft.is_some() && want.mode.counts();
     let verdict = match (want.mode, over) {
         (Mode::Unlimited, _) => "allows: unlimited",
@@ -191,17 +162,14 @@ fn applies(asked: &Asked<'_>, rule: &Rule, want: &Wanted, charge: &Charge) -> Va
 fn left_out(asked: &Asked<'_>, rule: &Rule, index: RuleIdx, miss: Option<Miss>) -> String {
     let Asked { policy, at, .. } = *asked;
     if let Some(why) = asked.dropped.get(&(at, index)) {
-        let source = |slot| raw(policy.rules.sources().name(slot), asked.descriptor);
-        let values = Resolver::new(policy.rules.attributes(), &source);
-        if rule.matching == Matching::Request {
-            return policy.rules.why_dropped(index, *why, &values);
-        }
-        let entries: Vec<(&[u8], &[u8])> = asked.descriptor.entries.iter().map(pair).collect();
-        let values = Entries {
-            entries: &entries,
-            has_query: true,
+        let (rules, entries) = (&policy.rules, keys_and_values(asked.descriptor));
+        let descriptor = Descriptor(&entries);
+        return match rule.matching {
+            Matching::Request => {
+                descriptor.with_attributes(rules, |values| rules.why_dropped(index, *why, values))
+            }
+            _ => rules.why_dropped(index, *why, &descriptor.entries()),
         };
-        return policy.rules.why_dropped(index, *why, &values);
     }
     if asked.descriptor.entries.len() > ENTRIES_MAX {
         return "the descriptor has more entries than are looked at".to_owned();

@@ -7,17 +7,17 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use gabion::pipeline::Check;
 use gabion_rule::{Mode, Overdraft as Setting};
 use gabion_table::Overdraft;
 
-use super::Wanted;
 use crate::policy::Policy;
 use crate::protocol::RateLimitRequest;
 use crate::tally::{RuleTally, Said};
 
 /// Marks the charges of `request` that are recorded even if it is denied.
 // spec: rule-34
-pub(super) fn assign(policy: &Policy, request: &RateLimitRequest, wanted: &mut [Wanted]) {
+pub(super) fn assign(policy: &Policy, request: &RateLimitRequest, wanted: &mut [Check]) {
     let mut descriptors = request.descriptors.iter();
     let has_cost = request.hits_addend > 1 || descriptors.any(|d| d.hits_addend.is_some());
     for want in wanted.iter_mut().filter(|want| !want.refund) {
@@ -28,16 +28,15 @@ pub(super) fn assign(policy: &Policy, request: &RateLimitRequest, wanted: &mut [
         let tally = policy.tallies.get(usize::from(want.rule));
         let checked = || tally.is_some_and(|tally| tally.checked.load(Relaxed));
         want.overdraft = match rule.map_or(policy.override_overdraft, |rule| rule.overdraft) {
-            Setting::On => Some(Overdraft::AtLimit),
             Setting::Reference if has_cost || checked() => Some(Overdraft::PastLimit),
-            _ => None,
+            _ => want.overdraft,
         };
     }
 }
 
 /// Remembers a 0-hit check, and warns when a checked rule without `overdraft` drops a cost.
 #[inline]
-pub(super) fn observe(policy: &Policy, tally: &RuleTally, want: &Wanted, said: Said) {
+pub(super) fn observe(policy: &Policy, tally: &RuleTally, want: &Check, said: Said) {
     if want.hits == 0 && !want.refund {
         tally.checked.store(true, Relaxed);
     } else if said == Said::Denied && want.overdraft.is_none() && tally.checked.load(Relaxed) {
@@ -46,7 +45,7 @@ pub(super) fn observe(policy: &Policy, tally: &RuleTally, want: &Wanted, said: S
 }
 
 #[cold]
-fn warn(policy: &Policy, tally: &RuleTally, want: &Wanted) {
+fn warn(policy: &Policy, tally: &RuleTally, want: &Check) {
     let rule = policy.rules.rule(want.rule);
     let Some(rule) = rule.filter(|rule| rule.mode == Mode::Enforce) else {
         return;

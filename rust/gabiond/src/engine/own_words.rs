@@ -1,9 +1,9 @@
 //! What a rule wants the log to show of a request.
 
-use gabion_rule::attributes::Resolver;
-use gabion_rule::{Entries, Matching, RuleIdx};
+use gabion::pipeline::Descriptor;
+use gabion_rule::{LogValues, Matching, RuleIdx};
 
-use super::gather::{keys_and_values, raw};
+use super::gather::keys_and_values;
 use crate::observe::Take;
 use crate::policy::Policy;
 use crate::protocol::RateLimitDescriptor;
@@ -18,18 +18,11 @@ pub(super) fn log_values(
 ) {
     let rules = &policy.rules;
     let picks = |rule: &gabion_rule::Rule| rule.matching == Matching::Request;
+    let entries = keys_and_values(descriptor);
+    let mut show = |shown: LogValues<'_>| shown.iter().for_each(|(name, value)| take(name, value));
     if rules.rule(rule).is_some_and(picks) {
-        let source = |slot| raw(rules.sources().name(slot), descriptor);
-        let values = Resolver::new(rules.attributes(), &source);
-        let shown = rules.log_values(rule, &values);
-        shown.iter().for_each(|(name, value)| take(name, value));
+        Descriptor(&entries).with_attributes(rules, |values| show(rules.log_values(rule, values)));
     } else {
-        let entries = keys_and_values(descriptor);
-        let values = Entries {
-            entries: &entries,
-            has_query: true,
-        };
-        let shown = rules.log_values(rule, &values);
-        shown.iter().for_each(|(name, value)| take(name, value));
+        show(rules.log_values(rule, &Descriptor(&entries).entries()));
     }
 }

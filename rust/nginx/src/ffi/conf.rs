@@ -8,13 +8,13 @@ use std::sync::{Arc, OnceLock};
 use gabion_rule::KeyHasher;
 use gabion_table::RawMem;
 
-use super::ask::Scratch;
 use super::body::Body;
 use super::parser::Conf;
 use super::text::Text;
 use super::{log, shm, status};
 use crate::catalog::{Bound, Catalog};
 use crate::error::ConfError;
+use crate::evaluate::Scratch;
 use crate::gossip::shared_hasher;
 use crate::level::{self, Domain, Level, Names};
 use crate::settings::Settings;

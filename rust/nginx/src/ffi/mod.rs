@@ -13,7 +13,6 @@ mod headers;
 mod log;
 mod parser;
 mod phase;
-mod policy;
 mod pool;
 mod process;
 mod request;

@@ -4,22 +4,20 @@
 //! rule counts or rejects it. Any failure admits the request.
 
 use std::cell::Cell;
-use std::iter;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 
-use gabion_rule::Counted;
 use ngx::ffi::{
     ngx_http_handler_pt, ngx_http_phases_NGX_HTTP_LOG_PHASE as LOG,
     ngx_http_phases_NGX_HTTP_POST_READ_PHASE as POST_READ,
     ngx_http_phases_NGX_HTTP_PREACCESS_PHASE as PREACCESS, ngx_int_t,
 };
 
-use super::ask::{Asked, Scratch};
+use super::ask::Asked;
 use super::code;
 use super::parser::Conf;
 use super::request::Request;
-use crate::answer::{Answer, Ask, Status};
-use crate::zone::Stat;
+use crate::answer::Answer;
+use crate::evaluate::{Decided, Evaluation, Scratch};
 
 /// What the module remembers about a client's request.
 #[derive(Default)]
@@ -27,36 +25,9 @@ pub(super) struct State<'r> {
     latest: Cell<Option<&'r Evaluation<'r>>>,
 }
 
-/// The result of evaluating a request in one location. It lives in the request's pool.
-pub(super) struct Evaluation<'r> {
-    answer: Answer,
-    /// Whether a rule counted or rejected the request, so that no other location evaluates it.
-    is_final: bool,
-    /// What is charged once the response is known.
-    late: &'r [Ask],
-    /// What happened to each rule, sorted by rule; empty when final.
-    outcomes: &'r [(u16, Stat)],
-    /// The evaluation in the location that redirected here.
-    previous: Option<&'r Evaluation<'r>>,
-}
-
-impl Evaluation<'_> {
-    fn history(&self) -> impl Iterator<Item = &Self> {
-        iter::successors(Some(self), |evaluation| evaluation.previous)
-    }
-
-    /// Whether a rule had such an outcome here or in an earlier location.
-    pub(super) fn any(&self, rule: u16, test: impl Fn(Stat) -> bool) -> bool {
-        self.history().any(|Evaluation { outcomes, .. }| {
-            let at = outcomes.binary_search_by_key(&rule, |outcome| outcome.0);
-            at.is_ok_and(|at| test(outcomes[at].1))
-        })
-    }
-}
-
 /// The answer that a client's request was given, if it was asked.
 pub(super) fn answered(r: Request<'_>) -> Option<&Answer> {
-    latest(r).map(|latest| &latest.answer)
+    latest(r).map(Evaluation::reported)
 }
 
 fn latest(r: Request<'_>) -> Option<&Evaluation<'_>> {
@@ -64,29 +35,16 @@ fn latest(r: Request<'_>) -> Option<&Evaluation<'_>> {
 }
 
 /// Keeps the answer, and what is to be charged when the response is known.
-pub(super) fn remember(
-    r: Request<'_>,
-    answer: Answer,
-    counted: bool,
-    scratch: &mut Scratch,
-) -> Option<()> {
-    let is_final = counted || answer.status == Status::Rejected;
-    scratch.asks.retain(|ask| ask.counted == Counted::Read);
-    match is_final {
-        true => scratch.outcomes.clear(),
-        false => scratch.outcomes.sort_unstable_by_key(|outcome| outcome.0),
-    }
+#[inline(always)]
+pub(super) fn remember(r: Request<'_>, decided: &Decided, scratch: &mut Scratch) -> Option<()> {
     let state = r.state_or_default()?;
-    let previous = state.latest.get();
+    let (late, outcomes) = scratch.retained(decided.is_final);
     let evaluation = Evaluation {
-        answer: match (previous, answer.status) {
-            (Some(previous), Status::Exempted) => previous.answer,
-            _ => answer,
-        },
-        is_final,
-        late: r.pool().copy(&scratch.asks)?,
-        outcomes: r.pool().copy(&scratch.outcomes)?,
-        previous,
+        answer: decided.answer,
+        is_final: decided.is_final,
+        late: r.pool().copy(late)?,
+        outcomes: r.pool().copy(outcomes)?,
+        previous: state.latest.get(),
     };
     state.latest.set(Some(r.pool().store(evaluation)?));
     Some(())
@@ -107,13 +65,8 @@ fn guarded(r: Request<'_>, body: impl FnOnce(&Asked<'_>) -> ngx_int_t) -> ngx_in
 /// The response is known, or there will be none.
 extern "C" fn log_handler(r: Request<'_>) -> ngx_int_t {
     guarded(r, |asked| {
-        // spec: pol-16. What is denied is never charged.
-        let admitted = latest(r).filter(|latest| latest.answer.status != Status::Rejected);
-        for evaluation in admitted.into_iter().flat_map(Evaluation::history) {
-            evaluation
-                .late
-                .iter()
-                .for_each(|ask| asked.charge_late(ask));
+        if let (Some(latest), Some(evaluator)) = (latest(r), asked.evaluator()) {
+            evaluator.charge_late(latest, &mut asked.ready.scratch.borrow_mut());
         }
         code::OK
     })

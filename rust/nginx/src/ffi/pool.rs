@@ -24,7 +24,11 @@ impl<'p> Pool<'p> {
         Box::try_new_in(value, self.0).ok().map(Box::leak)
     }
 
+    #[inline(always)]
     pub(super) fn copy<T: Copy>(self, items: &[T]) -> Option<&'p [T]> {
+        if items.is_empty() {
+            return Some(&[]);
+        }
         let memory = Allocator::allocate(&self.0, Layout::for_value(items)).ok()?;
         let data = memory.cast::<T>().as_ptr();
         // SAFETY: the allocation is new and has the layout of `items`.

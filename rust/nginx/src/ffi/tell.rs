@@ -100,7 +100,9 @@ impl Asked<'_> {
         };
         let message = line.message.as_deref().unwrap_or(LINE);
         let mut text = message.to_owned();
-        self.log_values(rule, &mut |values| text += &fields(values.iter().copied()));
+        if let Some(evaluator) = self.evaluator() {
+            text += &evaluator.with_log_values(rule, |values| fields(values.iter().copied()));
+        }
         text
     }
 

@@ -12,11 +12,12 @@ use std::fmt::Write as _;
 
 use gabion_rule::policy::yaml::nearest;
 
+use super::ask::Asked;
 use super::conf::Ready;
 use super::parser::Conf;
 use super::pool::ngx_str;
 use super::request::Request;
-use super::{caught, code, log, phase, policy};
+use super::{caught, code, log, phase};
 use crate::words::variables;
 
 const NAMES: &[&str] = &[
@@ -130,9 +131,10 @@ unsafe extern "C" fn get(
 fn value<'r>(r: Request<'r>, name: &[u8]) -> Option<&'r [u8]> {
     if let Some(attribute) = name.strip_prefix(ATTRIBUTE.as_bytes()) {
         let mut copy = None;
-        policy::attribute(r, r.ready()?, attribute, &mut |value| {
-            copy = r.pool().copy(value)
-        });
+        let (loc, ready) = (r.loc()?, r.ready()?);
+        Asked { r, loc, ready }
+            .evaluator()?
+            .with_attribute(attribute, |value| copy = r.pool().copy(value));
         return copy;
     }
     let answer = phase::answered(r)?;

@@ -1,28 +1,29 @@
 //! Throttled log lines about requests and counts that were lost.
 
+use gabion::stats::Cause;
 use gabion_driver::monotonic_ns;
 
 use super::ask::Asked;
 use super::conf::SharedZone;
 use super::log::{self, Seldom};
 use crate::catalog::Bound;
-use crate::zone::{Event, Stat};
 
 static KEY_TOO_LONG: Seldom = Seldom::new();
 static UNREADABLE: Seldom = Seldom::new();
 static NO_ROOM: Seldom = Seldom::new();
 static TOO_LARGE: Seldom = Seldom::new();
+static UNTRUSTED_PEER: Seldom = Seldom::new();
 static INTERNAL: Seldom = Seldom::new();
 
 impl Asked<'_> {
     #[cold]
-    pub(super) fn report_uncounted(&self, bound: &Bound, stat: Stat) {
-        let (throttle, text) = match stat {
-            Stat::KeyTooLong => (
+    pub(super) fn report_uncounted(&self, bound: &Bound, cause: Cause) {
+        let (throttle, text) = match cause {
+            Cause::KeyTooLong => (
                 &KEY_TOO_LONG,
                 "a rule was left out: a value is longer than gabion_storage_max_key_bytes",
             ),
-            Stat::PredicateFailed => (
+            Cause::PredicateFailed => (
                 &UNREADABLE,
                 "a rule was left out: its values could not be evaluated",
             ),
@@ -64,18 +65,28 @@ impl Asked<'_> {
         let text =
             "the request's descriptors are longer than gabion_storage_max_descriptor_bytes; \
                     answered with 400";
-        self.count_event(Event::TooLarge);
+        self.count_event(Cause::TooLarge);
         self.throttled(&TOO_LARGE, log::ERROR, &|| text.to_owned());
+    }
+
+    #[cold]
+    pub(super) fn report_untrusted(&self, peer: std::net::IpAddr) {
+        self.throttled(&UNTRUSTED_PEER, log::WARN, &|| {
+            format!(
+                "forwarded headers from untrusted peer {peer}; add it to trusted_proxies if it is \
+                 your proxy"
+            )
+        });
     }
 
     /// A panic, or no memory in the request's pool.
     #[cold]
     pub(super) fn report_internal_error(&self) {
-        self.count_event(Event::Internal);
+        self.count_event(Cause::Internal);
         self.throttled(&INTERNAL, log::ERROR, &|| super::INTERNAL_ERROR.to_owned());
     }
 
-    fn count_event(&self, event: Event) {
+    fn count_event(&self, event: Cause) {
         if let Some(zone) = self.ready.zones.iter().find_map(|zone| zone.get()) {
             zone.note_event(event);
         }

@@ -1,0 +1,198 @@
+//! Charges the checks of a request, all or nothing, across any number of tables.
+
+use std::collections::BTreeMap;
+
+use gabion_admit::{Outcome, Verdict};
+use gabion_rule::{Counted, Key, Mode};
+use gabion_table::limits::CHARGES_MAX;
+use gabion_table::{Charge, FailOpen, Table};
+
+use super::{Batch, Check, Finding, Store, Summary};
+
+impl Check {
+    /// Whether it is denied because no counter can hold its hits.
+    #[inline]
+    fn is_impossible(&self) -> bool {
+        self.hits > u64::from(u32::MAX) && self.mode == Mode::Enforce && !self.is_passive()
+    }
+
+    // spec: pol-16
+    #[inline(always)]
+    fn charge(&self) -> Charge {
+        let hits = u32::try_from(self.hits).unwrap_or(u32::MAX);
+        let mode = match self.mode {
+            Mode::Enforce | Mode::DenyAll if self.is_passive() => Mode::DryRun,
+            mode => mode,
+        };
+        let mut charge = Charge::new(self.index, self.key, hits, mode, 0);
+        charge.limit = self.limit;
+        match (self.counted, self.overdraft) {
+            (Counted::Read, _) => charge.peeking(),
+            (_, Some(overdraft)) => charge.with_overdraft(overdraft),
+            (_, None) => charge,
+        }
+    }
+}
+
+impl Batch {
+    /// Decides the request. A denied request charges only its overdrafts. `record` gets each
+    /// finding, and whether the request was denied.
+    #[inline(always)]
+    pub fn decide(
+        &mut self,
+        store: &impl Store,
+        now_ns: u64,
+        mut record: impl FnMut(Finding<'_>, bool),
+    ) -> Summary<'_> {
+        let (one_call, upgrading) = self.prepare(store, now_ns);
+        let (checks, charges) = (&*self.checks, &mut *self.charges);
+        let denied = match checks.first() {
+            None => false,
+            Some(first) if one_call => in_zone(store, first.zone, charges, now_ns),
+            Some(_) => merged(checks, charges, &|checks, charges| {
+                in_two_passes(store, checks, charges, now_ns)
+            }),
+        };
+        let mut summary = Summary::new(denied, checks, charges);
+        for finding in summary.findings() {
+            if upgrading {
+                export_legacy(store, finding, denied, now_ns);
+            }
+            record(finding, denied);
+            summary.add(finding);
+        }
+        summary
+    }
+
+    /// Finds the verdicts that [`Batch::decide`] would give, without charging.
+    pub fn preview(&mut self, store: &impl Store, now_ns: u64) -> Summary<'_> {
+        self.prepare(store, now_ns);
+        let denied = merged(&self.checks, &mut self.charges, &|checks, charges| {
+            peek(store, checks, charges, now_ns)
+        });
+        let mut summary = Summary::new(denied, &self.checks, &self.charges);
+        self.findings().for_each(|finding| summary.add(finding));
+        summary
+    }
+
+    /// Builds the charges. Returns whether one table call can decide them, and whether any token
+    /// bucket is shared with release 0.1.
+    // spec: bkt-9
+    #[inline(always)]
+    fn prepare(&mut self, store: &impl Store, now_ns: u64) -> (bool, bool) {
+        let checks = &*self.checks;
+        let (mut one_call, mut upgrading) = (checks.len() <= CHARGES_MAX, false);
+        self.charges.clear();
+        for check in checks {
+            self.charges.push(check.charge());
+            one_call &= check.zone == checks[0].zone && !check.is_impossible();
+            if let Some((table, key)) = legacy(store, check) {
+                table.import_legacy(check.index, check.key, key, now_ns);
+                upgrading = true;
+            }
+        }
+        (one_call, upgrading)
+    }
+}
+
+#[inline(always)]
+fn legacy<'s, S: Store>(store: &'s S, check: &Check) -> Option<(&'s Table<S::Mem>, Key)> {
+    let table = store.counters(check.zone)?;
+    let shared = table.needs_legacy_key(check.index) && check.mode.counts();
+    Some((table, shared.then(|| store.legacy_key(check))??))
+}
+
+#[cold]
+fn export_legacy(store: &impl Store, finding: Finding<'_>, denied: bool, now_ns: u64) {
+    if let Some((table, key)) = legacy(store, finding.check) {
+        table.export_legacy(
+            finding.check.index,
+            key,
+            finding.recorded_hits(denied),
+            now_ns,
+        );
+    }
+}
+
+/// Returns whether the charges were denied.
+#[inline(never)]
+fn in_zone(store: &impl Store, zone: u16, charges: &mut [Charge], now_ns: u64) -> bool {
+    let Some(table) = store.counters(zone) else {
+        for charge in charges {
+            charge.fail_open = Some(FailOpen::UnknownRule);
+        }
+        return false;
+    };
+    table.decide(charges, now_ns).outcome == Outcome::Denied
+}
+
+type Pass<'p> = dyn Fn(&[Check], &mut [Charge]) -> bool + 'p;
+
+/// Runs `pass` with one check per counter. Only different descriptors can share a counter.
+#[cold]
+fn merged(checks: &[Check], charges: &mut [Charge], pass: &Pass<'_>) -> bool {
+    if checks.iter().all(|check| check.descriptor == 0) {
+        return pass(checks, charges);
+    }
+    let counter = |c: &Check| (c.rule, c.key, c.limit, c.refund, c.counted as u8);
+    let (mut positions, mut sums) = (BTreeMap::new(), Vec::<Check>::new());
+    for check in checks {
+        let at = *positions.entry(counter(check)).or_insert(sums.len());
+        match sums.get_mut(at) {
+            Some(sum) => sum.hits = sum.hits.saturating_add(check.hits),
+            None => sums.push(*check),
+        }
+    }
+    let mut results: Vec<Charge> = sums.iter().map(Check::charge).collect();
+    let denied = pass(&sums, &mut results);
+    for (check, charge) in checks.iter().zip(charges) {
+        let result = &results[positions[&counter(check)]];
+        (charge.verdict, charge.fail_open) = (result.verdict, result.fail_open);
+    }
+    denied
+}
+
+/// Gives each charge the verdict that it would get alone.
+fn peek(store: &impl Store, checks: &[Check], charges: &mut [Charge], now_ns: u64) -> bool {
+    let mut denied = false;
+    for (check, charge) in checks.iter().zip(charges) {
+        let mut probe = [charge.clone().peeking()];
+        // The table does not test whether the hits of a dry run would fit.
+        if charge.mode == Mode::DryRun {
+            probe[0].mode = Mode::Enforce;
+        }
+        in_zone(store, check.zone, &mut probe, now_ns);
+        (charge.verdict, charge.fail_open) = (probe[0].verdict, probe[0].fail_open);
+        if check.is_impossible() {
+            charge.verdict = Verdict::denied(charge.verdict.reading, charge.verdict.retry_after_ns);
+        }
+        denied |= charge.mode != Mode::DryRun && charge.verdict.outcome == Outcome::Denied;
+    }
+    denied
+}
+
+/// Reads every counter before charging any. If one fills up in between, the table calls made
+/// before it keep this request's hits.
+fn in_two_passes(
+    store: &impl Store,
+    checks: &[Check],
+    charges: &mut [Charge],
+    now_ns: u64,
+) -> bool {
+    let (mut denied, mut done) = (peek(store, checks, charges, now_ns), 0);
+    let zones = checks.chunk_by(|a, b| a.zone == b.zone);
+    let mut calls = zones.flat_map(|zone| zone.chunks(CHARGES_MAX));
+    while let (false, Some(call)) = (denied, calls.next()) {
+        denied = in_zone(
+            store,
+            call[0].zone,
+            &mut charges[done..][..call.len()],
+            now_ns,
+        );
+        done += call.len();
+    }
+    for at in (done..checks.len()).filter(|at| checks[*at].overdraft.is_some()) {
+        in_zone(store, checks[at].zone, &mut charges[at..=at], now_ns);
+    }
+    denied
+}

@@ -1,0 +1,74 @@
+//! A request given as a list of keys and values.
+
+use gabion_rule::attributes::{Found, Resolver, Source};
+use gabion_rule::{without_query, Entries, Key, Matching, RuleIdx, RuleTable};
+
+use super::Rules;
+
+/// A key and its value.
+pub type Entry<'e> = (&'e [u8], &'e [u8]);
+
+/// The entries of one descriptor. `path` may include the query.
+#[derive(Clone, Copy, Debug)]
+pub struct Descriptor<'e>(pub &'e [Entry<'e>]);
+
+/// Looks attributes up in a descriptor.
+#[derive(Debug)]
+pub struct Lookup<'e>(&'e RuleTable, Descriptor<'e>);
+
+impl<'e> Source<'e> for Lookup<'e> {
+    // spec: pol-1, pol-10
+    fn raw(&self, slot: u16) -> Found<'e> {
+        let Lookup(table, Descriptor(entries)) = *self;
+        let name = table.sources().name(slot);
+        match entries.iter().find(|(key, _)| *key == name) {
+            Some((_, value)) if name == b"path" => Found::of(without_query(value)),
+            Some((_, value)) => Found::of(value),
+            None => Found::Absent,
+        }
+    }
+}
+
+impl<'e> Descriptor<'e> {
+    /// The values that a rule matching whole descriptors sees.
+    #[inline]
+    pub fn entries(self) -> Entries<'e> {
+        Entries {
+            entries: self.0,
+            has_query: true,
+        }
+    }
+
+    /// Calls `f` with the values that a `match: request` rule sees.
+    #[inline(never)]
+    pub fn with_attributes<T>(
+        self,
+        table: &RuleTable,
+        f: impl for<'v> FnOnce(&Resolver<'v, Lookup<'v>>) -> T,
+    ) -> T {
+        f(&Resolver::new(table.attributes(), &Lookup(table, self)))
+    }
+
+    /// Calls `f` with the entries that make up the key of `rule`.
+    pub fn with_key<T>(
+        self,
+        table: &RuleTable,
+        rule: RuleIdx,
+        f: impl FnOnce(&[Entry<'_>]) -> T,
+    ) -> T {
+        if table.rule(rule).map(|rule| rule.matching) != Some(Matching::Request) {
+            return f(self.0);
+        }
+        self.with_attributes(table, |values| {
+            f(&table.counted_by(rule, values).unwrap_or_default())
+        })
+    }
+
+    /// Implements [`super::Store::legacy_key`].
+    pub fn legacy_key(self, rules: &impl Rules, rule: RuleIdx) -> Option<Key> {
+        let table = rules.table();
+        self.with_key(table, rule, |entries| {
+            table.legacy_key(rules.hasher(), rule, entries, rules.generation(rule))
+        })
+    }
+}

@@ -1,0 +1,170 @@
+//! Interprets verdicts: what each one counts as, and which one the response describes.
+
+use std::cmp::Reverse;
+
+use gabion_admit::headers::Shown;
+use gabion_admit::Outcome;
+use gabion_rule::{Counted, Mode};
+use gabion_table::{Charge, FailOpen};
+
+use super::Check;
+use crate::stats::{is_near, Counter, Said};
+
+/// The result of one check.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Finding<'b> {
+    /// The check.
+    pub check: &'b Check,
+    /// Holds the verdict, and why the hits were not counted if they were not.
+    pub charge: &'b Charge,
+}
+
+impl<'b> Finding<'b> {
+    #[inline]
+    pub(super) fn new((check, charge): (&'b Check, &'b Charge)) -> Self {
+        Finding { check, charge }
+    }
+
+    /// The rule's own verdict.
+    #[inline]
+    pub fn said(self) -> Said {
+        match self.check.mode {
+            _ if self.charge.verdict.outcome == Outcome::Allowed => Said::Allowed,
+            _ if self.check.is_passive() => Said::Allowed,
+            Mode::DryRun => Said::WouldDeny,
+            _ => Said::Denied,
+        }
+    }
+
+    /// The figures for headers and variables.
+    #[inline]
+    pub fn shown(self) -> Shown {
+        let verdict = &self.charge.verdict;
+        Shown {
+            reading: verdict.reading,
+            denied_for_ns: (self.said() != Said::Allowed).then_some(verdict.retry_after_ns),
+        }
+    }
+
+    /// The hits that were charged, given whether the request was `denied`.
+    #[inline]
+    pub fn recorded_hits(self, denied: bool) -> u32 {
+        match self.check.overdraft {
+            None if denied => 0,
+            _ => self.charge.hits,
+        }
+    }
+
+    /// Whether the counter is near its limit.
+    #[inline]
+    pub fn is_near_limit(self) -> bool {
+        let reading = &self.charge.verdict.reading;
+        is_near(reading.used, reading.limit)
+    }
+
+    /// The counter that stands for this finding.
+    #[inline]
+    pub fn counter(self) -> Counter {
+        match (self.charge.fail_open, self.check.counted) {
+            (Some(_), _) => Counter::FailOpen,
+            (None, Counted::Late) => Counter::ChargedLate,
+            (None, _) => self.said().into(),
+        }
+    }
+
+    /// Adds this finding to its rule's statistics.
+    #[inline(always)]
+    pub fn count(self, denied: bool, add: impl Fn(Counter, u64)) {
+        let counter = self.counter();
+        add(counter, 1);
+        if counter == Counter::Allowed && self.is_near_limit() {
+            add(Counter::NearLimit, 1);
+        }
+        if let hits @ 1.. = self.recorded_hits(denied) {
+            add(Counter::Hits, hits.into());
+        }
+    }
+
+    /// The finding that constrains the client more: a denial with the longer wait, or else the
+    /// enforced one with less remaining, for longer. `self` wins a tie.
+    #[inline]
+    pub fn tighter(self, other: Self) -> Self {
+        let rank = |finding: Self| {
+            let Charge {
+                verdict,
+                mode,
+                fail_open,
+                ..
+            } = finding.charge;
+            let wait_ns = (finding.said() == Said::Denied).then_some(verdict.retry_after_ns);
+            let enforced = matches!(mode, Mode::Enforce | Mode::DenyAll);
+            let reading = &verdict.reading;
+            (
+                wait_ns,
+                enforced,
+                fail_open.is_none(),
+                Reverse(reading.remaining),
+                reading.reset_ns,
+            )
+        };
+        if rank(other) > rank(self) {
+            other
+        } else {
+            self
+        }
+    }
+}
+
+/// The result of a request.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct Summary<'b> {
+    /// Whether the request is denied.
+    pub denied: bool,
+    /// The tightest enforced rule. Response headers describe this one only.
+    pub enforced: Option<Finding<'b>>,
+    /// The first dry run that would have denied the request.
+    pub would_deny: Option<Finding<'b>>,
+    dry_run: Option<Finding<'b>>,
+    checks: &'b [Check],
+    charges: &'b [Charge],
+}
+
+impl<'b> Summary<'b> {
+    #[inline]
+    pub(super) fn new(denied: bool, checks: &'b [Check], charges: &'b [Charge]) -> Self {
+        Summary {
+            denied,
+            checks,
+            charges,
+            ..Self::default()
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn add(&mut self, finding: Finding<'b>) {
+        let tighter =
+            |best: Option<Finding<'b>>| Some(best.map_or(finding, |b| b.tighter(finding)));
+        match finding.check.mode {
+            _ if finding.charge.fail_open == Some(FailOpen::UnknownRule) => {}
+            Mode::Enforce | Mode::DenyAll => self.enforced = tighter(self.enforced),
+            Mode::DryRun if finding.said() == Said::Allowed => self.dry_run = tighter(self.dry_run),
+            Mode::DryRun => self.would_deny = self.would_deny.or(Some(finding)),
+            Mode::Unlimited | Mode::Disabled => {}
+        }
+    }
+
+    /// The result of each check.
+    #[inline]
+    pub fn findings(&self) -> impl Iterator<Item = Finding<'b>> {
+        self.checks.iter().zip(self.charges).map(Finding::new)
+    }
+
+    /// The finding that logs, variables and metadata describe.
+    #[inline]
+    pub fn reported(&self) -> Option<Finding<'b>> {
+        let would_deny = self.would_deny.filter(|_| !self.denied);
+        would_deny.or(self.enforced).or(self.dry_run)
+    }
+}

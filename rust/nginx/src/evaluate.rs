@@ -1,0 +1,332 @@
+//! Runs a request through [`gabion::pipeline`], with values from variables and counters in zones.
+
+use std::cell::Cell;
+use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
+
+use gabion::driver::monotonic_ns;
+use gabion::pipeline::{Batch, Check, Cost, Finding, Rules, Store, Summary};
+use gabion::rule::{Applies, Counted, FlagIdx, Key, KeyHasher, Mode, RuleIdx, RuleTable, Share};
+use gabion::stats::{Cause, Counter};
+use gabion::table::{RawMem, Table};
+
+use crate::answer::{Answer, InHeaders, Status};
+use crate::catalog::{Bound, Catalog};
+use crate::settings::Settings;
+use crate::zone::Zone;
+
+mod redirect;
+mod select;
+
+pub(crate) use redirect::Evaluation;
+
+/// A text of the configuration that may contain variables.
+#[derive(Clone, Copy)]
+pub(crate) enum Variable {
+    /// A rule's binding, by position.
+    Binding(RuleIdx, usize),
+    ExceptIf(RuleIdx),
+    OnlyIf(RuleIdx),
+    /// An attribute, by slot.
+    Attribute(usize),
+    Status,
+}
+
+/// Something that the operator should hear about.
+#[derive(Clone, Copy)]
+pub(crate) enum Warning<'a> {
+    Uncounted(&'a Bound, Cause),
+    Evictions(&'a Bound, &'a Zone<RawMem>),
+    UntrustedPeer(IpAddr),
+    /// The request was counted in memory that a reload has replaced.
+    RetiredZone,
+}
+
+/// The request inside nginx.
+pub(crate) trait Host {
+    /// Empty if a variable is unset; `None` if evaluating it failed.
+    fn value(&self, variable: Variable) -> Option<&[u8]>;
+    fn warn(&self, warning: Warning<'_>);
+}
+
+/// The rules of a location.
+#[derive(Clone, Copy)]
+pub(crate) struct Scope<'a> {
+    pub(crate) rules: &'a [RuleIdx],
+    pub(crate) domain: Option<&'a str>,
+    /// Whether no rule needs attributes.
+    pub(crate) is_plain: bool,
+}
+
+/// A worker's buffers for one decision. They have room for every rule, so they never grow.
+pub(crate) struct Scratch {
+    pub(crate) batch: Batch,
+    /// The rules that were skipped. [`Scratch::retained`] adds the others.
+    outcomes: Vec<(RuleIdx, Counter)>,
+    late: Vec<Check>,
+}
+
+impl Scratch {
+    pub(crate) fn new(rules: usize) -> Self {
+        Scratch {
+            batch: Batch::with_capacity(rules),
+            outcomes: Vec::with_capacity(rules),
+            late: Vec::with_capacity(rules),
+        }
+    }
+}
+
+/// The result of [`Evaluator::evaluate`].
+pub(crate) struct Decided {
+    pub(crate) answer: Answer,
+    pub(crate) in_headers: InHeaders,
+    /// Whether a rule counted or rejected the request, so that no other location evaluates it.
+    pub(crate) is_final: bool,
+}
+
+/// One request under one configuration.
+pub(crate) struct Evaluator<'a, H> {
+    pub(crate) host: &'a H,
+    pub(crate) catalog: &'a Catalog,
+    pub(crate) settings: &'a Settings,
+    pub(crate) hasher: &'a KeyHasher,
+    pub(crate) zones: &'a [OnceLock<Arc<Zone<RawMem>>>],
+    pub(crate) worker: usize,
+    /// The length of all values read so far.
+    pub(crate) bytes: Cell<u64>,
+    /// Whether a value exceeded `gabion_storage_max_key_bytes`.
+    pub(crate) too_long: Cell<bool>,
+    pub(crate) counted_in_retired_zone: Cell<bool>,
+}
+
+impl<H: Host> Rules for Evaluator<'_, H> {
+    fn table(&self) -> &RuleTable {
+        &self.catalog.table
+    }
+
+    fn hasher(&self) -> &KeyHasher {
+        self.hasher
+    }
+
+    fn generation(&self, rule: RuleIdx) -> u32 {
+        let (zone, index) = self.locate(rule);
+        self.zone(zone).map_or(0, |zone| zone.era(index.into()))
+    }
+
+    fn flag(&self, flag: FlagIdx) -> Option<Share> {
+        let at = self.catalog.flags.get(usize::from(flag))?;
+        self.zone(at.zone)?
+            .orders(at.index.into(), at.slot, at.name)
+            .share()
+    }
+
+    fn locate(&self, rule: RuleIdx) -> (u16, RuleIdx) {
+        let bound = self.bound(rule);
+        (u16::try_from(bound.zone).unwrap_or(u16::MAX), bound.index)
+    }
+}
+
+impl<H: Host> Store for Evaluator<'_, H> {
+    type Mem = RawMem;
+
+    fn counters(&self, zone: u16) -> Option<&Table<RawMem>> {
+        Some(&self.zone(zone)?.table)
+    }
+
+    #[cold]
+    fn legacy_key(&self, &Check { rule, .. }: &Check) -> Option<Key> {
+        self.with_key(rule, |entries| {
+            self.table()
+                .legacy_key(self.hasher, rule, entries, self.generation(rule))
+        })?
+    }
+}
+
+impl<'a, H: Host> Evaluator<'a, H> {
+    /// Decides the request; `None` if its values exceed `gabion_storage_max_descriptor_bytes`.
+    /// `earlier` is the evaluation in the location that redirected here, which counted nothing.
+    #[inline(always)]
+    pub(crate) fn evaluate(
+        &self,
+        scope: Scope<'_>,
+        earlier: Option<&Evaluation<'_>>,
+        scratch: &mut Scratch,
+    ) -> Option<Decided> {
+        self.select(scope, scratch);
+        if self.bytes.get() > self.settings.descriptor_bytes_max {
+            return None;
+        }
+        if let Some(earlier) = earlier {
+            earlier.remove_settled(self.table(), scratch);
+        }
+        let Scratch {
+            batch,
+            outcomes,
+            late,
+        } = scratch;
+        let (mut status, mut is_final) = (Status::Exempted, false);
+        for &(rule, counter) in outcomes.iter() {
+            self.count_skipped(rule, counter);
+            if counter.cause().is_some() {
+                status = Status::Bypassed;
+            }
+        }
+        late.clear();
+        let summary = batch.decide(self, self.now_ns(batch), |finding, denied| {
+            self.record(finding, denied, Counter::Denied);
+            status = status.after(finding);
+            let Finding { check, charge, .. } = finding;
+            is_final |=
+                denied || charge.hits > 0 && check.mode.counts() && charge.fail_open.is_none();
+            if check.counted == Counted::Read {
+                late.push(*check);
+            }
+        });
+        if let Some(zone) = self
+            .first_zone()
+            .filter(|_| earlier.is_none() || summary.denied)
+        {
+            zone.note_request(summary.denied, status != Status::Exempted);
+        }
+        let (answer, in_headers) = Answer::new(status, &summary);
+        Some(Decided {
+            answer,
+            in_headers,
+            is_final,
+        })
+    }
+
+    /// Decides token buckets, each given as its rule, key and burst. A `dry_run` is charged like
+    /// an enforced request, and differs only in the statistics.
+    #[allow(dead_code)]
+    pub(crate) fn decide_buckets<'s, 'k>(
+        &self,
+        buckets: impl Iterator<Item = (RuleIdx, &'k [u8], u32)>,
+        dry_run: bool,
+        scratch: &'s mut Scratch,
+    ) -> Summary<'s> {
+        let batch = &mut scratch.batch;
+        batch.checks.clear();
+        batch
+            .checks
+            .extend(buckets.filter_map(|(rule, value, burst)| {
+                let key = self.table().key(
+                    self.hasher,
+                    rule,
+                    &[(b"key", value)],
+                    self.generation(rule),
+                )?;
+                let applies = Applies {
+                    rule,
+                    key,
+                    limit: Some(burst),
+                    counted: Counted::Now,
+                };
+                Some(Check::new(
+                    applies,
+                    self.locate(rule),
+                    Mode::Enforce,
+                    Cost::ONE,
+                ))
+            }));
+        let denial = if dry_run {
+            Counter::WouldDeny
+        } else {
+            Counter::Denied
+        };
+        let matched = !batch.checks.is_empty();
+        let summary = batch.decide(self, self.now_ns(batch), |finding, denied| {
+            self.record(finding, denied, denial)
+        });
+        if let Some(zone) = self.first_zone() {
+            zone.note_request(summary.denied && !dry_run, matched);
+        }
+        summary
+    }
+
+    /// Charges the rules that waited for the response, if its status is one that they count.
+    // spec: pol-16
+    pub(crate) fn charge_late(&self, evaluation: &Evaluation<'_>, scratch: &mut Scratch) {
+        let batch = &mut scratch.batch;
+        batch.checks.clear();
+        for mut check in evaluation.pending() {
+            let charge = self.bound(check.rule).rule.charge.as_ref();
+            check.counted = Counted::Late;
+            match self.host.value(Variable::Status) {
+                Some(status) if charge.is_some_and(|c| c.fits(status)) => batch.checks.push(check),
+                Some(_) => {}
+                None => self.count_skipped(check.rule, Counter::Unreadable),
+            }
+        }
+        batch.decide(self, self.now_ns(batch), |finding, denied| {
+            self.record(finding, denied, Counter::Denied)
+        });
+    }
+
+    fn bound(&self, rule: RuleIdx) -> &'a Bound {
+        &self.catalog.rules[usize::from(rule)]
+    }
+
+    fn zone(&self, zone: impl Into<usize>) -> Option<&'a Zone<RawMem>> {
+        Some(self.zones.get(zone.into())?.get()?)
+    }
+
+    /// The zone that holds the counts which belong to no rule.
+    fn first_zone(&self) -> Option<&'a Zone<RawMem>> {
+        (0..self.zones.len()).find_map(|zone| self.zone(zone))
+    }
+
+    #[inline(always)]
+    fn now_ns(&self, batch: &Batch) -> u64 {
+        let zone = batch.checks.first().and_then(|check| self.zone(check.zone));
+        zone.map_or(0, |zone| {
+            monotonic_ns().saturating_add_signed(zone.offset_ns())
+        })
+    }
+
+    /// Counts a finding, with `denial` in place of [`Counter::Denied`].
+    #[inline(always)]
+    fn record(&self, finding: Finding<'_>, denied: bool, denial: Counter) {
+        let check = finding.check;
+        if let Some(why) = finding.charge.fail_open {
+            self.fail_open(check.rule, why.into());
+        }
+        let Some(zone) = self.zone(check.zone) else {
+            return;
+        };
+        if let Some(add) = zone.counters(self.worker, check.index.into()) {
+            finding.count(denied, |c, n| {
+                add(if c == Counter::Denied { denial } else { c }, n)
+            });
+        }
+        if zone.has_unreported_evictions() {
+            self.host
+                .warn(Warning::Evictions(self.bound(check.rule), zone));
+        }
+        if zone.is_retired() && !denied && !self.counted_in_retired_zone.replace(true) {
+            self.host.warn(Warning::RetiredZone);
+        }
+    }
+
+    fn count_skipped(&self, rule: RuleIdx, counter: Counter) {
+        let (zone, index) = self.locate(rule);
+        if let Some(add) = self
+            .zone(zone)
+            .and_then(|zone| zone.counters(self.worker, index.into()))
+        {
+            add(counter, 1);
+        }
+        if let Some(cause) = counter.cause() {
+            self.fail_open(rule, cause);
+        }
+    }
+
+    #[cold]
+    fn fail_open(&self, rule: RuleIdx, cause: Cause) {
+        let bound = self.bound(rule);
+        if let Some(zone) = self.zone(bound.zone) {
+            zone.note_event(cause);
+        }
+        self.host.warn(Warning::Uncounted(bound, cause));
+    }
+}

@@ -1,0 +1,198 @@
+//! Reads the values that rules need from nginx's variables, and only when a rule needs them.
+
+use std::cell::Cell;
+
+use arrayvec::ArrayVec;
+use gabion::pipeline::{Entry, Rules, Selector};
+use gabion::rule::attributes::{AttributeRef, Found, Resolver, Source};
+use gabion::rule::{Dropped, Entries, KeyEntries, LogValues, Matching, Mode, RuleIdx};
+use gabion::stats::{Cause, Counter};
+
+use super::{Evaluator, Host, Scope, Scratch, Variable, Warning};
+use crate::limits::BINDS_MAX;
+use crate::truth::is_true;
+
+/// The request's attributes by slot, each read at most once.
+struct Attributes<'a, H> {
+    evaluator: &'a Evaluator<'a, H>,
+    known: ArrayVec<Cell<Option<Found<'a>>>, BINDS_MAX>,
+}
+
+impl<'x, 'a: 'x, H: Host> Source<'x> for Attributes<'a, H> {
+    fn raw(&self, slot: u16) -> Found<'x> {
+        let (slot, evaluator) = (usize::from(slot), self.evaluator);
+        let Some(known) = self.known.get(slot) else {
+            return Found::Failed;
+        };
+        let found = known.get().unwrap_or_else(|| {
+            if evaluator.catalog.sources[slot].is_status {
+                return Found::Absent; // until the response is known
+            }
+            evaluator
+                .read(Variable::Attribute(slot))
+                .map_or(Found::Failed, Found::of)
+        });
+        known.set(Some(found));
+        found
+    }
+}
+
+impl<'a, H: Host> Evaluator<'a, H> {
+    /// Selects the rules that the location names, then those of its domain.
+    #[inline(always)]
+    pub(super) fn select(&self, scope: Scope<'_>, scratch: &mut Scratch) {
+        let Scratch {
+            batch, outcomes, ..
+        } = scratch;
+        outcomes.clear();
+        let skipped = |_, rule, why| {
+            let counter = match why {
+                Dropped::Unreadable if self.too_long.get() => Some(Counter::KeyTooLong),
+                why => Counter::of_skipped(why),
+            };
+            outcomes.extend(counter.map(|counter| (rule, counter)));
+        };
+        batch.select(self, skipped, |selector| {
+            if scope.is_plain {
+                return scope
+                    .rules
+                    .iter()
+                    .for_each(|rule| self.select_bound(*rule, selector));
+            }
+            self.with_attributes(|values| {
+                for &at in scope.rules {
+                    let rule = &self.bound(at).rule;
+                    match rule.matching {
+                        _ if rule.mode == Mode::Disabled => {}
+                        Matching::Request => selector.rule_by_attributes(at, values),
+                        _ => self.select_bound(at, selector),
+                    }
+                }
+                if let Some(domain) = scope.domain {
+                    selector.domain(domain.as_bytes(), values, scope.rules);
+                }
+                if let (Some(peer), Some(zone)) = (values.untrusted_peer(), self.first_zone()) {
+                    zone.note_event(Cause::UntrustedForwarded);
+                    self.host.warn(Warning::UntrustedPeer(peer));
+                }
+            });
+        });
+    }
+
+    /// Selects a rule whose key comes from its own bindings.
+    #[inline(always)]
+    fn select_bound(
+        &self,
+        rule: RuleIdx,
+        selector: &mut Selector<'_, Self, impl FnMut(usize, RuleIdx, Dropped)>,
+    ) {
+        if self.bound(rule).rule.mode == Mode::Disabled {
+            return;
+        }
+        let mut entries = KeyEntries::new();
+        match self.read_bindings(rule, &mut entries) {
+            Ok(()) => selector.rule_by_entries(
+                rule,
+                Entries {
+                    entries: &entries,
+                    has_query: false,
+                },
+            ),
+            Err(why) => selector.add(rule, Err(why)),
+        }
+    }
+
+    #[inline(always)]
+    fn read_bindings(&self, rule: RuleIdx, entries: &mut KeyEntries<'a>) -> Result<(), Dropped> {
+        let bound = self.bound(rule);
+        let holds = |variable| {
+            self.host
+                .value(variable)
+                .map(is_true)
+                .ok_or(Dropped::Unreadable)
+        };
+        // Both conditions of a directive count as `exempted`.
+        if bound.except_if.is_some() && holds(Variable::ExceptIf(rule))?
+            || bound.only_if.is_some() && !holds(Variable::OnlyIf(rule))?
+        {
+            return Err(Dropped::ExceptIf);
+        }
+        for (at, pattern) in bound.rule.descriptors.iter().enumerate() {
+            let value = match self
+                .read(Variable::Binding(rule, at))
+                .ok_or(Dropped::Unreadable)?
+            {
+                [] => bound.fallback.as_ref().ok_or(Dropped::Absent)?.as_bytes(),
+                value => value,
+            };
+            if !pattern.value.matches(value) {
+                return Err(Dropped::Value);
+            }
+            entries
+                .try_push((&pattern.key, value))
+                .map_err(|_| Dropped::Unreadable)?;
+        }
+        Ok(())
+    }
+
+    /// `None` if the value cannot be evaluated or is too long.
+    #[inline(always)]
+    fn read(&self, variable: Variable) -> Option<&'a [u8]> {
+        let value = self.host.value(variable)?;
+        self.bytes.set(self.bytes.get() + value.len() as u64);
+        if value.len() as u64 > self.settings.key_bytes_max {
+            self.too_long.set(true);
+            return None;
+        }
+        Some(value)
+    }
+
+    #[inline(never)]
+    fn with_attributes<'s, T>(
+        &'s self,
+        f: impl FnOnce(&Resolver<'_, Attributes<'s, H>>) -> T,
+    ) -> T {
+        let mut source = Attributes {
+            evaluator: self,
+            known: ArrayVec::new(),
+        };
+        let slots = self.catalog.sources.iter().take(BINDS_MAX);
+        source.known.extend(slots.map(|_| Cell::new(None)));
+        let values = Resolver::new(self.table().attributes(), &source);
+        f(&values)
+    }
+
+    /// Calls `f` with the entries that make up the request's key under `rule`.
+    pub(crate) fn with_key<T>(
+        &self,
+        rule: RuleIdx,
+        f: impl FnOnce(&[Entry<'_>]) -> T,
+    ) -> Option<T> {
+        if self.bound(rule).rule.matching == Matching::Request {
+            return self
+                .with_attributes(|values| Some(f(&self.table().counted_by(rule, values)?)));
+        }
+        let mut entries = KeyEntries::new();
+        self.read_bindings(rule, &mut entries).ok()?;
+        Some(f(&entries))
+    }
+
+    /// Calls `f` with the attributes that a rule's log line shows.
+    pub(crate) fn with_log_values<T>(
+        &self,
+        rule: RuleIdx,
+        f: impl FnOnce(&LogValues<'_>) -> T,
+    ) -> T {
+        self.with_attributes(|values| f(&self.table().log_values(rule, values)))
+    }
+
+    /// Calls `f` with the attribute called `name`, if the request has it.
+    pub(crate) fn with_attribute<T>(&self, name: &[u8], f: impl FnOnce(&[u8]) -> T) -> Option<T> {
+        let mut derived = self.table().attributes().attributes().iter();
+        let at = match derived.position(|attribute| attribute.name.as_bytes() == name) {
+            Some(at) => AttributeRef::Derived(u8::try_from(at).ok()?),
+            None => AttributeRef::Source(self.table().sources().find(name)?),
+        };
+        self.with_attributes(|values| values.value(at).value().map(f))
+    }
+}
