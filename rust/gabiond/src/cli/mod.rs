@@ -18,6 +18,7 @@ use crate::config::{FullConfig, LogFormat, Variables};
 pub mod check;
 pub mod client;
 pub mod explain;
+mod keygen;
 mod reference;
 pub mod top;
 
@@ -81,6 +82,8 @@ enum Command {
     Top(top::Top),
     /// Reset all of a limiter's counters on every member of the cluster.
     Reset(Reset),
+    /// Create a gossip signing key and a counter secret; existing ones are kept.
+    Keygen(keygen::Keygen),
     /// Print a shell completion script.
     Completions {
         /// The shell to generate completions for.
@@ -184,6 +187,7 @@ pub fn main() -> ExitCode {
         Some(Command::Import(import)) => import.run(),
         Some(Command::Top(top)) => top.run(),
         Some(Command::Reset(reset)) => reset.run(),
+        Some(Command::Keygen(keygen)) => keygen.run(),
         Some(Command::Completions { shell }) => {
             let mut script = Vec::new();
             let mut command = Arguments::command();

@@ -1,0 +1,150 @@
+//! `gabiond keygen`: creates gossip keys in a directory, or in the Helm chart's Secret.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use k8s_openapi::api::core::v1::{Pod, Secret};
+use kube::api::{Api, ListParams, PostParams};
+
+type Fallible<T> = Result<T, Box<dyn Error>>;
+
+/// Where the chart and the nginx manifests mount the Secret, as the volume `keys`.
+const MOUNT: &str = "/etc/gabion-keys";
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Keygen {
+    /// The directory for gossip.keys and counters.secret, which get mode 0640.
+    #[arg(required_unless_present = "secret", conflicts_with = "secret")]
+    directory: Option<PathBuf>,
+    /// From inside a pod, create this Kubernetes Secret instead.
+    #[arg(long, value_name = "NAME", requires = "cluster")]
+    secret: Option<String>,
+    /// The members' gabion/cluster label. If they run without keys, the Secret is left empty.
+    #[arg(long, value_name = "ID", requires = "secret")]
+    cluster: Option<String>,
+    /// Another namespace with members; its Secret of the same name is copied. May be repeated.
+    #[arg(long = "peer-namespace", value_name = "NAME", requires = "secret")]
+    peer_namespaces: Vec<String>,
+}
+
+impl Keygen {
+    pub(super) fn run(self) -> Result<String, String> {
+        if let Some(directory) = &self.directory {
+            return write_files(directory).map_err(|error| {
+                format!("cannot create keys in {}: {error}", directory.display())
+            });
+        }
+        let (name, cluster) = self.secret.zip(self.cluster).unwrap_or_default();
+        let runtime = tokio::runtime::Runtime::new().map_err(|error| error.to_string())?;
+        runtime
+            .block_on(create_secret(&name, &cluster, &self.peer_namespaces))
+            .map_err(|error| format!("cannot create the Secret {name}: {error}"))
+    }
+}
+
+/// The setting, file name and random content of each key file.
+fn new_keys() -> Fallible<[(&'static str, &'static str, String); 2]> {
+    let mut bytes = [0; 48];
+    getrandom::fill(&mut bytes).map_err(|error| error.to_string())?;
+    let hex = bytes.map(|byte| format!("{byte:02x}")).concat();
+    let (key, secret) = hex.split_at(64);
+    Ok([
+        ("auth_key_file", "gossip.keys", format!("1:{key}\n")),
+        ("key_secret_file", "counters.secret", format!("{secret}\n")),
+    ])
+}
+
+fn write_files(directory: &Path) -> Fallible<String> {
+    fs::create_dir_all(directory)?;
+    let mut report = String::new();
+    for (_, name, content) in new_keys()? {
+        let path = directory.join(name);
+        if path.try_exists()? {
+            report += &format!("kept {}\n", path.display());
+            continue;
+        }
+        let mut file = File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o640)
+            .open(&path)?;
+        if let Err(error) = file
+            .write_all(content.as_bytes())
+            .and_then(|()| file.sync_all())
+        {
+            fs::remove_file(&path)?; // the next run must not keep half a key
+            return Err(error.into());
+        }
+        report += &format!("created {}\n", path.display());
+    }
+    Ok(report)
+}
+
+async fn create_secret(name: &str, cluster: &str, peers: &[String]) -> Fallible<String> {
+    let client = kube::Client::try_from(kube::Config::incluster()?)?;
+    let own = client.default_namespace().to_owned();
+    let secrets = |namespace: &str| Api::<Secret>::namespaced(client.clone(), namespace);
+    let members = ListParams::default().labels(&format!("gabion/cluster={cluster}"));
+    let (mut found, mut pods) = (None, Vec::new());
+    for namespace in std::iter::once(&own).chain(peers) {
+        found = found.or(secrets(namespace).get_opt(name).await?);
+        let api = Api::<Pod>::namespaced(client.clone(), namespace);
+        pods.extend(api.list(&members).await?);
+    }
+    let mut secret = Secret::default();
+    secret.metadata.name = Some(name.to_owned());
+    let outcome = match found {
+        Some(found) if found.metadata.namespace.as_ref() == Some(&own) => {
+            return Ok(format!("kept the Secret {name}\n"));
+        }
+        Some(found) => {
+            secret.data = found.data;
+            "as a copy from another namespace"
+        }
+        None if runs_without_keys(&pods) => "WITHOUT KEYS, because running members have none",
+        None => {
+            secret.string_data = Some(secret_entries()?);
+            "with new keys"
+        }
+    };
+    secrets(&own)
+        .create(&PostParams::default(), &secret)
+        .await?;
+    Ok(format!("created the Secret {name} {outcome}\n"))
+}
+
+/// The keys, and the gabiond settings and nginx directives that enable them. An empty Secret has
+/// neither, so the same manifests serve a cluster without keys.
+fn secret_entries() -> Fallible<BTreeMap<String, String>> {
+    let mut entries = BTreeMap::new();
+    let mut directives = String::new();
+    for (setting, name, content) in new_keys()? {
+        entries.insert(name.to_owned(), content);
+        entries.insert(setting.to_owned(), format!("{MOUNT}/{name}"));
+        directives += &format!("gabion_{setting} {MOUNT}/{name};\n");
+    }
+    entries.insert("nginx.conf".to_owned(), directives);
+    Ok(entries)
+}
+
+/// Whether keys would split a running cluster: some member mounts none, and none requires them.
+fn runs_without_keys(pods: &[Pod]) -> bool {
+    let running = pods.iter().filter(|pod| {
+        let phase = pod
+            .status
+            .as_ref()
+            .and_then(|status| status.phase.as_deref());
+        phase == Some("Running") && pod.metadata.deletion_timestamp.is_none()
+    });
+    let requires_keys = |pod: &Pod| {
+        let volumes = pod.spec.as_ref()?.volumes.as_ref()?;
+        let keys = volumes.iter().find(|volume| volume.name == "keys")?;
+        Some(keys.secret.as_ref()?.optional != Some(true))
+    };
+    let required: Vec<_> = running.map(requires_keys).collect();
+    required.contains(&None) && !required.contains(&Some(true))
+}
