@@ -59,12 +59,3 @@ pub(crate) fn in_time(what: &str, mut scenario: impl FnMut(u32) -> Option<()>) {
     let done = (0..100).any(|attempt| scenario(attempt).is_some());
     assert!(done, "the machine is too slow, 100 times: {what}");
 }
-
-/// Waits out the last two minutes of a UTC day, so that no daily or weekly window ends in a test.
-pub(crate) fn avoid_midnight() {
-    const DAY_S: u64 = 86_400;
-    let left_s = DAY_S - gabion_driver::wall_clock_ns() / SECOND_NS % DAY_S;
-    if left_s <= 120 {
-        std::thread::sleep(Duration::from_secs(left_s + 1));
-    }
-}

@@ -85,7 +85,7 @@ fn a_reload_hands_gossip_over_though_a_client_is_slow() {
 
 #[test]
 fn case_49_a_taken_port_is_said_and_limits_hold_alone() {
-    let taken = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let taken = std::net::UdpSocket::bind(("127.0.0.1", udp_port())).unwrap();
     let port = taken.local_addr().unwrap().port();
     let nginx = Nginx::start("2", &member(port, &[], "").replace("gabion_peers;", ""));
     wait_for("the complaint", || {

@@ -1,20 +1,16 @@
 //! Instances that find each other by the EndpointSlices of Kubernetes.
 
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
-use serde_json::{json, Value};
+use gabion_testkit::kubernetes::ApiServer;
+use serde_json::Value;
 use tokio_rustls::rustls;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::server::{udp_port, wait_for, Around, Folder, Nginx};
 
 const RULE: &str = "gabion_limit_rule shared k:$arg_k rate=100r/w domain=edge;";
-
-type Stream = rustls::StreamOwned<rustls::ServerConnection, TcpStream>;
 
 /// An API server whose slices never change: endpoints on loopback with these ports. Gives its port
 /// and its certificate.
@@ -30,75 +26,19 @@ fn api_server(ports: &[u16]) -> (u16, String) {
         .with_no_client_auth()
         .with_single_cert(chain, key);
     let tls = Arc::new(tls.expect("a key that fits"));
-    let pem = cert.cert.pem();
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let port = listener.local_addr().expect("bound").port();
-    let slices = ports.iter().map(|port| {
-        json!({
-            "metadata": {
-                "name": format!("edge-{port}"), "namespace": "here", "resourceVersion": "1",
-                "labels": { "kubernetes.io/service-name": "edge" },
-            },
-            "addressType": "IPv4",
-            "endpoints": [{ "addresses": ["127.0.0.1"], "conditions": { "ready": false } }],
-            "ports": [{ "name": "gossip", "protocol": "UDP", "port": port }],
-        })
+    let server = ApiServer::start(move |stream| {
+        let tls = rustls::ServerConnection::new(Arc::clone(&tls)).expect("TLS");
+        rustls::StreamOwned::new(tls, stream)
     });
-    let list = json!({
-        "kind": "EndpointSliceList", "apiVersion": "discovery.k8s.io/v1",
-        "metadata": { "resourceVersion": "1" }, "items": slices.collect::<Vec<_>>(),
-    });
-    let list = list.to_string();
-    std::thread::spawn(move || {
-        for stream in listener.incoming().flatten() {
-            let (list, tls) = (list.clone(), Arc::clone(&tls));
-            // Whoever goes away ends the thread.
-            std::thread::spawn(move || {
-                let tls = rustls::ServerConnection::new(tls).expect("TLS");
-                serve(rustls::StreamOwned::new(tls, stream), &list)
-            });
-        }
-    });
-    (port, pem)
-}
-
-fn serve(stream: Stream, list: &str) -> std::io::Result<()> {
-    let mut lines = BufReader::new(stream);
-    loop {
-        let mut request = String::new();
-        if lines.read_line(&mut request)? == 0 {
-            return Ok(());
-        }
-        let (mut header, mut token) = ("-".to_owned(), false);
-        while !header.trim().is_empty() {
-            header.clear();
-            lines.read_line(&mut header)?;
-            token |= header
-                .trim_end()
-                .eq_ignore_ascii_case("authorization: Bearer pod");
-        }
-        assert!(token, "no token");
-        let stream = lines.get_mut();
-        let head = "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\n";
-        if !request.contains("watch=") {
-            write!(stream, "{head}content-length: {}\r\n\r\n{list}", list.len())?;
-            continue;
-        }
-        write!(stream, "{head}transfer-encoding: chunked\r\n\r\n")?;
-        let line =
-            "{\"type\":\"BOOKMARK\",\"object\":{\"metadata\":{\"resourceVersion\":\"1\"}}}\n";
-        loop {
-            write!(stream, "{:x}\r\n{line}\r\n", line.len())?;
-            std::thread::sleep(Duration::from_millis(200));
-        }
-    }
+    let endpoints = ports.iter().map(|port| ([127, 0, 0, 1], *port).into());
+    server.endpoints(&endpoints.collect::<Vec<_>>());
+    (server.address.port(), cert.cert.pem())
 }
 
 fn instance(server: (u16, &str), own: u16, discovery: &str) -> Nginx {
     let folder = Folder::new();
     let (port, ca) = server;
     let account = folder.0.join("account");
-    std::fs::create_dir(&account).expect("a folder");
     for (name, text) in [("token", "pod"), ("namespace", "here"), ("ca.crt", ca)] {
         folder.write(&format!("account/{name}"), text);
     }

@@ -1,6 +1,8 @@
 //! Behaviour of the module in real nginx: each test starts its own, in a folder of its own, on
-//! ports from the kernel. `tools/nginx-module test` builds what they need and runs them.
+//! reserved ports. `tools/nginx-module test` builds what they need and runs them.
 #![forbid(unsafe_code)]
+
+use gabion_testkit::raw as http;
 
 mod capacity;
 mod clock;
@@ -10,7 +12,6 @@ mod exact;
 mod failures;
 mod gossip;
 mod guide;
-mod http;
 mod http2;
 mod inside;
 mod kubernetes;

@@ -1,17 +1,19 @@
 //! One gabiond beside nginx, as a peer.
 
-use std::process::{Child, Command, Stdio};
-
+use gabion_testkit::http;
+use gabion_testkit::member::launch;
+use gabion_testkit::process::{without_settings, Process};
+use gabion_testkit::wait::block_on;
 use serde_json::{json, Value};
 
-use crate::http::{get_with, Connection};
-use crate::server::{program, wait_for, Folder};
+use crate::http::get_with;
+use crate::server::{program, Folder};
 
 pub(crate) struct Gabiond {
-    child: Child,
-    pub(crate) folder: Folder,
-    admin: u16,
-    json: u16,
+    process: Process,
+    _folder: Folder,
+    pub(crate) admin: u16,
+    pub(crate) json: u16,
 }
 
 impl Gabiond {
@@ -27,39 +29,17 @@ impl Gabiond {
                  discovery: {{static: ['127.0.0.1:{peer}']}}\n"
             ),
         );
-        let log = std::fs::File::create(folder.0.join("gabiond.log")).expect("a log");
-        let ports = folder.0.join("ports.json");
-        let mut command = Command::new(program("gabiond"));
-        for (variable, _) in std::env::vars_os() {
-            if variable.to_string_lossy().starts_with("GABION_") {
-                command.env_remove(variable);
-            }
+        let mut command = without_settings(program("gabiond"));
+        command.arg(yaml);
+        let started = block_on(launch("gabiond", command, &folder.0.join("ports.json")));
+        let (process, ports) = started.unwrap_or_else(|error| panic!("{error}"));
+        let [admin, json] = ["admin", "json"].map(|name| ports.get(name).expect(name).port());
+        Gabiond {
+            process,
+            _folder: folder,
+            admin,
+            json,
         }
-        let child = command
-            .arg(&yaml)
-            .arg("--ports-file")
-            .arg(&ports)
-            .stdin(Stdio::null())
-            .stderr(log)
-            .spawn()
-            .expect("gabiond starts");
-        let mut gabiond = Gabiond {
-            child,
-            folder,
-            admin: 0,
-            json: 0,
-        };
-        wait_for("gabiond", || ports.is_file());
-        let text = std::fs::read_to_string(&ports).expect("its ports");
-        let bound: Value = serde_json::from_str(&text).expect("JSON");
-        [gabiond.admin, gabiond.json] = ["admin", "json"].map(|name| {
-            let address = bound[name].as_str().expect("an address");
-            address
-                .parse::<std::net::SocketAddr>()
-                .expect("an address")
-                .port()
-        });
-        gabiond
     }
 
     /// Charges one hit in the domain `edge`; returns the HTTP status and the hits that remain.
@@ -69,12 +49,8 @@ impl Gabiond {
             .map(|(key, value)| json!({"key": key, "value": value}));
         let descriptor = json!({"entries": entries.collect::<Value>()});
         let body = json!({"domain": "edge", "descriptors": [descriptor]}).to_string();
-        let length = body.len();
-        let request =
-            format!("POST /json HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\n\r\n{body}");
-        let mut connection = Connection::open(self.json).expect("gabiond listens");
-        connection.send_raw(&request).expect("sent");
-        let response = connection.receive().expect("a response");
+        let address = ([127, 0, 0, 1], self.json).into();
+        let response = block_on(http::post(address, "/json", &body)).expect("a response");
         let answer: Value = serde_json::from_str(&response.body).expect("JSON");
         (
             response.status,
@@ -90,16 +66,6 @@ impl Gabiond {
     }
 
     pub(crate) fn log(&self) -> String {
-        std::fs::read_to_string(self.folder.0.join("gabiond.log")).unwrap_or_default()
-    }
-}
-
-impl Drop for Gabiond {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("log of gabiond:\n{}", self.log());
-        }
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.process.log()
     }
 }

@@ -33,18 +33,12 @@ struct Held {
 fn held(pid: u32) -> Held {
     let entries =
         |what: &str| fs::read_dir(format!("/proc/{pid}/{what}")).map_or(0, Iterator::count);
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let kib = |name: &str| -> u64 {
-        let line = status.lines().find_map(|line| line.strip_prefix(name));
-        let kib = line.and_then(|line| line.split_whitespace().next()?.parse().ok());
-        kib.expect("a living process")
-    };
     let maps = fs::read_to_string(format!("/proc/{pid}/maps")).unwrap_or_default();
     Held {
         descriptors: entries("fd"),
         threads: entries("task"),
         shared: maps.matches("/dev/zero").count(),
-        resident_kib: kib("RssAnon:"),
+        resident_kib: gabion_testkit::procfs::status(pid, "RssAnon:").expect("a living process"),
     }
 }
 

@@ -1,18 +1,19 @@
 //! One nginx: its folder, its configuration, its processes.
 
 use std::fs;
-use std::net::{TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use gabion_testkit::nginx::{self, TEMP_PATHS};
+use gabion_testkit::process::{signal, Process};
+pub(crate) use gabion_testkit::procfs::children;
+use gabion_testkit::wait::{avoid_midnight, block_on, poll, until};
+pub(crate) use gabion_testkit::wait::{wait_for, PATIENCE};
+use gabion_testkit::Scratch;
 
 use crate::http::{get_with, Connection, Response};
-
-/// Longest wait for anything that must happen.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
-
-static NUMBER: AtomicU32 = AtomicU32::new(0);
 
 /// Where cargo puts what it builds: the folder above the test's own.
 fn built() -> PathBuf {
@@ -50,26 +51,11 @@ pub(crate) fn nginx_binary() -> PathBuf {
     given.unwrap_or_else(|| PathBuf::from("/usr/sbin/nginx"))
 }
 
-/// A TCP port that was free a moment ago.
+/// A port that no other test gets.
 pub(crate) fn tcp_port() -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    listener.local_addr().expect("its address").port()
+    gabion_testkit::port::reserve().expect("a port").port()
 }
-
-/// A UDP port that was free a moment ago.
-pub(crate) fn udp_port() -> u16 {
-    let socket = UdpSocket::bind("127.0.0.1:0").expect("a port");
-    socket.local_addr().expect("its address").port()
-}
-
-/// Waits for `what` to become true.
-pub(crate) fn wait_for(what: &str, mut is: impl FnMut() -> bool) {
-    let until = Instant::now() + PATIENCE;
-    while !is() {
-        assert!(Instant::now() < until, "waited in vain for: {what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
+pub(crate) use tcp_port as udp_port;
 
 /// Waits until hits from elsewhere leave exactly `remaining`, not counting the probes, and returns
 /// what the probes left. Each probe costs a hit, so they back off and cannot use the limit up.
@@ -108,39 +94,30 @@ impl Drop for EndOfLoad<'_> {
     }
 }
 
-pub(crate) struct Folder(pub(crate) PathBuf);
+/// An nginx prefix directory with a file to serve.
+pub(crate) struct Folder(pub(crate) PathBuf, Scratch);
 
 impl Folder {
     pub(crate) fn new() -> Folder {
-        let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let name = format!("gabion-nginx-{}-{number}", std::process::id());
-        let path = std::env::temp_dir().join(name);
-        fs::create_dir_all(path.join("html")).expect("a folder");
-        // Where a configuration names no log, nginx as released writes into this one.
-        fs::create_dir_all(path.join("logs")).expect("a folder");
-        fs::write(path.join("html/x.txt"), "x\n").expect("a file");
-        Folder(path)
+        let scratch = Scratch::new();
+        scratch.file("html/x.txt", "x\n");
+        scratch.file("logs/access.log", ""); // upstream nginx's default
+        Folder(scratch.0.clone(), scratch)
     }
 
     pub(crate) fn write(&self, name: &str, text: &str) -> PathBuf {
-        let path = self.0.join(name);
-        fs::write(&path, text).expect("a file");
-        path
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
+        self.1.file(name, text)
     }
 }
 
 pub(crate) struct Nginx {
+    process: Process,
     pub(crate) folder: Folder,
     pub(crate) port: u16,
     workers: &'static str,
     more: String,
-    master: Master,
+    /// The process itself, unless nginx is a daemon, which it must be to upgrade in place.
+    master: u32,
 }
 
 /// What is around `http`.
@@ -152,47 +129,17 @@ pub(crate) struct Around<'a> {
     pub(crate) env: &'a [(&'a str, PathBuf)],
 }
 
-/// The master process: a child of the test, or, since nginx upgrades only then, a daemon.
-enum Master {
-    Child(Child),
-    Daemon(u32),
-}
-
-impl Master {
-    fn pid(&self) -> u32 {
-        match self {
-            Master::Child(child) => child.id(),
-            Master::Daemon(pid) => *pid,
-        }
-    }
-
-    fn has_ended(&mut self) -> bool {
-        match self {
-            Master::Child(child) => child.try_wait().ok().flatten().is_some(),
-            Master::Daemon(pid) => !Path::new(&format!("/proc/{pid}")).exists(),
-        }
-    }
-}
-
-/// For `http`: where nginx may write. Where a distribution has it write, a test may not.
-fn temporary_folders() -> String {
-    ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
-        .map(|kind| format!("  {kind}_temp_path DIR/{kind};\n"))
-        .concat()
-}
-
 /// The whole configuration. In `http`, PORT and DIR stand for what they say.
 fn whole(folder: &Folder, port: u16, top: &str, http: &str) -> String {
     let dir = folder.0.display().to_string();
-    let temps = temporary_folders();
     let text = format!(
         "load_module {};\nuser root;\npid DIR/nginx.pid;\n{top}\n\
-         error_log DIR/error.log info;\nevents {{ worker_connections 256; }}\nhttp {{\n{temps}\
-         log_format told '$status $gabion_status $gabion_rule';\n\
+         error_log DIR/error.log info;\nevents {{ worker_connections 256; }}\nhttp {{\n\
+         {TEMP_PATHS}\nlog_format told '$status $gabion_status $gabion_rule';\n\
          access_log DIR/access.log told;\n{http}\n}}\n",
         module().display()
     );
-    text.replace("DIR", &dir).replace("PORT", &port.to_string())
+    text.replace("PORT", &port.to_string()).replace("DIR", &dir)
 }
 
 impl Nginx {
@@ -211,38 +158,31 @@ impl Nginx {
         around: &Around<'_>,
         http: &str,
     ) -> Nginx {
-        let Around { more, env } = *around;
-        let binary = nginx_binary();
-        crate::clock::avoid_midnight();
-        // Another process may take the port before nginx does; then the next one is tried.
-        for _ in 0..5 {
-            let port = tcp_port();
-            let top = top(workers, more);
-            let conf = folder.write("nginx.conf", &whole(&folder, port, &top, http));
-            let first = Command::new(&binary)
-                .args(["-e", "error.log", "-p"])
-                .arg(&folder.0)
-                .arg("-c")
-                .arg(&conf)
-                .env_remove("KUBERNETES_SERVICE_HOST")
-                .envs(env.iter().cloned())
-                .stdin(Stdio::null())
-                .stderr(Stdio::null())
-                .spawn()
-                .expect("nginx starts");
-            if let Some(master) = started(first, &folder, workers) {
-                return Nginx {
-                    folder,
-                    port,
-                    workers,
-                    more: more.to_owned(),
-                    master,
-                };
-            }
-            let log = fs::read_to_string(folder.0.join("error.log")).unwrap_or_default();
-            assert!(log.contains("bind() to"), "nginx does not start:\n{log}");
+        avoid_midnight(120);
+        let (port, more) = (tcp_port(), around.more.to_owned());
+        let config = whole(&folder, port, &top(workers, &more), http);
+        folder.write("nginx.conf", &config);
+        let mut command = Command::new(nginx_binary());
+        command.env_remove("KUBERNETES_SERVICE_HOST");
+        command.envs(around.env.iter().cloned());
+        let process = if workers == "daemon" {
+            // nginx ignores USR2 until the process that forked the daemon has exited.
+            let mut first = nginx::spawn(command, &folder.0).expect("nginx runs");
+            assert!(first.wait().success());
+            first
+        } else {
+            let started = block_on(nginx::launch(command, &folder.0, count(workers)));
+            started.unwrap_or_else(|error| panic!("{error}{}", folder.1.read("error.log")))
+        };
+        let master = until("the workers", || nginx::master(&folder.0, count(workers)));
+        Nginx {
+            process,
+            folder,
+            port,
+            workers,
+            more,
+            master,
         }
-        panic!("no port could be had");
     }
 
     pub(crate) fn get(&self, path: &str) -> Response {
@@ -274,11 +214,11 @@ impl Nginx {
     }
 
     pub(crate) fn log(&self) -> String {
-        fs::read_to_string(self.folder.0.join("error.log")).unwrap_or_default()
+        self.folder.1.read("error.log")
     }
 
     pub(crate) fn access_log(&self) -> String {
-        fs::read_to_string(self.folder.0.join("access.log")).unwrap_or_default()
+        self.folder.1.read("access.log")
     }
 
     /// The answer of `location = /state { gabion_status; }`.
@@ -296,11 +236,11 @@ impl Nginx {
     }
 
     pub(crate) fn master_pid(&self) -> u32 {
-        self.master.pid()
+        self.master
     }
 
     pub(crate) fn workers(&self) -> Vec<u32> {
-        children(self.master.pid())
+        children(self.master)
     }
 
     pub(crate) fn signal(&self, pid: u32, signal: &str) {
@@ -339,36 +279,6 @@ fn top(workers: &str, more: &str) -> String {
     format!("{processes} {more}")
 }
 
-/// The master once it serves with all its workers, or `None` if it ended before.
-///
-/// nginx writes its pid file after it has bound its port, so the file says that the port is its
-/// own: one that answers may be another's. A daemon is one only when the first process has gone:
-/// until then nginx takes its parent for an old master and ignores USR2.
-fn started(mut first: Child, folder: &Folder, workers: &str) -> Option<Master> {
-    let daemon = workers == "daemon";
-    let until = Instant::now() + PATIENCE;
-    while Instant::now() < until {
-        let end = first.try_wait().expect("its state");
-        if end.is_some_and(|status| !daemon || !status.success()) {
-            return None;
-        }
-        let pid = pid_file(folder).filter(|pid| match daemon {
-            true => end.is_some(),
-            false => *pid == first.id(),
-        });
-        if let Some(pid) = pid.filter(|pid| children(*pid).len() >= count(workers)) {
-            return Some(match daemon {
-                true => Master::Daemon(pid),
-                false => Master::Child(first),
-            });
-        }
-        std::thread::sleep(Duration::from_millis(5));
-    }
-    let _ = first.kill();
-    let _ = first.wait();
-    None
-}
-
 /// How many workers there are at least.
 fn count(workers: &str) -> usize {
     match workers {
@@ -390,53 +300,22 @@ pub(crate) fn library(folder: &Folder, name: &str, source: &str) -> PathBuf {
     library
 }
 
-pub(crate) fn children(pid: u32) -> Vec<u32> {
-    let path = format!("/proc/{pid}/task/{pid}/children");
-    let text = fs::read_to_string(path).unwrap_or_default();
-    text.split_whitespace()
-        .filter_map(|pid| pid.parse().ok())
-        .collect()
-}
-
-pub(crate) fn signal_to(pid: u32, signal: &str) {
-    let done = Command::new("kill")
-        .arg(format!("-{signal}"))
-        .arg(pid.to_string())
-        .status();
-    assert!(done.expect("kill runs").success(), "kill -{signal} {pid}");
+pub(crate) fn signal_to(pid: u32, name: &str) {
+    assert!(signal(pid, name), "kill -{name} {pid}");
 }
 
 impl Drop for Nginx {
     fn drop(&mut self) {
-        let workers = self.workers();
         if std::thread::panicking() {
             eprintln!("error log of nginx:\n{}", self.log());
         }
-        if !self.master.has_ended() {
-            kill(self.master.pid(), "TERM");
-        }
-        let until = Instant::now() + Duration::from_secs(5);
-        while !self.master.has_ended() {
-            if Instant::now() > until {
-                workers.iter().for_each(|pid| kill(*pid, "KILL"));
-                kill(self.master.pid(), "KILL");
-                break;
+        if self.master != self.process.id() {
+            for pid in [vec![self.master], self.workers()].concat() {
+                signal(pid, "TERM");
             }
-            std::thread::sleep(Duration::from_millis(5));
+            poll(PATIENCE, || self.workers().is_empty().then_some(()));
         }
     }
-}
-
-fn kill(pid: u32, signal: &str) {
-    let _ = Command::new("kill")
-        .arg(format!("-{signal}"))
-        .arg(pid.to_string())
-        .status();
-}
-
-fn pid_file(folder: &Folder) -> Option<u32> {
-    let text = fs::read_to_string(folder.0.join("nginx.pid"));
-    text.ok()?.trim().parse().ok()
 }
 
 /// What `nginx -t` says of this content of `http`, and whether it takes it.
@@ -458,14 +337,8 @@ pub(crate) fn check_in(folder: &Folder, http: &str) -> (bool, String) {
 
 /// As [`check_in`], of a whole file.
 pub(crate) fn whole_file_check(folder: &Folder, file: &str) -> (bool, String) {
-    let dir = folder.0.display().to_string();
-    let own = temporary_folders() + "  access_log DIR/access.log;\n";
-    let file = file.replacen(
-        "http {",
-        &format!("http {{\n{}", own.replace("DIR", &dir)),
-        1,
-    );
-    let file = format!("pid {dir}/nginx.pid;\n{file}");
+    let own = format!("http {{ {TEMP_PATHS} access_log access.log;");
+    let file = format!("pid nginx.pid;\n{}", file.replacen("http {", &own, 1));
     test_file(Command::new(nginx_binary()), folder, &file)
 }
 
@@ -474,19 +347,12 @@ fn test_by(command: Command, folder: &Folder, http: &str) -> (bool, String) {
 }
 
 fn test_file(mut command: Command, folder: &Folder, file: &str) -> (bool, String) {
-    let conf = folder.write("nginx.conf", file);
+    folder.write("nginx.conf", file);
     let _ = fs::remove_file(folder.0.join("error.log")); // of an earlier test
-    let Output { status, stderr, .. } = command
-        .args(["-t", "-e", "error.log", "-p"])
-        .arg(&folder.0)
-        .arg("-c")
-        .arg(&conf)
-        .stdin(Stdio::null())
-        .output()
-        .expect("nginx runs");
-    let mut said = String::from_utf8_lossy(&stderr).into_owned();
-    said += &fs::read_to_string(folder.0.join("error.log")).unwrap_or_default();
-    (status.success(), said)
+    command.arg("-t");
+    let mut process = nginx::spawn(command, &folder.0).expect("nginx runs");
+    let accepted = process.wait().success();
+    (accepted, process.log() + &folder.1.read("error.log"))
 }
 
 pub(crate) fn check(http: &str) -> (bool, String) {
