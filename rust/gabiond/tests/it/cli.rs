@@ -298,10 +298,7 @@ fn check_warns_of_rules_that_never_apply() {
 
 #[test]
 fn a_member_that_is_not_there_is_said_with_what_to_try() {
-    // The port was free a moment ago, and nobody is told of it.
-    let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = socket.local_addr().unwrap().to_string();
-    drop(socket);
+    let address = gabion_testkit::port::reserve().unwrap().to_string();
     for command in [&["top", "-n", "1"][..], &["reset", "x"]] {
         let arguments: Vec<&str> = command
             .iter()

@@ -341,8 +341,8 @@ fn unauthenticated_gossip_outside_loopback_is_said() {
 #[test]
 fn a_key_file_that_everybody_can_read_is_said_and_never_quoted() {
     use std::os::unix::fs::PermissionsExt as _;
-    let file = std::env::temp_dir().join(format!("gabion-open-keys-{}", std::process::id()));
-    std::fs::write(&file, format!("1:{}\n", "5a".repeat(32))).unwrap();
+    let scratch = crate::common::Scratch::new();
+    let file = scratch.file("keys", &format!("1:{}\n", "5a".repeat(32)));
     for (mode, said) in [(0o644, 1), (0o604, 1), (0o640, 0), (0o600, 0)] {
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(mode)).unwrap();
         let keys = file.display();
@@ -357,7 +357,6 @@ fn a_key_file_that_everybody_can_read_is_said_and_never_quoted() {
             "{all}"
         );
     }
-    std::fs::remove_file(&file).unwrap();
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::common::{gabiond, http, http_get, signal, text, until, Member, Scratch};
+use crate::common::{gabiond, http, http_get, text, until, Member, Scratch};
 use rcgen::{generate_simple_self_signed, CertifiedKey};
 
 /// Directories under `docs` whose pages are all run, except for those in `NOT_RUN`.
@@ -241,42 +241,18 @@ impl World {
     /// A command that serves until it is told to end.
     fn serves(&self, form: &str, words: &[String]) {
         let ports = self.path("ports.json");
-        let _ = std::fs::remove_file(&ports);
         let mut command = gabiond();
-        command.args(words).stdin(Stdio::null());
-        if !words.iter().any(|word| word == "--ports-file") {
-            command.args(["--ports-file", &ports]);
+        command.args(words).env("RUNTIME_ROOT", self.path(""));
+        command.env("RUNTIME_SUBDIRECTORY", "ratelimit");
+        for port in ["ENVOY", "ADMIN", "JSON"] {
+            command.env(format!("GABION_{port}_BIND"), "127.0.0.1:0");
         }
-        let log = std::fs::File::create(self.scratch.0.join("log")).unwrap();
-        let mut child = command
-            .envs([
-                ("RUNTIME_ROOT", self.path("")),
-                ("RUNTIME_SUBDIRECTORY", "ratelimit".into()),
-            ])
-            .envs(
-                ["ENVOY", "ADMIN", "JSON"]
-                    .map(|port| (format!("GABION_{port}_BIND"), "127.0.0.1:0")),
-            )
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        let log = || std::fs::read_to_string(self.scratch.0.join("log")).unwrap();
-        let text = until(form, || {
-            assert!(
-                child.try_wait().unwrap().is_none(),
-                "{form} ended: {}",
-                log()
-            );
-            std::fs::read_to_string(&ports).ok()
-        });
-        let bound: serde_json::Value = serde_json::from_str(&text).unwrap();
-        let admin = bound["admin"].as_str().unwrap().parse().unwrap();
-        until("it is ready", || {
-            (http_get(admin, "/readyz").0 == 200).then_some(())
-        });
-        signal(&child, "TERM");
-        let ended = until("it ends", || child.try_wait().unwrap());
-        assert_eq!(ended.code(), Some(0), "{form}: {}", log());
+        let launch = gabion_testkit::member::launch("gabiond", command, ports.as_ref());
+        let (mut process, ports) = crate::common::block_on(launch).expect(form);
+        let admin = ports.get("admin").unwrap();
+        until(form, || (http_get(admin, "/readyz").0 == 200).then_some(()));
+        process.terminate();
+        assert_eq!(process.wait().code(), Some(0), "{form}");
     }
 
     /// A line for a shell that has the binary in its path.

@@ -1,7 +1,7 @@
 //! Members that find each other by EndpointSlices.
 
-use crate::common::kubernetes::ApiServer;
 use crate::common::{http_get, until, Member, Scratch, GOSSIP, PORTS};
+use gabion_testkit::kubernetes::ApiServer;
 
 const RULES: &str = "limits:\n- {name: a, domain: d, rate: 3r/h, descriptors: [{key: k}]}\n";
 
@@ -13,8 +13,14 @@ fn start(kubeconfig: &str, discovery: &str) -> Member {
 
 #[test]
 fn members_find_each_other_by_endpoint_slices_and_say_how_they_know() {
-    let (server, scratch) = (ApiServer::start(), Scratch::new());
-    let config = server.kubeconfig(&scratch);
+    let (server, scratch) = (ApiServer::start(|stream| stream), Scratch::new());
+    let config = format!(
+        "apiVersion: v1\nkind: Config\ncurrent-context: c\nclusters: [{{name: c, cluster: \
+         {{server: \"http://{}\"}}}}]\nusers: [{{name: u, user: {{token: pod}}}}]\ncontexts: \
+         [{{name: c, context: {{cluster: c, user: u, namespace: here}}}}]\n",
+        server.address
+    );
+    let config = scratch.file("kubeconfig", &config);
     let config = crate::common::text(&config);
     let (one, two) = (
         start(config, "service_allow: [edge]"),

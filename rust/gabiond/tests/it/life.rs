@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::common::{ended_with, introduce, run, text, until, Member, Scratch, GOSSIP, PORTS};
 use gabion_server::protocol::{descriptor, request, Code, SERVICE_NAME};
+use rustix::process::{getrlimit, setrlimit, Resource};
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 use tonic_health::pb::HealthCheckRequest;
@@ -103,7 +104,7 @@ fn a_taken_port_of_a_server_ends_the_start_with_one() {
 
 #[tokio::test]
 async fn case_49_a_taken_gossip_port_is_said_and_retried_while_requests_are_served() {
-    let taken = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let taken = UdpSocket::bind(gabion_testkit::port::reserve().unwrap()).unwrap();
     let addr = taken.local_addr().unwrap();
     let gossip = format!("gossip: {{bind: '{addr}', cluster_id: test}}\n");
     let member = Member::start(&format!("{gossip}{RULES}"));
@@ -268,9 +269,7 @@ async fn case_60_idle_and_stuck_connections_do_not_outlive_the_drain() {
 #[test]
 fn the_json_port_drains_like_the_others() {
     let mut member = Member::start(&format!("json_bind: 127.0.0.1:0\n{LONG_DRAIN}{RULES}"));
-    let ports = std::fs::read_to_string(member.scratch.0.join("ports.json")).unwrap();
-    let ports: serde_json::Value = serde_json::from_str(&ports).unwrap();
-    let json: std::net::SocketAddr = ports["json"].as_str().unwrap().parse().unwrap();
+    let json = member.ports.get("json").unwrap();
     let _idle = TcpStream::connect(json).unwrap();
     let body = r#"{"domain":"edge","descriptors":[{"entries":[{"key":"ip","value":"a"}]}]}"#;
     let mut half = TcpStream::connect(json).unwrap();
@@ -348,7 +347,10 @@ fn the_log_is_thinned() {
 #[tokio::test]
 async fn case_24_more_connections_than_the_usual_limit_of_files_are_held_and_others_served() {
     let member = Member::start(RULES);
-    // This process needs files as well: as many as its own limit leaves it.
+    // The other tests of this process need descriptors too.
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    setrlimit(Resource::Nofile, limit).unwrap();
     let idle: Vec<TcpStream> = (0..900)
         .map_while(|_| TcpStream::connect(member.envoy).ok())
         .collect();

@@ -1,6 +1,5 @@
 //! Resets and flags: what a member's decisions make of them, alone and in a cluster.
 
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use crate::common::PATIENCE;
@@ -11,6 +10,7 @@ use gabion_server::config::{Config, Variables};
 use gabion_server::member::Member;
 use gabion_server::orders::OrderFailure;
 use gabion_server::protocol::{descriptor, request, Code};
+use gabion_testkit::Scratch;
 
 const RULES: &str = "flags: {new: {default: off}, some: {default: 30%}}\nlimits:\n\
     - {name: a, domain: d, limiter: l, rate: 3r/d, descriptors: [{key: k}]}\n\
@@ -125,22 +125,14 @@ async fn a_partial_flag_is_stable_per_key_also_over_a_reset() {
 
 struct Cluster {
     members: Vec<Member>,
-    dir: PathBuf,
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.dir);
-    }
+    _dir: Scratch,
 }
 
 /// Members that have met.
-async fn cluster(name: &str, n: usize, keys: bool) -> Cluster {
-    let dir = std::env::temp_dir().join(format!("gabion-orders-{name}-{}", std::process::id()));
-    std::fs::create_dir_all(&dir).unwrap();
-    let (peers, key) = (dir.join("peers"), dir.join("key"));
-    std::fs::write(&peers, "").unwrap();
-    std::fs::write(&key, format!("1:{}\n", "5a".repeat(32))).unwrap();
+async fn cluster(n: usize, keys: bool) -> Cluster {
+    let dir = Scratch::new();
+    let peers = dir.file("peers", "");
+    let key = dir.file("key", &format!("1:{}\n", "5a".repeat(32)));
     let auth = format!(", auth_key_file: '{}'", key.display());
     let auth = if keys { auth.as_str() } else { "" };
     let more = format!(
@@ -157,8 +149,7 @@ async fn cluster(name: &str, n: usize, keys: bool) -> Cluster {
         let address = member.addresses().gossip.unwrap();
         addresses.push_str(&format!("{address}\n"));
     }
-    std::fs::write(dir.join("part"), addresses).unwrap();
-    std::fs::rename(dir.join("part"), &peers).unwrap();
+    dir.replace("peers", &addresses);
     for member in &members {
         until("all peers are up", || {
             let snapshot = member.gossip().unwrap();
@@ -166,12 +157,12 @@ async fn cluster(name: &str, n: usize, keys: bool) -> Cluster {
         })
         .await;
     }
-    Cluster { members, dir }
+    Cluster { members, _dir: dir }
 }
 
 #[tokio::test]
 async fn a_reset_at_one_member_resets_all_and_counts_go_on_together() {
-    let cluster = cluster("reset", 3, false).await;
+    let cluster = cluster(3, false).await;
     let [a, b, c] = &cluster.members[..] else {
         panic!("three members")
     };
@@ -202,7 +193,7 @@ async fn a_reset_at_one_member_resets_all_and_counts_go_on_together() {
 
 #[tokio::test]
 async fn a_flag_reaches_all_members_with_keys_and_only_one_without() {
-    let signed = cluster("signed", 2, true).await;
+    let signed = cluster(2, true).await;
     let [a, b] = &signed.members[..] else {
         panic!("two members")
     };
@@ -211,7 +202,7 @@ async fn a_flag_reaches_all_members_with_keys_and_only_one_without() {
     assert_eq!(fill(b, "d", "off", "y"), 1);
     assert_eq!(b.set_flag("new", None).await, Ok(Reach::Cluster));
     until("a follows", || a.flags()[0].set.is_none()).await;
-    let open = cluster("open", 2, false).await;
+    let open = cluster(2, false).await;
     let [a, b] = &open.members[..] else {
         panic!("two members")
     };

@@ -3,8 +3,7 @@
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::os::unix::fs::symlink;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::path::Path;
 
 use crate::common::{
     codes, ended_with, gabiond, http_post as post, mounted, remount, run, Member, Scratch,
@@ -342,46 +341,27 @@ async fn the_imported_file_answers_as_the_directory_does() {
     assert_eq!(identities(&members[0]), identities(&members[1]));
 }
 
-/// Starts the binary with these arguments and variables; its ports once they are bound.
-fn launch(arguments: &[&str], variables: &[(&str, &str)], scratch: &Scratch) -> (Child, PathBuf) {
-    let ports = scratch.0.join("ports.json");
-    let mut child = gabiond()
-        .args(arguments)
-        .arg("--ports-file")
-        .arg(&ports)
-        .envs(variables.iter().copied())
-        .stdin(Stdio::null())
-        .stderr(std::fs::File::create(scratch.0.join("log")).unwrap())
-        .spawn()
-        .unwrap();
-    let log = || std::fs::read_to_string(scratch.0.join("log")).unwrap();
-    crate::common::until("the ports file", || {
-        let ended = child.try_wait().unwrap();
-        assert!(ended.is_none(), "{ended:?}\n{}", log());
-        ports.exists().then_some(())
-    });
-    (child, ports)
+fn launch(arguments: &[&str], variables: &[(&str, &str)]) -> Member {
+    let mut command = gabiond();
+    command.args(arguments).envs(variables.iter().copied());
+    Member::spawn(command, Scratch::new())
 }
 
 #[test]
 fn a_directory_or_the_reference_services_environment_is_enough() {
     let files = directory(&[("ratelimit/config/mail.yaml", MAIL)]);
     let root = files.0.to_str().unwrap();
-    let own = Scratch::new();
     let loopback = [
         ("GABION_ENVOY_BIND", "127.0.0.1:0"),
         ("GABION_ADMIN_BIND", "127.0.0.1:0"),
         ("GABION_JSON_BIND", "127.0.0.1:0"),
     ];
-    let (mut child, ports) = launch(&["--reference", root], &loopback, &own);
-    let ask = |ports: &Path| {
+    let member = launch(&["--reference", root], &loopback);
+    let ask = |member: &Member| {
         let body = r#"{"domain":"mail","descriptors":[{"entries":[{"key":"shut"}]}]}"#;
-        post(port(ports, "json"), "/json", body).0
+        post(member.ports.get("json").unwrap(), "/json", body).0
     };
-    assert_eq!(ask(&ports), 429);
-    child.kill().unwrap();
-    child.wait().unwrap();
-    let own = Scratch::new();
+    assert_eq!(ask(&member), 429);
     let environment = [
         ("RUNTIME_ROOT", root),
         ("RUNTIME_SUBDIRECTORY", "ratelimit"),
@@ -392,11 +372,9 @@ fn a_directory_or_the_reference_services_environment_is_enough() {
         ("GABION_ADMIN_BIND", "off"),
         ("REDIS_URL", "localhost:6379"),
     ];
-    let (mut child, ports) = launch(&["--reference-env"], &environment, &own);
-    assert_eq!(ask(&ports), 429);
-    child.kill().unwrap();
-    child.wait().unwrap();
-    let log = std::fs::read_to_string(own.0.join("log")).unwrap();
+    let member = launch(&["--reference-env"], &environment);
+    assert_eq!(ask(&member), 429);
+    let log = member.log();
     assert!(
         log.contains("these variables have no effect: REDIS_URL"),
         "{log}"

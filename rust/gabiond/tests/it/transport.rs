@@ -9,6 +9,7 @@ use std::path::Path;
 use crate::common::{ended_with, run, text, until, Member, Scratch, PATIENCE, PORTS};
 use gabion_server::config::{Config, Variables};
 use gabion_server::protocol::{descriptor, request, Code, RateLimitServiceClient, SERVICE_NAME};
+use gabion_testkit::raw::Connection;
 use serde_json::Value;
 use tonic::transport::{Channel, Endpoint};
 
@@ -24,13 +25,8 @@ fn with(server: &str) -> Member {
 /// port too.
 fn count(member: &Member, name: &str) -> u64 {
     let snapshot: Value = until("a snapshot", || {
-        let mut answer = String::new();
-        let mut stream = mute(
-            member.admin,
-            b"GET /snapshot HTTP/1.0\r\nHost: localhost\r\n\r\n",
-        );
-        stream.read_to_string(&mut answer).ok()?;
-        serde_json::from_str(answer.split_once("\r\n\r\n")?.1).ok()
+        let response = Connection::to(member.admin).ok()?.get("/snapshot").ok()?;
+        serde_json::from_str(&response.body).ok()
     });
     snapshot["ports"]["envoy"][name].as_u64().unwrap()
 }
@@ -63,16 +59,9 @@ fn is_closed(mut stream: TcpStream) {
 }
 
 fn get_over(path: &Path, what: &str) -> String {
-    let mut stream = UnixStream::connect(path).unwrap();
+    let stream = UnixStream::connect(path).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    write!(
-        stream,
-        "GET {what} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
-    )
-    .unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer
+    Connection::over(stream).get(what).unwrap().body
 }
 
 #[tokio::test]

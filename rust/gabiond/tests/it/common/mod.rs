@@ -1,49 +1,23 @@
 //! Real gabiond processes on loopback, with ports from the kernel.
 #![allow(dead_code, missing_docs, unreachable_pub, clippy::unwrap_used)]
 
-pub mod kubernetes;
 pub mod prometheus;
 
-use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::os::unix::fs::symlink;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::path::Path;
+use std::process::{Child, Command, Output, Stdio};
 use std::sync::OnceLock;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use gabion_server::protocol::{Code, RateLimitRequest, RateLimitResponse, RateLimitServiceClient};
+use gabion_testkit::member::{launch, peers_up, Ports};
+use gabion_testkit::process::{without_settings, Process};
+use gabion_testkit::raw::Connection;
+pub use gabion_testkit::wait::{block_on, until, wait_for, PATIENCE};
+pub use gabion_testkit::Scratch;
 use serde_json::Value;
 use tonic::transport::Channel;
-
-/// Longest wait for anything that must happen.
-pub const PATIENCE: Duration = Duration::from_secs(120);
-
-/// A directory that is gone with its owner.
-pub struct Scratch(pub PathBuf);
-
-impl Scratch {
-    pub fn new() -> Self {
-        static NEXT: AtomicU32 = AtomicU32::new(0);
-        let n = NEXT.fetch_add(1, Ordering::SeqCst);
-        let path = std::env::temp_dir().join(format!("gabiond-{}-{n}", std::process::id()));
-        std::fs::create_dir_all(&path).unwrap();
-        Scratch(path)
-    }
-
-    pub fn file(&self, name: &str, content: &str) -> PathBuf {
-        let path = self.0.join(name);
-        std::fs::write(&path, content).unwrap();
-        path
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
-}
 
 /// A volume as Kubernetes mounts a ConfigMap.
 pub fn mounted(files: &[(&str, &str)], version: &str) -> Scratch {
@@ -70,10 +44,7 @@ pub fn remount(scratch: &Scratch, files: &[(&str, &str)], version: &str) {
 
 /// The binary, with an environment that holds no setting by accident.
 pub fn gabiond() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_gabiond"));
-    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("GABION_")) {
-        command.env_remove(name);
-    }
+    let mut command = without_settings(env!("CARGO_BIN_EXE_gabiond"));
     command.envs([clock_shift()]);
     command
 }
@@ -97,7 +68,8 @@ pub fn run(arguments: &[&str]) -> Output {
 
 /// A running member; killed when dropped.
 pub struct Member {
-    pub child: Child,
+    process: Process,
+    pub ports: Ports,
     pub envoy: SocketAddr,
     pub admin: SocketAddr,
     pub gossip: Option<SocketAddr>,
@@ -134,56 +106,26 @@ impl Member {
     }
 
     fn launch(scratch: Scratch, config: &str, environment: &[(&str, &str)]) -> Self {
-        let config = scratch.file("gabiond.yaml", config);
-        let ports = scratch.0.join("ports.json");
-        let log = std::fs::File::create(scratch.0.join("log")).unwrap();
-        let child = gabiond()
-            .arg(&config)
-            .arg("--ports-file")
-            .arg(&ports)
-            .envs(environment.iter().copied())
-            .stdin(Stdio::null())
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        let mut member = Member {
-            child,
-            envoy: SocketAddr::from(([0; 4], 0)),
-            admin: SocketAddr::from(([0; 4], 0)),
-            gossip: None,
+        let mut command = gabiond();
+        command.arg(scratch.file("gabiond.yaml", config));
+        command.envs(environment.iter().copied());
+        Self::spawn(command, scratch)
+    }
+
+    /// Runs any command line that serves, with its log and `ports.json` in `scratch`.
+    pub fn spawn(command: Command, scratch: Scratch) -> Self {
+        let started = block_on(launch("gabiond", command, &scratch.0.join("ports.json")));
+        let (process, ports) = started.unwrap_or_else(|error| panic!("{error}"));
+        assert_eq!(ports.0["pid"], process.id());
+        let unbound = SocketAddr::from(([0; 4], 0));
+        Member {
+            process,
+            envoy: ports.get("envoy").unwrap_or(unbound),
+            admin: ports.get("admin").unwrap_or(unbound),
+            gossip: ports.get("gossip"),
+            ports,
             scratch,
-        };
-        let text = until("the ports file", || {
-            let ended = member.child.try_wait().unwrap();
-            assert!(
-                ended.is_none(),
-                "gabiond ended: {ended:?}\n{}",
-                member.log()
-            );
-            std::fs::read_to_string(&ports).ok()
-        });
-        let ports: Value = serde_json::from_str(&text).unwrap();
-        let addr = |name: &str| ports[name].as_str().and_then(|text| text.parse().ok());
-        member.envoy = addr("envoy").unwrap_or(member.envoy);
-        member.admin = addr("admin").unwrap_or(member.admin);
-        member.gossip = addr("gossip");
-        assert_eq!(ports["pid"], member.child.id());
-        member
-    }
-
-    /// The complete lines logged so far.
-    pub fn log(&self) -> String {
-        let mut log = std::fs::read_to_string(self.scratch.0.join("log")).unwrap_or_default();
-        log.truncate(log.rfind('\n').map_or(0, |end| end + 1));
-        log
-    }
-
-    /// Waits for a log line that contains `part` and returns it.
-    pub fn log_line(&self, part: &str) -> String {
-        until(part, || {
-            let log = self.log();
-            log.lines().find(|l| l.contains(part)).map(str::to_owned)
-        })
+        }
     }
 
     pub async fn client(&self) -> RateLimitServiceClient<Channel> {
@@ -215,24 +157,19 @@ impl Member {
         assert_eq!(status, 200, "{body}");
         serde_json::from_str(&body).unwrap()
     }
+}
 
-    pub fn terminate(&self) {
-        signal(&self.child, "TERM");
-    }
+impl std::ops::Deref for Member {
+    type Target = Process;
 
-    /// How the process ended.
-    pub fn wait(&mut self) -> ExitStatus {
-        until("the process ends", || self.child.try_wait().unwrap())
+    fn deref(&self) -> &Process {
+        &self.process
     }
 }
 
-impl Drop for Member {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("log of gabiond {}:\n{}", self.child.id(), self.log());
-        }
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+impl std::ops::DerefMut for Member {
+    fn deref_mut(&mut self) -> &mut Process {
+        &mut self.process
     }
 }
 
@@ -243,35 +180,19 @@ pub fn client_of(channel: Channel) -> RateLimitServiceClient<Channel> {
 
 /// Sends a signal to one process.
 pub fn signal(child: &Child, name: &str) {
-    let pid = child.id().to_string();
-    assert!(Command::new("kill")
-        .args([&format!("-{name}"), &pid])
-        .status()
-        .unwrap()
-        .success());
+    assert!(gabion_testkit::process::signal(child.id(), name));
 }
 
 /// Tells each member the gossip addresses of all, and waits until they have met.
 pub fn introduce(members: &[&Member]) {
-    let all: Vec<String> = members
-        .iter()
-        .map(|m| m.gossip.unwrap().to_string())
-        .collect();
+    let line = |member: &&Member| format!("{}\n", member.gossip.unwrap());
+    let all: String = members.iter().map(line).collect();
     for member in members {
-        // By rename, so that a half-written file is never read.
-        let part = member.scratch.file("peers.part", &(all.join("\n") + "\n"));
-        std::fs::rename(part, member.scratch.0.join("peers")).unwrap();
+        member.scratch.replace("peers", &all);
     }
     for member in members {
-        until("all peers are up", || {
-            let peers = member.snapshot()["gossip"]["peers"]
-                .as_array()
-                .unwrap()
-                .clone();
-            let up = peers
-                .iter()
-                .filter(|peer| peer["up"] == true && peer["hears_us"] == true);
-            (up.count() == members.len() - 1).then_some(())
+        wait_for("all peers are up", || {
+            peers_up(&member.snapshot()) == members.len() - 1
         });
     }
 }
@@ -283,52 +204,26 @@ pub fn http_get(addr: SocketAddr, path: &str) -> (u16, String) {
 
 /// One request, with header lines that end in CR LF: status, head and body.
 pub fn http(addr: SocketAddr, method: &str, path: &str, headers: &str) -> (u16, String, String) {
-    let mut stream = TcpStream::connect(addr).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let line = format!("{method} {path}");
     let host = if headers.contains("Host:") {
         String::new()
     } else {
         format!("Host: {addr}\r\n")
     };
-    write!(
-        stream,
-        "{method} {path} HTTP/1.1\r\n{host}{headers}Connection: close\r\n\r\n"
-    )
-    .unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    let status = answer.split(' ').nth(1).unwrap().parse().unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-    assert!(!head.contains("transfer-encoding"), "{head}");
-    (status, head.to_owned(), body.to_owned())
+    let headers = format!("{host}{headers}Connection: close\r\n");
+    let mut connection = Connection::to(addr).unwrap();
+    let response = connection.request(&line, &headers).expect(&line);
+    let head = response
+        .headers
+        .iter()
+        .map(|(k, v)| format!("{k}: {v}\r\n"));
+    (response.status, head.collect(), response.body)
 }
 
 /// `POST path` with a body: status and body.
 pub fn http_post(addr: SocketAddr, path: &str, body: &str) -> (u16, String) {
-    let mut stream = TcpStream::connect(addr).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    let length = body.len();
-    let head = format!("POST {path} HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\n");
-    write!(stream, "{head}Connection: close\r\n\r\n{body}").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    let status = answer.split(' ').nth(1).unwrap().parse().unwrap();
-    (status, answer.split_once("\r\n\r\n").unwrap().1.to_owned())
-}
-
-/// Looks until there is an answer; the sleep only spares the processor.
-pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let start = Instant::now();
-    loop {
-        if let Some(found) = look() {
-            return found;
-        }
-        assert!(
-            start.elapsed() < PATIENCE,
-            "not within {PATIENCE:?}: {what}"
-        );
-        std::thread::sleep(Duration::from_millis(2));
-    }
+    let reply = block_on(gabion_testkit::http::post(addr, path, body)).unwrap();
+    (reply.status, reply.body)
 }
 
 pub fn codes(response: &RateLimitResponse) -> Vec<Code> {
