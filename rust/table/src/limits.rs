@@ -1,7 +1,8 @@
 //! Every bound and tunable of the table, in one place, units last.
 
-/// Private tables of at least this many bytes ask for huge pages.
-pub const HUGE_FROM_BYTES: usize = 32 << 20;
+/// Private tables of at least this many bytes ask for huge pages. A table of the default size
+/// does not, so that it becomes resident only as it fills.
+pub const HUGE_FROM_BYTES: usize = 128 << 20;
 
 /// Sub-tables of at least this many rows hardly fit a cache.
 pub const LARGE_FROM_ROWS: usize = 1 << 17;
