@@ -16,7 +16,9 @@ pub mod config;
 mod discovery;
 pub mod encode;
 pub mod engine;
+mod environment;
 mod evictions;
+mod grpc;
 pub mod json;
 pub mod limits;
 pub mod logging;
@@ -28,7 +30,6 @@ pub mod net;
 pub mod observe;
 pub mod orders;
 pub mod overrides;
-mod oversize;
 pub mod policy;
 pub mod protocol;
 pub mod reload;
@@ -40,6 +41,7 @@ mod specs;
 pub mod systemd;
 pub mod tally;
 pub mod tls;
+mod xds;
 
 /// The counter table as gabiond uses it: private memory of this process.
 pub type Counters = gabion_table::Table<gabion_table::RawMem>;

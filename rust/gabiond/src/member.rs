@@ -450,6 +450,10 @@ impl Member {
         if self.draining.load(Ordering::Relaxed) != 0 {
             return State::Draining;
         }
+        let rules = self.engine.policy().rules().rules().len();
+        if !crate::server::Options::get().is_configured(rules) {
+            return State::Starting;
+        }
         let bound = self.addresses.get().is_some();
         let driver = self.gossip_driver();
         if bound && driver.as_ref().is_none_or(|driver| driver.is_caught_up()) {
@@ -488,10 +492,9 @@ impl Member {
 
 /// What watches decisions. Traces that cannot be sent are no reason not to serve.
 fn observer(observe: &Observe, traces: Option<&config::Traces>) -> Observer {
-    let traces = traces.and_then(|settings| {
-        Traces::start(settings)
-            .inspect_err(|error| tracing::error!("traces.endpoint: no traces are sent: {error}"))
-            .ok()
+    let traces = Traces::start_if_enabled(traces).unwrap_or_else(|error| {
+        tracing::error!("no traces are sent: {error}");
+        None
     });
     Observer::new(observe).tracing_to(traces)
 }

@@ -5,6 +5,8 @@
 //! within its drain time whatever its clients do.
 
 mod lame_duck;
+mod options;
+mod readiness;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,24 +19,26 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tonic::service::interceptor::InterceptedService;
+use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic_health::pb::health_server::{Health, HealthServer};
-use tonic_health::server::HealthReporter;
 
 use crate::admin;
 use crate::config::{self, Bind, Config, Tls};
+use crate::grpc;
 use crate::json;
 use crate::limits;
 use crate::member::{Addresses, Member, StartError};
 use crate::net::{Bounds, Gate};
 use crate::observe::{Observer, DRAIN_EVERY};
-use crate::oversize::SizeLimited;
-use crate::protocol::{RateLimitServiceServer, FILE_DESCRIPTORS, SERVICE_NAME};
+use crate::protocol::FILE_DESCRIPTORS;
 use crate::reload::{self, Origin, Reloads};
 use crate::service::Service;
 use crate::systemd;
 use crate::tls::{self, Source, TlsError};
 use lame_duck::HealthChecks;
+pub(crate) use options::Options;
+use readiness::Readiness;
 
 /// Longest wait for the first attempt to bind the gossip socket.
 const GOSSIP_PATIENCE: Duration = Duration::from_secs(30);
@@ -166,31 +170,32 @@ async fn serve(
     let json_router = json::router(Arc::clone(&member), body_bytes);
     let json = json.map(|gate| serve_until(gate, json_router, wait_for(&stopped)));
     let (reporter, health) = tonic_health::server::health_reporter();
-    reporter
-        .set_serving::<RateLimitServiceServer<Service>>()
-        .await;
+    let mut readiness = Readiness::new(&member, reporter);
+    readiness.update().await;
     let (checks, port) = (HealthChecks::default(), envoy.view());
-    let mut grpc = tokio::spawn(serve_grpc(
-        envoy,
-        server,
-        Arc::clone(&member),
-        InterceptedService::new(health, checks.clone()),
-        wait_for(&stopped),
-    ));
+    let grpc = grpc::Server {
+        service: Service::new(Arc::clone(member.engine())),
+        routes: routes(&server, InterceptedService::new(health, checks.clone())),
+        settings: server,
+        age_grace: Options::get().age_grace,
+        stop: stopped,
+    };
+    let mut grpc = tokio::spawn(grpc.run(envoy));
     let admin = admin.map(|gate| serve_http(gate, admin::router(Arc::clone(&member))));
-    systemd::ready();
     tokio::spawn(systemd::keep_alive());
     tokio::select! {
         name = signals.next(&reloads) => {
             tracing::info!("{name}: draining for at most {drain_timeout:?}");
         }
+        never = readiness.follow() => match never {},
         ended = &mut grpc => {
             let why = format!("{ended:?}");
             return Err(ServeError::Ended { which: "gRPC", why });
         }
     }
     let until = Instant::now() + drain_timeout;
-    report_not_serving(&member, &reporter).await;
+    member.start_draining();
+    readiness.update().await;
     lame_duck::wait(&checks, &port, member.engine().tally(), drain_timeout).await;
     stop.send_replace(true);
     end(member, (grpc, json), drain_timeout, until).await;
@@ -232,6 +237,9 @@ fn start_reloads(member: &Arc<Member>, origin: Origin) -> Result<Reloads, ServeE
         error,
     })?;
     member.set_reloader(reloads.clone());
+    if let Some(xds) = &Options::get().xds {
+        tokio::spawn(xds.run(Arc::clone(member), reloads.clone()));
+    }
     Ok(reloads)
 }
 
@@ -247,7 +255,10 @@ async fn watch_decisions(observer: Arc<Observer>) {
 
 fn envoy_gate(config: &Config) -> Result<Gate, ServeError> {
     let bounds = Bounds::from(&config.server);
-    let tls = certificates("tls", config.tls.as_ref(), tls::GRPC)?;
+    let mut tls = certificates("tls", config.tls.as_ref(), tls::GRPC)?;
+    if let Some(source) = &mut tls {
+        source.client_name.clone_from(&Options::get().client_name);
+    }
     gate("envoy_bind", &config.envoy_bind, bounds, tls)
 }
 
@@ -277,8 +288,8 @@ fn certificates(
     section: &'static str,
     tls: Option<&Tls>,
     protocols: &'static [&'static [u8]],
-) -> Result<Option<Arc<Source>>, ServeError> {
-    tls.map(|tls| Source::start(section, tls.clone(), protocols).map(Arc::new))
+) -> Result<Option<Source>, ServeError> {
+    tls.map(|tls| Source::start(section, tls.clone(), protocols))
         .transpose()
         .map_err(|error| ServeError::Tls { section, error })
 }
@@ -287,9 +298,9 @@ fn gate(
     setting: &'static str,
     bind: &Bind,
     bounds: Bounds,
-    tls: Option<Arc<Source>>,
+    tls: Option<Source>,
 ) -> Result<Gate, ServeError> {
-    Gate::bind(bind, bounds, tls).map_err(|error| ServeError::Bind {
+    Gate::bind(bind, bounds, tls.map(Arc::new)).map_err(|error| ServeError::Bind {
         setting,
         addr: bind.clone(),
         error,
@@ -352,8 +363,7 @@ fn shown(addr: Option<&impl ToString>) -> String {
     addr.map_or("off".to_owned(), ToString::to_string)
 }
 
-/// A gRPC server with gabiond's bounds and keepalive; public so that what it is measured against
-/// has the same.
+/// A tonic server with gabiond's limits and keepalive, for embedding [`Service`].
 pub fn grpc_server(bounds: &config::Server) -> Server {
     let server = Server::builder()
         .max_concurrent_streams(bounds.max_streams)
@@ -392,34 +402,20 @@ fn serve_until(
     tokio::spawn(async move { server.await })
 }
 
-async fn serve_grpc(
-    gate: Gate,
-    bounds: config::Server,
-    member: Arc<Member>,
+/// The services beside the rate-limit service.
+fn routes(
+    bounds: &config::Server,
     health: InterceptedService<HealthServer<impl Health>, HealthChecks>,
-    stopped: impl std::future::Future<Output = ()>,
-) -> Result<(), tonic::transport::Error> {
-    let service = SizeLimited::new(Arc::clone(member.engine()), bounds.max_request_bytes);
+) -> Routes {
+    let mut routes = Routes::new(health);
     // Descriptors are part of the program: that they parse is proven by a test.
-    let v1 = reflection(&bounds).and_then(|builder| builder.build_v1().ok());
-    let v1alpha = reflection(&bounds).and_then(|builder| builder.build_v1alpha().ok());
-    grpc_server(&bounds)
-        .add_service(service)
-        .add_service(health)
-        .add_optional_service(v1)
-        .add_optional_service(v1alpha)
-        .serve_with_incoming_shutdown(gate.into_stream(), stopped)
-        .await
-}
-
-async fn report_not_serving(member: &Member, reporter: &HealthReporter) {
-    systemd::stopping();
-    member.start_draining();
-    for name in ["", SERVICE_NAME] {
-        reporter
-            .set_service_status(name, tonic_health::ServingStatus::NotServing)
-            .await;
+    if let Some(v1) = reflection(bounds).and_then(|builder| builder.build_v1().ok()) {
+        routes = routes.add_service(v1);
     }
+    if let Some(v1alpha) = reflection(bounds).and_then(|builder| builder.build_v1alpha().ok()) {
+        routes = routes.add_service(v1alpha);
+    }
+    routes.prepare()
 }
 
 fn wait_for(stopped: &watch::Receiver<bool>) -> impl std::future::Future<Output = ()> + 'static {

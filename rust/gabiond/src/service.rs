@@ -6,6 +6,7 @@
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::Arc;
 
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use crate::engine::Engine;
@@ -53,6 +54,40 @@ impl Service {
             }
         }))
     }
+
+    /// Decides and traces one gRPC call.
+    pub(crate) fn call(
+        &self,
+        metadata: &MetadataMap,
+        request: &RateLimitRequest,
+    ) -> Result<RateLimitResponse, Status> {
+        let Some(traces) = self.engine.observer().traces() else {
+            return self.decide(request).map_err(Status::invalid_argument);
+        };
+        let span = traces.begin(metadata);
+        let answer = self.decide(request);
+        span.end(request, answer.as_ref().map_err(|refused| *refused));
+        answer.map_err(Status::invalid_argument)
+    }
+
+    /// Answers a message that exceeds `server.max_request_bytes`. Envoy admits a request whose
+    /// call failed, so a client could escape every limit by padding its headers. Envoy therefore
+    /// gets OVER_LIMIT, and other callers an error.
+    pub(crate) fn too_large(
+        &self,
+        metadata: &MetadataMap,
+        length: usize,
+        limit: usize,
+    ) -> Result<RateLimitResponse, Status> {
+        let mut names = metadata.as_ref().keys();
+        if names.any(|name| name.as_str().starts_with("x-envoy-")) {
+            return Ok(self.engine.deny_too_large(&self.engine.policy(), 0));
+        }
+        self.engine.fail_open(Cause::TooLarge, 1);
+        Err(Status::out_of_range(format!(
+            "message length too large: found {length} bytes, the limit is {limit} bytes"
+        )))
+    }
 }
 
 #[tonic::async_trait]
@@ -61,13 +96,7 @@ impl RateLimitService for Service {
         &self,
         request: Request<RateLimitRequest>,
     ) -> Result<Response<RateLimitResponse>, Status> {
-        let traces = self.engine.observer().traces();
-        let call = traces.map(|traces| traces.begin(request.metadata()));
-        let request = request.into_inner();
-        let answer = self.decide(&request);
-        if let Some(call) = call {
-            call.end(&request, answer.as_ref().map_err(|refused| *refused));
-        }
-        answer.map(Response::new).map_err(Status::invalid_argument)
+        self.call(request.metadata(), request.get_ref())
+            .map(Response::new)
     }
 }

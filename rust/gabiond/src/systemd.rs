@@ -7,12 +7,21 @@ use std::ffi::OsString;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use gabion_driver::monotonic_ns;
 
+static STARTED: AtomicBool = AtomicBool::new(false);
+
+/// Whether [`ready`] has been called. Until then the end of a reload must not call it.
+pub(crate) fn has_started() -> bool {
+    STARTED.load(Ordering::SeqCst)
+}
+
 /// The service serves.
 pub fn ready() {
+    STARTED.store(true, Ordering::SeqCst);
     send("READY=1");
 }
 

@@ -4,6 +4,8 @@
 //! parse, and the key fits) or not at all, that open connections keep what they began with, and
 //! that a bad new file leaves the old certificates in force with a log line. I never open a socket.
 
+pub(crate) mod client;
+
 use std::fmt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,8 +16,8 @@ use arc_swap::ArcSwap;
 use thiserror::Error;
 use tokio_rustls::rustls::crypto::{ring, CryptoProvider};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::server::WebPkiClientVerifier;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use tokio_rustls::rustls::version::{TLS12, TLS13};
 use tokio_rustls::rustls::{self, RootCertStore, ServerConfig, SupportedProtocolVersion};
 use tokio_rustls::TlsAcceptor;
@@ -203,6 +205,13 @@ fn not_after_unix_s(certificate: &CertificateDer<'_>) -> Option<u64> {
     Some(end.to_unix_duration().as_secs())
 }
 
+/// The host name or IP address in an environment variable.
+pub(crate) fn name_in(variable: &str) -> Result<Option<ServerName<'static>>, String> {
+    crate::environment::parsed(variable, "a host name", |name| {
+        name.to_owned().try_into().ok()
+    })
+}
+
 /// The certificates in force of one port.
 #[derive(Debug)]
 pub struct Source {
@@ -212,6 +221,8 @@ pub struct Source {
     protocols: &'static [&'static [u8]],
     /// What `current` was made of at the start.
     started_with: Content,
+    /// The name that client certificates must have.
+    pub(crate) client_name: Option<ServerName<'static>>,
     current: ArcSwap<Loaded>,
     reloads: AtomicU64,
     refusals: AtomicU64,
@@ -234,10 +245,24 @@ impl Source {
             tls,
             protocols,
             started_with,
+            client_name: None,
             current: ArcSwap::from_pointee(loaded),
             reloads: AtomicU64::new(0),
             refusals: AtomicU64::new(0),
         })
+    }
+
+    /// Checks the name in a client's certificate. The handshake has verified its chain.
+    pub(crate) fn check_client(
+        &self,
+        session: &rustls::ServerConnection,
+    ) -> Result<(), rustls::Error> {
+        match (&self.client_name, session.peer_certificates()) {
+            (Some(name), Some([leaf, ..])) => {
+                rustls::client::verify_server_name(&ParsedCertificate::try_from(leaf)?, name)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// What the next handshake is made with.

@@ -46,7 +46,7 @@ impl Import {
 }
 
 /// Names of the reference service that say what the settings of other names say here.
-const NO_MEANING: [&str; 12] = [
+const NO_MEANING: [&str; 11] = [
     "REDIS_",
     "MEMCACHE_",
     "BACKEND_TYPE",
@@ -56,7 +56,6 @@ const NO_MEANING: [&str; 12] = [
     "PROMETHEUS_",
     "LOCAL_CACHE_SIZE_IN_BYTES",
     "NEAR_LIMIT_RATIO",
-    "TRACING_",
     "DEBUG_",
     "EXPIRATION_JITTER_MAX_SECONDS",
 ];
@@ -66,6 +65,7 @@ const NO_MEANING: [&str; 12] = [
 /// # Errors
 /// As [`settings`].
 pub(super) fn settings_of_process() -> Result<Settings, String> {
+    crate::server::Options::init()?;
     let names: Vec<String> = std::env::vars_os()
         .map(|(name, _)| name.to_string_lossy().into_owned())
         .collect();
@@ -98,12 +98,6 @@ pub(super) fn settings(
             "environment variable {name}: {other} is not a boolean"
         )),
     };
-    if text("CONFIG_TYPE", "FILE") != "FILE" {
-        return Err(
-            "environment variable CONFIG_TYPE: only FILE is read; write the limits to files"
-                .to_owned(),
-        );
-    }
     if switch("GRPC_SERVER_USE_TLS")? {
         return Err(
             "environment variable GRPC_SERVER_USE_TLS: certificates are set by \
@@ -241,7 +235,6 @@ mod tests {
         assert_eq!(taken("GABION_RESPONSE_HEADERS"), "always");
         assert_eq!(notes.len(), 2, "{notes:?}");
         assert!(notes[0].contains("REDIS_URL") && notes[1].contains("LIMIT_*_HEADER"));
-        assert!(of(&[("CONFIG_TYPE", "GRPC_XDS_SOTW")]).is_err());
         assert!(of(&[("SHADOW_MODE", "perhaps")]).is_err());
         assert!(of(&[("GRPC_SERVER_USE_TLS", "true")]).is_err());
     }

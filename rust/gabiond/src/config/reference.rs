@@ -85,7 +85,15 @@ pub(super) fn section(map: &mut MapReader<'_, '_>, problems: &Problems) -> Optio
     };
     let path = map.required_text("directory").map(PathBuf::from);
     map.finish();
-    match read(&path?, reading) {
+    let found = match &crate::server::Options::get().xds {
+        Some(xds) => reference::read(&xds.files(), reading.options).map(|policy| Directory {
+            policy,
+            notices: Vec::new(),
+            watched: Vec::new(),
+        }),
+        None => read(&path?, reading),
+    };
+    match found {
         Ok(directory) => Some(directory),
         Err(errors) => {
             errors.into_iter().for_each(|error| problems.add(error));

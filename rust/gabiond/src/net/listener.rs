@@ -4,6 +4,7 @@
 //! does, and remove mine when its guard goes. I never touch a file that is no socket.
 
 use std::io;
+use std::net::Ipv6Addr;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -28,7 +29,18 @@ impl Listener {
     pub(super) fn bind(bind: &Bind, mode: u32) -> io::Result<(Self, Bind, Option<SocketFile>)> {
         match bind {
             Bind::Tcp(addr) => {
-                let socket = socket2::Socket::new(Domain::for_address(*addr), Type::STREAM, None)?;
+                let any_v6 = addr.ip() == Ipv6Addr::UNSPECIFIED;
+                let socket =
+                    match socket2::Socket::new(Domain::for_address(*addr), Type::STREAM, None) {
+                        // `[::]` means every address, also on a host without IPv6.
+                        Err(_) if any_v6 => {
+                            return Self::bind(&Bind::Tcp(([0; 4], addr.port()).into()), mode)
+                        }
+                        socket => socket?,
+                    };
+                if any_v6 {
+                    socket.set_only_v6(false)?;
+                }
                 // A restart need not wait for the connections of the process before.
                 socket.set_reuse_address(true)?;
                 socket.bind(&(*addr).into())?;

@@ -3,7 +3,7 @@
 //! I own accepting, the count of open connections, their handshakes and their idle time. I promise
 //! that a full house makes newcomers wait in the kernel's queue, that a silent connection does not
 //! keep its place, that a slow handshake holds up nobody else, and that a failing `accept` never
-//! ends serving. I never look at what a connection says.
+//! ends serving.
 
 use std::future::Future;
 use std::io;
@@ -25,9 +25,11 @@ use crate::config::{self, Bind};
 use crate::limits::ACCEPT_PAUSE;
 use crate::tls::Source;
 
+mod authority;
 mod listener;
 mod resets;
 
+use authority::AuthorityMask;
 pub use listener::SocketFile;
 use listener::{Listener, Socket};
 use resets::{FrameScanner, Resets};
@@ -203,6 +205,7 @@ impl Gate {
             None => Wire::Plain(socket),
             Some(source) => Wire::Shaking {
                 accept: Box::new(source.acceptor().accept(socket)),
+                source: Arc::clone(source),
             },
         };
         Visitor {
@@ -222,12 +225,17 @@ impl Gate {
         }
     }
 
+    /// The next connection of a port that speaks HTTP/2.
+    pub(crate) async fn next_http2(&mut self) -> Visitor {
+        let mut visitor = self.next().await;
+        visitor.frames = Some(Default::default());
+        visitor
+    }
+
     /// The connections as a stream that never ends, for tonic.
     pub fn into_stream(self) -> impl Stream<Item = io::Result<Visitor>> {
         futures_util::stream::unfold(self, |mut gate| async move {
-            let mut visitor = gate.next().await;
-            visitor.frames = Some(FrameScanner::default());
-            Some((Ok(visitor), gate))
+            Some((Ok(gate.next_http2().await), gate))
         })
     }
 }
@@ -252,6 +260,7 @@ enum Wire {
     /// for it.
     Shaking {
         accept: Box<Accept<Socket>>,
+        source: Arc<Source>,
     },
     Tls(Box<TlsStream<Socket>>),
     /// The handshake failed.
@@ -263,7 +272,7 @@ pub struct Visitor {
     wire: Wire,
     peer: String,
     /// Set on HTTP/2 connections.
-    frames: Option<FrameScanner>,
+    frames: Option<(AuthorityMask, FrameScanner)>,
     idle: Idle,
     stuck: Stuck,
     place: Place,
@@ -343,7 +352,7 @@ impl Stuck {
 impl Visitor {
     /// Records the stream resets in the part of `slices` that a write accepted.
     fn scan(&mut self, slices: &[io::IoSlice<'_>], written: &Poll<io::Result<usize>>) {
-        let (Some(frames), &Poll::Ready(Ok(mut left))) = (&mut self.frames, written) else {
+        let (Some((_, frames)), &Poll::Ready(Ok(mut left))) = (&mut self.frames, written) else {
             return;
         };
         let resets = &self.place.events.resets;
@@ -369,10 +378,14 @@ impl Visitor {
 
     /// Pending while the handshake goes on; an error when it failed or took too long.
     fn poll_wire(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Wire::Shaking { accept } = &mut self.wire else {
+        let Wire::Shaking { accept, source } = &mut self.wire else {
             return Poll::Ready(Ok(()));
         };
-        match Pin::new(accept).poll(cx) {
+        let check = |stream: TlsStream<Socket>| {
+            let checked = source.check_client(stream.get_ref().1);
+            checked.map(|()| stream).map_err(io::Error::other)
+        };
+        match Pin::new(accept).poll(cx).map(|done| done.and_then(check)) {
             Poll::Ready(Ok(stream)) => {
                 self.wire = Wire::Tls(Box::new(stream));
                 Poll::Ready(Ok(()))
@@ -430,9 +443,13 @@ impl AsyncRead for Visitor {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
+        let start = buf.filled().len();
         let read = on_wire!(this, cx, stream => stream.poll_read(cx, buf));
         if read.is_ready() {
             this.idle.heard = true;
+            if let Some((authorities, _)) = &mut this.frames {
+                authorities.apply(&mut buf.filled_mut()[start..]);
+            }
             return read;
         }
         this.poll_idle(cx)
@@ -463,7 +480,8 @@ impl AsyncWrite for Visitor {
     }
 
     fn is_write_vectored(&self) -> bool {
-        true // plain sockets and TLS both are
+        // With vectored writes, h2 makes a system call for each message of 256 bytes or more.
+        self.frames.is_none()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

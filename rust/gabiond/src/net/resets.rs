@@ -38,10 +38,7 @@ impl Resets {
                 tracing::warn!(
                     peer,
                     "a gRPC stream was reset for an HTTP/2 protocol error, so its request was not \
-                     counted. The usual cause is an :authority that is not a host name: Envoy \
-                     sends its cluster name, such as Istio's outbound|8081||name. Set \
-                     grpc_service.envoy_grpc.authority (and grpc_health_check.authority) to a \
-                     host name. If it is one, check server.max_header_bytes"
+                     counted. Check the client, and server.max_header_bytes"
                 );
                 super::count(&self.protocol_error);
             }
@@ -74,12 +71,15 @@ impl FrameScanner {
         loop {
             let skipped = self.payload_left.min(bytes.len());
             self.payload_left -= skipped;
-            let Some((byte, rest)) = bytes[skipped..].split_first() else {
+            bytes = &bytes[skipped..];
+            let wanted = HEADER_BYTES.saturating_sub(self.filled).max(1);
+            let (part, rest) = bytes.split_at(wanted.min(bytes.len()));
+            if part.is_empty() {
                 return;
-            };
+            }
             bytes = rest;
-            self.frame[self.filled] = *byte;
-            self.filled += 1;
+            self.frame[self.filled..][..part.len()].copy_from_slice(part);
+            self.filled += part.len();
             match (self.filled, self.frame) {
                 (HEADER_BYTES, [a, b, c, kind, ..]) if kind != RST_STREAM => {
                     self.payload_left = u32::from_be_bytes([0, a, b, c]) as usize;

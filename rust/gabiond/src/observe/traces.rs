@@ -4,21 +4,18 @@
 //! of those without a trace one in so many. Spans wait in a bounded queue that drops when it is
 //! full; they carry no value of a descriptor.
 
+mod provider;
+
 use std::time::Duration;
 
 use opentelemetry::propagation::{Extractor, TextMapPropagator as _};
 use opentelemetry::trace::{Span as _, SpanKind, Status, Tracer as _, TracerProvider as _};
 use opentelemetry::{Context, KeyValue};
-use opentelemetry_otlp::{SpanExporter, WithExportConfig as _};
 use opentelemetry_sdk::propagation::TraceContextPropagator;
-use opentelemetry_sdk::trace::{
-    BatchConfigBuilder, BatchSpanProcessor, Sampler, SdkTracer, SdkTracerProvider, Span,
-};
-use opentelemetry_sdk::Resource;
+use opentelemetry_sdk::trace::{SdkTracer, SdkTracerProvider, Span};
 use tonic::metadata::MetadataMap;
 
 use crate::config::Traces as Settings;
-use crate::limits::{TRACE_EXPORT_EVERY, TRACE_EXPORT_PATIENCE};
 use crate::protocol::{Code, RateLimitRequest, RateLimitResponse};
 
 /// The name of every span: the call's full name.
@@ -43,30 +40,21 @@ impl Traces {
     /// # Errors
     /// A text for people when the exporter cannot be made; nothing runs then.
     pub fn start(settings: &Settings) -> Result<Self, String> {
-        let exporter = SpanExporter::builder()
-            .with_tonic()
-            .with_endpoint(settings.endpoint.clone())
-            .with_timeout(TRACE_EXPORT_PATIENCE)
-            .build()
-            .map_err(|error| error.to_string())?;
-        let batches = BatchConfigBuilder::default().with_scheduled_delay(TRACE_EXPORT_EVERY);
-        let processor = BatchSpanProcessor::builder(exporter)
-            .with_batch_config(batches.build())
-            .build();
-        let ratio = Sampler::TraceIdRatioBased(1.0 / f64::from(settings.sample_every));
-        let about = Resource::builder_empty()
-            .with_service_name("gabiond")
-            .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")));
-        let provider = SdkTracerProvider::builder()
-            .with_span_processor(processor)
-            .with_sampler(Sampler::ParentBased(Box::new(ratio)))
-            .with_resource(about.build())
-            .build();
-        Ok(Self {
+        provider::build(Some(settings)).map(Self::new)
+    }
+
+    /// As [`Traces::start`], if the settings or the environment enable tracing.
+    pub(crate) fn start_if_enabled(settings: Option<&Settings>) -> Result<Option<Self>, String> {
+        let start = || provider::build(settings).map(Self::new);
+        provider::is_enabled(settings)?.then(start).transpose()
+    }
+
+    fn new(provider: SdkTracerProvider) -> Self {
+        Self {
             tracer: provider.tracer("gabiond"),
             provider,
             propagator: TraceContextPropagator::new(),
-        })
+        }
     }
 
     /// A call has come with this metadata.

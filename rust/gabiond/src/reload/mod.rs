@@ -69,7 +69,10 @@ impl Origin {
     /// # Errors
     /// All its faults.
     pub fn load(&mut self) -> Result<Config, String> {
-        let FullConfig { config, state } = (self.load)()?;
+        let FullConfig { mut config, state } = (self.load)()?;
+        if let Some(xds) = &crate::server::Options::get().xds {
+            xds.defer_counters(&mut config);
+        }
         self.state = state;
         self.watch.set_paths(&config.watched);
         Ok(config)
@@ -165,7 +168,10 @@ impl Reloader {
         }
         self.tried = Some(content);
         let member = self.member.upgrade()?;
-        systemd::reloading();
+        let notify = systemd::has_started();
+        if notify {
+            systemd::reloading();
+        }
         let since = Instant::now();
         let applied = self.origin.load().and_then(|config| {
             let read = since.elapsed();
@@ -174,7 +180,9 @@ impl Reloader {
             applied.took += read;
             Ok(applied)
         });
-        systemd::ready();
+        if notify {
+            systemd::ready();
+        }
         Some(match applied {
             Ok(applied) => {
                 let said = say(why, &applied);

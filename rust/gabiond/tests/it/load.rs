@@ -56,10 +56,6 @@ fn preface() -> Vec<u8> {
 
 /// The headers of a call, its body still to come.
 fn open(stream: u32) -> Vec<u8> {
-    open_as(stream, "gabiond")
-}
-
-fn open_as(stream: u32, authority: &str) -> Vec<u8> {
     let mut block = vec![0x83, 0x86]; // POST, http
     let mut text = |head: &[u8], value: &str| {
         block.extend(head);
@@ -67,7 +63,7 @@ fn open_as(stream: u32, authority: &str) -> Vec<u8> {
         block.extend(value.as_bytes());
     };
     text(&[0x04], &format!("/{SERVICE_NAME}/ShouldRateLimit"));
-    text(&[0x01], authority);
+    text(&[0x01], "outbound|8081||gabion.svc"); // the authority that Istio sends
     text(&[0x0f, 0x10], "application/grpc"); // content-type
     text(b"\x00\x02te", "trailers");
     frame(HEADERS, 4, stream, &block)
@@ -191,13 +187,13 @@ async fn protocol_errors_are_counted_and_logged_with_the_remedy() {
     until_reset(&member, "protocol_error", 0);
     let mut bytes = preface();
     for stream in streams(200) {
-        bytes.extend(open_as(stream, "outbound|8081||gabion.svc"));
+        bytes.extend(frame(HEADERS, 4, stream, &[0x86, 0x84])); // no method
         bytes.extend(ask(stream, &one()));
     }
     let mut connection = dial(member.envoy);
     connection.write_all(&bytes).unwrap();
     until_reset(&member, "protocol_error", 200);
-    let lines = member.log().matches("envoy_grpc.authority").count();
+    let lines = member.log().matches("server.max_header_bytes").count();
     assert!((1..200).contains(&lines), "{lines} log lines");
     is_served(&member).await;
 }

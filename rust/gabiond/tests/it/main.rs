@@ -13,6 +13,7 @@ mod config;
 mod decisions;
 mod deploy;
 mod docs;
+mod framing;
 mod guide;
 mod input_forms;
 mod kubernetes;

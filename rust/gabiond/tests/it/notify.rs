@@ -40,3 +40,36 @@ fn a_service_manager_hears_ready_reloading_alive_and_stopping() {
     hear_until("STOPPING=1");
     assert_eq!(member.wait().code(), Some(0));
 }
+
+#[tokio::test]
+async fn systemd_and_grpc_health_report_ready_no_earlier_than_readyz() {
+    use tonic_health::pb::health_check_response::ServingStatus;
+    use tonic_health::pb::{health_client::HealthClient, HealthCheckRequest};
+    let scratch = Scratch::new();
+    let path = scratch.0.join("notify");
+    let socket = tokio::net::UnixDatagram::bind(&path).unwrap();
+    let silent_peer = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let config = format!(
+        "{PORTS}limits: []\ngossip: {{bind: '127.0.0.1:0'}}\ndiscovery: {{static: ['{}']}}\n",
+        silent_peer.local_addr().unwrap()
+    );
+    let member = &Member::start_with(&config, &[("NOTIFY_SOCKET", path.to_str().unwrap())]);
+    assert_eq!(member.send("POST", "/reload", "").0, 200);
+    let systemd = async {
+        let mut message = [0; 7];
+        socket.recv(&mut message).await.unwrap();
+        assert_eq!((&message, member.get("/readyz").0), (b"READY=1", 200));
+    };
+    let health = |name: &'static str| async move {
+        let endpoint = tonic::transport::Endpoint::new(format!("http://{}", member.envoy));
+        let mut client = HealthClient::new(endpoint.unwrap().connect().await.unwrap());
+        let request = HealthCheckRequest {
+            service: name.into(),
+        };
+        let mut updates = client.watch(request).await.unwrap().into_inner();
+        while updates.message().await.unwrap().unwrap().status() != ServingStatus::Serving {}
+        assert_eq!(member.get("/readyz").0, 200, "{name}");
+    };
+    let all = async { tokio::join!(systemd, health(""), health("ratelimit")) };
+    tokio::time::timeout(PATIENCE, all).await.unwrap();
+}

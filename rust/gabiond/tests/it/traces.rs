@@ -149,3 +149,77 @@ fn an_endpoint_that_cannot_be_is_refused() {
         assert!(said.contains(says), "{traces}: {said}");
     }
 }
+
+fn member_with(environment: &[(&str, &str)]) -> Member {
+    Member::start_with(
+        &format!("{}limits: []\n", crate::common::PORTS),
+        environment,
+    )
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn standard_variables_enable_sample_and_disable_traces() {
+    for (variable, expected) in [
+        (("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc"), 1),
+        (("OTEL_TRACES_SAMPLER", "always_off"), 0),
+        (("OTEL_TRACES_EXPORTER", "none"), 0),
+        (("OTEL_SDK_DISABLED", "TRUE"), 0),
+        (("TRACING_SAMPLING_RATE", "0"), 0),
+    ] {
+        let (collector, endpoint) = collector().await;
+        let mut member = member_with(&[("OTEL_EXPORTER_OTLP_ENDPOINT", &endpoint), variable]);
+        ask(&member, "none").await;
+        spans(&collector, expected).await;
+        member.terminate();
+        assert!(member.wait().success());
+        assert_eq!(spans(&collector, 0).await.len(), expected, "{variable:?}");
+    }
+    member_with(&[("OTEL_EXPORTER_OTLP_ENDPOINT", "ftp://localhost")])
+        .log_line("OTEL_EXPORTER_OTLP_ENDPOINT: `ftp://localhost` is not");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn spans_are_exported_over_http_with_headers_and_resource_attributes() {
+    for (protocol, name) in [
+        (
+            ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf"),
+            "OTEL_SERVICE_NAME",
+        ),
+        (("TRACING_ENABLED", "true"), "TRACING_SERVICE_NAME"),
+    ] {
+        let (sender, mut exports) = tokio::sync::mpsc::unbounded_channel();
+        let receive = axum::routing::post(move |headers: hyper::HeaderMap, body: bytes::Bytes| {
+            let _ = sender.send((headers, body));
+            async {}
+        });
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint = format!("http://{}", listener.local_addr().unwrap());
+        let router = axum::Router::new().route("/v1/traces", receive);
+        tokio::spawn(async { axum::serve(listener, router).await });
+        let member = member_with(&[
+            protocol,
+            (name, "edge-limits"),
+            ("OTEL_EXPORTER_OTLP_ENDPOINT", &endpoint),
+            ("OTEL_EXPORTER_OTLP_HEADERS", "x-tenant=blue"),
+            ("OTEL_RESOURCE_ATTRIBUTES", "zone=north"),
+            ("OTEL_BSP_SCHEDULE_DELAY", "10"),
+        ]);
+        ask(&member, "none").await;
+        let (headers, body) = tokio::time::timeout(PATIENCE, exports.recv())
+            .await
+            .unwrap()
+            .unwrap();
+        assert_eq!(headers["x-tenant"], "blue");
+        let export: ExportTraceServiceRequest = prost::Message::decode(body).unwrap();
+        let export = &export.resource_spans[0];
+        assert_eq!(
+            attribute(&export.scope_spans[0].spans[0], "gabion.domain"),
+            "edge"
+        );
+        let resource = format!("{:?}", export.resource);
+        assert!(
+            resource.contains("edge-limits") && resource.contains("north"),
+            "{resource}"
+        );
+    }
+}

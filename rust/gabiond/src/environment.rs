@@ -1,0 +1,42 @@
+//! Typed access to environment variables that other projects define. An empty one counts as unset.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+pub(crate) fn text(name: &str) -> Option<String> {
+    let value = std::env::var_os(name).filter(|value| !value.is_empty())?;
+    Some(value.to_string_lossy().into_owned())
+}
+
+/// An error message that names the variable.
+pub(crate) fn invalid(name: &str, why: impl Display) -> String {
+    format!("environment variable {name}: {why}")
+}
+
+pub(crate) fn parsed<T>(
+    name: &str,
+    expected: &str,
+    parse: impl FnOnce(&str) -> Option<T>,
+) -> Result<Option<T>, String> {
+    let error = |value: &str| invalid(name, format!("`{value}` is not {expected}"));
+    text(name)
+        .map(|value| parse(value.trim()).ok_or_else(|| error(&value)))
+        .transpose()
+}
+
+pub(crate) fn boolean(name: &str) -> Result<Option<bool>, String> {
+    parsed(name, "a boolean", |word| {
+        match word.to_ascii_lowercase().as_str() {
+            "1" | "t" | "true" => Some(true),
+            "0" | "f" | "false" => Some(false),
+            _ => None,
+        }
+    })
+}
+
+pub(crate) fn duration(name: &str) -> Result<Option<Duration>, String> {
+    parsed(name, "a duration such as 1m30s", |text| {
+        let ns = gabion_rule::parse_duration_ns("", if text == "0" { "0s" } else { text });
+        ns.ok().map(Duration::from_nanos)
+    })
+}

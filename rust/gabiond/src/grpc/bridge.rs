@@ -1,0 +1,62 @@
+//! Runs a tonic service on an h2 stream.
+
+use std::future::{poll_fn, Future};
+
+use bytes::Bytes;
+use h2::server::SendResponse;
+use h2::{Reason, RecvStream, SendStream};
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper::body::{Body as _, Frame};
+use hyper::{Request, Response};
+use tonic::codegen::Service as _;
+use tonic::service::Routes;
+
+pub(super) async fn serve(
+    mut routes: Routes,
+    request: Request<RecvStream>,
+    mut respond: SendResponse<Bytes>,
+) -> Result<(), h2::Error> {
+    let request = request.map(|mut stream| {
+        StreamBody::new(futures_util::stream::poll_fn(move |cx| {
+            stream.poll_data(cx).map_ok(|data| {
+                let _ = stream.flow_control().release_capacity(data.len());
+                Frame::data(data)
+            })
+        }))
+    });
+    let Ok(response) = routes.call(request).await;
+    let (head, mut body) = response.into_parts();
+    let trailers_only = body.is_end_stream();
+    let mut stream = respond.send_response(Response::from_parts(head, ()), trailers_only)?;
+    if trailers_only {
+        return Ok(());
+    }
+    while let Some(frame) = unless_reset(&mut stream, body.frame()).await? {
+        match frame.map_err(|_| Reason::INTERNAL_ERROR)?.into_data() {
+            Ok(data) => send(&mut stream, data).await?,
+            Err(frame) => return stream.send_trailers(frame.into_trailers().unwrap_or_default()),
+        }
+    }
+    stream.send_data(Bytes::new(), true)
+}
+
+async fn unless_reset<T>(
+    stream: &mut SendStream<Bytes>,
+    work: impl Future<Output = T>,
+) -> Result<T, h2::Error> {
+    tokio::select! {
+        done = work => Ok(done),
+        reason = poll_fn(|cx| stream.poll_reset(cx)) => Err(reason?.into()),
+    }
+}
+
+/// Waits for flow control first, so that messages for a client that does not read cannot pile up.
+async fn send(stream: &mut SendStream<Bytes>, data: Bytes) -> Result<(), h2::Error> {
+    stream.reserve_capacity(1);
+    while stream.capacity() == 0 {
+        poll_fn(|cx| stream.poll_capacity(cx))
+            .await
+            .ok_or(Reason::CANCEL)??;
+    }
+    stream.send_data(data, false)
+}

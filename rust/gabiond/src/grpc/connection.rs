@@ -1,0 +1,131 @@
+//! One HTTP/2 connection: routing, keepalive, maximum age and graceful shutdown.
+
+use std::future::poll_fn;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use h2::{Ping, PingPong};
+use tokio::time::{sleep, timeout};
+
+use super::call::{self, Call};
+use super::repoll::repoll_fn;
+use super::{bridge, Server};
+use crate::limits::{FAULTY_STREAMS, RESET_STREAMS};
+use crate::net::Visitor;
+
+/// The receive window of a connection and of each stream.
+const WINDOW_BYTES: u32 = 1 << 20;
+
+enum Event {
+    CallEnded,
+    /// Send GOAWAY, and close once the open calls have ended.
+    Drain,
+    Close,
+}
+
+struct Connection<'s> {
+    server: &'s Server,
+    http2: h2::server::Connection<Visitor, Bytes>,
+    batch: Vec<Call>,
+    /// Timers, and calls that wait for the client.
+    events: FuturesUnordered<BoxFuture<'s, Event>>,
+    /// Set by each call and cleared by the keepalive timer.
+    active: &'s AtomicBool,
+}
+
+pub(super) async fn serve(server: &Server, socket: Visitor) -> Result<(), h2::Error> {
+    let settings = &server.settings;
+    let mut http2 = h2::server::Builder::new()
+        .initial_window_size(WINDOW_BYTES)
+        .initial_connection_window_size(WINDOW_BYTES)
+        .max_concurrent_streams(settings.max_streams)
+        .max_header_list_size(settings.max_header_bytes)
+        .max_pending_accept_reset_streams(RESET_STREAMS)
+        .max_local_error_reset_streams(Some(FAULTY_STREAMS))
+        .handshake(socket)
+        .await?;
+    let active = &AtomicBool::new(false);
+    let events = FuturesUnordered::new();
+    events.push(server.stopped().map(|()| Event::Drain).boxed());
+    if let Some(age) = settings.max_connection_age {
+        events.push(sleep(age).map(|()| Event::Drain).boxed());
+        if let Some(end) = server.age_grace.and_then(|grace| age.checked_add(grace)) {
+            events.push(sleep(end).map(|()| Event::Close).boxed());
+        }
+    }
+    if let Some((interval, pings)) = settings.keepalive_interval.zip(http2.ping_pong()) {
+        events.push(keepalive(pings, interval, settings.keepalive_timeout, active).boxed());
+    }
+    let mut connection = Connection {
+        server,
+        http2,
+        batch: Vec::new(),
+        events,
+        active,
+    };
+    repoll_fn(|cx| connection.poll(cx)).await
+}
+
+impl Connection<'_> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
+        let server = self.server;
+        // `poll_accept` also flushes, so no call is answered until all are accepted.
+        while let Poll::Ready(accepted) = self.http2.poll_accept(cx) {
+            let Some((request, respond)) = accepted.transpose()? else {
+                return Poll::Ready(Ok(()));
+            };
+            self.active.store(true, Ordering::Relaxed);
+            if request.uri().path() == call::PATH {
+                self.batch.push(Call::new(request, respond));
+            } else {
+                let call = bridge::serve(server.routes.clone(), request, respond);
+                self.events.push(call.map(|_| Event::CallEnded).boxed());
+            }
+        }
+        for mut call in self.batch.drain(..) {
+            if call.poll(server, cx).is_pending() {
+                let rest = poll_fn(move |cx| call.poll(server, cx));
+                self.events.push(rest.map(|_| Event::CallEnded).boxed());
+            }
+        }
+        while let Poll::Ready(Some(event)) = self.events.poll_next_unpin(cx) {
+            match event {
+                Event::CallEnded => {}
+                Event::Drain => {
+                    self.http2.graceful_shutdown();
+                    cx.waker().wake_by_ref();
+                }
+                Event::Close => return Poll::Ready(Ok(())),
+            }
+        }
+        Poll::Pending
+    }
+}
+
+/// Pings a client that makes no calls, until it fails to reply within `limit`.
+async fn keepalive(
+    mut pings: PingPong,
+    interval: Duration,
+    limit: Duration,
+    active: &AtomicBool,
+) -> Event {
+    loop {
+        // Checking twice per interval keeps the first ping within one interval of the last call.
+        sleep(interval / 2).await;
+        active.store(false, Ordering::Relaxed);
+        loop {
+            sleep(interval / 2).await;
+            if !active.swap(false, Ordering::Relaxed) {
+                break;
+            }
+        }
+        if !matches!(timeout(limit, pings.ping(Ping::opaque())).await, Ok(Ok(_))) {
+            return Event::Close;
+        }
+    }
+}

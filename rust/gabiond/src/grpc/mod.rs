@@ -1,0 +1,60 @@
+//! The gRPC server, built directly on h2.
+//!
+//! One task serves each connection. A decision never waits, so the task answers all calls that
+//! one read delivered and sends the responses in one write, with no task or future per call.
+//! Health checks and reflection are passed to tonic.
+
+mod bridge;
+mod call;
+mod connection;
+mod repoll;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tonic::service::Routes;
+
+use crate::config;
+use crate::net::Gate;
+use crate::service::Service;
+
+/// The state that all connections share.
+pub(crate) struct Server {
+    pub(crate) service: Service,
+    /// Every method other than `ShouldRateLimit`.
+    pub(crate) routes: Routes,
+    pub(crate) settings: config::Server,
+    /// How long calls may keep a connection open past its maximum age; `None` is unlimited.
+    pub(crate) age_grace: Option<Duration>,
+    pub(crate) stop: watch::Receiver<bool>,
+}
+
+impl Server {
+    /// Serves until `stop` is set, then closes the port and waits for connections to drain.
+    pub(crate) async fn run(self, mut gate: Gate) {
+        let server = Arc::new(self);
+        let mut connections = JoinSet::new();
+        loop {
+            tokio::select! {
+                socket = gate.next_http2() => {
+                    let server = Arc::clone(&server);
+                    connections.spawn(async move {
+                        if let Err(error) = connection::serve(&server, socket).await {
+                            tracing::debug!(%error, "a gRPC connection failed");
+                        }
+                    });
+                }
+                Some(_) = connections.join_next() => {}
+                () = server.stopped() => break,
+            }
+        }
+        drop(gate);
+        while connections.join_next().await.is_some() {}
+    }
+
+    async fn stopped(&self) {
+        let _ = self.stop.clone().wait_for(|stop| *stop).await;
+    }
+}

@@ -1,0 +1,266 @@
+//! Makes every `:authority` acceptable to h2.
+//!
+//! Envoy sends its cluster name, such as Istio's `outbound|8081||name`, and h2 resets a stream
+//! whose authority is not valid in a URI. gabiond never reads the authority, so each literal one
+//! is overwritten with tildes as it is received. Frame lengths and HPACK indices do not change,
+//! and h2 still validates everything else. The formats are in RFC 9113, section 6.2, and
+//! RFC 7541, sections 5 and 6.
+
+const PREFACE_BYTES: usize = 24;
+const HEADER_BYTES: usize = 9;
+const HEADERS: u8 = 1;
+const CONTINUATION: u8 = 9;
+const PADDED: u8 = 0x08;
+const PRIORITY: u8 = 0x20;
+const PRIORITY_BYTES: usize = 5;
+
+const NAME: &[u8] = b":authority";
+const NAME_HUFFMAN: &[u8] = b"\xb8\x3b\x53\x39\xec\x32\x7d\x7f";
+const STATIC_INDEX: usize = 1;
+const FIRST_DYNAMIC_INDEX: usize = 62;
+
+/// Finds the header blocks in the input of one connection, however the reads split it.
+#[derive(Debug)]
+pub(super) struct AuthorityMask {
+    /// A frame header, and the pad length if there is one.
+    header: [u8; HEADER_BYTES + 1],
+    filled: usize,
+    /// Bytes left of the current frame: before its header block, in it, and after it.
+    left: [usize; 3],
+    fields: Fields,
+}
+
+impl Default for AuthorityMask {
+    fn default() -> Self {
+        Self {
+            header: Default::default(),
+            filled: 0,
+            left: [PREFACE_BYTES, 0, 0],
+            fields: Fields::default(),
+        }
+    }
+}
+
+impl AuthorityMask {
+    /// Consumes the next bytes and overwrites the authorities in them.
+    pub(super) fn apply(&mut self, mut bytes: &mut [u8]) {
+        while !bytes.is_empty() {
+            let [before, block, after] = &mut self.left;
+            split(&mut bytes, before);
+            self.fields.apply(split(&mut bytes, block));
+            split(&mut bytes, after);
+            let part = split(&mut bytes, &mut (HEADER_BYTES - self.filled).max(1));
+            self.header[self.filled..][..part.len()].copy_from_slice(part);
+            self.filled += part.len();
+            self.start_frame();
+        }
+    }
+
+    /// Divides the payload once the frame header is complete.
+    fn start_frame(&mut self) {
+        let [a, b, c, kind, flags, .., pad_length] = self.header;
+        let has = |flag: u8| usize::from(kind == HEADERS && flags & flag != 0);
+        if self.filled < HEADER_BYTES + has(PADDED) {
+            return;
+        }
+        self.filled = 0;
+        let length = (u32::from_be_bytes([0, a, b, c]) as usize).saturating_sub(has(PADDED));
+        let before = has(PRIORITY) * PRIORITY_BYTES;
+        let after = has(PADDED) * usize::from(pad_length);
+        self.left = match (kind, length.checked_sub(before + after)) {
+            (HEADERS | CONTINUATION, Some(block)) => [before, block, after],
+            _ => [length, 0, 0],
+        };
+    }
+}
+
+/// Takes up to `left` bytes from the front of `bytes`, and subtracts them from `left`.
+fn split<'b>(bytes: &mut &'b mut [u8], left: &mut usize) -> &'b mut [u8] {
+    let count = bytes.len().min(*left);
+    let (front, rest) = std::mem::take(bytes).split_at_mut(count);
+    (*bytes, *left) = (rest, *left - count);
+    front
+}
+
+/// The part of an HPACK field that is being read.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+enum Part {
+    #[default]
+    Start,
+    NameIndex,
+    Name,
+    Value,
+}
+
+/// Follows HPACK fields without decoding them.
+#[derive(Debug, Default)]
+struct Fields {
+    part: Part,
+    /// The latest index or string length, and the shift of its next byte while it is incomplete.
+    integer: usize,
+    shift: Option<u32>,
+    string_left: usize,
+    huffman: bool,
+    is_authority: bool,
+    is_inserted: bool,
+    /// Which entries of the dynamic table are authorities, newest first. It holds at most 128.
+    dynamic: u128,
+}
+
+impl Fields {
+    fn apply(&mut self, mut bytes: &mut [u8]) {
+        while !bytes.is_empty() {
+            if self.string_left > 0 {
+                let offset = self.integer - self.string_left;
+                let chunk = split(&mut bytes, &mut self.string_left);
+                self.string(chunk, offset);
+            } else {
+                self.integer_byte(bytes[0]);
+                bytes = &mut bytes[1..];
+                if self.shift.is_none() {
+                    self.end_integer();
+                }
+            }
+        }
+    }
+
+    fn integer_byte(&mut self, byte: u8) {
+        if let Some(shift) = self.shift {
+            // h2 closes the connection on an integer that is long enough to wrap.
+            let bits = usize::from(byte & 0x7f).wrapping_shl(shift);
+            self.integer = self.integer.wrapping_add(bits);
+            self.shift = (byte >= 0x80).then_some(shift.wrapping_add(7));
+            return;
+        }
+        let mask = match (self.part, byte) {
+            (Part::Name | Part::Value, _) | (_, 0x80..) => 0x7f, // a length or an indexed field
+            (_, 0x20..=0x3f) => 0x1f,                            // a table size update
+            _ => {
+                (self.part, self.is_inserted) = (Part::NameIndex, byte >= 0x40);
+                if self.is_inserted {
+                    0x3f
+                } else {
+                    0x0f
+                }
+            }
+        };
+        self.huffman = byte >= 0x80;
+        self.integer = usize::from(byte & mask);
+        self.shift = (byte & mask == mask).then_some(0);
+    }
+
+    fn end_integer(&mut self) {
+        match (self.part, self.integer) {
+            (Part::Start, _) => {}
+            (Part::NameIndex, 0) => (self.part, self.is_authority) = (Part::Name, true),
+            (Part::NameIndex, index) => {
+                let age = index.wrapping_sub(FIRST_DYNAMIC_INDEX);
+                self.is_authority =
+                    index == STATIC_INDEX || age < 128 && self.dynamic >> age & 1 != 0;
+                self.part = Part::Value;
+            }
+            (_, 0) => self.string(&mut [], 0),
+            (_, length) => self.string_left = length,
+        }
+    }
+
+    fn string(&mut self, chunk: &mut [u8], offset: usize) {
+        let length = self.integer;
+        if self.part == Part::Name {
+            let name = if self.huffman { NAME_HUFFMAN } else { NAME };
+            self.is_authority &= length == name.len() && name[offset..].starts_with(chunk);
+        } else if self.is_authority {
+            for (byte, at) in chunk.iter_mut().zip(offset..) {
+                *byte = if self.huffman {
+                    huffman_filler(at, length)
+                } else {
+                    b'~'
+                };
+            }
+        }
+        match (self.string_left, self.part) {
+            (0, Part::Name) => self.part = Part::Value,
+            (0, _) => {
+                if self.is_inserted {
+                    self.dynamic = self.dynamic << 1 | u128::from(self.is_authority);
+                }
+                self.part = Part::Start;
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Byte `at` of a Huffman-coded host name that fills `length` bytes.
+///
+/// The name must not decode to more bytes than the original, or h2 would evict table entries that
+/// the client still uses. No character of a host name has a longer code than `~`, 1111111111101.
+/// An `a`, 00011, follows where the padding would exceed seven bits.
+fn huffman_filler(at: usize, length: usize) -> u8 {
+    let bits = length.saturating_mul(8);
+    let spare = bits % 13;
+    let bit = |n: usize| match n.checked_sub(bits - spare) {
+        None => n % 13 != 11,
+        Some(n) => spare <= 7 || n >= 3,
+    };
+    (0..8).fold(0, |byte, n| byte << 1 | u8::from(bit(at * 8 + n)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::AsyncWriteExt as _;
+
+    fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
+        let [high, low] = u16::try_from(payload.len()).unwrap().to_be_bytes();
+        [&[0, high, low, kind, flags, 0, 0, 0, stream], payload].concat()
+    }
+
+    #[tokio::test]
+    async fn h2_accepts_every_encoding_of_an_authority_and_sees_the_rest_unchanged() {
+        let mut fields = vec![
+            b"\x41\x03a|b".to_vec(),     // inserted, with the static name
+            b"\xbf".to_vec(),            // indexed
+            b"\x0f\x31\x03a/b".to_vec(), // with a dynamic name
+            b"\x10\x0a:authority\x03a b".to_vec(),
+            [b"\x40\x88", NAME_HUFFMAN, b"\x01%"].concat(),
+            [&b"\x01\x7f\x80\x01"[..], &[b'|'; 255]].concat(),
+        ];
+        // Runs of `/`, 011000, leave every remainder that the filler can meet.
+        let slashes = |n: u8| [vec![1, 0x80 + 3 * n], b"\x61\x86\x18".repeat(n.into())].concat();
+        fields.extend((1..=13).map(slashes));
+        let mut input = [
+            &b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..],
+            &frame(4, 0, 0, &[]),
+        ]
+        .concat();
+        for (field, stream) in fields.iter().zip((1..).step_by(2)) {
+            let block = [
+                b"\x3f\xe1\x1f\x83\x86\x84",
+                &field[..],
+                b"\x40\x0axauthority\x01|",
+            ];
+            let block = block.concat();
+            let (first, second) = block.split_at(9);
+            let first = [&[2, 0, 0, 0, 0, 1], first, &[0, 0]].concat();
+            input.extend(frame(HEADERS, PADDED | PRIORITY, stream, &first));
+            input.extend(frame(CONTINUATION, 4, stream, second));
+            input.extend(frame(0, 1, stream, field));
+        }
+        for size in (1..20).chain([input.len()]) {
+            let (mut mask, mut input) = (AuthorityMask::default(), input.clone());
+            input.chunks_mut(size).for_each(|chunk| mask.apply(chunk));
+            let (mut client, server) = tokio::io::duplex(1 << 16);
+            client.write_all(&input).await.unwrap();
+            let mut server = h2::server::handshake(server).await.unwrap();
+            for field in &fields {
+                let next =
+                    tokio::time::timeout(std::time::Duration::from_secs(60), server.accept());
+                let (mut request, _respond) = next.await.unwrap().unwrap().unwrap();
+                assert_eq!(request.body_mut().data().await.unwrap().unwrap(), field);
+                assert_eq!(request.headers()["xauthority"], "|");
+                assert!(request.uri().host().unwrap().starts_with('~'));
+            }
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Reports the member's state to gRPC health checks and systemd, in step with `/readyz`.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use tonic_health::server::HealthReporter;
+use tonic_health::ServingStatus;
+
+use crate::member::{Member, State};
+use crate::protocol::SERVICE_NAME;
+use crate::systemd;
+
+/// The whole server, the service, and the name that envoyproxy/ratelimit uses.
+const HEALTH_NAMES: [&str; 3] = ["", SERVICE_NAME, "ratelimit"];
+
+pub(super) struct Readiness<'m> {
+    member: &'m Member,
+    health: HealthReporter,
+    reported: Option<State>,
+}
+
+impl<'m> Readiness<'m> {
+    pub(super) fn new(member: &'m Member, health: HealthReporter) -> Self {
+        Self {
+            member,
+            health,
+            reported: None,
+        }
+    }
+
+    /// Reports the current state if it has changed.
+    pub(super) async fn update(&mut self) {
+        let state = self.member.state();
+        if self.reported.replace(state) == Some(state) {
+            return;
+        }
+        let status = match state {
+            State::Ready => ServingStatus::Serving,
+            State::Starting | State::Draining => ServingStatus::NotServing,
+        };
+        for name in HEALTH_NAMES {
+            self.health.set_service_status(name, status).await;
+        }
+        match state {
+            State::Starting => {}
+            State::Ready => systemd::ready(),
+            State::Draining => systemd::stopping(),
+        }
+    }
+
+    /// Keeps reporting. A ready member starts again when its first rules start gossip.
+    pub(super) async fn follow(&mut self) -> Infallible {
+        loop {
+            let is_ready = self.reported == Some(State::Ready);
+            tokio::time::sleep(Duration::from_millis(if is_ready { 250 } else { 5 })).await;
+            self.update().await;
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! Outgoing connections, with or without TLS: to an xDS server or a trace collector.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::Uri;
+use hyper_rustls::{
+    DefaultServerNameResolver, FixedServerNameResolver, HttpsConnector, ResolveServerName,
+};
+use hyper_util::client::legacy::connect::HttpConnector;
+use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+use tonic::transport::{Channel, Endpoint};
+use tower::ServiceExt as _;
+
+use crate::config::read_bounded;
+use crate::environment::{invalid, text};
+use crate::limits::CERTIFICATE_BYTES;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+/// Dead servers are found by TCP probes, because gRPC servers disconnect clients that ping.
+const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
+
+/// A server, and the environment variables that name the PEM files for an `https` URI.
+#[derive(Debug)]
+pub(crate) struct Remote {
+    pub(crate) uri: Uri,
+    /// Trusted in addition to the system's roots.
+    pub(crate) ca_variable: String,
+    pub(crate) cert_variable: String,
+    pub(crate) key_variable: String,
+    /// The name that the server's certificate must have, instead of the URI's host.
+    pub(crate) server_name: Option<ServerName<'static>>,
+}
+
+impl Remote {
+    /// A gRPC channel that connects on first use.
+    pub(crate) fn channel(&self, call_timeout: Option<Duration>) -> Result<Channel, String> {
+        let uri = self.uri.clone();
+        let connector = self
+            .connector(super::GRPC)?
+            .map_request(move |_: Uri| uri.clone());
+        // tonic would add its own TLS to an `https` endpoint; the connector ignores this URI.
+        let mut endpoint = Endpoint::from_static("http://unused.invalid");
+        if let Some(timeout) = call_timeout {
+            endpoint = endpoint.timeout(timeout);
+        }
+        Ok(endpoint
+            .origin(self.uri.clone())
+            .connect_timeout(CONNECT_TIMEOUT)
+            .connect_with_connector_lazy(connector))
+    }
+
+    /// A connector with the current contents of the PEM files.
+    pub(crate) fn connector(
+        &self,
+        alpn: &[&[u8]],
+    ) -> Result<HttpsConnector<HttpConnector>, String> {
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        tcp.set_keepalive(Some(TCP_KEEPALIVE));
+        tcp.set_keepalive_interval(Some(TCP_KEEPALIVE));
+        tcp.set_keepalive_retries(Some(3));
+        let mut tls = self.tls()?;
+        tls.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
+        let name: Arc<dyn ResolveServerName + Send + Sync> = match &self.server_name {
+            Some(name) => Arc::new(FixedServerNameResolver::new(name.clone())),
+            None => Arc::new(DefaultServerNameResolver::default()),
+        };
+        Ok(HttpsConnector::new(tcp, tls, false, name))
+    }
+
+    fn tls(&self) -> Result<ClientConfig, String> {
+        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .map_err(|error| error.to_string())?;
+        let mut roots = RootCertStore::empty();
+        if self.uri.scheme_str() != Some("https") {
+            return Ok(builder.with_root_certificates(roots).with_no_client_auth());
+        }
+        let (ca, cert, key) = (&self.ca_variable, &self.cert_variable, &self.key_variable);
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        for root in read_pem(ca)? {
+            roots.add(root).map_err(|error| invalid(ca, error))?;
+        }
+        let builder = builder.with_root_certificates(roots);
+        let chain = read_pem::<CertificateDer>(cert)?;
+        match (chain.is_empty(), read_pem::<PrivateKeyDer>(key)?.pop()) {
+            (true, None) => Ok(builder.with_no_client_auth()),
+            (false, Some(der)) => builder
+                .with_client_auth_cert(chain, der)
+                .map_err(|error| invalid(key, error)),
+            _ => Err(invalid(cert, format!("set it together with {key}"))),
+        }
+    }
+}
+
+/// The items in the file that `variable` names; none if it is unset.
+fn read_pem<T: PemObject>(variable: &str) -> Result<Vec<T>, String> {
+    let Some(path) = text(variable) else {
+        return Ok(Vec::new());
+    };
+    let bytes = read_bounded(Path::new(&path), CERTIFICATE_BYTES)
+        .map_err(|error| invalid(variable, error))?;
+    let items: Result<Vec<T>, _> = T::pem_slice_iter(&super::pem(&bytes)).collect();
+    let items = items.ok().filter(|items| !items.is_empty());
+    items.ok_or_else(|| {
+        invalid(
+            variable,
+            format!("{path} is not a PEM file of the right kind"),
+        )
+    })
+}
+
+/// Parses an HTTP URL, or `HOST:PORT` with the scheme that `tls` implies.
+pub(crate) fn parse_url(text: &str, tls: bool) -> Option<Uri> {
+    let scheme = match (text.contains("://"), tls) {
+        (true, _) => "",
+        (false, true) => "https://",
+        (false, false) => "http://",
+    };
+    let uri: Uri = format!("{scheme}{text}").parse().ok()?;
+    let host = uri.host().filter(|host| !host.is_empty())?;
+    let port_is_valid = uri.port().is_some() || uri.authority()? == host;
+    (port_is_valid && matches!(uri.scheme_str()?, "http" | "https")).then_some(uri)
+}

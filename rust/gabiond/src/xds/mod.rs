@@ -1,0 +1,189 @@
+//! Rules from an xDS management server, over state-of-the-world ADS.
+//!
+//! The resources stand in for the reference directory, and each update is an ordinary reload:
+//! it applies whole or not at all, and keeps the counters. Its outcome is the ACK or NACK.
+
+mod protocol;
+mod settings;
+
+use std::convert::Infallible;
+use std::error::Error;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use gabion_rule::reference::SourceFile;
+use hyper::http::uri::PathAndQuery;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::metadata::MetadataMap;
+use tonic_prost::ProstCodec;
+
+use crate::config::Config;
+use crate::environment::parsed;
+use crate::member::Member;
+use crate::reload::Reloads;
+use protocol::{DiscoveryRequest, DiscoveryResponse, ErrorDetail, METHOD, TYPE_URL};
+use settings::Settings;
+
+/// go-control-plane answers a NACK by resending the same resources at once.
+const REPEATED_NACK_DELAY: Duration = Duration::from_millis(200);
+
+pub(crate) type Files = Arc<Vec<SourceFile>>;
+
+/// A management server and its latest resources.
+pub(crate) struct Subscription {
+    accepted: AtomicBool,
+    settings: Settings,
+    files: ArcSwapOption<Vec<SourceFile>>,
+}
+
+impl Subscription {
+    /// `None` unless `CONFIG_TYPE` selects xDS.
+    pub(crate) fn from_env() -> Result<Option<Self>, String> {
+        let is_xds = parsed("CONFIG_TYPE", "FILE or GRPC_XDS_SOTW", |word| match word {
+            "FILE" => Some(false),
+            "GRPC_XDS_SOTW" => Some(true),
+            _ => None,
+        })?;
+        let settings = (is_xds == Some(true))
+            .then(Settings::from_env)
+            .transpose()?;
+        let files = ArcSwapOption::empty();
+        Ok(settings.map(|settings| Self {
+            accepted: false.into(),
+            settings,
+            files,
+        }))
+    }
+
+    /// The resources to load.
+    pub(crate) fn files(&self) -> Files {
+        self.files.load_full().unwrap_or_default()
+    }
+
+    /// Keeps a member without counters until its first update. Loading the state file and
+    /// catching up with peers start with the counters, and skip the counts of unknown rules.
+    pub(crate) fn defer_counters(&self, config: &mut Config) {
+        if self.files.load().is_none() {
+            config.storage.override_cardinality = Some(0);
+        }
+    }
+
+    /// Whether an update has been accepted, or none is required.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.settings.ready_without_config || self.accepted.load(Ordering::SeqCst)
+    }
+
+    /// Applies updates to `member` for the life of the process.
+    pub(crate) async fn run(&self, member: Arc<Member>, reloads: Reloads) {
+        let mut client = Client {
+            subscription: self,
+            member,
+            reloads,
+            version: String::new(),
+            rejected: None,
+            failures: 0,
+        };
+        loop {
+            let Err(error) = client.stream().await;
+            let delay = self.settings.backoff(client.failures);
+            client.failures = client.failures.saturating_add(1);
+            let causes = std::iter::successors(Some(&*error as &dyn Error), |&e| e.source());
+            let cause = causes.last().map(ToString::to_string);
+            tracing::warn!(
+                server = self.settings.url,
+                error = cause,
+                "the xDS stream failed; keeping the active rules and reconnecting in {delay:.1?}"
+            );
+            tokio::time::sleep(delay).await;
+        }
+    }
+}
+
+struct Client<'s> {
+    subscription: &'s Subscription,
+    member: Arc<Member>,
+    reloads: Reloads,
+    /// The latest accepted version.
+    version: String,
+    /// The latest update and its error, if it was rejected.
+    rejected: Option<(Option<Files>, String)>,
+    /// Streams that have failed since the latest response.
+    failures: u32,
+}
+
+impl Client<'_> {
+    async fn stream(&mut self) -> Result<Infallible, Box<dyn Error + Send + Sync>> {
+        let settings = &self.subscription.settings;
+        let mut grpc = tonic::client::Grpc::new(settings.channel()?)
+            .max_decoding_message_size(settings.max_message_bytes);
+        let (requests, outgoing) = mpsc::channel(1);
+        requests.send(self.request(String::new(), None)).await?;
+        let mut call = tonic::Request::new(ReceiverStream::new(outgoing));
+        *call.metadata_mut() = MetadataMap::from_headers(settings.headers.clone());
+        grpc.ready().await?;
+        let codec = ProstCodec::<_, DiscoveryResponse>::default();
+        let call = grpc.streaming(call, PathAndQuery::from_static(METHOD), codec);
+        let mut responses = call.await?.into_inner();
+        while let Some(response) = responses.message().await? {
+            self.failures = 0;
+            let (version, nonce) = (response.version_info.clone(), response.nonce.clone());
+            let files = tokio::task::spawn_blocking(move || response.files()).await?;
+            let error = self.apply(files.map(Arc::new)).await.err();
+            if error.is_none() {
+                self.version = version;
+            }
+            requests.send(self.request(nonce, error)).await?;
+        }
+        Err("the server closed the stream".into())
+    }
+
+    async fn apply(&mut self, files: Result<Files, String>) -> Result<(), String> {
+        let update = files.clone().ok();
+        // A reload that has succeeded since may have changed the settings that caused the error.
+        let still_failing = self.member.reloads().last_refusal.is_some();
+        if let Some((_, error)) = self
+            .rejected
+            .as_ref()
+            .filter(|(old, _)| still_failing && *old == update)
+        {
+            tokio::time::sleep(REPEATED_NACK_DELAY).await;
+            return Err(files.err().unwrap_or_else(|| error.clone()));
+        }
+        let result = match files {
+            Ok(files) => self.reload(files).await,
+            Err(error) => {
+                tracing::error!(
+                    "an xDS update cannot be decoded; keeping the active rules: {error}"
+                );
+                self.member.note_reload(Some(error.clone()));
+                Err(error)
+            }
+        };
+        self.rejected = result.clone().err().map(|error| (update, error));
+        result
+    }
+
+    async fn reload(&self, files: Files) -> Result<(), String> {
+        let previous = self.subscription.files.swap(Some(files));
+        let outcome = self.reloads.ask_and_wait("an xDS update arrived").await;
+        match outcome {
+            Ok(_) => self.subscription.accepted.store(true, Ordering::SeqCst),
+            Err(_) => self.subscription.files.store(previous),
+        }
+        outcome.map(drop)
+    }
+
+    fn request(&self, response_nonce: String, error: Option<String>) -> DiscoveryRequest {
+        let code = tonic::Code::InvalidArgument.into();
+        DiscoveryRequest {
+            version_info: self.version.clone(),
+            node: Some(self.subscription.settings.node.clone()),
+            type_url: TYPE_URL.to_owned(),
+            response_nonce,
+            error_detail: error.map(|message| ErrorDetail { code, message }),
+        }
+    }
+}

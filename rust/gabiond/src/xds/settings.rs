@@ -1,0 +1,135 @@
+//! The xDS client's settings, from the environment variables of envoyproxy/ratelimit.
+
+use std::time::Duration;
+
+use hyper::header::{HeaderMap, HeaderName};
+use prost_types::Struct;
+use tonic::transport::{Channel, Endpoint};
+
+use super::protocol::Node;
+use crate::environment::{boolean, duration, invalid, parsed, text};
+use crate::tls::client::{parse_url, Remote};
+
+const MIN_BACKOFF: Duration = Duration::from_millis(10);
+
+pub(super) struct Settings {
+    pub(super) url: String,
+    server: Server,
+    pub(super) node: Node,
+    pub(super) headers: HeaderMap,
+    pub(super) max_message_bytes: usize,
+    pub(super) ready_without_config: bool,
+    initial_backoff: Duration,
+    max_backoff: Duration,
+    jitter: bool,
+}
+
+enum Server {
+    Tcp(Box<Remote>),
+    Unix(Box<Endpoint>),
+}
+
+impl Settings {
+    pub(super) fn from_env() -> Result<Self, String> {
+        let url =
+            text("CONFIG_GRPC_XDS_SERVER_URL").unwrap_or_else(|| "localhost:18000".to_owned());
+        let max_bytes = parsed("XDS_CLIENT_MAX_MSG_SIZE_IN_BYTES", "a number", |n| {
+            n.parse().ok()
+        })?;
+        Ok(Self {
+            server: server(&url)?,
+            url,
+            node: node(),
+            headers: headers()?,
+            max_message_bytes: max_bytes.filter(|&bytes| bytes > 0).unwrap_or(64 << 20),
+            ready_without_config: boolean("FORCE_START_WITHOUT_INITIAL_CONFIG")?.unwrap_or(false),
+            initial_backoff: duration("XDS_CLIENT_BACKOFF_INITIAL_INTERVAL")?
+                .or(duration("CONFIG_GRPC_XDS_SERVER_CONNECT_RETRY_INTERVAL")?)
+                .unwrap_or(Duration::from_millis(250)),
+            max_backoff: duration("XDS_CLIENT_BACKOFF_MAX_INTERVAL")?
+                .unwrap_or(Duration::from_secs(10)),
+            jitter: boolean("XDS_CLIENT_BACKOFF_JITTER")?.unwrap_or(true),
+        })
+    }
+
+    /// A new channel, so that each connection uses the current certificates.
+    pub(super) fn channel(&self) -> Result<Channel, String> {
+        match &self.server {
+            Server::Tcp(remote) => remote.channel(None),
+            Server::Unix(endpoint) => Ok(endpoint.connect_lazy()),
+        }
+    }
+
+    /// The delay before reconnecting: doubled for each earlier failure, less up to half as jitter.
+    pub(super) fn backoff(&self, failures: u32) -> Duration {
+        let delay = self
+            .initial_backoff
+            .max(MIN_BACKOFF)
+            .saturating_mul(2u32.saturating_pow(failures));
+        let delay = delay.min(self.max_backoff.max(MIN_BACKOFF));
+        let random = gabion_driver::random_incarnation().to_le_bytes()[1];
+        delay - delay / 512 * u32::from(if self.jitter { random } else { 0 })
+    }
+}
+
+fn server(url: &str) -> Result<Server, String> {
+    let tls = boolean("CONFIG_GRPC_XDS_SERVER_USE_TLS")?.unwrap_or(false);
+    let bad_url = || {
+        let why = format!("`{url}` is not HOST:PORT or, without TLS, unix:PATH");
+        invalid("CONFIG_GRPC_XDS_SERVER_URL", why)
+    };
+    if url.starts_with("unix:") && !tls {
+        let endpoint = Endpoint::from_shared(url.to_owned()).map_err(|_| bad_url())?;
+        return Ok(Server::Unix(endpoint.into()));
+    }
+    let address = url
+        .trim_start_matches("dns:///")
+        .trim_start_matches("passthrough:///");
+    let host = if address.starts_with(':') {
+        "localhost"
+    } else {
+        ""
+    };
+    let uri = parse_url(&format!("{host}{address}"), tls);
+    let remote = Remote {
+        uri: uri
+            .filter(|uri| !tls || uri.scheme_str() == Some("https"))
+            .ok_or_else(bad_url)?,
+        ca_variable: "CONFIG_GRPC_XDS_SERVER_TLS_CACERT".into(),
+        cert_variable: "CONFIG_GRPC_XDS_CLIENT_TLS_CERT".into(),
+        key_variable: "CONFIG_GRPC_XDS_CLIENT_TLS_KEY".into(),
+        server_name: crate::tls::name_in("CONFIG_GRPC_XDS_SERVER_TLS_SAN")?,
+    };
+    remote.connector(&[])?; // reports bad certificate files at start-up
+    Ok(Server::Tcp(remote.into()))
+}
+
+fn node() -> Node {
+    let metadata = text("CONFIG_GRPC_XDS_NODE_METADATA").unwrap_or_default();
+    let pairs = metadata.split(',').filter_map(|pair| pair.split_once('='));
+    let fields = pairs
+        .map(|(key, value)| (key.into(), value.into()))
+        .collect();
+    Node {
+        id: text("CONFIG_GRPC_XDS_NODE_ID").unwrap_or_else(|| "default".to_owned()),
+        metadata: Some(Struct { fields }),
+    }
+}
+
+/// The error does not quote the value, which usually holds a credential.
+fn headers() -> Result<HeaderMap, String> {
+    const NAME: &str = "CONFIG_GRPC_XDS_CLIENT_ADDITIONAL_HEADERS";
+    let header = |pair: &str| {
+        let (name, value) = pair.split_once(':')?;
+        Some((
+            name.trim().parse::<HeaderName>().ok()?,
+            value.trim().parse().ok()?,
+        ))
+    };
+    let headers: Option<_> = text(NAME)
+        .unwrap_or_default()
+        .split_terminator(',')
+        .map(header)
+        .collect();
+    headers.ok_or_else(|| invalid(NAME, "expected name:value pairs separated by commas"))
+}
