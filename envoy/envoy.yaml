@@ -1,4 +1,4 @@
-# Envoy in front of an upstream, limited by Gabion. It runs as it is:
+# Envoy in front of an upstream, limited by Gabion. It runs as it is on Envoy 1.36 or later:
 #
 #   gabiond envoy/gabiond.yaml          # a member; that file says how to start the second one
 #   envoy -c envoy/envoy.yaml
@@ -82,10 +82,9 @@ static_resources:
                       # Fail open: when no member answers, the request passes.
                       failure_mode_deny: false
                       # x-ratelimit-limit, -remaining and -reset, on admitted and on denied requests;
-                      # and retry-after on denied ones. gabiond can send its own instead
+                      # gabiond adds retry-after. It can send the others too
                       # (`response_headers`): let one of the two do it, or each header is there twice.
                       enable_x_ratelimit_headers: DRAFT_VERSION_03
-                      enable_retry_after_header: true
                       # gRPC clients get RESOURCE_EXHAUSTED, not UNAVAILABLE (which they would retry).
                       rate_limited_as_resource_exhausted: true
                       rate_limit_service:

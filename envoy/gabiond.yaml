@@ -6,8 +6,8 @@
 
 envoy_bind: 127.0.0.1:8081
 admin_bind: 127.0.0.1:9091
-# Envoy writes the headers (enable_x_ratelimit_headers).
-response_headers: off
+# Envoy writes the other headers (enable_x_ratelimit_headers).
+response_headers: [denied, retry_after]
 
 gossip:
   # Members with another cluster id do not share counters.
