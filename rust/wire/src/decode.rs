@@ -5,6 +5,7 @@ use crate::header::{split_header, Header};
 use crate::limits::{MAX_SECTIONS_PER_FRAME, TRAILER_BYTES};
 use crate::section::{read_section, Section};
 use crate::status::{Status, STATUS_KIND};
+use crate::tombstone::{Tombstone, TOMBSTONES_KIND};
 use crate::varint::Cursor;
 
 /// A frame whose every section was checked. Whether it is *believed* is another matter: see the
@@ -27,16 +28,27 @@ impl<'a> Frame<'a> {
 
     /// The sender's status, if the frame holds a readable one. spec: wire-90
     pub fn status(&self) -> Option<Status> {
+        Status::read(self.extension(STATUS_KIND)?).ok()
+    }
+
+    /// The frame's tombstones, if it holds a readable section of them. spec: wire-91
+    pub fn tombstones(&self) -> Option<Vec<Tombstone>> {
+        Tombstone::decode_all(self.extension(TOMBSTONES_KIND)?).ok()
+    }
+
+    /// The body of the first section of a kind that [`Section`] has no variant for.
+    fn extension(&self, wanted: u8) -> Option<&'a [u8]> {
         let mut cursor = Cursor::new(self.sections);
         while self.unknown > 0 && !cursor.is_empty() {
-            if let (STATUS_KIND, body) = next_body(&mut cursor).ok()? {
-                return Status::read(body).ok();
+            let (kind, body) = next_body(&mut cursor).ok()?;
+            if kind == wanted {
+                return Some(body);
             }
         }
         None
     }
 
-    /// How many sections are [`Section::Unknown`], a status included. spec: wire-14
+    /// How many sections are [`Section::Unknown`], status and tombstones included. spec: wire-14
     pub fn unknown_sections(&self) -> usize {
         self.unknown
     }

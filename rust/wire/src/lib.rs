@@ -27,6 +27,7 @@ mod replay;
 mod section;
 mod spread;
 mod status;
+mod tombstone;
 mod varint;
 mod writer;
 
@@ -47,4 +48,5 @@ pub use section::{
 };
 pub use spread::{encode_spread, Spread, SpreadCounts, SpreadKeys, SpreadRow, WholeDigest};
 pub use status::Status;
+pub use tombstone::{KeyReset, Retirement, Tombstone};
 pub use writer::{FrameWriter, RowsWriter};

@@ -1,0 +1,160 @@
+//! The tombstones section: key resets and retired origins. spec: wire-91
+//!
+//! Older members skip it. [`crate::Frame::sections`] yields it as an unknown section too, and
+//! [`crate::Frame::tombstones`] reads it.
+
+use gabion_rule::Key;
+
+use crate::error::{WireError, WriteError};
+use crate::section::Origin;
+use crate::varint::{Cursor, Sink};
+use crate::writer::FrameWriter;
+
+pub(crate) const TOMBSTONES_KIND: u8 = 17;
+const RESET: u8 = 1;
+const RETIREMENT: u8 = 2;
+
+/// An operator's reset of one key in one epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct KeyReset {
+    /// The counter key.
+    pub key: Key,
+    /// The limiter's name on the wire.
+    pub limiter: u64,
+    /// The full epoch number.
+    pub epoch: u64,
+    /// How much of the key's total no longer counts.
+    pub forgiven: u64,
+    /// Cluster time of the reset, milliseconds.
+    pub at_ms: u64,
+    /// Cluster time after which it no longer matters, milliseconds.
+    pub until_ms: u64,
+}
+
+/// Says that a departed origin's counts are part of the archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Retirement {
+    /// The origin.
+    pub origin: Origin,
+    /// It applies to epochs that had begun at this cluster time, in milliseconds, ...
+    pub at_ms: u64,
+    /// ... and that end by this one.
+    pub until_ms: u64,
+}
+
+/// A record that keeps counts from coming back through repair.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Tombstone {
+    /// A key was reset.
+    Reset(KeyReset),
+    /// An origin was compacted.
+    Retirement(Retirement),
+}
+
+impl Tombstone {
+    /// The longest encoding.
+    pub const MAX_BYTES: usize = 1 + 12 + 8 + 4 * 10;
+
+    /// Appends the encoding to `bytes`.
+    pub fn encode(&self, bytes: &mut Vec<u8>) {
+        let mut buf = [0; Self::MAX_BYTES];
+        let mut out = Sink::new(&mut buf);
+        let varints: &[u64] = match self {
+            Tombstone::Reset(reset) => {
+                out.u8(RESET);
+                out.bytes(&reset.key.to_bytes());
+                out.u64(reset.limiter);
+                &[reset.epoch, reset.forgiven, reset.at_ms, reset.until_ms]
+            }
+            Tombstone::Retirement(retirement) => {
+                out.u8(RETIREMENT);
+                out.u64(retirement.origin.node);
+                out.u64(retirement.origin.incarnation);
+                &[retirement.at_ms, retirement.until_ms]
+            }
+        };
+        varints.iter().for_each(|value| out.varint(*value));
+        let len = out.finish().unwrap_or(0);
+        bytes.extend_from_slice(&buf[..len]);
+    }
+
+    /// Decodes consecutive tombstones.
+    ///
+    /// # Errors
+    /// One is truncated or has an unknown tag.
+    pub fn decode_all(bytes: &[u8]) -> Result<Vec<Tombstone>, WireError> {
+        let (mut input, mut all, bad) = (Cursor::new(bytes), Vec::new(), WireError::BadSection);
+        while !input.is_empty() {
+            all.push(match input.u8(bad)? {
+                RESET => Tombstone::Reset(KeyReset {
+                    key: Key::from_bytes(input.array(bad)?),
+                    limiter: input.u64(bad)?,
+                    epoch: input.varint()?,
+                    forgiven: input.varint()?,
+                    at_ms: input.varint()?,
+                    until_ms: input.varint()?,
+                }),
+                RETIREMENT => Tombstone::Retirement(Retirement {
+                    origin: Origin {
+                        node: input.u64(bad)?,
+                        incarnation: input.u64(bad)?,
+                    },
+                    at_ms: input.varint()?,
+                    until_ms: input.varint()?,
+                }),
+                _ => return Err(bad),
+            });
+        }
+        Ok(all)
+    }
+}
+
+impl FrameWriter<'_> {
+    /// Writes tombstones that [`Tombstone::encode`] produced.
+    ///
+    /// # Errors
+    /// As [`FrameWriter::ack`].
+    pub fn tombstones(&mut self, encoded: &[u8]) -> Result<(), WriteError> {
+        self.section(TOMBSTONES_KIND, |out| {
+            out.bytes(encoded);
+            Ok(())
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tombstones_round_trip_and_truncated_ones_are_refused() {
+        let [limiter, epoch, forgiven, at_ms, until_ms] = [0, 1, 2, 3, 4].map(|n| u64::MAX - n);
+        let (key, origin) = (
+            Key::new(1, 2),
+            Origin {
+                node: 3,
+                incarnation: 4,
+            },
+        );
+        for tombstone in [
+            Tombstone::Reset(KeyReset {
+                key,
+                limiter,
+                epoch,
+                forgiven,
+                at_ms,
+                until_ms,
+            }),
+            Tombstone::Retirement(Retirement {
+                origin,
+                at_ms,
+                until_ms,
+            }),
+        ] {
+            let mut bytes = Vec::new();
+            tombstone.encode(&mut bytes);
+            assert_eq!(Tombstone::decode_all(&bytes), Ok(vec![tombstone]));
+            assert!((1..bytes.len()).all(|len| Tombstone::decode_all(&bytes[..len]).is_err()));
+        }
+    }
+}
