@@ -169,7 +169,7 @@ impl Node {
     }
 
     /// Does news pass both ways? spec: bnd-6
-    fn is_reached(&self, link: &Link, now_ns: u64) -> bool {
+    pub(crate) fn is_reached(&self, link: &Link, now_ns: u64) -> bool {
         let silent = now_ns.saturating_sub(link.last_in_ns);
         link.up
             && link.caught_up

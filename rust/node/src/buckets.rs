@@ -52,21 +52,7 @@ impl Node {
 
     /// Calls `f` with every origin's records of a key, this incarnation's included.
     pub fn each_record(&self, limiter: RuleIdx, key: Key, f: &mut dyn FnMut(Slot, Record)) {
-        for (epoch, shelf) in self.cells.shelves_of(limiter) {
-            let Some((id, slot)) = self
-                .cells
-                .find(shelf, key)
-                .and_then(|id| Some((id, Slot::of(epoch)?)))
-            else {
-                continue;
-            };
-            let own = self.cells.cell(id).own;
-            if own > 0 {
-                f(slot, slot.decode(epoch, own));
-            }
-            self.cells
-                .each_origin(id, &mut |_, value| f(slot, slot.decode(epoch, value)));
-        }
+        self.counter(limiter, key).each_record(f);
     }
 
     /// Converts the rises of a cell's counts into hits, which differ on a slot's shelf.

@@ -146,6 +146,11 @@ impl Clock {
         self.hosts.retain(|peer| peers.contains(&peer));
     }
 
+    /// Whether `peer` has been running for clearly longer than this member.
+    pub(crate) fn is_junior_to(&self, peer: u64, now_ns: u64) -> bool {
+        self.hosts.age_ns(peer, now_ns) > Some(self.hosts.own_age_ns(now_ns) + SECOND)
+    }
+
     pub(crate) fn is_tied(&self) -> bool {
         self.ties > 0
     }

@@ -88,6 +88,7 @@ impl Node {
             self.flows.forget_idle(now);
             self.choose_dissemination();
             self.forget_waits();
+            self.review_tombstones();
             self.cells.origins.collect();
             self.renew_unreached();
             self.choose_relays();
@@ -232,7 +233,7 @@ impl Node {
                     || self.registers.is_behind(l.orders)
                     || l.list_due()
                     || l.status.is_owed()
-                    || l.snapshot.has_rows()
+                    || (l.snapshot.has_rows() && !l.lacks_tombstones(&self.registers))
                     || self.repairs.has_request(at, self.now.mono_ns)
                     || !l.not_kept.is_empty()
                 {

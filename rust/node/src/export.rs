@@ -80,8 +80,11 @@ impl Node {
         if count.origin == self.me {
             let id = cells.find_or_insert(shelf, count.key, None, count.value)?;
             if cells.raise_own(id, count.value) {
-                self.queue(shelf, id);
+                self.own_count_returned(shelf, id);
             }
+            return Ok(());
+        }
+        if !cells.accepts(shelf, count.origin) {
             return Ok(());
         }
         let origin = cells.origins.intern(count.origin).ok_or(Refused::Origins)?;

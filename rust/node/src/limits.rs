@@ -55,6 +55,8 @@ pub const UNPROVEN_REPLY_FACTOR: u64 = 3;
 pub const MAX_ERAS: usize = 1_024;
 /// Flags a member keeps, whether it knows the flag or not. spec: ord-6
 pub const MAX_FLAGS: usize = 1_024;
+/// Key resets (one per key and epoch) that a member keeps, and as many retirements. spec: ord-15
+pub const MAX_TOMBSTONES: usize = 4_096;
 /// Eras and flags in one frame: beside the largest, half a frame is left for rows.
 pub(crate) const REGISTERS_PER_FRAME: usize = 24;
 

@@ -7,6 +7,7 @@ use gabion_wire::{KeyRing, Origin};
 
 use crate::api::{Config, Effect, Input, LimiterSpec, Note, Now, PeerView};
 use crate::clock::Clock;
+use crate::compaction::Compactor;
 use crate::deadline::Timers;
 use crate::flows::Flows;
 use crate::forwarding::Spreader;
@@ -68,6 +69,8 @@ pub struct Node {
     /// One last frame per peer, then nothing.
     pub(crate) leaving: bool,
     pub(crate) timers: Timers,
+    pub(crate) compactor: Compactor,
+    pub(crate) restoring: bool,
     pub(crate) stats: NodeStats,
     pub(crate) now: Now,
 }
@@ -135,6 +138,8 @@ impl Node {
             announcer: Announcer::default(),
             leaving: false,
             timers: Timers::default(),
+            compactor: Compactor::default(),
+            restoring: false,
             stats: NodeStats::default(),
             now: Now {
                 mono_ns: now_ns,

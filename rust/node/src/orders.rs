@@ -5,7 +5,7 @@
 //! is not told back to it.
 
 use gabion_rule::{Order, Share};
-use gabion_wire::{EraEntry, EraIter, FlagEntry, FlagIter};
+use gabion_wire::{EraEntry, EraIter, FlagEntry, FlagIter, Tombstone};
 
 use crate::api::{Note, Now};
 use crate::node::Node;
@@ -114,12 +114,19 @@ impl Node {
         self.tell_no_more(at, told);
     }
 
+    pub(crate) fn on_tombstones(&mut self, at: usize, tombstones: &[Tombstone]) {
+        let told = self.is_told(at);
+        let follow_ups = self.apply_tombstones(tombstones);
+        self.tell_no_more(at, told);
+        self.apply_tombstones(&follow_ups);
+    }
+
     fn heard_order(&mut self, merged: Merged) {
         self.stats.registers_newer += u64::from(merged == Merged::Newer);
         self.merged(merged);
     }
 
-    fn merged(&mut self, merged: Merged) {
+    pub(crate) fn merged(&mut self, merged: Merged) {
         match merged {
             Merged::Newer => {
                 self.due.invalidate(); // every link has something to say

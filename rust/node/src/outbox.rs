@@ -1,6 +1,8 @@
 //! The effects that wait to be polled: events, throttled notes, and changed totals.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
+
+use gabion_rule::{Key, RuleIdx};
 
 mod notes;
 
@@ -18,6 +20,7 @@ pub(crate) struct Outbox {
     /// Cells whose new total waits to be polled.
     totals: VecDeque<u32>,
     max_cells: usize,
+    resets: BTreeSet<(RuleIdx, Key)>,
     notes: Notes,
 }
 
@@ -41,6 +44,14 @@ impl Outbox {
     /// Queues a note unless it is throttled; false when the queue is full.
     pub(crate) fn note(&mut self, note: Note, now_ns: u64) -> bool {
         !self.notes.admit(note, now_ns) || self.push(Effect::Note(note))
+    }
+
+    pub(crate) fn key_was_reset(&mut self, limiter: RuleIdx, key: Key) {
+        self.resets.insert((limiter, key));
+    }
+
+    pub(crate) fn take_resets(&mut self) -> BTreeSet<(RuleIdx, Key)> {
+        std::mem::take(&mut self.resets)
     }
 
     pub(crate) fn has_totals(&self) -> bool {

@@ -126,9 +126,13 @@ impl Node {
         if h.version < gabion_wire::VERSION_WITH_STATUS {
             self.on_legacy_frame();
         }
-        let status = frame.status();
-        self.stats.sections_unknown +=
-            frame.unknown_sections() as u64 - u64::from(status.is_some());
+        let (status, tombstones) = (frame.status(), frame.tombstones());
+        self.stats.sections_unknown += frame.unknown_sections() as u64
+            - u64::from(status.is_some())
+            - u64::from(tombstones.is_some());
+        if let Some(tombstones) = tombstones {
+            self.on_tombstones(at, &tombstones);
+        }
         if let Some(status) = status {
             self.on_status(at, h, status);
         }
@@ -142,7 +146,10 @@ impl Node {
                 Section::NotKept(scope) => self.on_not_kept(at, &scope),
                 Section::Heard(heard) => self.on_heard(at, &heard),
                 Section::Limits(limits) => self.on_limits(at, limits),
-                Section::Leave => self.link_down(at),
+                Section::Leave => {
+                    self.compactor.note_exit(h.incarnation, now);
+                    self.link_down(at);
+                }
                 Section::Eras(eras) => self.on_eras(at, eras),
                 Section::Flags(flags) => self.on_flags(at, flags),
                 Section::Place(place) => self.on_place(at, place),
@@ -242,6 +249,9 @@ impl Node {
             self.on_own_echo(shelf, rows);
             return;
         }
+        if !self.cells.accepts(shelf, origin) {
+            return;
+        }
         let Some(idx) = self.cells.origins.intern(origin) else {
             return self.refused(crate::store::Refused::Origins, Some(origin));
         };
@@ -291,7 +301,7 @@ impl Node {
                 Ok(id) => {
                     if self.cells.raise_own(id, row.count) {
                         self.stats.rows_raised += 1;
-                        self.queue(shelf, id);
+                        self.own_count_returned(shelf, id);
                     }
                 }
                 Err(why) => self.refused(why, Some(self.me)),

@@ -8,10 +8,53 @@ use std::collections::BTreeMap;
 
 use gabion_rule::{Order, Share};
 use gabion_wire::limits::MAX_FLAG_VERSION;
-use gabion_wire::{EraEntry, FlagEntry};
+use gabion_wire::{EraEntry, FlagEntry, FrameWriter, Tombstone};
 use thiserror::Error;
 
+mod tombstones;
+
 use crate::limits::{MAX_ERAS, MAX_FLAGS, REGISTERS_PER_FRAME};
+use crate::Now;
+pub(crate) use tombstones::Tombstones;
+
+const ERA_BYTES: usize = 12;
+const FLAG_BYTES: usize = 25;
+const SECTION_HEAD_BYTES: usize = 3;
+
+/// The registers that travel in one frame.
+#[derive(Debug, Default)]
+pub(crate) struct Changes {
+    eras: Vec<EraEntry>,
+    flags: Vec<FlagEntry>,
+    /// Encoded.
+    tombstones: Vec<u8>,
+}
+
+impl Changes {
+    pub(crate) const MAX_BYTES: usize = 3 * SECTION_HEAD_BYTES + FLAG_BYTES * REGISTERS_PER_FRAME;
+
+    pub(crate) fn bytes(&self) -> usize {
+        3 * SECTION_HEAD_BYTES
+            + ERA_BYTES * self.eras.len()
+            + FLAG_BYTES * self.flags.len()
+            + self.tombstones.len()
+    }
+
+    pub(crate) fn eras_and_flags(&self) -> usize {
+        self.eras.len() + self.flags.len()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.eras_and_flags() == 0 && self.tombstones.is_empty()
+    }
+
+    /// Whether all of them fitted.
+    pub(crate) fn write(&self, w: &mut FrameWriter<'_>) -> bool {
+        (self.eras.is_empty() || w.eras(&self.eras).is_ok())
+            && (self.flags.is_empty() || w.flags(&self.flags).is_ok())
+            && (self.tombstones.is_empty() || w.tombstones(&self.tombstones).is_ok())
+    }
+}
 
 /// Why an order was not taken. Nothing changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -29,6 +72,12 @@ pub enum OrderError {
          limiter (limiter=) to start its counters afresh; for a flag, declare another"
     )]
     Exhausted,
+    /// No room for another key reset.
+    #[error(
+        "too many keys were reset in their current windows, and nothing was changed. Reset the \
+         whole limiter, or wait for those windows to end"
+    )]
+    TooManyResets,
 }
 
 /// How far an order goes.
@@ -60,6 +109,7 @@ type FlagValue = (u64, u64, Option<u8>);
 enum Name {
     Era(u64),
     Flag(u64),
+    Tombstone(Tombstone),
 }
 
 /// All registers of a member.
@@ -68,6 +118,7 @@ pub(crate) struct Registers {
     /// Value and place in the log.
     eras: BTreeMap<u64, (u32, u64)>,
     flags: BTreeMap<u64, (FlagValue, u64)>,
+    tombstones: Tombstones,
     /// Which register changed last at each place.
     log: BTreeMap<u64, Name>,
     head: u64,
@@ -80,7 +131,7 @@ impl Registers {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.log.len()
+        self.eras.len() + self.flags.len()
     }
 
     pub(crate) fn era(&self, limiter: u64) -> u32 {
@@ -158,6 +209,36 @@ impl Registers {
         Merged::Newer
     }
 
+    pub(crate) fn tombstones(&self) -> &Tombstones {
+        &self.tombstones
+    }
+
+    pub(crate) fn merge_tombstone(&mut self, tombstone: Tombstone) -> Merged {
+        match self.tombstones.insert(tombstone, self.head + 1) {
+            Ok(superseded) => {
+                self.place(superseded, Name::Tombstone(tombstone));
+                Merged::Newer
+            }
+            Err(unchanged) => unchanged,
+        }
+    }
+
+    pub(crate) fn expire_tombstones(&mut self, now: Now, mut dropped: impl FnMut(&Tombstone)) {
+        self.tombstones.expire(now, |tombstone, place| {
+            self.log.remove(&place);
+            dropped(tombstone);
+        });
+    }
+
+    pub(crate) fn tombstones_behind(&self, cursor: u64) -> impl Iterator<Item = Tombstone> + '_ {
+        self.log
+            .range(cursor + 1..)
+            .filter_map(|(_, name)| match name {
+                Name::Tombstone(tombstone) => Some(*tombstone),
+                _ => None,
+            })
+    }
+
     /// A register changed: it leaves its old place for a new one, so that the log has one entry
     /// per register. spec: ord-10
     fn place(&mut self, old: Option<u64>, name: Name) -> u64 {
@@ -175,28 +256,31 @@ impl Registers {
     }
 
     /// What changed behind `cursor`, as it is now: at most a frame's share, and where that ends.
-    pub(crate) fn behind(&self, cursor: u64) -> (Vec<EraEntry>, Vec<FlagEntry>, u64) {
-        let (mut eras, mut flags, mut end) = (Vec::new(), Vec::new(), self.head);
-        for (place, name) in self.log.range(cursor + 1..) {
-            if eras.len() + flags.len() >= REGISTERS_PER_FRAME {
+    /// Flags travel only on `signed` links. spec: ord-8
+    pub(crate) fn behind(&self, cursor: u64, signed: bool) -> (Changes, u64) {
+        let (mut changes, mut end) = (Changes::default(), self.head);
+        for (place, name) in self.log.range(cursor + 1..).take(REGISTERS_PER_FRAME) {
+            if changes.bytes() + Tombstone::MAX_BYTES > Changes::MAX_BYTES {
                 break;
             }
             end = *place;
             match name {
-                Name::Era(limiter) => eras.push(EraEntry {
+                Name::Era(limiter) => changes.eras.push(EraEntry {
                     limiter: *limiter,
                     era: self.era(*limiter),
                 }),
-                Name::Flag(flag) => flags.extend(self.flag(*flag)),
+                Name::Flag(flag) => changes.flags.extend(self.flag(*flag).filter(|_| signed)),
+                Name::Tombstone(tombstone) => tombstone.encode(&mut changes.tombstones),
             }
         }
-        (eras, flags, end)
+        (changes, end)
     }
 
     /// The same for deciders, all of it.
     pub(crate) fn orders_behind(&self, cursor: u64) -> impl Iterator<Item = Order> + '_ {
         self.log.range(cursor + 1..).filter_map(|(_, name)| {
             Some(match *name {
+                Name::Tombstone(_) => return None,
                 Name::Era(limiter) => Order::Era {
                     limiter,
                     era: self.era(limiter),
@@ -272,7 +356,7 @@ mod tests {
         assert_eq!(r.merge_era(era(1, 4)), Merged::Older);
         assert_eq!(r.merge_era(era(1, 499)), Merged::Same);
         assert_eq!(r.len(), 2);
-        let (eras, flags, end) = r.behind(cursor);
+        let (Changes { eras, flags, .. }, end) = r.behind(cursor, true);
         assert_eq!((eras.as_slice(), flags.len()), (&[era(1, 499)][..], 0));
         assert!(!r.is_behind(end));
         assert_eq!(r.orders_behind(0).count(), 2);
@@ -295,7 +379,7 @@ mod tests {
         let mut seen = 0;
         let mut cursor = 0;
         while r.is_behind(cursor) {
-            let (eras, flags, end) = r.behind(cursor);
+            let (Changes { eras, flags, .. }, end) = r.behind(cursor, true);
             assert!(end > cursor && eras.len() + flags.len() <= REGISTERS_PER_FRAME);
             seen += eras.len() + flags.len();
             cursor = end;

@@ -16,6 +16,7 @@ use crate::forwarding::entropy::ALL;
 use crate::limits::MAX_JOBS_PER_LINK;
 use crate::membership::link::{Job, Link};
 use crate::node::Node;
+use crate::store::origins::is_archive;
 
 /// Partition sums in one request (4 bytes each).
 pub(crate) const SUMS_PER_REQUEST: u32 = 256;
@@ -181,7 +182,7 @@ impl Node {
         let Some(link) = self.links.get_mut(at) else {
             return;
         };
-        if !kept {
+        if !kept || (origin.is_some_and(is_archive) && !link.takes_archives()) {
             if link.not_kept.len() < MAX_JOBS_PER_LINK {
                 link.not_kept.push_back(NotKept {
                     scope,

@@ -6,16 +6,17 @@
 use std::net::SocketAddr;
 
 use gabion_wire::{
-    Auth, Digest, EraEntry, FlagEntry, FrameWriter, Header, Hello, LimitEntry, NotKept, Receiver,
-    Scope, Status, FLAG_INTRODUCTION, FLAG_WANT_ACK, MAX_FRAME_BYTES,
+    Auth, Digest, FrameWriter, Header, Hello, LimitEntry, NotKept, Receiver, Scope, Status,
+    FLAG_INTRODUCTION, FLAG_WANT_ACK, MAX_FRAME_BYTES,
 };
 
 use crate::api::Now;
 use crate::forwarding::SpreadPlan;
-use crate::limits::{MAX_LIMITERS, MS, REGISTERS_PER_FRAME};
+use crate::limits::{MAX_LIMITERS, MS};
 use crate::membership::acks::{Held, Range};
 use crate::membership::link::{Link, REPAIR_BATCH_ROWS};
 use crate::node::Node;
+use crate::registers::Changes;
 use crate::repair::Ask;
 
 mod count;
@@ -28,10 +29,8 @@ const TRAILER_BYTES: usize = gabion_wire::limits::TRAILER_BYTES;
 const ACK_BYTES: usize = 23;
 const DIGEST_BYTES: usize = 46;
 const LIMIT_BYTES: usize = 16;
-const FLAG_BYTES: usize = 25;
 /// Of a place: the section's head and a varint.
 const PLACE_BYTES: usize = 5;
-const REGISTERS_BYTES: usize = 6 + FLAG_BYTES * REGISTERS_PER_FRAME;
 const SCOPE_BYTES: usize = 36;
 const REQUEST_BYTES: usize = SCOPE_BYTES + 8 + 4 * crate::repair::SUMS_PER_REQUEST as usize;
 const NOT_KEPT_BYTES: usize = SCOPE_BYTES + 5;
@@ -63,8 +62,7 @@ struct Plan {
     digests: Vec<Digest>,
     ask: Option<Ask>,
     not_kept: Vec<NotKept>,
-    eras: Vec<EraEntry>,
-    flags: Vec<FlagEntry>,
+    registers: Changes,
     /// The registers are those that changed behind this place.
     orders: Option<u64>,
     unreached: Option<Vec<u64>>,
@@ -266,16 +264,13 @@ impl Node {
 
     /// Registers that changed since this link was told last. spec: ord-10
     fn plan_orders(&self, link: &mut Link, plan: &mut Plan) {
-        if !self.registers.is_behind(link.orders) || !plan.take(REGISTERS_BYTES) {
+        if !self.registers.is_behind(link.orders) || plan.room < Changes::MAX_BYTES {
             return;
         }
-        let (eras, mut flags, end) = self.registers.behind(link.orders);
-        if self.keys.is_none() {
-            flags.clear(); // spec: ord-8
-        }
-        plan.room += REGISTERS_BYTES - 6 - 12 * eras.len() - FLAG_BYTES * flags.len();
+        let (changes, end) = self.registers.behind(link.orders, self.keys.is_some());
+        plan.room -= changes.bytes();
         plan.orders = Some(std::mem::replace(&mut link.orders, end));
-        (plan.eras, plan.flags) = (eras, flags);
+        plan.registers = changes;
     }
 
     fn plan_answers(&mut self, at: usize, link: &mut Link, plan: &mut Plan) {
@@ -385,11 +380,17 @@ impl Node {
 
     /// Fills what is left of a frame with snapshot rows. spec: rep-15
     fn plan_snapshot(&self, at: usize, link: &mut Link, plan: &mut Plan) {
-        if !link.snapshot.has_rows() {
+        if !link.snapshot.has_rows()
+            || link.lacks_tombstones(&self.registers)
+            || plan.orders.is_some()
+        {
             return;
         }
         let add = |shelf, origin, id, count| plan.row(shelf, origin, id, count);
-        plan.snapshot_rows = link.snapshot.fill(&self.cells, link.tx.next_seq, add);
+        let archives = link.takes_archives();
+        plan.snapshot_rows = link
+            .snapshot
+            .fill(&self.cells, link.tx.next_seq, archives, add);
         if plan.snapshot_rows == 0 {
             // Nothing was left to send, so no ack may come to complete it.
             link.settle_snapshot();
@@ -499,12 +500,7 @@ impl Node {
         if let Some(a) = &plan.ask {
             whole &= a.write(&mut w).is_ok();
         }
-        if !plan.eras.is_empty() {
-            whole &= w.eras(&plan.eras).is_ok();
-        }
-        if !plan.flags.is_empty() {
-            whole &= w.flags(&plan.flags).is_ok();
-        }
+        whole &= plan.registers.write(&mut w);
         if let Some(names) = &plan.unreached {
             whole &= w.heard(true, names).is_ok();
         }

@@ -86,6 +86,10 @@ impl Slot {
         1 << MARK_BIT | midpoint << MIDPOINT_SHIFT | u64::from(self.rate) << 1
     }
 
+    pub(crate) fn holds_checkpoints(epoch: u64) -> bool {
+        Slot::of(epoch).is_some() && epoch & 1 == 1
+    }
+
     /// The epoch number and count that carry `record`.
     pub(crate) fn encode(self, record: Record) -> (u64, u32) {
         let (epoch, value) = match record {

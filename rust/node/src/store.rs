@@ -7,9 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use gabion_rule::Key;
-use gabion_wire::{partition_of, row_digest};
+use gabion_wire::row_digest;
 use thiserror::Error;
 
+mod archive;
+mod digest;
 mod evict;
 mod expiry;
 mod index;
@@ -22,6 +24,7 @@ mod whole;
 use crate::api::LimiterSpec;
 use crate::limits::Tunables;
 use crate::store::origins::{OriginIdx, Origins, NO_ORIGIN};
+use archive::Retired;
 use evict::{Claim, Resource};
 use index::{Index, Remains};
 use pool::Pool;
@@ -141,6 +144,7 @@ pub(crate) struct Cells {
     cells: Pool<Cell>,
     chunks: Pool<Chunk>,
     pub(crate) origins: Origins,
+    retired: Retired,
     count: u32,
     /// Origin digests that may still be created.
     sums_left: u64,
@@ -168,6 +172,7 @@ impl Cells {
             cells: Pool::new(t.max_cells),
             chunks: Pool::new(t.max_chunks.min(CHAIN_END)),
             origins: Origins::new(t.max_origins),
+            retired: Retired::default(),
             count: 0,
             sums_left: t.max_origin_sums(),
             max_shelves: t.max_shelves,
@@ -225,8 +230,11 @@ impl Cells {
         if self.by_epoch.len() >= self.max_shelves as usize && !self.drop_ended_shelf(None) {
             return Err(Refused::Shelves);
         }
+        let (archive, own_role) = self.retired.summary(self.span_ms(limiter, epoch));
         let shelf = Shelf {
             limiter,
+            archive,
+            own_role,
             epoch,
             own_rows: 0,
             own_sum: 0,
@@ -426,11 +434,13 @@ impl Cells {
 
     /// The sum of an origin on a live shelf, made if need be.
     pub(crate) fn sum_of(&mut self, shelf: u32, origin: OriginIdx) -> Option<&mut OriginSum> {
-        let s = self.shelves.get_mut(shelf as usize)?.as_mut()?;
+        let s = self.shelf(shelf)?;
         let i = match s.origins.binary_search_by_key(&origin, |o| o.origin) {
             Ok(i) => i,
             Err(i) => {
+                let role = self.role_on(s, origin);
                 self.sums_left = self.sums_left.checked_sub(1)?;
+                let s = self.shelves[shelf as usize].as_mut()?;
                 if s.origins.len() == s.origins.capacity() {
                     s.origins.reserve_exact(s.origins.len() / 4 + 1);
                 }
@@ -439,13 +449,14 @@ impl Cells {
                     i,
                     OriginSum {
                         origin,
+                        role,
                         ..OriginSum::default()
                     },
                 );
                 i
             }
         };
-        s.origins.get_mut(i)
+        self.shelf_mut(shelf)?.origins.get_mut(i)
     }
 
     /// Every live shelf's sum of one origin.
@@ -462,6 +473,9 @@ impl Cells {
 
     /// Sum of all origins but this incarnation.
     pub(crate) fn remote_total(&self, id: u32) -> u64 {
+        if let Some(shelf) = self.shelf(self.cell(id).shelf).filter(|s| s.archive != 0) {
+            return self.compacted_total(shelf, id);
+        }
         let mut total = 0u64;
         self.each_origin(id, &mut |_, count| total += u64::from(count));
         total
@@ -498,53 +512,6 @@ impl Cells {
         }
     }
 
-    /// Sums of the partitions `first..first + n` of a split into 2^`bits`. spec: rep-7
-    pub(crate) fn partition_sums(
-        &self,
-        shelf: u32,
-        origin: Option<OriginIdx>,
-        bits: u8,
-        first: u32,
-        n: usize,
-    ) -> Vec<u64> {
-        let mut sums = vec![0u64; n];
-        let Some(s) = self.shelf(shelf) else {
-            return sums;
-        };
-        s.index.visit(bits, first as usize, n, &mut |id| {
-            let key = self.cells.get(id).key();
-            let at = partition_of(key, bits)
-                .checked_sub(first)
-                .map(|i| i as usize);
-            let count = self.announced(id, origin);
-            if let (Some(sum), true) = (at.and_then(|i| sums.get_mut(i)), count > 0) {
-                *sum = sum.wrapping_add(row_digest(key, count));
-            }
-        });
-        sums
-    }
-
-    /// Ids in one partition that hold a count of `origin`.
-    pub(crate) fn partition_ids(
-        &self,
-        shelf: u32,
-        origin: Option<OriginIdx>,
-        bits: u8,
-        partition: u32,
-    ) -> Vec<u32> {
-        let mut ids = Vec::new();
-        let Some(s) = self.shelf(shelf) else {
-            return ids;
-        };
-        s.index.visit(bits, partition as usize, 1, &mut |id| {
-            let key = self.cells.get(id).key();
-            if partition_of(key, bits) == partition && self.announced(id, origin) > 0 {
-                ids.push(id);
-            }
-        });
-        ids
-    }
-
     /// Bytes held by cells, chunks and indexes.
     pub(crate) fn bytes(&self) -> usize {
         let indexes: usize = self.shelves.iter().flatten().map(|s| s.index.bytes()).sum();
@@ -554,7 +521,13 @@ impl Cells {
 
 /// Frees a cell and its chunks; returns how many chunks it had.
 fn free_cell(cells: &mut Pool<Cell>, chunks: &mut Pool<Chunk>, id: u32) -> u32 {
-    let mut next = cells.remove(id).unwrap_or_default().chain & CHAIN_MASK;
+    free_chain(
+        chunks,
+        cells.remove(id).unwrap_or_default().chain & CHAIN_MASK,
+    )
+}
+
+fn free_chain(chunks: &mut Pool<Chunk>, mut next: u32) -> u32 {
     let mut freed = 0;
     while let Some(chunk) = chunks.remove(next) {
         next = chunk.next;

@@ -251,7 +251,7 @@ impl Node {
             let Some(mut job) = link.jobs.pop_front().filter(|_| tokens > 0) else {
                 return;
             };
-            let (packets, rows, done) = self.whole_packets(&mut job);
+            let (packets, rows, done) = self.whole_packets(&mut job, link.takes_archives());
             link.spend_tokens(rows);
             self.stats.rows_repaired += rows;
             link.queue_packets(packets);
@@ -266,7 +266,11 @@ impl Node {
     }
 
     /// Packets of the next cells of a job: their numbers, their rows, and whether it is done.
-    fn whole_packets(&mut self, job: &mut Job) -> (std::ops::Range<u64>, u64, bool) {
+    fn whole_packets(
+        &mut self,
+        job: &mut Job,
+        archives: bool,
+    ) -> (std::ops::Range<u64>, u64, bool) {
         let mut news = Vec::new();
         let mut counts = Vec::new();
         while (news.len() as u64) < REPAIR_BATCH_ROWS {
@@ -277,6 +281,7 @@ impl Node {
                 news.push((shelf, id, NO_ORIGIN));
             }
             self.cells.counts_of(id, &mut counts);
+            counts.retain(|(origin, _)| archives || !self.cells.origins.is_archive(*origin));
             news.extend(counts.iter().map(|(origin, _)| (shelf, id, *origin)));
         }
         let done = (news.len() as u64) < REPAIR_BATCH_ROWS;

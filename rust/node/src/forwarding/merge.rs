@@ -57,8 +57,8 @@ impl Node {
         let index: Vec<Option<OriginIdx>> = names
             .iter()
             .map(|name| {
-                let mine = *name == self.me;
-                (!mine).then(|| self.cells.origins.intern(*name)).flatten()
+                let wanted = *name != self.me && self.cells.accepts(shelf, *name);
+                wanted.then(|| self.cells.origins.intern(*name)).flatten()
             })
             .collect();
         let mut counts: Vec<(OriginIdx, u32)> = Vec::new();
@@ -70,6 +70,7 @@ impl Node {
                 match (index.get(at).copied().flatten(), names.get(at)) {
                     (Some(origin), _) => counts.push((origin, count)),
                     (None, Some(name)) if *name == self.me => own = own.max(count),
+                    (None, Some(name)) if !self.cells.accepts(shelf, *name) => {}
                     (None, name) => self.refused(Refused::Origins, name.copied()),
                 }
             }
@@ -106,7 +107,7 @@ impl Node {
         // A peer kept counts of this very incarnation: they are ours. spec: rep-11
         if own > 0 && self.cells.raise_own(id, own) {
             self.stats.rows_raised += 1;
-            self.queue(shelf, id);
+            self.own_count_returned(shelf, id);
         }
         if let Err(why) = self.cells.raise_many(shelf, id, counts) {
             let refused: Vec<_> = all
@@ -125,7 +126,9 @@ impl Node {
         self.rises_in_hits(shelf, id, counts);
         if forward {
             for (origin, _) in counts.iter() {
-                self.is_news(shelf, id, *origin);
+                if !self.cells.origins.is_archive(*origin) {
+                    self.is_news(shelf, id, *origin);
+                }
             }
         }
     }

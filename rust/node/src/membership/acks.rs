@@ -100,6 +100,10 @@ impl Tx {
         self.in_flight.iter().any(|s| s.held.relist)
     }
 
+    pub(crate) fn has_registers_in_flight(&self) -> bool {
+        self.in_flight.iter().any(|s| s.held.orders.is_some())
+    }
+
     pub(crate) fn rttvar_ns(&self) -> u64 {
         self.rttvar_ns
     }

@@ -13,6 +13,7 @@ use crate::limits::{Tunables, MAX_RESEND_RANGES};
 use crate::membership::acks::{Range, Rx, Tx};
 use crate::membership::differences::Differences;
 use crate::membership::status::Exchange;
+use crate::registers::Registers;
 use crate::replication::passed::Passed;
 use crate::replication::snapshot::SnapshotSender;
 use crate::store::origins::OriginIdx;
@@ -224,6 +225,17 @@ impl Link {
             });
         }
         wanted
+    }
+
+    /// Whether a tombstone may be unacknowledged. Until then the peer would refuse the archive.
+    pub(crate) fn lacks_tombstones(&self, registers: &Registers) -> bool {
+        !registers.tombstones().is_empty()
+            && (registers.is_behind(self.orders) || self.tx.has_registers_in_flight())
+    }
+
+    /// Members of wire revision 0 would count an archive on top of its origins. spec: rep-22
+    pub(crate) fn takes_archives(&self) -> bool {
+        self.status.peer().is_some()
     }
 
     /// Tells the peer when its snapshot has been acknowledged in full.

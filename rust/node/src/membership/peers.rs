@@ -172,7 +172,11 @@ impl Node {
             return;
         };
         link.tx.next_seq = link.tx.next_seq.max(above);
-        if link.peer.is_some() {
+        self.compactor.note_alive(name.incarnation, now);
+        if let Some(old) = link.origin() {
+            if old != name {
+                self.compactor.note_exit(old.incarnation, now);
+            }
             // The proof of the member before, if recorded, must not prove it again.
             link.my_nonce = 0;
         }

@@ -188,6 +188,9 @@ impl Node {
         let Ok(shelf) = self.cells.shelf_or_new(limiter, scope.epoch) else {
             return;
         };
+        if !self.cells.accepts(shelf, origin) {
+            return;
+        }
         let now = self.now.mono_ns;
         if self.compare(shelf, origin, rows, hash) {
             self.stats.digests_matched += 1;

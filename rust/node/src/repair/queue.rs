@@ -138,6 +138,10 @@ pub(crate) struct Repairs {
 }
 
 impl Repairs {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
     pub(crate) fn is_full(&self) -> bool {
         self.queue.len() >= MAX_REPAIRS
     }

@@ -129,7 +129,9 @@ impl Node {
     pub fn has_handed_over(&self) -> bool {
         let responsive = |l: &&Link| self.is_two_way(l) && l.tx.time_outs() < HAND_OVER_TIME_OUTS;
         self.links.iter().filter(responsive).all(|link| {
-            !link.snapshot.is_running() && link.oldest_unacked() >= self.catch_up.hand_over_head
+            !link.snapshot.is_running()
+                && !link.lacks_tombstones(&self.registers)
+                && link.oldest_unacked() >= self.catch_up.hand_over_head
         })
     }
 

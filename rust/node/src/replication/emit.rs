@@ -361,7 +361,8 @@ impl Node {
         self.publish_all();
     }
 
-    pub(crate) fn publish_all(&mut self) {
+    /// Publishes the hits that wait for a flush or a round, before this node is replaced.
+    pub fn publish_all(&mut self) {
         self.flush_cold();
         self.emit.last_ns = None;
         self.emit_due();

@@ -102,6 +102,7 @@ impl SnapshotSender {
         &mut self,
         cells: &Cells,
         seq: u64,
+        archives: bool,
         mut add: impl FnMut(u32, Option<OriginIdx>, u32, u32) -> bool,
     ) -> u64 {
         let Some(transfer) = &mut self.transfer else {
@@ -116,7 +117,10 @@ impl SnapshotSender {
                 break;
             };
             let remote = (origin != NO_ORIGIN).then_some(origin);
-            if let (Some(shelf), count @ 1..) = (cells.shelf_of(id), cells.announced(id, remote)) {
+            let shelf = cells
+                .shelf_of(id)
+                .filter(|_| archives || !cells.origins.is_archive(origin));
+            if let (Some(shelf), count @ 1..) = (shelf, cells.announced(id, remote)) {
                 if !add(shelf, remote, id, count) {
                     break;
                 }
@@ -129,6 +133,13 @@ impl SnapshotSender {
             transfer.in_flight.push((seq, sent));
         }
         rows
+    }
+
+    /// Starts a running transfer over, because compaction has moved counts between origins.
+    pub(crate) fn rescan(&mut self) {
+        if let Some(transfer) = &mut self.transfer {
+            (transfer.next_id, transfer.scanned) = (0, false);
+        }
     }
 
     /// Queues the rows of a lost frame again.

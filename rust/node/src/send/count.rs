@@ -13,7 +13,7 @@ impl Node {
         }
         s.rows_relayed += plan.relayed;
         s.rows_repaired += plan.repaired + plan.snapshot_rows;
-        s.registers_out += (plan.eras.len() + plan.flags.len()) as u64;
+        s.registers_out += plan.registers.eras_and_flags() as u64;
         s.digests_out += plan.digests.len() as u64;
         s.heartbeats_out += u64::from(plan.beat && !wants_ack);
         s.ack_frames_out += u64::from(plan.ack && !wants_ack && !plan.beat);

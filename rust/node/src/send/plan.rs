@@ -57,8 +57,7 @@ impl Plan {
             || self.status.is_some()
             || !self.not_kept.is_empty()
             || !self.limits.is_empty()
-            || !self.eras.is_empty()
-            || !self.flags.is_empty()
+            || !self.registers.is_empty()
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -12,6 +12,13 @@ pub(crate) type OriginIdx = u16;
 /// "No origin" in a chunk.
 pub(crate) const NO_ORIGIN: OriginIdx = u16::MAX;
 
+/// The node id under which the summed counts of retired origins travel. spec: rep-19
+pub(super) const ARCHIVE_NODE: u64 = u64::from_le_bytes(*b"\xffarchive");
+
+pub(crate) fn is_archive(origin: Origin) -> bool {
+    origin.node == ARCHIVE_NODE
+}
+
 #[derive(Debug)]
 pub(crate) struct Origins {
     by_name: BTreeMap<Origin, OriginIdx>,
@@ -41,6 +48,10 @@ impl Origins {
         self.names.get(usize::from(idx)).copied().flatten()
     }
 
+    pub(crate) fn is_archive(&self, idx: OriginIdx) -> bool {
+        self.name(idx).is_some_and(is_archive)
+    }
+
     /// The index of an origin, given one if need be; `None` when the bound is reached.
     pub(crate) fn intern(&mut self, name: Origin) -> Option<OriginIdx> {
         if let Some(idx) = self.find(name) {
@@ -49,9 +60,15 @@ impl Origins {
         if self.free.is_empty() && self.names.len() >= usize::from(self.max) {
             self.collect();
         }
+        // Compaction must work in a full table. A shelf accepts only one archive.
+        let max = if is_archive(name) {
+            NO_ORIGIN - 1
+        } else {
+            self.max
+        };
         let idx = match self.free.pop() {
             Some(idx) => idx,
-            None if self.names.len() < usize::from(self.max) => {
+            None if self.names.len() < usize::from(max) => {
                 self.names.push(None);
                 self.shelves.push(0);
                 u16::try_from(self.names.len() - 1).ok()?

@@ -1,5 +1,6 @@
 //! The index and the digests of one (limiter, epoch).
 
+use super::archive::Role;
 use super::index::Index;
 use crate::store::origins::OriginIdx;
 
@@ -16,6 +17,7 @@ pub(crate) struct Backoff {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct OriginSum {
     pub(crate) origin: OriginIdx,
+    pub(super) role: Role,
     pub(crate) rows: u32,
     pub(crate) sum: u64,
     pub(crate) backoff: Backoff,
@@ -36,6 +38,9 @@ pub(crate) struct Shelf {
     /// Counts were refused or evicted, which explains why digests differ. spec: rep-9
     pub(super) lossy: bool,
     pub(super) index: Index,
+    /// Identifies the set of retired origins; 0 for none.
+    pub(super) archive: u64,
+    pub(super) own_role: Role,
     pub(super) cell_count: u32,
     pub(super) chunk_count: u32,
 }

@@ -8,6 +8,7 @@ mod batching;
 mod bound;
 mod capacity;
 mod cases;
+mod compaction;
 mod converge;
 mod links;
 mod orders;

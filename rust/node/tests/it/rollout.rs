@@ -13,7 +13,7 @@ fn until(net: &mut Net, done: impl Fn(&Net) -> bool) -> u64 {
     net.now - start
 }
 
-fn until_ready(net: &mut Net, member: usize) -> u64 {
+pub(crate) fn until_ready(net: &mut Net, member: usize) -> u64 {
     until(net, |net| {
         net.members[member].node.progress() == Progress::CaughtUp
     })

@@ -229,7 +229,7 @@ impl Net {
                     total,
                 } => {
                     let old = m.totals.insert((limiter, key, epoch), total).unwrap_or(0);
-                    let evicts = m.node.stats().refused_full > 0;
+                    let evicts = m.node.stats().refused_full > 0 || m.node.is_retired();
                     assert!(total >= old || evicts, "a remote total fell");
                 }
                 Effect::ClockOffset { offset_ns, step } => {

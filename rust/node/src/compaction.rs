@@ -1,0 +1,107 @@
+//! Decides which departed origins to retire, and when. spec: rep-21
+
+use std::collections::BTreeMap;
+
+use gabion_wire::Origin;
+
+use crate::limits::SECOND;
+
+/// Fewer departed origins are not worth a pass over the store.
+const MIN_ORIGINS: usize = 4;
+/// How long the counts of a departed origin must have been unchanged.
+const SETTLE_NS: u64 = 3 * SECOND;
+/// The same for a gossiping member without peers, whose discovery may be failing.
+const ISOLATED_NS: u64 = 600 * SECOND;
+/// How long a member that vanished without a farewell may just be cut off.
+const SILENT_NS: u64 = 3_600 * SECOND;
+/// A standalone member with this many origins does not wait, since its runs are too short.
+const CRASH_LOOP_ORIGINS: usize = 16;
+const PROTECTED_MAX: usize = 8_192;
+
+#[derive(Debug, Default)]
+pub(crate) struct Compactor {
+    /// Until when an incarnation may still be running.
+    protected: BTreeMap<u64, u64>,
+    /// The digest of each candidate's counts, and since when it has had it.
+    settled: BTreeMap<Origin, (u64, u64)>,
+    standalone: bool,
+}
+
+impl Compactor {
+    pub(crate) fn set_standalone(&mut self) {
+        self.standalone = true;
+    }
+
+    pub(crate) fn note_alive(&mut self, incarnation: u64, now_ns: u64) {
+        if self.protected.len() < PROTECTED_MAX || self.protected.contains_key(&incarnation) {
+            self.protected.insert(incarnation, now_ns + SILENT_NS);
+        }
+    }
+
+    /// A member said farewell, or another one took its address.
+    pub(crate) fn note_exit(&mut self, incarnation: u64, now_ns: u64) {
+        self.protected
+            .entry(incarnation)
+            .and_modify(|until_ns| *until_ns = now_ns + SETTLE_NS);
+    }
+
+    /// Takes the current digest of every compactable origin, and returns those to retire.
+    pub(crate) fn review(
+        &mut self,
+        digests: BTreeMap<Origin, u64>,
+        has_peers: bool,
+        now_ns: u64,
+    ) -> Vec<Origin> {
+        self.protected.retain(|_, until_ns| now_ns < *until_ns);
+        self.settled
+            .retain(|origin, (digest, _)| digests.get(origin) == Some(digest));
+        let wait_ns = match self.standalone {
+            true if digests.len() >= CRASH_LOOP_ORIGINS => 0,
+            false if !has_peers => ISOLATED_NS,
+            _ => SETTLE_NS,
+        };
+        let mut ripe = Vec::new();
+        for (origin, digest) in digests {
+            let (_, since_ns) = *self.settled.entry(origin).or_insert((digest, now_ns));
+            if now_ns >= since_ns + wait_ns && !self.protected.contains_key(&origin.incarnation) {
+                ripe.push(origin);
+            }
+        }
+        if ripe.len() < MIN_ORIGINS {
+            ripe.clear();
+        }
+        ripe
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn origins_that_vanished_or_still_count_are_spared() {
+        let mut compactor = Compactor::default();
+        compactor.note_alive(4, 0);
+        compactor.note_alive(5, 0);
+        compactor.note_exit(4, 0);
+        for (now_ns, has_peers, last) in [
+            (0, true, 0),
+            (SETTLE_NS, false, 0),
+            (SETTLE_NS, true, 4),
+            (SILENT_NS, true, 5),
+        ] {
+            // Origin 6 has another digest each time.
+            let digest = |incarnation| {
+                (
+                    Origin {
+                        node: 1,
+                        incarnation,
+                    },
+                    incarnation / 6 * now_ns,
+                )
+            };
+            let ripe = compactor.review((1..=6).map(digest).collect(), has_peers, now_ns);
+            assert!(ripe.iter().map(|origin| origin.incarnation).eq(1..=last));
+        }
+    }
+}

@@ -1,0 +1,228 @@
+//! Departed origins are compacted, and no hit ever counts twice.
+
+use gabion_node::{Count, Fanout, Input, LimiterSpec};
+use gabion_wire::Tombstone;
+
+use crate::net::{addr, config, hour, key, Net, SECOND};
+use crate::rollout::until_ready;
+
+const KEYS: u64 = 20;
+
+fn quota() -> LimiterSpec {
+    LimiterSpec {
+        epoch_ns: 1_000_000 * SECOND,
+        ..hour()
+    }
+}
+
+struct Cluster {
+    net: Net,
+    fanout: Fanout,
+    /// Hits admitted of each key.
+    hits: u64,
+}
+
+type Saved = (Vec<Tombstone>, Vec<Count>);
+
+impl Cluster {
+    fn new(seed: u64, members: usize) -> Cluster {
+        let mut net = Net::mesh(seed, members, &[quota()]);
+        net.run(3 * SECOND);
+        Cluster {
+            net,
+            fanout: Fanout::Auto,
+            hits: 0,
+        }
+    }
+
+    fn hit(&mut self, member: usize) {
+        let epoch = self.net.epoch(&quota());
+        let count = self.net.members[member].node.own_count(0, key(0), epoch) + 1;
+        (0..KEYS).for_each(|k| self.net.own(member, 0, key(k), epoch, count));
+        self.hits += 1;
+    }
+
+    fn save(&self, member: usize) -> Saved {
+        let node = &self.net.members[member].node;
+        (node.tombstones_since(0), node.export(0, 100_000).0)
+    }
+
+    fn load(&mut self, member: usize, (tombstones, counts): &Saved) {
+        let now = self.net.clock(member);
+        self.net.members[member].node.merge_tombstones(tombstones);
+        self.net.members[member].node.restore(counts, now);
+        self.net.drain(member);
+    }
+
+    fn restart(&mut self, member: usize) {
+        let mut config = config(self.net.rng.next(), self.net.rng.next(), &[quota()]);
+        config.tunables.fanout = self.fanout;
+        self.net.restart(member, config);
+    }
+
+    /// Replaces `members` in turn. They know only each other.
+    fn churn(&mut self, members: &[usize], rounds: usize) {
+        for &member in members.iter().cycle().take(rounds) {
+            self.restart(member);
+            for one in members {
+                let others: Vec<_> = members
+                    .iter()
+                    .filter(|m| *m != one)
+                    .map(|m| addr(*m))
+                    .collect();
+                self.net.handle(*one, Input::Peers(&others));
+            }
+            until_ready(&mut self.net, member);
+            self.hit(member);
+            self.run(6);
+        }
+    }
+
+    fn totals(&self, member: usize) -> impl Iterator<Item = u64> + '_ {
+        (0..KEYS).map(move |k| self.net.total(member, 0, key(k), self.net.epoch(&quota())))
+    }
+
+    fn run(&mut self, seconds: u64) {
+        for _ in 0..seconds {
+            self.net.run(SECOND);
+            assert!((0..self.net.members.len())
+                .flat_map(|m| self.totals(m))
+                .all(|total| total <= self.hits));
+        }
+    }
+
+    #[track_caller]
+    fn assert_all_see(&self, hits: u64) {
+        for member in 0..self.net.members.len() {
+            assert_eq!(
+                self.totals(member).find(|total| *total != hits),
+                None,
+                "{member} of {hits}"
+            );
+        }
+    }
+
+    fn origins(&self, member: usize) -> u64 {
+        self.save(member).1.len() as u64 / KEYS
+    }
+
+    fn split(&mut self, at: usize) {
+        let pairs = (0..at).flat_map(|a| (at..self.net.members.len()).map(move |b| (a, b)));
+        self.net.cut = pairs.flat_map(|(a, b)| [(a, b), (b, a)]).collect();
+    }
+
+    fn heal(&mut self) {
+        self.net.cut.clear();
+        self.net.introduce();
+        self.run(30);
+    }
+}
+
+#[test]
+fn replacements_leave_exact_totals_and_few_origins() {
+    for (members, loss_pct, fanout) in [
+        (3, 0, Fanout::Auto),
+        (3, 10, Fanout::Auto),
+        (6, 2, Fanout::Members(2)),
+    ] {
+        let mut cluster = Cluster::new(1, members);
+        (cluster.net.loss_pct, cluster.fanout) = (loss_pct, fanout);
+        cluster.churn(&Vec::from_iter(0..members), 40);
+        cluster.assert_all_see(40);
+        assert!(cluster.origins(0) <= members as u64 + 4);
+        cluster.restart(1);
+        until_ready(&mut cluster.net, 1);
+        cluster.assert_all_see(40);
+    }
+}
+
+#[test]
+fn an_old_state_file_adds_nothing_before_or_after_catch_up() {
+    let mut cluster = Cluster::new(2, 3);
+    let files = [3, 6, 9].map(|rounds| {
+        cluster.churn(&[0, 1, 2], rounds);
+        cluster.save(0)
+    });
+    for file in &files {
+        cluster.restart(0);
+        cluster.load(0, file);
+        cluster.load(1, file);
+        cluster.run(10);
+        cluster.assert_all_see(18);
+    }
+}
+
+#[test]
+fn a_lone_member_keeps_few_origins_however_short_its_runs() {
+    for (seconds, most) in [(5, 5), (0, 17)] {
+        let mut cluster = Cluster::new(3, 1);
+        for _ in 0..50 {
+            let file = cluster.save(0);
+            cluster.restart(0);
+            cluster.net.members[0].node.set_standalone();
+            cluster.load(0, &file);
+            cluster.hit(0);
+            cluster.run(seconds);
+            assert!(cluster.origins(0) <= most);
+        }
+        cluster.assert_all_see(50);
+    }
+}
+
+#[test]
+fn nothing_is_compacted_while_a_listed_peer_is_cut_off() {
+    let mut cluster = Cluster::new(4, 4);
+    cluster.split(2);
+    for member in (0..4).cycle().take(24) {
+        cluster.restart(member);
+        cluster.hit(member);
+        cluster.run(6);
+    }
+    assert_eq!(cluster.save(0).0, []);
+    cluster.heal();
+    cluster.assert_all_see(24);
+    assert!(cluster.origins(0) <= 8);
+}
+
+#[test]
+fn a_member_that_was_retired_while_cut_off_brings_its_hits_back() {
+    let mut cluster = Cluster::new(5, 3);
+    cluster.hit(2);
+    cluster.churn(&[0, 1, 2], 2);
+    cluster.split(2);
+    cluster.churn(&[0, 1], 8);
+    cluster.heal();
+    assert!(cluster.net.members[2].node.is_retired());
+    cluster.assert_all_see(11);
+    // The archive hides its further hits until they exceed it.
+    (0..30).for_each(|_| cluster.hit(2));
+    cluster.run(5);
+    assert!(cluster.totals(0).all(|total| total > 31));
+}
+
+#[test]
+fn sides_that_compacted_apart_agree_on_no_less_than_either_knew() {
+    let mut cluster = Cluster::new(6, 4);
+    cluster.churn(&[0, 1, 2, 3], 8);
+    cluster.split(2);
+    cluster.churn(&[0, 1], 12);
+    cluster.churn(&[2, 3], 7);
+    cluster.heal();
+    let total = cluster.totals(0).min().unwrap();
+    assert!(total >= 8 + 12);
+    cluster.assert_all_see(total);
+}
+
+#[test]
+fn an_older_release_stops_compaction_and_is_sent_no_archive() {
+    let mut cluster = Cluster::new(7, 3);
+    cluster.churn(&[0, 1, 2], 9);
+    let retired = cluster.save(0).0.len();
+    cluster.restart(2);
+    cluster.net.members[2].legacy = true;
+    cluster.net.members[2].node.set_restoring(true); // it never compacts
+    cluster.churn(&[0, 1], 8);
+    assert!(retired > 0 && cluster.save(0).0.len() == retired);
+    assert!(cluster.totals(0).all(|total| total == 17));
+    assert!(cluster.totals(2).all(|total| total == 17 - retired as u64));
+}
