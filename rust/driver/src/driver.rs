@@ -16,7 +16,7 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use gabion_discovery::{PeerDiscovery, PeerSet};
 use gabion_node::{LimiterSpec, Reach};
 use gabion_pump::Counters;
-use gabion_rule::{CounterIdentity, KeyHasher, Share};
+use gabion_rule::{CounterIdentity, Key, KeyHasher, RuleIdx, Share};
 use gabion_table::SubSpec;
 use gabion_wire::KeyRing;
 use tokio::runtime::{Builder, Runtime};
@@ -26,7 +26,7 @@ use crate::clock::{monotonic_ns, ClusterClock, Steering};
 use crate::error::DriverError;
 use crate::limits::{HAND_OVER_MAX_NS, ORDERS_WAITING, RESTART_MAX_NS, RESTART_MIN_NS};
 use crate::machine::Machine;
-use crate::orders::{Command, Desk, OrderError, Registers, StandingOrders};
+use crate::orders::{Command, Desk, OrderError, Registers, Reset, StandingOrders};
 use crate::replace::{pair, Replaced, Replacer, Rest};
 use crate::socket::{Binder, UdpBinder};
 use crate::state::{self, Persistence};
@@ -138,6 +138,18 @@ impl DriverHandle {
             answer,
         };
         self.ask(command).await?;
+        answered.await.unwrap_or(Err(OrderError::NotRunning))
+    }
+
+    /// Resets keys on all members. This member's rows are cleared when it returns. For a token
+    /// bucket, pass its legacy key as well. After a start or reload it first waits for catch-up,
+    /// at most 10 seconds.
+    ///
+    /// # Errors
+    /// [`OrderError`]; nothing changed.
+    pub async fn reset_keys(&self, keys: Vec<(RuleIdx, Key)>) -> Result<(), OrderError> {
+        let (answer, answered) = oneshot::channel();
+        self.ask(Command::Reset(Reset { keys, answer })).await?;
         answered.await.unwrap_or(Err(OrderError::NotRunning))
     }
 

@@ -30,6 +30,7 @@ pub(crate) fn becomes_ready(progress: Progress, waited_ns: u64) -> bool {
 pub(crate) struct Warnings {
     clock_ns: u64,
     secret_ns: u64,
+    retired_ns: u64,
 }
 
 impl Warnings {
@@ -40,6 +41,13 @@ impl Warnings {
                 offset_ms = clock_offset_ns / 1_000_000,
                 "gossip: cluster time differs from this host's clock; check NTP. If most hosts \
                  agree, the offset decays by 36 s an hour; stopping all members clears it"
+            );
+        }
+        if now_ns >= self.retired_ns && node.is_retired() {
+            self.retired_ns = now_ns + WARN_EVERY_NS;
+            tracing::warn!(
+                "gossip: peers compacted this member's counts while it was away, and may miss its \
+                 hits until the current windows end; restart it"
             );
         }
         let mismatched = node.peers_with_other_secret().next();

@@ -6,13 +6,13 @@
 
 use std::fmt;
 
-use gabion_node::{Node, Now, Reach};
-use gabion_rule::{Order, Share};
+use gabion_node::{Node, Now, Progress, Reach};
+use gabion_rule::{Key, Order, RuleIdx, Share};
 use gabion_wire::{EraEntry, FlagEntry};
 use thiserror::Error;
 use tokio::sync::oneshot;
 
-use crate::limits::ORDERS_PER_TURN;
+use crate::limits::{ORDERS_PER_TURN, ORDERS_WAITING, RESET_CATCH_UP_NS, RESET_CONNECT_NS};
 
 /// Why an order was not carried out. Nothing changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -103,8 +103,15 @@ impl fmt::Debug for StandingOrders {
     }
 }
 
+/// A request to reset keys.
+pub(crate) struct Reset {
+    pub(crate) keys: Vec<(RuleIdx, Key)>,
+    pub(crate) answer: oneshot::Sender<Result<(), OrderError>>,
+}
+
 /// What a handle asks of the loop.
 pub(crate) enum Command {
+    Reset(Reset),
     Raise {
         limiter: u64,
         answer: oneshot::Sender<Result<u32, OrderError>>,
@@ -120,6 +127,7 @@ pub(crate) enum Command {
 pub(crate) struct Desk {
     commands: tokio::sync::mpsc::Receiver<Command>,
     next: Option<Command>,
+    resets: Vec<Reset>,
 }
 
 impl Desk {
@@ -127,6 +135,7 @@ impl Desk {
         Desk {
             commands,
             next: None,
+            resets: Vec::new(),
         }
     }
 
@@ -140,6 +149,23 @@ impl Desk {
         }
     }
 
+    /// The waiting key resets, once a node of this age knows the counts that they are to forgive.
+    pub(crate) fn take_resets(&mut self, node: &Node, age_ns: u64, read_table: bool) -> Vec<Reset> {
+        if self.resets.is_empty() {
+            return Vec::new();
+        }
+        let wait_ns = match node.progress() {
+            _ if node.is_restoring() || !read_table => RESET_CATCH_UP_NS,
+            Progress::CaughtUp => 0,
+            Progress::Connecting => RESET_CONNECT_NS,
+            _ => RESET_CATCH_UP_NS,
+        };
+        if age_ns < wait_ns {
+            return Vec::new();
+        }
+        std::mem::take(&mut self.resets)
+    }
+
     /// Carries out what waits. `tell` is called after each, before its answer.
     pub(crate) fn serve(&mut self, node: &mut Node, now: Now, tell: &mut dyn FnMut(&Node)) {
         for _ in 0..ORDERS_PER_TURN {
@@ -149,6 +175,10 @@ impl Desk {
             };
             // Whoever asked may have gone meanwhile; the order holds all the same.
             match command {
+                Command::Reset(reset) if self.resets.len() < ORDERS_WAITING => {
+                    self.resets.push(reset)
+                }
+                Command::Reset(reset) => _ = reset.answer.send(Err(OrderError::NotRunning)),
                 Command::Raise { limiter, answer } => {
                     let raised = node.raise_era(limiter, now).map_err(OrderError::from);
                     tell(node);

@@ -20,6 +20,8 @@ use crate::replace::{Next, Replacer};
 use crate::socket::{Binder, Link, UdpBinder};
 use crate::{random_incarnation, random_node_id, ClusterClock, OrderError, StandingOrders};
 
+mod reset;
+
 const KEY: Key = Key { a: 7, b: 9 };
 const LIMIT: u32 = 1_000;
 const PATIENCE: Duration = Duration::from_secs(120);

@@ -64,6 +64,7 @@ pub(crate) struct Loop<'a, T: Counters, B> {
     stopped: watch::Receiver<bool>,
     node: Node,
     told: Told,
+    node_started_ns: u64,
     pump: Pump,
     port: Port,
     entropy: Entropy,
@@ -96,9 +97,11 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         let mut node = machine.node();
         let pump = machine.pump(&mut node);
         let told = Told::start(&mut node, &shared.registers.load());
+        let state = lasting.state.as_ref().map(|link| link.connect(&mut node));
         Self {
             node,
             told,
+            node_started_ns: monotonic_ns(),
             pump,
             port: port.unwrap_or_else(|| Port::new(lasting.bound.unwrap_or(machine.bind))),
             entropy: machine.entropy(),
@@ -110,7 +113,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             snapshot_due_ns: 0,
             clock_offset_ns: 0,
             warnings: Warnings::default(),
-            state: lasting.state.as_ref().map(StateLink::connect),
+            state,
             table,
             machine,
             lasting,
@@ -189,6 +192,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         self.tell_orders();
         let has_job = self.state.as_mut().is_some_and(Jobs::has_job);
         let pump_busy = self.pump_if_due(received > 0 || has_job);
+        self.reset_keys();
         let now = self.now();
         if let Some(jobs) = &mut self.state {
             jobs.run(&mut self.node, now, pump_busy);
@@ -239,6 +243,22 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         self.lasting.desk.serve(&mut self.node, now, &mut |node| {
             tell(told, node, machine, shared)
         });
+    }
+
+    /// Pumps before a reset, so that it covers the latest hits, and after it, to clear the rows.
+    fn reset_keys(&mut self) {
+        let age_ns = monotonic_ns().saturating_sub(self.node_started_ns);
+        let read_table = self.pump.stats().scrub_passes > 0;
+        for reset in self
+            .lasting
+            .desk
+            .take_resets(&self.node, age_ns, read_table)
+        {
+            self.pump_if_due(true);
+            let done = self.node.reset_keys(&reset.keys, self.now());
+            self.pump_if_due(true);
+            let _ = reset.answer.send(done.map_err(Into::into));
+        }
     }
 
     /// Tells deciders what peers said was ordered.
@@ -524,8 +544,9 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         self.receive();
         self.pump_if_due(true);
         let now = self.now();
-        if let Some(goodbye) = goodbye {
-            self.node.handle(goodbye, now);
+        match goodbye {
+            Some(goodbye) => self.node.handle(goodbye, now),
+            None => self.node.publish_all(),
         }
         let until_ns = monotonic_ns().saturating_add(FAREWELL_NS);
         while self.port.is_open() {

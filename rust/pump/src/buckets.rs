@@ -20,6 +20,12 @@ const RENEW_SLOTS: u32 = 11;
 /// ... if it would last until the slot is this old, shortly before it expires.
 const OUTLIVE_SLOTS: u32 = Slot::LIVE - 2;
 
+/// A hit of this key marks when the rate of its slot was replaced by a higher one. spec: bkt-10
+const RATE_RAISED: Key = Key {
+    a: 0,
+    b: 0x7261_6973_6564,
+};
+
 #[derive(Clone, Copy, Debug)]
 struct Bucket {
     plan: GcraPlan,
@@ -42,6 +48,8 @@ pub(crate) struct Buckets {
     /// Keys to replay again at a cluster time. Beyond the cap, the scrub comes to them.
     timers: BTreeSet<(u64, RuleIdx, Key)>,
     timers_max: usize,
+    /// Monotonic time of the first turn under these rules.
+    started_ns: u64,
     /// Reused, so that a replay does not allocate.
     history: Vec<Entry>,
 }
@@ -66,7 +74,12 @@ impl Buckets {
             timers: BTreeSet::new(),
             timers_max: tunables.early_max,
             history: Vec::new(),
+            started_ns: 0,
         }
+    }
+
+    pub(crate) fn start(&mut self, now: Now) {
+        self.started_ns = now.mono_ns;
     }
 
     pub(crate) fn register(&self, node: &mut Node) {
@@ -127,6 +140,23 @@ impl Buckets {
         raised
     }
 
+    /// Replays a key whose row was freed. Its announced hits become the base of the next row.
+    pub(crate) fn rebuild<T: Counters + ?Sized>(
+        &mut self,
+        m: &mut Member<'_, T>,
+        rule: RuleIdx,
+        key: Key,
+    ) {
+        let Some(bucket) = self.rules.get(&rule) else {
+            return;
+        };
+        let slot = bucket.series.at(m.now.cluster_ns);
+        if let Some((known, _)) = m.node.own_hits(rule, key, slot) {
+            self.bases.set(rule, slot.start_ns, key, known);
+        }
+        self.replay(m, rule, key, false);
+    }
+
     /// Raises a row to the debt that its history gives. With `own_row`, debt that only the row
     /// knows is replicated in turn.
     pub(crate) fn replay<T: Counters + ?Sized>(
@@ -136,7 +166,8 @@ impl Buckets {
         key: Key,
         own_row: bool,
     ) {
-        let Some(&Bucket { plan, series }) = self.rules.get(&rule) else {
+        let Some(&Bucket { plan, series }) = self.rules.get(&rule).filter(|_| key != RATE_RAISED)
+        else {
             return;
         };
         let now_ns = m.now.cluster_ns;
@@ -148,7 +179,8 @@ impl Buckets {
         let ours = |(slot, _): &Entry| (slot.width_ns, slot.rate) == (series.width_ns, series.rate);
         let mut debt = 0;
         if !self.history.iter().all(ours) {
-            debt = replay.mixed_debt_ticks(&self.history);
+            let raised_ns = self.rate_raised_ns(m, rule, series);
+            debt = replay.mixed_debt_ticks(&self.history, raised_ns);
             self.history.retain(ours);
         }
         let mut replayed = replay.run(self.history.iter());
@@ -174,6 +206,39 @@ impl Buckets {
             .div_ceil(1 << plan.tick_shift());
         m.node.reconsider(rule, key, series.at(now_ns), used);
         self.keep_debt(m, (rule, key), &replay, replayed);
+    }
+
+    /// When the slower rates in the gathered history ended. The first member to see them dates that
+    /// at its own start, and leaves a marker for those that start later. spec: bkt-10
+    fn rate_raised_ns<T: ?Sized>(&self, m: &mut Member<'_, T>, rule: RuleIdx, series: Slot) -> u64 {
+        let slower = || {
+            self.history
+                .iter()
+                .map(|entry| entry.0)
+                .filter(|slot| slot.rate < series.rate)
+        };
+        let Some(widest) = slower().max_by_key(|slot| slot.width_ns) else {
+            return 0;
+        };
+        let uptime_ns = m.now.mono_ns.saturating_sub(self.started_ns);
+        let first_ns = m.now.cluster_ns.saturating_sub(uptime_ns);
+        let mut marked_ns = u64::MAX;
+        m.node.each_record(rule, RATE_RAISED, &mut |slot, record| {
+            if slower().any(|old| old.rate == slot.rate) {
+                marked_ns = marked_ns.min(order(&(slot, record)));
+            }
+        });
+        let slot = widest.at(first_ns);
+        if marked_ns == u64::MAX && slot.after_ns(Slot::LIVE) > m.now.cluster_ns {
+            m.node.record(
+                rule,
+                RATE_RAISED,
+                slot,
+                Record::Hits { hits: 1, first_ns },
+                m.now,
+            );
+        }
+        marked_ns.min(first_ns)
     }
 
     /// Collects a key's history in order, leaving for later what a faster clock wrote.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use gabion_admit::Crowd;
 use gabion_rule::{Key, RuleIdx};
-use gabion_table::{DirtyRow, Level, Mem, Publish, Table};
+use gabion_table::{DirtyRow, Forget, Level, Mem, Publish, Table};
 
 /// Counters that a pump can serve. The methods mean what they mean of a [`Table`].
 pub trait Counters {
@@ -70,6 +70,11 @@ pub trait Counters {
         None
     }
 
+    /// Frees the rows of a key that was reset; false when that must be tried again.
+    fn clear_key(&self, _rule: RuleIdx, _key: Key) -> bool {
+        true
+    }
+
     /// Adjusts the given slots of each table after a backward clock step: [`Table::rewind`].
     fn rewind(
         &self,
@@ -90,10 +95,38 @@ pub trait Counters {
     fn forget_before(&self, now_ns: u64);
 }
 
+/// Implements the methods that concern one rule. `$route` gives its table and its index there.
+macro_rules! delegate_by_rule {
+    ($route:expr) => {
+        delegate_by_rule!($route => publish_remote publish_remote_or_claim publish_remote_if_room);
+
+        fn capacity(&self, rule: RuleIdx) -> u64 {
+            $route(self, rule).map_or(0, |(table, rule)| Table::capacity(table, rule))
+        }
+
+        fn merge_level(&self, rule: RuleIdx, key: Key, debt: u64, now_ns: u64) -> Option<Level> {
+            let (table, rule) = $route(self, rule)?;
+            Table::merge_level(table, rule, key, debt, now_ns)
+        }
+
+        fn clear_key(&self, rule: RuleIdx, key: Key) -> bool {
+            $route(self, rule).is_none_or(|(table, rule)| {
+                Table::forget_legacy(table, rule, key);
+                Table::forget(table, rule, key) != Forget::Busy
+            })
+        }
+    };
+    ($route:expr => $($name:ident)*) => {$(
+        fn $name(&self, rule: RuleIdx, key: Key, epoch: u64, total: u64, now_ns: u64) -> Publish {
+            $route(self, rule).map_or(Publish::Stale, |(table, rule)| {
+                Table::$name(table, rule, key, epoch, total, now_ns)
+            })
+        }
+    )*};
+}
+
 impl<M: Mem> Counters for Table<M> {
-    fn capacity(&self, rule: RuleIdx) -> u64 {
-        Table::capacity(self, rule)
-    }
+    delegate_by_rule!(|table, rule| Some((table, rule)));
 
     fn pool(&self, _: RuleIdx) -> (RuleIdx, u64) {
         (0, self.slots())
@@ -105,43 +138,6 @@ impl<M: Mem> Counters for Table<M> {
 
     fn scrub(&self, cursor: &mut u64, rows: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) {
         Table::scrub(self, cursor, rows, now_ns, f);
-    }
-
-    fn publish_remote(
-        &self,
-        rule: RuleIdx,
-        key: Key,
-        epoch: u64,
-        total: u64,
-        now_ns: u64,
-    ) -> Publish {
-        Table::publish_remote(self, rule, key, epoch, total, now_ns)
-    }
-
-    fn publish_remote_or_claim(
-        &self,
-        rule: RuleIdx,
-        key: Key,
-        epoch: u64,
-        total: u64,
-        now_ns: u64,
-    ) -> Publish {
-        Table::publish_remote_or_claim(self, rule, key, epoch, total, now_ns)
-    }
-
-    fn publish_remote_if_room(
-        &self,
-        rule: RuleIdx,
-        key: Key,
-        epoch: u64,
-        total: u64,
-        now_ns: u64,
-    ) -> Publish {
-        Table::publish_remote_if_room(self, rule, key, epoch, total, now_ns)
-    }
-
-    fn merge_level(&self, rule: RuleIdx, key: Key, debt_ticks: u64, now_ns: u64) -> Option<Level> {
-        Table::merge_level(self, rule, key, debt_ticks, now_ns)
     }
 
     fn rewind(
@@ -220,9 +216,7 @@ fn numbered(first: RuleIdx, mut row: DirtyRow) -> DirtyRow {
 }
 
 impl<M: Mem> Counters for Joined<M> {
-    fn capacity(&self, rule: RuleIdx) -> u64 {
-        self.part_of(rule).map_or(0, |(table, r)| table.capacity(r))
-    }
+    delegate_by_rule!(Self::part_of);
 
     fn pool(&self, rule: RuleIdx) -> (RuleIdx, u64) {
         self.part_of(rule)
@@ -276,52 +270,6 @@ impl<M: Mem> Counters for Joined<M> {
             *cursor = (*cursor + count) % total;
             left -= count;
         }
-    }
-
-    fn publish_remote(
-        &self,
-        rule: RuleIdx,
-        key: Key,
-        epoch: u64,
-        total: u64,
-        now_ns: u64,
-    ) -> Publish {
-        let part = self.part_of(rule);
-        part.map_or(Publish::Stale, |(table, rule)| {
-            table.publish_remote(rule, key, epoch, total, now_ns)
-        })
-    }
-
-    fn publish_remote_or_claim(
-        &self,
-        rule: RuleIdx,
-        key: Key,
-        epoch: u64,
-        total: u64,
-        now_ns: u64,
-    ) -> Publish {
-        let part = self.part_of(rule);
-        part.map_or(Publish::Stale, |(table, rule)| {
-            table.publish_remote_or_claim(rule, key, epoch, total, now_ns)
-        })
-    }
-
-    fn publish_remote_if_room(
-        &self,
-        rule: RuleIdx,
-        key: Key,
-        epoch: u64,
-        total: u64,
-        now_ns: u64,
-    ) -> Publish {
-        self.part_of(rule).map_or(Publish::Stale, |(table, rule)| {
-            table.publish_remote_if_room(rule, key, epoch, total, now_ns)
-        })
-    }
-
-    fn merge_level(&self, rule: RuleIdx, key: Key, debt_ticks: u64, now_ns: u64) -> Option<Level> {
-        let (table, rule) = self.part_of(rule)?;
-        table.merge_level(rule, key, debt_ticks, now_ns)
     }
 
     fn rewind(

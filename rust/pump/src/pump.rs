@@ -1,6 +1,6 @@
 //! One turn of the pump: dirty rows out, remote totals in, a slice of scrub.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use gabion_admit::Plan;
 use gabion_node::limits::FUTURE_EPOCHS_MAX;
@@ -102,6 +102,8 @@ pub struct Pump {
     bases: Bases,
     buckets: Buckets,
     rewind: Rewind,
+    /// Keys that were reset and still have their old row.
+    resets: BTreeSet<(RuleIdx, Key)>,
     seen: Seen,
     early: Early,
     handed_on: VecDeque<Effect>,
@@ -142,6 +144,7 @@ impl Pump {
             members_hint,
             buckets,
             rewind: Rewind::default(),
+            resets: BTreeSet::new(),
             bases: Bases::new(tunables.bases_max),
             seen: Seen::default(),
             early: Early::new(tunables.early_max),
@@ -166,13 +169,16 @@ impl Pump {
     pub fn turn<T: Counters + ?Sized>(&mut self, table: &T, node: &mut Node, now: Now) -> Turn {
         if !self.seen.ready() {
             self.size_up(table);
+            self.buckets.start(now);
             self.prepare(node);
         }
         self.members = None;
         self.shares.turn(table, node, now);
         self.rewind.observe(now, self.scrub.rows_total);
         let begun = self.begin_epochs(table, node, now);
+        self.resets.extend(node.take_reset_keys());
         let dirty_rows = self.drain(table, node, now);
+        self.rebuild_reset_rows(table, node, now);
         self.follow_clock(table, node, now);
         let (remote_totals, more_effects) = self.effects(table, node, now);
         let remote_totals = remote_totals + begun;
@@ -185,6 +191,7 @@ impl Pump {
         let idle = dirty_rows == 0 && remote_totals == 0 && found_rows == 0;
         let full = dirty_rows >= self.tunables.dirty_rows_per_turn
             || more_effects
+            || !self.resets.is_empty()
             || self.rewind.is_running();
         self.pause_ns = match (idle, self.scrub.first_pass_done) {
             (_, false) => self.tunables.pause_busy_ns,
@@ -248,6 +255,31 @@ impl Pump {
         count
     }
 
+    /// Replaces the rows of reset keys by what counts after the reset. spec: ord-13
+    fn rebuild_reset_rows<T: Counters + ?Sized>(&mut self, table: &T, node: &mut Node, now: Now) {
+        // Twice during an upgrade: a request may copy debt from a legacy row until it is gone.
+        for &(rule, key) in self.resets.iter().filter(|_| node.has_legacy_peer()) {
+            table.clear_key(rule, key);
+        }
+        for (rule, key) in std::mem::take(&mut self.resets) {
+            let Some(plan) = self.rules.get(usize::from(rule)) else {
+                continue;
+            };
+            if !table.clear_key(rule, key) {
+                self.resets.insert((rule, key));
+                continue;
+            }
+            for epoch in plan.live(now.cluster_ns) {
+                if let own @ 1.. = node.own_count(rule, key, epoch) {
+                    self.bases.set(rule, epoch, key, own);
+                }
+            }
+            self.claim(table, node, now, rule, key);
+            self.buckets
+                .rebuild(&mut Member { table, node, now }, rule, key);
+        }
+    }
+
     /// After a backward clock step, rebuilds a slice of the rows from the node. spec: pmp-14
     fn follow_clock<T: Counters + ?Sized>(&mut self, table: &T, node: &mut Node, now: Now) {
         let Some((slots, by_ns)) = self.rewind.take(self.tunables.scrub_rows_per_turn) else {
@@ -293,9 +325,9 @@ impl Pump {
         if row.is_replayed() {
             let member = &mut Member { table, node, now };
             let raised = self.buckets.absorb(member, row, claimed);
-            // A debt that is still on the old clock must not become a checkpoint.
-            self.buckets
-                .replay(member, row.rule, row.key, !self.rewind.is_running());
+            // A debt from before a clock step or a reset must not become a checkpoint.
+            let stale = self.rewind.is_running() || self.resets.contains(&(row.rule, row.key));
+            self.buckets.replay(member, row.rule, row.key, !stale);
             return raised;
         }
         if sight != Sight::Same {
@@ -311,7 +343,7 @@ impl Pump {
                 base = self.rebase(row, epoch, known - count);
                 let remote = node.remote_total(row.rule, row.key, epoch);
                 let total = remote.saturating_add(u64::from(base));
-                self.raise(table, now, row.rule, row.key, epoch, total);
+                self.raise(table, node, now, (row.rule, row.key), epoch, total);
             }
             let own = base.saturating_add(count);
             if own > known {
@@ -349,7 +381,7 @@ impl Pump {
             let remote = node.remote_total(row.rule, row.key, epoch);
             let total = remote.saturating_add(u64::from(base));
             if total > 0 {
-                self.raise(table, now, row.rule, row.key, epoch, total);
+                self.raise(table, node, now, (row.rule, row.key), epoch, total);
             }
         }
     }
@@ -358,12 +390,13 @@ impl Pump {
     fn raise<T: Counters + ?Sized>(
         &mut self,
         table: &T,
+        node: &Node,
         now: Now,
-        rule: RuleIdx,
-        key: Key,
+        (rule, key): (RuleIdx, Key),
         epoch: u64,
         total: u64,
     ) -> Publish {
+        let total = total.saturating_sub(node.forgiven(rule, key, epoch));
         let answer = table.publish_remote(rule, key, epoch, total, now.cluster_ns);
         let plan = self.rules[usize::from(rule)].plan;
         if answer == Publish::Stale && epoch > plan.epoch_of(now.cluster_ns) {
@@ -458,7 +491,7 @@ impl Pump {
         }
         let base = u64::from(self.bases.get(rule, epoch, key));
         let total = total.saturating_add(base);
-        if self.raise(table, now, rule, key, epoch, total) == Publish::Absent {
+        if self.raise(table, node, now, (rule, key), epoch, total) == Publish::Absent {
             self.claim(table, node, now, rule, key);
         }
     }
@@ -475,7 +508,8 @@ impl Pump {
         let plan = self.rules[usize::from(rule)];
         let total_of = |epoch: u64| {
             let own = u64::from(node.own_count(rule, key, epoch));
-            node.remote_total(rule, key, epoch).saturating_add(own)
+            let total = node.remote_total(rule, key, epoch).saturating_add(own);
+            total.saturating_sub(node.forgiven(rule, key, epoch))
         };
         let live = plan.live(now.cluster_ns);
         let sum = live

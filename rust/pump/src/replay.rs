@@ -94,14 +94,44 @@ impl Replay<'_> {
 
     /// The debt of a history that was written under several rates or bursts. It drains at the
     /// fastest of those rates, so hits that were within an earlier limit leave no debt.
-    pub(crate) fn mixed_debt_ticks(&self, entries: &[Entry]) -> u64 {
+    /// If all other rates are slower than this member's, they apply until `raised_ns`.
+    pub(crate) fn mixed_debt_ticks(&self, entries: &[Entry], raised_ns: u64) -> u64 {
         let fastest = entries.iter().map(|(slot, _)| slot.rate).max();
         let plan = &fastest
             .filter(|rate| *rate > rate_code(self.plan))
             .map_or(*self.plan, plan_of);
+        let entries = self.rescaled(entries, raised_ns);
         let debt = Replay { plan, ..*self }.run(entries.iter()).debt_ticks();
         let debt = debt.min(u64::from(self.plan.burst()) << plan.tick_shift());
         debt << self.plan.tick_shift() >> plan.tick_shift()
+    }
+
+    /// Moves slower entries towards `raised_ns`, so that this member's rate refills as much up to
+    /// then as theirs did. spec: bkt-10
+    fn rescaled(&self, entries: &[Entry], raised_ns: u64) -> Vec<Entry> {
+        let (own, mut entries) = (rate_code(self.plan), entries.to_vec());
+        let others = entries
+            .iter()
+            .map(|(slot, _)| slot.rate)
+            .filter(|rate| *rate != own);
+        let Some(slow) = others.max().filter(|rate| *rate < own) else {
+            return entries;
+        };
+        let own_entries = entries.iter().filter(|(slot, _)| slot.rate == own);
+        let raised_ns = own_entries.map(order).fold(raised_ns, u64::min);
+        // Codes round up, so the one below this member's errs towards more refill.
+        let speed = |rate: u16| f64::from(32 + (rate & 31)) * (1u64 << (rate >> 5)) as f64;
+        let ratio = speed(slow) / speed(own - 1);
+        for (slot, record) in entries.iter_mut().filter(|(slot, _)| slot.rate < own) {
+            let at_ns = match record {
+                Record::Hits { first_ns, .. } => first_ns,
+                Record::Checkpoint(_) => &mut slot.start_ns,
+            };
+            #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // a part of a u64
+            let later_ns = (raised_ns.saturating_sub(*at_ns) as f64 * (1.0 - ratio)) as u64;
+            *at_ns += later_ns;
+        }
+        entries
     }
 
     /// The checkpoint that gives `tat` at the end of `slot`.

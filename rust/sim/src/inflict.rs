@@ -185,8 +185,20 @@ impl World {
     pub(crate) fn reload(&mut self, index: usize) {
         self.members[index].pump_due_ns = self.now_ns;
         self.serve(index);
+        let old = &self.members[index].node;
+        let (tombstones, mut counts, mut cursor) = (old.tombstones_since(0), Vec::new(), Some(0));
+        while let Some((batch, next)) = cursor.map(|from| old.export(from, 4_096)) {
+            counts.extend(batch);
+            cursor = next;
+        }
         self.members[index].carry_table(&self.config, self.now_ns);
         self.change_leader(index);
+        // As the driver does. A row cannot publish hits again in slots of another width.
+        // spec: state-10
+        let member = &mut self.members[index];
+        member.pump.prepare(&mut member.node);
+        member.node.merge_tombstones(&tombstones);
+        member.node.restore(&counts, member.now(self.now_ns));
     }
 
     fn rediscover(&mut self, but: usize) {

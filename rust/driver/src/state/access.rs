@@ -34,7 +34,11 @@ pub(crate) struct StateLink {
 
 impl StateLink {
     /// Announces a new node. The file is merged into it before it is saved.
-    pub(crate) fn connect(&self) -> Jobs {
+    pub(crate) fn connect(&self, node: &mut Node) -> Jobs {
+        node.set_restoring(true);
+        if self.persistence.standalone {
+            node.set_standalone();
+        }
         let (jobs, queue) = unbounded_channel();
         let (end, ending) = mpsc::channel();
         let _ = self.runs.send(Access {

@@ -6,7 +6,7 @@ use std::io::{self, BufRead, Read, Seek, Write};
 use gabion_node::Count;
 use gabion_rule::{CounterIdentity, Key};
 use gabion_wire::limits::MAX_FLAG_VERSION;
-use gabion_wire::{EraEntry, FlagEntry, Origin};
+use gabion_wire::{EraEntry, FlagEntry, Origin, Tombstone};
 use siphasher::sip::SipHasher13;
 use thiserror::Error;
 
@@ -19,6 +19,7 @@ const END: u8 = 0;
 const COUNTS: u8 = 1;
 const RESET: u8 = 2;
 const FLAG: u8 = 3;
+const TOMBSTONES: u8 = 4;
 const DEFAULT_SHARE: u8 = 255;
 
 /// Why a file is not used.
@@ -149,6 +150,8 @@ pub(super) struct Batch {
     pub(super) counts: Vec<Count>,
     pub(super) resets: Vec<EraEntry>,
     pub(super) flags: Vec<FlagEntry>,
+    /// They end a batch, and apply after its counts.
+    pub(super) tombstones: Vec<Tombstone>,
     pub(super) is_last: bool,
 }
 
@@ -157,6 +160,7 @@ impl Batch {
     pub(super) fn read(input: &mut impl Read, entries: usize) -> Result<Self, Rejection> {
         let mut batch = Batch::default();
         while !batch.is_last
+            && batch.tombstones.is_empty()
             && batch.counts.len() + batch.resets.len() + batch.flags.len() < entries
         {
             match array(input)? {
@@ -166,6 +170,12 @@ impl Batch {
                     limiter: read_u64(input)?,
                     era: read_u32(input)?,
                 }),
+                [TOMBSTONES] => {
+                    let (length, mut bytes) = (read_u64(input)?, Vec::new());
+                    input.by_ref().take(length).read_to_end(&mut bytes)?;
+                    batch.tombstones =
+                        Tombstone::decode_all(&bytes).map_err(|_| Rejection::Corrupt)?;
+                }
                 [FLAG] => batch.flags.push(read_flag(input)?),
                 _ => return Err(Rejection::Corrupt),
             }
@@ -246,6 +256,16 @@ impl<W: Write> Encoder<W> {
     fn flush(&mut self) -> io::Result<()> {
         self.checksum.write(&self.pending);
         self.output.write_all(self.pending.drain(..).as_slice())
+    }
+
+    pub(super) fn tombstones(&mut self, tombstones: &[Tombstone]) {
+        let mut bytes = Vec::new();
+        tombstones
+            .iter()
+            .for_each(|tombstone| tombstone.encode(&mut bytes));
+        if !bytes.is_empty() {
+            self.record(TOMBSTONES, &[bytes.len() as u64], &bytes);
+        }
     }
 
     pub(super) fn counts(&mut self, counts: &mut [Count]) -> io::Result<()> {

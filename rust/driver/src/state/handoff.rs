@@ -31,12 +31,11 @@ impl Handoff {
 
     /// Gives `node` what its predecessors leave, and leaves its counts for its successor.
     pub(super) fn serve(&self, header: &Header, node: &mut Access) {
-        loop {
+        let _ = self.locked(|file| take(file, header, node));
+        let _ = node.call(|node, _| node.set_restoring(false));
+        while !node.ends_within(POLL) {
             // In nginx the previous leader may still be writing when this one starts.
             let _ = self.locked(|file| take(file, header, node));
-            if node.ends_within(POLL) {
-                break;
-            }
         }
         let left = self.locked(|mut file| {
             take(file, header, node)?;

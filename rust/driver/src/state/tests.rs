@@ -36,6 +36,7 @@ fn golden() -> (Header, Batch) {
         percent,
     };
     let batch = Batch {
+        tombstones: Vec::new(),
         counts: vec![count(1, 10, 3), count(1, 20, u32::MAX), count(2, 10, 1)],
         resets: vec![EraEntry { limiter: 4, era: 5 }],
         flags: vec![flag(1, Some(25)), flag(2, None)],
@@ -125,4 +126,26 @@ fn a_full_disk_leaves_the_previous_file_and_no_temporary_one() {
     assert_eq!(std::fs::read(&path).unwrap(), GOLDEN);
     assert!(!directory.join("state.tmp").exists());
     std::fs::remove_dir_all(directory).unwrap();
+}
+
+#[test]
+fn tombstones_keep_their_place_between_counts() {
+    let (before, after) = (count(1, 10, 3), count(2, 10, 1));
+    let retirement = gabion_wire::Retirement {
+        origin: before.origin,
+        at_ms: 1,
+        until_ms: 2,
+    };
+    let tombstones = vec![gabion_wire::Tombstone::Retirement(retirement)];
+    let mut bytes = Vec::new();
+    let mut encoder = Encoder::new(&mut bytes, &golden().0);
+    encoder.counts(&mut [before]).unwrap();
+    encoder.tombstones(&tombstones);
+    encoder.counts(&mut [after]).unwrap();
+    encoder.finish(&Registers::default()).unwrap();
+    let mut input = Cursor::new(&bytes);
+    verify(&mut input, bytes.len() as u64).unwrap();
+    let [first, second] = [(); 2].map(|()| Batch::read(&mut input, usize::MAX).unwrap());
+    assert_eq!((first.counts, first.tombstones), (vec![before], tombstones));
+    assert_eq!((second.counts, second.is_last), (vec![after], true));
 }

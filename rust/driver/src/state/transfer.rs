@@ -30,7 +30,10 @@ pub(super) fn read(
         (counts, done) = (counts + batch.counts.len(), batch.is_last);
         live += node.call(move |node, moment| {
             node.remember(&batch.resets, &batch.flags);
-            node.restore(&batch.counts, moment.now)
+            node.note_alive(header.writer, moment.now);
+            let live = node.restore(&batch.counts, moment.now);
+            node.merge_tombstones(&batch.tombstones);
+            live
         })?;
     }
     Ok((header, counts, live))
@@ -38,11 +41,18 @@ pub(super) fn read(
 
 pub(super) fn write(file: &File, header: &Header, node: &mut Access) -> io::Result<()> {
     let mut encoder = Encoder::new(file, header);
-    let mut cursor = Some(0);
+    let (mut cursor, mut saved) = (Some(0), 0);
     while let Some(from) = cursor {
-        let (mut counts, next) = node.call(move |node, _| node.export(from, BATCH))?;
+        let (tombstones, head, (mut counts, next)) = node.call(move |node, _| {
+            (
+                node.tombstones_since(saved),
+                node.orders_head(),
+                node.export(from, BATCH),
+            )
+        })?;
+        encoder.tombstones(&tombstones);
         encoder.counts(&mut counts)?;
-        cursor = next;
+        (cursor, saved) = (next, head);
     }
     encoder.finish(&node.call(|node, _| Registers::new(node.eras(), node.flags()))?)
 }

@@ -164,6 +164,7 @@ impl Worker {
                 let _ = self.merge_changed_files();
             }
         }
+        self.node.call(|node, _| node.set_restoring(false))?;
         while self.status.is_loading() && self.node.call(|_, moment| moment.pump_busy)? {}
         Ok(())
     }

@@ -207,6 +207,26 @@ impl Trial {
         }
     }
 
+    /// Changes a rule by restarting one member after the other.
+    pub fn roll_out_rule(&mut self, index: usize, rule: SimRule) {
+        let (from_ns, new) = (self.unix_ns(), policy(&rule.algorithm));
+        self.world.config.rules[index] = rule;
+        self.roll_out();
+        self.complete_operations();
+        let during = from_ns..self.unix_ns();
+        self.history.rules[index].change(during, new);
+    }
+
+    /// Resets a key at `member`. The oracle knows no resets, so do not finish such a trial.
+    pub fn reset_key(&mut self, member: usize, rule: RuleIdx, key: u32) -> bool {
+        let target = &mut self.world.members[member];
+        let now = target.now(self.world.now_ns);
+        target
+            .node
+            .reset_keys(&[(rule, member::key(rule, key))], now)
+            .is_ok()
+    }
+
     /// Gives `member` a key secret that the others do not have.
     pub fn change_secret(&mut self, member: usize) {
         self.secrets[member] = self.secrets.iter().max().map_or(0, |last| last + 1);

@@ -5,6 +5,7 @@ mod accuracy;
 mod bound;
 mod faults;
 mod hostile;
+mod key_reset;
 mod one_limiter;
 mod pacing;
 mod plants;

@@ -3,7 +3,7 @@
 use gabion_oracle::{Kind, Summary};
 use gabion_rule::Sliding;
 use gabion_sim::config::{Plant, SimRule, WorldConfig, MS, SECOND};
-use gabion_sim::differential::Trial;
+use gabion_sim::differential::{Trial, Workload};
 use gabion_sim::rng::Rng;
 use gabion_sim::swarm::{bucket, fixed, sliding};
 
@@ -16,11 +16,11 @@ fn config(members: usize, delay_ms: u64, rules: &[SimRule]) -> WorldConfig {
     config
 }
 
-fn cluster(members: usize, delay_ms: u64, rules: &[SimRule]) -> Trial {
+pub(crate) fn cluster(members: usize, delay_ms: u64, rules: &[SimRule]) -> Trial {
     Trial::new(config(members, delay_ms, rules))
 }
 
-fn every_algorithm(limit: u32) -> [SimRule; 5] {
+pub(crate) fn every_algorithm(limit: u32) -> [SimRule; 5] {
     let window = |kind| sliding(limit, 10 * MINUTE, 5 * MINUTE, kind);
     [
         fixed(limit, 10 * MINUTE),
@@ -32,7 +32,7 @@ fn every_algorithm(limit: u32) -> [SimRule; 5] {
 }
 
 /// Sends `count` requests for one key at once; returns how many were admitted.
-fn burst(trial: &mut Trial, member: usize, count: usize) -> usize {
+pub(crate) fn burst(trial: &mut Trial, member: usize, count: usize) -> usize {
     (0..count)
         .filter(|_| trial.request(member, &[(0, 0, 1)]))
         .count()
@@ -260,4 +260,28 @@ fn the_oracle_notices_a_member_that_does_not_replicate() {
     for kind in [Kind::Excess, Kind::RemainingTooHigh] {
         assert!(summary.of(kind).count() > 0, "{summary}");
     }
+}
+
+#[test]
+fn a_rate_raised_by_restart_applies_from_then_on() {
+    let mut trial = cluster(2, 2, &[bucket(6, MINUTE, 100)]);
+    assert_eq!(burst(&mut trial, 0, 100), 100);
+    trial.run_for(MINUTE);
+    trial.roll_out_rule(0, bucket(60, MINUTE, 100));
+    assert!((92..=94).contains(&trial.world().used(1, 0, 0)));
+    // Members that start later must not take their own start for the change.
+    trial.run_for(30 * SECOND);
+    trial.roll_out();
+    trial.complete_operations();
+    assert!((36..=41).contains(&burst(&mut trial, 0, 100)));
+    assert!(trial
+        .finish()
+        .findings
+        .iter()
+        .all(|finding| finding.kind != Kind::WrongDenial));
+}
+
+#[test]
+fn hits_that_wait_for_the_flush_survive_a_change_of_burst() {
+    assert_eq!(Workload::new(6_890).run().findings.first(), None);
 }
