@@ -138,6 +138,8 @@ def check_selectors(m):
 def check_access(m):
     """The members' account may do what discovery asks for, and nothing else."""
     for binding in m.of("RoleBinding"):
+        if "helm.sh/hook" in binding["metadata"].get("annotations", {}):
+            continue
         where = binding["metadata"]["namespace"]
         roles = [r for r in m.of("Role") if r["metadata"]["name"] == binding["roleRef"]["name"]
                  and r["metadata"]["namespace"] == where]
@@ -169,6 +171,9 @@ def check_monitors(m):
             wanted = {e["port"] for e in monitor["spec"]["endpoints"]}
         if len(found) != 1 or not wanted <= found[0]:
             m.bad(monitor, f"finds {found}, and wants {wanted}")
+        for endpoint in monitor["spec"].get("endpoints") or monitor["spec"]["podMetricsEndpoints"]:
+            if endpoint["scheme"] == "https" and not endpoint.get("tlsConfig"):
+                m.bad(monitor, "scrapes a pod's address over TLS without a tlsConfig")
 
 
 class Mounted:
@@ -339,6 +344,12 @@ def check_programs(m):
                 else:
                     continue
                 count += 1
+    for job in (j for j in m.of("Job") if j["metadata"]["name"].endswith("-check")):
+        with tempfile.TemporaryDirectory() as root:
+            args = map(Mounted(m, job, root).text, containers(job)[0]["args"])
+            checked = subprocess.run([os.environ["GABIOND"], *args], capture_output=True, text=True)
+            if checked.returncode != 0:
+                m.bad(job, f"it would fail the upgrade: {checked.stderr}")
     return count
 
 

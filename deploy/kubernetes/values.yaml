@@ -2,6 +2,9 @@
 gossip:
   # Kustomize may change the namespace, so the id says nothing of it. Two clusters need two ids.
   cluster: gabion
+  # kubectl runs no hooks; overlays/auth adds keys.
+  auth: {generate: false}
+checkOnUpgrade: false
 policy: |
   # One policy for both doors: gabiond and nginx read this text as it is (docs/spec/policy.md).
   limits:

@@ -33,6 +33,7 @@ spec:
                       port: {type: string}
                       path: {type: string}
                       scheme: {type: string, enum: [http, https]}
+                      tlsConfig: {type: object, properties: {insecureSkipVerify: {type: boolean}}}
                       interval: {type: string, pattern: "^(0|(([0-9]+)y)?(([0-9]+)w)?(([0-9]+)d)?(([0-9]+)h)?(([0-9]+)m)?(([0-9]+)s)?(([0-9]+)ms)?)$"}
 ---
 apiVersion: apiextensions.k8s.io/v1
@@ -69,6 +70,7 @@ spec:
                       port: {type: string}
                       path: {type: string}
                       scheme: {type: string, enum: [http, https]}
+                      tlsConfig: {type: object, properties: {insecureSkipVerify: {type: boolean}}}
                       interval: {type: string, pattern: "^(0|(([0-9]+)y)?(([0-9]+)w)?(([0-9]+)d)?(([0-9]+)h)?(([0-9]+)m)?(([0-9]+)s)?(([0-9]+)ms)?)$"}
 ---
 apiVersion: apiextensions.k8s.io/v1

@@ -1,6 +1,9 @@
 # Every value of the chart, with its default. values.schema.json refuses what is not here.
 # docs/guides/kubernetes.md is the guide.
 
+# -- For a parent chart's `condition: gabion.enabled`; this chart does not read it.
+enabled: true
+
 # -- Names. By default objects are called like the release, or RELEASE-gabion when the release's name
 # does not hold "gabion".
 nameOverride: ""
@@ -22,10 +25,12 @@ replicas: 3
 
 # -- The rules: a policy file as gabiond and nginx read it (docs/spec/rules.md, docs/spec/policy.md),
 # word for word. `--set-file policy=policy.yaml` takes a file as it is. A change is in force without a
-# restart, some seconds after the kubelet has updated the volume; a bad one changes nothing.
+# restart, some seconds after the kubelet has updated the volume.
 policy: |
   # Without rules everything is admitted.
   limits: []
+# -- Runs `gabiond check` in a Job before each upgrade, which fails if the policy or settings are invalid.
+checkOnUpgrade: true
 
 # -- Any other setting of gabiond (docs/reference/configuration.md), such as `log: {format: json}`.
 # What the chart sets itself (addresses, gossip, discovery, rules_file) is refused here. A change of
@@ -52,8 +57,10 @@ gossip:
   # the value of the label `gabion/cluster` that makes a pod a member.
   cluster: ""
   auth:
-    # -- A Secret with the keys `gossip.keys` and `counters.secret` (docs/guides/kubernetes.md). Without it
-    # whoever can send to the gossip port can raise counts; the NetworkPolicy below is all there is.
+    # -- Unless keys are given below, a Job creates them once, in the Secret CLUSTER-generated-keys.
+    # Needs rbac.create. A release that already runs without keys stays without them.
+    generate: true
+    # -- Your own Secret, with the keys `gossip.keys` and `counters.secret`.
     existingSecret: ""
     # -- Or the contents of both, from which the chart makes a Secret: lines `id:hex`, the first one
     # signs. They are in the release's history then.
@@ -81,7 +88,7 @@ serviceAccount:
   # -- Such as a cloud's role.
   annotations: {}
 rbac:
-  # -- get, list and watch of endpointslices in the release's namespace, and nothing else.
+  # -- get, list and watch of endpointslices for members, and a temporary Role for generating keys.
   create: true
 
 service:
@@ -191,6 +198,9 @@ networkPolicy:
   apiServerPorts: [443, 6443]
 
 metrics:
+  # -- The monitors' tlsConfig with settings.admin_tls, such as {ca: ..., serverName: ...}. If empty,
+  # the certificate is not verified, since Prometheus connects to pod addresses.
+  tlsConfig: {}
   # -- Objects of the Prometheus operator; one of the two monitors is enough.
   podMonitor:
     enabled: false

@@ -25,7 +25,6 @@ spec:
     - ports: [{port: admin, protocol: TCP}]
       from:
         - podSelector: {}
-
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -45,7 +44,6 @@ spec:
     matchLabels:
       app.kubernetes.io/name: gabion
       app.kubernetes.io/instance: gabion
-
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -59,7 +57,6 @@ metadata:
     app.kubernetes.io/part-of: gabion
 # Only the members' pods ask for a token.
 automountServiceAccountToken: false
-
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -95,7 +92,6 @@ data:
       # Envoy's action `remote_address: {}`; nginx: gabion_bind remote_address $remote_addr.
       descriptors: [{key: remote_address}]
       rate: 600r/m
-
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -111,7 +107,6 @@ rules:
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]
     verbs: [get, list, watch]
-
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -131,7 +126,6 @@ subjects:
   - kind: ServiceAccount
     name: gabion
     namespace: gabion
-
 ---
 # For clients that do not balance by themselves, and for meshes.
 apiVersion: v1
@@ -156,7 +150,6 @@ spec:
       targetPort: grpc
       protocol: TCP
       appProtocol: grpc
-
 ---
 # An address for each ready member: for Envoys (STRICT_DNS) and for scrapes.
 apiVersion: v1
@@ -186,7 +179,6 @@ spec:
       targetPort: admin
       protocol: TCP
       appProtocol: http
-
 ---
 # Who the members are. A pod of any kind with this label and a UDP port named `gossip` is one, also
 # while it is not ready: gossip is no traffic.
@@ -211,7 +203,6 @@ spec:
       port: 7946
       targetPort: gossip
       protocol: UDP
-
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -312,16 +303,17 @@ spec:
       volumes:
         - name: config
           configMap: {name: gabion}
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+          - podAffinityTerm:
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/instance: gabion
+                  app.kubernetes.io/name: gabion
+              topologyKey: topology.kubernetes.io/zone
+            weight: 100
       topologySpreadConstraints:
-        - topologyKey: topology.kubernetes.io/zone
-          maxSkew: 1
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels:
-              app.kubernetes.io/name: gabion
-              app.kubernetes.io/instance: gabion
-          # Each update spreads on its own.
-          matchLabelKeys: [pod-template-hash]
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway

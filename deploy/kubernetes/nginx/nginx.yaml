@@ -66,6 +66,7 @@ spec:
           volumeMounts:
             - {name: conf, mountPath: /etc/nginx/conf, readOnly: true}
             - {name: policy, mountPath: /etc/gabion, readOnly: true}
+            - {name: keys, mountPath: /etc/gabion-keys, readOnly: true}
             - {name: tmp, mountPath: /tmp}
       volumes:
         - name: conf
@@ -73,6 +74,8 @@ spec:
         - name: policy
           # The rules of gabiond. After a change: kubectl -n gabion rollout restart deployment nginx
           configMap: {name: gabion}
+        - name: keys
+          secret: {secretName: gabion-generated-keys, optional: true, defaultMode: 0440}
         - name: tmp
           emptyDir: {sizeLimit: 1Gi}
       topologySpreadConstraints:

@@ -1,6 +1,6 @@
 {{/* The name of the chart, and of what it makes. */}}
 {{- define "gabion.name" -}}
-{{- default .Chart.Name .Values.nameOverride | trunc 52 | trimSuffix "-" -}}
+{{- default .Chart.Name .Values.nameOverride | lower | replace "_" "-" | trunc 52 | trimSuffix "-" -}}
 {{- end }}
 
 {{- define "gabion.fullname" -}}
@@ -51,7 +51,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end -}}
 {{- end }}
 
-{{/* The Secret with the keys of gossip; empty when gossip is not authenticated. */}}
+{{/* The Secret with the gossip keys that the values provide, if any. */}}
 {{- define "gabion.secret" -}}
 {{- $auth := .Values.gossip.auth -}}
 {{- if $auth.existingSecret -}}
@@ -64,6 +64,30 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- fail "gossip.auth: keys and countersSecret go together; docs/guides/kubernetes.md says how to make both" -}}
 {{- end -}}
 {{- printf "%s-keys" (include "gabion.fullname" .) -}}
+{{- end -}}
+{{- end }}
+
+{{/*
+The Secret that keygen.yaml creates when the values provide no keys. It is named after the cluster,
+whose releases all need the same keys. A release that runs without keys stays so, or its rollout
+would split the cluster; where `lookup` sees nothing, the Job finds that out and leaves it empty.
+*/}}
+{{- define "gabion.generatedSecret" -}}
+{{- $given := or (include "gabion.secret" .) (regexMatch "GABION_GOSSIP_(AUTH_KEY|KEY_SECRET)_FILE" (toJson .Values.extraEnv)) -}}
+{{- if and .Values.gossip.auth.generate .Values.rbac.create (not $given) -}}
+{{- $running := lookup "apps/v1" "Deployment" .Release.Namespace (include "gabion.fullname" .) -}}
+{{- if or (not $running) (contains "\"name\":\"keys\"" (toJson $running.spec.template.spec.volumes)) -}}
+{{- regexReplaceAll "[^a-z0-9]" (include "gabion.cluster" . | lower) "-" }}-generated-keys
+{{- end -}}
+{{- end -}}
+{{- end }}
+
+{{/* How Prometheus reaches the admin port. */}}
+{{- define "gabion.scrape" -}}
+{{- if hasKey .Values.settings "admin_tls" -}}
+scheme: https, tlsConfig: {{ .Values.metrics.tlsConfig | default (dict "insecureSkipVerify" true) | toJson }}
+{{- else -}}
+scheme: http
 {{- end -}}
 {{- end }}
 

@@ -1,4 +1,5 @@
-{{- $secret := include "gabion.secret" . }}
+{{- $generated := include "gabion.generatedSecret" . }}
+{{- $secret := include "gabion.secret" . | default $generated }}
 {{- $settings := include "gabion.settings" . }}
 {{- $scheme := hasKey .Values.settings "admin_tls" | ternary "HTTPS" "HTTP" }}
 apiVersion: apps/v1
@@ -62,6 +63,12 @@ spec:
               valueFrom: {fieldRef: {fieldPath: status.podIPs}}
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            {{- if $generated }}
+            {{- range list "auth_key_file" "key_secret_file" }}
+            - name: GABION_GOSSIP_{{ upper . }}
+              valueFrom: {secretKeyRef: {name: {{ $generated }}, key: {{ . }}, optional: true}}
+            {{- end }}
+            {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -117,20 +124,25 @@ spec:
       {{- with .Values.tolerations }}
       tolerations: {{- toYaml . | nindent 8 }}
       {{- end }}
-      {{- with .Values.affinity }}
+      {{- $affinity := deepCopy (default dict .Values.affinity) }}
+      {{- if not (or .Values.topologySpreadConstraints $affinity.podAntiAffinity) }}
+      {{- /* A spread constraint on zones would disable all spreading on nodes without that label. */}}
+      {{- $own := dict "matchLabels" (include "gabion.selectorLabels" . | fromYaml) }}
+      {{- $term := dict "weight" 100 "podAffinityTerm" (dict "topologyKey" "topology.kubernetes.io/zone" "labelSelector" $own) }}
+      {{- $_ := set $affinity "podAntiAffinity" (dict "preferredDuringSchedulingIgnoredDuringExecution" (list $term)) }}
+      {{- end }}
+      {{- with $affinity }}
       affinity: {{- toYaml . | nindent 8 }}
       {{- end }}
       topologySpreadConstraints:
         {{- if .Values.topologySpreadConstraints }}
         {{- toYaml .Values.topologySpreadConstraints | nindent 8 }}
         {{- else }}
-        {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
-        - topologyKey: {{ . }}
+        - topologyKey: kubernetes.io/hostname
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: {{- include "gabion.selectorLabels" $ | nindent 14 }}
           # Each update spreads on its own.
           matchLabelKeys: [pod-template-hash]
-        {{- end }}
         {{- end }}

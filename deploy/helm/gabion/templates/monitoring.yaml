@@ -1,4 +1,3 @@
-{{- $scheme := hasKey .Values.settings "admin_tls" | ternary "https" "http" }}
 {{- with .Values.metrics.podMonitor }}
 {{- if .enabled }}
 apiVersion: monitoring.coreos.com/v1
@@ -16,7 +15,7 @@ spec:
   selector:
     matchLabels: {{- include "gabion.selectorLabels" $ | nindent 6 }}
   podMetricsEndpoints:
-    - {port: admin, path: /metrics, scheme: {{ $scheme }}, interval: {{ .interval }}}
+    - {port: admin, path: /metrics, {{ include "gabion.scrape" $ }}, interval: {{ .interval }}}
 {{- end }}
 {{- end }}
 {{- with .Values.metrics.serviceMonitor }}
@@ -39,7 +38,7 @@ spec:
       {{- include "gabion.selectorLabels" $ | nindent 6 }}
       app.kubernetes.io/component: members
   endpoints:
-    - {port: admin, path: /metrics, scheme: {{ $scheme }}, interval: {{ .interval }}}
+    - {port: admin, path: /metrics, {{ include "gabion.scrape" $ }}, interval: {{ .interval }}}
 {{- end }}
 {{- end }}
 {{- with .Values.metrics.prometheusRule }}

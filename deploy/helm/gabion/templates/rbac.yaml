@@ -14,11 +14,14 @@ automountServiceAccountToken: false
 {{- if and .Values.rbac.create (eq .Values.discovery.method "kubernetes") }}
 {{- $root := . }}
 {{- range concat (list .Release.Namespace) .Values.discovery.namespaces | uniq }}
+{{- /* Another namespace may have its own release of this name. */}}
+{{- $prefix := eq . $root.Release.Namespace | ternary "" (printf "%s." $root.Release.Namespace) }}
+{{- $name := printf "%s%s-discovery" $prefix (include "gabion.fullname" $root) }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: {{ include "gabion.fullname" $root }}-discovery
+  name: {{ $name }}
   namespace: {{ . }}
   labels: {{- include "gabion.labels" $root | nindent 4 }}
 rules:
@@ -29,13 +32,13 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: {{ include "gabion.fullname" $root }}-discovery
+  name: {{ $name }}
   namespace: {{ . }}
   labels: {{- include "gabion.labels" $root | nindent 4 }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
-  name: {{ include "gabion.fullname" $root }}-discovery
+  name: {{ $name }}
 subjects:
   - kind: ServiceAccount
     name: {{ include "gabion.serviceAccount" $root }}

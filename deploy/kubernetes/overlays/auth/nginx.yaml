@@ -8,10 +8,9 @@ spec:
       containers:
         - name: nginx
           volumeMounts:
-            - {name: keys, mountPath: /etc/gabion-keys, readOnly: true}
             - {name: nginx-keys, mountPath: /etc/gabion-nginx, readOnly: true}
       volumes:
         - name: keys
-          secret: {secretName: gabion-gossip, defaultMode: 0440}
+          secret: {secretName: gabion-gossip, optional: false, defaultMode: 0440}
         - name: nginx-keys
           configMap: {name: nginx-keys}

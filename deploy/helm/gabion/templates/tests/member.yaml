@@ -10,19 +10,10 @@ metadata:
   labels: {app.kubernetes.io/part-of: gabion, app.kubernetes.io/component: test}
   annotations:
     helm.sh/hook: test
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    # Helm 3 reads the logs only after the hook has succeeded, so the pod must stay.
+    helm.sh/hook-delete-policy: before-hook-creation
 spec:
-  restartPolicy: Never
   automountServiceAccountToken: false
-  enableServiceLinks: false
-  {{- with .Values.imagePullSecrets }}
-  imagePullSecrets: {{- toYaml . | nindent 4 }}
-  {{- end }}
-  securityContext: {{- toYaml .Values.podSecurityContext | nindent 4 }}
-  containers:
-    - name: gabiond
-      image: {{ include "gabion.image" . }}
-      imagePullPolicy: {{ .Values.image.pullPolicy }}
+  {{- include "gabion.taskPod" . | nindent 2 }}
       args: [top, -n, "1", --member, "{{ include "gabion.fullname" . }}-members:{{ int .Values.ports.admin }}"]
-      securityContext: {{- toYaml .Values.securityContext | nindent 8 }}
 {{- end }}
