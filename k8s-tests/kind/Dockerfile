@@ -11,6 +11,7 @@ FROM debian:bookworm-slim AS gabiond
 COPY images/passwd images/group /etc/
 COPY images/gabiond.yaml /etc/gabion/
 COPY --from=build /src/target/release/gabiond /usr/bin/
+RUN ln -s /usr/bin/gabiond /bin/ratelimit
 USER 65532:65532
 ENTRYPOINT ["/usr/bin/gabiond"]
 CMD ["/etc/gabion/gabiond.yaml"]

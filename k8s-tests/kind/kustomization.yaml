@@ -3,6 +3,7 @@ apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
   - ../../deploy/kubernetes/nginx
+  - app.yaml
 images:
   - name: localhost/gabion/nginx
     newTag: kind

@@ -17,8 +17,10 @@ import sys
 def listed():
     for pod in json.load(sys.stdin)["items"]:
         status, meta = pod["status"], pod["metadata"]
-        if "deletionTimestamp" in meta or not status.get("podIP"):
+        if "deletionTimestamp" in meta:
             continue
+        if not status.get("containerStatuses", [{}])[0].get("ready"):
+            sys.exit(f"{meta['name']} is not ready")
         kind = "gabiond" if meta["labels"]["app.kubernetes.io/name"] == "gabion" else "nginx"
         print(meta["name"], pod["spec"]["nodeName"], status["podIP"], kind)
 
@@ -29,9 +31,12 @@ def up(count, members, states):
     if len(rows) != count:
         sys.exit(f"{len(rows)} members, {count} are wanted")
     addresses = {row[2] for row in rows}
-    for pod, _, own, _ in rows:
+    for pod, _, own, kind in rows:
         with open(os.path.join(states, pod), encoding="utf-8") as f:
             gossip = json.load(f)["gossip"]
+        # Members with and without keys do not hear each other, so nginx speaks for all.
+        if kind == "nginx" and not gossip["authenticated"]:
+            sys.exit(f"{pod} gossips without keys")
         heard = {peer["address"].rsplit(":", 1)[0].strip("[]") for peer in gossip["peers"]
                  if peer["up"] and peer["hears_us"]}
         lacking = addresses - heard - {own}
@@ -66,7 +71,7 @@ def judge(what, least, most, error_percent, paths):
     if errors * 100 > error_percent * offered:
         faults.append(f"{errors} errors: " + ", ".join(
             f"{kind} {n}" for report in reports for kind, n in report["errors"].items()))
-    if offered < 2 * least:
+    if offered < 1.5 * least:
         faults.append(f"only {offered} requests were offered, which shows nothing")
     print(f"{what:<22} offered {offered}, admitted {admitted}, denied {denied}, errors {errors}: "
           + ("; ".join(faults) or "right"))

@@ -1,9 +1,11 @@
 # The chart's values in k8s-tests/kind/run.
 image: {repository: localhost/gabion/gabiond, tag: kind, pullPolicy: Never}
 replicas: 3
+minReadySeconds: 1
+settings: {json_bind: "*:8080"}
 gossip: {cluster: gabion}
 policy: |
-  # A day, so that no window ends within a scenario (but at midnight UTC).
+  # A day, so that no window ends within a scenario.
   limits:
   - name: per_address
     domain: edge
