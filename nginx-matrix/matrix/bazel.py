@@ -10,7 +10,7 @@ import shutil
 from pathlib import Path
 
 from . import fetch, module, pack, rows, server
-from .rows import MatrixError
+from .rows import MatrixError, Unavailable
 
 BUILD = """# Written by tools/matrix for Bazel.
 package(default_visibility = ["//nginx-matrix:__pkg__"])
@@ -28,14 +28,16 @@ def repository(folder):
         facts[row.name] = one = {
             "title": "" if row.module_of else pack.title(row), "reason": "", "source": "",
             "root": "", "module_of": row.module_of or "", "libc_of": row.libc_of or "",
-            "smoke": row.smoke, "list": only(row, all_rows)}
+            "broken": False, "lua": "libnginx-mod-http-lua" in (row.packages or []),
+            "abi": row.abi, "smoke": row.smoke, "list": only(row, all_rows)}
         if not row.default:
-            one["reason"] = f"{row.reason}; next: tools/verify-sources --write {row.name}"
+            one["reason"] = f"{row.reason}; next: tools/matrix {row.name}"
             continue
         try:
             one |= place(row, folder / row.name)
         except MatrixError as error:
             one["reason"] = f"{error.what}; next: {error.then}"
+            one["broken"] = not isinstance(error, Unavailable)
     for name, one in facts.items():  # what a row needs of another
         for other in filter(None, (one["module_of"], one["libc_of"])):
             if facts[other]["reason"] and not one["reason"] and one["module_of"]:
@@ -81,11 +83,11 @@ def step_server(name, out):
     all_rows = rows.read()
     made = server.get(all_rows[name], all_rows)
     ignore = shutil.ignore_patterns("*.o", "log", ".key")
-    for item in ("nginx", "tree"):
+    for item in ("nginx", "tree", "prefix/luajit", "prefix/lualib"):
         source = made.folder / item
         if source.is_dir():
             shutil.copytree(source, Path(out) / item, ignore=ignore, dirs_exist_ok=True)
-        else:
+        elif source.exists():
             shutil.copy2(source, Path(out) / item)
 
 

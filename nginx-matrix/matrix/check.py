@@ -16,6 +16,7 @@ from pathlib import Path
 from . import fetch, module, pack, server
 from .rows import ROOT
 
+RELEASES = {"bookworm": "12", "trixie": "13"}
 CONF = """gabion_limit_zone zone=gabion:1m;
 gabion_limit_rule a $binary_remote_addr rate=3r/h;
 server {{ listen 127.0.0.1:{port} default_server; root /usr/share/nginx/html;
@@ -65,7 +66,7 @@ def root_of(row, folder):
     unpacked = fetch.packages(row)
     shutil.copytree(unpacked, folder, symlinks=True, ignore=shutil.ignore_patterns(
         "doc", "include", "linux", "src", "locale", "*.a"))
-    release = {"bookworm": "12", "trixie": "13"}[row.suite]
+    release = RELEASES[row.suite]
     (folder / "etc/os-release").write_text(f'ID=debian\nVERSION_ID="{release}"\n', encoding="utf-8")
     (folder / "etc/passwd").write_text(
         "root:x:0:0::/:/bin/sh\nwww-data:x:33:33::/:/bin/sh\n", encoding="utf-8")
@@ -92,7 +93,7 @@ def install(all_rows):
         print("NOT TESTED: installation into roots of their own (chroot needs root)")
         return 0
     for row in all_rows.values():
-        if not row.from_packages:
+        if row.suite not in RELEASES:
             continue
         with tempfile.TemporaryDirectory(prefix="gabion-root-") as scratch:
             root = root_of(row, Path(scratch) / "root")
@@ -116,7 +117,8 @@ def refused(row, root, all_rows):
     """A module of other structures under this one's name: refused, and all is as it was."""
     # The released version of the same number, where its structures differ: only the module knows.
     others = [r for r in all_rows.values()
-              if r.default and not r.module_of and (r.core, r.abi) != (row.core, row.abi)]
+              if (module.TARGET / "modules" / r.name / module.NAME).is_file()
+              and (r.core, r.abi) != (row.core, row.abi)]
     other = min(others, key=lambda r: r.core != row.core)
     disguised = disguise(other, row, root.parent)
     installed = root / "usr/lib/nginx/modules" / module.NAME
@@ -150,6 +152,8 @@ def package(row, root):
                           capture_output=True, text=True, check=False)
     if done.returncode:
         raise row.fail(f"{deb.name} does not load: {done.stderr}", "see deb()")
+    if serve(row, root) != [200, 200, 200, 429]:
+        raise row.fail(f"the module of {deb.name} does not limit", "see deb()")
 
 
 def serve(row, root):

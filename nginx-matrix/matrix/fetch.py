@@ -7,6 +7,7 @@ names a registry's address: apt and cargo use what they are configured with.
 
 import hashlib
 import os
+import platform
 import shutil
 import subprocess
 import tempfile
@@ -14,11 +15,11 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
-from .rows import ROOT
+from .rows import ROOT, Unavailable
 
 CACHE = Path(os.environ.get("GABION_MATRIX_CACHE") or ROOT / ".cache" / "nginx-matrix")
 PATIENCE_S = 60
-# Set by the first download that fails for want of a network: the others are not tried.
+# Errors of hosts that did not answer; they are not tried again.
 _offline = []
 
 
@@ -62,7 +63,7 @@ def source(row):
             return found
     then = (f"download {row.url} on another machine and put it into a folder named by "
             "GABION_SOURCES, or run this where there is a network")
-    raise row.fail("its source cannot be had: " + "; ".join(tried), then)
+    raise Unavailable(row.name, "its source cannot be had: " + "; ".join(tried), then)
 
 
 def wanted(row):
@@ -96,14 +97,18 @@ def download(row, tried):
     if not row.sha256:
         tried.append("the list has no hash for it")
         return None
-    if _offline:
-        tried.append(f"no network ({_offline[0]})")
+    if os.environ.get("GABION_NO_UPSTREAM"):
+        tried.append("GABION_NO_UPSTREAM is set")
         return None
+    for error in _offline:
+        if error.startswith(row.url.split("/")[2] + ":"):
+            tried.append(f"no network ({error})")
+            return None
     with tempfile.TemporaryDirectory() as scratch:
         path = Path(scratch) / row.archive
         error = get(row.url, path)
         if error:
-            tried.append(f"no network ({error})")
+            tried.append(error if error.startswith(row.url) else f"no network ({error})")
             _offline.append(error)
             return None
         return keep(row, path, row.sha256, row.archive, row.url)
@@ -114,6 +119,8 @@ def get(url, path):
     try:
         with urllib.request.urlopen(url, timeout=PATIENCE_S) as answer, open(path, "wb") as file:
             shutil.copyfileobj(answer, file)
+    except urllib.error.HTTPError as error:
+        return f"{url} answers {error.code}"
     except (urllib.error.URLError, OSError) as error:
         return f"{url.split('/')[2]}: {getattr(error, 'reason', error)}"
     return None
@@ -170,13 +177,16 @@ def from_crate(row, tried):
 def packages(row):
     """The folder that a distribution's packages are unpacked in: its C library, server, headers."""
     folder = CACHE / row.name
+    if row.suite == "system" and distribution() != row.distribution:
+        raise Unavailable(row.name, f"its packages are only available on {row.distribution}",
+                          "build this row there")
     run = in_lib('folder="$1"; shift; unpack_debs "$folder" "$@"', str(folder), row.suite,
                  *row.packages)
     if run.returncode:
-        raise row.fail(f"Debian's packages cannot be had: {last_line(run.stderr)}",
-                       "run this on a system with apt that is configured with a mirror of Debian")
+        raise Unavailable(row.name, f"its packages cannot be had: {last_line(run.stderr)}",
+                          "run this on a system whose apt is configured with a mirror of Debian")
     for link in ("lib", "lib64"):
-        if not (folder / link).exists():
+        if not (folder / link).exists() and (folder / "usr" / link).exists():
             (folder / link).symlink_to(f"usr/{link}")
     inward(folder)
     provides = (folder / ".versions").read_text(encoding="utf-8")
@@ -185,6 +195,14 @@ def packages(row):
         raise row.fail(f"Debian's nginx provides {' '.join(got) or 'no ABI'}, not {row.nginx_abi}",
                        "correct `core` and `nginx_abi` in the list")
     return folder
+
+
+def distribution():
+    try:
+        release = platform.freedesktop_os_release()
+    except OSError:
+        return ""
+    return release["ID"] + release.get("VERSION_ID", "")
 
 
 def inward(folder):

@@ -2,8 +2,7 @@
 
 Owns: the flags of a module that is shipped. Promises: the same bytes from the same sources and
 toolchain wherever they lie (no path, no date in them), linked against the C library of the row's
-distribution and not of the machine that builds; both are checked. Never: touches the target
-folder of the workspace.
+distribution and not of the machine that builds; both are checked.
 """
 
 import hashlib
@@ -11,14 +10,16 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
-from . import fetch, sbom
+from . import cross, fetch, sbom
 from .rows import ROOT, own_version
 from .server import run
 
 NAME = "ngx_http_gabion_module.so"
 SBOM = "sbom.cdx.json"
+NOTICES = "THIRD-PARTY-NOTICES"
 MAX_BYTES = 7_000_000
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target") / "nginx-matrix"
 
@@ -31,7 +32,7 @@ class Module:
         self.bytes = path.stat().st_size
 
 
-def cargo_env(server, root, target):
+def cargo_env(row, server, root, target):
     """Paths are replaced by names, so that none of this machine's gets into the module."""
     home = Path(os.environ.get("CARGO_HOME") or Path.home() / ".cargo").resolve()
     names = [(root.resolve(), "gabion"), (target.resolve(), "target"), (home, "cargo")]
@@ -40,6 +41,7 @@ def cargo_env(server, root, target):
     if os.environ.get("GABION_CRATES"):
         names.append((os.environ["GABION_CRATES"], "crates"))
     flags = [f"--remap-path-prefix={path}=/{name}" for path, name in names]
+    flags += target_flags(row)
     return os.environ | {
         "CARGO_ENCODED_RUSTFLAGS": "\x1f".join(flags),
         "CARGO_TARGET_DIR": str(target),
@@ -48,6 +50,11 @@ def cargo_env(server, root, target):
         "NGINX_BUILD_DIR": str(server.objs),
         "SOURCE_DATE_EPOCH": "0",
     }
+
+
+def target_flags(row):
+    """Rust links musl statically by default, which rules out a shared object."""
+    return ["-Ctarget-feature=-crt-static"] if row.libc == "musl" else []
 
 
 def link_args(libc):
@@ -85,22 +92,38 @@ def reused(row, server, out):
     return made
 
 
-def build(row, server, out, root=ROOT, target=TARGET / "cargo"):
-    """Builds into the folder `out`."""
+def compile_module(row, server, out, profile, env, root=ROOT):
+    """Runs Cargo, and puts the module, its SBOM and its licence notices into the folder `out`."""
     out.mkdir(parents=True, exist_ok=True)
     log = out / "log"
     log.unlink(missing_ok=True)
     fetch.say(f"{row.name}: building the module (a minute or two; log {log})")
-    command = ["cargo", "rustc", "--profile", "module", "--locked", "-p", "gabion-nginx",
-               "--features", "ngx-module", "--lib", "--crate-type", "cdylib", "--",
-               *link_args(server.libc)]
-    env = cargo_env(server, root, target)
-    run(row, command, log, cwd=root, env=env)
+    package = ["-p", "gabion-nginx", "--features", "ngx-module"]
+    if row.target:
+        package += ["--target", row.target]
+        env = env | cross.cargo_env(row, server.folder / "pcre")
+    run(row, ["cargo", "rustc", "--profile", profile, "--locked", *package, "--lib", "--crate-type",
+              "cdylib", "--", "-Cstrip=symbols", *link_args(server.libc)], log, cwd=root, env=env)
     (out / SBOM).write_bytes(sbom.document(row, own_version(), env, root))
-    path = out / NAME
-    shutil.copyfile(target / "module" / "libgabion_nginx.so", path)
-    run(row, ["strip", "--strip-unneeded", "--remove-section=.comment", str(path)], log)
+    (out / NOTICES).write_bytes(subprocess.check_output(
+        [sys.executable, ROOT / "tools/notices", *package], cwd=root, env=env))
+    built = Path(env["CARGO_TARGET_DIR"], row.target or "", profile.replace("dev", "debug"))
+    return Path(shutil.copyfile(built / "libgabion_nginx.so", out / NAME))
+
+
+def build(row, server, out, root=ROOT, target=TARGET / "cargo"):
+    """Builds the module that is shipped."""
+    path = compile_module(row, server, out, "module", cargo_env(row, server, root, target), root)
     return checked(row, path, server.libc and libc_version(server.libc))
+
+
+def build_dev(row, server, out):
+    """Builds a debug module, reusing the workspace's dependencies."""
+    env = os.environ | {"CARGO_TARGET_DIR": str(TARGET.parent), "NGINX_BUILD_DIR": str(server.objs)}
+    if target_flags(row):
+        env["RUSTFLAGS"] = " ".join(target_flags(row))
+    path = compile_module(row, server, out, "dev", env)
+    return Module(path, glibc_of(path))
 
 
 def checked(row, path, libc):
@@ -122,7 +145,7 @@ def checked(row, path, libc):
 
 def glibc_of(path):
     """The newest version of glibc that the module asks for."""
-    done = subprocess.run(["objdump", "-T", path], capture_output=True, text=True, check=True)
+    done = subprocess.run(["readelf", "-V", path], capture_output=True, text=True, check=True)
     found = re.findall(r"GLIBC_(\d+(?:\.\d+)+)", done.stdout)
     return max(found, key=version, default="0")
 

@@ -14,24 +14,23 @@ import shutil
 import subprocess
 import tarfile
 
-from .module import NAME, SBOM
+from .module import NAME, NOTICES, SBOM
 from .rows import ROOT, own_version
 
-LIBC = "gnu"
 MODULE_DEB = "libnginx-mod-http-gabion"
 
 
 def title(row):
     """The tarball's name without its ending."""
     return (f"gabion-nginx-{own_version()}-{row.distribution}-{row.core}-linux-"
-            f"{platform.machine()}-{LIBC}")
+            f"{row.arch}-{row.libc}")
 
 
 def readme(row, module):
+    libc = "musl" if row.libc == "musl" else f"glibc {module.glibc} or newer"
     return f"""# The Gabion module for {row.distribution}, core {row.core}
 
-Loads only into this build of nginx. Needs Linux on {platform.machine()} with glibc {module.glibc}
-or newer.
+Loads only into this build of nginx. Needs Linux on {row.arch} with {libc}.
 
 1. `sha256sum -c SHA256SUMS`
 2. Copy `{NAME}` to nginx's folder of modules (`nginx -V` names it: `--modules-path`).
@@ -39,15 +38,15 @@ or newer.
 4. `nginx -t`, then reload. A build of another nginx is refused there, with a message that names
    the right one.
 
-`tools/install-module` of the sources does all that, and takes it back when `nginx -t` fails.
+`bash install-module --from THIS.tar.gz` does all that, and takes it back when `nginx -t` fails.
 What to write next: docs/guides/nginx.md. What it is made of: sbom.cdx.json (CycloneDX).
 """
 
 
 def contents(row, module):
     """Name and bytes of each file."""
-    about = {"abi": row.abi, "arch": platform.machine(), "core": row.core,
-             "distribution": row.distribution, "glibc": module.glibc, "libc": LIBC,
+    about = {"abi": row.abi, "arch": row.arch, "core": row.core,
+             "distribution": row.distribution, "glibc": module.glibc, "libc": row.libc,
              "row": row.name, "version": own_version()}
     files = {
         NAME: module.path.read_bytes(),
@@ -55,6 +54,8 @@ def contents(row, module):
         "README.md": readme(row, module).encode(),
         "LICENSE": (ROOT / "LICENSE").read_bytes(),
         "artefact.json": (json.dumps(about, indent=1, sort_keys=True) + "\n").encode(),
+        "install-module": (ROOT / "tools/install-module").read_bytes(),
+        NOTICES: module.path.with_name(NOTICES).read_bytes(),
         SBOM: module.path.with_name(SBOM).read_bytes(),
     }
     sums = "".join(f"{hashlib.sha256(data).hexdigest()}  {name}\n"
@@ -136,6 +137,7 @@ def deb(row, module, folder):
         made.mkdir(parents=True)
     shutil.copyfile(module.path, modules / NAME)
     shutil.copyfile(ROOT / "LICENSE", doc / "copyright")
+    shutil.copyfile(module.path.with_name(NOTICES), doc / NOTICES)
     for page in ("guides/nginx.md", "reference/directives.md", "reference/rules.md",
                  "operations/troubleshooting.md"):
         shutil.copyfile(ROOT / "docs" / page, doc / page.split("/")[1])

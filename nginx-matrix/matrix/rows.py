@@ -6,6 +6,7 @@ step, before anything is fetched. Never: touches the network or writes a file.
 
 import json
 import os
+import platform
 import re
 import tomllib
 from pathlib import Path
@@ -19,6 +20,12 @@ ABIS = ("nginx", "debian12", "openresty")
 COMPAT = "--with-compat"
 # Options that change structures which modules are built for.
 OTHER_STRUCTURES = ("--without-http_rewrite_module", "--without-pcre", "--without-http")
+
+TARGETS = [f"{arch}-unknown-linux-{libc}" for arch in ("x86_64", "aarch64")
+           for libc in ("gnu", "musl")]
+# What a cross-compiled module must do: limit across workers, gossip, and reload.
+CROSS_SMOKE = ["a_limit_holds_and_is_shown", "four_workers_admit_exactly_the_limit",
+               "two_instances_share_one_limit", "a_reload_keeps_counts_and_takes_the_new_limit"]
 
 KEYS = {
     "name": str, "distribution": str, "core": str, "abi": str, "note": str, "default": bool,
@@ -36,11 +43,16 @@ class MatrixError(Exception):
         self.row, self.what, self.then = row, what, then
 
 
+class Unavailable(MatrixError):
+    """The row's source cannot be reached from here. Such a row is skipped unless it is named."""
+
+
 class Row:
     """One row: its keys are attributes, absent ones are None."""
 
     def __init__(self, values, source):
         self.values = values
+        self.target, self.arch, self.libc = None, platform.machine(), "gnu"
         for key in KEYS:
             setattr(self, key, values.get(key))
         self.default = values.get("default", True)
@@ -62,6 +74,20 @@ class Row:
     def archive(self):
         """The file's name at upstream."""
         return self.url.rsplit("/", 1)[1]
+
+    def for_target(self, target):
+        """This row, cross-compiled."""
+        if target not in TARGETS:
+            raise self.fail(f"unknown target {target}", f"use one of: {', '.join(TARGETS)}")
+        if not self.from_sources or self.abi != "nginx":
+            raise self.fail("only nginx source rows can be cross-compiled",
+                            "build it on the target, or with images/module.Dockerfile")
+        arch, _, _, libc = target.split("-")
+        row = Row(self.values | {"name": f"{self.name}-{arch}-{libc}", "smoke": CROSS_SMOKE,
+                                 "configure": self.configure}, {})
+        row.target, row.arch, row.libc = target, arch, libc
+        row.note = "smoke tests" + ("" if arch == platform.machine() else " under qemu-user")
+        return row
 
     def fail(self, what, then):
         return MatrixError(self.name, what, then)

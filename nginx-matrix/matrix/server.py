@@ -8,10 +8,9 @@ modules built apart is refused. Never: changes the system's own nginx.
 import os
 import shutil
 import subprocess
-import tarfile
 from pathlib import Path
 
-from . import fetch
+from . import cross, fetch
 from .rows import COMPAT, ROOT, MatrixError
 
 
@@ -26,6 +25,8 @@ class Server:
 
 def run(row, command, log, **more):
     """Runs a command; its output goes to a log that a failure names and ends with."""
+    if not shutil.which(command[0]):
+        raise row.fail(f"{command[0]} is not in PATH", "install it")
     with open(log, "a", encoding="utf-8") as out:
         done = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=out,
                               stderr=subprocess.STDOUT, check=False, **more)
@@ -59,6 +60,8 @@ def get(row, rows):
         return get(rows[row.module_of], rows)
     libc = rows[row.libc_of] if row.from_sources and row.libc_of else row
     folder = fetch.CACHE / "servers" / row.name
+    if row.target:
+        cross.check_tools(row)
     if row.from_packages:
         root = fetch.packages(row)
         key = (root / ".versions").read_text(encoding="utf-8")
@@ -76,7 +79,7 @@ def get(row, rows):
             from_source(row, archive, folder)
         (folder / ".key").write_text(key, encoding="utf-8")
     check_compat(row, folder / "nginx")
-    return Server(folder, root if row.from_packages else c_library(libc))
+    return Server(folder, root if row.from_packages else row.libc_of and c_library(libc))
 
 
 def is_ready(folder, key):
@@ -95,45 +98,44 @@ def c_library(row):
         return None
 
 
-def unpack(row, archive, tree):
+def unpack(row, archive, tree, log):
     """The archive without its top folder; of the crate, the folder with nginx's own tree."""
-    inside = "nginx/" if archive.suffix == ".crate" else ""
-    with tarfile.open(archive) as tar:
-        members = []
-        for member in tar.getmembers():
-            name = member.name.partition("/")[2]
-            if name.startswith(inside) and name != inside:
-                member.name = name[len(inside):]
-                members.append(member)
-        tar.extractall(tree, members, filter="data")
-    if not members:
-        raise row.fail(f"{archive} does not hold nginx's sources", "compare it with upstream's")
+    tree.mkdir()
+    part = ["--strip-components=1"]
+    if archive.suffix == ".crate":
+        part = ["--strip-components=2", "--wildcards", "*/nginx/*"]
+    run(row, ["tar", "--no-same-owner", "-xzf", archive, "-C", tree, *part], log)
 
 
 def from_source(row, archive, folder):
     tree, log = folder / "tree", folder / "log"
-    unpack(row, archive, tree)
-    configure = "./configure" if (tree / "configure").is_file() else "auto/configure"
+    jobs = f"-j{os.environ.get('GABION_JOBS') or os.cpu_count() or 1}"
     fetch.say(f"{row.name}: configuring and compiling the server (minutes; log {log})")
-    run(row, ["sh", configure, *row.configure], log, cwd=tree)
-    jobs = str(os.cpu_count() or 1)
-    run(row, ["make", "-j", jobs], log, cwd=tree)
-    binary = next((p for p in (tree / "objs" / "nginx", tree / "build") if p.is_file()), None)
     if row.abi == "openresty":
-        binary, tree = openresty_tree(row, tree)
-        (folder / "tree").rename(folder / "bundle")
-        (folder / "tree").symlink_to(Path("bundle") / tree)
-        binary = folder / "tree" / "objs" / "nginx"
-    if not binary or not binary.is_file():
-        raise row.fail("the build made no nginx", f"see the log {log}")
-    shutil.copy2(binary, folder / "nginx")
+        openresty(row, archive, folder, jobs)
+        return
+    unpack(row, archive, tree, log)
+    options, binary = row.configure, folder / "nginx"
+    if row.target:
+        cc, pcre = cross.toolchain(row), folder / "pcre"
+        run(row, cross.pcre_command(row, cc, pcre), log, cwd=pcre)
+        shutil.copy2(cc.with_name("run"), binary)
+        options, binary = cross.configure_options(row, cc, pcre), folder / "nginx.bin"
+    configure = "./configure" if (tree / "configure").is_file() else "auto/configure"
+    run(row, ["sh", configure, *options], log, cwd=tree)
+    run(row, ["make", jobs, "-f", "objs/Makefile", "binary"], log, cwd=tree)
+    shutil.copy2(tree / "objs/nginx", binary)
 
 
-def openresty_tree(row, tree):
-    """OpenResty configures its own copy of nginx, patched, under build/."""
-    for inner in sorted((tree / "build").glob("nginx-*/objs/nginx")):
-        return inner, inner.parent.parent.relative_to(tree)
-    raise row.fail("OpenResty's build has no build/nginx-*/objs/nginx", "see its log")
+def openresty(row, archive, folder, jobs):
+    """OpenResty is installed into `prefix`: it does not start without its LuaJIT and lualib."""
+    bundle, prefix, log = folder / "bundle", folder / "prefix", folder / "log"
+    unpack(row, archive, bundle, log)
+    for command in (["perl", "configure", f"--prefix={prefix}", jobs, *row.configure],
+                    ["make", jobs], ["make", "install"]):
+        run(row, command, log, cwd=bundle)
+    (folder / "tree").symlink_to(f"bundle/build/nginx-{row.core.rpartition('.')[0]}")
+    shutil.copy2(prefix / "nginx/sbin/nginx", folder / "nginx")
 
 
 def from_packages(row, root, folder):
@@ -146,7 +148,7 @@ def from_packages(row, root, folder):
     run(row, ["bash", "-c", '. ./conf_flags; exec ./configure "${NGX_CONF_FLAGS[@]}"'], log,
         cwd=tree)
     shutil.copy2(root / "usr/sbin/nginx", folder / "nginx")
-    loader = next((root / "lib64").glob("ld-linux-*.so.*"), None)
+    loader = next(root.glob("lib*/ld-linux-*.so.*"), None)
     if loader is None:
         raise row.fail(f"{root} holds no loader", "libc6 must be among its packages")
     run(row, ["patchelf", "--set-interpreter", str(loader), "--force-rpath", "--set-rpath",

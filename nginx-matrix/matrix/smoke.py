@@ -70,7 +70,9 @@ def run(row, server, module, tests, log):
     env.pop("GABION_LUA", None)
     if lua and lua.is_file() and not row.from_sources:
         env["GABION_LUA"] = str(server.libc)
-    elif row.smoke:
+    elif row.abi == "openresty":
+        env["GABION_LUA"] = str(server.folder / "prefix")
+    elif row.module_of:
         raise row.fail("its Lua module is not among its packages", "add it to `packages`")
     skipped = ["--skip", ONLY_DEBUG] + ([] if "GABION_LUA" in env else ["--skip", "lua::"])
     fetch.say(f"{row.name}: running the behaviour tests (log {log})")

@@ -1,91 +1,33 @@
-"""What became of each row: the records of real runs, and the table made from them.
-
-Owns: the records in the cache and PAGE. Promises: a cell is filled only from the record
-of a run. Never: runs anything.
-"""
+"""The table of results on the matrix page. A line changes only when its row is tested."""
 
 import datetime
-import json
-import platform
 
-from . import fetch
 from .rows import ROOT
 
 PAGE = ROOT / "docs" / "reference" / "nginx-versions.md"
 START, END = "<!-- table: written by tools/matrix -->", "<!-- end of the table -->"
+HEAD = ["Row", "Server", "Tests", "Date", "Module"]
 
 
-def path_of(row):
-    return fetch.CACHE / "results" / f"{row.name}.json"
-
-
-def record(row, **facts):
-    """Keeps what a run found out."""
-    path = path_of(row)
-    path.parent.mkdir(parents=True, exist_ok=True)
-    facts["date"] = datetime.date.today().isoformat()
-    facts["system"] = system()
-    path.write_text(json.dumps(facts, indent=1, sort_keys=True) + "\n", encoding="utf-8")
-
-
-def recorded(row):
-    try:
-        return json.loads(path_of(row).read_text(encoding="utf-8"))
-    except (OSError, ValueError):
-        return {}
-
-
-def system():
-    name = platform.freedesktop_os_release().get("PRETTY_NAME", platform.system())
-    return f"{name}, {platform.machine()}"
-
-
-def cells(row):
-    """Row, server, built, tests, module."""
-    facts = recorded(row)
-    server = facts.get("server") or f"{row.distribution} {row.core}"
-    if not row.default and not facts:
-        return [row.name, server, "left out", "", row.reason]
-    if not facts:
-        return [row.name, server, "not run", "", "no record of a run"]
-    if facts.get("error"):
-        return [row.name, server, facts.get("built", "no"), facts.get("smoke", "no"),
-                facts["error"]]
-    what = row.note or ""
-    if facts.get("bytes"):
-        size = f"{facts['bytes'] / 1e6:.1f} MB, glibc {facts['glibc']}"
-        what = f"{size}; {what}" if what else size
-    return [row.name, server, facts["built"], facts["smoke"], what]
-
-
-HEAD = ["row", "server", "module built", "tests on it", "module (stripped), remarks"]
-
-
-def lines(rows):
-    """The table in Markdown."""
-    out = ["| " + " | ".join(HEAD) + " |", "|" + "---|" * len(HEAD)]
-    out += ["| " + " | ".join(cells(row)) + " |" for row in rows.values()]
-    return out
+def read(rows):
+    """The cells after each row's name."""
+    body = PAGE.read_text(encoding="utf-8").partition(START)[2].partition(END)[0]
+    lines = [[cell.strip() for cell in line.split("|")[1:-1]] for line in body.strip().split("\n")]
+    untested = {name: ["", "not run", "", ""] for name in rows}
+    return dict(sorted((untested | {line[0]: line[1:] for line in lines[2:]}).items()))
 
 
 def show(rows):
-    """The table for a terminal."""
-    table = [HEAD] + [cells(row) for row in rows.values()]
-    widths = [max(len(line[n]) for line in table) for n in range(len(HEAD) - 1)]
+    table = [HEAD] + [[name, *cells] for name, cells in read(rows).items()]
+    widths = [max(map(len, column)) for column in zip(*table)]
     for line in table:
-        fixed = "  ".join(cell.ljust(width) for cell, width in zip(line, widths))
-        print(f"{fixed}  {line[-1]}".rstrip())
+        print("  ".join(cell.ljust(width) for cell, width in zip(line, widths)).rstrip())
 
 
-def write(rows):
-    """Renews the table in PAGE; returns whether it changed."""
-    text = PAGE.read_text(encoding="utf-8")
-    before, _, rest = text.partition(START)
-    _, _, after = rest.partition(END)
-    runs = sorted({(f["date"], f["system"]) for f in map(recorded, rows.values()) if f})
-    when = "; ".join(f"{date} on {where}" for date, where in runs)
-    body = "\n".join([START, "", f"Runs: {when}.", "", *lines(rows), "", END])
-    new = before + body + after
-    if new != text:
-        PAGE.write_text(new, encoding="utf-8")
-    return new != text
+def record(rows, row, server, tests, module):
+    remarks = "; ".join(filter(None, [module, row.note]))
+    results = read(rows) | {row.name: [server, tests, datetime.date.today().isoformat(), remarks]}
+    table = [HEAD, ["---"] * len(HEAD)] + [[name, *results[name]] for name in sorted(results)]
+    body = "".join(f"| {' | '.join(line)} |\n" for line in table)
+    before, _, rest = PAGE.read_text(encoding="utf-8").partition(START)
+    PAGE.write_text(f"{before}{START}\n\n{body}\n{END}{rest.partition(END)[2]}", encoding="utf-8")

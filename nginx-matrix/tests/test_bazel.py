@@ -29,12 +29,17 @@ class TheRepository(unittest.TestCase):
         self.assertIn("row debian-12: no mirror", facts["debian-12-lua"]["reason"])
         self.assertEqual(facts["debian-13"]["reason"], "")
 
+    def test_a_wrong_hash_breaks_the_build_and_an_unreachable_source_does_not(self):
+        for error, broken in ((rows.MatrixError, True), (rows.Unavailable, False)):
+            facts = self.facts(mock.Mock(side_effect=error("row", "what", "then")))
+            self.assertEqual(facts["openresty-1.27.1.2"]["broken"], broken)
+
     def test_a_row_that_is_left_out_says_what_lets_it_in(self):
         facts = self.facts(lambda _row, _folder: {})
         for row in rows.read().values():
             self.assertEqual(row.default, facts[row.name]["reason"] == "")
             if not row.default:
-                self.assertIn("tools/verify-sources --write", facts[row.name]["reason"])
+                self.assertIn("tools/matrix", facts[row.name]["reason"])
 
     def test_an_action_sees_its_own_row_and_the_one_whose_c_library_it_links_against(self):
         facts = self.facts(lambda _row, _folder: {})

@@ -4,7 +4,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from matrix import rows
+from matrix import pack, rows
 
 GOOD = """
 [source]
@@ -65,6 +65,14 @@ class TheList(unittest.TestCase):
         self.refused(GOOD + GOOD.partition("[[row]]")[1] + GOOD.partition("[[row]]")[2],
                      "row nginx-9.9.9", "twice")
         self.refused(GOOD + 'libc_of = "debian-1"\n', "row nginx-9.9.9", "debian-1")
+
+    def test_a_cross_compiled_row_needs_a_known_target_and_plain_nginx_sources(self):
+        target = "aarch64-unknown-linux-musl"
+        row = read(GOOD)["nginx-9.9.9"]
+        self.assertTrue(pack.title(row.for_target(target)).endswith("9.9.9-linux-aarch64-musl"))
+        self.assertRaisesRegex(rows.MatrixError, target, row.for_target, "arm64")
+        self.assertRaisesRegex(rows.MatrixError, "module.Dockerfile",
+                               rows.read()["debian-12"].for_target, target)
 
     def test_no_list_at_all(self):
         self.refused("[[row]", "cannot be read")
