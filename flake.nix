@@ -9,8 +9,8 @@
 {
   description = "A distributed rate limiter for nginx and Envoy";
 
-  # The branch nixos-25.11 as of 2026-05-10.
-  inputs.nixpkgs.url = "github:NixOS/nixpkgs/8fd9daa3db09ced9700431c5b7ad0e8ba199b575";
+  # Release 26.05.11045: Rust 1.95, and an importCargoLock that downloads from the crates CDN.
+  inputs.nixpkgs.url = "github:NixOS/nixpkgs/774debe7a0d1b496e35677ad955a1011c6ff74f3";
 
   outputs =
     { self, nixpkgs }:

@@ -13,6 +13,7 @@ import subprocess
 import sys
 import tarfile
 import urllib.request
+from pathlib import Path
 
 sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 from image_test import DEADLINE_S, check, entered, oci, unpacked, until  # noqa: E402
@@ -35,6 +36,18 @@ def main():
         files = tar.getnames()
     named = index["manifests"][0]["annotations"]["io.containerd.image.name"]
     check(named == name and len(files) > 4, f"the archive of {named} holds {files}")
+
+    alias = entered(root, ["/bin/ratelimit", "--version"])
+    check(alias.wait(timeout=DEADLINE_S) == 0, "/bin/ratelimit does not run")
+
+    def keygen():
+        made = entered(root, config["Entrypoint"] + ["keygen", "/etc/gabion-keys"])
+        check(made.wait(timeout=DEADLINE_S) == 0, "keygen failed")
+        files = sorted(Path(root, "etc/gabion-keys").iterdir())
+        check(not any(file.stat().st_mode & 0o007 for file in files), "everyone can read the keys")
+        return [file.read_text() for file in files]
+
+    check(keygen() == keygen(), "keygen replaced existing keys")
 
     # The example's files are mounted over the image's own.
     for name in ("gabiond.yaml", "policy.yaml"):

@@ -10,7 +10,7 @@ sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 import oci  # noqa: E402  (beside this file)
 
 DEADLINE_S = 60
-SYSTEM = "/usr/sbin:/usr/bin:/sbin:/bin"
+SYSTEM = os.environ["PATH"] + ":/usr/sbin:/sbin"
 
 
 def check(holds, why):

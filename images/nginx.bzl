@@ -1,11 +1,20 @@
 """The layer of nginx: a server of //nginx-matrix, its distribution's libraries, and the module."""
 
+load("@host_rust//:env.bzl", "HOST_ENV")
 load("@nginx_matrix//:rows.bzl", "ROWS")
 
-# Whose nginx the image holds.
-ROW = "debian-12"
+# Debian's nginx where its packages are available. Elsewhere, the last reachable stable release of
+# the list, with the libraries of the build host.
+_CANDIDATES = ["debian-12"] + [
+    name
+    for name in reversed(ROWS.keys())
+    if name.startswith("nginx-") and int(name.split(".")[1]) % 2 == 0
+]
 
-# Empty where the row's packages cannot be had.
+ROW = ([name for name in _CANDIDATES if not ROWS[name]["reason"]] + _CANDIDATES)[0]
+
+AVAILABLE = not ROWS[ROW]["reason"]
+
 ROOT = ROWS[ROW]["root"]
 
 def _nginx_layer_impl(ctx):
@@ -16,18 +25,23 @@ def _nginx_layer_impl(ctx):
 
     # The server of the matrix is told where ROOT's libraries are on this machine; the image gets the
     # distribution's own.
-    arguments.add_all(["--program", ROOT + "/usr/sbin/nginx", "/usr/sbin/nginx"])
+    nginx = ROOT + "/usr/sbin/nginx" if ROOT else server.path + "/nginx"
+    conf = ROOT + "/etc/nginx" if ROOT else server.path + "/tree/conf"
+    arguments.add_all(["--program", nginx, "/usr/sbin/nginx"])
     arguments.add_all([
         "--program",
         module.path + "/ngx_http_gabion_module.so",
         "/usr/lib/nginx/modules/ngx_http_gabion_module.so",
     ])
-    arguments.add_all(["--file", ROOT + "/etc/nginx/mime.types", "/etc/nginx/mime.types"])
+    arguments.add_all(["--file", conf + "/mime.types", "/etc/nginx/mime.types"])
     arguments.add_all(["--file", ctx.file.configuration, "/etc/nginx/nginx.conf"])
     arguments.add_all(["--file", ctx.file.page, "/usr/share/nginx/html/index.html"])
     arguments.add_all(["--file", ctx.file.licence, "/usr/share/doc/gabion/copyright"])
+    notices = "/THIRD-PARTY-NOTICES"
+    arguments.add_all(["--file", module.path + notices, "/usr/share/doc/gabion" + notices])
     ctx.actions.run(
         arguments = [arguments],
+        env = HOST_ENV,
         executable = "python3",
         inputs = [
             ctx.file._tool,
@@ -40,7 +54,6 @@ def _nginx_layer_impl(ctx):
         mnemonic = "OciLayer",
         outputs = [out],
         progress_message = "Layer %{label}",
-        use_default_shell_env = True,
     )
     return [DefaultInfo(files = depset([out]))]
 

@@ -12,6 +12,7 @@ import socket
 import sys
 import urllib.error
 import urllib.request
+from pathlib import Path
 
 sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 from image_test import DEADLINE_S, check, entered, unpacked, until  # noqa: E402
@@ -49,6 +50,10 @@ def main():
     # The example's files are mounted over the image's own.
     os.makedirs(os.path.join(root, "etc/gabion"), exist_ok=True)
     shutil.copy("examples/compose/policy.yaml", os.path.join(root, "etc/gabion/policy.yaml"))
+    keys = Path(root, "etc/gabion-keys")
+    keys.mkdir()
+    (keys / "gossip.keys").write_text("1:" + os.urandom(32).hex())
+    (keys / "counters.secret").write_text(os.urandom(16).hex())
     port = free_port()
     with open("examples/compose/nginx.conf", encoding="utf-8") as f:
         text = f.read()

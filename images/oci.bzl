@@ -4,6 +4,8 @@ Both are made by images/oci.py (Python's standard library) and hold no time of d
 the machine, so that two builds give the same bytes.
 """
 
+load("@host_rust//:env.bzl", "HOST_ENV")
+
 def _layer_impl(ctx):
     out = ctx.actions.declare_file(ctx.label.name + ".tar")
     arguments = ctx.actions.args()
@@ -12,6 +14,8 @@ def _layer_impl(ctx):
     arguments.add(out)
     for folder, mode in ctx.attr.folders.items():
         arguments.add_all("--folder", [folder, mode])
+    for path, target in ctx.attr.links.items():
+        arguments.add_all("--link", [target, path])
     inputs = []
     for attribute, option in [(ctx.attr.files, "--file"), (ctx.attr.programs, "--program")]:
         for target, path in attribute.items():
@@ -24,12 +28,12 @@ def _layer_impl(ctx):
         arguments.add("--strip")
     ctx.actions.run(
         arguments = [arguments],
+        env = HOST_ENV,
         executable = "python3",
         inputs = inputs + [ctx.file._tool],
         mnemonic = "OciLayer",
         outputs = [out],
         progress_message = "Layer %{label}",
-        use_default_shell_env = True,
     )
     return [DefaultInfo(files = depset([out]))]
 
@@ -40,6 +44,7 @@ oci_layer = rule(
             doc = "Files, and where they are in the image; readable by everyone.",
         ),
         "folders": attr.string_dict(doc = "Empty folders, and their modes in octal."),
+        "links": attr.string_dict(doc = "Symbolic links, and their targets."),
         "programs": attr.label_keyed_string_dict(
             allow_files = True,
             doc = "Programs and where they are. The shared libraries that they need, and their " +
@@ -81,12 +86,12 @@ def _image_impl(ctx):
     arguments.add_all(ctx.files.layers)
     ctx.actions.run(
         arguments = [arguments],
+        env = HOST_ENV,
         executable = "python3",
         inputs = ctx.files.layers + [config, ctx.file._tool],
         mnemonic = "OciImage",
         outputs = [out],
         progress_message = "Image %{label}",
-        use_default_shell_env = True,
     )
     return [DefaultInfo(
         files = depset([out]),

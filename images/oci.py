@@ -2,13 +2,13 @@
 """Makes layers and OCI image layouts, and unpacks them again.
 
     oci.py layer OUT.tar [--folder PATH MODE] [--file FILE PATH] [--program FILE PATH] [--strip]
-                         [--root ROOT]         ROOT: where the programs' libraries are
+                         [--link TARGET PATH] [--root ROOT]   ROOT holds the libraries
     oci.py image OUT_FOLDER CONFIG.json LAYER.tar...
     oci.py unpack IMAGE_FOLDER OUT_FOLDER      prints the configuration
     oci.py archive IMAGE_FOLDER NAME OUT.tar   one file that containerd imports under this name
 
 Owns: the form of both. Promises: the same input gives the same bytes: names in order, no time of
-day, everything owned by root. Never: needs more than Python's standard library, `ldd` and `strip`.
+day, everything owned by root. Never: needs more than Python, `ldd`, `strip` and `tar`.
 """
 
 import argparse
@@ -73,6 +73,10 @@ class Layer:
     def folder(self, path, mode):
         self._add(path, int(mode, 8), None)
 
+    def link(self, target, path):
+        """A relative link, which also resolves outside a container."""
+        self._add(path, 0o777, os.path.relpath(target, os.path.dirname(path)))
+
     def file(self, file, path, mode=0o644):
         with open(file, "rb") as f:
             self._add(path, mode, f.read())
@@ -96,6 +100,9 @@ class Layer:
                 info.mode = mode
                 if data is None:
                     info.type = tarfile.DIRTYPE
+                    tar.addfile(info)
+                elif isinstance(data, str):
+                    info.type, info.linkname = tarfile.SYMTYPE, data
                     tar.addfile(info)
                 else:
                     info.size = len(data)
@@ -125,7 +132,7 @@ def image(out, config_file, layers):
             data = f.read()
         diffs.append("sha256:" + hashlib.sha256(data).hexdigest())
         packed = io.BytesIO()
-        with gzip.GzipFile(fileobj=packed, mode="wb", mtime=0, filename="") as f:
+        with gzip.GzipFile(fileobj=packed, mode="wb", compresslevel=6, mtime=0, filename="") as f:
             f.write(data)
         described.append({"mediaType": LAYER, **blob(out, packed.getvalue())})
     config |= {"created": EPOCH, "os": "linux", "rootfs": {"type": "layers", "diff_ids": diffs},
@@ -160,8 +167,8 @@ def unpack(folder, out):
         data = gzip.decompress(read_blob(folder, layer))
         if "sha256:" + hashlib.sha256(data).hexdigest() != diff:
             sys.exit(f"error: {folder}: a layer is not the one that the configuration names")
-        with tarfile.open(fileobj=io.BytesIO(data)) as tar:
-            tar.extractall(out, filter="tar")
+        os.makedirs(out, exist_ok=True)
+        subprocess.run(["tar", "--no-same-owner", "-xpmf", "-", "-C", out], input=data, check=True)
     return config
 
 
@@ -193,6 +200,7 @@ def main():
     make.add_argument("--folder", nargs=2, action="append", default=[])
     make.add_argument("--file", nargs=2, action="append", default=[])
     make.add_argument("--program", nargs=2, action="append", default=[])
+    make.add_argument("--link", nargs=2, action="append", default=[])
     make.add_argument("--strip", action="store_true")
     make.add_argument("--root", help="where the programs' libraries are")
     make = commands.add_parser("image")
@@ -215,6 +223,8 @@ def main():
             layer.file(file, path)
         for file, path in arguments.program:
             layer.program(file, path, arguments.strip, arguments.root)
+        for target, path in arguments.link:
+            layer.link(target, path)
         layer.write(arguments.out)
     elif arguments.command == "image":
         image(arguments.out, arguments.config, arguments.layers)

@@ -9,6 +9,7 @@ cargo builds the module, and not rules_rust: it is built once for each server, a
 that see nginx's headers differ. The crates from elsewhere are compiled once for all rows.
 """
 
+load("@host_rust//:env.bzl", "HOST_ENV")
 load("@nginx_matrix//:rows.bzl", "ROWS")
 load("@nginx_matrix_crates//:where.bzl", "VENDOR")
 
@@ -22,7 +23,7 @@ rm -rf $work
 mkdir -p $work/src $work/home/.cargo $work/target $work/cache/sources
 export HOME=$work/home CARGO_HOME=$work/home/.cargo CARGO_TERM_COLOR=never CARGO_NET_OFFLINE=true
 export GABION_MATRIX_LIST=$here/{rows} GABION_CRATES={vendor} PYTHONDONTWRITEBYTECODE=1 GABION_MATRIX_CACHE=$work/cache
-export PATH=$(dirname "$(readlink -f {cargo})"):/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin
+export PATH=$(dirname "$(readlink -f {cargo})"):$PATH:/usr/sbin:/sbin
 printf '[source.crates-io]\\nreplace-with = "vendored"\\n[source.vendored]\\ndirectory = "%s"\\n' \\
     {vendor} >$CARGO_HOME/config.toml
 for file in {files}; do
@@ -67,6 +68,7 @@ def _run(ctx, mnemonic, message, inputs, outputs, command, files = [], stubs = [
             stubs = _paths(stubs),
             vendor = VENDOR,
         ) + command,
+        env = HOST_ENV,
         inputs = depset(
             inputs + files + [rows, ctx.file._cargo, ctx.file._crates, ctx.file._version],
         ),
@@ -204,24 +206,31 @@ matrix_tarball = rule(
 
 def _smoke_impl(ctx):
     row = ROWS[ctx.attr.row]
-    root = row["root"] or (ROWS[row["module_of"]]["root"] if row["module_of"] else "")
+    origin = ROWS[row["module_of"] or ctx.attr.row]
     script = ctx.actions.declare_file(ctx.label.name + ".sh")
     server, module = ctx.files.server[0], ctx.files.module[0]
+    lua = "export GABION_LUA=" + origin["root"] if origin["lua"] else ""
+    if row["abi"] == "openresty":
+        # It was built under another prefix, which is gone.
+        lua = "export GABION_LUA={0} LD_LIBRARY_PATH={0}/luajit/lib LUA_PATH={0}/lualib/?.lua".format(
+            "$PWD/%s/prefix" % server.short_path,
+        )
     ctx.actions.write(script, """#!/usr/bin/env bash
 # The behaviour tests, on one server with one module.
 set -euo pipefail
 programs=$(mktemp -d)
 for program in {programs}; do ln -s "$PWD/$program" "$programs/"; done
 export NGINX_BINARY=$PWD/{server}/nginx GABION_MODULE=$PWD/{module}/ngx_http_gabion_module.so
-export GABION_PROGRAMS=$programs GABION_LUA={root} PATH=$PATH:/usr/sbin:/sbin
+export GABION_PROGRAMS=$programs PATH=$PATH:/usr/sbin:/sbin
+{lua}
 # Those that are skipped need a module with debug assertions (matrix/smoke.py).
 {test} {filters} --skip failures:: | tee "$programs/log"
 grep -q 'test result: ok. [1-9]' "$programs/log" || {{ echo 'no test ran' >&2; exit 1; }}
 """.format(
-        filters = " ".join(row["smoke"]) + ("" if root else " --skip lua::"),
+        filters = " ".join(row["smoke"]) + ("" if lua else " --skip lua::"),
+        lua = lua,
         module = module.short_path,
         programs = " ".join([file.short_path for file in ctx.files.programs]),
-        root = root,
         server = server.short_path,
         test = ctx.executable.tests.short_path,
     ), is_executable = True)
@@ -292,7 +301,8 @@ def matrix(name, srcs, manifests, others, tests, programs, data):
                     name = "%s_%s" % (kind, name),
                     reason = row["reason"],
                     row = name,
-                    tags = ["manual"],
+                    # An unreachable source is skipped; a wrong hash fails `/...`.
+                    tags = [] if row["broken"] and kind == "server" else ["manual"],
                 )
             continue
         origin = row["module_of"] or name

@@ -5,10 +5,26 @@
 #   curl -i http://127.0.0.1:8080/
 name: gabion
 
+volumes: {keys: {}}
+
 services:
+  # Creates the gossip keys on the first start. A new volume belongs to root; the members read the
+  # files through their group.
+  keygen:
+    image: ${GABION_IMAGES:-localhost/gabion}/gabiond:${GABION_TAG:-0.1.0}
+    command: [keygen, /etc/gabion-keys]
+    user: "0:65532"
+    volumes: ["keys:/etc/gabion-keys"]
+    cap_drop: [ALL]
+    network_mode: none
+
   gabiond-1: &gabiond
     image: ${GABION_IMAGES:-localhost/gabion}/gabiond:${GABION_TAG:-0.1.0}
-    volumes: ["./gabiond.yaml:/etc/gabion/gabiond.yaml:ro", "./policy.yaml:/etc/gabion/policy.yaml:ro"]
+    depends_on: {keygen: {condition: service_completed_successfully}}
+    volumes:
+      - keys:/etc/gabion-keys:ro
+      - ./gabiond.yaml:/etc/gabion/gabiond.yaml:ro
+      - ./policy.yaml:/etc/gabion/policy.yaml:ro
     read_only: true
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
@@ -21,7 +37,11 @@ services:
 
   nginx:
     image: ${GABION_IMAGES:-localhost/gabion}/nginx:${GABION_TAG:-0.1.0}
-    volumes: ["./nginx.conf:/etc/nginx/nginx.conf:ro", "./policy.yaml:/etc/gabion/policy.yaml:ro"]
+    depends_on: {keygen: {condition: service_completed_successfully}}
+    volumes:
+      - keys:/etc/gabion-keys:ro
+      - ./nginx.conf:/etc/nginx/nginx.conf:ro
+      - ./policy.yaml:/etc/gabion/policy.yaml:ro
     read_only: true
     tmpfs: [/tmp]
     cap_drop: [ALL]

@@ -87,6 +87,31 @@ toolchain(
 # Bazel's names of the processors; any other is called as Rust calls it.
 _CPUS = {"x86_64": "x86_64", "aarch64": "aarch64"}
 
+# What actions that run the host's tools need to find them, and their headers and libraries.
+_ENVIRONMENT = [
+    "BINDGEN_EXTRA_CLANG_ARGS",
+    "LIBCLANG_PATH",
+    "NIX_CFLAGS_COMPILE",
+    "NIX_LDFLAGS",
+    "PATH",
+] + [
+    "NIX_%s_WRAPPER_TARGET_HOST_%s_unknown_linux_gnu" % (wrapper, cpu)
+    for wrapper in ["BINTOOLS", "CC"]
+    for cpu in _CPUS
+]
+
+def _link_tool(rctx, sysroot, name):
+    """rustup keeps every tool in the sysroot; Nix and distributions package them separately."""
+    path = rctx.path("%s/bin/%s" % (sysroot, name))
+    if not path.exists:
+        path = rctx.which(name)
+
+        # rustup has proxies even for components that are not installed.
+        if not path or rctx.execute([path, "--version"]).return_code:
+            return False
+    rctx.symlink(path, "bin/" + name)
+    return True
+
 def _host_rust_impl(rctx):
     rustc = rctx.which("rustc")
     if not rustc:
@@ -98,23 +123,27 @@ def _host_rust_impl(rctx):
     version = rctx.execute([rustc, "-vV"]).stdout
     triple = [line[len("host: "):] for line in version.splitlines() if line.startswith("host: ")][0]
     cpu = triple.split("-")[0]
-    for folder in ["bin", "lib"]:
-        rctx.symlink(sysroot + "/" + folder, folder)
+    rctx.symlink(sysroot + "/lib", "lib")
+    for name in ["cargo", "rustc", "rustdoc"]:
+        if not _link_tool(rctx, sysroot, name):
+            fail("no %s in %s/bin or in PATH: install it, then try again" % (name, sysroot))
     values = {"attributes": "", "cpu": _CPUS.get(cpu, cpu), "triple": triple}
     build = _BUILD
-    if rctx.path(sysroot + "/bin/clippy-driver").exists:
+    if _link_tool(rctx, sysroot, "clippy-driver") and _link_tool(rctx, sysroot, "cargo-clippy"):
         build += _CLIPPY
         values["attributes"] = 'clippy_driver = ":clippy_driver", cargo_clippy = ":cargo_clippy",'
-    if rctx.path(sysroot + "/bin/rustfmt").exists:
+    if _link_tool(rctx, sysroot, "rustfmt"):
         build += _RUSTFMT
 
     # Another compiler is another repository: what was built with the old one is built again.
     rctx.file("version.txt", version)
+    found = {name: rctx.os.environ[name] for name in _ENVIRONMENT if name in rctx.os.environ}
+    rctx.file("env.bzl", "HOST_ENV = %r\n" % found)
     rctx.file("BUILD.bazel", build.format(**values))
 
 _host_rust = repository_rule(
     configure = True,
-    environ = ["PATH", "RUSTUP_TOOLCHAIN"],
+    environ = _ENVIRONMENT + ["RUSTUP_TOOLCHAIN"],
     implementation = _host_rust_impl,
     local = True,
 )

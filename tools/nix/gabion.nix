@@ -34,6 +34,7 @@ in
           pkgs.pcre2
           pkgs.zlib
           pkgs.openssl
+          pkgs.libxcrypt
         ];
         NGINX_SOURCE_DIR = "${server}/tree";
         NGINX_BUILD_DIR = "${server}/tree/objs";

@@ -32,7 +32,9 @@ let
         pkgs.openssl
         pkgs.libxcrypt
       ];
-      dontAddPrefix = true;
+      postPatch = "patchShebangs .";
+      # OpenResty finds its LuaJIT and lualib under its prefix.
+      dontAddPrefix = row.abi != "openresty";
       configureFlags = matrix.source.configure;
       # nginx's configure knows none of the options that Nix adds for autoconf's.
       configurePlatforms = [ ];
@@ -42,7 +44,10 @@ let
       installPhase = ''
         runHook preInstall
         objs=objs
-        [ -d objs ] || objs=$(echo build/nginx-*/objs)
+        if [ -d bundle ]; then
+          make install
+          objs=$(echo build/nginx-*/objs)
+        fi
         mkdir -p $out/sbin $out/tree
         cp $objs/nginx $out/sbin/nginx
         cp -r $(dirname $objs)/. $out/tree

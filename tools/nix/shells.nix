@@ -9,11 +9,15 @@ let
     pkgs.clippy
     pkgs.curl
     pkgs.git
+    pkgs.libxcrypt
     pkgs.nodejs
     pkgs.openssl
     pkgs.patchelf
+    pkgs.pcre2
+    pkgs.perl
     pkgs.procps
     pkgs.python3
+    pkgs.rustPlatform.bindgenHook # sets LIBCLANG_PATH and bindgen's include paths
     pkgs.rustc
     pkgs.rustfmt
     pkgs.skopeo
@@ -21,7 +25,9 @@ let
     pkgs.strace
     pkgs.umoci
     pkgs.valgrind
+    pkgs.util-linux
     pkgs.wrk
+    pkgs.zlib
   ];
 
   shell =
@@ -39,12 +45,7 @@ let
     name: server:
     shell {
       inherit name;
-      packages = [
-        pkgs.pcre2
-        pkgs.zlib
-        pkgs.openssl
-      ];
-      LIBCLANG_PATH = "${pkgs.lib.getLib pkgs.llvmPackages.libclang}/lib";
+      GABION_LUA = if name == "openresty" then "${server}" else "";
       NGINX_SOURCE_DIR = "${server}/tree";
       NGINX_BUILD_DIR = "${server}/tree/objs";
       NGINX_BINARY = "${server}/sbin/nginx";
@@ -59,6 +60,7 @@ builtins.mapAttrs forServer servers
       pkgs.kind
       pkgs.kubectl
       pkgs.kubernetes-helm
+      pkgs.kustomize
     ];
   };
   # Its rustc has the target wasm32-unknown-unknown. The version is the crate's in Cargo.toml.

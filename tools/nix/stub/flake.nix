@@ -60,7 +60,6 @@
         {
           lib = {
             cleanSource = p: p;
-            getLib = p: p;
             licenses.mit = "MIT";
           };
           stdenv = {
@@ -118,9 +117,9 @@
           kind = one "kind";
           kubectl = one "kubectl";
           kubernetes-helm = one "helm";
+          kustomize = one "kustomize";
           libxcrypt = empty "libxcrypt";
           lld = one "wasm-ld";
-          llvmPackages.libclang = empty "libclang";
           nixfmt-tree = one "treefmt";
           nodejs = one "node";
           openssl = one "openssl";
@@ -143,6 +142,7 @@
           skopeo = one "skopeo";
           strace = one "strace";
           umoci = one "umoci";
+          util-linux = one "flock";
           valgrind = one "valgrind";
           wasm-bindgen-cli_0_2_108 = one "wasm-bindgen";
           wrk = one "wrk";
