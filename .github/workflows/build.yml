@@ -1,5 +1,4 @@
-# For forks: what needs the network at large, and so is not in .ci/run. The versions exercised here are
-# the left column of docs/dev/building.md.
+# What needs the internet or Docker, and so is not in .ci/run.
 name: build
 on:
   push:
@@ -16,8 +15,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # tools/upgrade-test builds the previous release
-      - run: rustup show
-      - run: sudo ./tools/test --install
+      - uses: ./.github/setup
       - run: ./tools/test
       - run: ./tools/upgrade-test
 
@@ -25,31 +23,49 @@ jobs:
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v4
-      - run: sudo apt-get update && sudo apt-get install -y --no-install-recommends strace libclang-dev
-          libpcre2-dev zlib1g-dev libssl-dev libcrypt-dev patchelf wrk skopeo
+      - uses: ./.github/setup
       - uses: bazel-contrib/setup-bazel@0.14.0
         with:
           bazelisk-cache: true
           disk-cache: ${{ github.workflow }}
           repository-cache: true
-      - run: echo 'USE_BAZEL_VERSION=7.x' >> "$GITHUB_ENV"
       - run: bazel test //...
       - run: bazel build --config=rustfmt //...
       - run: bazel test --config=release //images/...
 
-  # Every row, those that are left out of `/...` too: upstream's own sources, and OpenResty. Debian 12
-  # is what the tool unpacks other distributions beside.
+  kubernetes:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/setup
+      - run: ./deploy/check
+      - run: ./k8s-tests/kind/run --provider kind
+
+  official-images:
+    strategy:
+      matrix:
+        base: ["nginx:stable", "nginx:alpine", "openresty/openresty:bookworm"]
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - run: docker build -f images/module.Dockerfile --build-arg BASE=${{ matrix.base }} .
+
+  # Debian's rows and cross-compilation need a Debian host.
   matrix:
     runs-on: ubuntu-24.04
     container: debian:bookworm
     steps:
-      - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates curl git gcc
-          libc6-dev
+      - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates curl git
+          build-essential python3 qemu-user-static xz-utils
       - uses: dtolnay/rust-toolchain@stable
+        with: {targets: "x86_64-unknown-linux-musl,aarch64-unknown-linux-gnu"}
+      - uses: mlugg/setup-zig@v2
+        with: {version: 0.15.2}
       - uses: actions/checkout@v4
-      - run: ./tools/test --install
       - run: ./tools/verify-sources
-      - run: ./tools/matrix --all
+      - run: ./tools/matrix
+      - run: ./tools/matrix nginx-1.28.3 --target x86_64-unknown-linux-musl
+      - run: ./tools/matrix nginx-1.28.3 --target aarch64-unknown-linux-gnu
 
   nix:
     runs-on: ubuntu-24.04
@@ -60,3 +76,5 @@ jobs:
       - run: nix build .#gabiond
       - run: nix develop --command cargo check --workspace --locked
       - run: nix develop .#nginx-1_28 --command ./tools/nginx-module build
+      - run: nix develop .#openresty --command ./tools/nginx-module test lua
+      - run: nix develop --command bazel build //nginx-matrix:tarball_nginx-1.28.3 //images:gabiond

@@ -14,7 +14,8 @@ storage:
 #gossip:
 #  bind: 0.0.0.0:7946
 #  cluster_id: edge
-#  auth_key_file: /etc/gabion/auth.key
+#  auth_key_file: /etc/gabion/gossip.keys  # create both with: gabiond keygen /etc/gabion
+#  key_secret_file: /etc/gabion/counters.secret
 #discovery:
 #  dns: gabion.internal:7946
 

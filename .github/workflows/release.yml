@@ -1,0 +1,71 @@
+# A tag vVERSION builds every release artefact, and attaches them to a draft release with checksums.
+name: release
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+jobs:
+  packages:
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    container: debian:bookworm # the oldest supported C library
+    steps:
+      - run: apt-get update && apt-get install -y --no-install-recommends build-essential
+          ca-certificates curl git python3 xz-utils
+      - uses: actions/checkout@v4
+      - run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - uses: dtolnay/rust-toolchain@stable
+      - uses: mlugg/setup-zig@v2
+        with: {version: 0.15.2}
+      - run: ./tools/deb check
+      # The matrix skips unreachable rows; a release must not.
+      - run: ./tools/verify-sources && ./tools/matrix fetch debian-12 debian-13
+      - run: ./tools/matrix && ./tools/matrix install-check
+      - run: |
+          rustup target add "$(uname -m)-unknown-linux-musl"
+          ./tools/matrix --target "$(uname -m)-unknown-linux-musl"
+      - run: mkdir dist && cp target/deb/*.deb target/deb/*.tar.gz target/nginx-matrix/*.deb
+          target/nginx-matrix/*.tar.gz dist
+      - uses: actions/upload-artifact@v4
+        with: {name: "packages-${{ matrix.runner }}", path: dist}
+
+  ubuntu-and-images:
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/setup
+      - uses: bazel-contrib/setup-bazel@0.14.0
+      - run: ./tools/matrix ubuntu-24.04
+      - run: bazel build --config=release //images:gabiond //images:nginx
+      - run: |
+          mkdir dist && cp target/nginx-matrix/*.{deb,tar.gz} dist
+          version="${GITHUB_REF_NAME#v}"
+          for image in gabiond nginx; do
+            python3 images/oci.py archive "bazel-bin/images/$image" \
+              "localhost/gabion/$image:$version" "dist/image-$image-$version-$(uname -m).tar"
+          done
+      - uses: actions/upload-artifact@v4
+        with: {name: "images-${{ matrix.runner }}", path: dist}
+
+  release:
+    needs: [packages, ubuntu-and-images]
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with: {path: dist, merge-multiple: true}
+      - run: helm package deploy/helm/gabion --destination dist && cp tools/install-module dist
+      - run: (cd dist && sha256sum -- *) >SHA256SUMS
+      - run: gh release create "$GITHUB_REF_NAME" --draft --generate-notes SHA256SUMS dist/*
+        env:
+          GH_TOKEN: ${{ github.token }}
