@@ -27,7 +27,7 @@ pub enum BenchError {
     Void(String),
     /// A member or another child.
     #[error(transparent)]
-    Local(#[from] gabion_loader::local::LocalError),
+    Local(#[from] gabion_testkit::LocalError),
     /// The system.
     #[error("the system: {0}")]
     Io(#[from] std::io::Error),

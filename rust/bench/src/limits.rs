@@ -46,16 +46,10 @@ pub const COLD_MS_MAX: f64 = 500.0;
 /// How long a hit may take before it counts as never arrived.
 pub const ARRIVAL_PATIENCE: Duration = Duration::from_secs(5);
 
-/// Requests per CPU second of gabiond with one rule, as a share of the echo server's.
-pub const ECHO_RATIO_MIN: f64 = 0.9;
-/// The same with ten rules that match, and headers.
-pub const ECHO_RATIO_MANY_MIN: f64 = 0.8;
 /// Rules of one domain.
 pub const MANY_RULES: u64 = 1_000;
 /// Cost of a request among them, as a multiple of its cost with one rule.
 pub const MANY_RULES_COST_MAX: f64 = 1.2;
-/// 99th percentile at half of saturation, as a multiple of the echo server's.
-pub const P99_RATIO_MAX: f64 = 2.0;
 /// Rounds of each server at half of saturation, taken in turns.
 pub const PACED_ROUNDS: usize = 5;
 /// Length of one of them.
@@ -68,8 +62,6 @@ pub const PACED_CONCURRENCY: usize = 1_024;
 pub const REFERENCE_RATIO_MIN: f64 = 5.0;
 /// Rounds of each against the reference service, taken in turns.
 pub const REFERENCE_ROUNDS: usize = 4;
-/// How often the reference service may start before it is given up.
-pub const REFERENCE_STARTS: usize = 3;
 /// 99th percentile of gabiond, as a multiple of the reference service's.
 pub const REFERENCE_P99_MAX: f64 = 1.0;
 /// Rounds of each server, taken in turns.
@@ -79,7 +71,7 @@ pub const RATIO_ROUND: Duration = Duration::from_secs(3);
 /// Connections of the load, each with [`RATIO_STREAMS`] calls open.
 pub const RATIO_CONNECTIONS: usize = 4;
 /// Open calls per connection.
-pub const RATIO_STREAMS: usize = 16;
+pub const RATIO_STREAMS: usize = 32;
 
 /// Limit of the exactness run, per minute.
 pub const EXACT_LIMIT: u64 = 1_000;

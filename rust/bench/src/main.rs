@@ -9,7 +9,7 @@ use gabion_bench::core::{self, keys, CoreOptions};
 use gabion_bench::gossip;
 use gabion_bench::nginx::{self, NginxOptions};
 use gabion_bench::report::Report;
-use gabion_bench::served::{self, echo, versus, ServedOptions};
+use gabion_bench::served::{self, ratio, versus, ServedOptions};
 use gabion_bench::{limits, BenchError};
 
 /// Measures Gabion against its bars.
@@ -38,7 +38,7 @@ enum Suite {
         #[arg(long, default_value = "target/release/examples/callgrind_decide")]
         decide_example: PathBuf,
     },
-    /// Running `gabiond` processes: exactness, cost against an echo server, a cluster.
+    /// Running `gabiond` processes: exactness, CPU per decision, a cluster.
     Gabiond {
         /// Also write the figures to this file, as JSON.
         #[arg(long, value_name = "FILE")]
@@ -49,6 +49,9 @@ enum Suite {
         /// The program under test.
         #[arg(long, default_value = "target/release/gabiond")]
         gabiond: PathBuf,
+        /// Only compare it with this other build of gabiond.
+        #[arg(long, value_name = "PROGRAM", conflicts_with = "only")]
+        baseline: Option<PathBuf>,
     },
     /// gabiond against Envoy's reference rate-limit service with Redis, same client, same run.
     Versus {
@@ -70,14 +73,6 @@ enum Suite {
     /// Replication: bursts, lag, loss, many keys, healing; scenarios as JSON.
     Gossip(GossipArguments),
     /// The part of a measurement that runs in a process of its own.
-    #[command(hide = true)]
-    WorkEcho {
-        /// Where to write the address.
-        file: PathBuf,
-        /// Answer with headers.
-        #[arg(long)]
-        headers: bool,
-    },
     #[command(hide = true)]
     WorkKeys {
         /// How many keys.
@@ -161,9 +156,6 @@ fn main() -> ExitCode {
 /// The parts that run in a process of their own.
 fn work(suite: Suite) -> Result<ExitCode, BenchError> {
     match suite {
-        Suite::WorkEcho { file, headers } => {
-            tokio::runtime::Runtime::new()?.block_on(echo::serve(&file, headers))?;
-        }
         Suite::WorkKeys { keys } => {
             let said = serde_json::to_string(&keys::work(keys)?);
             println!("{}", said.map_err(std::io::Error::other)?);
@@ -198,23 +190,26 @@ fn run(suite: Suite) -> Result<ExitCode, BenchError> {
             keys,
             decide_example,
         } => {
-            core::run(
-                &CoreOptions {
-                    decide_example,
-                    many_keys: keys,
-                    only,
-                },
-                &mut report,
-            );
+            let options = CoreOptions {
+                decide_example,
+                many_keys: keys,
+                only,
+            };
+            core::run(&options, &mut report);
             json
         }
         Suite::Gabiond {
             json,
             only,
             gabiond,
+            baseline,
         } => {
             let runtime = tokio::runtime::Runtime::new()?;
-            runtime.block_on(served::run(&ServedOptions { gabiond, only }, &mut report));
+            let options = ServedOptions { gabiond, only };
+            match baseline {
+                Some(old) => report.take("ratio", runtime.block_on(ratio::builds(&options, &old))),
+                None => runtime.block_on(served::run(&options, &mut report)),
+            }
             json
         }
         Suite::Nginx(arguments) => on_nginx(arguments, &mut report)?,
@@ -240,11 +235,7 @@ fn run(suite: Suite) -> Result<ExitCode, BenchError> {
             );
             json
         }
-        Suite::WorkEcho { .. }
-        | Suite::WorkKeys { .. }
-        | Suite::WorkLoop { .. }
-        | Suite::WorkHash { .. }
-        | Suite::WorkGarbage { .. } => return work(suite),
+        _ => return work(suite),
     };
     if let Some(path) = json {
         report.write_json(&path)?;

@@ -3,6 +3,7 @@
 use gabion_admit::Plan;
 use gabion_node::LimiterSpec;
 use gabion_rule::{Algorithm, CounterIdentity, Key, Sliding};
+use gabion_sim::rng::mix;
 use gabion_table::{RawMem, SubSpec, Table};
 
 use crate::BenchError;
@@ -42,11 +43,6 @@ pub(crate) fn fixed_rule(name: u8, limit: u32, window_ns: u64) -> (SubSpec, Limi
 /// The `n`th of a fixed sequence of distinct keys that look random, as hashed keys do.
 pub(crate) fn key(n: u64) -> Key {
     // splitmix64's mixer: a bijection, so the 48 low bits of both halves never repeat as a pair.
-    let mix = |x: u64| {
-        let x = (x ^ x >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let x = (x ^ x >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        x ^ x >> 31
-    };
     let x = mix(n.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     Key::new(x, x >> 48 | mix(!x) << 16)
 }
@@ -68,22 +64,6 @@ pub(crate) fn table_of(rule: &SubSpec, rows: u64) -> Result<Table<RawMem>, Bench
                 "no table of {rows} rows can be had"
             )));
         }
-    }
-}
-
-/// A small generator with a printed seed; good enough to pick keys.
-pub(crate) struct Picker(pub(crate) u64);
-
-impl Picker {
-    pub(crate) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let x = (self.0 ^ self.0 >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let x = (x ^ x >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        x ^ x >> 31
-    }
-
-    pub(crate) fn below(&mut self, n: u64) -> u64 {
-        self.next() % n.max(1)
     }
 }
 

@@ -44,13 +44,8 @@ fn datagram(kind: &str) -> Result<Vec<u8>, BenchError> {
         return Ok(vec![0x5a; 10]);
     }
     if kind == "noise" {
-        let mut state = 1u64;
-        let mut byte = || {
-            state = state
-                .wrapping_mul(6_364_136_223_846_793_005)
-                .wrapping_add(1);
-            (state >> 56) as u8
-        };
+        let mut rng = gabion_sim::rng::Rng::new(1);
+        let mut byte = || (rng.next_u64() >> 56) as u8;
         return Ok((0..MAX_FRAME_BYTES).map(|_| byte()).collect());
     }
     let hello = kind.starts_with("hello");

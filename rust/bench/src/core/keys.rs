@@ -11,6 +11,7 @@ use gabion_admit::Outcome;
 use gabion_node::{Config, Input, Node, Now};
 use gabion_pump::Pump;
 use gabion_rule::{Key, Mode};
+use gabion_sim::rng::Rng;
 use gabion_table::{Charge, Mem, RawMem, Table};
 use gabion_wire::{Scope, MAX_FRAME_BYTES};
 use serde::{Deserialize, Serialize};
@@ -21,7 +22,7 @@ use crate::limits::{
     ROWS_PER_100_KEYS,
 };
 use crate::report::{percentile, Bar, Figure};
-use crate::rig::{self, Picker, SECOND_NS};
+use crate::rig::{self, SECOND_NS};
 use crate::{system, BenchError};
 
 const CLUSTER: u32 = 7;
@@ -77,7 +78,7 @@ struct World {
     peers: [FakePeer; 2],
     scope: Scope,
     ns: u64,
-    random: Picker,
+    random: Rng,
 }
 
 impl World {
@@ -107,7 +108,7 @@ impl World {
                 origin: None,
             },
             ns: 0,
-            random: Picker(SEED),
+            random: Rng::new(SEED),
         };
         let addrs = [world.peers[0].addr(), world.peers[1].addr()];
         let now = world.now();
@@ -148,7 +149,7 @@ impl World {
         let random = &mut self.random;
         while let Some((to, n)) = self
             .node
-            .poll_transmit(now, &mut buf, &mut || random.next())
+            .poll_transmit(now, &mut buf, &mut || random.next_u64())
         {
             if let Some(peer) = self.peers.iter_mut().find(|peer| peer.addr() == to) {
                 peer.take(&buf[..n]);

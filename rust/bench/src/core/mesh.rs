@@ -14,6 +14,7 @@ use gabion_driver::{
     DriverHandle, StandingOrders,
 };
 use gabion_rule::{Key, Mode};
+use gabion_sim::rng::Rng;
 use gabion_table::{Charge, RawMem, Table};
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
@@ -23,7 +24,7 @@ use crate::limits::{
     IDLE_BYTES_PER_S_MAX, IDLE_WATCH, MESH_MEMBERS,
 };
 use crate::report::{percentile, Bar, Figure};
-use crate::rig::{self, Picker, SECOND_NS};
+use crate::rig::{self, SECOND_NS};
 use crate::BenchError;
 
 /// Rule 0: limit 1,000, so that every hit is more than a member's share of the error budget: hot.
@@ -111,14 +112,8 @@ fn start_member(
 }
 
 fn wait_for(what: &str, mut done: impl FnMut() -> bool) -> Result<(), BenchError> {
-    let give_up = Instant::now() + Duration::from_secs(20);
-    while !done() {
-        if Instant::now() > give_up {
-            return Err(BenchError::Void(format!("{what} within 20 s")));
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    Ok(())
+    let done = gabion_testkit::wait::poll(Duration::from_secs(20), || done().then_some(()));
+    done.ok_or_else(|| BenchError::Void(format!("{what} within 20 s")))
 }
 
 impl Mesh {
@@ -227,7 +222,7 @@ fn hot(mesh: &Mesh) -> Result<Vec<Figure>, BenchError> {
 /// Single hits on keys that all members know, after all are at rest.
 fn cold(mesh: &Mesh) -> Result<Vec<Figure>, BenchError> {
     let mut times = Vec::with_capacity(COLD_HITS);
-    let mut pause = Picker(1);
+    let mut pause = Rng::new(1);
     for n in 0..COLD_HITS {
         let key = rig::key(1_000 + n as u64);
         for i in 0..MESH_MEMBERS {

@@ -3,18 +3,14 @@
 //! I own what is varied in them. A figure's name ends in `: ` and the name of its curve, by which
 //! tools/figures finds it.
 
-use gabion_sim::config::{Arrival, Fault, Keys, Load, Target, MS, SECOND};
+use gabion_sim::config::{Fault, Keys, MS, SECOND};
 use gabion_sim::World;
 
-use super::worlds::{check, hit_each, known_everywhere, roomy, wait_known, world, MET_NS};
+use super::worlds::{check, hit_each, lag_us, poisson, roomy, wait_known, world, MET_NS};
 use super::Scenario;
 use crate::report::{percentile, Figure};
 use crate::BenchError;
 
-/// Time between two looks for a hit.
-const GLANCE_NS: u64 = 50_000;
-/// After this a hit that was not seen everywhere is given up.
-const LOST_NS: u64 = 60 * SECOND;
 /// Limit of rows that are not used up.
 const WIDE: u32 = 100;
 
@@ -61,17 +57,7 @@ fn converge(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
     let mut lags_us = Vec::new();
     for n in 0..hits {
         let asked_ns = world.now_ns();
-        let answer = world.request(n % members, 0, 1, 1);
-        if !answer.is_some_and(|answer| answer.allowed()) {
-            return Err(BenchError::Void("a hit was denied".to_owned()));
-        }
-        while !known_everywhere(&world, members, 1, n as u64 + 1) {
-            world.run_for(GLANCE_NS);
-            if world.now_ns() > asked_ns + LOST_NS {
-                return Err(BenchError::Void("a hit never arrives".to_owned()));
-            }
-        }
-        lags_us.push((world.now_ns() - asked_ns) / 1_000);
+        lags_us.push(lag_us(&mut world, members, n)?);
         world.run_until((asked_ns + every_ms * MS).max(world.now_ns()));
     }
     check(&world)?;
@@ -111,17 +97,9 @@ fn cut(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
     const LENGTH_NS: u64 = 10 * SECOND;
     let mut config = world(12, members, limit, delay_us);
     config.starve_ns = 0;
-    config.loads.push(Load {
-        rule: 0,
-        keys: Keys::One(1),
-        target: Target::Any,
-        arrival: Arrival::Poisson {
-            mean_ns: (LENGTH_NS / (u64::from(limit) * offered)).max(1),
-        },
-        hits: 1,
-        from_ns: MET_NS,
-        until_ns: MET_NS + LENGTH_NS,
-    });
+    let mean_ns = (LENGTH_NS / (u64::from(limit) * offered)).max(1);
+    let load = poisson(Keys::One(1), mean_ns, MET_NS..MET_NS + LENGTH_NS);
+    config.loads.push(load);
     let plan = config.rules[0].plan();
     let mut world = World::new(config);
     world.run_until(MET_NS - 1);
@@ -173,18 +151,9 @@ fn budget(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
         let mut config = world(seed, members, limit, delay_us);
         config.rules[0].error_budget_ppm = budget_ppm;
         config.starve_ns = 0;
-        config.loads.push(Load {
-            rule: 0,
-            keys: Keys::One(1),
-            target: Target::Any,
-            arrival: Arrival::Poisson {
-                // twice the limit in the time
-                mean_ns: (length_s * SECOND / (u64::from(limit) * 2)).max(1),
-            },
-            hits: 1,
-            from_ns: MET_NS,
-            until_ns: MET_NS + length_s * SECOND,
-        });
+        let mean_ns = (length_s * SECOND / (u64::from(limit) * 2)).max(1);
+        let load = poisson(Keys::One(1), mean_ns, MET_NS..MET_NS + length_s * SECOND);
+        config.loads.push(load);
         let plan = config.rules[0].plan();
         let mut world = World::new(config);
         world.run_until(MET_NS);
@@ -224,17 +193,13 @@ fn sizing(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
     };
     let keys = u32::try_from(per_s).map_err(|_| BenchError::Void("too many keys".to_owned()))?;
     let mut config = roomy(world(15, members, limit, delay_us), keys);
-    config.loads.push(Load {
-        rule: 0,
-        keys: Keys::Uniform(keys),
-        target: Target::Any,
-        arrival: Arrival::Poisson {
-            mean_ns: (SECOND / per_s.max(1)).max(1),
-        },
-        hits: 1,
-        from_ns: MET_NS,
-        until_ns: MET_NS + (length_s + 1) * SECOND,
-    });
+    let mean_ns = (SECOND / per_s.max(1)).max(1);
+    let load = poisson(
+        Keys::Uniform(keys),
+        mean_ns,
+        MET_NS..MET_NS + (length_s + 1) * SECOND,
+    );
+    config.loads.push(load);
     let mut world = World::new(config);
     world.run_until(MET_NS + SECOND);
     let before = world.report();

@@ -4,7 +4,7 @@
 //! so that the difference is what the clocks cost. I look at windows that begin after all have met.
 
 use gabion_sim::clock::{ClockFault, WORLD_UNIX_NS};
-use gabion_sim::config::{Arrival, Fault, Keys, Load, Target, WorldConfig, MS, SECOND};
+use gabion_sim::config::{Fault, Keys, WorldConfig, MS, SECOND};
 use gabion_sim::member::key;
 use gabion_sim::rng::Rng;
 use gabion_sim::swarm::fixed;
@@ -105,17 +105,9 @@ fn admitted(
     config.starve_ns = 0;
     let mut rng = Rng::new(seed ^ 0x5e_ed);
     skew(&mut config, &mut rng, kind);
-    config.loads.push(Load {
-        rule: 0,
-        keys: Keys::One(1),
-        target: Target::Any,
-        arrival: Arrival::Poisson {
-            mean_ns: kind.arrivals_ns,
-        },
-        hits: 1,
-        from_ns: STARTED_NS + MEET_NS,
-        until_ns: kind.until_ns,
-    });
+    let during_ns = STARTED_NS + MEET_NS..kind.until_ns;
+    let load = super::worlds::poisson(Keys::One(1), kind.arrivals_ns, during_ns);
+    config.loads.push(load);
     let plan = config.rules[0].plan();
     let mut world = World::new(config);
     world.run_until(kind.until_ns + SECOND);

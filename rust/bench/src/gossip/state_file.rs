@@ -128,11 +128,8 @@ pub fn run(report: &mut Report) {
 }
 
 fn measure() -> Result<Vec<Figure>, BenchError> {
-    let directory = std::env::temp_dir().join(format!("gabion-state-{}", std::process::id()));
-    std::fs::create_dir(&directory)?;
-    let figures = measure_with(&directory.join("state"));
-    std::fs::remove_dir_all(directory)?;
-    figures
+    let directory = gabion_testkit::RunDir::new("gabion-state")?;
+    measure_with(&directory.path().join("state"))
 }
 
 fn measure_with(file: &Path) -> Result<Vec<Figure>, BenchError> {

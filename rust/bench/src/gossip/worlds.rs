@@ -89,6 +89,35 @@ pub(super) fn world(seed: u64, members: usize, limit: u32, delay_us: u64) -> Wor
     config
 }
 
+/// Single hits on the first rule, at random members and times.
+pub(super) fn poisson(keys: Keys, mean_ns: u64, during_ns: std::ops::Range<u64>) -> Load {
+    Load {
+        rule: 0,
+        keys,
+        target: Target::Any,
+        arrival: Arrival::Poisson { mean_ns },
+        hits: 1,
+        from_ns: during_ns.start,
+        until_ns: during_ns.end,
+    }
+}
+
+/// Sends the `n`th hit of one key and returns the microseconds until every member knows it.
+pub(super) fn lag_us(world: &mut World, members: usize, n: usize) -> Result<u64, BenchError> {
+    let sent_ns = world.now_ns();
+    let answer = world.request(n % members, 0, 1, 1);
+    if !answer.is_some_and(|answer| answer.allowed()) {
+        return Err(BenchError::Void("a hit was denied".to_owned()));
+    }
+    while !known_everywhere(world, members, 1, n as u64 + 1) {
+        world.run_for(50_000);
+        if world.now_ns() > sent_ns + PATIENCE_NS {
+            return Err(BenchError::Void("a hit never arrives".to_owned()));
+        }
+    }
+    Ok((world.now_ns() - sent_ns) / 1_000)
+}
+
 /// Room for many rows: memory as in production.
 pub(super) fn roomy(mut config: WorldConfig, rows: u32) -> WorldConfig {
     config.node = gabion_node::Tunables::default();
@@ -127,17 +156,9 @@ fn burst(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
         let unix_ns = gabion_sim::clock::WORLD_UNIX_NS;
         let from_ns = ((unix_ns + MET_NS) / WINDOW_NS + 2) * WINDOW_NS + MET_NS - unix_ns;
         let length_ns = length_ms * MS;
-        config.loads.push(Load {
-            rule: 0,
-            keys: Keys::One(1),
-            target: Target::Any,
-            arrival: Arrival::Poisson {
-                mean_ns: (length_ns / (u64::from(limit) * offered)).max(1),
-            },
-            hits: 1,
-            from_ns,
-            until_ns: from_ns + length_ns,
-        });
+        let mean_ns = (length_ns / (u64::from(limit) * offered)).max(1);
+        let load = poisson(Keys::One(1), mean_ns, from_ns..from_ns + length_ns);
+        config.loads.push(load);
         let plan = config.rules[0].plan();
         let mut world = World::new(config);
         world.run_until(MET_NS);
@@ -178,19 +199,7 @@ fn hot_row(
     world.run_until(MET_NS);
     let mut lags_us = Vec::new();
     for n in 0..hits {
-        let answer = world.request(n % members, 0, 1, 1);
-        if !answer.is_some_and(|answer| answer.allowed()) {
-            return Err(BenchError::Void("a hit was denied".to_owned()));
-        }
-        let sent_ns = world.now_ns();
-        let wanted = n as u64 + 1;
-        while !known_everywhere(&world, members, 1, wanted) {
-            world.run_for(50_000);
-            if world.now_ns() > sent_ns + SECOND {
-                return Err(BenchError::Void("a hit never arrives".to_owned()));
-            }
-        }
-        lags_us.push((world.now_ns() - sent_ns) / 1_000);
+        lags_us.push(lag_us(&mut world, members, n)?);
     }
     check(&world)?;
     let p99_ms = percentile(&mut lags_us, 0.99).unwrap_or(0) as f64 / 1e3;
@@ -210,15 +219,9 @@ fn loss(members: usize, percent: u32, seeds: u64, load_s: u64) -> Result<Vec<Fig
         config.calm.loss_ppm = percent * 10_000;
         config.starve_ns = 0;
         config.settle_ns = 30 * SECOND;
-        config.loads.push(Load {
-            rule: 0,
-            keys: Keys::Zipf(50),
-            target: Target::Any,
-            arrival: Arrival::Poisson { mean_ns: 5 * MS },
-            hits: 1,
-            from_ns: 0,
-            until_ns: load_s * SECOND,
-        });
+        let mean_ns = 5 * MS;
+        let load = poisson(Keys::Zipf(50), mean_ns, 0..load_s * SECOND);
+        config.loads.push(load);
         let mut world = World::new(config);
         world.run_until(load_s * SECOND);
         converged += u64::from(world.settle());

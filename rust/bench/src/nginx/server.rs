@@ -1,24 +1,23 @@
 //! One nginx of a measurement: its folder, its processes, and wrk against it.
 
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use gabion_loader::local::process::Process;
-use gabion_loader::local::{http, RunDir};
+use gabion_testkit::nginx::{launch, TEMP_PATHS};
+use gabion_testkit::process::Process;
+use gabion_testkit::wait::PATIENCE;
+use gabion_testkit::{http, port, procfs, RunDir};
 
 use super::NginxOptions;
 use crate::BenchError;
 
-const PATIENCE: Duration = Duration::from_secs(30);
-const ENDING: Duration = Duration::from_secs(5);
-
 /// A running nginx. Its master and workers end with it.
 pub(super) struct Server {
     pub(super) addr: SocketAddr,
-    pub(super) dir: RunDir,
     process: Process,
+    pub(super) dir: RunDir,
 }
 
 /// How it runs.
@@ -40,47 +39,28 @@ impl Server {
     ) -> Result<Server, BenchError> {
         let dir = RunDir::new("gabion-bench-nginx")?;
         let path = dir.path();
-        let addr = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        let addr = port::reserve()?;
         let conf = conf(options, way, path, addr)
             .replace("RULES", rules)
             .replace("LOCATIONS", locations);
         std::fs::write(path.join("nginx.conf"), conf)?;
         std::fs::write(path.join("x.txt"), "hello\n")?;
-        let mut command = match way {
-            Way::Workers(_) => Command::new(&options.nginx),
+        let (command, workers) = match way {
+            Way::Workers(count) => (Command::new(&options.nginx), count),
             Way::Under(words) => {
                 let (program, args) = words.split_first().ok_or_else(|| void("no program"))?;
                 let mut command = Command::new(program);
                 command.args(args).arg(&options.nginx);
-                command
+                (command, 0)
             }
         };
-        command.arg("-p").arg(path).arg("-c").arg("nginx.conf");
-        let fix = "install nginx, or name it with --nginx";
-        let mut process = Process::start("nginx", command, path, fix)?;
-        let answers = || TcpStream::connect(addr).ok();
-        process.wait_until(PATIENCE, answers).await?;
-        let server = Server { addr, dir, process };
-        if let Way::Workers(count) = way {
-            let until = Instant::now() + PATIENCE;
-            while server.workers().len() < count {
-                if Instant::now() > until {
-                    return Err(void("the workers do not come up"));
-                }
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        }
-        Ok(server)
+        let process = launch(command, path, workers).await?;
+        Ok(Server { addr, dir, process })
     }
 
     /// Process ids of its workers.
     pub(super) fn workers(&self) -> Vec<u32> {
-        let master = self.process.id();
-        let path = format!("/proc/{master}/task/{master}/children");
-        let text = std::fs::read_to_string(path).unwrap_or_default();
-        text.split_whitespace()
-            .filter_map(|word| word.parse().ok())
-            .collect()
+        procfs::children(self.process.id())
     }
 
     /// What its workers have spent on the processor, ns.
@@ -102,8 +82,7 @@ impl Server {
 
     /// What `gabion_status` says at `/state`.
     pub(super) async fn state(&self) -> Result<serde_json::Value, BenchError> {
-        let reply = http::get(self.addr, "/state", &[]).await?;
-        Ok(serde_json::from_str(&reply.body).map_err(std::io::Error::other)?)
+        Ok(http::get_json(self.addr, "/state").await?)
     }
 
     /// How many requests passed a rule of the first zone.
@@ -145,30 +124,6 @@ impl Server {
     }
 }
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        // Workers outlive a master that is killed: it is asked first, and they are then gone.
-        let (master, workers) = (self.process.id(), self.workers());
-        if workers.is_empty() {
-            return;
-        }
-        let signal = |pid: u32, name: &str| {
-            let _ = Command::new("kill").args([name, &pid.to_string()]).status();
-        };
-        signal(master, "-TERM");
-        let until = Instant::now() + ENDING;
-        while !self.workers().is_empty() {
-            if Instant::now() > until {
-                self.workers()
-                    .into_iter()
-                    .for_each(|pid| signal(pid, "-KILL"));
-                return;
-            }
-            std::thread::sleep(Duration::from_millis(10));
-        }
-    }
-}
-
 fn void(why: &str) -> BenchError {
     BenchError::Void(why.to_owned())
 }
@@ -180,13 +135,10 @@ fn conf(options: &NginxOptions, way: Way<'_>, dir: &Path, addr: SocketAddr) -> S
     };
     let module = options.module.display();
     let dir = dir.display();
-    let temps: String = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
-        .iter()
-        .map(|kind| format!("    {kind}_temp_path {dir}/{kind};\n"))
-        .collect();
     format!(
         "load_module {module};\ndaemon off;\n{processes}\nuser root;\npid {dir}/nginx.pid;\n\
-         error_log {dir}/error.log crit;\nevents {{ worker_connections 1024; }}\nhttp {{\n{temps}\
+         error_log {dir}/error.log crit;\nevents {{ worker_connections 1024; }}\nhttp {{\n\
+         {TEMP_PATHS}\n\
          access_log off;\n    keepalive_requests 1000000000;\n    limit_req_status 429;\n    \
          limit_req_log_level info;\n    gabion_log_level info;\nRULES\n    server {{\n        \
          listen {addr};\n        root {dir};\n        \

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use gabion_sim::rng::Rng;
 use tokio::task::JoinSet;
 use tokio::time::{interval_at, Instant, MissedTickBehavior};
 
@@ -14,7 +15,6 @@ use crate::limits::{
     CLUSTER_ADMITTED_MIN_PERCENT, CLUSTER_LIMIT, CLUSTER_LOADS, CLUSTER_LOAD_S, CLUSTER_MEMBERS,
 };
 use crate::report::{Bar, Figure};
-use crate::rig::Picker;
 use crate::BenchError;
 
 /// How often the schedule is looked at; calls that are due by then leave together.
@@ -34,7 +34,7 @@ struct Sum {
 /// Arrivals of one client: independent of each other and of the other clients (exponential pauses),
 /// because clients in step would meet the limit in step, and show less than they should.
 struct Arrivals {
-    random: Picker,
+    random: Rng,
     mean: Duration,
     next: Instant,
 }
@@ -45,7 +45,7 @@ impl Arrivals {
             return false;
         }
         // Uniform in (0, 1], from the upper 53 bits.
-        let uniform = ((self.random.next() >> 11) + 1) as f64 / (1u64 << 53) as f64;
+        let uniform = ((self.random.next_u64() >> 11) + 1) as f64 / (1u64 << 53) as f64;
         self.next += self.mean.mul_f64(-uniform.ln());
         true
     }
@@ -106,7 +106,7 @@ pub async fn measure_of(
     let before = wait_for_room(&mut clock, CLUSTER_LOAD_S + 2).await?;
     let started = Instant::now();
     let mut loads = JoinSet::new();
-    let mut random = Picker(SEED);
+    let mut random = Rng::new(SEED);
     for (i, (times, length_s, _)) in offered.iter().enumerate() {
         let length = Duration::from_secs(*length_s);
         let calls = times * CLUSTER_LIMIT / count as u64;
@@ -114,7 +114,7 @@ pub async fn measure_of(
             let client = load::connect(member.envoy).await?;
             let key = format!("times-{times}-{length_s}");
             let arrivals = Arrivals {
-                random: Picker(random.next()),
+                random: Rng::new(random.next_u64()),
                 mean: length.div_f64(calls as f64),
                 next: Instant::now(),
             };

@@ -3,7 +3,6 @@
 //! I own the children and end them. I never talk to anything but loopback.
 
 pub mod cluster;
-pub mod echo;
 pub mod exact;
 mod load;
 pub mod ratio;
@@ -11,20 +10,14 @@ pub mod reload;
 mod side;
 pub mod versus;
 
-use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
-use gabion_loader::local::member::{start_cluster, ClusterSpec, Member};
-use gabion_loader::local::process::Process;
-use gabion_loader::local::RunDir;
+use gabion_testkit::member::{start_cluster, ClusterSpec, Member};
+use gabion_testkit::RunDir;
 
 use crate::report::Report;
 use crate::BenchError;
-
-/// How long a server may take to start.
-const START: Duration = Duration::from_secs(20);
 
 /// What the measurements on processes need.
 #[derive(Clone, Debug)]
@@ -63,31 +56,22 @@ pub async fn run(options: &ServedOptions, report: &mut Report) {
     }
 }
 
-/// One member that gossips with nobody, with `config` as its rules and settings; where it answers.
+/// One member that gossips with nobody, with `config` as its rules and settings.
 async fn single(
-    options: &ServedOptions,
+    program: &Path,
     dir: &RunDir,
     name: &str,
     config: &str,
-) -> Result<(Process, SocketAddr), BenchError> {
+) -> Result<Member, BenchError> {
     let file = dir.path().join(format!("{name}.yaml"));
-    let ports = dir.path().join(format!("{name}.ports.json"));
     let text = format!(
         "envoy_bind: 127.0.0.1:0\nadmin_bind: 127.0.0.1:0\n\
          gossip: {{bind: '127.0.0.1:0', cluster_id: {name}}}\n{config}"
     );
     std::fs::write(&file, text)?;
-    let mut command = Command::new(&options.gabiond);
-    command.arg(&file).arg("--ports-file").arg(&ports);
-    let fix = "build it: cargo build --release -p gabion-server";
-    let mut process = Process::start(name, command, dir.path(), fix)?;
-    let text = process
-        .wait_until(START, || std::fs::read_to_string(&ports).ok())
-        .await?;
-    let said: serde_json::Value = serde_json::from_str(&text).map_err(std::io::Error::other)?;
-    let addr = said["envoy"].as_str().and_then(|text| text.parse().ok());
-    let addr = addr.ok_or_else(|| BenchError::Void(format!("no address in {text}")))?;
-    Ok((process, addr))
+    let mut command = Command::new(program);
+    command.arg(&file);
+    Ok(Member::launch(name, command, dir.path()).await?)
 }
 
 /// A limit of the domain `bench` on the descriptor key `key`.

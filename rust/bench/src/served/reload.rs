@@ -6,8 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
-use gabion_loader::local::RunDir;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use gabion_testkit::{http, RunDir};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -33,11 +32,7 @@ fn rules(n: u64, rate: u64) -> String {
 }
 
 async fn post_reload(admin: SocketAddr) -> Result<f64, BenchError> {
-    let mut stream = tokio::net::TcpStream::connect(admin).await?;
-    let ask = format!("POST /reload HTTP/1.1\r\nHost: {admin}\r\nConnection: close\r\n\r\n");
-    stream.write_all(ask.as_bytes()).await?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
+    let answer = http::post(admin, "/reload", "").await?.body;
     let ms = answer.split("reloaded in ").nth(1);
     let ms = ms.and_then(|rest| rest.split(' ').next()?.parse().ok());
     ms.ok_or_else(|| BenchError::Void(format!("no time in {answer}")))
@@ -69,11 +64,9 @@ fn put(file: &Path, head: &str, rules: &str) -> Result<(), BenchError> {
 /// The member does not start, answer, or reload.
 pub async fn measure(options: &ServedOptions) -> Result<Vec<Figure>, BenchError> {
     let dir = RunDir::new("gabion-bench")?;
-    let (_gabiond, addr) = single(options, &dir, "reload", &rules(MANY_RULES, 1_000_000)).await?;
-    let ports = std::fs::read_to_string(dir.path().join("reload.ports.json"))?;
-    let ports: serde_json::Value = serde_json::from_str(&ports).map_err(std::io::Error::other)?;
-    let admin = ports["admin"].as_str().and_then(|text| text.parse().ok());
-    let admin = admin.ok_or_else(|| BenchError::Void("no admin address".to_owned()))?;
+    let first = rules(MANY_RULES, 1_000_000);
+    let gabiond = single(&options.gabiond, &dir, "reload", &first).await?;
+    let (addr, admin) = (gabiond.envoy, gabiond.admin);
     let file = dir.path().join("reload.yaml");
     let text = std::fs::read_to_string(&file)?;
     let head = text.split("limits:").next().unwrap_or_default().to_owned();

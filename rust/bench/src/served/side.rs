@@ -12,10 +12,13 @@ use gabion_loader::run::{run, Live, Plan};
 use gabion_loader::schedule::{Arrivals, Schedule};
 use gabion_loader::target::Target;
 use gabion_loader::template::{HitsField, Shape};
+use gabion_testkit::member::Member;
 
 use super::load;
-use crate::limits::{PACED_CONCURRENCY, PACED_KEYS, PACED_ROUND, RATIO_CONNECTIONS};
-use crate::report::percentile;
+use crate::limits::{
+    PACED_CONCURRENCY, PACED_KEYS, PACED_ROUND, PACED_ROUNDS, RATIO_CONNECTIONS, RATIO_ROUND,
+};
+use crate::report::{percentile, Bar, Figure};
 use crate::{system, BenchError};
 
 /// One server under load.
@@ -41,6 +44,10 @@ impl Side {
             per_s: Vec::new(),
             p99_ns: Vec::new(),
         }
+    }
+
+    pub(super) fn of(member: &Member) -> Side {
+        Side::new(member.envoy, vec![member.process.id()])
     }
 
     /// The same, asked about several descriptors at once.
@@ -133,55 +140,53 @@ fn thousandths(value: f64) -> u64 {
     (value * 1e3) as u64
 }
 
-/// How often one side did what the other did, per CPU second: the median of pairs and the worst.
-pub(super) struct Ratio {
-    pub(super) median: f64,
-    pub(super) worst: f64,
+/// The medians of both sides, and the ratios of the first to the second.
+pub(super) struct Comparison {
+    pub(super) figures: Vec<Figure>,
+    /// CPU time per decision: the median over pairs of rounds.
+    pub(super) cost: f64,
+    pub(super) p99: f64,
 }
 
-/// Closed loops on both, in turns; `left` per CPU second against `right`.
-pub(super) async fn in_turns(
-    left: &mut Side,
-    right: &mut Side,
+/// Saturates both sides in turns, then offers both half of what the slower one sustains.
+pub(super) async fn compare(
+    names: [&str; 2],
+    mut sides: [Side; 2],
     rounds: usize,
-    length: Duration,
-) -> Result<Ratio, BenchError> {
-    left.round(Duration::from_secs(1), false).await?;
-    right.round(Duration::from_secs(1), false).await?;
-    let mut ratios = Vec::new();
-    for n in 0..rounds {
-        if n % 2 == 0 {
-            left.round(length, true).await?;
-            right.round(length, true).await?;
-        } else {
-            right.round(length, true).await?;
-            left.round(length, true).await?;
-        }
-        let last = |side: &Side| side.rounds.last().copied().unwrap_or(0);
-        ratios.push(last(left) * 10_000 / last(right).max(1));
+) -> Result<Comparison, BenchError> {
+    let turns = |rounds| (0..rounds).flat_map(|n: usize| [(n, n % 2), (n, 1 - n % 2)]);
+    for side in &mut sides {
+        side.round(Duration::from_secs(1), false).await?;
     }
-    Ok(Ratio {
-        median: median(&ratios) / 1e4,
-        worst: percentile(&mut ratios, 0.0).unwrap_or(0) as f64 / 1e4,
-    })
+    for (_, i) in turns(rounds) {
+        sides[i].round(RATIO_ROUND, true).await?;
+    }
+    let per_s = sides[0].per_s().min(sides[1].per_s()) / 2.0;
+    for (n, i) in turns(PACED_ROUNDS) {
+        sides[i].paced(per_s, n as u64 + 1).await?;
+    }
+    let mut figures = Vec::new();
+    for (name, side) in names.iter().zip(&sides) {
+        let resident = |pid: &u32| gabion_testkit::procfs::status(*pid, "VmRSS:");
+        let resident_kib: u64 = side.pids.iter().filter_map(resident).sum();
+        let stated =
+            |what: &str, value, unit| Figure::stated(format!("{name}: {what}"), value, unit);
+        figures.extend([
+            stated("CPU per decision", 1e6 / side.per_cpu_s(), "us"),
+            stated("requests per second at saturation", side.per_s(), "1/s"),
+            stated(&format!("p99 at {per_s:.0}/s"), side.p99_us(), "us"),
+            stated("resident memory", resident_kib as f64 / 1024.0, "MiB"),
+        ]);
+    }
+    let pairs = sides[0].rounds.iter().zip(&sides[1].rounds);
+    let costs: Vec<u64> = pairs.map(|(a, b)| b * 10_000 / a.max(&1)).collect();
+    let (cost, p99) = (median(&costs) / 1e4, sides[0].p99_us() / sides[1].p99_us());
+    Ok(Comparison { figures, cost, p99 })
 }
 
-/// Open loops on both, in turns, at half of what the slower one can do; gives that rate.
-pub(super) async fn paced_in_turns(
-    left: &mut Side,
-    right: &mut Side,
-    rounds: usize,
-) -> Result<f64, BenchError> {
-    let per_s = left.per_s().min(right.per_s()) / 2.0;
-    for n in 0..rounds {
-        let seed = n as u64 + 1;
-        if n % 2 == 0 {
-            left.paced(per_s, seed).await?;
-            right.paced(per_s, seed).await?;
-        } else {
-            right.paced(per_s, seed).await?;
-            left.paced(per_s, seed).await?;
-        }
+impl Comparison {
+    /// Adds a ratio that has a target.
+    pub(super) fn require(&mut self, name: &str, ratio: f64, target: Bar) {
+        self.figures.push(Figure::barred(name, ratio, "x", target));
     }
-    Ok(per_s)
 }
