@@ -158,9 +158,8 @@ fn measure(endpoints: u64, seconds: u64) -> Result<(u64, f64), String> {
 }
 
 fn discover(server: &str, endpoints: u64, seconds: u64) -> Result<(u64, f64), String> {
-    let folder = std::env::temp_dir().join(format!("gabion-cost-{}", std::process::id()));
-    std::fs::create_dir_all(&folder).map_err(|e| e.to_string())?;
-    let config = folder.join("config");
+    let folder = tempfile::tempdir().map_err(|e| e.to_string())?;
+    let config = folder.path().join("config");
     let text = format!(
         "apiVersion: v1\nkind: Config\ncurrent-context: c\nclusters: [{{name: c, cluster: \
          {{server: \"http://{server}\"}}}}]\nusers: [{{name: u, user: {{token: t}}}}]\ncontexts: \
@@ -194,7 +193,6 @@ fn discover(server: &str, endpoints: u64, seconds: u64) -> Result<(u64, f64), St
         Ok((first, ran as f64 / since.elapsed().as_nanos() as f64))
     })?;
     let bytes = peak_bytes()?.saturating_sub(before);
-    let _ = std::fs::remove_dir_all(&folder);
     println!(
         "endpoints {endpoints}  found in {} ms  memory at most {:.1} MB  at rest {:.3} % of a core",
         first.as_millis(),

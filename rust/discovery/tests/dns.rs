@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -290,7 +289,7 @@ async fn case_42_five_hundred_peers_come_over_tcp_when_the_answer_is_cut() {
 /// A name server with its own `resolv.conf` and hosts file.
 struct Host {
     server: Server,
-    dir: PathBuf,
+    dir: tempfile::TempDir,
 }
 
 impl Host {
@@ -299,30 +298,26 @@ impl Host {
             named: named.to_vec(),
             ..Zone::default()
         });
-        let name = format!("gabion-dns-{}-{}", std::process::id(), server.addr.port());
-        let dir = std::env::temp_dir().join(name);
-        std::fs::create_dir_all(&dir).expect("a directory");
+        let dir = tempfile::tempdir().expect("a directory");
         Host { server, dir }
     }
 
+    fn path(&self, name: &str) -> std::path::PathBuf {
+        self.dir.path().join(name)
+    }
+
     fn write(&self, name: &str, content: impl AsRef<[u8]>) {
-        std::fs::write(self.dir.join("new"), content).expect("a file");
-        std::fs::rename(self.dir.join("new"), self.dir.join(name)).expect("a rename");
+        std::fs::write(self.path("new"), content).expect("a file");
+        std::fs::rename(self.path("new"), self.path(name)).expect("a rename");
     }
 
     fn resolver(&self) -> Resolver {
         Resolver::with_servers(vec![self.server.addr])
-            .files(self.dir.join("resolv.conf"), self.dir.join("hosts"))
+            .files(self.path("resolv.conf"), self.path("hosts"))
     }
 
     fn listed(&self, peers: &[&str]) -> PeerStream {
         Box::new(ListedPeers::new(list(peers)).with_resolver(self.resolver())).peers()
-    }
-}
-
-impl Drop for Host {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.dir);
     }
 }
 
@@ -403,7 +398,7 @@ async fn several_dns_names_are_one_source() {
 async fn a_peer_file_follows_both_its_names_and_its_edits() {
     let host = Host::new(&[("a.test.", "10.0.0.1")]);
     host.write("peers", "\u{feff}a.test:1\r\n10.0.0.4:4\r\n");
-    let source = FilePeers::new(host.dir.join("peers")).with_resolver(host.resolver());
+    let source = FilePeers::new(host.path("peers")).with_resolver(host.resolver());
     let mut peers = Box::new(source).peers();
     await_peers(&mut peers, &["10.0.0.1:1", "10.0.0.4:4"]).await;
     host.server

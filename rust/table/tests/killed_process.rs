@@ -260,13 +260,9 @@ fn stress(rounds: usize, kills_per_round: u64) {
     let seed = u64::from(std::process::id()) << 20 | 0x5_1d;
     println!("seed {seed:#x}");
     let mut random = Random(seed);
-    let path = std::env::temp_dir().join(format!("gabion-killed-{}-{rounds}", std::process::id()));
-    let file = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .create_new(true)
-        .open(&path);
-    file.expect("a new file")
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let path = file.path().to_owned();
+    file.as_file()
         .set_len((CONTROL_BYTES + TABLE_BYTES) as u64)
         .expect("its size");
     let map = map_file(&path);
@@ -302,7 +298,6 @@ fn stress(rounds: usize, kills_per_round: u64) {
         child.kill().expect("SIGKILL");
         child.wait().expect("a status");
     }
-    std::fs::remove_file(&family.path).expect("the file goes");
     println!(
         "{rounds} rounds, {kills_per_round} kills each: {:?}",
         table.stats()

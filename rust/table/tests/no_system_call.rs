@@ -40,9 +40,8 @@ fn traced_child() {
 
 #[test]
 fn a_decision_makes_no_system_call() {
-    let dir = std::env::temp_dir().join(format!("gabion-strace-{}", std::process::id()));
-    std::fs::create_dir_all(&dir).expect("a directory for the trace");
-    let log = dir.join("trace");
+    let dir = tempfile::tempdir().expect("a directory");
+    let log = dir.path().join("trace");
     let child = std::env::current_exe().expect("this binary");
     let status = Command::new("strace")
         .args(["-f", "-o"])
@@ -55,7 +54,6 @@ fn a_decision_makes_no_system_call() {
     let status = status.expect("strace is installed: tools/test --install");
     assert!(status.success(), "{status}");
     let text = std::fs::read_to_string(&log).expect("a trace");
-    std::fs::remove_dir_all(&dir).expect("the directory goes");
 
     let lines: Vec<&str> = text.lines().collect();
     let marks: Vec<usize> = (0..lines.len())

@@ -127,27 +127,17 @@ fn print(about: &Metadata) -> [u64; 6] {
 mod tests {
     use super::*;
 
-    struct Scratch(PathBuf);
+    struct Scratch(tempfile::TempDir);
 
     impl Scratch {
         fn new(name: &str) -> Self {
-            let name = format!("gabiond-watch-{name}-{}", std::process::id());
-            let path = std::env::temp_dir().join(name);
-            let _ = std::fs::remove_dir_all(&path);
-            std::fs::create_dir_all(&path).expect("a scratch directory");
-            Scratch(path)
+            Scratch(tempfile::TempDir::with_prefix(name).expect("a directory"))
         }
 
         fn write(&self, name: &str, text: &str) -> PathBuf {
-            let path = self.0.join(name);
+            let path = self.0.path().join(name);
             std::fs::write(&path, text).expect("a scratch file");
             path
-        }
-    }
-
-    impl Drop for Scratch {
-        fn drop(&mut self) {
-            let _ = std::fs::remove_dir_all(&self.0);
         }
     }
 
@@ -170,7 +160,7 @@ mod tests {
         watch.take();
         assert!((0..5).all(|_| !watch.is_due()), "told once");
         let other = scratch.write("b.yaml", "three");
-        std::fs::rename(other, scratch.0.join("a.yaml")).expect("renamed");
+        std::fs::rename(other, scratch.0.path().join("a.yaml")).expect("renamed");
         assert_eq!(looks_until_due(&mut watch), 2);
     }
 
@@ -192,20 +182,20 @@ mod tests {
     fn case_04_a_config_map_is_swapped_by_a_link_to_a_link() {
         let scratch = Scratch::new("configmap");
         let link = |to: &str, name: &str| {
-            let part = scratch.0.join("part");
+            let part = scratch.0.path().join("part");
             std::os::unix::fs::symlink(to, &part).expect("a link");
-            std::fs::rename(&part, scratch.0.join(name)).expect("renamed");
+            std::fs::rename(&part, scratch.0.path().join(name)).expect("renamed");
         };
         for (version, text) in [("..1", "one"), ("..2", "two")] {
-            std::fs::create_dir(scratch.0.join(version)).expect("a version");
+            std::fs::create_dir(scratch.0.path().join(version)).expect("a version");
             scratch.write(&format!("{version}/gabiond.yaml"), text);
         }
         link("..1", "..data");
         link("..data/gabiond.yaml", "gabiond.yaml");
-        let mut watch = Watch::new(vec![scratch.0.join("gabiond.yaml")]);
+        let mut watch = Watch::new(vec![scratch.0.path().join("gabiond.yaml")]);
         assert!(!watch.is_due());
         link("..2", "..data");
-        std::fs::remove_dir_all(scratch.0.join("..1")).expect("the old version is removed");
+        std::fs::remove_dir_all(scratch.0.path().join("..1")).expect("the old version is removed");
         assert_eq!(looks_until_due(&mut watch), 2);
         watch.take();
         assert!(!watch.is_due() && !watch.is_due());
@@ -215,12 +205,12 @@ mod tests {
     fn a_directory_stands_for_its_files() {
         let scratch = Scratch::new("directory");
         scratch.write("a.yaml", "one");
-        let mut watch = Watch::new(vec![scratch.0.clone()]);
+        let mut watch = Watch::new(vec![scratch.0.path().into()]);
         for change in 0..3 {
             match change {
                 0 => drop(scratch.write("b.yaml", "new")),
                 1 => drop(scratch.write("a.yaml", "changed")),
-                _ => std::fs::remove_file(scratch.0.join("b.yaml")).expect("removed"),
+                _ => std::fs::remove_file(scratch.0.path().join("b.yaml")).expect("removed"),
             }
             looks_until_due(&mut watch);
             watch.take();

@@ -5,27 +5,12 @@ use gabion_sim::network::{Delay, LinkDelay};
 use gabion_sim::swarm::fixed;
 use gabion_sim::World;
 
+use crate::scenarios::{hits, settled, views};
+
 const HOUR: u64 = 3_600 * SECOND;
 
 fn config(members: usize, limit: u32) -> WorldConfig {
     WorldConfig::calm(1, members, vec![fixed(limit, HOUR)])
-}
-
-fn hits(world: &mut World, member: usize, count: usize) -> usize {
-    (0..count)
-        .filter(|_| world.request(member, 0, 1, 1).is_some_and(|a| a.allowed()))
-        .count()
-}
-
-fn views(world: &World) -> Vec<u64> {
-    (0..world.members())
-        .map(|member| world.known(member, 0, 1))
-        .collect()
-}
-
-#[track_caller]
-fn settled(world: &mut World) {
-    assert!(world.settle(), "{}", world.violation().unwrap());
 }
 
 #[test]

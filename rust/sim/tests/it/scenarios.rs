@@ -13,13 +13,13 @@ fn world(members: usize, limit: u32, window_ns: u64) -> World {
     World::new(WorldConfig::calm(1, members, vec![fixed(limit, window_ns)]))
 }
 
-fn hits(world: &mut World, member: usize, count: usize) -> usize {
+pub(crate) fn hits(world: &mut World, member: usize, count: usize) -> usize {
     (0..count)
         .filter(|_| world.request(member, 0, 1, 1).is_some_and(|a| a.allowed()))
         .count()
 }
 
-fn views(world: &World) -> Vec<u64> {
+pub(crate) fn views(world: &World) -> Vec<u64> {
     (0..world.members())
         .map(|member| world.known(member, 0, 1))
         .collect()
@@ -35,7 +35,7 @@ fn restart(member: usize, wall_error_ns: i64) -> Fault {
 }
 
 #[track_caller]
-fn settled(world: &mut World) {
+pub(crate) fn settled(world: &mut World) {
     assert!(world.settle(), "{}", world.violation().unwrap());
 }
 

@@ -19,8 +19,7 @@ const SHRUNK: [Plant; 5] = [
 
 #[test]
 fn a_failing_seed_becomes_a_small_file_that_fails_alike() {
-    let dir = std::env::temp_dir().join(format!("gabion-sim-{}", std::process::id()));
-    std::fs::create_dir_all(&dir).unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for plant in SHRUNK {
         let failing = |seed| Some((seed, run_seed(seed, plant).err()?));
         let (seed, violation) = (20..60).find_map(failing).unwrap();
@@ -44,12 +43,11 @@ fn a_failing_seed_becomes_a_small_file_that_fails_alike() {
             small.config
         );
 
-        let file = dir.join(format!("{seed}.json"));
+        let file = dir.path().join(format!("{seed}.json"));
         write(&file, &small.config).unwrap();
         let again = run_caught(read(&file).unwrap()).unwrap_err();
         assert_eq!(again, small.violation, "the file is the world");
     }
-    std::fs::remove_dir_all(&dir).unwrap();
 }
 
 #[test]

@@ -44,28 +44,19 @@ async fn serve(fake: Fake, tls: Option<TlsAcceptor>) -> SocketAddr {
 }
 
 /// A directory that goes with the test.
-struct Scratch(PathBuf);
+struct Scratch(tempfile::TempDir);
 
 impl Scratch {
     fn new(name: &str) -> Self {
-        let name = format!("gabion-kubernetes-{name}-{}", std::process::id());
-        let path = std::env::temp_dir().join(name);
-        std::fs::create_dir_all(&path).unwrap();
-        Scratch(path)
+        Scratch(tempfile::TempDir::with_prefix(name).expect("a directory"))
     }
 
     fn write(&self, name: &str, text: &str) -> PathBuf {
-        let path = self.0.join(name);
-        let fresh = self.0.join(format!("{name}.fresh"));
+        let path = self.0.path().join(name);
+        let fresh = self.0.path().join(format!("{name}.fresh"));
         std::fs::write(&fresh, text).unwrap();
         std::fs::rename(&fresh, &path).unwrap();
         path
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 
@@ -173,7 +164,7 @@ async fn a_pod_finds_its_peers_by_its_service_account() {
         ("KUBERNETES_SERVICE_PORT", server.port().to_string()),
         (
             "KUBERNETES_SERVICE_ACCOUNT",
-            scratch.0.display().to_string(),
+            scratch.0.path().display().to_string(),
         ),
     ]);
     let again = place.clone();
