@@ -113,7 +113,8 @@ fn a_shared_secret_identifies_the_file_and_is_not_stored() {
 
 #[test]
 fn a_full_disk_leaves_the_previous_file_and_no_temporary_one() {
-    let directory = std::env::temp_dir().join(format!("gabion-state-{}", std::process::id()));
+    let scratch = tempfile::tempdir().unwrap();
+    let directory = scratch.path().join("new");
     let path = directory.join("state");
     let _lock = store::lock(&path).unwrap();
     std::fs::write(directory.join("state.tmp"), "left by a crash").unwrap();
@@ -125,7 +126,6 @@ fn a_full_disk_leaves_the_previous_file_and_no_temporary_one() {
     assert_eq!(failed.unwrap_err().kind(), io::ErrorKind::StorageFull);
     assert_eq!(std::fs::read(&path).unwrap(), GOLDEN);
     assert!(!directory.join("state.tmp").exists());
-    std::fs::remove_dir_all(directory).unwrap();
 }
 
 #[test]
