@@ -4,9 +4,8 @@ use std::cell::Cell;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
-use gabion::driver::monotonic_ns;
-use gabion::pipeline::{Batch, Check, Cost, Finding, Rules, Store, Summary};
-use gabion::rule::{Applies, Counted, FlagIdx, Key, KeyHasher, Mode, RuleIdx, RuleTable, Share};
+use gabion::pipeline::{Batch, Check, Finding, Rules, Store};
+use gabion::rule::{Counted, FlagIdx, Key, KeyHasher, RuleIdx, RuleTable, Share};
 use gabion::stats::{Cause, Counter};
 use gabion::table::{RawMem, Table};
 
@@ -15,10 +14,14 @@ use crate::catalog::{Bound, Catalog};
 use crate::settings::Settings;
 use crate::zone::Zone;
 
+mod buckets;
 mod redirect;
 mod select;
+mod state;
 
+pub(crate) use buckets::{Delay, Limited};
 pub(crate) use redirect::Evaluation;
+pub(crate) use state::{Stage, State};
 
 /// A text of the configuration that may contain variables.
 #[derive(Clone, Copy)]
@@ -47,6 +50,9 @@ pub(crate) trait Host {
     /// Empty if a variable is unset; `None` if evaluating it failed.
     fn value(&self, variable: Variable) -> Option<&[u8]>;
     fn warn(&self, warning: Warning<'_>);
+    fn monotonic_ns(&self) -> u64;
+    /// Whether no location or stage has seen the request yet.
+    fn is_first_evaluation(&self) -> bool;
 }
 
 /// The rules of a location.
@@ -184,7 +190,7 @@ impl<'a, H: Host> Evaluator<'a, H> {
         });
         if let Some(zone) = self
             .first_zone()
-            .filter(|_| earlier.is_none() || summary.denied)
+            .filter(|_| self.host.is_first_evaluation() || summary.denied)
         {
             zone.note_request(summary.denied, status != Status::Exempted);
         }
@@ -194,54 +200,6 @@ impl<'a, H: Host> Evaluator<'a, H> {
             in_headers,
             is_final,
         })
-    }
-
-    /// Decides token buckets, each given as its rule, key and burst. A `dry_run` is charged like
-    /// an enforced request, and differs only in the statistics.
-    #[allow(dead_code)]
-    pub(crate) fn decide_buckets<'s, 'k>(
-        &self,
-        buckets: impl Iterator<Item = (RuleIdx, &'k [u8], u32)>,
-        dry_run: bool,
-        scratch: &'s mut Scratch,
-    ) -> Summary<'s> {
-        let batch = &mut scratch.batch;
-        batch.checks.clear();
-        batch
-            .checks
-            .extend(buckets.filter_map(|(rule, value, burst)| {
-                let key = self.table().key(
-                    self.hasher,
-                    rule,
-                    &[(b"key", value)],
-                    self.generation(rule),
-                )?;
-                let applies = Applies {
-                    rule,
-                    key,
-                    limit: Some(burst),
-                    counted: Counted::Now,
-                };
-                Some(Check::new(
-                    applies,
-                    self.locate(rule),
-                    Mode::Enforce,
-                    Cost::ONE,
-                ))
-            }));
-        let denial = if dry_run {
-            Counter::WouldDeny
-        } else {
-            Counter::Denied
-        };
-        let matched = !batch.checks.is_empty();
-        let summary = batch.decide(self, self.now_ns(batch), |finding, denied| {
-            self.record(finding, denied, denial)
-        });
-        if let Some(zone) = self.first_zone() {
-            zone.note_request(summary.denied && !dry_run, matched);
-        }
-        summary
     }
 
     /// Charges the rules that waited for the response, if its status is one that they count.
@@ -280,7 +238,9 @@ impl<'a, H: Host> Evaluator<'a, H> {
     fn now_ns(&self, batch: &Batch) -> u64 {
         let zone = batch.checks.first().and_then(|check| self.zone(check.zone));
         zone.map_or(0, |zone| {
-            monotonic_ns().saturating_add_signed(zone.offset_ns())
+            self.host
+                .monotonic_ns()
+                .saturating_add_signed(zone.offset_ns())
         })
     }
 

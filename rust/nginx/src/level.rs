@@ -208,7 +208,7 @@ fn families(earlier: Option<Families>, words: &[&str]) -> Result<Families, ConfE
     Ok(sent)
 }
 
-fn severity(word: &str) -> Result<Severity, ConfError> {
+pub(crate) fn severity(word: &str) -> Result<Severity, ConfError> {
     match word {
         "error" => Ok(Severity::Error),
         "warn" => Ok(Severity::Warn),

@@ -8,6 +8,8 @@
 //! Without the feature `ngx-module` only the pure parts are built, and no nginx is needed.
 #![deny(unsafe_code)]
 
+#[cfg(feature = "ngx-module")]
+mod after_access;
 pub mod answer;
 pub mod board;
 pub mod body;
@@ -23,8 +25,12 @@ pub mod flavour;
 pub mod gossip;
 pub mod lease;
 pub mod level;
+#[cfg(feature = "ngx-module")]
+mod limit_req;
 pub mod limits;
 pub mod lines;
+#[cfg(feature = "ngx-module")]
+mod network;
 pub mod orders;
 pub mod prometheus;
 pub mod report;

@@ -6,12 +6,13 @@ use gabion::pipeline::Check;
 use gabion::rule::{Matching, RuleIdx, RuleTable};
 use gabion::stats::Counter;
 
-use super::Scratch;
+use super::{Delay, Scratch};
 use crate::answer::{Answer, Status};
 
 /// The result of evaluating a request in one location. It lives in the request's pool.
 pub(crate) struct Evaluation<'r> {
     pub(crate) answer: Answer,
+    pub(crate) delay: Option<Delay>,
     /// See [`super::Decided::is_final`].
     pub(crate) is_final: bool,
     /// What is charged once the response is known.
@@ -50,12 +51,10 @@ impl Evaluation<'_> {
             .unwrap_or(&self.answer)
     }
 
-    /// The checks that wait for the response. A rejected request is never charged.
+    /// The checks that wait for the response.
     pub(super) fn pending(&self) -> impl Iterator<Item = Check> + '_ {
-        let admitted = self.answer.status != Status::Rejected;
         let all = self.history().flat_map(|evaluation| evaluation.late);
-        all.copied()
-            .filter(move |check| admitted && check.mode.counts())
+        all.copied().filter(|check| check.mode.counts())
     }
 
     /// Whether a rule had such an outcome here or in an earlier location.

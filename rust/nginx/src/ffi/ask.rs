@@ -5,11 +5,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use ngx::ffi::ngx_int_t;
 
-use super::conf::{LocConf, Ready};
-use super::request::{worker, Request};
+use super::conf::{Limits, LocConf, Ready};
+use super::request::{monotonic_ns, worker, Request};
 use super::{code, phase, planted};
+use crate::answer::Status;
 use crate::catalog::Bound;
-use crate::evaluate::{Evaluation, Evaluator, Host, Scope, Variable, Warning};
+use crate::evaluate::{Evaluation, Evaluator, Host, Scope, Stage, Variable, Warning};
 
 /// Status of a request whose descriptors are too long.
 const TOO_LARGE: ngx_int_t = 400;
@@ -27,6 +28,8 @@ pub(super) struct Asked<'r> {
     pub(super) r: Request<'r>,
     pub(super) loc: &'r LocConf,
     pub(super) ready: &'r Ready,
+    /// Whether no location or stage has seen the request yet.
+    pub(super) is_first: bool,
 }
 
 impl Host for Asked<'_> {
@@ -40,6 +43,14 @@ impl Host for Asked<'_> {
             Variable::Attribute(slot) => self.ready.sources.get(slot)?,
             Variable::Status => self.ready.status.as_ref()?,
         })
+    }
+
+    fn monotonic_ns(&self) -> u64 {
+        monotonic_ns()
+    }
+
+    fn is_first_evaluation(&self) -> bool {
+        self.is_first
     }
 
     #[cold]
@@ -71,27 +82,36 @@ impl<'r> Asked<'r> {
     }
 
     /// Decides the request and responds. For `earlier`, see [`Evaluator::evaluate`].
-    pub(super) fn ask(&self, earlier: Option<&Evaluation<'_>>) -> ngx_int_t {
+    pub(super) fn ask(
+        &self,
+        stage: Stage,
+        limits: &Limits,
+        earlier: Option<&Evaluation<'_>>,
+    ) -> ngx_int_t {
         planted("decision");
         let Some(evaluator) = self.evaluator() else {
             return code::DECLINED;
         };
         let scope = Scope {
-            rules: &self.loc.rules,
-            domain: self.loc.domain.as_deref(),
-            is_plain: self.loc.is_plain,
+            rules: &limits.rules,
+            domain: limits.domain.as_deref(),
+            is_plain: limits.is_plain,
         };
         let mut scratch = self.ready.scratch.borrow_mut();
         let Some(decided) = evaluator.evaluate(scope, earlier, &mut scratch) else {
             self.report_too_large();
             return TOO_LARGE;
         };
-        if phase::remember(self.r, &decided, &mut scratch).is_none() {
+        let may_delay = self.ready.has_delays && decided.answer.status != Status::Rejected;
+        let mut delay = may_delay.then(|| evaluator.delay(&scratch)).flatten();
+        if phase::remember(self.r, stage, &decided, delay, &mut scratch).is_none() {
+            delay = None; // the request would be counted again when it resumes
             self.report_internal_error();
         }
         // Sending a response calls back into the module.
         drop(scratch);
-        self.tell(&decided.answer, decided.in_headers, earlier.is_some())
+        let result = self.tell(&decided.answer, decided.in_headers, earlier.is_some());
+        delay.map_or(result, |delay| self.delay(delay))
     }
 
     pub(super) fn bound(&self, rule: u16) -> &'r Bound {

@@ -49,7 +49,7 @@ impl Body {
         if let (None, [(_, Escape::JsonValue | Escape::Markup)]) = (escape, &parts[..]) {
             let warning =
                 bad("the variable is escaped; add escape=none if it holds the whole document");
-            cf.log().line(log::WARN, &warning.to_string());
+            cf.report(log::WARN, &warning.to_string());
         }
         let compile = |(part, escape)| Some((cf.compile(part)?, escape));
         let parts: Option<_> = parts.into_iter().map(compile).collect();

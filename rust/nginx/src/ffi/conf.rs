@@ -1,22 +1,24 @@
 //! The configuration: creating, reading, merging, building.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 
-use gabion_rule::KeyHasher;
+use gabion_rule::{KeyHasher, Place};
 use gabion_table::RawMem;
 
 use super::body::Body;
 use super::parser::Conf;
 use super::text::Text;
 use super::{log, shm, status};
+use crate::after_access::{self, AfterAccess};
 use crate::catalog::{Bound, Catalog};
 use crate::error::ConfError;
 use crate::evaluate::Scratch;
 use crate::gossip::shared_hasher;
 use crate::level::{self, Domain, Level, Names};
+use crate::limit_req::{self, Bucket};
 use crate::settings::Settings;
 use crate::zone::{Kept, Zone};
 
@@ -36,6 +38,9 @@ pub(super) struct Compiled {
 pub(super) struct Ready {
     pub(super) settings: Arc<Settings>,
     pub(super) catalog: Catalog,
+    pub(super) limit_req: limit_req::Zones,
+    /// Whether any rule has `delay`.
+    pub(super) has_delays: bool,
     /// Indices of the rules that `gabion_limit` names.
     named: BTreeMap<String, usize>,
     /// What new zones take over from the previous configuration; set with the first of them.
@@ -59,6 +64,11 @@ pub(super) struct Ready {
 pub(super) struct MainConf {
     pub(super) settings: Box<Settings>,
     pub(super) ready: Option<Box<Ready>>,
+    limit_req: limit_req::Zones,
+    /// Whether any level has `gabion_after_access`.
+    pub(super) defers_limits: bool,
+    /// What was logged while merging levels.
+    warnings: BTreeSet<String>,
 }
 
 /// The module's part of a location.
@@ -66,21 +76,34 @@ pub(super) struct MainConf {
 pub(super) struct LocConf {
     pub(super) level: Level,
     pub(super) body: Option<Rc<Body>>,
-    /// Whether requests are asked here.
-    pub(super) asks: bool,
-    /// Whether each rule here is asked by its bindings alone, and knows of no other.
-    pub(super) is_plain: bool,
-    /// Indices of the catalog's rules that are named here.
-    pub(super) rules: Box<[u16]>,
-    /// Whose rules with `match: request` are asked, too.
-    pub(super) domain: Option<Box<str>>,
+    pub(super) limit_req: limit_req::Level,
+    after_access: AfterAccess,
+    /// Evaluated before access checks.
+    pub(super) early: Limits,
+    /// Evaluated after them.
+    pub(super) deferred: Limits,
     /// How `gabion_status` answers here.
     pub(super) report: Option<super::status::Form>,
 }
 
+/// The limits of a location in one phase.
+#[derive(Default)]
+pub(super) struct Limits {
+    /// Whether no rule needs attributes or depends on another.
+    pub(super) is_plain: bool,
+    /// Indices of the rules that `gabion_limit` names.
+    pub(super) rules: Vec<u16>,
+    pub(super) domain: Option<Box<str>>,
+    pub(super) buckets: Vec<Bucket>,
+}
+
 /// Applies one directive.
-pub(super) fn apply(cf: &mut Conf<'_>, name: &str, args: &[&str]) -> Result<(), ConfError> {
-    let place = cf.place();
+pub(super) fn apply(
+    cf: &mut Conf<'_>,
+    name: &str,
+    args: &[&str],
+    place: Place,
+) -> Result<(), ConfError> {
     match (name, args) {
         ("gabion_status", _) => status::directive(cf, args),
         ("gabion_reject_body", _) => {
@@ -90,6 +113,23 @@ pub(super) fn apply(cf: &mut Conf<'_>, name: &str, args: &[&str]) -> Result<(), 
                 Some(_) => Err(ConfError::new(name, args.join(" "), why)),
                 None => Ok(()),
             }
+        }
+        (after_access::DIRECTIVE, _) => {
+            cf.main_mut().defers_limits = true;
+            cf.loc_mut().after_access.apply(args, &place)
+        }
+        (limit_req::ZONE_DIRECTIVE, [key, ..]) if cf.compile(key).is_none() => Err(ConfError::new(
+            name,
+            *key,
+            "write variables as $name or ${name}",
+        )),
+        (limit_req::ZONE_DIRECTIVE, _) => cf.main_mut().limit_req.declare(args, place),
+        _ if limit_req::DIRECTIVES.contains(&name) => {
+            cf.loc_mut().limit_req.apply(name, args)?;
+            if let Some(limit) = cf.loc_mut().limit_req.limits.last().cloned() {
+                cf.main_mut().limit_req.note_use(limit, place);
+            }
+            Ok(())
         }
         _ if level::DIRECTIVES.contains(&name) => {
             // Only the rules and domains that some level names need their attributes bound.
@@ -115,12 +155,18 @@ pub(super) fn apply(cf: &mut Conf<'_>, name: &str, args: &[&str]) -> Result<(), 
 /// Builds the rules and declares their zones, once all of `http` is read.
 pub(super) fn init_main(cf: &mut Conf<'_>) -> Result<(), ConfError> {
     let settings = std::mem::take(&mut *cf.main_mut().settings);
-    cf.main_mut().ready = Some(Box::new(build(cf, settings)?));
+    let limit_req = std::mem::take(&mut cf.main_mut().limit_req);
+    cf.main_mut().ready = Some(Box::new(build(cf, settings, limit_req)?));
     shm::add_zones(cf)
 }
 
-fn build(cf: &Conf<'_>, mut settings: Settings) -> Result<Ready, ConfError> {
+fn build(
+    cf: &Conf<'_>,
+    mut settings: Settings,
+    mut limit_req: limit_req::Zones,
+) -> Result<Ready, ConfError> {
     settings.finish()?;
+    limit_req.add_to(&mut settings)?;
     let hasher = shared_hasher(&settings);
     let catalog = Catalog::build(&settings, hasher.as_ref())?;
     settings.size_tunables(&catalog);
@@ -144,11 +190,14 @@ fn build(cf: &Conf<'_>, mut settings: Settings) -> Result<Ready, ConfError> {
         )
     };
     for notice in settings.notices.iter().chain(&catalog.notices) {
-        cf.log().line(log::NOTICE, notice);
+        log::say(log::NOTICE, notice);
     }
     let names = catalog.rules.iter().map(|bound| &bound.rule.name).zip(0..);
     let named = names.filter(|(name, _)| settings.named.rules.contains(*name));
+    let mut rules = (0..=u16::MAX).take(catalog.rules.len());
     Ok(Ready {
+        limit_req,
+        has_delays: rules.any(|rule| catalog.table.extensions(rule).delay.is_some()),
         named: named.map(|(name, at)| (name.clone(), at)).collect(),
         inherited: OnceLock::new(),
         hasher: hasher.map_or_else(OnceLock::new, OnceLock::from),
@@ -185,31 +234,87 @@ fn compiled(cf: &Conf<'_>, bound: &Bound) -> Result<Compiled, ConfError> {
 }
 
 /// A level takes what it does not give from the one above, and its names become rules.
-pub(super) fn merge(cf: &Conf<'_>, above: &LocConf, loc: &mut LocConf) -> Result<(), ConfError> {
+pub(super) fn merge(
+    cf: &mut Conf<'_>,
+    above: &LocConf,
+    loc: &mut LocConf,
+) -> Result<(), ConfError> {
     loc.level.inherit(&above.level);
     loc.body = loc.body.take().or_else(|| above.body.clone());
-    cf.ready().map_or(Ok(()), |ready| resolve(loc, ready))
+    loc.limit_req.inherit(&above.limit_req);
+    loc.after_access.inherit(&above.after_access);
+    let Some(ready) = cf.ready() else {
+        return Ok(());
+    };
+    let limits = resolve(loc, ready)?;
+    if loc.level.is_on() {
+        [loc.early, loc.deferred] = limits;
+    }
+    let unset = cf.auth_request_variables();
+    for warning in unset.map_or(Vec::new(), |unset| {
+        too_early(&loc.early, &ready.catalog, &unset)
+    }) {
+        if cf.main_mut().warnings.insert(warning.clone()) {
+            log::say(log::WARN, &warning);
+        }
+    }
+    Ok(())
 }
 
-fn resolve(loc: &mut LocConf, ready: &Ready) -> Result<(), ConfError> {
-    let (catalog, mut rules) = (&ready.catalog, Vec::new());
+/// A location's early and deferred limits.
+fn resolve(loc: &LocConf, ready: &Ready) -> Result<[Limits; 2], ConfError> {
+    let (catalog, mut phases) = (&ready.catalog, <[Limits; 2]>::default());
+    let known = catalog
+        .rules
+        .iter()
+        .flat_map(|bound| [&*bound.rule.name, &bound.rule.domain]);
+    loc.after_access
+        .check(known.chain(ready.limit_req.names()))?;
+    let phase = |name: &str| usize::from(loc.after_access.defers(name));
     if let Some(Names::Rules(names)) = &loc.level.names {
         for name in names {
             let at = ready.named.get(name).copied();
             let at = at.map_or_else(|| catalog.find(name), Ok)?;
-            rules.push(u16::try_from(at).unwrap_or(u16::MAX));
+            let phase = phase(name).max(phase(&catalog.rules[at].rule.domain));
+            phases[phase]
+                .rules
+                .push(u16::try_from(at).unwrap_or(u16::MAX));
         }
     }
-    let mut domain = None;
     if let Some(Domain::Of(name)) = &loc.level.domain {
         catalog.check_domain(name)?;
-        domain = Some(name.as_str().into());
+        loc.after_access.check_domain(catalog, name)?;
+        phases[phase(name)].domain = Some(name.as_str().into());
     }
-    if loc.level.is_on() {
-        loc.is_plain = domain.is_none() && rules.iter().all(|at| catalog.is_plain(*at));
-        loc.asks = domain.is_some() || !rules.is_empty();
-        loc.rules = rules.into();
-        loc.domain = domain;
+    let limits = loc.limit_req.limits.iter();
+    for bucket in limits.filter_map(|limit| ready.limit_req.resolve(limit, &ready.named)) {
+        phases[phase(&bucket.zone)].buckets.push(bucket);
     }
-    Ok(())
+    for limits in &mut phases {
+        limits.is_plain =
+            limits.domain.is_none() && limits.rules.iter().all(|at| catalog.is_plain(*at));
+    }
+    Ok(phases)
+}
+
+/// Warnings about the limits that read a variable which is still `unset`.
+fn too_early(limits: &Limits, catalog: &Catalog, unset: &[String]) -> Vec<String> {
+    let rules = limits
+        .rules
+        .iter()
+        .map(|at| (*at, &*catalog.rules[usize::from(*at)].rule.name));
+    let zones = limits
+        .buckets
+        .iter()
+        .map(|bucket| (bucket.rule, &*bucket.zone));
+    let of_domain = limits.domain.iter().flat_map(|domain| {
+        catalog
+            .table
+            .request_rules(domain.as_bytes())
+            .iter()
+            .map(move |at| (*at, &**domain))
+    });
+    let all = rules.chain(zones).chain(of_domain);
+    all.filter_map(|(rule, name)| after_access::warning(catalog, rule, name, unset))
+        .collect()
 }

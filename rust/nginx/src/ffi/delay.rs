@@ -1,5 +1,4 @@
 //! Suspends a request on an nginx timer.
-#![allow(dead_code)]
 
 use ngx::ffi::{
     ngx_add_timer, ngx_handle_read_event, ngx_handle_write_event, ngx_http_block_reading,

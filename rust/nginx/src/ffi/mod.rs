@@ -10,6 +10,7 @@ mod conf;
 mod delay;
 mod guard;
 mod headers;
+mod limit_req;
 mod log;
 mod parser;
 mod phase;

@@ -1,16 +1,17 @@
 //! A safe handle to nginx's configuration parser.
 
+use std::ffi::CStr;
 use std::marker::PhantomData;
 
 use gabion_rule::Place;
 use ngx::ffi::{
-    ngx_array_push, ngx_conf_t, ngx_hash_key_t, ngx_http_handler_pt, ngx_http_phases,
+    ngx_array_push, ngx_array_t, ngx_conf_t, ngx_hash_key_t, ngx_http_handler_pt, ngx_http_phases,
     ngx_http_variable_t, ngx_str_t, ngx_uint_t,
 };
-use ngx::http::{HttpModuleLocationConf, HttpModuleMainConf, NgxHttpCoreModule};
+use ngx::http::{HttpModuleConfExt, HttpModuleLocationConf, HttpModuleMainConf, NgxHttpCoreModule};
 
 use super::conf::{LocConf, MainConf, Ready};
-use super::log::{self, Log};
+use super::log;
 use super::pool::Pool;
 use super::request::{raw_handler, Handler};
 use super::tables::Module;
@@ -65,11 +66,6 @@ impl<'c> Conf<'c> {
         unsafe { Pool::new(ngx::core::Pool::from_ngx_pool(self.raw().pool)) }
     }
 
-    pub(super) fn log(&self) -> Log<'_> {
-        // SAFETY: a parser's log outlives it.
-        unsafe { Log::new(self.raw().log) }
-    }
-
     /// Logs a line with the current file and line number.
     pub(super) fn report(&self, level: ngx_uint_t, text: &str) {
         ngx::ngx_conf_log_error!(level, self.0, "gabion: {text}");
@@ -87,24 +83,20 @@ impl<'c> Conf<'c> {
         Module::main_conf(self.raw())?.ready.as_deref()
     }
 
-    /// The name and arguments of the current directive.
-    pub(super) fn words(&self) -> Result<Vec<String>, ConfError> {
-        // SAFETY: `args` is an array of strings.
-        let args = unsafe { (*self.raw().args).as_slice::<ngx_str_t>() };
+    /// The words of the current directive, and its file and line.
+    pub(super) fn directive(&self) -> Result<(Vec<String>, Place), ConfError> {
+        let raw = self.raw();
+        // SAFETY: `args` is an array of strings; `conf_file` is null or the file being read.
+        let (args, file) = unsafe { ((*raw.args).as_slice::<ngx_str_t>(), raw.conf_file.as_ref()) };
         let word = |arg: &ngx_str_t| {
             let invalid = |_| ConfError::new(&text(&args[0]), text(arg), "it is not valid UTF-8");
             arg.to_str().map(str::to_owned).map_err(invalid)
         };
-        args.iter().map(word).collect()
-    }
-
-    /// The file and line of the current directive.
-    pub(super) fn place(&self) -> Place {
-        // SAFETY: null, or the file that is being read.
-        match unsafe { self.raw().conf_file.as_ref() } {
+        let place = match file {
             Some(at) => Place::new(text(&at.file.name), u32::try_from(at.line).unwrap_or(0), 0),
             None => Place::new("command line", 0, 0),
-        }
+        };
+        Ok((args.iter().map(word).collect::<Result<_, _>>()?, place))
     }
 
     /// Resolves a path against the directory of the main configuration file.
@@ -139,6 +131,36 @@ impl<'c> Conf<'c> {
             }
             Some(array.as_slice_mut())
         }
+    }
+
+    /// The variables that `auth_request_set` assigns in the level that is being merged.
+    pub(super) fn auth_request_variables(&self) -> Option<Vec<String>> {
+        /// The start of that module's location configuration, which no header declares.
+        #[repr(C)]
+        struct AuthRequest {
+            uri: ngx_str_t,
+            /// Each element starts with a variable's index.
+            assignments: *const ngx_array_t,
+        }
+        // SAFETY: a cycle lists its modules, which have names. auth_request is always linked
+        // statically, so it has merged this level already and the array is valid or null.
+        let indices: Vec<usize> = unsafe {
+            let cycle = &*self.raw().cycle;
+            let modules = std::slice::from_raw_parts(cycle.modules, cycle.modules_n);
+            let mut modules = modules.iter().map(|module| &**module);
+            let module =
+                modules.find(|m| CStr::from_ptr(m.name) == c"ngx_http_auth_request_module")?;
+            let conf: &AuthRequest = self.raw().http_location_conf_unchecked(module)?.as_ref();
+            let array = conf.assignments.as_ref().filter(|_| !conf.uri.is_empty())?;
+            (0..array.nelts)
+                .map(|n| *array.elts.byte_add(n * array.size).cast::<usize>())
+                .collect()
+        };
+        let names = self.variables()?.used;
+        indices
+            .iter()
+            .map(|index| names.get(*index).cloned())
+            .collect()
     }
 
     pub(super) fn variables(&self) -> Option<Variables> {

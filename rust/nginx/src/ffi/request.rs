@@ -17,9 +17,9 @@ use ngx::http::{HttpModuleLocationConf, HttpModuleMainConf, NgxHttpCoreModule};
 use super::code;
 use super::conf::{LocConf, Ready};
 use super::log::Log;
-use super::phase::State;
 use super::pool::{ngx_str, Pool};
 use super::tables::Module;
+use crate::evaluate::State;
 
 /// A request during one callback. It has the ABI of `ngx_http_request_t *`, so handlers take it
 /// directly. `'r` is invariant: what lives for `'r` outlives the request.
@@ -41,6 +41,17 @@ pub(super) fn raw_handler<T>(handler: Handler<T>) -> Option<RawHandler<T>> {
 pub(super) fn worker() -> usize {
     // SAFETY: nginx sets it once, before the worker serves.
     unsafe { ngx_worker }
+}
+
+/// Monotonic time from the C library, which is where nginx's timers get theirs.
+pub(super) fn monotonic_ns() -> u64 {
+    // SAFETY: all zeros is a valid `timespec`, and the call only writes to it.
+    let time = unsafe {
+        let mut time = mem::zeroed();
+        libc::clock_gettime(libc::CLOCK_MONOTONIC, &mut time);
+        time
+    };
+    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
 /// Identifies the pool cleanup that holds a [`State`].

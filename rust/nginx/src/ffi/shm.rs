@@ -142,6 +142,12 @@ unsafe extern "C" fn init(zone: *mut ngx_shm_zone_t, old: *mut c_void) -> ngx_in
     caught(code::ERROR, || {
         let plan = &ready.catalog.zones[index];
         let previous = previous.filter(|active| !ptr::eq(*active, ready));
+        let is_first = ready.zones.iter().all(|zone| zone.get().is_none());
+        let check = |old: &Ready| ready.limit_req.check_reload(&old.limit_req).err();
+        if let Some(error) = previous.filter(|_| is_first).and_then(check) {
+            log.line(log::EMERG, &error.to_string());
+            return code::ERROR;
+        }
         let opened = match old.is_null() {
             true => make(&region, plan, ready, previous, log),
             false => find(&region, plan),
@@ -157,7 +163,6 @@ unsafe extern "C" fn init(zone: *mut ngx_shm_zone_t, old: *mut c_void) -> ngx_in
         ready
             .hasher
             .get_or_init(|| KeyHasher::new(zone.kept().secret));
-        let is_first = ready.zones.iter().all(|zone| zone.get().is_none());
         if is_first && previous.is_none() && ready.settings.state_file().is_some() {
             crate::state::status(&zone).expect_load(is_upgrade);
         }

@@ -8,7 +8,7 @@ use std::ptr;
 use ngx::core::{NGX_CONF_ERROR, NGX_CONF_OK};
 use ngx::ffi::{
     ngx_command_t, ngx_conf_t, ngx_http_module_t, ngx_int_t, ngx_module_t, ngx_uint_t,
-    NGX_ALIGNMENT, NGX_CONF_1MORE, NGX_CONF_NOARGS, NGX_CONF_TAKE1, NGX_CONF_TAKE123,
+    NGX_ALIGNMENT, NGX_CONF_1MORE, NGX_CONF_ANY, NGX_CONF_NOARGS, NGX_CONF_TAKE1, NGX_CONF_TAKE123,
     NGX_HTTP_LOC_CONF, NGX_HTTP_MAIN_CONF, NGX_HTTP_MODULE, NGX_HTTP_SRV_CONF,
 };
 use ngx::http::{HttpModule, HttpModuleLocationConf, HttpModuleMainConf};
@@ -18,7 +18,7 @@ use super::parser::{out_of_memory, Conf};
 use super::pool::ngx_str;
 use super::{code, guard, headers, log, phase, process, vars};
 use crate::error::ConfError;
-use crate::{level, settings};
+use crate::{after_access, level, limit_req, settings};
 
 const ANY_LEVEL: u32 = NGX_HTTP_MAIN_CONF | NGX_HTTP_SRV_CONF | NGX_HTTP_LOC_CONF;
 
@@ -30,6 +30,12 @@ const GROUPS: &[(&[&str], u32)] = &[
         NGX_HTTP_MAIN_CONF | NGX_CONF_1MORE,
     ),
     (&level::DIRECTIVES, ANY_LEVEL | NGX_CONF_1MORE),
+    (
+        &[limit_req::ZONE_DIRECTIVE],
+        NGX_HTTP_MAIN_CONF | NGX_CONF_ANY,
+    ),
+    (limit_req::DIRECTIVES, ANY_LEVEL | NGX_CONF_ANY),
+    (&[after_access::DIRECTIVE], ANY_LEVEL | NGX_CONF_1MORE),
     (&["gabion_reject_body"], ANY_LEVEL | NGX_CONF_TAKE123),
     (
         &["gabion_status"],
@@ -95,9 +101,9 @@ unsafe extern "C" fn directive(
     _: *mut c_void,
 ) -> *mut c_char {
     let apply = |cf: &mut Conf<'_>| {
-        let words = cf.words()?;
+        let (words, place) = cf.directive()?;
         let args: Vec<&str> = words[1..].iter().map(String::as_str).collect();
-        conf::apply(cf, &words[0], &args)
+        conf::apply(cf, &words[0], &args, place)
     };
     // SAFETY: `cf` comes from nginx.
     unsafe { Conf::run(cf, CONF_RESULTS, apply) }

@@ -1,6 +1,6 @@
 //! What a request is told: headers, a line in the log, a response.
 
-use gabion_admit::headers::{headers, Families};
+use gabion_admit::headers::{headers, Families, RuleText, Shown};
 use ngx::ffi::{ngx_int_t, ngx_uint_t};
 
 use super::ask::Asked;
@@ -8,6 +8,7 @@ use super::log::Seldom;
 use super::{code, log};
 use crate::answer::{Answer, InHeaders, Status};
 use crate::catalog::Bound;
+use crate::evaluate::Delay;
 use crate::lines::fields;
 
 /// What is said of a rejection by a rule that brings no words of its own.
@@ -28,14 +29,9 @@ impl Asked<'_> {
             Some((self.ready.catalog.rules.get(usize::from(rule))?, shown))
         });
         let families = self.loc.level.families();
-        let (mut sent, mut may_repeat) = (Ok(()), redirected);
+        let (mut sent, mut may_repeat) = (Ok(()), false);
         if let Some((rule, shown)) = in_headers.filter(|_| families != Families::NONE) {
-            sent = headers(
-                families,
-                &self.bound(rule).text,
-                &shown,
-                &mut |name, value| self.r.add_header(name, value),
-            );
+            sent = self.add_limit_headers(families, &self.bound(rule).text, &shown, redirected);
         }
         if let (Status::Rejected, Some((bound, _))) = (answer.status, &shown) {
             let own = bound.rule.denial.iter().flat_map(|denial| &denial.headers);
@@ -75,14 +71,61 @@ impl Asked<'_> {
             }
         }
         match answer.status {
-            Status::Rejected => self.reject(answer),
+            Status::Rejected => self.reject(answer, self.loc.level.status()),
             _ => code::DECLINED,
         }
     }
 
+    /// Adds rate-limit headers. Those of a tighter limit in an earlier stage stay, unless
+    /// `replace` is set.
+    pub(super) fn add_limit_headers(
+        &self,
+        families: Families,
+        rule: &RuleText,
+        shown: &Shown,
+        replace: bool,
+    ) -> Result<(), ()> {
+        let in_headers = &self.r.state().ok_or(())?.in_headers;
+        let is_looser = in_headers
+            .get()
+            .is_some_and(|earlier| earlier < shown.remaining());
+        if is_looser && !replace && shown.denied_for_ns.is_none() {
+            return Ok(());
+        }
+        headers(families, rule, shown, &mut |name, value| {
+            self.r.add_header(name, value)
+        })?;
+        if in_headers.replace(Some(shown.remaining())).is_some() {
+            self.r.deduplicate_headers();
+        }
+        Ok(())
+    }
+
+    /// Logs a rule's delay and, unless it is a dry run, waits.
+    pub(super) fn delay(
+        &self,
+        Delay {
+            is_enforced,
+            ms,
+            rule,
+        }: Delay,
+    ) -> ngx_int_t {
+        let (mode, name) = (
+            if is_enforced { "" } else { ", dry run" },
+            &self.bound(rule).rule.name,
+        );
+        self.r.log().write(
+            log::milder(log::of(self.loc.level.severity())),
+            format_args!("gabion: delaying request{mode}, rule \"{name}\", by {ms} ms"),
+        );
+        match is_enforced {
+            true => self.r.delay(ms),
+            false => code::DECLINED,
+        }
+    }
+
     /// The rule's own body goes before the location's, and that before nginx's page.
-    fn reject(&self, answer: &Answer) -> ngx_int_t {
-        let status = self.loc.level.status();
+    pub(super) fn reject(&self, answer: &Answer, status: u16) -> ngx_int_t {
         let rule = answer.shown.map(|(rule, _)| usize::from(rule));
         let of_rule = rule.and_then(|at| self.ready.compiled.get(at)?.body.as_ref());
         let body = of_rule.or(self.loc.body.as_deref());

@@ -1,6 +1,4 @@
-//! The variables `$gabion_status`, `$gabion_rule`, `$gabion_limit`, `$gabion_remaining` and
-//! `$gabion_reset`, not found in a request that no rule was asked about; and `$gabion_attr_NAME`,
-//! the attribute of that name as rules see it.
+//! The module's variables, and warnings about variables that rules use and nothing defines.
 
 use arrayvec::ArrayString;
 use ngx::ffi::{
@@ -17,8 +15,10 @@ use super::conf::Ready;
 use super::parser::Conf;
 use super::pool::ngx_str;
 use super::request::Request;
-use super::{caught, code, log, phase};
+use super::{caught, code, log};
+use crate::evaluate::Stage;
 use crate::words::variables;
+use crate::{limit_req, network};
 
 const NAMES: &[&str] = &[
     "gabion_status",
@@ -26,6 +26,8 @@ const NAMES: &[&str] = &[
     "gabion_limit",
     "gabion_remaining",
     "gabion_reset",
+    "gabion_limit_req_status",
+    "gabion_client_network",
 ];
 
 /// What follows is the name of an attribute.
@@ -49,7 +51,7 @@ pub(super) fn add(cf: &mut Conf<'_>) -> Option<()> {
 /// nginx names an unknown variable alone when it refuses it; this says which rule it stands in.
 pub(super) fn name_unknown(cf: &Conf<'_>, ready: &Ready) {
     let Some(known) = cf.variables() else { return };
-    name_unknown_attributes(cf, ready, &known.used);
+    name_unknown_attributes(ready, &known.used);
     for source in &ready.catalog.sources {
         for name in variables(&source.template) {
             if known.is_defined(&name) {
@@ -60,7 +62,7 @@ pub(super) fn name_unknown(cf: &Conf<'_>, ready: &Ready) {
                 "\"gabion_bind\" value \"{key}\": the attribute comes from ${name}, which is not \
                  defined; write gabion_bind {key} $variable, or define it with map, geo or set"
             );
-            cf.log().line(log::WARN, &text);
+            log::say(log::WARN, &text);
         }
     }
     let mut checked = BTreeSet::new();
@@ -77,18 +79,22 @@ pub(super) fn name_unknown(cf: &Conf<'_>, ready: &Ready) {
             }
             let place = bound.rule.place.as_ref();
             let place = place.map_or(String::new(), |place| format!(" (rule at {place})"));
+            let directive = match &*bound.rule.domain {
+                limit_req::DOMAIN => limit_req::ZONE_DIRECTIVE,
+                _ => "gabion_limit_rule",
+            };
             let text = format!(
-                "\"gabion_limit_rule\" value \"${name}\": rule {} uses a variable that is not \
+                "\"{directive}\" value \"${name}\": rule {} uses a variable that is not \
                  defined; define it with map, geo or set, or correct its name{place}",
                 bound.rule.name
             );
-            cf.log().line(log::WARN, &text);
+            log::say(log::WARN, &text);
         }
     }
 }
 
 /// The same of attributes: an unknown one would be empty for ever.
-fn name_unknown_attributes(cf: &Conf<'_>, ready: &Ready, used: &[String]) {
+fn name_unknown_attributes(ready: &Ready, used: &[String]) {
     let table = &ready.catalog.table;
     let derived = table.attributes().attributes().iter();
     let mut known: Vec<String> = derived.map(|a| a.name.to_ascii_lowercase()).collect();
@@ -102,7 +108,7 @@ fn name_unknown_attributes(cf: &Conf<'_>, ready: &Ready, used: &[String]) {
             let near = nearest(attribute, known.iter().map(String::as_str));
             let near = near.map_or(String::new(), |n| format!("; did you mean {ATTRIBUTE}{n}?"));
             let text = format!("\"${name}\": no rule asks for this attribute{near}");
-            cf.log().line(log::WARN, &text);
+            log::say(log::WARN, &text);
         }
     }
 }
@@ -132,32 +138,35 @@ fn value<'r>(r: Request<'r>, name: &[u8]) -> Option<&'r [u8]> {
     if let Some(attribute) = name.strip_prefix(ATTRIBUTE.as_bytes()) {
         let mut copy = None;
         let (loc, ready) = (r.loc()?, r.ready()?);
-        Asked { r, loc, ready }
-            .evaluator()?
-            .with_attribute(attribute, |value| copy = r.pool().copy(value));
+        Asked {
+            r,
+            loc,
+            ready,
+            is_first: false,
+        }
+        .evaluator()?
+        .with_attribute(attribute, |value| copy = r.pool().copy(value));
         return copy;
     }
-    let answer = phase::answered(r)?;
-    if name == b"gabion_status" {
-        return Some(answer.status.word().as_bytes());
-    }
-    let (rule, shown) = answer.shown?;
+    let (rule, shown) = match name {
+        b"gabion_client_network" => {
+            let network = network::of_ipv6(r.client());
+            return network.map_or(Some(r.client()), |text| r.pool().copy(text.as_bytes()));
+        }
+        b"gabion_limit_req_status" => {
+            let stages = [Stage::LimitReq, Stage::LimitReqAfterAccess];
+            return Some(r.state()?.report(&stages)?.0.as_bytes());
+        }
+        b"gabion_status" => return Some(r.state()?.report(&Stage::ALL)?.0.as_bytes()),
+        _ => r.state()?.report(&Stage::ALL)?.1?,
+    };
+    let bound = r.ready()?.catalog.rules.get(usize::from(rule))?;
     let mut number = ArrayString::<20>::new();
     let written = match name {
         b"gabion_limit" => write!(number, "{}", shown.reading.limit),
         b"gabion_remaining" => write!(number, "{}", shown.remaining()),
         b"gabion_reset" => write!(number, "{}", shown.reset_s()),
-        _ => {
-            return Some(
-                r.ready()?
-                    .catalog
-                    .rules
-                    .get(usize::from(rule))?
-                    .rule
-                    .name
-                    .as_bytes(),
-            )
-        }
+        _ => return Some(bound.rule.name.as_bytes()),
     };
     written.ok().and_then(|()| r.pool().copy(number.as_bytes()))
 }

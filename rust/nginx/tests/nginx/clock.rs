@@ -1,61 +1,98 @@
-//! The clock that an instance counts by, seen from a test in the same system.
-//!
-//! A test cannot know how fast the machine is, but it can know when it was: what did not happen in
-//! the intended span of the instance's own time is tried again with fresh keys.
+//! A clock that moves only when a test moves it, so that no result depends on the machine's speed.
 
-use std::time::Duration;
+use std::cell::Cell;
+use std::path::PathBuf;
 
-use gabion_driver::monotonic_ns;
+use crate::server::{library, wait_for, Around, Folder, Nginx};
 
-use crate::server::Nginx;
+const SECOND_NS: u64 = 1_000_000_000;
+const MILLISECOND_NS: u64 = 1_000_000;
 
-pub(crate) const SECOND_NS: u64 = 1_000_000_000;
+/// Preloaded into nginx. The time is the target of a symbolic link, which changes atomically.
+const SHIM: &str = r#"
+#include <stdlib.h>
+#include <sys/syscall.h>
+#include <sys/time.h>
+#include <time.h>
+#include <unistd.h>
+static long long now(void) {
+    char text[32] = {0};
+    return readlink("LINK", text, sizeof text - 1) > 0 ? atoll(text) : 0;
+}
+int clock_gettime(clockid_t id, struct timespec *time) {
+    if (id != CLOCK_MONOTONIC || syscall(SYS_gettid) != getpid())
+        return syscall(SYS_clock_gettime, id, time);
+    long long ns = now();
+    *time = (struct timespec){ns / 1000000000, ns % 1000000000};
+    return 0;
+}
+int gettimeofday(struct timeval *time, void *zone) {
+    long long us = now() / 1000;
+    *time = (struct timeval){us / 1000000, us % 1000000};
+    return 0;
+}
+"#;
 
-#[derive(Clone, Copy)]
-pub(crate) struct Clock {
-    offset_ns: i64,
+/// The locations that the default server needs.
+pub(crate) const LOCATIONS: &str = "location = /now { access_log off; return 200 $msec; }
+    location = /state { access_log off; gabion off; gabion_status; }";
+
+/// An nginx whose timers and limiters follow the test's clock.
+pub(crate) struct Frozen {
+    pub(crate) nginx: Nginx,
+    now_ns: Cell<u64>,
 }
 
-impl Clock {
-    /// The clock of its first zone; the rules' windows begin at whole multiples of their length.
-    pub(crate) fn of(nginx: &Nginx) -> Clock {
-        let offset_ns = &nginx.state()["zones"][0]["clock_offset_ns"];
-        let offset_ns = offset_ns.as_i64().expect("a number");
-        Clock { offset_ns }
-    }
+fn set_time(folder: &Folder, now_ns: u64) -> PathBuf {
+    let (next, link) = (folder.0.join("next"), folder.0.join("now"));
+    std::os::unix::fs::symlink(now_ns.to_string(), &next).expect("a link");
+    std::fs::rename(next, &link).expect("renamed");
+    link
+}
 
-    pub(crate) fn now_ns(&self) -> u64 {
-        monotonic_ns().saturating_add_signed(self.offset_ns)
-    }
-
-    /// The number of the bucket of this length that is now.
-    pub(crate) fn bucket(&self, length_ns: u64) -> u64 {
-        self.now_ns() / length_ns
-    }
-
-    pub(crate) fn wait_until(&self, time_ns: u64) {
-        while let Some(left) = time_ns.checked_sub(self.now_ns()).filter(|left| *left > 0) {
-            std::thread::sleep(Duration::from_nanos(left));
+impl Frozen {
+    pub(crate) fn start(workers: &'static str, http: &str) -> Frozen {
+        // Ahead of the real clock, which the module reads outside of requests.
+        let (folder, now_ns) = (
+            Folder::new(),
+            gabion_driver::monotonic_ns() + 600 * SECOND_NS,
+        );
+        let link = set_time(&folder, now_ns).display().to_string();
+        let shim = library(&folder, "clock", &SHIM.replace("LINK", &link));
+        let around = Around {
+            more: "",
+            env: &[("LD_PRELOAD", shim)],
+        };
+        Frozen {
+            nginx: Nginx::start_with(folder, workers, &around, http),
+            now_ns: now_ns.into(),
         }
     }
 
-    /// Waits for a bucket and runs `act` in it; `None` when it did not end within it.
-    pub(crate) fn within<T>(
-        &self,
-        bucket: u64,
-        length_ns: u64,
-        act: impl FnOnce() -> T,
-    ) -> Option<T> {
-        self.wait_until(bucket * length_ns);
-        let begins_in_it = self.bucket(length_ns) == bucket;
-        let result = act();
-        (begins_in_it && self.bucket(length_ns) == bucket).then_some(result)
+    /// Moves the clock, and returns once a worker has noticed.
+    pub(crate) fn advance(&self, ms: u64) {
+        self.move_to(self.now_ns.get() + ms * MILLISECOND_NS);
     }
-}
 
-/// Tries `scenario`, which gets the number of the attempt for its keys, until the machine let it
-/// run in the time it asks for.
-pub(crate) fn in_time(what: &str, mut scenario: impl FnMut(u32) -> Option<()>) {
-    let done = (0..100).any(|attempt| scenario(attempt).is_some());
-    assert!(done, "the machine is too slow, 100 times: {what}");
+    /// Moves to the start of the next window of this length.
+    pub(crate) fn next_window(&self, ms: u64) {
+        let offset_ns = self.nginx.state()["zones"][0]["clock_offset_ns"].as_i64();
+        let cluster_ns = self
+            .now_ns
+            .get()
+            .saturating_add_signed(offset_ns.expect("an offset"));
+        let length_ns = ms * MILLISECOND_NS;
+        self.move_to(self.now_ns.get() + length_ns - cluster_ns % length_ns);
+    }
+
+    fn move_to(&self, now_ns: u64) {
+        self.now_ns.set(now_ns);
+        set_time(&self.nginx.folder, now_ns);
+        let msec = format!(
+            "{}.{:03}",
+            now_ns / SECOND_NS,
+            now_ns / MILLISECOND_NS % 1_000
+        );
+        wait_for("the new time", || self.nginx.get("/now").body == msec);
+    }
 }

@@ -103,7 +103,7 @@ fn from(nginx: &Nginx, address: &str, extra: &str) -> u16 {
 
 #[test]
 fn an_ipv6_client_has_one_counter_for_its_64_however_it_is_written() {
-    let nginx = with_addresses("net64");
+    let nginx = with_addresses("$gabion_client_network");
     for host in 0..100 {
         // One network in three ways of writing, with the byte of a line break in the host's part.
         let address = match host % 3 {
@@ -125,7 +125,7 @@ fn an_ipv6_client_has_one_counter_for_its_64_however_it_is_written() {
 
 #[test]
 fn ipv4_mapped_clients_are_counted_by_their_ipv4_address() {
-    let nginx = with_addresses("net64");
+    let nginx = with_addresses("$gabion_client_network");
     assert!((0..300).any(|_| from(&nginx, "::ffff:192.0.2.1", "") == 429));
     assert_eq!(from(&nginx, "192.0.2.1", ""), 429);
     assert_eq!(from(&nginx, "::ffff:192.0.2.2", ""), 200);

@@ -4,11 +4,13 @@
 
 use gabion_testkit::raw as http;
 
+mod after_access;
 mod capacity;
 mod clock;
 mod config;
 mod cost;
-mod exact;
+mod delay;
+mod differential;
 mod failures;
 mod gossip;
 mod guide;
@@ -19,6 +21,7 @@ mod life;
 mod limit_req;
 mod limits;
 mod lua;
+mod migration;
 mod orders;
 mod overdraft;
 mod pacing;

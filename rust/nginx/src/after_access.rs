@@ -1,0 +1,111 @@
+//! `gabion_after_access`: which limits wait until a request is authenticated.
+
+use gabion_rule::policy::yaml::nearest;
+use gabion_rule::Place;
+
+use crate::catalog::Catalog;
+use crate::error::ConfError;
+use crate::words::variables;
+
+pub(crate) const DIRECTIVE: &str = "gabion_after_access";
+
+/// The directive's words at one level, and where each was written.
+#[derive(Clone, Default)]
+pub(crate) struct AfterAccess(Vec<(String, Place)>);
+
+impl AfterAccess {
+    pub(crate) fn apply(&mut self, args: &[&str], place: &Place) -> Result<(), ConfError> {
+        self.0
+            .extend(args.iter().map(|word| ((*word).to_owned(), place.clone())));
+        if self.0.len() > 1 && self.0.iter().any(|(word, _)| word == "on" || word == "off") {
+            let why = "write on, off or a list of names at one level";
+            return Err(ConfError::new(DIRECTIVE, args.join(" "), why));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn inherit(&mut self, above: &AfterAccess) {
+        if self.0.is_empty() {
+            self.clone_from(above);
+        }
+    }
+
+    pub(crate) fn defers(&self, name: &str) -> bool {
+        self.0
+            .iter()
+            .any(|(word, _)| word == "on" || word == name && word != "off")
+    }
+
+    /// Refuses to defer only some rules of a `gabion_domain`, since they depend on each other.
+    pub(crate) fn check_domain(&self, catalog: &Catalog, domain: &str) -> Result<(), ConfError> {
+        let rules = catalog.table.request_rules(domain.as_bytes());
+        let is_rule = |word: &str| {
+            rules
+                .iter()
+                .any(|at| catalog.rules[usize::from(*at)].rule.name == word)
+        };
+        match self.0.iter().find(|(word, _)| is_rule(word)) {
+            Some((word, place)) if !self.defers(domain) => {
+                let why = format!("a domain is evaluated as a whole; write {domain} at {place}");
+                Err(ConfError::new(DIRECTIVE, word, why))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses a word that is none of the `known` names.
+    pub(crate) fn check<'n>(
+        &self,
+        known: impl Iterator<Item = &'n str> + Clone,
+    ) -> Result<(), ConfError> {
+        let known = ["on", "off"].into_iter().chain(known);
+        let Some((word, place)) = self
+            .0
+            .iter()
+            .find(|(word, _)| known.clone().all(|name| name != word))
+        else {
+            return Ok(());
+        };
+        let near = nearest(word, known).map_or(String::new(), |n| format!("; did you mean {n}?"));
+        let why = format!("at {place}, name a rule, a domain or a gabion_limit_req zone{near}");
+        Err(ConfError::new(DIRECTIVE, word, why))
+    }
+}
+
+/// The templates that a rule's keys and conditions come from.
+fn templates(catalog: &Catalog, rule: u16) -> impl Iterator<Item = &String> {
+    let bound = &catalog.rules[usize::from(rule)];
+    let is_key = |name: &str| {
+        bound
+            .rule
+            .descriptors
+            .iter()
+            .any(|d| *d.key == *name.as_bytes())
+    };
+    let attributes = catalog
+        .sources
+        .iter()
+        .filter(move |s| bound.bindings.is_empty() && is_key(&s.name));
+    let bindings = bound.bindings.iter().map(|binding| &binding.template);
+    let conditions = bound.only_if.iter().chain(&bound.except_if);
+    bindings
+        .chain(conditions)
+        .chain(attributes.map(|source| &source.template))
+}
+
+/// A warning if `rule`, which the location applies as `name`, reads one of the `unset` variables.
+pub(crate) fn warning(
+    catalog: &Catalog,
+    rule: u16,
+    name: &str,
+    unset: &[String],
+) -> Option<String> {
+    let mut used = templates(catalog, rule).flat_map(|template| variables(template));
+    let variable = used.find(|variable| unset.contains(variable))?;
+    let place = catalog.rules[usize::from(rule)].rule.place.as_ref();
+    let place = place.map_or(String::new(), |place| format!(" at {place}"));
+    Some(format!(
+        "\"{name}\"{place} reads ${variable} before auth_request_set assigns it; add \
+         {DIRECTIVE} {name}"
+    ))
+}

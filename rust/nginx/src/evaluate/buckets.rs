@@ -1,0 +1,139 @@
+//! Token buckets that delay requests: `gabion_limit_req` zones, and rules with `delay`.
+
+use gabion::admit::Plan;
+use gabion::pipeline::{Check, Cost, Finding, Rules};
+use gabion::rule::{Applies, Counted, Mode, RuleIdx};
+use gabion::stats::{Counter, Said};
+
+use super::{Evaluator, Host, Scratch, Variable};
+use crate::answer::{Answer, Status};
+use crate::limit_req::Bucket;
+
+/// How long an admitted request waits. An enforced delay is greater than any dry run's.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Delay {
+    pub(crate) is_enforced: bool,
+    pub(crate) ms: u64,
+    pub(crate) rule: RuleIdx,
+}
+
+/// The result of a location's `gabion_limit_req` directives.
+pub(crate) struct Limited<'b> {
+    pub(crate) answer: Answer,
+    pub(crate) delay: Option<Delay>,
+    /// The zone that rejects or delays the request, and its excess.
+    pub(crate) cause: Option<(&'b Bucket, u64)>,
+}
+
+impl<H: Host> Evaluator<'_, H> {
+    /// Decides as `limit_req` does; `None` if every key is empty. A `dry_run` is charged like an
+    /// enforced request.
+    #[inline]
+    pub(crate) fn limit_req<'b>(
+        &self,
+        buckets: &'b [Bucket],
+        dry_run: bool,
+        scratch: &mut Scratch,
+    ) -> Option<Limited<'b>> {
+        let (batch, is_first) = (&mut scratch.batch, self.host.is_first_evaluation());
+        batch.checks.clear();
+        for bucket in buckets {
+            match self.host.value(Variable::Binding(bucket.rule, 0)) {
+                Some([]) if is_first => self.count_skipped(bucket.rule, Counter::Absent),
+                Some([]) => {}
+                Some(value) => batch.checks.extend(self.bucket_check(bucket, value)),
+                None => self.count_skipped(bucket.rule, Counter::Unreadable),
+            }
+        }
+        let denial = if dry_run {
+            Counter::WouldDeny
+        } else {
+            Counter::Denied
+        };
+        let matched = !batch.checks.is_empty();
+        let summary = batch.decide(self, self.now_ns(batch), |finding, denied| {
+            self.record(finding, denied, denial)
+        });
+        let rejected = summary.denied && !dry_run;
+        if let Some(zone) = self.first_zone().filter(|_| is_first || rejected) {
+            zone.note_request(rejected, matched);
+        }
+        let (mut answer, _) = Answer::new(Status::Passed, &summary);
+        if summary.denied && dry_run {
+            answer.status = Status::RejectedDryRun;
+        }
+        // nginx logs the first zone that rejects, or else the last one with the longest delay.
+        let (mut delay, mut cause, mut rest) = (None::<Delay>, None, buckets.iter());
+        for finding in summary.findings() {
+            let bucket = rest.find(|bucket| bucket.rule == finding.check.rule)?;
+            let excess = bucket.excess(&finding.charge.verdict);
+            if finding.said() == Said::Denied {
+                cause = Some((bucket, excess));
+                break;
+            }
+            let ms = bucket.delay_ms(excess);
+            if !summary.denied && ms >= delay.map_or(1, |longest| longest.ms) {
+                delay = Some(Delay {
+                    is_enforced: !dry_run,
+                    ms,
+                    rule: bucket.rule,
+                });
+                cause = Some((bucket, excess));
+            }
+        }
+        matched.then_some(Limited {
+            answer,
+            delay,
+            cause,
+        })
+    }
+
+    #[inline(always)]
+    fn bucket_check(&self, bucket: &Bucket, value: &[u8]) -> Option<Check> {
+        let rule = bucket.rule;
+        let applies = Applies {
+            rule,
+            key: self
+                .table()
+                .key(self.hasher, rule, &[(b"key", value)], self.generation(rule))?,
+            limit: bucket.depth,
+            counted: Counted::Now,
+        };
+        Some(Check::new(
+            applies,
+            self.locate(rule),
+            Mode::Enforce,
+            Cost::ONE,
+        ))
+    }
+
+    /// The longest delay among the rules that [`Evaluator::evaluate`] has just decided.
+    pub(crate) fn delay(&self, scratch: &Scratch) -> Option<Delay> {
+        let delay = |finding: Finding<'_>| {
+            let Check {
+                rule,
+                zone,
+                index,
+                mode,
+                ..
+            } = *finding.check;
+            let undelayed = self.table().extensions(rule).delay?;
+            let Plan::Gcra(plan) =
+                &self.catalog.zones[usize::from(zone)].subs[usize::from(index)].plan
+            else {
+                return None;
+            };
+            // The reading includes this request, unless it is charged after the response.
+            let own = u32::from(finding.check.counted == Counted::Now);
+            let reading = &finding.charge.verdict.reading;
+            let ms = plan.drain_ns(reading, undelayed.saturating_add(own)) / 1_000_000;
+            let is_enforced = mode == Mode::Enforce;
+            (ms > 0 && finding.said() == Said::Allowed).then_some(Delay {
+                is_enforced,
+                ms,
+                rule,
+            })
+        };
+        scratch.batch.findings().filter_map(delay).max()
+    }
+}

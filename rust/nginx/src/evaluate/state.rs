@@ -1,0 +1,100 @@
+//! The evaluations of one client request, across phases, redirects and subrequests.
+
+use std::cell::Cell;
+use std::cmp::Reverse;
+
+use gabion::admit::headers::Shown;
+
+use super::Evaluation;
+use crate::answer::Status;
+
+/// A group of limits that is decided together, and counts a request at most once.
+#[derive(Clone, Copy)]
+pub(crate) enum Stage {
+    Rules,
+    LimitReq,
+    RulesAfterAccess,
+    LimitReqAfterAccess,
+}
+
+impl Stage {
+    pub(crate) const ALL: [Stage; 4] = [
+        Stage::Rules,
+        Stage::LimitReq,
+        Stage::RulesAfterAccess,
+        Stage::LimitReqAfterAccess,
+    ];
+
+    /// The stages that are done once this one has counted. A deferred stage includes its early
+    /// one, since the target of a redirect may apply the same limits without deferring them.
+    fn completes(self) -> u8 {
+        1 << self as u8 | 1 << (self as u8 % 2)
+    }
+}
+
+const REJECTED: u8 = u8::MAX;
+
+/// Status words, from least to most severe.
+const WORDS: [&str; 7] = [
+    "EXEMPTED",
+    "BYPASSED",
+    "PASSED",
+    "DELAYED_DRY_RUN",
+    "DELAYED",
+    "REJECTED_DRY_RUN",
+    "REJECTED",
+];
+
+/// Lives in the request's pool.
+#[derive(Default)]
+pub(crate) struct State<'r> {
+    latest: [Cell<Option<&'r Evaluation<'r>>>; Stage::ALL.len()],
+    /// A bit for each stage that is not evaluated again.
+    done: Cell<u8>,
+    /// The remaining count in the response headers so far.
+    pub(crate) in_headers: Cell<Option<u32>>,
+}
+
+impl<'r> State<'r> {
+    pub(crate) fn latest(&self, stage: Stage) -> Option<&'r Evaluation<'r>> {
+        self.latest[stage as usize].get()
+    }
+
+    pub(crate) fn is_done(&self, stage: Stage) -> bool {
+        self.done.get() & 1 << stage as u8 != 0
+    }
+
+    pub(crate) fn is_rejected(&self) -> bool {
+        self.done.get() == REJECTED
+    }
+
+    #[inline]
+    pub(crate) fn push(&self, stage: Stage, evaluation: &'r Evaluation<'r>) {
+        self.latest[stage as usize].set(Some(evaluation));
+        if evaluation.answer.status == Status::Rejected {
+            self.done.set(REJECTED);
+        } else if evaluation.is_final || evaluation.delay.is_some_and(|delay| delay.is_enforced) {
+            self.done.set(self.done.get() | stage.completes());
+        }
+    }
+
+    /// The most severe status among `stages`, with its rule and figures.
+    pub(crate) fn report(&self, stages: &[Stage]) -> Option<(&'static str, Option<(u16, Shown)>)> {
+        let reports = stages
+            .iter()
+            .filter_map(|stage| self.latest(*stage))
+            .map(|latest| {
+                let answer = latest.reported();
+                let word = match (answer.status, latest.delay) {
+                    (Status::Passed, Some(delay)) if delay.is_enforced => "DELAYED",
+                    (Status::Passed, Some(_)) => "DELAYED_DRY_RUN",
+                    (status, _) => status.word(),
+                };
+                (word, answer.shown)
+            });
+        reports.max_by_key(|(word, shown)| {
+            let severity = WORDS.iter().position(|known| known == word);
+            (severity, shown.map(|(_, shown)| Reverse(shown.remaining())))
+        })
+    }
+}

@@ -1,0 +1,66 @@
+//! Applies `gabion_limit_req` to a request, with the log lines of nginx's `limit_req`.
+
+use ngx::ffi::ngx_int_t;
+
+use super::ask::Asked;
+use super::{code, log};
+use crate::answer::Status;
+use crate::evaluate::{Evaluation, Limited, Stage};
+use crate::limit_req::Bucket;
+
+impl Asked<'_> {
+    pub(super) fn limit_req(&self, stage: Stage, buckets: &[Bucket]) -> ngx_int_t {
+        let (level, dry_run) = (&self.loc.limit_req, self.loc.limit_req.is_dry_run());
+        let limited = self.evaluator().and_then(|evaluator| {
+            evaluator.limit_req(buckets, dry_run, &mut self.ready.scratch.borrow_mut())
+        });
+        let state = self.r.state_or_default();
+        let Some(Limited {
+            answer,
+            delay,
+            cause,
+        }) = limited
+        else {
+            return code::DECLINED;
+        };
+        let evaluation = Evaluation {
+            answer,
+            delay,
+            is_final: true,
+            late: &[],
+            outcomes: &[],
+            previous: None,
+        };
+        let Some((state, evaluation)) = state.zip(self.r.pool().store(evaluation)) else {
+            self.report_internal_error();
+            return code::DECLINED;
+        };
+        state.push(stage, evaluation);
+        if let (Some(families), Some((rule, shown)), false) =
+            (self.loc.level.headers, &answer.shown, dry_run)
+        {
+            if let Some(bucket) = buckets.iter().find(|bucket| bucket.rule == *rule) {
+                // Without memory for headers the decision still stands.
+                let _ = self.add_limit_headers(families, &bucket.text, shown, false);
+            }
+        }
+        let Some((Bucket { zone, .. }, excess)) = cause else {
+            return code::DECLINED;
+        };
+        let (severity, action, comma) = match (log::of(level.severity()), delay) {
+            (severity, None) => (severity, "limiting requests", ""),
+            (severity, Some(_)) => (log::milder(severity), "delaying request", ","),
+        };
+        let mode = if dry_run { ", dry run" } else { "" };
+        let (whole, milli) = (excess / 1_000, excess % 1_000);
+        self.r.log().write(
+            severity,
+            format_args!("{action}{mode}, excess: {whole}.{milli:03}{comma} by zone \"{zone}\""),
+        );
+        match delay {
+            Some(delay) if delay.is_enforced => self.r.delay(delay.ms),
+            _ if answer.status == Status::Rejected => self.reject(&answer, level.status()),
+            _ => code::DECLINED,
+        }
+    }
+}

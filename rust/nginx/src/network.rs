@@ -1,0 +1,21 @@
+//! The value of `$gabion_client_network`.
+
+use std::fmt::Write as _;
+use std::net::Ipv6Addr;
+
+use arrayvec::ArrayString;
+
+/// The /64 of an IPv6 address, or the IPv4 address that it maps; `None` for any other text.
+pub(crate) fn of_ipv6(address: &[u8]) -> Option<ArrayString<32>> {
+    let address: Ipv6Addr = std::str::from_utf8(address).ok()?.parse().ok()?;
+    let mut text = ArrayString::new();
+    let written = match address.to_ipv4_mapped() {
+        Some(ipv4) => write!(text, "{ipv4}"),
+        None => write!(
+            text,
+            "{}/64",
+            Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)
+        ),
+    };
+    written.ok().map(|()| text)
+}

@@ -1,0 +1,74 @@
+//! Limits whose keys come from authentication.
+
+use crate::clock::Frozen;
+use crate::server::{check_in, Folder};
+
+fn http(limits: &str) -> String {
+    format!(
+        "gabion_limit_zone zone=z:1m; gabion_limit_rule user $account rate=2r/h;
+         gabion_limit_rule ip $remote_addr rate=7r/h; gabion_limit_req_status 429;
+         gabion_limit_req_zone $account zone=users:1m rate=1r/m;
+         gabion_limit_req_zone $remote_addr zone=ips:1m rate=1r/m;
+         server {{ listen 127.0.0.1:PORT; root DIR/html;
+             location = /auth {{ if ($http_user = '') {{ return 401; }} return 204; }}
+             location / {{ auth_request /auth; auth_request_set $account $http_user; {limits}
+                 try_files $uri /x.txt; }} }}"
+    )
+}
+
+const ZONES: &str =
+    "gabion_limit_req zone=ips burst=6 nodelay; gabion_limit_req zone=users burst=1 nodelay;";
+
+#[test]
+fn addresses_are_limited_before_authentication_and_users_after_it() {
+    for limits in [
+        "gabion_limit ip user; gabion_after_access user;",
+        &format!("{ZONES} gabion_after_access users; gabion_headers on;"),
+    ] {
+        let nginx = Frozen::start("1", &http(limits)).nginx;
+        let users = ["a", "a", "a", "b", "", "", "c", ""];
+        let responses = users.map(|user| nginx.get_with("/redirect", &format!("User: {user}\r\n")));
+        let statuses = responses.each_ref().map(|response| response.status);
+        assert_eq!(
+            statuses,
+            [200, 200, 429, 200, 401, 401, 200, 429],
+            "{limits}"
+        );
+        let remaining = responses.map(|response| response.all("X-RateLimit-Remaining").concat());
+        assert_eq!(
+            remaining,
+            ["1", "0", "0", "1", "2", "1", "0", "0"],
+            "the tightest limit"
+        );
+    }
+}
+
+#[test]
+fn a_key_that_is_not_set_yet_is_reported_at_load() {
+    let folder = Folder::new();
+    let rule = "{name: p, domain: d, match: request, descriptors: [{key: account}], rate: 1r/s}";
+    folder.write("policy.yaml", &format!("limits: [{rule}]"));
+    let check =
+        |limits: &str| check_in(&folder, &(http(limits) + "gabion_rules_file policy.yaml;"));
+    for (limits, name) in [
+        ("gabion_limit ip user;", "user"),
+        (ZONES, "users"),
+        ("gabion_domain d;", "d"),
+    ] {
+        let fix = format!("gabion_after_access {name}");
+        let (accepted, message) = check(limits);
+        assert!(accepted && message.contains(&fix), "{message}");
+        for fix in [&*fix, "gabion_after_access on"] {
+            let (accepted, message) = check(&format!("{limits} {fix};"));
+            assert!(accepted && !message.contains("auth_request"), "{message}");
+        }
+    }
+    for (words, expected) in [
+        ("usre", "did you mean user"),
+        ("p; gabion_domain d", "write d at"),
+        ("on user", "write on, off or"),
+    ] {
+        let (accepted, message) = check(&format!("gabion_after_access {words};"));
+        assert!(!accepted && message.contains(expected), "{message}");
+    }
+}
