@@ -164,12 +164,17 @@ impl Generator {
         };
         // A map keeps its first value, so `$waited` excludes the time that an upstream takes.
         format!(
-            "{setup} root DIR/html; keepalive_timeout 1h; map 0 $waited {{ default $request_time; }}
+            "{setup} root DIR/html; keepalive_timeout 1h; lingering_close off;
+             map 0 $waited {{ default $request_time; }}
              server {{ listen 127.0.0.1:PORT; {LOCATIONS}
                  location /accel {{ add_header X-Accel-Redirect /target; return 204; }}
                  location /echo {{ return 200 $http_x_echo; }} }} {} {}",
-            self.texts[0].replace("HOST", HOSTS[0]).replace("VARIABLE", "limit_req_status"),
-            self.texts[1].replace("HOST", HOSTS[1]).replace("VARIABLE", variable),
+            self.texts[0]
+                .replace("HOST", HOSTS[0])
+                .replace("VARIABLE", "limit_req_status"),
+            self.texts[1]
+                .replace("HOST", HOSTS[1])
+                .replace("VARIABLE", variable),
         )
     }
 

@@ -131,7 +131,7 @@ fn instances_with_different_bursts_share_a_zone() {
 fn fail2ban_matches_every_rejection() {
     let location = "limit_req zone=z; set_real_ip_from 127.0.0.1;
         location /dry { limit_req_dry_run on; empty_gif; }";
-    let nginx = Frozen::start("1", &site(location)).nginx;
+    let nginx = Nginx::start("1", &site(location));
     assert_eq!(
         [nginx.statuses("/dry", 2), nginx.statuses("/", 1)].concat(),
         [200; 3]

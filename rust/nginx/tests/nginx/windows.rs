@@ -91,7 +91,8 @@ fn case_51_two_windows_on_one_key_are_two_counters() {
     assert_eq!(nginx.get("/").header("RateLimit-Name"), Some("short"));
     assert_eq!(
         ["long", "short"].map(|rule| nginx.count(rule, "passed")),
-        [40, 40]
+        [51, 40],
+        "the long window has room, since rejections charge nothing"
     );
 }
 
