@@ -1,7 +1,4 @@
-//! Requests to the admin server of a running member.
-//!
-//! I own one request at a time over a connection of its own, TCP or Unix. I promise a bound on time
-//! and size, and an error that says what to try. I never follow redirects and speak no TLS.
+//! A client for the admin API of gabiond or nginx, bounded in time and size.
 
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -12,10 +9,10 @@ use hyper::body::Bytes;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::Member;
+use super::tls::TlsOptions;
 
 /// How long one request may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+const PATIENCE: Duration = Duration::from_secs(40);
 /// Largest answer that is read, bytes.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 
@@ -52,6 +49,59 @@ impl std::fmt::Display for Target {
             Target::Unix(path) => write!(f, "unix:{}", path.display()),
         }
     }
+}
+
+/// A [`Target`] with a scheme and the API's path prefix.
+#[derive(Clone, Debug)]
+struct Url {
+    target: Target,
+    https: bool,
+    prefix: String,
+}
+
+impl FromStr for Url {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
+        let (address, prefix) = match rest.strip_prefix("unix:") {
+            Some(path) => rest.rsplit_once(":/").filter(|_| path.contains(":/")),
+            None => rest.split_once('/'),
+        }
+        .unwrap_or((rest, ""));
+        let port = match scheme {
+            "" => "",
+            "http" => ":80",
+            "https" => ":443",
+            _ => return Err("the scheme must be http or https".to_owned()),
+        };
+        let has_port = address.contains(':') && !address.ends_with(']');
+        let port = if has_port { "" } else { port };
+        Ok(Self {
+            target: format!("{address}{port}").parse()?,
+            https: scheme == "https",
+            prefix: format!("/{prefix}").trim_end_matches('/').to_owned(),
+        })
+    }
+}
+
+/// Where the member is that a command asks.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Member {
+    /// The admin API: HOST:PORT, unix:PATH, or an http or https URL with the prefix of a
+    /// gabion_admin location.
+    #[arg(
+        long = "member",
+        value_name = "ADDRESS",
+        env = "GABION_MEMBER",
+        default_value = "127.0.0.1:9090"
+    )]
+    url: Url,
+    /// File containing the admin token; needed only for writes.
+    #[arg(long, value_name = "FILE", env = "GABION_TOKEN_FILE")]
+    token_file: Option<PathBuf>,
+    #[command(flatten)]
+    tls: TlsOptions,
 }
 
 /// Why a member gave no answer, or none that helps. Nothing was changed, unless it says so.
@@ -123,7 +173,7 @@ impl Member {
 
     fn no_answer(&self, what: &dyn std::fmt::Display) -> ClientError {
         ClientError::NoAnswer {
-            target: self.target.clone(),
+            target: self.url.target.clone(),
             what: what.to_string(),
         }
     }
@@ -167,21 +217,45 @@ impl Member {
         token: Option<&str>,
     ) -> Result<String, ClientError> {
         let unreachable = |error| ClientError::Connect {
-            target: self.target.clone(),
+            target: self.url.target.clone(),
             error,
         };
-        match &self.target {
+        match &self.url.target {
             Target::Tcp(address) => {
                 let stream = tokio::net::TcpStream::connect(address).await;
                 let stream = stream.map_err(unreachable)?;
-                self.send(stream, address, method, path, token).await
+                self.secure(stream, address, method, path, token).await
             }
             Target::Unix(socket) => {
                 let stream = tokio::net::UnixStream::connect(socket).await;
                 let stream = stream.map_err(unreachable)?;
-                self.send(stream, "localhost", method, path, token).await
+                self.secure(stream, "localhost", method, path, token).await
             }
         }
+    }
+
+    /// Sends the request, over TLS if the URL or an option asks for it.
+    async fn secure(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        host: &str,
+        method: hyper::Method,
+        path: &str,
+        token: Option<&str>,
+    ) -> Result<String, ClientError> {
+        if !self.url.https && self.tls == TlsOptions::default() {
+            return self.send(stream, host, method, path, token).await;
+        }
+        let failed = |why: &dyn std::fmt::Display| ClientError::Connect {
+            target: self.url.target.clone(),
+            error: std::io::Error::other(format!("TLS: {why}; see --ca-file and --server-name")),
+        };
+        let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
+        let tls = self.tls.connector(name.trim_matches(['[', ']']));
+        let (connector, name) = tls.map_err(|error| failed(&error))?;
+        let stream = connector.connect(name, stream).await;
+        let stream = stream.map_err(|error| failed(&error))?;
+        self.send(stream, host, method, path, token).await
     }
 
     async fn send(
@@ -198,7 +272,7 @@ impl Member {
         tokio::spawn(connection);
         let mut request = hyper::Request::builder()
             .method(method)
-            .uri(path)
+            .uri(format!("{}{path}", self.url.prefix))
             .header("host", host);
         if let Some(token) = token {
             request = request.header("authorization", format!("Bearer {token}"));
@@ -215,7 +289,7 @@ impl Member {
             return Ok(text);
         }
         Err(ClientError::Refused {
-            target: self.target.clone(),
+            target: self.url.target.clone(),
             status: status.as_u16(),
             text: text.trim_end().to_owned(),
         })
@@ -259,6 +333,24 @@ mod tests {
         ] {
             assert!(bad.parse::<Target>().is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn urls_have_default_ports_and_prefixes() {
+        for (text, parts) in [
+            ("a:1/admin/", "a:1 false /admin"),
+            ("http://a/b/c", "a:80 false /b/c"),
+            ("https://[::1]/", "[::1]:443 true "),
+            ("unix:/run/s", "unix:/run/s false "),
+            ("unix:/run/s:/admin", "unix:/run/s false /admin"),
+        ] {
+            let url: Url = text.parse().unwrap();
+            assert_eq!(
+                format!("{} {} {}", url.target, url.https, url.prefix),
+                parts
+            );
+        }
+        assert!("ftp://a:1".parse::<Url>().is_err() && "a/b".parse::<Url>().is_err());
     }
 
     #[test]

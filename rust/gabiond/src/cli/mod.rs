@@ -20,10 +20,11 @@ pub mod client;
 pub mod explain;
 mod keygen;
 mod reference;
+mod tls;
 pub mod top;
 
 use crate::reload::Origin;
-use client::Target;
+pub use client::Member;
 
 /// Version, with what it was built from.
 pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("GABION_BUILD"), ")");
@@ -96,22 +97,6 @@ enum Command {
     },
 }
 
-/// Where the member is that a command asks.
-#[derive(Clone, Debug, clap::Args)]
-pub struct Member {
-    /// The member's admin address: HOST:PORT, http://HOST:PORT, or unix:PATH.
-    #[arg(
-        long = "member",
-        value_name = "ADDRESS",
-        env = "GABION_MEMBER",
-        default_value = "127.0.0.1:9090"
-    )]
-    target: Target,
-    /// File containing the admin token; needed only for writes.
-    #[arg(long, value_name = "FILE", env = "GABION_TOKEN_FILE")]
-    token_file: Option<PathBuf>,
-}
-
 #[derive(Debug, clap::Args)]
 struct Reset {
     /// The limiter: a rule's `limiter`, or its name where it has none.
@@ -119,7 +104,7 @@ struct Reset {
     /// Only in this domain, where several domains have a limiter of this name.
     #[arg(long)]
     domain: Option<String>,
-    /// Reset one descriptor's counter, on this member only; repeat the option for each of
+    /// Reset one descriptor's counter, on every member; repeat the option for each of
     /// its entries.
     #[arg(long = "entry", value_name = "KEY=VALUE")]
     entries: Vec<String>,

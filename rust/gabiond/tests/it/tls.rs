@@ -304,6 +304,32 @@ fn the_admin_port_has_certificates_of_its_own() {
 }
 
 #[test]
+fn the_command_line_reaches_an_admin_port_with_mutual_tls() {
+    let authority = Authority::new();
+    let files = Files::new(&authority.sign());
+    let ca = files.scratch.file("ca.crt", &authority.pem());
+    let section = files.section("admin_tls", &format!(", client_ca_file: '{}'", text(&ca)));
+    let member = Member::start(&format!("{section}{RULES}"));
+    let (cert, key) = (files.path("tls.crt"), files.path("tls.key"));
+    let url = format!("https://{}", member.admin);
+    let options = [
+        &["explain", "edge", "a=b", "--member", &url][..],
+        &["--ca-file", text(&ca)],
+        &["--server-name", "localhost"],
+        &["--cert-file", text(&cert), "--key-file", text(&key)],
+    ];
+    for (count, error) in [(1, "UnknownIssuer"), (2, "not valid for"), (3, "no answer")] {
+        let said = crate::common::ended_with(&crate::common::run(&options[..count].concat()), 1);
+        assert!(said.contains(error), "{said}");
+    }
+    let output = crate::common::run(&options.concat());
+    assert!(
+        String::from_utf8_lossy(&output.stdout).contains("answer: OK"),
+        "{output:?}"
+    );
+}
+
+#[test]
 fn the_json_port_has_certificates_of_its_own() {
     let authority = Authority::new();
     let files = Files::new(&authority.sign());
