@@ -2,11 +2,19 @@
 
 #![forbid(unsafe_code)]
 
+pub mod admin;
 pub mod cluster;
 pub mod control;
+pub mod explain;
+pub mod files;
+pub mod instance;
+pub mod metrics;
 pub mod pipeline;
+pub mod sampling;
+pub mod settings;
 pub mod specs;
 pub mod stats;
+pub mod status;
 
 pub use gabion_admit as admit;
 pub use gabion_discovery as discovery;

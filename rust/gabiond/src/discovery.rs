@@ -1,36 +1,22 @@
-//! Peer discovery as it is configured.
-//!
-//! I only put sources together; each of them keeps its last good answer by itself.
+//! Translates the `discovery` section into the library's peer sources.
 
 use std::net::SocketAddr;
 
+use gabion::cluster::Peers;
 use gabion_discovery::kubernetes::Place;
-use gabion_discovery::{
-    DnsPeers, FilePeers, KubernetesPeers, MergedPeers, PeerDiscovery, StaticPeers,
-};
+use gabion_discovery::KubernetesPeers;
 
 use crate::config::{Discovery, Kubernetes};
 
-/// The sources of a configuration, united, for a member that is bound to `bind`. This member's own
-/// address is left out by the driver, which alone knows the port that the kernel gave; a pod's own
-/// ones by the source that knows pods.
-pub(crate) fn from(config: Discovery, bind: SocketAddr) -> Box<dyn PeerDiscovery> {
-    let mut sources: Vec<Box<dyn PeerDiscovery>> = Vec::new();
-    if config.dns.is_some() {
-        sources.push(Box::new(DnsPeers::many(config.names())));
-    }
-    if let Some(path) = config.file {
-        sources.push(Box::new(FilePeers::new(path)));
-    }
-    if let Some(kubernetes) = config.kubernetes {
-        sources.push(Box::new(pods(kubernetes, bind, config.self_addr)));
-    }
-    if !config.addresses.is_empty() || sources.is_empty() {
-        sources.push(Box::new(StaticPeers::new(config.addresses)));
-    }
-    match sources.len() {
-        1 => sources.remove(0),
-        _ => Box::new(MergedPeers::new(sources)),
+/// The peer sources of a member that is bound to `bind`.
+pub(crate) fn peers(config: Discovery, bind: SocketAddr) -> Peers {
+    let pods = |kubernetes| Box::new(pods(kubernetes, bind, config.self_addr)) as _;
+    Peers {
+        dns: config.names().collect(),
+        listed: config.addresses.into_iter().map(Into::into).collect(),
+        file: config.file,
+        other: config.kubernetes.map(pods),
+        ..Peers::default()
     }
 }
 

@@ -84,7 +84,7 @@ pub const KEY_BYTES_DEFAULT: u64 = DESCRIPTOR_BYTES_MAX;
 /// (Descriptor, rule) pairs of one request that fit on the stack. More move to the heap.
 pub const CHARGES_MAX: usize = 64;
 /// Rules that do not apply which an explanation lists for each descriptor.
-pub const EXPLAINED_MISSES: usize = 1_000;
+pub const EXPLAINED_MISSES: usize = gabion::explain::MISSES_MAX;
 
 /// Counters of each unit for limits that requests bring, by default.
 pub const OVERRIDES_DEFAULT: u32 = 16_384;
@@ -122,16 +122,16 @@ pub const LOG_WINDOW: Duration = Duration::from_secs(10);
 /// Kinds of messages that are told apart; beyond that they share one allowance.
 pub const LOG_KINDS: usize = 512;
 
-/// Key samples that may wait to be taken in; more are dropped and counted.
+/// Unused: key samples are not queued. Kept for compatibility.
 pub const KEY_SAMPLES_QUEUED: usize = 2_048;
 /// Keys that `/keys` remembers per rule.
-pub const KEYS_PER_RULE: usize = 128;
+pub const KEYS_PER_RULE: usize = gabion::sampling::KEYS_PER_RULE;
 /// Keys that `/keys` shows per rule when it is not told how many.
-pub const KEYS_SHOWN: usize = 20;
+pub const KEYS_SHOWN: usize = gabion::admin::KEYS_SHOWN;
 /// Counter sets that `/keys` remembers keys of; more are not sampled.
-pub const KEY_RULES: usize = 512;
+pub const KEY_RULES: usize = gabion::sampling::KEY_RULES;
 /// One in so many decisions is sampled by default.
-pub const SAMPLE_DEFAULT: u32 = 16;
+pub const SAMPLE_DEFAULT: u32 = gabion::sampling::EVERY_DEFAULT;
 /// Rarest sampling that may be configured.
 pub const SAMPLE_MAX: u32 = 1_000_000;
 /// Denials that may wait to be logged; more are thinned out and counted.
@@ -158,16 +158,16 @@ pub const VALUE_SERIES_MAX: usize = 100_000;
 /// Peers that get metric series of their own, in the order of their addresses.
 pub const PEER_SERIES_MAX: usize = 64;
 /// Bytes of a name in a metric's label; a longer one is cut and ends with a hash of all of it.
-pub const LABEL_BYTES: usize = 64;
+pub const LABEL_BYTES: usize = gabion::metrics::LABEL_BYTES;
 /// Rows that one scrape looks at, over all rules, to say how full they are.
-pub const FILL_ROWS_A_SCRAPE: u64 = 2 << 20;
+pub const FILL_ROWS_A_SCRAPE: u64 = gabion::instance::ROWS_PER_PAGE;
 
 /// Largest configuration file.
 pub const CONFIG_BYTES: u64 = gabion_rule::limits::MAX_DOCUMENT_BYTES as u64;
 /// Largest file with a key or a secret.
-pub const SECRET_BYTES: u64 = 64 << 10;
+pub const SECRET_BYTES: u64 = gabion::files::SECRET_BYTES;
 /// Shortest admin token.
-pub const TOKEN_BYTES_MIN: usize = 16;
+pub const TOKEN_BYTES_MIN: usize = gabion::files::TOKEN_BYTES_MIN;
 
 /// How often configuration files are looked at.
 pub const WATCH_EVERY: Duration = Duration::from_millis(250);

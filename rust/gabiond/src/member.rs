@@ -8,30 +8,33 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use gabion::admin::commands::Controller;
+use gabion::cluster::{self, Cluster, Host};
+pub use gabion::instance::{ReloadRecord, State};
+use gabion::specs::TableSpecs;
 use gabion_driver::{
-    node_id_from_seed, random_incarnation, random_node_id, ClusterClock, DriverConfig, DriverError,
-    DriverHandle, DriverSnapshot, KeySecret, Persistence, Replacer, StandingOrders, StateFile,
-    StateStatus,
+    random_incarnation, ClusterClock, DriverError, DriverHandle, DriverSnapshot, KeySecret,
+    Persistence, Replacer, StateFile, StateStatus,
 };
 use gabion_node::Reach;
-use gabion_rule::{Key, KeyHasher, Share};
+use gabion_rule::{KeyHasher, Share};
 use gabion_table::TableError;
 use gabion_wire::KeyRing;
 use serde::Serialize;
 use thiserror::Error;
 
-use crate::admin::Guard;
 use crate::config::{
-    self, Bind, Config, Discovery, FullConfig, Gossip, Observe, Runtime, StateSettings,
+    self, Bind, Config, Discovery, Fixed, FullConfig, Gossip, Observe, Runtime, StateSettings,
 };
 use crate::discovery;
 use crate::engine::Engine;
+use crate::guard::Guard;
 use crate::memory::Memory;
 use crate::net::View;
 use crate::observe::{Observer, Traces};
 use crate::orders::{self, FlagState, Known, OrderFailure, Reset};
 use crate::policy::{Policy, PolicyParts};
-use crate::reload::{Fixed, Reloads};
+use crate::reload_queue::Reloads;
 use crate::specs::{self, Prepared, Specs};
 use crate::Counters;
 
@@ -47,28 +50,6 @@ pub enum StartError {
     Driver(#[from] DriverError),
 }
 
-/// Where a member is in its life.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum State {
-    /// Not all of its parts are there, or its peers were not heard yet.
-    Starting,
-    /// Serving.
-    Ready,
-    /// Finishing what is open.
-    Draining,
-}
-
-impl State {
-    /// Its word in snapshots.
-    pub fn word(self) -> &'static str {
-        match self {
-            State::Starting => "starting",
-            State::Ready => "ready",
-            State::Draining => "draining",
-        }
-    }
-}
-
 /// The addresses that were bound, as the ports file says them too.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Addresses {
@@ -82,17 +63,6 @@ pub struct Addresses {
     pub json: Option<Bind>,
     /// The gossip socket.
     pub gossip: Option<std::net::SocketAddr>,
-}
-
-/// The reloads of a process.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ReloadRecord {
-    /// Configurations that were put in force after the first.
-    pub done: u64,
-    /// Configurations that were refused.
-    pub refused: u64,
-    /// Why the last one was refused; `None` when the last one is in force.
-    pub last_refusal: Option<String>,
 }
 
 /// What a reload has to know of the configuration in force.
@@ -255,25 +225,13 @@ impl Member {
         self.persistence.as_ref().is_some_and(|p| p.standalone)
     }
 
-    /// Runs `remove_rows`, and makes the driver forget `keys` too unless a peer would restore them.
-    pub(crate) fn forget<R>(
-        &self,
-        keys: impl IntoIterator<Item = Key>,
-        remove_rows: impl FnOnce() -> R,
-    ) -> R {
-        let alone = self.gossip().is_none_or(|g| g.peers.iter().all(|p| !p.up));
-        let Some(persistence) = self.persistence.as_ref().filter(|_| alone) else {
-            return remove_rows();
-        };
-        let in_force = self.in_force();
-        let replacer = in_force.replacer.as_ref();
-        if replacer.is_some_and(|replacer| !replacer.pause(Duration::from_secs(10))) {
-            tracing::warn!("the driver did not pause; the reset may need repeating");
-        }
-        let removed = remove_rows();
-        persistence.forget(keys);
-        replacer.inspect(|replacer| replacer.resume(None));
-        removed
+    pub(crate) fn driver(&self) -> Option<Arc<DriverHandle>> {
+        self.driver.load_full()
+    }
+
+    /// Carries out control commands, given [`Member::driver`].
+    pub(crate) fn controller<'a>(&'a self, driver: Option<&'a DriverHandle>) -> Controller<'a> {
+        Controller::new(&*self.orders, driver, self.has_gossip())
     }
 
     /// All zeros without a state file.
@@ -410,13 +368,9 @@ impl Member {
     ) -> Result<Vec<Reset>, OrderFailure> {
         let policy = self.engine.policy();
         let driver = self.driver.load_full();
-        let mut resets =
-            orders::reset_limiter(&self.orders, driver.as_deref(), &policy, limiter, domain)
-                .await?;
-        if self.is_standalone() {
-            resets.iter_mut().for_each(|done| done.reach = Reach::Local);
-        }
-        Ok(resets)
+        self.controller(driver.as_deref())
+            .reset_limiter(policy.rules(), limiter, domain)
+            .await
     }
 
     /// Sets a declared flag, on all members if gossip has keys; `None`: back to its default.
@@ -506,46 +460,31 @@ fn start_driver(
     clock: &Arc<ClusterClock>,
     orders: &Arc<Known>,
 ) -> Result<(DriverHandle, Replacer<Counters>), DriverError> {
-    let known = Arc::clone(orders);
-    let hasher = shared_hasher(&gossip);
-    let config = DriverConfig {
+    let cluster = Cluster {
         bind: gossip.bind,
         self_addr: gossip.discovery.self_addr,
-        node: runtime
-            .node_id_seed
-            .as_deref()
-            .map_or_else(random_node_id, node_id_from_seed),
-        incarnation: random_incarnation(),
-        session: 1,
-        cluster: gossip.cluster.tag(),
+        id: gossip.cluster,
         keys: gossip.keys,
-        rule_names: specs.names.clone(),
-        members_hint: gossip.discovery.members_hint(),
-        discovery: discovery::from(gossip.discovery, gossip.bind),
-        node_tunables: gossip.tunables,
-        pump_tunables: gabion_pump::Tunables::default(),
+        key_secret: gossip.key_secret,
+        tunables: gossip.tunables,
+        peers: discovery::peers(gossip.discovery, gossip.bind),
+        node_id_seed: runtime.node_id_seed.clone(),
         rng_seed: runtime.rng_seed,
-        clock: Arc::clone(clock),
-        on_offset: None,
-        orders: StandingOrders {
-            on_order: Some(Box::new(move |order| known.take(order))),
-            ..StandingOrders::default()
-        },
     };
-    let (pump, limiters) = (specs.pump.clone(), specs.limiters.clone());
+    let specs = TableSpecs {
+        table: Vec::new(),
+        pump: specs.pump.clone(),
+        limiters: specs.limiters.clone(),
+        names: specs.names.clone(),
+    };
     let durable = persistence.as_ref().filter(|p| p.is_durable());
     let status = durable.map(|p| p.status.clone());
     let status = status.inspect(|status| status.expect_load(false));
-    let (driver, replacer) =
-        gabion_driver::spawn_persistent(config, Arc::clone(counters), pump, limiters, persistence)?;
-    driver.set_key_hasher(&hasher);
+    let mut host = Host::new(clock, orders);
+    host.persistence = persistence;
+    let (driver, replacer) = cluster.start(Arc::clone(counters), &specs, host)?;
     status.inspect(StateStatus::wait_until_loaded);
     Ok((driver, replacer))
-}
-
-fn shared_hasher(gossip: &Gossip) -> KeyHasher {
-    let derived = || KeyHasher::derived_from_cluster(gossip.cluster.text());
-    gossip.key_secret.map_or_else(derived, KeyHasher::new)
 }
 
 /// A member without a cluster takes its key secret from the state file, or generates one.
@@ -554,7 +493,7 @@ fn keys_and_state(
     state: StateSettings,
 ) -> (KeyHasher, Option<Persistence>) {
     let secret = match cluster {
-        Some(gossip) => KeySecret::Shared(shared_hasher(gossip)),
+        Some(gossip) => KeySecret::Shared(cluster::hasher(&gossip.cluster, gossip.key_secret)),
         None => {
             let random = u128::from(random_incarnation()) << 64 | u128::from(random_incarnation());
             let stored = state.file.as_ref().and_then(StateFile::stored_secret);

@@ -68,11 +68,11 @@ pub fn limiter_specs() -> impl Iterator<Item = LimiterSpec> {
 
 /// What operators see of a unit, in logs and documents.
 pub fn name(unit: OverrideUnit) -> String {
-    format!("override:{}", unit.word())
+    gabion::instance::override_name(unit)
 }
 
 /// Stands for the domain where all limits of a unit are shown together.
-pub const DOMAIN: &str = "(overrides)";
+pub const DOMAIN: &str = gabion::instance::OVERRIDE_DOMAIN;
 
 /// The unit that operators mean by a name of [`name`].
 pub fn unit_named(of: &str) -> Option<OverrideUnit> {

@@ -9,13 +9,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use gabion_rule::policy::FlagSpec;
-use gabion_rule::{
-    Context, CounterIdentity, Entries, FlagStates, Key, KeyHasher, Overdraft, OverrideUnit,
-    RuleIdx, RuleTable,
-};
+use gabion_rule::{CounterIdentity, KeyHasher, Overdraft, OverrideUnit, RuleIdx, RuleTable};
 
 use crate::config::{Answers, Storage};
-use crate::limits::FILL_ROWS_A_SCRAPE;
 use crate::observe::{Counted, Values};
 use crate::orders::{Board, Known};
 use crate::overrides;
@@ -142,48 +138,9 @@ impl Policy {
         self.counters.as_ref()
     }
 
-    /// How many rows each of `rules` may sample to count its keys. Idle rules need none.
-    pub(crate) fn rows_to_sample(&self, rules: impl Iterator<Item = usize>, now_ns: u64) -> u64 {
-        let Some(counters) = &self.counters else {
-            return 0;
-        };
-        let busy = rules
-            .filter_map(|index| RuleIdx::try_from(index).ok())
-            .filter(|rule| {
-                counters.occupancy(*rule, now_ns, 0).looked_at < counters.capacity(*rule)
-            });
-        FILL_ROWS_A_SCRAPE / (busy.count() as u64).max(1)
-    }
-
     /// The reset era of a rule's counters.
     pub(crate) fn era(&self, rule: usize) -> u32 {
         self.orders.era(rule)
-    }
-
-    /// The key that a rule which matches whole descriptors counts one under, in the era that is in
-    /// force; `None` when flag or conditions leave the rule out. For people, not for decisions.
-    pub(crate) fn key_in_force(&self, index: RuleIdx, entries: &[(&[u8], &[u8])]) -> Option<Key> {
-        self.asked(|context| {
-            let entries = Entries {
-                entries,
-                has_query: true,
-            };
-            self.rules.ask_entries(index, entries, context).ok()
-        })
-        .map(|applies| applies.key)
-    }
-
-    /// Asks rules with everything that is in force, each flag read once.
-    #[inline]
-    pub(crate) fn asked<T>(&self, ask: impl FnOnce(&Context<'_>) -> T) -> T {
-        let flag = |flag| self.orders.flag(flag);
-        let era = |rule| self.era(usize::from(rule));
-        let flags = FlagStates::new(&flag);
-        ask(&Context {
-            hasher: &self.hasher,
-            era: &era,
-            flags: &flags,
-        })
     }
 
     /// Name, domain and counters that a charge's rule stands for: a rule, or a limit that a request

@@ -11,7 +11,6 @@ use gabion_rule::{OverrideUnit, RuleTable};
 use gabion_table::{Mem as _, SubSpec, Table, TableError};
 
 use crate::config::{Config, Gossip, Storage};
-use crate::member::StartError;
 use crate::memory::Memory;
 use crate::overrides;
 use crate::Counters;
@@ -86,7 +85,7 @@ pub(crate) struct Prepared {
 }
 
 impl Prepared {
-    pub(crate) fn new(mut config: Config) -> Result<Self, StartError> {
+    pub(crate) fn new(mut config: Config) -> Result<Self, TableError> {
         let gossip = config.gossip.as_ref();
         config.rules = placed(config.rules, gossip, config.runtime.member_place);
         let specs = Specs::fitting(&config.rules, &config.storage, &mut config.notices)?;

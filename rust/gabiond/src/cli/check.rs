@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use gabion_rule::policy::{policy_to_yaml, Policy};
 
 use super::{load, ReferenceArgs};
-use crate::config::{Bind, Config, FullConfig};
-use crate::reload::{changes, Fixed};
+use crate::config::{Bind, Config, Fixed, FullConfig};
+use crate::reload::changes;
 use crate::specs::Prepared;
 
 /// Check a configuration.

@@ -2,10 +2,13 @@
 //!
 //! Faults go to `Problems` and reading goes on, so that an operator sees all of them at once.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use gabion::files;
+pub(super) use gabion::settings::parse_address;
+use gabion::settings::{Missing, Syntax, Tuning, SETTINGS};
 use gabion_driver::ClusterId;
 use gabion_rule::policy::{read_limits, MapReader, Policy, Problems};
 use gabion_rule::{Rule, RuleTable};
@@ -15,8 +18,7 @@ use super::answers::answers;
 use super::discovery::discovery;
 use super::state::{self, FullConfig, StateSettings};
 use super::{
-    files, listen, observe, reference, rules_file, Bind, Config, Discovery, Gossip, Runtime,
-    Storage,
+    listen, observe, reference, rules_file, Bind, Config, Discovery, Gossip, Runtime, Storage,
 };
 use crate::{limits, overrides};
 
@@ -26,71 +28,6 @@ pub(super) const ADDRESS_ADVICE: &str = "not an address with a port from 0 to 65
      127.0.0.1:8081, [::1]:8081, or :8081 for every address";
 const MS_NS: u64 = 1_000_000;
 const HOUR_NS: u64 = 3_600_000 * MS_NS;
-
-/// What an unneeded setting must look like, so that a slip in it does not pass.
-#[derive(Clone, Copy)]
-enum Kind {
-    Count,
-    Time,
-}
-
-/// Settings of gossip that other limiters have and this design does not need, with why.
-const UNNEEDED_GOSSIP: [(&str, Kind, &str); 6] = [
-    (
-        "tick_interval",
-        Kind::Time,
-        "the driver polls every 1 to 10 ms automatically",
-    ),
-    (
-        "max_payload_bytes",
-        Kind::Count,
-        "a frame has at most 1,200 bytes",
-    ),
-    (
-        "max_cells_per_frame",
-        Kind::Count,
-        "frames are limited by size",
-    ),
-    (
-        "max_cells_per_tick",
-        Kind::Count,
-        "gossip is paced by error budget and packets_per_second",
-    ),
-    (
-        "send_queue_capacity",
-        Kind::Count,
-        "there is no queue: dirty rows are marked in the table",
-    ),
-    (
-        "limit_queue_capacity",
-        Kind::Count,
-        "there is no queue: remote totals go into the table",
-    ),
-];
-
-/// The same for storage.
-const UNNEEDED_STORAGE: [(&str, Kind, &str); 4] = [
-    (
-        "rule_dictionary_capacity",
-        Kind::Count,
-        "rules need no dictionary",
-    ),
-    (
-        "node_dictionary_capacity",
-        Kind::Count,
-        "the limit is fixed at 4,096 origins",
-    ),
-    (
-        "local_dirty_capacity",
-        Kind::Count,
-        "dirty rows are marked in the table",
-    ),
-    (
-        "forwarded_dirty_capacity",
-        Kind::Count,
-        "dirty rows are marked in the table",
-    ),
-];
 
 pub(super) fn config(
     mut map: MapReader<'_, '_>,
@@ -119,7 +56,7 @@ pub(super) fn config(
         watched.push(PathBuf::from(path)); // another token is taken up by itself
     }
     let admin_token = file_of(&mut map, "admin_token_file", files::admin_token);
-    let discovery = discovery(&mut map, storage.peers_max);
+    let discovery = discovery(&mut map, storage.tuning.peers_max);
     let gossip = gossip(&mut map, discovery, &mut notices, &mut watched);
     let (gossip, state) = storage.driver(gossip, &policy.rules);
     check_place(&policy.rules, &runtime, &map);
@@ -215,32 +152,9 @@ pub(super) fn address(map: &mut MapReader<'_, '_>, key: &'static str) -> Option<
     parsed
 }
 
-pub(super) fn parse_address(text: &str) -> Option<SocketAddr> {
-    if let Some(port) = text.strip_prefix(':') {
-        return Some(SocketAddr::new(
-            Ipv4Addr::UNSPECIFIED.into(),
-            port.parse().ok()?,
-        ));
-    }
-    if let Some(port) = text.strip_prefix("localhost:") {
-        return Some(SocketAddr::new(
-            Ipv4Addr::LOCALHOST.into(),
-            port.parse().ok()?,
-        ));
-    }
-    if let Some(port) = text.strip_prefix("*:") {
-        return Some(SocketAddr::new(
-            Ipv6Addr::UNSPECIFIED.into(),
-            port.parse().ok()?,
-        ));
-    }
-    text.parse().ok()
-}
-
 struct StorageRead {
     settings: Storage,
-    max_cells: Option<u32>,
-    peers_max: Option<usize>,
+    tuning: Tuning,
     state_file: Option<gabion_driver::StateFile>,
 }
 
@@ -259,7 +173,12 @@ impl StorageRead {
         let overrides = overrides::pump_specs(overrides::cardinality(&self.settings));
         let specs: Vec<SubSpec> = rules.iter().map(SubSpec::least).chain(overrides).collect();
         let table_bytes = self.settings.table_bytes;
-        gabion_driver::size_tunables(&mut gossip.tunables, table_bytes, &specs, self.max_cells);
+        gabion_driver::size_tunables(
+            &mut gossip.tunables,
+            table_bytes,
+            &specs,
+            self.tuning.max_cells,
+        );
         gossip
     }
 }
@@ -273,8 +192,7 @@ fn storage(map: &mut MapReader<'_, '_>, base: &Path, notices: &mut Vec<String>) 
             max_descriptor_bytes: limits::DESCRIPTOR_BYTES_DEFAULT,
             max_key_bytes: limits::KEY_BYTES_DEFAULT,
         },
-        max_cells: None,
-        peers_max: None,
+        tuning: Tuning::default(),
         state_file: None,
     };
     let Some(mut map) = map.map("storage") else {
@@ -306,48 +224,30 @@ fn storage(map: &mut MapReader<'_, '_>, base: &Path, notices: &mut Vec<String>) 
                 .to_owned(),
         );
     }
-    read.max_cells = map
-        .u64_in("max_cells", 1_024..=1 << 31)
-        .and_then(|cells| u32::try_from(cells).ok());
     read.state_file = state::read(&mut map, base, notices);
-    read.peers_max = peers_max(&mut map, notices);
-    unneeded(&mut map, &UNNEEDED_STORAGE, notices);
+    read.tuning = tuning(&mut map, "storage.", notices);
     map.finish();
     read
 }
 
-/// 0 is what files for other limiters may say for "no bound".
-fn peers_max(map: &mut MapReader<'_, '_>, notices: &mut Vec<String>) -> Option<usize> {
-    let count = map.size_bytes("peer_capacity", 0..=u64::from(u32::MAX))?;
-    let room = gabion_node::limits::MAX_PEERS;
-    let count = usize::try_from(count).ok().filter(|count| *count > 0)?;
-    if count > room {
-        notices.push(format!(
-            "{}: {count} exceeds the maximum of {room} peers; {room} is used",
-            map.path_of("peer_capacity")
-        ));
-    }
-    Some(count.min(room))
-}
-
-/// Accepts settings that the design does not need, once they are what they should be.
-fn unneeded(
-    map: &mut MapReader<'_, '_>,
-    settings: &[(&'static str, Kind, &str)],
-    notices: &mut Vec<String>,
-) {
-    for (key, kind, why) in settings {
-        let good = match kind {
-            Kind::Count => map.size_bytes(key, 0..=u64::from(u32::MAX)).is_some(),
-            Kind::Time => map.duration_ns(key, 0..=HOUR_NS).is_some(),
+/// Reads the settings of one section that gabiond shares with nginx.
+fn tuning(map: &mut MapReader<'_, '_>, section: &str, notices: &mut Vec<String>) -> Tuning {
+    let mut tuning = Tuning::default();
+    for setting in SETTINGS {
+        let Some(key) = setting.path.strip_prefix(section) else {
+            continue;
         };
-        if good {
-            notices.push(format!(
-                "{}: accepted and not needed: {why}",
-                map.path_of(key)
-            ));
-        }
+        let text = map.node(key).and_then(|node| node.as_text());
+        let value = match setting.syntax {
+            _ if text.is_some_and(|text| setting.apply_keyword(text, &mut tuning)) => None,
+            Syntax::Number => map.u64_in(key, setting.range.clone()),
+            Syntax::Size => map.size_bytes(key, setting.range.clone()),
+            Syntax::Duration => map.duration_ns(key, setting.range.clone()),
+        };
+        let notice = value.and_then(|value| setting.apply(value, &mut tuning));
+        notices.extend(notice.map(|notice| format!("{}: {notice}", setting.path)));
     }
+    tuning
 }
 
 fn runtime(map: &mut MapReader<'_, '_>) -> Runtime {
@@ -416,36 +316,39 @@ fn gossip(
         );
     }
     let bind = address(&mut map, "bind").unwrap_or(ADMIN_BIND);
-    let cluster = cluster(&mut map, notices);
+    let cluster = cluster(&mut map);
     for key in ["auth_key_file", "key_secret_file"] {
-        notices.extend(map.text(key).and_then(files::open_to_all));
+        notices.extend(map.text(key).and_then(files::permission_notice));
     }
     if let Some(path) = map.text("auth_key_file") {
         watched.push(PathBuf::from(path)); // keys are rotated by changing the file
     }
     let keys = file_of(&mut map, "auth_key_file", files::key_ring);
     let key_secret = file_of(&mut map, "key_secret_file", files::key_secret);
-    let tunables = tunables(&mut map);
-    let error_budget_ppm = map
-        .u64_in("target_err_bps", 1..=10_000)
-        .and_then(|bps| u32::try_from(bps.saturating_mul(100)).ok());
-    unneeded(&mut map, &UNNEEDED_GOSSIP, notices);
+    let tuning = tuning(&mut map, "gossip.", notices);
     map.finish();
     let discovery = discovery.unwrap_or_default();
-    warnings(&keys, &key_secret, &discovery, bind, notices);
+    let alone =
+        discovery.members_hint() == 0 && discovery.file.is_none() && discovery.kubernetes.is_none();
+    let missing = Missing {
+        cluster_id: cluster.is_none().then_some("gossip.cluster_id"),
+        peers: alone.then_some("discovery.static, dns, file or kubernetes"),
+        auth_keys: keys.is_none().then_some("gossip.auth_key_file"),
+        key_secret: key_secret.is_none().then_some("gossip.key_secret_file"),
+    };
+    notices.extend(missing.notices(bind));
     Some(Gossip {
         bind,
-        cluster,
+        cluster: cluster.unwrap_or_else(gabion::cluster::default_id),
         keys,
         key_secret,
-        tunables,
-        error_budget_ppm,
+        tunables: tuning.tunables,
+        error_budget_ppm: tuning.error_budget_ppm,
         discovery,
     })
 }
 
-fn cluster(map: &mut MapReader<'_, '_>, notices: &mut Vec<String>) -> ClusterId {
-    let fallback = ClusterId::from_hash(0);
+fn cluster(map: &mut MapReader<'_, '_>) -> Option<ClusterId> {
     let (name, hash) = (map.text("cluster_id"), map.text("cluster_id_hash"));
     let (key, text) = match (name, hash) {
         (Some(_), Some(_)) => {
@@ -453,30 +356,21 @@ fn cluster(map: &mut MapReader<'_, '_>, notices: &mut Vec<String>) -> ClusterId 
                 "cluster_id_hash",
                 "cluster_id names the cluster already; keep one of them",
             );
-            return fallback;
+            return None;
         }
         (Some(text), None) => ("cluster_id", text),
         (None, Some(text)) => ("cluster_id_hash", text),
-        (None, None) => {
-            notices.push(
-                "gossip.cluster_id is not set; `gabion` is used. Give each cluster its own, so \
-                 that two of them never share counters"
-                    .to_owned(),
-            );
-            ("cluster_id", "gabion")
-        }
+        (None, None) => return None,
     };
     if key == "cluster_id_hash" && !text.starts_with(|c: char| c.is_ascii_digit()) {
         map.problem(
             key,
             format!("`{text}` is not a number; write cluster_id: {text} for a name"),
         );
-        return fallback;
+        return None;
     }
-    ClusterId::parse(text).unwrap_or_else(|error| {
-        map.problem(key, error.to_string());
-        fallback
-    })
+    let id = ClusterId::parse(text);
+    id.map_err(|error| map.problem(key, error.to_string())).ok()
 }
 
 fn file_of<T>(
@@ -488,67 +382,8 @@ fn file_of<T>(
     match read(path) {
         Ok(content) => Some(content),
         Err(error) => {
-            map.problem(key, error);
+            map.problem(key, format!("{path}: {error}"));
             None
         }
-    }
-}
-
-fn tunables(map: &mut MapReader<'_, '_>) -> gabion_node::Tunables {
-    let mut tunables = gabion_node::Tunables::default();
-    if let Some(ns) = map.duration_ns("min_emit_interval", 100_000..=HOUR_NS) {
-        tunables.min_emit_interval_ns = ns;
-    }
-    if let Some(ns) = map.duration_ns("heartbeat_interval", 10 * MS_NS..=60_000 * MS_NS) {
-        tunables.heartbeat_ns = ns;
-    }
-    if let Some(rate) = map.u64_in("packets_per_second", 10..=1_000_000) {
-        tunables.packets_per_second = rate;
-    }
-    match map.node("fanout").and_then(|node| node.as_text()) {
-        Some("auto") => tunables.fanout = gabion_node::Fanout::Auto,
-        Some("mesh") => tunables.fanout = gabion_node::Fanout::Mesh,
-        _ => {
-            if let Some(members) = map.size_bytes("fanout", 0..=u64::from(u32::MAX)) {
-                tunables.fanout = gabion_node::Fanout::of_number(members);
-            }
-        }
-    }
-    tunables
-}
-
-fn warnings(
-    keys: &Option<gabion_wire::KeyRing>,
-    key_secret: &Option<[u8; 16]>,
-    discovery: &Discovery,
-    bind: SocketAddr,
-    notices: &mut Vec<String>,
-) {
-    let local = bind.ip().is_loopback();
-    if keys.is_none() && !local {
-        notices.push(
-            "gossip is not authenticated: whoever can send UDP to this port can raise counts. Set \
-             gossip.auth_key_file on all members, or keep the port inside a trusted network"
-                .to_owned(),
-        );
-    }
-    if key_secret.is_none() && !local {
-        notices.push(
-            "counter keys are hashed under a secret that follows from the cluster id, so \
-             collisions are computable by anyone who knows it. Set gossip.key_secret_file, the \
-             same on all members"
-                .to_owned(),
-        );
-    }
-    let none = discovery.addresses.is_empty()
-        && discovery.dns.is_none()
-        && discovery.file.is_none()
-        && discovery.kubernetes.is_none();
-    if none {
-        notices.push(
-            "no peers are configured (discovery.static, dns, file or kubernetes); this member \
-             learns of others only when they send to it"
-                .to_owned(),
-        );
     }
 }

@@ -3,9 +3,9 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::page::Page;
 use crate::net::View;
 use crate::tls::Source;
+use gabion::metrics::Page;
 
 pub(super) fn write(ports: &[(&'static str, View)], page: &mut Page<'_, '_>) -> fmt::Result {
     let label = |port: &'static str| [("port", port)];

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::page::{label, values_label, Page};
-use super::rules::OTHERS;
+use gabion::metrics::{label, values_label, Page, OTHERS, RULE_COUNTERS};
+
 use crate::member::Member;
 use crate::policy::Policy;
 use crate::tally::RuleCounts;
@@ -37,36 +37,11 @@ fn gather(policy: &Policy, series_max: usize) -> BTreeMap<Labels, RuleCounts> {
 pub(super) fn write(member: &Member, page: &mut Page<'_, '_>) -> fmt::Result {
     let policy = member.engine().policy();
     let all = gather(&policy, member.observe().rule_series);
-    let mut counter = |name: &str, help: &str, of: fn(&RuleCounts) -> u64| {
+    RULE_COUNTERS.into_iter().try_for_each(|(name, help, of)| {
         let series = all.iter().map(|((domain, rule, values), counts)| {
             let labels = [("domain", &**domain), ("rule", rule), ("values", values)];
             (labels, of(counts))
         });
-        page.counters(name, help, series)
-    };
-    counter(
-        "gabion_rule_value_allowed",
-        "Requests with these values that the rule let pass",
-        |counts| counts.allowed,
-    )?;
-    counter(
-        "gabion_rule_value_denied",
-        "Requests with these values that the rule denied",
-        |counts| counts.denied,
-    )?;
-    counter(
-        "gabion_rule_value_near_limit",
-        "Requests with these values let pass with 80 % of the limit used or more",
-        |counts| counts.near_limit,
-    )?;
-    counter(
-        "gabion_rule_value_dry_run_denied",
-        "Requests with these values that the rule would have denied, were it enforced",
-        |counts| counts.would_deny,
-    )?;
-    counter(
-        "gabion_rule_value_hits",
-        "Hits of requests with these values that passed",
-        |counts| counts.hits,
-    )
+        page.counters(&format!("gabion_rule_value_{name}"), help, series)
+    })
 }

@@ -4,9 +4,9 @@
 //! wants them, so they are at level `debug`, and there is one look at that level per request else.
 
 use super::own_words::as_json;
-use super::text::Shower;
 use super::Seen;
 use crate::tally::Said;
+use gabion::sampling::text::Formatter;
 
 /// Target of the lines: `--log info,gabion::decisions=debug` shows them and nothing else.
 pub(crate) const TARGET: &str = "gabion::decisions";
@@ -18,7 +18,7 @@ pub(crate) fn are_shown() -> bool {
 }
 
 /// Writes what a rule said about one descriptor.
-pub(super) fn show(seen: &Seen<'_>, shower: &Shower) {
+pub(super) fn show(seen: &Seen<'_>, shower: &Formatter) {
     let message = match seen.said {
         Said::Allowed => "allowed",
         Said::Denied => "denied",

@@ -7,10 +7,10 @@ use crossbeam_queue::ArrayQueue;
 use gabion_rule::limits::MAX_LOG_MESSAGE_BYTES;
 
 use super::own_words::{as_json, Fields};
-use super::text::{name, Shower, Text};
 use super::Seen;
 use crate::limits::DENIALS_QUEUED;
 use crate::tally::Said;
+use gabion::sampling::text::{name, Formatter, Text};
 
 /// Target of the lines, so that a log filter can name them.
 pub(crate) const TARGET: &str = "gabion::denials";
@@ -83,7 +83,7 @@ impl Denials {
     }
 
     /// Takes down a denial, or what a dry-run rule would have denied.
-    pub(super) fn note(&self, seen: &Seen<'_>, shower: &Shower) {
+    pub(super) fn note(&self, seen: &Seen<'_>, shower: &Formatter) {
         if self.per_second == 0 {
             return;
         }

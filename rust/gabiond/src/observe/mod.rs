@@ -1,27 +1,22 @@
-//! What is seen of single decisions: how long they take, which keys are used most, who is denied.
-//!
-//! I own the sampling of decisions and what becomes of the samples. I promise that a decision never
-//! waits for me: it copies a short text into a queue that drops when it is full, takes no lock,
-//! calls no system and allocates nothing. I hold a bounded number of keys. I never decide.
+//! Observes decisions for sampling, the denial log and traces, without locking or allocating.
 
 mod decisions;
 mod denials;
-mod keys;
-mod latency;
 mod own_words;
-mod sampler;
-mod text;
 mod traces;
 mod values;
 
 use std::time::{Duration, Instant};
 
+use gabion::driver::monotonic_ns;
+use gabion::sampling::text::Formatter;
+use gabion::sampling::{is_due, KeySample, KeySketches, Samples};
+use gabion::table::RawMem;
 use gabion_admit::Reading;
 use gabion_rule::{CounterIdentity, Key};
 
 pub use denials::Gate;
-pub use keys::{KeyUse, TopKeys, HALF_LIFE_S};
-pub use latency::{Latency, BOUNDS_NS};
+pub use gabion::sampling::{KeyUse, Latency, TopKeys, BOUNDS_NS, HALF_LIFE_S};
 pub use traces::{Call, Traces};
 
 use crate::config::Observe;
@@ -30,11 +25,14 @@ use crate::tally::Said;
 pub(crate) use decisions::{are_shown as decisions_are_shown, TARGET as DECISIONS_TARGET};
 use denials::Denials;
 pub(crate) use denials::TARGET as DENIALS_TARGET;
-use keys::Keys;
 pub(crate) use own_words::SHOWN;
 pub use own_words::{OwnWords, Take};
-pub(crate) use text::{fnv1a, pair, Shower, FNV_START};
 pub use values::{Counted, Values, Verdict};
+
+/// An entry's key and value.
+pub(crate) fn pair(entry: &crate::protocol::Entry) -> (&[u8], &[u8]) {
+    (&entry.key, &entry.value)
+}
 
 /// How often queues are emptied.
 pub const DRAIN_EVERY: Duration = Duration::from_millis(100);
@@ -42,10 +40,7 @@ pub const DRAIN_EVERY: Duration = Duration::from_millis(100);
 /// Watches decisions; lives as long as the process, over reloads.
 #[derive(Debug)]
 pub struct Observer {
-    every: u32,
-    shower: Shower,
-    latency: Latency,
-    keys: Option<Keys>,
+    samples: Samples,
     denials: Denials,
     traces: Option<Traces>,
 }
@@ -105,11 +100,14 @@ impl Default for Observer {
 impl Observer {
     /// Watches as configured.
     pub fn new(settings: &Observe) -> Self {
+        let memory = settings.keys.then(|| RawMem::private(KeySketches::BYTES));
         Self {
-            every: settings.sample,
-            shower: Shower::new(settings.values_shown),
-            latency: Latency::default(),
-            keys: settings.keys.then(Keys::default),
+            samples: Samples {
+                every: settings.sample,
+                formatter: Formatter::new(settings.values_shown),
+                latency: Latency::default(),
+                keys: memory.and_then(Result::ok).map(KeySketches::new),
+            },
             denials: Denials::new(settings.denials_per_second),
             traces: None,
         }
@@ -129,64 +127,84 @@ impl Observer {
     /// A decision begins.
     #[inline]
     pub fn begin(&self) -> Watch {
-        Watch(sampler::is_due(self.every).then(Instant::now))
+        Watch(is_due(self.samples.every).then(Instant::now))
     }
 
     /// Looks at one charge of a decision.
     #[inline]
     pub fn saw(&self, watch: &Watch, seen: &Seen<'_>) {
         if watch.looks() {
-            if let Some(keys) = &self.keys {
-                keys.note(seen, &self.shower);
+            if let Some(keys) = &self.samples.keys {
+                let sample = KeySample {
+                    identity: seen.identity,
+                    key: seen.key,
+                    generation: seen.era,
+                    hits: seen.hits,
+                    limit: seen.reading.limit,
+                    over: seen.said != Said::Allowed,
+                    weight: self.samples.every,
+                };
+                let text = || {
+                    self.samples
+                        .formatter
+                        .entries(seen.entries.iter().copied())
+                        .0
+                };
+                keys.record(&sample, monotonic_ns(), text);
             }
         }
         if seen.said != Said::Allowed {
-            self.denials.note(seen, &self.shower);
+            self.denials.note(seen, &self.samples.formatter);
         }
         if decisions::are_shown() {
-            decisions::show(seen, &self.shower);
+            decisions::show(seen, &self.samples.formatter);
         }
     }
 
     /// How descriptors are shown.
-    pub(crate) fn shower(&self) -> &Shower {
-        &self.shower
+    pub(crate) fn shower(&self) -> &Formatter {
+        &self.samples.formatter
     }
 
     /// The decision is over.
     #[inline]
     pub fn end(&self, watch: Watch) {
         if let Some(start) = watch.0 {
-            self.latency.note(start.elapsed());
+            self.samples.latency.record(start.elapsed());
         }
     }
 
     /// How long sampled decisions took.
     pub fn latency(&self) -> &Latency {
-        &self.latency
+        &self.samples.latency
     }
 
     /// One in so many decisions is looked at closely.
     pub fn sample_every(&self) -> u32 {
-        self.every
+        self.samples.every
     }
 
     /// The most used keys of some counters in an era; `None` when keys are not sampled.
     pub fn top(&self, identity: &CounterIdentity, era: u32, most: usize) -> Option<TopKeys> {
-        self.keys.as_ref().map(|keys| {
-            keys.drain(self.every);
-            keys.top(identity, era, most)
-        })
+        let keys = self.samples.keys.as_ref()?;
+        Some(keys.top(identity, era, most, monotonic_ns()))
     }
 
-    /// Key samples that found their queue full.
+    pub(crate) fn samples(&self) -> &Samples {
+        &self.samples
+    }
+
+    /// Key samples that found no room.
     pub fn samples_dropped(&self) -> u64 {
-        self.keys.as_ref().map_or(0, Keys::dropped)
+        self.samples.keys.as_ref().map_or(0, KeySketches::dropped)
     }
 
     /// Keys held now.
     pub fn keys_held(&self) -> usize {
-        self.keys.as_ref().map_or(0, Keys::held)
+        self.samples
+            .keys
+            .as_ref()
+            .map_or(0, |keys| keys.held(monotonic_ns()))
     }
 
     /// Denials that were written to the log, and those that were thinned out.
@@ -194,11 +212,8 @@ impl Observer {
         self.denials.counts()
     }
 
-    /// Empties the queues: keys into their sketches, denials into the log.
+    /// Writes the queued denials to the log.
     pub fn drain(&self) {
         self.denials.write();
-        if let Some(keys) = &self.keys {
-            keys.drain(self.every);
-        }
     }
 }

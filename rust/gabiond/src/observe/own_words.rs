@@ -9,7 +9,7 @@ use arrayvec::{ArrayString, ArrayVec};
 use gabion_rule::limits::{MAX_LOG_FIELDS, MAX_LOG_NAME_BYTES};
 use gabion_rule::LogLine;
 
-use super::text::{name, Shower, Text};
+use gabion::sampling::text::{name, Formatter, Text};
 
 /// Name of the field of an event that carries the fields of a rule, as JSON pairs; the log writes
 /// each of them under its own name.
@@ -42,7 +42,7 @@ impl<'a> OwnWords<'a> {
     }
 
     /// The fields, derived now.
-    pub(super) fn fields(&self, shower: &Shower) -> Fields {
+    pub(super) fn fields(&self, shower: &Formatter) -> Fields {
         let mut fields = Fields::new();
         if self.line.is_some_and(|line| !line.fields.is_empty()) {
             (self.values)(&mut |of, value| {

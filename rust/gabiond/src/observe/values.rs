@@ -12,8 +12,8 @@ use std::sync::{Arc, OnceLock};
 
 use gabion_rule::Rule;
 
-use super::text::{Shower, Text};
 use crate::tally::{RuleCounts, RuleTally, Said};
+use gabion::sampling::text::{Formatter, Text};
 
 /// Places that are looked at for one set of values; when all are others', it is counted with the
 /// rest.
@@ -158,7 +158,7 @@ impl Values {
         (index, rule, tally): (usize, &Rule, &Arc<RuleTally>),
         entries: &[(&[u8], &[u8])],
         verdict: Verdict,
-        shower: &Shower,
+        shower: &Formatter,
     ) {
         let Some(Some(rest)) = self.rest.get(index) else {
             return;
@@ -266,7 +266,7 @@ mod tests {
     fn count(values: &Values, rule: &Rule, tally: &Arc<RuleTally>, users: &[String]) {
         for user in users {
             let asked: [(&[u8], &[u8]); 2] = [(b"user", user.as_bytes()), (b"route", b"r")];
-            values.add((0, rule, tally), &asked, SAID, &Shower::new(true));
+            values.add((0, rule, tally), &asked, SAID, &Formatter::new(true));
         }
     }
 

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use gabion_driver::Next;
 use gabion_table::Carried;
 
-use super::{changes, Change, Fixed};
-use crate::config::{Config, FullConfig, Gossip};
+use super::{changes, Change};
+use crate::config::{Config, Fixed, FullConfig, Gossip};
 use crate::discovery;
 use crate::limits::GOSSIP_REST;
 use crate::member::{InForce, Link, Member, StartError};
@@ -221,7 +221,8 @@ impl InForce {
             keys: link.keys.clone(),
             node_tunables: link.tunables.clone(),
             members_hint: link.discovery.members_hint(),
-            discovery: other_peers.then(|| discovery::from(link.discovery.clone(), before.bind)),
+            discovery: other_peers
+                .then(|| discovery::peers(link.discovery.clone(), before.bind).discovery()),
         };
         self.gossip = Some(link);
         Some(next)

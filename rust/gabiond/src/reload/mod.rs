@@ -7,7 +7,6 @@
 
 mod apply;
 mod changes;
-mod fixed;
 mod watch;
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -15,15 +14,15 @@ use std::path::PathBuf;
 use std::sync::{mpsc, Arc, Weak};
 use std::time::Instant;
 
-use tokio::sync::oneshot;
-
 pub use apply::{Applied, Counts};
 pub use changes::{changes, Change, What};
-pub(crate) use fixed::Fixed;
+
+pub use crate::reload_queue::{Outcome, Reloads};
 
 use crate::config::{read_bounded, Config, FullConfig, StateSettings};
 use crate::limits::{CHANGES_LOGGED, CONFIG_BYTES, WATCH_EVERY};
 use crate::member::Member;
+use crate::reload_queue::Ask;
 use crate::systemd;
 use watch::Watch;
 
@@ -76,39 +75,6 @@ impl Origin {
         self.state = state;
         self.watch.set_paths(&config.watched);
         Ok(config)
-    }
-}
-
-/// What became of a request to reload, in words.
-pub type Outcome = Result<String, String>;
-
-struct Ask {
-    why: &'static str,
-    answer: Option<oneshot::Sender<Outcome>>,
-}
-
-/// Asks for reloads.
-#[derive(Clone, Debug)]
-pub struct Reloads {
-    asks: mpsc::Sender<Ask>,
-}
-
-impl Reloads {
-    /// Asks for a reload, and does not wait.
-    pub fn ask(&self, why: &'static str) {
-        let _ = self.asks.send(Ask { why, answer: None }); // gone: the process ends
-    }
-
-    /// Asks for a reload, and waits for what becomes of it.
-    ///
-    /// # Errors
-    /// The faults of the configuration; the one in force stays.
-    pub async fn ask_and_wait(&self, why: &'static str) -> Outcome {
-        let (answer, answered) = oneshot::channel();
-        let answer = Some(answer);
-        let _ = self.asks.send(Ask { why, answer });
-        let ended = "the process is ending, and nothing was changed".to_owned();
-        answered.await.unwrap_or(Err(ended))
     }
 }
 

@@ -81,7 +81,7 @@ async fn the_most_used_keys_come_first_with_their_counters() {
     let (_, keys) = json(&member, "/keys?rule=tight");
     let key = &keys["rules"][0]["keys"][0];
     assert_eq!((&key["over_limit"], &key["used"]), (&3.into(), &2.into()));
-    assert_eq!(json(&member, "/keys").0, 400);
+    assert_eq!(json(&member, "/keys").1["rules"][1], keys["rules"][0]);
     assert_eq!(json(&member, "/keys?rule=nobody").0, 404);
 }
 
@@ -196,7 +196,7 @@ async fn used_up(member: &Member, user: &str) {
 }
 
 #[tokio::test]
-async fn a_limiter_is_reset_on_every_member_and_one_counter_here() {
+async fn a_limiter_or_one_key_is_reset() {
     let members = [
         Member::start_gossiping(RULES),
         Member::start_gossiping(RULES),
@@ -204,15 +204,12 @@ async fn a_limiter_is_reset_on_every_member_and_one_counter_here() {
     introduce(&[&members[0], &members[1]]);
     used_up(&members[0], "a").await;
     used_up(&members[0], "b").await;
-    // One counter, on one member.
+    // One key.
     let (status, answer) = post(&members[0], "/reset?limiter=tight&entry=user=a");
     assert_eq!(status, 200, "{answer}");
-    assert_eq!(answer["reach"], "local");
+    assert_eq!(answer["reach"], "cluster");
     assert_eq!(answer["counters"][0]["result"], "forgotten");
-    assert!(answer["message"]
-        .as_str()
-        .unwrap()
-        .contains("this member only"));
+    assert!(answer["message"].as_str().unwrap().contains("every member"));
     assert_eq!(code(&members[0], "a").await, Code::Ok);
     assert_eq!(code(&members[0], "b").await, Code::OverLimit);
     let (_, answer) = post(&members[0], "/reset?limiter=tight&entry=user=nobody");

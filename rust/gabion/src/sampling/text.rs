@@ -6,42 +6,35 @@ use std::hash::BuildHasher as _;
 
 use arrayvec::ArrayString;
 
-use crate::protocol::Entry;
-#[cfg(test)]
-use crate::protocol::RateLimitDescriptor;
-
 /// Bytes of a descriptor's text.
-pub(crate) const TEXT_BYTES: usize = 120;
+pub const TEXT_BYTES: usize = 120;
 const MORE: &str = "...";
 
 /// A descriptor's text, at most [`TEXT_BYTES`] long.
-pub(crate) type Text = ArrayString<TEXT_BYTES>;
+pub type Text = ArrayString<TEXT_BYTES>;
 
 /// Writes descriptors, with their values or with a hash in their place.
 #[derive(Debug)]
-pub(crate) struct Shower {
+pub struct Formatter {
     /// `Some`: values are hidden behind a hash that differs from process to process.
     hashed: Option<RandomState>,
 }
 
-impl Shower {
-    pub(crate) fn new(values_shown: bool) -> Self {
+impl Formatter {
+    /// Shows values, or hashes them.
+    pub fn new(values_shown: bool) -> Self {
         Self {
             hashed: (!values_shown).then(RandomState::new),
         }
     }
 
-    /// `key=value,key=value`; what does not fit is cut and marked with `...`.
-    #[cfg(test)]
-    pub(crate) fn descriptor(&self, descriptor: &RateLimitDescriptor) -> Text {
-        self.entries(descriptor.entries.iter().map(pair)).0
+    /// Whether values appear as they are.
+    pub fn shows_values(&self) -> bool {
+        self.hashed.is_none()
     }
 
-    /// The same of some entries, with a hash of all of them: by it a cut text is told apart.
-    pub(crate) fn entries<'e>(
-        &self,
-        entries: impl Iterator<Item = (&'e [u8], &'e [u8])>,
-    ) -> (Text, u64) {
+    /// `key=value,key=value`, truncated with `...`, and a hash of the whole.
+    pub fn entries<'e>(&self, entries: impl Iterator<Item = (&'e [u8], &'e [u8])>) -> (Text, u64) {
         let (mut text, mut whole, mut hash) = (Text::new(), true, FNV_START);
         for (index, entry) in entries.enumerate() {
             hash = fnv1a(fnv1a(hash, entry.0), b"=");
@@ -55,7 +48,7 @@ impl Shower {
     }
 
     /// A value alone.
-    pub(crate) fn value(&self, of: &[u8]) -> Text {
+    pub fn value(&self, of: &[u8]) -> Text {
         let mut text = Text::new();
         let whole = match &self.hashed {
             None => bytes(&mut text, of),
@@ -79,23 +72,33 @@ impl Shower {
     }
 }
 
-/// An entry's key and value.
-pub(crate) fn pair(entry: &Entry) -> (&[u8], &[u8]) {
-    (&entry.key, &entry.value)
+/// Turns each `\xNN` of a formatted value back into its byte.
+pub fn unescape(mut text: &[u8]) -> Vec<u8> {
+    let digit = |byte: &u8| u8::try_from(char::from(*byte).to_digit(16)?).ok();
+    let mut bytes = Vec::new();
+    while let [first, rest @ ..] = text {
+        let code = match text {
+            [b'\\', b'x', high, low, ..] => digit(high).zip(digit(low)),
+            _ => None,
+        };
+        bytes.push(code.map_or(*first, |(high, low)| high << 4 | low));
+        text = code.map_or(rest, |_| &text[4..]);
+    }
+    bytes
 }
 
 /// Where a hash of nothing stands.
-pub(crate) const FNV_START: u64 = 0xcbf2_9ce4_8422_2325;
+pub const FNV_START: u64 = 0xcbf2_9ce4_8422_2325;
 
 /// FNV-1a of more bytes: the same on every member.
-pub(crate) fn fnv1a(hash: u64, bytes: &[u8]) -> u64 {
+pub fn fnv1a(hash: u64, bytes: &[u8]) -> u64 {
     bytes.iter().fold(hash, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
     })
 }
 
 /// As much of a name as fits.
-pub(crate) fn name<const N: usize>(of: &str) -> ArrayString<N> {
+pub fn name<const N: usize>(of: &str) -> ArrayString<N> {
     let mut text = ArrayString::new();
     let whole = of.chars().all(|c| text.try_push(c).is_ok());
     if !whole {
@@ -136,36 +139,22 @@ fn escaped(text: &mut Text, of: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::descriptor;
 
     #[test]
-    fn a_text_names_keys_and_values_and_nothing_breaks_a_line() {
-        let shower = Shower::new(true);
-        let plain = shower.descriptor(&descriptor(&[("ip", "10.0.0.1"), ("path", "/a b")]));
-        assert_eq!(plain.as_str(), "ip=10.0.0.1,path=/a b");
-        let mut odd = descriptor(&[("k", "a\nb\u{85}")]);
-        odd.entries[0].value = [&odd.entries[0].value[..], &[0xff]].concat().into();
-        assert_eq!(shower.descriptor(&odd).as_str(), "k=a\\x0ab\\xc2\\x85\\xff");
-    }
-
-    #[test]
-    fn a_long_text_is_cut_at_a_character() {
-        let long = "ü".repeat(500);
-        let text = Shower::new(true).descriptor(&descriptor(&[("k", &long)]));
-        assert!(
-            text.ends_with("ü...") && text.len() > TEXT_BYTES - 4,
-            "{text}"
-        );
-        let name: ArrayString<8> = name("abcdefghij");
-        assert_eq!(name.as_str(), "abcde...");
-    }
-
-    #[test]
-    fn hidden_values_are_told_apart_and_not_shown() {
-        let shower = Shower::new(false);
-        let text = |value| shower.descriptor(&descriptor(&[("token", value)]));
-        assert!(text("secret").starts_with("token=#") && !text("secret").contains("secret"));
-        assert_eq!(text("secret"), text("secret"));
-        assert_ne!(text("secret"), text("other"));
+    fn values_are_escaped_truncated_or_hashed() {
+        let (plain, hashed) = (Formatter::new(true), Formatter::new(false));
+        let odd: &[u8] = b"a\nb\xc2\x85\xff\\xz";
+        let text = plain
+            .entries([(&b"p"[..], &b"/a b"[..]), (b"k", odd)].into_iter())
+            .0;
+        assert_eq!(&*text, r"p=/a b,k=a\x0ab\xc2\x85\xff\xz");
+        assert_eq!(unescape(plain.value(odd).as_bytes()), odd);
+        let long = plain.value("ü".repeat(500).as_bytes());
+        assert!(long.ends_with("ü...") && long.len() > TEXT_BYTES - 4);
+        assert_eq!(&*name::<8>("abcdefghij"), "abcde...");
+        let text = |value: &[u8]| hashed.entries([(&b"k"[..], value)].into_iter()).0;
+        assert!(text(b"secret").starts_with("k=#") && !text(b"secret").contains("secret"));
+        assert_eq!(text(b"secret"), text(b"secret"));
+        assert_ne!(text(b"secret"), text(b"other"));
     }
 }

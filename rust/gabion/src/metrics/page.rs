@@ -2,30 +2,35 @@
 
 use std::fmt;
 
-use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue, NoLabelSet};
+use prometheus_client::encoding::{
+    DescriptorEncoder, EncodeGaugeValue, EncodeLabelSet, NoLabelSet,
+};
 use prometheus_client::metrics::MetricType;
 
-use crate::limits::LABEL_BYTES;
-use crate::observe::{fnv1a, FNV_START};
+use crate::sampling::text::{fnv1a, FNV_START};
+
+/// The longest name in a label.
+pub const LABEL_BYTES: usize = 64;
 
 /// A page of metrics that is being written. Names of counters come without `_total`.
-pub(super) struct Page<'p, 'e> {
+pub struct Page<'p, 'e> {
     encoder: &'p mut DescriptorEncoder<'e>,
 }
 
-/// One series of a family: its labels and its value.
-type Series<'l, const N: usize, V> = ([(&'static str, &'l str); N], V);
+const NO_LABELS: [(&str, &str); 0] = [];
 
+#[allow(clippy::missing_errors_doc)] // every error is the underlying writer's
 impl<'p, 'e> Page<'p, 'e> {
     pub(super) fn new(encoder: &'p mut DescriptorEncoder<'e>) -> Self {
         Self { encoder }
     }
 
-    pub(super) fn counters<'l, const N: usize>(
+    /// A family of counters, each with its labels.
+    pub fn counters<L: EncodeLabelSet>(
         &mut self,
         name: &str,
         help: &str,
-        all: impl IntoIterator<Item = Series<'l, N, u64>>,
+        all: impl IntoIterator<Item = (L, u64)>,
     ) -> fmt::Result {
         let mut family = self
             .encoder
@@ -37,12 +42,13 @@ impl<'p, 'e> Page<'p, 'e> {
         })
     }
 
-    pub(super) fn counter(&mut self, name: &str, help: &str, count: u64) -> fmt::Result {
-        self.counters(name, help, [([], count)])
+    /// A counter without labels.
+    pub fn counter(&mut self, name: &str, help: &str, count: u64) -> fmt::Result {
+        self.counters(name, help, [(NO_LABELS, count)])
     }
 
     /// The one counter that is no whole number.
-    pub(super) fn cpu_seconds(&mut self, seconds: f64) -> fmt::Result {
+    pub fn cpu_seconds(&mut self, seconds: f64) -> fmt::Result {
         self.encoder
             .encode_descriptor(
                 "process_cpu_seconds",
@@ -53,11 +59,12 @@ impl<'p, 'e> Page<'p, 'e> {
             .encode_counter::<NoLabelSet, _, f64>(&seconds, None)
     }
 
-    pub(super) fn gauges<'l, const N: usize, V: EncodeGaugeValue>(
+    /// A family of gauges, each with its labels.
+    pub fn gauges<L: EncodeLabelSet, V: EncodeGaugeValue>(
         &mut self,
         name: &str,
         help: &str,
-        all: impl IntoIterator<Item = Series<'l, N, V>>,
+        all: impl IntoIterator<Item = (L, V)>,
     ) -> fmt::Result {
         let mut family = self
             .encoder
@@ -66,17 +73,13 @@ impl<'p, 'e> Page<'p, 'e> {
             .try_for_each(|(labels, value)| family.encode_family(&labels)?.encode_gauge(&value))
     }
 
-    pub(super) fn gauge<V: EncodeGaugeValue>(
-        &mut self,
-        name: &str,
-        help: &str,
-        value: V,
-    ) -> fmt::Result {
-        self.gauges(name, help, [([], value)])
+    /// A gauge without labels.
+    pub fn gauge<V: EncodeGaugeValue>(&mut self, name: &str, help: &str, value: V) -> fmt::Result {
+        self.gauges(name, help, [(NO_LABELS, value)])
     }
 
     /// `buckets`: upper bounds with what is in each alone, the last one unbounded.
-    pub(super) fn histogram(
+    pub fn histogram(
         &mut self,
         name: &str,
         help: &str,
@@ -96,7 +99,7 @@ pub(super) fn seconds(ns: u64) -> f64 {
 }
 
 /// A name as a label's value: as it is, or its beginning and a hash of all of it.
-pub(super) fn label(name: &str) -> String {
+pub fn label(name: &str) -> String {
     if name.len() <= LABEL_BYTES {
         return name.to_owned();
     }
@@ -104,7 +107,7 @@ pub(super) fn label(name: &str) -> String {
 }
 
 /// Values of descriptors as a label's value, the same way; `hash` is of all of them.
-pub(super) fn values_label(text: &str, hash: u64) -> String {
+pub fn values_label(text: &str, hash: u64) -> String {
     if text.len() <= LABEL_BYTES {
         return text.to_owned();
     }

@@ -1,7 +1,8 @@
 //! How long sampled decisions took, in fixed buckets.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+
+use gabion_table::{Mem, RawMem};
 
 /// Upper bounds of the buckets, nanoseconds; what is longer goes into one more.
 pub const BOUNDS_NS: [u64; 16] = [
@@ -24,26 +25,39 @@ pub const BOUNDS_NS: [u64; 16] = [
 ];
 
 /// A histogram whose counting is two relaxed additions.
-#[derive(Debug, Default)]
-pub struct Latency {
-    buckets: [AtomicU64; BOUNDS_NS.len() + 1],
-    sum_ns: AtomicU64,
+#[derive(Debug)]
+pub struct Latency(Option<RawMem>);
+
+/// The word after the buckets.
+const SUM_NS: usize = BOUNDS_NS.len() + 1;
+
+impl Default for Latency {
+    fn default() -> Self {
+        Self(RawMem::private(Self::BYTES).ok())
+    }
 }
 
 impl Latency {
-    pub(super) fn note(&self, took: Duration) {
-        let ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
-        let bucket = BOUNDS_NS.partition_point(|bound| *bound < ns);
-        if let Some(count) = self.buckets.get(bucket) {
-            count.fetch_add(1, Ordering::Relaxed); // statistics; they order nothing
-        }
-        self.sum_ns.fetch_add(ns, Ordering::Relaxed);
+    /// The memory needed.
+    pub const BYTES: usize = 8 * (SUM_NS + 1);
+
+    /// A histogram in [`Latency::BYTES`] of zeroed memory.
+    pub fn new(memory: RawMem) -> Self {
+        Self(Some(memory))
     }
 
-    /// Counts per bucket (not summed up), and the sum in nanoseconds.
+    /// Counts one duration.
+    pub fn record(&self, took: Duration) {
+        let Some(mem) = &self.0 else { return };
+        let ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
+        mem.fetch_add(BOUNDS_NS.partition_point(|bound| *bound < ns), 1);
+        mem.fetch_add(SUM_NS, ns);
+    }
+
+    /// Counts per bucket (not cumulative), and the sum in nanoseconds.
     pub fn read(&self) -> ([u64; BOUNDS_NS.len() + 1], u64) {
-        let counts = std::array::from_fn(|i| self.buckets[i].load(Ordering::Relaxed));
-        (counts, self.sum_ns.load(Ordering::Relaxed))
+        let word = |at| self.0.as_ref().map_or(0, |mem| mem.load(at));
+        (std::array::from_fn(word), word(SUM_NS))
     }
 }
 
@@ -55,7 +69,7 @@ mod tests {
     fn a_bound_belongs_to_its_bucket_and_nothing_is_too_long() {
         let latency = Latency::default();
         for ns in [0, 250, 251, 100_000_000, 100_000_001, 7_000_000_000] {
-            latency.note(Duration::from_nanos(ns));
+            latency.record(Duration::from_nanos(ns));
         }
         let (counts, sum_ns) = latency.read();
         assert_eq!((counts[0], counts[1], counts[15], counts[16]), (2, 1, 1, 2));

@@ -14,7 +14,7 @@ static THREADS: AtomicU64 = AtomicU64::new(1);
 
 /// Whether this decision is one of about one in `every`.
 #[inline]
-pub(super) fn is_due(every: u32) -> bool {
+pub fn is_due(every: u32) -> bool {
     STATE.with(|state| {
         let (left, seed) = state.get();
         if left > 1 {

@@ -1,0 +1,174 @@
+//! Control commands: resetting a limiter and setting a flag.
+
+use gabion_driver::{DriverHandle, OrderError};
+use gabion_node::Reach;
+use gabion_rule::policy::yaml::nearest;
+use gabion_rule::{flag_name, limiter_name, Order, Rule, RuleTable, Share};
+use thiserror::Error;
+
+use crate::control::Registry;
+use crate::instance::FlagState;
+
+/// Why a command was not carried out. Nothing changed, unless it says so.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum CommandError {
+    /// No rule uses the limiter.
+    #[error("no rule{in_domain} has the limiter {limiter}, and nothing was reset{hint}")]
+    NoLimiter {
+        /// What was asked for.
+        limiter: String,
+        /// ` of domain d`, when one was asked for.
+        in_domain: String,
+        /// What was probably meant.
+        hint: String,
+    },
+    /// The flag is not declared.
+    #[error("flag {flag} is not declared, and nothing was set{hint}; declare it under flags")]
+    NoFlag {
+        /// What was asked for.
+        flag: String,
+        /// What was probably meant.
+        hint: String,
+    },
+    /// Gossip did not take it.
+    #[error("{0}")]
+    Gossip(#[from] OrderError),
+}
+
+/// What a reset did in one domain.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reset {
+    /// The domain.
+    pub domain: String,
+    /// The new reset generation.
+    pub era: u32,
+    /// Whether other members follow.
+    pub reach: Reach,
+}
+
+/// Where decisions read reset generations and flags.
+pub trait Store: Sync {
+    /// The reset generation of a limiter, by its [`limiter_name`].
+    fn generation(&self, limiter: u64) -> u32;
+
+    /// Makes an update visible to decisions.
+    fn apply(&self, update: Order);
+}
+
+impl Store for Registry {
+    fn generation(&self, limiter: u64) -> u32 {
+        self.era(limiter)
+    }
+
+    fn apply(&self, update: Order) {
+        self.take(update);
+    }
+}
+
+/// Carries out commands through a member's driver or, without one, directly on its store.
+#[derive(Clone, Copy)]
+pub struct Controller<'a> {
+    store: &'a dyn Store,
+    pub(super) driver: Option<&'a DriverHandle>,
+    pub(super) reach: Reach,
+}
+
+impl<'a> Controller<'a> {
+    /// `gossips` is false without a driver, and for one that only keeps a state file.
+    pub fn new(store: &'a dyn Store, driver: Option<&'a DriverHandle>, gossips: bool) -> Self {
+        let reach = if gossips {
+            Reach::Cluster
+        } else {
+            Reach::Local
+        };
+        Self {
+            store,
+            driver,
+            reach,
+        }
+    }
+
+    /// Resets every key of a limiter, in one domain or in all that have it.
+    ///
+    /// # Errors
+    /// [`CommandError`]. When one of several domains fails, those before it were reset.
+    pub async fn reset_limiter(
+        self,
+        rules: &RuleTable,
+        limiter: &str,
+        domain: Option<&str>,
+    ) -> Result<Vec<Reset>, CommandError> {
+        let (rules, reach) = (rules.rules(), self.reach);
+        let wanted = |rule: &&Rule| domain.is_none_or(|domain| rule.domain == domain);
+        let mut domains: Vec<&str> = rules
+            .iter()
+            .filter(wanted)
+            .filter(|rule| rule.limiter == limiter)
+            .map(|rule| rule.domain.as_str())
+            .collect();
+        domains.sort_unstable();
+        domains.dedup();
+        if domains.is_empty() {
+            let names = rules
+                .iter()
+                .filter(wanted)
+                .map(|rule| rule.limiter.as_str());
+            return Err(CommandError::NoLimiter {
+                limiter: limiter.to_owned(),
+                in_domain: domain.map_or(String::new(), |domain| format!(" of domain {domain}")),
+                hint: hint(nearest(limiter, names)),
+            });
+        }
+        let mut done = Vec::with_capacity(domains.len());
+        for domain in domains {
+            let name = limiter_name(domain, limiter);
+            let era = match self.driver {
+                Some(driver) => driver.raise_era(name).await?,
+                None => {
+                    let era = self.store.generation(name).saturating_add(1);
+                    self.store.apply(Order::Era { limiter: name, era });
+                    era
+                }
+            };
+            tracing::info!(domain, limiter, era, "the counters of a limiter were reset");
+            let domain = domain.to_owned();
+            done.push(Reset { domain, era, reach });
+        }
+        Ok(done)
+    }
+
+    /// Overrides one of the `declared` flags; `None` restores its default.
+    ///
+    /// # Errors
+    /// [`CommandError`]; nothing changed.
+    pub async fn set_flag(
+        self,
+        declared: &[FlagState],
+        flag: &str,
+        share: Option<Share>,
+    ) -> Result<Reach, CommandError> {
+        if !declared.iter().any(|declared| declared.name == flag) {
+            let names = declared.iter().map(|declared| declared.name.as_str());
+            return Err(CommandError::NoFlag {
+                flag: flag.to_owned(),
+                hint: hint(nearest(flag, names)),
+            });
+        }
+        let name = flag_name(flag);
+        let reach = match self.driver {
+            Some(driver) => driver.set_flag(name, share).await?,
+            None => {
+                self.store.apply(Order::Flag { flag: name, share });
+                Reach::Local
+            }
+        };
+        let share = share.map_or_else(|| "default".to_owned(), |share| share.to_string());
+        tracing::info!(flag, share, ?reach, "a flag was set");
+        Ok(reach)
+    }
+}
+
+fn hint(near: Option<&str>) -> String {
+    near.map_or(String::new(), |near| format!("; did you mean {near}?"))
+}

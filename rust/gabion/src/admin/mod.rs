@@ -1,0 +1,235 @@
+//! The admin API, independent of any HTTP server. An adapter checks [`Access`], then passes a POST
+//! to [`write()`] and every other request to [`read`].
+
+mod access;
+pub mod commands;
+mod keys;
+mod query;
+mod writes;
+
+use gabion_rule::{KeyHasher, RuleIdx};
+use serde::Serialize;
+use serde_json::{json, Value};
+
+pub use access::{Access, Exposure, CHALLENGE};
+pub use keys::KEYS_SHOWN;
+pub use query::{parse_descriptor, Descriptor};
+pub use writes::write;
+
+use crate::instance::{Instance, State};
+use crate::metrics::{Format, Scrape};
+use crate::status;
+use query::Query;
+
+/// The list of routes.
+pub const INDEX: &str = "\
+GET  /healthz   200 while the process serves
+GET  /readyz    200 while ready for traffic
+GET  /metrics   counters for Prometheus
+GET  /snapshot  its state as JSON
+GET  /rules     its rules with their counts as JSON; ?domain=D&rule=NAME for some of them
+GET  /keys      the most used keys as JSON; ?rule=NAME, &domain=D, &top=N
+GET  /explain   what would happen to a request; ?domain=D&descriptor=key=value,key=value&hits=N
+GET  /flags     the declared flags as JSON; /flags/NAME for one
+POST /flags/NAME?value=on|off|25%|default    sets a flag
+POST /reset?limiter=NAME    resets its counters; &domain=D, &entry=KEY=VALUE
+";
+
+/// The most descriptors that one request may have explained.
+const DESCRIPTORS_MAX: usize = 64;
+
+/// What the admin API needs from an adapter.
+pub trait Admin: Instance {
+    /// All metrics, including the adapter's own.
+    fn scrape(&self) -> Scrape;
+
+    /// An object with the adapter's own fields of the snapshot.
+    fn snapshot_fields(&self) -> Value;
+
+    /// How a request would be decided. Charges nothing.
+    fn explain(&self, domain: &str, descriptors: &[Descriptor], hits: u32) -> Value;
+
+    /// The hasher of a rule's keys, and the rule's index in the driver.
+    fn locate(&self, rule: usize) -> Option<(KeyHasher, RuleIdx)>;
+
+    /// The bytes that a rule counts for a value as `keys` shows it.
+    fn decode(&self, _rule: usize, _key: &[u8], value: &[u8]) -> Vec<u8> {
+        crate::sampling::text::unescape(value)
+    }
+}
+
+/// A request to the API.
+#[derive(Clone, Debug, Default)]
+pub struct Request {
+    /// The method, in capitals.
+    pub method: String,
+    /// The decoded path below the API's prefix.
+    pub path: String,
+    /// The query string as it was sent.
+    pub query: String,
+    /// The `Accept` header.
+    pub accept: Option<String>,
+    /// The `Authorization` header.
+    pub authorization: Option<String>,
+    /// The `Host` header.
+    pub host: Option<String>,
+    /// The `Origin` header.
+    pub origin: Option<String>,
+}
+
+impl Request {
+    /// A request whose headers `header` looks up by their lowercase names.
+    pub fn new<'h>(
+        method: &[u8],
+        path: &[u8],
+        query: &[u8],
+        header: impl Fn(&str) -> Option<&'h [u8]>,
+    ) -> Self {
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        Self {
+            method: text(method),
+            path: text(path),
+            query: text(query),
+            accept: header("accept").map(text),
+            authorization: header("authorization").map(text),
+            host: header("host").map(text),
+            origin: header("origin").map(text),
+        }
+    }
+
+    /// Whether it goes to [`write()`].
+    pub fn is_write(&self) -> bool {
+        self.method == "POST"
+    }
+
+    /// The methods that its path allows, as in an `Allow` header; `None` for an unknown path.
+    pub fn allowed_methods(&self) -> Option<&'static str> {
+        match self.route() {
+            ("flags", Some(_)) => Some("GET,HEAD,POST"),
+            ("reset", None) => Some("POST"),
+            ("" | "healthz" | "readyz" | "metrics" | "snapshot", None) => Some("GET,HEAD"),
+            ("rules" | "keys" | "explain" | "flags", None) => Some("GET,HEAD"),
+            _ => None,
+        }
+    }
+
+    /// The first segment of the path, and the rest.
+    fn route(&self) -> (&str, Option<&str>) {
+        let path = self.path.trim_matches('/');
+        path.split_once('/')
+            .map_or((path, None), |(page, rest)| (page, Some(rest)))
+    }
+
+    fn unrouted(&self) -> Response {
+        match self.allowed_methods() {
+            Some(methods) => Response::error(405, format!("this page allows {methods}")),
+            None => Response::error(404, "no such page; GET / lists all"),
+        }
+    }
+}
+
+/// A response of the API.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Response {
+    /// The HTTP status.
+    pub status: u16,
+    /// The body's media type.
+    pub content_type: &'static str,
+    /// The body.
+    pub body: String,
+}
+
+impl Response {
+    /// A JSON response.
+    pub fn json(status: u16, body: &impl Serialize) -> Self {
+        Self {
+            status,
+            content_type: "application/json",
+            body: serde_json::to_string(body).unwrap_or_default(),
+        }
+    }
+
+    /// An error with its message.
+    pub fn error(status: u16, message: impl AsRef<str>) -> Self {
+        Self::json(status, &json!({ "error": message.as_ref() }))
+    }
+
+    /// The answer to a readiness probe.
+    pub fn readiness(state: State) -> Self {
+        let status = if state == State::Ready { 200 } else { 503 };
+        Self::text(status, format!("{}\n", state.word()))
+    }
+
+    /// A plain-text response.
+    pub fn text(status: u16, body: String) -> Self {
+        Self {
+            status,
+            content_type: "text/plain; charset=utf-8",
+            body,
+        }
+    }
+
+    /// The header that its status calls for.
+    pub fn header(&self, request: &Request) -> Option<(&'static str, &'static str)> {
+        match self.status {
+            401 => Some(("WWW-Authenticate", CHALLENGE)),
+            405 => Some(("Allow", request.allowed_methods()?)),
+            _ => None,
+        }
+    }
+}
+
+/// Answers a request that changes nothing. The time it takes grows with the number of rules.
+pub fn read(admin: &impl Admin, request: &Request) -> Response {
+    let page = match request.route() {
+        _ if !["GET", "HEAD"].contains(&&*request.method) => Err(request.unrouted()),
+        ("", None) => Ok(Response::text(200, INDEX.to_owned())),
+        ("healthz", None) => Ok(Response::text(200, "ok\n".to_owned())),
+        ("readyz", None) => Ok(Response::readiness(admin.summary().state)),
+        ("metrics", None) => {
+            let format = Format::accepted_by(request.accept.as_deref().unwrap_or_default());
+            Ok(Response {
+                status: 200,
+                content_type: format.content_type(),
+                body: admin.scrape().render(format),
+            })
+        }
+        ("snapshot", None) => {
+            let snapshot = status::snapshot(admin, admin.snapshot_fields());
+            Ok(Response::json(200, &snapshot))
+        }
+        ("rules", None) => keys::rules(admin, request),
+        ("keys", None) => keys::keys(admin, request),
+        ("explain", None) => explain(admin, request),
+        ("flags", name) => Ok(flags(admin, name)),
+        _ => Err(request.unrouted()),
+    };
+    page.unwrap_or_else(|error| error)
+}
+
+fn flags(instance: &impl Instance, name: Option<&str>) -> Response {
+    let flags = instance.summary().flags;
+    let Some(name) = name else {
+        return Response::json(200, &Value::from_iter(flags.iter().map(status::flag)));
+    };
+    match flags.iter().find(|flag| flag.name == name) {
+        Some(flag) => Response::json(200, &status::flag(flag)),
+        None => Response::error(404, format!("flag {name} is not declared; see GET /flags")),
+    }
+}
+
+fn explain(admin: &impl Admin, request: &Request) -> Result<Response, Response> {
+    let usage = "GET /explain?domain=edge&descriptor=route=api,user=alice, &hits=N";
+    let query = Query::parse(request, &["domain", "descriptor", "hits"], usage)?;
+    let descriptors: Result<Vec<_>, _> = query.all("descriptor").map(parse_descriptor).collect();
+    let descriptors = descriptors.map_err(|error| Response::error(400, error))?;
+    let hits = query.number("hits")?.unwrap_or(1);
+    match (query.one("domain")?, descriptors.len()) {
+        (None, _) | (_, 0) => Err(query.error("a domain and a descriptor are needed")),
+        (Some(domain), ..=DESCRIPTORS_MAX) => Ok(Response::json(
+            200,
+            &admin.explain(domain, &descriptors, hits),
+        )),
+        _ => Err(query.error(&format!("more than {DESCRIPTORS_MAX} descriptors"))),
+    }
+}

@@ -1,0 +1,98 @@
+//! Parses query strings and the descriptors in them.
+
+use percent_encoding::percent_decode_str;
+
+use super::{Request, Response};
+
+/// The keys and values of a descriptor.
+pub type Descriptor = Vec<(Vec<u8>, Vec<u8>)>;
+
+/// The parameters of a request. Values are bytes, as the values of keys are.
+pub(super) struct Query {
+    pairs: Vec<(String, Vec<u8>)>,
+    usage: &'static str,
+}
+
+impl Query {
+    pub(super) fn parse(
+        request: &Request,
+        known: &[&str],
+        usage: &'static str,
+    ) -> Result<Self, Response> {
+        let text = request.query.replace('+', " ");
+        let pairs = text.split('&').filter(|pair| !pair.is_empty()).map(|pair| {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            let name = percent_decode_str(name).decode_utf8_lossy().into_owned();
+            (name, percent_decode_str(value).collect())
+        });
+        let pairs = pairs.collect();
+        let query = Self { pairs, usage };
+        match query
+            .pairs
+            .iter()
+            .find(|(name, _)| !known.contains(&&**name))
+        {
+            Some((name, _)) => Err(query.error(&format!("`{name}` is not known"))),
+            None => Ok(query),
+        }
+    }
+
+    pub(super) fn error(&self, problem: &str) -> Response {
+        Response::error(400, format!("{problem}; write {}", self.usage))
+    }
+
+    pub(super) fn all(&self, name: &'static str) -> impl Iterator<Item = &[u8]> {
+        let named = self.pairs.iter().filter(move |pair| pair.0 == name);
+        named.map(|(_, value)| &**value)
+    }
+
+    pub(super) fn one(&self, name: &'static str) -> Result<Option<&str>, Response> {
+        if self.all(name).count() > 1 {
+            return Err(self.error(&format!("`{name}` is there twice")));
+        }
+        let value = self.all(name).next().map(std::str::from_utf8).transpose();
+        value.map_err(|_| self.error(&format!("`{name}` is not UTF-8")))
+    }
+
+    pub(super) fn number<T: std::str::FromStr>(
+        &self,
+        name: &'static str,
+    ) -> Result<Option<T>, Response> {
+        let value = self.one(name)?.map(str::parse).transpose();
+        value.map_err(|_| self.error(&format!("{name} is not a number, or is too large")))
+    }
+}
+
+/// Splits `key=value`.
+pub(super) fn parse_entry(text: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
+    let at = text.iter().position(|byte| *byte == b'=')?;
+    (at > 0).then(|| (text[..at].to_vec(), text[at + 1..].to_vec()))
+}
+
+/// Parses `key=value,key=value`. A comma within a value is written `\,`.
+///
+/// # Errors
+/// A part is not `key=value`.
+pub fn parse_descriptor(mut text: &[u8]) -> Result<Descriptor, String> {
+    let (mut parts, mut part) = (Vec::new(), Vec::new());
+    loop {
+        text = match text {
+            [] => break,
+            [b',', rest @ ..] => {
+                parts.push(std::mem::take(&mut part));
+                rest
+            }
+            [b'\\', byte @ (b',' | b'\\'), rest @ ..] | [byte, rest @ ..] => {
+                part.push(*byte);
+                rest
+            }
+        };
+    }
+    let entries = parts.iter().chain([&part]).map(|part| {
+        let shown = String::from_utf8_lossy(part);
+        parse_entry(part).ok_or(format!(
+            "\"{shown}\" is no entry; write key=value,key=value"
+        ))
+    });
+    entries.collect()
+}

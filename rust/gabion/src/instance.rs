@@ -1,0 +1,224 @@
+//! The read-only view of a running limiter that metrics, status and the admin API are built on.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use gabion_driver::StateStatus;
+use gabion_node::RuleBound;
+use gabion_rule::policy::FlagSpec;
+use gabion_rule::{CounterIdentity, OverrideUnit, Pace, Rule, RuleIdx, RuleTable, Share};
+use gabion_table::{Mem, Table, TableStats};
+use serde_json::Value;
+
+use crate::sampling::Samples;
+use crate::stats::{RuleCounts, Tally};
+
+/// The most table rows that one page reads to count live keys.
+pub const ROWS_PER_PAGE: u64 = 2 << 20;
+/// The domain under which limit overrides are reported.
+pub const OVERRIDE_DOMAIN: &str = "(overrides)";
+
+/// The name under which the limit overrides of one unit are reported.
+pub fn override_name(unit: OverrideUnit) -> String {
+    format!("override:{}", unit.word())
+}
+
+/// One configuration of a running limiter.
+pub trait Instance {
+    /// The memory of its counter tables.
+    type Mem: Mem;
+
+    /// The active rules.
+    fn rules(&self) -> &RuleTable;
+
+    /// The state of a rule. The indices after the last rule are those of [`Instance::overrides`].
+    fn rule_state(&self, index: usize) -> RuleState<'_, Self::Mem>;
+
+    /// The units of the limit overrides that requests may bring.
+    fn overrides(&self) -> &[OverrideUnit] {
+        &[]
+    }
+
+    /// Cluster time, in nanoseconds since 1970.
+    fn now_ns(&self) -> u64;
+
+    /// Everything that does not belong to one rule.
+    fn summary(&self) -> Summary;
+
+    /// Samples of its decisions, if it takes any.
+    fn samples(&self) -> Option<&Samples> {
+        None
+    }
+}
+
+/// The state of one rule.
+#[derive(Debug)]
+pub struct RuleState<'a, M: Mem> {
+    /// The table that holds its counters, and its index there.
+    pub table: Option<(&'a Table<M>, RuleIdx)>,
+    /// Its reset generation.
+    pub generation: u32,
+    /// Its decisions so far.
+    pub counts: RuleCounts,
+    /// The over-admission bound that gossip reports.
+    pub bound: Option<RuleBound>,
+}
+
+/// The state of a limiter as a whole.
+#[derive(Default)]
+pub struct Summary {
+    /// Whether it takes traffic.
+    pub state: State,
+    /// The time since it started.
+    pub uptime: Duration,
+    /// Its reloads.
+    pub reloads: ReloadRecord,
+    /// What the operator should know about the configuration.
+    pub notices: Vec<String>,
+    /// Its decisions so far.
+    pub tally: Arc<Tally>,
+    /// The declared flags.
+    pub flags: Vec<FlagState>,
+    /// Each counter table, with its zone's name if it has one.
+    pub tables: Vec<(Option<String>, TableStats)>,
+    /// All zeros without a state file.
+    pub state_file: StateStatus,
+    /// [`gabion_driver::DriverSnapshot::json`], which can come from another process; null without
+    /// gossip.
+    pub gossip: Value,
+}
+
+/// Where a member is in its life.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum State {
+    /// Not all of its parts are there, or its peers were not heard yet.
+    #[default]
+    Starting,
+    /// Serving.
+    Ready,
+    /// Finishing what is open.
+    Draining,
+}
+
+impl State {
+    /// Its word in snapshots.
+    pub fn word(self) -> &'static str {
+        match self {
+            State::Starting => "starting",
+            State::Ready => "ready",
+            State::Draining => "draining",
+        }
+    }
+}
+
+/// The reloads of a process.
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
+pub struct ReloadRecord {
+    /// Configurations that were applied after the first.
+    pub done: u64,
+    /// Configurations that were refused.
+    pub refused: u64,
+    /// Why the last one was refused; `None` when the last one is active.
+    pub last_refusal: Option<String>,
+}
+
+/// A declared flag as it is now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FlagState {
+    /// Its name.
+    pub name: String,
+    /// What its declaration says.
+    pub default: Share,
+    /// The attribute that a share is a share of the values of.
+    pub by: Option<String>,
+    /// What it was set to.
+    pub set: Option<Share>,
+}
+
+impl FlagState {
+    /// A declared flag with its override.
+    pub fn new(declared: &FlagSpec, set: Option<Share>) -> Self {
+        Self {
+            name: declared.name.clone(),
+            default: declared.default,
+            by: declared.by.clone(),
+            set,
+        }
+    }
+
+    /// The active value.
+    pub fn share(&self) -> Share {
+        self.set.unwrap_or(self.default)
+    }
+}
+
+/// A rule or a unit of limit overrides, with its state.
+pub(crate) struct Limit<'a, M: Mem> {
+    pub(crate) index: usize,
+    pub(crate) name: Cow<'a, str>,
+    pub(crate) domain: &'a str,
+    pub(crate) identity: CounterIdentity,
+    pub(crate) rule: Option<&'a Rule>,
+    pub(crate) state: RuleState<'a, M>,
+}
+
+impl<'a, M: Mem> Limit<'a, M> {
+    pub(crate) fn at(instance: &'a impl Instance<Mem = M>, index: usize) -> Option<Self> {
+        let rules = instance.rules();
+        let rule = rules.rules().get(index);
+        let (name, domain, identity) = match rule {
+            Some(rule) => (
+                Cow::from(&rule.name),
+                &*rule.domain,
+                rules.identities()[index],
+            ),
+            None => {
+                let unit = instance.overrides().get(index - rules.rules().len())?;
+                (
+                    override_name(*unit).into(),
+                    OVERRIDE_DOMAIN,
+                    unit.identity(),
+                )
+            }
+        };
+        let mut state = instance.rule_state(index);
+        if rule.is_some_and(|rule| matches!(rule.pace, Pace::Strict { .. })) {
+            state.bound = state.bound.map(|bound| bound.strict());
+        }
+        Some(Self {
+            index,
+            name,
+            domain,
+            identity,
+            rule,
+            state,
+        })
+    }
+
+    /// The rules in configuration order, then the overrides.
+    pub(crate) fn all(instance: &'a impl Instance<Mem = M>) -> impl Iterator<Item = Self> + Clone {
+        (0..).map_while(move |index| Self::at(instance, index))
+    }
+
+    pub(crate) fn capacity(&self) -> u64 {
+        self.state.table.map_or(0, |(table, at)| table.capacity(at))
+    }
+
+    /// Whether counting its keys takes a scan. It does not for an idle rule.
+    pub(crate) fn needs_scan(&self, now_ns: u64) -> bool {
+        let table = self.state.table;
+        table.is_some_and(|(table, at)| table.occupancy(at, now_ns, 0).looked_at < self.capacity())
+    }
+
+    /// How many rows each of `limits` may scan for one page.
+    pub(crate) fn scan_budget(limits: impl Iterator<Item = Self>, now_ns: u64) -> u64 {
+        let busy = limits.filter(|limit| limit.needs_scan(now_ns));
+        ROWS_PER_PAGE / (busy.count() as u64).max(1)
+    }
+
+    pub(crate) fn live_keys(&self, now_ns: u64, rows_max: u64) -> u64 {
+        let table = self.state.table;
+        table.map_or(0, |(table, at)| table.live_keys(at, now_ns, rows_max))
+    }
+}

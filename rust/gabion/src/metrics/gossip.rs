@@ -1,0 +1,206 @@
+//! Metrics of gossip. A member without it has every family too, so that alerts find them.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use gabion_driver::DriverStats;
+use gabion_node::NodeStats;
+use gabion_pump::PumpStats;
+use gabion_wire::WireError;
+use serde_json::Value;
+
+use super::Page;
+
+/// Name after `gabion_gossip_`, JSON pointer into the driver's status, and help.
+#[rustfmt::skip]
+const GAUGES: [(&str, &str, &str); 7] = [
+    ("peers_unreachable", "/unreachable_peers", "Peers that may be counting alone"),
+    ("peers_discovered", "/discovered_peers", "Peers that discovery named last"),
+    ("cells", "/node_counters/cells", "Replicated counters held beside the table"),
+    ("cell_bytes", "/node_counters/cell_bytes", "Memory of the replicated counters"),
+    ("epochs", "/node_counters/shelves", "(limiter, epoch) pairs held"),
+    ("origins", "/node_counters/origins", "Origins known"),
+    ("registers", "/node_counters/registers", "Reset generations and flags held"),
+];
+
+/// The same after `gabion_` and before `_seconds`.
+#[rustfmt::skip]
+const TIMES: [(&str, &str, &str); 3] = [
+    ("clock_correction", "/clock_correction_ns", "Cluster time minus this host's clock"),
+    ("gossip_staleness", "/node_counters/staleness_ns", "Age of the oldest unreplicated update"),
+    ("gossip_state_age", "/age_ms", "Age of the gossip state that another process posted"),
+];
+
+/// The same after `gabion_peer_`, within one peer.
+#[rustfmt::skip]
+const PEER_TIMES: [(&str, &str, &str); 4] = [
+    ("round_trip", "/rtt_ns", "Smoothed round-trip time to the peer"),
+    ("clock_offset", "/clock_offset_ns", "The peer's cluster clock minus this member's"),
+    ("staleness", "/staleness_ns", "Age of the oldest update the peer has not acknowledged"),
+    ("silent", "/last_heard_ms_ago", "Time since the peer's last frame"),
+];
+
+/// Each value of a label, with its field in the status.
+type Fields = &'static [(&'static str, &'static str)];
+
+/// Name, help, label, part of the status, and fields.
+#[rustfmt::skip]
+const COUNTERS: [(&str, &str, &str, &str, Fields); 5] = [
+    ("gabion_gossip_frames", "Datagrams by direction", "direction", "driver_counters",
+        &[("in", "received"), ("out", "sent")]),
+    ("gabion_gossip_bytes", "Bytes of datagrams by direction", "direction", "driver_counters",
+        &[("in", "received_bytes"), ("out", "sent_bytes")]),
+    ("gabion_gossip_rows", "Rows by direction", "direction", "node_counters",
+        &[("in", "rows_in"), ("out", "rows_out")]),
+    ("gabion_clock_changes", "Changes of the cluster clock by kind", "kind", "node_counters",
+        &[("step", "clock_steps"), ("slew", "clock_slews")]),
+    ("gabion_gossip_errors", "Errors of the socket and the loop by kind", "kind", "driver_counters",
+        &[("send", "send_errors"), ("send_wait", "send_waits"), ("receive", "receive_errors"),
+          ("socket", "socket_faults"), ("bind", "bind_failures"), ("restart", "restarts"),
+          ("discovery_ended", "discovery_ended")]),
+];
+
+fn count(value: &Value) -> u64 {
+    value.as_u64().unwrap_or(0)
+}
+
+fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// A time whose field is named after its unit.
+fn seconds(object: &Value, pointer: &str) -> Option<f64> {
+    let per_second = if pointer.ends_with("_ns") { 1e9 } else { 1e3 };
+    let time = object.pointer(pointer)?.as_f64()?;
+    let unmeasured = pointer == "/rtt_ns" && time == 0.0;
+    (!unmeasured).then_some(time / per_second)
+}
+
+pub(super) fn write(state: &Value, peers_max: usize, page: &mut Page<'_, '_>) -> fmt::Result {
+    let peers = list(&state["peers"]);
+    let unlisted = count(&state["peers_left_off"]);
+    let known = peers.len() as u64 + unlisted;
+    let up = peers.iter().filter(|peer| peer["up"] == true);
+    let one_way = up.clone().filter(|peer| peer["hears_us"] == false).count() as u64;
+    let up = match unlisted {
+        0 => up.count() as u64,
+        _ => count(&state["node_counters"]["peers_up"]),
+    };
+    let hidden = known - peers.len().min(peers_max) as u64;
+    let running = u64::from(state["running"] == true && state["bound"].is_string());
+    let configured = u64::from(!state.is_null());
+    let differing = list(&state["differences"]).len() as u64;
+    let derived = [
+        ("configured", configured, "1 when gossip is configured"),
+        ("up", running, "1 while gossip runs and has its socket"),
+        ("peers_known", known, "Peers that are known"),
+        ("peers_up", up, "Peers that were heard recently"),
+        ("peers_deaf", one_way, "Peers that do not hear this member"),
+        ("peers_without_series", hidden, "Peers without own series"),
+        ("rule_differences", differing, "Rules that differ on a peer"),
+    ];
+    let read = GAUGES.map(|(name, at, help)| (name, state.pointer(at).map_or(0, count), help));
+    for (name, value, help) in derived.into_iter().chain(read) {
+        page.gauge(&format!("gabion_gossip_{name}"), help, value)?;
+    }
+    for (name, pointer, help) in TIMES {
+        let value = seconds(state, pointer).unwrap_or(0.0);
+        page.gauge(&format!("gabion_{name}_seconds"), help, value)?;
+    }
+    for (name, help, label, part, fields) in COUNTERS {
+        let series = |&(value, field): &(_, &str)| ([(label, value)], count(&state[part][field]));
+        page.counters(name, help, fields.iter().map(series))?;
+    }
+    discovery(list(&state["discovery"]), page)?;
+    each_peer(peers, peers_max, page)?;
+    events(state, page)
+}
+
+fn discovery(sources: &[Value], page: &mut Page<'_, '_>) -> fmt::Result {
+    let sources = || {
+        sources
+            .iter()
+            .filter_map(|s| Some((("source", s["source"].as_str()?), s)))
+    };
+    page.gauges(
+        "gabion_discovery_peers",
+        "Peers that a discovery source named last",
+        sources().filter_map(|(label, source)| Some(([label], source["peers"].as_u64()?))),
+    )?;
+    page.gauges(
+        "gabion_discovery_age_seconds",
+        "Time since a discovery source last confirmed its peers",
+        sources().filter_map(|(label, source)| Some(([label], source["age_s"].as_f64()?))),
+    )?;
+    let errors = sources().flat_map(|(label, source)| {
+        let errors = source["errors"].as_object().into_iter().flatten();
+        errors.map(move |(kind, n)| ([label, ("kind", kind.as_str())], count(n)))
+    });
+    page.counters("gabion_discovery_errors", "Discovery errors", errors)
+}
+
+fn each_peer(peers: &[Value], peers_max: usize, page: &mut Page<'_, '_>) -> fmt::Result {
+    // Sorted by address, so that the same peers keep their series between scrapes.
+    let labelled = peers
+        .iter()
+        .rev()
+        .filter_map(|peer| Some(([("peer", peer["address"].as_str()?)], peer)));
+    let sorted: BTreeMap<_, _> = labelled.collect();
+    let peers = || sorted.iter().take(peers_max);
+    let up = peers().map(|(label, peer)| (*label, u64::from(peer["up"] == true)));
+    page.gauges("gabion_peer_up", "1 while the peer is heard", up)?;
+    for (name, pointer, help) in PEER_TIMES {
+        let series = peers().filter_map(|(label, peer)| Some((*label, seconds(peer, pointer)?)));
+        page.gauges(&format!("gabion_peer_{name}_seconds"), help, series)?;
+    }
+    let backlog = peers().map(|(label, peer)| (*label, count(&peer["backlog"])));
+    page.gauges("gabion_peer_backlog_rows", "Rows not yet sent", backlog)
+}
+
+fn is_frame_drop(name: &str) -> bool {
+    name == "drop_unproven" || WireError::ALL.iter().any(|cause| cause.name() == name)
+}
+
+fn is_row_drop(name: &str) -> bool {
+    match name.split_once('_') {
+        Some(("drop", what)) => what != "unproven",
+        Some(("refused", what)) => {
+            !["provisional", "peers", "replies", "strangers"].contains(&what)
+        }
+        _ => name == "void_cells",
+    }
+}
+
+fn is_gauge(name: &str) -> bool {
+    let mut exported = GAUGES.iter().chain(&TIMES);
+    ["cells_max", "peers_up"].contains(&name)
+        || exported.any(|(_, pointer, _)| pointer.strip_prefix("/node_counters/") == Some(name))
+}
+
+fn events(state: &Value, page: &mut Page<'_, '_>) -> fmt::Result {
+    let read = |part: &'static str| {
+        let counters = &state[format!("{part}_counters")];
+        move |(name, _): (&'static str, u64)| (part, name, count(&counters[name]))
+    };
+    let mut all = Vec::from_iter(NodeStats::default().named().map(read("node")));
+    all.retain(|(_, name, _)| !is_gauge(name));
+    for (name, help) in [
+        ("rows_resent", "Rows sent again after a loss"),
+        ("frames_lost", "Frames found lost by a gap in acks"),
+    ] {
+        let value = count(&state["node_counters"][name]);
+        page.counter(&format!("gabion_gossip_{name}"), help, value)?;
+    }
+    let causes = |is_cause: fn(&str) -> bool| {
+        let causes = all.iter().filter(move |(_, name, _)| is_cause(name));
+        causes.map(|(_, name, n)| ([("cause", *name)], *n))
+    };
+    let (frames, rows) = (causes(is_frame_drop), causes(is_row_drop));
+    page.counters("gabion_gossip_frames_dropped", "Frames dropped", frames)?;
+    page.counters("gabion_gossip_rows_dropped", "Rows not accepted", rows)?;
+    all.extend(PumpStats::default().named().map(read("pump")));
+    all.extend(DriverStats::default().named().map(read("driver")));
+    let series = |(part, name, n)| ([("part", part), ("event", name)], n);
+    let series = all.into_iter().map(series);
+    page.counters("gabion_gossip_events", "Every gossip counter", series)
+}

@@ -1,0 +1,152 @@
+//! Metrics per rule. The first rules have their own series; the rest share one.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use gabion_rule::{Algorithm, Rate};
+
+use super::{label, seconds, Page, OTHERS};
+use crate::instance::{override_name, Instance, Limit, OVERRIDE_DOMAIN};
+use crate::stats::{RuleCounts, LEFT_OUT};
+
+/// Name, help and value of a counter.
+pub type RuleCounter = (&'static str, &'static str, fn(&RuleCounts) -> u64);
+
+/// The counters of a rule's decisions.
+#[rustfmt::skip]
+pub const RULE_COUNTERS: [RuleCounter; 5] = [
+    ("allowed", "Requests the rule allowed", |c| c.allowed),
+    ("denied", "Requests the rule denied", |c| c.denied),
+    ("near_limit", "Requests allowed with 80 % or more of the limit used", |c| c.near_limit),
+    ("dry_run_denied", "Requests the rule would have denied if enforced", |c| c.would_deny),
+    ("hits", "Hits the rule charged", |c| c.hits),
+];
+
+/// The values of one rule, or of all that share a series.
+#[derive(Default)]
+pub(super) struct Series {
+    names: (String, String),
+    counts: RuleCounts,
+    capacity: u64,
+    live: u64,
+    bound_hits: u64,
+    staleness_ns: u64,
+    conditional: bool,
+    /// Limit, error budget and refill rate; only of a rule with its own series.
+    settings: Option<(u64, f64, f64)>,
+}
+
+impl Series {
+    fn named(names: (String, String)) -> Self {
+        Self {
+            names,
+            ..Self::default()
+        }
+    }
+
+    fn labels(&self) -> [(&'static str, &str); 2] {
+        [("domain", &self.names.0), ("rule", &self.names.1)]
+    }
+}
+
+pub(super) fn gather(instance: &impl Instance, series_max: usize, table_rows: u64) -> Vec<Series> {
+    let (rules, now_ns) = (instance.rules(), instance.now_ns());
+    let rows_max = Limit::scan_budget(Limit::all(instance), now_ns);
+    let others = || (OTHERS.to_owned(), OTHERS.to_owned());
+    // Prometheus rejects a page that repeats a set of labels.
+    let mut taken = BTreeSet::from([others()]);
+    let units = instance.overrides().iter();
+    taken.extend(units.map(|unit| (OVERRIDE_DOMAIN.to_owned(), override_name(*unit))));
+    let (mut all, mut shared) = (Vec::new(), None);
+    for (limit, index) in Limit::all(instance).zip(0..=u16::MAX) {
+        let (names, next) = ((label(limit.domain), label(&limit.name)), all.len());
+        let series = if limit.rule.is_none() || (next < series_max && taken.insert(names.clone())) {
+            all.push(Series::named(names));
+            all[next].settings = limit.rule.map(|rule| {
+                let Rate { hits, per_ns, .. } = rule.rate;
+                let refill = match rule.algorithm {
+                    Algorithm::TokenBucket { .. } => hits as f64 / seconds(per_ns.max(1)),
+                    Algorithm::Window { .. } => 0.0,
+                };
+                let budget = f64::from(rule.error_budget_ppm) / 1e6;
+                (rule.algorithm.limit().into(), budget, refill)
+            });
+            &mut all[next]
+        } else {
+            shared.get_or_insert_with(|| Series::named(others()))
+        };
+        let bound = limit.state.bound.unwrap_or_default();
+        series.counts.add(limit.state.counts);
+        series.capacity += limit.capacity();
+        series.live += limit.live_keys(now_ns, rows_max);
+        series.bound_hits = series.bound_hits.max(bound.bound_hits);
+        series.staleness_ns = series.staleness_ns.max(bound.staleness_ns);
+        series.conditional |= limit.rule.is_some_and(|rule| {
+            rule.matching == gabion_rule::Matching::Request
+                || !rules.is_plain(index)
+                || rules.any_aside()
+                || limit.state.counts.left_out != [0; LEFT_OUT.len()]
+        });
+    }
+    if let Some(mut shared) = shared {
+        // Rules draw on one pool, so their capacities overlap.
+        shared.capacity = shared.capacity.min(table_rows);
+        all.push(shared);
+    }
+    all
+}
+
+pub(super) fn write(all: &[Series], rules: usize, page: &mut Page<'_, '_>) -> fmt::Result {
+    let settings = || all.iter().filter_map(|s| Some((s.labels(), s.settings?)));
+    page.gauge("gabion_rules", "Rules of the configuration", rules as u64)?;
+    page.gauge(
+        "gabion_rules_sharing_a_series",
+        "Rules that are summed into one series",
+        (rules - settings().count()) as u64,
+    )?;
+    for (name, help, value) in RULE_COUNTERS {
+        let series = all.iter().map(|s| (s.labels(), value(&s.counts)));
+        page.counters(&format!("gabion_rule_{name}"), help, series)?;
+    }
+    let skipped = all.iter().filter(|s| s.conditional).flat_map(|series| {
+        let [domain, rule] = series.labels();
+        let labels = LEFT_OUT.map(|why| [domain, rule, ("why", why)]);
+        labels.into_iter().zip(series.counts.left_out)
+    });
+    page.counters("gabion_rule_left_out", "Requests the rule skipped", skipped)?;
+    page.gauges(
+        "gabion_rule_capacity_keys",
+        "Most keys that the rule can hold; rules share the table",
+        all.iter().map(|s| (s.labels(), s.capacity)),
+    )?;
+    page.gauges(
+        "gabion_rule_live_keys",
+        "Keys that count now; estimated when the table is large",
+        all.iter().map(|s| (s.labels(), s.live)),
+    )?;
+    page.gauges(
+        "gabion_rule_over_admission_bound_hits",
+        "Hits that the cluster may currently admit beyond one key's limit",
+        all.iter().map(|s| (s.labels(), s.bound_hits)),
+    )?;
+    page.gauges(
+        "gabion_rule_staleness_seconds",
+        "Age of the oldest hit that a reachable member may lack",
+        all.iter().map(|s| (s.labels(), seconds(s.staleness_ns))),
+    )?;
+    page.gauges(
+        "gabion_rule_limit_hits",
+        "The rule's limit in its window, or its burst",
+        settings().map(|(labels, (limit, ..))| (labels, limit)),
+    )?;
+    page.gauges(
+        "gabion_rule_error_budget_ratio",
+        "How much of its limit members may disagree on",
+        settings().map(|(labels, (_, budget, _))| (labels, budget)),
+    )?;
+    page.gauges(
+        "gabion_rule_refill_hits_per_second",
+        "A token bucket's rate; 0 for a window",
+        settings().map(|(labels, (.., refill))| (labels, refill)),
+    )
+}

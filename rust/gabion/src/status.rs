@@ -1,0 +1,154 @@
+//! A limiter's state as JSON: the `snapshot` page and its parts.
+
+use gabion_driver::bound_json;
+use gabion_rule::{Algorithm, Overdraft, RuleIdx};
+use gabion_table::TableStats;
+use serde::{Serialize, Serializer};
+use serde_json::{json, Value};
+
+use crate::instance::{FlagState, Instance, Limit};
+use crate::metrics::table_counters;
+use crate::stats::{Cause, RuleCounts, Tally, LEFT_OUT};
+
+/// A JSON array whose items are built one at a time, so that only the text of a long one is held.
+pub(crate) struct Streamed<I>(pub(crate) I);
+
+impl<I: Iterator<Item = Value> + Clone> Serialize for Streamed<I> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.0.clone())
+    }
+}
+
+#[derive(Serialize)]
+struct Snapshot<R> {
+    #[serde(flatten)]
+    common: Value,
+    #[serde(flatten)]
+    extra: Value,
+    rules: R,
+}
+
+/// The whole state, plus the fields of the object `extra`.
+pub fn snapshot(instance: &impl Instance, extra: Value) -> impl Serialize + '_ {
+    let summary = instance.summary();
+    let count = instance.rules().rules().len();
+    let overrides = (count..).map_while(|index| Limit::at(instance, index));
+    let overrides = overrides.map(|limit| {
+        json!({
+            "name": limit.name,
+            "short": format!("{:016x}", limit.identity.short()),
+            "capacity_keys": limit.capacity(),
+            "counts": counts(limit.state.counts),
+        })
+    });
+    let common = json!({
+        "version": env!("CARGO_PKG_VERSION"),
+        "state": summary.state.word(),
+        "uptime_ms": summary.uptime.as_millis(),
+        "cluster_time_ns": instance.now_ns().to_string(),
+        "config": {
+            "rules": count,
+            "rules_fingerprint": format!("{:016x}", instance.rules().fingerprint()),
+            "notices": summary.notices,
+            "reloads": summary.reloads,
+        },
+        "decisions": {
+            "allowed": summary.tally.allowed.get(),
+            "denied": summary.tally.denied.get(),
+            "descriptors": summary.tally.descriptors.get(),
+            "unmatched_descriptors": summary.tally.unmatched.get(),
+        },
+        "fail_open": fail_open(&summary.tally),
+        "flags": summary.flags.iter().map(flag).collect::<Value>(),
+        "overrides": (!instance.overrides().is_empty()).then(|| overrides.collect::<Value>()),
+        "table": tables(summary.tables.iter().map(|(_, stats)| stats)),
+        "gossip": summary.gossip,
+    });
+    let rules = Streamed((0..count).filter_map(move |index| rule(instance, index)));
+    Snapshot {
+        common,
+        extra,
+        rules,
+    }
+}
+
+/// One rule with its counts.
+pub fn rule(instance: &impl Instance, index: usize) -> Option<Value> {
+    let limit = Limit::at(instance, index)?;
+    let (rule, rules) = (limit.rule?, instance.rules());
+    let extensions = rules.extensions(RuleIdx::try_from(index).ok()?);
+    let window = match rule.algorithm {
+        Algorithm::Window {
+            window_ns,
+            bucket_ns,
+            ..
+        } => Some((window_ns, bucket_ns)),
+        Algorithm::TokenBucket { .. } => None,
+    };
+    Some(json!({
+        "name": rule.name,
+        "domain": rule.domain,
+        "limiter": rule.limiter,
+        "rule": extensions.describe(rule),
+        "identity": format!("{:032x}", u128::from_be_bytes(limit.identity.0)),
+        "short": format!("{:016x}", limit.identity.short()),
+        "digest": format!("{:016x}", rules.digests()[index].0),
+        "kind": window.map_or("token_bucket", |_| "window"),
+        "limit": rule.algorithm.limit(),
+        "rate": rule.rate.to_string(),
+        "window_ms": window.map(|(ns, _)| ns / 1_000_000),
+        "bucket_ms": window.map(|(_, ns)| ns / 1_000_000),
+        "mode": rule.mode_word(),
+        "overdraft": extensions.overdraft != Overdraft::Off,
+        "error_budget_ppm": rule.error_budget_ppm,
+        "capacity_keys": limit.capacity(),
+        "counts": counts(limit.state.counts),
+        "over_admission": limit.state.bound.as_ref().map(bound_json),
+    }))
+}
+
+/// A rule's over-admission bound; null while gossip reports none.
+pub fn bound(instance: &impl Instance, index: usize) -> Value {
+    let bound = Limit::at(instance, index).and_then(|limit| limit.state.bound);
+    bound.as_ref().map(bound_json).into()
+}
+
+/// One flag.
+pub fn flag(flag: &FlagState) -> Value {
+    json!({
+        "name": flag.name,
+        "value": flag.share().to_string(),
+        "default": flag.default.to_string(),
+        "set": flag.set.map(|share| share.to_string()),
+        "by": flag.by,
+    })
+}
+
+/// Undecided requests by cause.
+pub fn fail_open(tally: &Tally) -> Value {
+    Value::from_iter(Cause::ALL.map(|cause| (cause.name(), tally.of_cause(cause))))
+}
+
+/// The summed statistics of some tables; null for none.
+pub fn tables<'a>(all: impl IntoIterator<Item = &'a TableStats>) -> Value {
+    let mut sums = Value::Null;
+    for stats in all {
+        let counters = table_counters(stats).map(|(name, _, count)| (name, count));
+        let gauges = [("rows", stats.rows), ("live", stats.live)];
+        for (name, count) in gauges.into_iter().chain(counters) {
+            sums[name] = (sums[name].as_u64().unwrap_or(0) + count).into();
+        }
+    }
+    sums
+}
+
+fn counts(counts: RuleCounts) -> Value {
+    json!({
+        "allowed": counts.allowed,
+        "denied": counts.denied,
+        "would_deny": counts.would_deny,
+        "near_limit": counts.near_limit,
+        "hits": counts.hits,
+        "left_out": LEFT_OUT.into_iter().zip(counts.left_out).collect::<Value>(),
+    })
+}

@@ -1,0 +1,43 @@
+//! The admin port's access conditions, whose token a reload can replace.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwapOption;
+use gabion::admin::{Access, Exposure, Request, Response};
+
+use crate::config::{AdminToken, Bind};
+
+/// The conditions of access to the admin port.
+#[derive(Debug)]
+pub struct Guard {
+    token: ArcSwapOption<AdminToken>,
+    exposure: Exposure,
+}
+
+impl Guard {
+    /// For a server at `bind` with this token.
+    pub fn new(bind: Option<&Bind>, token: Option<AdminToken>) -> Self {
+        let exposure = match bind {
+            Some(Bind::Unix(_)) => Exposure::Socket,
+            Some(Bind::Tcp(addr)) if addr.ip().is_loopback() => Exposure::Loopback,
+            _ => Exposure::Network,
+        };
+        let token = ArcSwapOption::from_pointee(token);
+        Self { token, exposure }
+    }
+
+    /// Replaces or removes the token.
+    pub fn set_token(&self, token: Option<AdminToken>) {
+        self.token.store(token.map(Arc::new));
+    }
+
+    pub(crate) fn refusal(&self, request: &Request) -> Option<Response> {
+        let token = self.token.load();
+        let access = Access {
+            exposure: self.exposure,
+            token: token.as_deref(),
+            setting: "admin_token_file",
+        };
+        access.refusal(request)
+    }
+}
