@@ -31,7 +31,7 @@ func must[T any](value T, err error) T {
 }
 
 // eventually polls until check reports no problem.
-func eventually(t *testing.T, check func() error) {
+func eventually(t testing.TB, check func() error) {
 	t.Helper()
 	for end := time.Now().Add(deadline); ; time.Sleep(20 * time.Millisecond) {
 		if err := check(); err == nil {
@@ -43,7 +43,7 @@ func eventually(t *testing.T, check func() error) {
 }
 
 // directory holds the files in config/. Its path is short enough for Unix sockets.
-func directory(t *testing.T, files map[string]string) string {
+func directory(t testing.TB, files map[string]string) string {
 	dir := must(os.MkdirTemp("", "rls"))
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	must(0, os.Mkdir(dir+"/config", 0o755))
@@ -60,7 +60,7 @@ type process struct {
 }
 
 // start runs the program that an environment variable names, with args[0] as its name.
-func start(t *testing.T, variable string, env []string, args ...string) *process {
+func start(t testing.TB, variable string, env []string, args ...string) *process {
 	path := os.Getenv(variable)
 	if path == "" {
 		t.Fatalf("%s is not set; run tools/reference-test", variable)
@@ -85,7 +85,7 @@ func start(t *testing.T, variable string, env []string, args ...string) *process
 func (p *process) log() string { return string(must(os.ReadFile(p.logFile))) }
 
 // await waits until the process listens on a Unix socket, and returns false if it exits instead.
-func (p *process) await(t *testing.T, socket string) (up bool) {
+func (p *process) await(t testing.TB, socket string) (up bool) {
 	eventually(t, func() error {
 		conn, err := net.Dial("unix", socket)
 		if up = err == nil; up {
@@ -118,7 +118,7 @@ func (p *process) urls() (urls []string) {
 }
 
 // page gets a path from whichever port serves it.
-func (p *process) page(t *testing.T, path string) (text string) {
+func (p *process) page(t testing.TB, path string) (text string) {
 	eventually(t, func() error {
 		for _, url := range p.urls() {
 			response := must(http.Get(url + path))
@@ -142,14 +142,18 @@ type service struct {
 }
 
 // serve starts GABIOND or REFERENCE the way a manifest for the reference service does.
-func serve(t *testing.T, variable string, files map[string]string, env ...string) *service {
+func serve(t testing.TB, variable string, files map[string]string, env ...string) *service {
 	dir := directory(t, files)
-	s := &service{socket: dir + "/grpc"}
-	s.process = start(t, variable, append([]string{
-		"RUNTIME_ROOT=" + dir, "RUNTIME_WATCH_ROOT=false", "GRPC_UDS=" + s.socket,
+	p := start(t, variable, append([]string{
+		"RUNTIME_ROOT=" + dir, "RUNTIME_WATCH_ROOT=false", "GRPC_UDS=" + dir + "/grpc",
 		"HOST=127.0.0.1", "PORT=0", "DEBUG_HOST=127.0.0.1", "DEBUG_PORT=0", "USE_STATSD=false",
 		"GABION_ADMIN_BIND=off", "GABION_RUNTIME_WORKER_THREADS=1", "GOMAXPROCS=1",
 	}, env...), "/bin/ratelimit")
+	return connect(t, p, dir+"/grpc")
+}
+
+func connect(t testing.TB, p *process, socket string) *service {
+	s := &service{process: p, socket: socket}
 	s.accepted = s.await(t, s.socket) && !strings.Contains(s.log(), "Error loading new config")
 	plain := grpc.WithTransportCredentials(insecure.NewCredentials())
 	conn := must(grpc.NewClient("unix:"+s.socket, plain, grpc.WithInitialWindowSize(1<<20)))
@@ -165,7 +169,7 @@ func (s *service) call(request *rls.RateLimitRequest) (*rls.RateLimitResponse, e
 }
 
 // withinOneHour repeats a run that failed across a full hour, where windows end.
-func withinOneHour(t *testing.T, run func() error) {
+func withinOneHour(t testing.TB, run func() error) {
 	for {
 		hour := (time.Now().Unix() - 1) / 3600
 		if err := run(); err == nil {
