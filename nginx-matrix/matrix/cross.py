@@ -83,10 +83,10 @@ def pcre_command(row: Row, cc: Path, folder: Path) -> list[str]:
     folder.mkdir()
     script = """tar -xf "$1" --strip-components=2 --wildcards '*/src'
         for file in *.generic *.dist; do mv "$file" "${file%.*}"; done
-        rm pcre2_{dftables,fuzzsupport,jit_match,jit_misc,jit_test,printint}.c
         for file in pcre2_*.c; do
-            [ "$file" = pcre2_ucptables.c ] ||
-                "$2" -O0 -fPIC -DHAVE_CONFIG_H -DPCRE2_CODE_UNIT_WIDTH=8 -c "$file" -o "$file.o"
+            # Programs, and files that others include.
+            case "$file" in *dftables* | *fuzz* | *jit_[mt]* | *printint* | *ucpt*) continue ;; esac
+            "$2" -O0 -fPIC -DHAVE_CONFIG_H -DPCRE2_CODE_UNIT_WIDTH=8 -c "$file" -o "$file.o"
         done
         ar rcs libpcre2-8.a ./*.o"""
     return ["bash", "-ec", script, "pcre", str(archive), str(cc)]
@@ -96,8 +96,8 @@ def configure_options(row: Row, cc: Path, pcre: Path) -> list[str]:
     """Leaves out what needs OpenSSL, zlib or crypt; --with-compat keeps the structures the same."""
     kept = [option for option in row.configure if option != "--with-http_ssl_module"]
     return [*kept, f"--with-cc={cc}", f"--with-cc-opt=-O0 -Wno-error -I{pcre}",
-            f"--with-ld-opt=-L{pcre}", f"--crossbuild=Linux:{platform.release()}:{row.arch}",
-            "--without-http_gzip_module", "--without-http_auth_basic_module"]
+            f"--with-ld-opt=-L{pcre}", "--without-http_gzip_module",
+            "--without-http_auth_basic_module"]
 
 
 def cargo_env(row: Row, pcre: Path) -> dict[str, str]:
