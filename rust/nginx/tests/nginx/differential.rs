@@ -34,7 +34,7 @@ const FEATURES: [&str; 15] = [
     "% try_files /none /target$is_args$args;",
     "% try_files /none @named;",
     "% error_page 404 429 503 = @named;",
-    "% proxy_pass http://127.0.0.1:PORT/accel;",
+    "% proxy_pass http://127.0.0.1:PORT/accel; proxy_set_header X-Waited $waited;",
     "% proxy_pass http://127.0.0.1:PORT/echo; proxy_set_header X-Echo $waited:$request_body;",
     "% set_real_ip_from 127.0.0.1; empty_gif;",
     "% auth_request /subrequest; empty_gif;",

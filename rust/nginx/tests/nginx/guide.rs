@@ -160,3 +160,20 @@ fn a_tenant_has_its_own_counter_and_requests_without_one_another() {
     assert!((0..100).any(|_| from(&nginx, "192.0.2.1", "") == 429));
     assert!(nginx.count("anonymous", "rejected") > 0);
 }
+
+#[test]
+fn the_client_network_is_readable_text() {
+    let http = "server { listen 127.0.0.1:PORT; set_real_ip_from 127.0.0.1;
+        return 200 $gabion_client_network; }";
+    let nginx = Nginx::start("1", http);
+    for (address, network) in [
+        ("192.0.2.1", "192.0.2.1"),
+        ("::ffff:c000:201", "192.0.2.1"),
+        ("::1", "::/64"),
+        ("::192.0.2.1", "::/64"),
+        ("2001:DB8:aaaa:bbbb:1:2:3:4", "2001:db8:aaaa:bbbb::/64"),
+    ] {
+        let response = nginx.get_with("/", &format!("X-Real-IP: {address}\r\n"));
+        assert_eq!(response.body, network);
+    }
+}

@@ -6,7 +6,7 @@ use crate::http::Connection;
 fn start(workers: &'static str, rules: &str, names: &str) -> Frozen {
     let http = format!(
         "gabion_limit_zone zone=z:1m; {rules} keepalive_requests 1000000; access_log off;
-         server {{ listen 127.0.0.1:PORT; {LOCATIONS}
+         server {{ listen 127.0.0.1:PORT; client_header_timeout 1h; {LOCATIONS}
              location / {{ gabion_limit {names}; error_log DIR/error.log crit; empty_gif; }} }}"
     );
     Frozen::start(workers, &http)
