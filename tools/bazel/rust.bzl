@@ -42,6 +42,7 @@ def room(
         name,
         crate_name,
         deps = [],
+        crate_features = [],
         compile_data = [],
         build_data = None,
         exclude = [],
@@ -53,6 +54,7 @@ def room(
       name: the room.
       crate_name: as Rust code names it.
       deps: libraries of other rooms. Crates from elsewhere come from Cargo.toml.
+      crate_features: the Cargo features to enable.
       compile_data: files that the code includes.
       build_data: files that build.rs reads; None where there is no build.rs.
       exclude: files of src that belong to binaries.
@@ -86,6 +88,7 @@ def room(
             exclude = ["src/main.rs", "src/bin/**"] + exclude,
         ),
         compile_data = compile_data,
+        crate_features = crate_features,
         crate_name = crate_name,
         proc_macro_deps = all_crate_deps(proc_macro = True),
         rustc_env = _env(),
@@ -100,6 +103,7 @@ def room(
         name = "unit_test",
         crate = ":" + name,
         compile_data = compile_data,
+        crate_features = crate_features,
         data = test_data,
         env = test_env,
         proc_macro_deps = all_crate_deps(proc_macro_dev = True),

@@ -216,6 +216,7 @@ pub(crate) fn shown(text: &str) -> String {
 }
 
 /// The cause at the bottom of an error, and what stands above it: the layers on top say less.
+#[cfg(feature = "kubernetes")]
 pub(crate) fn deepest(error: &(dyn std::error::Error + 'static)) -> String {
     let mut texts = vec![error.to_string()];
     let mut cause = error.source();

@@ -20,6 +20,7 @@ mod error;
 mod file;
 mod fixed;
 mod health;
+#[cfg(feature = "kubernetes")]
 pub mod kubernetes;
 pub mod limits;
 mod listed;
@@ -32,6 +33,7 @@ pub use error::{DiscoveryError, Report};
 pub use file::FilePeers;
 pub use fixed::StaticPeers;
 pub use health::{Health, HealthView};
+#[cfg(feature = "kubernetes")]
 pub use kubernetes::KubernetesPeers;
 pub use listed::ListedPeers;
 pub use merged::MergedPeers;
