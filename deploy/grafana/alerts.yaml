@@ -1,5 +1,5 @@
-# Alerts for gabiond, in the form of Prometheus rule files. docs/operations/monitoring.md says what to do about each.
-# The job of the members is taken from gabiond's own metrics; only GabionDown asks for a job whose
+# Alerts for gabiond and nginx, in the form of Prometheus rule files. docs/operations/monitoring.md says what to do about each.
+# The job of the members is taken from their own metrics; only GabionDown asks for a job whose
 # name contains "gabion".
 groups:
 - name: gabion
@@ -30,7 +30,7 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: "{{ $labels.instance }} let requests through because of a fault ({{ $labels.cause }})"
-      description: Requests were let through because of a fault inside gabiond.
+      description: Requests were let through because of a fault inside Gabion.
   - alert: GabionTableFull
     expr: sum by (instance) (rate(gabion_fail_open_total{cause=~"table_full|doorkeeper"}[5m])) > 0
     for: 10m
@@ -113,9 +113,11 @@ groups:
     annotations:
       summary: "Packets of {{ $labels.instance }} do not arrive at {{ $value }} peers"
       description: Peers are heard that do not hear this member.
+  # A token bucket's allowance is its burst plus one minute of refill.
   - alert: GabionBoundHigh
     expr: >-
-      max by (instance, domain, rule) (gabion_rule_over_admission_bound_hits / (gabion_rule_limit_hits >= 100)) > 0.5
+      max by (instance, domain, rule) (gabion_rule_over_admission_bound_hits
+      / ((gabion_rule_limit_hits >= 100) + 60 * gabion_rule_refill_hits_per_second)) > 0.5
     for: 5m
     labels: {severity: warning}
     annotations:

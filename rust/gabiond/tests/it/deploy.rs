@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use crate::common::prometheus::{parse, Family};
 use crate::common::{introduce, until, Member};
 use gabion_rule::policy::yaml::{self, Node};
+use gabion_server::protocol::{descriptor, request};
 use serde_json::Value;
 
 /// Labels that Prometheus adds to each series of a target, and the one of a histogram's buckets.
@@ -172,6 +173,40 @@ fn named_in(text: &str) -> impl Iterator<Item = &str> {
         .map(|inside| inside.strip_prefix("$labels.").unwrap_or(inside))
 }
 
+/// Whether an expression needs a family that nginx lacks. Its tests require all other families.
+fn is_gabiond_only(expr: &str) -> bool {
+    let own = "process_ _port_ _tls_ _grpc_ _rule_value_ _descriptors_total _denials_total _xds_";
+    own.split(' ').any(|part| expr.contains(part))
+}
+
+#[tokio::test]
+async fn a_healthy_fast_token_bucket_stays_below_the_bound_alert() {
+    let rules = "limits:\n- {name: b, domain: d, rate: 5000r/s, burst: 100, \
+                 descriptors: [{key: k}]}\n";
+    let members = [(); 2].map(|()| Member::start_gossiping(rules));
+    introduce(&[&members[0], &members[1]]);
+    let formula = "/ ((gabion_rule_limit_hits >= 100) + 60 * gabion_rule_refill_hits_per_second))";
+    assert!(file("deploy/grafana/alerts.yaml").contains(&format!("{formula} > 0.5")));
+    let mut burst = request("d", vec![descriptor(&[("k", "v")])]);
+    burst.hits_addend = 100;
+    let started = std::time::Instant::now();
+    loop {
+        members[1].ask(burst.clone()).await;
+        let page = parse(&members[0].get("/metrics").1);
+        let sum = |name: &str| page[name].series.values().sum::<f64>();
+        let bound = sum("gabion_rule_over_admission_bound_hits");
+        let limit = sum("gabion_rule_limit_hits");
+        // Measured against the burst alone, this bound would raise the alert.
+        if bound / limit > 0.5 && sum("gabion_gossip_peers_unreachable") == 0.0 {
+            let refill = sum("gabion_rule_refill_hits_per_second");
+            assert_eq!(refill, 5_000.0);
+            assert!(bound / (limit + 60.0 * refill) < 0.5, "{bound}");
+            return;
+        }
+        assert!(started.elapsed() < crate::common::PATIENCE, "{bound}");
+    }
+}
+
 fn text<'n>(node: &'n Node, key: &str) -> &'n str {
     node.get(key)
         .and_then(Node::as_text)
@@ -202,6 +237,8 @@ fn the_alerts_ask_for_what_is_exported_and_the_manual_helps_with_each() {
             "{name} has no line in the manual"
         );
         assert!(names.insert(name), "{name} twice");
+        let marked = manual.contains(&format!("| `{name}` | gabiond only. "));
+        assert_eq!(is_gabiond_only(text(rule, "expr")), marked, "{name}");
     }
     let documented = manual
         .lines()
@@ -241,6 +278,7 @@ fn the_dashboard_asks_for_what_is_exported_and_its_panels_do_not_overlap() {
                 expr,
                 &[target["legendFormat"].as_str().unwrap()],
             );
+            assert_eq!(is_gabiond_only(expr), title.contains("gabiond"), "{title}");
             shown.extend(used_by(expr).metrics);
         }
     }
