@@ -16,6 +16,7 @@ use crate::zone::Zone;
 
 mod buckets;
 mod redirect;
+mod sample;
 mod select;
 mod state;
 
@@ -98,6 +99,7 @@ pub(crate) struct Evaluator<'a, H> {
     pub(crate) hasher: &'a KeyHasher,
     pub(crate) zones: &'a [OnceLock<Arc<Zone<RawMem>>>],
     pub(crate) worker: usize,
+    pub(crate) samples: Option<&'a gabion::sampling::Samples>,
     /// The length of all values read so far.
     pub(crate) bytes: Cell<u64>,
     /// Whether a value exceeded `gabion_storage_max_key_bytes`.
@@ -158,6 +160,7 @@ impl<'a, H: Host> Evaluator<'a, H> {
         earlier: Option<&Evaluation<'_>>,
         scratch: &mut Scratch,
     ) -> Option<Decided> {
+        let start = self.start_sample();
         self.select(scope, scratch);
         if self.bytes.get() > self.settings.descriptor_bytes_max {
             return None;
@@ -194,6 +197,7 @@ impl<'a, H: Host> Evaluator<'a, H> {
         {
             zone.note_request(summary.denied, status != Status::Exempted);
         }
+        self.finish_sample(start, &summary);
         let (answer, in_headers) = Answer::new(status, &summary);
         Some(Decided {
             answer,

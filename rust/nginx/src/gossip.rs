@@ -10,11 +10,10 @@ use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use gabion_discovery::{
-    DnsPeers, FilePeers, KubernetesPeers, ListedPeers, MergedPeers, PeerAddress, PeerDiscovery,
-    PeerSet,
-};
-use gabion_driver::{monotonic_ns, node_id_from_seed, ClusterClock, DriverConfig, DriverHandle};
+use gabion::cluster::{self, Cluster, Host, Peers};
+use gabion::specs::TableSpecs;
+use gabion_discovery::{KubernetesPeers, PeerAddress, PeerSet};
+use gabion_driver::{monotonic_ns, ClusterClock, DriverHandle};
 use gabion_node::LimiterSpec;
 use gabion_pump::Joined;
 use gabion_rule::KeyHasher;
@@ -30,12 +29,12 @@ use crate::zone::Zone;
 
 /// The keys' hasher when the cluster shares it; `None` when the instance is alone.
 pub fn shared_hasher(settings: &Settings) -> Option<KeyHasher> {
-    match (settings.key_secret, settings.bind) {
-        (Some(secret), _) => Some(KeyHasher::new(secret)),
-        (None, Some(_)) => Some(KeyHasher::derived_from_cluster(settings.cluster().text())),
-        (None, None) => None,
-    }
+    let is_shared = settings.key_secret.is_some() || settings.bind.is_some();
+    is_shared.then(|| cluster::hasher(&settings.cluster(), settings.key_secret))
 }
+
+/// Work that needs the driver, if this worker runs it. Returns whether any is unfinished.
+type Executor<'a> = dyn FnMut(Option<&Arc<DriverHandle>>) -> bool + 'a;
 
 /// What tells a worker's gossip thread to end.
 #[derive(Debug, Default)]
@@ -98,7 +97,7 @@ pub struct Leader<M: Mem> {
 
 /// A driver that runs, and when its state was last posted.
 struct Running {
-    driver: DriverHandle,
+    driver: Arc<DriverHandle>,
     /// Whether it begins with peers of the driver before it; the board keeps them until it does.
     remembers: bool,
     /// Whether this driver or an earlier one has caught up, so that a reload keeps readiness.
@@ -118,13 +117,25 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         leaving: &dyn Fn() -> bool,
         say: &dyn Fn(&Say<'_>),
     ) {
+        self.run_with(settings, stop, leaving, say, &mut |_| false);
+    }
+
+    /// As [`Leader::run`], and calls `execute` each time that it checks the lease.
+    pub fn run_with(
+        &self,
+        settings: &Settings,
+        stop: &Stop,
+        leaving: &dyn Fn() -> bool,
+        say: &dyn Fn(&Say<'_>),
+        execute: &mut Executor<'_>,
+    ) {
         let Some(first) = self.parts.first() else {
             return;
         };
         loop {
             // What a panic left half done ends with it: the driver was dropped, which ends it, and
             // the zone's words are atomics.
-            let life = || self.live(&first.zone, settings, stop, leaving, say);
+            let life = || self.live(&first.zone, settings, stop, leaving, say, execute);
             let ended = catch_unwind(AssertUnwindSafe(life));
             first.zone.give_lease_up(self.me);
             if ended.is_ok() {
@@ -147,9 +158,9 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         stop: &Stop,
         leaving: &dyn Fn() -> bool,
         say: &dyn Fn(&Say<'_>),
+        execute: &mut Executor<'_>,
     ) {
         let mut running: Option<Running> = None;
-        let pause = Duration::from_millis(LEASE_LOOK_MS);
         loop {
             if leaving() {
                 self.resign(lead, running.take());
@@ -163,11 +174,13 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
                 let zones = self.parts.iter().map(|part| &part.zone);
                 zones.for_each(|zone| zone.raise_session(session));
             }
-            if stop.asked_within(pause) {
+            let busy = execute(running.as_ref().map(|running| &running.driver));
+            if stop.asked_within(Duration::from_millis(if busy { 2 } else { LEASE_LOOK_MS })) {
                 break;
             }
         }
         self.resign(lead, running);
+        execute(None);
         if settings.state_file().is_some() {
             self.save_late_requests(lead, settings, say);
         }
@@ -180,7 +193,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         }
         let driver = end(&mut running);
         lead.give_lease_up(self.me);
-        driver.inspect(DriverHandle::wait_until_saved);
+        driver.inspect(|driver| driver.wait_until_saved());
     }
 
     /// In a graceful shutdown, requests can end after the leader has resigned. spec: state-8
@@ -229,49 +242,48 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
 
     fn start(&self, settings: &Settings) -> Result<Running, String> {
         // Without an address the driver only keeps the state file, and binds nothing.
-        let bind = settings.bind.unwrap_or(([127, 0, 0, 1], 0).into());
+        let bind = settings.bind.unwrap_or(cluster::STANDALONE);
         let lead = &self.parts.first().ok_or("no zone")?.zone;
         let kept = lead.kept();
-        let seed = settings.node_id_seed.as_deref();
         let known = known(lead);
         let remembers = !known.is_empty();
         let zones: Vec<Arc<Zone<M>>> = self.parts.iter().map(|p| Arc::clone(&p.zone)).collect();
         let parts = self.parts.iter();
         let named = parts.map(|part| (Arc::clone(&part.zone), part.order_names.clone()));
-        let config = DriverConfig {
+        let cluster = Cluster {
             bind,
             self_addr: settings.self_addr,
-            node: seed.map_or(kept.node, node_id_from_seed),
+            id: settings.cluster(),
+            keys: settings.keys.clone(),
+            key_secret: settings.key_secret,
+            tunables: settings.tunables.clone(),
+            peers: peers(settings, bind, known),
+            node_id_seed: settings.node_id_seed.clone(),
+            rng_seed: settings.rng_seed,
+        };
+        let host = Host {
+            node: kept.node,
             incarnation: kept.incarnation,
             session: next_session(&zones),
-            cluster: settings.cluster().tag(),
-            keys: settings.keys.clone(),
-            rule_names: self.parts.iter().flat_map(|p| p.names.clone()).collect(),
-            discovery: discovery(settings, bind, known),
-            members_hint: u32::try_from(settings.listed_peers().len()).unwrap_or(u32::MAX),
-            node_tunables: settings.tunables.clone(),
-            pump_tunables: gabion_pump::Tunables::default(),
-            rng_seed: settings.rng_seed,
+            persistence: state::persistence(settings, lead),
             clock: Arc::new(ClusterClock::with_offset(kept.offset_ns)),
             on_offset: Some(Box::new(move |offset_ns| {
                 zones.iter().for_each(|zone| zone.set_offset(offset_ns));
             })),
-            orders: standing(named.collect()),
+            control: standing(named.collect()),
         };
         let parts = self.parts.iter();
         let tables = parts.map(|p| (Arc::clone(&p.zone.table), p.subs.len()));
         let tables = Arc::new(Joined::new(tables));
-        let subs = self.parts.iter().flat_map(|p| p.subs.clone()).collect();
-        let limiters = self.parts.iter().flat_map(|p| p.limiters.clone());
-        let state = state::persistence(settings, lead);
-        let spawned =
-            gabion_driver::spawn_persistent(config, tables, subs, limiters.collect(), state);
-        let (driver, _) = spawned.map_err(|error| error.to_string())?;
-        if let Some(hasher) = shared_hasher(settings) {
-            driver.set_key_hasher(&hasher);
+        let mut specs = TableSpecs::default();
+        for part in &self.parts {
+            specs.pump.extend_from_slice(&part.subs);
+            specs.limiters.extend_from_slice(&part.limiters);
+            specs.names.extend_from_slice(&part.names);
         }
+        let started = cluster.start(tables, &specs, host);
         Ok(Running {
-            driver,
+            driver: Arc::new(started.map_err(|error| error.to_string())?.0),
             remembers,
             ready: posted(lead)["ready"] == true,
             posted_mono_ns: 0,
@@ -320,7 +332,7 @@ fn post<M: Mem>(lead: &Zone<M>, running: &mut Running) {
 }
 
 /// The socket is closed before the lease is given up, so that the next holder can bind.
-fn end(running: &mut Option<Running>) -> Option<DriverHandle> {
+fn end(running: &mut Option<Running>) -> Option<Arc<DriverHandle>> {
     let driver = running.take()?.driver;
     driver.shutdown(Duration::from_millis(LEAVE_PATIENCE_MS));
     Some(driver)
@@ -344,33 +356,22 @@ fn known<M: Mem>(lead: &Zone<M>) -> PeerSet {
         .collect()
 }
 
-/// The sources that the settings name. Those that have to ask somebody begin with the peers that
-/// are known: the worker that ran gossip before may have learned them when there was an answer.
-fn discovery(settings: &Settings, bind: SocketAddr, known: PeerSet) -> Box<dyn PeerDiscovery> {
-    let mut sources: Vec<Box<dyn PeerDiscovery>> = Vec::new();
-    if let Some((watched, place, most)) = settings.kubernetes.wanted() {
-        let pods = KubernetesPeers::new(watched, place, bind, settings.self_addr);
-        sources.push(Box::new(pods.capacity(most)));
+/// The peer sources that the settings name.
+fn peers(settings: &Settings, bind: SocketAddr, remembered: PeerSet) -> Peers {
+    let first = settings
+        .dns
+        .iter()
+        .map(|(name, port)| PeerAddress::new(name, *port));
+    Peers {
+        listed: settings.listed_peers(),
+        dns: first.chain(settings.more_dns.clone()).collect(),
+        file: settings.peers_file.clone(),
+        other: settings.kubernetes.wanted().map(|(watched, place, most)| {
+            let pods = KubernetesPeers::new(watched, place, bind, settings.self_addr);
+            Box::new(pods.capacity(most)) as _
+        }),
+        remembered,
     }
-    if let Some((name, port)) = &settings.dns {
-        let names = std::iter::once(PeerAddress::new(name, *port));
-        sources.push(Box::new(DnsPeers::many(
-            names.chain(settings.more_dns.clone()),
-        )));
-    }
-    if let Some(path) = &settings.peers_file {
-        sources.push(Box::new(FilePeers::new(path.clone())));
-    }
-    let known = if sources.is_empty() && settings.peer_names.is_empty() {
-        PeerSet::new()
-    } else {
-        known
-    };
-    let listed = settings.listed_peers();
-    if !listed.is_empty() || sources.is_empty() {
-        sources.push(Box::new(ListedPeers::new(listed)));
-    }
-    Box::new(MergedPeers::new(sources).remembering(known))
 }
 
 #[cfg(test)]
@@ -501,7 +502,7 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = { runtime }.enable_all().build().unwrap();
         let all = runtime.block_on(async {
-            let mut sets = discovery(&settings, bind, named.clone()).peers();
+            let mut sets = peers(&settings, bind, named.clone()).discovery().peers();
             assert_eq!(sets.next().await, Some(named.clone()));
             sets.next().await
         });

@@ -8,6 +8,7 @@
 //! Without the feature `ngx-module` only the pure parts are built, and no nginx is needed.
 #![deny(unsafe_code)]
 
+pub mod admin;
 #[cfg(feature = "ngx-module")]
 mod after_access;
 pub mod answer;
@@ -17,24 +18,27 @@ pub mod catalog;
 pub mod error;
 #[cfg(feature = "ngx-module")]
 mod evaluate;
+mod explain;
 #[cfg(feature = "ngx-module")]
 #[allow(unsafe_code)] // the border to nginx
 pub mod ffi;
-mod files;
 pub mod flavour;
 pub mod gossip;
+pub mod key_text;
 pub mod lease;
 pub mod level;
 #[cfg(feature = "ngx-module")]
 mod limit_req;
 pub mod limits;
 pub mod lines;
+pub mod mailbox;
 #[cfg(feature = "ngx-module")]
 mod network;
 pub mod orders;
 pub mod prometheus;
 pub mod report;
 pub mod settings;
+pub mod shared;
 pub mod state;
 pub mod truth;
 pub mod words;

@@ -67,7 +67,7 @@ pub fn standing<M: Mem + Send + Sync + 'static>(zones: Vec<NamedZone<M>>) -> Sta
 }
 
 /// Takes an order into one zone.
-fn take<M: Mem>((zone, names): &NamedZone<M>, order: Order) {
+pub(crate) fn take<M: Mem>((zone, names): &NamedZone<M>, order: Order) {
     for (rule, names) in names.iter().enumerate() {
         for (slot, flag) in names.flags.into_iter().enumerate() {
             // The era stands in the first.

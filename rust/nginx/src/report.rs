@@ -1,22 +1,22 @@
-//! What `gabion_status` answers: JSON for people, the Prometheus text for machines.
-//!
-//! I own the form of both. I only read words of zones; a report costs nothing to requests.
+//! Presents an nginx instance to the library, and arranges its status by zone for `gabion_status`.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use gabion_driver::{bound_json, memory_bound, unpacked};
-use gabion_node::RuleBound;
-use gabion_rule::policy::FlagSpec;
-use gabion_rule::{Pace, Share};
-use gabion_table::Mem;
+use gabion::driver::{memory_bound, unpacked};
+use gabion::instance::{FlagState, Instance, RuleState, State, Summary};
+use gabion::rule::policy::FlagSpec;
+use gabion::rule::{KeyHasher, RuleTable};
+use gabion::sampling::Samples;
+use gabion::stats::Cause;
+use gabion::status;
+use gabion::table::Mem;
 use serde_json::{json, Value};
 
 use crate::board::Posted;
-use crate::catalog::{Bound, Catalog, ZonePlan};
-use crate::prometheus;
+use crate::catalog::{Bound, Catalog};
 use crate::settings::Settings;
-use crate::zone::{Event, Stat, Zone, STATS};
+use crate::shared::Shared;
+use crate::zone::{Zone, STATS};
 
 /// A configuration with its zones' memory, by index; `None`: the zone has none.
 pub struct View<'v, M: Mem> {
@@ -37,30 +37,15 @@ pub struct View<'v, M: Mem> {
 impl<M: Mem> View<'_, M> {
     /// As JSON.
     pub fn json(&self) -> String {
-        let zones = self.catalog.zones.iter().zip(&self.zones);
-        let mut gossip = self.gossip();
-        let bounds = self.bounds(&gossip);
-        let zones: Vec<Value> = zones
-            .zip(&bounds)
-            .map(|((plan, zone), bounds)| self.zone(plan, zone.as_deref(), bounds))
-            .collect();
-        if let Value::Object(gossip) = &mut gossip {
-            gossip.remove("bounds"); // shown with the rules
-        }
-        let all = [&self.settings.notices, &self.catalog.notices];
-        let notices: Vec<&String> = all.into_iter().flatten().collect();
-        let report = json!({
-            "module": { "version": env!("CARGO_PKG_VERSION"), "built_for": self.built_for },
-            "pid": self.pid,
-            "gossip": gossip,
-            "zones": zones,
-            "memory": self.memory(),
-            "fail_open": self.fail_open(),
-            "flags": self.flags(),
-            "attributes": self.attributes(),
-            "untrusted_forwarded_requests": self.untrusted_peers(),
-            "notices": notices,
-        });
+        let member = Member::new(self, None, None);
+        let summary = member.summary();
+        let mut report = member.own_fields(true);
+        report["gossip"] = summary.gossip;
+        report["fail_open"] = status::fail_open(&summary.tally);
+        report["flags"] = summary.flags.iter().map(status::flag).collect();
+        report["untrusted_forwarded_requests"] =
+            summary.tally.of_cause(Cause::UntrustedForwarded).into();
+        report["notices"] = summary.notices.into();
         let mut text = serde_json::to_string_pretty(&report).unwrap_or_else(|_| "{}".to_owned());
         text.push('\n');
         text
@@ -83,32 +68,8 @@ impl<M: Mem> View<'_, M> {
         json!({ "table_bytes": table_bytes, "total_bytes": total_bytes })
     }
 
-    /// Totals of what was not counted, under gabiond's names for the causes.
-    pub(crate) fn fail_open(&self) -> BTreeMap<&'static str, u64> {
-        let mut totals = BTreeMap::new();
-        for (plan, zone) in self.catalog.zones.iter().zip(&self.zones) {
-            let Some(zone) = zone else { continue };
-            let table = zone.table_stats();
-            let of_rules = |stat| (0..plan.rules.len()).map(|at| zone.count(at, stat)).sum();
-            for (cause, count) in [
-                ("table_full", table.full_admits),
-                ("doorkeeper", table.doorkeeper_hits),
-                ("unknown_rule", table.unknown_rules),
-                ("bad_clock", table.bad_clock),
-                ("key_too_long", of_rules(Stat::KeyTooLong)),
-                ("predicate_failed", of_rules(Stat::PredicateFailed)),
-                ("untrusted_forwarded", zone.untrusted_peers()),
-                ("internal", zone.events(Event::Internal)),
-                ("too_large", zone.events(Event::TooLarge)),
-            ] {
-                *totals.entry(cause).or_default() += count;
-            }
-        }
-        totals
-    }
-
     /// Every declared flag with the share that is in force.
-    pub(crate) fn flag_states(&self) -> Vec<(&FlagSpec, Share)> {
+    pub(crate) fn flag_states(&self) -> Vec<FlagState> {
         let names = self.catalog.table.flags();
         let set = |flag: &FlagSpec| {
             let at = names.iter().position(|named| named.name == flag.name)?;
@@ -118,21 +79,7 @@ impl<M: Mem> View<'_, M> {
                 .share()
         };
         let flags = self.settings.flags.iter();
-        flags
-            .map(|flag| (flag, set(flag).unwrap_or(flag.default)))
-            .collect()
-    }
-
-    fn flags(&self) -> Value {
-        let flag = |(flag, share): (&FlagSpec, Share)| {
-            json!({
-                "name": flag.name,
-                "value": share.to_string(),
-                "default": flag.default.to_string(),
-                "by": flag.by,
-            })
-        };
-        self.flag_states().into_iter().map(flag).collect()
+        flags.map(|flag| FlagState::new(flag, set(flag))).collect()
     }
 
     /// What rules ask for: where it comes from, and what is derived of it.
@@ -146,68 +93,14 @@ impl<M: Mem> View<'_, M> {
         })
     }
 
-    /// Requests whose forwarded addresses came from a private peer that no rule trusts.
-    pub(crate) fn untrusted_peers(&self) -> u64 {
-        self.zones
-            .iter()
-            .flatten()
-            .map(|zone| zone.untrusted_peers())
-            .sum()
+    pub(crate) fn zone_of(&self, rule: &Bound) -> Option<&Zone<M>> {
+        self.zones.get(rule.zone)?.as_deref()
     }
 
-    /// The bounds of each zone's rules, in the order of its table, out of the state of gossip: one
-    /// driver has the rules of all zones, numbered through.
-    pub(crate) fn bounds(&self, gossip: &Value) -> Vec<Vec<Option<RuleBound>>> {
-        let posted = gossip["bounds"].as_array();
-        let posted = posted.map_or(&[][..], Vec::as_slice);
-        let mut posted = posted.iter().map(unpacked);
-        let zones = self.catalog.zones.iter().zip(&self.zones);
-        let of = zones.map(|(plan, zone)| {
-            let rules = zone.as_ref().map_or(0, |_| plan.limiters.len());
-            posted.by_ref().take(rules).collect()
-        });
-        of.collect()
-    }
-
-    fn zone(&self, plan: &ZonePlan, zone: Option<&Zone<M>>, bounds: &[Option<RuleBound>]) -> Value {
-        let rules: Vec<Value> = plan
-            .rules
-            .iter()
-            .filter_map(|at| self.catalog.rules.get(*at))
-            .map(|bound| {
-                let mut shown = rule(bound, zone);
-                let over = stated(bound, bounds);
-                shown["over_admission"] = over.as_ref().map_or(Value::Null, bound_json);
-                shown
-            })
-            .collect();
-        let Some(zone) = zone else {
-            return json!({ "name": plan.name, "bytes": plan.bytes, "rules": rules });
-        };
-        let (kept, table) = (zone.kept(), zone.table_stats());
-        json!({
-            "name": plan.name,
-            "bytes": plan.bytes,
-            "node": format!("{:016x}", kept.node),
-            "incarnation": format!("{:016x}", kept.incarnation),
-            "session": kept.session,
-            "clock_offset_ns": kept.offset_ns,
-            "rules": rules,
-            "table": {
-                "rows": table.rows, "live": table.live, "claims": table.claims,
-                "full_admits": table.full_admits, "doorkeeper_hits": table.doorkeeper_hits,
-                "evicted_rows": table.evicted_rows, "evicted_hits": table.evicted_hits,
-                "evicted_exhausted": table.evicted_exhausted,
-                "phantom_hits": table.phantom_hits, "takeovers": table.takeovers,
-                "void_epochs": table.void_epochs, "unknown_rules": table.unknown_rules,
-                "bad_clock": table.bad_clock, "scrubbed": table.scrubbed,
-            },
-        })
-    }
-
-    /// As the Prometheus text format.
-    pub fn prometheus(&self) -> String {
-        prometheus::page(self)
+    /// A rule's counts under the names of release 0.1.
+    pub(crate) fn results(&self, rule: &Bound) -> [(&'static str, u64); STATS.len()] {
+        let zone = self.zone_of(rule);
+        STATS.map(|(stat, name)| (name, zone.map_or(0, |z| z.count(rule.index.into(), stat))))
     }
 
     /// The state of gossip: what the worker that runs it posted last, and who that is. Null when
@@ -240,36 +133,136 @@ impl<M: Mem> View<'_, M> {
     }
 }
 
-/// What is stated of a rule, out of what is posted for its zone.
-pub(crate) fn stated(rule: &Bound, bounds: &[Option<RuleBound>]) -> Option<RuleBound> {
-    let stated = bounds.get(usize::from(rule.index)).copied().flatten()?;
-    Some(match rule.rule.pace {
-        Pace::Strict { .. } => stated.strict(),
-        Pace::Fast | Pace::Paced => stated,
-    })
+/// A [`View`] with the gossip state of one moment.
+pub struct Member<'a, M: Mem> {
+    pub(crate) view: &'a View<'a, M>,
+    pub(crate) hasher: Option<&'a KeyHasher>,
+    shared: Option<&'a Shared>,
+    gossip: Value,
+    /// The packed over-admission bounds, in the driver's order.
+    bounds: Value,
+    /// The driver's index of each zone's first rule.
+    offsets: Vec<usize>,
 }
 
-fn rule<M: Mem>(bound: &Bound, zone: Option<&Zone<M>>) -> Value {
-    let index = usize::from(bound.index);
-    let counts: serde_json::Map<String, Value> = STATS
-        .iter()
-        .map(|(stat, word)| {
-            (
-                (*word).to_owned(),
-                zone.map_or(0, |z| z.count(index, *stat)).into(),
-            )
+impl<'a, M: Mem> Member<'a, M> {
+    /// Reads the gossip state. Only the admin API needs the `hasher`.
+    pub fn new(
+        view: &'a View<'a, M>,
+        hasher: Option<&'a KeyHasher>,
+        shared: Option<&'a Shared>,
+    ) -> Self {
+        let mut gossip = view.gossip();
+        let bounds = gossip.as_object_mut().and_then(|map| map.remove("bounds"));
+        let sizes = view.catalog.zones.iter().map(|zone| zone.rules.len());
+        let offsets = sizes.scan(0, |next, size| Some(std::mem::replace(next, *next + size)));
+        Self {
+            view,
+            hasher,
+            shared,
+            gossip,
+            bounds: bounds.unwrap_or_default(),
+            offsets: offsets.collect(),
+        }
+    }
+
+    pub(crate) fn driver_index(&self, rule: &Bound) -> usize {
+        self.offsets[rule.zone] + usize::from(rule.index)
+    }
+
+    fn lead(&self) -> Option<&Zone<M>> {
+        self.view.zones.iter().flatten().next().map(Arc::as_ref)
+    }
+
+    /// The status fields that only nginx has.
+    pub(crate) fn own_fields(&self, with_rules: bool) -> Value {
+        let view = self.view;
+        let zones = view.catalog.zones.iter().zip(&view.zones);
+        let zones = zones.map(|(plan, zone)| {
+            let mut shown = json!({ "name": plan.name, "bytes": plan.bytes });
+            if let Some((zone, kept)) = zone.as_ref().map(|zone| (zone, zone.kept())) {
+                shown["node"] = format!("{:016x}", kept.node).into();
+                shown["incarnation"] = format!("{:016x}", kept.incarnation).into();
+                shown["session"] = kept.session.into();
+                shown["clock_offset_ns"] = kept.offset_ns.into();
+                shown["table"] = status::tables([&zone.table_stats()]);
+            }
+            if with_rules {
+                shown["rules"] = plan.rules.iter().filter_map(|at| self.rule(*at)).collect();
+            }
+            shown
+        });
+        json!({
+            "module": { "version": env!("CARGO_PKG_VERSION"), "built_for": view.built_for },
+            "pid": view.pid,
+            "zones": zones.collect::<Value>(),
+            "memory": view.memory(),
+            "attributes": view.attributes(),
         })
-        .collect();
-    json!({
-        "name": bound.rule.name,
-        "domain": bound.rule.domain,
-        "limiter": bound.rule.limiter,
-        "rule": bound.rule.describe(),
-        "limit": bound.rule.algorithm.limit(),
-        "mode": bound.rule.mode.word(),
-        "identity": format!("{:016x}", bound.identity.short()),
-        "digest": format!("{:016x}", bound.rule.digest().0),
-        "capacity": zone.map_or(0, |z| z.table.capacity(bound.index)),
-        "counts": counts,
-    })
+    }
+
+    /// A rule with the fields that `gabion_status` had in release 0.1.
+    fn rule(&self, index: usize) -> Option<Value> {
+        let (mut all, bound) = (status::rule(self, index)?, &self.view.catalog.rules[index]);
+        let mut rule = json!({ "identity": all["short"], "capacity": all["capacity_keys"] });
+        for key in "name domain limiter rule limit digest over_admission".split(' ') {
+            rule[key] = all[key].take();
+        }
+        rule["mode"] = bound.rule.mode.word().into();
+        rule["counts"] = Value::from_iter(self.view.results(bound));
+        Some(rule)
+    }
+}
+
+impl<M: Mem> Instance for Member<'_, M> {
+    type Mem = M;
+
+    fn rules(&self) -> &RuleTable {
+        &self.view.catalog.table
+    }
+
+    fn rule_state(&self, index: usize) -> RuleState<'_, M> {
+        let rule = &self.view.catalog.rules[index];
+        let (zone, at) = (self.view.zone_of(rule), usize::from(rule.index));
+        RuleState {
+            table: zone.map(|zone| (&*zone.table, rule.index)),
+            generation: zone.map_or(0, |zone| zone.era(at)),
+            counts: zone.map(|zone| zone.rule_counts(at)).unwrap_or_default(),
+            bound: unpacked(&self.bounds[self.driver_index(rule)]),
+        }
+    }
+
+    fn now_ns(&self) -> u64 {
+        let offset_ns = self.lead().map_or(0, Zone::offset_ns);
+        self.view.now_mono_ns.saturating_add_signed(offset_ns)
+    }
+
+    fn summary(&self) -> Summary {
+        let view = self.view;
+        let saving = view.settings.state_file().and(self.lead());
+        let mut summary = Summary {
+            uptime: self.shared.map(Shared::uptime).unwrap_or_default(),
+            reloads: self.shared.map(Shared::reloads).unwrap_or_default(),
+            notices: [&*view.settings.notices, &*view.catalog.notices].concat(),
+            flags: view.flag_states(),
+            state_file: saving.map(crate::state::snapshot).unwrap_or_default(),
+            gossip: self.gossip.clone(),
+            ..Summary::default()
+        };
+        if view.is_ready() {
+            summary.state = State::Ready;
+        }
+        for (plan, zone) in view.catalog.zones.iter().zip(&view.zones) {
+            let Some(zone) = zone else { continue };
+            zone.add_to(&summary.tally);
+            summary
+                .tables
+                .push((Some(plan.name.clone()), zone.table_stats()));
+        }
+        summary
+    }
+
+    fn samples(&self) -> Option<&Samples> {
+        self.shared.map(|shared| &shared.samples)
+    }
 }

@@ -6,16 +6,16 @@
 //! is well-formed, with a notice. I read the files that directives name; nothing else.
 
 mod kubernetes;
-mod unneeded;
 mod values;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use gabion::files::{self, AdminToken};
+use gabion::settings::{Missing, Syntax, Tuning, SETTINGS};
 use gabion_discovery::PeerAddress;
 use gabion_driver::{ClusterId, StateFile};
-use gabion_node::Fanout;
 use gabion_rule::attributes::Attributes;
 use gabion_rule::limits::MAX_FLAGS;
 use gabion_rule::policy::FlagSpec;
@@ -24,20 +24,15 @@ use gabion_wire::KeyRing;
 
 use crate::catalog::Catalog;
 use crate::error::ConfError;
-use crate::files;
 use crate::limits::{
-    BINDS_MAX, DESCRIPTOR_BYTES_DEFAULT, DESCRIPTOR_BYTES_MAX, KEY_BYTES_DEFAULT, RULES_MAX,
-    ZONES_MAX, ZONE_BYTES_MAX, ZONE_BYTES_MIN,
+    BINDS_MAX, DESCRIPTOR_BYTES_DEFAULT, DESCRIPTOR_BYTES_MAX, KEY_BYTES_DEFAULT,
+    RULES_FILE_BYTES_MAX, RULES_MAX, ZONES_MAX, ZONE_BYTES_MAX, ZONE_BYTES_MIN,
 };
 use crate::words::{read_rule, RuleWords};
 
 use kubernetes::is_kubernetes;
 pub use kubernetes::Kubernetes;
-use unneeded::is_unneeded;
 use values::{add, address, duration, number, one, peer, size_of, words};
-
-const MS_NS: u64 = 1_000_000;
-const HOUR_NS: u64 = 3_600_000 * MS_NS;
 
 /// One `gabion_limit_zone`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -123,6 +118,12 @@ pub struct Settings {
     pub descriptor_bytes_max: u64,
     /// What the operator should know.
     pub notices: Vec<String>,
+    /// `gabion_admin_token_file`.
+    pub admin_token: Option<AdminToken>,
+    /// Whether a location has `gabion_admin`.
+    pub serves_admin: bool,
+    /// Whether a location serves metrics.
+    pub serves_metrics: bool,
     state_path: Option<PathBuf>,
     state_interval_ns: Option<u64>,
     seen: BTreeSet<String>,
@@ -157,6 +158,9 @@ impl Default for Settings {
             key_bytes_max: KEY_BYTES_DEFAULT,
             descriptor_bytes_max: DESCRIPTOR_BYTES_DEFAULT,
             notices: Vec::new(),
+            admin_token: None,
+            serves_admin: false,
+            serves_metrics: false,
             state_path: None,
             state_interval_ns: None,
             seen: BTreeSet::new(),
@@ -209,7 +213,11 @@ pub const DIRECTIVES: [&str; 40] = [
 ];
 
 /// The directives added since 0.1. The length of [`DIRECTIVES`] is part of its public type.
-pub const LATER_DIRECTIVES: &[&str] = &["gabion_state_file", "gabion_state_interval"];
+pub const LATER_DIRECTIVES: &[&str] = &[
+    "gabion_admin_token_file",
+    "gabion_state_file",
+    "gabion_state_interval",
+];
 
 impl Settings {
     /// Takes one directive.
@@ -243,7 +251,6 @@ impl Settings {
                 self.identity(name, one(name, args)?)
             }
             _ if is_kubernetes(name) => self.kubernetes(name, args),
-            _ if is_unneeded(name) => self.unneeded(name, args),
             _ if name.ends_with("_file") => self.file(name, one(name, args)?),
             _ => self.single(name, one(name, args)?),
         }
@@ -400,11 +407,11 @@ impl Settings {
         match name {
             "gabion_auth_key_file" => {
                 self.keys = Some(files::key_ring(path).map_err(bad)?);
-                self.notices.extend(files::open_to_all(path));
+                self.notices.extend(files::permission_notice(path));
             }
             "gabion_key_secret_file" => {
                 self.key_secret = Some(files::key_secret(path).map_err(bad)?);
-                self.notices.extend(files::open_to_all(path));
+                self.notices.extend(files::permission_notice(path));
             }
             "gabion_state_file" if path.is_empty() || path.ends_with('/') => {
                 return Err(bad(
@@ -412,9 +419,12 @@ impl Settings {
                 ));
             }
             "gabion_state_file" => self.state_path = (path != "off").then(|| path.into()),
+            "gabion_admin_token_file" => {
+                self.admin_token = Some(files::admin_token(path).map_err(bad)?);
+            }
             "gabion_peers_file" => self.peers_file = Some(PathBuf::from(path)),
             _ => {
-                let text = files::rules_text(path).map_err(bad)?;
+                let text = files::text(path, RULES_FILE_BYTES_MAX).map_err(bad)?;
                 let read = policy::parse_file(path, &text).map_err(|errors| {
                     let lines: Vec<String> = errors.iter().map(ToString::to_string).collect();
                     bad(lines.join("; "))
@@ -437,37 +447,15 @@ impl Settings {
         match name {
             "gabion_gossip_bind" => self.bind = Some(address(name, text)?),
             "gabion_discovery_self_addr" => self.self_addr = Some(address(name, text)?),
-            "gabion_gossip_target_err_bps" => {
-                let bps = u32::try_from(number(name, text, 1..=10_000)?).unwrap_or(10_000);
-                self.error_budget_ppm = Some(bps * 100);
-            }
-            "gabion_gossip_min_emit_interval" => {
-                let range = MS_NS / 10..=HOUR_NS;
-                self.tunables.min_emit_interval_ns = duration(name, text, range)?;
-            }
-            "gabion_gossip_heartbeat_interval" => {
-                let range = 10 * MS_NS..=60_000 * MS_NS;
-                self.tunables.heartbeat_ns = duration(name, text, range)?;
-            }
             "gabion_state_interval" => {
                 let bad = |_| ConfError::new(name, text, "expected a time from 100ms to 24h");
                 let interval_ns = duration(name, text, StateFile::INTERVALS_NS).map_err(bad)?;
                 self.state_interval_ns = Some(interval_ns);
             }
-            "gabion_gossip_fanout" => {
-                self.tunables.fanout = match text {
-                    "auto" => Fanout::Auto,
-                    "mesh" => Fanout::Mesh,
-                    _ => Fanout::of_number(size_of(name, text, 0..=u64::from(u32::MAX))?),
-                };
-            }
-            "gabion_gossip_packets_per_second" => {
-                self.tunables.packets_per_second = number(name, text, 10..=1_000_000)?;
-            }
-            "gabion_storage_max_cells" => {
-                let cells = size_of(name, text, 1_024..=1 << 31)?;
-                let cells = u32::try_from(cells).unwrap_or(1 << 31);
-                self.tunables.max_cells = cells;
+            "gabion_storage_max_descriptor_count" => {
+                size_of(name, text, 0..=u64::from(u32::MAX))?;
+                let notice = "accepted and not needed: a request has as many as it has rules";
+                self.notices.push(format!("\"{name}\" is {notice}"));
             }
             "gabion_storage_max_descriptor_bytes" => {
                 self.descriptor_bytes_max = size_of(name, text, bytes)?;
@@ -483,14 +471,36 @@ impl Settings {
                      count every value, which takes no extra memory"
                 ));
             }
-            _ => {
-                return Err(ConfError::new(
-                    name,
-                    text,
-                    "this version has no such directive",
-                ));
-            }
+            _ => self.tune(name, text)?,
         }
+        Ok(())
+    }
+
+    /// Applies a setting that nginx shares with gabiond.
+    fn tune(&mut self, name: &str, text: &str) -> Result<(), ConfError> {
+        let path = name.trim_start_matches("gabion_").replacen('_', ".", 1);
+        let setting = SETTINGS.iter().find(|setting| setting.path == path);
+        let unknown = || ConfError::new(name, text, "this version has no such directive");
+        let setting = setting.ok_or_else(unknown)?;
+        let mut to = Tuning {
+            tunables: self.tunables.clone(),
+            error_budget_ppm: self.error_budget_ppm,
+            max_cells: None,
+            peers_max: self.kubernetes.peers_max,
+        };
+        if !setting.apply_keyword(text, &mut to) {
+            let parse = match setting.syntax {
+                Syntax::Number => number,
+                Syntax::Size => size_of,
+                Syntax::Duration => duration,
+            };
+            let notice = setting.apply(parse(name, text, setting.range.clone())?, &mut to);
+            self.notices
+                .extend(notice.map(|notice| format!("\"{name}\" is {notice}")));
+        }
+        to.tunables.max_cells = to.max_cells.unwrap_or(to.tunables.max_cells);
+        (self.tunables, self.error_budget_ppm) = (to.tunables, to.error_budget_ppm);
+        self.kubernetes.peers_max = to.peers_max;
         Ok(())
     }
 
@@ -521,31 +531,18 @@ impl Settings {
             }
             return Ok(());
         };
-        let mut say = |text: &str| self.notices.push(text.to_owned());
-        if self.cluster.is_none() {
-            say(
-                "gabion_gossip_cluster is not set; \"gabion\" is used. Give each cluster its own, \
-                 so that two of them never share counters",
-            );
-        }
-        if !discovers && !self.kubernetes.is_on() {
-            say(
-                "no peers are configured (gabion_peers, gabion_peers_file, gabion_discovery_dns \
-                 or gabion_discovery_kubernetes); others are known only when they send",
-            );
-        }
-        if !bind.ip().is_loopback() && self.keys.is_none() {
-            say(
-                "gossip is not authenticated: whoever can send UDP to its port can raise counts. \
-                 Set gabion_auth_key_file on all members, or keep the port in a trusted network",
-            );
-        }
-        if !bind.ip().is_loopback() && self.key_secret.is_none() {
-            say(
-                "counter keys are hashed under a secret that follows from the cluster id, so \
-                 collisions are computable. Set gabion_key_secret_file on all members",
-            );
-        }
+        let sources = "gabion_peers, gabion_peers_file, gabion_discovery_dns or \
+                       gabion_discovery_kubernetes";
+        let missing = Missing {
+            cluster_id: self.cluster.is_none().then_some("gabion_gossip_cluster"),
+            peers: (!discovers && !self.kubernetes.is_on()).then_some(sources),
+            auth_keys: self.keys.is_none().then_some("gabion_auth_key_file"),
+            key_secret: self
+                .key_secret
+                .is_none()
+                .then_some("gabion_key_secret_file"),
+        };
+        self.notices.extend(missing.notices(bind));
         Ok(())
     }
 
@@ -574,7 +571,7 @@ impl Settings {
     pub fn cluster(&self) -> ClusterId {
         match &self.cluster {
             Some(id) => id.clone(),
-            None => ClusterId::parse("gabion").unwrap_or_else(|_| ClusterId::from_hash(0)),
+            None => gabion::cluster::default_id(),
         }
     }
 }

@@ -13,10 +13,12 @@ use gabion_rule::Place;
 
 const DIRECTIVES: &str = "reference/directives.md";
 const ANY_LEVEL: &str = "http, server, location";
-/// The two directives that nginx's table of commands adds to those of `http` and of a level.
-const OWN: [(&str, &str); 2] = [
+/// The directives that nginx's table of commands adds to those of `http` and of a level.
+const OWN: [(&str, &str); 4] = [
     ("gabion_reject_body", ANY_LEVEL),
     ("gabion_status", "location"),
+    ("gabion_after_access", ANY_LEVEL),
+    ("gabion_admin", "location"),
 ];
 
 fn root() -> PathBuf {
@@ -220,6 +222,7 @@ fn defaults() -> BTreeMap<&'static str, String> {
             "gabion_state_interval",
             format!("{:?}", gabion_driver::StateFile::new("", None).interval),
         ),
+        ("gabion_after_access", "off".to_owned()),
         ("gabion_status", "json".to_owned()), // what nginx's callback takes for no word
     ])
 }
@@ -271,6 +274,7 @@ fn sources(folders: &[&str]) -> String {
 fn every_line_of_the_runbook_is_one_that_the_code_writes() {
     let sources = sources(&[
         "rust/nginx/src",
+        "rust/gabion/src",
         "rust/driver/src",
         "rust/node/src",
         "rust/table/src",

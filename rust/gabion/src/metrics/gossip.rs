@@ -200,7 +200,7 @@ fn events(state: &Value, page: &mut Page<'_, '_>) -> fmt::Result {
     page.counters("gabion_gossip_rows_dropped", "Rows not accepted", rows)?;
     all.extend(PumpStats::default().named().map(read("pump")));
     all.extend(DriverStats::default().named().map(read("driver")));
-    let series = |(part, name, n)| ([("part", part), ("event", name)], n);
+    let series = |(part, name, n)| ([("event", name), ("part", part)], n);
     let series = all.into_iter().map(series);
     page.counters("gabion_gossip_events", "Every gossip counter", series)
 }

@@ -36,6 +36,7 @@ impl<H: Host> Evaluator<'_, H> {
         scratch: &mut Scratch,
     ) -> Option<Limited<'b>> {
         let (batch, is_first) = (&mut scratch.batch, self.host.is_first_evaluation());
+        let start = self.start_sample();
         batch.checks.clear();
         for bucket in buckets {
             match self.host.value(Variable::Binding(bucket.rule, 0)) {
@@ -54,6 +55,7 @@ impl<H: Host> Evaluator<'_, H> {
         let summary = batch.decide(self, self.now_ns(batch), |finding, denied| {
             self.record(finding, denied, denial)
         });
+        self.finish_sample(start, &summary);
         let rejected = summary.denied && !dry_run;
         if let Some(zone) = self.first_zone().filter(|_| is_first || rejected) {
             zone.note_request(rejected, matched);

@@ -48,6 +48,7 @@ const WORDS: [&str; 7] = [
 /// Lives in the request's pool.
 #[derive(Default)]
 pub(crate) struct State<'r> {
+    pub(crate) admin_write: Cell<Option<crate::mailbox::Ticket>>,
     latest: [Cell<Option<&'r Evaluation<'r>>>; Stage::ALL.len()],
     /// A bit for each stage that is not evaluated again.
     done: Cell<u8>,

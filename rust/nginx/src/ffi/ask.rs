@@ -75,6 +75,7 @@ impl<'r> Asked<'r> {
             hasher: self.ready.hasher.get()?,
             zones: &self.ready.zones,
             worker: worker(),
+            samples: self.ready.shared.get().map(|shared| &shared.samples),
             bytes: Cell::new(0),
             too_long: Cell::new(false),
             counted_in_retired_zone: Cell::new(false),

@@ -12,6 +12,7 @@ use super::body::Body;
 use super::parser::Conf;
 use super::text::Text;
 use super::{log, shm, status};
+use crate::admin::Site;
 use crate::after_access::{self, AfterAccess};
 use crate::catalog::{Bound, Catalog};
 use crate::error::ConfError;
@@ -20,6 +21,7 @@ use crate::gossip::shared_hasher;
 use crate::level::{self, Domain, Level, Names};
 use crate::limit_req::{self, Bucket};
 use crate::settings::Settings;
+use crate::shared::Shared;
 use crate::zone::{Kept, Zone};
 
 /// A zone in memory that workers share.
@@ -37,7 +39,9 @@ pub(super) struct Compiled {
 /// What is made of a whole configuration.
 pub(super) struct Ready {
     pub(super) settings: Arc<Settings>,
-    pub(super) catalog: Catalog,
+    pub(super) catalog: Arc<Catalog>,
+    /// Set when nginx has mapped it, if a location serves metrics.
+    pub(super) shared: OnceLock<Arc<Shared>>,
     pub(super) limit_req: limit_req::Zones,
     /// Whether any rule has `delay`.
     pub(super) has_delays: bool,
@@ -59,11 +63,25 @@ pub(super) struct Ready {
     pub(super) zones: Vec<OnceLock<Arc<SharedZone>>>,
 }
 
+impl Ready {
+    pub(super) fn site(&self) -> Site {
+        Site {
+            settings: Arc::clone(&self.settings),
+            catalog: Arc::clone(&self.catalog),
+            zones: self.zones.iter().map(|zone| zone.get().cloned()).collect(),
+            hasher: self.hasher.get().cloned(),
+            shared: self.shared.get().cloned(),
+            built_for: super::guard::built_for(),
+        }
+    }
+}
+
 /// The module's part of `http`.
 #[derive(Default)]
 pub(super) struct MainConf {
     pub(super) settings: Box<Settings>,
     pub(super) ready: Option<Box<Ready>>,
+    _reload: super::reloads::Attempt,
     limit_req: limit_req::Zones,
     /// Whether any level has `gabion_after_access`.
     pub(super) defers_limits: bool,
@@ -84,6 +102,7 @@ pub(super) struct LocConf {
     pub(super) deferred: Limits,
     /// How `gabion_status` answers here.
     pub(super) report: Option<super::status::Form>,
+    pub(super) admin: Option<super::admin::Endpoint>,
 }
 
 /// The limits of a location in one phase.
@@ -105,6 +124,7 @@ pub(super) fn apply(
     place: Place,
 ) -> Result<(), ConfError> {
     match (name, args) {
+        ("gabion_admin", _) => super::admin::directive(cf, args),
         ("gabion_status", _) => status::directive(cf, args),
         ("gabion_reject_body", _) => {
             let body = Rc::new(Body::compile(cf, args)?);
@@ -205,7 +225,8 @@ fn build(
         scratch: RefCell::new(Scratch::new(catalog.rules.len())),
         zones: catalog.zones.iter().map(|_| OnceLock::new()).collect(),
         settings: Arc::new(settings),
-        catalog,
+        catalog: Arc::new(catalog),
+        shared: OnceLock::new(),
         compiled,
         sources,
         status,
@@ -240,6 +261,7 @@ pub(super) fn merge(
     loc: &mut LocConf,
 ) -> Result<(), ConfError> {
     loc.level.inherit(&above.level);
+    loc.admin = loc.admin.take().or_else(|| above.admin.clone());
     loc.body = loc.body.take().or_else(|| above.body.clone());
     loc.limit_req.inherit(&above.limit_req);
     loc.after_access.inherit(&above.after_access);

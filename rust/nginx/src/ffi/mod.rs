@@ -4,6 +4,7 @@
 //! code. A panic stops at the callback: the request is admitted, or the directive is refused. The
 //! gossip thread uses nothing of nginx but atomics, its exit flags and its log.
 
+mod admin;
 mod ask;
 mod body;
 mod conf;
@@ -16,6 +17,7 @@ mod parser;
 mod phase;
 mod pool;
 mod process;
+mod reloads;
 mod request;
 mod shm;
 mod status;

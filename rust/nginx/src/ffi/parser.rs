@@ -108,6 +108,11 @@ impl<'c> Conf<'c> {
         text(unsafe { &(*self.raw().cycle).conf_prefix }) + path
     }
 
+    /// The prefix or pattern of the current location.
+    pub(super) fn location(&self) -> &[u8] {
+        NgxHttpCoreModule::location_conf(self.raw()).map_or(&[], |core| core.name.as_bytes())
+    }
+
     pub(super) fn set_content_handler(&mut self, handler: Handler) {
         if let Some(core) = NgxHttpCoreModule::location_conf_mut(self.raw()) {
             core.handler = raw_handler(handler);

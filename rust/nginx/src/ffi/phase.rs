@@ -121,6 +121,9 @@ fn apply(r: Request<'_>, limits: &Limits, [rules, limit_req]: [Stage; 2]) -> ngx
 
 /// Registers the phase handlers.
 pub(super) fn install(cf: &mut Conf<'_>) -> Option<()> {
+    if cf.ready()?.settings.serves_admin {
+        cf.phase(PRECONTENT, &[super::admin::handler])?;
+    }
     if cf.ready()?.status.is_some() {
         cf.phase(LOG, &[log_handler])?;
     }

@@ -25,6 +25,7 @@ pub(super) unsafe extern "C" fn init_module(cycle: *mut ngx_cycle_t) -> ngx_int_
             log::use_log((*cycle).log);
             (shm::ready_in((*cycle).old_cycle), shm::ready_in(cycle))
         };
+        super::reloads::activated(ready.and_then(|ready| ready.shared.get()));
         old.inspect(|old| retire_zones(old, ready));
         if let Some(Err(error)) = ready.map(|r| crate::state::prepare_handoff(&r.settings)) {
             log::say(
@@ -110,7 +111,7 @@ fn start(ready: &Ready) {
             .unwrap_or(1)
             .max(1),
     };
-    let settings = Arc::clone(&ready.settings);
+    let site = ready.site();
     let stop = Arc::new(Stop::default());
     let told = Arc::clone(&stop);
     log::listen_to_driver();
@@ -122,7 +123,7 @@ fn start(ready: &Ready) {
                     Say::Notice(text) => log::say(log::NOTICE, text),
                     Say::Failure(text) => log::say(log::ERROR, text),
                 };
-                leader.run(&settings, &told, &leaving, &say);
+                leader.run_with(&site.settings, &told, &leaving, &say, &mut site.executor());
             })
     });
     match thread {

@@ -1,16 +1,14 @@
 //! A safe handle to an HTTP request.
-#![allow(dead_code)]
 
 use std::cell::Cell;
 use std::ffi::c_void;
 use std::marker::PhantomData;
 use std::ptr;
-use std::{iter, mem, slice};
+use std::{iter, mem};
 
 use ngx::ffi::{
-    ngx_http_complex_value_t, ngx_http_finalize_request, ngx_http_read_client_request_body,
-    ngx_http_request_t, ngx_http_send_response, ngx_int_t, ngx_pool_cleanup_add, ngx_read_file,
-    ngx_worker, NGX_HTTP_SPECIAL_RESPONSE,
+    ngx_http_complex_value_t, ngx_http_request_t, ngx_http_send_response, ngx_int_t,
+    ngx_pool_cleanup_add, ngx_worker,
 };
 use ngx::http::{HttpModuleLocationConf, HttpModuleMainConf, NgxHttpCoreModule};
 
@@ -179,52 +177,6 @@ impl<'r> Request<'r> {
             };
             ngx_http_send_response(self.as_ptr(), status.into(), &mut content_type, &mut body)
         }
-    }
-
-    /// Reads the request body, then runs the location's content handler again, for which
-    /// [`Request::has_read_body`] is true. The content handler returns the result.
-    pub(super) fn read_body(self) -> ngx_int_t {
-        unsafe extern "C" fn done(r: *mut ngx_http_request_t) {
-            // SAFETY: nginx passes a valid request, with the reference that finalizing releases.
-            unsafe {
-                let result = (*r)
-                    .content_handler
-                    .map_or(code::ERROR, |handler| handler(r));
-                ngx_http_finalize_request(r, result);
-            }
-        }
-        // SAFETY: the request is valid, and the content phase keeps its own reference to it.
-        match unsafe { ngx_http_read_client_request_body(self.as_ptr(), Some(done)) } {
-            status if status >= NGX_HTTP_SPECIAL_RESPONSE as ngx_int_t => status,
-            _ => code::DONE,
-        }
-    }
-
-    /// Whether there is nothing left for [`Request::read_body`] to do.
-    pub(super) fn has_read_body(self) -> bool {
-        let raw = self.inner().as_ref();
-        !raw.request_body.is_null() || raw.discard_body() != 0 || !self.is_main()
-    }
-
-    /// The body that was read; `None` if it is longer than `max` or its file is unreadable.
-    pub(super) fn body(self, max: usize) -> Option<Vec<u8>> {
-        let mut bytes = Vec::new();
-        // SAFETY: a body is a valid chain of buffers, each a range of memory or of an open file.
-        unsafe {
-            let body = self.inner().as_ref().request_body.as_ref();
-            let first = body.and_then(|body| body.bufs.as_ref());
-            for buf in iter::successors(first, |link| link.next.as_ref()).map(|link| &*link.buf) {
-                if buf.in_file() != 0 {
-                    let len = usize::try_from(buf.file_last - buf.file_pos).ok()?;
-                    let mut part = vec![0; len.min(max.saturating_add(1))];
-                    let read = ngx_read_file(buf.file, part.as_mut_ptr(), part.len(), buf.file_pos);
-                    bytes.extend((usize::try_from(read) == Ok(part.len())).then_some(part)?);
-                } else if let len @ 1.. = buf.last as usize - buf.pos as usize {
-                    bytes.extend_from_slice(slice::from_raw_parts(buf.pos, len));
-                }
-            }
-        }
-        (bytes.len() <= max).then_some(bytes)
     }
 
     /// Sends a response from a phase handler, which returns the result.

@@ -23,12 +23,14 @@ use super::{caught, code};
 use crate::catalog::ZonePlan;
 use crate::error::ConfError;
 use crate::orders;
+use crate::shared::Shared;
 use crate::zone::{Kept, Layout, Zone, HEADER_WORDS};
 
 /// What a zone's callback needs.
 struct Place<'c> {
     ready: &'c Ready,
-    index: usize,
+    /// `None` for the zone of [`Shared`].
+    index: Option<usize>,
 }
 
 /// An index of the previous configuration, so that a reload takes time linear in the rules.
@@ -71,10 +73,16 @@ pub(super) fn add_zones(cf: &Conf<'_>) -> Result<(), ConfError> {
         return Ok(());
     };
     let plans = ready.catalog.zones.iter().enumerate();
-    for (index, plan) in plans.filter(|(_, plan)| !plan.rules.is_empty()) {
-        let fault = |why: &str| ConfError::new("gabion_limit_zone", &plan.name, why);
-        let size = usize::try_from(plan.bytes).map_err(|_| fault("it is too large"))?;
-        let name = cf.pool().copy(plan.memory_name.as_bytes());
+    let plans = plans.filter(|(_, plan)| !plan.rules.is_empty());
+    let zones = plans.map(|(at, plan)| (Some(at), &*plan.name, &*plan.memory_name, plan.bytes));
+    // The margin is for the slab pool's own pages, which can have 64 KiB each.
+    let bytes = Shared::bytes(ready.settings.serves_admin) as u64 + (512 << 10);
+    let shared = (None, Shared::ZONE, Shared::ZONE, bytes);
+    for (index, label, name, bytes) in zones.chain(ready.settings.serves_metrics.then_some(shared))
+    {
+        let fault = |why: &str| ConfError::new("gabion_limit_zone", label, why);
+        let size = usize::try_from(bytes).map_err(|_| fault("it is too large"))?;
+        let name = cf.pool().copy(name.as_bytes());
         let place = cf.pool().store(Place { ready, index });
         let (mut name, place) = name.map(ngx_str).zip(place).ok_or_else(out_of_memory)?;
         let tag = ptr::addr_of_mut!(ngx_http_gabion_module).cast::<c_void>();
@@ -140,6 +148,13 @@ unsafe extern "C" fn init(zone: *mut ngx_shm_zone_t, old: *mut c_void) -> ngx_in
         )
     };
     caught(code::ERROR, || {
+        let Some(index) = index else {
+            let opened = Shared::open(ready.settings.serves_admin, |at, n| region.slice(at, n));
+            let stored = opened.map(|shared| ready.shared.get_or_init(|| Arc::new(shared)));
+            return stored
+                .inspect_err(|why| log.line(log::EMERG, why))
+                .map_or(code::ERROR, |_| code::OK);
+        };
         let plan = &ready.catalog.zones[index];
         let previous = previous.filter(|active| !ptr::eq(*active, ready));
         let is_first = ready.zones.iter().all(|zone| zone.get().is_none());

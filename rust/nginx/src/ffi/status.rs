@@ -2,11 +2,10 @@
 
 use ngx::ffi::ngx_int_t;
 
+use super::caught;
 use super::parser::Conf;
 use super::request::Request;
-use super::{caught, guard};
 use crate::error::ConfError;
-use crate::report::View;
 
 /// How it answers.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -30,6 +29,7 @@ pub(super) fn directive(cf: &mut Conf<'_>, args: &[&str]) -> Result<(), ConfErro
             return Err(ConfError::new("gabion_status", args.join(" "), why));
         }
     });
+    cf.main_mut().settings.serves_metrics |= args == ["prometheus"];
     cf.set_content_handler(handler);
     Ok(())
 }
@@ -43,20 +43,13 @@ extern "C" fn handler(r: Request<'_>) -> ngx_int_t {
         if !matches!(r.method(), b"GET" | b"HEAD") {
             return METHOD_NOT_ALLOWED;
         }
-        let view = View {
-            settings: &ready.settings,
-            catalog: &ready.catalog,
-            zones: ready.zones.iter().map(|zone| zone.get().cloned()).collect(),
-            built_for: guard::built_for(),
-            pid: std::process::id(),
-            now_mono_ns: gabion_driver::monotonic_ns(),
+        let site = ready.site();
+        let path: &[u8] = match form {
+            Form::Json => return r.send(200, "application/json", site.view().json().as_bytes()),
+            Form::Prometheus => b"metrics",
+            Form::Ready => b"readyz",
         };
-        let (status, text, kind) = match form {
-            Form::Json => (200, view.json(), "application/json"),
-            Form::Prometheus => (200, view.prometheus(), "text/plain; version=0.0.4"),
-            Form::Ready if view.is_ready() => (200, "ready\n".to_owned(), "text/plain"),
-            Form::Ready => (503, "starting\n".to_owned(), "text/plain"),
-        };
-        r.send(status, kind, text.as_bytes())
+        let page = site.read(&gabion::admin::Request::new(b"GET", path, b"", |_| None));
+        r.send(page.status, page.content_type, page.body.as_bytes())
     })
 }

@@ -38,7 +38,7 @@ const GROUPS: &[(&[&str], u32)] = &[
     (&[after_access::DIRECTIVE], ANY_LEVEL | NGX_CONF_1MORE),
     (&["gabion_reject_body"], ANY_LEVEL | NGX_CONF_TAKE123),
     (
-        &["gabion_status"],
+        &["gabion_status", "gabion_admin"],
         NGX_HTTP_LOC_CONF | NGX_CONF_NOARGS | NGX_CONF_TAKE1,
     ),
 ];

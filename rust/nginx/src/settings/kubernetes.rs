@@ -3,7 +3,7 @@
 use gabion_discovery::kubernetes::{namespace, GossipPort, Place, Watched};
 use gabion_node::limits::MAX_PEERS;
 
-use super::values::{add, one, size_of, words};
+use super::values::{add, one, words};
 use super::Settings;
 use crate::error::ConfError;
 
@@ -14,7 +14,7 @@ pub struct Kubernetes {
     switch: Option<bool>,
     watched: Watched,
     /// `gabion_storage_peer_capacity`.
-    peers_max: Option<usize>,
+    pub(super) peers_max: Option<usize>,
     place: Option<Place>,
 }
 
@@ -41,7 +41,6 @@ pub(super) fn is_kubernetes(name: &str) -> bool {
             | "gabion_discovery_namespace_allow"
             | "gabion_discovery_service_allow"
             | "gabion_discovery_gossip_port"
-            | "gabion_storage_peer_capacity"
     )
 }
 
@@ -60,23 +59,12 @@ impl Settings {
                 let port: Result<GossipPort, _> = text.parse();
                 to.watched.port = port.map_err(|e| ConfError::new(name, text, e.to_string()))?;
             }
-            "gabion_discovery_kubernetes" => {
+            _ => {
                 to.switch = Some(match one(name, args)? {
                     "on" => true,
                     "off" => false,
                     text => return Err(ConfError::new(name, text, "write on or off")),
                 });
-            }
-            _ => {
-                let count = size_of(name, one(name, args)?, 0..=u64::from(u32::MAX))?;
-                // 0 is what a configuration for another limiter may say for "no bound".
-                let count = usize::try_from(count).ok().filter(|count| *count > 0);
-                to.peers_max = count.map(|count| count.min(MAX_PEERS));
-                if count > Some(MAX_PEERS) {
-                    self.notices.push(format!(
-                        "\"{name}\": the maximum is {MAX_PEERS} peers; {MAX_PEERS} is used"
-                    ));
-                }
             }
         }
         Ok(())

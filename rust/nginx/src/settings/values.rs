@@ -1,7 +1,7 @@
 //! Forms of values that several directives share.
 
 use std::fmt::Display;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 
 use gabion_discovery::PeerAddress;
 use gabion_rule::{parse_duration_ns, parse_size_bytes};
@@ -66,17 +66,7 @@ pub(super) fn duration(name: &str, text: &str, range: Range) -> Result<u64, Conf
 
 /// `127.0.0.1:7946`, `[::1]:7946`, `:7946`, `localhost:7946` or `*:7946`.
 pub(super) fn address(name: &str, text: &str) -> Result<SocketAddr, ConfError> {
-    let with = |ip: std::net::IpAddr, port: &str| Some(SocketAddr::new(ip, port.parse().ok()?));
-    let parsed = if let Some(port) = text.strip_prefix(':') {
-        with(Ipv4Addr::UNSPECIFIED.into(), port)
-    } else if let Some(port) = text.strip_prefix("localhost:") {
-        with(Ipv4Addr::LOCALHOST.into(), port)
-    } else if let Some(port) = text.strip_prefix("*:") {
-        with(Ipv6Addr::UNSPECIFIED.into(), port)
-    } else {
-        text.parse().ok()
-    };
-    parsed.ok_or_else(|| {
+    gabion::settings::parse_address(text).ok_or_else(|| {
         let why = "it is not an address with a port from 0 to 65535; write 0.0.0.0:7946 or \
                    [::]:7946";
         ConfError::new(name, text, why)

@@ -61,6 +61,7 @@ fn nginx_takes_every_configuration_of_the_guide() {
     assert!(blocks.len() >= 15, "{}", blocks.len());
     folder.write("policy.yaml", &blocks_of("guides/policies.md", "yaml")[0]);
     folder.write("gossip.keys", &format!("1:{}\n", "ab".repeat(32)));
+    folder.write("admin.token", "0123456789abcdef");
     folder.write("counters.secret", &"0123456789abcdef".repeat(2));
     for block in blocks {
         let (taken, said) = match block.contains("load_module") {

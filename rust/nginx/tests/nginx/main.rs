@@ -4,6 +4,7 @@
 
 use gabion_testkit::raw as http;
 
+mod admin;
 mod after_access;
 mod capacity;
 mod clock;
@@ -22,6 +23,7 @@ mod limit_req;
 mod limits;
 mod lua;
 mod migration;
+mod monitoring;
 mod orders;
 mod overdraft;
 mod pacing;
@@ -31,6 +33,7 @@ mod protocol;
 mod realip;
 mod redirects;
 mod refusals;
+mod released_names;
 mod reloads;
 mod responses;
 mod server;

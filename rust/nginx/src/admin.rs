@@ -1,0 +1,171 @@
+//! Connects the library's admin API to an nginx instance.
+
+use std::cell::Cell;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use gabion::admin::commands::{Controller, Store};
+use gabion::admin::{self, Admin, Descriptor, Request, Response};
+use gabion::driver::{monotonic_ns, DriverHandle};
+use gabion::metrics::Scrape;
+use gabion::rule::{KeyHasher, Order, RuleIdx};
+use gabion::table::{Mem, RawMem};
+use serde_json::{json, Value};
+
+use crate::catalog::Catalog;
+use crate::mailbox::{Mailbox, Ticket};
+use crate::report::{Member, View};
+use crate::settings::Settings;
+use crate::shared::Shared;
+use crate::zone::Zone;
+use crate::{explain, key_text, orders, prometheus};
+
+/// One configuration, for use on any thread of a worker.
+pub struct Site {
+    /// The settings.
+    pub settings: Arc<Settings>,
+    /// The rules.
+    pub catalog: Arc<Catalog>,
+    /// In the order of the catalog's zones.
+    pub zones: Vec<Option<Arc<Zone<RawMem>>>>,
+    /// The hasher of keys; `None` without rules.
+    pub hasher: Option<KeyHasher>,
+    /// The instance's own memory, if a location needs it.
+    pub shared: Option<Arc<Shared>>,
+    /// The nginx that the module was built for.
+    pub built_for: &'static str,
+}
+
+type Write<'a> = Pin<Box<dyn Future<Output = Response> + 'a>>;
+
+fn poll(write: &mut Write<'_>) -> Poll<Response> {
+    write.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+}
+
+impl Site {
+    /// Its state at this moment.
+    pub fn view(&self) -> View<'_, RawMem> {
+        View {
+            settings: &self.settings,
+            catalog: &self.catalog,
+            zones: self.zones.clone(),
+            built_for: self.built_for,
+            pid: std::process::id(),
+            now_mono_ns: monotonic_ns(),
+        }
+    }
+
+    fn member<'a>(&'a self, view: &'a View<'a, RawMem>) -> Member<'a, RawMem> {
+        Member::new(view, self.hasher.as_ref(), self.shared.as_deref())
+    }
+
+    /// `None` when no worker runs a driver.
+    fn mailbox(&self) -> Option<&Mailbox> {
+        let has_driver = self.settings.needs_driver() && !self.catalog.rules.is_empty();
+        self.shared
+            .as_ref()
+            .filter(|_| has_driver)?
+            .mailbox
+            .as_ref()
+    }
+
+    /// Answers a request that changes nothing.
+    pub fn read(&self, request: &Request) -> Response {
+        admin::read(&self.member(&self.view()), request)
+    }
+
+    fn execute(&self, request: Request, driver: Option<Arc<DriverHandle>>) -> Write<'_> {
+        Box::pin(async move {
+            let (view, gossips) = (self.view(), self.settings.bind.is_some());
+            let controller = Controller::new(self, driver.as_deref(), gossips);
+            let member = self.member(&view);
+            admin::write(&member, controller, &request).await
+        })
+    }
+
+    /// Advances a write without blocking. Call it with the same `ticket` until it is ready.
+    pub fn write(&self, request: &Request, ticket: &Cell<Option<Ticket>>) -> Poll<Response> {
+        let Some(mailbox) = self.mailbox() else {
+            return poll(&mut self.execute(request.clone(), None));
+        };
+        let Some(sent) = ticket.get() else {
+            let message = json!([request.path, request.query]).to_string();
+            if message.len() > Mailbox::MESSAGE_BYTES {
+                return Response::error(414, "the request is too long").into();
+            }
+            ticket.set(mailbox.send(&message, monotonic_ns()));
+            return Poll::Pending;
+        };
+        let answer = mailbox.collect(sent);
+        match answer.and_then(|text| serde_json::from_str::<(u16, Value)>(&text).ok()) {
+            Some((status, body)) => Response::json(status, &body).into(),
+            None if sent.has_expired(monotonic_ns()) => {
+                let error = "the worker that runs gossip did not answer; try again";
+                Response::error(503, error).into()
+            }
+            None => Poll::Pending,
+        }
+    }
+
+    /// A function for the driver's worker to call regularly. It carries out the writes that
+    /// workers have queued, and returns whether any is unfinished.
+    pub fn executor(&self) -> impl FnMut(Option<&Arc<DriverHandle>>) -> bool + '_ {
+        let mut running: Vec<(Ticket, Write<'_>)> = Vec::new();
+        move |driver| {
+            let Some(mailbox) = self.mailbox() else {
+                return false;
+            };
+            while let Some((ticket, text)) = driver.and_then(|_| mailbox.receive(monotonic_ns())) {
+                let mut request = Request::default();
+                (request.path, request.query) = serde_json::from_str(&text).unwrap_or_default();
+                running.push((ticket, self.execute(request, driver.cloned())));
+            }
+            running.retain_mut(|(ticket, write)| {
+                let text = poll(write).map(|done| format!("[{},{}]", done.status, done.body));
+                text.map(|text| mailbox.answer(*ticket, &text)).is_pending()
+            });
+            !running.is_empty()
+        }
+    }
+}
+
+impl Store for Site {
+    fn generation(&self, limiter: u64) -> u32 {
+        let rules = self.catalog.rules.iter();
+        let rules = rules.filter(|rule| rule.order_names.limiter == limiter);
+        let all = rules.filter_map(|r| Some(self.zones[r.zone].as_ref()?.era(r.index.into())));
+        all.max().unwrap_or(0)
+    }
+
+    fn apply(&self, update: Order) {
+        for (plan, zone) in self.catalog.zones.iter().zip(&self.zones) {
+            let Some(zone) = zone.clone() else { continue };
+            orders::take(&(zone, plan.order_names.clone()), update);
+        }
+    }
+}
+
+impl<M: Mem> Admin for Member<'_, M> {
+    fn scrape(&self) -> Scrape {
+        prometheus::scrape(self)
+    }
+
+    fn snapshot_fields(&self) -> Value {
+        self.own_fields(false)
+    }
+
+    fn locate(&self, rule: usize) -> Option<(KeyHasher, RuleIdx)> {
+        let index = self.driver_index(self.view.catalog.rules.get(rule)?);
+        self.hasher.cloned().zip(index.try_into().ok())
+    }
+
+    fn decode(&self, rule: usize, key: &[u8], value: &[u8]) -> Vec<u8> {
+        key_text::decode(self.view.catalog, rule, key, value)
+    }
+
+    fn explain(&self, domain: &str, descriptors: &[Descriptor], hits: u32) -> Value {
+        explain::explain(self, domain.as_bytes(), descriptors, hits)
+    }
+}

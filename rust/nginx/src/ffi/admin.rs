@@ -1,0 +1,93 @@
+//! `gabion_admin`: serves the admin API below a location's prefix.
+//!
+//! The handler runs before the content phase, so that it can wait on a timer for another worker,
+//! and so that it also covers the location's `limit_except` and `if` blocks.
+
+use std::task::Poll;
+
+use gabion::admin::{self, Access, Exposure, Response};
+use gabion::files::{self, AdminToken};
+use ngx::ffi::ngx_int_t;
+
+use super::parser::Conf;
+use super::request::Request;
+use super::{caught, code};
+use crate::error::ConfError;
+
+/// How often a write checks for its result.
+const POLL_MS: u64 = 10;
+
+/// The settings of one `gabion_admin`.
+#[derive(Clone)]
+pub(super) struct Endpoint {
+    location: Vec<u8>,
+    token: Option<AdminToken>,
+}
+
+/// `gabion_admin [token_file=PATH]`.
+pub(super) fn directive(cf: &mut Conf<'_>, args: &[&str]) -> Result<(), ConfError> {
+    let error = |why: String| ConfError::new("gabion_admin", args.join(" "), why);
+    let token = args.first().map(|arg| {
+        let path = arg.strip_prefix("token_file=");
+        files::admin_token(&cf.path(path.ok_or("expected token_file=PATH")?))
+    });
+    let endpoint = Endpoint {
+        location: cf.location().to_vec(),
+        token: token.transpose().map_err(error)?,
+    };
+    let settings = &mut cf.main_mut().settings;
+    (settings.serves_admin, settings.serves_metrics) = (true, true);
+    match cf.loc_mut().admin.replace(endpoint) {
+        Some(_) => Err(error("it was given already; keep one of the two".into())),
+        None => Ok(()),
+    }
+}
+
+pub(super) extern "C" fn handler(r: Request<'_>) -> ngx_int_t {
+    // Nested locations inherit the endpoint too, but have other names.
+    let endpoint = r.loc().and_then(|loc| loc.admin.as_ref());
+    let Some(endpoint) = endpoint.filter(|endpoint| endpoint.location == r.location()) else {
+        return code::DECLINED;
+    };
+    caught(None, || serve(r, endpoint)).unwrap_or(code::INTERNAL_SERVER_ERROR)
+}
+
+fn serve(r: Request<'_>, endpoint: &Endpoint) -> Option<ngx_int_t> {
+    let (site, request) = (r.ready()?.site(), translate(r));
+    let access = Access {
+        exposure: Exposure::Network,
+        token: endpoint
+            .token
+            .as_ref()
+            .or(site.settings.admin_token.as_ref()),
+        setting: "gabion_admin_token_file",
+    };
+    let response: Response = match access.refusal(&request) {
+        Some(refusal) => refusal,
+        None if request.is_write() && r.is_main() => {
+            match site.write(&request, &r.state_or_default()?.admin_write) {
+                Poll::Ready(response) => response,
+                Poll::Pending => return Some(r.delay(POLL_MS)),
+            }
+        }
+        None => site.read(&request),
+    };
+    if let Some((name, value)) = response.header(&request) {
+        r.add_header(name, value.as_bytes()).ok()?;
+    }
+    let Response { status, body, .. } = &response;
+    Some(r.finish(*status, response.content_type, body.as_bytes()))
+}
+
+fn translate(r: Request<'_>) -> admin::Request {
+    let with = |path| admin::Request::new(r.method(), path, r.args(), |name| r.header(name));
+    let (path, below) = (r.path(), r.path().strip_prefix(r.location()));
+    if let Some(below @ [_, ..]) = below {
+        return with(below);
+    }
+    // An exact or regular-expression location has no prefix: the route is the end of the path.
+    let slashes = (0..path.len()).filter(|at| path[*at] == b'/');
+    let mut ends = slashes.map(|at| with(&path[at..]));
+    let known = ends.find(|request| request.allowed_methods().is_some());
+    known.unwrap_or_else(|| with(below.unwrap_or(path)))
+}

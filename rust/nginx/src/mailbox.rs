@@ -1,0 +1,133 @@
+//! Carries admin writes to the worker that runs the driver, and its responses back.
+//!
+//! A slot's state is one word: a deadline and a phase. A slot is free again after its deadline, so
+//! a worker that dies blocks nobody.
+
+use gabion::table::{Mem, RawMem};
+
+use crate::board::{Board, Posted};
+
+/// Longer than a new driver makes a key reset wait for catch-up.
+const TIMEOUT_NS: u64 = 30_000_000_000;
+const SLOTS: usize = 16;
+const SLOT_WORDS: usize = 16 << 10;
+
+const PHASE_BITS: u64 = 3;
+const SENT: u64 = 1;
+const RECEIVED: u64 = 2;
+const ANSWERED: u64 = 3;
+
+/// A fixed number of request slots in shared memory. Every `now_ns` is monotonic time.
+#[derive(Debug)]
+pub struct Mailbox(RawMem);
+
+/// Identifies one request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ticket {
+    word: usize,
+    deadline_ns: u64,
+}
+
+impl Ticket {
+    /// Whether its slot may have gone to another request.
+    pub fn has_expired(self, now_ns: u64) -> bool {
+        now_ns >= self.deadline_ns
+    }
+
+    fn buffer(self) -> Board {
+        Board {
+            pointer: self.word + 1,
+            start: self.word + 2,
+            end: self.word + SLOT_WORDS,
+        }
+    }
+}
+
+impl Mailbox {
+    pub(crate) const BYTES: usize = 8 * SLOTS * SLOT_WORDS;
+    /// The longest request or response.
+    pub const MESSAGE_BYTES: usize = 4 * SLOT_WORDS - 16;
+
+    pub(crate) fn new(memory: RawMem) -> Self {
+        Self(memory)
+    }
+
+    fn slots(&self) -> impl Iterator<Item = (usize, u64)> + '_ {
+        (0..SLOTS).map(|slot| (slot * SLOT_WORDS, self.0.load(slot * SLOT_WORDS)))
+    }
+
+    fn is_in(&self, ticket: Ticket, phase: u64) -> bool {
+        self.0.load(ticket.word) == ticket.deadline_ns | phase
+    }
+
+    fn advance(&self, ticket: Ticket, to: u64) -> bool {
+        let next = ticket.deadline_ns | to;
+        self.0.cas(ticket.word, next - 1, next).is_ok()
+    }
+
+    fn read(&self, ticket: Ticket) -> Option<String> {
+        match ticket.buffer().read(&self.0) {
+            Posted::Text(text) => Some(text),
+            Posted::Nothing | Posted::Torn => None,
+        }
+    }
+
+    /// Queues a request; `None` while every slot is taken.
+    pub fn send(&self, request: &str, now_ns: u64) -> Option<Ticket> {
+        let deadline_ns = (now_ns + TIMEOUT_NS) & !PHASE_BITS;
+        let mut free = self.slots().filter(|(_, state)| *state <= now_ns);
+        let (word, _) =
+            free.find(|(word, state)| self.0.cas(*word, *state, deadline_ns).is_ok())?;
+        let ticket = Ticket { word, deadline_ns };
+        (ticket.buffer().post(&self.0, request) && self.advance(ticket, SENT)).then_some(ticket)
+    }
+
+    /// Takes the oldest request. No request is received twice.
+    pub fn receive(&self, now_ns: u64) -> Option<(Ticket, String)> {
+        let sent = self
+            .slots()
+            .filter(|(_, state)| state & PHASE_BITS == SENT && *state > now_ns);
+        let (word, state) = sent.min_by_key(|(_, state)| *state)?;
+        let deadline_ns = state & !PHASE_BITS;
+        let ticket = Ticket { word, deadline_ns };
+        let request = self.read(ticket)?;
+        self.advance(ticket, RECEIVED).then_some((ticket, request))
+    }
+
+    /// Answers a request, unless its slot has gone to another.
+    pub fn answer(&self, ticket: Ticket, response: &str) {
+        if self.is_in(ticket, RECEIVED) && ticket.buffer().post(&self.0, response) {
+            self.advance(ticket, ANSWERED);
+        }
+    }
+
+    /// Takes the response, if there is one yet, and frees the slot.
+    pub fn collect(&self, ticket: Ticket) -> Option<String> {
+        let response = self.is_in(ticket, ANSWERED).then(|| self.read(ticket))??;
+        let freed = self.0.cas(ticket.word, ticket.deadline_ns | ANSWERED, 0);
+        freed.ok().map(|_| response)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn abandoned_slots_are_reused_and_late_answers_are_dropped() {
+        let mailbox = Mailbox::new(RawMem::private(Mailbox::BYTES).unwrap());
+        let sent = (0..99).filter_map(|n| mailbox.send(&n.to_string(), n * 8));
+        assert_eq!(sent.count(), SLOTS);
+        let (stale, request) = mailbox.receive(999).unwrap();
+        assert_eq!(request, "0");
+        let (later, longest) = (2 * TIMEOUT_NS, "x".repeat(Mailbox::MESSAGE_BYTES));
+        let ticket = mailbox.send(&longest, later).unwrap();
+        assert_eq!(mailbox.receive(later), Some((ticket, longest)));
+        assert_eq!(mailbox.receive(later), None);
+        mailbox.answer(stale, "late");
+        assert_eq!(mailbox.collect(ticket), None);
+        mailbox.answer(ticket, "done");
+        assert_eq!(mailbox.collect(stale), None);
+        assert_eq!(mailbox.collect(ticket).as_deref(), Some("done"));
+    }
+}

@@ -1,0 +1,87 @@
+//! The shared memory behind metrics and `gabion_admin`: samples, reload counts and the mailbox.
+
+use std::time::Duration;
+
+use gabion::driver::monotonic_ns;
+use gabion::instance::ReloadRecord;
+use gabion::sampling::text::Formatter;
+use gabion::sampling::{KeySketches, Latency, Samples, EVERY_DEFAULT};
+use gabion::table::{Mem, RawMem};
+
+use crate::mailbox::Mailbox;
+
+const STARTED_NS: usize = 0;
+const RELOADS: usize = 1;
+const REFUSALS: usize = 2;
+const LAST_REFUSED: usize = 3;
+const HEADER_BYTES: usize = 64;
+
+/// The state of a whole nginx instance. It outlives workers and reloads.
+#[derive(Debug)]
+pub struct Shared {
+    header: RawMem,
+    /// Samples of all workers' decisions; of their keys only with `gabion_admin`.
+    pub samples: Samples,
+    /// Present with `gabion_admin`.
+    pub mailbox: Option<Mailbox>,
+}
+
+impl Shared {
+    /// The name of its zone. It changes with the layout.
+    pub const ZONE: &str = "gabion-instance-1";
+
+    /// The memory needed. Most of it is never touched.
+    pub fn bytes(admin: bool) -> usize {
+        HEADER_BYTES + Latency::BYTES + usize::from(admin) * (Mailbox::BYTES + KeySketches::BYTES)
+    }
+
+    /// Opens zeroed or existing memory. `slice` maps a first word and a count of words.
+    ///
+    /// # Errors
+    /// Those of `slice`.
+    pub fn open<E>(
+        admin: bool,
+        slice: impl Fn(usize, usize) -> Result<RawMem, E>,
+    ) -> Result<Self, E> {
+        let mut end = 0;
+        let mut next = |bytes: usize| {
+            end += bytes / 8;
+            slice(end - bytes / 8, bytes / 8)
+        };
+        let (header, latency) = (next(HEADER_BYTES)?, next(Latency::BYTES)?);
+        let mailbox = admin.then(|| next(Mailbox::BYTES)).transpose()?;
+        let keys = admin.then(|| next(KeySketches::BYTES)).transpose()?;
+        let _ = header.cas(STARTED_NS, 0, monotonic_ns()); // fails after a reload
+        Ok(Self {
+            header,
+            mailbox: mailbox.map(Mailbox::new),
+            samples: Samples {
+                every: EVERY_DEFAULT,
+                formatter: Formatter::new(true),
+                latency: Latency::new(latency),
+                keys: keys.map(KeySketches::new),
+            },
+        })
+    }
+
+    /// Counts a reload.
+    pub fn record_reload(&self, refused: bool) {
+        let counter = if refused { REFUSALS } else { RELOADS };
+        self.header.swap(LAST_REFUSED, refused.into());
+        self.header.fetch_add(counter, 1);
+    }
+
+    pub(crate) fn uptime(&self) -> Duration {
+        Duration::from_nanos(monotonic_ns().saturating_sub(self.header.load(STARTED_NS)))
+    }
+
+    pub(crate) fn reloads(&self) -> ReloadRecord {
+        let (done, refused) = (self.header.load(RELOADS), self.header.load(REFUSALS));
+        let failed = self.header.load(LAST_REFUSED) != 0;
+        ReloadRecord {
+            done,
+            refused,
+            last_refusal: failed.then(|| "see nginx's error log".to_owned()),
+        }
+    }
+}
