@@ -139,51 +139,48 @@ pub type Send<'s, E> = dyn FnMut(&'static str, &[u8]) -> Result<(), E> + 's;
 ///
 /// # Errors
 /// What `send` returned; the rest was not sent.
+#[inline(always)]
 pub fn headers<E>(
     families: Families,
     rule: &RuleText,
     shown: &Shown,
     send: &mut Send<'_, E>,
 ) -> Result<(), E> {
-    let (limit, left, reset) = (shown.reading.limit, shown.remaining(), shown.reset_s());
-    let mut text = Text(ArrayVec::new());
+    let mut digits = [itoa::Buffer::new(); 4];
+    let [limit, left, reset, window] = &mut digits;
+    let limit = limit.format(shown.reading.limit);
+    let (left, reset) = (
+        left.format(shown.remaining()),
+        reset.format(shown.reset_s()),
+    );
     if families.x {
-        send(
-            "X-RateLimit-Limit",
-            text.start().number(limit.into()).bytes(),
-        )?;
-        send(
-            "X-RateLimit-Remaining",
-            text.start().number(left.into()).bytes(),
-        )?;
-        send("X-RateLimit-Reset", text.start().number(reset).bytes())?;
+        send("X-RateLimit-Limit", limit.as_bytes())?;
+        send("X-RateLimit-Remaining", left.as_bytes())?;
+        send("X-RateLimit-Reset", reset.as_bytes())?;
         if shown.is_on_share() {
             send("X-RateLimit-Denied-On", b"share")?;
         }
     }
     if families.ietf {
-        let policy = text
-            .start()
-            .text(&rule.quoted)
-            .text(";q=")
-            .number(limit.into());
-        let policy = policy.text(";w=").number(rule.window_s);
-        send("RateLimit-Policy", policy.bytes())?;
-        let now = text
-            .start()
-            .text(&rule.quoted)
-            .text(";r=")
-            .number(left.into());
-        let now = now.text(";t=").number(reset);
-        let now = now.text(if shown.is_on_share() { ";share" } else { "" });
-        send("RateLimit", now.bytes())?;
+        let mut text = Text(ArrayVec::new());
+        text.add(&rule.quoted)
+            .add(";q=")
+            .add(limit)
+            .add(";w=")
+            .add(window.format(rule.window_s));
+        send("RateLimit-Policy", &text.0)?;
+        text.0.truncate(rule.quoted.len());
+        text.add(";r=").add(left).add(";t=").add(reset);
+        if shown.is_on_share() {
+            text.add(";share");
+        }
+        send("RateLimit", &text.0)?;
     }
     if families.name {
         send("RateLimit-Name", rule.name.as_bytes())?;
     }
-    if let (true, Some(ns)) = (families.retry_after, shown.denied_for_ns) {
-        let seconds = retry_after_seconds(ns);
-        send("Retry-After", text.start().number(seconds).bytes())?;
+    if families.retry_after && shown.denied_for_ns.is_some() {
+        send("Retry-After", reset.as_bytes())?;
     }
     Ok(())
 }
@@ -194,33 +191,10 @@ pub fn headers<E>(
 struct Text(ArrayVec<u8, HEADER_BYTES_MAX>);
 
 impl Text {
-    fn start(&mut self) -> &mut Self {
-        self.0.clear();
-        self
-    }
-
-    fn text(&mut self, text: &str) -> &mut Self {
+    #[inline(always)]
+    fn add(&mut self, text: &str) -> &mut Self {
         let _ = self.0.try_extend_from_slice(text.as_bytes());
         self
-    }
-
-    fn number(&mut self, mut number: u64) -> &mut Self {
-        let mut digits = [0; 20];
-        let mut first = digits.len();
-        loop {
-            first -= 1;
-            digits[first] = b'0' + (number % 10).to_le_bytes()[0];
-            number /= 10;
-            if number == 0 {
-                break;
-            }
-        }
-        let _ = self.0.try_extend_from_slice(&digits[first..]);
-        self
-    }
-
-    fn bytes(&self) -> &[u8] {
-        &self.0
     }
 }
 
@@ -347,16 +321,6 @@ mod tests {
         );
         shown.reading.remaining = 7_000;
         assert_eq!(shown.remaining(), 100);
-    }
-
-    #[test]
-    fn numbers_of_every_length_are_written_whole() {
-        let mut text = Text(ArrayVec::new());
-        let powers = (0..20).map(|power| 10u64.pow(power));
-        for number in powers.flat_map(|n| [n - 1, n, n + 1]).chain([u64::MAX]) {
-            let bytes = text.start().number(number).bytes();
-            assert_eq!(bytes, number.to_string().as_bytes());
-        }
     }
 
     #[test]

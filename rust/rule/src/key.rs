@@ -94,27 +94,20 @@ impl KeyHasher {
         era: u32,
         shared: u32,
     ) -> Key {
-        let hasher = SipHasher24::new_with_key(&self.secret);
-        let mut text = Gathered::new(hasher);
-        text.write(&identity.0);
-        text.write(&(u64::from(era) << 32 | (entries.len() as u64 & 0xFFFF_FFFF)).to_le_bytes());
-        let mut left = shared;
-        let mut write = |value: &[u8]| {
-            let value = if left & 1 == 1 { &[] } else { value };
-            left >>= 1;
-            text.write(&(value.len() as u64).to_le_bytes());
-            text.write(value);
-        };
-        let sorted = match entries {
-            // One entry is the common case, and is in order.
-            [] | [_] => None,
-            _ => Sorted::new(entries),
-        };
-        match sorted {
-            Some(sorted) => sorted.iter().for_each(|(_, value)| write(value)),
-            None => entries.iter().for_each(|(_, value)| write(value)),
+        let [a, b, c, d, e, f, g, h, rest @ ..] = self.secret;
+        let [k0, k1] = [[a, b, c, d, e, f, g, h], rest].map(u64::from_le_bytes);
+        let mut hasher = SipHasher24::new_with_keys(k0, k1);
+        // Whole words at known offsets compile to bare rounds, without the hasher's buffering.
+        let [a, b, c, d, e, f, g, h, rest @ ..] = identity.0;
+        hasher.write_u64(u64::from_ne_bytes([a, b, c, d, e, f, g, h]));
+        hasher.write_u64(u64::from_ne_bytes(rest));
+        hasher.write_u64((u64::from(era) << 32 | (entries.len() as u64 & 0xFFFF_FFFF)).to_le());
+        match entries {
+            [(_, value)] if shared == 0 => write_value(&mut hasher, value),
+            _ => hasher = with_values(hasher, entries, shared),
         }
-        text.finish()
+        let hash = hasher.finish128();
+        Key::new(hash.h1, hash.h2)
     }
 
     /// The key of one descriptor under a limit of `hits` per `unit` that its caller brought.
@@ -150,46 +143,31 @@ impl KeyHasher {
     }
 }
 
-/// Collects short text and hashes it in one go: a hash that is fed in many small pieces spends half
-/// of its time on their seams. Long text passes through. The hash is the same.
-struct Gathered {
-    hasher: SipHasher24,
-    held: [u8; GATHERED_BYTES],
-    length: usize,
+#[inline(always)]
+fn write_value(hasher: &mut SipHasher24, value: &[u8]) {
+    hasher.write_u64((value.len() as u64).to_le());
+    match *value {
+        // An IPv4 address, the most common key.
+        [a, b, c, d] => hasher.write_u32(u32::from_ne_bytes([a, b, c, d])),
+        _ => hasher.write(value),
+    }
 }
 
-/// What is held: the identity, the era, and values of an address and a path.
-const GATHERED_BYTES: usize = 128;
-
-impl Gathered {
-    fn new(hasher: SipHasher24) -> Self {
-        Self {
-            hasher,
-            held: [0; GATHERED_BYTES],
-            length: 0,
-        }
+#[inline(never)]
+fn with_values(
+    mut hasher: SipHasher24,
+    entries: &[(&[u8], &[u8])],
+    mut shared: u32,
+) -> SipHasher24 {
+    let mut write = |value: &[u8]| {
+        write_value(&mut hasher, if shared & 1 == 1 { &[] } else { value });
+        shared >>= 1;
+    };
+    match Sorted::new(entries) {
+        Some(sorted) => sorted.iter().for_each(|(_, value)| write(value)),
+        None => entries.iter().for_each(|(_, value)| write(value)),
     }
-
-    #[inline]
-    fn write(&mut self, bytes: &[u8]) {
-        let end = self.length + bytes.len();
-        if let Some(place) = self.held.get_mut(self.length..end) {
-            place.copy_from_slice(bytes);
-            self.length = end;
-        } else {
-            self.hasher.write(&self.held[..self.length]);
-            self.hasher.write(bytes);
-            self.length = 0;
-        }
-    }
-
-    fn finish(self) -> Key {
-        // One call when nothing passed through.
-        let mut hasher = self.hasher;
-        hasher.write(&self.held[..self.length]);
-        let hash = hasher.finish128();
-        Key::new(hash.h1, hash.h2)
-    }
+    hasher
 }
 
 impl fmt::Debug for KeyHasher {
@@ -208,19 +186,21 @@ mod tests {
         let hasher = KeyHasher::new(secret);
         let identity = CounterIdentity([9; 16]);
         let mut seen = std::collections::BTreeSet::new();
-        for length in 0..400 {
+        for (length, count) in (0..400).flat_map(|length| [(length, 1), (length, 2)]) {
             let value: Vec<u8> = (0..length).map(|i| (i % 251) as u8).collect();
             let entries: [(&[u8], &[u8]); 2] = [(b"a", &value), (b"b", b"x")];
             let mut whole = [9; 16].to_vec();
-            whole.extend((3u64 << 32 | 2).to_le_bytes());
+            whole.extend((3u64 << 32 | count as u64).to_le_bytes());
             whole.extend((value.len() as u64).to_le_bytes());
             whole.extend(&value);
-            whole.extend(1u64.to_le_bytes());
-            whole.push(b'x');
+            if count == 2 {
+                whole.extend(1u64.to_le_bytes());
+                whole.push(b'x');
+            }
             let mut plain = SipHasher24::new_with_key(&secret);
             plain.write(&whole);
             let hash = plain.finish128();
-            let key = hasher.key(&identity, &entries, 3);
+            let key = hasher.key(&identity, &entries[..count], 3);
             assert_eq!(key, Key::new(hash.h1, hash.h2), "{length}");
             assert!(seen.insert(key));
         }

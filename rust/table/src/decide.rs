@@ -21,8 +21,11 @@ impl<M: Mem> Table<M> {
     #[inline]
     pub fn decide(&self, charges: &mut [Charge], now_ns: u64) -> Decision {
         match charges {
-            [only] if now_ns.wrapping_sub(1) < NOW_MAX_NS => self.decide_one(only, now_ns),
-            _ => self.decide_many(charges, now_ns),
+            _ if now_ns.wrapping_sub(1) >= NOW_MAX_NS => self.decide_many(charges, now_ns),
+            [only] => self.decide_one(only, now_ns),
+            _ => self
+                .decide_few(charges, now_ns)
+                .unwrap_or_else(|| self.decide_many(charges, now_ns)),
         }
     }
 
@@ -76,7 +79,6 @@ impl<M: Mem> Table<M> {
         alone(charge, verdict.outcome)
     }
 
-    #[cold]
     #[inline(never)]
     fn decide_many(&self, charges: &mut [Charge], now_ns: u64) -> Decision {
         let clock_ok = now_ns.wrapping_sub(1) < NOW_MAX_NS;
@@ -238,18 +240,23 @@ impl<M: Mem> Table<M> {
             }
         }
         spread(charges);
-        if denied.is_some() {
-            self.note(Stat::PhantomHits, phantom_hits);
-            return Decision {
-                outcome: Outcome::Denied,
-                decider: denied,
-                phantom_hits,
-            };
+        if let Some(tag) = denied {
+            return self.lost_race(tag, phantom_hits);
         }
         Decision {
             outcome: Outcome::Allowed,
             decider: nearest(charges),
             phantom_hits: 0,
+        }
+    }
+
+    /// A denial after other charges of the request had reserved `phantom_hits`.
+    pub(crate) fn lost_race(&self, tag: u8, phantom_hits: u64) -> Decision {
+        self.note(Stat::PhantomHits, phantom_hits);
+        Decision {
+            outcome: Outcome::Denied,
+            decider: Some(tag),
+            phantom_hits,
         }
     }
 
@@ -336,7 +343,8 @@ fn alone(charge: &Charge, outcome: Outcome) -> Decision {
 }
 
 impl Charge {
-    fn ask(&self, hits: u32, act: Act) -> Ask {
+    #[inline]
+    pub(crate) fn ask(&self, hits: u32, act: Act) -> Ask {
         Ask {
             hits,
             limit: self.limit,
@@ -400,7 +408,8 @@ fn longest_wait(charges: &[Charge]) -> Option<u8> {
 
 /// The tag of the enforcing charge that is nearest to denying: least remaining, then the longest
 /// until that changes.
-fn nearest(charges: &[Charge]) -> Option<u8> {
+#[inline]
+pub(crate) fn nearest(charges: &[Charge]) -> Option<u8> {
     charges
         .iter()
         .filter(|c| c.merged.is_some() && c.mode == Mode::Enforce && c.fail_open.is_none())
@@ -435,6 +444,7 @@ fn tightest_first<'r>(
 }
 
 /// The place in a rank.
-fn position(rank: u64) -> usize {
+#[inline]
+pub(crate) fn position(rank: u64) -> usize {
     usize::from(rank.to_le_bytes()[0])
 }

@@ -2,14 +2,35 @@
 //! interferes. The same steps as `charge.rs` takes for a fixed window, without what those
 //! cases do not need. Anything else is left, untouched, to the general way.
 
+use crate::charge::Act;
+use crate::decide::{nearest, position};
 use crate::layout::{Sub, HEAD, LINE, NARROW_LIMIT, RING, TAG_LINE};
 use crate::mem::{Fault, Mem};
 use crate::probe::Mix;
 use crate::row::Spot;
-use crate::types::Charge;
+use crate::types::{Charge, Decision};
 use crate::word::{tagged, tagged_count, tagged_epoch, HeadFormat, COMMON_GEN_MASK, NARROW, WIDE};
 use crate::Table;
 use gabion_admit::{Outcome, Verdict, WindowPlan};
+use gabion_rule::Mode;
+
+/// The most charges that [`Table::decide_few`] takes.
+const FEW: usize = 8;
+
+/// The row of a fixed window in the current epoch.
+struct Probe {
+    spot: Spot,
+    epoch: u64,
+    into_ns: u64,
+    /// Own and remote hits.
+    before: u64,
+}
+
+/// Whether adding `hits` to the head would overflow the low part of its count.
+#[inline(always)]
+fn carries(fmt: HeadFormat, head: u64, hits: u64) -> bool {
+    fmt == WIDE && NARROW.count(head) + hits > NARROW.count_max()
+}
 
 impl<M: Mem> Table<M> {
     /// Answers an enforcing charge, or does nothing and says `None`.
@@ -38,6 +59,112 @@ impl<M: Mem> Table<M> {
         charge: &mut Charge,
         now_ns: u64,
     ) -> Option<Outcome> {
+        let Probe {
+            spot,
+            epoch,
+            into_ns,
+            before,
+        } = self.probe_fixed(sub, plan, fmt, charge, now_ns)?;
+        let Spot { slot, head } = spot;
+        let hits = u64::from(charge.hits);
+        let used = before + hits;
+        charge.fail_open = None;
+        if used > u64::from(plan.limit) {
+            // spec: adm-26. When the row ended meanwhile, the general way looks for another.
+            if !self.still_alive(sub, fmt, spot) {
+                return None;
+            }
+            self.refer(sub, slot, epoch);
+            let reading = plan.reading_within(before, into_ns);
+            charge.verdict = Verdict::denied(reading, plan.bucket_ns - into_ns);
+            return Some(Outcome::Denied);
+        }
+        if self.mem.planted(Fault::MarkBeforeReserve) {
+            self.mark_dirty(sub, slot);
+        }
+        // spec: adm-3. The count has room: it is at most the limit, and that fits.
+        let base = sub.pool.rows + slot * LINE;
+        if carries(fmt, head, hits) || self.mem.cas(base + HEAD, head, head + hits).is_err() {
+            return None;
+        }
+        self.mark_reserved(sub, slot);
+        charge.verdict = Verdict::allowed(plan.reading_within(used, into_ns));
+        Some(Outcome::Allowed)
+    }
+
+    /// Decides a few enforced fixed windows of different rules if all have room. Otherwise it
+    /// charges nothing and returns `None`. spec: adm-19
+    #[inline(never)]
+    pub(crate) fn decide_few(&self, charges: &mut [Charge], now_ns: u64) -> Option<Decision> {
+        let (mut ranks, mut rules) = ([0u64; FEW], 0u64);
+        let ranks = ranks.get_mut(..charges.len())?;
+        for (i, charge) in charges.iter_mut().enumerate() {
+            let (sub, bit) = (self.sub(charge.rule)?, 1 << (charge.rule % 64));
+            let plain = charge.limit.is_none() && charge.overdraft.is_none() && charge.peek == 0;
+            if !plain || charge.mode != Mode::Enforce || rules & bit != 0 {
+                return None;
+            }
+            rules |= bit;
+            let (plan, hits) = (sub.fast.as_ref()?, u64::from(charge.hits));
+            let probe = match plan.limit < NARROW_LIMIT {
+                true => self.probe_fixed(sub, plan, NARROW, charge, now_ns)?,
+                false => self
+                    .probe_fixed(sub, plan, WIDE, charge, now_ns)
+                    .filter(|probe| !carries(WIDE, probe.spot.head, hits))?,
+            };
+            let left = u64::from(plan.limit).checked_sub(probe.before + hits)?;
+            charge.verdict =
+                Verdict::allowed(plan.reading_within(probe.before + hits, probe.into_ns));
+            (charge.spot, charge.fail_open, charge.merged) =
+                (Some(probe.spot), None, Some(charge.hits));
+            ranks[i] = (left + hits) << 8 | i as u64;
+        }
+        if !ranks.is_sorted() && !self.mem.planted(Fault::FixedOrderReserve) {
+            ranks.sort_unstable();
+        }
+        let mut reserved = 0;
+        for rank in ranks {
+            let charge = &mut charges[position(*rank)];
+            let (Some(sub), Some(Spot { slot, head })) = (self.sub(charge.rule), charge.spot)
+            else {
+                continue;
+            };
+            let hits = u64::from(charge.hits);
+            if self
+                .mem
+                .cas(sub.pool.rows + slot * LINE + HEAD, head, head + hits)
+                .is_ok()
+            {
+                self.mark_reserved(sub, slot);
+            } else if self.retry(sub, charge, now_ns) == Outcome::Denied {
+                return Some(self.lost_race(charge.tag, reserved));
+            }
+            reserved += if charge.fail_open.is_none() { hits } else { 0 };
+        }
+        Some(Decision {
+            outcome: Outcome::Allowed,
+            decider: nearest(charges),
+            phantom_hits: 0,
+        })
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn retry(&self, sub: &Sub, charge: &mut Charge, now_ns: u64) -> Outcome {
+        let ask = charge.ask(charge.hits, Act::Enforce);
+        (charge.verdict, charge.fail_open) = self.charge(sub, charge.key, ask, None, now_ns);
+        charge.verdict.outcome
+    }
+
+    #[inline(always)]
+    fn probe_fixed(
+        &self,
+        sub: &Sub,
+        plan: &WindowPlan,
+        fmt: HeadFormat,
+        charge: &Charge,
+        now_ns: u64,
+    ) -> Option<Probe> {
         let [key_a, key_b] = sub.key_words(0, charge.key);
         let mix = Mix::of(sub, charge.key);
         if sub.large {
@@ -72,30 +199,11 @@ impl<M: Mem> Table<M> {
         } else {
             0
         };
-        let hits = u64::from(charge.hits);
-        let before = fmt.count(head) + remote;
-        let used = before + hits;
-        charge.fail_open = None;
-        if used > u64::from(plan.limit) {
-            // spec: adm-26. When the row ended meanwhile, the general way looks for another.
-            if !self.still_alive(sub, fmt, Spot { slot, head }) {
-                return None;
-            }
-            self.refer(sub, slot, epoch);
-            let reading = plan.reading_within(before, into_ns);
-            charge.verdict = Verdict::denied(reading, plan.bucket_ns - into_ns);
-            return Some(Outcome::Denied);
-        }
-        if self.mem.planted(Fault::MarkBeforeReserve) {
-            self.mark_dirty(sub, slot);
-        }
-        // spec: adm-3. The count has room: it is at most the limit, and that fits.
-        let carries = fmt == WIDE && NARROW.count(head) + hits > NARROW.count_max();
-        if carries || self.mem.cas(base + HEAD, head, head + hits).is_err() {
-            return None;
-        }
-        self.mark_reserved(sub, slot);
-        charge.verdict = Verdict::allowed(plan.reading_within(used, into_ns));
-        Some(Outcome::Allowed)
+        Some(Probe {
+            spot: Spot { slot, head },
+            epoch,
+            into_ns,
+            before: fmt.count(head) + remote,
+        })
     }
 }
