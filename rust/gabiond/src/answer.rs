@@ -74,9 +74,11 @@ impl Policy {
         };
         DescriptorStatus {
             code: code.into(),
+            // Envoy turns this into headers for the client.
             current_limit: self
                 .shown
                 .get(usize::from(found.charge.rule))
+                .filter(|_| found.check.mode != Mode::DryRun)
                 .map(|shown| shown.limit(reading.limit)),
             limit_remaining: reading.remaining,
             duration_until_reset: Some(prost_types::Duration {

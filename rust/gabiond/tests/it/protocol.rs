@@ -352,6 +352,7 @@ async fn metadata_names_who_denied_and_who_would_have() {
     assert!(metadata(&member.ask(one("dry", "k", "a")).await).is_empty());
     let watched = member.ask(one("dry", "k", "a")).await;
     assert_eq!(watched.overall_code(), OK, "case 16");
+    assert_eq!(watched.statuses[0].current_limit, None);
     let said = metadata(&watched);
     assert_eq!(said["verdict"], "would_deny");
     assert_eq!(
