@@ -210,6 +210,7 @@ impl<'a, M: Mem> Member<'a, M> {
         }
         rule["mode"] = bound.rule.mode.word().into();
         rule["counts"] = Value::from_iter(self.view.results(bound));
+        rule["counts"]["hits"] = all["counts"]["hits"].take();
         Some(rule)
     }
 }

@@ -139,7 +139,7 @@ fn case_30_and_15_the_rule_that_denies_is_shown_and_the_others_are_not_charged()
     assert_eq!(nginx.statuses("/", 4), [200, 429, 429, 429]);
     assert_eq!(nginx.get("/").header("RateLimit-Name"), Some("h"));
     for rule in ["m", "n", "h"] {
-        assert_eq!(nginx.count(rule, "passed"), 1, "{rule}");
+        assert_eq!(nginx.count(rule, "hits"), 1, "{rule}");
     }
 }
 
@@ -359,7 +359,7 @@ fn rules_of_several_zones_are_decided_together() {
     );
     let nginx = Nginx::start("4", &http);
     assert_eq!(nginx.statuses("/", 4), [200, 200, 429, 429]);
-    assert_eq!(nginx.count("a", "passed"), 2);
+    assert_eq!(["passed", "hits"].map(|of| nginx.count("a", of)), [4, 2]);
 }
 
 #[test]

@@ -170,7 +170,7 @@ fn named_rules_and_a_domain_stand_together_and_off_takes_the_domain_out() {
     assert_eq!(nginx.statuses("/only", 3), [200, 200, 429]);
     assert_eq!(nginx.statuses("/own", 1), [429]);
     assert_eq!(
-        nginx.count("all", "passed"),
+        nginx.count("all", "hits"),
         1,
         "what is denied charges no rule"
     );
@@ -220,14 +220,14 @@ fn a_charge_after_the_response_counts_what_failed_once() {
         (denied.status, denied.header("RateLimit-Name")),
         (429, Some("failed"))
     );
-    let other = nginx.count("other", "passed");
+    let other = nginx.count("other", "hits");
     assert_eq!(statuses(&nginx, "/login", "", 3), [429; 3]);
     assert_eq!(
         nginx.count("failed", "charged"),
         2,
         "what is denied is not charged"
     );
-    assert_eq!(nginx.count("other", "passed"), other);
+    assert_eq!(nginx.count("other", "hits"), other);
 }
 
 #[test]
@@ -320,8 +320,8 @@ fn a_shadow_beside_an_enforced_rule_shows_what_it_would_deny() {
     let what = ["passed", "rejected", "rejected_dry_run"];
     assert_eq!(counts("old", what), [4, 1, 0]);
     assert_eq!(
-        counts("new", what),
-        [2, 0, 2],
+        (counts("new", what), nginx.count("new", "hits")),
+        ([2, 0, 3], 4),
         "and counts nothing of what the other denies"
     );
     wait_for("the log", || {
@@ -442,7 +442,7 @@ fn the_block_of_a_registry_is_a_policy_as_it_is() {
     assert_eq!(admin.body, r#"{"error":"rate limit exceeded"}"#);
     assert_eq!(admin.header("Docker-Distribution-API-Version"), None);
     assert_eq!(statuses("/other", "9.9.9.1", 5), [200; 5]);
-    assert_eq!(nginx.count("registry_per_ip", "passed"), 3);
+    assert_eq!(nginx.count("registry_per_ip", "hits"), 3);
 }
 
 #[test]
