@@ -33,7 +33,10 @@ pub fn same(one: &Answer, other: &Answer) -> Result<(), String> {
 }
 
 /// Compares two answers whose times may be a further `delay_s` seconds apart.
-pub(super) fn same_within(one: &Answer, other: &Answer, delay_s: u64) -> Result<(), String> {
+///
+/// # Errors
+/// What differs.
+pub fn same_within(one: &Answer, other: &Answer, delay_s: u64) -> Result<(), String> {
     let between_s = BETWEEN_S + delay_s;
     if one.status != other.status {
         return Err(format!("status {} and {}", one.status, other.status));

@@ -4,8 +4,10 @@
 
 mod addresses;
 mod common;
+mod embedding;
 mod ideal;
 mod packages;
+mod parity;
 mod plain;
 mod registry;
 mod runs;

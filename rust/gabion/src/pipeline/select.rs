@@ -57,12 +57,12 @@ impl Batch {
     /// `skipped` gets the descriptor, the rule and the reason for each rule that drops out.
     // spec: pol-4
     #[inline(always)]
-    pub fn select<R: Rules, F: FnMut(usize, RuleIdx, Dropped)>(
+    pub fn select<R: Rules, F: FnMut(usize, RuleIdx, Dropped), T>(
         &mut self,
         rules: &R,
         skipped: F,
-        add: impl FnOnce(&mut Selector<'_, R, F>),
-    ) {
+        add: impl FnOnce(&mut Selector<'_, R, F>) -> T,
+    ) -> T {
         self.checks.clear();
         let (flag, generation) = (|flag| rules.flag(flag), |rule| rules.generation(rule));
         let (flags, mut aside) = (FlagStates::new(&flag), Aside::default());
@@ -79,10 +79,11 @@ impl Batch {
             batch: self,
             skipped,
         };
-        add(&mut selector);
+        let result = add(&mut selector);
         if rules.table().any_aside() {
             selector.drop_superseded();
         }
+        result
     }
 }
 
@@ -90,13 +91,26 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
     /// Selects every rule of `domain` that applies to a descriptor.
     #[inline]
     pub fn descriptor(&mut self, domain: &[u8], descriptor: Descriptor<'_>) -> Matched {
+        self.request(domain, Some(descriptor), descriptor)
+    }
+
+    /// As [`Selector::descriptor`], with separate `attributes` for `match: request` rules.
+    #[inline]
+    pub fn request(
+        &mut self,
+        domain: &[u8],
+        descriptor: Option<Descriptor<'_>>,
+        attributes: Descriptor<'_>,
+    ) -> Matched {
         let table = self.rules.table();
-        let report = table.for_each_match(domain, descriptor.0, |rule| {
-            self.rule_by_entries(rule, descriptor.entries());
+        let report = descriptor.map_or_else(Default::default, |descriptor| {
+            table.for_each_match(domain, descriptor.0, |rule| {
+                self.rule_by_entries(rule, descriptor.entries())
+            })
         });
         let (mut any, mut untrusted_peer) = (report.matched > 0, None);
         if table.any_requests() {
-            descriptor.with_attributes(table, |values| {
+            attributes.with_attributes(table, |values| {
                 any |= self.domain(domain, values, &[]);
                 untrusted_peer = values.untrusted_peer();
             });

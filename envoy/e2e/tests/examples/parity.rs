@@ -1,0 +1,186 @@
+//! Seeded random policies and requests get the same answers from nginx, gabiond and the library.
+
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+use gabion::{Families, Limiter};
+use gabion_envoy_e2e::doors::{compare, wire, Answer, Cluster, Doors, Programs};
+
+struct Random(u64);
+
+impl Random {
+    fn pick<T: Copy>(&mut self, items: &[T]) -> T {
+        self.0 = self
+            .0
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
+        items[(self.0 >> 33) as usize % items.len()]
+    }
+
+    fn rule(&mut self, index: usize) -> String {
+        let limit = self.pick(&[2, 3, 5, 8, 20, 100]);
+        // Each bucket has its own refill time, days from any other, so timing breaks no tie.
+        let rate = match self.pick(&[0, 0, 1, 2]) {
+            0 => format!("{limit}r/d"),
+            1 => format!("{limit}r/d, tiers: {{by: plan, rates: {{pro: 12r/d}}}}"),
+            _ => format!("1r/{}d, burst: {limit}", 3 + 2 * index),
+        };
+        let key = self.pick(&[
+            "{key: user}",
+            "{key: user}, {key: path}",
+            "{key: user, fallback: nobody}, {key: method}",
+            "{key: plan, value: pro}",
+        ]);
+        let options = [
+            self.pick(&[
+                "",
+                "",
+                "only_if: [{path: '/a/*'}],",
+                "except_if: [{plan: pro}],",
+                "if_flag: half,",
+            ]),
+            self.pick(&[
+                "",
+                "",
+                "",
+                "",
+                "mode: dry_run,",
+                "mode: dry_run,",
+                "mode: disabled,",
+                "mode: deny,",
+            ]),
+            self.pick(&[
+                "",
+                "",
+                "",
+                "",
+                "last: true,",
+                if index > 0 { "replaces: [r0]," } else { "" },
+            ]),
+            self.pick(&[
+                "",
+                if rate.contains("burst") {
+                    ""
+                } else {
+                    "overdraft: true,"
+                },
+            ]),
+        ];
+        format!(
+            "- {{name: r{index}, domain: edge, match: request, rate: {rate}, descriptors: [{key}], \
+             {} raw_body: r{index}, raw_body_type: text/plain}}\n",
+            options.join(" ")
+        )
+    }
+}
+
+/// The samples of the counters that decisions raise.
+fn counts(metrics: &str) -> BTreeSet<&str> {
+    let wanted = |line: &&str| {
+        let name = line.split(['{', ' ']).next().unwrap();
+        let of_rule = name.starts_with("gabion_rule_") && name.ends_with("_total");
+        of_rule && name != "gabion_rule_requests_total"
+            || ["gabion_requests_total", "gabion_fail_open_total"].contains(&name)
+    };
+    metrics.lines().filter(wanted).collect()
+}
+
+fn adapters(policy: &str) -> Doors {
+    let change = |name: &str, text: String| match name {
+        "policy.yaml" => policy.to_owned(),
+        "nginx.conf" => text.replace("gabion_status;", "gabion_status prometheus;"),
+        // Without Envoy's second call, after the response, which gabiond counts as a request.
+        "envoy.yaml" => {
+            let (head, rest) = text.split_once("  - apply_on_stream_done").unwrap();
+            format!("{head}{}", &rest[rest.find("routes:").unwrap()..])
+        }
+        _ => text,
+    };
+    Doors::start(
+        Programs::find().unwrap(),
+        "virtual-registries",
+        Cluster::Apart,
+        &change,
+    )
+    .unwrap()
+}
+
+fn answer(limiter: &Limiter, attributes: &[(&str, &str)]) -> Answer {
+    let decision = limiter.check(attributes);
+    let mut headers = vec![("content-type".to_owned(), "text/plain".to_owned())];
+    decision.headers(Families::ALL, |name, value| {
+        headers.push((name.to_lowercase(), String::from_utf8_lossy(value).into()));
+    });
+    Answer {
+        status: if decision.is_allowed() { 200 } else { 429 },
+        headers,
+        body: decision
+            .denial()
+            .and_then(|denial| denial.body.clone())
+            .unwrap_or_default(),
+    }
+}
+
+#[test]
+fn random_policies_give_equal_verdicts_headers_and_counts() {
+    let (long, mut seen) = ("x".repeat(5_000), BTreeSet::new());
+    let seeds = std::env::var("GABION_PARITY_SEEDS").map_or(8, |seeds| seeds.parse().unwrap());
+    for seed in 1..=seeds {
+        let mut random = Random(seed);
+        let rules: Vec<_> = (0..random.pick(&[2, 3, 5, 9]))
+            .map(|at| random.rule(at))
+            .collect();
+        let policy = format!(
+            "flags: {{half: {{default: 50%}}}}\nlimits:\n{}",
+            rules.concat()
+        );
+        println!("seed {seed}\n{policy}");
+        let doors = adapters(&policy);
+        // The same cluster id, and so the same keys for the partial flag, but no peers.
+        let mut cluster = gabion::Cluster::new(([127, 0, 0, 1], 0).into());
+        cluster.id = gabion::ClusterId::parse("edge").unwrap();
+        let limiter = Limiter::builder(policy).cluster(cluster).build().unwrap();
+        let start = Instant::now();
+        for _ in 0..100 {
+            let (method, path) = (
+                random.pick(&["GET", "DELETE"]),
+                random.pick(&["/a/1", "/a/1?q", "/a/2", "/b"]),
+            );
+            let (user, plan) = (
+                random.pick(&["", "ann", "bob", "cy", &long]),
+                random.pick(&["", "free", "pro"]),
+            );
+            let served = doors.both(
+                &format!("{method} {path}"),
+                &[("x-user", user), ("x-plan", plan)],
+            );
+            let embedded = answer(
+                &limiter,
+                &[
+                    ("method", method),
+                    ("path", path),
+                    ("user", user),
+                    ("plan", plan),
+                ],
+            );
+            compare::same_within(&served, &embedded, start.elapsed().as_secs()).unwrap();
+            let shown = served.header("ratelimit-name");
+            let rule = shown.map(|name| &rules[name[1..].parse::<usize>().unwrap()]);
+            assert!(
+                !rule.is_some_and(|rule| rule.contains("dry_run")),
+                "{served:?}"
+            );
+            seen.insert((served.status, shown.is_some()));
+        }
+        let gabiond = doors.admin("GET /metrics").unwrap().body;
+        let mut expected = counts(&gabiond);
+        expected.retain(|line| !line.contains("(overrides)"));
+        assert!(expected.len() > 4 * rules.len(), "{gabiond}");
+        assert_eq!(
+            counts(&wire::ask(doors.nginx, "GET /gabion", &[]).unwrap().body),
+            expected
+        );
+        assert_eq!(counts(&limiter.metrics()), expected);
+    }
+    assert_eq!(seen, [(200, false), (200, true), (429, true)].into());
+}
