@@ -124,14 +124,18 @@ impl Engine {
         });
         let now_ns = self.clock.now_ns();
         let shows_all = watch.looks() || decisions_are_shown();
-        let summary = batch.decide(&call, now_ns, |finding, denied| {
+        let mut summary = batch.decide(&call, now_ns, |finding, denied| {
             self.count(call, finding, denied);
             if shows_all || finding.said() != Said::Allowed {
                 self.show(call, watch, finding, now_ns);
             }
         });
+        let response = match &policy.reference {
+            Some(reference) => reference.respond(policy, request, &mut summary, now_ns),
+            None => policy.respond(request, &summary),
+        };
         self.tally.requests(summary.denied).add(1);
-        policy.respond(request, &summary)
+        response
     }
 
     /// Denies a request that is too large to evaluate, with that many statuses.

@@ -33,6 +33,7 @@ pub mod orders;
 pub mod overrides;
 pub mod policy;
 pub mod protocol;
+mod reference;
 pub mod reload;
 mod reload_queue;
 pub mod server;

@@ -216,8 +216,12 @@ fn bare_or_quoted(line: &mut String, text: &str) {
 }
 
 fn json(time: &str, level: &str, target: &str, fields: &Fields, suppressed: u64) -> String {
+    let (at, level) = match crate::reference::Process::get().filter(|process| process.json_log) {
+        Some(_) => ("@", level.replace("WARN", "warning").to_ascii_lowercase()),
+        None => ("", level.to_owned()),
+    };
     let mut line = format!(
-        "{{\"timestamp\":{},\"level\":\"{level}\",\"target\":{},\"message\":{}",
+        "{{\"{at}timestamp\":{},\"level\":\"{level}\",\"target\":{},\"{at}message\":{}",
         Value::from(time),
         Value::from(target),
         Value::from(fields.message.as_str())

@@ -5,6 +5,7 @@
 use gabion_rule::Rule;
 use prost_types::value::Kind;
 use prost_types::{ListValue, Struct, Value};
+use serde_json::Value as Json;
 
 use gabion_admit::headers::Shown;
 use gabion_admit::retry_after_seconds;
@@ -20,6 +21,57 @@ fn list(kinds: Vec<Kind>) -> Kind {
     let value = |kind| Value { kind: Some(kind) };
     let values = kinds.into_iter().map(value).collect();
     Kind::ListValue(ListValue { values })
+}
+
+/// Converts a rule's `metadata`.
+pub(crate) fn from_json(text: &str) -> Option<Struct> {
+    fn kind(json: Json) -> Kind {
+        match json {
+            Json::Null => Kind::NullValue(0),
+            Json::Bool(value) => Kind::BoolValue(value),
+            Json::Number(value) => Kind::NumberValue(value.as_f64().unwrap_or_default()),
+            Json::String(value) => Kind::StringValue(value),
+            Json::Array(items) => list(items.into_iter().map(kind).collect()),
+            Json::Object(fields) => Kind::StructValue(object(fields)),
+        }
+    }
+    fn object(fields: serde_json::Map<String, Json>) -> Struct {
+        let fields = fields
+            .into_iter()
+            .map(|(name, json)| (name, kind(json).into()));
+        Struct {
+            fields: fields.collect(),
+        }
+    }
+    serde_json::from_str(text).ok().map(object)
+}
+
+/// Adds the fields of `more` that `all` lacks, at every depth.
+pub(crate) fn merge(all: &mut Struct, more: &Struct) {
+    for (name, value) in &more.fields {
+        let own = all
+            .fields
+            .entry(name.clone())
+            .or_insert_with(|| value.clone());
+        if let (Some(Kind::StructValue(own)), Some(Kind::StructValue(more))) =
+            (&mut own.kind, &value.kind)
+        {
+            merge(own, more);
+        }
+    }
+}
+
+/// Adds the metadata of the limits that `passed`. If `exact`, removes gabiond's own fields.
+pub(crate) fn finish_reference(all: &mut Struct, passed: Struct, exact: bool) {
+    if exact && all.fields.contains_key("descriptors") {
+        let shared = ["domain", "descriptors", "hitsAddend"];
+        all.fields
+            .retain(|name, _| shared.contains(&&**name) || name.starts_with("quotaMode"));
+    }
+    if !passed.fields.is_empty() {
+        all.fields
+            .insert("metadata".to_owned(), Kind::StructValue(passed).into());
+    }
 }
 
 /// Field names and values, put together.
@@ -65,7 +117,7 @@ impl Metadata {
                     limit.requests_per_unit,
                     limit.unit().as_str_name()
                 );
-                one.text("limit", text);
+                one.text("limit", text.trim_start_matches("requests_per_unit:0 "));
             }
             if let Some(hits) = descriptor.hits_addend {
                 one.number("hitsAddend", hits);

@@ -28,12 +28,20 @@ pub fn cardinality(storage: &Storage) -> u32 {
     })
 }
 
+/// The fixed window of a unit.
+pub(crate) fn plan(unit: OverrideUnit, limit: u32) -> Plan {
+    let calendar = crate::reference::Process::get().is_some_and(|p| p.calendar_months);
+    let window_ns = match unit {
+        OverrideUnit::Month if calendar => gabion::rule::limits::CALENDAR_MONTH_NS,
+        _ => unit.window_ns(),
+    };
+    Plan::Window(WindowPlan::new(limit, window_ns, window_ns, Sliding::Live))
+}
+
 fn sub_spec(unit: OverrideUnit, limit: u32, keys: u32) -> SubSpec {
-    let window_ns = unit.window_ns();
-    let plan = WindowPlan::new(limit, window_ns, window_ns, Sliding::Live);
     SubSpec {
         identity: unit.identity(),
-        plan: Plan::Window(plan),
+        plan: plan(unit, limit),
         cardinality: Some(keys),
     }
 }

@@ -15,6 +15,7 @@ use crate::config::{Answers, Storage};
 use crate::observe::{Counted, Values};
 use crate::orders::{Board, Known};
 use crate::overrides;
+use crate::reference::Reference;
 use crate::shown::Shown;
 use crate::tally::{RuleCounts, RuleTally};
 use crate::Counters;
@@ -60,6 +61,7 @@ pub struct Policy {
     pub(crate) any_overdraft: bool,
     /// Limit overrides follow the reference service when its configuration is served.
     pub(crate) override_overdraft: Overdraft,
+    pub(crate) reference: Option<Reference>,
     pub(crate) bounds: Storage,
     pub(crate) answers: Answers,
     flags: Vec<FlagSpec>,
@@ -105,6 +107,7 @@ impl Policy {
             .map(|(at, _)| parts.rules.extensions(at).overdraft);
         Self {
             values: Values::new(parts.value_series, rules, &tallies, values_before),
+            reference: Reference::new(&parts.rules),
             any_quota: rules.iter().any(|rule| rule.quota),
             any_overdraft: overdrafts.clone().any(|each| each != Overdraft::Off),
             override_overdraft: overdrafts

@@ -158,6 +158,7 @@ async fn serve(
         ("admin", admin.as_ref()),
         ("json", json.as_ref()),
     ];
+    let exporters = crate::reference::Exporters::start(&member);
     announce(&member, gates, ports_file).await?;
     for source in member.ports().iter().filter_map(|(_, port)| port.tls()) {
         tokio::spawn(Arc::clone(source).watch());
@@ -199,6 +200,7 @@ async fn serve(
     lame_duck::wait(&checks, &port, member.engine().tally(), drain_timeout).await;
     stop.send_replace(true);
     end(member, (grpc, json), drain_timeout, until).await;
+    exporters.finish().await;
     if let Some(admin) = admin {
         admin.abort();
     }

@@ -61,6 +61,7 @@ impl Service {
         metadata: &MetadataMap,
         request: &RateLimitRequest,
     ) -> Result<RateLimitResponse, Status> {
+        let _timed = crate::reference::Call::start();
         let Some(traces) = self.engine.observer().traces() else {
             return self.decide(request).map_err(Status::invalid_argument);
         };

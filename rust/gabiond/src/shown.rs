@@ -124,6 +124,7 @@ fn shared(text: &str) -> Bytes {
 fn unit_of(window_ns: u64) -> Option<Unit> {
     UNITS
         .iter()
+        .chain(&[(Unit::Month, gabion::rule::limits::CALENDAR_MONTH_NS)])
         .find(|(_, unit_ns)| *unit_ns == window_ns)
         .map(|(unit, _)| *unit)
 }

@@ -23,6 +23,7 @@ mod reference;
 mod tls;
 pub mod top;
 
+use crate::reference::{is_called_ratelimit, Process};
 use crate::reload::Origin;
 pub use client::Member;
 
@@ -57,15 +58,15 @@ struct Serve {
     #[arg(long, value_name = "DIR")]
     reference: Option<PathBuf>,
     /// Read envoyproxy/ratelimit's environment variables: RUNTIME_ROOT,
-    /// RUNTIME_SUBDIRECTORY, GRPC_PORT, PORT and others.
+    /// RUNTIME_SUBDIRECTORY, GRPC_PORT, PORT and others. Implied when called as `ratelimit`.
     #[arg(long, conflicts_with = "reference")]
     reference_env: bool,
     /// Write the bound addresses to this file, as JSON, once all are bound.
     #[arg(long, value_name = "FILE")]
     ports_file: Option<PathBuf>,
-    /// Log level: error, warn, info, debug, trace, or a tracing filter.
-    #[arg(long, value_name = "LEVEL", env = "GABION_LOG", default_value = "info")]
-    log: String,
+    /// Log level: error, warn, info, debug, trace, or a tracing filter [default: info].
+    #[arg(long, value_name = "LEVEL", env = "GABION_LOG")]
+    log: Option<String>,
     /// Log format; overrides log.format.
     #[arg(long, value_name = "FORM", value_parser = LogFormat::WORDS)]
     log_format: Option<String>,
@@ -145,26 +146,33 @@ fn load(
             }
         }
     }
-    let mut notes = Vec::new();
-    if reference_env {
-        let (settings, said) = reference::settings_of_process()?;
-        for (name, value) in settings {
-            variables.set_default(&name, &value);
-        }
-        notes = said;
-    }
+    let none = Process::default();
+    let process = if reference_env {
+        Process::init()?
+    } else {
+        &none
+    };
+    process.apply(&mut variables);
     let loaded = match file {
         Some(path) => FullConfig::load(path, &variables),
         None => FullConfig::without_file(&variables),
     };
-    let mut config = loaded.map_err(|error| error.to_string())?;
-    config.config.notices.extend(notes);
+    let mut config = loaded.map_err(|error| process.name_sources(error.to_string()))?;
+    config.config.notices.extend_from_slice(&process.notes);
     Ok(config)
 }
 
 /// Does what the arguments of this process say.
 pub fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    let mut words: Vec<_> = std::env::args_os().collect();
+    let is_command = |word| Arguments::command().find_subcommand(word).is_some();
+    let is_explicit = words
+        .iter()
+        .any(|word| word.as_encoded_bytes().starts_with(b"--reference"));
+    if is_called_ratelimit() && !is_explicit && !words.get(1).is_some_and(is_command) {
+        words.insert(1, "--reference-env".into());
+    }
+    let arguments = Arguments::parse_from(words);
     let done = match arguments.command {
         None => return serve(arguments.serve),
         Some(Command::Check(check)) => check.run(),
@@ -221,7 +229,11 @@ fn serve(arguments: Serve) -> ExitCode {
     };
     let form = arguments.log_format.as_deref().and_then(LogFormat::of);
     let form = form.unwrap_or(config.log.format);
-    if let Err(error) = crate::logging::start(&arguments.log, form) {
+    let filter = arguments
+        .log
+        .as_deref()
+        .or_else(|| Process::get()?.log_filter.as_deref());
+    if let Err(error) = crate::logging::start(filter.unwrap_or("info"), form) {
         say(&error);
         return ExitCode::from(2);
     }

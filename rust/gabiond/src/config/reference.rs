@@ -15,6 +15,19 @@ use super::files::read_config;
 use super::ConfigError;
 use crate::limits::{REFERENCE_DEPTH, REFERENCE_FILES};
 
+/// How the names of documentation, backups and unfinished files end.
+const LEFTOVERS: &[&str] = &[
+    "~",
+    ".md",
+    ".bak",
+    ".old",
+    ".orig",
+    ".disabled",
+    ".swp",
+    ".tmp",
+    ".part",
+];
+
 /// How a directory is read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reading {
@@ -47,15 +60,19 @@ fn read(path: &Path, reading: Reading) -> Result<Directory, Vec<PolicyError>> {
     let mut walk = Walk {
         reading,
         files: Vec::new(),
+        others: Vec::new(),
         seen: BTreeSet::new(),
         notices: Vec::new(),
         watched: Vec::new(),
         errors: Vec::new(),
     };
     walk.directory(path, 0);
-    if walk.files.is_empty() && walk.errors.is_empty() {
-        let why = "no file in it ends in .yaml or .yml; name the directory that holds them";
-        walk.errors.push(fault(path, why.to_owned()));
+    walk.other_files();
+    if walk.files.is_empty() {
+        let path = path.display();
+        walk.notices.push(format!(
+            "{path}: it has no configuration files, so nothing is limited"
+        ));
     }
     let policy = reference::read(&walk.files, reading.options);
     match (policy, walk.errors.is_empty()) {
@@ -83,6 +100,7 @@ pub(super) fn section(map: &mut MapReader<'_, '_>, problems: &Problems) -> Optio
             quota_mode: switch("quota_mode"),
         },
     };
+    let calendar_months = switch("calendar_months");
     let path = map.required_text("directory").map(PathBuf::from);
     map.finish();
     let found = match &crate::server::Options::get().xds {
@@ -94,12 +112,22 @@ pub(super) fn section(map: &mut MapReader<'_, '_>, problems: &Problems) -> Optio
         None => read(&path?, reading),
     };
     match found {
-        Ok(directory) => Some(directory),
+        Ok(mut directory) => {
+            if calendar_months {
+                reference::use_calendar_months(&mut directory.policy);
+            }
+            Some(directory)
+        }
         Err(errors) => {
             errors.into_iter().for_each(|error| problems.add(error));
             None
         }
     }
+}
+
+fn is_yaml(path: &Path) -> bool {
+    path.extension()
+        .is_some_and(|end| end == "yaml" || end == "yml")
 }
 
 fn fault(path: &Path, message: String) -> PolicyError {
@@ -115,6 +143,8 @@ fn fault(path: &Path, message: String) -> PolicyError {
 struct Walk {
     reading: Reading,
     files: Vec<SourceFile>,
+    /// Files whose names do not end in `.yaml` or `.yml`.
+    others: Vec<PathBuf>,
     /// Where the files really are.
     seen: BTreeSet<PathBuf>,
     notices: Vec<String>,
@@ -160,11 +190,12 @@ impl Walk {
                 return self.errors.push(fault(&path, why));
             }
         };
-        let skipped = if !about.is_dir() {
-            match path.extension().and_then(|end| end.to_str()) {
-                Some("yaml" | "yml") => return self.file(&path),
-                _ => "its name does not end in .yaml or .yml",
-            }
+        let skipped = if !about.is_dir() && is_yaml(&path) {
+            return self.file(&path);
+        } else if about.is_file() {
+            return self.others.push(path);
+        } else if !about.is_dir() {
+            "it is not a regular file"
         } else if path.is_symlink() {
             "a link to a directory is not followed"
         } else {
@@ -172,6 +203,33 @@ impl Walk {
         };
         let path = path.display();
         self.notices.push(format!("{path}: not read: {skipped}"));
+    }
+
+    /// Reads files of any name, except for notes and editors' leftovers.
+    fn other_files(&mut self) {
+        let has_yaml = !self.files.is_empty();
+        for path in std::mem::take(&mut self.others) {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            let is_copy = || {
+                self.files.iter().any(|file| {
+                    is_yaml(Path::new(&file.name)) && path.to_string_lossy().starts_with(&file.name)
+                })
+            };
+            let is_leftover = || is_copy() || LEFTOVERS.iter().any(|end| name.ends_with(end));
+            let is_configuration = || {
+                let bytes = read_config(&path).unwrap_or_default();
+                let text = String::from_utf8_lossy(&bytes).replace(['"', '\'', ' '], "");
+                text.contains("domain:") || text.contains("descriptors:")
+            };
+            let is_doubtful = has_yaml || name.starts_with('.') || name.starts_with("README");
+            if is_doubtful && (is_leftover() || !is_configuration()) {
+                let why = "it looks like a note or a backup; end its name in .yaml to use it";
+                self.notices
+                    .push(format!("{}: not read: {why}", path.display()));
+            } else {
+                self.file(&path);
+            }
+        }
     }
 
     fn file(&mut self, path: &Path) {

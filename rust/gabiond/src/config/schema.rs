@@ -42,6 +42,7 @@ pub(super) const SECTIONS: [(&str, &[&str]); 13] = [
             "merge_domains",
             "shadow_mode",
             "quota_mode",
+            "calendar_months",
         ],
     ),
     ("tls", &TLS),

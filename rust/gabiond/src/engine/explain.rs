@@ -45,7 +45,7 @@ pub fn explain(engine: &Engine, request: &RateLimitRequest, bound: &BoundOf<'_>)
     aside.gather(call, &mut batch, Scan::All, |at, rule, why| {
         dropped.entry((at, rule)).or_insert(why);
     });
-    let summary = batch.preview(&call, engine.now_ns());
+    let mut summary = batch.preview(&call, engine.now_ns());
     let explanation = Explanation {
         rules: &policy.rules,
         domain: &request.domain,
@@ -60,6 +60,9 @@ pub fn explain(engine: &Engine, request: &RateLimitRequest, bound: &BoundOf<'_>)
         };
         explanation.descriptor(at, &keys_and_values(descriptor), otherwise)
     });
+    if let Some(reference) = &policy.reference {
+        reference.enforce_quotas(request, &mut summary);
+    }
     let answer = policy.respond(request, &summary);
     let denied = answer.overall_code() == crate::protocol::Code::OverLimit;
     let headers = answer.response_headers_to_add.iter();

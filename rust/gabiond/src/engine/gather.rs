@@ -80,6 +80,9 @@ impl Engine {
                 self.gather_one(call, descriptor, selector);
             }
         });
+        if let Some(reference) = &policy.reference {
+            reference.relax_overrides(policy.rules.rules().len(), &mut batch.checks);
+        }
         if policy.any_overdraft {
             overdraft::assign(policy, request, &mut batch.checks);
         }
@@ -105,7 +108,8 @@ impl Engine {
         entries: &[(&[u8], &[u8])],
     ) -> Option<(OverrideUnit, u32, Key)> {
         let brought = descriptor.limit.as_ref()?;
-        let unit = overrides::unit_of(brought).filter(|_| policy.overrides);
+        let is_known = policy.reference.as_ref().is_none_or(|r| r.knows(domain));
+        let unit = overrides::unit_of(brought).filter(|_| policy.overrides && is_known);
         let Some(unit) = unit else {
             self.fail_open(Cause::OverrideIgnored, 1);
             return None;

@@ -276,7 +276,6 @@ fn all_faults_of_all_files_of_a_directory_are_said_at_once() {
             "one.yaml:3:4: descriptors[0].kee: unknown key; did you mean key?",
             "one.yaml:4:29: descriptors[1].share_threshold: ",
             "two.yaml:3:31: descriptors[0].rate_limit.unit: fortnight is not one of",
-            "requests_per_unit: this key is required",
         ] {
             assert!(stderr.contains(fault), "{fault}: {stderr}");
         }

@@ -29,6 +29,7 @@ mod pacing;
 mod policy;
 mod protocol;
 mod reference;
+mod reference_process;
 mod reload;
 mod reload_soak;
 mod state_file;

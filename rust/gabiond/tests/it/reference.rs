@@ -270,7 +270,6 @@ fn case_06_what_is_no_configuration_gives_a_clear_error() {
         let output = run(&["import", &path]);
         ended_with(&output, 1).replace(&path, "DIR")
     };
-    assert!(wrong(&[]).contains("DIR: no file in it ends in .yaml or .yml"));
     let said = wrong(&[("a.yaml", ""), ("sub/b.yaml", "domain: d\nx: 1\n")]);
     assert!(said.contains("DIR/a.yaml:1:1: the file is empty"), "{said}");
     assert!(

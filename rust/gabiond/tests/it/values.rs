@@ -168,17 +168,17 @@ fn quota(answer: &RateLimitResponse) -> Option<(bool, Vec<f64>)> {
 }
 
 #[tokio::test]
-async fn a_quota_never_denies_and_lists_the_descriptors_beyond_it() {
+async fn a_request_with_a_quota_left_passes_and_lists_the_exceeded_ones() {
     let directory = directory(QUOTA);
     let member = serving(&directory, "");
     let first = member.ask(pools(&["a"])).await;
     assert_eq!(quota(&first), None, "nothing to say by default");
     let answer = member.ask(pools(&["b", "a", "c"])).await;
     assert_eq!(answer.overall_code(), Code::Ok);
-    assert!(answer
-        .statuses
-        .iter()
-        .all(|status| status.code() == Code::Ok));
+    assert_eq!(
+        crate::common::codes(&answer),
+        [Code::Ok, Code::OverLimit, Code::Ok]
+    );
     assert_eq!(quota(&answer), Some((true, vec![1.0])));
     let user = || request("shop", vec![descriptor(&[("user", "u")])]);
     for expected in [Code::Ok, Code::Ok, Code::OverLimit] {

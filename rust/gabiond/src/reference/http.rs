@@ -1,0 +1,124 @@
+//! Starts the reference service's debug port, Prometheus port and statsd client.
+
+use std::net::SocketAddr;
+use std::sync::{mpsc, Arc};
+use std::time::Duration;
+
+use axum::http::{header, StatusCode, Uri};
+use axum::Router;
+use tokio::task::{spawn_blocking, JoinHandle};
+
+use super::process::dual_stack;
+use super::{Process, TARGET};
+use crate::member::Member;
+use crate::net::{Bounds, Gate};
+use crate::{config, limits};
+
+/// The longest wait for the last statsd flush.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+const INDEX: &str = "/rlconfig: the active limits\n/stats: the statistics\n";
+
+/// The running exporters.
+pub(crate) struct Exporters(Option<(mpsc::Sender<()>, JoinHandle<()>)>);
+
+impl Exporters {
+    /// Does nothing unless the process runs on the reference service's environment.
+    pub(crate) fn start(member: &Arc<Member>) -> Self {
+        let Some(process) = Process::get() else {
+            return Self(None);
+        };
+        // Notices are logged at the info level, which that service's default hides.
+        if !tracing::enabled!(tracing::Level::INFO) {
+            for note in &process.notes {
+                tracing::warn!(target: TARGET, "{note}");
+            }
+            for notice in member
+                .notices()
+                .iter()
+                .filter(|n| !process.notes.contains(n))
+            {
+                tracing::warn!("{notice}");
+            }
+        }
+        let stats = process.stats.as_ref();
+        if let Some(address) = process.debug {
+            serve(
+                "DEBUG_PORT",
+                address,
+                member,
+                move |member, path| match path {
+                    "/" => Some(INDEX.to_owned()),
+                    "/rlconfig" => Some(super::answer::dump(&member.engine().policy())),
+                    "/stats" => {
+                        let counters = stats.into_iter().flat_map(|stats| stats.counters(member));
+                        Some(
+                            counters
+                                .map(|(name, count)| format!("{name}: {count}\n"))
+                                .collect(),
+                        )
+                    }
+                    _ => None,
+                },
+            );
+        }
+        if let Some((prometheus, stats)) = process.prometheus.as_ref().zip(stats) {
+            serve(
+                "PROMETHEUS_ADDR",
+                prometheus.address,
+                member,
+                move |member, path| {
+                    (path == prometheus.path).then(|| prometheus.page(stats, member))
+                },
+            );
+        }
+        Self(process.statsd.as_ref().zip(stats).map(|(statsd, stats)| {
+            let ((stop, stopped), member) = (mpsc::channel(), Arc::clone(member));
+            (
+                stop,
+                spawn_blocking(move || statsd.run(stats, &member, &stopped)),
+            )
+        }))
+    }
+
+    /// Sends the counts that statsd has not had yet.
+    pub(crate) async fn finish(self) {
+        if let Some((stop, task)) = self.0 {
+            drop(stop);
+            let _ = tokio::time::timeout(FLUSH_TIMEOUT, task).await;
+        }
+    }
+}
+
+/// Serves text pages. As in the reference service, a port that is taken does not stop the process.
+fn serve(
+    variable: &str,
+    address: SocketAddr,
+    member: &Arc<Member>,
+    page: impl Fn(&Member, &str) -> Option<String> + Copy + Send + Sync + 'static,
+) {
+    let bounds = Bounds {
+        connections: limits::ADMIN_CONNECTIONS,
+        idle: Some(limits::ADMIN_IDLE),
+        ..Bounds::from(&config::Server::default())
+    };
+    let member = Arc::clone(member);
+    let router = Router::new().fallback(move |uri: Uri| async move {
+        let page = spawn_blocking(move || page(&member, uri.path())).await;
+        let page = page.map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)?;
+        let headers = [(
+            header::CONTENT_TYPE,
+            "text/plain; version=0.0.4; charset=utf-8",
+        )];
+        page.map(|page| (headers, page))
+            .ok_or(StatusCode::NOT_FOUND)
+    });
+    match Gate::bind(&dual_stack(address).into(), bounds, None) {
+        Ok(gate) => {
+            tracing::info!("{variable} serves: {}", gate.bound());
+            tokio::spawn(async move { axum::serve(gate, router).await });
+        }
+        Err(error) => {
+            tracing::error!(variable, %address, %error, "a monitoring port is not served")
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! Maps dotted statistic names to names with labels, as statsd_exporter's `mappings` do.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use gabion::rule::policy::yaml::{self, Node};
+use gabion::rule::policy::{MapReader, PolicyError, Problems};
+use regex::Regex;
+
+pub(super) type Labels = BTreeMap<String, String>;
+
+#[derive(Clone, Debug)]
+pub(super) struct Mapping {
+    pattern: Regex,
+    is_glob: bool,
+    /// Whether it matches only counters, or only timers.
+    counters: Option<bool>,
+    name: String,
+    labels: Labels,
+    pub(super) drop: bool,
+    pub(super) scale: f64,
+    /// The upper bounds of a timer's histogram; empty for the default ones.
+    pub(super) buckets: Vec<f64>,
+}
+
+impl Mapping {
+    /// `name` and the label values may refer to groups of `pattern` as `$1` or `${1}`.
+    pub(super) fn new(pattern: &str, name: &str, labels: Labels) -> Result<Self, regex::Error> {
+        static GROUP: LazyLock<Regex> =
+            LazyLock::new(|| Regex::new(r"\$([0-9]+)").expect("a valid pattern"));
+        let braced = |template: &str| GROUP.replace_all(template, "$${$1}").into_owned();
+        Ok(Self {
+            pattern: Regex::new(pattern)?,
+            is_glob: false,
+            counters: None,
+            name: braced(name),
+            labels: labels
+                .into_iter()
+                .map(|(name, value)| (name, braced(&value)))
+                .collect(),
+            drop: false,
+            scale: 1.0,
+            buckets: Vec::new(),
+        })
+    }
+}
+
+/// The name and labels of a statistic, and the first mapping that matches it.
+pub(super) fn map<'m>(
+    mappings: &'m [Mapping],
+    name: &str,
+    is_counter: bool,
+) -> (String, Labels, Option<&'m Mapping>) {
+    for mapping in mappings.iter().filter(|m| m.counters != Some(!is_counter)) {
+        if let Some(groups) = mapping.pattern.captures(name) {
+            let expand = |template| {
+                let mut text = String::new();
+                groups.expand(template, &mut text);
+                text
+            };
+            let labels = mapping
+                .labels
+                .iter()
+                .map(|(name, value)| (name.clone(), expand(value)));
+            return (expand(&mapping.name), labels.collect(), Some(mapping));
+        }
+    }
+    (name.to_owned(), Labels::new(), None)
+}
+
+/// The mappings that give the reference service's default metrics.
+pub(super) fn defaults(time_scale: f64) -> Vec<Mapping> {
+    let limit = concat!(
+        r"^ratelimit\.service\.rate_limit\.([^.]*)\.([^.]*)(?:\.([^.]*).*)?",
+        r"\.(total_hits|(?:over|near|within)_limit|shadow_mode)$"
+    );
+    let table = [
+        (limit, "rate_limit_$4", "domain key1 key2", 1.0),
+        (
+            r"^ratelimit\.service\.call\.[^.]*\.(.*)",
+            "should_rate_limit_error",
+            "err_type",
+            1.0,
+        ),
+        (
+            r"^ratelimit_server\.(.*)\.total_requests",
+            "total_requests",
+            "grpc_method",
+            1.0,
+        ),
+        (
+            r"^ratelimit_server\.(.*)\.response_time",
+            "response_time_seconds",
+            "grpc_method",
+            time_scale,
+        ),
+    ];
+    let mapping = |(pattern, name, labels, scale): (&str, &str, &str, f64)| {
+        let labels = labels
+            .split(' ')
+            .zip(1..)
+            .map(|(name, n)| (name.to_owned(), format!("${n}")));
+        let mapping = Mapping::new(
+            pattern,
+            &format!("ratelimit_service_{name}"),
+            labels.collect(),
+        );
+        Mapping {
+            scale,
+            ..mapping.expect("a valid pattern")
+        }
+    };
+    table.map(mapping).to_vec()
+}
+
+/// Reads a mapping file. Like statsd_exporter, it ignores unknown keys and tries globs first.
+pub(super) fn read(file: &str, bytes: &[u8]) -> Result<Vec<Mapping>, Vec<PolicyError>> {
+    let (root, problems) = (yaml::parse_bytes(file, bytes)?, Problems::new(file));
+    let items = MapReader::new(&root, "", &problems).and_then(|mut map| map.list("mappings"));
+    let mut mappings = Vec::new();
+    for (at, node) in items.unwrap_or_default().iter().enumerate() {
+        let map = MapReader::new(node, &format!("mappings[{at}]"), &problems);
+        mappings.extend(map.and_then(|map| read_one(map, node, root.get("defaults"))));
+    }
+    mappings.sort_by_key(|mapping| !mapping.is_glob);
+    match problems.is_empty() {
+        true => Ok(mappings),
+        false => Err(problems.into_errors()),
+    }
+}
+
+fn read_one(mut map: MapReader<'_, '_>, node: &Node, defaults: Option<&Node>) -> Option<Mapping> {
+    let match_type = map.word("match_type", &["glob", "regex"]);
+    let is_glob = match_type.or_else(|| defaults?.get("match_type")?.as_text()) != Some("regex");
+    let mut pattern = map.required_text("match")?.to_owned();
+    if is_glob {
+        pattern = format!("^{}$", regex::escape(&pattern).replace(r"\*", "([^.]*)"));
+    }
+    let labels = map.map("labels").and_then(|_| node.get("labels")?.as_map());
+    let labels = labels.unwrap_or_default().iter();
+    let labels = labels.filter_map(|e| Some((e.key.clone(), e.value.as_text()?.to_owned())));
+    let mapping = Mapping::new(&pattern, map.required_text("name")?, labels.collect());
+    let mut mapping = mapping
+        .map_err(|why| map.problem("match", why.to_string()))
+        .ok()?;
+    mapping.is_glob = is_glob;
+    mapping.drop = map.word("action", &["map", "drop"]) == Some("drop");
+    mapping.counters = match map.word(
+        "match_metric_type",
+        &["counter", "gauge", "observer", "timer"],
+    ) {
+        Some("gauge") => return None,
+        kind => kind.map(|kind| kind == "counter"),
+    };
+    let number = |key, node: &Node| {
+        let number = node.as_text().and_then(|text| text.parse().ok());
+        number
+            .ok_or_else(|| map.problem(key, "expected a number"))
+            .ok()
+    };
+    mapping.scale = node
+        .get("scale")
+        .map_or(Some(1.0), |node| number("scale", node))?;
+    let mut homes = [node].into_iter().chain(defaults);
+    let buckets = homes.find_map(|home| {
+        home.get("histogram_options")
+            .unwrap_or(home)
+            .get("buckets")?
+            .as_list()
+    });
+    let buckets = buckets.unwrap_or_default().iter();
+    mapping.buckets = buckets.filter_map(|node| number("buckets", node)).collect();
+    Some(mapping)
+}

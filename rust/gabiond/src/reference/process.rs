@@ -1,0 +1,265 @@
+//! What the reference service's environment variables mean for this process.
+
+use std::net::{Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use axum::http::HeaderName;
+use bytes::Bytes;
+
+use super::env::{error, Env};
+use super::prometheus::Prometheus;
+use super::stats::Stats;
+use super::statsd::Statsd;
+use crate::config::Variables;
+use crate::limits::{CONNECTION_TIME_MAX_NS, CONNECTION_TIME_MIN_NS};
+
+static PROCESS: OnceLock<Process> = OnceLock::new();
+
+/// The settings from the environment, which cannot change while the process runs.
+#[derive(Debug, Default)]
+pub(crate) struct Process {
+    /// Called as `ratelimit`: use that service's defaults, and add nothing to its responses.
+    pub(super) exact: bool,
+    /// A `GABION_*` variable, its value, and the variable that it was derived from.
+    settings: Vec<(String, String, &'static str)>,
+    /// Names the variables that have no effect.
+    pub(crate) notes: Vec<String>,
+    pub(crate) log_filter: Option<String>,
+    /// Whether JSON log lines use the reference service's field names.
+    pub(crate) json_log: bool,
+    pub(crate) calendar_months: bool,
+    /// The names of the limit, remaining and reset headers, if they are sent.
+    pub(super) headers: Vec<Bytes>,
+    pub(super) debug: Option<SocketAddr>,
+    pub(super) stats: Option<Stats>,
+    pub(super) prometheus: Option<Prometheus>,
+    pub(super) statsd: Option<Statsd>,
+}
+
+pub(crate) fn is_called_ratelimit() -> bool {
+    let program = std::env::args_os().next().unwrap_or_default();
+    Path::new(&program).ends_with("ratelimit")
+}
+
+/// Go listens on both IP versions when it is given 0.0.0.0.
+pub(super) fn dual_stack(address: SocketAddr) -> SocketAddr {
+    if address.ip().is_unspecified() && is_called_ratelimit() {
+        return (Ipv6Addr::UNSPECIFIED, address.port()).into();
+    }
+    address
+}
+
+impl Process {
+    /// Reads the environment, once. An error names the variable.
+    pub(crate) fn init() -> Result<&'static Process, String> {
+        if let Some(process) = PROCESS.get() {
+            return Ok(process);
+        }
+        crate::server::Options::init()?;
+        let env = &mut Env::of_process();
+        let mut process = Process {
+            exact: is_called_ratelimit(),
+            ..Process::default()
+        };
+        process.read_rules(env)?;
+        process.read_listeners(env)?;
+        process.read_responses(env)?;
+        process.read_logging(env)?;
+        process.read_stats(env)?;
+        let unused = env.unused().join(", ");
+        if !unused.is_empty() {
+            process
+                .notes
+                .push(format!("these variables have no effect: {unused}"));
+        }
+        Ok(PROCESS.get_or_init(|| process))
+    }
+
+    /// `None` unless the process runs on the reference service's environment.
+    #[inline]
+    pub(crate) fn get() -> Option<&'static Process> {
+        PROCESS.get()
+    }
+
+    /// Adds the derived settings; `GABION_*` variables take precedence.
+    pub(crate) fn apply(&self, variables: &mut Variables) {
+        for (name, value, _) in &self.settings {
+            variables.set_default(name, value);
+        }
+    }
+
+    /// Makes an error about a derived setting name the variable that the operator set.
+    pub(crate) fn name_sources(&self, mut message: String) -> String {
+        for (name, _, source) in &self.settings {
+            if std::env::var_os(name).is_none() {
+                message = message.replace(&error(name, ""), &error(source, ""));
+            }
+        }
+        message
+    }
+
+    fn set(&mut self, setting: &str, value: impl ToString, source: &'static str) {
+        self.settings
+            .push((format!("GABION_{setting}"), value.to_string(), source));
+    }
+
+    fn read_rules(&mut self, env: &mut Env) -> Result<(), String> {
+        let is_xds =
+            |text: &str| matches!(text, "FILE" | "GRPC_XDS_SOTW").then_some(text != "FILE");
+        let mut directory = PathBuf::from("/srv/runtime_data/current");
+        if env.parse("CONFIG_TYPE", "FILE or GRPC_XDS_SOTW", is_xds)? == Some(true) {
+            env.delegate(&["CONFIG_GRPC_XDS_", "XDS_CLIENT_MAX_", "FORCE_START_"]);
+            env.delegate(&[
+                "XDS_CLIENT_BACKOFF_INITIAL_",
+                "XDS_CLIENT_BACKOFF_MAX_",
+                "XDS_CLIENT_BACKOFF_JITTER",
+            ]);
+        } else {
+            directory = env.get("RUNTIME_ROOT").map_or(directory, PathBuf::from);
+            directory.push(env.text("RUNTIME_SUBDIRECTORY", "").trim_start_matches('/'));
+            directory.push(
+                env.text("RUNTIME_APPDIRECTORY", "config")
+                    .trim_start_matches('/'),
+            );
+        }
+        self.set("REFERENCE_DIRECTORY", directory.display(), "RUNTIME_ROOT");
+        for (setting, name) in [
+            ("REFERENCE_IGNORE_DOT_FILES", "RUNTIME_IGNOREDOTFILES"),
+            ("REFERENCE_MERGE_DOMAINS", "MERGE_DOMAIN_CONFIG"),
+            ("REFERENCE_SHADOW_MODE", "SHADOW_MODE"),
+            ("REFERENCE_QUOTA_MODE", "QUOTA_MODE"),
+        ] {
+            self.set(setting, env.flag(name)?, name);
+        }
+        const CALENDAR: &str = "USE_CALENDAR_MONTH_RATE_LIMIT";
+        self.calendar_months = env.flag(CALENDAR)?;
+        if self.calendar_months {
+            self.set("REFERENCE_CALENDAR_MONTHS", true, CALENDAR);
+        }
+        Ok(())
+    }
+
+    fn read_listeners(&mut self, env: &mut Env) -> Result<(), String> {
+        if let Some(path) = env.get("GRPC_UDS") {
+            let path = std::path::absolute(path).map_err(|why| error("GRPC_UDS", why))?;
+            self.set("ENVOY_BIND", format!("unix:{}", path.display()), "GRPC_UDS");
+        } else if !env.has(&["GABION_ENVOY_BIND"]) {
+            self.set(
+                "ENVOY_BIND",
+                dual_stack(env.address("GRPC_", 8081)?),
+                "GRPC_PORT",
+            );
+        }
+        if !env.has(&["GABION_JSON_BIND"]) {
+            self.set("JSON_BIND", dual_stack(env.address("", 8080)?), "PORT");
+        }
+        if self.exact || env.has(&["DEBUG_HOST", "DEBUG_PORT"]) {
+            self.debug = Some(env.address("DEBUG_", 6070)?);
+        }
+        if env.flag("GRPC_SERVER_USE_TLS")? {
+            for (setting, name) in [
+                ("TLS_CERT_FILE", "GRPC_SERVER_TLS_CERT"),
+                ("TLS_KEY_FILE", "GRPC_SERVER_TLS_KEY"),
+                ("TLS_CLIENT_CA_FILE", "GRPC_CLIENT_TLS_CACERT"),
+            ] {
+                if name.starts_with("GRPC_SERVER") || env.has(&[name]) {
+                    let path = env.required(name, "GRPC_SERVER_USE_TLS")?;
+                    std::fs::metadata(&path)
+                        .map_err(|why| error(name, format!("{path}: {why}")))?;
+                    self.set(setting, path, name);
+                }
+            }
+            env.delegate(&["GRPC_CLIENT_TLS_SAN"]);
+        }
+        const AGE: &str = "GRPC_MAX_CONNECTION_AGE";
+        let age = match env.duration(AGE)?.map(|age| age.as_nanos()) {
+            Some(0) => Some("off".to_owned()),
+            Some(ns) => Some(format!(
+                "{}ns",
+                ns.clamp(CONNECTION_TIME_MIN_NS.into(), CONNECTION_TIME_MAX_NS.into())
+            )),
+            None => self.exact.then(|| "24h".to_owned()),
+        };
+        if let Some(age) = age {
+            self.set("SERVER_MAX_CONNECTION_AGE", age, AGE);
+            env.delegate(&["GRPC_MAX_CONNECTION_AGE_GRACE"]);
+        }
+        Ok(())
+    }
+
+    fn read_responses(&mut self, env: &mut Env) -> Result<(), String> {
+        const HEADERS: &str = "LIMIT_RESPONSE_HEADERS_ENABLED";
+        const METADATA: &str = "RESPONSE_DYNAMIC_METADATA";
+        let headers = env.flag(HEADERS)?;
+        let native = if headers && !self.exact {
+            "always"
+        } else {
+            "off"
+        };
+        self.set("RESPONSE_HEADERS", native, HEADERS);
+        for word in ["Limit", "Remaining", "Reset"].iter().filter(|_| headers) {
+            let variable = format!("LIMIT_{}_HEADER", word.to_ascii_uppercase());
+            let valid = |text: &str| text.parse::<HeaderName>().ok().map(|_| text.to_owned());
+            let name = env.parse(&variable, "a header name", valid)?;
+            self.headers
+                .push(name.unwrap_or(format!("RateLimit-{word}")).into());
+        }
+        let metadata = if env.flag(METADATA)? {
+            "always,reference"
+        } else {
+            "off"
+        };
+        self.set("DYNAMIC_METADATA", metadata, METADATA);
+        Ok(())
+    }
+
+    fn read_logging(&mut self, env: &mut Env) -> Result<(), String> {
+        let levels = "one of: trace, debug, info, warn, error, fatal, panic";
+        let filter = env.parse("LOG_LEVEL", levels, |text| {
+            match &*text.to_ascii_lowercase() {
+                "panic" | "fatal" | "error" => Some("error"),
+                "warn" | "warning" => Some("warn"),
+                "info" => Some("info"),
+                // Sample manifests set these, and the libraries would log every HTTP/2 frame.
+                "debug" => Some("info,gabion=debug"),
+                "trace" => Some("info,gabion=trace"),
+                _ => None,
+            }
+        })?;
+        let filter = filter.or(self.exact.then_some("warn"));
+        self.log_filter = filter.map(|filter| format!("{filter},{}=warn", super::TARGET));
+        match &*env.text("LOG_FORMAT", "text").to_ascii_lowercase() {
+            "json" => {
+                self.json_log = !env.has(&["GABION_LOG_FORMAT"]);
+                self.set("LOG_FORMAT", "json", "LOG_FORMAT");
+            }
+            "text" => {}
+            _ => self
+                .notes
+                .push(error("LOG_FORMAT", "it is not json, so logs are text")),
+        }
+        if env.flag("TRACING_ENABLED")? {
+            env.delegate(&["TRACING_"]);
+        }
+        Ok(())
+    }
+
+    fn read_stats(&mut self, env: &mut Env) -> Result<(), String> {
+        let in_range = |text: &str| text.parse::<f32>().ok().filter(|ratio| *ratio >= 0.0);
+        let near_ratio = env.parse("NEAR_LIMIT_RATIO", "a ratio such as 0.8", in_range)?;
+        if env.flag("DISABLE_STATS")? {
+            return Ok(());
+        }
+        self.stats = Some(Stats::new(near_ratio.unwrap_or(0.8)));
+        self.prometheus = Prometheus::read(env)?;
+        self.statsd = Statsd::read(env, self.exact && self.prometheus.is_none())?;
+        let port = self.prometheus.as_ref().map(|own| own.address.port());
+        if port == Some(9090) && !env.has(&["GABION_ADMIN_BIND"]) {
+            self.set("ADMIN_BIND", "off", "PROMETHEUS_ADDR");
+            let why = "it takes the admin API's port; set GABION_ADMIN_BIND to serve both";
+            self.notes.push(error("PROMETHEUS_ADDR", why));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,166 @@
+//! Sends the reference service's statistics to statsd or DogStatsD.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write as _};
+use std::net::ToSocketAddrs as _;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::Duration;
+
+use socket2::{Domain, Socket, Type};
+
+use super::env::{error, Env};
+use super::mapper::{self, Labels, Mapping};
+use super::stats::{Stats, RESPONSE_TIME};
+use crate::member::Member;
+
+const TIMEOUT: Duration = Duration::from_secs(1);
+const PACKET_BYTES: usize = 1_432;
+
+#[derive(Debug)]
+pub(super) struct Statsd {
+    address: (String, u16),
+    protocol: Type,
+    interval: Duration,
+    tags: Labels,
+    /// Set for DogStatsD.
+    mogrifiers: Option<Vec<Mapping>>,
+}
+
+/// The totals that the server has been sent.
+#[derive(Default)]
+struct Sent {
+    counters: BTreeMap<String, u64>,
+    times: BTreeMap<u32, u64>,
+}
+
+impl Statsd {
+    pub(super) fn read(env: &mut Env, by_default: bool) -> Result<Option<Self>, String> {
+        let is_dog = env.flag("USE_DOG_STATSD")?;
+        let implied = by_default || env.has(&["STATSD_HOST"]);
+        if !(env.flag("USE_STATSD")? || is_dog || implied && !env.has(&["USE_STATSD"])) {
+            return Ok(None);
+        }
+        let is_udp = |text: &str| matches!(text, "tcp" | "udp").then_some(text == "udp");
+        let is_udp = is_dog || env.parse("STATSD_PROTOCOL", "tcp or udp", is_udp)? == Some(true);
+        let interval = env.duration("STATS_FLUSH_INTERVAL")?;
+        if interval == Some(Duration::ZERO) {
+            return Err(error("STATS_FLUSH_INTERVAL", "it must be longer than 0"));
+        }
+        Ok(Some(Self {
+            address: (
+                env.text("STATSD_HOST", "localhost"),
+                env.port("STATSD_PORT", 8125)?,
+            ),
+            protocol: if is_udp { Type::DGRAM } else { Type::STREAM },
+            interval: interval.unwrap_or(Duration::from_secs(10)),
+            tags: env.pairs("EXTRA_TAGS")?,
+            mogrifiers: is_dog.then(|| mogrifiers(env)).transpose()?,
+        }))
+    }
+
+    /// Flushes at every interval, and once more when `stop` is disconnected.
+    pub(super) fn run(&self, stats: &Stats, member: &Member, stop: &Receiver<()>) {
+        let (mut sent, mut socket) = (Sent::default(), None);
+        let (mut running, mut failing) = (true, false);
+        while running {
+            running = stop.recv_timeout(self.interval) == Err(RecvTimeoutError::Timeout);
+            // Counts accumulate while there is no connection.
+            let open = socket
+                .take()
+                .filter(is_open)
+                .map_or_else(|| self.connect(), Ok);
+            let result = open.and_then(|open| send(open, self.lines(stats, member, &mut sent)));
+            if let (Err(error), false) = (&result, failing) {
+                let (host, port) = &self.address;
+                tracing::warn!(%error, host, port, "statsd is unreachable");
+            }
+            failing = result.is_err();
+            // A UDP socket cannot tell that its server moved, so the name is resolved again.
+            socket = result.ok().filter(|_| self.protocol == Type::STREAM);
+        }
+    }
+
+    fn connect(&self) -> io::Result<Socket> {
+        let mut addresses: Vec<_> = self.address.to_socket_addrs()?.collect();
+        addresses.sort_by_key(std::net::SocketAddr::is_ipv6);
+        let none = Err(io::ErrorKind::NotFound.into());
+        addresses.into_iter().fold(none, |found, address| {
+            found.or_else(|_| {
+                let socket = Socket::new(Domain::for_address(address), self.protocol, None)?;
+                socket.connect_timeout(&address.into(), TIMEOUT)?;
+                socket.set_write_timeout(Some(TIMEOUT))?;
+                Ok(socket)
+            })
+        })
+    }
+
+    fn lines(&self, stats: &Stats, member: &Member, sent: &mut Sent) -> Vec<String> {
+        let mut lines = Vec::new();
+        for (name, total) in stats.counters(member) {
+            let added = total.wrapping_sub(sent.counters.insert(name.clone(), total).unwrap_or(0));
+            lines.extend((added > 0).then(|| self.line(&name, &format!("{added}|c"))));
+        }
+        for (ms, total) in stats.response_times() {
+            let mut added = total - sent.times.insert(ms, total).unwrap_or(0);
+            // A sample rate makes one line stand for many equal timings.
+            for (each, rate) in [(1_000, "|@0.001"), (10, "|@0.1"), (1, "")] {
+                let line = self.line(RESPONSE_TIME, &format!("{ms}|ms{rate}"));
+                lines.extend((0..added / each).map(|_| line.clone()));
+                added %= each;
+            }
+        }
+        lines
+    }
+
+    fn line(&self, name: &str, value: &str) -> String {
+        let tags = self
+            .tags
+            .iter()
+            .map(|(tag, text)| (tag, text.replace(['.', ':', '|'], "_")));
+        let Some(mogrifiers) = &self.mogrifiers else {
+            let tags: String = tags.map(|(tag, text)| format!(".__{tag}={text}")).collect();
+            return format!("{name}{tags}:{value}\n");
+        };
+        let (name, labels, _) = mapper::map(mogrifiers, name, true);
+        let tags = tags.chain(
+            labels
+                .iter()
+                .map(|(tag, text)| (tag, text.replace(',', "_"))),
+        );
+        let tags: Vec<_> = tags.map(|(tag, text)| format!("{tag}:{text}")).collect();
+        let separator = if tags.is_empty() { "" } else { "|#" };
+        format!("{name}:{value}{separator}{}\n", tags.join(","))
+    }
+}
+
+/// A statsd server sends nothing, so a connection that is readable has been closed.
+fn is_open(socket: &Socket) -> bool {
+    let byte = &mut [std::mem::MaybeUninit::uninit()];
+    let read = socket
+        .set_nonblocking(true)
+        .and_then(|()| socket.peek(byte));
+    socket.set_nonblocking(false).is_ok()
+        && read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+}
+
+fn send(socket: Socket, lines: Vec<String>) -> io::Result<Socket> {
+    // The buffer is flushed before a line that does not fit, so no datagram splits a line.
+    let mut packets = io::BufWriter::with_capacity(PACKET_BYTES, socket);
+    for line in lines {
+        packets.write_all(line.as_bytes())?;
+    }
+    Ok(packets.into_inner()?)
+}
+
+fn mogrifiers(env: &mut Env) -> Result<Vec<Mapping>, String> {
+    const LIST: &str = "USE_DOG_STATSD_MOGRIFIERS";
+    let list = env.text(LIST, "").to_ascii_uppercase();
+    let read = |key: &str| {
+        let variable = |part| format!("DOG_STATSD_MOGRIFIER_{}_{part}", key.trim());
+        let pattern = env.required(&variable("PATTERN"), LIST)?;
+        let name = env.required(&variable("NAME"), LIST)?;
+        let mapping = Mapping::new(&pattern, &name, env.pairs(&variable("TAGS"))?);
+        mapping.map_err(|why| error(&variable("PATTERN"), why))
+    };
+    list.split_terminator(',').map(read).collect()
+}
