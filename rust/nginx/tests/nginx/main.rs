@@ -6,6 +6,7 @@ use gabion_testkit::raw as http;
 
 mod admin;
 mod after_access;
+mod calendar;
 mod capacity;
 mod clock;
 mod config;
