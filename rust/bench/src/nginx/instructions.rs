@@ -55,6 +55,7 @@ pub(super) async fn measure(options: &NginxOptions) -> Result<Vec<Figure>, Bench
     )];
     for (name, path, most) in [
         ("added by core limit_req, admitted", "/limit_req", None),
+        ("added by gabion_limit_req, admitted", "/prefixed", None),
         (
             "added by one rule, admitted",
             "/one",

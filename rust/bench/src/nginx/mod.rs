@@ -4,6 +4,7 @@
 //! busy machine, which takes time from both sides, does not decide; locations take turns in one
 //! nginx, and what is compared is a turn with the same turn.
 
+mod delay;
 mod exact;
 mod instructions;
 mod rates;
@@ -38,6 +39,12 @@ pub async fn run(options: &NginxOptions, report: &mut Report) {
     }
     if wanted("hot") {
         report.take("hot", rates::measure_hot(options).await);
+    }
+    if wanted("pacing") {
+        report.take("pacing", delay::pacing(options).await);
+    }
+    if wanted("memory") {
+        report.take("memory", delay::memory(options).await);
     }
     if wanted("exact") {
         report.take("exact", exact::measure(options).await);

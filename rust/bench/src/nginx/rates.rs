@@ -12,6 +12,7 @@ use crate::BenchError;
 const RULES: &str = "
     limit_req_zone $binary_remote_addr zone=admits:10m rate=100000000r/s;
     limit_req_zone $binary_remote_addr zone=rejects:10m rate=1r/m;
+    gabion_limit_req_zone $binary_remote_addr zone=admits:10m rate=100000000r/s;
     gabion_limit_zone zone=z:10m;
     gabion_limit_rule a $binary_remote_addr rate=4000000000r/w;
     gabion_limit_rule b b:$remote_addr rate=4000000000r/w;
@@ -24,6 +25,8 @@ const RULES: &str = "
 pub(super) const LOCATIONS: &str = "
         location /none { gabion off; try_files /x.txt =404; }
         location /limit_req { gabion off; limit_req zone=admits burst=1000000 nodelay;
+            try_files /x.txt =404; }
+        location /prefixed { gabion_limit_req zone=admits burst=1000000 nodelay;
             try_files /x.txt =404; }
         location /one { gabion_headers off; gabion_limit a; try_files /x.txt =404; }
         location /burst { gabion_headers off; gabion_limit burst; try_files /x.txt =404; }
@@ -124,7 +127,13 @@ impl Lanes {
 }
 
 /// What is compared: name, location, the one it is held against, and the least ratio.
-const COMPARED: [(&str, &str, &str, Option<f64>); 8] = [
+const COMPARED: [(&str, &str, &str, Option<f64>); 9] = [
+    (
+        "gabion_limit_req against limit_req",
+        "/prefixed",
+        "/limit_req",
+        Some(0.99),
+    ),
     ("limit_req against no limiter", "/limit_req", "/none", None),
     (
         "one rule against limit_req",
@@ -179,6 +188,7 @@ pub(super) async fn measure(options: &NginxOptions) -> Result<Vec<Figure>, Bench
     let paths = [
         "/none",
         "/limit_req",
+        "/prefixed",
         "/one",
         "/burst",
         "/four",

@@ -137,7 +137,7 @@ fn conf(options: &NginxOptions, way: Way<'_>, dir: &Path, addr: SocketAddr) -> S
     let dir = dir.display();
     format!(
         "load_module {module};\ndaemon off;\n{processes}\nuser root;\npid {dir}/nginx.pid;\n\
-         error_log {dir}/error.log crit;\nevents {{ worker_connections 1024; }}\nhttp {{\n\
+         error_log {dir}/error.log crit;\nevents {{ worker_connections 12288; }}\nhttp {{\n\
          {TEMP_PATHS}\n\
          access_log off;\n    keepalive_requests 1000000000;\n    limit_req_status 429;\n    \
          limit_req_log_level info;\n    gabion_log_level info;\nRULES\n    server {{\n        \
