@@ -3,6 +3,8 @@
 use std::fmt::Display;
 use std::time::Duration;
 
+use tokio_rustls::rustls::pki_types::ServerName;
+
 pub(crate) fn text(name: &str) -> Option<String> {
     let value = std::env::var_os(name).filter(|value| !value.is_empty())?;
     Some(value.to_string_lossy().into_owned())
@@ -38,5 +40,12 @@ pub(crate) fn duration(name: &str) -> Result<Option<Duration>, String> {
     parsed(name, "a duration such as 1m30s", |text| {
         let ns = gabion_rule::parse_duration_ns("", if text == "0" { "0s" } else { text });
         ns.ok().map(Duration::from_nanos)
+    })
+}
+
+/// The host name or IP address in an environment variable.
+pub(crate) fn host_name(variable: &str) -> Result<Option<ServerName<'static>>, String> {
+    parsed(variable, "a host name", |name| {
+        name.to_owned().try_into().ok()
     })
 }

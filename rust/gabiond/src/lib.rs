@@ -29,6 +29,7 @@ mod metadata;
 mod metrics;
 pub mod net;
 pub mod observe;
+mod options;
 pub mod orders;
 pub mod overrides;
 pub mod policy;

@@ -405,7 +405,7 @@ impl Member {
             return State::Draining;
         }
         let rules = self.engine.policy().rules().rules().len();
-        if !crate::server::Options::get().is_configured(rules) {
+        if !crate::options::Options::get().is_configured(rules) {
             return State::Starting;
         }
         let bound = self.addresses.get().is_some();

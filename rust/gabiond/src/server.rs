@@ -5,7 +5,6 @@
 //! within its drain time whatever its clients do.
 
 mod lame_duck;
-mod options;
 mod readiness;
 
 use std::io;
@@ -31,13 +30,14 @@ use crate::limits;
 use crate::member::{Addresses, Member, StartError};
 use crate::net::{Bounds, Gate};
 use crate::observe::{Observer, DRAIN_EVERY};
+use crate::options::Options;
 use crate::protocol::FILE_DESCRIPTORS;
 use crate::reload::{self, Origin, Reloads};
 use crate::service::Service;
 use crate::systemd;
 use crate::tls::{self, Source, TlsError};
+use crate::xds::Subscription;
 use lame_duck::HealthChecks;
-pub(crate) use options::Options;
 use readiness::Readiness;
 
 /// Longest wait for the first attempt to bind the gossip socket.
@@ -78,6 +78,9 @@ pub enum ServeError {
         /// What the system says.
         error: io::Error,
     },
+    /// An environment variable is invalid.
+    #[error("{0}")]
+    Environment(String),
     /// The member could not be made.
     #[error(transparent)]
     Start(#[from] StartError),
@@ -145,6 +148,7 @@ async fn serve(
     let drain_timeout = config.drain_timeout;
     // Signals first: one that comes while we start must end us in order, too.
     let signals = Signals::new()?;
+    let xds = Subscription::from_env().map_err(ServeError::Environment)?;
     let server = config.server.clone();
     let mut envoy = envoy_gate(&config)?;
     let mut admin = admin_gate(&config)?;
@@ -165,7 +169,7 @@ async fn serve(
     }
     tokio::spawn(watch_decisions(Arc::clone(member.observer())));
     tokio::spawn(crate::evictions::report(Arc::clone(member.engine())));
-    let reloads = start_reloads(&member, origin)?;
+    let reloads = start_reloads(&member, origin, xds)?;
     let (stop, stopped) = watch::channel(false);
     let body_bytes = server.max_request_bytes;
     let json_router = json::router(Arc::clone(&member), body_bytes);
@@ -233,13 +237,17 @@ async fn end<T, J>(
     let _ = tokio::task::spawn_blocking(move || member.leave(left)).await;
 }
 
-fn start_reloads(member: &Arc<Member>, origin: Origin) -> Result<Reloads, ServeError> {
+fn start_reloads(
+    member: &Arc<Member>,
+    origin: Origin,
+    xds: Option<Subscription>,
+) -> Result<Reloads, ServeError> {
     let reloads = reload::start(member, origin).map_err(|error| ServeError::System {
         what: "thread",
         error,
     })?;
     member.set_reloader(reloads.clone());
-    if let Some(xds) = &Options::get().xds {
+    if let Some(xds) = xds {
         tokio::spawn(xds.run(Arc::clone(member), reloads.clone()));
     }
     Ok(reloads)

@@ -205,13 +205,6 @@ fn not_after_unix_s(certificate: &CertificateDer<'_>) -> Option<u64> {
     Some(end.to_unix_duration().as_secs())
 }
 
-/// The host name or IP address in an environment variable.
-pub(crate) fn name_in(variable: &str) -> Result<Option<ServerName<'static>>, String> {
-    crate::environment::parsed(variable, "a host name", |name| {
-        name.to_owned().try_into().ok()
-    })
-}
-
 /// The certificates in force of one port.
 #[derive(Debug)]
 pub struct Source {

@@ -43,6 +43,7 @@ impl Check {
     pub fn run(self) -> Result<String, String> {
         let (file, directory) = (self.config.as_deref(), self.reference.as_deref());
         let FullConfig { config, state } = load(file, directory, self.reference_env, &self.how)?;
+        crate::xds::Subscription::from_env()?;
         let checked = file.or(directory).unwrap_or(Path::new("environment"));
         // Expanded rules are shown as written, without this member's defaults.
         let expanded = self.expand.then(|| expand(&config));

@@ -103,7 +103,7 @@ pub(super) fn section(map: &mut MapReader<'_, '_>, problems: &Problems) -> Optio
     let calendar_months = switch("calendar_months");
     let path = map.required_text("directory").map(PathBuf::from);
     map.finish();
-    let found = match &crate::server::Options::get().xds {
+    let found = match &crate::options::Options::get().xds {
         Some(xds) => reference::read(&xds.files(), reading.options).map(|policy| Directory {
             policy,
             notices: Vec::new(),

@@ -56,7 +56,7 @@ impl Process {
         if let Some(process) = PROCESS.get() {
             return Ok(process);
         }
-        crate::server::Options::init()?;
+        crate::options::Options::init()?;
         let env = &mut Env::of_process();
         let mut process = Process {
             exact: is_called_ratelimit(),

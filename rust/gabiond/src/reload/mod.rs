@@ -69,8 +69,11 @@ impl Origin {
     /// All its faults.
     pub fn load(&mut self) -> Result<Config, String> {
         let FullConfig { mut config, state } = (self.load)()?;
-        if let Some(xds) = &crate::server::Options::get().xds {
-            xds.defer_counters(&mut config);
+        let xds = crate::options::Options::get().xds.as_ref();
+        if xds.is_some_and(|xds| xds.files.load().is_none()) {
+            // No counters until the first update: the state file and catch-up start with them,
+            // and would skip the counts of rules that are not known yet.
+            config.storage.override_cardinality = Some(0);
         }
         self.state = state;
         self.watch.set_paths(&config.watched);

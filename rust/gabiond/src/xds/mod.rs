@@ -8,21 +8,18 @@ mod settings;
 
 use std::convert::Infallible;
 use std::error::Error;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwapOption;
-use gabion_rule::reference::SourceFile;
 use hyper::http::uri::PathAndQuery;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
 use tonic_prost::ProstCodec;
 
-use crate::config::Config;
-use crate::environment::parsed;
 use crate::member::Member;
+use crate::options::{Files, Options, XdsState};
 use crate::reload::Reloads;
 use protocol::{DiscoveryRequest, DiscoveryResponse, ErrorDetail, METHOD, TYPE_URL};
 use settings::Settings;
@@ -30,56 +27,23 @@ use settings::Settings;
 /// go-control-plane answers a NACK by resending the same resources at once.
 const REPEATED_NACK_DELAY: Duration = Duration::from_millis(200);
 
-pub(crate) type Files = Arc<Vec<SourceFile>>;
-
-/// A management server and its latest resources.
+/// A management server, and where its resources go.
 pub(crate) struct Subscription {
-    accepted: AtomicBool,
     settings: Settings,
-    files: ArcSwapOption<Vec<SourceFile>>,
+    state: &'static XdsState,
 }
 
 impl Subscription {
-    /// `None` unless `CONFIG_TYPE` selects xDS.
+    /// `None` unless the process takes its rules over xDS. An error names the variable.
     pub(crate) fn from_env() -> Result<Option<Self>, String> {
-        let is_xds = parsed("CONFIG_TYPE", "FILE or GRPC_XDS_SOTW", |word| match word {
-            "FILE" => Some(false),
-            "GRPC_XDS_SOTW" => Some(true),
-            _ => None,
-        })?;
-        let settings = (is_xds == Some(true))
-            .then(Settings::from_env)
-            .transpose()?;
-        let files = ArcSwapOption::empty();
-        Ok(settings.map(|settings| Self {
-            accepted: false.into(),
-            settings,
-            files,
-        }))
-    }
-
-    /// The resources to load.
-    pub(crate) fn files(&self) -> Files {
-        self.files.load_full().unwrap_or_default()
-    }
-
-    /// Keeps a member without counters until its first update. Loading the state file and
-    /// catching up with peers start with the counters, and skip the counts of unknown rules.
-    pub(crate) fn defer_counters(&self, config: &mut Config) {
-        if self.files.load().is_none() {
-            config.storage.override_cardinality = Some(0);
-        }
-    }
-
-    /// Whether an update has been accepted, or none is required.
-    pub(crate) fn is_ready(&self) -> bool {
-        self.settings.ready_without_config || self.accepted.load(Ordering::SeqCst)
+        let subscribe = |state| Settings::from_env().map(|settings| Self { settings, state });
+        Options::get().xds.as_ref().map(subscribe).transpose()
     }
 
     /// Applies updates to `member` for the life of the process.
-    pub(crate) async fn run(&self, member: Arc<Member>, reloads: Reloads) {
+    pub(crate) async fn run(self, member: Arc<Member>, reloads: Reloads) {
         let mut client = Client {
-            subscription: self,
+            subscription: &self,
             member,
             reloads,
             version: String::new(),
@@ -167,11 +131,11 @@ impl Client<'_> {
     }
 
     async fn reload(&self, files: Files) -> Result<(), String> {
-        let previous = self.subscription.files.swap(Some(files));
+        let previous = self.subscription.state.files.swap(Some(files));
         let outcome = self.reloads.ask_and_wait("an xDS update arrived").await;
         match outcome {
-            Ok(_) => self.subscription.accepted.store(true, Ordering::SeqCst),
-            Err(_) => self.subscription.files.store(previous),
+            Ok(_) => self.subscription.state.ready.store(true, Ordering::SeqCst),
+            Err(_) => self.subscription.state.files.store(previous),
         }
         outcome.map(drop)
     }

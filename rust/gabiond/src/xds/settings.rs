@@ -7,7 +7,7 @@ use prost_types::Struct;
 use tonic::transport::{Channel, Endpoint};
 
 use super::protocol::Node;
-use crate::environment::{boolean, duration, invalid, parsed, text};
+use crate::environment::{boolean, duration, host_name, invalid, parsed, text};
 use crate::tls::client::{parse_url, Remote};
 
 const MIN_BACKOFF: Duration = Duration::from_millis(10);
@@ -18,7 +18,6 @@ pub(super) struct Settings {
     pub(super) node: Node,
     pub(super) headers: HeaderMap,
     pub(super) max_message_bytes: usize,
-    pub(super) ready_without_config: bool,
     initial_backoff: Duration,
     max_backoff: Duration,
     jitter: bool,
@@ -42,7 +41,6 @@ impl Settings {
             node: node(),
             headers: headers()?,
             max_message_bytes: max_bytes.filter(|&bytes| bytes > 0).unwrap_or(64 << 20),
-            ready_without_config: boolean("FORCE_START_WITHOUT_INITIAL_CONFIG")?.unwrap_or(false),
             initial_backoff: duration("XDS_CLIENT_BACKOFF_INITIAL_INTERVAL")?
                 .or(duration("CONFIG_GRPC_XDS_SERVER_CONNECT_RETRY_INTERVAL")?)
                 .unwrap_or(Duration::from_millis(250)),
@@ -98,7 +96,7 @@ fn server(url: &str) -> Result<Server, String> {
         ca_variable: "CONFIG_GRPC_XDS_SERVER_TLS_CACERT".into(),
         cert_variable: "CONFIG_GRPC_XDS_CLIENT_TLS_CERT".into(),
         key_variable: "CONFIG_GRPC_XDS_CLIENT_TLS_KEY".into(),
-        server_name: crate::tls::name_in("CONFIG_GRPC_XDS_SERVER_TLS_SAN")?,
+        server_name: host_name("CONFIG_GRPC_XDS_SERVER_TLS_SAN")?,
     };
     remote.connector(&[])?; // reports bad certificate files at start-up
     Ok(Server::Tcp(remote.into()))

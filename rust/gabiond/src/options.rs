@@ -1,0 +1,90 @@
+//! Server options that only the environment of envoyproxy/ratelimit can set.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use gabion::rule::reference::SourceFile;
+use tokio_rustls::rustls::pki_types::ServerName;
+
+use crate::environment::{boolean, duration, host_name, parsed};
+
+static OPTIONS: OnceLock<Options> = OnceLock::new();
+
+pub(crate) struct Options {
+    pub(crate) xds: Option<XdsState>,
+    /// The name that the certificates of gRPC clients must have.
+    pub(crate) client_name: Option<ServerName<'static>>,
+    pub(crate) age_grace: Option<Duration>,
+    /// Whether a member without rules is unready.
+    requires_rules: bool,
+}
+
+impl Options {
+    /// Reads the environment, once. An error names the variable.
+    pub(crate) fn init() -> Result<(), String> {
+        if OPTIONS.get().is_none() {
+            let _ = OPTIONS.set(Self::from_env()?);
+        }
+        Ok(())
+    }
+
+    /// Nothing is set unless [`Options::init`] has been called.
+    pub(crate) fn get() -> &'static Self {
+        static UNSET: Options = Options {
+            xds: None,
+            client_name: None,
+            age_grace: None,
+            requires_rules: false,
+        };
+        OPTIONS.get().unwrap_or(&UNSET)
+    }
+
+    /// Whether a member with this many rules has the configuration that readiness requires.
+    pub(crate) fn is_configured(&self, rules: usize) -> bool {
+        self.xds
+            .as_ref()
+            .is_none_or(|xds| xds.ready.load(Ordering::SeqCst))
+            && (rules > 0 || !self.requires_rules)
+    }
+
+    fn from_env() -> Result<Self, String> {
+        Ok(Self {
+            xds: XdsState::from_env()?,
+            client_name: host_name("GRPC_CLIENT_TLS_SAN")?,
+            age_grace: duration("GRPC_MAX_CONNECTION_AGE_GRACE")?.filter(|grace| !grace.is_zero()),
+            requires_rules: boolean("HEALTHY_WITH_AT_LEAST_ONE_CONFIG_LOADED")?.unwrap_or(false),
+        })
+    }
+}
+
+pub(crate) type Files = Arc<Vec<SourceFile>>;
+
+/// What the xDS client shares with configuration loading and readiness.
+pub(crate) struct XdsState {
+    /// Empty until the first update.
+    pub(crate) files: ArcSwapOption<Vec<SourceFile>>,
+    /// Whether an update has been accepted, or none is required.
+    pub(crate) ready: AtomicBool,
+}
+
+impl XdsState {
+    fn from_env() -> Result<Option<Self>, String> {
+        let is_xds = parsed("CONFIG_TYPE", "FILE or GRPC_XDS_SOTW", |word| match word {
+            "FILE" => Some(false),
+            "GRPC_XDS_SOTW" => Some(true),
+            _ => None,
+        })?;
+        let ready = boolean("FORCE_START_WITHOUT_INITIAL_CONFIG")?
+            .unwrap_or(false)
+            .into();
+        let files = ArcSwapOption::empty();
+        Ok((is_xds == Some(true)).then_some(Self { files, ready }))
+    }
+
+    /// The resources to load.
+    pub(crate) fn files(&self) -> Files {
+        self.files.load_full().unwrap_or_default()
+    }
+}
