@@ -17,7 +17,7 @@ load("@rules_rust//rust:defs.bzl", "rust_binary", "rust_clippy", "rust_library",
 VERSION = "0.1.0"
 
 # The oldest compiler, as there: clippy asks for nothing newer.
-_RUST_VERSION = "1.85"
+_RUST_VERSION = "1.95"
 
 # Rooms are optimised a little even in quick builds: their tests take millions of steps. All checks
 # stay on.
