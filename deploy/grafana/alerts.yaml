@@ -117,7 +117,8 @@ groups:
   - alert: GabionBoundHigh
     expr: >-
       max by (instance, domain, rule) (gabion_rule_over_admission_bound_hits
-      / ((gabion_rule_limit_hits >= 100) + 60 * gabion_rule_refill_hits_per_second)) > 0.5
+      / ((gabion_rule_limit_hits >= 100) + 60 * gabion_rule_refill_hits_per_second
+      or gabion_rule_limit_hits >= 100)) > 0.5
     for: 5m
     labels: {severity: warning}
     annotations:

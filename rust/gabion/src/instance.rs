@@ -29,6 +29,9 @@ pub trait Instance {
     /// The memory of its counter tables.
     type Mem: Mem;
 
+    /// Whether `gabion_gossip_events_total` repeats the counters that have their own family.
+    const REPEATS_GOSSIP_EVENTS: bool = false;
+
     /// The active rules.
     fn rules(&self) -> &RuleTable;
 

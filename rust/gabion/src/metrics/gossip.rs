@@ -112,8 +112,7 @@ pub(super) fn write(state: &Value, peers_max: usize, page: &mut Page<'_, '_>) ->
         page.counters(name, help, fields.iter().map(series))?;
     }
     discovery(list(&state["discovery"]), page)?;
-    each_peer(peers, peers_max, page)?;
-    events(state, page)
+    each_peer(peers, peers_max, page)
 }
 
 fn discovery(sources: &[Value], page: &mut Page<'_, '_>) -> fmt::Result {
@@ -177,7 +176,15 @@ fn is_gauge(name: &str) -> bool {
         || exported.any(|(_, pointer, _)| pointer.strip_prefix("/node_counters/") == Some(name))
 }
 
-fn events(state: &Value, page: &mut Page<'_, '_>) -> fmt::Result {
+fn has_own_family(part: &str, name: &str) -> bool {
+    let tables = COUNTERS.iter().filter(|row| row.3.starts_with(part));
+    let mut fields = tables.flat_map(|row| row.4);
+    let traffic = "frames_in frames_out bytes_in bytes_out rows_resent frames_lost";
+    let of_node = is_frame_drop(name) || is_row_drop(name) || traffic.split(' ').any(|n| n == name);
+    fields.any(|(_, field)| *field == name) || (part == "node" && of_node)
+}
+
+pub(super) fn events(state: &Value, repeat: bool, page: &mut Page<'_, '_>) -> fmt::Result {
     let read = |part: &'static str| {
         let counters = &state[format!("{part}_counters")];
         move |(name, _): (&'static str, u64)| (part, name, count(&counters[name]))
@@ -200,7 +207,8 @@ fn events(state: &Value, page: &mut Page<'_, '_>) -> fmt::Result {
     page.counters("gabion_gossip_rows_dropped", "Rows not accepted", rows)?;
     all.extend(PumpStats::default().named().map(read("pump")));
     all.extend(DriverStats::default().named().map(read("driver")));
+    all.retain(|(part, name, _)| repeat || !has_own_family(part, name));
     let series = |(part, name, n)| ([("event", name), ("part", part)], n);
     let series = all.into_iter().map(series);
-    page.counters("gabion_gossip_events", "Every gossip counter", series)
+    page.counters("gabion_gossip_events", "Other gossip counters", series)
 }

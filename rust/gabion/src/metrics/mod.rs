@@ -57,18 +57,20 @@ pub struct Scrape(Vec<Section>);
 impl Scrape {
     /// Reads a limiter, giving up to `rules_max` rules and `peers_max` peers their own series.
     /// Scans table rows, which can take some milliseconds.
-    pub fn of(instance: &impl Instance, rules_max: usize, peers_max: usize) -> Self {
+    pub fn of<I: Instance>(instance: &I, rules_max: usize, peers_max: usize) -> Self {
         let summary = instance.summary();
         let rows = summary.tables.iter().map(|(_, stats)| stats.rows).sum();
         let series = rules::gather(instance, rules_max, rows);
         let count = instance.rules().rules().len();
+        let repeat = I::REPEATS_GOSSIP_EVENTS;
         Self(vec![samples(instance.samples())]).with(move |page| {
             lifecycle(&summary, page)?;
             requests(&summary, rules_max, page)?;
             rules::write(&series, count, page)?;
             tables(&summary.tables, page)?;
             state_file(&summary, page)?;
-            gossip::write(&summary.gossip, peers_max, page)
+            gossip::write(&summary.gossip, peers_max, page)?;
+            gossip::events(&summary.gossip, repeat, page)
         })
     }
 

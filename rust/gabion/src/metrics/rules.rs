@@ -33,7 +33,7 @@ pub(super) struct Series {
     staleness_ns: u64,
     conditional: bool,
     /// Limit, error budget and refill rate; only of a rule with its own series.
-    settings: Option<(u64, f64, f64)>,
+    settings: Option<(u64, f64, Option<f64>)>,
 }
 
 impl Series {
@@ -65,8 +65,8 @@ pub(super) fn gather(instance: &impl Instance, series_max: usize, table_rows: u6
             all[next].settings = limit.rule.map(|rule| {
                 let Rate { hits, per_ns, .. } = rule.rate;
                 let refill = match rule.algorithm {
-                    Algorithm::TokenBucket { .. } => hits as f64 / seconds(per_ns.max(1)),
-                    Algorithm::Window { .. } => 0.0,
+                    Algorithm::TokenBucket { .. } => Some(hits as f64 / seconds(per_ns.max(1))),
+                    Algorithm::Window { .. } => None,
                 };
                 let budget = f64::from(rule.error_budget_ppm) / 1e6;
                 (rule.algorithm.limit().into(), budget, refill)
@@ -146,7 +146,7 @@ pub(super) fn write(all: &[Series], rules: usize, page: &mut Page<'_, '_>) -> fm
     )?;
     page.gauges(
         "gabion_rule_refill_hits_per_second",
-        "A token bucket's rate; 0 for a window",
-        settings().map(|(labels, (.., refill))| (labels, refill)),
+        "A token bucket's rate",
+        settings().filter_map(|(labels, (.., refill))| Some((labels, refill?))),
     )
 }

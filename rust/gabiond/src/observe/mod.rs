@@ -29,11 +29,6 @@ pub(crate) use own_words::SHOWN;
 pub use own_words::{OwnWords, Take};
 pub use values::{Counted, Values, Verdict};
 
-/// An entry's key and value.
-pub(crate) fn pair(entry: &crate::protocol::Entry) -> (&[u8], &[u8]) {
-    (&entry.key, &entry.value)
-}
-
 /// How often queues are emptied.
 pub const DRAIN_EVERY: Duration = Duration::from_millis(100);
 

@@ -5,7 +5,8 @@ use serde_json::Value;
 
 use crate::common::prometheus::parse;
 
-const RULES: &str = "flags: {on: }\nlimits:\n- {name: ip, domain: edge, rate: 3r/h, if_flag: on, \
+const RULES: &str = "flags: {on: }\nlimits:\n- {name: ip, domain: edge, rate: 3r/h, \
+                     burst: 3, if_flag: on, \
     descriptors: [{key: ip}], \
                      metric_values: [ip]}\n";
 
