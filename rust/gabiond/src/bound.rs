@@ -1,7 +1,7 @@
 //! The over-admission bound that follows from a configuration alone.
 
-use gabion_node::bound_at_rest_hits;
-use gabion_rule::{Pace, Rule};
+use gabion::node::bound_at_rest_hits;
+use gabion::rule::{Pace, Rule};
 use serde_json::{json, Value};
 
 /// What the law says of a rule that `members` share: while all reach each other, and at worst.

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use gabion::cluster::Peers;
-use gabion_discovery::kubernetes::Place;
-use gabion_discovery::KubernetesPeers;
+use gabion::discovery::kubernetes::Place;
+use gabion::discovery::KubernetesPeers;
 
 use crate::config::{Discovery, Kubernetes};
 
@@ -25,6 +25,6 @@ fn pods(config: Kubernetes, bind: SocketAddr, own: Option<SocketAddr>) -> Kubern
     for notice in place.notices() {
         tracing::warn!("{notice}");
     }
-    let most = config.peers_max.unwrap_or(gabion_node::limits::MAX_PEERS);
+    let most = config.peers_max.unwrap_or(gabion::node::limits::MAX_PEERS);
     KubernetesPeers::new(config.watched, place, bind, own).capacity(most)
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use gabion_table::TableStats;
+use gabion::table::TableStats;
 
 use crate::engine::Engine;
 use crate::limits::{LOG_WINDOW, WATCH_EVERY};

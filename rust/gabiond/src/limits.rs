@@ -74,7 +74,7 @@ pub const DESCRIPTORS_DEFAULT: u32 = DESCRIPTORS_MAX;
 /// Most descriptors in one request. A request with more is denied as too large.
 pub const DESCRIPTORS_MAX: u32 = 4_096;
 /// Most entries of a descriptor that is matched whole. `match: request` rules read any number.
-pub const ENTRIES_MAX: usize = gabion_rule::limits::MAX_DESCRIPTOR_ENTRIES;
+pub const ENTRIES_MAX: usize = gabion::rule::limits::MAX_DESCRIPTOR_ENTRIES;
 /// Bytes of keys and values in one request by default: whatever fits in a message.
 pub const DESCRIPTOR_BYTES_DEFAULT: u64 = DESCRIPTOR_BYTES_MAX;
 /// Bytes of keys and values that a configuration may allow per request.
@@ -113,7 +113,7 @@ pub const DRAIN_DEFAULT: Duration = Duration::from_secs(5);
 pub const DRAIN_MAX: Duration = Duration::from_secs(600);
 /// How long readiness waits for peers that do not answer. Catch-up itself may take longer.
 pub const READY_AT_LATEST: Duration =
-    Duration::from_nanos(gabion_driver::limits::CONNECT_TIMEOUT_NS);
+    Duration::from_nanos(gabion::driver::limits::CONNECT_TIMEOUT_NS);
 
 /// Messages of one kind that are logged in one [`LOG_WINDOW`]; the rest is counted.
 pub const LOG_MESSAGES_PER_WINDOW: u32 = 10;
@@ -163,7 +163,7 @@ pub const LABEL_BYTES: usize = gabion::metrics::LABEL_BYTES;
 pub const FILL_ROWS_A_SCRAPE: u64 = gabion::instance::ROWS_PER_PAGE;
 
 /// Largest configuration file.
-pub const CONFIG_BYTES: u64 = gabion_rule::limits::MAX_DOCUMENT_BYTES as u64;
+pub const CONFIG_BYTES: u64 = gabion::rule::limits::MAX_DOCUMENT_BYTES as u64;
 /// Largest file with a key or a secret.
 pub const SECRET_BYTES: u64 = gabion::files::SECRET_BYTES;
 /// Shortest admin token.

@@ -10,16 +10,16 @@ use std::time::{Duration, Instant, SystemTime};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use gabion::admin::commands::Controller;
 use gabion::cluster::{self, Cluster, Host};
-pub use gabion::instance::{ReloadRecord, State};
-use gabion::specs::TableSpecs;
-use gabion_driver::{
+use gabion::driver::{
     random_incarnation, ClusterClock, DriverError, DriverHandle, DriverSnapshot, KeySecret,
     Persistence, Replacer, StateFile, StateStatus,
 };
-use gabion_node::Reach;
-use gabion_rule::{KeyHasher, Share};
-use gabion_table::TableError;
-use gabion_wire::KeyRing;
+pub use gabion::instance::{ReloadRecord, State};
+use gabion::node::Reach;
+use gabion::rule::{KeyHasher, Share};
+use gabion::specs::TableSpecs;
+use gabion::table::TableError;
+use gabion::wire::KeyRing;
 use serde::Serialize;
 use thiserror::Error;
 
@@ -88,7 +88,7 @@ impl InForce {
 #[derive(Clone)]
 pub(crate) struct Link {
     pub(crate) keys: Option<KeyRing>,
-    pub(crate) tunables: gabion_node::Tunables,
+    pub(crate) tunables: gabion::node::Tunables,
     pub(crate) bind: std::net::SocketAddr,
     pub(crate) discovery: Discovery,
 }

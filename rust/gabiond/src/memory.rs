@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use gabion_node::Tunables;
-use gabion_table::SubSpec;
+use gabion::node::Tunables;
+use gabion::table::SubSpec;
 use serde::Serialize;
 
 use crate::limits::{PROCESS_BYTES, RULE_BYTES};
@@ -23,7 +23,7 @@ pub(crate) struct Memory {
 impl Memory {
     pub(crate) fn of(table_bytes: u64, rules: &[SubSpec], gossip: Option<&Tunables>) -> Self {
         let counters_bytes = gossip.map_or(table_bytes, |tunables| {
-            gabion_driver::memory_bound(table_bytes, rules, tunables)
+            gabion::driver::memory_bound(table_bytes, rules, tunables)
         });
         let rules_bytes = rules.len() as u64 * RULE_BYTES;
         let process_bytes = PROCESS_BYTES + rules_bytes;

@@ -2,13 +2,13 @@
 //!
 //! I own the names of its fields; `docs/reference/responses.md` lists them. I never decide.
 
-use gabion_rule::Rule;
+use gabion::rule::Rule;
 use prost_types::value::Kind;
 use prost_types::{ListValue, Struct, Value};
 use serde_json::Value as Json;
 
-use gabion_admit::headers::Shown;
-use gabion_admit::retry_after_seconds;
+use gabion::admit::headers::Shown;
+use gabion::admit::retry_after_seconds;
 
 use crate::protocol::RateLimitRequest;
 

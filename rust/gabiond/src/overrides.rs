@@ -4,11 +4,11 @@
 //! know it. I promise that every member that accepts such limits counts them in the same place,
 //! and that their number is bounded. I never decide.
 
-use gabion_admit::{Plan, WindowPlan};
-use gabion_node::LimiterSpec;
-use gabion_rule::{OverrideUnit, RuleIdx, Sliding};
-use gabion_table::limits::OPEN_LIMIT;
-use gabion_table::SubSpec;
+use gabion::admit::{Plan, WindowPlan};
+use gabion::node::LimiterSpec;
+use gabion::rule::{OverrideUnit, RuleIdx, Sliding};
+use gabion::table::limits::OPEN_LIMIT;
+use gabion::table::SubSpec;
 
 use crate::config::Storage;
 use crate::limits::{OVERRIDES_DEFAULT, OVERRIDE_BYTES, OVERRIDE_TABLE_PART};

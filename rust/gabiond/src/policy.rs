@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use gabion_rule::policy::FlagSpec;
-use gabion_rule::{CounterIdentity, KeyHasher, Overdraft, OverrideUnit, RuleIdx, RuleTable};
+use gabion::rule::policy::FlagSpec;
+use gabion::rule::{CounterIdentity, KeyHasher, Overdraft, OverrideUnit, RuleIdx, RuleTable};
 
 use crate::config::{Answers, Storage};
 use crate::observe::{Counted, Values};
@@ -190,7 +190,7 @@ impl Policy {
 mod tests {
     use super::*;
     use crate::tally::Said;
-    use gabion_rule::policy::parse_limits;
+    use gabion::rule::policy::parse_limits;
 
     fn policy(limits: &str, before: Option<&Policy>) -> Policy {
         let rules = parse_limits("test", &format!("limits: [{limits}]")).expect("good limits");

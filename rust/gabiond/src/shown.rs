@@ -3,8 +3,8 @@
 //! I own the translation from a window or a token bucket to the units that the protocol has.
 
 use bytes::Bytes;
-use gabion_admit::headers::RuleText;
-use gabion_rule::{Algorithm, Mode, OverrideUnit, Rate, Rule};
+use gabion::admit::headers::RuleText;
+use gabion::rule::{Algorithm, Mode, OverrideUnit, Rate, Rule};
 
 use crate::overrides;
 use crate::protocol::{HeaderValue, RateLimit, Unit};
@@ -150,7 +150,7 @@ fn rate_per_unit(rate: Rate) -> (u32, Unit) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use gabion_rule::{DescriptorSpec, RuleSpec};
+    use gabion::rule::{DescriptorSpec, RuleSpec};
 
     fn shown(rate: &str, window: Option<&str>, burst: Option<&str>) -> (u32, Unit) {
         let spec = RuleSpec {

@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
+use gabion::node::LimiterSpec;
+use gabion::rule::{OverrideUnit, RuleTable};
 use gabion::specs::TableSpecs;
-use gabion_node::LimiterSpec;
-use gabion_rule::{OverrideUnit, RuleTable};
-use gabion_table::{Mem as _, SubSpec, Table, TableError};
+use gabion::table::{Mem as _, SubSpec, Table, TableError};
 
 use crate::config::{Config, Gossip, Storage};
 use crate::memory::Memory;

@@ -5,9 +5,10 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::sync::Arc;
 
-use gabion_driver::{monotonic_ns, ClusterClock};
-use gabion_rule::policy::parse_limits;
-use gabion_rule::{limiter_name, KeyHasher, Order, RuleTable};
+use gabion::driver::{monotonic_ns, ClusterClock};
+use gabion::rule::policy::parse_limits;
+use gabion::rule::{limiter_name, KeyHasher, Order, RuleTable};
+use gabion::table::{SubSpec, Table};
 use gabion_server::config::{Answers, Observe, Storage, When};
 use gabion_server::engine::Engine;
 use gabion_server::observe::Observer;
@@ -18,7 +19,6 @@ use gabion_server::protocol::{
     descriptor, request, Code, RateLimitDescriptor, RateLimitOverride, RateLimitRequest,
     RateLimitUnit,
 };
-use gabion_table::{SubSpec, Table};
 
 thread_local! {
     static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };

@@ -1,7 +1,7 @@
 //! `gabion_after_access`: which limits wait until a request is authenticated.
 
-use gabion_rule::policy::yaml::nearest;
-use gabion_rule::Place;
+use gabion::rule::policy::yaml::nearest;
+use gabion::rule::Place;
 
 use crate::catalog::Catalog;
 use crate::error::ConfError;

@@ -4,7 +4,7 @@
 //! neither side waits for the other, and that a text which was overwritten while it was read, or
 //! left half-written by a killed worker, is never taken for one. I never judge what is posted.
 
-use gabion_table::Mem;
+use gabion::table::Mem;
 
 /// Readings before a torn text is reported.
 const READS: usize = 4;
@@ -103,7 +103,7 @@ fn sum(bytes: &[u8]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use gabion_table::RawMem;
+    use gabion::table::RawMem;
     use std::sync::atomic::{AtomicBool, Ordering};
 
     const BOARD: Board = Board {

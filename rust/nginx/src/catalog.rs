@@ -7,16 +7,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use gabion::specs::TableSpecs;
-use gabion_admit::headers::RuleText;
-use gabion_admit::{Pacing, Plan};
-use gabion_node::LimiterSpec;
-use gabion_rule::policy::declared;
-use gabion_rule::policy::yaml::nearest;
-use gabion_rule::{
+use gabion::admit::headers::RuleText;
+use gabion::admit::{Pacing, Plan};
+use gabion::node::LimiterSpec;
+use gabion::rule::policy::declared;
+use gabion::rule::policy::yaml::nearest;
+use gabion::rule::{
     CounterIdentity, KeyHasher, Matching, Mode, Rule, RuleTable, Switch, ValuePattern,
 };
-use gabion_table::SubSpec;
+use gabion::specs::TableSpecs;
+use gabion::table::SubSpec;
 
 use crate::error::ConfError;
 use crate::limits::RULES_MAX;
@@ -172,7 +172,7 @@ impl Catalog {
                 });
             }
         }
-        let place = |flag: &gabion_rule::Flag| places.get(&flag.name).copied();
+        let place = |flag: &gabion::rule::Flag| places.get(&flag.name).copied();
         self.flags = self.table.flags().iter().filter_map(place).collect();
     }
 

@@ -11,13 +11,13 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use gabion::cluster::{self, Cluster, Host, Peers};
+use gabion::discovery::{KubernetesPeers, PeerAddress, PeerSet};
+use gabion::driver::{monotonic_ns, ClusterClock, DriverHandle};
+use gabion::node::LimiterSpec;
+use gabion::pump::Joined;
+use gabion::rule::KeyHasher;
 use gabion::specs::TableSpecs;
-use gabion_discovery::{KubernetesPeers, PeerAddress, PeerSet};
-use gabion_driver::{monotonic_ns, ClusterClock, DriverHandle};
-use gabion_node::LimiterSpec;
-use gabion_pump::Joined;
-use gabion_rule::KeyHasher;
-use gabion_table::{Mem, SubSpec};
+use gabion::table::{Mem, SubSpec};
 
 use crate::board::Posted;
 use crate::lease::tick_of;
@@ -379,9 +379,9 @@ mod tests {
     use super::*;
     use crate::zone::{words_before_table, Kept};
     use futures_util::stream::StreamExt;
-    use gabion_admit::Plan;
-    use gabion_rule::{Algorithm, CounterIdentity, Sliding};
-    use gabion_table::{RawMem, Table};
+    use gabion::admit::Plan;
+    use gabion::rule::{Algorithm, CounterIdentity, Sliding};
+    use gabion::table::{RawMem, Table};
     use std::cell::{Cell, RefCell};
     use std::time::Instant;
 
@@ -430,7 +430,7 @@ mod tests {
             me: 5,
         };
         let mut settings = Settings::default();
-        let place = gabion_rule::Place::new("nginx.conf", 1, 1);
+        let place = gabion::rule::Place::new("nginx.conf", 1, 1);
         let taken = settings.apply("gabion_gossip_bind", &["127.0.0.1:0"], place);
         assert_eq!(taken, Ok(()));
         let (stop, said, looks) = (Stop::default(), RefCell::new(Vec::new()), Cell::new(0));
@@ -489,7 +489,7 @@ mod tests {
 
         // The file is not there yet; who is in the list is known anyway.
         let mut settings = Settings::default();
-        let place = gabion_rule::Place::new("nginx.conf", 1, 1);
+        let place = gabion::rule::Place::new("nginx.conf", 1, 1);
         let gone = std::env::temp_dir().join(format!("gabion-none-{}", std::process::id()));
         let gone = gone.display().to_string();
         for (name, value) in [

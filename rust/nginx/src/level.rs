@@ -4,8 +4,8 @@
 //! names rules replaces all of its parent's; each other directive is inherited on its own. I never
 //! look names of rules up; that is the catalog's work once the whole file is read.
 
-use gabion_admit::headers::Families;
-use gabion_rule::policy::yaml::nearest;
+use gabion::admit::headers::Families;
+use gabion::rule::policy::yaml::nearest;
 
 use crate::error::ConfError;
 use crate::limits::{REJECT_STATUS_DEFAULT, RULES_PER_REQUEST_MAX};

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use gabion_admit::headers::RuleText;
-use gabion_admit::{Outcome, Verdict};
-use gabion_rule::limits::{MAX_HITS_PER_SECOND, MAX_WINDOW_NS};
-use gabion_rule::policy::yaml::nearest;
-use gabion_rule::Place;
+use gabion::admit::headers::RuleText;
+use gabion::admit::{Outcome, Verdict};
+use gabion::rule::limits::{MAX_HITS_PER_SECOND, MAX_WINDOW_NS};
+use gabion::rule::policy::yaml::nearest;
+use gabion::rule::Place;
 
 use crate::error::ConfError;
 use crate::level::{severity, Severity};

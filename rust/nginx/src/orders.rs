@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use gabion_driver::{Registers, StandingOrders};
-use gabion_rule::{applied, concerns, flag_name, Order, Orders, Rule, Share, Switch};
-use gabion_table::Mem;
-use gabion_wire::EraEntry;
+use gabion::driver::{Registers, StandingOrders};
+use gabion::rule::{applied, concerns, flag_name, Order, Orders, Rule, Share, Switch};
+use gabion::table::Mem;
+use gabion::wire::EraEntry;
 
 use crate::zone::{Zone, FLAGS_OF_RULE};
 
@@ -123,7 +123,7 @@ impl Saved {
 mod tests {
     use super::*;
     use crate::zone::tests::small;
-    use gabion_rule::Share;
+    use gabion::rule::Share;
 
     const fn named(limiter: u64, flags: [Option<u64>; 2]) -> Names {
         Names { limiter, flags }

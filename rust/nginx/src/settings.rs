@@ -12,15 +12,15 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use gabion::discovery::PeerAddress;
+use gabion::driver::{ClusterId, StateFile};
 use gabion::files::{self, AdminToken};
+use gabion::rule::attributes::Attributes;
+use gabion::rule::limits::MAX_FLAGS;
+use gabion::rule::policy::FlagSpec;
+use gabion::rule::{policy, Place, Rule, Share};
 use gabion::settings::{Missing, Syntax, Tuning, SETTINGS};
-use gabion_discovery::PeerAddress;
-use gabion_driver::{ClusterId, StateFile};
-use gabion_rule::attributes::Attributes;
-use gabion_rule::limits::MAX_FLAGS;
-use gabion_rule::policy::FlagSpec;
-use gabion_rule::{policy, Place, Rule, Share};
-use gabion_wire::KeyRing;
+use gabion::wire::KeyRing;
 
 use crate::catalog::Catalog;
 use crate::error::ConfError;
@@ -91,7 +91,7 @@ pub struct Settings {
     /// Error budget for rules that name none, in parts per million.
     pub error_budget_ppm: Option<u32>,
     /// The node's tunables.
-    pub tunables: gabion_node::Tunables,
+    pub tunables: gabion::node::Tunables,
     /// The addresses in `gabion_peers`.
     pub peers: Vec<SocketAddr>,
     /// The host names in `gabion_peers`.
@@ -144,7 +144,7 @@ impl Default for Settings {
             keys: None,
             key_secret: None,
             error_budget_ppm: None,
-            tunables: gabion_node::Tunables::default(),
+            tunables: gabion::node::Tunables::default(),
             peers: Vec::new(),
             peer_names: Vec::new(),
             peers_file: None,
@@ -551,7 +551,7 @@ impl Settings {
         let (zone_bytes, rules) = catalog.capacity_specs();
         let explicit = self.seen.contains("gabion_storage_max_cells");
         let max_cells = explicit.then_some(self.tunables.max_cells);
-        gabion_driver::size_tunables(&mut self.tunables, zone_bytes, &rules, max_cells);
+        gabion::driver::size_tunables(&mut self.tunables, zone_bytes, &rules, max_cells);
     }
 
     /// `gabion_state_file` with its interval.

@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, OnceLock};
 
-use gabion_driver::{KeySecret, Persistence, StateStatus, StatusWords};
-use gabion_table::Mem;
+use gabion::driver::{KeySecret, Persistence, StateStatus, StatusWords};
+use gabion::table::Mem;
 
 use crate::gossip::{shared_hasher, Part};
 use crate::settings::Settings;

@@ -8,9 +8,9 @@
 
 use std::sync::Arc;
 
+use gabion::rule::Orders;
 use gabion::stats::{Cause, Counter, RuleCounts, Tally};
-use gabion_rule::Orders;
-use gabion_table::{Mem, Table, TableStats};
+use gabion::table::{Mem, Table, TableStats};
 
 use crate::board::Board;
 use crate::lease::{release, step, Lease, Step};

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use gabion_admit::headers::Families;
+use gabion::admit::headers::Families;
+use gabion::rule::Place;
 use gabion_nginx::level::{self, Level};
 use gabion_nginx::limits;
 use gabion_nginx::settings::{self, Settings};
-use gabion_rule::Place;
 
 const DIRECTIVES: &str = "reference/directives.md";
 const ANY_LEVEL: &str = "http, server, location";
@@ -162,7 +162,7 @@ fn defaults() -> BTreeMap<&'static str, String> {
     let ms = |ns: u64| format!("{}ms", ns / 1_000_000);
     let tunables = &settings.tunables;
     let on = |on: bool| if on { "on" } else { "off" }.to_owned();
-    let bps = gabion_rule::limits::DEFAULT_ERROR_BUDGET_PPM / 100;
+    let bps = gabion::rule::limits::DEFAULT_ERROR_BUDGET_PPM / 100;
     BTreeMap::from([
         ("gabion", on(level.is_on())),
         ("gabion_limit", on(level.names.is_some())),
@@ -203,11 +203,11 @@ fn defaults() -> BTreeMap<&'static str, String> {
         ),
         (
             "gabion_discovery_gossip_port",
-            gabion_discovery::kubernetes::GossipPort::default().to_string(),
+            gabion::discovery::kubernetes::GossipPort::default().to_string(),
         ),
         (
             "gabion_storage_peer_capacity",
-            gabion_node::limits::MAX_PEERS.to_string(),
+            gabion::node::limits::MAX_PEERS.to_string(),
         ),
         (
             "gabion_storage_max_key_bytes",
@@ -220,7 +220,7 @@ fn defaults() -> BTreeMap<&'static str, String> {
         ("gabion_state_file", on(settings.state_file().is_some())),
         (
             "gabion_state_interval",
-            format!("{:?}", gabion_driver::StateFile::new("", None).interval),
+            format!("{:?}", gabion::driver::StateFile::new("", None).interval),
         ),
         ("gabion_after_access", "off".to_owned()),
         ("gabion_status", "json".to_owned()), // what nginx's callback takes for no word

@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use gabion_rule::policy::{policy_to_yaml, Policy};
+use gabion::rule::policy::{policy_to_yaml, Policy};
 
 use super::{load, ReferenceArgs};
 use crate::config::{Bind, Config, Fixed, FullConfig};

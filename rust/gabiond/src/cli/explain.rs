@@ -5,7 +5,7 @@
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
-use gabion_rule::Rule;
+use gabion::rule::Rule;
 use serde_json::Value;
 
 use super::client::escaped;

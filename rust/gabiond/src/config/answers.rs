@@ -1,8 +1,8 @@
 //! What answers carry beside the verdict: headers for the client, metadata for Envoy.
 
-use gabion_admit::headers::Families;
-use gabion_rule::policy::yaml::nearest;
-use gabion_rule::policy::MapReader;
+use gabion::admit::headers::Families;
+use gabion::rule::policy::yaml::nearest;
+use gabion::rule::policy::MapReader;
 
 /// Which answers carry something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]

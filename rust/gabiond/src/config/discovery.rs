@@ -3,9 +3,9 @@
 use std::fmt::Display;
 use std::path::PathBuf;
 
-use gabion_discovery::kubernetes::{namespace, Watched};
-use gabion_discovery::PeerAddress;
-use gabion_rule::policy::MapReader;
+use gabion::discovery::kubernetes::{namespace, Watched};
+use gabion::discovery::PeerAddress;
+use gabion::rule::policy::MapReader;
 
 use super::read::address;
 use super::{Discovery, Kubernetes};

@@ -4,9 +4,9 @@
 //! I promise that a variable goes through the same checks as the file, and that a slip of the pen
 //! is refused. I never read the process's environment myself: the caller hands it in.
 
-use gabion_rule::policy::yaml::{nearest, Entry, Node, Pos, Value};
-use gabion_rule::policy::PolicyError;
-use gabion_rule::Place;
+use gabion::rule::policy::yaml::{nearest, Entry, Node, Pos, Value};
+use gabion::rule::policy::PolicyError;
+use gabion::rule::Place;
 
 use super::schema::{variable, LISTS, SECTIONS};
 

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use gabion_rule::policy::PolicyError;
+use gabion::rule::policy::PolicyError;
 use thiserror::Error;
 
 use super::lines;

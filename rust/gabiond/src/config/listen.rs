@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use gabion_rule::policy::MapReader;
+use gabion::rule::policy::MapReader;
 use serde::{Serialize, Serializer};
 
 use super::read::{parse_address, ADDRESS_ADVICE};

@@ -8,14 +8,14 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use gabion_discovery::kubernetes::Watched;
-use gabion_driver::ClusterId;
-use gabion_rule::attributes::Attributes;
-use gabion_rule::policy::yaml;
-use gabion_rule::policy::FlagSpec;
-use gabion_rule::policy::{MapReader, PolicyError, Problems};
-use gabion_rule::RuleTable;
-use gabion_wire::KeyRing;
+use gabion::discovery::kubernetes::Watched;
+use gabion::driver::ClusterId;
+use gabion::rule::attributes::Attributes;
+use gabion::rule::policy::yaml;
+use gabion::rule::policy::FlagSpec;
+use gabion::rule::policy::{MapReader, PolicyError, Problems};
+use gabion::rule::RuleTable;
+use gabion::wire::KeyRing;
 
 use crate::limits;
 
@@ -177,7 +177,7 @@ pub struct Gossip {
     /// Secret of the counters' keys; `None`: derived from the cluster id.
     pub key_secret: Option<[u8; 16]>,
     /// What the protocol machine runs on.
-    pub tunables: gabion_node::Tunables,
+    pub tunables: gabion::node::Tunables,
     /// Error budget of rules that name none, parts per million.
     pub error_budget_ppm: Option<u32>,
     /// Who the peers are.

@@ -1,6 +1,6 @@
 //! Reading the sections `log`, `observe` and `traces`.
 
-use gabion_rule::policy::MapReader;
+use gabion::rule::policy::MapReader;
 
 use super::{Log, LogFormat, Observe, Traces};
 use crate::limits;

@@ -6,13 +6,13 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use gabion::driver::ClusterId;
 use gabion::files;
+use gabion::rule::policy::{read_limits, MapReader, Policy, Problems};
+use gabion::rule::{Rule, RuleTable};
 pub(super) use gabion::settings::parse_address;
 use gabion::settings::{Missing, Syntax, Tuning, SETTINGS};
-use gabion_driver::ClusterId;
-use gabion_rule::policy::{read_limits, MapReader, Policy, Problems};
-use gabion_rule::{Rule, RuleTable};
-use gabion_table::SubSpec;
+use gabion::table::SubSpec;
 
 use super::answers::answers;
 use super::discovery::discovery;
@@ -155,7 +155,7 @@ pub(super) fn address(map: &mut MapReader<'_, '_>, key: &'static str) -> Option<
 struct StorageRead {
     settings: Storage,
     tuning: Tuning,
-    state_file: Option<gabion_driver::StateFile>,
+    state_file: Option<gabion::driver::StateFile>,
 }
 
 impl StorageRead {
@@ -173,7 +173,7 @@ impl StorageRead {
         let overrides = overrides::pump_specs(overrides::cardinality(&self.settings));
         let specs: Vec<SubSpec> = rules.iter().map(SubSpec::least).chain(overrides).collect();
         let table_bytes = self.settings.table_bytes;
-        gabion_driver::size_tunables(
+        gabion::driver::size_tunables(
             &mut gossip.tunables,
             table_bytes,
             &specs,

@@ -2,14 +2,14 @@
 //!
 //! I own the section `reference` and the walk over a directory. I promise that each file is read
 //! once, however many links lead to it, and that what is not read is named. I never look into a
-//! file: that is for `gabion_rule::reference`.
+//! file: that is for `gabion::rule::reference`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use gabion_rule::policy::{MapReader, Policy, PolicyError, Problems};
-use gabion_rule::reference::{self, Options, SourceFile};
-use gabion_rule::Place;
+use gabion::rule::policy::{MapReader, Policy, PolicyError, Problems};
+use gabion::rule::reference::{self, Options, SourceFile};
+use gabion::rule::Place;
 
 use super::files::read_config;
 use super::ConfigError;

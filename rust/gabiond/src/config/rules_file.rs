@@ -2,12 +2,12 @@
 //!
 //! I own the setting `rules_file` and the union of what several files declare. I promise that each
 //! file is watched, also one that cannot be read now, and that a flag or an attribute that two
-//! files declare is the same in both. I never judge a rule: that is for `gabion_rule`.
+//! files declare is the same in both. I never judge a rule: that is for `gabion::rule`.
 
 use std::path::{Path, PathBuf};
 
-use gabion_rule::policy::{parse_file, FlagSpec, MapReader, Policy, PolicyError, Problems};
-use gabion_rule::Place;
+use gabion::rule::policy::{parse_file, FlagSpec, MapReader, Policy, PolicyError, Problems};
+use gabion::rule::Place;
 
 use super::files::read_config;
 

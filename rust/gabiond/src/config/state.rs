@@ -5,8 +5,8 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
-use gabion_driver::{ClusterId, StateFile};
-use gabion_rule::policy::MapReader;
+use gabion::driver::{ClusterId, StateFile};
+use gabion::rule::policy::MapReader;
 
 use super::{Config, Discovery, Gossip};
 
@@ -75,7 +75,7 @@ pub(super) fn standalone_driver() -> Gossip {
         cluster: ClusterId::from_hash(0),
         keys: None,
         key_secret: None,
-        tunables: gabion_node::Tunables::default(),
+        tunables: gabion::node::Tunables::default(),
         error_budget_ppm: None,
         discovery: Discovery::default(),
     }

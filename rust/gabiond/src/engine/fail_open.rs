@@ -28,7 +28,7 @@ impl Engine {
     fn count_cause(&self, cause: Cause, count: u64) -> bool {
         self.tally.cause(cause, count);
         let throttles = self.warnings.as_ref();
-        throttles.is_some_and(|all| all[cause as usize].pass(gabion_driver::monotonic_ns()))
+        throttles.is_some_and(|all| all[cause as usize].pass(gabion::driver::monotonic_ns()))
     }
 }
 

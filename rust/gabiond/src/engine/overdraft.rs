@@ -8,8 +8,8 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use gabion::pipeline::Check;
-use gabion_rule::{Mode, Overdraft as Setting};
-use gabion_table::Overdraft;
+use gabion::rule::{Mode, Overdraft as Setting};
+use gabion::table::Overdraft;
 
 use crate::policy::Policy;
 use crate::protocol::RateLimitRequest;
@@ -50,7 +50,7 @@ fn warn(policy: &Policy, tally: &RuleTally, want: &Check) {
     let Some(rule) = rule.filter(|rule| rule.mode == Mode::Enforce) else {
         return;
     };
-    if tally.overdraft_warning.pass(gabion_driver::monotonic_ns()) {
+    if tally.overdraft_warning.pass(gabion::driver::monotonic_ns()) {
         tracing::warn!(
             rule = rule.name,
             domain = rule.domain,

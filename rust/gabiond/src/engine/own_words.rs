@@ -1,7 +1,7 @@
 //! What a rule wants the log to show of a request.
 
 use gabion::pipeline::Descriptor;
-use gabion_rule::{LogValues, Matching, RuleIdx};
+use gabion::rule::{LogValues, Matching, RuleIdx};
 
 use super::gather::keys_and_values;
 use crate::observe::Take;
@@ -17,7 +17,7 @@ pub(super) fn log_values(
     take: &mut Take<'_>,
 ) {
     let rules = &policy.rules;
-    let picks = |rule: &gabion_rule::Rule| rule.matching == Matching::Request;
+    let picks = |rule: &gabion::rule::Rule| rule.matching == Matching::Request;
     let entries = keys_and_values(descriptor);
     let mut show = |shown: LogValues<'_>| shown.iter().for_each(|(name, value)| take(name, value));
     if rules.rule(rule).is_some_and(picks) {

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use arrayvec::ArrayString;
 use crossbeam_queue::ArrayQueue;
-use gabion_rule::limits::MAX_LOG_MESSAGE_BYTES;
+use gabion::rule::limits::MAX_LOG_MESSAGE_BYTES;
 
 use super::own_words::{as_json, Fields};
 use super::Seen;
@@ -100,7 +100,7 @@ impl Denials {
             hits: seen.hits,
             used: seen.reading.used,
             limit: seen.reading.limit,
-            reset_s: gabion_admit::retry_after_seconds(seen.wait_ns.max(1)),
+            reset_s: gabion::admit::retry_after_seconds(seen.wait_ns.max(1)),
             enforced: seen.said == Said::Denied,
             on_share: seen.reading.is_share_used_up(),
             suppressed,

@@ -8,12 +8,12 @@ mod values;
 
 use std::time::{Duration, Instant};
 
+use gabion::admit::Reading;
 use gabion::driver::monotonic_ns;
+use gabion::rule::{CounterIdentity, Key};
 use gabion::sampling::text::Formatter;
 use gabion::sampling::{is_due, KeySample, KeySketches, Samples};
 use gabion::table::RawMem;
-use gabion_admit::Reading;
-use gabion_rule::{CounterIdentity, Key};
 
 pub use denials::Gate;
 pub use gabion::sampling::{KeyUse, Latency, TopKeys, BOUNDS_NS, HALF_LIFE_S};

@@ -6,8 +6,8 @@
 use std::fmt;
 
 use arrayvec::{ArrayString, ArrayVec};
-use gabion_rule::limits::{MAX_LOG_FIELDS, MAX_LOG_NAME_BYTES};
-use gabion_rule::LogLine;
+use gabion::rule::limits::{MAX_LOG_FIELDS, MAX_LOG_NAME_BYTES};
+use gabion::rule::LogLine;
 
 use gabion::sampling::text::{name, Formatter, Text};
 

@@ -10,7 +10,7 @@ use std::hash::{BuildHasher as _, Hasher as _};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use gabion_rule::Rule;
+use gabion::rule::Rule;
 
 use crate::tally::{RuleCounts, RuleTally, Said};
 use gabion::sampling::text::{Formatter, Text};
@@ -249,7 +249,7 @@ fn named<'d>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use gabion_rule::policy::parse_limits;
+    use gabion::rule::policy::parse_limits;
 
     const SAID: Verdict = Verdict {
         said: Said::Allowed,

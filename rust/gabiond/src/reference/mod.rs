@@ -1,5 +1,5 @@
 //! Compatibility with envoyproxy/ratelimit, the reference service: its environment variables,
-//! responses, debug port and statistics. Its file format is in `gabion_rule::reference`.
+//! responses, debug port and statistics. Its file format is in `gabion::rule::reference`.
 
 mod answer;
 mod env;

@@ -10,8 +10,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use gabion_driver::Next;
-use gabion_table::Carried;
+use gabion::driver::Next;
+use gabion::table::Carried;
 
 use super::{changes, Change};
 use crate::config::{Config, Fixed, FullConfig, Gossip};

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use gabion_rule::options::differences;
-use gabion_rule::{Rule, RuleTable};
+use gabion::rule::options::differences;
+use gabion::rule::{Rule, RuleTable};
 
 /// What becomes of one rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,7 +103,7 @@ pub fn changes(before: &RuleTable, after: &RuleTable) -> Vec<Change> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use gabion_rule::policy::parse_limits;
+    use gabion::rule::policy::parse_limits;
 
     fn rules(limits: &str) -> RuleTable {
         let text = format!("limits: [{limits}]");

@@ -65,7 +65,7 @@ impl Settings {
             .max(MIN_BACKOFF)
             .saturating_mul(2u32.saturating_pow(failures));
         let delay = delay.min(self.max_backoff.max(MIN_BACKOFF));
-        let random = gabion_driver::random_incarnation().to_le_bytes()[1];
+        let random = gabion::driver::random_incarnation().to_le_bytes()[1];
         delay - delay / 512 * u32::from(if self.jitter { random } else { 0 })
     }
 }

@@ -1,10 +1,10 @@
 //! Memory, evictions, large policies, and the agreement of `check` with start-up.
 
 use crate::common::{ended_with, in_process, run, text, Member, Scratch, GOSSIP, PORTS};
-use gabion_rule::parse_size_bytes;
+use gabion::rule::parse_size_bytes;
+use gabion::table::SubSpec;
 use gabion_server::config::{Config, Variables};
 use gabion_server::protocol::{descriptor, request, Code};
-use gabion_table::SubSpec;
 use serde_json::Value;
 
 const PER_ADDRESS: &str =
@@ -106,10 +106,10 @@ fn the_memory_limits_of_nginxs_manifests_cover_the_stated_total() {
         let conf = deployed(&format!("kubernetes/{directory}/nginx.conf"));
         assert!(!conf.contains("max_cells"), "{directory}");
         let zone = parse_size_bytes(after(&conf, "zone=gabion:")).unwrap();
-        let mut tunables = gabion_node::Tunables::default();
-        gabion_driver::size_tunables(&mut tunables, zone, &rules, None);
+        let mut tunables = gabion::node::Tunables::default();
+        gabion::driver::size_tunables(&mut tunables, zone, &rules, None);
         // A reload briefly holds a second zone.
-        let total = gabion_driver::memory_bound(zone, &rules, &tunables) + zone + NGINX_ITSELF;
+        let total = gabion::driver::memory_bound(zone, &rules, &tunables) + zone + NGINX_ITSELF;
         let limit = memory_limit(&deployed(&format!("kubernetes/{directory}/{name}.yaml")));
         assert!(total <= limit, "{directory} needs {} MiB", total >> 20);
     }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use crate::common::prometheus::{parse, Family};
 use crate::common::{introduce, until, Member};
-use gabion_rule::policy::yaml::{self, Node};
+use gabion::rule::policy::yaml::{self, Node};
 use gabion_server::protocol::{descriptor, request};
 use serde_json::Value;
 

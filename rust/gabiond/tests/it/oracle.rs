@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use gabion_driver::{monotonic_ns, ClusterClock};
-use gabion_rule::policy::parse_limits;
-use gabion_rule::{KeyHasher, RuleTable};
+use gabion::driver::{monotonic_ns, ClusterClock};
+use gabion::rule::policy::parse_limits;
+use gabion::rule::{KeyHasher, RuleTable};
+use gabion::table::{SubSpec, Table};
 use gabion_server::config::{Answers, Storage, When};
 use gabion_server::engine::Engine;
 use gabion_server::policy::{Policy, PolicyParts};
 use gabion_server::protocol::{
     descriptor, request, Code, RateLimitDescriptor, RateLimitRequest, RateLimitResponse,
 };
-use gabion_table::{SubSpec, Table};
 
 /// Name, descriptor key, limit, whether it is enforced. `user` has two rules, `path` three.
 const RULES: [(&str, &str, u32, bool); 6] = [
@@ -41,9 +41,9 @@ fn engine() -> Engine {
         .unwrap()
         .rules;
     let rules = RuleTable::build(rules).unwrap();
-    let sub = |rule: &gabion_rule::Rule| SubSpec {
+    let sub = |rule: &gabion::rule::Rule| SubSpec {
         identity: rule.identity(),
-        plan: gabion_admit::Plan::new(&rule.algorithm),
+        plan: gabion::admit::Plan::new(&rule.algorithm),
         cardinality: None,
     };
     let subs: Vec<SubSpec> = rules.rules().iter().map(sub).collect();

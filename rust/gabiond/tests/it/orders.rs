@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use crate::common::PATIENCE;
-use gabion_driver::OrderError;
-use gabion_node::Reach;
-use gabion_rule::Share;
+use gabion::driver::OrderError;
+use gabion::node::Reach;
+use gabion::rule::Share;
 use gabion_server::config::{Config, Variables};
 use gabion_server::member::Member;
 use gabion_server::orders::OrderFailure;

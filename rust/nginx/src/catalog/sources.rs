@@ -3,8 +3,8 @@
 //! I own the defaults of well-known attributes. I promise that an attribute which rules ask for has
 //! a text of nginx, or that the error says which to write.
 
-use gabion_rule::policy::yaml::nearest;
-use gabion_rule::{Matching, RuleTable};
+use gabion::rule::policy::yaml::nearest;
+use gabion::rule::{Matching, RuleTable};
 
 use crate::error::ConfError;
 use crate::limits::BINDS_MAX;

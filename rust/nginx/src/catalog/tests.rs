@@ -1,6 +1,6 @@
 //! Tests of the catalog.
 use super::*;
-use gabion_rule::Place;
+use gabion::rule::Place;
 
 fn catalog(lines: &[&str]) -> Result<Catalog, ConfError> {
     let mut settings = Settings::default();
@@ -138,7 +138,7 @@ fn case_52_rules_of_the_file_are_bound_by_name_or_by_directive() {
         name: "z".into(),
         bytes: 1 << 20,
     });
-    settings.file_rules = gabion_rule::policy::parse_limits("limits.yaml", yaml)
+    settings.file_rules = gabion::rule::policy::parse_limits("limits.yaml", yaml)
         .unwrap()
         .rules;
     let unbound = Catalog::build(&settings, None).unwrap_err().to_string();
@@ -191,7 +191,7 @@ fn a_rule_names_a_declared_flag_whose_default_it_has() {
         settings.apply(words[0], &words[1..], place).unwrap();
     }
     let yaml = "limits: [{name: tier, domain: d, descriptors: [{key: k}], rate: 1r/s}]";
-    let read = gabion_rule::policy::parse_limits("limits.yaml", yaml).unwrap();
+    let read = gabion::rule::policy::parse_limits("limits.yaml", yaml).unwrap();
     settings.file_rules = read.rules;
     let built = Catalog::build(&settings, None).unwrap();
     let switch = built.rules[0].rule.switch.as_ref().unwrap();
@@ -208,7 +208,7 @@ fn counters_of_a_rule_with_tiers_are_open_and_each_charge_brings_its_limit() {
     let yaml = "limits: [{name: t, domain: d, match: request, descriptors: [{key: k}], \
                 rate: 9r/m, tiers: {by: plan, rates: {a: 5r/m, b: 20000000r/m}}}, \
                 {name: u, domain: d, match: request, descriptors: [{key: k}], mode: unlimited}]";
-    let read = gabion_rule::policy::parse_limits("limits.yaml", yaml).unwrap();
+    let read = gabion::rule::policy::parse_limits("limits.yaml", yaml).unwrap();
     settings.file_rules = read.rules;
     let catalog = Catalog::build(&settings, None).unwrap();
     let (tiers, free) = (&catalog.rules[0], &catalog.rules[1]);

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 
-use gabion_rule::{KeyHasher, Place};
-use gabion_table::RawMem;
+use gabion::rule::{KeyHasher, Place};
+use gabion::table::RawMem;
 
 use super::body::Body;
 use super::parser::Conf;

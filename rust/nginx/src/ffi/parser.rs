@@ -3,7 +3,7 @@
 use std::ffi::CStr;
 use std::marker::PhantomData;
 
-use gabion_rule::Place;
+use gabion::rule::Place;
 use ngx::ffi::{
     ngx_array_push, ngx_array_t, ngx_conf_t, ngx_hash_key_t, ngx_http_handler_pt, ngx_http_phases,
     ngx_http_variable_t, ngx_str_t, ngx_uint_t,

@@ -103,7 +103,7 @@ fn start(ready: &Ready) {
         .settings
         .state_file()
         .map(|_| crate::state::status(&parts[0].zone));
-    let random = gabion_driver::random_node_id();
+    let random = gabion::driver::random_node_id();
     let leader = Leader {
         parts,
         pid: std::process::id(),
@@ -131,7 +131,7 @@ fn start(ready: &Ready) {
             let mut running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
             *running = Some((stop, thread));
             // Connections wait in the listen queue meanwhile.
-            state.inspect(gabion_driver::StateStatus::wait_until_loaded);
+            state.inspect(gabion::driver::StateStatus::wait_until_loaded);
         }
         Err(error) => log::say(
             log::ERROR,

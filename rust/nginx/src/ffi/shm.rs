@@ -5,9 +5,9 @@ use std::ffi::c_void;
 use std::ptr::{self, NonNull};
 use std::sync::Arc;
 
-use gabion_driver::{monotonic_ns, random_incarnation, random_node_id, ClusterClock};
-use gabion_rule::{CounterIdentity, KeyHasher};
-use gabion_table::{carry, RawMem, Table};
+use gabion::driver::{monotonic_ns, random_incarnation, random_node_id, ClusterClock};
+use gabion::rule::{CounterIdentity, KeyHasher};
+use gabion::table::{carry, RawMem, Table};
 use ngx::ffi::{
     ngx_cycle, ngx_cycle_t, ngx_inherited, ngx_int_t, ngx_pagesize, ngx_shared_memory_add,
     ngx_shm_zone_t, ngx_slab_alloc, ngx_slab_pool_t,

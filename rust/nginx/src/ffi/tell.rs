@@ -1,6 +1,6 @@
 //! What a request is told: headers, a line in the log, a response.
 
-use gabion_admit::headers::{headers, Families, RuleText, Shown};
+use gabion::admit::headers::{headers, Families, RuleText, Shown};
 use ngx::ffi::{ngx_int_t, ngx_uint_t};
 
 use super::ask::Asked;
@@ -61,7 +61,7 @@ impl Asked<'_> {
         };
         if let (Some((how, level)), Some((bound, shown))) = (said, &shown) {
             if self.logs(level) {
-                let wait_s = gabion_admit::retry_after_seconds(shown.denied_for_ns.unwrap_or(0));
+                let wait_s = gabion::admit::retry_after_seconds(shown.denied_for_ns.unwrap_or(0));
                 let (name, limit) = (&bound.rule.name, shown.reading.limit);
                 let what = self.of_request(answer, bound);
                 let on = if shown.is_on_share() { ON_SHARE } else { "" };

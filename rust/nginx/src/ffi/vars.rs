@@ -8,7 +8,7 @@ use ngx::ffi::{
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
-use gabion_rule::policy::yaml::nearest;
+use gabion::rule::policy::yaml::nearest;
 
 use super::ask::Asked;
 use super::conf::Ready;

@@ -1,7 +1,7 @@
 //! Throttled log lines about requests and counts that were lost.
 
+use gabion::driver::monotonic_ns;
 use gabion::stats::Cause;
-use gabion_driver::monotonic_ns;
 
 use super::ask::Asked;
 use super::conf::SharedZone;

@@ -1,7 +1,7 @@
 //! The directives of discovery through Kubernetes.
 
-use gabion_discovery::kubernetes::{namespace, GossipPort, Place, Watched};
-use gabion_node::limits::MAX_PEERS;
+use gabion::discovery::kubernetes::{namespace, GossipPort, Place, Watched};
+use gabion::node::limits::MAX_PEERS;
 
 use super::values::{add, one, words};
 use super::Settings;

@@ -1,7 +1,7 @@
 //! Offsets of the per-rule words between a zone's header and its table.
 
 use gabion::stats::Counter;
-use gabion_table::Mem;
+use gabion::table::Mem;
 
 use super::{AT_SLOTS, FLAGS_OF_RULE, HEADER_WORDS};
 use crate::limits::{BOARD_BYTES_MAX, BOARD_BYTES_MIN, STAT_SLOTS};

@@ -4,15 +4,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake};
 
-use gabion_discovery::StaticPeers;
-use gabion_driver::{
+use gabion::discovery::StaticPeers;
+use gabion::driver::{
     random_incarnation, random_node_id, ClusterClock, ClusterId, DriverConfig, DriverHandle,
     StandingOrders,
 };
-use gabion_node::Reach;
-use gabion_rule::{flag_name, limiter_name, CounterIdentity, Share};
-use gabion_table::{SubSpec, Table};
-use gabion_wire::KeyRing;
+use gabion::node::Reach;
+use gabion::rule::{flag_name, limiter_name, CounterIdentity, Share};
+use gabion::table::{SubSpec, Table};
+use gabion::wire::KeyRing;
 
 use crate::server::{udp_port, wait_for, Folder, Nginx, PATIENCE};
 
@@ -32,26 +32,26 @@ fn member(own: u16, nginx: u16) -> DriverHandle {
         rule_names: Vec::new(),
         discovery: Box::new(StaticPeers::new([peer])),
         members_hint: 2,
-        node_tunables: gabion_node::Tunables::default(),
-        pump_tunables: gabion_pump::Tunables::default(),
+        node_tunables: gabion::node::Tunables::default(),
+        pump_tunables: gabion::pump::Tunables::default(),
         rng_seed: None,
         clock: Arc::new(ClusterClock::from_wall_clock()),
         on_offset: None,
         orders: StandingOrders::default(),
     };
-    let second = gabion_rule::Algorithm::Window {
+    let second = gabion::rule::Algorithm::Window {
         limit: 1,
         window_ns: 1_000_000_000,
         bucket_ns: 1_000_000_000,
-        sliding: gabion_rule::Sliding::Live,
+        sliding: gabion::rule::Sliding::Live,
     };
     let sub = SubSpec {
         identity: CounterIdentity([9; 16]),
-        plan: gabion_admit::Plan::new(&second),
+        plan: gabion::admit::Plan::new(&second),
         cardinality: None,
     };
     let table = Table::private(1 << 16, std::slice::from_ref(&sub)).expect("a table");
-    gabion_driver::spawn(config, Arc::new(table), vec![sub], Vec::new()).expect("a driver")
+    gabion::driver::spawn(config, Arc::new(table), vec![sub], Vec::new()).expect("a driver")
 }
 
 /// Waits for an answer of the driver's thread.
