@@ -46,6 +46,9 @@ pub fn explain(engine: &Engine, request: &RateLimitRequest, bound: &BoundOf<'_>)
         dropped.entry((at, rule)).or_insert(why);
     });
     let mut summary = batch.preview(&call, engine.now_ns());
+    if let Some(reference) = &policy.reference {
+        reference.enforce_quotas(request, &mut summary);
+    }
     let explanation = Explanation {
         rules: &policy.rules,
         domain: &request.domain,
@@ -60,9 +63,6 @@ pub fn explain(engine: &Engine, request: &RateLimitRequest, bound: &BoundOf<'_>)
         };
         explanation.descriptor(at, &keys_and_values(descriptor), otherwise)
     });
-    if let Some(reference) = &policy.reference {
-        reference.enforce_quotas(request, &mut summary);
-    }
     let answer = policy.respond(request, &summary);
     let denied = answer.overall_code() == crate::protocol::Code::OverLimit;
     let headers = answer.response_headers_to_add.iter();
