@@ -1,4 +1,4 @@
-{{- /* gabiond's own client speaks no TLS. */}}
+{{- /* The chart does not know which CA and name would verify admin_tls. */}}
 {{- if not (hasKey .Values.settings "admin_tls") }}
 # `helm test`: a member answers, and shows its rules and peers.
 apiVersion: v1
