@@ -1,4 +1,5 @@
 //! `gabion_admin`, used directly and through gabiond's commands.
+#![allow(clippy::unwrap_used)] // a test fails by panicking
 
 use std::process::Command;
 

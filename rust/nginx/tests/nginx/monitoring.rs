@@ -1,4 +1,5 @@
 //! The names that monitoring relies on: equal in both adapters, and kept since release 0.1.0.
+#![allow(clippy::unwrap_used)] // a test fails by panicking
 
 use std::collections::BTreeSet;
 

@@ -232,6 +232,7 @@ const OF_HTTP: &[(&str, &str, &str)] = &[
         "undeclared.yaml:3:",
     ),
     ("gabion_rules_file", "/no/such", "it cannot be read"),
+    ("gabion_admin_token_file", "/no/such", "it cannot be read"),
     ("gabion_rules_file", "/proc", "a directory"),
     ("gabion_rules_file", "DIR/latin.yaml", "not valid UTF-8"),
     ("gabion_rules_file", "DIR/misspelt.yaml", "misspelt.yaml:3:"),
