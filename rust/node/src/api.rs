@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use gabion_rule::{Key, RuleIdx};
-use gabion_wire::KeyRing;
+use gabion_wire::{KeyRing, Origin};
 
 use crate::limits::Tunables;
 use crate::membership::differences::Differences;
@@ -237,4 +237,19 @@ pub struct PeerView {
     pub backlog: u64,
     /// Which of its limiters are not as ours.
     pub differences: Differences,
+}
+
+/// What one origin counted for one key in one epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Count {
+    /// The limiter's name on the wire.
+    pub limiter: u64,
+    /// The full epoch number.
+    pub epoch: u64,
+    /// The member that counted it.
+    pub origin: Origin,
+    /// The counter key.
+    pub key: Key,
+    /// Of two values for the same count, the larger is the later one.
+    pub value: u32,
 }

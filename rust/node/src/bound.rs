@@ -10,10 +10,15 @@ use std::collections::BTreeMap;
 use gabion_rule::RuleIdx;
 
 use crate::api::{LimiterSpec, Now};
+use crate::context::Context;
+use crate::flows::Flows;
+use crate::forwarding::Forwarding;
 use crate::limits::{MS, SECOND};
 use crate::membership::link::Link;
-use crate::node::Node;
+use crate::membership::Membership;
 use crate::replication::emit::is_far_from_limit;
+use crate::replication::Replication;
+use crate::stalls::Stalls;
 use crate::store::origins::{OriginIdx, NO_ORIGIN};
 
 /// A driver that just had something to do looks at its rows again within this, nanoseconds: two
@@ -110,91 +115,29 @@ struct Reach {
     unacknowledged_ns: u64,
 }
 
-impl Node {
-    /// The bounds that hold at `now`. Costs in proportion to links, limiters and what was busy in
-    /// the last ten seconds. To be asked every now and then, not for each request.
-    pub fn bounds(&self, now: Now) -> Bounds {
-        let reach = self.reach(now.mono_ns);
-        let rules = (0..self.limiters.len()).filter_map(|index| {
-            let limiter = RuleIdx::try_from(index).ok()?;
-            Some(self.bound_of(limiter, self.limiters.get(index)?, &reach, now.mono_ns))
-        });
-        Bounds {
-            rules: rules.collect(),
-            members: reach.reached + reach.unreachable + 1,
-            unreachable: reach.unreachable,
-            unacknowledged_ns: reach.unacknowledged_ns,
-        }
-    }
+/// The parts of a node that its bounds follow from.
+pub(crate) struct Estimate<'n> {
+    pub(crate) cx: &'n Context,
+    pub(crate) membership: &'n Membership,
+    pub(crate) replication: &'n Replication,
+    pub(crate) forwarding: &'n Forwarding,
+    pub(crate) flows: &'n Flows,
+    pub(crate) stalls: &'n Stalls,
+}
 
-    /// Does news pass both ways between this member and the one with that node id? spec: bnd-6
-    pub fn reaches(&self, node: u64, now: Now) -> bool {
-        let of = |link: &&Link| link.origin().is_some_and(|o| o.node == node);
-        let mut links = self.links.iter().filter(of);
-        links.any(|link| self.is_reached(link, now.mono_ns))
-    }
-
-    /// Counts peers anew: who is up, and how many share an error budget.
-    pub(crate) fn count_peers(&mut self) {
-        self.stats.peers_up = self.peers_up() as u64;
-        let named = |l: &&Link| l.alias_of.is_none() && (l.configured || l.up);
-        self.members = self.links.iter().filter(named).count() as u64 + 1;
-        self.pace_acks();
-    }
-
-    /// News of a limiter: `hits` in all, one count by `jump` at once. spec: bnd-5
-    pub(crate) fn note_flow(&mut self, limiter: RuleIdx, origin: OriginIdx, news: (u64, u32)) {
-        let (now, pause) = (self.now.mono_ns, self.t.heartbeat_ns);
-        self.flows.note((limiter, origin), now, news, pause);
-    }
-
-    /// A peer that came up, or a link that fell behind the log, is caught up with when a heartbeat
-    /// passed, both lists of digests are through and nothing of it is being repaired. spec: bnd-6
-    pub(crate) fn find_caught_up(&mut self) {
-        let now = self.now.mono_ns;
-        for at in 0..self.links.len() {
-            let repaired = !self.repairs.uses(at) && !self.catch_up.is_running();
-            let reached = self.links.get(at).filter(|link| self.is_reached(link, now));
-            let acked_ns =
-                reached.map(|link| now.saturating_sub(self.unacknowledged_ns(link, now)));
-            let Some(link) = self.links.get_mut(at) else {
-                continue;
-            };
-            link.reached_ns = acked_ns.map_or(link.reached_ns, |ns| ns.min(link.last_in_ns));
-            let since = link.peer.as_ref().map_or(now, |p| p.since_ns);
-            let through = link.list.is_none() && link.jobs.is_empty() && !link.tx.relists();
-            let long = now >= since + self.t.idle_heartbeat_ns;
-            link.caught_up |= link.up && long && through && repaired && !link.snapshot.is_running();
-        }
-    }
-
-    /// Does news pass both ways? spec: bnd-6
-    pub(crate) fn is_reached(&self, link: &Link, now_ns: u64) -> bool {
-        let silent = now_ns.saturating_sub(link.last_in_ns);
-        link.up
-            && link.caught_up
-            && !self.has_other_secret(link)
-            && link.hears_us(now_ns, &self.t)
-            && silent <= self.t.idle_heartbeat_ns * link.slow * 5 / 2
-    }
-
-    /// Age of the oldest published news that the peer has not acknowledged. spec: bnd-4
-    pub(crate) fn unacknowledged_ns(&self, link: &Link, now_ns: u64) -> u64 {
-        let oldest = link.oldest_lacked(self.log.head());
-        oldest.map_or(0, |pos| self.log.age_ns(pos, now_ns))
-    }
-
+impl Estimate<'_> {
     /// How old the newest that is known of a peer may be, or that the peer knows of this member.
     /// spec: bnd-4
     fn way_ns(&self, link: &Link, turn_ns: u64, now_ns: u64) -> u64 {
-        let way = link.tx.srtt_ns / 2 + link.tx.rttvar_ns();
-        let mut lag = (turn_ns + self.floor_ns() + way) * self.hops(); // spec: dis-14
-        let again_ns = link.tx.rto_ns(&self.t);
-        if link.rx.gap_within(now_ns, 2 * again_ns) {
+        let way = link.tx().srtt_ns / 2 + link.tx().rttvar_ns();
+        let mut lag = (turn_ns + Replication::floor_ns(self.forwarding, self.cx) + way)
+            * self.forwarding.hops(self.cx); // spec: dis-14
+        let again_ns = link.tx().rto_ns(&self.cx.t);
+        if link.rx().gap_within(now_ns, 2 * again_ns) {
             lag += again_ns; // what was in the lost frame may be on its way once more
         }
-        let silent = now_ns.saturating_sub(link.last_in_ns);
-        if silent > self.t.idle_heartbeat_ns * link.slow + lag {
+        let silent = now_ns.saturating_sub(link.last_in_ns());
+        if silent > self.cx.t.idle_heartbeat_ns * link.slow() + lag {
             return silent.max(lag);
         }
         lag
@@ -203,9 +146,12 @@ impl Node {
     /// What stalls of the driver add to news of that age: what it did not look at is older than it
     /// knows, and what it did not let leave as well. spec: bnd-4
     fn stalls_add_ns(&self, age_ns: u64, now_ns: u64) -> u64 {
-        let asleep_ns = now_ns.saturating_sub(self.now.mono_ns);
-        let waits_ns = self.t.heartbeat_ns + self.floor_ns() + REST_TURN_NS + asleep_ns;
-        2 * self.stalled_ns(age_ns + waits_ns, now_ns)
+        let asleep_ns = now_ns.saturating_sub(self.cx.now.mono_ns);
+        let waits_ns = self.cx.t.heartbeat_ns
+            + Replication::floor_ns(self.forwarding, self.cx)
+            + REST_TURN_NS
+            + asleep_ns;
+        2 * self.stalls.stalled_ns(age_ns + waits_ns, now_ns)
     }
 
     fn reach(&self, now_ns: u64) -> Reach {
@@ -219,20 +165,20 @@ impl Node {
             unacknowledged_ns: 0,
         };
         // Nobody told this machine what time it is for longer than a turn: its driver stands still.
-        let asleep_ns = now_ns.saturating_sub(self.now.mono_ns);
+        let asleep_ns = now_ns.saturating_sub(self.cx.now.mono_ns);
         let turns = |turn_ns: u64| match asleep_ns > REST_TURN_NS {
             true => asleep_ns,
             false => turn_ns,
         };
         let busy_ns = turns(BUSY_TURN_NS);
         let rest_ns = turns(REST_TURN_NS);
-        for link in self.links.iter() {
-            if link.alias_of.is_some() || !(link.configured || link.up) {
+        for link in self.membership.links().iter() {
+            if link.is_alias() || !(link.is_configured() || link.is_up()) {
                 continue;
             }
-            if !self.is_reached(link, now_ns) {
+            if !self.membership.is_reached(link, now_ns, self.cx) {
                 reach.unreachable += 1;
-                let apart_ns = now_ns.saturating_sub(link.reached_ns);
+                let apart_ns = now_ns.saturating_sub(link.reached_ns());
                 reach.unreachable_ns = reach.unreachable_ns.saturating_add(apart_ns);
                 continue;
             }
@@ -240,13 +186,13 @@ impl Node {
             let lag = self.way_ns(link, busy_ns, now_ns);
             let inward = self.way_ns(link, rest_ns, now_ns);
             reach.inward_ns = reach.inward_ns.max(inward);
-            let unacked = self.unacknowledged_ns(link, now_ns);
+            let unacked = self.replication.unacknowledged_ns(link, now_ns);
             let unacked = unacked + self.stalls_add_ns(unacked, now_ns);
             reach.unacknowledged_ns = reach.unacknowledged_ns.max(unacked);
-            let late = unacked > link.tx.ack_within_ns(&self.t);
+            let late = unacked > link.tx().ack_within_ns(&self.cx.t);
             let out = lag.max(if late { unacked } else { 0 });
             reach.own_lag_ns = reach.own_lag_ns.max(out);
-            let origin = link.origin().and_then(|o| self.cells.origins.find(o));
+            let origin = link.origin().and_then(|o| self.cx.cells.origins().find(o));
             if let Some(origin) = origin {
                 let known = reach.lags.entry(origin).or_default();
                 *known = lag.max(*known);
@@ -254,8 +200,8 @@ impl Node {
         }
         if reach.reached > 0 {
             // Who was not told directly is told within the other rounds. spec: dis-14
-            let hops = self.hops();
-            reach.unacknowledged_ns += rest_ns + self.floor_ns();
+            let hops = self.forwarding.hops(self.cx);
+            reach.unacknowledged_ns += rest_ns + Replication::floor_ns(self.forwarding, self.cx);
             reach.unacknowledged_ns += reach.own_lag_ns / hops * (hops - 1);
         }
         reach
@@ -269,15 +215,16 @@ impl Node {
         now_ns: u64,
     ) -> RuleBound {
         let limit = u64::from(spec.limit);
-        let series = self.limiters.series(limiter);
+        let series = self.cx.limiters.series(limiter);
         let refill = |ns| series.map_or(0, |series| series.refill_milli(ns)); // spec: bnd-11
-        let share = share_hits(limit, spec.error_budget_ppm, self.members);
-        let lately_ns = now_ns.saturating_sub(self.t.heartbeat_ns + reach.unacknowledged_ns);
-        let batches = self.emit.held_since(lately_ns) && is_far_from_limit(spec, 1, self.members);
+        let share = share_hits(limit, spec.error_budget_ppm, self.cx.members);
+        let lately_ns = now_ns.saturating_sub(self.cx.t.heartbeat_ns + reach.unacknowledged_ns);
+        let batches =
+            self.replication.held_since(lately_ns) && is_far_from_limit(spec, 1, self.cx.members);
         let waits = share > 1 || batches;
         // A token bucket holds back a share in each slot that a heartbeat touches.
         let slots = series.filter(|_| waits).map_or(1, |series| {
-            self.t.heartbeat_ns.div_ceil(series.width_ns.max(1)) + 1
+            self.cx.t.heartbeat_ns.div_ceil(series.width_ns.max(1)) + 1
         });
         let held = share.saturating_mul(slots).min(limit);
         let each = held * MILLI;
@@ -292,7 +239,7 @@ impl Node {
                 other => reach.lags.get(&other).copied(),
             };
             let Some(lag) = lag else { continue };
-            let spacing = self.floor_ns();
+            let spacing = Replication::floor_ns(self.forwarding, self.cx);
             let most = refill(lag).saturating_add(limit * MILLI);
             let all_keys = (flow.burst_milli(), flow.per_second());
             let unseen = unseen_milli(held, flow.jump(), all_keys, spacing, lag).min(most);
@@ -327,7 +274,12 @@ impl Node {
     /// Replay dates a hit up to a slot early, by a clock that may be off by the link's delay. That
     /// forgives what refills in this time, if there were as many hits. spec: bnd-11
     fn misdated_milli(&self, limiter: RuleIdx, reach: &Reach, now_ns: u64) -> u64 {
-        let Some(series) = self.limiters.series(limiter).filter(|_| reach.reached > 0) else {
+        let Some(series) = self
+            .cx
+            .limiters
+            .series(limiter)
+            .filter(|_| reach.reached > 0)
+        else {
             return 0;
         };
         let early_ns = series.width_ns + reach.inward_ns;
@@ -340,7 +292,7 @@ impl Node {
 
     /// How old own news may be that a peer lacks: nothing when there was none lately. spec: bnd-7
     fn outward_ns(&self, (first, last): (u64, u64), waits: bool, reach: &Reach, now: u64) -> u64 {
-        let wait = self.t.heartbeat_ns;
+        let wait = self.cx.t.heartbeat_ns;
         let held_ns = match waits {
             true => wait.min(now.saturating_sub(first)),
             false => 0,
@@ -349,6 +301,20 @@ impl Node {
         match quiet {
             true => 0,
             false => reach.unacknowledged_ns + held_ns,
+        }
+    }
+
+    pub(crate) fn estimate(&self, now: Now) -> Bounds {
+        let reach = self.reach(now.mono_ns);
+        let rules = (0..self.cx.limiters.len()).filter_map(|index| {
+            let limiter = RuleIdx::try_from(index).ok()?;
+            Some(self.bound_of(limiter, self.cx.limiters.get(index)?, &reach, now.mono_ns))
+        });
+        Bounds {
+            rules: rules.collect(),
+            members: reach.reached + reach.unreachable + 1,
+            unreachable: reach.unreachable,
+            unacknowledged_ns: reach.unacknowledged_ns,
         }
     }
 }

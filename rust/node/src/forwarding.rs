@@ -2,24 +2,22 @@
 //!
 //! I own the news that waits, the packets of the last rounds and who is chosen. I promise: a round
 //! goes to few members whatever their number; news is encoded once per round; everything that
-//! waits is bounded, and what is dropped is left to [`entropy`]. spec: dis-1 to dis-5
+//! waits is bounded, and what is dropped is left to anti-entropy. spec: dis-1 to dis-5
 //!
 //! I never decide what is published when (that is `emit`), and never draw a random number: the
 //! caller gives them.
 
-use std::collections::{BTreeMap, VecDeque};
+mod packet;
+
+use std::collections::VecDeque;
 
 use gabion_wire::FLAG_SPARSE;
 
-pub(crate) mod entropy;
-mod merge;
-mod packet;
-
-use crate::forwarding::entropy::{Waits, WholeList};
+use crate::context::Context;
 use crate::forwarding::packet::Packet;
 use crate::limits::{Fanout, AUTO_MEMBERS, MS, SECOND};
 use crate::membership::link::Link;
-use crate::node::Node;
+use crate::membership::{set_for_link, LinkEvent, Membership};
 use crate::store::origins::OriginIdx;
 
 /// News that waits for a round, at most. spec: dis-1
@@ -45,19 +43,6 @@ const TAKES_PART_NS: u64 = 10 * SECOND;
 /// One count that is news: shelf, cell, origin (`NO_ORIGIN` = own).
 pub(crate) type News = (u32, u32, OriginIdx);
 
-/// The part of a link that concerns forwarding.
-#[derive(Debug, Default)]
-pub(crate) struct LinkSpread {
-    /// Packets to be sent, by number.
-    queue: VecDeque<u64>,
-    /// The peer says that its liveness frames are rare. spec: dis-9
-    sparse: bool,
-    /// Whole digests to be sent.
-    whole: Option<WholeList>,
-    /// Whole digests owed as answers: (limiter, epoch).
-    answers: VecDeque<(u16, u64)>,
-}
-
 /// What goes into a frame.
 #[derive(Debug, Default)]
 pub(crate) struct SpreadPlan {
@@ -81,7 +66,7 @@ impl SpreadPlan {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Spreader {
+pub(crate) struct Forwarding {
     /// Own rows go by rounds. spec: dis-11
     active: bool,
     /// Members when that was last looked at, this one included.
@@ -95,8 +80,8 @@ pub(crate) struct Spreader {
     floor_ns: u64,
     heard_ns: Option<u64>,
     entropy_next_ns: u64,
-    walk: Option<(u16, u64)>,
-    waits: BTreeMap<(u16, u64), Waits>,
+    /// By link: the numbers of the packets to be sent.
+    queues: Vec<VecDeque<u64>>,
     answer_tokens: (u64, u64),
 }
 
@@ -109,10 +94,16 @@ fn ceil_ln(n: usize) -> usize {
     POWERS.iter().take_while(|power| **power < n).count()
 }
 
-impl Spreader {
+impl Forwarding {
     /// Whether own rows go by rounds rather than to every peer.
     pub(crate) fn is_active(&self) -> bool {
         self.active
+    }
+
+    pub(crate) fn on_link_event(&mut self, at: usize, event: &LinkEvent) {
+        if let LinkEvent::Added | LinkEvent::Down { .. } = event {
+            set_for_link(&mut self.queues, at, VecDeque::new());
+        }
     }
 
     fn packet(&self, number: u64) -> Option<&Packet> {
@@ -150,8 +141,12 @@ impl Spreader {
         round.into_iter().chain(entropy).min()
     }
 
-    /// May this many rows of an answer be forwarded?
-    fn may_forward(&mut self, rows: u64, now_ns: u64) -> bool {
+    /// Rows arrived. Whether to forward them: those of an `answer` have a budget.
+    pub(crate) fn may_forward(&mut self, rows: u64, answer: bool, now_ns: u64) -> bool {
+        if !answer {
+            self.heard_ns = Some(now_ns);
+            return true;
+        }
         let (tokens, at) = self.answer_tokens;
         let gained = now_ns.saturating_sub(at) / MS * (ANSWERS_PER_SECOND / 1_000);
         let tokens = (tokens + gained).min(ANSWERS_PER_SECOND);
@@ -159,94 +154,49 @@ impl Spreader {
         self.answer_tokens = (tokens - if may { rows } else { 0 }, now_ns);
         may
     }
-}
 
-impl Link {
-    /// Has anything of forwarding to send.
-    pub(crate) fn has_packets(&self) -> bool {
-        !self.spread.queue.is_empty()
-    }
-
-    pub(crate) fn queued_packets(&self) -> usize {
-        self.spread.queue.len()
-    }
-
-    pub(crate) fn queue_packets(&mut self, numbers: std::ops::Range<u64>) {
-        self.spread.queue.extend(numbers);
-    }
-
-    /// The member is down or another: what waited is left to digests.
-    pub(crate) fn forget_packets(&mut self) {
-        self.spread = LinkSpread::default();
-    }
-
-    /// Digests over all origins wait.
-    pub(crate) fn has_wholes(&self) -> bool {
-        self.spread.whole.is_some() || !self.spread.answers.is_empty()
-    }
-}
-
-impl Node {
     /// Members that are configured or up, this one included. spec: dis-11
-    fn members_seen(&self) -> usize {
-        let counts = |l: &&Link| (l.configured || l.up) && l.alias_of.is_none();
-        self.links.iter().filter(counts).count() + 1
+    fn members_seen(membership: &Membership) -> usize {
+        let counts = |l: &&Link| (l.is_configured() || l.is_up()) && !l.is_alias();
+        membership.links().iter().filter(counts).count() + 1
     }
 
     /// Whom a round tells, at most. spec: dis-2
-    fn fanout(&self, members: usize) -> usize {
+    fn fanout(members: usize, cx: &Context) -> usize {
         let ln = ceil_ln(members);
-        match self.t.fanout {
+        match cx.t.fanout {
             Fanout::Members(n) => usize::from(n).max(ln + 1),
             Fanout::Auto | Fanout::Mesh => ln + BEYOND_LN,
         }
     }
 
     /// Whether own rows go by rounds from now on. spec: dis-11
-    pub(crate) fn choose_dissemination(&mut self) {
-        let members = self.members_seen();
-        self.spread.members = members;
-        let active = match self.t.fanout {
+    pub(crate) fn choose_dissemination(&mut self, membership: &mut Membership, cx: &mut Context) {
+        let members = Self::members_seen(membership);
+        self.members = members;
+        let active = match cx.t.fanout {
             Fanout::Mesh => false,
-            Fanout::Members(_) => members > self.fanout(members) + 1,
+            Fanout::Members(_) => members > Self::fanout(members, cx) + 1,
             // A quarter of slack, so that one member that comes and goes changes nothing.
             Fanout::Auto => AUTO_MEMBERS.is_some_and(|from| {
-                let slack = if self.spread.active { from / 4 } else { 0 };
+                let slack = if self.active { from / 4 } else { 0 };
                 members >= from - slack
             }),
         };
-        if active != self.spread.active {
-            self.spread.active = active;
-            self.stats.forwarding = u64::from(active);
-            self.due.invalidate();
+        if active != self.active {
+            self.active = active;
+            cx.stats.forwarding = u64::from(active);
+            cx.due.invalidate();
         }
         let slow = (members.saturating_sub(1))
             .div_ceil(BEATS_PER_SECOND)
             .max(1) as u64;
-        for link in self.links.iter_mut() {
-            link.slow = if active || link.spread.sparse {
-                slow
-            } else {
-                1
-            };
-        }
-    }
-
-    /// A frame of a peer says whether its liveness frames are rare. spec: dis-9
-    pub(crate) fn heard_sparse(&mut self, at: usize, sparse: bool) {
-        let changed = self
-            .links
-            .get(at)
-            .is_some_and(|l| l.spread.sparse != sparse);
-        if let (true, Some(link)) = (changed, self.links.get_mut(at)) {
-            link.spread.sparse = sparse;
-            self.choose_dissemination();
-        }
+        membership.slow_down(active, slow);
     }
 
     /// Flags of every numbered frame.
     pub(crate) fn spread_flags(&self) -> u8 {
-        if self.spread.active {
+        if self.active {
             FLAG_SPARSE
         } else {
             0
@@ -254,82 +204,92 @@ impl Node {
     }
 
     /// Something to be told in the next round. spec: dis-1
-    pub(crate) fn is_news(&mut self, shelf: u32, id: u32, origin: OriginIdx) {
-        let news = &mut self.spread.news;
+    pub(crate) fn is_news(&mut self, shelf: u32, id: u32, origin: OriginIdx, cx: &mut Context) {
+        let news = &mut self.news;
         if news.len() >= NEWS_MAX {
             news.sort_unstable();
             news.dedup();
         }
         if news.len() >= NEWS_MAX {
-            self.stats.news_overflow += 1;
+            cx.stats.news_overflow += 1;
         } else {
             news.push((shelf, id, origin));
         }
     }
 
-    /// Packets of news, to members chosen at random. spec: dis-2, dis-3, dis-4
-    pub(crate) fn spread_round(&mut self, rng: &mut dyn FnMut() -> u64) {
-        let now = self.now.mono_ns;
-        if self.spread.news.is_empty() || (now < self.spread.next_ns && !self.leaving) {
-            return;
+    /// Packets of news, to members chosen at random, which it returns. spec: dis-2, dis-3, dis-4
+    pub(crate) fn spread_round(
+        &mut self,
+        rng: &mut dyn FnMut() -> u64,
+        membership: &Membership,
+        cx: &mut Context,
+    ) -> Vec<usize> {
+        let now = cx.now.mono_ns;
+        if self.news.is_empty() || (now < self.next_ns && !cx.leaving) {
+            return Vec::new();
         }
-        let k = self.fanout(self.spread.members);
-        let targets = self.choose_targets(k, rng);
-        self.spread.forget_old(now);
+        let k = Self::fanout(self.members, cx);
+        let targets = Self::choose_targets(k, rng, membership);
+        self.forget_old(now);
         if targets.is_empty() {
             // Nobody to tell: who comes up is told by digests.
-            self.spread.news.clear();
-            return;
+            self.news.clear();
+            return targets;
         }
-        let from = self.spread.end();
-        self.build_packets();
-        let end = self.spread.end();
+        let from = self.end();
+        self.build_packets(cx);
+        let end = self.end();
         let frames = 2 * (end - from) * targets.len() as u64;
-        let paced = frames.saturating_mul(SECOND) / self.t.packets_per_second.max(1);
-        self.spread.floor_ns = paced.max(self.t.min_emit_interval_ns);
-        self.spread.next_ns = now + self.spread.floor_ns;
-        self.stats.spread_rounds += 1;
-        self.stats.packets_built += end - from;
-        for at in targets {
-            if let Some(link) = self.links.get_mut(at) {
-                link.spread.queue.extend(from..end);
-                while link.spread.queue.len() > QUEUE_MAX {
-                    link.spread.queue.pop_front();
-                    self.stats.packets_given_up += 1;
-                }
-            }
-            self.touch(at);
+        let paced = frames.saturating_mul(SECOND) / cx.t.packets_per_second.max(1);
+        self.floor_ns = paced.max(cx.t.min_emit_interval_ns);
+        self.next_ns = now + self.floor_ns;
+        cx.stats.spread_rounds += 1;
+        cx.stats.packets_built += end - from;
+        for &at in &targets {
+            let queue = &mut self.queues[at];
+            queue.extend(from..end);
+            cx.stats.packets_given_up +=
+                queue.drain(..queue.len().saturating_sub(QUEUE_MAX)).len() as u64;
         }
+        targets
     }
 
     /// Links that are up are told; those that do not answer only when others do not suffice.
-    fn is_good(&self, at: usize) -> Option<bool> {
-        let link = self.links.get(at)?;
-        let up = link.up && link.alias_of.is_none() && !link.left;
-        up.then(|| link.tx.unanswered() < UNANSWERED)
+    fn is_good(at: usize, membership: &Membership) -> Option<bool> {
+        let link = membership.links().get(at)?;
+        let up = link.is_up() && !link.is_alias() && !link.has_left();
+        up.then(|| link.tx().unanswered() < UNANSWERED)
     }
 
     /// At most `k` links that are up, those that answer first.
-    fn choose_targets(&self, k: usize, rng: &mut dyn FnMut() -> u64) -> Vec<usize> {
+    fn choose_targets(
+        k: usize,
+        rng: &mut dyn FnMut() -> u64,
+        membership: &Membership,
+    ) -> Vec<usize> {
         // In a crowd, a few tries find enough, without a look at everyone.
         let mut found = Vec::with_capacity(k);
-        let crowd = self.links.len() as u64;
+        let crowd = membership.links().len() as u64;
         for _ in 0..if crowd > 4 * k as u64 { 3 * k } else { 0 } {
             let at = usize::try_from(rng() % crowd).unwrap_or(0);
-            if self.is_good(at) == Some(true) && !found.contains(&at) {
+            if Self::is_good(at, membership) == Some(true) && !found.contains(&at) {
                 found.push(at);
             }
             if found.len() == k {
                 return found;
             }
         }
-        self.choose_among_all(k, rng)
+        Self::choose_among_all(k, rng, membership)
     }
 
-    fn choose_among_all(&self, k: usize, rng: &mut dyn FnMut() -> u64) -> Vec<usize> {
+    fn choose_among_all(
+        k: usize,
+        rng: &mut dyn FnMut() -> u64,
+        membership: &Membership,
+    ) -> Vec<usize> {
         let (mut good, mut doubtful) = (Vec::new(), Vec::new());
-        for at in 0..self.links.len() {
-            match self.is_good(at) {
+        for at in 0..membership.links().len() {
+            match Self::is_good(at, membership) {
                 Some(true) => good.push(at),
                 Some(false) => doubtful.push(at),
                 None => {}
@@ -342,29 +302,37 @@ impl Node {
     }
 
     /// A random link that is up, for anti-entropy.
-    pub(crate) fn choose_one(&self, rng: &mut dyn FnMut() -> u64) -> Option<usize> {
-        self.choose_targets(1, rng).first().copied()
+    pub(crate) fn choose_one(
+        rng: &mut dyn FnMut() -> u64,
+        membership: &Membership,
+    ) -> Option<usize> {
+        Self::choose_targets(1, rng, membership).first().copied()
     }
 
     /// Encodes what waits, by shelf and cell.
-    fn build_packets(&mut self) {
-        let mut news = std::mem::take(&mut self.spread.news);
+    fn build_packets(&mut self, cx: &mut Context) {
+        let mut news = std::mem::take(&mut self.news);
         news.sort_unstable();
         news.dedup();
-        let done = self.encode(&news, ROUND_PACKETS);
+        let done = self.encode(&news, ROUND_PACKETS, cx);
         news.drain(..done);
         news.shrink_to(NEWS_MAX / 16);
-        self.spread.news = news;
+        self.news = news;
     }
 
     /// Packets that fit what is left of a frame. spec: dis-5
-    pub(crate) fn plan_packets(&mut self, link: &mut Link, room: &mut usize) -> SpreadPlan {
+    pub(crate) fn plan_packets(
+        &mut self,
+        at: usize,
+        room: &mut usize,
+        cx: &mut Context,
+    ) -> SpreadPlan {
         let mut plan = SpreadPlan::default();
-        while let Some(number) = link.spread.queue.front().copied() {
+        while let Some(number) = self.queues[at].front().copied() {
             let run = plan.packets.last().is_none_or(|last| last + 1 == number);
-            let Some(packet) = self.spread.packet(number) else {
-                link.spread.queue.pop_front();
-                self.stats.packets_given_up += 1;
+            let Some(packet) = self.packet(number) else {
+                self.queues[at].pop_front();
+                cx.stats.packets_given_up += 1;
                 continue;
             };
             if packet.bytes.len() > *room || !run {
@@ -372,7 +340,7 @@ impl Node {
             }
             *room -= packet.bytes.len();
             plan.packets.push(number);
-            link.spread.queue.pop_front();
+            self.queues[at].pop_front();
         }
         plan
     }
@@ -382,7 +350,7 @@ impl Node {
         w: &mut gabion_wire::FrameWriter<'_>,
         plan: &SpreadPlan,
     ) -> bool {
-        let packets = plan.packets.iter().filter_map(|n| self.spread.packet(*n));
+        let packets = plan.packets.iter().filter_map(|n| self.packet(*n));
         let mut whole = true;
         for packet in packets {
             whole &= w.encoded(packet.sections, &packet.bytes).is_ok();
@@ -391,33 +359,37 @@ impl Node {
     }
 
     /// A frame with packets was lost. spec: dis-5
-    pub(crate) fn packets_lost(&mut self, at: usize, lost: (u64, u64)) {
-        let Some(link) = self.links.get_mut(at) else {
+    pub(crate) fn packets_lost(
+        &mut self,
+        at: usize,
+        lost: (u64, u64),
+        membership: &Membership,
+        cx: &mut Context,
+    ) {
+        let Some(link) = membership.links().get(at) else {
             return;
         };
-        if link.tx.unanswered() >= UNANSWERED {
-            self.stats.packets_given_up += lost.1 - lost.0;
+        if link.tx().unanswered() >= UNANSWERED {
+            cx.stats.packets_given_up += lost.1 - lost.0;
             return;
         }
         for number in (lost.0..lost.1).rev() {
-            link.spread.queue.push_front(number);
+            self.queues[at].push_front(number);
         }
     }
 
     /// When a round or anti-entropy is due.
-    pub(crate) fn spread_deadline_ns(&self) -> Option<u64> {
-        let someone = self.stats.peers_up > 0 && !self.leaving;
-        self.spread
-            .deadline_ns(self.now.mono_ns)
-            .filter(|_| someone)
+    pub(crate) fn spread_deadline_ns(&self, cx: &Context) -> Option<u64> {
+        let someone = cx.stats.peers_up > 0 && !cx.leaving;
+        self.deadline_ns(cx.now.mono_ns).filter(|_| someone)
     }
 
     /// Rounds until news is everywhere: the first way, forwards, and one for who was missed.
-    pub(crate) fn hops(&self) -> u64 {
-        if !self.spread.active {
+    pub(crate) fn hops(&self, cx: &Context) -> u64 {
+        if !self.active {
             return 1;
         }
-        let (members, k) = (self.spread.members, self.fanout(self.spread.members));
+        let (members, k) = (self.members, Self::fanout(self.members, cx));
         let (mut reached, mut hops) = (1usize, 1);
         while reached < members {
             reached = reached.saturating_mul(k.max(2));
@@ -428,13 +400,27 @@ impl Node {
 
     /// Bytes that forwarding holds: news, packets, queues.
     pub(crate) fn spread_bytes(&self) -> usize {
-        let packets: usize = self.spread.packets.iter().map(|p| p.bytes.len() + 32).sum();
-        let queues: usize = self
-            .links
-            .iter()
-            .map(|l| l.spread.queue.capacity() * 8 + l.spread.answers.capacity() * 16)
-            .sum();
-        packets + queues + self.spread.news.capacity() * std::mem::size_of::<News>()
+        let packets: usize = self.packets.iter().map(|p| p.bytes.len() + 32).sum();
+        let queues: usize = self.queues.iter().map(|queue| queue.capacity() * 8).sum();
+        packets + queues + self.news.capacity() * std::mem::size_of::<News>()
+    }
+
+    pub(crate) fn queued_packets(&self, at: usize) -> usize {
+        self.queues[at].len()
+    }
+
+    pub(crate) fn queue_packets(&mut self, at: usize, numbers: std::ops::Range<u64>) {
+        self.queues[at].extend(numbers);
+    }
+
+    /// Whether an exchange of whole digests is due; if so, schedules the next one. spec: dis-6
+    pub(crate) fn take_entropy_turn(&mut self, cx: &Context) -> bool {
+        let now = cx.now.mono_ns;
+        let due = self.takes_part(now) && now >= self.entropy_next_ns && !cx.leaving;
+        if due {
+            self.entropy_next_ns = now + cx.t.idle_heartbeat_ns / 2;
+        }
+        due
     }
 }
 
@@ -453,6 +439,26 @@ fn draw(from: &mut Vec<usize>, k: usize, rng: &mut dyn FnMut() -> u64) {
 #[allow(clippy::cast_possible_truncation)]
 mod tests {
     use super::*;
+    use crate::store::origins::NO_ORIGIN;
+    use crate::testing::{connected, own_count};
+
+    #[test]
+    fn a_round_queues_one_packet_for_a_few_of_many_peers() {
+        let ((mut membership, mut cx), mut forwarding) = (connected(15), Forwarding::default());
+        while let Some((at, event)) = membership.poll_event() {
+            forwarding.on_link_event(at, &event);
+        }
+        cx.t.fanout = Fanout::Members(4);
+        forwarding.choose_dissemination(&mut membership, &mut cx);
+        let (shelf, id) = own_count(5, &mut cx);
+        cx.cells.publish(shelf, id, 0);
+        forwarding.is_news(shelf, id, NO_ORIGIN, &mut cx);
+        let chosen = forwarding.spread_round(&mut || 7, &membership, &mut cx);
+        assert_eq!((forwarding.is_active(), chosen.len()), (true, 4));
+        assert!(
+            (0..15).all(|at| forwarding.queued_packets(at) == usize::from(chosen.contains(&at)))
+        );
+    }
 
     #[test]
     fn the_logarithm_is_rounded_up() {

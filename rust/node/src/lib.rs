@@ -16,35 +16,31 @@
 
 mod api;
 mod bound;
-mod buckets;
 mod clock;
 mod compaction;
-mod deadline;
-mod export;
+mod context;
 mod flows;
 mod forwarding;
+mod frame;
 mod limiters;
 pub mod limits;
 mod membership;
 mod memory;
 mod node;
-mod orders;
 mod outbox;
-mod recv;
 mod registers;
 mod repair;
 mod replication;
 mod resets;
-mod send;
 mod slot;
 mod stalls;
 mod stats;
 mod store;
-mod tombstones;
+#[cfg(test)]
+mod testing;
 
-pub use api::{Config, Effect, Input, LimiterSpec, Note, Now, PeerView};
+pub use api::{Config, Count, Effect, Input, LimiterSpec, Note, Now, PeerView};
 pub use bound::{bound_at_rest_hits, share_hits, Bounds, RuleBound, REST_TURN_NS};
-pub use export::Count;
 pub use limits::{Fanout, Tunables};
 pub use membership::differences::Differences;
 pub use membership::standing::Standing;

@@ -3,19 +3,220 @@
 pub(crate) mod acks;
 pub(crate) mod differences;
 pub(crate) mod due;
-pub(crate) mod flood;
+mod flood;
+mod frames;
 pub(crate) mod link;
 mod links;
-pub(crate) mod peers;
-pub(crate) mod relay;
+mod peers;
+mod relay;
 pub(crate) mod standing;
 pub(crate) mod status;
 
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-pub(crate) use links::Links;
+use gabion_wire::{KeyRing, Origin};
+
+use crate::api::{Config, Now};
+use crate::context::Context;
+use crate::membership::acks::Sent;
+use crate::membership::flood::Flood;
+use crate::membership::link::Link;
+use crate::membership::links::Links;
+use crate::membership::relay::Relays;
+use crate::membership::status::Legacy;
+
+/// What happened to a link, for the components that keep state about it.
+#[derive(Debug)]
+pub(crate) enum LinkEvent {
+    Added,
+    Removed,
+    /// Another member or session proved itself.
+    Proven {
+        old: Option<Origin>,
+        new: Origin,
+    },
+    /// The same session came back with another nonce, and may have lost what it was sent.
+    Restarted,
+    Up(Origin),
+    Down {
+        node: u64,
+        /// The oldest place of the dirty log that was in flight.
+        in_flight: Option<u64>,
+        restarts: bool,
+        was_last: bool,
+    },
+    TimedOut(Vec<Sent>),
+    /// The peer asks for the digests of all origins.
+    WantsDigests,
+    /// This member starts to relay another origin to the peer.
+    RelaysMore,
+}
+
+pub(crate) struct Membership {
+    session: u32,
+    cluster: u32,
+    keys: Option<KeyRing>,
+    /// Which part of strict rules this member has. spec: pace-6
+    place: Option<u32>,
+    /// Of the secret that counter keys are hashed with; 0 when unknown.
+    key_fingerprint: u32,
+    links: Links,
+    relays: Relays,
+    flood: Flood,
+    legacy: Legacy,
+    events: VecDeque<(usize, LinkEvent)>,
+}
+
+/// Where this process starts its numbers: elsewhere than its predecessors at the same address, so
+/// that an ack meant for them is not taken for one of ours. spec: link-3
+fn first_number(incarnation: u64, session: u32) -> u64 {
+    let mixed = (incarnation ^ u64::from(session)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    mixed >> 40
+}
+
+impl Membership {
+    pub(crate) fn new(config: &Config, now_ns: u64) -> Self {
+        Membership {
+            session: config.session,
+            cluster: config.cluster,
+            keys: config.keys.clone(),
+            place: None,
+            key_fingerprint: 0,
+            links: Links::new(first_number(config.incarnation, config.session)),
+            relays: Relays::default(),
+            flood: Flood::new(config.tunables.unproven_replies_per_second, now_ns),
+            legacy: Legacy::default(),
+            events: VecDeque::new(),
+        }
+    }
+
+    /// The next event with its link. Poll until `None` after each change.
+    pub(crate) fn poll_event(&mut self) -> Option<(usize, LinkEvent)> {
+        self.events.pop_front()
+    }
+
+    pub(crate) fn links(&self) -> &Links {
+        &self.links
+    }
+
+    pub(crate) fn link_mut(&mut self, at: usize) -> Option<&mut Link> {
+        self.links.get_mut(at)
+    }
+
+    pub(crate) fn is_signed(&self) -> bool {
+        self.keys.is_some()
+    }
+
+    pub(crate) fn pass_turn(&mut self, at: usize) {
+        self.links.pass_turn(at);
+    }
+
+    /// Notes whether a peer's liveness frames are rare; true when that changed. spec: dis-9
+    pub(crate) fn heard_sparse(&mut self, at: usize, sparse: bool) -> bool {
+        self.links
+            .get_mut(at)
+            .is_some_and(|link| std::mem::replace(&mut link.sparse, sparse) != sparse)
+    }
+
+    pub(crate) fn peers_up(&self) -> usize {
+        self.links
+            .iter()
+            .filter(|l| l.up && l.alias_of.is_none())
+            .count()
+    }
+
+    pub(crate) fn peer_count(&self) -> usize {
+        self.links.iter().filter(|l| l.alias_of.is_none()).count()
+    }
+
+    /// Counts peers anew: who is up, and how many share an error budget.
+    fn count_peers(&mut self, cx: &mut Context) {
+        cx.stats.peers_up = self.peers_up() as u64;
+        let named = |l: &&Link| l.alias_of.is_none() && (l.configured || l.up);
+        cx.members = self.links.iter().filter(named).count() as u64 + 1;
+    }
+
+    /// Does news pass both ways? spec: bnd-6
+    pub(crate) fn is_reached(&self, link: &Link, now_ns: u64, cx: &Context) -> bool {
+        let silent = now_ns.saturating_sub(link.last_in_ns);
+        link.up
+            && link.caught_up
+            && !self.has_other_secret(link)
+            && link.hears_us(now_ns, &cx.t)
+            && silent <= cx.t.idle_heartbeat_ns * link.slow * 5 / 2
+    }
+
+    pub(crate) fn reaches(&self, node: u64, now: Now, cx: &Context) -> bool {
+        let of = |link: &&Link| link.origin().is_some_and(|o| o.node == node);
+        let mut links = self.links.iter().filter(of);
+        links.any(|link| self.is_reached(link, now.mono_ns, cx))
+    }
+
+    pub(crate) fn is_two_way(link: &Link, cx: &Context) -> bool {
+        link.up && link.hears_us(cx.now.mono_ns, &cx.t)
+    }
+
+    pub(crate) fn can_share(&self, link: &Link, cx: &Context) -> bool {
+        Self::is_two_way(link, cx) && !self.has_other_secret(link)
+    }
+
+    /// Drops all links and goes on under another session.
+    pub(crate) fn start_session(&mut self, session: u32, cx: &mut Context) {
+        for at in 0..self.links.len() {
+            self.remove_link(at, cx);
+        }
+        self.session = session;
+        self.links
+            .reserve_seq(first_number(cx.me.incarnation, session));
+    }
+
+    /// Waits `slow` times longer on links where either side forwards. spec: dis-9
+    pub(crate) fn slow_down(&mut self, forwards: bool, slow: u64) {
+        for link in self.links.iter_mut() {
+            link.slow = if forwards || link.sparse { slow } else { 1 };
+        }
+    }
+}
+
+/// Sets a component's state for a link that was added.
+pub(crate) fn set_for_link<T: Default>(states: &mut Vec<T>, at: usize, state: T) {
+    states.resize_with(states.len().max(at + 1), T::default);
+    states[at] = state;
+}
 
 /// An IPv4 address in IPv6 clothes is the IPv4 address.
 fn plain(addr: SocketAddr) -> SocketAddr {
     SocketAddr::new(addr.ip().to_canonical(), addr.port())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::connected;
+
+    #[test]
+    fn a_link_comes_up_on_proof_and_goes_down_on_silence() {
+        let (mut membership, mut cx) = connected(1);
+        assert_eq!((membership.peers_up(), cx.members), (1, 2));
+        cx.now.mono_ns += cx.t.peer_timeout_ns;
+        cx.due.set_all([0].into_iter());
+        membership.links_on_time(&mut cx);
+        membership.on_peers(&[], &mut cx);
+        let events: Vec<_> = membership
+            .events
+            .into_iter()
+            .map(|(_, event)| event)
+            .collect();
+        assert!(matches!(
+            events[..],
+            [
+                LinkEvent::Added,
+                LinkEvent::Proven { old: None, .. },
+                LinkEvent::Up(_),
+                LinkEvent::Down { was_last: true, .. },
+                LinkEvent::Removed
+            ]
+        ));
+    }
 }

@@ -1,153 +1,77 @@
 //! The node: composes the components, and routes inputs and outputs between them.
+//!
+//! Membership, replication, repair and forwarding each keep their own state, per link too, and
+//! learn of changes to links through [`LinkEvent`]. None of them sees the node.
 
-use std::cmp::Ordering;
+mod counts;
+mod orders;
+mod receive;
+mod status;
+mod timers;
+mod transmit;
 
-use gabion_rule::{Key, RuleIdx};
-use gabion_wire::{KeyRing, Origin};
-
-use crate::api::{Config, Effect, Input, LimiterSpec, Note, Now, PeerView};
+use crate::api::{Config, Effect, Input, Note, Now};
 use crate::clock::Clock;
 use crate::compaction::Compactor;
-use crate::deadline::Timers;
+use crate::context::Context;
 use crate::flows::Flows;
-use crate::forwarding::Spreader;
-use crate::limiters::Limiters;
-use crate::limits::{Tunables, FUTURE_EPOCHS_MAX};
-use crate::membership::due::Due;
-use crate::membership::flood::Flood;
-use crate::membership::link::Link;
-use crate::membership::relay::Relays;
-use crate::membership::status::Legacy;
-use crate::membership::Links;
-use crate::outbox::Outbox;
+use crate::forwarding::Forwarding;
+use crate::membership::{LinkEvent, Membership};
+use crate::node::timers::Timers;
 use crate::registers::Registers;
-use crate::repair::{Announcer, Repairs};
-use crate::replication::catch_up::CatchUp;
-use crate::replication::emit::Emitter;
-use crate::replication::log::DirtyLog;
-use crate::slot::Slot;
+use crate::repair::Repairer;
+use crate::replication::Replication;
 use crate::stalls::Stalls;
-use crate::stats::NodeStats;
-use crate::store::{Cells, Refused};
 
 /// The one protocol machine of a member.
 pub struct Node {
-    pub(crate) me: Origin,
-    pub(crate) session: u32,
-    pub(crate) cluster: u32,
-    pub(crate) keys: Option<KeyRing>,
-    pub(crate) limiters: Limiters,
-    /// Which part of strict rules this member has. spec: pace-6
-    pub(crate) place: Option<u32>,
-    pub(crate) t: Tunables,
-    /// The ack delay as configured; the one of `t` follows the rounds.
-    pub(crate) ack_delay_ns: u64,
-    pub(crate) cells: Cells,
-    pub(crate) log: DirtyLog,
-    pub(crate) emit: Emitter,
-    /// When the driver stood still.
-    pub(crate) stalls: Stalls,
+    cx: Context,
+    membership: Membership,
+    replication: Replication,
+    repair: Repairer,
+    forwarding: Forwarding,
+    registers: Registers,
+    clock: Clock,
+    compactor: Compactor,
     /// How fast hits are admitted, here and elsewhere.
-    pub(crate) flows: Flows,
-    /// Members that share an error budget, this one included.
-    pub(crate) members: u64,
-    pub(crate) registers: Registers,
-    pub(crate) spread: Spreader,
-    pub(crate) links: Links,
-    pub(crate) relays: Relays,
-    pub(crate) outbox: Outbox,
-    /// When each link is due, so that a crowd of idle links costs little.
-    pub(crate) due: Due,
-    pub(crate) flood: Flood,
-    pub(crate) clock: Clock,
-    pub(crate) catch_up: CatchUp,
-    pub(crate) legacy: Legacy,
-    /// Of the secret that counter keys are hashed with; 0 when unknown.
-    pub(crate) key_fingerprint: u32,
-    pub(crate) repairs: Repairs,
-    pub(crate) announcer: Announcer,
-    /// One last frame per peer, then nothing.
-    pub(crate) leaving: bool,
-    pub(crate) timers: Timers,
-    pub(crate) compactor: Compactor,
-    pub(crate) restoring: bool,
-    pub(crate) stats: NodeStats,
-    pub(crate) now: Now,
-}
-
-/// Where this process starts its numbers: elsewhere than its predecessors at the same address, so
-/// that an ack meant for them is not taken for one of ours. spec: link-3
-fn first_number(incarnation: u64, session: u32) -> u64 {
-    let mixed = (incarnation ^ u64::from(session)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    mixed >> 40
+    flows: Flows,
+    stalls: Stalls,
+    timers: Timers,
+    /// The ack delay as configured; the one in the context follows the rounds.
+    ack_delay_ns: u64,
+    restoring: bool,
 }
 
 impl std::fmt::Debug for Node {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Node")
-            .field("me", &self.me)
-            .field("session", &self.session)
+            .field("me", &self.cx.me)
             .field("peers_up", &self.peers_up())
-            .field("cells", &self.cells.len())
+            .field("cells", &self.cx.cells.len())
             .finish_non_exhaustive()
     }
-}
-
-/// Whether an epoch of a limiter is too far ahead to be accepted at `now`. spec: time-5
-pub(crate) fn is_future(spec: &LimiterSpec, epoch: u64, t: &Tunables, now: Now) -> bool {
-    let numbered = |slot: Slot| (slot.start_ns / slot.width_ns, slot.width_ns);
-    let (epoch, epoch_ns) = Slot::of(epoch).map_or((epoch, spec.epoch_ns), numbered);
-    let ahead = t.max_skew_ns.div_ceil(epoch_ns).min(FUTURE_EPOCHS_MAX);
-    epoch > (now.cluster_ns / epoch_ns).saturating_add(ahead)
 }
 
 impl Node {
     /// A node without peers. Limiters beyond 65,535 are ignored, and so is one with the
     /// wire name of an earlier one; an epoch length of 0 is taken as 1 ns, a node id of 0 as 1.
     pub fn new(config: Config, now_ns: u64) -> Self {
-        let (incarnation, session) = (config.incarnation, config.session);
-        let (limiters, tunables) = (Limiters::new(config.limiters), config.tunables);
-        let smallest = limiters.shortest_epoch_ns();
+        let membership = Membership::new(&config, now_ns);
+        let cx = Context::new(config, now_ns);
         Node {
-            me: Origin {
-                node: config.node.max(1),
-                incarnation,
-            },
-            session,
-            cluster: config.cluster,
-            keys: config.keys,
-            place: None,
-            cells: Cells::new(&tunables, &limiters),
-            log: DirtyLog::new(tunables.dirty_log_entries),
-            emit: Emitter::new(),
-            stalls: Stalls::default(),
-            flows: Flows::default(),
-            members: 1,
+            membership,
+            replication: Replication::new(&cx.t),
+            repair: Repairer::default(),
+            forwarding: Forwarding::default(),
             registers: Registers::default(),
-            spread: Spreader::default(),
-            links: Links::new(first_number(incarnation, session)),
-            relays: Relays::default(),
-            outbox: Outbox::new(tunables.max_cells),
-            due: Due::default(),
-            flood: Flood::new(tunables.unproven_replies_per_second, now_ns),
-            clock: Clock::new(&tunables, smallest, config.node.max(1), now_ns),
-            catch_up: CatchUp::default(),
-            key_fingerprint: 0,
-            legacy: Legacy::default(),
-            repairs: Repairs::default(),
-            announcer: Announcer::default(),
-            leaving: false,
-            timers: Timers::default(),
+            clock: Clock::new(&cx.t, cx.limiters.shortest_epoch_ns(), cx.me.node, now_ns),
             compactor: Compactor::default(),
+            flows: Flows::default(),
+            stalls: Stalls::default(),
+            timers: Timers::default(),
+            ack_delay_ns: cx.t.ack_delay_ns,
             restoring: false,
-            stats: NodeStats::default(),
-            now: Now {
-                mono_ns: now_ns,
-                cluster_ns: now_ns,
-            },
-            limiters,
-            ack_delay_ns: tunables.ack_delay_ns,
-            t: tunables,
+            cx,
         }
     }
 
@@ -156,14 +80,10 @@ impl Node {
     // spec: link-14
     pub fn rejoin(&mut self, session: u32, now: Now) {
         self.told(now);
-        for at in 0..self.links.len() {
-            self.remove_link(at);
-        }
-        self.session = session;
-        self.links
-            .reserve_seq(first_number(self.me.incarnation, session));
-        self.repairs.restart_full_lists();
-        self.leaving = false;
+        self.membership.start_session(session, &mut self.cx);
+        self.dispatch_events();
+        self.repair.restart_full_lists();
+        self.cx.leaving = false;
     }
 
     /// Takes one input.
@@ -177,148 +97,106 @@ impl Node {
                 epoch,
                 count,
             } => self.on_own(limiter, key, epoch, count),
-            Input::Peers(set) => self.on_peers(set),
+            Input::Peers(set) => {
+                self.membership.on_peers(set, &mut self.cx);
+                self.dispatch_events();
+                self.pace_acks();
+                self.forwarding
+                    .choose_dissemination(&mut self.membership, &mut self.cx);
+            }
             Input::Leave => self.leave(),
             Input::Tick => self.on_time(),
         }
-        let evicted = self.cells.take_evicted();
+        let evicted = self.cx.cells.take_evicted();
         if evicted > 0 {
-            self.stats.refused_full += evicted;
-            self.note(Note::CellsFull);
+            self.cx.stats.refused_full += evicted;
+            self.cx.note(Note::CellsFull);
         }
-        self.stats.cells = u64::from(self.cells.len());
-        self.stats.cells_max = self.stats.cells_max.max(self.stats.cells);
+        self.cx.stats.cells = u64::from(self.cx.cells.len());
+        self.cx.stats.cells_max = self.cx.stats.cells_max.max(self.cx.stats.cells);
     }
 
     /// Gives the node this host's wall clock, in nanoseconds of Unix time, as read at `now`. Call
     /// it about once a second. A node that is never told takes cluster time to be right.
     pub fn set_host_time(&mut self, host_ns: u64, now: Now) {
         if self.clock.read_host(host_ns, now) {
-            self.announce_status();
+            self.membership.announce_status(&mut self.cx);
         }
     }
 
     /// The next consequence, if any. Poll until `None` after each input.
     pub fn poll_effect(&mut self) -> Option<Effect> {
-        self.outbox.poll(&mut self.cells)
+        self.cx.outbox.poll(&mut self.cx.cells)
     }
 
-    /// Sum over all origins but this incarnation; 0 when nothing is known.
-    pub fn remote_total(&self, limiter: RuleIdx, key: Key, epoch: u64) -> u64 {
-        self.cell_of(limiter, key, epoch)
-            .map_or(0, |id| self.cells.remote_total(id))
+    /// Prepares for [`crate::Input::Leave`]: publishes what is pending and sends the counts of
+    /// departed origins to the newest peer, which is likely to stay longest. Keep driving the node
+    /// until [`Node::has_handed_over`].
+    pub fn hand_over(&mut self, now: Now) {
+        self.told(now);
+        self.replication
+            .begin_hand_over(&mut self.forwarding, &self.membership, &mut self.cx);
     }
 
-    /// What this incarnation was told by [`Input::Own`] (or by a peer that kept it); 0 when
-    /// unknown.
-    pub fn own_count(&self, limiter: RuleIdx, key: Key, epoch: u64) -> u32 {
-        self.cell_of(limiter, key, epoch)
-            .map_or(0, |id| self.cells.cell(id).own)
+    fn told(&mut self, now: Now) {
+        self.stalls
+            .observe(self.cx.now.mono_ns, now.mono_ns, &self.cx.t);
+        self.cx.now = now;
     }
 
-    fn cell_of(&self, limiter: RuleIdx, key: Key, epoch: u64) -> Option<u32> {
-        self.cells.find(self.cells.shelf_at(limiter, epoch)?, key)
+    /// Rounds and acks follow the number of peers: where rounds are far apart, an ack waits for the
+    /// next one, so that acks cost no frames of their own. spec: link-7, rep-3
+    fn pace_acks(&mut self) {
+        let next_round_ns = (Replication::floor_ns(&self.forwarding, &self.cx).saturating_mul(5)
+            / 4)
+        .min(self.cx.t.rto_max_ns / 4);
+        self.cx.t.ack_delay_ns = self.ack_delay_ns.max(next_round_ns);
     }
 
-    /// Every link, configured or not, for operators.
-    pub fn peers(&self) -> impl Iterator<Item = PeerView> + '_ {
-        let now = self.now.mono_ns;
-        self.links
-            .iter()
-            .filter(|l| l.alias_of.is_none())
-            .map(move |l| PeerView {
-                addr: l.addr,
-                identity: l.origin().map(|o| (o.node, o.incarnation)),
-                up: l.up,
-                configured: l.configured,
-                hears_us: l.up && l.hears_us(now, &self.t),
-                rtt_ns: l.tx.srtt_ns,
-                offset_ns: l
-                    .origin()
-                    .and_then(|o| self.clock.peer(o.node))
-                    .map(|(o, _)| o),
-                silent_ns: now.saturating_sub(l.last_in_ns),
-                staleness_ns: self.staleness_ns(l),
-                in_flight: l.tx.in_flight(),
-                backlog: self.log.head().saturating_sub(l.cursor),
-                differences: l.differences.clone(),
-            })
+    /// Input::Leave: publishes everything that waits.
+    fn leave(&mut self) {
+        self.cx.leaving = true;
+        self.cx.due.invalidate();
+        self.replication
+            .publish_all(&mut self.forwarding, &mut self.cx);
     }
 
-    /// How many links [`Node::peers`] would show.
-    pub fn peer_count(&self) -> usize {
-        self.links.iter().filter(|l| l.alias_of.is_none()).count()
-    }
-
-    pub(crate) fn staleness_ns(&self, link: &Link) -> u64 {
-        match link.up {
-            true => self.unacknowledged_ns(link, self.now.mono_ns),
-            false => 0,
-        }
-    }
-
-    /// Counters since start.
-    pub fn stats(&self) -> &NodeStats {
-        &self.stats
-    }
-
-    /// Peers proven and heard within the time-out.
-    pub fn peers_up(&self) -> usize {
-        self.links
-            .iter()
-            .filter(|l| l.up && l.alias_of.is_none())
-            .count()
-    }
-
-    pub(crate) fn effect(&mut self, effect: Effect) {
-        self.stats.effects_dropped += u64::from(!self.outbox.push(effect));
-    }
-
-    pub(crate) fn note(&mut self, note: Note) {
-        self.stats.effects_dropped += u64::from(!self.outbox.note(note, self.now.mono_ns));
-    }
-
-    /// A remote count of a cell rose: its total is told once, when polled.
-    pub(crate) fn tell(&mut self, id: u32) {
-        self.outbox.total_rose(&mut self.cells, id);
-    }
-
-    pub(crate) fn refused(&mut self, why: Refused, origin: Option<Origin>) {
-        match why {
-            Refused::Full => {
-                self.stats.refused_full += 1;
-                self.note(Note::CellsFull);
-            }
-            Refused::OriginShare => {
-                self.stats.refused_origin_share += 1;
-                if let Some(o) = origin {
-                    self.note(Note::OriginShareFull { node: o.node });
+    /// Passes what happened to links on to the other components.
+    fn dispatch_events(&mut self) {
+        let now = self.cx.now.mono_ns;
+        while let Some((at, event)) = self.membership.poll_event() {
+            self.replication.on_link_event(at, &event, &self.membership);
+            self.forwarding.on_link_event(at, &event);
+            self.repair
+                .on_link_event(at, &event, self.forwarding.is_active(), &mut self.cx);
+            match event {
+                LinkEvent::Proven { old, new } => {
+                    if let Some(old) = old {
+                        self.compactor.note_exit(old.incarnation, now);
+                    }
+                    self.compactor.note_alive(new.incarnation, now);
                 }
+                LinkEvent::Up(_) => {
+                    self.pace_acks();
+                    self.replication
+                        .choose_snapshot_source(&mut self.membership, &mut self.cx);
+                    self.repair.ask_someone(&mut self.membership, &mut self.cx);
+                }
+                LinkEvent::Down { node, .. } => {
+                    self.clock.forget(node);
+                    self.pace_acks();
+                    self.replication
+                        .choose_snapshot_source(&mut self.membership, &mut self.cx);
+                }
+                LinkEvent::TimedOut(lost) => {
+                    self.on_lost(at, &lost);
+                    if self.membership.became_unreached(at) {
+                        self.timers.run_upkeep_at(now);
+                    }
+                    self.touch(at);
+                }
+                _ => {}
             }
-            Refused::Origins => self.stats.refused_origins += 1,
-            Refused::Shelves => self.stats.refused_shelves += 1,
         }
-    }
-
-    /// Whether an epoch is before, among or after those that are accepted now. spec: time-5
-    pub(crate) fn place_epoch(&self, limiter: RuleIdx, epoch: u64) -> Option<Ordering> {
-        let spec = self.limiters.get(usize::from(limiter))?;
-        let unnamed = self.limiters.wire_name(limiter, epoch).is_none();
-        Some(if unnamed || is_future(spec, epoch, &self.t, self.now) {
-            Ordering::Greater
-        } else if self.cells.deadlines_ns(limiter, epoch).1 <= self.now.cluster_ns {
-            Ordering::Less
-        } else {
-            Ordering::Equal
-        })
-    }
-
-    /// Does a shelf live long enough to be worth a digest? spec: rep-6
-    pub(crate) fn is_lasting(&self, limiter: RuleIdx, epoch: u64) -> bool {
-        if usize::from(limiter) >= self.limiters.len() {
-            return false;
-        }
-        let (end, _) = self.cells.deadlines_ns(limiter, epoch);
-        end > self.now.cluster_ns.saturating_add(self.t.idle_heartbeat_ns)
     }
 }

@@ -4,22 +4,39 @@
 //! per link, and an end to every wait. spec: rep-7, rep-8, rep-9
 
 mod digest;
+mod entropy;
 mod queue;
+mod session;
 
-pub(crate) use digest::Announcer;
-use queue::Repair;
-pub(crate) use queue::Repairs;
+use std::collections::BTreeMap;
 
 use gabion_wire::{DigestRequest, FrameWriter, NotKept, Origin, Scope, WriteError};
 
-use crate::forwarding::entropy::ALL;
+use crate::context::Context;
 use crate::limits::MAX_JOBS_PER_LINK;
-use crate::membership::link::{Job, Link};
-use crate::node::Node;
+use crate::membership::link::Link;
+use crate::membership::Membership;
+use crate::repair::digest::Announcer;
+use crate::repair::entropy::{Waits, ALL};
+use crate::repair::queue::{Repair, Repairs};
+use crate::repair::session::{Job, Session};
+use crate::replication::Replication;
 use crate::store::origins::is_archive;
 
 /// Partition sums in one request (4 bytes each).
 pub(crate) const SUMS_PER_REQUEST: u32 = 256;
+
+#[derive(Default)]
+pub(crate) struct Repairer {
+    repairs: Repairs,
+    announcer: Announcer,
+    /// By link.
+    sessions: Vec<Session>,
+    /// The shelf after which the next exchange of whole digests starts.
+    walk: Option<(u16, u64)>,
+    waits: BTreeMap<(u16, u64), Waits>,
+}
+
 /// A request ready to be written.
 pub(crate) struct Ask {
     /// Of all origins.
@@ -39,100 +56,107 @@ impl Ask {
     }
 }
 
-impl Node {
-    /// Starts, ends and gives up repairs.
-    pub(crate) fn repairs_on_time(&mut self) {
-        let now = self.now.mono_ns;
-        while let Some(ended) = self.repairs.pop_ended(now, &mut self.stats) {
-            self.repair_ended(&ended);
+impl Repairer {
+    /// Starts, ends and gives up repairs. Returns the links that have a request to send.
+    pub(crate) fn repairs_on_time(
+        &mut self,
+        replication: &Replication,
+        membership: &Membership,
+        cx: &mut Context,
+    ) -> Vec<usize> {
+        let now = cx.now.mono_ns;
+        while let Some(ended) = self.repairs.pop_ended(now, &mut cx.stats) {
+            Self::repair_ended(&ended, cx);
         }
-        for at in self.repairs.links_with_requests(now).collect::<Vec<_>>() {
-            self.touch(at);
-        }
+        let due = self.repairs.links_with_requests(now).collect();
         let started = self
             .repairs
-            .start(self.repair_slots(), now, |at| self.links.get(at)?.origin());
-        self.stats.repairs_started += started;
+            .start(Self::repair_slots(replication, cx), now, |at| {
+                membership.links().get(at)?.origin()
+            });
+        cx.stats.repairs_started += started;
         if started > 0 {
-            self.due.invalidate();
+            cx.due.invalidate();
         }
+        due
     }
 
     /// How many repairs may run: none beside a snapshot, which brings the same rows.
-    fn repair_slots(&self) -> usize {
-        if self.catch_up.is_running() {
+    fn repair_slots(replication: &Replication, cx: &Context) -> usize {
+        if replication.is_catching_up() {
             0
         } else {
-            self.t.active_repairs
+            cx.t.active_repairs
         }
     }
 
     /// After a snapshot: drops the waiting repairs that it has made needless. spec: rep-15
-    pub(crate) fn drop_matching_repairs(&mut self) {
-        let mut repairs = std::mem::take(&mut self.repairs);
-        repairs.retain(|r| {
+    pub(crate) fn drop_matching_repairs(&mut self, cx: &mut Context) {
+        self.repairs.retain(|r| {
             let (rows, hash) = r.announced;
-            self.cells
-                .shelf_at(r.limiter, r.epoch)
-                .is_some_and(|shelf| {
-                    let matches = match r.origin {
-                        ALL => self.cells.whole_of(shelf, self.me) == r.announced,
-                        origin => self.compare(shelf, origin, rows, hash),
-                    };
-                    !matches && !self.cells.is_saturated(shelf)
-                })
+            cx.cells.shelf_at(r.limiter, r.epoch).is_some_and(|shelf| {
+                let matches = match r.origin {
+                    ALL => cx.cells.whole_of(shelf, cx.me) == r.announced,
+                    origin => Self::compare(shelf, origin, rows, hash, cx),
+                };
+                !matches && !cx.cells.is_saturated(shelf)
+            })
         });
-        self.repairs = repairs;
-        self.due.invalidate();
+        cx.due.invalidate();
     }
 
     /// What helped, and what went unanswered (it may have been lost), is tried again soon; only
     /// what was answered and still differs backs off further and further. spec: rep-9
-    fn repair_ended(&mut self, r: &Repair) {
+    fn repair_ended(r: &Repair, cx: &mut Context) {
         if r.origin == ALL {
             return; // spec: dis-8
         }
-        let now = self.now.mono_ns;
-        let Some(wait) = r.retry_ns(self.t.repair_backoff_ns) else {
+        let now = cx.now.mono_ns;
+        let Some(wait) = r.retry_ns(cx.t.repair_backoff_ns) else {
             return;
         };
-        let Some(shelf) = self.cells.shelf_at(r.limiter, r.epoch) else {
+        let Some(shelf) = cx.cells.shelf_at(r.limiter, r.epoch) else {
             return;
         };
-        if let Some(backoff) = self.backoff(shelf, r.origin) {
+        if let Some(backoff) = Self::backoff(shelf, r.origin, cx) {
             backoff.doublings = backoff.doublings.min(1);
             backoff.next_ns = backoff.next_ns.min(now + wait);
         }
     }
 
-    pub(crate) fn repairs_deadline_ns(&self) -> Option<u64> {
+    pub(crate) fn repairs_deadline_ns(
+        &self,
+        replication: &Replication,
+        membership: &Membership,
+        cx: &Context,
+    ) -> Option<u64> {
         self.repairs
-            .deadline_ns(self.repair_slots(), self.now.mono_ns, |at| {
-                self.links.get(at)?.origin()
+            .deadline_ns(Self::repair_slots(replication, cx), cx.now.mono_ns, |at| {
+                membership.links().get(at)?.origin()
             })
     }
 
     /// The next request for a link, with this member's own sums.
-    pub(crate) fn next_ask(&mut self, at: usize, link: &Link) -> Option<Ask> {
-        let now = self.now.mono_ns;
+    fn next_ask(&mut self, at: usize, link: &Link, cx: &mut Context) -> Option<Ask> {
+        let now = cx.now.mono_ns;
         let peer = link.origin();
-        let (r, first, n) = self.repairs.next_request(at, link.tx.srtt_ns, now)?;
+        let (r, first, n) = self.repairs.next_request(at, link.tx().srtt_ns, now)?;
         let (limiter, epoch, origin, bits) = (r.limiter, r.epoch, r.origin, r.parts_log2);
-        let own = origin == self.me;
-        let idx = self.cells.origins.find(origin);
+        let own = origin == cx.me;
+        let idx = cx.cells.origins().find(origin);
         let whole = origin == ALL;
-        let sums = match self.cells.shelf_at(limiter, epoch) {
-            _ if whole => self.whole_ask((limiter, epoch), bits, first, n as usize),
+        let sums = match cx.cells.shelf_at(limiter, epoch) {
+            _ if whole => Self::whole_ask((limiter, epoch), bits, first, n as usize, cx),
             Some(shelf) if own || idx.is_some() => {
                 let which = if own { None } else { idx };
-                self.cells
+                cx.cells
                     .partition_sums(shelf, which, bits, first, n as usize)
             }
             _ => vec![0; n as usize],
         };
-        let short = self.limiters.wire_name(limiter, epoch)?;
+        let short = cx.limiters.wire_name(limiter, epoch)?;
         let named = (!whole && (peer != Some(origin) || own)).then_some(origin);
-        self.stats.requests_out += 1;
+        cx.stats.requests_out += 1;
         Some(Ask {
             whole,
             scope: Scope {
@@ -150,52 +174,58 @@ impl Node {
     pub(crate) fn repair_progressed(
         &mut self,
         at: usize,
-        limiter: u16,
-        epoch: u64,
-        origin: Origin,
+        subject: (u16, u64, Origin),
         raised: u64,
+        membership: &Membership,
+        cx: &Context,
     ) {
-        let now = self.now.mono_ns;
-        let srtt = self.links.get(at).map_or(0, |l| l.tx.srtt_ns);
-        self.repairs
-            .on_rows(at, (limiter, epoch, origin), raised, srtt, now);
+        let now = cx.now.mono_ns;
+        let srtt = membership.links().get(at).map_or(0, |l| l.tx().srtt_ns);
+        self.repairs.on_rows(at, subject, raised, srtt, now);
     }
 
     /// A peer asks for rows that differ.
-    pub(crate) fn on_request(&mut self, at: usize, request: &DigestRequest<'_>) {
-        self.stats.requests_in += 1;
+    pub(crate) fn on_request(
+        &mut self,
+        at: usize,
+        request: &DigestRequest<'_>,
+        membership: &Membership,
+        cx: &mut Context,
+    ) {
+        cx.stats.requests_in += 1;
         let DigestRequest {
             scope,
             parts_log2,
             first,
             sums,
         } = *request;
-        let limiter = self.accept_scope(scope.limiter, scope.epoch, 0);
-        let own = scope.origin.is_none_or(|o| o == self.me);
+        let limiter = cx.accept_scope(scope.limiter, scope.epoch, 0);
+        let own = scope.origin.is_none_or(|o| o == cx.me);
         let origin = if own { None } else { scope.origin };
         let kept = limiter
-            .and_then(|l| self.cells.shelf_at(l, scope.epoch))
+            .and_then(|l| cx.cells.shelf_at(l, scope.epoch))
             .is_some_and(|shelf| {
-                let idx = origin.and_then(|o| self.cells.origins.find(o));
-                (own || idx.is_some()) && self.digest_of(shelf, idx).is_some()
+                let idx = origin.and_then(|o| cx.cells.origins().find(o));
+                (own || idx.is_some()) && Self::digest_of(shelf, idx, cx).is_some()
             });
-        let Some(link) = self.links.get_mut(at) else {
+        let Some(link) = membership.links().get(at) else {
             return;
         };
+        let session = &mut self.sessions[at];
         if !kept || (origin.is_some_and(is_archive) && !link.takes_archives()) {
-            if link.not_kept.len() < MAX_JOBS_PER_LINK {
-                link.not_kept.push_back(NotKept {
+            if session.not_kept.len() < MAX_JOBS_PER_LINK {
+                session.not_kept.push_back(NotKept {
                     scope,
                     backoff_ms: 60_000,
                 });
             }
             return;
         }
-        if link.jobs.len() >= MAX_JOBS_PER_LINK {
-            self.stats.requests_refused += 1;
+        if session.jobs.len() >= MAX_JOBS_PER_LINK {
+            cx.stats.requests_refused += 1;
             return;
         }
-        link.jobs.push_back(Job {
+        session.jobs.push_back(Job {
             limiter: limiter.unwrap_or(0),
             epoch: scope.epoch,
             origin,
@@ -208,15 +238,15 @@ impl Node {
     }
 
     /// The next cell of a job; `None` when the job is done. The flag says whose count is meant.
-    pub(crate) fn job_next(&self, job: &mut Job) -> Option<(u32, u32, Option<u16>)> {
-        let shelf = self.cells.shelf_at(job.limiter, job.epoch)?;
+    fn job_next(job: &mut Job, cx: &Context) -> Option<(u32, u32, Option<u16>)> {
+        let shelf = cx.cells.shelf_at(job.limiter, job.epoch)?;
         let origin = match job.origin {
             None => None,
-            Some(name) => Some(self.cells.origins.find(name)?),
+            Some(name) => Some(cx.cells.origins().find(name)?),
         };
         if job.differ.is_none() {
             let n = job.sums.len();
-            let mine = self
+            let mine = cx
                 .cells
                 .partition_sums(shelf, origin, job.parts_log2, job.first, n);
             let differ = (job.first..).zip(mine.into_iter().zip(&job.sums));
@@ -230,26 +260,30 @@ impl Node {
         loop {
             while let Some(id) = job.ids.pop() {
                 // An evicted cell's id may belong to another rule or epoch by now.
-                if self.cells.shelf_of(id) == Some(shelf) {
+                if cx.cells.shelf_of(id) == Some(shelf) {
                     return Some((shelf, id, origin));
                 }
             }
             let part = job.differ.as_mut()?.pop()?;
-            job.ids = self
-                .cells
-                .partition_ids(shelf, origin, job.parts_log2, part);
+            job.ids = cx.cells.partition_ids(shelf, origin, job.parts_log2, part);
         }
     }
 
     /// The peer has nothing of what we asked for: do not ask again soon. spec: rep-9
-    pub(crate) fn on_not_kept(&mut self, at: usize, not_kept: &NotKept) {
-        self.stats.not_kept_in += 1;
-        self.due.invalidate();
-        let Some(limiter) = self.limiters.named(not_kept.scope.limiter) else {
+    pub(crate) fn on_not_kept(
+        &mut self,
+        at: usize,
+        not_kept: &NotKept,
+        membership: &Membership,
+        cx: &mut Context,
+    ) {
+        cx.stats.not_kept_in += 1;
+        cx.due.invalidate();
+        let Some(limiter) = cx.limiters.named(not_kept.scope.limiter) else {
             return;
         };
-        let me = self.me;
-        let peer = self.links.get(at).and_then(|l| l.origin());
+        let me = cx.me;
+        let peer = membership.links().get(at).and_then(|l| l.origin());
         let epoch = not_kept.scope.epoch;
         let named = not_kept.scope.origin;
         self.repairs
@@ -257,31 +291,31 @@ impl Node {
     }
 
     /// The clock was stepped: what was refused as too old or too new may count now.
-    pub(crate) fn ask_all(&mut self) {
-        self.due.invalidate();
-        for link in self.links.iter_mut().filter(|l| l.up) {
-            link.ask_digests = true;
-            link.hello_owed = true;
+    pub(crate) fn ask_all(membership: &mut Membership, cx: &mut Context) {
+        cx.due.invalidate();
+        for at in 0..membership.links().len() {
+            if let Some(link) = membership.link_mut(at).filter(|l| l.is_up()) {
+                link.ask_for_digests();
+            }
         }
     }
 
     /// A member that started, or heard nobody for a while, asks a few peers, one after the other,
     /// for the digests of everything they hold. spec: rep-8
-    pub(crate) fn ask_someone(&mut self) {
-        let now = self.now.mono_ns;
+    pub(crate) fn ask_someone(&mut self, membership: &mut Membership, cx: &mut Context) {
+        let now = cx.now.mono_ns;
         if !self.repairs.wants_full_list(now) {
             return;
         }
-        let next = self
-            .links
-            .iter_mut()
-            .filter(|l| l.up && !l.asked)
+        let next = membership
+            .links()
+            .iter()
+            .filter(|l| l.is_up() && !self.sessions[l.id()].asked)
             .min_by_key(|l| l.origin().map(|o| o.node));
-        if let Some(link) = next {
-            link.asked = true;
-            self.due.invalidate();
-            link.ask_digests = true;
-            link.hello_owed = true;
+        if let Some(link) = next.map(Link::id).and_then(|at| membership.link_mut(at)) {
+            self.sessions[link.id()].asked = true;
+            cx.due.invalidate();
+            link.ask_for_digests();
             self.repairs.asked_for_full_list(now);
         }
     }
@@ -290,4 +324,42 @@ impl Node {
 /// The low 32 bits of a sum, as requests carry them.
 fn low_bits(sum: u64) -> u32 {
     crate::store::low_half(sum)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use gabion_wire::Digest;
+
+    use crate::testing::connected;
+
+    #[test]
+    fn a_digest_that_differs_is_repaired_until_its_link_goes_down() {
+        let ((mut membership, mut cx), mut repair) = (connected(1), Repairer::default());
+        let scope = Scope {
+            limiter: 1,
+            epoch: 0,
+            origin: None,
+        };
+        while let Some((at, event)) = membership.poll_event() {
+            repair.on_link_event(at, &event, false, &mut cx);
+        }
+        for rows in [0, 3] {
+            repair.on_digest(
+                0,
+                &Digest {
+                    scope,
+                    rows,
+                    hash: 0,
+                },
+                &membership,
+                &mut cx,
+            );
+            assert_eq!(repair.is_idle(), rows == 0);
+        }
+        membership.link_down(0, &mut cx);
+        let (at, event) = membership.poll_event().unwrap();
+        repair.on_link_event(at, &event, false, &mut cx);
+        assert!(repair.is_done_with(0));
+    }
 }

@@ -2,7 +2,125 @@
 
 pub(crate) mod catch_up;
 pub(crate) mod emit;
-pub(crate) mod log;
+mod log;
 mod marks;
-pub(crate) mod passed;
-pub(crate) mod snapshot;
+mod passed;
+mod snapshot;
+mod stream;
+
+use crate::limits::Tunables;
+use crate::membership::{set_for_link, LinkEvent, Membership};
+use crate::replication::catch_up::CatchUp;
+use crate::replication::emit::Emitter;
+use crate::replication::log::DirtyLog;
+use crate::replication::stream::Stream;
+
+pub(crate) struct Replication {
+    log: DirtyLog,
+    emit: Emitter,
+    catch_up: CatchUp,
+    /// By link.
+    streams: Vec<Stream>,
+}
+
+impl Replication {
+    pub(crate) fn new(t: &Tunables) -> Self {
+        Replication {
+            log: DirtyLog::new(t.dirty_log_entries),
+            emit: Emitter::new(),
+            catch_up: CatchUp::default(),
+            streams: Vec::new(),
+        }
+    }
+
+    pub(crate) fn on_link_event(&mut self, at: usize, event: &LinkEvent, membership: &Membership) {
+        if let LinkEvent::Added | LinkEvent::Removed = event {
+            set_for_link(&mut self.streams, at, Stream::default());
+        }
+        let stream = &mut self.streams[at];
+        match event {
+            LinkEvent::Proven { .. } | LinkEvent::Restarted => {
+                stream.resume = None;
+                stream.relay.clear();
+            }
+            LinkEvent::Up(_) => {
+                // spec: rep-12
+                stream.cursor = stream.resume.take().unwrap_or(self.log.start());
+                (stream.up_at, stream.orders) = (self.log.head(), 0);
+                let status = membership
+                    .links()
+                    .get(at)
+                    .and_then(|link| link.status().peer());
+                stream
+                    .snapshot
+                    .request(status.map_or(0, |peer| peer.snapshot_wanted));
+                stream.forget_lost();
+            }
+            LinkEvent::Down { in_flight, .. } => {
+                stream.resume = Some(stream.oldest_unacked(*in_flight));
+                stream.forget_lost();
+                stream.snapshot = Default::default();
+                stream.relay.clear();
+            }
+            _ => {}
+        }
+    }
+
+    pub(crate) fn is_catching_up(&self) -> bool {
+        self.catch_up.is_running()
+    }
+
+    pub(crate) fn note_restore(&mut self) {
+        self.catch_up.note_restore();
+    }
+
+    pub(crate) fn held_since(&self, since_ns: u64) -> bool {
+        self.emit.held_since(since_ns)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use gabion_wire::MAX_FRAME_BYTES;
+
+    use crate::forwarding::Forwarding;
+    use crate::frame::Plan;
+    use crate::membership::acks::{Held, Sent};
+    use crate::testing::{connected, own_count};
+
+    #[test]
+    fn a_lost_row_is_sent_again_on_its_link_only() {
+        let (mut membership, mut cx) = connected(2);
+        let (mut replication, mut forwarding) = (Replication::new(&cx.t), Forwarding::default());
+        while let Some((at, event)) = membership.poll_event() {
+            replication.on_link_event(at, &event, &membership);
+        }
+        let (shelf, id) = own_count(5, &mut cx);
+        replication.queue(shelf, id, &mut forwarding, &mut cx);
+        replication.publish_all(&mut forwarding, &mut cx);
+        let mut send = |replication: &mut Replication| {
+            [0, 1].map(|at| {
+                let mut plan = Plan::new(MAX_FRAME_BYTES, false);
+                replication.plan_log(at, &mut plan, &mut cx);
+                plan.range
+            })
+        };
+        let range = Some((0, 1));
+        assert_eq!(send(&mut replication), [range; 2]);
+        let held = Held {
+            range,
+            ..Held::default()
+        };
+        assert!(!replication.settle_frames(
+            1,
+            &[Sent {
+                seq: 1,
+                at_ns: 0,
+                held
+            }],
+            &mut membership
+        ));
+        assert_eq!(send(&mut replication), [None, range]);
+    }
+}

@@ -5,9 +5,8 @@
 
 use std::collections::VecDeque;
 
-use crate::api::Now;
 use crate::bound::REST_TURN_NS;
-use crate::node::Node;
+use crate::limits::Tunables;
 
 /// Stalls kept; beyond, the two latest count as one.
 const STALLS_MAX: usize = 32;
@@ -19,6 +18,24 @@ pub(crate) struct Stalls {
 }
 
 impl Stalls {
+    /// Records the time since the driver's last call. Beyond one turn at rest, it stood still.
+    pub(crate) fn observe(&mut self, last_ns: u64, now_ns: u64, t: &Tunables) {
+        let gap_ns = now_ns.saturating_sub(last_ns);
+        if gap_ns > REST_TURN_NS {
+            // Older news than this is no news of a peer that is reached.
+            self.forget(now_ns.saturating_sub(4 * t.peer_timeout_ns + t.heartbeat_ns));
+            self.push(now_ns, gap_ns - REST_TURN_NS);
+        }
+    }
+
+    /// The longest stall that news of `age_ns` or younger may have met, before it was looked at
+    /// or before it left. spec: bnd-4
+    pub(crate) fn stalled_ns(&self, age_ns: u64, now_ns: u64) -> u64 {
+        let within = |ns: u64| self.longest_ns(now_ns.saturating_sub(ns));
+        let leaves_ns = within(age_ns);
+        within(age_ns.saturating_add(leaves_ns))
+    }
+
     fn push(&mut self, end_ns: u64, for_ns: u64) {
         while self.kept.back().is_some_and(|(_, other)| *other <= for_ns) {
             self.kept.pop_back();
@@ -43,28 +60,6 @@ impl Stalls {
     fn longest_ns(&self, since_ns: u64) -> u64 {
         let mut late = self.kept.iter().filter(|(end, _)| *end >= since_ns);
         late.next().map_or(0, |(_, for_ns)| *for_ns)
-    }
-}
-
-impl Node {
-    /// It is `now`. A driver that tells more seldom than one at rest stood still for the rest.
-    pub(crate) fn told(&mut self, now: Now) {
-        let gap_ns = now.mono_ns.saturating_sub(self.now.mono_ns);
-        if gap_ns > REST_TURN_NS {
-            // Older news than this is no news of a peer that is reached.
-            let kept_ns = 4 * self.t.peer_timeout_ns + self.t.heartbeat_ns;
-            self.stalls.forget(now.mono_ns.saturating_sub(kept_ns));
-            self.stalls.push(now.mono_ns, gap_ns - REST_TURN_NS);
-        }
-        self.now = now;
-    }
-
-    /// The longest stall that news of `age_ns` or younger may have met, before it was looked at
-    /// or before it left. spec: bnd-4
-    pub(crate) fn stalled_ns(&self, age_ns: u64, now_ns: u64) -> u64 {
-        let within = |ns: u64| self.stalls.longest_ns(now_ns.saturating_sub(ns));
-        let leaves_ns = within(age_ns);
-        within(age_ns.saturating_add(leaves_ns))
     }
 }
 

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use gabion_rule::Key;
-use gabion_wire::row_digest;
+use gabion_wire::{row_digest, Origin};
 use thiserror::Error;
 
 mod archive;
@@ -143,7 +143,7 @@ pub(crate) struct Cells {
     counts: u64,
     cells: Pool<Cell>,
     chunks: Pool<Chunk>,
-    pub(crate) origins: Origins,
+    origins: Origins,
     retired: Retired,
     count: u32,
     /// Origin digests that may still be created.
@@ -180,6 +180,18 @@ impl Cells {
         }
     }
 
+    pub(crate) fn origins(&self) -> &Origins {
+        &self.origins
+    }
+
+    pub(crate) fn intern(&mut self, origin: Origin) -> Option<OriginIdx> {
+        self.origins.intern(origin)
+    }
+
+    pub(crate) fn collect_origins(&mut self) {
+        self.origins.collect();
+    }
+
     pub(crate) fn len(&self) -> u32 {
         self.count
     }
@@ -201,7 +213,7 @@ impl Cells {
         self.shelves.get(at as usize)?.as_deref()
     }
 
-    pub(crate) fn shelf_mut(&mut self, at: u32) -> Option<&mut Shelf> {
+    fn shelf_mut(&mut self, at: u32) -> Option<&mut Shelf> {
         self.shelves.get_mut(at as usize)?.as_deref_mut()
     }
 

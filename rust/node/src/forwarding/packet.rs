@@ -5,8 +5,8 @@
 
 use gabion_wire::{encode_spread, Origin, SpreadRow, MAX_FRAME_BYTES};
 
-use crate::forwarding::News;
-use crate::node::Node;
+use crate::context::Context;
+use crate::forwarding::{Forwarding, News};
 use crate::store::origins::{OriginIdx, NO_ORIGIN};
 
 /// Bytes of sections in a packet: what is left of a frame after header, ack and trailer.
@@ -29,18 +29,18 @@ pub(crate) struct Packet {
     pub(crate) at_ns: u64,
 }
 
-impl Node {
+impl Forwarding {
     /// Packets of a few rows, sorted by shelf and cell, for one link: their numbers.
-    pub(crate) fn packets_of(&mut self, rows: &[News]) -> std::ops::Range<u64> {
-        self.spread.forget_old(self.now.mono_ns);
-        let from = self.spread.end();
-        self.encode(rows, usize::MAX);
-        from..self.spread.end()
+    pub(crate) fn packets_of(&mut self, rows: &[News], cx: &mut Context) -> std::ops::Range<u64> {
+        self.forget_old(cx.now.mono_ns);
+        let from = self.end();
+        self.encode(rows, usize::MAX, cx);
+        from..self.end()
     }
 
     /// Appends packets of rows, sorted by shelf and cell; gives how many rows that took.
-    pub(crate) fn encode(&mut self, rows: &[News], most: usize) -> usize {
-        let mut builder = Builder::new(self.now.mono_ns);
+    pub(super) fn encode(&mut self, rows: &[News], most: usize, cx: &mut Context) -> usize {
+        let mut builder = Builder::new(cx.now.mono_ns);
         let mut counts = Vec::new();
         let mut done = 0;
         for run in rows.chunk_by(|a, b| (a.0, a.1) == (b.0, b.1)) {
@@ -48,30 +48,35 @@ impl Node {
                 break;
             }
             done += run.len();
-            self.build_cell(&mut builder, run, &mut counts);
+            Self::build_cell(&mut builder, run, &mut counts, cx);
         }
         builder.close_packet();
-        self.stats.rows_forwarded += builder.foreign;
-        self.stats.rows_out += builder.rows_all;
-        self.spread.packets.extend(builder.packets);
+        cx.stats.rows_forwarded += builder.foreign;
+        cx.stats.rows_out += builder.rows_all;
+        self.packets.extend(builder.packets);
         done
     }
 
-    fn build_cell(&self, builder: &mut Builder, run: &[News], counts: &mut Vec<(OriginIdx, u32)>) {
+    fn build_cell(
+        builder: &mut Builder,
+        run: &[News],
+        counts: &mut Vec<(OriginIdx, u32)>,
+        cx: &Context,
+    ) {
         let (at, id, _) = run[0];
         // An id may have been given to another cell since: its own shelf is what counts.
-        let Some(at) = self.cells.shelf_of(id).filter(|held| *held == at) else {
+        let Some(at) = cx.cells.shelf_of(id).filter(|held| *held == at) else {
             return;
         };
-        let Some(shelf) = self.cells.shelf(at) else {
+        let Some(shelf) = cx.cells.shelf(at) else {
             return;
         };
-        let Some(limiter) = self.limiters.wire_name(shelf.limiter, shelf.epoch) else {
+        let Some(limiter) = cx.limiters.wire_name(shelf.limiter, shelf.epoch) else {
             return;
         };
-        let cell = self.cells.cell(id);
+        let cell = cx.cells.cell(id);
         if run.iter().any(|(_, _, origin)| *origin != NO_ORIGIN) {
-            self.cells.counts_of(id, counts);
+            cx.cells.counts_of(id, counts);
         }
         for (_, _, origin) in run {
             let (name, count) = if *origin == NO_ORIGIN {
@@ -80,7 +85,7 @@ impl Node {
                 let Ok(i) = counts.binary_search_by_key(origin, |c| c.0) else {
                     continue;
                 };
-                let Some(name) = self.cells.origins.name(*origin) else {
+                let Some(name) = cx.cells.origins().name(*origin) else {
                     continue;
                 };
                 (Some(name), counts[i].1)

@@ -5,13 +5,12 @@ use std::net::SocketAddr;
 
 use gabion_wire::{Header, Origin};
 
-use super::link::{Link, Peer};
-use super::plain;
+use crate::membership::link::{Link, Peer};
+use crate::membership::plain;
 
 #[derive(Debug, Default)]
 pub(crate) struct Links {
-    /// Boxed, because a link is checked out while its frame is written.
-    slots: Vec<Option<Box<Link>>>,
+    slots: Vec<Option<Link>>,
     by_address: BTreeMap<SocketAddr, usize>,
     by_session: BTreeMap<(Origin, u32), usize>,
     /// The largest sequence number used on any link.
@@ -32,25 +31,20 @@ impl Links {
         self.slots.len()
     }
 
-    /// Whether there has never been a link.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.slots.is_empty()
-    }
-
     pub(crate) fn get(&self, at: usize) -> Option<&Link> {
-        self.slots.get(at)?.as_deref()
+        self.slots.get(at)?.as_ref()
     }
 
     pub(crate) fn get_mut(&mut self, at: usize) -> Option<&mut Link> {
-        self.slots.get_mut(at)?.as_deref_mut()
+        self.slots.get_mut(at)?.as_mut()
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Link> {
-        self.slots.iter().filter_map(Option::as_deref)
+        self.slots.iter().filter_map(Option::as_ref)
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Link> {
-        self.slots.iter_mut().filter_map(Option::as_deref_mut)
+        self.slots.iter_mut().filter_map(Option::as_mut)
     }
 
     pub(super) fn at_address(&self, addr: SocketAddr) -> Option<usize> {
@@ -73,7 +67,7 @@ impl Links {
         })
     }
 
-    pub(super) fn insert(&mut self, link: Link) -> usize {
+    pub(super) fn insert(&mut self, mut link: Link) -> usize {
         let at = self
             .slots
             .iter()
@@ -83,7 +77,8 @@ impl Links {
                 self.slots.len() - 1
             });
         self.by_address.insert(link.addr, at);
-        self.slots[at] = Some(Box::new(link));
+        link.id = at;
+        self.slots[at] = Some(link);
         at
     }
 
@@ -121,17 +116,10 @@ impl Links {
         self.turn
     }
 
-    pub(crate) fn check_out(&mut self, at: usize) -> Option<Box<Link>> {
-        self.slots[at].take()
-    }
-
-    /// Returns a link; if it `sent` a frame, the turn passes to the next one.
-    pub(crate) fn check_in(&mut self, at: usize, link: Box<Link>, sent: bool) {
-        self.reserve_seq(link.tx.next_seq.saturating_sub(1));
-        self.slots[at] = Some(link);
-        if sent {
-            self.turn = (at + 1) % self.slots.len();
-        }
+    /// A link sent a frame, so the turn passes to the next one.
+    pub(super) fn pass_turn(&mut self, at: usize) {
+        self.reserve_seq(self.get(at).map_or(0, |link| link.tx.next_seq - 1));
+        self.turn = (at + 1) % self.slots.len();
     }
 }
 
@@ -184,9 +172,8 @@ mod tests {
     fn sending_passes_the_turn_and_uses_up_sequence_numbers() {
         let mut links = Links::new(10);
         let (first, second) = (add(&mut links, 1), add(&mut links, 2));
-        let mut link = links.check_out(first).unwrap();
-        link.tx.next_seq += 5;
-        links.check_in(first, link, true);
+        links.get_mut(first).unwrap().tx.next_seq += 5;
+        links.pass_turn(first);
         assert_eq!((links.turn(), links.unused_seq()), (second, 16));
     }
 }

@@ -8,11 +8,11 @@ use std::net::{IpAddr, SocketAddr};
 
 use gabion_wire::{Header, Hello, Origin, ReplayWindow, WireError};
 
-use super::plain;
 use crate::api::{Effect, Note};
+use crate::context::Context;
 use crate::limits::{MAX_PEERS, MS, SECOND, UNPROVEN_REPLY_FACTOR};
-use crate::membership::link::{Link, List, Peer};
-use crate::node::Node;
+use crate::membership::link::{Link, Peer};
+use crate::membership::{plain, LinkEvent, Membership};
 
 /// An unproven link to an address outside the peer set is forgotten after this, nanoseconds.
 pub(crate) const PROVISIONAL_LIFE_NS: u64 = 5 * SECOND;
@@ -39,17 +39,17 @@ pub(crate) fn address_hash(addr: SocketAddr) -> u64 {
     h.max(1)
 }
 
-impl Node {
+impl Membership {
     /// Input::Peers.
-    pub(crate) fn on_peers(&mut self, set: &[SocketAddr]) {
-        self.due.invalidate();
+    pub(crate) fn on_peers(&mut self, set: &[SocketAddr], cx: &mut Context) {
+        cx.due.invalidate();
         let mut wanted: Vec<SocketAddr> = set.iter().map(|a| plain(*a)).collect();
         wanted.sort_unstable();
         wanted.dedup();
         if wanted.len() > MAX_PEERS {
-            self.stats.refused_peers += (wanted.len() - MAX_PEERS) as u64;
+            cx.stats.refused_peers += (wanted.len() - MAX_PEERS) as u64;
             wanted.truncate(MAX_PEERS);
-            self.note(Note::TooManyPeers);
+            cx.note(Note::TooManyPeers);
         }
         for at in 0..self.links.len() {
             let gone = self
@@ -57,7 +57,7 @@ impl Node {
                 .get(at)
                 .is_some_and(|l| l.configured && wanted.binary_search(&l.addr).is_err());
             if gone {
-                self.remove_link(at);
+                self.remove_link(at, cx);
             }
         }
         for addr in wanted {
@@ -68,160 +68,164 @@ impl Node {
                     }
                 }
                 None => {
-                    self.add_link(addr, true);
+                    self.add_link(addr, true, cx);
                 }
             }
         }
-        self.count_peers();
-        self.choose_dissemination();
+        self.count_peers(cx);
     }
 
-    pub(crate) fn add_link(&mut self, addr: SocketAddr, configured: bool) -> usize {
+    fn add_link(&mut self, addr: SocketAddr, configured: bool, cx: &mut Context) -> usize {
         // Above every number ever used, so that a member that remembers us takes it for new.
         let seq = self.links.unused_seq();
-        let link = Link::new(addr, configured, seq, self.now.mono_ns, &self.t);
-        self.due.invalidate();
-        self.links.insert(link)
+        let link = Link::new(addr, configured, seq, cx.now.mono_ns, &cx.t);
+        cx.due.invalidate();
+        let at = self.links.insert(link);
+        self.events.push_back((at, LinkEvent::Added));
+        at
     }
 
-    pub(crate) fn remove_link(&mut self, at: usize) {
-        self.link_down(at);
-        self.due.invalidate();
+    pub(super) fn remove_link(&mut self, at: usize, cx: &mut Context) {
+        self.link_down(at, cx);
+        cx.due.invalidate();
         self.links.remove(at);
-        self.repairs.cancel_link(at);
-        self.free_aliases(at);
+        self.events.push_back((at, LinkEvent::Removed));
+        self.free_aliases(at, cx);
     }
 
     /// Links that rested because `at` led to the same member wake up.
-    fn free_aliases(&mut self, at: usize) {
-        let now = self.now.mono_ns;
+    fn free_aliases(&mut self, at: usize, cx: &Context) {
+        let now = cx.now.mono_ns;
         let seq = self.links.unused_seq();
         for link in self.links.iter_mut().filter(|l| l.alias_of == Some(at)) {
             link.alias_of = None;
             link.tx.next_seq = seq;
-            link.hello_next_ns = now;
+            link.handshake.hello_next_ns = now;
         }
     }
 
     /// A link for a source that is no peer, when that is allowed. spec: link-5
-    pub(crate) fn provisional(&mut self, from: SocketAddr) -> Option<usize> {
+    pub(super) fn provisional(&mut self, from: SocketAddr, cx: &mut Context) -> Option<usize> {
         let others = self.links.iter().filter(|l| !l.configured).count();
-        if !self.t.accept_unknown_sources || others >= self.t.max_provisional_links {
-            self.stats.refused_provisional += 1;
-            self.stats.drop_frame(WireError::UnknownSource);
+        if !cx.t.accept_unknown_sources || others >= cx.t.max_provisional_links {
+            cx.stats.refused_provisional += 1;
+            cx.stats.drop_frame(WireError::UnknownSource);
             return None;
         }
-        Some(self.add_link(plain(from), false))
+        Some(self.add_link(plain(from), false, cx))
     }
 
     /// A hello arrived on a link from the member in the header.
-    pub(crate) fn on_hello(&mut self, at: usize, h: &Header, hello: &Hello, bytes: usize) {
-        self.stats.hellos_in += 1;
-        self.due.invalidate();
-        let now = self.now.mono_ns;
+    pub(crate) fn on_hello(
+        &mut self,
+        at: usize,
+        h: &Header,
+        hello: &Hello,
+        bytes: usize,
+        cx: &mut Context,
+    ) {
+        cx.stats.hellos_in += 1;
+        cx.due.invalidate();
+        let now = cx.now.mono_ns;
         // An echo of another link's nonce proves that link: the member answers from another
         // address.
-        let proves = |l: &Link| l.my_nonce != 0 && hello.echo == Some(l.my_nonce);
+        let proves =
+            |l: &Link| l.handshake.my_nonce != 0 && hello.echo == Some(l.handshake.my_nonce);
         let proven = (0..self.links.len()).find(|at| self.links.get(*at).is_some_and(proves));
         let name = Origin {
             node: h.node,
             incarnation: h.incarnation,
         };
         if let Some(link) = self.links.get_mut(at) {
-            link.unproven_in += bytes as u64;
-            let known = link.peer_nonce == Some(hello.nonce);
-            link.peer_nonce = Some(hello.nonce);
-            let first = !known || link.echoed != Some(hello.nonce);
-            let again = !link.confirmed && now >= link.replied_ns + self.t.hello_min_ns / 2;
+            link.handshake.unproven_in += bytes as u64;
+            let known = link.handshake.peer_nonce == Some(hello.nonce);
+            link.handshake.peer_nonce = Some(hello.nonce);
+            let first = !known || link.handshake.echoed != Some(hello.nonce);
+            let again = !link.confirmed && now >= link.handshake.replied_ns + cx.t.hello_min_ns / 2;
             if proven.is_none() || first || again {
-                link.hello_owed = true;
+                link.handshake.hello_owed = true;
             }
         }
         if let Some(proved) = proven {
-            self.prove(proved, name, h.session);
+            self.prove(proved, name, h.session, cx);
         }
-        if let (true, Some(link)) = (hello.wants_digests, self.links.get_mut(at)) {
-            if link.list_wanted(now, &self.t) && self.spread.is_active() {
-                Self::list_wholes(link);
-            }
+        if hello.wants_digests && self.links.get(at).is_some_and(Link::is_up) {
+            self.events.push_back((at, LinkEvent::WantsDigests));
         }
     }
 
     /// The member at a link is proven.
-    fn prove(&mut self, at: usize, name: Origin, session: u32) {
-        let now = self.now.mono_ns;
+    fn prove(&mut self, at: usize, name: Origin, session: u32, cx: &mut Context) {
+        let now = cx.now.mono_ns;
         let same = self
             .links
             .get(at)
             .is_some_and(|l| l.is_peer(name.node, name.incarnation, session));
         if same {
-            self.restarted_in_place(at);
-            self.heard(at);
+            self.restarted_in_place(at, cx);
+            self.heard(at, cx);
             return;
         }
         if let Some(other) = self.links.of_session(name, session) {
-            if !self.prefer(at, other) {
+            if !self.prefer(at, other, cx) {
                 return;
             }
         }
-        self.link_down(at);
-        self.repairs.cancel_link(at);
-        self.doubt_others(at, name.node);
+        self.link_down(at, cx);
+        self.doubt_others(at, name.node, cx);
         let above = self.links.unused_seq();
         let Some(link) = self.links.get_mut(at) else {
             return;
         };
         link.tx.next_seq = link.tx.next_seq.max(above);
-        self.compactor.note_alive(name.incarnation, now);
-        if let Some(old) = link.origin() {
-            if old != name {
-                self.compactor.note_exit(old.incarnation, now);
-            }
+        self.events.push_back((
+            at,
+            LinkEvent::Proven {
+                old: link.origin(),
+                new: name,
+            },
+        ));
+        if link.peer.is_some() {
             // The proof of the member before, if recorded, must not prove it again.
-            link.my_nonce = 0;
+            link.handshake.my_nonce = 0;
         }
         let peer = Peer {
-            nonce: link.peer_nonce,
+            nonce: link.handshake.peer_nonce,
             origin: name,
             session,
             window: ReplayWindow::new(name.incarnation, session),
             since_ns: now,
         };
         link.confirmed = false;
-        link.resume = None;
         link.tx.restart();
         link.rx = crate::membership::acks::Rx::default();
-        link.jobs.clear();
-        link.not_kept.clear();
-        link.relay.clear();
-        link.relay_of.clear();
-        link.unreached.clear();
+        link.relaying.forget_peer();
         link.status = Default::default();
         link.differences = Default::default();
         link.place = None;
         self.links.set_peer(at, Some(peer));
-        self.heard(at);
+        self.heard(at, cx);
     }
 
     /// Another process of a node is proven: the one before may be gone, and its address may lead to
     /// the new one, which would take the numbers of both links for one row. So those links are
     /// down until who is there has answered; a living twin does at once. spec: link-16
-    fn doubt_others(&mut self, at: usize, node: u64) {
+    fn doubt_others(&mut self, at: usize, node: u64, cx: &mut Context) {
         for other in (0..self.links.len()).filter(|other| *other != at) {
             let link = self.links.get(other);
             if link.is_some_and(|l| l.up && l.origin().is_some_and(|o| o.node == node)) {
-                self.link_down(other);
+                self.link_down(other, cx);
             }
         }
     }
 
     /// A process with the same incarnation and session but another nonce is a new one all the same
     /// (its session was not raised): its numbers start again.
-    fn restarted_in_place(&mut self, at: usize) {
+    fn restarted_in_place(&mut self, at: usize, cx: &mut Context) {
         let Some(link) = self.links.get_mut(at) else {
             return;
         };
-        let nonce = link.peer_nonce;
+        let nonce = link.handshake.peer_nonce;
         let Some(peer) = link.peer.as_mut().filter(|p| p.nonce != nonce) else {
             return;
         };
@@ -233,43 +237,36 @@ impl Node {
         link.rx = crate::membership::acks::Rx::default();
         link.tx.restart();
         link.confirmed = false;
-        // It may as well be the same process, which took another nonce when it proved this one. It
-        // does not list its digests again then, so what they asked for stays to be asked for.
-        let kept = self.repairs.suspend(at);
-        self.link_down(at);
-        self.repairs.resume(kept);
-        if let Some(link) = self.links.get_mut(at) {
-            link.resume = None; // it knows nothing of what was sent
-        }
+        self.take_down(at, true, cx);
+        self.events.push_back((at, LinkEvent::Restarted));
     }
 
     /// Two links lead to one member. True when `new` is to take over from `old`.
-    fn prefer(&mut self, new: usize, old: usize) -> bool {
+    fn prefer(&mut self, new: usize, old: usize, cx: &mut Context) -> bool {
         let configured = |at: usize| self.links.get(at).is_some_and(|l| l.configured);
         let up = self.links.get(old).is_some_and(|l| l.up);
         if (configured(new) && !configured(old)) || !up {
             if configured(old) {
                 self.links.set_peer(old, None);
             } else {
-                self.remove_link(old);
+                self.remove_link(old, cx);
             }
             return true;
         }
         if configured(new) {
             if let Some(link) = self.links.get_mut(new) {
                 link.alias_of = Some(old);
-                link.hello_owed = false;
+                link.handshake.hello_owed = false;
             }
         } else {
-            self.remove_link(new);
+            self.remove_link(new, cx);
         }
         false
     }
 
     /// A valid frame of the proven member: it is alive.
-    pub(crate) fn heard(&mut self, at: usize) {
-        let now = self.now.mono_ns;
-        let (head, fresh) = (self.log.head(), self.log.start());
+    pub(super) fn heard(&mut self, at: usize, cx: &mut Context) {
+        let now = cx.now.mono_ns;
         let Some(link) = self.links.get_mut(at) else {
             return;
         };
@@ -277,133 +274,86 @@ impl Node {
         if link.up {
             return;
         }
-        self.due.invalidate();
+        cx.due.invalidate();
         link.up = true;
-        // spec: rep-12
-        link.cursor = link.resume.take().unwrap_or(fresh);
-        link.up_at = head;
-        link.orders = 0;
         link.status.resend();
-        link.snapshot
-            .request(link.status.peer().map_or(0, |peer| peer.snapshot_wanted));
-        link.forget_lost();
-        link.list = Some(List::default());
         link.caught_up = false;
-        link.hello_wait_ns = self.t.hello_min_ns;
-        link.hello_next_ns = now + self.t.hello_min_ns;
+        link.handshake.hello_wait_ns = cx.t.hello_min_ns;
+        link.handshake.hello_next_ns = now + cx.t.hello_min_ns;
         let (addr, Some(name)) = (link.addr, link.origin()) else {
             return;
         };
-        link.beat_next_ns = now + self.t.idle_heartbeat_ns * (1 + at as u64 % link.slow);
+        link.beat_next_ns = now + cx.t.idle_heartbeat_ns * (1 + at as u64 % link.slow);
         if let Some(peer) = link.peer.as_mut() {
             peer.since_ns = now;
         }
-        self.count_peers();
-        self.effect(Effect::PeerUp {
+        self.count_peers(cx);
+        cx.effect(Effect::PeerUp {
             addr,
             node: name.node,
             incarnation: name.incarnation,
         });
-        self.forget_backoff(name);
-        self.choose_snapshot_source();
-        self.ask_someone();
+        self.events.push_back((at, LinkEvent::Up(name)));
     }
 
     /// The member at a link is silent, replaced or removed.
-    pub(crate) fn link_down(&mut self, at: usize) {
-        let Some(link) = self.links.get_mut(at) else {
-            return;
-        };
-        if !link.up {
-            return;
-        }
-        self.due.invalidate();
-        link.up = false;
-        link.confirmed = false;
-        link.resume = Some(link.oldest_unacked());
-        link.hello_next_ns = self.now.mono_ns;
-        link.hello_wait_ns = self.t.hello_min_ns;
-        link.tx.forget();
-        link.forget_lost();
-        link.list = None;
-        link.jobs.clear();
-        link.forget_packets();
-        link.snapshot = Default::default();
-        link.relay.clear();
-        let (addr, node) = (link.addr, link.origin().map_or(0, |o| o.node));
-        self.repairs.cancel_link(at);
-        self.clock.forget(node);
-        self.choose_snapshot_source();
-        self.free_aliases(at);
-        self.count_peers();
-        if self.links.iter().all(|l| !l.up) {
-            // Who died meanwhile is not told of when links come up again.
-            self.repairs.restart_full_lists();
-            self.links.iter_mut().for_each(|l| l.asked = false);
-        }
-        self.effect(Effect::PeerDown { addr, node });
-    }
-
-    /// Rounds and acks follow the number of peers: where rounds are far apart, an ack waits for the
-    /// next one, so that acks cost no frames of their own. spec: link-7, rep-3
-    pub(crate) fn pace_acks(&mut self) {
-        let next_round_ns = (self.floor_ns().saturating_mul(5) / 4).min(self.t.rto_max_ns / 4);
-        self.t.ack_delay_ns = self.ack_delay_ns.max(next_round_ns);
+    pub(crate) fn link_down(&mut self, at: usize, cx: &mut Context) {
+        self.take_down(at, false, cx);
     }
 
     /// May this link's hello leave? Answers to unproven sources are bounded by bytes and by rate.
     /// spec: link-4
-    pub(crate) fn may_reply(&mut self, link: &mut Link) -> bool {
-        let now = self.now.mono_ns;
-        if link.replied_ns > 0 && now < link.replied_ns + REPLY_GAP_NS {
+    pub(super) fn may_reply(&mut self, at: usize, cx: &mut Context) -> bool {
+        let Some(link) = self.links.get_mut(at) else {
+            return false;
+        };
+        let now = cx.now.mono_ns;
+        if link.handshake.replied_ns > 0 && now < link.handshake.replied_ns + REPLY_GAP_NS {
             return false;
         }
         if link.up {
             return true;
         }
-        let within =
-            link.unproven_out + HELLO_FRAME_BYTES <= UNPROVEN_REPLY_FACTOR * link.unproven_in;
+        let within = link.handshake.unproven_out + HELLO_FRAME_BYTES
+            <= UNPROVEN_REPLY_FACTOR * link.handshake.unproven_in;
         let free = link.configured;
         if !within || (!free && !self.flood.take_reply(now)) {
-            link.hello_owed = false;
-            self.stats.refused_replies += 1;
+            link.handshake.hello_owed = false;
+            cx.stats.refused_replies += 1;
             return false;
         }
         true
     }
 
     /// Timers of links: silence, hellos, lost frames, forgotten introductions.
-    pub(crate) fn links_on_time(&mut self) {
-        let now = self.now.mono_ns;
-        self.refresh();
+    pub(crate) fn links_on_time(&mut self, cx: &mut Context) {
+        let now = cx.now.mono_ns;
         let mut from = 0;
-        while let Some(at) = self.due.next(from, self.links.len(), now) {
+        while let Some(at) = cx.due.next(from, self.links.len(), now) {
             from = at + 1;
             let Some(link) = self.links.get_mut(at) else {
                 continue;
             };
             let silent = now.saturating_sub(link.last_in_ns);
             if !link.configured && !link.up && silent >= PROVISIONAL_LIFE_NS {
-                self.remove_link(at);
+                self.remove_link(at, cx);
                 continue;
             }
-            if link.up && silent >= self.t.peer_timeout_ns * link.slow {
-                self.link_down(at);
+            if link.up && silent >= cx.t.peer_timeout_ns * link.slow {
+                self.link_down(at, cx);
                 continue;
             }
-            let lost = link.tx.on_time(&self.t, now);
+            let lost = link.tx.on_time(&cx.t, now);
             if !lost.is_empty() {
-                self.stats.rto_expired += 1;
-                self.on_lost(at, &lost);
-                self.look_soon(at);
-                self.touch(at);
+                cx.stats.rto_expired += 1;
+                self.events.push_back((at, LinkEvent::TimedOut(lost)));
             }
         }
     }
 
     /// Whether somebody is there, and not just seen in passing.
-    pub(crate) fn is_settled(&self, link: &Link) -> bool {
-        let now = self.now.mono_ns;
+    pub(super) fn is_settled(link: &Link, cx: &Context) -> bool {
+        let now = cx.now.mono_ns;
         let since = link.peer.as_ref().map_or(now, |p| p.since_ns);
         link.up
             && now.saturating_sub(link.last_in_ns) < DUPLICATE_AFTER_NS
@@ -411,11 +361,11 @@ impl Node {
     }
 
     /// Two members that are both alive and share a node id. spec: link-13, case 38
-    pub(crate) fn find_duplicates(&mut self) {
+    pub(crate) fn find_duplicates(&mut self, cx: &mut Context) {
         let mut seen: std::collections::BTreeMap<u64, u64> =
-            [(self.me.node, self.me.incarnation)].into();
+            [(cx.me.node, cx.me.incarnation)].into();
         let mut found = Vec::new();
-        for link in self.links.iter().filter(|l| self.is_settled(l)) {
+        for link in self.links.iter().filter(|l| Self::is_settled(l, cx)) {
             let Some(o) = link.origin() else { continue };
             if *seen.entry(o.node).or_insert(o.incarnation) != o.incarnation {
                 found.push(Note::DuplicateNode {
@@ -424,6 +374,37 @@ impl Node {
                 });
             }
         }
-        found.into_iter().for_each(|n| self.note(n));
+        found.into_iter().for_each(|n| cx.note(n));
+    }
+
+    fn take_down(&mut self, at: usize, restarts: bool, cx: &mut Context) {
+        let Some(link) = self.links.get_mut(at) else {
+            return;
+        };
+        if !link.up {
+            return;
+        }
+        cx.due.invalidate();
+        link.up = false;
+        link.confirmed = false;
+        let in_flight = link.tx.oldest_range();
+        link.handshake.hello_next_ns = cx.now.mono_ns;
+        link.handshake.hello_wait_ns = cx.t.hello_min_ns;
+        link.tx.forget();
+        link.sparse = false;
+        let (addr, node) = (link.addr, link.origin().map_or(0, |o| o.node));
+        self.free_aliases(at, cx);
+        self.count_peers(cx);
+        let was_last = self.links.iter().all(|l| !l.up);
+        self.events.push_back((
+            at,
+            LinkEvent::Down {
+                node,
+                in_flight,
+                restarts,
+                was_last,
+            },
+        ));
+        cx.effect(Effect::PeerDown { addr, node });
     }
 }

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use gabion_wire::Origin;
 
 use crate::api::Note;
+use crate::context::Context;
 use crate::membership::link::Link;
-use crate::node::Node;
+use crate::membership::Membership;
 
 /// Where a member stands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -21,9 +22,8 @@ pub struct Standing {
     pub news_ns: u64,
 }
 
-impl Node {
-    /// Says which part of strict rules this member has; told to all peers. spec: pace-6
-    pub fn set_place(&mut self, place: Option<u32>) {
+impl Membership {
+    pub(crate) fn set_place(&mut self, place: Option<u32>) {
         self.place = place.filter(|place| *place <= gabion_wire::limits::MAX_PLACE);
     }
 
@@ -34,11 +34,11 @@ impl Node {
     }
 
     /// Members that are alive at the same time and have one place. spec: pace-10
-    pub(crate) fn find_shared_places(&mut self) {
+    pub(crate) fn find_shared_places(&mut self, cx: &mut Context) {
         let mut seen: BTreeMap<u32, Origin> = BTreeMap::new();
-        seen.extend(self.place.map(|place| (place, self.me)));
+        seen.extend(self.place.map(|place| (place, cx.me)));
         let mut found = Vec::new();
-        for link in self.links.iter().filter(|link| self.is_settled(link)) {
+        for link in self.links.iter().filter(|link| Self::is_settled(link, cx)) {
             let (Some(place), Some(origin)) = (link.place, link.origin()) else {
                 continue;
             };
@@ -47,12 +47,11 @@ impl Node {
                 found.push(Note::DuplicatePlace { place, node, addr });
             }
         }
-        found.into_iter().for_each(|note| self.note(note));
+        found.into_iter().for_each(|note| cx.note(note));
     }
 
-    /// Where this member stands now. Looks at every link.
-    pub fn standing(&self) -> Standing {
-        let me = (self.me.node, self.me.incarnation);
+    pub(crate) fn standing(&self, floor_ns: u64, cx: &Context) -> Standing {
+        let me = (cx.me.node, cx.me.incarnation);
         let live = |link: &&Link| link.up && link.alias_of.is_none();
         let mut standing = Standing {
             members: 1,
@@ -65,7 +64,7 @@ impl Node {
             standing.place += usize::from(link.origin().is_some_and(before));
             trip_ns = trip_ns.max(link.tx.srtt_ns);
         }
-        standing.news_ns = self.floor_ns().saturating_add(trip_ns / 2);
+        standing.news_ns = floor_ns.saturating_add(trip_ns / 2);
         standing
     }
 }

@@ -5,11 +5,14 @@
 
 use std::net::SocketAddr;
 
-use gabion_wire::{Header, Status};
+use gabion_wire::{LimitsIter, Origin, Status};
 
+use crate::api::Note;
+use crate::context::Context;
+use crate::frame::Plan;
 use crate::limits::SECOND;
 use crate::membership::link::Link;
-use crate::node::Node;
+use crate::membership::Membership;
 
 /// How long a member of wire revision 0 is remembered at least, and how often that is renewed.
 const LEGACY_MEMORY_NS: u64 = 600 * SECOND;
@@ -60,34 +63,30 @@ impl Exchange {
     }
 }
 
-impl Node {
-    /// Whether this member or one of its peers has heard a member of wire revision 0 in about the
-    /// last ten minutes.
-    pub fn has_legacy_peer(&self) -> bool {
-        self.now.mono_ns
+impl Membership {
+    pub(crate) fn has_legacy_peer(&self, cx: &Context) -> bool {
+        cx.now.mono_ns
             < self
                 .legacy
                 .heard_until_ns
                 .max(self.legacy.reported_until_ns)
     }
 
-    pub(crate) fn on_legacy_frame(&mut self) {
-        let until_ns = self.now.mono_ns + LEGACY_MEMORY_NS;
+    pub(crate) fn on_legacy_frame(&mut self, cx: &mut Context) {
+        let until_ns = cx.now.mono_ns + LEGACY_MEMORY_NS;
         if self.legacy.heard_until_ns < until_ns {
             self.legacy.heard_until_ns = until_ns + LEGACY_RENEW_NS;
-            self.announce_status();
+            self.announce_status(cx);
         }
     }
 
-    /// Sets the fingerprint of the secret that counter keys are hashed with; 0 means unknown.
-    pub fn set_key_fingerprint(&mut self, fingerprint: u32) {
+    pub(crate) fn set_key_fingerprint(&mut self, fingerprint: u32, cx: &mut Context) {
         if std::mem::replace(&mut self.key_fingerprint, fingerprint) != fingerprint {
-            self.announce_status();
+            self.announce_status(cx);
         }
     }
 
-    /// The peers that hash keys with another secret, and so share no counter with this member.
-    pub fn peers_with_other_secret(&self) -> impl Iterator<Item = SocketAddr> + '_ {
+    pub(crate) fn peers_with_other_secret(&self) -> impl Iterator<Item = SocketAddr> + '_ {
         let links = self
             .links
             .iter()
@@ -95,57 +94,75 @@ impl Node {
         links.map(|link| link.addr)
     }
 
-    pub(crate) fn has_other_secret(&self, link: &Link) -> bool {
+    pub(super) fn has_other_secret(&self, link: &Link) -> bool {
         let theirs = link.status.peer().map_or(0, |peer| peer.key_fingerprint);
         theirs != 0 && self.key_fingerprint != 0 && theirs != self.key_fingerprint
     }
 
-    pub(crate) fn announce_status(&mut self) {
-        self.due.invalidate();
+    pub(crate) fn announce_status(&mut self, cx: &mut Context) {
+        cx.due.invalidate();
         for link in self.links.iter_mut() {
             link.status.resend();
         }
     }
 
-    /// The status for the next frame of a link.
-    pub(crate) fn take_status(&self, at: usize, link: &mut Link) -> Status {
+    /// This component's part of the status, if the link owes one and it fits the frame.
+    pub(crate) fn take_status(
+        &mut self,
+        at: usize,
+        plan: &mut Plan,
+        cx: &Context,
+    ) -> Option<Status> {
+        let link = self
+            .links
+            .get_mut(at)
+            .filter(|link| link.status.owed && plan.take(Status::MAX_BYTES))?;
         link.status.owed = false;
         let mut status = Status::default();
         status.key_fingerprint = self.key_fingerprint;
-        (status.host_offset_ms, status.clock_age_ms) = self.clock.report(self.now);
-        status.counts = self.cells.counts();
-        status.snapshot_wanted = self.catch_up.wanted_from(at);
-        status.snapshot_served = link.snapshot.served();
-        let legacy_ns = self.legacy.heard_until_ns.saturating_sub(self.now.mono_ns);
+        let legacy_ns = self.legacy.heard_until_ns.saturating_sub(cx.now.mono_ns);
         status.legacy_for_s = u32::try_from(legacy_ns / SECOND).unwrap_or(u32::MAX);
-        status
+        Some(status)
     }
 
-    pub(crate) fn on_status(&mut self, at: usize, header: &Header, status: Status) {
-        let Some(link) = self.links.get_mut(at) else {
+    pub(crate) fn on_limits(&mut self, at: usize, limits: LimitsIter<'_>, cx: &mut Context) {
+        let Some(Origin { node, .. }) = self.links.get(at).and_then(|l| l.origin()) else {
             return;
         };
+        for entry in limits {
+            let ours = cx.limiters.named(entry.limiter);
+            let Some(link) = self.links.get_mut(at) else {
+                return;
+            };
+            let (Some(limiter), theirs) = (ours, entry.digest) else {
+                link.differences.heard_unknown(entry.limiter, entry.digest);
+                continue;
+            };
+            let digest = cx.limiters[usize::from(limiter)].digest;
+            link.differences.heard(limiter, digest, theirs);
+            if digest != theirs {
+                cx.note(Note::LimitDiffers {
+                    node,
+                    limiter,
+                    theirs,
+                });
+            }
+        }
+    }
+
+    /// Keeps a peer's status and says whether it is its first; `None` when it was overtaken.
+    pub(crate) fn keep_status(
+        &mut self,
+        at: usize,
+        seq: u64,
+        status: Status,
+        cx: &Context,
+    ) -> Option<bool> {
+        let link = self.links.get_mut(at)?;
         let first = link.status.peer().is_none();
-        if !link.status.receive(header.seq, status) {
-            return;
-        }
-        link.snapshot.request(status.snapshot_wanted);
-        let report = (status.host_offset_ms, status.clock_age_ms);
-        self.clock.on_report(
-            header.node,
-            report,
-            header.sent_at_us * 1_000,
-            self.now.mono_ns,
-        );
-        let until_ns = self.now.mono_ns + u64::from(status.legacy_for_s) * SECOND;
+        link.status.receive(seq, status).then_some(())?;
+        let until_ns = cx.now.mono_ns + u64::from(status.legacy_for_s) * SECOND;
         self.legacy.reported_until_ns = self.legacy.reported_until_ns.max(until_ns);
-        if first {
-            self.catch_up.offer(at, status.counts);
-        }
-        if self.catch_up.complete(at, status.snapshot_served) {
-            link.status.resend();
-            self.drop_matching_repairs();
-        }
-        self.choose_snapshot_source();
+        Some(first)
     }
 }

@@ -6,9 +6,13 @@
 
 use gabion_wire::{Digest, Origin, Scope};
 
+use crate::context::Context;
+use crate::forwarding::Forwarding;
 use crate::limits::SECOND;
 use crate::membership::link::Link;
-use crate::node::Node;
+use crate::membership::Membership;
+use crate::repair::session::Session;
+use crate::repair::Repairer;
 use crate::store::origins::OriginIdx;
 use crate::store::{low_half, Backoff, OriginSum};
 
@@ -35,18 +39,18 @@ impl Announcer {
     }
 }
 
-impl Node {
+impl Repairer {
     /// This member's digest of one shelf; `None` when it holds nothing of that origin.
-    pub(crate) fn digest_of(&self, shelf: u32, origin: Option<OriginIdx>) -> Option<Digest> {
-        let s = self.cells.shelf(shelf)?;
+    pub(super) fn digest_of(shelf: u32, origin: Option<OriginIdx>, cx: &Context) -> Option<Digest> {
+        let s = cx.cells.shelf(shelf)?;
         let (rows, hash, name) = match origin {
             None => (s.own_rows, s.own_sum, None),
             Some(o) => {
                 let sum = s.origin(o)?;
-                (sum.rows, sum.sum, Some(self.cells.origins.name(o)?))
+                (sum.rows, sum.sum, Some(cx.cells.origins().name(o)?))
             }
         };
-        let limiter = self.limiters.wire_name(s.limiter, s.epoch)?;
+        let limiter = cx.limiters.wire_name(s.limiter, s.epoch)?;
         (rows > 0).then_some(Digest {
             scope: Scope {
                 limiter,
@@ -59,39 +63,46 @@ impl Node {
     }
 
     /// Is the origin served by nobody itself?
-    pub(crate) fn is_gone(&self, origin: Origin) -> bool {
-        origin != self.me
-            && !self
-                .links
+    fn is_gone(origin: Origin, membership: &Membership, cx: &Context) -> bool {
+        origin != cx.me
+            && !membership
+                .links()
                 .iter()
-                .any(|l| l.up && l.origin() == Some(origin))
+                .any(|l| l.is_up() && l.origin() == Some(origin))
     }
 
     /// Digests for a link's list from where it has got to, at most `most`. Gives the next place;
     /// `None` = the list is complete.
-    pub(crate) fn list_digests(&self, link: &mut Link, most: usize, out: &mut Vec<Digest>) {
-        let Some(mut list) = link.list else { return };
+    pub(super) fn list_digests(
+        session: &mut Session,
+        link: &Link,
+        most: usize,
+        out: &mut Vec<Digest>,
+        membership: &Membership,
+        cx: &Context,
+    ) {
+        let Some(mut list) = session.list else { return };
         while out.len() < most {
-            let Some((at, shelf)) = self.cells.shelf_after(list.after) else {
-                link.list = None;
+            let Some((at, shelf)) = cx.cells.shelf_after(list.after) else {
+                session.list = None;
                 return;
             };
             let name = (shelf.limiter, shelf.epoch);
-            if self.is_lasting(shelf.limiter, shelf.epoch) {
+            if cx.is_lasting(shelf.limiter, shelf.epoch) {
                 if list.origins == 0 {
-                    out.extend(self.digest_of(at, None));
+                    out.extend(Self::digest_of(at, None, cx));
                     list.origins = 1;
                 }
                 while let (Some(sum), true) =
                     (shelf.origins.get(list.origins - 1), out.len() < most)
                 {
                     list.origins += 1;
-                    if self.cells.origins.name(sum.origin).is_some_and(|o| {
+                    if cx.cells.origins().name(sum.origin).is_some_and(|o| {
                         link.origin() == Some(o)
-                            || link.relay_of.contains(&o)
-                            || (list.foreign && self.is_gone(o))
+                            || link.relays(o)
+                            || (list.foreign && Self::is_gone(o, membership, cx))
                     }) {
-                        out.extend(self.digest_of(at, Some(sum.origin)));
+                        out.extend(Self::digest_of(at, Some(sum.origin), cx));
                     }
                 }
                 if shelf.origins.len() >= list.origins {
@@ -101,19 +112,19 @@ impl Node {
             list.after = Some(name);
             list.origins = 0;
         }
-        link.list = Some(list);
+        session.list = Some(list);
     }
 
     /// The next own digest of a link's slow rotation.
-    pub(crate) fn rotate_digest(&self, link: &mut Link) -> Option<Digest> {
+    pub(super) fn rotate_digest(session: &mut Session, cx: &Context) -> Option<Digest> {
         for _ in 0..FOREIGN_STEPS {
-            let Some((at, shelf)) = self.cells.shelf_after(link.rotate) else {
-                link.rotate = None;
+            let Some((at, shelf)) = cx.cells.shelf_after(session.rotate) else {
+                session.rotate = None;
                 return None;
             };
-            link.rotate = Some((shelf.limiter, shelf.epoch));
-            if self.is_lasting(shelf.limiter, shelf.epoch) {
-                if let Some(digest) = self.digest_of(at, None) {
+            session.rotate = Some((shelf.limiter, shelf.epoch));
+            if cx.is_lasting(shelf.limiter, shelf.epoch) {
+                if let Some(digest) = Self::digest_of(at, None, cx) {
                     return Some(digest);
                 }
             }
@@ -122,11 +133,11 @@ impl Node {
     }
 
     /// The next digest of an origin that is gone and that this member serves. spec: rep-10
-    pub(crate) fn next_foreign(&mut self) -> Option<Digest> {
-        let now = self.now.mono_ns;
+    fn next_foreign(&mut self, membership: &Membership, cx: &Context) -> Option<Digest> {
+        let now = cx.now.mono_ns;
         for _ in 0..FOREIGN_STEPS {
             let (after, i) = self.announcer.cursor;
-            let Some((at, shelf)) = self.cells.shelf_after(after) else {
+            let Some((at, shelf)) = cx.cells.shelf_after(after) else {
                 self.announcer.cursor = (None, 0);
                 return None;
             };
@@ -134,16 +145,17 @@ impl Node {
                 self.announcer.cursor = (Some((shelf.limiter, shelf.epoch)), 0);
                 continue;
             };
-            let lasting = self.is_lasting(shelf.limiter, shelf.epoch);
+            let lasting = cx.is_lasting(shelf.limiter, shelf.epoch);
             self.announcer.cursor = (after, i + 1);
-            let served = now < sum.served_at_ns + SERVED_FOR_NS && self.still_serves(&sum);
-            let gone = self
+            let served =
+                now < sum.served_at_ns + SERVED_FOR_NS && Self::still_serves(&sum, membership);
+            let gone = cx
                 .cells
-                .origins
+                .origins()
                 .name(sum.origin)
-                .is_some_and(|o| self.is_gone(o));
+                .is_some_and(|o| Self::is_gone(o, membership, cx));
             if lasting && gone && !served {
-                if let Some(digest) = self.digest_of(at, Some(sum.origin)) {
+                if let Some(digest) = Self::digest_of(at, Some(sum.origin), cx) {
                     return Some(digest);
                 }
             }
@@ -152,136 +164,159 @@ impl Node {
     }
 
     /// The digest of an origin that is gone for this round of heartbeats: the same for all links.
-    pub(crate) fn foreign_for_beat(&mut self) {
-        let now = self.now.mono_ns;
+    pub(crate) fn foreign_for_beat(
+        &mut self,
+        forwarding: &Forwarding,
+        membership: &Membership,
+        cx: &Context,
+    ) {
+        let now = cx.now.mono_ns;
         if now >= self.announcer.until_ns {
-            let active = self.spread.is_active(); // spec: dis-10
-            let digest = if active { None } else { self.next_foreign() };
+            let active = forwarding.is_active(); // spec: dis-10
+            let digest = if active {
+                None
+            } else {
+                self.next_foreign(membership, cx)
+            };
             self.announcer.digest = digest;
-            self.announcer.until_ns = now + self.t.idle_heartbeat_ns;
+            self.announcer.until_ns = now + cx.t.idle_heartbeat_ns;
         }
     }
 
     /// Is the member that announced the same digest still there, and the same process?
-    fn still_serves(&self, sum: &OriginSum) -> bool {
-        self.links.iter().filter(|l| l.up).any(|l| {
-            let peer = l.peer.as_ref().filter(|p| p.origin.node == sum.served_by);
-            peer.is_some_and(|p| p.since_ns <= sum.served_at_ns)
+    fn still_serves(sum: &OriginSum, membership: &Membership) -> bool {
+        membership.links().iter().filter(|l| l.is_up()).any(|l| {
+            l.origin().is_some_and(|o| o.node == sum.served_by)
+                && l.up_since_ns() <= Some(sum.served_at_ns)
         })
     }
 
     /// A peer's digest arrived.
-    pub(crate) fn on_digest(&mut self, at: usize, digest: &Digest) {
-        self.stats.digests_in += 1;
+    pub(crate) fn on_digest(
+        &mut self,
+        at: usize,
+        digest: &Digest,
+        membership: &Membership,
+        cx: &mut Context,
+    ) {
+        cx.stats.digests_in += 1;
         let Digest { scope, rows, hash } = *digest;
-        let Some(limiter) = self.accept_scope(scope.limiter, scope.epoch, 0) else {
+        let Some(limiter) = cx.accept_scope(scope.limiter, scope.epoch, 0) else {
             return;
         };
-        let Some(peer) = self.links.get(at).and_then(|l| l.peer.as_ref()) else {
+        let Some(peer) = membership.links().get(at).and_then(Link::origin) else {
             return;
         };
-        let (sender, direct) = (peer.origin, scope.origin.is_none());
-        if !self.is_lasting(limiter, scope.epoch) {
+        let (sender, direct) = (peer, scope.origin.is_none());
+        if !cx.is_lasting(limiter, scope.epoch) {
             return;
         }
         let origin = scope.origin.unwrap_or(sender);
-        let Ok(shelf) = self.cells.shelf_or_new(limiter, scope.epoch) else {
+        let Ok(shelf) = cx.cells.shelf_or_new(limiter, scope.epoch) else {
             return;
         };
-        if !self.cells.accepts(shelf, origin) {
+        if !cx.cells.accepts(shelf, origin) {
             return;
         }
-        let now = self.now.mono_ns;
-        if self.compare(shelf, origin, rows, hash) {
-            self.stats.digests_matched += 1;
-            if let Some(backoff) = self.backoff(shelf, origin) {
+        let now = cx.now.mono_ns;
+        if Self::compare(shelf, origin, rows, hash, cx) {
+            cx.stats.digests_matched += 1;
+            if let Some(backoff) = Self::backoff(shelf, origin, cx) {
                 *backoff = Backoff::default();
             }
             // What was asked for has come, by whatever way.
             self.repairs.cancel(at, (limiter, scope.epoch, origin));
-            if !direct && sender.node < self.me.node {
-                self.mark_served(shelf, origin, sender.node, now);
+            if !direct && sender.node < cx.me.node {
+                Self::mark_served(shelf, origin, sender.node, now, cx);
             }
             return;
         }
-        self.stats.digests_mismatched += 1;
+        cx.stats.digests_mismatched += 1;
         if !direct {
-            self.mark_served(shelf, origin, 0, now);
+            Self::mark_served(shelf, origin, 0, now, cx);
         }
         if rows > 0 {
-            self.want_repair(at, shelf, origin, rows, hash);
+            self.want_repair(at, shelf, origin, rows, hash, cx);
         }
     }
 
     /// Do our counts of `origin` agree?
-    pub(crate) fn compare(&self, shelf: u32, origin: Origin, rows: u32, hash: u64) -> bool {
-        let Some(s) = self.cells.shelf(shelf) else {
+    pub(super) fn compare(shelf: u32, origin: Origin, rows: u32, hash: u64, cx: &Context) -> bool {
+        let Some(s) = cx.cells.shelf(shelf) else {
             return false;
         };
-        if origin == self.me {
+        if origin == cx.me {
             return (s.own_rows, s.own_sum) == (rows, hash);
         }
-        let mine = self.cells.origins.find(origin).and_then(|o| s.origin(o));
+        let mine = cx.cells.origins().find(origin).and_then(|o| s.origin(o));
         mine.map_or((0, 0), |m| (m.rows, m.sum)) == (rows, hash)
     }
 
     /// A member is back: what differed before may have been lost on the way. spec: rep-9
-    pub(crate) fn forget_backoff(&mut self, origin: Origin) {
-        let Some(idx) = self.cells.origins.find(origin) else {
+    pub(super) fn forget_backoff(origin: Origin, cx: &mut Context) {
+        let Some(idx) = cx.cells.origins().find(origin) else {
             return;
         };
-        self.cells
+        cx.cells
             .each_sum(idx, &mut |sum| sum.backoff = Backoff::default());
     }
 
     /// Rows we hold of an origin on a shelf.
-    fn rows_of(&self, shelf: u32, origin: Origin) -> u32 {
-        let Some(s) = self.cells.shelf(shelf) else {
+    fn rows_of(shelf: u32, origin: Origin, cx: &Context) -> u32 {
+        let Some(s) = cx.cells.shelf(shelf) else {
             return 0;
         };
-        if origin == self.me {
+        if origin == cx.me {
             return s.own_rows;
         }
-        let idx = self.cells.origins.find(origin);
+        let idx = cx.cells.origins().find(origin);
         idx.and_then(|o| s.origin(o)).map_or(0, |sum| sum.rows)
     }
 
-    fn mark_served(&mut self, shelf: u32, origin: Origin, by: u64, now: u64) {
-        let Some(idx) = self.cells.origins.find(origin) else {
+    fn mark_served(shelf: u32, origin: Origin, by: u64, now: u64, cx: &mut Context) {
+        let Some(idx) = cx.cells.origins().find(origin) else {
             return;
         };
-        if let Some(sum) = self.cells.shelf_mut(shelf).and_then(|s| s.origin_mut(idx)) {
+        if let Some(sum) = cx.cells.held_sum(shelf, idx) {
             sum.served_by = by;
             sum.served_at_ns = now;
         }
     }
 
-    pub(crate) fn backoff(&mut self, shelf: u32, origin: Origin) -> Option<&mut Backoff> {
-        if origin == self.me {
-            return Some(&mut self.cells.shelf_mut(shelf)?.own_backoff);
+    pub(super) fn backoff(shelf: u32, origin: Origin, cx: &mut Context) -> Option<&mut Backoff> {
+        if origin == cx.me {
+            return cx.cells.own_backoff(shelf);
         }
-        let idx = self.cells.origins.intern(origin)?;
-        Some(&mut self.cells.sum_of(shelf, idx)?.backoff)
+        let idx = cx.cells.intern(origin)?;
+        Some(&mut cx.cells.sum_of(shelf, idx)?.backoff)
     }
 
     /// Queues a repair unless the same digest is backed off or its rows would not fit. spec: rep-9
-    fn want_repair(&mut self, at: usize, shelf: u32, origin: Origin, rows: u32, hash: u64) {
-        let (now, base) = (self.now.mono_ns, self.t.repair_backoff_ns);
-        let held = self.rows_of(shelf, origin);
-        let full = self.repairs.is_full() || self.cells.is_saturated(shelf);
-        let Some(s) = self.cells.shelf(shelf) else {
+    fn want_repair(
+        &mut self,
+        at: usize,
+        shelf: u32,
+        origin: Origin,
+        rows: u32,
+        hash: u64,
+        cx: &mut Context,
+    ) {
+        let (now, base) = (cx.now.mono_ns, cx.t.repair_backoff_ns);
+        let held = Self::rows_of(shelf, origin, cx);
+        let full = self.repairs.is_full() || cx.cells.is_saturated(shelf);
+        let Some(s) = cx.cells.shelf(shelf) else {
             return;
         };
         let (limiter, epoch) = (s.limiter, s.epoch);
         let queued = self.repairs.contains((limiter, epoch, origin));
-        let Some(backoff) = self.backoff(shelf, origin) else {
+        let Some(backoff) = Self::backoff(shelf, origin, cx) else {
             return;
         };
         // A peer that evicted rows differs for good, and has nothing new while its digest stands.
         let futile =
             rows < held && backoff.doublings == MAX_DOUBLINGS && backoff.hash == low_half(hash);
         if now < backoff.next_ns || full || queued || futile {
-            self.stats.repairs_backed_off += 1;
+            cx.stats.repairs_backed_off += 1;
             return;
         }
         backoff.hash = low_half(hash);

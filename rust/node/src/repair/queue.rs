@@ -3,9 +3,9 @@
 
 use gabion_wire::Origin;
 
-use super::SUMS_PER_REQUEST;
-use crate::forwarding::entropy::ALL;
 use crate::limits::{MAX_REPAIRS, MS, SECOND};
+use crate::repair::entropy::ALL;
+use crate::repair::SUMS_PER_REQUEST;
 use crate::stats::NodeStats;
 
 /// Rows aimed at per partition.
@@ -126,9 +126,6 @@ impl Repair {
     }
 }
 
-/// The repairs of a link that is being reset.
-pub(crate) struct Suspended(Vec<Repair>);
-
 #[derive(Debug, Default)]
 pub(crate) struct Repairs {
     queue: Vec<Repair>,
@@ -187,16 +184,13 @@ impl Repairs {
         self.retain(|r| r.link != link);
     }
 
-    pub(crate) fn suspend(&mut self, link: usize) -> Suspended {
-        let (taken, others) = self.queue.drain(..).partition(|r| r.link == link);
-        self.queue = others;
-        Suspended(taken)
-    }
-
-    /// Queues suspended repairs again, from their start.
-    pub(crate) fn resume(&mut self, Suspended(mut repairs): Suspended) {
-        repairs.iter_mut().for_each(Repair::start_over);
-        self.queue.append(&mut repairs);
+    /// Queues the repairs of a link again, from their start.
+    pub(super) fn restart_link(&mut self, link: usize) {
+        self.queue.sort_by_key(|r| r.link == link);
+        self.queue
+            .iter_mut()
+            .filter(|r| r.link == link)
+            .for_each(Repair::start_over);
     }
 
     /// Removes a repair that is over. One that went unanswered is retried a few times first.

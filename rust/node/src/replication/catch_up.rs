@@ -2,9 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::Now;
+use gabion_wire::Status;
+
+use crate::context::Context;
+use crate::forwarding::Forwarding;
 use crate::membership::link::Link;
-use crate::node::Node;
+use crate::membership::Membership;
+use crate::registers::Registers;
+use crate::replication::Replication;
 use crate::store::origins::NO_ORIGIN;
 
 /// Retransmission time-outs in a row after which a leaving member stops waiting for a peer.
@@ -87,75 +92,38 @@ impl CatchUp {
     }
 }
 
-impl Node {
-    /// How far this member has caught up. Looks at every link.
-    pub fn progress(&self) -> Progress {
-        let peers = || self.links.iter().filter(|link| link.alias_of.is_none());
-        // An older release sends no status and no snapshot; digests fetch its counts.
-        let pending =
-            |link: &Link| self.is_two_way(link) && link.status.peer().is_none() && !link.caught_up;
-        let unmet = |link: &Link| link.configured && !(link.confirmed && self.is_two_way(link));
-        if self.catch_up.is_running() || self.outbox.has_totals() || peers().any(pending) {
-            Progress::Transferring
-        } else if peers().any(unmet) || (self.stats.peers_up > 0 && !self.clock.is_compared()) {
-            Progress::Connecting
-        } else {
-            Progress::CaughtUp
-        }
-    }
-
-    /// Prepares for [`crate::Input::Leave`]: publishes what is pending and sends the counts of
-    /// departed origins to the newest peer, which is likely to stay longest. Keep driving the node
-    /// until [`Node::has_handed_over`].
-    pub fn hand_over(&mut self, now: Now) {
-        self.told(now);
-        self.publish_all();
-        self.catch_up.hand_over_head = self.log.head();
-        let live = self.links.iter().filter(|l| l.up).filter_map(Link::origin);
-        let mut skipped: Vec<_> = live.filter_map(|o| self.cells.origins.find(o)).collect();
-        let candidates = (0..self.links.len()).filter_map(|at| {
-            let link = self.links.get(at).filter(|l| self.can_share(l))?;
-            Some((link.peer.as_ref()?.since_ns, at))
-        });
-        let Some(heir) = candidates.max().and_then(|(_, at)| self.links.get_mut(at)) else {
-            return;
-        };
-        skipped.extend(heir.caught_up.then_some(NO_ORIGIN));
-        heir.snapshot.hand_over(skipped);
-        self.due.invalidate();
-    }
-
-    /// Whether every responsive peer has acknowledged what [`Node::hand_over`] sent.
-    pub fn has_handed_over(&self) -> bool {
-        let responsive = |l: &&Link| self.is_two_way(l) && l.tx.time_outs() < HAND_OVER_TIME_OUTS;
-        self.links.iter().filter(responsive).all(|link| {
-            !link.snapshot.is_running()
-                && !link.lacks_tombstones(&self.registers)
-                && link.oldest_unacked() >= self.catch_up.hand_over_head
+impl Replication {
+    pub(crate) fn has_handed_over(
+        &self,
+        registers: &Registers,
+        membership: &Membership,
+        cx: &Context,
+    ) -> bool {
+        let responsive =
+            |l: &&Link| Membership::is_two_way(l, cx) && l.tx().time_outs() < HAND_OVER_TIME_OUTS;
+        membership.links().iter().filter(responsive).all(|link| {
+            let stream = &self.streams[link.id()];
+            !stream.snapshot.is_running()
+                && !self.lacks_tombstones(link, registers)
+                && stream.oldest_unacked(link.tx().oldest_range()) >= self.catch_up.hand_over_head
         })
     }
 
-    fn is_two_way(&self, link: &Link) -> bool {
-        link.up && link.hears_us(self.now.mono_ns, &self.t)
-    }
-
-    fn can_share(&self, link: &Link) -> bool {
-        self.is_two_way(link) && !self.has_other_secret(link)
-    }
-
     /// Starts a snapshot if one is needed, and gives up on a source that has gone silent.
-    pub(crate) fn choose_snapshot_source(&mut self) {
+    pub(crate) fn choose_snapshot_source(&mut self, membership: &mut Membership, cx: &mut Context) {
         let mut catch_up = std::mem::take(&mut self.catch_up);
         let before = catch_up.source;
-        catch_up.choose(self.cells.counts(), |at| {
-            let link = self.links.get(at);
-            link.is_some_and(|link| link.status.peer().is_some() && self.can_share(link))
+        catch_up.choose(cx.cells.counts(), |at| {
+            let link = membership.links().get(at);
+            link.is_some_and(|link| {
+                link.status().peer().is_some() && membership.can_share(link, cx)
+            })
         });
         if catch_up.source != before {
-            self.due.invalidate();
+            cx.due.invalidate();
             for at in before.into_iter().chain(catch_up.source) {
-                if let Some(link) = self.links.get_mut(at) {
-                    link.status.resend();
+                if let Some(link) = membership.link_mut(at) {
+                    link.resend_status();
                 }
             }
         }
@@ -163,15 +131,86 @@ impl Node {
     }
 
     /// After a clock step: rows that were refused for their epoch may count now.
-    pub(crate) fn restart_catch_up(&mut self) {
+    pub(crate) fn restart_catch_up(&mut self, membership: &mut Membership, cx: &mut Context) {
         (self.catch_up.source, self.catch_up.taken) = (None, None);
-        for at in 0..self.links.len() {
-            if let Some(status) = self.links.get(at).and_then(|link| link.status.peer()) {
+        for at in 0..membership.links().len() {
+            if let Some(status) = membership
+                .links()
+                .get(at)
+                .and_then(|link| link.status().peer())
+            {
                 self.catch_up.offer(at, status.counts);
             }
         }
-        self.announce_status();
-        self.choose_snapshot_source();
+        membership.announce_status(cx);
+        self.choose_snapshot_source(membership, cx);
+    }
+
+    pub(crate) fn is_sending_snapshot(&self, at: usize) -> bool {
+        self.streams[at].snapshot.is_running()
+    }
+
+    pub(crate) fn rescan_snapshots(&mut self) {
+        self.streams
+            .iter_mut()
+            .for_each(|stream| stream.snapshot.rescan());
+    }
+
+    pub(crate) fn fill_status(&self, at: usize, status: &mut Status, cx: &Context) {
+        status.counts = cx.cells.counts();
+        status.snapshot_wanted = self.catch_up.wanted_from(at);
+        status.snapshot_served = self.streams[at].snapshot.served();
+    }
+
+    /// Takes what a peer's status says of snapshots; true when it completes the running one.
+    pub(crate) fn follow_status(
+        &mut self,
+        at: usize,
+        status: &Status,
+        first: bool,
+        membership: &mut Membership,
+    ) -> bool {
+        self.streams[at].snapshot.request(status.snapshot_wanted);
+        if first {
+            self.catch_up.offer(at, status.counts);
+        }
+        let done = self.catch_up.complete(at, status.snapshot_served);
+        if let Some(link) = membership.link_mut(at).filter(|_| done) {
+            link.resend_status();
+        }
+        done
+    }
+
+    pub(crate) fn begin_hand_over(
+        &mut self,
+        forwarding: &mut Forwarding,
+        membership: &Membership,
+        cx: &mut Context,
+    ) {
+        self.publish_all(forwarding, cx);
+        self.catch_up.hand_over_head = self.log.head();
+        let live = membership
+            .links()
+            .iter()
+            .filter(|l| l.is_up())
+            .filter_map(Link::origin);
+        let mut skipped: Vec<_> = live.filter_map(|o| cx.cells.origins().find(o)).collect();
+        let candidates = (0..membership.links().len()).filter_map(|at| {
+            let link = membership
+                .links()
+                .get(at)
+                .filter(|l| membership.can_share(l, cx))?;
+            Some((link.up_since_ns()?, at))
+        });
+        let Some(heir) = candidates
+            .max()
+            .and_then(|(_, at)| membership.links().get(at))
+        else {
+            return;
+        };
+        skipped.extend(heir.is_caught_up().then_some(NO_ORIGIN));
+        self.streams[heir.id()].snapshot.hand_over(skipped);
+        cx.due.invalidate();
     }
 }
 

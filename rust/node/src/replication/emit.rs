@@ -4,14 +4,13 @@
 //! heartbeat after the oldest of them changed, so that they fill frames together.
 //! spec: rep-3, rep-4, rep-18
 
-use gabion_rule::{Key, RuleIdx};
-
 use crate::api::LimiterSpec;
 use crate::bound::share_hits;
+use crate::context::Context;
+use crate::forwarding::Forwarding;
 use crate::limits::{COLD_EARLY_NS, MS, SECOND};
-use crate::node::Node;
+use crate::replication::Replication;
 use crate::slot::{hits_between, Slot};
-use crate::store::origins::NO_ORIGIN;
 use crate::store::{COLD, URGENT};
 
 /// Rows of about one frame: fewer are not worth ordering.
@@ -110,154 +109,135 @@ fn share(spec: &LimiterSpec, used: u64, members: u64) -> u64 {
     share_hits(left, spec.error_budget_ppm, members)
 }
 
-impl Node {
-    /// Input::Own.
-    pub(crate) fn on_own(&mut self, limiter: RuleIdx, key: Key, epoch: u64, count: u32) {
-        let accepted = self
-            .place_epoch(limiter, epoch)
-            .is_some_and(|place| place.is_eq());
-        if !accepted {
-            self.stats.drop_own += 1;
-            return;
-        }
-        if count == 0 {
-            return;
-        }
-        let cell = self
-            .cells
-            .shelf_or_new(limiter, epoch)
-            .and_then(|shelf| Ok((shelf, self.cells.find_or_insert(shelf, key, None, count)?)));
-        match cell {
-            Ok((shelf, id)) => {
-                let cell = self.cells.cell(id);
-                if self.cells.raise_own(id, count) {
-                    let hits = u64::from(hits_between(epoch, cell.own, count));
-                    let news = (hits, hits_between(epoch, cell.emitted, count));
-                    self.note_flow(limiter, NO_ORIGIN, news);
-                    self.queue(shelf, id);
-                }
-            }
-            Err(why) => self.refused(why, None),
-        }
-    }
-
+impl Replication {
     /// Time between two rounds, in the mean. spec: rep-3
-    pub(crate) fn floor_ns(&self) -> u64 {
-        if self.spread.is_active() {
-            return self.spread.floor_ns().max(self.t.min_emit_interval_ns);
+    pub(crate) fn floor_ns(forwarding: &Forwarding, cx: &Context) -> u64 {
+        if forwarding.is_active() {
+            return forwarding.floor_ns().max(cx.t.min_emit_interval_ns);
         }
-        let peers = self.stats.peers_up;
-        let paced = peers.saturating_mul(SECOND) / self.t.packets_per_second.max(1);
-        self.t.min_emit_interval_ns.max(paced)
+        let peers = cx.stats.peers_up;
+        let paced = peers.saturating_mul(SECOND) / cx.t.packets_per_second.max(1);
+        cx.t.min_emit_interval_ns.max(paced)
     }
 
     /// When the next round may run. A member at rest saves up some rounds, which leave closer to
     /// each other: a burst is told of while it lasts, and costs no packets in the mean. spec: rep-3
-    fn next_round_ns(&self) -> u64 {
+    fn next_round_ns(&self, forwarding: &Forwarding, cx: &Context) -> u64 {
         let Some(last) = self.emit.last_ns else {
             return 0;
         };
-        let credit_ns = (self.saved_rounds() - 1).saturating_mul(self.floor_ns());
+        let credit_ns = (Self::saved_rounds(cx) - 1).saturating_mul(Self::floor_ns(forwarding, cx));
         let paced = self.emit.paced_ns.saturating_sub(credit_ns);
-        paced.max(last + self.closest_ns())
+        paced.max(last + Self::closest_ns(forwarding, cx))
     }
 
     /// Rounds a member at rest saves up, at least one.
-    fn saved_rounds(&self) -> u64 {
-        let peers = self.stats.peers_up.max(1);
-        let most = self.t.packets_per_second / SAVED_PACKETS_PART / peers;
+    fn saved_rounds(cx: &Context) -> u64 {
+        let peers = cx.stats.peers_up.max(1);
+        let most = cx.t.packets_per_second / SAVED_PACKETS_PART / peers;
         most.clamp(1, SAVED_ROUNDS_MAX)
     }
 
     /// The shortest time between two rounds, where one is saved.
-    fn closest_ns(&self) -> u64 {
-        match self.saved_rounds() {
-            1 => self.floor_ns(),
-            _ => self.floor_ns() / CLOSER,
+    fn closest_ns(forwarding: &Forwarding, cx: &Context) -> u64 {
+        match Self::saved_rounds(cx) {
+            1 => Self::floor_ns(forwarding, cx),
+            _ => Self::floor_ns(forwarding, cx) / CLOSER,
         }
     }
 
-    /// Urgent news was published a moment ago, and rounds are saved up: how soon the next one may
-    /// run, so that whoever feeds this node looks for more by then. spec: rep-3, pmp-8
-    pub fn hurries_ns(&self) -> Option<u64> {
-        let now = self.now.mono_ns;
+    pub(crate) fn hurries_ns(&self, forwarding: &Forwarding, cx: &Context) -> Option<u64> {
+        let now = cx.now.mono_ns;
         let lately = self.emit.last_ns.is_some_and(|l| now < l + 2 * MS);
-        let next = self.next_round_ns();
+        let next = self.next_round_ns(forwarding, cx);
         let saved = self
             .emit
             .last_ns
-            .is_some_and(|l| next < l + self.floor_ns());
+            .is_some_and(|l| next < l + Self::floor_ns(forwarding, cx));
         (lately && saved).then(|| next.saturating_sub(now))
     }
 
     /// Puts a cell with unpublished hits where it belongs.
-    pub(crate) fn queue(&mut self, shelf: u32, id: u32) {
-        self.queue_owing(shelf, id, 0);
+    pub(crate) fn queue(
+        &mut self,
+        shelf: u32,
+        id: u32,
+        forwarding: &mut Forwarding,
+        cx: &mut Context,
+    ) {
+        self.queue_owing(shelf, id, 0, forwarding, cx);
     }
 
     /// The same for a cell that may be of a token bucket, which owes `owed` hits. spec: bkt-3
-    pub(crate) fn queue_owing(&mut self, shelf: u32, id: u32, owed: u64) {
-        let cell = self.cells.cell(id);
+    pub(crate) fn queue_owing(
+        &mut self,
+        shelf: u32,
+        id: u32,
+        owed: u64,
+        forwarding: &mut Forwarding,
+        cx: &mut Context,
+    ) {
+        let cell = cx.cells.cell(id);
         let pending = u64::from(cell.own.saturating_sub(cell.emitted));
         if pending == 0 || cell.has(URGENT) {
             return;
         }
-        let now = self.now.mono_ns;
-        let urgent = match self.urgency_of(shelf, id, pending, owed) {
+        let now = cx.now.mono_ns;
+        let urgent = match Self::urgency_of(shelf, id, pending, owed, cx) {
             Urgency::Urgent => true,
-            Urgency::Eager => self.emit.take_eager_round(self.stats.peers_up, now),
+            Urgency::Eager => self.emit.take_eager_round(cx.stats.peers_up, now),
             Urgency::Cold => false,
         };
         if urgent {
-            if self.emit.urgent.len() >= self.t.urgent_rows {
-                self.publish(shelf, id);
+            if self.emit.urgent.len() >= cx.t.urgent_rows {
+                self.publish(shelf, id, forwarding, cx);
                 return;
             }
-            self.cells.set_flag(id, URGENT);
+            cx.cells.set_flag(id, URGENT);
             self.emit.urgent.push(id);
         } else if !cell.has(COLD) {
-            self.cells.set_flag(id, COLD);
+            cx.cells.set_flag(id, COLD);
             // The turns of two resting pumps and the way there fit into the rest. spec: rep-3
-            let early_ns = COLD_EARLY_NS.min(self.t.heartbeat_ns / 4);
+            let early_ns = COLD_EARLY_NS.min(cx.t.heartbeat_ns / 4);
             if self.emit.cold.is_empty() {
-                self.emit.flush_ns = now + self.t.heartbeat_ns - early_ns;
+                self.emit.flush_ns = now + cx.t.heartbeat_ns - early_ns;
             }
             self.emit.cold.push(id);
-            if self.emit.cold.len() > self.t.cold_queue_rows.min(FLUSH_ROWS) {
-                if self.emit.cold.len() > self.t.cold_queue_rows {
-                    self.stats.cold_overflow += self.emit.cold.len() as u64;
+            if self.emit.cold.len() > cx.t.cold_queue_rows.min(FLUSH_ROWS) {
+                if self.emit.cold.len() > cx.t.cold_queue_rows {
+                    cx.stats.cold_overflow += self.emit.cold.len() as u64;
                 }
-                self.flush_cold();
+                self.flush_cold(forwarding, cx);
             }
         }
     }
 
-    fn urgency_of(&self, shelf: u32, id: u32, pending: u64, owed: u64) -> Urgency {
-        let Some(s) = self.cells.shelf(shelf) else {
+    fn urgency_of(shelf: u32, id: u32, pending: u64, owed: u64, cx: &Context) -> Urgency {
+        let Some(s) = cx.cells.shelf(shelf) else {
             return Urgency::Cold;
         };
-        let spec = &self.limiters[usize::from(s.limiter)];
+        let spec = &cx.limiters[usize::from(s.limiter)];
         if Slot::of(s.epoch).is_some() {
-            let cell = self.cells.cell(id);
+            let cell = cx.cells.cell(id);
             return match hits_between(s.epoch, cell.emitted, cell.own) {
                 0 => Urgency::Urgent, // a checkpoint
-                hits => urgency(spec, hits.into(), owed, self.members),
+                hits => urgency(spec, hits.into(), owed, cx.members),
             };
         }
-        let by = |used| urgency(spec, pending, used, self.members);
-        let here = self.cells.total(id);
+        let by = |used| urgency(spec, pending, used, cx.members);
+        let here = cx.cells.total(id);
         match by(here) {
             Urgency::Urgent => Urgency::Urgent,
-            _ => by(here + self.used_before(shelf, id, spec)),
+            _ => by(here + Self::used_before(shelf, id, spec, cx)),
         }
     }
 
     /// Hits of the same key in the other live epochs.
-    fn used_before(&self, shelf: u32, id: u32, spec: &LimiterSpec) -> u64 {
-        let Some(s) = self.cells.shelf(shelf) else {
+    fn used_before(shelf: u32, id: u32, spec: &LimiterSpec, cx: &Context) -> u64 {
+        let Some(s) = cx.cells.shelf(shelf) else {
             return 0;
         };
-        let key = self.cells.cell(id).key();
+        let key = cx.cells.cell(id).key();
         let others = spec.live_epochs.saturating_sub(1);
         let read = others.min(EPOCHS_READ);
         let mut used = 0u64;
@@ -265,11 +245,11 @@ impl Node {
             let Some(epoch) = s.epoch.checked_sub(back) else {
                 break;
             };
-            let Some(at) = self.cells.shelf_at(s.limiter, epoch) else {
+            let Some(at) = cx.cells.shelf_at(s.limiter, epoch) else {
                 continue;
             };
-            if let Some(other) = self.cells.find(at, key) {
-                used += self.cells.total(other);
+            if let Some(other) = cx.cells.find(at, key) {
+                used += cx.cells.total(other);
             }
         }
         if read == 0 {
@@ -280,34 +260,40 @@ impl Node {
     }
 
     /// A remote count rose, so less is left: a row that waits may be urgent now.
-    pub(crate) fn requeue(&mut self, shelf: u32, id: u32) {
-        let cell = self.cells.cell(id);
+    pub(crate) fn requeue(
+        &mut self,
+        shelf: u32,
+        id: u32,
+        forwarding: &mut Forwarding,
+        cx: &mut Context,
+    ) {
+        let cell = cx.cells.cell(id);
         if cell.has(COLD) && !cell.has(URGENT) {
-            self.queue(shelf, id);
+            self.queue(shelf, id, forwarding, cx);
         }
     }
 
     /// Publishes what is due.
-    pub(crate) fn emit_due(&mut self) {
-        let now = self.now.mono_ns;
+    pub(crate) fn emit_due(&mut self, forwarding: &mut Forwarding, cx: &mut Context) {
+        let now = cx.now.mono_ns;
         if now >= self.emit.flush_ns {
-            self.flush_cold();
+            self.flush_cold(forwarding, cx);
         }
-        if self.emit.urgent.is_empty() || now < self.next_round_ns() {
+        if self.emit.urgent.is_empty() || now < self.next_round_ns(forwarding, cx) {
             return;
         }
-        self.emit.paced_ns = self.emit.paced_ns.max(now) + self.floor_ns();
+        self.emit.paced_ns = self.emit.paced_ns.max(now) + Self::floor_ns(forwarding, cx);
         self.emit.last_ns = Some(now);
-        self.stats.rounds += 1;
+        cx.stats.rounds += 1;
         let mut rows = std::mem::take(&mut self.emit.urgent);
         if rows.len() > ORDER_FROM_ROWS {
-            rows.sort_by_cached_key(|id| std::cmp::Reverse(self.fullness(*id)));
+            rows.sort_by_cached_key(|id| std::cmp::Reverse(Self::fullness(*id, cx)));
         }
         for id in &rows {
-            if self.cells.cell(*id).has(URGENT) {
-                self.cells.clear_flag(*id, URGENT);
-                if let Some(shelf) = self.cells.shelf_of(*id) {
-                    self.publish(shelf, *id);
+            if cx.cells.cell(*id).has(URGENT) {
+                cx.cells.clear_flag(*id, URGENT);
+                if let Some(shelf) = cx.cells.shelf_of(*id) {
+                    self.publish(shelf, *id, forwarding, cx);
                 }
             }
         }
@@ -316,61 +302,53 @@ impl Node {
     }
 
     /// count / limit in millionths.
-    fn fullness(&self, id: u32) -> u64 {
-        let limit = self
+    fn fullness(id: u32, cx: &Context) -> u64 {
+        let limit = cx
             .cells
             .shelf_of(id)
-            .and_then(|s| self.cells.shelf(s))
-            .and_then(|s| self.limiters.get(usize::from(s.limiter)))
+            .and_then(|s| cx.cells.shelf(s))
+            .and_then(|s| cx.limiters.get(usize::from(s.limiter)))
             .map_or(1, |l| u64::from(l.limit.max(1)));
-        let count = self.cells.total(id);
+        let count = cx.cells.total(id);
         count.saturating_mul(1_000_000) / limit
     }
 
-    fn flush_cold(&mut self) {
+    fn flush_cold(&mut self, forwarding: &mut Forwarding, cx: &mut Context) {
         for id in std::mem::take(&mut self.emit.cold) {
             // An id may have been given to another cell since: only a flagged one is meant.
-            if self.cells.cell(id).has(COLD) {
-                self.cells.clear_flag(id, COLD);
-                if let Some(shelf) = self.cells.shelf_of(id) {
-                    self.publish(shelf, id);
+            if cx.cells.cell(id).has(COLD) {
+                cx.cells.clear_flag(id, COLD);
+                if let Some(shelf) = cx.cells.shelf_of(id) {
+                    self.publish(shelf, id, forwarding, cx);
                 }
             }
         }
     }
 
     /// Appends a cell to the dirty log with its current own count.
-    pub(crate) fn publish(&mut self, shelf: u32, id: u32) {
-        let cell = self.cells.cell(id);
+    fn publish(&mut self, shelf: u32, id: u32, forwarding: &mut Forwarding, cx: &mut Context) {
+        let cell = cx.cells.cell(id);
         if cell.own > cell.emitted {
-            self.cells.publish(shelf, id, self.log.head());
-            if self.spread.is_active() {
-                self.is_news(shelf, id, crate::store::origins::NO_ORIGIN);
+            cx.cells.publish(shelf, id, self.log.head());
+            if forwarding.is_active() {
+                forwarding.is_news(shelf, id, crate::store::origins::NO_ORIGIN, cx);
             } else {
-                self.log.push(id, self.now.mono_ns);
-                self.due.invalidate();
+                self.log.push(id, cx.now.mono_ns);
+                cx.due.invalidate();
             }
-            self.stats.rows_published += 1;
+            cx.stats.rows_published += 1;
         }
     }
 
-    /// Input::Leave: publishes everything that waits.
-    pub(crate) fn leave(&mut self) {
-        self.leaving = true;
-        self.due.invalidate();
-        self.publish_all();
-    }
-
-    /// Publishes the hits that wait for a flush or a round, before this node is replaced.
-    pub fn publish_all(&mut self) {
-        self.flush_cold();
+    pub(crate) fn publish_all(&mut self, forwarding: &mut Forwarding, cx: &mut Context) {
+        self.flush_cold(forwarding, cx);
         self.emit.last_ns = None;
-        self.emit_due();
+        self.emit_due(forwarding, cx);
     }
 
     /// When something is to be published.
-    pub(crate) fn emit_deadline_ns(&self) -> Option<u64> {
-        let round = (!self.emit.urgent.is_empty()).then(|| self.next_round_ns());
+    pub(crate) fn emit_deadline_ns(&self, forwarding: &Forwarding, cx: &Context) -> Option<u64> {
+        let round = (!self.emit.urgent.is_empty()).then(|| self.next_round_ns(forwarding, cx));
         let cold = (!self.emit.cold.is_empty()).then_some(self.emit.flush_ns);
         round.into_iter().chain(cold).min()
     }

@@ -5,10 +5,11 @@
 //! is, and my memory is bounded; exact for [`MAX_PASSED_ROWS`] rows, older than it is beyond.
 //! spec: bnd-4
 
+use crate::context::Context;
 use crate::limits::MAX_PASSED_ROWS;
 use crate::membership::acks::Range;
 use crate::membership::link::Link;
-use crate::node::Node;
+use crate::replication::Replication;
 
 /// Places looked at to find the later one of a row; beyond, it counts as not found.
 const LOOKED_AT_MAX: u64 = 64;
@@ -64,29 +65,30 @@ impl Passed {
     }
 }
 
-impl Node {
+impl Replication {
     /// The frame that takes `range` along passes over places; `None`: the log itself has left them
     /// behind.
     pub(crate) fn passed_over(
-        &self,
-        link: &mut Link,
+        &mut self,
+        link: &Link,
         range: Option<Range>,
         places: &[(u64, Option<u32>)],
+        cx: &Context,
     ) {
-        let mut passed = std::mem::take(&mut link.passed);
+        let mut passed = std::mem::take(&mut self.streams[link.id()].passed);
         let leaves = |place: u64| range.is_some_and(|(from, to)| (from..to).contains(&place));
-        let lacks = |place: u64| leaves(place) || link.lacks(place);
+        let lacks = |place: u64| leaves(place) || self.streams[link.id()].lacks(link.tx(), place);
         for (at, id) in places {
-            let later = id.and_then(|id| self.later_place(*at, id));
+            let later = id.and_then(|id| self.later_place(*at, id, cx));
             passed.pass(*at, later, self.log.head(), lacks);
         }
-        link.passed = passed;
+        self.streams[link.id()].passed = passed;
     }
 
     /// The place of the log that carries the row of place `at` now.
-    fn later_place(&self, at: u64, id: u32) -> Option<u64> {
+    fn later_place(&self, at: u64, id: u32, cx: &Context) -> Option<u64> {
         let newest = self.log.head().checked_sub(1)?;
-        let low = u64::from(self.cells.cell(id).pos);
+        let low = u64::from(cx.cells.cell(id).pos);
         let first = newest.checked_sub(newest.wrapping_sub(low) % STEP)?;
         let places = (0..LOOKED_AT_MAX).map_while(|n| first.checked_sub(n * STEP));
         let mut later = places.take_while(|place| *place > at);

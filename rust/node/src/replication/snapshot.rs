@@ -119,7 +119,7 @@ impl SnapshotSender {
             let remote = (origin != NO_ORIGIN).then_some(origin);
             let shelf = cells
                 .shelf_of(id)
-                .filter(|_| archives || !cells.origins.is_archive(origin));
+                .filter(|_| archives || !cells.origins().is_archive(origin));
             if let (Some(shelf), count @ 1..) = (shelf, cells.announced(id, remote)) {
                 if !add(shelf, remote, id, count) {
                     break;

@@ -3,9 +3,17 @@
 use gabion_wire::{partition_of, row_digest};
 
 use super::origins::OriginIdx;
-use super::Cells;
+use super::{Backoff, Cells, OriginSum};
 
 impl Cells {
+    pub(crate) fn held_sum(&mut self, shelf: u32, origin: OriginIdx) -> Option<&mut OriginSum> {
+        self.shelf_mut(shelf)?.origin_mut(origin)
+    }
+
+    pub(crate) fn own_backoff(&mut self, shelf: u32) -> Option<&mut Backoff> {
+        Some(&mut self.shelf_mut(shelf)?.own_backoff)
+    }
+
     /// Sums of the partitions `first..first + n` of a split into 2^`bits`. spec: rep-7
     pub(crate) fn partition_sums(
         &self,

@@ -6,9 +6,13 @@
 use gabion_rule::RuleIdx;
 use gabion_wire::{Digest, DigestRequest, Origin, Scope, WholeDigest};
 
+use crate::context::Context;
+use crate::forwarding::Forwarding;
 use crate::limits::MAX_JOBS_PER_LINK;
-use crate::membership::link::{Job, Link, REPAIR_BATCH_ROWS};
-use crate::node::Node;
+use crate::membership::link::Link;
+use crate::membership::Membership;
+use crate::repair::session::{Job, REPAIR_BATCH_ROWS};
+use crate::repair::Repairer;
 use crate::store::low_half;
 use crate::store::origins::NO_ORIGIN;
 
@@ -37,6 +41,14 @@ pub(crate) struct WholeList {
     left: usize,
 }
 
+impl WholeList {
+    /// For a member that asks for all digests. spec: dis-8
+    pub(super) const EVERYTHING: Self = WholeList {
+        after: None,
+        left: usize::MAX,
+    };
+}
+
 /// When a shelf is repaired as a whole again.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Waits {
@@ -54,46 +66,40 @@ impl Job {
     }
 }
 
-impl Node {
-    /// A random member is told whole digests. spec: dis-6
-    pub(crate) fn entropy_round(&mut self, rng: &mut dyn FnMut() -> u64) {
-        let now = self.now.mono_ns;
-        if !self.spread.takes_part(now) || now < self.spread.entropy_next_ns || self.leaving {
-            return;
+impl Repairer {
+    /// A random member is told whole digests; returns its link. spec: dis-6
+    pub(crate) fn entropy_round(
+        &mut self,
+        rng: &mut dyn FnMut() -> u64,
+        forwarding: &mut Forwarding,
+        membership: &Membership,
+        cx: &Context,
+    ) -> Option<usize> {
+        if !forwarding.take_entropy_turn(cx) || cx.cells.shelf_count() == 0 {
+            return None;
         }
-        self.spread.entropy_next_ns = now + self.t.idle_heartbeat_ns / 2;
-        if self.cells.shelf_count() == 0 {
-            return;
-        }
-        let Some(at) = self.choose_one(rng) else {
-            return;
-        };
-        let after = self.spread.walk;
-        if let Some(link) = self.links.get_mut(at) {
-            link.spread.whole.get_or_insert(WholeList {
-                after,
-                left: PER_EXCHANGE,
-            });
-        }
-        self.touch(at);
-    }
-
-    /// All whole digests, for a member that asks for everything. spec: dis-8
-    pub(crate) fn list_wholes(link: &mut Link) {
-        link.spread.whole = Some(WholeList {
-            after: None,
-            left: usize::MAX,
+        let at = Forwarding::choose_one(rng, membership)?;
+        self.sessions[at].whole.get_or_insert(WholeList {
+            after: self.walk,
+            left: PER_EXCHANGE,
         });
+        Some(at)
     }
 
     /// Whole digests for a frame.
-    pub(crate) fn plan_wholes(&mut self, link: &mut Link, room: &mut usize) -> Vec<WholeDigest> {
+    pub(crate) fn plan_wholes(
+        &mut self,
+        at: usize,
+        room: &mut usize,
+        cx: &mut Context,
+    ) -> Vec<WholeDigest> {
+        let session = &mut self.sessions[at];
         let mut out = Vec::new();
         while *room >= WHOLE_BYTES && out.len() < PER_EXCHANGE {
-            let Some((limiter, epoch)) = link.spread.answers.pop_front() else {
+            let Some((limiter, epoch)) = session.answers.pop_front() else {
                 break;
             };
-            if let Some(digest) = self.whole_digest(limiter, epoch) {
+            if let Some(digest) = Self::whole_digest(limiter, epoch, cx) {
                 *room -= WHOLE_BYTES;
                 out.push(WholeDigest {
                     answer: true,
@@ -102,18 +108,18 @@ impl Node {
             }
         }
         while *room >= WHOLE_BYTES && out.len() < PER_EXCHANGE {
-            let Some(mut list) = link.spread.whole.take().filter(|list| list.left > 0) else {
+            let Some(mut list) = session.whole.take().filter(|list| list.left > 0) else {
                 break;
             };
-            let next = self.cells.shelf_after(list.after);
+            let next = cx.cells.shelf_after(list.after);
             list.after = next.map(|(_, shelf)| (shelf.limiter, shelf.epoch));
             if list.left <= PER_EXCHANGE {
-                self.spread.walk = list.after; // the next exchange goes on there
+                self.walk = list.after; // the next exchange goes on there
             }
             let Some((limiter, epoch)) = list.after else {
                 break;
             };
-            if let Some(digest) = self.whole_digest(limiter, epoch) {
+            if let Some(digest) = Self::whole_digest(limiter, epoch, cx) {
                 list.left -= 1;
                 *room -= WHOLE_BYTES;
                 out.push(WholeDigest {
@@ -121,19 +127,19 @@ impl Node {
                     digest,
                 });
             }
-            link.spread.whole = Some(list);
+            session.whole = Some(list);
         }
-        self.stats.digests_out += out.len() as u64;
+        cx.stats.digests_out += out.len() as u64;
         out
     }
 
-    fn whole_digest(&self, limiter: RuleIdx, epoch: u64) -> Option<Digest> {
-        if !self.is_lasting(limiter, epoch) {
+    fn whole_digest(limiter: RuleIdx, epoch: u64, cx: &Context) -> Option<Digest> {
+        if !cx.is_lasting(limiter, epoch) {
             return None;
         }
-        let shelf = self.cells.shelf_at(limiter, epoch)?;
-        let (rows, hash) = self.cells.whole_of(shelf, self.me);
-        let limiter = self.limiters.wire_name(limiter, epoch)?;
+        let shelf = cx.cells.shelf_at(limiter, epoch)?;
+        let (rows, hash) = cx.cells.whole_of(shelf, cx.me);
+        let limiter = cx.limiters.wire_name(limiter, epoch)?;
         let scope = Scope {
             limiter,
             epoch,
@@ -143,33 +149,32 @@ impl Node {
     }
 
     /// A peer's digest over all origins arrived.
-    pub(crate) fn on_whole_digest(&mut self, at: usize, whole: &WholeDigest) {
-        self.stats.digests_in += 1;
+    pub(crate) fn on_whole_digest(&mut self, at: usize, whole: &WholeDigest, cx: &mut Context) {
+        cx.stats.digests_in += 1;
         let Digest { scope, rows, hash } = whole.digest;
-        let Some(limiter) = self.accept_scope(scope.limiter, scope.epoch, 0) else {
+        let Some(limiter) = cx.accept_scope(scope.limiter, scope.epoch, 0) else {
             return;
         };
-        if !self.is_lasting(limiter, scope.epoch) {
+        if !cx.is_lasting(limiter, scope.epoch) {
             return;
         }
-        let Ok(shelf) = self.cells.shelf_or_new(limiter, scope.epoch) else {
+        let Ok(shelf) = cx.cells.shelf_or_new(limiter, scope.epoch) else {
             return;
         };
-        let held = self.cells.whole_of(shelf, self.me);
+        let held = cx.cells.whole_of(shelf, cx.me);
         let name = (limiter, scope.epoch);
         if held == (rows, hash) {
-            self.stats.digests_matched += 1;
-            self.spread.waits.remove(&name);
+            cx.stats.digests_matched += 1;
+            self.waits.remove(&name);
             return;
         }
-        self.stats.digests_mismatched += 1;
-        if let (false, true, Some(link)) = (whole.answer, held.0 > 0, self.links.get_mut(at)) {
-            if link.spread.answers.len() < ANSWERS_MAX && !link.spread.answers.contains(&name) {
-                link.spread.answers.push_back(name);
-            }
+        cx.stats.digests_mismatched += 1;
+        let answers = &mut self.sessions[at].answers;
+        if !whole.answer && held.0 > 0 && answers.len() < ANSWERS_MAX && !answers.contains(&name) {
+            answers.push_back(name);
         }
         if rows > 0 {
-            self.want_whole(at, shelf, name, held, (rows, hash));
+            self.want_whole(at, shelf, name, held, (rows, hash), cx);
         }
     }
 
@@ -181,11 +186,12 @@ impl Node {
         name: (u16, u64),
         held: (u32, u64),
         (rows, hash): (u32, u64),
+        cx: &mut Context,
     ) {
-        let now = self.now.mono_ns;
+        let now = cx.now.mono_ns;
         let queued = self.repairs.contains((name.0, name.1, ALL));
-        let full = self.repairs.is_full() || self.cells.is_saturated(shelf);
-        let wait = self.spread.waits.entry(name).or_default();
+        let full = self.repairs.is_full() || cx.cells.is_saturated(shelf);
+        let wait = self.waits.entry(name).or_default();
         let fruitless = if wait.held == held {
             wait.fruitless.saturating_add(1)
         } else {
@@ -193,46 +199,55 @@ impl Node {
         };
         let futile = fruitless > FRUITLESS_MAX && rows < held.0;
         if now < wait.next_ns || queued || full || futile {
-            self.stats.repairs_backed_off += 1;
+            cx.stats.repairs_backed_off += 1;
             return;
         }
         wait.fruitless = fruitless;
         wait.held = held;
-        let base = self.t.repair_backoff_ns / 4;
+        let base = cx.t.repair_backoff_ns / 4;
         wait.next_ns = now + (base << fruitless.min(DOUBLINGS));
         self.repairs
             .push(at, (name.0, name.1, ALL), (rows, hash), held.0);
     }
 
     /// This member's whole sums for a request.
-    pub(crate) fn whole_ask(&self, name: (u16, u64), bits: u8, first: u32, n: usize) -> Vec<u64> {
-        match self.cells.shelf_at(name.0, name.1) {
-            Some(shelf) => self.cells.whole_sums(shelf, self.me, bits, first, n),
+    pub(super) fn whole_ask(
+        name: (u16, u64),
+        bits: u8,
+        first: u32,
+        n: usize,
+        cx: &Context,
+    ) -> Vec<u64> {
+        match cx.cells.shelf_at(name.0, name.1) {
+            Some(shelf) => cx.cells.whole_sums(shelf, cx.me, bits, first, n),
             None => vec![0; n],
         }
     }
 
     /// A peer asks for rows of all origins.
-    pub(crate) fn on_whole_request(&mut self, at: usize, request: &DigestRequest<'_>) {
-        self.stats.requests_in += 1;
+    pub(crate) fn on_whole_request(
+        &mut self,
+        at: usize,
+        request: &DigestRequest<'_>,
+        cx: &mut Context,
+    ) {
+        cx.stats.requests_in += 1;
         let DigestRequest {
             scope,
             parts_log2,
             first,
             sums,
         } = *request;
-        let Some(limiter) = self.accept_scope(scope.limiter, scope.epoch, 0) else {
+        let Some(limiter) = cx.accept_scope(scope.limiter, scope.epoch, 0) else {
             return;
         };
-        let kept = self.cells.shelf_at(limiter, scope.epoch).is_some();
-        let Some(link) = self.links.get_mut(at) else {
-            return;
-        };
-        if !kept || link.jobs.len() >= MAX_JOBS_PER_LINK {
-            self.stats.requests_refused += 1;
+        let kept = cx.cells.shelf_at(limiter, scope.epoch).is_some();
+        let session = &mut self.sessions[at];
+        if !kept || session.jobs.len() >= MAX_JOBS_PER_LINK {
+            cx.stats.requests_refused += 1;
             return;
         }
-        link.jobs.push_back(Job {
+        session.jobs.push_back(Job {
             limiter,
             epoch: scope.epoch,
             origin: Some(ALL),
@@ -245,20 +260,29 @@ impl Node {
     }
 
     /// Turns the request at the head of a link's jobs into packets, a few frames' worth at a time.
-    pub(crate) fn feed_whole_jobs(&mut self, link: &mut Link) {
-        while link.jobs.front().is_some_and(Job::is_whole) && link.queued_packets() < ANSWER_QUEUE {
-            let tokens = link.repair_tokens(self.now.mono_ns, self.t.repair_rows_per_second);
-            let Some(mut job) = link.jobs.pop_front().filter(|_| tokens > 0) else {
+    pub(crate) fn feed_whole_jobs(
+        &mut self,
+        link: &Link,
+        forwarding: &mut Forwarding,
+        cx: &mut Context,
+    ) {
+        let session = &mut self.sessions[link.id()];
+        while session.jobs.front().is_some_and(Job::is_whole)
+            && forwarding.queued_packets(link.id()) < ANSWER_QUEUE
+        {
+            let tokens = session.repair_tokens(cx.now.mono_ns, cx.t.repair_rows_per_second);
+            let Some(mut job) = session.jobs.pop_front().filter(|_| tokens > 0) else {
                 return;
             };
-            let (packets, rows, done) = self.whole_packets(&mut job, link.takes_archives());
-            link.spend_tokens(rows);
-            self.stats.rows_repaired += rows;
-            link.queue_packets(packets);
+            let (packets, rows, done) =
+                Self::whole_packets(&mut job, link.takes_archives(), forwarding, cx);
+            session.spend_tokens(rows);
+            cx.stats.rows_repaired += rows;
+            forwarding.queue_packets(link.id(), packets);
             if done {
                 continue;
             }
-            link.jobs.push_front(job);
+            session.jobs.push_front(job);
             if tokens < rows + REPAIR_BATCH_ROWS {
                 return;
             }
@@ -267,33 +291,34 @@ impl Node {
 
     /// Packets of the next cells of a job: their numbers, their rows, and whether it is done.
     fn whole_packets(
-        &mut self,
         job: &mut Job,
         archives: bool,
+        forwarding: &mut Forwarding,
+        cx: &mut Context,
     ) -> (std::ops::Range<u64>, u64, bool) {
         let mut news = Vec::new();
         let mut counts = Vec::new();
         while (news.len() as u64) < REPAIR_BATCH_ROWS {
-            let Some((shelf, id)) = self.whole_next(job) else {
+            let Some((shelf, id)) = Self::whole_next(job, cx) else {
                 break;
             };
-            if self.cells.cell(id).emitted > 0 {
+            if cx.cells.cell(id).emitted > 0 {
                 news.push((shelf, id, NO_ORIGIN));
             }
-            self.cells.counts_of(id, &mut counts);
-            counts.retain(|(origin, _)| archives || !self.cells.origins.is_archive(*origin));
+            cx.cells.counts_of(id, &mut counts);
+            counts.retain(|(origin, _)| archives || !cx.cells.origins().is_archive(*origin));
             news.extend(counts.iter().map(|(origin, _)| (shelf, id, *origin)));
         }
         let done = (news.len() as u64) < REPAIR_BATCH_ROWS;
         let rows = news.len() as u64;
-        (self.packets_of(&news), rows, done)
+        (forwarding.packets_of(&news, cx), rows, done)
     }
 
-    fn whole_next(&self, job: &mut Job) -> Option<(u32, u32)> {
-        let shelf = self.cells.shelf_at(job.limiter, job.epoch)?;
+    fn whole_next(job: &mut Job, cx: &Context) -> Option<(u32, u32)> {
+        let shelf = cx.cells.shelf_at(job.limiter, job.epoch)?;
         if job.differ.is_none() {
             let (bits, first, n) = (job.parts_log2, job.first, job.sums.len());
-            let mine = self.cells.whole_sums(shelf, self.me, bits, first, n);
+            let mine = cx.cells.whole_sums(shelf, cx.me, bits, first, n);
             let parts = (first..).zip(mine.into_iter().zip(&job.sums));
             let differ = parts.filter(|(_, (mine, theirs))| low_half(*mine) != **theirs);
             job.differ = Some(differ.map(|(part, _)| part).collect());
@@ -303,7 +328,7 @@ impl Node {
                 return Some((shelf, id));
             }
             let part = job.differ.as_mut()?.pop()?;
-            job.ids = self.cells.whole_ids(shelf, job.parts_log2, part);
+            job.ids = cx.cells.whole_ids(shelf, job.parts_log2, part);
         }
     }
 
@@ -313,14 +338,22 @@ impl Node {
     }
 
     /// Rows of all origins arrived: a repair is being answered.
-    pub(crate) fn whole_progressed(&mut self, at: usize, limiter: u16, epoch: u64, raised: u64) {
-        self.repair_progressed(at, limiter, epoch, ALL, raised);
+    pub(crate) fn whole_progressed(
+        &mut self,
+        at: usize,
+        limiter: u16,
+        epoch: u64,
+        raised: u64,
+        membership: &Membership,
+        cx: &Context,
+    ) {
+        self.repair_progressed(at, (limiter, epoch, ALL), raised, membership, cx);
     }
 
     /// Waits of epochs that are over are forgotten. spec: dis-13
-    pub(crate) fn forget_waits(&mut self) {
-        let cells = &self.cells;
+    pub(crate) fn forget_waits(&mut self, cx: &Context) {
+        let cells = &cx.cells;
         let alive = |name: &(u16, u64)| cells.shelf_at(name.0, name.1).is_some();
-        self.spread.waits.retain(|name, _| alive(name));
+        self.waits.retain(|name, _| alive(name));
     }
 }

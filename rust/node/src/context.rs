@@ -1,0 +1,140 @@
+//! What all components work on: configuration, the time, the store and the node's outputs.
+
+use std::cmp::Ordering;
+
+use gabion_rule::RuleIdx;
+use gabion_wire::Origin;
+
+use crate::api::{Config, Effect, LimiterSpec, Note, Now};
+use crate::limiters::Limiters;
+use crate::limits::{Tunables, FUTURE_EPOCHS_MAX};
+use crate::membership::due::Due;
+use crate::outbox::Outbox;
+use crate::slot::Slot;
+use crate::stats::NodeStats;
+use crate::store::origins::OriginIdx;
+use crate::store::{Cells, Refused};
+
+pub(crate) struct Context {
+    pub(crate) me: Origin,
+    pub(crate) limiters: Limiters,
+    pub(crate) t: Tunables,
+    pub(crate) now: Now,
+    /// Members that share an error budget, this one included.
+    pub(crate) members: u64,
+    /// One last frame per peer, then nothing.
+    pub(crate) leaving: bool,
+    pub(crate) cells: Cells,
+    /// When each link is due, so that a crowd of idle links costs little.
+    pub(crate) due: Due,
+    pub(crate) outbox: Outbox,
+    pub(crate) stats: NodeStats,
+}
+
+/// Whether an epoch of a limiter is too far ahead to be accepted at `now`. spec: time-5
+pub(crate) fn is_future(spec: &LimiterSpec, epoch: u64, t: &Tunables, now: Now) -> bool {
+    let numbered = |slot: Slot| (slot.start_ns / slot.width_ns, slot.width_ns);
+    let (epoch, epoch_ns) = Slot::of(epoch).map_or((epoch, spec.epoch_ns), numbered);
+    let ahead = t.max_skew_ns.div_ceil(epoch_ns).min(FUTURE_EPOCHS_MAX);
+    epoch > (now.cluster_ns / epoch_ns).saturating_add(ahead)
+}
+
+impl Context {
+    pub(crate) fn new(config: Config, now_ns: u64) -> Self {
+        let (limiters, t) = (Limiters::new(config.limiters), config.tunables);
+        Context {
+            me: Origin {
+                node: config.node.max(1),
+                incarnation: config.incarnation,
+            },
+            now: Now {
+                mono_ns: now_ns,
+                cluster_ns: now_ns,
+            },
+            members: 1,
+            leaving: false,
+            cells: Cells::new(&t, &limiters),
+            due: Due::default(),
+            outbox: Outbox::new(t.max_cells),
+            stats: NodeStats::default(),
+            limiters,
+            t,
+        }
+    }
+
+    pub(crate) fn effect(&mut self, effect: Effect) {
+        self.stats.effects_dropped += u64::from(!self.outbox.push(effect));
+    }
+
+    pub(crate) fn note(&mut self, note: Note) {
+        self.stats.effects_dropped += u64::from(!self.outbox.note(note, self.now.mono_ns));
+    }
+
+    /// A remote count of a cell rose: its total is told once, when polled.
+    pub(crate) fn tell(&mut self, id: u32) {
+        self.outbox.total_rose(&mut self.cells, id);
+    }
+
+    pub(crate) fn refused(&mut self, why: Refused, origin: Option<Origin>) {
+        match why {
+            Refused::Full => {
+                self.stats.refused_full += 1;
+                self.note(Note::CellsFull);
+            }
+            Refused::OriginShare => {
+                self.stats.refused_origin_share += 1;
+                if let Some(o) = origin {
+                    self.note(Note::OriginShareFull { node: o.node });
+                }
+            }
+            Refused::Origins => self.stats.refused_origins += 1,
+            Refused::Shelves => self.stats.refused_shelves += 1,
+        }
+    }
+
+    pub(crate) fn refused_all(&mut self, why: Refused, counts: &[(OriginIdx, u32)]) {
+        for (origin, _) in counts {
+            let name = self.cells.origins().name(*origin);
+            self.refused(why, name);
+        }
+    }
+
+    /// Whether an epoch is before, among or after those that are accepted now. spec: time-5
+    pub(crate) fn place_epoch(&self, limiter: RuleIdx, epoch: u64) -> Option<Ordering> {
+        let spec = self.limiters.get(usize::from(limiter))?;
+        let unnamed = self.limiters.wire_name(limiter, epoch).is_none();
+        Some(if unnamed || is_future(spec, epoch, &self.t, self.now) {
+            Ordering::Greater
+        } else if self.cells.deadlines_ns(limiter, epoch).1 <= self.now.cluster_ns {
+            Ordering::Less
+        } else {
+            Ordering::Equal
+        })
+    }
+
+    /// Does a shelf live long enough to be worth a digest? spec: rep-6
+    pub(crate) fn is_lasting(&self, limiter: RuleIdx, epoch: u64) -> bool {
+        if usize::from(limiter) >= self.limiters.len() {
+            return false;
+        }
+        let (end, _) = self.cells.deadlines_ns(limiter, epoch);
+        end > self.now.cluster_ns.saturating_add(self.t.idle_heartbeat_ns)
+    }
+
+    /// Which limiter a wire name means, if this member has it and the epoch counts.
+    pub(crate) fn accept_scope(&mut self, short: u64, epoch: u64, rows: u64) -> Option<RuleIdx> {
+        let Some(limiter) = self.limiters.named(short) else {
+            self.stats.drop_unknown_limiter += rows;
+            return None;
+        };
+        let place = self.place_epoch(limiter, epoch)?;
+        if place.is_lt() {
+            self.stats.drop_old_epoch += rows;
+        } else if place.is_gt() {
+            self.stats.drop_future_epoch += rows;
+        } else {
+            return Some(limiter);
+        }
+        None
+    }
+}

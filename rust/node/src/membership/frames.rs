@@ -1,0 +1,234 @@
+//! The envelope of frames: checks those that arrive, and writes headers, hellos and acks.
+//!
+//! The checks run in the order length, cluster, source, signature, session, replay. A frame that
+//! fails one changes no count. spec: link-4, link-6
+
+use std::net::SocketAddr;
+
+use gabion_wire::{
+    decode, peek_header, Auth, Frame, FrameWriter, Header, Hello, Origin, Receiver, WireError,
+    FLAG_INTRODUCTION, FLAG_WANT_ACK,
+};
+
+use crate::context::Context;
+use crate::frame::{Plan, BEAT_EARLY_PART};
+use crate::limits::Tunables;
+use crate::membership::Membership;
+
+/// The exchange of nonces on one link. spec: link-2
+#[derive(Debug, Default)]
+pub(super) struct Handshake {
+    pub(super) my_nonce: u64,
+    pub(super) peer_nonce: Option<u64>,
+    pub(super) echoed: Option<u64>,
+    pub(super) hello_owed: bool,
+    pub(super) hello_next_ns: u64,
+    pub(super) hello_wait_ns: u64,
+    pub(super) replied_ns: u64,
+    pub(super) unproven_in: u64,
+    pub(super) unproven_out: u64,
+    /// The next hello asks for digests of everything; it was asked once.
+    pub(super) ask_digests: bool,
+}
+
+impl Handshake {
+    pub(super) fn new(now_ns: u64, t: &Tunables) -> Self {
+        Handshake {
+            hello_next_ns: now_ns,
+            hello_wait_ns: t.hello_min_ns,
+            ..Self::default()
+        }
+    }
+}
+
+impl Membership {
+    /// Makes the frame a heartbeat if one is due, or soon due and the frame leaves anyway.
+    /// spec: link-11
+    pub(crate) fn plan_beat(&mut self, at: usize, forwards: bool, plan: &mut Plan, cx: &Context) {
+        let Some(link) = self.links.get_mut(at) else {
+            return;
+        };
+        let (now, period_ns) = (cx.now.mono_ns, cx.t.idle_heartbeat_ns);
+        let early = if plan.wants_ack() {
+            period_ns / BEAT_EARLY_PART
+        } else {
+            0
+        };
+        plan.beat = now + early >= link.beat_next_ns;
+        if plan.beat {
+            link.beat_next_ns = now + period_ns * if forwards { link.slow } else { 1 };
+        }
+    }
+
+    /// Checks a datagram, and returns it with its link unless it is to be ignored.
+    pub(crate) fn open<'b>(
+        &mut self,
+        from: SocketAddr,
+        bytes: &'b [u8],
+        cx: &mut Context,
+    ) -> Result<Option<(usize, Frame<'b>)>, WireError> {
+        let h = peek_header(bytes)?;
+        h.check_cluster(self.cluster)?;
+        if h.node == cx.me.node && h.incarnation == cx.me.incarnation {
+            return Err(WireError::OwnNode);
+        }
+        let known = self.links.find(from, &h);
+        if known.is_none() && !cx.t.accept_unknown_sources {
+            return Err(WireError::UnknownSource);
+        }
+        // what is cheap to see comes before what a stranger may cost
+        match (h.is_signed(), self.keys.is_some()) {
+            (false, true) => return Err(WireError::NotSigned),
+            (true, false) => return Err(WireError::UnexpectedSignature),
+            _ => {}
+        }
+        if !self.is_proven(&h) && !self.admits_stranger(from, known, cx) {
+            cx.stats.refused_strangers += 1;
+            return Ok(None);
+        }
+        if let Some(keys) = &self.keys {
+            let me = Receiver {
+                node: cx.me.node,
+                session: self.session,
+            };
+            keys.verify(bytes, &me)?;
+        }
+        let frame = decode(bytes)?;
+        Ok(known
+            .or_else(|| self.provisional(from, cx))
+            .map(|at| (at, frame)))
+    }
+
+    /// Whether a numbered frame is a new one from the link's proven member.
+    pub(crate) fn accept(
+        &mut self,
+        at: usize,
+        h: &Header,
+        len: usize,
+        cx: &mut Context,
+    ) -> Result<bool, WireError> {
+        let now = cx.now.mono_ns;
+        let Some(link) = self.links.get_mut(at) else {
+            return Ok(false);
+        };
+        if !link.is_peer(h.node, h.incarnation, h.session) {
+            // It believes us and we do not know it (we restarted, or it did): ask for a proof.
+            link.handshake.unproven_in += len as u64;
+            if now >= link.handshake.replied_ns + cx.t.hello_min_ns / 2 {
+                link.handshake.hello_owed = true;
+            }
+            cx.stats.drop_unproven += 1;
+            return Ok(false);
+        }
+        let Some(peer) = link.peer.as_mut() else {
+            return Ok(false);
+        };
+        peer.window.accept(h)?;
+        link.rx.received(h.seq, h.wants_ack(), now, &cx.t);
+        self.heard(at, cx);
+        Ok(true)
+    }
+
+    /// Whether a frame says that it is of a session that proved itself. A signature shows whether
+    /// that is true; without keys only who has seen the session's frames can say so.
+    fn is_proven(&self, h: &Header) -> bool {
+        let name = Origin {
+            node: h.node,
+            incarnation: h.incarnation,
+        };
+        !h.is_introduction() && self.links.of_session(name, h.session).is_some()
+    }
+
+    /// spec: link-15
+    fn admits_stranger(&mut self, from: SocketAddr, known: Option<usize>, cx: &Context) -> bool {
+        let link = known.and_then(|at| self.links.get(at));
+        let listed = link.is_some_and(|link| link.configured);
+        self.flood.admits(from, listed, cx.now.mono_ns)
+    }
+
+    fn header(&self, seq: u64, flags: u8, cx: &Context) -> Header {
+        let sent_at_us = cx.now.cluster_ns / 1_000;
+        let base = Header::new(self.cluster, cx.me.node, cx.me.incarnation, self.session);
+        Header {
+            version: gabion_wire::VERSION_WITH_STATUS,
+            flags,
+            seq,
+            sent_at_us,
+            ..base
+        }
+    }
+
+    /// Writes an introduction with the proof of the peer's nonce, if one is due. spec: link-2
+    pub(crate) fn write_hello(
+        &mut self,
+        at: usize,
+        buf: &mut [u8],
+        rng: &mut dyn FnMut() -> u64,
+        cx: &mut Context,
+    ) -> Option<usize> {
+        let now = cx.now.mono_ns;
+        let link = self.links.get(at)?;
+        let timed = link.wants_hello() && now >= link.handshake.hello_next_ns && !cx.leaving;
+        if !(timed || link.handshake.hello_owed && self.may_reply(at, cx)) {
+            return None;
+        }
+        let header = self.header(1, FLAG_INTRODUCTION, cx);
+        let link = self.links.get_mut(at)?;
+        while link.handshake.my_nonce == 0 {
+            link.handshake.my_nonce = rng();
+        }
+        if timed {
+            link.handshake.hello_next_ns = now + link.handshake.hello_wait_ns;
+            link.handshake.hello_wait_ns =
+                (link.handshake.hello_wait_ns * 2).min(cx.t.hello_max_ns);
+        }
+        link.handshake.hello_owed = false;
+        link.handshake.replied_ns = now;
+        link.handshake.echoed = link.handshake.peer_nonce;
+        let auth = self.keys.as_ref().map(|ring| Auth {
+            ring,
+            receiver: Receiver::UNKNOWN,
+        });
+        let mut w = FrameWriter::new(buf, &header, auth).ok()?;
+        let hello = Hello {
+            nonce: link.handshake.my_nonce,
+            echo: link.handshake.peer_nonce,
+            wants_digests: std::mem::take(&mut link.handshake.ask_digests),
+        };
+        w.hello(&hello).ok()?;
+        let len = w.finish();
+        if !link.up {
+            link.handshake.unproven_out += len as u64;
+        }
+        cx.stats.hellos_out += 1;
+        Some(len)
+    }
+
+    /// Writes the header of a link's next numbered frame, and its ack.
+    pub(crate) fn begin_frame<'b>(
+        &'b self,
+        at: usize,
+        plan: &Plan,
+        flags: u8,
+        buf: &'b mut [u8],
+        cx: &Context,
+    ) -> Option<FrameWriter<'b>> {
+        let link = self.links.get(at)?;
+        let peer = link.peer.as_ref()?;
+        let flags = flags | if plan.wants_ack() { FLAG_WANT_ACK } else { 0 };
+        let receiver = Receiver {
+            node: peer.origin.node,
+            session: peer.session,
+        };
+        let auth = self.keys.as_ref().map(|ring| Auth { ring, receiver });
+        let mut w = FrameWriter::new(buf, &self.header(link.tx.next_seq, flags, cx), auth).ok()?;
+        if let Some(ack) = peer
+            .window
+            .ack(link.rx.delay_us(cx.now.mono_ns))
+            .filter(|_| plan.ack)
+        {
+            w.ack(&ack).ok()?;
+        }
+        Some(w)
+    }
+}

@@ -1,0 +1,476 @@
+//! Takes counts into the store, from this member, its peers and saved state, and reads them back.
+
+use gabion_rule::{Key, RuleIdx};
+use gabion_wire::{Origin, Rows, Spread};
+
+use crate::api::{Count, Input, Now};
+use crate::node::Node;
+use crate::slot::{hits_between, Record, Slot};
+use crate::store::origins::{OriginIdx, NO_ORIGIN};
+use crate::store::Refused;
+
+/// Hits wait at most a heartbeat, which is two of the shortest slots.
+const WAITING_SLOTS: u64 = 2;
+
+impl Node {
+    /// Urgent news was published a moment ago, and rounds are saved up: how soon the next one may
+    /// run, so that whoever feeds this node looks for more by then. spec: rep-3, pmp-8
+    pub fn hurries_ns(&self) -> Option<u64> {
+        self.replication.hurries_ns(&self.forwarding, &self.cx)
+    }
+
+    /// Publishes the hits that wait for a flush or a round, before this node is replaced.
+    pub fn publish_all(&mut self) {
+        self.replication
+            .publish_all(&mut self.forwarding, &mut self.cx);
+    }
+
+    /// Input::Own.
+    pub(super) fn on_own(&mut self, limiter: RuleIdx, key: Key, epoch: u64, count: u32) {
+        let accepted = self
+            .cx
+            .place_epoch(limiter, epoch)
+            .is_some_and(|place| place.is_eq());
+        if !accepted {
+            self.cx.stats.drop_own += 1;
+            return;
+        }
+        if count == 0 {
+            return;
+        }
+        let cell = self
+            .cx
+            .cells
+            .shelf_or_new(limiter, epoch)
+            .and_then(|shelf| {
+                Ok((
+                    shelf,
+                    self.cx.cells.find_or_insert(shelf, key, None, count)?,
+                ))
+            });
+        match cell {
+            Ok((shelf, id)) => {
+                let cell = self.cx.cells.cell(id);
+                if self.cx.cells.raise_own(id, count) {
+                    let hits = u64::from(hits_between(epoch, cell.own, count));
+                    let news = (hits, hits_between(epoch, cell.emitted, count));
+                    self.note_flow(limiter, NO_ORIGIN, news);
+                    self.replication
+                        .queue(shelf, id, &mut self.forwarding, &mut self.cx);
+                }
+            }
+            Err(why) => self.cx.refused(why, None),
+        }
+    }
+
+    pub(super) fn on_rows(&mut self, at: usize, rows: &Rows<'_>) {
+        let count = rows.rows.count() as u64;
+        self.cx.stats.rows_in += count;
+        let Some(limiter) = self
+            .cx
+            .accept_scope(rows.scope.limiter, rows.scope.epoch, count)
+        else {
+            return;
+        };
+        let Some(peer) = self.membership.links().get(at).and_then(|l| l.origin()) else {
+            return;
+        };
+        let origin = rows.scope.origin.unwrap_or(peer);
+        let before = self.cx.stats.rows_raised;
+        self.take_rows(at, limiter, origin, rows);
+        let raised = self.cx.stats.rows_raised - before;
+        self.repair.repair_progressed(
+            at,
+            (limiter, rows.scope.epoch, origin),
+            raised,
+            &self.membership,
+            &self.cx,
+        );
+    }
+
+    fn take_rows(&mut self, at: usize, limiter: RuleIdx, origin: Origin, rows: &Rows<'_>) {
+        let shelf = match self.cx.cells.shelf_or_new(limiter, rows.scope.epoch) {
+            Ok(shelf) => shelf,
+            Err(why) => return self.cx.refused(why, Some(origin)),
+        };
+        if origin == self.cx.me {
+            self.on_own_echo(shelf, rows);
+            return;
+        }
+        if !self.cx.cells.accepts(shelf, origin) {
+            return;
+        }
+        let Some(idx) = self.cx.cells.intern(origin) else {
+            return self
+                .cx
+                .refused(crate::store::Refused::Origins, Some(origin));
+        };
+        let relays = self.membership.relay_targets(origin, at);
+        let (mut hits, mut jump) = (0u64, 0u32);
+        for row in rows.rows {
+            let raised = self
+                .cx
+                .cells
+                .find_or_insert(shelf, row.key, Some(idx), row.count)
+                .and_then(|id| Ok((id, self.cx.cells.raise_remote(shelf, id, idx, row.count)?)));
+            match raised {
+                Ok((_, 0)) => {}
+                Ok((id, rise)) => {
+                    let rise = hits_between(rows.scope.epoch, row.count - rise, row.count);
+                    (hits, jump) = (hits + u64::from(rise), jump.max(rise));
+                    self.cx.stats.rows_raised += 1;
+                    self.cx.tell(id);
+                    self.replication
+                        .requeue(shelf, id, &mut self.forwarding, &mut self.cx);
+                    for &to in &relays {
+                        if !self.replication.relay(to, id, idx, &mut self.cx) {
+                            self.repair.relist(to);
+                        }
+                    }
+                }
+                Err(why) => self.cx.refused(why, Some(origin)),
+            }
+        }
+        // What is caught up with was not under way. spec: bnd-5
+        if hits > 0
+            && self
+                .membership
+                .links()
+                .get(at)
+                .is_some_and(|l| l.is_caught_up())
+        {
+            self.note_flow(limiter, idx, (hits, jump));
+        }
+    }
+
+    /// A peer kept counts of this very incarnation that this driver does not know (it took over, or
+    /// the table evicted the row): they are ours and are published as ours. spec: rep-11
+    fn on_own_echo(&mut self, shelf: u32, rows: &Rows<'_>) {
+        for row in rows.rows {
+            match self
+                .cx
+                .cells
+                .find_or_insert(shelf, row.key, None, row.count)
+            {
+                Ok(id) => {
+                    if self.cx.cells.raise_own(id, row.count) {
+                        self.cx.stats.rows_raised += 1;
+                        self.own_count_returned(shelf, id);
+                    }
+                }
+                Err(why) => self.cx.refused(why, Some(self.cx.me)),
+            }
+        }
+    }
+
+    /// Rows of many origins arrived. spec: dis-1, dis-12, dis-13
+    pub(super) fn on_spread(&mut self, at: usize, spread: &Spread<'_>) {
+        let now = self.cx.now.mono_ns;
+        let rows = spread.rows().count() as u64;
+        self.cx.stats.rows_in += rows;
+        let Some(limiter) = self.cx.accept_scope(spread.limiter, spread.epoch, rows) else {
+            return;
+        };
+        let Some(sender) = self.membership.links().get(at).and_then(|l| l.origin()) else {
+            return;
+        };
+        let shelf = match self.cx.cells.shelf_or_new(limiter, spread.epoch) {
+            Ok(shelf) => shelf,
+            Err(why) => return self.cx.refused(why, Some(sender)),
+        };
+        let names: Vec<Origin> = std::iter::once(sender).chain(spread.origins()).collect();
+        let before = self.cx.stats.rows_raised;
+        let answer = self.repair.is_answer(at, limiter, spread.epoch);
+        let forward = self.forwarding.may_forward(rows, answer, now);
+        let mut rises = self.take_spread(shelf, spread, &names, forward);
+        // What is caught up with was not under way. spec: bnd-5
+        let caught_up = self
+            .membership
+            .links()
+            .get(at)
+            .is_some_and(|link| link.is_caught_up());
+        rises.sort_unstable();
+        for run in rises
+            .chunk_by(|a, b| a.0 == b.0)
+            .filter(|_| !answer || caught_up)
+        {
+            let hits = run.iter().map(|(_, rise)| u64::from(*rise)).sum();
+            let jump = run.last().map_or(0, |(_, rise)| *rise);
+            self.note_flow(limiter, run[0].0, (hits, jump));
+        }
+        let raised = self.cx.stats.rows_raised - before;
+        self.repair.whole_progressed(
+            at,
+            limiter,
+            spread.epoch,
+            raised,
+            &self.membership,
+            &self.cx,
+        );
+    }
+
+    /// Gives what rose: origin and by how much.
+    fn take_spread(
+        &mut self,
+        shelf: u32,
+        spread: &Spread<'_>,
+        names: &[Origin],
+        forward: bool,
+    ) -> Vec<(OriginIdx, u32)> {
+        let mut rises = Vec::new();
+        let index: Vec<Option<OriginIdx>> = names
+            .iter()
+            .map(|name| {
+                let wanted = *name != self.cx.me && self.cx.cells.accepts(shelf, *name);
+                wanted.then(|| self.cx.cells.intern(*name)).flatten()
+            })
+            .collect();
+        let mut counts: Vec<(OriginIdx, u32)> = Vec::new();
+        for (key, each) in spread.keys() {
+            counts.clear();
+            let mut own = 0;
+            for (number, count) in each {
+                let at = usize::from(number);
+                match (index.get(at).copied().flatten(), names.get(at)) {
+                    (Some(origin), _) => counts.push((origin, count)),
+                    (None, Some(name)) if *name == self.cx.me => own = own.max(count),
+                    (None, Some(name)) if !self.cx.cells.accepts(shelf, *name) => {}
+                    (None, name) => self.cx.refused(Refused::Origins, name.copied()),
+                }
+            }
+            // Each origin once, with its largest count.
+            counts.sort_unstable_by_key(|(origin, count)| (*origin, std::cmp::Reverse(*count)));
+            counts.dedup_by_key(|(origin, _)| *origin);
+            self.take_key(shelf, key, own, &mut counts, forward);
+            rises.append(&mut counts);
+        }
+        rises
+    }
+
+    fn take_key(
+        &mut self,
+        shelf: u32,
+        key: gabion_rule::Key,
+        own: u32,
+        counts: &mut Vec<(OriginIdx, u32)>,
+        forward: bool,
+    ) {
+        let creator = counts.first().map(|(origin, _)| *origin);
+        let creator = if own > 0 { None } else { creator };
+        let all = counts.clone();
+        let total = all
+            .iter()
+            .fold(own, |sum, (_, count)| sum.saturating_add(*count));
+        let id = match self.cx.cells.find_or_insert(shelf, key, creator, total) {
+            Ok(id) => id,
+            Err(why) => {
+                counts.clear();
+                return self.cx.refused_all(why, &all);
+            }
+        };
+        // A peer kept counts of this very incarnation: they are ours. spec: rep-11
+        if own > 0 && self.cx.cells.raise_own(id, own) {
+            self.cx.stats.rows_raised += 1;
+            self.own_count_returned(shelf, id);
+        }
+        if let Err(why) = self.cx.cells.raise_many(shelf, id, counts) {
+            let refused: Vec<_> = all
+                .iter()
+                .filter(|(origin, _)| self.cx.cells.count_of(id, *origin) == 0)
+                .copied()
+                .collect();
+            self.cx.refused_all(why, &refused);
+        }
+        if counts.is_empty() {
+            return;
+        }
+        self.cx.stats.rows_raised += counts.len() as u64;
+        self.cx.tell(id);
+        self.replication
+            .requeue(shelf, id, &mut self.forwarding, &mut self.cx);
+        self.rises_in_hits(shelf, id, counts);
+        if forward {
+            for (origin, _) in counts.iter() {
+                if !self.cx.cells.origins().is_archive(*origin) {
+                    self.forwarding.is_news(shelf, id, *origin, &mut self.cx);
+                }
+            }
+        }
+    }
+
+    /// Gives the slots of a limiter their name on the wire. Its plain epochs keep theirs.
+    /// `series` has the width and rate of the slots that this member writes.
+    pub fn name_bucket(&mut self, limiter: RuleIdx, name: u64, series: Slot) {
+        self.cx.limiters.name_bucket(limiter, name, series);
+    }
+
+    /// Raises this incarnation's record of a key in a slot. False when it knew as much.
+    pub fn record(
+        &mut self,
+        limiter: RuleIdx,
+        key: Key,
+        slot: Slot,
+        record: Record,
+        now: Now,
+    ) -> bool {
+        let (epoch, count) = slot.encode(record);
+        let raises = count > self.own_count(limiter, key, epoch);
+        if raises {
+            self.handle(
+                Input::Own {
+                    limiter,
+                    key,
+                    epoch,
+                    count,
+                },
+                now,
+            );
+        }
+        raises
+    }
+
+    /// This incarnation's hits of a key in a slot, and the time of the first.
+    pub fn own_hits(&self, limiter: RuleIdx, key: Key, slot: Slot) -> Option<(u32, u64)> {
+        match slot.decode(slot.epoch(), self.own_count(limiter, key, slot.epoch())) {
+            Record::Hits { hits, first_ns } if hits > 0 => Some((hits, first_ns)),
+            _ => None,
+        }
+    }
+
+    /// Calls `f` with every origin's records of a key, this incarnation's included.
+    pub fn each_record(&self, limiter: RuleIdx, key: Key, f: &mut dyn FnMut(Slot, Record)) {
+        self.counter(limiter, key).each_record(f);
+    }
+
+    /// Converts the rises of a cell's counts into hits, which differ on a slot's shelf.
+    fn rises_in_hits(&self, shelf: u32, id: u32, rises: &mut [(OriginIdx, u32)]) {
+        let epoch = self.cx.cells.shelf(shelf).map_or(0, |shelf| shelf.epoch);
+        if Slot::of(epoch).is_some() {
+            for (origin, rise) in rises {
+                let count = self.cx.cells.count_of(id, *origin);
+                *rise = hits_between(epoch, count.saturating_sub(*rise), count);
+            }
+        }
+    }
+
+    /// Says that a key owes `used` hits in the `current` slot, so its waiting hits may be urgent.
+    pub fn reconsider(&mut self, limiter: RuleIdx, key: Key, current: Slot, used: u64) {
+        for back in 0..=WAITING_SLOTS {
+            let slot = current.at(current.start_ns.saturating_sub(back * current.width_ns));
+            let Some(shelf) = self.cx.cells.shelf_at(limiter, slot.epoch()) else {
+                continue;
+            };
+            if let Some(id) = self.cx.cells.find(shelf, key) {
+                self.replication
+                    .queue_owing(shelf, id, used, &mut self.forwarding, &mut self.cx);
+            }
+        }
+    }
+
+    /// About `batch` counts from `cursor` on, and the next cursor unless the scan is complete.
+    /// A scan starts at 0 and sees every count that exists throughout it.
+    pub fn export(&self, mut cursor: u32, batch: usize) -> (Vec<Count>, Option<u32>) {
+        let (mut counts, mut remote) = (Vec::with_capacity(batch), Vec::new());
+        for id in (cursor..self.cx.cells.id_limit()).take(batch) {
+            if counts.len() >= batch {
+                break;
+            }
+            cursor = id + 1;
+            let Some(shelf) = self
+                .cx
+                .cells
+                .shelf_of(id)
+                .and_then(|at| self.cx.cells.shelf(at))
+            else {
+                continue;
+            };
+            let Some(limiter) = self.cx.limiters.wire_name(shelf.limiter, shelf.epoch) else {
+                continue;
+            };
+            let cell = self.cx.cells.cell(id);
+            self.cx.cells.counts_of(id, &mut remote);
+            let named = |&(origin, value): &_| Some((self.cx.cells.origins().name(origin)?, value));
+            let own = (cell.own > 0).then_some((self.cx.me, cell.own));
+            let all = remote.iter().filter_map(named).chain(own);
+            counts.extend(all.map(|(origin, value)| Count {
+                limiter,
+                epoch: shelf.epoch,
+                origin,
+                key: cell.key(),
+                value,
+            }));
+        }
+        (
+            counts,
+            (cursor < self.cx.cells.id_limit()).then_some(cursor),
+        )
+    }
+
+    /// Merges exported counts as if a peer had sent them, so merging twice changes nothing.
+    /// Returns how many belong to a known limiter and a live epoch.
+    pub fn restore(&mut self, counts: &[Count], now: Now) -> usize {
+        self.told(now);
+        self.replication.note_restore();
+        let mut live = 0;
+        for count in counts.iter().filter(|count| count.value > 0) {
+            // Expired counts are normal here, so they are not counted as dropped rows.
+            let Some(limiter) = self.cx.accept_scope(count.limiter, count.epoch, 0) else {
+                continue;
+            };
+            live += 1;
+            if let Err(why) = self.restore_one(limiter, count) {
+                self.cx.refused(why, Some(count.origin));
+            }
+        }
+        self.handle(Input::Tick, now);
+        live
+    }
+
+    fn restore_one(&mut self, limiter: RuleIdx, count: &Count) -> Result<(), Refused> {
+        let cells = &mut self.cx.cells;
+        let shelf = cells.shelf_or_new(limiter, count.epoch)?;
+        if count.origin == self.cx.me {
+            let id = cells.find_or_insert(shelf, count.key, None, count.value)?;
+            if cells.raise_own(id, count.value) {
+                self.own_count_returned(shelf, id);
+            }
+            return Ok(());
+        }
+        if !cells.accepts(shelf, count.origin) {
+            return Ok(());
+        }
+        let origin = cells.intern(count.origin).ok_or(Refused::Origins)?;
+        let id = cells.find_or_insert(shelf, count.key, Some(origin), count.value)?;
+        if cells.raise_remote(shelf, id, origin, count.value)? > 0 {
+            self.cx.tell(id);
+            self.replication
+                .requeue(shelf, id, &mut self.forwarding, &mut self.cx);
+        }
+        Ok(())
+    }
+
+    /// Sum over all origins but this incarnation; 0 when nothing is known.
+    pub fn remote_total(&self, limiter: RuleIdx, key: Key, epoch: u64) -> u64 {
+        self.cell_of(limiter, key, epoch)
+            .map_or(0, |id| self.cx.cells.remote_total(id))
+    }
+
+    /// What this incarnation was told by [`Input::Own`] (or by a peer that kept it); 0 when
+    /// unknown.
+    pub fn own_count(&self, limiter: RuleIdx, key: Key, epoch: u64) -> u32 {
+        self.cell_of(limiter, key, epoch)
+            .map_or(0, |id| self.cx.cells.cell(id).own)
+    }
+
+    fn cell_of(&self, limiter: RuleIdx, key: Key, epoch: u64) -> Option<u32> {
+        self.cx
+            .cells
+            .find(self.cx.cells.shelf_at(limiter, epoch)?, key)
+    }
+
+    /// News of a limiter: `hits` in all, one count by `jump` at once. spec: bnd-5
+    fn note_flow(&mut self, limiter: RuleIdx, origin: OriginIdx, news: (u64, u32)) {
+        let (now, pause) = (self.cx.now.mono_ns, self.cx.t.heartbeat_ns);
+        self.flows.note((limiter, origin), now, news, pause);
+    }
+}

@@ -1,0 +1,320 @@
+//! What operators order, and what peers say was ordered.
+//!
+//! I own the way of an order into the registers, from this member and from others. I promise that
+//! a flag is never taken from gossip that is not authenticated, and that what was heard from a peer
+//! is not told back to it.
+
+use std::collections::BTreeSet;
+
+use gabion_rule::{Key, Order, RuleIdx, Share};
+use gabion_wire::{EraEntry, EraIter, FlagEntry, FlagIter, KeyReset, Retirement, Tombstone};
+
+use crate::api::{Note, Now};
+use crate::limits::MS;
+use crate::node::Node;
+use crate::registers::{Merged, OrderError, Reach};
+use crate::resets::Counter;
+
+impl Node {
+    /// Raises the era of a limiter (`gabion_rule::limiter_name`): its counters start afresh here at
+    /// once, and on every member that hears of it. Returns the new era.
+    ///
+    /// # Errors
+    /// [`OrderError`]; nothing changed.
+    // spec: ord-3
+    pub fn raise_era(&mut self, limiter: u64, now: Now) -> Result<u32, OrderError> {
+        self.told(now);
+        let seconds = u32::try_from(now.cluster_ns / 1_000_000_000).unwrap_or(u32::MAX);
+        let era = self.registers.next_era(limiter, seconds)?;
+        let merged = self.registers.merge_era(EraEntry { limiter, era });
+        self.merged(merged);
+        match merged {
+            Merged::Refused => Err(OrderError::Full),
+            _ => Ok(era),
+        }
+    }
+
+    /// Sets a flag (`gabion_rule::flag_name`); `None`: back to its declared default. Without keys
+    /// it holds on this member only.
+    ///
+    /// # Errors
+    /// [`OrderError`]; nothing changed.
+    // spec: ord-5, ord-8
+    pub fn set_flag(
+        &mut self,
+        flag: u64,
+        share: Option<Share>,
+        now: Now,
+    ) -> Result<Reach, OrderError> {
+        self.told(now);
+        let version = self
+            .registers
+            .next_version(flag, now.cluster_ns / 1_000_000)?;
+        let merged = self.registers.merge_flag(FlagEntry {
+            flag,
+            version,
+            node: self.cx.me.node,
+            percent: share.map(Share::get),
+        });
+        self.merged(merged);
+        match (merged, self.membership.is_signed()) {
+            (Merged::Refused, _) => Err(OrderError::Full),
+            (_, true) => Ok(Reach::Cluster),
+            (_, false) => Ok(Reach::Local),
+        }
+    }
+
+    /// Takes what was known before this node was made, as if it had been heard. Peers get it, too.
+    pub fn remember(&mut self, eras: &[EraEntry], flags: &[FlagEntry]) {
+        for entry in eras {
+            let merged = self.registers.merge_era(*entry);
+            self.merged(merged);
+        }
+        for entry in flags {
+            let merged = self.registers.merge_flag(*entry);
+            self.merged(merged);
+        }
+    }
+
+    /// Every reset era that is known.
+    pub fn eras(&self) -> impl Iterator<Item = EraEntry> + '_ {
+        self.registers.eras()
+    }
+
+    /// Every flag that was set.
+    pub fn flags(&self) -> impl Iterator<Item = FlagEntry> + '_ {
+        self.registers.flags()
+    }
+
+    /// Place of the latest change of an order; 0 before the first.
+    pub fn orders_head(&self) -> u64 {
+        self.registers.head()
+    }
+
+    /// What changed behind a place, each as it is now; all of it behind 0.
+    pub fn orders_since(&self, place: u64) -> impl Iterator<Item = Order> + '_ {
+        self.registers.orders_behind(place)
+    }
+
+    pub(super) fn on_eras(&mut self, at: usize, eras: EraIter<'_>) {
+        let told = self.replication.is_told(at, &self.registers);
+        for entry in eras {
+            let merged = self.registers.merge_era(entry);
+            self.heard_order(merged);
+        }
+        self.replication.tell_no_more(at, told, &self.registers);
+    }
+
+    pub(super) fn on_flags(&mut self, at: usize, flags: FlagIter<'_>) {
+        if !self.membership.is_signed() {
+            self.cx.stats.drop_unsigned_flags += flags.count() as u64; // spec: ord-8
+            return;
+        }
+        let told = self.replication.is_told(at, &self.registers);
+        for entry in flags {
+            let merged = self.registers.merge_flag(entry);
+            self.heard_order(merged);
+        }
+        self.replication.tell_no_more(at, told, &self.registers);
+    }
+
+    pub(super) fn on_tombstones(&mut self, at: usize, tombstones: &[Tombstone]) {
+        let told = self.replication.is_told(at, &self.registers);
+        let follow_ups = self.apply_tombstones(tombstones);
+        self.replication.tell_no_more(at, told, &self.registers);
+        self.apply_tombstones(&follow_ups);
+    }
+
+    fn heard_order(&mut self, merged: Merged) {
+        self.cx.stats.registers_newer += u64::from(merged == Merged::Newer);
+        self.merged(merged);
+    }
+
+    fn merged(&mut self, merged: Merged) {
+        match merged {
+            Merged::Newer => {
+                self.cx.due.invalidate(); // every link has something to say
+                self.cx.stats.registers = self.registers.len() as u64;
+            }
+            Merged::Refused => {
+                self.cx.stats.refused_registers += 1;
+                self.cx.note(Note::RegistersFull);
+            }
+            Merged::Same | Merged::Older => {}
+        }
+    }
+
+    /// Forgives all that is known of these keys, on every member. spec: ord-12
+    ///
+    /// # Errors
+    /// [`OrderError::TooManyResets`]; nothing changed.
+    pub fn reset_keys(&mut self, keys: &[(RuleIdx, Key)], now: Now) -> Result<(), OrderError> {
+        self.told(now);
+        let resets = keys
+            .iter()
+            .flat_map(|&(limiter, key)| self.counter(limiter, key).reset_all());
+        let resets: Vec<_> = resets.map(Tombstone::Reset).collect();
+        if resets.len() > self.registers.tombstones().room_for_resets() {
+            return Err(OrderError::TooManyResets);
+        }
+        self.replication
+            .publish_all(&mut self.forwarding, &mut self.cx);
+        self.merge_tombstones(&resets);
+        Ok(())
+    }
+
+    /// How much of a key's total in a window's epoch was forgiven by a reset.
+    pub fn forgiven(&self, limiter: RuleIdx, key: Key, epoch: u64) -> u64 {
+        self.counter(limiter, key).forgiven(epoch)
+    }
+
+    /// The keys that were reset since the last call. Their rows must be rebuilt.
+    pub fn take_reset_keys(&mut self) -> BTreeSet<(RuleIdx, Key)> {
+        self.cx.outbox.take_resets()
+    }
+
+    /// The tombstones that arrived after a value of [`Node::orders_head`]; all of them after 0.
+    /// A saved copy needs them ahead of the counts that are exported afterwards.
+    pub fn tombstones_since(&self, place: u64) -> Vec<Tombstone> {
+        self.registers.tombstones_behind(place).collect()
+    }
+
+    /// Merges tombstones as if a peer had sent them.
+    pub fn merge_tombstones(&mut self, tombstones: &[Tombstone]) {
+        let follow_ups = self.apply_tombstones(tombstones);
+        self.apply_tombstones(&follow_ups);
+    }
+
+    /// Says whether saved counts are still to be restored. Nothing is compacted meanwhile.
+    pub fn set_restoring(&mut self, restoring: bool) {
+        self.restoring = restoring;
+        self.review_tombstones();
+    }
+
+    /// What [`Node::set_restoring`] was last told.
+    pub fn is_restoring(&self) -> bool {
+        self.restoring
+    }
+
+    /// Says that this member will never have peers, so compaction need not wait for any.
+    pub fn set_standalone(&mut self) {
+        self.compactor.set_standalone();
+    }
+
+    /// Says that an incarnation may be running although it is no peer, so it is not retired soon.
+    pub fn note_alive(&mut self, incarnation: u64, now: Now) {
+        self.compactor.note_alive(incarnation, now.mono_ns);
+    }
+
+    /// Whether peers took this member for departed and compacted its counts. spec: rep-20
+    pub fn is_retired(&self) -> bool {
+        self.cx.cells.is_self_retired()
+    }
+
+    pub(super) fn counter(&self, limiter: RuleIdx, key: Key) -> Counter<'_> {
+        Counter {
+            limiter,
+            key,
+            now_ns: self.cx.now.cluster_ns,
+            cells: &self.cx.cells,
+            limiters: &self.cx.limiters,
+            tombstones: self.registers.tombstones(),
+        }
+    }
+
+    /// Returns further resets, for the checkpoints that these have made stale. spec: ord-14
+    fn apply_tombstones(&mut self, tombstones: &[Tombstone]) -> Vec<Tombstone> {
+        let (mut retired, mut follow_ups) = (BTreeSet::new(), Vec::new());
+        for tombstone in tombstones {
+            match *tombstone {
+                Tombstone::Reset(reset) => {
+                    follow_ups.extend(self.apply_reset(reset).into_iter().map(Tombstone::Reset))
+                }
+                Tombstone::Retirement(retirement) => {
+                    retired.extend(self.store_tombstone(*tombstone).then_some(retirement))
+                }
+            }
+        }
+        if !retired.is_empty() {
+            self.cx.cells.retire(retired, self.cx.me);
+            self.replication.rescan_snapshots();
+        }
+        follow_ups
+    }
+
+    fn apply_reset(&mut self, reset: KeyReset) -> Vec<KeyReset> {
+        let limiter = self.cx.limiters.named(reset.limiter);
+        let before_ms = limiter.and_then(|limiter| self.counter(limiter, reset.key).emptied_ms());
+        let (true, Some(limiter)) = (self.store_tombstone(Tombstone::Reset(reset)), limiter) else {
+            return Vec::new();
+        };
+        self.cx.outbox.key_was_reset(limiter, reset.key);
+        let counter = self.counter(limiter, reset.key);
+        match counter.emptied_ms() > before_ms {
+            true => counter.void_checkpoints(reset.at_ms),
+            false => Vec::new(),
+        }
+    }
+
+    /// Whether it was new.
+    fn store_tombstone(&mut self, tombstone: Tombstone) -> bool {
+        let merged = self.registers.merge_tombstone(tombstone);
+        self.merged(merged);
+        merged == Merged::Newer
+    }
+
+    /// A peer or a file knew more of this incarnation's hits. The row of a reset key lacks them.
+    pub(super) fn own_count_returned(&mut self, shelf: u32, id: u32) {
+        self.replication
+            .queue(shelf, id, &mut self.forwarding, &mut self.cx);
+        let key = self.cx.cells.cell(id).key();
+        if let Some(s) = self
+            .cx
+            .cells
+            .shelf(shelf)
+            .filter(|s| self.forgiven(s.limiter, key, s.epoch) > 0)
+        {
+            self.cx.outbox.key_was_reset(s.limiter, key);
+        }
+    }
+
+    /// Drops expired tombstones, and retires departed origins if that is safe. spec: rep-21
+    pub(super) fn review_tombstones(&mut self) {
+        let (now, at_ms) = (self.cx.now.mono_ns, self.cx.now.cluster_ns / MS);
+        self.registers.expire_tombstones(self.cx.now, |expired| {
+            self.cx.due.invalidate();
+            if let Tombstone::Retirement(retirement) = expired {
+                self.cx.cells.forget_retirement(retirement);
+            }
+        });
+        let mut waits =
+            self.restoring || self.cx.leaving || self.membership.has_legacy_peer(&self.cx);
+        for link in self
+            .membership
+            .links()
+            .iter()
+            .filter(|l| !l.is_alias() && (l.is_configured() || l.is_up()))
+        {
+            waits |= !self.membership.is_reached(link, now, &self.cx);
+            if let Some(peer) = link.origin().filter(|_| link.is_up()) {
+                self.compactor.note_alive(peer.incarnation, now);
+                // The longest-running member knows best who vanished without a farewell.
+                waits |= self.clock.is_junior_to(peer.node, now);
+            }
+        }
+        let (digests, until_ms) = self.cx.cells.compactable(at_ms);
+        let ripe = self
+            .compactor
+            .review(digests, self.cx.stats.peers_up > 0, now);
+        if !waits && self.repair.is_idle() {
+            let retire = |origin| {
+                Tombstone::Retirement(Retirement {
+                    origin,
+                    at_ms,
+                    until_ms,
+                })
+            };
+            self.merge_tombstones(&ripe.into_iter().map(retire).collect::<Vec<_>>());
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Routes the sections of a received frame to the components.
+
+use std::net::SocketAddr;
+
+use gabion_wire::{Ack, Frame, Header, Section, Status, WireError};
+
+use crate::api::Note;
+use crate::membership::acks::Sent;
+use crate::node::Node;
+
+impl Node {
+    /// Input::Datagram.
+    pub(super) fn on_datagram(&mut self, from: SocketAddr, bytes: &[u8]) {
+        self.cx.stats.frames_in += 1;
+        self.cx.stats.bytes_in += bytes.len() as u64;
+        if let Err(cause) = self.take_frame(from, bytes) {
+            self.cx.stats.drop_frame(cause);
+            match cause {
+                WireError::WrongCluster => self.cx.note(Note::ForeignCluster { addr: from }),
+                WireError::BadMac | WireError::UnknownKey | WireError::NotSigned => {
+                    self.cx.note(Note::BadSignature { addr: from });
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn take_frame(&mut self, from: SocketAddr, bytes: &[u8]) -> Result<(), WireError> {
+        let Some((at, frame)) = self.membership.open(from, bytes, &mut self.cx)? else {
+            return Ok(());
+        };
+        let h = frame.header;
+        if h.is_introduction() {
+            for section in frame.sections() {
+                if let Section::Hello(hello) = section {
+                    self.membership
+                        .on_hello(at, &h, &hello, bytes.len(), &mut self.cx);
+                }
+            }
+            self.dispatch_events();
+            return Ok(());
+        }
+        let taken = self.take_sequenced(at, &h, &frame, bytes.len());
+        self.touch(at);
+        taken
+    }
+
+    fn take_sequenced(
+        &mut self,
+        at: usize,
+        h: &Header,
+        frame: &Frame<'_>,
+        len: usize,
+    ) -> Result<(), WireError> {
+        let now = self.cx.now.mono_ns;
+        let accepted = self.membership.accept(at, h, len, &mut self.cx);
+        self.dispatch_events();
+        if !accepted? {
+            return Ok(());
+        }
+        if self.membership.heard_sparse(at, h.is_sparse()) {
+            self.forwarding
+                .choose_dissemination(&mut self.membership, &mut self.cx);
+        }
+        if h.version < gabion_wire::VERSION_WITH_STATUS {
+            self.membership.on_legacy_frame(&mut self.cx);
+        }
+        let (status, tombstones) = (frame.status(), frame.tombstones());
+        self.cx.stats.sections_unknown += frame.unknown_sections() as u64
+            - u64::from(status.is_some())
+            - u64::from(tombstones.is_some());
+        if let Some(tombstones) = tombstones {
+            self.on_tombstones(at, &tombstones);
+        }
+        if let Some(status) = status {
+            self.on_status(at, h, status);
+        }
+        for section in frame.sections() {
+            let (membership, repair, cx) = (&mut self.membership, &mut self.repair, &mut self.cx);
+            match section {
+                Section::Ack(ack) => self.on_ack(at, h, &ack),
+                Section::Rows(rows) => self.on_rows(at, &rows),
+                Section::Hello(hello) => membership.on_hello(at, h, &hello, len, cx),
+                Section::Digest(digest) => repair.on_digest(at, &digest, membership, cx),
+                Section::DigestRequest(request) => repair.on_request(at, &request, membership, cx),
+                Section::NotKept(scope) => repair.on_not_kept(at, &scope, membership, cx),
+                Section::Heard(heard) => membership.on_heard(at, &heard, cx),
+                Section::Limits(limits) => membership.on_limits(at, limits, cx),
+                Section::Leave => {
+                    self.compactor.note_exit(h.incarnation, now);
+                    membership.link_down(at, cx);
+                }
+                Section::Eras(eras) => self.on_eras(at, eras),
+                Section::Flags(flags) => self.on_flags(at, flags),
+                Section::Place(place) => membership.on_place(at, place),
+                Section::Spread(spread) => self.on_spread(at, &spread),
+                Section::WholeDigest(whole) => repair.on_whole_digest(at, &whole, cx),
+                Section::WholeRequest(request) => repair.on_whole_request(at, &request, cx),
+                Section::Unknown { .. } => {}
+            }
+            self.dispatch_events();
+        }
+        Ok(())
+    }
+
+    fn on_ack(&mut self, at: usize, h: &Header, ack: &Ack) {
+        let now = self.cx.now;
+        let Some(link) = self.membership.link_mut(at) else {
+            return;
+        };
+        let acked = link.on_ack(ack, now.mono_ns);
+        let node = link.origin().map(|o| o.node);
+        if let (Some(rtt), Some(node)) = (acked.rtt_ns, node) {
+            // The peer's clock when it wrote this frame, plus half the way, against ours. spec:
+            // time-1
+            let theirs = i128::from(h.sent_at_us) * 1_000 + i128::from(rtt / 2);
+            let offset = theirs - i128::from(now.cluster_ns);
+            let offset =
+                i64::try_from(offset).unwrap_or(if offset < 0 { i64::MIN } else { i64::MAX });
+            self.clock.sample(node, offset, rtt, now.mono_ns);
+        }
+        self.on_lost(at, &acked.lost);
+    }
+
+    /// Frames were lost: their rows are sent again with their current counts. spec: link-9
+    pub(super) fn on_lost(&mut self, at: usize, lost: &[Sent]) {
+        self.cx.stats.frames_lost += lost.len() as u64;
+        if self
+            .replication
+            .settle_frames(at, lost, &mut self.membership)
+        {
+            self.repair.relist(at);
+        }
+        for packets in lost.iter().rev().filter_map(|sent| sent.held.packets) {
+            self.forwarding
+                .packets_lost(at, packets, &self.membership, &mut self.cx);
+        }
+    }
+
+    fn on_status(&mut self, at: usize, header: &Header, status: Status) {
+        let Some(first) = self
+            .membership
+            .keep_status(at, header.seq, status, &self.cx)
+        else {
+            return;
+        };
+        let report = (status.host_offset_ms, status.clock_age_ms);
+        self.clock.on_report(
+            header.node,
+            report,
+            header.sent_at_us * 1_000,
+            self.cx.now.mono_ns,
+        );
+        if self
+            .replication
+            .follow_status(at, &status, first, &mut self.membership)
+        {
+            self.repair.drop_matching_repairs(&mut self.cx);
+        }
+        self.replication
+            .choose_snapshot_source(&mut self.membership, &mut self.cx);
+    }
+}

@@ -1,0 +1,154 @@
+//! The node's interface for what it knows of its peers and says about itself.
+
+use std::net::SocketAddr;
+
+use crate::api::{Now, PeerView};
+use crate::bound::{Bounds, Estimate};
+use crate::membership::link::Link;
+use crate::membership::standing::Standing;
+use crate::membership::Membership;
+use crate::node::Node;
+use crate::replication::catch_up::Progress;
+use crate::replication::Replication;
+use crate::stats::NodeStats;
+
+impl Node {
+    /// The bounds that hold at `now`. Costs in proportion to links, limiters and what was busy in
+    /// the last ten seconds. To be asked every now and then, not for each request.
+    pub fn bounds(&self, now: Now) -> Bounds {
+        let Node {
+            cx,
+            membership,
+            replication,
+            forwarding,
+            flows,
+            stalls,
+            ..
+        } = self;
+        Estimate {
+            cx,
+            membership,
+            replication,
+            forwarding,
+            flows,
+            stalls,
+        }
+        .estimate(now)
+    }
+
+    /// Says which part of strict rules this member has; told to all peers. spec: pace-6
+    pub fn set_place(&mut self, place: Option<u32>) {
+        self.membership.set_place(place);
+    }
+
+    /// Where this member stands now. Looks at every link.
+    pub fn standing(&self) -> Standing {
+        let floor_ns = Replication::floor_ns(&self.forwarding, &self.cx);
+        self.membership.standing(floor_ns, &self.cx)
+    }
+
+    /// Whether this member or one of its peers has heard a member of wire revision 0 in about the
+    /// last ten minutes.
+    pub fn has_legacy_peer(&self) -> bool {
+        self.membership.has_legacy_peer(&self.cx)
+    }
+
+    /// Sets the fingerprint of the secret that counter keys are hashed with; 0 means unknown.
+    pub fn set_key_fingerprint(&mut self, fingerprint: u32) {
+        self.membership
+            .set_key_fingerprint(fingerprint, &mut self.cx);
+    }
+
+    /// The peers that hash keys with another secret, and so share no counter with this member.
+    pub fn peers_with_other_secret(&self) -> impl Iterator<Item = SocketAddr> + '_ {
+        self.membership.peers_with_other_secret()
+    }
+
+    /// Whether every responsive peer has acknowledged what [`Node::hand_over`] sent.
+    pub fn has_handed_over(&self) -> bool {
+        self.replication
+            .has_handed_over(&self.registers, &self.membership, &self.cx)
+    }
+
+    /// Peers proven and heard within the time-out.
+    pub fn peers_up(&self) -> usize {
+        self.membership.peers_up()
+    }
+
+    /// How many links [`Node::peers`] would show.
+    pub fn peer_count(&self) -> usize {
+        self.membership.peer_count()
+    }
+
+    /// Does news pass both ways between this member and the one with that node id? spec: bnd-6
+    pub fn reaches(&self, node: u64, now: Now) -> bool {
+        self.membership.reaches(node, now, &self.cx)
+    }
+
+    /// How far this member has caught up. Looks at every link.
+    pub fn progress(&self) -> Progress {
+        let peers = || {
+            self.membership
+                .links()
+                .iter()
+                .filter(|link| !link.is_alias())
+        };
+        // An older release sends no status and no snapshot; digests fetch its counts.
+        let pending = |link: &Link| {
+            Membership::is_two_way(link, &self.cx)
+                && link.status().peer().is_none()
+                && !link.is_caught_up()
+        };
+        let unmet = |link: &Link| {
+            link.is_configured() && !(link.is_confirmed() && Membership::is_two_way(link, &self.cx))
+        };
+        if self.replication.is_catching_up() || self.cx.outbox.has_totals() || peers().any(pending)
+        {
+            Progress::Transferring
+        } else if peers().any(unmet) || (self.cx.stats.peers_up > 0 && !self.clock.is_compared()) {
+            Progress::Connecting
+        } else {
+            Progress::CaughtUp
+        }
+    }
+
+    /// Every link, configured or not, for operators.
+    pub fn peers(&self) -> impl Iterator<Item = PeerView> + '_ {
+        let now = self.cx.now.mono_ns;
+        self.membership
+            .links()
+            .iter()
+            .filter(|l| !l.is_alias())
+            .map(move |l| PeerView {
+                addr: l.addr(),
+                identity: l.origin().map(|o| (o.node, o.incarnation)),
+                up: l.is_up(),
+                configured: l.is_configured(),
+                hears_us: l.is_up() && l.hears_us(now, &self.cx.t),
+                rtt_ns: l.tx().srtt_ns,
+                offset_ns: l
+                    .origin()
+                    .and_then(|o| self.clock.peer(o.node))
+                    .map(|(o, _)| o),
+                silent_ns: now.saturating_sub(l.last_in_ns()),
+                staleness_ns: self.staleness_ns(l),
+                in_flight: l.tx().in_flight(),
+                backlog: self.replication.backlog(l.id()),
+                differences: l.differences().clone(),
+            })
+    }
+
+    pub(super) fn staleness_ns(&self, link: &Link) -> u64 {
+        match link.is_up() {
+            true => self
+                .replication
+                .unacknowledged_ns(link, self.cx.now.mono_ns),
+            false => 0,
+        }
+    }
+
+    /// Counters since start.
+    pub fn stats(&self) -> &NodeStats {
+        &self.cx.stats
+    }
+}

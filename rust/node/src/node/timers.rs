@@ -1,0 +1,308 @@
+//! Time: what is done when a deadline passes, and when the next one is.
+//!
+//! I promise: what [`Node::next_deadline`] names is served by `Tick` or `poll_transmit` at that
+//! time, so a caller that waits for it never spins and never comes late.
+
+use crate::api::{Effect, Note};
+use crate::context::is_future;
+use crate::limits::{MS, SECOND};
+use crate::node::Node;
+use crate::repair::Repairer;
+
+/// Cells of dropped shelves given back per call: bounds the time one call takes.
+const CELLS_PER_CALL: usize = 4_096;
+/// Time between looks at duplicates, one-way links, skews and bounds, nanoseconds.
+const UPKEEP_EVERY_NS: u64 = SECOND;
+/// Cluster time that moves this far against monotonic time was set, nanoseconds.
+const CLOCK_SET_NS: u64 = 50 * MS;
+/// Time between looks at expired epochs: shortest and longest, nanoseconds.
+const EXPIRE_MIN_NS: u64 = 50 * MS;
+const EXPIRE_MAX_NS: u64 = SECOND;
+
+/// When the node's periodic work is due; at first, at once.
+#[derive(Debug, Default)]
+pub(crate) struct Timers {
+    expire_next_ns: u64,
+    upkeep_next_ns: u64,
+    /// Cluster time minus monotonic time when epochs were last looked at.
+    clock_base: u64,
+    /// Dropped shelves may still hold memory.
+    giving_back: bool,
+}
+
+impl Timers {
+    pub(crate) fn run_upkeep_at(&mut self, due_ns: u64) {
+        self.upkeep_next_ns = due_ns;
+    }
+}
+
+impl Node {
+    /// Everything that is due now.
+    pub(super) fn on_time(&mut self) {
+        let now = self.cx.now.mono_ns;
+        self.replication
+            .emit_due(&mut self.forwarding, &mut self.cx);
+        self.refresh();
+        self.membership.links_on_time(&mut self.cx);
+        self.dispatch_events();
+        self.run_repairs();
+        let members = usize::try_from(self.cx.members).unwrap_or(1);
+        if let Some(c) = self
+            .clock
+            .adjust(self.cx.now, self.cx.stats.rows_published > 0, members)
+        {
+            self.cx.stats.clock_steps += u64::from(c.step);
+            self.cx.stats.clock_slews += u64::from(!c.step);
+            self.cx.effect(Effect::ClockOffset {
+                offset_ns: c.offset_ns,
+                step: c.step,
+            });
+        }
+        // Cluster time against monotonic time: a change is a clock that was set. spec: time-5
+        let base = self.cx.now.cluster_ns.wrapping_sub(now);
+        let set = base
+            .wrapping_sub(self.timers.clock_base)
+            .min(self.timers.clock_base.wrapping_sub(base));
+        if now >= self.timers.expire_next_ns || set > CLOCK_SET_NS {
+            self.timers.clock_base = base;
+            self.expire(set > CLOCK_SET_NS);
+        }
+        if set > CLOCK_SET_NS {
+            // Not when a step is asked for: by the old clock, answers are refused.
+            Repairer::ask_all(&mut self.membership, &mut self.cx);
+            self.replication
+                .restart_catch_up(&mut self.membership, &mut self.cx);
+            // The table dropped or misdated the totals that it got under the old clock.
+            for id in 0..self.cx.cells.id_limit() {
+                if self.cx.cells.shelf_of(id).is_some() {
+                    self.cx.tell(id);
+                }
+            }
+        }
+        if self.timers.giving_back {
+            self.timers.giving_back = self.cx.cells.give_back(CELLS_PER_CALL);
+        }
+        if now >= self.timers.upkeep_next_ns {
+            self.upkeep();
+        }
+        self.update_gauges();
+    }
+
+    /// Forgets the reports of departed peers. During a tie, peers get a fresh one. spec: time-6
+    fn review_clock_reports(&mut self) {
+        let nodes = self
+            .membership
+            .links()
+            .iter()
+            .filter_map(|link| Some(link.origin()?.node));
+        self.clock.retain_reports(&nodes.collect());
+        if self.clock.is_tied() {
+            self.membership.announce_status(&mut self.cx);
+        }
+    }
+
+    fn update_gauges(&mut self) {
+        let s = &mut self.cx.stats;
+        s.cells = u64::from(self.cx.cells.len());
+        s.origins = self.cx.cells.origins().len() as u64;
+        s.shelves = self.cx.cells.shelf_count() as u64;
+    }
+
+    /// Drops what no longer counts. spec: time-5
+    fn expire(&mut self, clock_stepped: bool) {
+        let period_ns = self
+            .cx
+            .limiters
+            .shortest_epoch_ns()
+            .clamp(EXPIRE_MIN_NS, EXPIRE_MAX_NS);
+        self.timers.expire_next_ns = self.cx.now.mono_ns + period_ns;
+        if clock_stepped {
+            let future = |limiter, epoch| {
+                is_future(
+                    &self.cx.limiters[usize::from(limiter)],
+                    epoch,
+                    &self.cx.t,
+                    self.cx.now,
+                )
+            };
+            self.cx.stats.void_cells += self.cx.cells.drop_future(future);
+        }
+        self.cx.cells.expire(self.cx.now.cluster_ns);
+        self.timers.giving_back = true;
+    }
+
+    /// When to call again with [`crate::Input::Tick`], on the monotonic clock; `None` = only when
+    /// something happens.
+    pub fn next_deadline(&self) -> Option<u64> {
+        let links = match self.cx.due.is_stale() {
+            true => (0..self.membership.links().len())
+                .map(|at| self.due_ns(at))
+                .min(),
+            false => self.cx.due.soonest(),
+        };
+        debug_assert!(
+            self.cx.due.is_stale() || self.due_is_right(),
+            "a link's deadline was not kept"
+        );
+        let links = links.filter(|d| *d < u64::MAX);
+        let cells = (self.cx.cells.len() > 0 || self.cx.stats.shelves > 0)
+            .then_some(self.timers.expire_next_ns);
+        let giving = self.timers.giving_back.then_some(self.cx.now.mono_ns + MS);
+        let upkeep = (self.membership.links().len() > 0).then_some(self.timers.upkeep_next_ns);
+        links
+            .into_iter()
+            .chain(cells)
+            .chain(giving)
+            .chain(upkeep)
+            .chain(
+                self.replication
+                    .emit_deadline_ns(&self.forwarding, &self.cx),
+            )
+            .chain(self.clock.deadline_ns())
+            .chain(
+                self.repair
+                    .repairs_deadline_ns(&self.replication, &self.membership, &self.cx),
+            )
+            .chain(self.forwarding.spread_deadline_ns(&self.cx))
+            .min()
+            .map(|d| d.max(self.cx.now.mono_ns))
+    }
+
+    /// When a link is due; the end of time when never.
+    fn due_ns(&self, at: usize) -> u64 {
+        let Some(link) = self
+            .membership
+            .links()
+            .get(at)
+            .filter(|l| !l.is_alias() && !l.has_left())
+        else {
+            return u64::MAX;
+        };
+        let has_content = || {
+            self.replication.has_rows(link, &self.registers)
+                || self.forwarding.queued_packets(at) > 0
+                || link.status().is_owed()
+                || (self.repair.has_list(at) && self.replication.has_resumed(link))
+        };
+        let content_ns = match link.tx().may_send() {
+            _ if !link.is_up() => u64::MAX,
+            _ if self.repair.has_wholes(at) => self.cx.now.mono_ns,
+            true if has_content() => self.cx.now.mono_ns,
+            true => self.repair.next_frame_ns(at, &self.cx),
+            false => u64::MAX,
+        };
+        content_ns.min(link.deadline_ns(&self.cx))
+    }
+
+    /// Is what was kept what a look at all links gives? Asked in one of 16 calls: it is dear.
+    fn due_is_right(&self) -> bool {
+        let now = self.cx.now.mono_ns;
+        self.cx.stats.frames_in % 16 != 0
+            || (0..self.membership.links().len())
+                .all(|at| self.cx.due.at(at).max(now) == self.due_ns(at).max(now))
+    }
+
+    /// A link changed.
+    pub(super) fn touch(&mut self, at: usize) {
+        if !self.cx.due.is_stale() && at < self.cx.due.len() {
+            self.cx.due.set(at, self.due_ns(at));
+        }
+    }
+
+    /// Looks at every link again when something changed that concerns them all.
+    pub(super) fn refresh(&mut self) {
+        if self.cx.due.is_stale() {
+            let mut due = std::mem::take(&mut self.cx.due);
+            due.set_all((0..self.membership.links().len()).map(|at| self.due_ns(at)));
+            self.cx.due = due;
+        }
+    }
+
+    /// A peer's clock that is in another epoch although things had time to settle. spec: time-4
+    fn find_skew(&mut self) {
+        let now = self.cx.now.mono_ns;
+        if now < self.clock.settled_ns() + 10_000 * MS {
+            return;
+        }
+        let epoch = self.cx.limiters.shortest_epoch_ns();
+        let nodes: Vec<u64> = self
+            .membership
+            .links()
+            .iter()
+            .filter(|l| l.is_up())
+            .filter_map(|l| Some(l.origin()?.node))
+            .collect();
+        for node in nodes {
+            let Some((offset, rtt)) = self.clock.peer(node) else {
+                continue;
+            };
+            if offset.unsigned_abs() > epoch.max(2 * rtt).max(10 * MS) {
+                let skew_ms = offset / 1_000_000;
+                self.cx.note(Note::ClockSkew { node, skew_ms });
+            }
+        }
+    }
+
+    /// A peer that came up, or a link that fell behind the log, is caught up with when a heartbeat
+    /// passed, both lists of digests are through and nothing of it is being repaired. spec: bnd-6
+    fn find_caught_up(&mut self) {
+        let now = self.cx.now.mono_ns;
+        for at in 0..self.membership.links().len() {
+            let repaired = self.repair.is_done_with(at)
+                && !self.replication.is_sending_snapshot(at)
+                && !self.replication.is_catching_up();
+            let reached = self
+                .membership
+                .links()
+                .get(at)
+                .filter(|link| self.membership.is_reached(link, now, &self.cx));
+            let acked_ns = reached
+                .map(|link| now.saturating_sub(self.replication.unacknowledged_ns(link, now)));
+            if let Some(link) = self.membership.link_mut(at) {
+                link.review(acked_ns, repaired, &self.cx);
+            }
+        }
+    }
+
+    fn upkeep(&mut self) {
+        let now = self.cx.now.mono_ns;
+        self.timers.upkeep_next_ns = now + UPKEEP_EVERY_NS;
+        self.membership.find_duplicates(&mut self.cx);
+        self.membership.find_shared_places(&mut self.cx);
+        self.membership.find_one_way(&mut self.cx);
+        self.find_skew();
+        self.replication
+            .choose_snapshot_source(&mut self.membership, &mut self.cx);
+        self.review_clock_reports();
+        self.find_caught_up();
+        self.flows.forget_idle(now);
+        self.forwarding
+            .choose_dissemination(&mut self.membership, &mut self.cx);
+        self.repair.forget_waits(&self.cx);
+        self.review_tombstones();
+        self.cx.cells.collect_origins();
+        self.membership
+            .renew_unreached(self.forwarding.is_active(), &mut self.cx);
+        self.membership.choose_relays(&mut self.cx);
+        self.dispatch_events();
+        self.repair.ask_someone(&mut self.membership, &mut self.cx);
+        self.cx.stats.cell_bytes = self.cx.cells.bytes() as u64;
+        self.cx.stats.spread_bytes = self.forwarding.spread_bytes() as u64;
+        let oldest = self
+            .membership
+            .links()
+            .iter()
+            .map(|l| self.staleness_ns(l))
+            .max();
+        self.cx.stats.staleness_ns = oldest.unwrap_or(0);
+    }
+
+    pub(super) fn run_repairs(&mut self) {
+        for at in self
+            .repair
+            .repairs_on_time(&self.replication, &self.membership, &mut self.cx)
+        {
+            self.touch(at);
+        }
+    }
+}
