@@ -16,10 +16,9 @@ mod worker;
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use gabion_rule::{Key, KeyHasher};
+use gabion_rule::KeyHasher;
 
 pub(crate) use access::{Jobs, StateLink};
 pub use status::{StateMetric, StateStatus, StatusWords};
@@ -102,7 +101,6 @@ pub struct Persistence {
     pub status: StateStatus,
     /// The driver opens no socket and only serves the file.
     pub standalone: bool,
-    forgotten: Arc<Mutex<Vec<Key>>>,
 }
 
 impl Persistence {
@@ -113,7 +111,6 @@ impl Persistence {
             secret,
             status,
             standalone,
-            forgotten: Arc::default(),
         }
     }
 
@@ -127,30 +124,11 @@ impl Persistence {
             secret,
             status: StateStatus::default(),
             standalone: false,
-            forgotten: Arc::default(),
         })
     }
 
     /// Whether there is a state file.
     pub fn is_durable(&self) -> bool {
         matches!(self.medium, Medium::Disk(_))
-    }
-
-    /// Drops the saved counts of `keys`. Call it, and remove their rows from the table, while the
-    /// driver is paused ([`crate::Replacer`]). spec: state-9
-    pub fn forget(&self, keys: impl IntoIterator<Item = Key>) {
-        self.forgotten
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .extend(keys);
-    }
-
-    fn take_forgotten(&self) -> Vec<Key> {
-        std::mem::take(
-            &mut self
-                .forgotten
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner),
-        )
     }
 }

@@ -6,7 +6,6 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use gabion_node::{Node, Now};
-use gabion_rule::Key;
 use tokio::sync::mpsc::{unbounded_channel, UnboundedReceiver, UnboundedSender};
 
 use super::Persistence;
@@ -45,7 +44,6 @@ impl StateLink {
             jobs,
             ending,
             ended: None,
-            forgotten: self.persistence.take_forgotten(),
         });
         Jobs {
             queue,
@@ -118,8 +116,6 @@ pub(super) struct Access {
     jobs: UnboundedSender<Job>,
     ending: mpsc::Receiver<Ended>,
     ended: Option<Ended>,
-    /// Keys to leave out when the file is merged, until it has been saved without them.
-    pub(super) forgotten: Vec<Key>,
 }
 
 impl Access {

@@ -66,6 +66,5 @@ fn take(mut file: &File, header: &Header, node: &mut Access) -> io::Result<()> {
         }
         file.set_len(0)?;
     }
-    node.forgotten.clear();
     Ok(())
 }

@@ -22,11 +22,7 @@ pub(super) fn read(
     header.check_owner(ours)?;
     let (mut counts, mut live, mut done) = (0, 0, false);
     while !done {
-        let mut batch = Batch::read(&mut input, BATCH)?;
-        let forgotten = &node.forgotten;
-        batch
-            .counts
-            .retain(|count| forgotten.binary_search(&count.key).is_err());
+        let batch = Batch::read(&mut input, BATCH)?;
         (counts, done) = (counts + batch.counts.len(), batch.is_last);
         live += node.call(move |node, moment| {
             node.remember(&batch.resets, &batch.flags);

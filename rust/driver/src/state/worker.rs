@@ -41,26 +41,15 @@ pub(crate) fn start(
     let thread = std::thread::Builder::new().name("gabion-state".to_owned());
     thread.spawn(move || {
         let _ending: mpsc::Sender<()> = ending;
-        let mut forgotten = Vec::new();
-        for mut node in &nodes {
+        for node in &nodes {
             // After several quick reloads only the last node matters: it has the table's counts.
-            for newer in nodes.try_iter() {
-                forgotten.append(&mut node.forgotten);
-                node = newer;
-            }
-            node.forgotten.append(&mut forgotten);
-            node.forgotten.sort_unstable();
-            forgotten = match &persistence.medium {
+            let mut node = nodes.try_iter().last().unwrap_or(node);
+            match &persistence.medium {
                 Medium::Disk(file) => {
-                    let mut worker = Worker::new(&persistence, &file.path, header, node);
-                    worker.run(file.interval);
-                    worker.node.forgotten
+                    Worker::new(&persistence, &file.path, header, node).run(file.interval)
                 }
-                Medium::Memory(handoff) => {
-                    handoff.serve(&header, &mut node);
-                    node.forgotten
-                }
-            };
+                Medium::Memory(handoff) => handoff.serve(&header, &mut node),
+            }
         }
     })?;
     Ok((link, ended))
@@ -283,7 +272,6 @@ impl Worker {
             superseded.stamp = None;
         }
         (self.saved, self.has_saved) = (Some(moment.revision), true);
-        self.node.forgotten.clear();
         self.status
             .set(Word::Bytes, target.stamp.map_or(0, |stamp| stamp.bytes));
         self.status.increment(Word::Saves);
