@@ -1,8 +1,12 @@
-//! Frames on their way to the socket, collected so that one system call sends many.
+//! Frames to and from the socket, collected so that one system call moves many.
 
 use std::net::SocketAddr;
 
 use gabion_wire::MAX_FRAME_BYTES;
+use quinn_udp::RecvMeta;
+
+use crate::limits::RECEIVE_BUFFER_BYTES;
+use crate::socket::canonical;
 
 /// Frames per system call.
 pub(crate) const BATCH_FRAMES: usize = 16;
@@ -17,6 +21,32 @@ pub(crate) struct Datagram {
 impl Datagram {
     pub(crate) fn bytes(&self) -> &[u8] {
         &self.buffer[..self.length]
+    }
+}
+
+/// Room for the datagrams of one receive call.
+pub(crate) struct Inbox {
+    pub(crate) buffers: [[u8; RECEIVE_BUFFER_BYTES]; BATCH_FRAMES],
+    pub(crate) headers: [RecvMeta; BATCH_FRAMES],
+}
+
+impl Inbox {
+    pub(crate) fn new() -> Box<Self> {
+        Box::new(Inbox {
+            buffers: [[0; RECEIVE_BUFFER_BYTES]; BATCH_FRAMES],
+            headers: Default::default(),
+        })
+    }
+
+    /// The source and content of the first `count` datagrams.
+    pub(crate) fn datagrams(&self, count: usize) -> impl Iterator<Item = (SocketAddr, &[u8])> {
+        let filled = self.headers.iter().zip(&self.buffers).take(count);
+        filled.map(|(header, buffer)| {
+            (
+                canonical(header.addr),
+                buffer.get(..header.len).unwrap_or(buffer),
+            )
+        })
     }
 }
 
@@ -78,6 +108,37 @@ mod tests {
     use crate::port::Port;
     use crate::socket::UdpBinder;
     use crate::DriverStats;
+
+    #[tokio::test]
+    async fn bursts_of_any_size_arrive_whole_and_long_datagrams_are_cut() {
+        let sender = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let (mut port, mut stats, mut inbox) = (
+            Port::new("127.0.0.1:0".parse().unwrap()),
+            DriverStats::default(),
+            Inbox::new(),
+        );
+        port.ensure(0, &mut UdpBinder, &mut stats);
+        for burst in [1, BATCH_FRAMES, 2 * BATCH_FRAMES + 1] {
+            for n in 0..burst {
+                sender
+                    .send_to(&vec![7; 70 * n], port.local_addr().unwrap())
+                    .unwrap();
+            }
+            let mut lengths = Vec::new();
+            while lengths.len() < burst {
+                port.readable().await;
+                let count = port.receive(&mut inbox, &mut stats);
+                let ours = inbox
+                    .datagrams(count)
+                    .filter(|(from, _)| *from == sender.local_addr().unwrap());
+                lengths.extend(ours.map(|(_, bytes)| bytes.len()));
+            }
+            lengths.sort_unstable();
+            assert!(lengths
+                .into_iter()
+                .eq((0..burst).map(|n| RECEIVE_BUFFER_BYTES.min(70 * n))));
+        }
+    }
 
     #[tokio::test]
     async fn a_bad_address_in_a_batch_costs_only_its_own_frame() {

@@ -6,7 +6,7 @@
 
 use std::net::SocketAddr;
 
-use crate::batch::Datagram;
+use crate::batch::{Datagram, Inbox};
 use crate::limits::{
     REBIND_MAX_NS, REBIND_MIN_NS, SEND_ERRORS_BEFORE_REBIND, STAND_IN_AFTER_NS, STAND_IN_LOOK_NS,
 };
@@ -161,33 +161,30 @@ impl Port {
         Step::Bound
     }
 
-    /// One datagram that is ready, if any. Errors are counted and, if they are the socket's, cost
-    /// it its place.
-    pub(crate) fn receive(
-        &mut self,
-        buf: &mut [u8],
-        stats: &mut DriverStats,
-    ) -> Option<(usize, SocketAddr)> {
+    /// Takes datagrams that are ready and returns how many. Errors are counted and, if they are
+    /// the socket's, cost it its place.
+    pub(crate) fn receive(&mut self, inbox: &mut Inbox, stats: &mut DriverStats) -> usize {
         // A peer's ICMP errors may queue up before a datagram: pass a bounded number of them.
         for _ in 0..SEND_ERRORS_BEFORE_REBIND {
-            let result = self.link.as_ref()?.try_recv(buf);
-            match result {
-                Ok((length, from)) => {
-                    stats.received += 1;
-                    stats.received_bytes += length as u64;
-                    return Some((length, from));
+            let Some(link) = &self.link else { break };
+            match link.try_recv(inbox) {
+                Ok(count) => {
+                    for (_, bytes) in inbox.datagrams(count) {
+                        stats.received += 1;
+                        stats.received_bytes += bytes.len() as u64;
+                    }
+                    return count;
                 }
                 Err(error) => match judge(&error) {
-                    Fault::NotReady => return None,
+                    Fault::NotReady => break,
                     Fault::Peer => stats.receive_errors += 1,
                     Fault::Socket => {
                         self.give_up(&error, stats);
-                        return None;
                     }
                 },
             }
         }
-        None
+        0
     }
 
     /// Returns how many frames of a non-empty batch left or were given up and counted; 0 when the

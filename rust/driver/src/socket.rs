@@ -9,16 +9,17 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::Pin;
 
+use quinn_udp::{UdpSocketState, BATCH_SIZE};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::UdpSocket;
 
-use crate::batch::Datagram;
+use crate::batch::{Datagram, Inbox, BATCH_FRAMES};
 use crate::limits::SOCKET_BUFFER_BYTES;
 
 /// What the loop needs of a socket. Tests put faults behind it.
 pub(crate) trait Link: Send + 'static {
-    /// Takes one datagram that is ready, or `WouldBlock`.
-    fn try_recv(&self, buf: &mut [u8]) -> io::Result<(usize, SocketAddr)>;
+    /// Takes datagrams that are ready and returns how many, or `WouldBlock`.
+    fn try_recv(&self, inbox: &mut Inbox) -> io::Result<usize>;
     /// Sends one datagram, or `WouldBlock`.
     fn try_send(&self, bytes: &[u8], to: SocketAddr) -> io::Result<()>;
     /// Sends the first datagrams of a non-empty batch and returns how many. An error concerns
@@ -54,6 +55,8 @@ impl Binder for UdpBinder {
 /// A real UDP socket.
 pub(crate) struct UdpLink {
     socket: UdpSocket,
+    /// `None` where the system refuses its set-up; datagrams are then read one by one.
+    batcher: Option<UdpSocketState>,
     local: SocketAddr,
     buffers: (usize, usize),
 }
@@ -76,8 +79,14 @@ impl UdpLink {
         );
         let socket = UdpSocket::from_std(socket.into())?;
         let local = socket.local_addr()?;
+        // Set up on a spare socket, since that also turns on coalescing and forbids fragments.
+        let spare = Socket::new(domain, Type::DGRAM, Some(Protocol::UDP));
+        let batcher = spare
+            .and_then(|spare| UdpSocketState::new((&spare).into()))
+            .ok();
         Ok(Self {
             socket,
+            batcher,
             local,
             buffers,
         })
@@ -85,9 +94,27 @@ impl UdpLink {
 }
 
 impl Link for UdpLink {
-    fn try_recv(&self, buf: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
-        let (length, from) = self.socket.try_recv_from(buf)?;
-        Ok((length, canonical(from)))
+    fn try_recv(&self, inbox: &mut Inbox) -> io::Result<usize> {
+        let Some(batcher) = &self.batcher else {
+            let header = &mut inbox.headers[0];
+            (header.len, header.addr) = self.socket.try_recv_from(&mut inbox.buffers[0])?;
+            return Ok(1);
+        };
+        let mut count = 0;
+        let result = self.socket.try_io(tokio::io::Interest::READABLE, || {
+            let mut buffers = inbox.buffers.each_mut().map(|b| io::IoSliceMut::new(b));
+            count = batcher.recv((&self.socket).into(), &mut buffers, &mut inbox.headers)?;
+            // A short batch has emptied the queue; saying so saves the call that would find out.
+            match count < BATCH_FRAMES.min(BATCH_SIZE) {
+                true => Err(io::ErrorKind::WouldBlock.into()),
+                false => Ok(count),
+            }
+        });
+        if count > 0 {
+            Ok(count)
+        } else {
+            result
+        }
     }
 
     fn try_send(&self, bytes: &[u8], to: SocketAddr) -> io::Result<()> {
@@ -211,19 +238,21 @@ mod tests {
         plain.writable().await.unwrap();
         let to = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), dual.local_addr().port());
         plain.try_send(b"ping", to).unwrap();
-        let mut buf = [0; 16];
-        let (length, from) = receive(&dual, &mut buf).await;
-        assert_eq!((&buf[..length], from), (&b"ping"[..], plain.local_addr()));
+        let (from, bytes) = receive(&dual).await;
+        assert_eq!((&bytes[..], from), (&b"ping"[..], plain.local_addr()));
         dual.try_send(b"pong", from).unwrap();
-        let (length, _) = receive(&plain, &mut buf).await;
-        assert_eq!(&buf[..length], b"pong");
+        assert_eq!(receive(&plain).await.1, b"pong");
     }
 
-    async fn receive(link: &UdpLink, buf: &mut [u8]) -> (usize, SocketAddr) {
+    async fn receive(link: &UdpLink) -> (SocketAddr, Vec<u8>) {
+        let mut inbox = Inbox::new();
         loop {
             link.readable().await.unwrap();
-            match link.try_recv(buf) {
-                Ok(got) => return got,
+            match link.try_recv(&mut inbox) {
+                Ok(count) => {
+                    let (from, bytes) = inbox.datagrams(count).next().unwrap();
+                    return (from, bytes.to_vec());
+                }
                 Err(e) => assert_eq!(judge(&e), Fault::NotReady, "{e}"),
             }
         }

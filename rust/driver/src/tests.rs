@@ -262,9 +262,9 @@ impl FaultyLink {
 type Ready<'a> = std::pin::Pin<Box<dyn std::future::Future<Output = io::Result<()>> + Send + 'a>>;
 
 impl Link for FaultyLink {
-    fn try_recv(&self, buf: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
+    fn try_recv(&self, inbox: &mut crate::batch::Inbox) -> io::Result<usize> {
         self.check()?;
-        self.inner.try_recv(buf)
+        self.inner.try_recv(inbox)
     }
     fn try_send(&self, bytes: &[u8], to: SocketAddr) -> io::Result<()> {
         self.check()?;

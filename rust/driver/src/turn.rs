@@ -14,14 +14,14 @@ use gabion_node::{Effect, Input, Node, Note, Now, PeerView, Progress};
 use gabion_pump::{Counters, Pump};
 use tokio::sync::watch;
 
-use crate::batch::Batch;
+use crate::batch::{Batch, Inbox};
 use crate::clock::{difference_ns, monotonic_ns, Steering};
 use crate::driver::Shared;
 use crate::entropy::Entropy;
 use crate::health::{becomes_ready, Warnings};
 use crate::limits::{
     BURST_PAUSE_MAX_NS, EFFECTS_PER_TURN, FAREWELL_NS, POLL_MAX_NS, POLL_MIN_NS, RECEIVES_PER_TURN,
-    RECEIVE_BUFFER_BYTES, SENDS_PER_TURN, SNAPSHOT_EVERY_NS, SNAPSHOT_PER_RULE_NS, TIMER_EARLY_NS,
+    SENDS_PER_TURN, SNAPSHOT_EVERY_NS, SNAPSHOT_PER_RULE_NS, TIMER_EARLY_NS,
 };
 use crate::machine::Machine;
 use crate::orders::{Desk, Told};
@@ -68,7 +68,7 @@ pub(crate) struct Loop<'a, T: Counters, B> {
     pump: Pump,
     port: Port,
     entropy: Entropy,
-    received: Box<[u8]>,
+    received: Box<Inbox>,
     /// Between turns: the frames that wait for room in the kernel.
     outgoing: Batch,
     discovery_ended: bool,
@@ -105,7 +105,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             pump,
             port: port.unwrap_or_else(|| Port::new(lasting.bound.unwrap_or(machine.bind))),
             entropy: machine.entropy(),
-            received: vec![0; RECEIVE_BUFFER_BYTES].into_boxed_slice(),
+            received: Inbox::new(),
             outgoing: Batch::new(),
             discovery_ended: false,
             discovered: None,
@@ -208,7 +208,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         self.steer(now.mono_ns);
         self.publish_if_due(now.mono_ns);
         self.check_readiness(now.mono_ns);
-        received == RECEIVES_PER_TURN || sent >= SENDS_PER_TURN || pump_busy
+        received >= RECEIVES_PER_TURN || sent >= SENDS_PER_TURN || pump_busy
     }
 
     fn ensure_port(&mut self) {
@@ -268,18 +268,21 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
 
     /// Hands what is ready to the node; returns how many datagrams that were.
     fn receive(&mut self) -> usize {
-        for count in 0..RECEIVES_PER_TURN {
-            let Some((length, from)) = self
+        let mut total = 0;
+        while total < RECEIVES_PER_TURN {
+            let count = self
                 .port
-                .receive(&mut self.received, &mut self.lasting.stats)
-            else {
-                return count;
-            };
-            let now = self.now();
-            let bytes = self.received.get(..length).unwrap_or_default();
-            self.node.handle(Input::Datagram { from, bytes }, now);
+                .receive(&mut self.received, &mut self.lasting.stats);
+            if count == 0 {
+                break;
+            }
+            for (from, bytes) in self.received.datagrams(count) {
+                self.node
+                    .handle(Input::Datagram { from, bytes }, self.now());
+            }
+            total += count;
         }
-        RECEIVES_PER_TURN
+        total
     }
 
     fn pump_if_due(&mut self, active: bool) -> bool {
