@@ -125,7 +125,7 @@ struct GossipArguments {
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
     /// Only scenarios with this in their kind: burst, hot_row, loss, new_keys, heal, mesh, cluster,
-    /// state_file.
+    /// state_file, oracle, catch_up, replacements, cost.
     #[arg(long, value_name = "KIND")]
     only: Option<String>,
     /// The program under test.
@@ -139,8 +139,21 @@ fn on_gossip(arguments: GossipArguments, report: &mut Report) -> Result<(), Benc
     if arguments.scenarios.is_none() && "state_file".contains(only.unwrap_or_default()) {
         gossip::state_file::run(report);
     }
-    let work = gossip::run(scenarios, only, arguments.gabiond, json, report);
-    tokio::runtime::Runtime::new()?.block_on(work)
+    let runtime = tokio::runtime::Runtime::new()?;
+    if arguments.scenarios.is_none() {
+        runtime.block_on(gossip::run_targets(
+            only.unwrap_or_default(),
+            &arguments.gabiond,
+            report,
+        ));
+    }
+    runtime.block_on(gossip::run(
+        scenarios,
+        only,
+        arguments.gabiond,
+        json,
+        report,
+    ))
 }
 
 fn main() -> ExitCode {

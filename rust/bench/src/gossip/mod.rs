@@ -7,6 +7,7 @@
 mod curves;
 mod fanout;
 mod full_mesh;
+mod rollouts;
 mod scale;
 mod skew;
 pub mod state_file;
@@ -20,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use crate::core::mesh;
 use crate::limits::CLUSTER_LOADS;
 use crate::report::{Figure, Report};
-use crate::served::{cluster, ServedOptions};
+use crate::served::{cluster, gossip_cost, ServedOptions};
 use crate::BenchError;
 
 /// The scenarios of the bars.
@@ -318,6 +319,31 @@ pub async fn run(
         std::fs::write(path, text + "\n")?;
     }
     Ok(())
+}
+
+/// Measures the targets that take no scenario, or those with `only` in their name.
+pub async fn run_targets(only: &str, gabiond: &Path, report: &mut Report) {
+    if "oracle".contains(only) {
+        report.take("oracle", Ok(rollouts::oracle(10_000)));
+    }
+    if "catch_up".contains(only) {
+        report.take("catch_up", Ok(rollouts::catch_up(1_000_000)));
+    }
+    if "replacements".contains(only) {
+        for (keys, keys_each) in [(50_000, 1_000), (2_000, 2_000)] {
+            report.take(
+                "replacements",
+                Ok(rollouts::replacements(1_000, keys, keys_each)),
+            );
+        }
+    }
+    if "cost".contains(only) {
+        let options = ServedOptions {
+            gabiond: gabiond.to_owned(),
+            only: None,
+        };
+        report.take("cost", gossip_cost::measure(&options).await);
+    }
 }
 
 impl Scenario {

@@ -143,8 +143,10 @@ fn measure_with(file: &Path) -> Result<Vec<Figure>, BenchError> {
     let missing = (0..KEYS).filter(|key| !member.has_hit(BULK, *key)).count();
 
     wait_for("the socket", || member.driver.local_addr().is_some())?;
+    let started = Instant::now();
     let peer = Member::start(None, member.driver.local_addr())?;
     wait_for("catch-up", || peer.driver.is_caught_up())?;
+    let catch_up_s = started.elapsed().as_secs_f64();
     let saves = member.metric("saves_total");
     let (mut decisions, mut arrivals) = (Vec::new(), Vec::new());
     for key in KEYS..KEYS + PROBES {
@@ -162,6 +164,7 @@ fn measure_with(file: &Path) -> Result<Vec<Figure>, BenchError> {
     Ok(vec![
         Figure::stated(name("size"), member.metric("bytes") / 1e6, "MB"),
         Figure::barred(name("load"), load_s, "s", Bar::AtMost(2.0)),
+        Figure::barred(name("peer catch-up"), catch_up_s, "s", Bar::AtMost(5.0)),
         Figure::barred(
             name("keys missing after the load"),
             missing as f64,

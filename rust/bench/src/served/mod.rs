@@ -4,6 +4,7 @@
 
 pub mod cluster;
 pub mod exact;
+pub(crate) mod gossip_cost;
 mod load;
 pub mod ratio;
 pub mod reload;
