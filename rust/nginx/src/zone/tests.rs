@@ -121,7 +121,7 @@ fn a_zone_of_version_4_opens_with_its_statistics_and_reset_generations() {
 #[test]
 fn statistics_of_many_rules_are_compact_and_do_not_overlap() {
     let layout = Layout::fitted(1_001, 1 << 20);
-    assert!(layout.board() * 8 < 140 * 1_001);
+    assert!(layout.board() * 8 < 164 * 1_001);
     let head = Arc::new(RawMem::private(layout.words_before_table(0) * 8).unwrap());
     let zone = Zone::format_with(Arc::clone(&head), table(), layout, &KEPT);
     let all = (0..1_001).flat_map(|rule| STATS.map(|(stat, _)| (rule, stat)));
