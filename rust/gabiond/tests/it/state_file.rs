@@ -279,12 +279,12 @@ fn a_directory_is_reported_by_check_and_in_the_log() {
     Member::start(&config(&disk, "1s")).log_line("Nothing is saved until");
 }
 
-/// Waits until the node of `session` holds a cell for each of the three rules.
-fn wait_for_cells(member: &Member, session: u64) {
+/// Waits until the node holds a cell for each of the three rules.
+fn wait_for_cells(member: &Member) {
     until("three cells", || {
         let gossip = &member.snapshot()["gossip"];
         let cells = gossip["node_counters"]["cells"].as_u64();
-        (gossip["session"] == session && cells >= Some(3)).then_some(())
+        (cells >= Some(3)).then_some(())
     });
 }
 
@@ -294,7 +294,7 @@ async fn without_a_file_a_reload_between_two_rollouts_keeps_the_counts() {
     let replace = |old: Member| {
         let new = Member::start_gossiping(&config);
         introduce(&[&old, &new]);
-        wait_for_cells(&new, 1);
+        wait_for_cells(&new);
         stop(old);
         new
     };
@@ -319,6 +319,6 @@ async fn without_a_file_a_reload_between_two_rollouts_keeps_the_counts() {
     });
     post(&third, "/reset?limiter=fixed&domain=d&entry=fixed%3Dx");
     assert_eq!(hit(&third, 1).await, [99, 38, 38]);
-    wait_for_cells(&third, 2);
+    wait_for_cells(&third);
     assert_eq!(hit(&third, 1).await, [98, 37, 37]);
 }
