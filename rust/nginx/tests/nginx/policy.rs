@@ -329,7 +329,7 @@ fn a_shadow_beside_an_enforced_rule_shows_what_it_would_deny() {
     });
     let page = nginx.get("/metrics").body;
     assert!(
-        page.contains(r#"rule="new",result="rejected_dry_run"} 2"#),
+        page.contains(r#"rule="new",result="rejected_dry_run"} 3"#),
         "{page}"
     );
 }
