@@ -171,8 +171,7 @@ async fn serve(
     tokio::spawn(crate::evictions::report(Arc::clone(member.engine())));
     let reloads = start_reloads(&member, origin, xds)?;
     let (stop, stopped) = watch::channel(false);
-    let body_bytes = server.max_request_bytes;
-    let json_router = json::router(Arc::clone(&member), body_bytes);
+    let json_router = json::router(Arc::clone(&member), server.max_request_bytes);
     let json = json.map(|gate| serve_until(gate, json_router, wait_for(&stopped)));
     let (reporter, health) = tonic_health::server::health_reporter();
     let mut readiness = Readiness::new(&member, reporter);
