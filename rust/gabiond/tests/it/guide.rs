@@ -111,7 +111,7 @@ fn commands(document: &str) -> BTreeSet<String> {
             "" | "sh" | "bash" => {
                 found.extend(lines.replace("\\\n", "").lines().map(str::to_owned))
             }
-            "yaml" | "text" | "nginx" => {}
+            "yaml" | "text" | "nginx" | "rust" | "toml" => {}
             other => panic!("a block of {other}: say here what becomes of it"),
         }
     }
