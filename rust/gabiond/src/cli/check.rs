@@ -105,7 +105,8 @@ fn missing_directories(config: &Config) -> impl Iterator<Item = String> + '_ {
 }
 
 fn prepare(config: Config, path: &Path) -> Result<Prepared, String> {
-    Prepared::new(config).map_err(|error| format!("{}: {error}", path.display()))
+    Prepared::new(config)
+        .map_err(|error| format!("{}: storage.table_bytes: {error}", path.display()))
 }
 
 fn expand(config: &Config) -> String {
