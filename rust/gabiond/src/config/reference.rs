@@ -219,7 +219,8 @@ impl Walk {
             let is_configuration = || {
                 let bytes = read_config(&path).unwrap_or_default();
                 let text = String::from_utf8_lossy(&bytes).replace(['"', '\'', ' '], "");
-                text.contains("domain:") || text.contains("descriptors:")
+                let is_native = text.lines().any(|line| line.starts_with("limits:"));
+                !is_native && (text.contains("domain:") || text.contains("descriptors:"))
             };
             let is_doubtful = has_yaml || name.starts_with('.') || name.starts_with("README");
             if is_doubtful && (is_leftover() || !is_configuration()) {

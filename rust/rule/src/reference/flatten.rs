@@ -281,7 +281,7 @@ fn metric_values(item: &Item<'_>) -> Vec<String> {
         .is_some_and(|l| l.rate.is_some());
     let all = item.branch().detailed;
     let varies = |branch: &&&Branch| {
-        let exact = branch.turn() == 0;
+        let exact = matches!(branch.value, BranchValue::Exact(_));
         (all || branch.measured) && !branch.shared && !exact
     };
     let mut keys: Vec<String> = Vec::new();

@@ -226,7 +226,7 @@ descriptors:
 - {key: path, value: /api*, rate_limit: {unit: minute, requests_per_unit: 2}}
 - {key: path, value: /api/v1, rate_limit: {unit: minute, requests_per_unit: 3}}
 - {key: path, value: /api/v2*, rate_limit: {unit: minute, requests_per_unit: 4}}
-- {key: star, value: 'a*b', rate_limit: {unit: minute, requests_per_unit: 5}}
+- {key: star, value: 'a*b', detailed_metric: on, rate_limit: {unit: minute, requests_per_unit: 5}}
 - {key: slash, value: 'a\*', rate_limit: {unit: minute, requests_per_unit: 6}}
 - {key: any, value: '*', rate_limit: {unit: minute, requests_per_unit: 7}}
 "#,
