@@ -1,6 +1,7 @@
 package reference
 
 import (
+	"encoding/json"
 	"flag"
 	"fmt"
 	"io"
@@ -21,6 +22,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	health "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
 var xdsRules = flag.Int("xds-rules", 1000, "rules in the large xDS update")
@@ -53,13 +55,20 @@ func yearly(limit uint32, routes int) *conf.RateLimitConfig {
 	return &conf.RateLimitConfig{Name: "default/gateway/http", Domain: "d", Descriptors: all}
 }
 
+// charge returns what remains of the limit on awkwardKey.
+func (s *service) charge(value string, hits uint64) uint32 {
+	descriptors := []*common.RateLimitDescriptor{{
+		Entries:    []*common.RateLimitDescriptor_Entry{{Key: awkwardKey, Value: value}},
+		HitsAddend: wrapperspb.UInt64(hits),
+	}}
+	response := must(s.call(&rls.RateLimitRequest{Domain: "d", Descriptors: descriptors}))
+	return response.Statuses[0].LimitRemaining
+}
+
 func (s *service) leaves(t *testing.T, remaining uint32) {
 	t.Helper()
-	entries := []*common.RateLimitDescriptor_Entry{{Key: awkwardKey, Value: "v"}}
-	descriptors := []*common.RateLimitDescriptor{{Entries: entries}}
-	got, err := s.call(&rls.RateLimitRequest{Domain: "d", Descriptors: descriptors})
-	if err != nil || got.Statuses[0].LimitRemaining != remaining {
-		t.Errorf("want %d remaining, got %v, %v", remaining, got, err)
+	if got := s.charge("v", 1); got != remaining {
+		t.Errorf("want %d remaining, got %d", remaining, got)
 	}
 }
 
@@ -119,6 +128,27 @@ func TestXdsKeepsCountsOverUpdatesRejectionsAndRestarts(t *testing.T) {
 	s.leaves(t, 0)
 }
 
+func TestXdsMembersShareCounts(t *testing.T) {
+	c, peers, addresses := startControlPlane(t), t.TempDir()+"/peers", ""
+	must(0, os.WriteFile(peers, nil, 0o600))
+	env := append(c.env, "GABION_GOSSIP_BIND=127.0.0.1:0", "GABION_ADMIN_BIND=127.0.0.1:0",
+		"GABION_DISCOVERY_FILE="+peers)
+	members := []*service{serve(t, "GABIOND", nil, env...), serve(t, "GABIOND", nil, env...)}
+	c.apply(t, yearly(100, 0))
+	for _, s := range members {
+		var status struct{ Addresses struct{ Gossip string } }
+		waitFor(t, "the gossip port", func() bool {
+			json.Unmarshal([]byte(s.page(t, "/snapshot")), &status)
+			return status.Addresses.Gossip != ""
+		})
+		addresses += status.Addresses.Gossip + "\n"
+	}
+	must(0, os.WriteFile(peers, []byte(addresses), 0o600))
+	members[0].awaitHealth(t, true)
+	members[0].leaves(t, 99)
+	waitFor(t, "the peer's hit", func() bool { return members[1].charge("v", 0) == 99 })
+}
+
 func TestXdsReadinessVariables(t *testing.T) {
 	c := startControlPlane(t)
 	forced := append(c.env, "FORCE_START_WITHOUT_INITIAL_CONFIG=true")
@@ -175,12 +205,9 @@ func TestXdsLargeUpdateLosesNoRequest(t *testing.T) {
 	var traffic sync.WaitGroup
 	defer func() { done.Store(true); traffic.Wait() }()
 	traffic.Go(func() {
-		entries := []*common.RateLimitDescriptor_Entry{{Key: awkwardKey, Value: "busy"}}
-		descriptors := []*common.RateLimitDescriptor{{Entries: entries}}
 		for ; !done.Load(); time.Sleep(5 * time.Millisecond) {
-			got, err := s.call(&rls.RateLimitRequest{Domain: "d", Descriptors: descriptors})
-			if err != nil || got.Statuses[0].LimitRemaining == 0 {
-				t.Error(got, err)
+			if s.charge("busy", 1) == 0 {
+				t.Error("a request matched no rule")
 				return
 			}
 		}
