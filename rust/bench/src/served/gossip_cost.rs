@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use gabion_sim::rng::Rng;
 use gabion_testkit::member::{start_cluster, ClusterSpec, Member};
 use gabion_testkit::RunDir;
 use tokio::task::JoinSet;
 
 use super::{load, ServedOptions};
 use crate::report::{Bar, Figure};
-use crate::rig::Picker;
 use crate::{system, BenchError};
 
 const LOAD_S: u32 = 10;
@@ -51,11 +51,11 @@ async fn cost(
         clients.push(load::connect(member.envoy).await?);
     }
     let before = spent(&members).await?;
-    let (mut random, mut calls) = (Picker(1), JoinSet::new());
+    let (mut random, mut calls) = (Rng::new(1), JoinSet::new());
     let mut every = tokio::time::interval(Duration::from_secs(1) / per_s);
     for mut client in clients.into_iter().cycle().take((per_s * LOAD_S) as usize) {
         every.tick().await;
-        let key = (random.next() % keys).to_string();
+        let key = random.below(keys).to_string();
         calls.spawn(async move {
             load::ask(&mut client, &key)
                 .await
