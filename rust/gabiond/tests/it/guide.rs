@@ -31,7 +31,8 @@ const STARTS: [&str; 9] = [
     "POST ",
 ];
 /// The commands of gabiond beside serving.
-const COMMANDS: [&str; 7] = [
+const COMMANDS: [&str; 8] = [
+    "keygen",
     "check",
     "explain",
     "import",
@@ -166,7 +167,7 @@ impl World {
         let ports = std::fs::read_to_string(member.scratch.0.join("ports.json")).unwrap();
         let ports: serde_json::Value = serde_json::from_str(&ports).unwrap();
         let scratch = Scratch::new();
-        std::fs::create_dir_all(scratch.0.join("ratelimit/config")).unwrap();
+        std::fs::create_dir_all(scratch.0.join("keys")).unwrap();
         std::fs::create_dir_all(scratch.0.join("man")).unwrap();
         scratch.file("ratelimit/config/mail.yaml", REFERENCE);
         scratch.file("CONFIG.yaml", &format!("{}{RULES}", crate::common::PORTS));
@@ -222,6 +223,7 @@ impl World {
         match &*first {
             "top" => words.extend(["-n".to_owned(), "1".to_owned()]),
             "explain" | "reset" => {}
+            "keygen" => return self.runs(form, &[first.clone(), self.path("keys")]),
             "check" | "import" | "completions" | "man" => return self.runs(form, &words),
             _ => return self.serves(form, &words),
         }
