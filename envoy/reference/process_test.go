@@ -3,6 +3,7 @@ package reference
 
 import (
 	"context"
+	"encoding/binary"
 	"fmt"
 	"io"
 	"net"
@@ -12,6 +13,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -111,7 +113,9 @@ func (p *process) urls() (urls []string) {
 	for line := range strings.Lines(string(must(os.ReadFile("/proc/net/tcp")))) {
 		if f := strings.Fields(line); f[3] == "0A" && own["socket:["+f[9]+"]"] {
 			port := must(strconv.ParseUint(f[1][9:], 16, 16))
-			urls = append(urls, fmt.Sprint("http://127.0.0.1:", port))
+			host := uint32(must(strconv.ParseUint(f[1][:8], 16, 32)))
+			ip := binary.NativeEndian.AppendUint32(nil, host)
+			urls = append(urls, fmt.Sprintf("http://%v:%d", net.IP(ip), port))
 		}
 	}
 	return urls
@@ -141,12 +145,22 @@ type service struct {
 	client   rls.RateLimitServiceClient
 }
 
+var hosts atomic.Uint32
+
+// loopback returns a new address. The reference service sets SO_REUSEPORT, so on a shared address
+// the kernel could give two of its listeners the same port.
+func loopback() string {
+	n := hosts.Add(1)
+	return net.IPv4(127, 1, byte(n>>8), byte(n)).String()
+}
+
 // serve starts GABIOND or REFERENCE the way a manifest for the reference service does.
 func serve(t testing.TB, variable string, files map[string]string, env ...string) *service {
 	dir := directory(t, files)
 	p := start(t, variable, append([]string{
 		"RUNTIME_ROOT=" + dir, "RUNTIME_WATCH_ROOT=false", "GRPC_UDS=" + dir + "/grpc",
-		"HOST=127.0.0.1", "PORT=0", "DEBUG_HOST=127.0.0.1", "DEBUG_PORT=0", "USE_STATSD=false",
+		"HOST=" + loopback(), "PORT=0", "DEBUG_HOST=" + loopback(), "DEBUG_PORT=0",
+		"USE_STATSD=false",
 		"GABION_ADMIN_BIND=off", "GABION_RUNTIME_WORKER_THREADS=1", "GOMAXPROCS=1",
 	}, env...), "/bin/ratelimit")
 	return connect(t, p, dir+"/grpc")
