@@ -134,3 +134,13 @@ pub const RELOAD_PAUSE: Duration = Duration::from_millis(100);
 pub const RELOAD_MS_MAX: f64 = 50.0;
 /// Envoy gives up an answer after this, as it is shipped.
 pub const RELOAD_ANSWER_MS_MAX: f64 = 20.0;
+
+// No benchmark uses these four; they are part of the released API.
+/// Requests per CPU second of gabiond with one rule, as a share of the echo server's.
+pub const ECHO_RATIO_MIN: f64 = 0.9;
+/// The same with ten rules that match, and headers.
+pub const ECHO_RATIO_MANY_MIN: f64 = 0.8;
+/// 99th percentile at half of saturation, as a multiple of the echo server's.
+pub const P99_RATIO_MAX: f64 = 2.0;
+/// How often the reference service may start before it is given up.
+pub const REFERENCE_STARTS: usize = 3;

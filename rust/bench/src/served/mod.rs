@@ -3,6 +3,7 @@
 //! I own the children and end them. I never talk to anything but loopback.
 
 pub mod cluster;
+pub mod echo;
 pub mod exact;
 pub(crate) mod gossip_cost;
 mod load;
