@@ -121,7 +121,11 @@ func TestXdsKeepsCountsOverUpdatesRejectionsAndRestarts(t *testing.T) {
 
 	must(0, syscall.Kill(s.pid, syscall.SIGTERM))
 	<-s.exited
-	s = serve(t, "GABIOND", nil, env...)
+	// A native rule must not make the state file load before the xDS rules are known.
+	rules := t.TempDir() + "/rules.yaml"
+	native := "limits: [{name: n, domain: native, descriptors: [{key: k}], rate: 1r/s}]"
+	must(0, os.WriteFile(rules, []byte(native), 0o600))
+	s = serve(t, "GABIOND", nil, append(env, "GABION_RULES_FILE="+rules)...)
 	s.awaitHealth(t, true)
 	s.leaves(t, 54)
 	c.apply(t)

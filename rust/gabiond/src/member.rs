@@ -163,8 +163,10 @@ impl Member {
         let (hasher, persistence) = keys_and_state(cluster, full.state);
         let orders = Arc::<Known>::default();
         let mut in_force = InForce::new(fixed, &made.specs, gossip.as_ref());
+        // Loading drops the counts of unknown rules, so the driver waits for the first xDS update.
+        let configured = crate::options::Options::get().is_configured(config.rules.rules().len());
         let driver = match (gossip, &counters) {
-            (Some(gossip), Some(counters)) => {
+            (Some(gossip), Some(counters)) if configured => {
                 let settings = (gossip, &runtime, persistence.clone());
                 let (driver, replacer) =
                     start_driver(settings, &made.specs, counters, &clock, &orders)?;
