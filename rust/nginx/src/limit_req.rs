@@ -73,7 +73,7 @@ impl Zones {
         for &word in options {
             match word.split_once('=') {
                 Some(("zone", text)) if zone.is_none() => {
-                    let why = "write zone=NAME:SIZE with at least 32k, such as zone=api:10m";
+                    let why = "write zone=NAME:SIZE in k or m, at least 32k, as in zone=api:10m";
                     zone = Some(parse_zone(text).ok_or_else(|| bad(word, why))?);
                 }
                 Some(("rate", text)) if rate.is_none() => {

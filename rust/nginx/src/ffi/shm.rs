@@ -5,9 +5,10 @@ use std::ffi::c_void;
 use std::ptr::{self, NonNull};
 use std::sync::Arc;
 
+use gabion::admit::Plan;
 use gabion::driver::{monotonic_ns, random_incarnation, random_node_id, ClusterClock};
 use gabion::rule::{CounterIdentity, KeyHasher};
-use gabion::table::{carry, RawMem, Table};
+use gabion::table::{carry, RawMem, SubSpec, Table};
 use ngx::ffi::{
     ngx_cycle, ngx_cycle_t, ngx_inherited, ngx_int_t, ngx_pagesize, ngx_shared_memory_add,
     ngx_shm_zone_t, ngx_slab_alloc, ngx_slab_pool_t,
@@ -35,16 +36,18 @@ struct Place<'c> {
 
 /// An index of the previous configuration, so that a reload takes time linear in the rules.
 pub(super) struct Inherited {
-    /// The old zones that hold each counter identity.
-    zones: BTreeMap<CounterIdentity, Vec<usize>>,
+    /// The old zones that hold each rule's counters.
+    zones: BTreeMap<u64, Vec<usize>>,
     orders: orders::Saved,
 }
 
 impl Inherited {
     fn of(old: &Ready) -> Inherited {
         let mut zones: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for bound in &old.catalog.rules {
-            zones.entry(bound.identity).or_default().push(bound.zone);
+        for (zone, plan) in old.catalog.zones.iter().enumerate() {
+            for name in plan.subs.iter().flat_map(counter_names) {
+                zones.entry(name).or_default().push(zone);
+            }
         }
         let mapped = old.catalog.zones.iter().zip(&old.zones);
         let mapped = mapped.filter_map(|(plan, zone)| Some((&**zone.get()?, &*plan.order_names)));
@@ -58,13 +61,23 @@ impl Inherited {
         let of_rules = plan
             .subs
             .iter()
-            .filter_map(|sub| self.zones.get(&sub.identity));
+            .flat_map(counter_names)
+            .filter_map(|name| self.zones.get(&name));
         let mut sources: BTreeSet<usize> = of_rules.flatten().copied().collect();
         if sources.is_empty() {
             sources.extend(self.zones.values().flatten().next());
         }
         sources
     }
+}
+
+/// A rule's identity and, for a token bucket, the name that survives a new rate or burst.
+fn counter_names(sub: &SubSpec) -> impl Iterator<Item = u64> {
+    let lineage = match &sub.plan {
+        Plan::Gcra(bucket) => bucket.lineage(),
+        Plan::Window(_) => None,
+    };
+    lineage.into_iter().chain([sub.identity.short()])
 }
 
 /// Asks nginx for the memory of every zone that holds a rule.

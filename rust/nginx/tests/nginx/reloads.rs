@@ -157,3 +157,24 @@ fn two_hundred_reloads_under_load_lose_nothing_and_nothing_grows() {
         reload_under_load(&nginx, &http, threads, (50, 200));
     }
 }
+
+#[test]
+fn every_zone_keeps_its_spent_tokens_when_the_rate_changes() {
+    const ZONES: [&str; 3] = ["a", "b", "c"];
+    let http = |rate: u32| {
+        let zones = ZONES.map(|z| {
+            format!(
+                "gabion_limit_zone zone={z}:1m;
+                 gabion_limit_rule {z} $arg_{z} zone={z} rate={rate}r/d burst=1;"
+            )
+        });
+        zones.concat()
+            + "server { listen 127.0.0.1:PORT; root DIR/html;
+                   location / { gabion_limit a b c; try_files /x.txt =404; } }"
+    };
+    let nginx = Nginx::start("1", &http(8));
+    let statuses = || ZONES.map(|z| nginx.get(&format!("/?{z}=x")).status);
+    assert_eq!(statuses(), [200; 3]);
+    nginx.reload(&http(1));
+    assert_eq!(statuses(), [429; 3]);
+}
