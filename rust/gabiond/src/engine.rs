@@ -9,7 +9,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use gabion::driver::ClusterClock;
 use gabion::pipeline::{Batch, Check, Finding};
-use gabion::rule::{Dropped, RuleIdx, Scan};
+use gabion::rule::{Dropped, Mode, RuleIdx, Scan};
 
 use crate::answer::too_large;
 use crate::limits::DESCRIPTORS_MAX;
@@ -124,12 +124,21 @@ impl Engine {
         });
         let now_ns = self.clock.now_ns();
         let shows_all = watch.looks() || decisions_are_shown();
-        let mut summary = batch.decide(&call, now_ns, |finding, denied| {
-            self.count(call, finding, denied);
+        let mut summary = batch.decide(&call, now_ns, |_, _| {});
+        let reference = policy.reference.as_ref();
+        let quotas_deny = reference.is_some_and(|r| r.quotas_deny(request, &summary));
+        for finding in summary.findings() {
+            let (mut check, mut finding) = (*finding.check, finding);
+            // A quota is charged as a dry run, but this one denies the request.
+            if quotas_deny && policy.rules.rule(check.rule).is_some_and(|rule| rule.quota) {
+                check.mode = Mode::Enforce;
+                finding.check = &check;
+            }
+            self.count(call, finding, summary.denied);
             if shows_all || finding.said() != Said::Allowed {
                 self.show(call, watch, finding, now_ns);
             }
-        });
+        }
         let response = match &policy.reference {
             Some(reference) => reference.respond(policy, request, &mut summary, now_ns),
             None => policy.respond(request, &summary),
@@ -216,6 +225,10 @@ impl Engine {
             return;
         };
         let verdict = &charge.verdict;
+        let mut reading = verdict.reading;
+        if want.mode == Mode::DenyAll {
+            reading.limit = 0;
+        }
         let named = policy.rules.rule(want.rule);
         let line = named.and_then(|rule| rule.log.as_ref());
         let values = |take: &mut Take<'_>| log_values(policy, want.rule, descriptor, take);
@@ -230,7 +243,7 @@ impl Engine {
                 descriptor,
                 said,
                 hits: want.hits,
-                reading: verdict.reading,
+                reading,
                 wait_ns: verdict.retry_after_ns,
                 now_ns,
                 gate: tally.gate(),

@@ -173,10 +173,15 @@ impl Reference {
 
     /// Denies a request whose quotas are all used up. The pipeline counts quotas as dry runs.
     pub(crate) fn enforce_quotas(&self, request: &RateLimitRequest, summary: &mut Summary<'_>) {
-        let may_deny = !summary.denied && !self.global_shadow;
-        if may_deny && self.quotas_exhausted(summary, request.descriptors.len()) {
+        if self.quotas_deny(request, summary) {
             (summary.denied, summary.enforced) = (true, summary.would_deny.take());
         }
+    }
+
+    /// Whether quotas deny a request that every limit admits.
+    pub(crate) fn quotas_deny(&self, request: &RateLimitRequest, summary: &Summary<'_>) -> bool {
+        let may_deny = !summary.denied && !self.global_shadow;
+        may_deny && self.quotas_exhausted(summary, request.descriptors.len())
     }
 
     /// Whether a request has quotas and all of them are used up.

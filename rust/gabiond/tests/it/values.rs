@@ -191,6 +191,11 @@ async fn a_request_with_a_quota_left_passes_and_lists_the_exceeded_ones() {
         (counts["would_deny"].as_u64(), counts["denied"].as_u64()),
         (Some(1), Some(0))
     );
+    assert_eq!(
+        member.ask(pools(&["a"])).await.overall_code(),
+        Code::OverLimit
+    );
+    assert_eq!(member.snapshot()["rules"][0]["counts"]["denied"], 1);
 }
 
 #[tokio::test]
