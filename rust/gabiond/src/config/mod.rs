@@ -41,6 +41,7 @@ pub(crate) use fixed::Fixed;
 pub(crate) use gabion::files::without_bom;
 pub use gabion::files::AdminToken;
 pub use listen::{Bind, Server, Tls};
+pub(crate) use read::ADMIN_BIND;
 pub use reference::{read_directory, Directory, Reading};
 pub use state::FullConfig;
 pub(crate) use state::StateSettings;

@@ -23,7 +23,7 @@ use super::{
 use crate::{limits, overrides};
 
 const ENVOY_BIND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 8081);
-const ADMIN_BIND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9090);
+pub(crate) const ADMIN_BIND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9090);
 pub(super) const ADDRESS_ADVICE: &str = "not an address with a port from 0 to 65535; write \
      127.0.0.1:8081, [::1]:8081, or :8081 for every address";
 const MS_NS: u64 = 1_000_000;

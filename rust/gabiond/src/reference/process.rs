@@ -67,6 +67,7 @@ impl Process {
         process.read_responses(env)?;
         process.read_logging(env)?;
         process.read_stats(env)?;
+        process.yield_admin_port(env, crate::config::ADMIN_BIND);
         let unused = env.unused().join(", ");
         if !unused.is_empty() {
             process
@@ -254,12 +255,40 @@ impl Process {
         self.stats = Some(Stats::new(near_ratio.unwrap_or(0.8)));
         self.prometheus = Prometheus::read(env)?;
         self.statsd = Statsd::read(env, self.exact && self.prometheus.is_none())?;
-        let port = self.prometheus.as_ref().map(|own| own.address.port());
-        if port == Some(9090) && !env.has(&["GABION_ADMIN_BIND"]) {
-            self.set("ADMIN_BIND", "off", "PROMETHEUS_ADDR");
-            let why = "it takes the admin API's port; set GABION_ADMIN_BIND to serve both";
-            self.notes.push(error("PROMETHEUS_ADDR", why));
-        }
         Ok(())
+    }
+
+    /// Turns the admin API off if its default port is taken: the service would have started.
+    fn yield_admin_port(&mut self, env: &Env, admin: SocketAddr) {
+        if env.has(&["GABION_ADMIN_BIND"]) {
+            return;
+        }
+        let listeners = self
+            .settings
+            .iter()
+            .filter_map(|(_, value, _)| value.parse::<SocketAddr>().ok());
+        let prometheus = self.prometheus.as_ref().map(|own| own.address);
+        let mut own = listeners.chain(self.debug).chain(prometheus);
+        let is_own = own.any(|address| address.port() == admin.port());
+        if is_own || (self.exact && std::net::TcpListener::bind(admin).is_err()) {
+            self.set("ADMIN_BIND", "off", "GABION_ADMIN_BIND");
+            let why = format!("{admin} is taken, so the admin API is off; set another address");
+            self.notes.push(error("GABION_ADMIN_BIND", why));
+        }
+    }
+}
+
+#[test]
+fn a_taken_admin_port_turns_the_admin_api_off() {
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let admin = taken.local_addr().unwrap();
+    for (exact, debug, off) in [(true, None, 1), (false, Some(admin), 1), (false, None, 0)] {
+        let mut process = Process {
+            exact,
+            debug,
+            ..Process::default()
+        };
+        process.yield_admin_port(&Env::of_process(), admin);
+        assert_eq!((process.settings.len(), process.notes.len()), (off, off));
     }
 }
