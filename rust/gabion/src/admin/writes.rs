@@ -7,7 +7,7 @@ use gabion_table::Forget;
 use serde_json::{json, Value};
 
 use super::commands::{CommandError, Controller};
-use super::query::{parse_entry, Descriptor, Query};
+use super::query::{parse_descriptor, parse_entry, Descriptor, Query};
 use super::{Admin, Request, Response};
 use crate::instance::{override_name, Limit};
 
@@ -147,9 +147,20 @@ async fn reset_key(
     target: &Target<'_>,
 ) -> Result<Vec<Value>, Response> {
     let (mut counters, mut replicated) = (Vec::new(), Vec::new());
+    // Logs name rules, so a rule's name is accepted too.
+    let is_limiter = admin
+        .rules()
+        .rules()
+        .iter()
+        .any(|rule| rule.limiter == target.limiter);
     let named = Limit::all(admin).filter(|limit| match limit.rule {
         Some(rule) => {
-            rule.limiter == target.limiter && target.domain.is_none_or(|d| d == rule.domain)
+            let name = if is_limiter {
+                &rule.limiter
+            } else {
+                &rule.name
+            };
+            name == target.limiter && target.domain.is_none_or(|d| d == rule.domain)
         }
         None => limit.name == target.limiter,
     });
@@ -161,11 +172,19 @@ async fn reset_key(
         };
         let is_counted = |key| table.read(at, key, admin.now_ns()).used > 0;
         let rule = (limit.index, limit.state.generation);
+        // Logs join a key's entries with commas.
+        let joined = match (&target.entries[..], limit.rule) {
+            ([(key, value)], Some(rule)) if rule.descriptors.len() > 1 => {
+                parse_descriptor(&[&**key, &**value].join(&b'=')).ok()
+            }
+            _ => None,
+        };
+        let entries = joined.as_ref().unwrap_or(&target.entries);
         let keys_of = |entries| keys(admin.rules(), &hasher, rule, target, entries);
         // A value may be literal, or encoded as the `keys` page shows it.
         let decode = |(k, v): &(Vec<u8>, Vec<u8>)| (k.clone(), admin.decode(limit.index, k, v));
-        let decoded = target.entries.iter().map(decode).collect();
-        let literal = keys_of(&target.entries).filter(|(key, _)| is_counted(*key));
+        let decoded = entries.iter().map(decode).collect();
+        let literal = keys_of(entries).filter(|(key, _)| is_counted(*key));
         let Some((key, legacy)) = literal.or_else(|| keys_of(&decoded)) else {
             continue;
         };

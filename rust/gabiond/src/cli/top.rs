@@ -51,7 +51,7 @@ impl Top {
             let seconds = taken.elapsed().as_secs_f64();
             taken = Instant::now();
             let mut text = page(&before, &now, seconds);
-            if let Some(rule) = busiest(&before, &now) {
+            if let Some(rule) = busiest(&before, &now).or_else(|| busiest(&Value::Null, &now)) {
                 let path = format!("/keys?rule={}&top={KEYS_MAX}", escaped(&rule));
                 // A member that samples no keys shows none.
                 if let Ok(keys) = self.member.json(&path) {
@@ -316,6 +316,7 @@ mod tests {
         assert!(page.contains("10.0.0.3:7946            deaf"), "{page}");
         assert_eq!(busiest(&before, &now).as_deref(), Some("api"));
         assert_eq!(busiest(&now, &now), None);
+        assert_eq!(busiest(&Value::Null, &now).as_deref(), Some("api"));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::common::PATIENCE;
+use crate::common::{http_post, PATIENCE};
 use gabion::driver::OrderError;
 use gabion::node::Reach;
 use gabion::rule::Share;
@@ -216,4 +216,17 @@ async fn a_flag_reaches_all_members_with_keys_and_only_one_without() {
     a.leave(PATIENCE);
     let error = a.reset_limiter("l", None).await.unwrap_err();
     assert_eq!(error, OrderFailure::Gossip(OrderError::NotRunning));
+}
+
+#[tokio::test]
+async fn a_key_is_reset_by_the_rule_and_text_that_the_log_shows() {
+    let member = crate::common::Member::start(
+        "limits: [{name: r, limiter: l, domain: d, rate: 1r/d, descriptors: [{key: a}, {key: b}]}]",
+    );
+    let ask = || member.ask(request("d", vec![descriptor(&[("a", "1"), ("b", "2")])]));
+    assert_eq!(ask().await.overall_code(), Code::Ok);
+    assert_eq!(ask().await.overall_code(), Code::OverLimit);
+    let (status, body) = http_post(member.admin, "/reset?limiter=r&entry=a=1,b=2", "");
+    assert_eq!(status, 200, "{body}");
+    assert_eq!(ask().await.overall_code(), Code::Ok);
 }
