@@ -2,7 +2,7 @@
 
 use gabion_driver::OrderError;
 use gabion_node::Reach;
-use gabion_rule::{Key, KeyHasher, Matching, OverrideUnit, RuleIdx, RuleTable, Share};
+use gabion_rule::{Key, KeyHasher, Matching, OverrideUnit, Rule, RuleIdx, RuleTable, Share};
 use gabion_table::Forget;
 use serde_json::{json, Value};
 
@@ -81,6 +81,15 @@ struct Target<'a> {
 }
 
 impl<'a> Target<'a> {
+    /// Selects by limiter or, if there is none of that name, by the rule name that logs show.
+    fn selector(&self, rules: &RuleTable) -> impl Fn(&str, Option<&Rule>) -> bool + '_ {
+        let is_limiter = rules.rules().iter().any(|r| r.limiter == self.limiter);
+        move |name, rule| {
+            let name = rule.filter(|_| is_limiter).map_or(name, |r| &r.limiter);
+            name == self.limiter && rule.zip(self.domain).is_none_or(|(r, d)| r.domain == d)
+        }
+    }
+
     fn parse(query: &'a Query, overrides: &[OverrideUnit]) -> Result<Self, Response> {
         let (limiter, domain) = (query.one("limiter")?, query.one("domain")?);
         let limiter = limiter.ok_or_else(|| query.error("which limiter?"))?;
@@ -147,24 +156,8 @@ async fn reset_key(
     target: &Target<'_>,
 ) -> Result<Vec<Value>, Response> {
     let (mut counters, mut replicated) = (Vec::new(), Vec::new());
-    // Logs name rules, so a rule's name is accepted too.
-    let is_limiter = admin
-        .rules()
-        .rules()
-        .iter()
-        .any(|rule| rule.limiter == target.limiter);
-    let named = Limit::all(admin).filter(|limit| match limit.rule {
-        Some(rule) => {
-            let name = if is_limiter {
-                &rule.limiter
-            } else {
-                &rule.name
-            };
-            name == target.limiter && target.domain.is_none_or(|d| d == rule.domain)
-        }
-        None => limit.name == target.limiter,
-    });
-    for limit in named {
+    let is_named = target.selector(admin.rules());
+    for limit in Limit::all(admin).filter(|limit| is_named(&limit.name, limit.rule)) {
         let Some(((table, at), (hasher, in_driver))) =
             limit.state.table.zip(admin.locate(limit.index))
         else {
