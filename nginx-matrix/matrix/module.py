@@ -20,7 +20,7 @@ from .server import run
 NAME = "ngx_http_gabion_module.so"
 SBOM = "sbom.cdx.json"
 NOTICES = "THIRD-PARTY-NOTICES"
-MAX_BYTES = 7_000_000
+MAX_BYTES = 7_500_000
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target") / "nginx-matrix"
 
 
