@@ -73,8 +73,15 @@ impl<'r> Request<'r> {
                 Form::Literal(bytes) => Some(bytes),
                 Form::Variable(index) => {
                     let value = ngx_http_get_flushed_variable(self.as_ptr(), *index).as_ref()?;
-                    Some(if value.not_found() == 0 {
-                        value.as_bytes()
+                    // The length is the first 28 bits. bindgen's getter reads them one by one.
+                    let bits = ptr::from_ref(value).cast::<u32>().read();
+                    let len = match cfg!(target_endian = "little") {
+                        true => bits & 0x0FFF_FFFF,
+                        false => bits >> 4,
+                    };
+                    debug_assert_eq!(len, value.len());
+                    Some(if value.not_found() == 0 && len > 0 {
+                        std::slice::from_raw_parts(value.data, len as usize)
                     } else {
                         &[]
                     })
