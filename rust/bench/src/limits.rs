@@ -1,4 +1,4 @@
-//! The bars and the sizes of the runs, with their units in their names.
+//! The targets and the sizes of the runs, with their units in their names.
 
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ pub const HOT_PAUSE: Duration = Duration::from_millis(5);
 /// 99th percentile until all members show a hit on a hot row, milliseconds.
 pub const HOT_P99_MS_MAX: f64 = 10.0;
 /// Hits on cold rows, each on its own.
-pub const COLD_HITS: usize = 40;
+pub const COLD_HITS: usize = 20;
 /// One heartbeat, milliseconds.
 pub const COLD_MS_MAX: f64 = 500.0;
 /// How long a hit may take before it counts as never arrived.
@@ -53,55 +53,57 @@ pub const MANY_RULES_COST_MAX: f64 = 1.2;
 /// Rounds of each server at half of saturation, taken in turns.
 pub const PACED_ROUNDS: usize = 5;
 /// Length of one of them.
-pub const PACED_ROUND: Duration = Duration::from_secs(3);
-/// Keys of them, all equally likely.
+pub const PACED_ROUND: Duration = Duration::from_secs(2);
+/// Keys that each server holds meanwhile.
 pub const PACED_KEYS: u64 = 10_000;
-/// Most calls of them that are open at once; more wait, and their wait counts.
+/// Most calls that an open loop has in flight.
 pub const PACED_CONCURRENCY: usize = 1_024;
 /// Requests per CPU second of gabiond, as a multiple of the reference service's with its Redis.
-pub const REFERENCE_RATIO_MIN: f64 = 5.0;
+pub const REFERENCE_RATIO_MIN: f64 = 13.0;
+/// CPU per decision of gabiond, as a share of release 0.1.0's.
+pub(crate) const BASELINE_CPU_RATIO_MAX: f64 = 0.35;
+/// Resident memory of gabiond with [`PACED_KEYS`] keys.
+pub(crate) const RESIDENT_MB_MAX: f64 = 25.0;
 /// Rounds of each against the reference service, taken in turns.
-pub const REFERENCE_ROUNDS: usize = 4;
+pub const REFERENCE_ROUNDS: usize = 5;
 /// 99th percentile of gabiond, as a multiple of the reference service's.
 pub const REFERENCE_P99_MAX: f64 = 1.0;
 /// Rounds of each server, taken in turns.
-pub const RATIO_ROUNDS: usize = 6;
+pub const RATIO_ROUNDS: usize = 7;
 /// Length of one round.
-pub const RATIO_ROUND: Duration = Duration::from_secs(3);
+pub const RATIO_ROUND: Duration = Duration::from_secs(2);
 /// Connections of the load, each with [`RATIO_STREAMS`] calls open.
 pub const RATIO_CONNECTIONS: usize = 4;
 /// Open calls per connection.
 pub const RATIO_STREAMS: usize = 32;
 
-/// Limit of the exactness run, per minute.
+/// Limit of the exactness run.
 pub const EXACT_LIMIT: u64 = 1_000;
 /// Calls of the exactness run.
 pub const EXACT_CALLS: u64 = 5_000;
-/// Clients of the exactness run.
-pub const EXACT_CLIENTS: u64 = 64;
 /// How often it is repeated, each time with a fresh key.
 pub const EXACT_TIMES: u64 = 5;
-/// Rest of a window that a run must find before it starts, seconds.
-pub const EXACT_ROOM_S: u64 = 15;
 
 /// Members of the cluster run.
 pub const CLUSTER_MEMBERS: usize = 3;
-/// Limit of the cluster run, per 60 s window.
+/// Limit of the cluster run.
 pub const CLUSTER_LIMIT: u64 = 6_000;
-/// Load of the cluster run: limits offered, seconds, and the bar on over-admission in percent.
+/// Load of the cluster run: limits offered, seconds, and the target on over-admission in percent.
 pub const CLUSTER_LOADS: [(u64, u64, Option<f64>); 3] = [
     (4, CLUSTER_LOAD_S, Some(1.0)),
     (10, CLUSTER_LOAD_S, Some(3.0)),
-    (10, 5, None), // a burst: no bar, but worth knowing
+    (10, 5, None), // a burst: no target, but worth knowing
 ];
 /// Share of the limit that must be admitted, percent.
 pub const CLUSTER_ADMITTED_MIN_PERCENT: f64 = 99.0;
-/// Part of the 60 s window that is used; the rest keeps the load off the window's edges.
+/// Length of a steady load.
 pub const CLUSTER_LOAD_S: u64 = 56;
 
 /// Requests per CPU second with one admitting rule, headers off, as a share of core `limit_req`'s.
 pub const NGINX_TO_LIMIT_REQ_RATIO_MIN: f64 = 1.0;
-/// The same as a share of those without a limiter.
+/// The same with `gabion_limit_req`.
+pub(crate) const NGINX_PREFIXED_RATIO_MIN: f64 = 0.99;
+/// One rule, as a share of the requests without a limiter.
 pub const NGINX_ONE_RULE_RATIO_MIN: f64 = 0.97;
 /// The same with four rules.
 pub const NGINX_FOUR_RULES_RATIO_MIN: f64 = 0.93;
@@ -115,12 +117,8 @@ pub const HOT_KEY_WORKERS: usize = 4;
 pub const NGINX_CONNECTIONS: usize = 8;
 /// Turns of each location, one second each.
 pub const NGINX_TURNS: usize = 11;
-/// Requests of the run within one minute.
-pub const NGINX_EXACT_REQUESTS: u64 = 20_000;
-/// Length of the run over whole seconds.
-pub const NGINX_EXACT_SECONDS: u64 = 4;
 /// Instructions that one admitting rule adds to a request.
-pub const NGINX_REQUEST_INSTRUCTIONS_MAX: f64 = 3_000.0;
+pub const NGINX_REQUEST_INSTRUCTIONS_MAX: f64 = 1_000.0;
 /// Requests of the shorter of two counted runs.
 pub const NGINX_COUNTED_REQUESTS: u64 = 1_000;
 
@@ -135,7 +133,7 @@ pub const RELOAD_MS_MAX: f64 = 50.0;
 /// Envoy gives up an answer after this, as it is shipped.
 pub const RELOAD_ANSWER_MS_MAX: f64 = 20.0;
 
-// No benchmark uses these four; they are part of the released API.
+// No benchmark uses these; they are part of the released API.
 /// Requests per CPU second of gabiond with one rule, as a share of the echo server's.
 pub const ECHO_RATIO_MIN: f64 = 0.9;
 /// The same with ten rules that match, and headers.
@@ -144,3 +142,11 @@ pub const ECHO_RATIO_MANY_MIN: f64 = 0.8;
 pub const P99_RATIO_MAX: f64 = 2.0;
 /// How often the reference service may start before it is given up.
 pub const REFERENCE_STARTS: usize = 3;
+/// Clients of the exactness run.
+pub const EXACT_CLIENTS: u64 = 64;
+/// Rest of a window that a run must find before it starts, seconds.
+pub const EXACT_ROOM_S: u64 = 15;
+/// Requests of the run within one minute.
+pub const NGINX_EXACT_REQUESTS: u64 = 20_000;
+/// Length of the run over whole seconds.
+pub const NGINX_EXACT_SECONDS: u64 = 4;

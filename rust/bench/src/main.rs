@@ -12,21 +12,24 @@ use gabion_bench::report::Report;
 use gabion_bench::served::{self, ratio, versus, ServedOptions};
 use gabion_bench::{limits, BenchError};
 
-/// Measures Gabion against its bars.
+/// Measures Gabion against its targets.
 #[derive(Parser)]
 #[command(name = "gabion-bench", version)]
 struct Arguments {
     #[command(subcommand)]
     suite: Suite,
+    /// Also write the figures to this file, as JSON.
+    #[arg(long, global = true, value_name = "FILE")]
+    json: Option<PathBuf>,
+    /// The gabiond under test.
+    #[arg(long, global = true, default_value = "target/release/gabiond")]
+    gabiond: PathBuf,
 }
 
 #[derive(Subcommand)]
 enum Suite {
     /// Frames, decisions, ten million keys, a mesh of ten members.
     Core {
-        /// Also write the figures to this file, as JSON.
-        #[arg(long, value_name = "FILE")]
-        json: Option<PathBuf>,
         /// Only groups with this in their name: frames, garbage, decision, hash, rejection, keys,
         /// mesh.
         #[arg(long, value_name = "GROUP")]
@@ -40,27 +43,15 @@ enum Suite {
     },
     /// Running `gabiond` processes: exactness, CPU per decision, a cluster.
     Gabiond {
-        /// Also write the figures to this file, as JSON.
-        #[arg(long, value_name = "FILE")]
-        json: Option<PathBuf>,
-        /// Only groups with this in their name: exact, ratio, matched, rules, cluster.
+        /// Only groups with this in their name: exact, ratio, matched, rules, reload, cluster.
         #[arg(long, value_name = "GROUP")]
         only: Option<String>,
-        /// The program under test.
-        #[arg(long, default_value = "target/release/gabiond")]
-        gabiond: PathBuf,
-        /// Only compare it with this other build of gabiond.
+        /// Only compare it with this other build of gabiond; the targets assume release 0.1.0.
         #[arg(long, value_name = "PROGRAM", conflicts_with = "only")]
         baseline: Option<PathBuf>,
     },
     /// gabiond against Envoy's reference rate-limit service with Redis, same client, same run.
     Versus {
-        /// Also write the figures to this file, as JSON.
-        #[arg(long, value_name = "FILE")]
-        json: Option<PathBuf>,
-        /// The program under test.
-        #[arg(long, default_value = "target/release/gabiond")]
-        gabiond: PathBuf,
         /// The reference service, built from its Go module.
         #[arg(long, value_name = "PROGRAM")]
         reference: PathBuf,
@@ -99,10 +90,8 @@ enum Suite {
 
 #[derive(Args)]
 struct NginxArguments {
-    /// Also write the figures to this file, as JSON.
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
-    /// Only groups with this in their name: instructions, rates, hot, exact.
+    /// Only groups with this in their name: instructions, rates, hot, keys, pacing, memory,
+    /// exact.
     #[arg(long, value_name = "GROUP")]
     only: Option<String>,
     /// nginx's binary.
@@ -118,46 +107,17 @@ struct NginxArguments {
 
 #[derive(Args)]
 struct GossipArguments {
-    /// A file of scenarios, as JSON; without it, those of the bars.
+    /// A file of scenarios, as JSON; without it, those of the targets.
     #[arg(long, value_name = "FILE")]
     scenarios: Option<PathBuf>,
-    /// Also write scenarios and figures to this file, as JSON.
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
     /// Only scenarios with this in their kind: burst, hot_row, loss, new_keys, heal, mesh, cluster,
-    /// state_file, oracle, catch_up, replacements, cost.
+    /// fanout, skew, full_mesh, scale, state_file, oracle, catch_up, replacements, cost.
     #[arg(long, value_name = "KIND")]
     only: Option<String>,
-    /// The program under test.
-    #[arg(long, default_value = "target/release/gabiond")]
-    gabiond: PathBuf,
-}
-
-fn on_gossip(arguments: GossipArguments, report: &mut Report) -> Result<(), BenchError> {
-    let scenarios = gossip::scenarios(arguments.scenarios.as_deref())?;
-    let (only, json) = (arguments.only.as_deref(), arguments.json.as_deref());
-    if arguments.scenarios.is_none() && "state_file".contains(only.unwrap_or_default()) {
-        gossip::state_file::run(report);
-    }
-    let runtime = tokio::runtime::Runtime::new()?;
-    if arguments.scenarios.is_none() {
-        runtime.block_on(gossip::run_targets(
-            only.unwrap_or_default(),
-            &arguments.gabiond,
-            report,
-        ));
-    }
-    runtime.block_on(gossip::run(
-        scenarios,
-        only,
-        arguments.gabiond,
-        json,
-        report,
-    ))
 }
 
 fn main() -> ExitCode {
-    match run(Arguments::parse().suite) {
+    match run(Arguments::parse()) {
         Ok(code) => code,
         Err(error) => {
             eprintln!("{error}");
@@ -182,23 +142,11 @@ fn work(suite: Suite) -> Result<ExitCode, BenchError> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn on_nginx(arguments: NginxArguments, report: &mut Report) -> Result<Option<PathBuf>, BenchError> {
-    let options = NginxOptions {
-        nginx: arguments.nginx,
-        // nginx looks for relative paths in its own folder.
-        module: std::path::absolute(arguments.module)?,
-        only: arguments.only,
-        turns: arguments.turns,
-    };
-    tokio::runtime::Runtime::new()?.block_on(nginx::run(&options, report));
-    Ok(arguments.json)
-}
-
-fn run(suite: Suite) -> Result<ExitCode, BenchError> {
-    let mut report = Report::default();
-    let json = match suite {
+fn run(arguments: Arguments) -> Result<ExitCode, BenchError> {
+    let (mut json, gabiond) = (arguments.json.as_deref(), arguments.gabiond);
+    let (runtime, report) = (tokio::runtime::Runtime::new, &mut Report::default());
+    match arguments.suite {
         Suite::Core {
-            json,
             only,
             keys,
             decide_example,
@@ -208,55 +156,53 @@ fn run(suite: Suite) -> Result<ExitCode, BenchError> {
                 many_keys: keys,
                 only,
             };
-            core::run(&options, &mut report);
-            json
+            core::run(&options, report);
         }
-        Suite::Gabiond {
-            json,
-            only,
-            gabiond,
-            baseline,
-        } => {
-            let runtime = tokio::runtime::Runtime::new()?;
-            let options = ServedOptions { gabiond, only };
+        Suite::Gabiond { only, baseline } => {
+            let (runtime, options) = (runtime()?, ServedOptions { gabiond, only });
             match baseline {
                 Some(old) => report.take("ratio", runtime.block_on(ratio::builds(&options, &old))),
-                None => runtime.block_on(served::run(&options, &mut report)),
+                None => runtime.block_on(served::run(&options, report)),
             }
-            json
         }
-        Suite::Nginx(arguments) => on_nginx(arguments, &mut report)?,
-        Suite::Gossip(arguments) => {
-            on_gossip(arguments, &mut report)?;
-            None // it writes a form of its own
+        Suite::Nginx(arguments) => {
+            let options = NginxOptions {
+                nginx: arguments.nginx,
+                // nginx looks for relative paths in its own folder.
+                module: std::path::absolute(arguments.module)?,
+                only: arguments.only,
+                turns: arguments.turns,
+            };
+            runtime()?.block_on(nginx::run(&options, report));
         }
-        Suite::Versus {
-            json,
-            gabiond,
-            reference,
-            redis,
-        } => {
+        Suite::Gossip(GossipArguments { scenarios, only }) => {
+            let (only, json) = (only.as_deref(), json.take()); // it has its own JSON format
+            if scenarios.is_some() {
+                let scenarios = gossip::scenarios(scenarios.as_deref())?;
+                runtime()?.block_on(gossip::run(scenarios, only, gabiond, json, report))?;
+            } else {
+                runtime()?.block_on(gossip::run_targets(only, gabiond, json, report))?;
+            }
+        }
+        Suite::Versus { reference, redis } => {
             let options = ServedOptions {
                 gabiond,
                 only: None,
             };
             let programs = versus::Programs { reference, redis };
-            let runtime = tokio::runtime::Runtime::new()?;
-            report.take(
-                "versus",
-                runtime.block_on(versus::measure(&options, &programs)),
-            );
-            json
+            let figures = runtime()?.block_on(versus::measure(&options, &programs));
+            report.take("versus", figures);
         }
-        _ => return work(suite),
-    };
-    if let Some(path) = json {
-        report.write_json(&path)?;
+        suite => return work(suite),
     }
+    if let Some(path) = json {
+        report.write_json(path)?;
+    }
+    report.check_complete()?;
     match report.failures() {
         0 => Ok(ExitCode::SUCCESS),
         n => {
-            println!("{n} bars do not hold");
+            println!("targets missed: {n}");
             Ok(ExitCode::FAILURE)
         }
     }

@@ -14,13 +14,13 @@ pub struct Figure {
     pub value: Option<f64>,
     /// Unit of the value.
     pub unit: &'static str,
-    /// The bar, such as `<= 250`; `None` for a figure that is only stated.
+    /// The target, such as `<= 250`; `None` for a figure that is only stated.
     pub bar: Option<String>,
-    /// Whether the bar holds; `None` without a bar.
+    /// Whether the target holds; `None` without a target.
     pub holds: Option<bool>,
 }
 
-/// The direction of a bar.
+/// The direction of a target.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Bar {
     /// At most this.
@@ -32,6 +32,19 @@ pub enum Bar {
 }
 
 impl Figure {
+    /// A figure with or without a target.
+    pub(crate) fn new(
+        name: impl Into<String>,
+        value: f64,
+        unit: &'static str,
+        target: Option<Bar>,
+    ) -> Figure {
+        match target {
+            Some(target) => Figure::barred(name, value, unit, target),
+            None => Figure::stated(name, value, unit),
+        }
+    }
+
     /// A figure that is only stated.
     pub fn stated(name: impl Into<String>, value: f64, unit: &'static str) -> Figure {
         Figure {
@@ -43,7 +56,7 @@ impl Figure {
         }
     }
 
-    /// A figure held against a bar.
+    /// A figure held against a target.
     pub fn barred(name: impl Into<String>, value: f64, unit: &'static str, bar: Bar) -> Figure {
         let (text, holds) = match bar {
             Bar::AtMost(max) => (format!("<= {}", plain(max)), value <= max),
@@ -61,7 +74,7 @@ impl Figure {
         }
     }
 
-    /// A figure that could not be measured: its bar does not hold.
+    /// A figure that could not be measured: its target does not hold.
     pub fn missing(name: impl Into<String>, why: &impl std::fmt::Display) -> Figure {
         let bar = Some(format!("not measured: {why}"));
         Figure {
@@ -78,7 +91,7 @@ fn plain(value: f64) -> String {
     if value.abs() >= 1e6 {
         format!("{value:.3e}")
     } else {
-        format!("{value}")
+        format!("{}", (value * 1e4).round() / 1e4)
     }
 }
 
@@ -123,12 +136,22 @@ impl Report {
         }
     }
 
-    /// How many bars do not hold.
+    /// How many targets do not hold.
     pub fn failures(&self) -> usize {
         self.figures
             .iter()
             .filter(|figure| figure.holds == Some(false))
             .count()
+    }
+
+    /// Fails if no benchmark ran, or one could not finish.
+    pub fn check_complete(&self) -> Result<(), crate::BenchError> {
+        let why = match self.figures.iter().find(|figure| figure.value.is_none()) {
+            Some(figure) => format!("{} did not finish", figure.name),
+            None if self.figures.is_empty() => "no benchmark is selected; see --help".to_owned(),
+            None => return Ok(()),
+        };
+        Err(crate::BenchError::Void(why))
     }
 
     /// Writes all figures as a JSON list.
@@ -150,6 +173,13 @@ pub fn percentile<T: Ord + Copy>(samples: &mut [T], share: f64) -> Option<T> {
     samples.get(at).copied()
 }
 
+/// The median; NaN, which misses every target, if there are no values.
+pub(crate) fn median(values: impl IntoIterator<Item = f64>) -> f64 {
+    let mut values = Vec::from_iter(values);
+    values.sort_by(f64::total_cmp);
+    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -169,15 +199,18 @@ mod tests {
     #[test]
     fn what_was_not_measured_is_a_failure_and_shows_why() {
         let mut report = Report::default();
-        report.take("speed", Err(crate::BenchError::Void("no room".to_owned())));
+        assert!(report.check_complete().is_err());
         report.add(Figure::stated("size", 3.0, "bytes"));
+        assert!(report.check_complete().is_ok());
+        report.take("speed", Err(crate::BenchError::Void("no room".to_owned())));
+        assert!(report.check_complete().is_err());
         assert_eq!(report.failures(), 1);
-        assert!(report.figures[0]
+        assert!(report.figures[1]
             .bar
             .as_deref()
             .unwrap()
             .contains("no room"));
-        assert_eq!(report.figures[0].value, None);
+        assert_eq!(report.figures[1].value, None);
     }
 
     #[test]

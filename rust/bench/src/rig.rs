@@ -1,6 +1,11 @@
 //! Rules, keys and tables that several measurements use.
 
+use std::net::SocketAddr;
+use std::sync::Arc;
+
 use gabion_admit::Plan;
+use gabion_discovery::{ListedPeers, PeerAddress};
+use gabion_driver::{random_incarnation, random_node_id, ClusterClock, DriverConfig};
 use gabion_node::LimiterSpec;
 use gabion_rule::{Algorithm, CounterIdentity, Key, Sliding};
 use gabion_sim::rng::mix;
@@ -38,6 +43,29 @@ pub(crate) fn fixed_rule(name: u8, limit: u32, window_ns: u64) -> (SubSpec, Limi
         },
         limiter,
     )
+}
+
+/// A gossip driver with default settings and fixed peers.
+pub(crate) fn driver(bind: SocketAddr, peers: &[SocketAddr]) -> DriverConfig {
+    let peers = Vec::from_iter(peers.iter().copied().map(PeerAddress::from));
+    DriverConfig {
+        bind,
+        self_addr: Some(bind),
+        node: random_node_id(),
+        incarnation: random_incarnation(),
+        session: 1,
+        cluster: 1,
+        keys: None,
+        rule_names: Vec::new(),
+        members_hint: peers.len().try_into().unwrap_or(2).max(2),
+        discovery: Box::new(ListedPeers::new(peers)),
+        node_tunables: Default::default(),
+        pump_tunables: gabion_pump::Tunables::default(),
+        rng_seed: None,
+        clock: Arc::new(ClusterClock::from_wall_clock()),
+        on_offset: None,
+        orders: Default::default(),
+    }
 }
 
 /// The `n`th of a fixed sequence of distinct keys that look random, as hashed keys do.

@@ -1,13 +1,67 @@
-//! What the system says about processes: memory and CPU time.
+//! Processes: running tools, pinning to a core, CPU time and memory.
 
+use std::ffi::OsStr;
+use std::fs::read_to_string;
+use std::process::Command;
+
+use gabion_testkit::process::without_settings;
 use gabion_testkit::procfs;
 
 use crate::BenchError;
 
-/// CPU seconds (user and system, all threads) that a process has used.
-pub(crate) fn cpu_seconds(pid: u32) -> Result<f64, BenchError> {
-    let seconds = procfs::cpu_ticks(pid).map(|ticks| ticks as f64 / 100.0);
-    seconds.ok_or_else(|| BenchError::Void(format!("cannot read /proc/{pid}/stat")))
+/// The first or the last of the cores that this process may use.
+#[derive(Clone, Copy)]
+pub(crate) enum Core {
+    Server,
+    Client,
+}
+
+impl Core {
+    /// A command that runs `program` on this core only.
+    pub(crate) fn command(self, program: impl AsRef<OsStr>) -> Result<Command, BenchError> {
+        let status = read_to_string("/proc/self/status")?;
+        let list = status
+            .lines()
+            .find_map(|line| line.strip_prefix("Cpus_allowed_list:"));
+        let mut cores = list.unwrap_or("0").trim().split([',', '-']);
+        let core = match self {
+            Core::Server => cores.next(),
+            Core::Client => cores.next_back(),
+        };
+        let mut command = without_settings("taskset");
+        command.arg("-c").args(core).arg(program);
+        Ok(command)
+    }
+}
+
+/// Runs a tool that must succeed; returns its standard output and standard error.
+pub(crate) fn output(command: &mut Command) -> Result<String, BenchError> {
+    let what = match command.output() {
+        Ok(output) => {
+            let text = [output.stdout, output.stderr].concat();
+            let text = String::from_utf8_lossy(&text).into_owned();
+            if output.status.success() {
+                return Ok(text);
+            }
+            format!("{}: {text}", output.status)
+        }
+        Err(error) => format!("{error}; tools/bench installs it"),
+    };
+    let program = format!("{command:?}");
+    Err(BenchError::Tool { program, what })
+}
+
+/// CPU seconds, user and system, that the live threads of these processes have used.
+pub(crate) fn cpu_seconds(pids: &[u32]) -> Result<f64, BenchError> {
+    let mut total_ns = 0.0;
+    for pid in pids {
+        for thread in std::fs::read_dir(format!("/proc/{pid}/task"))? {
+            let text = read_to_string(thread?.path().join("schedstat"))?;
+            let ns = text.split(' ').next().and_then(|ns| ns.parse().ok());
+            total_ns += ns.unwrap_or(f64::NAN);
+        }
+    }
+    Ok(total_ns / 1e9)
 }
 
 /// The most resident memory this process ever had, bytes.

@@ -4,6 +4,21 @@ use crate::config::{Arrival, Keys, Load, Target};
 use crate::rng::Zipf;
 use crate::world::{Event, World};
 
+impl Load {
+    /// Single hits on the first rule, at random members and times.
+    pub fn poisson(keys: Keys, mean_ns: u64, during_ns: std::ops::Range<u64>) -> Load {
+        Load {
+            rule: 0,
+            keys,
+            target: Target::Any,
+            arrival: Arrival::Poisson { mean_ns },
+            hits: 1,
+            from_ns: during_ns.start,
+            until_ns: during_ns.end,
+        }
+    }
+}
+
 impl World {
     pub(crate) fn on_load(&mut self, index: usize) {
         let load = self.config.loads[index];

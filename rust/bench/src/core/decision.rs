@@ -14,30 +14,8 @@ use gabion_table::{Charge, Mem, Table};
 use crate::limits::{COUNTED_DECISIONS, DECISION_INSTRUCTIONS_MAX};
 use crate::report::{Bar, Figure};
 use crate::rig::{self, SECOND_NS};
+use crate::system::output;
 use crate::BenchError;
-
-/// Runs a program under valgrind; gives everything valgrind said.
-fn valgrind(tool: &[&str], program: &Path, args: &[&str]) -> Result<String, BenchError> {
-    let fail = |what: String| BenchError::Tool {
-        program: "valgrind".to_owned(),
-        what,
-    };
-    let mut command = Command::new("valgrind");
-    command.args(tool).arg(program).args(args);
-    let output = command
-        .output()
-        .map_err(|e| fail(format!("{e}; install it (`apt-get install valgrind`)")))?;
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    if output.status.success() {
-        Ok(said)
-    } else {
-        Err(fail(format!(
-            "{} ended with {}: {said}",
-            program.display(),
-            output.status
-        )))
-    }
-}
 
 /// The first number behind `mark`, thousands separators skipped.
 fn number_behind(text: &str, mark: &str) -> Option<f64> {
@@ -66,9 +44,12 @@ pub(super) fn per_operation(
         .iter_mut()
         .zip([COUNTED_DECISIONS, 2 * COUNTED_DECISIONS])
     {
-        let owned = args(n);
-        let borrowed: Vec<&str> = owned.iter().map(String::as_str).collect();
-        let said = valgrind(tool, program, &borrowed)?;
+        let said = output(
+            Command::new("valgrind")
+                .args(tool)
+                .arg(program)
+                .args(args(n)),
+        )?;
         *count = read(&said).ok_or_else(|| {
             BenchError::Void(format!("valgrind's answer is not understood: {said}"))
         })?;

@@ -2,22 +2,16 @@
 //! idle link costs.
 
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures_util::stream::{self, Stream, StreamExt};
 use gabion_admit::Outcome;
-use gabion_discovery::{PeerDiscovery, PeerSet};
-use gabion_driver::{
-    monotonic_ns, random_incarnation, spawn, wall_clock_ns, ClusterClock, ClusterId, DriverConfig,
-    DriverHandle, StandingOrders,
-};
+use gabion_driver::{monotonic_ns, spawn, DriverHandle};
 use gabion_rule::{Key, Mode};
 use gabion_sim::rng::Rng;
 use gabion_table::{Charge, RawMem, Table};
-use tokio::sync::watch;
-use tokio_stream::wrappers::WatchStream;
+use gabion_testkit::member::free_udp_ports;
+use gabion_testkit::wait::{avoid_midnight, poll, PATIENCE};
 
 use crate::limits::{
     ARRIVAL_PATIENCE, COLD_HITS, COLD_MS_MAX, HOT_HITS, HOT_P99_MS_MAX, HOT_PAUSE,
@@ -33,123 +27,52 @@ const HOT: u16 = 0;
 const COLD: u16 = 1;
 /// How often the watcher looks at all tables.
 const LOOK_EVERY: Duration = Duration::from_micros(50);
-/// Longest that the measurement may take: its window must not end before.
-const ROOM_NS: u64 = 600 * SECOND_NS;
-
-/// Peers that are told once they are known: the sockets are bound to ports of the kernel's choice.
-struct Told(watch::Receiver<PeerSet>);
-
-impl PeerDiscovery for Told {
-    fn peers(self: Box<Self>) -> Pin<Box<dyn Stream<Item = PeerSet> + Send>> {
-        let told = WatchStream::new(self.0).filter(|peers| {
-            let known = !peers.is_empty();
-            async move { known }
-        });
-        Box::pin(told.chain(stream::pending()))
-    }
-}
-
-/// A window that does not end soon, whatever the time of day: one of two that rarely end together.
-fn roomy_window_ns(now_ns: u64) -> u64 {
-    let hours = [5, 7].map(|hours| hours * 3_600 * SECOND_NS);
-    let room = |window: &u64| window - now_ns % window;
-    hours
-        .into_iter()
-        .find(|window| room(window) > ROOM_NS)
-        .unwrap_or(hours[1])
-}
+const DAY_NS: u64 = 86_400 * SECOND_NS;
 
 struct MeshMember {
     table: Arc<Table<RawMem>>,
-    clock: Arc<ClusterClock>,
     driver: DriverHandle,
 }
 
 /// The members; dropped, they end.
 struct Mesh {
     members: Vec<MeshMember>,
-    _peers: watch::Sender<PeerSet>,
 }
 
-fn start_member(
-    i: usize,
-    window_ns: u64,
-    peers: watch::Receiver<PeerSet>,
-) -> Result<MeshMember, BenchError> {
-    let (hot, hot_limiter) = rig::fixed_rule(1, 1_000, window_ns);
-    let (cold, cold_limiter) = rig::fixed_rule(2, 1_000_000, window_ns);
+fn start_member(bind: SocketAddr, peers: &[SocketAddr]) -> Result<MeshMember, BenchError> {
+    let (hot, hot_limiter) = rig::fixed_rule(1, 1_000, DAY_NS);
+    let (cold, cold_limiter) = rig::fixed_rule(2, 1_000_000, DAY_NS);
     let rules = vec![hot, cold];
     let table = Table::private(4 << 20, &rules).map_err(BenchError::start("table"))?;
     let table = Arc::new(table);
-    let clock = Arc::new(ClusterClock::from_wall_clock());
-    let cluster = ClusterId::parse("bench").map_err(BenchError::start("cluster"))?;
-    let config = DriverConfig {
-        bind: SocketAddr::from(([127, 0, 0, 1], 0)),
-        self_addr: None,
-        node: i as u64 + 1,
-        incarnation: random_incarnation(),
-        session: 1,
-        cluster: cluster.tag(),
-        keys: None,
-        rule_names: Vec::new(),
-        discovery: Box::new(Told(peers)),
-        members_hint: 10,
-        node_tunables: gabion_node::Tunables::default(),
-        pump_tunables: gabion_pump::Tunables::default(),
-        rng_seed: None,
-        clock: Arc::clone(&clock),
-        on_offset: None,
-        orders: StandingOrders::default(),
-    };
+    let config = rig::driver(bind, peers);
     let limiters = vec![hot_limiter, cold_limiter];
     let driver = spawn(config, Arc::clone(&table), rules, limiters);
     let driver = driver.map_err(BenchError::start("driver"))?;
-    Ok(MeshMember {
-        table,
-        clock,
-        driver,
-    })
-}
-
-fn wait_for(what: &str, mut done: impl FnMut() -> bool) -> Result<(), BenchError> {
-    let done = gabion_testkit::wait::poll(Duration::from_secs(20), || done().then_some(()));
-    done.ok_or_else(|| BenchError::Void(format!("{what} within 20 s")))
+    Ok(MeshMember { table, driver })
 }
 
 impl Mesh {
     fn start() -> Result<Mesh, BenchError> {
-        let (tell, told) = watch::channel(PeerSet::new());
-        let window_ns = roomy_window_ns(wall_clock_ns());
-        let members: Result<Vec<_>, _> = (0..MESH_MEMBERS)
-            .map(|i| start_member(i, window_ns, told.clone()))
-            .collect();
-        let mesh = Mesh {
-            members: members?,
-            _peers: tell,
-        };
-        let bound = |m: &MeshMember| m.driver.local_addr();
-        wait_for("not all sockets were bound", || {
-            mesh.members.iter().all(|m| bound(m).is_some())
-        })?;
-        mesh._peers
-            .send_replace(mesh.members.iter().filter_map(bound).collect());
-        let met = |m: &MeshMember| {
-            m.driver
-                .snapshot()
-                .peers
-                .iter()
-                .filter(|peer| peer.up)
-                .count()
-                == MESH_MEMBERS - 1
-        };
-        wait_for("not all members met", || mesh.members.iter().all(met))?;
-        Ok(mesh)
+        avoid_midnight(120);
+        let peers = free_udp_ports(MESH_MEMBERS)?;
+        let members = peers.iter().map(|bind| start_member(*bind, &peers));
+        let members: Vec<_> = members.collect::<Result<_, _>>()?;
+        let up = |m: &MeshMember| m.driver.snapshot().peers.iter().filter(|p| p.up).count();
+        let met = || members.iter().all(|m| up(m) == MESH_MEMBERS - 1);
+        poll(PATIENCE, || met().then_some(()))
+            .ok_or_else(|| BenchError::Void("not all members met".to_owned()))?;
+        Ok(Mesh { members })
     }
 
     fn hit(&self, member: usize, rule: u16, key: Key) -> Result<(), BenchError> {
         let m = &self.members[member];
         let mut charges = [Charge::new(rule, key, 1, Mode::Enforce, 0)];
-        match m.table.decide(&mut charges, m.clock.now_ns()).outcome {
+        match m
+            .table
+            .decide(&mut charges, m.driver.clock().now_ns())
+            .outcome
+        {
             Outcome::Allowed => Ok(()),
             Outcome::Denied => Err(BenchError::Void("a hit was denied".to_owned())),
         }
@@ -163,7 +86,7 @@ impl Mesh {
         while !missing.is_empty() {
             missing.retain(|i| {
                 let m = &self.members[*i];
-                m.table.read(rule, key, m.clock.now_ns()).used < used
+                m.table.read(rule, key, m.driver.clock().now_ns()).used < used
             });
             if from.elapsed() > ARRIVAL_PATIENCE {
                 return Err(BenchError::Void(format!(

@@ -26,12 +26,7 @@ pub struct CoreOptions {
 
 /// Measures everything that needs no server.
 pub fn run(options: &CoreOptions, report: &mut Report) {
-    let wanted = |group: &str| {
-        options
-            .only
-            .as_deref()
-            .is_none_or(|only| group.contains(only))
-    };
+    let wanted = |group: &str| group.contains(options.only.as_deref().unwrap_or_default());
     if wanted("frames") {
         report.take("frames", frames::measure());
         report.take("frames", frames::measure_times());

@@ -3,10 +3,10 @@
 //! I own what is varied in them. A figure's name ends in `: ` and the name of its curve, by which
 //! tools/figures finds it.
 
-use gabion_sim::config::{Fault, Keys, MS, SECOND};
+use gabion_sim::config::{Fault, Keys, Load, MS, SECOND};
 use gabion_sim::World;
 
-use super::worlds::{check, hit_each, lag_us, poisson, roomy, wait_known, world, MET_NS};
+use super::worlds::{check, hit_each, lag_us, roomy, wait_known, world, MET_NS};
 use super::Scenario;
 use crate::report::{percentile, Figure};
 use crate::BenchError;
@@ -14,29 +14,12 @@ use crate::BenchError;
 /// Limit of rows that are not used up.
 const WIDE: u32 = 100;
 
-/// Measures one of these scenarios.
-pub(super) fn measure(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
-    match scenario {
-        Scenario::Converge { .. } => converge(scenario),
-        Scenario::Cut { .. } => cut(scenario),
-        Scenario::Budget { .. } => budget(scenario),
-        Scenario::Sizing { .. } => sizing(scenario),
-        Scenario::Join {
-            members,
-            rows,
-            delay_us,
-        } => join(*members, *rows, *delay_us),
-        Scenario::Memory { members, keys } => memory(*members, *keys),
-        _ => Err(BenchError::Void("it is no curve".to_owned())),
-    }
-}
-
 fn wrong() -> BenchError {
     BenchError::Void("it is another kind of scenario".to_owned())
 }
 
 /// Hits one after the other, each followed until all know it.
-fn converge(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
+pub(super) fn converge(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
     let Scenario::Converge {
         members,
         limit,
@@ -80,7 +63,7 @@ fn converge(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
 }
 
 /// A limit per hour is offered several times while the members are in so many parts.
-fn cut(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
+pub(super) fn cut(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
     let Scenario::Cut {
         members,
         parts,
@@ -98,7 +81,7 @@ fn cut(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
     let mut config = world(12, members, limit, delay_us);
     config.starve_ns = 0;
     let mean_ns = (LENGTH_NS / (u64::from(limit) * offered)).max(1);
-    let load = poisson(Keys::One(1), mean_ns, MET_NS..MET_NS + LENGTH_NS);
+    let load = Load::poisson(Keys::One(1), mean_ns, MET_NS..MET_NS + LENGTH_NS);
     config.loads.push(load);
     let plan = config.rules[0].plan();
     let mut world = World::new(config);
@@ -134,7 +117,7 @@ fn cut(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
 }
 
 /// What an error budget costs in accuracy and saves in frames.
-fn budget(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
+pub(super) fn budget(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
     let Scenario::Budget {
         members,
         limit,
@@ -152,7 +135,7 @@ fn budget(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
         config.rules[0].error_budget_ppm = budget_ppm;
         config.starve_ns = 0;
         let mean_ns = (length_s * SECOND / (u64::from(limit) * 2)).max(1);
-        let load = poisson(Keys::One(1), mean_ns, MET_NS..MET_NS + length_s * SECOND);
+        let load = Load::poisson(Keys::One(1), mean_ns, MET_NS..MET_NS + length_s * SECOND);
         config.loads.push(load);
         let plan = config.rules[0].plan();
         let mut world = World::new(config);
@@ -180,7 +163,7 @@ fn budget(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
 }
 
 /// Many keys that change a little.
-fn sizing(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
+pub(super) fn sizing(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
     let Scenario::Sizing {
         members,
         per_s,
@@ -194,7 +177,7 @@ fn sizing(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
     let keys = u32::try_from(per_s).map_err(|_| BenchError::Void("too many keys".to_owned()))?;
     let mut config = roomy(world(15, members, limit, delay_us), keys);
     let mean_ns = (SECOND / per_s.max(1)).max(1);
-    let load = poisson(
+    let load = Load::poisson(
         Keys::Uniform(keys),
         mean_ns,
         MET_NS..MET_NS + (length_s + 1) * SECOND,
@@ -217,7 +200,7 @@ fn sizing(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
 }
 
 /// A member starts anew, with nothing, beside others that hold rows; then it is gone for good.
-fn join(members: usize, rows: u32, delay_us: u64) -> Result<Vec<Figure>, BenchError> {
+pub(super) fn join(members: usize, rows: u32, delay_us: u64) -> Result<Vec<Figure>, BenchError> {
     let mut world = World::new(roomy(world(13, members, WIDE, delay_us), rows));
     let last = members - 1;
     world.run_until(MET_NS);
@@ -258,7 +241,7 @@ fn join(members: usize, rows: u32, delay_us: u64) -> Result<Vec<Figure>, BenchEr
 }
 
 /// What each member holds when all members have counted all keys.
-fn memory(members: usize, keys: u32) -> Result<Vec<Figure>, BenchError> {
+pub(super) fn memory(members: usize, keys: u32) -> Result<Vec<Figure>, BenchError> {
     let mut world = World::new(roomy(world(14, members, WIDE, 500), keys));
     world.run_until(MET_NS);
     for member in 0..members {

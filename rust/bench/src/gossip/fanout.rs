@@ -77,10 +77,12 @@ fn add(figures: &mut Vec<Figure>, name: &str, work: Work, cost: &Cost, most: Opt
         state("memory per member", cost.memory, "bytes");
     }
     let busiest = format!("{name}: frames of the busiest member");
-    figures.push(match most {
-        Some(most) => Figure::barred(busiest, cost.frames_most, "1/s", Bar::AtMost(most)),
-        None => Figure::stated(busiest, cost.frames_most, "1/s"),
-    });
+    figures.push(Figure::new(
+        busiest,
+        cost.frames_most,
+        "1/s",
+        most.map(Bar::AtMost),
+    ));
     let unreached = format!("{name}: hits that did not arrive");
     figures.push(Figure::barred(
         unreached,

@@ -10,13 +10,14 @@ mod full_mesh;
 mod rollouts;
 mod scale;
 mod skew;
-pub mod state_file;
+mod state_file;
 mod worlds;
 
 use std::path::{Path, PathBuf};
 
 use gabion_rule::Pace;
 use serde::{Deserialize, Serialize};
+use serde_json::{json, Value};
 
 use crate::core::mesh;
 use crate::limits::CLUSTER_LOADS;
@@ -26,6 +27,9 @@ use crate::BenchError;
 
 /// The scenarios of the bars.
 const STANDARD: &str = include_str!("../../scenarios/gossip.json");
+
+/// Benchmarks that take no parameters. They run with the standard scenarios.
+const FIXED: [&str; 5] = ["state_file", "oracle", "catch_up", "replacements", "cost"];
 
 /// One measurement. Delays are one-way.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -223,7 +227,7 @@ pub enum Scenario {
     },
     /// Ten drivers in this process, real sockets on loopback: hot row, cold row, idle link.
     Mesh,
-    /// Running `gabiond` processes: one window of 60 s, several loads.
+    /// Running `gabiond` processes: one window, several loads.
     Cluster {
         /// Members.
         members: usize,
@@ -258,7 +262,7 @@ impl PaceWord {
 /// What a run of one scenario came to.
 #[derive(Debug, Serialize)]
 struct Done {
-    scenario: Scenario,
+    scenario: Value,
     figures: Vec<Figure>,
 }
 
@@ -286,64 +290,75 @@ pub async fn run(
     json: Option<&Path>,
     report: &mut Report,
 ) -> Result<(), BenchError> {
+    run_with(&[], scenarios, only, gabiond, json, report).await
+}
+
+/// [`run`] for all of the targets.
+pub async fn run_targets(
+    only: Option<&str>,
+    gabiond: PathBuf,
+    json: Option<&Path>,
+    report: &mut Report,
+) -> Result<(), BenchError> {
+    run_with(&FIXED, scenarios(None)?, only, gabiond, json, report).await
+}
+
+/// `only` is part of a kind's name, except that `mesh` does not select the far slower `full_mesh`.
+fn is_selected(kind: &str, only: Option<&str>) -> bool {
+    only.is_none_or(|only| kind == only || only != "mesh" && kind.contains(only))
+}
+
+async fn run_with(
+    fixed: &[&str],
+    scenarios: Vec<Scenario>,
+    only: Option<&str>,
+    gabiond: PathBuf,
+    json: Option<&Path>,
+    report: &mut Report,
+) -> Result<(), BenchError> {
     let mut all = Vec::new();
+    let mut record = |kind: &str, scenario, figures: Result<_, BenchError>| {
+        let figures = figures.unwrap_or_else(|why| vec![Figure::missing(kind, &why)]);
+        report.take(kind, Ok(figures.clone()));
+        all.push(Done { scenario, figures });
+    };
     let options = ServedOptions {
         gabiond,
         only: None,
     };
-    for scenario in scenarios {
-        let name = scenario.name();
-        if only.is_some_and(|only| !name.contains(only)) {
-            continue;
-        }
-        let figures = match &scenario {
+    for kind in fixed.iter().filter(|kind| is_selected(kind, only)) {
+        let replacements = |keys, keys_each| rollouts::replacements(1_000, keys, keys_each);
+        let figures = match *kind {
+            "state_file" => state_file::measure(),
+            "oracle" => Ok(rollouts::oracle(10_000)),
+            "catch_up" => Ok(rollouts::catch_up(1_000_000)),
+            "replacements" => {
+                Ok([replacements(50_000, 1_000), replacements(2_000, 2_000)].concat())
+            }
+            _ => gossip_cost::measure(&options).await,
+        };
+        record(kind, json!({ "kind": kind }), figures);
+    }
+    for scenario in scenarios.iter().filter(|s| is_selected(&s.name(), only)) {
+        let figures = match *scenario {
             Scenario::Mesh => mesh::measure(),
             Scenario::Fanout {
                 members,
                 length_ms,
                 packets_most,
-            } => fanout::measure(*members, *length_ms, *packets_most),
+            } => fanout::measure(members, length_ms, packets_most),
             Scenario::Cluster { members } => {
-                cluster::measure_of(&options, *members, &CLUSTER_LOADS[..2]).await
+                cluster::measure_of(&options, members, &CLUSTER_LOADS[..2]).await
             }
-            simulated => worlds::measure(simulated),
+            _ => worlds::measure(scenario),
         };
-        let figures = figures.unwrap_or_else(|why| vec![Figure::missing(name.clone(), &why)]);
-        for figure in &figures {
-            report.add(figure.clone());
-        }
-        all.push(Done { scenario, figures });
+        record(&scenario.name(), json!(scenario), figures);
     }
     if let Some(path) = json {
         let text = serde_json::to_string_pretty(&all).map_err(std::io::Error::other)?;
         std::fs::write(path, text + "\n")?;
     }
     Ok(())
-}
-
-/// Measures the targets that take no scenario, or those with `only` in their name.
-pub async fn run_targets(only: &str, gabiond: &Path, report: &mut Report) {
-    if "oracle".contains(only) {
-        report.take("oracle", Ok(rollouts::oracle(10_000)));
-    }
-    if "catch_up".contains(only) {
-        report.take("catch_up", Ok(rollouts::catch_up(1_000_000)));
-    }
-    if "replacements".contains(only) {
-        for (keys, keys_each) in [(50_000, 1_000), (2_000, 2_000)] {
-            report.take(
-                "replacements",
-                Ok(rollouts::replacements(1_000, keys, keys_each)),
-            );
-        }
-    }
-    if "cost".contains(only) {
-        let options = ServedOptions {
-            gabiond: gabiond.to_owned(),
-            only: None,
-        };
-        report.take("cost", gossip_cost::measure(&options).await);
-    }
 }
 
 impl Scenario {

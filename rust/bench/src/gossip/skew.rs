@@ -4,7 +4,7 @@
 //! so that the difference is what the clocks cost. I look at windows that begin after all have met.
 
 use gabion_sim::clock::{ClockFault, WORLD_UNIX_NS};
-use gabion_sim::config::{Fault, Keys, WorldConfig, MS, SECOND};
+use gabion_sim::config::{Fault, Keys, Load, WorldConfig, MS, SECOND};
 use gabion_sim::member::key;
 use gabion_sim::rng::Rng;
 use gabion_sim::swarm::fixed;
@@ -83,10 +83,12 @@ pub(super) fn measure(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
                 worst = worst.max(admitted(members, limit, delay_us, seed, kind)?);
             }
             let name = format!("{members} members, {what}, {clocks}: worst of {seeds}");
-            figures.push(match most_percent.filter(|_| barred) {
-                Some(most) => Figure::barred(name, worst, "% of limit", Bar::AtMost(most)),
-                None => Figure::stated(name, worst, "% of limit"),
-            });
+            figures.push(Figure::new(
+                name,
+                worst,
+                "% of limit",
+                most_percent.filter(|_| barred).map(Bar::AtMost),
+            ));
         }
     }
     Ok(figures)
@@ -106,7 +108,7 @@ fn admitted(
     let mut rng = Rng::new(seed ^ 0x5e_ed);
     skew(&mut config, &mut rng, kind);
     let during_ns = STARTED_NS + MEET_NS..kind.until_ns;
-    let load = super::worlds::poisson(Keys::One(1), kind.arrivals_ns, during_ns);
+    let load = Load::poisson(Keys::One(1), kind.arrivals_ns, during_ns);
     config.loads.push(load);
     let plan = config.rules[0].plan();
     let mut world = World::new(config);

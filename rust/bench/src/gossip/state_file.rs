@@ -5,15 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use gabion_discovery::{ListedPeers, PeerAddress};
 use gabion_driver::{
-    random_incarnation, random_node_id, size_tunables, spawn_persistent, ClusterClock,
-    DriverConfig, DriverHandle, KeySecret, Persistence, StandingOrders, StateFile, StateStatus,
+    size_tunables, spawn_persistent, DriverHandle, KeySecret, Persistence, StateFile, StateStatus,
 };
 use gabion_rule::{Mode, RuleIdx};
 use gabion_table::{Charge, RawMem, Table};
 
-use crate::report::{percentile, Bar, Figure, Report};
+use crate::report::{percentile, Bar, Figure};
 use crate::rig::{self, SECOND_NS};
 use crate::BenchError;
 
@@ -42,28 +40,8 @@ impl Member {
         let (rules, limiters): (Vec<_>, Vec<_>) = rules.into_iter().unzip();
         let table = Table::private(TABLE_BYTES as usize, &rules);
         let table = Arc::new(table.map_err(BenchError::start("table"))?);
-        let mut node_tunables = gabion_node::Tunables::default();
-        size_tunables(&mut node_tunables, TABLE_BYTES.into(), &rules, None);
-        let config = DriverConfig {
-            bind: SocketAddr::from(([127, 0, 0, 1], 0)),
-            self_addr: None,
-            node: random_node_id(),
-            incarnation: random_incarnation(),
-            session: 1,
-            cluster: 1,
-            keys: None,
-            rule_names: Vec::new(),
-            discovery: Box::new(ListedPeers::new(Vec::from_iter(
-                peer.map(PeerAddress::from),
-            ))),
-            members_hint: 2,
-            node_tunables,
-            pump_tunables: gabion_pump::Tunables::default(),
-            rng_seed: None,
-            clock: Arc::new(ClusterClock::from_wall_clock()),
-            on_offset: None,
-            orders: StandingOrders::default(),
-        };
+        let mut config = rig::driver(gabion_testkit::port::reserve()?, peer.as_slice());
+        size_tunables(&mut config.node_tunables, TABLE_BYTES.into(), &rules, None);
         let status = StateStatus::default();
         let persistence = file.map(|path| {
             status.expect_load(false);
@@ -121,18 +99,9 @@ fn wait_for(what: &str, is: impl Fn() -> bool) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Adds the figures to `report`.
-pub fn run(report: &mut Report) {
-    let figures = measure().unwrap_or_else(|why| vec![Figure::missing("state_file", &why)]);
-    figures.into_iter().for_each(|figure| report.add(figure));
-}
-
-fn measure() -> Result<Vec<Figure>, BenchError> {
+pub(super) fn measure() -> Result<Vec<Figure>, BenchError> {
     let directory = gabion_testkit::RunDir::new("gabion-state")?;
-    measure_with(&directory.path().join("state"))
-}
-
-fn measure_with(file: &Path) -> Result<Vec<Figure>, BenchError> {
+    let file = &directory.path().join("state");
     let first = Member::start(Some(file), None)?;
     (0..KEYS).for_each(|key| first.hit(BULK, key));
     drop(first);

@@ -1,6 +1,6 @@
 //! Scenarios in the simulator.
 
-use gabion_sim::config::{Arrival, Fault, Keys, Load, Target, WorldConfig, MS, SECOND};
+use gabion_sim::config::{Fault, Keys, Load, WorldConfig, MS, SECOND};
 use gabion_sim::member::key;
 use gabion_sim::network::{NetworkFault, CALM};
 use gabion_sim::swarm::fixed;
@@ -52,12 +52,16 @@ pub(super) fn measure(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
             delay_us,
             most_ms,
         } => heal(members, rows, changed, delay_us, most_ms),
-        Scenario::Converge { .. }
-        | Scenario::Cut { .. }
-        | Scenario::Budget { .. }
-        | Scenario::Sizing { .. }
-        | Scenario::Join { .. }
-        | Scenario::Memory { .. } => curves::measure(scenario),
+        Scenario::Converge { .. } => curves::converge(scenario),
+        Scenario::Cut { .. } => curves::cut(scenario),
+        Scenario::Budget { .. } => curves::budget(scenario),
+        Scenario::Sizing { .. } => curves::sizing(scenario),
+        Scenario::Join {
+            members,
+            rows,
+            delay_us,
+        } => curves::join(members, rows, delay_us),
+        Scenario::Memory { members, keys } => curves::memory(members, keys),
         Scenario::Skew { .. } => skew::measure(scenario),
         Scenario::FullMesh {
             members,
@@ -87,19 +91,6 @@ pub(super) fn world(seed: u64, members: usize, limit: u32, delay_us: u64) -> Wor
         ..CALM
     };
     config
-}
-
-/// Single hits on the first rule, at random members and times.
-pub(super) fn poisson(keys: Keys, mean_ns: u64, during_ns: std::ops::Range<u64>) -> Load {
-    Load {
-        rule: 0,
-        keys,
-        target: Target::Any,
-        arrival: Arrival::Poisson { mean_ns },
-        hits: 1,
-        from_ns: during_ns.start,
-        until_ns: during_ns.end,
-    }
 }
 
 /// Sends the `n`th hit of one key and returns the microseconds until every member knows it.
@@ -157,7 +148,7 @@ fn burst(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
         let from_ns = ((unix_ns + MET_NS) / WINDOW_NS + 2) * WINDOW_NS + MET_NS - unix_ns;
         let length_ns = length_ms * MS;
         let mean_ns = (length_ns / (u64::from(limit) * offered)).max(1);
-        let load = poisson(Keys::One(1), mean_ns, from_ns..from_ns + length_ns);
+        let load = Load::poisson(Keys::One(1), mean_ns, from_ns..from_ns + length_ns);
         config.loads.push(load);
         let plan = config.rules[0].plan();
         let mut world = World::new(config);
@@ -180,10 +171,7 @@ fn burst(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
         format!("{members} members, {word}, {offered} x {limit} in {length_ms} ms, admitted");
     let mean = Figure::stated(format!("{name}, mean"), sum / seeds as f64, "% of limit");
     let name = format!("{name}, worst of {seeds}");
-    let worst = match most_percent {
-        Some(most) => Figure::barred(name, worst, "% of limit", Bar::AtMost(most)),
-        None => Figure::stated(name, worst, "% of limit"),
-    };
+    let worst = Figure::new(name, worst, "% of limit", most_percent.map(Bar::AtMost));
     Ok(vec![mean, worst])
 }
 
@@ -220,7 +208,7 @@ fn loss(members: usize, percent: u32, seeds: u64, load_s: u64) -> Result<Vec<Fig
         config.starve_ns = 0;
         config.settle_ns = 30 * SECOND;
         let mean_ns = 5 * MS;
-        let load = poisson(Keys::Zipf(50), mean_ns, 0..load_s * SECOND);
+        let load = Load::poisson(Keys::Zipf(50), mean_ns, 0..load_s * SECOND);
         config.loads.push(load);
         let mut world = World::new(config);
         world.run_until(load_s * SECOND);

@@ -1,11 +1,11 @@
 //! Delayed requests: the rate that a cluster passes upstream, and their memory.
 
 use std::io::Write as _;
-use std::net::{TcpStream, UdpSocket};
+use std::net::TcpStream;
 use std::time::Duration;
 
-use gabion_testkit::http;
 use gabion_testkit::wait::PATIENCE;
+use gabion_testkit::{http, procfs};
 
 use super::server::{Server, Way};
 use super::NginxOptions;
@@ -26,19 +26,8 @@ pub(super) async fn pacing(options: &NginxOptions) -> Result<Vec<Figure>, BenchE
         "location / {{ gabion_limit_req zone=z burst=200; proxy_pass http://{}; }}",
         upstream.addr
     );
-    let (mut peers, mut servers) = (Vec::new(), Vec::new());
-    for socket in [(); 3].map(|()| UdpSocket::bind("127.0.0.1:0")) {
-        peers.push(socket?.local_addr()?.to_string());
-    }
-    for bind in &peers {
-        let http = format!(
-            "gabion_limit_req_zone all zone=z:1m rate={RATE}r/s;
-             gabion_gossip_bind {bind}; gabion_peers {};",
-            peers.join(" ")
-        );
-        servers.push(Server::start(options, Way::Workers(1), &http, &location).await?);
-    }
-    tokio::time::sleep(Duration::from_secs(3)).await; // for the members to meet
+    let zone = format!("gabion_limit_req_zone all zone=z:1m rate={RATE}r/s;");
+    let servers = Server::cluster(options, 3, &zone, &location).await?;
     let mut ticks = tokio::time::interval(Duration::from_secs(1) / OFFERED);
     let mut requests = tokio::task::JoinSet::new();
     for addr in servers
@@ -95,13 +84,9 @@ async fn growth_kb(options: &NginxOptions, prefix: &str) -> Result<f64, BenchErr
              error_log delays info; empty_gif; }}"
     );
     let server = Server::start(options, Way::Workers(1), &zone, &location).await?;
-    server.status("/").await?;
+    http::get(server.addr, "/", &[]).await?;
     let resident_kb = || -> Result<f64, BenchError> {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", server.workers()[0]))?;
-        let mut words = status
-            .split_whitespace()
-            .skip_while(|word| *word != "VmRSS:");
-        let kb = words.nth(1).and_then(|kb| kb.parse().ok());
+        let kb = procfs::status(server.workers()[0], "VmRSS:").map(|kb| kb as f64);
         kb.ok_or_else(|| BenchError::Void("the worker has no VmRSS".into()))
     };
     let (before, mut clients) = (resident_kb()?, Vec::new());

@@ -6,7 +6,7 @@
 
 use gabion_testkit::raw::Connection;
 
-use super::rates::{rules, LOCATIONS};
+use super::rates::{LOCATIONS, RULES};
 use super::server::{Server, Way};
 use super::NginxOptions;
 use crate::limits::{NGINX_COUNTED_REQUESTS, NGINX_REQUEST_INSTRUCTIONS_MAX};
@@ -22,7 +22,7 @@ const CALLGRIND: [&str; 3] = [
 /// Instructions of a whole run with so many requests.
 async fn run(options: &NginxOptions, path: &str, count: u64) -> Result<f64, BenchError> {
     let way = Way::Under(&CALLGRIND);
-    let server = Server::start(options, way, rules(), LOCATIONS).await?;
+    let server = Server::start(options, way, RULES, LOCATIONS).await?;
     let mut connection = Connection::to(server.addr)?;
     for _ in 0..count {
         connection.get(path)?;
@@ -61,15 +61,25 @@ pub(super) async fn measure(options: &NginxOptions) -> Result<Vec<Figure>, Bench
             "/one",
             Some(NGINX_REQUEST_INSTRUCTIONS_MAX),
         ),
-        ("added by one token bucket, admitted", "/burst", None),
-        ("added by four rules, admitted", "/four", None),
-        ("added by one rule and all headers", "/headers", None),
+        (
+            "added by one token bucket, admitted",
+            "/burst",
+            Some(1_200.0),
+        ),
+        ("added by four rules, admitted", "/four", Some(3_600.0)),
+        (
+            "added by one rule and all headers",
+            "/headers",
+            Some(2_500.0),
+        ),
     ] {
         let added = cost(options, path).await? - none;
-        figures.push(match most {
-            Some(most) => Figure::barred(name, added, "instructions", Bar::AtMost(most)),
-            None => Figure::stated(name, added, "instructions"),
-        });
+        figures.push(Figure::new(
+            name,
+            added,
+            "instructions",
+            most.map(Bar::AtMost),
+        ));
     }
     let core = cost(options, "/core_rejects").await?;
     let ours = cost(options, "/rejects").await? - core;

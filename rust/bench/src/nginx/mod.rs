@@ -5,8 +5,8 @@
 //! nginx, and what is compared is a turn with the same turn.
 
 mod delay;
-mod exact;
 mod instructions;
+mod keys;
 mod rates;
 mod server;
 
@@ -40,6 +40,9 @@ pub async fn run(options: &NginxOptions, report: &mut Report) {
     if wanted("hot") {
         report.take("hot", rates::measure_hot(options).await);
     }
+    if wanted("keys") {
+        report.take("keys", keys::measure(options).await);
+    }
     if wanted("pacing") {
         report.take("pacing", delay::pacing(options).await);
     }
@@ -47,6 +50,6 @@ pub async fn run(options: &NginxOptions, report: &mut Report) {
         report.take("memory", delay::memory(options).await);
     }
     if wanted("exact") {
-        report.take("exact", exact::measure(options).await);
+        report.take("exact", rates::measure_exact(options).await);
     }
 }

@@ -5,13 +5,15 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use gabion_testkit::member::{free_udp_ports, peers_up};
 use gabion_testkit::nginx::{launch, TEMP_PATHS};
 use gabion_testkit::process::Process;
-use gabion_testkit::wait::PATIENCE;
+use gabion_testkit::wait::{retry, PATIENCE};
 use gabion_testkit::{http, port, procfs, RunDir};
 
 use super::NginxOptions;
-use crate::BenchError;
+use crate::limits::NGINX_CONNECTIONS;
+use crate::{system, BenchError};
 
 /// A running nginx. Its master and workers end with it.
 pub(super) struct Server {
@@ -58,40 +60,61 @@ impl Server {
         Ok(Server { addr, dir, process })
     }
 
+    /// Starts `count` instances with one worker each, and waits until they gossip.
+    pub(super) async fn cluster(
+        options: &NginxOptions,
+        count: usize,
+        rules: &str,
+        locations: &str,
+    ) -> Result<Vec<Server>, BenchError> {
+        let binds = Vec::from_iter(free_udp_ports(count)?.iter().map(ToString::to_string));
+        let (peers, mut servers) = (binds.join(" "), Vec::new());
+        for bind in binds {
+            let http = format!("{rules} gabion_gossip_bind {bind}; gabion_peers {peers};");
+            servers.push(Server::start(options, Way::Workers(1), &http, locations).await?);
+        }
+        for server in &servers {
+            let connected = |status: &_| peers_up(status) == count - 1;
+            server.wait_for("all peers are up", connected).await?;
+        }
+        Ok(servers)
+    }
+
     /// Process ids of its workers.
     pub(super) fn workers(&self) -> Vec<u32> {
         procfs::children(self.process.id())
     }
 
-    /// What its workers have spent on the processor, ns.
-    pub(super) fn cpu_ns(&self) -> Result<u64, BenchError> {
-        let of = |pid: &u32| {
-            let text = std::fs::read_to_string(format!("/proc/{pid}/schedstat"))?;
-            let first = text.split_whitespace().next();
-            first
-                .and_then(|word| word.parse::<u64>().ok())
-                .ok_or_else(|| void("/proc/PID/schedstat has another form than expected"))
-        };
-        self.workers().iter().map(of).sum()
+    /// CPU time of its workers, including the gossip thread.
+    pub(super) fn cpu_seconds(&self) -> Result<f64, BenchError> {
+        system::cpu_seconds(&self.workers())
     }
 
-    /// The status of one request.
-    pub(super) async fn status(&self, path: &str) -> Result<u16, BenchError> {
-        Ok(http::get(self.addr, path, &[]).await?.status)
+    /// Waits until `gabion_status` meets a condition.
+    pub(super) async fn wait_for(
+        &self,
+        what: &str,
+        condition: impl Fn(&serde_json::Value) -> bool,
+    ) -> Result<(), BenchError> {
+        retry(|| async {
+            let status = http::get_json(self.addr, "/state").await?;
+            let late = || BenchError::Void(format!("timed out waiting until {what}: {status}"));
+            condition(&status).then_some(()).ok_or_else(late)
+        })
+        .await
     }
 
-    /// What `gabion_status` says at `/state`.
-    pub(super) async fn state(&self) -> Result<serde_json::Value, BenchError> {
-        Ok(http::get_json(self.addr, "/state").await?)
-    }
-
-    /// How many requests passed a rule of the first zone.
-    pub(super) async fn passed(&self, rule: &str) -> Result<u64, BenchError> {
-        let state = self.state().await?;
-        let mut rules = state["zones"][0]["rules"].as_array().into_iter().flatten();
-        let found = rules.find(|entry| entry["name"] == rule);
-        let passed = found.and_then(|entry| entry["counts"]["passed"].as_u64());
-        passed.ok_or_else(|| void("gabion_status does not count the rule"))
+    /// Runs wrk for a second, in the server's directory.
+    pub(super) fn wrk(&self, path: &str, arguments: &[&str]) -> Result<Counted, BenchError> {
+        let connections = format!("-c{}", NGINX_CONNECTIONS * self.workers().len());
+        let mut wrk = Command::new("wrk");
+        wrk.current_dir(self.dir.path()).args(arguments);
+        wrk.args(["-t1", "-d1s", &connections]);
+        let said = system::output(wrk.arg(format!("http://{}{path}", self.addr)))?;
+        match counted(&said) {
+            Some(counted) if counted.requests > 0 && !said.contains("Socket errors") => Ok(counted),
+            _ => Err(BenchError::Void(format!("wrk: {said}"))),
+        }
     }
 
     /// Ends it, and gives what stands in a file then.
@@ -112,15 +135,6 @@ impl Server {
         events.abort();
         ended?;
         Ok(std::fs::read_to_string(file)?)
-    }
-
-    /// Ends it and waits for it.
-    ///
-    /// # Errors
-    /// It did not end by itself.
-    pub(super) async fn stop(mut self) -> Result<(), BenchError> {
-        self.process.stop(PATIENCE).await?;
-        Ok(())
     }
 }
 
@@ -153,29 +167,6 @@ pub(super) struct Counted {
     pub(super) requests: u64,
     /// Those of them that were not answered with 2xx or 3xx.
     pub(super) denied: u64,
-}
-
-/// Runs wrk for whole seconds.
-pub(super) fn wrk(
-    addr: SocketAddr,
-    path: &str,
-    connections: usize,
-    seconds: u64,
-) -> Result<Counted, BenchError> {
-    let fail = |what: String| BenchError::Tool {
-        program: "wrk".to_owned(),
-        what,
-    };
-    let output = Command::new("wrk")
-        .args(["-t1", &format!("-c{connections}"), &format!("-d{seconds}s")])
-        .arg(format!("http://{addr}{path}"))
-        .output()
-        .map_err(|e| fail(format!("{e}; install it (`apt-get install wrk`)")))?;
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    match counted(&said) {
-        Some(counted) if !said.contains("Socket errors") => Ok(counted),
-        _ => Err(fail(format!("it said: {said}"))),
-    }
 }
 
 fn counted(said: &str) -> Option<Counted> {

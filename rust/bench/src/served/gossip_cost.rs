@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use gabion_sim::rng::Rng;
-use gabion_testkit::member::{start_cluster, ClusterSpec, Member};
-use gabion_testkit::RunDir;
+use gabion_testkit::member::Member;
 use tokio::task::JoinSet;
 
 use super::{load, ServedOptions};
@@ -21,7 +20,7 @@ async fn spent(members: &[Member]) -> Result<[f64; 2], BenchError> {
     for member in members {
         let sent = member.snapshot().await?["gossip"]["driver_counters"]["sent"].as_f64();
         datagrams += sent.ok_or_else(|| BenchError::Void("no datagram counter".to_owned()))?;
-        cpu_s += system::cpu_seconds(member.process.id())?;
+        cpu_s += system::cpu_seconds(&[member.process.id()])?;
     }
     Ok([datagrams, cpu_s])
 }
@@ -34,18 +33,7 @@ async fn cost(
     per_s: u32,
     keys: u64,
 ) -> Result<[f64; 2], BenchError> {
-    let dir = RunDir::new("gabion-bench")?;
-    let limits =
-        format!("limits: [{{name: b, domain: bench, descriptors: [{{key: key}}], {rule}}}]\n");
-    let members = start_cluster(
-        &ClusterSpec {
-            program: options.gabiond.clone(),
-            limits,
-            members,
-        },
-        dir.path(),
-    )
-    .await?;
+    let (_dir, members) = super::members(options, members, rule).await?;
     let mut clients = Vec::new();
     for member in &members {
         clients.push(load::connect(member.envoy).await?);
@@ -56,11 +44,7 @@ async fn cost(
     for mut client in clients.into_iter().cycle().take((per_s * LOAD_S) as usize) {
         every.tick().await;
         let key = random.below(keys).to_string();
-        calls.spawn(async move {
-            load::ask(&mut client, &key)
-                .await
-                .is_ok_and(|said| said.admitted)
-        });
+        calls.spawn(async move { load::remaining(&mut client, &key).await.is_ok() });
     }
     if calls.join_all().await.contains(&false) {
         return Err(BenchError::Void("a call failed or was denied".to_owned()));

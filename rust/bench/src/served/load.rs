@@ -1,16 +1,21 @@
-//! Calls on a server: one by one, and closed loops of many.
+//! Calls to a rate-limit service, singly or on a schedule.
 
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::sync::Arc;
 
+use gabion_loader::mix::MixSpec;
+use gabion_loader::report::Report;
+use gabion_loader::run::{run, Plan};
+use gabion_loader::schedule::{Arrivals, Schedule};
+use gabion_loader::template::{HitsField, Shape};
 use gabion_server::protocol::{
-    descriptor, request, Code, RateLimitRequest, RateLimitResponse, RateLimitServiceClient,
+    descriptor, request, Code, RateLimitRequest, RateLimitServiceClient,
 };
-use tokio::task::JoinSet;
-use tokio::time::Instant;
+use gabion_testkit::member::Member;
+use gabion_testkit::wait::PATIENCE;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::limits::{RATIO_CONNECTIONS, RATIO_STREAMS};
+use crate::limits::{PACED_CONCURRENCY, RATIO_CONNECTIONS};
 use crate::BenchError;
 
 pub(crate) type Client = RateLimitServiceClient<Channel>;
@@ -18,11 +23,6 @@ pub(crate) type Client = RateLimitServiceClient<Channel>;
 pub(crate) async fn connect(addr: SocketAddr) -> Result<Client, BenchError> {
     let endpoint = Endpoint::from_shared(format!("http://{addr}"))?.tcp_nodelay(true);
     Ok(RateLimitServiceClient::new(endpoint.connect().await?))
-}
-
-/// A request of one hit on `key`.
-pub(crate) fn hit(key: &str) -> RateLimitRequest {
-    request("bench", vec![descriptor(&[("key", key)])])
 }
 
 /// A request of one hit on `key` under each of `descriptors` descriptors.
@@ -36,72 +36,60 @@ pub(crate) const DESCRIPTOR_KEYS: [&str; 10] = [
     "key", "key1", "key2", "key3", "key4", "key5", "key6", "key7", "key8", "key9",
 ];
 
-/// What an answer says.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Said {
-    pub(crate) admitted: bool,
-    /// Seconds until the window ends, rounded up.
-    pub(crate) reset_s: u64,
+/// Charges one hit to `key`, which a limit must admit; returns what remains of that limit.
+pub(crate) async fn remaining(client: &mut Client, key: &str) -> Result<u32, BenchError> {
+    let answer = client.should_rate_limit(hits(key, 1)).await?.into_inner();
+    match answer.statuses.first() {
+        Some(first) if first.code() == Code::Ok && first.current_limit.is_some() => {
+            Ok(first.limit_remaining)
+        }
+        _ => Err(BenchError::Void(format!(
+            "a hit was not counted: {answer:?}"
+        ))),
+    }
 }
 
-pub(crate) fn said(answer: &RateLimitResponse) -> Result<Said, BenchError> {
-    let odd = || BenchError::Void(format!("an answer that says too little: {answer:?}"));
-    let status = answer.statuses.first().ok_or_else(odd)?;
-    let reset = status.duration_until_reset.as_ref().ok_or_else(odd)?;
-    let admitted = match Code::try_from(answer.overall_code) {
-        Ok(Code::Ok) => true,
-        Ok(Code::OverLimit) => false,
-        _ => return Err(odd()),
-    };
-    Ok(Said {
-        admitted,
-        reset_s: u64::try_from(reset.seconds).map_err(|_| odd())?,
-    })
+/// Charges one hit to each of `keys` keys.
+pub(crate) async fn fill(addr: SocketAddr, keys: u64) -> Result<(), BenchError> {
+    let mut client = connect(addr).await?;
+    for batch in Vec::from_iter(0..keys).chunks(10) {
+        let one = |key: &u64| descriptor(&[("key", &key.to_string())]);
+        let call = request("bench", batch.iter().map(one).collect());
+        client.should_rate_limit(call).await?;
+    }
+    Ok(())
 }
 
-pub(crate) async fn ask(client: &mut Client, key: &str) -> Result<Said, BenchError> {
-    said(&client.should_rate_limit(hit(key)).await?.into_inner())
-}
-
-/// What is left of the limit that an answer names; `None` when it names none.
-pub(crate) async fn remaining(client: &mut Client, key: &str) -> Result<Option<u32>, BenchError> {
-    let answer = client.should_rate_limit(hit(key)).await?.into_inner();
-    let status = answer.statuses.first();
-    Ok(status.and_then(|status| {
-        status
-            .current_limit
-            .as_ref()
-            .map(|_| status.limit_remaining)
-    }))
-}
-
-/// Keeps [`RATIO_CONNECTIONS`] x [`RATIO_STREAMS`] calls open for `length`; gives how many were
-/// answered. Each call has a key of its own loop, so that rows are warm and never run out.
-pub(crate) async fn closed_loops(
-    addr: SocketAddr,
-    descriptors: usize,
-    length: Duration,
-) -> Result<u64, BenchError> {
-    let mut loops = JoinSet::new();
-    let until = Instant::now() + length;
-    for connection in 0..RATIO_CONNECTIONS {
-        let client = connect(addr).await?;
-        for stream in 0..RATIO_STREAMS {
-            let mut client = client.clone();
-            let request = hits(&format!("client-{connection}-{stream}"), descriptors);
-            loops.spawn(async move {
-                let mut answered = 0u64;
-                while Instant::now() < until {
-                    client.should_rate_limit(request.clone()).await?;
-                    answered += 1;
-                }
-                Ok::<u64, tonic::Status>(answered)
-            });
+/// Offers the members about `calls` Poisson arrivals on one key. Every call must be answered.
+pub(crate) fn offer(
+    members: &[Member],
+    key: u64,
+    calls: u64,
+    seconds: f64,
+) -> impl std::future::Future<Output = Result<Report, BenchError>> + 'static {
+    let targets: Result<_, _> = members
+        .iter()
+        .map(|m| m.envoy.to_string().parse())
+        .collect();
+    async move {
+        let schedule = Schedule::constant(calls as f64 / seconds, seconds);
+        let schedule = schedule.map_err(BenchError::start("load"))?;
+        let shape = Shape::grpc("bench", &["key={key}".to_owned()], HitsField::Request);
+        let plan = Plan {
+            schedule: schedule.spread(Arrivals::Independent),
+            targets: targets.map_err(BenchError::start("load"))?,
+            mix: MixSpec::Single(key.to_string()),
+            seed: key,
+            shape: shape.map_err(BenchError::start("load"))?,
+            concurrency: PACED_CONCURRENCY,
+            connections: RATIO_CONNECTIONS,
+            timeout: PATIENCE,
+        };
+        let report = run(plan, Arc::default()).await;
+        let report = report.map_err(BenchError::start("load"))?;
+        match report.error_count + report.unsent {
+            0 => Ok(report),
+            failed => Err(BenchError::Void(format!("{failed} calls failed"))),
         }
     }
-    let mut sum = 0;
-    while let Some(ended) = loops.join_next().await {
-        sum += ended.map_err(|e| BenchError::Void(e.to_string()))??;
-    }
-    Ok(sum)
 }

@@ -12,7 +12,7 @@ pub mod reload;
 mod side;
 pub mod versus;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use gabion_testkit::member::{start_cluster, ClusterSpec, Member};
@@ -32,12 +32,7 @@ pub struct ServedOptions {
 
 /// Measures everything that needs `gabiond`.
 pub async fn run(options: &ServedOptions, report: &mut Report) {
-    let wanted = |group: &str| {
-        options
-            .only
-            .as_deref()
-            .is_none_or(|only| group.contains(only))
-    };
+    let wanted = |group: &str| group.contains(options.only.as_deref().unwrap_or_default());
     if wanted("exact") {
         report.take("exact", exact::measure(options).await);
     }
@@ -60,7 +55,7 @@ pub async fn run(options: &ServedOptions, report: &mut Report) {
 
 /// One member that gossips with nobody, with `config` as its rules and settings.
 async fn single(
-    program: &Path,
+    mut command: Command,
     dir: &RunDir,
     name: &str,
     config: &str,
@@ -71,29 +66,23 @@ async fn single(
          gossip: {{bind: '127.0.0.1:0', cluster_id: {name}}}\n{config}"
     );
     std::fs::write(&file, text)?;
-    let mut command = Command::new(program);
     command.arg(&file);
     Ok(Member::launch(name, command, dir.path()).await?)
-}
-
-/// A limit of the domain `bench` on the descriptor key `key`.
-fn limit(count: u64) -> String {
-    format!(
-        "limits:\n  - name: bench\n    domain: bench\n    descriptors:\n      - key: key\n    \
-         rate: {count}r/m\n    window: 60s\n"
-    )
 }
 
 /// Members with one limit; the folder holds their files.
 async fn members(
     options: &ServedOptions,
     n: usize,
-    count: u64,
+    rate: &str,
 ) -> Result<(RunDir, Vec<Member>), BenchError> {
+    gabion_testkit::wait::avoid_midnight(120);
     let dir = RunDir::new("gabion-bench")?;
     let spec = ClusterSpec {
         program: options.gabiond.clone(),
-        limits: limit(count),
+        limits: format!(
+            "limits: [{{name: b, domain: bench, descriptors: [{{key: key}}], {rate}}}]"
+        ),
         members: n,
     };
     let members = start_cluster(&spec, dir.path()).await?;

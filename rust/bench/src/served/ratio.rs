@@ -5,17 +5,19 @@ use std::path::Path;
 
 use gabion_testkit::RunDir;
 
-use super::side::{compare, Comparison, Side};
+use super::side::{compare, Side, Targets};
 use super::{load, single, ServedOptions};
-use crate::limits::{MANY_RULES, MANY_RULES_COST_MAX, RATIO_ROUNDS};
+use crate::limits::{
+    BASELINE_CPU_RATIO_MAX, MANY_RULES, MANY_RULES_COST_MAX, RATIO_ROUNDS, RESIDENT_MB_MAX,
+};
 use crate::report::{Bar, Figure};
+use crate::system::Core;
 use crate::BenchError;
 
 /// A rule that admits all.
 fn rule(name: &str, key: &str) -> String {
     format!(
-        "- {{name: {name}, domain: bench, rate: 4000000000r/m, window: 60s, \
-         descriptors: [{{key: {key}}}]}}\n"
+        "- {{name: {name}, domain: bench, rate: 4000000000r/d, descriptors: [{{key: {key}}}]}}\n"
     )
 }
 
@@ -52,39 +54,38 @@ async fn against(
     name: &str,
     config: &str,
     descriptors: usize,
-) -> Result<Comparison, BenchError> {
+    targets: Targets,
+) -> Result<Vec<Figure>, BenchError> {
     let dir = RunDir::new("gabion-bench")?;
-    let subject = single(&options.gabiond, &dir, "subject", config).await?;
-    let baseline = single(baseline, &dir, "baseline", &one_rule()).await?;
-    let sides = [
-        Side::of(&subject).with_descriptors(descriptors),
-        Side::of(&baseline),
-    ];
-    let mut result = compare([name, "baseline, 1 rule"], sides, RATIO_ROUNDS).await?;
-    for (what, ratio) in [("CPU", result.cost), ("p99", result.p99)] {
-        let name = format!("{name}: {what} against the baseline");
-        result.figures.push(Figure::stated(name, ratio, "x"));
-    }
-    Ok(result)
+    let pinned = |program| Core::Server.command(program);
+    let baseline = single(pinned(baseline)?, &dir, "baseline", &one_rule()).await?;
+    let subject = single(pinned(&options.gabiond)?, &dir, "subject", config).await?;
+    let sides = [Side::of(&subject, descriptors), Side::of(&baseline, 1)];
+    compare([name, "baseline"], sides, RATIO_ROUNDS, targets).await
 }
 
-/// One rule, against another build of gabiond.
+/// One rule, against another build of gabiond. The targets assume that it is release 0.1.0.
 pub async fn builds(options: &ServedOptions, baseline: &Path) -> Result<Vec<Figure>, BenchError> {
-    let result = against(options, baseline, "1 rule", &one_rule(), 1).await?;
-    Ok(result.figures)
+    let targets = Targets {
+        cpu_ratio: Some(Bar::AtMost(BASELINE_CPU_RATIO_MAX)),
+        p99_ratio: Some(Bar::AtMost(1.0)),
+        resident_mb: Some(Bar::AtMost(RESIDENT_MB_MAX)),
+    };
+    against(options, baseline, "gabiond", &one_rule(), 1, targets).await
 }
 
 /// One rule against itself. The ratios show the machine's noise.
 pub async fn one(options: &ServedOptions) -> Result<Vec<Figure>, BenchError> {
-    builds(options, &options.gabiond).await
+    let targets = Targets::default();
+    against(options, &options.gabiond, "1 rule", &one_rule(), 1, targets).await
 }
 
 /// Ten matching rules with headers, on ten descriptors and on one, against one rule.
 pub async fn matched(options: &ServedOptions) -> Result<Vec<Figure>, BenchError> {
     let mut all = Vec::new();
     for (name, n) in [("10 descriptors", 10), ("10 rules, 1 descriptor", 1)] {
-        let result = against(options, &options.gabiond, name, &matched_rules(n), n).await?;
-        all.extend(result.figures);
+        let (rules, targets) = (matched_rules(n), Targets::default());
+        all.extend(against(options, &options.gabiond, name, &rules, n, targets).await?);
     }
     Ok(all)
 }
@@ -92,8 +93,9 @@ pub async fn matched(options: &ServedOptions) -> Result<Vec<Figure>, BenchError>
 /// One rule of many against one rule alone.
 pub async fn many(options: &ServedOptions) -> Result<Vec<Figure>, BenchError> {
     let name = format!("{MANY_RULES} rules");
-    let mut result = against(options, &options.gabiond, &name, &many_rules(), 1).await?;
-    let name = format!("{name}: cost of a request against 1 rule, median of pairs");
-    result.require(&name, result.cost, Bar::AtMost(MANY_RULES_COST_MAX));
-    Ok(result.figures)
+    let targets = Targets {
+        cpu_ratio: Some(Bar::AtMost(MANY_RULES_COST_MAX)),
+        ..Targets::default()
+    };
+    against(options, &options.gabiond, &name, &many_rules(), 1, targets).await
 }

@@ -45,7 +45,7 @@ async fn client(addr: SocketAddr, name: String, stop: Arc<AtomicBool>) -> Result
     // Relaxed: a flag that carries no other memory.
     while !stop.load(Ordering::Relaxed) {
         let since = Instant::now();
-        load::ask(&mut client, &name).await?;
+        load::remaining(&mut client, &name).await?;
         longest = longest.max(since.elapsed());
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
@@ -65,7 +65,8 @@ fn put(file: &Path, head: &str, rules: &str) -> Result<(), BenchError> {
 pub async fn measure(options: &ServedOptions) -> Result<Vec<Figure>, BenchError> {
     let dir = RunDir::new("gabion-bench")?;
     let first = rules(MANY_RULES, 1_000_000);
-    let gabiond = single(&options.gabiond, &dir, "reload", &first).await?;
+    let command = std::process::Command::new(&options.gabiond);
+    let gabiond = single(command, &dir, "reload", &first).await?;
     let (addr, admin) = (gabiond.envoy, gabiond.admin);
     let file = dir.path().join("reload.yaml");
     let text = std::fs::read_to_string(&file)?;

@@ -1,192 +1,148 @@
-//! One server under load, and two of them in turns.
+//! Compares two rate-limit services under `h2load -c4 -m32`, with the servers on one core.
 //!
-//! What is compared runs in the same minute under the same client, round by round in changing
-//! order, and the median of the pairs counts: a machine that slows down slows both.
+//! Rounds alternate between the two and the median over pairs of rounds counts, so a change in the
+//! machine's speed affects both alike.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use gabion_loader::mix::MixSpec;
-use gabion_loader::run::{run, Live, Plan};
-use gabion_loader::schedule::{Arrivals, Schedule};
-use gabion_loader::target::Target;
-use gabion_loader::template::{HitsField, Shape};
 use gabion_testkit::member::Member;
+use gabion_testkit::{procfs, RunDir};
+use prost::Message as _;
 
 use super::load;
 use crate::limits::{
-    PACED_CONCURRENCY, PACED_KEYS, PACED_ROUND, PACED_ROUNDS, RATIO_CONNECTIONS, RATIO_ROUND,
+    PACED_KEYS, PACED_ROUND, PACED_ROUNDS, RATIO_CONNECTIONS, RATIO_ROUND, RATIO_STREAMS,
 };
-use crate::report::{percentile, Bar, Figure};
-use crate::{system, BenchError};
+use crate::report::{median, percentile, Bar, Figure};
+use crate::system::{cpu_seconds, output, Core};
+use crate::BenchError;
 
-/// One server under load.
+const METHOD: &str = "envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit";
+const KEY: &str = "h2load";
+const WARM_UP_CALLS: f64 = 10_000.0;
+
+/// One of the services.
 pub(super) struct Side {
-    addr: SocketAddr,
-    /// The processes whose time counts.
-    pids: Vec<u32>,
-    /// Descriptors of a request.
-    descriptors: usize,
-    /// Requests per CPU second and per second, one per round, times 1,000 (for exact ordering).
-    rounds: Vec<u64>,
-    per_s: Vec<u64>,
-    p99_ns: Vec<u64>,
+    pub(super) addr: SocketAddr,
+    /// The processes whose CPU time and memory count.
+    pub(super) pids: Vec<u32>,
+    /// Descriptors per request.
+    pub(super) descriptors: usize,
+}
+
+struct Round {
+    cpu_us: f64,
+    per_s: f64,
+    p99_us: f64,
 }
 
 impl Side {
-    pub(super) fn new(addr: SocketAddr, pids: Vec<u32>) -> Side {
+    pub(super) fn of(member: &Member, descriptors: usize) -> Side {
         Side {
-            addr,
-            pids,
-            descriptors: 1,
-            rounds: Vec::new(),
-            per_s: Vec::new(),
-            p99_ns: Vec::new(),
-        }
-    }
-
-    pub(super) fn of(member: &Member) -> Side {
-        Side::new(member.envoy, vec![member.process.id()])
-    }
-
-    /// The same, asked about several descriptors at once.
-    pub(super) fn with_descriptors(self, descriptors: usize) -> Side {
-        Side {
+            addr: member.envoy,
+            pids: vec![member.process.id()],
             descriptors,
-            ..self
         }
     }
 
-    fn cpu_seconds(&self) -> Result<f64, BenchError> {
-        self.pids.iter().map(|pid| system::cpu_seconds(*pid)).sum()
-    }
-
-    /// A closed loop for `length`; not noted when it only warms up.
-    async fn round(&mut self, length: Duration, is_noted: bool) -> Result<(), BenchError> {
-        let before = self.cpu_seconds()?;
-        let answered = load::closed_loops(self.addr, self.descriptors, length).await? as f64;
-        let used = self.cpu_seconds()? - before;
-        if used <= 0.0 || answered == 0.0 {
-            return Err(BenchError::Void(format!(
-                "{answered} answers in {used} CPU seconds"
-            )));
+    /// Sends `calls` requests at the given rate, or as fast as they are answered.
+    async fn round(&self, calls: f64, per_s: Option<f64>) -> Result<Round, BenchError> {
+        let dir = RunDir::new("gabion-h2load")?;
+        let message = load::hits(KEY, self.descriptors).encode_to_vec();
+        // gRPC's prefix is a zero byte and a 32-bit length.
+        let prefix = &(message.len() as u64).to_be_bytes()[3..];
+        std::fs::write(dir.path().join("body"), [prefix, &message].concat())?;
+        let mut h2load = Core::Client.command("h2load")?;
+        h2load
+            .current_dir(dir.path())
+            .args(["-Hcontent-type: application/grpc", "-Hte: trailers"])
+            .args(["--data=body", "-N10s", &format!("-n{}", calls.ceil())])
+            .arg(format!("-c{RATIO_CONNECTIONS}"))
+            .arg(format!("-m{RATIO_STREAMS}"));
+        if let Some(per_s) = per_s {
+            let each = per_s / RATIO_CONNECTIONS as f64;
+            h2load.args(["--log-file=log", &format!("--rps={each}")]);
         }
-        if is_noted {
-            self.rounds.push(thousandths(answered / used));
-            self.per_s
-                .push(thousandths(answered / length.as_secs_f64()));
+        let mut client = load::connect(self.addr).await?;
+        let remaining = load::remaining(&mut client, KEY).await?;
+        let (cpu_s, started) = (cpu_seconds(&self.pids)?, Instant::now());
+        output(h2load.arg(format!("http://{}/{METHOD}", self.addr)))?;
+        let (cpu_s, took) = (cpu_seconds(&self.pids)? - cpu_s, started.elapsed());
+        // h2load takes a gRPC error for a success, so the counter has to confirm every call.
+        let counted = remaining.saturating_sub(load::remaining(&mut client, KEY).await? + 1);
+        if f64::from(counted) < calls {
+            let why = format!("only {counted} of {calls:.0} calls were counted");
+            return Err(BenchError::Void(why));
         }
-        Ok(())
+        let log = std::fs::read_to_string(dir.path().join("log")).unwrap_or_default();
+        let latency_us = |line: &str| line.split('\t').nth(2)?.parse().ok();
+        let mut latencies_us: Vec<u32> = log.lines().filter_map(latency_us).collect();
+        Ok(Round {
+            cpu_us: cpu_s * 1e6 / calls,
+            per_s: calls / took.as_secs_f64(),
+            p99_us: percentile(&mut latencies_us, 0.99).map_or(f64::NAN, f64::from),
+        })
     }
 
-    /// An open loop at `per_s`; notes the 99th percentile, from the scheduled moments.
-    async fn paced(&mut self, per_s: f64, seed: u64) -> Result<(), BenchError> {
-        let void = |e: &dyn std::fmt::Display| BenchError::Void(e.to_string());
-        let target: Target = self.addr.to_string().parse().map_err(|e| void(&e))?;
-        let schedule = Schedule::constant(per_s, PACED_ROUND.as_secs_f64());
-        let keys = load::DESCRIPTOR_KEYS.iter().take(self.descriptors);
-        let templates: Vec<String> = keys.map(|key| format!("{key}={{key}}")).collect();
-        let shape = Shape::grpc("bench", &templates, HitsField::Request);
-        let plan = Plan {
-            schedule: schedule
-                .map_err(|e| void(&e))?
-                .spread(Arrivals::Independent),
-            targets: vec![target],
-            mix: MixSpec::Uniform(PACED_KEYS),
-            seed,
-            shape: shape.map_err(|e| void(&e))?,
-            concurrency: PACED_CONCURRENCY,
-            connections: RATIO_CONNECTIONS,
-            timeout: Duration::from_secs(5),
-        };
-        let report = run(plan, Arc::new(Live::default()))
-            .await
-            .map_err(|e| void(&e))?;
-        if report.error_count > 0 || report.admitted == 0 {
-            return Err(BenchError::Void(format!(
-                "at {per_s:.0}/s: {} errors, {} admitted",
-                report.error_count, report.admitted
-            )));
-        }
-        #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // positive, below 2^53
-        self.p99_ns
-            .push((report.latency.p99_us * 1_000.0).round() as u64);
-        Ok(())
-    }
-
-    /// Median of the rounds: requests per CPU second.
-    pub(super) fn per_cpu_s(&self) -> f64 {
-        median(&self.rounds) / 1e3
-    }
-
-    /// Median of the rounds: requests per second.
-    pub(super) fn per_s(&self) -> f64 {
-        median(&self.per_s) / 1e3
-    }
-
-    /// Median of the paced rounds' 99th percentiles, microseconds.
-    pub(super) fn p99_us(&self) -> f64 {
-        median(&self.p99_ns) / 1e3
+    fn resident_mb(&self) -> f64 {
+        let kib = |pid: &u32| procfs::status(*pid, "VmRSS:").map_or(f64::NAN, |kib| kib as f64);
+        self.pids.iter().map(kib).sum::<f64>() * 1024.0 / 1e6
     }
 }
 
-fn median(samples: &[u64]) -> f64 {
-    percentile(&mut samples.to_vec(), 0.5).unwrap_or(0) as f64
-}
-
-#[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // positive, below 2^53
-fn thousandths(value: f64) -> u64 {
-    (value * 1e3) as u64
-}
-
-/// The medians of both sides, and the ratios of the first to the second.
-pub(super) struct Comparison {
-    pub(super) figures: Vec<Figure>,
-    /// CPU time per decision: the median over pairs of rounds.
-    pub(super) cost: f64,
-    pub(super) p99: f64,
+/// Targets for the first side. The ratios are to the second side.
+#[derive(Default)]
+pub(super) struct Targets {
+    pub(super) cpu_ratio: Option<Bar>,
+    pub(super) p99_ratio: Option<Bar>,
+    pub(super) resident_mb: Option<Bar>,
 }
 
 /// Saturates both sides in turns, then offers both half of what the slower one sustains.
 pub(super) async fn compare(
     names: [&str; 2],
-    mut sides: [Side; 2],
+    sides: [Side; 2],
     rounds: usize,
-) -> Result<Comparison, BenchError> {
-    let turns = |rounds| (0..rounds).flat_map(|n: usize| [(n, n % 2), (n, 1 - n % 2)]);
-    for side in &mut sides {
-        side.round(Duration::from_secs(1), false).await?;
+    targets: Targets,
+) -> Result<Vec<Figure>, BenchError> {
+    gabion_testkit::wait::avoid_midnight(300);
+    let turns = |rounds| (0..rounds).flat_map(|n: usize| [n % 2, 1 - n % 2]);
+    let calls = |per_s: f64, length: Duration| per_s * length.as_secs_f64();
+    let mut speeds = Vec::new();
+    for side in &sides {
+        load::fill(side.addr, PACED_KEYS).await?;
+        speeds.push(side.round(WARM_UP_CALLS, None).await?.per_s);
     }
-    for (_, i) in turns(rounds) {
-        sides[i].round(RATIO_ROUND, true).await?;
+    let [mut full, mut half]: [[Vec<Round>; 2]; 2] = Default::default();
+    for i in turns(rounds) {
+        full[i].push(sides[i].round(calls(speeds[i], RATIO_ROUND), None).await?);
     }
-    let per_s = sides[0].per_s().min(sides[1].per_s()) / 2.0;
-    for (n, i) in turns(PACED_ROUNDS) {
-        sides[i].paced(per_s, n as u64 + 1).await?;
+    let peak = |i: usize| median(full[i].iter().map(|round| round.per_s));
+    let per_s = peak(0).min(peak(1)) / 2.0;
+    for i in turns(PACED_ROUNDS) {
+        let round = sides[i].round(calls(per_s, PACED_ROUND), Some(per_s));
+        half[i].push(round.await?);
     }
+    let p99_us = |i: usize| median(half[i].iter().map(|round| round.p99_us));
     let mut figures = Vec::new();
-    for (name, side) in names.iter().zip(&sides) {
-        let resident = |pid: &u32| gabion_testkit::procfs::status(*pid, "VmRSS:");
-        let resident_kib: u64 = side.pids.iter().filter_map(resident).sum();
-        let stated =
-            |what: &str, value, unit| Figure::stated(format!("{name}: {what}"), value, unit);
+    for (i, target) in [targets.resident_mb, None].into_iter().enumerate() {
+        let name = |what: &str| format!("{}: {what}", names[i]);
+        let cpu_us = median(full[i].iter().map(|round| round.cpu_us));
+        let memory = name(&format!("RSS with {PACED_KEYS} keys"));
         figures.extend([
-            stated("CPU per decision", 1e6 / side.per_cpu_s(), "us"),
-            stated("requests per second at saturation", side.per_s(), "1/s"),
-            stated(&format!("p99 at {per_s:.0}/s"), side.p99_us(), "us"),
-            stated("resident memory", resident_kib as f64 / 1024.0, "MiB"),
+            Figure::stated(name("CPU per decision"), cpu_us, "us"),
+            Figure::stated(name("requests per second at saturation"), peak(i), "1/s"),
+            Figure::stated(name(&format!("p99 at {per_s:.0}/s")), p99_us(i), "us"),
+            Figure::new(memory, sides[i].resident_mb(), "MB", target),
         ]);
     }
-    let pairs = sides[0].rounds.iter().zip(&sides[1].rounds);
-    let costs: Vec<u64> = pairs.map(|(a, b)| b * 10_000 / a.max(&1)).collect();
-    let (cost, p99) = (median(&costs) / 1e4, sides[0].p99_us() / sides[1].p99_us());
-    Ok(Comparison { figures, cost, p99 })
-}
-
-impl Comparison {
-    /// Adds a ratio that has a target.
-    pub(super) fn require(&mut self, name: &str, ratio: f64, target: Bar) {
-        self.figures.push(Figure::barred(name, ratio, "x", target));
-    }
+    let pairs = full[0].iter().zip(&full[1]);
+    let cpu = median(pairs.map(|(a, b)| a.cpu_us / b.cpu_us));
+    let name = |what| format!("{} against {}: {what}", names[0], names[1]);
+    figures.extend([
+        Figure::new(name("CPU"), cpu, "x", targets.cpu_ratio),
+        Figure::new(name("p99"), p99_us(0) / p99_us(1), "x", targets.p99_ratio),
+    ]);
+    Ok(figures)
 }

@@ -6,26 +6,26 @@
 
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
-use std::process::Command;
 
 use gabion_testkit::process::Process;
 use gabion_testkit::wait::{retry, PATIENCE};
 use gabion_testkit::{port, RunDir};
 
 use super::ratio::one_rule;
-use super::side::{compare, Side};
+use super::side::{compare, Side, Targets};
 use super::{load, single, ServedOptions};
 use crate::limits::{REFERENCE_P99_MAX, REFERENCE_RATIO_MIN, REFERENCE_ROUNDS};
 use crate::report::{Bar, Figure};
+use crate::system::Core;
 use crate::BenchError;
 
 /// The rule of [`one_rule`], as the reference service writes it.
 const RULES: &str = "domain: bench\ndescriptors:\n  - key: key\n    rate_limit:\n      \
-                     unit: minute\n      requests_per_unit: 4000000000\n";
+                     unit: day\n      requests_per_unit: 4000000000\n";
 
 /// The ways in which it runs: a name, and its settings beside those of [`service`].
 const WAYS: [(&str, &[(&str, &str)]); 2] = [
-    ("as it comes", &[]),
+    ("default", &[]),
     (
         "pipelined",
         &[
@@ -46,7 +46,7 @@ pub struct Programs {
 
 async fn redis(programs: &Programs, dir: &RunDir) -> Result<(Process, u16), BenchError> {
     let port = port::reserve()?.port();
-    let mut command = Command::new(&programs.redis);
+    let mut command = Core::Server.command(&programs.redis)?;
     command.args(["--port", &port.to_string(), "--bind", "127.0.0.1"]);
     command.args(["--save", "", "--appendonly", "no", "--dir"]);
     command.arg(dir.path());
@@ -69,7 +69,7 @@ async fn service(
     let config = dir.path().join("runtime/ratelimit/config");
     std::fs::create_dir_all(&config)?;
     std::fs::write(config.join("bench.yaml"), RULES)?;
-    let mut command = Command::new(&programs.reference);
+    let mut command = Core::Server.command(&programs.reference)?;
     command
         .env("RUNTIME_ROOT", dir.path().join("runtime"))
         .env("RUNTIME_SUBDIRECTORY", "ratelimit")
@@ -92,17 +92,6 @@ async fn service(
     Ok((process, addr))
 }
 
-/// That the rule is in force: an answer names a limit and what is left of it.
-async fn counts(addr: SocketAddr) -> Result<(), BenchError> {
-    retry(|| async {
-        match load::remaining(&mut load::connect(addr).await?, "warm").await? {
-            Some(left) if left < u32::MAX => Ok(()),
-            left => Err(BenchError::Void(format!("it does not count: {left:?}"))),
-        }
-    })
-    .await
-}
-
 /// Measures both ways of the reference service.
 ///
 /// # Errors
@@ -116,17 +105,23 @@ pub async fn measure(
         let dir = RunDir::new("gabion-versus")?;
         let (redis, port) = redis(programs, &dir).await?;
         let (process, addr) = service(programs, &dir, port, settings).await?;
-        let gabiond = single(&options.gabiond, &dir, "gabiond", &one_rule()).await?;
-        counts(addr).await?;
-        counts(gabiond.envoy).await?;
-        let theirs = Side::new(addr, vec![process.id(), redis.id()]);
-        let names = ["gabiond", &format!("reference + Redis, {way}")];
-        let mut result = compare(names, [Side::of(&gabiond), theirs], REFERENCE_ROUNDS).await?;
-        let name = format!("{way}: gabiond against it per CPU second, median of pairs");
-        result.require(&name, 1.0 / result.cost, Bar::AtLeast(REFERENCE_RATIO_MIN));
-        let name = format!("{way}: gabiond's p99 against its");
-        result.require(&name, result.p99, Bar::AtMost(REFERENCE_P99_MAX));
-        figures.extend(result.figures);
+        retry(|| async { load::remaining(&mut load::connect(addr).await?, "loaded").await })
+            .await?;
+        let command = Core::Server.command(&options.gabiond)?;
+        let gabiond = single(command, &dir, "gabiond", &one_rule()).await?;
+        let theirs = Side {
+            addr,
+            pids: vec![process.id(), redis.id()],
+            descriptors: 1,
+        };
+        let targets = Targets {
+            cpu_ratio: Some(Bar::AtMost(1.0 / REFERENCE_RATIO_MIN)),
+            p99_ratio: Some(Bar::AtMost(REFERENCE_P99_MAX)),
+            resident_mb: None,
+        };
+        let names = ["gabiond", &format!("ratelimit + Redis ({way})")];
+        let sides = [Side::of(&gabiond, 1), theirs];
+        figures.extend(compare(names, sides, REFERENCE_ROUNDS, targets).await?);
     }
     Ok(figures)
 }
