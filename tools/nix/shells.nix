@@ -37,6 +37,8 @@ let
       // {
         packages = tools ++ (extra.packages or [ ]);
         RUST_BACKTRACE = "1";
+        # The `bazel` of nixpkgs is a launcher that otherwise insists on .bazelversion.
+        USE_BAZEL_VERSION = pkgs.bazel_7.version;
       }
     );
 

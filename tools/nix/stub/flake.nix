@@ -105,7 +105,9 @@
             );
           bashInteractive = programs "bash-interactive" [ "bash" ];
           binaryen = one "wasm-opt";
-          bazel_7 = one "bazel";
+          bazel_7 = one "bazel" // {
+            version = "7.7.1";
+          };
           bazel-buildtools = one "buildifier";
           cargo = one "cargo";
           clippy = programs "clippy" [
