@@ -14,7 +14,7 @@ import urllib.request
 from pathlib import Path
 
 from . import fetch, module, pack, server
-from .rows import ROOT
+from .rows import ROOT, MatrixError
 
 RELEASES = {"bookworm": "12", "trixie": "13"}
 CONF = """gabion_limit_zone zone=gabion:1m;
@@ -90,8 +90,7 @@ def installer(*args):
 def install(all_rows):
     """tools/install-module puts each Debian's tarball into its nginx, which then limits."""
     if os.geteuid() != 0:
-        print("NOT TESTED: installation into roots of their own (chroot needs root)")
-        return 0
+        raise MatrixError("-", "install-check uses chroot", "run it as root")
     for row in all_rows.values():
         if row.suite not in RELEASES:
             continue
@@ -119,6 +118,8 @@ def refused(row, root, all_rows):
     others = [r for r in all_rows.values()
               if (module.TARGET / "modules" / r.name / module.NAME).is_file()
               and (r.core, r.abi) != (row.core, row.abi)]
+    if not others:
+        raise row.fail("no other module is built", "tools/matrix tarball debian-12 debian-13")
     other = min(others, key=lambda r: r.core != row.core)
     disguised = disguise(other, row, root.parent)
     installed = root / "usr/lib/nginx/modules" / module.NAME

@@ -34,29 +34,18 @@ class Outcome:
         self.passed, self.ignored, self.seconds = passed, ignored, seconds
 
 
-def cargo(row, *args, env):
-    done = subprocess.run(["cargo", *args], cwd=ROOT, env=env, stdin=subprocess.DEVNULL,
-                          capture_output=True, text=True, check=False)
-    if done.returncode:
-        tail = "\n".join(done.stderr.strip().split("\n")[-20:])
-        raise row.fail(f"the behaviour tests do not build:\n{tail}", "see what cargo says above")
-    return done.stdout
-
-
 def build(row, server):
     """Builds the tests. They hold nothing of a version of nginx, so any row's headers do."""
     fetch.say("building the behaviour tests")
     env = os.environ | {"NGINX_BUILD_DIR": str(server.objs)}
-    cargo(row, "build", "--quiet", "--locked", "-p", "gabion-server", "--bin", "gabiond",
-          "-p", "gabion-loader", "--bin", "gabion-loader", env=env)
-    out = cargo(row, "test", "--quiet", "--locked", "-p", "gabion-nginx", "--features",
-                "ngx-module", "--test", "nginx", "--no-run", "--message-format=json", env=env)
+    out = subprocess.run([ROOT / "tools/nginx-module", "build-tests"], env=env, text=True,
+                         stdout=subprocess.PIPE, check=False).stdout
     programs = Path(env.get("CARGO_TARGET_DIR") or ROOT / "target") / "debug"
     for line in out.split("\n"):
         message = json.loads(line) if line.startswith("{") else {}
         if message.get("executable") and message["target"]["name"] == "nginx":
             return Tests(Path(message["executable"]), programs)
-    raise row.fail("cargo built no test program", "run tools/nginx-module test")
+    raise row.fail("the behaviour tests do not build", "see what Cargo says above")
 
 
 def run(row, server, module, tests, log):

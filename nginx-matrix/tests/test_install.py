@@ -20,6 +20,7 @@ NGINX = """#!/bin/sh
 case "$*" in
     -V) echo "nginx version: {name}" >&2
         echo "configure arguments: --prefix={prefix} {arguments}" >&2 ;;
+    -T*) cat {prefix}/conf/nginx.conf ;;
     *) ! grep -qs bad {prefix}/modules/*.so ||
         {{ echo "nginx: [emerg] bad module" >&2; exit 1; }} ;;
 esac
@@ -40,9 +41,9 @@ class Installing(unittest.TestCase):
         path.chmod(0o755)
         return path
 
-    def tarball(self, build, module=b"good", glibc="2.0", spoil=False, abi=None):
+    def tarball(self, build, module=b"good", glibc="2.0", spoil=False, abi=None, version="0.1.0"):
         """One like those that are shipped, as far as the installer looks."""
-        top = f"gabion-nginx-0.1.0-{build}-{SYSTEM.removesuffix('.tar.gz')}"
+        top = f"gabion-nginx-{version}-{build}-{SYSTEM.removesuffix('.tar.gz')}"
         files = {"ngx_http_gabion_module.so": module,
                  "artefact.json": (json.dumps({
                      "abi": abi or build.partition("-")[0], "core": build.partition("-")[2],
@@ -77,6 +78,30 @@ class Installing(unittest.TestCase):
         self.assertEqual(done.returncode, 0, done.stderr)
         self.assertEqual(self.module.read_bytes(), b"good")
         self.assertIn("load_module", done.stderr)
+
+    def test_takes_the_newest_release(self):
+        self.tarball("nginx-1.26.3", b"old", version="0.9.0")
+        self.tarball("nginx-1.26.3", b"new", version="0.10.0")
+        self.install(self.nginx())
+        self.assertEqual(self.module.read_bytes(), b"new")
+
+    def test_runs_from_an_unpacked_tarball(self):
+        subprocess.run(["tar", "-xmf", self.tarball("nginx-1.26.3"), "--strip-components=1"],
+                       cwd=self.folder, check=True)
+        (self.folder / "install-module").symlink_to(TOOL)
+        subprocess.run(["./install-module", "--nginx", self.nginx()], cwd=self.folder, check=True,
+                       capture_output=True)
+        self.assertEqual(self.module.read_bytes(), b"good")
+
+    def test_the_module_is_enabled_only_once(self):
+        self.tarball("nginx-1.26.3")
+        enabled = self.folder / "prefix/conf/modules-enabled"
+        enabled.mkdir(parents=True)
+        for start, files in (("  ", 0), ("# ", 1)):
+            enabled.with_name("nginx.conf").write_text(
+                f"{start}load_module {self.module};\ninclude {enabled}/*.conf;" + "\n" * 200_000)
+            self.assertEqual(self.install(self.nginx()).returncode, 0)
+            self.assertEqual(len(list(enabled.iterdir())), files)
 
     def test_debian_12_never_gets_the_one_of_the_released_version(self):
         self.tarball("nginx-1.22.1")
