@@ -9,10 +9,10 @@ ARG BASE=nginx:stable
 FROM ${BASE} AS build
 RUN if command -v apk; then \
         apk add --no-cache build-base clang-dev curl linux-headers openssl-dev pcre2-dev perl \
-            python3 zlib-dev; \
+            zlib-dev; \
     else \
         apt-get update && apt-get install -y --no-install-recommends build-essential \
-            ca-certificates curl libclang-dev libpcre2-dev libssl-dev perl python3 zlib1g-dev; \
+            ca-certificates curl libclang-dev libpcre2-dev libssl-dev perl zlib1g-dev; \
     fi
 COPY --from=rust:1-slim-bookworm /usr/local/rustup/toolchains /toolchains
 COPY --from=rust:1-alpine /usr/local/rustup/toolchains /toolchains
@@ -32,8 +32,7 @@ COPY . .
 ENV PATH=/rust/bin:$PATH RUSTFLAGS=-Ctarget-feature=-crt-static
 RUN NGINX_BUILD_DIR="$(dirname "$(find /server -name ngx_auto_config.h)")" \
         cargo rustc --locked --profile module -p gabion-nginx --features ngx-module --lib \
-        --crate-type cdylib -- -Cstrip=symbols && \
-    tools/notices -p gabion-nginx --features ngx-module >THIRD-PARTY-NOTICES
+        --crate-type cdylib -- -Cstrip=symbols
 
 FROM ${BASE}
 ARG MODULE=/usr/lib/nginx/modules/ngx_http_gabion_module.so

@@ -37,13 +37,13 @@ def _nginx_layer_impl(ctx):
     arguments.add_all(["--file", ctx.file.configuration, "/etc/nginx/nginx.conf"])
     arguments.add_all(["--file", ctx.file.page, "/usr/share/nginx/html/index.html"])
     arguments.add_all(["--file", ctx.file.licence, "/usr/share/doc/gabion/copyright"])
-    notices = "/THIRD-PARTY-NOTICES"
-    arguments.add_all(["--file", module.path + notices, "/usr/share/doc/gabion" + notices])
+    arguments.add_all(["--file", ctx.file._notices, "/usr/share/doc/gabion/THIRD-PARTY-NOTICES"])
     ctx.actions.run(
         arguments = [arguments],
         env = HOST_ENV,
         executable = "python3",
         inputs = [
+            ctx.file._notices,
             ctx.file._tool,
             ctx.file.configuration,
             ctx.file.licence,
@@ -73,6 +73,7 @@ nginx_layer = rule(
             mandatory = True,
         ),
         "server": attr.label(mandatory = True),
+        "_notices": attr.label(allow_single_file = True, default = "//:THIRD-PARTY-NOTICES"),
         "_tool": attr.label(
             allow_single_file = True,
             default = "//images:oci.py",

@@ -7,7 +7,7 @@ cargo. A row whose source cannot be had is left out, with the reason.
 _VENDOR_BUILD = """# Written for the crates that cargo vendors.
 package(default_visibility = ["//nginx-matrix:__pkg__"])
 
-exports_files(["Cargo.lock", "gabiond-notices"])
+exports_files(["Cargo.lock"])
 """
 
 def _rows_impl(rctx):
@@ -46,14 +46,6 @@ def _vendor_impl(rctx):
     )
     if done.return_code:
         fail("the crates of Cargo.lock cannot be had: " + done.stderr)
-    notices = rctx.execute(
-        ["python3", rctx.path(Label("//tools:notices")), "-p", "gabion-server"],
-        environment = {"GABION_CRATES": str(rctx.path("vendor"))},
-        working_directory = str(lock.dirname),
-    )
-    if notices.return_code:
-        fail("tools/notices failed: " + notices.stderr)
-    rctx.file("gabiond-notices", notices.stdout, executable = False, legacy_utf8 = False)
     rctx.file("BUILD.bazel", _VENDOR_BUILD)
     rctx.symlink(lock, "Cargo.lock")
     rctx.file("where.bzl", '"""Written for Bazel."""\n\nVENDOR = "%s"\n' % rctx.path("vendor"))

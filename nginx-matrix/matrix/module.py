@@ -10,7 +10,6 @@ import os
 import re
 import shutil
 import subprocess
-import sys
 from pathlib import Path
 
 from . import cross, fetch, sbom
@@ -19,7 +18,6 @@ from .server import run
 
 NAME = "ngx_http_gabion_module.so"
 SBOM = "sbom.cdx.json"
-NOTICES = "THIRD-PARTY-NOTICES"
 MAX_BYTES = 7_500_000
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target") / "nginx-matrix"
 
@@ -32,12 +30,19 @@ class Module:
         self.bytes = path.stat().st_size
 
 
+def rustc(option: str) -> str:
+    return subprocess.check_output(["rustc", option], text=True).strip()
+
+
 def cargo_env(row, server, root, target):
     """Paths are replaced by names, so that none of this machine's gets into the module."""
     home = Path(os.environ.get("CARGO_HOME") or Path.home() / ".cargo").resolve()
     names = [(root.resolve(), "gabion"), (target.resolve(), "target"), (home, "cargo")]
     # Where cargo keeps the sources of crates, and where `cargo vendor` did. The last match counts.
     names += [(path, "crates") for path in sorted(home.glob("registry/src/*"))]
+    # With rust-src installed, rustc names that copy of the standard library.
+    commit = re.search(r"commit-hash: (\S+)", rustc("-vV"))[1]
+    names.append((f"{rustc('--print=sysroot')}/lib/rustlib/src/rust", f"rustc/{commit}"))
     if os.environ.get("GABION_CRATES"):
         names.append((os.environ["GABION_CRATES"], "crates"))
     flags = [f"--remap-path-prefix={path}=/{name}" for path, name in names]
@@ -72,7 +77,7 @@ def link_args(libc):
 def key_of(server, root):
     """What a module is made of: the sources, the compiler, the server's headers, the C library."""
     key = hashlib.sha256()
-    key.update(subprocess.run(["rustc", "-vV"], capture_output=True, check=True).stdout)
+    key.update(rustc("-vV").encode())
     names = [path for kind in ("*.rs", "Cargo.toml") for path in (root / "rust").rglob(kind)]
     for path in sorted(names) + [root / "Cargo.toml", root / "Cargo.lock", Path(__file__)]:
         key.update(f"{path.name} {fetch.sha256(path)}\n".encode())
@@ -93,20 +98,21 @@ def reused(row, server, out):
 
 
 def compile_module(row, server, out, profile, env, root=ROOT):
-    """Runs Cargo, and puts the module, its SBOM and its licence notices into the folder `out`."""
+    """Runs Cargo, and puts the module and its SBOM into the folder `out`."""
     out.mkdir(parents=True, exist_ok=True)
     log = out / "log"
     log.unlink(missing_ok=True)
-    fetch.say(f"{row.name}: building the module (a minute or two; log {log})")
+    fetch.say(f"{row.name}: building the module (minutes; log {log})")
     package = ["-p", "gabion-nginx", "--features", "ngx-module"]
     if row.target:
         package += ["--target", row.target]
         env = env | cross.cargo_env(row, server.folder / "pcre")
-    run(row, ["cargo", "rustc", "--profile", profile, "--locked", *package, "--lib", "--crate-type",
-              "cdylib", "--", "-Cstrip=symbols", *link_args(server.libc)], log, cwd=root, env=env)
+    command = ["cargo", "rustc", "--profile", profile, "--locked", *package, "--lib",
+               "--crate-type", "cdylib", "--", "-Cstrip=symbols", *link_args(server.libc)]
+    if profile == "dev" and not row.target:
+        command = [ROOT / "tools/nginx-module", "build", "--dev"]  # shares the tests' dependencies
+    run(row, command, log, cwd=root, env=env)
     (out / SBOM).write_bytes(sbom.document(row, own_version(), env, root))
-    (out / NOTICES).write_bytes(subprocess.check_output(
-        [sys.executable, ROOT / "tools/notices", *package], cwd=root, env=env))
     built = Path(env["CARGO_TARGET_DIR"], row.target or "", profile.replace("dev", "debug"))
     return Path(shutil.copyfile(built / "libgabion_nginx.so", out / NAME))
 
@@ -136,7 +142,8 @@ def checked(row, path, libc):
         raise row.fail(f"the module asks for glibc {needs}, and its distribution has {libc}",
                        "its link did not use the distribution's C library: see its log")
     bytes_ = path.read_bytes()
-    for word in (str(ROOT), str(Path.home()), "/registry/src/"):
+    # The checkout's own path may be as short as /src, which every module contains.
+    for word in ("/nginx-matrix/cargo/", "/rustlib/src/", "/registry/src/"):
         if word.encode() in bytes_:
             raise row.fail(f"the module holds the path {word} of this machine",
                            "a new kind of path needs its --remap-path-prefix in module.py")

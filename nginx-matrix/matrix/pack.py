@@ -14,10 +14,11 @@ import shutil
 import subprocess
 import tarfile
 
-from .module import NAME, NOTICES, SBOM
+from .module import NAME, SBOM
 from .rows import ROOT, own_version
 
 MODULE_DEB = "libnginx-mod-http-gabion"
+NOTICES = "THIRD-PARTY-NOTICES"
 
 
 def title(row):
@@ -38,7 +39,7 @@ Loads only into this build of nginx. Needs Linux on {row.arch} with {libc}.
 4. `nginx -t`, then reload. A build of another nginx is refused there, with a message that names
    the right one.
 
-`bash install-module --from THIS.tar.gz` does all that, and takes it back when `nginx -t` fails.
+`./install-module` (needs bash) checks, copies and tests it, and rolls back when `nginx -t` fails.
 What to write next: docs/guides/nginx.md. What it is made of: sbom.cdx.json (CycloneDX).
 """
 
@@ -55,7 +56,7 @@ def contents(row, module):
         "LICENSE": (ROOT / "LICENSE").read_bytes(),
         "artefact.json": (json.dumps(about, indent=1, sort_keys=True) + "\n").encode(),
         "install-module": (ROOT / "tools/install-module").read_bytes(),
-        NOTICES: module.path.with_name(NOTICES).read_bytes(),
+        NOTICES: (ROOT / NOTICES).read_bytes(),
         SBOM: module.path.with_name(SBOM).read_bytes(),
     }
     sums = "".join(f"{hashlib.sha256(data).hexdigest()}  {name}\n"
@@ -73,7 +74,7 @@ def tarball(row, module, folder):
     with tarfile.open(fileobj=data, mode="w", format=tarfile.USTAR_FORMAT) as tar:
         for name, bytes_ in sorted(contents(row, module).items()):
             entry = tarfile.TarInfo(f"{top}/{name}")
-            entry.size, entry.mode, entry.mtime = len(bytes_), 0o644, 0
+            entry.size, entry.mode = len(bytes_), 0o755 if name == "install-module" else 0o644
             entry.uname = entry.gname = "root"
             tar.addfile(entry, io.BytesIO(bytes_))
     with open(path, "wb") as file:
@@ -137,7 +138,7 @@ def deb(row, module, folder):
         made.mkdir(parents=True)
     shutil.copyfile(module.path, modules / NAME)
     shutil.copyfile(ROOT / "LICENSE", doc / "copyright")
-    shutil.copyfile(module.path.with_name(NOTICES), doc / NOTICES)
+    shutil.copyfile(ROOT / NOTICES, doc / NOTICES)
     for page in ("guides/nginx.md", "reference/directives.md", "reference/rules.md",
                  "operations/troubleshooting.md"):
         shutil.copyfile(ROOT / "docs" / page, doc / page.split("/")[1])

@@ -86,6 +86,9 @@ enum Command {
     Reset(Reset),
     /// Create a gossip signing key and a counter secret; existing ones are kept.
     Keygen(keygen::Keygen),
+    /// Print the licence notices of gabiond and its dependencies.
+    #[command(alias = "licences")]
+    Licenses,
     /// Print a shell completion script.
     Completions {
         /// The shell to generate completions for.
@@ -181,6 +184,11 @@ pub fn main() -> ExitCode {
         Some(Command::Top(top)) => top.run(),
         Some(Command::Reset(reset)) => reset.run(),
         Some(Command::Keygen(keygen)) => keygen.run(),
+        Some(Command::Licenses) => Ok([
+            include_str!("../../../../LICENSE"),
+            include_str!("../../../../THIRD-PARTY-NOTICES"),
+        ]
+        .join("\n")),
         Some(Command::Completions { shell }) => {
             let mut script = Vec::new();
             let mut command = Arguments::command();

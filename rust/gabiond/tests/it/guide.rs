@@ -31,13 +31,14 @@ const STARTS: [&str; 9] = [
     "POST ",
 ];
 /// The commands of gabiond beside serving.
-const COMMANDS: [&str; 8] = [
+const COMMANDS: [&str; 9] = [
     "keygen",
     "check",
     "explain",
     "import",
     "top",
     "reset",
+    "licenses",
     "completions",
     "man",
 ];
@@ -224,7 +225,9 @@ impl World {
             "top" => words.extend(["-n".to_owned(), "1".to_owned()]),
             "explain" | "reset" => {}
             "keygen" => return self.runs(form, &[first.clone(), self.path("keys")]),
-            "check" | "import" | "completions" | "man" => return self.runs(form, &words),
+            "check" | "import" | "licenses" | "completions" | "man" => {
+                return self.runs(form, &words)
+            }
             _ => return self.serves(form, &words),
         }
         words.extend(["--member".to_owned(), self.member.admin.to_string()]);
