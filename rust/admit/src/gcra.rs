@@ -173,9 +173,8 @@ impl GcraPlan {
     #[inline]
     pub fn ticks_to_ns(&self, ticks: u64) -> u64 {
         let product = u128::from(ticks) * u128::from(self.to_ns);
-        let whole = product >> self.to_ns_shift;
-        let rest = u128::from(whole << self.to_ns_shift != product);
-        clamp_u64(whole + rest)
+        let below = product.checked_sub(1);
+        below.map_or(0, |below| clamp_u64((below >> self.to_ns_shift) + 1))
     }
 
     /// Debt of a TAT that is `ahead` ticks after now (negative: before). A TAT further ahead than

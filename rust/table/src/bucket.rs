@@ -132,7 +132,7 @@ impl<M: Mem> Table<M> {
     }
 
     /// Records the time of the slot's first hit. One load when it has had one.
-    #[inline]
+    #[inline(never)]
     pub(crate) fn note_first_hit(&self, sub: &Sub, plan: &GcraPlan, spot: Spot, now_ns: u64) {
         let (slot, into_ns) = plan.split(now_ns);
         self.write_word(

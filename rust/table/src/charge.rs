@@ -333,7 +333,8 @@ impl<M: Mem> Table<M> {
 
     /// Adds to the own count that is announced; the TAT has the hits already, so somebody killed in
     /// between leaves one request unannounced, never uncounted here. spec: adm-16
-    fn add_own(
+    #[inline(never)]
+    pub(crate) fn add_own(
         &self,
         sub: &Sub,
         plan: &GcraPlan,

@@ -1,5 +1,7 @@
 //! Deciding a request (SEMANTICS 3).
 
+use std::cmp::Reverse;
+
 use crate::charge::{Act, Ask};
 use crate::evict::Door;
 use crate::layout::Sub;
@@ -18,15 +20,32 @@ impl<M: Mem> Table<M> {
     /// Decides a request: reads all charges, denies by the longest wait, else reserves, tightest
     /// first. Writes a verdict into each charge; their order stays. Never allocates. When denied
     /// nothing was charged but overdrafts and [`Decision::phantom_hits`]. spec: adm-18
-    #[inline]
+    #[inline(always)]
     pub fn decide(&self, charges: &mut [Charge], now_ns: u64) -> Decision {
+        self.dispatch(charges, now_ns, |decision| decision)
+    }
+
+    /// As [`Table::decide`], for callers that only need to know whether the request is denied.
+    #[inline(always)]
+    pub fn denies(&self, charges: &mut [Charge], now_ns: u64) -> bool {
+        self.dispatch(charges, now_ns, |decision| {
+            decision.outcome == Outcome::Denied
+        })
+    }
+
+    /// Each path calls `keep` itself, so that what it drops is not computed.
+    #[inline(always)]
+    fn dispatch<T>(&self, charges: &mut [Charge], now_ns: u64, keep: impl Fn(Decision) -> T) -> T {
         match charges {
-            _ if now_ns.wrapping_sub(1) >= NOW_MAX_NS => self.decide_many(charges, now_ns),
-            [only] => self.decide_one(only, now_ns),
-            _ => self
-                .decide_few(charges, now_ns)
-                .unwrap_or_else(|| self.decide_many(charges, now_ns)),
+            _ if now_ns.wrapping_sub(1) >= NOW_MAX_NS => {}
+            [only] => return keep(self.decide_one(only, now_ns)),
+            _ => match self.decide_few(charges, now_ns) {
+                Some(Ok(())) => return keep(allowed(charges)),
+                Some(Err(denial)) => return keep(denial),
+                None => {}
+            },
         }
+        keep(self.decide_many(charges, now_ns))
     }
 
     /// What a counter shows. Changes nothing. A key without a row shows nothing used, also when
@@ -47,27 +66,22 @@ impl<M: Mem> Table<M> {
     fn decide_one(&self, charge: &mut Charge, now_ns: u64) -> Decision {
         let enforced = charge.mode == Mode::Enforce && charge.overdraft.is_none();
         if let (true, Some(sub)) = (enforced, self.sub(charge.rule)) {
-            if charge.limit.is_some() {
-                return self.decide_own(sub, charge, now_ns);
-            }
-            if let Some(outcome) = self.decide_fast(sub, charge, now_ns) {
-                return alone(charge, outcome);
-            }
-            if charge.peek == 0 && charge.hits <= sub.plan.limit() {
-                let ask = Ask {
-                    hits: charge.hits,
-                    limit: None,
-                    act: Act::Enforce,
-                };
-                let (verdict, fail_open) = self.charge(sub, charge.key, ask, None, now_ns);
-                (charge.verdict, charge.fail_open) = (verdict, fail_open);
-                return alone(charge, verdict.outcome);
-            }
+            let outcome = match charge.limit {
+                _ if sub.fast.is_none() => self
+                    .admit_bucket(sub, charge, now_ns)
+                    .map(|()| Outcome::Allowed),
+                None => self.decide_fast(sub, charge, now_ns),
+                Some(_) => None,
+            };
+            return match outcome {
+                Some(outcome) => alone(charge, outcome),
+                None => self.decide_own(sub, charge, now_ns),
+            };
         }
         self.decide_many(std::slice::from_mut(charge), now_ns)
     }
 
-    /// As above, for a charge that brings its limit: apart, so that the others stay as short.
+    /// Decides an enforced charge that no fast path took.
     #[inline(never)]
     fn decide_own(&self, sub: &Sub, charge: &mut Charge, now_ns: u64) -> Decision {
         if charge.peek > 0 || charge.hits > charge.limit_in(sub) {
@@ -148,9 +162,8 @@ impl<M: Mem> Table<M> {
             }
             Mode::DenyAll => {
                 let reset_ns = sub.plan.epoch_rest_ns(now_ns);
-                let limit = charge.limit_in(sub);
                 let reading = Reading {
-                    limit,
+                    limit: 0,
                     remaining: 0,
                     reset_ns,
                     used: 0,
@@ -243,11 +256,7 @@ impl<M: Mem> Table<M> {
         if let Some(tag) = denied {
             return self.lost_race(tag, phantom_hits);
         }
-        Decision {
-            outcome: Outcome::Allowed,
-            decider: nearest(charges),
-            phantom_hits: 0,
-        }
+        allowed(charges)
     }
 
     /// A denial after other charges of the request had reserved `phantom_hits`.
@@ -402,24 +411,30 @@ fn longest_wait(charges: &[Charge]) -> Option<u8> {
         .filter(|c| c.merged.is_some() && c.mode != Mode::DryRun)
         .filter(|c| c.verdict.outcome == Outcome::Denied)
         // The first of equals.
-        .min_by_key(|c| std::cmp::Reverse(c.verdict.retry_after_ns))
+        .min_by_key(|c| Reverse(c.verdict.retry_after_ns))
         .map(|c| c.tag)
 }
 
-/// The tag of the enforcing charge that is nearest to denying: least remaining, then the longest
-/// until that changes.
-#[inline]
-pub(crate) fn nearest(charges: &[Charge]) -> Option<u8> {
-    charges
-        .iter()
-        .filter(|c| c.merged.is_some() && c.mode == Mode::Enforce && c.fail_open.is_none())
-        .min_by_key(|c| {
-            (
-                c.verdict.reading.remaining,
-                std::cmp::Reverse(c.verdict.reading.reset_ns),
-            )
-        })
-        .map(|c| c.tag)
+/// An admission. It names the enforcing charge that is nearest to denying: least remaining, then
+/// the longest until that changes.
+#[inline(always)]
+fn allowed(charges: &[Charge]) -> Decision {
+    let (mut decider, mut least) = (None, (0, Reverse(0)));
+    for c in charges {
+        let rank = (
+            c.verdict.reading.remaining,
+            Reverse(c.verdict.reading.reset_ns),
+        );
+        let enforced = c.merged.is_some() && c.mode == Mode::Enforce && c.fail_open.is_none();
+        if enforced && (decider.is_none() || rank < least) {
+            (decider, least) = (Some(c.tag), rank);
+        }
+    }
+    Decision {
+        outcome: Outcome::Allowed,
+        decider,
+        phantom_hits: 0,
+    }
 }
 
 /// Where the charges are, in the order in which they are reserved: enforcing ones first, those with

@@ -1,18 +1,21 @@
-//! The way most requests go: one fixed window, its row is there and of the current epoch, nobody
-//! interferes. The same steps as `charge.rs` takes for a fixed window, without what those
+//! The way most requests go: a fixed window or token bucket whose row is there and current,
+//! and nobody interferes. The same steps as `charge.rs` takes, without what those
 //! cases do not need. Anything else is left, untouched, to the general way.
 
 use crate::charge::Act;
-use crate::decide::{nearest, position};
+use crate::decide::position;
 use crate::layout::{Sub, HEAD, LINE, NARROW_LIMIT, RING, TAG_LINE};
 use crate::mem::{Fault, Mem};
 use crate::probe::Mix;
 use crate::row::Spot;
 use crate::types::{Charge, Decision};
-use crate::word::{tagged, tagged_count, tagged_epoch, HeadFormat, COMMON_GEN_MASK, NARROW, WIDE};
+use crate::word::{
+    tagged, tagged_count, tagged_epoch, tat_ahead, with_tat, HeadFormat, COMMON_GEN_MASK, NARROW,
+    TAT_MASK, WIDE,
+};
 use crate::Table;
 use gabion_admit::{Outcome, Verdict, WindowPlan};
-use gabion_rule::Mode;
+use gabion_rule::{Key, Mode};
 
 /// The most charges that [`Table::decide_few`] takes.
 const FEW: usize = 8;
@@ -93,10 +96,14 @@ impl<M: Mem> Table<M> {
     }
 
     /// Decides a few enforced fixed windows of different rules if all have room. Otherwise it
-    /// charges nothing and returns `None`. spec: adm-19
+    /// charges nothing and returns `None`. `Err` is a denial by a lost race. spec: adm-19
     #[inline(never)]
-    pub(crate) fn decide_few(&self, charges: &mut [Charge], now_ns: u64) -> Option<Decision> {
-        let (mut ranks, mut rules) = ([0u64; FEW], 0u64);
+    pub(crate) fn decide_few(
+        &self,
+        charges: &mut [Charge],
+        now_ns: u64,
+    ) -> Option<Result<(), Decision>> {
+        let (mut ranks, mut rows, mut rules) = ([0u64; FEW], [None; FEW], 0u64);
         let ranks = ranks.get_mut(..charges.len())?;
         for (i, charge) in charges.iter_mut().enumerate() {
             let (sub, bit) = (self.sub(charge.rule)?, 1 << (charge.rule % 64));
@@ -115,8 +122,8 @@ impl<M: Mem> Table<M> {
             let left = u64::from(plan.limit).checked_sub(probe.before + hits)?;
             charge.verdict =
                 Verdict::allowed(plan.reading_within(probe.before + hits, probe.into_ns));
-            (charge.spot, charge.fail_open, charge.merged) =
-                (Some(probe.spot), None, Some(charge.hits));
+            (charge.fail_open, charge.merged) = (None, Some(charge.hits));
+            rows[i] = Some((sub, probe.spot, hits));
             ranks[i] = (left + hits) << 8 | i as u64;
         }
         if !ranks.is_sorted() && !self.mem.planted(Fault::FixedOrderReserve) {
@@ -124,28 +131,24 @@ impl<M: Mem> Table<M> {
         }
         let mut reserved = 0;
         for rank in ranks {
-            let charge = &mut charges[position(*rank)];
-            let (Some(sub), Some(Spot { slot, head })) = (self.sub(charge.rule), charge.spot)
-            else {
+            let at = position(*rank) % FEW;
+            let Some((sub, Spot { slot, head }, hits)) = rows[at] else {
                 continue;
             };
-            let hits = u64::from(charge.hits);
             if self
                 .mem
                 .cas(sub.pool.rows + slot * LINE + HEAD, head, head + hits)
                 .is_ok()
             {
                 self.mark_reserved(sub, slot);
-            } else if self.retry(sub, charge, now_ns) == Outcome::Denied {
-                return Some(self.lost_race(charge.tag, reserved));
+            } else if self.retry(sub, &mut charges[at], now_ns) == Outcome::Denied {
+                return Some(Err(self.lost_race(charges[at].tag, reserved)));
+            } else if charges[at].fail_open.is_some() {
+                continue;
             }
-            reserved += if charge.fail_open.is_none() { hits } else { 0 };
+            reserved += hits;
         }
-        Some(Decision {
-            outcome: Outcome::Allowed,
-            decider: nearest(charges),
-            phantom_hits: 0,
-        })
+        Some(Ok(()))
     }
 
     #[cold]
@@ -156,17 +159,47 @@ impl<M: Mem> Table<M> {
         charge.verdict.outcome
     }
 
+    /// Admits an enforced charge on a replayed token bucket, or charges nothing.
+    #[inline(never)]
+    pub(crate) fn admit_bucket(&self, sub: &Sub, charge: &mut Charge, now_ns: u64) -> Option<()> {
+        let is_layout_2 = sub.pool.owner.is_none();
+        let plan = sub.gcra().filter(|_| is_layout_2 && sub.is_replayed())?;
+        let spot = self.probe_first(sub, charge.key)?;
+        if !NARROW.is_live(spot.head) || charge.hits == 0 || charge.peek > 0 {
+            return None;
+        }
+        let (now, slot) = (plan.ticks(now_ns), plan.split(now_ns).0);
+        let view = plan.with_burst(charge.limit.unwrap_or(u32::MAX));
+        let debt = tat_ahead(spot.head & TAT_MASK, now).max(0).unsigned_abs();
+        let after = view.admit(debt, charge.hits).ok()?;
+        (charge.verdict, charge.fail_open) = (Verdict::allowed(view.reading(after)), None);
+        if self.mem.planted(Fault::MarkBeforeReserve) {
+            self.mark_dirty(sub, spot.slot);
+        }
+        let (base, parity) = (sub.pool.rows + spot.slot * LINE, (slot & 1) as usize);
+        let current = tagged(NARROW.generation(spot.head), slot, 0) >> 32;
+        let own = self.mem.load(base + RING + parity);
+        let added = own.wrapping_add(charge.hits.into());
+        // A slot that has hits has the time of its first one too.
+        let continues = own >> 32 == current && added >> 32 == current && tagged_count(own) > 0;
+        if !continues {
+            self.note_first_hit(sub, plan, spot, now_ns);
+        }
+        let head = with_tat(spot.head, now.wrapping_add(after));
+        self.mem.cas(base + HEAD, spot.head, head).ok()?;
+        // The CAS of the head shows that `own` is of this life. spec: adm-24
+        if !continues || self.mem.cas(base + RING + parity, own, added).is_err() {
+            self.add_own(sub, plan, NARROW, spot, charge.hits, now_ns);
+        }
+        self.mark_reserved(sub, spot.slot);
+        Some(())
+    }
+
+    /// The row of `key` in layout 2, if it is the first with its fingerprint.
     #[inline(always)]
-    fn probe_fixed(
-        &self,
-        sub: &Sub,
-        plan: &WindowPlan,
-        fmt: HeadFormat,
-        charge: &Charge,
-        now_ns: u64,
-    ) -> Option<Probe> {
-        let [key_a, key_b] = sub.key_words(0, charge.key);
-        let mix = Mix::of(sub, charge.key);
+    fn probe_first(&self, sub: &Sub, key: Key) -> Option<Spot> {
+        let [key_a, key_b] = sub.key_words(0, key);
+        let mix = Mix::of(sub, key);
         if sub.large {
             // Its line may be needed, and would come after that of the first.
             self.mem
@@ -184,6 +217,20 @@ impl<M: Mem> Table<M> {
         if a ^ key_a != generation || b ^ key_b != generation {
             return None;
         }
+        Some(Spot { slot, head })
+    }
+
+    #[inline(always)]
+    fn probe_fixed(
+        &self,
+        sub: &Sub,
+        plan: &WindowPlan,
+        fmt: HeadFormat,
+        charge: &Charge,
+        now_ns: u64,
+    ) -> Option<Probe> {
+        let Spot { slot, head } = self.probe_first(sub, charge.key)?;
+        let base = sub.pool.rows + slot * LINE;
         let (epoch, into_ns) = plan.split_evenly(now_ns);
         if !fmt.is_live_in(head, epoch) || charge.hits == 0 {
             return None;

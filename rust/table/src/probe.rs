@@ -122,11 +122,13 @@ impl<M: Mem> Table<M> {
     #[inline(always)]
     pub(crate) fn first_tagged(&self, sub: &Sub, set: usize, fp_twice: u64) -> Option<usize> {
         let line = sub.pool.tags + set * TAG_LINE;
-        (0..sub.pool.tag_words).find_map(|i| {
+        for i in 0..sub.pool.tag_words {
             let hits = tag_hits(self.mem.load(line + i), fp_twice);
-            (hits != 0)
-                .then(|| set + (i * 2 + (hits.trailing_zeros() >> 5) as usize) * sub.pool.sets)
-        })
+            if hits != 0 {
+                return Some(set + (i * 2 + (hits.trailing_zeros() >> 5) as usize) * sub.pool.sets);
+            }
+        }
+        None
     }
 
     /// The first row of `key` in one set, other than `except`.

@@ -381,7 +381,7 @@ fn case_15_16_and_30_several_rules() {
         (decision.outcome, decision.decider),
         (Outcome::Denied, Some(0))
     );
-    assert!(charges[0].verdict.retry_after_ns >= 1);
+    assert!(charges[0].verdict.retry_after_ns >= 1 && charges[0].verdict.reading.limit == 0);
     assert_eq!(t.read(1, key(3), T0).used, 0);
 }
 

@@ -1,0 +1,71 @@
+//! The fast path of replayed token buckets, against the general path and under every interleaving.
+
+mod common;
+mod explore;
+
+use common::{bucket, charge, key, sub, SECOND_NS, START_NS as NOW_NS};
+use explore::table::{charge_one, World, ADMITTED};
+use explore::Program;
+use gabion_rule::Mode;
+use gabion_table::{Charge, Geometry, Table};
+
+#[test]
+fn the_fast_path_gives_the_verdicts_and_slots_of_the_general_one() {
+    let specs = [sub(1, bucket(30, SECOND_NS, 20)).replayed(Some(7))];
+    let tables = [1, 2].map(|count| (count, Table::private(1 << 16, &specs).unwrap()));
+    let (mut seed, mut now_ns) = (1_u32, NOW_NS);
+    let mut below = |n: u32| {
+        seed = seed.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+        (seed >> 8) % n
+    };
+    for _ in 0..20_000 {
+        now_ns += u64::from(below(300)).pow(3) + u64::from(below(200) / 199) * SECOND_NS;
+        let mut asked = charge(0, key(below(3).into()), below(4));
+        asked.limit = [None, Some(5)][below(2) as usize];
+        let [fast, general] = tables.each_ref().map(|(count, table)| {
+            // A disabled charge beside it forces the general path.
+            let mut charges = [asked.clone(), Charge::new(0, key(9), 0, Mode::Disabled, 1)];
+            table.decide(&mut charges[..*count], now_ns);
+            let mut rows = Vec::new();
+            table.drain_dirty(8, now_ns, &mut |row| rows.push((row.key, row.counts)));
+            (charges[0].verdict, rows)
+        });
+        assert_eq!(fast, general, "{asked:?}");
+    }
+}
+
+/// Two workers race for the last tokens, on the fast path once the slot has a hit.
+#[test]
+fn a_replayed_bucket_shows_the_driver_exactly_what_it_admitted() {
+    for (before, burst) in [(0, 3), (1, 3), (1, 9)] {
+        let spec = sub(1, bucket(1, 3_600 * SECOND_NS, burst)).replayed(Some(7));
+        let world = World::new("replayed bucket", &[spec], Geometry { ways: 1, sets: 1 });
+        let mut world = world.before(|table| {
+            assert!(table.merge_level(0, key(1), 1 << 10, NOW_NS).is_some());
+            assert_eq!(charge_one(table, 0, key(1), before, NOW_NS), ADMITTED);
+        });
+        let mut program = Program::new("worker");
+        for _ in 0..2 {
+            let table = world.handle();
+            program = program.then("decide", move || {
+                vec![charge_one(&table, 0, key(1), 1, NOW_NS)]
+            });
+        }
+        let found = world.workers(2, program).search(move |table, view| {
+            if !view.all_done() {
+                return Ok(());
+            }
+            let outcomes = view.outcomes.iter().flat_map(|worker| worker.iter());
+            let admitted = before + outcomes.map(|o| u32::from(o[0] == ADMITTED)).sum::<u32>();
+            let mut shown = 0;
+            table.drain_dirty(8, NOW_NS, &mut |row| {
+                shown += row.slots().map(|(_, hits)| hits).sum::<u32>();
+            });
+            match [admitted, shown] == [(before + 4).min(burst - 1); 2] {
+                true => Ok(()),
+                false => Err(format!("{admitted} admitted, {shown} shown")),
+            }
+        });
+        found.holds();
+    }
+}
