@@ -14,10 +14,12 @@ use smallvec::SmallVec;
 mod charge;
 mod descriptor;
 mod finding;
+mod prepared;
 mod select;
 
 pub use descriptor::{Descriptor, Entry};
 pub use finding::{Finding, Summary};
+pub use prepared::Prepared;
 pub use select::{Cost, Matched, Selector};
 
 /// The active configuration.

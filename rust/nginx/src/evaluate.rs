@@ -15,12 +15,14 @@ use crate::settings::Settings;
 use crate::zone::Zone;
 
 mod buckets;
+mod prepared;
 mod redirect;
 mod sample;
 mod select;
 mod state;
 
 pub(crate) use buckets::{Delay, Limited};
+pub(crate) use prepared::{Shortcut, Shortcuts};
 pub(crate) use redirect::Evaluation;
 pub(crate) use state::{Stage, State};
 
@@ -241,31 +243,43 @@ impl<'a, H: Host> Evaluator<'a, H> {
     #[inline(always)]
     fn now_ns(&self, batch: &Batch) -> u64 {
         let zone = batch.checks.first().and_then(|check| self.zone(check.zone));
-        zone.map_or(0, |zone| {
-            self.host
-                .monotonic_ns()
-                .saturating_add_signed(zone.offset_ns())
-        })
+        zone.map_or(0, |zone| self.zone_time_ns(zone))
+    }
+
+    #[inline(always)]
+    fn zone_time_ns(&self, zone: &Zone<RawMem>) -> u64 {
+        self.host
+            .monotonic_ns()
+            .saturating_add_signed(zone.offset_ns())
+    }
+
+    #[inline(always)]
+    fn record(&self, finding: Finding<'_>, denied: bool, denial: Counter) {
+        let Some(zone) = self.zone(finding.check.zone) else {
+            return self.fail_open(finding.check.rule, Cause::UnknownRule);
+        };
+        self.count(zone, finding, denied, denial);
+        self.watch(zone, finding.check.rule, denied);
     }
 
     /// Counts a finding, with `denial` in place of [`Counter::Denied`].
     #[inline(always)]
-    fn record(&self, finding: Finding<'_>, denied: bool, denial: Counter) {
-        let check = finding.check;
-        if let Some(why) = finding.charge.fail_open {
-            self.fail_open(check.rule, why.into());
-        }
-        let Some(zone) = self.zone(check.zone) else {
-            return;
-        };
-        if let Some(add) = zone.counters(self.worker, check.index.into()) {
+    fn count(&self, zone: &Zone<RawMem>, finding: Finding<'_>, denied: bool, denial: Counter) {
+        if let Some(add) = zone.counters(self.worker, finding.check.index.into()) {
             finding.count(denied, |c, n| {
                 add(if c == Counter::Denied { denial } else { c }, n)
             });
         }
+        if let Some(why) = finding.charge.fail_open {
+            self.fail_open(finding.check.rule, why.into());
+        }
+    }
+
+    /// Warns if the zone has lost counts.
+    #[inline(always)]
+    fn watch(&self, zone: &Zone<RawMem>, rule: RuleIdx, denied: bool) {
         if zone.has_unreported_evictions() {
-            self.host
-                .warn(Warning::Evictions(self.bound(check.rule), zone));
+            self.host.warn(Warning::Evictions(self.bound(rule), zone));
         }
         if zone.is_retired() && !denied && !self.counted_in_retired_zone.replace(true) {
             self.host.warn(Warning::RetiredZone);

@@ -325,14 +325,14 @@ impl<M: Mem> Zone<M> {
     }
 
     /// The era of rule `rule`: one load.
-    #[inline]
+    #[inline(always)]
     pub fn era(&self, rule: usize) -> u32 {
         self.orders(rule, 0, None).era()
     }
 
     /// The orders in slot `slot` of rule `rule`, whose flag is called `flag` now: one load, two
     /// with a flag.
-    #[inline]
+    #[inline(always)]
     pub fn orders(&self, rule: usize, slot: usize, flag: Option<u64>) -> Orders {
         if rule >= self.layout.rules || slot >= FLAGS_OF_RULE {
             return Orders::default();

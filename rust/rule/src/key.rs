@@ -94,6 +94,18 @@ impl KeyHasher {
         era: u32,
         shared: u32,
     ) -> Key {
+        let mut hasher = self.start(identity, era, entries.len());
+        match entries {
+            [(_, value)] if shared == 0 => write_value(&mut hasher, value),
+            _ => hasher = with_values(hasher, entries, shared),
+        }
+        let hash = hasher.finish128();
+        Key::new(hash.h1, hash.h2)
+    }
+
+    /// The state before the first of `count` values.
+    #[inline(always)]
+    fn start(&self, identity: &CounterIdentity, era: u32, count: usize) -> SipHasher24 {
         let [a, b, c, d, e, f, g, h, rest @ ..] = self.secret;
         let [k0, k1] = [[a, b, c, d, e, f, g, h], rest].map(u64::from_le_bytes);
         let mut hasher = SipHasher24::new_with_keys(k0, k1);
@@ -101,13 +113,8 @@ impl KeyHasher {
         let [a, b, c, d, e, f, g, h, rest @ ..] = identity.0;
         hasher.write_u64(u64::from_ne_bytes([a, b, c, d, e, f, g, h]));
         hasher.write_u64(u64::from_ne_bytes(rest));
-        hasher.write_u64((u64::from(era) << 32 | (entries.len() as u64 & 0xFFFF_FFFF)).to_le());
-        match entries {
-            [(_, value)] if shared == 0 => write_value(&mut hasher, value),
-            _ => hasher = with_values(hasher, entries, shared),
-        }
-        let hash = hasher.finish128();
-        Key::new(hash.h1, hash.h2)
+        hasher.write_u64((u64::from(era) << 32 | (count as u64 & 0xFFFF_FFFF)).to_le());
+        hasher
     }
 
     /// The key of one descriptor under a limit of `hits` per `unit` that its caller brought.
@@ -140,6 +147,53 @@ impl KeyHasher {
         }
         let hash = hasher.finish128();
         Key::new(hash.h1, hash.h2)
+    }
+}
+
+/// Computes [`KeyHasher::key`] for a rule with one entry. It keeps the state before the value,
+/// which saves nearly half of the rounds for an address.
+pub struct ValueHasher {
+    identity: CounterIdentity,
+    /// The state after the last reset generation, and after the last value's length as well.
+    by_generation: (Option<u32>, SipHasher24),
+    by_length: (usize, SipHasher24),
+}
+
+impl ValueHasher {
+    pub(crate) fn new(identity: CounterIdentity) -> Self {
+        ValueHasher {
+            identity,
+            by_generation: Default::default(),
+            by_length: Default::default(),
+        }
+    }
+
+    /// The key of `value`. Every call must pass the same `hasher`.
+    #[inline(always)]
+    pub fn key(&mut self, hasher: &KeyHasher, value: &[u8], generation: u32) -> Key {
+        if self.by_generation.0 != Some(generation) || self.by_length.0 != value.len() {
+            self.refresh(hasher, value.len(), generation);
+        }
+        let hash = self.by_length.1.hash(value);
+        Key::new(hash.h1, hash.h2)
+    }
+
+    #[inline(never)]
+    fn refresh(&mut self, hasher: &KeyHasher, length: usize, generation: u32) {
+        if self.by_generation.0 != Some(generation) {
+            self.by_generation = (
+                Some(generation),
+                hasher.start(&self.identity, generation, 1),
+            );
+        }
+        self.by_length = (length, self.by_generation.1);
+        self.by_length.1.write_u64((length as u64).to_le());
+    }
+}
+
+impl fmt::Debug for ValueHasher {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ValueHasher(secret hidden)")
     }
 }
 
@@ -203,6 +257,17 @@ mod tests {
             let key = hasher.key(&identity, &entries[..count], 3);
             assert_eq!(key, Key::new(hash.h1, hash.h2), "{length}");
             assert!(seen.insert(key));
+        }
+    }
+
+    #[test]
+    fn cached_states_give_the_same_keys() {
+        let (hasher, identity) = (KeyHasher::new([7; 16]), CounterIdentity([9; 16]));
+        let mut cached = ValueHasher::new(identity);
+        for i in 0..1_000_u32 {
+            let (value, generation) = (i.to_string().repeat(i as usize / 3 % 100), i / 7 % 3);
+            let expected = hasher.key(&identity, &[(b"a", value.as_bytes())], generation);
+            assert_eq!(cached.key(&hasher, value.as_bytes(), generation), expected);
         }
     }
     use crate::override_unit::OverrideUnit::{Hour, Minute};

@@ -52,7 +52,7 @@ pub use error::{Notice, NoticeKind, Place, RuleError};
 pub use explain::{Behind, Miss};
 pub use extensions::Extensions;
 pub use identity::{CounterIdentity, LimitDigest};
-pub use key::{Key, KeyHasher};
+pub use key::{Key, KeyHasher, ValueHasher};
 pub use limits::MAX_MATCHED_RULES;
 pub use log_line::{LogLine, LogValues};
 pub use matches::{MatchReport, Matches};

@@ -9,13 +9,13 @@ use crate::identity::{
     extended_digest, fingerprint_of, stable_identities, CounterIdentity, LimitDigest,
 };
 use crate::index::Index;
-use crate::key::{Key, KeyHasher};
+use crate::key::{Key, KeyHasher, ValueHasher};
 use crate::limits::MAX_MATCHED_RULES;
 use crate::marks::Marks;
 use crate::matches::{merge, MatchReport, Matches};
 use crate::reference::{self, Forest};
 use crate::request_index::RequestIndex;
-use crate::rule::{Matching, Mode, Rule};
+use crate::rule::{Matching, Mode, Rule, ValuePattern};
 use crate::silence::{covers, Replacing};
 
 /// Position of a rule in its configuration.
@@ -145,6 +145,18 @@ impl RuleTable {
         era: u32,
     ) -> Option<Key> {
         self.key_among(&self.identities, hasher, rule, entries, era)
+    }
+
+    /// A faster [`RuleTable::key`], for a rule that counts each value of a single entry, has no
+    /// condition, and supersedes no other rule.
+    pub fn value_hasher(&self, index: RuleIdx) -> Option<ValueHasher> {
+        let rule = self.rule(index)?;
+        let counts_each = matches!(&*rule.descriptors, [only] if only.value == ValuePattern::Any)
+            && self.mark(index).is_none_or(|mark| mark.shared == 0)
+            && self.extensions(index).reference.is_none();
+        let alone = rule.matching != Matching::Request && rule.replaces.is_empty() && !rule.last;
+        let identity = *self.key_identities.get(usize::from(index))?;
+        (counts_each && alone && self.is_plain(index)).then(|| ValueHasher::new(identity))
     }
 
     #[inline]

@@ -40,7 +40,7 @@ fn a_replayed_bucket_shows_the_driver_exactly_what_it_admitted() {
     for (before, burst) in [(0, 3), (1, 3), (1, 9)] {
         let spec = sub(1, bucket(1, 3_600 * SECOND_NS, burst)).replayed(Some(7));
         let world = World::new("replayed bucket", &[spec], Geometry { ways: 1, sets: 1 });
-        let mut world = world.before(|table| {
+        let world = world.before(|table| {
             assert!(table.merge_level(0, key(1), 1 << 10, NOW_NS).is_some());
             assert_eq!(charge_one(table, 0, key(1), before, NOW_NS), ADMITTED);
         });

@@ -18,7 +18,7 @@ impl Check {
 
     // spec: pol-16
     #[inline(always)]
-    fn charge(&self) -> Charge {
+    pub(super) fn charge(&self) -> Charge {
         let hits = u32::try_from(self.hits).unwrap_or(u32::MAX);
         let mode = match self.mode {
             Mode::Enforce | Mode::DenyAll if self.is_passive() => Mode::DryRun,
@@ -123,7 +123,7 @@ fn in_zone(store: &impl Store, zone: u16, charges: &mut [Charge], now_ns: u64) -
         }
         return false;
     };
-    table.decide(charges, now_ns).outcome == Outcome::Denied
+    table.denies(charges, now_ns)
 }
 
 type Pass<'p> = dyn Fn(&[Check], &mut [Charge]) -> bool + 'p;

@@ -1,7 +1,7 @@
 //! Token buckets that delay requests: `gabion_limit_req` zones, and rules with `delay`.
 
 use gabion::admit::Plan;
-use gabion::pipeline::{Check, Cost, Finding, Rules};
+use gabion::pipeline::{Check, Cost, Finding, Rules, Summary};
 use gabion::rule::{Applies, Counted, Mode, RuleIdx};
 use gabion::stats::{Counter, Said};
 
@@ -23,6 +23,40 @@ pub(crate) struct Limited<'b> {
     pub(crate) delay: Option<Delay>,
     /// The zone that rejects or delays the request, and its excess.
     pub(crate) cause: Option<(&'b Bucket, u64)>,
+}
+
+impl<'b> Limited<'b> {
+    #[inline(always)]
+    pub(crate) fn new(buckets: &'b [Bucket], dry_run: bool, summary: &Summary<'_>) -> Option<Self> {
+        let (mut answer, _) = Answer::new(Status::Passed, summary);
+        if summary.denied && dry_run {
+            answer.status = Status::RejectedDryRun;
+        }
+        // nginx logs the first zone that rejects, or else the last one with the longest delay.
+        let (mut delay, mut cause, mut rest) = (None::<Delay>, None, buckets.iter());
+        for finding in summary.findings() {
+            let bucket = rest.find(|bucket| bucket.rule == finding.check.rule)?;
+            let excess = bucket.excess(&finding.charge.verdict);
+            if finding.said() == Said::Denied {
+                cause = Some((bucket, excess));
+                break;
+            }
+            let ms = bucket.delay_ms(excess);
+            if !summary.denied && ms >= delay.map_or(1, |longest| longest.ms) {
+                delay = Some(Delay {
+                    is_enforced: !dry_run,
+                    ms,
+                    rule: bucket.rule,
+                });
+                cause = Some((bucket, excess));
+            }
+        }
+        Some(Limited {
+            answer,
+            delay,
+            cause,
+        })
+    }
 }
 
 impl<H: Host> Evaluator<'_, H> {
@@ -60,34 +94,7 @@ impl<H: Host> Evaluator<'_, H> {
         if let Some(zone) = self.first_zone().filter(|_| is_first || rejected) {
             zone.note_request(rejected, matched);
         }
-        let (mut answer, _) = Answer::new(Status::Passed, &summary);
-        if summary.denied && dry_run {
-            answer.status = Status::RejectedDryRun;
-        }
-        // nginx logs the first zone that rejects, or else the last one with the longest delay.
-        let (mut delay, mut cause, mut rest) = (None::<Delay>, None, buckets.iter());
-        for finding in summary.findings() {
-            let bucket = rest.find(|bucket| bucket.rule == finding.check.rule)?;
-            let excess = bucket.excess(&finding.charge.verdict);
-            if finding.said() == Said::Denied {
-                cause = Some((bucket, excess));
-                break;
-            }
-            let ms = bucket.delay_ms(excess);
-            if !summary.denied && ms >= delay.map_or(1, |longest| longest.ms) {
-                delay = Some(Delay {
-                    is_enforced: !dry_run,
-                    ms,
-                    rule: bucket.rule,
-                });
-                cause = Some((bucket, excess));
-            }
-        }
-        matched.then_some(Limited {
-            answer,
-            delay,
-            cause,
-        })
+        Limited::new(buckets, dry_run, &summary).filter(|_| matched)
     }
 
     #[inline(always)]

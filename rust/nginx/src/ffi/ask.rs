@@ -1,16 +1,18 @@
 //! Connects an nginx request to the [`Evaluator`].
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use gabion::pipeline::Prepared;
+use gabion::Families;
 use ngx::ffi::ngx_int_t;
 
 use super::conf::{Limits, LocConf, Ready};
 use super::request::{monotonic_ns, worker, Request};
-use super::{code, phase, planted};
-use crate::answer::Status;
+use super::{code, log, phase, planted};
+use crate::answer::{Answer, Status};
 use crate::catalog::Bound;
-use crate::evaluate::{Evaluation, Evaluator, Host, Scope, Stage, Variable, Warning};
+use crate::evaluate::{Delay, Evaluation, Evaluator, Host, Scope, Stage, Variable, Warning};
 
 /// Status of a request whose descriptors are too long.
 const TOO_LARGE: ngx_int_t = 400;
@@ -66,7 +68,7 @@ impl Host for Asked<'_> {
 
 impl<'r> Asked<'r> {
     /// `None` in a configuration without counters.
-    #[inline]
+    #[inline(always)]
     pub(super) fn evaluator(&self) -> Option<Evaluator<'_, Self>> {
         Some(Evaluator {
             host: self,
@@ -83,6 +85,7 @@ impl<'r> Asked<'r> {
     }
 
     /// Decides the request and responds. For `earlier`, see [`Evaluator::evaluate`].
+    #[inline(always)]
     pub(super) fn ask(
         &self,
         stage: Stage,
@@ -90,6 +93,78 @@ impl<'r> Asked<'r> {
         earlier: Option<&Evaluation<'_>>,
     ) -> ngx_int_t {
         planted("decision");
+        let result = match &limits.prepared_rules {
+            Some(prepared) if self.is_first => match limits.rules.len() {
+                1 => self.decide_prepared::<true>(stage, prepared),
+                _ => self.decide_prepared::<false>(stage, prepared),
+            },
+            _ => None,
+        };
+        result.unwrap_or_else(|| self.select_and_decide(stage, limits, earlier))
+    }
+
+    #[inline(never)]
+    fn decide_prepared<const ONE: bool>(
+        &self,
+        stage: Stage,
+        prepared: &RefCell<Prepared>,
+    ) -> Option<ngx_int_t> {
+        let mut prepared = prepared.borrow_mut();
+        let summary = self.evaluator()?.decide_prepared::<ONE>(&mut prepared)?;
+        // A counted rule is tighter than one that failed open.
+        let status = summary
+            .enforced
+            .into_iter()
+            .fold(Status::Exempted, Status::after);
+        let (answer, _) = Answer::new(status, &summary);
+        drop(prepared);
+        let Some(answer) = self.remember(stage, answer, None) else {
+            return Some(code::DECLINED);
+        };
+        let is_silent = self.loc.level.families() == Families::NONE && !self.logs(log::DEBUG);
+        Some(match answer.status {
+            Status::Passed if is_silent => code::DECLINED,
+            _ => self.tell(answer, answer.shown, false),
+        })
+    }
+
+    /// Keeps an answer that leaves nothing to charge later; `None` if nginx is out of memory.
+    #[inline(always)]
+    pub(super) fn remember(
+        &self,
+        stage: Stage,
+        answer: Answer,
+        delay: Option<Delay>,
+    ) -> Option<&'r Answer> {
+        let evaluation = Evaluation {
+            answer,
+            delay,
+            is_final: answer.status != Status::Bypassed,
+            late: &[],
+            outcomes: &[],
+            previous: None,
+        };
+        let Some((evaluation, state)) = self
+            .r
+            .pool()
+            .store(evaluation)
+            .zip(self.r.state_or_default())
+        else {
+            self.report_internal_error();
+            return None;
+        };
+        let evaluation = &*evaluation;
+        state.push(stage, evaluation);
+        Some(&evaluation.answer)
+    }
+
+    #[inline(never)]
+    fn select_and_decide(
+        &self,
+        stage: Stage,
+        limits: &Limits,
+        earlier: Option<&Evaluation<'_>>,
+    ) -> ngx_int_t {
         let Some(evaluator) = self.evaluator() else {
             return code::DECLINED;
         };

@@ -16,7 +16,7 @@ use crate::admin::Site;
 use crate::after_access::{self, AfterAccess};
 use crate::catalog::{Bound, Catalog};
 use crate::error::ConfError;
-use crate::evaluate::Scratch;
+use crate::evaluate::{Scratch, Shortcut, Shortcuts};
 use crate::gossip::shared_hasher;
 use crate::level::{self, Domain, Level, Names};
 use crate::limit_req::{self, Bucket};
@@ -53,6 +53,7 @@ pub(super) struct Ready {
     pub(super) hasher: OnceLock<KeyHasher>,
     pub(super) compiled: Vec<Compiled>,
     pub(super) scratch: RefCell<Scratch>,
+    shortcuts: Shortcuts,
     /// By slot of the attributes that rules ask for.
     pub(super) sources: Vec<Text>,
     /// The status, for rules that are charged once it is known.
@@ -114,6 +115,8 @@ pub(super) struct Limits {
     pub(super) rules: Vec<u16>,
     pub(super) domain: Option<Box<str>>,
     pub(super) buckets: Vec<Bucket>,
+    pub(super) prepared_rules: Shortcut,
+    pub(super) prepared_bucket: Shortcut,
 }
 
 /// Applies one directive.
@@ -227,6 +230,7 @@ fn build(
         settings: Arc::new(settings),
         catalog: Arc::new(catalog),
         shared: OnceLock::new(),
+        shortcuts: Shortcuts::default(),
         compiled,
         sources,
         status,
@@ -315,6 +319,13 @@ fn resolve(loc: &LocConf, ready: &Ready) -> Result<[Limits; 2], ConfError> {
     for limits in &mut phases {
         limits.is_plain =
             limits.domain.is_none() && limits.rules.iter().all(|at| catalog.is_plain(*at));
+        if limits.is_plain {
+            let rules = limits.rules.iter().map(|rule| (*rule, None));
+            limits.prepared_rules = ready.shortcuts.get(catalog, rules.collect());
+        }
+        if let ([only], false) = (&*limits.buckets, loc.limit_req.is_dry_run()) {
+            limits.prepared_bucket = ready.shortcuts.get(catalog, vec![(only.rule, only.depth)]);
+        }
     }
     Ok(phases)
 }

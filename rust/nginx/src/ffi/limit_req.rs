@@ -3,39 +3,46 @@
 use ngx::ffi::ngx_int_t;
 
 use super::ask::Asked;
+use super::conf::Limits;
 use super::{code, log};
 use crate::answer::Status;
-use crate::evaluate::{Evaluation, Limited, Stage};
+use crate::evaluate::{Limited, Stage};
 use crate::limit_req::Bucket;
 
 impl Asked<'_> {
-    pub(super) fn limit_req(&self, stage: Stage, buckets: &[Bucket]) -> ngx_int_t {
-        let (level, dry_run) = (&self.loc.limit_req, self.loc.limit_req.is_dry_run());
+    #[inline(never)]
+    pub(super) fn limit_req(&self, stage: Stage, limits: &Limits) -> ngx_int_t {
+        let prepared = limits.prepared_bucket.as_ref().filter(|_| self.is_first);
+        let limited = prepared.and_then(|prepared| {
+            let mut prepared = prepared.borrow_mut();
+            let summary = self.evaluator()?.decide_prepared::<true>(&mut prepared)?;
+            Limited::new(&limits.buckets, false, &summary)
+        });
+        match limited {
+            Some(limited) => self.enforce(stage, &limits.buckets, limited),
+            None => self.select_buckets(stage, &limits.buckets),
+        }
+    }
+
+    #[inline(never)]
+    fn select_buckets(&self, stage: Stage, buckets: &[Bucket]) -> ngx_int_t {
+        let dry_run = self.loc.limit_req.is_dry_run();
         let limited = self.evaluator().and_then(|evaluator| {
             evaluator.limit_req(buckets, dry_run, &mut self.ready.scratch.borrow_mut())
         });
-        let state = self.r.state_or_default();
-        let Some(Limited {
-            answer,
-            delay,
-            cause,
-        }) = limited
-        else {
+        self.r.state_or_default(); // marks the request as seen
+        limited.map_or(code::DECLINED, |limited| {
+            self.enforce(stage, buckets, limited)
+        })
+    }
+
+    #[inline(always)]
+    fn enforce(&self, stage: Stage, buckets: &[Bucket], limited: Limited<'_>) -> ngx_int_t {
+        let (level, dry_run) = (&self.loc.limit_req, self.loc.limit_req.is_dry_run());
+        let Limited { delay, cause, .. } = limited;
+        let Some(answer) = self.remember(stage, limited.answer, delay) else {
             return code::DECLINED;
         };
-        let evaluation = Evaluation {
-            answer,
-            delay,
-            is_final: true,
-            late: &[],
-            outcomes: &[],
-            previous: None,
-        };
-        let Some((state, evaluation)) = state.zip(self.r.pool().store(evaluation)) else {
-            self.report_internal_error();
-            return code::DECLINED;
-        };
-        state.push(stage, evaluation);
         if let (Some(families), Some((rule, shown)), false) =
             (self.loc.level.headers, &answer.shown, dry_run)
         {
@@ -59,7 +66,7 @@ impl Asked<'_> {
         );
         match delay {
             Some(delay) if delay.is_enforced => self.r.delay(delay.ms),
-            _ if answer.status == Status::Rejected => self.reject(&answer, level.status()),
+            _ if answer.status == Status::Rejected => self.reject(answer, level.status()),
             _ => code::DECLINED,
         }
     }

@@ -43,6 +43,7 @@ pub(super) fn remember(
 }
 
 /// Runs `body`. A panic is reported, and the request goes on.
+#[inline(always)]
 fn guarded(
     r: Request<'_>,
     is_first: bool,
@@ -112,7 +113,7 @@ fn apply(r: Request<'_>, limits: &Limits, [rules, limit_req]: [Stage; 2]) -> ngx
         let state = r.state();
         if !state.is_some_and(|state| state.is_done(limit_req)) {
             result = guarded(r, state.is_none(), |asked| {
-                asked.limit_req(limit_req, &limits.buckets)
+                asked.limit_req(limit_req, limits)
             });
         }
     }

@@ -19,6 +19,7 @@ impl<'p> Pool<'p> {
     }
 
     /// Moves a value without a destructor into the pool.
+    #[inline(always)]
     pub(super) fn store<T>(self, value: T) -> Option<&'p mut T> {
         const { assert!(!std::mem::needs_drop::<T>()) };
         Box::try_new_in(value, self.0).ok().map(Box::leak)

@@ -62,8 +62,8 @@ pub(super) extern "C" fn exit_process(_cycle: *mut ngx_cycle_t) {
         stop();
         if let late @ 1.. = ask::counted_late() {
             let text = format!(
-                "{late} requests were counted in memory that a reload had replaced; their hits are \
-                 not in the new counters"
+                "{late} requests were counted in memory that a reload had replaced; their hits may \
+                 be missing from the new counters"
             );
             log::say(log::NOTICE, &text);
         }

@@ -8,7 +8,7 @@ use std::{iter, mem};
 
 use ngx::ffi::{
     ngx_http_complex_value_t, ngx_http_request_t, ngx_http_send_response, ngx_int_t,
-    ngx_pool_cleanup_add, ngx_worker,
+    ngx_pool_cleanup_t, ngx_worker,
 };
 use ngx::http::{HttpModuleLocationConf, HttpModuleMainConf, NgxHttpCoreModule};
 
@@ -151,15 +151,22 @@ impl<'r> Request<'r> {
     }
 
     /// Creates the state if needed; `None` when nginx is out of memory.
+    #[inline(always)]
     pub(super) fn state_or_default(self) -> Option<&'r State<'r>> {
-        self.state().or_else(|| {
-            let state = &*self.pool().store(State::default())?;
-            // SAFETY: the pool is valid, and returns a new entry or null.
-            let entry = unsafe { ngx_pool_cleanup_add(self.inner().pool().as_ptr(), 0).as_mut() }?;
-            entry.data = ptr::from_ref(state).cast_mut().cast();
-            entry.handler = Some(STATE_MARKER);
-            Some(state)
-        })
+        if let Some(state) = self.state() {
+            return Some(state);
+        }
+        // As `ngx_pool_cleanup_add`, with one allocation for the entry and its data.
+        let mut pool = self.inner().pool();
+        let entry = ngx_pool_cleanup_t {
+            handler: Some(STATE_MARKER),
+            data: ptr::null_mut(),
+            next: pool.as_ref().cleanup,
+        };
+        let (entry, state) = self.pool().store((entry, State::default()))?;
+        entry.data = ptr::from_ref(state).cast_mut().cast();
+        pool.as_mut().cleanup = entry;
+        Some(state)
     }
 
     /// Sends a whole response. A content handler returns the result.

@@ -65,6 +65,7 @@ fn sole_variable(text: &str) -> Option<&str> {
 
 impl<'r> Request<'r> {
     /// The value of a template: empty when a variable is not set, `None` when one fails.
+    #[inline(always)]
     pub(super) fn evaluate(self, text: &'r Text) -> Option<&'r [u8]> {
         // SAFETY: nginx only reads a complex value. Results point into the configuration, the
         // connection or the request's pool, which all outlive the request.

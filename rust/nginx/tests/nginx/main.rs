@@ -30,6 +30,7 @@ mod overdraft;
 mod pacing;
 mod peer;
 mod policy;
+mod prepared;
 mod protocol;
 mod realip;
 mod redirects;

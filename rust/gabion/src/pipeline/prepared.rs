@@ -1,0 +1,103 @@
+//! Checks that are selected once, for requests that differ only in their keys.
+
+use std::cmp::Reverse;
+
+use gabion_rule::{Applies, Counted, Key, Mode, Overdraft, RuleIdx, RuleTable, ValueHasher};
+use gabion_table::limits::CHARGES_MAX;
+use gabion_table::{Charge, Mem, Table};
+
+use super::{Check, Cost, Finding, Summary};
+
+/// Enforced rules of one zone, each of which charges every request one hit, keyed by one value.
+/// It gives the results of a [`super::Batch`] without selecting the rules again.
+#[derive(Debug, Default)]
+pub struct Prepared {
+    zone: u16,
+    checks: Vec<Check>,
+    charges: Vec<Charge>,
+    hashers: Vec<ValueHasher>,
+}
+
+impl Prepared {
+    /// Adds a rule with its [`super::Rules::locate`] and [`Check::limit`]. Returns `None` if the
+    /// rule needs selection, or cannot be decided in one table call with the others.
+    pub fn with(
+        mut self,
+        table: &RuleTable,
+        rule: RuleIdx,
+        location: (u16, RuleIdx),
+        limit: Option<u32>,
+    ) -> Option<Self> {
+        let fits = self.checks.is_empty() || self.zone == location.0;
+        let enforced = table.rule(rule)?.mode == Mode::Enforce;
+        let overdraws = table.extensions(rule).overdraft != Overdraft::Off;
+        if !fits || !enforced || overdraws || self.checks.len() == CHARGES_MAX {
+            return None;
+        }
+        let applies = Applies {
+            rule,
+            key: Key::new(0, 0),
+            limit,
+            counted: Counted::Now,
+        };
+        let check = Check::new(applies, location, Mode::Enforce, Cost::ONE);
+        self.zone = check.zone;
+        self.hashers.push(table.value_hasher(rule)?);
+        self.charges.push(check.charge());
+        self.checks.push(check);
+        Some(self)
+    }
+
+    /// The zone of the rules.
+    #[inline(always)]
+    pub fn zone(&self) -> u16 {
+        self.zone
+    }
+
+    /// As [`super::Batch::decide`]. Charges nothing and returns `None` if `key` returns `None` or
+    /// a bucket is shared with release 0.1. `ONE` compiles the loops away, and needs a single rule.
+    #[inline(always)]
+    pub fn decide<const ONE: bool>(
+        &mut self,
+        table: &Table<impl Mem>,
+        mut key: impl FnMut(&Check, &mut ValueHasher) -> Option<Key>,
+        now_ns: impl FnOnce() -> u64,
+        mut record: impl FnMut(Finding<'_>, bool),
+    ) -> Option<Summary<'_>> {
+        let count = if ONE { 1 } else { self.checks.len() };
+        let checks = Some(&mut *self.checks).filter(|checks| checks.len() == count)?;
+        let charges = self.charges.get_mut(..count)?;
+        for (at, hasher) in self.hashers.get_mut(..count)?.iter_mut().enumerate() {
+            if table.needs_legacy_key(checks[at].index) {
+                return None;
+            }
+            let key = key(&checks[at], hasher)?;
+            (checks[at].key, charges[at].key) = (key, key);
+        }
+        let denied = table.denies(charges, now_ns());
+        let mut summary = Summary::new(denied, checks, charges);
+        let (mut all_counted, mut least) = (!denied, (u64::MAX, Reverse(0)));
+        for finding in summary.findings() {
+            // Restating the constants removes the branches on them from `record`.
+            let check = &Check {
+                mode: Mode::Enforce,
+                counted: Counted::Now,
+                refund: false,
+                overdraft: None,
+                ..*finding.check
+            };
+            record(Finding { check, ..finding }, denied);
+            // Among rules that counted the request, this is the order of `Finding::tighter`.
+            let reading = &finding.charge.verdict.reading;
+            let room = (reading.remaining.into(), Reverse(reading.reset_ns));
+            if room < least {
+                (least, summary.enforced) = (room, Some(finding));
+            }
+            all_counted &= finding.charge.fail_open.is_none();
+        }
+        if !ONE && !all_counted {
+            summary.enforced = summary.findings().reduce(Finding::tighter);
+        }
+        Some(summary)
+    }
+}

@@ -1,0 +1,52 @@
+//! Prepared checks give the same responses and statistics as rules that need selection.
+
+use crate::server::Nginx;
+
+fn start(condition: &str) -> Nginx {
+    let http = format!(
+        "gabion_limit_zone zone=unused:1m; gabion_limit_zone zone=z:1m;
+         gabion_storage_max_key_bytes 30; gabion_storage_max_descriptor_bytes 50;
+         gabion_limit_rule fixed $arg_a rate=7r/w zone=z {condition};
+         gabion_limit_rule other $arg_b rate=9r/w zone=z fallback=none {condition};
+         gabion_limit_rule bucket $arg_b rate=1r/w burst=5 zone=z {condition};
+         server {{ listen 127.0.0.1:PORT; add_header Verdict $gabion_status always;
+             location = /state {{ gabion_status; }}
+             location /0 {{ gabion_limit fixed; empty_gif; }}
+             location /1 {{ gabion_limit bucket; empty_gif; }}
+             location /2 {{ gabion_limit fixed other; empty_gif; }}
+             location /3 {{ gabion_limit other bucket fixed; empty_gif; }}
+             location /4 {{ gabion_limit fixed; try_files /missing /1?$args; }} }}"
+    );
+    Nginx::start("1", &http)
+}
+
+#[test]
+fn a_condition_that_always_holds_changes_nothing() {
+    let servers = ["", "only_if=$host"].map(start);
+    let (mut seed, mut statuses) = (1_usize, std::collections::BTreeSet::new());
+    let mut below = |n: usize| {
+        seed = seed * 48_271 % 0x7fff_ffff;
+        seed % n
+    };
+    for _ in 0..600 {
+        let (a, b) = ("a".repeat(below(34)), "b".repeat(below(34)));
+        let path = format!("/{}?a={a}&b={b}", below(5));
+        let [prepared, selected] = servers.each_ref().map(|nginx| {
+            let response = nginx.get(&path);
+            let names = ["Verdict", "RateLimit-Name", "X-RateLimit-Remaining"];
+            (
+                response.status,
+                names.map(|name| response.header(name).map(str::to_owned)),
+            )
+        });
+        assert_eq!(prepared, selected, "{path}");
+        statuses.insert(prepared.0);
+    }
+    assert_eq!(Vec::from_iter(statuses), [200, 400, 429]);
+    for rule in ["fixed", "other", "bucket"] {
+        for what in ["passed", "rejected", "empty_key", "key_too_long"] {
+            let [prepared, selected] = servers.each_ref().map(|nginx| nginx.count(rule, what));
+            assert_eq!(prepared, selected, "{rule} {what}");
+        }
+    }
+}
