@@ -16,11 +16,12 @@ pub const HALF_LIFE_S: u64 = 60;
 pub const KEYS_PER_RULE: usize = 128;
 /// The rules that can have a sketch at once.
 pub const KEY_RULES: usize = 512;
+const HALF_LIFE_NS: u64 = HALF_LIFE_S * 1_000_000_000;
 const WAYS: usize = 16;
 /// After this many idle half-lives, a sketch can go to another rule.
 const IDLE_PERIODS: u64 = 10;
 
-// The memory: a count, each sketch's rule and last half-life, then all slots.
+// The memory: a count, each sketch's rule and the first nanosecond of its half-life, all slots.
 const DROPPED: usize = 0;
 const OWNERS: usize = 8;
 const PERIODS: usize = OWNERS + KEY_RULES;
@@ -87,8 +88,11 @@ pub struct TopKeys {
 #[derive(Debug)]
 pub struct KeySketches(RawMem);
 
-fn period(now_ns: u64) -> u64 {
-    now_ns / (HALF_LIFE_S * 1_000_000_000)
+/// The whole half-lives from `first_ns` to `now_ns`; none for a sketch that has had no sample.
+fn halvings(first_ns: u64, now_ns: u64) -> u64 {
+    first_ns
+        .checked_sub(1)
+        .map_or(0, |start| now_ns.saturating_sub(start) / HALF_LIFE_NS)
 }
 
 fn halved(count: u64, times: u64) -> u64 {
@@ -110,7 +114,7 @@ impl KeySketches {
 
     /// Counts a sample. `text` is called only for a key that is not held yet.
     pub fn record(&self, sample: &KeySample<'_>, now_ns: u64, text: impl FnOnce() -> Text) {
-        let sketch = self.claim_sketch(sample.identity.short().max(1), period(now_ns));
+        let sketch = self.claim_sketch(sample.identity.short().max(1), now_ns);
         let Some(at) = sketch.and_then(|sketch| self.claim_slot(sketch, sample, text)) else {
             self.0.fetch_add(DROPPED, 1);
             return;
@@ -123,19 +127,25 @@ impl KeySketches {
         self.0.swap(at + LIMIT, sample.limit.into());
     }
 
-    fn claim_sketch(&self, owner: u64, period: u64) -> Option<usize> {
+    fn claim_sketch(&self, owner: u64, now_ns: u64) -> Option<usize> {
         let mem = &self.0;
         let own = (0..KEY_RULES).find(|sketch| match mem.load(OWNERS + sketch) {
             0 => mem.cas(OWNERS + sketch, 0, owner).err().unwrap_or(owner) == owner,
             found => found == owner,
         });
-        let is_idle = |sketch: &usize| mem.load(PERIODS + sketch) + IDLE_PERIODS <= period;
+        let is_idle = |sketch: &usize| halvings(mem.load(PERIODS + sketch), now_ns) >= IDLE_PERIODS;
         let sketch = own.or_else(|| (0..KEY_RULES).find(is_idle))?;
         let last = mem.load(PERIODS + sketch);
-        if last >= period || mem.cas(PERIODS + sketch, last, period).is_err() {
+        let due = halvings(last, now_ns);
+        let next = if last == 0 {
+            now_ns + 1
+        } else {
+            last + due * HALF_LIFE_NS
+        };
+        if next == last || mem.cas(PERIODS + sketch, last, next).is_err() || due == 0 {
             return own;
         }
-        let times = own.map_or(u64::MAX, |_| period - last);
+        let times = own.map_or(u64::MAX, |_| due);
         for at in slots(sketch, 0..KEYS_PER_RULE).filter(|at| mem.load(at + HITS) > 0) {
             for word in [HITS, ERROR, OVER] {
                 mem.swap(at + word, halved(mem.load(at + word), times));
@@ -191,7 +201,7 @@ impl KeySketches {
 
     /// The slots in use, each with the halvings that are due.
     fn live(&self, sketch: usize, now_ns: u64) -> impl Iterator<Item = (usize, u64)> + '_ {
-        let due = period(now_ns).saturating_sub(self.0.load(PERIODS + sketch));
+        let due = halvings(self.0.load(PERIODS + sketch), now_ns);
         let all = slots(sketch, 0..KEYS_PER_RULE).map(move |at| (at, due));
         all.filter(|(at, due)| halved(self.0.load(at + HITS), *due) > 0)
     }
@@ -260,7 +270,7 @@ mod tests {
             weight: 1,
         };
         let text = || Text::from(&format!("k={n}")).unwrap();
-        keys.record(&sample, minute * MINUTE_NS, text);
+        keys.record(&sample, (minute + 1) * MINUTE_NS - 1, text);
     }
 
     #[test]
@@ -297,9 +307,10 @@ mod tests {
     fn counts_decay_and_end_with_their_generation() {
         let keys = sketches();
         record(&keys, 1, 1, 80, 0);
+        assert_eq!(keys.top(&rule(1), 0, 1, MINUTE_NS).keys[0].hits, 80);
         record(&keys, 1, 1, 2, 1);
-        assert_eq!(keys.top(&rule(1), 0, 1, 2 * MINUTE_NS).keys[0].hits, 21);
-        assert_eq!(keys.top(&rule(1), 1, 1, 2 * MINUTE_NS).held, 0);
+        assert_eq!(keys.top(&rule(1), 0, 1, 3 * MINUTE_NS).keys[0].hits, 21);
+        assert_eq!(keys.top(&rule(1), 1, 1, 3 * MINUTE_NS).held, 0);
         assert_eq!(keys.held(70 * MINUTE_NS), 0);
     }
 }
