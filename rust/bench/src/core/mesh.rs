@@ -21,8 +21,9 @@ use crate::report::{percentile, Bar, Figure};
 use crate::rig::{self, SECOND_NS};
 use crate::BenchError;
 
-/// Rule 0: limit 1,000, so that every hit is more than a member's share of the error budget: hot.
+/// Rule 0: limit 2,000, more than half of it used beforehand, so that every hit is urgent.
 const HOT: u16 = 0;
+const HOT_USED: usize = 1_100;
 /// Rule 1: limit 1,000,000, so that one hit waits for the heartbeat: cold.
 const COLD: u16 = 1;
 /// How often the watcher looks at all tables.
@@ -40,7 +41,7 @@ struct Mesh {
 }
 
 fn start_member(bind: SocketAddr, peers: &[SocketAddr]) -> Result<MeshMember, BenchError> {
-    let (hot, hot_limiter) = rig::fixed_rule(1, 1_000, DAY_NS);
+    let (hot, hot_limiter) = rig::fixed_rule(1, 2_000, DAY_NS);
     let (cold, cold_limiter) = rig::fixed_rule(2, 1_000_000, DAY_NS);
     let rules = vec![hot, cold];
     let table = Table::private(4 << 20, &rules).map_err(BenchError::start("table"))?;
@@ -114,15 +115,15 @@ fn millis(d: Duration) -> f64 {
 /// Hits by members in turn on one key that all members know.
 fn hot(mesh: &Mesh) -> Result<Vec<Figure>, BenchError> {
     let key = rig::key(1);
-    for i in 0..MESH_MEMBERS {
-        mesh.hit(i, HOT, key)?;
+    for i in 0..HOT_USED {
+        mesh.hit(i % MESH_MEMBERS, HOT, key)?;
     }
-    mesh.arrival(HOT, key, MESH_MEMBERS as u64)?;
+    mesh.arrival(HOT, key, HOT_USED as u64)?;
     let mut times = Vec::with_capacity(HOT_HITS);
     for n in 1..=HOT_HITS {
         std::thread::sleep(HOT_PAUSE);
         mesh.hit(n % MESH_MEMBERS, HOT, key)?;
-        times.push(mesh.arrival(HOT, key, (MESH_MEMBERS + n) as u64)?);
+        times.push(mesh.arrival(HOT, key, (HOT_USED + n) as u64)?);
     }
     let at = |times: &mut [Duration], share| millis(percentile(times, share).unwrap_or_default());
     let (p50, p99, most) = (

@@ -6,7 +6,7 @@
 use gabion_sim::config::{Fault, Keys, Load, MS, SECOND};
 use gabion_sim::World;
 
-use super::worlds::{check, hit_each, lag_us, roomy, wait_known, world, MET_NS};
+use super::worlds::{check, hit_each, lag_us, prime, roomy, wait_known, world, MET_NS};
 use super::Scenario;
 use crate::report::{percentile, Figure};
 use crate::BenchError;
@@ -35,10 +35,11 @@ pub(super) fn converge(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
     config.calm.loss_ppm = loss_percent * 10_000;
     config.starve_ns = 0;
     let mut world = World::new(config);
-    world.run_until(MET_NS);
+    let spare = limit.saturating_sub(hits.try_into().unwrap_or(limit));
+    let used = prime(&mut world, spare.min(limit / 2));
     let before = world.report();
     let mut lags_us = Vec::new();
-    for n in 0..hits {
+    for n in used..used + hits {
         let asked_ns = world.now_ns();
         lags_us.push(lag_us(&mut world, members, n)?);
         world.run_until((asked_ns + every_ms * MS).max(world.now_ns()));

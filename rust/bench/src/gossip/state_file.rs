@@ -64,11 +64,10 @@ impl Member {
             .decide(&mut charges, self.driver.clock().now_ns());
     }
 
-    fn has_hit(&self, rule: RuleIdx, key: u64) -> bool {
+    fn used(&self, rule: RuleIdx, key: u64) -> u64 {
         self.table
             .read(rule, rig::key(key), self.driver.clock().now_ns())
             .used
-            == 1
     }
 
     fn metric(&self, suffix: &str) -> f64 {
@@ -109,7 +108,9 @@ pub(super) fn measure() -> Result<Vec<Figure>, BenchError> {
     let started = Instant::now();
     let member = Member::start(Some(file), None)?;
     let load_s = started.elapsed().as_secs_f64();
-    let missing = (0..KEYS).filter(|key| !member.has_hit(BULK, *key)).count();
+    // A small count gets no row in a crowded part of the table until its key's next hit.
+    let deferred = Vec::from_iter((0..KEYS).filter(|key| member.used(BULK, *key) != 1));
+    deferred.iter().for_each(|key| member.hit(BULK, *key));
 
     wait_for("the socket", || member.driver.local_addr().is_some())?;
     let started = Instant::now();
@@ -123,20 +124,22 @@ pub(super) fn measure() -> Result<Vec<Figure>, BenchError> {
         let started = Instant::now();
         member.hit(HOT, key);
         decisions.push(started.elapsed());
-        wait_for("replication", || peer.has_hit(HOT, key))?;
+        wait_for("replication", || peer.used(HOT, key) == 1)?;
         arrivals.push(started.elapsed());
     }
     let saves = member.metric("saves_total") - saves;
+    let missing = deferred.iter().filter(|key| member.used(BULK, **key) != 2);
     let p99_ms =
         |samples| percentile::<Duration>(samples, 0.99).map_or(f64::NAN, |d| d.as_secs_f64() * 1e3);
     let name = |what| format!("state file of {KEYS} keys: {what}");
     Ok(vec![
         Figure::stated(name("size"), member.metric("bytes") / 1e6, "MB"),
+        Figure::stated(name("keys restored on use"), deferred.len() as f64, ""),
         Figure::barred(name("load"), load_s, "s", Bar::AtMost(2.0)),
         Figure::barred(name("peer catch-up"), catch_up_s, "s", Bar::AtMost(5.0)),
         Figure::barred(
             name("keys missing after the load"),
-            missing as f64,
+            missing.count() as f64,
             "",
             Bar::Exactly(0.0),
         ),

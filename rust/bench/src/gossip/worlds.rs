@@ -93,6 +93,15 @@ pub(super) fn world(seed: u64, members: usize, limit: u32, delay_us: u64) -> Wor
     config
 }
 
+/// Lets the members meet and uses `hits` of the key of [`lag_us`]. Hits on a key below half of its
+/// limit may be batched, however small the limit.
+pub(super) fn prime(world: &mut World, hits: u32) -> usize {
+    world.run_until(MET_NS - SECOND);
+    world.request(0, 0, 1, hits);
+    world.run_until(MET_NS);
+    hits as usize
+}
+
 /// Sends the `n`th hit of one key and returns the microseconds until every member knows it.
 pub(super) fn lag_us(world: &mut World, members: usize, n: usize) -> Result<u64, BenchError> {
     let sent_ns = world.now_ns();
@@ -182,11 +191,11 @@ fn hot_row(
     p99_most_ms: f64,
 ) -> Result<Vec<Figure>, BenchError> {
     // a limit of which each hit is a large part
-    let limit = u32::try_from(hits + 100).unwrap_or(u32::MAX);
+    let limit = u32::try_from(2 * (hits + 100)).unwrap_or(u32::MAX);
     let mut world = World::new(world(5, members, limit, delay_us));
-    world.run_until(MET_NS);
+    let used = prime(&mut world, limit / 2);
     let mut lags_us = Vec::new();
-    for n in 0..hits {
+    for n in used..used + hits {
         lags_us.push(lag_us(&mut world, members, n)?);
     }
     check(&world)?;

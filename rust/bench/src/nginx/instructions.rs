@@ -6,7 +6,7 @@
 
 use gabion_testkit::raw::Connection;
 
-use super::rates::{LOCATIONS, RULES};
+use super::rates::{self, location, Case, RULES};
 use super::server::{Server, Way};
 use super::NginxOptions;
 use crate::limits::{NGINX_COUNTED_REQUESTS, NGINX_REQUEST_INSTRUCTIONS_MAX};
@@ -20,12 +20,12 @@ const CALLGRIND: [&str; 3] = [
 ];
 
 /// Instructions of a whole run with so many requests.
-async fn run(options: &NginxOptions, path: &str, count: u64) -> Result<f64, BenchError> {
+async fn run(options: &NginxOptions, case: Case, count: u64) -> Result<f64, BenchError> {
     let way = Way::Under(&CALLGRIND);
-    let server = Server::start(options, way, RULES, LOCATIONS).await?;
+    let server = Server::start(options, way, RULES, &location(case.1)).await?;
     let mut connection = Connection::to(server.addr)?;
     for _ in 0..count {
-        connection.get(path)?;
+        connection.get("/a")?;
     }
     drop(connection);
     let out = server.dir.path().join("nginx.log");
@@ -36,9 +36,9 @@ async fn run(options: &NginxOptions, path: &str, count: u64) -> Result<f64, Benc
 }
 
 /// Instructions of one request to a location.
-async fn cost(options: &NginxOptions, path: &str) -> Result<f64, BenchError> {
-    let few = run(options, path, NGINX_COUNTED_REQUESTS).await?;
-    let many = run(options, path, 2 * NGINX_COUNTED_REQUESTS).await?;
+async fn cost(options: &NginxOptions, case: Case) -> Result<f64, BenchError> {
+    let few = run(options, case, NGINX_COUNTED_REQUESTS).await?;
+    let many = run(options, case, 2 * NGINX_COUNTED_REQUESTS).await?;
     Ok((many - few) / NGINX_COUNTED_REQUESTS as f64)
 }
 
@@ -47,42 +47,26 @@ async fn cost(options: &NginxOptions, path: &str) -> Result<f64, BenchError> {
 /// # Errors
 /// valgrind or nginx does not run.
 pub(super) async fn measure(options: &NginxOptions) -> Result<Vec<Figure>, BenchError> {
-    let none = cost(options, "/none").await?;
+    let none = cost(options, rates::NONE).await?;
     let mut figures = vec![Figure::stated(
         "a request without a limiter",
         none,
         "instructions",
     )];
-    for (name, path, most) in [
-        ("added by core limit_req, admitted", "/limit_req", None),
-        ("added by gabion_limit_req, admitted", "/prefixed", None),
-        (
-            "added by one rule, admitted",
-            "/one",
-            Some(NGINX_REQUEST_INSTRUCTIONS_MAX),
-        ),
-        (
-            "added by one token bucket, admitted",
-            "/burst",
-            Some(1_200.0),
-        ),
-        ("added by four rules, admitted", "/four", Some(3_600.0)),
-        (
-            "added by one rule and all headers",
-            "/headers",
-            Some(2_500.0),
-        ),
+    for (case, most) in [
+        (rates::STOCK, None),
+        (rates::PREFIXED, None),
+        (rates::ONE, Some(NGINX_REQUEST_INSTRUCTIONS_MAX)),
+        (rates::BUCKET, Some(1_200.0)),
+        (rates::FOUR, Some(3_600.0)),
+        (rates::HEADERS, Some(2_500.0)),
     ] {
-        let added = cost(options, path).await? - none;
-        figures.push(Figure::new(
-            name,
-            added,
-            "instructions",
-            most.map(Bar::AtMost),
-        ));
+        let (name, target) = (format!("added by {}", case.0), most.map(Bar::AtMost));
+        let added = cost(options, case).await? - none;
+        figures.push(Figure::new(name, added, "instructions", target));
     }
-    let core = cost(options, "/core_rejects").await?;
-    let ours = cost(options, "/rejects").await? - core;
+    let core = cost(options, rates::STOCK_REJECTS).await?;
+    let ours = cost(options, rates::REJECTS).await? - core;
     let name = "a rejection, more than limit_req's";
     figures.push(Figure::stated(name, ours, "instructions"));
     Ok(figures)

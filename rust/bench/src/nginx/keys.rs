@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use gabion_testkit::raw::Connection;
 
+use super::rates::location;
 use super::server::{Server, Way};
 use super::NginxOptions;
 use crate::limits::{NGINX_PREFIXED_RATIO_MIN, NGINX_TO_LIMIT_REQ_RATIO_MIN};
@@ -21,10 +22,6 @@ const FLUSH: Duration = Duration::from_millis(600);
 const ZONE: &str = "limit_req_zone $args zone=z:160m rate=1r/m;";
 const LIMIT: &str = "limit_req zone=z burst=1000 nodelay;";
 const RULE: &str = "gabion_limit_zone zone=z:96m; gabion_limit_rule a $args rate=1000r/d;";
-
-fn location(limit: &str) -> String {
-    format!("location = /a {{ {limit} try_files /x.txt =404; }}")
-}
 
 /// Hits every key once.
 fn fill(server: &Server) -> Result<(), BenchError> {
@@ -55,7 +52,7 @@ async fn turn(servers: &[Server], seed: usize) -> Result<Vec<f64>, BenchError> {
     std::fs::write(servers[0].dir.path().join("keys.lua"), script)?;
     let spent = || -> Result<Vec<_>, _> { servers.iter().map(Server::cpu_seconds).collect() };
     let before = spent()?;
-    let counted = servers[0].wrk("/", &["--script=keys.lua"])?;
+    let counted = servers[0].wrk(&["--script=keys.lua"])?;
     if counted.denied > 0 {
         return Err(BenchError::Void(format!("{counted:?}")));
     }

@@ -1,4 +1,4 @@
-//! Requests per CPU second of the workers on one key, alternating between locations.
+//! Requests per CPU second of the workers on one key, alternating between limiters.
 
 use std::collections::BTreeMap;
 
@@ -24,45 +24,55 @@ pub(super) const RULES: &str = "
     gabion_limit_rule burst e:$binary_remote_addr rate=1000000000r/s burst=1000000000;
     gabion_limit_rule rejects $binary_remote_addr rate=1r/w limiter=rejects;";
 
-/// All serve one small file through `try_files`, so that each request passes the phase of limits.
-pub(super) const LOCATIONS: &str = "
-        location /none { gabion off; try_files /x.txt =404; }
-        location /limit_req { gabion off; limit_req zone=admits burst=1000000 nodelay;
-            try_files /x.txt =404; }
-        location /prefixed { gabion_limit_req zone=admits burst=1000000 nodelay;
-            try_files /x.txt =404; }
-        location /one { gabion_headers off; gabion_limit a; try_files /x.txt =404; }
-        location /burst { gabion_headers off; gabion_limit burst; try_files /x.txt =404; }
-        location /four { gabion_headers off; gabion_limit a b c d; try_files /x.txt =404; }
-        location /headers { gabion_limit a; try_files /x.txt =404; }
-        location /core_rejects { gabion off; limit_req zone=rejects; try_files /x.txt =404; }
-        location /rejects { gabion_headers off; gabion_limit rejects; try_files /x.txt =404; }";
+/// A name, and the directives of its location.
+pub(super) type Case = (&'static str, &'static str);
 
-/// Each of `pairs` is a location, the location it is compared with, and the lowest ratio allowed.
+pub(super) const NONE: Case = ("no limiter", "");
+pub(super) const STOCK: Case = ("limit_req", "limit_req zone=admits burst=1000000 nodelay;");
+pub(super) const PREFIXED: Case = (
+    "gabion_limit_req",
+    "gabion_limit_req zone=admits burst=1000000 nodelay;",
+);
+pub(super) const ONE: Case = ("one rule", "gabion_headers off; gabion_limit a;");
+pub(super) const BUCKET: Case = ("a token bucket", "gabion_headers off; gabion_limit burst;");
+pub(super) const FOUR: Case = ("four rules", "gabion_headers off; gabion_limit a b c d;");
+pub(super) const HEADERS: Case = ("one rule with all headers", "gabion_limit a;");
+pub(super) const STOCK_REJECTS: Case = ("limit_req's rejection", "limit_req zone=rejects;");
+pub(super) const REJECTS: Case = ("a rejection", "gabion_headers off; gabion_limit rejects;");
+
+/// Every case is served at `/a` by its own nginx, because path and location lookup affect the cost.
+pub(super) fn location(limit: &str) -> String {
+    format!("location = /a {{ {limit} try_files /x.txt =404; }}")
+}
+
+/// Each of `pairs` is a case, the case it is compared with, and the lowest ratio allowed.
 async fn compare(
     options: &NginxOptions,
     workers: usize,
-    pairs: &[(&str, &str, f64)],
+    pairs: &[(Case, Case, f64)],
 ) -> Result<Vec<Figure>, BenchError> {
-    let server = Server::start(options, Way::Workers(workers), RULES, LOCATIONS).await?;
-    let paths = pairs.iter().flat_map(|pair| [pair.0, pair.1]);
-    let mut rates: BTreeMap<_, _> = paths.map(|path| (path, Vec::new())).collect();
-    let mut order: Vec<_> = rates.iter_mut().collect();
+    let cases = pairs.iter().flat_map(|pair| [pair.0, pair.1]);
+    let mut rates: BTreeMap<_, _> = cases.map(|case| (case, Vec::new())).collect();
+    let mut order = Vec::new();
+    for ((_, limit), rates) in &mut rates {
+        let server = Server::start(options, Way::Workers(workers), RULES, &location(limit)).await?;
+        order.push((server, rates));
+    }
     for _ in 0..options.turns {
-        for (path, rates) in &mut order {
+        for (server, rates) in &mut order {
             let before = server.cpu_seconds()?;
-            let requests = server.wrk(path, &[])?.requests;
+            let requests = server.wrk(&[])?.requests;
             rates.push(requests as f64 / (server.cpu_seconds()? - before));
         }
         order.reverse(); // so that drift in the machine's speed affects all alike
     }
-    let name = |what: &str| format!("worker_processes {workers}, per CPU second: {what}");
+    let name = |what: &str| format!("workers={workers}, per CPU second: {what}");
     let absolute = rates
         .iter()
-        .map(|(path, rates)| Figure::stated(name(path), median(rates.clone()), "requests"));
-    let ratios = pairs.iter().map(|(path, other, least)| {
-        let ratio = median(rates[path].iter().zip(&rates[other]).map(|(a, b)| a / b));
-        let name = name(&format!("{path} against {other}"));
+        .map(|(case, rates)| Figure::stated(name(case.0), median(rates.clone()), "requests"));
+    let ratios = pairs.iter().map(|(case, other, least)| {
+        let ratio = median(rates[case].iter().zip(&rates[other]).map(|(a, b)| a / b));
+        let name = name(&format!("{} against {}", case.0, other.0));
         Figure::barred(name, ratio, "x", Bar::AtLeast(*least))
     });
     Ok(absolute.chain(ratios).collect())
@@ -71,18 +81,18 @@ async fn compare(
 /// One worker.
 pub(super) async fn measure(options: &NginxOptions) -> Result<Vec<Figure>, BenchError> {
     let pairs = [
-        ("/prefixed", "/limit_req", NGINX_PREFIXED_RATIO_MIN),
-        ("/one", "/limit_req", NGINX_TO_LIMIT_REQ_RATIO_MIN),
-        ("/one", "/none", NGINX_ONE_RULE_RATIO_MIN),
-        ("/four", "/none", NGINX_FOUR_RULES_RATIO_MIN),
-        ("/rejects", "/core_rejects", NGINX_REJECTION_RATIO_MIN),
+        (PREFIXED, STOCK, NGINX_PREFIXED_RATIO_MIN),
+        (ONE, STOCK, NGINX_TO_LIMIT_REQ_RATIO_MIN),
+        (ONE, NONE, NGINX_ONE_RULE_RATIO_MIN),
+        (FOUR, NONE, NGINX_FOUR_RULES_RATIO_MIN),
+        (REJECTS, STOCK_REJECTS, NGINX_REJECTION_RATIO_MIN),
     ];
     compare(options, 1, &pairs).await
 }
 
 /// Several workers that contend for the key.
 pub(super) async fn measure_hot(options: &NginxOptions) -> Result<Vec<Figure>, BenchError> {
-    let pairs = [("/one", "/limit_req", HOT_KEY_RATIO_MIN)];
+    let pairs = [(ONE, STOCK, HOT_KEY_RATIO_MIN)];
     compare(options, HOT_KEY_WORKERS, &pairs).await
 }
 
@@ -90,8 +100,9 @@ pub(super) async fn measure_hot(options: &NginxOptions) -> Result<Vec<Figure>, B
 pub(super) async fn measure_exact(options: &NginxOptions) -> Result<Vec<Figure>, BenchError> {
     gabion_testkit::wait::avoid_midnight(60);
     let rules = RULES.replace("rate=1r/w", &format!("rate={EXACT_LIMIT}r/d"));
-    let server = Server::start(options, Way::Workers(HOT_KEY_WORKERS), &rules, LOCATIONS).await?;
-    let counted = server.wrk("/rejects", &[])?;
+    let way = Way::Workers(HOT_KEY_WORKERS);
+    let server = Server::start(options, way, &rules, &location(REJECTS.1)).await?;
+    let counted = server.wrk(&[])?;
     let name = format!("admitted of {} requests", counted.requests);
     let admitted = (counted.requests - counted.denied) as f64;
     let target = Bar::Exactly(EXACT_LIMIT as f64);

@@ -104,13 +104,13 @@ impl Server {
         .await
     }
 
-    /// Runs wrk for a second, in the server's directory.
-    pub(super) fn wrk(&self, path: &str, arguments: &[&str]) -> Result<Counted, BenchError> {
+    /// Runs wrk on `/a` for a second, in the server's directory.
+    pub(super) fn wrk(&self, arguments: &[&str]) -> Result<Counted, BenchError> {
         let connections = format!("-c{}", NGINX_CONNECTIONS * self.workers().len());
         let mut wrk = Command::new("wrk");
         wrk.current_dir(self.dir.path()).args(arguments);
         wrk.args(["-t1", "-d1s", &connections]);
-        let said = system::output(wrk.arg(format!("http://{}{path}", self.addr)))?;
+        let said = system::output(wrk.arg(format!("http://{}/a", self.addr)))?;
         match counted(&said) {
             Some(counted) if counted.requests > 0 && !said.contains("Socket errors") => Ok(counted),
             _ => Err(BenchError::Void(format!("wrk: {said}"))),

@@ -25,15 +25,20 @@ async fn spent(members: &[Member]) -> Result<[f64; 2], BenchError> {
     Ok([datagrams, cpu_s])
 }
 
-/// The same per request, under an even load on random keys.
+/// The same per request, under an even load on random keys, over `clusters` of `size` members.
 async fn cost(
     options: &ServedOptions,
     rule: &str,
-    members: usize,
+    (clusters, size): (usize, usize),
     per_s: u32,
     keys: u64,
 ) -> Result<[f64; 2], BenchError> {
-    let (_dir, members) = super::members(options, members, rule).await?;
+    let (mut dirs, mut members) = (Vec::new(), Vec::new());
+    for _ in 0..clusters {
+        let (dir, cluster) = super::members(options, size, rule).await?;
+        dirs.push(dir);
+        members.extend(cluster);
+    }
     let mut clients = Vec::new();
     for member in &members {
         clients.push(load::connect(member.envoy).await?);
@@ -55,7 +60,7 @@ async fn cost(
 }
 
 pub(crate) async fn measure(options: &ServedOptions) -> Result<Vec<Figure>, BenchError> {
-    let [datagrams, _] = cost(options, BUCKET, 16, 500, 3_000).await?;
+    let [datagrams, _] = cost(options, BUCKET, (1, 16), 500, 3_000).await?;
     let name = "16 members, 500 requests/s over 3000 keys: datagrams";
     let mut figures = vec![Figure::barred(
         name,
@@ -64,14 +69,16 @@ pub(crate) async fn measure(options: &ServedOptions) -> Result<Vec<Figure>, Benc
         Bar::AtMost(3.0),
     )];
     for (kind, rule) in [("window", WINDOW), ("token bucket", BUCKET)] {
-        let [_, one] = cost(options, rule, 1, 2_000, 10_000).await?;
-        let [_, eight] = cost(options, rule, 8, 2_000, 10_000).await?;
+        let [_, one] = cost(options, rule, (1, 1), 2_000, 10_000).await?;
+        let [_, eight] = cost(options, rule, (1, 8), 2_000, 10_000).await?;
+        let [_, apart] = cost(options, rule, (8, 1), 2_000, 10_000).await?;
         let name = |what| format!("2000 requests/s over 10000 keys, {kind}: CPU of {what}");
         figures.push(Figure::stated(
             name("1 member"),
             one * 1e6,
             "us per request",
         ));
+        figures.push(Figure::stated(name("8 without peers"), apart / one, "x"));
         figures.push(Figure::barred(
             name("8 members"),
             eight / one,
