@@ -47,6 +47,16 @@ impl Checks {
         self.add(what.into(), found.to_string(), Some(holds));
     }
 
+    /// A count that must be zero.
+    pub(crate) fn none(&mut self, what: &str, count: u64) {
+        self.holds(what, count == 0, count);
+    }
+
+    /// States how long something took.
+    pub(crate) fn took(&mut self, what: impl Into<String>, time: std::time::Duration) {
+        self.fact(what, format!("{} ms", time.as_millis()));
+    }
+
     /// A number that must lie in a range, both ends included.
     pub fn within(&mut self, what: impl Into<String>, found: u64, least: u64, most: u64) {
         let shown = format!("{found} ({least} to {most})");

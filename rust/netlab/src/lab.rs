@@ -248,11 +248,7 @@ impl Lab {
             let what = format!("{peers} peers of member {}", i + 1);
             until(&what, most, || async {
                 let up = member.peers_up().await?;
-                Ok(if up == peers {
-                    Ok(())
-                } else {
-                    Err(format!("{up} are up"))
-                })
+                Ok(when(up == peers, (), format!("{up} are up")))
             })
             .await?;
         }
@@ -275,11 +271,7 @@ impl Lab {
             let what = format!("{left} left of {rule}/{key} at member {}", i + 1);
             until(&what, most, || async {
                 let seen = self.members[*i].left(rule, key).await?;
-                Ok(if seen == left {
-                    Ok(())
-                } else {
-                    Err(format!("{seen} are left"))
-                })
+                Ok(when(seen == left, (), format!("{seen} are left")))
             })
             .await?;
         }
@@ -298,6 +290,42 @@ impl Lab {
         seconds: f64,
     ) -> Result<Report, LabError> {
         self.loader().load(members, keys, per_s, seconds).await
+    }
+
+    /// Overloads key `k` of rule `wide` on all members. With the `earlier` hits, they must admit
+    /// its `limit`.
+    pub(crate) async fn exhaust(
+        &self,
+        checks: &mut Checks,
+        (earlier, limit): (u64, u64),
+        per_s: f64,
+        seconds: f64,
+    ) -> Result<(), LabError> {
+        let all = self.all();
+        let load = self.load(&all, ("wide", one("k")), per_s, seconds).await?;
+        checks.none("the overload was answered", load.error_count + load.unsent);
+        let slowest_ms = load.latency.max_us / 1e3;
+        checks.fact("its slowest answer", format!("{slowest_ms:.0} ms"));
+        let most = most_admitted(limit, all.len());
+        checks.within("admitted in all", earlier + load.admitted, limit, most);
+        Ok(())
+    }
+
+    /// Waits until the cluster's clock is `phase_ms` into a window of `window_s` seconds.
+    pub(crate) async fn wait_phase(
+        &self,
+        window_s: u64,
+        phase_ms: std::ops::Range<u64>,
+    ) -> Result<(), LabError> {
+        let most = Duration::from_secs(2 * window_s);
+        until("the window's phase", most, || async {
+            let snapshot = self.members[0].snapshot().await?;
+            let now_ns = snapshot["cluster_time_ns"].as_str().unwrap_or_default();
+            let now_ms = now_ns.parse::<u64>().map_err(LabError::odd)? / 1_000_000;
+            let at_ms = now_ms % (window_s * 1_000);
+            Ok(when(phase_ms.contains(&at_ms), (), format!("{at_ms} ms")))
+        })
+        .await
     }
 
     /// What sends load to its members, also while they come and go.
@@ -486,6 +514,11 @@ where
             Err(_) => tokio::time::sleep(LOOK_EVERY).await,
         }
     }
+}
+
+/// The outcome of one look of [`until`]: `value` if it is `done`, or else what was `seen`.
+pub(crate) fn when<T>(done: bool, value: T, seen: String) -> Result<T, String> {
+    done.then_some(value).ok_or(seen)
 }
 
 /// One key.

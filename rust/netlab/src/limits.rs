@@ -12,8 +12,9 @@ pub const PATIENCE: Duration = Duration::from_secs(30);
 pub const NGINX_WORKERS: usize = 2;
 /// Pause between two looks at a condition.
 pub const LOOK_EVERY: Duration = Duration::from_millis(5);
-/// How long one call may take.
-pub const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long one call may take. A member still counts a call that the client gave up on, which
+/// falsifies the totals, so this must outlast a busy machine.
+pub const CALL_TIMEOUT: Duration = PATIENCE;
 /// Resident memory that a member may reach: table (8 MiB), cells, connections and the program.
 pub const MEMBER_RSS_BYTES_MAX: u64 = 128 << 20;
 /// Room that a day must still have when a scenario with daily limits starts, seconds.

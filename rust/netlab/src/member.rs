@@ -17,7 +17,7 @@ use serde_json::Value;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::client::Client;
-use crate::lab::{until, Programs};
+use crate::lab::{until, when, Programs};
 use crate::limits::{CALL_TIMEOUT, NGINX_WORKERS, PATIENCE};
 use crate::net::{address, namespace};
 use crate::nginx::{self, HTTP_PORT};
@@ -317,11 +317,7 @@ impl Member {
         }
         until("the configuration is taken", PATIENCE, || async {
             let now = self.reloads().await?;
-            Ok(if now > before {
-                Ok(())
-            } else {
-                Err(format!("{now} reloads"))
-            })
+            Ok(when(now > before, (), format!("{now} reloads")))
         })
         .await
     }

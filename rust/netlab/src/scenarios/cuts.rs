@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::checks::Checks;
-use crate::lab::{most_admitted, one, rule, until, Lab, LabSpec, Programs};
+use crate::lab::{most_admitted, one, rule, until, when, Lab, LabSpec, Programs};
 use crate::limits::{HEAL_MAX, PATIENCE};
 use crate::net::{cut, Fault};
 use crate::LabError;
@@ -21,21 +21,13 @@ pub(super) async fn partition(programs: &Programs, checks: &mut Checks) -> Resul
     let mut lab = Lab::start(programs, spec).await?;
     let all = lab.all();
     let before = lab.load(&all, ("wide", one("k")), 200.0, 3.0).await?;
-    checks.holds(
-        "before the cut nobody is denied",
-        before.denied == 0,
-        before.denied,
-    );
+    checks.none("before the cut nobody is denied", before.denied);
     let left = WIDE - before.admitted;
     lab.wait_left(&all, ("wide", "k"), left, PATIENCE).await?;
 
     lab.net.set_faults(&cut(&[0, 1], &[2, 3]))?;
     let apart = lab.load(&all, ("wide", one("k")), 200.0, 3.0).await?;
-    checks.holds(
-        "apart, nobody is denied under the limit",
-        apart.denied == 0,
-        apart.denied,
-    );
+    checks.none("apart, nobody is denied under the limit", apart.denied);
     let narrow = lab.load(&all, ("narrow", one("k")), 400.0, 2.0).await?;
     checks.within(
         "apart, each half admits its limit",
@@ -55,10 +47,7 @@ pub(super) async fn partition(programs: &Programs, checks: &mut Checks) -> Resul
     let took = lab
         .wait_left(&all, ("wide", "k"), WIDE - sum, HEAL_MAX)
         .await?;
-    checks.fact(
-        "together again: all show every hit after",
-        format!("{} ms", took.as_millis()),
-    );
+    checks.took("together again: all show every hit after", took);
     lab.wait_left(&all, ("narrow", "k"), 0, HEAL_MAX).await?;
     for i in &all {
         let passed = lab.members[*i].ask("narrow", "k", 1).await?;
@@ -69,11 +58,9 @@ pub(super) async fn partition(programs: &Programs, checks: &mut Checks) -> Resul
         );
     }
     lab.wait_connected(all.len() - 1, PATIENCE).await?;
-    let rest = lab.load(&all, ("wide", one("k")), 500.0, 4.0).await?;
-    let admitted = sum + rest.admitted;
-    checks.within("admitted in all", admitted, WIDE, most_admitted(WIDE, 4));
-    let errors = before.error_count + apart.error_count + narrow.error_count + rest.error_count;
-    checks.holds("every request was answered", errors == 0, errors);
+    lab.exhaust(checks, (sum, WIDE), 500.0, 4.0).await?;
+    let errors = before.error_count + apart.error_count + narrow.error_count;
+    checks.none("every request was answered", errors);
     lab.check_health(checks).await
 }
 
@@ -87,10 +74,7 @@ pub(super) async fn one_way(programs: &Programs, checks: &mut Checks) -> Result<
     let load = lab.load(&[0], ("wide", one("k")), 100.0, 4.0).await?;
     let left = WIDE - 1 - load.admitted;
     let took = lab.wait_left(&all, ("wide", "k"), left, HEAL_MAX).await?;
-    checks.fact(
-        "all show every hit after",
-        format!("{} ms", took.as_millis()),
-    );
+    checks.took("all show every hit after", took);
     let unheard = lab.members[2].peers_up().await?;
     checks.holds(
         "member 3 and member 1 are no whole link",
@@ -102,11 +86,7 @@ pub(super) async fn one_way(programs: &Programs, checks: &mut Checks) -> Result<
         let relayed = lab.members[1].counter("rows_relayed").await?;
         let repaired = lab.members[1].counter("rows_repaired").await?;
         let told = format!("{relayed} rows relayed, {repaired} in answer to digests");
-        Ok(if relayed + repaired > 0 {
-            Ok(told)
-        } else {
-            Err(told)
-        })
+        Ok(when(relayed + repaired > 0, told.clone(), told))
     })
     .await?;
     checks.holds("member 2 tells what member 1 counted", true, told);
@@ -114,11 +94,7 @@ pub(super) async fn one_way(programs: &Programs, checks: &mut Checks) -> Result<
     // news of member 1 takes a way round: half a second of its share of the load may be late
     let most = most_admitted(WIDE, 3) + 500 / 3 / 2;
     checks.within("admitted in all", admitted, WIDE, most);
-    checks.holds(
-        "nobody was denied before the load",
-        load.denied == 0,
-        load.denied,
-    );
+    checks.none("nobody was denied before the load", load.denied);
     lab.check_health(checks).await
 }
 
@@ -152,24 +128,14 @@ pub(super) async fn case_40_41_longer_than_a_window(
     let took = lab
         .wait_left(&all, ("wide", "k"), WIDE - 3 - live.admitted, HEAL_MAX)
         .await?;
-    checks.fact(
-        "the live count is everywhere after",
-        format!("{} ms", took.as_millis()),
-    );
+    checks.took("the live count is everywhere after", took);
     // a window later nothing of the old ones may be left, at anybody
     let took = lab
         .wait_left(&all, ("short", "k"), 60, Duration::from_secs(6))
         .await?;
-    checks.fact(
-        "the old counts are out after",
-        format!("{} ms", took.as_millis()),
-    );
+    checks.took("the old counts are out after", took);
     // 36 of 60 hits, by all members: whatever came late of an old window would deny some
     let fresh = lab.load(&all, ("short", one("k")), 12.0, 3.0).await?;
-    checks.holds(
-        "no hit of an old window denies",
-        fresh.denied == 0,
-        fresh.denied,
-    );
+    checks.none("no hit of an old window denies", fresh.denied);
     lab.check_health(checks).await
 }

@@ -66,11 +66,7 @@ async fn garbage(
         LIMIT,
         LIMIT + LIMIT / 10, // what of the news the socket lost in the storm is sent again
     );
-    checks.holds(
-        "every request was answered",
-        load.error_count == 0,
-        load.error_count,
-    );
+    checks.none("every request was answered", load.error_count);
     let p99_ms = load.latency.p99_us / 1_000.0;
     checks.fact("p99 of answers meanwhile", format!("{p99_ms:.1} ms"));
     lab.wait_left(&all, ("wide", "k"), 0, PATIENCE).await?;
@@ -113,11 +109,7 @@ pub(super) async fn unique_keys_beside_a_hot_one(
         flood.denied == 0,
         format!("{keys} keys"),
     );
-    checks.holds(
-        "the hot key stays denied",
-        still.admitted == 0,
-        still.admitted,
-    );
+    checks.none("the hot key stays denied", still.admitted);
     let errors = flood.error_count + still.error_count;
     checks.holds("every request was answered", errors * 1_000 <= keys, errors);
     let after = lab.members[0].resident_most_bytes().unwrap_or(u64::MAX);
@@ -133,7 +125,7 @@ pub(super) async fn unique_keys_beside_a_hot_one(
         &stats["table"]["evicted_exhausted"],
     );
     let fresh = lab.load(&all, ("ip", one("fresh")), 100.0, 2.0).await?;
-    checks.holds("a fresh key is not denied", fresh.denied == 0, fresh.denied);
+    checks.none("a fresh key is not denied", fresh.denied);
     tokio::time::timeout(Duration::from_secs(60), lab.check_health(checks))
         .await
         .map_err(LabError::odd)?

@@ -1,7 +1,7 @@
 //! Somebody who can send from the address of a member, and has listened.
 
 use crate::checks::Checks;
-use crate::lab::{most_admitted, one, rule, until, Lab, LabSpec, Programs};
+use crate::lab::{one, rule, until, when, Lab, LabSpec, Programs};
 use crate::limits::PATIENCE;
 use crate::relay::LinkFaults;
 use crate::LabError;
@@ -58,11 +58,7 @@ async fn pour(lab: &Lab, frames: &[Vec<u8>]) -> Result<(), LabError> {
         }
         until("member 2 has read what was sent", PATIENCE, || async {
             let read = lab.members[1].counter("frames_in").await? - before;
-            Ok(if read >= some.len() as u64 {
-                Ok(())
-            } else {
-                Err(read.to_string())
-            })
+            Ok(when(read >= some.len() as u64, (), read.to_string()))
         })
         .await?;
     }
@@ -120,9 +116,8 @@ pub(super) async fn case_50_59_forged_and_replayed(
         }
     }
     lab.wait_connected(2, PATIENCE).await?;
-    let rest = lab.load(&all, ("wide", one("k")), 400.0, 4.0).await?;
-    let admitted = first.admitted + rest.admitted;
-    checks.within("admitted in all", admitted, LIMIT, most_admitted(LIMIT, 3));
+    lab.exhaust(checks, (first.admitted, LIMIT), 400.0, 4.0)
+        .await?;
     lab.check_health(checks).await
 }
 

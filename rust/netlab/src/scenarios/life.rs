@@ -1,9 +1,7 @@
 //! Members that come and go, and one whose clock is wrong.
 
-use std::time::Duration;
-
 use crate::checks::Checks;
-use crate::lab::{most_admitted, one, rule, until, Lab, LabSpec, Programs};
+use crate::lab::{most_admitted, one, rule, until, when, Lab, LabSpec, Programs};
 use crate::limits::{HEAL_MAX, PATIENCE};
 use crate::LabError;
 
@@ -48,20 +46,14 @@ async fn killed_and_started_again(
     lab.members[0].ask("few", "k", 5).await?;
     let took = lab.wait_left(&all, ("few", "k"), 55, HEAL_MAX).await?;
     checks.holds("40 hits, a crash, 5 hits are 45 everywhere", true, "45");
-    checks.fact("after", format!("{} ms", took.as_millis()));
+    checks.took("after", took);
     let sum = before.admitted + meanwhile.admitted;
     lab.wait_left(&all, ("wide", "k"), LIMIT - sum, HEAL_MAX)
         .await?;
     checks.holds("it has the counts of before from its peers", true, sum);
     let denied = before.denied + meanwhile.denied;
-    checks.holds("nobody was denied under the limit", denied == 0, denied);
-    let rest = lab.load(&all, ("wide", one("k")), 500.0, 4.0).await?;
-    checks.within(
-        "admitted in all",
-        sum + rest.admitted,
-        LIMIT,
-        most_admitted(LIMIT, 3),
-    );
+    checks.none("nobody was denied under the limit", denied);
+    lab.exhaust(checks, (sum, LIMIT), 500.0, 4.0).await?;
     lab.check_health(checks).await
 }
 
@@ -94,21 +86,15 @@ pub(super) async fn rolling_restart_under_load(
         let took = lab
             .wait_left(&all, ("wide", "k"), LIMIT - admitted, HEAL_MAX)
             .await?;
-        checks.fact(
+        checks.took(
             format!("member {} came back: all counts are there after", i + 1),
-            format!("{} ms", took.as_millis()),
+            took,
         );
     }
     checks.holds("each member ended with 0", ended_well, ended_well);
-    checks.holds("every request was answered", errors == 0, errors);
-    checks.holds("nobody was denied under the limit", denied == 0, denied);
-    let rest = lab.load(&all, ("wide", one("k")), 500.0, 4.0).await?;
-    checks.within(
-        "admitted in all",
-        admitted + rest.admitted,
-        LIMIT,
-        most_admitted(LIMIT, 3),
-    );
+    checks.none("every request was answered", errors);
+    checks.none("nobody was denied under the limit", denied);
+    lab.exhaust(checks, (admitted, LIMIT), 500.0, 4.0).await?;
     lab.check_health(checks).await
 }
 
@@ -127,11 +113,7 @@ pub(super) async fn one_clock_is_off(
     let correction = until("the clock of member 3 is set right", PATIENCE, || async {
         let ns = lab.members[2].number("/gossip/clock_correction_ns").await?;
         let off_ms = (ns + 30_000_000_000) / 1_000_000;
-        Ok(if off_ms.abs() < 250 {
-            Ok(ns / 1_000_000)
-        } else {
-            Err(format!("{ns} ns"))
-        })
+        Ok(when(off_ms.abs() < 250, ns / 1_000_000, format!("{ns} ns")))
     })
     .await?;
     checks.holds(
@@ -150,7 +132,7 @@ pub(super) async fn one_clock_is_off(
     }
     // From the middle of a window to the middle of another one: each of the four is used up, the
     // first and the last by a half that is offered twice what it holds.
-    wait_for_the_middle(&lab, 10).await?;
+    lab.wait_phase(10, 5_000..5_500).await?;
     let load = lab.load(&all, ("ten", one("k")), 200.0, 30.0).await?;
     let most = 4 * most_admitted(WINDOW_LIMIT, 3);
     checks.within(
@@ -159,34 +141,6 @@ pub(super) async fn one_clock_is_off(
         4 * WINDOW_LIMIT,
         most,
     );
-    checks.holds(
-        "every request was answered",
-        load.error_count == 0,
-        load.error_count,
-    );
+    checks.none("every request was answered", load.error_count);
     lab.check_health(checks).await
-}
-
-/// Waits until the cluster's time is in the middle of a window of so many seconds.
-async fn wait_for_the_middle(lab: &Lab, window_s: u64) -> Result<(), LabError> {
-    until(
-        "the middle of a window",
-        Duration::from_secs(2 * window_s),
-        || async {
-            let snapshot = lab.members[0].snapshot().await?;
-            let now = snapshot["cluster_time_ns"]
-                .as_str()
-                .and_then(|text| text.parse::<u64>().ok());
-            let now_ms = now.ok_or_else(|| LabError::odd("no cluster time"))? / 1_000_000;
-            let in_window_ms = now_ms % (window_s * 1_000);
-            let middle_ms = window_s * 500;
-            let near = (middle_ms..middle_ms + 500).contains(&in_window_ms);
-            Ok(if near {
-                Ok(())
-            } else {
-                Err(format!("{in_window_ms} ms in it"))
-            })
-        },
-    )
-    .await
 }

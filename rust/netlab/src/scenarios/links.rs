@@ -34,34 +34,20 @@ pub(super) async fn lossy(programs: &Programs, checks: &mut Checks) -> Result<()
     // What others admit within the age of the news is not seen: three quarters of the load.
     let unseen = u64::from(PER_S) * 3 / 4 * STALE_MS / 1_000;
     checks.within("admitted", load.admitted, LIMIT, LIMIT + unseen);
-    checks.holds(
-        "every request was answered",
-        load.error_count == 0,
-        load.error_count,
-    );
+    checks.none("every request was answered", load.error_count);
     let took = lab.wait_left(&all, ("wide", "k"), 0, HEAL_MAX).await?;
-    checks.fact(
-        "all show it used up after",
-        format!("{} ms", took.as_millis()),
-    );
+    checks.took("all show it used up after", took);
     let fresh = lab.load(&all, ("wide", one("fresh")), 100.0, 3.0).await?;
-    checks.holds(
-        "nobody is denied under the limit",
-        fresh.denied == 0,
-        fresh.denied,
-    );
+    checks.none("nobody is denied under the limit", fresh.denied);
     let took = lab
         .wait_left(&all, ("wide", "fresh"), LIMIT - fresh.admitted, HEAL_MAX)
         .await?;
-    checks.fact(
-        "while frames are lost, all agree after",
-        format!("{} ms", took.as_millis()),
-    );
+    checks.took("while frames are lost, all agree after", took);
     if let Some(relay) = &lab.relay {
         let taken = relay.counts.taken.load(Ordering::Relaxed);
         let full = relay.counts.full.load(Ordering::Relaxed);
         checks.holds("the relay carried the frames", taken > 0, taken);
-        checks.holds("its queues were long enough", full == 0, full);
+        checks.none("its queues were long enough", full);
     }
     let lost = lab.members[0].counter("frames_lost").await?;
     checks.holds("member 1 noticed lost frames", lost > 0, lost);

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::checks::Checks;
-use crate::lab::{rule, until, Lab, LabSpec, Programs};
+use crate::lab::{rule, until, when, Lab, LabSpec, Programs};
 use crate::limits::{IDLE_BYTES_PER_S_MAX, PATIENCE};
 use crate::net::cut;
 use crate::LabError;
@@ -30,11 +30,7 @@ async fn wait_cells(lab: &Lab, members: &[usize], cells: u64) -> Result<(), LabE
         let what = format!("{cells} cells at member {}", i + 1);
         until(&what, PATIENCE, || async {
             let held = lab.members[*i].counter("cells").await?;
-            Ok(if held >= cells {
-                Ok(())
-            } else {
-                Err(format!("{held} cells"))
-            })
+            Ok(when(held >= cells, (), format!("{held} cells")))
         })
         .await?;
     }
@@ -50,10 +46,7 @@ pub(super) async fn case_58_twenty_thousand_keys(
     let mut lab = Lab::start(programs, LabSpec::alike(3, &[rule("ip", 100, "d", "")])).await?;
     let start = Instant::now();
     lab.members[0].ask_each("ip", &keys("k", KEYS)).await?;
-    checks.fact(
-        "20,000 keys were asked for in",
-        format!("{} ms", start.elapsed().as_millis()),
-    );
+    checks.took("20,000 keys were asked for in", start.elapsed());
     let start = Instant::now();
     wait_cells(&lab, &[1, 2], KEYS as u64).await?;
     // a snapshot may be 200 ms old
@@ -68,11 +61,7 @@ pub(super) async fn case_58_twenty_thousand_keys(
         let bytes = sent_bytes(&lab).await? - before;
         let per_s = bytes as f64 / from.elapsed().as_secs_f64() / links;
         let quiet = per_s <= IDLE_BYTES_PER_S_MAX as f64;
-        Ok(if quiet {
-            Ok(per_s)
-        } else {
-            Err(format!("{per_s:.0} bytes/s per link"))
-        })
+        Ok(when(quiet, per_s, format!("{per_s:.0} bytes/s per link")))
     })
     .await?;
     checks.holds(

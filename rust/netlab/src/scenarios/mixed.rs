@@ -1,7 +1,7 @@
 //! gabiond and nginx in one cluster.
 
 use crate::checks::Checks;
-use crate::lab::{most_admitted, one, rule, Lab, LabSpec, Programs};
+use crate::lab::{one, rule, Lab, LabSpec, Programs};
 use crate::limits::HEAL_MAX;
 use crate::LabError;
 
@@ -27,10 +27,7 @@ pub(super) async fn two_doors_one_limit(
         let passed = lab.members[by].ask("few", key, 60).await?;
         checks.holds(format!("60 hits on the {key} key pass"), passed, passed);
         let took = lab.wait_left(&all, ("few", key), 40, HEAL_MAX).await?;
-        checks.fact(
-            "both doors show them after",
-            format!("{} ms", took.as_millis()),
-        );
+        checks.took("both doors show them after", took);
         let mut rest = 0;
         for _ in 0..50 {
             rest += u64::from(lab.members[other].ask("few", key, 1).await?);
@@ -42,25 +39,23 @@ pub(super) async fn two_doors_one_limit(
     let one_door = lab.load(&gabiond, ("wide", one("k")), 100.0, 3.0).await?;
     let two_door = lab.load(&nginx, ("wide", one("k")), 100.0, 3.0).await?;
     let denied = one_door.denied + two_door.denied;
-    checks.holds("nobody is denied under the limit", denied == 0, denied);
+    checks.none("nobody is denied under the limit", denied);
     let sum = one_door.admitted + two_door.admitted;
     lab.wait_left(&all, ("wide", "k"), LIMIT - sum, HEAL_MAX)
         .await?;
-    let rest = lab.load(&all, ("wide", one("k")), 800.0, 8.0).await?;
-    let most = most_admitted(LIMIT, 4);
-    checks.within("admitted in all", sum + rest.admitted, LIMIT, most);
+    lab.exhaust(checks, (sum, LIMIT), 800.0, 8.0).await?;
     lab.wait_left(&all, ("wide", "k"), 0, HEAL_MAX).await?;
 
     // a key that only one door has seen is nobody else's
     let fresh = lab.load(&nginx, ("own", one("k")), 40.0, 2.0).await?;
-    checks.holds("a fresh key is not denied", fresh.denied == 0, fresh.denied);
+    checks.none("a fresh key is not denied", fresh.denied);
     for i in &all {
         let said = lab.log(*i).matches("gossip is not authenticated").count();
         let what = format!("member {} says once that gossip has no keys", i + 1);
         checks.holds(what, said == 1, said);
     }
-    let errors = [one_door, two_door, rest, fresh].map(|load| load.error_count);
+    let errors = [one_door, two_door, fresh].map(|load| load.error_count);
     let errors: u64 = errors.iter().sum();
-    checks.holds("every request was answered", errors == 0, errors);
+    checks.none("every request was answered", errors);
     lab.check_health(checks).await
 }

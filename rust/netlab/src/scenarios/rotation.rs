@@ -1,7 +1,7 @@
 //! New gossip keys without a gap.
 
 use crate::checks::Checks;
-use crate::lab::{most_admitted, one, rule, Lab, LabSpec, Programs};
+use crate::lab::{one, rule, Lab, LabSpec, Programs};
 use crate::limits::{HEAL_MAX, PATIENCE};
 use crate::LabError;
 
@@ -83,19 +83,17 @@ pub(super) async fn keys_change_under_load(
         let (a, b) = dropped(&lab, *i).await?;
         (strange, late) = (strange + a, late + b);
     }
-    checks.holds("nobody met a key it does not know", strange == 0, strange);
+    checks.none("nobody met a key it does not know", strange);
     checks.within(
         "frames bound to a session that was over",
         late,
         0,
         count * 2 * LATE_FRAMES,
     );
-    checks.holds("nobody was denied under the limit", denied == 0, denied);
-    checks.holds("every request was answered", errors == 0, errors);
+    checks.none("nobody was denied under the limit", denied);
+    checks.none("every request was answered", errors);
     lab.wait_connected(2, PATIENCE).await?;
-    let rest = lab.load(&all, ("wide", one("k")), 800.0, 6.0).await?;
-    let sum = admitted + rest.admitted;
-    checks.within("admitted in all", sum, LIMIT, most_admitted(LIMIT, 3));
+    lab.exhaust(checks, (admitted, LIMIT), 800.0, 6.0).await?;
     no_key_is_shown(&lab, checks).await?;
     lab.check_health(checks).await
 }

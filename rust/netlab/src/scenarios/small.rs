@@ -1,9 +1,7 @@
 //! Single situations that broke other limiters.
 
-use std::time::Duration;
-
 use crate::checks::Checks;
-use crate::lab::{most_admitted, one, rule, until, Lab, LabSpec, Programs};
+use crate::lab::{most_admitted, one, rule, until, when, Lab, LabSpec, Programs};
 use crate::limits::{HEAL_MAX, PATIENCE};
 use crate::LabError;
 
@@ -24,11 +22,7 @@ pub(super) async fn case_38_one_name_twice(
     }
     until("member 3 hears both", PATIENCE, || async {
         let up = lab.members[2].peers_up().await?;
-        Ok(if up == 2 {
-            Ok(())
-        } else {
-            Err(format!("{up} are up"))
-        })
+        Ok(when(up == 2, (), format!("{up} are up")))
     })
     .await?;
     lab.members[0].ask("few", "k", 30).await?;
@@ -44,11 +38,7 @@ pub(super) async fn case_38_one_name_twice(
             .all()
             .iter()
             .any(|i| lab.log(*i).contains(SHARED_NODE_ID));
-        Ok(if said {
-            Ok(())
-        } else {
-            Err("none does".to_owned())
-        })
+        Ok(when(said, (), "none does".to_owned()))
     })
     .await?;
     checks.holds("a log says that two share a node id", true, SHARED_NODE_ID);
@@ -95,11 +85,7 @@ pub(super) async fn case_43_an_address_of_another_cluster(
         PATIENCE,
         || async {
             let refused = lab.members[0].counter("wrong_cluster").await?;
-            Ok(if refused > 0 {
-                Ok(refused)
-            } else {
-                Err("none is".to_owned())
-            })
+            Ok(when(refused > 0, refused, "none is".to_owned()))
         },
     );
     let refused = refused.await?;
@@ -156,19 +142,7 @@ pub(super) async fn case_46_450_per_minute(
     const LIMIT: u64 = 450;
     let mut lab = Lab::start(programs, LabSpec::alike(3, &[rule("min", LIMIT, "m", "")])).await?;
     let all = lab.all();
-    until("the start of a minute", Duration::from_secs(61), || async {
-        let snapshot = lab.members[0].snapshot().await?;
-        let now = snapshot["cluster_time_ns"]
-            .as_str()
-            .and_then(|text| text.parse::<u64>().ok());
-        let second = now.ok_or_else(|| LabError::odd("no cluster time"))? / 1_000_000_000 % 60;
-        Ok(if second < 3 {
-            Ok(())
-        } else {
-            Err(format!("second {second}"))
-        })
-    })
-    .await?;
+    lab.wait_phase(60, 0..3_000).await?;
     let slow = lab.load(&all, ("min", one("slow")), 10.0, 54.0);
     let fast = lab.load(&all, ("min", one("fast")), 20.0, 54.0);
     let (slow, fast) = tokio::join!(slow, fast);
@@ -187,11 +161,7 @@ pub(super) async fn case_47_a_limit_of_five(
     let all = lab.all();
     let load = lab.load(&all, ("few", one("k")), 100.0, 3.0).await?;
     checks.within("admitted", load.admitted, 5, most_admitted(5, 10));
-    checks.holds(
-        "every request was answered",
-        load.error_count == 0,
-        load.error_count,
-    );
+    checks.none("every request was answered", load.error_count);
     lab.wait_left(&all, ("few", "k"), 0, PATIENCE).await?;
     lab.check_health(checks).await
 }
@@ -206,12 +176,8 @@ pub(super) async fn case_49_sending_fails(
     let all = lab.all();
     lab.net.refuse_sending(0, true)?;
     let load = lab.load(&all, ("wide", one("k")), 150.0, 5.0).await?;
-    checks.holds("decisions go on", load.error_count == 0, load.error_count);
-    checks.holds(
-        "nobody is denied under the limit",
-        load.denied == 0,
-        load.denied,
-    );
+    checks.none("decisions go on", load.error_count);
+    checks.none("nobody is denied under the limit", load.denied);
     let failed = lab.members[0]
         .number("/gossip/driver_counters/send_errors")
         .await?
@@ -229,8 +195,7 @@ pub(super) async fn case_49_sending_fails(
         format!("{} ms", took.as_millis()),
     );
     lab.wait_connected(2, PATIENCE).await?;
-    let rest = lab.load(&all, ("wide", one("k")), 500.0, 4.0).await?;
-    let admitted = load.admitted + rest.admitted;
-    checks.within("admitted in all", admitted, LIMIT, most_admitted(LIMIT, 3));
+    lab.exhaust(checks, (load.admitted, LIMIT), 500.0, 4.0)
+        .await?;
     lab.check_health(checks).await
 }
