@@ -1,6 +1,6 @@
 //! How far the cluster is over or under, how fast news travels, what it costs.
 
-use gabion_sim::config::{Arrival, Keys, Load, Target, WorldConfig, MS, SECOND};
+use gabion_sim::config::{Keys, Load, WorldConfig, MS, SECOND};
 use gabion_sim::member::key;
 use gabion_sim::network::CALM;
 use gabion_sim::swarm::fixed;
@@ -12,17 +12,12 @@ const HOUR: u64 = 3_600 * SECOND;
 fn minutes(members: usize, limit: u32, per_second: u64, minutes: u64) -> Vec<u64> {
     let mut config = WorldConfig::calm(7, members, vec![fixed(limit, 60 * SECOND)]);
     config.starve_ns = 0;
-    config.loads.push(Load {
-        rule: 0,
-        keys: Keys::One(1),
-        target: Target::Any,
-        arrival: Arrival::Poisson {
-            mean_ns: SECOND / per_second,
-        },
-        hits: 1,
-        from_ns: 60 * SECOND,
-        until_ns: 60 * (minutes + 1) * SECOND,
-    });
+    let load = Load::poisson(
+        Keys::One(1),
+        SECOND / per_second,
+        60 * SECOND..60 * (minutes + 1) * SECOND,
+    );
+    config.loads.push(load);
     let plan = config.rules[0].plan();
     let mut world = World::new(config);
     world.run_until(60 * (minutes + 1) * SECOND);
@@ -34,39 +29,19 @@ fn minutes(members: usize, limit: u32, per_second: u64, minutes: u64) -> Vec<u64
 }
 
 #[test]
-fn over_admission_at_4_times_the_limit_is_within_1_percent() {
-    for members in [3, 8] {
-        let admitted = minutes(members, 1_000, 4_000 / 60, 2);
-        println!("{members} members, 4 x 1000/min: {admitted:?}");
-        assert!(
-            admitted.iter().all(|n| (990..=1_010).contains(n)),
-            "{members}: {admitted:?}"
-        );
-    }
-}
-
-#[test]
-fn over_admission_at_10_times_the_limit_is_within_3_percent() {
-    for members in [3, 8] {
-        let admitted = minutes(members, 1_000, 10_000 / 60, 2);
-        println!("{members} members, 10 x 1000/min: {admitted:?}");
-        assert!(
-            admitted.iter().all(|n| (990..=1_030).contains(n)),
-            "{members}: {admitted:?}"
-        );
-    }
-}
-
-#[test]
-fn case_46_450_per_minute_at_10_and_20_requests_per_second() {
-    for per_second in [10, 20] {
-        let admitted = minutes(3, 450, per_second, 3);
-        println!("3 members, 450/min at {per_second} rps: {admitted:?}");
-        // 1 % of 450, and one hit per member in flight.
-        assert!(
-            admitted.iter().all(|n| (446..=454).contains(n)),
-            "{per_second}: {admitted:?}"
-        );
+fn a_steady_overload_admits_the_limit_in_every_minute() {
+    for (members, limit, per_second, count, expected) in [
+        // 1 % over at four times the limit, 3 % at ten times.
+        (3, 1_000, 4_000 / 60, 2, 990..=1_010),
+        (8, 1_000, 4_000 / 60, 2, 990..=1_010),
+        (3, 1_000, 10_000 / 60, 2, 990..=1_030),
+        (8, 1_000, 10_000 / 60, 2, 990..=1_030),
+        (3, 450, 10, 3, 446..=454),
+        (3, 450, 20, 3, 446..=454),
+    ] {
+        let admitted = minutes(members, limit, per_second, count);
+        let within = admitted.iter().all(|n| expected.contains(n));
+        assert!(within, "{members} members, {per_second}/s: {admitted:?}");
     }
 }
 
@@ -120,15 +95,8 @@ fn half_of_all_datagrams_lost_and_still_equal() {
     };
     config.starve_ns = 0;
     config.settle_ns = 30 * SECOND;
-    config.loads.push(Load {
-        rule: 0,
-        keys: Keys::Zipf(50),
-        target: Target::Any,
-        arrival: Arrival::Poisson { mean_ns: 5 * MS },
-        hits: 1,
-        from_ns: 0,
-        until_ns: 10 * SECOND,
-    });
+    let load = Load::poisson(Keys::Zipf(50), 5 * MS, 0..10 * SECOND);
+    config.loads.push(load);
     let mut world = World::new(config);
     world.run_until(10 * SECOND);
     assert!(world.settle(), "{}", world.violation().unwrap());
@@ -218,15 +186,8 @@ fn a_burst_of_ten_times_the_limit_in_50_ms_admits_at_most_120_percent() {
     for seed in 1..=3 {
         let mut config = WorldConfig::calm(seed, 16, vec![fixed(1_000, HOUR)]);
         (config.calm.delay_min_ns, config.calm.delay_max_ns) = (500_000, 500_000);
-        config.loads.push(Load {
-            rule: 0,
-            keys: Keys::One(1),
-            target: Target::Any,
-            arrival: Arrival::Poisson { mean_ns: 5_000 },
-            hits: 1,
-            from_ns: 3 * SECOND,
-            until_ns: 3 * SECOND + 50 * MS,
-        });
+        let load = Load::poisson(Keys::One(1), 5_000, 3 * SECOND..3 * SECOND + 50 * MS);
+        config.loads.push(load);
         let plan = config.rules[0].plan();
         let mut world = World::new(config);
         world.run_until(4 * SECOND);

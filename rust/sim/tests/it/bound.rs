@@ -1,6 +1,6 @@
 //! What members state of a bound, against what is really admitted.
 
-use gabion_sim::config::{Arrival, Keys, Load, Target, WorldConfig, MS, SECOND};
+use gabion_sim::config::{Keys, Load, WorldConfig, MS, SECOND};
 use gabion_sim::member::key;
 use gabion_sim::swarm::fixed;
 use gabion_sim::World;
@@ -19,17 +19,8 @@ fn stated(world: &World) -> u64 {
 fn minute(members: usize, limit: u32, per_second: u64) -> (u64, u64) {
     let mut config = WorldConfig::calm(9, members, vec![fixed(limit, 60 * SECOND)]);
     config.starve_ns = 0;
-    config.loads.push(Load {
-        rule: 0,
-        keys: Keys::One(1),
-        target: Target::Any,
-        arrival: Arrival::Poisson {
-            mean_ns: SECOND / per_second,
-        },
-        hits: 1,
-        from_ns: 50 * SECOND,
-        until_ns: 180 * SECOND,
-    });
+    let load = Load::poisson(Keys::One(1), SECOND / per_second, 50 * SECOND..180 * SECOND);
+    config.loads.push(load);
     let plan = config.rules[0].plan();
     let mut world = World::new(config);
     let epoch = plan.epoch_of(gabion_sim::clock::WORLD_UNIX_NS) + 2;
