@@ -9,7 +9,8 @@ use gabion_discovery::{
 };
 use gabion_driver::{
     node_id_from_seed, random_incarnation, random_node_id, ClusterClock, ClusterId, DriverConfig,
-    DriverError, DriverHandle, Persistence, Replacer, StandingOrders,
+    DriverError, DriverHandle, KeySecret, Persistence, Replacer, StandingOrders, StateFile,
+    StateStatus,
 };
 use gabion_node::Tunables;
 use gabion_pump::Counters;
@@ -33,6 +34,16 @@ pub fn hasher(id: &ClusterId, secret: Option<[u8; 16]>) -> KeyHasher {
         || KeyHasher::derived_from_cluster(id.text()),
         KeyHasher::new,
     )
+}
+
+/// A member's key secret: its cluster's, or else the one in its state file, or else `random`.
+pub fn key_secret(
+    shared: Option<KeyHasher>,
+    file: Option<&StateFile>,
+    random: [u8; 16],
+) -> KeySecret {
+    let own = || KeySecret::Generated(file.and_then(StateFile::stored_secret).unwrap_or(random));
+    shared.map_or_else(own, KeySecret::Shared)
 }
 
 /// The sources of a member's peers. Their answers are combined.
@@ -192,5 +203,23 @@ impl Cluster {
             gabion_driver::spawn_persistent(config, table, rules, limiters, host.persistence)?;
         driver.set_key_hasher(&hasher);
         Ok((driver, replacer))
+    }
+
+    /// As [`Cluster::start`], but returns only when the state file, if any, is loaded.
+    ///
+    /// # Errors
+    /// As [`Cluster::start`].
+    pub fn start_and_load<T: Counters + Send + Sync + 'static>(
+        self,
+        table: Arc<T>,
+        specs: &TableSpecs,
+        host: Host,
+    ) -> Result<(DriverHandle, Replacer<T>), DriverError> {
+        let durable = host.persistence.as_ref().filter(|p| p.is_durable());
+        let status = durable.map(|p| p.status.clone());
+        let status = status.inspect(|status| status.expect_load(false));
+        let started = self.start(table, specs, host)?;
+        status.inspect(StateStatus::wait_until_loaded);
+        Ok(started)
     }
 }

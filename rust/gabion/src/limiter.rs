@@ -2,18 +2,19 @@
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use gabion_admit::headers::RuleText;
-use gabion_driver::{ClusterClock, DriverHandle};
+use gabion_driver::{ClusterClock, DriverHandle, StateStatus};
 use gabion_rule::policy::FlagSpec;
 use gabion_rule::{FlagIdx, Key, KeyHasher, Matching, RuleIdx, RuleTable, Share};
 use gabion_table::{RawMem, Table};
 use smallvec::SmallVec;
 
 use crate::control::{Registry, Switches};
+use crate::instance::State;
 use crate::pipeline::{Batch, Check, Descriptor, Entry, Matched, Rules, Store};
 use crate::stats::{Cause, Counter, RuleCounts, RuleStats, Tally};
 
@@ -46,6 +47,11 @@ struct Inner {
     stats: Box<[RuleStats]>,
     tally: Arc<Tally>,
     driver: Option<DriverHandle>,
+    /// There is no cluster; a driver only keeps the state file.
+    standalone: bool,
+    state_file: Option<StateStatus>,
+    stopped: AtomicBool,
+    unmatched_logged: AtomicBool,
     started: Instant,
     /// The uptime in seconds at which each cause, then evictions, may be logged again.
     next_warning: [AtomicU64; Cause::ALL.len() + 1],
@@ -114,7 +120,7 @@ impl Limiter {
         if matched.too_many_entries {
             self.0.fail_open(Cause::TooManyEntries);
         } else if !matched.any {
-            self.0.tally.unmatched.add(1);
+            self.0.unmatched(&all[..own]);
         }
         decision
     }
@@ -125,12 +131,10 @@ impl Limiter {
         Some(self.0.stats[usize::from(rule)].counts())
     }
 
-    /// Whether it has its peers' counts, or has stopped waiting for them. For readiness probes.
+    /// Whether it has its peers' counts, or has stopped waiting for them, and has not been shut
+    /// down. For readiness probes.
     pub fn is_ready(&self) -> bool {
-        self.0
-            .driver
-            .as_ref()
-            .is_none_or(DriverHandle::is_caught_up)
+        self.0.state() == State::Ready
     }
 
     /// The address of the gossip socket, once it is bound.
@@ -138,13 +142,10 @@ impl Limiter {
         self.0.driver.as_ref()?.local_addr()
     }
 
-    /// Hands its counts to its peers and leaves the cluster. Blocks for up to `timeout`, and
-    /// returns whether it finished. Later checks count locally.
+    /// Hands its counts to its peers and leaves the cluster. Blocks for up to `timeout`, then for
+    /// the state file's last save, and returns whether it left in time. Later checks count locally.
     pub fn shutdown(&self, timeout: Duration) -> bool {
-        self.0
-            .driver
-            .as_ref()
-            .is_none_or(|driver| driver.shutdown(timeout))
+        self.0.shutdown(timeout)
     }
 }
 
@@ -163,7 +164,46 @@ pub(crate) fn entries<'a>(attributes: &'a [(&str, impl AsRef<[u8]>)]) -> SmallVe
         .collect()
 }
 
+impl Drop for Inner {
+    fn drop(&mut self) {
+        if self.state_file.is_some() {
+            self.shutdown(Duration::from_secs(1));
+        }
+    }
+}
+
 impl Inner {
+    fn gossip(&self) -> Option<&DriverHandle> {
+        self.driver.as_ref().filter(|_| !self.standalone)
+    }
+
+    fn state(&self) -> State {
+        match self.gossip() {
+            _ if self.stopped.load(Ordering::Relaxed) => State::Draining,
+            Some(driver) if !driver.is_caught_up() => State::Starting,
+            _ => State::Ready,
+        }
+    }
+
+    fn shutdown(&self, timeout: Duration) -> bool {
+        self.stopped.store(true, Ordering::Relaxed);
+        self.driver.as_ref().is_none_or(|driver| {
+            let left = driver.shutdown(timeout);
+            driver.wait_until_saved();
+            left
+        })
+    }
+
+    /// Logs the first check that meets no rule, since a misspelt attribute switches limits off.
+    fn unmatched(&self, attributes: &[Entry<'_>]) {
+        self.tally.unmatched.add(1);
+        if !self.unmatched_logged.load(Ordering::Relaxed) {
+            self.unmatched_logged.store(true, Ordering::Relaxed);
+            let keys = Vec::from_iter(attributes.iter().map(|a| String::from_utf8_lossy(a.0)));
+            tracing::warn!(?keys, "a check matched no rule and was allowed");
+        }
+    }
+
     #[cold]
     fn fail_open(&self, cause: Cause) {
         self.tally.cause(cause, 1);

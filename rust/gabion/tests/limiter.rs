@@ -79,7 +79,7 @@ fn a_denied_cost_charges_nothing_and_a_dry_run_is_never_shown() {
 fn errors_say_what_to_change() {
     let plain = "name: a, descriptors: [{key: k}]";
     for (result, expected) in [
-        (Limiter::per_key("fast}, {"), "rate"),
+        (builder(&[plain]).state_file(".").build(), "name a file"),
         (
             builder(&[&format!("{plain}, brust: 2")]).build(),
             "policy:2",
@@ -99,6 +99,8 @@ fn errors_say_what_to_change() {
         let error = result.unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
+    let error = format!("{:?}", Limiter::per_key("fast}, {").unwrap_err());
+    assert!(error.starts_with("rate=fast}, {: no / in it"), "{error}");
 }
 
 #[test]
@@ -120,7 +122,7 @@ fn a_member_that_joins_gets_the_counts() {
     wait_for("the counts", || {
         second.is_ready() && second.check_n(&[("key", "k")], 0).remaining() == Some(0)
     });
-    assert!(first.shutdown(PATIENCE));
+    assert!(first.shutdown(PATIENCE) && !first.is_ready());
     assert!(!second.check_key("k").is_allowed());
 }
 
@@ -158,5 +160,27 @@ async fn the_layer_limits_by_key_path_and_response() {
             status == 429
         );
         assert_eq!(to_bytes(response.into_body(), 99).await.unwrap(), body);
+    }
+}
+
+#[test]
+fn a_state_file_keeps_counts_over_a_shutdown_or_a_drop() {
+    for clustered in [false, true] {
+        let disk = gabion_testkit::Scratch::new();
+        for left in [4, 3, 2] {
+            let mut builder = builder(&["name: a, burst: 5, descriptors: [{key: key}]"]);
+            if clustered {
+                builder = builder.cluster(Cluster::new(([127, 0, 0, 1], 0).into()));
+            }
+            let limiter = builder.state_file(disk.0.join("state")).build().unwrap();
+            let shown = format!("allowed: true, rule: Some(\"a\"), remaining: Some({left}), ..");
+            assert!(format!("{:?}", limiter.check_key("k")).contains(&shown));
+            let line = format!("gabion_gossip_configured {}", u8::from(clustered));
+            assert!(limiter.metrics().contains(&line));
+            if left == 4 {
+                assert!(limiter.shutdown(PATIENCE));
+                std::mem::forget(limiter);
+            }
+        }
     }
 }

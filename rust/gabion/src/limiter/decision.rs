@@ -11,7 +11,7 @@ use crate::pipeline::{Finding, Summary};
 
 /// The result of a check. Its figures describe the enforced rule that denied the request, or else
 /// the one nearest its limit. They are `None` if no enforced rule applied.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 #[must_use = "a check limits nothing unless its result is used"]
 pub struct Decision<'l> {
     denied: bool,
@@ -87,5 +87,15 @@ impl<'l> Decision<'l> {
                 Ok(())
             });
         }
+    }
+}
+
+impl std::fmt::Debug for Decision<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Decision")
+            .field("allowed", &self.is_allowed())
+            .field("rule", &self.rule())
+            .field("remaining", &self.remaining())
+            .finish_non_exhaustive()
     }
 }

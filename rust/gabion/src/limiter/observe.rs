@@ -6,7 +6,7 @@ use gabion_rule::{flag_name, RuleIdx, RuleTable};
 use gabion_table::RawMem;
 
 use super::Limiter;
-use crate::instance::{FlagState, Instance, RuleState, State, Summary};
+use crate::instance::{FlagState, Instance, RuleState, Summary};
 use crate::metrics::{Format, Scrape};
 
 /// The most rules, and the most peers, that get series of their own.
@@ -35,8 +35,7 @@ impl Instance for Limiter {
             generation: inner.switches.era(index),
             counts: inner.stats[index].counts(),
             bound: inner
-                .driver
-                .as_ref()
+                .gossip()
                 .and_then(|driver| driver.snapshot().bound(index, digest).copied()),
         }
     }
@@ -49,18 +48,14 @@ impl Instance for Limiter {
         let inner = &self.0;
         let flag = |flag| FlagState::new(flag, inner.registry.flag(flag_name(&flag.name)));
         Summary {
-            state: if self.is_ready() {
-                State::Ready
-            } else {
-                State::Starting
-            },
+            state: inner.state(),
+            state_file: inner.state_file.clone().unwrap_or_default(),
             uptime: inner.started.elapsed(),
             tally: Arc::clone(&inner.tally),
             flags: inner.flags.iter().map(flag).collect(),
             tables: vec![(None, inner.counters.stats())],
             gossip: inner
-                .driver
-                .as_ref()
+                .gossip()
                 .map(|driver| driver.snapshot().json(SERIES_MAX))
                 .into(),
             ..Summary::default()
