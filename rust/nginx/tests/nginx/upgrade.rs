@@ -84,6 +84,8 @@ fn what_an_old_worker_counts_in_replaced_memory_is_told_when_it_ends() {
     let of = |size: &str| member(udp_port(), "").replace("zone=z:1m", &format!("zone=z:{size}"));
     let nginx = Nginx::start("1", &of("1m"));
     assert_eq!(nginx.statuses("/?k=x", 4), [200; 4]);
+    let session = || nginx.state()["gossip"]["session"].as_u64();
+    let first = gabion_testkit::wait::until("a driver", session);
     let mut slow = nginx.slow_client("/?k=x");
     let old = nginx.workers();
     nginx.change(&of("2m"));
@@ -93,13 +95,13 @@ fn what_an_old_worker_counts_in_replaced_memory_is_told_when_it_ends() {
     });
     let shut = "gracefully shutting down";
     wait_for("the old worker to leave", || nginx.log().contains(shut));
+    // Until it has handed over, the old driver would still pass the hit on.
+    wait_for("the next driver", || session() > Some(first));
     slow.send_raw("Connection: close\r\n\r\n").expect("sent");
     wait_for("the old worker's end", || {
         nginx.workers().iter().all(|pid| !old.contains(pid))
     });
     let said = "1 requests were counted in memory that a reload had replaced";
     wait_for("the line", || nginx.log().contains(said));
-    // Earlier counts remain. The late hit survives only if the old driver was still running.
-    let remaining = nginx.get("/?k=x").number("X-RateLimit-Remaining");
-    assert!(matches!(remaining, 94 | 95), "{remaining}");
+    assert_eq!(nginx.get("/?k=x").number("X-RateLimit-Remaining"), 95);
 }
