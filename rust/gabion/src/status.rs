@@ -94,7 +94,7 @@ pub fn rule(instance: &impl Instance, index: usize) -> Option<Value> {
         "short": format!("{:016x}", limit.identity.short()),
         "digest": format!("{:016x}", rules.digests()[index].0),
         "kind": window.map_or("token_bucket", |_| "window"),
-        "limit": rule.algorithm.limit(),
+        "limit": rule.reported_limit(),
         "rate": rule.rate.to_string(),
         "window_ms": window.map(|(ns, _)| ns / 1_000_000),
         "bucket_ms": window.map(|(_, ns)| ns / 1_000_000),

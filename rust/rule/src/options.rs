@@ -140,7 +140,10 @@ pub fn differences(
     new: (&Rule, &Extensions),
 ) -> Vec<(&'static str, String, String)> {
     let changed = |option: &RuleOption| {
-        let (old, new) = ((option.value)(old.0, old.1), (option.value)(new.0, new.1));
+        let [old, new] = [old, new].map(|(rule, extensions)| match rule.mode {
+            crate::Mode::DenyAll | crate::Mode::Unlimited if option.key == "rate" => None,
+            _ => (option.value)(rule, extensions),
+        });
         (old != new).then(|| (option.key, print::summary(old), print::summary(new)))
     };
     OPTIONS

@@ -475,8 +475,14 @@ impl fmt::Display for Rule {
                 write!(f, " or {}", String::from_utf8_lossy(&fallback.value))?;
             }
         }
-        write!(f, "] rate={}", self.rate)?;
+        f.write_str("]")?;
+        // These modes hold only a placeholder rate.
+        let has_rate = !matches!(self.mode, Mode::DenyAll | Mode::Unlimited);
+        if has_rate {
+            write!(f, " rate={}", self.rate)?;
+        }
         match self.algorithm {
+            _ if !has_rate => {}
             Algorithm::Window {
                 limit,
                 window_ns,
@@ -523,6 +529,14 @@ impl fmt::Display for Rule {
 }
 
 impl Rule {
+    /// The limit to report: the algorithm's, or 0 if the rule denies everything.
+    pub fn reported_limit(&self) -> u32 {
+        match self.mode {
+            Mode::DenyAll => 0,
+            _ => self.algorithm.limit(),
+        }
+    }
+
     /// The parts of the line that most rules do not have.
     fn fmt_vocabulary(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.only_if.is_empty() {

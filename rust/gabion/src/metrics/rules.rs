@@ -69,7 +69,7 @@ pub(super) fn gather(instance: &impl Instance, series_max: usize, table_rows: u6
                     Algorithm::Window { .. } => None,
                 };
                 let budget = f64::from(rule.error_budget_ppm) / 1e6;
-                (rule.algorithm.limit().into(), budget, refill)
+                (rule.reported_limit().into(), budget, refill)
             });
             &mut all[next]
         } else {

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::body::Bytes;
+use hyper::Request;
 use hyper_util::rt::TokioIo;
+use percent_encoding::{utf8_percent_encode, AsciiSet, NON_ALPHANUMERIC};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::tls::TlsOptions;
@@ -145,6 +147,9 @@ pub enum ClientError {
     },
 }
 
+trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
+
 impl Member {
     /// Reads `path`.
     ///
@@ -168,13 +173,27 @@ impl Member {
     /// [`ClientError`], also when it is no JSON.
     pub fn json(&self, path: &str) -> Result<serde_json::Value, ClientError> {
         let text = self.get(path)?;
-        serde_json::from_str(&text).map_err(|error| self.no_answer(&error))
+        serde_json::from_str(&text).map_err(|_| self.refused(200, &text))
     }
 
     fn no_answer(&self, what: &dyn std::fmt::Display) -> ClientError {
         ClientError::NoAnswer {
             target: self.url.target.clone(),
             what: what.to_string(),
+        }
+    }
+
+    /// The API's own message, or a hint if something else answered.
+    fn refused(&self, status: u16, body: &str) -> ClientError {
+        let json: serde_json::Value = serde_json::from_str(body).unwrap_or_default();
+        let hint = "this response is not from the admin API; --member must name gabiond's \
+                    admin_bind, or a gabion_admin location that allows this client";
+        let is_plain = !matches!(status, 200 | 404) && !body.is_empty() && !body.starts_with('<');
+        let other = if is_plain { body.trim_end() } else { hint };
+        ClientError::Refused {
+            target: self.url.target.clone(),
+            status,
+            text: json["error"].as_str().unwrap_or(other).to_owned(),
         }
     }
 
@@ -196,89 +215,61 @@ impl Member {
     }
 
     fn ask(&self, method: hyper::Method, path: &str) -> Result<String, ClientError> {
-        let token = self.token()?;
+        let uri = format!("{}{path}", self.url.prefix);
+        let mut request = Request::builder().method(method).uri(uri);
+        if let Some(token) = self.token()? {
+            request = request.header("authorization", format!("Bearer {token}"));
+        }
+        let request = request.header("host", self.host()).body(Empty::new());
+        let request = request.map_err(|error| self.no_answer(&error))?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .map_err(|error| self.no_answer(&error))?;
         runtime.block_on(async {
-            let asked = self.connect_and_send(method, path, token.as_deref());
-            match tokio::time::timeout(PATIENCE, asked).await {
+            match tokio::time::timeout(PATIENCE, self.send(request)).await {
                 Ok(answer) => answer,
                 Err(_) => Err(self.no_answer(&format!("none within {PATIENCE:?}"))),
             }
         })
     }
 
-    async fn connect_and_send(
-        &self,
-        method: hyper::Method,
-        path: &str,
-        token: Option<&str>,
-    ) -> Result<String, ClientError> {
-        let unreachable = |error| ClientError::Connect {
-            target: self.url.target.clone(),
-            error,
-        };
+    fn host(&self) -> &str {
         match &self.url.target {
-            Target::Tcp(address) => {
-                let stream = tokio::net::TcpStream::connect(address).await;
-                let stream = stream.map_err(unreachable)?;
-                self.secure(stream, address, method, path, token).await
-            }
-            Target::Unix(socket) => {
-                let stream = tokio::net::UnixStream::connect(socket).await;
-                let stream = stream.map_err(unreachable)?;
-                self.secure(stream, "localhost", method, path, token).await
-            }
+            Target::Tcp(address) => address,
+            Target::Unix(_) => "localhost",
         }
     }
 
-    /// Sends the request, over TLS if the URL or an option asks for it.
-    async fn secure(
-        &self,
-        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-        host: &str,
-        method: hyper::Method,
-        path: &str,
-        token: Option<&str>,
-    ) -> Result<String, ClientError> {
-        if !self.url.https && self.tls == TlsOptions::default() {
-            return self.send(stream, host, method, path, token).await;
-        }
-        let failed = |why: &dyn std::fmt::Display| ClientError::Connect {
-            target: self.url.target.clone(),
-            error: std::io::Error::other(format!("TLS: {why}; see --ca-file and --server-name")),
+    /// Connects, over TLS if the URL or an option asks for it.
+    async fn connect(&self) -> std::io::Result<Box<dyn Stream>> {
+        let stream: Box<dyn Stream> = match &self.url.target {
+            Target::Tcp(address) => Box::new(tokio::net::TcpStream::connect(address).await?),
+            Target::Unix(socket) => Box::new(tokio::net::UnixStream::connect(socket).await?),
         };
+        if !self.url.https && self.tls == TlsOptions::default() {
+            return Ok(stream);
+        }
+        let failed = |why: &dyn std::fmt::Display| {
+            std::io::Error::other(format!("TLS: {why}; see --ca-file and --server-name"))
+        };
+        let host = self.host();
         let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
         let tls = self.tls.connector(name.trim_matches(['[', ']']));
         let (connector, name) = tls.map_err(|error| failed(&error))?;
         let stream = connector.connect(name, stream).await;
-        let stream = stream.map_err(|error| failed(&error))?;
-        self.send(stream, host, method, path, token).await
+        Ok(Box::new(stream.map_err(|error| failed(&error))?))
     }
 
-    async fn send(
-        &self,
-        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-        host: &str,
-        method: hyper::Method,
-        path: &str,
-        token: Option<&str>,
-    ) -> Result<String, ClientError> {
+    async fn send(&self, request: Request<Empty<Bytes>>) -> Result<String, ClientError> {
+        let stream = self.connect().await.map_err(|error| ClientError::Connect {
+            target: self.url.target.clone(),
+            error,
+        })?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
             .await
             .map_err(|error| self.no_answer(&error))?;
         tokio::spawn(connection);
-        let mut request = hyper::Request::builder()
-            .method(method)
-            .uri(format!("{}{path}", self.url.prefix))
-            .header("host", host);
-        if let Some(token) = token {
-            request = request.header("authorization", format!("Bearer {token}"));
-        }
-        let request = request.body(Empty::<Bytes>::new());
-        let request = request.map_err(|error| self.no_answer(&error))?;
         let answer = sender.send_request(request).await;
         let answer = answer.map_err(|error| self.no_answer(&error))?;
         let status = answer.status();
@@ -288,25 +279,18 @@ impl Member {
         if status.is_success() {
             return Ok(text);
         }
-        Err(ClientError::Refused {
-            target: self.url.target.clone(),
-            status: status.as_u16(),
-            text: text.trim_end().to_owned(),
-        })
+        Err(self.refused(status.as_u16(), &text))
     }
 }
 
 /// `text` as a value in a query.
 pub fn escaped(text: &str) -> String {
-    let plain = |b: u8| b.is_ascii_alphanumeric() || b"-._~".contains(&b);
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match plain(byte) {
-            true => out.push(char::from(byte)),
-            false => out.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    out
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~');
+    utf8_percent_encode(text, RESERVED).to_string()
 }
 
 #[cfg(test)]

@@ -268,6 +268,9 @@ fn man(folder: Option<PathBuf>) -> Result<String, String> {
     Ok(String::from_utf8_lossy(&page).into_owned())
 }
 
+const RESET_USAGE: &str = "usage: gabiond reset LIMITER [--domain DOMAIN] [--entry KEY=VALUE]...
+       gabiond reset override:UNIT --requests N --domain DOMAIN --entry KEY=VALUE...";
+
 impl Reset {
     fn run(self) -> Result<String, String> {
         let mut path = format!("/reset?limiter={}", client::escaped(&self.limiter));
@@ -280,7 +283,13 @@ impl Reset {
         if let Some(requests) = self.requests {
             path.push_str(&format!("&requests={requests}"));
         }
-        let reply = self.member.post(&path).map_err(|e| e.to_string())?;
+        let reply = self.member.post(&path).map_err(|error| {
+            // The API's advice is in HTTP syntax.
+            match error.to_string().split_once("; write POST ") {
+                Some((problem, _)) => format!("{problem}\n{RESET_USAGE}"),
+                None => error.to_string(),
+            }
+        })?;
         let json: Option<serde_json::Value> = serde_json::from_str(&reply).ok();
         let message = json.as_ref().and_then(|json| json["message"].as_str());
         let mut text = String::new();

@@ -348,3 +348,26 @@ fn the_version_says_what_it_was_built_from() {
         "{version}"
     );
 }
+
+#[test]
+fn errors_of_a_member_are_put_in_terms_of_the_command_line() {
+    let member = Member::start(&format!("{RULES}json_bind: 127.0.0.1:0"));
+    let usage = "400: limit overrides can only be reset one by one\nusage: gabiond reset ";
+    for (port, expected) in [("admin", usage), ("json", "not from the admin API")] {
+        let address = member.ports.get(port).unwrap().to_string();
+        let error = ended_with(&run(&["reset", "override:day", "--member", &address]), 1);
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn a_limit_of_zero_shows_no_placeholder_rate() {
+    let (old, new) = (Scratch::new(), Scratch::new());
+    old.file("mail.yaml", MAIL);
+    new.file("mail.yaml", &MAIL.replace(": 3", ": 0"));
+    let check = ["check", "--reference", text(&new.0), "--diff", text(&old.0)];
+    assert!(stdout(&check[..3]).contains("[to=*] mode=deny"));
+    assert!(stdout(&check).contains("rate 3r/d -> none, mode enforce -> deny"));
+    let member = Member::start(&format!("reference: {{directory: {:?}}}", new.0));
+    assert_eq!(member.snapshot()["rules"][0]["limit"], 0);
+}
