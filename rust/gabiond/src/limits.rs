@@ -83,8 +83,6 @@ pub const DESCRIPTOR_BYTES_MAX: u64 = REQUEST_BYTES_MAX;
 pub const KEY_BYTES_DEFAULT: u64 = DESCRIPTOR_BYTES_MAX;
 /// (Descriptor, rule) pairs of one request that fit on the stack. More move to the heap.
 pub const CHARGES_MAX: usize = 64;
-/// Rules that do not apply which an explanation lists for each descriptor.
-pub const EXPLAINED_MISSES: usize = gabion::explain::MISSES_MAX;
 
 /// Counters of each unit for limits that requests bring, by default.
 pub const OVERRIDES_DEFAULT: u32 = 16_384;

@@ -4,6 +4,7 @@
 //! The crate depends on neither gRPC nor the code under test.
 #![forbid(unsafe_code)]
 
+mod assert;
 mod dir;
 pub mod envoy;
 pub mod http;
@@ -19,6 +20,7 @@ pub mod wait;
 
 use std::path::{Path, PathBuf};
 
+pub use assert::AssertText;
 pub use dir::{RunDir, Scratch};
 
 /// Why a part of the local cluster is not there. What was started before it is ended on drop.

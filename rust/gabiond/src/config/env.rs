@@ -8,7 +8,7 @@ use gabion::rule::policy::yaml::{nearest, Entry, Node, Pos, Value};
 use gabion::rule::policy::PolicyError;
 use gabion::rule::Place;
 
-use super::schema::{variable, LISTS, SECTIONS};
+use super::schema::{settings, variable, LISTS};
 
 /// Variables of gabiond that are no settings of the file.
 const OTHERS: [&str; 3] = ["GABION_LOG", "GABION_MEMBER", "GABION_TOKEN_FILE"];
@@ -102,10 +102,7 @@ fn environment_place(name: &str) -> Place {
 }
 
 fn setting_of(name: &str) -> Option<(&'static str, &'static str)> {
-    SECTIONS
-        .iter()
-        .flat_map(|(section, keys)| keys.iter().map(move |key| (*section, *key)))
-        .find(|(section, key)| variable(section, key) == name)
+    settings().find(|(section, key)| variable(section, key) == name)
 }
 
 fn put(root: &mut Node, section: &str, key: &str, text: &str, pos: Pos) {
@@ -187,10 +184,7 @@ fn is_service_link(name: &str, value: &str) -> bool {
 
 /// A variable that no setting has: an error when it is nearly one, else a notice.
 fn unknown(name: &str) -> Result<String, PolicyError> {
-    let known: Vec<String> = SECTIONS
-        .iter()
-        .flat_map(|(section, keys)| keys.iter().map(move |key| variable(section, key)))
-        .collect();
+    let known = Vec::from_iter(settings().map(|(section, key)| variable(section, key)));
     if name == "GABION_LIMITS" {
         return Err(PolicyError {
             place: environment_place(name),
@@ -217,36 +211,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_section_and_key_joined() {
-        assert_eq!(setting_of("GABION_ENVOY_BIND"), Some(("", "envoy_bind")));
-        assert_eq!(
-            setting_of("GABION_GOSSIP_CLUSTER_ID"),
-            Some(("gossip", "cluster_id"))
-        );
-        assert_eq!(
-            setting_of("GABION_DISCOVERY_STATIC"),
-            Some(("discovery", "static"))
-        );
-        assert_eq!(setting_of("GABION_BIND"), None);
-    }
-
-    #[test]
     fn no_two_settings_share_a_variable() {
-        let mut all: Vec<String> = SECTIONS
-            .iter()
-            .flat_map(|(section, keys)| keys.iter().map(move |key| variable(section, key)))
-            .collect();
+        let mut all = Vec::from_iter(settings().map(|(section, key)| variable(section, key)));
         let count = all.len();
         all.sort();
         all.dedup();
         assert_eq!(all.len(), count);
-    }
-
-    #[test]
-    fn a_slip_is_refused_with_what_was_meant() {
-        let error = unknown("GABION_GOSIP_BIND").unwrap_err();
-        assert_eq!(error.suggestion.as_deref(), Some("GABION_GOSSIP_BIND"));
-        assert!(error.to_string().contains("GABION_GOSIP_BIND"), "{error}");
     }
 
     #[test]

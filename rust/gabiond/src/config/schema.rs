@@ -3,7 +3,7 @@
 //! A test checks that the reader knows exactly these.
 
 /// A section with its keys; the section "" is the top of the file.
-pub(super) const SECTIONS: [(&str, &[&str]); 13] = [
+const SECTIONS: [(&str, &[&str]); 13] = [
     (
         "",
         &[
@@ -56,17 +56,6 @@ pub(super) const SECTIONS: [(&str, &[&str]); 13] = [
             "cluster_id_hash",
             "auth_key_file",
             "key_secret_file",
-            "tick_interval",
-            "heartbeat_interval",
-            "fanout",
-            "target_err_bps",
-            "min_emit_interval",
-            "packets_per_second",
-            "max_payload_bytes",
-            "max_cells_per_frame",
-            "max_cells_per_tick",
-            "send_queue_capacity",
-            "limit_queue_capacity",
         ],
     ),
     (
@@ -89,12 +78,6 @@ pub(super) const SECTIONS: [(&str, &[&str]); 13] = [
             "state_file",
             "state_interval",
             "override_cardinality",
-            "max_cells",
-            "rule_dictionary_capacity",
-            "node_dictionary_capacity",
-            "local_dirty_capacity",
-            "forwarded_dirty_capacity",
-            "peer_capacity",
             "max_descriptor_count",
             "max_descriptor_bytes",
             "max_key_bytes",
@@ -131,6 +114,15 @@ pub(super) const LISTS: [(&str, &str); 6] = [
     ("discovery", "service_allow"),
 ];
 
+/// Every section and key: those above, and those that nginx shares.
+pub(super) fn settings() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let own = SECTIONS
+        .iter()
+        .flat_map(|(section, keys)| keys.iter().map(move |key| (*section, *key)));
+    let shared = gabion::settings::SETTINGS.iter();
+    own.chain(shared.filter_map(|setting| setting.path.split_once('.')))
+}
+
 /// The environment variable of a setting.
 pub(super) fn variable(section: &str, key: &str) -> String {
     let joined = if section.is_empty() {
@@ -162,17 +154,15 @@ mod tests {
 
     #[test]
     fn the_reader_knows_every_setting() {
-        for (section, keys) in SECTIONS {
-            for key in keys {
-                let said = complaint(section, key);
-                assert!(!said.contains("unknown key"), "{section}.{key}: {said}");
-            }
+        for (section, key) in settings() {
+            let said = complaint(section, key);
+            assert!(!said.contains("unknown key"), "{section}.{key}: {said}");
         }
     }
 
     #[test]
     fn the_reader_knows_no_setting_beside_these() {
-        for (section, keys) in SECTIONS {
+        for (section, _) in SECTIONS {
             let said = complaint(section, "qqqqqqqq");
             let known = said
                 .split("expected one of: ")
@@ -180,25 +170,11 @@ mod tests {
                 .map(|rest| rest.lines().next());
             let known = known.flatten().unwrap_or_default();
             assert!(!known.is_empty(), "{section}: {said}");
-            let structured = [
-                "limits",
-                "flags",
-                "attributes",
-                "reference",
-                "server",
-                "tls",
-                "admin_tls",
-                "json_tls",
-                "gossip",
-                "discovery",
-                "storage",
-                "runtime",
-                "log",
-                "observe",
-                "traces",
-            ];
-            for key in known.split(", ").filter(|key| !structured.contains(key)) {
-                assert!(keys.contains(&key), "{section}.{key} is missing here");
+            let is_section = |key| SECTIONS.iter().any(|(section, _)| *section == key);
+            let is_structured =
+                |key| is_section(key) || ["limits", "flags", "attributes"].contains(&key);
+            for key in known.split(", ").filter(|key| !is_structured(*key)) {
+                assert!(settings().any(|s| s == (section, key)), "{section}.{key}");
             }
         }
     }
@@ -210,14 +186,10 @@ mod tests {
             "/../../docs/reference/configuration.md"
         );
         let manual = std::fs::read_to_string(path).expect("the manual is part of the tree");
-        for (section, keys) in SECTIONS {
-            for key in keys {
-                let dot = if section.is_empty() { "" } else { "." };
-                assert!(
-                    manual.contains(&format!("`{section}{dot}{key}`")),
-                    "{section}{dot}{key}"
-                );
-            }
+        for (section, key) in settings() {
+            let dot = if section.is_empty() { "" } else { "." };
+            let name = format!("`{section}{dot}{key}`");
+            assert!(manual.contains(&name), "{name}");
         }
     }
 }

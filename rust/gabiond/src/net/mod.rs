@@ -539,36 +539,4 @@ mod tests {
         let mut visitor = waiting.await.unwrap();
         assert_eq!(visitor.read_u8().await.unwrap(), b'x');
     }
-
-    #[tokio::test]
-    async fn a_silent_connection_is_closed() {
-        let mut gate = gate(1, Duration::from_millis(20));
-        let _client = TcpStream::connect(gate.bound().tcp().unwrap())
-            .await
-            .unwrap();
-        let mut visitor = gate.next().await;
-        let error = visitor.read_u8().await.unwrap_err();
-        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
-        assert!(gate
-            .view()
-            .events()
-            .counts()
-            .contains(&("closed_silent", 1)));
-    }
-
-    #[tokio::test]
-    async fn a_connection_that_takes_nothing_is_closed() {
-        let mut gate = gate(1, Duration::from_secs(60));
-        let _client = TcpStream::connect(gate.bound().tcp().unwrap())
-            .await
-            .unwrap();
-        let mut visitor = gate.next().await;
-        let error = loop {
-            if let Err(error) = visitor.write_all(&[0; 65_536]).await {
-                break error;
-            }
-        };
-        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
-        assert!(gate.view().events().counts().contains(&("closed_stuck", 1)));
-    }
 }

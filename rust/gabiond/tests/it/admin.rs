@@ -1,154 +1,89 @@
 //! What the admin server shows, and to whom, on real members.
 
-use crate::common::{introduce, until, Member};
-use gabion_server::protocol::{descriptor, request, Code};
-use serde_json::Value;
+use crate::common::*;
 
 const RULES: &str = "limits:\n\
     - {name: ip, domain: edge, rate: 100r/h, descriptors: [{key: ip}]}\n\
     - {name: tight, domain: edge, rate: 2r/h, descriptors: [{key: user}]}\n";
 
-fn json(member: &Member, path: &str) -> (u16, Value) {
-    let (status, body) = member.get(path);
-    let value = serde_json::from_str(&body).unwrap_or_else(|_| panic!("{path}: {body}"));
-    (status, value)
-}
-
-async fn ask(member: &Member, key: &str, value: &str, times: usize) {
-    let mut client = member.client().await;
-    for _ in 0..times {
-        let asked = request("edge", vec![descriptor(&[(key, value)])]);
-        client.should_rate_limit(asked).await.unwrap();
-    }
-}
-
-#[tokio::test]
-async fn rules_are_listed_as_configured_with_counts_and_fill() {
+#[test]
+fn rules_are_listed_as_configured_with_counts_and_fill() {
     let member = Member::start(RULES);
-    ask(&member, "user", "a", 3).await;
-    ask(&member, "user", "b", 1).await;
-    let (status, rules) = json(&member, "/rules");
-    assert_eq!((status, rules.as_array().unwrap().len()), (200, 2));
-    let (_, tight) = json(&member, "/rules?rule=tight&domain=edge");
-    assert_eq!(tight.as_array().unwrap().len(), 1);
-    let tight = &tight[0];
-    assert_eq!(
-        (&tight["name"], &tight["limit"]),
-        (&"tight".into(), &2.into())
-    );
-    assert_eq!(tight["counts"]["allowed"], 3);
-    assert_eq!(tight["counts"]["denied"], 1);
-    assert_eq!(
-        (&tight["live_keys"], &tight["live_keys_exact"]),
-        (&2.into(), &true.into())
-    );
-    assert!(tight["capacity_keys"].as_u64().unwrap() > 1_000);
-    let (status, error) = json(&member, "/rules?rule=tigth");
-    assert_eq!(status, 404);
-    assert!(
-        error["error"]
-            .as_str()
-            .unwrap()
-            .contains("did you mean `tight`?"),
-        "{error}"
-    );
-    let (status, error) = json(&member, "/rules?name=tight");
-    assert_eq!(status, 400, "{error}");
+    member.hit_times("edge user=a", 3);
+    member.hit_times("edge user=b", 1);
+    assert_eq!(member.json("GET /rules", 200).as_array().unwrap().len(), 2);
+    let rules = member.json("GET /rules?rule=tight&domain=edge", 200);
+    assert!(rules[1].is_null() && rules[0]["capacity_keys"].as_u64() > Some(1_000));
+    rules[0].assert_fields("name=tight limit=2 live_keys=2 live_keys_exact=true");
+    rules[0]["counts"].assert_fields("allowed=3 denied=1");
+    member.json("GET /rules?rule=tigth", 404)["error"].assert_contains("did you mean `tight`?");
+    member.json("GET /rules?name=tight", 400);
 }
 
-#[tokio::test]
-async fn the_most_used_keys_come_first_with_their_counters() {
+#[test]
+fn the_most_used_keys_come_first_with_their_counters() {
     let member = Member::start(&format!("{RULES}observe: {{sample: 1}}\n"));
-    ask(&member, "ip", "10.0.0.1", 30).await;
-    ask(&member, "ip", "10.0.0.2", 50).await;
-    ask(&member, "ip", "10.0.0.3", 5).await;
-    ask(&member, "user", "x", 5).await;
-    let (status, keys) = json(&member, "/keys?rule=ip&top=2");
-    assert_eq!(status, 200, "{keys}");
-    let ip = &keys["rules"][0];
-    assert_eq!((&ip["rule"], &ip["keys_held"]), (&"ip".into(), &3.into()));
-    let shown = ip["keys"].as_array().unwrap();
-    assert_eq!(shown.len(), 2);
-    assert_eq!(
-        (&shown[0]["key"], &shown[0]["hits"]),
-        (&"ip=10.0.0.2".into(), &50.into())
-    );
-    assert_eq!(
-        (&shown[0]["used"], &shown[0]["limit"]),
-        (&50.into(), &100.into())
-    );
-    assert_eq!(shown[1]["key"], "ip=10.0.0.1");
-    let (_, keys) = json(&member, "/keys?rule=tight");
+    member.hit_times("edge ip=10.0.0.1", 30);
+    member.hit_times("edge ip=10.0.0.2", 50);
+    member.hit_times("edge ip=10.0.0.3", 5);
+    member.hit_times("edge user=x", 5);
+    let ip = &member.json("GET /keys?rule=ip&top=2", 200)["rules"][0];
+    ip.assert_fields("rule=ip keys_held=3 keys/1/key=ip=10.0.0.1");
+    ip["keys"][0].assert_fields("key=ip=10.0.0.2 hits=50 used=50 limit=100");
+    assert!(ip["keys"][2].is_null());
+    let keys = member.json("GET /keys?rule=tight", 200);
     let key = &keys["rules"][0]["keys"][0];
     assert_eq!((&key["over_limit"], &key["used"]), (&3.into(), &2.into()));
-    assert_eq!(json(&member, "/keys").1["rules"][1], keys["rules"][0]);
-    assert_eq!(json(&member, "/keys?rule=nobody").0, 404);
+    let all = member.json("GET /keys", 200);
+    assert_eq!(all["rules"][1], keys["rules"][0]);
+    member.json("GET /keys?rule=nobody", 404);
 }
 
-#[tokio::test]
-async fn keys_can_be_hidden_or_not_kept_at_all() {
+#[test]
+fn keys_can_be_hidden_or_not_kept_at_all() {
     let hashed = Member::start(&format!("{RULES}observe: {{sample: 1, values: hashed}}\n"));
-    ask(&hashed, "user", "alice@example.com", 4).await;
-    let (_, keys) = json(&hashed, "/keys?rule=tight");
+    hashed.hit_times("edge user=alice@example.com", 4);
+    let keys = hashed.json("GET /keys?rule=tight", 200);
     assert_eq!(keys["values"], "hashed");
     let key = keys["rules"][0]["keys"][0]["key"].as_str().unwrap();
     assert!(key.starts_with("user=#"), "{key}");
-    until("the denial is in the log", || {
-        hashed.log().contains("denied rule=\"tight\"").then_some(())
-    });
+    hashed.log_line("denied rule=\"tight\"");
     let log = hashed.log();
     assert!(
         log.contains("key=\"user=#") && !log.contains("alice"),
         "{log}"
     );
     let off = Member::start(&format!("{RULES}observe: {{keys: false}}\n"));
-    assert_eq!(json(&off, "/keys?rule=ip").0, 404);
+    off.json("GET /keys?rule=ip", 404);
 }
 
-#[tokio::test]
-async fn denials_are_logged_thinned_in_the_form_that_is_set() {
+#[test]
+fn denials_are_logged_thinned_in_the_form_that_is_set() {
     let settings = "log: {format: json, denials: 2}\n";
     let member = Member::start(&format!("{RULES}{settings}"));
-    ask(&member, "user", "a\nb", 50).await;
-    let lines = until("a denial is in the log", || {
-        let lines: Vec<Value> = member
-            .log()
-            .lines()
-            .map(|line| serde_json::from_str(line).unwrap_or_else(|_| panic!("{line}")))
-            .filter(|line: &Value| line["target"] == "gabion::denials")
-            .collect();
-        (!lines.is_empty()).then_some(lines)
-    });
-    assert_eq!(lines[0]["message"], "denied");
-    assert_eq!(
-        (&lines[0]["rule"], &lines[0]["domain"]),
-        (&"tight".into(), &"edge".into())
+    member.hit_times("edge user=a\nb", 50);
+    let line: Value = member.log_line("gabion::denials").parse().unwrap();
+    assert!(member.log().lines().all(|l| l.parse::<Value>().is_ok()));
+    line.assert_fields(
+        "target=gabion::denials message=denied rule=tight domain=edge limit=2 used=2",
     );
-    assert_eq!(lines[0]["key"], "user=a\\x0ab", "no line can be forged");
-    assert_eq!(
-        (&lines[0]["limit"], &lines[0]["used"]),
-        (&2.into(), &2.into())
-    );
-    assert!((1..=3_600).contains(&lines[0]["reset_s"].as_u64().unwrap()));
+    assert_eq!(line["key"], "user=a\\x0ab", "no line can be forged");
+    assert!((1..=3_600).contains(&line["reset_s"].as_u64().unwrap()));
     // 48 denials within some seconds, two lines in each: what was not written is counted.
-    let page = crate::common::prometheus::parse(&member.get("/metrics").1);
-    let of = |log: &str| {
-        let labels = vec![("log".to_owned(), log.to_owned())];
-        page["gabion_denials_total"].series[&("gabion_denials_total".to_owned(), labels)]
-    };
+    let of = |log| member.metric(&format!("gabion_denials_total log={log}"));
     assert_eq!(of("written") + of("thinned"), 48.0);
     assert!(of("thinned") > 0.0 && of("written") >= 2.0);
 }
 
-#[tokio::test]
-async fn the_form_of_lines_can_be_set_by_variable_and_by_flag() {
-    let config = format!("{}{RULES}", crate::common::PORTS);
+#[test]
+fn the_form_of_lines_can_be_set_by_variable_and_by_flag() {
+    let config = format!("{}{RULES}", PORTS);
     let member = Member::start_with(&config, &[("GABION_LOG_FORMAT", "logfmt")]);
     let log = member.log();
     assert!(log.contains(" level=info msg="), "{log}");
     assert!(log.contains(" target=gabion_server::server\n"), "{log}");
-    let output = crate::common::run(&["--log-format", "xml", "x.yaml"]);
-    assert!(crate::common::ended_with(&output, 2).contains("text, json, logfmt"));
+    let output = run(&["--log-format", "xml", "x.yaml"]);
+    assert!(ended_with(&output, 2).contains("text, json, logfmt"));
 }
 
 #[test]
@@ -180,151 +115,84 @@ fn pages_of_other_origins_and_wrong_names_are_sent_away() {
     );
 }
 
-fn post(member: &Member, path: &str) -> (u16, Value) {
-    let (status, _, body) = member.send("POST", path, "Content-Length: 0\r\n");
-    let value = serde_json::from_str(&body).unwrap_or_else(|_| panic!("{path}: {body}"));
-    (status, value)
-}
-
-async fn code(member: &Member, user: &str) -> Code {
-    let asked = request("edge", vec![descriptor(&[("user", user)])]);
-    member.ask(asked).await.overall_code()
-}
-
-async fn used_up(member: &Member, user: &str) {
-    while code(member, user).await == Code::Ok {}
-}
-
-#[tokio::test]
-async fn a_limiter_or_one_key_is_reset() {
-    let members = [
-        Member::start_gossiping(RULES),
-        Member::start_gossiping(RULES),
-    ];
-    introduce(&[&members[0], &members[1]]);
-    used_up(&members[0], "a").await;
-    used_up(&members[0], "b").await;
-    // One key.
-    let (status, answer) = post(&members[0], "/reset?limiter=tight&entry=user=a");
-    assert_eq!(status, 200, "{answer}");
-    assert_eq!(answer["reach"], "cluster");
-    assert_eq!(answer["counters"][0]["result"], "forgotten");
-    assert!(answer["message"].as_str().unwrap().contains("every member"));
-    assert_eq!(code(&members[0], "a").await, Code::Ok);
-    assert_eq!(code(&members[0], "b").await, Code::OverLimit);
-    let (_, answer) = post(&members[0], "/reset?limiter=tight&entry=user=nobody");
+#[test]
+fn a_limiter_or_one_key_is_reset() {
+    let [member, peer] = cluster(RULES);
+    assert_eq!(member.room("edge user=a user=b"), 2);
+    let answer = member.post("/reset?limiter=tight&entry=user=a");
+    answer.assert_fields("reach=cluster counters/0/result=forgotten");
+    answer["message"].assert_contains("every member");
+    assert_eq!(member.code("edge user=a"), OK);
+    assert_eq!(member.code("edge user=b"), OVER);
+    let answer = member.post("/reset?limiter=tight&entry=user=nobody");
     assert_eq!(answer["counters"][0]["result"], "nothing was counted here");
-    // All, everywhere.
-    let (status, answer) = post(&members[1], "/reset?limiter=tight");
-    assert_eq!(status, 200, "{answer}");
-    assert_eq!(answer["resets"][0]["reach"], "cluster");
-    assert_eq!(answer["resets"][0]["domain"], "edge");
-    let start = std::time::Instant::now();
-    while code(&members[0], "b").await != Code::Ok {
-        assert!(
-            start.elapsed() < crate::common::PATIENCE,
-            "the reset did not arrive"
-        );
-        tokio::time::sleep(std::time::Duration::from_millis(2)).await;
-    }
-    for (path, status, says) in [
-        ("/reset", 400, "which limiter?"),
-        ("/reset?limiter=tigth", 404, "did you mean tight?"),
-        (
-            "/reset?limiter=tight&domain=other",
-            404,
-            "no rule of domain other",
-        ),
-        ("/reset?limiter=tight&limiter=ip", 400, "twice"),
-        ("/reset?limiter=tight&key=a", 400, "`key` is not known"),
-        ("/reset?limiter=tight&entry=user", 400, "no `=`"),
-        (
-            "/reset?limiter=tight&entry=ip=1",
-            404,
-            "no rule of that limiter",
-        ),
+
+    peer.post("/reset?limiter=tight")["resets"][0].assert_fields("reach=cluster domain=edge");
+    wait_for("the reset", || member.code("edge user=b") == OK);
+
+    for (query, status, says) in [
+        ("", 400, "which limiter?"),
+        ("limiter=tigth", 404, "did you mean tight?"),
+        ("limiter=tight&domain=other", 404, "no rule of domain other"),
+        ("limiter=tight&limiter=ip", 400, "twice"),
+        ("limiter=tight&key=a", 400, "`key` is not known"),
+        ("limiter=tight&entry=user", 400, "no `=`"),
+        ("limiter=tight&entry=ip=1", 404, "no rule of that limiter"),
     ] {
-        let (found, answer) = post(&members[0], path);
-        let error = answer["error"].as_str().unwrap();
-        assert!(
-            found == status && error.contains(says),
-            "{path}: {found} {error}"
-        );
+        member.json(&format!("POST /reset?{query}"), status)["error"].assert_contains(says);
     }
 }
 
-#[tokio::test]
-async fn a_member_alone_resets_itself_and_says_so() {
+#[test]
+fn a_member_alone_resets_itself_and_says_so() {
     let member = Member::start(&format!("{RULES}observe: {{sample: 1}}\n"));
-    used_up(&member, "a").await;
-    let (_, answer) = post(&member, "/reset?limiter=tight&domain=edge");
+    member.room("edge user=a");
+    let answer = member.post("/reset?limiter=tight&domain=edge");
     assert_eq!(answer["resets"][0]["reach"], "local");
-    let (_, keys) = json(&member, "/keys?rule=tight");
+    let keys = member.json("GET /keys?rule=tight", 200);
     assert_eq!(
         keys["rules"][0]["keys_held"], 0,
         "keys of the old era are gone: {keys}"
     );
-    assert_eq!(code(&member, "a").await, Code::Ok);
-    let (_, keys) = json(&member, "/keys?rule=tight");
+    assert_eq!(member.code("edge user=a"), Code::Ok);
+    let keys = member.json("GET /keys?rule=tight", 200);
     assert_eq!(keys["rules"][0]["keys"][0]["used"], 1);
 }
 
-#[tokio::test]
-async fn a_flag_is_shown_and_set() {
+#[test]
+fn a_flag_is_shown_and_set() {
     let config = "flags: {trial: {default: off}}\nlimits:\n\
         - {name: t, domain: edge, rate: 1r/h, descriptors: [{key: user}], if_flag: trial}\n";
     let member = Member::start(config);
-    used_up_or(&member, "a", 5).await;
-    let (status, flag) = json(&member, "/flags/trial");
-    assert_eq!(
-        (status, &flag["value"], &flag["set"]),
-        (200, &"off".into(), &Value::Null)
-    );
-    let (status, answer) = post(&member, "/flags/trial?value=on");
-    assert_eq!(
-        (status, &answer["reach"]),
-        (200, &"local".into()),
-        "{answer}"
-    );
-    assert!(answer["message"]
-        .as_str()
-        .unwrap()
-        .contains("this member only"));
-    assert_eq!(code(&member, "a").await, Code::Ok);
-    assert_eq!(code(&member, "a").await, Code::OverLimit);
-    assert_eq!(json(&member, "/flags").1[0]["value"], "on");
-    assert_eq!(post(&member, "/flags/trial?value=25%25").0, 200);
-    assert_eq!(json(&member, "/flags/trial").1["set"], "25%");
-    assert_eq!(post(&member, "/flags/trial?value=default").0, 200);
-    assert_eq!(json(&member, "/flags/trial").1["set"], Value::Null);
+    assert!((0..5).all(|_| member.code("edge user=a") == OK));
+    let flag = || member.json("GET /flags/trial", 200);
+    flag().assert_fields("value=off set=null");
+    let answer = member.post("/flags/trial?value=on");
+    assert_eq!(answer["reach"], "local");
+    answer["message"].assert_contains("this member only");
+    assert_eq!(member.room("edge user=a"), 1);
+    assert_eq!(member.json("GET /flags", 200)[0]["value"], "on");
+    member.post("/flags/trial?value=25%25");
+    assert_eq!(flag()["set"], "25%");
+    member.post("/flags/trial?value=default");
+    assert_eq!(flag()["set"], Value::Null);
     for (path, status) in [
         ("/flags/trial", 400),
         ("/flags/trial?value=maybe", 400),
         ("/flags/trial?value=101%25", 400),
         ("/flags/trail?value=on", 404),
     ] {
-        assert_eq!(post(&member, path).0, status, "{path}");
+        member.json(&format!("POST {path}"), status);
     }
-    assert_eq!(json(&member, "/flags/trail").0, 404);
-}
-
-/// A rule whose flag is off denies nothing.
-async fn used_up_or(member: &Member, user: &str, times: usize) {
-    for _ in 0..times {
-        assert_eq!(code(member, user).await, Code::Ok);
-    }
+    member.json("GET /flags/trail", 404);
 }
 
 #[test]
 fn writing_asks_for_the_token() {
-    let scratch = crate::common::Scratch::new();
+    let scratch = Scratch::new();
     let file = scratch.file("token", "0123456789abcdef\nsecond line\n");
-    let config = format!(
-        "{}{RULES}admin_token_file: '{}'\n",
-        crate::common::PORTS,
-        file.display()
-    );
-    let member = Member::start_with(&config, &[]);
+    let config = format!("{RULES}admin_token_file: {file:?}\n");
+    let member = Member::start(&config);
     let (status, head, body) = member.send("POST", "/reset?limiter=tight", "");
     assert_eq!(status, 401);
     assert!(head.contains("www-authenticate: Bearer"), "{head}");
@@ -336,29 +204,14 @@ fn writing_asks_for_the_token() {
     assert_eq!(with("0123456789abcdeg"), 401);
     assert_eq!(with("0123456789abcdef"), 200);
     // Another token in the same file is taken up by itself, by whichever way it comes.
-    let part = scratch.file("part", "fedcba9876543210\n");
-    std::fs::rename(part, &file).unwrap();
-    until("the new token", || {
-        (with("fedcba9876543210") == 200).then_some(())
-    });
+    scratch.replace("token", "fedcba9876543210\n");
+    wait_for("the new token", || with("fedcba9876543210") == 200);
     assert_eq!(with("0123456789abcdef"), 401);
     assert!(
         !member.log().contains("0123456789"),
         "the token is never logged"
     );
-    let short = scratch.file("short", "abc\n");
-    let config = format!(
-        "{}{RULES}admin_token_file: '{}'\n",
-        crate::common::PORTS,
-        short.display()
-    );
-    let path = scratch.file("short.yaml", &config);
-    let said = crate::common::ended_with(
-        &crate::common::run(&["check", crate::common::text(&path)]),
-        1,
-    );
-    assert!(
-        said.contains("admin_token_file") && said.contains("16 visible"),
-        "{said}"
-    );
+    scratch.file("token", "abc\n");
+    let said = check(&config).unwrap_err();
+    said.assert_contains_all(&["admin_token_file", "16 visible"]);
 }

@@ -2,20 +2,9 @@
 
 use std::collections::HashMap;
 
-use crate::common::{codes, in_process, run, text, Member, Scratch};
-use gabion_server::protocol::{
-    descriptor, request, Code, RateLimitDescriptor, RateLimitOverride, RateLimitRequest,
-    RateLimitUnit,
-};
+use crate::common::*;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-
-fn cost(key: &str, hits: u64) -> RateLimitDescriptor {
-    RateLimitDescriptor {
-        hits_addend: Some(hits),
-        ..descriptor(&[(key, "v")])
-    }
-}
 
 fn native(options: &str) -> String {
     format!("limits:\n- {{name: tokens, domain: d, descriptors: [{{key: a}}], {options}}}\n")
@@ -41,14 +30,10 @@ fn reference([a, b]: [u64; 2]) -> gabion_server::member::Member {
 }
 
 /// How many of 30 requests pass their 0-hit check, when each is then charged `charge`.
-fn admitted(member: &gabion_server::member::Member, charge: &RateLimitDescriptor) -> usize {
-    let check = RateLimitDescriptor {
-        hits_addend: Some(0),
-        ..charge.clone()
-    };
-    let ask = |one: &RateLimitDescriptor| member.engine().answer(&request("d", vec![one.clone()]));
-    let passed = (0..30).filter(|_| ask(&check).overall_code() == Code::Ok);
-    passed.inspect(|_| drop(ask(charge))).count()
+fn admitted(member: &impl Calls, call: &str, charge: u64) -> usize {
+    let passed = (0..30).filter(|_| member.code(&format!("{call}*0")) == OK);
+    let charge = format!("{call}*{charge}");
+    passed.inspect(|_| drop(member.hit(&charge))).count()
 }
 
 #[test]
@@ -61,33 +46,22 @@ fn a_budget_with_overdraft_runs_out_under_every_algorithm() {
         for (hits, expected) in [(300, 4), (250, 4), (5_000, 1), (u64::MAX, 1)] {
             let member = in_process(&native(&format!("{algorithm}, overdraft: true")));
             assert_eq!(
-                admitted(&member, &cost("a", hits)),
+                admitted(&member, "d a=v", hits),
                 expected,
                 "{algorithm}: {hits}"
             );
         }
     }
     let dry = in_process(&native("rate: 1000r/d, overdraft: true, mode: dry_run"));
-    assert_eq!(admitted(&dry, &cost("a", 300)), 30);
+    assert_eq!(admitted(&dry, "d a=v", 300), 30);
 }
 
 #[test]
 fn a_reference_budget_admits_until_it_is_exceeded() {
     for (budget, hits, expected) in [(1_000, 300, 4), (900, 300, 4), (5, 1, 6), (5, u64::MAX, 1)] {
-        assert_eq!(
-            admitted(&reference([budget, 1]), &cost("a", hits)),
-            expected
-        );
+        assert_eq!(admitted(&reference([budget, 1]), "d a=v", hits), expected);
     }
-    let limit = Some(RateLimitOverride {
-        requests_per_unit: 1_000,
-        unit: RateLimitUnit::Hour.into(),
-    });
-    let overridden = RateLimitDescriptor {
-        limit,
-        ..cost("a", 300)
-    };
-    assert_eq!(admitted(&reference([1, 1]), &overridden), 4);
+    assert_eq!(admitted(&reference([1, 1]), "d a=v@1000/HOUR", 300), 4);
 }
 
 proptest! {
@@ -132,13 +106,8 @@ proptest! {
 #[test]
 fn an_ordinary_denied_request_charges_no_reference_limit() {
     let member = reference([2, 100]);
-    let both = request(
-        "d",
-        vec![descriptor(&[("a", "v")]), descriptor(&[("b", "v")])],
-    );
-    let answers: Vec<_> = (0..10).map(|_| member.engine().answer(&both)).collect();
-    assert_eq!(codes(&answers[9]), [Code::OverLimit, Code::Ok]);
-    assert_eq!(answers[9].statuses[1].limit_remaining, 98);
+    member.hit_times("d a=v b=v", 9);
+    member.expect("d a=v b=v", "a 0 OVER, b 98");
 }
 
 #[test]
@@ -146,31 +115,25 @@ fn only_the_rule_with_overdraft_records_a_denied_request() {
     let other = "- {name: calls, domain: d, rate: 50r/d, descriptors: [{key: b}]}\n";
     for copies in [1, 300] {
         let member = in_process(&(native("rate: 10r/d, overdraft: true") + other));
-        let ask = |descriptors| member.engine().answer(&request("d", descriptors));
-        ask([vec![cost("a", 11); copies], vec![cost("b", 5)]].concat());
-        let answer = ask(vec![cost("a", 0), cost("b", 0)]);
-        assert_eq!(codes(&answer), [Code::OverLimit, Code::Ok]);
-        assert_eq!(answer.statuses[1].limit_remaining, 50);
+        member.hit(&format!("d{} b=v*5", " a=v*11".repeat(copies)));
+        member.expect("d a=v*0 b=v*0", "tokens 0 OVER, calls 50");
         assert_eq!(member.engine().policy().counts(0).hits, 11 * copies as u64);
     }
 }
 
-#[tokio::test]
-async fn a_rule_without_overdraft_warns_once_it_sees_the_pattern() {
+#[test]
+fn a_rule_without_overdraft_warns_once_it_sees_the_pattern() {
     let member = Member::start(&native("rate: 100r/d"));
-    member.ask(request("d", vec![cost("a", 300)])).await;
-    member.ask(request("d", vec![cost("a", 0)])).await;
+    member.hit("d a=v*300");
+    member.hit("d a=v*0");
     assert!(!member.log().contains("overdraft"));
-    member.ask(request("d", vec![cost("a", 300)])).await;
+    member.hit("d a=v*300");
     let line = member.log_line("set overdraft: true");
-    assert!(
-        line.contains("WARN") && line.contains("rule=\"tokens\""),
-        "{line}"
-    );
+    line.assert_contains_all(&["WARN", "rule=\"tokens\""]);
 }
 
-#[tokio::test]
-async fn explain_and_diff_show_overdraft_and_record_nothing() {
+#[test]
+fn explain_and_diff_show_overdraft_and_record_nothing() {
     let member = Member::start(&native("rate: 100r/d, overdraft: true"));
     let explain = |hits| {
         member
@@ -179,15 +142,12 @@ async fn explain_and_diff_show_overdraft_and_record_nothing() {
     };
     assert!(explain(300).contains("denies, and records the hits"));
     assert!(explain(0).contains("\"used\":0,\"verdict\":\"allows\""));
-    member.ask(request("d", vec![cost("a", 100)])).await;
+    member.hit("d a=v*100");
     assert!(explain(0).contains("the budget is spent"));
     let old = member.scratch.file("old.yaml", &native("rate: 100r/d"));
     let new = member.scratch.0.join("gabiond.yaml");
     let diff = String::from_utf8(run(&["check", text(&new), "--diff", text(&old)]).stdout).unwrap();
-    assert!(
-        diff.contains("overdraft false -> true; its counts are kept"),
-        "{diff}"
-    );
+    diff.assert_contains("overdraft false -> true; its counts are kept");
 }
 
 #[test]
@@ -199,18 +159,11 @@ fn every_reset_of_a_denial_is_its_retry_after() {
     ] {
         for (overdraft, hits) in [(false, 1), (false, 5), (true, 0), (true, 5)] {
             let member = in_process(&native(&format!("{algorithm}, overdraft: {overdraft}")));
-            let ask = |hits| member.engine().answer(&request("d", vec![cost("a", hits)]));
-            ask(10);
-            let answer = ask(hits);
-            let reset = answer.statuses[0].duration_until_reset.unwrap().seconds;
+            member.hit("d a=v*10");
+            let answer = member.hit(&format!("d a=v*{hits}"));
+            let (headers, reset) = (headers(&answer), reset(&answer).to_string());
             for name in ["retry-after", "x-ratelimit-reset"] {
-                let mut headers = answer.response_headers_to_add.iter();
-                let value = &headers.find(|header| header.key == name).unwrap().value;
-                assert_eq!(
-                    *value,
-                    reset.to_string(),
-                    "{name}: {algorithm}, {hits} hits"
-                );
+                assert_eq!(headers[name], reset, "{name}: {algorithm}, {hits} hits");
             }
         }
     }

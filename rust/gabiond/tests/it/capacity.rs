@@ -1,11 +1,9 @@
 //! Memory, evictions, large policies, and the agreement of `check` with start-up.
 
-use crate::common::{ended_with, in_process, run, text, Member, Scratch, GOSSIP, PORTS};
+use crate::common::*;
 use gabion::rule::parse_size_bytes;
 use gabion::table::SubSpec;
 use gabion_server::config::{Config, Variables};
-use gabion_server::protocol::{descriptor, request, Code};
-use serde_json::Value;
 
 const PER_ADDRESS: &str =
     "limits:\n- {name: ip, domain: d, rate: 2r/h, descriptors: [{key: ip}]}\n";
@@ -26,12 +24,8 @@ fn after<'t>(text: &'t str, start: &str) -> &'t str {
 
 /// The total that `check` states, in bytes.
 fn stated(config: &str) -> u64 {
-    let output = run(&["check", text(&Scratch::new().file("g.yaml", config))]);
-    ended_with(&output, 0);
-    after(&String::from_utf8_lossy(&output.stdout), "\nmemory: ")
-        .parse::<u64>()
-        .unwrap()
-        << 20
+    let output = check(config).unwrap();
+    after(&output, "\nmemory: ").parse::<u64>().unwrap() << 20
 }
 
 #[test]
@@ -48,10 +42,7 @@ fn check_and_snapshot_state_one_total_that_follows_the_table_size() {
     assert!(total < 80 << 20, "{small}");
     assert!(stated(&config("table_bytes: 1m, max_cells: 4000000")) > total + (200 << 20));
 
-    member
-        .scratch
-        .file("gabiond.yaml", &(config("table_bytes: 8Mi") + PORTS));
-    assert_eq!(member.send("POST", "/reload", "").0, 200);
+    member.reload(&(config("table_bytes: 8Mi") + PORTS));
     assert_eq!(memory()["table_bytes"], 8 << 20);
     assert!(memory()["gossip_bytes"].as_u64() > small["gossip_bytes"].as_u64());
 }
@@ -59,14 +50,6 @@ fn check_and_snapshot_state_one_total_that_follows_the_table_size() {
 /// A large policy with a sliding window, which has the largest cell budget.
 fn demanding_policy() -> String {
     tenants(1_000) + "- {name: s, domain: d, rate: 9r/h, bucket: 1m, descriptors: [{key: s}]}\n"
-}
-
-fn deployed(path: &str) -> String {
-    std::fs::read_to_string(format!(
-        "{}/../../deploy/{path}",
-        env!("CARGO_MANIFEST_DIR")
-    ))
-    .unwrap()
 }
 
 /// The memory limit of a manifest's first container.
@@ -83,7 +66,7 @@ fn the_memory_limits_of_gabionds_manifests_cover_the_stated_total() {
         "helm/gabion/ci/production-values.yaml",
         "kubernetes/base/gabion.yaml",
     ] {
-        let manifest = deployed(path);
+        let manifest = source(&format!("deploy/{path}"));
         assert!(!manifest.contains("max_cells:"), "{path}");
         let (policy, table) = (demanding_policy(), after(&manifest, "table_bytes: "));
         let total = stated(&format!(
@@ -103,14 +86,16 @@ fn the_memory_limits_of_nginxs_manifests_cover_the_stated_total() {
     let policy = Config::parse("policy", &demanding_policy(), &Variables::default()).unwrap();
     let rules: Vec<_> = policy.rules.rules().iter().map(SubSpec::least).collect();
     for (directory, name) in [("nginx", "nginx"), ("overlays/nginx-sidecar", "app")] {
-        let conf = deployed(&format!("kubernetes/{directory}/nginx.conf"));
+        let conf = source(&format!("deploy/kubernetes/{directory}/nginx.conf"));
         assert!(!conf.contains("max_cells"), "{directory}");
         let zone = parse_size_bytes(after(&conf, "zone=gabion:")).unwrap();
         let mut tunables = gabion::node::Tunables::default();
         gabion::driver::size_tunables(&mut tunables, zone, &rules, None);
         // A reload briefly holds a second zone.
         let total = gabion::driver::memory_bound(zone, &rules, &tunables) + zone + NGINX_ITSELF;
-        let limit = memory_limit(&deployed(&format!("kubernetes/{directory}/{name}.yaml")));
+        let limit = memory_limit(&source(&format!(
+            "deploy/kubernetes/{directory}/{name}.yaml"
+        )));
         assert!(total <= limit, "{directory} needs {} MiB", total >> 20);
     }
 }
@@ -121,10 +106,7 @@ async fn evicting_live_counts_is_logged_with_the_remedy() {
     let keys = (0..3_000).map(|n| descriptor(&[("ip", &n.to_string())]));
     member.ask(request("d", keys.collect())).await;
     let line = member.log_line("evicted");
-    assert!(
-        line.contains("WARN") && line.contains("storage.table_bytes"),
-        "{line}"
-    );
+    line.assert_contains_all(&["WARN", "storage.table_bytes"]);
     assert!(member.snapshot()["table"]["evicted_rows"].as_u64().unwrap() > 0);
 }
 
@@ -135,7 +117,7 @@ fn check_refuses_what_start_up_refuses_in_the_same_words() {
     for (config, reason) in [
         (
             format!("{PORTS}storage: {{table_bytes: 64k}}\n{}", tenants(5_000)),
-            "storage.table_bytes",
+            "storage.table_bytes: 65536 bytes are too small: 5001 rules need",
         ),
         (
             format!("envoy_bind: {socket}\nadmin_bind: {socket}\nlimits: []"),
@@ -143,8 +125,8 @@ fn check_refuses_what_start_up_refuses_in_the_same_words() {
         ),
     ] {
         let file = scratch.file("g.yaml", &config);
-        let checked = ended_with(&run(&["check", text(&file)]), 1);
-        let started = ended_with(&run(&[text(&file)]), 1);
+        let checked = failure(&["check", text(&file)]);
+        let started = failure(&[text(&file)]);
         assert!(
             started.contains(reason) && checked.ends_with(&started),
             "{checked}{started}"
@@ -160,15 +142,10 @@ fn idle_rules_leave_the_table_to_a_busy_one() {
     assert_eq!(answers.filter(|code| *code == Code::Ok).count(), 10_000);
 }
 
-#[tokio::test]
-async fn fifty_thousand_rules_are_served_at_default_settings() {
+#[test]
+fn fifty_thousand_rules_are_served_at_default_settings() {
     let member = Member::start(&(tenants(49_999) + GOSSIP));
-    for expected in [Code::Ok, Code::Ok, Code::OverLimit] {
-        let answer = member
-            .ask(request("d", vec![descriptor(&[("t", "t49998")])]))
-            .await;
-        assert_eq!(answer.overall_code(), expected);
-    }
+    assert_eq!(member.room("d t=t49998"), 2);
     let metrics = member.get("/metrics").1;
     assert!(metrics.contains("\ngabion_rules 50000\n") && metrics.len() < 1 << 20);
     let explained = member.get("/explain?domain=d&descriptor=t=t49998").1;

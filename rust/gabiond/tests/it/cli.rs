@@ -1,25 +1,14 @@
 //! The commands of the binary, against real members.
 
-use crate::common::{ended_with, run, text, Member, Scratch};
-use gabion_server::protocol::{descriptor, request, Code};
+use crate::common::*;
 
 const RULES: &str = "limits:\n- {name: ip, domain: edge, rate: 3r/h, descriptors: [{key: ip}]}\n";
 
-fn stdout(arguments: &[&str]) -> String {
-    let output = run(arguments);
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{arguments:?}: {stderr}");
-    String::from_utf8(output.stdout).unwrap()
-}
-
-#[tokio::test]
-async fn top_shows_a_member_s_rules_and_ends_after_its_pages() {
+#[test]
+fn top_shows_a_member_s_rules_and_ends_after_its_pages() {
     let member = Member::start(RULES);
     let admin = member.admin.to_string();
-    let call = request("edge", vec![descriptor(&[("ip", "1.2.3.4")])]);
-    for _ in 0..4 {
-        member.ask(call.clone()).await;
-    }
+    member.hit_times("edge ip=1.2.3.4", 4);
     let page = stdout(&["top", "--member", &admin, "-n", "1", "-d", "0.1"]);
     for word in ["gabiond 0.1.0", "ready", "NAME", "\nip ", "counts alone"] {
         assert!(page.contains(word), "{word}: {page}");
@@ -39,8 +28,8 @@ const LAYERS: &str = "limits:
 response_headers: always
 ";
 
-#[tokio::test]
-async fn explain_says_what_would_happen_and_charges_nothing() {
+#[test]
+fn explain_says_what_would_happen_and_charges_nothing() {
     let member = Member::start(LAYERS);
     let admin = member.admin.to_string();
     let explain = |more: &[&str]| {
@@ -51,43 +40,23 @@ async fn explain_says_what_would_happen_and_charges_nothing() {
     for _ in 0..3 {
         let fresh = explain(&[]);
         assert!(fresh.contains("ip: allows (0 of 3 used, 3 left"), "{fresh}");
-        assert!(
-            fresh.contains("route: does not apply: the descriptor lacks route"),
-            "{fresh}"
-        );
+        fresh.assert_contains("route: does not apply: the descriptor lacks route");
         assert!(fresh.contains("answer: OK"), "{fresh}");
         assert!(!fresh.contains("other"), "{fresh}");
     }
-    let call = request("edge", vec![descriptor(&[("ip", "1.2.3.4")])]);
-    for _ in 0..3 {
-        assert_eq!(
-            member.ask(call.clone()).await.overall_code,
-            i32::from(Code::Ok)
-        );
-    }
+    member.expect("edge*3 ip=1.2.3.4", "ip 0");
     let used = explain(&["ip=1.2.3.4,ip=5"]);
     assert!(used.contains("ip: denies (3 of 3 used, 0 left"), "{used}");
     assert!(used.contains("watched: allows (0 of 2"), "{used}");
-    assert!(
-        used.contains("answer: OVER_LIMIT") && used.contains("retry-after: "),
-        "{used}"
-    );
+    used.assert_contains_all(&["answer: OVER_LIMIT", "retry-after: "]);
     let many = explain(&["ip=1,ip=2", "--hits", "3"]);
     assert!(many.contains("watched: would deny: dry run"), "{many}");
     let gold = explain(&["tier=gold"]);
     assert!(gold.contains("free: allows: unlimited"), "{gold}");
-    assert!(
-        gold.contains("tier: does not apply: the unlimited rule free exempts"),
-        "{gold}"
-    );
+    gold.assert_contains("tier: does not apply: the unlimited rule free exempts");
     let json: serde_json::Value = serde_json::from_str(&explain(&["--json"])).unwrap();
     assert_eq!(json["answer"]["code"], "OVER_LIMIT");
-    let counts = &member.snapshot()["decisions"];
-    assert_eq!(
-        (&counts["allowed"], &counts["denied"]),
-        (&3.into(), &0.into()),
-        "{counts}"
-    );
+    member.snapshot()["decisions"].assert_fields("allowed=1 denied=0");
     let wrong = run(&["explain", "--member", &admin, "edge", "ip"]);
     assert!(ended_with(&wrong, 1).contains("write key=value,key=value"));
 }
@@ -97,10 +66,7 @@ fn explain_reads_a_configuration_without_a_member() {
     let scratch = Scratch::new();
     let file = scratch.file("dry.yaml", LAYERS);
     let said = stdout(&["explain", "--config", text(&file), "edge", "route=api,ip=1"]);
-    assert!(
-        said.contains("route: allows (0 of 9 used, 9 left"),
-        "{said}"
-    );
+    said.assert_contains("route: allows (0 of 9 used, 9 left");
     assert!(!said.contains("over-admission"), "it counts alone: {said}");
     let shared = "gossip: {bind: '127.0.0.1:7946', cluster_id: x}\n\
                   discovery: {static: ['10.0.0.2:7946', '10.0.0.3:7946']}\n";
@@ -143,57 +109,40 @@ fn explain_reads_policy_files_without_a_member() {
         let first = ["explain", "--config", text(&file), "registry"];
         stdout(&[&first, more].concat())
     };
-    let has = |said: &str, parts: &[&str]| {
-        for part in parts {
-            assert!(said.contains(part), "{part}: {said}");
-        }
-    };
     let pull = "path=/v2/a/manifests/x?y=1,peer=192.0.2.7,user=ann";
     let denied = explain(&[pull, "--hits", "4"]);
-    has(
-        &denied,
-        &[
-            "registry_global: denies (0 of 3 used, 3 left, reset in 0 s; the request costs 4 \
+    denied.assert_contains_all(&[
+        "registry_global: denies (0 of 3 used, 3 left, reset in 0 s; the request costs 4 \
              hits)",
-            "one counter for all, key ",
-            "counter of client_ip=192.0.2.7, key ",
-            "admin_global: does not apply: only_if does not hold: path=/admin/* (path is \
+        "one counter for all, key ",
+        "counter of client_ip=192.0.2.7, key ",
+        "admin_global: does not apply: only_if does not hold: path=/admin/* (path is \
              \"/v2/a/manifests/x\")",
-            "strict: does not apply: if_flag: the flag strict is off for this request",
-            "teams: allows (0 of 50 used",
-            "counter of client_ip=192.0.2.7, limit by team, key ",
-            "failed: allows; charged when the response is known",
-            "answer: OVER_LIMIT",
-            "docker-distribution-api-version: registry/2.0",
-        ],
-    );
+        "strict: does not apply: if_flag: the flag strict is off for this request",
+        "teams: allows (0 of 50 used",
+        "counter of client_ip=192.0.2.7, limit by team, key ",
+        "failed: allows; charged when the response is known",
+        "answer: OVER_LIMIT",
+        "docker-distribution-api-version: registry/2.0",
+    ]);
     assert!(explain(&[pull]).contains("answer: OK"));
     let exempt = explain(&["path=/v2/a,peer=127.0.0.1,forwarded=10.1.2.3"]);
-    has(
-        &exempt,
-        &[
-            "pulls: does not apply: except_if holds: client_ip in 10.0.0.0/8",
-            "counter of client_ip=10.1.2.3, key ",
-            "teams: allows (0 of 5 used",
-            "answer: OK",
-        ],
-    );
+    exempt.assert_contains_all(&[
+        "pulls: does not apply: except_if holds: client_ip in 10.0.0.0/8",
+        "counter of client_ip=10.1.2.3, key ",
+        "teams: allows (0 of 5 used",
+        "answer: OK",
+    ]);
     let late = explain(&["path=/v2/a,peer=192.0.2.7,status=401"]);
-    has(
-        &late,
-        &[
-            "pulls: does not apply: the response is known, and the rule was charged before it",
-            "failed: charged: the response is known (0 of 5 used",
-        ],
-    );
+    late.assert_contains_all(&[
+        "pulls: does not apply: the response is known, and the rule was charged before it",
+        "failed: charged: the response is known (0 of 5 used",
+    ]);
     let unknown = explain(&["user=bob"]);
-    has(
-        &unknown,
-        &[
-            "pulls: does not apply: only_if does not hold: path=/v2/* (path is absent)",
-            "teams: does not apply: the request has no client_ip",
-        ],
-    );
+    unknown.assert_contains_all(&[
+        "pulls: does not apply: only_if does not hold: path=/v2/* (path is absent)",
+        "teams: does not apply: the request has no client_ip",
+    ]);
 }
 
 #[test]
@@ -218,7 +167,7 @@ fn check_says_what_a_reload_would_change() {
     let same = stdout(&["check", text(&old), "--diff", text(&old)]);
     assert_eq!(same, "no rule changes\n");
     let bad = scratch.file("bad.yaml", "limits: 7\n");
-    assert!(ended_with(&run(&["check", text(&old), "--diff", text(&bad)]), 1).contains("bad.yaml"));
+    assert!(failure(&["check", text(&old), "--diff", text(&bad)]).contains("bad.yaml"));
 }
 
 const MAIL: &str = "domain: mail
@@ -250,10 +199,7 @@ fn check_and_import_read_a_directory_of_the_reference_service() {
         "no rule changes\n"
     );
     let changed = diff(text(&wider.0));
-    assert!(
-        changed.contains("rule to of domain mail: rate 4r/d -> 3r/d"),
-        "{changed}"
-    );
+    changed.assert_contains("rule to of domain mail: rate 4r/d -> 3r/d");
     let dry = stdout(&["explain", "--reference", text(&good.0), "mail", "to=x"]);
     assert!(dry.contains("to: allows (0 of 3 used"), "{dry}");
 }
@@ -271,7 +217,7 @@ fn all_faults_of_all_files_of_a_directory_are_said_at_once() {
     );
     for command in [&["check", "--reference"][..], &["import"]] {
         let all: Vec<&str> = command.iter().copied().chain([text(&bad.0)]).collect();
-        let stderr = ended_with(&run(&all), 1);
+        let stderr = failure(&all);
         for fault in [
             "one.yaml:3:4: descriptors[0].kee: unknown key; did you mean key?",
             "one.yaml:4:29: descriptors[1].share_threshold: ",
@@ -299,12 +245,7 @@ fn check_warns_of_rules_that_never_apply() {
 fn a_member_that_is_not_there_is_said_with_what_to_try() {
     let address = gabion_testkit::port::reserve().unwrap().to_string();
     for command in [&["top", "-n", "1"][..], &["reset", "x"]] {
-        let arguments: Vec<&str> = command
-            .iter()
-            .copied()
-            .chain(["--member", &address])
-            .collect();
-        let stderr = ended_with(&run(&arguments), 1);
+        let stderr = failure(&[command, &["--member", &address]].concat());
         assert!(stderr.contains("Is the member running"), "{stderr}");
     }
     let stderr = ended_with(&run(&["top", "--member", "nowhere"]), 2);
@@ -323,6 +264,8 @@ fn a_member_that_is_not_there_is_said_with_what_to_try() {
 #[test]
 fn completions_and_man_pages_know_every_command() {
     let help = stdout(&["--help"]);
+    help.assert_contains_all(&["--ports-file", "GABION_GOSSIP_BIND"]);
+    ended_with(&run(&[]), 2);
     let scratch = Scratch::new();
     stdout(&["man", text(&scratch.0)]);
     let page = stdout(&["man"]);
@@ -336,17 +279,14 @@ fn completions_and_man_pages_know_every_command() {
         let own = scratch.0.join(format!("gabiond-{command}.1"));
         assert!(std::fs::read_to_string(own).unwrap().contains(command));
     }
-    assert!(ended_with(&run(&["man", "/no/such/folder"]), 1).contains("/no/such/folder"));
+    assert!(failure(&["man", "/no/such/folder"]).contains("/no/such/folder"));
 }
 
 #[test]
 fn the_version_says_what_it_was_built_from() {
     let version = stdout(&["--version"]);
     let target = std::env::consts::ARCH;
-    assert!(
-        version.contains(target) && version.contains("0.1.0 ("),
-        "{version}"
-    );
+    version.assert_contains_all(&[target, "0.1.0 ("]);
 }
 
 #[test]
@@ -355,7 +295,7 @@ fn errors_of_a_member_are_put_in_terms_of_the_command_line() {
     let usage = "400: limit overrides can only be reset one by one\nusage: gabiond reset ";
     for (port, expected) in [("admin", usage), ("json", "not from the admin API")] {
         let address = member.ports.get(port).unwrap().to_string();
-        let error = ended_with(&run(&["reset", "override:day", "--member", &address]), 1);
+        let error = failure(&["reset", "override:day", "--member", &address]);
         assert!(error.contains(expected), "{error}");
     }
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use crate::common::*;
 use gabion::admit::headers::Families;
-use gabion::rule::policy::yaml;
 use gabion_server::config::{Answers, Config, ConfigError, Variables, When};
 
 const LIMITS: &str = "limits:\n- {name: ip, domain: edge, rate: 10r/s, \
@@ -51,10 +51,13 @@ fn a_deployed_file_with_every_knob_loads_and_says_what_is_not_needed() {
          peer_capacity: 10, max_descriptor_count: 8, max_descriptor_bytes: 4k, \
          max_key_bytes: 1024, table_bytes: 8m}}\n\
          runtime: {{rng_seed: 7, node_id_seed: web-1, worker_threads: 3, \
-         clock_ahead: 30s}}\n"
+         clock_ahead: 30s}}\n\
+         server: {{keepalive_interval: off, idle_timeout: off, max_connection_age: 1h, \
+         socket_mode: 0o666}}\n"
     );
     let config = load(&text).unwrap();
-    assert!(config.admin_bind.is_none());
+    assert!(config.admin_bind.is_none() && config.server.keepalive_interval.is_none());
+    assert_eq!(config.server.socket_mode, 0o666);
     assert_eq!(config.drain_timeout, Duration::from_secs(2));
     assert_eq!(config.storage.max_descriptor_count, 8);
     assert_eq!(config.storage.max_descriptor_bytes, 4096);
@@ -80,14 +83,8 @@ fn a_deployed_file_with_every_knob_loads_and_says_what_is_not_needed() {
     assert_eq!(kubernetes.watched.port.to_string(), "gossip");
     assert_eq!(kubernetes.peers_max, Some(10));
     let needed = ["peer_capacity", "service_allow", "namespace_allow"];
-    assert!(
-        !config
-            .notices
-            .iter()
-            .any(|n| needed.iter().any(|key| n.contains(key))),
-        "{:?}",
-        config.notices
-    );
+    let notices = config.notices.concat();
+    assert!(!needed.iter().any(|key| notices.contains(key)), "{notices}");
 }
 
 #[test]
@@ -112,40 +109,9 @@ fn discovery_by_kubernetes_is_on_when_something_is_named_or_when_it_is_switched_
     }
     let port = with("kubernetes: true, gossip_port: 7946").unwrap();
     assert_eq!(port.watched.port.to_string(), "7946");
-    for (bad, says) in [
-        (
-            "namespace_allow: [Prod]",
-            "discovery.namespace_allow: \"Prod\" is no namespace",
-        ),
-        (
-            "service_allow: [a/b/c]",
-            "discovery.service_allow: \"a/b/c\" is no Service",
-        ),
-        ("gossip_port: 0", "discovery.gossip_port: \"0\" is no port"),
-        ("kubernetes: perhaps", "discovery.kubernetes"),
-        (
-            "namespace_allow: [a], service_allow: [b/c]",
-            "namespace_allow lacks the namespace",
-        ),
-        ("self_addr: pod", "discovery.self_addr"),
-    ] {
-        let text = format!("{LIMITS}gossip: {{bind: ':0'}}\ndiscovery: {{{bad}}}\n");
-        let error = refusal(&text);
-        assert!(error.contains(says), "{bad}: {error}");
-    }
     // A file that never had gossip loads on.
     let alone = load(&format!("{LIMITS}discovery: {{namespace_allow: [a]}}\n")).unwrap();
     assert!(alone.gossip.is_none());
-}
-
-#[test]
-fn case_01_a_misspelt_key_is_refused_with_line_column_and_suggestion() {
-    let error = refusal(&format!("envoy_bnd: 127.0.0.1:1\n{LIMITS}"));
-    assert!(error.contains("g.yaml:1:1: envoy_bnd"), "{error}");
-    assert!(error.contains("did you mean envoy_bind?"), "{error}");
-    let error = refusal(&format!("{LIMITS}gossip:\n  bind: ':1'\n  fanuot: 3\n"));
-    assert!(error.contains("g.yaml:5:3: gossip.fanuot"), "{error}");
-    assert!(error.contains("did you mean fanout?"), "{error}");
 }
 
 #[test]
@@ -170,54 +136,76 @@ fn every_fault_is_reported_at_once_in_the_order_of_the_file() {
     );
 }
 
+/// A setting, its value, and parts of the only error.
+const ERRORS: &str = r#"
+envoy_bnd | 127.0.0.1:1 | g.yaml:1:1: envoy_bnd | did you mean envoy_bind?
+envoy_bind | 127.0.0.1:65536
+envoy_bind | unix:run/x | g.yaml:1:13: envoy_bind | absolute path
+envoy_bind | unix:/run/ | is a directory
+envoy_bind | nowhere | unix:/path/of/socket
+admin_bind | unix:/LONG | at most 107
+drain_timeout | 5
+drain_timeout | 2h
+response_headers | alwys | did you mean always?
+response_headers | [x, iets] | did you mean ietf?
+response_headers | [denied, off] | keep one
+response_headers | [off, x] | off sends none
+server.max_connections | 0 | outside 1
+server.max_conections | 5 | did you mean max_connections?
+server.socket_mode | 0888 | 0660
+server.socket_mode | 1777 | 0660
+server.keepalive_timeout | off | off
+server.keepalive_interval | 1ms | 10ms
+server.idle_timeout | 30s | keepalive_interval
+server.max_request_bytes | 1g | 64
+server.reflection | maybe | true
+tls | {cert_file: /a} | tls.key_file | required
+tls.cert_file | /a, key_file: /b | cannot be read
+storage.max_descriptor_count | 4294967297
+storage.max_cells | 4294967296
+storage.table_bytes | 99999999999999999999
+runtime.worker_threads | 0
+runtime.rng_seed | 18446744073709551616
+gossip | {cluster_id: a} | gossip.bind
+gossip.fanuot | 3 | g.yaml:1:10: | did you mean fanout?
+gossip.cluster_id_hash | 18446744073709551616
+gossip.cluster_id_hash | -1
+gossip.cluster_id_hash | 1, cluster_id: a | keep one of them
+gossip.target_err_bps | 10001
+gossip.send_queue_capacity | 4294967296
+gossip.fanout | some
+gossip.tick_interval | 10
+discovery | {static: ['10.0.0.1:1']} | without a gossip section
+discovery.dns | 'a b:1'
+discovery.static | ['10.0.0.1:0']
+discovery.namespace_allow | [Prod] | "Prod" is no namespace
+discovery.service_allow | [a/b/c] | "a/b/c" is no Service
+discovery.service_allow | [b/c], namespace_allow: [a] | namespace_allow lacks the namespace
+discovery.gossip_port | 0 | "0" is no port
+discovery.kubernetes | perhaps
+discovery.self_addr | pod"#;
+
 #[test]
-fn case_61_numbers_out_of_range_are_refused_and_never_truncated() {
-    for (text, key) in [
-        ("envoy_bind: 127.0.0.1:65536\n", "envoy_bind"),
-        (
-            "storage: {max_descriptor_count: 4294967297}\n",
-            "storage.max_descriptor_count",
-        ),
-        ("storage: {max_cells: 4294967296}\n", "storage.max_cells"),
-        (
-            "storage: {table_bytes: 99999999999999999999}\n",
-            "storage.table_bytes",
-        ),
-        ("runtime: {worker_threads: 0}\n", "runtime.worker_threads"),
-        (
-            "runtime: {rng_seed: 18446744073709551616}\n",
-            "runtime.rng_seed",
-        ),
-        ("drain_timeout: 5\n", "drain_timeout"),
-        ("drain_timeout: 2h\n", "drain_timeout"),
-        (
-            "gossip: {bind: ':1', cluster_id_hash: 18446744073709551616}\n",
-            "cluster_id_hash",
-        ),
-        (
-            "gossip: {bind: ':1', cluster_id_hash: -1}\n",
-            "cluster_id_hash",
-        ),
-        (
-            "gossip: {bind: ':1', target_err_bps: 10001}\n",
-            "target_err_bps",
-        ),
-        (
-            "gossip: {bind: ':1', send_queue_capacity: 4294967296}\n",
-            "send_queue_capacity",
-        ),
-        ("gossip: {bind: ':1', fanout: some}\n", "fanout"),
-        ("gossip: {bind: ':1', tick_interval: 10}\n", "tick_interval"),
-        ("gossip: {bind: ':1'}\ndiscovery: {dns: 'a b:1'}\n", "dns"),
-        (
-            "gossip: {bind: ':1'}\ndiscovery: {static: ['10.0.0.1:0']}\n",
-            "static",
-        ),
-    ] {
-        let error = refusal(&format!("{LIMITS}{text}"));
+fn a_bad_setting_is_refused_with_its_key_and_advice() {
+    for row in ERRORS.replace("LONG", &"x".repeat(200)).lines().skip(1) {
+        let cells = Vec::from_iter(row.split(" | "));
+        let (path, value) = (cells[0], cells[1]);
+        let yaml = match path.split_once('.') {
+            None => format!("{path}: {value}"),
+            Some(("gossip", key)) => format!("gossip: {{{key}: {value}, bind: ':1'}}"),
+            Some((section, key)) => format!("{section}: {{{key}: {value}}}\n{GOSSIP}"),
+        };
+        let error = refusal(&format!("{yaml}\n{LIMITS}"));
         assert_eq!(error.lines().count(), 1, "{error}");
-        assert!(error.contains(key), "{error}");
+        error.assert_contains(path);
+        error.assert_contains_all(&cells[2..]);
     }
+    refusal("admin_tls: {key_fil: /b}")
+        .assert_contains("admin_tls.key_fil: unknown key; did you mean key_file?");
+    let same = LIMITS[8..].replace("name: ip", "name: b, limiter: ip");
+    let error = refusal(&format!("{LIMITS}{same}"));
+    error.assert_contains_all(&["g.yaml:3:3", "g.yaml:2:3"]);
+    assert_eq!(error.lines().count(), 1, "{error}");
 }
 
 #[test]
@@ -234,8 +222,6 @@ fn case_61_cluster_ids_in_hexadecimal_and_decimal_are_the_same() {
         tag("cluster_id_hash: 3735928559")
     );
     assert_eq!(tag("cluster_id: '31'"), tag("cluster_id_hash: 0x1f"));
-    let both = format!("{LIMITS}gossip: {{bind: ':1', cluster_id: a, cluster_id_hash: 1}}\n");
-    assert!(refusal(&both).contains("keep one of them"));
 }
 
 #[test]
@@ -269,17 +255,14 @@ fn a_variable_that_is_nearly_a_setting_is_refused_and_a_strange_one_is_noted() {
     let error = load_with(LIMITS, &[("GABION_GOSIP_BIND", ":1")])
         .unwrap_err()
         .to_string();
-    assert!(
-        error.contains("did you mean GABION_GOSSIP_BIND?"),
-        "{error}"
-    );
+    error.assert_contains("did you mean GABION_GOSSIP_BIND?");
     let config = load_with(LIMITS, &[("GABION_SOMETHING_ELSE_ENTIRELY", "1")]).unwrap();
     assert!(config
         .notices
-        .iter()
-        .any(|n| n.contains("GABION_SOMETHING_ELSE_ENTIRELY")));
+        .concat()
+        .contains("GABION_SOMETHING_ELSE_ENTIRELY"));
     let config = load_with(LIMITS, &[("GABION_PORT_8081_TCP_ADDR", "10.0.0.1")]).unwrap();
-    assert!(!config.notices.iter().any(|n| n.contains("GABION_PORT")));
+    assert!(!config.notices.concat().contains("GABION_PORT"));
 }
 
 #[test]
@@ -289,59 +272,20 @@ fn case_06_what_is_no_configuration_is_refused_with_a_clear_word() {
     assert!(refusal("a: [").contains("not YAML"));
     assert!(refusal("{}").contains("limits"), "{}", refusal("{}"));
     assert!(load("limits: []\n").is_ok());
-    let latin1 = yaml::parse_bytes("g.yaml", b"a: 1\nb: \xe9\n").unwrap_err();
-    assert!(
-        latin1[0].to_string().starts_with("g.yaml:2:4: "),
-        "{}",
-        latin1[0]
-    );
-}
-
-#[test]
-fn case_03_two_rules_with_the_same_counters_name_both_places() {
-    let error = refusal(
-        "limits:\n- {name: a, domain: d, limiter: l, rate: 1r/s, descriptors: [{key: k}]}\n\
-         - {name: b, domain: d, limiter: l, rate: 2r/s, descriptors: [{key: k}]}\n",
-    );
-    assert!(
-        error.contains("g.yaml:3:3") && error.contains("g.yaml:2:3"),
-        "{error}"
-    );
-    assert_eq!(error.lines().count(), 1, "{error}");
-}
-
-#[test]
-fn gossip_needs_an_address_and_discovery_needs_gossip() {
-    assert!(refusal(&format!("{LIMITS}gossip: {{cluster_id: a}}\n")).contains("gossip.bind"));
-    let lonely = format!("{LIMITS}discovery: {{static: ['10.0.0.1:1']}}\n");
-    assert!(refusal(&lonely).contains("without a gossip section"));
 }
 
 #[test]
 fn unauthenticated_gossip_outside_loopback_is_said() {
-    let config = load(&format!(
-        "{LIMITS}gossip: {{bind: '0.0.0.0:1', cluster_id: a}}\n"
-    ))
-    .unwrap();
-    assert!(config
-        .notices
-        .iter()
-        .any(|n| n.contains("not authenticated")));
-    assert!(config.notices.iter().any(|n| n.contains("collisions")));
-    let config = load(&format!(
-        "{LIMITS}gossip: {{bind: '127.0.0.1:1', cluster_id: a}}\n"
-    ))
-    .unwrap();
-    assert!(!config
-        .notices
-        .iter()
-        .any(|n| n.contains("not authenticated")));
+    let config = |ip| load(&format!("{LIMITS}gossip: {{bind: '{ip}:1'}}")).unwrap();
+    let notices = |ip| config(ip).notices.concat();
+    notices("0.0.0.0").assert_contains_all(&["not authenticated", "collisions"]);
+    assert!(!notices("127.0.0.1").contains("not authenticated"));
 }
 
 #[test]
 fn a_key_file_that_everybody_can_read_is_said_and_never_quoted() {
     use std::os::unix::fs::PermissionsExt as _;
-    let scratch = crate::common::Scratch::new();
+    let scratch = Scratch::new();
     let file = scratch.file("keys", &format!("1:{}\n", "5a".repeat(32)));
     for (mode, said) in [(0o644, 1), (0o604, 1), (0o640, 0), (0o600, 0)] {
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(mode)).unwrap();
@@ -375,18 +319,6 @@ fn response_headers_take_a_word_or_a_list_and_refuse_the_rest() {
         ..Families::NONE
     };
     assert_eq!(read("[ietf, always, name]").unwrap(), (When::Always, ietf));
-    for (text, said) in [
-        ("alwys", "did you mean always?"),
-        ("[x, iets]", "did you mean ietf?"),
-        ("[denied, off]", "keep one"),
-        ("[off, x]", "off sends none"),
-    ] {
-        let error = read(text).unwrap_err().to_string();
-        assert!(
-            error.contains(said) && error.contains("response_headers"),
-            "{error}"
-        );
-    }
     let config = load_with(LIMITS, &[("GABION_RESPONSE_HEADERS", "always, ietf, name")]);
     assert_eq!(config.unwrap().answers.families, ietf);
     let config = load(&format!("{LIMITS}dynamic_metadata: always\n")).unwrap();
@@ -395,10 +327,7 @@ fn response_headers_take_a_word_or_a_list_and_refuse_the_rest() {
 
 /// A configuration with these policy files beside it, in a folder that is not the current one.
 fn load_beside(config: &str, files: &[(&str, &str)]) -> Result<Config, ConfigError> {
-    let scratch = crate::common::Scratch::new();
-    for (name, text) in files {
-        scratch.file(name, text);
-    }
+    let scratch = directory(files);
     let path = scratch.file("gabiond.yaml", config);
     Config::load(&path, &Variables::default())
 }
@@ -453,23 +382,16 @@ fn what_policy_files_declare_otherwise_or_wrongly_is_refused_with_its_place() {
     }
     let missing = load_beside("rules_file: gone.yaml\n", &[]);
     let missing = missing.unwrap_err().to_string();
-    assert!(
-        missing.contains("gabiond.yaml:1:") && missing.contains("gone.yaml"),
-        "{missing}"
-    );
+    missing.assert_contains_all(&["gabiond.yaml:1:", "gone.yaml"]);
 }
 
 #[test]
 fn a_registrys_block_is_checked_and_expanded_to_a_policy_that_gives_the_same_rules() {
-    let scratch = crate::common::Scratch::new();
+    let scratch = Scratch::new();
     let toml = "[storage]\nx = 1\n[api.rate_limit]\nglobal_rps = 1000.5\ntrusted_proxies = \
                 [\"10.0.0.0/8\"]\n";
     let path = scratch.file("registry.toml", toml);
-    let expand = |path: &std::path::Path| {
-        let output = crate::common::run(&["check", "--expand", crate::common::text(path)]);
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8(output.stdout).unwrap()
-    };
+    let expand = |path: &std::path::Path| stdout(&["check", "--expand", text(path)]);
     let written = expand(&path);
     for text in ["registry_global", "10.0.0.0/8", "TOOMANYREQUESTS"] {
         assert!(written.contains(text), "{text}: {written}");
@@ -486,12 +408,6 @@ fn a_registrys_block_is_checked_and_expanded_to_a_policy_that_gives_the_same_rul
     };
     assert_eq!(digests(&one), digests(&other));
     let bad = scratch.file("bad.toml", "[api.rate_limit]\nper_ip_rsp = 5\n");
-    let said = crate::common::ended_with(
-        &crate::common::run(&["check", crate::common::text(&bad)]),
-        1,
-    );
-    assert!(
-        said.contains("bad.toml:2:1:") && said.contains("per_ip_rps"),
-        "{said}"
-    );
+    let said = failure(&["check", text(&bad)]);
+    said.assert_contains_all(&["bad.toml:2:1:", "per_ip_rps"]);
 }

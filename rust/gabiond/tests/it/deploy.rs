@@ -2,13 +2,10 @@
 //! to do about each alert.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 
 use crate::common::prometheus::{parse, Family};
-use crate::common::{introduce, until, Member};
+use crate::common::*;
 use gabion::rule::policy::yaml::{self, Node};
-use gabion_server::protocol::{descriptor, request};
-use serde_json::Value;
 
 /// Labels that Prometheus adds to each series of a target, and the one of a histogram's buckets.
 const OF_THE_TARGET: [&str; 3] = ["instance", "job", "le"];
@@ -31,22 +28,13 @@ type Exported = BTreeMap<String, Family>;
 fn exported() -> Exported {
     let rules = "limits:\n- {name: ip, domain: edge, rate: 3r/h, \
                  burst: 3, descriptors: [{key: ip}]}\n";
-    let members = [
-        Member::start_gossiping(rules),
-        Member::start_gossiping(rules),
-    ];
-    introduce(&[&members[0], &members[1]]);
+    let members = cluster::<2>(rules);
     until("a round trip and a clock offset were measured", || {
         let page = parse(&members[0].get("/metrics").1);
         let measured = !page["gabion_peer_round_trip_seconds"].series.is_empty()
             && !page["gabion_peer_clock_offset_seconds"].series.is_empty();
         measured.then_some(page)
     })
-}
-
-fn file(name: &str) -> String {
-    let root = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
-    std::fs::read_to_string(root.join(name)).unwrap()
 }
 
 /// What an expression uses: metrics, the labels it names, and the matchers.
@@ -180,19 +168,17 @@ fn is_gabiond_only(expr: &str) -> bool {
     own.split(' ').any(|part| expr.contains(part))
 }
 
-#[tokio::test]
-async fn a_healthy_fast_token_bucket_stays_below_the_bound_alert() {
+#[test]
+fn a_healthy_fast_token_bucket_stays_below_the_bound_alert() {
     let rules = "limits:\n- {name: b, domain: d, rate: 5000r/s, burst: 100, \
                  descriptors: [{key: k}]}\n";
     let members = [(); 2].map(|()| Member::start_gossiping(rules));
     introduce(&[&members[0], &members[1]]);
     let formula = "/ ((gabion_rule_limit_hits >= 100) + 60 * gabion_rule_refill_hits_per_second";
-    assert!(file("deploy/grafana/alerts.yaml").contains(formula));
-    let mut burst = request("d", vec![descriptor(&[("k", "v")])]);
-    burst.hits_addend = 100;
+    assert!(source("deploy/grafana/alerts.yaml").contains(formula));
     let started = std::time::Instant::now();
     loop {
-        members[1].ask(burst.clone()).await;
+        members[1].hit("d*100 k=v");
         let page = parse(&members[0].get("/metrics").1);
         let sum = |name: &str| page[name].series.values().sum::<f64>();
         let bound = sum("gabion_rule_over_admission_bound_hits");
@@ -204,7 +190,7 @@ async fn a_healthy_fast_token_bucket_stays_below_the_bound_alert() {
             assert!(bound / (limit + 60.0 * refill) < 0.5, "{bound}");
             return;
         }
-        assert!(started.elapsed() < crate::common::PATIENCE, "{bound}");
+        assert!(started.elapsed() < PATIENCE, "{bound}");
     }
 }
 
@@ -217,8 +203,8 @@ fn text<'n>(node: &'n Node, key: &str) -> &'n str {
 #[test]
 fn the_alerts_ask_for_what_is_exported_and_the_manual_helps_with_each() {
     let exported = exported();
-    let alerts = yaml::parse("alerts.yaml", &file("deploy/grafana/alerts.yaml")).unwrap();
-    let manual = file("docs/operations/monitoring.md");
+    let alerts = yaml::parse("alerts.yaml", &source("deploy/grafana/alerts.yaml")).unwrap();
+    let manual = source("docs/operations/monitoring.md");
     let groups = alerts.get("groups").and_then(Node::as_list).unwrap();
     let rules = groups[0].get("rules").and_then(Node::as_list).unwrap();
     assert!(rules.len() > 15);
@@ -253,7 +239,7 @@ fn the_alerts_ask_for_what_is_exported_and_the_manual_helps_with_each() {
 #[test]
 fn the_dashboard_asks_for_what_is_exported_and_its_panels_do_not_overlap() {
     let exported = exported();
-    let board: Value = serde_json::from_str(&file("deploy/grafana/gabion.json")).unwrap();
+    let board: Value = serde_json::from_str(&source("deploy/grafana/gabion.json")).unwrap();
     let mut shown = BTreeSet::new();
     let mut places = BTreeSet::new();
     let mut ids = BTreeSet::new();

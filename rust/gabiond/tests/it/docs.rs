@@ -1,7 +1,6 @@
 //! The operator's manual names everything that a member can show.
 
-use crate::common::{introduce, until, Member};
-use serde_json::Value;
+use crate::common::*;
 
 use crate::common::prometheus::parse;
 
@@ -9,11 +8,6 @@ const RULES: &str = "flags: {on: }\nlimits:\n- {name: ip, domain: edge, rate: 3r
                      burst: 3, if_flag: on, \
     descriptors: [{key: ip}], \
                      metric_values: [ip]}\n";
-
-fn page(name: &str) -> String {
-    let path = format!("{}/../../docs/{name}", env!("CARGO_MANIFEST_DIR"));
-    std::fs::read_to_string(path).unwrap()
-}
 
 /// All keys of a value, but those of maps whose keys are data.
 fn keys(value: &Value, found: &mut Vec<String>) {
@@ -29,13 +23,9 @@ fn keys(value: &Value, found: &mut Vec<String>) {
 
 #[test]
 fn every_name_of_the_snapshot_is_in_the_manual() {
-    let members = [
-        Member::start_gossiping(RULES),
-        Member::start_gossiping(RULES),
-    ];
-    introduce(&[&members[0], &members[1]]);
+    let members = cluster::<2>(RULES);
     let snapshot = members[0].snapshot();
-    let manual = page("reference/status.md") + &page("operations/troubleshooting.md");
+    let manual = source("docs/reference/status.md") + &source("docs/operations/troubleshooting.md");
     for part in ["fail_open", "table", "decisions"] {
         let mut names = Vec::new();
         keys(&snapshot[part], &mut names);
@@ -64,7 +54,7 @@ fn every_name_of_the_snapshot_is_in_the_manual() {
 
 /// The rows of the manual's table of metrics: name and labels.
 fn documented_metrics() -> Vec<(String, Vec<String>)> {
-    let manual = page("reference/metrics.md");
+    let manual = source("docs/reference/metrics.md");
     let rows = manual.lines().filter(|line| {
         ["| `gabion_", "| `process_"]
             .iter()
@@ -81,11 +71,7 @@ fn documented_metrics() -> Vec<(String, Vec<String>)> {
 
 #[test]
 fn the_manual_lists_the_metrics_that_there_are_and_no_others() {
-    let members = [
-        Member::start_gossiping(RULES),
-        Member::start_gossiping(RULES),
-    ];
-    introduce(&[&members[0], &members[1]]);
+    let members = cluster::<2>(RULES);
     let documented = documented_metrics();
     // What takes a frame of the peer, or an answer of discovery, which may come later than that.
     let late = [

@@ -7,7 +7,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::common::{gabiond, http, http_get, text, until, Member, Scratch};
+use crate::common::*;
 use rcgen::{generate_simple_self_signed, CertifiedKey};
 
 /// Directories under `docs` whose pages are all run, except for those in `NOT_RUN`.
@@ -165,17 +165,15 @@ struct World {
 impl World {
     fn new() -> Self {
         let member = Member::start(RULES);
-        let ports = std::fs::read_to_string(member.scratch.0.join("ports.json")).unwrap();
-        let ports: serde_json::Value = serde_json::from_str(&ports).unwrap();
         let scratch = Scratch::new();
         std::fs::create_dir_all(scratch.0.join("keys")).unwrap();
         std::fs::create_dir_all(scratch.0.join("man")).unwrap();
         scratch.file("ratelimit/config/mail.yaml", REFERENCE);
-        scratch.file("CONFIG.yaml", &format!("{}{RULES}", crate::common::PORTS));
+        scratch.file("CONFIG.yaml", &format!("{}{RULES}", PORTS));
         scratch.file("FILE.toml", "[api.rate_limit]\nglobal_rps = 500\n");
-        scratch.file("OLD.yaml", &format!("{}{RULES}", crate::common::PORTS));
+        scratch.file("OLD.yaml", &format!("{}{RULES}", PORTS));
         World {
-            json: ports["json"].as_str().unwrap().parse().unwrap(),
+            json: member.ports.get("json").unwrap(),
             member,
             scratch,
         }
@@ -253,9 +251,9 @@ impl World {
             command.env(format!("GABION_{port}_BIND"), "127.0.0.1:0");
         }
         let launch = gabion_testkit::member::launch("gabiond", command, ports.as_ref());
-        let (mut process, ports) = crate::common::block_on(launch).expect(form);
+        let (mut process, ports) = block_on(launch).expect(form);
         let admin = ports.get("admin").unwrap();
-        until(form, || (http_get(admin, "/readyz").0 == 200).then_some(()));
+        wait_for(form, || http_get(admin, "/readyz").0 == 200);
         process.terminate();
         assert_eq!(process.wait().code(), Some(0), "{form}");
     }
@@ -310,7 +308,7 @@ impl World {
             host, "localhost:8080",
             "the port that the document gives to {command}"
         );
-        let (status, answer) = crate::common::http_post(self.json, &format!("/{path}"), body);
+        let (status, answer) = http_post(self.json, &format!("/{path}"), body);
         assert_eq!(status, 200, "{command}: {answer}");
     }
 
@@ -375,10 +373,7 @@ fn every_command_of_the_documents_does_what_it_says() {
 
 #[test]
 fn every_option_of_the_documents_is_known_to_the_binary() {
-    let help = |words: &[&str]| {
-        let output = gabiond().args(words).arg("--help").output().unwrap();
-        String::from_utf8(output.stdout).unwrap()
-    };
+    let help = |words: &[&str]| stdout(&[words, &["--help"]].concat());
     let mut known = help(&[]);
     for command in COMMANDS {
         known += &help(&[command]);
@@ -460,9 +455,7 @@ fn every_configuration_of_the_documents_is_served() {
                 "{name}: say here what this file is:\n{config}"
             );
             let member = Member::start(&config);
-            until("it is ready", || {
-                (member.get("/readyz").0 == 200).then_some(())
-            });
+            wait_for("it is ready", || member.get("/readyz").0 == 200);
             served += 1;
         }
     }

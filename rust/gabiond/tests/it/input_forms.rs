@@ -1,8 +1,7 @@
 //! Configuration as people type it and as editors save it.
 
-use crate::common::{ended_with, in_process, run, text, until, Member, Scratch, GOSSIP};
+use crate::common::*;
 use gabion_server::config::{Config, Variables};
-use gabion_server::protocol::{descriptor, request, Unit};
 
 fn rule(options: &str) -> String {
     format!("limits:\n- {{name: a, domain: d, descriptors: [{{key: k}}], {options}}}\n")
@@ -19,11 +18,8 @@ fn typed_rates_are_reported_to_envoy_in_a_unit_that_is_true() {
         ("5r/11s", (5, Unit::Unknown), 4),
     ] {
         let member = in_process(&(rule(&format!("rate: {rate}")) + "---\n"));
-        let answer = member
-            .engine()
-            .answer(&request("d", vec![descriptor(&[("k", "v")])]));
-        let limit = answer.statuses[0].current_limit.as_ref().unwrap();
-        assert_eq!((limit.requests_per_unit, limit.unit()), shown, "{rate}");
+        let answer = member.hit("d k=v");
+        assert_eq!(limit(&answer), shown, "{rate}");
         assert_eq!(answer.statuses[0].limit_remaining, remaining, "{rate}");
     }
 }
@@ -82,10 +78,7 @@ fn every_file_may_have_a_byte_order_mark_and_windows_line_ends() {
         assert!(loaded.admin_token.unwrap().is(SECRET.as_bytes()));
         let member = Member::start(&config);
         let admin = member.admin.to_string();
-        ended_with(
-            &run(&["reset", "a", "--member", &admin, "--token-file", &secret]),
-            0,
-        );
+        stdout(&["reset", "a", "--member", &admin, "--token-file", &secret]);
     }
 }
 
@@ -121,9 +114,7 @@ fn key_and_peer_files_may_end_their_lines_with_a_carriage_return() {
     let peer = Member::start(&config);
     let peers = scratch.file("peers", &format!("# peers\r{}\r", peer.gossip.unwrap()));
     let member = Member::start(&format!("{config}discovery: {{file: {}}}", text(&peers)));
-    until("the peer is up", || {
-        (member.snapshot()["gossip"]["peers"][0]["up"] == true).then_some(())
-    });
+    member.wait_state("/gossip/peers/0/up", true);
 }
 
 #[test]
@@ -143,7 +134,7 @@ fn check_reads_the_environment_of_the_reference_service() {
         "rl/config/d.yaml",
         "domain: d\ndescriptors: [{key: k, rate_limit: {unlimited: true}}]",
     );
-    let mut check = crate::common::gabiond();
+    let mut check = gabiond();
     check
         .args(["check", "--reference-env"])
         .env("RUNTIME_ROOT", &scratch.0)
@@ -160,16 +151,8 @@ fn check_reads_the_environment_of_the_reference_service() {
 fn check_warns_of_a_socket_in_a_missing_directory() {
     let scratch = Scratch::new();
     let bind = format!("envoy_bind: unix:{}/run/rls.sock\n", scratch.0.display());
-    let file = scratch.file("gabiond.yaml", &(bind + &rule("rate: 1r/s")));
-    let warns = || {
-        let output = crate::common::gabiond()
-            .arg("check")
-            .arg(&file)
-            .output()
-            .unwrap();
-        String::from_utf8_lossy(&output.stdout)
-            .contains("warning: envoy_bind: gabiond will not start")
-    };
+    let output = || check(&format!("{bind}limits: []")).unwrap();
+    let warns = || output().contains("warning: envoy_bind: gabiond will not start");
     assert!(warns());
     std::fs::create_dir(scratch.0.join("run")).unwrap();
     assert!(!warns());

@@ -1,6 +1,6 @@
 //! Members that find each other by EndpointSlices.
 
-use crate::common::{http_get, until, Member, Scratch, GOSSIP, PORTS};
+use crate::common::*;
 use gabion_testkit::kubernetes::ApiServer;
 
 const RULES: &str = "limits:\n- {name: a, domain: d, rate: 3r/h, descriptors: [{key: k}]}\n";
@@ -21,7 +21,7 @@ fn members_find_each_other_by_endpoint_slices_and_say_how_they_know() {
         server.address
     );
     let config = scratch.file("kubeconfig", &config);
-    let config = crate::common::text(&config);
+    let config = text(&config);
     let (one, two) = (
         start(config, "service_allow: [edge]"),
         start(config, "kubernetes: true"),
@@ -40,10 +40,7 @@ fn members_find_each_other_by_endpoint_slices_and_say_how_they_know() {
         let metrics = http_get(member.admin, "/metrics").1;
         let line = r#"gabion_discovery_peers{source="kubernetes"}"#;
         assert!(metrics.contains(line), "{metrics}");
-        assert!(
-            metrics.contains("gabion_discovery_age_seconds{"),
-            "{metrics}"
-        );
+        metrics.assert_contains("gabion_discovery_age_seconds{");
     }
     // Who leaves the slices is no peer any more.
     server.endpoints(&[ends[0], ends[0]]);
@@ -59,9 +56,7 @@ fn case_45_without_a_cluster_a_member_serves_and_says_what_to_set() {
         "/nowhere/kubeconfig",
         "namespace_allow: [here], service_allow: [edge]",
     );
-    until("it is ready", || {
-        (member.get("/readyz").0 == 200).then_some(())
-    });
+    wait_for("it is ready", || member.get("/readyz").0 == 200);
     until("it says so", || {
         let said = member.log();
         said.contains("kubeconfig /nowhere/kubeconfig: ")

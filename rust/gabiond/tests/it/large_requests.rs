@@ -1,7 +1,7 @@
 //! With default settings, no size or shape of request escapes a limit.
 
-use crate::common::{in_process, Member};
-use gabion_server::protocol::{descriptor, request, Code, RateLimitDescriptor};
+use crate::common::*;
+use gabion_server::protocol::RateLimitDescriptor;
 use gabion_server::tally::Cause;
 
 const RULES: &str = "limits:

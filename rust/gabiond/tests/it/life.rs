@@ -4,8 +4,8 @@ use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
-use crate::common::{ended_with, introduce, run, text, until, Member, Scratch, GOSSIP, PORTS};
-use gabion_server::protocol::{descriptor, request, Code, SERVICE_NAME};
+use crate::common::*;
+use gabion_server::protocol::SERVICE_NAME;
 use rustix::process::{getrlimit, setrlimit, Resource};
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
@@ -16,32 +16,10 @@ const RULES: &str = "limits:\n- {name: ip, domain: edge, rate: 3r/d, descriptors
 const LONG_DRAIN: &str = "drain_timeout: 10m\nserver: {handshake_timeout: 10m}\n";
 
 #[test]
-fn help_and_version_end_well() {
-    let help = run(&["--help"]);
-    assert!(help.status.success());
-    let text = String::from_utf8(help.stdout).unwrap();
-    for word in ["check", "--ports-file", "GABION_GOSSIP_BIND"] {
-        assert!(text.contains(word), "{text}");
-    }
-    let version = run(&["--version"]);
-    assert!(version.status.success());
-    assert!(String::from_utf8(version.stdout)
-        .unwrap()
-        .contains(env!("CARGO_PKG_VERSION")));
-    ended_with(&run(&[]), 2);
-}
-
-#[test]
 fn check_prints_places_and_ends_with_one() {
-    let scratch = Scratch::new();
-    let good = scratch.file("good.yaml", &format!("{PORTS}{RULES}"));
-    let output = run(&["check", text(&good)]);
-    assert!(output.status.success());
-    assert!(String::from_utf8_lossy(&output.stdout).contains("ok, 1 rules"));
-    let bad = scratch.file("bad.yaml", "limits:\n- {nam: x}\n");
-    let stderr = ended_with(&run(&["check", text(&bad)]), 1);
-    assert!(stderr.contains("bad.yaml:2:4: limits[0].nam"), "{stderr}");
-    assert!(stderr.contains("did you mean name?"), "{stderr}");
+    check(RULES).unwrap().assert_contains("ok, 1 rules");
+    let error = check("limits:\n- {nam: x}\n").unwrap_err();
+    error.assert_contains("g.yaml:2:4: limits[0].nam: unknown key; did you mean name?");
 }
 
 #[test]
@@ -59,7 +37,7 @@ fn case_06_missing_empty_unreadable_and_strange_files_are_named() {
         ("/dev/null", "a device, pipe or socket"),
     ] {
         for arguments in [&[path][..], &["--config", path], &["check", path]] {
-            let stderr = ended_with(&run(arguments), 1);
+            let stderr = failure(arguments);
             assert!(
                 stderr.contains(word) && stderr.contains(path),
                 "{path}: {stderr}"
@@ -69,59 +47,35 @@ fn case_06_missing_empty_unreadable_and_strange_files_are_named() {
 }
 
 #[test]
-fn case_09_a_table_without_room_for_a_row_is_refused_at_start() {
-    let scratch = Scratch::new();
-    let rules: String = (0..2_000)
-        .map(|i| format!("- {{name: r{i}, domain: d, rate: 1r/h, descriptors: [{{key: k}}]}}\n"))
-        .collect();
-    let text_of = format!("{PORTS}storage: {{table_bytes: 64k}}\nlimits:\n{rules}");
-    let file = scratch.file("small.yaml", &text_of);
-    let stderr = ended_with(&run(&[text(&file)]), 1);
-    assert!(
-        stderr.contains("storage.table_bytes") && stderr.contains("need"),
-        "{stderr}"
-    );
-}
-
-#[test]
 fn a_taken_port_of_a_server_ends_the_start_with_one() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = taken.local_addr().unwrap();
     let scratch = Scratch::new();
     for (envoy, admin, setting) in [
         (addr.to_string(), "off".to_owned(), "envoy_bind"),
-        (":0".into(), addr.to_string(), "admin_bind"),
+        ("127.0.0.1:0".into(), addr.to_string(), "admin_bind"),
     ] {
         let config = format!("envoy_bind: '{envoy}'\nadmin_bind: '{admin}'\n{RULES}");
         let file = scratch.file("taken.yaml", &config);
-        let stderr = ended_with(&run(&[text(&file)]), 1);
-        assert!(
-            stderr.contains(setting) && stderr.contains(&addr.to_string()),
-            "{stderr}"
-        );
+        let stderr = failure(&[text(&file)]);
+        stderr.assert_contains_all(&[setting, &addr.to_string()]);
     }
 }
 
-#[tokio::test]
-async fn case_49_a_taken_gossip_port_is_said_and_retried_while_requests_are_served() {
+#[test]
+fn case_49_a_taken_gossip_port_is_said_and_retried_while_requests_are_served() {
     let taken = UdpSocket::bind(gabion_testkit::port::reserve().unwrap()).unwrap();
     let addr = taken.local_addr().unwrap();
     let gossip = format!("gossip: {{bind: '{addr}', cluster_id: test}}\n");
     let member = Member::start(&format!("{gossip}{RULES}"));
     assert_eq!(member.gossip, None);
-    let answer = member
-        .ask(request("edge", vec![descriptor(&[("ip", "a")])]))
-        .await;
+    let answer = member.hit("edge ip=a");
     assert_eq!(answer.overall_code(), Code::Ok);
-    assert!(
-        member.log().contains("the gossip port cannot be bound"),
-        "{}",
-        member.log()
-    );
+    member
+        .log()
+        .assert_contains("the gossip port cannot be bound");
     drop(taken);
-    until("it is bound after all", || {
-        (member.snapshot()["gossip"]["bound"] == addr.to_string()).then_some(())
-    });
+    member.wait_state("/gossip/bound", addr.to_string());
 }
 
 #[test]
@@ -173,40 +127,19 @@ fn environment_variables_reach_the_process() {
     assert_eq!(member.get("/healthz").0, 200);
     let scratch = Scratch::new();
     let file = scratch.file("g.yaml", RULES);
-    let output = crate::common::gabiond()
+    let output = gabiond()
         .arg(&file)
         .env("GABION_ENVOY_BNID", "127.0.0.1:0")
         .output()
         .unwrap();
     let stderr = ended_with(&output, 1);
-    assert!(
-        stderr.contains("did you mean GABION_ENVOY_BIND?"),
-        "{stderr}"
-    );
-}
-
-async fn health(member: &Member) -> HealthClient<tonic::transport::Channel> {
-    let endpoint = tonic::transport::Endpoint::new(format!("http://{}", member.envoy)).unwrap();
-    HealthClient::new(endpoint.connect().await.unwrap())
-}
-
-#[tokio::test]
-async fn health_is_serving_for_the_server_and_the_service() {
-    let member = Member::start(RULES);
-    let mut health = health(&member).await;
-    for service in ["", SERVICE_NAME] {
-        let request = HealthCheckRequest {
-            service: service.to_owned(),
-        };
-        let answer = health.check(request).await.unwrap().into_inner();
-        assert_eq!(answer.status(), ServingStatus::Serving, "{service}");
-    }
+    stderr.assert_contains("did you mean GABION_ENVOY_BIND?");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sigterm_tells_health_watchers_and_ends_with_zero_at_once_when_nobody_is_there() {
     let mut member = Member::start(&format!("{LONG_DRAIN}{RULES}"));
-    let mut watcher = health(&member).await;
+    let mut watcher = HealthClient::new(member.channel().await);
     let request = HealthCheckRequest {
         service: SERVICE_NAME.to_owned(),
     };
@@ -223,14 +156,12 @@ async fn sigterm_tells_health_watchers_and_ends_with_zero_at_once_when_nobody_is
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stopping_member_serves_until_a_polling_health_checker_has_noticed() {
     let mut member = Member::start(&format!("{LONG_DRAIN}{RULES}"));
-    let mut checker = health(&member).await;
+    let mut checker = HealthClient::new(member.channel().await);
     checker.check(HealthCheckRequest::default()).await.unwrap();
     member.terminate();
-    until("it drains", || {
-        (member.get("/readyz").0 == 503).then_some(())
-    });
+    wait_for("it drains", || member.get("/readyz").0 == 503);
     for expected in [Code::Ok, Code::Ok, Code::Ok, Code::OverLimit] {
-        let call = request("edge", vec![descriptor(&[("ip", "a")])]);
+        let call = call("edge ip=a");
         assert_eq!(member.ask(call).await.overall_code(), expected);
     }
     let answer = checker.check(HealthCheckRequest::default()).await.unwrap();
@@ -248,20 +179,16 @@ async fn case_60_idle_and_stuck_connections_do_not_outlive_the_drain() {
         .unwrap(); // and never reads the answer
     let _half = TcpStream::connect(member.admin).unwrap();
     let mut open = member.client().await;
-    open.should_rate_limit(request("edge", vec![descriptor(&[("ip", "a")])]))
-        .await
-        .unwrap();
+    open.should_rate_limit(call("edge ip=a")).await.unwrap();
     // A stream that the server would hold open for ever.
-    let endpoint = tonic::transport::Endpoint::new(format!("http://{}", member.envoy)).unwrap();
-    let mut health = HealthClient::new(endpoint.connect().await.unwrap());
+    let mut health = HealthClient::new(member.channel().await);
     let mut watched = health
         .watch(HealthCheckRequest::default())
         .await
         .unwrap()
         .into_inner();
     assert!(watched.message().await.unwrap().is_some());
-    member.terminate();
-    assert_eq!(member.wait().code(), Some(0), "{}", member.log());
+    member.shut_down();
     assert!(member.log().contains("connections open after 1s"));
 }
 
@@ -273,8 +200,7 @@ fn the_json_port_drains_like_the_others() {
     let _idle = TcpStream::connect(json).unwrap();
     let body = r#"{"domain":"edge","descriptors":[{"entries":[{"key":"ip","value":"a"}]}]}"#;
     let mut half = TcpStream::connect(json).unwrap();
-    half.set_read_timeout(Some(crate::common::PATIENCE))
-        .unwrap();
+    half.set_read_timeout(Some(PATIENCE)).unwrap();
     let head = format!(
         "POST /json HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n",
         body.len()
@@ -285,9 +211,7 @@ fn the_json_port_drains_like_the_others() {
     half.read_exact(&mut asked).unwrap();
     assert!(asked.starts_with(b"HTTP/1.1 100 Continue"), "{asked:?}");
     member.terminate();
-    until("it drains", || {
-        (member.get("/readyz").0 == 503).then_some(())
-    });
+    wait_for("it drains", || member.get("/readyz").0 == 503);
     half.write_all(body.as_bytes()).unwrap();
     let mut answer = String::new();
     half.read_to_string(&mut answer).unwrap();
@@ -301,19 +225,6 @@ fn the_json_port_drains_like_the_others() {
 }
 
 #[test]
-fn a_hangup_does_not_end_the_process() {
-    let member = Member::start(RULES);
-    crate::common::signal(&member.child, "HUP");
-    until("it says so", || {
-        member
-            .log()
-            .contains("SIGHUP: the configuration was reloaded")
-            .then_some(())
-    });
-    assert_eq!(member.get("/healthz").0, 200);
-}
-
-#[test]
 fn a_member_that_leaves_is_down_for_the_others_at_once() {
     // The failure detector needs 5 s, so one faster attempt proves that the goodbye did it.
     until("a peer is down before its timeout", || {
@@ -322,8 +233,8 @@ fn a_member_that_leaves_is_down_for_the_others_at_once() {
         let start = Instant::now();
         a.terminate();
         assert_eq!(a.wait().code(), Some(0));
-        until("b knows", || {
-            (b.snapshot()["gossip"]["peers"][0]["up"] == false).then_some(())
+        wait_for("b knows", || {
+            b.snapshot()["gossip"]["peers"][0]["up"] == false
         });
         (start.elapsed() < Duration::from_secs(2)).then_some(())
     });
@@ -344,8 +255,8 @@ fn the_log_is_thinned() {
     assert!((10..=10 * windows).contains(&lines()), "{} lines", lines());
 }
 
-#[tokio::test]
-async fn case_24_more_connections_than_the_usual_limit_of_files_are_held_and_others_served() {
+#[test]
+fn case_24_more_connections_than_the_usual_limit_of_files_are_held_and_others_served() {
     let member = Member::start(RULES);
     // The other tests of this process need descriptors too.
     let mut limit = getrlimit(Resource::Nofile);
@@ -363,26 +274,8 @@ async fn case_24_more_connections_than_the_usual_limit_of_files_are_held_and_oth
             Some(stream)
         })
         .collect();
-    let answer = member
-        .ask(request("edge", vec![descriptor(&[("ip", "a")])]))
-        .await;
+    let answer = member.hit("edge ip=a");
     assert_eq!(answer.overall_code(), Code::Ok);
     assert_eq!(member.get("/healthz").0, 200);
     drop((idle, garbage));
-}
-
-#[tokio::test]
-async fn a_message_beyond_every_bound_is_an_error_of_the_call_and_no_more() {
-    let member = Member::start(RULES);
-    let huge = "x".repeat(5 << 20);
-    let mut client = member.client().await;
-    let status = client
-        .should_rate_limit(request("edge", vec![descriptor(&[("ip", &huge)])]))
-        .await
-        .unwrap_err();
-    assert_eq!(status.code(), tonic::Code::OutOfRange, "{status}");
-    let answer = member
-        .ask(request("edge", vec![descriptor(&[("ip", "a")])]))
-        .await;
-    assert_eq!(answer.overall_code(), Code::Ok);
 }

@@ -6,10 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::common::{codes, introduce, until, Member, PATIENCE};
-use gabion_server::protocol::{
-    descriptor, request, Code, RateLimitRequest, RateLimitServiceClient, SERVICE_NAME,
-};
+use crate::common::*;
+use gabion_server::protocol::SERVICE_NAME;
+use gabion_testkit::procfs::{cpu_ticks, status};
 use prost::Message as _;
 use tonic::transport::Channel;
 
@@ -24,17 +23,7 @@ const END_STREAM: u8 = 1;
 
 /// Resident memory of a process, bytes.
 fn resident(pid: u32) -> u64 {
-    status(pid, "VmRSS:") * 1_024
-}
-
-/// A number of `/proc/PID/status`.
-fn status(pid: u32, name: &str) -> u64 {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let line = text
-        .lines()
-        .find_map(|line| line.strip_prefix(name))
-        .unwrap();
-    line.split_whitespace().next().unwrap().parse().unwrap()
+    status(pid, "VmRSS:").unwrap() * 1_024
 }
 
 /// One HTTP/2 frame.
@@ -78,10 +67,6 @@ fn ask(stream: u32, request: &RateLimitRequest) -> Vec<u8> {
     frame(DATA, END_STREAM, stream, &body)
 }
 
-fn one() -> RateLimitRequest {
-    request("edge", vec![descriptor(&[("ip", "a")])])
-}
-
 /// The odd numbers that a client gives its streams.
 fn streams(count: u32) -> impl Iterator<Item = u32> {
     (0..count).map(|i| 2 * i + 1)
@@ -108,19 +93,16 @@ fn read_until(stream: &mut TcpStream, mut enough: impl FnMut(u8, u8) -> bool) {
     }
 }
 
-async fn is_served(member: &Member) {
-    let answer = tokio::time::timeout(PATIENCE, member.ask(one()))
-        .await
-        .unwrap();
-    assert_eq!(answer.overall_code(), Code::Ok);
+fn is_served(member: &Member) {
+    assert_eq!(member.code("edge ip=a"), OK);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn case_24_ten_thousand_open_streams_cost_bounded_memory_and_are_all_answered() {
+#[test]
+fn case_24_ten_thousand_open_streams_cost_bounded_memory_and_are_all_answered() {
     const CONNECTIONS: usize = 10;
     const STREAMS: u32 = 1_000;
     let member = Member::start(RULES);
-    is_served(&member).await;
+    is_served(&member);
     let before = resident(member.child.id());
     let mut connections: Vec<TcpStream> = (0..CONNECTIONS).map(|_| dial(member.envoy)).collect();
     for connection in &mut connections {
@@ -128,10 +110,10 @@ async fn case_24_ten_thousand_open_streams_cost_bounded_memory_and_are_all_answe
         streams(STREAMS).for_each(|stream| bytes.extend(open(stream)));
         connection.write_all(&bytes).unwrap();
     }
-    is_served(&member).await;
+    is_served(&member);
     for connection in &mut connections {
         let bytes: Vec<u8> = streams(STREAMS)
-            .flat_map(|stream| ask(stream, &one()))
+            .flat_map(|stream| ask(stream, &call("edge ip=a")))
             .collect();
         connection.write_all(&bytes).unwrap();
         let mut ended = 0;
@@ -146,8 +128,8 @@ async fn case_24_ten_thousand_open_streams_cost_bounded_memory_and_are_all_answe
     assert_eq!(member.snapshot()["decisions"]["allowed"], 10_002);
 }
 
-#[tokio::test]
-async fn case_24_streams_beyond_the_bound_of_a_connection_are_refused_alone() {
+#[test]
+fn case_24_streams_beyond_the_bound_of_a_connection_are_refused_alone() {
     let member = Member::start(&format!(
         "server: {{max_streams_per_connection: 50}}\n{RULES}"
     ));
@@ -160,11 +142,13 @@ async fn case_24_streams_beyond_the_bound_of_a_connection_are_refused_alone() {
         refused += u32::from(kind == RESET);
         refused == 30
     });
-    is_served(&member).await;
+    is_served(&member);
     until_reset(&member, "refused", 30);
     assert!(member.log().contains("server.max_streams_per_connection"));
     // Those that are open go on.
-    let bytes: Vec<u8> = streams(50).flat_map(|stream| ask(stream, &one())).collect();
+    let bytes: Vec<u8> = streams(50)
+        .flat_map(|stream| ask(stream, &call("edge ip=a")))
+        .collect();
     connection.write_all(&bytes).unwrap();
     let mut ended = 0;
     read_until(&mut connection, |kind, flags| {
@@ -180,22 +164,22 @@ fn until_reset(member: &Member, reason: &str, count: u32) {
     });
 }
 
-#[tokio::test]
-async fn protocol_errors_are_counted_and_logged_with_the_remedy() {
+#[test]
+fn protocol_errors_are_counted_and_logged_with_the_remedy() {
     let member = Member::start(RULES);
-    is_served(&member).await;
+    is_served(&member);
     until_reset(&member, "protocol_error", 0);
     let mut bytes = preface();
     for stream in streams(200) {
         bytes.extend(frame(HEADERS, 4, stream, &[0x86, 0x84])); // no method
-        bytes.extend(ask(stream, &one()));
+        bytes.extend(ask(stream, &call("edge ip=a")));
     }
     let mut connection = dial(member.envoy);
     connection.write_all(&bytes).unwrap();
     until_reset(&member, "protocol_error", 200);
     let lines = member.log().matches("server.max_header_bytes").count();
     assert!((1..200).contains(&lines), "{lines} log lines");
-    is_served(&member).await;
+    is_served(&member);
 }
 
 /// Sends what `next` gives, without end, and never reads, until it is thrown out.
@@ -225,7 +209,7 @@ fn send_and_never_read(addr: SocketAddr, mut next: impl FnMut() -> Vec<u8>) {
 /// Lets four clients do as `rude` does until all are thrown out, while others are served; gives the
 /// bytes that the member grew by.
 async fn growth_under(member: &Member, rude: fn(SocketAddr)) -> u64 {
-    is_served(member).await;
+    is_served(member);
     let before = resident(member.child.id());
     let addr = member.envoy;
     let clients: Vec<_> = (0..4)
@@ -234,7 +218,7 @@ async fn growth_under(member: &Member, rude: fn(SocketAddr)) -> u64 {
     let mut most = 0;
     for client in clients {
         while !client.is_finished() {
-            is_served(member).await;
+            is_served(member);
             most = most.max(resident(member.child.id()));
         }
         client.await.unwrap();
@@ -269,7 +253,7 @@ async fn case_24_clients_that_ask_more_than_they_may_and_never_read_cost_bounded
         send_and_never_read(addr, || {
             let stream = ids.next().unwrap();
             let mut bytes = open(stream);
-            bytes.extend(ask(stream, &one()));
+            bytes.extend(ask(stream, &call("edge ip=a")));
             bytes
         });
     });
@@ -292,7 +276,7 @@ async fn case_60_clients_that_never_read_do_not_hold_the_end_of_the_process() {
             let stream = ids.next().unwrap();
             [
                 open(stream),
-                ask(stream, &one()),
+                ask(stream, &call("edge ip=a")),
                 frame(6, 0, 0, &[0; 8]).repeat(100),
             ]
             .concat()
@@ -310,9 +294,8 @@ async fn case_60_clients_that_never_read_do_not_hold_the_end_of_the_process() {
         before = now;
         (same > 100).then_some(())
     });
-    is_served(&member).await;
-    member.terminate();
-    assert_eq!(member.wait().code(), Some(0), "{}", member.log());
+    is_served(&member);
+    member.shut_down();
     rude.await.unwrap();
 }
 
@@ -383,41 +366,25 @@ async fn case_27_an_exhausted_key_stays_denied_while_many_others_pass() {
     // Far fewer rows than keys.
     let rules = RULES.replace("4000000000r/h", "20r/d");
     let member = Member::start(&format!("storage: {{table_bytes: 1m}}\n{rules}"));
-    let mut client = member.client().await;
-    let mut hit = one();
-    hit.hits_addend = 20;
-    let first = client.should_rate_limit(hit).await.unwrap().into_inner();
-    assert_eq!(first.overall_code(), Code::Ok);
+    member.expect("edge*20 ip=a", "ip 0");
     for round in 0..10 {
         sweep_by(&member, 2, round * 10_000, (round + 1) * 10_000).await;
-        let answer = client.should_rate_limit(one()).await.unwrap().into_inner();
-        assert_eq!(answer.overall_code(), Code::OverLimit, "round {round}");
+        member.expect("edge ip=a", "ip 0 OVER");
     }
 }
 
-#[tokio::test]
-async fn a_thousand_rules_of_one_domain_count_apart() {
+#[test]
+fn a_thousand_rules_of_one_domain_count_apart() {
     let rules: String = (0..1_000)
         .map(|i| {
             format!("- {{name: r{i}, domain: edge, rate: 1r/d, descriptors: [{{key: k{i}}}]}}\n")
         })
         .collect();
     let member = Member::start(&format!("limits:\n{rules}"));
-    let mut client = member.client().await;
-    let names: Vec<String> = (0..1_000).map(|i| format!("k{i}")).collect();
-    for want in [Code::Ok, Code::OverLimit] {
-        for (n, chunk) in names.chunks(50).enumerate() {
-            let all = chunk.iter().map(|key| descriptor(&[(key, "x")])).collect();
-            let answer = client
-                .should_rate_limit(request("edge", all))
-                .await
-                .unwrap();
-            for (i, status) in answer.into_inner().statuses.iter().enumerate() {
-                assert_eq!(status.code(), want, "{i}");
-                let limit = status.current_limit.as_ref().unwrap();
-                assert_eq!(limit.name, format!("r{}", n * 50 + i));
-            }
-        }
+    let descriptors = String::from_iter((0..1_000).map(|i| format!(" k{i}=x")));
+    for status in ["0", "0 OVER"] {
+        let statuses = Vec::from_iter((0..1_000).map(|i| format!("r{i} {status}")));
+        member.expect(&format!("edge{descriptors}"), &statuses.join(", "));
     }
 }
 
@@ -433,20 +400,10 @@ struct Sample {
     cpu_us: u64,
 }
 
-/// CPU time of a process so far, user and system, microseconds.
-fn cpu_us(pid: u32) -> u64 {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-    let behind_name = &text[text.rfind(')').unwrap() + 1..];
-    let times = behind_name.split_ascii_whitespace().skip(11).take(2);
-    times
-        .map(|ticks| ticks.parse::<u64>().unwrap())
-        .sum::<u64>()
-        * 10_000
-}
-
 /// One second of load: calls at a steady pace, connections that come and go, people that look.
 async fn second(member: &Member, second: u32) -> Sample {
     let pid = member.child.id();
+    let cpu_us = |pid| cpu_ticks(pid).unwrap() * 10_000;
     let (end, cpu) = (Instant::now() + Duration::from_secs(1), cpu_us(pid));
     let mut pace = tokio::time::interval(Duration::from_millis(2));
     let mut late = Vec::new();
@@ -478,7 +435,7 @@ async fn second(member: &Member, second: u32) -> Sample {
         files: std::fs::read_dir(format!("/proc/{pid}/fd"))
             .unwrap()
             .count() as u64,
-        threads: status(pid, "Threads:"),
+        threads: status(pid, "Threads:").unwrap(),
         p50_us: late[late.len() / 2],
         p99_us: late[late.len() * 99 / 100],
         cpu_us: (cpu_us(pid) - cpu) / late.len() as u64,
@@ -500,18 +457,14 @@ fn quarters(what: &str, all: &[Sample], of: fn(&Sample) -> u64) -> [u64; 4] {
 
 /// Replaces the rate of a rule that nobody asks for: the rules that count stay as they are.
 fn reload(member: &Member, rules: &str, round: u32) {
-    let path = member.scratch.0.join("gabiond.yaml");
-    let before = std::fs::read_to_string(&path).unwrap();
+    let before = member.config();
     let settings = &before[..before.find("limits:").unwrap()];
     let rate = 10 + round % 2;
     let text = format!(
         "{settings}{rules}- {{name: idle, domain: edge, rate: {rate}r/h, \
          descriptors: [{{key: idle}}]}}\n"
     );
-    std::fs::write(path.with_extension("part"), text).unwrap();
-    std::fs::rename(path.with_extension("part"), &path).unwrap();
-    let (status, _, said) = member.send("POST", "/reload", "");
-    assert_eq!(status, 200, "{said}");
+    member.reload(&text);
 }
 
 /// A minute by default; `GABION_SOAK_SECONDS=3600` for an hour.
@@ -524,11 +477,7 @@ async fn a_soak_leaves_memory_files_threads_and_cpu_time_flat() {
         "{}- {{name: tight, domain: edge, rate: 50r/s, descriptors: [{{key: tight}}]}}\n",
         RULES.replace("4000000000r/h", "1000r/s")
     );
-    let members = [
-        Member::start_gossiping(&rules),
-        Member::start_gossiping(&rules),
-    ];
-    introduce(&[&members[0], &members[1]]);
+    let members = cluster::<2>(&rules);
     let mut all = Vec::new();
     for n in 0..seconds {
         if n % 10 == 5 {
@@ -559,7 +508,7 @@ async fn a_soak_leaves_memory_files_threads_and_cpu_time_flat() {
         let internal = &member.snapshot()["fail_open"]["internal"];
         assert_eq!(*internal, 0);
     }
-    until("its connections are gone", || {
-        (members[0].snapshot()["ports"]["envoy"]["open"] == 0).then_some(())
+    wait_for("its connections are gone", || {
+        members[0].snapshot()["ports"]["envoy"]["open"] == 0
     });
 }

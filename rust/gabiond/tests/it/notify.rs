@@ -2,7 +2,7 @@
 
 use std::os::unix::net::UnixDatagram;
 
-use crate::common::{Member, Scratch, PATIENCE, PORTS};
+use crate::common::*;
 
 #[test]
 fn a_service_manager_hears_ready_reloading_alive_and_stopping() {
@@ -32,7 +32,8 @@ fn a_service_manager_hears_ready_reloading_alive_and_stopping() {
     );
     hear_until("READY=1");
     hear_until("WATCHDOG=1");
-    crate::common::signal(&member.child, "HUP");
+    member.hang_up();
+    member.log_line("SIGHUP: the configuration was reloaded");
     let reloading = hear_until("RELOADING=1");
     assert!(reloading.contains("\nMONOTONIC_USEC="), "{reloading}");
     hear_until("READY=1");
@@ -61,15 +62,17 @@ async fn systemd_and_grpc_health_report_ready_no_earlier_than_readyz() {
         assert_eq!((&message, member.get("/readyz").0), (b"READY=1", 200));
     };
     let health = |name: &'static str| async move {
-        let endpoint = tonic::transport::Endpoint::new(format!("http://{}", member.envoy));
-        let mut client = HealthClient::new(endpoint.unwrap().connect().await.unwrap());
+        let mut client = HealthClient::new(member.channel().await);
         let request = HealthCheckRequest {
             service: name.into(),
         };
-        let mut updates = client.watch(request).await.unwrap().into_inner();
+        let mut updates = client.watch(request.clone()).await.unwrap().into_inner();
         while updates.message().await.unwrap().unwrap().status() != ServingStatus::Serving {}
         assert_eq!(member.get("/readyz").0, 200, "{name}");
+        let checked = client.check(request).await.unwrap();
+        assert_eq!(checked.get_ref().status(), ServingStatus::Serving);
     };
-    let all = async { tokio::join!(systemd, health(""), health("ratelimit")) };
+    let service = health(gabion_server::protocol::SERVICE_NAME);
+    let all = async { tokio::join!(systemd, service, health(""), health("ratelimit")) };
     tokio::time::timeout(PATIENCE, all).await.unwrap();
 }

@@ -1,18 +1,9 @@
 //! Random requests against a model that a child could check: counts in a map, all or nothing.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use gabion::driver::{monotonic_ns, ClusterClock};
-use gabion::rule::policy::parse_limits;
-use gabion::rule::{KeyHasher, RuleTable};
-use gabion::table::{SubSpec, Table};
-use gabion_server::config::{Answers, Storage, When};
-use gabion_server::engine::Engine;
-use gabion_server::policy::{Policy, PolicyParts};
-use gabion_server::protocol::{
-    descriptor, request, Code, RateLimitDescriptor, RateLimitRequest, RateLimitResponse,
-};
+use crate::common::*;
+use gabion_server::protocol::RateLimitDescriptor;
 
 /// Name, descriptor key, limit, whether it is enforced. `user` has two rules, `path` three.
 const RULES: [(&str, &str, u32, bool); 6] = [
@@ -24,9 +15,7 @@ const RULES: [(&str, &str, u32, bool); 6] = [
     ("all", "all", 150, true),
 ];
 
-const WEEK_NS: u64 = 604_800_000_000_000;
-
-fn engine() -> Engine {
+fn member() -> gabion_server::member::Member {
     let rules: String = RULES
         .iter()
         .map(|(name, key, limit, enforced)| {
@@ -37,44 +26,9 @@ fn engine() -> Engine {
             )
         })
         .collect();
-    let rules = parse_limits("test", &format!("limits:\n{rules}"))
-        .unwrap()
-        .rules;
-    let rules = RuleTable::build(rules).unwrap();
-    let sub = |rule: &gabion::rule::Rule| SubSpec {
-        identity: rule.identity(),
-        plan: gabion::admit::Plan::new(&rule.algorithm),
-        cardinality: None,
-    };
-    let subs: Vec<SubSpec> = rules.rules().iter().map(sub).collect();
-    let bounds = Storage {
-        table_bytes: 1 << 20,
-        override_cardinality: None,
-        max_descriptor_count: 64,
-        max_descriptor_bytes: 1 << 20,
-        max_key_bytes: 1 << 20,
-    };
-    // The clock begins a week of its own, so that no window ends during the test.
-    let start = WEEK_NS * 2_900;
-    let offset = i64::try_from(start).unwrap() - i64::try_from(monotonic_ns()).unwrap();
-    let parts = PolicyParts {
-        rules: Arc::new(rules),
-        hasher: KeyHasher::new([7; 16]),
-        overrides: false,
-        counters: Some(Arc::new(Table::private(1 << 20, &subs).unwrap())),
-        bounds,
-        answers: Answers {
-            headers: When::Always,
-            ..Answers::default()
-        },
-        flags: Vec::new(),
-        orders: Arc::default(),
-        value_series: 0,
-    };
-    Engine::new(
-        Policy::new(parts, None),
-        Arc::new(ClusterClock::with_offset(offset)),
-    )
+    in_process(&format!(
+        "limits:\n{rules}response_headers: always\nstorage: {{table_bytes: 1m}}"
+    ))
 }
 
 /// Hits per (rule, value).
@@ -208,7 +162,8 @@ fn cases_12_13_14_16_19_21_random_requests_are_all_or_nothing() {
     let (mut allowed, mut denied) = (0, 0);
     for seed in 1..=200 {
         println!("seed {seed}");
-        let (engine, mut model, mut random) = (engine(), Model::default(), Random(seed));
+        let (member, mut model, mut random) = (member(), Model::default(), Random(seed));
+        let engine = member.engine();
         for _ in 0..60 {
             let (asks, sent) = random_asks(&mut random);
             let over = model.decide(&asks);

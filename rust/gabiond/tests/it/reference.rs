@@ -1,18 +1,11 @@
 //! What a switch from the Envoy project's reference service relies on, asked over real gRPC.
 
 use std::io::Write as _;
-use std::net::SocketAddr;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use crate::common::{
-    codes, ended_with, gabiond, http_post as post, mounted, remount, run, Member, Scratch,
-};
+use crate::common::*;
 use gabion_server::config::{read_directory, Reading};
-use gabion_server::protocol::{descriptor, request, Code, RateLimitResponse, Unit};
-
-const OK: Code = Code::Ok;
-const OVER: Code = Code::OverLimit;
 
 const NATIVE: &str = r#"
 limits:
@@ -22,87 +15,32 @@ limits:
 - {name: path, domain: d, rate: 1r/d, descriptors: [{key: path}]}
 - {name: raised, domain: d, rate: 3r/d, replaces: [path], descriptors: [{key: plan, value: pro}]}
 - {name: files, domain: d, rate: 3r/d, descriptors: [{key: f, value: "f/*", shared: true}]}
-- {name: watched, domain: d, rate: 1r/d, mode: dry_run, descriptors: [{key: both}]}
-- {name: held, domain: d, rate: 3r/d, limiter: held, descriptors: [{key: both}]}
 "#;
 
-async fn ask(member: &Member, descriptors: &[&[(&str, &str)]]) -> RateLimitResponse {
-    let descriptors = descriptors.iter().map(|d| descriptor(d)).collect();
-    member.ask(request("d", descriptors)).await
-}
-
-fn left(answer: &RateLimitResponse) -> Vec<u32> {
-    let statuses = answer.statuses.iter();
-    statuses.map(|status| status.limit_remaining).collect()
-}
-
-#[tokio::test]
-async fn case_17_unlimited_allows_shields_and_names_no_limit() {
+#[test]
+fn case_17_unlimited_allows_shields_and_names_no_limit() {
     let member = Member::start(&format!("response_headers: always{NATIVE}"));
     for _ in 0..5 {
-        let answer = ask(&member, &[&[("user", "staff-1")]]).await;
-        assert_eq!((answer.overall_code(), left(&answer)), (OK, vec![u32::MAX]));
-        assert!(answer.statuses[0].current_limit.is_none());
-        assert!(answer.response_headers_to_add.is_empty());
+        assert!(headers(&member.expect("d user=staff-1", "- 4294967295")).is_empty());
     }
-    let codes_of = |n: usize, user: &'static str| {
-        let member = &member;
-        async move {
-            let mut all = Vec::new();
-            for _ in 0..n {
-                all.extend(codes(&ask(member, &[&[("user", user)]]).await));
-            }
-            all
-        }
-    };
-    assert_eq!(codes_of(3, "guest").await, [OK, OK, OVER]);
-    assert_eq!(
-        codes_of(2, "staff-robot").await,
-        [OK, OVER],
-        "a narrower rule"
-    );
+    assert_eq!(member.room("d user=guest"), 2);
+    assert_eq!(member.room("d user=staff-robot"), 1, "a narrower rule");
 }
 
-#[tokio::test]
-async fn a_rule_that_replaces_others_spares_the_whole_request_and_charges_them_nothing() {
+#[test]
+fn a_rule_that_replaces_others_spares_the_whole_request_and_charges_them_nothing() {
     let member = Member::start(NATIVE);
-    let (path, plan): (&[_], &[_]) = (&[("path", "/x")], &[("plan", "pro")]);
-    for expected in [2, 1, 0] {
-        let answer = ask(&member, &[path, plan]).await;
-        assert_eq!(
-            (answer.overall_code(), left(&answer)),
-            (OK, vec![0, expected])
-        );
-        assert!(answer.statuses[0].current_limit.is_none());
+    for left in ["2", "1", "0", "0 OVER"] {
+        member.expect("d path=/x plan=pro", &format!("- 0, raised {left}"));
     }
-    let answer = ask(&member, &[path, plan]).await;
-    assert_eq!(codes(&answer), [OK, OVER]);
-    assert_eq!(codes(&ask(&member, &[path]).await), [OK], "was not charged");
-    assert_eq!(codes(&ask(&member, &[path]).await), [OVER]);
+    assert_eq!(member.room("d path=/x"), 1, "was not charged");
 }
 
-#[tokio::test]
-async fn shared_values_are_counted_together() {
+#[test]
+fn shared_values_are_counted_together() {
     let member = Member::start(NATIVE);
-    let mut all = Vec::new();
-    for value in ["f/a", "f/b", "f/c", "f/d"] {
-        all.extend(codes(&ask(&member, &[&[("f", value)]]).await));
-    }
-    assert_eq!(all, [OK, OK, OK, OVER]);
-}
-
-#[tokio::test]
-async fn case_16_an_exhausted_dry_run_is_seen_and_later_rules_still_hold() {
-    let member = Member::start(NATIVE);
-    let mut all = Vec::new();
-    for _ in 0..4 {
-        all.extend(codes(&ask(&member, &[&[("both", "x")]]).await));
-    }
-    assert_eq!(all, [OK, OK, OK, OVER]);
-    let snapshot = member.snapshot();
-    let mut rules = snapshot["rules"].as_array().unwrap().iter();
-    let watched = rules.find(|rule| rule["name"] == "watched").unwrap();
-    assert_eq!(watched["counts"]["would_deny"], 3, "{watched}");
+    let codes = ["a", "b", "c", "d"].map(|name| member.code(&format!("d f=f/{name}")));
+    assert_eq!(codes, [OK, OK, OK, OVER]);
 }
 
 /// A directory like those of the reference service, in a configuration of our own.
@@ -120,73 +58,38 @@ descriptors:
 - {key: free, rate_limit: {unlimited: true}}
 ";
 
-fn directory(files: &[(&str, &str)]) -> Scratch {
-    let scratch = Scratch::new();
-    for (name, text) in files {
-        let path = scratch.0.join(name);
-        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-        std::fs::write(path, text).unwrap();
-    }
-    scratch
-}
-
 fn serving(directory: &Path) -> Member {
     let directory = directory.display();
     let json = "json_bind: 127.0.0.1:0\n";
     Member::start(&format!("{json}reference: {{directory: '{directory}'}}\n"))
 }
 
-/// `POST path` with a body: status and body.
-/// An address out of a ports file.
-fn port(ports: &Path, name: &str) -> SocketAddr {
-    let text = std::fs::read_to_string(ports).unwrap();
-    let ports: serde_json::Value = serde_json::from_str(&text).unwrap();
-    ports[name].as_str().unwrap().parse().unwrap()
-}
-
-#[tokio::test]
-async fn a_directory_of_the_reference_service_is_served_as_it_is() {
+#[test]
+fn a_directory_of_the_reference_service_is_served_as_it_is() {
     let files = directory(&[("mail.yaml", MAIL)]);
     let member = serving(&files.0);
-    let ask = |entries: &'static [(&'static str, &'static str)]| {
-        let member = &member;
-        async move {
-            let answer = member.ask(request("mail", vec![descriptor(entries)])).await;
-            (answer.overall_code(), answer.statuses[0].clone())
-        }
-    };
-    let promo: &[_] = &[("kind", "promo"), ("to", "1")];
-    for (code, left) in [(OK, 1), (OK, 0), (OVER, 0)] {
-        let (said, status) = ask(promo).await;
-        assert_eq!((said, status.limit_remaining), (code, left));
-        let limit = status.current_limit.unwrap();
-        assert_eq!((limit.requests_per_unit, limit.unit()), (2, Unit::Day));
-        assert_eq!(&limit.name[..], b"kind_promo.to");
+    for left in ["1", "0", "0 OVER"] {
+        let answer = member.expect("mail kind=promo,to=1", &format!("kind_promo.to {left}"));
+        assert_eq!(limit(&answer), (2, Unit::Day));
+        assert_eq!(member.code("mail seen=x"), OK);
+        member.expect("mail free=x", "- 4294967295");
+        let answer = member.expect("mail shut=x", "shut 0 OVER");
+        assert_eq!(limit(&answer), (0, Unit::Minute));
     }
-    assert_eq!(ask(&[("to", "1")]).await.1.limit_remaining, 2);
-    assert_eq!(ask(&[("file", "pub/a")]).await.0, OK);
-    assert_eq!(ask(&[("file", "pub/b")]).await.0, OK);
-    assert_eq!(ask(&[("file", "pub/c")]).await.0, OVER);
-    for _ in 0..3 {
-        assert_eq!(ask(&[("seen", "x")]).await.0, OK);
-        let (code, status) = ask(&[("free", "x")]).await;
-        assert_eq!((code, status.limit_remaining), (OK, u32::MAX));
-        let (code, status) = ask(&[("shut", "x")]).await;
-        let limit = status.current_limit.unwrap();
-        assert_eq!((code, limit.requests_per_unit), (OVER, 0));
-        assert_eq!(limit.unit(), Unit::Minute);
-    }
-    assert_eq!(ask(&[("other", "x")]).await.1.limit_remaining, 0);
+    member.expect("mail to=1", "to 2");
+    let codes = ["a", "b", "c"].map(|name| member.code(&format!("mail file=pub/{name}")));
+    assert_eq!(codes, [OK, OK, OVER]);
+    member.expect("mail other=x", "- 0");
 }
 
 #[test]
 fn the_json_door_answers_with_its_status_codes() {
     let files = directory(&[("mail.yaml", MAIL)]);
     let member = serving(&files.0);
-    let json = port(&member.scratch.0.join("ports.json"), "json");
+    let json = member.ports.get("json").unwrap();
     let body = r#"{"domain": "mail", "hitsAddend": 2, "descriptors":
         [{"entries": [{"key": "to", "value": "9"}]}, {"entries": [{"key": "free"}]}]}"#;
-    let (status, answer) = post(json, "/json", body);
+    let (status, answer) = http_post(json, "/json", body);
     assert_eq!(status, 200, "{answer}");
     let answer: serde_json::Value = serde_json::from_str(&answer).unwrap();
     assert_eq!(answer["overallCode"], "OK");
@@ -198,7 +101,7 @@ fn the_json_door_answers_with_its_status_codes() {
     let reset = first["durationUntilReset"].as_str().unwrap();
     assert!(reset.ends_with('s'), "{reset}");
     assert_eq!(answer["statuses"][1]["limitRemaining"], u32::MAX);
-    let (status, answer) = post(json, "/json", &body.replace("hitsAddend", "hits_addend"));
+    let (status, answer) = http_post(json, "/json", &body.replace("hitsAddend", "hits_addend"));
     assert_eq!(status, 429, "{answer}");
     let answer: serde_json::Value = serde_json::from_str(&answer).unwrap();
     assert_eq!(answer["overallCode"], "OVER_LIMIT");
@@ -210,14 +113,14 @@ fn the_json_door_answers_with_its_status_codes() {
         "{\"descriptors\": [{}]}",
         "{\"x\": 1}",
     ] {
-        let (status, answer) = post(json, "/json", wrong);
+        let (status, answer) = http_post(json, "/json", wrong);
         assert_eq!(status, 400, "{wrong}: {answer}");
         assert!(answer.starts_with("Bad Request: "), "{answer}");
     }
-    crate::common::until("it is ready", || {
-        (crate::common::http_get(json, "/healthcheck") == (200, "OK".to_owned())).then_some(())
+    wait_for("it is ready", || {
+        http_get(json, "/healthcheck") == (200, "OK".to_owned())
     });
-    assert_eq!(crate::common::http_get(json, "/json").0, 405);
+    assert_eq!(http_get(json, "/json").0, 405);
 }
 
 #[test]
@@ -227,7 +130,7 @@ fn case_04_each_file_of_a_mounted_config_map_is_read_once() {
     // A second name of a file, a hidden one, and what is no configuration.
     symlink(files.0.join("mail.yaml"), files.0.join("again.yaml")).unwrap();
     files.file("README", "not read");
-    let reading = Reading::default();
+    let mut reading = Reading::default();
     let found = read_directory(&files.0, reading).unwrap();
     assert_eq!(found.policy.rules.len(), 12, "{:#?}", found.policy.rules);
     assert_eq!(found.watched, std::slice::from_ref(&files.0));
@@ -240,26 +143,11 @@ fn case_04_each_file_of_a_mounted_config_map_is_read_once() {
         ".hidden.yaml",
         &MAIL.replace("domain: mail", "domain: hidden"),
     );
-    assert_eq!(
-        read_directory(&files.0, reading)
-            .unwrap()
-            .policy
-            .rules
-            .len(),
-        18
-    );
-    let reading = Reading {
-        ignore_dot_files: true,
-        ..reading
-    };
-    assert_eq!(
-        read_directory(&files.0, reading)
-            .unwrap()
-            .policy
-            .rules
-            .len(),
-        12
-    );
+    for (ignore_dot_files, rules) in [(false, 18), (true, 12)] {
+        reading.ignore_dot_files = ignore_dot_files;
+        let found = read_directory(&files.0, reading).unwrap();
+        assert_eq!(found.policy.rules.len(), rules);
+    }
 }
 
 #[test]
@@ -272,72 +160,36 @@ fn case_06_what_is_no_configuration_gives_a_clear_error() {
     };
     let said = wrong(&[("a.yaml", ""), ("sub/b.yaml", "domain: d\nx: 1\n")]);
     assert!(said.contains("DIR/a.yaml:1:1: the file is empty"), "{said}");
-    assert!(
-        said.contains("DIR/sub/b.yaml:2:1: x: unknown key"),
-        "{said}"
-    );
-    let said = ended_with(&run(&["import", "/no/such/directory"]), 1);
-    assert!(
-        said.contains("/no/such/directory: the directory cannot be read"),
-        "{said}"
-    );
+    said.assert_contains("DIR/sub/b.yaml:2:1: x: unknown key");
+    let said = failure(&["import", "/no/such/directory"]);
+    said.assert_contains("/no/such/directory: the directory cannot be read");
     let files = directory(&[("a.yaml", MAIL)]);
-    let said = ended_with(
-        &run(&["import", &files.0.join("a.yaml").display().to_string()]),
-        1,
-    );
-    assert!(
-        said.contains("a.yaml: the directory cannot be read"),
-        "{said}"
-    );
+    let said = failure(&["import", text(&files.0.join("a.yaml"))]);
+    said.assert_contains("a.yaml: the directory cannot be read");
     std::fs::write(files.0.join("b.yaml"), b"domain: \xFF\n").unwrap();
-    let said = ended_with(&run(&["import", &files.0.display().to_string()]), 1);
+    let said = failure(&["import", &files.0.display().to_string()]);
     assert!(said.contains("b.yaml:1:9: the file is not UTF-8"), "{said}");
     std::fs::remove_file(files.0.join("b.yaml")).unwrap();
     symlink("nowhere", files.0.join("c.yaml")).unwrap();
-    let said = ended_with(&run(&["import", &files.0.display().to_string()]), 1);
+    let said = failure(&["import", &files.0.display().to_string()]);
     assert!(said.contains("c.yaml: it cannot be read"), "{said}");
 }
 
-#[tokio::test]
-async fn the_imported_file_answers_as_the_directory_does() {
+#[test]
+fn the_imported_file_answers_as_the_directory_does() {
     let files = directory(&[("mail.yaml", MAIL)]);
-    let output = run(&["import", files.0.to_str().unwrap()]);
-    ended_with(&output, 0);
-    let native = String::from_utf8(output.stdout).unwrap();
-    let members = [serving(&files.0), Member::start(&native)];
-    let all: [&[(&str, &str)]; 6] = [
-        &[("kind", "promo"), ("to", "1")],
-        &[("to", "1"), ("kind", "promo")],
-        &[("file", "pub/1")],
-        &[("file", "pub/2")],
-        &[("shut", "1")],
-        &[("free", "1")],
-    ];
-    for _ in 0..3 {
-        for entries in all {
-            let request = || request("mail", vec![descriptor(entries)]);
-            let first = members[0].ask(request()).await;
-            let second = members[1].ask(request()).await;
-            assert_eq!(
-                first.statuses[0].code, second.statuses[0].code,
-                "{entries:?}"
-            );
-            assert_eq!(
-                first.statuses[0].current_limit, second.statuses[0].current_limit,
-                "{entries:?}"
-            );
-        }
-    }
-    let identities = |member: &Member| {
-        let snapshot = member.snapshot();
-        let rules = snapshot["rules"].as_array().unwrap().clone();
-        rules
-            .iter()
-            .map(|rule| rule["identity"].clone())
-            .collect::<Vec<_>>()
-    };
-    assert_eq!(identities(&members[0]), identities(&members[1]));
+    let native = stdout(&["import", text(&files.0)]);
+    let [read, imported] = [serving(&files.0), Member::start(&native)].map(|member| {
+        let all = "kind=promo,to=1 to=1,kind=promo file=pub/1 file=pub/2 shut=1 free=1 ".repeat(3);
+        let statuses = all.split_whitespace().map(|entries| {
+            let status = member.hit(&format!("mail {entries}")).statuses.remove(0);
+            (status.code, status.current_limit)
+        });
+        let rules = member.snapshot()["rules"].as_array().unwrap().clone();
+        let identities = rules.iter().map(|rule| rule["identity"].clone());
+        (Vec::from_iter(statuses), Vec::from_iter(identities))
+    });
+    assert_eq!(read, imported);
 }
 
 fn launch(arguments: &[&str], variables: &[(&str, &str)]) -> Member {
@@ -358,7 +210,7 @@ fn a_directory_or_the_reference_services_environment_is_enough() {
     let member = launch(&["--reference", root], &loopback);
     let ask = |member: &Member| {
         let body = r#"{"domain":"mail","descriptors":[{"entries":[{"key":"shut"}]}]}"#;
-        post(member.ports.get("json").unwrap(), "/json", body).0
+        http_post(member.ports.get("json").unwrap(), "/json", body).0
     };
     assert_eq!(ask(&member), 429);
     let environment = [
@@ -374,90 +226,66 @@ fn a_directory_or_the_reference_services_environment_is_enough() {
     let member = launch(&["--reference-env"], &environment);
     assert_eq!(ask(&member), 429);
     let log = member.log();
-    assert!(
-        log.contains("these variables have no effect: REDIS_URL"),
-        "{log}"
-    );
-}
-
-/// Reloads so far: done and refused.
-fn reloads(member: &Member) -> (u64, u64) {
-    let reloads = member.snapshot()["config"]["reloads"].clone();
-    (
-        reloads["done"].as_u64().unwrap(),
-        reloads["refused"].as_u64().unwrap(),
-    )
+    log.assert_contains("these variables have no effect: REDIS_URL");
 }
 
 /// The limit that `("k", value)` of a domain meets, as the configuration in force has it.
-async fn limit_of(member: &Member, domain: &str) -> u32 {
-    let answer = member
-        .ask(request(domain, vec![descriptor(&[("k", "x")])]))
-        .await;
+fn limit_of(member: &Member, domain: &str) -> u32 {
+    let answer = member.hit(&format!("{domain} k=x"));
     let limit = answer.statuses[0].current_limit.clone();
     limit.map_or(0, |limit| limit.requests_per_unit)
 }
 
-fn limit(domain: &str, requests: u32) -> String {
+fn daily(domain: &str, requests: u32) -> String {
     let limit = format!("{{unit: day, requests_per_unit: {requests}}}");
     format!("domain: {domain}\ndescriptors:\n- {{key: k, rate_limit: {limit}}}\n")
 }
 
 /// Makes a change and waits until it is in force.
 fn change(member: &Member, make: impl FnOnce()) {
-    let before = reloads(member).0;
+    let before = member.reloads("done");
     make();
-    crate::common::until("the change is in force", || {
-        (reloads(member).0 > before).then_some(())
-    });
+    wait_for("the change is in force", || member.reloads("done") > before);
 }
 
-#[tokio::test]
-async fn case_05_every_way_to_change_a_file_is_taken_up_once_and_whole() {
+#[test]
+fn case_05_every_way_to_change_a_file_is_taken_up_once_and_whole() {
     let files = directory(&[
-        ("a.yaml", &limit("a", 1_001)),
-        ("sub/b.yaml", &limit("b", 2_001)),
+        ("a.yaml", &daily("a", 1_001)),
+        ("sub/b.yaml", &daily("b", 2_001)),
     ]);
     let member = serving(&files.0);
-    assert_eq!(limit_of(&member, "b").await, 2_001);
+    assert_eq!(limit_of(&member, "b"), 2_001);
     let (a, b) = (files.0.join("a.yaml"), files.0.join("sub/b.yaml"));
-    change(&member, || {
-        let part = files.0.join("a.part");
-        std::fs::write(&part, limit("a", 1_002)).unwrap();
-        std::fs::rename(&part, &a).unwrap();
-    });
-    assert_eq!(limit_of(&member, "a").await, 1_002, "by rename");
+    change(&member, || files.replace("a.yaml", &daily("a", 1_002)));
+    assert_eq!(limit_of(&member, "a"), 1_002, "by rename");
     change(&member, || {
         // Emptied, and written in two parts; half of it would be another limit.
-        let text = limit("b", 2_002);
+        let text = daily("b", 2_002);
         let (head, tail) = text.split_at(text.len() - 4);
         let mut file = std::fs::File::create(&b).unwrap();
         file.write_all(head.as_bytes()).unwrap();
         file.write_all(tail.as_bytes()).unwrap();
     });
     assert_eq!(
-        limit_of(&member, "b").await,
+        limit_of(&member, "b"),
         2_002,
         "in place, below the directory"
     );
     change(&member, || {
-        std::fs::write(files.0.join("c.yaml"), limit("c", 3_001)).unwrap()
+        std::fs::write(files.0.join("c.yaml"), daily("c", 3_001)).unwrap()
     });
-    assert_eq!(limit_of(&member, "c").await, 3_001, "a new file");
+    assert_eq!(limit_of(&member, "c"), 3_001, "a new file");
     change(&member, || std::fs::remove_file(&a).unwrap());
-    assert_eq!(limit_of(&member, "a").await, 0, "a file that is gone");
+    assert_eq!(limit_of(&member, "a"), 0, "a file that is gone");
     // A machine that stalls between the two writes lets half a file be seen, which is refused.
-    let (done, refused) = reloads(&member);
+    let [done, refused] = ["done", "refused"].map(|result| member.reloads(result));
     assert_eq!(done, 4, "each change once");
     std::fs::write(&b, "domain: c\n").unwrap();
-    crate::common::until("the second domain c is refused", || {
-        (reloads(&member).1 == refused + 1).then_some(())
+    wait_for("the second domain c is refused", || {
+        member.reloads("refused") == refused + 1
     });
-    assert_eq!(
-        limit_of(&member, "b").await,
-        2_002,
-        "what was in force stays"
-    );
+    assert_eq!(limit_of(&member, "b"), 2_002, "what was in force stays");
     let log = member.log();
     assert!(log.contains("domain c is already given at"), "{log}");
     assert_eq!(
@@ -467,33 +295,30 @@ async fn case_05_every_way_to_change_a_file_is_taken_up_once_and_whole() {
     );
 }
 
-#[tokio::test]
-async fn case_05_a_swapped_config_map_or_root_is_taken_up_at_once() {
+#[test]
+fn case_05_a_swapped_config_map_or_root_is_taken_up_at_once() {
     let files = mounted(
-        &[("a.yaml", &limit("a", 1)), ("b.yaml", &limit("b", 2))],
+        &[("a.yaml", &daily("a", 1)), ("b.yaml", &daily("b", 2))],
         "1",
     );
     let member = serving(&files.0);
-    assert_eq!(limit_of(&member, "a").await, 1);
-    let next = [("a.yaml", &*limit("a", 11)), ("b.yaml", &*limit("b", 12))];
+    assert_eq!(limit_of(&member, "a"), 1);
+    let next = [("a.yaml", &*daily("a", 11)), ("b.yaml", &*daily("b", 12))];
     change(&member, || remount(&files, &next, "2"));
-    assert_eq!(
-        (limit_of(&member, "a").await, limit_of(&member, "b").await),
-        (11, 12)
-    );
-    assert_eq!(reloads(&member), (1, 0), "both files at once");
+    assert_eq!((limit_of(&member, "a"), limit_of(&member, "b")), (11, 12));
+    member.snapshot()["config"]["reloads"].assert_fields("done=1 refused=0");
     // The way of the reference service: a root that is a link to one of several versions.
-    let one = directory(&[("config/a.yaml", &limit("a", 1))]);
-    let two = directory(&[("config/a.yaml", &limit("a", 2))]);
+    let one = directory(&[("config/a.yaml", &daily("a", 1))]);
+    let two = directory(&[("config/a.yaml", &daily("a", 2))]);
     let root = Scratch::new();
     let current = root.0.join("current");
     symlink(&one.0, &current).unwrap();
     let member = serving(&current.join("config"));
-    assert_eq!(limit_of(&member, "a").await, 1);
+    assert_eq!(limit_of(&member, "a"), 1);
     change(&member, || {
         let next = root.0.join("next");
         symlink(&two.0, &next).unwrap();
         std::fs::rename(next, &current).unwrap();
     });
-    assert_eq!(limit_of(&member, "a").await, 2);
+    assert_eq!(limit_of(&member, "a"), 2);
 }

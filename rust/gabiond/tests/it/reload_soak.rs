@@ -3,9 +3,9 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::common::*;
 use gabion_server::config::{Config, Variables};
 use gabion_server::member::Member;
-use gabion_server::protocol::{descriptor, request, Code};
 use gabion_server::reload::Counts;
 use gabion_server::tally::Cause;
 
@@ -36,12 +36,7 @@ fn config(variant: usize) -> Config {
     };
     let mebibytes = if variant % 10 < 5 { 16 } else { 24 };
     let text = format!("limits: [{rules}]\nstorage: {{table_bytes: {mebibytes}MiB}}\n");
-    Config::parse(
-        "soak",
-        &text,
-        &Variables::new([crate::common::clock_shift()]),
-    )
-    .unwrap()
+    Config::parse("soak", &text, &Variables::new([clock_shift()])).unwrap()
 }
 
 struct Load<'m> {
@@ -61,10 +56,7 @@ impl Load<'_> {
     fn hit(&self, i: usize) -> bool {
         let key = if i % 2 == 0 { "fixed" } else { "sliding" };
         let value = (i / 2).to_string();
-        let answer = self
-            .member
-            .engine()
-            .answer(&request("d", vec![descriptor(&[(key, &value)])]));
+        let answer = self.member.hit(&format!("d {key}={value}"));
         assert_eq!(answer.statuses.len(), 1);
         let passed = answer.overall_code() == Code::Ok;
         if passed {
@@ -177,15 +169,11 @@ fn fifty_reloads_under_load_admit_exactly_the_limit() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reloads_of_a_thousand_rules_fail_no_call() {
     let rules = |n: usize, rate: usize| {
-        let rules: Vec<String> = (0..n)
-            .map(|i| {
-                format!(
-                    "{{name: r{i}, domain: d, rate: {}r/d, descriptors: [{{key: k{i}}}]}}",
-                    rate + i
-                )
-            })
-            .collect();
-        format!("limits: [{}]\n", rules.join(", "))
+        let rule = |i| {
+            let rate = rate + i;
+            format!("- {{name: r{i}, domain: d, rate: {rate}r/d, descriptors: [{{key: k{i}}}]}}\n")
+        };
+        format!("limits:\n{}", String::from_iter((0..n).map(rule)))
     };
     let member = crate::common::Member::start(&rules(1_000, 1_000_000));
     let (stop, asked) = (AtomicBool::new(false), AtomicU64::new(0));
@@ -204,15 +192,10 @@ async fn reloads_of_a_thousand_rules_fail_no_call() {
             }
         }));
     }
-    let path = member.scratch.0.join("gabiond.yaml");
     let (stop, asked) = &*shared;
     for round in 0..10usize {
         let n = if round % 2 == 0 { 1_001 } else { 1_000 };
-        let text = format!("{}{}", crate::common::PORTS, rules(n, 1_000_000 + round));
-        std::fs::write(path.with_extension("part"), text).unwrap();
-        std::fs::rename(path.with_extension("part"), &path).unwrap();
-        let (status, _, said) = member.send("POST", "/reload", "");
-        assert_eq!(status, 200, "{said}");
+        member.reload(&format!("{PORTS}{}", rules(n, 1_000_000 + round)));
         let before = asked.load(Ordering::Relaxed);
         while asked.load(Ordering::Relaxed) < before + 100 {
             let ended = clients.iter().any(|client| client.is_finished());

@@ -3,8 +3,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
-use crate::common::{introduce, until, Member, Scratch, PORTS};
-use gabion_server::protocol::{descriptor, request};
+use crate::common::*;
 use rustix::process::{prlimit, Pid, Resource, Rlimit};
 
 const RULES: &str = "flags: {trial: {default: off}}\nlimits:\n\
@@ -20,50 +19,32 @@ fn config(disk: &Scratch, interval: &str) -> String {
 }
 
 /// Charges one client under each algorithm and returns what remains.
-async fn hit(member: &Member, hits: u32) -> [u32; 3] {
-    let descriptors = ["fixed", "sliding", "bucket"].map(|key| descriptor(&[(key, "x")]));
-    let mut request = request("d", descriptors.into());
-    request.hits_addend = hits;
-    let statuses = member.ask(request).await.statuses;
-    std::array::from_fn(|at| statuses[at].limit_remaining)
+fn hit(member: &Member, hits: u32) -> [u32; 3] {
+    let answer = member.hit(&format!("d*{hits} fixed=x sliding=x bucket=x"));
+    std::array::from_fn(|at| answer.statuses[at].limit_remaining)
 }
 
 fn stop(mut member: Member) {
-    member.terminate();
-    assert!(member.wait().success());
+    member.shut_down();
 }
 
-fn metric(member: &Member, series: &str) -> u64 {
-    let (page, name) = (
-        member.get("/metrics").1,
-        format!("gabion_state_file_{series} "),
-    );
-    page.lines()
-        .find_map(|line| line.strip_prefix(&name))
-        .unwrap()
-        .parse()
-        .unwrap()
+fn metric(member: &Member, series: &str) -> f64 {
+    member.metric(&format!("gabion_state_file_{series}"))
 }
 
 fn wait_for_save(member: &Member) {
-    let now_s = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
-    until("a save", || {
-        (metric(member, "saved_timestamp_seconds") > now_s).then_some(())
+    let now_s = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() as f64;
+    wait_for("a save", || {
+        metric(member, "saved_timestamp_seconds") > now_s
     });
 }
 
-fn post(member: &Member, path: &str) -> String {
-    let (status, _, body) = member.send("POST", path, "Content-Length: 0\r\n");
-    assert_eq!(status, 200, "{body}");
-    body
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn restarts_keep_every_hit_and_count_none_twice() {
+#[test]
+fn restarts_keep_every_hit_and_count_none_twice() {
     let disk = Scratch::new();
     for remaining in [97, 94, 91, 88] {
         let member = Member::start(&config(&disk, "1h"));
-        assert_eq!(hit(&member, 3).await, [remaining; 3]);
+        assert_eq!(hit(&member, 3), [remaining; 3]);
         assert_eq!((member.gossip, member.get("/readyz").0), (None, 200));
         stop(member);
     }
@@ -74,11 +55,11 @@ async fn restarts_keep_every_hit_and_count_none_twice() {
     assert_eq!(mode & 0o777, 0o600, "it holds the key secret");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn sigkill_keeps_the_last_interval_and_an_idle_member_does_not_write() {
+#[test]
+fn sigkill_keeps_the_last_interval_and_an_idle_member_does_not_write() {
     let disk = Scratch::new();
     let member = Member::start(&config(&disk, "100ms"));
-    hit(&member, 60).await;
+    hit(&member, 60);
     wait_for_save(&member);
     until("a second without writes", || {
         let saves = metric(&member, "saves_total");
@@ -86,63 +67,63 @@ async fn sigkill_keeps_the_last_interval_and_an_idle_member_does_not_write() {
         (metric(&member, "saves_total") == saves).then_some(())
     });
     drop(member);
-    assert_eq!(hit(&Member::start(&config(&disk, "1h")), 1).await, [39; 3]);
+    assert_eq!(hit(&Member::start(&config(&disk, "1h")), 1), [39; 3]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn resets_and_flags_survive() {
+#[test]
+fn resets_and_flags_survive() {
     let disk = Scratch::new();
     let member = Member::start(&config(&disk, "1h"));
-    hit(&member, 60).await;
-    assert!(!post(&member, "/reset?limiter=fixed").contains("cluster"));
-    post(&member, "/flags/trial?value=on");
+    hit(&member, 60);
+    assert!(!member
+        .post("/reset?limiter=fixed")
+        .to_string()
+        .contains("cluster"));
+    member.post("/flags/trial?value=on");
     let flag = member.get("/flags/trial");
-    hit(&member, 5).await;
+    hit(&member, 5);
     stop(member);
     let member = Member::start(&config(&disk, "1h"));
-    assert_eq!(hit(&member, 1).await, [94, 34, 34]);
+    assert_eq!(hit(&member, 1), [94, 34, 34]);
     assert_eq!(member.get("/flags/trial"), flag);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn reloads_keep_restored_counts_in_the_file() {
+#[test]
+fn reloads_keep_restored_counts_in_the_file() {
     let disk = Scratch::new();
     let config = config(&disk, "1h");
     for round in 0..3 {
         let member = Member::start(&config);
         for (size, remaining) in [("3m", 90), ("1m", 80)] {
-            assert_eq!(hit(&member, 10).await, [remaining - 20 * round; 3]);
+            assert_eq!(hit(&member, 10), [remaining - 20 * round; 3]);
             let resized = config.replace("bytes: 2m", &format!("bytes: {size}"));
-            member
-                .scratch
-                .file("gabiond.yaml", &format!("{PORTS}{resized}"));
-            post(&member, "/reload");
+            member.reload(&format!("{PORTS}{resized}"));
         }
         stop(member);
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_restarts_from_separate_files_or_from_one() {
+#[test]
+fn a_cluster_restarts_from_separate_files_or_from_one() {
     let disks = [Scratch::new(), Scratch::new(), Scratch::new()];
     for pair in [[&disks[0], &disks[1]], [&disks[2], &disks[2]]] {
         for _ in 0..2 {
             let members = pair.map(|disk| Member::start_gossiping(&config(disk, "100ms")));
             introduce(&[&members[0], &members[1]]);
-            hit(&members[0], 10).await;
-            hit(&members[1], 20).await;
+            hit(&members[0], 10);
+            hit(&members[1], 20);
             members.into_iter().for_each(stop);
         }
         let survivor = Member::start_gossiping(&config(pair[1], "1h"));
-        assert_eq!(hit(&survivor, 1).await, [39; 3]);
+        assert_eq!(hit(&survivor, 1), [39; 3]);
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_bad_file_is_reported_and_kept_and_counts_are_saved_beside_it() {
+#[test]
+fn a_bad_file_is_reported_and_kept_and_counts_are_saved_beside_it() {
     let source = Scratch::new();
     let member = Member::start_gossiping(&config(&source, "1h"));
-    hit(&member, 50).await;
+    hit(&member, 50);
     stop(member);
     let good = fs::read(source.0.join("state")).unwrap();
     for (bytes, cause, reason) in [
@@ -158,27 +139,22 @@ async fn a_bad_file_is_reported_and_kept_and_counts_are_saved_beside_it() {
         let path = disk.0.join("state");
         fs::write(&path, bytes).unwrap();
         let member = Member::start(&config(&disk, "1h"));
-        assert_eq!(hit(&member, 1).await, [99; 3]);
+        assert_eq!(hit(&member, 1), [99; 3]);
         member.log_line(&format!(
             "state file {} cannot be loaded: it is {reason}",
             path.display()
         ));
-        assert_eq!(
-            metric(&member, &format!("errors_total{{cause=\"{cause}\"}}")),
-            1
-        );
-        assert_eq!(metric(&member, "failing"), 1);
+        assert_eq!(metric(&member, &format!("errors_total cause={cause}")), 1.0);
+        assert_eq!(metric(&member, "failing"), 1.0);
         stop(member);
         assert_eq!(fs::read(&path).unwrap(), bytes);
 
         let member = Member::start(&config(&disk, "1h"));
         fs::remove_file(&path).unwrap();
-        until("recovery", || {
-            (metric(&member, "failing") == 0).then_some(())
-        });
+        wait_for("recovery", || metric(&member, "failing") == 0.0);
         stop(member);
         assert!(!disk.0.join("state.recovery").exists());
-        assert_eq!(hit(&Member::start(&config(&disk, "1h")), 1).await, [98; 3]);
+        assert_eq!(hit(&Member::start(&config(&disk, "1h")), 1), [98; 3]);
     }
 }
 
@@ -195,76 +171,70 @@ async fn a_failed_save_is_reported_keeps_the_file_and_is_retried() {
         prlimit(Some(Pid::from_child(&member.child)), Resource::Fsize, limit).unwrap();
     };
     limit(Some(8_192));
-    hit(&member, 1).await;
+    hit(&member, 1);
     wait_for_save(&member);
     for batch in 0..64 {
         let keys = (0..10).map(|n| descriptor(&[("fixed", &format!("{batch}.{n}"))]));
         member.ask(request("d", keys.collect())).await;
     }
     member.log_line("state cannot be saved: File too large");
-    assert!(metric(&member, "errors_total{cause=\"write\"}") > 0);
-    assert_eq!(metric(&member, "failing"), 1);
-    assert_eq!(hit(&member, 10).await, [89; 3]);
+    assert!(metric(&member, "errors_total cause=write") > 0.0);
+    assert_eq!(metric(&member, "failing"), 1.0);
+    assert_eq!(hit(&member, 10), [89; 3]);
 
     let copy = Scratch::new();
     fs::copy(disk.0.join("state"), copy.0.join("state")).unwrap();
-    assert_eq!(hit(&Member::start(&config(&copy, "1h")), 1).await, [98; 3]);
+    assert_eq!(hit(&Member::start(&config(&copy, "1h")), 1), [98; 3]);
 
     limit(None);
     wait_for_save(&member);
     member.log_line("saving works again");
     drop(member);
-    assert_eq!(hit(&Member::start(&config(&disk, "1h")), 1).await, [88; 3]);
+    assert_eq!(hit(&Member::start(&config(&disk, "1h")), 1), [88; 3]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_file_does_not_undo_the_reset_of_one_key() {
+#[test]
+fn the_file_does_not_undo_the_reset_of_one_key() {
     let disk = Scratch::new();
     let member = Member::start(&config(&disk, "1h"));
-    hit(&member, 30).await;
+    hit(&member, 30);
     stop(member);
     let member = Member::start(&config(&disk, "100ms"));
-    hit(&member, 30).await;
-    post(&member, "/reset?limiter=fixed&domain=d&entry=fixed%3Dx");
-    post(&member, "/reset?limiter=bucket&domain=d&entry=bucket%3Dx");
-    assert_eq!(hit(&member, 1).await, [99, 39, 99]);
+    hit(&member, 30);
+    member.post("/reset?limiter=fixed&domain=d&entry=fixed%3Dx");
+    member.post("/reset?limiter=bucket&domain=d&entry=bucket%3Dx");
+    assert_eq!(hit(&member, 1), [99, 39, 99]);
     wait_for_save(&member);
-    assert_eq!(hit(&member, 1).await, [98, 38, 98]);
+    assert_eq!(hit(&member, 1), [98, 38, 98]);
     stop(member);
-    assert_eq!(
-        hit(&Member::start(&config(&disk, "1h")), 1).await,
-        [97, 37, 97]
-    );
+    assert_eq!(hit(&Member::start(&config(&disk, "1h")), 1), [97, 37, 97]);
 }
 
 #[test]
 fn check_and_explain_leave_the_disk_alone() {
     let disk = Scratch::new();
     let file = disk.file("gabiond.yaml", &config(&disk, "1s"));
-    let file = crate::common::text(&file);
-    crate::common::ended_with(&crate::common::run(&["check", file]), 0);
-    crate::common::ended_with(
-        &crate::common::run(&["explain", "--config", file, "d", "fixed=x"]),
-        0,
-    );
+    let file = text(&file);
+    stdout(&["check", file]);
+    stdout(&["explain", "--config", file, "d", "fixed=x"]);
     assert_eq!(fs::read_dir(&disk.0).unwrap().count(), 1);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn turning_gossip_on_moves_the_file_aside_and_says_why() {
+#[test]
+fn turning_gossip_on_moves_the_file_aside_and_says_why() {
     let disk = Scratch::new();
     stop(Member::start(&config(&disk, "1h")));
     let old = fs::read(disk.0.join("state")).unwrap();
     let member = Member::start_gossiping(&config(&disk, "100ms"));
     member.log_line("changes when gossip is turned on");
-    hit(&member, 5).await;
+    hit(&member, 5);
     wait_for_save(&member);
-    assert_eq!(metric(&member, "errors_total{cause=\"foreign\"}"), 1);
-    assert_eq!(metric(&member, "failing"), 0);
+    assert_eq!(metric(&member, "errors_total cause=foreign"), 1.0);
+    assert_eq!(metric(&member, "failing"), 0.0);
     stop(member);
     assert_eq!(fs::read(disk.0.join("state.old1")).unwrap(), old);
     assert_eq!(
-        hit(&Member::start_gossiping(&config(&disk, "1h")), 1).await,
+        hit(&Member::start_gossiping(&config(&disk, "1h")), 1),
         [94; 3]
     );
 }
@@ -273,9 +243,8 @@ async fn turning_gossip_on_moves_the_file_aside_and_says_why() {
 fn a_directory_is_reported_by_check_and_in_the_log() {
     let disk = Scratch::new();
     fs::create_dir(disk.0.join("state")).unwrap();
-    let file = disk.file("gabiond.yaml", &config(&disk, "1s"));
-    let notes = crate::common::run(&["check", crate::common::text(&file)]).stdout;
-    assert!(String::from_utf8_lossy(&notes).contains("is not a regular file"));
+    let notes = check(&config(&disk, "1s")).unwrap();
+    notes.assert_contains("is not a regular file");
     Member::start(&config(&disk, "1s")).log_line("Nothing is saved until");
 }
 
@@ -288,8 +257,8 @@ fn wait_for_cells(member: &Member) {
     });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn without_a_file_a_reload_between_two_rollouts_keeps_the_counts() {
+#[test]
+fn without_a_file_a_reload_between_two_rollouts_keeps_the_counts() {
     let config = format!("storage: {{table_bytes: 2m}}\n{RULES}");
     let replace = |old: Member| {
         let new = Member::start_gossiping(&config);
@@ -299,15 +268,11 @@ async fn without_a_file_a_reload_between_two_rollouts_keeps_the_counts() {
         new
     };
     let first = Member::start_gossiping(&config);
-    hit(&first, 60).await;
+    hit(&first, 60);
     let second = replace(first);
-    let text = fs::read_to_string(second.scratch.0.join("gabiond.yaml")).unwrap();
-    second
-        .scratch
-        .file("gabiond.yaml", &text.replace("bytes: 2m", "bytes: 3m"));
-    post(&second, "/reload");
+    second.reload(&second.config().replace("bytes: 2m", "bytes: 3m"));
     let third = replace(second);
-    assert_eq!(hit(&third, 1).await, [39; 3]);
+    assert_eq!(hit(&third, 1), [39; 3]);
 
     until("no peer is up", || {
         let peers = &third.snapshot()["gossip"]["peers"];
@@ -317,8 +282,8 @@ async fn without_a_file_a_reload_between_two_rollouts_keeps_the_counts() {
             .all(|peer| peer["up"] == false)
             .then_some(())
     });
-    post(&third, "/reset?limiter=fixed&domain=d&entry=fixed%3Dx");
-    assert_eq!(hit(&third, 1).await, [99, 38, 38]);
+    third.post("/reset?limiter=fixed&domain=d&entry=fixed%3Dx");
+    assert_eq!(hit(&third, 1), [99, 38, 38]);
     wait_for_cells(&third);
-    assert_eq!(hit(&third, 1).await, [98, 37, 37]);
+    assert_eq!(hit(&third, 1), [98, 37, 37]);
 }

@@ -1,12 +1,11 @@
 //! TLS: who is served and who is not, and certificates that change under a running process.
 
-use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::time::SystemTime;
 
-use crate::common::{ended_with, run, text, until, Member, Scratch, PATIENCE, PORTS};
-use gabion_server::protocol::{descriptor, request, Code, RateLimitServiceClient};
+use crate::common::*;
+use crate::transport::{is_closed, mute};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
@@ -32,9 +31,7 @@ impl Authority {
     }
 
     fn sign_until(&self, seconds_from_now: i64) -> (String, String) {
-        let now = SystemTime::now()
-            .duration_since(SystemTime::UNIX_EPOCH)
-            .unwrap();
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap();
         let now = i64::try_from(now.as_secs()).unwrap();
         let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
         let epoch = rcgen::date_time_ymd(1970, 1, 1);
@@ -65,13 +62,8 @@ impl Files {
     /// Puts another pair in place of the current one, in one step.
     fn renew(&mut self, (certificate, key): &(String, String)) {
         self.generation += 1;
-        let folder = self.scratch.0.join(format!("{}", self.generation));
-        std::fs::create_dir(&folder).unwrap();
-        std::fs::write(folder.join("tls.crt"), certificate).unwrap();
-        std::fs::write(folder.join("tls.key"), key).unwrap();
-        let new = self.scratch.0.join("..new");
-        std::os::unix::fs::symlink(folder, &new).unwrap();
-        std::fs::rename(new, self.scratch.0.join("..data")).unwrap();
+        let files = [("tls.crt", &**certificate), ("tls.key", key)];
+        remount(&self.scratch, &files, &self.generation.to_string());
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -107,7 +99,7 @@ async fn connect(
 }
 
 async fn ask(client: &mut RateLimitServiceClient<Channel>) -> Result<Code, tonic::Status> {
-    let answer = client.should_rate_limit(request("edge", vec![descriptor(&[("ip", "a")])]));
+    let answer = client.should_rate_limit(call("edge ip=a"));
     Ok(answer.await?.into_inner().overall_code())
 }
 
@@ -174,9 +166,7 @@ async fn new_files_are_taken_without_a_restart_and_bad_ones_are_not() {
     let mut open = connect(&member, &old, None).await.unwrap();
     assert_eq!(ask(&mut open).await.unwrap(), Code::Ok);
     files.renew(&new.sign());
-    until("they are in force", || {
-        (count(&member, "/tls/reloads") == 1).then_some(())
-    });
+    wait_for("they are in force", || count(&member, "/tls/reloads") == 1);
     assert!(is_served(&member, &new, None).await);
     assert!(!is_served(&member, &old, None).await);
     assert_eq!(
@@ -186,26 +176,16 @@ async fn new_files_are_taken_without_a_restart_and_bad_ones_are_not() {
     );
     // The key of another certificate.
     files.renew(&(new.sign().0, new.sign().1));
-    until("they are refused", || {
-        (count(&member, "/tls/refusals") == 1).then_some(())
-    });
+    wait_for("they are refused", || count(&member, "/tls/refusals") == 1);
     let log = member.log();
-    assert!(
-        log.contains("it is not the key of the certificate in"),
-        "{log}"
-    );
-    assert!(
-        log.contains("The certificates in force stay in force"),
-        "{log}"
-    );
+    log.assert_contains("it is not the key of the certificate in");
+    log.assert_contains("The certificates in force stay in force");
     assert!(is_served(&member, &new, None).await);
     // Written in place, the key first: the half-way state is refused, the end is taken.
     let (certificate, key) = old.sign();
     std::fs::write(files.path("tls.key"), key).unwrap();
     std::fs::write(files.path("tls.crt"), certificate).unwrap();
-    until("they are in force", || {
-        (count(&member, "/tls/reloads") == 2).then_some(())
-    });
+    wait_for("they are in force", || count(&member, "/tls/reloads") == 2);
     assert!(is_served(&member, &old, None).await);
     assert_eq!(ask(&mut open).await.unwrap(), Code::Ok);
 }
@@ -218,22 +198,14 @@ async fn who_never_ends_the_handshake_holds_up_nobody_and_is_closed() {
         let server = format!("server: {{handshake_timeout: {timeout}}}\n");
         Member::start(&format!("{}{server}{RULES}", files.section("tls", "")))
     };
-    let mute = |member: &Member, words: &[u8]| {
-        let mut stream = TcpStream::connect(member.envoy).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        stream.write_all(words).unwrap();
-        stream
-    };
-    let silent = |member: &Member| [mute(member, b""), mute(member, b"\x16\x03\x01\x02\x00\x01")];
+    let silent =
+        |member: &Member| [&b""[..], b"\x16\x03\x01\x02\x00\x01"].map(|b| mute(member.envoy, b));
     let member = start("10m");
     let _held = silent(&member);
     assert!(is_served(&member, &authority, None).await);
     assert_eq!(count(&member, "/closed_silent"), 0);
     let member = start("3s");
-    for mut stream in silent(&member) {
-        let end = stream.read_to_end(&mut Vec::new());
-        assert!(end.is_ok() || end.unwrap_err().kind() == std::io::ErrorKind::ConnectionReset);
-    }
+    silent(&member).into_iter().for_each(is_closed);
     assert_eq!(count(&member, "/closed_silent"), 2);
 }
 
@@ -272,17 +244,10 @@ fn get(addr: SocketAddr, authority: &Authority, path: &str) -> std::io::Result<S
     let connection = ClientConnection::new(std::sync::Arc::new(config), name).unwrap();
     let socket = TcpStream::connect(addr)?;
     socket.set_read_timeout(Some(PATIENCE))?;
-    let mut stream = rustls::StreamOwned::new(connection, socket);
-    write!(
-        stream,
-        "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
-    )?;
-    let mut answer = String::new();
-    match stream.read_to_string(&mut answer) {
-        // The server need not say goodbye in TLS when the answer was whole.
-        Err(error) if error.kind() != std::io::ErrorKind::UnexpectedEof => Err(error),
-        _ => Ok(answer),
-    }
+    let stream = rustls::StreamOwned::new(connection, socket);
+    let response = gabion_testkit::raw::Connection::over(stream).get(path)?;
+    assert_eq!(response.status, 200);
+    Ok(response.body)
 }
 
 #[test]
@@ -290,11 +255,7 @@ fn the_admin_port_has_certificates_of_its_own() {
     let authority = Authority::new();
     let files = Files::new(&authority.sign());
     let member = Member::start(&format!("{}{RULES}", files.section("admin_tls", "")));
-    let answer = get(member.admin, &authority, "/readyz").unwrap();
-    assert!(
-        answer.starts_with("HTTP/1.1 200") && answer.ends_with("ready\n"),
-        "{answer}"
-    );
+    assert_eq!(get(member.admin, &authority, "/readyz").unwrap(), "ready\n");
     let only_13 = files.section("admin_tls", ", min_version: 1.3");
     let member = Member::start(&format!("{only_13}{RULES}"));
     assert!(
@@ -319,14 +280,10 @@ fn the_command_line_reaches_an_admin_port_with_mutual_tls() {
         &["--cert-file", text(&cert), "--key-file", text(&key)],
     ];
     for (count, error) in [(1, "UnknownIssuer"), (2, "not valid for"), (3, "no answer")] {
-        let said = crate::common::ended_with(&crate::common::run(&options[..count].concat()), 1);
+        let said = failure(&options[..count].concat());
         assert!(said.contains(error), "{said}");
     }
-    let output = crate::common::run(&options.concat());
-    assert!(
-        String::from_utf8_lossy(&output.stdout).contains("answer: OK"),
-        "{output:?}"
-    );
+    stdout(&options.concat()).assert_contains("answer: OK");
 }
 
 #[test]
@@ -335,22 +292,10 @@ fn the_json_port_has_certificates_of_its_own() {
     let files = Files::new(&authority.sign());
     let tls = files.section("json_tls", "");
     let member = Member::start(&format!("{tls}json_bind: 127.0.0.1:0\n{RULES}"));
-    let ports = std::fs::read_to_string(member.scratch.0.join("ports.json")).unwrap();
-    let ports: serde_json::Value = serde_json::from_str(&ports).unwrap();
-    let json: SocketAddr = ports["json"].as_str().unwrap().parse().unwrap();
-    let answer = get(json, &authority, "/healthcheck").unwrap();
-    assert!(
-        answer.starts_with("HTTP/1.1 200") && answer.ends_with("OK"),
-        "{answer}"
-    );
-    let path = member
-        .scratch
-        .file("no_port.yaml", &format!("{tls}{RULES}"));
-    let said = ended_with(&run(&["check", text(&path)]), 1);
-    assert!(
-        said.contains("json_tls: it does nothing without json_bind"),
-        "{said}"
-    );
+    let json = member.ports.get("json").unwrap();
+    assert_eq!(get(json, &authority, "/healthcheck").unwrap(), "OK");
+    let said = check(&format!("{tls}{RULES}")).unwrap_err();
+    said.assert_contains("json_tls: it does nothing without json_bind");
 }
 
 #[test]
@@ -379,7 +324,7 @@ fn certificates_that_cannot_be_used_are_found_before_the_start() {
         let config = format!("{PORTS}{}{RULES}", files.section("tls", ""));
         let file = files.scratch.file("g.yaml", &config);
         for arguments in [&["check", text(&file)][..], &[text(&file)]] {
-            let said = ended_with(&run(arguments), 1);
+            let said = failure(arguments);
             assert!(said.contains(place) && said.contains(word), "{said}");
             assert!(said.contains("g.yaml:3:"), "{said}");
             assert!(!said.contains("PRIVATE"), "{said}");

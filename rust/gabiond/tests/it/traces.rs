@@ -1,10 +1,8 @@
 //! Calls are traced to an OpenTelemetry collector, within the caller's trace.
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
-use crate::common::{Member, PATIENCE};
-use gabion_server::protocol::{descriptor, request};
+use crate::common::*;
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
     TraceService, TraceServiceServer,
 };
@@ -48,7 +46,7 @@ async fn collector() -> (Collector, String) {
 
 /// One hit on a limit of 1, within the trace that `traceparent` names.
 async fn ask(member: &Member, traceparent: &str) {
-    let mut asked = Request::new(request("edge", vec![descriptor(&[("ip", "10.1.2.3")])]));
+    let mut asked = Request::new(call("edge ip=10.1.2.3"));
     let metadata = asked.metadata_mut();
     metadata.insert("traceparent", traceparent.parse().unwrap());
     member
@@ -59,16 +57,10 @@ async fn ask(member: &Member, traceparent: &str) {
         .unwrap();
 }
 
-async fn spans(collector: &Collector, count: usize) -> Vec<Span> {
-    let start = std::time::Instant::now();
-    loop {
-        let spans = collector.0.lock().unwrap().clone();
-        if spans.len() >= count {
-            return spans;
-        }
-        assert!(start.elapsed() < PATIENCE, "{spans:?}");
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
+fn spans(collector: &Collector, count: usize) -> Vec<Span> {
+    let all = || collector.0.lock().unwrap().clone();
+    wait_for("the spans", || all().len() >= count);
+    all()
 }
 
 fn attribute<'s>(span: &'s Span, name: &str) -> &'s str {
@@ -90,7 +82,7 @@ async fn a_call_is_a_span_of_the_trace_it_belongs_to() {
     ask(&member, &format!("00-{trace}-{parent}-01")).await;
     ask(&member, &format!("00-{trace}-{parent}-00")).await; // not sampled by the caller
     ask(&member, &format!("00-{trace}-{parent}-01")).await;
-    let found = spans(&collector, 2).await;
+    let found = spans(&collector, 2);
     let hex = |bytes: &[u8]| bytes.iter().map(|b| format!("{b:02x}")).collect::<String>();
     for (span, decision) in found.iter().zip(["allowed", "denied"]) {
         assert_eq!(
@@ -111,25 +103,18 @@ async fn a_call_is_a_span_of_the_trace_it_belongs_to() {
     }
     // What waits is sent before the end.
     ask(&member, &format!("00-{trace}-{parent}-01")).await;
-    member.terminate();
-    assert!(member.wait().success(), "{}", member.log());
-    assert_eq!(spans(&collector, 3).await.len(), 3);
+    member.shut_down();
+    assert_eq!(spans(&collector, 3).len(), 3);
 }
 
-#[tokio::test]
-async fn a_collector_that_is_away_harms_nobody() {
+#[test]
+fn a_collector_that_is_away_harms_nobody() {
     let mut member = Member::start(
         "limits: [{name: ip, domain: edge, rate: 9r/h, descriptors: [{key: ip}]}]\n\
          traces: {endpoint: 'http://127.0.0.1:1', sample_every: 1}\n",
     );
-    for _ in 0..9 {
-        let answer = member
-            .ask(request("edge", vec![descriptor(&[("ip", "a")])]))
-            .await;
-        assert_eq!(answer.overall_code(), gabion_server::protocol::Code::Ok);
-    }
-    member.terminate();
-    assert!(member.wait().success(), "{}", member.log());
+    assert_eq!(member.room("edge ip=a"), 9);
+    member.shut_down();
 }
 
 #[test]
@@ -140,21 +125,13 @@ fn an_endpoint_that_cannot_be_is_refused() {
         ("{endpoint: 'http://localhost'}", "http://HOST:PORT"),
         ("{sample_every: 5}", "nothing without endpoint"),
     ] {
-        let scratch = crate::common::Scratch::new();
-        let file = scratch.file("g.yaml", &format!("limits: []\ntraces: {traces}\n"));
-        let said = crate::common::ended_with(
-            &crate::common::run(&["check", crate::common::text(&file)]),
-            1,
-        );
-        assert!(said.contains(says), "{traces}: {said}");
+        let error = check(&format!("limits: []\ntraces: {traces}\n")).unwrap_err();
+        error.assert_contains(says);
     }
 }
 
 fn member_with(environment: &[(&str, &str)]) -> Member {
-    Member::start_with(
-        &format!("{}limits: []\n", crate::common::PORTS),
-        environment,
-    )
+    Member::start_with(&format!("{}limits: []\n", PORTS), environment)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -169,10 +146,9 @@ async fn standard_variables_enable_sample_and_disable_traces() {
         let (collector, endpoint) = collector().await;
         let mut member = member_with(&[("OTEL_EXPORTER_OTLP_ENDPOINT", &endpoint), variable]);
         ask(&member, "none").await;
-        spans(&collector, expected).await;
-        member.terminate();
-        assert!(member.wait().success());
-        assert_eq!(spans(&collector, 0).await.len(), expected, "{variable:?}");
+        spans(&collector, expected);
+        member.shut_down();
+        assert_eq!(spans(&collector, 0).len(), expected, "{variable:?}");
     }
     member_with(&[("OTEL_EXPORTER_OTLP_ENDPOINT", "ftp://localhost")])
         .log_line("OTEL_EXPORTER_OTLP_ENDPOINT: `ftp://localhost` is not");
@@ -217,9 +193,6 @@ async fn spans_are_exported_over_http_with_headers_and_resource_attributes() {
             "edge"
         );
         let resource = format!("{:?}", export.resource);
-        assert!(
-            resource.contains("edge-limits") && resource.contains("north"),
-            "{resource}"
-        );
+        resource.assert_contains_all(&["edge-limits", "north"]);
     }
 }

@@ -6,11 +6,9 @@ use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 
-use crate::common::{ended_with, run, text, until, Member, Scratch, PATIENCE, PORTS};
-use gabion_server::config::{Config, Variables};
-use gabion_server::protocol::{descriptor, request, Code, RateLimitServiceClient, SERVICE_NAME};
+use crate::common::*;
+use gabion_server::protocol::SERVICE_NAME;
 use gabion_testkit::raw::Connection;
-use serde_json::Value;
 use tonic::transport::{Channel, Endpoint};
 
 const RULES: &str = "limits:\n- {name: ip, domain: edge, rate: 3r/h, descriptors: [{key: ip}]}\n";
@@ -42,7 +40,7 @@ async fn is_served(client: &mut RateLimitServiceClient<Channel>, ip: &str) {
 }
 
 /// A connection that has said `words` and then says nothing more.
-fn mute(addr: SocketAddr, words: &[u8]) -> TcpStream {
+pub(crate) fn mute(addr: SocketAddr, words: &[u8]) -> TcpStream {
     let mut stream = TcpStream::connect(addr).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
     stream.write_all(words).unwrap();
@@ -50,7 +48,7 @@ fn mute(addr: SocketAddr, words: &[u8]) -> TcpStream {
 }
 
 /// Reads until the other side closes.
-fn is_closed(mut stream: TcpStream) {
+pub(crate) fn is_closed(mut stream: TcpStream) {
     let mut all = Vec::new();
     match stream.read_to_end(&mut all) {
         Ok(_) => {}
@@ -79,15 +77,13 @@ async fn both_ports_can_be_unix_sockets_which_go_with_the_process() {
         assert!(about.file_type().is_socket());
         assert_eq!(about.permissions().mode() & 0o777, 0o600, "{path:?}");
     }
-    let ports = std::fs::read_to_string(member.scratch.0.join("ports.json")).unwrap();
-    let ports: Value = serde_json::from_str(&ports).unwrap();
+    let ports = &member.ports.0;
     assert_eq!(ports["envoy"], format!("unix:{}", text(&envoy)));
     assert_eq!(ports["admin"], format!("unix:{}", text(&admin)));
     is_served(&mut client_of(&envoy).await, "a").await;
     assert!(get_over(&admin, "/readyz").contains("ready"));
     assert!(get_over(&admin, "/snapshot").contains("\"allowed\":1"));
-    member.terminate();
-    assert_eq!(member.wait().code(), Some(0), "{}", member.log());
+    member.shut_down();
     assert!(!envoy.exists() && !admin.exists());
 }
 
@@ -98,22 +94,17 @@ async fn the_socket_of_a_dead_process_is_replaced_and_that_of_a_living_one_refus
     let config = format!("envoy_bind: unix:{}\nadmin_bind: off\n{RULES}", text(&path));
     let mut first = Member::start_with(&config, &[]);
     let file = files.file("second.yaml", &config);
-    let stderr = ended_with(&run(&[text(&file)]), 1);
-    assert!(
-        stderr.contains("another process listens on this socket"),
-        "{stderr}"
-    );
+    let stderr = failure(&[text(&file)]);
+    stderr.assert_contains("another process listens on this socket");
     assert!(stderr.contains("envoy_bind"), "{stderr}");
     is_served(&mut client_of(&path).await, "a").await;
     first.child.kill().unwrap(); // it cannot tidy up
     first.wait();
     assert!(path.exists());
     let second = Member::start_with(&config, &[]);
-    assert!(
-        second.log().contains("nobody listens on it any more"),
-        "{}",
-        second.log()
-    );
+    second
+        .log()
+        .assert_contains("nobody listens on it any more");
     is_served(&mut client_of(&path).await, "a").await;
 }
 
@@ -123,7 +114,7 @@ fn a_file_that_is_no_socket_is_left_alone_and_an_errand_socket_is_not_removed() 
     let path = files.file("precious", "data");
     let config = format!("envoy_bind: unix:{}\nadmin_bind: off\n{RULES}", text(&path));
     let file = files.file("g.yaml", &config);
-    let stderr = ended_with(&run(&[text(&file)]), 1);
+    let stderr = failure(&[text(&file)]);
     assert!(stderr.contains("no socket"), "{stderr}");
     assert_eq!(std::fs::read_to_string(&path).unwrap(), "data");
     // Somebody else has put a socket of his own in the place of ours.
@@ -132,8 +123,7 @@ fn a_file_that_is_no_socket_is_left_alone_and_an_errand_socket_is_not_removed() 
     let mut member = Member::start_with(&config, &[]);
     std::fs::remove_file(&path).unwrap();
     let _other = UnixListener::bind(&path).unwrap();
-    member.terminate();
-    assert_eq!(member.wait().code(), Some(0));
+    member.shut_down();
     assert!(path.exists());
 }
 
@@ -175,18 +165,14 @@ fn silent_connections_are_closed_before_and_after_their_first_word() {
     let member = with("keepalive_interval: off, idle_timeout: 100ms, handshake_timeout: 200ms");
     is_closed(mute(member.envoy, PREFACE));
     assert_eq!(count(&member, "closed_silent"), 1);
-    until("its place is free", || {
-        (count(&member, "open") == 0).then_some(())
-    });
+    wait_for("its place is free", || count(&member, "open") == 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn case_24_a_connection_beyond_the_bound_waits_for_a_place() {
     let member = with("max_connections: 2, handshake_timeout: 1h, keepalive_interval: off");
     let held = [mute(member.envoy, PREFACE), mute(member.envoy, PREFACE)];
-    until("both are in", || {
-        (count(&member, "open") == 2).then_some(())
-    });
+    wait_for("both are in", || count(&member, "open") == 2);
     assert_eq!(count(&member, "open_most"), 2);
     let addr = format!("http://{}", member.envoy);
     let waiting = tokio::spawn(async move {
@@ -201,12 +187,8 @@ async fn case_24_a_connection_beyond_the_bound_waits_for_a_place() {
 
 /// The settings in the server's first frame: identifier and value.
 fn announced(member: &Member) -> Vec<(u16, u32)> {
-    let mut stream = mute(member.envoy, PREFACE);
-    let mut head = [0; 9];
-    stream.read_exact(&mut head).unwrap();
-    assert_eq!(head[3], 4, "the first frame is SETTINGS");
-    let mut body = vec![0; usize::from(head[1]) << 8 | usize::from(head[2])];
-    stream.read_exact(&mut body).unwrap();
+    const SETTINGS: u8 = 4;
+    let body = next_frame(&mut mute(member.envoy, PREFACE), SETTINGS);
     let setting = |chunk: &[u8]| {
         let value = u32::from_be_bytes([chunk[2], chunk[3], chunk[4], chunk[5]]);
         (u16::from_be_bytes([chunk[0], chunk[1]]), value)
@@ -252,8 +234,7 @@ async fn reflection_names_the_services_and_shows_their_files() {
     use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
     use tonic_reflection::pb::v1::ServerReflectionRequest;
     let member = Member::start(RULES);
-    let endpoint = || Endpoint::new(format!("http://{}", member.envoy)).unwrap();
-    let mut client = ServerReflectionClient::new(endpoint().connect().await.unwrap());
+    let mut client = ServerReflectionClient::new(member.channel().await);
     let ask = |message| ServerReflectionRequest {
         host: String::new(),
         message_request: Some(message),
@@ -268,26 +249,15 @@ async fn reflection_names_the_services_and_shows_their_files() {
         .await
         .unwrap()
         .into_inner();
-    let listed = answers
-        .message()
-        .await
-        .unwrap()
-        .unwrap()
-        .message_response
-        .unwrap();
+    let mut next = async || answers.message().await.unwrap().unwrap().message_response;
+    let listed = next().await.unwrap();
     let MessageResponse::ListServicesResponse(listed) = listed else {
         panic!("{listed:?}");
     };
     let names: Vec<&str> = listed.service.iter().map(|s| s.name.as_str()).collect();
     assert!(names.contains(&SERVICE_NAME), "{names:?}");
     assert!(names.contains(&"grpc.health.v1.Health"), "{names:?}");
-    let file = answers
-        .message()
-        .await
-        .unwrap()
-        .unwrap()
-        .message_response
-        .unwrap();
+    let file = next().await.unwrap();
     let MessageResponse::FileDescriptorResponse(file) = file else {
         panic!("{file:?}");
     };
@@ -312,8 +282,7 @@ async fn reflection_answers_older_clients_too_and_can_be_turned_off() {
         (Member::start(RULES), true),
         (with("reflection: false"), false),
     ] {
-        let endpoint = Endpoint::new(format!("http://{}", member.envoy)).unwrap();
-        let mut client = ServerReflectionClient::new(endpoint.connect().await.unwrap());
+        let mut client = ServerReflectionClient::new(member.channel().await);
         match client.server_reflection_info(question()).await {
             Ok(answers) => {
                 let answer = answers.into_inner().message().await.unwrap().unwrap();
@@ -328,87 +297,4 @@ async fn reflection_answers_older_clients_too_and_can_be_turned_off() {
             }
         }
     }
-}
-
-/// A fault, its place and a word of the advice.
-const FAULTS: &[(&str, &str, &str)] = &[
-    (
-        "envoy_bind: unix:run/x",
-        "g.yaml:1:13: envoy_bind",
-        "absolute path",
-    ),
-    ("envoy_bind: unix:/run/", "envoy_bind", "is a directory"),
-    ("envoy_bind: nowhere", "envoy_bind", "unix:/path/of/socket"),
-    (
-        "server: {max_connections: 0}",
-        "server.max_connections",
-        "1",
-    ),
-    (
-        "server: {max_conections: 5}",
-        "server.max_conections",
-        "did you mean max_connections?",
-    ),
-    ("server: {socket_mode: 0888}", "server.socket_mode", "0660"),
-    ("server: {socket_mode: 1777}", "server.socket_mode", "0660"),
-    (
-        "server: {keepalive_timeout: off}",
-        "server.keepalive_timeout",
-        "off",
-    ),
-    (
-        "server: {keepalive_interval: 1ms}",
-        "server.keepalive_interval",
-        "10ms",
-    ),
-    (
-        "server: {idle_timeout: 30s}",
-        "server.idle_timeout",
-        "keepalive_interval",
-    ),
-    (
-        "server: {max_request_bytes: 1g}",
-        "server.max_request_bytes",
-        "64",
-    ),
-    ("server: {reflection: maybe}", "server.reflection", "true"),
-    ("tls: {cert_file: /a}", "tls.key_file", "required"),
-    (
-        "tls: {cert_file: /a, key_file: /b}",
-        "tls.cert_file",
-        "cannot be read",
-    ),
-    (
-        "admin_tls: {key_fil: /b}",
-        "admin_tls.key_fil",
-        "did you mean key_file?",
-    ),
-];
-
-#[test]
-fn case_61_bad_values_are_refused_with_advice() {
-    let long = format!("admin_bind: unix:/{}", "x".repeat(200));
-    let too_long = (long.as_str(), "admin_bind", "at most 107");
-    for (lines, place, word) in FAULTS.iter().chain([&too_long]) {
-        let text = format!("{lines}\n{RULES}");
-        let said = Config::parse("g.yaml", &text, &Variables::default())
-            .map(|_| ())
-            .unwrap_err()
-            .to_string();
-        assert!(
-            said.contains(place) && said.contains(word),
-            "{lines}: {said}"
-        );
-    }
-    let good = format!(
-        "{PORTS}server: {{keepalive_interval: off, idle_timeout: off, max_connection_age: 1h, \
-         socket_mode: 0o666}}\n{RULES}"
-    );
-    let server = Config::parse("g.yaml", &good, &Variables::default())
-        .unwrap()
-        .server;
-    assert_eq!(
-        (server.keepalive_interval, server.socket_mode),
-        (None, 0o666)
-    );
 }

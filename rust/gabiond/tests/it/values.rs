@@ -4,8 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::common::prometheus::parse;
-use crate::common::{until, Member, Scratch, PORTS};
-use gabion_server::protocol::{descriptor, request, Code, RateLimitRequest, RateLimitResponse};
+use crate::common::*;
 use prost_types::value::Kind;
 
 /// Labels with their names.
@@ -23,12 +22,6 @@ fn series(member: &Member, name: &str) -> BTreeMap<(String, String), f64> {
         ((label("rule"), label("values")), *value)
     };
     family.series.iter().map(one).collect()
-}
-
-fn directory(file: &str) -> Scratch {
-    let scratch = Scratch::new();
-    scratch.file("limits.yaml", file);
-    scratch
 }
 
 fn serving(directory: &Scratch, more: &str) -> Member {
@@ -51,23 +44,18 @@ descriptors:
 - {key: plain, rate_limit: {unit: day, requests_per_unit: 9}}
 ";
 
-fn of(entries: &[(&str, &str)]) -> RateLimitRequest {
-    request("shop", vec![descriptor(entries)])
-}
-
-#[tokio::test]
-async fn metric_settings_of_the_reference_service_give_each_value_its_series() {
-    let directory = directory(MEASURED);
+#[test]
+fn metric_settings_of_the_reference_service_give_each_value_its_series() {
+    let directory = directory(&[("limits.yaml", MEASURED)]);
     let member = serving(&directory, "");
     for subject in ["1", "1", "1", "2"] {
-        let route = [("route", "api"), ("method", "GET"), ("subject", subject)];
-        member.ask(of(&route)).await;
+        member.hit(&format!("shop route=api,method=GET,subject={subject}"));
     }
     let long = "x".repeat(200);
     for tenant in ["a", "b", "b", "own", &long] {
-        member.ask(of(&[("tenant", tenant)])).await;
+        member.hit(&format!("shop tenant={tenant}"));
     }
-    member.ask(of(&[("plain", "p")])).await;
+    member.hit("shop plain=p");
     let allowed = series(&member, "gabion_rule_value_allowed_total");
     let denied = series(&member, "gabion_rule_value_denied_total");
     let (nested, wide) = ("route.method.subject".to_owned(), "tenant".to_owned());
@@ -99,8 +87,8 @@ async fn metric_settings_of_the_reference_service_give_each_value_its_series() {
     assert_eq!(snapshot["config"]["notices"].as_array().unwrap().len(), 1);
 }
 
-#[tokio::test]
-async fn values_beyond_the_bound_share_a_series_and_a_reload_frees_what_is_gone() {
+#[test]
+fn values_beyond_the_bound_share_a_series_and_a_reload_frees_what_is_gone() {
     let rule = |values: &str| {
         format!(
             "{PORTS}observe: {{value_series: 20, values: hashed}}\nlimits:\n- {{name: r, \
@@ -110,31 +98,22 @@ async fn values_beyond_the_bound_share_a_series_and_a_reload_frees_what_is_gone(
     };
     let member = Member::start_with(&rule("a"), &[]);
     for n in 0..300 {
-        let value = format!("secret-{n}");
-        member.ask(of(&[("a", &value), ("b", "x")])).await;
+        member.hit(&format!("shop a=secret-{n},b=x"));
     }
     let name = "gabion_rule_value_allowed_total";
     let allowed = series(&member, name);
     assert!((15..=21).contains(&allowed.len()), "{}", allowed.len());
     assert_eq!(allowed.values().sum::<f64>(), 300.0, "nothing is lost");
     assert!(!allowed.keys().any(|(_, values)| values.contains("secret")));
-    let config = member.scratch.0.join("gabiond.yaml");
-    let put = |text: &str, reloads: u64| {
-        std::fs::write(&config, text).unwrap();
-        until("the reload", || {
-            let done = &member.snapshot()["config"]["reloads"]["done"];
-            (done.as_u64() == Some(reloads)).then_some(())
-        });
-    };
-    put(&rule("a").replace("1r/d", "2r/d"), 1);
+    member.reload(&rule("a").replace("1r/d", "2r/d"));
     assert_eq!(
         series(&member, name),
         allowed,
         "a rule that stays keeps them"
     );
-    put(&rule("b"), 2);
+    member.reload(&rule("b"));
     assert_eq!(series(&member, name).len(), 1, "only the rest of the rule");
-    member.ask(of(&[("a", "new"), ("b", "x")])).await;
+    member.hit("shop a=new,b=x");
     assert_eq!(series(&member, name).len(), 2, "there is room again");
 }
 
@@ -144,11 +123,6 @@ descriptors:
 - {key: pool, rate_limit: {unit: day, requests_per_unit: 1}, quota_mode: true}
 - {key: user, rate_limit: {unit: day, requests_per_unit: 2}}
 ";
-
-fn pools(names: &[&str]) -> RateLimitRequest {
-    let of = |name: &&str| descriptor(&[("pool", name)]);
-    request("shop", names.iter().map(of).collect())
-}
 
 /// What the reference service would say of quotas: whether there are any, and who is beyond.
 fn quota(answer: &RateLimitResponse) -> Option<(bool, Vec<f64>)> {
@@ -169,46 +143,30 @@ fn quota(answer: &RateLimitResponse) -> Option<(bool, Vec<f64>)> {
 
 #[tokio::test]
 async fn a_request_with_a_quota_left_passes_and_lists_the_exceeded_ones() {
-    let directory = directory(QUOTA);
+    let directory = directory(&[("limits.yaml", QUOTA)]);
     let member = serving(&directory, "");
-    let first = member.ask(pools(&["a"])).await;
+    let first = member.hit("shop pool=a");
     assert_eq!(quota(&first), None, "nothing to say by default");
-    let answer = member.ask(pools(&["b", "a", "c"])).await;
+    let answer = member.hit("shop pool=b pool=a pool=c");
     assert_eq!(answer.overall_code(), Code::Ok);
-    assert_eq!(
-        crate::common::codes(&answer),
-        [Code::Ok, Code::OverLimit, Code::Ok]
-    );
+    assert_eq!(codes(&answer), [Code::Ok, Code::OverLimit, Code::Ok]);
     assert_eq!(quota(&answer), Some((true, vec![1.0])));
-    let user = || request("shop", vec![descriptor(&[("user", "u")])]);
+    let user = || call("shop user=u");
     for expected in [Code::Ok, Code::Ok, Code::OverLimit] {
         let answer = member.ask(user()).await;
         assert_eq!(answer.overall_code(), expected, "others deny as before");
         assert_eq!(quota(&answer), None);
     }
-    let counts = &member.snapshot()["rules"][0]["counts"];
-    assert_eq!(
-        (counts["would_deny"].as_u64(), counts["denied"].as_u64()),
-        (Some(1), Some(0))
-    );
-    assert_eq!(
-        member.ask(pools(&["a"])).await.overall_code(),
-        Code::OverLimit
-    );
+    member.snapshot()["rules"][0]["counts"].assert_fields("would_deny=1 denied=0");
+    assert_eq!(member.code("shop pool=a"), Code::OverLimit);
     assert_eq!(member.snapshot()["rules"][0]["counts"]["denied"], 1);
 }
 
-#[tokio::test]
-async fn metadata_can_have_all_fields_of_the_reference_service() {
-    let directory = directory(QUOTA);
+#[test]
+fn metadata_can_have_all_fields_of_the_reference_service() {
+    let directory = directory(&[("limits.yaml", QUOTA)]);
     let member = serving(&directory, "dynamic_metadata: [always, reference]\n");
-    let mut asked = pools(&["a", "b"]);
-    asked.hits_addend = 3;
-    asked
-        .descriptors
-        .push(descriptor(&[("nobody", "knows"), ("n", "")]));
-    asked.descriptors[1].hits_addend = Some(1);
-    let answer = member.ask(asked).await;
+    let answer = member.hit("shop*3 pool=a pool=b*1 nobody=knows,n=");
     assert_eq!(quota(&answer), Some((true, vec![0.0])));
     let fields = answer.dynamic_metadata.unwrap().fields;
     let text = format!("{:?}", fields["descriptors"]);
@@ -220,8 +178,6 @@ async fn metadata_can_have_all_fields_of_the_reference_service() {
         fields["domain"].kind,
         Some(Kind::StringValue("shop".to_owned()))
     );
-    let none = member
-        .ask(request("else", vec![descriptor(&[("k", "v")])]))
-        .await;
+    let none = member.hit("else k=v");
     assert_eq!(quota(&none), Some((false, Vec::new())));
 }

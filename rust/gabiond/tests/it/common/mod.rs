@@ -1,22 +1,26 @@
 //! Real gabiond processes on loopback, with ports from the kernel.
-#![allow(dead_code, missing_docs, unreachable_pub, clippy::unwrap_used)]
+#![allow(missing_docs, unreachable_pub, clippy::unwrap_used)]
 
+mod calls;
 pub mod prometheus;
 
 use std::net::SocketAddr;
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::sync::OnceLock;
 use std::time::UNIX_EPOCH;
 
-use gabion_server::protocol::{Code, RateLimitRequest, RateLimitResponse, RateLimitServiceClient};
+pub use calls::*;
+pub use gabion_server::protocol::{
+    descriptor, request, Code, RateLimitRequest, RateLimitResponse, RateLimitServiceClient, Unit,
+};
 use gabion_testkit::member::{launch, peers_up, Ports};
 use gabion_testkit::process::{without_settings, Process};
 use gabion_testkit::raw::Connection;
 pub use gabion_testkit::wait::{block_on, until, wait_for, PATIENCE};
-pub use gabion_testkit::Scratch;
-use serde_json::Value;
+pub use gabion_testkit::{AssertText, Scratch};
+pub use serde_json::{json, Value};
 use tonic::transport::Channel;
 
 /// A volume as Kubernetes mounts a ConfigMap.
@@ -64,6 +68,49 @@ pub fn run(arguments: &[&str]) -> Output {
         .stdin(Stdio::null())
         .output()
         .unwrap()
+}
+
+/// The output of a command that must succeed.
+#[track_caller]
+pub fn stdout(arguments: &[&str]) -> String {
+    let output = run(arguments);
+    ended_with(&output, 0);
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// The error of a command that must exit with 1.
+#[track_caller]
+pub fn failure(arguments: &[&str]) -> String {
+    ended_with(&run(arguments), 1)
+}
+
+/// What `check` prints for a configuration in `g.yaml`: its output, or its errors.
+pub fn check(config: &str) -> Result<String, String> {
+    let output = run(&["check", text(&Scratch::new().file("g.yaml", config))]);
+    match output.status.success() {
+        true => Ok(String::from_utf8(output.stdout).unwrap()),
+        false => Err(ended_with(&output, 1)),
+    }
+}
+
+pub fn directory(files: &[(&str, &str)]) -> Scratch {
+    let scratch = Scratch::new();
+    for (name, text) in files {
+        scratch.file(name, text);
+    }
+    scratch
+}
+
+/// A file of the repository.
+pub fn source(path: &str) -> String {
+    std::fs::read_to_string(format!("{}/../../{path}", env!("CARGO_MANIFEST_DIR"))).expect(path)
+}
+
+/// Members that have met.
+pub fn cluster<const N: usize>(config: &str) -> [Member; N] {
+    let members = [config; N].map(Member::start_gossiping);
+    introduce(&members.each_ref());
+    members
 }
 
 /// A running member; killed when dropped.
@@ -128,9 +175,13 @@ impl Member {
         }
     }
 
-    pub async fn client(&self) -> RateLimitServiceClient<Channel> {
+    pub async fn channel(&self) -> Channel {
         let endpoint = tonic::transport::Endpoint::new(format!("http://{}", self.envoy)).unwrap();
-        RateLimitServiceClient::new(endpoint.connect().await.unwrap())
+        endpoint.connect().await.unwrap()
+    }
+
+    pub async fn client(&self) -> RateLimitServiceClient<Channel> {
+        client_of(self.channel().await)
     }
 
     pub async fn ask(&self, request: RateLimitRequest) -> RateLimitResponse {
@@ -152,10 +203,64 @@ impl Member {
         http(self.admin, method, path, headers)
     }
 
+    /// The JSON response to a request such as `GET /rules`, which must have this status.
+    #[track_caller]
+    pub fn json(&self, line: &str, status: u16) -> Value {
+        let (method, path) = line.split_once(' ').unwrap();
+        let (found, _, body) = self.send(method, path, "");
+        assert_eq!(found, status, "{line}: {body}");
+        serde_json::from_str(&body).expect(&body)
+    }
+
+    #[track_caller]
+    pub fn post(&self, path: &str) -> Value {
+        self.json(&format!("POST {path}"), 200)
+    }
+
     pub fn snapshot(&self) -> Value {
-        let (status, body) = self.get("/snapshot");
-        assert_eq!(status, 200, "{body}");
-        serde_json::from_str(&body).unwrap()
+        self.json("GET /snapshot", 200)
+    }
+
+    /// Waits for a value at a JSON pointer into the snapshot.
+    #[track_caller]
+    pub fn wait_state(&self, pointer: &str, value: impl Into<Value>) {
+        let value = value.into();
+        wait_for(pointer, || self.snapshot().pointer(pointer) == Some(&value));
+    }
+
+    /// A rule's statistics.
+    pub fn counts(&self, rule: &str) -> Value {
+        let snapshot = self.snapshot();
+        let mut rules = snapshot["rules"].as_array().unwrap().iter();
+        rules.find(|found| found["name"] == rule).unwrap()["counts"].clone()
+    }
+
+    /// How many reloads were `done` or `refused`.
+    pub fn reloads(&self, result: &str) -> u64 {
+        let reloads = &self.snapshot()["config"]["reloads"];
+        reloads[result].as_u64().unwrap()
+    }
+
+    pub fn config(&self) -> String {
+        self.scratch.read("gabiond.yaml")
+    }
+
+    /// Replaces the configuration file and leaves it to the watcher.
+    pub fn put(&self, config: &str) {
+        self.scratch.replace("gabiond.yaml", config);
+    }
+
+    #[track_caller]
+    pub fn reload(&self, config: &str) {
+        self.put(config);
+        self.post("/reload");
+    }
+
+    /// Sends SIGTERM and expects a clean exit.
+    #[track_caller]
+    pub fn shut_down(&mut self) {
+        self.terminate();
+        assert!(self.wait().success());
     }
 }
 
@@ -176,11 +281,6 @@ impl std::ops::DerefMut for Member {
 /// A client over a connection.
 pub fn client_of(channel: Channel) -> RateLimitServiceClient<Channel> {
     RateLimitServiceClient::new(channel)
-}
-
-/// Sends a signal to one process.
-pub fn signal(child: &Child, name: &str) {
-    assert!(gabion_testkit::process::signal(child.id(), name));
 }
 
 /// Tells each member the gossip addresses of all, and waits until they have met.

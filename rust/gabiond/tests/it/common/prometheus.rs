@@ -66,6 +66,19 @@ pub fn parse(page: &str) -> BTreeMap<String, Family> {
     families
 }
 
+impl super::Member {
+    /// The value of `name` or `name a=b,c=d`, with sorted labels; NaN if there is no such series.
+    pub fn metric(&self, series: &str) -> f64 {
+        let (name, labels) = series.split_once(' ').unwrap_or((series, ""));
+        let labels = labels.split(',').flat_map(|pair| pair.split_once('='));
+        let labels = labels.map(|(label, value)| (label.into(), value.into()));
+        let key = (name.to_owned(), labels.collect());
+        let page = parse(&self.get("/metrics").1);
+        let found = page.values().find_map(|family| family.series.get(&key));
+        found.copied().unwrap_or(f64::NAN)
+    }
+}
+
 fn check_name(name: &str) {
     let good = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
     assert!(name.chars().all(good) && !name.contains("__"), "{name}");
