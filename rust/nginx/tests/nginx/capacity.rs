@@ -1,7 +1,7 @@
 //! Zones that are full, and configurations that are large.
 
 use crate::http::Connection;
-use crate::server::{check, udp_port, wait_for, Nginx};
+use crate::server::*;
 
 fn config(http: &str) -> String {
     format!(

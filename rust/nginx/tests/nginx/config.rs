@@ -3,9 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use crate::server::{
-    check, check_preloading, check_with, library, nginx_binary, udp_port, wait_for, Folder, Nginx,
-};
+use crate::server::*;
 
 const ZONE: &str =
     "gabion_limit_zone zone=z:1m; gabion_limit_rule a $binary_remote_addr rate=9r/w;";
@@ -141,10 +139,7 @@ fn case_35_another_build_of_the_same_version_is_refused() {
     // Only in 1.22.1 do Debian's structures differ from those of the release.
     if version() == "1.22.1" {
         assert!(!taken, "{said}");
-        assert!(
-            said.contains(&format!("take the artefact named {disguise}")),
-            "{said}"
-        );
+        said.assert_contains(&format!("take the artefact named {disguise}"));
     } else {
         assert!(taken, "{said}");
     }

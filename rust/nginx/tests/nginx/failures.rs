@@ -1,15 +1,6 @@
 //! Panics that a test plants in a debug build: requests are admitted, decisions go on.
 
-use crate::server::{udp_port, wait_for, Around, Folder, Nginx};
-
-fn http(gossip: &str) -> String {
-    format!(
-        "gabion_limit_zone zone=z:1m; gabion_limit_rule a k:$arg_k rate=5r/w; {gossip}
-         server {{ listen 127.0.0.1:PORT; root DIR/html;
-             location = /state {{ gabion off; gabion_status; }}
-             location / {{ gabion_limit a; gabion_log_level info; try_files /x.txt =404; }} }}"
-    )
-}
+use crate::server::{limited, udp_port, wait_for, Around, Folder, Nginx};
 
 fn planted(place: &str, gossip: &str) -> Nginx {
     let more = format!("env GABION_PLANT={place};");
@@ -17,7 +8,8 @@ fn planted(place: &str, gossip: &str) -> Nginx {
         more: &more,
         env: &[],
     };
-    Nginx::start_with(Folder::new(), "2", &around, &http(gossip))
+    let http = format!("gabion_limit_rule a k:$arg_k rate=5r/w; {gossip}");
+    Nginx::start_with(Folder::new(), "2", &around, &limited(&http, "a"))
 }
 
 #[test]

@@ -88,18 +88,14 @@ fn case_49_a_taken_port_is_said_and_limits_hold_alone() {
     let taken = std::net::UdpSocket::bind(("127.0.0.1", udp_port())).unwrap();
     let port = taken.local_addr().unwrap().port();
     let nginx = Nginx::start("2", &member(port, &[], "").replace("gabion_peers;", ""));
-    wait_for("the complaint", || {
-        nginx.log().contains("the gossip port cannot be bound")
-    });
+    nginx.log_line("the gossip port cannot be bound");
     let statuses = nginx.statuses("/?k=z", 101);
     assert_eq!(
         statuses.iter().filter(|status| **status == 200).count(),
         100
     );
     drop(taken);
-    wait_for("the socket", || {
-        nginx.log().contains("the gossip socket is bound")
-    });
+    nginx.log_line("the gossip socket is bound");
 }
 
 #[test]
@@ -134,10 +130,7 @@ fn an_instance_is_ready_once_it_has_its_peers_counts_and_stays_so_through_a_relo
     let one = Nginx::start("1", &member(a, &[b], ""));
     assert_eq!(one.statuses("/?k=x", 100), [200; 100]);
     wait_until_ready(&one);
-    wait_for("the warning", || {
-        one.log()
-            .contains("ready without an answer from every peer")
-    });
+    one.log_line("ready without an answer from every peer");
     let two = Nginx::start("1", &member(b, &[a], ""));
     wait_until_ready(&two);
     assert_eq!(two.get("/?k=x").status, 429);
@@ -161,8 +154,6 @@ fn instances_with_different_key_secrets_warn() {
     );
     let two = Nginx::start("1", &member(b, &[a], ""));
     for nginx in [&one, &two] {
-        wait_for("the warning", || {
-            nginx.log().contains("uses a different key secret")
-        });
+        nginx.log_line("uses a different key secret");
     }
 }

@@ -103,33 +103,29 @@ fn from(nginx: &Nginx, address: &str, extra: &str) -> u16 {
 }
 
 #[test]
-fn an_ipv6_client_has_one_counter_for_its_64_however_it_is_written() {
+fn clients_are_counted_by_their_ipv6_network_or_ipv4_address() {
     let nginx = with_addresses("$gabion_client_network");
     for host in 0..100 {
         // One network in three ways of writing, with the byte of a line break in the host's part.
-        let address = match host % 3 {
-            0 => format!("2001:db8::a0a:{host:x}"),
-            1 => format!("2001:db8:0:0:a0a::{host:x}"),
-            _ => format!("2001:DB8:0000::0:0a0a:0:{host:x}"),
-        };
-        assert_eq!(from(&nginx, &address, ""), 200, "{host}");
+        let network = [
+            "2001:db8::a0a",
+            "2001:db8:0:0:a0a:",
+            "2001:DB8:0000::0:0a0a:0",
+        ][host % 3];
+        assert_eq!(from(&nginx, &format!("{network}:{host:x}"), ""), 200);
+        assert_eq!(from(&nginx, "::ffff:192.0.2.1", ""), 200);
     }
-    assert_eq!(from(&nginx, "2001:db8::ffff", ""), 429);
-    assert_eq!(from(&nginx, "2001:db8:0:1::1", ""), 200, "the next network");
-    assert_eq!(from(&nginx, "10.10.10.10", ""), 200, "an IPv4 address");
-    assert_eq!(
-        from(&nginx, "2001:db8:a0a:a0a::1", ""),
-        200,
-        "line breaks in the network"
-    );
-}
-
-#[test]
-fn ipv4_mapped_clients_are_counted_by_their_ipv4_address() {
-    let nginx = with_addresses("$gabion_client_network");
-    assert!((0..300).any(|_| from(&nginx, "::ffff:192.0.2.1", "") == 429));
-    assert_eq!(from(&nginx, "192.0.2.1", ""), 429);
-    assert_eq!(from(&nginx, "::ffff:192.0.2.2", ""), 200);
+    for same in ["2001:db8::ffff", "::ffff:192.0.2.1", "192.0.2.1"] {
+        assert_eq!(from(&nginx, same, ""), 429, "{same}");
+    }
+    for other in [
+        "2001:db8:0:1::1",
+        "10.10.10.10",
+        "2001:db8:a0a:a0a::1",
+        "::ffff:192.0.2.2",
+    ] {
+        assert_eq!(from(&nginx, other, ""), 200, "{other}");
+    }
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! What nginx does with a request inside: each way is charged once, by the first rules it meets.
 
-use crate::server::{Folder, Nginx};
+use crate::server::*;
 
 fn one(locations: &str) -> String {
     format!(
@@ -16,8 +16,11 @@ fn one(locations: &str) -> String {
 /// Each path answers with its status and charges rule `a` once.
 fn charges_once(nginx: &Nginx, paths: &[(&str, u16)]) {
     for (charged, (path, status)) in (1u64..).zip(paths) {
-        let response = nginx.get(path);
-        assert_eq!(response.status, *status, "{path}: {response:?}");
+        let headers = format!(
+            "RateLimit-Name: a | X-RateLimit-Remaining: {}",
+            1000 - charged
+        );
+        nginx.expect(path, "", &format!("{status} | {headers}"));
         assert_eq!(nginx.count("a", "passed"), charged, "{path}");
         assert_eq!(nginx.count("b", "passed"), 0, "{path}");
     }
@@ -35,7 +38,7 @@ fn case_29_every_other_way_through_nginx_charges_once() {
         location = /accel-origin { gabion off; add_header X-Accel-Redirect /behind;
             try_files /x.txt =404; }
         location = /behind { internal; gabion_limit b; try_files /x.txt =404; }
-        location = /mirrors { mirror /copy; mirror /copy; try_files /x.txt =404; }
+        location = /mirrors { mirror /copy; mirror /plain; try_files /x.txt =404; }
         location = /copy { internal; gabion_limit b; return 204; }
         location = /index/ { index x.html; }
         location = /index/x.html { gabion_limit b; try_files /x.txt =404; }
@@ -51,6 +54,12 @@ fn case_29_every_other_way_through_nginx_charges_once() {
         location = /broken { rewrite ^ /broken last; }
         location = /included { ssi on; ssi_types *; try_files /ssi.txt =404; }
         location = /counted { gabion_limit b; try_files /x.txt =404; }
+        location = /rewrite { rewrite ^ /plain last; }
+        location = /named { try_files /none @named; }
+        location @named { try_files /x.txt =404; }
+        location = /page { error_page 404 = /plain; try_files /none =404; }
+        location = /proxy { proxy_pass http://127.0.0.1:PORT/inner; }
+        location = /inner { gabion_limit off; try_files /x.txt =404; }
         location /alias/ { alias DIR/html/; }");
     let folder = Folder::new();
     std::fs::create_dir(folder.0.join("html/index")).expect("a folder");
@@ -61,6 +70,11 @@ fn case_29_every_other_way_through_nginx_charges_once() {
     );
     let nginx = Nginx::start_in(folder, "1", &http);
     let paths = [
+        ("/plain", 200),
+        ("/rewrite", 200),
+        ("/named", 200),
+        ("/page", 200),
+        ("/proxy", 200),
         ("/added", 200),
         ("/slice", 200),
         ("/accel", 200),
@@ -75,6 +89,7 @@ fn case_29_every_other_way_through_nginx_charges_once() {
     ];
     charges_once(&nginx, &paths);
     assert_eq!(nginx.get("/added").body, "x\nx\nx\n");
+    assert_eq!(nginx.get("/included").body, "x\n".repeat(5));
     // Rewrites that never end are answered before any limit is asked.
     let before = nginx.count("a", "passed");
     assert_eq!(nginx.get("/broken").status, 500);
@@ -99,13 +114,7 @@ fn what_a_rejection_leads_to_asks_no_other_rule() {
     assert_eq!(named.header("X-Said"), Some("REJECTED"), "{named:?}");
     assert!(named.number("Retry-After") >= 1);
     assert_eq!(nginx.get("/away").status, 302);
-    assert_eq!(
-        (
-            nginx.count("tight", "passed"),
-            nginx.count("tight", "rejected")
-        ),
-        (1, 3)
-    );
+    nginx.counts("tight").assert_fields("passed=1 rejected=3");
     assert_eq!(
         (nginx.count("a", "passed"), nginx.count("b", "passed")),
         (0, 0)
@@ -161,10 +170,5 @@ fn levels_nested_three_deep_inherit_and_replace_one_directive_at_a_time() {
     assert_eq!((deeper.status, deeper.body.as_str()), (503, "deep"));
     assert_eq!(deeper.header("Retry-After"), None);
     assert_eq!(deeper.header("X-RateLimit-Limit"), Some("2"));
-    let mut connection = crate::http::Connection::open(nginx.port).unwrap();
-    connection
-        .send_raw("GET / HTTP/1.1\r\nHost: other\r\n\r\n")
-        .unwrap();
-    let other = connection.receive().unwrap();
-    assert_eq!(other.status, 420, "from http: {other:?}");
+    nginx.expect("/", "Host: other\r\n", "420");
 }

@@ -106,10 +106,7 @@ fn case_45_without_a_cluster_an_instance_serves_and_says_what_to_set() {
     let (_, ca) = api_server(&[]);
     let one = instance((1, &ca), udp_port(), "gabion_discovery_service_allow edge;");
     assert_eq!(one.statuses("/?k=x", 3), [200; 3]);
-    wait_for("the message", || {
-        one.log()
-            .contains("Kubernetes API server https://127.0.0.1:1/, namespace here: no answer")
-    });
+    one.log_line("Kubernetes API server https://127.0.0.1:1/, namespace here: no answer");
     wait_for("the count", || {
         source(&one)["errors"]["unreachable"].as_u64() > Some(0)
     });

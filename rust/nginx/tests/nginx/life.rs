@@ -3,15 +3,11 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::http::Connection;
-use crate::server::{children, signal_to, wait_for, Load, Nginx};
+use crate::server::*;
+use crate::upgrade::{end, upgrade};
 
 fn with(zone: &str, rules: &str) -> String {
-    format!(
-        "gabion_limit_zone zone=z:{zone}; {rules}
-         server {{ listen 127.0.0.1:PORT; root DIR/html;
-             location = /state {{ gabion off; gabion_status; }}
-             location / {{ gabion_limit a; try_files /x.txt =404; }} }}"
-    )
+    limited(rules, "a").replace("z:1m", &format!("z:{zone}"))
 }
 
 #[test]
@@ -21,12 +17,9 @@ fn case_55_and_11_a_reload_keeps_counts_and_takes_the_new_limit() {
         let nginx = Nginx::start(workers, &with("1m", rule));
         assert_eq!(nginx.statuses("/", 7), [200; 7]);
         nginx.reload(&with("1m", rule));
-        assert_eq!(nginx.get("/").number("X-RateLimit-Remaining"), 2);
-        nginx.reload(&with(
-            "1m",
-            "gabion_limit_rule a k:$server_port rate=12r/w;",
-        ));
-        assert_eq!(nginx.get("/").number("X-RateLimit-Remaining"), 3);
+        assert_eq!(nginx.left("/"), 2);
+        nginx.reload(&with("1m", &rule.replace("10r", "12r")));
+        assert_eq!(nginx.left("/"), 3);
         nginx.reload(&with("1m", "gabion_limit_rule a k:$server_port rate=5r/w;"));
         assert_eq!(
             nginx.get("/").status,
@@ -34,7 +27,7 @@ fn case_55_and_11_a_reload_keeps_counts_and_takes_the_new_limit() {
             "lowered below what is used: denied at once"
         );
         nginx.reload(&with("1m", rule));
-        assert_eq!(nginx.get("/").number("X-RateLimit-Remaining"), 0);
+        assert_eq!(nginx.left("/"), 0);
         // A reload that fails late leaves everything as it was.
         let workers = nginx.workers();
         nginx.change(&(with("1m", rule) + "server { listen 127.0.0.1:PORT; no_such_directive; }"));
@@ -50,26 +43,15 @@ fn case_34_a_zone_of_another_size_or_other_rules_takes_the_counts_along() {
     let nginx = Nginx::start("2", &with("1m", rule));
     assert_eq!(nginx.statuses("/", 4), [200; 4]);
     nginx.reload(&with("2m", rule));
-    assert_eq!(nginx.get("/").number("X-RateLimit-Remaining"), 5);
-    assert!(
-        nginx
-            .log()
-            .contains("the counts of 1 keys were carried over"),
-        "{}",
-        nginx.log()
-    );
+    assert_eq!(nginx.left("/"), 5);
+    nginx
+        .log()
+        .assert_contains("the counts of 1 keys were carried over");
     let more = format!("gabion_limit_rule b b:$server_port rate=5r/s; {rule}");
     nginx.reload(&with("2m", &more));
-    assert_eq!(nginx.get("/").number("X-RateLimit-Remaining"), 4);
-    nginx.reload(&with(
-        "2m",
-        "gabion_limit_rule a k:$server_port rate=10r/w window=2w;",
-    ));
-    assert_eq!(
-        nginx.get("/").number("X-RateLimit-Remaining"),
-        19,
-        "other counters start afresh"
-    );
+    assert_eq!(nginx.left("/"), 4);
+    nginx.reload(&with("2m", &rule.replace(';', " window=2w;")));
+    assert_eq!(nginx.left("/"), 19, "other counters start afresh");
 }
 
 #[test]
@@ -106,7 +88,7 @@ fn case_33_killed_workers_leave_the_counts_and_block_nobody() {
         }
     });
     let answered = answered.into_inner();
-    let used = 100_000_000 - nginx.get("/").number("X-RateLimit-Remaining") - 1;
+    let used = 100_000_000 - nginx.left("/") - 1;
     // A worker may be killed after it counted and before it answered: 4 connections, 10 kills.
     assert!(
         (answered..=answered + 40).contains(&used),
@@ -119,23 +101,10 @@ fn case_34_an_upgrade_in_place_serves_on() {
     let rule = "gabion_limit_rule a k:$server_port rate=10r/w;";
     let nginx = Nginx::start("daemon", &with("1m", rule));
     assert_eq!(nginx.statuses("/", 3), [200; 3]);
-    let old_workers = nginx.workers();
-    signal_to(nginx.master_pid(), "USR2");
-    wait_for("the new master", || {
-        nginx.workers().len() > old_workers.len()
-    });
-    let new_master = nginx
-        .workers()
-        .into_iter()
-        .find(|pid| !old_workers.contains(pid))
-        .unwrap();
-    wait_for("its worker", || !children(new_master).is_empty());
-    signal_to(nginx.master_pid(), "WINCH");
-    wait_for("the old worker's end", || nginx.workers() == [new_master]);
+    let new_master = upgrade(&nginx, |_| {});
     // New memory: this instance counts from nothing; peers would send their counts.
-    assert_eq!(nginx.get("/").number("X-RateLimit-Remaining"), 9);
-    signal_to(new_master, "TERM");
-    wait_for("its end", || !nginx.workers().contains(&new_master));
+    assert_eq!(nginx.left("/"), 9);
+    end(&nginx, new_master);
 }
 
 #[test]
@@ -148,7 +117,7 @@ fn old_workers_end_in_time_though_a_client_is_slow() {
     wait_for("the new worker", || {
         nginx.workers().iter().any(|pid| !old.contains(pid))
     });
-    assert_eq!(nginx.get("/").number("X-RateLimit-Remaining"), 9);
+    assert_eq!(nginx.left("/"), 9);
     drop(slow);
     wait_for("the old worker's end", || {
         nginx.workers().iter().all(|pid| !old.contains(pid))

@@ -1,43 +1,21 @@
 //! Limits as clients see them.
 
-use std::net::TcpStream;
-use std::sync::atomic::{AtomicUsize, Ordering};
-
 use crate::http::Connection;
-use crate::server::{wait_for, Folder, Nginx};
-
-const STATE: &str = "location = /state { gabion off; gabion_status; }";
-
-fn one(rules: &str, locations: &str) -> String {
-    format!(
-        "gabion_limit_zone zone=z:1m; {rules}
-         server {{ listen 127.0.0.1:PORT; root DIR/html; {STATE} {locations} }}"
-    )
-}
+use crate::server::*;
 
 #[test]
 fn a_limit_holds_and_is_shown() {
     for workers in ["1", "4"] {
-        let http = one(
-            "gabion_limit_rule ip $binary_remote_addr rate=10r/w;",
-            "location / { gabion_limit ip; try_files /x.txt =404; }",
-        );
+        let http = limited("gabion_limit_rule ip $binary_remote_addr rate=10r/w;", "ip");
         let nginx = Nginx::start(workers, &http);
         for left in (0..10).rev() {
-            let response = nginx.get("/");
-            assert_eq!((response.status, response.body.as_str()), (200, "x\n"));
-            assert_eq!(response.header("X-RateLimit-Limit"), Some("10"));
-            assert_eq!(response.number("X-RateLimit-Remaining"), left);
-            assert_eq!(
-                response.header("RateLimit-Policy"),
-                Some("\"ip\";q=10;w=604800")
-            );
-            assert_eq!(response.header("RateLimit-Name"), Some("ip"));
-            assert_eq!(response.header("Retry-After"), None);
+            let headers = "X-RateLimit-Limit: 10 | RateLimit-Name: ip | Retry-After: -";
+            let policy = "RateLimit-Policy: \"ip\";q=10;w=604800";
+            let expected = format!("200 | {headers} | {policy} | X-RateLimit-Remaining: {left}");
+            assert_eq!(nginx.expect("/", "", &expected).body, "x\n");
         }
-        let denied = nginx.get("/");
-        assert_eq!(denied.status, 429);
-        assert_eq!(denied.number("X-RateLimit-Remaining"), 0);
+        assert_eq!(nginx.state()["zones"][0]["rules"][0]["limit"], 10);
+        let denied = nginx.expect("/", "", "429 | X-RateLimit-Remaining: 0");
         let wait_s = denied.number("Retry-After");
         assert!((1..=604_800).contains(&wait_s), "{wait_s}");
         assert!(denied
@@ -45,15 +23,9 @@ fn a_limit_holds_and_is_shown() {
             .unwrap()
             .starts_with("\"ip\";r=0;t="));
         let log = nginx.log();
-        assert!(
-            log.contains("limiting requests, rule \"ip\", limit 10"),
-            "{log}"
-        );
+        log.assert_contains("limiting requests, rule \"ip\", limit 10");
         assert!(log.contains("client: 127.0.0.1"), "{log}");
-        assert_eq!(
-            (nginx.count("ip", "passed"), nginx.count("ip", "rejected")),
-            (10, 1)
-        );
+        nginx.counts("ip").assert_fields("passed=10 rejected=1");
         // The line is written after the response.
         wait_for("the access log", || {
             nginx.access_log().contains("429 REJECTED ip")
@@ -62,48 +34,8 @@ fn a_limit_holds_and_is_shown() {
 }
 
 #[test]
-fn four_workers_admit_exactly_the_limit() {
-    let http = one(
-        "gabion_limit_rule ip $binary_remote_addr rate=1000r/w;",
-        "location / { gabion_limit ip; gabion_log_level info; try_files /x.txt =404; }",
-    );
-    for workers in ["2", "4"] {
-        let nginx = Nginx::start(workers, &http);
-        let (admitted, denied) = (AtomicUsize::new(0), AtomicUsize::new(0));
-        std::thread::scope(|scope| {
-            for _ in 0..10 {
-                scope.spawn(|| {
-                    let mut connection = Connection::open(nginx.port).unwrap();
-                    for _ in 0..500 {
-                        match connection.get("/").unwrap().status {
-                            200 => admitted.fetch_add(1, Ordering::Relaxed),
-                            429 => denied.fetch_add(1, Ordering::Relaxed),
-                            other => panic!("{other}"),
-                        };
-                    }
-                });
-            }
-        });
-        let sums = (admitted.into_inner(), denied.into_inner());
-        assert_eq!(sums, (1000, 4000), "workers: {workers}");
-    }
-}
-
-#[test]
-fn a_burst_passes_at_once_and_sustains_its_rate() {
-    let http = one(
-        "gabion_limit_rule ip $binary_remote_addr rate=1r/h burst=5;",
-        "location / { gabion_limit ip; try_files /x.txt =404; }",
-    );
-    let nginx = Nginx::start("1", &http);
-    assert_eq!(nginx.statuses("/", 7), [200, 200, 200, 200, 200, 429, 429]);
-    let wait_s = nginx.get("/").number("Retry-After");
-    assert!((3000..=3600).contains(&wait_s), "{wait_s}");
-}
-
-#[test]
 fn a_level_replaces_the_rules_of_the_one_above_it() {
-    let http = one(
+    let http = site(
         "gabion_limit_rule a a:$server_port rate=2r/w; gabion_limit_rule b b:$server_port rate=1r/w;
          gabion_limit a;",
         "location / { try_files /x.txt =404; }
@@ -129,11 +61,11 @@ fn a_level_replaces_the_rules_of_the_one_above_it() {
 
 #[test]
 fn case_30_and_15_the_rule_that_denies_is_shown_and_the_others_are_not_charged() {
-    let http = one(
+    let http = limited(
         "gabion_limit_rule m k:$server_port rate=60r/w;
          gabion_limit_rule n n:$server_port rate=50r/w;
          gabion_limit_rule h h:$server_port rate=1r/w;",
-        "location / { gabion_limit m n h; try_files /x.txt =404; }",
+        "m n h",
     );
     let nginx = Nginx::start("4", &http);
     assert_eq!(nginx.statuses("/", 4), [200, 429, 429, 429]);
@@ -144,37 +76,8 @@ fn case_30_and_15_the_rule_that_denies_is_shown_and_the_others_are_not_charged()
 }
 
 #[test]
-fn case_31_only_trusted_hops_are_believed() {
-    let http = one(
-        "gabion_limit_rule ip $binary_remote_addr rate=2r/w;
-         set_real_ip_from 127.0.0.1; set_real_ip_from 10.0.0.0/8;
-         real_ip_header X-Forwarded-For; real_ip_recursive on;",
-        "location / { gabion_limit ip; try_files /x.txt =404; }",
-    );
-    let nginx = Nginx::start("1", &http);
-    let ask = |hops: &str| {
-        let header = format!("X-Forwarded-For: {hops}\r\n");
-        nginx.get_with("/", &header).status
-    };
-    let hops = ["1.1.1.1, 9.9.9.9", "2.2.2.2, 9.9.9.9, 10.1.2.3", "9.9.9.9"];
-    assert_eq!(
-        hops.map(ask),
-        [200, 200, 429],
-        "what a client writes in front is not believed"
-    );
-    assert_eq!(ask("9.9.9.9, 8.8.8.8"), 200);
-    let six = [
-        "2001:db8::1",
-        "2001:db8::1",
-        "2001:0db8:0::0001",
-        "2001:db8::2",
-    ];
-    assert_eq!(six.map(ask), [200, 200, 429, 200]);
-}
-
-#[test]
 fn case_32_empty_keys_and_conditions_exempt() {
-    let http = one(
+    let http = site(
         "map $http_authorization $anonymous { '' $binary_remote_addr; default ''; }
          gabion_limit_rule anon ip:$anonymous rate=1r/w;
          gabion_limit_rule all $binary_remote_addr rate=2r/w except_if=$http_x_internal;",
@@ -185,11 +88,8 @@ fn case_32_empty_keys_and_conditions_exempt() {
     let signed_in = "Authorization: Bearer x\r\n";
     assert_eq!(nginx.statuses("/", 2), [200, 429]);
     assert!(nginx.get("/").header("X-RateLimit-Limit").is_some());
-    assert_eq!(nginx.get_with("/", signed_in).status, 200);
-    assert_eq!(
-        nginx.get_with("/", signed_in).header("X-RateLimit-Limit"),
-        None
-    );
+    nginx.expect("/", signed_in, "200 | X-RateLimit-Limit: -");
+    nginx.expect("/", signed_in, "200");
     for word in ["1", "yes", "TRUE"] {
         let header = format!("X-Internal: {word}\r\n");
         assert_eq!(nginx.get_with("/all", &header).status, 200);
@@ -201,20 +101,16 @@ fn case_32_empty_keys_and_conditions_exempt() {
     );
     assert_eq!(nginx.count("all", "exempted"), 3);
     assert_eq!(nginx.count("anon", "empty_key"), 2);
-    assert!(
-        nginx.access_log().contains("200 EXEMPTED -"),
-        "{}",
-        nginx.access_log()
-    );
+    nginx.access_log().assert_contains("200 EXEMPTED -");
 }
 
 #[test]
 fn case_57_keys_are_bytes_and_too_long_ones_are_left_out() {
-    let http = one(
+    let http = limited(
         "gabion_storage_max_key_bytes 16; gabion_storage_max_descriptor_bytes 64;
          gabion_limit_rule k k:$arg_k rate=1r/w; gabion_limit_rule l l:$arg_l rate=1r/w;
          gabion_limit_rule m m:$arg_m rate=1r/w;",
-        "location / { gabion_limit k l m; try_files /x.txt =404; }",
+        "k l m",
     );
     let nginx = Nginx::start("1", &http);
     assert_eq!(nginx.statuses("/?k=%ff%fe", 2), [200, 429]);
@@ -222,9 +118,9 @@ fn case_57_keys_are_bytes_and_too_long_ones_are_left_out() {
     let long = format!("/?k={}", "a".repeat(17));
     assert_eq!(nginx.statuses(&long, 3), [200, 200, 200]);
     assert_eq!(nginx.count("k", "key_too_long"), 3);
-    assert!(nginx
+    nginx
         .log()
-        .contains("longer than gabion_storage_max_key_bytes"));
+        .assert_contains("longer than gabion_storage_max_key_bytes");
     assert!(nginx.access_log().contains("200 BYPASSED"));
     assert_eq!(nginx.get(&format!("/?k={}", "a".repeat(65))).status, 400);
     let causes = &nginx.state()["fail_open"];
@@ -233,30 +129,23 @@ fn case_57_keys_are_bytes_and_too_long_ones_are_left_out() {
 
 #[test]
 fn a_dry_run_counts_marks_and_never_denies() {
-    let http = one(
+    let http = site(
         "gabion_limit_rule d k:$server_port rate=2r/w dry_run;",
         "location / { gabion_limit d; try_files /x.txt =404; add_header X-Said $gabion_status; }",
     );
     let nginx = Nginx::start("1", &http);
-    let said: Vec<String> = (0..4)
-        .map(|_| nginx.get("/"))
-        .map(|r| format!("{} {}", r.status, r.header("X-Said").unwrap()))
-        .collect();
-    let dry = "200 REJECTED_DRY_RUN";
-    assert_eq!(said, ["200 PASSED", "200 PASSED", dry, dry]);
+    for status in ["PASSED", "PASSED", "REJECTED_DRY_RUN", "REJECTED_DRY_RUN"] {
+        nginx.expect("/", "", &format!("200 | X-Said: {status}"));
+    }
     assert_eq!(nginx.count("d", "rejected_dry_run"), 2);
-    assert!(
-        nginx
-            .log()
-            .contains("limiting requests, dry run, rule \"d\""),
-        "{}",
-        nginx.log()
-    );
+    nginx
+        .log()
+        .assert_contains("limiting requests, dry run, rule \"d\"");
 }
 
 #[test]
 fn status_body_and_headers_of_a_rejection() {
-    let http = one(
+    let http = site(
         "gabion_limit_rule a k:$server_port rate=1r/w; gabion_limit a; gabion_reject_status 503;",
         "location / { try_files /x.txt =404; gabion_headers retry_after; }
          location /j { gabion_reject_status 420; try_files /x.txt =404;
@@ -266,50 +155,14 @@ fn status_body_and_headers_of_a_rejection() {
          location /h { gabion_headers off; try_files /x.txt =404; }",
     );
     let nginx = Nginx::start("1", &http);
-    let first = nginx.get("/");
-    assert_eq!((first.status, first.header("Retry-After")), (200, None));
-    let plain = nginx.get("/");
-    assert_eq!(
-        (plain.status, plain.header("X-RateLimit-Limit")),
-        (503, None)
-    );
+    nginx.expect("/", "", "200 | Retry-After: -");
+    let plain = nginx.expect("/", "", "503 | X-RateLimit-Limit: -");
     assert!(plain.number("Retry-After") >= 1);
-    let json = nginx.get("/j");
-    assert_eq!(
-        (json.status, json.header("Content-Type")),
-        (420, Some("application/json"))
-    );
-    assert!(
-        json.body.starts_with("{\"rule\":\"a\",\"in\":"),
-        "{}",
-        json.body
-    );
-    let page = nginx.get("/p");
-    assert_eq!((page.status, page.body.as_str()), (200, "x\n"));
-    assert!(
-        page.header("X-RateLimit-Limit").is_some(),
-        "also on an error page"
-    );
-    let bare = nginx.get("/h");
-    assert_eq!((bare.status, bare.header("Retry-After")), (503, None));
-}
-
-#[test]
-fn requests_in_one_connection_count_one_by_one() {
-    let http = one(
-        "gabion_limit_rule a k:$server_port rate=3r/w;",
-        "location / { gabion_limit a; try_files /x.txt =404; }
-         location /j { gabion_limit a; gabion_reject_body no; try_files /x.txt =404; }",
-    );
-    let nginx = Nginx::start("1", &http);
-    let mut connection = Connection::open(nginx.port).unwrap();
-    connection
-        .send(&["/", "/", "/j", "/j", "/", "/j"], "")
-        .unwrap();
-    let statuses: Vec<u16> = (0..6)
-        .map(|_| connection.receive().unwrap().status)
-        .collect();
-    assert_eq!(statuses, [200, 200, 200, 429, 429, 429]);
+    let json = nginx.expect("/j", "", "420 | Content-Type: application/json");
+    json.body.assert_fields("rule=a");
+    let page = nginx.expect("/p", "", "200 | X-RateLimit-Limit: 1");
+    assert_eq!(page.body, "x\n");
+    nginx.expect("/h", "", "503 | Retry-After: -");
 }
 
 #[test]
@@ -340,10 +193,7 @@ fn case_28_26_and_56_a_full_zone_admits_and_shows_it() {
 
 #[test]
 fn a_single_process_and_worker_numbers_work() {
-    let http = one(
-        "gabion_limit_rule a k:$server_port rate=3r/w;",
-        "location / { gabion_limit a; try_files /x.txt =404; }",
-    );
+    let http = limited("gabion_limit_rule a k:$server_port rate=3r/w;", "a");
     for workers in ["single", "auto"] {
         let nginx = Nginx::start(workers, &http);
         assert_eq!(nginx.statuses("/", 4), [200, 200, 200, 429], "{workers}");
@@ -352,30 +202,14 @@ fn a_single_process_and_worker_numbers_work() {
 
 #[test]
 fn rules_of_several_zones_are_decided_together() {
-    let http = one(
+    let http = limited(
         "gabion_limit_zone zone=y:1m; gabion_limit_rule a k:$server_port rate=9r/w;
          gabion_limit_rule b k:$server_port rate=2r/w zone=y;",
-        "location / { gabion_limit a b; try_files /x.txt =404; }",
+        "a b",
     );
     let nginx = Nginx::start("4", &http);
     assert_eq!(nginx.statuses("/", 4), [200, 200, 429, 429]);
     assert_eq!(["passed", "hits"].map(|of| nginx.count("a", of)), [4, 2]);
-}
-
-#[test]
-fn the_report_reads_as_json_and_as_metrics() {
-    let http = one(
-        "gabion_limit_rule a k:$server_port rate=3r/w;",
-        "location / { gabion_limit a; try_files /x.txt =404; }
-         location = /metrics { gabion off; gabion_status prometheus; }",
-    );
-    let nginx = Nginx::start("4", &http);
-    assert_eq!(nginx.statuses("/", 4), [200, 200, 200, 429]);
-    let text = nginx.get("/metrics").body;
-    let line = "gabion_rule_requests_total{domain=\"nginx\",rule=\"a\",result=\"passed\"} 3";
-    assert!(text.contains(line), "{text}");
-    assert_eq!(nginx.state()["zones"][0]["rules"][0]["limit"], 3);
-    drop(TcpStream::connect(("127.0.0.1", nginx.port)).unwrap());
 }
 
 #[test]
@@ -413,7 +247,7 @@ fn rules_of_a_file_apply_by_name() {
          - {name: free, domain: edge, rate: 1r/w,\n   \
          descriptors: [{key: tier, value: free}, {key: user}]}\n",
     );
-    let http = one(
+    let http = site(
         "gabion_rules_file limits.yaml;
          gabion_limit_rule free tier:$arg_tier user:$arg_user;",
         "location / { gabion_limit ip; try_files /x.txt =404; }

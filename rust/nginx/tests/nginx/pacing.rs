@@ -1,6 +1,6 @@
 //! Rules with shares in nginx: what an instance must be told, and what it tells.
 
-use crate::server::{check, Nginx};
+use crate::server::*;
 
 const STRICT: &str = "gabion_limit_zone zone=z:1m;
     gabion_limit_rule a k:$arg_k rate=40r/w pace=strict members=4;";
@@ -11,11 +11,8 @@ const SERVER: &str = "server { listen 127.0.0.1:PORT; root DIR/html;
 
 #[test]
 fn a_strict_rule_without_a_place_is_refused_with_what_to_write() {
-    let (taken, said) = check(&format!("{STRICT} {SERVER}"));
-    assert!(
-        !taken && said.contains("write gabion_runtime_member_place 0 on the first"),
-        "{said}"
-    );
+    let advice = "write gabion_runtime_member_place 0 on the first";
+    refused(&format!("{STRICT} {SERVER}"), advice);
     let (taken, said) = check(&format!("{STRICT} gabion_runtime_member_place 3; {SERVER}"));
     assert!(taken, "{said}");
 }
@@ -38,8 +35,5 @@ fn a_denial_on_a_share_says_so_in_headers_log_and_metrics() {
     let line = "limiting requests, rule \"a\", limit 40, on this member's share, retry in";
     assert!(nginx.log().contains(line), "{}", nginx.log());
     let metrics = nginx.get("/metrics").body;
-    assert!(
-        metrics.contains("gabion_table_share_denials_total"),
-        "{metrics}"
-    );
+    metrics.assert_contains("gabion_table_share_denials_total");
 }

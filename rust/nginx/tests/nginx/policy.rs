@@ -4,10 +4,7 @@ use std::io::Read as _;
 use std::net::TcpListener;
 
 use crate::http::Connection;
-use crate::server::{wait_for, Folder, Nginx};
-
-const STATE: &str = "location = /state { gabion off; gabion_status; }
-    location = /metrics { gabion off; gabion_status prometheus; }";
+use crate::server::*;
 
 /// An nginx with this policy, what stands in `http`, and these locations.
 fn start(policy: &str, http: &str, locations: &str) -> Nginx {
@@ -17,10 +14,8 @@ fn start(policy: &str, http: &str, locations: &str) -> Nginx {
 }
 
 fn text(http: &str, locations: &str) -> String {
-    format!(
-        "gabion_limit_zone zone=z:1m; gabion_rules_file DIR/policy.yaml; {http}
-         server {{ listen 127.0.0.1:PORT; root DIR/html; {STATE} {locations} }}"
-    )
+    let http = format!("gabion_rules_file DIR/policy.yaml; {http}");
+    site(&http, locations)
 }
 
 const FILE: &str = "try_files /x.txt =404;";
@@ -67,76 +62,34 @@ fn conditions_and_tiers_choose_and_a_denial_is_the_rules_own() {
     let bob = "X-User: bob\r\n";
     assert_eq!(statuses(&nginx, "/other", bob, 3), [200, 200, 200]);
     assert_eq!(statuses(&nginx, "/api/x?y=1", bob, 2), [200, 200]);
-    let denied = nginx.get_with("/api/x", bob);
-    assert_eq!(
-        (denied.status, denied.body.as_str()),
-        (429, r#"{"why":"api"}"#)
-    );
-    assert_eq!(denied.header("Content-Type"), Some("application/json"));
-    assert_eq!(denied.header("X-Why"), Some("api limit"));
-    assert_eq!(denied.header("RateLimit-Name"), Some("api"));
+    let expected = "429 | Content-Type: application/json | X-Why: api limit | RateLimit-Name: api";
+    let denied = nginx.expect("/api/x", bob, expected);
+    assert_eq!(denied.body, r#"{"why":"api"}"#);
     assert!(denied.number("Retry-After") >= 1);
     assert_eq!(nginx.get_with("/api/free/x", bob).status, 200);
-    assert_eq!(
-        nginx.get_with("/%61pi/x", bob).status,
-        429,
-        "however it is written"
-    );
-    assert_eq!(nginx.get_with("//api/./x", bob).status, 429);
+    nginx.expect("/%61pi/x", bob, "429");
+    nginx.expect("//api/./x", bob, "429");
     // The tier has its limit on the same counter.
     let gold = "X-User: bob\r\nX-Plan: gold\r\n";
     assert_eq!(statuses(&nginx, "/api/x", gold, 3), [200, 200, 429]);
     let none = "X-User: bob\r\nX-Plan: none\r\n";
     assert_eq!(statuses(&nginx, "/api/x", none, 5), [200; 5]);
     assert_eq!(nginx.count("api", "passed"), 2 + 2 + 5);
-    let denied = nginx.get_with("/api/x", gold);
-    assert_eq!(
-        (denied.status, denied.number("X-RateLimit-Limit")),
-        (429, 4)
-    );
-    assert_eq!(
-        nginx
-            .get_with("/api/x", "X-User: eve\r\nX-Plan: lead\r\n")
-            .status,
-        200
-    );
-    assert_eq!(
-        nginx.get("/api/x").status,
-        200,
-        "who has no user is not counted by user"
-    );
-    assert_eq!(nginx.count("api", "empty_key"), 1);
-    assert_eq!(nginx.count("api", "exempted"), 1);
+    nginx.expect("/api/x", gold, "429 | X-RateLimit-Limit: 4");
+    nginx.expect("/api/x", "X-User: eve\r\nX-Plan: lead\r\n", "200");
+    nginx.expect("/api/x", "", "200");
+    nginx.counts("api").assert_fields("empty_key=1 exempted=1");
 }
 
 #[test]
 fn a_rule_can_be_the_last_or_replace_others() {
     let nginx = edge();
-    assert_eq!(
-        nginx.get("/health").header("RateLimit-Name"),
-        Some("health")
-    );
-    assert_eq!(
-        (
-            nginx.count("all", "passed"),
-            nginx.count("all", "after_last")
-        ),
-        (0, 1)
-    );
+    nginx.expect("/health", "", "200 | RateLimit-Name: health");
+    nginx.counts("all").assert_fields("passed=0 after_last=1");
     let vip = "X-User: vip7\r\n";
-    let first = nginx.get_with("/api/x", vip);
-    assert_eq!(
-        (first.status, first.header("RateLimit-Name")),
-        (200, Some("instead"))
-    );
-    assert_eq!(
-        nginx.get_with("/api/x", vip).header("RateLimit-Name"),
-        Some("instead")
-    );
-    assert_eq!(
-        (nginx.count("api", "passed"), nginx.count("api", "replaced")),
-        (0, 2)
-    );
+    nginx.expect("/api/x", vip, "200 | RateLimit-Name: instead");
+    nginx.expect("/api/x", vip, "429 | RateLimit-Name: instead");
+    nginx.counts("api").assert_fields("passed=0 replaced=2");
     assert_eq!(nginx.count("instead", "rejected"), 1);
 }
 
@@ -177,10 +130,7 @@ fn named_rules_and_a_domain_stand_together_and_off_takes_the_domain_out() {
     assert_eq!(nginx.get("/none").header("RateLimit-Name"), None);
     // Its condition holds wherever it is named, and naming it twice counts once.
     let user = "X-User: ann\r\n";
-    assert_eq!(
-        nginx.get_with("/named", user).header("RateLimit-Name"),
-        None
-    );
+    nginx.expect("/named", user, "200 | RateLimit-Name: -");
     assert_eq!(statuses(&nginx, "/api/both", user, 3), [200, 200, 429]);
 }
 
@@ -215,11 +165,7 @@ fn a_charge_after_the_response_counts_what_failed_once() {
     wait_for("the second charge", || {
         nginx.count("failed", "charged") == 2
     });
-    let denied = nginx.get_with("/login", good);
-    assert_eq!(
-        (denied.status, denied.header("RateLimit-Name")),
-        (429, Some("failed"))
-    );
+    nginx.expect("/login", good, "429 | RateLimit-Name: failed");
     let other = nginx.count("other", "hits");
     assert_eq!(statuses(&nginx, "/login", "", 3), [429; 3]);
     assert_eq!(
@@ -273,10 +219,7 @@ fn all_effects_of_a_flag_change_together_also_for_a_share_of_users() {
     assert_eq!(state["flags"][0]["name"], "fast");
     assert_eq!(state["flags"][0]["value"], "off");
     let page = nginx.get("/metrics").body;
-    assert!(
-        page.contains("gabion_flag_percent{flag=\"fast\"} 0\n"),
-        "{page}"
-    );
+    page.assert_contains("gabion_flag_percent{flag=\"fast\"} 0\n");
     nginx.folder.write("policy.yaml", &flagged("50%"));
     nginx.reload(&text(http, &locations));
     let mut swift = 0;
@@ -309,29 +252,18 @@ limits:
 fn a_shadow_beside_an_enforced_rule_shows_what_it_would_deny() {
     let http = "gabion_bind user $http_x_user; gabion_domain d;";
     let nginx = start(SHADOW, http, &format!("location / {{ {FILE} }}"));
-    let ask = || nginx.get_with("/", "X-User: ann\r\n");
-    let said: Vec<_> = (0..5).map(|_| ask()).collect();
-    assert_eq!(
-        said.iter().map(|r| r.status).collect::<Vec<_>>(),
-        [200, 200, 200, 200, 429]
-    );
-    assert!(said.iter().all(|r| r.all("RateLimit-Name") == ["old"]));
-    let counts = |rule: &str, what: [&str; 3]| what.map(|what| nginx.count(rule, what));
-    let what = ["passed", "rejected", "rejected_dry_run"];
-    assert_eq!(counts("old", what), [4, 1, 0]);
-    assert_eq!(
-        (counts("new", what), nginx.count("new", "hits")),
-        ([2, 0, 3], 4),
-        "and counts nothing of what the other denies"
-    );
+    for status in [200, 200, 200, 200, 429] {
+        let expected = format!("{status} | RateLimit-Name: old");
+        nginx.expect("/", "X-User: ann\r\n", &expected);
+    }
+    let [old, new] = ["old", "new"].map(|rule| nginx.counts(rule));
+    old.assert_fields("passed=4 rejected=1 rejected_dry_run=0");
+    new.assert_fields("passed=2 rejected=0 rejected_dry_run=3 hits=4");
     wait_for("the log", || {
         nginx.access_log().contains("200 REJECTED_DRY_RUN new")
     });
     let page = nginx.get("/metrics").body;
-    assert!(
-        page.contains(r#"rule="new",result="rejected_dry_run"} 3"#),
-        "{page}"
-    );
+    page.assert_contains(r#"rule="new",result="rejected_dry_run"} 3"#);
 }
 
 const CLIENT: &str = r#"
@@ -399,10 +331,8 @@ const REGISTRY: &str = "[database]\nurl = \"unread\"\n\n[api.rate_limit]\nenable
 fn registry(enabled: &str) -> Nginx {
     let folder = Folder::new();
     folder.write("config.toml", &REGISTRY.replace("ENABLED", enabled));
-    let http = format!(
-        "gabion_limit_zone zone=z:1m; gabion_rules_file DIR/config.toml; gabion_domain registry;
-         server {{ listen 127.0.0.1:PORT; root DIR/html; {STATE} location / {{ {FILE} }} }}"
-    );
+    let http = "gabion_rules_file DIR/config.toml; gabion_domain registry;";
+    let http = site(http, &format!("location / {{ {FILE} }}"));
     Nginx::start_in(folder, "1", &http)
 }
 
@@ -430,11 +360,7 @@ fn the_block_of_a_registry_is_a_policy_as_it_is() {
     assert!(nginx.log().contains(line), "{}", nginx.log());
     let odd = ask("/v2/a%0Ab", "9.9.9.1");
     assert_eq!(odd.status, 429);
-    assert!(
-        nginx.log().contains(r"path=/v2/a\x0ab, rule"),
-        "{}",
-        nginx.log()
-    );
+    nginx.log().assert_contains(r"path=/v2/a\x0ab, rule");
     // /auth shares the limiter with /v2, /admin has its own, and the rest has none.
     assert_eq!(ask("/auth/token", "9.9.9.2").status, 429);
     assert_eq!(statuses("/admin/x", "9.9.9.1", 4), [200, 200, 200, 429]);

@@ -2,27 +2,19 @@
 
 use crate::http::Connection;
 use crate::http2::Http2;
-use crate::server::Nginx;
-
-fn one(listen: &str, rules: &str, locations: &str) -> String {
-    format!(
-        "gabion_limit_zone zone=z:1m; {rules} keepalive_requests 1000000;
-         server {{ listen 127.0.0.1:PORT {listen}; root DIR/html;
-             location = /state {{ gabion off; gabion_status; }} {locations} }}"
-    )
-}
+use crate::server::*;
 
 #[test]
 fn a_hundred_pipelined_requests_are_a_hundred_hits() {
-    let http = one(
-        "",
-        "gabion_limit_rule a k:$server_port rate=60r/w;",
-        "location / { gabion_limit a; gabion_log_level info; try_files /x.txt =404; }",
+    let http = site(
+        "gabion_limit_rule a k:$server_port rate=60r/w; keepalive_requests 1000;",
+        "location / { gabion_limit a; gabion_log_level info; try_files /x.txt =404; }
+         location /own { gabion_limit a; gabion_reject_body no; try_files /x.txt =404; }",
     );
     for workers in ["1", "4"] {
         let nginx = Nginx::start(workers, &http);
         let mut connection = Connection::open(nginx.port).unwrap();
-        connection.send(&["/"; 100], "").unwrap();
+        connection.send(&["/", "/own"].repeat(50), "").unwrap();
         let statuses: Vec<u16> = (0..100)
             .map(|_| connection.receive().unwrap().status)
             .collect();
@@ -35,8 +27,7 @@ fn a_hundred_pipelined_requests_are_a_hundred_hits() {
 
 #[test]
 fn a_rejected_body_is_read_away_and_the_connection_goes_on() {
-    let http = one(
-        "",
+    let http = site(
         "gabion_limit_rule a k:$server_port rate=1r/w;",
         "location / { gabion_limit a; try_files /x.txt =404; }
          location /own { gabion_limit a; gabion_reject_body 'no $gabion_reset' text/x; }
@@ -69,8 +60,7 @@ fn a_rejected_body_is_read_away_and_the_connection_goes_on() {
 
 #[test]
 fn other_methods_and_http_1_0_count_and_malformed_requests_do_not() {
-    let http = one(
-        "",
+    let http = site(
         "gabion_limit_rule a k:$server_port rate=100r/w;",
         "location / { gabion_limit a; try_files /x.txt =404; }
          location /except { gabion_limit a; limit_except GET { allow all; }
@@ -109,14 +99,13 @@ fn other_methods_and_http_1_0_count_and_malformed_requests_do_not() {
 
 #[test]
 fn streams_of_one_http_2_connection_are_hits_of_their_own() {
-    let http = one(
-        "http2",
+    let http = site(
         "gabion_limit_rule a k:$server_port rate=25r/w;",
         "location / { gabion_limit a; gabion_log_level info; try_files /x.txt =404; }
          location /own { gabion_limit a; gabion_reject_body no; try_files /x.txt =404; }",
     );
     for workers in ["1", "2"] {
-        let nginx = Nginx::start(workers, &http);
+        let nginx = Nginx::start(workers, &http.replace("PORT", "PORT http2"));
         let mut connection = Http2::open(nginx.port);
         let mut paths = vec!["/"; 60];
         paths.extend(["/own"; 20]);

@@ -78,7 +78,6 @@ fn case_31_without_recursion_the_last_hop_is_the_client() {
 
 #[test]
 fn an_ipv6_client_and_a_unix_socket_have_counters_of_their_own() {
-    use std::io::{Read as _, Write as _};
     let http = "gabion_limit_zone zone=z:1m; gabion_limit_rule ip $binary_remote_addr rate=2r/w;
          server { listen 127.0.0.1:PORT; listen unix:DIR/socket; root DIR/html;
              location / { gabion_limit ip; gabion_log_level info; try_files /x.txt =404; } }";
@@ -86,17 +85,9 @@ fn an_ipv6_client_and_a_unix_socket_have_counters_of_their_own() {
     assert_eq!(nginx.statuses("/", 3), [200, 200, 429]);
     let over_socket = || {
         let path = nginx.folder.0.join("socket");
-        let mut stream = std::os::unix::net::UnixStream::connect(path).expect("a socket");
-        let request = b"GET / HTTP/1.0\r\n\r\n";
-        stream.write_all(request).expect("sent");
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).expect("an answer");
-        answer.split(' ').nth(1).expect("a status").to_owned()
+        let stream = std::os::unix::net::UnixStream::connect(path).expect("a socket");
+        let response = crate::http::Connection::over(stream).get("/");
+        response.expect("a response").status
     };
-    let statuses = [over_socket(), over_socket(), over_socket()];
-    assert_eq!(
-        statuses,
-        ["200", "200", "429"],
-        "clients of a socket share one counter"
-    );
+    assert_eq!([(); 3].map(|()| over_socket()), [200, 200, 429]);
 }

@@ -11,6 +11,7 @@ use gabion_testkit::process::{signal, Process};
 pub(crate) use gabion_testkit::procfs::children;
 use gabion_testkit::wait::{avoid_midnight, block_on, poll, until};
 pub(crate) use gabion_testkit::wait::{wait_for, PATIENCE};
+pub(crate) use gabion_testkit::AssertText;
 use gabion_testkit::Scratch;
 
 use crate::http::{get_with, Connection, Response};
@@ -25,25 +26,18 @@ fn built() -> PathBuf {
 /// The module under test: `GABION_MODULE`, or that of this test's own build.
 pub(crate) fn module() -> PathBuf {
     let given = std::env::var_os("GABION_MODULE").map(PathBuf::from);
-    let module = given.unwrap_or_else(|| built().join("libgabion_nginx.so"));
-    assert!(
-        module.is_file(),
-        "{} is missing: run tools/nginx-module test",
-        module.display()
-    );
-    module
+    existing(given.unwrap_or_else(|| built().join("libgabion_nginx.so")))
 }
 
 /// Another program of this build: in the folder `GABION_PROGRAMS`, or beside the test.
 pub(crate) fn program(name: &str) -> PathBuf {
     let given = std::env::var_os("GABION_PROGRAMS").map(PathBuf::from);
-    let program = given.unwrap_or_else(built).join(name);
-    assert!(
-        program.is_file(),
-        "{} is missing: run tools/nginx-module test",
-        program.display()
-    );
-    program
+    existing(given.unwrap_or_else(built).join(name))
+}
+
+fn existing(path: PathBuf) -> PathBuf {
+    assert!(path.is_file(), "no {path:?}: run tools/nginx-module test");
+    path
 }
 
 pub(crate) fn nginx_binary() -> PathBuf {
@@ -142,6 +136,22 @@ fn whole(folder: &Folder, port: u16, top: &str, http: &str) -> String {
     text.replace("PORT", &port.to_string()).replace("DIR", &dir)
 }
 
+/// The content of `http` for one zone and one server, which also has `/state` and `/metrics`.
+pub(crate) fn site(http: &str, server: &str) -> String {
+    format!(
+        "gabion_limit_zone zone=z:1m; {http}
+        server {{ listen 127.0.0.1:PORT; root DIR/html;
+          location = /state {{ gabion off; gabion_status; }}
+          location = /metrics {{ gabion off; gabion_status prometheus; }} {server} }}"
+    )
+}
+
+/// A [`site`] whose every path is limited by the rules with these names.
+pub(crate) fn limited(http: &str, names: &str) -> String {
+    let location = format!("location / {{ gabion_limit {names}; try_files /x.txt =404; }}");
+    site(http, &location)
+}
+
 impl Nginx {
     /// Starts one with this content of `http`.
     pub(crate) fn start(workers: &'static str, http: &str) -> Nginx {
@@ -193,6 +203,22 @@ impl Nginx {
         get_with(self.port, path, extra)
     }
 
+    /// Checks a response against `STATUS | Name: value | ...`. A missing header is `-`.
+    #[track_caller]
+    pub(crate) fn expect(&self, path: &str, extra: &str, expected: &str) -> Response {
+        let (response, mut parts) = (self.get_with(path, extra), expected.split(" | "));
+        assert_eq!(parts.next(), Some(&*response.status.to_string()), "{path}");
+        for (name, value) in parts.map(|part| part.split_once(": ").expect(part)) {
+            assert_eq!(response.header(name).unwrap_or("-"), value, "{path} {name}");
+        }
+        response
+    }
+
+    /// Charges a hit and returns what remains.
+    pub(crate) fn left(&self, path: &str) -> u64 {
+        self.get(path).number("X-RateLimit-Remaining")
+    }
+
     /// Statuses of `count` requests, each on a connection of its own.
     pub(crate) fn statuses(&self, path: &str, count: usize) -> Vec<u16> {
         (0..count).map(|_| self.get(path).status).collect()
@@ -217,6 +243,12 @@ impl Nginx {
         self.folder.1.read("error.log")
     }
 
+    /// Waits until the error log contains `part`.
+    #[track_caller]
+    pub(crate) fn log_line(&self, part: &str) {
+        wait_for(part, || self.log().contains(part));
+    }
+
     pub(crate) fn access_log(&self) -> String {
         self.folder.1.read("access.log")
     }
@@ -226,13 +258,17 @@ impl Nginx {
         serde_json::from_str(&self.get("/state").body).expect("JSON")
     }
 
-    /// A rule's counts in the state.
     pub(crate) fn count(&self, rule: &str, what: &str) -> u64 {
+        self.counts(rule)[what].as_u64().expect("a count")
+    }
+
+    /// A rule's counts in the state.
+    pub(crate) fn counts(&self, rule: &str) -> serde_json::Value {
         let state = self.state();
         let zones = state["zones"].as_array().expect("zones").iter();
         let mut rules = zones.flat_map(|zone| zone["rules"].as_array().expect("rules"));
         let rule = rules.find(|r| r["name"] == rule).expect("the rule");
-        rule["counts"][what].as_u64().expect("a count")
+        rule["counts"].clone()
     }
 
     pub(crate) fn master_pid(&self) -> u32 {
@@ -357,4 +393,11 @@ fn test_file(mut command: Command, folder: &Folder, file: &str) -> (bool, String
 
 pub(crate) fn check(http: &str) -> (bool, String) {
     check_with(&nginx_binary(), http)
+}
+
+/// Asserts that `nginx -t` fails with a message that contains `part`.
+#[track_caller]
+pub(crate) fn refused(http: &str, part: &str) {
+    let (taken, said) = check(http);
+    assert!(!taken && said.contains(part), "{http}: {said}");
 }

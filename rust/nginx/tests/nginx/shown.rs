@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use crate::peer::Gabiond;
-use crate::server::{udp_port, wait_for, Nginx};
+use crate::server::*;
 
 /// An instance with two zones, a rule in each.
 fn two_zones(own: u16, peer: u16) -> String {
@@ -26,10 +26,6 @@ fn two_zones(own: u16, peer: u16) -> String {
 
 fn is_up(state: &Value) -> bool {
     state["gossip"]["peers"][0]["up"] == true
-}
-
-fn left(nginx: &Nginx, path: &str) -> u64 {
-    nginx.get(path).number("X-RateLimit-Remaining")
 }
 
 #[test]
@@ -55,8 +51,8 @@ fn the_rules_of_every_zone_are_shared() {
     // A rule that moves to the other zone takes its counts along, and the first zone changes.
     assert_eq!(one.statuses("/both?k=own", 7), [200; 7]);
     one.reload(&two_zones(a, b).replace("edge zone=one", "edge zone=two"));
-    assert_eq!(left(&one, "/a?k=own"), 92);
-    assert_eq!(left(&one, "/b?k=own"), 42);
+    assert_eq!(one.left("/a?k=own"), 92);
+    assert_eq!(one.left("/b?k=own"), 42);
     wait_for("gossip after the reload", || is_up(&one.state()));
     assert_eq!(
         one.state()["gossip"]["incarnation"],
@@ -169,16 +165,11 @@ fn other_numbers_for_one_rule_are_shown_on_both_sides() {
         one(&state).is_some() && one(&snapshot).is_some()
     });
     let (here, there) = (one(&state).unwrap(), one(&snapshot).unwrap());
-    assert!(
-        here["rule"].as_str().unwrap().contains("rate=50r/w"),
-        "{here}"
-    );
-    assert!(
-        there["rule"].as_str().unwrap().contains("rate=70r/w"),
-        "{there}"
-    );
+    here["rule"].assert_contains("rate=50r/w");
+    there["rule"].assert_contains("rate=70r/w");
     assert_eq!(here["digest"], there["peer_digest"]);
     assert_eq!(there["digest"], here["peer_digest"]);
+    assert_eq!(there["peer_node"], state["gossip"]["node"]);
     assert_eq!(here["peer"], format!("127.0.0.1:{b}"));
     let rules = snapshot["rules"].as_array().unwrap();
     let only = rules.iter().find(|rule| rule["name"] == "only").unwrap();

@@ -40,9 +40,7 @@ fn case_34_counts_come_back_from_the_old_instance_while_it_still_runs() {
     wait_for("the socket", || nginx.log().contains("socket is bound"));
     assert_eq!(nginx.statuses("/?k=x", 60), [200; 60]);
     let new_master = upgrade(&nginx, |_| {
-        wait_for("the new instance beside the old one", || {
-            nginx.log().contains("gossip goes through another port")
-        });
+        nginx.log_line("gossip goes through another port");
         wait_for("both to hear each other", || {
             nginx.log().matches("peer up").count() >= 2
         });

@@ -1,22 +1,13 @@
 //! Words of a rule that say when it applies and how it denies.
 
-use crate::server::{Folder, Nginx};
-
-const STATE: &str = "location = /state { gabion off; gabion_status; }";
-
-fn one(rules: &str, locations: &str) -> String {
-    format!(
-        "gabion_limit_zone zone=z:1m; {rules}
-         server {{ listen 127.0.0.1:PORT; root DIR/html; {STATE} {locations} }}"
-    )
-}
+use crate::server::*;
 
 #[test]
 fn only_if_lets_a_rule_apply_and_except_if_takes_it_out_again() {
-    let http = one(
+    let http = limited(
         "map $http_x_kind $api { default 0; ~^api 1; }
          gabion_limit_rule r k:$server_port rate=1r/w only_if=$api except_if=$http_x_free;",
-        "location / { gabion_limit r; try_files /x.txt =404; }",
+        "r",
     );
     let nginx = Nginx::start("1", &http);
     let ask = |extra: &str| nginx.get_with("/", extra).status;
@@ -31,9 +22,9 @@ fn only_if_lets_a_rule_apply_and_except_if_takes_it_out_again() {
 
 #[test]
 fn an_empty_value_counts_as_the_fallback_and_all_of_them_together() {
-    let http = one(
+    let http = limited(
         "gabion_limit_rule r ip:$remote_addr group:$http_x_group rate=2r/w fallback=unknown;",
-        "location / { gabion_limit r; try_files /x.txt =404; }",
+        "r",
     );
     let nginx = Nginx::start("1", &http);
     let ask = |group: &str| nginx.get_with("/", &format!("X-Group: {group}\r\n")).status;
@@ -58,7 +49,7 @@ limits:
 
 #[test]
 fn a_rules_own_body_goes_before_the_locations_and_that_before_error_page() {
-    let http = one(
+    let http = site(
         "gabion_rules_file DIR/rules.yaml; error_page 429 /page;",
         "location = /page { gabion off; return 200 page; }
          location /json { gabion_limit json; gabion_reject_body mine; try_files /x.txt =404; }
@@ -76,16 +67,11 @@ fn a_rules_own_body_goes_before_the_locations_and_that_before_error_page() {
         ("/none", 429, "a/b", "none"),
     ] {
         assert_eq!(nginx.get(path).status, 200, "{path}");
-        let denied = nginx.get(path);
-        assert_eq!(
-            (denied.status, denied.body.as_str()),
-            (status, body),
-            "{path}"
-        );
-        assert_eq!(denied.header("Content-Type"), Some(kind), "{path}");
+        let name = &path[1..];
+        let expected = format!("{status} | Content-Type: {kind} | RateLimit-Name: {name}");
+        let denied = nginx.expect(path, "", &expected);
+        assert_eq!(denied.body, body);
         assert!(denied.number("Retry-After") >= 1, "{path}");
-        let name = path.trim_start_matches('/');
-        assert_eq!(denied.header("RateLimit-Name"), Some(name), "{path}");
     }
     assert_eq!(nginx.get("/bare").body, "page");
 }
