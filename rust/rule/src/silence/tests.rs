@@ -172,17 +172,6 @@ limits:
 }
 
 #[test]
-fn a_misspelt_matching_is_refused_with_what_was_meant() {
-    let wrong = refused(
-        "limits:\n- {name: s, domain: d, rate: 1r/s, match: pth, descriptors: [{key: f}]}\n",
-    );
-    assert!(
-        wrong.contains("p.yaml:2:43") && wrong.contains("did you mean path?"),
-        "{wrong}"
-    );
-}
-
-#[test]
 fn the_words_of_a_rule_build_it_again() {
     let table = table(
         r#"

@@ -1,6 +1,7 @@
 //! What builds, what is refused, and what is said about it.
 
 use super::*;
+use crate::options::{Input, OPTIONS};
 use proptest::prelude::*;
 
 const SECOND: u64 = 1_000_000_000;
@@ -22,20 +23,11 @@ fn spec(words: &str) -> RuleSpec {
     };
     for word in words.split_whitespace() {
         let (key, value) = word.split_once('=').unwrap();
-        let value = Some(value.to_owned());
-        match key {
-            "rate" => spec.rate = value,
-            "window" => spec.window = value,
-            "bucket" => spec.bucket = value,
-            "burst" => spec.burst = value,
-            "sliding" => spec.sliding = value,
-            "cardinality" => spec.cardinality = value,
-            "mode" => spec.mode = value,
-            "pace" => spec.pace = value,
-            "members" => spec.members = value,
-            "budget" => spec.error_budget = value,
-            other => panic!("{other}"),
-        }
+        let option = OPTIONS.iter().find(|option| option.key == key).unwrap();
+        let Input::Spec(field) = option.input else {
+            panic!("{key}")
+        };
+        *field(&mut spec) = Some(value.to_owned());
     }
     spec
 }
@@ -51,6 +43,13 @@ fn error(words: &str) -> RuleError {
         Ok((rule, _)) => panic!("{words} built {rule}"),
         Err(error) => error,
     }
+}
+
+/// Checks the error's text, and returns the setting that it blames.
+fn refuses(words: &str, part: &str) -> &'static str {
+    let error = error(words);
+    assert!(error.to_string().contains(part), "{words}: {error}");
+    error.setting()
 }
 
 fn window(words: &str) -> (u32, u64, u64, Sliding) {
@@ -88,37 +87,16 @@ fn case_10_limits_at_the_edges_are_exact_or_refused_with_a_reason() {
     assert_eq!(window("rate=1r/d"), (1, DAY, DAY, Sliding::Live));
     assert_eq!(window("rate=700000r/s").0, 700_000);
     assert_eq!(window("rate=4294967295r/s").0, u32::MAX);
-    let error = error("rate=4294967296r/s");
-    assert!(
-        matches!(
-            error,
-            RuleError::LimitTooLarge {
-                limit: 4_294_967_296,
-                ..
-            }
-        ),
-        "{error}"
-    );
-    let error = self::error("rate=1000000r/s window=1d");
-    assert!(error.to_string().contains("86400000000 hits"), "{error}");
-    let error = self::error("rate=1r/d window=1h");
-    assert!(
-        error.to_string().contains("write window=1d or longer"),
-        "{error}"
-    );
-    let error = self::error("rate=0.5r/s");
-    assert!(
-        error.to_string().contains("write window=2s or longer"),
-        "{error}"
-    );
-    assert!(matches!(
-        self::error("rate=0r/s"),
-        RuleError::ZeroRate { .. }
-    ));
-    assert!(matches!(
-        self::error("rate=0r/s mode=disabled"),
-        RuleError::ZeroRate { .. }
-    ));
+    for (words, advice) in [
+        ("rate=4294967296r/s", "4294967296 hits, more than"),
+        ("rate=1000000r/s window=1d", "86400000000 hits"),
+        ("rate=1r/d window=1h", "write window=1d or longer"),
+        ("rate=0.5r/s", "write window=2s or longer"),
+        ("rate=0r/s", "admits nothing"),
+        ("rate=0r/s mode=disabled", "admits nothing"),
+    ] {
+        refuses(words, advice);
+    }
     let burst = build("rate=1000r/s burst=1000").0.algorithm;
     assert_eq!(
         burst,
@@ -130,20 +108,9 @@ fn case_10_limits_at_the_edges_are_exact_or_refused_with_a_reason() {
         }
     );
     build("rate=4294967295r/s burst=4294967295");
-    assert!(matches!(
-        self::error("rate=4294967296r/s burst=1"),
-        RuleError::OutOfRange {
-            setting: "rate",
-            ..
-        }
-    ));
-    assert!(matches!(
-        self::error("rate=1r/w burst=4294967295"),
-        RuleError::OutOfRange {
-            setting: "burst",
-            ..
-        }
-    ));
+    let range = "is out of range";
+    assert_eq!(refuses("rate=4294967296r/s burst=1", range), "rate");
+    assert_eq!(refuses("rate=1r/w burst=4294967295", range), "burst");
 }
 
 #[test]
@@ -153,13 +120,7 @@ fn off_and_deny_are_different_words_and_need_no_rate() {
     assert_eq!(build("rate=1r/s mode=dry_run").0.mode, Mode::DryRun);
     let (_, notices) = build("rate=1r/s mode=deny");
     assert_eq!(notices[0].kind, NoticeKind::RateUnused { mode: "deny" });
-    assert!(matches!(
-        error("mode=dry_run"),
-        RuleError::Missing {
-            setting: "rate",
-            ..
-        }
-    ));
+    refuses("mode=dry_run", "rate is missing");
 }
 
 #[test]
@@ -221,27 +182,10 @@ fn buckets_finer_than_the_table_are_coarsened_with_a_notice() {
         notices[0]
     );
     // 64 buckets are live as they are, but not with one more to close.
-    assert_eq!(
-        build("rate=1r/s window=64s bucket=1s")
-            .0
-            .algorithm
-            .buckets(),
-        64
-    );
-    assert_eq!(
-        build("rate=1r/s window=64s bucket=1s sliding=strict")
-            .0
-            .algorithm
-            .buckets(),
-        32
-    );
-    assert_eq!(
-        build("rate=1r/s window=63s bucket=1s sliding=strict")
-            .0
-            .algorithm
-            .buckets(),
-        63
-    );
+    for (seconds, sliding, buckets) in [(64, "live", 64), (64, "strict", 32), (63, "strict", 63)] {
+        let words = format!("rate=1r/s window={seconds}s bucket=1s sliding={sliding}");
+        assert_eq!(build(&words).0.algorithm.buckets(), buckets);
+    }
     let (rule, notices) = build("rate=1r/s window=1m bucket=7s");
     assert_eq!(rule.algorithm.buckets(), 9);
     assert_eq!(
@@ -255,20 +199,9 @@ fn buckets_finer_than_the_table_are_coarsened_with_a_notice() {
 
 #[test]
 fn words_that_are_not_known_are_refused_with_a_suggestion() {
-    let error = error("rate=1r/s mode=dry-run");
-    assert!(
-        error.to_string().contains("did you mean dry_run?"),
-        "{error}"
-    );
-    let error = self::error("rate=1r/s sliding=strickt");
-    assert!(
-        error.to_string().contains("did you mean strict?"),
-        "{error}"
-    );
-    assert!(matches!(
-        self::error("rate=1r/s pace=slow"),
-        RuleError::UnknownWord { .. }
-    ));
+    refuses("rate=1r/s mode=dry-run", "did you mean dry_run?");
+    refuses("rate=1r/s sliding=strickt", "did you mean strict?");
+    refuses("rate=1r/s pace=slow", "is not known");
     assert_eq!(build("rate=1r/s pace=fast").0.pace, Pace::Fast);
 }
 
@@ -293,36 +226,20 @@ fn shares_need_a_window_and_strict_ones_a_number_of_members_and_hits_for_each() 
     let three = build("rate=16r/s pace=strict members=3").0;
     let digests = [&fast, &strict, &three].map(Rule::digest);
     assert!(digests[0] != digests[1] && digests[1] != digests[2]);
-    for (words, setting, why) in [
-        (
-            "rate=15r/s pace=strict members=4",
-            "members",
-            "are 16, and its limit is 15",
-        ),
-        ("rate=9r/s pace=strict", "members", "members=4"),
-        ("rate=9r/s pace=strict members=0", "members", "1 to"),
-        ("rate=9r/s pace=strict members=two", "members", "digits"),
-        (
-            "rate=900000r/s pace=strict members=70000",
-            "members",
-            "1 to 65535",
-        ),
-        (
-            "rate=9r/s pace=paced members=2",
-            "members",
-            "only pace=strict",
-        ),
-        ("rate=9r/s members=2", "members", "only pace=strict"),
-        ("rate=9r/s burst=9 pace=paced", "pace", "no window"),
-        (
-            "rate=99r/s burst=99 pace=strict members=2",
-            "pace",
-            "no window",
-        ),
+    for (words, why) in [
+        ("pace=strict members=4", "are 16, and its limit is 15"),
+        ("pace=strict", "members=4"),
+        ("pace=strict members=0", "1 to"),
+        ("pace=strict members=two", "digits"),
+        ("window=1d pace=strict members=70000", "1 to 65535"),
+        ("pace=paced members=2", "only pace=strict"),
+        ("members=2", "only pace=strict"),
     ] {
-        let error = self::error(words);
-        assert_eq!(error.setting(), setting, "{words}: {error}");
-        assert!(error.to_string().contains(why), "{words}: {error}");
+        assert_eq!(refuses(&format!("rate=15r/s {words}"), why), "members");
+    }
+    for pace in ["paced", "strict members=2"] {
+        let words = format!("rate=99r/s burst=99 pace={pace}");
+        assert_eq!(refuses(&words, "no window"), "pace");
     }
 }
 
@@ -334,11 +251,11 @@ fn case_61_numbers_beyond_their_range_are_refused_not_truncated() {
         ("rate=1r/s cardinality=-1", "cardinality"),
         ("rate=1r/s cardinality=0x10", "cardinality"),
         ("rate=1r/s burst=4294967296", "burst"),
-        ("rate=1r/s budget=100.0001%", "error_budget"),
-        ("rate=1r/s budget=4294967296%", "error_budget"),
-        ("rate=1r/s budget=0.00001%", "error_budget"),
-        ("rate=1r/s budget=1", "error_budget"),
-        ("rate=1r/s budget=.5%", "error_budget"),
+        ("rate=1r/s error_budget=100.0001%", "error_budget"),
+        ("rate=1r/s error_budget=4294967296%", "error_budget"),
+        ("rate=1r/s error_budget=0.00001%", "error_budget"),
+        ("rate=1r/s error_budget=1", "error_budget"),
+        ("rate=1r/s error_budget=.5%", "error_budget"),
     ] {
         assert_eq!(error(words).setting(), setting, "{words}");
     }
@@ -353,7 +270,7 @@ fn case_61_numbers_beyond_their_range_are_refused_not_truncated() {
         ("0.0001%", 1),
     ] {
         assert_eq!(
-            build(&format!("rate=1r/s budget={text}"))
+            build(&format!("rate=1r/s error_budget={text}"))
                 .0
                 .error_budget_ppm,
             ppm,
@@ -386,14 +303,7 @@ fn names_and_descriptors_are_checked_and_all_faults_come_at_once() {
     ];
     assert_eq!(settings, expected);
     let mut many = spec("rate=1r/s");
-    many.descriptors = vec![
-        DescriptorSpec {
-            key: b"k".to_vec(),
-            value: None,
-            ..DescriptorSpec::default()
-        };
-        33
-    ];
+    many.descriptors = vec![many.descriptors[0].clone(); 33];
     assert_eq!(many.build().unwrap_err().setting(), "descriptors");
 }
 
@@ -418,7 +328,8 @@ fn values_that_look_like_wildcards_and_are_none_are_said() {
 
 #[test]
 fn the_canonical_line_says_the_whole_rule() {
-    let (mut rule, _) = build("rate=600r/m bucket=1s cardinality=1000 mode=dry_run budget=2%");
+    let (mut rule, _) =
+        build("rate=600r/m bucket=1s cardinality=1000 mode=dry_run error_budget=2%");
     rule.limiter = "shared".into();
     assert_eq!(
         rule.describe(),

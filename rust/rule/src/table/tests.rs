@@ -1,13 +1,11 @@
 //! The index against a plain scan, conflicts, and identities.
 
-use std::collections::BTreeSet;
-
 use super::*;
 use crate::error::Place;
 use crate::key::KeyHasher;
 use crate::rule::ValuePattern;
 use crate::spec::{DescriptorSpec, RuleSpec};
-use crate::{Key, Sliding};
+use crate::Key;
 use proptest::prelude::*;
 
 type Entries<'a> = Vec<(&'a [u8], &'a [u8])>;
@@ -83,19 +81,9 @@ fn disabled_rules_match_nothing_and_deny_rules_match() {
 #[test]
 fn case_57_values_that_are_not_utf8_match_and_hash_like_any_other() {
     let address: &[u8] = &[0xC0, 0x00, 0x02, 0xFF];
-    let mut any = spec("any", &[], "1r/s");
-    any.descriptors = vec![DescriptorSpec {
-        key: b"binary_remote_addr".to_vec(),
-        value: None,
-        ..DescriptorSpec::default()
-    }];
-    let mut exact = spec("exact", &[], "1r/s");
-    let value = Some(address.to_vec());
-    exact.descriptors = vec![DescriptorSpec {
-        key: b"binary_remote_addr".to_vec(),
-        value,
-        ..DescriptorSpec::default()
-    }];
+    let [any, mut exact] =
+        ["any", "exact"].map(|name| spec(name, &[("binary_remote_addr", "*")], "1r/s"));
+    exact.descriptors[0].value = Some(address.to_vec());
     let rules = vec![any.build().unwrap().0, exact.build().unwrap().0];
     let table = RuleTable::build(rules).unwrap();
     let entries: [(&[u8], &[u8]); 1] = [(b"binary_remote_addr", address)];
@@ -205,40 +193,12 @@ fn case_03_the_same_counters_twice_are_refused_naming_both_places() {
 }
 
 #[test]
-fn case_51_different_windows_on_one_descriptor_are_two_counters() {
-    let mut slow = spec("slow", &[("ip", "*")], "50r/m");
-    let mut fast = spec("fast", &[("ip", "*")], "40r/s");
-    slow.limiter = Some("shared".into());
-    fast.limiter = Some("shared".into());
-    let rules = vec![slow.build().unwrap().0, fast.build().unwrap().0];
-    assert_ne!(rules[0].identity(), rules[1].identity());
-    let table = RuleTable::build(rules).unwrap();
-    assert_eq!(matched(&table, &[("ip", "x")]), [0, 1]);
-    let hasher = KeyHasher::new([1; 16]);
-    let entries: [(&[u8], &[u8]); 1] = [(b"ip", b"x")];
-    let keys: Vec<Key> = table
-        .identities()
-        .iter()
-        .map(|id| hasher.key(id, &entries, 0))
-        .collect();
-    assert_ne!(keys[0], keys[1]);
-}
-
-#[test]
-fn case_07_a_raised_limit_keeps_the_counters_and_changes_the_digest() {
-    let before = spec("r", &[("ip", "*")], "10r/h").build().unwrap().0;
-    let after = spec("r", &[("ip", "*")], "20r/h").build().unwrap().0;
-    assert_eq!(before.identity(), after.identity());
-    assert_ne!(before.digest(), after.digest());
-}
-
-#[test]
 fn the_identity_covers_the_shape_and_nothing_else() {
     let mut base = spec("r", &[("ip", "*"), ("path", "/a*")], "60r/m");
     base.window = Some("1m".into());
     let id = |spec: &RuleSpec| spec.build().unwrap_or_else(|e| panic!("{e}")).0.identity();
     let same: [&dyn Fn(&mut RuleSpec); 7] = [
-        &|s| s.rate = Some("1r/s".into()),
+        &|s| s.rate = Some("2r/s".into()),
         &|s| s.mode = Some("dry_run".into()),
         &|s| s.cardinality = Some("5".into()),
         &|s| s.error_budget = Some("5%".into()),
@@ -249,10 +209,11 @@ fn the_identity_covers_the_shape_and_nothing_else() {
     for (i, change) in same.iter().enumerate() {
         assert_eq!(with_base(&base, change), id(&base), "change {i}");
     }
-    let other: [&dyn Fn(&mut RuleSpec); 8] = [
+    let other: [&dyn Fn(&mut RuleSpec); 9] = [
         &|s| s.domain = Some("e".into()),
         &|s| s.name = "q".into(),
         &|s| s.window = Some("2m".into()),
+        &|s| s.sliding = Some("weighted".into()),
         &|s| s.bucket = Some("1s".into()),
         &|s| s.sliding = Some("strict".into()),
         &|s| (s.window, s.burst) = (None, Some("60".into())),
@@ -264,6 +225,17 @@ fn the_identity_covers_the_shape_and_nothing_else() {
     seen.sort();
     seen.dedup();
     assert_eq!(seen.len(), other.len() + 1);
+
+    // One limiter may have two windows, with keys of their own; the digest covers the limit.
+    let [slow, fast, raised] = ["50r/m", "40r/s", "60r/m"].map(|rate| {
+        let mut spec = spec(rate, &[("ip", "*")], rate);
+        spec.limiter = Some("shared".into());
+        spec.build().unwrap().0
+    });
+    let key = |rule: &Rule| KeyHasher::new([1; 16]).key(&rule.identity(), &[(b"ip", b"x")], 0);
+    assert!(key(&slow) != key(&fast) && slow.digest() != raised.digest());
+    let table = RuleTable::build(vec![slow, fast]).unwrap();
+    assert_eq!(matched(&table, &[("ip", "x")]), [0, 1]);
 }
 
 fn with_base(base: &RuleSpec, change: &dyn Fn(&mut RuleSpec)) -> CounterIdentity {
@@ -469,17 +441,4 @@ proptest! {
         prop_assert_eq!(key.to_bytes(), bytes);
         prop_assert_eq!(key, Key::new(key.a, key.b));
     }
-}
-
-#[test]
-fn sliding_kinds_are_different_counters() {
-    let mut rule = rule("r", &[("ip", "*")]);
-    let mut seen = BTreeSet::new();
-    for kind in [Sliding::Live, Sliding::Strict, Sliding::Weighted] {
-        if let crate::Algorithm::Window { sliding, .. } = &mut rule.algorithm {
-            *sliding = kind;
-        }
-        seen.insert(rule.identity());
-    }
-    assert_eq!(seen.len(), 3);
 }

@@ -2,459 +2,188 @@
 
 use crate::policy::parse_limits;
 
-/// What the settings of most cases begin with.
-const REQUEST: &str = "match: request, descriptors: [{key: k}], rate: 1r/s";
-const WHOLE: &str = "descriptors: [{key: k}], rate: 1r/s";
+/// Settings added to a `match: request` rule. Each is followed by all its errors, indented.
+const REQUEST: &str = r#"
+only_if: x
+  4:66: only_if: expected a list, found a single value
+only_if: [x]
+  4:67: only_if[0]: expected a mapping of attributes to patterns, like {path: "/api/*"}, found a
+    single value
+only_if: [{}]
+  4:67: only_if[0]: expected a mapping of attributes to patterns, like {path: "/api/*"}, found an
+    empty mapping
+only_if: [{path: }]
+  4:72: only_if[0].path: a pattern is expected; write "" for an absent attribute, "*" for any value
+only_if: [{path: []}]
+  4:74: only_if[0].path: the list is empty; it would never match
+only_if: [{path: [a, {b: c}]}]
+  4:78: only_if[0].path[1]: expected a pattern, found a mapping
+except_if: [{ip: {nets: [10.0.0.0/8]}}]
+  4:74: except_if[0].ip.networks: this key is required; write patterns directly, without a mapping
+  4:75: except_if[0].ip.nets: unknown key; expected one of: networks
+except_if: [{ip: {networks: [10.0.0.1/8]}}]
+  4:86: except_if[0].ip.networks[0]: networks=10.0.0.1/8: 10.0.0.1 is not the first address of a
+    network; its network is 10.0.0.0/8, its address 10.0.0.1; write the one that is meant
+except_if: [{ip: {networks: [here]}}]
+  4:86: except_if[0].ip.networks[0]: networks=here: it is not an address; write an address
+    (192.0.2.1, 2001:db8::1), a network (10.0.0.0/8) or preset:NAME
+except_if: [{ip: {networks: [preset:cloudflar]}}]
+  4:86: except_if[0].ip.networks[0]: preset:cloudflar is not one of: preset:private,
+    preset:loopback, preset:link-local, preset:cloudflare; did you mean preset:cloudflare?
+except_if: [{ip: {networks: []}}]
+  4:85: except_if[0].ip.networks: the list is empty; it would never match
+ony_if: [{path: /a}]
+  4:57: ony_if: unknown key; did you mean only_if?
+if_flag: skp
+  4:66: if_flag: flag skp is not declared; declare it under flags; did you mean skip?
+if_flag: skip, unless_flag: skip
+  4:85: unless_flag: if_flag and unless_flag exclude each other; keep one of the two
+flag: skip
+  4:63: flag: write if_flag, which applies the rule while the flag is on, or unless_flag
+tiers: 5
+  4:64: tiers: expected a mapping, found a single value
+tiers: {rates: {a: 1r/s}}
+  4:64: tiers.by: this key is required
+tiers: {by: plan}
+  4:64: tiers.rates: this key is required: a rate for each value
+tiers: {by: plan, rates: {}}
+  4:64: tiers: tiers is missing: by: the attribute, and rates: a rate for each value
+tiers: {by: plan, rates: [a]}
+  4:82: tiers.rates: expected a mapping of values to rates, found a list
+tiers: {by: plan, rates: {a: [b]}}
+  4:86: tiers.rates.a: expected a rate, found a list
+tiers: {by: plan, rates: {a: fast}}
+  4:83: tiers: tiers=a: rate=fast: no / in it; write a rate like 100r/s, 0.5r/m, 10/h (units s m h d
+    w mo y); write a rate that gives at least one hit in the rule's window
+tiers: {by: plan, rates: {a: 0r/s}}
+  4:83: tiers: tiers=a: 0r/s admits nothing; write mode=disabled to switch the rule off, mode=deny
+    to deny all; write a rate that gives at least one hit in the rule's window
+tiers: {by: plan, rates: {a: 1r/m}}
+  4:83: tiers: tiers=a: 1r/m over 1s is less than one hit; write window=1m or longer; write a rate
+    that gives at least one hit in the rule's window
+tiers: {by: plan, rates: {"": 1r/s}}
+  4:64: tiers: tiers= is out of range: a tier's value has 1 to 1024 bytes
+burst: 5, tiers: {by: plan, rates: {a: 5r/s}}
+  4:74: tiers: burst and tiers exclude each other: tiers are limits of a window, and burst makes a
+    token bucket; leave burst out, or write a rule for each tier with only_if
+tiers: {by: plan, rate: {a: 1r/s}}
+  4:64: tiers.rates: this key is required: a rate for each value
+  4:75: tiers.rate: unknown key; did you mean rates?
+last: maybe
+  4:63: last: maybe is neither true nor false
+charge: late
+  4:65: charge: expected a mapping, found a single value
+charge: {}
+  4:65: charge.after: this key is required: request (the default) or response
+charge: {after: reply}
+  4:73: charge.after: reply is not one of: request, response
+charge: {after: response, status: [[1]]}
+  4:92: charge.status[0]: expected a status like 401 or 5*, found a list
+charge: {after: request, status: [401]}
+  4:73: charge.after: status and flags go with after: response; leave them out, or charge later
+charge: {after: response, if_flag: skp}
+  4:92: charge.if_flag: flag skp is not declared; declare it under flags; did you mean skip?
+charge: {after: response, stauts: [401]}
+  4:83: charge.stauts: unknown key; did you mean status?
+replaces: [a]
+  4:67: replaces: limiter and replaces exclude each other: a rule cannot replace its own limiter;
+    name the others
+replaces: [other]
+  3:3: limits: rule a (p:3:3) replaces other, and no rule of its domain has this limiter
+raw_headers: x
+  4:70: raw_headers: expected a mapping of headers, found a single value
+raw_headers: {X-A: [b]}
+  4:76: raw_headers.X-A: expected a value, found a list
+raw_headers: {"X A": b}
+  4:71: raw_headers.X A: raw_headers=X A: it is not a valid header name; write a name like
+    X-Registry
+raw_headers: {X-A: "b\nc"}
+  4:71: raw_headers.X-A: raw_headers=b\nc: it is not 1 to 1024 visible ASCII characters; write a
+    value on one line, without spaces around it
+raw_headers: {Content-Length: 5}
+  4:71: raw_headers.Content-Length: raw_headers=Content-Length: a rule cannot set this header; write
+    another header; a body has raw_body_type
+log: {fields: [a, b, c, d, e]}
+  4:62: log: log=5 fields is out of range: a rule shows at most 4
+log: {fields: ["a b"]}
+  4:72: log: log=a b: a field has a name of 1 to 32 letters, digits, _, - and .; write a derived
+    attribute with such a name
+log: {message: ""}
+  4:72: log: log=: a message has 1 to 64 bytes and no control characters; write a message like "rate
+    limit exceeded"
+log: {fields: [rule]}
+  4:72: log: log=rule: the line has a field of this name already; write another attribute, or a
+    derived one of another name
+"#;
 
-/// How the settings begin, how they go on, and every error without the file's name and `limits`.
-type Case = (&'static str, &'static str, &'static [&'static str]);
+/// The same for a rule that matches whole descriptors.
+const WHOLE: &str = r#"
+only_if: [{k: a, kk: b}]
+  4:58: only_if: only_if names kk, which this rule can never see: with match: all its descriptor has
+    the keys k and no other (did you mean k?); write match: request to look at all attributes of a
+    request
+except_if: [{path: b}]
+  4:54: except_if: except_if names path, which this rule can never see: with match: all its
+    descriptor has the keys k and no other; write match: request to look at all attributes of a
+    request
+mode: unlimited, only_if: [{k: a}]
+  4:47: mode: only_if and except_if and mode exclude each other: an unlimited rule exempts whole
+    descriptors; write match: request, and replaces or last to choose the rules to skip
+if_flag: byuser
+  4:50: if_flag: if_flag names user, which this rule can never see: with match: all its descriptor
+    has the keys k and no other; write match: request to look at all attributes of a request
+tiers: {by: plan, rates: {a: 5r/s}}
+  4:53: tiers: tiers names plan, which this rule can never see: with match: all its descriptor has
+    the keys k and no other; write match: request to look at all attributes of a request
+last: 7
+  4:47: last: 7 is neither true nor false
+charge: {after: response}
+  4:49: charge: match and charge exclude each other: only match: request can wait for the response;
+    write it, or leave charge out
+log: {fields: [path]}
+  4:56: log: log names path, which this rule can never see: with match: all its descriptor has the
+    keys k and no other; write match: request to look at all attributes of a request
+"#;
 
-#[rustfmt::skip] // a row for each case
-const CASES: &[Case] = &[
-    (
-        REQUEST, ", only_if: x",
-        &[
-            "4:66: only_if: expected a list, found a single value",
-        ],
-    ),
-    (
-        REQUEST, ", only_if: [x]",
-        &[
-            "4:67: only_if[0]: expected a mapping of attributes to patterns, like {path: \
-             \"/api/*\"}, found a single value",
-        ],
-    ),
-    (
-        REQUEST, ", only_if: [{}]",
-        &[
-            "4:67: only_if[0]: expected a mapping of attributes to patterns, like {path: \
-             \"/api/*\"}, found an empty mapping",
-        ],
-    ),
-    (
-        REQUEST, ", only_if: [{path: }]",
-        &[
-            "4:72: only_if[0].path: a pattern is expected; write \"\" for an absent \
-             attribute, \"*\" for any value",
-        ],
-    ),
-    (
-        REQUEST, ", only_if: [{path: []}]",
-        &[
-            "4:74: only_if[0].path: the list is empty; it would never match",
-        ],
-    ),
-    (
-        REQUEST, ", only_if: [{path: [a, {b: c}]}]",
-        &[
-            "4:78: only_if[0].path[1]: expected a pattern, found a mapping",
-        ],
-    ),
-    (
-        REQUEST, ", except_if: [{ip: {nets: [10.0.0.0/8]}}]",
-        &[
-            "4:74: except_if[0].ip.networks: this key is required; write patterns directly, \
-             without a mapping",
-            "4:75: except_if[0].ip.nets: unknown key; expected one of: networks",
-        ],
-    ),
-    (
-        REQUEST, ", except_if: [{ip: {networks: [10.0.0.1/8]}}]",
-        &[
-            "4:86: except_if[0].ip.networks[0]: networks=10.0.0.1/8: 10.0.0.1 is not the \
-             first address of a network; its network is 10.0.0.0/8, its address 10.0.0.1; \
-             write the one that is meant",
-        ],
-    ),
-    (
-        REQUEST, ", except_if: [{ip: {networks: [here]}}]",
-        &[
-            "4:86: except_if[0].ip.networks[0]: networks=here: it is not an address; write an \
-             address (192.0.2.1, 2001:db8::1), a network (10.0.0.0/8) or preset:NAME",
-        ],
-    ),
-    (
-        REQUEST, ", except_if: [{ip: {networks: [preset:cloudflar]}}]",
-        &[
-            "4:86: except_if[0].ip.networks[0]: preset:cloudflar is not one of: \
-             preset:private, preset:loopback, preset:link-local, preset:cloudflare; did \
-             you mean preset:cloudflare?",
-        ],
-    ),
-    (
-        REQUEST, ", except_if: [{ip: {networks: []}}]",
-        &[
-            "4:85: except_if[0].ip.networks: the list is empty; it would never match",
-        ],
-    ),
-    (
-        REQUEST, ", ony_if: [{path: /a}]",
-        &[
-            "4:57: ony_if: unknown key; did you mean only_if?",
-        ],
-    ),
-    (
-        WHOLE, ", only_if: [{k: a, kk: b}]",
-        &[
-            "4:58: only_if: only_if names kk, which this rule can never see: with match: \
-             all its descriptor has the keys k and no other (did you mean k?); write \
-             match: request to look at all attributes of a request",
-        ],
-    ),
-    (
-        WHOLE, ", except_if: [{path: b}]",
-        &[
-            "4:54: except_if: except_if names path, which this rule can never see: with \
-             match: all its descriptor has the keys k and no other; write match: request \
-             to look at all attributes of a request",
-        ],
-    ),
-    (
-        WHOLE, ", mode: unlimited, only_if: [{k: a}]",
-        &[
-            "4:47: mode: only_if and except_if and mode exclude each other: an unlimited rule \
-             exempts whole descriptors; write match: request, and replaces or last to choose \
-             the rules to skip",
-        ],
-    ),
-    (
-        REQUEST, ", if_flag: skp",
-        &[
-            "4:66: if_flag: flag skp is not declared; declare it under flags; did you \
-             mean skip?",
-        ],
-    ),
-    (
-        REQUEST, ", if_flag: skip, unless_flag: skip",
-        &[
-            "4:85: unless_flag: if_flag and unless_flag exclude each other; keep one of \
-             the two",
-        ],
-    ),
-    (
-        REQUEST, ", flag: skip",
-        &[
-            "4:63: flag: write if_flag, which applies the rule while the flag is on, or \
-             unless_flag",
-        ],
-    ),
-    (
-        WHOLE, ", if_flag: byuser",
-        &[
-            "4:50: if_flag: if_flag names user, which this rule can never see: with \
-             match: all its descriptor has the keys k and no other; write match: request \
-             to look at all attributes of a request",
-        ],
-    ),
-    (
-        REQUEST, ", tiers: 5",
-        &[
-            "4:64: tiers: expected a mapping, found a single value",
-        ],
-    ),
-    (
-        REQUEST, ", tiers: {rates: {a: 1r/s}}",
-        &[
-            "4:64: tiers.by: this key is required",
-        ],
-    ),
-    (
-        REQUEST, ", tiers: {by: plan}",
-        &[
-            "4:64: tiers.rates: this key is required: a rate for each value",
-        ],
-    ),
-    (
-        REQUEST, ", tiers: {by: plan, rates: {}}",
-        &[
-            "4:64: tiers: tiers is missing: by: the attribute, and rates: a rate for each \
-             value",
-        ],
-    ),
-    (
-        REQUEST, ", tiers: {by: plan, rates: [a]}",
-        &[
-            "4:82: tiers.rates: expected a mapping of values to rates, found a list",
-        ],
-    ),
-    (
-        REQUEST, ", tiers: {by: plan, rates: {a: [b]}}",
-        &[
-            "4:86: tiers.rates.a: expected a rate, found a list",
-        ],
-    ),
-    (
-        REQUEST, ", tiers: {by: plan, rates: {a: fast}}",
-        &[
-            "4:83: tiers: tiers=a: rate=fast: no / in it; write a rate like 100r/s, \
-             0.5r/m, 10/h (units s m h d w mo y); write a rate that gives at least one \
-             hit in the rule's window",
-        ],
-    ),
-    (
-        REQUEST, ", tiers: {by: plan, rates: {a: 0r/s}}",
-        &[
-            "4:83: tiers: tiers=a: 0r/s admits nothing; write mode=disabled to switch the \
-             rule off, mode=deny to deny all; write a rate that gives at least one hit in \
-             the rule's window",
-        ],
-    ),
-    (
-        REQUEST, ", tiers: {by: plan, rates: {a: 1r/m}}",
-        &[
-            "4:83: tiers: tiers=a: 1r/m over 1s is less than one hit; write window=1m or \
-             longer; write a rate that gives at least one hit in the rule's window",
-        ],
-    ),
-    (
-        REQUEST, ", tiers: {by: plan, rates: {\"\": 1r/s}}",
-        &[
-            "4:64: tiers: tiers= is out of range: a tier's value has 1 to 1024 bytes",
-        ],
-    ),
-    (
-        REQUEST, ", burst: 5, tiers: {by: plan, rates: {a: 5r/s}}",
-        &[
-            "4:74: tiers: burst and tiers exclude each other: tiers are limits of a \
-             window, and burst makes a token bucket; leave burst out, or write a rule for \
-             each tier with only_if",
-        ],
-    ),
-    (
-        REQUEST, ", tiers: {by: plan, rate: {a: 1r/s}}",
-        &[
-            "4:64: tiers.rates: this key is required: a rate for each value",
-            "4:75: tiers.rate: unknown key; did you mean rates?",
-        ],
-    ),
-    (
-        WHOLE, ", tiers: {by: plan, rates: {a: 5r/s}}",
-        &[
-            "4:53: tiers: tiers names plan, which this rule can never see: with match: \
-             all its descriptor has the keys k and no other; write match: request to look \
-             at all attributes of a request",
-        ],
-    ),
-    (
-        REQUEST, ", last: maybe",
-        &[
-            "4:63: last: maybe is neither true nor false",
-        ],
-    ),
-    (
-        WHOLE, ", last: 7",
-        &[
-            "4:47: last: 7 is neither true nor false",
-        ],
-    ),
-    (
-        REQUEST, ", charge: late",
-        &[
-            "4:65: charge: expected a mapping, found a single value",
-        ],
-    ),
-    (
-        REQUEST, ", charge: {}",
-        &[
-            "4:65: charge.after: this key is required: request (the default) or response",
-        ],
-    ),
-    (
-        REQUEST, ", charge: {after: reply}",
-        &[
-            "4:73: charge.after: reply is not one of: request, response",
-        ],
-    ),
-    (
-        REQUEST, ", charge: {after: response, status: [[1]]}",
-        &[
-            "4:92: charge.status[0]: expected a status like 401 or 5*, found a list",
-        ],
-    ),
-    (
-        REQUEST, ", charge: {after: request, status: [401]}",
-        &[
-            "4:73: charge.after: status and flags go with after: response; leave them \
-             out, or charge later",
-        ],
-    ),
-    (
-        REQUEST, ", charge: {after: response, if_flag: skp}",
-        &[
-            "4:92: charge.if_flag: flag skp is not declared; declare it under flags; did \
-             you mean skip?",
-        ],
-    ),
-    (
-        REQUEST, ", charge: {after: response, stauts: [401]}",
-        &[
-            "4:83: charge.stauts: unknown key; did you mean status?",
-        ],
-    ),
-    (
-        WHOLE, ", charge: {after: response}",
-        &[
-            "4:49: charge: match and charge exclude each other: only match: request can \
-             wait for the response; write it, or leave charge out",
-        ],
-    ),
-    (
-        REQUEST, ", replaces: [a]",
-        &[
-            "4:67: replaces: limiter and replaces exclude each other: a rule cannot \
-             replace its own limiter; name the others",
-        ],
-    ),
-    (
-        REQUEST, ", replaces: [other]",
-        &[
-            "3:3: limits: rule a (p:3:3) replaces other, and no rule of its domain has \
-             this limiter",
-        ],
-    ),
-    (
-        REQUEST, ", raw_headers: x",
-        &[
-            "4:70: raw_headers: expected a mapping of headers, found a single value",
-        ],
-    ),
-    (
-        REQUEST, ", raw_headers: {X-A: [b]}",
-        &[
-            "4:76: raw_headers.X-A: expected a value, found a list",
-        ],
-    ),
-    (
-        REQUEST, ", raw_headers: {\"X A\": b}",
-        &[
-            "4:71: raw_headers.X A: raw_headers=X A: it is not a valid header name; write a \
-             name like X-Registry",
-        ],
-    ),
-    (
-        REQUEST, ", raw_headers: {X-A: \"b\\nc\"}",
-        &[
-            "4:71: raw_headers.X-A: raw_headers=b\\nc: it is not 1 to 1024 visible ASCII \
-             characters; write a value on one line, without spaces around it",
-        ],
-    ),
-    (
-        REQUEST, ", raw_headers: {Content-Length: 5}",
-        &[
-            "4:71: raw_headers.Content-Length: raw_headers=Content-Length: a rule cannot set \
-             this header; write another header; a body has raw_body_type",
-        ],
-    ),
-    (
-        REQUEST, ", log: {fields: [a, b, c, d, e]}",
-        &[
-            "4:62: log: log=5 fields is out of range: a rule shows at most 4",
-        ],
-    ),
-    (
-        REQUEST, ", log: {fields: [\"a b\"]}",
-        &[
-            "4:72: log: log=a b: a field has a name of 1 to 32 letters, digits, _, - and \
-             .; write a derived attribute with such a name",
-        ],
-    ),
-    (
-        REQUEST, ", log: {message: \"\"}",
-        &[
-            "4:72: log: log=: a message has 1 to 64 bytes and no control characters; \
-             write a message like \"rate limit exceeded\"",
-        ],
-    ),
-    (
-        WHOLE, ", log: {fields: [path]}",
-        &[
-            "4:56: log: log names path, which this rule can never see: with match: all \
-             its descriptor has the keys k and no other; write match: request to look at \
-             all attributes of a request",
-        ],
-    ),
-    (
-        REQUEST, ", log: {fields: [rule]}",
-        &[
-            "4:72: log: log=rule: the line has a field of this name already; write \
-             another attribute, or a derived one of another name",
-        ],
-    ),
-    (
-        "", "match: request, rate: 1r/s, descriptors: [{key: k, known: [a]}]",
-        &[
-            "4:62: descriptors[0].known: it does nothing without fallback; add one or \
-             leave it out",
-        ],
-    ),
-    (
-        "", "match: request, rate: 1r/s, descriptors: [{key: k, value: a, fallback: b}]",
-        &[
-            "4:52: descriptors: descriptors=k: value and fallback exclude each other; \
-             write the good values in known instead of value",
-        ],
-    ),
-    (
-        "", "match: request, rate: 1r/s, descriptors: [{key: k, fallback: \"\"}]",
-        &[
-            "4:45: descriptors: descriptors=k is out of range: fallback and known values \
-             have 1 to 1024 bytes",
-        ],
-    ),
-    (
-        "", "match: request, rate: 1r/s, descriptors: [{key: k}, {key: k}]",
-        &[
-            "4:52: descriptors: descriptors=k: the key is listed twice; write each \
-             attribute once",
-        ],
-    ),
-    (
-        "", "match: request, rate: 1r/s, descriptors: [{key: k, value: \"\"}]",
-        &[
-            "4:52: descriptors: descriptors=k: an empty value is an absent attribute, so \
-             this rule would never apply; write only_if with this key and \"\", or a \
-             fallback",
-        ],
-    ),
-    (
-        "", "rate: 1r/s, descriptors: [{key: k, fallback: b}]",
-        &[
-            "4:36: descriptors: descriptors=k: fallback replaces a missing key, which only \
-             match: request allows; write match: request, or leave fallback out",
-        ],
-    ),
-    (
-        "", "rate: 1r/s, descriptors: []",
-        &[
-            "4:29: descriptors: descriptors is missing: at least one key to count by",
-        ],
-    ),
-    (
-        "", "match: requests, rate: 1r/s, descriptors: [{key: k}]",
-        &[
-            "4:11: match: requests is not one of: all, path, request; did you mean request?",
-        ],
-    ),
-];
+/// The same for complete settings.
+const COMPLETE: &str = r#"
+match: request, rate: 1r/s, descriptors: [{key: k, known: [a]}]
+  4:62: descriptors[0].known: it does nothing without fallback; add one or leave it out
+match: request, rate: 1r/s, descriptors: [{key: k, value: a, fallback: b}]
+  4:52: descriptors: descriptors=k: value and fallback exclude each other; write the good values in
+    known instead of value
+match: request, rate: 1r/s, descriptors: [{key: k, fallback: ""}]
+  4:45: descriptors: descriptors=k is out of range: fallback and known values have 1 to 1024 bytes
+match: request, rate: 1r/s, descriptors: [{key: k}, {key: k}]
+  4:52: descriptors: descriptors=k: the key is listed twice; write each attribute once
+match: request, rate: 1r/s, descriptors: [{key: k, value: ""}]
+  4:52: descriptors: descriptors=k: an empty value is an absent attribute, so this rule would never
+    apply; write only_if with this key and "", or a fallback
+rate: 1r/s, descriptors: [{key: k, fallback: b}]
+  4:36: descriptors: descriptors=k: fallback replaces a missing key, which only match: request
+    allows; write match: request, or leave fallback out
+rate: 1r/s, descriptors: []
+  4:29: descriptors: descriptors is missing: at least one key to count by
+match: requests, rate: 1r/s, descriptors: [{key: k}]
+  4:11: match: requests is not one of: all, path, request; did you mean request?
+"#;
 
 #[test]
 fn every_error_has_its_place_its_key_and_advice() {
-    for (begin, rest, expected) in CASES {
-        // The settings stand on a line of their own, from column 4.
-        let text = format!(
-            "flags: {{skip: {{default: off}}, byuser: {{default: 5%, by: user}}}}\nlimits:\n\
-             - {{name: a, domain: d,\n   {begin}{rest}}}\n"
-        );
-        let said: Vec<String> = match parse_limits("p", &text) {
-            Ok(policy) => panic!("{begin}{rest} was accepted: {policy:?}"),
-            Err(errors) => errors.iter().map(ToString::to_string).collect(),
-        };
-        let said: Vec<String> = said
-            .iter()
-            .map(|line| line.trim_start_matches("p:").replacen("limits[0].", "", 1))
-            .collect();
-        assert_eq!(said, *expected, "{begin}{rest}");
-        assert!(said.iter().all(|line| !line.contains('\n')), "{said:?}");
+    let whole = "descriptors: [{key: k}], rate: 1r/s, ";
+    let request = format!("match: request, {whole}");
+    for (begin, cases) in [(&*request, REQUEST), (whole, WHOLE), ("", COMPLETE)] {
+        let cases = cases.trim().replace("\n    ", " ").replace("\n  ", "\t");
+        for (rest, expected) in cases.lines().map(|case| case.split_once('\t').unwrap()) {
+            // The settings stand on a line of their own, from column 4.
+            let text = format!(
+                "flags: {{skip: {{default: off}}, byuser: {{default: 5%, by: user}}}}\nlimits:\n\
+                 - {{name: a, domain: d,\n   {begin}{rest}}}\n"
+            );
+            let errors = parse_limits("p", &text).expect_err(rest).into_iter();
+            let said = errors.map(|e| e.to_string()["p:".len()..].replacen("limits[0].", "", 1));
+            assert_eq!(Vec::from_iter(said).join("\t"), expected, "{begin}{rest}");
+        }
     }
 }
 

@@ -124,82 +124,40 @@ fn case_06_files_that_are_none_give_clear_errors() {
 }
 
 #[test]
-fn what_the_service_refuses_is_refused_here() {
-    refused(vec![
+fn invalid_and_contradictory_files_are_refused() {
+    let refused = |text: &str, part| {
+        let said = errors(text).join("\n");
+        assert!(said.starts_with("c.yaml:") && said.contains(part), "{said}");
+    };
+    refused("descriptors: []", "domain: this key is required");
+    refused("domain: ''", "domain: it is empty");
+    refused("domain: d\ndomain: e", "already given");
+    let no_wildcard = "only the values of a wildcard";
+    for (descriptor, part) in [
+        ("{value: v}", "key: this key is required"),
+        ("{key: ''}", "key: it is empty"),
+        ("text", "expected a mapping"),
+        ("{key: k, metadata: gold}", "expected a mapping"),
+        ("{key: k, share_threshold: true}", no_wildcard),
+        ("{key: k, value: v, share_threshold: true}", no_wildcard),
+    ] {
+        refused(&format!("domain: d\ndescriptors: [{descriptor}]"), part);
+    }
+    for (limit, part) in [
+        ("COUNT: 1", "unit: this key is required"),
+        ("unit: unknown, COUNT: 1", "is not one of"),
+        ("unit: day, COUNT: -1", "not a whole number"),
+        ("unit: day, COUNT: 4294967296", "is outside"),
+        ("unlimited: true, unit: day", "has no unit"),
+        ("unlimited: perhaps", "neither true nor false"),
+        ("unit: day, replaces: [{name: ''}]", "name: it is empty"),
         (
-            "descriptors: []\n".to_owned(),
-            "domain: this key is required",
+            "unit: day, name: n, replaces: [{name: n}]",
+            "replace itself",
         ),
-        ("domain: ''\n".to_owned(), "domain: it is empty"),
-        (
-            "domain: d\ndescriptors: [{value: v}]\n".to_owned(),
-            "key: this key is required",
-        ),
-        (
-            "domain: d\ndescriptors: [{key: ''}]\n".to_owned(),
-            "key: it is empty",
-        ),
-        (
-            "domain: d\ndescriptors: [text]\n".to_owned(),
-            "expected a mapping",
-        ),
-        (
-            with("  rate_limit: {requests_per_unit: 1}"),
-            "unit: this key is required",
-        ),
-        (
-            with("  rate_limit: {unit: unknown, requests_per_unit: 1}"),
-            "is not one of",
-        ),
-        (
-            with("  rate_limit: {unit: day, requests_per_unit: -1}"),
-            "not a whole number",
-        ),
-        (
-            with("  rate_limit: {unit: day, requests_per_unit: 4294967296}"),
-            "is outside",
-        ),
-    ]);
-}
-
-#[test]
-fn what_contradicts_itself_is_refused() {
-    refused(vec![
-        (
-            with("  rate_limit: {unlimited: true, unit: day}"),
-            "has no unit",
-        ),
-        (
-            with("  rate_limit: {unlimited: perhaps}"),
-            "neither true nor false",
-        ),
-        (with("  metadata: gold"), "expected a mapping"),
-        (
-            with("  share_threshold: true"),
-            "only the values of a wildcard",
-        ),
-        (
-            with("  value: v\n  share_threshold: true"),
-            "only the values of a wildcard",
-        ),
-        (
-            with("  rate_limit: {unit: day, requests_per_unit: 1, replaces: [{name: ''}]}"),
-            "name: it is empty",
-        ),
-        (
-            with("  rate_limit: {unit: day, requests_per_unit: 1, name: n, replaces: [{name: n}]}"),
-            "cannot replace itself",
-        ),
-        ("domain: d\ndomain: e\n".to_owned(), "already given"),
-    ]);
-}
-
-/// Each text is refused with words that contain its part.
-fn refused(texts: Vec<(String, &str)>) {
-    for (text, part) in texts {
-        let said = errors(&text).join("\n");
-        assert!(said.contains(part), "{text}\n{said}");
-        assert!(said.starts_with("c.yaml:"), "{said}");
+    ] {
+        let limit = limit.replace("COUNT", "requests_per_unit");
+        refused(&with(&format!("  rate_limit: {{{limit}}}")), part);
     }
 }
 

@@ -4,23 +4,6 @@ use super::*;
 use Meets::{Limit, Nothing, Unlimited};
 
 #[test]
-fn the_value_is_tried_before_the_key_alone_and_zero_denies() {
-    let table = table(&load(
-        "
-domain: edge
-descriptors:
-- {key: address, rate_limit: {unit: second, requests_per_unit: 10}}
-- {key: address, value: 192.0.2.9, rate_limit: {unit: second, requests_per_unit: 0}}
-",
-    ));
-    assert_eq!(meets(&table, "edge", &[("address", "192.0.2.9")]), Limit(0));
-    assert_eq!(
-        meets(&table, "edge", &[("address", "192.0.2.1")]),
-        Limit(10)
-    );
-}
-
-#[test]
 fn case_17_an_unlimited_entry_shields_from_the_key_alone() {
     let policy = load(
         "
@@ -29,6 +12,7 @@ descriptors:
 - {key: user, rate_limit: {unit: minute, requests_per_unit: 100}}
 - {key: user, value: root, rate_limit: {unlimited: true}}
 - {key: user, value: probe}
+- {key: user, value: banned, rate_limit: {unit: second, requests_per_unit: 0}}
 - key: user
   value: robot
   descriptors:
@@ -36,18 +20,10 @@ descriptors:
 ",
     );
     let table = table(&policy);
-    assert_eq!(meets(&table, "inner", &[("user", "ann")]), Limit(100));
-    assert_eq!(meets(&table, "inner", &[("user", "root")]), Unlimited);
-    assert_eq!(
-        meets(&table, "inner", &[("user", "probe")]),
-        Unlimited,
-        "neither a limit nor anything below: let through"
-    );
-    assert_eq!(
-        meets(&table, "inner", &[("user", "robot")]),
-        Unlimited,
-        "the search ends at an entry without a limit"
-    );
+    let of = |user| meets(&table, "inner", &[("user", user)]);
+    assert_eq!(["ann", "banned"].map(of), [Limit(100), Limit(0)]);
+    // The search ends at an entry without a limit, whatever is below it.
+    assert_eq!(["root", "probe", "robot"].map(of), [Unlimited; 3]);
 }
 
 #[test]
@@ -64,7 +40,7 @@ descriptors:
     shadow_mode: true
   - key: user
     value: two
-    rate_limit: {unit: second, requests_per_unit: 20}
+    rate_limit: {name: named, unit: second, requests_per_unit: 20}
     quota_mode: yes
   - key: user
     value: three
@@ -74,6 +50,7 @@ descriptors:
     );
     let modes: Vec<Mode> = policy.rules.iter().map(|rule| rule.mode).collect();
     assert_eq!(modes, [Mode::DryRun, Mode::DryRun, Mode::Enforce]);
+    assert_eq!(policy.rules[1].name, "named");
     let quota: Vec<bool> = policy.rules.iter().map(|rule| rule.quota).collect();
     assert_eq!(quota, [false, true, false]);
     let again = parse_limits("again", &to_yaml(&policy.rules)).unwrap();
@@ -95,36 +72,6 @@ descriptors:
     };
     let watched = read(&[file("c.yaml", text)], all).unwrap();
     assert!(watched.rules[0].quota && watched.rules[0].mode == Mode::DryRun);
-}
-
-#[test]
-fn a_limit_replaces_another_by_name_in_requests_that_have_both() {
-    let table = table(&load(
-        "
-domain: d
-descriptors:
-- key: group
-  value: readers
-  descriptors:
-  - key: user
-    value: kim
-    rate_limit: {name: common, unit: second, requests_per_unit: 5}
-- key: page
-  value: news
-  descriptors:
-  - key: user
-    value: kim
-    rate_limit: {unit: second, requests_per_unit: 10, replaces: [{name: common}]}
-",
-    ));
-    let group: Entries<'_> = &[("group", "readers"), ("user", "kim")];
-    let page: Entries<'_> = &[("page", "news"), ("user", "kim")];
-    assert_eq!(request(&table, "d", &[group]), [Limit(5)]);
-    assert_eq!(request(&table, "d", &[page]), [Limit(10)]);
-    assert_eq!(request(&table, "d", &[group, page]), [Nothing, Limit(10)]);
-    assert_eq!(request(&table, "d", &[page, group]), [Limit(10), Nothing]);
-    assert_eq!(table.rules()[0].name, "common");
-    assert_eq!(table.rules()[1].name, "page_news.user_kim");
 }
 
 #[test]
@@ -223,7 +170,7 @@ fn wildcards_match_by_beginning_between_the_value_and_the_key_alone() {
 domain: d
 descriptors:
 - {key: path, rate_limit: {unit: minute, requests_per_unit: 1}}
-- {key: path, value: /api*, rate_limit: {unit: minute, requests_per_unit: 2}}
+- {key: path, value: /api*, share_threshold: no, rate_limit: {unit: minute, requests_per_unit: 2}}
 - {key: path, value: /api/v1, rate_limit: {unit: minute, requests_per_unit: 3}}
 - {key: path, value: /api/v2*, rate_limit: {unit: minute, requests_per_unit: 4}}
 - {key: star, value: 'a*b', detailed_metric: on, rate_limit: {unit: minute, requests_per_unit: 5}}
@@ -254,36 +201,6 @@ descriptors:
         key("/api/y"),
         "each value has its own counter"
     );
-}
-
-#[test]
-fn values_of_a_wildcard_share_a_threshold_when_asked() {
-    let table = table(&load(
-        "
-domain: d
-descriptors:
-- key: file
-  value: pub/*
-  share_threshold: true
-  rate_limit: {unit: hour, requests_per_unit: 10}
-- key: own
-  value: own/*
-  share_threshold: false
-  rate_limit: {unit: hour, requests_per_unit: 10}
-- key: route
-  value: api/*
-  share_threshold: true
-  descriptors:
-  - {key: method, rate_limit: {unit: minute, requests_per_unit: 60}}
-",
-    ));
-    let of = |key, value| counter(&table, "d", &[(key, value)]);
-    assert!(of("file", "pub/a").is_some());
-    assert_eq!(of("file", "pub/a"), of("file", "pub/b"));
-    assert_ne!(of("own", "own/a"), of("own", "own/b"));
-    let route = |path, method| counter(&table, "d", &[("route", path), ("method", method)]);
-    assert_eq!(route("api/1", "GET"), route("api/2", "GET"));
-    assert_ne!(route("api/1", "GET"), route("api/1", "PUT"));
 }
 
 #[test]
