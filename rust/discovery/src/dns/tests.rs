@@ -33,15 +33,16 @@ fn found(addresses: &[&str], ttl_s: u64) -> Family {
     Family::Found(addresses, Duration::from_secs(ttl_s))
 }
 
+fn answer(v4: Family, v6: Family) -> Answer {
+    Answer { v4, v6 }
+}
+
 fn failed() -> Family {
     Family::Failed("server failure".into())
 }
 
 fn v4(addresses: &[&str], ttl_s: u64) -> Answer {
-    Answer {
-        v4: found(addresses, ttl_s),
-        v6: Family::Nothing,
-    }
+    answer(found(addresses, ttl_s), Family::Nothing)
 }
 
 const NOTHING: Answer = Answer::NOTHING;
@@ -98,10 +99,7 @@ impl Run {
 
 #[tokio::test(start_paused = true)]
 async fn both_families_are_peers_and_only_changes_are_given() {
-    let both = |v4: &[&str]| Answer {
-        v4: found(v4, 30),
-        v6: found(&["fd00::1"], 20),
-    };
+    let both = |v4: &[&str]| answer(found(v4, 30), found(&["fd00::1"], 20));
     let mut run = run([
         both(&["10.0.0.1"]),
         both(&["10.0.0.1"]),
@@ -127,10 +125,7 @@ async fn the_time_to_live_is_bounded_on_both_sides() {
 
 #[tokio::test(start_paused = true)]
 async fn case_45_failures_are_tried_again_in_seconds_and_keep_the_old_peers() {
-    let away = Answer {
-        v4: failed(),
-        v6: failed(),
-    };
+    let away = answer(failed(), failed());
     let mut script = vec![away.clone(); 5];
     script.push(v4(&["10.0.0.1"], 5));
     script.extend(vec![away; 3]);
@@ -153,26 +148,11 @@ async fn case_45_failures_are_tried_again_in_seconds_and_keep_the_old_peers() {
 #[tokio::test(start_paused = true)]
 async fn one_family_that_fails_never_hides_or_forgets_the_other() {
     let mut run = run([
-        Answer {
-            v4: found(&["10.0.0.1"], 10),
-            v6: failed(),
-        },
-        Answer {
-            v4: found(&["10.0.0.1"], 10),
-            v6: found(&["fd00::1"], 10),
-        },
-        Answer {
-            v4: found(&["10.0.0.2"], 10),
-            v6: failed(),
-        },
-        Answer {
-            v4: failed(),
-            v6: Family::Nothing,
-        },
-        Answer {
-            v4: found(&["10.0.0.2"], 10),
-            v6: Family::Nothing,
-        },
+        answer(found(&["10.0.0.1"], 10), failed()),
+        answer(found(&["10.0.0.1"], 10), found(&["fd00::1"], 10)),
+        answer(found(&["10.0.0.2"], 10), failed()),
+        answer(failed(), Family::Nothing),
+        answer(found(&["10.0.0.2"], 10), Family::Nothing),
     ]);
     assert_eq!(run.next().await, ["10.0.0.1:7946"]);
     assert_eq!(run.next().await, ["10.0.0.1:7946", "[fd00::1]:7946"]);
@@ -238,10 +218,10 @@ async fn a_resolver_that_never_answers_is_given_up_in_time() {
 
 #[tokio::test(start_paused = true)]
 async fn case_44_mapped_and_unusable_addresses_collapse() {
-    let answer = Answer {
-        v4: found(&["10.0.0.1", "0.0.0.0"], 60),
-        v6: found(&["::ffff:10.0.0.1", "ff02::1"], 60),
-    };
+    let answer = answer(
+        found(&["10.0.0.1", "0.0.0.0"], 60),
+        found(&["::ffff:10.0.0.1", "ff02::1"], 60),
+    );
     let mut run = run([answer]);
     assert_eq!(run.next().await, ["10.0.0.1:7946"]);
 }

@@ -38,6 +38,15 @@ fn watch(path: PathBuf) -> (PeerStream, Said) {
     )
 }
 
+/// A watch that has taken a file with one peer.
+async fn settled() -> (Dir, PeerStream, Said) {
+    let dir = Dir::new();
+    dir.write("peers", "10.0.0.1:1\n");
+    let (mut sets, said) = watch(dir.path("peers"));
+    assert_eq!(next(&mut sets).await, set(&["10.0.0.1:1"]));
+    (dir, sets, said)
+}
+
 fn set(addresses: &[&str]) -> PeerSet {
     addresses.iter().map(|a| a.parse().unwrap()).collect()
 }
@@ -61,7 +70,7 @@ async fn addresses_comments_and_blank_lines_are_read() {
     let dir = Dir::new();
     dir.write(
         "peers",
-        "# peers\n10.0.0.1:7946 # one\r\n\n  [fd00::1]:7946\n10.0.0.1:7946\n",
+        "# peers\n10.0.0.1:7946 # one\r\n\n  [fd00::1]:7946\n[::ffff:10.0.0.1]:7946\n",
     );
     let (mut sets, said) = watch(dir.path("peers"));
     let start = Instant::now();
@@ -79,19 +88,8 @@ async fn addresses_comments_and_blank_lines_are_read() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn case_44_one_address_in_two_forms_is_one_peer() {
-    let dir = Dir::new();
-    dir.write("peers", "10.0.0.1:7946\n[::ffff:10.0.0.1]:7946\n");
-    let (mut sets, _) = watch(dir.path("peers"));
-    assert_eq!(next(&mut sets).await, set(&["10.0.0.1:7946"]));
-}
-
-#[tokio::test(start_paused = true)]
 async fn case_05_a_rename_over_the_file_is_picked_up_once() {
-    let dir = Dir::new();
-    dir.write("peers", "10.0.0.1:1\n");
-    let (mut sets, _) = watch(dir.path("peers"));
-    assert_eq!(next(&mut sets).await, set(&["10.0.0.1:1"]));
+    let (dir, mut sets, _) = settled().await;
     dir.write("new", "10.0.0.2:1\n10.0.0.3:1\n");
     std::fs::rename(dir.path("new"), dir.path("peers")).unwrap();
     let start = Instant::now();
@@ -126,10 +124,7 @@ async fn case_05_a_symlink_swap_is_picked_up_once() {
 
 #[tokio::test(start_paused = true)]
 async fn case_05_truncate_and_write_in_two_writes_is_picked_up_once_and_whole() {
-    let dir = Dir::new();
-    dir.write("peers", "10.0.0.1:1\n");
-    let (mut sets, said) = watch(dir.path("peers"));
-    assert_eq!(next(&mut sets).await, set(&["10.0.0.1:1"]));
+    let (dir, mut sets, said) = settled().await;
     dir.write("peers", "");
     quiet(&mut sets, 2).await;
     dir.write("peers", "10.0.0.1:1\n10.0.0.2:1\n10.0.0.3:79");
@@ -143,10 +138,7 @@ async fn case_05_truncate_and_write_in_two_writes_is_picked_up_once_and_whole() 
 
 #[tokio::test(start_paused = true)]
 async fn a_change_that_is_taken_back_is_no_change() {
-    let dir = Dir::new();
-    dir.write("peers", "10.0.0.1:1\n");
-    let (mut sets, _) = watch(dir.path("peers"));
-    next(&mut sets).await;
+    let (dir, mut sets, _) = settled().await;
     dir.write("peers", "10.0.0.2:1\n");
     quiet(&mut sets, 1).await;
     dir.write("peers", "10.0.0.1:1\n");
@@ -158,10 +150,7 @@ async fn a_change_that_is_taken_back_is_no_change() {
 
 #[tokio::test(start_paused = true)]
 async fn an_emptied_file_or_one_without_a_last_newline_is_believed_when_it_stays() {
-    let dir = Dir::new();
-    dir.write("peers", "10.0.0.1:1\n");
-    let (mut sets, _) = watch(dir.path("peers"));
-    next(&mut sets).await;
+    let (dir, mut sets, _) = settled().await;
     dir.write("peers", "# nobody\n");
     assert_eq!(next(&mut sets).await, PeerSet::new());
     dir.write("peers", "10.0.0.9:1");
@@ -170,10 +159,7 @@ async fn an_emptied_file_or_one_without_a_last_newline_is_believed_when_it_stays
 
 #[tokio::test(start_paused = true)]
 async fn a_bad_line_is_reported_once_with_its_place_and_the_old_set_stays() {
-    let dir = Dir::new();
-    dir.write("peers", "10.0.0.1:1\n");
-    let (mut sets, said) = watch(dir.path("peers"));
-    next(&mut sets).await;
+    let (dir, mut sets, said) = settled().await;
     dir.write(
         "peers",
         "10.0.0.2:1\n# fine\n10.0.0.3\nlocalhost\n0.0.0.0:1\n",

@@ -34,14 +34,16 @@ impl Member {
             namespace: "here".to_owned(),
             server: "https://127.0.0.1/".to_owned(),
         };
+        let source = KubernetesPeers::over(watched, Access::Through(connection), own);
+        Member::of(source.capacity(capacity).seeded(7))
+    }
+
+    fn of(source: KubernetesPeers) -> Self {
         let said = Arc::new(Mutex::new(Vec::new()));
         let heard = Arc::clone(&said);
-        let source = KubernetesPeers::over(watched, Access::Through(connection), own)
-            .capacity(capacity)
-            .seeded(7)
-            .reporting(Arc::new(move |error| {
-                heard.lock().unwrap().push(error.clone())
-            }));
+        let source = source.reporting(Arc::new(move |error| {
+            heard.lock().unwrap().push(error.clone())
+        }));
         let health = source.health.clone();
         Member {
             peers: Box::new(source).peers(),
@@ -77,6 +79,11 @@ impl Member {
         said.iter().map(ToString::to_string).collect()
     }
 
+    #[track_caller]
+    fn first_said(&self, part: &str) {
+        assert!(self.said()[0].contains(part), "{part}: {:?}", self.said());
+    }
+
     /// Failures of a kind, which must be one that metrics show from the start.
     fn errors(&self, kind: &str) -> u64 {
         let errors = self.health.view().errors;
@@ -84,6 +91,10 @@ impl Member {
         let found = errors.iter().find(|(own, _)| *own == kind);
         found.map_or(0, |(_, count)| *count)
     }
+}
+
+fn edge(pods: &[(&str, &str)]) -> serde_json::Value {
+    slice("edge", "gossip", 7946, pods)
 }
 
 fn addr(text: &str) -> SocketAddr {
@@ -102,20 +113,11 @@ const SECOND: Duration = Duration::from_secs(1);
 #[tokio::test(start_paused = true)]
 async fn a_pod_is_a_peer_from_its_slice_until_it_leaves_it() {
     let fake = Fake::default();
-    fake.put(
-        "here",
-        "edge-1",
-        slice("edge", "gossip", 7946, &[("10.0.0.1", "me")]),
-    );
+    fake.put("here", "edge-1", edge(&[("10.0.0.1", "me")]));
     let mut member = Member::new(&fake, Watched::default());
     assert!(member.set().await.is_empty(), "alone");
     let began = tokio::time::Instant::now();
-    let both = slice(
-        "edge",
-        "gossip",
-        7946,
-        &[("10.0.0.1", "me"), ("10.0.0.2", "b")],
-    );
+    let both = edge(&[("10.0.0.1", "me"), ("10.0.0.2", "b")]);
     fake.put("here", "edge-1", both.clone());
     assert_eq!(member.set().await, ["10.0.0.2:7946"]);
     assert!(began.elapsed() < SECOND, "{:?}", began.elapsed());
@@ -125,17 +127,9 @@ async fn a_pod_is_a_peer_from_its_slice_until_it_leaves_it() {
         serde_json::json!({ "ready": false, "serving": true, "terminating": true });
     fake.put("here", "edge-1", leaving);
     member.quiet(SECOND).await;
-    fake.put(
-        "here",
-        "edge-1",
-        slice("edge", "gossip", 7946, &[("10.0.0.1", "me")]),
-    );
+    fake.put("here", "edge-1", edge(&[("10.0.0.1", "me")]));
     assert!(member.set().await.is_empty());
-    fake.put(
-        "here",
-        "edge-2",
-        slice("edge", "gossip", 7946, &[("10.0.0.3", "c")]),
-    );
+    fake.put("here", "edge-2", edge(&[("10.0.0.3", "c")]));
     assert_eq!(member.set().await, ["10.0.0.3:7946"]);
     fake.remove("here", "edge-2");
     assert!(member.set().await.is_empty());
@@ -148,10 +142,10 @@ async fn a_pod_is_a_peer_from_its_slice_until_it_leaves_it() {
 async fn case_44_one_member_for_several_slices_families_and_services() {
     let fake = Fake::default();
     let pods = [("10.0.0.2", "b"), ("10.0.0.3", "c")];
-    fake.put("here", "edge-1", slice("edge", "gossip", 7946, &pods));
-    fake.put("here", "edge-2", slice("edge", "gossip", 7946, &pods[..1]));
+    fake.put("here", "edge-1", edge(&pods));
+    fake.put("here", "edge-2", edge(&pods[..1]));
     let six = [("fd00::1", "me"), ("fd00::2", "b"), ("fd00::3", "c")];
-    fake.put("here", "edge-6", slice("edge", "gossip", 7946, &six));
+    fake.put("here", "edge-6", edge(&six));
     fake.put("here", "gossip-1", slice("gossip", "gossip", 7946, &pods));
     let own = [("10.0.0.1", "me"), ("10.0.0.9", "")];
     fake.put("here", "gossip-2", slice("gossip", "gossip", 7946, &own));
@@ -172,12 +166,7 @@ async fn case_44_one_member_for_several_slices_families_and_services() {
 #[tokio::test(start_paused = true)]
 async fn case_44_not_ready_at_cold_start_is_found() {
     let fake = Fake::default();
-    let mut cold = slice(
-        "edge",
-        "gossip",
-        7946,
-        &[("10.0.0.1", "me"), ("10.0.0.2", "b")],
-    );
+    let mut cold = edge(&[("10.0.0.1", "me"), ("10.0.0.2", "b")]);
     for at in 0..2 {
         cold["endpoints"][at]["conditions"] =
             serde_json::json!({ "ready": false, "serving": false, "terminating": false });
@@ -194,16 +183,8 @@ async fn case_45_an_empty_list_at_start_is_an_empty_set_and_the_first_peer_is_fo
     assert!(member.set().await.is_empty());
     let said = member.said();
     assert_eq!(said.len(), 1, "{said:?}");
-    assert!(
-        said[0].contains("Service edge in namespace here"),
-        "{}",
-        said[0]
-    );
-    fake.put(
-        "here",
-        "edge-1",
-        slice("edge", "gossip", 7946, &[("10.0.0.2", "b")]),
-    );
+    member.first_said("Service edge in namespace here");
+    fake.put("here", "edge-1", edge(&[("10.0.0.2", "b")]));
     let began = tokio::time::Instant::now();
     assert_eq!(member.set().await, ["10.0.0.2:7946"]);
     assert!(began.elapsed() < SECOND);
@@ -212,21 +193,9 @@ async fn case_45_an_empty_list_at_start_is_an_empty_set_and_the_first_peer_is_fo
 #[tokio::test(start_paused = true)]
 async fn several_namespaces_are_one_set_and_one_that_is_refused_hides_no_other() {
     let fake = Fake::default();
-    fake.put(
-        "here",
-        "a",
-        slice("edge", "gossip", 7946, &[("10.0.0.2", "b")]),
-    );
-    fake.put(
-        "there",
-        "a",
-        slice("edge", "gossip", 7946, &[("10.0.1.2", "c")]),
-    );
-    fake.put(
-        "far",
-        "a",
-        slice("edge", "gossip", 7946, &[("10.0.2.2", "d")]),
-    );
+    fake.put("here", "a", edge(&[("10.0.0.2", "b")]));
+    fake.put("there", "a", edge(&[("10.0.1.2", "c")]));
+    fake.put("far", "a", edge(&[("10.0.2.2", "d")]));
     let forbidden = fake::Answer::status(403, "Forbidden", "no");
     fake.world().next.push_back(forbidden);
     let watched = Watched {
@@ -251,10 +220,7 @@ async fn services_and_ports_that_are_not_there_are_named() {
     let mut member = Member::new(&fake, services(&["web", "edge"]));
     assert!(member.set().await.is_empty());
     let said = member.said();
-    assert!(
-        said[0].contains("no EndpointSlice of Service edge in namespace here"),
-        "{said:?}"
-    );
+    member.first_said("no EndpointSlice of Service edge in namespace here");
     let lacks = "Service web lacks the port gossip and has http (80 UDP)";
     assert!(said[1].contains(lacks), "{said:?}");
     assert_eq!(
@@ -272,21 +238,13 @@ async fn services_and_ports_that_are_not_there_are_named() {
     // Without names: whoever has the port.
     let mut member = Member::new(&fake, Watched::default());
     assert!(member.set().await.is_empty());
-    assert!(
-        member.said()[0].contains("every Service in namespace here lacks"),
-        "{:?}",
-        member.said()
-    );
+    member.first_said("every Service in namespace here lacks");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_thousand_foreign_endpoints_are_bounded_and_the_service_is_named() {
     let fake = Fake::default();
-    fake.put(
-        "here",
-        "edge-1",
-        slice("edge", "gossip", 7946, &[("10.0.0.2", "b")]),
-    );
+    fake.put("here", "edge-1", edge(&[("10.0.0.2", "b")]));
     let foreign: Vec<String> = (0..1_000)
         .map(|n| format!("10.9.{}.{}", n / 250, n % 250 + 1))
         .collect();
@@ -311,7 +269,7 @@ async fn a_thousand_foreign_endpoints_are_bounded_and_the_service_is_named() {
         "Service here/other (1000)",
         "service_allow",
     ] {
-        assert!(said[0].contains(part), "{part}: {}", said[0]);
+        member.first_said(part);
     }
     assert_eq!(member.errors("too_many"), 1);
 }

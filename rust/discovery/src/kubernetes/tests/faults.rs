@@ -6,7 +6,7 @@ use super::fake::Answer;
 use super::*;
 
 fn one(ip: &str) -> serde_json::Value {
-    slice("edge", "gossip", 7946, &[(ip, ip)])
+    edge(&[(ip, ip)])
 }
 
 /// A fake with one peer, and a member that has found it.
@@ -39,12 +39,8 @@ async fn case_45_a_server_away_at_start_is_tried_again_in_seconds() {
     assert_eq!((view.peers, view.age_s), (None, None));
     let said = member.said();
     assert_eq!(said.len(), 1, "{said:?}");
-    assert!(
-        said[0].contains("https://127.0.0.1/, namespace here: no answer: "),
-        "{}",
-        said[0]
-    );
-    assert!(said[0].contains("refused"), "{}", said[0]);
+    member.first_said("https://127.0.0.1/, namespace here: no answer: ");
+    member.first_said("refused");
     fake.world().always = None;
     let back = Instant::now();
     assert_eq!(member.set().await, ["10.0.0.2:7946"]);
@@ -143,11 +139,7 @@ async fn a_throttling_server_is_given_the_time_it_asks_for() {
     let pause = asked[1] - asked[0];
     assert!((40.0..=44.1).contains(&pause), "{asked:?}");
     assert_eq!(member.errors("throttled"), 1);
-    assert!(
-        member.said()[0].contains("429 Too many requests"),
-        "{:?}",
-        member.said()
-    );
+    member.first_said("429 Too many requests");
     // The same in the Status, as for a server that has just started.
     let status = serde_json::json!({
         "kind": "Status", "status": "Failure", "code": 429, "reason": "TooManyRequests",
@@ -181,7 +173,7 @@ async fn missing_rights_are_told_once_with_the_role_to_create() {
         "kind: RoleBinding\n",
         "- kind: ServiceAccount\n  name: gabion\n  namespace: here",
     ] {
-        assert!(said[0].contains(part), "{part}: {}", said[0]);
+        member.first_said(part);
     }
     assert!(member.errors("forbidden") > 20);
     assert_eq!(member.health.view().peers, Some(1), "the last peers stay");
@@ -200,53 +192,23 @@ async fn missing_rights_are_told_once_with_the_role_to_create() {
 
 #[tokio::test(start_paused = true)]
 async fn server_errors_and_garbage_are_survived_and_named() {
-    let html = "<html>502 Bad Gateway</html>".to_owned();
-    let half = "{\"kind\":\"EndpointSliceList\",\"metadata\":{\"resourceVersion\":\"9\"".to_owned();
-    let odd = r#"{"kind":"PodList","metadata":{"resourceVersion":"9"},"items":[7]}"#.to_owned();
-    let lists = [
-        (
-            Answer::status(500, "InternalError", "etcd is down"),
-            "server_error",
-            "500 etcd is down",
-        ),
-        (
-            Answer::Status(503, Vec::new(), String::new()),
-            "server_error",
-            "503",
-        ),
-        (
-            Answer::Status(502, Vec::new(), html.clone()),
-            "server_error",
-            "502 <html>",
-        ),
-        (
-            Answer::Status(200, Vec::new(), html),
-            "garbage",
-            "is this an API server",
-        ),
-        (
-            Answer::Status(200, Vec::new(), half),
-            "garbage",
-            "is this an API server",
-        ),
-        (
-            Answer::Status(200, Vec::new(), odd),
-            "garbage",
-            "is this an API server",
-        ),
-        (Answer::Nothing, "garbage", "is this an API server"),
+    let html = "<html>502 Bad Gateway</html>";
+    let half = r#"{"kind":"EndpointSliceList","metadata":{"resourceVersion":"9""#;
+    let odd = r#"{"kind":"PodList","metadata":{"resourceVersion":"9"},"items":[7]}"#;
+    let raw = |code, body: &str| Answer::Status(code, Vec::new(), body.to_owned());
+    let down = Answer::status(500, "InternalError", "etcd is down");
+    let anonymous = Answer::status(403, "Forbidden", "User \"system:anonymous\" cannot list");
+    let old = Answer::status(404, "NotFound", "page not found");
+    let mut lists = vec![
+        (down, "server_error", "500 etcd is down"),
+        (raw(503, ""), "server_error", "503"),
+        (raw(502, html), "server_error", "502 <html>"),
         (Answer::Endless(b'{'), "unreachable", "a list of more than"),
-        (
-            Answer::status(403, "Forbidden", "User \"system:anonymous\" cannot list"),
-            "unauthorized",
-            "the request had no credentials",
-        ),
-        (
-            Answer::status(404, "NotFound", "page not found"),
-            "not_found",
-            "1.21",
-        ),
+        (anonymous, "unauthorized", "the request had no credentials"),
+        (old, "not_found", "1.21"),
     ];
+    let garbage = |body| (raw(200, body), "garbage", "is this an API server");
+    lists.extend([html, half, odd, ""].map(garbage));
     for (answer, kind, part) in lists {
         let fake = Fake::default();
         fake.put("here", "edge-1", one("10.0.0.2"));
@@ -259,11 +221,7 @@ async fn server_errors_and_garbage_are_survived_and_named() {
             "{answer:?}: {:?}",
             member.health.view()
         );
-        assert!(
-            member.said()[0].contains(part),
-            "{answer:?}: {:?}",
-            member.said()
-        );
+        member.first_said(part);
     }
 }
 

@@ -61,17 +61,8 @@ impl Scratch {
 }
 
 fn member(place: Place, watched: Watched) -> Member {
-    let said = Arc::new(Mutex::new(Vec::new()));
-    let heard = Arc::clone(&said);
-    let source = KubernetesPeers::new(watched, place, addr("127.0.0.1:7946"), None).reporting(
-        Arc::new(move |error| heard.lock().unwrap().push(error.clone())),
-    );
-    let health = source.health.clone();
-    Member {
-        peers: Box::new(source).peers(),
-        health,
-        said,
-    }
+    let bind = addr("127.0.0.1:7946");
+    Member::of(KubernetesPeers::new(watched, place, bind, None))
 }
 
 fn kubeconfig(server: SocketAddr, token: &Path) -> String {
@@ -98,11 +89,7 @@ fn place(pairs: &[(&'static str, String)]) -> Place {
 #[tokio::test]
 async fn a_rotated_token_is_taken_up_and_an_old_one_is_named() {
     let fake = Fake::default();
-    fake.put(
-        "here",
-        "edge-1",
-        slice("edge", "gossip", 7946, &[("10.0.0.2", "b")]),
-    );
+    fake.put("here", "edge-1", edge(&[("10.0.0.2", "b")]));
     fake.world().token = Some("second".into());
     let server = serve(fake.clone(), None).await;
     let scratch = Scratch::new("token");
@@ -115,29 +102,17 @@ async fn a_rotated_token_is_taken_up_and_an_old_one_is_named() {
         .await;
     let said = member.said();
     assert_eq!(said.len(), 1, "{said:?}");
-    assert!(
-        said[0].contains(&format!("http://{server}/")),
-        "{}",
-        said[0]
-    );
-    assert!(said[0].contains("the token is not accepted"), "{}", said[0]);
+    member.first_said(&format!("http://{server}/"));
+    member.first_said("the token is not accepted");
     scratch.write("token", "second");
     assert_eq!(member.set().await, ["10.0.0.2:7946"]);
     // Rotated while a watch is open: the watch goes on, and the next one has the new token.
-    fake.put(
-        "here",
-        "edge-2",
-        slice("edge", "gossip", 7946, &[("10.0.0.3", "c")]),
-    );
+    fake.put("here", "edge-2", edge(&[("10.0.0.3", "c")]));
     assert_eq!(member.set().await.len(), 2);
     fake.world().token = Some("third".into());
     scratch.write("token", "third");
     fake.cut(Some(std::io::ErrorKind::ConnectionReset));
-    fake.put(
-        "here",
-        "edge-3",
-        slice("edge", "gossip", 7946, &[("10.0.0.4", "d")]),
-    );
+    fake.put("here", "edge-3", edge(&[("10.0.0.4", "d")]));
     assert_eq!(member.set().await.len(), 3);
 }
 
@@ -145,7 +120,7 @@ async fn a_rotated_token_is_taken_up_and_an_old_one_is_named() {
 async fn a_pod_finds_its_peers_by_its_service_account() {
     let fake = Fake::default();
     let pods = [("10.0.0.2", "b"), ("127.0.0.1", "me")];
-    fake.put("shop", "edge-1", slice("edge", "gossip", 7946, &pods));
+    fake.put("shop", "edge-1", edge(&pods));
     fake.world().token = Some("pod's".into());
     let cert = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
     let key = PrivateKeyDer::try_from(cert.signing_key.serialize_der()).unwrap();
@@ -177,11 +152,7 @@ async fn a_pod_finds_its_peers_by_its_service_account() {
     fake.world().token = Some("renewed".into());
     scratch.write("token", "renewed\n");
     fake.cut(Some(std::io::ErrorKind::ConnectionReset));
-    fake.put(
-        "shop",
-        "edge-2",
-        slice("edge", "gossip", 7946, &[("10.0.0.3", "c")]),
-    );
+    fake.put("shop", "edge-2", edge(&[("10.0.0.3", "c")]));
     assert_eq!(member.set().await, ["10.0.0.3:7946"]);
     assert_eq!(member.errors("unauthorized"), 0);
     // Another server under the same address is not believed.
