@@ -58,22 +58,15 @@ impl Case {
             sets: self.sets,
         };
         let mut world = World::new(&name, &[sub(1, minute())], geometry).states(self.states);
-        world = world.before(|table| {
-            for n in &self.dead {
-                let then_ns = NOW_NS - 3_600 * SECOND_NS;
-                assert_eq!(charge_one(table, 0, key(*n), 1, then_ns), ADMITTED);
-            }
-        });
+        for n in &self.dead {
+            world = world.after_hit(key(*n), NOW_NS - 3_600 * SECOND_NS);
+        }
         let mut keys = self.workers.clone();
         keys.sort_unstable();
         keys.dedup();
         for n in &keys {
-            let table = world.handle();
-            let k = key(*n);
             let count = self.workers.iter().filter(|w| *w == n).count();
-            let program = Program::new(&format!("key {n}"))
-                .then("decide", move || vec![charge_one(&table, 0, k, 1, NOW_NS)]);
-            world = world.workers(count, program);
+            world = world.hitters(count, key(*n), NOW_NS);
         }
         if self.scrub {
             let table = world.handle();
@@ -197,12 +190,8 @@ fn takeover(workers: usize, preemptions: Option<u32>) -> Found {
         vec![killed_at_claim(&heads, decide).unwrap_or(KILLED)]
     });
     world = world.workers(1, slow);
-    let (table, later_ns) = (world.handle(), NOW_NS + 3 * SECOND_NS);
-    let taker = Program::new("key 2").then("decide", move || {
-        vec![charge_one(&table, 0, key(2), 1, later_ns)]
-    });
     world
-        .workers(workers, taker)
+        .hitters(workers, key(2), NOW_NS + 3 * SECOND_NS)
         .states(100_000_000)
         .search(move |table, view| {
             one_row_per_key(table)?;
@@ -268,27 +257,13 @@ fn three_claimers_get_a_row_each_key_with_three_interruptions() {
 }
 
 #[test]
-fn planted_skip_rescan_is_found() {
-    let found = with_fault(Fault::SkipRescan, || Case::new(2, 1, &[1, 1]).explore());
-    found.fails_with("key");
-}
-
-#[test]
-fn planted_ignore_failed_kill_is_found() {
-    let found = with_fault(Fault::IgnoreFailedKill, || {
-        Case::new(2, 1, &[1, 1]).explore()
-    });
-    found.fails_with("key");
-}
-
-#[test]
-fn planted_tag_after_live_is_found() {
-    let found = with_fault(Fault::TagAfterLive, || Case::new(2, 1, &[1, 1]).explore());
-    found.fails_with("key");
-}
-
-#[test]
-fn planted_lost_takeover_is_found() {
-    let found = with_fault(Fault::LostTakeover, || Case::new(2, 1, &[1, 1]).explore());
-    found.fails_with("");
+fn planted_faults_of_a_claim_are_found() {
+    for (fault, symptom) in [
+        (Fault::SkipRescan, "key"),
+        (Fault::IgnoreFailedKill, "key"),
+        (Fault::TagAfterLive, "key"),
+        (Fault::LostTakeover, ""),
+    ] {
+        with_fault(fault, || Case::new(2, 1, &[1, 1]).explore()).fails_with(symptom);
+    }
 }

@@ -49,8 +49,7 @@ fn rolled_is_never_lost(workers: &[u64], turns: usize) -> Found {
         &[sub(1, strict(9, 2))],
         Geometry { ways: 1, sets: 1 },
     );
-    let mut world =
-        world.before(|table| assert_eq!(charge_one(table, 0, key(1), 1, NOW_NS), ADMITTED));
+    let mut world = world.after_hit(key(1), NOW_NS);
     let mut program = Program::new("driver");
     for _ in 0..turns {
         let table = world.handle();
@@ -69,11 +68,7 @@ fn rolled_is_never_lost(workers: &[u64], turns: usize) -> Found {
     }
     world = world.workers(1, program);
     for epoch in workers {
-        let (table, now_ns) = (world.handle(), NOW_NS + epoch * SECOND_NS);
-        let program = Program::new(&format!("at {epoch}")).then("decide", move || {
-            vec![charge_one(&table, 0, key(1), 1, now_ns)]
-        });
-        world = world.workers(1, program);
+        world = world.hitters(1, key(1), NOW_NS + epoch * SECOND_NS);
     }
     world.search(|table, view| {
         let mut known = seen(view);
@@ -150,10 +145,7 @@ fn drain_world(workers: &[u64], before: &[u64], turns: usize) -> World {
     let driver = driver(&world, turns);
     let mut world = world.workers(1, driver);
     for n in workers {
-        let (table, k) = (world.handle(), key(*n));
-        let program = Program::new(&format!("key {n}"))
-            .then("decide", move || vec![charge_one(&table, 0, k, 1, NOW_NS)]);
-        world = world.workers(1, program);
+        world = world.hitters(1, key(*n), NOW_NS);
     }
     world
 }
@@ -199,27 +191,28 @@ fn a_dirty_mark_is_never_lost() {
 }
 
 #[test]
-fn planted_skip_dirty_mark_is_found() {
-    let found = with_fault(Fault::SkipDirtyMark, || {
-        dirty_is_never_lost(drain_world(&[1], &[], 1))
-    });
-    found.fails_with("not shown");
+fn planted_faults_of_a_dirty_mark_are_found() {
+    for (fault, before, turns) in [
+        (Fault::SkipDirtyMark, &[][..], 1),
+        (Fault::MarkBeforeReserve, &[1], 2),
+        (Fault::DrainClearsAfterRead, &[1], 2),
+    ] {
+        let search = || dirty_is_never_lost(drain_world(&[1], before, turns));
+        with_fault(fault, search).fails_with("not shown");
+    }
 }
 
-#[test]
-fn planted_mark_before_reserve_is_found() {
-    let found = with_fault(Fault::MarkBeforeReserve, || {
-        dirty_is_never_lost(drain_world(&[1], &[1], 2))
-    });
-    found.fails_with("not shown");
-}
-
-#[test]
-fn planted_drain_clears_after_read_is_found() {
-    let found = with_fault(Fault::DrainClearsAfterRead, || {
-        dirty_is_never_lost(drain_world(&[1], &[1], 2))
-    });
-    found.fails_with("not shown");
+/// Adds a driver for each total, then `hits` workers, all for one key.
+fn publishers(mut world: World, epoch: u64, totals: [u64; 2], hits: usize) -> World {
+    for total in totals {
+        let table = world.handle();
+        let program = Program::new(&format!("publishes {total}")).then("publish", move || {
+            let said = table.publish_remote(0, key(1), epoch, total, NOW_NS);
+            vec![said as u64, total]
+        });
+        world = world.workers(1, program);
+    }
+    world.hitters(hits, key(1), NOW_NS)
 }
 
 /// Totals that two drivers publish for one key, while a worker reserves on it.
@@ -227,21 +220,7 @@ fn remote_world(totals: [u64; 2], hits: usize) -> Found {
     let k: Key = key(1);
     let name = format!("remote {totals:?} and {hits} hits");
     let world = World::new(&name, &[sub(1, fixed(9))], Geometry { ways: 2, sets: 1 });
-    let mut world = world.before(|table| {
-        assert_eq!(charge_one(table, 0, k, 1, NOW_NS), ADMITTED);
-    });
-    for total in totals {
-        let table = world.handle();
-        let program = Program::new(&format!("publishes {total}")).then("publish", move || {
-            let said = table.publish_remote(0, k, EPOCH, total, NOW_NS);
-            vec![said as u64, total]
-        });
-        world = world.workers(1, program);
-    }
-    let table = world.handle();
-    let decides =
-        Program::new("decides").then("decide", move || vec![charge_one(&table, 0, k, 1, NOW_NS)]);
-    world = world.workers(hits, decides);
+    let world = publishers(world.after_hit(k, NOW_NS), EPOCH, totals, hits);
     world.search(move |table, view| {
         let published = view.outcomes[..2]
             .iter()
@@ -290,27 +269,11 @@ fn folded_world(totals: [u64; 2], hits: usize) -> Found {
     let (k, epoch) = (key(1), plan.epoch_of(NOW_NS));
     let name = format!("token bucket, remote {totals:?} and {hits} hits");
     let world = World::new(&name, &[sub(1, plan)], Geometry { ways: 1, sets: 1 });
-    let mut world = world.before(|table| {
-        // The row has lived since the epoch before, so that all totals of this one are increase;
-        // what it counted then has drained.
-        let then_ns = NOW_NS - plan.epoch_ns();
-        assert_eq!(charge_one(table, 0, k, 1, then_ns), ADMITTED);
-        assert_eq!(charge_one(table, 0, k, 1, NOW_NS), ADMITTED);
-    });
-    for total in totals {
-        let table = world.handle();
-        let program = Program::new(&format!("publishes {total}")).then("publish", move || {
-            vec![
-                table.publish_remote(0, k, epoch, total, NOW_NS) as u64,
-                total,
-            ]
-        });
-        world = world.workers(1, program);
-    }
-    let table = world.handle();
-    let decides =
-        Program::new("decides").then("decide", move || vec![charge_one(&table, 0, k, 1, NOW_NS)]);
-    world = world.workers(hits, decides);
+    // The row has lived since the epoch before, so that all totals of this one are increase;
+    // what it counted then has drained.
+    let then_ns = NOW_NS - plan.epoch_ns();
+    let world = world.after_hit(k, then_ns).after_hit(k, NOW_NS);
+    let world = publishers(world, epoch, totals, hits);
     world.search(move |table, view| {
         let used = table.read(0, k, NOW_NS).used;
         let own = 1 + view.outcomes[2..]

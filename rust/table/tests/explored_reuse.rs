@@ -210,9 +210,7 @@ fn planted_claim_keeps_generation_is_found() {
 fn ring_against_reuse() -> Found {
     let case = Case::new(1, Slow::Worker, 1);
     let world = World::new("ring against reuse", &[sub(1, case.plan())], ONE_SLOT);
-    let mut world = world.before(|table| {
-        assert_eq!(charge_one(table, 0, key(OLD), 1, case.old_ns()), ADMITTED);
-    });
+    let mut world = world.after_hit(key(OLD), case.old_ns());
     let slow = case.slow_program(&world);
     world = world.workers(1, slow);
     let mut program = Program::new("new key");
@@ -253,32 +251,29 @@ fn planted_ring_skips_generation_is_found() {
 fn remote_against_reuse() -> Found {
     let case = Case::new(1, Slow::Driver, 1);
     let world = World::new("remote against reuse", &[sub(1, case.plan())], ONE_SLOT);
-    let mut world = world.before(|table| {
-        assert_eq!(charge_one(table, 0, key(OLD), 1, case.old_ns()), ADMITTED);
-    });
+    let mut world = world.after_hit(key(OLD), case.old_ns());
     let (table, at_ns) = (world.handle(), case.old_ns() + BUCKET_NS);
     let epoch = at_ns / BUCKET_NS + 1;
     let slow = Program::new("slow driver").then("publish", move || {
         vec![table.publish_remote(0, key(OLD), epoch, 2, at_ns) as u64]
     });
     world = world.workers(1, slow);
-    let (table, now_ns) = (world.handle(), case.old_ns() + 2 * BUCKET_NS);
-    let program = Program::new("new key").then("decide", move || {
-        vec![charge_one(&table, 0, key(NEW), 1, now_ns)]
-    });
-    world.workers(1, program).search(move |table, view| {
-        let codes: Vec<u64> = view.outcomes[1].iter().map(|o| o[0]).collect();
-        if codes.contains(&DENIED) {
-            return Err("the new key is denied for a stranger's hits".to_owned());
-        }
-        if !view.done[1] {
-            return Ok(());
-        }
-        match table.read(0, key(NEW), now_ns).used {
-            1 => Ok(()),
-            used => Err(format!("the new key shows {used} hits of its 1")),
-        }
-    })
+    let now_ns = case.old_ns() + 2 * BUCKET_NS;
+    world
+        .hitters(1, key(NEW), now_ns)
+        .search(move |table, view| {
+            let codes: Vec<u64> = view.outcomes[1].iter().map(|o| o[0]).collect();
+            if codes.contains(&DENIED) {
+                return Err("the new key is denied for a stranger's hits".to_owned());
+            }
+            if !view.done[1] {
+                return Ok(());
+            }
+            match table.read(0, key(NEW), now_ns).used {
+                1 => Ok(()),
+                used => Err(format!("the new key shows {used} hits of its 1")),
+            }
+        })
 }
 
 #[test]
@@ -297,9 +292,7 @@ fn rejection_against_reuse() -> Found {
     let case = Case::new(0, Slow::Worker, 1);
     let now_ns = case.old_ns();
     let world = World::new("rejection against reuse", &[sub(1, case.plan())], ONE_SLOT);
-    let mut world = world.before(|table| {
-        assert_eq!(charge_one(table, 0, key(OLD), 1, now_ns), ADMITTED);
-    });
+    let mut world = world.after_hit(key(OLD), now_ns);
     let (table, heads) = (world.handle(), heads(&world.table));
     let slow = Program::new("slow").then("decide", move || {
         let decide = || charge_one(&table, 0, key(OLD), 1, now_ns);

@@ -5,7 +5,7 @@
 mod explore;
 
 use explore::mem::on_memory;
-use explore::{ExploreMem, Limits, Program, Report, Search, View, Violation};
+use explore::{ExploreMem, Program, Report, Search, View, Violation};
 
 const PENDING: u64 = 1 << 8;
 const LIVE: u64 = 2 << 8;
@@ -108,17 +108,9 @@ fn claims(slots: usize, workers: usize, how: Claim, reduce: bool) -> Result<Repo
             })
         })
         .collect();
-    Search {
-        name: "toy claim",
-        memory: vec![0; slots],
-        programs,
-        workers: (0..workers).collect(),
-        check: Box::new(move |view| one_live_row(mem, slots, view)),
-        word_name: Box::new(|word| format!("slot{word}")),
-        limits: Limits::default(),
-        reduce,
-    }
-    .run()
+    let check = |view: &View<'_>| one_live_row(mem, slots, view);
+    let search = Search::new(slots, programs, (0..workers).collect(), check);
+    Search { reduce, ..search }.run()
 }
 
 #[test]
@@ -127,7 +119,7 @@ fn a_naive_claim_is_found_to_make_two_rows() {
         let violation =
             claims(slots, workers, Claim::Naive, true).expect_err("the naive claim is broken");
         assert!(violation.what.contains("live rows"), "{violation:?}");
-        assert!(violation.trace.contains("CAS  slot"), "{violation:?}");
+        assert!(violation.trace.contains("CAS  word"), "{violation:?}");
     }
 }
 
@@ -171,23 +163,14 @@ fn counters(workers: usize, with_cas: bool, reduce: bool) -> Result<Report, Viol
             return vec![];
         }
     });
-    Search {
-        name: "toy counter",
-        memory: vec![0; 2],
-        programs: vec![program],
-        workers: vec![0; workers],
-        check: Box::new(move |view| {
-            let total = mem.load(0);
-            if view.all_done() && total != view.done.len() as u64 {
-                return Err(format!("lost update: {total}"));
-            }
-            Ok(())
-        }),
-        word_name: Box::new(|word| format!("word{word}")),
-        limits: Limits::default(),
-        reduce,
-    }
-    .run()
+    let search = Search::new(2, vec![program], vec![0; workers], move |view| {
+        let total = mem.load(0);
+        if view.all_done() && total != view.done.len() as u64 {
+            return Err(format!("lost update: {total}"));
+        }
+        Ok(())
+    });
+    Search { reduce, ..search }.run()
 }
 
 #[test]
@@ -213,19 +196,12 @@ fn a_reduction_that_relied_on_a_late_writer_starts_again() {
     let writer = Program::new("writer")
         .then("look", move || vec![mem.load(1)])
         .then("write", move || vec![mem.swap(0, 7)]);
-    let search = Search {
-        name: "toy late writer",
-        memory: vec![0; 2],
-        programs: vec![reader, writer],
-        workers: vec![0, 1],
-        check: Box::new(|view| match view.outcomes[0] {
+    let search = Search::new(2, vec![reader, writer], vec![0, 1], |view| {
+        match view.outcomes[0] {
             [pair] if pair[0] == 0 && pair[1] == 7 => Err("changed between".to_owned()),
             _ => Ok(()),
-        }),
-        word_name: Box::new(|word| format!("word{word}")),
-        limits: Limits::default(),
-        reduce: true,
-    };
+        }
+    });
     let violation = search
         .run()
         .expect_err("the value may change between two loads");
@@ -242,16 +218,7 @@ fn a_worker_that_waits_for_a_killed_one_is_found() {
         mem.swap(0, 0);
         vec![]
     });
-    let search = Search {
-        name: "toy lock",
-        memory: vec![0; 2],
-        programs: vec![program],
-        workers: vec![0, 0],
-        check: Box::new(|_| Ok(())),
-        word_name: Box::new(|word| format!("word{word}")),
-        limits: Limits::default(),
-        reduce: true,
-    };
+    let search = Search::new(2, vec![program], vec![0, 0], |_| Ok(()));
     let violation = search.run().expect_err("a spin lock waits for its holder");
     assert!(violation.what.contains("does not finish"), "{violation:?}");
 }
@@ -265,20 +232,8 @@ fn a_bound_that_is_met_fails() {
         });
         vec![]
     });
-    let search = Search {
-        name: "toy bound",
-        memory: vec![0; 4],
-        programs: vec![program],
-        workers: vec![0, 0, 0],
-        check: Box::new(|_| Ok(())),
-        word_name: Box::new(|word| format!("word{word}")),
-        limits: Limits {
-            states: 10,
-            steps_per_op: 100,
-            preemptions: None,
-        },
-        reduce: true,
-    };
+    let mut search = Search::new(4, vec![program], vec![0; 3], |_| Ok(()));
+    search.limits.states = 10;
     let violation = search.run().expect_err("10 states are not enough");
     assert!(violation.what.contains("bound of 10 states exceeded"));
 }
@@ -293,16 +248,7 @@ fn a_panic_in_a_worker_is_reported_with_its_trace() {
         }
         vec![]
     });
-    let search = Search {
-        name: "toy panic",
-        memory: vec![0],
-        programs: vec![program],
-        workers: vec![0, 0],
-        check: Box::new(|_| Ok(())),
-        word_name: Box::new(|word| format!("word{word}")),
-        limits: Limits::default(),
-        reduce: true,
-    };
+    let search = Search::new(1, vec![program], vec![0, 0], |_| Ok(()));
     let violation = search.run().expect_err("the second worker panics");
     assert!(violation.what.contains("second comer"), "{violation:?}");
 }
@@ -311,22 +257,13 @@ fn a_panic_in_a_worker_is_reported_with_its_trace() {
 fn a_check_sees_memory_and_its_own_writes_are_undone() {
     let mem = ExploreMem { words: 1 };
     let program = Program::new("setter").then("set", move || vec![mem.fetch_or(0, 1)]);
-    let search = Search {
-        name: "toy check",
-        memory: vec![0],
-        programs: vec![program],
-        workers: vec![0, 0],
-        check: Box::new(move |view| {
-            let was = mem.swap(0, 99);
-            if was == 99 || (view.all_done() && was != 1) {
-                return Err(format!("saw {was}"));
-            }
-            Ok(())
-        }),
-        word_name: Box::new(|word| format!("word{word}")),
-        limits: Limits::default(),
-        reduce: true,
-    };
+    let search = Search::new(1, vec![program], vec![0, 0], move |view| {
+        let was = mem.swap(0, 99);
+        if was == 99 || (view.all_done() && was != 1) {
+            return Err(format!("saw {was}"));
+        }
+        Ok(())
+    });
     search.run().expect("a check leaves no trace");
     let mut memory = vec![5];
     assert_eq!(on_memory(&mut memory, || mem.load(0)), Ok(5));

@@ -298,34 +298,19 @@ fn a_token_bucket_charges_the_increase_of_a_remote_total_once() {
     };
     let epoch = plan.split(now_ns).0;
     assert!(common::hit(&table, key(1), 1, now_ns));
-    assert_eq!(
-        table.publish_remote(0, key(1), epoch, 4, now_ns),
-        Publish::Published
-    );
+    let publish = |total| table.publish_remote(0, key(1), epoch, total, now_ns);
+    assert_eq!(publish(4), Publish::Published);
     let used = table.read(0, key(1), now_ns).used;
     assert!(
         used <= 5,
         "one own hit and at most four remote ones: {used}"
     );
-    assert_eq!(
-        table.publish_remote(0, key(1), epoch, 4, now_ns),
-        Publish::Unchanged
-    );
-    assert_eq!(
-        table.publish_remote(0, key(1), epoch, 3, now_ns),
-        Publish::Unchanged
-    );
+    assert_eq!([4, 3].map(publish), [Publish::Unchanged; 2]);
     assert_eq!(table.read(0, key(1), now_ns).used, used);
-    assert_eq!(
-        table.publish_remote(0, key(1), epoch, 7, now_ns),
-        Publish::Published
-    );
+    assert_eq!(publish(7), Publish::Published);
     assert_eq!(table.read(0, key(1), now_ns).used, used + 3);
     // A flood of remote hits is capped: after the slack and one hit's time, one hit passes.
-    assert_eq!(
-        table.publish_remote(0, key(1), epoch, 100_000, now_ns),
-        Publish::Published
-    );
+    assert_eq!(publish(100_000), Publish::Published);
     assert!(!common::hit(&table, key(1), 1, now_ns));
     assert!(common::hit(&table, key(1), 1, now_ns + 121_000_000));
     assert!(!common::hit(&table, key(1), 1, now_ns + 121_000_000));

@@ -11,17 +11,19 @@ use super::mem::{replay, Op, Replayed};
 use super::search::Program;
 
 /// How a history goes on.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub enum Next {
     /// With this step.
     Wants(Op),
     /// Not at all: the program is at its end.
+    #[default]
     Done,
     /// Not at all: the code panicked.
     Panicked(String),
 }
 
 /// One history of a program.
+#[derive(Default)]
 pub struct Node {
     /// Which program.
     pub program: u32,
@@ -72,6 +74,7 @@ impl Words {
 const NO_PARENT: u32 = u32::MAX;
 
 /// Histories of workers and what each does next.
+#[derive(Default)]
 pub struct Histories {
     /// All of them; a node is known by its index.
     pub nodes: Vec<Node>,
@@ -92,14 +95,9 @@ impl Histories {
     /// None yet.
     pub fn new() -> Histories {
         Histories {
-            nodes: Vec::new(),
-            children: MixedMap::default(),
-            starts: HashMap::new(),
             outcomes: vec![Vec::new()],
             outcome_ids: HashMap::from([(Vec::new(), 0)]),
-            before: MixedMap::default(),
-            bits: MixedMap::default(),
-            relied_wrongly: false,
+            ..Histories::default()
         }
     }
 
@@ -119,11 +117,7 @@ impl Histories {
             operation,
             outcomes,
             parent: NO_PARENT,
-            response: 0,
-            length: 0,
-            next: Next::Done,
-            writes_later: Words::default(),
-            relied_on: Words::default(),
+            ..Node::default()
         };
         let id = self.grow(programs, node);
         self.starts.insert((program, operation, outcomes), id);
@@ -143,9 +137,7 @@ impl Histories {
             parent,
             response,
             length: p.length + 1,
-            next: Next::Done,
-            writes_later: Words::default(),
-            relied_on: Words::default(),
+            ..Node::default()
         };
         let id = self.grow(programs, node);
         self.children.insert((parent, response), id);

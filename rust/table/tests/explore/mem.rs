@@ -62,13 +62,15 @@ pub struct Write {
     pub new: u64,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Mode {
+    #[default]
     Off,
     Direct,
     Replay,
 }
 
+#[derive(Default)]
 struct Context {
     mode: Mode,
     memory: Vec<u64>,
@@ -82,19 +84,7 @@ struct Context {
 }
 
 thread_local! {
-    static CONTEXT: RefCell<Context> = const {
-        RefCell::new(Context {
-            mode: Mode::Off,
-            memory: Vec::new(),
-            undo: Vec::new(),
-            budget: 0,
-            responses: Vec::new(),
-            at: 0,
-            pending: None,
-            writes: Vec::new(),
-            fault: 0,
-        })
-    };
+    static CONTEXT: RefCell<Context> = RefCell::default();
 }
 
 /// Payload of the unwinding that stops a worker at its next operation.
@@ -215,11 +205,6 @@ pub fn plant(fault: u32) {
     CONTEXT.with_borrow_mut(|c| c.fault = fault);
 }
 
-/// The last write of the running operation that took effect, chosen by `which`.
-pub fn last_write(which: impl Fn(u32) -> bool) -> Option<Write> {
-    CONTEXT.with_borrow(|c| c.writes.iter().rev().copied().find(|w| which(w.word)))
-}
-
 /// All writes of the running operation that took effect, in order.
 pub fn writes() -> Vec<Write> {
     CONTEXT.with_borrow(|c| c.writes.clone())
@@ -250,25 +235,17 @@ pub fn replay(responses: &[u64], op: &dyn Fn() -> Vec<u64>) -> Replayed {
         c.mode = Mode::Off;
         (c.at, c.pending.take())
     });
-    match result {
-        Ok(outcome) => {
-            assert_eq!(
-                used,
-                responses.len(),
-                "an operation is not a function of its responses"
-            );
-            Replayed::Done(outcome)
-        }
-        Err(payload) if payload.is::<Stop>() => {
-            assert_eq!(
-                used,
-                responses.len(),
-                "an operation is not a function of its responses"
-            );
-            Replayed::Wants(pending.expect("a stopped worker has a next operation"))
-        }
-        Err(payload) => Replayed::Panicked(panic_text(payload.as_ref())),
-    }
+    let replayed = match result {
+        Ok(outcome) => Replayed::Done(outcome),
+        Err(payload) if payload.is::<Stop>() => Replayed::Wants(pending.expect("a next operation")),
+        Err(payload) => return Replayed::Panicked(panic_text(payload.as_ref())),
+    };
+    assert_eq!(
+        used,
+        responses.len(),
+        "an operation is not a function of its responses"
+    );
+    replayed
 }
 
 /// Runs `f` directly on `memory`; what it wrote stays.

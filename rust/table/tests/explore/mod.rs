@@ -14,6 +14,7 @@
 //! kill at every point is part of every search.
 #![allow(
     dead_code,
+    unused_imports,
     reason = "each test binary uses its own part of the toolkit"
 )]
 #![allow(unreachable_pub, reason = "shared by several test binaries")]
@@ -25,13 +26,5 @@ pub mod search;
 pub mod table;
 pub mod trace;
 
-#[allow(
-    unused_imports,
-    reason = "each test binary uses its own part of the toolkit"
-)]
 pub use mem::ExploreMem;
-#[allow(
-    unused_imports,
-    reason = "each test binary uses its own part of the toolkit"
-)]
 pub use search::{Limits, Program, Report, Search, View, Violation};

@@ -133,8 +133,6 @@ pub struct Report {
 
 /// A search to be run.
 pub struct Search<'a> {
-    /// Name in reports.
-    pub name: &'a str,
     /// First memory.
     pub memory: Vec<u64>,
     /// Programs.
@@ -152,6 +150,7 @@ pub struct Search<'a> {
 }
 
 /// One level of the search: what was done to get there and what is left to try.
+#[derive(Default)]
 struct Level {
     worker: usize,
     node_before: u32,
@@ -178,7 +177,25 @@ struct Run<'s, 'a> {
     report: Report,
 }
 
-impl Search<'_> {
+impl<'a> Search<'a> {
+    /// A reduced search of zeroed memory, within the default limits.
+    pub fn new(
+        words: usize,
+        programs: Vec<Program>,
+        workers: Vec<usize>,
+        check: impl Fn(&View<'_>) -> Result<(), String> + 'a,
+    ) -> Self {
+        Search {
+            memory: vec![0; words],
+            programs,
+            workers,
+            check: Box::new(check),
+            word_name: Box::new(|word| format!("word{word}")),
+            limits: Limits::default(),
+            reduce: true,
+        }
+    }
+
     /// Visits every state.
     pub fn run(mut self) -> Result<Report, Violation> {
         let mut histories = Histories::new();
@@ -197,47 +214,6 @@ impl Search<'_> {
             }
             histories = run.histories;
             histories.rely_on_nothing();
-        }
-    }
-
-    /// Runs, prints the counts, and panics with the trace of a violation.
-    pub fn holds(self) -> Report {
-        let name = self.name.to_owned();
-        match self.run() {
-            Ok(report) => {
-                println!(
-                    "explored {name}: {} states, {} steps, {} ends, {} checked, {} histories, \
-                     depth {}, {} passes",
-                    report.states,
-                    report.steps,
-                    report.ends,
-                    report.checked,
-                    report.histories,
-                    report.depth,
-                    report.passes
-                );
-                report
-            }
-            Err(violation) => panic!("{name}: {violation:?}"),
-        }
-    }
-
-    /// Runs and panics unless a violation is found whose text contains `part`.
-    pub fn fails_with(self, part: &str) -> Violation {
-        let name = self.name.to_owned();
-        match self.run() {
-            Ok(report) => panic!("{name}: the planted fault was not found in {report:?}"),
-            Err(violation) => {
-                assert!(
-                    violation.what.contains(part),
-                    "{name}: found another: {violation:?}"
-                );
-                println!(
-                    "found {name}: {} after {} states",
-                    violation.what, violation.states
-                );
-                violation
-            }
         }
     }
 }
@@ -269,18 +245,7 @@ impl<'s, 'a> Run<'s, 'a> {
     }
 
     fn walk(&mut self) -> Result<(), Violation> {
-        let root = Level {
-            worker: 0,
-            node_before: 0,
-            undo: None,
-            op: None,
-            last: 0,
-            preemptions: 0,
-            lone: false,
-            next: 0,
-            end: 0,
-        };
-        self.enter(root)?;
+        self.enter(Level::default())?;
         while let Some(level) = self.levels.last_mut() {
             if level.next == level.end {
                 self.leave();
@@ -340,9 +305,7 @@ impl<'s, 'a> Run<'s, 'a> {
             op: Some((op, now)),
             last,
             preemptions: n,
-            lone: false,
-            next: 0,
-            end: 0,
+            ..Level::default()
         })
     }
 

@@ -11,7 +11,7 @@ use gabion_rule::{Key, Mode, RuleIdx};
 use gabion_table::{Charge, Fault, Geometry, Mem, RowState, RowView, SubSpec, Table};
 
 use super::mem::{on_memory, plant, writes, ExploreMem};
-use super::search::{Check, Limits, Program, Report, Search, View, Violation};
+use super::search::{Limits, Program, Report, Search, View, Violation};
 
 /// Where a head (of limits below 2^23) says what its row is, and what *pending* is called there.
 const HEAD_STATE_SHIFT: u32 = 46;
@@ -148,10 +148,15 @@ impl World {
         self
     }
 
-    /// Sets the bound on steps of one operation.
-    pub fn steps_per_op(mut self, steps: usize) -> World {
-        self.limits.steps_per_op = steps;
-        self
+    /// Charges one hit of rule 0 before the workers start.
+    pub fn after_hit(self, key: Key, now_ns: u64) -> World {
+        self.before(|table| assert_eq!(charge_one(table, 0, key, 1, now_ns), ADMITTED))
+    }
+
+    /// Adds `count` workers that each charge one hit of rule 0.
+    pub fn hitters(self, count: usize, key: Key, now_ns: u64) -> World {
+        let program = hit(Program::new(&format!("{key:?}")), &self, 0, key, now_ns);
+        self.workers(count, program)
     }
 
     /// A handle for workers.
@@ -161,33 +166,12 @@ impl World {
 
     /// Searches with `check` as the property.
     pub fn search(self, check: impl Fn(&TestTable, &View<'_>) -> Result<(), String>) -> Found {
-        let World {
-            name,
-            table,
-            memory,
-            programs,
-            workers,
-            limits,
-        } = self;
-        let checked = Rc::clone(&table);
-        let named = Rc::clone(&table);
-        let check: Check<'_> = Box::new(move |view| check(&checked, view));
-        let word_name = Box::new(move |word: u32| named.describe(word as usize));
-        let search = Search {
-            name: &name,
-            memory,
-            programs,
-            workers,
-            check,
-            word_name,
-            limits,
-            reduce: true,
-        };
+        let (name, table) = (self.name, &*self.table);
+        let mut search = Search::new(0, self.programs, self.workers, |view| check(table, view));
+        (search.memory, search.limits) = (self.memory, self.limits);
+        search.word_name = Box::new(|word| table.describe(word as usize));
         let result = search.run();
-        Found {
-            name: name.clone(),
-            result,
-        }
+        Found { name, result }
     }
 }
 
