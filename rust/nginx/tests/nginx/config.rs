@@ -50,10 +50,10 @@ fn a_configuration_as_deployed_loads() {
         .filter_map(|line| line.split('"').nth(1))
         .collect();
     assert_eq!(notes.len(), 11, "{notes:?}");
-    assert!(
-        !said.contains("[warn]") && !said.contains("[error]"),
-        "{said}"
-    );
+    // Unless it runs as root, nginx warns about the `user` directive.
+    let mut lines = said.lines().filter(|line| !line.contains("super-user"));
+    let complaint = lines.find(|line| line.contains("[warn]") || line.contains("[error]"));
+    assert_eq!(complaint, None);
     let nginx = Nginx::start("2", http);
     assert_eq!(nginx.statuses("/x.txt", 4), [200, 200, 200, 429]);
     assert_eq!(nginx.get("/x.txt").header("RateLimit-Name"), Some("edge"));
