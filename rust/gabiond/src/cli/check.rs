@@ -77,7 +77,8 @@ impl Check {
             ))
         });
         let rules_said = rules.iter().map(ToString::to_string);
-        let last = format!("{}: ok, {} rules", checked.display(), rules.len());
+        let noun = if rules.len() == 1 { "rule" } else { "rules" };
+        let last = format!("{}: ok, {} {noun}", checked.display(), rules.len());
         let lines: Vec<String> = notes
             .chain(never)
             .chain(missing_directories(&config))

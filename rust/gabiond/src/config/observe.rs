@@ -65,8 +65,8 @@ fn traces(map: &mut MapReader<'_, '_>) -> Option<Traces> {
         Some(url) if is_plain_http(url) => {}
         Some(_) => map.problem(
             "endpoint",
-            "an OTLP collector that speaks gRPC is expected; write http://HOST:PORT (TLS to it is \
-             not in this version: use a collector on this host)",
+            "an OTLP collector that speaks gRPC is expected; write http://HOST:PORT, or for TLS \
+             set OTEL_EXPORTER_OTLP_ENDPOINT instead",
         ),
         None if every.is_some() => map.problem("sample_every", "it does nothing without endpoint"),
         None => {}

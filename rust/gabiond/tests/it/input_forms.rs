@@ -139,7 +139,7 @@ fn check_reads_the_environment_of_the_reference_service() {
         .args(["check", "--reference-env"])
         .env("RUNTIME_ROOT", &scratch.0)
         .env("RUNTIME_SUBDIRECTORY", "rl");
-    assert!(check.output().unwrap().stdout.ends_with(b": ok, 1 rules\n"));
+    assert!(check.output().unwrap().stdout.ends_with(b": ok, 1 rule\n"));
     let clash = check
         .envs([("PORT", "8081"), ("GRPC_PORT", "8081")])
         .output()

@@ -17,7 +17,7 @@ const LONG_DRAIN: &str = "drain_timeout: 10m\nserver: {handshake_timeout: 10m}\n
 
 #[test]
 fn check_prints_places_and_ends_with_one() {
-    check(RULES).unwrap().assert_contains("ok, 1 rules");
+    check(RULES).unwrap().assert_contains("ok, 1 rule");
     let error = check("limits:\n- {nam: x}\n").unwrap_err();
     error.assert_contains("g.yaml:2:4: limits[0].nam: unknown key; did you mean name?");
 }

@@ -120,7 +120,7 @@ fn a_collector_that_is_away_harms_nobody() {
 #[test]
 fn an_endpoint_that_cannot_be_is_refused() {
     for (traces, says) in [
-        ("{endpoint: 'https://localhost:4317'}", "TLS to it is not"),
+        ("{endpoint: 'https://localhost:4317'}", "for TLS set OTEL"),
         ("{endpoint: 'collector:4317'}", "http://HOST:PORT"),
         ("{endpoint: 'http://localhost'}", "http://HOST:PORT"),
         ("{sample_every: 5}", "nothing without endpoint"),
