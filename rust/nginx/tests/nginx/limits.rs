@@ -258,3 +258,19 @@ fn rules_of_a_file_apply_by_name() {
     assert_eq!(nginx.statuses("/free?tier=free&user=u", 2), [200, 429]);
     assert_eq!(nginx.statuses("/free?tier=gold&user=u", 3), [200, 200, 200]);
 }
+
+/// Independent of speed, so nginx-matrix also runs it under emulation.
+#[test]
+fn four_workers_admit_exactly_the_limit() {
+    let http = limited("gabion_limit_rule ip $remote_addr rate=1000r/w;", "ip");
+    let nginx = Nginx::start("4", &http);
+    let port = nginx.port;
+    let client = move || {
+        let mut connection = Connection::open(port).unwrap();
+        Vec::from_iter((0..500).map(|_| connection.get("/").unwrap().status))
+    };
+    let clients = [client; 10].map(std::thread::spawn);
+    let statuses = clients.map(|client| client.join().unwrap()).concat();
+    let count = |status| statuses.iter().filter(|s| **s == status).count();
+    assert_eq!((count(200), count(429)), (1000, 4000));
+}
