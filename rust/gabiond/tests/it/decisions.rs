@@ -58,7 +58,8 @@ fn each_descriptor_gets_a_status_and_only_an_admitted_request_is_charged() {
 #[test]
 fn modes_deny_observe_or_switch_off() {
     let member = Member::start(RULES);
-    member.expect("deny k=v", "closed 0 OVER");
+    let closed = member.expect("deny k=v", "closed 0 OVER");
+    assert_eq!(headers(&closed)["x-ratelimit-limit"], "0");
     for left in (0..5).rev() {
         member.expect("dry k=v", &format!("enforced {left}"));
         member.expect("off k=v", "- 0");
