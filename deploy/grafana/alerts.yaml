@@ -24,7 +24,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.instance }} refused a new configuration"
-      description: The configuration before stays in force. The log and config.reloads in /snapshot say why.
+      description: The previous configuration stays active. The log and config.reloads in /snapshot say why.
   - alert: GabionFault
     expr: increase(gabion_fail_open_total{cause=~"internal|unknown_rule"}[15m]) > 0
     labels: {severity: critical}
@@ -105,7 +105,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.instance }} knows its peers only as they were {{ $value | humanizeDuration }} ago"
-      description: The last known peers stay in force; new ones are not found.
+      description: The last known peers are kept; new ones are not found.
   - alert: GabionOneWay
     expr: gabion_gossip_peers_deaf > 0
     for: 5m
@@ -123,13 +123,13 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.rule }} may be {{ $value | humanizePercentage }} over its limit ({{ $labels.instance }})"
-      description: A member is not reached, or hits come faster than news travels.
+      description: A member is unreachable, or hits arrive faster than updates spread.
   - alert: GabionStale
     expr: gabion_gossip_staleness_seconds > 2
     for: 2m
     labels: {severity: warning}
     annotations:
-      summary: "News of {{ $labels.instance }} are {{ $value | humanizeDuration }} late"
+      summary: "Updates from {{ $labels.instance }} are {{ $value | humanizeDuration }} late"
       description: Other members decide without them; the cluster may let through more than its limits.
   - alert: GabionRefusedFrames
     expr: >-

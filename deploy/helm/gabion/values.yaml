@@ -24,7 +24,7 @@ imagePullSecrets: []
 replicas: 3
 
 # -- The rules: a policy file as gabiond and nginx read it (docs/spec/rules.md, docs/spec/policy.md),
-# word for word. `--set-file policy=policy.yaml` takes a file as it is. A change is in force without a
+# word for word. `--set-file policy=policy.yaml` takes a file as it is. A change applies without a
 # restart, some seconds after the kubelet has updated the volume.
 policy: |
   # Without rules everything is admitted.
@@ -144,7 +144,7 @@ autoscaling:
   targetCPUUtilizationPercentage: 70
 
 resources:
-  # -- docs/guides/kubernetes.md says how to size both. There is no CPU limit: throttling makes news late.
+  # -- docs/operations/sizing.md says how to size both. There is no CPU limit: throttling delays gossip.
   requests: {cpu: 100m, memory: 128Mi}
   limits: {memory: 768Mi}
 
