@@ -18,6 +18,7 @@ COPY --from=rust:1-slim-bookworm /usr/local/rustup/toolchains /toolchains
 COPY --from=rust:1-alpine /usr/local/rustup/toolchains /toolchains
 RUN if command -v apk; then ln -s /toolchains/*-musl /rust; else ln -s /toolchains/*-gnu /rust; fi
 WORKDIR /server
+# OpenResty up to 1.25 insists on PCRE 1; the module uses neither version.
 RUN release="$(nginx -v 2>&1 | cut -d ' ' -f 3 | tr / -)" && \
     case "$release" in \
         openresty-*) site=https://openresty.org/download ;; \
@@ -25,6 +26,7 @@ RUN release="$(nginx -v 2>&1 | cut -d ' ' -f 3 | tr / -)" && \
     esac && \
     curl -fsSL -o /server.tar.gz "$site/$release.tar.gz" && \
     tar -xzf /server.tar.gz --strip-components=1 && \
+    sed -i '/push.*--without-pcre2/d' configure && \
     ./configure --with-compat --with-threads --with-http_ssl_module --with-http_v2_module
 WORKDIR /src
 COPY . .

@@ -131,7 +131,9 @@ def openresty(row, archive, folder, jobs):
     """OpenResty is installed into `prefix`: it does not start without its LuaJIT and lualib."""
     bundle, prefix, log = folder / "bundle", folder / "prefix", folder / "log"
     unpack(row, archive, bundle, log)
-    for command in (["perl", "configure", f"--prefix={prefix}", jobs, *row.configure],
+    # Up to 1.25 it insists on PCRE 1, which distributions have dropped. The module uses neither.
+    for command in (["sed", "-i", "/push.*--without-pcre2/d", "configure"],
+                    ["perl", "configure", f"--prefix={prefix}", jobs, *row.configure],
                     ["make", jobs], ["make", "install"]):
         run(row, command, log, cwd=bundle)
     (folder / "tree").symlink_to(f"bundle/build/nginx-{row.core.rpartition('.')[0]}")
