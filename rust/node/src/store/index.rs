@@ -11,9 +11,13 @@ use crate::limits::{INDEX_DEPTH_MAX, PAGE_SLOTS_MIN, PAGE_SLOTS_SPLIT};
 
 const EMPTY: u32 = u32::MAX;
 
+/// A slot holds an id in its low bits and a tag from the key's hash in the rest, so that a search
+/// rarely reads the cell of another key.
 #[derive(Debug)]
 struct Page {
     depth: u8,
+    /// Shrinks as larger ids arrive. No id fills all its bits, so no slot in use equals `EMPTY`.
+    tag_bits: u8,
     used: u32,
     slots: Box<[u32]>,
 }
@@ -22,24 +26,47 @@ impl Page {
     fn new(depth: u8, slots: usize) -> Page {
         Page {
             depth,
+            tag_bits: 12,
             used: 0,
             slots: vec![EMPTY; slots].into_boxed_slice(),
         }
     }
 
+    fn id_mask(&self) -> u32 {
+        u32::MAX >> self.tag_bits
+    }
+
+    fn id_in(&self, slot: u32) -> Option<u32> {
+        (slot != EMPTY).then_some(slot & self.id_mask())
+    }
+
+    fn ids(&self) -> impl Iterator<Item = u32> + '_ {
+        self.slots.iter().filter_map(|slot| self.id_in(*slot))
+    }
+
+    fn tag(&self, key: Key) -> u32 {
+        u32::try_from(hash(key) & u64::from(!self.id_mask())).unwrap_or(0)
+    }
+
     fn put(&mut self, key: Key, id: u32) {
+        while id >= self.id_mask() && self.tag_bits > 0 {
+            let lowest_tag_bit = self.id_mask() + 1;
+            let in_use = self.slots.iter_mut().filter(|slot| **slot != EMPTY);
+            in_use.for_each(|slot| *slot &= !lowest_tag_bit);
+            self.tag_bits -= 1;
+        }
         let slots = self.slots.len();
         let mut at = home(key, slots);
         while self.slots[at] != EMPTY {
             at = if at + 1 == slots { 0 } else { at + 1 };
         }
-        self.slots[at] = id;
+        self.slots[at] = self.tag(key) | id;
         self.used += 1;
     }
 
     fn resize(&mut self, slots: usize, key_of: &impl Fn(u32) -> Key) {
         let old = std::mem::replace(self, Page::new(self.depth, slots));
-        for id in old.slots.iter().copied().filter(|id| *id != EMPTY) {
+        for id in old.ids() {
             self.put(key_of(id), id);
         }
     }
@@ -52,8 +79,8 @@ pub(crate) struct Remains(Vec<Page>);
 impl Remains {
     /// Takes the ids of one page.
     pub(crate) fn pop_page(&mut self) -> Option<impl Iterator<Item = u32>> {
-        let slots = self.0.pop()?.slots.into_vec();
-        Some(slots.into_iter().filter(|id| *id != EMPTY))
+        let page = self.0.pop()?;
+        Some((0..page.slots.len()).filter_map(move |at| page.id_in(page.slots[at])))
     }
 }
 
@@ -64,10 +91,13 @@ pub(crate) struct Index {
     pages: Vec<Page>,
 }
 
+fn hash(key: Key) -> u64 {
+    (key.b ^ key.a.rotate_left(17)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
 /// Where in a page of `slots` slots a key is looked for first.
 fn home(key: Key, slots: usize) -> usize {
-    let h = (key.b ^ key.a.rotate_left(17)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    usize::try_from(((h >> 32) * slots as u64) >> 32).unwrap_or(0)
+    usize::try_from(((hash(key) >> 32) * slots as u64) >> 32).unwrap_or(0)
 }
 
 /// The next size of a page.
@@ -98,12 +128,10 @@ impl Index {
         let page = &self.pages[self.directory[prefix(key, self.depth)] as usize];
         let slots = page.slots.len();
         let mut at = home(key, slots);
+        let tag = page.tag(key);
         loop {
-            let id = page.slots[at];
-            if id == EMPTY {
-                return None;
-            }
-            if key_of(id) == key {
+            let id = page.id_in(page.slots[at])?;
+            if page.slots[at] == tag | id && key_of(id) == key {
                 return Some(id);
             }
             at = if at + 1 == slots { 0 } else { at + 1 };
@@ -132,8 +160,8 @@ impl Index {
         let slots = page.slots.len();
         let mut at = home(key, slots);
         // Linear probing: the rest of the run is inserted again, which closes the gap.
-        while page.slots[at] != EMPTY {
-            let id = std::mem::replace(&mut page.slots[at], EMPTY);
+        while let Some(id) = page.id_in(page.slots[at]) {
+            page.slots[at] = EMPTY;
             page.used -= 1;
             let other = key_of(id);
             if other != key {
@@ -152,11 +180,13 @@ impl Index {
         let start = Key::new(mixed >> 16, seed);
         let first = self.directory[prefix(start, self.depth)] as usize;
         let pages = self.pages[first..].iter().chain(&self.pages[..first]);
-        let slots = pages.flat_map(move |page| {
+        pages.flat_map(move |page| {
             let (before, after) = page.slots.split_at(home(start, page.slots.len()));
-            after.iter().chain(before)
-        });
-        slots.copied().filter(|id| *id != EMPTY)
+            after
+                .iter()
+                .chain(before)
+                .filter_map(|slot| page.id_in(*slot))
+        })
     }
 
     pub(crate) fn into_remains(self) -> Remains {
@@ -171,8 +201,7 @@ impl Index {
         }
         let old = &self.pages[at];
         let one = |id: u32| prefix(key_of(id), depth + 1) & 1 == 1;
-        let ids = || old.slots.iter().copied().filter(|id| *id != EMPTY);
-        let ones = ids().filter(|id| one(*id)).count();
+        let ones = old.ids().filter(|id| one(*id)).count();
         let used = old.used as usize;
         if ones.min(used - ones) < used / 8 {
             return false;
@@ -184,7 +213,7 @@ impl Index {
             Page::new(depth + 1, PAGE_SLOTS_SPLIT),
             Page::new(depth + 1, PAGE_SLOTS_SPLIT),
         );
-        for id in ids() {
+        for id in old.ids() {
             let side = if one(id) { &mut high } else { &mut low };
             while (side.used as usize + 1) * 5 > side.slots.len() * 4 {
                 side.resize(bigger(side.slots.len()), key_of);
@@ -221,12 +250,7 @@ impl Index {
         for entry in &self.directory[from.min(self.directory.len())..to.min(self.directory.len())] {
             if *entry != last {
                 last = *entry;
-                let page = &self.pages[*entry as usize];
-                page.slots
-                    .iter()
-                    .copied()
-                    .filter(|id| *id != EMPTY)
-                    .for_each(&mut *f);
+                self.pages[*entry as usize].ids().for_each(&mut *f);
             }
         }
     }
@@ -284,6 +308,31 @@ mod tests {
                 index.depth
             );
         }
+    }
+
+    #[test]
+    fn tags_spare_reads_of_other_cells_and_give_way_to_ids_of_any_size() {
+        let (all, reads) = (keys(2_000, true), std::cell::Cell::new(0));
+        let large = (20..32).flat_map(|bits| [(1 << bits) - 1, 1 << bits]);
+        let ids: Vec<u32> = (0..700).chain(large).chain([u32::MAX - 1]).collect();
+        let key_of = |id| {
+            reads.set(reads.get() + 1);
+            all[ids.binary_search(&id).unwrap()]
+        };
+        let mut index = Index::new();
+        for (key, id) in all.iter().zip(&ids) {
+            index.insert(*key, *id, &key_of);
+            if *id == 699 {
+                reads.set(0);
+                assert!(all[700..].iter().all(|k| index.find(*k, &key_of).is_none()));
+                assert!(reads.get() < 20, "{reads:?}");
+            }
+        }
+        for (key, id) in all.iter().zip(&ids) {
+            assert_eq!(index.find(*key, &key_of), Some(*id));
+            index.remove(*key, &key_of);
+        }
+        assert_eq!(index.ids_from(0).next(), None);
     }
 
     #[test]
