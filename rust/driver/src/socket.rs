@@ -230,10 +230,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_dual_stack_socket_talks_to_ipv4_by_its_plain_address() {
-        let Ok(dual) = UdpLink::bind("[::]:0".parse().unwrap()) else {
-            eprintln!("skipped: this host has no IPv6");
-            return;
-        };
+        let dual = UdpLink::bind("[::]:0".parse().unwrap()).expect("this test needs IPv6");
         let plain = UdpLink::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         plain.writable().await.unwrap();
         let to = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), dual.local_addr().port());
