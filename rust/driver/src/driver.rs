@@ -32,6 +32,7 @@ use crate::socket::{Binder, UdpBinder};
 use crate::state::{self, Persistence};
 use crate::stats::{DriverSnapshot, DriverStats};
 use crate::turn::{End, Lasting, Loop};
+use crate::wake::HitWaker;
 
 /// Everything a driver is made from, but the table.
 pub struct DriverConfig {
@@ -78,6 +79,7 @@ pub(crate) struct Shared {
     pub(crate) key_fingerprint: AtomicU32,
     /// How long the loop may spend on its hand-over once it is told to stop.
     pub(crate) hand_over_ns: AtomicU64,
+    pub(crate) waker: Arc<HitWaker>,
 }
 
 /// A running driver. Dropping it asks the thread to end, and does not wait.
@@ -171,6 +173,11 @@ impl DriverHandle {
     /// The cluster clock.
     pub fn clock(&self) -> Arc<ClusterClock> {
         Arc::clone(&self.clock)
+    }
+
+    /// Makes the driver poll less often. The caller must report every decision from now on.
+    pub fn attach_waker(&self) -> Arc<HitWaker> {
+        self.shared.waker.attach()
     }
 
     /// Turns of the loop so far; it rises as long as the loop lives.
@@ -295,6 +302,7 @@ pub(crate) fn spawn_with<T: Counters + Send + Sync + 'static, B: Binder>(
         ready: AtomicBool::new(false),
         key_fingerprint: AtomicU32::new(0),
         hand_over_ns: AtomicU64::new(0),
+        waker: Arc::default(),
     });
     let lasting = Lasting {
         binder,

@@ -2,7 +2,7 @@
 //!
 //! I own the gossip thread of a member, its socket, the cluster clock and the entropy. I promise
 //! that every deadline of the node is served, that neither a socket error nor a panic ends gossip
-//! for good, and that deciders never wait for me: they share only the table and one atomic number.
+//! for good, and that deciders never wait for me: they share only the table and a few atomics.
 //! I never decide a request.
 #![forbid(unsafe_code)]
 
@@ -26,6 +26,7 @@ mod stats;
 mod tests;
 mod turn;
 mod view;
+mod wake;
 
 pub use clock::{monotonic_ns, wall_clock_ns, ClusterClock};
 pub use cluster::{node_id_from_seed, ClusterId};
@@ -38,3 +39,4 @@ pub use replace::{Next, Replacer};
 pub use state::{KeySecret, Persistence, StateFile, StateMetric, StateStatus, StatusWords};
 pub use stats::{DriverSnapshot, DriverStats};
 pub use view::{bound_json, unpacked, RuleName, RuleNames};
+pub use wake::{HitWaker, HitWeight};

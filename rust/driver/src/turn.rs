@@ -29,6 +29,7 @@ use crate::port::{Port, Step};
 use crate::socket::{canonical, here, Binder};
 use crate::state::{Jobs, StateLink, FLUSH_MAX_NS};
 use crate::stats::{DriverSnapshot, DriverStats};
+use crate::wake::Backoff;
 
 /// Why a loop ended by itself.
 #[derive(Debug, PartialEq, Eq)]
@@ -74,6 +75,7 @@ pub(crate) struct Loop<'a, T: Counters, B> {
     discovery_ended: bool,
     discovered: Option<usize>,
     pump_due_ns: u64,
+    backoff: Backoff,
     snapshot_due_ns: u64,
     /// Cluster time minus the host's clock at the last reading.
     clock_offset_ns: i64,
@@ -110,6 +112,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             discovery_ended: false,
             discovered: None,
             pump_due_ns: 0,
+            backoff: Backoff::default(),
             snapshot_due_ns: 0,
             clock_offset_ns: 0,
             warnings: Warnings::default(),
@@ -290,6 +293,8 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         if !active && now.mono_ns < self.pump_due_ns {
             return false;
         }
+        self.backoff
+            .start_poll(&self.shared.waker, self.node.peer_count(), now.mono_ns);
         let turn = self.pump.turn(self.table, &mut self.node, now);
         if let Some(jobs) = self.state.as_mut().filter(|_| !turn.idle) {
             jobs.note_change();
@@ -486,7 +491,14 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
     /// Sleeps until something is due, ready, or said from outside.
     async fn wait(&mut self) {
         let mono_ns = monotonic_ns();
-        let mut due_ns = self.pump_due_ns.min(self.snapshot_due_ns);
+        let poll_ns = match self.pump.stats().scrub_passes {
+            0 => self.pump_due_ns, // the first pass over the table runs at full speed
+            _ => self
+                .backoff
+                .next_poll_ns(self.pump_due_ns, self.node.stats().rounds),
+        };
+        self.pump_due_ns = self.pump_due_ns.min(poll_ns);
+        let mut due_ns = poll_ns.min(self.snapshot_due_ns);
         if let Some(deadline_ns) = self.node.next_deadline() {
             // A deadline that is past after a turn waits for the socket, so do not spin on it.
             due_ns = due_ns.min(deadline_ns.max(mono_ns.saturating_add(POLL_MIN_NS)));
@@ -499,7 +511,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             .saturating_sub(mono_ns)
             .saturating_sub(TIMER_EARLY_NS);
         let pause = Duration::from_nanos(pause_ns.max(POLL_MIN_NS - TIMER_EARLY_NS));
-        let burst_ns = self.pump_due_ns.saturating_sub(mono_ns);
+        let burst_ns = poll_ns.saturating_sub(mono_ns);
         if burst_ns < BURST_PAUSE_MAX_NS {
             // A burst of urgent news: the timers here are too coarse for it.
             std::thread::sleep(Duration::from_nanos(burst_ns));
@@ -514,6 +526,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             _ = peers.changed(), if !discovery_ended && !held => { peers.mark_changed(); }
             () = desk.wait() => {}
             () = Jobs::wait(self.state.as_mut()) => {}
+            () = self.shared.waker.woken(), if burst_ns > POLL_MIN_NS => self.pump_due_ns = 0,
             () = port.readable() => {}
             () = port.writable(), if full => {}
             () = tokio::time::sleep(pause) => {}

@@ -4,10 +4,10 @@
 //! overdraft; whatever cannot be decided is admitted, counted and logged. A decision takes no lock,
 //! allocates only for an unusually large request, and waits only while a reload moves counters.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
-use gabion::driver::ClusterClock;
+use gabion::driver::{ClusterClock, DriverHandle, HitWaker, HitWeight};
 use gabion::pipeline::{Batch, Check, Finding};
 use gabion::rule::{Dropped, Mode, RuleIdx, Scan};
 
@@ -40,6 +40,7 @@ pub struct Engine {
     /// One throttle for each cause; `None` in an engine that only explains.
     warnings: Option<[Seldom; Cause::ALL.len()]>,
     observer: Arc<Observer>,
+    waker: OnceLock<Arc<HitWaker>>,
 }
 
 impl Engine {
@@ -58,6 +59,7 @@ impl Engine {
             tally: Arc::default(),
             warnings: None,
             observer: Arc::default(),
+            waker: OnceLock::new(),
         }
     }
 
@@ -65,6 +67,11 @@ impl Engine {
     pub fn watched_by(mut self, observer: Arc<Observer>) -> Self {
         self.observer = observer;
         self
+    }
+
+    /// Wakes `driver` after decisions that should be replicated at once.
+    pub(crate) fn report_to(&self, driver: &DriverHandle) {
+        self.waker.get_or_init(|| driver.attach_waker());
     }
 
     /// What watches its decisions.
@@ -99,8 +106,13 @@ impl Engine {
         if !in_force.is_open() {
             self.wait_until_open(&in_force);
         }
-        let answer = self.decide(in_force.policy(), request, &watch);
+        let mut weight = HitWeight::default();
+        let answer = self.decide(in_force.policy(), request, &watch, &mut weight);
         self.observer.end(watch);
+        drop(in_force);
+        if let Some(waker) = self.waker.get() {
+            waker.report(weight);
+        }
         answer
     }
 
@@ -109,6 +121,7 @@ impl Engine {
         policy: &Policy,
         request: &RateLimitRequest,
         watch: &Watch,
+        weight: &mut HitWeight,
     ) -> RateLimitResponse {
         let descriptors = &request.descriptors;
         self.tally.descriptors.add(descriptors.len() as u64);
@@ -135,6 +148,10 @@ impl Engine {
                 finding.check = &check;
             }
             self.count(call, finding, summary.denied);
+            weight.include(
+                finding.recorded_hits(summary.denied),
+                &finding.charge.verdict.reading,
+            );
             if shows_all || finding.said() != Said::Allowed {
                 self.show(call, watch, finding, now_ns);
             }

@@ -188,6 +188,9 @@ impl Member {
         };
         let engine = Engine::new(Policy::new(parts, None), clock)
             .watched_by(Arc::new(observer(&observe, config.traces.as_ref())));
+        if let Some(driver) = &driver {
+            engine.report_to(driver);
+        }
         Ok(Self {
             engine: Arc::new(engine),
             observe,
@@ -308,6 +311,7 @@ impl Member {
         let settings = (gossip, runtime, self.persistence.clone());
         let (driver, replacer) = start_driver(settings, specs, counters, clock, orders)?;
         in_force.replacer = Some(replacer);
+        self.engine.report_to(&driver);
         self.driver.store(Some(Arc::new(driver)));
         Ok(())
     }
