@@ -131,7 +131,8 @@ impl Engine {
         if bytes_of(descriptors) > policy.bounds.max_descriptor_bytes {
             return self.deny_too_large(policy, descriptors.len());
         }
-        let (call, mut batch) = (Call { policy, request }, Batch::default());
+        let call = Call { policy, request };
+        let mut batch = Batch::default(); // in a tuple, its kilobytes would be copied
         self.gather(call, &mut batch, Scan::Indexed, |_, rule, why| {
             self.left_out(policy, rule, why);
         });

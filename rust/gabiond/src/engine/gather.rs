@@ -129,7 +129,9 @@ impl Engine {
         if bytes_of(std::slice::from_ref(descriptor)) > policy.bounds.max_key_bytes {
             return self.fail_open(Cause::KeyTooLong, 1);
         }
-        let entries = keys_and_values(descriptor);
+        // Filled in place, since returning it copies a kilobyte.
+        let mut entries = SmallVec::<[Entry<'_>; ENTRIES_MAX]>::new();
+        entries.extend(descriptor.entries.iter().map(|e| (&*e.key, &*e.value)));
         if let Some((unit, limit, key)) = self.override_of(policy, domain, descriptor, &entries) {
             let rule = overrides::index(policy.rules.rules().len(), unit);
             return selector.add(

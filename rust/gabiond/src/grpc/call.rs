@@ -46,8 +46,12 @@ impl Call {
     ) -> Poll<Result<(), h2::Error>> {
         let limit = server.settings.max_request_bytes;
         while let Some(data) = ready!(self.body.poll_data(cx)).transpose()? {
-            self.body.flow_control().release_capacity(data.len())?;
+            let (size, is_first) = (data.len(), self.received.is_empty());
             self.append(data);
+            // For a message in one frame, h2 does this when the stream is dropped.
+            if !is_first || self.complete_length().is_none() {
+                self.body.flow_control().release_capacity(size)?;
+            }
             if let Some(length) = self.length().filter(|&length| length > limit) {
                 let result = server.service.too_large(&self.metadata, length, limit);
                 return Poll::Ready(self.reply(result));
