@@ -100,7 +100,7 @@ fn errors_say_what_to_change() {
         assert!(error.contains(expected), "{error}");
     }
     let error = format!("{:?}", Limiter::per_key("fast}, {").unwrap_err());
-    assert!(error.starts_with("rate=fast}, {: no / in it"), "{error}");
+    assert!(error.starts_with("rate=fast}, {: no period"), "{error}");
 }
 
 #[test]

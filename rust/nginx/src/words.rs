@@ -123,6 +123,11 @@ pub(crate) fn read_rule(
             set(&mut words, &mut given, "mode", "dry_run", word)?;
         } else if *word == "overdraft" {
             set(&mut words, &mut given, "overdraft", "on", word)?;
+        } else if *word == "nodelay" {
+            return Err(bad(
+                word,
+                "remove it: a rule delays only with delay=".into(),
+            ));
         } else if *word == "last" {
             words.spec.last = true;
             words.bare = false;
@@ -364,6 +369,7 @@ mod tests {
             ("r $a rate=1r/s rate=2r/s", "rate is 1r/s already"),
             ("r $a rate= ", "the value is missing"),
             ("r $a $a", "bound twice"),
+            ("r $a nodelay", "only with delay="),
             ("r $a fast", "neither a binding"),
             ("r key:text rate=1r/s", "no variable"),
             ("r :$a", "the key before the colon"),

@@ -140,7 +140,7 @@ pub enum RuleError {
         limit: u128,
     },
     /// Two settings exclude each other.
-    #[error("{first} and {second} exclude each other: {why}")]
+    #[error("{first} and {second} cannot be combined: {why}")]
     Conflict {
         /// One setting.
         first: &'static str,

@@ -117,7 +117,7 @@ impl Rate {
             text: shorten(text),
             why: why.to_owned(),
         };
-        let (count, period) = split_rate(text.trim()).ok_or_else(|| malformed("no / in it"))?;
+        let (count, period) = split_rate(text.trim()).ok_or_else(|| malformed("no period"))?;
         let period_ns = unit_ns(period.trim())
             .or_else(|| parse_duration_ns("rate", period).ok())
             .ok_or_else(|| malformed("the unit is not one of s m h d w mo y, nor a duration"))?;

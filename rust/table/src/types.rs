@@ -291,10 +291,10 @@ impl Occupancy {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TableError {
     /// Nothing to hold.
-    #[error("no rules: a table needs at least one; memory is untouched")]
+    #[error("no rules: a table needs at least one")]
     NoRules,
     /// More rules than an index can name.
-    #[error("{rules} rules are more than the {max} a table can hold; memory is untouched")]
+    #[error("{rules} rules are more than the {max} a table can hold")]
     TooManyRules {
         /// How many were given.
         rules: usize,
@@ -303,8 +303,8 @@ pub enum TableError {
     },
     /// The memory cannot hold a line for each rule, or one set of the longest rows.
     #[error(
-        "{have_bytes} bytes are too small: {rules} rules need at least {need_bytes}; memory is \
-         untouched; enlarge it, or give fewer rules or longer buckets"
+        "{have_bytes} bytes are too small: {rules} rules need at least {need_bytes}; \
+         enlarge it, or give fewer rules or longer buckets"
     )]
     TooSmall {
         /// What was given.
@@ -316,8 +316,8 @@ pub enum TableError {
     },
     /// A declared cardinality needs more than there is.
     #[error(
-        "{have_bytes} bytes are too small: the declared cardinalities need {need_bytes}; memory is \
-         untouched; enlarge it or lower them"
+        "{have_bytes} bytes are too small: the declared cardinalities need {need_bytes}; \
+         enlarge it or lower them"
     )]
     CardinalityTooLarge {
         /// What was given.

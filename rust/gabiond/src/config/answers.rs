@@ -81,7 +81,7 @@ pub(super) fn answers(map: &mut MapReader<'_, '_>) -> Answers {
         if let Some(said) = When::of(word) {
             when = Some(said);
             if before.0.is_some() {
-                let message = "denied, always and off exclude each other; keep one";
+                let message = "denied, always and off cannot be combined; keep one";
                 map.problem("response_headers", message);
             }
         } else if word == "all" {
@@ -107,7 +107,7 @@ fn metadata(map: &mut MapReader<'_, '_>, answers: &mut Answers) {
     for word in map.texts(KEY).unwrap_or_default() {
         match When::of(word) {
             Some(_) if when.is_some() => {
-                map.problem(KEY, "denied, always and off exclude each other; keep one");
+                map.problem(KEY, "denied, always and off cannot be combined; keep one");
             }
             Some(said) => when = Some(said),
             None if word == REFERENCE => answers.reference_fields = true,

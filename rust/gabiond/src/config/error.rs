@@ -12,7 +12,7 @@ use super::lines;
 #[non_exhaustive]
 pub enum ConfigError {
     /// The file cannot be read.
-    #[error("{path}: the file cannot be read: {error}. Check that it exists and who may read it")]
+    #[error("{path}: the file cannot be read: {error}. Check that it exists and is readable")]
     Unreadable {
         /// The file.
         path: String,

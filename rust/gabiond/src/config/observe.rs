@@ -68,7 +68,7 @@ fn traces(map: &mut MapReader<'_, '_>) -> Option<Traces> {
             "an OTLP collector that speaks gRPC is expected; write http://HOST:PORT, or for TLS \
              set OTEL_EXPORTER_OTLP_ENDPOINT instead",
         ),
-        None if every.is_some() => map.problem("sample_every", "it does nothing without endpoint"),
+        None if every.is_some() => map.problem("sample_every", "it requires endpoint"),
         None => {}
     }
     map.finish();

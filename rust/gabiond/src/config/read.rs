@@ -44,7 +44,7 @@ pub(super) fn config(
     let admin_tls = listen::tls(&mut map, "admin_tls");
     let json_tls = listen::tls(&mut map, "json_tls");
     if json_tls.is_some() && json_bind.is_none() {
-        map.problem("json_tls", "it does nothing without json_bind");
+        map.problem("json_tls", "it requires json_bind");
     }
     let drain_ns = map.duration_ns("drain_timeout", 0..=nanoseconds(limits::DRAIN_MAX));
     let answers = answers(&mut map);
@@ -304,7 +304,7 @@ fn gossip(
         if asked {
             map.problem(
                 "discovery",
-                "it does nothing without a gossip section; add gossip: {bind: ...} or remove it",
+                "it requires a gossip section; add gossip: {bind: ...} or remove it",
             );
         }
         return None;

@@ -170,7 +170,7 @@ impl Walk {
             Err(error) => {
                 let why = format!(
                     "the directory cannot be read: {error}. Name the directory that holds the \
-                     files, and check who may read it"
+                     files, and check its permissions"
                 );
                 self.errors.push(fault(path, why));
             }
@@ -186,7 +186,7 @@ impl Walk {
         let about = match std::fs::metadata(&path) {
             Ok(about) => about,
             Err(error) => {
-                let why = format!("it cannot be read: {error}. Check the file and who may read it");
+                let why = format!("it cannot be read: {error}. Check the file and its permissions");
                 return self.errors.push(fault(&path, why));
             }
         };

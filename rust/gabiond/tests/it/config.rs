@@ -175,7 +175,7 @@ gossip.target_err_bps | 10001
 gossip.send_queue_capacity | 4294967296
 gossip.fanout | some
 gossip.tick_interval | 10
-discovery | {static: ['10.0.0.1:1']} | without a gossip section
+discovery | {static: ['10.0.0.1:1']} | requires a gossip section
 discovery.dns | 'a b:1'
 discovery.static | ['10.0.0.1:0']
 discovery.namespace_allow | [Prod] | "Prod" is no namespace

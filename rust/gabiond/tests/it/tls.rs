@@ -295,7 +295,7 @@ fn the_json_port_has_certificates_of_its_own() {
     let json = member.ports.get("json").unwrap();
     assert_eq!(get(json, &authority, "/healthcheck").unwrap(), "OK");
     let said = check(&format!("{tls}{RULES}")).unwrap_err();
-    said.assert_contains("json_tls: it does nothing without json_bind");
+    said.assert_contains("json_tls: it requires json_bind");
 }
 
 #[test]

@@ -123,7 +123,7 @@ fn an_endpoint_that_cannot_be_is_refused() {
         ("{endpoint: 'https://localhost:4317'}", "for TLS set OTEL"),
         ("{endpoint: 'collector:4317'}", "http://HOST:PORT"),
         ("{endpoint: 'http://localhost'}", "http://HOST:PORT"),
-        ("{sample_every: 5}", "nothing without endpoint"),
+        ("{sample_every: 5}", "requires endpoint"),
     ] {
         let error = check(&format!("limits: []\ntraces: {traces}\n")).unwrap_err();
         error.assert_contains(says);

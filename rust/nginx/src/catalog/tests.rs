@@ -114,7 +114,7 @@ fn rules_that_cannot_be_are_refused_with_what_to_write() {
         ),
         (
             vec![ZONE, "gabion_limit_rule a $a rate=1r/s burst=2 window=1m"],
-            "exclude each other",
+            "cannot be combined",
         ),
         (
             vec![ZONE, rule, "gabion_limit_rule a $b rate=5r/s domain=d"],

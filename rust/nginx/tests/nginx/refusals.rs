@@ -38,8 +38,8 @@ gabion_limit_rule $uri rate=1r/s => first word is the rule's name
     b $uri rate=1r/s bucket=0s => bucket=0s
     b $uri rate=1r/s burst=0 => burst=0
     b $uri rate=1r/s burst=4294967296 => burst=4294967296
-    b $uri rate=1r/s burst=2 window=1m => exclude each other
-    b $uri rate=1r/s burst=2 sliding=live => exclude each other
+    b $uri rate=1r/s burst=2 window=1m => cannot be combined
+    b $uri rate=1r/s burst=2 sliding=live => cannot be combined
     b $uri rate=1r/s sliding=fast => sliding=fast
     b $uri rate=1r/s mode=on => mode=on
     b $uri rate=1r/s mode=enforce dry_run => mode is enforce already

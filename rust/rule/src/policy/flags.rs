@@ -118,7 +118,7 @@ pub(super) fn read_switch(
     if words.iter().filter(|(word, _)| map.has(word)).count() == 2 {
         map.problem(
             "unless_flag",
-            "if_flag and unless_flag exclude each other; keep one of the two",
+            "if_flag and unless_flag cannot be combined; keep one of the two",
         );
     }
     let (word, on) = words.into_iter().find(|(word, _)| map.has(word))?;

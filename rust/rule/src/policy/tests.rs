@@ -101,7 +101,7 @@ fn all_faults_are_reported_at_once_in_the_order_of_the_file() {
     let all = errors(yaml);
     let starts = [
         "p.yaml:2:3: limits[0].domain: domain is missing",
-        "p.yaml:3:9: limits[0].rate: rate=10: no / in it",
+        "p.yaml:3:9: limits[0].rate: rate=10: no period",
         "p.yaml:4:16: limits[0].descriptors: expected a list, found a single value",
         "p.yaml:5:3: limits[1]: expected a mapping, found a single value",
         "p.yaml:6:9: limits[2].name: expected a single value, found a list",
@@ -508,7 +508,7 @@ fn a_denial_s_body_is_read_and_refused_at_its_place() {
         ("raw_body: ''", "p:3:14: limits[0].raw_body: "),
         (
             "raw_body_type: text/html",
-            "p:3:19: limits[0].raw_body_type: it does nothing",
+            "p:3:19: limits[0].raw_body_type: it requires",
         ),
         (
             "raw_body: x, raw_body_type: \"a\\nb\"",

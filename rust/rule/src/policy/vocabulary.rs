@@ -218,10 +218,7 @@ pub(super) fn read_fallback(entry: &mut MapReader<'_, '_>) -> Option<Fallback> {
     let value = entry.text("fallback");
     let known = entry.texts("known");
     if value.is_none() && known.is_some() {
-        entry.problem(
-            "known",
-            "it does nothing without fallback; add one or leave it out",
-        );
+        entry.problem("known", "it requires fallback; add one or leave it out");
     }
     let known = known.unwrap_or_default().into_iter();
     Some(Fallback {
@@ -253,7 +250,7 @@ pub(super) fn read_denial(map: &mut MapReader<'_, '_>, problems: &Problems) -> O
     if body.is_none() && content_type.is_some() && !map.has("raw_body") {
         map.problem(
             "raw_body_type",
-            "it does nothing without raw_body; add one or leave it out",
+            "it requires raw_body; add one or leave it out",
         );
     }
     let mut denial = None;

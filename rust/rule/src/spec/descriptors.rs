@@ -86,7 +86,7 @@ impl Check<'_> {
             self.errors.push(RuleError::Malformed {
                 setting,
                 text: shorten(&String::from_utf8_lossy(&part.key)),
-                why: "value and fallback exclude each other".to_owned(),
+                why: "value and fallback cannot be combined".to_owned(),
                 hint: "the good values in known instead of value",
             });
         }

@@ -37,7 +37,7 @@ ony_if: [{path: /a}]
 if_flag: skp
   4:66: if_flag: flag skp is not declared; declare it under flags; did you mean skip?
 if_flag: skip, unless_flag: skip
-  4:85: unless_flag: if_flag and unless_flag exclude each other; keep one of the two
+  4:85: unless_flag: if_flag and unless_flag cannot be combined; keep one of the two
 flag: skip
   4:63: flag: write if_flag, which applies the rule while the flag is on, or unless_flag
 tiers: 5
@@ -53,7 +53,7 @@ tiers: {by: plan, rates: [a]}
 tiers: {by: plan, rates: {a: [b]}}
   4:86: tiers.rates.a: expected a rate, found a list
 tiers: {by: plan, rates: {a: fast}}
-  4:83: tiers: tiers=a: rate=fast: no / in it; write a rate like 100r/s, 0.5r/m, 10/h (units s m h d
+  4:83: tiers: tiers=a: rate=fast: no period; write a rate like 100r/s, 0.5r/m, 10/h (units s m h d
     w mo y); write a rate that gives at least one hit in the rule's window
 tiers: {by: plan, rates: {a: 0r/s}}
   4:83: tiers: tiers=a: 0r/s admits nothing; write mode=disabled to switch the rule off, mode=deny
@@ -64,7 +64,7 @@ tiers: {by: plan, rates: {a: 1r/m}}
 tiers: {by: plan, rates: {"": 1r/s}}
   4:64: tiers: tiers= is out of range: a tier's value has 1 to 1024 bytes
 burst: 5, tiers: {by: plan, rates: {a: 5r/s}}
-  4:74: tiers: burst and tiers exclude each other: tiers are limits of a window, and burst makes a
+  4:74: tiers: burst and tiers cannot be combined: tiers are limits of a window, and burst makes a
     token bucket; leave burst out, or write a rule for each tier with only_if
 tiers: {by: plan, rate: {a: 1r/s}}
   4:64: tiers.rates: this key is required: a rate for each value
@@ -86,7 +86,7 @@ charge: {after: response, if_flag: skp}
 charge: {after: response, stauts: [401]}
   4:83: charge.stauts: unknown key; did you mean status?
 replaces: [a]
-  4:67: replaces: limiter and replaces exclude each other: a rule cannot replace its own limiter;
+  4:67: replaces: limiter and replaces cannot be combined: a rule cannot replace its own limiter;
     name the others
 replaces: [other]
   3:3: limits: rule a (p:3:3) replaces other, and no rule of its domain has this limiter
@@ -127,7 +127,7 @@ except_if: [{path: b}]
     descriptor has the keys k and no other; write match: request to look at all attributes of a
     request
 mode: unlimited, only_if: [{k: a}]
-  4:47: mode: only_if and except_if and mode exclude each other: an unlimited rule exempts whole
+  4:47: mode: only_if and except_if and mode cannot be combined: an unlimited rule exempts whole
     descriptors; write match: request, and replaces or last to choose the rules to skip
 if_flag: byuser
   4:50: if_flag: if_flag names user, which this rule can never see: with match: all its descriptor
@@ -138,7 +138,7 @@ tiers: {by: plan, rates: {a: 5r/s}}
 last: 7
   4:47: last: 7 is neither true nor false
 charge: {after: response}
-  4:49: charge: match and charge exclude each other: only match: request can wait for the response;
+  4:49: charge: match and charge cannot be combined: only match: request can wait for the response;
     write it, or leave charge out
 log: {fields: [path]}
   4:56: log: log names path, which this rule can never see: with match: all its descriptor has the
@@ -148,9 +148,9 @@ log: {fields: [path]}
 /// The same for complete settings.
 const COMPLETE: &str = r#"
 match: request, rate: 1r/s, descriptors: [{key: k, known: [a]}]
-  4:62: descriptors[0].known: it does nothing without fallback; add one or leave it out
+  4:62: descriptors[0].known: it requires fallback; add one or leave it out
 match: request, rate: 1r/s, descriptors: [{key: k, value: a, fallback: b}]
-  4:52: descriptors: descriptors=k: value and fallback exclude each other; write the good values in
+  4:52: descriptors: descriptors=k: value and fallback cannot be combined; write the good values in
     known instead of value
 match: request, rate: 1r/s, descriptors: [{key: k, fallback: ""}]
   4:45: descriptors: descriptors=k is out of range: fallback and known values have 1 to 1024 bytes
