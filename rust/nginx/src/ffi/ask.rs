@@ -144,16 +144,10 @@ impl<'r> Asked<'r> {
             outcomes: &[],
             previous: None,
         };
-        let Some((evaluation, state)) = self
-            .r
-            .pool()
-            .store(evaluation)
-            .zip(self.r.state_or_default())
-        else {
+        let Some((state, evaluation)) = self.r.state_with(evaluation) else {
             self.report_internal_error();
             return None;
         };
-        let evaluation = &*evaluation;
         state.push(stage, evaluation);
         Some(&evaluation.answer)
     }

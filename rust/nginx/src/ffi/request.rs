@@ -138,7 +138,7 @@ impl<'r> Request<'r> {
     /// redirects clear module contexts.
     pub(super) fn state(self) -> Option<&'r State<'r>> {
         let first = self.inner().pool().as_ref().cleanup;
-        // SAFETY: the cleanups form a valid list, and only `state_or_default` uses the marker.
+        // SAFETY: the cleanups form a valid list, and only `state_with` uses the marker.
         unsafe {
             iter::successors(first.as_ref(), |entry| entry.next.as_ref())
                 .find(|entry| {
@@ -150,11 +150,11 @@ impl<'r> Request<'r> {
         }
     }
 
-    /// Creates the state if needed; `None` when nginx is out of memory.
+    /// Moves `value` into the pool, and creates the state if needed; `None` when out of memory.
     #[inline(always)]
-    pub(super) fn state_or_default(self) -> Option<&'r State<'r>> {
+    pub(super) fn state_with<T>(self, value: T) -> Option<(&'r State<'r>, &'r T)> {
         if let Some(state) = self.state() {
-            return Some(state);
+            return Some((state, self.pool().store(value)?));
         }
         // As `ngx_pool_cleanup_add`, with one allocation for the entry and its data.
         let mut pool = self.inner().pool();
@@ -163,10 +163,14 @@ impl<'r> Request<'r> {
             data: ptr::null_mut(),
             next: pool.as_ref().cleanup,
         };
-        let (entry, state) = self.pool().store((entry, State::default()))?;
+        let (entry, state, value) = self.pool().store((entry, State::default(), value))?;
         entry.data = ptr::from_ref(state).cast_mut().cast();
         pool.as_mut().cleanup = entry;
-        Some(state)
+        Some((state, value))
+    }
+
+    pub(super) fn state_or_default(self) -> Option<&'r State<'r>> {
+        self.state_with(()).map(|(state, _)| state)
     }
 
     /// Sends a whole response. A content handler returns the result.
