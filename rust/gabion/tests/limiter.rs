@@ -184,3 +184,20 @@ fn a_state_file_keeps_counts_over_a_shutdown_or_a_drop() {
         }
     }
 }
+
+#[test]
+fn any_number_of_rules_can_replace_others() {
+    let rules = (0..70).flat_map(|i| {
+        [
+            format!("tight{i}, burst: 1"),
+            format!("wide{i}, burst: 3, replaces: [tight{i}]"),
+        ]
+    });
+    let rules = rules.map(|rule| format!("name: {rule}, descriptors: [{{key: key}}]"));
+    let rules = Vec::from_iter(rules);
+    let limiter = builder(&Vec::from_iter(rules.iter().map(String::as_str)))
+        .build()
+        .unwrap();
+    let verdicts = [(); 4].map(|()| limiter.check_key("k").is_allowed());
+    assert_eq!(verdicts, [true, true, true, false]);
+}

@@ -74,7 +74,7 @@ pub const MAX_PATTERNS: usize = 256;
 pub const MAX_TIERS: usize = 64;
 /// Values that a descriptor's `known` may list.
 pub const MAX_KNOWN: usize = 4_096;
-/// Rules that replace others, and rules that are the last, that one request may meet.
+/// The rules with `replaces`, and those with `last`, that a request can meet without allocating.
 pub const MAX_STANDING: usize = 64;
 /// Headers that a rule's denials may carry.
 pub const MAX_RAW_HEADERS: usize = 16;

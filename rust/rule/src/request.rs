@@ -9,6 +9,7 @@ use std::cell::RefCell;
 use std::fmt;
 
 use arrayvec::ArrayVec;
+use smallvec::SmallVec;
 
 use crate::attributes::{AttributeRef, Found, Resolver, Source};
 use crate::condition::any_holds;
@@ -182,13 +183,13 @@ pub enum Dropped {
 #[derive(Clone, Debug, Default)]
 pub struct Aside {
     /// Rules that replace others.
-    replacing: ArrayVec<RuleIdx, MAX_STANDING>,
+    replacing: SmallVec<[RuleIdx; MAX_STANDING]>,
     /// Rules that are the last.
-    lasts: ArrayVec<RuleIdx, MAX_STANDING>,
+    lasts: SmallVec<[RuleIdx; MAX_STANDING]>,
 }
 
 impl Aside {
-    /// Takes note of a rule that applies. Beyond [`MAX_STANDING`] rules of a kind nothing is taken.
+    /// Takes note of a rule that applies. Beyond [`MAX_STANDING`] rules of a kind it allocates.
     #[inline]
     pub fn note(&mut self, table: &RuleTable, index: RuleIdx) {
         if table.any_aside() {
@@ -201,9 +202,9 @@ impl Aside {
         let Some(rule) = table.rule(index) else {
             return;
         };
-        let keep = |of: &mut ArrayVec<RuleIdx, MAX_STANDING>| {
+        let keep = |of: &mut SmallVec<[RuleIdx; MAX_STANDING]>| {
             if !of.contains(&index) {
-                let _ = of.try_push(index);
+                of.push(index);
             }
         };
         if !rule.replaces.is_empty() {
