@@ -31,7 +31,7 @@ pub struct Envoy {
     pub admin: SocketAddr,
 }
 
-/// Finds Envoy: `ENVOY_BINARY`, or what `tools/lib` has installed into `.cache`.
+/// Finds Envoy: `ENVOY_BINARY`, or the newest that `tools/lib` has installed into `.cache`.
 ///
 /// # Errors
 /// There is none; the error says how to install it.
@@ -49,9 +49,10 @@ pub fn find() -> Result<PathBuf, LocalError> {
             .is_some_and(|name| name.to_string_lossy().starts_with("envoy-"))
     });
     let pythons = venvs.flat_map(|venv| folders(&venv.join("lib")));
-    let mut found = pythons.map(|python| python.join("site-packages/envoy/_bin/envoy"));
+    let found = pythons.map(|python| python.join("site-packages/envoy/_bin/envoy"));
     found
-        .find(|path| path.is_file())
+        .filter(|path| path.is_file())
+        .max()
         .ok_or_else(|| LocalError::answer("Envoy", INSTALL))
 }
 
