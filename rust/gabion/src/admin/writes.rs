@@ -122,6 +122,8 @@ impl<'a> Target<'a> {
     }
 }
 
+const ABSENT: &str = "nothing was counted here";
+
 async fn reset(
     admin: &impl Admin,
     controller: Controller<'_>,
@@ -133,7 +135,10 @@ async fn reset(
     if !target.entries.is_empty() {
         let counters = reset_key(admin, controller, &target).await?;
         tracing::info!(limiter, "one key of a limiter was reset");
-        let message = format!("the key was reset {scope}");
+        let message = match counters.iter().all(|counter| counter["result"] == ABSENT) {
+            true => format!("check the value: no count was found. The reset applies {scope}"),
+            false => format!("the key was reset {scope}"),
+        };
         return Ok(json!({
             "limiter": limiter, "reach": reach, "counters": counters, "message": message,
         }));
@@ -195,7 +200,7 @@ async fn reset_key(
         };
         let result = match outcome {
             Forget::Forgotten => "forgotten",
-            Forget::Absent => "nothing was counted here",
+            Forget::Absent => ABSENT,
             Forget::Busy => "too busy at this moment, nothing changed; try again",
         };
         let domain = target.domain.unwrap_or(limit.domain);

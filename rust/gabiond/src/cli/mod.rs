@@ -82,7 +82,7 @@ enum Command {
     Import(reference::Import),
     /// Show a running member's busiest rules, keys and peers.
     Top(top::Top),
-    /// Reset all of a limiter's counters on every member of the cluster.
+    /// Reset one key, or all of a limiter's counters, on every member of the cluster.
     Reset(Reset),
     /// Create a gossip signing key and a counter secret; existing ones are kept.
     Keygen(keygen::Keygen),

@@ -126,6 +126,7 @@ fn a_limiter_or_one_key_is_reset() {
     assert_eq!(member.code("edge user=b"), OVER);
     let answer = member.post("/reset?limiter=tight&entry=user=nobody");
     assert_eq!(answer["counters"][0]["result"], "nothing was counted here");
+    answer["message"].assert_contains("check the value");
 
     peer.post("/reset?limiter=tight")["resets"][0].assert_fields("reach=cluster domain=edge");
     wait_for("the reset", || member.code("edge user=b") == OK);
