@@ -150,7 +150,7 @@ class Nginx(Member):
                 gabion_auth_key_file ../keys; gabion_peers {" ".join(peers)};
                 server {{
                     listen 127.0.0.1:{self.port}; {locations}
-                    location /healthcheck {{ gabion_status; }}
+                    location /healthcheck {{ gabion_status {"ready" if self.is_new else ""}; }}
                 }}
             }}""")
         nginx = os.environ.get("NGINX_BINARY", "nginx")
