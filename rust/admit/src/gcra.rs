@@ -83,6 +83,12 @@ impl GcraPlan {
         self.lineage
     }
 
+    /// The same bucket, replicated in epochs of `epoch_ns`. Its slots follow them. spec: bkt-11
+    pub fn with_epoch(self, epoch_ns: u64) -> GcraPlan {
+        let epochs = Divisor::new(epoch_ns);
+        GcraPlan { epochs, ..self }
+    }
+
     /// The same bucket with slots for epochs: a quarter to an eighth of its fill time. spec: bkt-2
     pub fn in_slots(self) -> GcraPlan {
         let shift = (self.epoch_ns() / SLOTS_PER_EPOCH / SLOT_MIN_NS).checked_ilog2();

@@ -6,7 +6,13 @@
 /// Numbers drawn per call of the system.
 const BATCH: usize = 64;
 
-/// A random 64-bit incarnation, to be kept with the counters' memory. Never 0.
+/// The incarnation of a member that starts now, to be kept with the counters' memory.
+pub fn new_incarnation() -> u64 {
+    gabion_node::dated_incarnation(crate::wall_clock_ns(), Entropy::from_system().next())
+}
+
+/// 64 random bits, never 0. They are a valid incarnation, but one of [`new_incarnation`] takes less
+/// memory after its member has left.
 pub fn random_incarnation() -> u64 {
     Entropy::from_system().next().max(1)
 }

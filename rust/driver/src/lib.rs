@@ -31,7 +31,7 @@ mod wake;
 pub use clock::{monotonic_ns, wall_clock_ns, ClusterClock};
 pub use cluster::{node_id_from_seed, ClusterId};
 pub use driver::{spawn, spawn_persistent, spawn_replaceable, DriverConfig, DriverHandle};
-pub use entropy::{random_incarnation, random_node_id};
+pub use entropy::{new_incarnation, random_incarnation, random_node_id};
 pub use error::{ClusterIdError, DriverError};
 pub use memory::{default_max_cells, memory_bound, size_tunables};
 pub use orders::{OrderError, Registers, StandingOrders};

@@ -8,7 +8,7 @@ use gabion_discovery::{
     DnsPeers, FilePeers, ListedPeers, MergedPeers, PeerAddress, PeerDiscovery, PeerSet,
 };
 use gabion_driver::{
-    node_id_from_seed, random_incarnation, random_node_id, ClusterClock, ClusterId, DriverConfig,
+    new_incarnation, node_id_from_seed, random_node_id, ClusterClock, ClusterId, DriverConfig,
     DriverError, DriverHandle, KeySecret, Persistence, Replacer, StandingOrders, StateFile,
     StateStatus,
 };
@@ -132,7 +132,7 @@ impl Host {
         let registry = Arc::clone(registry);
         Self {
             node: random_node_id(),
-            incarnation: random_incarnation(),
+            incarnation: new_incarnation(),
             session: 1,
             clock: Arc::clone(clock),
             on_offset: None,

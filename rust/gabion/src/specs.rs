@@ -1,8 +1,14 @@
 //! Translates rules into the specifications of the counter table and of replication.
 
+mod retained;
+
+use gabion_admit::Plan;
 use gabion_node::LimiterSpec;
+use gabion_rule::limits::MIN_TOKEN_EPOCH_NS;
 use gabion_rule::{Mode, RuleIdx, RuleTable};
 use gabion_table::SubSpec;
+
+pub use retained::{counter_name, Retained};
 
 /// The rules of one counter table. All lists are in the table's order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,5 +58,31 @@ impl TableSpecs {
             specs.names.push(extensions.describe(rule));
         }
         specs
+    }
+
+    /// Counts the rule at index `at` on this member alone. Its counts are not replicated or saved,
+    /// and its over-admission bound is 0.
+    pub fn keep_local(&mut self, at: usize) {
+        self.pump[at].identity = gabion_pump::LOCAL;
+        let limiter = &mut self.limiters[at];
+        // Under another name, peers that share a rule of the same identity cannot add to it.
+        (limiter.short, limiter.digest, limiter.limit) = (!limiter.short, LimiterSpec::UNLISTED, 0);
+    }
+
+    /// Replicates the token bucket at index `at` as precisely as callers need that lower its burst
+    /// to `burst`. Call it once. spec: bkt-11
+    pub fn set_least_burst(&mut self, at: usize, burst: u32) {
+        let Plan::Gcra(plan) = self.pump[at].plan else {
+            return;
+        };
+        if !(1..plan.burst()).contains(&burst) {
+            return;
+        }
+        let epoch_ns = plan.epoch_ns() / u64::from(plan.burst()) * u64::from(burst);
+        let epoch_ns = epoch_ns.max(MIN_TOKEN_EPOCH_NS);
+        for spec in [&mut self.table[at], &mut self.pump[at]] {
+            spec.plan = Plan::Gcra(plan.with_epoch(epoch_ns));
+        }
+        (self.limiters[at].limit, self.limiters[at].epoch_ns) = (burst, epoch_ns);
     }
 }

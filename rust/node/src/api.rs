@@ -25,6 +25,12 @@ pub struct LimiterSpec {
     pub error_budget_ppm: u32,
 }
 
+impl LimiterSpec {
+    /// The digest of a limiter that this member does not enforce together with its peers: a
+    /// removed rule whose counts are retained, or a local one. It is not compared with theirs.
+    pub const UNLISTED: u64 = u64::from_le_bytes(*b"unlisted");
+}
+
 /// Everything a node is made from.
 #[derive(Clone)]
 pub struct Config {

@@ -22,6 +22,7 @@ mod context;
 mod flows;
 mod forwarding;
 mod frame;
+mod incarnation;
 mod limiters;
 pub mod limits;
 mod membership;
@@ -41,6 +42,7 @@ mod testing;
 
 pub use api::{Config, Count, Effect, Input, LimiterSpec, Note, Now, PeerView};
 pub use bound::{bound_at_rest_hits, share_hits, Bounds, RuleBound, REST_TURN_NS};
+pub use incarnation::dated_incarnation;
 pub use limits::{Fanout, Tunables};
 pub use membership::differences::Differences;
 pub use membership::standing::Standing;

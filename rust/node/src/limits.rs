@@ -69,6 +69,9 @@ pub(crate) const FLOW_SLOT_NS: u64 = 100 * MS;
 /// request at one member to the table of another: each side's pump may rest for 10 ms.
 pub const COLD_EARLY_NS: u64 = 30 * MS;
 
+/// How long the counts of a rule are kept after it is removed, nanoseconds. spec: ret-1
+pub const RETENTION_NS: u64 = 24 * 3_600 * SECOND;
+
 /// How fast cluster time returns to the hosts' clocks at most, parts per million. spec: time-7
 pub const DECAY_MAX_PPM: u64 = 10_000;
 

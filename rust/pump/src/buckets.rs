@@ -57,7 +57,7 @@ pub(crate) struct Buckets {
 impl Buckets {
     pub(crate) fn new(specs: &[SubSpec], tunables: &Tunables) -> Self {
         let bucket = |(rule, spec): (RuleIdx, &SubSpec)| match spec.plan {
-            Plan::Gcra(plan) if plan.lineage().is_some() => {
+            Plan::Gcra(plan) if plan.lineage().is_some() && spec.identity != crate::LOCAL => {
                 let (width_ns, rate) = (plan.in_slots().epoch_ns(), rate_code(&plan));
                 let series = Slot {
                     start_ns: 0,

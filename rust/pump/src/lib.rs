@@ -21,4 +21,4 @@ mod shares;
 
 pub use counters::{Counters, Joined};
 pub use limits::Tunables;
-pub use pump::{Pump, PumpStats, Turn};
+pub use pump::{Pump, PumpStats, Turn, LOCAL};

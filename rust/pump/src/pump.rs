@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use gabion_admit::Plan;
 use gabion_node::limits::FUTURE_EPOCHS_MAX;
 use gabion_node::{Effect, Input, Node, Now, Slot};
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{CounterIdentity, Key, RuleIdx};
 use gabion_table::{DirtyRow, Publish, SubSpec};
 
 use crate::bases::{Bases, Early, Seen, Sight};
@@ -15,6 +15,10 @@ use crate::limits::{self, Tunables};
 use crate::pace::Scrub;
 use crate::rewind::Rewind;
 use crate::shares::Shares;
+
+/// In the rules given to [`Pump::new`], the identity of one whose counts stay in the table.
+/// spec: pmp-15
+pub const LOCAL: CounterIdentity = CounterIdentity(*b"not replicated  ");
 
 /// What one turn did, and when the next one is due.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -83,6 +87,7 @@ struct RulePlan {
     plan: Plan,
     limit: u64,
     live_epochs: u64,
+    is_local: bool,
 }
 
 impl RulePlan {
@@ -127,6 +132,7 @@ impl Pump {
                 plan: rule.plan,
                 limit: u64::from(rule.plan.limit()),
                 live_epochs: u64::from(rule.plan.live_epochs().max(1)),
+                is_local: rule.identity == LOCAL,
             })
             .collect();
         let shortest = rules
@@ -316,10 +322,13 @@ impl Pump {
         now: Now,
         row: &DirtyRow,
     ) -> bool {
-        if usize::from(row.rule) >= self.rules.len() {
+        let Some(&rule) = self.rules.get(usize::from(row.rule)) else {
+            return false;
+        };
+        let sight = self.seen.visit(row.rule, row.row, row.generation, row.key);
+        if rule.is_local {
             return false;
         }
-        let sight = self.seen.visit(row.rule, row.row, row.generation, row.key);
         let claimed =
             sight == Sight::Changed || sight == Sight::First && self.scrub.first_pass_done;
         if row.is_replayed() {

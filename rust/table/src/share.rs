@@ -211,18 +211,28 @@ impl<M: Mem> Table<M> {
             .swap(AT_BORN, now_ns.saturating_add(CLOCK_SLACK_NS).max(1));
     }
 
-    /// Nanoseconds until a window that these counters know wholly; `None` when it is this one. The
-    /// first to ask of new counters finds out that they are new.
-    fn unknown_ns(&self, plan: &WindowPlan, now_ns: u64) -> Option<u64> {
-        let mut born_ns = self.mem.load(AT_BORN);
-        if born_ns == 0 {
-            let fresh = now_ns.saturating_add(CLOCK_SLACK_NS).max(1);
-            born_ns = match self.mem.cas(AT_BORN, 0, fresh) {
-                Ok(_) => fresh,
-                Err(other) => other,
-            };
+    /// Records when this member started, unless the table has or inherited such a time. A `strict`
+    /// rule admits in windows that begin later. Without it, the first decision counts as the start.
+    /// spec: pace-7
+    pub fn mark_started(&self, started_ns: u64) {
+        self.born_ns(started_ns);
+    }
+
+    /// From when these counters know every hit. New counters take `started_ns`.
+    #[inline]
+    fn born_ns(&self, started_ns: u64) -> u64 {
+        match self.mem.load(AT_BORN) {
+            0 => {
+                let fresh = started_ns.saturating_add(CLOCK_SLACK_NS).max(1);
+                self.mem.cas(AT_BORN, 0, fresh).err().unwrap_or(fresh)
+            }
+            born_ns => born_ns,
         }
-        plan.unknown_ns(born_ns, now_ns)
+    }
+
+    /// Nanoseconds until a window that these counters know wholly; `None` when it is this one.
+    fn unknown_ns(&self, plan: &WindowPlan, now_ns: u64) -> Option<u64> {
+        plan.unknown_ns(self.born_ns(now_ns), now_ns)
     }
 
     /// Counters that take over those of `old` know what `old` does.

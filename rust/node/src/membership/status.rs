@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 
 use gabion_wire::{LimitsIter, Origin, Status};
 
-use crate::api::Note;
+use crate::api::{LimiterSpec, Note};
 use crate::context::Context;
 use crate::frame::Plan;
 use crate::limits::SECOND;
@@ -129,7 +129,7 @@ impl Membership {
         let Some(Origin { node, .. }) = self.links.get(at).and_then(|l| l.origin()) else {
             return;
         };
-        for entry in limits {
+        for entry in limits.filter(|entry| entry.digest != LimiterSpec::UNLISTED) {
             let ours = cx.limiters.named(entry.limiter);
             let Some(link) = self.links.get_mut(at) else {
                 return;
@@ -139,6 +139,10 @@ impl Membership {
                 continue;
             };
             let digest = cx.limiters[usize::from(limiter)].digest;
+            if digest == LimiterSpec::UNLISTED {
+                link.differences.heard_unknown(entry.limiter, entry.digest);
+                continue;
+            }
             link.differences.heard(limiter, digest, theirs);
             if digest != theirs {
                 cx.note(Note::LimitDiffers {

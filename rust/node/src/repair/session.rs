@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use gabion_wire::{LimitEntry, NotKept, Origin};
 
+use crate::api::LimiterSpec;
 use crate::context::Context;
 use crate::forwarding::Forwarding;
 use crate::frame::{
@@ -255,18 +256,17 @@ impl Repairer {
             return;
         };
         let from = list.limits.min(MAX_LIMITERS);
-        for spec in cx.limiters.iter().skip(from).take(LIST_LIMITS) {
-            if !plan.take(LIMIT_BYTES + 3) {
-                return;
+        for spec in cx.limiters.iter().skip(from) {
+            if spec.digest != LimiterSpec::UNLISTED {
+                if plan.limits.len() == LIST_LIMITS || !plan.take(LIMIT_BYTES + 3) {
+                    return;
+                }
+                plan.limits.push(LimitEntry {
+                    limiter: spec.short,
+                    digest: spec.digest,
+                });
             }
-            plan.limits.push(LimitEntry {
-                limiter: spec.short,
-                digest: spec.digest,
-            });
             list.limits += 1;
-        }
-        if list.limits < cx.limiters.len() {
-            return;
         }
         if forwarding.is_active() {
             session.list = None; // spec: dis-10

@@ -1,0 +1,154 @@
+//! Keeps the counters of removed rules in the table, so that a rule that returns goes on from its
+//! counts. spec: ret-1
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gabion_admit::{Pacing, Plan};
+use gabion_node::limits::RETENTION_NS;
+use gabion_node::LimiterSpec;
+use gabion_table::limits::RULES_MAX;
+use gabion_table::SubSpec;
+
+use super::TableSpecs;
+
+/// The name of a rule's counters. That of a token bucket does not depend on its rate or burst.
+pub fn counter_name(spec: &SubSpec) -> u64 {
+    let lineage = match &spec.plan {
+        Plan::Gcra(bucket) => bucket.lineage(),
+        Plan::Window(_) => None,
+    };
+    lineage.unwrap_or_else(|| spec.identity.short())
+}
+
+/// The removed rules that a table still holds, after its configured ones.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Retained {
+    /// Until when, by [`counter_name`].
+    until_ns: BTreeMap<u64, u64>,
+}
+
+impl Retained {
+    /// Appends to `specs` the rules of `before` that it lacks, and returns them. `self` describes
+    /// `before`, and `now_ns` is monotonic time.
+    ///
+    /// `wanted` is asked with each [`counter_name`], for callers with several tables. `fits` says
+    /// whether a table can hold these rules; if not, those that were removed first are left out.
+    #[must_use]
+    pub fn carry_over(
+        &self,
+        (before, specs): (&TableSpecs, &mut TableSpecs),
+        now_ns: u64,
+        wanted: impl Fn(u64) -> bool,
+        fits: impl Fn(&[SubSpec]) -> bool,
+    ) -> Retained {
+        let configured: BTreeSet<u64> = specs.table.iter().map(counter_name).collect();
+        let removed = before.table.iter().enumerate().filter_map(|(at, spec)| {
+            let name = counter_name(spec);
+            let known_ns = self.until_ns.get(&name).copied();
+            let until_ns = known_ns.unwrap_or_else(|| now_ns + retention_ns(&spec.plan));
+            let keep = now_ns < until_ns && !configured.contains(&name) && wanted(name);
+            keep.then_some((at, name, until_ns))
+        });
+        let mut removed: Vec<_> = removed.collect();
+
+        let first = specs.table.len();
+        let mut kept = removed.len().min(RULES_MAX.saturating_sub(first));
+        let tables = removed.iter().map(|(at, ..)| before.table[*at].clone());
+        specs.table.extend(tables);
+        while kept > 0 && !fits(&specs.table[..first + kept]) {
+            kept /= 2;
+        }
+        if kept < removed.len() {
+            let rules = removed.len() - kept;
+            tracing::warn!(
+                rules,
+                "the table has no space to retain removed rules' counts"
+            );
+        }
+        specs.table.truncate(first + kept);
+        removed.truncate(kept);
+
+        for &(at, ..) in &removed {
+            let mut pump = before.pump[at].clone();
+            pump.plan = pump.plan.paced(Pacing::Fast);
+            specs.pump.push(pump);
+            specs.limiters.push(LimiterSpec {
+                digest: LimiterSpec::UNLISTED,
+                ..before.limiters[at]
+            });
+            specs.names.push(before.names[at].clone());
+        }
+        let until_ns = removed.into_iter().map(|(_, name, until)| (name, until));
+        Retained {
+            until_ns: until_ns.collect(),
+        }
+    }
+
+    /// How many rules are retained.
+    pub fn count(&self) -> usize {
+        self.until_ns.len()
+    }
+}
+
+/// How long a removed rule is retained: no longer than its hits can count.
+fn retention_ns(plan: &Plan) -> u64 {
+    let counts_ns = match plan {
+        Plan::Gcra(bucket) => bucket.ticks_to_ns(bucket.debt_max_ticks()),
+        Plan::Window(_) => plan.epoch_ns().saturating_mul(plan.live_epochs().into()),
+    };
+    counts_ns.min(RETENTION_NS)
+}
+
+#[cfg(test)]
+mod tests {
+    use gabion_rule::policy::parse_limits;
+    use gabion_rule::RuleTable;
+
+    use super::*;
+
+    const HOUR_NS: u64 = 3_600_000_000_000;
+
+    /// Each rule is written `NAME RATE`, and counts a descriptor of its name.
+    fn specs(rules: &[&str]) -> TableSpecs {
+        let rule = |text: &&str| {
+            let (name, rate) = text.split_once(' ').expect("a name and a rate");
+            format!("{{name: {name}, domain: d, rate: {rate}, descriptors: [{{key: {name}}}]}}")
+        };
+        let rules: Vec<_> = rules.iter().map(rule).collect();
+        let policy = parse_limits("test", &format!("limits: [{}]", rules.join(", ")));
+        let table = RuleTable::build(policy.expect("a policy").rules).expect("rules");
+        TableSpecs::of(&table.with_replayed_buckets())
+    }
+
+    #[test]
+    fn a_removed_rule_stays_for_a_day_or_until_its_hits_expire() {
+        let mut active = specs(&["a 1r/y", "b 1r/y", "c 1r/h", "d 1r/d, burst: 9"]);
+        let mut retained = Retained::default();
+        for (hours, rules, kept) in [
+            (0, &["a 2r/y", "d 5r/d, burst: 2"][..], 2),
+            (2, &["a 2r/y"], 2),
+            (23, &["a 2r/y"], 2),
+            (25, &["a 2r/y"], 1),
+            (25, &["d 1r/d, burst: 9"], 1),
+            (50, &["d 1r/d, burst: 9"], 0),
+        ] {
+            let mut next = specs(rules);
+            retained =
+                retained.carry_over((&active, &mut next), hours * HOUR_NS, |_| true, |_| true);
+            assert_eq!(retained.count(), kept, "after {hours} hours");
+            let lengths = [next.table.len(), next.pump.len(), next.limiters.len()];
+            assert_eq!(lengths, [rules.len() + kept; 3]);
+            active = next;
+        }
+    }
+
+    #[test]
+    fn removed_rules_give_way_to_configured_ones() {
+        let before = specs(&["a 1r/y", "b 1r/y", "c 1r/y", "d 1r/y"]);
+        let mut next = specs(&["e 1r/y"]);
+        let fits = |rules: &[SubSpec]| rules.len() <= 3;
+        let retained = Retained::default().carry_over((&before, &mut next), 0, |_| true, fits);
+        assert_eq!(retained.count(), 2);
+        assert_eq!(next.table[1..], before.table[..2]);
+    }
+}
