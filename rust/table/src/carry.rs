@@ -11,6 +11,7 @@
 //! the configuration before), his hits since the row was taken over stay behind. spec: adm-31
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use crate::evict::Door;
@@ -31,7 +32,12 @@ use gabion_admit::{GcraPlan, Plan};
 use gabion_rule::{CounterIdentity, Key, RuleIdx};
 
 /// The table whose counters another one takes over, for as long as somebody else holds it.
-pub(crate) type Heritage<M> = Weak<Table<M>>;
+#[derive(Debug)]
+pub(crate) struct Heritage<M: Mem> {
+    old: Weak<Table<M>>,
+    /// Every row has been copied. One that is freed later must not get the old counts again.
+    is_complete: AtomicBool,
+}
 
 /// What became of the counters of an old table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -76,8 +82,12 @@ impl<M: Mem> Table<M> {
             let ancestor = ancestors.get(&sub.identity).filter(|old| alike(old, sub));
             sub.heir_of = ancestor.map(|old| old.rule);
         }
-        self.heritage = Some(Arc::downgrade(old));
+        self.heritage = Some(Heritage {
+            old: Arc::downgrade(old),
+            is_complete: AtomicBool::new(false),
+        });
         self.inherit_shares(old);
+        self.set_renewal(old.renewal());
     }
 
     /// Goes on with the statistics of `old`, so that what a scrape shows only grows. To be called
@@ -90,7 +100,8 @@ impl<M: Mem> Table<M> {
     }
 
     /// Walks `old`, of which this table is the heir, and gives a row to every key that counts
-    /// there. `now` says the cluster time, nanoseconds; `pause` is called now and then.
+    /// there. Nothing is inherited afterwards. `now` says the cluster time, nanoseconds; `pause` is
+    /// called now and then.
     pub fn take_over(
         &self,
         old: &Table<M>,
@@ -118,6 +129,10 @@ impl<M: Mem> Table<M> {
                     self.take_over_row(sub, (old, row), exhausted, now, &mut carried);
                 }
             }
+        }
+        if let Some(heritage) = &self.heritage {
+            // Release: pairs with `Ancestor::find`, whose caller then finds the copied rows.
+            heritage.is_complete.store(true, Ordering::Release);
         }
         carried
     }
@@ -184,7 +199,7 @@ impl<M: Mem> Table<M> {
     #[inline(always)]
     pub(crate) fn ancestor(&self, sub: &Sub, key: Key) -> Option<Ancestor<M>> {
         match &self.heritage {
-            Some(old) => Ancestor::find(old.upgrade()?, sub.heir_of?, key),
+            Some(heritage) => Ancestor::find(heritage, sub.heir_of?, key),
             None => None,
         }
     }
@@ -209,7 +224,11 @@ pub(crate) struct Ancestor<M: Mem> {
 
 impl<M: Mem> Ancestor<M> {
     #[cold]
-    fn find(old: Arc<Table<M>>, rule: RuleIdx, key: Key) -> Option<Self> {
+    fn find(heritage: &Heritage<M>, rule: RuleIdx, key: Key) -> Option<Self> {
+        if heritage.is_complete.load(Ordering::Acquire) {
+            return None;
+        }
+        let old = heritage.old.upgrade()?;
         let sub = old.layout.any(rule)?;
         let place = Place::of(sub, key);
         let spot = old.find(sub, sub.format, &place, key);

@@ -42,6 +42,9 @@ pub(crate) const AT_BORN: usize = 10;
 pub(crate) const AT_CROWD: usize = 11;
 /// Not 0 while members of release 0.1 are in the cluster. spec: bkt-9
 pub(crate) const AT_LEGACY: usize = 12;
+/// The incarnation that replaced the configured one, and when; 0 for none. spec: rep-25
+pub(crate) const AT_INCARNATION: usize = 13;
+pub(crate) const AT_RENEWED: usize = 14;
 pub(crate) const AT_STATS: usize = 16;
 
 /// Words of a line of the pool.

@@ -30,6 +30,7 @@ mod pool;
 mod probe;
 mod raw;
 mod remote;
+mod renewal;
 mod row;
 mod scrub;
 mod seize;
@@ -47,6 +48,7 @@ pub use inspect::{RowState, RowView};
 pub use layout::Geometry;
 pub use mem::{Fault, Mem};
 pub use raw::RawMem;
+pub use renewal::Renewal;
 pub use types::{
     Charge, Decision, DirtyRow, FailOpen, Forget, Occupancy, Overdraft, Publish, SubSpec,
     TableError, TableStats,

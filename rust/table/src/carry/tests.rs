@@ -182,6 +182,23 @@ fn an_heir_has_its_counts_from_the_first_look_on() {
 }
 
 #[test]
+fn a_key_that_is_forgotten_after_the_walk_does_not_inherit_again() {
+    let rules = [window(1, 10, 1), bucket(3, 1, 10)];
+    let (old, mut new) = tables(&rules, &rules, 1 << 18);
+    (0..2).for_each(|rule| assert_eq!(room(&old, rule, key(1), NOW_NS), 10));
+    new.inherit(&rules, &old, &rules);
+    new.take_over(&old, &|| NOW_NS, &mut || {});
+    for rule in 0..2 {
+        new.forget(rule, key(1));
+        assert_eq!(
+            room(&new, rule, key(1), NOW_NS),
+            10,
+            "though `old` is still held"
+        );
+    }
+}
+
+#[test]
 fn several_rules_of_one_request_are_all_or_nothing_while_rows_are_taken_over() {
     let rules = [window(1, 10, 1), window(2, 5, 1)];
     let (old, mut new) = tables(&rules, &rules, 1 << 18);

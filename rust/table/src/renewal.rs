@@ -1,0 +1,31 @@
+//! Records that the local counts belong to a new incarnation. The record lives in the table, so
+//! that whoever replicates it next takes the same one. spec: rep-25
+
+use crate::layout::{AT_INCARNATION, AT_RENEWED};
+use crate::mem::Mem;
+use crate::Table;
+
+/// The latest change of a member's incarnation; all zero when there was none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Renewal {
+    /// Cluster time of the change.
+    pub at_ns: u64,
+    /// The new incarnation.
+    pub incarnation: u64,
+}
+
+impl<M: Mem> Table<M> {
+    /// What [`Table::set_renewal`] recorded, here or in the table that this one inherited from.
+    pub fn renewal(&self) -> Renewal {
+        Renewal {
+            incarnation: self.mem.load(AT_INCARNATION),
+            at_ns: self.mem.load(AT_RENEWED),
+        }
+    }
+
+    /// For the driver, once no row holds local counts of the previous incarnation.
+    pub fn set_renewal(&self, renewal: Renewal) {
+        self.mem.swap(AT_RENEWED, renewal.at_ns);
+        self.mem.swap(AT_INCARNATION, renewal.incarnation);
+    }
+}
