@@ -22,6 +22,10 @@ impl<M: Mem> Table<M> {
     /// what it announced.
     pub fn scrub(&self, cursor: &mut u64, rows: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) {
         let total = self.layout.slots;
+        if self.is_unused() {
+            *cursor = (*cursor % total as u64 + rows.min(total) as u64) % total as u64;
+            return;
+        }
         for _ in 0..rows.min(total) {
             let bit = usize::try_from(*cursor % total as u64).unwrap_or(0);
             *cursor = (bit as u64 + 1) % total as u64;
@@ -29,8 +33,21 @@ impl<M: Mem> Table<M> {
             if bit % 64 == 0 {
                 self.repair_mark(bit / 64);
             }
-            self.scrub_row(pool, slot, now_ns, f);
+            if self.slot_was_used(pool, slot) {
+                self.scrub_row(pool, slot, now_ns, f);
+            }
         }
+    }
+
+    /// Whether no row was ever claimed. Reading shared memory makes it resident, so a scan skips
+    /// such a table, and in any other the slots without a tag.
+    fn is_unused(&self) -> bool {
+        self.stat(Stat::Claims) == 0 && self.stat(Stat::Live) == 0
+    }
+
+    fn slot_was_used(&self, pool: &Pool, slot: usize) -> bool {
+        let (set, way) = pool.set_and_way(slot);
+        self.was_used(pool, set, way)
     }
 
     /// Adjusts the rows in `slots` to a clock that stepped back `by_ns` to `now_ns`: a replayed
@@ -43,8 +60,12 @@ impl<M: Mem> Table<M> {
         now_ns: u64,
         f: &mut dyn FnMut(RuleIdx, Key),
     ) {
-        for bit in slots.start..slots.end.min(self.layout.slots) {
-            let (pool, slot) = self.layout.locate(bit);
+        if self.is_unused() {
+            return;
+        }
+        let slots =
+            (slots.start..slots.end.min(self.layout.slots)).map(|bit| self.layout.locate(bit));
+        for (pool, slot) in slots.filter(|(pool, slot)| self.slot_was_used(pool, *slot)) {
             // Repeats when a decider changes the head before it is freed.
             for _ in 0..CLAIM_ATTEMPTS_MAX {
                 let head = self.mem.load(pool.row(slot) + HEAD);
