@@ -96,6 +96,14 @@ impl GcraPlan {
         GcraPlan { epochs, ..self }
     }
 
+    /// The width of further slots, for checkpoints of debts that outlast this plan's own slots.
+    /// `None` unless [`GcraPlan::with_epoch`] has shortened the epoch. spec: bkt-11
+    pub fn long_slot_ns(&self) -> Option<u64> {
+        let fill_ns = self.ticks_to_ns(self.depth_ticks);
+        let long = self.with_epoch(fill_ns.saturating_mul(2)).in_slots();
+        (fill_ns / 2 > self.epoch_ns()).then(|| long.epoch_ns())
+    }
+
     /// The same counter as a caller with a smaller burst sees it. spec: bkt-8
     pub fn with_burst(self, burst: u32) -> GcraPlan {
         let burst = burst.min(self.burst);

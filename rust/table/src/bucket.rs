@@ -54,7 +54,8 @@ impl<M: Mem> Table<M> {
         let sub = self.sub(rule).filter(|sub| sub.is_replayed())?;
         let (plan, place) = (sub.gcra()?, Place::of(sub, key));
         let debt_ticks = debt_ticks.min(u64::from(u32::MAX) << plan.tick_shift());
-        let door = if debt_ticks > plan.depth_ticks() / 8 {
+        // A slot is shorter than an eighth of the fill time where callers lower the burst.
+        let door = if debt_ticks > (plan.depth_ticks() / 8).min(plan.ticks(plan.epoch_ns())) {
             Door::Remote
         } else {
             Door::Spare

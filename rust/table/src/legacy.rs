@@ -9,11 +9,7 @@ use crate::mem::Mem;
 use crate::probe::Place;
 use crate::word::{tat_ahead, NARROW, TAT_MASK};
 use crate::Table;
-use gabion_admit::GcraPlan;
 use gabion_rule::{Key, RuleIdx};
-
-/// Buckets with shorter epochs refill within a rollout, so their undated hits may be forgiven.
-const SLOW_EPOCH_NS: u64 = 30_000_000_000;
 
 impl<M: Mem> Table<M> {
     /// Says whether members of release 0.1 are in the cluster. For the driver.
@@ -70,20 +66,5 @@ impl<M: Mem> Table<M> {
     #[inline]
     fn has_legacy_peers(&self) -> bool {
         self.mem.load(AT_LEGACY) != 0
-    }
-
-    /// The debt for a total whose hits came at unknown times of `epoch`. During an upgrade a slow
-    /// bucket takes them to be as recent as they can be, so that no quota is freed. spec: adm-15
-    pub(crate) fn undated_debt(
-        &self,
-        sub: &Sub,
-        plan: &GcraPlan,
-        (epoch, total): (u64, u32),
-        now_ns: u64,
-    ) -> u64 {
-        if sub.twin.is_some() && plan.epoch_ns() >= SLOW_EPOCH_NS && self.has_legacy_peers() {
-            return plan.debt_without_baseline(total.min(plan.burst()), epoch + 1, now_ns);
-        }
-        plan.debt_without_baseline(total, epoch, now_ns)
     }
 }

@@ -8,20 +8,19 @@ use crate::probe::Place;
 use crate::row::{remote_index, Spot};
 use crate::types::Publish;
 use crate::word::{
-    epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of, tat_ahead, with_tat, HeadFormat,
-    TAT_MASK,
+    epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of, tat_ahead, with_tat, TAT_MASK,
 };
 use crate::Table;
 use gabion_admit::{GcraPlan, Plan};
 use gabion_rule::{Key, RuleIdx};
 
-/// What a remote word showed before it was raised.
-#[derive(Clone, Copy, Debug)]
-enum Before {
-    /// This much of the same epoch.
-    Count(u32),
-    /// Nothing of this epoch.
-    Nothing,
+/// When the hits behind an increase of a token bucket's total were admitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Age {
+    /// Just now, if the row has followed the total.
+    Recent,
+    /// At any time of their epoch.
+    Unknown,
 }
 
 impl<M: Mem> Table<M> {
@@ -35,13 +34,37 @@ impl<M: Mem> Table<M> {
         total: u64,
         now_ns: u64,
     ) -> Publish {
+        self.find_and_raise(rule, key, (epoch, total), now_ns, Age::Recent)
+    }
+
+    /// As [`Table::publish_remote`], for a total that rose by catching up. A token bucket is
+    /// charged only what would be left of hits at the start of `epoch`. spec: bkt-9
+    pub fn publish_undated(
+        &self,
+        rule: RuleIdx,
+        key: Key,
+        epoch: u64,
+        total: u64,
+        now_ns: u64,
+    ) -> Publish {
+        self.find_and_raise(rule, key, (epoch, total), now_ns, Age::Unknown)
+    }
+
+    fn find_and_raise(
+        &self,
+        rule: RuleIdx,
+        key: Key,
+        (epoch, total): (u64, u64),
+        now_ns: u64,
+        age: Age,
+    ) -> Publish {
         let Some(sub) = self.accepting(rule, epoch, now_ns) else {
             return Publish::Stale;
         };
         let place = Place::of(sub, key);
         let found = self.find(sub, sub.format, &place, key);
         match found.filter(|spot| sub.format.is_live(spot.head)) {
-            Some(spot) => self.raise(sub, spot, epoch, total, now_ns),
+            Some(spot) => self.raise(sub, spot, (epoch, total), now_ns, age),
             None => Publish::Absent,
         }
     }
@@ -85,7 +108,7 @@ impl<M: Mem> Table<M> {
         };
         let place = Place::of(sub, key);
         match self.claim(sub, sub.format, &place, key, now_ns, door) {
-            Ok(spot) => self.raise(sub, spot, epoch, total, now_ns),
+            Ok(spot) => self.raise(sub, spot, (epoch, total), now_ns, Age::Recent),
             Err(_) => Publish::Absent,
         }
     }
@@ -110,7 +133,14 @@ impl<M: Mem> Table<M> {
     }
 
     /// Raise-only, and only while the row lives the life that was found.
-    fn raise(&self, sub: &Sub, spot: Spot, epoch: u64, total: u64, now_ns: u64) -> Publish {
+    fn raise(
+        &self,
+        sub: &Sub,
+        spot: Spot,
+        (epoch, total): (u64, u64),
+        now_ns: u64,
+        age: Age,
+    ) -> Publish {
         let total = u32::try_from(total).unwrap_or(u32::MAX);
         let fmt = sub.format;
         let base = sub.row(spot.slot);
@@ -142,24 +172,18 @@ impl<M: Mem> Table<M> {
                 tagged(generation, epoch, total)
             };
             if self.mem.cas(at, old, word).is_ok() {
-                break if ours && ahead == 0 {
-                    Before::Count(tagged_count(old))
-                } else {
-                    Before::Nothing
-                };
+                break (ours && ahead == 0).then(|| tagged_count(old));
             }
         };
         if let Plan::Gcra(plan) = &sub.plan {
-            self.fold(
-                sub,
-                plan,
-                fmt,
-                spot,
-                (epoch, total),
-                before,
-                lived_before,
-                now_ns,
-            )
+            let is_recent = age == Age::Recent && (before.is_some() || lived_before);
+            let before = before.unwrap_or(0);
+            let left = |total| plan.debt_without_baseline(total, epoch, now_ns);
+            let ticks = match is_recent {
+                true => u64::from(total.saturating_sub(before)) << plan.tick_shift(),
+                false => left(total).saturating_sub(left(before)),
+            };
+            self.fold(sub, plan, spot, ticks, now_ns)
         } else if fmt.same_life(self.mem.load(base + HEAD), spot.head) {
             Publish::Published
         } else {
@@ -180,33 +204,16 @@ impl<M: Mem> Table<M> {
 
     /// Charges a token bucket with a remote increase. Whoever raised the word charges it, once; if
     /// killed in between, the increase is not charged here (fail open). spec: adm-14
-    #[allow(clippy::too_many_arguments)]
-    fn fold(
-        &self,
-        sub: &Sub,
-        plan: &GcraPlan,
-        fmt: HeadFormat,
-        spot: Spot,
-        (epoch, total): (u64, u32),
-        before: Before,
-        lived_before: bool,
-        now_ns: u64,
-    ) -> Publish {
+    fn fold(&self, sub: &Sub, plan: &GcraPlan, spot: Spot, ticks: u64, now_ns: u64) -> Publish {
         let at = sub.row(spot.slot) + HEAD;
         let now = plan.ticks(now_ns);
         loop {
             let head = self.mem.load(at);
-            if !fmt.same_life(head, spot.head) {
+            if !sub.format.same_life(head, spot.head) {
                 return Publish::Absent;
             }
             let debt = plan.debt(tat_ahead(head & TAT_MASK, now));
-            let after = match before {
-                Before::Count(old) => plan.fold(debt, total.saturating_sub(old)),
-                Before::Nothing if lived_before => plan.fold(debt, total),
-                Before::Nothing => {
-                    plan.fold_ticks(debt, self.undated_debt(sub, plan, (epoch, total), now_ns))
-                }
-            };
+            let after = plan.fold_ticks(debt, ticks);
             if after == debt {
                 return Publish::Published;
             }

@@ -112,3 +112,26 @@ fn counts_pass_both_ways_between_a_bucket_and_its_legacy_twin() {
         (0, key(2), (epoch, 3))
     );
 }
+
+// spec: bkt-9
+#[test]
+fn legacy_totals_that_arrive_by_catching_up_leave_no_more_debt_than_a_steady_client_has() {
+    for (seconds_per_hit, parts) in [(1, 1), (1, 3), (3_600, 1), (3_600, 4)] {
+        let rules = rules(seconds_per_hit, 120);
+        let (table, plan) = (table(&rules), rules[0].plan);
+        let epoch = plan.epoch_of(START_NS) + 1;
+        // 60 hits have refilled since the epoch began, so 72 leave at least 12.
+        let now_ns = epoch * plan.epoch_ns() + 60 * seconds_per_hit * SECOND_NS;
+        table.set_legacy_peers(true);
+        table.publish_remote_or_claim(0, key(2), epoch, 72 / parts, now_ns);
+        for part in 2..=parts {
+            table.publish_undated(0, key(2), epoch, 72 / parts * part, now_ns);
+        }
+        table.import_legacy(0, key(1), key(2), now_ns);
+        assert_eq!(
+            admitted(&table, now_ns),
+            108,
+            "{seconds_per_hit} s, {parts} parts"
+        );
+    }
+}
