@@ -141,12 +141,18 @@ groups:
       description: Members have other keys, ids or clusters than this one, or somebody sends forged frames.
   - alert: GabionRowsRefused
     expr: >-
-      sum by (instance, cause) (rate(gabion_gossip_rows_dropped_total{cause=~"refused_full|refused_origin_share|refused_origins|refused_shelves"}[5m])) > 0
-    for: 10m
+      sum by (instance, cause) (increase(gabion_gossip_rows_dropped_total{cause=~"refused_full|refused_origin_share|refused_origins|refused_shelves|refused_registers"}[15m])) > 0
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.instance }} has no room for counts of others ({{ $labels.cause }})"
       description: Counts of other members are not kept; limits hold less exactly across members.
+  - alert: GabionCapacityReached
+    expr: >-
+      sum by (instance, event) (increase(gabion_gossip_events_total{event=~"refused_peers|bases_refused|early_refused"}[15m])) > 0
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.instance }} has reached a fixed limit ({{ $labels.event }})"
+      description: Some counts are not shared. The log names the limit, and the reported bound allows for it.
   - alert: GabionGossipRestarts
     expr: increase(gabion_gossip_errors_total{kind="restart"}[30m]) > 0
     labels: {severity: warning}

@@ -430,13 +430,12 @@ impl<T: Counters + Send + Sync + 'static, B: Binder> Supervisor<T, B> {
         let life = AssertUnwindSafe(async {
             let stopped = self.stopped.clone();
             let (table, machine, lasting) = (&*self.table, &self.machine, &mut self.lasting);
-            let pause = &*self.replaced.pause;
             let durable = lasting
                 .state
                 .as_ref()
                 .is_some_and(|s| s.persistence.is_durable());
             let mut life = Loop::new(table, machine, lasting, &self.shared, peers, stopped);
-            let end = life.run(pause).await;
+            let end = life.run(&self.replaced).await;
             // Without a state file, a stop needs no more from the table than a pause does.
             life.finish(if durable { &end } else { &End::Paused });
             end

@@ -1,6 +1,8 @@
-//! Readiness, and warnings about conditions that persist: a clock offset or another secret.
+//! Readiness, and warnings about conditions that persist: a clock offset, another secret or a
+//! capacity that is used up.
 
 use gabion_node::{Node, Progress};
+use gabion_pump::PumpStats;
 
 use crate::limits::{CATCH_UP_TIMEOUT_NS, CLOCK_OFFSET_WARN_NS, CONNECT_TIMEOUT_NS, WARN_EVERY_NS};
 
@@ -25,15 +27,58 @@ pub(crate) fn becomes_ready(progress: Progress, waited_ns: u64) -> bool {
     true
 }
 
+pub(crate) fn log_renewal() {
+    tracing::warn!(
+        "gossip: peers compacted this member's counts while it was away. It shares them again \
+         under a new incarnation; hits that it admitted meanwhile may be lost"
+    );
+}
+
 /// When each warning may be logged again.
 #[derive(Debug, Default)]
 pub(crate) struct Warnings {
     clock_ns: u64,
     secret_ns: u64,
     retired_ns: u64,
+    /// For each capacity, its refusals when it was last logged, and when it may be again.
+    capacities: [(u64, u64); 4],
 }
 
 impl Warnings {
+    /// Logs the capacities that have dropped counts, other than those that the node reports itself.
+    pub(crate) fn check_capacities(&mut self, node: &Node, pump: &PumpStats, now_ns: u64) {
+        let refusals = [
+            (
+                node.stats().refused_origins,
+                "origins",
+                "raise the table size or max_cells",
+            ),
+            (
+                node.stats().refused_shelves,
+                "epochs",
+                "raise the table size or max_cells",
+            ),
+            (pump.bases_refused, "evicted_counts", "raise the table size"),
+            (
+                pump.early_refused,
+                "early_counts",
+                "check NTP on all members",
+            ),
+        ];
+        for ((refused, capacity, remedy), (logged, next_ns)) in
+            refusals.into_iter().zip(&mut self.capacities)
+        {
+            if refused > *logged && now_ns >= *next_ns {
+                tracing::warn!(
+                    capacity,
+                    dropped = refused - *logged,
+                    "gossip: a capacity is used up and counts are not shared; {remedy}"
+                );
+                (*logged, *next_ns) = (refused, now_ns + WARN_EVERY_NS);
+            }
+        }
+    }
+
     pub(crate) fn check(&mut self, node: &Node, clock_offset_ns: i64, now_ns: u64) {
         if clock_offset_ns.unsigned_abs() > CLOCK_OFFSET_WARN_NS && now_ns >= self.clock_ns {
             self.clock_ns = now_ns + WARN_EVERY_NS;

@@ -116,10 +116,6 @@ impl Machine {
         self.session.get()
     }
 
-    pub(crate) fn identity(&self) -> (u64, u64) {
-        (self.node.node, self.node.incarnation)
-    }
-
     pub(crate) fn first_snapshot(&self) -> DriverSnapshot {
         DriverSnapshot {
             node: self.node.node,

@@ -39,12 +39,11 @@ pub fn size_tunables(
 
 /// The epochs that a rule keeps. A token bucket's slots have one for hits and one for checkpoints.
 fn shelves(rule: &SubSpec) -> u32 {
-    let slots = if matches!(rule.plan, gabion_admit::Plan::Gcra(_)) {
-        gabion_node::Slot::LIVE + 1
-    } else {
-        0
+    let series = match rule.plan {
+        gabion_admit::Plan::Gcra(plan) => 2 + u32::from(plan.long_slot_ns().is_some()),
+        gabion_admit::Plan::Window(_) => 0,
     };
-    rule.plan.live_epochs() + 2 * slots
+    rule.plan.live_epochs() + series * (gabion_node::Slot::LIVE + 1)
 }
 
 /// The most memory, in bytes, that the table and its replication hold together.

@@ -5,12 +5,15 @@
 //! pump are made anew, under a higher session, over what is given. Nothing is said to the peers;
 //! for them it is as if the link had been silent for a moment.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{mpsc, Arc};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use arc_swap::ArcSwap;
 use gabion_discovery::PeerDiscovery;
-use gabion_node::LimiterSpec;
+use gabion_node::{LimiterSpec, Node, Progress};
 use gabion_table::SubSpec;
 use gabion_wire::KeyRing;
 
@@ -40,6 +43,17 @@ pub struct Replacer<T> {
     pub(crate) pause: Arc<AtomicBool>,
     pub(crate) paused: mpsc::Receiver<()>,
     pub(crate) next: mpsc::Sender<Option<Box<Next<T>>>>,
+    restored: Arc<Restored>,
+}
+
+/// What the driver's current node has taken over from the previous one, a state file and peers.
+#[derive(Default)]
+struct Restored {
+    /// Calls of [`Replacer::resume`].
+    asked: AtomicU64,
+    /// One more than those after which the table has received all counts.
+    done: AtomicU64,
+    retained: ArcSwap<BTreeSet<u64>>,
 }
 
 impl<T> Replacer<T> {
@@ -55,8 +69,29 @@ impl<T> Replacer<T> {
 
     /// Goes on, with something else or as before.
     pub fn resume(&self, next: Option<Next<T>>) {
+        // Relaxed: only this thread reads it.
+        self.restored.asked.fetch_add(1, Ordering::Relaxed);
         // Gone: the driver has ended, and needs nothing.
         let _ = self.next.send(next.map(Box::new));
+    }
+
+    /// Waits until the table has the counts that were saved or that peers offer, but at most for
+    /// `patience`. Returns whether it has.
+    pub fn wait_until_restored(&self, patience: Duration) -> bool {
+        let (asked, started) = (self.restored.asked.load(Ordering::Relaxed), Instant::now());
+        // Acquire: pairs with `Replaced::observe`.
+        while self.restored.done.load(Ordering::Acquire) <= asked {
+            if started.elapsed() >= patience {
+                return false;
+            }
+            std::thread::sleep(LOOK_EVERY);
+        }
+        true
+    }
+
+    /// The wire names of the limiters whose counts the driver keeps although the table lacks them.
+    pub fn retained_limiters(&self) -> Arc<BTreeSet<u64>> {
+        self.restored.retained.load_full()
     }
 }
 
@@ -65,6 +100,10 @@ pub(crate) struct Replaced<T> {
     pub(crate) pause: Arc<AtomicBool>,
     pub(crate) paused: mpsc::Sender<()>,
     pub(crate) next: mpsc::Receiver<Option<Box<Next<T>>>>,
+    restored: Arc<Restored>,
+    resumed: Cell<u64>,
+    /// [`Node::orders_head`] when the retained limiters were last listed.
+    listed_at: Cell<Option<u64>>,
 }
 
 /// What a pause ended with.
@@ -81,11 +120,29 @@ pub(crate) enum Rest<T> {
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 impl<T> Replaced<T> {
+    /// Reports the node's state to the [`Replacer`], after a turn that left nothing to do.
+    pub(crate) fn observe(&self, node: &Node) {
+        if node.is_restoring() {
+            return;
+        }
+        let head = Some(node.orders_head());
+        if self.listed_at.replace(head) != head {
+            let retained = node.retained_limiters().collect();
+            self.restored.retained.store(Arc::new(retained));
+        }
+        let (done, resumed) = (&self.restored.done, self.resumed.get());
+        if done.load(Ordering::Relaxed) <= resumed && node.progress() != Progress::Transferring {
+            done.store(resumed + 1, Ordering::Release);
+        }
+    }
+
     /// Rests until there is something to go on with.
     pub(crate) fn rest(&self, stopped: impl Fn() -> bool) -> Rest<T> {
         // Cleared before the answer: once answered, the caller may resume and pause again at once.
         self.pause.store(false, Ordering::Relaxed);
         let _ = self.paused.send(()); // nobody waits any more: the answer comes all the same
+        self.resumed.set(self.resumed.get() + 1);
+        self.listed_at.set(None);
         loop {
             match self.next.recv_timeout(LOOK_EVERY) {
                 Ok(Some(next)) => break Rest::With(next),
@@ -106,11 +163,15 @@ pub(crate) fn pair<T>() -> (Replacer<T>, Replaced<T>) {
         pause: Arc::clone(&pause),
         paused: answers,
         next,
+        restored: Arc::default(),
     };
     let replaced = Replaced {
         pause,
         paused,
         next: nexts,
+        restored: Arc::clone(&replacer.restored),
+        resumed: Cell::new(0),
+        listed_at: Cell::new(None),
     };
     (replacer, replaced)
 }

@@ -5,20 +5,21 @@
 //! kept until it has. I never block but in `wait`.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
 use gabion_discovery::{Health, PeerSet, SelfAddress};
 use gabion_node::{Effect, Input, Node, Note, Now, PeerView, Progress};
 use gabion_pump::{Counters, Pump};
+use gabion_wire::Origin;
 use tokio::sync::watch;
 
 use crate::batch::{Batch, Inbox};
 use crate::clock::{difference_ns, monotonic_ns, Steering};
 use crate::driver::Shared;
 use crate::entropy::Entropy;
-use crate::health::{becomes_ready, Warnings};
+use crate::health::{becomes_ready, log_renewal, Warnings};
 use crate::limits::{
     BURST_PAUSE_MAX_NS, EFFECTS_PER_TURN, FAREWELL_NS, POLL_MAX_NS, POLL_MIN_NS, RECEIVES_PER_TURN,
     SENDS_PER_TURN, SNAPSHOT_EVERY_NS, SNAPSHOT_PER_RULE_NS, TIMER_EARLY_NS,
@@ -26,6 +27,7 @@ use crate::limits::{
 use crate::machine::Machine;
 use crate::orders::{Desk, Told};
 use crate::port::{Port, Step};
+use crate::replace::Replaced;
 use crate::socket::{canonical, here, Binder};
 use crate::state::{Jobs, StateLink, FLUSH_MAX_NS};
 use crate::stats::{DriverSnapshot, DriverStats};
@@ -127,14 +129,14 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
     }
 
     /// Runs until it is told to stop or to rest.
-    pub(crate) async fn run(&mut self, pause: &AtomicBool) -> End {
+    pub(crate) async fn run(&mut self, replaced: &Replaced<T>) -> End {
         loop {
             if *self.stopped.borrow() || self.stopped.has_changed().is_err() {
                 self.hand_over().await;
                 self.farewell(Some(Input::Leave)).await;
                 return End::Stopped;
             }
-            if pause.load(Ordering::Relaxed) {
+            if replaced.pause.load(Ordering::Relaxed) {
                 self.farewell(None).await;
                 let fresh = Port::new(self.lasting.bound.unwrap_or(self.machine.bind));
                 self.lasting.port = Some(std::mem::replace(&mut self.port, fresh));
@@ -144,6 +146,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
                 // Much to do: let discovery's task run, then go on.
                 tokio::task::yield_now().await;
             } else {
+                replaced.observe(&self.node);
                 self.wait().await;
             }
         }
@@ -295,7 +298,11 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         }
         self.backoff
             .start_poll(&self.shared.waker, self.node.peer_count(), now.mono_ns);
+        let was_retired = self.node.is_retired();
         let turn = self.pump.turn(self.table, &mut self.node, now);
+        if was_retired && !self.node.is_retired() {
+            log_renewal();
+        }
         if let Some(jobs) = self.state.as_mut().filter(|_| !turn.idle) {
             jobs.note_change();
         }
@@ -456,6 +463,8 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         }
         self.warnings
             .check(&self.node, self.clock_offset_ns, mono_ns);
+        self.warnings
+            .check_capacities(&self.node, &self.pump.stats(), mono_ns);
     }
 
     fn publish_if_due(&mut self, mono_ns: u64) {
@@ -465,7 +474,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         let interval_ns = SNAPSHOT_PER_RULE_NS * self.machine.names.len() as u64;
         self.snapshot_due_ns = mono_ns.saturating_add(interval_ns.max(SNAPSHOT_EVERY_NS));
         self.check_health(mono_ns);
-        let (node, incarnation) = self.machine.identity();
+        let Origin { node, incarnation } = self.node.origin();
         let bounds = self.node.bounds(self.now());
         self.shared.snapshot.store(Arc::new(DriverSnapshot {
             bounds,

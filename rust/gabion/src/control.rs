@@ -100,9 +100,11 @@ impl Registry {
     pub fn board(&self, rules: &RuleTable) -> Arc<Switches> {
         let board = Arc::new(Switches::new(rules));
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
-        for (limiter, era) in &all.eras {
-            let (limiter, era) = (*limiter, *era);
-            board.take(Order::Era { limiter, era });
+        for (names, word) in board.eras.names.iter().zip(&board.eras.words) {
+            if let Some((&limiter, &era)) = all.eras.get_key_value(&names.0) {
+                let orders = applied(Orders::default(), Order::Era { limiter, era });
+                word.store(orders.word(), Ordering::Relaxed); // not shared yet
+            }
         }
         for (flag, share) in &all.flags {
             let (flag, share) = (*flag, *share);

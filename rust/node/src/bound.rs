@@ -156,7 +156,7 @@ impl Estimate<'_> {
 
     fn reach(&self, now_ns: u64) -> Reach {
         let mut reach = Reach {
-            unreachable: 0,
+            unreachable: self.cx.peers_left_out,
             unreachable_ns: 0,
             reached: 0,
             lags: BTreeMap::new(),
@@ -259,8 +259,12 @@ impl Estimate<'_> {
         let reached = all
             .saturating_add(self.misdated_milli(limiter, reach, now_ns))
             .div_ceil(MILLI);
-        let unreachable = (reach.unreachable * limit)
-            .saturating_add(refill(reach.unreachable_ns).div_ceil(MILLI));
+        // With counts missing, any peer may have admitted the limit unseen. spec: bnd-13
+        let lacks_counts = self.cx.cells.lacks_counts(limiter, self.cx.now.cluster_ns);
+        let unseen = reach.unreachable + if lacks_counts { reach.reached } else { 0 };
+        let reached = if lacks_counts { 0 } else { reached };
+        let unreachable =
+            (unseen * limit).saturating_add(refill(reach.unreachable_ns).div_ceil(MILLI));
         let held_back = held.saturating_mul(reach.reached).min(reached);
         RuleBound {
             bound_hits: reached.saturating_add(unreachable),
@@ -306,7 +310,7 @@ impl Estimate<'_> {
 
     pub(crate) fn estimate(&self, now: Now) -> Bounds {
         let reach = self.reach(now.mono_ns);
-        let rules = (0..self.cx.limiters.len()).filter_map(|index| {
+        let rules = (0..self.cx.limiters.configured()).filter_map(|index| {
             let limiter = RuleIdx::try_from(index).ok()?;
             Some(self.bound_of(limiter, self.cx.limiters.get(index)?, &reach, now.mono_ns))
         });

@@ -1,9 +1,11 @@
 //! Decides which departed origins to retire, and when. spec: rep-21
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use gabion_wire::Origin;
 
+use crate::incarnation::{dated_incarnation, DATED};
 use crate::limits::SECOND;
 
 /// Fewer departed origins are not worth a pass over the store.
@@ -71,6 +73,31 @@ impl Compactor {
             ripe.clear();
         }
         ripe
+    }
+
+    /// The ranges that retire the `ripe` origins of the last review, which must be dated. They take
+    /// in every older incarnation that has not shown itself within an hour of its start, so the
+    /// retired set has gaps only for members that may be running. spec: rep-24
+    pub(crate) fn ranges(&self, ripe: &[Origin], me: Origin, cluster_ns: u64) -> Vec<Range<u64>> {
+        let Some(newest) = ripe.iter().map(|origin| origin.incarnation).max() else {
+            return Vec::new();
+        };
+        let end = newest.min(dated_incarnation(cluster_ns.saturating_sub(SILENT_NS), 0));
+        let unripe = self
+            .settled
+            .keys()
+            .filter(|origin| ripe.binary_search(origin).is_err());
+        let running = unripe.chain([&me]).map(|origin| origin.incarnation);
+        let spared: BTreeSet<u64> = running.chain(self.protected.keys().copied()).collect();
+        let (mut ranges, mut start) = (Vec::new(), DATED.start);
+        for gap in spared.range(DATED.start..end).copied().chain([end]) {
+            ranges.extend((start < gap).then_some(start..gap));
+            start = gap + 1;
+        }
+        let recent = ripe.iter().map(|origin| origin.incarnation);
+        let recent = recent.filter(|at| *at >= end && !spared.contains(at));
+        ranges.extend(recent.map(|at| at..at + 1));
+        ranges
     }
 }
 

@@ -13,7 +13,7 @@ use crate::outbox::Outbox;
 use crate::slot::Slot;
 use crate::stats::NodeStats;
 use crate::store::origins::OriginIdx;
-use crate::store::{Cells, Refused};
+use crate::store::{Cells, Refused, Shelf};
 
 pub(crate) struct Context {
     pub(crate) me: Origin,
@@ -22,6 +22,8 @@ pub(crate) struct Context {
     pub(crate) now: Now,
     /// Members that share an error budget, this one included.
     pub(crate) members: u64,
+    /// Addresses of the peer set that got no link.
+    pub(crate) peers_left_out: u64,
     /// One last frame per peer, then nothing.
     pub(crate) leaving: bool,
     pub(crate) cells: Cells,
@@ -52,6 +54,7 @@ impl Context {
                 cluster_ns: now_ns,
             },
             members: 1,
+            peers_left_out: 0,
             leaving: false,
             cells: Cells::new(&t, &limiters),
             due: Due::default(),
@@ -73,6 +76,17 @@ impl Context {
     /// A remote count of a cell rose: its total is told once, when polled.
     pub(crate) fn tell(&mut self, id: u32) {
         self.outbox.total_rose(&mut self.cells, id);
+    }
+
+    /// The same for a rise by hits that may be old. spec: bkt-9
+    pub(crate) fn tell_undated(&mut self, shelf: u32, id: u32) {
+        self.tell(id);
+        let is_legacy =
+            |s: &&Shelf| Slot::of(s.epoch).is_none() && self.limiters.series(s.limiter).is_some();
+        if let Some(s) = self.cells.shelf(shelf).filter(is_legacy) {
+            self.outbox
+                .mark_undated((s.limiter, self.cells.cell(id).key(), s.epoch));
+        }
     }
 
     pub(crate) fn refused(&mut self, why: Refused, origin: Option<Origin>) {

@@ -5,6 +5,7 @@
 //! marker12 | minutes since 1970, 26 bits | random26
 //! ```
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::limits::SECOND;
@@ -21,9 +22,67 @@ pub fn dated_incarnation(now_ns: u64, random: u64) -> u64 {
     DATED.start | minutes << RANDOM_BITS | random >> (64 - RANDOM_BITS)
 }
 
+/// A set of incarnations, as ranges that neither overlap nor touch.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Ranges(BTreeMap<u64, u64>);
+
+impl Ranges {
+    /// The range that holds `incarnation`.
+    pub(crate) fn around(&self, incarnation: u64) -> Option<Range<u64>> {
+        let (start, end) = self.0.range(..=incarnation).next_back()?;
+        (incarnation < *end).then_some(*start..*end)
+    }
+
+    pub(crate) fn covers(&self, range: &Range<u64>) -> bool {
+        self.around(range.start)
+            .is_some_and(|held| range.end <= held.end)
+    }
+
+    /// The ranges that `range` overlaps or touches.
+    pub(crate) fn touching(&self, range: &Range<u64>) -> Vec<Range<u64>> {
+        let before = self.0.range(..=range.end).rev();
+        let touching = before.take_while(|(_, end)| **end >= range.start);
+        touching.map(|(start, end)| *start..*end).collect()
+    }
+
+    /// Adds `range`, and returns the range that it has become a part of.
+    pub(crate) fn insert(&mut self, mut range: Range<u64>) -> Range<u64> {
+        for old in self.touching(&range) {
+            self.0.remove(&old.start);
+            range = range.start.min(old.start)..range.end.max(old.end);
+        }
+        self.0.insert(range.start, range.end);
+        range
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Range<u64>> + '_ {
+        self.0.iter().map(|(start, end)| *start..*end)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ranges_hold_what_a_set_of_numbers_would() {
+        let (mut ranges, mut set) = (Ranges::default(), [false; 400]);
+        for n in 0..60 {
+            let start = n * 137 % 380;
+            let range = start..start + 1 + n % 13;
+            let held = range.clone().all(|i| set[usize::try_from(i).unwrap()]);
+            assert_eq!(ranges.covers(&range), held);
+            range
+                .clone()
+                .for_each(|i| set[usize::try_from(i).unwrap()] = true);
+            ranges.insert(range);
+            assert!((0..)
+                .zip(set)
+                .all(|(i, held)| ranges.around(i).is_some() == held));
+            let runs = set.chunk_by(|a, b| a == b).filter(|run| run[0]);
+            assert_eq!(ranges.iter().count(), runs.count());
+        }
+    }
 
     #[test]
     fn a_later_minute_gives_a_higher_number_whatever_is_drawn() {

@@ -33,6 +33,7 @@ mod registers;
 mod repair;
 mod replication;
 mod resets;
+mod retirement;
 mod slot;
 mod stalls;
 mod stats;

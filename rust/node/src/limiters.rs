@@ -11,7 +11,9 @@ use crate::slot::Slot;
 /// Dereferences to the limiters, in the order of their indexes.
 #[derive(Debug)]
 pub(crate) struct Limiters {
+    /// The configured ones, then those that are retained for peers or a state file.
     specs: Vec<LimiterSpec>,
+    configured: usize,
     by_name: BTreeMap<u64, RuleIdx>,
     /// Wire name, width and rate of the slots of replayed token buckets.
     buckets: BTreeMap<RuleIdx, (u64, Slot)>,
@@ -38,10 +40,38 @@ impl Limiters {
         }
         Limiters {
             shortest_epoch_ns: specs.iter().map(|s| s.epoch_ns).min().unwrap_or(SECOND),
+            configured: specs.len(),
             specs,
             by_name,
             buckets: BTreeMap::new(),
         }
+    }
+
+    pub(crate) fn configured(&self) -> usize {
+        self.configured
+    }
+
+    /// Adds a limiter that is not configured; `None` when every index is taken.
+    pub(crate) fn push(&mut self, spec: LimiterSpec) -> Option<RuleIdx> {
+        let index = RuleIdx::try_from(self.len())
+            .ok()
+            .filter(|_| self.len() < MAX_LIMITERS)?;
+        self.by_name.insert(spec.short, index);
+        self.specs.push(spec);
+        Some(index)
+    }
+
+    /// The index of a limiter that was added by [`Limiters::push`].
+    pub(crate) fn added(&self, name: u64) -> Option<RuleIdx> {
+        self.named(name)
+            .filter(|index| usize::from(*index) >= self.configured)
+    }
+
+    /// Makes the name of an added limiter unknown again. Its index is not reused.
+    pub(crate) fn forget(&mut self, name: u64) -> Option<RuleIdx> {
+        self.added(name).inspect(|_| {
+            self.by_name.remove(&name);
+        })
     }
 
     pub(crate) fn shortest_epoch_ns(&self) -> u64 {

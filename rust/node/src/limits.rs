@@ -21,6 +21,8 @@ pub(crate) const INDEX_DEPTH_MAX: u8 = 20;
 pub const FUTURE_EPOCHS_MAX: u64 = 2;
 /// Epochs behind the live ones that are still accepted and kept. spec: time-5
 pub const GRACE_EPOCHS: u64 = 1;
+/// The longest that this grace lasts, nanoseconds. spec: time-5
+pub(crate) const GRACE_MAX_NS: u64 = 24 * 3_600 * SECOND;
 /// Frames that may be unacknowledged on one link. spec: link-8
 pub const MAX_IN_FLIGHT: usize = 64;
 /// Frames after which an ack is owed at once. spec: link-7
@@ -51,11 +53,12 @@ pub const MAX_LIMITERS: usize = u16::MAX as usize;
 /// Answers to an unproven source are at most this many times what it sent. spec: link-4
 pub const UNPROVEN_REPLY_FACTOR: u64 = 3;
 
-/// Reset eras a member keeps, whether it has the limiter or not. spec: ord-6
+/// Reset generations that every release keeps. This one has as many as key resets. spec: ord-6
 pub const MAX_ERAS: usize = 1_024;
 /// Flags a member keeps, whether it knows the flag or not. spec: ord-6
 pub const MAX_FLAGS: usize = 1_024;
-/// Key resets (one per key and epoch) that a member keeps, and as many retirements. spec: ord-15
+/// Key resets (one per key and epoch) that a member keeps with the smallest cell budget, and as
+/// many retirements. spec: ord-15
 pub const MAX_TOMBSTONES: usize = 4_096;
 /// Eras and flags in one frame: beside the largest, half a frame is left for rows.
 pub(crate) const REGISTERS_PER_FRAME: usize = 24;

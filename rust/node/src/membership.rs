@@ -104,6 +104,10 @@ impl Membership {
         self.links.get_mut(at)
     }
 
+    pub(crate) fn session(&self) -> u32 {
+        self.session
+    }
+
     pub(crate) fn is_signed(&self) -> bool {
         self.keys.is_some()
     }

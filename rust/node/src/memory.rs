@@ -1,7 +1,7 @@
 //! Derives the node's capacities from one cell budget, and states the memory they allow.
 //! spec: rep-14
 
-use crate::limits::{Tunables, FUTURE_EPOCHS_MAX, GRACE_EPOCHS};
+use crate::limits::{Tunables, FUTURE_EPOCHS_MAX, GRACE_EPOCHS, MAX_TOMBSTONES};
 
 /// Per cell: the record (30), index slots at their lowest load (14), queued totals (8).
 const CELL_BYTES: u64 = 52;
@@ -13,6 +13,14 @@ const SHELF_BYTES: u64 = 640;
 const SUM_BYTES: u64 = 60;
 /// Per limiter: its settings, wire name, usage counters and own hit rate.
 const LIMITER_BYTES: u64 = 384;
+/// Origins have 16-bit indexes, and archives need some of them.
+const ORIGINS_MAX: u32 = 60_000;
+/// Per origin: its name, in both directions.
+const ORIGIN_BYTES: u64 = 96;
+/// A reset generation, a key reset and a retirement, each with its entry in the register log.
+const REGISTER_BYTES: u64 = 768;
+/// Origins whose digests a shelf has on average, and shelves that an origin has.
+pub(crate) const SUMS_PER_SHELF: u64 = 8;
 /// Everything that does not grow with keys or rules: links, hit rates, origins, repairs,
 /// forwarding buffers and registers.
 const FIXED_BYTES: u64 = 12 << 20;
@@ -28,9 +36,22 @@ impl Tunables {
         let epochs = u32::try_from(epochs).unwrap_or(u32::MAX);
         self.max_cells = cells;
         self.max_chunks = cells.saturating_mul(2);
-        self.max_shelves = epochs.clamp(256, defaults.max_shelves.max(cells / 4));
+        self.max_shelves = epochs.clamp(256, Tunables::most_shelves(cells));
+        self.max_origins = u16::try_from((cells / 32).min(ORIGINS_MAX))
+            .unwrap_or(u16::MAX)
+            .max(defaults.max_origins);
         self.dirty_log_entries = defaults.dirty_log_entries.min(cells.max(1 << 16));
         self.urgent_rows = defaults.urgent_rows.min(cells as usize);
+    }
+
+    /// The most shelves that a cell budget allows, however many limiters there are.
+    pub(crate) fn most_shelves(cells: u32) -> u32 {
+        Tunables::default().max_shelves.max(cells / 4)
+    }
+
+    /// The most reset generations, key resets and retirements, each. spec: ord-6, ord-15
+    pub(crate) fn max_registers(&self) -> usize {
+        MAX_TOMBSTONES.max(self.max_cells as usize / 128)
     }
 
     /// The most heap memory that a node with these tunables holds, whatever keys it is given.
@@ -43,12 +64,15 @@ impl Tunables {
             + CHUNK_BYTES * u64::from(self.max_chunks)
             + SHELF_BYTES * u64::from(self.max_shelves)
             + SUM_BYTES * self.max_origin_sums()
+            + ORIGIN_BYTES * u64::from(self.max_origins)
+            + REGISTER_BYTES * (self.max_registers() - MAX_TOMBSTONES) as u64
             + LIMITER_BYTES * limiters as u64
     }
 
     /// Most (limiter, epoch, origin) digests held at once.
     pub(crate) fn max_origin_sums(&self) -> u64 {
         let (shelves, origins) = (u64::from(self.max_shelves), u64::from(self.max_origins));
-        (shelves * origins).min(8 * (shelves + origins) + u64::from(self.max_chunks) / 8)
+        let typical = shelves + origins.min(Tunables::default().max_origins.into());
+        (shelves * origins).min(SUMS_PER_SHELF * typical + u64::from(self.max_chunks) / 8)
     }
 }

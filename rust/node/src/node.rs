@@ -6,6 +6,8 @@
 mod counts;
 mod orders;
 mod receive;
+mod retention;
+mod retirement;
 mod status;
 mod timers;
 mod transmit;
@@ -40,6 +42,9 @@ pub struct Node {
     /// The ack delay as configured; the one in the context follows the rounds.
     ack_delay_ns: u64,
     restoring: bool,
+    handing_over: bool,
+    /// Monotonic time at which this node was made.
+    started_ns: u64,
 }
 
 impl std::fmt::Debug for Node {
@@ -63,7 +68,7 @@ impl Node {
             replication: Replication::new(&cx.t),
             repair: Repairer::default(),
             forwarding: Forwarding::default(),
-            registers: Registers::default(),
+            registers: Registers::new(cx.t.max_registers()),
             clock: Clock::new(&cx.t, cx.limiters.shortest_epoch_ns(), cx.me.node, now_ns),
             compactor: Compactor::default(),
             flows: Flows::default(),
@@ -71,6 +76,8 @@ impl Node {
             timers: Timers::default(),
             ack_delay_ns: cx.t.ack_delay_ns,
             restoring: false,
+            handing_over: false,
+            started_ns: now_ns,
             cx,
         }
     }
@@ -83,7 +90,7 @@ impl Node {
         self.membership.start_session(session, &mut self.cx);
         self.dispatch_events();
         self.repair.restart_full_lists();
-        self.cx.leaving = false;
+        (self.cx.leaving, self.handing_over) = (false, false);
     }
 
     /// Takes one input.
@@ -134,8 +141,16 @@ impl Node {
     /// until [`Node::has_handed_over`].
     pub fn hand_over(&mut self, now: Now) {
         self.told(now);
+        self.handing_over = true;
+        self.membership.announce_status(&mut self.cx);
+        let has_orphans = self.retain_orphans();
+        self.begin_hand_over(has_orphans);
+    }
+
+    fn begin_hand_over(&mut self, everything: bool) {
+        let (forwarding, cx) = (&mut self.forwarding, &mut self.cx);
         self.replication
-            .begin_hand_over(&mut self.forwarding, &self.membership, &mut self.cx);
+            .begin_hand_over(everything, forwarding, &self.membership, cx);
     }
 
     fn told(&mut self, now: Now) {

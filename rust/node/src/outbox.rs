@@ -21,6 +21,8 @@ pub(crate) struct Outbox {
     totals: VecDeque<u32>,
     max_cells: usize,
     resets: BTreeSet<(RuleIdx, Key)>,
+    /// Legacy totals of token buckets that rose by hits of unknown age.
+    undated: BTreeSet<(RuleIdx, Key, u64)>,
     notes: Notes,
 }
 
@@ -52,6 +54,14 @@ impl Outbox {
 
     pub(crate) fn take_resets(&mut self) -> BTreeSet<(RuleIdx, Key)> {
         std::mem::take(&mut self.resets)
+    }
+
+    pub(crate) fn mark_undated(&mut self, total: (RuleIdx, Key, u64)) {
+        self.undated.insert(total);
+    }
+
+    pub(crate) fn take_undated(&mut self, total: (RuleIdx, Key, u64)) -> bool {
+        self.undated.remove(&total)
     }
 
     pub(crate) fn has_totals(&self) -> bool {
@@ -101,6 +111,7 @@ impl Outbox {
                 });
             }
         }
+        self.undated.clear();
         None
     }
 }

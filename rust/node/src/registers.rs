@@ -13,7 +13,7 @@ use thiserror::Error;
 
 mod tombstones;
 
-use crate::limits::{MAX_ERAS, MAX_FLAGS, REGISTERS_PER_FRAME};
+use crate::limits::{MAX_FLAGS, REGISTERS_PER_FRAME};
 use crate::Now;
 pub(crate) use tombstones::Tombstones;
 
@@ -113,8 +113,9 @@ enum Name {
 }
 
 /// All registers of a member.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Registers {
+    max_eras: usize,
     /// Value and place in the log.
     eras: BTreeMap<u64, (u32, u64)>,
     flags: BTreeMap<u64, (FlagValue, u64)>,
@@ -125,6 +126,18 @@ pub(crate) struct Registers {
 }
 
 impl Registers {
+    /// With space for `max` reset generations, as many key resets and as many retirements.
+    pub(crate) fn new(max: usize) -> Self {
+        Registers {
+            max_eras: max,
+            eras: BTreeMap::new(),
+            flags: BTreeMap::new(),
+            tombstones: Tombstones::new(max),
+            log: BTreeMap::new(),
+            head: 0,
+        }
+    }
+
     /// The place of the latest change; 0 before the first.
     pub(crate) fn head(&self) -> u64 {
         self.head
@@ -186,7 +199,7 @@ impl Registers {
             Some((known, _)) if *known > era => return Merged::Older,
             Some((_, place)) => Some(*place),
             None if era == 0 => return Merged::Same,
-            None if self.eras.len() >= MAX_ERAS => return Merged::Refused,
+            None if self.eras.len() >= self.max_eras => return Merged::Refused,
             None => None,
         };
         let place = self.place(place, Name::Era(limiter));
@@ -215,8 +228,11 @@ impl Registers {
 
     pub(crate) fn merge_tombstone(&mut self, tombstone: Tombstone) -> Merged {
         match self.tombstones.insert(tombstone, self.head + 1) {
-            Ok(superseded) => {
-                self.place(superseded, Name::Tombstone(tombstone));
+            Ok((stored, superseded)) => {
+                for place in superseded {
+                    self.log.remove(&place);
+                }
+                self.place(None, Name::Tombstone(stored));
                 Merged::Newer
             }
             Err(unchanged) => unchanged,
@@ -308,6 +324,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+    use crate::limits::MAX_ERAS;
 
     fn era(limiter: u64, era: u32) -> EraEntry {
         EraEntry { limiter, era }
@@ -330,7 +347,7 @@ mod tests {
         for turn in 0..24usize {
             // All orders of four: by factorial digits.
             let mut left: Vec<usize> = (0..4).collect();
-            let mut r = Registers::default();
+            let mut r = Registers::new(MAX_ERAS);
             for (i, base) in [(turn / 6, 4), (turn / 2 % 3, 3), (turn % 2, 2), (0, 1)] {
                 assert_eq!(left.len(), base);
                 let at = left.remove(i);
@@ -346,7 +363,7 @@ mod tests {
 
     #[test]
     fn the_log_has_one_place_per_register_and_a_cursor_sees_every_change() {
-        let mut r = Registers::default();
+        let mut r = Registers::new(MAX_ERAS);
         assert_eq!(r.merge_era(era(1, 1)), Merged::Newer);
         assert_eq!(r.merge_flag(flag(1, 1, 1, None)), Merged::Newer);
         let cursor = r.head();
@@ -365,7 +382,7 @@ mod tests {
     #[test]
     fn what_does_not_fit_is_refused_and_known_names_go_on() {
         let names = MAX_ERAS as u64;
-        let mut r = Registers::default();
+        let mut r = Registers::new(MAX_ERAS);
         for n in 0..names {
             assert_eq!(r.merge_era(era(n, 1)), Merged::Newer);
             assert_eq!(r.merge_flag(flag(n, 1, 1, None)), Merged::Newer);
@@ -389,13 +406,13 @@ mod tests {
 
     #[test]
     fn a_member_that_heard_nothing_yet_still_raises_above_what_the_others_have() {
-        let mut old = Registers::default();
+        let mut old = Registers::new(MAX_ERAS);
         for now in [100, 101, 101, 101] {
             let next = old.next_era(1, now).unwrap();
             assert_eq!(old.merge_era(era(1, next)), Merged::Newer);
         }
         assert_eq!(old.era(1), 103);
-        let fresh = Registers::default();
+        let fresh = Registers::new(MAX_ERAS);
         assert!(fresh.next_era(1, 200).unwrap() > old.era(1));
         old.merge_era(era(1, u32::MAX));
         assert_eq!(old.next_era(1, 300), Err(OrderError::Exhausted));

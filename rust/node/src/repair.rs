@@ -170,6 +170,11 @@ impl Repairer {
         })
     }
 
+    /// Whether rows of a scope that arrive on a link may be the answer to a repair.
+    pub(crate) fn awaits(&self, at: usize, subject: (u16, u64, Origin)) -> bool {
+        self.repairs.awaits(at, subject)
+    }
+
     /// Rows of a scope arrived: a repair of it is being answered.
     pub(crate) fn repair_progressed(
         &mut self,

@@ -55,23 +55,17 @@ impl Counter<'_> {
         shelves.filter_map(|(epoch, shelf)| Some((epoch, self.cells.find(shelf, self.key)?)))
     }
 
-    fn each_value(&self, id: u32, mut f: impl FnMut(u32)) {
-        if let own @ 1.. = self.cells.cell(id).own {
-            f(own);
-        }
-        self.cells.each_origin(id, &mut |_, value| f(value));
-    }
-
     /// All hits of a cell, or its highest checkpoint.
     fn level(&self, epoch: u64, id: u32) -> u64 {
         let Some(slot) = Slot::of(epoch) else {
             return self.cells.total(id);
         };
         let mut level = 0;
-        self.each_value(id, |value| match slot.decode(epoch, value) {
-            Record::Hits { hits, .. } => level += u64::from(hits),
-            Record::Checkpoint(debt) => level = level.max(debt),
-        });
+        self.cells
+            .each_value(id, |value| match slot.decode(epoch, value) {
+                Record::Hits { hits, .. } => level += u64::from(hits),
+                Record::Checkpoint(debt) => level = level.max(debt),
+            });
         level
     }
 
@@ -127,10 +121,13 @@ impl Counter<'_> {
                 continue;
             };
             match emptied_ns {
-                None => self.each_value(id, |value| f(slot, slot.decode(epoch, value))),
+                None => self
+                    .cells
+                    .each_value(id, |value| f(slot, slot.decode(epoch, value))),
                 Some(at_ns) if at_ns < slot.after_ns(1) => {
                     let mut records = Vec::new();
-                    self.each_value(id, |value| records.push(slot.decode(epoch, value)));
+                    self.cells
+                        .each_value(id, |value| records.push(slot.decode(epoch, value)));
                     forgive(&mut records, self.forgiven(epoch), at_ns);
                     records.into_iter().for_each(|record| f(slot, record));
                 }

@@ -49,6 +49,13 @@ impl Slot {
     /// The largest rate code.
     pub const RATE_MAX: u16 = 0x7ff;
 
+    /// Stands in for the slots of a bucket that this member does not write.
+    pub(crate) const SHORTEST: Slot = Slot {
+        start_ns: 0,
+        width_ns: 2 * UNIT_NS,
+        rate: 0,
+    };
+
     /// The slot of the same width and rate that holds `at_ns`.
     pub fn at(self, at_ns: u64) -> Slot {
         Slot {
@@ -126,6 +133,28 @@ pub(crate) fn hits_between(epoch: u64, old: u32, new: u32) -> u32 {
         Some(Record::Checkpoint(_)) => 0,
     };
     hits(new).saturating_sub(hits(old))
+}
+
+/// One count of any epoch for two, 0 being none. The hits of a slot are dated by the earlier first
+/// one, so the result never causes more debt than its parts. spec: rep-24
+pub(crate) fn combine(epoch: u64, a: u64, b: u64) -> u64 {
+    let Some(slot) = Slot::of(epoch).filter(|_| a > 0 && b > 0) else {
+        return a + b;
+    };
+    let record = |value: u64| slot.decode(epoch, u32::try_from(value).unwrap_or(u32::MAX));
+    match (record(a), record(b)) {
+        (
+            Record::Hits { hits, first_ns },
+            Record::Hits {
+                hits: more,
+                first_ns: other_ns,
+            },
+        ) => {
+            let (hits, first_ns) = (hits.saturating_add(more), first_ns.min(other_ns));
+            slot.encode(Record::Hits { hits, first_ns }).1.into()
+        }
+        _ => a.max(b),
+    }
 }
 
 /// Exact below 2^(`bits` + 1).

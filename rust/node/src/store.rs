@@ -15,16 +15,19 @@ mod digest;
 mod evict;
 mod expiry;
 mod index;
+mod losses;
 pub(crate) mod origins;
 mod pool;
+mod retained;
 mod shelf;
 mod usage;
 mod whole;
 
 use crate::api::LimiterSpec;
 use crate::limits::Tunables;
+use crate::slot::Slot;
 use crate::store::origins::{OriginIdx, Origins, NO_ORIGIN};
-use archive::Retired;
+use archive::{Retired, Role};
 use evict::{Claim, Resource};
 use index::{Index, Remains};
 use pool::Pool;
@@ -145,10 +148,14 @@ pub(crate) struct Cells {
     chunks: Pool<Chunk>,
     origins: Origins,
     retired: Retired,
+    /// For limiters that have lost counts, the cluster time until which those would have counted.
+    losses: BTreeMap<u16, u64>,
     count: u32,
     /// Origin digests that may still be created.
     sums_left: u64,
     max_shelves: u32,
+    /// How many more shelves retained limiters may add to `max_shelves`.
+    spare_shelves: u32,
     share: u32,
 }
 
@@ -156,7 +163,7 @@ impl Cells {
     pub(crate) fn new(t: &Tunables, limiters: &[LimiterSpec]) -> Cells {
         let share =
             u64::from(t.max_cells) * u64::from(t.origin_share_ppm.min(1_000_000)) / 1_000_000;
-        Cells {
+        let mut cells = Cells {
             shelves: Vec::new(),
             free_shelves: Vec::new(),
             by_epoch: BTreeMap::new(),
@@ -173,11 +180,18 @@ impl Cells {
             chunks: Pool::new(t.max_chunks.min(CHAIN_END)),
             origins: Origins::new(t.max_origins),
             retired: Retired::default(),
+            losses: BTreeMap::new(),
             count: 0,
             sums_left: t.max_origin_sums(),
             max_shelves: t.max_shelves,
+            spare_shelves: Tunables::most_shelves(t.max_cells).saturating_sub(t.max_shelves),
             share: u32::try_from(share).unwrap_or(u32::MAX).max(1),
-        }
+        };
+        let retained = limiters
+            .iter()
+            .filter(|spec| spec.digest == LimiterSpec::UNLISTED);
+        retained.for_each(|spec| cells.add_shelves_for(spec));
+        cells
     }
 
     pub(crate) fn origins(&self) -> &Origins {
@@ -240,6 +254,7 @@ impl Cells {
             return Ok(at);
         }
         if self.by_epoch.len() >= self.max_shelves as usize && !self.drop_ended_shelf(None) {
+            self.note_loss(limiter, epoch);
             return Err(Refused::Shelves);
         }
         let (archive, own_role) = self.retired.summary(self.span_ms(limiter, epoch));
@@ -254,6 +269,7 @@ impl Cells {
             origins: Vec::new(),
             index: Index::new(),
             lossy: false,
+            has_late_counts: false,
             chunk_count: 0,
             cell_count: 0,
         };
@@ -403,7 +419,10 @@ impl Cells {
         origin: OriginIdx,
         count: u32,
     ) -> Result<(), Refused> {
-        self.sum_of(shelf, origin).ok_or(Refused::Origins)?;
+        if self.sum_of(shelf, origin).is_none() {
+            self.note_loss_on(shelf);
+            return Err(Refused::Origins);
+        }
         let (at, slot) = match gap {
             Some(place) => place,
             None => {
@@ -457,6 +476,7 @@ impl Cells {
                     s.origins.reserve_exact(s.origins.len() / 4 + 1);
                 }
                 self.origins.hold(origin);
+                s.has_late_counts |= role == Role::Retired;
                 s.origins.insert(
                     i,
                     OriginSum {
@@ -485,7 +505,8 @@ impl Cells {
 
     /// Sum of all origins but this incarnation.
     pub(crate) fn remote_total(&self, id: u32) -> u64 {
-        if let Some(shelf) = self.shelf(self.cell(id).shelf).filter(|s| s.archive != 0) {
+        let overlaps = |s: &&Shelf| s.overlaps_archive() && Slot::of(s.epoch).is_none();
+        if let Some(shelf) = self.shelf(self.cell(id).shelf).filter(overlaps) {
             return self.compacted_total(shelf, id);
         }
         let mut total = 0u64;

@@ -31,6 +31,8 @@ struct Bucket {
     plan: GcraPlan,
     /// The width and rate of the slots that this member writes.
     series: Slot,
+    /// Wider slots for checkpoints, if a debt can outlast those. spec: bkt-11
+    long: Option<Slot>,
 }
 
 /// What one step works on.
@@ -64,7 +66,10 @@ impl Buckets {
                     width_ns,
                     rate,
                 };
-                Some((rule, Bucket { plan, series }))
+                let long = plan
+                    .long_slot_ns()
+                    .map(|width_ns| Slot { width_ns, ..series });
+                Some((rule, Bucket { plan, series, long }))
             }
             _ => None,
         };
@@ -80,6 +85,10 @@ impl Buckets {
 
     pub(crate) fn start(&mut self, now: Now) {
         self.started_ns = now.mono_ns;
+    }
+
+    pub(crate) fn forget_bases(&mut self, tunables: &Tunables) {
+        self.bases = Bases::new(tunables.bases_max);
     }
 
     pub(crate) fn register(&self, node: &mut Node) {
@@ -166,7 +175,8 @@ impl Buckets {
         key: Key,
         own_row: bool,
     ) {
-        let Some(&Bucket { plan, series }) = self.rules.get(&rule).filter(|_| key != RATE_RAISED)
+        let Some(&Bucket { plan, series, long }) =
+            self.rules.get(&rule).filter(|_| key != RATE_RAISED)
         else {
             return;
         };
@@ -187,7 +197,8 @@ impl Buckets {
         debt = debt.max(replayed.debt_ticks());
         let level = m.table.merge_level(rule, key, debt, now_ns);
         // spec: bkt-6
-        let tolerance = (plan.depth_ticks() / 100).max((1 << plan.tick_shift()) / 8);
+        let least_depth = plan.depth_ticks().min(plan.ticks(plan.epoch_ns()));
+        let tolerance = (least_depth / 100).max((1 << plan.tick_shift()) / 8);
         if let Some(level) =
             level.filter(|level| own_row && level.debt_ticks > replayed.debt_ticks() + tolerance)
         {
@@ -201,9 +212,13 @@ impl Buckets {
                 };
             }
         }
-        let used = level
-            .map_or(debt, |level| level.debt_ticks)
-            .div_ceil(1 << plan.tick_shift());
+        let debt = level.map_or(debt, |level| level.debt_ticks);
+        let outlasts = |_: &Slot| own_row && debt > plan.ticks(series.after_ns(RENEW_SLOTS));
+        if let Some(slot) = long.filter(outlasts).map(|long| long.at(now_ns)) {
+            m.node
+                .record(rule, key, slot, replay.coarse_checkpoint(slot, debt), m.now);
+        }
+        let used = debt.div_ceil(1 << plan.tick_shift());
         m.node.reconsider(rule, key, series.at(now_ns), used);
         self.keep_debt(m, (rule, key), &replay, replayed);
     }

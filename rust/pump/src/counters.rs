@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use gabion_admit::Crowd;
 use gabion_rule::{Key, RuleIdx};
-use gabion_table::{DirtyRow, Forget, Level, Mem, Publish, Table};
+use gabion_table::{DirtyRow, Forget, Level, Mem, Publish, Renewal, Table};
 
 /// Counters that a pump can serve. The methods mean what they mean of a [`Table`].
 pub trait Counters {
@@ -59,6 +59,18 @@ pub trait Counters {
         self.publish_remote(rule, key, epoch, total, now_ns)
     }
 
+    /// As `publish_remote`, for a token bucket's total that rose by catching up.
+    fn publish_undated(
+        &self,
+        rule: RuleIdx,
+        key: Key,
+        epoch: u64,
+        total: u64,
+        now_ns: u64,
+    ) -> Publish {
+        self.publish_remote(rule, key, epoch, total, now_ns)
+    }
+
     /// Raises the debt of a replayed token bucket. Counters without any need not implement it.
     fn merge_level(
         &self,
@@ -88,6 +100,17 @@ pub trait Counters {
     /// Says whether members of release 0.1 are in the cluster.
     fn set_legacy_peers(&self, _present: bool) {}
 
+    /// The latest change of incarnation; `None` for counters that cannot record one.
+    fn renewal(&self) -> Option<Renewal> {
+        None
+    }
+
+    /// Records a change of incarnation.
+    fn set_renewal(&self, _renewal: Renewal) {}
+
+    /// Says that this member has been running since `now_ns` at the latest.
+    fn mark_started(&self, _now_ns: u64) {}
+
     /// Says who is there, for rules that are paced.
     fn set_crowd(&self, crowd: Crowd);
 
@@ -99,6 +122,7 @@ pub trait Counters {
 macro_rules! delegate_by_rule {
     ($route:expr) => {
         delegate_by_rule!($route => publish_remote publish_remote_or_claim publish_remote_if_room);
+        delegate_by_rule!($route => publish_undated);
 
         fn capacity(&self, rule: RuleIdx) -> u64 {
             $route(self, rule).map_or(0, |(table, rule)| Table::capacity(table, rule))
@@ -152,6 +176,18 @@ impl<M: Mem> Counters for Table<M> {
 
     fn set_legacy_peers(&self, present: bool) {
         Table::set_legacy_peers(self, present);
+    }
+
+    fn renewal(&self) -> Option<Renewal> {
+        Some(Table::renewal(self))
+    }
+
+    fn set_renewal(&self, renewal: Renewal) {
+        Table::set_renewal(self, renewal);
+    }
+
+    fn mark_started(&self, now_ns: u64) {
+        Table::mark_started(self, now_ns);
     }
 
     fn set_crowd(&self, crowd: Crowd) {
@@ -291,6 +327,19 @@ impl<M: Mem> Counters for Joined<M> {
         self.parts
             .iter()
             .for_each(|p| p.table.set_legacy_peers(present));
+    }
+
+    /// Tables differ if one was copied during a renewal. The older record repeats it.
+    fn renewal(&self) -> Option<Renewal> {
+        self.parts.iter().map(|p| p.table.renewal()).min()
+    }
+
+    fn set_renewal(&self, renewal: Renewal) {
+        self.parts.iter().for_each(|p| p.table.set_renewal(renewal));
+    }
+
+    fn mark_started(&self, now_ns: u64) {
+        self.parts.iter().for_each(|p| p.table.mark_started(now_ns));
     }
 
     fn set_crowd(&self, crowd: Crowd) {

@@ -1,12 +1,15 @@
 //! One turn of the pump: dirty rows out, remote totals in, a slice of scrub.
 
+mod inward;
+mod renewal;
+
 use std::collections::{BTreeSet, VecDeque};
 
 use gabion_admit::Plan;
 use gabion_node::limits::FUTURE_EPOCHS_MAX;
-use gabion_node::{Effect, Input, Node, Now, Slot};
+use gabion_node::{Effect, Input, Node, Now};
 use gabion_rule::{CounterIdentity, Key, RuleIdx};
-use gabion_table::{DirtyRow, Publish, SubSpec};
+use gabion_table::{DirtyRow, SubSpec};
 
 use crate::bases::{Bases, Early, Seen, Sight};
 use crate::buckets::{Buckets, Member};
@@ -87,10 +90,15 @@ struct RulePlan {
     plan: Plan,
     limit: u64,
     live_epochs: u64,
-    is_local: bool,
+    /// The counts of earlier epochs stay in the table. spec: pmp-15, rep-25
+    shared_from: u64,
 }
 
 impl RulePlan {
+    fn is_local(&self) -> bool {
+        self.shared_from == u64::MAX
+    }
+
     /// Epochs that can still count at `now_ns`, oldest first; one ahead for members whose clock is.
     fn live(&self, now_ns: u64) -> std::ops::RangeInclusive<u64> {
         let now = self.plan.epoch_of(now_ns);
@@ -132,7 +140,7 @@ impl Pump {
                 plan: rule.plan,
                 limit: u64::from(rule.plan.limit()),
                 live_epochs: u64::from(rule.plan.live_epochs().max(1)),
-                is_local: rule.identity == LOCAL,
+                shared_from: if rule.identity == LOCAL { u64::MAX } else { 0 },
             })
             .collect();
         let shortest = rules
@@ -177,6 +185,11 @@ impl Pump {
             self.size_up(table);
             self.buckets.start(now);
             self.prepare(node);
+            table.mark_started(now.cluster_ns);
+            self.resume_renewal(table, node, now);
+        }
+        if node.is_retired() {
+            self.renew(table, node, now);
         }
         self.members = None;
         self.shares.turn(table, node, now);
@@ -326,7 +339,7 @@ impl Pump {
             return false;
         };
         let sight = self.seen.visit(row.rule, row.row, row.generation, row.key);
-        if rule.is_local {
+        if rule.is_local() {
             return false;
         }
         let claimed =
@@ -343,13 +356,14 @@ impl Pump {
             self.adopt(table, node, now, row, claimed);
         }
         let mut news = false;
-        for &(epoch, count) in row.counts.iter().take(usize::from(row.n)) {
+        let counts = row.counts.iter().take(usize::from(row.n));
+        for &(epoch, count) in counts.filter(|(epoch, _)| *epoch >= rule.shared_from) {
             let known = node.own_count(row.rule, row.key, epoch);
             let mut base = self.bases.get(row.rule, epoch, row.key);
             if count > 0 && base.saturating_add(count) < known {
                 // spec: pmp-12
                 self.stats.shrunk_counts += 1;
-                base = self.rebase(row, epoch, known - count);
+                base = self.rebase(node, row, epoch, known - count);
                 let remote = node.remote_total(row.rule, row.key, epoch);
                 let total = remote.saturating_add(u64::from(base));
                 self.raise(table, node, now, (row.rule, row.key), epoch, total);
@@ -374,7 +388,7 @@ impl Pump {
     fn adopt<T: Counters + ?Sized>(
         &mut self,
         table: &T,
-        node: &Node,
+        node: &mut Node,
         now: Now,
         row: &DirtyRow,
         claimed: bool,
@@ -383,7 +397,7 @@ impl Pump {
         for epoch in self.rules[usize::from(row.rule)].live(now.cluster_ns) {
             let known = node.own_count(row.rule, row.key, epoch);
             let base = if claimed && known > 0 {
-                self.rebase(row, epoch, known)
+                self.rebase(node, row, epoch, known)
             } else {
                 self.bases.get(row.rule, epoch, row.key)
             };
@@ -395,164 +409,15 @@ impl Pump {
         }
     }
 
-    /// Raises a remote total in the table; one of an epoch to come is kept for it. spec: pmp-11
-    fn raise<T: Counters + ?Sized>(
-        &mut self,
-        table: &T,
-        node: &Node,
-        now: Now,
-        (rule, key): (RuleIdx, Key),
-        epoch: u64,
-        total: u64,
-    ) -> Publish {
-        let total = total.saturating_sub(node.forgiven(rule, key, epoch));
-        let answer = table.publish_remote(rule, key, epoch, total, now.cluster_ns);
-        let plan = self.rules[usize::from(rule)].plan;
-        if answer == Publish::Stale && epoch > plan.epoch_of(now.cluster_ns) {
-            if self.early.keep(rule, epoch, key) {
-                self.stats.early_kept += 1;
-            } else {
-                self.stats.early_refused += 1;
-            }
-        }
-        answer
-    }
-
-    /// Publishes the totals that waited for an epoch that has begun. spec: pmp-11
-    fn begin_epochs<T: Counters + ?Sized>(&mut self, table: &T, node: &Node, now: Now) -> usize {
-        let mut published = 0;
-        let mut from = Some(0);
-        while let Some(rule) = from.and_then(|from| self.early.next_rule(from)) {
-            from = rule.checked_add(1);
-            let epoch_now = self.rules[usize::from(rule)].plan.epoch_of(now.cluster_ns);
-            while published < self.tunables.effects_per_turn {
-                let Some((epoch, key)) = self.early.take(rule, epoch_now) else {
-                    break;
-                };
-                let total = node.remote_total(rule, key, epoch);
-                self.publish(table, node, now, rule, key, epoch, total);
-                published += 1;
-            }
-        }
-        published
-    }
-
-    fn rebase(&mut self, row: &DirtyRow, epoch: u64, base: u32) -> u32 {
+    fn rebase(&mut self, node: &mut Node, row: &DirtyRow, epoch: u64, base: u32) -> u32 {
         if self.bases.set(row.rule, epoch, row.key, base) {
             self.stats.bases_set += 1;
             base
         } else {
             self.stats.bases_refused += 1;
+            node.note_loss(row.rule, epoch);
             self.bases.get(row.rule, epoch, row.key)
         }
-    }
-
-    /// Takes effects from the node. Returns (remote totals, whether the budget was used up).
-    fn effects<T: Counters + ?Sized>(
-        &mut self,
-        table: &T,
-        node: &mut Node,
-        now: Now,
-    ) -> (usize, bool) {
-        let mut totals = 0;
-        for _ in 0..self.tunables.effects_per_turn {
-            if self.handed_on.len() >= limits::HANDED_ON_MAX {
-                return (totals, false);
-            }
-            match node.poll_effect() {
-                None => return (totals, false),
-                Some(Effect::RemoteTotal {
-                    limiter,
-                    key,
-                    epoch,
-                    total,
-                }) => {
-                    totals += 1;
-                    match Slot::of(epoch) {
-                        Some(_) => self.buckets.replay(
-                            &mut Member { table, node, now },
-                            limiter,
-                            key,
-                            false,
-                        ),
-                        None => self.publish(table, node, now, limiter, key, epoch, total),
-                    }
-                }
-                Some(other) => self.handed_on.push_back(other),
-            }
-        }
-        (totals, true)
-    }
-
-    #[allow(clippy::too_many_arguments)] // the fields of one effect
-    fn publish<T: Counters + ?Sized>(
-        &mut self,
-        table: &T,
-        node: &Node,
-        now: Now,
-        rule: RuleIdx,
-        key: Key,
-        epoch: u64,
-        total: u64,
-    ) {
-        if usize::from(rule) >= self.rules.len() {
-            return;
-        }
-        let base = u64::from(self.bases.get(rule, epoch, key));
-        let total = total.saturating_add(base);
-        if self.raise(table, node, now, (rule, key), epoch, total) == Publish::Absent {
-            self.claim(table, node, now, rule, key);
-        }
-    }
-
-    /// No row for `key`: everything announced for it is outside the table. spec: pmp-6
-    fn claim<T: Counters + ?Sized>(
-        &mut self,
-        table: &T,
-        node: &Node,
-        now: Now,
-        rule: RuleIdx,
-        key: Key,
-    ) {
-        let plan = self.rules[usize::from(rule)];
-        let total_of = |epoch: u64| {
-            let own = u64::from(node.own_count(rule, key, epoch));
-            let total = node.remote_total(rule, key, epoch).saturating_add(own);
-            total.saturating_sub(node.forgiven(rule, key, epoch))
-        };
-        let live = plan.live(now.cluster_ns);
-        let sum = live
-            .clone()
-            .fold(0u64, |sum, epoch| sum.saturating_add(total_of(epoch)));
-        let small = sum <= plan.limit / self.members(node).saturating_mul(2);
-        let publish = match small {
-            true => T::publish_remote_if_room,
-            false => T::publish_remote_or_claim,
-        };
-        let mut claimed = false;
-        for epoch in live {
-            let total = total_of(epoch);
-            if total > 0 {
-                let answer = publish(table, rule, key, epoch, total, now.cluster_ns);
-                claimed |= answer == Publish::Published;
-            }
-        }
-        if claimed {
-            self.stats.remote_claims += 1;
-        } else if small {
-            self.stats.remote_left += 1;
-        } else {
-            self.stats.remote_claims_refused += 1;
-        }
-    }
-
-    /// Members of the cluster, self included; counted at most once per turn.
-    fn members(&mut self, node: &Node) -> u64 {
-        let hint = u64::from(self.members_hint.max(1));
-        *self.members.get_or_insert_with(|| {
-            let peers = u64::try_from(node.peer_count()).unwrap_or(u64::MAX);
-            hint.max(peers.saturating_add(1))
-        })
     }
 
     /// Visits the rows that are due. Returns how many held unannounced counts. spec: pmp-7

@@ -139,6 +139,14 @@ impl Replay<'_> {
         let debt = (tat - self.ticks(slot.start_ns)).max(0).unsigned_abs();
         Record::Checkpoint(debt.saturating_mul(1 << (TICK_SHIFT_MAX - self.plan.tick_shift())))
     }
+
+    /// The same for a debt that is owed now, rounded down to a 128th of the burst, so that few
+    /// hits change it.
+    pub(crate) fn coarse_checkpoint(&self, slot: Slot, debt_ticks: u64) -> Record {
+        let tat = i64::try_from(debt_ticks).unwrap_or(TICKS_MAX);
+        let step = i64::try_from(self.plan.depth_ticks() / 128).map_or(1, |step| step.max(1));
+        self.checkpoint(slot, tat - (tat - self.ticks(slot.start_ns)) % step)
+    }
 }
 
 #[cfg(test)]

@@ -27,11 +27,13 @@ pub struct Status {
     pub snapshot_served: u32,
     /// For how many more seconds the sender remembers having heard a member of revision 0.
     pub legacy_for_s: u32,
+    /// The sender is handing its counts over, and will stop.
+    pub leaving: bool,
 }
 
 impl Status {
     /// The longest encoding, section header included.
-    pub const MAX_BYTES: usize = 3 + 4 + 3 * 10 + 3 * 5;
+    pub const MAX_BYTES: usize = 3 + 4 + 3 * 10 + 3 * 5 + 1;
 
     /// Bytes after the known fields belong to a later release and are ignored.
     pub(crate) fn read(body: &[u8]) -> Result<Status, WireError> {
@@ -45,6 +47,7 @@ impl Status {
             snapshot_wanted: body.varint_u32(WireError::BadSection)?,
             snapshot_served: body.varint_u32(WireError::BadSection)?,
             legacy_for_s: body.varint_u32(WireError::BadSection)?,
+            leaving: body.u8(WireError::BadSection) == Ok(1),
         })
     }
 }
@@ -63,6 +66,9 @@ impl FrameWriter<'_> {
             out.varint(u64::from(status.snapshot_wanted));
             out.varint(u64::from(status.snapshot_served));
             out.varint(u64::from(status.legacy_for_s));
+            if status.leaving {
+                out.u8(1);
+            }
             Ok(())
         })
     }
@@ -84,6 +90,7 @@ mod tests {
                 snapshot_wanted: u32::MAX,
                 snapshot_served: u32::MAX - 1,
                 legacy_for_s: u32::MAX - 2,
+                leaving: host_offset_ms < 0,
             };
             let mut buf = [0; MAX_FRAME_BYTES];
             let mut writer = FrameWriter::new(&mut buf, &Header::new(1, 2, 3, 4), None).unwrap();

@@ -1,7 +1,9 @@
 //! Moves counts, resets and flags between a file and the node, batch by batch.
 
 use std::fs::File;
-use std::io::{self, BufReader};
+use std::io::{self, BufReader, Seek as _, SeekFrom};
+
+use gabion_wire::Tombstone;
 
 use super::access::Access;
 use super::format::{verify, Batch, Encoder, Header, Rejection};
@@ -20,6 +22,8 @@ pub(super) fn read(
     let mut input = BufReader::with_capacity(1 << 16, file);
     let header = verify(&mut input, length)?;
     header.check_owner(ours)?;
+    let limiters = limiters_of(&mut input)?;
+    node.call(move |node, moment| node.retain_limiters(&limiters, moment.now))?;
     let (mut counts, mut live, mut done) = (0, 0, false);
     while !done {
         let batch = Batch::read(&mut input, BATCH)?;
@@ -33,6 +37,20 @@ pub(super) fn read(
         })?;
     }
     Ok((header, counts, live))
+}
+
+/// Reads ahead to the last tombstones, which describe the file's limiters.
+fn limiters_of(input: &mut BufReader<&File>) -> Result<Vec<Tombstone>, Rejection> {
+    let (start, mut last) = (input.stream_position()?, Vec::new());
+    loop {
+        let batch = Batch::read(input, BATCH)?;
+        if batch.is_last {
+            input.seek(SeekFrom::Start(start))?;
+            return Ok(last);
+        } else if !batch.tombstones.is_empty() {
+            last = batch.tombstones;
+        }
+    }
 }
 
 pub(super) fn write(file: &File, header: &Header, node: &mut Access) -> io::Result<()> {
@@ -50,5 +68,6 @@ pub(super) fn write(file: &File, header: &Header, node: &mut Access) -> io::Resu
         encoder.counts(&mut counts)?;
         (cursor, saved) = (next, head);
     }
+    encoder.tombstones(&node.call(|node, _| node.limiter_tombstones())?);
     encoder.finish(&node.call(|node, _| Registers::new(node.eras(), node.flags()))?)
 }

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use gabion_rule::RuleIdx;
 use gabion_wire::{Ack, Origin, ReplayWindow};
 
 use crate::context::Context;
@@ -58,6 +59,8 @@ pub(crate) struct Link {
     pub(super) status: Exchange,
     /// Of the proven member.
     pub(super) differences: Differences,
+    /// By index, which of this member's limiters it enforces too.
+    pub(super) enforces: Vec<bool>,
     /// Its place in strict rules, as it says.
     pub(super) place: Option<u32>,
 }
@@ -91,6 +94,7 @@ impl Link {
             beat_next_ns: now,
             slow: 1,
             differences: Differences::default(),
+            enforces: Vec::new(),
             place: None,
             status: Exchange::default(),
         }
@@ -154,6 +158,15 @@ impl Link {
 
     pub(crate) fn differences(&self) -> &Differences {
         &self.differences
+    }
+
+    pub(crate) fn enforces(&self, limiter: RuleIdx) -> bool {
+        self.enforces.get(usize::from(limiter)) == Some(&true)
+    }
+
+    /// Whether the peer says that it is about to stop.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.status.peer().is_some_and(|status| status.leaving)
     }
 
     pub(crate) fn up_since_ns(&self) -> Option<u64> {

@@ -46,8 +46,9 @@ impl Membership {
         let mut wanted: Vec<SocketAddr> = set.iter().map(|a| plain(*a)).collect();
         wanted.sort_unstable();
         wanted.dedup();
-        if wanted.len() > MAX_PEERS {
-            cx.stats.refused_peers += (wanted.len() - MAX_PEERS) as u64;
+        cx.peers_left_out = wanted.len().saturating_sub(MAX_PEERS) as u64;
+        if cx.peers_left_out > 0 {
+            cx.stats.refused_peers += cx.peers_left_out;
             wanted.truncate(MAX_PEERS);
             cx.note(Note::TooManyPeers);
         }
@@ -201,7 +202,7 @@ impl Membership {
         link.rx = crate::membership::acks::Rx::default();
         link.relaying.forget_peer();
         link.status = Default::default();
-        link.differences = Default::default();
+        (link.differences, link.enforces) = Default::default();
         link.place = None;
         self.links.set_peer(at, Some(peer));
         self.heard(at, cx);
@@ -231,7 +232,7 @@ impl Membership {
         };
         peer.nonce = nonce;
         link.status.restart();
-        link.differences = Default::default();
+        (link.differences, link.enforces) = Default::default();
         link.place = None;
         peer.window = ReplayWindow::new(peer.origin.incarnation, peer.session);
         link.rx = crate::membership::acks::Rx::default();

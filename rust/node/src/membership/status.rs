@@ -143,6 +143,9 @@ impl Membership {
                 link.differences.heard_unknown(entry.limiter, entry.digest);
                 continue;
             }
+            link.enforces
+                .resize(link.enforces.len().max(usize::from(limiter) + 1), false);
+            link.enforces[usize::from(limiter)] = true;
             link.differences.heard(limiter, digest, theirs);
             if digest != theirs {
                 cx.note(Note::LimitDiffers {

@@ -4,6 +4,7 @@ use gabion_rule::{Key, RuleIdx};
 use gabion_wire::{Origin, Rows, Spread};
 
 use crate::api::{Count, Input, Now};
+use crate::membership::link::Link;
 use crate::node::Node;
 use crate::slot::{hits_between, Record, Slot};
 use crate::store::origins::{OriginIdx, NO_ORIGIN};
@@ -100,11 +101,17 @@ impl Node {
         if !self.cx.cells.accepts(shelf, origin) {
             return;
         }
-        let Some(idx) = self.cx.cells.intern(origin) else {
-            return self
-                .cx
-                .refused(crate::store::Refused::Origins, Some(origin));
+        let Some(idx) = self.cx.cells.intern_on(shelf, origin) else {
+            return self.cx.refused(Refused::Origins, Some(origin));
         };
+        let caught_up = self
+            .membership
+            .links()
+            .get(at)
+            .is_some_and(Link::is_caught_up);
+        let is_recent = caught_up
+            && rows.scope.origin.is_none()
+            && !self.repair.awaits(at, (limiter, rows.scope.epoch, origin));
         let relays = self.membership.relay_targets(origin, at);
         let (mut hits, mut jump) = (0u64, 0u32);
         for row in rows.rows {
@@ -119,7 +126,10 @@ impl Node {
                     let rise = hits_between(rows.scope.epoch, row.count - rise, row.count);
                     (hits, jump) = (hits + u64::from(rise), jump.max(rise));
                     self.cx.stats.rows_raised += 1;
-                    self.cx.tell(id);
+                    match is_recent {
+                        true => self.cx.tell(id),
+                        false => self.cx.tell_undated(shelf, id),
+                    }
                     self.replication
                         .requeue(shelf, id, &mut self.forwarding, &mut self.cx);
                     for &to in &relays {
@@ -132,13 +142,7 @@ impl Node {
             }
         }
         // What is caught up with was not under way. spec: bnd-5
-        if hits > 0
-            && self
-                .membership
-                .links()
-                .get(at)
-                .is_some_and(|l| l.is_caught_up())
-        {
+        if hits > 0 && caught_up {
             self.note_flow(limiter, idx, (hits, jump));
         }
     }
@@ -222,7 +226,9 @@ impl Node {
             .iter()
             .map(|name| {
                 let wanted = *name != self.cx.me && self.cx.cells.accepts(shelf, *name);
-                wanted.then(|| self.cx.cells.intern(*name)).flatten()
+                wanted
+                    .then(|| self.cx.cells.intern_on(shelf, *name))
+                    .flatten()
             })
             .collect();
         let mut counts: Vec<(OriginIdx, u32)> = Vec::new();
@@ -285,7 +291,10 @@ impl Node {
             return;
         }
         self.cx.stats.rows_raised += counts.len() as u64;
-        self.cx.tell(id);
+        match forward {
+            true => self.cx.tell(id),
+            false => self.cx.tell_undated(shelf, id),
+        }
         self.replication
             .requeue(shelf, id, &mut self.forwarding, &mut self.cx);
         self.rises_in_hits(shelf, id, counts);
@@ -439,14 +448,30 @@ impl Node {
         if !cells.accepts(shelf, count.origin) {
             return Ok(());
         }
-        let origin = cells.intern(count.origin).ok_or(Refused::Origins)?;
+        let origin = cells
+            .intern_on(shelf, count.origin)
+            .ok_or(Refused::Origins)?;
         let id = cells.find_or_insert(shelf, count.key, Some(origin), count.value)?;
         if cells.raise_remote(shelf, id, origin, count.value)? > 0 {
-            self.cx.tell(id);
+            self.cx.tell_undated(shelf, id);
             self.replication
                 .requeue(shelf, id, &mut self.forwarding, &mut self.cx);
         }
         Ok(())
+    }
+
+    /// Whether the [`crate::Effect::RemoteTotal`] that was just polled is a token bucket's legacy
+    /// total, and rose by hits that may be old. spec: bkt-9
+    pub fn take_undated(&mut self, limiter: RuleIdx, key: Key, epoch: u64) -> bool {
+        self.cx.outbox.take_undated((limiter, key, epoch))
+    }
+
+    /// Says that a count was dropped on its way between table and node. The limiter's bound allows
+    /// for that until the epoch ends. spec: bnd-13
+    pub fn note_loss(&mut self, limiter: RuleIdx, epoch: u64) {
+        if usize::from(limiter) < self.cx.limiters.len() {
+            self.cx.cells.note_loss(limiter, epoch);
+        }
     }
 
     /// Sum over all origins but this incarnation; 0 when nothing is known.

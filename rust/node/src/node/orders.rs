@@ -7,13 +7,13 @@
 use std::collections::BTreeSet;
 
 use gabion_rule::{Key, Order, RuleIdx, Share};
-use gabion_wire::{EraEntry, EraIter, FlagEntry, FlagIter, KeyReset, Retirement, Tombstone};
+use gabion_wire::{EraEntry, EraIter, FlagEntry, FlagIter, KeyReset, Tombstone};
 
 use crate::api::{Note, Now};
-use crate::limits::MS;
 use crate::node::Node;
 use crate::registers::{Merged, OrderError, Reach};
 use crate::resets::Counter;
+use crate::retirement::Subject;
 
 impl Node {
     /// Raises the era of a limiter (`gabion_rule::limiter_name`): its counters start afresh here at
@@ -130,7 +130,7 @@ impl Node {
         self.merged(merged);
     }
 
-    fn merged(&mut self, merged: Merged) {
+    pub(super) fn merged(&mut self, merged: Merged) {
         match merged {
             Merged::Newer => {
                 self.cx.due.invalidate(); // every link has something to say
@@ -196,21 +196,6 @@ impl Node {
         self.restoring
     }
 
-    /// Says that this member will never have peers, so compaction need not wait for any.
-    pub fn set_standalone(&mut self) {
-        self.compactor.set_standalone();
-    }
-
-    /// Says that an incarnation may be running although it is no peer, so it is not retired soon.
-    pub fn note_alive(&mut self, incarnation: u64, now: Now) {
-        self.compactor.note_alive(incarnation, now.mono_ns);
-    }
-
-    /// Whether peers took this member for departed and compacted its counts. spec: rep-20
-    pub fn is_retired(&self) -> bool {
-        self.cx.cells.is_self_retired()
-    }
-
     pub(super) fn counter(&self, limiter: RuleIdx, key: Key) -> Counter<'_> {
         Counter {
             limiter,
@@ -224,15 +209,16 @@ impl Node {
 
     /// Returns further resets, for the checkpoints that these have made stale. spec: ord-14
     fn apply_tombstones(&mut self, tombstones: &[Tombstone]) -> Vec<Tombstone> {
-        let (mut retired, mut follow_ups) = (BTreeSet::new(), Vec::new());
+        let (mut retired, mut follow_ups) = (Vec::new(), Vec::new());
         for tombstone in tombstones {
             match *tombstone {
                 Tombstone::Reset(reset) => {
                     follow_ups.extend(self.apply_reset(reset).into_iter().map(Tombstone::Reset))
                 }
-                Tombstone::Retirement(retirement) => {
-                    retired.extend(self.store_tombstone(*tombstone).then_some(retirement))
-                }
+                Tombstone::Retirement(retirement) => match Subject::of(&retirement) {
+                    Subject::Limiter(limiter) => self.retain(limiter),
+                    _ => retired.extend(self.store_tombstone(*tombstone).then_some(retirement)),
+                },
             }
         }
         if !retired.is_empty() {
@@ -257,7 +243,7 @@ impl Node {
     }
 
     /// Whether it was new.
-    fn store_tombstone(&mut self, tombstone: Tombstone) -> bool {
+    pub(super) fn store_tombstone(&mut self, tombstone: Tombstone) -> bool {
         let merged = self.registers.merge_tombstone(tombstone);
         self.merged(merged);
         merged == Merged::Newer
@@ -275,46 +261,6 @@ impl Node {
             .filter(|s| self.forgiven(s.limiter, key, s.epoch) > 0)
         {
             self.cx.outbox.key_was_reset(s.limiter, key);
-        }
-    }
-
-    /// Drops expired tombstones, and retires departed origins if that is safe. spec: rep-21
-    pub(super) fn review_tombstones(&mut self) {
-        let (now, at_ms) = (self.cx.now.mono_ns, self.cx.now.cluster_ns / MS);
-        self.registers.expire_tombstones(self.cx.now, |expired| {
-            self.cx.due.invalidate();
-            if let Tombstone::Retirement(retirement) = expired {
-                self.cx.cells.forget_retirement(retirement);
-            }
-        });
-        let mut waits =
-            self.restoring || self.cx.leaving || self.membership.has_legacy_peer(&self.cx);
-        for link in self
-            .membership
-            .links()
-            .iter()
-            .filter(|l| !l.is_alias() && (l.is_configured() || l.is_up()))
-        {
-            waits |= !self.membership.is_reached(link, now, &self.cx);
-            if let Some(peer) = link.origin().filter(|_| link.is_up()) {
-                self.compactor.note_alive(peer.incarnation, now);
-                // The longest-running member knows best who vanished without a farewell.
-                waits |= self.clock.is_junior_to(peer.node, now);
-            }
-        }
-        let (digests, until_ms) = self.cx.cells.compactable(at_ms);
-        let ripe = self
-            .compactor
-            .review(digests, self.cx.stats.peers_up > 0, now);
-        if !waits && self.repair.is_idle() {
-            let retire = |origin| {
-                Tombstone::Retirement(Retirement {
-                    origin,
-                    at_ms,
-                    until_ms,
-                })
-            };
-            self.merge_tombstones(&ripe.into_iter().map(retire).collect::<Vec<_>>());
         }
     }
 }

@@ -159,5 +159,8 @@ impl Node {
         }
         self.replication
             .choose_snapshot_source(&mut self.membership, &mut self.cx);
+        if status.leaving && self.handing_over && self.retain_orphans() {
+            self.begin_hand_over(true);
+        }
     }
 }

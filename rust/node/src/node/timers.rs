@@ -73,11 +73,7 @@ impl Node {
             self.replication
                 .restart_catch_up(&mut self.membership, &mut self.cx);
             // The table dropped or misdated the totals that it got under the old clock.
-            for id in 0..self.cx.cells.id_limit() {
-                if self.cx.cells.shelf_of(id).is_some() {
-                    self.cx.tell(id);
-                }
-            }
+            self.tell_all_totals();
         }
         if self.timers.giving_back {
             self.timers.giving_back = self.cx.cells.give_back(CELLS_PER_CALL);
@@ -86,6 +82,14 @@ impl Node {
             self.upkeep();
         }
         self.update_gauges();
+    }
+
+    pub(super) fn tell_all_totals(&mut self) {
+        for id in 0..self.cx.cells.id_limit() {
+            if let Some(shelf) = self.cx.cells.shelf_of(id) {
+                self.cx.tell_undated(shelf, id);
+            }
+        }
     }
 
     /// Forgets the reports of departed peers. During a tie, peers get a fresh one. spec: time-6
@@ -280,6 +284,7 @@ impl Node {
             .choose_dissemination(&mut self.membership, &mut self.cx);
         self.repair.forget_waits(&self.cx);
         self.review_tombstones();
+        self.retain_unlisted();
         self.cx.cells.collect_origins();
         self.membership
             .renew_unreached(self.forwarding.is_active(), &mut self.cx);

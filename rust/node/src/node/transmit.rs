@@ -169,6 +169,7 @@ impl Node {
         if let Some(mut status) = self.membership.take_status(at, plan, &self.cx) {
             (status.host_offset_ms, status.clock_age_ms) = self.clock.report(self.cx.now);
             self.replication.fill_status(at, &mut status, &self.cx);
+            status.leaving = self.handing_over;
             plan.status = Some(status);
         }
     }

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use gabion_rule::Key;
-use gabion_wire::{KeyReset, Tombstone};
+use gabion_wire::{KeyReset, Retirement, Tombstone};
 
 use super::Merged;
-use crate::limits::{MAX_TOMBSTONES, MS, SECOND};
+use crate::incarnation::Ranges;
+use crate::limits::{MAX_LIMITERS, MS, SECOND};
+use crate::retirement::{of_limiter, of_range, RetainedLimiter, Subject};
 use crate::Now;
 
 /// How long a tombstone must look expired before it is dropped, since the clock may be wrong.
@@ -19,20 +21,35 @@ struct Entry {
     expired_since_ns: Option<u64>,
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Tombstones {
     entries: BTreeMap<Tombstone, Entry>,
+    /// The most key resets, and the most retirements of origins.
+    max: usize,
     resets: usize,
+    /// The entries that are ranges, and those that are limiters.
+    ranges: Ranges,
+    limiters: BTreeMap<u64, RetainedLimiter>,
 }
 
 impl Tombstones {
+    pub(super) fn new(max: usize) -> Self {
+        Tombstones {
+            entries: BTreeMap::new(),
+            max,
+            resets: 0,
+            ranges: Ranges::default(),
+            limiters: BTreeMap::new(),
+        }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
     /// How many more key resets fit.
     pub(crate) fn room_for_resets(&self) -> usize {
-        MAX_TOMBSTONES - self.resets
+        self.max - self.resets
     }
 
     /// The resets of a key under one wire name, from `epoch` on.
@@ -62,20 +79,29 @@ impl Tombstones {
         next.filter(|reset| reset.epoch == epoch)
     }
 
-    /// Stores a new tombstone, and returns the place of the reset that it supersedes.
-    pub(super) fn insert(&mut self, new: Tombstone, place: u64) -> Result<Option<u64>, Merged> {
-        let mut superseded = None;
-        match new {
-            _ if self.entries.contains_key(&new) => return Err(Merged::Same),
-            Tombstone::Reset(reset) => match self.reset(reset.key, reset.limiter, reset.epoch) {
-                Some(old) if old > reset => return Err(Merged::Older),
-                Some(old) => superseded = self.entries.remove(&Tombstone::Reset(old)),
-                None if self.resets == MAX_TOMBSTONES => return Err(Merged::Refused),
-                None => self.resets += 1,
-            },
-            _ if self.entries.len() - self.resets == MAX_TOMBSTONES => return Err(Merged::Refused),
-            Tombstone::Retirement(_) => {}
+    /// Stores a new tombstone. Returns it as stored, since ranges are joined, and the places of
+    /// those that it supersedes.
+    pub(super) fn insert(
+        &mut self,
+        new: Tombstone,
+        place: u64,
+    ) -> Result<(Tombstone, Vec<u64>), Merged> {
+        if self.entries.contains_key(&new) {
+            return Err(Merged::Same);
         }
+        let (new, superseded) = match new {
+            Tombstone::Reset(reset) => {
+                let old = self.admit_reset(reset)?;
+                (new, Vec::from_iter(old.map(Tombstone::Reset)))
+            }
+            Tombstone::Retirement(retirement) => {
+                let (new, old) = self.admit_retirement(retirement)?;
+                let old = old.into_iter().map(Tombstone::Retirement);
+                (Tombstone::Retirement(new), old.collect())
+            }
+        };
+        let removed = superseded.iter().filter_map(|old| self.entries.remove(old));
+        let places = removed.map(|entry| entry.place).collect();
         self.entries.insert(
             new,
             Entry {
@@ -83,7 +109,47 @@ impl Tombstones {
                 expired_since_ns: None,
             },
         );
-        Ok(superseded.map(|entry| entry.place))
+        Ok((new, places))
+    }
+
+    fn admit_reset(&mut self, reset: KeyReset) -> Result<Option<KeyReset>, Merged> {
+        let old = self.reset(reset.key, reset.limiter, reset.epoch);
+        match old {
+            Some(old) if old > reset => return Err(Merged::Older),
+            Some(_) => {}
+            None if self.resets == self.max => return Err(Merged::Refused),
+            None => self.resets += 1,
+        }
+        Ok(old)
+    }
+
+    fn admit_retirement(
+        &mut self,
+        new: Retirement,
+    ) -> Result<(Retirement, Vec<Retirement>), Merged> {
+        let is_full = self.entries.len() - self.resets - self.limiters.len() >= self.max;
+        match Subject::of(&new) {
+            Subject::Origin if is_full => Err(Merged::Refused),
+            Subject::Origin => Ok((new, Vec::new())),
+            Subject::Range(range) => {
+                let old = self.ranges.touching(&range);
+                if self.ranges.covers(&range) {
+                    return Err(Merged::Older);
+                } else if is_full && old.is_empty() {
+                    return Err(Merged::Refused);
+                }
+                let joined = of_range(self.ranges.insert(range));
+                Ok((joined, old.into_iter().map(of_range).collect()))
+            }
+            Subject::Limiter(limiter) => match self.limiters.get(&limiter.name) {
+                Some(old) if old.until_ms >= limiter.until_ms => Err(Merged::Older),
+                None if self.limiters.len() == MAX_LIMITERS => Err(Merged::Refused),
+                _ => {
+                    let old = self.limiters.insert(limiter.name, limiter);
+                    Ok((new, Vec::from_iter(old.map(of_limiter))))
+                }
+            },
+        }
     }
 
     /// Drops expired tombstones, calling `dropped` with each and its place.
@@ -98,6 +164,11 @@ impl Tombstones {
             let keep = entry.expired_since_ns.is_none() || now.mono_ns < since_ns + LINGER_NS;
             if !keep {
                 self.resets -= resets;
+                if let Tombstone::Retirement(retirement) = tombstone {
+                    if let Subject::Limiter(limiter) = Subject::of(retirement) {
+                        self.limiters.remove(&limiter.name);
+                    }
+                }
                 dropped(tombstone, entry.place);
             }
             keep
@@ -108,6 +179,7 @@ impl Tombstones {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::MAX_TOMBSTONES;
 
     #[test]
     fn a_full_set_still_raises_known_keys_and_empties_when_they_expire() {
@@ -121,11 +193,11 @@ mod tests {
                 until_ms: 5,
             })
         };
-        let (mut set, max) = (Tombstones::default(), MAX_TOMBSTONES as u64);
-        (0..max).for_each(|n| assert_eq!(set.insert(reset(n, 5), n), Ok(None)));
+        let (mut set, max) = (Tombstones::new(MAX_TOMBSTONES), MAX_TOMBSTONES as u64);
+        (0..max).for_each(|n| assert_eq!(set.insert(reset(n, 5), n), Ok((reset(n, 5), vec![]))));
         assert_eq!(set.insert(reset(max, 5), max), Err(Merged::Refused));
         assert_eq!(set.insert(reset(7, 4), max), Err(Merged::Older));
-        assert_eq!(set.insert(reset(7, 6), max), Ok(Some(7)));
+        assert_eq!(set.insert(reset(7, 6), max), Ok((reset(7, 6), vec![7])));
         // The clock is wrong at first, and then corrected.
         for (step, cluster_ns) in (0..).zip([SECOND, 0, SECOND, SECOND]) {
             assert_eq!(set.room_for_resets(), 0);

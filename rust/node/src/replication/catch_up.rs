@@ -181,8 +181,10 @@ impl Replication {
         done
     }
 
+    /// `everything`: the heir has dropped rows until now, because it lacked their limiter.
     pub(crate) fn begin_hand_over(
         &mut self,
+        everything: bool,
         forwarding: &mut Forwarding,
         membership: &Membership,
         cx: &mut Context,
@@ -200,7 +202,7 @@ impl Replication {
                 .links()
                 .get(at)
                 .filter(|l| membership.can_share(l, cx))?;
-            Some((link.up_since_ns()?, at))
+            Some(((!link.is_leaving(), link.up_since_ns()?), at))
         });
         let Some(heir) = candidates
             .max()
@@ -208,7 +210,11 @@ impl Replication {
         else {
             return;
         };
-        skipped.extend(heir.is_caught_up().then_some(NO_ORIGIN));
+        if everything {
+            skipped.clear();
+        } else {
+            skipped.extend(heir.is_caught_up().then_some(NO_ORIGIN));
+        }
         self.streams[heir.id()].snapshot.hand_over(skipped);
         cx.due.invalidate();
     }

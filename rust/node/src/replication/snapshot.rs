@@ -85,15 +85,23 @@ impl SnapshotSender {
         }
     }
 
-    /// Sends the counts of all but the `skipped` origins unasked, unless a snapshot is running.
+    /// Sends the counts of all but the `skipped` origins unasked. A running transfer goes on
+    /// instead, and starts over if nothing may be skipped.
     pub(crate) fn hand_over(&mut self, mut skipped: Vec<OriginIdx>) {
         skipped.sort_unstable();
-        self.transfer.get_or_insert_with(|| {
-            Box::new(Transfer {
-                skipped,
-                ..Transfer::default()
-            })
-        });
+        match &mut self.transfer {
+            Some(transfer) if skipped.is_empty() => {
+                transfer.skipped = skipped;
+                self.rescan();
+            }
+            Some(_) => {}
+            None => {
+                self.transfer = Some(Box::new(Transfer {
+                    skipped,
+                    ..Transfer::default()
+                }));
+            }
+        }
     }
 
     /// Offers (shelf, origin, cell, count) to `add` until it refuses one. The accepted rows travel

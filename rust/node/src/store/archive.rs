@@ -9,14 +9,37 @@ use gabion_wire::{origin_weight, Origin, Retirement};
 
 use super::origins::{is_archive, OriginIdx, ARCHIVE_NODE};
 use super::{free_chain, Cells, Shelf, CHAIN_END, CHAIN_MASK};
+use crate::incarnation::{Ranges, DATED};
 use crate::limits::MS;
-use crate::slot::Slot;
+use crate::retirement::Subject;
+use crate::slot::{combine, Slot};
 
 /// Epochs that end sooner than this after a retirement are left to expire. Part of the protocol.
 const MIN_REMAINING_MS: u64 = 600_000;
 
-/// When an epoch starts and stops counting; `None` for a token bucket's slot, which has no sum.
-type Span = Option<(u64, u64)>;
+/// When an epoch starts and stops counting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Span {
+    start_ms: u64,
+    end_ms: u64,
+    is_slot: bool,
+}
+
+impl Span {
+    /// Whether retired ranges apply. spec: rep-24
+    fn is_long(self) -> bool {
+        self.end_ms - self.start_ms > MIN_REMAINING_MS
+    }
+
+    fn outlasts(self, at_ms: u64) -> bool {
+        self.start_ms <= at_ms && self.end_ms.saturating_sub(at_ms) > MIN_REMAINING_MS
+    }
+
+    /// Whether the retirement of a single origin applies. spec: rep-19
+    fn is_under(self, retirement: &Retirement) -> bool {
+        !self.is_slot && self.outlasts(retirement.at_ms) && self.end_ms <= retirement.until_ms
+    }
+}
 
 /// How an origin's counts enter the totals of a shelf.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,75 +53,111 @@ pub(super) enum Role {
     Archive,
 }
 
-/// The counts of one key, summed by [`Role`].
-type Sums = [u64; 4];
-
-/// A lower bound on what all retired origins admitted.
-fn archived([_, retiring, retired, archive]: Sums) -> u64 {
-    archive.max(retired) + retiring
+/// The counts of one key, combined by [`Role`].
+struct Sums {
+    epoch: u64,
+    by_role: [u64; 4],
 }
 
-fn applies(span: Span, at_ms: u64, until_ms: u64) -> bool {
-    span.is_some_and(|(start, end)| {
-        start <= at_ms && end.saturating_sub(at_ms) > MIN_REMAINING_MS && end <= until_ms
-    })
+impl Sums {
+    fn new(epoch: u64) -> Self {
+        Sums {
+            epoch,
+            by_role: [0; 4],
+        }
+    }
+
+    fn add(&mut self, role: Role, count: u32) {
+        let sum = &mut self.by_role[role as usize];
+        *sum = combine(self.epoch, *sum, count.into());
+    }
+
+    /// A lower bound on what all retired origins admitted.
+    fn archived(&self) -> u64 {
+        let [_, retiring, retired, archive] = self.by_role;
+        combine(self.epoch, archive.max(retired), retiring)
+    }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Retired {
     entries: BTreeSet<Retirement>,
+    ranges: Ranges,
+    /// The part of an archive's name that stands for the ranges.
+    ranges_hash: u64,
     me: Option<Origin>,
+    includes_me: bool,
 }
 
 impl Retired {
-    fn role(&self, origin: Origin, span: Span) -> Role {
+    fn entries_of(&self, origin: Origin) -> impl Iterator<Item = &Retirement> {
         let first = Retirement {
             origin,
             at_ms: 0,
             until_ms: 0,
         };
-        let mut own = self
-            .entries
+        self.entries
             .range(first..)
-            .take_while(|r| r.origin == origin);
-        match own.any(|r| applies(span, r.at_ms, r.until_ms)) {
+            .take_while(move |r| r.origin == origin)
+    }
+
+    fn role(&self, origin: Origin, span: Span) -> Role {
+        let in_range = span.is_long() && self.ranges.around(origin.incarnation).is_some();
+        match in_range || self.entries_of(origin).any(|r| span.is_under(r)) {
             _ if is_archive(origin) => Role::Archive,
             true => Role::Retired,
             false => Role::Active,
         }
     }
 
-    /// For a new shelf: the hash of its retired origins, and this member's role.
+    /// The hash of a shelf's retired origins, and this member's role on it.
     pub(super) fn summary(&self, span: Span) -> (u64, Role) {
-        if span.is_none_or(|(start, end)| end - start <= MIN_REMAINING_MS) {
+        if !span.is_long() {
             return (0, Role::Active);
         }
-        let hash = hash_of(&origins_on(span, &self.entries));
+        let applying = self.entries.iter().filter(|r| span.is_under(r));
+        let mut origins: Vec<_> = applying.map(|r| r.origin).collect();
+        origins.dedup();
+        let hash = self.ranges_hash.wrapping_add(hash_of(origins));
         (hash, self.me.map_or(Role::Active, |me| self.role(me, span)))
+    }
+
+    fn extend(&mut self, new: Vec<Retirement>) {
+        for retirement in new {
+            match Subject::of(&retirement) {
+                Subject::Range(range) => drop(self.ranges.insert(range)),
+                _ => drop(self.entries.insert(retirement)),
+            }
+        }
+        self.ranges_hash = hash_of(self.ranges.iter().map(|range| Origin {
+            node: range.start,
+            incarnation: range.end,
+        }));
+    }
+
+    pub(super) fn set_me(&mut self, me: Origin) {
+        self.me = Some(me);
+        self.includes_me =
+            self.ranges.around(me.incarnation).is_some() || self.entries_of(me).next().is_some();
     }
 }
 
-fn origins_on<'r>(span: Span, all: impl IntoIterator<Item = &'r Retirement>) -> Vec<Origin> {
-    let applying = all
+fn hash_of(origins: impl IntoIterator<Item = Origin>) -> u64 {
+    origins
         .into_iter()
-        .filter(|r| applies(span, r.at_ms, r.until_ms));
-    let mut origins: Vec<_> = applying.map(|r| r.origin).collect();
-    origins.dedup();
-    origins
-}
-
-fn hash_of(origins: &[Origin]) -> u64 {
-    origins
-        .iter()
-        .fold(0, |sum, origin| sum.wrapping_add(origin_weight(*origin)))
+        .map(origin_weight)
+        .fold(0, u64::wrapping_add)
 }
 
 impl Cells {
     pub(super) fn span_ms(&self, limiter: u16, epoch: u64) -> Span {
+        let slot = Slot::of(epoch);
         let start_ns = epoch.saturating_mul(self.limiters[usize::from(limiter)].epoch_ns);
-        Slot::of(epoch)
-            .is_none()
-            .then(|| (start_ns / MS, self.deadlines_ns(limiter, epoch).0 / MS))
+        Span {
+            start_ms: slot.map_or(start_ns, |slot| slot.start_ns) / MS,
+            end_ms: self.deadlines_ns(limiter, epoch).0 / MS,
+            is_slot: slot.is_some(),
+        }
     }
 
     pub(super) fn role_on(&self, shelf: &Shelf, origin: OriginIdx) -> Role {
@@ -118,91 +177,123 @@ impl Cells {
 
     /// Whether peers took this member for departed.
     pub(crate) fn is_self_retired(&self) -> bool {
-        self.retired
-            .entries
-            .iter()
-            .any(|r| Some(r.origin) == self.retired.me)
+        self.retired.includes_me
     }
 
-    /// [`Cells::remote_total`] on a shelf with retired origins.
-    pub(super) fn compacted_total(&self, shelf: &Shelf, id: u32) -> u64 {
-        let (mut sums, own) = (Sums::default(), u64::from(self.cell(id).own));
-        sums[shelf.own_role as usize] = own;
+    pub(crate) fn retired_ranges(&self) -> &Ranges {
+        &self.retired.ranges
+    }
+
+    /// Calls `f` with the role and value of each count of a cell, this member's included.
+    fn each_role(&self, shelf: &Shelf, id: u32, mut f: impl FnMut(Role, u32)) {
+        if let own @ 1.. = self.cell(id).own {
+            f(shelf.own_role, own);
+        }
         self.each_origin(id, &mut |origin, count| {
-            sums[shelf.origin(origin).map_or(Role::Active, |sum| sum.role) as usize] +=
-                u64::from(count);
+            let sum = shelf
+                .overlaps_archive()
+                .then(|| shelf.origin(origin))
+                .flatten();
+            f(sum.map_or(Role::Active, |sum| sum.role), count);
         });
+    }
+
+    /// Calls `f` with the counts of a cell, such that no hit is in two of them.
+    pub(crate) fn each_value(&self, id: u32, mut f: impl FnMut(u32)) {
+        let Some(shelf) = self.shelf(self.cell(id).shelf) else {
+            return;
+        };
+        let mut sums = Sums::new(shelf.epoch);
+        self.each_role(shelf, id, |role, count| match role {
+            Role::Active => f(count),
+            _ => sums.add(role, count),
+        });
+        if let archived @ 1.. = sums.archived() {
+            f(u32::try_from(archived).unwrap_or(u32::MAX));
+        }
+    }
+
+    /// [`Cells::remote_total`] in a window where counts overlap the archive.
+    pub(super) fn compacted_total(&self, shelf: &Shelf, id: u32) -> u64 {
+        let (mut sums, own) = (Sums::new(shelf.epoch), u64::from(self.cell(id).own));
+        self.each_role(shelf, id, |role, count| sums.add(role, count));
         if shelf.own_role == Role::Retired && own == 0 {
             // The table may hold own hits that are in the archive and have not been read yet.
-            sums[Role::Archive as usize] = 0;
+            sums.by_role[Role::Archive as usize] = 0;
         }
-        sums[Role::Active as usize] + archived(sums) - own
+        sums.by_role[Role::Active as usize] + sums.archived() - own
     }
 
     /// The origins that could be retired at `at_ms`, with a digest of their counts; and when the
-    /// last of their epochs ends.
-    pub(crate) fn compactable(&self, at_ms: u64) -> (BTreeMap<Origin, u64>, u64) {
+    /// last of their windows ends. Slots are compacted `by_range` only.
+    pub(crate) fn compactable(&self, at_ms: u64, by_range: bool) -> (BTreeMap<Origin, u64>, u64) {
         let (mut digests, mut until_ms) = (BTreeMap::new(), 0);
         for shelf in self.shelves.iter().flatten() {
             let span = self.span_ms(shelf.limiter, shelf.epoch);
-            let Some((_, end_ms)) = span.filter(|_| applies(span, at_ms, u64::MAX)) else {
+            if !span.outlasts(at_ms) {
                 continue;
-            };
+            }
             let active = shelf
                 .origins
                 .iter()
                 .filter(|sum| sum.role == Role::Active && sum.rows > 0);
-            for (name, hash) in
-                active.filter_map(|sum| Some((self.origins.name(sum.origin)?, sum.sum)))
-            {
+            let named = active.filter_map(|sum| Some((self.origins.name(sum.origin)?, sum.sum)));
+            for (name, hash) in named {
+                if !span.is_slot {
+                    until_ms = until_ms.max(span.end_ms);
+                } else if !(by_range && DATED.contains(&name.incarnation)) {
+                    continue;
+                }
                 let digest: &mut u64 = digests.entry(name).or_default();
-                (*digest, until_ms) = (digest.wrapping_add(hash), until_ms.max(end_ms));
+                *digest = digest.wrapping_add(hash);
             }
         }
         (digests, until_ms)
     }
 
-    /// Moves the counts of newly retired origins into the archive. No total changes.
-    pub(crate) fn retire(&mut self, new: BTreeSet<Retirement>, me: Origin) {
-        self.retired.me = Some(me);
+    /// Moves the counts of newly retired origins into the archive. No window's total changes.
+    pub(crate) fn retire(&mut self, new: Vec<Retirement>, me: Origin) {
+        self.retired.extend(new);
+        self.retired.set_me(me);
+        let mut summaries = BTreeMap::new();
         for ((limiter, epoch), at) in self.by_epoch.clone() {
             let span = self.span_ms(limiter, epoch);
-            let mut origins = origins_on(span, &new);
-            origins.retain(|origin| self.retired.role(*origin, span) == Role::Active);
-            if !origins.is_empty() {
-                self.compact_shelf(at, &origins, me);
-            }
+            let summary = *summaries
+                .entry(span)
+                .or_insert_with(|| self.retired.summary(span));
+            self.compact_shelf(at, span, summary);
         }
-        self.retired.entries.extend(new);
     }
 
-    pub(crate) fn forget_retirement(&mut self, expired: &Retirement) {
+    pub(crate) fn forget_retirement(&mut self, expired: &Retirement, me: Origin) {
         self.retired.entries.remove(expired);
+        self.retired.set_me(me);
     }
 
-    fn compact_shelf(&mut self, at: u32, retiring: &[Origin], me: Origin) {
-        let Some(shelf) = self.shelves[at as usize].as_deref_mut() else {
+    fn compact_shelf(&mut self, at: u32, span: Span, (hash, new_role): (u64, Role)) {
+        let Some(shelf) = self.shelves[at as usize]
+            .as_deref_mut()
+            .filter(|s| s.archive != hash)
+        else {
             return;
         };
-        shelf.archive = shelf.archive.wrapping_add(hash_of(retiring));
-        let mut own_role = shelf.own_role;
-        if retiring.contains(&me) {
-            (own_role, shelf.own_role) = (Role::Retiring, Role::Retired);
+        let role_now = |before, is_retired| match before {
+            Role::Active if is_retired => Role::Retiring,
+            role => role,
+        };
+        let own_role = role_now(shelf.own_role, new_role == Role::Retired);
+        if own_role == Role::Retiring {
+            shelf.own_role = Role::Retired;
         }
-        let archive = self.origins.intern(Origin {
-            node: ARCHIVE_NODE,
-            incarnation: shelf.archive,
-        });
+        (shelf.archive, shelf.has_late_counts) = (hash, false);
         let mut roles = BTreeMap::new();
         shelf.origins.retain(|sum| {
-            let retires = self
-                .origins
-                .name(sum.origin)
-                .is_some_and(|name| retiring.binary_search(&name).is_ok());
-            let role = if retires { Role::Retiring } else { sum.role };
+            let name = self.origins.name(sum.origin);
+            let is_retired =
+                name.is_some_and(|name| self.retired.role(name, span) == Role::Retired);
+            let role = role_now(sum.role, is_retired);
             if role != Role::Active {
                 roles.insert(sum.origin, role);
-                self.origins.release(sum.origin);
                 self.counts -= u64::from(sum.rows);
                 self.sums_left += 1;
             }
@@ -211,27 +302,66 @@ impl Cells {
         if roles.is_empty() && own_role == Role::Active {
             return;
         }
-        let (mut ids, mut kept) = (shelf.index.ids_from(0).collect::<Vec<_>>(), Vec::new());
+        let archive = self.origins.intern(Origin {
+            node: ARCHIVE_NODE,
+            incarnation: hash,
+        });
+        // After interning, which must not reuse an index that cells still hold.
+        roles
+            .keys()
+            .for_each(|origin| self.origins.release(*origin));
+        let (epoch, mut kept) = (shelf.epoch, Vec::new());
+        let mut ids = shelf.index.ids_from(0).collect::<Vec<_>>();
         ids.sort_unstable();
         for id in ids {
-            let mut sums = Sums::default();
-            sums[own_role as usize] = self.cell(id).own.into();
+            let mut sums = Sums::new(epoch);
+            sums.add(own_role, self.cell(id).own);
             kept.clear();
             self.each_origin(id, &mut |origin, count| match roles.get(&origin) {
-                Some(role) => sums[*role as usize] += u64::from(count),
+                Some(role) => sums.add(*role, count),
                 None => kept.push((origin, count)),
             });
-            let count = u32::try_from(archived(sums)).unwrap_or(u32::MAX);
-            if count > 0 {
+            if let count @ 1.. = u32::try_from(sums.archived()).unwrap_or(u32::MAX) {
                 self.replace_chain(at, id, &kept);
                 // With a full pool this would evict a cell that has not been rewritten yet.
-                if let Some(archive) =
-                    archive.filter(|_| kept.len() % 2 == 1 || !self.chunks.is_full())
+                let archive = archive.filter(|_| kept.len() % 2 == 1 || !self.chunks.is_full());
+                if archive.is_none_or(|archive| self.raise_remote(at, id, archive, count).is_err())
                 {
-                    self.evicted += u64::from(self.raise_remote(at, id, archive, count).is_err());
+                    self.evicted += 1;
+                    self.note_loss_on(at);
                 }
             }
         }
+    }
+
+    /// Turns this member's counts into those of the departed origin `old`, and returns how many
+    /// did not fit. It goes on as `new`. spec: rep-25
+    pub(crate) fn disown(&mut self, old: Origin, new: Origin) -> u64 {
+        self.retired.set_me(new);
+        let mut lost = 0;
+        for at in Vec::from_iter(self.by_epoch.values().copied()) {
+            let Some(shelf) = self.shelves[at as usize].as_deref_mut() else {
+                continue;
+            };
+            self.counts -= u64::from(std::mem::take(&mut shelf.own_rows));
+            (shelf.own_sum, shelf.own_role) = (0, Role::Active);
+            let mut counts = Vec::new();
+            for id in shelf.index.ids_from(0) {
+                if let Some(cell) = self.cells.get_mut(id).filter(|cell| cell.own > 0) {
+                    counts.push((id, cell.own));
+                    (cell.own, cell.emitted) = (0, 0);
+                }
+            }
+            for (id, count) in counts {
+                // An earlier count may have evicted this cell.
+                let origin = self
+                    .intern_on(at, old)
+                    .filter(|_| self.shelf_of(id) == Some(at));
+                lost +=
+                    u64::from(origin.is_none_or(|o| self.raise_remote(at, id, o, count).is_err()));
+            }
+        }
+        lost
     }
 
     /// Leaves a cell with only the `kept` ones of its remote counts. Digests are not updated.

@@ -64,6 +64,8 @@ impl Cells {
                 if let (Err(_), Some(shelf)) = (victim, self.shelf_mut(claim.shelf)) {
                     shelf.lossy = true;
                 }
+                let loser = victim.map_or(claim.shelf, |id| self.cell(id).shelf);
+                self.note_loss_on(loser);
                 self.evict(victim?);
             }
         }

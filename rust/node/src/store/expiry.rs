@@ -3,7 +3,7 @@
 //! Shelves are queued by deadline, so the cost follows the shelves that expire and not the rules.
 
 use super::Cells;
-use crate::limits::GRACE_EPOCHS;
+use crate::limits::{GRACE_EPOCHS, GRACE_MAX_NS};
 use crate::slot::Slot;
 
 impl Cells {
@@ -15,7 +15,8 @@ impl Cells {
         let spec = &self.limiters[usize::from(limiter)];
         let start_of = |later: u64| epoch.saturating_add(later).saturating_mul(spec.epoch_ns);
         let live = u64::from(spec.live_epochs);
-        (start_of(live), start_of(live + GRACE_EPOCHS))
+        let latest_ns = start_of(live).saturating_add(GRACE_MAX_NS);
+        (start_of(live), start_of(live + GRACE_EPOCHS).min(latest_ns))
     }
 
     /// Drops the shelves whose grace period is over at `cluster_ns`.
@@ -56,7 +57,7 @@ impl Cells {
         true
     }
 
-    fn drop_shelf(&mut self, at: u32) {
+    pub(super) fn drop_shelf(&mut self, at: u32) {
         let Some(shelf) = self.shelves[at as usize].take() else {
             return;
         };

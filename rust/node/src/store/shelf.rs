@@ -41,11 +41,18 @@ pub(crate) struct Shelf {
     /// Identifies the set of retired origins; 0 for none.
     pub(super) archive: u64,
     pub(super) own_role: Role,
+    /// Counts of a retired origin have arrived since the last compaction.
+    pub(super) has_late_counts: bool,
     pub(super) cell_count: u32,
     pub(super) chunk_count: u32,
 }
 
 impl Shelf {
+    /// Whether some counts may be in the archive as well, so that they cannot just be added up.
+    pub(super) fn overlaps_archive(&self) -> bool {
+        self.has_late_counts || self.own_role == Role::Retired
+    }
+
     pub(crate) fn origin(&self, origin: OriginIdx) -> Option<&OriginSum> {
         self.origins
             .binary_search_by_key(&origin, |s| s.origin)

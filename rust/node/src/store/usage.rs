@@ -26,6 +26,10 @@ impl Usage {
         }
     }
 
+    pub(super) fn push_rule(&mut self) {
+        self.held.push(0);
+    }
+
     pub(super) fn of(&self, rule: RuleIdx) -> u32 {
         self.held[usize::from(rule)]
     }

@@ -129,7 +129,7 @@ fn a_newcomer_and_a_restarted_member_get_all_of_them() {
             .set_flag(n, Share::percent(7), now)
             .unwrap();
     }
-    let refused = net.members[0].node.raise_era(5_000, now);
+    let refused = net.members[0].node.set_flag(5_000, None, now);
     assert_eq!(refused, Err(OrderError::Full));
     net.drain(0);
     net.loss_pct = 20;

@@ -1,0 +1,146 @@
+//! Keeps the counts of limiters that this member does not have, so that they outlive restarts
+//! while their rule is away. spec: ret-2, ret-3
+
+use gabion_rule::RuleIdx;
+use gabion_wire::Tombstone;
+
+use crate::api::{LimiterSpec, Now};
+use crate::limits::{MS, RETENTION_NS, SECOND};
+use crate::node::Node;
+use crate::registers::Merged;
+use crate::retirement::{of_limiter, RetainedLimiter, Subject};
+use crate::slot::Slot;
+
+/// Counts that expire sooner are not worth retaining.
+const MIN_REMAINING_NS: u64 = 10 * SECOND;
+
+/// When a retention that starts at `since_ns` ends. It is rounded up to the hour, so that members
+/// write the same tombstone.
+fn end_ms(since_ns: u64) -> u64 {
+    (since_ns.saturating_add(RETENTION_NS) / MS).next_multiple_of(3_600_000)
+}
+
+impl Node {
+    /// Describes the limiters that have counts. A saved copy needs these, in case it is loaded by
+    /// a member that lacks some of them.
+    pub fn limiter_tombstones(&self) -> Vec<Tombstone> {
+        let described = self
+            .counting()
+            .filter_map(|limiter| self.describe(limiter, 0));
+        described
+            .map(|limiter| Tombstone::Retirement(of_limiter(limiter)))
+            .collect()
+    }
+
+    /// Before restoring counts: retains the unknown ones of [`Node::limiter_tombstones`]. Other
+    /// tombstones are skipped.
+    pub fn retain_limiters(&mut self, tombstones: &[Tombstone], now: Now) {
+        self.told(now);
+        for tombstone in tombstones {
+            if let Tombstone::Retirement(retirement) = tombstone {
+                if let Subject::Limiter(limiter) = Subject::of(retirement) {
+                    self.retain(limiter);
+                }
+            }
+        }
+    }
+
+    /// The wire names of the limiters that are retained here and not configured.
+    pub fn retained_limiters(&self) -> impl Iterator<Item = u64> + '_ {
+        let added = &self.cx.limiters[self.cx.limiters.configured()..];
+        let names = added.iter().map(|spec| spec.short);
+        names.filter(|name| self.cx.limiters.added(*name).is_some())
+    }
+
+    /// The configured limiters with counts that are worth retaining.
+    fn counting(&self) -> impl Iterator<Item = RuleIdx> + '_ {
+        let later_ns = self.cx.now.cluster_ns.saturating_add(MIN_REMAINING_NS);
+        let all = self.cx.cells.limiters_counting_at(later_ns).into_iter();
+        all.filter(|limiter| usize::from(*limiter) < self.cx.limiters.configured())
+    }
+
+    fn describe(&self, limiter: RuleIdx, until_ms: u64) -> Option<RetainedLimiter> {
+        let spec = self.cx.limiters.get(usize::from(limiter))?;
+        let (name, epoch_ns) = match self.cx.limiters.series(limiter) {
+            Some(series) => (self.cx.limiters.wire_name(limiter, series.epoch())?, 0),
+            None => (spec.short, spec.epoch_ns),
+        };
+        Some(RetainedLimiter {
+            name,
+            epoch_ns,
+            live_epochs: spec.live_epochs,
+            until_ms,
+        })
+    }
+
+    /// Has every member retain the limiters that `wanted` selects; true if there is one.
+    fn retain_where(&mut self, since_ns: u64, wanted: impl Fn(&Self, RuleIdx) -> bool) -> bool {
+        let selected = self.counting().filter(|limiter| wanted(self, *limiter));
+        let described = selected.filter_map(|limiter| self.describe(limiter, end_ms(since_ns)));
+        let described: Vec<_> = described.collect();
+        described.iter().for_each(|limiter| self.retain(*limiter));
+        !described.is_empty()
+    }
+
+    /// Retains the rules that were removed by the reload that made this node, or by an earlier one.
+    pub(super) fn retain_unlisted(&mut self) {
+        let is_unlisted = |spec: &LimiterSpec| spec.digest == LimiterSpec::UNLISTED;
+        if self.cx.limiters.iter().any(is_unlisted) {
+            let age_ns = self.cx.now.mono_ns.saturating_sub(self.started_ns);
+            let since_ns = self.cx.now.cluster_ns.saturating_sub(age_ns);
+            self.retain_where(since_ns, |node, limiter| {
+                is_unlisted(&node.cx.limiters[usize::from(limiter)])
+            });
+        }
+    }
+
+    /// Before leaving: retains the limiters that no peer that stays has; true if there is one.
+    pub(super) fn retain_orphans(&mut self) -> bool {
+        self.retain_where(self.cx.now.cluster_ns, |node, limiter| {
+            let links = node.membership.links().iter();
+            let mut staying = links
+                .filter(|link| link.is_up() && !link.is_leaving())
+                .peekable();
+            staying.peek().is_some() && !staying.any(|link| link.enforces(limiter))
+        })
+    }
+
+    /// Stores the tombstone of a retained limiter, and accepts its counts from now on.
+    pub(super) fn retain(&mut self, mut limiter: RetainedLimiter) {
+        let is_known = self.cx.limiters.named(limiter.name).is_some();
+        if limiter.until_ms == 0 && !is_known {
+            limiter.until_ms = end_ms(self.cx.now.cluster_ns);
+        }
+        let is_new = limiter.until_ms > self.cx.now.cluster_ns / MS
+            && self.store_tombstone(Tombstone::Retirement(of_limiter(limiter)));
+        if !is_new || is_known {
+            return;
+        }
+        let is_bucket = limiter.epoch_ns == 0;
+        let spec = LimiterSpec {
+            short: limiter.name,
+            digest: LimiterSpec::UNLISTED,
+            epoch_ns: if is_bucket { SECOND } else { limiter.epoch_ns },
+            live_epochs: limiter.live_epochs.max(1),
+            // No count is near this limit, so none displaces a higher one.
+            limit: u32::MAX,
+            error_budget_ppm: 0,
+        };
+        let Some(index) = self.cx.limiters.push(spec) else {
+            return self.merged(Merged::Refused);
+        };
+        self.cx.cells.push_limiter(spec);
+        if is_bucket {
+            self.cx
+                .limiters
+                .name_bucket(index, limiter.name, Slot::SHORTEST);
+        }
+    }
+
+    /// Drops the counts of a limiter whose retention has ended, unless it is configured.
+    pub(super) fn release(&mut self, name: u64) {
+        if let Some(index) = self.cx.limiters.forget(name) {
+            self.cx.cells.drop_limiter(index);
+        }
+    }
+}

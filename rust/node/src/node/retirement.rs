@@ -1,0 +1,122 @@
+//! Retires departed origins, and gives a member that was retired by mistake a new incarnation.
+//! spec: rep-21, rep-24, rep-25
+
+use gabion_wire::{origin_weight, Origin, Retirement, Tombstone};
+
+use crate::api::{Input, Now};
+use crate::incarnation::{dated_incarnation, DATED};
+use crate::limits::MS;
+use crate::node::Node;
+use crate::retirement::{of_range, Subject};
+use crate::store::Refused;
+
+impl Node {
+    /// Says that this member will never have peers, so compaction need not wait for any.
+    pub fn set_standalone(&mut self) {
+        self.compactor.set_standalone();
+    }
+
+    /// Says that an incarnation may be running although it is no peer, so it is not retired soon.
+    pub fn note_alive(&mut self, incarnation: u64, now: Now) {
+        self.compactor.note_alive(incarnation, now.mono_ns);
+    }
+
+    /// Whether peers took this member for departed and compacted its counts. spec: rep-20
+    pub fn is_retired(&self) -> bool {
+        self.cx.cells.is_self_retired()
+    }
+
+    /// This member's node id and current incarnation.
+    pub fn origin(&self) -> Origin {
+        self.cx.me
+    }
+
+    /// An incarnation for [`Node::renew`] that is not retired.
+    pub fn next_incarnation(&self, now: Now) -> u64 {
+        let random = origin_weight(self.cx.me);
+        let mut incarnation = dated_incarnation(now.cluster_ns, random);
+        // A member whose clock ran ahead may have retired this minute.
+        while let Some(range) = self.cx.cells.retired_ranges().around(incarnation) {
+            incarnation = range.end + (random >> 40);
+        }
+        incarnation
+    }
+
+    /// Goes on under another incarnation. The counts so far become those of a departed origin, so
+    /// [`Input::Own`] must start from 0. Peers see a restart.
+    pub fn renew(&mut self, incarnation: u64, now: Now) {
+        let old = self.cx.me;
+        if old.incarnation == incarnation {
+            return;
+        }
+        self.told(now);
+        self.cx.me.incarnation = incarnation;
+        if self.cx.cells.disown(old, self.cx.me) > 0 {
+            self.cx.refused(Refused::Full, None);
+        }
+        self.tell_all_totals();
+        let listed = self
+            .membership
+            .links()
+            .iter()
+            .filter(|link| link.is_configured());
+        let peers: Vec<_> = listed.map(|link| link.addr()).collect();
+        self.rejoin(self.membership.session(), now);
+        self.handle(Input::Peers(&peers), now);
+    }
+
+    /// Drops expired tombstones, and retires departed origins if that is safe.
+    pub(super) fn review_tombstones(&mut self) {
+        let mut expired = Vec::new();
+        self.registers
+            .expire_tombstones(self.cx.now, |tombstone| expired.push(*tombstone));
+        for tombstone in expired {
+            self.cx.due.invalidate();
+            if let Tombstone::Retirement(retirement) = tombstone {
+                match Subject::of(&retirement) {
+                    Subject::Limiter(limiter) => self.release(limiter.name),
+                    _ => self.cx.cells.forget_retirement(&retirement, self.cx.me),
+                }
+            }
+        }
+        self.retire_departed();
+    }
+
+    fn retire_departed(&mut self) {
+        let (now, at_ms) = (self.cx.now.mono_ns, self.cx.now.cluster_ns / MS);
+        let mut waits =
+            self.restoring || self.cx.leaving || self.membership.has_legacy_peer(&self.cx);
+        // Only members with a dated incarnation know ranges.
+        let mut by_range = true;
+        let links = self.membership.links().iter();
+        for link in links.filter(|l| !l.is_alias() && (l.is_configured() || l.is_up())) {
+            waits |= !self.membership.is_reached(link, now, &self.cx);
+            if let Some(peer) = link.origin().filter(|_| link.is_up()) {
+                self.compactor.note_alive(peer.incarnation, now);
+                // The longest-running member knows best who vanished without a farewell.
+                waits |= self.clock.is_junior_to(peer.node, now);
+                by_range &= DATED.contains(&peer.incarnation);
+            }
+        }
+        let (digests, until_ms) = self.cx.cells.compactable(at_ms, by_range);
+        let ripe = self
+            .compactor
+            .review(digests, self.cx.stats.peers_up > 0, now);
+        if waits || !self.repair.is_idle() {
+            return;
+        }
+        let (dated, others): (Vec<_>, Vec<_>) = ripe
+            .into_iter()
+            .partition(|origin| by_range && DATED.contains(&origin.incarnation));
+        let ranges = self
+            .compactor
+            .ranges(&dated, self.cx.me, self.cx.now.cluster_ns);
+        let singles = others.into_iter().map(|origin| Retirement {
+            origin,
+            at_ms,
+            until_ms,
+        });
+        let all = ranges.into_iter().map(of_range).chain(singles);
+        self.merge_tombstones(&Vec::from_iter(all.map(Tombstone::Retirement)));
+    }
+}

@@ -1,0 +1,105 @@
+//! The three things that a retirement tombstone can say. spec: wire-92
+//!
+//! Two of them are written with a reserved node id and a time that never comes, so that earlier
+//! releases store and forward them without applying them.
+
+use std::ops::Range;
+
+use gabion_wire::{Origin, Retirement};
+
+use crate::incarnation::DATED;
+
+const RANGE_NODE: u64 = u64::from_le_bytes(*b"\xffretired");
+const LIMITER_NODE: u64 = u64::from_le_bytes(*b"\xfflimiter");
+const NEVER: u64 = 1 << 63;
+const EPOCH_BITS: u32 = 56;
+
+/// A limiter whose counts are kept by members that do not have it. spec: ret-2
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RetainedLimiter {
+    /// Its name on the wire.
+    pub(crate) name: u64,
+    /// 0 for a token bucket, whose slots state their own length.
+    pub(crate) epoch_ns: u64,
+    pub(crate) live_epochs: u32,
+    /// 0 in a saved copy: the time starts when a member loads it and lacks the limiter.
+    pub(crate) until_ms: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Subject {
+    /// One origin, in some epochs. spec: rep-19
+    Origin,
+    /// All origins with these dated incarnations, for good. spec: rep-24
+    Range(Range<u64>),
+    Limiter(RetainedLimiter),
+}
+
+impl Subject {
+    pub(crate) fn of(retirement: &Retirement) -> Subject {
+        let Retirement {
+            origin,
+            at_ms,
+            until_ms,
+        } = *retirement;
+        let range = origin.incarnation..at_ms;
+        match origin.node {
+            RANGE_NODE if DATED.start <= range.start && !range.is_empty() && at_ms <= DATED.end => {
+                Subject::Range(range)
+            }
+            LIMITER_NODE if at_ms >= NEVER => Subject::Limiter(RetainedLimiter {
+                name: origin.incarnation,
+                epoch_ns: at_ms % (1 << EPOCH_BITS),
+                live_epochs: u32::try_from((at_ms - NEVER) >> EPOCH_BITS).unwrap_or(1),
+                until_ms,
+            }),
+            _ => Subject::Origin,
+        }
+    }
+}
+
+pub(crate) fn of_range(range: Range<u64>) -> Retirement {
+    Retirement {
+        origin: Origin {
+            node: RANGE_NODE,
+            incarnation: range.start,
+        },
+        at_ms: range.end,
+        until_ms: u64::MAX,
+    }
+}
+
+pub(crate) fn of_limiter(limiter: RetainedLimiter) -> Retirement {
+    let live_epochs = u64::from(limiter.live_epochs.min(127));
+    Retirement {
+        origin: Origin {
+            node: LIMITER_NODE,
+            incarnation: limiter.name,
+        },
+        at_ms: NEVER | live_epochs << EPOCH_BITS | limiter.epoch_ns.min((1 << EPOCH_BITS) - 1),
+        until_ms: limiter.until_ms,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_and_limiters_are_read_back_and_lie_beyond_every_epoch() {
+        let limiter = RetainedLimiter {
+            name: u64::MAX,
+            epoch_ns: gabion_rule::limits::MAX_WINDOW_NS,
+            live_epochs: 65,
+            until_ms: 7,
+        };
+        for (retirement, subject) in [
+            (of_limiter(limiter), Subject::Limiter(limiter)),
+            (of_range(DATED), Subject::Range(DATED)),
+        ] {
+            assert_eq!(Subject::of(&retirement), subject);
+            assert!(retirement.at_ms > u64::MAX / crate::limits::MS);
+        }
+        assert_eq!(Subject::of(&of_range(0..DATED.end)), Subject::Origin);
+    }
+}

@@ -1,0 +1,36 @@
+//! Remembers which limiters have lost counts to a capacity, for the reported bound. spec: bnd-13
+
+use gabion_wire::Origin;
+
+use super::origins::OriginIdx;
+use super::Cells;
+
+impl Cells {
+    pub(crate) fn note_loss(&mut self, limiter: u16, epoch: u64) {
+        let (end_ns, _) = self.deadlines_ns(limiter, epoch);
+        let until_ns = self.losses.entry(limiter).or_default();
+        *until_ns = end_ns.max(*until_ns);
+    }
+
+    pub(super) fn note_loss_on(&mut self, shelf: u32) {
+        if let Some(shelf) = self.shelf(shelf) {
+            self.note_loss(shelf.limiter, shelf.epoch);
+        }
+    }
+
+    /// Whether a count that was lost would still count at `cluster_ns`.
+    pub(crate) fn lacks_counts(&self, limiter: u16, cluster_ns: u64) -> bool {
+        self.losses
+            .get(&limiter)
+            .is_some_and(|until_ns| cluster_ns < *until_ns)
+    }
+
+    /// The index of an origin that has counts for `shelf`; `None`, and a loss, if none is free.
+    pub(crate) fn intern_on(&mut self, shelf: u32, origin: Origin) -> Option<OriginIdx> {
+        let index = self.intern(origin);
+        if index.is_none() {
+            self.note_loss_on(shelf);
+        }
+        index
+    }
+}

@@ -1,0 +1,177 @@
+//! Moves remote totals from the node into the table. spec: pmp-5, pmp-6, pmp-11
+
+use gabion_node::{Effect, Node, Now, Slot};
+use gabion_rule::{Key, RuleIdx};
+use gabion_table::Publish;
+
+use super::{Pump, RulePlan};
+use crate::buckets::Member;
+use crate::counters::Counters;
+use crate::limits;
+
+impl Pump {
+    /// Raises a remote total in the table; one of an epoch to come is kept for it. spec: pmp-11
+    pub(super) fn raise<T: Counters + ?Sized>(
+        &mut self,
+        table: &T,
+        node: &mut Node,
+        now: Now,
+        (rule, key): (RuleIdx, Key),
+        epoch: u64,
+        total: u64,
+    ) -> Publish {
+        let RulePlan {
+            plan, shared_from, ..
+        } = self.rules[usize::from(rule)];
+        if epoch < shared_from {
+            return Publish::Unchanged;
+        }
+        let total = total.saturating_sub(node.forgiven(rule, key, epoch));
+        let publish = match node.take_undated(rule, key, epoch) {
+            true => T::publish_undated,
+            false => T::publish_remote,
+        };
+        let answer = publish(table, rule, key, epoch, total, now.cluster_ns);
+        if answer == Publish::Stale && epoch > plan.epoch_of(now.cluster_ns) {
+            if self.early.keep(rule, epoch, key) {
+                self.stats.early_kept += 1;
+            } else {
+                self.stats.early_refused += 1;
+                node.note_loss(rule, epoch);
+            }
+        }
+        answer
+    }
+
+    /// Publishes the totals that waited for an epoch that has begun. spec: pmp-11
+    pub(super) fn begin_epochs<T: Counters + ?Sized>(
+        &mut self,
+        table: &T,
+        node: &mut Node,
+        now: Now,
+    ) -> usize {
+        let mut published = 0;
+        let mut from = Some(0);
+        while let Some(rule) = from.and_then(|from| self.early.next_rule(from)) {
+            from = rule.checked_add(1);
+            let epoch_now = self.rules[usize::from(rule)].plan.epoch_of(now.cluster_ns);
+            while published < self.tunables.effects_per_turn {
+                let Some((epoch, key)) = self.early.take(rule, epoch_now) else {
+                    break;
+                };
+                let total = node.remote_total(rule, key, epoch);
+                self.publish(table, node, now, rule, key, epoch, total);
+                published += 1;
+            }
+        }
+        published
+    }
+
+    /// Takes effects from the node. Returns (remote totals, whether the budget was used up).
+    pub(super) fn effects<T: Counters + ?Sized>(
+        &mut self,
+        table: &T,
+        node: &mut Node,
+        now: Now,
+    ) -> (usize, bool) {
+        let mut totals = 0;
+        for _ in 0..self.tunables.effects_per_turn {
+            if self.handed_on.len() >= limits::HANDED_ON_MAX {
+                return (totals, false);
+            }
+            match node.poll_effect() {
+                None => return (totals, false),
+                Some(Effect::RemoteTotal {
+                    limiter,
+                    key,
+                    epoch,
+                    total,
+                }) => {
+                    totals += 1;
+                    match Slot::of(epoch) {
+                        Some(_) => self.buckets.replay(
+                            &mut Member { table, node, now },
+                            limiter,
+                            key,
+                            false,
+                        ),
+                        None => self.publish(table, node, now, limiter, key, epoch, total),
+                    }
+                }
+                Some(other) => self.handed_on.push_back(other),
+            }
+        }
+        (totals, true)
+    }
+
+    #[allow(clippy::too_many_arguments)] // the fields of one effect
+    fn publish<T: Counters + ?Sized>(
+        &mut self,
+        table: &T,
+        node: &mut Node,
+        now: Now,
+        rule: RuleIdx,
+        key: Key,
+        epoch: u64,
+        total: u64,
+    ) {
+        if usize::from(rule) >= self.rules.len() {
+            return;
+        }
+        let base = u64::from(self.bases.get(rule, epoch, key));
+        let total = total.saturating_add(base);
+        if self.raise(table, node, now, (rule, key), epoch, total) == Publish::Absent {
+            self.claim(table, node, now, rule, key);
+        }
+    }
+
+    /// No row for `key`: everything announced for it is outside the table. spec: pmp-6
+    pub(super) fn claim<T: Counters + ?Sized>(
+        &mut self,
+        table: &T,
+        node: &Node,
+        now: Now,
+        rule: RuleIdx,
+        key: Key,
+    ) {
+        let plan = self.rules[usize::from(rule)];
+        let total_of = |epoch: u64| {
+            let own = u64::from(node.own_count(rule, key, epoch));
+            let total = node.remote_total(rule, key, epoch).saturating_add(own);
+            total.saturating_sub(node.forgiven(rule, key, epoch))
+        };
+        let live = plan.live(now.cluster_ns);
+        let sum = live
+            .clone()
+            .fold(0u64, |sum, epoch| sum.saturating_add(total_of(epoch)));
+        let small = sum <= plan.limit / self.members(node).saturating_mul(2);
+        let publish = match small {
+            true => T::publish_remote_if_room,
+            false => T::publish_remote_or_claim,
+        };
+        let mut claimed = false;
+        for epoch in live {
+            let total = total_of(epoch);
+            if total > 0 {
+                let answer = publish(table, rule, key, epoch, total, now.cluster_ns);
+                claimed |= answer == Publish::Published;
+            }
+        }
+        if claimed {
+            self.stats.remote_claims += 1;
+        } else if small {
+            self.stats.remote_left += 1;
+        } else {
+            self.stats.remote_claims_refused += 1;
+        }
+    }
+
+    /// Members of the cluster, self included; counted at most once per turn.
+    fn members(&mut self, node: &Node) -> u64 {
+        let hint = u64::from(self.members_hint.max(1));
+        *self.members.get_or_insert_with(|| {
+            let peers = u64::try_from(node.peer_count()).unwrap_or(u64::MAX);
+            hint.max(peers.saturating_add(1))
+        })
+    }
+}

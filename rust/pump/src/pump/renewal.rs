@@ -1,0 +1,77 @@
+//! Continues under a new incarnation after peers have retired this one. spec: rep-25
+//!
+//! Local counts in the table are absolute, and part of them is in the archive. So every row is
+//! rebuilt with them as remote counts, and only then does the incarnation change. If the process
+//! dies in between, its successor is still retired and starts over.
+
+use gabion_admit::Pacing;
+use gabion_node::{Node, Now};
+use gabion_table::Renewal;
+
+use super::{Pump, RulePlan};
+use crate::bases::Bases;
+use crate::counters::Counters;
+
+impl RulePlan {
+    /// A strict member's share depends on its local count, so that must stay in the row.
+    fn is_strict(&self) -> bool {
+        matches!(self.plan.pacing(), Pacing::Strict { .. })
+    }
+}
+
+impl Pump {
+    /// Gives a new node the incarnation that the table's local counts belong to.
+    pub(super) fn resume_renewal<T: Counters + ?Sized>(
+        &mut self,
+        table: &T,
+        node: &mut Node,
+        now: Now,
+    ) {
+        let Some(renewal) = table.renewal().filter(|renewal| renewal.incarnation != 0) else {
+            return;
+        };
+        node.renew(renewal.incarnation, now);
+        let strict = self.rules.iter_mut().filter(|rule| rule.is_strict());
+        for rule in strict.filter(|rule| !rule.is_local()) {
+            rule.shared_from = rule.plan.epoch_of(renewal.at_ns) + 1;
+        }
+    }
+
+    pub(super) fn renew<T: Counters + ?Sized>(&mut self, table: &T, node: &mut Node, now: Now) {
+        if table.renewal().is_none() || !self.rebuild_all_rows(table, node, now) {
+            return;
+        }
+        table.set_renewal(Renewal {
+            at_ns: now.cluster_ns,
+            incarnation: node.next_incarnation(now),
+        });
+        self.bases = Bases::new(self.tunables.bases_max);
+        self.buckets.forget_bases(&self.tunables);
+        self.resume_renewal(table, node, now);
+    }
+
+    /// Announces and frees every row with local counts. False when one was too busy to be freed.
+    fn rebuild_all_rows<T: Counters + ?Sized>(
+        &mut self,
+        table: &T,
+        node: &mut Node,
+        now: Now,
+    ) -> bool {
+        let (mut cursor, mut rows) = (0, Vec::new());
+        let mut left = usize::try_from(self.scrub.rows_total).unwrap_or(usize::MAX);
+        while left > 0 {
+            let step = left.min(self.tunables.scrub_rows_per_turn.max(1));
+            left -= step;
+            table.scrub(&mut cursor, step, now.cluster_ns, &mut |row| rows.push(row));
+            for row in rows.drain(..) {
+                self.absorb(table, node, now, &row);
+                let rule = self.rules.get(usize::from(row.rule));
+                if rule.is_some_and(|rule| !rule.is_strict() && !rule.is_local()) {
+                    self.resets.insert((row.rule, row.key));
+                }
+            }
+            self.rebuild_reset_rows(table, node, now);
+        }
+        self.resets.is_empty()
+    }
+}
