@@ -17,7 +17,6 @@ use gabion::driver::{
 pub use gabion::instance::{ReloadRecord, State};
 use gabion::node::Reach;
 use gabion::rule::{KeyHasher, Share};
-use gabion::specs::TableSpecs;
 use gabion::table::TableError;
 use gabion::wire::KeyRing;
 use serde::Serialize;
@@ -152,20 +151,20 @@ impl Member {
         let (gossip, runtime, observe) = (config.gossip, config.runtime, config.observe);
         let mut notices = config.notices;
         let made = specs::counters(specs, &config.storage, None)?;
-        let counters = made.counters;
         let clock = Arc::new(ClusterClock::ahead_of_wall_clock(runtime.clock_ahead_ns));
+        made.mark_started(clock.now_ns());
         let cluster = gossip.as_ref().filter(|_| !full.state.standalone);
         if cluster.is_none() {
             notices.push("gossip is not configured: this member counts alone".to_owned());
-        } else if counters.is_none() {
+        } else if made.counters.is_none() {
             notices.push("there are no rules, so there is nothing to gossip about".to_owned());
         }
         let (hasher, persistence) = keys_and_state(cluster, full.state);
         let orders = Arc::<Known>::default();
         let mut in_force = InForce::new(fixed, &made.specs, gossip.as_ref());
-        // Loading drops the counts of unknown rules, so the driver waits for the first xDS update.
+        // Catch-up skips the counts of unknown rules, so the driver waits for the first xDS update.
         let configured = crate::options::Options::get().is_configured(config.rules.rules().len());
-        let driver = match (gossip, &counters) {
+        let driver = match (gossip, &made.counters) {
             (Some(gossip), Some(counters)) if configured => {
                 let settings = (gossip, &runtime, persistence.clone());
                 let (driver, replacer) =
@@ -178,7 +177,7 @@ impl Member {
         let parts = PolicyParts {
             rules: Arc::new(config.rules),
             hasher,
-            counters,
+            counters: made.counters,
             overrides: made.specs.overrides,
             bounds: config.storage,
             answers: config.answers,
@@ -477,20 +476,9 @@ fn start_driver(
         node_id_seed: runtime.node_id_seed.clone(),
         rng_seed: runtime.rng_seed,
     };
-    let specs = TableSpecs {
-        table: Vec::new(),
-        pump: specs.pump.clone(),
-        limiters: specs.limiters.clone(),
-        names: specs.names.clone(),
-    };
-    let durable = persistence.as_ref().filter(|p| p.is_durable());
-    let status = durable.map(|p| p.status.clone());
-    let status = status.inspect(|status| status.expect_load(false));
     let mut host = Host::new(clock, orders);
     host.persistence = persistence;
-    let (driver, replacer) = cluster.start(Arc::clone(counters), &specs, host)?;
-    status.inspect(StateStatus::wait_until_loaded);
-    Ok((driver, replacer))
+    cluster.start_and_load(Arc::clone(counters), &specs.all, host)
 }
 
 /// A member without a cluster takes its key secret from the state file, or generates one.

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use gabion::node::LimiterSpec;
+use gabion::driver::monotonic_ns;
 use gabion::rule::{OverrideUnit, RuleTable};
-use gabion::specs::TableSpecs;
+use gabion::specs::{Retained, TableSpecs};
 use gabion::table::{Mem as _, SubSpec, Table, TableError};
 
 use crate::config::{Config, Gossip, Storage};
@@ -16,38 +16,48 @@ use crate::overrides;
 use crate::Counters;
 
 /// The counters of one configuration, as each room must know them.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Specs {
-    pub(crate) table: Vec<SubSpec>,
-    pub(crate) pump: Vec<SubSpec>,
-    pub(crate) limiters: Vec<LimiterSpec>,
-    pub(crate) names: Vec<String>,
+    pub(crate) all: TableSpecs,
     /// Whether limits that requests bring are counted.
     pub(crate) overrides: bool,
+    /// Removed rules, which come last.
+    retained: Retained,
 }
 
 impl Specs {
     fn of(rules: &RuleTable, override_keys: u32) -> Self {
-        let TableSpecs {
-            table,
-            pump,
-            limiters,
-            names,
-        } = TableSpecs::of(rules);
-        let mut specs = Self {
-            table,
-            pump,
-            limiters,
-            names,
-            overrides: override_keys > 0,
-        };
-        if specs.overrides {
-            specs.table.extend(overrides::table_specs(override_keys));
-            specs.pump.extend(overrides::pump_specs(override_keys));
-            specs.limiters.extend(overrides::limiter_specs());
-            specs.names.extend(OverrideUnit::ALL.map(overrides::name));
+        let (mut all, overrides) = (TableSpecs::of(rules), override_keys > 0);
+        if overrides {
+            all.table.extend(overrides::table_specs(override_keys));
+            all.pump.extend(overrides::pump_specs(override_keys));
+            all.limiters.extend(overrides::limiter_specs());
+            all.names.extend(OverrideUnit::ALL.map(overrides::name));
         }
-        specs
+        Self {
+            all,
+            overrides,
+            retained: Retained::default(),
+        }
+    }
+
+    /// Adds the counters that were removed since `before`, as far as they fit.
+    pub(crate) fn retain(&mut self, before: &Specs, storage: &Storage) {
+        self.retained = self.append(before, storage, |_| true);
+    }
+
+    /// Adds those counters of `other` that are `wanted` and missing here, as far as they fit.
+    pub(crate) fn append(
+        &mut self,
+        other: &Specs,
+        storage: &Storage,
+        wanted: impl Fn(u64) -> bool,
+    ) -> Retained {
+        let fits = |rules: &[SubSpec]| Counters::validate(table_bytes(storage), rules).is_ok();
+        let specs = (&other.all, &mut self.all);
+        other
+            .retained
+            .carry_over(specs, monotonic_ns(), wanted, fits)
     }
 
     /// The counters of `rules`, if they fit. Limit overrides have theirs after those of the rules;
@@ -59,8 +69,8 @@ impl Specs {
     ) -> Result<Self, TableError> {
         let with_overrides = |keys| {
             let specs = Self::of(rules, keys);
-            if !specs.table.is_empty() {
-                Counters::validate(table_bytes(storage), &specs.table)?;
+            if !specs.all.table.is_empty() {
+                Counters::validate(table_bytes(storage), &specs.all.table)?;
             }
             Ok(specs)
         };
@@ -90,7 +100,7 @@ impl Prepared {
         config.rules = placed(config.rules, gossip, config.runtime.member_place);
         let specs = Specs::fitting(&config.rules, &config.storage, &mut config.notices)?;
         let tunables = gossip.map(|gossip| &gossip.tunables);
-        let memory = Memory::of(config.storage.table_bytes, &specs.pump, tunables);
+        let memory = Memory::of(config.storage.table_bytes, &specs.all.pump, tunables);
         Ok(Self {
             config,
             specs,
@@ -115,6 +125,15 @@ pub(crate) struct Made {
     pub(crate) kept: bool,
 }
 
+impl Made {
+    /// Tells new counters when this member started, in cluster time. spec: pace-7
+    pub(crate) fn mark_started(&self, started_ns: u64) {
+        if let Some(counters) = &self.counters {
+            counters.mark_started(started_ns);
+        }
+    }
+}
+
 /// The table for `specs`: the memory of the one before when its layout is the same; else new
 /// memory that inherits from it.
 pub(crate) fn counters(
@@ -128,7 +147,7 @@ pub(crate) fn counters(
         heir_of: None,
         kept: false,
     };
-    let subs = &made.specs.table;
+    let subs = &made.specs.all.table;
     if subs.is_empty() {
         return Ok(made);
     }
@@ -144,7 +163,7 @@ pub(crate) fn counters(
         }
     }
     let mut heir = Table::private(bytes, subs)?;
-    heir.inherit(subs, old, &old_specs.table);
+    heir.inherit(subs, old, &old_specs.all.table);
     (made.counters, made.heir_of) = (Some(Arc::new(heir)), Some(Arc::clone(old)));
     Ok(made)
 }

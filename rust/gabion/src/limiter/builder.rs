@@ -144,6 +144,7 @@ impl Builder {
         let specs = TableSpecs::of(&rules);
         let counters = Arc::new(Table::private(self.memory, &specs.table)?);
         let clock = Arc::new(ClusterClock::from_wall_clock());
+        counters.mark_started(clock.now_ns());
         let registry = Arc::<Registry>::default();
 
         let mut random = [0; 16];

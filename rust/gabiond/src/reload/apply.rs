@@ -10,7 +10,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use gabion::driver::Next;
+use gabion::driver::{Next, Replacer};
 use gabion::table::Carried;
 
 use super::{changes, Change};
@@ -21,6 +21,9 @@ use crate::member::{InForce, Link, Member, StartError};
 use crate::policy::{Policy, PolicyParts};
 use crate::specs::{self, Made, Prepared, Specs};
 use crate::Counters;
+
+/// How long a reload waits for the saved counts of rules that return.
+const RESTORE_PATIENCE: Duration = Duration::from_secs(10);
 
 /// What became of the counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,10 +103,12 @@ impl Member {
         let started = Instant::now();
         let Prepared {
             config,
-            specs,
+            mut specs,
             memory,
         } = Prepared::new(full.config)?;
         let mut in_force = self.in_force();
+        self.restore_returning(&mut in_force, &specs)?;
+        specs.retain(&in_force.specs, &config.storage);
         let restart = in_force.fixed.differences(&Fixed::of(&config, &full.state));
         let before = self.engine().policy();
         let rules = Arc::new(config.rules);
@@ -139,20 +144,8 @@ impl Member {
             value_series: self.observe().value_series,
         };
         let policy = Policy::new(parts, Some(&before));
-        let since = Instant::now();
-        let replacer = in_force.replacer.as_ref().filter(|_| next.is_some());
-        if replacer.is_some_and(|replacer| !replacer.pause(GOSSIP_REST)) {
-            tracing::warn!("gossip did not rest in time; peers say again what is missed now");
-        }
-        self.switch(policy, &made);
-        let took = started.elapsed();
         drop(before);
-        let counts = self.finish(made);
-        // Only now: the pump takes a row that appears under its eyes for one that begins at 0.
-        let gossip_rested = replacer.map(|replacer| {
-            replacer.resume(next);
-            since.elapsed()
-        });
+        let (counts, switched, gossip_rested) = self.migrate(&in_force, policy, made, next);
         self.set_notices(config.notices.clone());
         self.set_memory(memory);
         Ok(Applied {
@@ -161,9 +154,77 @@ impl Member {
             notices: config.notices,
             counts,
             rules: rules.rules().len(),
-            took,
+            took: switched - started,
             gossip_rested,
         })
+    }
+
+    /// Moves counts that only the driver has, after a restart without their rules, into the table.
+    /// The active rules stay meanwhile, so that those of `coming` are right at their first request.
+    /// spec: ret-4
+    fn restore_returning(&self, in_force: &mut InForce, coming: &Specs) -> Result<(), StartError> {
+        let retained = in_force.replacer.as_ref().map(Replacer::retained_limiters);
+        let Some(retained) = retained.filter(|names| !names.is_empty()) else {
+            return Ok(());
+        };
+        let before = self.engine().policy();
+        let mut staged = Specs::clone(&in_force.specs);
+        let returning = staged.append(coming, &before.bounds, |name| retained.contains(&name));
+        if returning.count() == 0 {
+            return Ok(());
+        }
+        let old = before.counters().map(|old| (old, &*in_force.specs));
+        let made = specs::counters(staged, &before.bounds, old)?;
+        let counters = made.counters.as_ref();
+        let next = counters.and_then(|counters| in_force.next(None, false, &made.specs, counters));
+        in_force.specs = Arc::clone(&made.specs);
+        let parts = PolicyParts {
+            rules: Arc::clone(&before.rules),
+            hasher: before.hasher.clone(),
+            counters: made.counters.clone(),
+            overrides: before.overrides,
+            bounds: before.bounds.clone(),
+            answers: before.answers.clone(),
+            flags: before.flags().to_vec(),
+            orders: Arc::clone(self.orders()),
+            value_series: self.observe().value_series,
+        };
+        self.migrate(in_force, Policy::new(parts, Some(&before)), made, next);
+        if !in_force
+            .replacer
+            .iter()
+            .all(|driver| driver.wait_until_restored(RESTORE_PATIENCE))
+        {
+            tracing::warn!("rules are back before all their counts; the rest is still loading");
+        }
+        Ok(())
+    }
+
+    /// Switches to `policy` and carries the counts. Also returns when it switched, and for how long
+    /// gossip paused.
+    fn migrate(
+        &self,
+        in_force: &InForce,
+        policy: Policy,
+        made: Made,
+        next: Option<Next<Counters>>,
+    ) -> (Counts, Instant, Option<Duration>) {
+        let since = Instant::now();
+        let uptime_ns = u64::try_from(self.uptime().as_nanos()).unwrap_or(u64::MAX);
+        made.mark_started(self.engine().now_ns().saturating_sub(uptime_ns));
+        let replacer = in_force.replacer.as_ref().filter(|_| next.is_some());
+        if replacer.is_some_and(|replacer| !replacer.pause(GOSSIP_REST)) {
+            tracing::warn!("gossip did not rest in time; peers say again what is missed now");
+        }
+        self.switch(policy, &made);
+        let switched = Instant::now();
+        let counts = self.finish(made);
+        // Only now: the pump takes a row that appears under its eyes for one that begins at 0.
+        let paused = replacer.map(|replacer| {
+            replacer.resume(next);
+            since.elapsed()
+        });
+        (counts, switched, paused)
     }
 
     /// The swap itself.
@@ -215,9 +276,9 @@ impl InForce {
         }
         let next = Next {
             table: Arc::clone(counters),
-            limiters: specs.limiters.clone(),
-            rules: specs.pump.clone(),
-            rule_names: specs.names.clone(),
+            limiters: specs.all.limiters.clone(),
+            rules: specs.all.pump.clone(),
+            rule_names: specs.all.names.clone(),
             keys: link.keys.clone(),
             node_tunables: link.tunables.clone(),
             members_hint: link.discovery.members_hint(),
