@@ -301,6 +301,13 @@ pub struct Notice {
 }
 
 impl Notice {
+    /// Whether the rule probably never matches what its author meant. Adapters log these as
+    /// warnings.
+    pub fn is_warning(&self) -> bool {
+        use NoticeKind::{NeedsStatus, PlainText};
+        matches!(self.kind, PlainText { .. } | NeedsStatus)
+    }
+
     /// `later` never matches, since `earlier` does before it.
     pub(crate) fn never_matches(later: &Rule, earlier: &Rule) -> Notice {
         Notice {
@@ -363,6 +370,19 @@ pub enum NoticeKind {
         /// The mode's word.
         mode: &'static str,
     },
+    /// A value looks like a pattern and is none.
+    PlainText {
+        /// The attribute or descriptor key.
+        key: String,
+        /// The value as written.
+        value: String,
+        /// What it looks like.
+        what: &'static str,
+        /// What to write instead.
+        advice: String,
+    },
+    /// The rule requires `status`, which a request that can still be denied does not have.
+    NeedsStatus,
 }
 
 impl fmt::Display for Notice {
@@ -415,6 +435,19 @@ impl fmt::Display for NoticeKind {
             ),
             NoticeKind::Reference { what } => f.write_str(what),
             NoticeKind::RateUnused { mode } => write!(f, "mode={mode} uses no rate"),
+            NoticeKind::PlainText {
+                key,
+                value,
+                what,
+                advice,
+            } => write!(
+                f,
+                "{key}: {value:?} looks like {what} and may never match; {advice}"
+            ),
+            NoticeKind::NeedsStatus => f.write_str(
+                "it never denies, because a request has no status until its response is known; \
+                 select statuses with charge: {after: response, status: [...]}",
+            ),
         }
     }
 }

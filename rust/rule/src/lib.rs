@@ -24,6 +24,7 @@ mod index;
 mod key;
 pub mod limits;
 mod log_line;
+mod lookalikes;
 mod marks;
 mod matches;
 mod operator;

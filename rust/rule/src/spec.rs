@@ -136,7 +136,9 @@ impl RuleSpec {
             .extend(check_pace(pace.unwrap_or_default(), self, algorithm));
         let tiers = check.tiers(limit.as_ref().map(|(_, algorithm)| algorithm));
         let Check {
-            errors, notices, ..
+            errors,
+            mut notices,
+            ..
         } = check;
         match (name, domain, limiter, limit) {
             (Some(name), Some(domain), Some(limiter), Some((rate, algorithm)))
@@ -167,6 +169,7 @@ impl RuleSpec {
                     log: self.log.clone(),
                     place: self.place.clone(),
                 };
+                notices.extend(crate::lookalikes::of_rule(&rule));
                 Ok((rule, notices))
             }
             _ => Err(errors),

@@ -4,6 +4,7 @@
 //! both lengths and never allocates, and that the text of a pattern reads as the same pattern. I
 //! never look at what a value means.
 
+use super::notation::{placeholder, Notation, Subject};
 use crate::duration::shorten;
 use crate::error::RuleError;
 use crate::limits::MAX_NAME_BYTES;
@@ -25,6 +26,10 @@ enum Piece {
     Capture,
     /// Everything up to the end, possibly nothing. Only the last piece.
     Rest,
+    /// A path's `{name}`, as written: at least one byte, none of them `/`.
+    Placeholder(Box<[u8]>),
+    /// The whole value. Only the sole piece.
+    Whole(Box<Notation>),
 }
 
 impl Glob {
@@ -34,7 +39,21 @@ impl Glob {
     /// A pattern longer than [`MAX_NAME_BYTES`].
     // spec: attr-5
     pub fn parse(setting: &'static str, text: &[u8]) -> Result<Glob, RuleError> {
-        Self::read(setting, text, false)
+        Self::read(setting, text, false, Subject::Other)
+    }
+
+    /// As [`Glob::parse`], with the notations that are usual for `subject`.
+    // spec: attr-13
+    pub(crate) fn parse_for(
+        setting: &'static str,
+        subject: Subject,
+        text: &str,
+    ) -> Result<Glob, RuleError> {
+        let mut glob = Self::read(setting, text.as_bytes(), false, subject)?;
+        if let Some(notation) = Notation::parse(subject, text) {
+            glob.pieces = [Piece::Whole(notation.into())].into();
+        }
+        Ok(glob)
     }
 
     /// Reads a pattern with one `{}`.
@@ -42,8 +61,9 @@ impl Glob {
     /// # Errors
     /// As [`Glob::parse`], and a pattern with none or several.
     // spec: attr-9
-    pub(crate) fn parse_capture(setting: &'static str, text: &[u8]) -> Result<Glob, RuleError> {
-        let glob = Self::read(setting, text, true)?;
+    pub(crate) fn parse_capture(subject: Subject, text: &[u8]) -> Result<Glob, RuleError> {
+        let setting = "pattern";
+        let glob = Self::read(setting, text, true, subject)?;
         let captures = glob.pieces.iter().filter(|p| **p == Piece::Capture).count();
         if captures == 1 {
             return Ok(glob);
@@ -56,7 +76,12 @@ impl Glob {
         })
     }
 
-    fn read(setting: &'static str, text: &[u8], captures: bool) -> Result<Glob, RuleError> {
+    fn read(
+        setting: &'static str,
+        text: &[u8],
+        captures: bool,
+        subject: Subject,
+    ) -> Result<Glob, RuleError> {
         if text.len() > MAX_NAME_BYTES {
             return Err(RuleError::OutOfRange {
                 setting,
@@ -71,6 +96,9 @@ impl Glob {
             let wild = match byte {
                 b'*' => Some(1),
                 b'{' if captures && text[at..].starts_with(b"{}") => Some(2),
+                b'{' if subject == Subject::Path && !literal.ends_with(b"\\") => {
+                    placeholder(&text[at..])
+                }
                 _ => None,
             };
             let Some(width) = wild else {
@@ -90,7 +118,8 @@ impl Glob {
                 pieces.push(match (byte, at + width == text.len()) {
                     (b'*', true) => Piece::Rest,
                     (b'*', false) => Piece::Run,
-                    _ => Piece::Capture,
+                    _ if captures && width == 2 => Piece::Capture,
+                    _ => Piece::Placeholder(text[at..at + width].into()),
                 });
             }
             at += width;
@@ -149,7 +178,8 @@ impl Glob {
                     run = Some((piece, at, at));
                     true
                 }
-                Some(Piece::Capture) => {
+                Some(Piece::Whole(notation)) => return notation.matches(value).then_some(captured),
+                Some(Piece::Capture | Piece::Placeholder(_)) => {
                     run = Some((piece, at, at));
                     // It needs a byte: taken below, as when a run is made longer.
                     false
@@ -169,7 +199,7 @@ impl Glob {
                 return None;
             }
             run = Some((of, start, end + 1));
-            if self.pieces[of] == Piece::Capture {
+            if matches!(self.pieces[of], Piece::Capture) {
                 captured = (start, end + 1);
             }
             (piece, at) = (of + 1, end + 1);
@@ -198,6 +228,8 @@ impl Glob {
                 }
                 Piece::Run | Piece::Rest => out.push(b'*'),
                 Piece::Capture => out.extend_from_slice(b"{}"),
+                Piece::Placeholder(text) => out.extend_from_slice(text),
+                Piece::Whole(notation) => out.extend_from_slice(&notation.text),
             }
         }
         out
@@ -274,7 +306,7 @@ mod tests {
             ("\\{}{}", "{}x", Some("x")),
             ("/{}*", "/abc/d", Some("a")),
         ] {
-            let glob = Glob::parse_capture("pattern", pattern.as_bytes()).unwrap();
+            let glob = Glob::parse_capture(Subject::Other, pattern.as_bytes()).unwrap();
             let found = glob.capture(value.as_bytes());
             assert_eq!(found, expected.map(str::as_bytes), "{pattern} {value}");
         }
@@ -283,7 +315,7 @@ mod tests {
     #[test]
     fn a_capture_has_one_place_and_a_pattern_a_bound() {
         for bad in ["/p", "", "/{}/{}", "\\{}"] {
-            let error = Glob::parse_capture("pattern", bad.as_bytes()).unwrap_err();
+            let error = Glob::parse_capture(Subject::Other, bad.as_bytes()).unwrap_err();
             assert!(error.to_string().contains("{} once"), "{error}");
         }
         assert!(Glob::parse("path", &[b'x'; MAX_NAME_BYTES]).is_ok());
@@ -300,7 +332,10 @@ mod tests {
                 .strip_prefix(&**text)
                 .is_some_and(|value| naive(rest, value)),
             [Piece::Run, rest @ ..] => (0..=longest(value)).any(|n| naive(rest, &value[n..])),
-            [Piece::Capture, rest @ ..] => (1..=longest(value)).any(|n| naive(rest, &value[n..])),
+            [Piece::Whole(notation), ..] => notation.matches(value),
+            [Piece::Capture | Piece::Placeholder(_), rest @ ..] => {
+                (1..=longest(value)).any(|n| naive(rest, &value[n..]))
+            }
         }
     }
 
@@ -315,11 +350,21 @@ mod tests {
         }
 
         #[test]
+        fn placeholders_agree_with_trying_everything_and_print_as_written(
+            pattern in r"([ab/*]|\{id\}){0,8}", value in "[ab/]{1,12}"
+        ) {
+            let glob = Glob::parse_for("path", Subject::Path, &pattern).unwrap();
+            let value = value.as_bytes();
+            prop_assert_eq!(glob.matches(value), naive(&glob.pieces, value));
+            prop_assert_eq!(glob.text(), pattern.as_bytes());
+        }
+
+        #[test]
         fn a_capture_agrees_with_trying_everything(
             before in "[ab/*]{0,5}", after in "[ab/*]{0,5}", value in "[ab/]{1,12}"
         ) {
             let pattern = format!("{before}{{}}{after}");
-            let glob = Glob::parse_capture("pattern", pattern.as_bytes()).unwrap();
+            let glob = Glob::parse_capture(Subject::Other, pattern.as_bytes()).unwrap();
             let value = value.as_bytes();
             let found = glob.capture(value);
             prop_assert_eq!(found.is_some(), naive(&glob.pieces, value));
@@ -337,8 +382,8 @@ mod tests {
         fn the_text_reads_as_the_same_pattern(text in "[a\\\\*{}/]{0,10}") {
             let first = glob(&text);
             prop_assert_eq!(Glob::parse("path", &first.text()).unwrap(), first);
-            if let Ok(first) = Glob::parse_capture("pattern", text.as_bytes()) {
-                let again = Glob::parse_capture("pattern", &first.text());
+            if let Ok(first) = Glob::parse_capture(Subject::Other, text.as_bytes()) {
+                let again = Glob::parse_capture(Subject::Other, &first.text());
                 prop_assert_eq!(again.unwrap(), first);
             }
         }
@@ -348,7 +393,7 @@ mod tests {
             pattern in proptest::collection::vec(any::<u8>(), 0..20),
             value in proptest::collection::vec(any::<u8>(), 0..40)
         ) {
-            if let Ok(glob) = Glob::parse_capture("pattern", &pattern) {
+            if let Ok(glob) = Glob::parse_capture(Subject::Other, &pattern) {
                 glob.capture(&value);
             }
             Glob::parse("path", &pattern).unwrap().matches(&value);

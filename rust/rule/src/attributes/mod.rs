@@ -11,6 +11,7 @@ mod address;
 mod client;
 mod glob;
 mod networks;
+pub(crate) mod notation;
 mod presets;
 mod resolve;
 
@@ -64,7 +65,10 @@ impl Derivation {
     pub fn capture(from: &str, pattern: &str) -> Result<Derivation, RuleError> {
         Ok(Derivation::Capture {
             from: from.to_owned(),
-            pattern: Glob::parse_capture("pattern", pattern.as_bytes())?,
+            pattern: Glob::parse_capture(
+                notation::Subject::of(from.as_bytes()),
+                pattern.as_bytes(),
+            )?,
         })
     }
 

@@ -7,7 +7,7 @@
 use std::fmt;
 
 use crate::attributes::Attributes;
-use crate::error::{Notice, Place, RuleError};
+use crate::error::{Notice, NoticeKind, Place, RuleError};
 use crate::extensions::Extensions;
 use crate::limits::MAX_RULES;
 use crate::options::{Draft, Input, OPTIONS};
@@ -125,7 +125,7 @@ pub fn read_limits(map: &mut MapReader<'_, '_>, problems: &Problems) -> Policy {
         return Policy::default();
     }
     let mut rules = Vec::with_capacity(items.len());
-    let mut notices = Vec::new();
+    let mut notices = crate::lookalikes::of_attributes(&attributes);
     for (index, item) in items.iter().enumerate() {
         let path = format!("{path}[{index}]");
         if let Some((rule, extensions, said)) = read_rule(item, &path, &flags, problems) {
@@ -197,7 +197,12 @@ fn read_rule(
         }
     }
     map.finish();
-    let (rule, notices) = built.ok()?;
+    let (rule, mut notices) = built.ok()?;
+    for notice in &mut notices {
+        if let NoticeKind::PlainText { value, .. } = &notice.kind {
+            notice.place = Some(problems.place(place_of(node, value).unwrap_or(node.pos)));
+        }
+    }
     Some((rule, draft.extensions, notices))
 }
 

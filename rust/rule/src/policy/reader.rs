@@ -129,6 +129,9 @@ impl<'d, 'p> MapReader<'d, 'p> {
         if node.as_map().is_none() {
             let message = match (&node.value, path) {
                 (Value::Null, "") => "the file is empty; a mapping is expected".to_owned(),
+                (Value::Text(text), _) if text.contains(":\u{a0}") => {
+                    "a no-break space (U+00A0) follows the colon; use a plain space".to_owned()
+                }
                 _ => format!("expected a mapping, found {}", node.kind()),
             };
             problems.at(node.pos, path, message);

@@ -8,8 +8,13 @@ use ::toml::de::{DeTable, DeValue};
 
 use super::yaml::{Entry, Node, Pos, Value};
 use super::{PolicyError, Problems};
-use crate::limits::MAX_DOCUMENT_BYTES;
+use crate::limits::{MAX_DOCUMENT_BYTES, MAX_DOCUMENT_NODES};
 use crate::scalar::strip_bom;
+
+/// A value comes with at least one separator.
+const MAX_TOKENS: usize = 2 * MAX_DOCUMENT_NODES;
+/// Columns are counted from the nearest multiple of this many bytes.
+const BLOCK_BYTES: usize = 64;
 
 /// Parses one document.
 ///
@@ -28,14 +33,25 @@ pub fn parse(file: &str, text: &str) -> Result<Node, Vec<PolicyError>> {
         problems.at(places.at(0), "", message);
         return Err(problems.into_errors());
     }
+    // The parser keeps every token in memory.
+    if let Some(excess) = toml_parser::Source::new(text).lex().nth(MAX_TOKENS) {
+        let message =
+            format!("more than {MAX_DOCUMENT_NODES} values with their separators; split the file");
+        problems.at(places.at(excess.span().start()), "", message);
+        return Err(problems.into_errors());
+    }
     let (root, errors) = DeTable::parse_recoverable(text);
     for error in errors {
         let at = error.span().map_or(0, |span| span.start);
-        problems.at(
-            places.at(at),
-            "",
-            format!("this is not TOML: {}", error.message()),
-        );
+        let hint = match text
+            .get(at..)
+            .is_some_and(|rest| rest.starts_with('\u{a0}'))
+        {
+            true => "; this is a no-break space (U+00A0): use a plain space",
+            false => "",
+        };
+        let message = format!("this is not TOML: {}{hint}", error.message());
+        problems.at(places.at(at), "", message);
     }
     if !problems.is_empty() {
         return Err(problems.into_errors());
@@ -61,25 +77,42 @@ struct Places<'t> {
     text: &'t str,
     /// Where each line starts.
     lines: Vec<usize>,
+    /// The characters before each block.
+    blocks: Vec<usize>,
+}
+
+fn characters(utf8: &[u8]) -> usize {
+    utf8.iter().filter(|byte| **byte & 0xc0 != 0x80).count()
 }
 
 impl<'t> Places<'t> {
     fn of(text: &'t str) -> Self {
         let starts = text.match_indices('\n').map(|(at, _)| at + 1);
+        let totals = text.as_bytes().chunks(BLOCK_BYTES).scan(0, |total, block| {
+            *total += characters(block);
+            Some(*total)
+        });
         Places {
             text,
             lines: std::iter::once(0).chain(starts).collect(),
+            blocks: std::iter::once(0).chain(totals).collect(),
         }
+    }
+
+    fn characters_before(&self, offset: usize) -> usize {
+        let offset = offset.min(self.text.len());
+        let block = offset / BLOCK_BYTES;
+        self.blocks[block] + characters(&self.text.as_bytes()[block * BLOCK_BYTES..offset])
     }
 
     fn at(&self, offset: usize) -> Pos {
         let line = self.lines.partition_point(|start| *start <= offset);
         let start = self.lines.get(line.saturating_sub(1)).copied();
-        let before = self.text.get(start.unwrap_or(0)..offset).unwrap_or("");
+        let before = self.characters_before(offset) - self.characters_before(start.unwrap_or(0));
         let small = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
         Pos {
             line: small(line),
-            column: small(before.chars().count() + 1),
+            column: small(before + 1),
         }
     }
 }
@@ -148,6 +181,22 @@ mod tests {
         );
         assert_eq!(place(&list[1]), (5, 11));
         assert_eq!(b.get("l").unwrap().as_list().unwrap().len(), 1);
+    }
+
+    #[test]
+    fn columns_count_characters_along_a_long_line() {
+        let text = format!("# é\na = [{}]", "'é€',".repeat(1_000));
+        let root = parse("f.toml", &text).unwrap();
+        let items = root.get("a").unwrap().as_list().unwrap();
+        let columns = items.iter().map(|item| item.pos.column);
+        assert!(columns.eq((0..1_000).map(|n| 6 + 5 * n)));
+    }
+
+    #[test]
+    fn too_many_values_are_refused_before_they_are_parsed() {
+        let text = format!("\na = [{}]", "1,".repeat(MAX_DOCUMENT_NODES));
+        let error = parse("f.toml", &text).unwrap_err().remove(0).to_string();
+        assert!(error.starts_with("f.toml:2:") && error.contains("more than 4000000 values"));
     }
 
     #[test]

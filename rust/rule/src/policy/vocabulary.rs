@@ -5,6 +5,7 @@
 
 use super::yaml::{Entry, Node};
 use super::{flags, FlagSpec, MapReader, Problems};
+use crate::attributes::notation::Subject;
 use crate::attributes::{Glob, Networks};
 use crate::condition::{Alternative, Clause, Test};
 use crate::denial::Denial;
@@ -78,7 +79,7 @@ fn read_test(
             problems.at(node.pos, &path, message);
             continue;
         };
-        match Glob::parse(setting, text.as_bytes()) {
+        match Glob::parse_for(setting, Subject::of(entry.key.as_bytes()), text) {
             Ok(pattern) => patterns.push(pattern),
             Err(error) => problems.at(node.pos, &path, error.to_string()),
         }
@@ -187,7 +188,7 @@ pub(super) fn read_charge(
     for (path, node) in listed.map_or_else(Vec::new, |node| one_or_more(node, &path)) {
         match node
             .as_text()
-            .map(|text| Glob::parse("status", text.as_bytes()))
+            .map(|text| Glob::parse_for("status", Subject::Status, text))
         {
             Some(Ok(pattern)) => statuses.push(pattern),
             Some(Err(error)) => problems.at(node.pos, &path, error.to_string()),

@@ -1,0 +1,134 @@
+//! Common notations for methods, statuses and networks, and the attributes that they apply to.
+
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+
+use super::Networks;
+
+/// The methods of HTTP and WebDAV, and those of common caches.
+pub(crate) const METHODS: [&str; 21] = [
+    "GET",
+    "HEAD",
+    "POST",
+    "PUT",
+    "DELETE",
+    "PATCH",
+    "OPTIONS",
+    "CONNECT",
+    "TRACE",
+    "QUERY",
+    "PROPFIND",
+    "PROPPATCH",
+    "MKCOL",
+    "COPY",
+    "MOVE",
+    "LOCK",
+    "UNLOCK",
+    "REPORT",
+    "SEARCH",
+    "PURGE",
+    "BAN",
+];
+
+/// What an attribute holds, judging by its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Subject {
+    Method,
+    Status,
+    Path,
+    Address,
+    /// A route's template, in which braces are ordinary text.
+    Route,
+    Other,
+}
+
+impl Subject {
+    pub(crate) fn of(key: &[u8]) -> Self {
+        let key = String::from_utf8_lossy(key).to_ascii_lowercase();
+        let filler = [
+            "", "x", "http", "req", "request", "response", "upstream", "url", "original",
+        ];
+        let words = key.split(|c: char| !c.is_ascii_alphanumeric());
+        let words: Vec<&str> = words.filter(|word| !filler.contains(word)).collect();
+        match words[..] {
+            ["method" | "verb"] => Self::Method,
+            ["status" | "code"] | ["status", "code"] => Self::Status,
+            ["path" | "uri"] => Self::Path,
+            ["masked", ..] => Self::Other,
+            [.., "peer" | "ip" | "addr" | "address"] => Self::Address,
+            [.., "route" | "template" | "pattern"] => Self::Route,
+            _ => Self::Other,
+        }
+    }
+}
+
+/// A pattern that stands for a set of whole values. It also matches its own text.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Notation {
+    pub(super) text: Box<[u8]>,
+    meaning: Meaning,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Meaning {
+    AnyCase,
+    Statuses(RangeInclusive<u16>),
+    Within(Networks),
+}
+
+impl Notation {
+    /// `None` if the text is an ordinary pattern for this subject.
+    // spec: attr-13
+    pub(crate) fn parse(subject: Subject, text: &str) -> Option<Self> {
+        let is_method = |method: &&str| *method != text && method.eq_ignore_ascii_case(text);
+        let meaning = match subject {
+            Subject::Method => METHODS.iter().any(is_method).then_some(Meaning::AnyCase)?,
+            Subject::Status => Meaning::Statuses(statuses(text)?),
+            // A single address in its usual form stays text, which the index can look up.
+            _ if text.parse().is_ok_and(|ip: IpAddr| ip.to_string() == text) => return None,
+            _ => Meaning::Within(Networks::parse("", &[text]).ok()?),
+        };
+        let text = text.as_bytes().into();
+        Some(Self { text, meaning })
+    }
+
+    #[inline(never)]
+    pub(super) fn matches(&self, value: &[u8]) -> bool {
+        *self.text == *value
+            || match &self.meaning {
+                Meaning::AnyCase => self.text.eq_ignore_ascii_case(value),
+                Meaning::Statuses(range) => status(value).is_some_and(|s| range.contains(&s)),
+                Meaning::Within(networks) => networks.contains_text(value),
+            }
+    }
+}
+
+/// The number that three digits spell.
+pub(crate) fn status(text: &[u8]) -> Option<u16> {
+    let is_status = text.len() == 3 && text.iter().all(u8::is_ascii_digit);
+    is_status.then(|| text.iter().fold(0, |n, b| n * 10 + u16::from(b - b'0')))
+}
+
+/// A class such as `4xx` or `40x`, or a range such as `400-499`.
+fn statuses(text: &str) -> Option<RangeInclusive<u16>> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    let end = |text: &str, fill: &str| {
+        let text = text.trim();
+        let digits = text.trim_end_matches(['x', 'X']);
+        let filled = digits.to_owned() + &fill.repeat(text.len() - digits.len());
+        status(filled.as_bytes())
+    };
+    let range = end(first, "0")?..=end(last, "9")?;
+    let is_notation = text.contains(['-', 'x', 'X']);
+    (is_notation && !range.is_empty()).then_some(range)
+}
+
+/// The length of the `{name}` that `text` starts with.
+pub(crate) fn placeholder(text: &[u8]) -> Option<usize> {
+    let inner = text.strip_prefix(b"{")?;
+    let is_name = |byte: &&u8| byte.is_ascii_alphanumeric() || b"_-".contains(byte);
+    let name = inner.iter().take_while(is_name).count();
+    // `{3}` is a regular expression's repetition.
+    let is_named = !inner[..name].first().is_some_and(u8::is_ascii_digit);
+    (is_named && inner.get(name) == Some(&b'}')).then_some(name + 2)
+}

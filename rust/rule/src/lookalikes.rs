@@ -1,0 +1,392 @@
+//! Finds values that look like patterns but are compared as plain text, and spells what was meant.
+
+use std::net::IpAddr;
+
+use crate::attributes::notation::{placeholder, status, Notation, Subject, METHODS};
+use crate::attributes::{Attributes, Derivation};
+use crate::condition::Test;
+use crate::error::{Notice, NoticeKind};
+use crate::policy::yaml::nearest;
+use crate::rule::{Matching, Rule, ValuePattern};
+use crate::wants::STATUS;
+
+const PASTED: &str = "pasted text with typographic or invisible characters";
+
+/// Where a value is written, which decides what it can express.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Position {
+    /// A condition or a capture.
+    Pattern,
+    /// A descriptor, which has prefixes only.
+    Descriptor,
+    /// A tier, a `known` value or a lookup's key.
+    Exact,
+}
+
+/// The warnings about one rule.
+// spec: attr-14
+pub(crate) fn of_rule(rule: &Rule) -> impl Iterator<Item = Notice> + '_ {
+    let mut found = Vec::new();
+    let mut check = |key: &[u8], text: &[u8], position| found.extend(warning(key, text, position));
+    let alternatives = rule.only_if.iter().chain(&rule.except_if);
+    for clause in alternatives.flat_map(|alternative| &alternative.clauses) {
+        if let Test::Like(patterns) = &clause.test {
+            for pattern in patterns {
+                check(&clause.key, &pattern.text(), Position::Pattern);
+            }
+        }
+    }
+    for pattern in rule.charge.iter().flat_map(|charge| &charge.statuses) {
+        check(STATUS.as_bytes(), &pattern.text(), Position::Pattern);
+    }
+    for entry in &rule.descriptors {
+        if entry.value != ValuePattern::Any {
+            check(&entry.key, &entry.value.text(), Position::Descriptor);
+        }
+        for known in entry.fallback.iter().flat_map(|fallback| &fallback.known) {
+            check(&entry.key, known, Position::Exact);
+        }
+    }
+    if let Some(tiers) = &rule.tiers {
+        for tier in tiers.all() {
+            check(tiers.by(), &tier.value, Position::Exact);
+        }
+    }
+    let alternatives = rule.only_if.iter().chain(&rule.except_if);
+    let tested = alternatives
+        .flat_map(|one| &one.clauses)
+        .map(|clause| &clause.key);
+    let keys = rule
+        .descriptors
+        .iter()
+        .map(|entry| &entry.key)
+        .chain(tested);
+    let keys = keys.filter_map(|key| Some(("key", std::str::from_utf8(key).ok()?)));
+    for (setting, name) in keys.chain([("domain", &*rule.domain)]) {
+        found.extend(retyped(name).map(|plain| NoticeKind::PlainText {
+            key: setting.to_owned(),
+            value: name.to_owned(),
+            what: PASTED,
+            advice: format!("write {plain:?}"),
+        }));
+    }
+    if rule.matching == Matching::Request && needs_status(rule) {
+        found.push(NoticeKind::NeedsStatus);
+    }
+    found.into_iter().map(|kind| Notice {
+        rule: rule.name.clone(),
+        place: rule.place.clone(),
+        kind,
+    })
+}
+
+/// The warnings about captures and lookups.
+pub(crate) fn of_attributes(attributes: &Attributes) -> Vec<Notice> {
+    let mut found = Vec::new();
+    for attribute in attributes.iter() {
+        let kinds = match &attribute.derivation {
+            Derivation::Capture { from, pattern } => {
+                Vec::from_iter(warning(from.as_bytes(), &pattern.text(), Position::Pattern))
+            }
+            Derivation::Lookup { from, values } => values
+                .pairs()
+                .filter_map(|(key, _)| warning(from.as_bytes(), key.as_bytes(), Position::Exact))
+                .collect(),
+            Derivation::ClientAddress { .. } => continue,
+        };
+        found.extend(kinds.into_iter().map(|kind| Notice {
+            rule: format!("attributes.{}", attribute.name),
+            place: attribute.place.clone(),
+            kind,
+        }));
+    }
+    found
+}
+
+/// Whether a rule applies only once there is a status, when it is too late to deny.
+fn needs_status(rule: &Rule) -> bool {
+    let status = STATUS.as_bytes();
+    let rejects_absent = |test: &Test| match test {
+        Test::Like(patterns) => !patterns.iter().any(|p| p.matches(b"")),
+        Test::Within(_) => true,
+    };
+    let in_conditions = rule.only_if.iter().all(|alternative| {
+        let mut clauses = alternative.clauses.iter();
+        clauses.any(|clause| clause.key == status && rejects_absent(&clause.test))
+    });
+    let mut keys = rule.descriptors.iter();
+    in_conditions && !rule.only_if.is_empty()
+        || keys.any(|entry| entry.key == status && entry.fallback.is_none())
+}
+
+fn warning(key: &[u8], text: &[u8], position: Position) -> Option<NoticeKind> {
+    let (subject, value) = (Subject::of(key), std::str::from_utf8(text).ok()?);
+    let key = String::from_utf8_lossy(key).into_owned();
+    let (what, meant) = match mistake(subject, value, position) {
+        Some(found) => found,
+        None if position == Position::Pattern => return None,
+        None => (notation(subject, value, position)?, Meant::one(value)),
+    };
+    let advice = match meant {
+        Meant::Advice(advice) => advice.to_owned(),
+        Meant::Patterns(patterns) => {
+            let is_plain = |text: &String| notation(subject, text, position).is_none();
+            match (&patterns[..], position) {
+                ([only], Position::Pattern) => format!("write {only:?}"),
+                (all, Position::Pattern) => format!("write {all:?}"),
+                ([only], _) if is_plain(only) => format!("write {only:?}"),
+                ([_], _) if subject == Subject::Method => {
+                    format!("write {:?}", value.to_ascii_uppercase())
+                }
+                (all, _) => format!("use a condition instead: only_if: [{{{key}: {all:?}}}]"),
+            }
+        }
+    };
+    Some(NoticeKind::PlainText {
+        key,
+        value: value.to_owned(),
+        what,
+        advice,
+    })
+}
+
+enum Meant {
+    Patterns(Vec<String>),
+    Advice(&'static str),
+}
+
+impl Meant {
+    fn one(pattern: impl Into<String>) -> Self {
+        Self::Patterns(vec![pattern.into()])
+    }
+}
+
+/// Names a notation that conditions have and `position` lacks.
+fn notation(subject: Subject, text: &str, position: Position) -> Option<&'static str> {
+    let is_notation = || Notation::parse(subject, text).is_some();
+    match subject {
+        Subject::Method if is_notation() => Some("a method that is not in capitals"),
+        Subject::Status if is_notation() => Some("a range of statuses"),
+        Subject::Address if is_ipv6_client(text) => None,
+        Subject::Address if is_notation() => Some("a network"),
+        Subject::Path if has_placeholder(text) => Some("a path template"),
+        _ if position == Position::Exact && text.contains('*') => Some("a wildcard"),
+        _ => None,
+    }
+}
+
+/// With `ipv6_prefix`, a client's address is itself written as a network.
+fn is_ipv6_client(text: &str) -> bool {
+    let length = text.rsplit_once('/').and_then(|(_, n)| n.parse().ok());
+    text.contains(':') && matches!(length, Some(56u8 | 64))
+}
+
+fn has_placeholder(text: &str) -> bool {
+    let mut braces = text.match_indices('{');
+    braces.any(|(at, _)| placeholder(&text.as_bytes()[at..]).is_some())
+}
+
+/// What a text looks like, if that is something no position supports.
+fn mistake(subject: Subject, text: &str, position: Position) -> Option<(&'static str, Meant)> {
+    if text.trim() != text && !text.trim().is_empty() {
+        return Some(("a value with stray spaces", Meant::one(text.trim())));
+    }
+    if let Some(plain) = retyped(text) {
+        return Some((PASTED, Meant::one(plain)));
+    }
+    if text.len() > 1 && text.starts_with('!') {
+        let advice = "remove the ! and swap only_if and except_if";
+        return Some(("a negation", Meant::Advice(advice)));
+    }
+    if is_regex(text) {
+        let advice = "write a list of patterns, in which * stands for any text";
+        let meant = regex_as_patterns(text).map_or(Meant::Advice(advice), Meant::Patterns);
+        return Some(("a regular expression", meant));
+    }
+    if let Some(items) = list(subject, text) {
+        return Some(("a list", Meant::Patterns(items)));
+    }
+    match subject {
+        Subject::Method => method_mistake(text),
+        Subject::Status => status_mistake(text),
+        Subject::Path => path_mistake(text, position),
+        Subject::Route => None,
+        Subject::Other if position == Position::Pattern && text.starts_with('/') => {
+            let advice = "placeholders work only on the attribute path; write * for each";
+            (has_placeholder(text) && !text.contains("{}"))
+                .then_some(("a path template", Meant::Advice(advice)))
+        }
+        Subject::Address | Subject::Other => address_mistake(subject, text),
+    }
+}
+
+/// The ASCII text that a word processor or an input method turned into this one.
+fn retyped(text: &str) -> Option<String> {
+    let plain = text.chars().filter_map(|c| match c {
+        '\u{200b}' | '\u{2060}' | '\u{feff}' | '\u{ad}' | '“' | '”' | '‘' | '’' => None,
+        '\u{a0}' => Some(' '),
+        '！'..='～' => char::from_u32(u32::from(c) - 0xfee0),
+        c => Some(c),
+    });
+    (!text.is_ascii())
+        .then(|| plain.collect())
+        .filter(|plain: &String| plain.is_ascii())
+}
+
+fn is_regex(text: &str) -> bool {
+    let marks = [
+        "/.*", ".+", "\\d", "\\w", "\\.", "\\/", "[0-9]", "[^", "[a-z", "[A-Z", "(?", "(.*",
+    ];
+    let has_group = text.contains('(') && text.contains('|');
+    text.len() > 1 && (text.starts_with(['^', '~']) || text.ends_with('$'))
+        || text.starts_with(".*")
+        || has_group
+        || marks.iter().any(|mark| text.contains(mark))
+}
+
+/// The nearest patterns to a simple regular expression.
+fn regex_as_patterns(text: &str) -> Option<Vec<String>> {
+    let text = text.trim_start_matches("~*").trim_start_matches(['~', ' ']);
+    let is_prefix = text.starts_with("^/") && !text.ends_with(['$', '*', '+']);
+    let mut text = text
+        .trim_start_matches('^')
+        .trim_end_matches('$')
+        .to_owned();
+    if is_prefix {
+        text.push('*');
+    }
+    for segment in ["[^/]+", "[0-9]+", "\\d+", "\\w+"] {
+        let on_path = text.starts_with('/');
+        text = text.replace(segment, if on_path { "{id}" } else { "*" });
+    }
+    for (from, to) in [(".*", "*"), (".+", "*"), ("\\.", "."), ("\\/", "/")] {
+        text = text.replace(from, to);
+    }
+    let patterns = expand(&text, ['(', '|', ')']).unwrap_or_else(|| vec![text]);
+    let is_left = |text: &String| text.contains(['(', ')', '[', '\\', '|', '?', '+', '^', '$']);
+    (!patterns.iter().any(is_left)).then_some(patterns)
+}
+
+/// One text for each alternative of the first group, such as `(a|b)`.
+fn expand(text: &str, [open, separator, close]: [char; 3]) -> Option<Vec<String>> {
+    let (before, rest) = text.split_once(open)?;
+    let (group, after) = rest.split_once(close)?;
+    let each = group.split(separator);
+    Some(each.map(|one| format!("{before}{one}{after}")).collect())
+}
+
+/// The items of several values that are written as one.
+fn list(subject: Subject, text: &str) -> Option<Vec<String>> {
+    if subject == Subject::Path {
+        if let Some(paths) = expand(text, ['{', ',', '}']).filter(|all| all.len() > 1) {
+            return Some(paths);
+        }
+    }
+    let is_strict = matches!(
+        subject,
+        Subject::Method | Subject::Status | Subject::Address
+    );
+    if is_strict && Notation::parse(subject, text).is_some() {
+        return None;
+    }
+    let separates = |c: char| c == '|' || c == ',' || is_strict && (c == ' ' || c == ';');
+    let items = text.split(separates).map(str::trim);
+    let items: Vec<&str> = items.filter(|item| !item.is_empty()).collect();
+    let is_word = |item: &str| {
+        item.chars()
+            .all(|c| c.is_alphabetic() || "_-*.".contains(c))
+    };
+    let is_value = |item: &&str| match subject {
+        Subject::Path => item.starts_with('/'),
+        Subject::Status => item.starts_with(|c: char| c.is_ascii_digit()),
+        Subject::Address => item.contains(['.', ':']),
+        _ => is_word(item) || item.starts_with('/'),
+    };
+    let is_list = items.len() > 1 && items.iter().all(is_value);
+    is_list.then(|| items.into_iter().map(str::to_owned).collect())
+}
+
+fn method_mistake(text: &str) -> Option<(&'static str, Meant)> {
+    if ["any", "all"].contains(&&*text.to_ascii_lowercase()) {
+        return Some(("a wildcard", Meant::one("*")));
+    }
+    let is_unknown = text.bytes().all(|b| b.is_ascii_uppercase()) && !METHODS.contains(&text);
+    let near = nearest(text, METHODS.into_iter()).filter(|_| is_unknown && text.len() > 2)?;
+    Some(("a misspelt method", Meant::one(near)))
+}
+
+fn status_mistake(text: &str) -> Option<(&'static str, Meant)> {
+    let is_glob = text.bytes().all(|b| b.is_ascii_digit() || b == b'*');
+    let is_name = !text.bytes().any(|b| b.is_ascii_digit());
+    if is_glob || is_name || Notation::parse(Subject::Status, text).is_some() {
+        return None;
+    }
+    let sign: String = text.chars().filter(|c| "<=>+".contains(*c)).collect();
+    let number = text.trim_matches(|c| "<=>+ ".contains(c));
+    let range = match (&*sign, status(number.as_bytes())) {
+        (">=" | "+", Some(first)) => format!("{first}-599"),
+        (">", Some(below)) => format!("{}-599", below + 1),
+        ("<=", Some(last)) => format!("100-{last}"),
+        ("<", Some(above @ 1..)) => format!("100-{}", above - 1),
+        _ => {
+            let advice = "write a status (401), a class (4xx) or a rising range (400-499)";
+            return Some(("a range of statuses", Meant::Advice(advice)));
+        }
+    };
+    Some(("a comparison", Meant::one(range)))
+}
+
+fn path_mistake(text: &str, position: Position) -> Option<(&'static str, Meant)> {
+    if let Some((_, rest)) = text.split_once("://").filter(|_| !text.starts_with('/')) {
+        let path = rest.find('/').map_or("/*", |at| &rest[at..]);
+        return Some(("a URL", Meant::one(path)));
+    }
+    // Envoy can label a descriptor with any word, and sends the query along with a real path.
+    let is_pattern = position == Position::Pattern;
+    let rest = text.trim_start_matches('*');
+    if !rest.is_empty() && !rest.starts_with('/') && (is_pattern || rest.contains('/')) {
+        return Some(("a path without its slash", Meant::one(format!("/{text}"))));
+    }
+    if is_pattern && text.contains(['?', '#']) {
+        let advice = "paths are compared without the query; test that as an attribute of its own";
+        return Some(("a path with a query", Meant::Advice(advice)));
+    }
+    if is_pattern && text.contains("**/") {
+        let advice = "an inner star never matches a /; write one pattern for each depth";
+        return Some(("a recursive wildcard", Meant::Advice(advice)));
+    }
+    let respelt: Vec<String> = text.split('/').map(respell_segment).collect();
+    let respelt = respelt.join("/");
+    (respelt != text).then(|| ("another router's placeholder", Meant::one(respelt)))
+}
+
+/// Turns `:id`, `<id>`, `{id:int}` and `{rest=**}` into `{id}` or `*`.
+fn respell_segment(segment: &str) -> String {
+    let braced = segment
+        .strip_prefix('{')
+        .filter(|_| !has_placeholder(segment));
+    let inner = (braced.and_then(|rest| rest.strip_suffix('}')))
+        .or_else(|| segment.strip_prefix('<')?.strip_suffix('>'))
+        .or_else(|| segment.strip_prefix(':').filter(|name| !name.is_empty()));
+    match inner {
+        None => segment.to_owned(),
+        Some(inner) if inner.contains('*') || inner.ends_with("...") => "*".to_owned(),
+        Some(name) if name.chars().all(|c| c.is_ascii_alphabetic() || c == '_') => {
+            format!("{{{name}}}")
+        }
+        Some(_) => "{id}".to_owned(),
+    }
+}
+
+fn address_mistake(subject: Subject, text: &str) -> Option<(&'static str, Meant)> {
+    let (first, rest) = text.split_once(['/', '-'])?;
+    let is_address = |text: &str| text.trim().parse::<IpAddr>().is_ok();
+    let is_numeric = |text: &str| text.bytes().all(|b| b.is_ascii_digit() || b == b'.');
+    let looks_like = match subject {
+        Subject::Address => is_address(first) || is_numeric(first) && is_numeric(rest),
+        _ => is_address(first) && is_address(rest),
+    };
+    let advice = "write networks by their first address and length, like 10.0.0.0/8";
+    (looks_like && Notation::parse(subject, text).is_none())
+        .then_some(("a range of addresses", Meant::Advice(advice)))
+}
