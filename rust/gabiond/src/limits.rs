@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 /// Connections that the gRPC port serves at once by default; more wait in the kernel's queue.
-pub const CONNECTIONS_DEFAULT: usize = 4_096;
+pub const CONNECTIONS_DEFAULT: usize = 65_536;
 /// Most connections that may be configured.
 pub const CONNECTIONS_MAX: u64 = 1_000_000;
-/// Calls that one gRPC connection may have open at once by default.
-pub const STREAMS_DEFAULT: u32 = 1_024;
+/// Calls that one gRPC connection may have open at once by default. Envoy sends its backlog on a
+/// new connection before it learns this number.
+pub const STREAMS_DEFAULT: u32 = 16_384;
 /// Most calls per connection that may be configured.
 pub const STREAMS_MAX: u64 = 65_536;
 /// Largest request message by default; a caller's descriptors are bounded again by
@@ -15,11 +16,20 @@ pub const STREAMS_MAX: u64 = 65_536;
 pub const REQUEST_BYTES_DEFAULT: usize = 4 << 20;
 /// Largest request message that may be configured.
 pub const REQUEST_BYTES_MAX: u64 = 64 << 20;
-/// Largest set of request headers on the gRPC port by default.
-pub const HEADER_BYTES_DEFAULT: u32 = 16 << 10;
+/// Largest set of request headers on the gRPC port by default. Envoy accepts up to 8 MiB from a
+/// client, and tracing or `initial_metadata` copies them into the call.
+pub const HEADER_BYTES_DEFAULT: u32 = 16 << 20;
 /// Largest set of request headers that may be configured.
-pub const HEADER_BYTES_MAX: u64 = 1 << 20;
-/// Streams that a client may open and reset without being served, before it is disconnected.
+pub const HEADER_BYTES_MAX: u64 = 64 << 20;
+/// Longest value of a request header that is used, or kept while its call waits for the message.
+pub(crate) const METADATA_VALUE_BYTES: usize = 1 << 10;
+/// Bytes that a connection reads before it answers the calls in them.
+pub(crate) const BATCH_BYTES: usize = 64 << 10;
+/// Bytes of a request's entries that dynamic metadata repeats. Clients accept 4 MiB, and replacing
+/// invalid UTF-8 can triple the size.
+pub(crate) const ECHOED_BYTES: usize = 1 << 20;
+/// Streams that a client of an embedded tonic server may reset before they are served. gabiond's
+/// own server has no such limit, because it reads in batches.
 pub const RESET_STREAMS: usize = 64;
 /// Streams of one connection that may break the rules of HTTP/2, such as a body for a call that was
 /// refused, before the connection is ended. Each is answered, and answers wait for a client that
@@ -64,8 +74,8 @@ pub const ADMIN_IDLE: Duration = Duration::from_secs(30);
 /// How long a failed `accept` waits before the next (out of file descriptors, mostly).
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Files that a directory of the reference service's files may hold.
-pub const REFERENCE_FILES: usize = 4_096;
+/// Files that a directory of the reference service's files may hold: more than can have rules.
+pub const REFERENCE_FILES: usize = 1 << 17;
 /// How deep its directories may be nested.
 pub const REFERENCE_DEPTH: usize = 16;
 
@@ -171,7 +181,9 @@ pub const TOKEN_BYTES_MIN: usize = gabion::files::TOKEN_BYTES_MIN;
 pub const WATCH_EVERY: Duration = Duration::from_millis(250);
 /// Looks for which a file that became empty, or that is gone, is waited for.
 pub const WATCH_EMPTY_LOOKS: u32 = 8;
-/// Files that are watched in one directory.
+/// Watching takes at most one part in this many of a core, so many files are looked at less often.
+pub(crate) const WATCH_TIME_PART: u32 = 20;
+/// Not enforced: every file is watched. Kept for source compatibility.
 pub const WATCHED_FILES: usize = 4_096;
 /// Changed rules that a reload logs one by one; the rest is counted.
 pub const CHANGES_LOGGED: usize = 200;

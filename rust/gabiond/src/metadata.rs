@@ -103,13 +103,19 @@ impl Metadata {
         if request.hits_addend != 0 {
             self.number("hitsAddend", u64::from(request.hits_addend));
         }
+        let mut room = crate::limits::ECHOED_BYTES;
+        let mut echo = |text: &[u8]| {
+            let kept = text.len().min(room);
+            room -= kept;
+            let cut = if kept < text.len() { "..." } else { "" };
+            String::from_utf8_lossy(&text[..kept]).into_owned() + cut
+        };
         let descriptors = request.descriptors.iter().map(|descriptor| {
             let mut one = Metadata::default();
-            let entries = descriptor.entries.iter().map(|entry| {
-                let (key, value) = (&entry.key, &entry.value);
-                let (key, value) = (String::from_utf8_lossy(key), String::from_utf8_lossy(value));
-                Kind::StringValue(format!("{key}={value}"))
-            });
+            let entries = descriptor
+                .entries
+                .iter()
+                .map(|entry| Kind::StringValue(echo(&entry.key) + "=" + &echo(&entry.value)));
             one.put("entries", list(entries.collect()));
             if let Some(limit) = &descriptor.limit {
                 let text = format!(

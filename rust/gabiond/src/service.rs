@@ -71,6 +71,16 @@ impl Service {
         answer.map_err(Status::invalid_argument)
     }
 
+    /// Whether the caller may be Envoy. Its own client sends no user agent, its other client is
+    /// gRPC's C++ library, and either can be configured to send no `x-envoy-` header.
+    pub(crate) fn is_envoy(metadata: &MetadataMap) -> bool {
+        let headers = metadata.as_ref();
+        let agent = headers.get("user-agent").map(|agent| agent.to_str());
+        let mut names = headers.keys();
+        agent.is_none_or(|agent| agent.is_ok_and(|agent| agent.contains("grpc-c++")))
+            || names.any(|name| name.as_str().starts_with("x-envoy-"))
+    }
+
     /// Answers a message that exceeds `server.max_request_bytes`. Envoy admits a request whose
     /// call failed, so a client could escape every limit by padding its headers. Envoy therefore
     /// gets OVER_LIMIT, and other callers an error.
@@ -80,8 +90,7 @@ impl Service {
         length: usize,
         limit: usize,
     ) -> Result<RateLimitResponse, Status> {
-        let mut names = metadata.as_ref().keys();
-        if names.any(|name| name.as_str().starts_with("x-envoy-")) {
+        if Self::is_envoy(metadata) {
             return Ok(self.engine.deny_too_large(&self.engine.policy(), 0));
         }
         self.engine.fail_open(Cause::TooLarge, 1);

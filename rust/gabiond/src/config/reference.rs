@@ -207,13 +207,13 @@ impl Walk {
 
     /// Reads files of any name, except for notes and editors' leftovers.
     fn other_files(&mut self) {
-        let has_yaml = !self.files.is_empty();
+        let yaml: BTreeSet<String> = self.files.iter().map(|file| file.name.clone()).collect();
         for path in std::mem::take(&mut self.others) {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             let is_copy = || {
-                self.files.iter().any(|file| {
-                    is_yaml(Path::new(&file.name)) && path.to_string_lossy().starts_with(&file.name)
-                })
+                let path = path.to_string_lossy();
+                path.char_indices()
+                    .any(|(end, _)| yaml.contains(&path[..end]))
             };
             let is_leftover = || is_copy() || LEFTOVERS.iter().any(|end| name.ends_with(end));
             let is_configuration = || {
@@ -222,7 +222,8 @@ impl Walk {
                 let is_native = text.lines().any(|line| line.starts_with("limits:"));
                 !is_native && (text.contains("domain:") || text.contains("descriptors:"))
             };
-            let is_doubtful = has_yaml || name.starts_with('.') || name.starts_with("README");
+            let is_doubtful =
+                !yaml.is_empty() || name.starts_with('.') || name.starts_with("README");
             if is_doubtful && (is_leftover() || !is_configuration()) {
                 let why = "it looks like a note or a backup; end its name in .yaml to use it";
                 self.notices

@@ -7,16 +7,22 @@ use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Body as _, Frame};
-use hyper::{Request, Response};
+use hyper::{HeaderMap, Request, Response};
 use tonic::codegen::Service as _;
 use tonic::service::Routes;
+use tonic::{Code, Status};
+
+use super::Client;
+use crate::net::Failure;
 
 pub(super) async fn serve(
     mut routes: Routes,
+    client: &Client,
     request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
 ) -> Result<(), h2::Error> {
-    let request = request.map(|mut stream| {
+    let method: String = request.uri().path().chars().take(200).collect();
+    let mut request = request.map(|mut stream| {
         StreamBody::new(futures_util::stream::poll_fn(move |cx| {
             stream.poll_data(cx).map_ok(|data| {
                 let _ = stream.flow_control().release_capacity(data.len());
@@ -24,8 +30,15 @@ pub(super) async fn serve(
             })
         }))
     });
+    // Health checks and reflection use no headers, which can be large.
+    *request.headers_mut() = HeaderMap::new();
     let Ok(response) = routes.call(request).await;
     let (head, mut body) = response.into_parts();
+    let code = Status::from_header_map(&head.headers).map(|status| status.code());
+    // Tools probe for gRPC's own services, such as reflection.
+    if code == Some(Code::Unimplemented) && !method.starts_with("/grpc.") {
+        client.failed(Failure::Unsupported, &method);
+    }
     let trailers_only = body.is_end_stream();
     let mut stream = respond.send_response(Response::from_parts(head, ()), trailers_only)?;
     if trailers_only {

@@ -1,24 +1,38 @@
-//! One `ShouldRateLimit` call: gRPC framing, the size limit and the response.
+//! One `ShouldRateLimit` call: gRPC framing, compression, the size limit and the response.
 
+use std::io::Read;
 use std::mem::take;
 use std::task::{ready, Context, Poll};
 
 use bytes::{Buf as _, Bytes, BytesMut};
+use flate2::bufread::{MultiGzDecoder, ZlibDecoder};
 use h2::server::SendResponse;
 use h2::RecvStream;
-use hyper::header::{HeaderName, HeaderValue, CONTENT_TYPE};
+use hyper::header::{HeaderName, HeaderValue, CONTENT_TYPE, USER_AGENT};
 use hyper::{HeaderMap, Request, Response};
 use prost::Message as _;
-use tonic::metadata::{MetadataMap, GRPC_CONTENT_TYPE};
+use tonic::metadata::{MetadataMap, MetadataValue, GRPC_CONTENT_TYPE};
 use tonic::Status;
 
-use super::Server;
+use super::{Client, Server};
+use crate::limits::METADATA_VALUE_BYTES;
+use crate::net::Failure;
 use crate::protocol::{RateLimitRequest, RateLimitResponse};
+use crate::service::Service;
 
 pub(super) const PATH: &str = "/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit";
 
 /// A message starts with a compression flag and a 32-bit length.
 const PREFIX_BYTES: usize = 5;
+const ENCODING: &str = "grpc-encoding";
+
+/// Why a message yields no request.
+enum Unread {
+    /// It has at least this many bytes.
+    TooLarge(usize),
+    Malformed(String),
+    UnknownEncoding,
+}
 
 pub(super) struct Call {
     metadata: MetadataMap,
@@ -38,29 +52,57 @@ impl Call {
         }
     }
 
-    /// Reads the request and queues the response. An error means that the client has gone.
+    /// Reads the request and queues the response.
     pub(super) fn poll(
         &mut self,
         server: &Server,
+        client: &Client,
         cx: &mut Context<'_>,
-    ) -> Poll<Result<(), h2::Error>> {
+    ) -> Poll<()> {
         let limit = server.settings.max_request_bytes;
+        let sent = ready!(self.receive(limit, cx)).and_then(|()| {
+            let result = match self.decode(limit) {
+                Ok(request) => server.service.call(&self.metadata, &request),
+                Err(unread) => self.refuse(server, client, unread),
+            };
+            self.reply(result)
+        });
+        match sent {
+            // The server's own resets are counted as they are written.
+            Err(error) if !error.is_library() => {
+                client.failed(Failure::Cancelled, &"reset by the client")
+            }
+            _ => {}
+        }
+        Poll::Ready(())
+    }
+
+    /// Frees the headers that no decision reads, since a waiting call could hold megabytes.
+    #[cold]
+    pub(super) fn drop_unused_headers(&mut self) {
+        let headers = self.metadata.as_ref();
+        let is_envoy = Service::is_envoy(&self.metadata);
+        let used = ["traceparent", "tracestate", ENCODING].map(HeaderName::from_static);
+        let kept = used.into_iter().filter_map(|name| {
+            let value = headers.get(&name)?;
+            (value.len() <= METADATA_VALUE_BYTES).then(|| (name, value.clone()))
+        });
+        let agent = (!is_envoy).then_some((USER_AGENT, HeaderValue::from_static("other")));
+        self.metadata = MetadataMap::from_headers(kept.chain(agent).collect());
+    }
+
+    /// Reads to the end of the request. Answering earlier would reset the stream, and h2 closes a
+    /// connection on which too many reset streams still receive data.
+    fn receive(&mut self, limit: usize, cx: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
         while let Some(data) = ready!(self.body.poll_data(cx)).transpose()? {
             let (size, is_first) = (data.len(), self.received.is_empty());
-            self.append(data);
+            self.append(data, limit);
             // For a message in one frame, h2 does this when the stream is dropped.
             if !is_first || self.complete_length().is_none() {
                 self.body.flow_control().release_capacity(size)?;
             }
-            if let Some(length) = self.length().filter(|&length| length > limit) {
-                let result = server.service.too_large(&self.metadata, length, limit);
-                return Poll::Ready(self.reply(result));
-            }
         }
-        let result = self
-            .decode()
-            .and_then(|request| server.service.call(&self.metadata, &request));
-        Poll::Ready(self.reply(result))
+        Poll::Ready(Ok(()))
     }
 
     /// The announced length of the message, once its prefix has arrived.
@@ -73,35 +115,79 @@ impl Call {
             .filter(|&length| length <= self.received.len() - PREFIX_BYTES)
     }
 
-    /// Copies only a message that spans frames. Anything after the first message is discarded.
-    fn append(&mut self, data: Bytes) {
+    /// Copies only a message that spans frames. Discards what follows the first message, and the
+    /// rest of one that is too large.
+    fn append(&mut self, data: Bytes, limit: usize) {
         if self.received.is_empty() {
             self.received = data;
-        } else if self.complete_length().is_none() {
+        } else if self.complete_length().is_none() && self.length() <= Some(limit) {
             let mut joined = BytesMut::from(take(&mut self.received));
             joined.extend_from_slice(&data);
             self.received = joined.freeze();
         }
     }
 
-    fn decode(&mut self) -> Result<RateLimitRequest, Status> {
-        let Some(length) = self.complete_length() else {
-            return Err(Status::internal(
-                "the request message is missing or incomplete",
-            ));
+    fn decode(&mut self, limit: usize) -> Result<RateLimitRequest, Unread> {
+        let Some(length) = self.complete_length().filter(|&length| length <= limit) else {
+            return Err(match self.length() {
+                Some(length) if length > limit => Unread::TooLarge(length),
+                _ => Unread::Malformed("the request message is missing or incomplete".into()),
+            });
         };
         let mut message = take(&mut self.received);
-        if message[0] != 0 {
-            let mut status = Status::unimplemented("compressed messages are not supported");
-            let identity = tonic::metadata::MetadataValue::from_static("identity");
-            status
-                .metadata_mut()
-                .insert("grpc-accept-encoding", identity);
-            return Err(status);
-        }
+        let is_compressed = message[0] != 0;
         message.advance(PREFIX_BYTES);
         message.truncate(length);
-        RateLimitRequest::decode(message).map_err(|error| Status::internal(error.to_string()))
+        if is_compressed {
+            message = self.decompress(&message, limit)?;
+        }
+        RateLimitRequest::decode(message).map_err(|error| Unread::Malformed(error.to_string()))
+    }
+
+    #[cold]
+    fn decompress(&self, message: &[u8], limit: usize) -> Result<Bytes, Unread> {
+        let encoding = self
+            .metadata
+            .get(ENCODING)
+            .map(|name| name.as_encoded_bytes());
+        let decoder: Box<dyn Read> = match encoding {
+            Some(b"gzip") => Box::new(MultiGzDecoder::new(message)),
+            Some(b"deflate") => Box::new(ZlibDecoder::new(message)),
+            _ => return Err(Unread::UnknownEncoding),
+        };
+        let mut plain = Vec::new();
+        match decoder.take(limit as u64 + 1).read_to_end(&mut plain) {
+            Ok(length) if length > limit => Err(Unread::TooLarge(length)),
+            Ok(_) => Ok(plain.into()),
+            Err(error) => Err(Unread::Malformed(error.to_string())),
+        }
+    }
+
+    #[cold]
+    fn refuse(
+        &self,
+        server: &Server,
+        client: &Client,
+        unread: Unread,
+    ) -> Result<RateLimitResponse, Status> {
+        let (failure, status) = match unread {
+            Unread::TooLarge(length) => {
+                let limit = server.settings.max_request_bytes;
+                match server.service.too_large(&self.metadata, length, limit) {
+                    Ok(denial) => return Ok(denial),
+                    Err(status) => (Failure::TooLarge, status),
+                }
+            }
+            Unread::Malformed(why) => (Failure::Malformed, Status::internal(why)),
+            Unread::UnknownEncoding => {
+                let mut status = Status::unimplemented("the message's compression is unknown");
+                let known = MetadataValue::from_static("identity,deflate,gzip");
+                status.metadata_mut().insert("grpc-accept-encoding", known);
+                (Failure::Unsupported, status)
+            }
+        };
+        client.failed(failure, &status.message());
+        Err(status)
     }
 
     fn reply(&mut self, result: Result<RateLimitResponse, Status>) -> Result<(), h2::Error> {

@@ -13,9 +13,10 @@ use h2::{Ping, PingPong};
 use tokio::time::{sleep, timeout};
 
 use super::call::{self, Call};
+use super::metered::{Meter, Metered};
 use super::repoll::repoll_fn;
-use super::{bridge, Server};
-use crate::limits::{FAULTY_STREAMS, RESET_STREAMS};
+use super::{bridge, Client, Server};
+use crate::limits::FAULTY_STREAMS;
 use crate::net::Visitor;
 
 /// The receive window of a connection and of each stream.
@@ -30,7 +31,9 @@ enum Event {
 
 struct Connection<'s> {
     server: &'s Server,
-    http2: h2::server::Connection<Visitor, Bytes>,
+    client: &'s Client,
+    http2: h2::server::Connection<Metered<'s>, Bytes>,
+    meter: &'s Meter,
     batch: Vec<Call>,
     /// Timers, and calls that wait for the client.
     events: FuturesUnordered<BoxFuture<'s, Event>>,
@@ -38,16 +41,20 @@ struct Connection<'s> {
     active: &'s AtomicBool,
 }
 
-pub(super) async fn serve(server: &Server, socket: Visitor) -> Result<(), h2::Error> {
-    let settings = &server.settings;
+pub(super) async fn serve(
+    server: &Server,
+    client: &Client,
+    socket: Visitor,
+) -> Result<(), h2::Error> {
+    let (settings, meter) = (&server.settings, &Meter::default());
     let mut http2 = h2::server::Builder::new()
         .initial_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES)
         .max_concurrent_streams(settings.max_streams)
         .max_header_list_size(settings.max_header_bytes)
-        .max_pending_accept_reset_streams(RESET_STREAMS)
+        .max_pending_accept_reset_streams(usize::MAX) // bounded by the meter
         .max_local_error_reset_streams(Some(FAULTY_STREAMS))
-        .handshake(socket)
+        .handshake(Metered(socket, meter))
         .await?;
     let active = &AtomicBool::new(false);
     let events = FuturesUnordered::new();
@@ -63,7 +70,9 @@ pub(super) async fn serve(server: &Server, socket: Visitor) -> Result<(), h2::Er
     }
     let mut connection = Connection {
         server,
+        client,
         http2,
+        meter,
         batch: Vec::new(),
         events,
         active,
@@ -73,7 +82,7 @@ pub(super) async fn serve(server: &Server, socket: Visitor) -> Result<(), h2::Er
 
 impl Connection<'_> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
-        let server = self.server;
+        let (server, client) = (self.server, self.client);
         // `poll_accept` also flushes, so no call is answered until all are accepted.
         while let Poll::Ready(accepted) = self.http2.poll_accept(cx) {
             let Some((request, respond)) = accepted.transpose()? else {
@@ -83,14 +92,15 @@ impl Connection<'_> {
             if request.uri().path() == call::PATH {
                 self.batch.push(Call::new(request, respond));
             } else {
-                let call = bridge::serve(server.routes.clone(), request, respond);
+                let call = bridge::serve(server.routes.clone(), client, request, respond);
                 self.events.push(call.map(|_| Event::CallEnded).boxed());
             }
         }
         for mut call in self.batch.drain(..) {
-            if call.poll(server, cx).is_pending() {
-                let rest = poll_fn(move |cx| call.poll(server, cx));
-                self.events.push(rest.map(|_| Event::CallEnded).boxed());
+            if call.poll(server, client, cx).is_pending() {
+                call.drop_unused_headers();
+                let rest = poll_fn(move |cx| call.poll(server, client, cx));
+                self.events.push(rest.map(|()| Event::CallEnded).boxed());
             }
         }
         while let Poll::Ready(Some(event)) = self.events.poll_next_unpin(cx) {
@@ -103,6 +113,7 @@ impl Connection<'_> {
                 Event::Close => return Poll::Ready(Ok(())),
             }
         }
+        self.meter.reset(cx);
         Poll::Pending
     }
 }

@@ -7,8 +7,10 @@
 mod bridge;
 mod call;
 mod connection;
+mod metered;
 mod repoll;
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +19,7 @@ use tokio::task::JoinSet;
 use tonic::service::Routes;
 
 use crate::config;
-use crate::net::Gate;
+use crate::net::{Events, Failure, Gate};
 use crate::service::Service;
 
 /// The state that all connections share.
@@ -31,6 +33,18 @@ pub(crate) struct Server {
     pub(crate) stop: watch::Receiver<bool>,
 }
 
+/// The other end of one connection.
+struct Client {
+    peer: String,
+    events: Arc<Events>,
+}
+
+impl Client {
+    fn failed(&self, failure: Failure, detail: &dyn Display) {
+        self.events.failures.record(failure, &self.peer, detail);
+    }
+}
+
 impl Server {
     /// Serves until `stop` is set, then closes the port and waits for connections to drain.
     pub(crate) async fn run(self, mut gate: Gate) {
@@ -41,8 +55,14 @@ impl Server {
                 socket = gate.next_http2() => {
                     let server = Arc::clone(&server);
                     connections.spawn(async move {
-                        if let Err(error) = connection::serve(&server, socket).await {
-                            tracing::debug!(%error, "a gRPC connection failed");
+                        let (peer, events) = socket.origin();
+                        let client = Client { peer, events };
+                        match connection::serve(&server, &client, socket).await {
+                            Err(error) if error.is_library() => {
+                                client.failed(Failure::ConnectionError, &error);
+                            }
+                            Err(error) => tracing::debug!(%error, "a gRPC connection failed"),
+                            Ok(()) => {}
                         }
                     });
                 }

@@ -10,6 +10,7 @@ use gabion::metrics::Page;
 use gabion::stats::Cause;
 
 use crate::member::Member;
+use crate::net::Failure;
 
 pub(crate) fn write(member: &Member, page: &mut Page<'_, '_>) -> fmt::Result {
     ports::write(member.ports(), page)?;
@@ -18,12 +19,16 @@ pub(crate) fn write(member: &Member, page: &mut Page<'_, '_>) -> fmt::Result {
     let (tally, observer) = (member.engine().tally(), member.observer());
     let refused = tally.of_cause(Cause::NoDomain) + tally.of_cause(Cause::NoDescriptors);
     let served = tally.allowed.get() + tally.denied.get() + tally.of_cause(Cause::Internal);
+    let failed = |kind| ports::failures(member.ports(), kind);
     page.counters(
         "gabion_grpc_requests",
         "Calls of ShouldRateLimit by gRPC status",
         [
             ([("code", "OK")], served),
             ([("code", "INVALID_ARGUMENT")], refused),
+            ([("code", "INTERNAL")], failed(Failure::Malformed)),
+            ([("code", "UNIMPLEMENTED")], failed(Failure::Unsupported)),
+            ([("code", "OUT_OF_RANGE")], failed(Failure::TooLarge)),
         ],
     )?;
     page.counter(

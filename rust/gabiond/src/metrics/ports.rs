@@ -3,9 +3,14 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::net::View;
+use crate::net::{Failure, View};
 use crate::tls::Source;
 use gabion::metrics::Page;
+
+pub(super) fn failures(ports: &[(&'static str, View)], kind: Failure) -> u64 {
+    let events = ports.iter().map(|(_, view)| view.events());
+    events.map(|events| events.failures.count(kind)).sum()
+}
 
 pub(super) fn write(ports: &[(&'static str, View)], page: &mut Page<'_, '_>) -> fmt::Result {
     let label = |port: &'static str| [("port", port)];
@@ -29,12 +34,16 @@ pub(super) fn write(ports: &[(&'static str, View)], page: &mut Page<'_, '_>) -> 
         "What happened to connections, by event",
         events,
     )?;
-    let grpc = ports.iter().filter(|(port, _)| *port == "envoy");
-    let resets = grpc.flat_map(|(_, view)| view.events().resets.counts());
+    let resets = [
+        ("protocol_error", Failure::ProtocolError),
+        ("refused", Failure::Refused),
+        ("cancelled", Failure::Cancelled),
+        ("connection_error", Failure::ConnectionError),
+    ];
     page.counters(
         "gabion_grpc_streams_reset",
-        "gRPC streams reset before a decision, by reason",
-        resets.map(|(reason, count)| ([("reason", reason)], count)),
+        "gRPC streams reset before their verdict was sent, by reason",
+        resets.map(|(reason, kind)| ([("reason", reason)], failures(ports, kind))),
     )?;
     let tls = || {
         ports

@@ -23,16 +23,19 @@ use tonic::transport::server::Connected;
 
 use crate::config::{self, Bind};
 use crate::limits::ACCEPT_PAUSE;
+use crate::logging::Seldom;
 use crate::tls::Source;
 
 mod authority;
+mod failures;
 mod listener;
 mod resets;
 
 use authority::AuthorityMask;
+pub(crate) use failures::{Failure, Failures};
 pub use listener::SocketFile;
 use listener::{Listener, Socket};
-use resets::{FrameScanner, Resets};
+use resets::FrameScanner;
 
 /// What a port lets in.
 #[derive(Clone, Debug)]
@@ -70,7 +73,7 @@ pub struct Events {
     stuck: AtomicU64,
     handshakes_failed: AtomicU64,
     open: AtomicU64,
-    pub(crate) resets: Resets,
+    pub(crate) failures: Failures,
 }
 
 impl Events {
@@ -129,6 +132,7 @@ pub struct Gate {
     file: Option<SocketFile>,
     bounds: Bounds,
     places: Arc<Semaphore>,
+    full: Seldom,
     tls: Option<Arc<Source>>,
     events: Arc<Events>,
 }
@@ -146,6 +150,7 @@ impl Gate {
             bound,
             file,
             places: Arc::new(Semaphore::new(bounds.connections)),
+            full: Seldom::default(),
             bounds,
             tls,
             events: Arc::default(),
@@ -174,6 +179,14 @@ impl Gate {
 
     /// The next connection, once there is a place for it.
     async fn next(&mut self) -> Visitor {
+        if self.places.available_permits() == 0 && self.full.pass(gabion::driver::monotonic_ns()) {
+            tracing::warn!(
+                port = %self.bound,
+                connections = self.bounds.connections,
+                "a port has its maximum of connections, so new ones wait unanswered. For the gRPC \
+                 and JSON ports, raise server.max_connections"
+            );
+        }
         let place = loop {
             match Arc::clone(&self.places).acquire_owned().await {
                 Ok(place) => break place,
@@ -350,15 +363,25 @@ impl Stuck {
 }
 
 impl Visitor {
+    /// The client's address, and the events of the port that it connected to.
+    pub(crate) fn origin(&self) -> (String, Arc<Events>) {
+        (self.peer.clone(), Arc::clone(&self.place.events))
+    }
+
     /// Records the stream resets in the part of `slices` that a write accepted.
     fn scan(&mut self, slices: &[io::IoSlice<'_>], written: &Poll<io::Result<usize>>) {
         let (Some((_, frames)), &Poll::Ready(Ok(mut left))) = (&mut self.frames, written) else {
             return;
         };
-        let resets = &self.place.events.resets;
+        let record = |code: u32| {
+            if let Some(failure) = resets::failure(code) {
+                let failures = &self.place.events.failures;
+                failures.record(failure, &self.peer, &h2::Reason::from(code));
+            }
+        };
         for slice in slices {
             let sent = &slice[..left.min(slice.len())];
-            frames.scan(sent, |code| resets.record(code, &self.peer));
+            frames.scan(sent, record);
             left -= sent.len();
         }
     }

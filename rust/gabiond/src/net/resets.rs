@@ -1,9 +1,9 @@
-//! Counts and logs the HTTP/2 streams that the server resets.
+//! Finds the HTTP/2 streams that the server resets.
 //!
 //! h2 resets a malformed request before any service sees it and has no callback for that, while
 //! Envoy fails open. The resets are therefore read from the frame headers that the server writes.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use super::Failure;
 
 // Frame layout and error codes: RFC 9113, sections 4.1, 6.4 and 7.
 const HEADER_BYTES: usize = 9;
@@ -14,46 +14,12 @@ const FLOW_CONTROL_ERROR: u32 = 3;
 const FRAME_SIZE_ERROR: u32 = 6;
 const REFUSED_STREAM: u32 = 7;
 
-/// The streams of one port that were reset without an answer.
-#[derive(Debug, Default)]
-pub(crate) struct Resets {
-    protocol_error: AtomicU64,
-    refused: AtomicU64,
-}
-
-impl Resets {
-    /// The counts by reason.
-    pub(crate) fn counts(&self) -> [(&'static str, u64); 2] {
-        [
-            ("protocol_error", &self.protocol_error),
-            ("refused", &self.refused),
-        ]
-        .map(|(reason, count)| (reason, count.load(Ordering::Relaxed)))
-    }
-
-    /// Records one reset. The logger throttles each message.
-    pub(super) fn record(&self, code: u32, peer: &str) {
-        match code {
-            PROTOCOL_ERROR | FLOW_CONTROL_ERROR | FRAME_SIZE_ERROR => {
-                tracing::warn!(
-                    peer,
-                    "a gRPC stream was reset for an HTTP/2 protocol error, so its request was not \
-                     counted. Check the client, and server.max_header_bytes"
-                );
-                super::count(&self.protocol_error);
-            }
-            REFUSED_STREAM => {
-                tracing::warn!(
-                    peer,
-                    "a gRPC stream was refused, so its request was not counted. Raise \
-                     server.max_streams_per_connection, or lower max_concurrent_streams in \
-                     Envoy's cluster"
-                );
-                super::count(&self.refused);
-            }
-            // The other codes close streams that were already answered, cancelled or reset.
-            _ => {}
-        }
+/// What a reset with this error code means; other codes close streams that need no answer.
+pub(super) fn failure(code: u32) -> Option<Failure> {
+    match code {
+        PROTOCOL_ERROR | FLOW_CONTROL_ERROR | FRAME_SIZE_ERROR => Some(Failure::ProtocolError),
+        REFUSED_STREAM => Some(Failure::Refused),
+        _ => None,
     }
 }
 

@@ -104,7 +104,9 @@ struct Carrier<'m>(&'m MetadataMap);
 
 impl Extractor for Carrier<'_> {
     fn get(&self, key: &str) -> Option<&str> {
-        self.0.get(key).and_then(|value| value.to_str().ok())
+        // Queued spans keep their parent's `tracestate`, whose length the client chooses.
+        let value = self.0.get(key)?.to_str().ok();
+        value.filter(|value| value.len() <= crate::limits::METADATA_VALUE_BYTES)
     }
 
     fn keys(&self) -> Vec<&str> {

@@ -6,11 +6,12 @@
 //! promise that a change is told once, and only when nothing changed from one look to the next, so
 //! that a file is not read while it is being written. I never read what they hold.
 
+use std::collections::HashMap;
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::limits::{WATCHED_FILES, WATCH_EMPTY_LOOKS};
+use crate::limits::WATCH_EMPTY_LOOKS;
 
 /// What one file looks like from outside; `None`: it cannot be looked at.
 type Print = (PathBuf, Option<[u64; 6]>);
@@ -43,8 +44,9 @@ impl Watch {
             return;
         }
         let mut watch = Self::new(paths.to_vec());
+        let known: HashMap<_, _> = self.taken.drain(..).collect();
         for (path, print) in &mut watch.taken {
-            if let Some((_, taken)) = self.taken.iter().find(|(known, _)| known == path) {
+            if let Some(taken) = known.get(path) {
                 *print = *taken;
             }
         }
@@ -66,10 +68,13 @@ impl Watch {
             return false;
         }
         // Truncated, and not yet written: it gets some time before it is called empty.
+        let taken: HashMap<_, _> = self.taken.iter().map(|(path, was)| (path, *was)).collect();
         let emptied = |(path, print): &Print| {
             let is_empty = print.is_none_or(|print| print[2] == 0);
-            let was = self.taken.iter().find(|(taken, _)| taken == path);
-            is_empty && was.is_some_and(|(_, was)| was.is_some_and(|was| was[2] > 0))
+            is_empty
+                && taken
+                    .get(path)
+                    .is_some_and(|was| was.is_some_and(|was| was[2] > 0))
         };
         if self.last.iter().any(emptied) && self.looks_empty < WATCH_EMPTY_LOOKS {
             self.looks_empty += 1;
@@ -96,7 +101,6 @@ fn look(paths: &[PathBuf]) -> Vec<Print> {
         if let (true, Ok(entries)) = (is_directory, std::fs::read_dir(path)) {
             let mut files: Vec<PathBuf> = entries
                 .filter_map(|entry| Some(entry.ok()?.path()))
-                .take(WATCHED_FILES)
                 .collect();
             files.sort();
             prints.extend(files.into_iter().map(|file| {

@@ -153,3 +153,27 @@ fn fifty_thousand_rules_are_served_at_default_settings() {
     assert_eq!(explained["rules"][1_000]["verdict"], "denies");
     assert_eq!(explained["rules_omitted"], 48_999);
 }
+
+#[test]
+fn a_file_for_each_of_many_tenants_is_read_and_every_one_is_watched() {
+    const TENANTS: usize = 6_000;
+    let files = Scratch::new();
+    let tenant = |n: usize, limit: u32| {
+        let limit = format!("rate_limit: {{unit: hour, requests_per_unit: {limit}}}");
+        format!("domain: t{n}\ndescriptors: [{{key: k, {limit}}}]\n")
+    };
+    for n in 0..TENANTS {
+        files.file(&format!("{n}.yaml"), &tenant(n, 2));
+    }
+    let member = Member::start(&format!("reference: {{directory: {:?}}}\n", files.0));
+    assert_eq!(member.room("t0 k=a"), 2);
+    let last = std::fs::read_dir(&files.0)
+        .unwrap()
+        .last()
+        .unwrap()
+        .unwrap()
+        .path();
+    let n = last.file_stem().unwrap().to_str().unwrap().parse().unwrap();
+    std::fs::write(last, tenant(n, 7)).unwrap();
+    wait_for("the change", || member.left(&format!("t{n} k=b*0")) == 7);
+}

@@ -22,12 +22,12 @@ const RESET: u8 = 3;
 const END_STREAM: u8 = 1;
 
 /// Resident memory of a process, bytes.
-fn resident(pid: u32) -> u64 {
+pub(crate) fn resident(pid: u32) -> u64 {
     status(pid, "VmRSS:").unwrap() * 1_024
 }
 
 /// One HTTP/2 frame.
-fn frame(kind: u8, flags: u8, stream: u32, body: &[u8]) -> Vec<u8> {
+pub(crate) fn frame(kind: u8, flags: u8, stream: u32, body: &[u8]) -> Vec<u8> {
     let mut bytes = u32::try_from(body.len()).unwrap().to_be_bytes()[1..].to_vec();
     bytes.extend([kind, flags]);
     bytes.extend(stream.to_be_bytes());
@@ -36,7 +36,7 @@ fn frame(kind: u8, flags: u8, stream: u32, body: &[u8]) -> Vec<u8> {
 }
 
 /// What begins a connection: preface, settings, and room for all answers.
-fn preface() -> Vec<u8> {
+pub(crate) fn preface() -> Vec<u8> {
     let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
     bytes.extend(frame(4, 0, 0, &[]));
     bytes.extend(frame(8, 0, 0, &(1u32 << 24).to_be_bytes()));
@@ -44,7 +44,7 @@ fn preface() -> Vec<u8> {
 }
 
 /// The headers of a call, its body still to come.
-fn open(stream: u32) -> Vec<u8> {
+pub(crate) fn open(stream: u32) -> Vec<u8> {
     let mut block = vec![0x83, 0x86]; // POST, http
     let mut text = |head: &[u8], value: &str| {
         block.extend(head);
@@ -59,7 +59,7 @@ fn open(stream: u32) -> Vec<u8> {
 }
 
 /// The body of a call, and its end.
-fn ask(stream: u32, request: &RateLimitRequest) -> Vec<u8> {
+pub(crate) fn ask(stream: u32, request: &RateLimitRequest) -> Vec<u8> {
     let message = request.encode_to_vec();
     let mut body = vec![0];
     body.extend(u32::try_from(message.len()).unwrap().to_be_bytes());
@@ -68,11 +68,11 @@ fn ask(stream: u32, request: &RateLimitRequest) -> Vec<u8> {
 }
 
 /// The odd numbers that a client gives its streams.
-fn streams(count: u32) -> impl Iterator<Item = u32> {
+pub(crate) fn streams(count: u32) -> impl Iterator<Item = u32> {
     (0..count).map(|i| 2 * i + 1)
 }
 
-fn dial(addr: SocketAddr) -> TcpStream {
+pub(crate) fn dial(addr: SocketAddr) -> TcpStream {
     let stream = TcpStream::connect(addr).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
     stream.set_write_timeout(Some(PATIENCE)).unwrap();
@@ -80,7 +80,7 @@ fn dial(addr: SocketAddr) -> TcpStream {
 }
 
 /// Reads frames until `enough` says so of (kind, flags).
-fn read_until(stream: &mut TcpStream, mut enough: impl FnMut(u8, u8) -> bool) {
+pub(crate) fn read_until(stream: &mut TcpStream, mut enough: impl FnMut(u8, u8) -> bool) {
     let mut head = [0; 9];
     loop {
         stream.read_exact(&mut head).unwrap();
@@ -157,7 +157,7 @@ fn case_24_streams_beyond_the_bound_of_a_connection_are_refused_alone() {
     });
 }
 
-fn until_reset(member: &Member, reason: &str, count: u32) {
+pub(crate) fn until_reset(member: &Member, reason: &str, count: u32) {
     let line = format!("gabion_grpc_streams_reset_total{{reason=\"{reason}\"}} {count}\n");
     until(&line, || {
         member.get("/metrics").1.contains(&line).then_some(())

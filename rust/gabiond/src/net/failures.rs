@@ -1,0 +1,82 @@
+//! Counts and logs the gRPC calls that get no verdict. Envoy admits their requests by default.
+
+use std::fmt::Display;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use crate::logging::Seldom;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Failure {
+    ProtocolError,
+    Refused,
+    Cancelled,
+    /// Counted once for all the calls on the connection.
+    ConnectionError,
+    /// Answered with `INTERNAL`.
+    Malformed,
+    /// Answered with `UNIMPLEMENTED`.
+    Unsupported,
+    /// Answered with `OUT_OF_RANGE`.
+    TooLarge,
+}
+
+const KINDS: usize = Failure::TooLarge as usize + 1;
+
+impl Failure {
+    fn advice(self) -> &'static str {
+        match self {
+            Self::ProtocolError => {
+                "a gRPC stream was reset for an HTTP/2 protocol error, so its request was not \
+                 counted. Check the client, and server.max_header_bytes"
+            }
+            Self::Refused => {
+                "a gRPC stream was refused, so its request was not counted. Raise \
+                 server.max_streams_per_connection, or lower max_concurrent_streams in Envoy's \
+                 cluster"
+            }
+            Self::Cancelled => {
+                "a gRPC call was cancelled before its verdict. Unless the client hung up, Envoy \
+                 timed out and did not enforce the limit; raise the filter's timeout, or give \
+                 gabiond more CPU"
+            }
+            Self::ConnectionError => {
+                "a gRPC connection was closed for an HTTP/2 error, so its open calls got no \
+                 verdict. Check that Envoy's cluster uses HTTP/2, with TLS only if gabiond does, \
+                 and check initial_metadata and server.max_header_bytes"
+            }
+            Self::Malformed => {
+                "a gRPC call has a malformed message, so its request was not counted. Check the \
+                 client, and any proxy in between"
+            }
+            Self::Unsupported => {
+                "a gRPC call uses an unknown method or compression, so its request was not \
+                 counted. Use the v3 rate limit service, with gzip, deflate or no compression"
+            }
+            Self::TooLarge => {
+                "a gRPC message was too large, so its request was not counted. Raise \
+                 server.max_request_bytes"
+            }
+        }
+    }
+}
+
+/// The failures of one port.
+#[derive(Debug, Default)]
+pub(crate) struct Failures([(AtomicU64, Seldom); KINDS]);
+
+impl Failures {
+    pub(crate) fn count(&self, failure: Failure) -> u64 {
+        self.0[failure as usize].0.load(Ordering::Relaxed)
+    }
+
+    /// Counts one failure and writes a throttled warning.
+    #[cold]
+    pub(crate) fn record(&self, failure: Failure, peer: &str, detail: &dyn Display) {
+        let (count, warning) = &self.0[failure as usize];
+        if warning.pass(gabion::driver::monotonic_ns()) {
+            let total = self.count(failure) + 1;
+            tracing::warn!(peer, %detail, total, "{}", failure.advice());
+        }
+        super::count(count);
+    }
+}
