@@ -16,13 +16,11 @@ use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 
 use crate::member::{Member, State};
-use crate::protocol::{Code, RateLimitRequest, RateLimitResponse, FILE_DESCRIPTORS};
+use crate::protocol::{described, Code, RateLimitRequest, RateLimitResponse};
 use crate::service::Service;
 
 const REQUEST: &str = "envoy.service.ratelimit.v3.RateLimitRequest";
 const RESPONSE: &str = "envoy.service.ratelimit.v3.RateLimitResponse";
-/// Fields that are bytes in Envoy's API. The other byte fields of ours are texts there.
-const REAL_BYTES: [&str; 2] = ["raw_value", "raw_body"];
 
 /// The routes over one member; a body has at most `body_bytes`.
 pub fn router(member: Arc<Member>, body_bytes: usize) -> Router {
@@ -70,26 +68,8 @@ fn shown(answer: &RateLimitResponse) -> Response {
 /// The protocol's messages, with texts as texts.
 fn pool() -> Option<&'static DescriptorPool> {
     static POOL: OnceLock<Option<DescriptorPool>> = OnceLock::new();
-    POOL.get_or_init(|| {
-        let mut files = prost_types::FileDescriptorSet::decode(FILE_DESCRIPTORS).ok()?;
-        for file in &mut files.file {
-            file.message_type.iter_mut().for_each(texts_as_texts);
-        }
-        DescriptorPool::from_file_descriptor_set(files).ok()
-    })
-    .as_ref()
-}
-
-/// Our messages hold texts as slices of what was received, so they are bytes there. On the wire the
-/// two are one; in JSON they are not.
-fn texts_as_texts(message: &mut prost_types::DescriptorProto) {
-    use prost_types::field_descriptor_proto::Type;
-    for field in &mut message.field {
-        if field.r#type() == Type::Bytes && !REAL_BYTES.contains(&field.name()) {
-            field.set_type(Type::String);
-        }
-    }
-    message.nested_type.iter_mut().for_each(texts_as_texts);
+    POOL.get_or_init(|| DescriptorPool::from_file_descriptor_set(described()?).ok())
+        .as_ref()
 }
 
 fn message(name: &str) -> Option<MessageDescriptor> {

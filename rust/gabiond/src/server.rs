@@ -31,7 +31,6 @@ use crate::member::{Addresses, Member, StartError};
 use crate::net::{Bounds, Gate};
 use crate::observe::{Observer, DRAIN_EVERY};
 use crate::options::Options;
-use crate::protocol::FILE_DESCRIPTORS;
 use crate::reload::{self, Origin, Reloads};
 use crate::service::Service;
 use crate::systemd;
@@ -323,7 +322,10 @@ async fn announce(
     ports_file: Option<&Path>,
 ) -> Result<(), ServeError> {
     for notice in member.notices().iter() {
-        tracing::info!("{notice}");
+        match notice.strip_prefix(config::WARNING) {
+            Some(warning) => tracing::warn!("{warning}"),
+            None => tracing::info!("{notice}"),
+        }
     }
     let patience = Instant::now() + GOSSIP_PATIENCE;
     let bind_failed = || {
@@ -390,9 +392,10 @@ pub fn grpc_server(bounds: &config::Server) -> Server {
 
 /// What gRPC reflection shows; `None` when it is off.
 fn reflection(bounds: &config::Server) -> Option<tonic_reflection::server::Builder<'static>> {
-    bounds.reflection.then(|| {
+    let files = crate::protocol::described().filter(|_| bounds.reflection);
+    files.map(|files| {
         tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(FILE_DESCRIPTORS)
+            .register_file_descriptor_set(files)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     })
 }

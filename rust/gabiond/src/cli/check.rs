@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use gabion::rule::policy::{policy_to_yaml, Policy};
 
 use super::{load, ReferenceArgs};
-use crate::config::{Bind, Config, Fixed, FullConfig};
+use crate::config::{Bind, Config, Fixed, FullConfig, WARNING};
 use crate::reload::changes;
 use crate::specs::Prepared;
 
@@ -65,7 +65,10 @@ impl Check {
         let notes = config
             .notices
             .iter()
-            .map(|notice| format!("note: {notice}"));
+            .map(|notice| match notice.starts_with(WARNING) {
+                true => notice.clone(),
+                false => format!("note: {notice}"),
+            });
         let never = config.rules.never_apply();
         let never = never.iter().filter_map(|(index, why)| {
             let rule = config.rules.rule(*index)?;

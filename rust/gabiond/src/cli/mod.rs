@@ -20,10 +20,11 @@ pub mod client;
 pub mod explain;
 mod keygen;
 mod reference;
+mod swap;
 mod tls;
 pub mod top;
 
-use crate::reference::{is_called_ratelimit, Process};
+use crate::reference::Process;
 use crate::reload::Origin;
 pub use client::Member;
 
@@ -167,15 +168,7 @@ fn load(
 
 /// Does what the arguments of this process say.
 pub fn main() -> ExitCode {
-    let mut words: Vec<_> = std::env::args_os().collect();
-    let is_command = |word| Arguments::command().find_subcommand(word).is_some();
-    let is_explicit = words
-        .iter()
-        .any(|word| word.as_encoded_bytes().starts_with(b"--reference"));
-    if is_called_ratelimit() && !is_explicit && !words.get(1).is_some_and(is_command) {
-        words.insert(1, "--reference-env".into());
-    }
-    let arguments = Arguments::parse_from(words);
+    let arguments = Arguments::parse_from(swap::arguments(std::env::args_os().collect()));
     let done = match arguments.command {
         None => return serve(arguments.serve),
         Some(Command::Check(check)) => check.run(),

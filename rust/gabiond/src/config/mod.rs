@@ -46,6 +46,9 @@ pub use reference::{read_directory, Directory, Reading};
 pub use state::FullConfig;
 pub(crate) use state::StateSettings;
 
+/// Starts those of [`Config::notices`] that mean a limit may not hold.
+pub(crate) const WARNING: &str = "warning: ";
+
 /// Everything gabiond runs on.
 #[derive(Debug)]
 pub struct Config {

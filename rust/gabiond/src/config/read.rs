@@ -19,6 +19,7 @@ use super::discovery::discovery;
 use super::state::{self, FullConfig, StateSettings};
 use super::{
     listen, observe, reference, rules_file, Bind, Config, Discovery, Gossip, Runtime, Storage,
+    WARNING,
 };
 use crate::{limits, overrides};
 
@@ -126,8 +127,37 @@ fn policy(
         policy.notices.extend(found.policy.notices);
         watched.extend(found.watched);
     }
-    notices.extend(policy.notices.iter().map(ToString::to_string));
+    notices.extend(
+        policy
+            .notices
+            .iter()
+            .map(|notice| match notice.is_warning() {
+                true => format!("{WARNING}{notice}"),
+                false => notice.to_string(),
+            }),
+    );
+    if policy
+        .rules
+        .iter()
+        .all(|rule| rule.mode == gabion::rule::Mode::Disabled)
+    {
+        let remedy = no_rules_remedy(has_reference);
+        notices.push(format!(
+            "{WARNING}there are no rules, so every request is admitted; {remedy}"
+        ));
+    }
     (policy, watched)
+}
+
+fn no_rules_remedy(has_reference: bool) -> String {
+    match crate::reference::source_variable() {
+        _ if crate::options::Options::get().xds.is_some() => {
+            "the xDS server has sent none for CONFIG_GRPC_XDS_NODE_ID so far".to_owned()
+        }
+        _ if has_reference => "check the directory of rule files".to_owned(),
+        Some(name) => format!("{name} is read only by /bin/ratelimit or with --reference-env"),
+        None => "add some under limits, or name a rules_file".to_owned(),
+    }
 }
 
 fn nanoseconds(duration: Duration) -> u64 {

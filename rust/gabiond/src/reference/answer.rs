@@ -18,7 +18,7 @@ use super::Process;
 use crate::metadata;
 use crate::policy::Policy;
 use crate::protocol::{
-    Code, DescriptorStatus, HeaderValue, RateLimitDescriptor, RateLimitRequest, RateLimitResponse,
+    Code, DescriptorStatus, RateLimitDescriptor, RateLimitRequest, RateLimitResponse,
 };
 
 /// What one rule or limit override found for one descriptor.
@@ -263,8 +263,8 @@ impl Reference {
         if let Some(fields) = &mut response.dynamic_metadata {
             metadata::finish_reference(fields, passed, process.is_some_and(|p| p.exact));
         }
-        if let Some(process) = process.filter(|process| !process.headers.is_empty()) {
-            add_headers(&process.headers, denying, &mut response);
+        if let Some(process) = process {
+            super::headers::add(process, denying, &mut response);
         }
         let Some(stats) = stats else { return response };
         let descriptors = request.descriptors.len();
@@ -354,8 +354,20 @@ impl Limit {
 
 /// The domain and the composite keys of a rule, joined with dots.
 fn full_key(rule: &Rule, entry: Entry) -> Vec<u8> {
-    let parts = std::iter::once(rule.domain.clone().into_bytes()).chain(entry.path(rule));
+    let mut path = Vec::from_iter(entry.path(rule));
+    path.iter_mut().for_each(|level| replace_dots(level));
+    let parts = std::iter::once(rule.domain.clone().into_bytes()).chain(path);
     parts.collect::<Vec<_>>().join(&b'.')
+}
+
+/// Keeps the dots in a key or value from adding levels to a statistic's name, if so configured.
+fn replace_dots(level: &mut [u8]) {
+    if Process::get().is_some_and(|process| process.replaces_dots) {
+        level
+            .iter_mut()
+            .filter(|byte| **byte == b'.')
+            .for_each(|dot| *dot = b'_');
+    }
 }
 
 /// The name of a statistic that depends on the request. A limit override has no rule.
@@ -368,6 +380,7 @@ fn stat_name(
     let mut name = SmallVec::from_slice(domain);
     let any_shared = rule.is_some_and(|rule| rule.descriptors.iter().any(|level| level.shared));
     for (at, own) in descriptor.entries.iter().enumerate() {
+        let start = name.len() + 1;
         let mut push = |parts: &[&[u8]]| parts.iter().for_each(|part| name.extend_from_slice(part));
         let has_value = || entry.detailed || entry.measured >> at & 1 == 1;
         let level = rule.and_then(|rule| rule.descriptors.get(at));
@@ -381,35 +394,9 @@ fn stat_name(
             _ if own.value.is_empty() && (any_shared || !entry.detailed) => {}
             _ => push(&[b"_", &own.value]),
         }
+        replace_dots(&mut name[start..]);
     }
     name
-}
-
-/// Describes the last limit that denies, or else the first one with the least remaining.
-fn add_headers(names: &[Bytes], denying: Option<usize>, response: &mut RateLimitResponse) {
-    let statuses = response.statuses.iter();
-    let limited = statuses.filter(|s| s.current_limit.is_some() && s.limit_remaining < u32::MAX);
-    let nearest = || limited.min_by_key(|status| status.limit_remaining);
-    let Some(status) = denying.map(|at| &response.statuses[at]).or_else(nearest) else {
-        return;
-    };
-    let limit = status
-        .current_limit
-        .as_ref()
-        .map_or(0, |limit| limit.requests_per_unit);
-    let reset = status.duration_until_reset.map_or(0, |reset| reset.seconds);
-    let values = [limit.into(), status.limit_remaining.into(), reset];
-    let headers = &mut response.response_headers_to_add;
-    headers.retain(|header| {
-        !names
-            .iter()
-            .any(|name| name.eq_ignore_ascii_case(&header.key))
-    });
-    headers.extend(names.iter().zip(values).map(|(name, value)| HeaderValue {
-        key: name.clone(),
-        value: value.to_string().into(),
-        ..HeaderValue::default()
-    }));
 }
 
 /// The text of `/rlconfig`: one line for each limit.

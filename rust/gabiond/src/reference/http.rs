@@ -35,7 +35,7 @@ impl Exporters {
             for notice in member
                 .notices()
                 .iter()
-                .filter(|n| !process.notes.contains(n))
+                .filter(|n| !process.notes.contains(n) && !n.starts_with(config::WARNING))
             {
                 tracing::warn!("{notice}");
             }

@@ -12,9 +12,13 @@ use super::prometheus::Prometheus;
 use super::stats::Stats;
 use super::statsd::Statsd;
 use crate::config::Variables;
+use crate::environment;
 use crate::limits::{CONNECTION_TIME_MAX_NS, CONNECTION_TIME_MIN_NS};
 
 static PROCESS: OnceLock<Process> = OnceLock::new();
+/// Set if the process acts as `ratelimit`.
+static IGNORED_ARGUMENTS: OnceLock<Vec<String>> = OnceLock::new();
+const DEFAULT_ROOT: &str = "/srv/runtime_data/current";
 
 /// The settings from the environment, which cannot change while the process runs.
 #[derive(Debug, Default)]
@@ -31,15 +35,39 @@ pub(crate) struct Process {
     pub(crate) calendar_months: bool,
     /// The names of the limit, remaining and reset headers, if they are sent.
     pub(super) headers: Vec<Bytes>,
+    /// Their names in the request to the upstream.
+    pub(super) request_headers: Vec<Bytes>,
+    /// Whether responses describe a limit of each unit of time.
+    pub(super) per_unit_headers: bool,
+    /// Whether statistics replace the dots in keys and values.
+    pub(super) replaces_dots: bool,
     pub(super) debug: Option<SocketAddr>,
     pub(super) stats: Option<Stats>,
     pub(super) prometheus: Option<Prometheus>,
     pub(super) statsd: Option<Statsd>,
 }
 
-pub(crate) fn is_called_ratelimit() -> bool {
-    let program = std::env::args_os().next().unwrap_or_default();
-    Path::new(&program).ends_with("ratelimit")
+/// Gives the process that service's defaults. `ignored` names the arguments without effect.
+pub(crate) fn act_as_ratelimit(ignored: Vec<String>) {
+    let _ = IGNORED_ARGUMENTS.set(ignored);
+}
+
+fn is_called_ratelimit() -> bool {
+    IGNORED_ARGUMENTS.get().is_some()
+}
+
+/// What shows that the process has rules for the reference service: a variable or a directory.
+pub(crate) fn source_variable() -> Option<&'static str> {
+    let is_set = |name: &&str| environment::text(name).is_some();
+    let is_xds = environment::text("CONFIG_TYPE").is_some_and(|kind| kind == "GRPC_XDS_SOTW");
+    let files = [
+        "RUNTIME_ROOT",
+        "RUNTIME_SUBDIRECTORY",
+        "RUNTIME_APPDIRECTORY",
+    ];
+    (is_xds.then_some("CONFIG_TYPE"))
+        .or_else(|| files.into_iter().find(is_set))
+        .or_else(|| Path::new(DEFAULT_ROOT).is_dir().then_some(DEFAULT_ROOT))
 }
 
 /// Go listens on both IP versions when it is given 0.0.0.0.
@@ -73,6 +101,10 @@ impl Process {
             process
                 .notes
                 .push(format!("these variables have no effect: {unused}"));
+        }
+        if let Some(ignored) = IGNORED_ARGUMENTS.get().filter(|all| !all.is_empty()) {
+            let note = format!("these arguments have no effect: {}", ignored.join(" "));
+            process.notes.push(note);
         }
         Ok(PROCESS.get_or_init(|| process))
     }
@@ -108,7 +140,7 @@ impl Process {
     fn read_rules(&mut self, env: &mut Env) -> Result<(), String> {
         let is_xds =
             |text: &str| matches!(text, "FILE" | "GRPC_XDS_SOTW").then_some(text != "FILE");
-        let mut directory = PathBuf::from("/srv/runtime_data/current");
+        let mut directory = PathBuf::from(DEFAULT_ROOT);
         if env.parse("CONFIG_TYPE", "FILE or GRPC_XDS_SOTW", is_xds)? == Some(true) {
             env.delegate(&["CONFIG_GRPC_XDS_", "XDS_CLIENT_MAX_", "FORCE_START_"]);
             env.delegate(&[
@@ -199,13 +231,13 @@ impl Process {
             "off"
         };
         self.set("RESPONSE_HEADERS", native, HEADERS);
-        for word in ["Limit", "Remaining", "Reset"].iter().filter(|_| headers) {
-            let variable = format!("LIMIT_{}_HEADER", word.to_ascii_uppercase());
-            let valid = |text: &str| text.parse::<HeaderName>().ok().map(|_| text.to_owned());
-            let name = env.parse(&variable, "a header name", valid)?;
-            self.headers
-                .push(name.unwrap_or(format!("RateLimit-{word}")).into());
+        if headers {
+            self.headers = header_names(env, "LIMIT")?;
         }
+        if env.flag("LIMIT_REQUEST_HEADERS_ENABLED")? {
+            self.request_headers = header_names(env, "LIMIT_REQUEST")?;
+        }
+        self.per_unit_headers = env.flag("LIMIT_PER_UNIT_HEADERS_ENABLED")?;
         let metadata = if env.flag(METADATA)? {
             "always,reference"
         } else {
@@ -249,6 +281,7 @@ impl Process {
     fn read_stats(&mut self, env: &mut Env) -> Result<(), String> {
         let in_range = |text: &str| text.parse::<f32>().ok().filter(|ratio| *ratio >= 0.0);
         let near_ratio = env.parse("NEAR_LIMIT_RATIO", "a ratio such as 0.8", in_range)?;
+        self.replaces_dots = env.flag("SANITIZE_DESCRIPTOR_METRIC_DOTS")?;
         if env.flag("DISABLE_STATS")? {
             return Ok(());
         }
@@ -276,6 +309,20 @@ impl Process {
             self.notes.push(error("GABION_ADMIN_BIND", why));
         }
     }
+}
+
+/// The names of the limit, remaining and reset headers.
+fn header_names(env: &mut Env, prefix: &str) -> Result<Vec<Bytes>, String> {
+    let name = |word: &str| {
+        let variable = format!("{prefix}_{}_HEADER", word.to_ascii_uppercase());
+        let valid = |text: &str| text.parse::<HeaderName>().ok().map(|_| text.to_owned());
+        let name = env.parse(&variable, "a header name", valid)?;
+        Ok(name.unwrap_or(format!("RateLimit-{word}")).into())
+    };
+    ["Limit", "Remaining", "Reset"]
+        .into_iter()
+        .map(name)
+        .collect()
 }
 
 #[test]

@@ -15,6 +15,8 @@ use crate::member::Member;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 const PACKET_BYTES: usize = 1_432;
+/// Timer lines in one flush; more calls are sampled.
+const TIMINGS_MAX: u64 = 2_048;
 
 #[derive(Debug)]
 pub(super) struct Statsd {
@@ -100,15 +102,15 @@ impl Statsd {
             let added = total.wrapping_sub(sent.counters.insert(name.clone(), total).unwrap_or(0));
             lines.extend((added > 0).then(|| self.line(&name, &format!("{added}|c"))));
         }
-        for (ms, total) in stats.response_times() {
-            let mut added = total - sent.times.insert(ms, total).unwrap_or(0);
-            // A sample rate makes one line stand for many equal timings.
-            for (each, rate) in [(1_000, "|@0.001"), (10, "|@0.1"), (1, "")] {
-                let line = self.line(RESPONSE_TIME, &format!("{ms}|ms{rate}"));
-                lines.extend((0..added / each).map(|_| line.clone()));
-                added %= each;
-            }
-        }
+        let added = |(ms, total)| (ms, total - sent.times.insert(ms, total).unwrap_or(0));
+        let timings = sample(&Vec::from_iter(
+            stats.response_times().into_iter().map(added),
+        ));
+        lines.extend(
+            timings
+                .iter()
+                .map(|timing| self.line(RESPONSE_TIME, timing)),
+        );
         lines
     }
 
@@ -131,6 +133,25 @@ impl Statsd {
         let separator = if tags.is_empty() { "" } else { "|#" };
         format!("{name}:{value}{separator}{}\n", tags.join(","))
     }
+}
+
+/// Evenly spaced timings out of sorted `(milliseconds, calls)`. They all have one sample rate,
+/// because statsd ignores it for the mean and the percentiles.
+fn sample(histogram: &[(u32, u64)]) -> Vec<String> {
+    let calls: u64 = histogram.iter().map(|(_, calls)| calls).sum();
+    // The reciprocal of a power of two is exact.
+    let every = calls.div_ceil(TIMINGS_MAX).next_power_of_two();
+    let rate = match every {
+        1 => String::new(),
+        _ => format!("|@{}", 1.0 / every as f64),
+    };
+    let (mut timings, mut pending) = (Vec::new(), every / 2);
+    for (ms, calls) in histogram {
+        pending += calls;
+        timings.extend((0..pending / every).map(|_| format!("{ms}|ms{rate}")));
+        pending %= every;
+    }
+    timings
 }
 
 /// A statsd server sends nothing, so a connection that is readable has been closed.
@@ -163,4 +184,17 @@ fn mogrifiers(env: &mut Env) -> Result<Vec<Mapping>, String> {
         mapping.map_err(|why| error(&variable("PATTERN"), why))
     };
     list.split_terminator(',').map(read).collect()
+}
+
+#[test]
+fn timings_share_one_rate_and_keep_the_count_and_the_percentiles() {
+    assert_eq!(sample(&[(0, 2), (3, 0), (7, 1)]), ["0|ms", "0|ms", "7|ms"]);
+    let timings = sample(&[(0, 921_600), (5, 92_160), (80, 10_240)]);
+    let lines = |ms| {
+        timings
+            .iter()
+            .filter(move |line| **line == format!("{ms}|ms|@0.001953125"))
+    };
+    assert_eq!([0, 5, 80].map(|ms| lines(ms).count()), [1_800, 180, 20]);
+    assert_eq!(timings.len(), 2_000);
 }

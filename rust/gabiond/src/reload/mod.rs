@@ -20,7 +20,7 @@ pub use changes::{changes, Change, What};
 pub use crate::reload_queue::{Outcome, Reloads};
 
 use crate::config::{read_bounded, Config, FullConfig, StateSettings};
-use crate::limits::{CHANGES_LOGGED, CONFIG_BYTES, WATCH_EVERY};
+use crate::limits::{CHANGES_LOGGED, CONFIG_BYTES, WATCH_EVERY, WATCH_TIME_PART};
 use crate::member::Member;
 use crate::reload_queue::Ask;
 use crate::systemd;
@@ -107,8 +107,9 @@ struct Reloader {
 
 impl Reloader {
     fn run(mut self, asked: &mpsc::Receiver<Ask>) {
+        let mut pause = WATCH_EVERY;
         loop {
-            match asked.recv_timeout(WATCH_EVERY) {
+            match asked.recv_timeout(pause) {
                 Ok(Ask { why, answer }) => {
                     let outcome = self.reload(why, true);
                     if let (Some(answer), Some(outcome)) = (answer, outcome) {
@@ -116,7 +117,10 @@ impl Reloader {
                     }
                 }
                 Err(mpsc::RecvTimeoutError::Timeout) => {
-                    if self.origin.watch.is_due() {
+                    let before = cpu_time();
+                    let is_due = self.origin.watch.is_due();
+                    pause = WATCH_EVERY.max(cpu_time().saturating_sub(before) * WATCH_TIME_PART);
+                    if is_due {
                         self.reload("its files changed", false);
                     }
                 }
@@ -182,6 +186,12 @@ impl Reloader {
     }
 }
 
+/// The processor time of this thread. Unlike elapsed time, it does not grow during a pause.
+fn cpu_time() -> std::time::Duration {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+    time.try_into().unwrap_or_default()
+}
+
 /// Logs what a reload did; gives its first line.
 fn say(why: &str, applied: &Applied) -> String {
     let first = format!("{why}: {applied}");
@@ -194,7 +204,10 @@ fn say(why: &str, applied: &Applied) -> String {
         tracing::info!("reload: {more} more rules changed");
     }
     for notice in &applied.notices {
-        tracing::info!(target: crate::logging::UNTHINNED, "reload: {notice}");
+        match notice.strip_prefix(crate::config::WARNING) {
+            Some(warning) => tracing::warn!("reload: {warning}"),
+            None => tracing::info!(target: crate::logging::UNTHINNED, "reload: {notice}"),
+        }
     }
     if !applied.restart.is_empty() {
         tracing::warn!(

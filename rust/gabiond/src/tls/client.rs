@@ -87,6 +87,9 @@ impl Remote {
         for root in read_pem(ca)? {
             roots.add(root).map_err(|error| invalid(ca, error))?;
         }
+        if roots.is_empty() {
+            tracing::warn!("this system has no CA certificates, so TLS will fail; set {ca}");
+        }
         let builder = builder.with_root_certificates(roots);
         let chain = read_pem::<CertificateDer>(cert)?;
         match (chain.is_empty(), read_pem::<PrivateKeyDer>(key)?.pop()) {

@@ -29,7 +29,7 @@ descriptors:
 ";
 
 /// `env` is a list of `NAME=value`; relative paths start in `dir`.
-fn command(dir: &Scratch, name: &str, env: &str) -> Command {
+pub(crate) fn command(dir: &Scratch, name: &str, env: &str) -> Command {
     std::fs::create_dir_all(dir.0.join("config")).unwrap();
     dir.file("config/limits", LIMITS);
     let env = format!(
@@ -47,20 +47,20 @@ fn command(dir: &Scratch, name: &str, env: &str) -> Command {
     command
 }
 
-async fn start(dir: &Scratch, name: &str, env: &str) -> (Process, Ports) {
+pub(crate) async fn start(dir: &Scratch, name: &str, env: &str) -> (Process, Ports) {
     launch(name, command(dir, name, env), &dir.0.join("ports"))
         .await
         .unwrap()
 }
 
-fn ask(ports: &Ports, keys: &[&str], value: &str) -> Value {
+pub(crate) fn ask(ports: &Ports, keys: &[&str], value: &str) -> Value {
     let descriptor = |key| json!({"entries": [{"key": key, "value": value}]});
     let body = json!({"domain": "d", "descriptors": Vec::from_iter(keys.iter().map(descriptor))});
     let (_, answer) = http_post(ports.get("json").unwrap(), "/json", &body.to_string());
     serde_json::from_str(&answer).unwrap()
 }
 
-fn port(process: &Process, variable: &str) -> SocketAddr {
+pub(crate) fn port(process: &Process, variable: &str) -> SocketAddr {
     let line = process.log_line(&format!("{variable} serves: "));
     line.rsplit(' ').next().unwrap().parse().unwrap()
 }
@@ -114,6 +114,34 @@ async fn the_option_keeps_native_headers_and_a_calendar_month_ends_on_the_first(
     let end = std::time::SystemTime::now() + Duration::from_secs(reset + 3_700);
     let end = prost_types::Timestamp::from(end).to_string();
     assert!(end.contains("-01T00") || end.contains("-01T01"), "{end}");
+}
+
+#[tokio::test]
+async fn request_headers_per_unit_headers_and_statistics_without_dots_follow_their_variables() {
+    let dir = Scratch::new();
+    let env = "LIMIT_REQUEST_HEADERS_ENABLED=1 LIMIT_REQUEST_LIMIT_HEADER=X-Quota LOG_LEVEL=info \
+               LIMIT_PER_UNIT_HEADERS_ENABLED=1 SANITIZE_DESCRIPTOR_METRIC_DOTS=1";
+    let (process, ports) = start(&dir, "ratelimit", env).await;
+    let answer = ask(&ports, &["k", "b", "a"], "shop.example");
+    let headers = |field: &str| {
+        let all = answer[field].as_array().unwrap().iter();
+        Vec::from_iter(all.map(|h| format!("{}={}", h["key"], h["value"]).replace('"', "")))
+    };
+    assert_eq!(
+        headers("requestHeadersToAdd")[..2],
+        ["X-Quota=1", "RateLimit-Remaining=0"]
+    );
+    assert_eq!(
+        headers("responseHeadersToAdd").join(" "),
+        "RateLimit-Limit-Days=1 RateLimit-Remaining-Days=0 \
+         RateLimit-Limit-Months=3 RateLimit-Remaining-Months=2"
+    );
+    let stats = http_get(port(&process, "DEBUG_PORT"), "/stats").1;
+    assert!(
+        stats.contains("rate_limit.d.k_shop_example.total_hits: 1"),
+        "{stats}"
+    );
+    assert!(!process.log().contains("no effect"));
 }
 
 #[tokio::test]

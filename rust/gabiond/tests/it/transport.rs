@@ -180,6 +180,7 @@ async fn case_24_a_connection_beyond_the_bound_waits_for_a_place() {
         is_served(&mut RateLimitServiceClient::new(channel), "a").await;
     });
     assert_eq!(member.snapshot()["decisions"]["allowed"], 0);
+    member.log_line("raise server.max_connections");
     drop(held);
     waiting.await.unwrap();
     assert_eq!(count(&member, "accepted"), 3);
@@ -205,8 +206,8 @@ fn case_24_bounds_on_streams_and_headers_are_announced() {
     assert!(settings.contains(&(MAX_STREAMS, 7)), "{settings:?}");
     assert!(settings.contains(&(MAX_HEADERS, 2_048)), "{settings:?}");
     let settings = announced(&Member::start(RULES));
-    assert!(settings.contains(&(MAX_STREAMS, 1_024)), "{settings:?}");
-    assert!(settings.contains(&(MAX_HEADERS, 16_384)), "{settings:?}");
+    assert!(settings.contains(&(MAX_STREAMS, 16_384)), "{settings:?}");
+    assert!(settings.contains(&(MAX_HEADERS, 16 << 20)), "{settings:?}");
 }
 
 #[tokio::test]
@@ -265,6 +266,11 @@ async fn reflection_names_the_services_and_shows_their_files() {
         prost::Message::decode(file.file_descriptor_proto[0].as_slice()).unwrap();
     assert_eq!(file.name(), "envoy/service/ratelimit/v3/rls.proto");
     assert_eq!(file.service[0].method[0].name(), "ShouldRateLimit");
+    let domain = &file.message_type[0].field[0];
+    assert_eq!(
+        (domain.name(), domain.r#type().as_str_name()),
+        ("domain", "TYPE_STRING")
+    );
 }
 
 #[tokio::test]

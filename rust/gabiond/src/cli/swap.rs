@@ -1,0 +1,120 @@
+//! Starts as envoyproxy/ratelimit in a container that was written for that image.
+//!
+//! That service ignores its arguments, and its containers start it in several ways: by the name
+//! `ratelimit`, with `/bin/ratelimit` as an argument to the image's entry point, or by the entry
+//! point alone, which in gabiond's image names an empty configuration.
+
+use std::ffi::OsString;
+use std::path::Path;
+
+use clap::CommandFactory as _;
+
+use super::Arguments;
+use crate::environment::text;
+use crate::reference::{act_as_ratelimit, source_variable};
+
+/// The lines of the image's own configuration, other than comments.
+const IMAGE_DEFAULT: [&str; 3] = [
+    "envoy_bind: 0.0.0.0:8081",
+    "admin_bind: 0.0.0.0:9090",
+    "limits: []",
+];
+
+/// The command line that gabiond should act on.
+pub(super) fn arguments(mut words: Vec<OsString>) -> Vec<OsString> {
+    let is_alias = |word: &OsString| Path::new(word).ends_with("ratelimit");
+    let is_program = |word: &OsString| is_alias(word) && !is_configuration(Path::new(word));
+    if words.get(1).is_some_and(is_program) {
+        words.remove(0);
+    }
+    let mut command = Arguments::command();
+    command.build();
+    let is_named = words.first().is_some_and(is_alias);
+    let is_reference = |word: &OsString| word.as_encoded_bytes().starts_with(b"--reference");
+    let subcommand = words.get(1).and_then(|word| command.find_subcommand(word));
+    if words.is_empty() || subcommand.is_some() || words.iter().any(is_reference) {
+        if is_named {
+            act_as_ratelimit(Vec::new());
+        }
+        return words;
+    }
+    let sorted = Sorted::of(&command, &words[1..]);
+    let config = sorted
+        .config
+        .filter(|file| !is_image_default(Path::new(file)));
+    let has_rules = ["GABION_RULES_FILE", "GABION_REFERENCE_DIRECTORY"].map(text) != [None, None];
+    let has_config = config.is_some() || sorted.has_config_option;
+    if !is_named && (has_config || has_rules || source_variable().is_none()) {
+        return words;
+    }
+    act_as_ratelimit(sorted.ignored);
+    let start = [words[0].clone(), "--reference-env".into()];
+    start.into_iter().chain(config).chain(sorted.own).collect()
+}
+
+/// Arguments, divided into gabiond's and the others.
+#[derive(Default)]
+struct Sorted {
+    config: Option<OsString>,
+    has_config_option: bool,
+    own: Vec<OsString>,
+    /// Without the values of options, which can be secrets.
+    ignored: Vec<String>,
+}
+
+impl Sorted {
+    fn of(command: &clap::Command, words: &[OsString]) -> Self {
+        let (mut sorted, mut words) = (Self::default(), words.iter().cloned().peekable());
+        while let Some(word) = words.next() {
+            let text = word.to_string_lossy().into_owned();
+            if !text.starts_with('-') {
+                match sorted.config.is_none() && is_configuration(Path::new(&word)) {
+                    true => sorted.config = Some(word),
+                    false => sorted.ignored.push(text),
+                }
+                continue;
+            }
+            let name = text.split(['=', ' ']).next().unwrap_or_default();
+            let own = command.get_arguments().find(|own| {
+                own.get_long()
+                    .is_some_and(|long| name == format!("--{long}"))
+                    || own
+                        .get_short()
+                        .is_some_and(|short| name == format!("-{short}"))
+            });
+            let takes_value = name == text && own.is_none_or(|own| own.get_action().takes_values());
+            let is_value = |next: &OsString| !next.as_encoded_bytes().starts_with(b"-");
+            let value = words.next_if(|next| takes_value && is_value(next));
+            sorted.has_config_option |= name == "--config";
+            match own {
+                Some(_) => sorted.own.extend([word].into_iter().chain(value)),
+                None => sorted.ignored.push(name.to_owned()),
+            }
+        }
+        sorted
+    }
+}
+
+/// Whether a word names a configuration file, even a missing one, rather than a program.
+fn is_configuration(path: &Path) -> bool {
+    let is_self = || std::env::current_exe().ok() == path.canonicalize().ok();
+    let suffix = path.extension().unwrap_or_default();
+    ["yaml", "yml", "toml", "json"]
+        .iter()
+        .any(|known| suffix == *known)
+        || path.exists() && !path.is_dir() && !is_self()
+}
+
+fn is_image_default(path: &Path) -> bool {
+    // Reading a pipe would use it up.
+    let text = path
+        .is_file()
+        .then(|| crate::config::read_bounded(path, 4_096));
+    text.and_then(Result::ok).is_some_and(|text| {
+        let text = String::from_utf8_lossy(&text);
+        let lines = text
+            .lines()
+            .filter(|line| !line.is_empty() && !line.starts_with('#'));
+        lines.eq(IMAGE_DEFAULT)
+    })
+}
