@@ -40,6 +40,9 @@ def main():
     alias = entered(root, ["/bin/ratelimit", "--version"])
     check(alias.wait(timeout=DEADLINE_S) == 0, "/bin/ratelimit does not run")
 
+    roots = Path(root, "etc/ssl/certs/ca-certificates.crt").read_bytes()
+    check(roots.count(b"BEGIN CERTIFICATE") > 50, "it has too few CA roots")
+
     def keygen():
         made = entered(root, config["Entrypoint"] + ["keygen", "/etc/gabion-keys"])
         check(made.wait(timeout=DEADLINE_S) == 0, "keygen failed")

@@ -63,6 +63,29 @@ oci_layer = rule(
     implementation = _layer_impl,
 )
 
+def _ca_roots_impl(ctx):
+    out = ctx.actions.declare_file(ctx.label.name + ".crt")
+    ctx.actions.run(
+        arguments = [ctx.file._tool.path, out.path],
+        env = HOST_ENV,
+        executable = "python3",
+        inputs = [ctx.file._tool],
+        mnemonic = "CaRoots",
+        outputs = [out],
+    )
+    return [DefaultInfo(files = depset([out]))]
+
+ca_roots = rule(
+    attrs = {
+        "_tool": attr.label(
+            allow_single_file = True,
+            default = "//images:ca_roots.py",
+        ),
+    },
+    doc = "The public CA certificates of the system that builds, as one PEM file.",
+    implementation = _ca_roots_impl,
+)
+
 def _image_impl(ctx):
     out = ctx.actions.declare_directory(ctx.label.name)
     config = ctx.actions.declare_file(ctx.label.name + ".json")

@@ -5,12 +5,13 @@ RUN apt-get update && apt-get install -y --no-install-recommends \
 WORKDIR /src
 COPY . .
 RUN cargo build --release --locked -p gabion-server --bin gabiond -p gabion-loader --bin gabion-loader
-RUN tools/nginx-module build
+RUN tools/nginx-module build && python3 images/ca_roots.py target/ca-certificates.crt
 
 FROM debian:bookworm-slim AS gabiond
 COPY images/passwd images/group /etc/
 COPY images/gabiond.yaml /etc/gabion/
 COPY --from=build /src/target/release/gabiond /usr/bin/
+COPY --from=build /src/target/ca-certificates.crt /etc/ssl/certs/
 RUN ln -s /usr/bin/gabiond /bin/ratelimit
 USER 65532:65532
 ENTRYPOINT ["/usr/bin/gabiond"]
