@@ -358,7 +358,8 @@ impl RuleTable {
         }
         let domain = |at: RuleIdx| self.rule(at).map(|rule| &rule.domain);
         let stops = |last: &RuleIdx| {
-            *last < index && domain(*last) == domain(index) && replaced(*last).is_none()
+            let precedes = *last < index && domain(*last) == domain(index);
+            precedes && self.may_displace(*last, index) && replaced(*last).is_none()
         };
         let by = aside.lasts.iter().copied().find(stops);
         by.map(Dropped::AfterLast)

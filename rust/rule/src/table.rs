@@ -191,7 +191,18 @@ impl RuleTable {
     /// Whether a request that matches `rule` is spared `other`. Never allocates.
     // spec: rule-21
     pub fn replaces(&self, rule: RuleIdx, other: RuleIdx) -> bool {
-        self.replacing.replaces(rule, other)
+        self.replacing.replaces(rule, other) && self.may_displace(rule, other)
+    }
+
+    /// A dry run displaces only dry runs, so adding one changes no verdict. The reference
+    /// service lets its shadow limits replace any other.
+    // spec: pol-4
+    pub(crate) fn may_displace(&self, rule: RuleIdx, other: RuleIdx) -> bool {
+        let is_dry = |index| {
+            self.rule(index)
+                .is_some_and(|rule| rule.mode == Mode::DryRun)
+        };
+        !is_dry(rule) || is_dry(other) || self.extensions(rule).reference.is_some()
     }
 
     /// The rules in configuration order.

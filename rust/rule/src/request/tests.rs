@@ -444,17 +444,22 @@ impl Oracle<'_> {
                 before.push(found.rule);
             }
         }
+        let is_dry = |rule: RuleIdx| self.policy[usize::from(rule)].mode == "dry_run";
+        let stronger = |of| {
+            before
+                .iter()
+                .copied()
+                .filter(move |by| !is_dry(*by) || is_dry(of))
+        };
         let replacer = |other: RuleIdx| {
             let name = format!("r{other}");
             if self.policy[usize::from(other)].mode == "unlimited" {
                 return None;
             }
-            let mut all = before.iter().copied();
-            all.find(|by| replaced(self.policy, usize::from(*by)).contains(&name))
+            stronger(other).find(|by| replaced(self.policy, usize::from(*by)).contains(&name))
         };
         for found in applies {
-            let mut all = before.iter().copied();
-            let stop = all.find(|by| {
+            let stop = stronger(found.rule).find(|by| {
                 *by < found.rule && self.policy[usize::from(*by)].last && replacer(*by).is_none()
             });
             let why = match (replacer(found.rule), stop) {

@@ -31,6 +31,45 @@ fn names(table: &RuleTable, entries: &[(&str, &str)]) -> String {
     names.collect::<Vec<_>>().join(" ")
 }
 
+#[test]
+fn a_dry_run_displaces_only_dry_runs_unless_it_is_a_reference_limit() {
+    for (first, spared) in [
+        ("replaces: [enforced, dry]", [true, true]),
+        ("replaces: [enforced, dry], mode: dry_run", [false, true]),
+        ("replaces: [enforced, dry], mode: quota", [false, true]),
+        ("last: true", [true, true]),
+        ("last: true, mode: dry_run", [false, true]),
+        (
+            "replaces: [enforced], mode: dry_run, match: path, reference: tree shadow",
+            [true, false],
+        ),
+    ] {
+        let rules = [("first", first), ("enforced", ""), ("dry", "mode: dry_run")];
+        let yaml = rules.map(|(name, more)| {
+            format!(
+                "- {{name: {name}, domain: d, rate: 1r/s, descriptors: [{{key: k}}], {more}}}\n"
+            )
+        });
+        let policy = parse_limits("p.yaml", &format!("limits:\n{}", yaml.concat())).unwrap();
+        let table = RuleTable::with_attributes(policy.rules, &policy.attributes).unwrap();
+        let mut aside = crate::Aside::default();
+        aside.note(&table, 0);
+        assert_eq!(
+            [1, 2].map(|at| table.stands_aside(&aside, at).is_some()),
+            spared,
+            "{first}"
+        );
+        if first.starts_with("replaces: [enforced, dry]") {
+            let never = table.never_apply();
+            assert_eq!(
+                [1, 2].map(|at| never.iter().any(|one| one.0 == at)),
+                spared,
+                "{first}"
+            );
+        }
+    }
+}
+
 fn refused(yaml: &str) -> String {
     match parse_limits("p.yaml", yaml) {
         Ok(policy) => panic!("accepted: {policy:?}"),
