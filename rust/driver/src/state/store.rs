@@ -1,8 +1,8 @@
 //! File-system operations on the state file: names, change detection, locking, atomic replacement.
 
-use std::fs::{self, File, Metadata, OpenOptions};
+use std::fs::{self, DirBuilder, File, Metadata, OpenOptions};
 use std::io::{self, BufReader};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -83,9 +83,20 @@ pub(super) fn lock(path: &Path) -> io::Result<File> {
     if let Ok(existing) = fs::metadata(path) {
         require_regular(&existing)?;
     }
-    fs::create_dir_all(directory(path))?;
+    // A daemon may run without a umask.
+    let mut folders = DirBuilder::new();
+    folders
+        .recursive(true)
+        .mode(0o755)
+        .create(directory(path))?;
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let file = rustix::fs::open(with_suffix(path, ".lock"), flags, Mode::RUSR | Mode::WUSR)?;
+    let open = |path| rustix::fs::open(with_suffix(path, ".lock"), flags, Mode::RUSR | Mode::WUSR);
+    // A run under another user leaves a lock that this one cannot open, like its state file.
+    let [_, recovery @ ..] = candidates(path);
+    let file = recovery.iter().fold(open(path), |file, next| match file {
+        Err(Errno::ACCESS) => open(next),
+        file => file,
+    })?;
     let started = Instant::now();
     // Any other error means a file system without locks, where a single writer still works.
     while flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK) {
