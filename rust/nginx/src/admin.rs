@@ -44,6 +44,17 @@ fn poll(write: &mut Write<'_>) -> Poll<Response> {
     write.as_mut().poll(&mut Context::from_waker(Waker::noop()))
 }
 
+/// A response as the mailbox carries it. One that is too long keeps its status.
+fn message(response: &Response) -> String {
+    let text = format!("[{},{}]", response.status, response.body);
+    match text.len() > Mailbox::MESSAGE_BYTES {
+        true => {
+            json!([response.status, { "message": "the result is too long to show" }]).to_string()
+        }
+        false => text,
+    }
+}
+
 impl Site {
     /// Its state at this moment.
     pub fn view(&self) -> View<'_, RawMem> {
@@ -123,7 +134,7 @@ impl Site {
                 running.push((ticket, self.execute(request, driver.cloned())));
             }
             running.retain_mut(|(ticket, write)| {
-                let text = poll(write).map(|done| format!("[{},{}]", done.status, done.body));
+                let text = poll(write).map(|done| message(&done));
                 text.map(|text| mailbox.answer(*ticket, &text)).is_pending()
             });
             !running.is_empty()

@@ -72,8 +72,8 @@ impl AfterAccess {
     }
 }
 
-/// The templates that a rule's keys and conditions come from.
-fn templates(catalog: &Catalog, rule: u16) -> impl Iterator<Item = &String> {
+/// The templates that a rule's keys come from.
+pub(crate) fn key_templates(catalog: &Catalog, rule: u16) -> impl Iterator<Item = &String> {
     let bound = &catalog.rules[usize::from(rule)];
     let is_key = |name: &str| {
         bound
@@ -87,10 +87,7 @@ fn templates(catalog: &Catalog, rule: u16) -> impl Iterator<Item = &String> {
         .iter()
         .filter(move |s| bound.bindings.is_empty() && is_key(&s.name));
     let bindings = bound.bindings.iter().map(|binding| &binding.template);
-    let conditions = bound.only_if.iter().chain(&bound.except_if);
-    bindings
-        .chain(conditions)
-        .chain(attributes.map(|source| &source.template))
+    bindings.chain(attributes.map(|source| &source.template))
 }
 
 /// A warning if `rule`, which the location applies as `name`, reads one of the `unset` variables.
@@ -100,9 +97,12 @@ pub(crate) fn warning(
     name: &str,
     unset: &[String],
 ) -> Option<String> {
-    let mut used = templates(catalog, rule).flat_map(|template| variables(template));
+    let bound = &catalog.rules[usize::from(rule)];
+    let conditions = bound.only_if.iter().chain(&bound.except_if);
+    let templates = key_templates(catalog, rule).chain(conditions);
+    let mut used = templates.flat_map(|template| variables(template));
     let variable = used.find(|variable| unset.contains(variable))?;
-    let place = catalog.rules[usize::from(rule)].rule.place.as_ref();
+    let place = bound.rule.place.as_ref();
     let place = place.map_or(String::new(), |place| format!(" at {place}"));
     Some(format!(
         "\"{name}\"{place} reads ${variable} before auth_request_set assigns it; add \

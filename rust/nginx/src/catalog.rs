@@ -13,7 +13,7 @@ use gabion::node::LimiterSpec;
 use gabion::rule::policy::declared;
 use gabion::rule::policy::yaml::nearest;
 use gabion::rule::{
-    CounterIdentity, KeyHasher, Matching, Mode, Rule, RuleTable, Switch, ValuePattern,
+    CounterIdentity, KeyHasher, Matching, Mode, Pace, Rule, RuleTable, Switch, ValuePattern,
 };
 use gabion::specs::TableSpecs;
 use gabion::table::SubSpec;
@@ -79,6 +79,11 @@ pub struct ZonePlan {
 }
 
 impl ZonePlan {
+    /// Whether it holds the rules that reloads have removed from the zone of its name.
+    pub(crate) fn is_hidden(&self) -> bool {
+        self.rules.len() < self.subs.len()
+    }
+
     /// What its rules are called, in the order of the table.
     pub fn names(&self, catalog: &Catalog) -> Vec<String> {
         let rules = self.rules.iter().filter_map(|at| catalog.rules.get(*at));
@@ -130,6 +135,10 @@ impl Catalog {
                     .attributes
                     .extensions(&bound.rule)
                     .inherit_error_budget(&mut bound.rule, ppm);
+            }
+            if settings.is_local(bound) && bound.rule.pace != Pace::Fast {
+                let why = "it is local, so there are no members to share its limit; remove pace=";
+                return Err(ConfError::new(DIRECTIVE, &bound.rule.name, why));
             }
             let place = settings.member_place;
             if let (Some(_), None) = (bound.rule.pace.members(), place) {
@@ -190,7 +199,15 @@ impl Catalog {
             }
             let order = rules.iter().filter_map(|at| u16::try_from(*at).ok());
             // A disabled rule keeps its rows, so that enabling it keeps the zone's memory.
-            let specs = TableSpecs::of_subset(&self.table, order, |mode| mode != Mode::Unlimited);
+            let mut specs =
+                TableSpecs::of_subset(&self.table, order, |mode| mode != Mode::Unlimited);
+            for (at, bound) in rules.iter().map(|rule| &self.rules[*rule]).enumerate() {
+                if settings.is_local(bound) {
+                    specs.keep_local(at);
+                } else if let Some(burst) = settings.sharing.least_bursts.get(&bound.rule.name) {
+                    specs.set_least_burst(at, *burst);
+                }
+            }
             let (subs, pump, limiters) = (specs.table, specs.pump, specs.limiters);
             let order_names = rules.iter().map(|i| self.rules[*i].order_names).collect();
             if rules.is_empty() {
@@ -213,7 +230,7 @@ impl Catalog {
 
     /// The total size of the zones that hold rules, and all of those rules.
     pub(crate) fn capacity_specs(&self) -> (u64, Vec<SubSpec>) {
-        let used = self.zones.iter().filter(|zone| !zone.rules.is_empty());
+        let used = self.zones.iter().filter(|zone| !zone.subs.is_empty());
         let rules = used.clone().flat_map(|zone| zone.pump.clone());
         (used.map(|zone| zone.bytes).sum(), rules.collect())
     }
@@ -487,7 +504,7 @@ fn switch(words: &RuleWords, settings: &Settings) -> Result<Option<Switch>, Conf
 /// From this limit on rows look otherwise.
 const WIDE_LIMIT: u32 = 1 << 23;
 
-fn memory_name(name: &str, subs: &[SubSpec], hasher: Option<&KeyHasher>) -> String {
+pub(crate) fn memory_name(name: &str, subs: &[SubSpec], hasher: Option<&KeyHasher>) -> String {
     let naming = KeyHasher::new(*b"zone memory name");
     let mut text = Vec::new();
     for sub in subs {

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use gabion::pipeline::{Batch, Check, Finding, Rules, Store};
-use gabion::rule::{Counted, FlagIdx, Key, KeyHasher, RuleIdx, RuleTable, Share};
+use gabion::rule::{Counted, FlagIdx, Key, KeyHasher, Mode, RuleIdx, RuleTable, Share};
 use gabion::stats::{Cause, Counter};
 use gabion::table::{RawMem, Table};
 
@@ -20,11 +20,13 @@ mod redirect;
 mod sample;
 mod select;
 mod state;
+mod trial;
 
 pub(crate) use buckets::{Delay, Limited};
 pub(crate) use prepared::{Shortcut, Shortcuts};
 pub(crate) use redirect::Evaluation;
-pub(crate) use state::{Stage, State};
+pub(crate) use state::{Sent, Stage, State};
+pub(crate) use trial::Trial;
 
 /// A text of the configuration that may contain variables.
 #[derive(Clone, Copy)]
@@ -89,7 +91,7 @@ impl Scratch {
 pub(crate) struct Decided {
     pub(crate) answer: Answer,
     pub(crate) in_headers: InHeaders,
-    /// Whether a rule counted or rejected the request, so that no other location evaluates it.
+    /// Whether an enforced rule counted or rejected the request, which ends its evaluation.
     pub(crate) is_final: bool,
 }
 
@@ -154,12 +156,12 @@ impl<H: Host> Store for Evaluator<'_, H> {
 
 impl<'a, H: Host> Evaluator<'a, H> {
     /// Decides the request; `None` if its values exceed `gabion_storage_max_descriptor_bytes`.
-    /// `earlier` is the evaluation in the location that redirected here, which counted nothing.
+    /// `earlier` has the evaluations before a redirect, in which no enforced rule counted.
     #[inline(always)]
     pub(crate) fn evaluate(
         &self,
         scope: Scope<'_>,
-        earlier: Option<&Evaluation<'_>>,
+        earlier: Option<&State<'_>>,
         scratch: &mut Scratch,
     ) -> Option<Decided> {
         let start = self.start_sample();
@@ -187,8 +189,8 @@ impl<'a, H: Host> Evaluator<'a, H> {
             self.record(finding, denied, Counter::Denied);
             status = status.after(finding);
             let Finding { check, charge, .. } = finding;
-            is_final |=
-                denied || charge.hits > 0 && check.mode.counts() && charge.fail_open.is_none();
+            is_final |= denied
+                || charge.hits > 0 && check.mode == Mode::Enforce && charge.fail_open.is_none();
             if check.counted == Counted::Read {
                 late.push(*check);
             }
@@ -225,6 +227,14 @@ impl<'a, H: Host> Evaluator<'a, H> {
         batch.decide(self, self.now_ns(batch), |finding, denied| {
             self.record(finding, denied, Counter::Denied)
         });
+    }
+
+    /// Counts a delay for the rule that causes it.
+    pub(crate) fn count_delay(&self, delay: Delay) {
+        let (zone, index) = self.locate(delay.rule);
+        if let Some(zone) = self.zone(zone) {
+            zone.note_delay(index.into(), !delay.is_enforced);
+        }
     }
 
     fn bound(&self, rule: RuleIdx) -> &'a Bound {

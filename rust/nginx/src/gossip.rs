@@ -19,7 +19,7 @@ use gabion::rule::KeyHasher;
 use gabion::specs::TableSpecs;
 use gabion::table::{Mem, SubSpec};
 
-use crate::board::Posted;
+use crate::health::Monitor;
 use crate::lease::tick_of;
 use crate::limits::{LEASE_LOOK_MS, LEAVE_PATIENCE_MS, POST_EVERY_MS, RETRY_AFTER_FAILURE_MS};
 use crate::orders::{standing, Names};
@@ -103,6 +103,7 @@ struct Running {
     /// Whether this driver or an earlier one has caught up, so that a reload keeps readiness.
     ready: bool,
     posted_mono_ns: u64,
+    monitor: Monitor,
 }
 
 impl<M: Mem + Send + Sync + 'static> Leader<M> {
@@ -169,7 +170,11 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
             }
             if let Some(running) = &mut running {
                 post(lead, running);
-                let session = running.driver.snapshot().session;
+                let snapshot = running.driver.snapshot();
+                if let Some(error) = running.monitor.check(&snapshot, settings) {
+                    say(&Say::Failure(&error));
+                }
+                let session = snapshot.session;
                 // Within its life a driver raises its session, too: the next one must be above.
                 let zones = self.parts.iter().map(|part| &part.zone);
                 zones.for_each(|zone| zone.raise_session(session));
@@ -285,8 +290,9 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         Ok(Running {
             driver: Arc::new(started.map_err(|error| error.to_string())?.0),
             remembers,
-            ready: posted(lead)["ready"] == true,
+            ready: lead.posted(false).is_ok_and(|state| state["ready"] == true),
             posted_mono_ns: 0,
+            monitor: Monitor::default(),
         })
     }
 }
@@ -300,8 +306,7 @@ fn next_session<M: Mem>(zones: &[Arc<Zone<M>>]) -> u32 {
     session
 }
 
-/// Posts what the driver last said of itself, at its pace, with as many peers and bounds of
-/// rules as there is room for.
+/// Posts what the driver last said of itself, at its pace.
 fn post<M: Mem>(lead: &Zone<M>, running: &mut Running) {
     let snapshot = running.driver.snapshot();
     let due_ns = running.posted_mono_ns + POST_EVERY_MS * 1_000_000;
@@ -312,23 +317,14 @@ fn post<M: Mem>(lead: &Zone<M>, running: &mut Running) {
         return;
     }
     running.posted_mono_ns = snapshot.taken_mono_ns;
-    // The bounds of many rules must not crowd out the peers: they get about half of the board.
-    let rules_max = lead.board().room_bytes() / 2 / "[1,1,0,0,10000000],".len();
     running.ready |= running.driver.is_caught_up();
-    let (mut peers, mut rules) = (
-        snapshot.peers.len(),
-        snapshot.bounds.rules.len().min(rules_max),
-    );
-    loop {
-        let mut state = snapshot.json(peers);
-        state["bounds"] = snapshot.packed_bounds(rules);
+    lead.post(|most| {
+        let mut state = snapshot.json(most);
+        state["bounds"] = snapshot.packed_bounds(most);
         state["ready"] = running.ready.into();
         state["taken_mono_ns"] = snapshot.taken_mono_ns.into();
-        if lead.board().post(lead.head(), &state.to_string()) || (peers, rules) == (0, 0) {
-            return;
-        }
-        (peers, rules) = (peers / 2, rules / 2);
-    }
+        state
+    });
 }
 
 /// The socket is closed before the lease is given up, so that the next holder can bind.
@@ -338,17 +334,9 @@ fn end(running: &mut Option<Running>) -> Option<Arc<DriverHandle>> {
     Some(driver)
 }
 
-/// The state that was posted last; null when there is none.
-fn posted<M: Mem>(lead: &Zone<M>) -> serde_json::Value {
-    match lead.board().read(lead.head()) {
-        Posted::Text(text) => serde_json::from_str(&text).unwrap_or_default(),
-        Posted::Nothing | Posted::Torn => serde_json::Value::Null,
-    }
-}
-
 /// The peers that the sources of the driver before this one had named, as far as it posted them.
 fn known<M: Mem>(lead: &Zone<M>) -> PeerSet {
-    let state = posted(lead);
+    let state = lead.posted(true).unwrap_or_default();
     let peers = state["peers"].as_array().into_iter().flatten();
     let named = peers.filter(|peer| peer["configured"] == true);
     named
@@ -377,6 +365,7 @@ fn peers(settings: &Settings, bind: SocketAddr, remembered: PeerSet) -> Peers {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::board::Posted;
     use crate::zone::{words_before_table, Kept};
     use futures_util::stream::StreamExt;
     use gabion::admit::Plan;

@@ -24,6 +24,7 @@ mod explain;
 pub mod ffi;
 pub mod flavour;
 pub mod gossip;
+mod health;
 pub mod key_text;
 pub mod lease;
 pub mod level;
@@ -31,12 +32,16 @@ pub mod level;
 mod limit_req;
 pub mod limits;
 pub mod lines;
+#[cfg(feature = "ngx-module")]
+mod lint;
 pub mod mailbox;
 #[cfg(feature = "ngx-module")]
 mod network;
 pub mod orders;
 pub mod prometheus;
 pub mod report;
+#[cfg(feature = "ngx-module")]
+mod retention;
 pub mod settings;
 pub mod shared;
 pub mod state;

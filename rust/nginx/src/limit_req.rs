@@ -1,7 +1,8 @@
 //! The `gabion_limit_req` directives: the syntax and arithmetic of nginx's `limit_req`.
 //!
 //! Each zone becomes one token bucket rule in a zone of its own. The rule has the largest burst
-//! that any location uses, and each location passes its own burst when it charges the bucket.
+//! that any location uses, and each location passes its own burst when it charges the bucket. It is
+//! replicated as precisely as the smallest burst needs.
 
 use std::collections::BTreeMap;
 
@@ -42,6 +43,7 @@ pub(crate) struct Zone {
     size: u64,
     /// Thousandths of a request per second, rounded down as in nginx.
     rate: u64,
+    is_local: bool,
     place: Place,
     /// The name of its rule: its own, unless a native rule or zone has that.
     rule: String,
@@ -59,15 +61,22 @@ impl Zone {
 #[derive(Default)]
 pub(crate) struct Zones {
     declared: BTreeMap<String, Zone>,
-    /// The largest burst and the first use of each zone, which may precede its declaration.
-    used: BTreeMap<String, (u64, Place)>,
+    /// A zone's use may precede its declaration.
+    used: BTreeMap<String, Use>,
+}
+
+/// How locations use a zone.
+struct Use {
+    smallest_burst: u64,
+    largest_burst: u64,
+    first: Place,
 }
 
 impl Zones {
-    /// Parses `KEY zone=NAME:SIZE rate=RATE [sync]`.
+    /// Parses `KEY zone=NAME:SIZE rate=RATE [sync | local]`.
     pub(crate) fn declare(&mut self, args: &[&str], place: Place) -> Result<(), ConfError> {
         let bad = |value: &str, why: &str| ConfError::new(ZONE_DIRECTIVE, value, why);
-        let usage = |value: &str| bad(value, "write KEY zone=NAME:SIZE rate=RATE [sync]");
+        let usage = |value: &str| bad(value, "write KEY zone=NAME:SIZE rate=RATE [sync | local]");
         let (key, options) = args.split_first().ok_or_else(|| usage(""))?;
         let (mut zone, mut rate) = (None, None);
         for &word in options {
@@ -80,7 +89,7 @@ impl Zones {
                     let why = "write a positive whole number of r/s or r/m, such as rate=30r/m";
                     rate = Some(parse_rate(text).ok_or_else(|| bad(word, why))?);
                 }
-                None if word == "sync" && options.len() <= 3 => {}
+                None if matches!(word, "sync" | "local") && options.len() <= 3 => {}
                 _ => return Err(usage(word)),
             }
         }
@@ -92,6 +101,7 @@ impl Zones {
                 key,
                 size,
                 rate,
+                is_local: options.contains(&"local"),
                 place,
                 rule,
             },
@@ -105,8 +115,18 @@ impl Zones {
     }
 
     pub(crate) fn note_use(&mut self, limit: Limit, place: Place) {
-        let (burst, _) = self.used.entry(limit.zone).or_insert((0, place));
-        *burst = limit.burst.max(*burst);
+        let used = self.used.entry(limit.zone).or_insert(Use {
+            smallest_burst: u64::MAX,
+            largest_burst: 0,
+            first: place,
+        });
+        used.smallest_burst = limit.burst.min(used.smallest_burst);
+        used.largest_burst = limit.burst.max(used.largest_burst);
+    }
+
+    /// Whether any zone is declared or used.
+    pub(crate) fn is_mentioned(&self) -> bool {
+        !self.declared.is_empty() || !self.used.is_empty()
     }
 
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> + Clone {
@@ -116,10 +136,12 @@ impl Zones {
     /// Adds a zone and a rule to `settings` for each declaration.
     pub(crate) fn add_to(&mut self, settings: &mut Settings) -> Result<(), ConfError> {
         let mut used = self.used.iter();
-        if let Some((name, (_, place))) = used.find(|used| !self.declared.contains_key(used.0)) {
+        if let Some((name, Use { first, .. })) =
+            used.find(|used| !self.declared.contains_key(used.0))
+        {
             let near = nearest(name, self.names());
             let near = near.map_or(String::new(), |near| format!("; did you mean {near}?"));
-            let why = format!("unknown zone at {place}; declare it with {ZONE_DIRECTIVE}{near}");
+            let why = format!("unknown zone at {first}; declare it with {ZONE_DIRECTIVE}{near}");
             return Err(ConfError::new(LIMIT_DIRECTIVE, format!("zone={name}"), why));
         }
         let rules = settings.rules.iter().map(|words| &words.spec.name);
@@ -130,7 +152,16 @@ impl Zones {
             }
         }
         for (name, zone) in &self.declared {
-            let depth = zone.cap(self.used.get(name).map_or(0, |used| used.0)) + 1;
+            let used = self.used.get(name);
+            let bursts = used.map_or([0; 2], |used| [used.smallest_burst, used.largest_burst]);
+            let [least, depth] = bursts.map(|burst| zone.cap(burst) + 1);
+            settings
+                .sharing
+                .least_bursts
+                .insert(zone.rule.clone(), least);
+            if zone.is_local {
+                settings.sharing.local_zones.insert(zone.rule.clone());
+            }
             let rate = format!("rate={}.{:03}r/s", zone.rate / MILLI, zone.rate % MILLI);
             // Zone names and keys allow more than the native syntax, so they are set afterwards.
             let words = ["name", "$key", &rate, &format!("burst={depth}")];
@@ -155,7 +186,7 @@ impl Zones {
         let zone = self.declared.get(&limit.zone)?;
         let (burst, largest) = (
             zone.cap(limit.burst),
-            zone.cap(self.used.get(&limit.zone)?.0),
+            zone.cap(self.used.get(&limit.zone)?.largest_burst),
         );
         let fill_s = (u64::from(burst + 1) * MILLI).div_ceil(zone.rate);
         Some(Bucket {
@@ -328,6 +359,12 @@ impl Bucket {
             (_, used) => (used - 2, verdict.reading.reset_ns),
         };
         whole * MILLI + rest_ns.saturating_mul(self.rate) / SECOND_NS
+    }
+
+    /// How long until a request with this excess would fit the burst; `None` if it does.
+    pub(crate) fn wait_ns(&self, excess: u64) -> Option<u64> {
+        let over = excess.saturating_sub(u64::from(self.burst) * MILLI);
+        (over > 0).then(|| over.saturating_mul(SECOND_NS) / self.rate)
     }
 
     /// How long an admitted request waits.

@@ -12,7 +12,6 @@ use gabion::status;
 use gabion::table::Mem;
 use serde_json::{json, Value};
 
-use crate::board::Posted;
 use crate::catalog::{Bound, Catalog};
 use crate::settings::Settings;
 use crate::shared::Shared;
@@ -54,7 +53,8 @@ impl<M: Mem> View<'_, M> {
     /// Whether this instance has caught up with its peers, or has no gossip to wait for.
     pub fn is_ready(&self) -> bool {
         let idle = self.catalog.zones.iter().all(|zone| zone.rules.is_empty());
-        self.settings.bind.is_none() || idle || self.gossip()["ready"] == true
+        let posted = || self.zones.iter().flatten().next()?.posted(false).ok();
+        self.settings.bind.is_none() || idle || posted().is_some_and(|state| state["ready"] == true)
     }
 
     /// The upper bound of the memory for counters: the zones, plus the heap of the one worker that
@@ -103,6 +103,12 @@ impl<M: Mem> View<'_, M> {
         STATS.map(|(stat, name)| (name, zone.map_or(0, |z| z.count(rule.index.into(), stat))))
     }
 
+    /// The requests that a rule delayed, and those it would have in a dry run.
+    pub(crate) fn delays(&self, rule: &Bound) -> [u64; 2] {
+        let zone = self.zone_of(rule);
+        zone.map_or([0; 2], |zone| zone.delays(rule.index.into()))
+    }
+
     /// The state of gossip: what the worker that runs it posted last, and who that is. Null when
     /// gossip is not configured.
     pub(crate) fn gossip(&self) -> Value {
@@ -110,13 +116,8 @@ impl<M: Mem> View<'_, M> {
             return Value::Null;
         };
         let lead = self.zones.iter().flatten().next();
-        let posted = lead.map_or(Posted::Nothing, |zone| zone.board().read(zone.head()));
-        let mut state = match posted {
-            Posted::Nothing => json!({ "state": "nothing was posted yet" }),
-            Posted::Torn => json!({ "state": "it changed while it was read; ask again" }),
-            Posted::Text(text) => serde_json::from_str(&text)
-                .unwrap_or_else(|_| json!({ "state": "what was posted is no JSON" })),
-        };
+        let posted = lead.map_or(Err("there is no rule"), |zone| zone.posted(true));
+        let mut state = posted.unwrap_or_else(|why| json!({ "state": why }));
         let (pid, takeovers) = lead.map(|zone| zone.leader()).unwrap_or_default();
         if let Some(taken_ns) = state["taken_mono_ns"].as_u64() {
             state["age_ms"] = (self.now_mono_ns.saturating_sub(taken_ns) / 1_000_000).into();
@@ -178,20 +179,22 @@ impl<'a, M: Mem> Member<'a, M> {
     pub(crate) fn own_fields(&self, with_rules: bool) -> Value {
         let view = self.view;
         let zones = view.catalog.zones.iter().zip(&view.zones);
-        let zones = zones.map(|(plan, zone)| {
-            let mut shown = json!({ "name": plan.name, "bytes": plan.bytes });
-            if let Some((zone, kept)) = zone.as_ref().map(|zone| (zone, zone.kept())) {
-                shown["node"] = format!("{:016x}", kept.node).into();
-                shown["incarnation"] = format!("{:016x}", kept.incarnation).into();
-                shown["session"] = kept.session.into();
-                shown["clock_offset_ns"] = kept.offset_ns.into();
-                shown["table"] = status::tables([&zone.table_stats()]);
-            }
-            if with_rules {
-                shown["rules"] = plan.rules.iter().filter_map(|at| self.rule(*at)).collect();
-            }
-            shown
-        });
+        let zones = zones
+            .filter(|(plan, _)| !plan.is_hidden())
+            .map(|(plan, zone)| {
+                let mut shown = json!({ "name": plan.name, "bytes": plan.bytes });
+                if let Some((zone, kept)) = zone.as_ref().map(|zone| (zone, zone.kept())) {
+                    shown["node"] = format!("{:016x}", kept.node).into();
+                    shown["incarnation"] = format!("{:016x}", kept.incarnation).into();
+                    shown["session"] = kept.session.into();
+                    shown["clock_offset_ns"] = kept.offset_ns.into();
+                    shown["table"] = status::tables([&zone.table_stats()]);
+                }
+                if with_rules {
+                    shown["rules"] = plan.rules.iter().filter_map(|at| self.rule(*at)).collect();
+                }
+                shown
+            });
         json!({
             "module": { "version": env!("CARGO_PKG_VERSION"), "built_for": view.built_for },
             "pid": view.pid,
@@ -208,9 +211,13 @@ impl<'a, M: Mem> Member<'a, M> {
         for key in "name domain limiter rule limit digest over_admission".split(' ') {
             rule[key] = all[key].take();
         }
+        rule["local"] = self.view.settings.is_local(bound).into();
         rule["mode"] = bound.rule.mode.word().into();
         rule["counts"] = Value::from_iter(self.view.results(bound));
         rule["counts"]["hits"] = all["counts"]["hits"].take();
+        let [delayed, dry_run] = self.view.delays(bound);
+        rule["counts"]["delayed"] = delayed.into();
+        rule["counts"]["delayed_dry_run"] = dry_run.into();
         Some(rule)
     }
 }
@@ -259,6 +266,9 @@ impl<M: Mem> Instance for Member<'_, M> {
         for (plan, zone) in view.catalog.zones.iter().zip(&view.zones) {
             let Some(zone) = zone else { continue };
             zone.add_to(&summary.tally);
+            if plan.is_hidden() {
+                continue;
+            }
             summary
                 .tables
                 .push((Some(plan.name.clone()), zone.table_stats()));

@@ -7,10 +7,12 @@
 
 mod kubernetes;
 mod values;
+mod zones;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::OnceLock;
 
 use gabion::discovery::PeerAddress;
 use gabion::driver::{ClusterId, StateFile};
@@ -26,9 +28,9 @@ use crate::catalog::Catalog;
 use crate::error::ConfError;
 use crate::limits::{
     BINDS_MAX, DESCRIPTOR_BYTES_DEFAULT, DESCRIPTOR_BYTES_MAX, KEY_BYTES_DEFAULT,
-    RULES_FILE_BYTES_MAX, RULES_MAX, ZONES_MAX, ZONE_BYTES_MAX, ZONE_BYTES_MIN,
+    RULES_FILE_BYTES_MAX,
 };
-use crate::words::{read_rule, RuleWords};
+use crate::words::RuleWords;
 
 use kubernetes::is_kubernetes;
 pub use kubernetes::Kubernetes;
@@ -127,6 +129,9 @@ pub struct Settings {
     state_path: Option<PathBuf>,
     state_interval_ns: Option<u64>,
     seen: BTreeSet<String>,
+    pub(crate) sharing: zones::Sharing,
+    /// Where the old master keeps its process id during a binary upgrade.
+    pub(crate) old_pid_file: OnceLock<PathBuf>,
 }
 
 impl Default for Settings {
@@ -164,6 +169,8 @@ impl Default for Settings {
             state_path: None,
             state_interval_ns: None,
             seen: BTreeSet::new(),
+            sharing: zones::Sharing::default(),
+            old_pid_file: OnceLock::new(),
         }
     }
 }
@@ -254,42 +261,6 @@ impl Settings {
             _ if name.ends_with("_file") => self.file(name, one(name, args)?),
             _ => self.single(name, one(name, args)?),
         }
-    }
-
-    fn zone(&mut self, args: &[&str]) -> Result<(), ConfError> {
-        let directive = "gabion_limit_zone";
-        let bad = |value: &str, why: String| Err(ConfError::new(directive, value, why));
-        let text = one(directive, args)?;
-        let words = text.strip_prefix("zone=").and_then(|t| t.rsplit_once(':'));
-        let Some((name, size)) = words.filter(|(name, _)| !name.is_empty()) else {
-            return bad(text, "write zone=NAME:SIZE, such as zone=api:64m".into());
-        };
-        let bytes = size_of(directive, size, ZONE_BYTES_MIN..=ZONE_BYTES_MAX)?;
-        if self.zones.iter().any(|zone| zone.name == name) {
-            return bad(
-                text,
-                format!("the zone \"{name}\" exists already; rename one of them"),
-            );
-        }
-        if self.zones.len() >= ZONES_MAX {
-            return bad(
-                text,
-                format!("more than {ZONES_MAX} zones; put rules together in one"),
-            );
-        }
-        let name = name.to_owned();
-        self.zones.push(ZoneWords { name, bytes });
-        Ok(())
-    }
-
-    fn rule(&mut self, args: &[&str], place: Place) -> Result<(), ConfError> {
-        let words = read_rule(args, place, &mut self.attributes)?;
-        if self.rules.len() >= RULES_MAX {
-            let why = format!("more than {RULES_MAX} rules");
-            return Err(ConfError::new("gabion_limit_rule", &words.spec.name, why));
-        }
-        self.rules.push(words);
-        Ok(())
     }
 
     fn flag(&mut self, args: &[&str], place: Place) -> Result<(), ConfError> {
@@ -565,6 +536,11 @@ impl Settings {
     /// Whether one worker runs the driver: for gossip, for the state file, or both.
     pub fn needs_driver(&self) -> bool {
         self.bind.is_some() || self.state_path.is_some()
+    }
+
+    /// Whether two masters run side by side, in a binary upgrade.
+    pub(crate) fn is_upgrading(&self) -> bool {
+        self.old_pid_file.get().is_some_and(|path| path.exists())
     }
 
     /// The cluster, or the default one.

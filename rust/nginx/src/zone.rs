@@ -6,7 +6,7 @@
 //! is one atomic, so that a worker killed at any step blocks nobody. I never hold a pointer:
 //! whoever maps the zone hands me words.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use gabion::rule::Orders;
 use gabion::stats::{Cause, Counter, RuleCounts, Tally};
@@ -17,14 +17,17 @@ use crate::lease::{release, step, Lease, Step};
 use crate::limits::LOG_EVERY_S;
 
 mod layout;
+mod state;
 
 pub use layout::Layout;
 use layout::ORDER_WORDS;
+pub use state::annex_bytes;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"gabionzn");
 /// Raise it when the meaning of any word changes.
-const VERSION: u64 = 5;
-/// Version 4 is version 5 with zeros in the header from [`AT_EVICTIONS`] on.
+const VERSION: u64 = 6;
+/// Earlier versions are this one with zeros in the header: version 5 in [`AT_HAS_DELAYS`], and
+/// version 4 from [`AT_EVICTIONS`] on.
 const OLDEST_VERSION: u64 = 4;
 /// Words before the statistics.
 pub const HEADER_WORDS: usize = 64;
@@ -47,6 +50,7 @@ const AT_EVICTIONS: usize = 15; // to 17
 /// Monotonic time before which evictions are not reported again, ns.
 const AT_NEXT_REPORT: usize = 18;
 const AT_SLOTS: usize = 19;
+const AT_HAS_DELAYS: usize = 20;
 /// One counter for each [`Cause`].
 const AT_CAUSES: usize = 24; // to 43
 /// The zone's requests as of the last save of the state file by a leaving worker.
@@ -149,6 +153,7 @@ pub fn words_before_table(rules: usize, bytes: u64) -> usize {
 pub struct Zone<M: Mem> {
     head: M,
     layout: Layout,
+    annex: OnceLock<M>,
     /// The counters.
     pub table: Arc<Table<M>>,
 }
@@ -172,11 +177,13 @@ impl<M: Mem> Zone<M> {
             }
         }
         let zone = Zone {
+            annex: OnceLock::new(),
             head,
             layout,
             table,
         };
         zone.store(AT_SLOTS, layout.slots as u64);
+        zone.store(AT_HAS_DELAYS, layout.has_delays.into());
         zone.store(AT_TABLE_WORDS, zone.table.mem().len() as u64);
         zone.store(AT_VERSION, VERSION);
         zone.store(AT_INCARNATION, kept.incarnation);
@@ -218,6 +225,7 @@ impl<M: Mem> Zone<M> {
         let table = Arc::new(table);
         let layout = Layout::read(&head, rules);
         Zone {
+            annex: OnceLock::new(),
             head,
             layout,
             table,
@@ -451,6 +459,19 @@ impl<M: Mem> Zone<M> {
         (rule < self.layout.rules).then_some(move |counter, n| {
             self.head.fetch_add(line + counter as usize, n);
         })
+    }
+
+    /// Counts a request that a rule delayed, or would have in a dry run.
+    pub fn note_delay(&self, rule: usize, dry_run: bool) {
+        if let Some(at) = self.layout.delays(rule) {
+            self.head.fetch_add(at + usize::from(dry_run), 1);
+        }
+    }
+
+    /// The requests that a rule delayed, and those it would have in a dry run.
+    pub fn delays(&self, rule: usize) -> [u64; 2] {
+        let at = self.layout.delays(rule);
+        [0, 1].map(|dry_run| at.map_or(0, |at| self.head.load(at + dry_run)))
     }
 
     /// A rule's counts over all workers.

@@ -5,7 +5,7 @@ use gabion::pipeline::{Check, Cost, Finding, Rules, Summary};
 use gabion::rule::{Applies, Counted, Mode, RuleIdx};
 use gabion::stats::{Counter, Said};
 
-use super::{Evaluator, Host, Scratch, Variable};
+use super::{Evaluator, Host, Scratch, Trial, Variable};
 use crate::answer::{Answer, Status};
 use crate::limit_req::Bucket;
 
@@ -61,18 +61,22 @@ impl<'b> Limited<'b> {
 
 impl<H: Host> Evaluator<'_, H> {
     /// Decides as `limit_req` does; `None` if every key is empty. A `dry_run` is charged like an
-    /// enforced request.
-    #[inline]
+    /// enforced request. Zones that `trial` has charged are left out.
+    #[inline(always)]
     pub(crate) fn limit_req<'b>(
         &self,
         buckets: &'b [Bucket],
         dry_run: bool,
+        trial: Option<&Trial<'_>>,
         scratch: &mut Scratch,
     ) -> Option<Limited<'b>> {
         let (batch, is_first) = (&mut scratch.batch, self.host.is_first_evaluation());
         let start = self.start_sample();
         batch.checks.clear();
         for bucket in buckets {
+            if trial.is_some_and(|trial| trial.charge_of(bucket).is_some()) {
+                continue;
+            }
             match self.host.value(Variable::Binding(bucket.rule, 0)) {
                 Some([]) if is_first => self.count_skipped(bucket.rule, Counter::Absent),
                 Some([]) => {}

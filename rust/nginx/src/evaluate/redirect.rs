@@ -6,7 +6,7 @@ use gabion::pipeline::Check;
 use gabion::rule::{Matching, RuleIdx, RuleTable};
 use gabion::stats::Counter;
 
-use super::{Delay, Scratch};
+use super::{Delay, Scratch, Stage, State};
 use crate::answer::{Answer, Status};
 
 /// The result of evaluating a request in one location. It lives in the request's pool.
@@ -39,16 +39,30 @@ impl Scratch {
 }
 
 impl Evaluation<'_> {
+    /// A first evaluation that leaves nothing to charge later.
+    #[inline(always)]
+    pub(crate) fn new(answer: Answer, delay: Option<Delay>) -> Self {
+        Evaluation {
+            answer,
+            delay,
+            is_final: answer.status != Status::Bypassed,
+            late: &[],
+            outcomes: &[],
+            previous: None,
+        }
+    }
+
     fn history(&self) -> impl Iterator<Item = &Self> {
         iter::successors(Some(self), |evaluation| evaluation.previous)
     }
 
-    /// The answer of the last location in which a rule applied.
-    pub(crate) fn reported(&self) -> &Answer {
-        let mut answers = self.history().map(|evaluation| &evaluation.answer);
-        answers
-            .find(|answer| answer.status != Status::Exempted)
-            .unwrap_or(&self.answer)
+    /// The last evaluation in which a rule applied, and those in which a dry run objected.
+    pub(super) fn reported(&self) -> impl Iterator<Item = &Self> {
+        let applied = self.history().find(|e| e.answer.status != Status::Exempted);
+        let objects = |e: &&Self| e.answer.status == Status::RejectedDryRun || e.delay.is_some();
+        self.history()
+            .filter(objects)
+            .chain([applied.unwrap_or(self)])
     }
 
     /// The checks that wait for the response.
@@ -65,9 +79,7 @@ impl Evaluation<'_> {
         })
     }
 
-    /// Removes the rules whose earlier outcome still holds after a redirect.
-    #[cold]
-    pub(super) fn remove_settled(&self, rules: &RuleTable, scratch: &mut Scratch) {
+    fn remove_settled(&self, rules: &RuleTable, scratch: &mut Scratch) {
         scratch.batch.checks.retain(|check| {
             !self.any(check.rule, |earlier| match earlier {
                 Counter::Allowed | Counter::WouldDeny | Counter::Replaced | Counter::AfterLast => {
@@ -83,5 +95,17 @@ impl Evaluation<'_> {
         scratch
             .outcomes
             .retain(|&(rule, now)| !self.any(rule, |earlier| earlier == now));
+    }
+}
+
+impl State<'_> {
+    /// Removes the rules whose earlier outcome still holds after a redirect. The target may
+    /// evaluate a rule in the other stage.
+    #[cold]
+    pub(super) fn remove_settled(&self, rules: &RuleTable, scratch: &mut Scratch) {
+        for stage in [Stage::Rules, Stage::RulesAfterAccess] {
+            self.latest(stage)
+                .inspect(|earlier| earlier.remove_settled(rules, scratch));
+        }
     }
 }

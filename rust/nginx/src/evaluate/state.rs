@@ -3,9 +3,9 @@
 use std::cell::Cell;
 use std::cmp::Reverse;
 
-use gabion::admit::headers::Shown;
+use gabion::admit::headers::{Families, RuleText, Shown};
 
-use super::Evaluation;
+use super::{Evaluation, Trial};
 use crate::answer::Status;
 
 /// A group of limits that is decided together, and counts a request at most once.
@@ -30,6 +30,10 @@ impl Stage {
     fn completes(self) -> u8 {
         1 << self as u8 | 1 << (self as u8 % 2)
     }
+
+    pub(super) fn covers(self, other: Stage) -> bool {
+        self.completes() & 1 << other as u8 != 0
+    }
 }
 
 const REJECTED: u8 = u8::MAX;
@@ -45,6 +49,14 @@ const WORDS: [&str; 7] = [
     "REJECTED",
 ];
 
+/// What the rate-limit headers of a response are made of.
+#[derive(Clone, Copy)]
+pub(crate) struct Sent<'r> {
+    pub(crate) families: Families,
+    pub(crate) rule: &'r RuleText,
+    pub(crate) shown: Shown,
+}
+
 /// Lives in the request's pool.
 #[derive(Default)]
 pub(crate) struct State<'r> {
@@ -52,8 +64,10 @@ pub(crate) struct State<'r> {
     latest: [Cell<Option<&'r Evaluation<'r>>>; Stage::ALL.len()],
     /// A bit for each stage that is not evaluated again.
     done: Cell<u8>,
-    /// The remaining count in the response headers so far.
-    pub(crate) in_headers: Cell<Option<u32>>,
+    /// The response headers so far.
+    pub(crate) in_headers: Cell<Option<Sent<'r>>>,
+    /// The last dry run of `gabion_limit_req`.
+    pub(crate) trial: Cell<Option<&'r Trial<'r>>>,
 }
 
 impl<'r> State<'r> {
@@ -84,9 +98,9 @@ impl<'r> State<'r> {
         let reports = stages
             .iter()
             .filter_map(|stage| self.latest(*stage))
-            .map(|latest| {
-                let answer = latest.reported();
-                let word = match (answer.status, latest.delay) {
+            .flat_map(Evaluation::reported)
+            .map(|Evaluation { answer, delay, .. }| {
+                let word = match (answer.status, delay) {
                     (Status::Passed, Some(delay)) if delay.is_enforced => "DELAYED",
                     (Status::Passed, Some(_)) => "DELAYED_DRY_RUN",
                     (status, _) => status.word(),

@@ -12,7 +12,7 @@ use super::request::{monotonic_ns, worker, Request};
 use super::{code, log, phase, planted};
 use crate::answer::{Answer, Status};
 use crate::catalog::Bound;
-use crate::evaluate::{Delay, Evaluation, Evaluator, Host, Scope, Stage, Variable, Warning};
+use crate::evaluate::{Evaluation, Evaluator, Host, Scope, Stage, State, Variable, Warning};
 
 /// Status of a request whose descriptors are too long.
 const TOO_LARGE: ngx_int_t = 400;
@@ -90,7 +90,7 @@ impl<'r> Asked<'r> {
         &self,
         stage: Stage,
         limits: &Limits,
-        earlier: Option<&Evaluation<'_>>,
+        earlier: Option<&State<'_>>,
     ) -> ngx_int_t {
         planted("decision");
         let result = match &limits.prepared_rules {
@@ -118,7 +118,7 @@ impl<'r> Asked<'r> {
             .fold(Status::Exempted, Status::after);
         let (answer, _) = Answer::new(status, &summary);
         drop(prepared);
-        let Some(answer) = self.remember(stage, answer, None) else {
+        let Some(answer) = self.remember(stage, Evaluation::new(answer, None)) else {
             return Some(code::DECLINED);
         };
         let is_silent = self.loc.level.families() == Families::NONE && !self.logs(log::DEBUG);
@@ -128,22 +128,9 @@ impl<'r> Asked<'r> {
         })
     }
 
-    /// Keeps an answer that leaves nothing to charge later; `None` if nginx is out of memory.
+    /// Keeps an evaluation; `None` if nginx is out of memory.
     #[inline(always)]
-    pub(super) fn remember(
-        &self,
-        stage: Stage,
-        answer: Answer,
-        delay: Option<Delay>,
-    ) -> Option<&'r Answer> {
-        let evaluation = Evaluation {
-            answer,
-            delay,
-            is_final: answer.status != Status::Bypassed,
-            late: &[],
-            outcomes: &[],
-            previous: None,
-        };
+    pub(super) fn remember(&self, stage: Stage, evaluation: Evaluation<'r>) -> Option<&'r Answer> {
         let Some((state, evaluation)) = self.r.state_with(evaluation) else {
             self.report_internal_error();
             return None;
@@ -157,7 +144,7 @@ impl<'r> Asked<'r> {
         &self,
         stage: Stage,
         limits: &Limits,
-        earlier: Option<&Evaluation<'_>>,
+        earlier: Option<&State<'_>>,
     ) -> ngx_int_t {
         let Some(evaluator) = self.evaluator() else {
             return code::DECLINED;
@@ -172,6 +159,7 @@ impl<'r> Asked<'r> {
             self.report_too_large();
             return TOO_LARGE;
         };
+        let redirected = earlier.is_some_and(|state| state.latest(stage).is_some());
         let may_delay = self.ready.has_delays && decided.answer.status != Status::Rejected;
         let mut delay = may_delay.then(|| evaluator.delay(&scratch)).flatten();
         if phase::remember(self.r, stage, &decided, delay, &mut scratch).is_none() {
@@ -180,7 +168,7 @@ impl<'r> Asked<'r> {
         }
         // Sending a response calls back into the module.
         drop(scratch);
-        let result = self.tell(&decided.answer, decided.in_headers, earlier.is_some());
+        let result = self.tell(&decided.answer, decided.in_headers, redirected);
         delay.map_or(result, |delay| self.delay(delay))
     }
 

@@ -5,21 +5,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 
+use gabion::driver::monotonic_ns;
 use gabion::rule::{KeyHasher, Place};
 use gabion::table::RawMem;
 
 use super::body::Body;
 use super::parser::Conf;
 use super::text::Text;
-use super::{log, shm, status};
+use super::{lint, log, shm, status};
 use crate::admin::Site;
 use crate::after_access::{self, AfterAccess};
-use crate::catalog::{Bound, Catalog};
+use crate::catalog::{Bound, Catalog, SourceText};
 use crate::error::ConfError;
 use crate::evaluate::{Scratch, Shortcut, Shortcuts};
 use crate::gossip::shared_hasher;
 use crate::level::{self, Domain, Level, Names};
 use crate::limit_req::{self, Bucket};
+use crate::lint::{missed_prefixes, unshareable_keys};
+use crate::retention::Retention;
 use crate::settings::Settings;
 use crate::shared::Shared;
 use crate::zone::{Kept, Zone};
@@ -43,6 +46,7 @@ pub(super) struct Ready {
     /// Set when nginx has mapped it, if a location serves metrics.
     pub(super) shared: OnceLock<Arc<Shared>>,
     pub(super) limit_req: limit_req::Zones,
+    pub(super) retention: Retention,
     /// Whether any rule has `delay`.
     pub(super) has_delays: bool,
     /// Indices of the rules that `gabion_limit` names.
@@ -179,7 +183,8 @@ pub(super) fn apply(
 pub(super) fn init_main(cf: &mut Conf<'_>) -> Result<(), ConfError> {
     let settings = std::mem::take(&mut *cf.main_mut().settings);
     let limit_req = std::mem::take(&mut cf.main_mut().limit_req);
-    cf.main_mut().ready = Some(Box::new(build(cf, settings, limit_req)?));
+    let ready = build(cf, settings, limit_req, shm::active(cf))?;
+    cf.main_mut().ready = Some(Box::new(ready));
     shm::add_zones(cf)
 }
 
@@ -187,31 +192,34 @@ fn build(
     cf: &Conf<'_>,
     mut settings: Settings,
     mut limit_req: limit_req::Zones,
+    previous: Option<&Ready>,
 ) -> Result<Ready, ConfError> {
     settings.finish()?;
+    let gossips = settings.bind.is_some();
+    let outline = match gossips || limit_req.is_mentioned() {
+        true => lint::outline(cf),
+        false => Vec::new(),
+    };
+    if limit_req.is_mentioned() {
+        lint::report(missed_prefixes(&outline, gossips));
+    }
     limit_req.add_to(&mut settings)?;
     let hasher = shared_hasher(&settings);
-    let catalog = Catalog::build(&settings, hasher.as_ref())?;
+    let mut catalog = Catalog::build(&settings, hasher.as_ref())?;
+    if gossips {
+        lint::report(unshareable_keys(&outline, &catalog, &settings));
+    }
+    let retention = previous.map_or_else(Retention::default, |old| {
+        let catalogs = (&*old.catalog, &mut catalog);
+        log::listening(|| {
+            old.retention
+                .carry_over(catalogs, hasher.as_ref(), monotonic_ns())
+        })
+    });
     settings.size_tunables(&catalog);
     let compiled = catalog.rules.iter().map(|bound| compiled(cf, bound));
     let compiled = compiled.collect::<Result<Vec<_>, _>>()?;
-    let (sources, status) = {
-        let compile = |template: &str| {
-            let fault = || ConfError::new("gabion_bind", template, "it cannot be compiled");
-            cf.compile(template).ok_or_else(fault)
-        };
-        let all = catalog.sources.iter();
-        let mut status = all.clone().filter(|source| source.is_status);
-        let status = status
-            .next()
-            .map(|source| compile(&source.template))
-            .transpose()?;
-        (
-            all.map(|source| compile(&source.template))
-                .collect::<Result<_, _>>()?,
-            status,
-        )
-    };
+    let (sources, status) = compiled_sources(cf, &catalog)?;
     for notice in settings.notices.iter().chain(&catalog.notices) {
         log::say(log::NOTICE, notice);
     }
@@ -220,6 +228,7 @@ fn build(
     let mut rules = (0..=u16::MAX).take(catalog.rules.len());
     Ok(Ready {
         limit_req,
+        retention,
         has_delays: rules.any(|rule| catalog.table.extensions(rule).delay.is_some()),
         named: named.map(|(name, at)| (name.clone(), at)).collect(),
         inherited: OnceLock::new(),
@@ -235,6 +244,24 @@ fn build(
         sources,
         status,
     })
+}
+
+/// The texts of the attributes, and that of the status if a rule asks for it.
+fn compiled_sources(
+    cf: &Conf<'_>,
+    catalog: &Catalog,
+) -> Result<(Vec<Text>, Option<Text>), ConfError> {
+    let compile = |source: &SourceText| {
+        let fault = || ConfError::new("gabion_bind", &source.template, "it cannot be compiled");
+        cf.compile(&source.template).ok_or_else(fault)
+    };
+    let status = catalog.sources.iter().find(|source| source.is_status);
+    let all = catalog
+        .sources
+        .iter()
+        .map(compile)
+        .collect::<Result<_, _>>()?;
+    Ok((all, status.map(compile).transpose()?))
 }
 
 fn compiled(cf: &Conf<'_>, bound: &Bound) -> Result<Compiled, ConfError> {
@@ -265,6 +292,8 @@ pub(super) fn merge(
     loc: &mut LocConf,
 ) -> Result<(), ConfError> {
     loc.level.inherit(&above.level);
+    // For `if` blocks. Nested locations do not inherit the handler that reads it.
+    loc.report = loc.report.or(above.report);
     loc.admin = loc.admin.take().or_else(|| above.admin.clone());
     loc.body = loc.body.take().or_else(|| above.body.clone());
     loc.limit_req.inherit(&above.limit_req);

@@ -6,12 +6,12 @@ use super::ask::Asked;
 use super::conf::Limits;
 use super::{code, log};
 use crate::answer::Status;
-use crate::evaluate::{Limited, Stage};
+use crate::evaluate::{Evaluation, Limited, Stage, State, Trial};
 use crate::limit_req::Bucket;
 
-impl Asked<'_> {
+impl<'r> Asked<'r> {
     #[inline(never)]
-    pub(super) fn limit_req(&self, stage: Stage, limits: &Limits) -> ngx_int_t {
+    pub(super) fn limit_req(&self, stage: Stage, limits: &'r Limits) -> ngx_int_t {
         let prepared = limits.prepared_bucket.as_ref().filter(|_| self.is_first);
         let limited = prepared.and_then(|prepared| {
             let mut prepared = prepared.borrow_mut();
@@ -19,28 +19,60 @@ impl Asked<'_> {
             Limited::new(&limits.buckets, false, &summary)
         });
         match limited {
-            Some(limited) => self.enforce(stage, &limits.buckets, limited),
+            Some(limited) => self.enforce(stage, &limits.buckets, limited, None),
             None => self.select_buckets(stage, &limits.buckets),
         }
     }
 
     #[inline(never)]
-    fn select_buckets(&self, stage: Stage, buckets: &[Bucket]) -> ngx_int_t {
+    fn select_buckets(&self, stage: Stage, buckets: &'r [Bucket]) -> ngx_int_t {
         let dry_run = self.loc.limit_req.is_dry_run();
-        let limited = self.evaluator().and_then(|evaluator| {
-            evaluator.limit_req(buckets, dry_run, &mut self.ready.scratch.borrow_mut())
-        });
-        self.r.state_or_default(); // marks the request as seen
-        limited.map_or(code::DECLINED, |limited| {
-            self.enforce(stage, buckets, limited)
-        })
+        // Creating the state marks the request as seen.
+        let (Some(state), Some(evaluator)) = (self.r.state_or_default(), self.evaluator()) else {
+            self.report_internal_error();
+            return code::DECLINED;
+        };
+        let (mut scratch, previous) = (self.ready.scratch.borrow_mut(), state.trial.get());
+        let limited = match previous {
+            Some(trial) if dry_run && trial.covers(stage) => None,
+            Some(trial) if !dry_run => evaluator.limit_req_after(trial, buckets, &mut scratch),
+            _ => evaluator.limit_req(buckets, dry_run, previous, &mut scratch),
+        };
+        let Some(limited) = limited else {
+            return code::DECLINED;
+        };
+        if dry_run {
+            let charged = self.r.pool().collect(scratch.charged(buckets));
+            let trial = charged.map(|charged| Trial {
+                stage,
+                charged,
+                previous,
+            });
+            state
+                .trial
+                .set(trial.and_then(|trial| Some(&*self.r.pool().store(trial)?)));
+        }
+        // Sending a response calls back into the module.
+        drop(scratch);
+        self.enforce(stage, buckets, limited, Some(state))
     }
 
+    /// Only a request with a `state` can be in a dry run, or have been in one.
     #[inline(always)]
-    fn enforce(&self, stage: Stage, buckets: &[Bucket], limited: Limited<'_>) -> ngx_int_t {
-        let (level, dry_run) = (&self.loc.limit_req, self.loc.limit_req.is_dry_run());
+    fn enforce(
+        &self,
+        stage: Stage,
+        buckets: &'r [Bucket],
+        limited: Limited<'_>,
+        state: Option<&State<'r>>,
+    ) -> ngx_int_t {
+        let level = &self.loc.limit_req;
+        let dry_run = state.is_some() && level.is_dry_run();
         let Limited { delay, cause, .. } = limited;
-        let Some(answer) = self.remember(stage, limited.answer, delay) else {
+        let mut evaluation = Evaluation::new(limited.answer, delay);
+        evaluation.is_final &= !dry_run;
+        evaluation.previous = state.and_then(|state| state.latest(stage));
+        let Some(answer) = self.remember(stage, evaluation) else {
             return code::DECLINED;
         };
         if let (Some(families), Some((rule, shown)), false) =
@@ -65,7 +97,7 @@ impl Asked<'_> {
             format_args!("{action}{mode}, excess: {whole}.{milli:03}{comma} by zone \"{zone}\""),
         );
         match delay {
-            Some(delay) if delay.is_enforced => self.r.delay(delay.ms),
+            Some(delay) => self.wait(delay),
             _ if answer.status == Status::Rejected => self.reject(answer, level.status()),
             _ => code::DECLINED,
         }

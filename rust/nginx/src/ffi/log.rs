@@ -13,6 +13,7 @@ use ngx::ffi::{
 use tracing::field::{Field, Visit};
 use tracing::span;
 
+use crate::health::is_routine;
 use crate::level::Severity;
 use crate::limits::LOG_EVERY_S;
 
@@ -53,8 +54,7 @@ pub(super) unsafe fn use_log(log: *mut ngx_log_t) {
 pub(super) fn say(level: ngx_uint_t, text: &str) {
     // Acquire: pairs with `use_log`.
     let log = LOG.load(Ordering::Acquire);
-    // SAFETY: null, or a cycle's log, which outlives the worker and its threads; nginx's own
-    // threads write to it in the same way.
+    // SAFETY: null, or a cycle's log, which outlives the worker and its threads.
     unsafe { Log::new(log) }.line(level, text);
 }
 
@@ -115,13 +115,77 @@ impl Seldom {
     }
 }
 
+/// Logs from another thread than nginx's.
+///
+/// nginx dates a line by a clock that stands still while the worker is idle, and that only its own
+/// thread may advance safely. So the line passes through a log that corrects its date.
+pub(super) fn say_from_thread(level: ngx_uint_t, text: &str) {
+    // Acquire: pairs with `use_log`.
+    let target = LOG.load(Ordering::Acquire);
+    // SAFETY: as in `say`. A log with a writer needs no file, so all else can be zero.
+    unsafe {
+        if Log::new(target).enabled(level) {
+            let mut log = ngx_log_t {
+                log_level: level,
+                writer: Some(write_redated),
+                wdata: target.cast(),
+                ..std::mem::zeroed()
+            };
+            Log::new(&mut log).line(level, text);
+        }
+    }
+}
+
+/// Puts the current time at the start of a line, and writes it to the logs in `wdata`.
+unsafe extern "C" fn write_redated(
+    log: *mut ngx_log_t,
+    level: ngx_uint_t,
+    line: *mut u8,
+    len: usize,
+) {
+    const DATE_BYTES: usize = "1970/09/28 12:00:00".len();
+    // SAFETY: nginx passes the log of `say_from_thread`, and a line on its stack that starts with a
+    // date. Each log of a cycle has a writer or a file.
+    unsafe {
+        let (now, mut local, mut date) = (libc::time(ptr::null_mut()), std::mem::zeroed(), [0; 32]);
+        libc::localtime_r(&now, &mut local);
+        let format = c"%Y/%m/%d %H:%M:%S".as_ptr();
+        if libc::strftime(date.as_mut_ptr(), date.len(), format, &local) == DATE_BYTES {
+            line.copy_from(date.as_ptr().cast(), DATE_BYTES.min(len));
+        }
+        let mut next = (*log).wdata.cast::<ngx_log_t>();
+        while Log::new(next).enabled(level) {
+            match (*next).writer {
+                Some(writer) => writer(next, level, line, len),
+                None => _ = libc::write((*(*next).file).fd, line.cast(), len),
+            }
+            next = (*next).next;
+        }
+    }
+}
+
 /// Hands what the driver says to nginx's log.
-struct Lines;
+struct Lines {
+    started_ns: u64,
+}
+
+impl Lines {
+    fn new() -> Self {
+        Lines {
+            started_ns: monotonic_ns(),
+        }
+    }
+}
 
 /// Once in a worker, before its gossip thread starts.
 pub(super) fn listen_to_driver() {
     // Set already after a reload in a single process, which is as good.
-    let _ = tracing::subscriber::set_global_default(Lines);
+    let _ = tracing::subscriber::set_global_default(Lines::new());
+}
+
+/// Logs what the library says while `body` runs in the master.
+pub(super) fn listening<T>(body: impl FnOnce() -> T) -> T {
+    tracing::subscriber::with_default(Lines::new(), body)
 }
 
 struct Text(String);
@@ -146,14 +210,15 @@ impl tracing::Subscriber for Lines {
     fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
     fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
     fn event(&self, event: &tracing::Event<'_>) {
-        let level = match *event.metadata().level() {
-            tracing::Level::ERROR => ERROR,
-            tracing::Level::WARN => WARN,
-            _ => NOTICE,
-        };
         let mut text = Text(String::with_capacity(128));
         event.record(&mut text);
-        say(level, &text.0);
+        let uptime_ns = monotonic_ns().saturating_sub(self.started_ns);
+        let level = match *event.metadata().level() {
+            tracing::Level::WARN if is_routine(&text.0, uptime_ns) => WARN,
+            tracing::Level::WARN | tracing::Level::ERROR => ERROR,
+            _ => NOTICE,
+        };
+        say_from_thread(level, &text.0);
     }
     fn enter(&self, _: &span::Id) {}
     fn exit(&self, _: &span::Id) {}

@@ -12,6 +12,7 @@ mod delay;
 mod guard;
 mod headers;
 mod limit_req;
+mod lint;
 mod log;
 mod parser;
 mod phase;

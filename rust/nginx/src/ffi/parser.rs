@@ -108,6 +108,16 @@ impl<'c> Conf<'c> {
         text(unsafe { &(*self.raw().cycle).conf_prefix }) + path
     }
 
+    /// The main configuration file, as [`Conf::path`] takes it.
+    pub(super) fn main_file(&self) -> String {
+        // SAFETY: a parser always has a cycle.
+        let cycle = unsafe { &*self.raw().cycle };
+        let path = text(&cycle.conf_file);
+        path.strip_prefix(&text(&cycle.conf_prefix))
+            .unwrap_or(&path)
+            .to_owned()
+    }
+
     /// The prefix or pattern of the current location.
     pub(super) fn location(&self) -> &[u8] {
         NgxHttpCoreModule::location_conf(self.raw()).map_or(&[], |core| core.name.as_bytes())

@@ -1,7 +1,7 @@
 //! The handlers of a request: before and after access checks, and when its response is known.
 //!
-//! As with `limit_req`, a request is evaluated in each location that it is redirected to until a
-//! rule counts or rejects it. Any failure admits the request.
+//! As with `limit_req`, a request is evaluated in each location that it is redirected to until an
+//! enforced rule counts or rejects it. Any failure admits the request.
 
 use std::panic::{catch_unwind, AssertUnwindSafe};
 
@@ -44,10 +44,10 @@ pub(super) fn remember(
 
 /// Runs `body`. A panic is reported, and the request goes on.
 #[inline(always)]
-fn guarded(
-    r: Request<'_>,
+fn guarded<'r>(
+    r: Request<'r>,
     is_first: bool,
-    body: impl FnOnce(&Asked<'_>) -> ngx_int_t,
+    body: impl FnOnce(&Asked<'r>) -> ngx_int_t,
 ) -> ngx_int_t {
     let (Some(loc), Some(ready)) = (r.loc(), r.ready()) else {
         return code::DECLINED;
@@ -98,15 +98,12 @@ extern "C" fn precontent_handler(r: Request<'_>) -> ngx_int_t {
 
 /// Runs the stages that are not done. nginx calls the handler again after a delay.
 #[inline(always)]
-fn apply(r: Request<'_>, limits: &Limits, [rules, limit_req]: [Stage; 2]) -> ngx_int_t {
+fn apply<'r>(r: Request<'r>, limits: &'r Limits, [rules, limit_req]: [Stage; 2]) -> ngx_int_t {
     let mut result = code::DECLINED;
     if (!limits.rules.is_empty() || limits.domain.is_some()) && r.is_main() {
         let state = r.state();
         if !state.is_some_and(|state| state.is_done(rules)) {
-            let earlier = state.and_then(|state| state.latest(rules));
-            result = guarded(r, state.is_none(), |asked| {
-                asked.ask(rules, limits, earlier)
-            });
+            result = guarded(r, state.is_none(), |asked| asked.ask(rules, limits, state));
         }
     }
     if result == code::DECLINED && !limits.buckets.is_empty() {

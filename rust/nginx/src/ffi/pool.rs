@@ -39,6 +39,15 @@ impl<'p> Pool<'p> {
         }
     }
 
+    pub(super) fn collect<T: Copy>(self, items: impl Iterator<Item = T>) -> Option<&'p [T]> {
+        let mut all = Vec::new_in(self.0);
+        for item in items {
+            all.try_reserve(1).ok()?;
+            all.push(item);
+        }
+        Some(all.leak())
+    }
+
     /// Joins the pieces that `write` passes to its argument.
     pub(super) fn concat(self, write: impl FnOnce(&mut dyn FnMut(&[u8]))) -> Option<&'p [u8]> {
         let (mut buffer, mut complete) = (Vec::new_in(self.0), true);

@@ -4,6 +4,7 @@ use std::ptr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
+use ngx::core::{CoreModuleMainConf as _, NgxCoreModule};
 use ngx::ffi::{
     ngx_cycle_t, ngx_exiting, ngx_int_t, ngx_process, ngx_quit, ngx_terminate, NGX_PROCESS_SINGLE,
     NGX_PROCESS_WORKER,
@@ -25,11 +26,18 @@ pub(super) unsafe extern "C" fn init_module(cycle: *mut ngx_cycle_t) -> ngx_int_
             log::use_log((*cycle).log);
             (shm::ready_in((*cycle).old_cycle), shm::ready_in(cycle))
         };
+        // SAFETY: as above.
+        if let Some((ready, core)) = ready.zip(NgxCoreModule::main_conf(unsafe { &*cycle })) {
+            let path = String::from_utf8_lossy(core.oldpid.as_bytes());
+            // nginx counts the terminating zero of this name.
+            let path = path.trim_end_matches('\0').into();
+            ready.settings.old_pid_file.get_or_init(|| path);
+        }
         super::reloads::activated(ready.and_then(|ready| ready.shared.get()));
         old.inspect(|old| retire_zones(old, ready));
         if let Some(Err(error)) = ready.map(|r| crate::state::prepare_handoff(&r.settings)) {
             log::say(
-                log::WARN,
+                log::ERROR,
                 &format!("reloads will drop peers' counts: {error}"),
             );
         }
@@ -89,7 +97,7 @@ fn start(ready: &Ready) {
         .filter_map(|(plan, zone)| {
             Some(Part {
                 zone: Arc::clone(zone.get()?),
-                names: plan.names(&ready.catalog),
+                names: ready.retention.names(plan, &ready.catalog),
                 subs: plan.pump.clone(),
                 limiters: plan.limiters.clone(),
                 order_names: plan.order_names.clone(),
@@ -120,8 +128,8 @@ fn start(ready: &Ready) {
             .name("gabion-lease".to_owned())
             .spawn(move || {
                 let say = |what: &Say<'_>| match what {
-                    Say::Notice(text) => log::say(log::NOTICE, text),
-                    Say::Failure(text) => log::say(log::ERROR, text),
+                    Say::Notice(text) => log::say_from_thread(log::NOTICE, text),
+                    Say::Failure(text) => log::say_from_thread(log::ERROR, text),
                 };
                 leader.run_with(&site.settings, &told, &leaving, &say, &mut site.executor());
             })

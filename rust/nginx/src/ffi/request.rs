@@ -182,6 +182,8 @@ impl<'r> Request<'r> {
         };
         // SAFETY: both strings are in the pool. A zeroed complex value evaluates to its text.
         unsafe {
+            // The body is discarded, so the client gets no 100 Continue.
+            (*self.0).headers_in.expect = ptr::null_mut();
             let mut body = ngx_http_complex_value_t {
                 value,
                 ..mem::zeroed()

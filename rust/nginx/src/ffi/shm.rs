@@ -6,7 +6,9 @@ use std::ptr::{self, NonNull};
 use std::sync::Arc;
 
 use gabion::admit::Plan;
-use gabion::driver::{monotonic_ns, random_incarnation, random_node_id, ClusterClock};
+use gabion::driver::{
+    monotonic_ns, new_incarnation, random_incarnation, random_node_id, ClusterClock,
+};
 use gabion::rule::{CounterIdentity, KeyHasher};
 use gabion::table::{carry, RawMem, SubSpec, Table};
 use ngx::ffi::{
@@ -25,13 +27,31 @@ use crate::catalog::ZonePlan;
 use crate::error::ConfError;
 use crate::orders;
 use crate::shared::Shared;
-use crate::zone::{Kept, Layout, Zone, HEADER_WORDS};
+use crate::zone::{annex_bytes, Kept, Layout, Zone, HEADER_WORDS};
 
 /// What a zone's callback needs.
 struct Place<'c> {
     ready: &'c Ready,
-    /// `None` for the zone of [`Shared`].
-    index: Option<usize>,
+    content: Content,
+}
+
+#[derive(Clone, Copy)]
+enum Content {
+    /// The catalog's zone with this index.
+    Counters(usize),
+    Shared,
+    /// See [`Zone::set_annex`].
+    Annex,
+}
+
+const ANNEX_ZONE: &str = "gabion-annex-1";
+/// For the slab pool's own pages, which can have 64 KiB each.
+const SLAB_BYTES: u64 = 512 << 10;
+
+/// The configuration that is in force while `cf` reads the next one.
+pub(super) fn active<'c>(_: &'c Conf<'_>) -> Option<&'c Ready> {
+    // SAFETY: the active cycle stays while another is built.
+    unsafe { ready_in(ngx_cycle) }
 }
 
 /// An index of the previous configuration, so that a reload takes time linear in the rules.
@@ -86,17 +106,33 @@ pub(super) fn add_zones(cf: &Conf<'_>) -> Result<(), ConfError> {
         return Ok(());
     };
     let plans = ready.catalog.zones.iter().enumerate();
-    let plans = plans.filter(|(_, plan)| !plan.rules.is_empty());
-    let zones = plans.map(|(at, plan)| (Some(at), &*plan.name, &*plan.memory_name, plan.bytes));
-    // The margin is for the slab pool's own pages, which can have 64 KiB each.
-    let bytes = Shared::bytes(ready.settings.serves_admin) as u64 + (512 << 10);
-    let shared = (None, Shared::ZONE, Shared::ZONE, bytes);
-    for (index, label, name, bytes) in zones.chain(ready.settings.serves_metrics.then_some(shared))
-    {
+    let plans = plans.filter(|(_, plan)| !plan.subs.is_empty());
+    let mut zones = Vec::from_iter(plans.map(|(at, plan)| {
+        (
+            Content::Counters(at),
+            &*plan.name,
+            &*plan.memory_name,
+            plan.bytes,
+        )
+    }));
+    if ready.settings.bind.is_some() && !zones.is_empty() {
+        let rules = ready.catalog.zones.iter().map(|plan| plan.subs.len()).sum();
+        zones.push((
+            Content::Annex,
+            ANNEX_ZONE,
+            ANNEX_ZONE,
+            annex_bytes(rules) + SLAB_BYTES,
+        ));
+    }
+    if ready.settings.serves_metrics {
+        let bytes = Shared::bytes(ready.settings.serves_admin) as u64 + SLAB_BYTES;
+        zones.push((Content::Shared, Shared::ZONE, Shared::ZONE, bytes));
+    }
+    for (content, label, name, bytes) in zones {
         let fault = |why: &str| ConfError::new("gabion_limit_zone", label, why);
         let size = usize::try_from(bytes).map_err(|_| fault("it is too large"))?;
         let name = cf.pool().copy(name.as_bytes());
-        let place = cf.pool().store(Place { ready, index });
+        let place = cf.pool().store(Place { ready, content });
         let (mut name, place) = name.map(ngx_str).zip(place).ok_or_else(out_of_memory)?;
         let tag = ptr::addr_of_mut!(ngx_http_gabion_module).cast::<c_void>();
         // SAFETY: the name is in the configuration's pool, like the zone that is returned.
@@ -148,7 +184,7 @@ impl Region {
 unsafe extern "C" fn init(zone: *mut ngx_shm_zone_t, old: *mut c_void) -> ngx_int_t {
     // SAFETY: nginx passes a mapped zone with the data that `add_zones` stored. A configuration
     // stops using its zones before they are unmapped. The active cycle stays while one is built.
-    let (&Place { ready, index }, region, log, previous, is_upgrade) = unsafe {
+    let (&Place { ready, content }, region, log, previous, is_upgrade) = unsafe {
         let zone = &*zone;
         let (place, log) = (&*zone.data.cast::<Place<'_>>(), Log::new(zone.shm.log));
         // Listening sockets are inherited in a binary upgrade.
@@ -161,12 +197,11 @@ unsafe extern "C" fn init(zone: *mut ngx_shm_zone_t, old: *mut c_void) -> ngx_in
         )
     };
     caught(code::ERROR, || {
-        let Some(index) = index else {
-            let opened = Shared::open(ready.settings.serves_admin, |at, n| region.slice(at, n));
-            let stored = opened.map(|shared| ready.shared.get_or_init(|| Arc::new(shared)));
-            return stored
+        let Content::Counters(index) = content else {
+            let opened = open_own(content, &region, ready);
+            return opened
                 .inspect_err(|why| log.line(log::EMERG, why))
-                .map_or(code::ERROR, |_| code::OK);
+                .map_or(code::ERROR, |()| code::OK);
         };
         let plan = &ready.catalog.zones[index];
         let previous = previous.filter(|active| !ptr::eq(*active, ready));
@@ -198,6 +233,17 @@ unsafe extern "C" fn init(zone: *mut ngx_shm_zone_t, old: *mut c_void) -> ngx_in
         let _ = ready.zones[index].set(zone);
         code::OK
     })
+}
+
+/// Opens a zone that holds no counters. nginx has mapped those that do before it.
+fn open_own(content: Content, region: &Region, ready: &Ready) -> Result<(), String> {
+    if let Content::Shared = content {
+        let shared = Shared::open(ready.settings.serves_admin, |at, n| region.slice(at, n))?;
+        ready.shared.get_or_init(|| Arc::new(shared));
+    } else if let Some(lead) = ready.zones.iter().find_map(|zone| zone.get()) {
+        lead.set_annex(region.slice(0, region.words)?);
+    }
+    Ok(())
 }
 
 /// The zone that an earlier configuration made. Nothing is written: this reload may still fail.
@@ -239,28 +285,40 @@ fn make(
     let mut table = Table::format(memory, &plan.subs).map_err(|error| error.to_string())?;
     let previous = previous.filter(|old| same_keys(old, ready));
     let inherited = previous.map(|old| ready.inherited.get_or_init(|| Inherited::of(old)));
+    let now_ns = monotonic_ns().saturating_add_signed(kept.offset_ns);
     if let Some((old, inherited)) = previous.zip(inherited) {
-        let now_ns = monotonic_ns().saturating_add_signed(kept.offset_ns);
+        let (mut rows, mut lost) = (0, 0);
         let zones = inherited.sources(plan).into_iter();
-        let zones = zones.filter_map(|at| Some((&old.catalog.zones[at], old.zones[at].get()?)));
-        let rows: u64 = zones
-            .map(|(old_plan, zone)| {
-                let from = (&zone.table, &*old_plan.subs);
-                carry(from, (&mut table, &plan.subs), now_ns).rows
-            })
-            .sum();
-        let text = format!(
-            "zone \"{}\" is new, since its size or rules changed; the counts of {rows} keys were \
-             carried over",
-            plan.name
-        );
-        log.line(log::NOTICE, &text);
+        for (from, zone) in
+            zones.filter_map(|at| Some((&old.catalog.zones[at], old.zones[at].get()?)))
+        {
+            let carried = carry((&zone.table, &from.subs), (&mut table, &plan.subs), now_ns);
+            (rows, lost) = (rows + carried.rows, lost + carried.left_rows);
+        }
+        report_migration(plan, rows, lost + table.evicted_rows(), log);
     }
+    table.mark_started(now_ns);
     let made = Zone::format_with(head, table, layout, &kept);
     if let Some(inherited) = inherited {
         inherited.orders.write(&made, &plan.order_names);
     }
     Ok(made)
+}
+
+fn report_migration(plan: &ZonePlan, rows: u64, lost: u64, log: Log<'_>) {
+    let name = &plan.name;
+    let text = match plan.is_hidden() {
+        true => format!("rules removed from zone \"{name}\" retain the counts of {rows} keys"),
+        false => format!(
+            "zone \"{name}\" is new, since its size or rules changed; the counts of {rows} keys \
+             were carried over"
+        ),
+    };
+    log.line(log::NOTICE, &text);
+    if lost > 0 {
+        let text = format!("the reload lost the counts of {lost} keys; enlarge zone \"{name}\"");
+        log.line(log::ERROR, &text);
+    }
 }
 
 /// Whether keys name the same counters in both: keys of another secret name other ones, whose
@@ -286,11 +344,15 @@ fn identity(ready: &Ready, previous: Option<&Ready>) -> Kept {
     let session = zones.iter().map(|kept| kept.session).max().unwrap_or(0);
     match same_keys(old, ready) {
         true => Kept { session, ..*first },
-        false => Kept {
-            node: first.node,
-            offset_ns: first.offset_ns,
-            ..fresh(ready)
-        },
+        false => {
+            let text = "the counter secret has changed, so all counts start from zero";
+            log::say(log::ERROR, text);
+            Kept {
+                node: first.node,
+                offset_ns: first.offset_ns,
+                ..fresh(ready)
+            }
+        }
     }
 }
 
@@ -301,7 +363,7 @@ fn fresh(ready: &Ready) -> Kept {
         .and_then(|file| file.stored_secret());
     let (a, b) = (random_incarnation(), random_incarnation());
     Kept {
-        incarnation: random_incarnation(),
+        incarnation: new_incarnation(),
         node: random_node_id(),
         offset_ns: ClusterClock::from_wall_clock().offset_ns(),
         secret: stored.unwrap_or((u128::from(a) << 64 | u128::from(b)).to_be_bytes()),

@@ -8,7 +8,7 @@ use super::log::Seldom;
 use super::{code, log};
 use crate::answer::{Answer, InHeaders, Status};
 use crate::catalog::Bound;
-use crate::evaluate::Delay;
+use crate::evaluate::{Delay, Sent};
 use crate::lines::fields;
 
 /// What is said of a rejection by a rule that brings no words of its own.
@@ -17,7 +17,7 @@ const LINE: &str = "limiting requests";
 /// What is said where the limit itself had room.
 const ON_SHARE: &str = ", on this member's share";
 
-impl Asked<'_> {
+impl<'r> Asked<'r> {
     /// Headers, log line, response.
     pub(super) fn tell(
         &self,
@@ -81,35 +81,40 @@ impl Asked<'_> {
     pub(super) fn add_limit_headers(
         &self,
         families: Families,
-        rule: &RuleText,
+        rule: &'r RuleText,
         shown: &Shown,
         replace: bool,
     ) -> Result<(), ()> {
-        let in_headers = &self.r.state().ok_or(())?.in_headers;
-        let is_looser = in_headers
-            .get()
-            .is_some_and(|earlier| earlier < shown.remaining());
+        // Nobody sees the headers of a subrequest.
+        let Some(state) = self.r.state().filter(|_| self.r.is_main()) else {
+            return Ok(());
+        };
+        let earlier = state.in_headers.get();
+        let is_looser = earlier.is_some_and(|sent| sent.shown.remaining() < shown.remaining());
         if is_looser && !replace && shown.denied_for_ns.is_none() {
             return Ok(());
         }
         headers(families, rule, shown, &mut |name, value| {
             self.r.add_header(name, value)
         })?;
-        if in_headers.replace(Some(shown.remaining())).is_some() {
+        state.in_headers.set(Some(Sent {
+            families,
+            rule,
+            shown: *shown,
+        }));
+        if earlier.is_some() {
             self.r.deduplicate_headers();
         }
         Ok(())
     }
 
     /// Logs a rule's delay and, unless it is a dry run, waits.
-    pub(super) fn delay(
-        &self,
-        Delay {
+    pub(super) fn delay(&self, delay: Delay) -> ngx_int_t {
+        let Delay {
             is_enforced,
             ms,
             rule,
-        }: Delay,
-    ) -> ngx_int_t {
+        } = delay;
         let (mode, name) = (
             if is_enforced { "" } else { ", dry run" },
             &self.bound(rule).rule.name,
@@ -118,8 +123,16 @@ impl Asked<'_> {
             log::milder(log::of(self.loc.level.severity())),
             format_args!("gabion: delaying request{mode}, rule \"{name}\", by {ms} ms"),
         );
-        match is_enforced {
-            true => self.r.delay(ms),
+        self.wait(delay)
+    }
+
+    /// Counts a delay and, unless it is a dry run, waits.
+    #[cold]
+    pub(super) fn wait(&self, delay: Delay) -> ngx_int_t {
+        self.evaluator()
+            .inspect(|evaluator| evaluator.count_delay(delay));
+        match delay.is_enforced {
+            true => self.r.delay(delay.ms),
             false => code::DECLINED,
         }
     }

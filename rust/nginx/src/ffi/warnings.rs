@@ -1,47 +1,51 @@
 //! Throttled log lines about requests and counts that were lost.
 
+use std::fmt::Arguments;
+
 use gabion::driver::monotonic_ns;
 use gabion::stats::Cause;
+use ngx::ffi::ngx_uint_t;
 
 use super::ask::Asked;
 use super::conf::SharedZone;
 use super::log::{self, Seldom};
 use crate::catalog::Bound;
 
-static KEY_TOO_LONG: Seldom = Seldom::new();
-static UNREADABLE: Seldom = Seldom::new();
-static NO_ROOM: Seldom = Seldom::new();
-static TOO_LARGE: Seldom = Seldom::new();
-static UNTRUSTED_PEER: Seldom = Seldom::new();
-static INTERNAL: Seldom = Seldom::new();
+static THROTTLES: [Seldom; Cause::ALL.len()] = [const { Seldom::new() }; Cause::ALL.len()];
 
 impl Asked<'_> {
-    #[cold]
-    pub(super) fn report_uncounted(&self, bound: &Bound, cause: Cause) {
-        let (throttle, text) = match cause {
-            Cause::KeyTooLong => (
-                &KEY_TOO_LONG,
-                "a rule was left out: a value is longer than gabion_storage_max_key_bytes",
-            ),
-            Cause::PredicateFailed => (
-                &UNREADABLE,
-                "a rule was left out: its values could not be evaluated",
-            ),
-            _ => (
-                &NO_ROOM,
-                "a request was admitted uncounted: the zone has no room for its key; see \
-                 gabion_status, and enlarge the zone or raise cardinality=",
-            ),
-        };
-        self.throttled(throttle, log::WARN, &|| {
-            format!("{text}, rule \"{}\"", bound.rule.name)
+    /// Logs a line that names its cause, unless one of that cause was logged recently.
+    fn report(&self, cause: Cause, level: ngx_uint_t, text: Arguments<'_>) {
+        self.throttled(&THROTTLES[cause as usize], level, &|| {
+            format!("{text}, cause={}", cause.name())
         });
     }
 
     #[cold]
+    pub(super) fn report_uncounted(&self, bound: &Bound, cause: Cause) {
+        let text = match cause {
+            Cause::KeyTooLong => {
+                "a rule was left out: a value is longer than gabion_storage_max_key_bytes"
+            }
+            Cause::PredicateFailed => "a rule was left out: its values could not be evaluated",
+            Cause::TableFull | Cause::Doorkeeper => {
+                "a request was admitted uncounted: the zone has no room for its key; see \
+                 gabion_status, and enlarge the zone or raise cardinality="
+            }
+            Cause::BadClock => {
+                "a request was admitted uncounted: the clock is implausible; set this host's \
+                 clock and restart nginx"
+            }
+            _ => super::INTERNAL_ERROR,
+        };
+        let rule = &bound.rule.name;
+        self.report(cause, log::ERROR, format_args!("{text}, rule \"{rule}\""));
+    }
+
+    #[cold]
     pub(super) fn report_evictions(&self, bound: &Bound, zone: &SharedZone) {
-        // A location that discards warnings must not use up the zone's report.
-        if !self.logs(log::WARN) {
+        // A location that discards errors must not use up the zone's report.
+        if !self.logs(log::ERROR) {
             return;
         }
         if let Some([rows, hits, exhausted]) = zone.take_evictions(monotonic_ns()) {
@@ -56,7 +60,7 @@ impl Asked<'_> {
                  keys at their limit) since the last report, so their clients can exceed a limit; \
                  {remedy}. gabion_status has the totals"
             );
-            self.line(log::WARN, &text);
+            self.line(log::ERROR, &text);
         }
     }
 
@@ -66,24 +70,27 @@ impl Asked<'_> {
             "the request's descriptors are longer than gabion_storage_max_descriptor_bytes; \
                     answered with 400";
         self.count_event(Cause::TooLarge);
-        self.throttled(&TOO_LARGE, log::ERROR, &|| text.to_owned());
+        self.report(Cause::TooLarge, log::ERROR, format_args!("{text}"));
     }
 
     #[cold]
     pub(super) fn report_untrusted(&self, peer: std::net::IpAddr) {
-        self.throttled(&UNTRUSTED_PEER, log::WARN, &|| {
-            format!(
+        self.report(
+            Cause::UntrustedForwarded,
+            log::WARN,
+            format_args!(
                 "forwarded headers from untrusted peer {peer}; add it to trusted_proxies if it is \
                  your proxy"
-            )
-        });
+            ),
+        );
     }
 
     /// A panic, or no memory in the request's pool.
     #[cold]
     pub(super) fn report_internal_error(&self) {
         self.count_event(Cause::Internal);
-        self.throttled(&INTERNAL, log::ERROR, &|| super::INTERNAL_ERROR.to_owned());
+        let text = super::INTERNAL_ERROR;
+        self.report(Cause::Internal, log::ERROR, format_args!("{text}"));
     }
 
     fn count_event(&self, event: Cause) {

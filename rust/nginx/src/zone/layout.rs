@@ -3,12 +3,13 @@
 use gabion::stats::Counter;
 use gabion::table::Mem;
 
-use super::{AT_SLOTS, FLAGS_OF_RULE, HEADER_WORDS};
+use super::{AT_HAS_DELAYS, AT_SLOTS, FLAGS_OF_RULE, HEADER_WORDS};
 use crate::limits::{BOARD_BYTES_MAX, BOARD_BYTES_MIN, STAT_SLOTS};
 
 /// Words of one rule's orders: for each flag its setting and its name. The first also holds the
 /// reset generation.
 pub(super) const ORDER_WORDS: usize = 2 * FLAGS_OF_RULE;
+const DELAY_WORDS: usize = 2;
 /// Statistics get more than one slot only while they fit into this fraction of the zone.
 const STATS_FRACTION: u64 = 32;
 
@@ -18,6 +19,8 @@ pub struct Layout {
     pub(super) rules: usize,
     /// A power of two.
     pub(super) slots: usize,
+    /// Whether delays are counted, as they are from version 6 on.
+    pub(super) has_delays: bool,
 }
 
 impl Layout {
@@ -26,12 +29,14 @@ impl Layout {
         Layout {
             rules,
             slots: STAT_SLOTS,
+            has_delays: false,
         }
     }
 
     /// The layout of a new zone. With many rules workers share slots, to leave room for counters.
     pub fn fitted(rules: usize, zone_bytes: u64) -> Layout {
         let mut layout = Layout::full(rules);
+        layout.has_delays = true;
         while layout.slots > 1 && layout.orders(0) as u64 * 8 > zone_bytes / STATS_FRACTION {
             layout.slots /= 2;
         }
@@ -40,9 +45,15 @@ impl Layout {
 
     /// The layout of an existing zone.
     pub fn read<M: Mem>(header: &M, rules: usize) -> Layout {
-        match usize::try_from(header.load(AT_SLOTS)) {
-            Ok(slots @ 1..STAT_SLOTS) => Layout { rules, slots },
-            _ => Layout::full(rules),
+        let slots = match usize::try_from(header.load(AT_SLOTS)) {
+            Ok(slots @ 1..STAT_SLOTS) => slots,
+            _ => STAT_SLOTS,
+        };
+        let has_delays = header.load(AT_HAS_DELAYS) != 0;
+        Layout {
+            rules,
+            slots,
+            has_delays,
         }
     }
 
@@ -64,8 +75,16 @@ impl Layout {
         self.stats(self.slots, 0).next_multiple_of(8) + rule * ORDER_WORDS
     }
 
+    /// The first of a rule's two counts of delays: enforced ones, then those of dry runs. They
+    /// share no cache line with the orders, which every decision reads.
+    pub(super) fn delays(self, rule: usize) -> Option<usize> {
+        let first = self.orders(self.rules).next_multiple_of(8);
+        (self.has_delays && rule < self.rules).then_some(first + rule * DELAY_WORDS)
+    }
+
     /// The first word of the board.
     pub(super) fn board(self) -> usize {
-        self.orders(self.rules).next_multiple_of(8)
+        let delays = usize::from(self.has_delays) * self.rules * DELAY_WORDS;
+        (self.orders(self.rules).next_multiple_of(8) + delays).next_multiple_of(8)
     }
 }

@@ -60,7 +60,7 @@ fn memory_of_somebody_else_or_another_release_is_refused() {
     let (head, _zone) = zone();
     head.swap(AT_VERSION, 9);
     let error = Zone::check(&head).unwrap_err();
-    assert_eq!(error, ZoneError::OtherVersion { found: 9, ours: 5 });
+    assert_eq!(error, ZoneError::OtherVersion { found: 9, ours: 6 });
 }
 
 #[test]
@@ -119,15 +119,37 @@ fn a_zone_of_version_4_opens_with_its_statistics_and_reset_generations() {
 }
 
 #[test]
+fn a_zone_of_version_5_opens_and_has_no_room_for_delays() {
+    // Two rules in 2 slots: statistics from word 64, orders from 128, the board from 136.
+    let head = Arc::new(RawMem::private((136 + 1_536) * 8).unwrap());
+    for (at, word) in [(0, MAGIC), (1, 5), (19, 2), (81, 2), (113, 3), (132, 9)] {
+        head.swap(at, word);
+    }
+    assert_eq!(Zone::check(&head), Ok(()));
+    let zone = Zone::attach(Arc::clone(&head), table(), 2);
+    zone.note_delay(0, false);
+    assert_eq!((zone.count(1, Stat::Rejected), zone.era(1)), (5, 9));
+    assert_eq!(
+        (zone.board().start, head.load(136), zone.delays(0)),
+        (136, 0, [0, 0])
+    );
+}
+
+#[test]
 fn statistics_of_many_rules_are_compact_and_do_not_overlap() {
     let layout = Layout::fitted(1_001, 1 << 20);
-    assert!(layout.board() * 8 < 164 * 1_001);
+    assert!(layout.board() * 8 < 180 * 1_001);
     let head = Arc::new(RawMem::private(layout.words_before_table(0) * 8).unwrap());
     let zone = Zone::format_with(Arc::clone(&head), table(), layout, &KEPT);
     let all = (0..1_001).flat_map(|rule| STATS.map(|(stat, _)| (rule, stat)));
     all.clone()
         .for_each(|(rule, stat)| zone.note(rule, rule, stat));
+    (0..1_001).for_each(|rule| zone.note_delay(rule, rule % 2 == 1));
     let zone = Zone::attach(head, table(), 1_001);
+    assert!(zone
+        .board()
+        .post(zone.head(), &"x".repeat(zone.board().room_bytes())));
+    assert!((0..1_001).all(|rule| zone.delays(rule) == [[1, 0], [0, 1]][rule % 2]));
     for (rule, stat) in all {
         assert_eq!((zone.count(rule, stat), zone.era(rule)), (1, 0));
     }

@@ -18,7 +18,7 @@ fn evictions_are_logged_sparingly_and_exported() {
     let nginx = Nginx::start("1", &config(http));
     let warnings = || {
         nginx
-            .log()
+            .errors()
             .matches("the counter table is full: evicted")
             .count()
     };
@@ -114,4 +114,40 @@ fn fifty_thousand_rules_keep_their_counts_when_one_is_added() {
 fn a_zone_too_small_for_its_rules_is_refused() {
     let (loaded, said) = check(&config(&(rules(1_000) + "gabion_limit_zone zone=z:64k;")));
     assert!(!loaded && said.contains("too few for 1000 rules"), "{said}");
+}
+
+#[test]
+fn a_small_first_zone_hides_no_peer_and_no_bound() {
+    let peers = (0..60).map(|_| format!("gabion_peers 127.0.0.1:{};", udp_port()));
+    let http = format!(
+        "gabion_limit_zone zone=first:64k; gabion_limit_zone zone=z:4m; {} {}
+         gabion_limit_rule one $arg_k rate=1r/w; gabion_gossip_bind 127.0.0.1:0;",
+        rules(600).replace(';', " zone=z;"),
+        String::from_iter(peers)
+    );
+    let nginx = Nginx::start("1", &config(&http));
+    wait_for("every peer, and a limit of each in every bound", || {
+        let state = nginx.state();
+        let mut rules = state["zones"][1]["rules"].as_array().unwrap().iter();
+        state["gossip"]["peers"].as_array().map(Vec::len) == Some(60)
+            && rules
+                .all(|rule| rule["over_admission"]["unreachable_hits"].as_u64() >= Some(60 * 50))
+    });
+}
+
+#[test]
+fn a_reload_that_loses_counts_is_an_error() {
+    let of = |zone: &str| config(&(rules(1) + "gabion_limit_zone zone=" + zone));
+    let nginx = Nginx::start("1", &of("z:1m;"));
+    let mut connection = Connection::open(nginx.port).unwrap();
+    for n in 0..2_000 {
+        connection.get(&format!("/?k={n}")).unwrap();
+    }
+    drop(connection);
+    nginx.reload(&of("z:2m;"));
+    assert_eq!(nginx.errors(), "");
+    nginx.reload(&of("z:64k;"));
+    assert!(nginx.errors().contains("the reload lost the counts of"));
+    nginx.reload(&of("z:64k; gabion_gossip_bind 127.0.0.1:0;"));
+    assert!(nginx.errors().contains("the counter secret has changed"));
 }

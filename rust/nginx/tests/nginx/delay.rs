@@ -123,3 +123,33 @@ fn a_native_dry_run_reports_the_delay_without_waiting() {
         nginx.access_log().contains("200 DELAYED_DRY_RUN z")
     });
 }
+
+#[test]
+fn status_and_metrics_count_the_delays_that_the_access_log_shows() {
+    let dry = "location /dry { gabion_limit_req zone=z burst=3; gabion_limit_req_dry_run on; }
+        location /metrics { access_log off; gabion_status prometheus; }";
+    let labels = ["limit_req\",rule=\"limit_req:z", "nginx\",rule=\"z"];
+    for ((limit, rule), labels) in LIMITS.into_iter().zip(["limit_req:z", "z"]).zip(labels) {
+        let site = Frozen::start("1", &http(limit, dry));
+        let (nginx, mut waiting) = (&site.nginx, delayed(&site.nginx, GET));
+        nginx.statuses("/dry", 2);
+        site.advance(250);
+        assert_eq!(waiting.receive().unwrap().status, 200);
+        wait_for("the log", || nginx.access_log().lines().count() == 4);
+        let logged = |word: &str| {
+            nginx
+                .access_log()
+                .matches(&format!(" {word} {rule}\n"))
+                .count()
+        };
+        let [delayed, dry] = ["DELAYED", "DELAYED_DRY_RUN"].map(logged);
+        assert_eq!((delayed, dry), (1, if rule == "z" { 0 } else { 2 }));
+        assert_eq!(nginx.count(rule, "delayed"), delayed as u64);
+        assert_eq!(nginx.count(rule, "delayed_dry_run"), dry as u64);
+        let page = nginx.get("/metrics").body;
+        for (name, count) in [("delayed", delayed), ("dry_run_delayed", dry)] {
+            let line = format!("gabion_rule_{name}_total{{domain=\"{labels}\"}} {count}\n");
+            assert!(page.contains(&line), "{line} in {page}");
+        }
+    }
+}

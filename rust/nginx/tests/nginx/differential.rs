@@ -22,7 +22,8 @@ const KEYS: [&str; 5] = [
 const ZONES: usize = 4;
 const HOSTS: [&str; 2] = ["stock", "gabion"];
 
-/// The contents of locations. `%` stands for random directives.
+/// The contents of locations. `%` stands for random directives, and `&` for such without a dry run:
+/// in nginx, but not in the module, a dry run switches off the limits of the next location.
 const FEATURES: [&str; 15] = [
     "% empty_gif;",
     "% return 200 early;",
@@ -31,14 +32,14 @@ const FEATURES: [&str; 15] = [
     "% root DIR/html; if ($arg_k) { add_header X-If 1 always; }",
     "% limit_except GET { deny all; } empty_gif;",
     "% rewrite ^/ /target last;",
-    "% try_files /none /target$is_args$args;",
-    "% try_files /none @named;",
-    "% error_page 404 429 503 = @named;",
-    "% proxy_pass http://127.0.0.1:PORT/accel; proxy_set_header X-Waited $waited;",
+    "& try_files /none /target$is_args$args;",
+    "& try_files /none @named;",
+    "& error_page 404 429 503 = @named;",
+    "& proxy_pass http://127.0.0.1:PORT/accel; proxy_set_header X-Waited $waited;",
     "% proxy_pass http://127.0.0.1:PORT/echo; proxy_set_header X-Echo $waited:$request_body;",
     "% set_real_ip_from 127.0.0.1; empty_gif;",
-    "% auth_request /subrequest; empty_gif;",
-    "% ssi on; ssi_types *; try_files /include.txt =404;",
+    "& auth_request /subrequest; empty_gif;",
+    "& ssi on; ssi_types *; try_files /include.txt =404;",
 ];
 
 /// Writes each directive in nginx's syntax and in the module's.
@@ -101,7 +102,7 @@ impl Generator {
     }
 
     /// The directives of one level.
-    fn level(&mut self, limits: usize, status: bool) {
+    fn level(&mut self, limits: usize, status: bool, may_be_dry: bool) {
         let first = self.below(ZONES);
         (first..first + limits).for_each(|zone| self.limit(zone % ZONES));
         if status {
@@ -118,8 +119,8 @@ impl Generator {
             );
             self.directive(&format!("limit_req_{level}"), &level);
         }
-        if !self.native && self.below(4) == 0 {
-            let flag = self.pick(&["on", "off"]);
+        let flag = (!self.native && self.below(4) == 0).then(|| self.pick(&["on", "off"]));
+        if let Some(flag) = if may_be_dry { flag } else { Some("off") }.filter(|_| !self.native) {
             self.directive(&format!("limit_req_dry_run {flag}"), "");
         }
     }
@@ -133,7 +134,7 @@ impl Generator {
         self.zone("$only_HOST");
         self.zone("$arg_absent");
         self.limit(ZONES);
-        self.level(0, self.native);
+        self.level(0, self.native, true);
         let features = FEATURES.iter().enumerate();
         let features = features.map(|(n, text)| format!("location /{n}/ {{ {text} }}\n"));
         let server = format!(
@@ -148,9 +149,9 @@ impl Generator {
         for symbol in server.chars() {
             match symbol {
                 '!' if self.native => self.limit(ZONES + 1),
-                '!' | '%' => {
+                '!' | '%' | '&' => {
                     let (limits, status) = (self.pick(&[0, 0, 1, 1, 2, 3]), self.below(4) == 0);
-                    self.level(limits, status);
+                    self.level(limits, status, symbol != '&');
                 }
                 _ => self.texts.iter_mut().for_each(|text| text.push(symbol)),
             }
@@ -250,7 +251,7 @@ impl Client {
     fn receive(&mut self, mut connection: Connection) {
         let mut response: Response = connection.receive().expect("a response");
         self.idle = (response.header("Connection") != Some("close")).then_some(connection);
-        response.headers.retain(|(name, _)| name != "Date");
+        response.headers.retain(|(name, _)| name != "date");
         self.responses.push(format!("{response:?}"));
     }
 

@@ -19,7 +19,7 @@ gabion_limit_zone api:64m => write zone=NAME:SIZE
     zone=y:-1 => from 65536 to
     zone=y:99999999999999999999 => from 65536 to
     zone=z:1m => exists already
-    zone=y:1m zone=x:1m => exactly one value
+    zone=y:1m zone=x:1m => write zone=NAME:SIZE [local]
 gabion_limit_rule $uri rate=1r/s => first word is the rule's name
     b => no key to count by
     b rate=1r/s => no key to count by

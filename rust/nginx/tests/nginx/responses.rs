@@ -1,7 +1,11 @@
 //! Bodies and headers of responses.
 
+use std::io::Write as _;
+use std::net::{Shutdown, TcpListener};
+
 use serde_json::{json, Value};
 
+use crate::http::Connection;
 use crate::server::{check, Nginx};
 
 fn config(locations: &str) -> String {
@@ -77,4 +81,71 @@ fn our_headers_replace_those_of_an_upstream() {
     assert_eq!(denied.all("X-RateLimit-Remaining"), ["0"]);
     assert_eq!(denied.all("Retry-After").len(), 1);
     assert!(denied.number("Retry-After") > 600_000);
+}
+
+#[test]
+fn our_headers_survive_a_failed_precondition() {
+    let locations =
+        "root DIR/html; location /page { error_page 412 /x.txt; try_files /x.txt =404; }
+        location /denied { error_page 429 = /x.txt; }";
+    let nginx = Nginx::start("1", &config(locations));
+    let stale = "If-Match: \"other\"\r\n";
+    for (path, left) in [("/x.txt", "1"), ("/page", "0"), ("/denied", "0")] {
+        let response = nginx.expect(path, stale, "412 | RateLimit-Name: r");
+        assert_eq!(response.all("X-RateLimit-Remaining"), [left]);
+        assert_eq!(response.header("Retry-After").is_some(), path == "/denied");
+    }
+}
+
+/// Before 1.29, nginx passes a 103 on as the response, and the final one as its body.
+#[test]
+fn our_headers_survive_early_hints() {
+    let upstream = TcpListener::bind("127.0.0.1:0").unwrap();
+    let location = format!(
+        "location / {{ proxy_pass http://{}; }}",
+        upstream.local_addr().unwrap()
+    );
+    let nginx = Nginx::start("1", &config(&location));
+    let mut client = Connection::open(nginx.port).unwrap();
+    client.send(&["/"], "").unwrap();
+    let (mut stream, _) = upstream.accept().unwrap();
+    let responses = "HTTP/1.1 103 Early Hints\r\nLink: </a.css>; rel=preload\r\n\r\n\
+        HTTP/1.1 200 OK\r\nX-RateLimit-Remaining: 77\r\nContent-Length: 0\r\n\r\n";
+    stream.write_all(responses.as_bytes()).unwrap();
+    stream.shutdown(Shutdown::Write).unwrap();
+    let response = client.receive_head().unwrap();
+    assert_eq!(response.all("X-RateLimit-Remaining"), ["1"]);
+    assert_eq!(response.all("RateLimit-Name"), ["r"]);
+}
+
+#[test]
+fn a_response_that_discards_the_body_does_not_invite_it() {
+    let locations = "location / { empty_gif; } location /body { gabion_reject_body later; }
+        location /admin/ { gabion off; gabion_admin; }";
+    let nginx = Nginx::start("1", &config(locations));
+    assert_eq!(nginx.statuses("/", 2), [200; 2]);
+    let first_status = |path: &str| {
+        let mut client = Connection::open(nginx.port).unwrap();
+        let head = "HTTP/1.1\r\nHost: h\r\nExpect: 100-continue\r\nContent-Length: 9000\r\n\r\n";
+        client.send_raw(&format!("POST {path} {head}")).unwrap();
+        client.receive_head().unwrap().status
+    };
+    assert_eq!(
+        ["/", "/body", "/admin/none"].map(first_status),
+        [429, 429, 401]
+    );
+}
+
+#[test]
+fn a_status_location_keeps_its_form_inside_if() {
+    let location = |form| {
+        let quiet = "if ($arg_a) { access_log off; }";
+        format!("location /{form} {{ gabion off; gabion_status {form}; {quiet} }}")
+    };
+    let forms = ["json", "prometheus", "ready"];
+    let nginx = Nginx::start("1", &config(&forms.map(location).concat()));
+    for form in forms {
+        let [plain, inside] = ["", "?a=1"].map(|query| nginx.get(&format!("/{form}{query}")));
+        assert_eq!(plain.header("Content-Type"), inside.header("Content-Type"));
+    }
 }

@@ -243,6 +243,13 @@ impl Nginx {
         self.folder.1.read("error.log")
     }
 
+    /// The lines that nginx logs at its default level.
+    pub(crate) fn errors(&self) -> String {
+        let levels = ["[error]", "[crit]", "[alert]", "[emerg]"];
+        let is_shown = |line: &&str| levels.iter().any(|level| line.contains(level));
+        self.log().split_inclusive('\n').filter(is_shown).collect()
+    }
+
     /// Waits until the error log contains `part`.
     #[track_caller]
     pub(crate) fn log_line(&self, part: &str) {

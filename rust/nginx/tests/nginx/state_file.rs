@@ -1,6 +1,7 @@
 //! `gabion_state_file`: restarts, crashes, reloads, leader changes, binary upgrades and bad files.
 
 use std::fs;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::process::Command;
 
 use crate::server::{signal_to, wait_for, Folder, Nginx};
@@ -246,4 +247,39 @@ fn without_a_file_reloads_between_two_rollouts_keep_the_counts() {
     second.reload(&site.replace("z:1m", "z:2m"));
     wait_for_cells(&second, 3);
     assert_eq!(hit(&replace(second)), [98; 2]);
+}
+
+#[test]
+fn a_daemon_without_a_umask_makes_no_directory_that_others_can_write() {
+    let disk = Folder::new();
+    let http = site(&disk, "100ms").replacen("/state;", "/a/b/state;", 1);
+    let _nginx = Nginx::start("daemon", &http);
+    wait_for("a save", || disk.0.join("a/b/state").exists());
+    for made in ["a", "a/b"] {
+        assert_eq!(fs::metadata(disk.0.join(made)).unwrap().mode() & 0o022, 0);
+    }
+}
+
+#[test]
+fn files_of_another_user_leave_the_counts_to_the_recovery_file() {
+    let disk = Folder::new();
+    let chmod = |name: &str, mode| {
+        fs::set_permissions(disk.0.join(name), fs::Permissions::from_mode(mode)).unwrap();
+    };
+    chmod(".", 0o777);
+    for name in ["state", "state.lock"] {
+        disk.write(name, "");
+        chmod(name, 0);
+    }
+    // Root can open any file, so a reload hands the workers to nginx's default user.
+    let nginx = Nginx::start("1", "server { listen 127.0.0.1:PORT; }");
+    nginx.change(&site(&disk, "100ms"));
+    let text = fs::read_to_string(nginx.folder.0.join("nginx.conf")).unwrap();
+    nginx
+        .folder
+        .write("nginx.conf", &text.replace("user root;", ""));
+    nginx.signal(nginx.master_pid(), "HUP");
+    wait_for("a save", || disk.0.join("state.recovery").exists());
+    nginx.log_line("Permission denied");
+    assert!(!nginx.log().contains("cannot be saved"));
 }

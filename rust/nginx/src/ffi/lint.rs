@@ -1,0 +1,45 @@
+//! Runs [`crate::lint`] on the files of the configuration that nginx is loading.
+
+use std::ffi::{CStr, CString};
+use std::fs;
+
+use super::log;
+use super::parser::Conf;
+use crate::lint::outline::{self, Directive};
+
+/// The files that an `include` names, as nginx finds them.
+fn expand(pattern: String) -> Vec<String> {
+    let text = CString::new(&*pattern).ok();
+    let Some(text) = text.filter(|_| pattern.contains(['*', '?', '['])) else {
+        return vec![pattern];
+    };
+    // SAFETY: `glob` fills the zeroed structure with `gl_pathc` strings, which are copied before
+    // they are freed.
+    unsafe {
+        let mut found: libc::glob_t = std::mem::zeroed();
+        if libc::glob(text.as_ptr(), 0, None, &mut found) != 0 {
+            return Vec::new();
+        }
+        let paths = (0..found.gl_pathc).map(|at| CStr::from_ptr(*found.gl_pathv.add(at)));
+        let paths = paths.map(|path| path.to_string_lossy().into_owned());
+        let paths = paths.collect();
+        libc::globfree(&mut found);
+        paths
+    }
+}
+
+/// Reads the configuration again. A pipe cannot be read twice, so only regular files count.
+pub(super) fn outline(cf: &Conf<'_>) -> Vec<Directive> {
+    outline::read(&cf.main_file(), &|pattern| {
+        let paths = expand(cf.path(pattern)).into_iter();
+        let regular = paths.filter(|path| fs::metadata(path).is_ok_and(|file| file.is_file()));
+        let read = |path: String| fs::read(&path).ok().map(|text| (path, text));
+        regular.filter_map(read).collect()
+    })
+}
+
+pub(super) fn report(warnings: impl IntoIterator<Item = String>) {
+    for warning in warnings {
+        log::say(log::WARN, &warning);
+    }
+}

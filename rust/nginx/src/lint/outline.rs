@@ -1,0 +1,109 @@
+//! Reads nginx's configuration a second time, since nginx shows a module only its own directives.
+//!
+//! nginx has accepted the text already, so this reports no errors. What it cannot read is left out.
+
+use std::iter::Peekable;
+
+use gabion::rule::Place;
+
+/// A bound for files that have come to include each other since nginx read them.
+const DEPTH_MAX: usize = 64;
+
+/// A directive, with its block if it has one.
+pub(crate) struct Directive {
+    /// At least the name.
+    pub(crate) words: Vec<String>,
+    pub(crate) place: Place,
+    pub(crate) block: Vec<Directive>,
+}
+
+/// Gives the name and content of each file that matches the argument of an `include`.
+pub(crate) type Files<'f> = &'f dyn Fn(&str) -> Vec<(String, Vec<u8>)>;
+
+/// The directives that concern rate limits or use variables, and the blocks around them.
+pub(crate) fn read(main: &str, files: Files<'_>) -> Vec<Directive> {
+    include(main, files, 0)
+}
+
+fn include(pattern: &str, files: Files<'_>, depth: usize) -> Vec<Directive> {
+    let mut all = Vec::new();
+    for (name, text) in files(pattern) {
+        let bytes = text.into_iter().peekable();
+        all.extend(Scanner { bytes, line: 1 }.block(&name, files, depth));
+    }
+    all
+}
+
+struct Scanner {
+    bytes: Peekable<std::vec::IntoIter<u8>>,
+    line: u32,
+}
+
+impl Scanner {
+    fn block(&mut self, file: &str, files: Files<'_>, depth: usize) -> Vec<Directive> {
+        let mut all = Vec::new();
+        while let Some((words, end @ (b';' | b'{'))) =
+            self.statement().filter(|_| depth < DEPTH_MAX)
+        {
+            let (line, mut block) = (self.line, Vec::new());
+            match (&words[..], end) {
+                // The values of these are constants, and their files can be huge.
+                ([name, ..], b'{') if name == "geo" => _ = self.block(file, &|_| vec![], depth + 1),
+                (_, b'{') => block = self.block(file, files, depth + 1),
+                ([name, path], _) if name == "include" => {
+                    all.extend(include(path, files, depth + 1))
+                }
+                _ => {}
+            }
+            let matters = |word: &String| word.contains('$') || word.contains("limit_req");
+            if !words.is_empty() && (!block.is_empty() || words.iter().any(matters)) {
+                let place = Place::new(file, line, 0);
+                all.push(Directive {
+                    words,
+                    place,
+                    block,
+                });
+            }
+        }
+        all
+    }
+
+    fn next(&mut self) -> Option<u8> {
+        let byte = self.bytes.next()?;
+        self.line += u32::from(byte == b'\n');
+        Some(byte)
+    }
+
+    /// The words up to the next `;`, `{` or `}`, and that byte.
+    fn statement(&mut self) -> Option<(Vec<String>, u8)> {
+        let mut words = Vec::new();
+        loop {
+            match self.next()? {
+                end @ (b';' | b'{' | b'}') => return Some((words, end)),
+                b'#' => while self.next()? != b'\n' {},
+                byte if byte.is_ascii_whitespace() => {}
+                first => words.push(String::from_utf8_lossy(&self.word(first)?).into_owned()),
+            }
+        }
+    }
+
+    fn word(&mut self, first: u8) -> Option<Vec<u8>> {
+        let quote = Some(first).filter(|byte| b"\"'".contains(byte));
+        let mut word = Vec::from_iter(quote.is_none().then_some(first));
+        let mut is_escaped = first == b'\\';
+        loop {
+            let byte = *self.bytes.peek()?;
+            let opens_block = byte == b'{' && word.last() != Some(&b'$');
+            let ends = byte.is_ascii_whitespace() || byte == b';' || opens_block;
+            if !is_escaped && quote.is_none() && ends {
+                return Some(word);
+            }
+            self.next();
+            if !is_escaped && quote == Some(byte) {
+                return Some(word);
+            }
+            is_escaped = byte == b'\\' && !is_escaped;
+            word.push(byte);
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Keeps the counts of the rules that reloads remove. spec: ret-1
+//!
+//! The rules removed from a zone move to a hidden zone of the same name, so they take no space from
+//! configured rules. It is replicated like any other, and has no entry in the status.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gabion::rule::KeyHasher;
+use gabion::specs::{counter_name, Retained, TableSpecs};
+
+use crate::catalog::{memory_name, Catalog, ZonePlan};
+use crate::limits::{ZONES_MAX, ZONE_BYTES_MIN};
+
+/// More than a rule's statistics and its smallest share of a table.
+const RULE_BYTES: u64 = 512;
+
+/// The rules removed from one zone.
+#[derive(Clone, Default)]
+struct Removed {
+    specs: TableSpecs,
+    retained: Retained,
+    /// The size of the largest zone that held them.
+    zone_bytes: u64,
+}
+
+/// The removed rules of a configuration, by the name of their zone.
+#[derive(Default)]
+pub(crate) struct Retention(BTreeMap<String, Removed>);
+
+impl Retention {
+    /// Appends to `catalog` the hidden zones for what `old` has and it lacks. `self` describes
+    /// `old`, and `now_ns` is monotonic time.
+    pub(crate) fn carry_over(
+        &self,
+        (old, catalog): (&Catalog, &mut Catalog),
+        hasher: Option<&KeyHasher>,
+        now_ns: u64,
+    ) -> Retention {
+        let configured = catalog.zones.iter().flat_map(|zone| &zone.subs);
+        let mut placed: BTreeSet<u64> = configured.map(counter_name).collect();
+        let subs = old
+            .zones
+            .iter()
+            .flat_map(|z| z.subs.iter().zip(&z.order_names));
+        let order_names = BTreeMap::from_iter(subs.map(|(sub, names)| (counter_name(sub), *names)));
+        let sizes = BTreeMap::from_iter(old.zones.iter().map(|z| (&z.memory_name, z.bytes)));
+        // The driver numbers the rules of all zones with 16 bits.
+        let (mut room, mut next) = (
+            usize::from(u16::MAX) - catalog.rules.len(),
+            Retention::default(),
+        );
+        for (name, before) in self.candidates(old) {
+            let mut specs = TableSpecs::default();
+            let retained = before.retained.carry_over(
+                (&before.specs, &mut specs),
+                now_ns,
+                |counter| !placed.contains(&counter),
+                |rules| rules.len() <= room && next.0.len() < ZONES_MAX,
+            );
+            if specs.table.is_empty() {
+                continue;
+            }
+            room -= specs.table.len();
+            placed.extend(specs.table.iter().map(counter_name));
+            let memory_name = memory_name(&name, &specs.table, hasher);
+            // With this margin, the rules fit whichever zones they came from.
+            let margin =
+                before.zone_bytes / 16 + ZONE_BYTES_MIN + RULE_BYTES * specs.table.len() as u64;
+            catalog.zones.push(ZonePlan {
+                name: name.clone(),
+                // Memory that holds exactly these rules is kept as it is.
+                bytes: sizes
+                    .get(&memory_name)
+                    .copied()
+                    .unwrap_or(before.zone_bytes + margin),
+                rules: Vec::new(),
+                subs: specs.table.clone(),
+                pump: specs.pump.clone(),
+                limiters: specs.limiters.clone(),
+                order_names: specs
+                    .table
+                    .iter()
+                    .map(|sub| order_names[&counter_name(sub)])
+                    .collect(),
+                memory_name,
+            });
+            next.0.insert(
+                name,
+                Removed {
+                    specs,
+                    retained,
+                    ..before
+                },
+            );
+        }
+        next
+    }
+
+    /// All rules of `old` by zone: the configured ones, then those that it retains.
+    fn candidates(&self, old: &Catalog) -> BTreeMap<String, Removed> {
+        let mut all = self.0.clone();
+        for zone in old.zones.iter().filter(|zone| !zone.rules.is_empty()) {
+            let Removed {
+                specs, zone_bytes, ..
+            } = all.entry(zone.name.clone()).or_default();
+            specs.table.splice(..0, zone.subs.iter().cloned());
+            specs.pump.splice(..0, zone.pump.iter().cloned());
+            specs.limiters.splice(..0, zone.limiters.iter().copied());
+            specs.names.splice(..0, zone.names(old));
+            *zone_bytes = zone.bytes.max(*zone_bytes);
+        }
+        all
+    }
+
+    /// What the rules of a zone are called, whether it is hidden or not.
+    pub(crate) fn names(&self, zone: &ZonePlan, catalog: &Catalog) -> Vec<String> {
+        match self.0.get(&zone.name).filter(|_| zone.is_hidden()) {
+            Some(removed) => removed.specs.names.clone(),
+            None => zone.names(catalog),
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! The directives that declare zones and rules, and which of them are `local`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gabion::rule::Place;
+
+use super::values::size_of;
+use super::{Settings, ZoneWords};
+use crate::catalog::Bound;
+use crate::error::ConfError;
+use crate::limits::{RULES_MAX, ZONES_MAX, ZONE_BYTES_MAX, ZONE_BYTES_MIN};
+use crate::words::read_rule;
+
+/// How rules are replicated, by name.
+#[derive(Debug, Default)]
+pub(crate) struct Sharing {
+    pub(crate) local_zones: BTreeSet<String>,
+    local_rules: BTreeSet<String>,
+    /// The smallest depth that a location gives a token bucket.
+    pub(crate) least_bursts: BTreeMap<String, u32>,
+}
+
+impl Settings {
+    pub(super) fn zone(&mut self, args: &[&str]) -> Result<(), ConfError> {
+        let directive = "gabion_limit_zone";
+        let bad = |why: String| Err(ConfError::new(directive, args.join(" "), why));
+        let text = match args {
+            [text] | [text, "local"] | ["local", text] => text,
+            _ => "",
+        };
+        let words = text.strip_prefix("zone=").and_then(|t| t.rsplit_once(':'));
+        let Some((name, size)) = words.filter(|(name, _)| !name.is_empty()) else {
+            return bad("write zone=NAME:SIZE [local], such as zone=api:64m".into());
+        };
+        let bytes = size_of(directive, size, ZONE_BYTES_MIN..=ZONE_BYTES_MAX)?;
+        if self.zones.iter().any(|zone| zone.name == name) {
+            return bad(format!(
+                "the zone \"{name}\" exists already; rename one of them"
+            ));
+        }
+        if self.zones.len() >= ZONES_MAX {
+            return bad(format!(
+                "more than {ZONES_MAX} zones; put rules together in one"
+            ));
+        }
+        let name = name.to_owned();
+        if args.len() > 1 {
+            self.sharing.local_zones.insert(name.clone());
+        }
+        self.zones.push(ZoneWords { name, bytes });
+        Ok(())
+    }
+
+    pub(super) fn rule(&mut self, args: &[&str], place: Place) -> Result<(), ConfError> {
+        // The first word is the name, which may be "local".
+        let others = args
+            .iter()
+            .enumerate()
+            .filter(|(at, word)| *at == 0 || **word != "local");
+        let others: Vec<&str> = others.map(|(_, word)| *word).collect();
+        let words = read_rule(&others, place, &mut self.attributes)?;
+        if self.rules.len() >= RULES_MAX {
+            let why = format!("more than {RULES_MAX} rules");
+            return Err(ConfError::new("gabion_limit_rule", &words.spec.name, why));
+        }
+        if others.len() < args.len() {
+            self.sharing.local_rules.insert(words.spec.name.clone());
+        }
+        self.rules.push(words);
+        Ok(())
+    }
+
+    /// Whether a rule counts on this instance alone, because it or its zone is `local`.
+    pub(crate) fn is_local(&self, bound: &Bound) -> bool {
+        let zone = self.zones.get(bound.zone);
+        self.sharing.local_rules.contains(&bound.rule.name)
+            || zone.is_some_and(|zone| self.sharing.local_zones.contains(&zone.name))
+    }
+}

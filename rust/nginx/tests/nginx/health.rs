@@ -1,0 +1,167 @@
+//! What nginx's default log level shows of a broken cluster, and of a healthy one.
+
+use std::net::UdpSocket;
+use std::process::Command;
+
+use crate::server::*;
+use crate::upgrade::{end, upgrade};
+
+const RULE: &str = "gabion_limit_rule r $arg_k rate=100r/w;";
+
+fn member(own: u16, more: &str) -> String {
+    limited(
+        &format!("{RULE} gabion_gossip_bind 127.0.0.1:{own}; {more}"),
+        "r",
+    )
+}
+
+/// Two members that list each other. `@` in their settings stands for a letter of their own.
+fn pair(settings: [&str; 2]) -> [Nginx; 2] {
+    let ports = [udp_port(), udp_port()];
+    [0, 1].map(|at| {
+        let (folder, letter) = (Folder::new(), ["a", "b"][at]);
+        folder.write("keys", &format!("1:{}", letter.repeat(64)));
+        let more = format!("gabion_peers 127.0.0.1:{}; {}", ports[1 - at], settings[at]);
+        Nginx::start_in(folder, "1", &member(ports[at], &more.replace('@', letter)))
+    })
+}
+
+fn wait_for_peer(nginx: &Nginx) {
+    wait_for("the peer", || {
+        nginx.state()["gossip"]["peers"][0]["hears_us"] == true
+    });
+}
+
+#[track_caller]
+fn expect_error(nginx: &Nginx, part: &str) {
+    wait_for(part, || nginx.errors().contains(part));
+}
+
+#[test]
+fn every_broken_cluster_is_an_error_that_names_its_cause() {
+    let keys = "gabion_auth_key_file keys;";
+    let taken = UdpSocket::bind(("127.0.0.1", udp_port())).unwrap();
+    let alone = |own, more: &str| vec![Nginx::start("1", &member(own, more))];
+    let [survivor, crashing] = pair([""; 2]);
+    wait_for_peer(&survivor);
+    wait_for("a heartbeat", || crashing.log().contains("peer up"));
+    for pid in [vec![crashing.master_pid()], crashing.workers()].concat() {
+        signal_to(pid, "KILL");
+    }
+    let absent = format!("gabion_peers 127.0.0.1:{};", udp_port());
+    for (members, cause) in [
+        (pair([keys; 2]).into(), "the same gabion_auth_key_file"),
+        (pair([keys, ""]).into(), "the same gabion_auth_key_file"),
+        (
+            pair(["gabion_gossip_cluster @;"; 2]).into(),
+            "the same gabion_gossip_cluster",
+        ),
+        (
+            alone(taken.local_addr().unwrap().port(), &absent),
+            "the gossip port is still not",
+        ),
+        (alone(udp_port(), &absent), "check that they run"),
+        (vec![survivor], "check that they run"),
+        (alone(udp_port(), ""), "gossip has no peers"),
+        (
+            alone(udp_port(), "gabion_peers_file no-such-file;"),
+            "no-such-file",
+        ),
+    ] {
+        members.iter().for_each(|nginx| expect_error(nginx, cause));
+    }
+}
+
+#[test]
+fn reloads_rollouts_upgrades_and_leaves_are_no_errors() {
+    let (a, b) = (udp_port(), udp_port());
+    let peers = format!("gabion_peers 127.0.0.1:{a} 127.0.0.1:{b};");
+    let (one, two) = (
+        Nginx::start("daemon", &member(a, &peers)),
+        Nginx::start("1", &member(b, &peers)),
+    );
+    wait_for_peer(&one);
+    for (from, to) in [("", ""), ("z:1m", "z:2m"), ("100r/w", "200r/w")] {
+        let session = || two.state()["gossip"]["session"].as_u64();
+        let before = gabion_testkit::wait::until("a driver", session);
+        two.reload(&member(b, &peers).replacen(from, to, 1));
+        wait_for("the next driver", || session() > Some(before));
+        wait_for_peer(&two);
+    }
+    one.log_line("enforces other numbers");
+    // An instance that starts later shows when a lasting condition would have been logged.
+    let outlast_grace = || expect_error(&Nginx::start("1", &member(0, "")), "no peers");
+    let new_master = upgrade(&one, |_| {
+        one.log_line("gossip goes through another port");
+        outlast_grace();
+    });
+    wait_for("its own port", || {
+        one.state()["gossip"]["bound"] == format!("127.0.0.1:{a}")
+    });
+    wait_for_peer(&one);
+    signal_to(two.master_pid(), "QUIT");
+    wait_for("the leave", || {
+        one.state()["gossip"]["peers"][0]["up"] == false
+    });
+    outlast_grace();
+    let errors = one.errors() + &two.errors();
+    end(&one, new_master);
+    assert_eq!(errors, "");
+}
+
+fn local_time() -> String {
+    let output = Command::new("date")
+        .arg("+%Y/%m/%d %H:%M:%S")
+        .output()
+        .unwrap();
+    String::from_utf8(output.stdout).unwrap().trim().to_owned()
+}
+
+#[test]
+fn an_idle_worker_dates_the_lines_of_gossip_by_the_clock() {
+    let [idle, leaving] = pair([""; 2]);
+    idle.log_line("peer up");
+    let started = local_time();
+    wait_for("a later second", || local_time() > started);
+    let before = local_time();
+    signal_to(leaving.master_pid(), "QUIT");
+    idle.log_line("peer down");
+    let (log, after) = (idle.log(), local_time());
+    let line = log
+        .lines()
+        .rfind(|line| line.contains("peer down"))
+        .unwrap();
+    assert!(
+        (&*before..=&*after).contains(&&line[..before.len()]),
+        "{before}: {line}"
+    );
+}
+
+/// Sets the clock that decisions read some centuries ahead.
+const SHIM: &str = r#"
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+int clock_gettime(clockid_t id, struct timespec *time) {
+    int result = syscall(SYS_clock_gettime, id, time);
+    if (id == CLOCK_MONOTONIC) time->tv_sec += 9000000000;
+    return result;
+}
+"#;
+
+#[test]
+fn an_uncounted_request_is_an_error_that_names_its_cause() {
+    let folder = Folder::new();
+    let around = Around {
+        more: "",
+        env: &[("LD_PRELOAD", library(&folder, "clock", SHIM))],
+    };
+    let http = limited(&format!("{RULE} gabion_storage_max_key_bytes 4;"), "r");
+    let nginx = Nginx::start_with(folder, "1", &around, &http);
+    for (key, cause) in [("a", "bad_clock"), ("longer", "key_too_long")] {
+        assert_eq!(nginx.get(&format!("/?k={key}")).status, 200);
+        assert_eq!(nginx.state()["fail_open"][cause], 1);
+        expect_error(&nginx, &format!("rule \"r\", cause={cause}"));
+    }
+    assert!(!nginx.errors().contains("no room"));
+}

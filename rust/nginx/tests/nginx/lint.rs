@@ -1,0 +1,120 @@
+//! The warnings of `nginx -t` about keys that cannot be shared, and about missing prefixes.
+
+use crate::server::{check_in, Folder};
+
+const GOSSIP: &str = "gabion_gossip_bind 127.0.0.1:0;";
+
+/// The module's warnings, without repetitions.
+fn warnings(http: &str) -> Vec<String> {
+    let folder = Folder::new();
+    folder.write(
+        "conf.d/a.conf",
+        "# map $a $b {\nmap $uri $included { include values; }",
+    );
+    folder.write("values", "default \"a;${pid}\";");
+    let (_, said) = check_in(&folder, &format!("include conf.d/*.conf; {http}"));
+    let lines = said.lines().filter(|line| line.contains("[warn]"));
+    let texts = lines.filter_map(|line| Some(line.split_once("gabion: ")?.1.to_owned()));
+    Vec::from_iter(std::collections::BTreeSet::from_iter(texts))
+}
+
+#[track_caller]
+fn expect(http: &str, part: &str) {
+    let found = warnings(http);
+    let expected = usize::from(!part.is_empty());
+    let is_right = found.len() == expected && found.iter().all(|line| line.contains(part));
+    assert!(is_right, "{http}: {found:?}");
+}
+
+#[test]
+fn a_shared_key_that_means_nothing_on_another_instance_is_reported() {
+    let variables = "map $http_a $mapped { default $connection; } map $uri $twice { a x$mapped; }
+        map $pid $captured { ~(?<d>.)$ $d; } geo $connection_requests $placed { default 0; }
+        map $connection_requests $first { 1 $remote_addr; } split_clients $pid $half { 50% a; }
+        server { set $assigned '$host $Connection'; }";
+    for (key, part) in [
+        ("$connection", "$connection,"),
+        ("${remote_addr}_$pid", "$pid,"),
+        ("$twice", "$connection,"),
+        ("$captured", "$pid,"),
+        ("$placed", "$connection_requests,"),
+        ("$half", "$pid,"),
+        ("$assigned", "$connection,"),
+        ("$included", "$pid,"),
+        ("$first", ""),
+        ("$hostname$connection", ""),
+        ("$remote_addr", ""),
+    ] {
+        for limit in [
+            format!("gabion_limit_req_zone {key} zone=z:1m rate=1r/s"),
+            format!("gabion_limit_zone zone=z:1m; gabion_limit_rule z k:{key} rate=1r/s"),
+        ] {
+            expect(&format!("{GOSSIP} {variables} {limit};"), part);
+            if key == "$twice" {
+                expect(&format!("{GOSSIP} {variables} {limit} local;"), "");
+                expect(&format!("{variables} {limit};"), "");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_directive_that_missed_the_prefix_is_reported_with_its_line() {
+    let ours = "gabion_limit_req_zone $uri zone=z:1m rate=1r/s;";
+    let theirs = "limit_req_zone $uri zone=old:1m rate=1r/s;";
+    let check = |http: &str, location: &str, part| {
+        expect(
+            &format!("{ours}\n{http}\nserver {{ location / {{ {location} }} }}"),
+            part,
+        );
+    };
+    let limit = "gabion_limit_req zone=z;";
+    check(
+        "limit_req_dry_run on;",
+        limit,
+        "nginx.conf:12 lacks the gabion_ prefix",
+    );
+    check("limit_req_status 429;", limit, "\"limit_req_status\" at");
+    check(
+        limit,
+        "limit_req_log_level warn;",
+        "\"limit_req_log_level\" at",
+    );
+    check(
+        "gabion_limit_req_dry_run off;",
+        &format!("{limit} limit_req_dry_run on;"),
+        "dry_run",
+    );
+    check(
+        "log_format a $limit_req_status;",
+        limit,
+        "\"$limit_req_status\" at",
+    );
+    check("", "limit_req zone=z;", "\"limit_req\" at");
+    check(
+        theirs,
+        "gabion_limit_req zone=old;",
+        "\"limit_req_zone\" at",
+    );
+    check(
+        &format!("{GOSSIP} {theirs}"),
+        "limit_req zone=old;",
+        "it is not shared",
+    );
+    // Both limiters side by side, each with its settings.
+    check(
+        "limit_req_status 429; gabion_limit_req_status 429;",
+        limit,
+        "",
+    );
+    check(
+        theirs,
+        &format!("{limit} limit_req zone=old; limit_req_dry_run on;"),
+        "",
+    );
+    check(
+        "# limit_req_dry_run on;\nadd_header A 'limit_req_status 429;';",
+        limit,
+        "",
+    );
+}
