@@ -59,6 +59,6 @@ pub const CLOCK_OFFSET_WARN_NS: u64 = 1_000_000_000;
 /// How often a warning about a lasting condition is repeated.
 pub const WARN_EVERY_NS: u64 = 60_000_000_000;
 /// How long after a start or reload a key reset waits for counts that are still arriving.
-pub const RESET_CATCH_UP_NS: u64 = 10_000_000_000;
+pub const RESET_CATCH_UP_NS: u64 = gabion_node::limits::WARM_CATCH_UP_NS;
 /// How long after a start or reload a key reset waits for peers that do not answer.
-pub const RESET_CONNECT_NS: u64 = 1_000_000_000;
+pub const RESET_CONNECT_NS: u64 = gabion_node::limits::WARM_CONNECT_NS;

@@ -6,13 +6,13 @@
 
 use std::fmt;
 
-use gabion_node::{Node, Now, Progress, Reach};
+use gabion_node::{Node, Now, Reach};
 use gabion_rule::{Key, Order, RuleIdx, Share};
 use gabion_wire::{EraEntry, FlagEntry};
 use thiserror::Error;
 use tokio::sync::oneshot;
 
-use crate::limits::{ORDERS_PER_TURN, ORDERS_WAITING, RESET_CATCH_UP_NS, RESET_CONNECT_NS};
+use crate::limits::{ORDERS_PER_TURN, ORDERS_WAITING};
 
 /// Why an order was not carried out. Nothing changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -149,18 +149,9 @@ impl Desk {
         }
     }
 
-    /// The waiting key resets, once a node of this age knows the counts that they are to forgive.
-    pub(crate) fn take_resets(&mut self, node: &Node, age_ns: u64, read_table: bool) -> Vec<Reset> {
-        if self.resets.is_empty() {
-            return Vec::new();
-        }
-        let wait_ns = match node.progress() {
-            _ if node.is_restoring() || !read_table => RESET_CATCH_UP_NS,
-            Progress::CaughtUp => 0,
-            Progress::Connecting => RESET_CONNECT_NS,
-            _ => RESET_CATCH_UP_NS,
-        };
-        if age_ns < wait_ns {
+    /// The waiting key resets, once the node `knows_counts` that they are to forgive.
+    pub(crate) fn take_resets(&mut self, knows_counts: impl FnOnce() -> bool) -> Vec<Reset> {
+        if self.resets.is_empty() || !knows_counts() {
             return Vec::new();
         }
         std::mem::take(&mut self.resets)

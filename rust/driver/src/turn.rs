@@ -22,7 +22,7 @@ use crate::entropy::Entropy;
 use crate::health::{becomes_ready, log_renewal, Warnings};
 use crate::limits::{
     BURST_PAUSE_MAX_NS, EFFECTS_PER_TURN, FAREWELL_NS, POLL_MAX_NS, POLL_MIN_NS, RECEIVES_PER_TURN,
-    SENDS_PER_TURN, SNAPSHOT_EVERY_NS, SNAPSHOT_PER_RULE_NS, TIMER_EARLY_NS,
+    RESET_CATCH_UP_NS, SENDS_PER_TURN, SNAPSHOT_EVERY_NS, SNAPSHOT_PER_RULE_NS, TIMER_EARLY_NS,
 };
 use crate::machine::Machine;
 use crate::orders::{Desk, Told};
@@ -253,13 +253,11 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
 
     /// Pumps before a reset, so that it covers the latest hits, and after it, to clear the rows.
     fn reset_keys(&mut self) {
-        let age_ns = monotonic_ns().saturating_sub(self.node_started_ns);
-        let read_table = self.pump.stats().scrub_passes > 0;
-        for reset in self
-            .lasting
-            .desk
-            .take_resets(&self.node, age_ns, read_table)
-        {
+        let now = self.now();
+        let read_table = self.pump.stats().scrub_passes > 0
+            || now.mono_ns.saturating_sub(self.node_started_ns) >= RESET_CATCH_UP_NS;
+        let knows_counts = || read_table && self.node.is_warm(now);
+        for reset in self.lasting.desk.take_resets(knows_counts) {
             self.pump_if_due(true);
             let done = self.node.reset_keys(&reset.keys, self.now());
             self.pump_if_due(true);

@@ -72,6 +72,11 @@ pub(crate) const FLOW_SLOT_NS: u64 = 100 * MS;
 /// request at one member to the table of another: each side's pump may rest for 10 ms.
 pub const COLD_EARLY_NS: u64 = 30 * MS;
 
+/// How long a new node waits for counts that are still arriving before it counts as warm.
+pub const WARM_CATCH_UP_NS: u64 = 10 * SECOND;
+/// The same for peers that do not answer.
+pub const WARM_CONNECT_NS: u64 = SECOND;
+
 /// How long the counts of a rule are kept after it is removed, nanoseconds. spec: ret-1
 pub const RETENTION_NS: u64 = 24 * 3_600 * SECOND;
 

@@ -117,6 +117,8 @@ pub struct Pump {
     rewind: Rewind,
     /// Keys that were reset and still have their old row.
     resets: BTreeSet<(RuleIdx, Key)>,
+    /// The node has had the time to learn the counts that a row is rebuilt from. spec: ord-13
+    is_warm: bool,
     seen: Seen,
     early: Early,
     handed_on: VecDeque<Effect>,
@@ -159,6 +161,7 @@ impl Pump {
             buckets,
             rewind: Rewind::default(),
             resets: BTreeSet::new(),
+            is_warm: false,
             bases: Bases::new(tunables.bases_max),
             seen: Seen::default(),
             early: Early::new(tunables.early_max),
@@ -188,7 +191,7 @@ impl Pump {
             table.mark_started(now.cluster_ns);
             self.resume_renewal(table, node, now);
         }
-        if node.is_retired() {
+        if self.is_warm && node.is_retired() {
             self.renew(table, node, now);
         }
         self.members = None;
@@ -197,7 +200,9 @@ impl Pump {
         let begun = self.begin_epochs(table, node, now);
         self.resets.extend(node.take_reset_keys());
         let dirty_rows = self.drain(table, node, now);
-        self.rebuild_reset_rows(table, node, now);
+        if self.is_warm {
+            self.rebuild_reset_rows(table, node, now);
+        }
         self.follow_clock(table, node, now);
         let (remote_totals, more_effects) = self.effects(table, node, now);
         let remote_totals = remote_totals + begun;
@@ -207,10 +212,11 @@ impl Pump {
             &mut Member { table, node, now },
             self.tunables.effects_per_turn,
         );
+        self.is_warm = self.is_warm || node.is_warm(now);
         let idle = dirty_rows == 0 && remote_totals == 0 && found_rows == 0;
         let full = dirty_rows >= self.tunables.dirty_rows_per_turn
             || more_effects
-            || !self.resets.is_empty()
+            || (self.is_warm && !self.resets.is_empty())
             || self.rewind.is_running();
         self.pause_ns = match (idle, self.scrub.first_pass_done) {
             (_, false) => self.tunables.pause_busy_ns,

@@ -61,7 +61,10 @@ impl Handoff {
 fn take(mut file: &File, header: &Header, node: &mut Access) -> io::Result<()> {
     if file.metadata()?.len() > 0 {
         file.rewind()?;
-        if let Err(Rejection::Unreadable(error)) = transfer::read(file, header, node) {
+        node.call(|node, _| node.set_restoring(true))?;
+        let read = transfer::read(file, header, node);
+        node.call(|node, _| node.set_restoring(false))?;
+        if let Err(Rejection::Unreadable(error)) = read {
             return Err(error);
         }
         file.set_len(0)?;

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use crate::api::{Now, PeerView};
 use crate::bound::{Bounds, Estimate};
+use crate::limits::{WARM_CATCH_UP_NS, WARM_CONNECT_NS};
 use crate::membership::link::Link;
 use crate::membership::standing::Standing;
 use crate::membership::Membership;
@@ -110,6 +111,18 @@ impl Node {
         } else {
             Progress::CaughtUp
         }
+    }
+
+    /// Whether this node has the counts that its predecessor and its peers had, or has waited long
+    /// enough for them. Resets wait for that. spec: ord-12
+    pub fn is_warm(&self, now: Now) -> bool {
+        let wait_ns = match self.progress() {
+            _ if self.restoring => WARM_CATCH_UP_NS,
+            Progress::CaughtUp => 0,
+            Progress::Connecting => WARM_CONNECT_NS,
+            Progress::Transferring => WARM_CATCH_UP_NS,
+        };
+        now.mono_ns.saturating_sub(self.started_ns) >= wait_ns
     }
 
     /// Every link, configured or not, for operators.
