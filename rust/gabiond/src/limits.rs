@@ -94,13 +94,13 @@ pub const KEY_BYTES_DEFAULT: u64 = DESCRIPTOR_BYTES_MAX;
 /// (Descriptor, rule) pairs of one request that fit on the stack. More move to the heap.
 pub const CHARGES_MAX: usize = 64;
 
-/// Counters of each unit for limits that requests bring, by default.
+/// Unused: by default, only the table limits the counters of overrides. Kept for compatibility.
 pub const OVERRIDES_DEFAULT: u32 = 16_384;
-/// Most of them that may be configured.
+/// Most counters of each unit of overrides that may be configured.
 pub const OVERRIDES_MAX: u64 = 1 << 28;
-/// Without a setting they take at most this part of the table: one in ...
+/// Unused. Kept for compatibility.
 pub const OVERRIDE_TABLE_PART: u64 = 8;
-/// ... where one takes so many bytes, the slots kept free included.
+/// Unused. Kept for compatibility.
 pub const OVERRIDE_BYTES: u64 = 96;
 
 /// Table memory by default.

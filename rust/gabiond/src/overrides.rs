@@ -11,21 +11,18 @@ use gabion::table::limits::OPEN_LIMIT;
 use gabion::table::SubSpec;
 
 use crate::config::Storage;
-use crate::limits::{OVERRIDES_DEFAULT, OVERRIDE_BYTES, OVERRIDE_TABLE_PART};
 use crate::protocol::{RateLimitOverride, RateLimitUnit};
 
 /// How many rules there are besides, once limits that requests bring are accepted.
 pub const UNITS: usize = OverrideUnit::ALL.len();
 
-/// Keys that each unit holds; 0: limits that requests bring are not accepted.
-///
-/// Without a setting they are the default number, but take no more than their part of the table.
+/// The [`cardinality`] of units that share the table like rules without one.
+const UNCAPPED: u32 = u32::MAX;
+
+/// Keys that each unit may hold; 0: limits that requests bring are not accepted. Without a setting
+/// only the table limits them.
 pub fn cardinality(storage: &Storage) -> u32 {
-    storage.override_cardinality.unwrap_or_else(|| {
-        let part = storage.table_bytes / OVERRIDE_TABLE_PART;
-        let keys = part / (UNITS as u64 * OVERRIDE_BYTES);
-        u32::try_from(keys).map_or(OVERRIDES_DEFAULT, |keys| keys.min(OVERRIDES_DEFAULT))
-    })
+    storage.override_cardinality.unwrap_or(UNCAPPED)
 }
 
 /// The fixed window of a unit.
@@ -42,7 +39,7 @@ fn sub_spec(unit: OverrideUnit, limit: u32, keys: u32) -> SubSpec {
     SubSpec {
         identity: unit.identity(),
         plan: plan(unit, limit),
-        cardinality: Some(keys),
+        cardinality: (keys != UNCAPPED).then_some(keys),
     }
 }
 
@@ -120,10 +117,9 @@ mod tests {
     }
 
     #[test]
-    fn a_small_table_gives_an_eighth_of_itself_and_a_large_one_the_default() {
-        assert_eq!(cardinality(&storage(1 << 30, None)), OVERRIDES_DEFAULT);
-        let small = cardinality(&storage(64 << 10, None));
-        assert!((10..100).contains(&small), "{small}");
+    fn only_the_setting_caps_the_counters() {
+        let keys = cardinality(&storage(64 << 10, None));
+        assert!(table_specs(keys).all(|spec| spec.cardinality.is_none()));
         assert_eq!(cardinality(&storage(64 << 10, Some(0))), 0);
         assert_eq!(cardinality(&storage(64 << 10, Some(7))), 7);
     }

@@ -177,3 +177,10 @@ fn a_file_for_each_of_many_tenants_is_read_and_every_one_is_watched() {
     std::fs::write(last, tenant(n, 7)).unwrap();
     wait_for("the change", || member.left(&format!("t{n} k=b*0")) == 7);
 }
+
+#[test]
+fn fifty_thousand_tenants_keep_the_limits_that_their_requests_bring() {
+    let member = in_process(PER_ADDRESS);
+    let codes = (0..100_000).map(|n| member.code(&format!("d tenant={}@1/HOUR", n % 50_000)));
+    assert_eq!(codes.filter(|code| *code == OK).count(), 50_000);
+}
