@@ -91,7 +91,7 @@ impl Client<'_> {
         let codec = ProstCodec::<_, DiscoveryResponse>::default();
         let call = grpc.streaming(call, PathAndQuery::from_static(METHOD), codec);
         let mut responses = call.await?.into_inner();
-        while let Some(response) = responses.message().await? {
+        while let Some(response) = responses.message().await.inspect_err(|e| self.report(e))? {
             self.failures = 0;
             let (version, nonce) = (response.version_info.clone(), response.nonce.clone());
             let files = tokio::task::spawn_blocking(move || response.files()).await?;
@@ -102,6 +102,21 @@ impl Client<'_> {
             requests.send(self.request(nonce, error)).await?;
         }
         Err("the server closed the stream".into())
+    }
+
+    /// An update that is too large ends the stream, and counts as a refused reload as well.
+    fn report(&self, status: &tonic::Status) {
+        if status.code() == tonic::Code::OutOfRange {
+            self.refuse(format!(
+                "{}; raise XDS_CLIENT_MAX_MSG_SIZE_IN_BYTES",
+                status.message()
+            ));
+        }
+    }
+
+    fn refuse(&self, error: String) {
+        tracing::error!("an xDS update cannot be decoded; keeping the active rules: {error}");
+        self.member.note_reload(Some(error));
     }
 
     async fn apply(&mut self, files: Result<Files, String>) -> Result<(), String> {
@@ -119,10 +134,7 @@ impl Client<'_> {
         let result = match files {
             Ok(files) => self.reload(files).await,
             Err(error) => {
-                tracing::error!(
-                    "an xDS update cannot be decoded; keeping the active rules: {error}"
-                );
-                self.member.note_reload(Some(error.clone()));
+                self.refuse(error.clone());
                 Err(error)
             }
         };
