@@ -125,7 +125,7 @@ mod tests {
         let mut active = specs(&["a 1r/y", "b 1r/y", "c 1r/h", "d 1r/d, burst: 9"]);
         let mut retained = Retained::default();
         for (hours, rules, kept) in [
-            (0, &["a 2r/y", "d 5r/d, burst: 2"][..], 2),
+            (0, &["a 2r/y", "d 2r/d, burst: 5"][..], 2),
             (2, &["a 2r/y"], 2),
             (23, &["a 2r/y"], 2),
             (25, &["a 2r/y"], 1),

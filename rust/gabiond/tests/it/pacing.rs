@@ -55,3 +55,16 @@ fn two_members_with_one_place_say_so() {
         member.log_line("place: 1");
     }
 }
+
+// spec: pace-7
+#[test]
+fn a_member_that_has_been_up_for_a_window_admits_its_first_request() {
+    let limits = format!("limits: [{}]", STRICT.replace("r/w", "r/s"));
+    let head = "runtime: {member_place: 0}\nstorage: {override_cardinality: 0}\n";
+    let idle = Member::start(&format!("{head}{limits}"));
+    let empty = Member::start(&format!("{head}limits: []"));
+    // The rule is about time: a window, and the allowance for clocks.
+    std::thread::sleep(std::time::Duration::from_millis(1_300));
+    empty.reload(&format!("{PORTS}{head}{limits}"));
+    assert_eq!([idle.code("d k=x"), empty.code("d k=x")], [OK; 2]);
+}

@@ -287,3 +287,44 @@ fn without_a_file_a_reload_between_two_rollouts_keeps_the_counts() {
     wait_for_cells(&third);
     assert_eq!(hit(&third, 1), [98, 37, 37]);
 }
+
+// spec: ret-1, ret-3, ret-4
+#[test]
+fn removed_rules_go_on_from_their_counts_also_after_restarts() {
+    let disk = Scratch::new();
+    let other = "limits: [{name: o, domain: o, rate: 1r/s, descriptors: [{key: o}]}]\n";
+    let with = config(&disk, "1h");
+    let without = with.replace(RULES, other);
+    let mut member = Member::start(&with);
+    assert_eq!(hit(&member, 10), [90; 3]);
+    for (restarts, remaining) in [(0, 80), (1, 70), (2, 60)] {
+        member.reload(&format!("{PORTS}{without}"));
+        hit(&member, 1); // no rule counts it
+        for _ in 0..restarts {
+            stop(member);
+            member = Member::start(&without);
+        }
+        member.reload(&format!("{PORTS}{with}"));
+        assert_eq!(hit(&member, 10), [remaining; 3], "{restarts} restarts");
+    }
+    stop(member);
+    stop(Member::start(&without));
+    assert_eq!(hit(&Member::start(&with), 10), [50; 3]);
+}
+
+// spec: ret-1
+#[test]
+fn removed_rules_keep_their_counts_without_a_state_file() {
+    for gossip in ["", GOSSIP] {
+        let member = Member::start(&format!("{gossip}{RULES}"));
+        hit(&member, 10);
+        for rules in [
+            "limits: []",
+            "storage: {table_bytes: 2m}\nlimits: []",
+            RULES,
+        ] {
+            member.reload(&format!("{PORTS}{gossip}{rules}"));
+        }
+        assert_eq!(hit(&member, 10), [80; 3]);
+    }
+}

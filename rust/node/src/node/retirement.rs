@@ -87,7 +87,7 @@ impl Node {
         let mut waits =
             self.restoring || self.cx.leaving || self.membership.has_legacy_peer(&self.cx);
         // Only members with a dated incarnation know ranges.
-        let mut by_range = true;
+        let mut by_range = DATED.contains(&self.cx.me.incarnation);
         let links = self.membership.links().iter();
         for link in links.filter(|l| !l.is_alias() && (l.is_configured() || l.is_up())) {
             waits |= !self.membership.is_reached(link, now, &self.cx);

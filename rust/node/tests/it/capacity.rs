@@ -1,7 +1,8 @@
 //! Rules share the cell store fairly, and a full store stays quiet.
 
 use crate::net::{config, hour, key, load, minute, Net, MS, SECOND};
-use gabion_node::{Fanout, LimiterSpec, Note};
+use gabion_node::{Count, Fanout, LimiterSpec, Note, OrderError, Tunables};
+use gabion_wire::Origin;
 
 fn rules(count: u64) -> Vec<LimiterSpec> {
     (1..=count)
@@ -126,4 +127,57 @@ fn fifty_thousand_rules_replicate() {
     (0..50_000).for_each(|rule| net.own(0, rule, key(1), epoch, 7));
     net.run(2 * SECOND);
     assert!((0..50_000).all(|rule| net.all_see(rule, key(1), epoch, 7)));
+}
+
+// spec: bnd-13
+#[test]
+fn each_capacity_that_drops_a_count_widens_the_bound_until_the_epoch_ends() {
+    let caps: [fn(&mut Tunables); 3] = [
+        |t| t.max_cells = 1,
+        |t| t.max_origins = 1,
+        |t| t.max_shelves = 1,
+    ];
+    for cap in caps {
+        let rules = [1, 2].map(|short| LimiterSpec { short, ..minute() });
+        let mut net = Net::new(1);
+        for id in 1..=3 {
+            let mut config = config(id, id, &rules);
+            (id == 1).then(|| cap(&mut config.tunables));
+            net.add(config);
+        }
+        net.introduce();
+        net.run(5 * SECOND);
+        let widest = |net: &Net, member: usize| {
+            let bounds = net.members[member].node.bounds(net.clock(member));
+            bounds.rules.iter().map(|rule| rule.bound_hits).max()
+        };
+        let epoch = net.epoch(&minute());
+        (0..2).for_each(|rule| net.own(1 + usize::from(rule), rule, key(1), epoch, 1));
+        net.run(20 * SECOND);
+        assert_eq!((widest(&net, 0), widest(&net, 1)), (Some(200), Some(2)));
+        net.run(60 * SECOND);
+        assert_eq!(widest(&net, 0), Some(2));
+    }
+}
+
+// spec: rep-14, ord-6
+#[test]
+fn origins_and_resets_follow_the_cell_budget() {
+    let mut net = cluster(&[640_000], &rules(1), Fanout::Mesh);
+    let (epoch, now) = (net.epoch(&hour()), net.clock(0));
+    let count = |n| Count {
+        limiter: 1,
+        epoch,
+        origin: Origin {
+            node: 9,
+            incarnation: n,
+        },
+        key: key(n),
+        value: 1,
+    };
+    let node = &mut net.members[0].node;
+    node.restore(&Vec::from_iter((0..10_000).map(count)), now);
+    assert!((0..10_000).all(|n| node.remote_total(0, key(n), epoch) == 1));
+    assert!((0..5_000).all(|limiter| node.raise_era(limiter, now).is_ok()));
+    assert_eq!(node.raise_era(5_000, now), Err(OrderError::Full));
 }

@@ -1,9 +1,9 @@
 //! Departed origins are compacted, and no hit ever counts twice.
 
-use gabion_node::{Count, Fanout, Input, LimiterSpec};
+use gabion_node::{dated_incarnation, Count, Fanout, Input, LimiterSpec, Record, Slot};
 use gabion_wire::Tombstone;
 
-use crate::net::{addr, config, hour, key, Net, SECOND};
+use crate::net::{addr, config, hour, key, Net, SECOND, START};
 use crate::rollout::until_ready;
 
 const KEYS: u64 = 20;
@@ -20,7 +20,16 @@ struct Cluster {
     fanout: Fanout,
     /// Hits admitted of each key.
     hits: u64,
+    /// New members draw dated incarnations, each a minute after the last, starting a year ago.
+    minutes: Option<u64>,
 }
+
+/// The slots of a token bucket, three days wide.
+const SERIES: Slot = Slot {
+    start_ns: 0,
+    width_ns: 256_000_000 << 20,
+    rate: 100,
+};
 
 type Saved = (Vec<Tombstone>, Vec<Count>);
 
@@ -32,7 +41,29 @@ impl Cluster {
             net,
             fanout: Fanout::Auto,
             hits: 0,
+            minutes: None,
         }
+    }
+
+    /// A cluster whose members all know ranges.
+    fn dated(seed: u64, members: usize) -> Cluster {
+        let mut cluster = Cluster::new(seed, members);
+        cluster.minutes = Some(0);
+        (0..members).for_each(|member| cluster.restart(member));
+        cluster.run(3);
+        cluster
+    }
+
+    /// The hits in the bucket's history at a member, and the number of records that hold them.
+    fn history(&self, member: usize) -> (u64, usize) {
+        let (mut all, mut records) = (0, 0);
+        let node = &self.net.members[member].node;
+        node.each_record(0, key(KEYS), &mut |_, record| {
+            if let Record::Hits { hits, .. } = record {
+                (all, records) = (all + u64::from(hits), records + 1);
+            }
+        });
+        (all, records)
     }
 
     fn hit(&mut self, member: usize) {
@@ -40,6 +71,19 @@ impl Cluster {
         let count = self.net.members[member].node.own_count(0, key(0), epoch) + 1;
         (0..KEYS).for_each(|k| self.net.own(member, 0, key(k), epoch, count));
         self.hits += 1;
+        if self.minutes.is_some() {
+            let now = self.net.clock(member);
+            let (hits, first_ns) = (count, START);
+            let node = &mut self.net.members[member].node;
+            node.record(
+                0,
+                key(KEYS),
+                SERIES.at(START),
+                Record::Hits { hits, first_ns },
+                now,
+            );
+            self.net.drain(member);
+        }
     }
 
     fn save(&self, member: usize) -> Saved {
@@ -57,7 +101,13 @@ impl Cluster {
     fn restart(&mut self, member: usize) {
         let mut config = config(self.net.rng.next(), self.net.rng.next(), &[quota()]);
         config.tunables.fanout = self.fanout;
+        if let Some(minutes) = &mut self.minutes {
+            *minutes += 1;
+            let born_ns = START - 365 * 86_400 * SECOND + *minutes * 60 * SECOND;
+            config.incarnation = dated_incarnation(born_ns, config.incarnation);
+        }
         self.net.restart(member, config);
+        self.net.members[member].node.name_bucket(0, 77, SERIES);
     }
 
     /// Replaces `members` in turn. They know only each other.
@@ -88,6 +138,7 @@ impl Cluster {
             assert!((0..self.net.members.len())
                 .flat_map(|m| self.totals(m))
                 .all(|total| total <= self.hits));
+            assert!((0..self.net.members.len()).all(|m| self.history(m).0 <= self.hits));
         }
     }
 
@@ -138,18 +189,83 @@ fn replacements_leave_exact_totals_and_few_origins() {
 
 #[test]
 fn an_old_state_file_adds_nothing_before_or_after_catch_up() {
-    let mut cluster = Cluster::new(2, 3);
-    let files = [3, 6, 9].map(|rounds| {
-        cluster.churn(&[0, 1, 2], rounds);
-        cluster.save(0)
-    });
-    for file in &files {
-        cluster.restart(0);
-        cluster.load(0, file);
-        cluster.load(1, file);
-        cluster.run(10);
-        cluster.assert_all_see(18);
+    for mut cluster in [Cluster::new(2, 3), Cluster::dated(2, 3)] {
+        let files = [3, 6, 9].map(|rounds| {
+            cluster.churn(&[0, 1, 2], rounds);
+            cluster.save(0)
+        });
+        for file in &files {
+            cluster.restart(0);
+            cluster.load(0, file);
+            cluster.load(1, file);
+            cluster.run(10);
+            cluster.assert_all_see(18);
+        }
     }
+}
+
+// spec: rep-24
+#[test]
+fn tombstones_and_bucket_history_follow_the_live_members_and_not_the_past_ones() {
+    for loss_pct in [0, 10] {
+        let mut cluster = Cluster::dated(8, 4);
+        cluster.net.loss_pct = loss_pct;
+        // Member 3 outlives all the others.
+        for member in (0..3).cycle().take(45) {
+            cluster.restart(member);
+            until_ready(&mut cluster.net, member);
+            [member, 3].into_iter().for_each(|at| cluster.hit(at));
+            cluster.run(6);
+        }
+        cluster.assert_all_see(90);
+        for member in 0..4 {
+            let (hits, records) = cluster.history(member);
+            assert!(hits == 90 && records <= 4 + 4, "{hits} in {records}");
+            assert_eq!(cluster.save(member).0.len(), 2, "before and after member 3");
+            assert!(!cluster.net.members[member].node.is_retired());
+        }
+    }
+}
+
+// spec: rep-24
+#[test]
+fn ranges_wait_for_the_last_member_that_does_not_know_them() {
+    let mut cluster = Cluster::dated(9, 3);
+    let minutes = cluster.minutes.take();
+    cluster.restart(2);
+    cluster.minutes = minutes;
+    for member in (0..2).cycle().take(12) {
+        cluster.restart(member);
+        until_ready(&mut cluster.net, member);
+        cluster.hit(member);
+        cluster.run(6);
+    }
+    let expires = |t: &Tombstone| matches!(t, Tombstone::Retirement(r) if r.until_ms < u64::MAX);
+    let tombstones = cluster.save(0).0;
+    assert!(tombstones.len() >= 4 && tombstones.iter().all(expires));
+    assert_eq!(cluster.history(2), (12, 12));
+    cluster.churn(&[2, 0, 1], 6);
+    cluster.assert_all_see(18);
+    assert!(matches!(cluster.history(2), (18, ..=7)));
+}
+
+// spec: rep-25
+#[test]
+fn a_retired_member_that_renews_its_incarnation_is_counted_in_full() {
+    let mut cluster = Cluster::dated(5, 3);
+    cluster.churn(&[0, 1, 2], 3);
+    cluster.split(2);
+    cluster.churn(&[0, 1], 8);
+    cluster.heal();
+    let (now, node) = (cluster.net.clock(2), &mut cluster.net.members[2].node);
+    assert!(node.is_retired());
+    node.renew(node.next_incarnation(now), now);
+    assert!(!node.is_retired());
+    cluster.net.members[2].totals.clear();
+    (0..3).for_each(|_| cluster.hit(2));
+    cluster.run(10);
+    cluster.assert_all_see(14);
+    assert!((0..3).all(|member| cluster.history(member).0 == 14));
 }
 
 #[test]

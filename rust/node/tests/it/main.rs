@@ -14,6 +14,7 @@ mod links;
 mod orders;
 mod places;
 mod repair;
+mod retention;
 mod rollout;
 mod spread;
 mod time;

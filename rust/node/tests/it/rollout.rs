@@ -4,7 +4,7 @@ use crate::net::{addr, config, hour, key, load, Net, MS, SECOND};
 use gabion_node::{Input, LimiterSpec, Progress};
 
 /// Runs until `done`; returns the virtual time that took.
-fn until(net: &mut Net, done: impl Fn(&Net) -> bool) -> u64 {
+pub(crate) fn until(net: &mut Net, done: impl Fn(&Net) -> bool) -> u64 {
     let start = net.now;
     while !done(net) {
         assert!(net.now < start + 60 * SECOND, "timed out");

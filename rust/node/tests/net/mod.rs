@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
-use gabion_node::{Config, Effect, Input, LimiterSpec, Node, Note, Now, Tunables};
+use gabion_node::{Config, Effect, Input, LimiterSpec, Node, Note, Now, Slot, Tunables};
 use gabion_rule::Key;
 use gabion_wire::{decode, FrameWriter, KeyRing, Section, VERSION};
 
@@ -230,7 +230,9 @@ impl Net {
                 } => {
                     let old = m.totals.insert((limiter, key, epoch), total).unwrap_or(0);
                     let evicts = m.node.stats().refused_full > 0 || m.node.is_retired();
-                    assert!(total >= old || evicts, "a remote total fell");
+                    // The total of a slot is no sum; it only says that a record has changed.
+                    let is_slot = Slot::of(epoch).is_some();
+                    assert!(total >= old || evicts || is_slot, "a remote total fell");
                 }
                 Effect::ClockOffset { offset_ns, step } => {
                     m.offset_ns = offset_ns;

@@ -1,0 +1,70 @@
+//! Scans read only the memory that is in use, since reading shared memory makes it resident.
+
+mod common;
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
+use common::{fixed, hit, key, sub, START_NS};
+use gabion_table::{Mem, RawMem, Table};
+
+const PAGE_WORDS: usize = 512;
+
+/// Records the pages that are read.
+struct Watched(RawMem, RefCell<BTreeSet<usize>>);
+
+impl Mem for Watched {
+    fn load(&self, i: usize) -> u64 {
+        self.1.borrow_mut().insert(i / PAGE_WORDS);
+        self.0.load(i)
+    }
+
+    fn load_seq(&self, i: usize) -> u64 {
+        self.load(i)
+    }
+
+    fn cas(&self, i: usize, old: u64, new: u64) -> Result<u64, u64> {
+        self.0.cas(i, old, new)
+    }
+
+    fn fetch_or(&self, i: usize, bits: u64) -> u64 {
+        self.0.fetch_or(i, bits)
+    }
+
+    fn swap(&self, i: usize, v: u64) -> u64 {
+        self.0.swap(i, v)
+    }
+
+    fn fetch_add(&self, i: usize, v: u64) -> u64 {
+        self.0.fetch_add(i, v)
+    }
+
+    fn fence(&self) {}
+
+    fn len(&self) -> usize {
+        self.0.len()
+    }
+}
+
+// spec: adm-22
+#[test]
+fn a_scan_reads_the_header_of_an_unused_table_and_little_of_a_quiet_one() {
+    let rules = [sub(1, fixed(100))];
+    let table = Table::private(5 << 20, &rules).expect("the rule fits");
+    let watched = Watched(table.mem().clone(), RefCell::default());
+    let watched = Table::attach(watched, &rules).expect("the same table");
+    let slots = usize::try_from(table.slots()).expect("a small table");
+    let scan = || {
+        let mut rows = 0;
+        watched.scrub(&mut 0, slots, START_NS, &mut |_| rows += 1);
+        watched.rewind(0..slots, 1, START_NS, &mut |_, _| {});
+        (rows, watched.mem().1.take().len())
+    };
+    assert_eq!(scan(), (0, 1));
+    assert!((0..10).all(|n| hit(&table, key(n), 1, START_NS)));
+    let (rows, pages) = scan();
+    assert!(
+        rows == 10 && pages < table.mem().len() / PAGE_WORDS / 12,
+        "{rows} rows, {pages} pages"
+    );
+}
