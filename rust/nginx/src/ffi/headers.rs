@@ -74,6 +74,16 @@ impl<'r> Request<'r> {
         any
     }
 
+    /// Whether a filter may have replaced the response: by a 412, or by an error of the image or
+    /// XSLT filter. nginx has a bit for this, but the bindings misplace it in newer versions.
+    #[inline(always)]
+    fn may_be_replaced(self) -> bool {
+        // SAFETY: the request is valid, and the reference ends here.
+        let r = unsafe { &*self.as_ptr() };
+        let conditions = r.headers_in.if_match.addr() | r.headers_in.if_unmodified_since.addr();
+        conditions != 0 || matches!(r.err_status, 415 | 500)
+    }
+
     /// Adds the module's headers again after nginx has emptied the list. A header that another
     /// module has hidden is still in the list, and stays hidden.
     #[cold]
@@ -126,11 +136,12 @@ pub(super) fn install_filter(_: &mut Conf<'_>) {
 }
 
 extern "C" fn filter(r: Request<'_>) -> ngx_int_t {
-    // nginx empties the list after an upstream's 103, and when a filter replaces the response with
-    // an error such as 412.
-    let after_hints = r.has_upstream() && !r.deduplicate_headers() && HAS_EARLY_HINTS;
-    // SAFETY: the request is valid.
-    if after_hints || unsafe { (*r.as_ptr()).filter_finalize() } != 0 {
+    // nginx empties the list after an upstream's 103, and when a filter replaces the response.
+    let is_empty = match r.has_upstream() {
+        true => !r.deduplicate_headers() && (HAS_EARLY_HINTS || r.may_be_replaced()),
+        false => r.may_be_replaced() && !r.deduplicate_headers(),
+    };
+    if is_empty {
         r.restore_headers();
     }
     // SAFETY: this is nginx's main thread, and the next filter takes the same request.

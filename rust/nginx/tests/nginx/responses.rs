@@ -95,6 +95,13 @@ fn our_headers_survive_a_failed_precondition() {
         assert_eq!(response.all("X-RateLimit-Remaining"), [left]);
         assert_eq!(response.header("Retry-After").is_some(), path == "/denied");
     }
+    let locations = "root DIR/html; error_page 412 = @other; location @other { return 204; }";
+    let old = "If-Unmodified-Since: Thu, 01 Jan 1970 00:00:01 GMT\r\n";
+    Nginx::start("1", &config(&format!("{locations} location / {{ }}"))).expect(
+        "/x.txt",
+        old,
+        "204 | RateLimit-Name: r",
+    );
 }
 
 /// Before 1.29, nginx passes a 103 on as the response, and the final one as its body.
