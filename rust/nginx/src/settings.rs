@@ -130,6 +130,8 @@ pub struct Settings {
     state_interval_ns: Option<u64>,
     seen: BTreeSet<String>,
     pub(crate) sharing: zones::Sharing,
+    /// Those of the notices that are about a rule which probably never matches.
+    warnings: BTreeSet<String>,
     /// Where the old master keeps its process id during a binary upgrade.
     pub(crate) old_pid_file: OnceLock<PathBuf>,
 }
@@ -169,6 +171,7 @@ impl Default for Settings {
             state_path: None,
             state_interval_ns: None,
             seen: BTreeSet::new(),
+            warnings: BTreeSet::new(),
             sharing: zones::Sharing::default(),
             old_pid_file: OnceLock::new(),
         }
@@ -402,6 +405,8 @@ impl Settings {
                 })?;
                 self.notices
                     .extend(read.notices.iter().map(ToString::to_string));
+                let warnings = read.notices.iter().filter(|notice| notice.is_warning());
+                self.warnings.extend(warnings.map(ToString::to_string));
                 for flag in read.flags {
                     self.declare(flag).map_err(bad)?;
                 }
@@ -536,6 +541,11 @@ impl Settings {
     /// Whether one worker runs the driver: for gossip, for the state file, or both.
     pub fn needs_driver(&self) -> bool {
         self.bind.is_some() || self.state_path.is_some()
+    }
+
+    /// Whether one of the notices is logged as a warning.
+    pub fn is_warning(&self, notice: &str) -> bool {
+        self.warnings.contains(notice)
     }
 
     /// Whether two masters run side by side, in a binary upgrade.

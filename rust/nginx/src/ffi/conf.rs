@@ -221,7 +221,10 @@ fn build(
     let compiled = compiled.collect::<Result<Vec<_>, _>>()?;
     let (sources, status) = compiled_sources(cf, &catalog)?;
     for notice in settings.notices.iter().chain(&catalog.notices) {
-        log::say(log::NOTICE, notice);
+        match settings.is_warning(notice) {
+            true => log::say(log::WARN, notice),
+            false => log::say(log::NOTICE, notice),
+        }
     }
     let names = catalog.rules.iter().map(|bound| &bound.rule.name).zip(0..);
     let named = names.filter(|(name, _)| settings.named.rules.contains(*name));

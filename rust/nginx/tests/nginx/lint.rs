@@ -118,3 +118,17 @@ fn a_directive_that_missed_the_prefix_is_reported_with_its_line() {
         "",
     );
 }
+
+#[test]
+fn a_pattern_that_cannot_match_is_a_warning() {
+    let folder = Folder::new();
+    let rule = "{name: r, domain: d, match: request, rate: 1r/s, descriptors: [], \
+        only_if: [{path: ['^/users/[0-9]+$']}]}";
+    folder.write("rules.yaml", &format!("limits: [{rule}]"));
+    let (taken, said) = check_in(
+        &folder,
+        "gabion_limit_zone zone=z:1m; gabion_rules_file rules.yaml;",
+    );
+    let warns = |line: &str| line.contains("[warn]") && line.contains("^/users/");
+    assert!(taken && said.lines().any(warns), "{said}");
+}
