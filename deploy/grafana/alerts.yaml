@@ -166,6 +166,24 @@ groups:
     annotations:
       summary: Decisions of {{ $labels.instance }} are slow
       description: One in a hundred takes more than {{ $value | humanizeDuration }}.
+  - alert: GabionCallsFailing
+    expr: >-
+      sum by (instance) (rate(gabion_grpc_requests_total{code!="OK"}[5m])) > 0
+      or sum by (instance) (rate(gabion_grpc_streams_reset_total{reason!="cancelled"}[5m])) > 0
+      or sum by (instance) (rate(gabion_grpc_streams_reset_total{reason="cancelled"}[5m]))
+      > 0.01 * sum by (instance) (rate(gabion_grpc_requests_total[5m]))
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.instance }} has calls that end without a verdict"
+      description: Envoy admits those requests. The log has the cause and the remedy.
+  - alert: GabionNoRules
+    expr: gabion_rules == 0
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.instance }} has no rules"
+      description: Every request is admitted.
   - alert: GabionConnectionsFull
     expr: gabion_port_connections / gabion_port_connections_max > 0.9
     for: 5m
