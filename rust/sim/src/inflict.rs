@@ -231,7 +231,7 @@ impl World {
         }
     }
 
-    fn restart(&mut self, index: usize, down_ns: u64, moves: bool, wall_error_ns: i64) {
+    pub(crate) fn restart(&mut self, index: usize, down_ns: u64, moves: bool, wall_error_ns: i64) {
         let identity = self.members[index].identity;
         let addr = self.members[index].addr;
         let no_peers = self.members[index].no_peers;

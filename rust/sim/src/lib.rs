@@ -33,6 +33,7 @@ pub mod trace;
 pub mod truth;
 mod watch;
 mod world;
+pub mod year;
 
 pub use check::Violation;
 pub use world::{ms, Answer, Report, World};

@@ -11,6 +11,7 @@ use gabion_sim::config::{Plant, WorldConfig};
 use gabion_sim::differential::Workload;
 use gabion_sim::run::{run_caught, run_oracle, run_seed, run_watched};
 use gabion_sim::shrink::{shrink, TRIES};
+use gabion_sim::year::{Week, Year};
 use gabion_sim::{scenario, swarm, Report, Violation};
 
 /// Prints a line; a reader that went away (`| head`) is no reason to panic.
@@ -46,6 +47,11 @@ struct Args {
     /// Run or replay only the comparison with a single limiter, without the fault scenarios.
     #[arg(long, conflicts_with_all = ["plant", "export", "watch"])]
     oracle: bool,
+    /// Run a year of deployments, or another size such as '{"members": 10, "weeks": 4}'.
+    #[arg(long, value_name = "JSON", num_args = 0..=1, default_missing_value = "{}")]
+    #[arg(value_parser = Year::parse)]
+    #[arg(conflicts_with_all = ["seeds", "from", "replay", "export", "plant", "oracle"])]
+    year: Option<Year>,
     /// Threads.
     #[arg(long, default_value_t = 2)]
     jobs: u64,
@@ -76,6 +82,12 @@ fn plant_named(name: Option<&str>) -> Result<Plant, String> {
 
 fn main() -> ExitCode {
     let args = Args::parse();
+    if let Some(year) = args.year {
+        say!("{year:?}\n{}", Week::HEADING);
+        let outcome = year.run(|week| say!("{week}"));
+        say!("{}", outcome.to_string().trim_end());
+        return ExitCode::from(u8::from(!outcome.misses().is_empty()));
+    }
     let plant = match plant_named(args.plant.as_deref()) {
         Ok(plant) => plant,
         Err(message) => {

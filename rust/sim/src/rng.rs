@@ -61,6 +61,13 @@ impl Rng {
         items[self.index(items.len())]
     }
 
+    /// Puts `items` in a random order.
+    pub(crate) fn shuffle<T>(&mut self, items: &mut [T]) {
+        for last in (1..items.len()).rev() {
+            items.swap(last, self.index(last + 1));
+        }
+    }
+
     /// Uniform in `-most..=most`.
     pub fn signed(&mut self, most: i64) -> i64 {
         let span = most.unsigned_abs().saturating_mul(2);

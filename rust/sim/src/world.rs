@@ -1,5 +1,7 @@
 //! The event loop: virtual time, members, network, loads and faults.
 
+mod skip;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::net::SocketAddr;

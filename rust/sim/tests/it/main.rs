@@ -11,3 +11,4 @@ mod pacing;
 mod plants;
 mod scenarios;
 mod shrink;
+mod year;

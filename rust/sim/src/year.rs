@@ -1,0 +1,104 @@
+//! Months of rolling deployments under long quotas, compared with a single limiter week by week.
+//!
+//! Deployments and traffic run on the production table, pump and node. The quiet hours between two
+//! deployments are skipped. See `docs/dev/simulator.md`.
+
+mod cluster;
+mod tenants;
+mod weeks;
+
+use serde::Deserialize;
+
+use crate::config::SECOND;
+use crate::rng::Rng;
+use cluster::Cluster;
+use tenants::Tenants;
+pub use weeks::{Growth, Outcome, Week, GROWTH_MAX};
+
+const HOUR: u64 = 3_600 * SECOND;
+const DAY: u64 = 24 * HOUR;
+const WEEK: u64 = 7 * DAY;
+
+/// The size of a run. The default is a full year.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Year {
+    /// Decides the traffic, the timing of deployments and the crashes.
+    pub seed: u64,
+    /// Members that serve between deployments.
+    pub members: usize,
+    /// How long it lasts.
+    pub weeks: u64,
+    /// Each deployment replaces every member.
+    pub deployments_per_day: u64,
+    /// Keys of each long rule. All of them are active from the first day to the last.
+    pub tenants: u32,
+}
+
+impl Default for Year {
+    fn default() -> Self {
+        Year {
+            seed: 1,
+            members: 50,
+            weeks: 53,
+            deployments_per_day: 1,
+            tenants: 300,
+        }
+    }
+}
+
+impl Year {
+    /// Reads a run from JSON, in which every field is optional.
+    ///
+    /// # Errors
+    /// The text is malformed, or a number is out of range.
+    pub fn parse(json: &str) -> Result<Year, String> {
+        let year: Year = serde_json::from_str(json).map_err(|error| error.to_string())?;
+        let ranges = [
+            ("members", year.members as u64, 3..=500),
+            ("weeks", year.weeks, 1..=520),
+            ("deployments_per_day", year.deployments_per_day, 1..=24),
+            ("tenants", year.tenants.into(), 1..=100_000),
+        ];
+        match ranges.iter().find(|(_, n, range)| !range.contains(n)) {
+            Some((name, n, range)) => Err(format!(
+                "{name} is {n}, but must be from {} to {}",
+                range.start(),
+                range.end()
+            )),
+            None => Ok(year),
+        }
+    }
+
+    /// Runs it. `progress` sees each week as it ends.
+    pub fn run(&self, mut progress: impl FnMut(&Week)) -> Outcome {
+        let mut rng = Rng::new(self.seed).fork(94);
+        let mut cluster = Cluster::new(self, Tenants::new(self, rng.fork(1)), rng.fork(2));
+        let period_ns = DAY / self.deployments_per_day;
+        let mut weeks = Vec::new();
+        for week in 0..self.weeks {
+            for deployment in 0..7 * self.deployments_per_day {
+                let offset_ns = rng.between(period_ns / 4, period_ns * 3 / 4);
+                cluster.skip_to(week * WEEK + deployment * period_ns + offset_ns);
+                cluster.deploy();
+            }
+            let ended = cluster.take_tally().week(week + 1);
+            progress(&ended);
+            weeks.push(ended);
+        }
+        cluster.finish(weeks)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bad_size_is_refused_by_name() {
+        assert_eq!(Year::parse(r#"{"weeks": 2}"#).unwrap().members, 50);
+        for (json, name) in [(r#"{"members": 0}"#, "members"), (r#"{"day": 1}"#, "day")] {
+            assert!(Year::parse(json).unwrap_err().contains(name));
+        }
+    }
+}
