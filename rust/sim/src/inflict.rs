@@ -23,7 +23,7 @@ impl World {
         }
         if !self.members[index].no_peers {
             let others = self.members.iter().filter(|m| m.index != index && !m.gone);
-            peers.extend(others.map(|member| member.addr));
+            peers.extend(others.filter(|m| !m.unlisted).map(|member| member.addr));
             let twice = &self.config.two_addresses;
             let seconds = twice.iter().filter(|&&member| member != index);
             peers.extend(seconds.map(|&member| member::address(member, SECOND_PLACE)));

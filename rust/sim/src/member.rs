@@ -77,6 +77,8 @@ pub struct Member {
     pub steps: u64,
     /// Discovery answers nothing.
     pub no_peers: bool,
+    /// Discovery does not list it to the others.
+    pub(crate) unlisted: bool,
     /// It has not started yet, or has left for good.
     pub gone: bool,
     /// Until this true time each round of its driver comes `slow_pause_ns` late.
@@ -167,6 +169,16 @@ fn limiters(config: &WorldConfig, index: usize) -> Vec<LimiterSpec> {
 
 /// A node for `identity` of member `index` in the world of `config`.
 pub fn make_node(config: &WorldConfig, index: usize, identity: Identity, now: Now) -> Node {
+    node_with(config, index, identity, limiters(config, index), now)
+}
+
+fn node_with(
+    config: &WorldConfig,
+    index: usize,
+    identity: Identity,
+    limiters: Vec<LimiterSpec>,
+    now: Now,
+) -> Node {
     let mut tunables = config.node.clone();
     if config.plant == Plant::LeakCells {
         tunables.max_cells = tunables.max_cells.saturating_mul(8);
@@ -189,7 +201,7 @@ pub fn make_node(config: &WorldConfig, index: usize, identity: Identity, now: No
         session: identity.session,
         cluster: identity.cluster,
         keys,
-        limiters: limiters(config, index),
+        limiters,
         tunables,
     };
     let mut node = Node::new(node_config, now.mono_ns);
@@ -265,6 +277,7 @@ impl Member {
             peak_cluster_ns: now.cluster_ns,
             steps: 0,
             no_peers: config.no_peers.contains(&start.index),
+            unlisted: false,
             gone: false,
             slow_until_ns: 0,
             slow_pause_ns: 0,
@@ -275,6 +288,13 @@ impl Member {
             host_clock_due_ns: 0,
             rng,
         }
+    }
+
+    /// Starts its node again, with a limit for `rule` that is below the table's. spec: bkt-11
+    pub(crate) fn lower_limit(&mut self, config: &WorldConfig, rule: RuleIdx, limit: u32) {
+        let mut limiters = limiters(config, self.index);
+        limiters[usize::from(rule)].limit = limit;
+        self.node = node_with(config, self.index, self.identity, limiters, self.now(0));
     }
 
     /// Both clocks at true time `now_ns`.

@@ -12,7 +12,7 @@ use gabion_table::limits::{HEAD_AHEAD_EPOCHS_MIN, HEAD_AHEAD_NS};
 use gabion_table::{Charge, FailOpen};
 
 use crate::check::{Sample, Violation};
-use crate::clock::ClockFault;
+use crate::clock::WORLD_UNIX_NS;
 use crate::config::{Plant, WorldConfig, MS, SECOND};
 use crate::inflict::SECOND_PLACE;
 use crate::member::{self, Identity, Member, Start};
@@ -226,25 +226,22 @@ impl World {
     ) -> Member {
         self.lives += 1;
         let mut rng = self.rng.fork(0x1000 + u64::from(self.lives));
-        let drawn = Identity {
+        let mut clock = self.config.clocks.get(index).copied().unwrap_or_default();
+        if keep.is_some() {
+            clock.wall_error_ns = wall_error_ns;
+        }
+        let wall_ns = (WORLD_UNIX_NS + self.now_ns).saturating_add_signed(clock.wall_error_ns);
+        let mut identity = Identity {
             node: rng.next_u64() | 1,
-            incarnation: rng.next_u64() | 1,
+            incarnation: gabion_node::dated_incarnation(wall_ns, rng.next_u64()),
             session: 1,
             cluster: self.config.clusters.get(index).copied().unwrap_or(1),
         };
-        let mut identity = drawn;
         if let Some(kept) = keep {
             identity.node = kept.node;
             identity.cluster = kept.cluster;
         } else if let Some(&node) = self.config.node_ids.get(index) {
             identity.node = node;
-        }
-        let mut clock = self.config.clocks.get(index).copied().unwrap_or_default();
-        if keep.is_some() {
-            clock = ClockFault {
-                wall_error_ns,
-                ..clock
-            };
         }
         let start = Start {
             index,

@@ -29,7 +29,14 @@ use crate::BenchError;
 const STANDARD: &str = include_str!("../../scenarios/gossip.json");
 
 /// Benchmarks that take no parameters. They run with the standard scenarios.
-const FIXED: [&str; 5] = ["state_file", "oracle", "catch_up", "replacements", "cost"];
+const FIXED: [&str; 6] = [
+    "state_file",
+    "oracle",
+    "catch_up",
+    "replacements",
+    "year",
+    "cost",
+];
 
 /// One measurement. Delays are one-way.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -335,6 +342,7 @@ async fn run_with(
             "replacements" => {
                 Ok([replacements(50_000, 1_000), replacements(2_000, 2_000)].concat())
             }
+            "year" => Ok(rollouts::year()),
             _ => gossip_cost::measure(&options).await,
         };
         record(kind, json!({ "kind": kind }), figures);

@@ -4,6 +4,7 @@ use gabion_node::Progress;
 use gabion_sim::config::{MS, SECOND};
 use gabion_sim::differential::{Trial, Workload};
 use gabion_sim::swarm::fixed;
+use gabion_sim::year::{Year, GROWTH_MAX};
 
 use super::worlds::{roomy, world};
 use crate::report::{Bar, Figure};
@@ -100,6 +101,42 @@ pub(super) fn replacements(count: u32, keys: u32, keys_each: u32) -> Vec<Figure>
             "x",
             Bar::AtMost(1.5),
         ));
+    }
+    figures
+}
+
+/// A year of daily deployments of 50 members: its last and its worst week against its first.
+pub(super) fn year() -> Vec<Figure> {
+    let outcome = Year::default().run(|_| {});
+    let zero = |name: &str, count: u64, unit| {
+        Figure::barred(
+            format!("year: {name}"),
+            count as f64,
+            unit,
+            Bar::Exactly(0.0),
+        )
+    };
+    let mut figures = vec![
+        Figure::stated("year: past members", outcome.past_members as f64, "members"),
+        zero("wrong answers", outcome.findings.len() as u64, "answers"),
+        zero("refused for lack of capacity", outcome.refusals(), "counts"),
+    ];
+    for growth in outcome.growth() {
+        let name = |what| format!("year: {}, {what}", growth.name);
+        figures.extend([
+            Figure::stated(name("first week"), growth.first, growth.unit),
+            Figure::stated(name("last week"), growth.last, growth.unit),
+            Figure::stated(name("worst week"), growth.worst, growth.unit),
+        ]);
+        let held = |ratio| {
+            Figure::barred(
+                name("last against first"),
+                ratio,
+                "x",
+                Bar::AtMost(GROWTH_MAX),
+            )
+        };
+        figures.extend(growth.ratio.map(held));
     }
     figures
 }

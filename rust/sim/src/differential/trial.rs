@@ -4,8 +4,9 @@ use std::collections::VecDeque;
 
 use gabion_admit::Outcome;
 use gabion_node::{Fanout, Progress};
-use gabion_oracle::{BoundReport, History, Request, Rule, Summary};
-use gabion_rule::{Mode, RuleIdx};
+use gabion_oracle::{BoundReport, History, Policy, Request, Rule, Summary};
+use gabion_rule::limits::MIN_TOKEN_EPOCH_NS;
+use gabion_rule::{Algorithm, Mode, RuleIdx};
 use gabion_table::Charge;
 
 use super::policy;
@@ -50,11 +51,45 @@ pub struct Trial {
     step_started_ns: u64,
     /// When replication has recovered from the last partition or reload.
     repaired_ns: u64,
+    /// The burst that every request asks for, if it is not its rule's.
+    burst: Option<u32>,
 }
 
 impl Trial {
     /// Starts the members of `config` and lets them meet.
     pub fn new(config: WorldConfig) -> Trial {
+        Trial::of(World::new(config))
+    }
+
+    /// [`Trial::new`] for one token bucket, all of whose callers lower its burst to `burst`. The
+    /// members are set up as by `TableSpecs::set_least_burst`, and must not be replaced or
+    /// reloaded. spec: bkt-11
+    ///
+    /// # Panics
+    /// `config` has other rules than one token bucket.
+    pub fn with_smaller_burst(mut config: WorldConfig, burst: u32) -> Trial {
+        let [rule] = &mut config.rules[..] else {
+            panic!("a trial with a smaller burst has one rule");
+        };
+        let (Policy::TokenBucket { rate, burst: own }, Algorithm::TokenBucket { epoch_ns, .. }) =
+            (policy(&rule.algorithm), &mut rule.algorithm)
+        else {
+            panic!("only a token bucket has a burst");
+        };
+        *epoch_ns = (*epoch_ns / u64::from(own) * u64::from(burst)).max(MIN_TOKEN_EPOCH_NS);
+        let mut world = World::new(config);
+        for index in 0..world.members() {
+            world.members[index].lower_limit(&world.config, 0, burst);
+            world.tell_peers(index);
+        }
+        let mut trial = Trial::of(world);
+        trial.history.rules[0] = Rule::new(Policy::TokenBucket { rate, burst });
+        trial.burst = Some(burst);
+        trial
+    }
+
+    fn of(world: World) -> Trial {
+        let config = &world.config;
         let rules = config
             .rules
             .iter()
@@ -69,7 +104,8 @@ impl Trial {
             steps: VecDeque::new(),
             step_started_ns: 0,
             repaired_ns: 0,
-            world: World::new(config),
+            burst: None,
+            world,
         };
         trial.world.sweeps = false;
         trial.history.report_delay_ns = trial.replication_ns() + SCRAPE_NS;
@@ -142,7 +178,11 @@ impl Trial {
         let charge = |&(rule, key, hits): &(RuleIdx, u32, u32)| {
             let mut key = member::key(rule, key);
             key.b ^= u64::from(self.secrets[member]);
-            Charge::new(rule, key, hits, Mode::Enforce, 0)
+            let charge = Charge::new(rule, key, hits, Mode::Enforce, 0);
+            match self.burst {
+                Some(burst) => charge.with_limit(burst),
+                None => charge,
+            }
         };
         let mut decided: Vec<Charge> = charges.iter().map(charge).collect();
         let target = &self.world.members[member];
@@ -242,6 +282,26 @@ impl Trial {
             .programme_fault(self.world.now_ns + for_ns, Fault::Heal);
         self.history.report_delay_ns = self.history.report_delay_ns.max(PARTITION_NOTICED_NS);
         self.interrupt_replication(for_ns + REPAIR_NS);
+    }
+
+    /// Cuts `member` off, and takes it out of discovery and the load balancer. It keeps running.
+    pub fn cut_off(&mut self, member: usize) {
+        self.serving[member] = false;
+        self.world.apply(Fault::Partition { side: 1 << member });
+        self.list(member, false);
+    }
+
+    /// Undoes [`Trial::cut_off`]. The member gets requests once it has had time to catch up.
+    pub fn let_back(&mut self, member: usize) {
+        self.world.apply(Fault::Heal);
+        self.list(member, true);
+        self.run_for(REPAIR_NS);
+        self.serving[member] = true;
+    }
+
+    fn list(&mut self, member: usize, listed: bool) {
+        self.world.members[member].unlisted = !listed;
+        (0..self.serving.len()).for_each(|other| self.world.tell_peers(other));
     }
 
     /// Extends the deadline of hits that are in flight now or admitted within `for_ns`.

@@ -39,7 +39,7 @@ pub(crate) fn burst(trial: &mut Trial, member: usize, count: usize) -> usize {
 }
 
 #[track_caller]
-fn verified(trial: Trial) -> Summary {
+pub(crate) fn verified(trial: Trial) -> Summary {
     let summary = trial.finish();
     println!("{summary}");
     assert_eq!(summary.findings.first(), None);
@@ -284,4 +284,25 @@ fn a_rate_raised_by_restart_applies_from_then_on() {
 #[test]
 fn hits_that_wait_for_the_flush_survive_a_change_of_burst() {
     assert_eq!(Workload::new(6_890).run().findings.first(), None);
+}
+
+#[test]
+fn a_small_burst_holds_in_a_bucket_whose_own_is_large() {
+    for (seed, own) in (0..12).zip([7, 60, 6_000, 1_000_000].into_iter().cycle()) {
+        let rng = &mut Rng::new(seed);
+        let (members, small) = (rng.pick(&[2, 3, 5]), rng.pick(&[1, 6]));
+        let mut trial =
+            Trial::with_smaller_burst(config(members, 1, &[bucket(10, SECOND, own)]), small);
+        // Pauses, in which the bucket refills, alternate with three times the rate.
+        for _ in 0..3 {
+            trial.run_for(rng.between(SECOND, 6 * SECOND));
+            for tick in 0..60 {
+                burst(&mut trial, tick % members, 1);
+                trial.run_for(SECOND / 30);
+            }
+        }
+        println!("seed {seed}: {members} members, burst {small} of {own}");
+        let summary = verified(trial);
+        assert!(summary.admitted.abs_diff(summary.ideal) * 5 <= summary.ideal);
+    }
 }
