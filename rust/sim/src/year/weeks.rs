@@ -10,8 +10,8 @@ use crate::clock::WORLD_UNIX_NS;
 
 /// The target: how many times its value in the first week a figure may have in the last.
 pub const GROWTH_MAX: f64 = 1.2;
-/// Smaller errors count as this much. The first week's can be zero, and then has no multiple.
-const ERROR_FLOOR_PERCENT: f64 = 0.5;
+/// Errors within the default error budget count as this much, since the first week can have none.
+const ERROR_FLOOR_PERCENT: f64 = 1.0;
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct Mean {
