@@ -86,7 +86,7 @@ fn main() -> ExitCode {
         say!("{year:?}\n{}", Week::HEADING);
         let outcome = year.run(|week| say!("{week}"));
         say!("{}", outcome.to_string().trim_end());
-        return ExitCode::from(u8::from(!outcome.misses().is_empty()));
+        return ExitCode::from(u8::from(!outcome.faults().is_empty()));
     }
     let plant = match plant_named(args.plant.as_deref()) {
         Ok(plant) => plant,

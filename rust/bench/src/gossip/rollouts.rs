@@ -4,7 +4,7 @@ use gabion_node::Progress;
 use gabion_sim::config::{MS, SECOND};
 use gabion_sim::differential::{Trial, Workload};
 use gabion_sim::swarm::fixed;
-use gabion_sim::year::{Year, GROWTH_MAX};
+use gabion_sim::year::{Year, FULL_WEEK, GROWTH_MAX};
 
 use super::worlds::{roomy, world};
 use crate::report::{Bar, Figure};
@@ -121,22 +121,17 @@ pub(super) fn year() -> Vec<Figure> {
         zero("wrong answers", outcome.findings.len() as u64, "answers"),
         zero("refused for lack of capacity", outcome.refusals(), "counts"),
     ];
+    let plateau = format!("worst after week {FULL_WEEK} against it");
     for growth in outcome.growth() {
-        let name = |what| format!("year: {}, {what}", growth.name);
+        let name = |what: &str| format!("year: {}, {what}", growth.name);
+        let held = |what, ratio| Figure::barred(name(what), ratio, "x", Bar::AtMost(GROWTH_MAX));
         figures.extend([
             Figure::stated(name("first week"), growth.first, growth.unit),
             Figure::stated(name("last week"), growth.last, growth.unit),
             Figure::stated(name("worst week"), growth.worst, growth.unit),
         ]);
-        let held = |ratio| {
-            Figure::barred(
-                name("last against first"),
-                ratio,
-                "x",
-                Bar::AtMost(GROWTH_MAX),
-            )
-        };
-        figures.extend(growth.ratio.map(held));
+        figures.extend(growth.ratio.map(|ratio| held("last against first", ratio)));
+        figures.extend(growth.plateau_ratio.map(|ratio| held(&plateau, ratio)));
     }
     figures
 }

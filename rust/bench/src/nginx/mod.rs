@@ -5,6 +5,7 @@
 //! nginx, and what is compared is a turn with the same turn.
 
 mod delay;
+mod idle;
 mod instructions;
 mod keys;
 mod rates;
@@ -48,6 +49,9 @@ pub async fn run(options: &NginxOptions, report: &mut Report) {
     }
     if wanted("memory") {
         report.take("memory", delay::memory(options).await);
+    }
+    if wanted("idle-zones") {
+        report.take("idle-zones", idle::measure(options).await);
     }
     if wanted("exact") {
         report.take("exact", rates::measure_exact(options).await);

@@ -80,6 +80,11 @@ impl Server {
         Ok(servers)
     }
 
+    /// Process id of its master.
+    pub(super) fn master(&self) -> u32 {
+        self.process.id()
+    }
+
     /// Process ids of its workers.
     pub(super) fn workers(&self) -> Vec<u32> {
         procfs::children(self.process.id())

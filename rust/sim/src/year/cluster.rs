@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use gabion_node::{Progress, Tunables};
+use gabion_node::{Progress, Slot, Tunables};
 use gabion_wire::Tombstone;
 
 use super::tenants::{rules, Tenants};
@@ -37,7 +37,7 @@ const READY_WAIT_NS: u64 = 60 * SECOND;
 const START_NS: u64 = 10 * MS;
 /// Chance that a member crashes after a wave: once in ten deployments.
 const CRASH_PPM: u32 = 25_000;
-/// Table memory for each tenant: about ten times what its rows take.
+/// Table memory for each tenant, with room to spare so that no row is evicted.
 const TABLE_BYTES_PER_TENANT: usize = 2_048;
 
 pub(super) struct Cluster {
@@ -93,6 +93,7 @@ impl Cluster {
         self.next_batch_ns = self.world.now_ns;
         let mut order: Vec<usize> = (0..self.world.members()).collect();
         self.rng.shuffle(&mut order);
+        self.classify_counts(order[0]);
         for wave in order.chunks(order.len().div_ceil(WAVES)) {
             let pause_ns = self.rng.below(WAVE_PAUSE_MAX_NS);
             self.run_for(pause_ns);
@@ -116,6 +117,7 @@ impl Cluster {
         Outcome {
             weeks,
             findings: self.tenants.check(),
+            table_kib: (self.world.config.table_bytes >> 10) as f64,
             past_members: u64::from(self.world.lives) - self.world.members() as u64,
         }
     }
@@ -205,6 +207,23 @@ impl Cluster {
         self.await_ready(&[member]);
     }
 
+    /// Measures what the counts of a member are for.
+    fn classify_counts(&mut self, index: usize) {
+        let (node, mut kinds, mut cursor) = (&self.world.member(index).node, [0; 3], Some(0));
+        while let Some((counts, next)) = cursor.map(|from| node.export(from, 4_096)) {
+            for count in counts {
+                // The lowest bit of a slot's epoch marks a checkpoint. spec: bkt-2
+                kinds
+                    [Slot::of(count.epoch).map_or(0, |_| 1 + usize::from(count.epoch & 1 == 1))] +=
+                    1;
+            }
+            cursor = next;
+        }
+        for (mean, counts) in self.tally.counts.iter_mut().zip(kinds) {
+            mean.add(counts);
+        }
+    }
+
     /// Measures a member at the end of its life.
     fn weigh(&mut self, index: usize) {
         let node = &self.world.member(index).node;
@@ -213,7 +232,6 @@ impl Cluster {
         self.tally
             .memory_bytes
             .add(stats.cell_bytes + stats.spread_bytes + tombstone_bytes);
-        self.tally.cells.add(stats.cells);
         self.tally.origins.add(stats.origins);
         self.tally.tombstones.add(tombstones as u64);
         self.tally.refusals += stats.refused_full

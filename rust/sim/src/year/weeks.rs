@@ -2,16 +2,21 @@
 
 use std::fmt;
 
-use gabion_oracle::Finding;
+use gabion_oracle::{Finding, Kind};
 
 use super::tenants::RULE_NAMES;
-use super::WEEK;
+use super::DAY;
 use crate::clock::WORLD_UNIX_NS;
 
 /// The target: how many times its value in the first week a figure may have in the last.
 pub const GROWTH_MAX: f64 = 1.2;
 /// Errors within the default error budget count as this much, since the first week can have none.
 const ERROR_FLOOR_PERCENT: f64 = 1.0;
+/// The same for origins and tombstones, of which a small cluster has a few more or less by chance.
+const ENTRIES_FLOOR: f64 = 10.0;
+/// The first week in which the token bucket has used all its slots: 16 of 6.2 days. Its history
+/// grows until then. spec: bkt-2
+pub const FULL_WEEK: usize = 16;
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct Mean {
@@ -53,7 +58,7 @@ impl Answers {
 #[derive(Default)]
 pub(super) struct Tally {
     pub(super) memory_bytes: Mean,
-    pub(super) cells: Mean,
+    pub(super) counts: [Mean; 3],
     pub(super) origins: Mean,
     pub(super) tombstones: Mean,
     pub(super) catch_up_ns: Mean,
@@ -68,7 +73,7 @@ impl Tally {
         Week {
             number,
             memory_kib: self.memory_bytes.get() / 1_024.0,
-            cells: self.cells.get(),
+            counts: self.counts.map(Mean::get),
             origins: self.origins.get(),
             tombstones: self.tombstones.get(),
             catch_up_ms: self.catch_up_ns.get() / 1e6,
@@ -91,8 +96,8 @@ pub struct Week {
     pub number: u64,
     /// A member's cell store, forwarding buffers and tombstones.
     pub memory_kib: f64,
-    /// Cells that a member holds.
-    pub cells: f64,
+    /// Counts held before a deployment: of windows, of bucket slots, and bucket checkpoints.
+    pub counts: [f64; 3],
     /// Origins that a member knows.
     pub origins: f64,
     /// Tombstones that a member holds.
@@ -111,9 +116,10 @@ pub struct Week {
 
 impl Week {
     /// The column titles of a displayed week.
-    pub const HEADING: &str =
-        "week  memory KiB    cells origins tombstones  catch-up ms      KiB  \
-        admitted % (month year bucket hour)  Remaining %  refusals";
+    pub const HEADING: &str = "     store  counts held:                       catch-up:     \
+        admitted against one limiter, %: Remaining\n\
+        week   KiB windows   slots checkp. origins tombs.    ms    KiB   \
+        month    year  bucket    hour   error % refusals";
 }
 
 /// The largest of the rules' errors, in either direction.
@@ -123,23 +129,29 @@ fn worst(errors: &[f64]) -> f64 {
 
 impl fmt::Display for Week {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{:4} {:11.1} {:8.0} {:7.0} {:10.0} {:12.1} {:8.1} ",
-            self.number,
-            self.memory_kib,
-            self.cells,
-            self.origins,
-            self.tombstones,
-            self.catch_up_ms,
-            self.catch_up_kib
-        )?;
+        write!(f, "{:4} {:5.0}", self.number, self.memory_kib)?;
+        for counts in self.counts {
+            write!(f, " {counts:7.0}")?;
+        }
+        write!(f, " {:7.0} {:6.0}", self.origins, self.tombstones)?;
+        write!(f, " {:5.0} {:6.1}", self.catch_up_ms, self.catch_up_kib)?;
         for percent in self.admitted_percent {
-            write!(f, " {percent:+8.2}")?;
+            write!(f, " {percent:+7.2}")?;
         }
         let remaining = worst(&self.remaining_percent);
-        write!(f, " {remaining:12.3} {:9}", self.refusals)
+        write!(f, " {remaining:9.3} {:8}", self.refusals)
     }
+}
+
+/// What a figure is held to.
+#[derive(Clone, Copy)]
+enum Target {
+    /// Nothing. It explains another figure.
+    None,
+    /// The first week. Lower values count as this one.
+    Flat(f64),
+    /// [`FULL_WEEK`] too, since it includes the history of token buckets.
+    Plateau,
 }
 
 /// How one figure developed.
@@ -155,8 +167,12 @@ pub struct Growth {
     pub last: f64,
     /// In the week in which it was highest.
     pub worst: f64,
-    /// The last week against the first, if [`GROWTH_MAX`] applies to this figure.
+    /// The last week against the first, unless the figure only explains another.
     pub ratio: Option<f64>,
+    /// For a figure that includes bucket history: the worst week after [`FULL_WEEK`] against that
+    /// week, if the run went past it.
+    pub plateau_ratio: Option<f64>,
+    fills: bool,
 }
 
 /// The result of a run.
@@ -168,36 +184,53 @@ pub struct Outcome {
     pub findings: Vec<Finding>,
     /// Members that left or crashed.
     pub past_members: u64,
+    /// The size of each member's table.
+    pub table_kib: f64,
 }
 
 impl Outcome {
     /// Each figure in the first, the last and the worst week.
     pub fn growth(&self) -> Vec<Growth> {
-        // Figures with a floor have a target, and count as at least that floor in their ratio.
-        let of = |name, unit, floor: Option<f64>, figure: fn(&Week) -> f64| {
+        use Target::{Flat, Plateau};
+        let of = |name, unit, target, figure: &dyn Fn(&Week) -> f64| {
             let values: Vec<f64> = self.weeks.iter().map(figure).collect();
             let [first, last] = [values.first(), values.last()].map(|v| *v.unwrap_or(&f64::NAN));
+            let fills = matches!(target, Plateau);
             Growth {
                 name,
                 unit,
                 first,
                 last,
                 worst: worst(&values),
-                ratio: floor.map(|floor| last.max(floor) / first.max(floor)),
+                ratio: match target {
+                    Target::None => None,
+                    Flat(floor) => Some(last.max(floor) / first.max(floor)),
+                    Plateau => Some(last / first),
+                },
+                plateau_ratio: (fills && values.len() > FULL_WEEK)
+                    .then(|| worst(&values[FULL_WEEK..]) / values[FULL_WEEK - 1]),
+                fills,
             }
         };
-        let (size, error) = (Some(0.0), Some(ERROR_FLOOR_PERCENT));
+        let (entries, error) = (Flat(ENTRIES_FLOOR), Flat(ERROR_FLOOR_PERCENT));
         vec![
-            of("memory", "KiB", size, |w| w.memory_kib),
-            of("cells", "cells", None, |w| w.cells),
-            of("origins", "origins", None, |w| w.origins),
-            of("tombstones", "tombstones", None, |w| w.tombstones),
-            of("catch-up time", "ms", size, |w| w.catch_up_ms),
-            of("catch-up bytes", "KiB", size, |w| w.catch_up_kib),
-            of("error in admissions", "%", error, |w| {
+            of("store and table", "KiB", Plateau, &|w| {
+                w.memory_kib + self.table_kib
+            }),
+            of("store", "KiB", Plateau, &|w| w.memory_kib),
+            of("counts of windows", "counts", Target::None, &|w| {
+                w.counts[0]
+            }),
+            of("counts of slots", "counts", Target::None, &|w| w.counts[1]),
+            of("checkpoints", "counts", Target::None, &|w| w.counts[2]),
+            of("origins", "origins", entries, &|w| w.origins),
+            of("tombstones", "tombstones", entries, &|w| w.tombstones),
+            of("catch-up time", "ms", Flat(0.0), &|w| w.catch_up_ms),
+            of("catch-up bytes", "KiB", Plateau, &|w| w.catch_up_kib),
+            of("error in admissions", "%", error, &|w| {
                 worst(&w.admitted_percent)
             }),
-            of("error in Remaining", "%", error, |w| {
+            of("error in Remaining", "%", error, &|w| {
                 worst(&w.remaining_percent)
             }),
         ]
@@ -208,21 +241,25 @@ impl Outcome {
         self.weeks.iter().map(|week| week.refusals).sum()
     }
 
-    /// The targets that were missed, in words.
-    pub fn misses(&self) -> Vec<String> {
+    /// What went wrong, in words. Figures that include bucket history are held to their plateau.
+    pub fn faults(&self) -> Vec<String> {
         let grown = self.growth().into_iter().filter_map(|growth| {
-            let ratio = growth.ratio.filter(|ratio| *ratio > GROWTH_MAX)?;
-            Some(format!("{} grew {ratio:.2} x", growth.name))
+            let (ratio, week) = match growth.fills {
+                true => (growth.plateau_ratio?, FULL_WEEK),
+                false => (growth.ratio?, 1),
+            };
+            let name = growth.name;
+            (ratio > GROWTH_MAX).then(|| format!("{name} grew {ratio:.2} x after week {week}"))
         });
         let refused = self.weeks.iter().find(|week| week.refusals > 0);
         let refused = refused.map(|week| {
             let (count, number) = (self.refusals(), week.number);
             format!("{count} counts or tombstones refused, from week {number}")
         });
-        let wrong = gabion_oracle::Kind::ALL.into_iter().filter_map(|kind| {
+        let wrong = Kind::ALL.into_iter().filter_map(|kind| {
             let mut found = self.findings.iter().filter(|found| found.kind == kind);
             let first = found.next()?;
-            let day = (first.at_ns - WORLD_UNIX_NS) as f64 * 7.0 / WEEK as f64;
+            let day = (first.at_ns - WORLD_UNIX_NS) as f64 / DAY as f64;
             let (count, name) = (1 + found.count(), kind.name());
             Some(format!(
                 "{count} x {name}, first after {day:.2} days ({})",
@@ -236,17 +273,18 @@ impl Outcome {
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{} past members", self.past_members)?;
-        writeln!(f, "{:31} first week  last week worst week", "")?;
+        let titles = "first week  last week worst week last/first    plateau";
+        writeln!(f, "{:31} {titles}", "")?;
         for g in self.growth() {
             write!(f, "{:20} {:10}", g.name, g.unit)?;
             write!(f, " {:10.2} {:10.2} {:10.2}", g.first, g.last, g.worst)?;
-            match g.ratio {
-                Some(ratio) => writeln!(f, " {ratio:7.2} x")?,
-                None => writeln!(f)?,
+            for ratio in g.ratio.into_iter().chain(g.plateau_ratio) {
+                write!(f, " {ratio:8.2} x")?;
             }
+            writeln!(f)?;
         }
-        self.misses()
+        self.faults()
             .iter()
-            .try_for_each(|miss| writeln!(f, "MISSED: {miss}"))
+            .try_for_each(|fault| writeln!(f, "FAILS: {fault}"))
     }
 }

@@ -10,18 +10,18 @@ use crate::one_limiter::{burst, cluster, verified};
 const DAY: u64 = 86_400 * SECOND;
 
 #[test]
-fn thousands_of_past_members_cost_no_memory_catch_up_time_or_accuracy() {
+fn thousands_of_past_members_leave_answers_right_and_costs_flat() {
     let year = Year {
         members: 6,
-        weeks: 15,
-        deployments_per_day: 8,
-        tenants: 100,
+        weeks: 28,
+        deployments_per_day: 4,
+        tenants: 50,
         ..Year::default()
     };
     println!("{}", Week::HEADING);
     let outcome = year.run(|week| println!("{week}"));
     assert!(outcome.past_members > 4_096 + 300);
-    assert!(outcome.misses().is_empty(), "{outcome}");
+    assert!(outcome.faults().is_empty(), "{outcome}");
 }
 
 #[test]
@@ -59,9 +59,9 @@ fn a_member_that_was_cut_off_and_retired_shares_again() {
             }
         }
         trial.run_for(rng.pick(&[10, 200]) * SECOND);
-        let peer = &trial.world().member((absent + 1) % members).node;
-        println!("{} tombstones", peer.tombstones_since(0).len());
+        let retired = trial.world().member(absent).node.origin();
         trial.let_back(absent);
+        assert_ne!(trial.world().member(absent).node.origin(), retired);
         admitted += burst(&mut trial, absent, 400);
         trial.run_for(11 * SECOND);
         admitted += burst(&mut trial, (absent + 1) % members, 1_000);
