@@ -42,7 +42,7 @@ impl Default for Year {
             members: 50,
             weeks: 53,
             deployments_per_day: 1,
-            tenants: 300,
+            tenants: 100,
         }
     }
 }
