@@ -118,6 +118,7 @@ impl Cluster {
             weeks,
             findings: self.tenants.check(),
             table_kib: (self.world.config.table_bytes >> 10) as f64,
+            members: self.world.members(),
             past_members: u64::from(self.world.lives) - self.world.members() as u64,
         }
     }

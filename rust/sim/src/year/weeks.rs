@@ -12,8 +12,6 @@ use crate::clock::WORLD_UNIX_NS;
 pub const GROWTH_MAX: f64 = 1.2;
 /// Errors within the default error budget count as this much, since the first week can have none.
 const ERROR_FLOOR_PERCENT: f64 = 1.0;
-/// The same for origins and tombstones, of which a small cluster has a few more or less by chance.
-const ENTRIES_FLOOR: f64 = 10.0;
 /// The first week in which the token bucket has used all its slots: 16 of 6.2 days. Its history
 /// grows until then. spec: bkt-2
 pub const FULL_WEEK: usize = 16;
@@ -182,6 +180,8 @@ pub struct Outcome {
     pub weeks: Vec<Week>,
     /// Wrong answers, oldest first.
     pub findings: Vec<Finding>,
+    /// Members that serve between deployments.
+    pub members: usize,
     /// Members that left or crashed.
     pub past_members: u64,
     /// The size of each member's table.
@@ -212,7 +212,9 @@ impl Outcome {
                 fills,
             }
         };
-        let (entries, error) = (Flat(ENTRIES_FLOOR), Flat(ERROR_FLOOR_PERCENT));
+        // A deployment may leave an origin or a tombstone for each of its old and new members.
+        let entries = Flat(2.0 * self.members as f64);
+        let error = Flat(ERROR_FLOOR_PERCENT);
         vec![
             of("store and table", "KiB", Plateau, &|w| {
                 w.memory_kib + self.table_kib
