@@ -1,7 +1,5 @@
 //! Resident memory of many zones that get no traffic, with gossip on.
 
-use gabion_testkit::procfs;
-
 use super::server::Server;
 use super::NginxOptions;
 use crate::report::{Bar, Figure};
@@ -15,30 +13,46 @@ pub(super) async fn measure(options: &NginxOptions) -> Result<Vec<Figure>, Bench
     let location = |n| format!("location /{n} {{ gabion_limit_req zone=z{n}; empty_gif; }}\n");
     let zones: String = (0..ZONES).map(zone).collect();
     let locations: String = (0..ZONES).map(location).collect();
-    let cluster = Server::cluster(options, 2, &zones, &locations).await?;
+    let mut cluster = Server::cluster(options, 2, &zones, &locations).await?;
     let scrubbed = |status: &serde_json::Value| {
         status["gossip"]["pump_counters"]["scrub_passes"].as_u64() > Some(0)
     };
-    let server = &cluster[0];
-    server.wait_for("every zone is scrubbed", scrubbed).await?;
-    let worker = resident_mib(&server.workers())?;
-    // Pages that the two processes share count twice.
-    let all = worker + resident_mib(&[server.master()])?;
+    cluster[0]
+        .wait_for("every zone is scrubbed", scrubbed)
+        .await?;
+    // The peer would take a share of the module's pages.
+    cluster.truncate(1);
+    let workers = cluster[0].workers();
+    let all = [&workers[..], &[cluster[0].master()]].concat();
     let name = |what| format!("{ZONES} idle 5m zones, gossip on: {what}");
+    let target = Bar::AtMost(RESIDENT_MAX_MIB);
     Ok(vec![
-        Figure::stated(name("the worker"), worker, "MiB"),
         Figure::barred(
-            name("master and worker"),
-            all,
+            name("the worker's RSS"),
+            mib(&workers, "Rss:")?,
             "MiB",
-            Bar::AtMost(RESIDENT_MAX_MIB),
+            target,
         ),
+        // PSS counts a page that master and worker share once, and RSS twice.
+        Figure::barred(
+            name("PSS of all processes"),
+            mib(&all, "Pss:")?,
+            "MiB",
+            target,
+        ),
+        Figure::stated(name("RSS of all processes"), mib(&all, "Rss:")?, "MiB"),
     ])
 }
 
-fn resident_mib(pids: &[u32]) -> Result<f64, BenchError> {
-    let kib: Option<u64> = pids.iter().map(|pid| procfs::status(*pid, "VmRSS:")).sum();
-    kib.filter(|kib| *kib > 0)
-        .map(|kib| kib as f64 / 1_024.0)
-        .ok_or_else(|| BenchError::Void("a process of nginx has no VmRSS".into()))
+/// The sum of one field of `smaps_rollup` over processes.
+fn mib(pids: &[u32], field: &str) -> Result<f64, BenchError> {
+    let mut kib = 0.0;
+    for pid in pids {
+        let text = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup"))?;
+        let value = text.lines().find_map(|line| line.strip_prefix(field));
+        kib += value
+            .and_then(|value| value.split_whitespace().next()?.parse::<f64>().ok())
+            .ok_or_else(|| BenchError::Void(format!("process {pid} has no {field}")))?;
+    }
+    Ok(kib / 1_024.0)
 }
