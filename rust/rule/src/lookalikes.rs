@@ -311,7 +311,7 @@ fn method_mistake(text: &str) -> Option<(&'static str, Meant)> {
         return Some(("a wildcard", Meant::one("*")));
     }
     let is_unknown = text.bytes().all(|b| b.is_ascii_uppercase()) && !METHODS.contains(&text);
-    let near = nearest(text, METHODS.into_iter()).filter(|_| is_unknown && text.len() > 2)?;
+    let near = nearest(text, METHODS).filter(|_| is_unknown && text.len() > 2)?;
     Some(("a misspelt method", Meant::one(near)))
 }
 

@@ -2,8 +2,7 @@
 
 mod common;
 
-use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use common::{fixed, hit, key, sub, START_NS};
 use gabion_table::{Mem, RawMem, Table};
@@ -11,11 +10,11 @@ use gabion_table::{Mem, RawMem, Table};
 const PAGE_WORDS: usize = 512;
 
 /// Records the pages that are read.
-struct Watched(RawMem, RefCell<BTreeSet<usize>>);
+struct Watched(RawMem, Vec<AtomicBool>);
 
 impl Mem for Watched {
     fn load(&self, i: usize) -> u64 {
-        self.1.borrow_mut().insert(i / PAGE_WORDS);
+        self.1[i / PAGE_WORDS].store(true, Relaxed);
         self.0.load(i)
     }
 
@@ -51,14 +50,20 @@ impl Mem for Watched {
 fn a_scan_reads_the_header_of_an_unused_table_and_little_of_a_quiet_one() {
     let rules = [sub(1, fixed(100))];
     let table = Table::private(5 << 20, &rules).expect("the rule fits");
-    let watched = Watched(table.mem().clone(), RefCell::default());
+    let pages = (0..table.mem().len() / PAGE_WORDS).map(|_| AtomicBool::new(false));
+    let watched = Watched(table.mem().clone(), pages.collect());
     let watched = Table::attach(watched, &rules).expect("the same table");
     let slots = usize::try_from(table.slots()).expect("a small table");
     let scan = || {
         let mut rows = 0;
         watched.scrub(&mut 0, slots, START_NS, &mut |_| rows += 1);
         watched.rewind(0..slots, 1, START_NS, &mut |_, _| {});
-        (rows, watched.mem().1.take().len())
+        let read = watched
+            .mem()
+            .1
+            .iter()
+            .filter(|page| page.swap(false, Relaxed));
+        (rows, read.count())
     };
     assert_eq!(scan(), (0, 1));
     assert!((0..10).all(|n| hit(&table, key(n), 1, START_NS)));

@@ -184,7 +184,7 @@ impl Member {
             counters: made.counters.clone(),
             overrides: before.overrides,
             bounds: before.bounds.clone(),
-            answers: before.answers.clone(),
+            answers: before.answers,
             flags: before.flags().to_vec(),
             orders: Arc::clone(self.orders()),
             value_series: self.observe().value_series,

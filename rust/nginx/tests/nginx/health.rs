@@ -113,8 +113,11 @@ fn local_time() -> String {
     let output = Command::new("date")
         .arg("+%Y/%m/%d %H:%M:%S")
         .output()
-        .unwrap();
-    String::from_utf8(output.stdout).unwrap().trim().to_owned()
+        .expect("date runs");
+    String::from_utf8(output.stdout)
+        .expect("ASCII")
+        .trim()
+        .to_owned()
 }
 
 #[test]
