@@ -191,6 +191,8 @@ impl Pump {
             table.mark_started(now.cluster_ns);
             self.resume_renewal(table, node, now);
         }
+        // Before a renewal reads the rows: the debt of a reset key must not become a checkpoint.
+        self.resets.extend(node.take_reset_keys());
         if self.is_warm && node.is_retired() {
             self.renew(table, node, now);
         }
@@ -198,7 +200,6 @@ impl Pump {
         self.shares.turn(table, node, now);
         self.rewind.observe(now, self.scrub.rows_total);
         let begun = self.begin_epochs(table, node, now);
-        self.resets.extend(node.take_reset_keys());
         let dirty_rows = self.drain(table, node, now);
         if self.is_warm {
             self.rebuild_reset_rows(table, node, now);

@@ -3,7 +3,7 @@
 
 use std::net::SocketAddr;
 
-use gabion_admit::{Outcome, Pacing, Plan};
+use gabion_admit::{GcraPlan, Outcome, Pacing, Plan};
 use gabion_node::{Config, Effect, Input, LimiterSpec, Node, Now, Tunables as NodeTunables};
 use gabion_pump::{Pump, Tunables, Turn};
 use gabion_rule::{Algorithm, CounterIdentity, Key, Mode, Pace, Sliding};
@@ -560,4 +560,24 @@ fn a_new_leader_keeps_the_row_of_a_reset_key_until_it_has_the_counts_again() {
         pair.step();
         assert_eq!(pair.members[0].used(1), 14);
     }
+}
+
+// spec: rep-25, ord-14
+#[test]
+fn a_member_that_returns_to_its_retirement_and_a_reset_does_not_undo_the_reset() {
+    let mut rules = rules(30, HOUR, HOUR, 100);
+    rules[0].plan = Plan::Gcra(GcraPlan::new(1, HOUR, 30, 32 * HOUR).with_lineage(Some(7)));
+    let mut pair = Pair::new(&rules);
+    assert!(pair.members[0].hit(1, 4) && pair.members[1].hit(1, 3));
+    pair.run(SECOND);
+    let now = pair.members[1].now();
+    pair.members[1]
+        .node
+        .reset_keys(&[(0, key(1))], now)
+        .unwrap();
+    retire_first(&mut pair);
+    assert_eq!(pair.members.each_ref().map(|member| member.used(1)), [0; 2]);
+    assert!(pair.members[0].hit(1, 5));
+    pair.run(SECOND);
+    assert_eq!(pair.members.each_ref().map(|member| member.used(1)), [5; 2]);
 }

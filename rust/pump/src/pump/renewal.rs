@@ -57,6 +57,7 @@ impl Pump {
         node: &mut Node,
         now: Now,
     ) -> bool {
+        self.rebuild_reset_rows(table, node, now);
         let (mut cursor, mut rows) = (0, Vec::new());
         let mut left = usize::try_from(self.scrub.rows_total).unwrap_or(usize::MAX);
         while left > 0 {
