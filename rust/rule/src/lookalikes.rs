@@ -138,6 +138,9 @@ fn warning(key: &[u8], text: &[u8], position: Position) -> Option<NoticeKind> {
                 ([_], _) if subject == Subject::Method => {
                     format!("write {:?}", value.to_ascii_uppercase())
                 }
+                (all, _) if subject == Subject::Status => {
+                    format!("count responses with charge: {{after: response, status: {all:?}}}")
+                }
                 (all, _) => format!("use a condition instead: only_if: [{{{key}: {all:?}}}]"),
             }
         }
@@ -197,6 +200,11 @@ fn mistake(subject: Subject, text: &str, position: Position) -> Option<(&'static
     if text.len() > 1 && text.starts_with('!') {
         let advice = "remove the ! and swap only_if and except_if";
         return Some(("a negation", Meant::Advice(advice)));
+    }
+    if text.starts_with("preset:") && Notation::parse(subject, text).is_none() {
+        let advice =
+            "write preset:private, preset:loopback, preset:link-local or preset:cloudflare";
+        return Some(("a preset of networks", Meant::Advice(advice)));
     }
     if is_regex(text) {
         let advice = "write a list of patterns, in which * stands for any text";
@@ -259,6 +267,7 @@ fn regex_as_patterns(text: &str) -> Option<Vec<String>> {
         let on_path = text.starts_with('/');
         text = text.replace(segment, if on_path { "{id}" } else { "*" });
     }
+    text = text.replace(":{id}}", "}"); // `{name:[0-9]+}`
     for (from, to) in [(".*", "*"), (".+", "*"), ("\\.", "."), ("\\/", "/")] {
         text = text.replace(from, to);
     }
@@ -310,13 +319,20 @@ fn method_mistake(text: &str) -> Option<(&'static str, Meant)> {
     if ["any", "all"].contains(&&*text.to_ascii_lowercase()) {
         return Some(("a wildcard", Meant::one("*")));
     }
+    if text.contains('*') && text.bytes().any(|b| b.is_ascii_lowercase()) {
+        return Some((
+            "a method that is not in capitals",
+            Meant::one(text.to_ascii_uppercase()),
+        ));
+    }
     let is_unknown = text.bytes().all(|b| b.is_ascii_uppercase()) && !METHODS.contains(&text);
     let near = nearest(text, METHODS).filter(|_| is_unknown && text.len() > 2)?;
     Some(("a misspelt method", Meant::one(near)))
 }
 
 fn status_mistake(text: &str) -> Option<(&'static str, Meant)> {
-    let is_glob = text.bytes().all(|b| b.is_ascii_digit() || b == b'*');
+    let digits = text.bytes().filter(u8::is_ascii_digit).count();
+    let is_glob = digits <= 3 && text.bytes().all(|b| b.is_ascii_digit() || b == b'*');
     let is_name = !text.bytes().any(|b| b.is_ascii_digit());
     if is_glob || is_name || Notation::parse(Subject::Status, text).is_some() {
         return None;

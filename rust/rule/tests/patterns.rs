@@ -122,7 +122,10 @@ fn a_capture_may_stand_beside_placeholders() {
 }
 
 /// A condition, and how the warning about it ends.
-const CONDITIONS: [(&str, &str); 26] = [
+const CONDITIONS: [(&str, &str); 29] = [
+    ("path: '/users/{user:[0-9]+}'", r#"write "/users/{user}""#),
+    ("peer: preset:privat", "or preset:cloudflare"),
+    ("method: 'p*'", r#"write "P*""#),
     ("plan: “free”", r#"write "free""#),
     ("method: 'POST|PUT'", r#"write ["POST", "PUT"]"#),
     ("method: 'POST, PUT'", r#"write ["POST", "PUT"]"#),
@@ -152,7 +155,11 @@ const CONDITIONS: [(&str, &str); 26] = [
 ];
 
 /// Other settings, and how the warning about each ends.
-const SETTINGS: [(&str, &str); 13] = [
+const SETTINGS: [(&str, &str); 14] = [
+    (
+        "charge: {after: response, status: '4040'}",
+        "rising range (400-499)",
+    ),
     ("descriptors: [{key: ｕser\u{200b}}]", r#"write "user""#),
     (
         "charge: {after: response, status: '401,403'}",

@@ -141,10 +141,13 @@ fn policy(
         .iter()
         .all(|rule| rule.mode == gabion::rule::Mode::Disabled)
     {
-        let remedy = no_rules_remedy(has_reference);
-        notices.push(format!(
-            "{WARNING}there are no rules, so every request is admitted; {remedy}"
-        ));
+        notices.push(match policy.rules.is_empty() {
+            true => format!(
+                "{WARNING}there are no rules, so every request is admitted; {}",
+                no_rules_remedy(has_reference)
+            ),
+            false => format!("{WARNING}every rule is disabled, so every request is admitted"),
+        });
     }
     (policy, watched)
 }

@@ -27,6 +27,9 @@ use crate::settings::Settings;
 use crate::shared::Shared;
 use crate::zone::{Kept, Zone};
 
+const NO_RULES: &str = "there are no rules, so every request is admitted. An nginx that starts \
+                        without any does not gossip, and cannot keep counts for its peers";
+
 /// A zone in memory that workers share.
 pub(super) type SharedZone = Zone<RawMem>;
 
@@ -216,6 +219,9 @@ fn build(
                 .carry_over(catalogs, hasher.as_ref(), monotonic_ns())
         })
     });
+    if catalog.rules.is_empty() && settings.bind.is_some() {
+        log::say(log::WARN, NO_RULES);
+    }
     settings.size_tunables(&catalog);
     let compiled = catalog.rules.iter().map(|bound| compiled(cf, bound));
     let compiled = compiled.collect::<Result<Vec<_>, _>>()?;

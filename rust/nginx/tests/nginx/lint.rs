@@ -132,3 +132,9 @@ fn a_pattern_that_cannot_match_is_a_warning() {
     let warns = |line: &str| line.contains("[warn]") && line.contains("^/users/");
     assert!(taken && said.lines().any(warns), "{said}");
 }
+
+#[test]
+fn gossip_without_a_rule_is_reported() {
+    expect(GOSSIP, "there are no rules");
+    expect("", "");
+}
