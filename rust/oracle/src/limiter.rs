@@ -138,21 +138,8 @@ impl Rule {
         if !self.is_token_bucket() {
             return self.used(log, now_ns, Estimate::Lowest);
         }
-        let begun = || {
-            self.changes
-                .iter()
-                .filter(|(during, _)| during.start <= now_ns)
-        };
-        let resolution_ns = begun()
-            .map(|(_, new)| new.resolution_ns())
-            .fold(self.initial.resolution_ns(), f64::max);
-        let backdate = |&(at_ns, hits): &(u64, u32)| {
-            let first =
-                log.partition_point(|(ns, _)| at_ns.saturating_sub(*ns) as f64 > resolution_ns);
-            (log[first].0, hits)
-        };
-        let dated: Vec<_> = log.iter().map(backdate).collect();
-        let Some((during, _)) = begun().next_back() else {
+        let dated = self.backdated(log, now_ns);
+        let Some((during, _)) = self.changes_begun(now_ns).next_back() else {
             return self.used(&dated, now_ns, Estimate::Lowest);
         };
         let position = |ns| log.partition_point(|(at_ns, _)| *at_ns <= ns);
@@ -164,6 +151,28 @@ impl Rule {
         let carried = earlier.min(self.limit(during.clone(), Estimate::Lowest));
         let later = self.used(&dated[position(during.end)..], now_ns, Estimate::Lowest);
         later.max(carried - self.refill(during.start, now_ns, Estimate::Lowest))
+    }
+
+    /// `log` with each hit of a bucket dated at the earliest one within its resolution.
+    pub(crate) fn backdated(&self, log: &[(u64, u32)], now_ns: u64) -> Vec<(u64, u32)> {
+        if !self.is_token_bucket() {
+            return log.to_vec();
+        }
+        let resolution_ns = self
+            .changes_begun(now_ns)
+            .map(|(_, new)| new.resolution_ns())
+            .fold(self.initial.resolution_ns(), f64::max);
+        let backdate = |&(at_ns, hits): &(u64, u32)| {
+            let first =
+                log.partition_point(|(ns, _)| at_ns.saturating_sub(*ns) as f64 > resolution_ns);
+            (log[first].0, hits)
+        };
+        log.iter().map(backdate).collect()
+    }
+
+    fn changes_begun(&self, now_ns: u64) -> impl DoubleEndedIterator<Item = &(Range<u64>, Policy)> {
+        let changes = self.changes.iter();
+        changes.filter(move |(during, _)| during.start <= now_ns)
     }
 
     /// For the time of each hit, newest first: tokens taken since, less tokens added since.
