@@ -1,6 +1,7 @@
 """Upgrades two gabiond and two nginx members one by one, under load, and checks every counter.
 
-Usage: rolling_upgrade.py OLD NEW, two directories with gabiond and libgabion_nginx.so.
+Usage: rolling_upgrade.py OLD NEW [--from-0.1.0]
+OLD and NEW are directories with gabiond and libgabion_nginx.so.
 
 A ledger records every admitted request. At each stage, every member spends most of a new key's
 limit under each algorithm, and then every member must agree with the ledger on all keys so far.
@@ -27,7 +28,8 @@ LIMIT = 200
 SPENT = 130
 TIMEOUT_S = 90
 START = time.time()
-# The old release replicates a bucket as one total per epoch of 2^n ms, and a member that first
+FROM_0_1_0 = sys.argv[3:] == ["--from-0.1.0"]
+# Release 0.1.0 replicates a bucket as one total per epoch of 2^n ms, and a member that first
 # sees a total dates its hits to the epoch's start. An epoch that began recently keeps that small.
 EPOCH_S = min(((1 << n) / 1000 for n in range(20, 35)), key=lambda s: (START % s + 120) / s)
 WEEK_S = 7 * 86_400
@@ -139,6 +141,7 @@ class Nginx(Member):
             words = " ".join(f"{name}={value}" for name, value in options.items())
             rules += f"gabion_limit_rule {rule} {rule}:$arg_k domain=edge {words};\n"
             locations += f"location /{rule} {{ gabion_limit {rule}; empty_gif; }}\n"
+        probe = "" if FROM_0_1_0 and not self.is_new else "ready"
         kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
         (self.directory / "nginx.conf").write_text(f"""
             load_module "{build}/libgabion_nginx.so";
@@ -150,7 +153,7 @@ class Nginx(Member):
                 gabion_auth_key_file ../keys; gabion_peers {" ".join(peers)};
                 server {{
                     listen 127.0.0.1:{self.port}; {locations}
-                    location /healthcheck {{ gabion_status {"ready" if self.is_new else ""}; }}
+                    location /healthcheck {{ gabion_status {probe}; }}
                 }}
             }}""")
         nginx = os.environ.get("NGINX_BINARY", "nginx")
@@ -182,7 +185,7 @@ class Counter:
         missing = min(self.admitted, LIMIT) - (LIMIT - remaining)
         assert missing >= 0, f"{member} counts {-missing} hits too many for {self}"
         if self.rule == "bucket":
-            missing -= refill(self.created if member.is_new else START - START % EPOCH_S)
+            missing -= refill(START - START % EPOCH_S if FROM_0_1_0 else self.created)
         return max(missing, 0)
 
 
@@ -281,6 +284,6 @@ def main(old: Path, new: Path) -> None:
 
 
 if __name__ == "__main__":
-    if len(sys.argv) != 3:
+    if len(sys.argv) != 3 + FROM_0_1_0:
         sys.exit(__doc__)
     main(Path(sys.argv[1]).resolve(), Path(sys.argv[2]).resolve())

@@ -1,0 +1,46 @@
+# Builds of earlier releases, for the upgrade tests. Source it after tools/lib, and after the debug
+# build of this tree. Each release is built from git history once and kept in target/previous.
+# shellcheck shell=bash
+
+NGINX_BINARY="${NGINX_BINARY:-$(type -P nginx)}"
+export NGINX_BINARY
+
+# build_release COMMIT DIRECTORY
+# Cargo gives the crates of both trees the same file names, so they cannot share a target
+# directory. The release gets its own, with a copy of the compiled third-party crates.
+build_release() {
+    git cat-file -e "$1^{commit}" ||
+        die "commit $1 is not in this clone; run: git fetch --unshallow"
+    say "building release ${1:0:7}"
+    local work="$TARGET/previous/work"
+    rm -rf "$work"
+    mkdir -p "$work/target/debug" "$work/done"
+    git archive "$1" | tar -x -C "$work"
+    ln -s "$CACHE" "$work/.cache"
+    (
+        cd "$TARGET/debug" || exit
+        find .fingerprint build deps -mindepth 1 -maxdepth 1 ! -name '*gabion*' \
+            \( -type d -o -name 'lib*' \) \
+            -exec cp -a --reflink=auto --parents -t "$work/target/debug" {} +
+        cd "$work" || exit
+        export CARGO_TARGET_DIR="$work/target" CARGO_PROFILE_DEV_DEBUG=false
+        ./tools/nginx-module build --dev
+        # In 0.1.0, that builds only the module.
+        [ -f target/debug/gabiond ] || cargo build --workspace --locked --bin gabiond
+    )
+    mv "$work"/target/debug/{gabiond,libgabion_nginx.so} "$work/done"
+    mv -T "$work/done" "$2"
+    rm -rf "$work"
+}
+
+# need_release first|second: sets RELEASE_BUILD to a directory with its gabiond and nginx module.
+need_release() {
+    local commit
+    case "$1" in
+        first) commit=bc2c1f8ebf4b0e8cfa91cd8ffcd403f8699646b2 ;; # 0.1.0
+        second) commit=b706ed4d59b5407255b2a4aae6376f9b44479cd5 ;;
+        *) die "there is no $1 release" ;;
+    esac
+    RELEASE_BUILD="$TARGET/previous/$commit-$("$NGINX_BINARY" -V 2>&1 | cksum | cut -d ' ' -f 1)"
+    [ -d "$RELEASE_BUILD" ] || build_release "$commit" "$RELEASE_BUILD"
+}
