@@ -1,0 +1,77 @@
+//! An oracle for operations: two nginx and two gabiond behind Envoy go through reloads, resets,
+//! restarts and upgrades, and every answer is compared with a textbook limiter's.
+//! `docs/dev/operations-test.md` describes the steps and variables.
+#![allow(clippy::unwrap_used)] // helpers of tests
+
+mod background;
+mod client;
+mod cluster;
+mod config;
+mod control_plane;
+mod ledger;
+mod plan;
+mod policy;
+mod run;
+
+use std::path::Path;
+
+use cluster::{Build, Release};
+use gabion_envoy_e2e::doors::Programs;
+use plan::{Plan, Random};
+use run::Run;
+
+fn number(variable: &str, default: u64) -> u64 {
+    std::env::var(variable).map_or(default, |text| text.parse().expect(variable))
+}
+
+/// Runs the plan in `OPERATIONS_PLAN`, or else the one that `draw` makes of the seed.
+fn check(tenants: u64, from: Release, draw: fn(&mut Random) -> String) {
+    let programs = Programs::find().unwrap();
+    let seed = number("OPERATIONS_SEED", 1);
+    let text = std::env::var("OPERATIONS_PLAN").unwrap_or_else(|_| draw(&mut Random(seed)));
+    let plan: Plan = text.parse().unwrap();
+    let earlier = |variable: &str| {
+        let hint = format!("{variable} is not set: run ./tools/operations-test");
+        Build::in_directory(from, Path::new(&std::env::var_os(variable).expect(&hint)))
+    };
+    let first = match from {
+        Release::First => earlier("OPERATIONS_FIRST_RELEASE"),
+        Release::Second => earlier("OPERATIONS_SECOND_RELEASE"),
+        Release::Current => Build::current(&programs),
+    };
+    let tenants = number("OPERATIONS_TENANTS", tenants);
+    println!("OPERATIONS_SEED={seed} OPERATIONS_TENANTS={tenants} OPERATIONS_PLAN='{text}'");
+    let mut run = Run::start(programs, &first, tenants, seed).unwrap();
+    if let Err(error) = run.follow(&plan) {
+        let history = run.describe_failure();
+        panic!("{history}\nOPERATIONS_SEED={seed} OPERATIONS_PLAN='{text}'\nFAILED: {error}");
+    }
+}
+
+#[test]
+fn operations_leave_every_count_as_an_ideal_limiter_has_it() {
+    check(200, Release::Current, plan::everything);
+}
+
+/// Runs that take minutes or need earlier releases; `tools/operations-test` starts them.
+mod full_run {
+    use super::{check, plan, Release};
+
+    #[test]
+    #[ignore = "run by tools/operations-test"]
+    fn with_50_000_tenants() {
+        check(50_000, Release::Current, plan::at_scale);
+    }
+
+    #[test]
+    #[ignore = "run by tools/operations-test"]
+    fn from_the_first_release() {
+        check(200, Release::First, plan::upgrade);
+    }
+
+    #[test]
+    #[ignore = "run by tools/operations-test"]
+    fn from_the_second_release() {
+        check(200, Release::Second, plan::upgrade);
+    }
+}
