@@ -14,7 +14,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          fetch-depth: 0 # tools/upgrade-test builds the previous release
+          fetch-depth: 0 # tools/upgrade-test builds the earlier releases
       - uses: ./.github/setup
       - run: ./tools/test
       - run: ./tools/upgrade-test
