@@ -47,6 +47,7 @@ pub use incarnation::dated_incarnation;
 pub use limits::{Fanout, Tunables};
 pub use membership::differences::Differences;
 pub use membership::standing::Standing;
+pub use node::bases::Base;
 pub use node::Node;
 pub use registers::{OrderError, Reach};
 pub use replication::catch_up::Progress;

@@ -3,6 +3,7 @@
 //! Membership, replication, repair and forwarding each keep their own state, per link too, and
 //! learn of changes to links through [`LinkEvent`]. None of them sees the node.
 
+pub(crate) mod bases;
 mod counts;
 mod orders;
 mod receive;
@@ -19,6 +20,7 @@ use crate::context::Context;
 use crate::flows::Flows;
 use crate::forwarding::Forwarding;
 use crate::membership::{LinkEvent, Membership};
+use crate::node::bases::Bases;
 use crate::node::timers::Timers;
 use crate::registers::Registers;
 use crate::repair::Repairer;
@@ -41,6 +43,7 @@ pub struct Node {
     timers: Timers,
     /// The ack delay as configured; the one in the context follows the rounds.
     ack_delay_ns: u64,
+    bases: Bases,
     restoring: bool,
     handing_over: bool,
     /// Monotonic time at which this node was made.
@@ -75,6 +78,7 @@ impl Node {
             stalls: Stalls::default(),
             timers: Timers::default(),
             ack_delay_ns: cx.t.ack_delay_ns,
+            bases: Bases::default(),
             restoring: false,
             handing_over: false,
             started_ns: now_ns,

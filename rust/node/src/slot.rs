@@ -88,7 +88,7 @@ impl Slot {
     }
 
     /// The epoch number of its hits; that of its checkpoints is one more.
-    pub(crate) fn epoch(self) -> u64 {
+    pub fn epoch(self) -> u64 {
         let midpoint = ((self.start_ns + self.width_ns / 2) / UNIT_NS) & MIDPOINT_MASK;
         1 << MARK_BIT | midpoint << MIDPOINT_SHIFT | u64::from(self.rate) << 1
     }

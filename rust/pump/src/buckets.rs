@@ -149,21 +149,53 @@ impl Buckets {
         raised
     }
 
-    /// Replays a key whose row was freed. Its announced hits become the base of the next row.
-    pub(crate) fn rebuild<T: Counters + ?Sized>(
+    /// The current slot's epoch and base for a reset key. Unless its row `holds_own` hits, all that
+    /// were announced become the base.
+    pub(crate) fn rebase<T: ?Sized>(
         &mut self,
-        m: &mut Member<'_, T>,
+        m: &Member<'_, T>,
         rule: RuleIdx,
         key: Key,
-    ) {
-        let Some(bucket) = self.rules.get(&rule) else {
-            return;
-        };
-        let slot = bucket.series.at(m.now.cluster_ns);
-        if let Some((known, _)) = m.node.own_hits(rule, key, slot) {
+        holds_own: bool,
+    ) -> Option<(u64, u32)> {
+        let slot = self.rules.get(&rule)?.series.at(m.now.cluster_ns);
+        if let (false, Some((known, _))) = (holds_own, m.node.own_hits(rule, key, slot)) {
             self.bases.set(rule, slot.start_ns, key, known);
         }
-        self.replay(m, rule, key, false);
+        Some((slot.epoch(), self.bases.get(rule, slot.start_ns, key)))
+    }
+
+    /// Takes an earlier pump's base, if that wrote the same slots.
+    pub(crate) fn restore_base(&mut self, rule: RuleIdx, key: Key, slot: Slot, count: u32) {
+        let is_ours = self
+            .rules
+            .get(&rule)
+            .is_some_and(|bucket| bucket.series.at(slot.start_ns) == slot);
+        if is_ours && count > self.bases.get(rule, slot.start_ns, key) {
+            self.bases.set(rule, slot.start_ns, key, count);
+        }
+    }
+
+    /// The hits that a key owes by its history; `None` if that was written under other settings.
+    pub(crate) fn owed<T: ?Sized>(
+        &mut self,
+        m: &Member<'_, T>,
+        rule: RuleIdx,
+        key: Key,
+    ) -> Option<u64> {
+        let (Bucket { plan, series, .. }, now_ns) = (*self.rules.get(&rule)?, m.now.cluster_ns);
+        self.gather(m.node, rule, key, series.at(now_ns), now_ns);
+        let ours = self
+            .history
+            .iter()
+            .all(|(slot, _)| series.at(slot.start_ns) == *slot);
+        let debt = Replay {
+            plan: &plan,
+            now_ns,
+        }
+        .run(self.history.iter())
+        .debt_ticks();
+        ours.then(|| debt.div_ceil(1 << plan.tick_shift()))
     }
 
     /// Raises a row to the debt that its history gives. With `own_row`, debt that only the row

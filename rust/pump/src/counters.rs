@@ -87,6 +87,25 @@ pub trait Counters {
         true
     }
 
+    /// Exports one key's row, and returns what it has used; `None` when it has none.
+    fn export_key(
+        &self,
+        _rule: RuleIdx,
+        _key: Key,
+        _now_ns: u64,
+        _f: &mut dyn FnMut(DirtyRow),
+    ) -> Option<u64> {
+        None
+    }
+
+    /// The number that `set_rebuilds` last recorded.
+    fn rebuilds(&self) -> u64 {
+        0
+    }
+
+    /// Records how often rows of reset keys have been rebuilt.
+    fn set_rebuilds(&self, _rebuilds: u64) {}
+
     /// Adjusts the given slots of each table after a backward clock step: [`Table::rewind`].
     fn rewind(
         &self,
@@ -133,6 +152,17 @@ macro_rules! delegate_by_rule {
             Table::merge_level(table, rule, key, debt, now_ns)
         }
 
+        fn export_key(
+            &self,
+            rule: RuleIdx,
+            key: Key,
+            now_ns: u64,
+            f: &mut dyn FnMut(DirtyRow),
+        ) -> Option<u64> {
+            let (table, within) = $route(self, rule)?;
+            Table::export_key(table, within, key, now_ns, &mut |row| f(DirtyRow { rule, ..row }))
+        }
+
         fn clear_key(&self, rule: RuleIdx, key: Key) -> bool {
             $route(self, rule).is_none_or(|(table, rule)| {
                 Table::forget_legacy(table, rule, key);
@@ -176,6 +206,14 @@ impl<M: Mem> Counters for Table<M> {
 
     fn set_legacy_peers(&self, present: bool) {
         Table::set_legacy_peers(self, present);
+    }
+
+    fn rebuilds(&self) -> u64 {
+        Table::rebuilds(self)
+    }
+
+    fn set_rebuilds(&self, rebuilds: u64) {
+        Table::set_rebuilds(self, rebuilds);
     }
 
     fn renewal(&self) -> Option<Renewal> {
@@ -327,6 +365,20 @@ impl<M: Mem> Counters for Joined<M> {
         self.parts
             .iter()
             .for_each(|p| p.table.set_legacy_peers(present));
+    }
+
+    fn rebuilds(&self) -> u64 {
+        self.parts
+            .iter()
+            .map(|p| p.table.rebuilds())
+            .min()
+            .unwrap_or(0)
+    }
+
+    fn set_rebuilds(&self, rebuilds: u64) {
+        self.parts
+            .iter()
+            .for_each(|p| p.table.set_rebuilds(rebuilds));
     }
 
     /// Tables differ if one was copied during a renewal. The older record repeats it.

@@ -2,6 +2,7 @@
 
 mod inward;
 mod renewal;
+mod resets;
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -119,6 +120,8 @@ pub struct Pump {
     resets: BTreeSet<(RuleIdx, Key)>,
     /// The node has had the time to learn the counts that a row is rebuilt from. spec: ord-13
     is_warm: bool,
+    /// [`Counters::rebuilds`] at the first turn.
+    inherited_rebuilds: u64,
     seen: Seen,
     early: Early,
     handed_on: VecDeque<Effect>,
@@ -162,6 +165,7 @@ impl Pump {
             rewind: Rewind::default(),
             resets: BTreeSet::new(),
             is_warm: false,
+            inherited_rebuilds: 0,
             bases: Bases::new(tunables.bases_max),
             seen: Seen::default(),
             early: Early::new(tunables.early_max),
@@ -190,7 +194,9 @@ impl Pump {
             self.prepare(node);
             table.mark_started(now.cluster_ns);
             self.resume_renewal(table, node, now);
+            self.inherited_rebuilds = table.rebuilds();
         }
+        self.restore_bases(table, node, now);
         // Before a renewal reads the rows: the debt of a reset key must not become a checkpoint.
         self.resets.extend(node.take_reset_keys());
         if self.is_warm && node.is_retired() {
@@ -279,31 +285,6 @@ impl Pump {
         let count = rows.len();
         self.rows = rows;
         count
-    }
-
-    /// Replaces the rows of reset keys by what counts after the reset. spec: ord-13
-    fn rebuild_reset_rows<T: Counters + ?Sized>(&mut self, table: &T, node: &mut Node, now: Now) {
-        // Twice during an upgrade: a request may copy debt from a legacy row until it is gone.
-        for &(rule, key) in self.resets.iter().filter(|_| node.has_legacy_peer()) {
-            table.clear_key(rule, key);
-        }
-        for (rule, key) in std::mem::take(&mut self.resets) {
-            let Some(plan) = self.rules.get(usize::from(rule)) else {
-                continue;
-            };
-            if !table.clear_key(rule, key) {
-                self.resets.insert((rule, key));
-                continue;
-            }
-            for epoch in plan.live(now.cluster_ns) {
-                if let own @ 1.. = node.own_count(rule, key, epoch) {
-                    self.bases.set(rule, epoch, key, own);
-                }
-            }
-            self.claim(table, node, now, rule, key);
-            self.buckets
-                .rebuild(&mut Member { table, node, now }, rule, key);
-        }
     }
 
     /// After a backward clock step, rebuilds a slice of the rows from the node. spec: pmp-14

@@ -1,14 +1,15 @@
 //! The pump between a real table and real nodes.
 #![allow(clippy::unwrap_used)] // helpers of tests
 
+mod operations;
+
 use std::net::SocketAddr;
 
-use gabion_admit::{GcraPlan, Outcome, Pacing, Plan};
+use gabion_admit::{Outcome, Plan};
 use gabion_node::{Config, Effect, Input, LimiterSpec, Node, Now, Tunables as NodeTunables};
 use gabion_pump::{Pump, Tunables, Turn};
-use gabion_rule::{Algorithm, CounterIdentity, Key, Mode, Pace, Sliding};
+use gabion_rule::{Algorithm, CounterIdentity, Key, Mode, Sliding};
 use gabion_table::{Charge, RawMem, SubSpec, Table};
-use gabion_wire::{Retirement, Tombstone};
 
 const SECOND: u64 = 1_000_000_000;
 const MS: u64 = 1_000_000;
@@ -467,117 +468,4 @@ fn after_a_clock_was_set_back_no_hit_is_announced_twice() {
         member.pump.stats().shrunk_counts > 0,
         "the row was started again"
     );
-}
-
-/// Has the second member retire the first, whose counts it holds.
-fn retire_first(pair: &mut Pair) {
-    let retirement = Tombstone::Retirement(Retirement {
-        origin: pair.members[0].node.origin(),
-        at_ms: pair.members[1].at_ns / MS,
-        until_ms: u64::MAX,
-    });
-    pair.members[1].node.merge_tombstones(&[retirement]);
-    pair.run(3 * SECOND);
-}
-
-// spec: rep-25
-#[test]
-fn a_retired_member_counts_each_hit_once_also_under_its_next_leader() {
-    let mut pair = Pair::new(&rules(1_000, 4 * HOUR, HOUR, 1_000));
-    let mut hits = 0;
-    for round in 0..4 {
-        for member in &pair.members {
-            assert!((0..200).all(|n| member.hit(n, 10)));
-        }
-        hits += 20;
-        pair.run(SECOND);
-        let before = pair.members[0].node.origin();
-        if round % 2 == 0 {
-            retire_first(&mut pair);
-        } else {
-            pair.members[0].new_leader(1 + round);
-            pair.introduce();
-            pair.run(3 * SECOND);
-        }
-        assert_eq!(pair.members[0].node.origin() == before, round % 2 == 1);
-        for member in &pair.members {
-            assert!((0..200).all(|n| member.used(n) == hits), "round {round}");
-        }
-    }
-}
-
-// spec: rep-25
-#[test]
-fn a_retired_strict_member_keeps_its_share_and_what_it_has_used() {
-    let mut rules = rules(100, HOUR, HOUR, 100);
-    let pace = Pace::Strict {
-        members: 2,
-        place: Some(0),
-    };
-    rules[0].plan = rules[0].plan.paced(Pacing::of(pace));
-    let mut pair = Pair::new(&rules);
-    assert!(!pair.members[0].hit(1, 1), "it started in this window");
-    pair.members
-        .iter_mut()
-        .for_each(|member| member.at_ns += HOUR);
-    pair.run(3 * SECOND);
-    assert!(pair.members[0].hit(1, 40));
-    pair.run(SECOND);
-    retire_first(&mut pair);
-    assert!(pair.members[0].hit(1, 10) && !pair.members[0].hit(1, 1));
-    pair.run(SECOND);
-    assert!(pair.members[1].hit(1, 50));
-}
-
-// spec: pmp-15
-#[test]
-fn a_local_rule_is_not_announced() {
-    let mut rules = rules(10, HOUR, HOUR, 100);
-    rules[0].identity = gabion_pump::LOCAL;
-    let mut pair = Pair::new(&rules);
-    assert!(pair.members[0].hit(1, 10));
-    pair.run(SECOND);
-    assert_eq!((pair.members[0].own(1), pair.members[1].used(1)), (0, 0));
-}
-
-// spec: ord-13
-#[test]
-fn a_new_leader_keeps_the_row_of_a_reset_key_until_it_has_the_counts_again() {
-    let mut pair = Pair::new(&rules(100, HOUR, HOUR, 100));
-    assert!(pair.members[1].hit(1, 30));
-    pair.run(SECOND);
-    let now = pair.members[0].now();
-    pair.members[0]
-        .node
-        .reset_keys(&[(0, key(1))], now)
-        .unwrap();
-    pair.run(SECOND);
-    assert!(pair.members[0].hit(1, 9) && pair.members[1].hit(1, 5));
-    pair.run(SECOND);
-    pair.members[0].new_leader(2);
-    pair.introduce();
-    for _ in 0..3_000 {
-        pair.step();
-        assert_eq!(pair.members[0].used(1), 14);
-    }
-}
-
-// spec: rep-25, ord-14
-#[test]
-fn a_member_that_returns_to_its_retirement_and_a_reset_does_not_undo_the_reset() {
-    let mut rules = rules(30, HOUR, HOUR, 100);
-    rules[0].plan = Plan::Gcra(GcraPlan::new(1, HOUR, 30, 32 * HOUR).with_lineage(Some(7)));
-    let mut pair = Pair::new(&rules);
-    assert!(pair.members[0].hit(1, 4) && pair.members[1].hit(1, 3));
-    pair.run(SECOND);
-    let now = pair.members[1].now();
-    pair.members[1]
-        .node
-        .reset_keys(&[(0, key(1))], now)
-        .unwrap();
-    retire_first(&mut pair);
-    assert_eq!(pair.members.each_ref().map(|member| member.used(1)), [0; 2]);
-    assert!(pair.members[0].hit(1, 5));
-    pair.run(SECOND);
-    assert_eq!(pair.members.each_ref().map(|member| member.used(1)), [5; 2]);
 }

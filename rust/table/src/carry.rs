@@ -88,6 +88,7 @@ impl<M: Mem> Table<M> {
         });
         self.inherit_shares(old);
         self.set_renewal(old.renewal());
+        self.set_rebuilds(old.rebuilds());
     }
 
     /// Goes on with the statistics of `old`, so that what a scrape shows only grows. To be called

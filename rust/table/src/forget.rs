@@ -2,11 +2,11 @@
 
 use gabion_rule::{Key, RuleIdx};
 
-use crate::layout::Sub;
+use crate::layout::{Sub, AT_REBUILDS};
 use crate::limits::CLAIM_ATTEMPTS_MAX;
 use crate::mem::Mem;
 use crate::probe::Place;
-use crate::types::Forget;
+use crate::types::{DirtyRow, Forget};
 use crate::Table;
 
 impl<M: Mem> Table<M> {
@@ -15,6 +15,32 @@ impl<M: Mem> Table<M> {
     pub fn forget(&self, rule: RuleIdx, key: Key) -> Forget {
         self.sub(rule)
             .map_or(Forget::Absent, |sub| self.forget_in(sub, key))
+    }
+
+    /// Calls `f` with the own counts of one key, as [`Table::drain_dirty`] does, and returns what
+    /// the key has used after that; `None` when it has no row.
+    pub fn export_key(
+        &self,
+        rule: RuleIdx,
+        key: Key,
+        now_ns: u64,
+        f: &mut dyn FnMut(DirtyRow),
+    ) -> Option<u64> {
+        let sub = self.sub(rule)?;
+        let spot = self.find(sub, sub.format, &Place::of(sub, key), key)?;
+        self.export(&sub.pool, spot.slot, now_ns, f);
+        Some(self.read(rule, key, now_ns).used)
+    }
+
+    /// The number that the driver last recorded, after it had forgotten keys. An heir copies it
+    /// before any row, so it never claims more than its rows show. spec: pmp-16
+    pub fn rebuilds(&self) -> u64 {
+        self.mem.load(AT_REBUILDS)
+    }
+
+    /// Records [`Table::rebuilds`].
+    pub fn set_rebuilds(&self, rebuilds: u64) {
+        self.mem.swap(AT_REBUILDS, rebuilds);
     }
 
     pub(crate) fn forget_in(&self, sub: &Sub, key: Key) -> Forget {

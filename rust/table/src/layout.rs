@@ -45,6 +45,8 @@ pub(crate) const AT_LEGACY: usize = 12;
 /// The incarnation that replaced the configured one, and when; 0 for none. spec: rep-25
 pub(crate) const AT_INCARNATION: usize = 13;
 pub(crate) const AT_RENEWED: usize = 14;
+/// How often the driver has rebuilt rows of reset keys. spec: pmp-16
+pub(crate) const AT_REBUILDS: usize = 15;
 pub(crate) const AT_STATS: usize = 16;
 
 /// Words of a line of the pool.

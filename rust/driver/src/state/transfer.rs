@@ -22,8 +22,8 @@ pub(super) fn read(
     let mut input = BufReader::with_capacity(1 << 16, file);
     let header = verify(&mut input, length)?;
     header.check_owner(ours)?;
-    let limiters = limiters_of(&mut input)?;
-    node.call(move |node, moment| node.retain_limiters(&limiters, moment.now))?;
+    let last = last_tombstones(&mut input)?;
+    node.call(move |node, moment| node.load_file_tombstones(&last, moment.now))?;
     let (mut counts, mut live, mut done) = (0, 0, false);
     while !done {
         let batch = Batch::read(&mut input, BATCH)?;
@@ -39,8 +39,8 @@ pub(super) fn read(
     Ok((header, counts, live))
 }
 
-/// Reads ahead to the last tombstones, which describe the file's limiters.
-fn limiters_of(input: &mut BufReader<&File>) -> Result<Vec<Tombstone>, Rejection> {
+/// Reads ahead to the last tombstones, which have what only a file needs.
+fn last_tombstones(input: &mut BufReader<&File>) -> Result<Vec<Tombstone>, Rejection> {
     let (start, mut last) = (input.stream_position()?, Vec::new());
     loop {
         let batch = Batch::read(input, BATCH)?;
@@ -68,6 +68,6 @@ pub(super) fn write(file: &File, header: &Header, node: &mut Access) -> io::Resu
         encoder.counts(&mut counts)?;
         (cursor, saved) = (next, head);
     }
-    encoder.tombstones(&node.call(|node, _| node.limiter_tombstones())?);
+    encoder.tombstones(&node.call(|node, _| node.file_tombstones())?);
     encoder.finish(&node.call(|node, _| Registers::new(node.eras(), node.flags()))?)
 }

@@ -212,6 +212,7 @@ impl Node {
         let (mut retired, mut follow_ups) = (Vec::new(), Vec::new());
         for tombstone in tombstones {
             match *tombstone {
+                Tombstone::Reset(KeyReset { until_ms: 0, .. }) => {} // a saved base
                 Tombstone::Reset(reset) => {
                     follow_ups.extend(self.apply_reset(reset).into_iter().map(Tombstone::Reset))
                 }

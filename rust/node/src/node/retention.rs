@@ -21,25 +21,28 @@ fn end_ms(since_ns: u64) -> u64 {
 }
 
 impl Node {
-    /// Describes the limiters that have counts. A saved copy needs these, in case it is loaded by
-    /// a member that lacks some of them.
-    pub fn limiter_tombstones(&self) -> Vec<Tombstone> {
+    /// What only a saved copy needs: the limiters that have counts, in case it is loaded by a
+    /// member that lacks some of them, and the bases of [`Node::keep_base`].
+    pub fn file_tombstones(&self) -> Vec<Tombstone> {
         let described = self
             .counting()
             .filter_map(|limiter| self.describe(limiter, 0));
-        described
-            .map(|limiter| Tombstone::Retirement(of_limiter(limiter)))
+        let limiters = described.map(|limiter| Tombstone::Retirement(of_limiter(limiter)));
+        limiters
+            .chain(self.saved_bases().map(Tombstone::Reset))
             .collect()
     }
 
-    /// Before restoring counts: retains the unknown ones of [`Node::limiter_tombstones`]. Other
-    /// tombstones are skipped.
-    pub fn retain_limiters(&mut self, tombstones: &[Tombstone], now: Now) {
+    /// Takes [`Node::file_tombstones`], before the counts are restored. Others are skipped.
+    pub fn load_file_tombstones(&mut self, tombstones: &[Tombstone], now: Now) {
         self.told(now);
         for tombstone in tombstones {
-            if let Tombstone::Retirement(retirement) = tombstone {
-                if let Subject::Limiter(limiter) = Subject::of(retirement) {
-                    self.retain(limiter);
+            match tombstone {
+                Tombstone::Reset(reset) => self.restore_base(*reset),
+                Tombstone::Retirement(retirement) => {
+                    if let Subject::Limiter(limiter) = Subject::of(retirement) {
+                        self.retain(limiter);
+                    }
                 }
             }
         }

@@ -51,6 +51,7 @@ impl Node {
         }
         self.told(now);
         self.cx.me.incarnation = incarnation;
+        self.bases = Default::default();
         if self.cx.cells.disown(old, self.cx.me) > 0 {
             self.cx.refused(Refused::Full, None);
         }

@@ -285,6 +285,7 @@ impl Node {
         self.repair.forget_waits(&self.cx);
         self.review_tombstones();
         self.retain_unlisted();
+        self.expire_bases();
         self.cx.cells.collect_origins();
         self.membership
             .renew_unreached(self.forwarding.is_active(), &mut self.cx);

@@ -105,7 +105,7 @@ impl Pump {
     }
 
     #[allow(clippy::too_many_arguments)] // the fields of one effect
-    fn publish<T: Counters + ?Sized>(
+    pub(super) fn publish<T: Counters + ?Sized>(
         &mut self,
         table: &T,
         node: &mut Node,

@@ -1,0 +1,87 @@
+//! Carries the bases of reset keys from one pump to the next, in the saved state. spec: pmp-16
+
+use std::collections::BTreeMap;
+
+use gabion_rule::{Key, RuleIdx};
+use gabion_wire::{origin_weight, KeyReset};
+
+use crate::node::Node;
+
+/// The part of this incarnation's count that a reset has taken out of the key's row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Base {
+    /// Which limiter.
+    pub limiter: RuleIdx,
+    /// Which key.
+    pub key: Key,
+    /// Which epoch, or [`crate::Slot::epoch`].
+    pub epoch: u64,
+    /// How many hits.
+    pub count: u32,
+    /// The pump's number for the rebuild that left it.
+    pub rebuild: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Bases {
+    kept: BTreeMap<(RuleIdx, Key, u64), Base>,
+    restored: Vec<Base>,
+}
+
+impl Node {
+    /// Has a base saved with the counts, until its epoch ends.
+    pub fn keep_base(&mut self, base: Base) {
+        // A retired member rebuilds every row, and its next incarnation starts without bases.
+        if base.count > 0 && !self.is_retired() {
+            self.bases
+                .kept
+                .insert((base.limiter, base.key, base.epoch), base);
+        }
+    }
+
+    /// This incarnation's bases from saved state, once all of that has been restored.
+    pub fn take_restored_bases(&mut self) -> Vec<Base> {
+        match self.restoring {
+            true => Vec::new(),
+            false => std::mem::take(&mut self.bases.restored),
+        }
+    }
+
+    pub(super) fn expire_bases(&mut self) {
+        let cx = &self.cx;
+        self.bases.kept.retain(|&(limiter, _, epoch), _| {
+            cx.now.cluster_ns < cx.cells.deadlines_ns(limiter, epoch).0
+        });
+    }
+
+    /// Writes the bases as expired resets of a limiter that only this incarnation can name.
+    pub(super) fn saved_bases(&self) -> impl Iterator<Item = KeyReset> + '_ {
+        self.bases.kept.values().filter_map(|base| {
+            Some(KeyReset {
+                key: base.key,
+                limiter: self.cx.limiters.wire_name(base.limiter, base.epoch)?
+                    ^ origin_weight(self.cx.me),
+                epoch: base.epoch,
+                forgiven: base.count.into(),
+                at_ms: base.rebuild,
+                until_ms: 0,
+            })
+        })
+    }
+
+    pub(super) fn restore_base(&mut self, saved: KeyReset) {
+        let limiter = self
+            .cx
+            .limiters
+            .named(saved.limiter ^ origin_weight(self.cx.me));
+        if let (Some(limiter), Ok(count)) = (limiter, saved.forgiven.try_into()) {
+            self.bases.restored.push(Base {
+                limiter,
+                key: saved.key,
+                epoch: saved.epoch,
+                count,
+                rebuild: saved.at_ms,
+            });
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Rebuilds the rows of reset keys, and passes their bases on to the next pump.
+//! spec: ord-13, pmp-16
+
+use gabion_admit::Plan;
+use gabion_node::{Base, Node, Now, Slot};
+use gabion_rule::{Key, RuleIdx};
+
+use super::Pump;
+use crate::buckets::Member;
+use crate::counters::Counters;
+
+impl Pump {
+    /// Replaces the rows of reset keys by what counts after the reset.
+    pub(super) fn rebuild_reset_rows<T: Counters + ?Sized>(
+        &mut self,
+        table: &T,
+        node: &mut Node,
+        now: Now,
+    ) {
+        if self.resets.is_empty() {
+            return;
+        }
+        // Twice during an upgrade: a request may copy debt from a legacy row until it is gone.
+        for &(rule, key) in self.resets.iter().filter(|_| node.has_legacy_peer()) {
+            table.clear_key(rule, key);
+        }
+        let rebuild = table.rebuilds() + 1;
+        for (rule, key) in self.resets.clone() {
+            let member = &mut Member { table, node, now };
+            if usize::from(rule) >= self.rules.len() || self.rebuild_row(member, rule, key, rebuild)
+            {
+                self.resets.remove(&(rule, key));
+            }
+        }
+        table.set_rebuilds(rebuild);
+    }
+
+    /// False when the row was too busy to be freed. A row that is right already stays, because
+    /// requests find nothing between its removal and its successor.
+    fn rebuild_row<T: Counters + ?Sized>(
+        &mut self,
+        m: &mut Member<'_, T>,
+        rule: RuleIdx,
+        key: Key,
+        rebuild: u64,
+    ) -> bool {
+        let (table, now, mut rows) = (m.table, m.now, Vec::new());
+        let used = table.export_key(rule, key, now.cluster_ns, &mut |row| rows.push(row));
+        let is_empty = rows.is_empty();
+        for row in rows.drain(..) {
+            self.absorb(table, m.node, now, &row);
+        }
+        let may_stay = used.is_some() && !m.node.is_retired() && !m.node.has_legacy_peer();
+        let stays = may_stay && used == self.used_in_node(m, rule, key);
+        if !stays {
+            // Again, for the hits since: they go with the row.
+            table.export_key(rule, key, now.cluster_ns, &mut |row| rows.push(row));
+            if !table.clear_key(rule, key) {
+                return false;
+            }
+            for row in &rows {
+                self.absorb(table, m.node, now, row);
+            }
+        }
+        let holds_own = stays && !is_empty;
+        let mut bases = Vec::from_iter(self.buckets.rebase(m, rule, key, holds_own));
+        for epoch in self.rules[usize::from(rule)].live(now.cluster_ns) {
+            if let (false, own @ 1..) = (holds_own, m.node.own_count(rule, key, epoch)) {
+                self.bases.set(rule, epoch, key, own);
+            }
+            bases.push((epoch, self.bases.get(rule, epoch, key)));
+        }
+        for (epoch, count) in bases {
+            m.node.keep_base(Base {
+                limiter: rule,
+                key,
+                epoch,
+                count,
+                rebuild,
+            });
+        }
+        if !stays {
+            self.claim(table, m.node, now, rule, key);
+            self.buckets.replay(m, rule, key, false);
+        }
+        true
+    }
+
+    /// What a key has used according to the node, if that is simple to tell.
+    fn used_in_node<T: ?Sized>(
+        &mut self,
+        m: &Member<'_, T>,
+        rule: RuleIdx,
+        key: Key,
+    ) -> Option<u64> {
+        let plan = self.rules[usize::from(rule)];
+        if let Plan::Gcra(_) = plan.plan {
+            return self.buckets.owed(m, rule, key);
+        }
+        let used = |epoch| {
+            let own = u64::from(m.node.own_count(rule, key, epoch));
+            (own + m.node.remote_total(rule, key, epoch))
+                .saturating_sub(m.node.forgiven(rule, key, epoch))
+        };
+        Some(plan.live(m.now.cluster_ns).map(used).sum())
+    }
+
+    /// Takes the bases that an earlier pump has left, unless the table was copied before them.
+    pub(super) fn restore_bases<T: Counters + ?Sized>(
+        &mut self,
+        table: &T,
+        node: &mut Node,
+        now: Now,
+    ) {
+        for base in node.take_restored_bases() {
+            let Base {
+                limiter,
+                key,
+                epoch,
+                count,
+                ..
+            } = base;
+            if base.rebuild > self.inherited_rebuilds || usize::from(limiter) >= self.rules.len() {
+                continue;
+            }
+            node.keep_base(base);
+            if let Some(slot) = Slot::of(epoch) {
+                self.buckets.restore_base(limiter, key, slot, count);
+            } else if count > self.bases.get(limiter, epoch, key) {
+                self.bases.set(limiter, epoch, key, count);
+                let remote = node.remote_total(limiter, key, epoch);
+                self.publish(table, node, now, limiter, key, epoch, remote);
+            }
+            let mut rows = Vec::new();
+            table.export_key(limiter, key, now.cluster_ns, &mut |row| rows.push(row));
+            for row in &rows {
+                self.absorb(table, node, now, row);
+            }
+        }
+    }
+}
