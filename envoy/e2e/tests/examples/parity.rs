@@ -74,12 +74,12 @@ impl Random {
     }
 }
 
-/// The samples of the counters that decisions raise.
+/// The samples of the counters that decisions raise. Only nginx can delay a request.
 fn counts(metrics: &str) -> BTreeSet<&str> {
     let wanted = |line: &&str| {
         let name = line.split(['{', ' ']).next().unwrap();
         let of_rule = name.starts_with("gabion_rule_") && name.ends_with("_total");
-        of_rule && name != "gabion_rule_requests_total"
+        of_rule && name != "gabion_rule_requests_total" && !name.ends_with("_delayed_total")
             || ["gabion_requests_total", "gabion_fail_open_total"].contains(&name)
     };
     metrics.lines().filter(wanted).collect()
