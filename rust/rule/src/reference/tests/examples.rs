@@ -125,7 +125,7 @@ descriptors:
   value_to_metric: true
   descriptors:
   - key: method
-    value: get*
+    value: GET*
     value_to_metric: true
     descriptors:
     - {key: subject, rate_limit: {unit: minute, requests_per_unit: 60}}
@@ -135,9 +135,9 @@ descriptors:
     assert_eq!(
         metric_values(nested),
         [
-            of("route.method_get*.subject_boss", "route,method"),
-            of("route.method_get*.subject", "route,method"),
-            of("route.method_get*.job", "route,method,job"),
+            of("route.method_GET*.subject_boss", "route,method"),
+            of("route.method_GET*.subject", "route,method"),
+            of("route.method_GET*.job", "route,method,job"),
         ]
     );
     let shared = "
