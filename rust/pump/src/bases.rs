@@ -142,14 +142,15 @@ pub(crate) enum Sight {
 /// count is found lower than announced. So an unknown rule answers "same".
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
-    /// For each rule: the rule that keeps the slots of its pool, and the slots that it keeps.
-    rules: Vec<(RuleIdx, Vec<u32>)>,
+    /// For each rule: the rule that keeps the slots of its pool, the number of slots that it keeps
+    /// itself, and those slots once a row is visited.
+    rules: Vec<(RuleIdx, usize, Vec<u32>)>,
 }
 
 impl Seen {
     /// Adds the next rule, with room for `rows` rows. Pages are touched when used.
     pub(crate) fn push_rule(&mut self, pool: RuleIdx, rows: usize) {
-        self.rules.push((pool, vec![0; rows]));
+        self.rules.push((pool, rows, Vec::new()));
     }
 
     pub(crate) fn ready(&self) -> bool {
@@ -163,9 +164,12 @@ impl Seen {
         let [a, ..] = key.a.to_le_bytes();
         let [b, ..] = key.b.to_le_bytes();
         let tag = u32::from(generation) << 16 | u32::from(a) << 8 | u32::from(b) | 1;
-        let pool = self.rules.get(usize::from(rule)).map(|(pool, _)| *pool);
+        let pool = self.rules.get(usize::from(rule)).map(|(pool, ..)| *pool);
         let slots = pool.and_then(|pool| self.rules.get_mut(usize::from(pool)));
-        let slot = slots.map(|(_, slots)| {
+        let slot = slots.map(|(_, rows, slots)| {
+            if slots.is_empty() {
+                *slots = vec![0; *rows];
+            }
             // Counters that do not describe their pools may name rows beyond a rule's capacity.
             slots.resize(slots.len().max(row as usize + 1), 0);
             &mut slots[row as usize]
