@@ -93,16 +93,18 @@ fn a_dry_run_replicates_only_the_hits_that_fit() {
 #[test]
 fn counts_pass_both_ways_between_a_bucket_and_its_legacy_twin() {
     let rules = rules(3_600, 10);
-    let (table, epoch) = (table(&rules), rules[0].plan.epoch_of(START_NS));
+    let (table, epoch) = (table(&rules), rules[0].plan.epoch_of(START_NS) + 1);
+    // At the start of an epoch, none of its hits can have refilled.
+    let now_ns = epoch * rules[0].plan.epoch_ns();
     assert!(!table.needs_legacy_key(0));
     table.set_legacy_peers(true);
-    table.publish_remote_or_claim(0, key(2), epoch, 6, START_NS);
+    table.publish_remote_or_claim(0, key(2), epoch, 6, now_ns);
     for _ in 0..3 {
-        table.import_legacy(0, key(1), key(2), START_NS);
-        assert!(hit(&table, key(1), 1, START_NS));
-        table.export_legacy(0, key(2), 1, START_NS);
+        table.import_legacy(0, key(1), key(2), now_ns);
+        assert!(hit(&table, key(1), 1, now_ns));
+        table.export_legacy(0, key(2), 1, now_ns);
     }
-    assert_eq!(admitted(&table, START_NS), 1);
+    assert_eq!(admitted(&table, now_ns), 1);
     let twin = drained(&table)
         .into_iter()
         .find(|row| !row.is_replayed())
