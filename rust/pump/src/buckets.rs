@@ -149,16 +149,20 @@ impl Buckets {
         raised
     }
 
-    /// The current slot's epoch and base for a reset key. Unless its row `holds_own` hits, all that
-    /// were announced become the base.
+    /// The current slot's epoch and base for a reset key. Unless its `rows` have own hits in that
+    /// slot, all that were announced become the base.
     pub(crate) fn rebase<T: ?Sized>(
         &mut self,
         m: &Member<'_, T>,
         rule: RuleIdx,
         key: Key,
-        holds_own: bool,
+        rows: &[DirtyRow],
     ) -> Option<(u64, u32)> {
         let slot = self.rules.get(&rule)?.series.at(m.now.cluster_ns);
+        let holds_own = rows
+            .iter()
+            .flat_map(DirtyRow::slots)
+            .any(|(at_ns, _)| slot.at(at_ns) == slot);
         if let (false, Some((known, _))) = (holds_own, m.node.own_hits(rule, key, slot)) {
             self.bases.set(rule, slot.start_ns, key, known);
         }

@@ -46,25 +46,28 @@ impl Pump {
     ) -> bool {
         let (table, now, mut rows) = (m.table, m.now, Vec::new());
         let used = table.export_key(rule, key, now.cluster_ns, &mut |row| rows.push(row));
-        let is_empty = rows.is_empty();
-        for row in rows.drain(..) {
-            self.absorb(table, m.node, now, &row);
+        for row in &rows {
+            self.absorb(table, m.node, now, row);
         }
         let may_stay = used.is_some() && !m.node.is_retired() && !m.node.has_legacy_peer();
         let stays = may_stay && used == self.used_in_node(m, rule, key);
         if !stays {
             // Again, for the hits since: they go with the row.
+            rows.clear();
             table.export_key(rule, key, now.cluster_ns, &mut |row| rows.push(row));
             if !table.clear_key(rule, key) {
                 return false;
             }
-            for row in &rows {
-                self.absorb(table, m.node, now, row);
+            for row in rows.drain(..) {
+                self.absorb(table, m.node, now, &row);
             }
         }
-        let holds_own = stays && !is_empty;
-        let mut bases = Vec::from_iter(self.buckets.rebase(m, rule, key, holds_own));
+        let mut bases = Vec::from_iter(self.buckets.rebase(m, rule, key, &rows));
         for epoch in self.rules[usize::from(rule)].live(now.cluster_ns) {
+            let holds_own = rows.iter().any(|row| {
+                let counts = &row.counts[..usize::from(row.n)];
+                !row.is_replayed() && counts.iter().any(|count| count.0 == epoch)
+            });
             if let (false, own @ 1..) = (holds_own, m.node.own_count(rule, key, epoch)) {
                 self.bases.set(rule, epoch, key, own);
             }
