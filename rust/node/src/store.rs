@@ -253,7 +253,8 @@ impl Cells {
         if let Some(at) = self.shelf_at(limiter, epoch) {
             return Ok(at);
         }
-        if self.by_epoch.len() >= self.max_shelves as usize && !self.drop_ended_shelf(None) {
+        let is_full = self.by_epoch.len() >= self.max_shelves as usize;
+        if is_full && !self.drop_ended_shelf(None) && !self.drop_retained_shelf_for(limiter) {
             self.note_loss(limiter, epoch);
             return Err(Refused::Shelves);
         }

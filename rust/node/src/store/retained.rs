@@ -26,6 +26,23 @@ impl Cells {
         self.sums_left += SUMS_PER_SHELF * u64::from(more);
     }
 
+    /// Makes room for a configured limiter at the cost of a retained one, if there is any.
+    pub(super) fn drop_retained_shelf_for(&mut self, limiter: u16) -> bool {
+        let is_retained = |limiter: u16| {
+            let spec = self.limiters.get(usize::from(limiter));
+            spec.is_some_and(|spec| spec.digest == LimiterSpec::UNLISTED)
+        };
+        // Retained limiters have the highest indices.
+        match self.by_epoch.last_key_value() {
+            Some((&(last, epoch), &at)) if is_retained(last) && !is_retained(limiter) => {
+                self.note_loss(last, epoch);
+                self.drop_shelf(at);
+                true
+            }
+            _ => false,
+        }
+    }
+
     pub(crate) fn drop_limiter(&mut self, limiter: u16) {
         for (_, at) in Vec::from_iter(self.shelves_of(limiter)) {
             self.drop_shelf(at);
@@ -41,5 +58,36 @@ impl Cells {
         let mut limiters: Vec<u16> = counting.map(|((limiter, _), _)| *limiter).collect();
         limiters.dedup();
         limiters
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::Tunables;
+    use crate::store::Refused;
+
+    // spec: ret-2
+    #[test]
+    fn retained_limiters_never_take_the_shelves_of_a_configured_one() {
+        let spec = |short, digest| LimiterSpec {
+            short,
+            digest,
+            epoch_ns: 1_000_000_000,
+            live_epochs: 1,
+            limit: 10,
+            error_budget_ppm: 0,
+        };
+        let mut tunables = Tunables::default();
+        tunables.set_cell_budget(1_000, [1]);
+        let mut cells = Cells::new(&tunables, &[spec(0, 7)]);
+        let most = u16::try_from(Tunables::most_shelves(1_000)).unwrap();
+        for limiter in 1..=most + 1 {
+            cells.push_limiter(spec(limiter.into(), LimiterSpec::UNLISTED));
+            assert_eq!(cells.shelf_or_new(limiter, 1).is_ok(), limiter <= most);
+        }
+        assert!(cells.shelf_or_new(0, 1).is_ok());
+        assert!(!cells.lacks_counts(0, 0) && cells.lacks_counts(most, 0));
+        assert_eq!(cells.shelf_or_new(most, 1), Err(Refused::Shelves));
     }
 }
