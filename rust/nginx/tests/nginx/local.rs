@@ -48,6 +48,9 @@ fn local_rules_and_zones_count_on_one_instance_only() {
         other.wait_for_remaining(shared, 80);
     }
     assert_eq!(names.map(|name| one.left(&format!("/{name}"))), [4; 5]);
+    wait_for("a bound in the status", || {
+        !one.state()["zones"][1]["rules"][0]["over_admission"].is_null()
+    });
     let rule = &one.state()["zones"][1]["rules"][0];
     assert_eq!(
         (&rule["local"], &rule["over_admission"]["bound_hits"]),
