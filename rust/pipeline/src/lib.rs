@@ -7,6 +7,8 @@
 //! An adapter supplies its configuration as [`Rules`] and its memory as a [`Store`]. Nothing here
 //! locks, and nothing allocates while a request fits its [`Batch`].
 
+#![forbid(unsafe_code)]
+
 use gabion_rule::{Applies, Counted, FlagIdx, Key, KeyHasher, Mode, RuleIdx, RuleTable, Share};
 use gabion_table::{Charge, Mem, Overdraft, Table};
 use smallvec::SmallVec;
@@ -16,6 +18,7 @@ mod descriptor;
 mod finding;
 mod prepared;
 mod select;
+pub mod stats;
 
 pub use descriptor::{Descriptor, Entry};
 pub use finding::{Finding, Summary};
