@@ -11,9 +11,7 @@ use thiserror::Error;
 use tokio::time::Instant;
 
 use crate::health::Health;
-use crate::limits::{
-    MAX_FILE_BYTES, MAX_PEERS, MAX_TEXT_CHARS, REPORT_ADVICE_AGAIN_MS, REPORT_AGAIN_MS,
-};
+use crate::limits::{MAX_FILE_BYTES, MAX_PEERS, REPORT_ADVICE_AGAIN_MS, REPORT_AGAIN_MS};
 
 /// Why a look for peers gave nothing new. The last good peer set stays in force.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -206,12 +204,13 @@ impl DiscoveryError {
 }
 
 /// A text from outside as it may stand in a message: on one line, and not for ever.
+#[cfg(feature = "kubernetes")]
 pub(crate) fn shown(text: &str) -> String {
     let plain = |c: char| if c.is_control() { ' ' } else { c };
     text.trim()
         .chars()
         .map(plain)
-        .take(MAX_TEXT_CHARS)
+        .take(crate::limits::MAX_TEXT_CHARS)
         .collect()
 }
 

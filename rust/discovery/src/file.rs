@@ -11,13 +11,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream;
 use tokio::time::Instant;
 
 use crate::error::{DiscoveryError, Report, Thinned};
 use crate::limits::{FILE_POLL_MS, FILE_SETTLE_MS, FILE_UNFINISHED_MS, MAX_FILE_BYTES};
 use crate::listed::{PeerList, Source};
-use crate::{canonical, usable, Health, PeerAddress, PeerDiscovery, PeerStream, Resolver};
+use crate::{canonical, stream, usable, Health, PeerAddress, PeerDiscovery, PeerStream, Resolver};
 
 const BOM: &[u8] = "\u{feff}".as_bytes();
 
@@ -68,11 +67,11 @@ impl PeerDiscovery for FilePeers {
             last: None,
             pause: Duration::ZERO,
         };
-        let lists = stream::unfold(watch, |mut watch| async move {
-            let set = watch.next().await;
-            Some((set, watch))
-        });
-        self.source.resolve(Box::pin(lists))
+        let lists = stream::unfold(
+            watch,
+            |mut watch| async move { (watch.next().await, watch) },
+        );
+        self.source.resolve(lists)
     }
 
     fn health(&self) -> Vec<Health> {

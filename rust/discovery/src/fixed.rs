@@ -4,9 +4,7 @@
 
 use std::net::SocketAddr;
 
-use futures_util::stream::{self, StreamExt};
-
-use crate::{canonical, usable, Health, PeerDiscovery, PeerSet, PeerStream};
+use crate::{canonical, stream, usable, Health, PeerDiscovery, PeerSet, PeerStream};
 
 /// A list of addresses that never changes. An empty list is a member on its own.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,7 +29,7 @@ impl StaticPeers {
 
 impl PeerDiscovery for StaticPeers {
     fn peers(self: Box<Self>) -> PeerStream {
-        Box::pin(stream::iter([self.peers]).chain(stream::pending()))
+        stream::once(self.peers)
     }
 
     fn health(&self) -> Vec<Health> {

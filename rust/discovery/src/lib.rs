@@ -26,9 +26,11 @@ pub mod limits;
 mod listed;
 mod merged;
 mod own;
+mod resolve;
+mod stream;
 
 pub use address::PeerAddress;
-pub use dns::{DnsPeers, Resolver};
+pub use dns::DnsPeers;
 pub use error::{DiscoveryError, Report};
 pub use file::FilePeers;
 pub use fixed::StaticPeers;
@@ -38,6 +40,7 @@ pub use kubernetes::KubernetesPeers;
 pub use listed::ListedPeers;
 pub use merged::MergedPeers;
 pub use own::{SelfAddress, WithoutSelf};
+pub use resolve::Resolver;
 
 /// The addresses of all peers, each once, in order.
 pub type PeerSet = BTreeSet<SocketAddr>;

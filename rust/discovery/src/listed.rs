@@ -3,17 +3,19 @@
 //! Each name is resolved on its own schedule, so one that fails does not affect the others.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream::{self, AbortHandle, BoxStream, SelectAll, StreamExt};
-use tokio::sync::Semaphore;
+use futures_core::stream::BoxStream;
+use tokio::sync::{mpsc, Semaphore};
+use tokio::task::JoinHandle;
 use tokio::time::{sleep_until, Instant};
 
-use crate::dns::{self, Resolution, Resolve};
 use crate::error::{to_log, DiscoveryError, Report, Thinned};
 use crate::limits::{DNS_FIRST_ANSWER_MS, MAX_CONCURRENT_RESOLUTIONS, MAX_PEERS};
-use crate::{canonical, usable, Health, PeerAddress, PeerDiscovery, PeerSet, PeerStream, Resolver};
+use crate::resolve::{watch, Resolution, Resolve, Resolver, ERROR_KINDS};
+use crate::{canonical, stream, usable, Health, PeerAddress, PeerDiscovery, PeerSet, PeerStream};
 
 pub(crate) type PeerList = BTreeSet<PeerAddress>;
 
@@ -28,7 +30,7 @@ impl ListedPeers {
     pub fn new(peers: impl IntoIterator<Item = PeerAddress>) -> Self {
         let list: PeerList = peers.into_iter().collect();
         let has_names = list.iter().any(|peer| peer.socket_addr().is_none());
-        let health = Health::new("static", if has_names { &dns::ERROR_KINDS } else { &[] });
+        let health = Health::new("static", if has_names { &ERROR_KINDS } else { &[] });
         let source = Source::new(health);
         Self { list, source }
     }
@@ -48,7 +50,7 @@ impl ListedPeers {
 
 impl PeerDiscovery for ListedPeers {
     fn peers(self: Box<Self>) -> PeerStream {
-        self.source.resolve(stream::iter([self.list]).boxed())
+        self.source.resolve(stream::once(self.list))
     }
 
     fn health(&self) -> Vec<Health> {
@@ -83,25 +85,28 @@ impl Source {
 
     /// Yields the addresses of the latest list whenever they change.
     pub(crate) fn resolve(self, lists: BoxStream<'static, PeerList>) -> PeerStream {
+        let (sender, resolutions) = mpsc::channel(MAX_CONCURRENT_RESOLUTIONS);
         let state = State {
             reporter: self.reporter(),
             source: self,
-            lists: lists.chain(stream::pending()).boxed(),
+            lists,
             addresses: PeerSet::new(),
             names: BTreeMap::new(),
-            resolutions: SelectAll::new(),
+            sender,
+            resolutions,
             hold_until: None,
             last: None,
         };
-        Box::pin(stream::unfold(state, |mut state| async move {
-            Some((state.next().await, state))
-        }))
+        stream::unfold(
+            state,
+            |mut state| async move { (state.next().await, state) },
+        )
     }
 }
 
 /// A host name that is being watched. Dropping it stops its queries.
 struct WatchedName {
-    watch: AbortHandle,
+    watch: JoinHandle<()>,
     attempted: bool,
     peers: Option<PeerSet>,
 }
@@ -118,7 +123,8 @@ struct State {
     lists: BoxStream<'static, PeerList>,
     addresses: PeerSet,
     names: BTreeMap<PeerAddress, WatchedName>,
-    resolutions: SelectAll<BoxStream<'static, Resolution>>,
+    sender: mpsc::Sender<Resolution>,
+    resolutions: mpsc::Receiver<Resolution>,
     /// A new list waits briefly for its names, so that no peer disappears just to come back.
     hold_until: Option<Instant>,
     last: Option<PeerSet>,
@@ -129,8 +135,10 @@ impl State {
         loop {
             let hold = sleep_until(self.hold_until.unwrap_or_else(Instant::now));
             tokio::select! {
-                Some(list) = self.lists.next() => self.replace_list(list),
-                Some(resolution) = self.resolutions.next() => {
+                Some(list) = poll_fn(|cx| self.lists.as_mut().poll_next(cx)) => {
+                    self.replace_list(list);
+                }
+                Some(resolution) = self.resolutions.recv() => {
                     if !self.update_name(resolution) {
                         continue;
                     }
@@ -151,8 +159,13 @@ impl State {
         self.names.retain(|name, _| list.contains(name));
         for name in list {
             self.names.entry(name).or_insert_with_key(|name| {
-                let (stream, watch) = stream::abortable(dns::watch(name.clone(), &self.source));
-                self.resolutions.push(stream.boxed());
+                let watch = tokio::spawn(watch(
+                    name.clone(),
+                    self.source.resolver.clone(),
+                    self.source.permits.clone(),
+                    self.source.reporter(),
+                    self.sender.clone(),
+                ));
                 WatchedName {
                     watch,
                     attempted: false,

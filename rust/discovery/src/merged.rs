@@ -3,11 +3,12 @@
 //! I own the union of sources. I promise that one source that is silent or wrong never holds up the
 //! others. I never give the same set twice in a row.
 
-use futures_util::stream::{self, select_all, StreamExt};
+use std::collections::VecDeque;
+use std::task::Poll;
 
 use crate::error::{to_log, DiscoveryError, Report, Thinned};
 use crate::limits::MAX_PEERS;
-use crate::{Health, PeerDiscovery, PeerSet, PeerStream};
+use crate::{stream, Health, PeerDiscovery, PeerSet, PeerStream};
 
 /// The union of what several sources give: from the first one that answers, and again whenever the
 /// union changes. At most [`MAX_PEERS`]; the rest is reported.
@@ -81,21 +82,34 @@ impl PeerDiscovery for MergedPeers {
             thinned: Thinned::new(self.report, Health::new("all", &[])),
         };
         let none = self.sources.is_empty();
-        let first = (none || !union.remembered.is_empty()).then(|| union.change());
-        let tagged = self.sources.into_iter().enumerate().map(|(i, source)| {
-            // A source that ends must not end the others, nor its own last set.
-            source
-                .peers()
-                .map(move |set| (i, set))
-                .chain(stream::pending())
-                .boxed()
-        });
-        let later = select_all(tagged).map(move |(i, set)| {
-            union.latest[i] = Some(set);
-            union.change()
-        });
-        let all = stream::iter(first).chain(later).chain(stream::pending());
-        Box::pin(all.filter_map(std::future::ready))
+        let mut changed = (none || !union.remembered.is_empty())
+            .then(|| union.change())
+            .flatten();
+        let sources = self.sources.into_iter().map(PeerDiscovery::peers);
+        let mut sources: VecDeque<_> = sources.enumerate().collect();
+        stream::poll_fn(move |cx| {
+            // Sources take turns, until one changes the union or all are pending.
+            let mut pending = 0;
+            while changed.is_none() && pending < sources.len() {
+                let (i, source) = &mut sources[0];
+                match source.as_mut().poll_next(cx) {
+                    Poll::Ready(Some(set)) => {
+                        union.latest[*i] = Some(set);
+                        (changed, pending) = (union.change(), 0);
+                    }
+                    // A source that ends keeps its last set and does not end the others.
+                    Poll::Ready(None) => {
+                        sources.pop_front();
+                        continue;
+                    }
+                    Poll::Pending => pending += 1,
+                }
+                sources.rotate_left(1);
+            }
+            changed
+                .take()
+                .map_or(Poll::Pending, |set| Poll::Ready(Some(set)))
+        })
     }
 
     fn health(&self) -> Vec<Health> {

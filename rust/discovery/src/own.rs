@@ -5,10 +5,9 @@
 //! drops the frames of its own node id. I never send a packet.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::task::{ready, Poll};
 
-use futures_util::stream::StreamExt;
-
-use crate::{canonical, usable, Health, PeerDiscovery, PeerSet, PeerStream};
+use crate::{canonical, stream, usable, Health, PeerDiscovery, PeerSet, PeerStream};
 
 /// The addresses under which peers reach this member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,18 +74,21 @@ impl<D: PeerDiscovery + 'static> PeerDiscovery for WithoutSelf<D> {
     fn peers(self: Box<Self>) -> PeerStream {
         let WithoutSelf { source, me } = *self;
         let mut last: Option<PeerSet> = None;
-        Box::pin(Box::new(source).peers().filter_map(move |set| {
+        let mut sets = Box::new(source).peers();
+        stream::poll_fn(move |cx| loop {
+            let Some(set) = ready!(sets.as_mut().poll_next(cx)) else {
+                return Poll::Ready(None);
+            };
             let others: PeerSet = set
                 .into_iter()
                 .map(canonical)
                 .filter(|addr| usable(addr) && !me.is_self(*addr))
                 .collect();
-            let changed = last.as_ref() != Some(&others);
-            if changed {
+            if last.as_ref() != Some(&others) {
                 last = Some(others.clone());
+                return Poll::Ready(Some(others));
             }
-            std::future::ready(changed.then_some(others))
-        }))
+        })
     }
 
     fn health(&self) -> Vec<Health> {
@@ -96,6 +98,8 @@ impl<D: PeerDiscovery + 'static> PeerDiscovery for WithoutSelf<D> {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::StreamExt;
+
     use super::*;
 
     fn addr(text: &str) -> SocketAddr {

@@ -2,11 +2,14 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use futures_util::StreamExt;
-use tokio::time::timeout;
+use tokio::time::{timeout, Instant};
 
 use super::*;
+use crate::resolve::{Answer, Family, Resolving};
+use crate::PeerSet;
 
 /// Gives one answer after the other, and the last one for ever; notes when it was asked.
 struct Script {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -22,44 +22,14 @@ use hickory_resolver::{Hosts, Name, TokioResolver};
 use resolv_conf::Config;
 use tokio::time::timeout;
 
-use super::{Answer, Family, Resolve, Resolving};
+use super::{Answer, Family, Resolver};
 use crate::limits::{
     DNS_FAMILY_TIMEOUT_MS, DNS_QUERY_TIMEOUT_MS, DNS_SEARCH_STAGGER_MS, HOSTS_REFRESH_MS,
 };
 
 const QUERY_TIMEOUT: Duration = Duration::from_millis(DNS_QUERY_TIMEOUT_MS);
 
-/// Where host names are looked up. The default uses `/etc/hosts` and `/etc/resolv.conf`.
-#[derive(Clone, Debug)]
-pub struct Resolver {
-    servers: Vec<SocketAddr>,
-    resolv_conf: Option<PathBuf>,
-    hosts: PathBuf,
-}
-
-impl Default for Resolver {
-    fn default() -> Self {
-        Self::with_servers(Vec::new())
-    }
-}
-
 impl Resolver {
-    /// Queries `servers` without a search list. An empty list selects the system's configuration.
-    pub fn with_servers(servers: Vec<SocketAddr>) -> Self {
-        Self {
-            resolv_conf: servers.is_empty().then(|| "/etc/resolv.conf".into()),
-            servers,
-            hosts: "/etc/hosts".into(),
-        }
-    }
-
-    /// Reads these files instead of the system's. Explicit servers override `nameserver` lines.
-    pub fn files(mut self, resolv_conf: impl Into<PathBuf>, hosts: impl Into<PathBuf>) -> Self {
-        self.resolv_conf = Some(resolv_conf.into());
-        self.hosts = hosts.into();
-        self
-    }
-
     /// Reads both files. As in glibc, missing files and unknown lines or options are ignored.
     fn read_files(&self) -> (Config, Hosts) {
         let read = |path: &Path| {
@@ -111,7 +81,7 @@ impl Resolver {
         builder.build()
     }
 
-    async fn lookup(&self, name: &str) -> Result<Answer, String> {
+    pub(super) async fn lookup(&self, name: &str) -> Result<Answer, String> {
         let name = Name::from_str_relaxed(name).map_err(|error| error.to_string())?;
         let this = self.clone();
         let files = tokio::task::spawn_blocking(move || this.read_files()).await;
@@ -130,9 +100,15 @@ impl Resolver {
     }
 }
 
-impl Resolve for Resolver {
-    fn resolve<'r>(&'r self, name: &'r str) -> Resolving<'r> {
-        Box::pin(async move { self.lookup(name).await.unwrap_or_else(Answer::failed) })
+impl Family {
+    fn is_found(&self) -> bool {
+        matches!(self, Family::Found(..))
+    }
+}
+
+impl Answer {
+    fn is_found(&self) -> bool {
+        self.v4.is_found() || self.v6.is_found()
     }
 }
 

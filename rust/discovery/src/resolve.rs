@@ -1,0 +1,255 @@
+//! Resolves host names repeatedly and tracks their addresses.
+//!
+//! A name is resolved again when its TTL expires, within bounds. After a failure the last addresses
+//! are kept and the lookup is retried within seconds. A failure of one address family does not hide
+//! the other. Lookups go through hickory with the `dns` feature, and `getaddrinfo` without it.
+
+use std::collections::BTreeSet;
+use std::future::Future;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, Semaphore};
+use tokio::time::Instant;
+
+use crate::error::{DiscoveryError, Thinned};
+use crate::limits::{
+    DNS_MAX_REFRESH_MS, DNS_MAX_RETRY_MS, DNS_MIN_REFRESH_MS, DNS_MIN_RETRY_MS,
+    DNS_NEGATIVE_GRACE_MS, DNS_RESOLVE_TIMEOUT_MS,
+};
+use crate::{canonical, usable, PeerAddress, PeerSet};
+
+#[cfg(any(test, not(feature = "dns")))]
+mod getaddrinfo;
+#[cfg(feature = "dns")]
+mod hickory;
+
+/// The kinds of error that resolving names can report.
+pub(crate) const ERROR_KINDS: [&str; 3] = ["resolve", "no_address", "too_many"];
+
+/// What one family (A or AAAA) of a name resolved to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Family {
+    /// Addresses, and how long they may be believed.
+    Found(BTreeSet<IpAddr>, Duration),
+    /// The answer is that there is none.
+    Nothing,
+    /// There was no answer.
+    Failed(String),
+}
+
+/// What a name resolved to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Answer {
+    pub(crate) v4: Family,
+    pub(crate) v6: Family,
+}
+
+impl Answer {
+    pub(crate) const NOTHING: Answer = Answer {
+        v4: Family::Nothing,
+        v6: Family::Nothing,
+    };
+
+    fn failed(why: String) -> Answer {
+        Answer {
+            v4: Family::Failed(why.clone()),
+            v6: Family::Failed(why),
+        }
+    }
+}
+
+pub(crate) type Resolving<'r> = Pin<Box<dyn Future<Output = Answer> + Send + 'r>>;
+
+/// Resolves one name, again and again. Never fails for good.
+pub(crate) trait Resolve: Send + Sync {
+    fn resolve<'r>(&'r self, name: &'r str) -> Resolving<'r>;
+}
+
+/// Where host names are looked up. The default uses `/etc/hosts` and `/etc/resolv.conf`.
+///
+/// Without the `dns` feature, names are looked up with `getaddrinfo` every five seconds. That
+/// supports only the default: with other servers or files, every lookup reports an error.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Resolver {
+    servers: Vec<SocketAddr>,
+    resolv_conf: Option<PathBuf>,
+    hosts: PathBuf,
+}
+
+impl Default for Resolver {
+    fn default() -> Self {
+        Self::with_servers(Vec::new())
+    }
+}
+
+impl Resolver {
+    /// Queries `servers` without a search list. An empty list selects the system's configuration.
+    pub fn with_servers(servers: Vec<SocketAddr>) -> Self {
+        Self {
+            resolv_conf: servers.is_empty().then(|| "/etc/resolv.conf".into()),
+            servers,
+            hosts: "/etc/hosts".into(),
+        }
+    }
+
+    /// Reads these files instead of the system's. Explicit servers override `nameserver` lines.
+    pub fn files(mut self, resolv_conf: impl Into<PathBuf>, hosts: impl Into<PathBuf>) -> Self {
+        self.resolv_conf = Some(resolv_conf.into());
+        self.hosts = hosts.into();
+        self
+    }
+}
+
+impl Resolve for Resolver {
+    fn resolve<'r>(&'r self, name: &'r str) -> Resolving<'r> {
+        #[cfg(feature = "dns")]
+        let lookup = self.lookup(name);
+        #[cfg(not(feature = "dns"))]
+        let lookup = getaddrinfo::lookup(self, name);
+        Box::pin(async move { lookup.await.unwrap_or_else(Answer::failed) })
+    }
+}
+
+/// The state of a name after one attempt to resolve it.
+pub(crate) struct Resolution {
+    pub(crate) name: PeerAddress,
+    /// The last known addresses; `None` until a server has answered.
+    pub(crate) peers: Option<PeerSet>,
+    pub(crate) succeeded: bool,
+}
+
+/// Resolves a name repeatedly and sends the result of every attempt, until `results` closes.
+pub(crate) async fn watch(
+    name: PeerAddress,
+    resolver: Arc<dyn Resolve>,
+    permits: Arc<Semaphore>,
+    thinned: Thinned,
+    results: mpsc::Sender<Resolution>,
+) {
+    let mut watch = Watch {
+        known: Known::default(),
+        name,
+        thinned,
+        resolver,
+        permits,
+        pause: Duration::ZERO,
+    };
+    while results.send(watch.next().await).await.is_ok() {}
+}
+
+struct Watch {
+    known: Known,
+    name: PeerAddress,
+    thinned: Thinned,
+    resolver: Arc<dyn Resolve>,
+    permits: Arc<Semaphore>,
+    pause: Duration,
+}
+
+impl Watch {
+    async fn next(&mut self) -> Resolution {
+        tokio::time::sleep(self.pause).await;
+        let _permit = self.permits.acquire().await;
+        let limit = Duration::from_millis(DNS_RESOLVE_TIMEOUT_MS);
+        let answer = tokio::time::timeout(limit, self.resolver.resolve(&self.name.host()))
+            .await
+            .unwrap_or_else(|_| Answer::failed(format!("no answer within {} s", limit.as_secs())));
+        let error = self.error_of(&answer);
+        let succeeded = error.is_none();
+        match error {
+            Some(error) => self.thinned.report(error),
+            None => self.thinned.clear(),
+        }
+        self.pause = self.known.take(answer, Instant::now());
+        Resolution {
+            name: self.name.clone(),
+            peers: self.known.set(self.name.port()),
+            succeeded,
+        }
+    }
+
+    fn error_of(&self, answer: &Answer) -> Option<DiscoveryError> {
+        let name = self.name.host();
+        match (&answer.v4, &answer.v6) {
+            // Many IPv4-only networks drop or refuse AAAA queries.
+            (Family::Found(..), _) if self.known.v6.is_empty() => None,
+            (Family::Failed(why), _) | (_, Family::Failed(why)) => {
+                let why = why.clone();
+                Some(DiscoveryError::Resolve { name, why })
+            }
+            (Family::Nothing, Family::Nothing) => Some(DiscoveryError::NoAddress { name }),
+            _ => None,
+        }
+    }
+}
+
+/// What is believed about a name.
+#[derive(Debug, Default)]
+struct Known {
+    v4: BTreeSet<IpAddr>,
+    v6: BTreeSet<IpAddr>,
+    /// Whether any answer came, also an empty one.
+    answered: bool,
+    /// Since when every answer has been that there is nothing.
+    nothing_since: Option<Instant>,
+    /// Resolutions in a row that gave nothing to believe.
+    fruitless: u32,
+}
+
+impl Known {
+    /// Takes an answer; gives the pause until the next question.
+    fn take(&mut self, answer: Answer, now: Instant) -> Duration {
+        let Answer { v4, v6 } = answer;
+        if v4 == Family::Nothing && v6 == Family::Nothing {
+            // A name server that has just started, or a service between two roll-outs, says the
+            // same: the peers are given up only when it goes on.
+            let since = *self.nothing_since.get_or_insert(now);
+            let grace = Duration::from_millis(DNS_NEGATIVE_GRACE_MS);
+            if !self.answered || now.duration_since(since) >= grace {
+                self.v4.clear();
+                self.v6.clear();
+                self.answered = true;
+            }
+            return self.retry();
+        }
+        let found = |family: &Family| match family {
+            Family::Found(_, ttl) => Some(*ttl),
+            _ => None,
+        };
+        let ttl = [found(&v4), found(&v6)].into_iter().flatten().min();
+        let Some(ttl) = ttl else {
+            // Nothing was found and something failed: no reason to change anything.
+            self.nothing_since = None;
+            return self.retry();
+        };
+        for (family, known) in [(v4, &mut self.v4), (v6, &mut self.v6)] {
+            match family {
+                Family::Found(addresses, _) => *known = addresses,
+                Family::Nothing => known.clear(),
+                Family::Failed(_) => {}
+            }
+        }
+        self.answered = true;
+        self.nothing_since = None;
+        self.fruitless = 0;
+        let least = Duration::from_millis(DNS_MIN_REFRESH_MS);
+        ttl.clamp(least, Duration::from_millis(DNS_MAX_REFRESH_MS))
+    }
+
+    fn retry(&mut self) -> Duration {
+        let doubled = DNS_MIN_RETRY_MS.saturating_mul(1 << self.fruitless.min(16));
+        self.fruitless = self.fruitless.saturating_add(1);
+        Duration::from_millis(doubled.min(DNS_MAX_RETRY_MS))
+    }
+
+    /// The peers; `None` while there has been no answer.
+    fn set(&self, port: u16) -> Option<PeerSet> {
+        let address = |ip: &IpAddr| canonical(SocketAddr::new(*ip, port));
+        let all = self.v4.iter().chain(&self.v6).map(address).filter(usable);
+        self.answered.then(|| all.collect())
+    }
+}
