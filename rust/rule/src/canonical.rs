@@ -1,7 +1,4 @@
-//! The canonical order of a descriptor's entries.
-//!
-//! I own the one place that sorts entries. I promise a stable sort by key, without allocation. I
-//! never look at values.
+//! Sorts a descriptor's entries into canonical order: by key, stably and without allocating.
 
 use crate::limits::MAX_DESCRIPTOR_ENTRIES;
 
@@ -13,16 +10,16 @@ pub(crate) struct Sorted<'s, 'e> {
 }
 
 impl<'s, 'e> Sorted<'s, 'e> {
-    /// `None` when there are more entries than the bound.
+    /// Returns `None` for more than [`MAX_DESCRIPTOR_ENTRIES`] entries.
     pub(crate) fn new(entries: &'s [(&'e [u8], &'e [u8])]) -> Option<Self> {
         if entries.len() > MAX_DESCRIPTOR_ENTRIES {
             return None;
         }
         let mut order = [0u8; MAX_DESCRIPTOR_ENTRIES];
-        for (position, place) in (0u8..).zip(0..entries.len()) {
+        for (position, index) in (0u8..).zip(0..entries.len()) {
             // Insertion sort: few entries, mostly sorted already, stable, in place.
-            let mut slot = place;
-            while slot > 0 && entries[usize::from(order[slot - 1])].0 > entries[place].0 {
+            let mut slot = index;
+            while slot > 0 && entries[usize::from(order[slot - 1])].0 > entries[index].0 {
                 order[slot] = order[slot - 1];
                 slot -= 1;
             }

@@ -1,47 +1,51 @@
-//! Conditions on a request's attributes: `only_if` and `except_if`.
+//! Evaluates the `only_if` and `except_if` conditions on a request's attributes.
 //!
-//! I own what an alternative is and when a list of them holds. I promise an answer that does not
-//! depend on the order in which things are looked at, and that an attribute which could not be read
-//! never decides in secret. I never read text: patterns and networks are in `attributes`.
+//! A list holds if any alternative does, and an alternative holds if all its clauses do. The logic
+//! is three-valued: the result is unknown only if it depends on an attribute that could not be
+//! read, so the order of evaluation does not matter.
 
 use std::fmt;
 
 use crate::attributes::{AttributeRef, Found, Glob, Networks};
 use crate::request::Values;
-use crate::wants::Refs;
+use crate::wants::ClauseRefs;
 
-/// All of these must hold.
+/// A set of clauses that must all hold.
 // spec: pol-7
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Alternative {
-    /// At least one.
+    /// The clauses; never empty.
     pub clauses: Vec<Clause>,
 }
 
-/// What one attribute must be like.
+/// A test on one attribute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Clause {
     /// Name of the attribute.
     pub key: Vec<u8>,
-    /// What its value must be like.
+    /// The test that its value must pass.
     pub test: Test,
 }
 
-/// What a value must be like.
+/// A test on an attribute's value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Test {
-    /// Any of these patterns matches; an absent attribute is an empty value.
+    /// Any of these patterns matches. An absent attribute is treated as an empty value.
     Like(Vec<Glob>),
-    /// It is an address, or an address with a length, inside one of these.
+    /// The value is an address or CIDR block inside these networks.
     Within(Networks),
 }
 
-/// Whether something holds; `None` when an attribute that it hangs on could not be read.
+/// The result of a condition; `None` if it depends on an attribute that could not be read.
 type Answer = Option<bool>;
 
-/// Whether any of the alternatives holds: none of none. `refs` are those of the clauses.
+/// Whether any alternative holds; false for an empty list. `refs` has each clause's attribute.
 // spec: pol-7, pol-9
-pub(crate) fn any_holds(alternatives: &[Alternative], refs: &Refs, values: &impl Values) -> Answer {
+pub(crate) fn any_holds(
+    alternatives: &[Alternative],
+    refs: &ClauseRefs,
+    values: &impl Values,
+) -> Answer {
     let mut answer = Some(false);
     for (alternative, refs) in alternatives.iter().zip(refs) {
         match alternative.holds(refs, values) {
@@ -81,7 +85,7 @@ impl Clause {
     }
 }
 
-/// The alternatives as a configuration writes them, in one line.
+/// Formats alternatives on one line, like `path=/a and method=GET or path=/b`.
 pub(crate) struct Shown<'a>(pub(crate) &'a [Alternative]);
 
 impl fmt::Display for Shown<'_> {

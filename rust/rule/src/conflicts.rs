@@ -1,7 +1,4 @@
-//! Which rules cannot stand together in one configuration.
-//!
-//! I own the checks over a set of rules. I promise one error per rule at fault, in the order of the
-//! configuration, with both places. I never look at a rule by itself: that is for `spec`.
+//! Checks that involve several rules. `spec` validates each rule on its own.
 
 use std::collections::BTreeSet;
 
@@ -10,8 +7,9 @@ use crate::identity::CounterIdentity;
 use crate::limits::MAX_RULES;
 use crate::rule::Rule;
 
-/// Rules that cannot stand together: equal counters, equal names, too many, a replaced limiter that
-/// is not there. One error per later rule, naming the first one.
+/// Reports too many rules, duplicate counter identities, duplicate names and unknown names in
+/// `replaces`, in configuration order. A duplicate is reported once, at the later rule, with the
+/// locations of both.
 // spec: rule-12
 pub(crate) fn check_conflicts(rules: &[Rule]) -> Vec<RuleError> {
     if rules.len() > MAX_RULES {
@@ -26,7 +24,7 @@ pub(crate) fn check_conflicts(rules: &[Rule]) -> Vec<RuleError> {
         .enumerate()
         .map(|(i, rule)| (rule.identity(), i))
         .collect();
-    // By the wire name, so that two identities that share it (odds 2^-64) are refused as well.
+    // Compare the 64-bit wire form, so that a collision there (odds 2^-64) is rejected too.
     order.sort_by_key(|(identity, i)| (identity.short(), *i));
     for same in order.chunk_by(|a, b| a.0.short() == b.0.short()) {
         for (_, i) in &same[1..] {
@@ -42,13 +40,13 @@ pub(crate) fn check_conflicts(rules: &[Rule]) -> Vec<RuleError> {
             ));
         }
     }
-    let doubled: BTreeSet<usize> = errors.iter().map(|(i, _)| *i).collect();
+    let duplicates: BTreeSet<usize> = errors.iter().map(|(i, _)| *i).collect();
     let mut names: Vec<usize> = (0..rules.len()).collect();
     let name_of = |i: usize| (&rules[i].domain, &rules[i].name);
     names.sort_by_key(|i| (name_of(*i), *i));
     for same in names.chunk_by(|a, b| name_of(*a) == name_of(*b)) {
         for i in &same[1..] {
-            if doubled.contains(i) {
+            if duplicates.contains(i) {
                 continue;
             }
             errors.push((

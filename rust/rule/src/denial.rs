@@ -1,7 +1,4 @@
-//! What a denied client reads.
-//!
-//! I own the bounds of a rule's own body and headers. I promise that no value holds anything that
-//! could end a header or begin another. I never send anything.
+//! A rule's custom denial response. Validation bounds its size and prevents header injection.
 
 use crate::duration::shorten;
 use crate::error::RuleError;
@@ -9,21 +6,21 @@ use crate::limits::{
     MAX_CONTENT_TYPE_BYTES, MAX_RAW_BODY_BYTES, MAX_RAW_HEADERS, MAX_RAW_HEADER_BYTES,
 };
 
-/// What a rule's denials carry: at least one of body and headers.
+/// The body, headers or both that a rule sends when it denies a request.
 // spec: rule-31, pol-18
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Denial {
-    /// The text, 1 to [`MAX_RAW_BODY_BYTES`]; the front end's own page when `None`.
+    /// The body, 1 to [`MAX_RAW_BODY_BYTES`] bytes. `None` selects the adapter's default.
     pub body: Option<String>,
-    /// Value of `content-type`, visible ASCII and spaces; the front end's choice when `None`.
+    /// The `content-type`, in visible ASCII and spaces. `None` selects the adapter's default.
     pub content_type: Option<String>,
-    /// Names and values of headers, in the order written: names are tokens, values visible ASCII,
-    /// spaces and tabs.
+    /// Header names and values, in the order written. Names are HTTP tokens; values are visible
+    /// ASCII, spaces and tabs.
     pub headers: Vec<(String, String)>,
 }
 
-/// Headers that the body, the connection or the limiter itself decides.
-const NOT_OURS: [&str; 7] = [
+/// Headers that a rule may not set, because the server or the limiter controls them.
+const RESERVED_HEADERS: [&str; 7] = [
     "connection",
     "content-length",
     "content-type",
@@ -34,10 +31,10 @@ const NOT_OURS: [&str; 7] = [
 ];
 
 impl Denial {
-    /// Checks a body and its type.
+    /// Creates a denial with a body and no headers.
     ///
     /// # Errors
-    /// What is wrong, with the setting that says so.
+    /// The body or the content type is empty or too long, or the type has invalid characters.
     pub fn new(body: &str, content_type: Option<&str>) -> Result<Denial, RuleError> {
         if body.is_empty() || body.len() > MAX_RAW_BODY_BYTES {
             return Err(RuleError::OutOfRange {
@@ -68,7 +65,7 @@ impl Denial {
     /// Adds a header.
     ///
     /// # Errors
-    /// What is wrong with it; nothing was added.
+    /// The header is invalid, reserved or a duplicate, or there are too many. It is not added.
     // spec: pol-18
     pub fn add_header(&mut self, name: &str, value: &str) -> Result<(), RuleError> {
         let bad = |text: &str, why: String, hint| RuleError::Malformed {
@@ -84,7 +81,7 @@ impl Denial {
             return Err(bad(name, why, "a name like X-Registry"));
         }
         let lower = name.to_ascii_lowercase();
-        if NOT_OURS.contains(&lower.as_str()) {
+        if RESERVED_HEADERS.contains(&lower.as_str()) {
             let why = "a rule cannot set this header".to_owned();
             return Err(bad(name, why, "another header; a body has raw_body_type"));
         }
@@ -120,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bounds_are_held() {
+    fn body_and_content_type_are_validated() {
         assert!(Denial::new("slow down", None).is_ok());
         assert!(Denial::new("{}", Some("application/json; charset=utf-8")).is_ok());
         assert!(Denial::new(&"x".repeat(MAX_RAW_BODY_BYTES), None).is_ok());
@@ -133,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_are_one_line_each_and_not_those_that_others_decide() {
+    fn invalid_reserved_and_duplicate_headers_are_rejected() {
         let mut denial = Denial::default();
         denial
             .add_header("Docker-Distribution-API-Version", "registry/2.0")

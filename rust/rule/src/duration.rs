@@ -1,7 +1,6 @@
-//! The duration grammar: `30s`, `2h30m`, `500ms`.
+//! Parses and prints durations such as `30s`, `2h30m` and `500ms`.
 //!
-//! I own parsing and printing of durations. I promise that printing and parsing are inverse, and
-//! that nothing is rounded. I never accept a number without a unit.
+//! A unit is required and nothing is rounded, so a printed duration parses to the same value.
 
 use std::fmt;
 
@@ -48,11 +47,11 @@ pub(crate) fn unit_ns(name: &str) -> Option<u64> {
 }
 
 /// Parses a duration into nanoseconds. Parts go from long units to short ones, each unit once:
-/// `2h30m`, `1.5h`, `1 hour 30 min`. `setting` names what is parsed, for the error.
+/// `2h30m`, `1.5h`, `1 hour 30 min`. `setting` is the name to use in errors.
 ///
 /// # Errors
-/// [`RuleError::Malformed`] when the text does not follow the grammar, and
-/// [`RuleError::OutOfRange`] when it is longer than `u64` nanoseconds can say.
+/// [`RuleError::Malformed`] if the text does not follow the grammar, and [`RuleError::OutOfRange`]
+/// if the result overflows a `u64`.
 pub fn parse_duration_ns(setting: &'static str, text: &str) -> Result<u64, RuleError> {
     if text == CALENDAR_MONTH && matches!(setting, "window" | "bucket") {
         return Ok(CALENDAR_MONTH_NS);
@@ -128,10 +127,10 @@ impl fmt::Display for DurationText {
     }
 }
 
-/// At most 64 characters of a text, for messages.
+/// Truncates text to 64 characters and escapes control characters, for use in a message.
 pub(crate) fn shorten(text: &str) -> String {
     if text.chars().take(65).any(char::is_control) {
-        // A message is one line.
+        // Keep the message on one line.
         let shown = text.chars().take(65).map(|c| match c.is_control() {
             true => c.escape_default().to_string(),
             false => c.to_string(),
@@ -177,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn case_61_a_duration_beyond_its_range_is_refused_not_truncated() {
+    fn a_duration_beyond_its_range_is_refused_not_truncated() {
         assert!(matches!(parse("30501w"), Err(RuleError::OutOfRange { .. })));
         assert!(matches!(
             parse("99999999999999999999s"),

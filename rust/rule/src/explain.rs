@@ -1,7 +1,7 @@
-//! Why a rule applies to a descriptor, or does not; which rules never can.
+//! Explains why a rule does not apply to a request, and finds rules that can never apply.
 //!
-//! I own the words of a miss. I promise that what I call applying is what the index matches. I am
-//! for people and not for decisions: I allocate, and look at every rule.
+//! The results agree with the index. This code allocates and scans every rule, so it is meant for
+//! diagnostics and not for the request path.
 
 use std::fmt;
 
@@ -13,12 +13,12 @@ use crate::request::{Dropped, Values};
 use crate::rule::{DescriptorPattern, Matching, Mode, Rule};
 use crate::silence::covers;
 use crate::table::{RuleIdx, RuleTable};
-use crate::wants::{Refs, STATUS};
+use crate::wants::{ClauseRefs, STATUS};
 
 /// Why a rule does not apply to a descriptor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Miss {
-    /// The rule is of another domain.
+    /// The rule belongs to another domain.
     Domain,
     /// The keys differ.
     Keys {
@@ -27,38 +27,38 @@ pub enum Miss {
         /// Keys of the descriptor that the rule does not name.
         extra: Vec<String>,
     },
-    /// The keys are the same, in an order other than that of a rule that matches by path.
+    /// The rule has `match: path`, and the descriptor has its keys in a different order.
     Order,
-    /// A value does not fit.
+    /// A value does not match its pattern.
     Value {
-        /// Of which key.
+        /// The entry's key.
         key: String,
-        /// What the rule wants, as written.
+        /// The rule's pattern, as written.
         wants: String,
-        /// What the descriptor has.
+        /// The descriptor's value.
         has: String,
     },
-    /// The rule is switched off.
+    /// The rule is disabled.
     Disabled,
-    /// Another rule that matches by path comes first, or an unlimited one shields.
+    /// Another rule takes precedence.
     Behind {
-        /// Its name.
+        /// The other rule's name.
         rule: String,
-        /// How.
+        /// Why it takes precedence.
         how: Behind,
     },
-    /// More rules match than are looked at.
+    /// More rules match than can be evaluated.
     BeyondTheCap,
-    /// The descriptor has more entries than can match.
+    /// The descriptor has too many entries to match any rule.
     TooManyEntries,
 }
 
-/// How a rule that matches keeps another from applying.
+/// Why one matching rule takes precedence over another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Behind {
-    /// It is unlimited, and narrower.
+    /// It is unlimited and at least as specific, so it exempts the descriptor.
     Shielded,
-    /// It comes first on the path.
+    /// Both have `match: path`, and it comes first.
     Earlier,
     /// It replaces the other's limiter.
     Replaced,
@@ -104,8 +104,8 @@ impl fmt::Display for Miss {
 }
 
 impl RuleTable {
-    /// For each rule, in configuration order: nothing when it applies to the descriptor, else why
-    /// it does not. `replaces` is about whole requests, and not looked at here.
+    /// Returns, for each rule in configuration order, why it does not apply to the descriptor, or
+    /// `None` if it does. Ignores `replaces`, which depends on the whole request.
     pub fn explain(&self, domain: &[u8], entries: &[(&[u8], &[u8])]) -> Vec<Option<Miss>> {
         let mut matches = Vec::new();
         let report = self.for_each_match(domain, entries, |rule| matches.push(rule));
@@ -119,15 +119,15 @@ impl RuleTable {
             if report.too_many_entries {
                 return Some(Miss::TooManyEntries);
             }
-            let miss =
-                differs(rule, entries).or((rule.mode == Mode::Disabled).then_some(Miss::Disabled));
-            Some(miss.unwrap_or_else(|| self.behind(rule, index, domain, entries)))
+            let miss = first_mismatch(rule, entries)
+                .or((rule.mode == Mode::Disabled).then_some(Miss::Disabled));
+            Some(miss.unwrap_or_else(|| self.displaced_by(rule, index, domain, entries)))
         };
         self.rules().iter().zip(0..).map(miss).collect()
     }
 
-    /// A rule that fits the descriptor and still does not apply.
-    fn behind(
+    /// Finds what takes precedence over a rule whose patterns match the descriptor.
+    fn displaced_by(
         &self,
         rule: &Rule,
         index: RuleIdx,
@@ -139,7 +139,7 @@ impl RuleTable {
             *at != index
                 && other.domain.as_bytes() == domain
                 && other.mode != Mode::Disabled
-                && differs(other, entries).is_none()
+                && first_mismatch(other, entries).is_none()
         };
         let others: Vec<(&Rule, RuleIdx)> = self.rules().iter().zip(0..).collect();
         let name = |found: &(&Rule, RuleIdx)| found.0.name.clone();
@@ -166,8 +166,7 @@ impl RuleTable {
         }
     }
 
-    /// Rules that no request can meet, though they are not switched off: each with the rule that
-    /// always stands before it.
+    /// Enabled rules that can never apply, each with the rule that always takes precedence.
     pub fn never_apply(&self) -> Vec<(RuleIdx, Miss)> {
         let rules = self.rules();
         // A rule with a flag, condition or tier does not hide another from every request.
@@ -202,7 +201,7 @@ impl RuleTable {
             .collect()
     }
 
-    /// How rule `by`, which matches everything that rule `index` does, keeps it from applying.
+    /// Why rule `by` takes precedence, if it does. It must match everything that rule `index` does.
     fn overrides(&self, by: RuleIdx, index: RuleIdx) -> Option<Behind> {
         let (wide, rule) = (self.rule(by)?, self.rule(index)?);
         if wide.mode == Mode::Unlimited && rule.mode != Mode::Unlimited && covers(rule, wide) {
@@ -217,13 +216,13 @@ fn keys_of(rule: &Rule) -> impl Iterator<Item = &[u8]> {
 }
 
 impl RuleTable {
-    /// Why a rule does not apply to a request with these attributes, in words.
+    /// Describes why a rule does not apply to a request with these attributes.
     pub fn why_dropped(&self, index: RuleIdx, why: Dropped, values: &impl Values) -> String {
         let Some(rule) = self.rule(index) else {
             return "there is no such rule".to_owned();
         };
         let name = |of: RuleIdx| self.rule(of).map_or("?", |rule| rule.name.as_str());
-        let wants = self.mark(index).and_then(|mark| mark.wants.as_ref());
+        let bindings = self.compiled(index).and_then(|rule| rule.bindings.as_ref());
         match why {
             Dropped::Flag => rule.switch.as_ref().map_or_else(String::new, |switch| {
                 let is = if switch.on { "off" } else { "on" };
@@ -231,17 +230,19 @@ impl RuleTable {
                 format!("{word}: the flag {flag} is {is} for this request")
             }),
             Dropped::OnlyIf => {
-                let misses = wants.map(|wants| misses(&rule.only_if, &wants.only_if, values));
+                let misses =
+                    bindings.map(|refs| failed_clauses(&rule.only_if, &refs.only_if, values));
                 format!("only_if does not hold: {}", misses.unwrap_or_default())
             }
             Dropped::ExceptIf => {
-                let met = wants.and_then(|wants| met(&rule.except_if, &wants.except_if, values));
-                format!("except_if holds: {}", met.unwrap_or_default())
+                let first_holding = bindings
+                    .and_then(|refs| first_holding(&rule.except_if, &refs.except_if, values));
+                format!("except_if holds: {}", first_holding.unwrap_or_default())
             }
             Dropped::Absent | Dropped::Value => {
                 let parts = rule.descriptors.iter();
                 let absent = |key: &[u8], at| matches!(values.value(key, at), Found::Absent);
-                let mut pairs = parts.zip(wants.iter().flat_map(|wants| wants.keys.iter()));
+                let mut pairs = parts.zip(bindings.iter().flat_map(|refs| refs.keys.iter()));
                 let lacking = pairs.find(|(part, at)| match values.value(&part.key, **at) {
                     Found::Value(value) => part.fallback.is_none() && !part.value.matches(value),
                     _ => part.fallback.is_none(),
@@ -264,7 +265,7 @@ impl RuleTable {
                 "the response is known, and the rule was charged before it".to_owned()
             }
             Dropped::Status => {
-                let status = wants.map(|wants| values.value(STATUS.as_bytes(), wants.status));
+                let status = bindings.map(|refs| values.value(STATUS.as_bytes(), refs.status));
                 let status = status.and_then(Found::value).unwrap_or_default();
                 format!("it is not charged for the status {}", shown(status))
             }
@@ -275,8 +276,8 @@ impl RuleTable {
     }
 }
 
-/// Of each alternative the first attribute that does not fit, with what it is.
-fn misses(alternatives: &[Alternative], refs: &Refs, values: &impl Values) -> String {
+/// Describes the first failing clause of each alternative, with the attribute's value.
+fn failed_clauses(alternatives: &[Alternative], refs: &ClauseRefs, values: &impl Values) -> String {
     let all = alternatives
         .iter()
         .zip(refs)
@@ -290,7 +291,11 @@ fn misses(alternatives: &[Alternative], refs: &Refs, values: &impl Values) -> St
 }
 
 /// The first alternative that holds.
-fn met(alternatives: &[Alternative], refs: &Refs, values: &impl Values) -> Option<String> {
+fn first_holding(
+    alternatives: &[Alternative],
+    refs: &ClauseRefs,
+    values: &impl Values,
+) -> Option<String> {
     let mut all = alternatives.iter().zip(refs);
     let (alternative, _) = all.find(|(alternative, refs)| {
         let mut clauses = alternative.clauses.iter().zip(refs.iter());
@@ -309,7 +314,7 @@ fn value_text(clause: &Clause, at: AttributeRef, values: &impl Values) -> String
 }
 
 /// The first difference between a rule's patterns and a descriptor.
-fn differs(rule: &Rule, entries: &[(&[u8], &[u8])]) -> Option<Miss> {
+fn first_mismatch(rule: &Rule, entries: &[(&[u8], &[u8])]) -> Option<Miss> {
     let sorted = Sorted::new(entries)?;
     let mut patterns: Vec<&DescriptorPattern> = rule.descriptors.iter().collect();
     patterns.sort_by(|a, b| a.key.cmp(&b.key));
@@ -334,7 +339,7 @@ fn differs(rule: &Rule, entries: &[(&[u8], &[u8])]) -> Option<Miss> {
     if rule.matching == Matching::Path && !in_order {
         return Some(Miss::Order);
     }
-    // Of equal keys the nth pattern meets the nth entry; both orders are stable.
+    // With duplicate keys, the nth pattern pairs with the nth entry, since both sorts are stable.
     let mut pairs = patterns.iter().zip(sorted.iter());
     let (pattern, (key, value)) = pairs.find(|(d, (_, value))| !d.value.matches(value))?;
     Some(Miss::Value {

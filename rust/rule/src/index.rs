@@ -10,7 +10,7 @@ use crate::limits::MAX_SIGNATURES_PER_GROUP;
 use crate::rule::{Matching, Mode, Rule, ValuePattern};
 use crate::table::RuleIdx;
 
-/// What one position of a signature looks at.
+/// Which part of a value is compared.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Shape {
     /// The whole value.
@@ -41,32 +41,31 @@ impl Shape {
     }
 }
 
-/// What a rule compares at each position: in canonical order, or in its own when it matches by
-/// path.
+/// One string per descriptor entry: in canonical order, or as written for `match: path`.
 type Parts = Box<[Box<[u8]>]>;
 
 /// Rules of one signature, sorted by (parts, index).
 #[derive(Debug)]
 pub(crate) struct Signature {
     shapes: Box<[Shape]>,
-    /// Every value fits, so there is nothing to compare.
-    is_open: bool,
+    /// Every shape is [`Shape::Any`], so there is nothing to compare.
+    matches_all: bool,
     rules: Vec<RuleIdx>,
-    /// What each of `rules` compares.
+    /// The values that each of `rules` requires.
     parts: Vec<Parts>,
 }
 
-/// Rules over one domain and one list of keys: sorted, or in the order of a path.
+/// Rules with the same domain and keys. The keys are sorted, except for `match: path`.
 #[derive(Debug)]
 struct Group {
-    /// [`mark_of`] its domain and keys.
-    mark: u64,
+    /// The [`group_hash`] of its domain and keys.
+    hash: u64,
     domain: Box<[u8]>,
     keys: Parts,
     signatures: Vec<Signature>,
 }
 
-/// Groups of rules, sorted by mark.
+/// Groups of rules, sorted by hash.
 #[derive(Debug)]
 pub(crate) struct Index {
     groups: Vec<Group>,
@@ -84,12 +83,12 @@ impl Index {
         let own = |texts: &[&[u8]]| texts.iter().map(|text| Box::from(*text)).collect::<Parts>();
         let signature = |rows: &[Row<'_>]| Signature {
             shapes: rows[0].shapes.as_slice().into(),
-            is_open: rows[0].shapes.iter().all(|shape| *shape == Shape::Any),
+            matches_all: rows[0].shapes.iter().all(|shape| *shape == Shape::Any),
             rules: rows.iter().map(|row| row.index).collect(),
             parts: rows.iter().map(|row| own(&row.parts)).collect(),
         };
         let group = |rows: &[Row<'_>]| Group {
-            mark: mark_of(rows[0].domain, rows[0].keys.iter().copied()),
+            hash: group_hash(rows[0].domain, rows[0].keys.iter().copied()),
             domain: rows[0].domain.into(),
             keys: own(&rows[0].keys),
             signatures: rows
@@ -101,20 +100,20 @@ impl Index {
             .chunk_by(|a, b| a.order_of_groups(b) == Ordering::Equal)
             .map(group)
             .collect();
-        groups.sort_by_key(|group| group.mark);
+        groups.sort_by_key(|group| group.hash);
         Self { groups }
     }
 
-    /// The signatures of the group over a domain and keys; none when there is no such group.
+    /// The signatures of the group with this domain and these keys; empty if there is none.
     pub(crate) fn signatures<'k, K: Iterator<Item = &'k [u8]>>(
         &self,
         domain: &[u8],
         keys: impl Fn() -> K,
     ) -> &[Signature] {
         let groups = &self.groups;
-        let mark = mark_of(domain, keys());
-        let start = groups.partition_point(|group| group.mark < mark);
-        let mut alike = groups[start..].iter().take_while(|g| g.mark == mark);
+        let hash = group_hash(domain, keys());
+        let start = groups.partition_point(|group| group.hash < hash);
+        let mut alike = groups[start..].iter().take_while(|g| g.hash == hash);
         let found = alike.find(|group| {
             order(&group.domain, domain).then_with(|| order_all(&group.keys, keys()))
                 == Ordering::Equal
@@ -155,25 +154,25 @@ impl Index {
     }
 }
 
-/// A number by which a group is looked for before its texts are compared. It is no secret: only
-/// who writes the rules could make two of them alike, and would only make them slower.
-fn mark_of<'k>(domain: &[u8], keys: impl Iterator<Item = &'k [u8]>) -> u64 {
+/// A fast hash for finding a group before comparing strings. It needs no secret: only the author of
+/// the rules could make groups collide, and that would only slow down lookups.
+fn group_hash<'k>(domain: &[u8], keys: impl Iterator<Item = &'k [u8]>) -> u64 {
     const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
-    let stir = |mark: u64, word: u64| (mark ^ word).wrapping_mul(ODD).rotate_left(29);
-    let add = |mark: u64, text: &[u8]| {
+    let mix = |hash: u64, word: u64| (hash ^ word).wrapping_mul(ODD).rotate_left(29);
+    let add = |hash: u64, text: &[u8]| {
         let mut words = text.chunks_exact(8);
-        let mark = words
+        let hash = words
             .by_ref()
-            .fold(stir(mark, text.len() as u64), |mark, word| {
-                stir(
-                    mark,
+            .fold(mix(hash, text.len() as u64), |hash, word| {
+                mix(
+                    hash,
                     word.iter()
                         .fold(0, |word, byte| word << 8 | u64::from(*byte)),
                 )
             });
         let rest = words.remainder().iter();
-        stir(
-            mark,
+        mix(
+            hash,
             rest.fold(0, |word, byte| word << 8 | u64::from(*byte)),
         )
     };
@@ -181,9 +180,9 @@ fn mark_of<'k>(domain: &[u8], keys: impl Iterator<Item = &'k [u8]>) -> u64 {
 }
 
 impl Signature {
-    /// The rules whose parts equal those of the values at each position, in ascending order.
+    /// The rules that match the given value at every position, in ascending order.
     pub(crate) fn run<'v>(&self, value: impl Fn(usize) -> &'v [u8]) -> &[RuleIdx] {
-        if self.is_open {
+        if self.matches_all {
             return &self.rules;
         }
         let mut fits = self.shapes.iter().zip(0..);
@@ -204,7 +203,7 @@ impl Signature {
             .partition_point(|parts| compare(parts) == Ordering::Less);
         let rest = &self.parts[start..];
         let equal = |parts: &Parts| compare(parts) == Ordering::Equal;
-        // Mostly none or one rule has these parts, so the end is looked for near the start.
+        // Usually at most one rule matches, so check the next two before a binary search.
         let near = rest.iter().take(2).take_while(|rule| equal(rule)).count();
         let len = if near < 2 {
             near
@@ -215,9 +214,9 @@ impl Signature {
     }
 }
 
-/// Any total order serves an index, so lengths come first and most comparisons end there. Empty
-/// texts are compared without a call: reading zero bytes at the address of an empty slice costs
-/// some processors 200 ns (a masked load whose fault is suppressed).
+/// Orders by length first, which settles most comparisons; the index needs only some total order.
+/// Empty slices skip `memcmp`: reading zero bytes at a dangling address costs some processors 200
+/// ns (a masked load whose fault is suppressed).
 fn order(a: &[u8], b: &[u8]) -> Ordering {
     a.len().cmp(&b.len()).then_with(|| {
         if a.is_empty() {
@@ -228,7 +227,7 @@ fn order(a: &[u8], b: &[u8]) -> Ordering {
     })
 }
 
-/// The order of lists: position by position, then by length.
+/// Compares two lists lexicographically, using [`order`] for the items.
 fn order_all<'a, 'b, A: AsRef<[u8]> + 'a>(
     a: impl IntoIterator<Item = &'a A>,
     b: impl IntoIterator<Item = &'b [u8]>,
@@ -247,7 +246,7 @@ fn order_all<'a, 'b, A: AsRef<[u8]> + 'a>(
     }
 }
 
-/// One rule in the form it is matched in, while the index is built.
+/// A rule's sort key while the index is built.
 struct Row<'r> {
     domain: &'r [u8],
     keys: Vec<&'r [u8]>,

@@ -1,8 +1,8 @@
-//! Counter keys: 96 keyed bits over a counter identity and descriptor values.
+//! Counter keys: a 96-bit keyed hash of a counter identity and a descriptor's values.
 //!
-//! I own the key type, its wire form and the keyed hash. I promise that the order of entries and
-//! the bytes inside values never make two descriptors collide other than by chance against the
-//! secret, and that hashing never allocates. I never print or hand out the secret.
+//! Entries are sorted and values are length-prefixed, so their order does not matter and a client
+//! cannot construct a collision without the secret. Hashing does not allocate, and the secret is
+//! never exposed or printed.
 
 use std::fmt;
 use std::hash::Hasher;
@@ -14,10 +14,10 @@ use crate::identity::CounterIdentity;
 use crate::override_unit::OverrideUnit;
 
 const HALF: u64 = (1 << 48) - 1;
-/// Fixed key of the derivation from a cluster id: the derived secret is computable by design.
+/// The fixed key for deriving a secret from a cluster id. Anyone can compute that secret.
 const CLUSTER_KEY: &[u8; 16] = b"gabion cluster 1";
 
-/// 96-bit keyed counter key: two 48-bit halves (upper 16 bits zero). Also its 12-byte wire form.
+/// A 96-bit counter key, stored as two 48-bit halves. It takes 12 bytes on the wire.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Key {
     /// First half; bits 48 to 63 are zero.
@@ -42,7 +42,7 @@ impl Key {
         [a0, a1, a2, a3, a4, a5, b0, b1, b2, b3, b4, b5]
     }
 
-    /// A key from its wire form. Every 12 bytes are a key.
+    /// Decodes the wire form. Any 12 bytes are valid.
     pub fn from_bytes(bytes: [u8; 12]) -> Key {
         let [a0, a1, a2, a3, a4, a5, b0, b1, b2, b3, b4, b5] = bytes;
         Key {
@@ -52,7 +52,7 @@ impl Key {
     }
 }
 
-/// SipHash-2-4-128 under the cluster's secret.
+/// Computes counter keys with SipHash-2-4-128 under the cluster's secret.
 // spec: rule-14
 #[derive(Clone)]
 pub struct KeyHasher {
@@ -65,8 +65,8 @@ impl KeyHasher {
         KeyHasher { secret }
     }
 
-    /// Hashes under a secret derived from the cluster id. Whoever knows the id can then compute
-    /// keys that collide; the caller warns about it.
+    /// Hashes under a secret derived from the cluster id. Anyone who knows the id can then compute
+    /// colliding keys, so the caller should log a warning.
     pub fn derived_from_cluster(cluster_id: &str) -> Self {
         let mut hasher = SipHasher24::new_with_key(CLUSTER_KEY);
         hasher.write(cluster_id.as_bytes());
@@ -75,17 +75,18 @@ impl KeyHasher {
         }
     }
 
-    /// The key of one descriptor in one limiter and one reset era. Entries may come in any order.
-    /// Keys of entries are part of the identity, so only values are hashed, each with its length.
-    /// Never allocates. Beyond [`crate::limits::MAX_DESCRIPTOR_ENTRIES`] entries the order counts;
-    /// such a descriptor matches no rule.
+    /// The key of a descriptor for one counter identity and reset generation (`era`).
+    ///
+    /// Only values are hashed, each with its length, because the identity covers the entries' keys.
+    /// The order of entries is ignored up to [`crate::limits::MAX_DESCRIPTOR_ENTRIES`]; a longer
+    /// descriptor matches no rule. Does not allocate.
     // spec: rule-14, rule-15
     pub fn key(&self, identity: &CounterIdentity, entries: &[(&[u8], &[u8])], era: u32) -> Key {
         self.key_sharing(identity, entries, era, 0)
     }
 
-    /// As [`KeyHasher::key`], where the values at the positions of `shared` (bit `i` is position
-    /// `i` in canonical order) count as empty, so that all of them have one counter.
+    /// Like [`KeyHasher::key`], but hashes the values selected by `shared` as empty, so that they
+    /// share one counter. Bit `i` selects position `i` in canonical order.
     // spec: rule-22
     pub fn key_sharing(
         &self,
@@ -117,9 +118,9 @@ impl KeyHasher {
         hasher
     }
 
-    /// The key of one descriptor under a limit of `hits` per `unit` that its caller brought.
-    /// Domain, keys, values and the limit are all in it, so each distinct one has its own counter.
-    /// Entries may come in any order. Never allocates.
+    /// The key of a descriptor under a caller's limit override of `hits` per `unit`. The domain,
+    /// keys, values and limit are all hashed, so each combination has its own counter. The order of
+    /// entries is ignored. Does not allocate.
     // spec: rule-30
     pub fn override_key(
         &self,
@@ -154,7 +155,7 @@ impl KeyHasher {
 /// which saves nearly half of the rounds for an address.
 pub struct ValueHasher {
     identity: CounterIdentity,
-    /// The state after the last reset generation, and after the last value's length as well.
+    /// Cached states: after hashing the latest reset generation, and then the latest value length.
     by_generation: (Option<u32>, SipHasher24),
     by_length: (usize, SipHasher24),
 }
@@ -273,12 +274,12 @@ mod tests {
     use crate::override_unit::OverrideUnit::{Hour, Minute};
 
     #[test]
-    fn every_part_of_a_caller_s_limit_is_in_its_key() {
+    fn every_part_of_a_limit_override_is_in_its_key() {
         let hasher = KeyHasher::new([7; 16]);
         let one: [(&[u8], &[u8]); 2] = [(b"a", b"x"), (b"b", b"y")];
         let key = hasher.override_key(Minute, 10, b"d", &one);
-        let turned = [one[1], one[0]];
-        assert_eq!(hasher.override_key(Minute, 10, b"d", &turned), key);
+        let reversed = [one[1], one[0]];
+        assert_eq!(hasher.override_key(Minute, 10, b"d", &reversed), key);
         let others = [
             hasher.override_key(Hour, 10, b"d", &one),
             hasher.override_key(Minute, 11, b"d", &one),

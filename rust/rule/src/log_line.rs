@@ -1,7 +1,6 @@
-//! What a log line about a rule's denials says in the operator's own words.
+//! A rule's `log` option: a custom message and attributes for its denial log lines.
 //!
-//! I own the bounds of its message and fields. I promise that a field's name never needs quoting
-//! and is none that such lines have anyway. I never write a line.
+//! Field names are validated so that they need no quoting and cannot shadow a built-in field.
 
 use arrayvec::ArrayVec;
 
@@ -10,13 +9,13 @@ use crate::error::RuleError;
 use crate::limits::{MAX_LOG_FIELDS, MAX_LOG_MESSAGE_BYTES, MAX_LOG_NAME_BYTES};
 use crate::request::Values;
 use crate::table::{RuleIdx, RuleTable};
-use crate::wants::NOTHING;
+use crate::wants::UNBOUND;
 
-/// Names and values that a line shows.
+/// The names and values of a log line's custom fields.
 pub type LogValues<'v> = ArrayVec<(&'v str, &'v [u8]), MAX_LOG_FIELDS>;
 
-/// Names of what a line says anyway.
-const TAKEN: [&str; 15] = [
+/// The built-in fields of a denial log line.
+const BUILT_IN_FIELDS: [&str; 15] = [
     "ts",
     "timestamp",
     "level",
@@ -34,23 +33,23 @@ const TAKEN: [&str; 15] = [
     "suppressed_lines",
 ];
 
-/// A rule's own message and fields, in its lines of the denial log.
+/// The custom message and fields of a rule's denial log lines.
 // spec: pol-21
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogLine {
-    /// The message; the front end's own when `None`.
+    /// The message. `None` selects the adapter's default.
     pub message: Option<String>,
-    /// Names of the attributes that are shown first.
+    /// The attributes to log, before the built-in fields.
     pub fields: Vec<String>,
 }
 
 impl LogLine {
-    /// All that is wrong with it.
+    /// Returns every validation error.
     pub(crate) fn faults(&self) -> Vec<RuleError> {
         let setting = "log";
-        let mut faults = Vec::new();
+        let mut errors = Vec::new();
         let mut malformed = |text: &str, why: String, hint| {
-            faults.push(RuleError::Malformed {
+            errors.push(RuleError::Malformed {
                 setting,
                 text: shorten(text),
                 why,
@@ -74,7 +73,7 @@ impl LogLine {
                     "a field has a name of 1 to {MAX_LOG_NAME_BYTES} letters, digits, _, - and ."
                 );
                 malformed(name, why, "a derived attribute with such a name");
-            } else if TAKEN.contains(&name.as_str()) || self.fields[..at].contains(name) {
+            } else if BUILT_IN_FIELDS.contains(&name.as_str()) || self.fields[..at].contains(name) {
                 let why = "the line has a field of this name already".to_owned();
                 malformed(
                     name,
@@ -84,31 +83,33 @@ impl LogLine {
             }
         }
         if self.fields.len() > MAX_LOG_FIELDS {
-            faults.push(RuleError::OutOfRange {
+            errors.push(RuleError::OutOfRange {
                 setting,
                 text: format!("{} fields", self.fields.len()),
                 why: format!("a rule shows at most {MAX_LOG_FIELDS}"),
             });
         }
-        faults
+        errors
     }
 }
 
 impl RuleTable {
-    /// What the log shows of a request that a rule denied: the attributes that are there, in the
-    /// order of the rule. Allocates nothing.
+    /// The attributes to log for a request that this rule denied, in the rule's order. Absent
+    /// attributes are omitted. Does not allocate.
     // spec: pol-21
     pub fn log_values<'v>(&'v self, index: RuleIdx, values: &'v impl Values) -> LogValues<'v> {
         let mut shown = LogValues::new();
         let line = self.rule(index).and_then(|rule| rule.log.as_ref());
-        let wants = self.mark(index).and_then(|mark| mark.wants.as_ref());
+        let bindings = self
+            .compiled(index)
+            .and_then(|compiled| compiled.bindings.as_ref());
         for (at, name) in line.iter().flat_map(|line| &line.fields).enumerate() {
-            // Rules that are asked with entries have none: these are found by their names.
-            let found = wants.and_then(|wants| wants.log.get(at));
-            let attribute = found.copied().unwrap_or(NOTHING);
+            // Rules that match whole descriptors have no bindings, and look attributes up by name.
+            let found = bindings.and_then(|bindings| bindings.log.get(at));
+            let attribute = found.copied().unwrap_or(UNBOUND);
             if let Some(value) = values.value(name.as_bytes(), attribute).value() {
-                let room = shown.try_push((name, value));
-                debug_assert!(room.is_ok(), "the fields of a rule are bounded");
+                let pushed = shown.try_push((name, value));
+                debug_assert!(pushed.is_ok(), "the fields of a rule are bounded");
             }
         }
         shown
@@ -137,7 +138,7 @@ limits:
 "#;
 
     #[test]
-    fn a_rule_shows_what_is_there_in_its_order() {
+    fn present_attributes_are_logged_in_the_order_listed() {
         let read = parse_limits("p.yaml", RULES).unwrap();
         let printed = parse_limits("p.yaml", &policy_to_yaml(&read)).unwrap();
         let lines = |policy: &Policy| {
@@ -169,7 +170,7 @@ limits:
     }
 
     #[test]
-    fn a_rule_cannot_show_what_it_never_sees() {
+    fn fields_that_the_rule_cannot_read_are_rejected() {
         let yaml = "limits:\n- {name: a, domain: d, descriptors: [{key: path}], rate: 1r/s, \
                     log: {fields: [paht]}}\n- {name: b, domain: d, match: request, rate: 1r/s, \
                     descriptors: [], log: {fields: [rule], mesage: x}}\n";
@@ -188,7 +189,7 @@ limits:
     }
 
     #[test]
-    fn a_line_stays_one_line_with_each_field_once() {
+    fn invalid_messages_and_field_names_are_rejected() {
         let line = |message: Option<&str>, fields: &[&str]| LogLine {
             message: message.map(str::to_owned),
             fields: fields.iter().map(|field| (*field).to_owned()).collect(),
@@ -209,9 +210,9 @@ limits:
             line(None, &["a", "a"]),
             line(None, &["a", "b", "c", "d", "e"]),
         ] {
-            let faults = bad.faults();
-            assert_eq!(faults.len(), 1, "{bad:?}: {faults:?}");
-            assert_eq!(faults[0].setting(), "log");
+            let errors = bad.faults();
+            assert_eq!(errors.len(), 1, "{bad:?}: {errors:?}");
+            assert_eq!(errors[0].setting(), "log");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Finds values that look like patterns but are compared as plain text, and spells what was meant.
+//! Warns about values that look like patterns but are compared as plain text, and suggests a fix.
 
 use std::net::IpAddr;
 
@@ -122,14 +122,14 @@ fn needs_status(rule: &Rule) -> bool {
 fn warning(key: &[u8], text: &[u8], position: Position) -> Option<NoticeKind> {
     let (subject, value) = (Subject::of(key), std::str::from_utf8(text).ok()?);
     let key = String::from_utf8_lossy(key).into_owned();
-    let (what, meant) = match mistake(subject, value, position) {
+    let (what, suggestion) = match mistake(subject, value, position) {
         Some(found) => found,
         None if position == Position::Pattern => return None,
-        None => (notation(subject, value, position)?, Meant::one(value)),
+        None => (notation(subject, value, position)?, Suggestion::one(value)),
     };
-    let advice = match meant {
-        Meant::Advice(advice) => advice.to_owned(),
-        Meant::Patterns(patterns) => {
+    let advice = match suggestion {
+        Suggestion::Advice(advice) => advice.to_owned(),
+        Suggestion::Patterns(patterns) => {
             let is_plain = |text: &String| notation(subject, text, position).is_none();
             match (&patterns[..], position) {
                 ([only], Position::Pattern) => format!("write {only:?}"),
@@ -153,18 +153,18 @@ fn warning(key: &[u8], text: &[u8], position: Position) -> Option<NoticeKind> {
     })
 }
 
-enum Meant {
+enum Suggestion {
     Patterns(Vec<String>),
     Advice(&'static str),
 }
 
-impl Meant {
+impl Suggestion {
     fn one(pattern: impl Into<String>) -> Self {
         Self::Patterns(vec![pattern.into()])
     }
 }
 
-/// Names a notation that conditions have and `position` lacks.
+/// Names the notation in `text` if conditions support it and `position` does not.
 fn notation(subject: Subject, text: &str, position: Position) -> Option<&'static str> {
     let is_notation = || Notation::parse(subject, text).is_some();
     match subject {
@@ -189,30 +189,31 @@ fn has_placeholder(text: &str) -> bool {
     braces.any(|(at, _)| placeholder(&text.as_bytes()[at..]).is_some())
 }
 
-/// What a text looks like, if that is something no position supports.
-fn mistake(subject: Subject, text: &str, position: Position) -> Option<(&'static str, Meant)> {
+/// Recognizes syntax that no position supports. Returns its name and a suggested fix.
+fn mistake(subject: Subject, text: &str, position: Position) -> Option<(&'static str, Suggestion)> {
     if text.trim() != text && !text.trim().is_empty() {
-        return Some(("a value with stray spaces", Meant::one(text.trim())));
+        return Some(("a value with stray spaces", Suggestion::one(text.trim())));
     }
     if let Some(plain) = retyped(text) {
-        return Some((PASTED, Meant::one(plain)));
+        return Some((PASTED, Suggestion::one(plain)));
     }
     if text.len() > 1 && text.starts_with('!') {
         let advice = "remove the ! and swap only_if and except_if";
-        return Some(("a negation", Meant::Advice(advice)));
+        return Some(("a negation", Suggestion::Advice(advice)));
     }
     if text.starts_with("preset:") && Notation::parse(subject, text).is_none() {
         let advice =
             "write preset:private, preset:loopback, preset:link-local or preset:cloudflare";
-        return Some(("a preset of networks", Meant::Advice(advice)));
+        return Some(("a preset of networks", Suggestion::Advice(advice)));
     }
     if is_regex(text) {
         let advice = "write a list of patterns, in which * stands for any text";
-        let meant = regex_as_patterns(text).map_or(Meant::Advice(advice), Meant::Patterns);
-        return Some(("a regular expression", meant));
+        let suggestion =
+            regex_as_patterns(text).map_or(Suggestion::Advice(advice), Suggestion::Patterns);
+        return Some(("a regular expression", suggestion));
     }
     if let Some(items) = list(subject, text) {
-        return Some(("a list", Meant::Patterns(items)));
+        return Some(("a list", Suggestion::Patterns(items)));
     }
     match subject {
         Subject::Method => method_mistake(text),
@@ -222,13 +223,13 @@ fn mistake(subject: Subject, text: &str, position: Position) -> Option<(&'static
         Subject::Other if position == Position::Pattern && text.starts_with('/') => {
             let advice = "placeholders work only on the attribute path; write * for each";
             (has_placeholder(text) && !text.contains("{}"))
-                .then_some(("a path template", Meant::Advice(advice)))
+                .then_some(("a path template", Suggestion::Advice(advice)))
         }
         Subject::Address | Subject::Other => address_mistake(subject, text),
     }
 }
 
-/// The ASCII text that a word processor or an input method turned into this one.
+/// Undoes a word processor's or input method's substitutions, if that leaves plain ASCII.
 fn retyped(text: &str) -> Option<String> {
     let plain = text.chars().filter_map(|c| match c {
         '\u{200b}' | '\u{2060}' | '\u{feff}' | '\u{ad}' | '“' | '”' | '‘' | '’' => None,
@@ -252,7 +253,7 @@ fn is_regex(text: &str) -> bool {
         || marks.iter().any(|mark| text.contains(mark))
 }
 
-/// The nearest patterns to a simple regular expression.
+/// Translates a simple regular expression to the closest patterns.
 fn regex_as_patterns(text: &str) -> Option<Vec<String>> {
     let text = text.trim_start_matches("~*").trim_start_matches(['~', ' ']);
     let is_prefix = text.starts_with("^/") && !text.ends_with(['$', '*', '+']);
@@ -276,7 +277,7 @@ fn regex_as_patterns(text: &str) -> Option<Vec<String>> {
     (!patterns.iter().any(is_left)).then_some(patterns)
 }
 
-/// One text for each alternative of the first group, such as `(a|b)`.
+/// Expands the first group, such as `(a|b)`, into one string per alternative.
 fn expand(text: &str, [open, separator, close]: [char; 3]) -> Option<Vec<String>> {
     let (before, rest) = text.split_once(open)?;
     let (group, after) = rest.split_once(close)?;
@@ -284,7 +285,7 @@ fn expand(text: &str, [open, separator, close]: [char; 3]) -> Option<Vec<String>
     Some(each.map(|one| format!("{before}{one}{after}")).collect())
 }
 
-/// The items of several values that are written as one.
+/// Splits a value that looks like a list written in one string.
 fn list(subject: Subject, text: &str) -> Option<Vec<String>> {
     if subject == Subject::Path {
         if let Some(paths) = expand(text, ['{', ',', '}']).filter(|all| all.len() > 1) {
@@ -315,22 +316,22 @@ fn list(subject: Subject, text: &str) -> Option<Vec<String>> {
     is_list.then(|| items.into_iter().map(str::to_owned).collect())
 }
 
-fn method_mistake(text: &str) -> Option<(&'static str, Meant)> {
+fn method_mistake(text: &str) -> Option<(&'static str, Suggestion)> {
     if ["any", "all"].contains(&&*text.to_ascii_lowercase()) {
-        return Some(("a wildcard", Meant::one("*")));
+        return Some(("a wildcard", Suggestion::one("*")));
     }
     if text.contains('*') && text.bytes().any(|b| b.is_ascii_lowercase()) {
         return Some((
             "a method that is not in capitals",
-            Meant::one(text.to_ascii_uppercase()),
+            Suggestion::one(text.to_ascii_uppercase()),
         ));
     }
     let is_unknown = text.bytes().all(|b| b.is_ascii_uppercase()) && !METHODS.contains(&text);
     let near = nearest(text, METHODS).filter(|_| is_unknown && text.len() > 2)?;
-    Some(("a misspelt method", Meant::one(near)))
+    Some(("a misspelt method", Suggestion::one(near)))
 }
 
-fn status_mistake(text: &str) -> Option<(&'static str, Meant)> {
+fn status_mistake(text: &str) -> Option<(&'static str, Suggestion)> {
     let digits = text.bytes().filter(u8::is_ascii_digit).count();
     let is_glob = digits <= 3 && text.bytes().all(|b| b.is_ascii_digit() || b == b'*');
     let is_name = !text.bytes().any(|b| b.is_ascii_digit());
@@ -346,34 +347,37 @@ fn status_mistake(text: &str) -> Option<(&'static str, Meant)> {
         ("<", Some(above @ 1..)) => format!("100-{}", above - 1),
         _ => {
             let advice = "write a status (401), a class (4xx) or a rising range (400-499)";
-            return Some(("a range of statuses", Meant::Advice(advice)));
+            return Some(("a range of statuses", Suggestion::Advice(advice)));
         }
     };
-    Some(("a comparison", Meant::one(range)))
+    Some(("a comparison", Suggestion::one(range)))
 }
 
-fn path_mistake(text: &str, position: Position) -> Option<(&'static str, Meant)> {
+fn path_mistake(text: &str, position: Position) -> Option<(&'static str, Suggestion)> {
     if let Some((_, rest)) = text.split_once("://").filter(|_| !text.starts_with('/')) {
         let path = rest.find('/').map_or("/*", |at| &rest[at..]);
-        return Some(("a URL", Meant::one(path)));
+        return Some(("a URL", Suggestion::one(path)));
     }
     // Envoy can label a descriptor with any word, and sends the query along with a real path.
     let is_pattern = position == Position::Pattern;
     let rest = text.trim_start_matches('*');
     if !rest.is_empty() && !rest.starts_with('/') && (is_pattern || rest.contains('/')) {
-        return Some(("a path without its slash", Meant::one(format!("/{text}"))));
+        return Some((
+            "a path without its slash",
+            Suggestion::one(format!("/{text}")),
+        ));
     }
     if is_pattern && text.contains(['?', '#']) {
         let advice = "paths are compared without the query; test that as an attribute of its own";
-        return Some(("a path with a query", Meant::Advice(advice)));
+        return Some(("a path with a query", Suggestion::Advice(advice)));
     }
     if is_pattern && text.contains("**/") {
         let advice = "an inner star never matches a /; write one pattern for each depth";
-        return Some(("a recursive wildcard", Meant::Advice(advice)));
+        return Some(("a recursive wildcard", Suggestion::Advice(advice)));
     }
     let respelt: Vec<String> = text.split('/').map(respell_segment).collect();
     let respelt = respelt.join("/");
-    (respelt != text).then(|| ("another router's placeholder", Meant::one(respelt)))
+    (respelt != text).then(|| ("another router's placeholder", Suggestion::one(respelt)))
 }
 
 /// Turns `:id`, `<id>`, `{id:int}` and `{rest=**}` into `{id}` or `*`.
@@ -394,7 +398,7 @@ fn respell_segment(segment: &str) -> String {
     }
 }
 
-fn address_mistake(subject: Subject, text: &str) -> Option<(&'static str, Meant)> {
+fn address_mistake(subject: Subject, text: &str) -> Option<(&'static str, Suggestion)> {
     let (first, rest) = text.split_once(['/', '-'])?;
     let is_address = |text: &str| text.trim().parse::<IpAddr>().is_ok();
     let is_numeric = |text: &str| text.bytes().all(|b| b.is_ascii_digit() || b == b'.');
@@ -404,5 +408,5 @@ fn address_mistake(subject: Subject, text: &str) -> Option<(&'static str, Meant)
     };
     let advice = "write networks by their first address and length, like 10.0.0.0/8";
     (looks_like && Notation::parse(subject, text).is_none())
-        .then_some(("a range of addresses", Meant::Advice(advice)))
+        .then_some(("a range of addresses", Suggestion::Advice(advice)))
 }

@@ -1,6 +1,5 @@
-//! What a table knows of each rule beside the rule itself.
-//!
-//! Flag positions and attribute references are resolved once, when the table is built.
+//! Per-rule data that is computed once, when the table is built: flag indexes and attribute
+//! references.
 
 use std::collections::BTreeMap;
 
@@ -10,48 +9,48 @@ use crate::operator::{Flag, Switch};
 use crate::request::FlagIdx;
 use crate::rule::{Matching, Mode, Rule};
 use crate::table::{RuleIdx, RuleTable};
-use crate::wants::Wants;
+use crate::wants::Bindings;
 
-/// What is known of a rule.
+/// The precomputed data of one rule.
 #[derive(Debug)]
-pub(crate) struct Mark {
+pub(crate) struct CompiledRule {
     /// Bit `i` is set when the values at position `i` of the canonical order share a counter.
     pub(crate) shared: u32,
-    /// Position of its flag; of no meaning without one.
+    /// The index of its flag; unused if it has none.
     pub(crate) flag: FlagIdx,
-    /// Position of the flag of its charge; of no meaning without one.
+    /// The index of the flag in its `charge`; unused if it has none.
     pub(crate) charge_flag: FlagIdx,
-    /// What it asks a request for; `None` for a rule that is asked by its descriptors alone.
-    pub(crate) wants: Option<Box<Wants>>,
+    /// The attributes that it reads; `None` if it depends only on its descriptor.
+    pub(crate) bindings: Option<Box<Bindings>>,
 }
 
-/// The marks of all rules, and what they point at.
+/// The precomputed data of all rules, with the flags and attributes that it refers to.
 #[derive(Debug, Default)]
-pub(crate) struct Marks {
-    pub(crate) of_rules: Vec<Mark>,
-    /// The flags that rules name, each once, in the order in which they are met.
+pub(crate) struct CompiledRules {
+    pub(crate) rules: Vec<CompiledRule>,
+    /// The distinct flags that rules use, in order of first use.
     pub(crate) flags: Vec<Flag>,
     pub(crate) attributes: BoundAttributes,
     pub(crate) sources: SourceNames,
-    /// Whether there is a rule that replaces others or is the last one.
-    pub(crate) stands: bool,
+    /// Whether any rule has `replaces` or `last`.
+    pub(crate) any_displaces: bool,
 }
 
-impl Marks {
+impl CompiledRules {
     /// # Errors
-    /// The first rule that asks for more names than there may be.
+    /// The rules refer to too many attributes.
     pub(crate) fn of(
         rules: &[Rule],
         attributes: BoundAttributes,
         sources: SourceNames,
     ) -> Result<Self, Vec<RuleError>> {
-        let mut marks = Marks {
+        let mut compiled = CompiledRules {
             attributes,
             sources,
-            stands: rules
+            any_displaces: rules
                 .iter()
                 .any(|rule| rule.last || !rule.replaces.is_empty()),
-            ..Marks::default()
+            ..CompiledRules::default()
         };
         let mut known = BTreeMap::new();
         for rule in rules {
@@ -59,28 +58,28 @@ impl Marks {
                 .charge
                 .as_ref()
                 .and_then(|charge| charge.switch.as_ref());
-            let mut place = |switch: Option<&Switch>| {
+            let mut flag_index = |switch: Option<&Switch>| {
                 let Some(switch) = switch else { return 0 };
                 *known.entry(switch.flag.name.clone()).or_insert_with(|| {
-                    marks.flags.push(switch.flag.clone());
-                    FlagIdx::try_from(marks.flags.len() - 1).unwrap_or(FlagIdx::MAX)
+                    compiled.flags.push(switch.flag.clone());
+                    FlagIdx::try_from(compiled.flags.len() - 1).unwrap_or(FlagIdx::MAX)
                 })
             };
-            let (flag, charge_flag) = (place(rule.switch.as_ref()), place(charge));
+            let (flag, charge_flag) = (flag_index(rule.switch.as_ref()), flag_index(charge));
             let is_request = rule.matching == Matching::Request && rule.mode != Mode::Disabled;
-            let mut wants = None;
+            let mut bindings = None;
             if is_request || !rule.is_plain() {
-                let found = Wants::of(rule, &mut marks.attributes, &mut marks.sources);
-                wants = Some(Box::new(found.map_err(|error| vec![error])?));
+                let found = Bindings::of(rule, &mut compiled.attributes, &mut compiled.sources);
+                bindings = Some(Box::new(found.map_err(|error| vec![error])?));
             }
-            marks.of_rules.push(Mark {
+            compiled.rules.push(CompiledRule {
                 shared: shared_positions(rule),
                 flag,
                 charge_flag,
-                wants,
+                bindings,
             });
         }
-        Ok(marks)
+        Ok(compiled)
     }
 }
 
@@ -93,51 +92,50 @@ fn shared_positions(rule: &Rule) -> u32 {
 }
 
 impl RuleTable {
-    /// Whether any rule picks its keys from a request, so that [`RuleTable::gather`] need not be
-    /// asked.
+    /// Whether any enabled rule has `match: request`. If not, [`RuleTable::gather`] can be skipped.
     #[inline]
     pub fn any_requests(&self) -> bool {
         !self.requests.is_empty()
     }
 
-    /// The rules with `match: request` of a domain that are not disabled, in the order of the
-    /// configuration.
+    /// A domain's enabled `match: request` rules, in configuration order.
     pub fn request_rules(&self, domain: &[u8]) -> &[RuleIdx] {
         self.requests
             .domain(domain)
             .map_or(&[], |domain| &domain.rules)
     }
 
-    /// Whether any rule replaces others or is the last one, so that
-    /// [`RuleTable::stands_aside`] need not be asked.
+    /// Whether any rule has `replaces` or `last`. If not, [`RuleTable::stands_aside`] can be
+    /// skipped.
     #[inline]
     pub fn any_aside(&self) -> bool {
-        self.marks.stands
+        self.compiled.any_displaces
     }
 
-    /// Whether a rule is asked by its descriptors alone: no flag, condition or tier.
+    /// Whether a rule depends only on its descriptor: it has no flag, condition or tier.
     #[inline]
     pub fn is_plain(&self, index: RuleIdx) -> bool {
-        self.mark(index).is_none_or(|mark| mark.wants.is_none())
+        self.compiled(index)
+            .is_none_or(|compiled| compiled.bindings.is_none())
     }
 
-    /// The flags that rules name, each once.
+    /// The distinct flags that rules use.
     pub fn flags(&self) -> &[Flag] {
-        &self.marks.flags
+        &self.compiled.flags
     }
 
-    /// What rules with `match: request` ask a front end for, by slot.
+    /// The raw attributes that `match: request` rules need from the adapter, by slot.
     pub fn sources(&self) -> &SourceNames {
-        &self.marks.sources
+        &self.compiled.sources
     }
 
-    /// What is derived of it.
+    /// The derived attributes.
     pub fn attributes(&self) -> &BoundAttributes {
-        &self.marks.attributes
+        &self.compiled.attributes
     }
 
     #[inline]
-    pub(crate) fn mark(&self, index: RuleIdx) -> Option<&Mark> {
-        self.marks.of_rules.get(usize::from(index))
+    pub(crate) fn compiled(&self, index: RuleIdx) -> Option<&CompiledRule> {
+        self.compiled.rules.get(usize::from(index))
     }
 }

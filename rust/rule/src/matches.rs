@@ -39,7 +39,7 @@ pub struct Matches {
 }
 
 impl Matches {
-    /// No rules.
+    /// Creates an empty set.
     pub fn new() -> Self {
         Self::default()
     }
@@ -64,7 +64,7 @@ impl Matches {
         self.as_slice().iter().copied()
     }
 
-    /// Keeps the lowest indices, sorted.
+    /// Inserts in sorted order. When full, drops the highest index.
     pub(crate) fn insert(&mut self, rule: RuleIdx) {
         let mut slot = self.len();
         if slot == MAX_MATCHED_RULES {
@@ -83,18 +83,18 @@ impl Matches {
     }
 }
 
-/// What a match found beyond the rules themselves.
+/// Statistics about matching one descriptor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MatchReport {
-    /// Rules that matched, kept or not; of those that match by path only the one that applies.
+    /// Rules that matched, including skipped and shielded ones. At most one has `match: path`.
     pub matched: u32,
     /// Rules that did not fit [`Matches`]. Always 0 for [`crate::RuleTable::for_each_match`].
     pub skipped: u32,
     /// The descriptor had more entries than [`crate::limits::MAX_DESCRIPTOR_ENTRIES`] and was
     /// skipped.
     pub too_many_entries: bool,
-    /// Rules that an unlimited one shields this descriptor from; they are not among the matches.
+    /// Rules that matched but were left out, because an unlimited rule exempts the descriptor.
     pub shielded: u32,
-    /// Ordered lookups done: the work of the match.
+    /// The number of binary searches, a measure of the work done.
     pub lookups: u32,
 }

@@ -1,9 +1,8 @@
-//! What an operator changes while members run: reset eras and flags, as a decider reads them.
+//! The state that control commands change at run time: reset generations and flags.
 //!
-//! I own the names of limiters and flags between members, the share of keys a flag is on for, and
-//! the one word per rule that holds both. I promise that a share is stable: the same key is always
-//! on the same side, and a larger share keeps whoever was in. I never know where an order came
-//! from.
+//! Defines the ids by which members refer to limiters and flags, percentage rollouts, and the
+//! packed word from which a decision reads a rule's state. Public names call a control command an
+//! *order* and a reset generation an *era*.
 
 use std::fmt;
 use std::hash::Hasher;
@@ -14,12 +13,12 @@ use siphasher::sip::SipHasher24;
 use crate::identity::flag_identity;
 use crate::key::{Key, KeyHasher};
 
-/// Fixed keys, as for identities: names are compared between members and are no secret.
+/// Fixed hash keys: every member must compute the same ids, and they are not secret.
 const LIMITER_KEY: &[u8; 16] = b"gabion limiter 1";
 const FLAG_KEY: &[u8; 16] = b"gabion flag    1";
 
-/// The name of a limiter's reset era between members: every rule of this domain and limiter,
-/// whatever its window or descriptors, has this one era.
+/// The cluster-wide id of a limiter, used for resets. All rules with this domain and limiter share
+/// one reset generation, whatever their windows or descriptors.
 // spec: ord-1
 pub fn limiter_name(domain: &str, limiter: &str) -> u64 {
     let mut out = SipHasher24::new_with_key(LIMITER_KEY);
@@ -30,7 +29,7 @@ pub fn limiter_name(domain: &str, limiter: &str) -> u64 {
     out.finish()
 }
 
-/// The name of a flag between members.
+/// The cluster-wide id of a flag.
 // spec: ord-2
 pub fn flag_name(flag: &str) -> u64 {
     let mut out = SipHasher24::new_with_key(FLAG_KEY);
@@ -38,17 +37,18 @@ pub fn flag_name(flag: &str) -> u64 {
     out.finish()
 }
 
-/// The share of keys that a flag is on for, in whole per cent.
+/// The percentage of keys for which a flag is on. A key's outcome is deterministic, and raising the
+/// percentage never turns a key off.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Share(u8);
 
 impl Share {
-    /// For no key.
+    /// Off for every key.
     pub const OFF: Share = Share(0);
-    /// For every key.
+    /// On for every key.
     pub const ON: Share = Share(100);
 
-    /// A share of `percent`; `None` beyond 100.
+    /// Returns `None` above 100.
     pub const fn percent(percent: u8) -> Option<Share> {
         if percent <= 100 {
             Some(Share(percent))
@@ -57,7 +57,7 @@ impl Share {
         }
     }
 
-    /// Per cent, 0 to 100.
+    /// The percentage, 0 to 100.
     pub const fn get(self) -> u8 {
         self.0
     }
@@ -67,10 +67,11 @@ impl Share {
         self.0 > 0 && self.0 < 100
     }
 
-    /// Whether the flag is on for a key. `key` is the key in era 0, so that a reset moves nobody.
+    /// Whether the flag is on for a key. Pass the key of reset generation 0, so that a reset does
+    /// not change the outcome.
     // spec: ord-9
     pub fn admits(self, key: Key) -> bool {
-        // Mixed, since the table places rows by the plain bits.
+        // Mix the bits, so that the outcome is independent of the key's position in the table.
         let mixed = (key.a ^ key.b.rotate_left(16)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
         (mixed * 100) >> 32 < u64::from(self.0)
     }
@@ -86,29 +87,29 @@ impl fmt::Display for Share {
     }
 }
 
-/// A flag as a rule names it.
+/// The flag that a rule refers to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Flag {
     /// Its name.
     pub name: String,
-    /// What holds until it is set.
+    /// Its value until an operator sets it.
     pub default: Share,
-    /// The attribute whose values a share is a share of, so that all rules that name the flag
-    /// change together for one of them; `None`: each rule's keys.
+    /// The attribute whose values the percentage selects, so that all rules with this flag agree
+    /// for a given value. With `None`, it selects among each rule's keys.
     pub by: Option<Vec<u8>>,
 }
 
-/// The flag that switches something, and how: written `if_flag` and `unless_flag`.
+/// A test on a flag: `if_flag` or `unless_flag`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Switch {
     /// The flag.
     pub flag: Flag,
-    /// Whether the flag must be on, else off.
+    /// True for `if_flag`, false for `unless_flag`.
     pub on: bool,
 }
 
 impl Switch {
-    /// The word of a configuration.
+    /// The configuration key.
     pub fn word(&self) -> &'static str {
         if self.on {
             "if_flag"
@@ -118,14 +119,14 @@ impl Switch {
     }
 }
 
-/// What stands for a value of the attribute that a flag goes by, for [`Share::admits`]: the same in
+/// Hashes a value of a flag's `by` attribute for [`Share::admits`]. The result is the same for
 /// every rule and on every member of a cluster.
 // spec: ord-9
 pub(crate) fn flag_key(hasher: &KeyHasher, flag: &str, value: &[u8]) -> Key {
     hasher.key(&flag_identity(flag), &[(b"", value)], 0)
 }
 
-/// Why a text is no share. Nothing changed.
+/// The error from parsing an invalid [`Share`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0} is not one of: on, off, a whole percentage like 25%")]
 pub struct ShareError(String);
@@ -149,30 +150,30 @@ impl FromStr for Share {
     }
 }
 
-/// The orders in force for one rule, packed so that a decider reads them with one load.
+/// A rule's reset generation and flag value, packed so that a decision needs one atomic load.
 ///
-/// Bits 0 to 31: the era. Bits 32 to 39: the share its flag was set to, plus one; 0 = not set, the
-/// declared default holds.
+/// Bits 0 to 31 hold the generation. Bits 32 to 39 hold the flag's percentage plus one, or 0 if the
+/// flag has its default.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Orders(u64);
 
 impl Orders {
-    /// From the word of a cell.
+    /// Wraps the packed form.
     pub const fn from_word(word: u64) -> Orders {
         Orders(word)
     }
 
-    /// The word of a cell.
+    /// The packed form.
     pub const fn word(self) -> u64 {
         self.0
     }
 
-    /// The reset era; 0 until the first reset.
+    /// The reset generation; 0 until the first reset.
     pub const fn era(self) -> u32 {
         (self.0 & 0xffff_ffff) as u32
     }
 
-    /// What the rule's flag was set to; `None`: the declared default holds.
+    /// The value that the rule's flag was set to; `None` if it has its default.
     pub const fn share(self) -> Option<Share> {
         match (self.0 >> 32 & 0xff) as u8 {
             0 => None,
@@ -180,13 +181,13 @@ impl Orders {
         }
     }
 
-    /// The same with an era at least as high as `era`.
+    /// Raises the reset generation to `era`. Never lowers it.
     #[must_use]
     pub fn with_era(self, era: u32) -> Orders {
         Orders(self.0 & !0xffff_ffff | u64::from(era.max(self.era())))
     }
 
-    /// The same with the flag set, or unset.
+    /// Sets the flag, or restores its default with `None`.
     #[must_use]
     pub fn with_share(self, share: Option<Share>) -> Orders {
         let bits = share.map_or(0, |share| u64::from(share.0) + 1);
@@ -194,26 +195,26 @@ impl Orders {
     }
 }
 
-/// One change of an order, as a member learns of it.
+/// A control command: a reset or a flag change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Order {
-    /// A limiter's era rose.
+    /// A limiter was reset.
     Era {
-        /// [`limiter_name`].
+        /// The limiter's id, from [`limiter_name`].
         limiter: u64,
-        /// The era.
+        /// Its new reset generation.
         era: u32,
     },
     /// A flag was set.
     Flag {
-        /// [`flag_name`].
+        /// The flag's id, from [`flag_name`].
         flag: u64,
-        /// What to; `None`: back to the declared default.
+        /// Its new value; `None` restores the default.
         share: Option<Share>,
     },
 }
 
-/// Whether an order is for a rule of these names ([`Rule::order_names`]).
+/// Whether a command affects the rule with these ids, from [`crate::Rule::order_names`].
 pub fn concerns(names: (u64, Option<u64>), order: Order) -> bool {
     match order {
         Order::Era { limiter, .. } => limiter == names.0,
@@ -221,7 +222,7 @@ pub fn concerns(names: (u64, Option<u64>), order: Order) -> bool {
     }
 }
 
-/// The orders after one more.
+/// Returns a rule's state after a command.
 pub fn applied(orders: Orders, order: Order) -> Orders {
     match order {
         Order::Era { era, .. } => orders.with_era(era),
@@ -234,10 +235,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_do_not_run_together_and_stay_as_they_are() {
+    fn ids_are_unambiguous_and_stable() {
         assert_ne!(limiter_name("ab", "c"), limiter_name("a", "bc"));
         assert_ne!(limiter_name("", "x"), flag_name("x"));
-        // Members of other releases compute these: a change splits the cluster.
+        // Other releases compute the same ids, so a change would split a mixed cluster.
         assert_eq!(limiter_name("nginx", "api"), 5_317_789_893_328_133_962);
         assert_eq!(flag_name("canary"), 10_735_724_861_572_468_216);
     }
@@ -260,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_share_is_near_its_size_and_a_larger_one_keeps_whoever_was_in() {
+    fn a_rollout_selects_its_percentage_and_only_grows() {
         let keys = |n: u64| {
             let mix = n.wrapping_mul(0xd134_2543_de82_ef95);
             Key::new(mix >> 7, mix.rotate_left(29).wrapping_mul(n | 1))
@@ -281,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn one_word_holds_both_and_neither_disturbs_the_other() {
+    fn generation_and_flag_are_packed_independently() {
         let none = Orders::default();
         assert_eq!((none.era(), none.share()), (0, None));
         let mut orders = none.with_era(u32::MAX).with_share(Some(Share::OFF));

@@ -1,15 +1,14 @@
-//! Limits that a caller brings along: their units and whose counters they are.
+//! The time units of limit overrides, which a caller sends with its request.
 //!
-//! I own the identity of the counters of each unit, which follows from nothing that is configured,
-//! so that all members agree on it. I never decide whether a caller may bring one.
+//! A unit's counter identity does not depend on the configuration, so all members agree on it.
 
 use crate::identity::{override_identity, CounterIdentity};
 
 const SECOND_NS: u64 = 1_000_000_000;
 const DAY_NS: u64 = 86_400 * SECOND_NS;
 
-/// The unit of a limit that a caller brings. Its window is fixed and as long as the unit; a month
-/// has 30 days, a year 365. spec: rule-30
+/// The unit of a limit override, which is also the length of its fixed window. A month has 30 days
+/// and a year 365. spec: rule-30
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum OverrideUnit {
     /// 1 s.
@@ -27,7 +26,7 @@ pub enum OverrideUnit {
 }
 
 impl OverrideUnit {
-    /// All of them, from short to long.
+    /// All units, from shortest to longest.
     pub const ALL: [OverrideUnit; 6] = [
         OverrideUnit::Second,
         OverrideUnit::Minute,
@@ -49,7 +48,7 @@ impl OverrideUnit {
         }
     }
 
-    /// Its place in [`OverrideUnit::ALL`].
+    /// Its index in [`OverrideUnit::ALL`].
     pub fn index(self) -> usize {
         match self {
             OverrideUnit::Second => 0,
@@ -61,7 +60,7 @@ impl OverrideUnit {
         }
     }
 
-    /// Its length, ns.
+    /// Its length in nanoseconds.
     pub fn window_ns(self) -> u64 {
         match self {
             OverrideUnit::Second => SECOND_NS,
@@ -85,7 +84,7 @@ mod tests {
     use crate::limits::MAX_WINDOW_NS;
 
     #[test]
-    fn units_are_told_apart_and_in_their_place() {
+    fn units_are_ordered_and_have_distinct_identities() {
         for (at, unit) in OverrideUnit::ALL.into_iter().enumerate() {
             assert_eq!(unit.index(), at);
             assert!(unit.window_ns() <= MAX_WINDOW_NS);
@@ -98,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn identities_stay_as_they_are() {
+    fn identities_are_stable() {
         // A change would start new counters in a mixed cluster.
         let shorts = OverrideUnit::ALL.map(|unit| unit.identity().short());
         let known = [

@@ -1,41 +1,40 @@
-//! How the members share a limit: `pace=` and `members=`.
+//! Parses and validates `pace` and `members`, which set how members divide a limit.
 //!
-//! I own the words and what they exclude. I promise that a strict rule leaves each member a part
-//! worth having. What the parts are is in `admit`. spec: pace-1
+//! `gabion-admit` computes the shares. spec: pace-1
 
 use crate::error::RuleError;
 use crate::rule::Algorithm;
 use crate::spec::RuleSpec;
 
-/// Members of a strict rule must be able to have at least this many hits each.
+/// The smallest share of the limit that a strict rule may leave each member.
 const HITS_PER_MEMBER_MIN: u64 = 4;
-/// Members that a strict rule may have.
+/// The largest value of `members`.
 const MEMBERS_MAX: u32 = 65_535;
 
 /// How the members share a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 pub enum Pace {
-    /// Every member admits against what it knows of the whole; never denies on a share.
+    /// Each member admits up to the whole limit, based on the cluster-wide count that it knows.
     #[default]
     Fast,
-    /// Each member may take a part of what is left, so that members which do not know of each
-    /// other's last hits hardly admit too much.
+    /// Each member may use only a share of the remaining budget, which reduces the excess caused by
+    /// hits that are not yet replicated.
     Paced,
-    /// Each member has a fixed part of the limit; nothing is ever admitted beyond it.
+    /// Each member has a fixed share of the limit, so the cluster never exceeds it.
     Strict {
-        /// Parts of the limit: the members that have one. At least 1.
+        /// The number of shares; at least 1.
         members: u32,
-        /// Which part this member has, from 0: a setting of the member, not of the rule, so it is
-        /// neither printed nor in the digest. Without one it admits nothing. spec: pace-6
+        /// This member's ordinal, from 0. Without one it admits nothing. It is a setting of the
+        /// member rather than the rule, so it is neither printed nor in the digest. spec: pace-6
         place: Option<u32>,
     },
 }
 
 impl Pace {
-    /// The words of a configuration.
+    /// The valid values of `pace`.
     pub const WORDS: [&'static str; 3] = ["fast", "paced", "strict"];
 
-    /// The word of a configuration.
+    /// The value as written in a configuration.
     pub fn word(self) -> &'static str {
         match self {
             Pace::Fast => "fast",
@@ -44,7 +43,7 @@ impl Pace {
         }
     }
 
-    /// The same pace at the member of this place.
+    /// Sets the member's ordinal, if the pace is strict.
     pub fn at(self, place: Option<u32>) -> Pace {
         match self {
             Pace::Strict { members, .. } => Pace::Strict { members, place },
@@ -61,7 +60,7 @@ impl Pace {
     }
 }
 
-/// What `pace` (a word that is one of [`Pace::WORDS`], or absent) and `members` mean together.
+/// Combines `pace`, which must be absent or one of [`Pace::WORDS`], with `members`.
 // spec: rule-33
 pub(crate) fn pace_of(spec: &RuleSpec, members: Option<u32>) -> Result<Pace, RuleError> {
     match (spec.pace.as_deref(), &spec.members) {
@@ -90,7 +89,7 @@ pub(crate) fn pace_of(spec: &RuleSpec, members: Option<u32>) -> Result<Pace, Rul
     }
 }
 
-/// What a rule with shares cannot have.
+/// Rejects settings that are incompatible with `paced` or `strict`.
 // spec: rule-33
 pub(crate) fn check_pace(
     pace: Pace,

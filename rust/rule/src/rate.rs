@@ -1,8 +1,7 @@
-//! Rates (`100r/s`, `0.5r/s`, `100/min`, `10r/30s`) and shares of a limit (`1%`, `50bps`).
+//! Parses and prints rates (`100r/s`, `0.5r/s`, `100/min`, `10r/30s`), and parses error budgets
+//! (`1%`, `50bps`).
 //!
-//! I own parsing and printing of rates and the arithmetic from a rate to a limit. I promise that a
-//! rate is held exactly, as a ratio of integers, and that nothing overflows. I never round a rate
-//! up: a limit is the floor of what was written.
+//! A rate is an exact ratio of integers. Converting it to a limit rounds down and cannot overflow.
 
 use std::fmt;
 use std::str::FromStr;
@@ -38,7 +37,7 @@ pub struct Rate {
 }
 
 impl Rate {
-    /// What stands for the rate of a rule that counts nothing and names none.
+    /// A placeholder for rules that count nothing and have no rate.
     pub(crate) const UNUSED: Rate = Rate {
         hits: 1,
         per_ns: 1_000_000_000,
@@ -58,7 +57,7 @@ impl Rate {
             }
             let scale = self.per_ns / unit_ns;
             let power = scale.ilog10();
-            // A fraction never ends in 0, so `10r/10s` was not written as one.
+            // Parsing drops a fraction's trailing zeros, so `10r/10s` did not come from `1.0r/s`.
             (10u64.pow(power) == scale && (power == 0 || self.hits % 10 != 0))
                 .then_some((name, unit_ns, power))
         })
@@ -203,7 +202,7 @@ impl fmt::Display for Rate {
     }
 }
 
-/// `1%`, `0.5%`, `100bps`, `10000ppm` in parts per million.
+/// Parses `1%`, `0.5%`, `100bps` or `10000ppm` into parts per million.
 // spec: rule-7
 pub(crate) fn parse_ppm(text: &str) -> Result<u32, RuleError> {
     let setting = "error_budget";
@@ -315,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn case_10_zero_is_refused_with_what_to_write() {
+    fn a_zero_rate_is_rejected_with_advice() {
         for text in ["0r/s", "0/h", "0.000r/d"] {
             let error = text.parse::<Rate>().unwrap_err();
             assert!(matches!(error, RuleError::ZeroRate { .. }));
@@ -325,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn case_61_a_rate_beyond_its_range_is_refused_not_truncated() {
+    fn a_rate_beyond_its_range_is_refused_not_truncated() {
         for text in [
             "99999999999999999999r/s",
             "1.0000000000001r/w",
@@ -349,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_window_holds_one_hit() {
+    fn the_shortest_window_holds_one_hit() {
         for text in ["0.3r/s", "7r/d", "0.001r/w", "999999r/s"] {
             let rate = rate(text);
             let least = rate.least_window_ns();
@@ -363,7 +362,7 @@ mod tests {
         fn print_then_parse_is_identity(
             hits in 1u64..=999_999_999_999, digits in 0u32..4, unit in 0usize..7
         ) {
-            // A year times 1,000 does not fit 64 bits of nanoseconds; such a rate is refused.
+            // 1,000 years overflow 64 bits of nanoseconds, so such a rate is rejected.
             let digits = if UNITS[unit].0 == "y" { digits.min(2) } else { digits };
             let text = {
                 let scale = 10u64.pow(digits);
@@ -374,7 +373,7 @@ mod tests {
             let first = rate(&text);
             prop_assert_eq!(rate(&first.to_string()), first);
             prop_assert_eq!(first.unit_ns(), UNITS[unit].1);
-            // The value is what was written.
+            // The parsed ratio equals the written one.
             let scale = u128::from(10u64.pow(digits));
             prop_assert_eq!(
                 u128::from(first.hits) * scale * u128::from(UNITS[unit].1),

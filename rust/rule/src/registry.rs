@@ -1,8 +1,7 @@
-//! The block with which a container registry configures its rate limits.
+//! Translates a container registry's `[api.rate_limit]` TOML block into a policy.
 //!
-//! I own its keys and the rules they stand for. I promise that these are rules like any other: what
-//! `to_yaml` prints of them loads as the same policy. I never read a file: the edge hands me its
-//! text.
+//! The result is four ordinary rules and a `client_ip` attribute, which can be printed as YAML and
+//! loaded again.
 
 use crate::attributes::{Attribute, Attributes, Derivation, Glob, Networks};
 use crate::condition::{Alternative, Clause, Test};
@@ -17,7 +16,7 @@ use crate::spec::{DescriptorSpec, RuleSpec};
 
 /// The domain of the rules.
 pub const DOMAIN: &str = "registry";
-/// The attribute that is the client.
+/// The name of the derived client address attribute.
 const CLIENT: &str = "client_ip";
 const KEYS: [&str; 5] = [
     "enabled",
@@ -33,16 +32,16 @@ const DEFAULT_BURST: u64 = 100;
 
 const MESSAGE: &str = "rate limit exceeded";
 const JSON: &str = "application/json";
-/// What clients of the distribution API read as "slow down".
+/// The error body that clients of the OCI distribution API expect with a 429.
 const API_BODY: &str = r#"{"errors":[{"code":"TOOMANYREQUESTS","message":"rate limit exceeded"}]}"#;
 const API_HEADER: (&str, &str) = ("Docker-Distribution-API-Version", "registry/2.0");
 const ADMIN_BODY: &str = r#"{"error":"rate limit exceeded"}"#;
 
-/// Reads a TOML document that is the block, or has it as `[api.rate_limit]` beside other tables,
-/// which are not looked at.
+/// Parses a TOML document with the block's keys at the top level or in `[api.rate_limit]`. In the
+/// second case, other tables are ignored.
 ///
 /// # Errors
-/// Every fault that can be found at once, each with its place.
+/// Every error found, each with its location.
 // spec: attr-11, attr-12
 pub fn parse(file: &str, text: &str) -> Result<Policy, Vec<PolicyError>> {
     let root = toml::parse(file, text)?;
@@ -59,7 +58,7 @@ pub fn parse(file: &str, text: &str) -> Result<Policy, Vec<PolicyError>> {
     }
 }
 
-/// Where the block is in a document.
+/// Finds the block in a document, and returns it with its key path.
 fn block<'d>(root: &'d Node, problems: &Problems) -> Option<(&'d Node, &'static str)> {
     let entries = root.as_map().unwrap_or_default();
     if let Some(api) = root.get("api") {
@@ -67,10 +66,10 @@ fn block<'d>(root: &'d Node, problems: &Problems) -> Option<(&'d Node, &'static 
             return Some((block, "api.rate_limit"));
         }
         let mut inner = api.as_map().unwrap_or_default().iter();
-        let slip = inner.find(|entry| nearest(&entry.key, ["rate_limit"]).is_some());
-        if let Some(slip) = slip {
-            let path = format!("api.{}", shorten(&slip.key));
-            problems.at_with(slip.pos, &path, "unknown table", "rate_limit");
+        let typo = inner.find(|entry| nearest(&entry.key, ["rate_limit"]).is_some());
+        if let Some(typo) = typo {
+            let path = format!("api.{}", shorten(&typo.key));
+            problems.at_with(typo.pos, &path, "unknown table", "rate_limit");
             return None;
         }
     } else if entries
@@ -88,7 +87,7 @@ fn block<'d>(root: &'d Node, problems: &Problems) -> Option<(&'d Node, &'static 
     None
 }
 
-/// What the block says.
+/// The block's settings.
 struct Block {
     enabled: bool,
     global: String,
@@ -99,7 +98,7 @@ struct Block {
 }
 
 fn read(map: &mut MapReader<'_, '_>, text: &str, problems: &Problems) -> Option<Policy> {
-    let mut plain = |key, like: &str| is_plain(map, text, key, like);
+    let mut plain = |key, like: &str| check_unquoted(map, text, key, like);
     let plain_enabled = plain("enabled", "true");
     let plain_global = plain("global_rps", DEFAULT_GLOBAL_RPS);
     let plain_per_ip = plain("per_ip_rps", DEFAULT_PER_IP_RPS);
@@ -129,10 +128,10 @@ fn read(map: &mut MapReader<'_, '_>, text: &str, problems: &Problems) -> Option<
     })
 }
 
-/// Whether a value stands without quotes, or is absent. One in quotes is a text, which other
-/// readers of the same file refuse, and so is reported.
+/// Returns false, and reports an error, if a value is quoted. Other programs that read the same
+/// file would reject a string there.
 // spec: attr-12
-fn is_plain(map: &mut MapReader<'_, '_>, text: &str, key: &'static str, like: &str) -> bool {
+fn check_unquoted(map: &mut MapReader<'_, '_>, text: &str, key: &'static str, like: &str) -> bool {
     let quoted = map
         .node(key)
         .is_some_and(|node| toml::is_quoted(text, node.pos));
@@ -147,12 +146,12 @@ fn is_plain(map: &mut MapReader<'_, '_>, text: &str, key: &'static str, like: &s
     !quoted
 }
 
-/// A number of requests per second in the grammar of rates, exactly as written.
+/// Reads a number of requests per second and returns it as a rate, without rounding.
 // spec: attr-12
 fn rate(map: &mut MapReader<'_, '_>, key: &'static str, default: &str) -> Option<String> {
     let written = map.text(key);
     if written.is_none() && map.node(key).is_some() {
-        return None; // Of the wrong kind, and reported.
+        return None; // It has the wrong type, which was already reported.
     }
     match plain_decimal(written.unwrap_or(default)) {
         Ok(number) => Some(format!("{number}r/s")),
@@ -166,10 +165,10 @@ fn rate(map: &mut MapReader<'_, '_>, key: &'static str, default: &str) -> Option
     }
 }
 
-/// A number of TOML without its sign and its exponent.
+/// Rewrites a positive TOML number without a sign or exponent.
 fn plain_decimal(text: &str) -> Result<String, &'static str> {
     const NO_NUMBER: &str = "it is not a number; write requests per second, like 50.0";
-    const MOST_EXPONENT: i32 = 30;
+    const MAX_EXPONENT: i32 = 30;
     let number = text.strip_prefix('+').unwrap_or(text).to_ascii_lowercase();
     let (minus, number) = match number.strip_prefix('-') {
         Some(number) => (true, number.to_owned()),
@@ -188,10 +187,10 @@ fn plain_decimal(text: &str) -> Result<String, &'static str> {
             "it admits nothing; write a number above 0, or enabled = false to limit nothing",
         );
     }
-    if !(-MOST_EXPONENT..=MOST_EXPONENT).contains(&exponent) {
+    if !(-MAX_EXPONENT..=MAX_EXPONENT).contains(&exponent) {
         return Err("it is out of range; write it without an exponent");
     }
-    // Where the point stands in the row of digits, with zeros added on either side.
+    // Pad the digits with zeros on both sides, then move the decimal point.
     let wide = usize::try_from(exponent.unsigned_abs()).unwrap_or(0);
     let zeros = "0".repeat(wide);
     let row = format!("{zeros}{all}{zeros}");
@@ -223,8 +222,8 @@ fn attributes(trusted: Networks, block: &Block) -> Result<Attributes, RuleError>
     Attributes::new(vec![client]).map_err(|mut errors| errors.swap_remove(0).1)
 }
 
-/// The four rules. Faults are reported at the key they come from, once: the rules of `/admin` have
-/// the same numbers as the others.
+/// Builds the four rules. Errors are reported at the key that caused them, and only for the first
+/// two rules, since the `/admin` rules have the same numbers.
 // spec: attr-12
 fn rules(block: &Block, map: &MapReader<'_, '_>) -> Option<Vec<Rule>> {
     let api = ["/v2/*", "/auth/*"].as_slice();
@@ -267,7 +266,7 @@ fn spec(block: &Block, name: &str, per_ip: bool, paths: &[&str]) -> Result<RuleS
         ..DescriptorSpec::default()
     };
     let rate = if per_ip { &block.per_ip } else { &block.global };
-    // What is off has no numbers, and its printed form neither.
+    // A disabled rule is printed without rate or burst, so omit them for an exact round trip.
     let number = |text: &String| block.enabled.then(|| text.clone());
     Ok(RuleSpec {
         name: name.to_owned(),

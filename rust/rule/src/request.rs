@@ -1,9 +1,8 @@
-//! One request against the rules: which apply, with which key and limit, and why others do not.
+//! Evaluates rules against a request: which apply, with what key and limit, and why others do not.
 //!
-//! I own the order of business that both doors follow: phase, flags, conditions and keys, then
-//! `replaces`, then `last`. I promise that each flag is read once per request, that
-//! nothing here allocates or locks, and that what cannot be evaluated leaves its rule out under its
-//! own name. I never count and never decide: that is for `table`.
+//! Every adapter follows this order: phase, flag, conditions and key, then `replaces`, then `last`.
+//! Each flag is read once per request. A rule that needs an unreadable attribute is skipped as
+//! [`Dropped::Unreadable`]. Nothing here locks or counts hits, and only [`Aside`] can allocate.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -15,20 +14,20 @@ use crate::attributes::{AttributeRef, Found, Resolver, Source};
 use crate::condition::any_holds;
 use crate::key::{Key, KeyHasher};
 use crate::limits::{MAX_DESCRIPTOR_ENTRIES, MAX_FLAGS, MAX_MATCHED_RULES, MAX_STANDING};
-use crate::marks::Mark;
+use crate::marks::CompiledRule;
 use crate::operator::{flag_key, Flag, Share, Switch};
 use crate::request_index::Scan;
 use crate::rule::{DescriptorPattern, Rule};
 use crate::table::{RuleIdx, RuleTable};
 use crate::tier::ChargeAfter;
-use crate::wants::{Wants, STATUS};
+use crate::wants::{Bindings, STATUS};
 
-/// Position of a flag among those that the rules of a table name: [`RuleTable::flags`].
+/// An index into [`RuleTable::flags`].
 pub type FlagIdx = u16;
 
-/// The attributes of one request: what its door sends, and what is derived of it.
+/// The raw and derived attributes of one request.
 pub trait Values {
-    /// The value of an attribute, by its name and by what the table bound the name to.
+    /// Looks up an attribute. Implementations may use its name or its precomputed reference.
     fn value(&self, name: &[u8], at: AttributeRef) -> Found<'_>;
 }
 
@@ -39,12 +38,12 @@ impl<'r, S: Source<'r>> Values for Resolver<'r, S> {
     }
 }
 
-/// The entries of a descriptor as attributes; of equal keys the first one counts.
+/// A descriptor's entries, viewed as attributes. The first of any duplicate keys wins.
 #[derive(Clone, Copy, Debug)]
 pub struct Entries<'e> {
-    /// Keys and values, as they are counted by.
+    /// The keys and values, as they are hashed into a counter key.
     pub entries: &'e [(&'e [u8], &'e [u8])],
-    /// Whether `path` may carry a query, which conditions do not look at.
+    /// Whether `path` may include a query string, which conditions ignore.
     // spec: pol-10
     pub has_query: bool,
 }
@@ -60,14 +59,14 @@ impl Values for Entries<'_> {
     }
 }
 
-/// The value of `path` up to its query or fragment. Doors whose path carries one use it.
+/// Strips the query and fragment from a path, for adapters whose paths include them.
 // spec: pol-10
 pub fn without_query(path: &[u8]) -> &[u8] {
     let end = path.iter().position(|byte| matches!(byte, b'?' | b'#'));
     end.map_or(path, |end| &path[..end])
 }
 
-/// The states of the flags as one request sees them: each is read once, whatever asks for it.
+/// A per-request cache of flag values, so that all rules see the same value of each flag.
 // spec: pol-12
 pub struct FlagStates<'f> {
     ask: &'f dyn Fn(FlagIdx) -> Option<Share>,
@@ -75,7 +74,8 @@ pub struct FlagStates<'f> {
 }
 
 impl<'f> FlagStates<'f> {
-    /// Reads flags with `ask`, at most once each: what a flag was set to, `None` for its default.
+    /// Creates an empty cache. `ask` is called at most once per flag, and returns the value that
+    /// the flag was set to, or `None` for its default.
     #[inline]
     pub fn new(ask: &'f dyn Fn(FlagIdx) -> Option<Share>) -> Self {
         FlagStates {
@@ -90,7 +90,7 @@ impl<'f> FlagStates<'f> {
             Some((_, set)) => *set,
             None => {
                 let set = (self.ask)(index);
-                // There are no more flags than places.
+                // Cannot fail: a configuration has at most `MAX_FLAGS` flags.
                 let _ = known.try_push((index, set));
                 set
             }
@@ -105,14 +105,14 @@ impl fmt::Debug for FlagStates<'_> {
     }
 }
 
-/// What a request is asked with, beside its attributes.
+/// What evaluation needs besides the request's attributes.
 #[derive(Clone, Copy)]
 pub struct Context<'c> {
-    /// Makes the keys of counters.
+    /// Computes counter keys.
     pub hasher: &'c KeyHasher,
-    /// The reset era of a rule's counters.
+    /// Returns a rule's reset generation.
     pub era: &'c dyn Fn(RuleIdx) -> u32,
-    /// The flags, as this request sees them.
+    /// The request's flag values.
     pub flags: &'c FlagStates<'c>,
 }
 
@@ -127,26 +127,26 @@ impl fmt::Debug for Context<'_> {
 /// A rule that applies to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Applies {
-    /// Which rule.
+    /// The rule.
     pub rule: RuleIdx,
-    /// Its counter, in the reset era that is in force.
+    /// The counter's key in the current reset generation.
     pub key: Key,
-    /// The limit of the request's tier; `None` when the rule has no tiers. A rule that has some
-    /// brings its limit with every charge.
+    /// The limit for this request: its tier's, or else the rule's own. `None` if the rule has no
+    /// tiers.
     pub limit: Option<u32>,
-    /// When it is counted.
+    /// When the request is charged.
     pub counted: Counted,
 }
 
-/// When a request is counted by a rule.
+/// When a rule charges a request.
 // spec: pol-16
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Counted {
-    /// When it is asked.
+    /// Immediately.
     Now,
-    /// When its response is known. Until then it is read: denied when one more hit has no room.
+    /// After the response. For now it is only checked, and denied if one more hit would not fit.
     Read,
-    /// Its response is known: counted, beyond the limit too, and never denied.
+    /// The response is known: the request is charged, even past the limit, and never denied.
     Late,
 }
 
@@ -154,42 +154,42 @@ pub enum Counted {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Dropped {
-    /// Its flag is not as it wants.
+    /// Its `if_flag` is off or its `unless_flag` is on.
     Flag,
     /// No alternative of `only_if` holds.
     OnlyIf,
     /// An alternative of `except_if` holds.
     ExceptIf,
-    /// A key that it counts by is absent, and has no fallback.
+    /// An attribute in its key is absent and has no fallback.
     Absent,
-    /// A value does not fit its pattern.
+    /// A value does not match its pattern.
     Value,
     /// An attribute that it needs could not be read.
     Unreadable,
-    /// It is charged when it is asked, and the response is known already.
+    /// It charges before the response, and this evaluation is after the response.
     Phase,
-    /// It is charged for other statuses.
+    /// It charges only for other statuses.
     Status,
-    /// That rule replaces its limiter.
+    /// The given rule replaces its limiter.
     Replaced(RuleIdx),
-    /// That rule is the last one.
+    /// The given earlier rule has `last: true`.
     AfterLast(RuleIdx),
-    /// More rules apply than are looked at.
+    /// More rules apply than fit in the output of [`RuleTable::gather`].
     TooMany,
 }
 
-/// What the rules that apply to a request say of others: which they replace, which is the last.
-/// One per request, whatever its parts.
+/// The rules that apply to a request and can displace others, through `replaces` or `last`. One
+/// value is shared by all of a request's descriptors.
 #[derive(Clone, Debug, Default)]
 pub struct Aside {
-    /// Rules that replace others.
+    /// Rules with `replaces`.
     replacing: SmallVec<[RuleIdx; MAX_STANDING]>,
-    /// Rules that are the last.
+    /// Rules with `last`.
     lasts: SmallVec<[RuleIdx; MAX_STANDING]>,
 }
 
 impl Aside {
-    /// Takes note of a rule that applies. Beyond [`MAX_STANDING`] rules of a kind it allocates.
+    /// Records that a rule applies. Allocates beyond [`MAX_STANDING`] rules of either kind.
     #[inline]
     pub fn note(&mut self, table: &RuleTable, index: RuleIdx) {
         if table.any_aside() {
@@ -256,46 +256,49 @@ impl RuleTable {
         // A rule can replace an earlier one, so these are found first.
         if self.any_aside() {
             rules.for_each(scan, values, |index| {
-                let overrides = self.asked(index, values, context).is_ok_and(|asked| {
-                    (asked.rule.last || !asked.rule.replaces.is_empty()) && asked.fits().is_ok()
-                });
+                let overrides = self
+                    .evaluation(index, values, context)
+                    .is_ok_and(|evaluation| {
+                        (evaluation.rule.last || !evaluation.rule.replaces.is_empty())
+                            && evaluation.fits().is_ok()
+                    });
                 if overrides {
                     aside.note(self, index);
                 }
             });
         }
         let evaluate = |index| {
-            let asked = self.asked(index, values, context)?;
-            let counted = asked.fits()?;
+            let evaluation = self.evaluation(index, values, context)?;
+            let counted = evaluation.fits()?;
             match self.stands_aside(aside, index) {
                 Some(why) => Err(why),
-                None => asked.charge(counted),
+                None => evaluation.charge(counted),
             }
         };
         rules.for_each(scan, values, |index| visit(index, evaluate(index)));
     }
 
-    /// One rule with `match: request`, whatever its place: phase, flag, conditions and key, but not
-    /// what other rules say of it. Never allocates.
+    /// Evaluates one `match: request` rule on its own: phase, flag, conditions and key. Ignores
+    /// other rules' `replaces` and `last`. Does not allocate.
     ///
     /// # Errors
-    /// Why it does not apply.
+    /// Why the rule does not apply.
     pub fn ask(
         &self,
         index: RuleIdx,
         values: &impl Values,
         context: &Context<'_>,
     ) -> Result<Applies, Dropped> {
-        let asked = self.asked(index, values, context)?;
-        let counted = asked.fits()?;
-        asked.charge(counted)
+        let evaluation = self.evaluation(index, values, context)?;
+        let counted = evaluation.fits()?;
+        evaluation.charge(counted)
     }
 
-    /// One rule that matches whole descriptors, and does match this one: flag, conditions and key,
-    /// but not what other rules say of it. Never allocates.
+    /// Evaluates the flag, conditions and key of a rule that matched this descriptor. Ignores other
+    /// rules' `replaces` and `last`. Does not allocate.
     ///
     /// # Errors
-    /// Why it does not apply.
+    /// Why the rule does not apply.
     // spec: pol-8, ord-7
     #[inline]
     pub fn ask_entries(
@@ -307,7 +310,7 @@ impl RuleTable {
         let limit = if self.is_plain(index) {
             None
         } else {
-            self.ask_closely(index, entries, context)?
+            self.check_entries(index, entries, context)?
         };
         let era = (context.era)(index);
         let key = self.key(context.hasher, index, entries.entries, era);
@@ -320,33 +323,34 @@ impl RuleTable {
     }
 
     #[cold]
-    fn ask_closely(
+    fn check_entries(
         &self,
         index: RuleIdx,
         values: Entries<'_>,
         context: &Context<'_>,
     ) -> Result<Option<u32>, Dropped> {
-        let asked = self.asked(index, &values, context)?;
+        let evaluation = self.evaluation(index, &values, context)?;
         let key = || {
             let key = self.legacy_key(context.hasher, index, values.entries, 0);
             key.ok_or(Dropped::Unreadable)
         };
-        asked.is_switched_on(key)?;
-        asked.conditions_hold()?;
-        asked.tier()
+        evaluation.is_switched_on(key)?;
+        evaluation.conditions_hold()?;
+        evaluation.tier()
     }
 
-    /// What a rule with `match: request` counts a request by, if it can. Never allocates.
+    /// The entries that form a `match: request` rule's key, or `None` if the request does not
+    /// supply them. Does not allocate.
     pub fn counted_by<'v>(
         &'v self,
         index: RuleIdx,
         values: &'v impl Values,
     ) -> Option<KeyEntries<'v>> {
-        let wants = self.mark(index)?.wants.as_ref()?;
-        key_entries(self.rule(index)?, wants, values).ok()
+        let bindings = self.compiled(index)?.bindings.as_ref()?;
+        key_entries(self.rule(index)?, bindings, values).ok()
     }
 
-    /// Why a rule that applies is out after all, by what others say of it.
+    /// Whether another rule's `replaces` or `last` displaces this one, and which.
     // spec: rule-21, pol-5
     pub fn stands_aside(&self, aside: &Aside, index: RuleIdx) -> Option<Dropped> {
         let replaced = |index: RuleIdx| {
@@ -365,53 +369,53 @@ impl RuleTable {
         by.map(Dropped::AfterLast)
     }
 
-    fn asked<'a, V: Values>(
+    fn evaluation<'a, V: Values>(
         &'a self,
         index: RuleIdx,
         values: &'a V,
         context: &'a Context<'a>,
-    ) -> Result<Asked<'a, V>, Dropped> {
+    ) -> Result<Evaluation<'a, V>, Dropped> {
         let rule = self.rule(index).ok_or(Dropped::Unreadable)?;
-        let mark = self.mark(index).ok_or(Dropped::Unreadable)?;
-        let wants = mark.wants.as_ref().ok_or(Dropped::Unreadable)?;
-        Ok(Asked {
+        let compiled = self.compiled(index).ok_or(Dropped::Unreadable)?;
+        let bindings = compiled.bindings.as_ref().ok_or(Dropped::Unreadable)?;
+        Ok(Evaluation {
             table: self,
             index,
             rule,
-            mark,
-            wants,
+            compiled,
+            bindings,
             values,
             context,
         })
     }
 }
 
-/// One rule that a request is asked about.
-struct Asked<'a, V> {
+/// The evaluation of one rule against one request.
+struct Evaluation<'a, V> {
     table: &'a RuleTable,
     index: RuleIdx,
     rule: &'a Rule,
-    mark: &'a Mark,
-    wants: &'a Wants,
+    compiled: &'a CompiledRule,
+    bindings: &'a Bindings,
     values: &'a V,
     context: &'a Context<'a>,
 }
 
-impl<V: Values> Asked<'_, V> {
-    /// Whether phase, flag, conditions, keys and tier let the rule apply, and when it counts then.
-    /// What says yes here is charged unless another rule takes it out.
+impl<V: Values> Evaluation<'_, V> {
+    /// Checks phase, flag, conditions, key and tier, and returns when to charge. A rule that passes
+    /// is charged unless another displaces it.
     fn fits(&self) -> Result<Counted, Dropped> {
         let counted = self.counted()?;
         self.is_switched_on(|| self.flag_key())?;
         self.conditions_hold()?;
-        let keys = self.rule.descriptors.iter().zip(&self.wants.keys);
+        let keys = self.rule.descriptors.iter().zip(&self.bindings.keys);
         let mut values = keys.map(|(part, at)| key_value(part, *at, self.values));
         values.try_for_each(|value| value.map(|_| ()))?;
         self.tier()?;
         Ok(counted)
     }
 
-    /// What the rule counts once it applies.
+    /// Computes the key and limit of a rule that applies.
     fn charge(&self, counted: Counted) -> Result<Applies, Dropped> {
         Ok(Applies {
             rule: self.index,
@@ -423,15 +427,15 @@ impl<V: Values> Asked<'_, V> {
 
     fn is_switched_on(&self, key: impl FnOnce() -> Result<Key, Dropped>) -> Result<(), Dropped> {
         match &self.rule.switch {
-            Some(switch) => self.is_as_wanted(switch, self.mark.flag, self.wants.flag_by, key),
+            Some(switch) => self.test_flag(switch, self.compiled.flag, self.bindings.flag_by, key),
             None => Ok(()),
         }
     }
 
-    /// Whether a flag is as it is wanted; [`Dropped::Flag`] when not. `key` makes the rule's key in
-    /// era 0, and is asked only for a flag that is on for some of them.
+    /// Tests a flag, failing with [`Dropped::Flag`]. `key` computes the rule's key in reset
+    /// generation 0, and is called only for a partial rollout without `by`.
     // spec: ord-7, ord-9, pol-12
-    fn is_as_wanted(
+    fn test_flag(
         &self,
         switch: &Switch,
         index: FlagIdx,
@@ -458,16 +462,16 @@ impl<V: Values> Asked<'_, V> {
         }
     }
 
-    /// When the rule counts a request whose status is known or not, if it does.
+    /// When to charge, given whether the request has a response status.
     // spec: pol-16, pol-17
     fn counted(&self) -> Result<Counted, Dropped> {
-        let status = match self.values.value(STATUS.as_bytes(), self.wants.status) {
+        let status = match self.values.value(STATUS.as_bytes(), self.bindings.status) {
             Found::Value(status) => Some(status),
             Found::Absent => None,
             Found::Failed => return Err(Dropped::Unreadable),
         };
         let charge = match &self.rule.charge {
-            Some(charge) if self.is_late(charge)? => Some(charge),
+            Some(charge) if self.is_deferred(charge)? => Some(charge),
             _ => None,
         };
         match (charge, status) {
@@ -479,14 +483,14 @@ impl<V: Values> Asked<'_, V> {
         }
     }
 
-    /// Whether a charge waits for the response, as its flag says.
+    /// Whether the charge is deferred until the response, which can depend on a flag.
     // spec: pol-17
-    fn is_late(&self, charge: &ChargeAfter) -> Result<bool, Dropped> {
+    fn is_deferred(&self, charge: &ChargeAfter) -> Result<bool, Dropped> {
         let Some(switch) = &charge.switch else {
             return Ok(true);
         };
-        let (flag, by) = (self.mark.charge_flag, self.wants.charge_flag_by);
-        match self.is_as_wanted(switch, flag, by, || self.flag_key()) {
+        let (flag, by) = (self.compiled.charge_flag, self.bindings.charge_flag_by);
+        match self.test_flag(switch, flag, by, || self.flag_key()) {
             Ok(()) => Ok(true),
             Err(Dropped::Flag) => Ok(false),
             Err(why) => Err(why),
@@ -496,11 +500,11 @@ impl<V: Values> Asked<'_, V> {
     // spec: pol-7, pol-9
     fn conditions_hold(&self) -> Result<(), Dropped> {
         let holds = |list, refs| any_holds(list, refs, self.values).ok_or(Dropped::Unreadable);
-        let (rule, wants) = (self.rule, self.wants);
-        if !rule.only_if.is_empty() && !holds(&rule.only_if, &wants.only_if)? {
+        let (rule, bindings) = (self.rule, self.bindings);
+        if !rule.only_if.is_empty() && !holds(&rule.only_if, &bindings.only_if)? {
             return Err(Dropped::OnlyIf);
         }
-        if holds(&rule.except_if, &wants.except_if)? {
+        if holds(&rule.except_if, &bindings.except_if)? {
             return Err(Dropped::ExceptIf);
         }
         Ok(())
@@ -513,25 +517,25 @@ impl<V: Values> Asked<'_, V> {
             return Ok(None);
         };
         let own = Some(self.rule.algorithm.limit());
-        match self.values.value(tiers.by(), self.wants.tier) {
+        match self.values.value(tiers.by(), self.bindings.tier) {
             Found::Value(value) => Ok(tiers.limit_for(value).or(own)),
             Found::Absent => Ok(own),
             Found::Failed => Err(Dropped::Unreadable),
         }
     }
 
-    /// The key that partial flags go by.
+    /// The key that selects this request in a partial rollout.
     fn flag_key(&self) -> Result<Key, Dropped> {
-        let entries = key_entries(self.rule, self.wants, self.values)?;
+        let entries = key_entries(self.rule, self.bindings, self.values)?;
         let key = self
             .table
             .legacy_key(self.context.hasher, self.index, &entries, 0);
         key.ok_or(Dropped::Unreadable)
     }
 
-    /// The rule's key in an era.
+    /// The rule's key in a reset generation.
     fn key(&self, era: u32) -> Result<Key, Dropped> {
-        let entries = key_entries(self.rule, self.wants, self.values)?;
+        let entries = key_entries(self.rule, self.bindings, self.values)?;
         let key = self
             .table
             .key(self.context.hasher, self.index, &entries, era);
@@ -539,24 +543,24 @@ impl<V: Values> Asked<'_, V> {
     }
 }
 
-/// What a rule counts a request by: the keys of its descriptor, in its order, with their values.
+/// The attribute names and values that form a rule's key, in the rule's order.
 pub type KeyEntries<'v> = ArrayVec<(&'v [u8], &'v [u8]), MAX_DESCRIPTOR_ENTRIES>;
 
 fn key_entries<'v>(
     rule: &'v Rule,
-    wants: &Wants,
+    bindings: &Bindings,
     values: &'v impl Values,
 ) -> Result<KeyEntries<'v>, Dropped> {
     let mut entries = KeyEntries::new();
-    for (part, at) in rule.descriptors.iter().zip(&wants.keys) {
+    for (part, at) in rule.descriptors.iter().zip(&bindings.keys) {
         let entry = (part.key.as_slice(), key_value(part, *at, values)?);
-        // A rule has no more parts than there are places.
+        // Cannot fail: a rule has at most `MAX_DESCRIPTOR_ENTRIES` entries.
         let _ = entries.try_push(entry);
     }
     Ok(entries)
 }
 
-/// What a request counts as at one position of a rule's key.
+/// The value of one entry of a rule's key, after applying its fallback.
 // spec: pol-3, pol-6
 fn key_value<'v>(
     part: &'v DescriptorPattern,

@@ -9,12 +9,12 @@ use crate::attributes::{AttributeRef, Found, Glob};
 use crate::condition::Test;
 use crate::index::Shape;
 use crate::limits::MAX_REQUEST_RULES;
-use crate::marks::Marks;
+use crate::marks::CompiledRules;
 use crate::matches::merge;
 use crate::request::Values;
 use crate::rule::{Matching, Mode, Rule};
 use crate::table::RuleIdx;
-use crate::wants::Wants;
+use crate::wants::Bindings;
 
 /// Which rules [`crate::RuleTable::for_each_request_rule`] reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,11 +32,14 @@ pub(crate) struct RequestIndex(BTreeMap<Box<[u8]>, DomainIndex>);
 
 impl RequestIndex {
     // spec: pol-2
-    pub(crate) fn new(rules: &[Rule], marks: &Marks) -> Self {
+    pub(crate) fn new(rules: &[Rule], compiled: &CompiledRules) -> Self {
         let mut domains = BTreeMap::<&str, Vec<_>>::new();
-        for ((rule, mark), index) in rules.iter().zip(&marks.of_rules).zip(0..=RuleIdx::MAX) {
+        for ((rule, compiled), index) in rules.iter().zip(&compiled.rules).zip(0..=RuleIdx::MAX) {
             if rule.matching == Matching::Request && rule.mode != Mode::Disabled {
-                let required = mark.wants.as_ref().map(|wants| requirements(rule, wants));
+                let required = compiled
+                    .bindings
+                    .as_ref()
+                    .map(|bindings| requirements(rule, bindings));
                 let domain = domains.entry(&rule.domain).or_default();
                 domain.push((index, required.unwrap_or_default()));
             }
@@ -152,7 +155,7 @@ struct Requirement<'r> {
     name: &'r [u8],
 }
 
-fn requirements<'r>(rule: &'r Rule, wants: &Wants) -> Vec<Requirement<'r>> {
+fn requirements<'r>(rule: &'r Rule, bindings: &Bindings) -> Vec<Requirement<'r>> {
     let mut found = Vec::new();
     let mut add = |name, attribute, (shape, values)| {
         found.push(Requirement {
@@ -162,13 +165,13 @@ fn requirements<'r>(rule: &'r Rule, wants: &Wants) -> Vec<Requirement<'r>> {
             name,
         });
     };
-    for (entry, attribute) in rule.descriptors.iter().zip(&wants.keys) {
+    for (entry, attribute) in rule.descriptors.iter().zip(&bindings.keys) {
         let (shape, value) = Shape::of(&entry.value);
         if shape != Shape::Any && entry.fallback.is_none() {
             add(&entry.key, *attribute, (shape, BTreeSet::from([value])));
         }
     }
-    if let ([alternative], [attributes]) = (&*rule.only_if, &*wants.only_if) {
+    if let ([alternative], [attributes]) = (&*rule.only_if, &*bindings.only_if) {
         for (clause, attribute) in alternative.clauses.iter().zip(attributes) {
             if let Some(literals) = literals(&clause.test) {
                 add(&clause.key, *attribute, literals);

@@ -1,9 +1,7 @@
-//! Which rules stand aside for which others.
+//! Rule precedence: `replaces`, `unlimited` and path order. Lookups do not allocate.
 //!
-//! I own `replaces`, which spares a request the rules of the named limiters, and the meaning of
-//! *broader*, by which an unlimited rule shields its descriptor and
-//! an earlier path hides a later one. I promise answers that never
-//! allocate. I never match: the table asks me about rules that did.
+//! `replaces` exempts a request from the named limiters. An unlimited rule exempts a descriptor
+//! from rules that cover it, and a `match: path` rule hides later ones that it covers.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +15,7 @@ use crate::policy::yaml::nearest;
 use crate::rule::{DescriptorPattern, Matching, Mode, Rule, ValuePattern};
 use crate::table::RuleIdx;
 
-/// Limiters as small numbers, and which of them each rule replaces.
+/// Which limiters each rule replaces, with limiters numbered for fast lookup.
 #[derive(Debug, Default)]
 pub(crate) struct Replacing {
     /// The limiter of each rule; empty when no rule replaces anything.
@@ -26,7 +24,7 @@ pub(crate) struct Replacing {
     replaced: Vec<Box<[u32]>>,
 }
 
-/// A number per (domain, limiter).
+/// Assigns a number to each (domain, limiter) pair.
 fn numbers(rules: &[Rule]) -> BTreeMap<(&str, &str), u32> {
     let mut numbers = BTreeMap::new();
     for rule in rules {
@@ -38,7 +36,7 @@ fn numbers(rules: &[Rule]) -> BTreeMap<(&str, &str), u32> {
 }
 
 impl Replacing {
-    /// Names that no rule has are left out: [`unknown_replaced`] refuses them.
+    /// Ignores unknown names, which [`unknown_replaced`] reports.
     // spec: rule-21
     pub(crate) fn of(rules: &[Rule], extensions: &[Extensions]) -> Self {
         if rules.iter().all(|rule| rule.replaces.is_empty()) {
@@ -53,7 +51,7 @@ impl Replacing {
             found.dedup();
             found.into_boxed_slice()
         };
-        // An unlimited rule counts nothing that a request could be spared.
+        // An unlimited rule cannot be replaced, unless it stands in for a reference limit of zero.
         let limiter = |(rule, extensions): (&Rule, &Extensions)| match rule.mode {
             Mode::Unlimited if !extensions.reference.is_some_and(|entry| entry.zero) => u32::MAX,
             _ => number(&rule.domain, &rule.limiter).unwrap_or(u32::MAX),
@@ -79,7 +77,8 @@ impl Replacing {
     }
 }
 
-/// Replaced limiters that no rule of the domain has, each with the index of the rule.
+/// An error, with the rule's index, for each name in `replaces` that is not a limiter of the
+/// domain.
 // spec: rule-21
 pub(crate) fn unknown_replaced(rules: &[Rule]) -> Vec<(usize, RuleError)> {
     if rules.iter().all(|rule| rule.replaces.is_empty()) {
@@ -109,13 +108,12 @@ pub(crate) fn unknown_replaced(rules: &[Rule]) -> Vec<(usize, RuleError)> {
     errors
 }
 
-/// Whether every value that `narrow` matches is matched by `wide`, too. Both are over the same
-/// keys.
+/// Whether `wide` matches every descriptor that `narrow` does. Both must have the same keys.
 // spec: rule-20
 pub(crate) fn covers(wide: &Rule, narrow: &Rule) -> bool {
     let patterns = &narrow.descriptors;
     patterns.iter().enumerate().all(|(at, pattern)| {
-        // The nth entry of a key meets the nth entry of that key.
+        // With duplicate keys, the nth occurrence in one rule pairs with the nth in the other.
         let same = |d: &&DescriptorPattern| d.key == pattern.key;
         let nth = patterns[..at].iter().filter(same).count();
         let wide = wide.descriptors.iter().filter(same).nth(nth);
@@ -134,8 +132,8 @@ fn covers_value(wide: &ValuePattern, narrow: &ValuePattern) -> bool {
     }
 }
 
-/// Rules that match by path and never do, since an earlier one matches all that they could: pairs
-/// of the later and the earlier.
+/// Finds `match: path` rules that can never match because an earlier one covers them. Returns
+/// (later, earlier) pairs.
 // spec: rule-23
 pub(crate) fn never_match(rules: &[Rule]) -> Vec<(usize, usize)> {
     let is_path = |rule: &Rule| rule.matching == Matching::Path && rule.mode != Mode::Disabled;
@@ -143,7 +141,7 @@ pub(crate) fn never_match(rules: &[Rule]) -> Vec<(usize, usize)> {
     let mut lookups_left = MAX_NEVER_MATCH_COMPARISONS;
     let hidden = |(at, rule)| {
         let lists = paths.covering(rule);
-        // Such a group is refused when the table is built; do not delay that error.
+        // Building the table will reject such a group, so bound the time spent on it here.
         if lists.len() > MAX_SIGNATURES_PER_GROUP {
             lookups_left = lookups_left.checked_sub(lists.len())?;
         }

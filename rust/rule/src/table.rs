@@ -11,14 +11,14 @@ use crate::identity::{
 use crate::index::Index;
 use crate::key::{Key, KeyHasher, ValueHasher};
 use crate::limits::MAX_MATCHED_RULES;
-use crate::marks::Marks;
+use crate::marks::CompiledRules;
 use crate::matches::{merge, MatchReport, Matches};
 use crate::reference::{self, Forest};
 use crate::request_index::RequestIndex;
 use crate::rule::{Matching, Mode, Rule, ValuePattern};
 use crate::silence::{covers, Replacing};
 
-/// Position of a rule in its configuration.
+/// The index of a rule in its configuration.
 pub type RuleIdx = u16;
 
 /// All rules of a configuration with the index over them. Immutable; share it by `Arc`.
@@ -27,40 +27,39 @@ pub struct RuleTable {
     rules: Vec<Rule>,
     extensions: Vec<Extensions>,
     identities: Vec<CounterIdentity>,
-    /// What keys are hashed with: the same, except for replayed token buckets.
+    /// The identities hashed into keys. Equal to `identities`, except for replayed token buckets.
     key_identities: Vec<CounterIdentity>,
     digests: Vec<LimitDigest>,
     /// All rules, sorted by domain and name.
     names: Vec<RuleIdx>,
-    /// Rules that match in any order.
+    /// Rules with `match: all`.
     groups: Index,
-    /// Rules that match by path.
+    /// Rules with `match: path`.
     paths: Index,
     /// Rules that match as in the reference service.
     forest: Option<Forest>,
-    /// Rules that pick their keys from a request.
+    /// Rules with `match: request`.
     pub(crate) requests: RequestIndex,
-    pub(crate) marks: Marks,
+    pub(crate) compiled: CompiledRules,
     replacing: Replacing,
-    /// Whether there is a rule that shields from broader ones.
+    /// Whether any rule is unlimited.
     shields: bool,
 }
 
 impl RuleTable {
-    /// As [`RuleTable::with_attributes`], with no derived attributes and no [`Extensions`].
+    /// Like [`RuleTable::with_attributes`], with no derived attributes and no [`Extensions`].
     ///
     /// # Errors
-    /// The same.
+    /// See [`RuleTable::with_attributes`].
     pub fn build(rules: Vec<Rule>) -> Result<RuleTable, Vec<RuleError>> {
         Self::with_attributes(rules, &Attributes::default())
     }
 
-    /// Builds the index. Disabled rules are kept in [`RuleTable::rules`] and match nothing.
+    /// Builds the table. Disabled rules stay in [`RuleTable::rules`] but match nothing.
     ///
     /// # Errors
-    /// All of: two rules with one counter identity or one (domain, name), too many rules, too many
-    /// signatures over one set of keys, too many attributes, a replaced limiter that is not there.
-    /// Nothing is built then.
+    /// Two rules have the same counter identity or the same domain and name, `replaces` names an
+    /// unknown limiter, or there are too many rules, attributes, or signatures for one set of keys.
     pub fn with_attributes(
         rules: Vec<Rule>,
         attributes: &Attributes,
@@ -79,7 +78,7 @@ impl RuleTable {
         }
         let mut sources = SourceNames::default();
         let bound = BoundAttributes::bind(attributes, &mut sources).map_err(|error| vec![error])?;
-        let marks = Marks::of(&rules, bound, sources)?;
+        let compiled = CompiledRules::of(&rules, bound, sources)?;
         let identities: Vec<CounterIdentity> = rules.iter().map(Rule::identity).collect();
         let extensions: Vec<_> = rules
             .iter()
@@ -99,8 +98,8 @@ impl RuleTable {
             digests,
             groups,
             paths,
-            requests: RequestIndex::new(&rules, &marks),
-            marks,
+            requests: RequestIndex::new(&rules, &compiled),
+            compiled,
             replacing: Replacing::of(&rules, &extensions),
             forest: Forest::new(&rules, &extensions),
             extensions,
@@ -109,21 +108,22 @@ impl RuleTable {
         })
     }
 
-    /// The same rules, with keys of token buckets that do not depend on rate or burst.
+    /// Makes the keys of token buckets independent of rate and burst, so that they survive
+    /// retuning.
     // spec: bkt-1
     pub fn with_replayed_buckets(mut self) -> RuleTable {
         self.key_identities = stable_identities(&self.rules);
         self
     }
 
-    /// The name of a replayed token bucket's counters; `None` for any other rule.
+    /// The id of a replayed token bucket's counters; `None` for any other rule.
     pub fn lineage(&self, rule: RuleIdx) -> Option<u64> {
         let stable = self.key_identities.get(usize::from(rule))?;
         (*stable != self.identities[usize::from(rule)]).then(|| stable.short())
     }
 
-    /// The key of a descriptor that matched `rule`, in one reset era. `None` when there is no such
-    /// rule. Never allocates.
+    /// The counter key of a descriptor that matched `rule`, in reset generation `era`. `None` if
+    /// there is no such rule. Does not allocate.
     // spec: rule-14, rule-22
     pub fn key(
         &self,
@@ -132,10 +132,10 @@ impl RuleTable {
         entries: &[(&[u8], &[u8])],
         era: u32,
     ) -> Option<Key> {
-        self.key_among(&self.key_identities, hasher, rule, entries, era)
+        self.key_with_identities(&self.key_identities, hasher, rule, entries, era)
     }
 
-    /// [`RuleTable::key`] as release 0.1 computes it. Partial flags also go by this key.
+    /// [`RuleTable::key`] as release 0.1 computes it. Partial rollouts of flags also use this key.
     // spec: bkt-9
     pub fn legacy_key(
         &self,
@@ -144,7 +144,7 @@ impl RuleTable {
         entries: &[(&[u8], &[u8])],
         era: u32,
     ) -> Option<Key> {
-        self.key_among(&self.identities, hasher, rule, entries, era)
+        self.key_with_identities(&self.identities, hasher, rule, entries, era)
     }
 
     /// A faster [`RuleTable::key`], for a rule that counts each value of a single entry, has no
@@ -152,7 +152,9 @@ impl RuleTable {
     pub fn value_hasher(&self, index: RuleIdx) -> Option<ValueHasher> {
         let rule = self.rule(index)?;
         let counts_each = matches!(&*rule.descriptors, [only] if only.value == ValuePattern::Any)
-            && self.mark(index).is_none_or(|mark| mark.shared == 0)
+            && self
+                .compiled(index)
+                .is_none_or(|compiled| compiled.shared == 0)
             && self.extensions(index).reference.is_none();
         let alone = rule.matching != Matching::Request && rule.replaces.is_empty() && !rule.last;
         let identity = *self.key_identities.get(usize::from(index))?;
@@ -160,7 +162,7 @@ impl RuleTable {
     }
 
     #[inline]
-    fn key_among(
+    fn key_with_identities(
         &self,
         identities: &[CounterIdentity],
         hasher: &KeyHasher,
@@ -169,7 +171,7 @@ impl RuleTable {
         era: u32,
     ) -> Option<Key> {
         let identity = identities.get(usize::from(rule))?;
-        let shared = self.mark(rule).map_or(0, |mark| mark.shared);
+        let shared = self.compiled(rule).map_or(0, |compiled| compiled.shared);
         if self.forest.is_some() && self.extensions(rule).reference.is_some() {
             let key =
                 |identity: &_, entries: &[_]| hasher.key_sharing(identity, entries, era, shared);
@@ -183,12 +185,12 @@ impl RuleTable {
         Some(hasher.key_sharing(identity, entries, era, shared))
     }
 
-    /// Whether any rule replaces others, so that [`RuleTable::replaces`] need not be asked.
+    /// Whether any rule has `replaces`. If not, [`RuleTable::replaces`] can be skipped.
     pub fn any_replaces(&self) -> bool {
         !self.replacing.is_empty()
     }
 
-    /// Whether a request that matches `rule` is spared `other`. Never allocates.
+    /// Whether a request that matches `rule` is exempt from `other`. Does not allocate.
     // spec: rule-21
     pub fn replaces(&self, rule: RuleIdx, other: RuleIdx) -> bool {
         self.replacing.replaces(rule, other) && self.may_displace(rule, other)
@@ -210,12 +212,12 @@ impl RuleTable {
         &self.rules
     }
 
-    /// One rule.
+    /// The rule at an index.
     pub fn rule(&self, index: RuleIdx) -> Option<&Rule> {
         self.rules.get(usize::from(index))
     }
 
-    /// The further options of one rule.
+    /// A rule's options that are stored outside [`Rule`].
     #[inline]
     pub fn extensions(&self, index: RuleIdx) -> &Extensions {
         self.extensions
@@ -233,14 +235,14 @@ impl RuleTable {
         &self.digests
     }
 
-    /// The rule of a name.
+    /// Finds a rule by domain and name.
     pub fn by_name(&self, domain: &str, name: &str) -> Option<RuleIdx> {
         let name_of = |index: &RuleIdx| full_name(&self.rules, *index);
         let found = self.names.binary_search_by_key(&(domain, name), name_of);
         found.ok().map(|at| self.names[at])
     }
 
-    /// One number for the whole set, equal on members whose rules are equal in any order.
+    /// A hash of all the rules that ignores their order, for comparing members' configurations.
     pub fn fingerprint(&self) -> u64 {
         fingerprint_of(&self.digests)
     }
@@ -311,7 +313,7 @@ impl RuleTable {
         report
     }
 
-    /// The first rule whose path the descriptor is.
+    /// The first `match: path` or reference rule that matches the descriptor.
     // spec: rule-19
     #[inline]
     fn match_path(

@@ -1,14 +1,13 @@
-//! Limits by the value of an attribute, and charges that wait for the response.
+//! The `tiers` and `charge` options: limits that depend on an attribute, and deferred charges.
 //!
-//! I own both values and how they answer. I promise that the counters of a rule are one set,
-//! whatever the tier, since only the limit that they are held to differs.
+//! All tiers of a rule share its counters. Only the limit differs.
 
 use crate::attributes::Glob;
 use crate::operator::Switch;
 use crate::rate::Rate;
 
-/// The limits of a rule by the value of one attribute; for a value that is not listed, and for
-/// none, the rule's own limit holds.
+/// Limits selected by the value of one attribute. If the attribute is absent or its value is not
+/// listed, the rule's own limit applies.
 // spec: pol-14
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tiers {
@@ -20,7 +19,7 @@ pub struct Tiers {
 /// One value and its limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tier {
-    /// The value, exactly.
+    /// The attribute's exact value.
     pub value: Vec<u8>,
     /// The rate as written.
     pub rate: Rate,
@@ -29,7 +28,7 @@ pub struct Tier {
 }
 
 impl Tiers {
-    /// Tiers by the attribute `by`. Of equal values the first one counts.
+    /// Creates tiers selected by the attribute `by`. The first of any duplicate values wins.
     pub(crate) fn new(by: Vec<u8>, mut tiers: Vec<Tier>) -> Self {
         tiers.sort_by(|a, b| a.value.cmp(&b.value));
         tiers.dedup_by(|later, first| later.value == first.value);
@@ -46,7 +45,7 @@ impl Tiers {
         &self.tiers
     }
 
-    /// The limit for a value; `None`: the rule's own. Never allocates.
+    /// The limit for a value, or `None` to use the rule's own. Does not allocate.
     pub fn limit_for(&self, value: &[u8]) -> Option<u32> {
         let found = self
             .tiers
@@ -55,13 +54,13 @@ impl Tiers {
     }
 }
 
-/// A rule is read before, and charged once the response is known.
+/// A deferred charge: the limit is checked before the request and charged after the response.
 // spec: pol-16
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChargeAfter {
-    /// Patterns of the statuses that are charged; none: all are.
+    /// Patterns for the statuses to charge. If empty, every status is charged.
     pub statuses: Vec<Glob>,
-    /// The flag that says so; when it does not, the rule is charged when it is asked.
+    /// Defers the charge only while this flag test holds. Otherwise the charge is immediate.
     // spec: pol-17
     pub switch: Option<Switch>,
 }

@@ -56,7 +56,7 @@ fn evaluate(table: &RuleTable, entries: Descriptor<'_>, scan: Scan) -> (Vec<Rule
 }
 
 #[test]
-fn a_request_meets_only_its_own_of_fifty_thousand_rules() {
+fn only_relevant_rules_of_fifty_thousand_are_evaluated() {
     let table = table(50_000, |i| {
         let exact = format!("descriptors: [{{key: k, value: v{}}}]", i / 4);
         match i % 4 {

@@ -1,5 +1,5 @@
-//! Matching and hashing on the path of a request allocate nothing, whatever the number of rules,
-//! matches and entries. Counted by the allocator of this program.
+//! Checks with a counting allocator that matching and hashing never allocate, whatever the number
+//! of rules, matches and entries.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -29,7 +29,7 @@ fn count() {
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count();
-        // SAFETY: the caller's promises about `layout` are those that `System` asks for.
+        // SAFETY: `System` has the same requirements on `layout` as this method's caller meets.
         unsafe { System.alloc(layout) }
     }
 
@@ -87,7 +87,7 @@ fn table(rules: usize) -> RuleTable {
 }
 
 #[test]
-fn the_counter_counts() {
+fn the_allocator_counts_allocations() {
     assert_eq!(
         allocations_of(|| drop(std::hint::black_box(Vec::<u8>::with_capacity(9)))),
         1
@@ -170,7 +170,7 @@ fn paths_shields_replacements_and_shared_counters_allocate_nothing() {
     let mut rules = read(&[file], Options::default())
         .expect("a valid file")
         .rules;
-    // Rules that match in any order, one of them behind the unlimited one.
+    // `match: all` rules, one of which the unlimited rule shields.
     rules.extend([
         rule("any".to_owned(), &[("a", "*")]),
         rule("b".to_owned(), &[("b", "*")]),

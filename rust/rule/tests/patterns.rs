@@ -1,4 +1,4 @@
-//! Common notations match, and what only looks like a pattern gets a warning with its spelling.
+//! Common notations match, and values that only look like patterns get a warning with a fix.
 
 use gabion_rule::attributes::{Found, Resolver};
 use gabion_rule::policy::{parse_limits, policy_to_yaml, Policy};
@@ -11,7 +11,7 @@ fn load(settings: &str) -> Policy {
     parse_limits("p.yaml", &format!("{RULE}{settings}\n")).expect(settings)
 }
 
-/// Whether the last rule applies to a request, found as a decision finds it.
+/// Whether the last rule applies to a request, evaluated as in a real decision.
 fn applies(policy: &Policy, request: &[(&str, &str)]) -> bool {
     let table = RuleTable::with_attributes(policy.rules.clone(), &policy.attributes);
     let table = table.expect("valid rules");
@@ -114,7 +114,7 @@ fn status_classes_and_ranges_charge_exactly_their_statuses() {
 }
 
 #[test]
-fn a_capture_may_stand_beside_placeholders() {
+fn a_capture_can_be_combined_with_placeholders() {
     let capture = "attributes: {post: {capture: {from: path, pattern: '/u/{id}/p/{}'}}}";
     let policy = load(&format!("only_if: [{{post: '9'}}]\n{capture}"));
     assert!(applies(&policy, &[("path", "/u/7/p/9")]));

@@ -1,18 +1,17 @@
-//! Addresses in their strict forms, and their canonical text.
+//! Parses and formats IP addresses without allocating.
 //!
-//! I own reading an address from a request. I promise that a text has one meaning or none: no octal
-//! or short forms, no zone names, and an IPv4 address written in IPv6 is that IPv4 address. I never
-//! allocate.
+//! Ambiguous forms (octal, short forms, zone ids) are rejected, and an IPv4-mapped IPv6 address is
+//! treated as IPv4.
 
 use std::fmt::{self, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Longest text of an address: IPv4 in IPv6, all digits written.
+/// The longest valid input: an uncompressed IPv6 address that ends in dotted IPv4.
 const MAX_ADDRESS_BYTES: usize = 45;
-/// Bytes of the longest canonical text: an IPv6 address and `/128`.
+/// The longest canonical output: an IPv6 address with a three-digit prefix length.
 const MAX_TEXT_BYTES: usize = 43;
 
-/// An address: dotted IPv4, or IPv6 without brackets. IPv4-mapped IPv6 is IPv4.
+/// Parses dotted IPv4, or IPv6 without brackets. IPv4-mapped IPv6 becomes IPv4.
 // spec: attr-2
 pub(crate) fn parse_address(text: &[u8]) -> Option<IpAddr> {
     if text.len() > MAX_ADDRESS_BYTES {
@@ -22,8 +21,8 @@ pub(crate) fn parse_address(text: &[u8]) -> Option<IpAddr> {
     Some(address.to_canonical())
 }
 
-/// One element of a forwarded header, or a peer: an address, `IPV4:PORT`, `[IPV6]` or
-/// `[IPV6]:PORT`, with spaces and tabs around it.
+/// Parses a peer or an element of a forwarded header: an address, `IPV4:PORT`, `[IPV6]` or
+/// `[IPV6]:PORT`, optionally surrounded by spaces and tabs.
 // spec: attr-2
 pub(crate) fn parse_hop(text: &[u8]) -> Option<IpAddr> {
     let text = trim(text);
@@ -48,7 +47,7 @@ fn is_port(text: &[u8]) -> bool {
     digits && text.iter().fold(0u32, |n, b| n * 10 + u32::from(b - b'0')) <= 65_535
 }
 
-/// Without spaces and tabs at both ends.
+/// Removes leading and trailing spaces and tabs.
 pub(crate) fn trim(mut text: &[u8]) -> &[u8] {
     while let [b' ' | b'\t', rest @ ..] | [rest @ .., b' ' | b'\t'] = text {
         text = rest;
@@ -56,8 +55,7 @@ pub(crate) fn trim(mut text: &[u8]) -> &[u8] {
     text
 }
 
-/// Whether an address belongs to somebody's own network: RFC 1918, loopback, unique local and
-/// link-local addresses.
+/// Whether an address is RFC 1918, loopback, unique local or link-local.
 // spec: attr-7
 pub(crate) fn is_private(address: IpAddr) -> bool {
     match address.to_canonical() {
@@ -66,8 +64,8 @@ pub(crate) fn is_private(address: IpAddr) -> bool {
     }
 }
 
-/// The first and the last address of the network of `length` bits around an address. The length is
-/// at most that of the address.
+/// The first and last address of the network with prefix `length` that contains `address`. `length`
+/// must not exceed the address's width.
 pub(crate) fn network_of(address: IpAddr, length: u8) -> (IpAddr, IpAddr) {
     match address {
         IpAddr::V4(v4) => {
@@ -91,7 +89,7 @@ pub(crate) fn network_of(address: IpAddr, length: u8) -> (IpAddr, IpAddr) {
     }
 }
 
-/// The canonical text of an address or of a network, held in place.
+/// The canonical text of an address or network, stored inline.
 #[derive(Clone, Copy)]
 pub(crate) struct AddressText {
     bytes: [u8; MAX_TEXT_BYTES],
@@ -99,20 +97,20 @@ pub(crate) struct AddressText {
 }
 
 impl AddressText {
-    /// `ADDR`; for an IPv6 address with `ipv6_prefix` below 128 `PREFIX::/len`.
+    /// Formats an address. With `ipv6_prefix` below 128, an IPv6 address becomes `PREFIX::/len`.
     // spec: attr-8
     pub(crate) fn new(address: IpAddr, ipv6_prefix: u8) -> Self {
         let mut text = AddressText {
             bytes: [0; MAX_TEXT_BYTES],
             len: 0,
         };
-        // Writing fails only beyond the bound, which is that of the longest text.
+        // Writing cannot fail, because the buffer fits the longest output.
         let written = match address.to_canonical() {
             address @ IpAddr::V6(_) if ipv6_prefix < 128 => {
                 let (first, _) = network_of(address, ipv6_prefix);
                 write!(text, "{first}/{ipv6_prefix}")
             }
-            // Most clients are these, and formatting would cost a decision some 1,000 instructions.
+            // The common case, where `write!` would cost about 1,000 instructions per decision.
             IpAddr::V4(address) => text.write_octets(address.octets()),
             address => write!(text, "{address}"),
         };
@@ -120,7 +118,7 @@ impl AddressText {
         text
     }
 
-    /// An IPv4 address in decimals.
+    /// Writes an IPv4 address in dotted decimal.
     fn write_octets(&mut self, octets: [u8; 4]) -> fmt::Result {
         for (at, octet) in octets.into_iter().enumerate() {
             let digits = [octet / 100, octet / 10 % 10, octet % 10].map(|digit| b'0' + digit);
@@ -134,7 +132,7 @@ impl AddressText {
         Ok(())
     }
 
-    /// A part of another text.
+    /// Copies a substring of an address's text.
     pub(crate) fn part(of: &[u8]) -> Option<Self> {
         let mut text = AddressText {
             bytes: [0; MAX_TEXT_BYTES],
@@ -152,8 +150,8 @@ impl AddressText {
 impl fmt::Write for AddressText {
     fn write_str(&mut self, piece: &str) -> fmt::Result {
         let start = usize::from(self.len);
-        let room = self.bytes.get_mut(start..start + piece.len());
-        room.ok_or(fmt::Error)?.copy_from_slice(piece.as_bytes());
+        let free = self.bytes.get_mut(start..start + piece.len());
+        free.ok_or(fmt::Error)?.copy_from_slice(piece.as_bytes());
         self.len = u8::try_from(start + piece.len()).map_err(|_| fmt::Error)?;
         Ok(())
     }
@@ -196,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_two_meanings_has_none() {
+    fn ambiguous_and_malformed_hops_are_rejected() {
         for text in [
             "",
             " ",
@@ -231,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn private_is_what_the_guides_call_private() {
+    fn private_ranges_are_recognized() {
         for (text, private) in [
             ("10.0.0.1", true),
             ("172.16.0.1", true),
@@ -277,7 +275,7 @@ mod tests {
         }
 
         #[test]
-        fn the_text_of_an_address_reads_as_itself(
+        fn a_formatted_address_parses_back(
             bits in any::<u128>(), low in any::<u32>(), v4 in any::<bool>()
         ) {
             let address = match v4 {

@@ -1,26 +1,26 @@
-//! Who the client is, behind proxies.
+//! Finds the client's address behind trusted proxies.
 //!
-//! I own the walk over a forwarded header. I promise that only trusted hops are believed, read from
-//! the right; that what an untrusted peer sends changes nothing; and that the walk is linear
-//! in what is sent. I never allocate.
+//! The forwarded header is scanned from the right, and only while each hop is trusted, so a client
+//! cannot spoof its address. The scan takes linear time and does not allocate.
 
 use std::net::IpAddr;
 
 use super::address::{is_private, parse_hop, trim};
 use super::networks::Networks;
 
-/// What the walk found.
+/// The outcome of looking for the client's address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Client {
     /// The client's address.
     Address(IpAddr),
-    /// The peer's own address. It is private, untrusted, and sent a forwarded header.
+    /// The peer's address. It is private, untrusted and sent a forwarded header, so it is probably
+    /// a proxy missing from `trusted_proxies`.
     PrivatePeer(IpAddr),
-    /// The peer is no address.
+    /// The peer is not an IP address.
     Unknown,
 }
 
-/// The client of a peer that sent a forwarded header. `forwarded` is asked only when it matters.
+/// Finds the client behind `peer`. Calls `forwarded` only if the peer is trusted or private.
 // spec: attr-6, attr-7
 pub(crate) fn client<'f, E>(
     peer: &[u8],
@@ -40,12 +40,12 @@ pub(crate) fn client<'f, E>(
     })
 }
 
-/// From the right: the first address that is not trusted, or the last one before something that is
-/// no address or before the end.
+/// Returns the rightmost untrusted address. If the scan reaches an invalid element or the start of
+/// the header first, returns the last valid address seen.
 fn walk(peer: IpAddr, trusted: &Networks, forwarded: &[u8]) -> IpAddr {
     let mut client = peer;
     for element in forwarded.rsplit(|b| *b == b',') {
-        // Empty elements of a list mean nothing (RFC 9110, 5.6.1).
+        // Empty list elements are ignored (RFC 9110, 5.6.1).
         if trim(element).is_empty() {
             continue;
         }
@@ -81,9 +81,9 @@ mod tests {
     }
 
     #[test]
-    fn case_31_only_hops_from_trusted_proxies_are_believed() {
+    fn only_trusted_proxies_can_name_the_client() {
         for (peer, forwarded, expected) in [
-            // The proxy appends who it saw; what stands left of it is the client's own claim.
+            // The proxy appends its peer. Anything left of that is supplied by the client.
             ("127.0.0.1", "203.0.113.50", "203.0.113.50"),
             ("127.0.0.1", "1.1.1.1, 203.0.113.50", "203.0.113.50"),
             (
@@ -102,9 +102,9 @@ mod tests {
             ("127.0.0.1", "unknown", "127.0.0.1"),
             ("127.0.0.1", "203.0.113.50, unknown, 10.0.0.8", "10.0.0.8"),
             ("127.0.0.1", "203.0.113.50, 010.0.0.8", "127.0.0.1"),
-            // Empty elements mean nothing.
+            // Empty elements are ignored.
             ("127.0.0.1", "203.0.113.50, , 10.0.0.8,", "203.0.113.50"),
-            // A public peer that nobody trusts is the client, whatever it claims.
+            // An untrusted public peer is the client, whatever it claims.
             ("203.0.113.9", "10.0.0.1, 127.0.0.1", "203.0.113.9"),
             ("2001:db8:e::1", "127.0.0.1", "2001:db8:e::1"),
         ] {
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn an_untrusted_private_peer_is_told_apart() {
+    fn an_untrusted_private_peer_is_flagged() {
         let private = |peer: &str| Client::PrivatePeer(peer.parse().unwrap());
         assert_eq!(of("192.168.1.1", "1.1.1.1"), private("192.168.1.1"));
         assert_eq!(of("fd00::1", "1.1.1.1"), private("fd00::1"));
@@ -144,7 +144,7 @@ mod tests {
         }
     }
 
-    /// The same in the words of the clause, over lists and with no regard for work.
+    /// A direct, unoptimized transcription of the specification.
     fn oracle(peer: &str, forwarded: &str) -> Client {
         let trusted = trusted();
         let Some(peer) = parse_hop(peer.as_bytes()) else {
@@ -190,7 +190,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_walk_agrees_with_the_clause(
+        fn the_scan_agrees_with_the_specification(
             peer in hop(),
             hops in proptest::collection::vec(hop(), 0..8),
             comma in proptest::sample::select(&[",", ", ", " ,\t"][..])
@@ -200,7 +200,7 @@ mod tests {
         }
 
         #[test]
-        fn nobody_untrusted_changes_who_it_is(
+        fn an_untrusted_peer_cannot_spoof_its_address(
             bits in any::<u128>(), low in any::<u32>(), v4 in any::<bool>(), forged in "\\PC{0,60}"
         ) {
             let peer = match v4 {
@@ -219,7 +219,7 @@ mod tests {
         }
 
         #[test]
-        fn a_forged_beginning_changes_nothing(
+        fn a_forged_prefix_is_ignored(
             forged in "\\PC{0,60}", seen in "203\\.0\\.113\\.[1-9]", proxies in 0usize..3
         ) {
             let behind = ", 10.0.0.9".repeat(proxies);
@@ -228,7 +228,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_end(
+        fn arbitrary_bytes_never_panic(
             peer in proptest::collection::vec(any::<u8>(), 0..50),
             forwarded in proptest::collection::vec(any::<u8>(), 0..300)
         ) {

@@ -1,16 +1,15 @@
-//! Patterns of conditions and captures.
+//! Glob patterns for conditions and captures.
 //!
-//! I own their grammar and the match. I promise that matching ends after at most the product of
-//! both lengths and never allocates, and that the text of a pattern reads as the same pattern. I
-//! never look at what a value means.
+//! Matching takes at most O(pattern length x value length) steps and does not allocate. A printed
+//! pattern parses to an equal one.
 
 use super::notation::{placeholder, Notation, Subject};
 use crate::duration::shorten;
 use crate::error::RuleError;
 use crate::limits::MAX_NAME_BYTES;
 
-/// A pattern: exact text, `abc*`, `*` (any value but none), the empty text (no value), and inner
-/// stars, each a run of characters without `/`.
+/// A glob pattern. A trailing `*` matches any suffix, and any other `*` matches zero or more bytes
+/// except `/`. An absent value matches only the empty pattern, so `*` tests for presence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Glob {
     pieces: Box<[Piece]>,
@@ -18,25 +17,25 @@ pub struct Glob {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Piece {
-    /// These bytes.
+    /// Literal bytes.
     Text(Box<[u8]>),
-    /// Bytes without `/`, possibly none.
+    /// An inner `*`: zero or more bytes except `/`.
     Run,
-    /// At least one byte, none of them `/`: what a capture takes.
+    /// `{}`: one or more bytes except `/`, which are captured.
     Capture,
-    /// Everything up to the end, possibly nothing. Only the last piece.
+    /// A trailing `*`: the rest of the value, which may be empty.
     Rest,
-    /// A path's `{name}`, as written: at least one byte, none of them `/`.
+    /// A path's `{name}`, as written: one or more bytes except `/`.
     Placeholder(Box<[u8]>),
-    /// The whole value. Only the sole piece.
+    /// A notation such as `4xx`, which tests the whole value. It is always the only piece.
     Whole(Box<Notation>),
 }
 
 impl Glob {
-    /// Reads a pattern. `setting` is where it was written, for messages.
+    /// Parses a pattern. `setting` is the name to use in errors.
     ///
     /// # Errors
-    /// A pattern longer than [`MAX_NAME_BYTES`].
+    /// The pattern is longer than [`MAX_NAME_BYTES`].
     // spec: attr-5
     pub fn parse(setting: &'static str, text: &[u8]) -> Result<Glob, RuleError> {
         Self::read(setting, text, false, Subject::Other)
@@ -56,10 +55,10 @@ impl Glob {
         Ok(glob)
     }
 
-    /// Reads a pattern with one `{}`.
+    /// Parses a capture pattern.
     ///
     /// # Errors
-    /// As [`Glob::parse`], and a pattern with none or several.
+    /// The pattern is too long, or does not contain exactly one `{}`.
     // spec: attr-9
     pub(crate) fn parse_capture(subject: Subject, text: &[u8]) -> Result<Glob, RuleError> {
         let setting = "pattern";
@@ -106,7 +105,8 @@ impl Glob {
                 at += 1;
                 continue;
             };
-            // Backslashes directly before it are pairs, and an odd one makes it plain text.
+            // Each pair of backslashes before a wildcard is one literal backslash. An odd one
+            // escapes the wildcard.
             let slashes = literal.iter().rev().take_while(|b| **b == b'\\').count();
             literal.truncate(literal.len() - slashes.div_ceil(2));
             if slashes % 2 == 1 {
@@ -132,8 +132,8 @@ impl Glob {
         })
     }
 
-    /// Whether a value matches. The empty value stands for an absent one: only the empty pattern
-    /// matches it.
+    /// Whether a value matches. An empty value means an absent attribute, and matches only the
+    /// empty pattern.
     pub fn matches(&self, value: &[u8]) -> bool {
         self.find(value).is_some()
     }
@@ -151,22 +151,23 @@ impl Glob {
         matches!(*self.pieces, [Piece::Text(_)])
     }
 
-    /// What stands at the place of `{}`, never empty; `None` when the value does not match.
+    /// The non-empty text that `{}` matched, or `None` if the value does not match.
     pub(crate) fn capture<'v>(&self, value: &'v [u8]) -> Option<&'v [u8]> {
         let (start, end) = self.find(value)?;
         value.get(start..end).filter(|found| !found.is_empty())
     }
 
-    /// Where the capture starts and ends; both 0 without one.
+    /// Matches a value and returns the capture's byte range, or (0, 0) if there is no capture.
     ///
-    /// Each run takes as little as it can. Only the last one is ever made longer: a longer earlier
-    /// run cannot help, since what stands between two runs has no `/` where it can be moved.
+    /// Wildcards are non-greedy, and a mismatch extends only the most recent one. Extending an
+    /// earlier one cannot help: that would move the text between them, which is possible only if it
+    /// has no `/`, and then the later wildcard can absorb the difference.
     fn find(&self, value: &[u8]) -> Option<(usize, usize)> {
         if value.is_empty() {
             return self.pieces.is_empty().then_some((0, 0));
         }
         let mut captured = (0, 0);
-        // The last run: its piece, where it starts, and where it ends now.
+        // The most recent wildcard: its piece index and the byte range that it matches so far.
         let mut run: Option<(usize, usize, usize)> = None;
         let (mut piece, mut at) = (0, 0);
         loop {
@@ -181,7 +182,7 @@ impl Glob {
                 Some(Piece::Whole(notation)) => return notation.matches(value).then_some(captured),
                 Some(Piece::Capture | Piece::Placeholder(_)) => {
                     run = Some((piece, at, at));
-                    // It needs a byte: taken below, as when a run is made longer.
+                    // Report a mismatch, so that the code below consumes the required first byte.
                     false
                 }
             };
@@ -206,7 +207,7 @@ impl Glob {
         }
     }
 
-    /// The text that reads as this pattern.
+    /// The pattern's source text, with escapes.
     pub fn text(&self) -> Vec<u8> {
         let captures = self.pieces.contains(&Piece::Capture);
         let mut out: Vec<u8> = Vec::new();
@@ -251,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn every_form_matches_what_it_says() {
+    fn every_form_of_pattern_matches_as_documented() {
         for (pattern, value, expected) in [
             ("/health", "/health", true),
             ("/health", "/health/", false),
@@ -313,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_capture_has_one_place_and_a_pattern_a_bound() {
+    fn capture_count_and_pattern_length_are_checked() {
         for bad in ["/p", "", "/{}/{}", "\\{}"] {
             let error = Glob::parse_capture(Subject::Other, bad.as_bytes()).unwrap_err();
             assert!(error.to_string().contains("{} once"), "{error}");
@@ -322,7 +323,7 @@ mod tests {
         assert!(Glob::parse("path", &[b'x'; MAX_NAME_BYTES + 1]).is_err());
     }
 
-    /// The same by trying every length of every run.
+    /// A reference matcher that tries every length for every wildcard.
     fn naive(pieces: &[Piece], value: &[u8]) -> bool {
         let longest = |value: &[u8]| value.iter().take_while(|b| **b != b'/').count();
         match pieces {
@@ -341,7 +342,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_match_agrees_with_trying_everything(
+        fn matching_agrees_with_brute_force(
             pattern in "[ab/*]{0,8}", value in "[ab/]{1,12}"
         ) {
             let glob = glob(&pattern);
@@ -350,7 +351,7 @@ mod tests {
         }
 
         #[test]
-        fn placeholders_agree_with_trying_everything_and_print_as_written(
+        fn placeholders_agree_with_brute_force_and_print_as_written(
             pattern in r"([ab/*]|\{id\}){0,8}", value in "[ab/]{1,12}"
         ) {
             let glob = Glob::parse_for("path", Subject::Path, &pattern).unwrap();
@@ -360,7 +361,7 @@ mod tests {
         }
 
         #[test]
-        fn a_capture_agrees_with_trying_everything(
+        fn captures_agree_with_brute_force(
             before in "[ab/*]{0,5}", after in "[ab/*]{0,5}", value in "[ab/]{1,12}"
         ) {
             let pattern = format!("{before}{{}}{after}");
@@ -369,7 +370,7 @@ mod tests {
             let found = glob.capture(value);
             prop_assert_eq!(found.is_some(), naive(&glob.pieces, value));
             if let Some(found) = found {
-                // With the captured part written out, the value still matches.
+                // The value still matches when the capture is replaced by the captured text.
                 let at = glob.pieces.iter().position(|p| *p == Piece::Capture).unwrap();
                 let mut pieces = glob.pieces.to_vec();
                 pieces[at] = Piece::Text(found.into());
@@ -379,7 +380,7 @@ mod tests {
         }
 
         #[test]
-        fn the_text_reads_as_the_same_pattern(text in "[a\\\\*{}/]{0,10}") {
+        fn a_printed_pattern_parses_back(text in "[a\\\\*{}/]{0,10}") {
             let first = glob(&text);
             prop_assert_eq!(Glob::parse("path", &first.text()).unwrap(), first);
             if let Ok(first) = Glob::parse_capture(Subject::Other, text.as_bytes()) {

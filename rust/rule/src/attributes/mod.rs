@@ -1,9 +1,8 @@
-//! Attributes of a request: what a front end sends, and what is derived from it.
+//! Request attributes: raw ones that the adapter supplies, and ones derived from them.
 //!
-//! I own derived attributes: who the client is behind proxies, a part of a path, a value looked up
-//! in a table. I promise that both front ends derive the same value from the same request, that a
-//! configuration whose attributes derive from each other in a circle is refused, and that deriving
-//! is bounded and never allocates. I never decide what an attribute is used for.
+//! A derived attribute is the client's address behind proxies, a captured part of another value, or
+//! the result of a table lookup. All adapters share this code, so they derive the same values.
+//! Cycles are rejected at load time, and deriving takes bounded time and does not allocate.
 //!
 //! The clauses cited as `spec: attr-N` are in `docs/spec/attributes.md`.
 
@@ -30,25 +29,25 @@ use crate::{Extensions, Rule};
 /// How an attribute is derived.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Derivation {
-    /// The client's address, by a walk over a forwarded header.
+    /// The client's address, taken from a forwarded header if the peer is a trusted proxy.
     ClientAddress {
         /// Attribute with the address of the connection.
         peer: String,
         /// Attribute with the forwarded header.
         forwarded: String,
-        /// Proxies that are believed.
+        /// The proxies whose forwarded headers are trusted.
         trusted_proxies: Networks,
-        /// Bits of an IPv6 address that make a client, 1 to 128.
+        /// The prefix length that identifies one IPv6 client, 1 to 128.
         ipv6_prefix: u8,
     },
-    /// The part of a value that stands at the place of `{}`.
+    /// The part of a value that `{}` matches.
     Capture {
         /// Attribute with the value.
         from: String,
         /// The pattern, with one `{}`.
         pattern: Glob,
     },
-    /// Another value for each of a list of values.
+    /// A value mapped through a table.
     Lookup {
         /// Attribute with the value that is looked up.
         from: String,
@@ -58,10 +57,10 @@ pub enum Derivation {
 }
 
 impl Derivation {
-    /// A capture.
+    /// Creates a [`Derivation::Capture`].
     ///
     /// # Errors
-    /// A pattern that is too long or has not one `{}`.
+    /// The pattern is too long, or does not contain exactly one `{}`.
     pub fn capture(from: &str, pattern: &str) -> Result<Derivation, RuleError> {
         Ok(Derivation::Capture {
             from: from.to_owned(),
@@ -72,7 +71,7 @@ impl Derivation {
         })
     }
 
-    /// The attributes it is made from.
+    /// The names of the attributes that it reads.
     pub fn inputs(&self) -> impl Iterator<Item = &str> {
         let (first, second) = match self {
             Derivation::ClientAddress {
@@ -84,16 +83,16 @@ impl Derivation {
     }
 }
 
-/// The table of a lookup: sorted, searched by halves, shared by all copies.
+/// An immutable map from string to string, sorted for binary search and cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LookupTable(Arc<[(Box<str>, Box<str>)]>);
 
 impl LookupTable {
-    /// The table of these pairs.
+    /// Builds a table from key-value pairs.
     ///
     /// # Errors
-    /// No pairs or more than [`MAX_LOOKUP_VALUES`], a text that is empty or longer than
-    /// [`MAX_NAME_BYTES`], or a key that comes twice.
+    /// There are no pairs or more than [`MAX_LOOKUP_VALUES`], a string is empty or longer than
+    /// [`MAX_NAME_BYTES`], or a key is repeated.
     // spec: attr-10
     pub fn new<'t>(
         pairs: impl IntoIterator<Item = (&'t str, &'t str)>,
@@ -123,7 +122,7 @@ impl LookupTable {
         Ok(LookupTable(all.into()))
     }
 
-    /// Whether a pair may stand in a table.
+    /// Checks the lengths of a key and its value.
     pub(crate) fn check_pair(key: &str, value: &str) -> Result<(), RuleError> {
         let good = |text: &str| (1..=MAX_NAME_BYTES).contains(&text.len());
         if good(key) && good(value) {
@@ -136,7 +135,7 @@ impl LookupTable {
         })
     }
 
-    /// What is written for a value.
+    /// Looks up a key.
     pub fn get(&self, value: &[u8]) -> Option<&str> {
         let found = self.0.binary_search_by(|pair| pair.0.as_bytes().cmp(value));
         found.ok().map(|at| &*self.0[at].1)
@@ -151,7 +150,7 @@ impl LookupTable {
 /// One derived attribute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attribute {
-    /// Its name. It hides what a front end sends under this name.
+    /// Its name, which shadows a raw attribute of the same name.
     pub name: String,
     /// How it is derived.
     pub derivation: Derivation,
@@ -168,11 +167,11 @@ pub struct Attributes {
 }
 
 impl Attributes {
-    /// These attributes together.
+    /// Validates a list of derived attributes.
     ///
     /// # Errors
-    /// Each fault, with the index of the attribute it is about: a name that is empty, too long or
-    /// taken, a circle, or more than [`MAX_DERIVED_ATTRIBUTES`].
+    /// Every error, with the index of its attribute: an invalid or duplicate name, a cycle, or more
+    /// than [`MAX_DERIVED_ATTRIBUTES`] attributes.
     // spec: attr-1
     pub fn new(list: Vec<Attribute>) -> Result<Attributes, Vec<(usize, RuleError)>> {
         let mut errors = Vec::new();
@@ -197,7 +196,7 @@ impl Attributes {
             };
             errors.push((MAX_DERIVED_ATTRIBUTES, error));
         } else {
-            errors.extend(circle(&list, &names));
+            errors.extend(find_cycle(&list, &names));
         }
         if errors.is_empty() {
             Ok(Attributes {
@@ -209,13 +208,13 @@ impl Attributes {
         }
     }
 
-    /// The further options of `rule`.
+    /// The options of `rule` that are stored outside [`Rule`].
     pub fn extensions(&self, rule: &Rule) -> &Extensions {
         let name = (rule.domain.clone(), rule.name.clone());
         self.extensions.get(&name).unwrap_or(Extensions::NONE)
     }
 
-    /// Sets the further options of the rule `name`.
+    /// Sets the [`Extensions`] of the rule `name`.
     pub fn set_extensions(&mut self, domain: &str, name: &str, extensions: Extensions) {
         let (all, name) = (
             Arc::make_mut(&mut self.extensions),
@@ -232,11 +231,10 @@ impl Attributes {
         Arc::make_mut(&mut self.extensions).extend(BTreeMap::clone(&other.extensions));
     }
 
-    /// These and those of another file of the same configuration. An attribute that both declare
-    /// alike is one.
+    /// Combines the attributes of two files. Identical declarations are merged.
     ///
     /// # Errors
-    /// As [`Attributes::new`], the index counted over both in their order.
+    /// As for [`Attributes::new`], with indexes into the combined list.
     pub fn merge(&self, other: &Attributes) -> Result<Attributes, Vec<(usize, RuleError)>> {
         let mut list = self.derived.to_vec();
         let alike = |one: &Attribute| {
@@ -266,8 +264,8 @@ impl Attributes {
         self.position(name).is_some()
     }
 
-    /// What a front end must send for an attribute: the attribute itself, or, for a derived one,
-    /// what it is made from in the end. In no special order, each once.
+    /// The distinct raw attributes that `name` depends on, in no particular order. A raw attribute
+    /// depends on itself.
     pub fn sources_of(&self, name: &str) -> Vec<String> {
         let (mut sources, mut open) = (Vec::new(), vec![name.to_owned()]);
         let mut seen = Vec::new();
@@ -308,9 +306,9 @@ fn check_name(name: &str) -> Result<(), RuleError> {
     Err(malformed(name, why, "a name of letters, digits, - and _"))
 }
 
-/// The first attribute that derives from itself, through others or directly.
-fn circle(list: &[Attribute], names: &BTreeMap<&str, usize>) -> Option<(usize, RuleError)> {
-    // An attribute is settled once all it is made from is; the open rest is in or behind a circle.
+/// Reports the first attribute that derives from itself, directly or indirectly.
+fn find_cycle(list: &[Attribute], names: &BTreeMap<&str, usize>) -> Option<(usize, RuleError)> {
+    // An attribute is settled once all its inputs are. Any other is in a cycle or depends on one.
     let mut settled = vec![false; list.len()];
     let inputs = |at: usize| {
         let derived = list[at].derivation.inputs();
@@ -322,21 +320,21 @@ fn circle(list: &[Attribute], names: &BTreeMap<&str, usize>) -> Option<(usize, R
         }
     }
     let open = settled.iter().position(|settled| !settled)?;
-    // Going from an open one to an open input, again and again, ends in a circle.
-    let mut way = vec![open];
+    // Following unsettled inputs must eventually reach a cycle.
+    let mut trail = vec![open];
     let first = loop {
-        let last = *way.last()?;
+        let last = *trail.last()?;
         let next = inputs(last).find(|input| !settled[*input])?;
-        if let Some(first) = way.iter().position(|at| *at == next) {
-            way.push(next);
+        if let Some(first) = trail.iter().position(|at| *at == next) {
+            trail.push(next);
             break first;
         }
-        way.push(next);
+        trail.push(next);
     };
-    let path: Vec<&str> = way[first..].iter().map(|at| &*list[*at].name).collect();
+    let path: Vec<&str> = trail[first..].iter().map(|at| &*list[*at].name).collect();
     let why = format!("it derives from itself: {}", path.join(" from "));
     let hint = "another name for it, or derive it from what the front end sends";
-    Some((way[first], malformed(&list[way[first]].name, why, hint)))
+    Some((trail[first], malformed(&list[trail[first]].name, why, hint)))
 }
 
 #[cfg(test)]

@@ -1,8 +1,7 @@
-//! Sets of networks: addresses, CIDR blocks and presets.
+//! Sets of IP networks, written as addresses, CIDR blocks and presets.
 //!
-//! I own their grammar and the search. I promise that an entry that could mean two things is
-//! refused with what to write, and that a search is one binary search whatever the number of
-//! entries. I never allocate while searching.
+//! Ambiguous entries, such as a block with host bits set, are rejected. A membership test is one
+//! binary search and does not allocate.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -26,11 +25,11 @@ pub struct Networks {
 }
 
 impl Networks {
-    /// The set of these entries. `setting` is the name of the list, for messages.
+    /// Parses a list of entries. `setting` is the name to use in errors.
     ///
     /// # Errors
-    /// Each bad entry with its index, and one (at the index after the last) when the entries are
-    /// more than [`MAX_NETWORKS`] networks.
+    /// Each invalid entry, with its index. More than [`MAX_NETWORKS`] networks are reported at
+    /// index `entries.len()`.
     // spec: attr-3
     pub fn parse<T: AsRef<str>>(
         setting: &'static str,
@@ -71,7 +70,7 @@ impl Networks {
         &self.entries
     }
 
-    /// The presets in the list that go stale: name, and day on which their owner published them.
+    /// The name and publication date of each preset in the list that can become outdated.
     // spec: attr-4
     pub fn dated_presets(&self) -> impl Iterator<Item = (&'static str, &'static str)> + '_ {
         let names = self
@@ -87,8 +86,8 @@ impl Networks {
         self.contains_range(address.to_canonical(), address.to_canonical())
     }
 
-    /// Whether the text is an address, or a network written `ADDR/len`, that is inside the
-    /// networks as a whole. Any other text is outside.
+    /// Whether the text is an address or `ADDR/len` network that lies entirely within the set.
+    /// False for any other text.
     // spec: attr-3
     pub fn contains_text(&self, text: &[u8]) -> bool {
         let Some(slash) = text.iter().position(|b| *b == b'/') else {
@@ -109,7 +108,7 @@ impl Networks {
     }
 }
 
-/// Disjoint ranges in rising order, with a gap between each two.
+/// Sorted inclusive ranges that neither overlap nor touch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Ranges<T>(Arc<[(T, T)]>);
 
@@ -119,7 +118,7 @@ impl<T: Copy + Ord + num::Next> Ranges<T> {
         let mut merged: Vec<(T, T)> = Vec::with_capacity(ranges.len());
         for (first, last) in ranges {
             match merged.last_mut() {
-                // Overlapping, or beginning where the other ends.
+                // Overlapping or adjacent.
                 Some(open) if first <= open.1 || open.1.next() == Some(first) => {
                     open.1 = open.1.max(last);
                 }
@@ -154,7 +153,7 @@ mod num {
     }
 }
 
-/// An address and the length of its network. A mapped IPv4 network is an IPv4 network.
+/// Parses an address and a prefix length. An IPv4-mapped network becomes an IPv4 network.
 fn parse_block(address: &[u8], length: &[u8]) -> Option<(IpAddr, u8)> {
     let digits = (1..=3).contains(&length.len()) && length.iter().all(u8::is_ascii_digit);
     if !digits || (length.len() > 1 && length[0] == b'0') {
@@ -164,7 +163,7 @@ fn parse_block(address: &[u8], length: &[u8]) -> Option<(IpAddr, u8)> {
         .iter()
         .fold(0u16, |n, b| n * 10 + u16::from(b - b'0'));
     let length = u8::try_from(length).ok()?;
-    // Which of the two lengths is meant depends on how the address is written.
+    // The length of an IPv4-mapped network counts all 128 bits.
     let mapped = address.contains(&b':');
     match parse_address(address)? {
         IpAddr::V4(_) if mapped && !(96..=128).contains(&length) => None,
@@ -175,7 +174,7 @@ fn parse_block(address: &[u8], length: &[u8]) -> Option<(IpAddr, u8)> {
     }
 }
 
-/// First and last address of each network that an entry stands for.
+/// The first and last address of each network in an entry.
 fn networks_of(setting: &'static str, entry: &str) -> Result<Vec<(IpAddr, IpAddr)>, RuleError> {
     if let Some(name) = entry.strip_prefix("preset:") {
         let Some(preset) = preset(name) else {
@@ -188,12 +187,14 @@ fn networks_of(setting: &'static str, entry: &str) -> Result<Vec<(IpAddr, IpAddr
             });
         };
         let networks = preset.networks.iter();
-        return networks.map(|network| one(setting, network)).collect();
+        return networks
+            .map(|network| parse_network(setting, network))
+            .collect();
     }
-    Ok(vec![one(setting, entry)?])
+    Ok(vec![parse_network(setting, entry)?])
 }
 
-fn one(setting: &'static str, entry: &str) -> Result<(IpAddr, IpAddr), RuleError> {
+fn parse_network(setting: &'static str, entry: &str) -> Result<(IpAddr, IpAddr), RuleError> {
     let malformed = |why: String| RuleError::Malformed {
         setting,
         text: shorten(entry),
@@ -303,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_entry_is_named_with_what_to_write() {
+    fn invalid_entries_are_reported_with_advice() {
         let entries = [
             "10.0.0.1/8",
             "10.0.0.0/33",
@@ -345,7 +346,7 @@ mod tests {
         assert_eq!(errors[0].0, MAX_NETWORKS + 1);
     }
 
-    /// Few bits differ, so that networks overlap, touch and hold each other.
+    /// Networks in a small range, so that they often overlap, touch and contain each other.
     fn near() -> impl Strategy<Value = (u32, u8)> {
         (0u32..64, 26u8..=32).prop_map(|(low, length)| {
             let address = 0x0a00_0000 | low;
@@ -355,7 +356,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_search_agrees_with_looking_at_each_entry(
+        fn the_search_agrees_with_a_linear_scan(
             blocks in proptest::collection::vec(near(), 0..12), low in 0u32..70, length in 26u8..=32
         ) {
             for v6 in [false, true] {

@@ -62,7 +62,7 @@ impl Subject {
     }
 }
 
-/// A pattern that stands for a set of whole values. It also matches its own text.
+/// A pattern such as `4xx` that matches a set of whole values, as well as its own text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Notation {
     pub(super) text: Box<[u8]>,
@@ -103,7 +103,7 @@ impl Notation {
     }
 }
 
-/// The number that three digits spell.
+/// Parses a three-digit status code.
 pub(crate) fn status(text: &[u8]) -> Option<u16> {
     let is_status = text.len() == 3 && text.iter().all(u8::is_ascii_digit);
     is_status.then(|| text.iter().fold(0, |n, b| n * 10 + u16::from(b - b'0')))

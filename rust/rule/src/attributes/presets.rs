@@ -1,14 +1,13 @@
-//! Networks that have a name: those of this machine and of private networks, and those from which
-//! known front proxies reach an origin.
+//! Named lists of networks: private ranges, and the addresses from which known CDNs reach an
+//! origin.
 //!
-//! I own a dated copy of what the owners publish. I never change by myself: somebody refreshes the
-//! table as `docs/spec/attributes.md` says, and a test holds it to the form that loads.
+//! Published lists are dated copies. `docs/spec/attributes.md` explains how to refresh them.
 
 /// A named list of networks.
 pub(crate) struct Preset {
     /// What is written after `preset:`.
     pub(crate) name: &'static str,
-    /// The day on which the owner published these networks; empty where a standard fixes them.
+    /// The date of the published list; empty if a standard defines the networks.
     pub(crate) as_of: &'static str,
     /// The networks.
     pub(crate) networks: &'static [&'static str],
@@ -62,7 +61,7 @@ pub(crate) const PRESETS: [Preset; 4] = [
     },
 ];
 
-/// The preset of a name.
+/// Finds a preset by name.
 pub(crate) fn preset(name: &str) -> Option<&'static Preset> {
     PRESETS.iter().find(|preset| preset.name == name)
 }

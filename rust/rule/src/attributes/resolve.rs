@@ -1,8 +1,7 @@
-//! The attributes of one request, derived when they are asked for.
+//! Resolves a request's attributes.
 //!
-//! I own the names that a front end is asked for, and deriving during a request. I promise that
-//! each derived attribute is computed at most once a request, only when somebody asks, and that
-//! nothing is allocated. I never keep anything beyond the request.
+//! At load time, names are bound to numbered slots. During a request, each derived attribute is
+//! computed lazily, at most once and without allocating.
 
 use std::cell::{Cell, OnceCell};
 use std::net::IpAddr;
@@ -15,19 +14,19 @@ use super::{Attributes, Derivation, Glob, LookupTable, Networks};
 use crate::error::RuleError;
 use crate::limits::{MAX_DERIVED_ATTRIBUTES, MAX_SOURCE_ATTRIBUTES};
 
-/// What is known of an attribute of a request.
+/// The result of looking up an attribute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Found<'a> {
     /// Its value, never empty.
     Value(&'a [u8]),
-    /// It has none.
+    /// The request does not have the attribute.
     Absent,
     /// It could not be evaluated.
     Failed,
 }
 
 impl<'a> Found<'a> {
-    /// A value; an empty one is an absent attribute.
+    /// Wraps a value, treating an empty one as absent.
     pub fn of(value: &'a [u8]) -> Found<'a> {
         match value.is_empty() {
             true => Found::Absent,
@@ -44,9 +43,9 @@ impl<'a> Found<'a> {
     }
 }
 
-/// What a front end knows of a request whose data lives for `'r`.
+/// An adapter's raw attributes for a request whose data lives for `'r`.
 pub trait Source<'r> {
-    /// The raw attribute in a slot of [`SourceNames`]. It may be asked several times.
+    /// The raw attribute for a slot of [`SourceNames`]. May be called repeatedly for one slot.
     fn raw(&self, slot: u16) -> Found<'r>;
 }
 
@@ -56,15 +55,15 @@ impl<'r, F: Fn(u16) -> Found<'r>> Source<'r> for F {
     }
 }
 
-/// The raw attributes that a configuration asks a front end for. A slot is an index here.
+/// The names of the raw attributes that a configuration needs. A slot is an index into this list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SourceNames(Vec<Box<[u8]>>);
 
 impl SourceNames {
-    /// The slot of a name, a new one if it has none yet.
+    /// Returns a name's slot, assigning one if needed.
     ///
     /// # Errors
-    /// More than [`MAX_SOURCE_ATTRIBUTES`] names.
+    /// There are more than [`MAX_SOURCE_ATTRIBUTES`] names.
     pub fn slot(&mut self, name: &[u8]) -> Result<u16, RuleError> {
         if let Some(slot) = self.find(name) {
             return Ok(slot);
@@ -81,13 +80,13 @@ impl SourceNames {
         Ok(slot)
     }
 
-    /// The slot of a name that has one.
+    /// Returns a name's slot, if it has one.
     pub fn find(&self, name: &[u8]) -> Option<u16> {
         let at = self.0.iter().position(|known| &**known == name)?;
         u16::try_from(at).ok()
     }
 
-    /// The name of a slot; empty for one that there is not.
+    /// The name in a slot; empty if the slot is out of range.
     #[inline]
     pub fn name(&self, slot: u16) -> &[u8] {
         self.0.get(usize::from(slot)).map_or(&[], |name| name)
@@ -99,23 +98,23 @@ impl SourceNames {
     }
 }
 
-/// An attribute as a rule of a bound configuration names it.
+/// A resolved attribute name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum AttributeRef {
-    /// What the front end sends: a slot of [`SourceNames`].
+    /// A raw attribute, by its slot in [`SourceNames`].
     Source(u16),
-    /// A derived one, by its place in the configuration.
+    /// A derived attribute, by its index in the configuration.
     Derived(u8),
 }
 
-/// Derived attributes, ready for requests.
+/// Derived attributes whose input names have been resolved.
 #[derive(Clone, Debug, Default)]
 pub struct BoundAttributes {
     attributes: Attributes,
     steps: Vec<Step>,
 }
 
-/// A derivation with its inputs found.
+/// A [`Derivation`] with its input names resolved.
 #[derive(Clone, Debug)]
 enum Step {
     Client {
@@ -162,7 +161,7 @@ impl BoundAttributes {
         Ok(bound)
     }
 
-    /// What a name stands for; a raw attribute gets a slot in `names`.
+    /// Resolves a name. A raw attribute gets a slot in `names`.
     ///
     /// # Errors
     /// As [`SourceNames::slot`].
@@ -195,7 +194,7 @@ enum Derived<'r> {
     Address(AddressText),
 }
 
-/// The attributes of one request.
+/// Computes and caches the attributes of one request.
 #[derive(Debug)]
 pub struct Resolver<'r, S> {
     bound: &'r BoundAttributes,
@@ -205,7 +204,7 @@ pub struct Resolver<'r, S> {
 }
 
 impl<'r, S: Source<'r>> Resolver<'r, S> {
-    /// A request of which nothing was asked yet.
+    /// Creates a resolver with an empty cache.
     #[inline]
     pub fn new(bound: &'r BoundAttributes, source: &'r S) -> Self {
         let steps = bound.steps.iter().take(MAX_DERIVED_ATTRIBUTES);
@@ -230,8 +229,8 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
         }
     }
 
-    /// The peer of this request that is private, not trusted, and sent a forwarded header; known
-    /// once a client's address was asked for. The front end warns, thinned, and counts.
+    /// The peer, if it is private, untrusted and sent a forwarded header. Set once a client address
+    /// has been derived. The adapter counts it and logs a throttled warning.
     // spec: attr-7
     pub fn untrusted_peer(&self) -> Option<IpAddr> {
         self.untrusted_peer.get()
@@ -244,8 +243,8 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
         }
     }
 
-    /// A derived attribute, computed now if it was not yet. `None` only for a reference of another
-    /// configuration.
+    /// Returns a derived attribute, computing it on first use. `None` only if `index` belongs to
+    /// another configuration.
     fn derived(&self, index: u8) -> Option<&Derived<'r>> {
         let (cell, step) = (
             self.derived.get(usize::from(index)),
@@ -254,7 +253,7 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
         debug_assert!(step.is_some(), "the reference is of this configuration");
         let (cell, step) = (cell?, step?);
         if cell.get().is_none() {
-            // Nobody sets it meanwhile: no attribute derives from itself.
+            // Cannot fail: there are no cycles, so `derive` does not set this cell.
             let _ = cell.set(self.derive(step));
         }
         cell.get()
@@ -288,7 +287,7 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
             AttributeRef::Source(slot) => self.raw(slot),
             AttributeRef::Derived(index) => match self.derived(index) {
                 Some(Derived::Bytes(found)) => *found,
-                // A part of an address lives no longer than its text: it is copied.
+                // The address's text does not live for `'r`, so copy the captured part.
                 Some(Derived::Address(text)) => {
                     let part = pattern.capture(text.bytes());
                     return match part.and_then(AddressText::part) {

@@ -1,4 +1,4 @@
-//! Derived attributes of whole configurations, and requests against them.
+//! Tests of validating derived attributes and resolving them for requests.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -36,11 +36,11 @@ fn lookup(name: &str, from: &str, values: &[(&str, &str)]) -> Attribute {
     attribute(name, Derivation::Lookup { from, values })
 }
 
-/// A chain of three over a path, and the client.
+/// A client address, a chain of three attributes derived from the path, and one from the address.
 fn example() -> Attributes {
     Attributes::new(vec![
         client_ip("client_ip", &["127.0.0.1", "preset:private"], 64),
-        // Declared before what it is made from.
+        // Declared before its input.
         lookup(
             "group",
             "registry_id",
@@ -58,7 +58,7 @@ fn example() -> Attributes {
 }
 
 /// The value of an attribute of a request; `!` for one that failed.
-fn ask(attributes: &Attributes, request: &[(&str, &str)], name: &str) -> Option<String> {
+fn resolve(attributes: &Attributes, request: &[(&str, &str)], name: &str) -> Option<String> {
     let mut names = SourceNames::default();
     let bound = BoundAttributes::bind(attributes, &mut names).unwrap();
     let asked = bound.reference(name.as_bytes(), &mut names).unwrap();
@@ -90,48 +90,48 @@ fn attributes_derive_from_each_other_whatever_their_order() {
         ("forwarded", "203.0.113.50"),
         ("path", path),
     ];
-    let ask = |name| ask(&example(), &request, name);
-    assert_eq!(ask("registry_id").as_deref(), Some("42"));
-    assert_eq!(ask("group").as_deref(), Some("acme"));
-    assert_eq!(ask("initial").as_deref(), Some("a"));
-    assert_eq!(ask("client_ip").as_deref(), Some("203.0.113.50"));
-    assert_eq!(ask("first_byte").as_deref(), Some("203"));
-    assert_eq!(ask("path").as_deref(), Some(path));
-    assert_eq!(ask("peer").as_deref(), Some("127.0.0.1"));
-    assert_eq!(ask("user"), None);
+    let resolve = |name| resolve(&example(), &request, name);
+    assert_eq!(resolve("registry_id").as_deref(), Some("42"));
+    assert_eq!(resolve("group").as_deref(), Some("acme"));
+    assert_eq!(resolve("initial").as_deref(), Some("a"));
+    assert_eq!(resolve("client_ip").as_deref(), Some("203.0.113.50"));
+    assert_eq!(resolve("first_byte").as_deref(), Some("203"));
+    assert_eq!(resolve("path").as_deref(), Some(path));
+    assert_eq!(resolve("peer").as_deref(), Some("127.0.0.1"));
+    assert_eq!(resolve("user"), None);
 }
 
 #[test]
 fn an_ipv6_client_is_its_network() {
     let request = [("peer", "10.0.0.1"), ("forwarded", "2001:db8:1:2:3:4:5:6")];
-    let found = ask(&example(), &request, "client_ip");
+    let found = resolve(&example(), &request, "client_ip");
     assert_eq!(found.as_deref(), Some("2001:db8:1:2::/64"));
 }
 
 #[test]
-fn what_is_absent_or_failed_stays_so() {
+fn absence_and_failure_propagate() {
     let example = example();
-    assert_eq!(ask(&example, &[("path", "/x")], "group"), None);
+    assert_eq!(resolve(&example, &[("path", "/x")], "group"), None);
     let unknown = "/api/v4/virtual_registries/packages/maven/99/x";
-    assert_eq!(ask(&example, &[("path", unknown)], "group"), None);
-    assert_eq!(ask(&example, &[("path", "")], "path"), None);
+    assert_eq!(resolve(&example, &[("path", unknown)], "group"), None);
+    assert_eq!(resolve(&example, &[("path", "")], "path"), None);
     let failed = Some("!".to_owned());
-    assert_eq!(ask(&example, &[("path", "!")], "initial"), failed);
-    assert_eq!(ask(&example, &[("peer", "!")], "client_ip"), failed);
-    assert_eq!(ask(&example, &[("peer", "unix:")], "client_ip"), None);
-    assert_eq!(ask(&example, &[], "client_ip"), None);
+    assert_eq!(resolve(&example, &[("path", "!")], "initial"), failed);
+    assert_eq!(resolve(&example, &[("peer", "!")], "client_ip"), failed);
+    assert_eq!(resolve(&example, &[("peer", "unix:")], "client_ip"), None);
+    assert_eq!(resolve(&example, &[], "client_ip"), None);
     let request = [("peer", "10.0.0.1"), ("forwarded", "!")];
-    assert_eq!(ask(&example, &request, "client_ip"), failed);
-    // Nobody reads what an untrusted public peer sends.
+    assert_eq!(resolve(&example, &request, "client_ip"), failed);
+    // The forwarded header of an untrusted public peer is not read.
     let request = [("peer", "203.0.113.1"), ("forwarded", "!")];
     assert_eq!(
-        ask(&example, &request, "client_ip").as_deref(),
+        resolve(&example, &request, "client_ip").as_deref(),
         Some("203.0.113.1")
     );
 }
 
 #[test]
-fn each_is_computed_once_and_only_when_asked() {
+fn attributes_are_computed_lazily_and_once() {
     let mut names = SourceNames::default();
     let bound = BoundAttributes::bind(&example(), &mut names).unwrap();
     let group = bound.reference(b"group", &mut names).unwrap();
@@ -169,7 +169,7 @@ fn an_untrusted_private_peer_is_reported_to_the_caller() {
 }
 
 #[test]
-fn a_circle_is_refused_with_its_way() {
+fn a_cycle_is_reported_with_its_path() {
     let list = vec![
         capture("a", "path", "/{}"),
         lookup("b", "d", &[("x", "y")]),
@@ -207,7 +207,7 @@ fn names_and_numbers_are_bounded() {
     };
     assert!(Attributes::new(many(MAX_DERIVED_ATTRIBUTES)).is_ok());
     assert!(Attributes::new(many(MAX_DERIVED_ATTRIBUTES + 1)).is_err());
-    // The longest chain there can be is derived.
+    // The longest allowed chain resolves.
     let chain: Vec<Attribute> = (0..MAX_DERIVED_ATTRIBUTES)
         .map(|i| match i {
             0 => capture("a0", "path", "{}"),
@@ -216,7 +216,10 @@ fn names_and_numbers_are_bounded() {
         .rev()
         .collect();
     let chain = Attributes::new(chain).unwrap();
-    assert_eq!(ask(&chain, &[("path", "x")], "a63").as_deref(), Some("x"));
+    assert_eq!(
+        resolve(&chain, &[("path", "x")], "a63").as_deref(),
+        Some("x")
+    );
     assert_eq!(chain.sources_of("a63"), ["path"]);
 }
 
@@ -238,7 +241,7 @@ fn lookups_are_bounded() {
 }
 
 #[test]
-fn files_of_one_configuration_may_declare_the_same_attribute_alike() {
+fn identical_declarations_in_two_files_are_merged() {
     let client = |trusted: &str| Attributes::new(vec![client_ip("c", &[trusted], 128)]).unwrap();
     let merged = client("10.0.0.1").merge(&client("10.0.0.1")).unwrap();
     assert_eq!(merged, client("10.0.0.1"));
@@ -263,27 +266,27 @@ proptest! {
     }
 
     #[test]
-    fn any_request_is_answered(
+    fn values_are_never_empty(
         peer in "\\PC{0,20}", forwarded in "\\PC{0,60}", path in "\\PC{0,60}"
     ) {
         let request = [("peer", &*peer), ("forwarded", &*forwarded), ("path", &*path)];
         for name in ["client_ip", "group", "registry_id", "initial", "first_byte", "path"] {
-            let found = ask(&example(), &request, name);
+            let found = resolve(&example(), &request, name);
             prop_assert!(found.is_none_or(|value| !value.is_empty()));
         }
     }
 
-    /// Any graph of derivations is either refused or ends.
+    /// A graph of derivations is rejected exactly when it has a cycle, and otherwise resolves.
     #[test]
-    fn only_circles_are_refused(edges in proptest::collection::vec(0usize..8, 1..8)) {
+    fn only_cycles_are_rejected(edges in proptest::collection::vec(0usize..8, 1..8)) {
         let name = |i: usize| format!("a{i}");
         let list: Vec<Attribute> = edges
             .iter()
             .enumerate()
             .map(|(i, to)| capture(&name(i), &name(*to), "{}"))
             .collect();
-        // Each has one input: following it for as many steps as there are attributes ends outside,
-        // or there is a circle.
+        // Each attribute has one input, so a path without a cycle reaches a raw attribute within
+        // `edges.len()` steps.
         let ends = |mut at: usize| {
             (0..=edges.len()).any(|_| match edges.get(at) {
                 Some(to) => {
@@ -300,7 +303,7 @@ proptest! {
             for i in 0..edges.len() {
                 let request: Vec<(String, &str)> = (0..8).map(|i| (name(i), "x")).collect();
                 let request: Vec<(&str, &str)> = request.iter().map(|(k, v)| (&**k, *v)).collect();
-                let found = ask(&attributes, &request, &name(i));
+                let found = resolve(&attributes, &request, &name(i));
                 prop_assert_eq!(found.as_deref(), Some("x"));
             }
         }

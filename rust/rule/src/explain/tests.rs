@@ -1,4 +1,4 @@
-//! Misses, in words, and against the index.
+//! Tests the wording of explanations, and that they agree with the index.
 
 use super::*;
 use crate::matches::Matches;
@@ -57,7 +57,7 @@ fn each_rule_says_why_it_does_not_apply() {
 }
 
 #[test]
-fn rules_that_stand_before_others_are_named() {
+fn rules_that_take_precedence_are_named() {
     let table = table(
         "- {name: free, domain: d, mode: unlimited, descriptors: [{key: tier, value: gold}]}
 - {name: any, domain: d, rate: 1r/s, descriptors: [{key: tier}]}
@@ -78,7 +78,7 @@ fn rules_that_stand_before_others_are_named() {
 }
 
 #[test]
-fn case_2_rules_that_never_apply_are_found() {
+fn rules_that_never_apply_are_found() {
     let table = table(
         "- {name: wide, domain: d, rate: 1r/s, match: path, descriptors: [{key: a}]}
 - {name: narrow, domain: d, rate: 2r/s, match: path, descriptors: [{key: a, value: x}]}
@@ -106,9 +106,9 @@ fn case_2_rules_that_never_apply_are_found() {
 }
 
 proptest! {
-    /// What is said to apply is what the index matches, and nothing that never applies ever does.
+    /// `explain` agrees with the index, and rules from `never_apply` never match.
     #[test]
-    fn explaining_is_matching(
+    fn explanations_agree_with_matching(
         rules in prop::collection::vec(
             (prop::collection::vec((0..3u8, 0..4u8), 1..3), 0..3u8, any::<bool>()), 1..8),
         entries in prop::collection::vec((0..3u8, 0..3u8), 0..4),

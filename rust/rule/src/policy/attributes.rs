@@ -1,7 +1,6 @@
-//! The key `attributes`: derived attributes as text and back.
+//! Reads and prints the `attributes` section of a policy file.
 //!
-//! I own its grammar in a policy file. I promise that every fault is reported at its place, down to
-//! the entry of a list, and that what is printed reads as the same attributes.
+//! Errors point at the offending value, even inside a list. Printed attributes load unchanged.
 
 use std::fmt::Write as _;
 
@@ -13,11 +12,11 @@ use crate::duration::shorten;
 use crate::error::RuleError;
 
 const KINDS: &str = "client_address, capture, lookup";
-/// Bits of a whole IPv6 address.
+/// The prefix length of a full IPv6 address.
 const WHOLE_IPV6: u8 = 128;
 
-/// Reads `attributes: {NAME: {client_address|capture|lookup: {..}}}`. Faults go to `problems`; what
-/// is returned is only of use when there are none.
+/// Reads `attributes: {NAME: {client_address|capture|lookup: {..}}}`. Errors go to `problems`, and
+/// the result is meaningful only if there are none.
 // spec: attr-1
 pub(super) fn read_attributes(map: &mut MapReader<'_, '_>, problems: &Problems) -> Attributes {
     let path = map.path_of("attributes");
@@ -50,7 +49,7 @@ pub(super) fn read_attributes(map: &mut MapReader<'_, '_>, problems: &Problems) 
             let at = read.get(index);
             let pos = at.map_or(node.pos, |(pos, _)| *pos);
             let name = at.map_or(String::new(), |(_, a)| format!(".{}", shorten(&a.name)));
-            fault(problems, pos, &format!("{path}{name}"), &error);
+            report(problems, pos, &format!("{path}{name}"), &error);
         }
         Attributes::default()
     })
@@ -101,8 +100,8 @@ fn read_client_address(mut map: MapReader<'_, '_>, problems: &Problems) -> Optio
     })
 }
 
-/// A list of networks, or a single one; each bad entry is reported at its place. An absent list is
-/// an empty one.
+/// Reads one network or a list of them, reporting each invalid entry at its own position. An absent
+/// key gives an empty set.
 // spec: attr-3
 pub(crate) fn read_networks(
     map: &mut MapReader<'_, '_>,
@@ -114,7 +113,7 @@ pub(crate) fn read_networks(
     let texts = map.texts(key).unwrap_or_default();
     let items = node.and_then(Node::as_list).unwrap_or_default();
     if !items.is_empty() && items.len() != texts.len() {
-        return None; // An entry of the wrong kind was reported.
+        return None; // An entry of the wrong type was already reported.
     }
     let errors = match Networks::parse(key, &texts) {
         Ok(networks) => return Some(networks),
@@ -124,7 +123,7 @@ pub(crate) fn read_networks(
         let item = items.get(index);
         let pos = item.or(node).map_or_else(|| map.pos(), |node| node.pos);
         let path = item.map_or(path.clone(), |_| format!("{path}[{index}]"));
-        fault(problems, pos, &path, &error);
+        report(problems, pos, &path, &error);
     }
     None
 }
@@ -140,7 +139,7 @@ fn read_capture(mut map: MapReader<'_, '_>, problems: &Problems) -> Option<Deriv
     match Derivation::capture(from.unwrap_or("-"), pattern?) {
         Ok(capture) => from.map(|_| capture),
         Err(error) => {
-            fault(problems, pos, &path, &error);
+            report(problems, pos, &path, &error);
             None
         }
     }
@@ -172,7 +171,7 @@ fn read_lookup(mut map: MapReader<'_, '_>, problems: &Problems) -> Option<Deriva
             values,
         }),
         Err(error) => {
-            fault(problems, node.pos, &path, &error);
+            report(problems, node.pos, &path, &error);
             None
         }
     }
@@ -188,14 +187,14 @@ fn pair<'e>(entry: &'e Entry, path: &str, problems: &Problems) -> Option<(&'e st
     match LookupTable::check_pair(&entry.key, value) {
         Ok(()) => Some((&entry.key, value)),
         Err(error) => {
-            fault(problems, entry.pos, &path(), &error);
+            report(problems, entry.pos, &path(), &error);
             None
         }
     }
 }
 
-/// Reports a fault of a text at its place, with what was probably meant.
-fn fault(problems: &Problems, pos: Pos, path: &str, error: &RuleError) {
+/// Reports a [`RuleError`] at a position, keeping its spelling suggestion.
+fn report(problems: &Problems, pos: Pos, path: &str, error: &RuleError) {
     let (message, suggestion) = match error {
         RuleError::UnknownWord {
             text,
@@ -208,8 +207,8 @@ fn fault(problems: &Problems, pos: Pos, path: &str, error: &RuleError) {
     problems.report(problems.place(pos), path, message, suggestion);
 }
 
-/// The `attributes:` of a policy file; nothing when there are none. Presets that go stale are named
-/// with their date.
+/// Prints the `attributes:` section, or an empty string if there are none. A preset that can become
+/// outdated gets a comment with its date.
 pub fn attributes_to_yaml(attributes: &Attributes) -> String {
     let mut out = String::new();
     if !attributes.is_empty() {
@@ -308,7 +307,7 @@ limits: []
         read.unwrap_err().iter().map(ToString::to_string).collect()
     }
 
-    const FAULTS: [(&str, &str); 21] = [
+    const ERRORS: [(&str, &str); 21] = [
         (
             "  a: {client_address: {trusted_proxies: [::1, 10.0.0.1/8]}}",
             "p.yaml:3:47: attributes.a.client_address.trusted_proxies[1]: \
@@ -387,8 +386,8 @@ limits: []
     ];
 
     #[test]
-    fn every_fault_has_its_place_and_advice() {
-        for (yaml, expected) in FAULTS {
+    fn every_error_has_a_location_and_advice() {
+        for (yaml, expected) in ERRORS {
             let found = errors(yaml);
             assert!(
                 found.iter().any(|e| e.contains(expected)),
@@ -398,7 +397,7 @@ limits: []
     }
 
     #[test]
-    fn all_faults_are_told_at_once() {
+    fn all_errors_are_reported_together() {
         let found = errors(
             "  a: {client_address: {trusted_proxies: [x, ::1, y]}}\n  b: {capture: {from: a}}",
         );
@@ -407,7 +406,7 @@ limits: []
 
     proptest! {
         #[test]
-        fn what_is_printed_reads_as_the_same(
+        fn printed_attributes_load_unchanged(
             name in "[ -~é]{1,8}", from in "[ -~]{1,8}", before in "[ -~é]{0,8}",
             key in "[ -~\u{85}]{1,8}", value in "\\PC{1,8}"
         ) {

@@ -1,7 +1,6 @@
-//! The key `flags`: which flags there are, and what holds until somebody sets them.
+//! Reads flag declarations, and the `if_flag` and `unless_flag` keys that refer to them.
 //!
-//! I own their declaration and the check that a rule names a declared one. I promise that a
-//! misspelt flag is an error with the one that was probably meant, never a rule that is always on.
+//! An undeclared flag is an error, so that a typo cannot leave a rule permanently on.
 
 use super::yaml::nearest;
 use super::{MapReader, Problems};
@@ -15,18 +14,18 @@ use crate::operator::{Flag, Share, Switch};
 pub struct FlagSpec {
     /// Its name.
     pub name: String,
-    /// What holds until it is set.
+    /// Its value until an operator sets it.
     pub default: Share,
-    /// The attribute whose values a share is a share of; each rule's keys when `None`.
+    /// The attribute whose values a percentage selects. With `None`, it selects each rule's keys.
     pub by: Option<String>,
     /// Where it was declared.
     pub place: Option<Place>,
 }
 
-/// The declared flag of a name.
+/// Finds a declared flag by name.
 ///
 /// # Errors
-/// Why there is none, and the one that was probably meant.
+/// The flag is not declared. Returns a message and the closest declared name, if any.
 // spec: ord-7
 pub fn declared<'f>(flag: &str, flags: &'f [FlagSpec]) -> Result<Flag, (String, Option<&'f str>)> {
     if let Some(found) = flags.iter().find(|declared| declared.name == flag) {
@@ -102,8 +101,7 @@ pub(super) fn read_flags(map: &mut MapReader<'_, '_>, problems: &Problems) -> Ve
     flags
 }
 
-/// The flag that switches something: `if_flag` or `unless_flag`. One that is not declared, and both
-/// at once, are reported.
+/// Reads `if_flag` or `unless_flag`. Reports an undeclared flag, or the use of both keys.
 // spec: ord-7
 pub(super) fn read_switch(
     map: &mut MapReader<'_, '_>,

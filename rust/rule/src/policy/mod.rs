@@ -1,8 +1,7 @@
-//! The policy file: YAML in, validated rules out.
+//! Parses the text of a policy file into validated rules.
 //!
-//! I own the `limits:` list and the located errors. I promise that a file is taken whole or not at
-//! all, and that each error says file, line, column, key and, for a misspelt key, the right one. I
-//! never read files: the edge hands me their text.
+//! A file is accepted or rejected as a whole. Each error gives the file, line, column and key, and
+//! suggests a correction for a misspelt key.
 
 use std::fmt;
 
@@ -31,23 +30,23 @@ pub use reader::{MapReader, Problems};
 use vocabulary::{read_charge, read_conditions, read_denial, read_fallback, read_log, read_tiers};
 use yaml::{Node, Pos};
 
-/// What a policy file says, in its order.
+/// The contents of a policy file, in the order written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
-    /// The attributes that are derived from what a request brings.
+    /// The derived attributes.
     pub attributes: Attributes,
     /// The rules.
     pub rules: Vec<Rule>,
-    /// The flags that rules may name.
+    /// The declared flags.
     pub flags: Vec<FlagSpec>,
-    /// What an operator should know about them.
+    /// Warnings and notes for the operator.
     pub notices: Vec<Notice>,
 }
 
-/// One fault of a policy file. The file was refused as a whole; what was in force stays in force.
+/// An error in a policy file. Any error rejects the whole file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct PolicyError {
-    /// Where.
+    /// The file, line and column.
     pub place: Place,
     /// Path of the key, like `limits[2].rate`; empty for the document.
     pub key: String,
@@ -74,7 +73,7 @@ impl fmt::Display for PolicyError {
 /// Parses a policy file: a mapping whose only keys are `limits`, `flags` and `attributes`.
 ///
 /// # Errors
-/// Every fault that can be found at once, in the order of the file.
+/// Every error found, in file order.
 pub fn parse_limits(file_name: &str, yaml: &str) -> Result<Policy, Vec<PolicyError>> {
     let root = yaml::parse(file_name, yaml)?;
     let problems = Problems::new(file_name);
@@ -96,11 +95,11 @@ pub fn parse_limits(file_name: &str, yaml: &str) -> Result<Policy, Vec<PolicyErr
     }
 }
 
-/// Parses a file of rules by its name: a `.toml` file is a registry's block
-/// ([`crate::registry::parse`]), any other a policy file ([`parse_limits`]).
+/// Parses a rule file according to its name: `.toml` with [`crate::registry::parse`], and anything
+/// else with [`parse_limits`].
 ///
 /// # Errors
-/// Every fault that can be found at once, in the order of the file.
+/// Every error found, in file order.
 // spec: rule-16, attr-11
 pub fn parse_file(file_name: &str, text: &str) -> Result<Policy, Vec<PolicyError>> {
     let suffix = file_name.rsplit('.').next().unwrap_or_default();
@@ -110,9 +109,9 @@ pub fn parse_file(file_name: &str, text: &str) -> Result<Policy, Vec<PolicyError
     }
 }
 
-/// Reads the keys `limits`, `flags` and `attributes` of a larger document. Faults go to `problems`,
-/// also those between rules (equal counters, equal names); what is returned is only of use when
-/// there are none. Absent keys are empty ones.
+/// Reads the keys `limits`, `flags` and `attributes` of a larger document, treating absent keys as
+/// empty. Errors, including conflicts between rules, go to `problems`, and the result is meaningful
+/// only if there are none.
 pub fn read_limits(map: &mut MapReader<'_, '_>, problems: &Problems) -> Policy {
     let mut attributes = attributes::read_attributes(map, problems);
     let flags = flags::read_flags(map, problems);
@@ -128,10 +127,10 @@ pub fn read_limits(map: &mut MapReader<'_, '_>, problems: &Problems) -> Policy {
     let mut notices = crate::lookalikes::of_attributes(&attributes);
     for (index, item) in items.iter().enumerate() {
         let path = format!("{path}[{index}]");
-        if let Some((rule, extensions, said)) = read_rule(item, &path, &flags, problems) {
+        if let Some((rule, extensions, rule_notices)) = read_rule(item, &path, &flags, problems) {
             attributes.set_extensions(&rule.domain, &rule.name, extensions);
             rules.push(rule);
-            notices.extend(said);
+            notices.extend(rule_notices);
         }
     }
     for error in crate::conflicts::check_conflicts(&rules) {
@@ -188,7 +187,7 @@ fn read_rule(
     let built = draft.build();
     if let Err(errors) = &built {
         for error in errors {
-            // A value of the wrong kind was reported already; do not call it missing as well.
+            // A value of the wrong type was already reported, so do not also report it as missing.
             let missing = matches!(error, RuleError::Missing { .. });
             if missing && problems.has_at(&map.path_of(error.setting())) {
                 continue;
@@ -200,7 +199,7 @@ fn read_rule(
     let (rule, mut notices) = built.ok()?;
     for notice in &mut notices {
         if let NoticeKind::PlainText { value, .. } = &notice.kind {
-            notice.place = Some(problems.place(place_of(node, value).unwrap_or(node.pos)));
+            notice.place = Some(problems.place(position_of(node, value).unwrap_or(node.pos)));
         }
     }
     Some((rule, draft.extensions, notices))
@@ -210,8 +209,8 @@ fn report(map: &MapReader<'_, '_>, node: &Node, problems: &Problems, error: &Rul
     let setting = error.setting();
     let value = node.get(setting);
     let named = match error {
-        RuleError::NeverSeen { key, .. } => value.and_then(|value| place_of(value, key)),
-        RuleError::Malformed { text, .. } => value.and_then(|value| place_of(value, text)),
+        RuleError::NeverSeen { key, .. } => value.and_then(|value| position_of(value, key)),
+        RuleError::Malformed { text, .. } => value.and_then(|value| position_of(value, text)),
         _ => None,
     };
     let pos = named.or(value.map(|value| value.pos)).unwrap_or(node.pos);
@@ -231,8 +230,8 @@ fn report(map: &MapReader<'_, '_>, node: &Node, problems: &Problems, error: &Rul
     );
 }
 
-/// Where a key or a text stands below a list or a mapping.
-fn place_of(node: &Node, text: &str) -> Option<Pos> {
+/// The position of the first key or scalar equal to `text`, at or below `node`.
+fn position_of(node: &Node, text: &str) -> Option<Pos> {
     if node.as_text() == Some(text) {
         return Some(node.pos);
     }
@@ -241,9 +240,9 @@ fn place_of(node: &Node, text: &str) -> Option<Pos> {
     let in_entry = entries.iter().find_map(|entry| {
         let here = entry.key == text;
         here.then_some(entry.pos)
-            .or_else(|| place_of(&entry.value, text))
+            .or_else(|| position_of(&entry.value, text))
     });
-    in_entry.or_else(|| items.iter().find_map(|item| place_of(item, text)))
+    in_entry.or_else(|| items.iter().find_map(|item| position_of(item, text)))
 }
 
 fn names(map: &mut MapReader<'_, '_>, key: &'static str) -> Vec<String> {

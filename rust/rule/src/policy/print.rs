@@ -1,7 +1,5 @@
-//! Rules as the YAML that loads them again.
-//!
-//! I own the text of `limits:`. I promise that reading it gives rules equal to the printed ones but
-//! for their places. I leave out what is the default.
+//! Prints rules as YAML, omitting defaults. Loading the output gives equal rules, apart from their
+//! source locations.
 
 use std::fmt::Write as _;
 
@@ -16,14 +14,14 @@ use crate::{
 /// Starts each item of a block list.
 const ITEM: &str = "\n  - ";
 
-/// A whole policy file.
+/// Prints a whole policy file.
 pub fn policy_to_yaml(policy: &Policy) -> String {
     let attributes = attributes_to_yaml(&policy.attributes);
     attributes + &flags_to_yaml(&policy.flags) + &limits(&policy.rules, &policy.attributes)
 }
 
-/// The `limits:` of a configuration file. Bytes of a value that are not UTF-8 cannot be written in
-/// YAML and are replaced. Only [`policy_to_yaml`] includes [`crate::Extensions`].
+/// Prints the `limits:` section. Invalid UTF-8 in a value is replaced, since YAML cannot hold it.
+/// Only [`policy_to_yaml`] includes [`crate::Extensions`].
 pub fn to_yaml(rules: &[Rule]) -> String {
     limits(rules, &Attributes::default())
 }
@@ -142,7 +140,7 @@ fn list(items: impl Iterator<Item = String>) -> String {
     format!("[{}]", items.collect::<Vec<_>>().join(", "))
 }
 
-/// The `flags:` of a configuration file; nothing when there are none.
+/// Prints the `flags:` section, or an empty string if there are none.
 pub fn flags_to_yaml(flags: &[FlagSpec]) -> String {
     if flags.is_empty() {
         return String::new();
@@ -157,7 +155,7 @@ pub fn flags_to_yaml(flags: &[FlagSpec]) -> String {
     out
 }
 
-/// A scalar: bare when nothing in it can mean anything else, else in double quotes.
+/// Formats a YAML scalar, in double quotes unless it is unambiguous without them.
 pub(crate) fn scalar(text: &str) -> String {
     let bare = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '/' | '.');
     let starts = text.starts_with(|c: char| c.is_ascii_alphanumeric());

@@ -1,8 +1,7 @@
-//! Typed reading of located nodes, with every fault reported at its place.
+//! Typed access to a parsed document's mappings.
 //!
-//! I own the collection of problems and the reader of mappings. I promise that a reader reports
-//! unknown keys with the known one that was probably meant, and that reading goes on after a fault
-//! so that all faults are seen at once. I never stop at the first fault.
+//! Reading continues after an error, so that one run reports them all, each with its position. An
+//! unknown key is reported with the closest known one.
 
 use std::cell::RefCell;
 use std::ops::RangeInclusive;
@@ -15,17 +14,17 @@ use crate::error::{Place, RuleError};
 use crate::limits::MAX_REPORTED_ERRORS;
 use crate::scalar::{parse_bool, parse_size_bytes};
 
-/// The faults found in one file so far. Shared by reference between readers of one document.
+/// Collects the errors in one file. All readers of the document share it by reference.
 #[derive(Debug)]
 pub struct Problems {
     file: Arc<str>,
     found: RefCell<Vec<PolicyError>>,
-    /// Faults beyond [`MAX_REPORTED_ERRORS`].
+    /// The number of errors beyond [`MAX_REPORTED_ERRORS`].
     more: RefCell<usize>,
 }
 
 impl Problems {
-    /// No problems in `file` yet.
+    /// Creates an empty collection for `file`.
     pub fn new(file: &str) -> Self {
         Problems {
             file: file.into(),
@@ -34,7 +33,7 @@ impl Problems {
         }
     }
 
-    /// The place of a position in this file.
+    /// Adds the file name to a position.
     pub fn place(&self, pos: Pos) -> Place {
         Place {
             file: self.file.clone(),
@@ -43,12 +42,12 @@ impl Problems {
         }
     }
 
-    /// Reports a fault at a position; `key` is the path of the key, empty for the whole document.
+    /// Reports an error. `key` is the key's path, or empty for the whole document.
     pub fn at(&self, pos: Pos, key: &str, message: impl Into<String>) {
         self.report(self.place(pos), key, message.into(), None);
     }
 
-    /// Reports a fault with what was probably meant.
+    /// Reports an error with a spelling suggestion.
     pub fn at_with(&self, pos: Pos, key: &str, message: impl Into<String>, suggestion: &str) {
         self.report(
             self.place(pos),
@@ -58,7 +57,7 @@ impl Problems {
         );
     }
 
-    /// Takes over a fault that was found elsewhere.
+    /// Adds an error that was found elsewhere.
     pub fn add(&self, error: PolicyError) {
         self.report(error.place, &error.key, error.message, error.suggestion);
     }
@@ -77,13 +76,13 @@ impl Problems {
         });
     }
 
-    /// Whether something was reported of the key at a path, or below it.
+    /// Whether an error was reported for the key at `path` or a key below it.
     pub(super) fn has_at(&self, path: &str) -> bool {
         let at = |error: &PolicyError| {
             let rest = error.key.strip_prefix(path);
             rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
         };
-        // Beyond what is kept nobody can tell, and something was reported.
+        // Discarded errors may have been about this key, and the file is rejected anyway.
         self.found.borrow().iter().any(at) || *self.more.borrow() > 0
     }
 
@@ -92,8 +91,7 @@ impl Problems {
         self.found.borrow().is_empty()
     }
 
-    /// The faults in the order of the file. When there were more than are kept, the last one says
-    /// how many.
+    /// The errors in file order. If some were discarded, a final entry gives their number.
     pub fn into_errors(self) -> Vec<PolicyError> {
         let mut errors = self.found.into_inner();
         errors.sort_by(|a, b| a.place.cmp(&b.place));
@@ -112,8 +110,8 @@ impl Problems {
     }
 }
 
-/// Reads one mapping: each getter takes one key, [`MapReader::finish`] reports the keys that nobody
-/// asked for.
+/// Reads one mapping. Each getter reads one key, and returns `None` if it is absent or invalid.
+/// [`MapReader::finish`] reports the keys that were not read.
 #[derive(Debug)]
 pub struct MapReader<'d, 'p> {
     node: &'d Node,
@@ -123,8 +121,8 @@ pub struct MapReader<'d, 'p> {
 }
 
 impl<'d, 'p> MapReader<'d, 'p> {
-    /// A reader of `node`, whose path is `path` (empty for the document). Anything but a mapping is
-    /// reported, and gives `None`.
+    /// Creates a reader for `node` at the key path `path`, which is empty for the root. Reports an
+    /// error and returns `None` if `node` is not a mapping.
     pub fn new(node: &'d Node, path: &str, problems: &'p Problems) -> Option<Self> {
         if node.as_map().is_none() {
             let message = match (&node.value, path) {
@@ -164,7 +162,7 @@ impl<'d, 'p> MapReader<'d, 'p> {
         }
     }
 
-    /// Reports a fault of a key: at its value, or at the mapping when the key is absent.
+    /// Reports an error at a key's value, or at the mapping if the key is absent.
     pub fn problem(&self, key: &str, message: impl Into<String>) {
         let pos = self.node.get(key).map_or(self.node.pos, |node| node.pos);
         self.problems.at(pos, &self.path_of(key), message);
@@ -174,7 +172,7 @@ impl<'d, 'p> MapReader<'d, 'p> {
         self.problem(key, error.to_string());
     }
 
-    /// The value of a key, whatever it is. `None` when the key is absent or has no value.
+    /// The value of a key, of any type. `None` if the key is absent or null.
     pub fn node(&mut self, key: &'static str) -> Option<&'d Node> {
         self.known.push(key);
         self.node.get(key).filter(|node| !node.is_null())
@@ -186,7 +184,7 @@ impl<'d, 'p> MapReader<'d, 'p> {
         self.node.get(key).is_some()
     }
 
-    /// Reports a key that has another name now, when it is there.
+    /// Reports `advice` if this obsolete key is present.
     pub fn renamed(&mut self, key: &'static str, advice: &str) {
         if self.node.get(key).is_some() {
             self.known.push(key);
@@ -206,7 +204,7 @@ impl<'d, 'p> MapReader<'d, 'p> {
         node.as_text()
     }
 
-    /// The text of a key that must be there.
+    /// The text of a required key.
     pub fn required_text(&mut self, key: &'static str) -> Option<&'d str> {
         if self.node(key).is_none() {
             self.problem(key, "this key is required");
@@ -275,7 +273,7 @@ impl<'d, 'p> MapReader<'d, 'p> {
         None
     }
 
-    /// One of some words.
+    /// A value that must be one of `words`.
     pub fn word<'w>(&mut self, key: &'static str, words: &[&'w str]) -> Option<&'w str> {
         let text = self.text(key)?;
         if let Some(word) = words.iter().find(|word| **word == text) {
@@ -328,7 +326,7 @@ impl<'d, 'p> MapReader<'d, 'p> {
         MapReader::new(node, &self.path_of(key), self.problems)
     }
 
-    /// Reports every key that no getter asked for.
+    /// Reports every key that no getter has read.
     pub fn finish(self) {
         for entry in self.node.as_map().unwrap_or_default() {
             if self.known.contains(&entry.key.as_str()) {

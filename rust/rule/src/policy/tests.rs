@@ -1,4 +1,4 @@
-//! Policy files, good and bad, and the exact words of their errors.
+//! Tests of valid and invalid policy files, including the exact text of errors.
 
 use super::*;
 use crate::limits::{MAX_DOCUMENT_BYTES, MAX_REPORTED_ERRORS};
@@ -70,7 +70,7 @@ fn a_policy_file_is_read_whole() {
 }
 
 #[test]
-fn case_01_a_misspelt_key_is_refused_with_place_and_suggestion() {
+fn a_misspelt_key_is_refused_with_place_and_suggestion() {
     let text = GOOD.replace("cardinality", "cardinalty");
     assert_eq!(
         error(&text),
@@ -95,7 +95,7 @@ fn case_01_a_misspelt_key_is_refused_with_place_and_suggestion() {
 }
 
 #[test]
-fn all_faults_are_reported_at_once_in_the_order_of_the_file() {
+fn all_errors_are_reported_in_file_order() {
     let yaml = "limits:\n- name: a\n  rate: 10\n  descriptors: x\n- just text\n- name: [b]\n  \
                 domain: d\n  rate: 0r/s\n  descriptors: [{key: k, value: {}}, {value: v}, 7]\n";
     let all = errors(yaml);
@@ -120,7 +120,7 @@ fn all_faults_are_reported_at_once_in_the_order_of_the_file() {
 }
 
 #[test]
-fn case_03_the_same_counters_twice_name_both_places() {
+fn duplicate_counters_are_reported_with_both_locations() {
     let yaml = "limits:\n\
                 - {name: a, limiter: l, domain: d, rate: 1r/s, descriptors: [{key: x}, {key: y}]}\n\
                 - {name: b, limiter: l, domain: d, rate: 9r/s, descriptors: [{key: y}, {key: x}]}";
@@ -133,7 +133,7 @@ fn case_03_the_same_counters_twice_name_both_places() {
 }
 
 #[test]
-fn case_06_files_that_are_no_policy_give_clear_errors() {
+fn malformed_files_give_clear_errors() {
     assert_eq!(
         error(""),
         "p.yaml:1:1: the file is empty; a mapping is expected"
@@ -164,7 +164,7 @@ fn case_06_files_that_are_no_policy_give_clear_errors() {
 }
 
 #[test]
-fn case_06_aliases_and_huge_documents_stay_bounded() {
+fn aliases_and_huge_documents_stay_bounded() {
     let mut bomb = String::from("a0: &a0 [x, x, x, x, x, x, x, x, x]\n");
     for i in 1..12 {
         let row = vec![format!("*a{}", i - 1); 9].join(", ");
@@ -190,7 +190,7 @@ fn case_06_aliases_and_huge_documents_stay_bounded() {
 }
 
 #[test]
-fn aliases_and_merge_keys_save_writing() {
+fn aliases_and_merge_keys_are_expanded() {
     let yaml = "limits:\n- &base\n  name: a\n  domain: d\n  rate: 1r/s\n  descriptors: \
                 &d [{key: k}]\n- {<<: *base, name: b, mode: deny}\n- {name: c, domain: d, rate: \
                 5r/m, descriptors: *d}\n";
@@ -218,7 +218,7 @@ fn merged_keys_yield_to_written_ones_and_to_earlier_merges() {
 }
 
 #[test]
-fn a_bare_star_is_told_to_be_quoted() {
+fn an_unquoted_star_gets_advice_to_quote_it() {
     for value in ["*", "*/x", "*any"] {
         let line = error(&format!(
             "limits:\n- descriptors: [{{key: k, value: {value} }}]\n"
@@ -238,7 +238,7 @@ fn many_comments_and_a_byte_order_mark_do_no_harm() {
 }
 
 #[test]
-fn nothing_null_and_absent_are_the_same() {
+fn empty_null_and_absent_values_are_equivalent() {
     let yaml =
         "limits:\n- name: a\n  domain: d\n  rate: 1r/s\n  window: ~\n  burst:\n  mode: null\n  \
                 descriptors: [{key: k, value: }, {key: l, value: ''}]\n";
@@ -339,7 +339,7 @@ fn a_document_at_the_size_bound_is_read() {
     assert_eq!(parse_limits("p.yaml", &text).unwrap().rules.len(), 2);
 }
 
-/// A document from a tree, in flow style with quoted scalars.
+/// Serializes a tree as flow-style YAML with quoted scalars.
 fn write(node: &Value, out: &mut String) {
     match node {
         Value::Null => out.push('~'),
@@ -450,7 +450,7 @@ fn flags_are_declared_with_a_default_and_named_by_rules() {
     assert_eq!((flag.name.as_str(), flag.default.get()), ("canary", 25));
     assert!(a.to_string().ends_with("if_flag=canary"), "{a}");
     assert_eq!(a.to_spec().build().unwrap().0.switch, a.switch);
-    // Which flag switches a rule is no part of what it counts or decides.
+    // A rule's flag is in neither its identity nor its digest.
     let mut without = a.clone();
     without.switch = None;
     assert_eq!(without.identity(), a.identity());
@@ -458,7 +458,7 @@ fn flags_are_declared_with_a_default_and_named_by_rules() {
 }
 
 #[test]
-fn a_flag_that_is_not_declared_is_refused_with_the_one_that_was_meant() {
+fn an_undeclared_flag_is_rejected_with_a_suggestion() {
     let rule = "{name: a, domain: d, descriptors: [{key: k}], rate: 1r/s, if_flag: canry}";
     let yaml = format!("flags: {{canary: {{default: off}}}}\nlimits:\n- {rule}\n");
     assert_eq!(
@@ -490,7 +490,7 @@ fn a_flag_that_is_not_declared_is_refused_with_the_one_that_was_meant() {
 }
 
 #[test]
-fn a_denial_s_body_is_read_and_refused_at_its_place() {
+fn a_denial_body_is_read_and_validated() {
     let rule = |rest: &str| {
         let before = "limits:\n- {name: a, domain: d, rate: 1r/s, descriptors: [{key: k}],\n   ";
         format!("{before}{rest}}}\n")

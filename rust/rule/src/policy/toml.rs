@@ -1,8 +1,7 @@
-//! A TOML document as located nodes.
+//! Parses TOML into the nodes that [`crate::policy::MapReader`] reads.
 //!
-//! I own the step from text to the nodes that [`crate::policy::MapReader`] reads. I promise that
-//! numbers are the text that was written, that every node has a place, and that all faults of a
-//! document are told at once. I never interpret a value: the reader of a key gives it a type.
+//! Every node has a position, and all syntax errors are reported together. Scalars stay text, so
+//! decimals are not rounded; the code that reads a key decides its type.
 
 use ::toml::de::{DeTable, DeValue};
 
@@ -19,25 +18,25 @@ const BLOCK_BYTES: usize = 64;
 /// Parses one document.
 ///
 /// # Errors
-/// Every fault of the text with its place, and one when it is longer than [`MAX_DOCUMENT_BYTES`].
+/// Every syntax error with its position, or a single error if the document is too large.
 // spec: attr-11
 pub fn parse(file: &str, text: &str) -> Result<Node, Vec<PolicyError>> {
     let text = strip_bom(text);
     let problems = Problems::new(file);
-    let places = Places::of(text);
+    let index = LineIndex::of(text);
     if text.len() > MAX_DOCUMENT_BYTES {
         let message = format!(
             "the file has {} bytes, more than the maximum of {MAX_DOCUMENT_BYTES}; split it",
             text.len()
         );
-        problems.at(places.at(0), "", message);
+        problems.at(index.at(0), "", message);
         return Err(problems.into_errors());
     }
     // The parser keeps every token in memory.
     if let Some(excess) = toml_parser::Source::new(text).lex().nth(MAX_TOKENS) {
         let message =
             format!("more than {MAX_DOCUMENT_NODES} values with their separators; split the file");
-        problems.at(places.at(excess.span().start()), "", message);
+        problems.at(index.at(excess.span().start()), "", message);
         return Err(problems.into_errors());
     }
     let (root, errors) = DeTable::parse_recoverable(text);
@@ -51,18 +50,18 @@ pub fn parse(file: &str, text: &str) -> Result<Node, Vec<PolicyError>> {
             false => "",
         };
         let message = format!("this is not TOML: {}{hint}", error.message());
-        problems.at(places.at(at), "", message);
+        problems.at(index.at(at), "", message);
     }
     if !problems.is_empty() {
         return Err(problems.into_errors());
     }
     Ok(Node {
-        pos: places.at(root.span().start),
-        value: Value::Map(table(root.get_ref(), &places)),
+        pos: index.at(root.span().start),
+        value: Value::Map(table(root.get_ref(), &index)),
     })
 }
 
-/// Whether the value at a place of a document is a text in quotes, and no number or truth.
+/// Whether the value at `pos` is a quoted string.
 pub fn is_quoted(text: &str, pos: Pos) -> bool {
     let before = |n: u32| usize::try_from(n.saturating_sub(1)).unwrap_or(usize::MAX);
     let line = strip_bom(text)
@@ -72,8 +71,8 @@ pub fn is_quoted(text: &str, pos: Pos) -> bool {
     matches!(line.chars().nth(before(pos.column)), Some('"' | '\''))
 }
 
-/// From offsets to places.
-struct Places<'t> {
+/// Converts byte offsets to lines and columns.
+struct LineIndex<'t> {
     text: &'t str,
     /// Where each line starts.
     lines: Vec<usize>,
@@ -85,14 +84,14 @@ fn characters(utf8: &[u8]) -> usize {
     utf8.iter().filter(|byte| **byte & 0xc0 != 0x80).count()
 }
 
-impl<'t> Places<'t> {
+impl<'t> LineIndex<'t> {
     fn of(text: &'t str) -> Self {
         let starts = text.match_indices('\n').map(|(at, _)| at + 1);
         let totals = text.as_bytes().chunks(BLOCK_BYTES).scan(0, |total, block| {
             *total += characters(block);
             Some(*total)
         });
-        Places {
+        LineIndex {
             text,
             lines: std::iter::once(0).chain(starts).collect(),
             blocks: std::iter::once(0).chain(totals).collect(),
@@ -109,31 +108,31 @@ impl<'t> Places<'t> {
         let line = self.lines.partition_point(|start| *start <= offset);
         let start = self.lines.get(line.saturating_sub(1)).copied();
         let before = self.characters_before(offset) - self.characters_before(start.unwrap_or(0));
-        let small = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
+        let saturate = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
         Pos {
-            line: small(line),
-            column: small(before + 1),
+            line: saturate(line),
+            column: saturate(before + 1),
         }
     }
 }
 
 /// The parser bounds the depth of a document.
-fn table(table: &DeTable<'_>, places: &Places<'_>) -> Vec<Entry> {
+fn table(table: &DeTable<'_>, index: &LineIndex<'_>) -> Vec<Entry> {
     let entries = table.iter().map(|(key, value)| Entry {
         key: key.get_ref().clone().into_owned(),
-        pos: places.at(key.span().start),
-        value: node(value.get_ref(), places.at(value.span().start), places),
+        pos: index.at(key.span().start),
+        value: node(value.get_ref(), index.at(value.span().start), index),
     });
     let mut entries: Vec<Entry> = entries.collect();
     entries.sort_by_key(|entry| entry.pos);
     entries
 }
 
-fn node(value: &DeValue<'_>, pos: Pos, places: &Places<'_>) -> Node {
+fn node(value: &DeValue<'_>, pos: Pos, index: &LineIndex<'_>) -> Node {
     let value = match value {
         DeValue::String(text) => Value::Text(text.clone().into_owned()),
         DeValue::Float(number) => Value::Text(number.as_str().to_owned()),
-        DeValue::Boolean(truth) => Value::Text(truth.to_string()),
+        DeValue::Boolean(boolean) => Value::Text(boolean.to_string()),
         DeValue::Datetime(time) => Value::Text(time.to_string()),
         DeValue::Integer(number) => {
             let whole = i128::from_str_radix(number.as_str(), number.radix());
@@ -142,12 +141,12 @@ fn node(value: &DeValue<'_>, pos: Pos, places: &Places<'_>) -> Node {
         DeValue::Array(items) => {
             let items = items.iter();
             let nodes = items.map(|item| {
-                let pos = places.at(item.span().start);
-                node(item.get_ref(), pos, places)
+                let pos = index.at(item.span().start);
+                node(item.get_ref(), pos, index)
             });
             Value::List(nodes.collect())
         }
-        DeValue::Table(inner) => Value::Map(table(inner, places)),
+        DeValue::Table(inner) => Value::Map(table(inner, index)),
     };
     Node { pos, value }
 }
@@ -158,7 +157,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn values_are_texts_with_places() {
+    fn values_are_text_with_positions() {
         let text = "a = 1_000\n# é\n[b.c]\nd = 0.50 # x\ne = ['é', \"y\"]\nf = true\ng = 0x1F\n\
                     h = 5e-1\ni = -1\n[[b.l]]\nz = 1979-05-27\n";
         let root = parse("f.toml", text).unwrap();
@@ -200,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_told_from_numbers() {
+    fn quoted_strings_are_distinguished_from_numbers() {
         let text = "# é\na = 'é'\nb = 5\nc = [\"x\", 1]\nd = '''\nx'''\n";
         let root = parse("f.toml", text).unwrap();
         let quoted = |node: &Node| is_quoted(text, node.pos);
@@ -211,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_have_places_and_come_at_once() {
+    fn errors_have_positions_and_are_reported_together() {
         let errors = parse("f.toml", "a = 1\na = 2\nb = \n[c\n").unwrap_err();
         let lines: Vec<u32> = errors.iter().map(|error| error.place.line).collect();
         assert!(
@@ -229,7 +228,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_is_a_document_or_a_list_of_faults(text in "[a-c=\\[\\]{}\"'.0-9 ,\n#é]{0,60}") {
+        fn any_text_gives_a_document_or_errors(text in "[a-c=\\[\\]{}\"'.0-9 ,\n#é]{0,60}") {
             match parse("f.toml", &text) {
                 Ok(root) => prop_assert!(root.as_map().is_some()),
                 Err(errors) => prop_assert!(!errors.is_empty()),

@@ -1,7 +1,7 @@
-//! The keys of a rule that pick, exempt and tier a request.
+//! Reads a rule's structured options: conditions, tiers, `charge`, fallbacks, `log` and the denial
+//! response.
 //!
-//! I own their form in YAML. I promise that a bad pattern, network or rate is reported where it
-//! stands. I never check how settings go together: that is for `spec`.
+//! An invalid value is reported at its own position. `spec` checks how the options combine.
 
 use super::yaml::{Entry, Node};
 use super::{flags, FlagSpec, MapReader, Problems};
@@ -16,7 +16,7 @@ use crate::rule::Fallback;
 use crate::spec::TiersSpec;
 use crate::tier::ChargeAfter;
 
-/// Reads `only_if` or `except_if`: a list of mappings from an attribute to what it must be like.
+/// Reads `only_if` or `except_if`: a list of mappings from attribute to test.
 // spec: pol-7
 pub(super) fn read_conditions(
     map: &mut MapReader<'_, '_>,

@@ -1,9 +1,8 @@
-//! A small located YAML reader: text in, a tree with lines and columns out.
+//! Parses a YAML document into a tree of [`Node`]s with line and column positions.
 //!
-//! I own parsing of one document into [`Node`]s. I promise that every node knows where it was
-//! written, that aliases and merge keys expand within named bounds, and that bad input of any kind
-//! (empty, binary, not UTF-8, huge, an alias bomb) is an error with a place, never a panic. I never
-//! guess types: a scalar stays the text that was written, and the reader of a key gives it a type.
+//! Aliases and merge keys are expanded within fixed limits. Bad input (binary, not UTF-8, huge, an
+//! alias bomb) gives an error with a position and never panics. Scalars stay text; the code that
+//! reads a key decides its type.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +16,7 @@ use crate::limits::{
 };
 use crate::scalar::strip_bom;
 
-/// A place in a document. Both count from 1; a column counts characters.
+/// A position in a document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Pos {
     /// Line, from 1.
@@ -29,18 +28,18 @@ pub struct Pos {
 /// A value and where it was written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
-    /// Where the value starts; for an alias, where the alias stands.
+    /// Where the value starts. For an alias, this is the alias and not its anchor.
     pub pos: Pos,
     /// The value.
     pub value: Value,
 }
 
-/// What a document can hold.
+/// A YAML value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
-    /// Nothing, `~` or `null`.
+    /// An empty value, `~` or `null`.
     Null,
-    /// Any other scalar, as written: `10`, `true` and `"10"` are texts until somebody types them.
+    /// Any other scalar, untyped: `10`, `true` and `"10"` are all text.
     Text(String),
     /// A sequence.
     List(Vec<Node>),
@@ -147,7 +146,7 @@ impl Size {
 /// Parses the bytes of a file.
 ///
 /// # Errors
-/// As [`parse`], and one that names the place of the first byte that is not UTF-8.
+/// As for [`parse`], or the position of the first byte that is not UTF-8.
 pub fn parse_bytes(file: &str, bytes: &[u8]) -> Result<Node, Vec<PolicyError>> {
     parse(file, utf8(file, bytes)?)
 }
@@ -173,10 +172,10 @@ fn utf8<'b>(file: &str, bytes: &'b [u8]) -> Result<&'b str, Vec<PolicyError>> {
             let good = std::str::from_utf8(&bytes[..error.valid_up_to()]).unwrap_or_default();
             let line_start = good.rfind('\n').map_or(0, |at| at + 1);
             let pos = Pos {
-                line: small(good.bytes().filter(|b| *b == b'\n').count() + 1),
-                column: small(good[line_start..].chars().count() + 1),
+                line: saturate(good.bytes().filter(|b| *b == b'\n').count() + 1),
+                column: saturate(good[line_start..].chars().count() + 1),
             };
-            Err(one(
+            Err(single_error(
                 file,
                 pos,
                 "the file is not UTF-8 text; save it as UTF-8".to_owned(),
@@ -188,14 +187,13 @@ fn utf8<'b>(file: &str, bytes: &'b [u8]) -> Result<&'b str, Vec<PolicyError>> {
 /// Parses one document. An empty document is [`Value::Null`].
 ///
 /// # Errors
-/// One error with its place when the text is not YAML, holds more than one document, repeats a key,
-/// uses keys that are not scalars or custom tags, or passes one of the bounds in
-/// [`crate::limits`]. Nothing is returned then.
+/// A single error with its position if the text is not YAML, holds more than one document, repeats
+/// a key, has non-scalar keys or custom tags, or exceeds a limit in [`crate::limits`].
 pub fn parse(file: &str, text: &str) -> Result<Node, Vec<PolicyError>> {
     let document = first_document(file, text)?;
     let message = "a second document starts here; use one document per file";
     match document.next {
-        Some(pos) => Err(one(file, pos, message.to_owned())),
+        Some(pos) => Err(single_error(file, pos, message.to_owned())),
         None => Ok(document.root),
     }
 }
@@ -208,7 +206,7 @@ fn first_document(file: &str, text: &str) -> Result<Document, Vec<PolicyError>> 
             "the file has {} bytes, more than the maximum of {MAX_DOCUMENT_BYTES}; split it",
             text.len()
         );
-        return Err(one(file, start, message));
+        return Err(single_error(file, start, message));
     }
     let mut options = Options::default();
     options.set_emit_comments(false);
@@ -222,10 +220,11 @@ fn first_document(file: &str, text: &str) -> Result<Document, Vec<PolicyError>> 
     };
     builder
         .document()
-        .map_err(|Fault(pos, message)| one(file, pos, with_hint(text, pos, message)))
+        .map_err(|ParseError(pos, message)| single_error(file, pos, with_hint(text, pos, message)))
 }
 
-/// A bare star is an alias in YAML and a wildcard in a rule: whoever writes one is told to quote.
+/// Adds advice for two common mistakes: an unquoted `*`, which YAML reads as an alias, and a
+/// no-break space.
 fn with_hint(text: &str, pos: Pos, message: String) -> String {
     let before = |n: u32| usize::try_from(n.saturating_sub(1)).unwrap_or(usize::MAX);
     let line = text.lines().nth(before(pos.line)).unwrap_or_default();
@@ -246,34 +245,34 @@ fn with_hint(text: &str, pos: Pos, message: String) -> String {
     message
 }
 
-fn one(file: &str, pos: Pos, message: String) -> Vec<PolicyError> {
+fn single_error(file: &str, pos: Pos, message: String) -> Vec<PolicyError> {
     let problems = Problems::new(file);
     problems.at(pos, "", message);
     problems.into_errors()
 }
 
-fn small(n: usize) -> u32 {
+fn saturate(n: usize) -> u32 {
     u32::try_from(n).unwrap_or(u32::MAX)
 }
 
 fn pos_of(span: &Span) -> Pos {
     Pos {
-        line: small(span.start.line()),
-        column: small(span.start.col().saturating_add(1)),
+        line: saturate(span.start.line()),
+        column: saturate(span.start.col().saturating_add(1)),
     }
 }
 
-/// A place and what is wrong there.
-struct Fault(Pos, String);
+/// An error's position and message.
+struct ParseError(Pos, String);
 
-impl From<ScanError> for Fault {
+impl From<ScanError> for ParseError {
     fn from(error: ScanError) -> Self {
         let at = error.marker();
         let pos = Pos {
-            line: small(at.line()),
-            column: small(at.col().saturating_add(1)),
+            line: saturate(at.line()),
+            column: saturate(at.col().saturating_add(1)),
         };
-        Fault(pos, format!("this is not YAML: {}", error.kind()))
+        ParseError(pos, format!("this is not YAML: {}", error.kind()))
     }
 }
 
@@ -289,14 +288,14 @@ struct Builder<'i> {
 }
 
 impl<'i> Builder<'i> {
-    fn next(&mut self) -> Result<(Event<'i>, Span), Fault> {
+    fn next(&mut self) -> Result<(Event<'i>, Span), ParseError> {
         match self.events.next() {
             Some(result) => Ok(result?),
             None => Ok((Event::StreamEnd, Span::default())),
         }
     }
 
-    fn document(&mut self) -> Result<Document, Fault> {
+    fn document(&mut self) -> Result<Document, ParseError> {
         let mut root: Option<Node> = None;
         let next = loop {
             let (event, span) = self.next()?;
@@ -321,16 +320,16 @@ impl<'i> Builder<'i> {
         })
     }
 
-    fn node(&mut self, event: Event<'i>, pos: Pos, depth: usize) -> Result<Node, Fault> {
+    fn node(&mut self, event: Event<'i>, pos: Pos, depth: usize) -> Result<Node, ParseError> {
         self.nodes += 1;
         if self.nodes > MAX_DOCUMENT_NODES {
-            return Err(Fault(
+            return Err(ParseError(
                 pos,
                 format!("more than {MAX_DOCUMENT_NODES} values; split the file"),
             ));
         }
         if depth > MAX_DOCUMENT_DEPTH {
-            return Err(Fault(
+            return Err(ParseError(
                 pos,
                 format!("nested deeper than {MAX_DOCUMENT_DEPTH} levels"),
             ));
@@ -344,14 +343,14 @@ impl<'i> Builder<'i> {
                 (scalar(text, style, tag.as_deref(), pos)?, anchor)
             }
             Event::SequenceStart(_, anchor, tag) => {
-                no_tag(tag.as_deref(), "seq", pos)?;
+                check_tag(tag.as_deref(), "seq", pos)?;
                 (self.list(depth)?, anchor)
             }
             Event::MappingStart(_, anchor, tag) => {
-                no_tag(tag.as_deref(), "map", pos)?;
+                check_tag(tag.as_deref(), "map", pos)?;
                 (self.map(depth)?, anchor)
             }
-            _ => return Err(Fault(pos, "this is not a value".into())),
+            _ => return Err(ParseError(pos, "this is not a value".into())),
         };
         let node = Node { pos, value };
         if anchor != 0 {
@@ -360,7 +359,7 @@ impl<'i> Builder<'i> {
         Ok(node)
     }
 
-    fn list(&mut self, depth: usize) -> Result<Value, Fault> {
+    fn list(&mut self, depth: usize) -> Result<Value, ParseError> {
         let mut items = Vec::new();
         loop {
             let (event, span) = self.next()?;
@@ -371,7 +370,7 @@ impl<'i> Builder<'i> {
         }
     }
 
-    fn map(&mut self, depth: usize) -> Result<Value, Fault> {
+    fn map(&mut self, depth: usize) -> Result<Value, ParseError> {
         let mut entries: Vec<Entry> = Vec::new();
         let mut seen: BTreeMap<String, Pos> = BTreeMap::new();
         let mut merges: Vec<Node> = Vec::new();
@@ -383,7 +382,7 @@ impl<'i> Builder<'i> {
                 Event::Scalar(text, style, _, _) => {
                     (text.into_owned(), matches!(style, ScalarStyle::Plain))
                 }
-                _ => return Err(Fault(pos, "a key is a single value".into())),
+                _ => return Err(ParseError(pos, "a key is a single value".into())),
             };
             let (event, span) = self.next()?;
             let value = self.node(event, pos_of(&span), depth + 1)?;
@@ -396,7 +395,7 @@ impl<'i> Builder<'i> {
                     "key {key} is already given at {}:{}",
                     first.line, first.column
                 );
-                return Err(Fault(pos, message));
+                return Err(ParseError(pos, message));
             }
             entries.push(Entry { key, pos, value });
         }
@@ -406,13 +405,13 @@ impl<'i> Builder<'i> {
         Ok(Value::Map(entries))
     }
 
-    fn remember(&mut self, anchor: usize, node: &Node) -> Result<(), Fault> {
+    fn remember(&mut self, anchor: usize, node: &Node) -> Result<(), ParseError> {
         let size = node.size();
         let fits = size.nodes <= MAX_ALIAS_NODES && size.bytes <= MAX_ALIAS_BYTES;
         if fits {
             self.anchored_nodes += size.nodes;
             if self.anchored_nodes > MAX_DOCUMENT_NODES {
-                return Err(Fault(
+                return Err(ParseError(
                     node.pos,
                     "anchors hold too many values; use fewer".into(),
                 ));
@@ -422,12 +421,12 @@ impl<'i> Builder<'i> {
         Ok(())
     }
 
-    fn alias(&mut self, id: usize, pos: Pos) -> Result<Node, Fault> {
+    fn alias(&mut self, id: usize, pos: Pos) -> Result<Node, ParseError> {
         // The allowance grows with the document, so every rule of a large file can use aliases.
         let nodes = (self.nodes * ALIAS_NODES_PER_NODE).clamp(MAX_ALIAS_NODES, MAX_DOCUMENT_NODES);
         let bytes = (self.nodes * ALIAS_BYTES_PER_NODE).clamp(MAX_ALIAS_BYTES, MAX_DOCUMENT_BYTES);
         let too_large = || {
-            Fault(
+            ParseError(
                 pos,
                 format!(
                     "aliases expand to more than {nodes} values or {bytes} \
@@ -438,7 +437,7 @@ impl<'i> Builder<'i> {
         let target = self
             .anchors
             .get(&id)
-            .ok_or_else(|| Fault(pos, "an alias inside its own anchor never ends".into()))?
+            .ok_or_else(|| ParseError(pos, "an alias inside its own anchor never ends".into()))?
             .as_ref()
             .ok_or_else(too_large)?;
         if self.quoted.contains(&target.pos) {
@@ -455,12 +454,12 @@ impl<'i> Builder<'i> {
     }
 }
 
-/// Adds the entries of a merge key that the mapping does not give itself.
+/// Adds the entries of a merge key, except those that the mapping already has.
 fn merge_into(
     entries: &mut Vec<Entry>,
     seen: &mut BTreeMap<String, Pos>,
     merge: Node,
-) -> Result<(), Fault> {
+) -> Result<(), ParseError> {
     match merge.value {
         Value::Map(merged) => {
             for entry in merged {
@@ -474,16 +473,16 @@ fn merge_into(
         Value::List(items) if items.iter().all(|item| item.as_map().is_some()) => items
             .into_iter()
             .try_for_each(|item| merge_into(entries, seen, item)),
-        _ => Err(Fault(
+        _ => Err(ParseError(
             merge.pos,
             "<< merges a mapping or a list of mappings".into(),
         )),
     }
 }
 
-fn no_tag(tag: Option<&Tag>, core: &str, pos: Pos) -> Result<(), Fault> {
+fn check_tag(tag: Option<&Tag>, core: &str, pos: Pos) -> Result<(), ParseError> {
     match tag {
-        Some(tag) if tag.core_suffix() != Some(core) => Err(Fault(
+        Some(tag) if tag.core_suffix() != Some(core) => Err(ParseError(
             pos,
             format!("tag {}{} is not supported", tag.handle(), tag.suffix()),
         )),
@@ -496,10 +495,10 @@ fn scalar(
     style: ScalarStyle,
     tag: Option<&Tag>,
     pos: Pos,
-) -> Result<Value, Fault> {
+) -> Result<Value, ParseError> {
     let core = tag.and_then(Tag::core_suffix);
     if !matches!(core, Some("str" | "int" | "float" | "bool" | "null")) {
-        no_tag(tag, "str", pos)?;
+        check_tag(tag, "str", pos)?;
     }
     let plain = matches!(style, ScalarStyle::Plain) && core != Some("str");
     if plain && matches!(text.as_ref(), "" | "~" | "null" | "Null" | "NULL") {
@@ -508,7 +507,7 @@ fn scalar(
     Ok(Value::Text(text.into_owned()))
 }
 
-/// The known word nearest to a text, if it is near enough to be a slip of the pen.
+/// The word closest to `text` by edit distance, if it is close enough to suggest a typo.
 pub fn nearest<'w>(text: &str, words: impl IntoIterator<Item = &'w str>) -> Option<&'w str> {
     if text.len() > 64 {
         return None;

@@ -1,4 +1,4 @@
-//! The `reference` option: what a descriptor of a reference tree has beyond a native rule.
+//! The `reference` option, which holds the envoyproxy/ratelimit settings that native rules lack.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,4 +1,4 @@
-//! From a tree of descriptors to native rules.
+//! Converts a tree of reference descriptors to a flat list of native rules.
 //!
 //! Rules are ordered as the service tries them: a level's exact values, its wildcards as written,
 //! then the key alone, each followed by everything below it.
@@ -15,20 +15,23 @@ use crate::silence::never_match;
 use crate::spec::{DescriptorSpec, RuleSpec};
 use crate::{Extensions, Overdraft};
 
-/// One descriptor with the way to it.
+/// A descriptor with its ancestors, from the root down.
 struct Item<'b> {
-    way: Vec<&'b Branch>,
-    /// The place in the list, so that what comes later can be told.
-    turn: usize,
+    chain: Vec<&'b Branch>,
+    /// Its index in the flattened list.
+    index: usize,
 }
 
 impl<'b> Item<'b> {
     fn branch(&self) -> &'b Branch {
-        self.way[self.way.len() - 1]
+        self.chain[self.chain.len() - 1]
     }
 
     fn keys(&self) -> Vec<&'b str> {
-        self.way.iter().map(|branch| branch.key.as_str()).collect()
+        self.chain
+            .iter()
+            .map(|branch| branch.key.as_str())
+            .collect()
     }
 
     fn limit(&self) -> Option<&'b Limit> {
@@ -55,7 +58,7 @@ pub(super) fn domain(
     let needed = needed(&items);
     let mut taken = names.singles.iter().map(|s| (*s).to_owned()).collect();
     let mut built = Vec::new();
-    let items = items.iter().filter(|item| needed[item.turn]).map(Some);
+    let items = items.iter().filter(|item| needed[item.index]).map(Some);
     for item in items.chain(domain.branches.is_empty().then_some(None)) {
         let spec = match item {
             Some(item) => spec(domain, item, options, &names, &mut taken, notices),
@@ -63,9 +66,9 @@ pub(super) fn domain(
         };
         let branch = item.map(Item::branch);
         match spec.build_all() {
-            Ok((rule, mut said)) => {
-                drop_native_notices(&mut said);
-                notices.extend(said);
+            Ok((rule, mut rule_notices)) => {
+                drop_native_notices(&mut rule_notices);
+                notices.extend(rule_notices);
                 attributes.set_extensions(&rule.domain, &rule.name, extensions(item, options));
                 built.push(rule);
             }
@@ -77,7 +80,7 @@ pub(super) fn domain(
             })),
         }
     }
-    leave_out_hidden(&mut built, notices);
+    remove_unreachable(&mut built, notices);
     rules.extend(built);
 }
 
@@ -109,8 +112,8 @@ fn placeholder(domain: &Domain) -> RuleSpec {
 fn extensions(item: Option<&Item<'_>>, options: Options) -> Extensions {
     let (branch, limit) = (item.map(Item::branch), item.and_then(Item::limit));
     let levels = |has: fn(&Branch) -> bool| {
-        let way = item.iter().flat_map(|item| item.way.iter().rev());
-        way.fold(0, |bits, branch| bits << 1 | u32::from(has(branch)))
+        let chain = item.iter().flat_map(|item| item.chain.iter().rev());
+        chain.fold(0, |bits, branch| bits << 1 | u32::from(has(branch)))
     };
     Extensions {
         overdraft: Overdraft::Reference,
@@ -119,7 +122,7 @@ fn extensions(item: Option<&Item<'_>>, options: Options) -> Extensions {
             no_limit: limit.is_none(),
             zero: limit.is_some_and(|limit| matches!(limit.rate, Some((0, _)))),
             named: limit.is_some_and(|limit| limit.name.is_some()),
-            shadow: branch.is_some_and(|branch| branch.watch),
+            shadow: branch.is_some_and(|branch| branch.shadow),
             quota: branch.is_some_and(|branch| branch.quota),
             global_shadow: options.shadow_mode,
             global_quota: options.quota_mode,
@@ -140,45 +143,46 @@ fn bounded(path: String) -> String {
     format!("{start}~{:016x}", crate::limiter_name("", &path))
 }
 
-/// Every descriptor of a level and below, in the order in which they are tried.
-fn collect<'b>(level: &'b [Branch], way: &mut Vec<&'b Branch>, items: &mut Vec<Item<'b>>) {
+/// Appends the descriptors of a level and all below it, in the order in which they are tried.
+fn collect<'b>(level: &'b [Branch], chain: &mut Vec<&'b Branch>, items: &mut Vec<Item<'b>>) {
     let mut sorted: Vec<&Branch> = level.iter().collect();
-    sorted.sort_by_key(|branch| branch.turn());
+    sorted.sort_by_key(|branch| branch.priority());
     for branch in sorted {
-        way.push(branch);
+        chain.push(branch);
         items.push(Item {
-            way: way.clone(),
-            turn: items.len(),
+            chain: chain.clone(),
+            index: items.len(),
         });
-        collect(&branch.branches, way, items);
-        way.pop();
+        collect(&branch.branches, chain, items);
+        chain.pop();
     }
 }
 
-/// Which descriptors become rules: those with a limit; leaves without one, which let through what
-/// ends there; and others without one where a later limit could take what ends there.
+/// Selects the descriptors that become rules: those with a limit, and leaves without one, which
+/// allow the request. An inner descriptor without a limit is needed only if a later limit with the
+/// same keys could otherwise match in its place.
 fn needed(items: &[Item<'_>]) -> Vec<bool> {
     let mut last_limit: BTreeMap<Vec<&str>, usize> = BTreeMap::new();
     for item in items.iter().filter(|item| item.limit().is_some()) {
-        last_limit.insert(item.keys(), item.turn);
+        last_limit.insert(item.keys(), item.index);
     }
     let needed = |item: &Item<'_>| {
         item.limit().is_some()
             || item.branch().branches.is_empty()
             || last_limit
                 .get(&item.keys())
-                .is_some_and(|last| *last > item.turn)
+                .is_some_and(|last| *last > item.index)
     };
     items.iter().map(needed).collect()
 }
 
-/// The names that the files give and use.
+/// The limit names that a domain defines and refers to.
 struct Names<'b> {
     /// Given to exactly one limit.
     singles: BTreeSet<&'b str>,
     /// Given to any limit.
     given: BTreeSet<&'b str>,
-    /// Given or replaced: no other limiter may be called so.
+    /// Defined or listed in `replaces`. A generated limiter name must avoid these.
     reserved: BTreeSet<&'b str>,
 }
 
@@ -215,17 +219,17 @@ fn spec(
     notices: &mut Vec<Notice>,
 ) -> RuleSpec {
     let branch = item.branch();
-    let path = bounded(printable(&item.way));
+    let path = bounded(printable(&item.chain));
     let given = item.limit().and_then(|limit| limit.name.as_deref());
     let name = match given {
         Some(name) if names.singles.contains(name) => name.to_owned(),
-        _ => fresh(taken, &path),
+        _ => unique_name(taken, &path),
     };
     let mut limiter = given.map_or(path, str::to_owned);
     while given.is_none() && names.reserved.contains(limiter.as_str()) {
         limiter.push('~');
     }
-    let mut say = |what: String| {
+    let mut notice = |what: String| {
         notices.push(Notice {
             rule: name.clone(),
             place: Some(branch.place.clone()),
@@ -233,17 +237,17 @@ fn spec(
         });
     };
     let rate = item.limit().and_then(|limit| limit.rate);
-    let (watch, quota) = (
-        branch.watch || options.shadow_mode,
+    let (shadow, quota) = (
+        branch.shadow || options.shadow_mode,
         branch.quota || options.quota_mode,
     );
     let mode = match rate {
         None => Some("unlimited"),
-        // It needs no counter: `Entry::zero` says that it is always exceeded.
-        Some((0, _)) if watch || quota => Some("unlimited"),
+        // It needs no counter, because `Entry::zero` marks it as always exceeded.
+        Some((0, _)) if shadow || quota => Some("unlimited"),
         Some((0, _)) => Some("deny"),
         Some(_) if quota => Some("quota"),
-        Some(_) if watch => Some("dry_run"),
+        Some(_) if shadow => Some("dry_run"),
         Some(_) => None,
     };
     let mut replaces = Vec::new();
@@ -251,7 +255,7 @@ fn spec(
         if names.given.contains(other.as_str()) {
             replaces.push(other.clone());
         } else {
-            say(format!(
+            notice(format!(
                 "it replaces {other}, and no limit of the domain has this name"
             ));
         }
@@ -259,7 +263,7 @@ fn spec(
     RuleSpec {
         domain: Some(domain.name.clone()),
         limiter: Some(limiter),
-        descriptors: item.way.iter().map(|branch| entry(branch)).collect(),
+        descriptors: item.chain.iter().map(|branch| entry(branch)).collect(),
         matching: Some("path".to_owned()),
         replaces,
         rate: rate.map(|(requests, unit)| format!("{}r/{unit}", requests.max(1))),
@@ -271,8 +275,8 @@ fn spec(
     }
 }
 
-/// The keys on the way whose values the metrics tell apart. `detailed_metric` of a limit takes all
-/// of them; a wildcard that shares its counter shows as itself, like a value that is written out.
+/// The keys whose values appear in the rule's metrics: those with `value_to_metric`, or all of them
+/// with `detailed_metric`. Exact values and shared wildcards cannot vary, so they are left out.
 fn metric_values(item: &Item<'_>) -> Vec<String> {
     let limited = item
         .branch()
@@ -285,7 +289,7 @@ fn metric_values(item: &Item<'_>) -> Vec<String> {
         (all || branch.measured) && !branch.shared && !exact
     };
     let mut keys: Vec<String> = Vec::new();
-    for branch in item.way.iter().filter(varies).filter(|_| limited) {
+    for branch in item.chain.iter().filter(varies).filter(|_| limited) {
         if !keys.contains(&branch.key) {
             keys.push(branch.key.clone());
         }
@@ -308,9 +312,9 @@ fn entry(branch: &Branch) -> DescriptorSpec {
     }
 }
 
-/// The composite keys of a way, as the service's metrics name it, without control characters.
-fn printable(way: &[&Branch]) -> String {
-    let composites: Vec<String> = way.iter().map(|branch| branch.composite()).collect();
+/// The path as the service's metrics name it, with control characters escaped.
+fn printable(chain: &[&Branch]) -> String {
+    let composites: Vec<String> = chain.iter().map(|branch| branch.composite()).collect();
     let joined = composites.join(".");
     if !joined.chars().any(char::is_control) {
         return joined;
@@ -325,8 +329,8 @@ fn printable(way: &[&Branch]) -> String {
     joined.chars().map(escaped).collect()
 }
 
-/// A name that nobody has yet.
-fn fresh(taken: &mut BTreeSet<String>, base: &str) -> String {
+/// Reserves a unique name, adding a numeric suffix if `base` is taken.
+fn unique_name(taken: &mut BTreeSet<String>, base: &str) -> String {
     let mut name = base.to_owned();
     let mut next = 2u32;
     while !taken.insert(name.clone()) {
@@ -336,8 +340,8 @@ fn fresh(taken: &mut BTreeSet<String>, base: &str) -> String {
     name
 }
 
-/// Takes out the rules that can never match, and says so.
-fn leave_out_hidden(rules: &mut Vec<Rule>, notices: &mut Vec<Notice>) {
+/// Removes the rules that can never match, with a notice for each.
+fn remove_unreachable(rules: &mut Vec<Rule>, notices: &mut Vec<Notice>) {
     let hidden = never_match(rules);
     for (later, earlier) in &hidden {
         notices.push(Notice::never_matches(&rules[*later], &rules[*earlier]));

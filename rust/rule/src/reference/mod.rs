@@ -1,11 +1,9 @@
-//! The configuration files of the Envoy project's reference rate-limit service.
+//! Translates the configuration files of envoyproxy/ratelimit, the *reference service*, into native
+//! rules.
 //!
-//! I own reading them and saying them in native rules. I promise that a set of files is taken whole
-//! or refused whole, that each setting is honoured, refused at its place or named in a notice, and
-//! that a descriptor gets the one limit that the service's documentation gives it. I never read a
-//! directory: the edge hands me names and bytes.
-//!
-//! What is honoured and what differs is in `docs/guides/migrate-ratelimit.md`.
+//! A set of files is accepted or rejected as a whole. Every setting is honoured, rejected with its
+//! position, or mentioned in a notice. A descriptor gets the same single limit as in the service.
+//! `docs/guides/migrate-ratelimit.md` lists the differences.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +25,7 @@ pub(crate) use flatten::drop_native_notices;
 pub(crate) use metadata::parse as parse_metadata;
 pub(crate) use search::{counter_key, Forest};
 
-/// One file, as the edge found it.
+/// A configuration file that the caller has read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceFile {
     /// Its name, for messages.
@@ -36,22 +34,23 @@ pub struct SourceFile {
     pub bytes: Vec<u8>,
 }
 
-/// What the service has as settings of its process.
+/// The settings that the service takes from environment variables.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// Whether files may add to a domain that another file began (`MERGE_DOMAIN_CONFIG`).
+    /// Whether several files may define the same domain (`MERGE_DOMAIN_CONFIG`).
     pub merge_domains: bool,
-    /// Whether no limit denies, and all only watch (`SHADOW_MODE`).
+    /// Whether every limit is a dry run (`SHADOW_MODE`).
     pub shadow_mode: bool,
     /// Whether every limit has `quota_mode` (`QUOTA_MODE`).
     pub quota_mode: bool,
 }
 
-/// The rules of a set of files: by file, and within a domain from the most specific to the least.
-/// Build their table with [`crate::RuleTable::with_attributes`] to get the service's matching.
+/// Translates a set of files. Rules are ordered by file, and within a domain from the most specific
+/// to the least. Build their table with [`crate::RuleTable::with_attributes`] to get the service's
+/// matching.
 ///
 /// # Errors
-/// Every fault of every file that can be found at once.
+/// Every error found in any of the files.
 // spec: rule-24
 pub fn read(files: &[SourceFile], options: Options) -> Result<Policy, Vec<PolicyError>> {
     let (mut domains, mut errors, mut notices) = (Vec::new(), Vec::new(), Vec::new());
@@ -64,7 +63,7 @@ pub fn read(files: &[SourceFile], options: Options) -> Result<Policy, Vec<Policy
     }
     domains
         .iter()
-        .for_each(|domain| tree::find_doubles(domain, &mut errors));
+        .for_each(|domain| tree::find_duplicates(domain, &mut errors));
     if !errors.is_empty() {
         return Err(bounded(errors));
     }
@@ -108,7 +107,7 @@ pub fn use_calendar_months(policy: &mut Policy) {
     }
 }
 
-/// The first errors in full, and how many there are beyond them.
+/// Truncates a list of errors, adding an entry with the number left out.
 fn bounded(mut errors: Vec<PolicyError>) -> Vec<PolicyError> {
     let more = errors.len().saturating_sub(MAX_REPORTED_ERRORS);
     errors.truncate(MAX_REPORTED_ERRORS);

@@ -1,7 +1,6 @@
-//! From one file to a tree of descriptors.
+//! Parses one reference configuration file into a tree of descriptors.
 //!
-//! I own the keys of the file format and where they may stand. I promise that no key passes unread:
-//! it is taken, refused, or named in a notice.
+//! No key is ignored silently: each is used, rejected, or mentioned in a notice.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +10,7 @@ use crate::error::{Notice, NoticeKind, Place};
 use crate::policy::yaml::{self, nearest, Node, Pos};
 use crate::policy::{MapReader, PolicyError, Problems};
 
-/// Units with their letters in a native rate. A month has 30 days and a year 365, as there.
+/// The service's units and their native suffixes. In both, a month has 30 days and a year 365.
 const UNITS: [(&str, &str); 7] = [
     ("second", "s"),
     ("minute", "m"),
@@ -38,32 +37,32 @@ const BESIDE_KEY: &[&str] = &[
 ];
 const IN_LIMIT: &[&str] = &["unit", "requests_per_unit", "unlimited", "name", "replaces"];
 
-/// The run over one file.
-struct Reading<'p, 'n> {
+/// The state for reading one file.
+struct FileReader<'p, 'n> {
     problems: &'p Problems,
     quoted: &'p BTreeSet<Pos>,
     notices: &'n mut Vec<Notice>,
 }
 
-/// The domain of one file.
+/// Reads the domain that a file defines.
 ///
 /// # Errors
-/// Every fault of the file that can be found at once.
+/// Every error found in the file.
 pub(super) fn domain(
     file: &SourceFile,
     notices: &mut Vec<Notice>,
 ) -> Result<Domain, Vec<PolicyError>> {
     let document = yaml::parse_first(&file.name, &file.bytes)?;
     let problems = Problems::new(&file.name);
-    let mut reading = Reading {
+    let mut reader = FileReader {
         problems: &problems,
         quoted: &document.quoted,
         notices,
     };
-    let domain = reading.domain(&document.root);
+    let domain = reader.domain(&document.root);
     if let (Some(domain), Some(pos)) = (&domain, document.next) {
         let what = "only the first YAML document is read; move this one to its own file";
-        reading.say(&domain.name, pos, what);
+        reader.notice(&domain.name, pos, what);
     }
     match domain {
         Some(domain) if problems.is_empty() => Ok(domain),
@@ -71,7 +70,7 @@ pub(super) fn domain(
     }
 }
 
-impl Reading<'_, '_> {
+impl FileReader<'_, '_> {
     fn domain(&mut self, root: &Node) -> Option<Domain> {
         let mut map = MapReader::new(root, "", self.problems)?;
         let name = required(&mut map, "domain").unwrap_or_default().to_owned();
@@ -115,7 +114,7 @@ impl Reading<'_, '_> {
                  or remove this key",
             );
         }
-        let (watch, quota) = (flag(&mut map, "shadow_mode"), flag(&mut map, "quota_mode"));
+        let (shadow, quota) = (flag(&mut map, "shadow_mode"), flag(&mut map, "quota_mode"));
         let detailed = flag(&mut map, "detailed_metric");
         let measured = flag(&mut map, "value_to_metric");
         let branches = self.branches(&mut map);
@@ -124,8 +123,8 @@ impl Reading<'_, '_> {
         self.misplaced(&mut map, node, &key, BESIDE_KEY);
         map.finish();
         let counts = limit.as_ref().is_some_and(|limit| limit.rate.is_some());
-        if (watch || quota) && !counts {
-            self.say(
+        if (shadow || quota) && !counts {
+            self.notice(
                 &key,
                 node.pos,
                 "shadow_mode and quota_mode have no effect without a limit",
@@ -137,7 +136,7 @@ impl Reading<'_, '_> {
             value,
             shared,
             limit,
-            watch,
+            shadow,
             quota,
             metadata,
             detailed,
@@ -165,7 +164,7 @@ impl Reading<'_, '_> {
                 );
             }
             if requests.is_some_and(|requests| requests > 0) {
-                self.say(
+                self.notice(
                     key,
                     node.pos,
                     "unlimited: requests_per_unit has no effect with it",
@@ -175,13 +174,13 @@ impl Reading<'_, '_> {
         } else {
             let unit = unit_of(&mut map, self.problems, unit);
             if map.node("requests_per_unit").is_none() {
-                self.say(
+                self.notice(
                     key,
                     node.pos,
                     "requests_per_unit is missing, so it is 0: every request is denied",
                 );
             }
-            // What is wrong was reported; the numbers here are never used then.
+            // Invalid values were reported above, so these defaults are never used for them.
             let requests = requests.and_then(|n| u32::try_from(n).ok()).unwrap_or(0);
             Some((requests, unit.unwrap_or("s")))
         };
@@ -193,7 +192,7 @@ impl Reading<'_, '_> {
         })
     }
 
-    /// Names the keys of `node` that the format knows and that are not among its `own`.
+    /// Adds a notice for each key of `node` that is valid only at another level of the file.
     fn misplaced(&mut self, map: &mut MapReader<'_, '_>, node: &Node, name: &str, own: &[&str]) {
         let entries = node.as_map().unwrap_or_default().iter();
         for entry in entries.filter(|entry| !own.contains(&&*entry.key)) {
@@ -206,7 +205,7 @@ impl Reading<'_, '_> {
                 Some((*keys.iter().find(|key| **key == entry.key)?, home))
             });
             if let Some((key, home)) = found.filter(|(key, _)| map.has(key)) {
-                self.say(
+                self.notice(
                     name,
                     entry.pos,
                     &format!("{key} has no effect here; it belongs {home}"),
@@ -215,7 +214,7 @@ impl Reading<'_, '_> {
         }
     }
 
-    fn say(&mut self, key: &str, pos: Pos, what: &str) {
+    fn notice(&mut self, key: &str, pos: Pos, what: &str) {
         self.notices.push(Notice {
             rule: key.to_owned(),
             place: Some(self.problems.place(pos)),
@@ -230,7 +229,7 @@ impl Reading<'_, '_> {
     }
 }
 
-/// A text that must be there and must not be empty.
+/// Reads a required, non-empty string.
 fn required<'d>(map: &mut MapReader<'d, '_>, key: &'static str) -> Option<&'d str> {
     let text = map.required_text(key);
     if text == Some("") {
@@ -239,7 +238,7 @@ fn required<'d>(map: &mut MapReader<'d, '_>, key: &'static str) -> Option<&'d st
     text
 }
 
-/// A switch, in the words that YAML 1.1 has for it.
+/// Reads a YAML 1.1 boolean, which defaults to false.
 fn flag(map: &mut MapReader<'_, '_>, key: &'static str) -> bool {
     let Some(text) = map.text(key) else {
         return false;

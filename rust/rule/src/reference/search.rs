@@ -40,7 +40,7 @@ struct Wildcard {
     rest: Box<[u8]>,
 }
 
-/// A text in three pieces, so that `key_value` need not be copied together.
+/// A string in three pieces, so that `key_value` can be compared without concatenating it.
 #[derive(Clone, Copy)]
 struct Joined<'t>([&'t [u8]; 3]);
 
@@ -67,7 +67,7 @@ impl Joined<'_> {
 }
 
 impl Wildcard {
-    /// The child, if `text` matches. It is known to start with the prefix.
+    /// Returns the child if `text` matches. The caller has already checked the prefix.
     fn matches(&self, text: Joined<'_>) -> Option<usize> {
         let mut parts = self.rest.split(|byte| *byte == b'*');
         let suffix = parts.next_back()?;
@@ -142,7 +142,7 @@ impl Forest {
         (nodes.len() > 1).then_some(Forest { nodes })
     }
 
-    /// The rule at which a descriptor's entries end.
+    /// The rule at the node to which a descriptor's entries lead, if any.
     // spec: rule-24
     pub(crate) fn find(&self, domain: &[u8], entries: &[(&[u8], &[u8])]) -> Option<RuleIdx> {
         let mut node = &self.nodes[self.nodes[0].exact(Joined([domain, b"", b""]))?];

@@ -1,5 +1,4 @@
-//! Files of the reference service, good and bad: what its documentation says of its examples, in
-//! our words, and an oracle of its matching.
+//! Helpers for the tests of reference configuration files.
 
 use super::*;
 use crate::error::NoticeKind;
@@ -13,18 +12,18 @@ mod bad;
 mod examples;
 mod oracle;
 
-/// What a descriptor meets.
+/// The outcome of matching a descriptor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Meets {
-    /// No limit, and nothing that says so.
+enum Outcome {
+    /// No entry matches.
     Nothing,
-    /// An entry that lets it through.
+    /// An unlimited entry matches.
     Unlimited,
-    /// So many requests per unit; 0 denies all.
+    /// A limit in requests per unit; 0 denies everything.
     Limit(u32),
 }
 
-/// A descriptor as a request has it.
+/// The entries of a request's descriptor.
 type Entries<'a> = &'a [(&'a str, &'a str)];
 
 fn file(name: &str, text: &str) -> SourceFile {
@@ -56,28 +55,28 @@ fn matched(table: &RuleTable, domain: &str, entries: Entries<'_>) -> Option<Rule
     out.as_slice().first().copied()
 }
 
-/// What each descriptor of a request meets.
-fn request(table: &RuleTable, domain: &str, descriptors: &[Entries<'_>]) -> Vec<Meets> {
+/// The outcome for each descriptor of a request, after applying `replaces`.
+fn request(table: &RuleTable, domain: &str, descriptors: &[Entries<'_>]) -> Vec<Outcome> {
     let all: Vec<Option<RuleIdx>> = descriptors
         .iter()
         .map(|entries| matched(table, domain, entries))
         .collect();
     let spared = |rule: RuleIdx| all.iter().flatten().any(|by| table.replaces(*by, rule));
-    let meets = |rule: &Option<RuleIdx>| match rule.filter(|rule| !spared(*rule)) {
-        None => Meets::Nothing,
+    let outcome = |rule: &Option<RuleIdx>| match rule.filter(|rule| !spared(*rule)) {
+        None => Outcome::Nothing,
         Some(at) => {
             let rule = &table.rules()[usize::from(at)];
             match rule.mode {
-                Mode::Unlimited => Meets::Unlimited,
-                Mode::DenyAll => Meets::Limit(0),
-                _ => Meets::Limit(rule.algorithm.limit()),
+                Mode::Unlimited => Outcome::Unlimited,
+                Mode::DenyAll => Outcome::Limit(0),
+                _ => Outcome::Limit(rule.algorithm.limit()),
             }
         }
     };
-    all.iter().map(meets).collect()
+    all.iter().map(outcome).collect()
 }
 
-fn meets(table: &RuleTable, domain: &str, entries: Entries<'_>) -> Meets {
+fn outcome(table: &RuleTable, domain: &str, entries: Entries<'_>) -> Outcome {
     request(table, domain, &[entries])[0]
 }
 

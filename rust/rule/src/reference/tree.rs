@@ -1,7 +1,7 @@
-//! The files as a tree of descriptors, one tree per domain.
+//! Reference configuration as one tree of descriptors per domain.
 //!
-//! I own the tree and what must hold in it: one domain per file, one branch per composite key. I
-//! never look at YAML or at rules.
+//! Checks that a domain is defined in only one file, unless merging is on, and that the composite
+//! keys (`key_value`) of each level are unique.
 
 use std::collections::BTreeMap;
 
@@ -25,11 +25,11 @@ pub(super) struct Branch {
     /// Whether the values of a wildcard share one counter.
     pub(super) shared: bool,
     pub(super) limit: Option<Limit>,
-    /// Whether its limit only watches (`shadow_mode`).
-    pub(super) watch: bool,
+    /// Whether its limit is a dry run (`shadow_mode`).
+    pub(super) shadow: bool,
     /// Whether its limit denies only once all quotas of a request are used (`quota_mode`).
     pub(super) quota: bool,
-    /// Whether the values of the whole way to it are in its metrics (`detailed_metric`).
+    /// Whether its metrics include the values of all levels above it too (`detailed_metric`).
     pub(super) detailed: bool,
     /// Whether its value is in the metrics of all limits at and below it (`value_to_metric`).
     pub(super) measured: bool,
@@ -37,25 +37,25 @@ pub(super) struct Branch {
     pub(super) metadata: Option<String>,
     pub(super) branches: Vec<Branch>,
     pub(super) place: Place,
-    /// Path of its keys in the file, for messages.
+    /// Its key path in the file, for messages.
     pub(super) path: String,
 }
 
-/// What a branch asks of a value; in the order in which the branches of a level are tried.
+/// A descriptor's `value`. The variants are in the order in which a level's branches are tried.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum BranchValue {
     /// A text that does not end in a star.
     Exact(String),
     /// This text, followed by a star.
     Wildcard(String),
-    /// None given: every text.
+    /// No `value`, which matches anything.
     Absent,
 }
 
 /// A `rate_limit` block.
 #[derive(Debug)]
 pub(super) struct Limit {
-    /// Requests per unit, with the letters of the unit in a native rate; `None` is unlimited.
+    /// Requests per unit, and the unit's native suffix. `None` is unlimited.
     pub(super) rate: Option<(u32, &'static str)>,
     pub(super) name: Option<String>,
     pub(super) replaces: Vec<String>,
@@ -71,8 +71,8 @@ impl Branch {
         }
     }
 
-    /// In which turn the branches of a level are tried: exact, wildcard, key alone.
-    pub(super) fn turn(&self) -> u8 {
+    /// The order in which the branches of a level are tried: exact, wildcard, then key alone.
+    pub(super) fn priority(&self) -> u8 {
         match &self.value {
             _ if self.key.contains('*') => 1,
             BranchValue::Exact(value) => u8::from(value.contains('*')),
@@ -82,7 +82,7 @@ impl Branch {
     }
 }
 
-/// Adds what one file holds. A domain that is there already is an error, or is added to.
+/// Adds one file's domain. A repeated domain is merged if the options allow it, or else an error.
 pub(super) fn add(
     domains: &mut Vec<Domain>,
     positions: &mut BTreeMap<String, usize>,
@@ -109,12 +109,12 @@ pub(super) fn add(
     }
 }
 
-/// Reports every branch whose composite key a level has already, naming both places.
-pub(super) fn find_doubles(domain: &Domain, errors: &mut Vec<PolicyError>) {
-    doubles_of(&domain.branches, &domain.name, errors);
+/// Reports each composite key that is repeated within a level, with both locations.
+pub(super) fn find_duplicates(domain: &Domain, errors: &mut Vec<PolicyError>) {
+    duplicates_in(&domain.branches, &domain.name, errors);
 }
 
-fn doubles_of(level: &[Branch], above: &str, errors: &mut Vec<PolicyError>) {
+fn duplicates_in(level: &[Branch], above: &str, errors: &mut Vec<PolicyError>) {
     let mut seen: BTreeMap<String, &Place> = BTreeMap::new();
     for branch in level {
         let composite = branch.composite();
@@ -132,6 +132,6 @@ fn doubles_of(level: &[Branch], above: &str, errors: &mut Vec<PolicyError>) {
                 seen.insert(composite, &branch.place);
             }
         }
-        doubles_of(&branch.branches, &full, errors);
+        duplicates_in(&branch.branches, &full, errors);
     }
 }

@@ -1,4 +1,4 @@
-//! The block, the rules it stands for, and what is wrong with it.
+//! Tests of the rules that a registry's block expands to, and of its errors.
 
 use super::*;
 use crate::policy::{parse_limits, policy_to_yaml};
@@ -57,7 +57,7 @@ fn an_empty_block_is_its_defaults() {
 }
 
 #[test]
-fn the_block_stands_alone_or_beside_other_tables() {
+fn the_block_may_be_at_the_top_level_or_nested() {
     let alone = "enabled = true\nglobal_rps = 1000\nper_ip_rps = 30.0\nburst = 50\n";
     let inside = format!(
         "title = 'x'\n[storage]\nburst = 'x'\n[api.tls]\nenabled = 1\n\
@@ -104,14 +104,14 @@ fn rates_are_exact() {
 }
 
 #[test]
-fn what_is_off_limits_nothing() {
+fn enabled_false_disables_every_rule() {
     let policy = policy("[api.rate_limit]\nenabled = false\nper_ip_rps = 7.5\n");
     assert_eq!(policy.rules.len(), 4);
     assert!(policy.rules.iter().all(|rule| rule.mode == Mode::Disabled));
 }
 
 #[test]
-fn what_is_printed_is_the_same_policy() {
+fn the_printed_policy_loads_unchanged() {
     for text in [
         "[api.rate_limit]\n",
         "enabled = false\n",
@@ -150,7 +150,7 @@ fn what_is_printed_is_the_same_policy() {
     }
 }
 
-const FAULTS: [(&str, &str); 27] = [
+const ERRORS: [(&str, &str); 27] = [
     (
         "global_rps = 0",
         "r.toml:1:14: global_rps: 0: it admits nothing; write a number above 0, or \
@@ -230,15 +230,15 @@ const FAULTS: [(&str, &str); 27] = [
 ];
 
 #[test]
-fn every_fault_has_its_place_and_advice() {
-    for (text, expected) in FAULTS {
+fn every_error_has_a_location_and_advice() {
+    for (text, expected) in ERRORS {
         let errors = parse("r.toml", text).unwrap_err();
         let found: Vec<String> = errors.iter().map(ToString::to_string).collect();
         assert!(
             found.iter().any(|error| error.contains(expected)),
             "{text}: {found:#?}"
         );
-        assert_eq!(found.len(), 1, "{text}: told once: {found:#?}");
+        assert_eq!(found.len(), 1, "{text}: reported once: {found:#?}");
     }
     let text = "global_rps = 0\nper_ip_rps = 0\nburst = 0\ntrusted_proxies = ['x', 'y']\nz = 1\n";
     assert_eq!(parse("r.toml", text).unwrap_err().len(), 6, "all at once");
@@ -249,7 +249,7 @@ proptest! {
     fn a_number_keeps_its_value(whole in 0u32..100_000, milli in 1u32..1_000, shift in -4i32..5) {
         let written = format!("{whole}.{milli:03}e{shift}");
         let plain = plain_decimal(&written).unwrap();
-        // Both in millionths of ten thousandths: whole numbers.
+        // Scale both by 10^16 to compare them as integers.
         let value = |text: &str, shift: i32| {
             let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
             let digits = format!("{whole}{fraction:0<12}");
@@ -260,7 +260,7 @@ proptest! {
     }
 
     #[test]
-    fn any_text_is_a_policy_or_a_list_of_faults(
+    fn any_text_gives_a_policy_or_errors(
         text in "(\\[api\\.rate_limit\\]\n)?(burst|global_rps|per_ip_rps) = [0-9.e+-]{0,8}\n"
     ) {
         match parse("r.toml", &text) {

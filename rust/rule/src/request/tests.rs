@@ -1,5 +1,5 @@
-//! Random policies and requests against the order of business written rule by rule, and the YAML
-//! that a policy prints against the policy.
+//! Property tests on random policies: evaluation agrees with an oracle that follows the
+//! specification rule by rule, and a printed policy loads unchanged.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -10,10 +10,10 @@ use crate::policy::{parse_limits, policy_to_yaml, Policy};
 use crate::rule::Mode;
 use proptest::prelude::*;
 
-/// A flag by its position, and whether it must be on.
+/// A flag's index in `FLAGS`, and whether it must be on.
 type Flagged = Option<(usize, bool)>;
 
-/// A rule as a person would write it.
+/// A generated rule, before it is written as YAML.
 #[derive(Clone, Debug)]
 struct Written {
     domain: &'static str,
@@ -27,14 +27,14 @@ struct Written {
     /// Positions of rules, modulo their number.
     replaces: Vec<usize>,
     charge: Option<(Vec<&'static str>, Flagged)>,
-    answer: bool,
+    custom_denial: bool,
 }
 
 #[derive(Clone, Debug)]
 struct Part {
     key: &'static str,
     value: Option<&'static str>,
-    /// And the values that are known.
+    /// The fallback value and the `known` list.
     fallback: Option<(&'static str, Vec<&'static str>)>,
 }
 
@@ -130,7 +130,7 @@ fn any_written() -> impl Strategy<Value = Written> {
         charge: more
             .3
             .filter(|_| shape.1 == "enforce" || shape.1 == "dry_run"),
-        answer: more.4,
+        custom_denial: more.4,
     })
 }
 
@@ -141,11 +141,11 @@ fn any_policy() -> impl Strategy<Value = Vec<Written>> {
     ]
 }
 
-/// One set of attributes: what stands at each key and as the status.
+/// One set of attributes, including `status`.
 type Sent = BTreeMap<&'static str, Option<&'static str>>;
 
 fn any_sent() -> impl Strategy<Value = Sent> {
-    // `None`: it could not be read; an empty text: it is absent.
+    // `None` is an unreadable attribute, and an empty string is an absent one.
     let value = prop_oneof![
         6 => one_of(VALUES).prop_map(Some), 2 => Just(Some("")), 1 => Just(None),
     ];
@@ -189,7 +189,7 @@ fn list_yaml(list: &[Vec<(&str, Want)>]) -> String {
     format!("[{}]", all.join(", "))
 }
 
-/// Names of the limiters that a rule replaces: others of its domain.
+/// The limiters that a rule replaces, which are other rules of its domain.
 fn replaced(policy: &[Written], at: usize) -> Vec<String> {
     let mut others: Vec<usize> = policy[at]
         .replaces
@@ -248,7 +248,7 @@ fn yaml(policy: &[Written]) -> String {
             let charge = format!(", charge: {{after: response, status: {statuses:?}{switch}}}");
             out.push_str(&charge);
         }
-        if rule.answer {
+        if rule.custom_denial {
             out.push_str(", raw_body: '{\"a\":\"é''\"}', raw_body_type: application/json");
             out.push_str(", raw_headers: {X-A: 'b: c #'}, log: {message: 'm: #', fields: [a]}");
         }
@@ -260,7 +260,7 @@ fn yaml(policy: &[Written]) -> String {
     out
 }
 
-/// A pattern against a value, tried every way.
+/// A naive backtracking glob matcher.
 fn fits(pattern: &[u8], value: &[u8]) -> bool {
     match pattern {
         [] => value.is_empty(),
@@ -272,7 +272,7 @@ fn fits(pattern: &[u8], value: &[u8]) -> bool {
     }
 }
 
-/// What a person would say of one request, clause by clause.
+/// A direct transcription of the specification's clauses.
 struct Oracle<'a> {
     policy: &'a [Written],
     rules: &'a [Rule],
@@ -286,7 +286,7 @@ impl Oracle<'_> {
         Some(match want {
             Want::InTen => value.starts_with("10."),
             Want::Like(patterns) => patterns.iter().any(|pattern| {
-                // Nothing but the empty pattern fits what is not there.
+                // Only the empty pattern matches an absent attribute.
                 value.is_empty() == pattern.is_empty() && fits(pattern.as_bytes(), value.as_bytes())
             }),
         })
@@ -392,7 +392,7 @@ impl Oracle<'_> {
         Ok(Some(listed.map_or(own, |(_, rate)| *rate)))
     }
 
-    /// What applies before rules speak of each other.
+    /// Evaluates one rule, ignoring `replaces` and `last`.
     // spec: pol-4
     fn alone(&self, at: usize, sent: &Sent) -> Result<Applies, Dropped> {
         let rule = &self.policy[at];
@@ -423,8 +423,8 @@ impl Oracle<'_> {
         })
     }
 
-    /// One set of attributes after those that gave `before`: the rules that applied, in the order
-    /// in which they were found.
+    /// Evaluates one set of attributes. `before` accumulates the rules that applied to the
+    /// request's earlier sets, in the order found.
     // spec: pol-4, pol-5, rule-21
     fn gather(&self, sent: &Sent, before: &mut Vec<RuleIdx>) -> Gathered {
         let mut out = Gathered::default();
@@ -492,7 +492,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1_500))]
 
     #[test]
-    fn gathering_agrees_with_the_order_of_business_rule_by_rule(
+    fn evaluation_agrees_with_the_oracle(
         policy in any_policy(),
         request in proptest::collection::vec(any_sent(), 1..3),
         set in proptest::collection::vec(proptest::option::of(0u8..=100), FLAGS.len()),
@@ -514,12 +514,12 @@ proptest! {
         for sent in &request {
             let mut out = ArrayVec::new();
             let mut dropped = BTreeMap::new();
-            let mut told = 0;
+            let mut reported = 0;
             table.gather(b"d", sent, &context, &mut aside, &mut out, &mut |index, why| {
-                told += 1;
+                reported += 1;
                 dropped.insert(index, why);
             });
-            prop_assert_eq!(told, dropped.len(), "each is told once");
+            prop_assert_eq!(reported, dropped.len(), "each is reported once");
             let expected = oracle.gather(sent, &mut before);
             prop_assert_eq!(&(out.to_vec(), dropped), &expected, "{}", yaml(&policy));
             for (at, rule) in policy.iter().enumerate() {
@@ -537,7 +537,7 @@ proptest! {
     }
 
     #[test]
-    fn what_a_policy_prints_is_the_same_policy(policy in any_policy()) {
+    fn a_printed_policy_loads_unchanged(policy in any_policy()) {
         let first = read(&policy)?;
         let text = policy_to_yaml(&first);
         let again = parse_limits("q.yaml", &text)
@@ -559,7 +559,7 @@ proptest! {
 }
 
 #[test]
-fn a_rule_whose_tier_cannot_be_read_says_nothing_of_others() {
+fn a_rule_with_an_unreadable_tier_displaces_no_other() {
     let text = "limits:\n\
         - {name: a, domain: d, match: request, descriptors: [], rate: 9r/h, last: true,\n   \
            replaces: [b], tiers: {by: plan, rates: {free: 1r/h}}}\n\

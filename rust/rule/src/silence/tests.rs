@@ -1,4 +1,4 @@
-//! Paths, shields, replacements and shared counters, as rules match descriptors.
+//! Tests of path order, unlimited rules, `replaces` and shared counters.
 
 use crate::error::Place;
 use crate::key::KeyHasher;
@@ -13,7 +13,7 @@ fn table(yaml: &str) -> RuleTable {
     RuleTable::build(policy.rules).unwrap_or_else(|e| panic!("{e:#?}"))
 }
 
-fn asked(table: &RuleTable, entries: &[(&str, &str)]) -> (Vec<RuleIdx>, MatchReport) {
+fn matched(table: &RuleTable, entries: &[(&str, &str)]) -> (Vec<RuleIdx>, MatchReport) {
     let entries: Vec<(&[u8], &[u8])> = entries
         .iter()
         .map(|(k, v)| (k.as_bytes(), v.as_bytes()))
@@ -24,7 +24,7 @@ fn asked(table: &RuleTable, entries: &[(&str, &str)]) -> (Vec<RuleIdx>, MatchRep
 }
 
 fn names(table: &RuleTable, entries: &[(&str, &str)]) -> String {
-    let (found, _) = asked(table, entries);
+    let (found, _) = matched(table, entries);
     let names = found
         .iter()
         .map(|i| table.rule(*i).map_or("?", |r| r.name.as_str()));
@@ -93,13 +93,13 @@ limits:
 "#;
 
 #[test]
-fn of_the_paths_only_the_first_applies_and_other_rules_beside_it() {
+fn only_the_first_path_rule_applies_along_with_other_rules() {
     let table = table(PATHS);
     assert_eq!(names(&table, &[("a", "x1")]), "a1 any");
     assert_eq!(names(&table, &[("a", "x2")]), "ax any");
     assert_eq!(names(&table, &[("a", "y")]), "a any");
     assert_eq!(names(&table, &[("b", "y")]), "");
-    let (_, report) = asked(&table, &[("a", "x1")]);
+    let (_, report) = matched(&table, &[("a", "x1")]);
     assert_eq!((report.matched, report.skipped, report.shielded), (2, 0, 0));
 }
 
@@ -130,7 +130,7 @@ fn many_paths_over_one_set_of_keys_do_not_hide_the_one_that_fits() {
 }
 
 #[test]
-fn case_17_an_unlimited_rule_shields_from_broader_ones_and_no_others() {
+fn an_unlimited_rule_shields_from_broader_ones_and_no_others() {
     let table = table(
         r#"
 limits:
@@ -146,7 +146,7 @@ limits:
     assert_eq!(names(&table, &[("u", "admin7")]), "free exact");
     assert_eq!(names(&table, &[("u", "adam")]), "wide prefix");
     assert_eq!(names(&table, &[("u", "admin"), ("v", "")]), "twofold");
-    let (_, report) = asked(&table, &[("u", "admin7")]);
+    let (_, report) = matched(&table, &[("u", "admin7")]);
     assert_eq!((report.matched, report.skipped, report.shielded), (5, 0, 3));
 }
 
@@ -211,7 +211,7 @@ limits:
 }
 
 #[test]
-fn the_words_of_a_rule_build_it_again() {
+fn a_rule_round_trips_through_its_spec() {
     let table = table(
         r#"
 limits:
@@ -256,6 +256,6 @@ proptest! {
             (0..).zip(&rules).filter(|(_, r)| fits(r)).map(|(i, _)| i).take(1).collect();
         let entries: Vec<(&str, &str)> =
             entries.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
-        prop_assert_eq!(asked(&table(&yaml), &entries).0, expected);
+        prop_assert_eq!(matched(&table(&yaml), &entries).0, expected);
     }
 }

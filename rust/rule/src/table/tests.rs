@@ -1,4 +1,4 @@
-//! The index against a plain scan, conflicts, and identities.
+//! Tests of the index against a linear scan, of conflicts between rules, and of identities.
 
 use super::*;
 use crate::error::Place;
@@ -79,7 +79,7 @@ fn disabled_rules_match_nothing_and_deny_rules_match() {
 }
 
 #[test]
-fn case_57_values_that_are_not_utf8_match_and_hash_like_any_other() {
+fn values_that_are_not_utf8_match_and_hash_like_any_other() {
     let address: &[u8] = &[0xC0, 0x00, 0x02, 0xFF];
     let [any, mut exact] =
         ["any", "exact"].map(|name| spec(name, &[("binary_remote_addr", "*")], "1r/s"));
@@ -106,7 +106,7 @@ fn rules_beyond_the_cap_are_counted_and_the_first_ones_kept() {
     let report = table.match_descriptor(b"d", &[(b"ip", b"x")], &mut out);
     assert_eq!((report.matched, report.skipped), (40, 24));
     assert_eq!(out.iter().collect::<Vec<_>>(), (0..16).collect::<Vec<_>>());
-    // The same when the late signature holds the early rules.
+    // The same holds when the signature that is searched last has the earliest rules.
     let mut rules: Vec<Rule> = (0..20)
         .map(|i| rule(&format!("p{i}"), &[("ip", "x*")]))
         .collect();
@@ -165,13 +165,13 @@ fn too_many_signatures_are_refused() {
 }
 
 #[test]
-fn case_03_the_same_counters_twice_are_refused_naming_both_places() {
+fn duplicate_counters_are_rejected_with_both_locations() {
     let mut first = rule("first", &[("a", "*"), ("b", "x")]);
     let mut second = rule("second", &[("b", "x"), ("a", "*")]);
     (first.limiter, second.limiter) = ("shared".into(), "shared".into());
     first.place = Some(Place::new("a.yaml", 3, 5));
     second.place = Some(Place::new("b.yaml", 7, 5));
-    // Another rate or mode is still the same set of counters.
+    // Changing the rate or mode does not change the counters.
     second.rate = "20r/s".parse().unwrap();
     second.mode = Mode::DryRun;
     let errors = RuleTable::build(vec![first.clone(), second.clone(), second]).unwrap_err();
@@ -245,7 +245,7 @@ fn with_base(base: &RuleSpec, change: &dyn Fn(&mut RuleSpec)) -> CounterIdentity
 }
 
 #[test]
-fn case_52_identities_are_pinned_across_members_and_versions() {
+fn identities_are_pinned_across_members_and_versions() {
     // Computed by another program from docs/spec/rules.md, rule-11 to rule-15. These values are on
     // the wire and in shared memory: if this test fails, the change starts new
     // counters everywhere and needs a new encoding version.
@@ -294,7 +294,7 @@ fn the_fingerprint_of_a_set_ignores_its_order() {
 }
 
 #[test]
-fn keys_depend_on_identity_value_boundaries_era_and_secret_only() {
+fn keys_depend_only_on_identity_values_generation_and_secret() {
     let id = rule("r", &[("a", "*"), ("b", "*")]).identity();
     let hasher = KeyHasher::new([9; 16]);
     let key = |entries: &[(&[u8], &[u8])], era| hasher.key(&id, entries, era);
@@ -346,7 +346,7 @@ fn any_rules() -> impl Strategy<Value = Vec<Rule>> {
     })
 }
 
-/// What [rule-10] says, rule by rule.
+/// A linear scan that follows [rule-10] directly.
 fn scan(rules: &[Rule], domain: &[u8], entries: &[(&[u8], &[u8])]) -> Vec<RuleIdx> {
     let mut entries = entries.to_vec();
     entries.sort_by_key(|e| e.0);
@@ -389,7 +389,7 @@ proptest! {
     }
 
     #[test]
-    fn case_52_the_identity_ignores_the_order_of_different_keys(
+    fn the_identity_ignores_the_order_of_different_keys(
         patterns in proptest::collection::btree_map("[a-h]", any_value_pattern(), 1..6),
         values in proptest::collection::vec(any_value(), 6),
         turn in 0usize..6,
@@ -436,7 +436,7 @@ proptest! {
     }
 
     #[test]
-    fn every_wire_key_survives(bytes in any::<[u8; 12]>()) {
+    fn keys_round_trip_through_their_wire_form(bytes in any::<[u8; 12]>()) {
         let key = Key::from_bytes(bytes);
         prop_assert_eq!(key.to_bytes(), bytes);
         prop_assert_eq!(key, Key::new(key.a, key.b));

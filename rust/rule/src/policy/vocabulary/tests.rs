@@ -1,4 +1,4 @@
-//! Every load error of these keys: where it points, which key it names, what it advises.
+//! Checks the position, key and message of every error in a rule's structured options.
 
 use crate::policy::parse_limits;
 
@@ -169,13 +169,13 @@ match: requests, rate: 1r/s, descriptors: [{key: k}]
 "#;
 
 #[test]
-fn every_error_has_its_place_its_key_and_advice() {
+fn every_error_has_a_location_a_key_and_advice() {
     let whole = "descriptors: [{key: k}], rate: 1r/s, ";
     let request = format!("match: request, {whole}");
     for (begin, cases) in [(&*request, REQUEST), (whole, WHOLE), ("", COMPLETE)] {
         let cases = cases.trim().replace("\n    ", " ").replace("\n  ", "\t");
         for (rest, expected) in cases.lines().map(|case| case.split_once('\t').unwrap()) {
-            // The settings stand on a line of their own, from column 4.
+            // The settings are on a line of their own, starting at column 4.
             let text = format!(
                 "flags: {{skip: {{default: off}}, byuser: {{default: 5%, by: user}}}}\nlimits:\n\
                  - {{name: a, domain: d,\n   {begin}{rest}}}\n"
@@ -188,7 +188,7 @@ fn every_error_has_its_place_its_key_and_advice() {
 }
 
 #[test]
-fn a_rule_that_lacks_something_is_never_left_out_in_silence() {
+fn an_incomplete_rule_is_an_error() {
     for hole in ["descriptors: []", "tiers: {by: k, rates: {}}", "rate: ''"] {
         let mut settings = vec!["descriptors: [{key: k}]", "rate: 1r/s"];
         let key = hole.split(':').next();

@@ -1,4 +1,4 @@
-//! Files that are refused, and with which words.
+//! Tests of the errors and notices for invalid reference files.
 
 use super::*;
 
@@ -19,13 +19,13 @@ fn error(text: &str) -> String {
     all.remove(0)
 }
 
-/// A file with one descriptor, whose further lines are given.
+/// A file with one descriptor, followed by `lines`.
 fn with(lines: &str) -> String {
     format!("domain: d\ndescriptors:\n- key: k\n{lines}\n")
 }
 
 #[test]
-fn case_01_a_misspelt_key_is_refused_with_place_and_suggestion() {
+fn a_misspelt_key_is_refused_with_place_and_suggestion() {
     assert_eq!(
         error(&with(
             "  rate_limit: {unlimied: true, unit: day, requests_per_unit: 1}"
@@ -46,7 +46,7 @@ fn case_01_a_misspelt_key_is_refused_with_place_and_suggestion() {
 }
 
 #[test]
-fn case_03_a_composite_key_twice_is_refused_naming_both_places() {
+fn a_composite_key_twice_is_refused_naming_both_places() {
     let twice = "
 domain: d
 descriptors:
@@ -66,28 +66,29 @@ descriptors:
 }
 
 #[test]
-fn case_03_a_domain_in_two_files_is_refused_or_merged() {
+fn a_domain_in_two_files_is_refused_or_merged() {
     let one = file("one.yaml", "domain: d\ndescriptors: [{key: a}, {key: b}]\n");
     let two = file(
         "two.yaml",
         "# more\ndomain: d\ndescriptors: [{key: b}, {key: c}]\n",
     );
     let files = [one, two];
-    let said = errors_of(&files, Options::default());
-    assert_eq!(said.len(), 1, "{said:#?}");
+    let messages = errors_of(&files, Options::default());
+    assert_eq!(messages.len(), 1, "{messages:#?}");
     assert!(
-        said[0].starts_with("two.yaml:2:9: domain: domain d is already given at one.yaml:1:9"),
-        "{said:?}"
+        messages[0].starts_with("two.yaml:2:9: domain: domain d is already given at one.yaml:1:9"),
+        "{messages:?}"
     );
     let merge = Options {
         merge_domains: true,
         ..Options::default()
     };
-    let said = errors_of(&files, merge);
-    assert_eq!(said.len(), 1, "{said:#?}");
+    let messages = errors_of(&files, merge);
+    assert_eq!(messages.len(), 1, "{messages:#?}");
     assert!(
-        said[0].starts_with("two.yaml:3:15: ") && said[0].contains("given at one.yaml:2:25"),
-        "{said:?}"
+        messages[0].starts_with("two.yaml:3:15: ")
+            && messages[0].contains("given at one.yaml:2:25"),
+        "{messages:?}"
     );
     let three = file("three.yaml", "domain: d\ndescriptors: [{key: c}]\n");
     let merged = read(&[files[0].clone(), three], merge).unwrap();
@@ -95,7 +96,7 @@ fn case_03_a_domain_in_two_files_is_refused_or_merged() {
 }
 
 #[test]
-fn case_06_files_that_are_none_give_clear_errors() {
+fn malformed_files_give_clear_errors() {
     assert_eq!(
         error(""),
         "c.yaml:1:1: the file is empty; a mapping is expected"
@@ -110,9 +111,9 @@ fn case_06_files_that_are_none_give_clear_errors() {
         name: "latin.yaml".to_owned(),
         bytes: b"domain: d\n# \xE9\n".to_vec(),
     };
-    let said = errors_of(&[latin], Options::default());
+    let messages = errors_of(&[latin], Options::default());
     assert_eq!(
-        said,
+        messages,
         ["latin.yaml:2:3: the file is not UTF-8 text; save it as UTF-8"]
     );
     let mut bomb = String::from("a: &a [x,x,x,x,x,x,x,x,x,x]\n");
@@ -126,8 +127,11 @@ fn case_06_files_that_are_none_give_clear_errors() {
 #[test]
 fn invalid_and_contradictory_files_are_refused() {
     let refused = |text: &str, part| {
-        let said = errors(text).join("\n");
-        assert!(said.starts_with("c.yaml:") && said.contains(part), "{said}");
+        let messages = errors(text).join("\n");
+        assert!(
+            messages.starts_with("c.yaml:") && messages.contains(part),
+            "{messages}"
+        );
     };
     refused("descriptors: []", "domain: this key is required");
     refused("domain: ''", "domain: it is empty");
@@ -162,25 +166,25 @@ fn invalid_and_contradictory_files_are_refused() {
 }
 
 #[test]
-fn all_faults_of_all_files_are_reported_at_once() {
+fn errors_in_all_files_are_reported_together() {
     let wrong = "domain: d\ndescriptors: [{ky: a}, {key: a, rate_limit: {unit: fortnight}}]\n";
     let files = [
         file("a.yaml", wrong),
         file("b.yaml", ""),
         file("c.yaml", "domain: x\n"),
     ];
-    let said = errors_of(&files, Options::default());
-    assert_eq!(said.len(), 4, "{said:#?}");
-    assert!(said[3].starts_with("b.yaml:1:1"), "{said:#?}");
+    let messages = errors_of(&files, Options::default());
+    assert_eq!(messages.len(), 4, "{messages:#?}");
+    assert!(messages[3].starts_with("b.yaml:1:1"), "{messages:#?}");
     let doubles = "{key: k},".repeat(200);
     let many = format!("domain: d\ndescriptors: [{doubles}]\n");
-    let said = errors(&many);
-    assert_eq!(said.len(), crate::limits::MAX_REPORTED_ERRORS + 1);
-    assert!(said[64].ends_with("135 more errors after this one are not shown"));
+    let messages = errors(&many);
+    assert_eq!(messages.len(), crate::limits::MAX_REPORTED_ERRORS + 1);
+    assert!(messages[64].ends_with("135 more errors after this one are not shown"));
 }
 
 #[test]
-fn what_says_nothing_is_named() {
+fn settings_without_effect_get_a_notice() {
     let policy = load(
         "
 domain: d
@@ -193,7 +197,7 @@ descriptors:
 domain: e
 ",
     );
-    let said = notices(&policy).join("\n");
+    let messages = notices(&policy).join("\n");
     for part in [
         "c.yaml:4:3: rule a: shadow_mode and quota_mode have no effect without a limit",
         "c.yaml:5:24: rule b: requests_per_unit is missing, so it is 0",
@@ -202,7 +206,7 @@ domain: e
         "c.yaml:6:24: rule c: unlimited: requests_per_unit has no effect with it",
         "c.yaml:7:3: rule e: it replaces gone, and no limit of the domain has this name",
     ] {
-        assert!(said.contains(part), "{part}\n{said}");
+        assert!(messages.contains(part), "{part}\n{messages}");
     }
     assert!(policy.rules.iter().all(|rule| rule.replaces.is_empty()));
 }

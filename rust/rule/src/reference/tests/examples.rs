@@ -1,10 +1,10 @@
-//! What the service's documentation says of its worked examples, said again with other files.
+//! Tests of the behaviour that the reference service's documentation describes in its examples.
 
 use super::*;
-use Meets::{Limit, Nothing, Unlimited};
+use Outcome::{Limit, Nothing, Unlimited};
 
 #[test]
-fn case_17_an_unlimited_entry_shields_from_the_key_alone() {
+fn an_unlimited_entry_shields_from_the_key_alone() {
     let policy = load(
         "
 domain: inner
@@ -20,7 +20,7 @@ descriptors:
 ",
     );
     let table = table(&policy);
-    let of = |user| meets(&table, "inner", &[("user", user)]);
+    let of = |user| outcome(&table, "inner", &[("user", user)]);
     assert_eq!(["ann", "banned"].map(of), [Limit(100), Limit(0)]);
     // The search ends at an entry without a limit, whatever is below it.
     assert_eq!(["root", "probe", "robot"].map(of), [Unlimited; 3]);
@@ -60,22 +60,18 @@ descriptors:
         ..Options::default()
     };
     let text = "domain: d\ndescriptors: [{key: k, rate_limit: {unit: day, requests_per_unit: 1}}]";
-    let watched = read(&[file("c.yaml", text)], all).unwrap();
-    assert_eq!(
-        watched.rules[0].mode,
-        Mode::DryRun,
-        "for all limits at once"
-    );
+    let loaded = read(&[file("c.yaml", text)], all).unwrap();
+    assert_eq!(loaded.rules[0].mode, Mode::DryRun, "for all limits at once");
     let all = Options {
         quota_mode: true,
         ..Options::default()
     };
-    let watched = read(&[file("c.yaml", text)], all).unwrap();
-    assert!(watched.rules[0].quota && watched.rules[0].mode == Mode::DryRun);
+    let loaded = read(&[file("c.yaml", text)], all).unwrap();
+    assert!(loaded.rules[0].quota && loaded.rules[0].mode == Mode::DryRun);
 }
 
 #[test]
-fn one_name_may_stand_on_several_limits_and_all_are_replaced() {
+fn all_limits_with_a_replaced_name_are_replaced() {
     let table = table(&load(
         "
 domain: d
@@ -104,7 +100,7 @@ descriptors:
     );
 }
 
-/// The keys whose values the metrics of each rule tell apart.
+/// Each rule's name, and the keys whose values appear in its metrics.
 fn metric_values(text: &str) -> Vec<(String, String)> {
     let policy = load(text);
     assert_eq!(notices(&policy), Vec::<String>::new());
@@ -116,7 +112,7 @@ fn metric_values(text: &str) -> Vec<(String, String)> {
 }
 
 #[test]
-fn metric_settings_name_the_values_that_metrics_tell_apart() {
+fn metric_settings_select_the_values_in_metrics() {
     let of = |name: &str, keys: &str| (name.to_owned(), keys.to_owned());
     let nested = "
 domain: d
@@ -164,7 +160,7 @@ descriptors:
 }
 
 #[test]
-fn wildcards_match_by_beginning_between_the_value_and_the_key_alone() {
+fn wildcards_rank_between_exact_values_and_the_bare_key() {
     let table = table(&load(
         r#"
 domain: d
@@ -178,7 +174,7 @@ descriptors:
 - {key: any, value: '*', rate_limit: {unit: minute, requests_per_unit: 7}}
 "#,
     ));
-    let of = |key, value| meets(&table, "d", &[(key, value)]);
+    let of = |key, value| outcome(&table, "d", &[(key, value)]);
     assert_eq!(of("path", "/api/v1"), Limit(3));
     assert_eq!(
         of("path", "/api/v2/x"),
@@ -231,7 +227,7 @@ descriptors:
 }
 
 #[test]
-fn case_02_the_search_does_not_backtrack_and_rules_that_never_match_are_named() {
+fn the_search_does_not_backtrack_and_rules_that_never_match_are_named() {
     let policy = load(
         "
 domain: d
@@ -253,7 +249,7 @@ descriptors:
 ",
     );
     let table = table(&policy);
-    let of = |tenant, key| meets(&table, "d", &[("tenant", tenant), (key, "x")]);
+    let of = |tenant, key| outcome(&table, "d", &[("tenant", tenant), (key, "x")]);
     assert_eq!(of("acme", "path"), Limit(1));
     assert_eq!(of("acme", "method"), Nothing);
     assert_eq!(of("acme", "size"), Nothing);
@@ -284,8 +280,8 @@ descriptors:
   descriptors: [{key: a, rate_limit: {name: n, unit: minute, requests_per_unit: 2}}]
 ",
     ));
-    assert_eq!(meets(&table, "d", &[("a", "1"), ("b", "1")]), Limit(1));
-    assert_eq!(meets(&table, "d", &[("b", "1"), ("a", "1")]), Limit(2));
+    assert_eq!(outcome(&table, "d", &[("a", "1"), ("b", "1")]), Limit(1));
+    assert_eq!(outcome(&table, "d", &[("b", "1"), ("a", "1")]), Limit(2));
     assert_ne!(table.identities()[0], table.identities()[1]);
 }
 

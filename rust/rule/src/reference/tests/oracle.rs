@@ -1,5 +1,5 @@
-//! Random files and requests against the search that the service's documentation describes,
-//! written as a walk over the file, and against the native YAML that says the same.
+//! Property tests on random files and requests. Matching must agree with a direct tree walk that
+//! follows the service's documentation, and with the equivalent native YAML.
 
 use super::*;
 use proptest::prelude::*;
@@ -17,7 +17,7 @@ struct Node {
 
 #[derive(Clone, Debug)]
 struct NodeLimit {
-    /// Requests per unit; its own in the whole file. `None` is unlimited.
+    /// Requests per unit, unique within the file. `None` is unlimited.
     requests: Option<u32>,
     name: Option<String>,
     replaces: Vec<String>,
@@ -64,7 +64,7 @@ fn any_level() -> impl Strategy<Value = Vec<Node>> {
     })
 }
 
-/// Composite keys once per level, and a limit of its own for each node.
+/// Removes duplicate composite keys from each level, and gives every limit a unique number.
 fn tidy_up(level: &mut Vec<Node>, next: &mut u32) {
     let mut seen = std::collections::BTreeSet::new();
     level.retain(|node| seen.insert((node.key.clone(), node.value.clone())));
@@ -116,8 +116,8 @@ fn write(level: &[Node], indent: usize, out: &mut String) {
     }
 }
 
-/// The descriptor at which a request's entries end, with what counts of each value: level by level
-/// the value, then the first wildcard that fits, then the key alone.
+/// Finds the node for a request's entries, trying at each level the exact value, then the first
+/// matching wildcard, then the key alone. `counted` receives the values that select the counter.
 fn walk<'n>(
     level: &'n [Node],
     entries: Entries<'_>,
@@ -143,40 +143,40 @@ fn glob(pattern: &str, text: &str) -> bool {
     text.starts_with(head) && (head.len()..=text.len()).any(|at| glob(rest, &text[at..]))
 }
 
-fn expected(tree: &[Node], descriptors: &[Entries<'_>]) -> Vec<Meets> {
+fn expected(tree: &[Node], descriptors: &[Entries<'_>]) -> Vec<Outcome> {
     let limit_of = |entries: &Entries<'_>| {
         walk(tree, entries, &mut Vec::new()).and_then(|node| node.limit.as_ref())
     };
     let limits: Vec<Option<&NodeLimit>> = descriptors.iter().map(limit_of).collect();
     let replaced: Vec<&String> = limits.iter().flatten().flat_map(|l| &l.replaces).collect();
     let one = |limit: &Option<&NodeLimit>| match limit {
-        // An unlimited entry answers as such whatever replaces it.
-        Some(NodeLimit { requests: None, .. }) => Meets::Unlimited,
+        // An unlimited entry cannot be replaced.
+        Some(NodeLimit { requests: None, .. }) => Outcome::Unlimited,
         Some(NodeLimit {
             name: Some(name), ..
-        }) if replaced.contains(&name) => Meets::Nothing,
+        }) if replaced.contains(&name) => Outcome::Nothing,
         Some(NodeLimit {
             requests: Some(n), ..
-        }) => Meets::Limit(*n),
-        None => Meets::Nothing,
+        }) => Outcome::Limit(*n),
+        None => Outcome::Nothing,
     };
     limits.iter().map(one).collect()
 }
 
-/// "Let through" by an entry and by the lack of one are one answer but for `limit_remaining`.
-fn limits_only(meets: Vec<Meets>) -> Vec<Option<u32>> {
-    let limit = |meets: Meets| match meets {
-        Meets::Limit(n) => Some(n),
+/// Treats an unlimited entry like no entry, since their responses differ only in `limit_remaining`.
+fn limits_only(outcome: Vec<Outcome>) -> Vec<Option<u32>> {
+    let limit = |outcome: Outcome| match outcome {
+        Outcome::Limit(n) => Some(n),
         _ => None,
     };
-    meets.into_iter().map(limit).collect()
+    outcome.into_iter().map(limit).collect()
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn every_request_meets_what_the_documented_search_finds(
+    fn matching_agrees_with_the_documented_search(
         mut tree in any_level(),
         requests in proptest::collection::vec(
             proptest::collection::vec(
@@ -209,8 +209,8 @@ proptest! {
                 limits_only(found), limits_only(expected(&tree, &entries)),
                 "{}\n{:?}\n{}", text, entries, printed
             );
-            // Two descriptors are counted together exactly when the same entry counts them and
-            // what counts of their values is equal.
+            // Two descriptors share a counter exactly when they reach the same node with the same
+            // counted values.
             for (a, b) in entries.iter().zip(entries.iter().skip(1)) {
                 let (mut of_a, mut of_b) = (Vec::new(), Vec::new());
                 let (at, bt) = (walk(&tree, a, &mut of_a), walk(&tree, b, &mut of_b));
