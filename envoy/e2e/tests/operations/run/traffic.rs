@@ -164,8 +164,11 @@ impl Run {
                 extra_bytes + 1,
                 "b".repeat(TRACESTATE_MIN_BYTES + extra_bytes),
             );
-            headers =
-                format!("traceparent: 00-{id:032x}-{id:016x}-01\r\ntracestate: a={state}\r\n");
+            // Envoy samples 2% at random, whatever `traceparent` says, unless a client forces it.
+            headers = format!(
+                "traceparent: 00-{id:032x}-{id:016x}-01\r\ntracestate: a={state}\r\n\
+                 x-client-trace-id: {id}\r\n"
+            );
         }
         let (rule, key) = (
             &self.rules[self.entries[entry].rule],
