@@ -1,7 +1,7 @@
 //! A request given as a list of keys and values.
 
 use gabion_rule::attributes::{Found, Resolver, Source};
-use gabion_rule::{without_query, Entries, Key, Matching, RuleIdx, RuleTable};
+use gabion_rule::{without_query, Entries, Key, LogValues, Matching, RuleIdx, RuleTable};
 
 use super::Rules;
 
@@ -62,6 +62,18 @@ impl<'e> Descriptor<'e> {
         self.with_attributes(table, |values| {
             f(&table.counted_by(rule, values).unwrap_or_default())
         })
+    }
+
+    /// Calls `take` with the name and value of each field in the `log` option of `rule`.
+    // spec: pol-21
+    pub fn log_values(self, table: &RuleTable, rule: RuleIdx, take: &mut dyn FnMut(&str, &[u8])) {
+        let mut show = |all: LogValues<'_>| all.iter().for_each(|(name, value)| take(name, value));
+        match table.rule(rule).map(|rule| rule.matching) {
+            Some(Matching::Request) => {
+                self.with_attributes(table, |values| show(table.log_values(rule, values)));
+            }
+            _ => show(table.log_values(rule, &self.entries())),
+        }
     }
 
     /// Implements [`super::Store::legacy_key`].

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use gabion_admit::headers::Shown;
-use gabion_admit::Outcome;
+use gabion_admit::{Outcome, Plan};
 use gabion_rule::{Counted, Mode};
 use gabion_table::{Charge, FailOpen};
 
@@ -54,6 +54,18 @@ impl<'b> Finding<'b> {
             None if denied => 0,
             _ => self.charge.hits,
         }
+    }
+
+    /// How long an allowed request waits under a token bucket that serves `undelayed` excess
+    /// requests at once. Zero for other plans.
+    #[inline]
+    pub fn delay_ns(self, plan: &Plan, undelayed: u32) -> u64 {
+        let (Plan::Gcra(bucket), Said::Allowed) = (plan, self.said()) else {
+            return 0;
+        };
+        // The reading includes this request, unless it is charged after the response.
+        let own = u32::from(self.check.counted == Counted::Now);
+        bucket.drain_ns(&self.charge.verdict.reading, undelayed.saturating_add(own))
     }
 
     /// Whether the counter is near its limit.
@@ -126,6 +138,8 @@ pub struct Summary<'b> {
     pub enforced: Option<Finding<'b>>,
     /// The first dry run that would have denied the request.
     pub would_deny: Option<Finding<'b>>,
+    /// Whether it is denied because all its quotas are used up. Its hits were charged.
+    pub denied_by_quotas: bool,
     dry_run: Option<Finding<'b>>,
     checks: &'b [Check],
     charges: &'b [Charge],

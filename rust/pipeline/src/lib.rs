@@ -17,12 +17,14 @@ mod charge;
 mod descriptor;
 mod finding;
 mod prepared;
+mod reference;
 mod select;
 pub mod stats;
 
 pub use descriptor::{Descriptor, Entry};
 pub use finding::{Finding, Summary};
 pub use prepared::Prepared;
+pub use reference::{InOrder, ReferenceMode, ReferenceRule};
 pub use select::{Cost, Matched, Selector};
 
 /// The active configuration.

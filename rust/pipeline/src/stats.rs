@@ -211,6 +211,21 @@ impl RuleStats {
         self.0[counter as usize].fetch_add(n, Ordering::Relaxed);
     }
 
+    /// As [`RuleStats::add`], but faster, for counters that no other thread adds to meanwhile.
+    #[inline]
+    pub fn add_unshared(&self, counter: Counter, n: u64) {
+        let word = &self.0[counter as usize];
+        let sum = word.load(Ordering::Relaxed).wrapping_add(n);
+        word.store(sum, Ordering::Relaxed);
+    }
+
+    /// Moves the counts of `other` here.
+    pub fn absorb(&self, other: &mut RuleStats) {
+        for (word, more) in self.0.iter().zip(&mut other.0) {
+            word.fetch_add(std::mem::take(more.get_mut()), Ordering::Relaxed);
+        }
+    }
+
     /// The current values.
     pub fn counts(&self) -> RuleCounts {
         RuleCounts::read(|counter| self.0[counter as usize].load(Ordering::Relaxed))

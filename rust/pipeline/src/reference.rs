@@ -1,0 +1,187 @@
+//! Decides as envoyproxy/ratelimit does, where that differs: quotas, and the modes of overrides.
+//!
+//! A quota is charged as a dry run. It denies a request only if all of its quotas are used up.
+
+use gabion_rule::reference::Entry;
+use gabion_rule::{Mode, OverrideUnit, RuleIdx, RuleTable};
+
+use super::{Batch, Check, Finding, Store, Summary};
+use crate::stats::Said;
+
+/// The options of one rule from a reference configuration, or of a limit override.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct ReferenceRule {
+    /// Its settings.
+    pub entry: Entry,
+    /// False if the descriptor is unlimited or has no limit.
+    pub is_limited: bool,
+}
+
+impl ReferenceRule {
+    /// Whether it is a quota.
+    pub fn is_quota(&self) -> bool {
+        self.entry.quota || self.entry.global_quota
+    }
+
+    /// Whether a descriptor is over this limit, outside `shadow_mode`.
+    pub fn is_exceeded(&self, found: InOrder) -> bool {
+        (found.over || self.entry.zero) && !self.entry.shadow
+    }
+}
+
+/// A finding as it would be had the descriptors been charged one by one.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct InOrder {
+    /// The counter's value after this descriptor.
+    pub used: u64,
+    /// Whether that is over the limit.
+    pub over: bool,
+}
+
+impl InOrder {
+    /// For one of the findings of `summary`.
+    pub fn of(finding: Finding<'_>, summary: &Summary<'_>) -> Self {
+        let (own, reading) = (finding.check, finding.charge.verdict.reading);
+        let (mut so_far, mut later) = (0u64, 0u64);
+        for Finding { check, .. } in summary.findings() {
+            if (check.rule, check.key) == (own.rule, own.key) {
+                let is_later = check.descriptor > own.descriptor;
+                let sum = if is_later { &mut later } else { &mut so_far };
+                *sum = sum.saturating_add(check.hits);
+            }
+        }
+        let used = match !summary.denied || summary.denied_by_quotas || own.overdraft.is_some() {
+            true => reading.used.saturating_sub(later).max(so_far),
+            false => reading.used.saturating_add(so_far),
+        };
+        let over = finding.said() != Said::Allowed && (later == 0 || used > reading.limit.into());
+        Self { used, over }
+    }
+}
+
+/// The options of the pipeline for a configuration with reference rules.
+#[derive(Debug)]
+pub struct ReferenceMode {
+    /// By rule, followed by the units of limit overrides; `None` for a native rule.
+    rules: Vec<Option<ReferenceRule>>,
+    /// By rule: whether its mode is `quota`.
+    quotas: Vec<bool>,
+    /// Holds `SHADOW_MODE` and `QUOTA_MODE`.
+    global: Entry,
+    any_quota: bool,
+}
+
+impl ReferenceMode {
+    /// `None` if there are no reference rules, unless the mode is `forced`.
+    pub fn new(table: &RuleTable, forced: bool) -> Option<Self> {
+        let rules = table.rules().iter().zip(0..=RuleIdx::MAX);
+        let mut rules = Vec::from_iter(rules.map(|(rule, index)| {
+            let entry = table.extensions(index).reference?;
+            let is_limited = rule.mode != Mode::Unlimited || entry.zero;
+            Some(ReferenceRule { entry, is_limited })
+        }));
+        let first = rules.iter().flatten().next().map(|rule| rule.entry);
+        let (first, mut entry) = (first.or(forced.then(Entry::default))?, Entry::default());
+        (entry.global_shadow, entry.global_quota) = (first.global_shadow, first.global_quota);
+        let is_limited = true;
+        rules.extend(OverrideUnit::ALL.map(|_| Some(ReferenceRule { entry, is_limited })));
+        Some(Self {
+            quotas: table.rules().iter().map(|rule| rule.quota).collect(),
+            global: entry,
+            any_quota: rules.iter().flatten().any(ReferenceRule::is_quota),
+            rules,
+        })
+    }
+
+    /// By rule, followed by the units of limit overrides; `None` for a native rule.
+    pub fn rules(&self) -> &[Option<ReferenceRule>] {
+        &self.rules
+    }
+
+    /// Whether `SHADOW_MODE` is set.
+    pub fn is_shadow(&self) -> bool {
+        self.global.global_shadow
+    }
+
+    /// Whether a request with this many descriptors has quotas, and all of them are used up.
+    pub fn quotas_exhausted(&self, summary: &Summary<'_>, descriptors: usize) -> bool {
+        if !self.any_quota {
+            return false;
+        }
+        // With QUOTA_MODE, a descriptor that matches nothing is a quota that is not used up.
+        let all = self.global.global_quota;
+        let (mut quotas, mut exceeded) = (if all { descriptors } else { 0 }, 0);
+        for finding in summary.findings() {
+            let rule = self.rules.get(usize::from(finding.check.rule)).copied();
+            match rule.flatten().filter(|r| r.is_quota() && !r.entry.no_limit) {
+                Some(rule) if rule.is_limited => {
+                    quotas += usize::from(!all);
+                    exceeded += usize::from(rule.is_exceeded(InOrder::of(finding, summary)));
+                }
+                Some(_) => quotas -= usize::from(all),
+                None => {}
+            }
+        }
+        quotas > 0 && exceeded == quotas
+    }
+
+    /// `SHADOW_MODE` and `QUOTA_MODE` also apply to limit overrides, which follow the rules.
+    fn relax_overrides(&self, checks: &mut [Check]) {
+        if self.global.global_shadow || self.global.global_quota {
+            let is_override = |check: &&mut Check| usize::from(check.rule) >= self.quotas.len();
+            let overrides = checks.iter_mut().filter(is_override);
+            overrides.for_each(|check| check.mode = Mode::DryRun);
+        }
+    }
+
+    fn enforce_quotas(&self, summary: &mut Summary<'_>, descriptors: usize) {
+        if !summary.denied && !self.is_shadow() && self.quotas_exhausted(summary, descriptors) {
+            (summary.denied, summary.denied_by_quotas) = (true, true);
+            summary.enforced = summary.would_deny.take();
+        }
+    }
+}
+
+impl Batch {
+    /// As [`Batch::decide`], in a `mode`, for a request with this many descriptors. `record` gets
+    /// each finding, and whether the request's hits were withheld.
+    #[inline(always)]
+    pub fn decide_in(
+        &mut self,
+        (mode, descriptors): (Option<&ReferenceMode>, usize),
+        store: &impl Store,
+        now_ns: u64,
+        mut record: impl FnMut(Finding<'_>, bool),
+    ) -> Summary<'_> {
+        mode.inspect(|mode| mode.relax_overrides(&mut self.checks));
+        let mut summary = self.decide(store, now_ns, |_, _| {});
+        let withheld = summary.denied;
+        mode.inspect(|mode| mode.enforce_quotas(&mut summary, descriptors));
+        let denying = mode.filter(|_| summary.denied_by_quotas);
+        for finding in summary.findings() {
+            let (mut check, mut finding) = (*finding.check, finding);
+            // A quota that denies the request counts as an enforced rule.
+            if denying.is_some_and(|mode| mode.quotas.get(usize::from(check.rule)) == Some(&true)) {
+                check.mode = Mode::Enforce;
+                finding.check = &check;
+            }
+            record(finding, withheld);
+        }
+        summary
+    }
+
+    /// As [`Batch::preview`], with the verdict of [`Batch::decide_in`].
+    pub fn preview_in(
+        &mut self,
+        (mode, descriptors): (Option<&ReferenceMode>, usize),
+        store: &impl Store,
+        now_ns: u64,
+    ) -> Summary<'_> {
+        mode.inspect(|mode| mode.relax_overrides(&mut self.checks));
+        let mut summary = self.preview(store, now_ns);
+        mode.inspect(|mode| mode.enforce_quotas(&mut summary, descriptors));
+        summary
+    }
+}
