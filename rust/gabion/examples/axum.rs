@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 
-use axum::extract::ConnectInfo;
 use axum::routing::get;
 use axum::Router;
 use gabion::{Builder, Cluster, RateLimitLayer};
@@ -20,10 +19,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     let limiter = Builder::from_file(policy)?.cluster(cluster).build()?;
 
-    let layer = RateLimitLayer::new(limiter.clone(), |request| {
-        let peer = request.extensions.get::<ConnectInfo<SocketAddr>>();
-        peer.map(|peer| ("peer", peer.ip().to_canonical().to_string()))
-    });
+    // The layer adds `peer`, `path` and the other standard attributes.
+    let layer = RateLimitLayer::new(limiter.clone(), |_| None::<(_, &str)>);
     let app = Router::new()
         .route("/", get("hello\n"))
         .layer(layer)

@@ -1,7 +1,7 @@
 //! Starts a cluster member: peer discovery and the gossip driver.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use gabion_discovery::{
@@ -18,6 +18,7 @@ use gabion_rule::KeyHasher;
 use gabion_wire::KeyRing;
 
 use crate::control::Registry;
+use crate::files;
 use crate::specs::TableSpecs;
 
 /// The address of a driver that only keeps a state file. It is never bound.
@@ -58,16 +59,19 @@ pub struct Peers {
     /// Any other source, such as Kubernetes.
     pub other: Option<Box<dyn PeerDiscovery>>,
     /// The peers of a previous driver, used until every source has answered.
+    #[doc(hidden)]
     pub remembered: PeerSet,
 }
 
 impl Peers {
     /// How many peers to expect before discovery has answered.
+    #[doc(hidden)]
     pub fn expected(&self) -> u32 {
         u32::try_from(self.listed.len() + self.dns.len()).unwrap_or(u32::MAX)
     }
 
     /// Combines the sources into one.
+    #[doc(hidden)]
     pub fn discovery(mut self) -> Box<dyn PeerDiscovery> {
         let mut sources = Vec::from_iter(self.other);
         if !self.dns.is_empty() {
@@ -161,7 +165,38 @@ impl Cluster {
         }
     }
 
+    /// Authenticates gossip with the keys in this file, as `gabiond keygen` writes it.
+    ///
+    /// # Errors
+    /// The file cannot be read, or holds no valid keys.
+    pub fn read_keys(&mut self, path: impl AsRef<Path>) -> Result<(), String> {
+        self.keys = Some(files::named(path.as_ref(), files::key_ring)?);
+        Ok(())
+    }
+
+    /// Takes [`Cluster::key_secret`] from this file.
+    ///
+    /// # Errors
+    /// The file cannot be read, or holds no valid secret.
+    pub fn read_key_secret(&mut self, path: impl AsRef<Path>) -> Result<(), String> {
+        self.key_secret = Some(files::named(path.as_ref(), files::key_secret)?);
+        Ok(())
+    }
+
+    /// A copy, which takes the peers.
+    pub(crate) fn take_peers(&mut self) -> Self {
+        Self {
+            id: self.id.clone(),
+            keys: self.keys.clone(),
+            tunables: self.tunables.clone(),
+            peers: std::mem::take(&mut self.peers),
+            node_id_seed: self.node_id_seed.clone(),
+            ..*self
+        }
+    }
+
     /// The hasher that decisions must use for their counts to be shared.
+    #[doc(hidden)]
     pub fn hasher(&self) -> KeyHasher {
         hasher(&self.id, self.key_secret)
     }
@@ -170,6 +205,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The system provides no thread or event loop.
+    #[doc(hidden)]
     pub fn start<T: Counters + Send + Sync + 'static>(
         self,
         table: Arc<T>,
@@ -209,6 +245,7 @@ impl Cluster {
     ///
     /// # Errors
     /// As [`Cluster::start`].
+    #[doc(hidden)]
     pub fn start_and_load<T: Counters + Send + Sync + 'static>(
         self,
         table: Arc<T>,

@@ -95,14 +95,12 @@ impl Explanation<'_> {
         let reading = &charge.verdict.reading;
         let over = finding.said() != Said::Allowed;
         let on_share = finding.shown().is_on_share() && check.mode.counts();
-        let quotas_deny = self
-            .summary
-            .enforced
-            .is_some_and(|f| f.check.mode == Mode::DryRun);
         let overdraft = check.overdraft.is_some() && check.mode.counts();
         let verdict = match (check.mode, over) {
             (Mode::Unlimited, _) => "allows: unlimited",
-            (Mode::DryRun, true) if rule.quota && quotas_deny => "denies: every quota is used up",
+            (Mode::DryRun, true) if rule.quota && self.summary.denied_by_quotas => {
+                "denies: every quota is used up"
+            }
             (Mode::DryRun, true) if on_share => "would deny on this member's share: dry run",
             (Mode::DryRun, true) => "would deny: dry run",
             (_, true) if on_share => "denies on this member's share; the limit has room",

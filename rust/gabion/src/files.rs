@@ -112,6 +112,15 @@ impl std::fmt::Debug for AdminToken {
     }
 }
 
+/// Calls `read` with the name of `path`, and puts that name before its error.
+pub(crate) fn named<T>(
+    path: &Path,
+    read: impl FnOnce(&str) -> Result<T, String>,
+) -> Result<T, String> {
+    let name = path.display().to_string();
+    read(&name).map_err(|why| format!("{name}: {why}"))
+}
+
 /// Removes a byte-order mark, and converts the UTF-16 that Windows PowerShell writes to UTF-8.
 /// Anything else is returned as it is, for its parser to judge.
 pub fn without_bom(bytes: Vec<u8>) -> Vec<u8> {

@@ -1,22 +1,40 @@
 //! A `tower` middleware that rate-limits HTTP requests.
 
+mod admin;
+mod attributes;
+mod body;
+
+use std::fmt;
 use std::future::{ready, Future};
+use std::marker::PhantomData;
 use std::pin::Pin;
+use std::sync::{Arc, Once};
 use std::task::{Context, Poll};
 
 use gabion_admit::headers::Families;
-use http::header::{HeaderMap, HeaderName, HeaderValue, HOST};
+use http::header::{HeaderMap, HeaderName, HeaderValue, CONTENT_TYPE};
 use http::request::Parts;
-use http::uri::Authority;
 use http::{Request, Response, StatusCode};
 use tower_layer::Layer;
 use tower_service::Service;
 
+pub use admin::AdminService;
+pub use attributes::peer_ip;
+use body::FromString;
+pub use body::ResponseBody;
+
 use crate::limiter::{entries, Decision, Limiter};
 
-type Attributes = Vec<(&'static str, Vec<u8>)>;
+/// The status that is charged for a request whose client hung up, as nginx logs it.
+const CLIENT_CLOSED: u16 = 499;
 
-/// Answers requests over a limit with 429, and adds rate-limit headers to responses.
+type Attributes = Vec<(&'static str, Vec<u8>)>;
+type BoxFuture<T, E> = Pin<Box<dyn Future<Output = Result<T, E>> + Send>>;
+type Handler = dyn Fn(&Decision<'_>, &Parts) -> Response<String> + Send + Sync;
+type PeerKey = fn(&Parts) -> Option<(&'static str, String)>;
+
+/// Answers requests over a limit with 429, or gRPC calls with `RESOURCE_EXHAUSTED`, and adds
+/// rate-limit headers to responses. `M` is inferred from the service's [`ResponseBody`].
 ///
 /// ```
 /// use axum::{routing::get, Router};
@@ -29,16 +47,18 @@ type Attributes = Vec<(&'static str, Vec<u8>)>;
 /// let app: Router = Router::new().route("/", get("hello")).layer(layer);
 /// # Ok::<(), gabion::Error>(())
 /// ```
-#[derive(Clone, Debug)]
-pub struct RateLimitLayer<F> {
+#[derive(Clone)]
+pub struct RateLimitLayer<F, M = FromString> {
     limiter: Limiter,
     attributes: F,
     families: Families,
+    on_denied: Arc<Handler>,
+    body: PhantomData<M>,
 }
 
-impl<F> RateLimitLayer<F> {
+impl<F, M> RateLimitLayer<F, M> {
     /// `attributes` returns the names and values for [`Limiter::check`]. `match: request` rules
-    /// also see `method`, `path`, `host` and `forwarded`, unless it returns those itself.
+    /// also see `method`, `path`, `host`, `peer` and `forwarded`, unless it returns those itself.
     pub fn new<A>(limiter: Limiter, attributes: F) -> Self
     where
         F: Fn(&Parts) -> A,
@@ -47,6 +67,8 @@ impl<F> RateLimitLayer<F> {
             limiter,
             attributes,
             families: Families::ALL,
+            on_denied: Arc::new(rejection),
+            body: PhantomData,
         }
     }
 
@@ -55,10 +77,47 @@ impl<F> RateLimitLayer<F> {
     pub fn headers(self, families: Families) -> Self {
         RateLimitLayer { families, ..self }
     }
+
+    /// Makes the response to a denied request. The rate-limit headers that it lacks are added.
+    #[must_use]
+    pub fn on_denied(
+        self,
+        handler: impl Fn(&Decision<'_>, &Parts) -> Response<String> + Send + Sync + 'static,
+    ) -> Self {
+        let on_denied = Arc::new(handler);
+        RateLimitLayer { on_denied, ..self }
+    }
 }
 
-impl<S, F: Clone> Layer<S> for RateLimitLayer<F> {
-    type Service = RateLimit<S, F>;
+impl<M> RateLimitLayer<PeerKey, M> {
+    /// Uses the client's [address](peer_ip) as the `key` of [`Limiter::per_key`]. Requests without
+    /// an address are allowed, and the first is logged.
+    pub fn per_peer(limiter: Limiter) -> Self {
+        Self::new(limiter, |parts| {
+            static WARNED: Once = Once::new();
+            let peer = peer_ip(parts);
+            if peer.is_none() {
+                let remedy = "serve with axum's into_make_service_with_connect_info, or enable \
+                              gabion's tonic-server feature";
+                let event = "no_peer_address";
+                WARNED.call_once(|| tracing::warn!(event, "a request has no address; {remedy}"));
+            }
+            Some(("key", peer?.to_string()))
+        })
+    }
+}
+
+impl<F: fmt::Debug, M> fmt::Debug for RateLimitLayer<F, M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RateLimitLayer")
+            .field("limiter", &self.limiter)
+            .field("attributes", &self.attributes)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<S, F: Clone, M: Clone> Layer<S> for RateLimitLayer<F, M> {
+    type Service = RateLimit<S, F, M>;
 
     fn layer(&self, inner: S) -> Self::Service {
         RateLimit {
@@ -70,12 +129,12 @@ impl<S, F: Clone> Layer<S> for RateLimitLayer<F> {
 
 /// The service that [`RateLimitLayer`] makes.
 #[derive(Clone, Debug)]
-pub struct RateLimit<S, F> {
+pub struct RateLimit<S, F, M = FromString> {
     inner: S,
-    layer: RateLimitLayer<F>,
+    layer: RateLimitLayer<F, M>,
 }
 
-impl<S, F, A, V, In, Out> Service<Request<In>> for RateLimit<S, F>
+impl<S, F, M, A, V, In, Out> Service<Request<In>> for RateLimit<S, F, M>
 where
     S: Service<
         Request<In>,
@@ -86,97 +145,89 @@ where
     F: Fn(&Parts) -> A,
     A: IntoIterator<Item = (&'static str, V)>,
     V: AsRef<[u8]>,
-    Out: From<String> + Send + 'static,
+    Out: ResponseBody<M, Output: Send + 'static>,
 {
-    type Response = S::Response;
+    type Response = Response<Out::Output>;
     type Error = S::Error;
-    type Future = Pin<Box<dyn Future<Output = Result<S::Response, S::Error>> + Send>>;
+    type Future = BoxFuture<Self::Response, S::Error>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         self.inner.poll_ready(context)
     }
 
     fn call(&mut self, request: Request<In>) -> Self::Future {
-        let ((parts, body), limiter) = (request.into_parts(), &self.layer.limiter);
-        let own = (self.layer.attributes)(&parts).into_iter();
-        let mut all: Attributes = own
+        let ((parts, body), layer) = (request.into_parts(), &self.layer);
+        let own = (layer.attributes)(&parts).into_iter();
+        let mut attributes: Attributes = own
             .map(|(key, value)| (key, value.as_ref().to_vec()))
             .collect();
-        let own = all.len();
-        all.extend(standard_attributes(&parts));
-        let decision = limiter.decide(&entries(&all), own, 1);
+        let own = attributes.len();
+        attributes.extend(attributes::standard(&parts));
+        let decision = layer.limiter.decide(&entries(&attributes), own, 1);
         let mut headers = HeaderMap::new();
-        decision.headers(self.layer.families, |name, value| {
+        decision.headers(layer.families, |name, value| {
             insert(&mut headers, name, value)
         });
         if !decision.is_allowed() {
-            return Box::pin(ready(Ok(rejection(&decision, headers))));
+            let mut response = (layer.on_denied)(&decision, &parts);
+            headers.extend(response.headers_mut().drain());
+            *response.headers_mut() = headers;
+            return Box::pin(ready(Ok(response.map(Out::denied))));
         }
-        let late = decision.charges_response().then(|| (limiter.clone(), all));
+        let late = decision.charges_response().then(|| LateCharge {
+            limiter: layer.limiter.clone(),
+            attributes,
+            status: CLIENT_CLOSED,
+        });
+        let delay = decision.delay();
         let response = self.inner.call(Request::from_parts(parts, body));
         Box::pin(async move {
-            let mut response = response.await?;
-            if let Some((limiter, attributes)) = late {
-                limiter.charge_response(&attributes, response.status().as_u16());
+            if let Some(delay) = delay {
+                tokio::time::sleep(delay).await;
             }
+            let response = response.await;
+            if let Some(mut late) = late {
+                late.status = response.as_ref().map_or(500, |ok| ok.status().as_u16());
+            }
+            let mut response = response?;
             response.headers_mut().extend(headers);
-            Ok(response)
+            Ok(response.map(Out::allowed))
         })
     }
 }
 
-fn standard_attributes(parts: &Parts) -> [(&'static str, Vec<u8>); 4] {
-    let header = || Authority::try_from(parts.headers.get(HOST)?.as_bytes()).ok();
-    let authority = parts.uri.authority().cloned().or_else(header);
-    let host = authority
-        .as_ref()
-        .map_or("", Authority::host)
-        .trim_end_matches('.');
-    let forwarded = parts
-        .headers
-        .get_all("x-forwarded-for")
-        .iter()
-        .map(HeaderValue::as_bytes);
-    [
-        ("method", parts.method.as_str().into()),
-        ("path", decoded(parts.uri.path().as_bytes())),
-        ("host", host.to_ascii_lowercase().into()),
-        ("forwarded", Vec::from_iter(forwarded).join(&b',')),
-    ]
+/// Charges the rules with `charge: {after: response}` when it is dropped, however the request ends.
+struct LateCharge {
+    limiter: Limiter,
+    attributes: Attributes,
+    status: u16,
 }
 
-/// Decodes percent-escapes, so that respelling a path does not evade a rule. Delimiters stay
-/// encoded, because routers do not split on them.
-fn decoded(mut path: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(path.len());
-    while let [first, rest @ ..] = path {
-        let digit = |at: usize| char::from(*rest.get(at)?).to_digit(16);
-        let escaped = || u8::try_from(digit(0)? * 16 + digit(1)?).ok();
-        let byte = (*first == b'%').then(escaped).flatten();
-        match byte {
-            Some(b'/' | b'?' | b'#') => out.extend(path[..3].to_ascii_uppercase()),
-            byte => out.push(byte.unwrap_or(*first)),
-        }
-        path = if byte.is_some() { &rest[2..] } else { rest };
+impl Drop for LateCharge {
+    fn drop(&mut self) {
+        self.limiter.charge_response(&self.attributes, self.status);
     }
-    out
 }
 
-fn rejection<B: From<String>>(decision: &Decision<'_>, mut headers: HeaderMap) -> Response<B> {
-    let mut body = String::new();
-    if let Some(denial) = decision.denial() {
-        for (name, value) in &denial.headers {
-            insert(&mut headers, name, value.as_bytes());
-        }
-        if let Some(text) = &denial.body {
-            body.clone_from(text);
-            let content_type = denial.content_type.as_deref().unwrap_or("text/plain");
-            insert(&mut headers, "content-type", content_type.as_bytes());
-        }
+fn rejection(decision: &Decision<'_>, request: &Parts) -> Response<String> {
+    let (mut response, denial) = (Response::new(String::new()), decision.denial());
+    let headers = response.headers_mut();
+    for (name, value) in denial.iter().flat_map(|denial| &denial.headers) {
+        insert(headers, name, value.as_bytes());
     }
-    let mut response = Response::new(body.into());
+    let content_type = request.headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
+    if let Some(grpc) = content_type.filter(|kind| kind.starts_with(b"application/grpc")) {
+        insert(headers, "content-type", grpc);
+        insert(headers, "grpc-status", b"8");
+        insert(headers, "grpc-message", b"rate limit exceeded");
+        return response;
+    }
+    if let Some((denial, text)) = denial.and_then(|denial| Some((denial, denial.body.clone()?))) {
+        let content_type = denial.content_type.as_deref().unwrap_or("text/plain");
+        insert(headers, "content-type", content_type.as_bytes());
+        *response.body_mut() = text;
+    }
     *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
-    *response.headers_mut() = headers;
     response
 }
 

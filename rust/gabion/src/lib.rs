@@ -27,40 +27,65 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! The `tower` feature, on by default, adds `RateLimitLayer`. The `kubernetes` feature adds peer
-//! discovery through the API server. The modules are for writing adapters; start at [`pipeline`].
+//! | Feature | Default | Adds |
+//! |---|---|---|
+//! | `tower` | On | `RateLimitLayer` and `AdminService` |
+//! | `axum`, `tonic`, `tower-http` | On | Their response bodies; axum's full path and peer address |
+//! | `tonic-server` | Off | tonic's peer address |
+//! | `dns` | On | A DNS client that follows TTLs, in place of the system's resolver |
+//! | `kubernetes` | Off | `KubernetesPeers` |
 
 #![forbid(unsafe_code)]
 
-pub mod admin;
-pub mod cluster;
-pub mod control;
-pub mod explain;
-pub mod files;
-pub mod instance;
 #[cfg(feature = "tower")]
 mod layer;
 mod limiter;
+
+#[doc(inline)]
+pub use cluster::{Cluster, Peers};
+pub use gabion_admit::headers::Families;
+#[cfg(feature = "kubernetes")]
+pub use gabion_discovery::KubernetesPeers;
+pub use gabion_discovery::PeerAddress;
+pub use gabion_driver::ClusterId;
+pub use gabion_pipeline::stats::RuleCounts;
+pub use gabion_rule::Denial;
+pub use gabion_wire::KeyRing;
+#[cfg(feature = "tower")]
+pub use layer::{peer_ip, AdminService, RateLimit, RateLimitLayer, ResponseBody};
+pub use limiter::{Builder, Decision, Limiter};
+#[doc(inline)]
+pub use runtime::Error;
+
+// What follows is for adapters: the nginx module and gabiond. Start at `runtime` and `pipeline`.
+#[doc(hidden)]
+pub mod admin;
+#[doc(hidden)]
+pub mod cluster;
+#[doc(hidden)]
+pub mod control;
+#[doc(hidden)]
+pub mod explain;
+#[doc(hidden)]
+pub mod files;
+#[doc(hidden)]
+pub mod instance;
+#[doc(hidden)]
 pub mod metrics;
+#[doc(hidden)]
+pub mod runtime;
+#[doc(hidden)]
 pub mod sampling;
+#[doc(hidden)]
 pub mod settings;
+#[doc(hidden)]
 pub mod specs;
+#[doc(hidden)]
 pub mod status;
 
-pub use cluster::Cluster;
-pub use gabion_admit::headers::Families;
-pub use gabion_driver::ClusterId;
-#[cfg(feature = "tower")]
-pub use layer::{RateLimit, RateLimitLayer};
-pub use limiter::{Builder, Decision, Error, Limiter};
-
-pub use gabion_admit as admit;
-pub use gabion_discovery as discovery;
-pub use gabion_driver as driver;
-pub use gabion_node as node;
-pub use gabion_pipeline as pipeline;
-pub use gabion_pipeline::stats;
-pub use gabion_pump as pump;
-pub use gabion_rule as rule;
-pub use gabion_table as table;
-pub use gabion_wire as wire;
+#[doc(hidden)]
+pub use {
+    gabion_admit as admit, gabion_discovery as discovery, gabion_driver as driver,
+    gabion_node as node, gabion_pipeline as pipeline, gabion_pipeline::stats, gabion_pump as pump,
+    gabion_rule as rule, gabion_table as table, gabion_wire as wire,
+};

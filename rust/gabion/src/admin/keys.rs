@@ -65,7 +65,8 @@ pub(super) fn keys(instance: &impl Instance, request: &Request) -> Result<Respon
     let named = query.one("rule")?.is_some();
     let Some((samples, sketches)) = instance.samples().and_then(|s| Some((s, s.keys.as_ref()?)))
     else {
-        let error = "keys are not sampled on this member: observe.keys is false";
+        let error = "keys are not sampled on this member: observe.keys is false, or \
+                     Builder::sample_keys was not called";
         return Err(Response::error(404, error));
     };
     let (now_ns, mono_ns) = (instance.now_ns(), gabion_driver::monotonic_ns());

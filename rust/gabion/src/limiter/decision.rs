@@ -3,10 +3,10 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use gabion_admit::headers::{headers, Families, RuleText, Shown};
-use gabion_rule::{Counted, Denial, Rule};
+use gabion_admit::headers::{headers, Families, Shown};
+use gabion_rule::{Counted, Denial, Mode};
 
-use super::Inner;
+use super::policy::{Label, Labels, Policy};
 use crate::pipeline::{Finding, Summary};
 
 /// The result of a check. Its figures describe the enforced rule that denied the request, or else
@@ -15,31 +15,41 @@ use crate::pipeline::{Finding, Summary};
 #[must_use = "a check limits nothing unless its result is used"]
 pub struct Decision<'l> {
     denied: bool,
-    enforced: Option<(&'l Rule, &'l RuleText, Shown)>,
-    would_deny: Option<&'l str>,
+    enforced: Option<(&'l Label, Shown)>,
+    would_deny: Option<&'l Label>,
     charges_response: bool,
+    delay_ns: u64,
 }
 
 impl<'l> Decision<'l> {
-    pub(super) fn new(limiter: &'l Inner, summary: &Summary<'_>) -> Self {
-        let describe = |finding: Finding<'_>| {
-            let at = usize::from(finding.check.rule);
-            (
-                &limiter.rules.rules()[at],
-                &limiter.texts[at],
-                finding.shown(),
-            )
-        };
+    #[inline(always)]
+    pub(super) fn new(policy: &Policy, labels: &'l Labels, summary: &Summary<'_>) -> Self {
+        let label = |found: Finding<'_>| &labels.0[policy.labels[usize::from(found.check.rule)]];
         Decision {
             denied: summary.denied,
-            enforced: summary.enforced.map(describe),
-            would_deny: summary.would_deny.map(|finding| &*describe(finding).0.name),
-            charges_response: !summary.denied
-                && summary.findings().any(|f| f.check.counted == Counted::Read),
+            enforced: summary.enforced.map(|found| (label(found), found.shown())),
+            would_deny: summary.would_deny.map(label),
+            charges_response: false,
+            delay_ns: 0,
         }
     }
 
+    /// Adds what the rules' `charge` and `delay` ask of an allowed request.
+    #[inline]
+    pub(super) fn with_options(mut self, policy: &Policy, summary: &Summary<'_>) -> Self {
+        for found in summary.findings().filter(|_| !summary.denied) {
+            let (rule, rules) = (found.check.rule, &policy.ruleset.rules);
+            self.charges_response |= found.check.counted == Counted::Read;
+            if let (Some(after), Mode::Enforce) = (rules.extensions(rule).delay, found.check.mode) {
+                let delay_ns = found.delay_ns(&policy.plans[usize::from(rule)], after);
+                self.delay_ns = self.delay_ns.max(delay_ns);
+            }
+        }
+        self
+    }
+
     /// Whether the request may proceed.
+    #[inline]
     pub fn is_allowed(&self) -> bool {
         !self.denied
     }
@@ -51,25 +61,30 @@ impl<'l> Decision<'l> {
 
     /// The window's limit, or the token bucket's burst.
     pub fn limit(&self) -> Option<u32> {
-        Some(self.enforced?.2.reading.limit)
+        Some(self.enforced?.1.reading.limit)
     }
 
     /// The hits left after this request.
     pub fn remaining(&self) -> Option<u32> {
-        Some(self.enforced?.2.remaining())
+        Some(self.enforced?.1.remaining())
     }
 
     /// How long a denied request must wait.
     pub fn retry_after(&self) -> Option<Duration> {
-        self.enforced?.2.denied_for_ns.map(Duration::from_nanos)
+        self.enforced?.1.denied_for_ns.map(Duration::from_nanos)
     }
 
     /// The name of a dry-run rule that would have denied the request.
     pub fn would_deny(&self) -> Option<&'l str> {
-        self.would_deny
+        Some(&self.would_deny?.name)
     }
 
-    /// Whether a rule expects a call of [`super::Limiter::charge_response`].
+    /// How long an allowed request should wait before it is served, for a rule with `delay`.
+    pub fn delay(&self) -> Option<Duration> {
+        (self.delay_ns > 0).then(|| Duration::from_nanos(self.delay_ns))
+    }
+
+    /// Whether a rule expects a call of [`crate::Limiter::charge_response`].
     pub fn charges_response(&self) -> bool {
         self.charges_response
     }
@@ -81,7 +96,7 @@ impl<'l> Decision<'l> {
 
     /// Calls `add` with the name and value of each rate-limit header in `families`.
     pub fn headers(&self, families: Families, mut add: impl FnMut(&'static str, &[u8])) {
-        if let Some((_, text, shown)) = &self.enforced {
+        if let Some((Label { text, .. }, shown)) = &self.enforced {
             let Ok(()) = headers::<Infallible>(families, text, shown, &mut |name, value| {
                 add(name, value);
                 Ok(())

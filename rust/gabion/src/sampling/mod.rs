@@ -6,6 +6,11 @@ mod latency;
 mod sampler;
 pub mod text;
 
+use gabion_table::RawMem;
+
+use crate::pipeline::{Entry, Finding, Rules};
+use crate::stats::Said;
+
 pub use keys::{KeySample, KeySketches, KeyUse, TopKeys, HALF_LIFE_S, KEYS_PER_RULE, KEY_RULES};
 pub use latency::{Latency, BOUNDS_NS};
 pub use sampler::is_due;
@@ -24,4 +29,33 @@ pub struct Samples {
     pub latency: Latency,
     /// The busiest keys, if they are tracked.
     pub keys: Option<KeySketches>,
+}
+
+impl Samples {
+    /// Samples in the memory of this process. They include the busiest keys if `keys` is set.
+    pub fn private(every: u32, values_shown: bool, keys: bool) -> Self {
+        let memory = keys.then(|| RawMem::private(KeySketches::BYTES));
+        Self {
+            every,
+            formatter: text::Formatter::new(values_shown),
+            latency: Latency::default(),
+            keys: memory.and_then(Result::ok).map(KeySketches::new),
+        }
+    }
+
+    /// Records the key of a sampled finding, which is made of `entries`.
+    pub(crate) fn record_key(&self, rules: &impl Rules, found: Finding<'_>, entries: &[Entry<'_>]) {
+        let Some(keys) = &self.keys else { return };
+        let sample = KeySample {
+            identity: &rules.table().identities()[usize::from(found.check.rule)],
+            key: found.check.key,
+            generation: rules.generation(found.check.rule),
+            hits: found.check.hits,
+            limit: found.charge.verdict.reading.limit,
+            over: found.said() != Said::Allowed,
+            weight: self.every,
+        };
+        let text = || self.formatter.entries(entries.iter().copied()).0;
+        keys.record(&sample, gabion_driver::monotonic_ns(), text);
+    }
 }

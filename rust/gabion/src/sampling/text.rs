@@ -116,11 +116,20 @@ fn put(text: &mut Text, part: &str) -> bool {
     text.try_push_str(part).is_ok()
 }
 
-/// Text as it is; control characters and what is not UTF-8 as `\x1f`.
+/// Whether `c` is a control character, or can break or reorder the line that shows it.
+pub fn is_unprintable(c: char) -> bool {
+    let is_bidi = matches!(
+        c,
+        '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2066}'..='\u{2069}'
+    );
+    c.is_control() || is_bidi || ('\u{2028}'..='\u{202e}').contains(&c)
+}
+
+/// Appends text. Unprintable characters and invalid UTF-8 are written as `\x1f`.
 fn bytes(text: &mut Text, of: &[u8]) -> bool {
     of.utf8_chunks().all(|chunk| {
         let valid = chunk.valid().chars().all(|c| {
-            if c.is_control() {
+            if is_unprintable(c) {
                 let mut code = [0; 4];
                 escaped(text, c.encode_utf8(&mut code).as_bytes())
             } else {
@@ -149,6 +158,11 @@ mod tests {
             .0;
         assert_eq!(&*text, r"p=/a b,k=a\x0ab\xc2\x85\xff\xz");
         assert_eq!(unescape(plain.value(odd).as_bytes()), odd);
+        let reordering = "a\u{202e}b\u{2066}";
+        assert_eq!(
+            &*plain.value(reordering.as_bytes()),
+            r"a\xe2\x80\xaeb\xe2\x81\xa6"
+        );
         let long = plain.value("ü".repeat(500).as_bytes());
         assert!(long.ends_with("ü...") && long.len() > TEXT_BYTES - 4);
         assert_eq!(&*name::<8>("abcdefghij"), "abcde...");

@@ -1,0 +1,82 @@
+//! A limiter's admin API as a `tower` service.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use tower_service::Service;
+
+use super::BoxFuture;
+use crate::admin::{Access, Exposure, Request};
+use crate::files::{self, AdminToken};
+use crate::{runtime, Error, Limiter};
+
+/// Serves the admin API that gabiond has: probes, metrics, status, `explain`, resets, flags and
+/// reloads. Anyone who reaches it can read. Writes need [`AdminService::token_file`] or
+/// [`AdminService::loopback`].
+///
+/// ```
+/// let limiter = gabion::Limiter::per_key("100r/m")?;
+/// let admin: axum::Router = axum::Router::new().nest_service("/admin", limiter.admin());
+/// # Ok::<(), gabion::Error>(())
+/// ```
+#[derive(Clone, Debug)]
+pub struct AdminService {
+    limiter: Limiter,
+    exposure: Exposure,
+    token: Option<Arc<AdminToken>>,
+}
+
+impl Limiter {
+    /// The admin API of this limiter.
+    pub fn admin(&self) -> AdminService {
+        AdminService {
+            limiter: self.clone(),
+            exposure: Exposure::Network,
+            token: None,
+        }
+    }
+}
+
+impl AdminService {
+    /// Requires writes to send the first line of this file as a bearer token.
+    ///
+    /// # Errors
+    /// The file cannot be read, or holds no valid token.
+    pub fn token_file(self, path: impl AsRef<std::path::Path>) -> Result<Self, Error> {
+        let token = files::named(path.as_ref(), files::admin_token).map_err(Error::Token)?;
+        let token = Some(Arc::new(token));
+        Ok(Self { token, ..self })
+    }
+
+    /// Declares that the service listens on loopback only, so that writes need no token.
+    #[must_use]
+    pub fn loopback(self) -> Self {
+        let exposure = Exposure::Loopback;
+        Self { exposure, ..self }
+    }
+}
+
+impl<B> Service<http::Request<B>> for AdminService {
+    type Response = http::Response<String>;
+    type Error = Infallible;
+    type Future = BoxFuture<Self::Response, Infallible>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<B>) -> Self::Future {
+        let request = Request::from_http(&request.into_parts().0);
+        let access = Access {
+            exposure: self.exposure,
+            token: self.token.as_deref(),
+            setting: "AdminService::token_file",
+        };
+        let (refusal, inner) = (access.refusal(&request), Arc::clone(&self.limiter.0));
+        Box::pin(async move {
+            inner.flush();
+            Ok(runtime::serve(inner, request, refusal).await)
+        })
+    }
+}

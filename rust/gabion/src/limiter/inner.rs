@@ -1,0 +1,205 @@
+//! The state that the clones of a limiter share: its runtime, as an adapter of it.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+use gabion_rule::Rule;
+use serde_json::Value;
+
+use super::decision::Decision;
+use super::lanes::Lanes;
+use super::policy::{Labels, Policy};
+use super::request::{Attributes, Reporter, Request};
+use super::settings::{Settings, Source};
+use crate::admin::{Descriptor, Response};
+use crate::instance::Instance;
+use crate::metrics::Scrape;
+use crate::pipeline::Entry;
+use crate::runtime::{blocking, lock, Adapter, Error, Options, Runtime};
+use crate::sampling::{is_due, Samples};
+use crate::stats::Cause;
+
+/// The most rules, and the most peers, that get metric series of their own.
+const SERIES_MAX: usize = 512;
+
+pub(crate) struct Inner {
+    pub(super) runtime: Runtime<Policy>,
+    lanes: Lanes,
+    reporter: Reporter,
+    /// With the file of the active policy. Locked for the whole of a reload.
+    settings: Mutex<(Settings, Option<PathBuf>)>,
+    /// The policy that [`Instance`] describes, which lends it out for the life of the limiter.
+    pub(super) lent: OnceLock<Arc<Policy>>,
+}
+
+fn remedy(cause: Cause) -> Option<&'static str> {
+    let is_full = matches!(cause, Cause::TableFull | Cause::Doorkeeper);
+    is_full.then_some("raise the rule's cardinality if it has one, or Builder::memory")
+}
+
+impl Inner {
+    pub(super) fn start(
+        mut settings: Settings,
+        source: Source,
+        mut options: Options,
+        samples: Samples,
+    ) -> Result<Self, Error> {
+        let (rules, setup) = settings.read(&source)?;
+        let labels = Labels::default();
+        options.remedy = Some(remedy);
+        let policy = |resources| Policy::new(rules, &labels, resources, None);
+        let inner = Inner {
+            runtime: Runtime::start(options, setup, policy)?,
+            lanes: Lanes::closed(),
+            reporter: Reporter {
+                labels,
+                samples,
+                unmatched_logged: false.into(),
+            },
+            settings: Mutex::new((settings, source.path)),
+            lent: OnceLock::new(),
+        };
+        inner.set_lanes(true);
+        Ok(inner)
+    }
+
+    /// Charges one hit for a request with one attribute.
+    pub(super) fn decide_one(&self, entry: Entry<'_>) -> Decision<'_> {
+        let (engine, is_sampled) = (self.runtime.engine(), self.is_sampled());
+        if !is_sampled {
+            if let Some(decision) = self.lanes.decide(engine, &self.reporter.labels, entry) {
+                return decision;
+            }
+        }
+        self.run(&[Attributes::of(&[entry])], 1, is_sampled)
+    }
+
+    /// Without [`Attributes::own`], it charges for a response and counts no request.
+    pub(super) fn decide(&self, descriptors: &[Attributes<'_>], hits: u64) -> Decision<'_> {
+        self.run(descriptors, hits, self.is_sampled())
+    }
+
+    #[inline]
+    fn is_sampled(&self) -> bool {
+        let samples = &self.reporter.samples;
+        samples.keys.is_some() && is_due(samples.every)
+    }
+
+    #[inline(never)]
+    fn run(&self, descriptors: &[Attributes<'_>], hits: u64, is_sampled: bool) -> Decision<'_> {
+        let (engine, started) = (self.runtime.engine(), is_sampled.then(Instant::now));
+        let decision = engine.decide(|policy, weight| {
+            let request = Request {
+                policy,
+                descriptors,
+                hits,
+                is_sampled,
+            };
+            request.decide(engine, &self.reporter, weight)
+        });
+        if descriptors.iter().all(|each| each.own.is_some()) {
+            let tally = &engine.warnings.tally;
+            tally.requests(!decision.is_allowed()).add(1);
+        }
+        if let Some(started) = started {
+            self.reporter.samples.latency.record(started.elapsed());
+        }
+        decision
+    }
+
+    /// Makes the shared statistics current.
+    pub(crate) fn flush(&self) {
+        self.lanes.flush(&self.runtime.engine().warnings.tally);
+    }
+
+    fn set_lanes(&self, open: bool) {
+        let engine = self.runtime.engine();
+        let policy = open.then(|| engine.policy());
+        self.lanes.set(policy.as_ref(), &engine.warnings.tally);
+    }
+
+    /// Logs and counts the result, and returns its description.
+    pub(super) fn reload(&self, source: Result<Source, Error>) -> Result<String, Error> {
+        let (settings, path) = &mut *lock(&self.settings);
+        let applied = source.and_then(|source| {
+            let (rules, setup) = settings.read(&source)?;
+            self.set_lanes(false);
+            let applied = self.runtime.reload(setup, |resources, before| {
+                Policy::new(rules, &self.reporter.labels, resources, Some(before))
+            });
+            self.set_lanes(true);
+            applied.inspect(|_| *path = source.path)
+        });
+        let refusal = applied.as_ref().err().map(ToString::to_string);
+        if let Some(error) = &refusal {
+            let (event, error) = ("reload_refused", error.replace('\n', "; "));
+            tracing::error!(event, "the new configuration was refused: {error}");
+        }
+        self.runtime.record_reload(refusal);
+        let applied = applied?;
+        tracing::info!(event = "reloaded", "{applied}");
+        for change in &applied.changes {
+            tracing::info!(event = "rule_changed", "reload: {change}");
+        }
+        Ok(applied.to_string())
+    }
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        if self.runtime.has_state_file() {
+            self.runtime.shutdown(Duration::from_secs(1));
+        }
+    }
+}
+
+impl Adapter for Inner {
+    type Policy = Policy;
+    const NAME: &'static str = "gabion";
+
+    fn runtime(&self) -> &Runtime<Policy> {
+        &self.runtime
+    }
+
+    fn samples(&self) -> Option<&Samples> {
+        Some(&self.reporter.samples).filter(|samples| samples.keys.is_some())
+    }
+
+    fn scrape(self: &Arc<Self>, view: &impl Instance) -> Scrape {
+        Scrape::of(view, SERIES_MAX, SERIES_MAX)
+    }
+
+    fn explain(
+        &self,
+        domain: &str,
+        descriptors: &[Descriptor],
+        hits: u32,
+        bound: &dyn Fn(usize, &Rule) -> Value,
+    ) -> Value {
+        let entries = descriptors
+            .iter()
+            .map(|d| d.iter().map(|(k, v)| (&**k, &**v)));
+        let entries: Vec<Vec<Entry<'_>>> = entries.map(Vec::from_iter).collect();
+        let engine = self.runtime.engine();
+        let request = Request {
+            policy: &engine.policy(),
+            descriptors: &Vec::from_iter(entries.iter().map(|each| Attributes::of(each))),
+            hits: hits.into(),
+            is_sampled: false,
+        };
+        let context = (engine.clock.now_ns(), &self.reporter.labels);
+        request.explain(domain.as_bytes(), context, bound)
+    }
+
+    async fn reload(self: &Arc<Self>) -> Result<String, Response> {
+        let inner = Arc::clone(self);
+        let reload = move || {
+            let path = lock(&inner.settings).1.clone();
+            let path = path.ok_or("the policy is not from a file; call Limiter::reload")?;
+            Inner::reload(&inner, Source::file(&path)).map_err(|error| error.to_string())
+        };
+        let refused = |error: String| Response::error(409, error);
+        blocking(reload).await?.map_err(refused)
+    }
+}

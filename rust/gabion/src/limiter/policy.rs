@@ -1,0 +1,127 @@
+//! One configuration of a limiter, and the rule labels that outlive it.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use gabion_admit::headers::RuleText;
+use gabion_admit::Plan;
+use gabion_rule::policy::FlagSpec;
+use gabion_rule::{Denial, Rule, RuleTable};
+
+use crate::runtime::{self, Gate, Resources, Ruleset};
+use crate::stats::{RuleCounts, RuleStats};
+
+/// A policy as it was read.
+pub(super) struct Rules {
+    pub(super) table: Arc<RuleTable>,
+    pub(super) flags: Vec<FlagSpec>,
+    pub(super) domain: String,
+    pub(super) plans: Vec<Plan>,
+}
+
+/// The active configuration. All lists are in the order of the rules.
+pub(crate) struct Policy {
+    pub(super) ruleset: Ruleset,
+    pub(super) domain: String,
+    pub(super) plans: Vec<Plan>,
+    pub(super) states: Vec<Arc<RuleState>>,
+    /// Indices into [`Labels`].
+    pub(super) labels: Vec<usize>,
+}
+
+/// What a rule keeps over reloads.
+#[derive(Default)]
+pub(super) struct RuleState {
+    pub(super) stats: RuleStats,
+    pub(super) denials: Gate,
+}
+
+impl Policy {
+    pub(super) fn new(
+        rules: Rules,
+        labels: &Labels,
+        resources: Resources,
+        before: Option<&Policy>,
+    ) -> Self {
+        let ruleset = Ruleset::new(rules.table, rules.flags, resources);
+        Self {
+            domain: rules.domain,
+            plans: rules.plans,
+            states: ruleset.inherit(before.map(|before| (&before.ruleset, &*before.states))),
+            labels: labels.intern(ruleset.rules.rules()),
+            ruleset,
+        }
+    }
+}
+
+impl runtime::Policy for Policy {
+    fn ruleset(&self) -> &Ruleset {
+        &self.ruleset
+    }
+
+    fn counts(&self, rule: usize) -> RuleCounts {
+        let counts = self.states.get(rule).map(|state| state.stats.counts());
+        counts.unwrap_or_default()
+    }
+
+    fn moved_to(&self, resources: Resources) -> Self {
+        let Ruleset { rules, flags, .. } = &self.ruleset;
+        Self {
+            ruleset: Ruleset::new(Arc::clone(rules), flags.clone(), resources),
+            domain: self.domain.clone(),
+            plans: self.plans.clone(),
+            states: self.states.clone(),
+            labels: self.labels.clone(),
+        }
+    }
+}
+
+/// The parts of a rule that a [`crate::Decision`] borrows.
+#[derive(PartialEq)]
+pub(super) struct Label {
+    pub(super) name: String,
+    pub(super) text: RuleText,
+    pub(super) denial: Option<Denial>,
+}
+
+/// Every distinct label that a limiter has had. They stay until the limiter is dropped, because a
+/// decision may be held across a reload.
+#[derive(Default)]
+pub(super) struct Labels(pub(super) boxcar::Vec<Label>);
+
+impl Labels {
+    fn intern(&self, rules: &[Rule]) -> Vec<usize> {
+        let mut by_name = HashMap::<&str, Vec<usize>>::new();
+        for (at, label) in &self.0 {
+            by_name.entry(&label.name).or_default().push(at);
+        }
+        let intern = |rule: &Rule| {
+            let label = Label {
+                name: rule.name.clone(),
+                text: RuleText::new(rule),
+                denial: rule.denial.clone(),
+            };
+            let mut known = by_name.get(&*rule.name).into_iter().flatten().copied();
+            let known = known.find(|at| self.0[*at] == label);
+            known.unwrap_or_else(|| self.0.push(label))
+        };
+        rules.iter().map(intern).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use gabion_rule::policy::parse_limits;
+
+    use super::*;
+
+    #[test]
+    fn only_a_changed_label_takes_more_memory() {
+        let labels = Labels::default();
+        for (rule, index) in [("1r/s", 0), ("2r/s", 0), ("1r/m", 1), ("9r/s", 0)] {
+            let rule = format!("{{name: a, domain: d, descriptors: [{{key: k}}], rate: {rule}}}");
+            let policy = parse_limits("test", &format!("limits: [{rule}]")).expect("a policy");
+            assert_eq!(labels.intern(&policy.rules), [index]);
+        }
+    }
+}

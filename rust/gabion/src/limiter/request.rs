@@ -1,0 +1,226 @@
+//! Runs a list of descriptors through the pipeline, and reports the result.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use gabion_admit::headers::Families;
+use gabion_driver::HitWeight;
+use gabion_rule::{Dropped, Key, Matching, Rule, RuleIdx, Scan};
+use gabion_table::RawMem;
+use serde_json::Value;
+
+use super::decision::Decision;
+use super::policy::{Labels, Policy};
+use crate::explain::Explanation;
+use crate::pipeline::{Batch, Check, Descriptor, Entry, Finding, Matched, Rules as _, Store};
+use crate::runtime::{Counters, Denial, Engine, OwnWords, Take};
+use crate::sampling::Samples;
+use crate::stats::{Cause, Counter, Said};
+
+/// The most lines per second that a rule with `log` writes.
+const DENIALS_PER_SECOND: u16 = 10;
+
+/// One descriptor of a request.
+#[derive(Clone, Copy)]
+pub(super) struct Attributes<'r> {
+    /// What `match: request` rules see.
+    pub(super) all: &'r [Entry<'r>],
+    /// What other rules see; they are not evaluated after the response.
+    pub(super) own: Option<&'r [Entry<'r>]>,
+}
+
+impl<'r> Attributes<'r> {
+    pub(super) fn of(all: &'r [Entry<'r>]) -> Self {
+        let own = Some(all);
+        Self { all, own }
+    }
+}
+
+/// What a limiter needs to describe its decisions. It outlives reloads.
+pub(super) struct Reporter {
+    pub(super) labels: Labels,
+    pub(super) samples: Samples,
+    pub(super) unmatched_logged: AtomicBool,
+}
+
+/// One request under one policy.
+pub(super) struct Request<'r> {
+    pub(super) policy: &'r Policy,
+    pub(super) descriptors: &'r [Attributes<'r>],
+    pub(super) hits: u64,
+    /// Whether its keys are recorded for the admin API.
+    pub(super) is_sampled: bool,
+}
+
+impl Request<'_> {
+    // Inline, so that the nginx module does not share table code with this size-optimised crate.
+    #[inline]
+    pub(super) fn decide<'l>(
+        &self,
+        engine: &Engine<Policy>,
+        reporter: &'l Reporter,
+        weight: &mut HitWeight,
+    ) -> Decision<'l> {
+        let (policy, warnings, mut batch) = (self.policy, &engine.warnings, Batch::default());
+        let stats = |rule: RuleIdx| &policy.states[usize::from(rule)].stats;
+        let skipped = |at: usize, rule, why| {
+            let is_request = |_: &_| self.descriptors[at].own.is_some();
+            if let Some(counter) = Counter::of_skipped(why).filter(is_request) {
+                stats(rule).add(counter, 1);
+            }
+        };
+        let domain = (policy.domain.as_bytes(), Scan::Indexed);
+        self.select(&mut batch, domain, skipped, |own, matched| {
+            if let Some(peer) = matched.untrusted_peer {
+                warnings.untrusted_peer(peer);
+            }
+            if matched.too_many_entries {
+                warnings.fail_open(Cause::TooManyEntries, 1);
+            } else if !matched.any {
+                warnings.tally.unmatched.add(1);
+                reporter.unmatched(own);
+            }
+        });
+        let now_ns = engine.clock.now_ns();
+        let summary = batch.decide(self, now_ns, |finding, denied| {
+            let add = |counter, n| stats(finding.check.rule).add(counter, n);
+            count(engine, finding, denied, weight, add);
+            if self.is_sampled || finding.said() != Said::Allowed {
+                self.show(finding, &reporter.samples, now_ns);
+            }
+        });
+        if let Some(counters) = &policy.ruleset.counters {
+            warnings.report_evictions(counters);
+        }
+        Decision::new(policy, &reporter.labels, &summary).with_options(policy, &summary)
+    }
+
+    /// How the request would be decided in `domain`. Charges and counts nothing.
+    pub(super) fn explain(
+        &self,
+        domain: &[u8],
+        (now_ns, labels): (u64, &Labels),
+        bound: &dyn Fn(usize, &Rule) -> Value,
+    ) -> Value {
+        let (mut batch, mut skipped) = (Batch::default(), HashMap::new());
+        let skip = |at, rule, why| _ = skipped.entry((at, rule)).or_insert(why);
+        self.select(&mut batch, (domain, Scan::All), skip, |_, _| {});
+        let summary = &batch.preview(self, now_ns);
+        let explanation = Explanation {
+            rules: self.policy.ruleset.table(),
+            domain,
+            skipped: &skipped,
+            summary,
+            bound,
+        };
+        let mut headers = Vec::new();
+        Decision::new(self.policy, labels, summary).headers(Families::ALL, |name, value| {
+            headers.push((name, value.to_vec()));
+        });
+        let headers = headers
+            .iter()
+            .map(|(name, value)| (name.as_bytes(), &**value));
+        let descriptors = self.descriptors.iter().enumerate();
+        let each = descriptors.map(|(at, d)| explanation.descriptor(at, d.all, "not selected"));
+        explanation.json(each, summary.denied, headers)
+    }
+
+    #[inline]
+    fn select(
+        &self,
+        batch: &mut Batch,
+        (domain, scan): (&[u8], Scan),
+        skipped: impl FnMut(usize, RuleIdx, Dropped),
+        mut matched: impl FnMut(&[Entry<'_>], Matched),
+    ) {
+        batch.select(&self.policy.ruleset, skipped, |selector| {
+            (selector.scan, selector.cost.hits) = (scan, self.hits);
+            for (at, &Attributes { all, own }) in self.descriptors.iter().enumerate() {
+                selector.cost.descriptor = at;
+                let found = selector.request(domain, own.map(Descriptor), Descriptor(all));
+                own.inspect(|own| matched(own, found));
+            }
+        });
+    }
+
+    /// The attributes that the rule of `check` was matched against.
+    fn descriptor(&self, check: &Check) -> Option<Descriptor<'_>> {
+        let attributes = self.descriptors.get(check.descriptor)?;
+        match self.policy.ruleset.rules.rule(check.rule)?.matching {
+            Matching::Request => Some(Descriptor(attributes.all)),
+            _ => attributes.own.map(Descriptor),
+        }
+    }
+
+    /// Records a sampled key, and logs a denial by a rule that has `log`.
+    #[inline(never)]
+    fn show(&self, finding: Finding<'_>, samples: &Samples, now_ns: u64) -> Option<()> {
+        let (check, verdict, said) = (finding.check, finding.charge.verdict, finding.said());
+        let (ruleset, index) = (&self.policy.ruleset, usize::from(check.rule));
+        let (table, descriptor) = (ruleset.table(), self.descriptor(check)?);
+        let rule = table.rule(check.rule)?;
+        descriptor.with_key(table, check.rule, |key| {
+            if self.is_sampled {
+                samples.record_key(ruleset, finding, key);
+            }
+            let line = rule.log.as_ref().filter(|_| said != Said::Allowed)?;
+            let gate = &self.policy.states[index].denials;
+            let suppressed = gate.pass(now_ns, DENIALS_PER_SECOND)?;
+            let values = |take: &mut Take<'_>| descriptor.log_values(table, check.rule, take);
+            let (wait_ns, enforced) = (verdict.retry_after_ns, said == Said::Denied);
+            let denial = Denial::new(
+                (&rule.name, &rule.domain, key),
+                (check.hits, verdict.reading, wait_ns, enforced),
+                OwnWords::new(Some(line), &values),
+                &samples.formatter,
+            );
+            denial.log(suppressed);
+            Some(())
+        })
+    }
+}
+
+/// Adds a finding to its rule's statistics through `add`, to the warnings, and to `weight`.
+#[inline(always)]
+pub(super) fn count(
+    engine: &Engine<Policy>,
+    finding: Finding<'_>,
+    denied: bool,
+    weight: &mut HitWeight,
+    add: impl Fn(Counter, u64),
+) {
+    finding.count(denied, add);
+    if let Some(why) = finding.charge.fail_open {
+        engine.warnings.fail_open(why.into(), 1);
+    }
+    if engine.waker().is_some() {
+        let reading = &finding.charge.verdict.reading;
+        weight.include(finding.recorded_hits(denied), reading);
+    }
+}
+
+impl Store for Request<'_> {
+    type Mem = RawMem;
+
+    fn counters(&self, _zone: u16) -> Option<&Counters> {
+        self.policy.ruleset.counters.as_deref()
+    }
+
+    fn legacy_key(&self, check: &Check) -> Option<Key> {
+        self.descriptor(check)?
+            .legacy_key(&self.policy.ruleset, check.rule)
+    }
+}
+
+impl Reporter {
+    /// Logs the first check that meets no rule, since a misspelt attribute switches limits off.
+    fn unmatched(&self, attributes: &[Entry<'_>]) {
+        if !self.unmatched_logged.load(Ordering::Relaxed) {
+            self.unmatched_logged.store(true, Ordering::Relaxed);
+            let keys = Vec::from_iter(attributes.iter().map(|(key, _)| *key)).join(&b',');
+            let keys = self.samples.formatter.value(&keys);
+            let (event, keys) = ("unmatched", keys.as_str());
+            tracing::warn!(event, keys, "a check matched no rule and was allowed");
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Reads a policy, and turns it into a runtime's [`Setup`].
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use gabion_driver::size_tunables;
+use gabion_node::Tunables;
+use gabion_rule::policy::parse_file;
+use gabion_rule::{Rule, RuleTable};
+
+use super::policy::Rules;
+use crate::cluster::Cluster;
+use crate::files;
+use crate::runtime::{Error, Setup};
+use crate::specs::TableSpecs;
+
+/// The text of a policy.
+pub(super) struct Source {
+    /// Empty for a generated policy, whose positions mean nothing to the caller.
+    pub(super) name: String,
+    pub(super) text: String,
+    pub(super) path: Option<PathBuf>,
+}
+
+impl Source {
+    pub(super) fn text(text: String) -> Self {
+        let (name, path) = ("policy".into(), None);
+        Source { name, text, path }
+    }
+
+    pub(super) fn file(path: &Path) -> Result<Self, Error> {
+        let read = |name: &str| files::text(name, gabion_rule::limits::MAX_DOCUMENT_BYTES as u64);
+        let text = files::named(path, read).map_err(Error::Policy)?;
+        let (name, path) = (path.display().to_string(), Some(path.into()));
+        Ok(Source { name, text, path })
+    }
+}
+
+/// The settings that apply to every policy of a limiter.
+pub(super) struct Settings {
+    pub(super) domain: Option<String>,
+    pub(super) memory: usize,
+    pub(super) ordinal: Option<u32>,
+    /// Its peers are taken by the first setup.
+    pub(super) cluster: Option<Cluster>,
+}
+
+fn invalid(errors: impl IntoIterator<Item: Display>) -> Error {
+    let lines = errors.into_iter().map(|error| error.to_string());
+    Error::Policy(Vec::from_iter(lines).join("\n"))
+}
+
+impl Settings {
+    pub(super) fn read(&mut self, source: &Source) -> Result<(Rules, Setup), Error> {
+        let mut policy = match parse_file(&source.name, &source.text) {
+            Err(all) if source.name.is_empty() => Err(invalid(all.iter().map(|e| &e.message))),
+            parsed => parsed.map_err(invalid),
+        }?;
+        for notice in &policy.notices {
+            tracing::warn!(event = "config_warning", "{notice}");
+        }
+        for Rule { name, pace, .. } in &mut policy.rules {
+            if pace.members().is_some() && self.ordinal.is_none() {
+                let problem = format!("rule {name} has pace: strict; set Builder::ordinal");
+                return Err(Error::Policy(problem));
+            }
+            *pace = pace.at(self.ordinal);
+        }
+        let domain = self.domain_of(&policy.rules, source)?;
+        let table = RuleTable::with_attributes(policy.rules, &policy.attributes);
+        let table = table.map_err(invalid)?.with_replayed_buckets();
+        let specs = TableSpecs::of(&table);
+        let mut cluster = self.cluster.as_mut().map(Cluster::take_peers);
+        if let Some(Cluster { tunables, .. }) = &mut cluster {
+            let cells = Some(tunables.max_cells).filter(|n| *n != Tunables::default().max_cells);
+            size_tunables(tunables, self.memory as u64, &specs.pump, cells);
+        }
+        let rules = Rules {
+            table: Arc::new(table),
+            flags: policy.flags,
+            domain,
+            plans: specs.table.iter().map(|spec| spec.plan).collect(),
+        };
+        let setup = Setup {
+            specs,
+            table_bytes: self.memory,
+            cluster,
+            keep_peers: true,
+            notices: policy.notices.iter().map(ToString::to_string).collect(),
+        };
+        Ok((rules, setup))
+    }
+
+    fn domain_of(&self, rules: &[Rule], source: &Source) -> Result<String, Error> {
+        let domains = Vec::from_iter(BTreeSet::from_iter(rules.iter().map(|rule| &*rule.domain)));
+        let problem = match (self.domain.as_deref(), &domains[..]) {
+            (None, &[domain]) => return Ok(domain.to_owned()),
+            (Some(domain), _) if domains.contains(&domain) => return Ok(domain.to_owned()),
+            (_, []) => format!("{}: there are no rules", source.name),
+            _ => format!("set Builder::domain to one of: {}", domains.join(", ")),
+        };
+        Err(Error::Policy(problem))
+    }
+}

@@ -1,0 +1,161 @@
+//! Presents a runtime to metrics, status and the admin API.
+
+use std::future::Future;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use gabion_driver::DriverSnapshot;
+use gabion_rule::{KeyHasher, OverrideUnit, Rule, RuleIdx, RuleTable};
+use gabion_table::RawMem;
+use serde_json::{json, Value};
+
+use super::{Policy, Runtime};
+use crate::admin::{Admin, Descriptor, Response};
+use crate::instance::{Instance, RuleState, State, Summary};
+use crate::metrics::Scrape;
+use crate::pipeline::Rules as _;
+use crate::sampling::Samples;
+
+/// What an adapter adds to the admin API of its runtime.
+pub trait Adapter: Sized + Send + Sync + 'static {
+    /// Its configuration.
+    type Policy: Policy;
+    /// The heading of the index page.
+    const NAME: &'static str;
+
+    /// Its runtime.
+    fn runtime(&self) -> &Runtime<Self::Policy>;
+
+    /// [`Runtime::state`], unless the adapter has further conditions of readiness.
+    fn state(&self) -> State {
+        self.runtime().state()
+    }
+
+    /// Samples of its decisions, if it takes any.
+    fn samples(&self) -> Option<&Samples>;
+
+    /// All metrics of `view`, including the adapter's own.
+    fn scrape(self: &Arc<Self>, view: &impl Instance) -> Scrape;
+
+    /// See [`Admin::snapshot_fields`].
+    fn snapshot_fields(&self) -> Value {
+        json!({})
+    }
+
+    /// See [`Admin::explain`]. `bound` gives a rule's over-admission bound.
+    fn explain(
+        &self,
+        domain: &str,
+        descriptors: &[Descriptor],
+        hits: u32,
+        bound: &dyn Fn(usize, &Rule) -> Value,
+    ) -> Value;
+
+    /// Reads the configuration again. The result is the description of the reload, or the error.
+    fn reload(self: &Arc<Self>) -> impl Future<Output = Result<String, Response>> + Send;
+}
+
+/// Runs `work` off the serving threads, if they are tokio's.
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Response> {
+    let failed = |_| Response::error(500, "internal error; please report it with the log");
+    match tokio::runtime::Handle::try_current() {
+        Ok(tokio) => tokio.spawn_blocking(work).await.map_err(failed),
+        Err(_) => Ok(work()),
+    }
+}
+
+/// An adapter with the configuration and gossip state of one moment.
+pub struct View<R: Deref<Target: Adapter>> {
+    adapter: R,
+    policy: Arc<<R::Target as Adapter>::Policy>,
+    gossip: Option<Arc<DriverSnapshot>>,
+}
+
+impl<R: Deref<Target: Adapter>> View<R> {
+    /// The adapter as it is now.
+    pub fn of(adapter: R) -> Self {
+        Self {
+            policy: adapter.runtime().engine().policy(),
+            gossip: adapter.runtime().gossip().map(|driver| driver.snapshot()),
+            adapter,
+        }
+    }
+}
+
+/// The state of a rule of `policy`.
+pub(crate) fn rule_state<'p>(
+    policy: &'p impl Policy,
+    gossip: Option<&DriverSnapshot>,
+    index: usize,
+) -> RuleState<'p, RawMem> {
+    let (ruleset, rule) = (policy.ruleset(), RuleIdx::try_from(index).ok());
+    let gossip = gossip.zip(ruleset.rules.digests().get(index));
+    RuleState {
+        table: ruleset.counters.as_deref().zip(rule),
+        generation: rule.map_or(0, |rule| ruleset.generation(rule)),
+        counts: policy.counts(index),
+        bound: gossip.and_then(|(gossip, digest)| gossip.bound(index, digest.0).copied()),
+    }
+}
+
+impl<R: Deref<Target: Adapter>> Instance for View<R> {
+    type Mem = RawMem;
+
+    fn rules(&self) -> &RuleTable {
+        &self.policy.ruleset().rules
+    }
+
+    fn rule_state(&self, index: usize) -> RuleState<'_, RawMem> {
+        rule_state(&*self.policy, self.gossip.as_deref(), index)
+    }
+
+    fn overrides(&self) -> &[OverrideUnit] {
+        self.policy.overrides()
+    }
+
+    fn now_ns(&self) -> u64 {
+        self.adapter.runtime().engine().clock.now_ns()
+    }
+
+    fn summary(&self) -> Summary {
+        let (runtime, table) = (self.adapter.runtime(), &self.policy.ruleset().counters);
+        let state_file = runtime.persistence.as_ref().map(|p| p.status.clone());
+        Summary {
+            state: self.adapter.state(),
+            uptime: runtime.uptime(),
+            reloads: runtime.reloads(),
+            notices: runtime.notices().to_vec(),
+            tally: Arc::clone(&runtime.engine.warnings.tally),
+            flags: runtime.flags(),
+            tables: table.iter().map(|table| (None, table.stats())).collect(),
+            state_file: state_file.unwrap_or_default(),
+            gossip: self.gossip.as_ref().map(|g| g.json(usize::MAX)).into(),
+        }
+    }
+
+    fn samples(&self) -> Option<&Samples> {
+        self.adapter.samples()
+    }
+}
+
+impl<A: Adapter> Admin for View<Arc<A>> {
+    fn scrape(&self) -> Scrape {
+        self.adapter.scrape(self)
+    }
+
+    fn snapshot_fields(&self) -> Value {
+        self.adapter.snapshot_fields()
+    }
+
+    fn explain(&self, domain: &str, descriptors: &[Descriptor], hits: u32) -> Value {
+        let bound = |index, _: &Rule| crate::status::bound(self, index);
+        self.adapter.explain(domain, descriptors, hits, &bound)
+    }
+
+    fn locate(&self, rule: usize) -> Option<(KeyHasher, RuleIdx)> {
+        let hasher = self.policy.ruleset().hasher.clone();
+        Some((hasher, self.rule_state(rule).table?.1))
+    }
+}

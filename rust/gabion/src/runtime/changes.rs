@@ -1,0 +1,152 @@
+//! What another configuration changes, rule by rule.
+//!
+//! I own the comparison and its words. I promise that every rule that is added, removed or changed
+//! is named once, and whether its counts are kept. I only read.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use gabion_rule::options::differences;
+use gabion_rule::{Rule, RuleTable};
+
+/// What becomes of one rule.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Change {
+    /// Its domain.
+    pub domain: String,
+    /// Its name.
+    pub rule: String,
+    /// What becomes of it.
+    pub what: What,
+}
+
+/// What becomes of a rule.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum What {
+    /// It is new; as a configuration would say it.
+    Added(String),
+    /// It is gone.
+    Removed,
+    /// It is another now.
+    Changed {
+        /// Each part with what it was and what it is.
+        parts: Vec<(&'static str, String, String)>,
+        /// Whether its counts are kept.
+        kept: bool,
+    },
+}
+
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "rule {} of domain {}: ", self.rule, self.domain)?;
+        match &self.what {
+            What::Added(text) => write!(f, "added: {text}"),
+            What::Removed => f.write_str("removed"),
+            What::Changed { parts, kept } => {
+                for (i, (part, was, is)) in parts.iter().enumerate() {
+                    let comma = if i == 0 { "" } else { ", " };
+                    write!(f, "{comma}{part} {was} -> {is}")?;
+                }
+                f.write_str(if *kept {
+                    "; its counts are kept"
+                } else {
+                    "; its counters start anew"
+                })
+            }
+        }
+    }
+}
+
+/// What the rules of `after` change, in their order; then those that are gone.
+pub fn changes(before: &RuleTable, after: &RuleTable) -> Vec<Change> {
+    let mut old: BTreeMap<(&str, &str), Vec<&Rule>> = BTreeMap::new();
+    for rule in before.rules().iter().rev() {
+        old.entry((&rule.domain, &rule.name))
+            .or_default()
+            .push(rule);
+    }
+    let mut found = Vec::new();
+    let mut note = |rule: &Rule, what| {
+        found.push(Change {
+            domain: rule.domain.clone(),
+            rule: rule.name.clone(),
+            what,
+        });
+    };
+    let lineages = (0..=u16::MAX).take(before.rules().len());
+    let lineages: BTreeSet<u64> = lineages.filter_map(|at| before.lineage(at)).collect();
+    for (at, rule) in (0..=u16::MAX).zip(after.rules()) {
+        let was = old.get_mut(&(rule.domain.as_str(), rule.name.as_str()));
+        match was.and_then(Vec::pop) {
+            None => note(rule, What::Added(after.extensions(at).describe(rule))),
+            Some(was) => {
+                let extensions = before.attributes().attributes().extensions(was);
+                let parts = differences((was, extensions), (rule, after.extensions(at)));
+                if !parts.is_empty() {
+                    let kept = was.identity() == rule.identity()
+                        || after
+                            .lineage(at)
+                            .is_some_and(|name| lineages.contains(&name));
+                    note(rule, What::Changed { parts, kept });
+                }
+            }
+        }
+    }
+    let gone = before.rules().iter().filter(|rule| {
+        let left = old.get(&(rule.domain.as_str(), rule.name.as_str()));
+        left.is_some_and(|left| left.iter().any(|other| std::ptr::eq(*other, *rule)))
+    });
+    gone.for_each(|rule| note(rule, What::Removed));
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use gabion_rule::policy::parse_limits;
+
+    fn rules(limits: &str) -> RuleTable {
+        let text = format!("limits: [{limits}]");
+        RuleTable::build(parse_limits("test", &text).expect("good").rules).expect("rules")
+    }
+
+    fn said(before: &str, after: &str) -> Vec<String> {
+        let changes = changes(&rules(before), &rules(after));
+        changes.iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn every_kind_of_change_is_named_once() {
+        let before = "{name: a, domain: d, rate: 10r/h, descriptors: [{key: k}]}, \
+            {name: b, domain: d, rate: 5r/m, descriptors: [{key: k}]}, \
+            {name: c, domain: d, rate: 9r/s, burst: 20, descriptors: [{key: k}]}, \
+            {name: d, domain: d, rate: 1r/s, descriptors: [{key: k}]}, \
+            {name: same, domain: d, rate: 1r/d, descriptors: [{key: k}]}";
+        let after = "{name: same, domain: d, rate: 1r/d, descriptors: [{key: k}]}, \
+            {name: a, domain: d, rate: 20r/h, descriptors: [{key: k}]}, \
+            {name: b, domain: d, rate: 5r/m, window: 1h, descriptors: [{key: k}]}, \
+            {name: c, domain: d, rate: 9r/s, burst: 20, mode: dry_run, descriptors: [{key: k}]}, \
+            {name: a, domain: other, rate: 7r/s, descriptors: [{key: k}]}";
+        assert_eq!(
+            said(before, after),
+            [
+                "rule a of domain d: rate 10r/h -> 20r/h; its counts are kept",
+                "rule b of domain d: window 1m -> 1h, bucket 1m -> 1h; its counters start anew",
+                "rule c of domain d: mode enforce -> dry_run; its counts are kept",
+                "rule a of domain other: added: a domain=other [k=*] rate=7r/s window=1s \
+                 (limit 7) mode=enforce",
+                "rule d of domain d: removed",
+            ]
+        );
+        assert_eq!(said(before, before), Vec::<String>::new());
+    }
+
+    #[test]
+    fn other_descriptors_start_new_counters() {
+        let was = "{name: a, domain: d, rate: 10r/h, descriptors: [{key: k}]}";
+        let is = "{name: a, domain: d, rate: 10r/h, descriptors: [{key: k, value: v}]}";
+        let said = said(was, is);
+        assert_eq!(said.len(), 1);
+        assert!(said[0].ends_with("its counters start anew"), "{said:?}");
+    }
+}

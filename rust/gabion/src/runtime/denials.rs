@@ -1,0 +1,189 @@
+//! The denial log. Lines are throttled per rule, and captured without allocating.
+
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use arrayvec::{ArrayString, ArrayVec};
+use gabion_admit::Reading;
+use gabion_rule::limits::{MAX_LOG_FIELDS, MAX_LOG_MESSAGE_BYTES, MAX_LOG_NAME_BYTES};
+use gabion_rule::LogLine;
+
+use crate::pipeline::Entry;
+use crate::sampling::text::{name, Formatter, Text};
+
+/// The `tracing` target of the lines.
+pub const DENIALS_TARGET: &str = "gabion::denials";
+/// The event field that holds a rule's own fields, as a JSON list of pairs.
+pub const SHOWN: &str = "shown";
+
+/// Throttles the lines of one rule.
+#[derive(Debug, Default)]
+pub struct Gate {
+    /// The second (upper 48 bits) and the lines in it (lower 16).
+    window: AtomicU64,
+    suppressed: AtomicU64,
+}
+
+impl Gate {
+    /// If a line may be logged, the number of lines suppressed before it. It does not retry: when
+    /// two threads race, the loser's line is suppressed.
+    pub fn pass(&self, now_ns: u64, per_second: u16) -> Option<u64> {
+        // Relaxed: the numbers publish no other memory.
+        let (old, now_s) = (self.window.load(Ordering::Relaxed), now_ns / 1_000_000_000);
+        let begun = if old >> 16 == now_s { old } else { now_s << 16 };
+        let passed = begun & 0xffff < u64::from(per_second)
+            && self
+                .window
+                .compare_exchange(old, begun + 1, Ordering::Relaxed, Ordering::Relaxed)
+                .is_ok();
+        if passed {
+            return Some(self.suppressed.swap(0, Ordering::Relaxed));
+        }
+        self.suppressed.fetch_add(1, Ordering::Relaxed);
+        None
+    }
+}
+
+type Fields = ArrayVec<(ArrayString<MAX_LOG_NAME_BYTES>, Text), MAX_LOG_FIELDS>;
+
+/// Receives a field's name and value.
+pub type Take<'t> = dyn FnMut(&str, &[u8]) + 't;
+
+/// A rule's `log` option, applied to one request. Its fields are derived only on demand.
+// spec: pol-21
+#[derive(Clone, Copy)]
+pub struct OwnWords<'a> {
+    line: Option<&'a LogLine>,
+    values: &'a dyn Fn(&mut Take<'_>),
+}
+
+impl<'a> OwnWords<'a> {
+    /// `values` derives the fields of `line`, and passes each to its argument.
+    pub fn new(line: Option<&'a LogLine>, values: &'a dyn Fn(&mut Take<'_>)) -> Self {
+        OwnWords { line, values }
+    }
+
+    /// The message; empty if the rule has none.
+    pub fn message(&self) -> &'a str {
+        let message = self.line.and_then(|line| line.message.as_deref());
+        message.unwrap_or("")
+    }
+
+    /// The value of [`SHOWN`]; `None` without fields.
+    pub fn json(&self, formatter: &Formatter) -> Option<String> {
+        json(&self.fields(formatter))
+    }
+
+    fn fields(&self, formatter: &Formatter) -> Fields {
+        let mut fields = Fields::new();
+        if self.line.is_some_and(|line| !line.fields.is_empty()) {
+            (self.values)(&mut |field, value| {
+                // A rule has at most `MAX_LOG_FIELDS`.
+                let _ = fields.try_push((name(field), formatter.value(value)));
+            });
+        }
+        fields
+    }
+}
+
+impl fmt::Debug for OwnWords<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "OwnWords({:?})", self.line)
+    }
+}
+
+fn json(fields: &Fields) -> Option<String> {
+    let pairs = Vec::from_iter(fields.iter().map(|(name, value)| (&**name, &**value)));
+    (!pairs.is_empty()).then(|| serde_json::to_string(&pairs).unwrap_or_default())
+}
+
+/// One line: a denial, or what a dry run would have denied.
+#[derive(Debug)]
+pub struct Denial {
+    rule: ArrayString<64>,
+    domain: ArrayString<64>,
+    key: Text,
+    message: ArrayString<MAX_LOG_MESSAGE_BYTES>,
+    fields: Fields,
+    hits: u64,
+    reading: Reading,
+    wait_ns: u64,
+    enforced: bool,
+}
+
+impl Denial {
+    /// Copies what the line needs, so that another thread can write it.
+    pub fn new(
+        (rule, domain, key): (&str, &str, &[Entry<'_>]),
+        (hits, reading, wait_ns, enforced): (u64, Reading, u64, bool),
+        log: OwnWords<'_>,
+        formatter: &Formatter,
+    ) -> Self {
+        Self {
+            rule: name(rule),
+            domain: name(domain),
+            key: formatter.entries(key.iter().copied()).0,
+            message: name(log.message()),
+            fields: log.fields(formatter),
+            hits,
+            reading,
+            wait_ns,
+            enforced,
+        }
+    }
+
+    /// Writes the line, with the result of [`Gate::pass`].
+    pub fn log(&self, suppressed: u64) {
+        let (event, message) = match (self.enforced, self.message.as_str()) {
+            (true, "") => ("denied", "denied".to_owned()),
+            (true, own) => ("denied", own.to_owned()),
+            (false, "") => ("would_deny", "would be denied".to_owned()),
+            (false, own) => ("would_deny", format!("would be denied: {own}")),
+        };
+        tracing::info!(
+            target: DENIALS_TARGET,
+            shown = json(&self.fields),
+            rule = self.rule.as_str(),
+            domain = self.domain.as_str(),
+            key = self.key.as_str(),
+            hits = self.hits,
+            used = self.reading.used,
+            limit = self.reading.limit,
+            reset_s = gabion_admit::retry_after_seconds(self.wait_ns.max(1)),
+            on_share = self.reading.is_share_used_up().then_some(true),
+            suppressed,
+            event,
+            "{message}",
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND_NS: u64 = 1_000_000_000;
+
+    #[test]
+    fn a_gate_passes_its_lines_each_second_and_counts_the_rest() {
+        let gate = Gate::default();
+        let pass = |now_s, lines| gate.pass(now_s * SECOND_NS, lines);
+        assert_eq!((0..100).filter(|_| pass(7, 3).is_some()).count(), 3);
+        assert_eq!(pass(8, 3), Some(97));
+        assert_eq!(pass(8, 3), Some(0));
+        assert_eq!(pass(5, 3), Some(0), "the clock was set back");
+        assert_eq!(pass(9, 0), None);
+    }
+
+    #[test]
+    fn threads_share_a_gate() {
+        let gate = Gate::default();
+        let passed: usize = std::thread::scope(|scope| {
+            let count = || (0..10_000).filter_map(|_| gate.pass(SECOND_NS, 5)).count();
+            let threads: Vec<_> = (0..4).map(|_| scope.spawn(count)).collect();
+            threads.into_iter().map(|t| t.join().unwrap()).sum()
+        });
+        assert_eq!(passed, 5);
+        assert_eq!(gate.pass(2 * SECOND_NS, 5), Some(40_000 - 5));
+    }
+}

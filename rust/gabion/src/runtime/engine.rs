@@ -1,0 +1,132 @@
+//! Holds the active policy, and switches to the next without a lock in decisions.
+//!
+//! When counters move to a new table, the last decision under the old policy ends before the first
+//! under the new one begins. If it takes too long, the overlap is counted.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use arc_swap::ArcSwap;
+use gabion_driver::{ClusterClock, HitWaker, HitWeight};
+
+use super::warnings::Warnings;
+use crate::stats::Cause;
+
+/// The longest wait of a reload for the last decision under the old policy.
+pub const SWITCH_PATIENCE: Duration = Duration::from_millis(20);
+/// A wait usually lasts microseconds, so it starts with this many yields.
+const YIELDS: u32 = 64;
+/// After that it sleeps: on a busy machine, yielding starves the decision that it waits for.
+const SLEEP: Duration = Duration::from_micros(50);
+
+/// What every decision needs, shared by all threads.
+#[derive(Debug)]
+pub struct Engine<P> {
+    active: ArcSwap<Active<P>>,
+    /// The cluster's clock.
+    pub clock: Arc<ClusterClock>,
+    /// Counts requests, and reports those that were not counted.
+    pub warnings: Warnings,
+    pub(super) waker: OnceLock<Arc<HitWaker>>,
+}
+
+/// Only decisions hold this, so its reference count shows when the last of them has ended.
+#[derive(Debug)]
+struct Active<P> {
+    policy: Arc<P>,
+    /// Whether decisions may begin. Its Acquire loads pair with the store in [`Engine::replace`].
+    open: AtomicBool,
+}
+
+impl<P> Engine<P> {
+    /// An engine that decides by `policy`.
+    pub fn new(policy: Arc<P>, clock: Arc<ClusterClock>, warnings: Warnings) -> Self {
+        let open = true.into();
+        Self {
+            active: ArcSwap::from_pointee(Active { policy, open }),
+            clock,
+            warnings,
+            waker: OnceLock::new(),
+        }
+    }
+
+    /// The active policy, for uses other than a decision. Holding it does not delay a reload.
+    pub fn policy(&self) -> Arc<P> {
+        Arc::clone(&self.active.load().policy)
+    }
+
+    /// Runs one decision under one policy, then wakes gossip if its hits are urgent.
+    #[inline(always)]
+    pub fn decide<T>(&self, decide: impl FnOnce(&P, &mut HitWeight) -> T) -> T {
+        let active = self.active.load();
+        if !active.open.load(Ordering::Acquire) {
+            self.wait_until_open(&active);
+        }
+        let mut weight = HitWeight::default();
+        let result = decide(&active.policy, &mut weight);
+        drop(active);
+        if let Some(waker) = self.waker() {
+            waker.report(weight);
+        }
+        result
+    }
+
+    #[inline]
+    pub(crate) fn waker(&self) -> Option<&HitWaker> {
+        self.waker.get().map(Arc::as_ref)
+    }
+
+    /// Switches to `policy`. If there is a `handover`, it runs after the last decision under the
+    /// old policy, and new decisions wait for it.
+    pub(super) fn replace(&self, policy: P, handover: Option<impl FnOnce()>) {
+        let (policy, open) = (Arc::new(policy), handover.is_none().into());
+        let next = Arc::new(Active { policy, open });
+        let mut before = self.active.swap(Arc::clone(&next));
+        let Some(handover) = handover else { return };
+        // The swap turned each running decision's guard into a reference. `get_mut` sees the last
+        // one go, and everything that its decision wrote.
+        let ended = wait(SWITCH_PATIENCE, || Arc::get_mut(&mut before).is_some());
+        handover();
+        next.open.store(true, Ordering::Release);
+        if !ended {
+            self.warnings.fail_open(Cause::ReloadRace, 1);
+        }
+    }
+
+    #[cold]
+    fn wait_until_open(&self, active: &Active<P>) {
+        if !wait(2 * SWITCH_PATIENCE, || active.open.load(Ordering::Acquire)) {
+            self.warnings.fail_open(Cause::ReloadRace, 1);
+        }
+    }
+}
+
+/// Returns whether `condition` became true within `timeout`.
+fn wait(timeout: Duration, mut condition: impl FnMut() -> bool) -> bool {
+    let (deadline, mut yields) = (Instant::now() + timeout, 0..YIELDS);
+    while !condition() {
+        match yields.next() {
+            _ if Instant::now() >= deadline => return false,
+            Some(_) => std::thread::yield_now(),
+            None => std::thread::sleep(SLEEP),
+        }
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_decision_that_outlasts_a_reload_is_counted() {
+        let clock = Arc::new(ClusterClock::from_wall_clock());
+        let engine = Engine::new(Arc::new(1), clock, Warnings::silent());
+        let races = || engine.warnings.tally.of_cause(Cause::ReloadRace);
+        engine.decide(|_, _| engine.replace(2, Some(|| {})));
+        assert_eq!(races(), 1);
+        engine.replace(3, Some(|| {}));
+        assert_eq!((races(), *engine.policy()), (1, 3), "no decision ran");
+    }
+}

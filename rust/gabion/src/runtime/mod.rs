@@ -1,0 +1,182 @@
+//! The life cycle of a limiter in one process: start-up, readiness, reload, shutdown and warnings.
+//!
+//! An adapter describes its rules in a [`Setup`], keeps what it derives from them in a [`Policy`],
+//! and decides through the [`Engine`]. A gossip error never stops decisions.
+
+mod admin;
+mod changes;
+mod denials;
+mod engine;
+mod policy;
+mod reload;
+#[cfg(feature = "tower")]
+mod serve;
+mod start;
+mod warnings;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use arc_swap::{ArcSwap, ArcSwapOption};
+use gabion_driver::{DriverHandle, Persistence, Replacer};
+use gabion_node::Tunables;
+use gabion_rule::{flag_name, KeyHasher};
+use gabion_wire::KeyRing;
+
+pub(crate) use admin::{blocking, rule_state};
+pub use admin::{Adapter, View};
+pub use changes::{changes, Change, What};
+pub use denials::{Denial, Gate, OwnWords, Take, DENIALS_TARGET, SHOWN};
+pub use engine::{Engine, SWITCH_PATIENCE};
+pub use policy::{Counters, Policy, Resources, Ruleset};
+pub use reload::{Applied, Counts, GOSSIP_PAUSE};
+#[cfg(feature = "tower")]
+pub use serve::serve;
+pub use start::{Error, Options, Setup};
+pub use warnings::{describe, Throttle, Warnings, LOG_WINDOW};
+
+use crate::admin::commands::Controller;
+use crate::control::Registry;
+use crate::instance::{FlagState, ReloadRecord, State};
+use crate::specs::{Retained, TableSpecs};
+
+/// A running member: its policy, counters, clock and gossip.
+pub struct Runtime<P> {
+    engine: Arc<Engine<P>>,
+    /// Fixed for the life of the process, since another secret would restart every counter.
+    hasher: KeyHasher,
+    registry: Arc<Registry>,
+    driver: ArcSwapOption<DriverHandle>,
+    persistence: Option<Persistence>,
+    /// Locked for the whole of a reload.
+    installed: Mutex<Installed>,
+    reloads: Mutex<ReloadRecord>,
+    notices: ArcSwap<Vec<String>>,
+    started: Instant,
+    draining: AtomicBool,
+}
+
+/// What the table and the driver were last given.
+#[derive(Default)]
+struct Installed {
+    /// The configured rules, then the retained ones.
+    specs: TableSpecs,
+    retained: Retained,
+    table_bytes: usize,
+    link: Option<Link>,
+}
+
+/// A running driver, and those of its settings that a reload can change.
+struct Link {
+    replacer: Replacer<Counters>,
+    keys: Option<KeyRing>,
+    tunables: Tunables,
+    members_hint: u32,
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl<P: Policy> Runtime<P> {
+    /// The engine that decides requests.
+    #[inline]
+    pub fn engine(&self) -> &Arc<Engine<P>> {
+        &self.engine
+    }
+
+    /// The reset generations and flag overrides.
+    pub fn registry(&self) -> &Arc<Registry> {
+        &self.registry
+    }
+
+    /// The driver, which may only keep the state file.
+    pub fn driver(&self) -> Option<Arc<DriverHandle>> {
+        self.driver.load_full()
+    }
+
+    /// The driver, if this member is in a cluster.
+    pub fn gossip(&self) -> Option<Arc<DriverHandle>> {
+        self.driver().filter(|_| !self.is_standalone())
+    }
+
+    /// Whether there is a state file but no cluster.
+    pub fn is_standalone(&self) -> bool {
+        self.persistence.as_ref().is_some_and(|p| p.standalone)
+    }
+
+    pub(crate) fn has_state_file(&self) -> bool {
+        self.persistence.iter().any(Persistence::is_durable)
+    }
+
+    /// Carries out control commands, given [`Runtime::driver`].
+    pub fn controller<'a>(&'a self, driver: Option<&'a DriverHandle>) -> Controller<'a> {
+        Controller::new(&*self.registry, driver, self.gossip().is_some())
+    }
+
+    /// The declared flags, with their overrides.
+    pub fn flags(&self) -> Vec<FlagState> {
+        let policy = self.engine.policy();
+        let state = |flag| FlagState::new(flag, self.registry.flag(flag_name(&flag.name)));
+        policy.ruleset().flags.iter().map(state).collect()
+    }
+
+    /// The [`Setup::notices`] of the active configuration.
+    pub fn notices(&self) -> Arc<Vec<String>> {
+        self.notices.load_full()
+    }
+
+    /// The reloads so far.
+    pub fn reloads(&self) -> ReloadRecord {
+        lock(&self.reloads).clone()
+    }
+
+    /// Counts a reload, with the reason if it was refused.
+    pub fn record_reload(&self, refusal: Option<String>) {
+        let mut reloads = lock(&self.reloads);
+        match refusal {
+            None => reloads.done += 1,
+            Some(_) => reloads.refused += 1,
+        }
+        reloads.last_refusal = refusal;
+    }
+
+    /// The time since the start.
+    pub fn uptime(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    /// A member is ready once it has its peers' counts, or has stopped waiting for them.
+    pub fn state(&self) -> State {
+        match self.gossip() {
+            _ if self.draining.load(Ordering::Relaxed) => State::Draining,
+            Some(driver) if !driver.is_caught_up() => State::Starting,
+            _ => State::Ready,
+        }
+    }
+
+    /// Reports [`State::Draining`] from now on. Decisions and gossip continue.
+    pub fn start_draining(&self) {
+        self.draining.store(true, Ordering::Relaxed);
+    }
+
+    /// Hands the counts to the peers and leaves the cluster. Blocks for up to `timeout`, then for
+    /// the last save of the state file. Returns whether it left in time.
+    pub fn shutdown(&self, timeout: Duration) -> bool {
+        self.start_draining();
+        self.driver().is_none_or(|driver| {
+            let left = driver.shutdown(timeout);
+            if !left && !self.is_standalone() {
+                tracing::warn!(
+                    event = "leave_timeout",
+                    "gossip did not end in time; peers will time this member out"
+                );
+            }
+            if self.has_state_file() {
+                driver.wait_until_saved();
+            }
+            left
+        })
+    }
+}

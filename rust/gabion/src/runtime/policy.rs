@@ -1,0 +1,107 @@
+//! What a reload replaces. A policy never changes, so a request is decided by one configuration.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use gabion_rule::policy::FlagSpec;
+use gabion_rule::{FlagIdx, KeyHasher, OverrideUnit, RuleIdx, RuleTable, Share};
+use gabion_table::{RawMem, Table};
+
+use crate::control::{Registry, Switches};
+use crate::pipeline::Rules;
+use crate::stats::RuleCounts;
+
+/// A counter table in the memory of this process.
+pub type Counters = Table<RawMem>;
+
+/// One configuration: a [`Ruleset`], and what an adapter derives from it.
+pub trait Policy: Send + Sync + 'static {
+    /// The rules and their counters.
+    fn ruleset(&self) -> &Ruleset;
+
+    /// The decisions so far under a rule, or under one of the overrides that follow the rules.
+    fn counts(&self, rule: usize) -> RuleCounts;
+
+    /// The units of the limit overrides that requests may bring.
+    fn overrides(&self) -> &[OverrideUnit] {
+        &[]
+    }
+
+    /// The same configuration, with the same statistics, on another table.
+    fn moved_to(&self, resources: Resources) -> Self;
+}
+
+/// What the runtime gives a new policy.
+#[derive(Debug)]
+pub struct Resources {
+    /// Hashes values into counter keys.
+    pub hasher: KeyHasher,
+    /// `None` if there is nothing to count.
+    pub counters: Option<Arc<Counters>>,
+    /// The reset generations and flag overrides.
+    pub registry: Arc<Registry>,
+}
+
+/// The part of a policy that every adapter has.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Ruleset {
+    /// The rules.
+    pub rules: Arc<RuleTable>,
+    /// The declared flags.
+    pub flags: Vec<FlagSpec>,
+    /// Hashes values into counter keys.
+    pub hasher: KeyHasher,
+    /// In the order of the rules; `None` if there is nothing to count.
+    pub counters: Option<Arc<Counters>>,
+    switches: Arc<Switches>,
+}
+
+impl Ruleset {
+    /// Binds rules to a runtime.
+    pub fn new(rules: Arc<RuleTable>, flags: Vec<FlagSpec>, resources: Resources) -> Self {
+        Self {
+            switches: resources.registry.board(&rules),
+            rules,
+            flags,
+            hasher: resources.hasher,
+            counters: resources.counters,
+        }
+    }
+
+    /// State for each rule, such as its statistics. A rule that has the domain and name of one in
+    /// `before` shares its state, so that counters in metrics never fall.
+    pub fn inherit<T: Default>(&self, before: Option<(&Ruleset, &[Arc<T>])>) -> Vec<Arc<T>> {
+        let mut kept = BTreeMap::new();
+        if let Some((before, states)) = before {
+            let names = before.rules.rules().iter().map(|r| (&r.domain, &r.name));
+            kept.extend(names.zip(states));
+        }
+        // Each is taken once, so two rules of one name are counted apart.
+        let rules = self.rules.rules().iter();
+        let states = rules.map(|rule| kept.remove(&(&rule.domain, &rule.name)).cloned());
+        states.map(Option::unwrap_or_default).collect()
+    }
+}
+
+impl Rules for Ruleset {
+    #[inline]
+    fn table(&self) -> &RuleTable {
+        &self.rules
+    }
+
+    #[inline]
+    fn hasher(&self) -> &KeyHasher {
+        &self.hasher
+    }
+
+    #[inline]
+    fn generation(&self, rule: RuleIdx) -> u32 {
+        self.switches.era(rule.into())
+    }
+
+    #[inline]
+    fn flag(&self, flag: FlagIdx) -> Option<Share> {
+        self.switches.flag(flag)
+    }
+}

@@ -1,0 +1,289 @@
+//! Switches to another configuration without losing a count. An error changes nothing.
+//!
+//! If the table's layout stays the same, so does its memory. Otherwise gossip pauses, the policy is
+//! switched, the rows are copied to a new table, and gossip resumes. Rows are copied only after the
+//! last decision under the old policy, so no hit lands in a row that was already copied.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use gabion_driver::{monotonic_ns, Next};
+use gabion_table::{Carried, Mem as _, SubSpec, Table, TableError};
+
+use super::{changes, lock, Change, Counters, Error, Installed, Link, Policy};
+use super::{Resources, Runtime, Setup};
+use crate::cluster::Cluster;
+use crate::specs::{Retained, TableSpecs};
+
+/// The longest wait of a reload for the gossip thread to release the table.
+pub const GOSSIP_PAUSE: Duration = Duration::from_millis(250);
+/// The longest wait of a reload for the saved counts of rules that return.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What a reload did with the counters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Counts {
+    /// They stayed in place.
+    Kept,
+    /// They were copied to a new table.
+    Carried(Carried),
+    /// There were none before, or there are none now.
+    Fresh,
+}
+
+/// What a reload did.
+#[derive(Clone, Debug)]
+pub struct Applied {
+    /// What changed, rule by rule.
+    pub changes: Vec<Change>,
+    /// Changed settings that need a restart.
+    pub restart: Vec<&'static str>,
+    /// What the operator should know about the new configuration.
+    pub notices: Vec<String>,
+    /// What happened to the counters.
+    pub counts: Counts,
+    /// The number of active rules.
+    pub rules: usize,
+    /// The time until the configuration was active.
+    pub took: Duration,
+    /// How long gossip was paused, if it was.
+    pub gossip_rested: Option<Duration>,
+}
+
+impl fmt::Display for Applied {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ms = |time: Duration| time.as_secs_f64() * 1e3;
+        let (took, rules, changed) = (ms(self.took), self.rules, self.changes.len());
+        write!(
+            f,
+            "the configuration was reloaded in {took:.1} ms: {rules} rules active, {changed} \
+             changed"
+        )?;
+        match self.counts {
+            Counts::Kept => f.write_str("; all counters were kept")?,
+            Counts::Fresh => {}
+            Counts::Carried(carried) => {
+                write!(f, "; the counts of {} keys were carried", carried.rows)?;
+                if carried.left_rows > 0 {
+                    write!(
+                        f,
+                        ", those of {} ({} exhausted, {} hits) did not fit",
+                        carried.left_rows, carried.left_exhausted, carried.left_hits
+                    )?;
+                }
+            }
+        }
+        let paused = |time| write!(f, "; gossip paused for {:.1} ms", ms(time));
+        self.gossip_rested.map_or(Ok(()), paused)
+    }
+}
+
+/// The table of the next policy.
+enum NextTable {
+    /// The active memory, since the layout is the same.
+    Shared(Arc<Counters>),
+    /// A new table, and the one whose rows it takes over.
+    Heir(Arc<Counters>, Arc<Counters>),
+    Fresh(Option<Arc<Counters>>),
+}
+
+impl NextTable {
+    fn new(
+        (specs, bytes): (&[SubSpec], usize),
+        before: Option<(&Arc<Counters>, &TableSpecs)>,
+    ) -> Result<Self, TableError> {
+        if specs.is_empty() {
+            return Ok(Self::Fresh(None));
+        }
+        let Some((old, old_specs)) = before else {
+            return Ok(Self::Fresh(Some(Table::private(bytes, specs)?.into())));
+        };
+        if old.mem().len() == bytes / 8 {
+            if let Ok(shared) = old.share(specs) {
+                return Ok(Self::Shared(shared.into()));
+            }
+        }
+        let mut heir = Table::private(bytes, specs)?;
+        heir.inherit(specs, old, &old_specs.table);
+        Ok(Self::Heir(heir.into(), Arc::clone(old)))
+    }
+
+    fn counters(&self) -> Option<Arc<Counters>> {
+        match self {
+            Self::Shared(table) | Self::Heir(table, _) => Some(Arc::clone(table)),
+            Self::Fresh(table) => table.clone(),
+        }
+    }
+}
+
+impl<P: Policy> Runtime<P> {
+    /// Switches to the policy that `policy` derives from the active one. Blocks while counts are
+    /// copied; decisions continue.
+    ///
+    /// # Errors
+    /// See [`enum@Error`]. The active configuration stays.
+    pub fn reload(
+        &self,
+        setup: Setup,
+        policy: impl FnOnce(Resources, &P) -> P,
+    ) -> Result<Applied, Error> {
+        let (started, mut installed) = (Instant::now(), lock(&self.installed));
+        let (mut specs, bytes) = (setup.specs, setup.table_bytes);
+        self.restore_returning(&mut installed, &specs)?;
+        let (before, old) = (self.engine.policy(), &installed.specs);
+        let both = (old, &mut specs);
+        let retained = (installed.retained).carry_over(both, monotonic_ns(), |_| true, fits(bytes));
+        let counters = before.ruleset().counters.as_ref();
+        let table = NextTable::new((&specs.table, bytes), counters.zip(Some(old)))?;
+        let unchanged = matches!(table, NextTable::Shared(_)) && specs == *old;
+        let mut next = None;
+        match (table.counters(), &mut installed.link, setup.cluster) {
+            (Some(counters), Some(link), cluster) => {
+                next = link.update(cluster, setup.keep_peers, unchanged, (counters, &specs));
+            }
+            (Some(counters), link @ None, Some(cluster)) => {
+                *link = Some(self.start_driver(cluster, &specs, counters)?);
+            }
+            _ => {}
+        }
+        (installed.specs, installed.retained, installed.table_bytes) = (specs, retained, bytes);
+        let policy = policy(self.resources(&table), &before);
+        let rules = &policy.ruleset().rules;
+        let (changes, rules) = (changes(&before.ruleset().rules, rules), rules.rules().len());
+        drop(before);
+        let (counts, switched, gossip_rested) = self.migrate(&installed, policy, table, next);
+        self.notices.store(Arc::new(setup.notices.clone()));
+        Ok(Applied {
+            changes,
+            restart: Vec::new(),
+            notices: setup.notices,
+            counts,
+            rules,
+            took: switched - started,
+            gossip_rested,
+        })
+    }
+
+    fn resources(&self, table: &NextTable) -> Resources {
+        Resources {
+            hasher: self.hasher.clone(),
+            counters: table.counters(),
+            registry: Arc::clone(&self.registry),
+        }
+    }
+
+    /// Moves counts that only the driver has, after a restart without their rules, into the table.
+    /// The active rules stay meanwhile, so that those of `coming` are right at their first request.
+    /// spec: ret-4
+    fn restore_returning(&self, active: &mut Installed, coming: &TableSpecs) -> Result<(), Error> {
+        let Some(link) = &mut active.link else {
+            return Ok(());
+        };
+        let saved = link.replacer.retained_limiters();
+        if saved.is_empty() {
+            return Ok(());
+        }
+        let (mut staged, bytes) = (active.specs.clone(), active.table_bytes);
+        let (both, is_saved) = ((coming, &mut staged), |name| saved.contains(&name));
+        let returning = Retained::default().carry_over(both, monotonic_ns(), is_saved, fits(bytes));
+        if returning.count() == 0 {
+            return Ok(());
+        }
+        let before = self.engine.policy();
+        let old = before.ruleset().counters.as_ref().zip(Some(&active.specs));
+        let table = NextTable::new((&staged.table, bytes), old)?;
+        let update = |counters| link.update(None, true, false, (counters, &staged));
+        let next = table.counters().and_then(update);
+        active.specs = staged;
+        self.migrate(active, before.moved_to(self.resources(&table)), table, next);
+        let restored = |link: &Link| link.replacer.wait_until_restored(RESTORE_TIMEOUT);
+        if !active.link.iter().all(restored) {
+            tracing::warn!(
+                event = "restore_timeout",
+                "rules are back before all their counts; the rest is still loading"
+            );
+        }
+        Ok(())
+    }
+
+    /// Switches to `policy` and copies the counts. Also returns when it switched, and for how long
+    /// gossip paused.
+    fn migrate(
+        &self,
+        installed: &Installed,
+        policy: P,
+        table: NextTable,
+        next: Option<Next<Counters>>,
+    ) -> (Counts, Instant, Option<Duration>) {
+        let (since, now) = (Instant::now(), || self.engine.clock.now_ns());
+        let uptime_ns = u64::try_from(self.uptime().as_nanos()).unwrap_or(u64::MAX);
+        if let Some(counters) = table.counters() {
+            counters.mark_started(now().saturating_sub(uptime_ns)); // spec: pace-7
+        }
+        let link = installed.link.as_ref().filter(|_| next.is_some());
+        if link.is_some_and(|link| !link.replacer.pause(GOSSIP_PAUSE)) {
+            tracing::warn!(
+                event = "gossip_pause_timeout",
+                "gossip did not pause in time for a reload; peers will resend any missed updates"
+            );
+        }
+        let handover = match &table {
+            NextTable::Heir(new, old) => Some(|| new.inherit_stats(old)),
+            _ => None,
+        };
+        self.engine.replace(policy, handover);
+        let switched = Instant::now();
+        let counts = match table {
+            NextTable::Shared(_) => Counts::Kept,
+            NextTable::Heir(new, old) => {
+                Counts::Carried(new.take_over(&old, &now, &mut std::thread::yield_now))
+            }
+            NextTable::Fresh(_) => Counts::Fresh,
+        };
+        // Not earlier: the pump would take the count of a copied row for new hits.
+        let paused = link.map(|link| {
+            link.replacer.resume(next);
+            since.elapsed()
+        });
+        (counts, switched, paused)
+    }
+}
+
+fn fits(table_bytes: usize) -> impl Fn(&[SubSpec]) -> bool {
+    move |specs| Counters::validate(table_bytes, specs).is_ok()
+}
+
+impl Link {
+    /// What the driver continues with; `None` if nothing changes for it.
+    fn update(
+        &mut self,
+        cluster: Option<Cluster>,
+        keep_peers: bool,
+        mut unchanged: bool,
+        (table, specs): (Arc<Counters>, &TableSpecs),
+    ) -> Option<Next<Counters>> {
+        // Keys cannot be compared, so a member that has any always passes them on.
+        unchanged &= self.keys.is_none();
+        let mut discovery = None;
+        if let Some(cluster) = cluster {
+            let same = format!("{:?}", cluster.tunables) == format!("{:?}", self.tunables);
+            unchanged &= same && keep_peers && cluster.keys.is_none();
+            (self.keys, self.tunables) = (cluster.keys, cluster.tunables);
+            if !keep_peers {
+                self.members_hint = cluster.peers.expected();
+                discovery = Some(cluster.peers.discovery());
+            }
+        }
+        (!unchanged).then(|| Next {
+            table,
+            limiters: specs.limiters.clone(),
+            rules: specs.pump.clone(),
+            rule_names: specs.names.clone(),
+            keys: self.keys.clone(),
+            node_tunables: self.tunables.clone(),
+            members_hint: self.members_hint,
+            discovery,
+        })
+    }
+}

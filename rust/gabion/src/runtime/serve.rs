@@ -1,0 +1,63 @@
+//! Routes HTTP requests to the admin API of a runtime.
+
+use std::sync::Arc;
+
+use serde_json::json;
+
+use super::admin::{blocking, Adapter, View};
+use crate::admin::{self, Request, Response};
+
+const RELOAD: &str = "POST /reload    reloads the configuration and reports the result\n";
+
+impl Request {
+    /// The request with this head.
+    pub fn from_http(head: &http::request::Parts) -> Self {
+        Request::new(
+            head.method.as_str().as_bytes(),
+            &Vec::from_iter(percent_encoding::percent_decode_str(head.uri.path())),
+            head.uri.query().unwrap_or_default().as_bytes(),
+            |name| Some(head.headers.get(name)?.as_bytes()),
+        )
+    }
+}
+
+/// Answers a request over HTTP, unless [`admin::Access`] gave a `refusal`.
+pub async fn serve<A: Adapter>(
+    adapter: Arc<A>,
+    request: Request,
+    refusal: Option<Response>,
+) -> http::Response<String> {
+    let response = match refusal {
+        Some(refusal) => refusal,
+        None => respond(adapter, request.clone()).await,
+    };
+    let mut head = http::Response::builder().status(response.status);
+    if let Some((name, value)) = response.header(&request) {
+        head = head.header(name, value);
+    }
+    let head = head.header("content-type", response.content_type);
+    head.body(response.body).unwrap_or_default()
+}
+
+async fn respond<A: Adapter>(adapter: Arc<A>, request: Request) -> Response {
+    let view = View::of(Arc::clone(&adapter));
+    match (&*request.method, &*request.path) {
+        ("POST", "/reload") => {
+            drop(view);
+            let done = |done| Response::json(200, &json!({ "done": done }));
+            adapter.reload().await.map_or_else(|error| error, done)
+        }
+        (_, "/reload") => Response::error(405, "this page allows POST"),
+        ("POST", _) => {
+            let (runtime, driver) = (adapter.runtime(), adapter.runtime().driver());
+            admin::write(&view, runtime.controller(driver.as_deref()), &request).await
+        }
+        ("GET", "/") => Response::text(200, format!("{}\n\n{}{RELOAD}", A::NAME, admin::INDEX)),
+        ("GET", "/readyz") => Response::readiness(adapter.state()),
+        ("GET", "/healthz") => admin::read(&view, &request),
+        // The cost of the other pages grows with the rules.
+        _ => match blocking(move || admin::read(&view, &request)).await {
+            Ok(response) | Err(response) => response,
+        },
+    }
+}

@@ -1,0 +1,172 @@
+//! Start-up: makes the clock and the counters, loads the state file and starts gossip.
+
+use std::fmt;
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use arc_swap::ArcSwap;
+use gabion_driver::{ClusterClock, DriverError, KeySecret, Persistence, StateFile, StateStatus};
+use gabion_rule::KeyHasher;
+use gabion_table::{Table, TableError};
+
+use super::warnings::Remedy;
+use super::{lock, Counters, Engine, Installed, Link, Policy, Resources, Runtime, Warnings};
+use crate::cluster::{key_secret, Cluster, Host};
+use crate::specs::TableSpecs;
+
+/// Why a limiter could not be built or reloaded.
+#[derive(thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The policy is not valid. Each line names one problem.
+    #[error("{0}")]
+    Policy(String),
+    /// The rules do not fit the memory.
+    #[error(transparent)]
+    Table(#[from] TableError),
+    /// The gossip thread did not start.
+    #[error(transparent)]
+    Cluster(#[from] DriverError),
+    /// The system gave no random bytes for the key secret.
+    #[error("no source of randomness: {0}")]
+    Random(String),
+    /// The state file's path names something else.
+    #[error("{0}")]
+    StateFile(String),
+    /// The admin token's file cannot be used.
+    #[error("{0}")]
+    Token(String),
+}
+
+/// Prints the message, because `main` and `unwrap` show errors in this form.
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+/// The settings that only a restart changes.
+#[derive(Default)]
+#[non_exhaustive]
+pub struct Options {
+    /// The cluster's hasher. A member without a cluster keeps a random secret in its state file.
+    pub shared_hasher: Option<KeyHasher>,
+    /// Where counts are saved.
+    pub state_file: Option<StateFile>,
+    /// Sets the clock ahead, for tests of clock skew.
+    pub clock_ahead_ns: u64,
+    /// See [`Warnings::new`].
+    pub remedy: Option<Remedy>,
+}
+
+/// The settings that a reload changes.
+#[derive(Default)]
+#[non_exhaustive]
+pub struct Setup {
+    /// The counters of the rules.
+    pub specs: TableSpecs,
+    /// The size of the counter table.
+    pub table_bytes: usize,
+    /// Starts the driver once there are counters. A running driver takes only its keys, tunables
+    /// and peers. `None` leaves the driver as it is.
+    pub cluster: Option<Cluster>,
+    /// Whether a running driver goes on with its current peer sources.
+    pub keep_peers: bool,
+    /// What the operator should know about the configuration.
+    pub notices: Vec<String>,
+}
+
+impl<P: Policy> Runtime<P> {
+    /// Starts a member. A gossip address that is in use is logged and retried.
+    ///
+    /// # Errors
+    /// See [`enum@Error`]. Nothing is left running.
+    pub fn start(
+        options: Options,
+        setup: Setup,
+        policy: impl FnOnce(Resources) -> P,
+    ) -> Result<Self, Error> {
+        let clock = Arc::new(ClusterClock::ahead_of_wall_clock(options.clock_ahead_ns));
+        let counters = match &*setup.specs.table {
+            [] => None,
+            specs => Some(Arc::new(Table::private(setup.table_bytes, specs)?)),
+        };
+        // spec: pace-7
+        counters.iter().for_each(|c| c.mark_started(clock.now_ns()));
+        let mut random = [0; 16];
+        getrandom::fill(&mut random).map_err(|why| Error::Random(why.to_string()))?;
+        let secret = key_secret(options.shared_hasher, options.state_file.as_ref(), random);
+        let (hasher, registry) = (secret.hasher(), Arc::default());
+        let policy = Arc::new(policy(Resources {
+            hasher: hasher.clone(),
+            counters: counters.clone(),
+            registry: Arc::clone(&registry),
+        }));
+        let warnings = Warnings::new(options.remedy.unwrap_or(|_| None));
+        let runtime = Self {
+            engine: Arc::new(Engine::new(policy, clock, warnings)),
+            hasher,
+            registry,
+            driver: None.into(),
+            persistence: persistence(options.state_file, secret),
+            installed: Mutex::new(Installed {
+                specs: setup.specs,
+                table_bytes: setup.table_bytes,
+                ..Installed::default()
+            }),
+            reloads: Mutex::default(),
+            notices: ArcSwap::from_pointee(setup.notices),
+            started: Instant::now(),
+            draining: false.into(),
+        };
+        if let Some((cluster, counters)) = setup.cluster.zip(counters) {
+            let mut installed = lock(&runtime.installed);
+            installed.link = Some(runtime.start_driver(cluster, &installed.specs, counters)?);
+        }
+        Ok(runtime)
+    }
+
+    /// Returns when the state file, if any, is loaded.
+    pub(super) fn start_driver(
+        &self,
+        cluster: Cluster,
+        specs: &TableSpecs,
+        counters: Arc<Counters>,
+    ) -> Result<Link, DriverError> {
+        let (keys, tunables) = (cluster.keys.clone(), cluster.tunables.clone());
+        let members_hint = cluster.peers.expected();
+        let mut host = Host::new(&self.engine.clock, &self.registry);
+        host.persistence.clone_from(&self.persistence);
+        let (driver, replacer) = cluster.start_and_load(counters, specs, host)?;
+        self.engine.waker.get_or_init(|| driver.attach_waker());
+        self.driver.store(Some(Arc::new(driver)));
+        Ok(Link {
+            replacer,
+            keys,
+            tunables,
+            members_hint,
+        })
+    }
+}
+
+/// A cluster member without a state file keeps one in memory, which carries its peers' counts over
+/// reloads.
+fn persistence(file: Option<StateFile>, secret: KeySecret) -> Option<Persistence> {
+    let alone = matches!(secret, KeySecret::Generated(_));
+    let warn = |error: &_| {
+        tracing::warn!(
+            event = "handoff_unavailable",
+            "reloads will drop peers' counts: {error}"
+        );
+    };
+    match file {
+        Some(file) => Some(Persistence::new(
+            file,
+            secret,
+            StateStatus::default(),
+            alone,
+        )),
+        None if alone => None,
+        None => Persistence::in_memory(secret).inspect_err(warn).ok(),
+    }
+}

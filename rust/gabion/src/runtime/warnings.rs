@@ -1,0 +1,176 @@
+//! Counts and logs what a limiter fails to count. Each kind of line is throttled.
+
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use gabion_driver::monotonic_ns;
+use gabion_table::TableStats;
+
+use super::policy::Counters;
+use crate::stats::{Cause, Tally};
+
+/// A throttled line is logged at most once in this time.
+pub const LOG_WINDOW: Duration = Duration::from_secs(10);
+
+/// Lets one line through per [`LOG_WINDOW`], without a lock.
+#[derive(Debug, Default)]
+pub struct Throttle {
+    next_ns: AtomicU64,
+}
+
+impl Throttle {
+    /// Whether a line may be logged at `now_ns` of any clock. Of concurrent callers, one may.
+    pub fn pass(&self, now_ns: u64) -> bool {
+        let later_ns = now_ns.saturating_add(LOG_WINDOW.as_secs() * 1_000_000_000);
+        // A clock that was stepped back must not silence the line for long.
+        let due = |next_ns| (now_ns >= next_ns || next_ns > later_ns).then_some(later_ns);
+        // Relaxed: the number publishes no other memory.
+        let relaxed = Ordering::Relaxed;
+        self.next_ns.fetch_update(relaxed, relaxed, due).is_ok()
+    }
+}
+
+/// What happened to a request, in every adapter's words. Adapters add the settings to change.
+pub fn describe(cause: Cause) -> &'static str {
+    match cause {
+        Cause::TableFull | Cause::Doorkeeper => {
+            "a new key was admitted uncounted because the counter table is full"
+        }
+        Cause::UnknownRule | Cause::TooManyRules | Cause::Internal => {
+            "a request was admitted uncounted because of an internal error; please report it"
+        }
+        Cause::BadClock => "a request was admitted uncounted; check this host's clock",
+        Cause::TooManyDescriptors => "some descriptors of a request were not counted",
+        Cause::TooManyEntries => {
+            "a descriptor has more than 32 entries and matched no rule; send fewer, or select \
+             entries with match: request"
+        }
+        Cause::KeyTooLong => "a descriptor is too long and was not counted",
+        Cause::NegativeHits => {
+            "a refund (is_negative_hits) was ignored because counters only grow; charge after the \
+             response instead"
+        }
+        Cause::OverrideIgnored => "a request brings its own limit, and it is ignored",
+        Cause::PredicateFailed => {
+            "a rule was skipped because an attribute could not be read; \
+             gabion_rule_left_out_total names the rule"
+        }
+        Cause::UntrustedForwarded => "forwarded headers from an untrusted peer were ignored",
+        Cause::ReloadRace => "a decision overlapped a reload, so its hits may be missing",
+        Cause::TooLarge => "a request was refused for its size",
+        Cause::NoDomain => "a call without a domain was refused; set the filter's domain",
+        Cause::NoDescriptors => "a call without descriptors was refused; send at least one",
+    }
+}
+
+/// An adapter's advice for a cause: which of its settings to change.
+pub(super) type Remedy = fn(Cause) -> Option<&'static str>;
+
+/// The counters and log throttles of a process. They outlive reloads.
+#[derive(Debug, Default)]
+pub struct Warnings {
+    /// The requests, and the causes for which some were not counted.
+    pub tally: Arc<Tally>,
+    /// `None` if nothing is logged.
+    remedy: Option<Remedy>,
+    throttles: [Throttle; Cause::ALL.len()],
+    evictions: Throttle,
+    /// The table's statistics at the last report of evictions; its evicted rows without a lock.
+    reported: (Mutex<TableStats>, AtomicU64),
+}
+
+impl Warnings {
+    /// Warnings that end with the adapter's `remedy`.
+    pub fn new(remedy: Remedy) -> Self {
+        Self {
+            remedy: Some(remedy),
+            ..Self::default()
+        }
+    }
+
+    /// Counts, but logs nothing.
+    pub fn silent() -> Self {
+        Self::default()
+    }
+
+    /// Adds `count` to the metric of `cause`, and logs it.
+    #[cold]
+    pub fn fail_open(&self, cause: Cause, count: u64) {
+        if self.count(cause, count) {
+            let (total, remedy) = (self.tally.of_cause(cause), self.remedy(cause));
+            let (what, cause) = (describe(cause), cause.name());
+            tracing::warn!(event = "fail_open", cause, total, "{what}{remedy}");
+        }
+    }
+
+    /// Reports a private peer whose forwarded header was ignored.
+    #[cold]
+    pub fn untrusted_peer(&self, peer: IpAddr) {
+        if self.count(Cause::UntrustedForwarded, 1) {
+            tracing::warn!(
+                event = "untrusted_forwarded",
+                %peer,
+                "forwarded headers from untrusted peer {peer}; add it to trusted_proxies if it is \
+                 your proxy"
+            );
+        }
+    }
+
+    /// Logs the live keys that `table` has evicted since the last report, if any.
+    #[inline]
+    pub fn report_evictions(&self, table: &Counters) {
+        if table.evicted_rows() != self.reported.1.load(Ordering::Relaxed) {
+            self.log_evictions(table);
+        }
+    }
+
+    #[cold]
+    fn log_evictions(&self, table: &Counters) {
+        if !self.evictions.pass(monotonic_ns()) {
+            return;
+        }
+        let now = table.stats();
+        let before = std::mem::replace(&mut *super::lock(&self.reported.0), now);
+        self.reported.1.store(now.evicted_rows, Ordering::Relaxed);
+        let since = |of: fn(&TableStats) -> u64| of(&now).saturating_sub(of(&before));
+        let (hits, exhausted) = (since(|s| s.evicted_hits), since(|s| s.evicted_exhausted));
+        if let rows @ 1.. = since(|s| s.evicted_rows) {
+            let remedy = self.remedy(Cause::TableFull);
+            tracing::warn!(
+                event = "keys_evicted",
+                "the counter table is full: evicted {rows} live keys ({hits} hits, {exhausted} \
+                 keys at their limit), so their clients can exceed a limit{remedy}"
+            );
+        }
+    }
+
+    /// Returns whether a line is due. Uses the monotonic clock, since a bad clock is one cause.
+    fn count(&self, cause: Cause, count: u64) -> bool {
+        self.tally.cause(cause, count);
+        self.remedy.is_some() && self.throttles[cause as usize].pass(monotonic_ns())
+    }
+
+    fn remedy(&self, cause: Cause) -> String {
+        let remedy = self.remedy.and_then(|remedy| remedy(cause));
+        remedy.map_or_else(String::new, |remedy| format!("; {remedy}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_throttle_passes_once_per_window_even_after_a_step_back() {
+        const SECOND_NS: u64 = 1_000_000_000;
+        let throttle = Throttle::default();
+        assert!(throttle.pass(50 * SECOND_NS));
+        assert!(!throttle.pass(50 * SECOND_NS + 1));
+        assert!(!throttle.pass(60 * SECOND_NS - 1));
+        assert!(throttle.pass(60 * SECOND_NS));
+        assert!(throttle.pass(7 * SECOND_NS), "the clock was stepped back");
+        assert!(!throttle.pass(7 * SECOND_NS + 1));
+    }
+}
