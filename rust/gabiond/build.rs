@@ -1,5 +1,5 @@
-//! Compiles the vendored protocol files (protox parses them, so no `protoc` is needed), and notes
-//! what the build is made from.
+//! Compiles the vendored protocol files with protox, so that no `protoc` is needed, and records the
+//! build's commit, target and profile.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed={ROOT}");
     println!("cargo:rerun-if-changed=build.rs");
     let descriptors = protox::compile([SERVICE], [ROOT])?;
-    // The same descriptors answer gRPC reflection.
+    // gRPC reflection serves the same descriptors.
     let path = PathBuf::from(std::env::var("OUT_DIR")?).join("protocol.descriptors");
     std::fs::write(path, descriptors.encode_to_vec())?;
     tonic_prost_build::configure()
@@ -27,10 +27,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Commit and target; a build outside a git tree names its commit in GABION_COMMIT, or none.
+/// The commit, target and profile. Outside a git tree, `GABION_COMMIT` can name the commit.
 fn build() -> String {
     println!("cargo:rerun-if-env-changed=GABION_COMMIT");
-    // The log grows with each commit; a path that is not there would mean a build each time.
+    // Git's log changes with each commit. Watching a missing path would rerun this script every
+    // time.
     let log = "../../.git/logs/HEAD";
     if std::path::Path::new(log).exists() {
         println!("cargo:rerun-if-changed={log}");

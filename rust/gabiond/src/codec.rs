@@ -1,8 +1,7 @@
-//! Messages on the wire, in buffers of their own size.
+//! A tonic codec with small buffers.
 //!
-//! I own how much memory a call takes before its message is known. I promise a kibibyte or so each
-//! way, where tonic takes eight: an open call costs what it says, and a client that holds thousands
-//! open holds little. I never look into a message.
+//! tonic reserves 8 KiB per call in each direction. This codec starts with 1 KiB and grows as
+//! needed, so that thousands of open calls use little memory.
 
 use std::marker::PhantomData;
 
@@ -14,7 +13,7 @@ use tonic_prost::ProstCodec;
 use crate::encode::Encode;
 use crate::limits::{CALL_BUFFER_BYTES, CALL_YIELD_BYTES};
 
-/// Prost messages, as `tonic_prost::ProstCodec` has them, with small buffers.
+/// Like `tonic_prost::ProstCodec`, with smaller buffers.
 #[derive(Clone, Debug)]
 pub struct SmallCodec<T, U>(PhantomData<(T, U)>);
 
@@ -43,7 +42,7 @@ where
     }
 }
 
-/// Writes messages by [`Encode`].
+/// Encodes messages with [`Encode`].
 #[derive(Clone, Debug)]
 pub struct SmallEncoder<T>(PhantomData<T>);
 

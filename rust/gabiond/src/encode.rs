@@ -5,9 +5,9 @@ use prost::Message as _;
 
 use crate::protocol::{RateLimitRequest, RateLimitResponse};
 
-/// A message that is sent.
+/// A message that can be encoded.
 pub trait Encode {
-    /// Appends its bytes.
+    /// Appends the encoded message to `buffer`.
     fn encode_to(&self, buffer: &mut impl BufMut);
 }
 

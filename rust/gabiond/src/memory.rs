@@ -1,4 +1,4 @@
-//! The memory that a configuration can use, as `check` and `/snapshot` state it.
+//! The estimate of peak memory use that `check` and `/snapshot` report.
 
 use std::fmt;
 

@@ -1,6 +1,6 @@
-//! Metadata of an answer, for Envoy's access log and later filters.
+//! Builds a response's dynamic metadata, for Envoy's access log and later filters.
 //!
-//! I own the names of its fields; `docs/reference/responses.md` lists them. I never decide.
+//! `docs/reference/responses.md` lists the fields.
 
 use gabion::rule::Rule;
 use prost_types::value::Kind;
@@ -12,7 +12,7 @@ use gabion::admit::retry_after_seconds;
 
 use crate::protocol::RateLimitRequest;
 
-/// Exact up to 2^32, which no number here passes in truth.
+/// Saturates at `u32::MAX`, which a double represents exactly.
 fn number(value: u64) -> Kind {
     Kind::NumberValue(f64::from(u32::try_from(value).unwrap_or(u32::MAX)))
 }
@@ -74,7 +74,7 @@ pub(crate) fn finish_reference(all: &mut Struct, passed: Struct, exact: bool) {
     }
 }
 
-/// Field names and values, put together.
+/// A builder of dynamic metadata.
 #[derive(Debug, Default)]
 pub(crate) struct Metadata(Struct);
 
@@ -87,8 +87,8 @@ impl Metadata {
         self.put(name, number(value));
     }
 
-    /// Whether a limit of the request is a quota, and which descriptors are beyond theirs: in the
-    /// names of the Envoy project's reference service.
+    /// Adds envoyproxy/ratelimit's quota fields: whether any limit is a quota, and the indices of
+    /// the descriptors that exceed theirs.
     pub(crate) fn quota(&mut self, enabled: bool, beyond: &[usize]) {
         self.put("quotaModeEnabled", Kind::BoolValue(enabled));
         if !beyond.is_empty() {
@@ -97,16 +97,16 @@ impl Metadata {
         }
     }
 
-    /// The request, in the names of the Envoy project's reference service.
+    /// Echoes the request in envoyproxy/ratelimit's fields, truncating very long entries.
     pub(crate) fn request(&mut self, request: &RateLimitRequest) {
         self.text("domain", String::from_utf8_lossy(&request.domain));
         if request.hits_addend != 0 {
             self.number("hitsAddend", u64::from(request.hits_addend));
         }
-        let mut room = crate::limits::ECHOED_BYTES;
+        let mut budget = crate::limits::ECHOED_BYTES;
         let mut echo = |text: &[u8]| {
-            let kept = text.len().min(room);
-            room -= kept;
+            let kept = text.len().min(budget);
+            budget -= kept;
             let cut = if kept < text.len() { "..." } else { "" };
             String::from_utf8_lossy(&text[..kept]).into_owned() + cut
         };
@@ -138,7 +138,7 @@ impl Metadata {
         self.0.fields.insert(name.to_owned(), value);
     }
 
-    /// Who decided, or is nearest to it: a rule, or a limit of this name that the request brought.
+    /// Names the deciding limit: a rule (`Ok`), or a limit override of that name (`Err`).
     pub(crate) fn who(&mut self, rule: Result<&Rule, &str>, domain: &[u8]) {
         match rule {
             Ok(rule) => {
@@ -154,7 +154,7 @@ impl Metadata {
         }
     }
 
-    /// What its counter shows.
+    /// Adds the state of the deciding limit's counter.
     pub(crate) fn shown(&mut self, shown: &Shown) {
         self.number("limit", u64::from(shown.reading.limit));
         self.number("remaining", u64::from(shown.remaining()));

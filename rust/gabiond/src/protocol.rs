@@ -1,6 +1,4 @@
-//! The generated protocol types, under short names.
-//!
-//! Owns nothing: the types come from `proto/` through `build.rs`.
+//! The protocol types that `build.rs` generates from `proto/`, under short names.
 
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic)]
 mod generated {
@@ -20,14 +18,15 @@ pub use generated::envoy::service::ratelimit::v3::{
     RateLimitRequest, RateLimitResponse,
 };
 
-/// The fully qualified name under which the service answers, also to health checks.
+/// The service's fully qualified name, which health checks also use.
 pub const SERVICE_NAME: &str = "envoy.service.ratelimit.v3.RateLimitService";
 
 /// The vendored protocol files as a `FileDescriptorSet`, with text fields as `bytes`.
 pub const FILE_DESCRIPTORS: &[u8] =
     include_bytes!(concat!(env!("OUT_DIR"), "/protocol.descriptors"));
 
-/// Fields that are bytes in Envoy's API. The other byte fields of ours are texts there.
+/// The fields that Envoy's API declares as `bytes`. The other `bytes` fields here are strings
+/// there.
 const REAL_BYTES: [&str; 2] = ["raw_value", "raw_body"];
 
 /// The protocol with the field types that Envoy declares, for reflection and JSON.
@@ -35,24 +34,27 @@ pub(crate) fn described() -> Option<prost_types::FileDescriptorSet> {
     let mut files: prost_types::FileDescriptorSet =
         prost::Message::decode(FILE_DESCRIPTORS).ok()?;
     for file in &mut files.file {
-        file.message_type.iter_mut().for_each(texts_as_texts);
+        file.message_type.iter_mut().for_each(restore_string_types);
     }
     Some(files)
 }
 
-/// Our messages hold texts as slices of what was received, so they are bytes there. On the wire the
-/// two are one; in JSON they are not.
-fn texts_as_texts(message: &mut prost_types::DescriptorProto) {
+/// The vendored files declare strings as `bytes`, so that decoding does not copy them. The two are
+/// the same on the wire but differ in JSON.
+fn restore_string_types(message: &mut prost_types::DescriptorProto) {
     use prost_types::field_descriptor_proto::Type;
     for field in &mut message.field {
         if field.r#type() == Type::Bytes && !REAL_BYTES.contains(&field.name()) {
             field.set_type(Type::String);
         }
     }
-    message.nested_type.iter_mut().for_each(texts_as_texts);
+    message
+        .nested_type
+        .iter_mut()
+        .for_each(restore_string_types);
 }
 
-/// A descriptor out of `(key, value)` pairs, as a client sends it.
+/// Builds a descriptor from `(key, value)` pairs.
 pub fn descriptor(entries: &[(&str, &str)]) -> RateLimitDescriptor {
     let entry = |(key, value): &(&str, &str)| Entry {
         key: bytes::Bytes::copy_from_slice(key.as_bytes()),
@@ -64,7 +66,7 @@ pub fn descriptor(entries: &[(&str, &str)]) -> RateLimitDescriptor {
     }
 }
 
-/// A request of one hit for `descriptors`, as a client sends it.
+/// Builds a request that costs one hit.
 pub fn request(domain: &str, descriptors: Vec<RateLimitDescriptor>) -> RateLimitRequest {
     RateLimitRequest {
         domain: bytes::Bytes::copy_from_slice(domain.as_bytes()),

@@ -1,7 +1,7 @@
-//! What a service manager is told: ready, reloading, stopping, alive.
+//! Notifies systemd of readiness, reloads, shutdown and liveness, as in `sd_notify(3)`.
 //!
-//! I own the messages of `sd_notify(3)`. Without `NOTIFY_SOCKET` I do nothing. I never fail: a
-//! message that cannot be sent is gone, and the manager's own time-outs hold.
+//! Nothing is sent without `NOTIFY_SOCKET`. Send errors are only logged, and systemd's own timeouts
+//! then apply.
 
 use std::ffi::OsString;
 use std::os::linux::net::SocketAddrExt as _;
@@ -19,25 +19,25 @@ pub(crate) fn has_started() -> bool {
     STARTED.load(Ordering::SeqCst)
 }
 
-/// The service serves.
+/// Reports that the service is ready.
 pub fn ready() {
     STARTED.store(true, Ordering::SeqCst);
     send("READY=1");
 }
 
-/// The configuration is being read again; [`ready`] ends it.
+/// Reports that a reload has started; [`ready`] reports its end.
 pub fn reloading() {
     let now_us = monotonic_ns() / 1_000;
     send(&format!("RELOADING=1\nMONOTONIC_USEC={now_us}"));
 }
 
-/// The service ends.
+/// Reports that shutdown has started.
 pub fn stopping() {
     send("STOPPING=1");
 }
 
-/// Says that the process lives, as often as the manager wants to hear it; for ever. To be run where
-/// requests are: when those threads stand still, so does this.
+/// Pings the watchdog forever, if one is configured. Run it on the runtime that serves requests, so
+/// that the pings stop if that runtime hangs.
 pub async fn keep_alive() {
     let Some(every) = watchdog(
         std::env::var("WATCHDOG_USEC").ok().as_deref(),
@@ -52,7 +52,7 @@ pub async fn keep_alive() {
     }
 }
 
-/// How often a watchdog wants to hear of this process: half its time, as its manual says.
+/// The ping interval: half the watchdog's timeout, as systemd recommends.
 fn watchdog(usec: Option<&str>, pid: Option<&str>) -> Option<Duration> {
     let for_us = pid.is_none_or(|pid| pid.parse() == Ok(std::process::id()));
     let usec: u64 = usec?.parse().ok()?;

@@ -1,8 +1,7 @@
-//! Certificates of a port: loaded, checked, and taken anew when their files change.
+//! Loads a port's certificates, and reloads them when their files change.
 //!
-//! I own what a TLS handshake is made with. I promise that certificates are taken whole (they
-//! parse, and the key fits) or not at all, that open connections keep what they began with, and
-//! that a bad new file leaves the old certificates in force with a log line. I never open a socket.
+//! New files are used only if they all parse and the key matches; otherwise the error is logged and
+//! the old certificates remain. Open connections are not affected by a reload.
 
 pub(crate) mod client;
 
@@ -28,15 +27,15 @@ use crate::limits::{
     CERTIFICATE_BYTES, CERTIFICATE_LOOK, CERTIFICATE_WARN, CERTIFICATE_WARN_EVERY,
 };
 
-/// Protocols that a gRPC port speaks inside TLS.
+/// The ALPN protocols of the gRPC port.
 pub const GRPC: &[&[u8]] = &[b"h2"];
-/// Protocols that the admin port speaks inside TLS.
+/// The ALPN protocols of the admin and JSON ports.
 pub const HTTP: &[&[u8]] = &[b"http/1.1"];
 
 const BOTH: &[&SupportedProtocolVersion] = &[&TLS13, &TLS12];
 const ONLY_13: &[&SupportedProtocolVersion] = &[&TLS13];
 
-/// The file that a fault is in.
+/// The file that an error refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TlsFile {
     /// `cert_file`.
@@ -47,7 +46,7 @@ pub enum TlsFile {
     ClientAuthority,
 }
 
-/// Why certificates were not taken. Those in force stay in force. Content is never quoted.
+/// Why certificates could not be loaded. The message never quotes a file's content.
 #[derive(Debug, Error)]
 #[error("{path}: {why}")]
 pub struct TlsError {
@@ -57,11 +56,11 @@ pub struct TlsError {
     why: String,
 }
 
-/// Certificates that fit together.
+/// A validated server configuration.
 #[derive(Debug)]
 struct Loaded {
     config: Arc<ServerConfig>,
-    /// When the first of them ends, seconds since 1970.
+    /// The earliest expiry among its certificates, in Unix seconds.
     expires_unix_s: Option<u64>,
 }
 
@@ -79,7 +78,7 @@ impl fmt::Debug for Content {
     }
 }
 
-/// Reads the certificates of a port and checks that they fit together.
+/// Checks that a port's certificate files are valid and that the key matches.
 ///
 /// # Errors
 /// [`TlsError`] names the file and what to do.
@@ -87,7 +86,7 @@ pub fn check(tls: &Tls) -> Result<(), TlsError> {
     build(tls, &read(tls)?, &[]).map(drop)
 }
 
-fn fault(file: TlsFile, tls: &Tls, why: impl ToString) -> TlsError {
+fn file_error(file: TlsFile, tls: &Tls, why: impl ToString) -> TlsError {
     let path = match file {
         TlsFile::Certificate => Some(&tls.cert_file),
         TlsFile::Key => Some(&tls.key_file),
@@ -104,9 +103,9 @@ fn read(tls: &Tls) -> Result<Content, TlsError> {
     let read = |file, path: &Path| {
         read_bounded(path, CERTIFICATE_BYTES).map_err(|error| {
             let text = error.to_string();
-            // The path comes first in both.
+            // `TlsError` adds the path again.
             let bare = text.strip_prefix(&format!("{}: ", path.display()));
-            fault(file, tls, bare.unwrap_or(&text))
+            file_error(file, tls, bare.unwrap_or(&text))
         })
     };
     Ok(Content {
@@ -124,14 +123,14 @@ fn build(tls: &Tls, content: &Content, protocols: &[&[u8]]) -> Result<Loaded, Tl
     let key = PrivateKeyDer::from_pem_slice(&pem(&content.key)).map_err(|error| {
         let why =
             format!("no private key in it ({error}); a PEM file without a password is needed");
-        fault(TlsFile::Key, tls, why)
+        file_error(TlsFile::Key, tls, why)
     })?;
     let mut expires = chain.iter().filter_map(not_after_unix_s).min();
     let provider = Arc::new(ring::default_provider());
     let versions = if tls.only_tls13 { ONLY_13 } else { BOTH };
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(versions)
-        .map_err(|error| fault(TlsFile::Certificate, tls, error))?;
+        .map_err(|error| file_error(TlsFile::Certificate, tls, error))?;
     let builder = match &content.authority {
         None => builder.with_no_client_auth(),
         Some(bytes) => {
@@ -149,7 +148,7 @@ fn build(tls: &Tls, content: &Content, protocols: &[&[u8]]) -> Result<Loaded, Tl
             ),
             error => error.to_string(),
         };
-        fault(TlsFile::Key, tls, why)
+        file_error(TlsFile::Key, tls, why)
     })?;
     config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
     Ok(Loaded {
@@ -174,12 +173,16 @@ fn certificates(
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem(bytes)).collect();
     match all {
         Ok(all) if !all.is_empty() => Ok(all),
-        Ok(_) => Err(fault(
+        Ok(_) => Err(file_error(
             file,
             tls,
             "no certificate in it; a PEM file is needed",
         )),
-        Err(error) => Err(fault(file, tls, format!("it is not a PEM file: {error}"))),
+        Err(error) => Err(file_error(
+            file,
+            tls,
+            format!("it is not a PEM file: {error}"),
+        )),
     }
 }
 
@@ -191,28 +194,28 @@ fn verifier(
     let mut roots = RootCertStore::empty();
     for authority in authorities {
         let added = roots.add(authority);
-        added.map_err(|error| fault(TlsFile::ClientAuthority, tls, error))?;
+        added.map_err(|error| file_error(TlsFile::ClientAuthority, tls, error))?;
     }
     WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
         .build()
-        .map_err(|error| fault(TlsFile::ClientAuthority, tls, error))
+        .map_err(|error| file_error(TlsFile::ClientAuthority, tls, error))
 }
 
-/// When a certificate ends; `None` when it does not say so legibly (a client will say more).
+/// A certificate's expiry, or `None` if it cannot be parsed.
 fn not_after_unix_s(certificate: &CertificateDer<'_>) -> Option<u64> {
     let certificate = x509_cert::Certificate::from_der(certificate).ok()?;
     let end = certificate.tbs_certificate().validity().not_after;
     Some(end.to_unix_duration().as_secs())
 }
 
-/// The certificates in force of one port.
+/// The current certificates of one port.
 #[derive(Debug)]
 pub struct Source {
     /// The section of the configuration, for log lines.
     section: &'static str,
     tls: Tls,
     protocols: &'static [&'static [u8]],
-    /// What `current` was made of at the start.
+    /// The files' content at start-up.
     started_with: Content,
     /// The name that client certificates must have.
     pub(crate) client_name: Option<ServerName<'static>>,
@@ -258,48 +261,49 @@ impl Source {
         }
     }
 
-    /// What the next handshake is made with.
+    /// An acceptor with the current certificates.
     pub(crate) fn acceptor(&self) -> TlsAcceptor {
         TlsAcceptor::from(Arc::clone(&self.current.load().config))
     }
 
-    /// When the first certificate in force ends, seconds since 1970; `None` when it is illegible.
+    /// The earliest expiry among the current certificates, in Unix seconds, if any can be parsed.
     pub fn expires_unix_s(&self) -> Option<u64> {
         self.current.load().expires_unix_s
     }
 
-    /// How often new certificates were taken.
+    /// How many times new certificates were loaded.
     pub fn reloads(&self) -> u64 {
-        self.reloads.load(Ordering::Relaxed) // a count that orders nothing
+        self.reloads.load(Ordering::Relaxed) // a statistic; synchronises nothing
     }
 
-    /// How often new files were refused.
+    /// How many times changed files were rejected.
     pub fn refusals(&self) -> u64 {
-        self.refusals.load(Ordering::Relaxed) // as above
+        self.refusals.load(Ordering::Relaxed)
     }
 
-    /// Looks at the files for ever, and at the calendar.
+    /// Polls the files forever, reloading them when they change and warning before they expire.
     pub async fn watch(self: Arc<Self>) {
-        let mut look = tokio::time::interval(CERTIFICATE_LOOK);
-        look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut ticks = tokio::time::interval(CERTIFICATE_LOOK);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut seen = Ok(self.started_with.clone());
         let mut warned: Option<Instant> = None;
         loop {
-            look.tick().await;
-            // A file may be on a network that stalls: not on a thread that serves.
+            ticks.tick().await;
+            // A read from a network file system can block, so keep it off the serving threads.
             let source = Arc::clone(&self);
-            let read = tokio::task::spawn_blocking(move || source.look(seen)).await;
+            let read = tokio::task::spawn_blocking(move || source.reload_if_changed(seen)).await;
             seen = read.unwrap_or_else(|error| Err(error.to_string()));
-            if warned.is_none_or(|at| at.elapsed() >= CERTIFICATE_WARN_EVERY) && self.warn() {
+            if warned.is_none_or(|at| at.elapsed() >= CERTIFICATE_WARN_EVERY)
+                && self.warn_of_expiry()
+            {
                 warned = Some(Instant::now());
             }
         }
     }
 
-    /// One look at the files; returns what was found, so that the same is not judged twice. The
-    /// content is compared, because the ways in which files are replaced (rename, symlinks,
-    /// rewriting) have nothing else in common.
-    fn look(&self, seen: Result<Content, String>) -> Result<Content, String> {
+    /// Reloads the files if their content differs from `seen`, and returns the content for the next
+    /// poll. Comparing content detects renames, symlink swaps and writes in place alike.
+    fn reload_if_changed(&self, seen: Result<Content, String>) -> Result<Content, String> {
         let found = read(&self.tls).map_err(|error| error.to_string());
         if found == seen {
             return found;
@@ -317,21 +321,21 @@ impl Source {
                     self.section
                 );
                 self.current.store(Arc::new(loaded));
-                self.reloads.fetch_add(1, Ordering::Relaxed); // as above
+                self.reloads.fetch_add(1, Ordering::Relaxed);
             }
             Err(error) => {
                 tracing::error!(
                     "{}: {error}. The certificates in force stay in force",
                     self.section
                 );
-                self.refusals.fetch_add(1, Ordering::Relaxed); // as above
+                self.refusals.fetch_add(1, Ordering::Relaxed);
             }
         }
         found
     }
 
-    /// Warns of an end that is near; gives whether it did.
-    fn warn(&self) -> bool {
+    /// Logs if a certificate has expired or soon will, and returns whether it did.
+    fn warn_of_expiry(&self) -> bool {
         let Some(end) = self.expires_unix_s() else {
             return false;
         };

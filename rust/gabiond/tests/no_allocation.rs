@@ -27,7 +27,8 @@ thread_local! {
 /// The system's allocator, counting per thread.
 struct Counting;
 
-// SAFETY: every call goes to the system's allocator unchanged; counting touches no memory of it.
+// SAFETY: every call is forwarded unchanged to the system allocator, and counting does not
+// allocate.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.with(|count| count.set(count.get() + 1));
@@ -96,7 +97,7 @@ fn engine() -> Engine {
         orders,
         value_series: 100,
     };
-    // Every decision is sampled, and every denial is written down.
+    // Sample every decision and log every denial.
     let observe = Observe {
         sample: 1,
         denials_per_second: 1_000,
@@ -111,7 +112,7 @@ fn engine() -> Engine {
     .watched_by(Arc::new(Observer::new(&observe)))
 }
 
-/// Allocations of one answer, not counting those that it gives back at its end.
+/// The number of allocations that one decision makes.
 fn allocations(engine: &Engine, request: &RateLimitRequest, expected: Code) -> u64 {
     let before = ALLOCATIONS.with(Cell::get);
     let answer = engine.answer(request);
@@ -123,7 +124,7 @@ fn allocations(engine: &Engine, request: &RateLimitRequest, expected: Code) -> u
 #[test]
 fn an_answer_allocates_its_statuses_and_nothing_else() {
     let engine = engine();
-    drop(engine.policy()); // a thread's first look at the policy takes a slot of its own, for good
+    drop(engine.policy()); // a thread's first access allocates a slot that it then keeps
     let many: Vec<_> = (0..8)
         .map(|i| descriptor(&[("k", &i.to_string())]))
         .collect();
@@ -206,7 +207,7 @@ fn a_policy_with_everything_in_it_allocates_no_more() {
 }
 
 #[test]
-fn the_counter_counts() {
+fn the_allocator_counts_allocations() {
     let before = ALLOCATIONS.with(Cell::get);
     drop(std::hint::black_box(Box::new(1)));
     assert_eq!(ALLOCATIONS.with(Cell::get) - before, 1);

@@ -1,6 +1,4 @@
-//! `gabiond check`: a configuration, judged without serving it.
-//!
-//! I own what it prints: notes and rules on standard output, faults as the error. I change nothing.
+//! `gabiond check`: validates a configuration without serving it, and prints its notes and rules.
 
 use std::path::{Path, PathBuf};
 
@@ -36,10 +34,10 @@ pub struct Check {
 }
 
 impl Check {
-    /// Reads it and says what it holds.
+    /// Loads the configuration and returns the report to print.
     ///
     /// # Errors
-    /// All faults, each with its place.
+    /// Every configuration error, each with its location.
     pub fn run(self) -> Result<String, String> {
         let (file, directory) = (self.config.as_deref(), self.reference.as_deref());
         let FullConfig { config, state } = load(file, directory, self.reference_env, &self.how)?;
@@ -79,13 +77,13 @@ impl Check {
                 rule.name
             ))
         });
-        let rules_said = rules.iter().map(ToString::to_string);
+        let rule_lines = rules.iter().map(ToString::to_string);
         let noun = if rules.len() == 1 { "rule" } else { "rules" };
         let last = format!("{}: ok, {} {noun}", checked.display(), rules.len());
         let lines: Vec<String> = notes
             .chain(never)
             .chain(missing_directories(&config))
-            .chain(rules_said)
+            .chain(rule_lines)
             .chain([memory.to_string(), last])
             .collect();
         Ok(lines.join("\n") + "\n")
@@ -122,7 +120,7 @@ fn expand(config: &Config) -> String {
     })
 }
 
-/// What a reload would change, as its log lines would say it.
+/// Describes what a reload would change, in the same words as the reload's log lines.
 fn difference(old: &Config, new: &Config, fixed: &[&str]) -> String {
     let mut lines: Vec<String> = changes(&old.rules, &new.rules)
         .iter()

@@ -13,12 +13,12 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::tls::TlsOptions;
 
-/// How long one request may take.
-const PATIENCE: Duration = Duration::from_secs(40);
-/// Largest answer that is read, bytes.
+/// The timeout of one request.
+const TIMEOUT: Duration = Duration::from_secs(40);
+/// The largest response body that is read.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 
-/// Where a member's admin server is.
+/// The address of a member's admin server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
     /// `HOST:PORT`.
@@ -87,7 +87,7 @@ impl FromStr for Url {
     }
 }
 
-/// Where the member is that a command asks.
+/// The member that a command connects to.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Member {
     /// The admin API: HOST:PORT, unix:PATH, or an http or https URL with the prefix of a
@@ -106,43 +106,43 @@ pub struct Member {
     tls: TlsOptions,
 }
 
-/// Why a member gave no answer, or none that helps. Nothing was changed, unless it says so.
+/// Why an admin request failed. Only after `NoAnswer` can it have taken effect.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// No connection.
+    /// The connection failed.
     #[error(
         "{target}: no connection: {error}. Is the member running, and is this its admin_bind?"
     )]
     Connect {
-        /// Where.
+        /// The member's address.
         target: Target,
-        /// What the system says.
+        /// The I/O error.
         error: std::io::Error,
     },
-    /// The connection gave no answer.
+    /// No complete response arrived.
     #[error("{target}: no answer: {what}. Whether the request was carried out is not known")]
     NoAnswer {
-        /// Where.
+        /// The member's address.
         target: Target,
-        /// What happened.
+        /// The cause.
         what: String,
     },
-    /// An answer that refuses.
+    /// The response is an error, or does not come from the admin API.
     #[error("{target}: {status}: {text}")]
     Refused {
-        /// Where.
+        /// The member's address.
         target: Target,
-        /// Status of HTTP.
+        /// The HTTP status.
         status: u16,
-        /// What the member says.
+        /// The error message.
         text: String,
     },
-    /// The token cannot be read. Nothing was asked.
+    /// The token file cannot be read, so no request was sent.
     #[error("{path}: the token cannot be read: {error}")]
     Token {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The I/O error.
         error: std::io::Error,
     },
 }
@@ -151,26 +151,26 @@ trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
 impl Member {
-    /// Reads `path`.
+    /// Sends `GET path` and returns the response body.
     ///
     /// # Errors
     /// [`ClientError`].
     pub fn get(&self, path: &str) -> Result<String, ClientError> {
-        self.ask(hyper::Method::GET, path)
+        self.request(hyper::Method::GET, path)
     }
 
-    /// Asks for the change that `path` names.
+    /// Sends `POST path` and returns the response body.
     ///
     /// # Errors
     /// [`ClientError`].
     pub fn post(&self, path: &str) -> Result<String, ClientError> {
-        self.ask(hyper::Method::POST, path)
+        self.request(hyper::Method::POST, path)
     }
 
-    /// Reads `path` as JSON.
+    /// Sends `GET path` and parses the response as JSON.
     ///
     /// # Errors
-    /// [`ClientError`], also when it is no JSON.
+    /// [`ClientError`], also when the body is not JSON.
     pub fn json(&self, path: &str) -> Result<serde_json::Value, ClientError> {
         let text = self.get(path)?;
         serde_json::from_str(&text).map_err(|_| self.refused(200, &text))
@@ -214,7 +214,7 @@ impl Member {
             .map(|line| line.trim().to_owned()))
     }
 
-    fn ask(&self, method: hyper::Method, path: &str) -> Result<String, ClientError> {
+    fn request(&self, method: hyper::Method, path: &str) -> Result<String, ClientError> {
         let uri = format!("{}{path}", self.url.prefix);
         let mut request = Request::builder().method(method).uri(uri);
         if let Some(token) = self.token()? {
@@ -227,9 +227,9 @@ impl Member {
             .build()
             .map_err(|error| self.no_answer(&error))?;
         runtime.block_on(async {
-            match tokio::time::timeout(PATIENCE, self.send(request)).await {
+            match tokio::time::timeout(TIMEOUT, self.send(request)).await {
                 Ok(answer) => answer,
-                Err(_) => Err(self.no_answer(&format!("none within {PATIENCE:?}"))),
+                Err(_) => Err(self.no_answer(&format!("none within {TIMEOUT:?}"))),
             }
         })
     }
@@ -283,7 +283,7 @@ impl Member {
     }
 }
 
-/// `text` as a value in a query.
+/// Percent-encodes `text` for use as a query value.
 pub fn escaped(text: &str) -> String {
     const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
         .remove(b'-')

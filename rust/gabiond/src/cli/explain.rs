@@ -1,6 +1,4 @@
-//! `gabiond explain`: what would happen to a request, rule by rule.
-//!
-//! I own the words it prints. I charge nothing, at no member.
+//! `gabiond explain`: shows what each rule would do with a request, without charging it.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -39,17 +37,17 @@ pub struct Explain {
 }
 
 impl Explain {
-    /// Asks and prints.
+    /// Evaluates the request and returns the explanation to print.
     ///
     /// # Errors
-    /// A descriptor or the configuration is at fault, or the member gives no answer.
+    /// A descriptor or the configuration is invalid, or the member does not respond.
     pub fn run(self) -> Result<String, String> {
         let mut descriptors = Vec::new();
         for text in &self.descriptors {
             descriptors.push(parse_descriptor(text)?);
         }
         let (file, directory) = (self.config.as_deref(), self.reference.as_deref());
-        let said = match file.or(directory) {
+        let explanation = match file.or(directory) {
             Some(_) => {
                 let mut config =
                     load(file, directory, false, &ReferenceArgs::default())?.without_state();
@@ -69,27 +67,27 @@ impl Explain {
             }
         };
         if self.json {
-            let text = serde_json::to_string_pretty(&said).map_err(|e| e.to_string())?;
+            let text = serde_json::to_string_pretty(&explanation).map_err(|e| e.to_string())?;
             return Ok(text + "\n");
         }
-        Ok(words(&said))
+        Ok(render(&explanation))
     }
 }
 
-fn word<'v>(value: &'v Value, what: &str) -> &'v str {
+fn field<'v>(value: &'v Value, what: &str) -> &'v str {
     value[what].as_str().unwrap_or("?")
 }
 
-/// More hits than one, since they may be why a rule with room denies.
-fn brought(rule: &Value) -> String {
+/// Mentions a cost other than one hit, which can explain a denial while some hits remain.
+fn cost_note(rule: &Value) -> String {
     match rule["hits"].as_u64() {
         Some(1) | None => String::new(),
         Some(hits) => format!("; the request costs {hits} hits"),
     }
 }
 
-/// Which counter it is, in the words of the rule.
-fn counted(rule: &Value) -> String {
+/// Describes which of the rule's counters applies.
+fn counter_note(rule: &Value) -> String {
     let by = match rule["counts_by"].as_str() {
         None | Some("") => "one counter for all".to_owned(),
         Some(entries) => format!("counter of {entries}"),
@@ -100,7 +98,7 @@ fn counted(rule: &Value) -> String {
     }
 }
 
-/// Members that a configuration names, this one included.
+/// The number of members that a configuration lists, including this one.
 fn members_of(gossip: Option<&Gossip>) -> u64 {
     let Some(gossip) = gossip else { return 1 };
     let (peers, own) = (&gossip.discovery.addresses, gossip.discovery.self_addr);
@@ -110,7 +108,7 @@ fn members_of(gossip: Option<&Gossip>) -> u64 {
     1 + (others.count() + gossip.discovery.names().count()) as u64
 }
 
-/// How far all members together may be over the limit of this key.
+/// Describes how far the cluster as a whole may exceed this key's limit.
 fn over_admission(bound: &Value) -> String {
     let hits = |what: &str| bound[what].as_u64().unwrap_or(0);
     if bound["members"] == 1 || bound.is_null() {
@@ -125,7 +123,7 @@ fn over_admission(bound: &Value) -> String {
             hits("at_worst_hits"),
         );
     }
-    #[allow(clippy::cast_precision_loss)] // a time for people
+    #[allow(clippy::cast_precision_loss)] // only displayed
     let stale_ms = hits("staleness_ns") as f64 / 1e6;
     format!(
         "    over-admission: at most {} hits now ({} held back, {} in flight, {} from \
@@ -137,48 +135,48 @@ fn over_admission(bound: &Value) -> String {
     )
 }
 
-fn words(said: &Value) -> String {
+fn render(explanation: &Value) -> String {
     let mut text = String::new();
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
-    for descriptor in list(&said["descriptors"]) {
+    for descriptor in list(&explanation["descriptors"]) {
         let _ = writeln!(
             text,
             "domain {}, descriptor {}",
-            word(said, "domain"),
-            word(&descriptor, "descriptor")
+            field(explanation, "domain"),
+            field(&descriptor, "descriptor")
         );
         let rules = list(&descriptor["rules"]);
         if rules.is_empty() {
             text.push_str("  this domain has no rules: the request is admitted\n");
         }
         for rule in &rules {
-            let name = word(rule, "rule");
+            let name = field(rule, "rule");
             if rule["applies"] == true {
                 let _ = writeln!(
                     text,
                     "  {name}: {} ({} of {} used, {} left, reset in {} s{})\n    {}\n    \
                      {}, key {}",
-                    word(rule, "verdict"),
+                    field(rule, "verdict"),
                     rule["used"],
                     rule["limit"],
                     rule["remaining"],
                     rule["reset_seconds"],
-                    brought(rule),
-                    word(rule, "as"),
-                    counted(rule),
-                    word(rule, "key"),
+                    cost_note(rule),
+                    field(rule, "as"),
+                    counter_note(rule),
+                    field(rule, "key"),
                 );
                 text.push_str(&over_admission(&rule["over_admission"]));
             } else {
-                let _ = writeln!(text, "  {name}: does not apply: {}", word(rule, "why"));
+                let _ = writeln!(text, "  {name}: does not apply: {}", field(rule, "why"));
             }
         }
         if let Some(more @ 1..) = descriptor["rules_omitted"].as_u64() {
             let _ = writeln!(text, "  {more} more rules do not apply");
         }
     }
-    let _ = writeln!(text, "answer: {}", word(&said["answer"], "code"));
-    for header in list(&said["answer"]["headers"]) {
+    let _ = writeln!(text, "answer: {}", field(&explanation["answer"], "code"));
+    for header in list(&explanation["answer"]["headers"]) {
         let part = |at: usize| header[at].as_str().unwrap_or("?").to_owned();
         let _ = writeln!(text, "  {}: {}", part(0), part(1));
     }

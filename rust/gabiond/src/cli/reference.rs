@@ -17,10 +17,10 @@ pub(super) struct Import {
 }
 
 impl Import {
-    /// The YAML, with what an operator should know as comments before it.
+    /// Returns the YAML, preceded by any notices as comments.
     ///
     /// # Errors
-    /// All faults, each with its place.
+    /// Every error in the files, each with its location.
     pub(super) fn run(self) -> Result<String, String> {
         let reading = Reading {
             ignore_dot_files: self.how.ignore_dot_files,
@@ -30,11 +30,11 @@ impl Import {
             },
         };
         let found = read_directory(&self.directory, reading).map_err(|e| e.to_string())?;
-        let said = found.policy.notices.iter().map(ToString::to_string);
+        let policy_notices = found.policy.notices.iter().map(ToString::to_string);
         let notes: String = found
             .notices
             .into_iter()
-            .chain(said)
+            .chain(policy_notices)
             .map(|note| format!("# note: {}\n", note.replace(char::is_control, " ")))
             .collect();
         Ok(notes + &policy_to_yaml(&found.policy))

@@ -1,6 +1,4 @@
-//! `gabiond top`: a running member, live.
-//!
-//! I own how two states of a member, some time apart, become a page of rates. I only read.
+//! `gabiond top`: a live view of a member, with rates computed from consecutive snapshots.
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -12,11 +10,11 @@ use serde_json::Value;
 use super::client::escaped;
 use super::Member;
 
-/// Rules and peers on one page.
+/// The most rules, and the most peers, on one page.
 const ROWS_MAX: usize = 20;
-/// Keys on one page.
+/// The most keys on one page.
 const KEYS_MAX: usize = 10;
-/// Longest name on a page, characters.
+/// The width of the name column, in characters.
 const NAME_MAX: usize = 32;
 
 /// Show a running member live.
@@ -33,10 +31,10 @@ pub struct Top {
 }
 
 impl Top {
-    /// Prints pages.
+    /// Prints a page after each delay.
     ///
     /// # Errors
-    /// The member gives no answer.
+    /// The delay is out of range, or the member does not respond.
     pub fn run(self) -> Result<String, String> {
         if !(self.delay >= 0.1 && self.delay <= 3_600.0) {
             return Err("--delay: between 0.1 and 3600 seconds".to_owned());
@@ -53,7 +51,7 @@ impl Top {
             let mut text = page(&before, &now, seconds);
             if let Some(rule) = busiest(&before, &now).or_else(|| busiest(&Value::Null, &now)) {
                 let path = format!("/keys?rule={}&top={KEYS_MAX}", escaped(&rule));
-                // A member that samples no keys shows none.
+                // The request fails if key sampling is off; the section is then left out.
                 if let Ok(keys) = self.member.json(&path) {
                     text.push_str(&keys_part(&rule, &keys));
                 }
@@ -65,7 +63,7 @@ impl Top {
             let mut out = std::io::stdout();
             let shown = write!(out, "{start}{text}{end}").and_then(|()| out.flush());
             if shown.is_err() {
-                break; // nobody reads any more
+                break; // standard output was closed
             }
         }
         Ok(String::new())
@@ -76,7 +74,7 @@ impl Top {
     }
 }
 
-/// One rule between two states.
+/// One rule's rates between two snapshots.
 struct Line<'v> {
     name: &'v str,
     text: &'v str,
@@ -84,7 +82,7 @@ struct Line<'v> {
     allowed: f64,
     denied: f64,
     would_deny: f64,
-    /// Over-admission bound, hits; `None`: it counts alone.
+    /// The over-admission bound in hits; `None` without gossip.
     bound: Option<u64>,
 }
 
@@ -101,8 +99,8 @@ fn list<'v>(state: &'v Value, path: &str) -> &'v [Value] {
     found.map_or(&[], Vec::as_slice)
 }
 
-/// Events per second; a counter that went back began anew.
-#[allow(clippy::cast_precision_loss)] // a rate for people
+/// Events per second. A counter that decreased is assumed to have restarted from zero.
+#[allow(clippy::cast_precision_loss)] // only displayed
 fn rate(before: u64, now: u64, seconds: f64) -> f64 {
     now.checked_sub(before).unwrap_or(now) as f64 / seconds.max(0.001)
 }
@@ -134,12 +132,12 @@ fn lines<'v>(before: &Value, now: &'v Value, seconds: f64) -> Vec<Line<'v>> {
         })
         .collect();
     let weight = |line: &Line| line.allowed + line.denied + line.would_deny;
-    // Stable: rules at rest stay in the configuration's order.
+    // The sort is stable, so idle rules stay in configuration order.
     lines.sort_by(|a, b| weight(b).total_cmp(&weight(a)));
     lines
 }
 
-/// The rule that was asked most; `None` when none was.
+/// The rule with the most evaluations between the snapshots; `None` if all were idle.
 fn busiest(before: &Value, now: &Value) -> Option<String> {
     let lines = lines(before, now, 1.0);
     let first = lines.first()?;
@@ -153,7 +151,7 @@ fn shortened(text: &str, most: usize) -> String {
     }
 }
 
-/// The page of what happened from one state to the next.
+/// Renders what happened between two snapshots.
 fn page(before: &Value, now: &Value, seconds: f64) -> String {
     let mut page = String::new();
     let per_second = |path: &str| rate(count(before, path), count(now, path), seconds);
@@ -168,7 +166,7 @@ fn page(before: &Value, now: &Value, seconds: f64) -> String {
          invalid; {} rows live",
         text(now, "/version"),
         text(now, "/state"),
-        span(count(now, "/uptime_ms")),
+        format_uptime(count(now, "/uptime_ms")),
         per_second("/decisions/allowed"),
         per_second("/decisions/denied"),
         undecided,
@@ -209,7 +207,7 @@ fn peers_part(now: &Value) -> String {
         "PEER", "STATE", "RTT ms", "STALENESS ms"
     );
     let peers = list(now, "/gossip/peers");
-    #[allow(clippy::cast_precision_loss)] // times for people
+    #[allow(clippy::cast_precision_loss)] // only displayed
     let ms = |peer: &Value, what: &str| match peer[what].as_u64() {
         Some(ns) => format!("{:.2}", ns as f64 / 1e6),
         None => "-".to_owned(),
@@ -240,7 +238,7 @@ fn peers_part(now: &Value) -> String {
 
 fn keys_part(rule: &str, keys: &Value) -> String {
     let mut part = format!("\nKEYS of {rule}\n");
-    // Rules of one name in several domains are one list here.
+    // Rules with the same name in different domains are merged into one list.
     let keys = list(keys, "/rules")
         .iter()
         .flat_map(|rule| list(rule, "/keys"));
@@ -256,7 +254,7 @@ fn keys_part(rule: &str, keys: &Value) -> String {
     part
 }
 
-fn span(ms: u64) -> String {
+fn format_uptime(ms: u64) -> String {
     let seconds = ms / 1_000;
     let (days, hours) = (seconds / 86_400, seconds / 3_600 % 24);
     let (minutes, rest) = (seconds / 60 % 60, seconds % 60);
@@ -320,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_began_anew_or_says_little_still_gives_a_page() {
+    fn a_restarted_member_or_a_sparse_snapshot_still_gives_a_page() {
         let (before, now) = (state(9_000, (1_000, 5), 5), state(1_000, (6, 0), 0));
         assert!(page(&before, &now, 1.0).contains("6 allowed, 0 denied"));
         let page = page(&json!({}), &json!({"gossip": null}), 1.0);

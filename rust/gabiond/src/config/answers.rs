@@ -1,16 +1,16 @@
-//! What answers carry beside the verdict: headers for the client, metadata for Envoy.
+//! The settings `response_headers` and `dynamic_metadata`.
 
 use gabion::admit::headers::Families;
 use gabion::rule::policy::yaml::nearest;
 use gabion::rule::policy::MapReader;
 
-/// Which answers carry something.
+/// Which responses carry headers or metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum When {
-    /// Those that deny.
+    /// Denials only.
     #[default]
     Denied,
-    /// All that name a limit.
+    /// Every response to which a limit applies.
     Always,
     /// None.
     Off,
@@ -28,7 +28,7 @@ impl When {
         }
     }
 
-    /// Whether an answer carries it.
+    /// Whether a response with this verdict is included.
     pub fn holds(self, denied: bool) -> bool {
         match self {
             When::Denied => denied,
@@ -38,16 +38,16 @@ impl When {
     }
 }
 
-/// What answers carry beside the verdict.
+/// What responses carry in addition to the verdict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Answers {
-    /// Which answers carry headers.
+    /// Which responses carry headers.
     pub headers: When,
-    /// Which headers.
+    /// Which header families are sent.
     pub families: Families,
-    /// Which answers carry `dynamic_metadata`.
+    /// Which responses carry `dynamic_metadata`.
     pub metadata: When,
-    /// Whether these have the fields of the Envoy project's reference service, too.
+    /// Whether the metadata also has the fields of envoyproxy/ratelimit.
     pub reference_fields: bool,
 }
 
@@ -62,10 +62,10 @@ impl Default for Answers {
     }
 }
 
-/// The word for fields as the Envoy project's reference service names them.
+/// The `dynamic_metadata` value that enables the fields of envoyproxy/ratelimit.
 const REFERENCE: &str = "reference";
 
-/// What is sent when no family is named.
+/// The header families that are sent by default.
 const FAMILIES: Families = Families {
     x: true,
     retry_after: true,
@@ -78,8 +78,8 @@ pub(super) fn answers(map: &mut MapReader<'_, '_>) -> Answers {
     let (mut when, mut families) = (None, None);
     for word in words {
         let before = (when, families);
-        if let Some(said) = When::of(word) {
-            when = Some(said);
+        if let Some(parsed) = When::of(word) {
+            when = Some(parsed);
             if before.0.is_some() {
                 let message = "denied, always and off cannot be combined; keep one";
                 map.problem("response_headers", message);
@@ -109,7 +109,7 @@ fn metadata(map: &mut MapReader<'_, '_>, answers: &mut Answers) {
             Some(_) if when.is_some() => {
                 map.problem(KEY, "denied, always and off cannot be combined; keep one");
             }
-            Some(said) => when = Some(said),
+            Some(parsed) => when = Some(parsed),
             None if word == REFERENCE => answers.reference_fields = true,
             None => unknown(map, KEY, word, &[&When::WORDS, &[REFERENCE]]),
         }

@@ -59,7 +59,7 @@ pub(super) fn discovery(
     Some(found)
 }
 
-/// On when a namespace or a Service is named, or when it is switched on.
+/// Enabled by `kubernetes: true`, or implicitly by listing a namespace or a Service.
 fn kubernetes(map: &mut MapReader<'_, '_>, peers_max: Option<usize>) -> Option<Kubernetes> {
     let switch = map.bool("kubernetes");
     let watched = Watched {

@@ -1,8 +1,7 @@
-//! Environment variables laid over the file.
+//! Overrides settings with environment variables named `GABION_<SECTION>_<KEY>`.
 //!
-//! I own the mapping `GABION_<SECTION>_<KEY>` and what is done with a variable that no setting has.
-//! I promise that a variable goes through the same checks as the file, and that a slip of the pen
-//! is refused. I never read the process's environment myself: the caller hands it in.
+//! Values are inserted into the parsed YAML tree, so they are validated like the file's own. An
+//! unknown variable is an error if it looks like a misspelt setting, and a notice otherwise.
 
 use gabion::rule::policy::yaml::{nearest, Entry, Node, Pos, Value};
 use gabion::rule::policy::PolicyError;
@@ -10,7 +9,7 @@ use gabion::rule::Place;
 
 use super::schema::{settings, variable, LISTS};
 
-/// Variables of gabiond that are no settings of the file.
+/// gabiond's variables that do not correspond to a setting.
 const OTHERS: [&str; 3] = ["GABION_LOG", "GABION_MEMBER", "GABION_TOKEN_FILE"];
 
 /// The `GABION_*` variables of an environment, sorted by name.
@@ -20,7 +19,7 @@ pub struct Variables {
 }
 
 impl Variables {
-    /// Takes the `GABION_*` variables out of an environment.
+    /// Selects the `GABION_*` variables from an environment.
     pub fn new(environment: impl IntoIterator<Item = (String, String)>) -> Self {
         let mut all: Vec<(String, String)> = environment
             .into_iter()
@@ -30,7 +29,7 @@ impl Variables {
         Self { all }
     }
 
-    /// Sets a variable, whatever the environment has.
+    /// Sets a variable, replacing any existing value.
     pub fn set(&mut self, name: &str, value: &str) {
         self.all.retain(|(known, _)| known != name);
         self.set_default(name, value);
@@ -44,15 +43,14 @@ impl Variables {
         }
     }
 
-    /// The variables of this process. One that is not UTF-8 is taken with replacement characters,
-    /// and then refused by its setting's own check.
+    /// The variables of this process. Invalid UTF-8 is converted lossily, and left to the setting's
+    /// own validation.
     pub fn of_process() -> Self {
         let text = |os: std::ffi::OsString| os.to_string_lossy().into_owned();
         Self::new(std::env::vars_os().map(|(name, value)| (text(name), text(value))))
     }
 
-    /// Puts the variables into the tree of the file. Returns notices about variables that mean
-    /// nothing.
+    /// Inserts the variables into the file's tree. Returns a notice for each ignored variable.
     pub(super) fn lay_over(&self, root: &mut Node) -> Result<Vec<String>, Vec<PolicyError>> {
         let (mut notices, mut errors) = (Vec::new(), Vec::new());
         // An empty file is reported as empty, unless a variable says where the rules are.
@@ -77,7 +75,7 @@ impl Variables {
         }
     }
 
-    /// Replaces places that [`Variables::lay_over`] made up by the names of the variables.
+    /// Replaces the placeholder positions from [`Variables::lay_over`] with variable names.
     pub(super) fn name_origins(&self, mut errors: Vec<PolicyError>) -> Vec<PolicyError> {
         for error in errors.iter_mut().filter(|error| error.place.line == 0) {
             let index = usize::try_from(error.place.column).unwrap_or(usize::MAX);
@@ -89,7 +87,7 @@ impl Variables {
     }
 }
 
-/// A position that no file has: line 0, and the number of the variable as the column.
+/// A placeholder position: line 0, with the variable's index plus one as the column.
 fn origin(index: usize) -> Pos {
     Pos {
         line: 0,
@@ -115,7 +113,7 @@ fn put(root: &mut Node, section: &str, key: &str, text: &str, pos: Pos) {
         let child = child(top, section, pos);
         match entries(child, pos) {
             Some(map) => map,
-            None => return, // not a mapping: the reader reports it at its place in the file
+            None => return, // not a mapping, which the reader reports
         }
     };
     let value = if LISTS.contains(&(section, key)) {
@@ -137,7 +135,7 @@ fn put(root: &mut Node, section: &str, key: &str, text: &str, pos: Pos) {
     *child(map, key, pos) = Node { pos, value };
 }
 
-/// The entries of a mapping; nothing becomes an empty mapping.
+/// The entries of a mapping. A null node is first replaced by an empty mapping.
 fn entries(node: &mut Node, pos: Pos) -> Option<&mut Vec<Entry>> {
     if node.value == Value::Null {
         *node = Node {
@@ -170,8 +168,8 @@ fn child<'m>(map: &'m mut Vec<Entry>, key: &str, pos: Pos) -> &'m mut Node {
     &mut map[at].value
 }
 
-/// What Kubernetes and Docker put into the environment of whatever runs beside a service that is
-/// called "gabion" (`GABION_PORT_8081_TCP_ADDR` and such). It is no setting and no slip.
+/// Whether Kubernetes or Docker set the variable to describe a service named "gabion", as with
+/// `GABION_PORT_8081_TCP_ADDR`.
 fn is_service_link(name: &str, value: &str) -> bool {
     let words: Vec<&str> = name.split('_').skip(1).collect();
     words.contains(&"SERVICE") && (words.contains(&"HOST") || words.contains(&"PORT"))
@@ -182,7 +180,7 @@ fn is_service_link(name: &str, value: &str) -> bool {
             && (value.starts_with("tcp://") || value.starts_with("udp://"))
 }
 
-/// A variable that no setting has: an error when it is nearly one, else a notice.
+/// An error for an unknown variable that resembles a setting, or a notice for any other.
 fn unknown(name: &str) -> Result<String, PolicyError> {
     let known = Vec::from_iter(settings().map(|(section, key)| variable(section, key)));
     if name == "GABION_LIMITS" {
@@ -220,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn service_links_of_kubernetes_are_no_settings() {
+    fn kubernetes_service_links_are_recognised() {
         for name in [
             "GABION_SERVICE_HOST",
             "GABION_SERVICE_PORT",

@@ -1,4 +1,4 @@
-//! Why a configuration was refused. Nothing changed: what was in force stays in force.
+//! Errors from loading a configuration.
 
 use std::io;
 
@@ -7,7 +7,7 @@ use thiserror::Error;
 
 use super::lines;
 
-/// Why a configuration was refused; each message is complete, with what to do next.
+/// Why a configuration was rejected.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum ConfigError {
@@ -16,28 +16,28 @@ pub enum ConfigError {
     Unreadable {
         /// The file.
         path: String,
-        /// What the system says.
+        /// The I/O error.
         error: io::Error,
     },
-    /// It is not a file.
+    /// The path is not a regular file.
     #[error("{path}: this is {what}, not a file; name the YAML file in it")]
     NotAFile {
         /// The path.
         path: String,
-        /// What it is.
+        /// The kind of object, such as "a directory".
         what: &'static str,
     },
-    /// It is too large to be a configuration.
+    /// The file exceeds the size limit.
     #[error("{path}: {bytes} bytes are more than the {most} a configuration may have")]
     TooLarge {
         /// The path.
         path: String,
-        /// Its size.
+        /// The file's size.
         bytes: u64,
-        /// The most that is read.
+        /// The limit, in bytes.
         most: u64,
     },
-    /// Faults inside, each with its place, in order.
+    /// Errors in the content, in order, each with its location.
     #[error("{}", lines(.0))]
     Faults(Vec<PolicyError>),
 }

@@ -1,4 +1,4 @@
-//! Files a configuration names, read whole, with a bound and a clear error.
+//! Reads the files that a configuration refers to, with a size limit.
 
 use std::path::Path;
 

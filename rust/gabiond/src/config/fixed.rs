@@ -1,23 +1,19 @@
-//! Settings that are taken at the start only.
-//!
-//! I own which these are. I promise that a reload which changes one of them says so. I never show
-//! a secret: it is compared by a hash.
+//! The settings that take effect only at start-up, so that a reload can report changes to them.
 
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
 use crate::config::{Config, Gossip, Runtime, StateSettings};
 
-/// Each such setting with its value in words, to be compared.
+/// The name and formatted value of each start-up setting. Values are compared, never displayed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Fixed(Vec<(&'static str, String)>);
 
 impl Fixed {
-    /// Those of a configuration.
     pub(crate) fn of(config: &Config, state: &StateSettings) -> Self {
         let gossip = config.gossip.as_ref().filter(|_| !state.standalone);
         let file = state.file.as_ref();
         let of_gossip = |value: &dyn Fn(&Gossip) -> String| gossip.map_or(String::new(), value);
-        let secret = |gossip: &Gossip| mark(&gossip.key_secret);
+        let secret = |gossip: &Gossip| fingerprint(&gossip.key_secret);
         Self(vec![
             ("envoy_bind", format!("{:?}", config.envoy_bind)),
             ("json_bind", format!("{:?}", config.json_bind)),
@@ -32,15 +28,18 @@ impl Fixed {
                 format!(
                     "{:?}",
                     Runtime {
-                        member_place: None, // taken over by a reload
+                        member_place: None, // a reload applies this one
                         ..config.runtime.clone()
                     }
                 ),
             ),
-            ("storage.state_file", mark(&file.map(|file| &file.path))),
+            (
+                "storage.state_file",
+                fingerprint(&file.map(|file| &file.path)),
+            ),
             (
                 "storage.state_interval",
-                mark(&file.map(|file| file.interval)),
+                fingerprint(&file.map(|file| file.interval)),
             ),
             ("log", format!("{:?}", config.log)),
             ("observe", format!("{:?}", config.observe)),
@@ -59,7 +58,7 @@ impl Fixed {
         ])
     }
 
-    /// The settings that differ.
+    /// The names of the settings that differ.
     pub(crate) fn differences(&self, other: &Self) -> Vec<&'static str> {
         let pairs = self.0.iter().zip(&other.0);
         let mut names: Vec<_> = pairs
@@ -67,15 +66,15 @@ impl Fixed {
             .map(|((name, _), _)| *name)
             .collect();
         if names.contains(&"gossip") {
-            // With it, all that is in it differs.
+            // Turning gossip on or off changes all of its settings; report only that.
             names.retain(|name| !name.starts_with("gossip.") && !name.starts_with("discovery."));
         }
         names
     }
 }
 
-/// Tells secrets apart; it is never shown.
-fn mark(secret: &impl Hash) -> String {
+/// A hash, so that secrets can be compared without keeping a copy.
+fn fingerprint(secret: &impl Hash) -> String {
     let mut hash = DefaultHasher::new();
     secret.hash(&mut hash);
     hash.finish().to_string()

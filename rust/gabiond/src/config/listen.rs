@@ -1,7 +1,6 @@
-//! Where the two servers listen, within which bounds, and behind which certificates.
+//! Listen addresses and the sections `server`, `tls`, `admin_tls` and `json_tls`.
 //!
-//! I own the sections `server`, `tls` and `admin_tls` and the form of an address. I promise that
-//! certificate files are read and found to fit together before a configuration is taken.
+//! Certificate files are loaded and checked as part of validation.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -55,30 +54,30 @@ impl From<SocketAddr> for Bind {
     }
 }
 
-/// Bounds of the gRPC port (and the mode of both ports' socket files).
+/// Limits and timeouts of the gRPC port, and the mode of all Unix socket files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
-    /// Connections at once; more wait in the kernel's queue.
+    /// The most open connections; further ones wait in the listen backlog.
     pub max_connections: usize,
-    /// Calls that one connection may have open.
+    /// The most concurrent calls on one connection.
     pub max_streams: u32,
     /// Largest request message, bytes.
     pub max_request_bytes: usize,
     /// Largest set of request headers, bytes.
     pub max_header_bytes: u32,
-    /// How often a quiet client is asked whether it lives; `None`: never.
+    /// How often an idle client is pinged; `None` disables pings.
     pub keepalive_interval: Option<Duration>,
-    /// How long it may take to answer.
+    /// How long a client may take to answer a ping.
     pub keepalive_timeout: Duration,
-    /// How long a connection may take for its handshake and first word.
+    /// The time allowed for the TLS handshake and the first bytes.
     pub handshake_timeout: Duration,
-    /// How long a connection may say nothing, later on; `None`: for ever.
+    /// How long an established connection may send nothing; `None` is unlimited.
     pub idle_timeout: Option<Duration>,
-    /// How long a connection may take no byte of what is to be sent to it.
+    /// How long a write may make no progress.
     pub write_timeout: Duration,
-    /// Age at which a connection is told to go, once its open calls are done; `None`: never.
+    /// The age at which a connection is gracefully closed; `None` is unlimited.
     pub max_connection_age: Option<Duration>,
-    /// Whether gRPC reflection answers.
+    /// Whether gRPC reflection is enabled.
     pub reflection: bool,
     /// Permissions of socket files.
     pub socket_mode: u32,
@@ -103,16 +102,16 @@ impl Default for Server {
     }
 }
 
-/// Certificates of a port.
+/// The TLS settings of a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tls {
-    /// The certificate and those that it was signed with, PEM.
+    /// The certificate chain, in PEM.
     pub cert_file: PathBuf,
     /// Its private key, PEM.
     pub key_file: PathBuf,
-    /// Authorities of client certificates, PEM; `None`: clients show none.
+    /// The CAs of client certificates, in PEM; `None` disables client authentication.
     pub client_ca_file: Option<PathBuf>,
-    /// Nothing older than TLS 1.3.
+    /// Whether TLS 1.3 is required.
     pub only_tls13: bool,
 }
 
@@ -143,7 +142,7 @@ fn overlap(a: &Bind, b: &Bind) -> bool {
     a.port() != 0 && a.port() == b.port() && (a == b || covers(a, b) || covers(b, a))
 }
 
-/// `None` when the key is absent or was reported.
+/// Reads a listen address. `None` if the key is absent, or invalid and already reported.
 pub(super) fn bind(map: &mut MapReader<'_, '_>, key: &'static str) -> Option<Bind> {
     let text = map.text(key)?;
     let parsed = match text.strip_prefix("unix:") {
@@ -164,7 +163,7 @@ fn socket_path(text: &str) -> Result<Bind, String> {
             "`unix:{text}` has no absolute path; write unix:/run/gabion/gabiond.sock"
         ));
     }
-    // unix:///run/x, as some write it, is unix:/run/x.
+    // Accept the URL form `unix:///run/x` as well.
     let path = format!("/{}", text.trim_start_matches('/'));
     if path.ends_with('/') {
         return Err(format!(
@@ -258,7 +257,7 @@ fn time_or_off(map: &mut MapReader<'_, '_>, key: &'static str) -> Option<Option<
     time(map, key).map(Some)
 }
 
-/// Octal, as `chmod` takes it.
+/// Reads an octal file mode.
 fn socket_mode(map: &mut MapReader<'_, '_>) -> Option<u32> {
     let text = map.text("socket_mode")?;
     let digits = text.strip_prefix("0o").unwrap_or(text);
@@ -275,7 +274,7 @@ fn socket_mode(map: &mut MapReader<'_, '_>) -> Option<u32> {
     }
 }
 
-/// A section with certificates; they are loaded once, so that a fault is found now.
+/// Reads a TLS section, and loads its files once so that errors in them are reported now.
 pub(super) fn tls(map: &mut MapReader<'_, '_>, section: &'static str) -> Option<Tls> {
     let mut map = map.map(section)?;
     let cert_file = map.required_text("cert_file").map(PathBuf::from);

@@ -1,8 +1,7 @@
-//! The configuration: one YAML file, and `GABION_*` environment variables on top of it.
+//! The configuration: one YAML file, overridden by `GABION_*` environment variables.
 //!
-//! I own reading, checking and typing of everything an operator may set. I promise that a
-//! configuration is taken whole or not at all, that every fault is reported at once with its place,
-//! and that no number is ever truncated. I never open a socket.
+//! A configuration is accepted or rejected as a whole. All errors are reported together, each with
+//! its location, and a number that is out of range is an error rather than truncated.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -46,60 +45,60 @@ pub use reference::{read_directory, Directory, Reading};
 pub use state::FullConfig;
 pub(crate) use state::StateSettings;
 
-/// Starts those of [`Config::notices`] that mean a limit may not hold.
+/// The prefix of those [`Config::notices`] that mean that a limit may not be enforced.
 pub(crate) const WARNING: &str = "warning: ";
 
-/// Everything gabiond runs on.
+/// gabiond's validated configuration.
 #[derive(Debug)]
 pub struct Config {
     /// Where the rate-limit service listens.
     pub envoy_bind: Bind,
-    /// Where the admin server listens; `None`: nowhere.
+    /// Where the admin server listens, if enabled.
     pub admin_bind: Option<Bind>,
-    /// Where `POST /json` is answered; `None`: nowhere.
+    /// Where `POST /json` is served, if enabled.
     pub json_bind: Option<Bind>,
-    /// Bounds of the gRPC port.
+    /// Limits and timeouts of the gRPC port.
     pub server: Server,
-    /// Certificates of the gRPC port; `None`: plain text.
+    /// TLS for the gRPC port, if enabled.
     pub tls: Option<Tls>,
-    /// Certificates of the admin port; `None`: plain text.
+    /// TLS for the admin port, if enabled.
     pub admin_tls: Option<Tls>,
-    /// The certificates of the JSON port.
+    /// TLS for the JSON port, if enabled.
     pub json_tls: Option<Tls>,
     /// The rules.
     pub rules: RuleTable,
-    /// What is derived from a request before rules look at it.
+    /// The attributes that are derived from a request before rules are matched.
     pub attributes: Attributes,
     /// The flags that rules may name.
     pub flags: Vec<FlagSpec>,
-    /// What answers carry beside the verdict.
+    /// The headers and metadata that responses carry.
     pub answers: Answers,
-    /// Time that open calls get at shutdown.
+    /// How long open calls may take to finish at shutdown.
     pub drain_timeout: Duration,
-    /// Gossip; `None`: this member counts alone.
+    /// Gossip settings; `None` for a standalone member.
     pub gossip: Option<Gossip>,
-    /// Where counters live.
+    /// The table's size and the request size limits.
     pub storage: Storage,
     /// Threads and seeds.
     pub runtime: Runtime,
-    /// The log.
+    /// Log settings.
     pub log: Log,
-    /// What is shown of single decisions.
+    /// Sampling, denial logging and metric cardinality.
     pub observe: Observe,
-    /// Where calls are traced; `None`: nowhere.
+    /// Trace export, if enabled.
     pub traces: Option<Traces>,
-    /// What a writing admin request must bring; `None`: no token is set.
+    /// The token that admin writes must present, if any.
     pub admin_token: Option<AdminToken>,
-    /// Files and directories whose change means another configuration.
+    /// The files and directories whose changes trigger a reload.
     pub watched: Vec<PathBuf>,
-    /// What an operator should know about this configuration.
+    /// Warnings and notes for the operator.
     pub notices: Vec<String>,
 }
 
-/// How log lines look.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
     /// One JSON object per line.
@@ -109,10 +108,10 @@ pub enum LogFormat {
 }
 
 impl LogFormat {
-    /// The words by which it is set.
+    /// The accepted values of `log.format`.
     pub const WORDS: [&'static str; 3] = ["text", "json", "logfmt"];
 
-    /// The form of that word.
+    /// Parses a value of `log.format`.
     pub fn of(word: &str) -> Option<Self> {
         match word {
             "text" => Some(LogFormat::Text),
@@ -123,36 +122,36 @@ impl LogFormat {
     }
 }
 
-/// The log.
+/// The section `log`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Log {
-    /// How lines look.
+    /// The format of log lines.
     pub format: LogFormat,
 }
 
-/// Where traces go.
+/// The section `traces`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Traces {
-    /// An OTLP collector, `http://HOST:PORT`, spoken to by gRPC.
+    /// The OTLP/gRPC collector, as `http://HOST:PORT`.
     pub endpoint: String,
-    /// Of calls that bring no trace, one in so many is traced.
+    /// One in this many calls without a parent trace is sampled.
     pub sample_every: u32,
 }
 
-/// What is shown of single decisions.
+/// Sampling, denial logging and metric cardinality.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Observe {
-    /// Whether `/keys` knows any.
+    /// Whether keys are sampled for `/keys`.
     pub keys: bool,
-    /// One in so many decisions is looked at closely.
+    /// One in this many decisions is sampled.
     pub sample: u32,
-    /// Whether values of descriptors are shown; else a hash of them is.
+    /// Whether descriptor values are shown, rather than hashed.
     pub values_shown: bool,
-    /// Logged denials per rule and second; 0 = none.
+    /// The most denials logged per rule per second; 0 logs none.
     pub denials_per_second: u16,
-    /// Rules that get metric series of their own.
+    /// How many rules get their own metric series.
     pub rule_series: usize,
-    /// Values of descriptors with metric series of their own.
+    /// How many descriptor values get their own metric series.
     pub value_series: usize,
 }
 
@@ -169,29 +168,29 @@ impl Default for Observe {
     }
 }
 
-/// How this member talks to the others.
+/// Gossip settings.
 #[derive(Debug)]
 pub struct Gossip {
     /// Where the one UDP socket is bound.
     pub bind: SocketAddr,
     /// The cluster.
     pub cluster: ClusterId,
-    /// Keys that sign frames; `None`: frames are not signed.
+    /// The keys that authenticate frames; `None` disables authentication.
     pub keys: Option<KeyRing>,
-    /// Secret of the counters' keys; `None`: derived from the cluster id.
+    /// The secret for hashing counter keys; `None` derives it from the cluster id.
     pub key_secret: Option<[u8; 16]>,
-    /// What the protocol machine runs on.
+    /// Protocol parameters.
     pub tunables: gabion::node::Tunables,
-    /// Error budget of rules that name none, parts per million.
+    /// The default error budget of rules, in parts per million.
     pub error_budget_ppm: Option<u32>,
-    /// Who the peers are.
+    /// How peers are found.
     pub discovery: Discovery,
 }
 
-/// Who the peers are. Several sources are united.
+/// The sources of peer addresses, whose results are merged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Discovery {
-    /// Addresses.
+    /// Static addresses.
     pub addresses: Vec<SocketAddr>,
     /// Names that are re-resolved periodically: a comma-separated list of `name:port`, split at its
     /// last colon. [`Discovery::names`] lists them.
@@ -204,28 +203,28 @@ pub struct Discovery {
     pub self_addr: Option<SocketAddr>,
 }
 
-/// Discovery by the EndpointSlices of Kubernetes.
+/// Discovery through Kubernetes EndpointSlices.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Kubernetes {
     /// Namespaces, Services and the port.
     pub watched: Watched,
-    /// Endpoints that are taken for peers at most; `None`: as many as the node has room for.
+    /// The most endpoints to use as peers; `None` uses the node's capacity.
     pub peers_max: Option<usize>,
 }
 
-/// Where counters live, and what one request may carry.
+/// The table's size and the request size limits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Storage {
     /// Memory of the counter table, bytes.
     pub table_bytes: u64,
-    /// Counters of each unit for limits that requests bring; 0: such limits are ignored; `None`: as
-    /// many as fit well.
+    /// Counters per time unit for limit overrides. 0 ignores overrides, and `None` leaves the
+    /// table's size as the only bound.
     pub override_cardinality: Option<u32>,
-    /// Descriptors of one request that are looked at.
+    /// How many descriptors of a request are evaluated.
     pub max_descriptor_count: usize,
-    /// Bytes of keys and values that one request may carry; more is answered OVER_LIMIT.
+    /// The most bytes of keys and values in a request; a larger one gets `OVER_LIMIT`.
     pub max_descriptor_bytes: u64,
-    /// Bytes of keys and values of one descriptor; a longer one is skipped.
+    /// The most bytes of keys and values in a descriptor; a larger one is skipped.
     pub max_key_bytes: u64,
 }
 
@@ -238,9 +237,9 @@ pub struct Runtime {
     pub rng_seed: Option<u64>,
     /// Seed of the node id; `None`: random at every start.
     pub node_id_seed: Option<String>,
-    /// For tests: how far this host's clock is ahead at the start, nanoseconds, at most an hour.
+    /// For tests: shifts the clock forward at start-up, by at most an hour.
     pub clock_ahead_ns: u64,
-    /// Which part of strict rules this member has, from 0; `None`: none.
+    /// This member's zero-based ordinal, which selects its share of `pace: strict` rules.
     pub member_place: Option<u32>,
 }
 
@@ -271,15 +270,15 @@ impl Config {
 }
 
 impl FullConfig {
-    /// Reads a configuration file and lays the environment over it. A registry's TOML file stands
-    /// for a configuration that has no more than its rules.
+    /// Reads a configuration file and applies the environment's overrides. A registry's TOML file
+    /// is treated as a configuration that has only that file's rules.
     ///
     /// # Errors
-    /// [`ConfigError`] with every fault that can be found at once. Nothing has changed then.
+    /// [`ConfigError`], with as many errors as one pass can find.
     pub fn load(path: &Path, variables: &Variables) -> Result<Self, ConfigError> {
         let bytes = files::read_config(path)?;
         let name = path.display().to_string();
-        let root = match rules_file::is_alone(path) {
+        let root = match rules_file::toml_as_yaml(path) {
             Some(named) => yaml::parse(&name, &named),
             None => yaml::parse_bytes(&name, &bytes),
         };
@@ -290,8 +289,7 @@ impl FullConfig {
         Ok(config)
     }
 
-    /// A configuration that has no file: the environment says all, such as where the files of the
-    /// reference service are.
+    /// Builds a configuration from environment variables alone, which must say where the rules are.
     ///
     /// # Errors
     /// As [`FullConfig::load`].
@@ -327,9 +325,9 @@ impl FullConfig {
     }
 }
 
-/// The faults as an operator reads them, one per line.
-pub(crate) fn lines(faults: &[PolicyError]) -> String {
-    faults
+/// Formats errors one per line.
+pub(crate) fn lines(errors: &[PolicyError]) -> String {
+    errors
         .iter()
         .map(ToString::to_string)
         .collect::<Vec<_>>()

@@ -1,18 +1,17 @@
-//! Reading the sections `log`, `observe` and `traces`.
+//! The sections `log`, `observe` and `traces`.
 
 use gabion::rule::policy::MapReader;
 
 use super::{Log, LogFormat, Observe, Traces};
 use crate::limits;
 
-/// All three.
 pub(super) fn read(map: &mut MapReader<'_, '_>) -> (Log, Observe, Option<Traces>) {
     let mut observe = observe(map);
     let log = log(map, &mut observe);
     (log, observe, traces(map))
 }
 
-/// The section `log`, and how many denials go into it.
+/// Reads the section `log`. `log.denials` is stored in `observe`.
 fn log(map: &mut MapReader<'_, '_>, observe: &mut Observe) -> Log {
     let mut log = Log::default();
     let Some(mut map) = map.map("log") else {

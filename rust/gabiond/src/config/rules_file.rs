@@ -1,8 +1,7 @@
-//! Policy files beside the configuration: the files that nginx reads as `gabion_rules_file`.
+//! The setting `rules_file`: policy files, in the format of nginx's `gabion_rules_file`.
 //!
-//! I own the setting `rules_file` and the union of what several files declare. I promise that each
-//! file is watched, also one that cannot be read now, and that a flag or an attribute that two
-//! files declare is the same in both. I never judge a rule: that is for `gabion::rule`.
+//! The files are merged, and a flag or attribute that several declare must be the same in each.
+//! Every file is watched for changes, even one that is currently unreadable.
 
 use std::path::{Path, PathBuf};
 
@@ -11,14 +10,14 @@ use gabion::rule::Place;
 
 use super::files::read_config;
 
-/// What the files hold, as far as they could be read.
+/// The merged content of the policy files that could be read.
 pub(super) struct Files {
     pub(super) policy: Policy,
-    /// The files: a change of one is another configuration.
+    /// Every listed file, whether readable or not.
     pub(super) watched: Vec<PathBuf>,
 }
 
-/// The setting `rules_file`, one path or a list; paths start at the folder of the configuration.
+/// Reads `rules_file`, which is one path or a list. Relative paths start at `base`.
 pub(super) fn section(map: &mut MapReader<'_, '_>, base: &Path, problems: &Problems) -> Files {
     let mut files = Files {
         policy: Policy::default(),
@@ -32,31 +31,33 @@ pub(super) fn section(map: &mut MapReader<'_, '_>, base: &Path, problems: &Probl
                     map.problem("rules_file", format!("{}: {message}", path.display()));
                 }
             }
-            Err(Fault::Unreadable(message)) => map.problem("rules_file", message),
-            Err(Fault::Wrong(errors)) => errors.into_iter().for_each(|error| problems.add(error)),
+            Err(ReadError::Unreadable(message)) => map.problem("rules_file", message),
+            Err(ReadError::Invalid(errors)) => {
+                errors.into_iter().for_each(|error| problems.add(error))
+            }
         }
         files.watched.push(path);
     }
     files
 }
 
-/// The configuration that a registry's TOML file stands for: it names the file and nothing else.
-pub(super) fn is_alone(path: &Path) -> Option<String> {
+/// For a registry's TOML file, the YAML of a configuration that only names it in `rules_file`.
+pub(super) fn toml_as_yaml(path: &Path) -> Option<String> {
     let is_toml = path.extension()?.eq_ignore_ascii_case("toml");
     let name = path.file_name()?.to_str()?;
     is_toml.then(|| format!("rules_file: '{}'\n", name.replace('\'', "''")))
 }
 
-enum Fault {
+enum ReadError {
     Unreadable(String),
-    Wrong(Vec<PolicyError>),
+    Invalid(Vec<PolicyError>),
 }
 
-fn read(path: &Path) -> Result<Policy, Fault> {
-    let bytes = read_config(path).map_err(|error| Fault::Unreadable(error.to_string()))?;
+fn read(path: &Path) -> Result<Policy, ReadError> {
+    let bytes = read_config(path).map_err(|error| ReadError::Unreadable(error.to_string()))?;
     let name = path.display().to_string();
     let text = std::str::from_utf8(&bytes).map_err(|error| {
-        Fault::Wrong(vec![PolicyError {
+        ReadError::Invalid(vec![PolicyError {
             place: Place::new(name.clone(), 0, 0),
             key: String::new(),
             message: format!(
@@ -66,16 +67,16 @@ fn read(path: &Path) -> Result<Policy, Fault> {
             suggestion: None,
         }])
     })?;
-    parse_file(&name, text).map_err(Fault::Wrong)
+    parse_file(&name, text).map_err(ReadError::Invalid)
 }
 
-/// Adds what another file declares; returns what does not go together. Rules that do not are found
-/// when all are there.
+/// Merges `more` into `all` and returns any conflicts between flags or attributes. Conflicts
+/// between rules are found later, when the rule table is built.
 pub(super) fn join(all: &mut Policy, more: Policy) -> Vec<String> {
-    let mut faults = Vec::new();
+    let mut conflicts = Vec::new();
     match all.attributes.merge(&more.attributes) {
         Ok(attributes) => all.attributes = attributes,
-        Err(errors) => faults.extend(errors.into_iter().map(|(_, error)| error.to_string())),
+        Err(errors) => conflicts.extend(errors.into_iter().map(|(_, error)| error.to_string())),
     }
     for flag in more.flags {
         match all.flags.iter().find(|known| known.name == flag.name) {
@@ -83,7 +84,7 @@ pub(super) fn join(all: &mut Policy, more: Policy) -> Vec<String> {
             Some(known) if is_same(known, &flag) => {}
             Some(known) => {
                 let place = known.place.as_ref().map(|place| format!(" at {place}"));
-                faults.push(format!(
+                conflicts.push(format!(
                     "flag {} is declared differently{}; make the declarations match",
                     flag.name,
                     place.unwrap_or_default()
@@ -93,14 +94,14 @@ pub(super) fn join(all: &mut Policy, more: Policy) -> Vec<String> {
     }
     all.rules.extend(more.rules);
     all.notices.extend(more.notices);
-    faults
+    conflicts
 }
 
-/// Declared alike, wherever that is.
+/// Whether two declarations are equal apart from their location.
 fn is_same(one: &FlagSpec, other: &FlagSpec) -> bool {
-    let nowhere = |flag: &FlagSpec| FlagSpec {
+    let without_location = |flag: &FlagSpec| FlagSpec {
         place: None,
         ..flag.clone()
     };
-    nowhere(one) == nowhere(other)
+    without_location(one) == without_location(other)
 }

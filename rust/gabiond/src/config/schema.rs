@@ -1,6 +1,6 @@
-//! The names of all single settings, so that environment variables can be matched to them.
+//! The names of all settings that an environment variable can override.
 //!
-//! A test checks that the reader knows exactly these.
+//! Tests keep this list in step with the reader.
 
 /// A section with its keys; the section "" is the top of the file.
 const SECTIONS: [(&str, &[&str]); 13] = [
@@ -101,7 +101,7 @@ const SECTIONS: [(&str, &[&str]); 13] = [
     ),
 ];
 
-/// The keys of a port's certificates.
+/// The keys of a TLS section.
 const TLS: [&str; 4] = ["cert_file", "key_file", "client_ca_file", "min_version"];
 
 /// Settings that hold several values; an environment variable separates them by commas.
@@ -140,8 +140,8 @@ mod tests {
 
     const RULES: &str = "limits: []\n";
 
-    /// What the reader says about one key of a section.
-    fn complaint(section: &str, key: &str) -> String {
+    /// The reader's error for an invalid value at this key.
+    fn error_for(section: &str, key: &str) -> String {
         let line = match section {
             "" => format!("{key}: []\n"),
             _ => format!("{section}: {{{key}: [[]]}}\n"),
@@ -155,21 +155,21 @@ mod tests {
     #[test]
     fn the_reader_knows_every_setting() {
         for (section, key) in settings() {
-            let said = complaint(section, key);
-            assert!(!said.contains("unknown key"), "{section}.{key}: {said}");
+            let error = error_for(section, key);
+            assert!(!error.contains("unknown key"), "{section}.{key}: {error}");
         }
     }
 
     #[test]
-    fn the_reader_knows_no_setting_beside_these() {
+    fn the_reader_knows_no_other_setting() {
         for (section, _) in SECTIONS {
-            let said = complaint(section, "qqqqqqqq");
-            let known = said
+            let error = error_for(section, "qqqqqqqq");
+            let known = error
                 .split("expected one of: ")
                 .nth(1)
                 .map(|rest| rest.lines().next());
             let known = known.flatten().unwrap_or_default();
-            assert!(!known.is_empty(), "{section}: {said}");
+            assert!(!known.is_empty(), "{section}: {error}");
             let is_section = |key| SECTIONS.iter().any(|(section, _)| *section == key);
             let is_structured =
                 |key| is_section(key) || ["limits", "flags", "attributes"].contains(&key);

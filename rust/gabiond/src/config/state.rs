@@ -1,6 +1,6 @@
 //! `storage.state_file` and `storage.state_interval`.
 //!
-//! They travel beside [`Config`], which programs build by literal and which cannot gain a field.
+//! They are kept outside [`Config`], which callers build as a literal and so cannot gain a field.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;

@@ -1,7 +1,7 @@
-//! Sockets that listen, TCP or Unix.
+//! TCP and Unix listening sockets.
 //!
-//! I own the file of a Unix socket: I replace one that nobody listens on, refuse one that somebody
-//! does, and remove mine when its guard goes. I never touch a file that is no socket.
+//! A stale Unix socket file is replaced, and a live one is an error. The file is removed when its
+//! guard is dropped. Files that are not sockets are never touched.
 
 use std::io;
 use std::net::Ipv6Addr;
@@ -25,7 +25,7 @@ pub(super) enum Listener {
 }
 
 impl Listener {
-    /// Binds `bind`; gives the address in use too, and the guard of its file if it has one.
+    /// Returns the listener, its actual address and, for a Unix socket, the guard of its file.
     pub(super) fn bind(bind: &Bind, mode: u32) -> io::Result<(Self, Bind, Option<SocketFile>)> {
         match bind {
             Bind::Tcp(addr) => {
@@ -41,7 +41,7 @@ impl Listener {
                 if any_v6 {
                     socket.set_only_v6(false)?;
                 }
-                // A restart need not wait for the connections of the process before.
+                // Allow a restart while the previous process's connections are in TIME_WAIT.
                 socket.set_reuse_address(true)?;
                 socket.bind(&(*addr).into())?;
                 socket.listen(BACKLOG)?;
@@ -51,11 +51,11 @@ impl Listener {
                 Ok((Listener::Tcp(listener), bound, None))
             }
             Bind::Unix(path) => {
-                clear(path)?;
+                remove_stale_socket(path)?;
                 let socket = socket2::Socket::new(Domain::UNIX, Type::STREAM, None)?;
                 socket.bind(&SockAddr::unix(path)?)?;
                 let file = SocketFile::of(path)?;
-                // Between bind and listen nobody can connect: there is no moment with another mode.
+                // No client can connect before `listen`, so none sees the default mode.
                 std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))?;
                 socket.listen(BACKLOG)?;
                 socket.set_nonblocking(true)?;
@@ -69,7 +69,7 @@ impl Listener {
         match self {
             Listener::Tcp(listener) => {
                 let (stream, _) = listener.accept().await?;
-                // A socket that refuses the option still works, only later.
+                // Failure only costs latency.
                 let _ = stream.set_nodelay(true);
                 Ok(Socket::Tcp(stream))
             }
@@ -78,21 +78,21 @@ impl Listener {
     }
 }
 
-/// Removes the file of a socket that nobody listens on.
-fn clear(path: &Path) -> io::Result<()> {
-    let about = match std::fs::symlink_metadata(path) {
-        Ok(about) => about,
+/// Removes a stale socket file. Fails if anything else is at `path`.
+fn remove_stale_socket(path: &Path) -> io::Result<()> {
+    let metadata = match std::fs::symlink_metadata(path) {
+        Ok(metadata) => metadata,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error),
     };
     let taken = |what: &str| Err(io::Error::new(io::ErrorKind::AddrInUse, what.to_owned()));
-    if !about.file_type().is_socket() {
+    if !metadata.file_type().is_socket() {
         return taken("there is a file of that name that is no socket");
     }
     let probe = socket2::Socket::new(Domain::UNIX, Type::STREAM, None)?;
     probe.set_nonblocking(true)?;
     match probe.connect(&SockAddr::unix(path)?) {
-        // Only this says that nobody is there; a full queue, say, is somebody.
+        // Only a refusal proves that the socket is stale. A full backlog, for example, does not.
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
             tracing::info!(
                 "{}: nobody listens on it any more; replaced",
@@ -105,7 +105,7 @@ fn clear(path: &Path) -> io::Result<()> {
     }
 }
 
-/// The file of a Unix socket; removed with its guard, unless another has taken its place.
+/// Removes a Unix socket's file on drop, unless another file has replaced it.
 #[derive(Debug)]
 pub struct SocketFile {
     path: PathBuf,
@@ -122,7 +122,7 @@ impl SocketFile {
 }
 
 fn identity(path: &Path) -> io::Result<(u64, u64)> {
-    std::fs::symlink_metadata(path).map(|about| (about.dev(), about.ino()))
+    std::fs::symlink_metadata(path).map(|metadata| (metadata.dev(), metadata.ino()))
 }
 
 impl Drop for SocketFile {
@@ -141,7 +141,7 @@ pub(super) enum Socket {
 }
 
 impl Socket {
-    /// Who is at the other end, for log lines.
+    /// The peer's address, for log lines.
     pub(super) fn peer(&self) -> String {
         match self {
             Socket::Tcp(stream) => stream
@@ -152,7 +152,7 @@ impl Socket {
     }
 }
 
-/// Calls the same method of whichever stream it is.
+/// Dispatches a call to the underlying stream.
 macro_rules! either {
     ($this:expr, $stream:ident => $call:expr) => {
         match $this.get_mut() {
@@ -196,7 +196,7 @@ impl AsyncWrite for Socket {
     }
 
     fn is_write_vectored(&self) -> bool {
-        true // both kinds are
+        true // both stream types support it
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -1,9 +1,7 @@
-//! Listening sockets with a bound on what they let in.
+//! Listeners with a connection limit, optional TLS and timeouts.
 //!
-//! I own accepting, the count of open connections, their handshakes and their idle time. I promise
-//! that a full house makes newcomers wait in the kernel's queue, that a silent connection does not
-//! keep its place, that a slow handshake holds up nobody else, and that a failing `accept` never
-//! ends serving.
+//! At the limit, new connections wait in the listen backlog. Idle and stalled connections are
+//! closed, a slow handshake delays only its own connection, and a failed `accept` is retried.
 
 use std::future::Future;
 use std::io;
@@ -37,16 +35,16 @@ pub use listener::SocketFile;
 use listener::{Listener, Socket};
 use resets::FrameScanner;
 
-/// What a port lets in.
+/// The connection limit and timeouts of a port.
 #[derive(Clone, Debug)]
 pub struct Bounds {
-    /// Connections at once.
+    /// The most open connections.
     pub connections: usize,
-    /// How long a connection may take for its handshake and first word.
+    /// The handshake timeout: the time allowed for TLS and the first bytes.
     pub first_word: Duration,
-    /// How long it may say nothing later on; `None`: for ever.
+    /// The idle timeout after the first bytes; `None` is unlimited.
     pub idle: Option<Duration>,
-    /// How long its other end may take no byte of what is to be sent.
+    /// The write timeout: how long a write may make no progress.
     pub stuck: Duration,
     /// Permissions of the file of a Unix socket.
     pub socket_mode: u32,
@@ -64,7 +62,7 @@ impl From<&config::Server> for Bounds {
     }
 }
 
-/// What happened at a port so far.
+/// A port's connection counters. They synchronise nothing, so all accesses are relaxed.
 #[derive(Debug, Default)]
 pub struct Events {
     accepted: AtomicU64,
@@ -79,7 +77,7 @@ pub struct Events {
 impl Events {
     /// Names and counts, as `/snapshot` shows them.
     pub fn counts(&self) -> [(&'static str, u64); 5] {
-        let of = |count: &AtomicU64| count.load(Ordering::Relaxed); // counts that order nothing
+        let of = |count: &AtomicU64| count.load(Ordering::Relaxed);
         [
             ("accepted", of(&self.accepted)),
             ("accept_errors", of(&self.accept_errors)),
@@ -91,10 +89,10 @@ impl Events {
 }
 
 fn count(event: &AtomicU64) {
-    event.fetch_add(1, Ordering::Relaxed); // a count that orders nothing
+    event.fetch_add(1, Ordering::Relaxed);
 }
 
-/// A port as others may look at it while it serves.
+/// A handle to a port's statistics.
 #[derive(Clone, Debug)]
 pub struct View {
     events: Arc<Events>,
@@ -103,22 +101,22 @@ pub struct View {
 }
 
 impl View {
-    /// What happened so far.
+    /// The port's counters.
     pub fn events(&self) -> &Events {
         &self.events
     }
 
-    /// Connections open now.
+    /// The number of open connections.
     pub fn open(&self) -> u64 {
-        self.events.open.load(Ordering::Relaxed) // a count that orders nothing
+        self.events.open.load(Ordering::Relaxed)
     }
 
-    /// The most that may be open.
+    /// The connection limit.
     pub fn most(&self) -> usize {
         self.connections
     }
 
-    /// Its certificates, if it has any.
+    /// The port's certificates, if it uses TLS.
     pub fn tls(&self) -> Option<&Arc<Source>> {
         self.tls.as_ref()
     }
@@ -131,17 +129,17 @@ pub struct Gate {
     bound: Bind,
     file: Option<SocketFile>,
     bounds: Bounds,
-    places: Arc<Semaphore>,
-    full: Seldom,
+    slots: Arc<Semaphore>,
+    full_warning: Seldom,
     tls: Option<Arc<Source>>,
     events: Arc<Events>,
 }
 
 impl Gate {
-    /// Listens on `bind`; connections speak TLS when there are certificates.
+    /// Listens on `bind`, with TLS if `tls` is given.
     ///
     /// # Errors
-    /// What the kernel says; nothing is bound then.
+    /// The socket cannot be created or bound.
     pub fn bind(bind: &Bind, mut bounds: Bounds, tls: Option<Arc<Source>>) -> io::Result<Self> {
         let (listener, bound, file) = Listener::bind(bind, bounds.socket_mode)?;
         bounds.connections = bounds.connections.min(Semaphore::MAX_PERMITS);
@@ -149,26 +147,25 @@ impl Gate {
             listener,
             bound,
             file,
-            places: Arc::new(Semaphore::new(bounds.connections)),
-            full: Seldom::default(),
+            slots: Arc::new(Semaphore::new(bounds.connections)),
+            full_warning: Seldom::default(),
             bounds,
             tls,
             events: Arc::default(),
         })
     }
 
-    /// The address in use; its port is the kernel's choice if 0 was asked for.
+    /// The actual address, including the port that the kernel chose for port 0.
     pub fn bound(&self) -> &Bind {
         &self.bound
     }
 
-    /// The guard of the socket's file, to be dropped when the process ends. Until it is taken, the
-    /// file goes with this gate.
+    /// Takes the guard of the Unix socket's file, so that the file can outlive this listener.
     pub fn take_file(&mut self) -> Option<SocketFile> {
         self.file.take()
     }
 
-    /// A look at this port from elsewhere.
+    /// A handle to this port's statistics.
     pub fn view(&self) -> View {
         View {
             events: Arc::clone(&self.events),
@@ -177,9 +174,11 @@ impl Gate {
         }
     }
 
-    /// The next connection, once there is a place for it.
+    /// Accepts a connection, first waiting until the port is below its connection limit.
     async fn next(&mut self) -> Visitor {
-        if self.places.available_permits() == 0 && self.full.pass(gabion::driver::monotonic_ns()) {
+        if self.slots.available_permits() == 0
+            && self.full_warning.pass(gabion::driver::monotonic_ns())
+        {
             tracing::warn!(
                 port = %self.bound,
                 connections = self.bounds.connections,
@@ -187,9 +186,9 @@ impl Gate {
                  and JSON ports, raise server.max_connections"
             );
         }
-        let place = loop {
-            match Arc::clone(&self.places).acquire_owned().await {
-                Ok(place) => break place,
+        let slot = loop {
+            match Arc::clone(&self.slots).acquire_owned().await {
+                Ok(slot) => break slot,
                 Err(_closed) => std::future::pending().await, // never closed
             }
         };
@@ -197,7 +196,7 @@ impl Gate {
             match self.listener.accept().await {
                 Ok(socket) => {
                     count(&self.events.accepted);
-                    return self.visitor(socket, place);
+                    return self.visitor(socket, slot);
                 }
                 Err(error) => {
                     count(&self.events.accept_errors);
@@ -212,29 +211,29 @@ impl Gate {
         }
     }
 
-    fn visitor(&self, socket: Socket, place: OwnedSemaphorePermit) -> Visitor {
+    fn visitor(&self, socket: Socket, slot: OwnedSemaphorePermit) -> Visitor {
         let peer = socket.peer();
-        let wire = match &self.tls {
-            None => Wire::Plain(socket),
-            Some(source) => Wire::Shaking {
+        let transport = match &self.tls {
+            None => Transport::Plain(socket),
+            Some(source) => Transport::Handshaking {
                 accept: Box::new(source.acceptor().accept(socket)),
                 source: Arc::clone(source),
             },
         };
         Visitor {
-            wire,
+            transport,
             peer,
             frames: None,
-            idle: Idle {
+            idle: ReadTimeout {
                 limit: self.bounds.idle,
-                heard: false,
+                received: false,
                 sleep: Some(Box::pin(tokio::time::sleep(self.bounds.first_word))),
             },
-            stuck: Stuck {
+            stuck: WriteTimeout {
                 limit: self.bounds.stuck,
                 sleep: None,
             },
-            place: Place::taken(place, &self.events),
+            slot: Slot::taken(slot, &self.events),
         }
     }
 
@@ -266,38 +265,37 @@ impl axum::serve::Listener for Gate {
     }
 }
 
-/// What bytes go over.
-enum Wire {
+/// A connection's transport.
+enum Transport {
     Plain(Socket),
-    /// The handshake goes on inside the first read or write, so that only this connection waits
-    /// for it.
-    Shaking {
+    /// The TLS handshake is driven by reads and writes, so it delays only this connection.
+    Handshaking {
         accept: Box<Accept<Socket>>,
         source: Arc<Source>,
     },
     Tls(Box<TlsStream<Socket>>),
     /// The handshake failed.
-    Dead,
+    Failed,
 }
 
-/// One connection; its place is free again when it is dropped.
+/// An accepted connection. Dropping it frees its slot under the connection limit.
 pub struct Visitor {
-    wire: Wire,
+    transport: Transport,
     peer: String,
     /// Set on HTTP/2 connections.
     frames: Option<(AuthorityMask, FrameScanner)>,
-    idle: Idle,
-    stuck: Stuck,
-    place: Place,
+    idle: ReadTimeout,
+    stuck: WriteTimeout,
+    slot: Slot,
 }
 
-/// The place of an open connection, counted as long as it is taken.
-struct Place {
+/// A connection's slot under the limit, counted in `Events::open` while it is held.
+struct Slot {
     events: Arc<Events>,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Place {
+impl Slot {
     fn taken(permit: OwnedSemaphorePermit, events: &Arc<Events>) -> Self {
         count(&events.open);
         Self {
@@ -307,28 +305,29 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for Slot {
     fn drop(&mut self) {
-        self.events.open.fetch_sub(1, Ordering::Relaxed); // a count that orders nothing
+        self.events.open.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// Ends a connection that says nothing for the first word's time, or later for one to two limits.
-struct Idle {
+/// The read timeout: first the handshake timeout, then between one and two idle limits.
+struct ReadTimeout {
     limit: Option<Duration>,
-    /// Something was received since the sleep began. A flag, so that a read sets no timer.
-    heard: bool,
-    /// `None`: it may be silent for ever.
+    /// Whether data arrived since the timer was set. The flag saves resetting the timer on each
+    /// read.
+    received: bool,
+    /// `None` if the connection may stay idle indefinitely.
     sleep: Option<Pin<Box<Sleep>>>,
 }
 
-impl Idle {
-    fn is_over(&mut self, cx: &mut Context<'_>) -> bool {
+impl ReadTimeout {
+    fn has_expired(&mut self, cx: &mut Context<'_>) -> bool {
         while let Some(sleep) = &mut self.sleep {
             if sleep.as_mut().poll(cx).is_pending() {
                 return false;
             }
-            if !std::mem::take(&mut self.heard) {
+            if !std::mem::take(&mut self.received) {
                 return true;
             }
             match self.limit {
@@ -340,17 +339,17 @@ impl Idle {
     }
 }
 
-/// Ends a connection whose other end takes nothing. HTTP/2's own ping cannot: it waits behind what
-/// is not taken, and nothing is read meanwhile either.
-struct Stuck {
+/// The write timeout, for a client that stops reading. An HTTP/2 ping cannot detect that: it queues
+/// behind the unsent data, and the connection reads nothing in the meantime.
+struct WriteTimeout {
     limit: Duration,
-    /// Runs while something waits to be taken.
+    /// Set while a write is pending.
     sleep: Option<Pin<Box<Sleep>>>,
 }
 
-impl Stuck {
-    /// Whether the wait is over its limit; a write that went through begins anew.
-    fn is_over(&mut self, cx: &mut Context<'_>, is_waiting: bool) -> bool {
+impl WriteTimeout {
+    /// Whether the pending write has timed out. A completed write clears the timer.
+    fn has_expired(&mut self, cx: &mut Context<'_>, is_waiting: bool) -> bool {
         if !is_waiting {
             self.sleep = None;
             return false;
@@ -365,7 +364,7 @@ impl Stuck {
 impl Visitor {
     /// The client's address, and the events of the port that it connected to.
     pub(crate) fn origin(&self) -> (String, Arc<Events>) {
-        (self.peer.clone(), Arc::clone(&self.place.events))
+        (self.peer.clone(), Arc::clone(&self.slot.events))
     }
 
     /// Records the stream resets in the part of `slices` that a write accepted.
@@ -375,7 +374,7 @@ impl Visitor {
         };
         let record = |code: u32| {
             if let Some(failure) = resets::failure(code) {
-                let failures = &self.place.events.failures;
+                let failures = &self.slot.events.failures;
                 failures.record(failure, &self.peer, &h2::Reason::from(code));
             }
         };
@@ -386,22 +385,22 @@ impl Visitor {
         }
     }
 
-    /// What a write came to, unless it has waited for too long.
+    /// Passes on a write's result, or fails it if it has been pending for too long.
     fn written<T>(
         &mut self,
         cx: &mut Context<'_>,
         written: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        if self.stuck.is_over(cx, written.is_pending()) {
-            count(&self.place.events.stuck);
+        if self.stuck.has_expired(cx, written.is_pending()) {
+            count(&self.slot.events.stuck);
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         written
     }
 
-    /// Pending while the handshake goes on; an error when it failed or took too long.
-    fn poll_wire(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Wire::Shaking { accept, source } = &mut self.wire else {
+    /// Drives the TLS handshake, if any. Fails if the handshake fails or times out.
+    fn poll_handshake(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Transport::Handshaking { accept, source } = &mut self.transport else {
             return Poll::Ready(Ok(()));
         };
         let check = |stream: TlsStream<Socket>| {
@@ -410,43 +409,43 @@ impl Visitor {
         };
         match Pin::new(accept).poll(cx).map(|done| done.and_then(check)) {
             Poll::Ready(Ok(stream)) => {
-                self.wire = Wire::Tls(Box::new(stream));
+                self.transport = Transport::Tls(Box::new(stream));
                 Poll::Ready(Ok(()))
             }
             Poll::Ready(Err(error)) => {
-                count(&self.place.events.handshakes_failed);
+                count(&self.slot.events.handshakes_failed);
                 tracing::info!("a TLS handshake with {} failed: {error}", self.peer);
-                self.wire = Wire::Dead;
+                self.transport = Transport::Failed;
                 Poll::Ready(Err(error))
             }
             Poll::Pending => self.poll_idle(cx),
         }
     }
 
-    /// Ready with an error once the connection was silent for too long.
+    /// Fails once the read timeout expires, and is pending until then.
     fn poll_idle(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.idle.is_over(cx) {
-            count(&self.place.events.silent);
+        if self.idle.has_expired(cx) {
+            count(&self.slot.events.silent);
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         Poll::Pending
     }
 }
 
-/// Calls the same method of whichever wire it is, once there is one.
-macro_rules! on_wire {
+/// Dispatches a call to the underlying stream, once any handshake is complete.
+macro_rules! on_transport {
     ($this:ident, $cx:ident, $stream:ident => $call:expr) => {{
-        ready!($this.poll_wire($cx))?;
-        match &mut $this.wire {
-            Wire::Plain(stream) => {
+        ready!($this.poll_handshake($cx))?;
+        match &mut $this.transport {
+            Transport::Plain(stream) => {
                 let $stream = Pin::new(stream);
                 $call
             }
-            Wire::Tls(stream) => {
+            Transport::Tls(stream) => {
                 let $stream = Pin::new(stream);
                 $call
             }
-            Wire::Shaking { .. } | Wire::Dead => {
+            Transport::Handshaking { .. } | Transport::Failed => {
                 Poll::Ready(Err(io::ErrorKind::NotConnected.into()))
             }
         }
@@ -467,9 +466,9 @@ impl AsyncRead for Visitor {
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
         let start = buf.filled().len();
-        let read = on_wire!(this, cx, stream => stream.poll_read(cx, buf));
+        let read = on_transport!(this, cx, stream => stream.poll_read(cx, buf));
         if read.is_ready() {
-            this.idle.heard = true;
+            this.idle.received = true;
             if let Some((authorities, _)) = &mut this.frames {
                 authorities.apply(&mut buf.filled_mut()[start..]);
             }
@@ -486,7 +485,7 @@ impl AsyncWrite for Visitor {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let this = &mut *self;
-        let written = on_wire!(this, cx, stream => stream.poll_write(cx, bytes));
+        let written = on_transport!(this, cx, stream => stream.poll_write(cx, bytes));
         this.scan(&[io::IoSlice::new(bytes)], &written);
         this.written(cx, written)
     }
@@ -497,7 +496,7 @@ impl AsyncWrite for Visitor {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let this = &mut *self;
-        let written = on_wire!(this, cx, stream => stream.poll_write_vectored(cx, slices));
+        let written = on_transport!(this, cx, stream => stream.poll_write_vectored(cx, slices));
         this.scan(slices, &written);
         this.written(cx, written)
     }
@@ -509,17 +508,17 @@ impl AsyncWrite for Visitor {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        let written = on_wire!(this, cx, stream => stream.poll_flush(cx));
+        let written = on_transport!(this, cx, stream => stream.poll_flush(cx));
         this.written(cx, written)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        match &mut this.wire {
-            Wire::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
-            Wire::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
-            // Nothing was said that could be brought to an end.
-            Wire::Shaking { .. } | Wire::Dead => Poll::Ready(Ok(())),
+        match &mut this.transport {
+            Transport::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
+            Transport::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
+            // There is no TLS session to close.
+            Transport::Handshaking { .. } | Transport::Failed => Poll::Ready(Ok(())),
         }
     }
 }
@@ -543,18 +542,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn case_24_a_full_house_makes_newcomers_wait_for_a_place() {
+    async fn a_connection_beyond_the_limit_waits_for_a_free_slot() {
         let mut gate = gate(1, Duration::from_secs(60));
         let (addr, view) = (gate.bound().tcp().unwrap(), gate.view());
         let _first = TcpStream::connect(addr).await.unwrap();
         let inside = gate.next().await;
         let mut second = TcpStream::connect(addr).await.unwrap();
         second.write_all(b"x").await.unwrap();
-        assert_eq!(
-            (view.open(), view.most()),
-            (1, 1),
-            "the only place is taken"
-        );
+        assert_eq!((view.open(), view.most()), (1, 1), "the only slot is taken");
         let waiting = tokio::spawn(async move { gate.next().await });
         tokio::task::yield_now().await;
         assert!(!waiting.is_finished());

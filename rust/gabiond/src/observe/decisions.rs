@@ -1,24 +1,23 @@
-//! Every decision in the log, for who wants them all.
+//! Logs every decision, at level `debug`.
 //!
-//! I own these lines. They cost what logging costs: nobody but somebody who looks for something
-//! wants them, so they are at level `debug`, and there is one look at that level per request else.
+//! Lines are written synchronously and are not throttled. When disabled, they cost a level check.
 
 use super::own_words::as_json;
 use super::Seen;
 use crate::tally::Said;
 use gabion::sampling::text::Formatter;
 
-/// Target of the lines: `--log info,gabion::decisions=debug` shows them and nothing else.
+/// The log target. `--log info,gabion::decisions=debug` enables it without other debug output.
 pub(crate) const TARGET: &str = "gabion::decisions";
 
-/// Whether somebody wants them.
+/// Whether the log filter enables these lines.
 #[inline]
 pub(crate) fn are_shown() -> bool {
     tracing::enabled!(target: TARGET, tracing::Level::DEBUG)
 }
 
-/// Writes what a rule said about one descriptor.
-pub(super) fn show(seen: &Seen<'_>, shower: &Formatter) {
+/// Logs one rule's verdict on one descriptor.
+pub(super) fn show(seen: &Seen<'_>, formatter: &Formatter) {
     let message = match seen.said {
         Said::Allowed => "allowed",
         Said::Denied => "denied",
@@ -26,10 +25,10 @@ pub(super) fn show(seen: &Seen<'_>, shower: &Formatter) {
     };
     tracing::debug!(
         target: TARGET,
-        shown = as_json(&seen.log.fields(shower)),
+        shown = as_json(&seen.log.fields(formatter)),
         rule = seen.rule,
         domain = seen.domain,
-        key = shower.entries(seen.entries.iter().copied()).0.as_str(),
+        key = formatter.entries(seen.entries.iter().copied()).0.as_str(),
         hits = seen.hits,
         used = seen.reading.used,
         limit = seen.reading.limit,

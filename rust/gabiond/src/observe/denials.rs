@@ -1,4 +1,4 @@
-//! The log of denials: thinned per rule where it is decided, written somewhere else.
+//! The denial log. Requests throttle and queue its entries, and a background task writes them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -17,21 +17,21 @@ pub(crate) const TARGET: &str = "gabion::denials";
 
 const SECOND_NS: u64 = 1_000_000_000;
 
-/// A rule's share of the log: so many lines in each second.
+/// Throttles one rule's denial log to a number of lines per second.
 #[derive(Debug, Default)]
 pub struct Gate {
-    /// Second (upper 48 bits) and lines in it (lower 16).
+    /// The current second (upper 48 bits) and the lines admitted in it (lower 16).
     window: AtomicU64,
     suppressed: AtomicU64,
 }
 
 impl Gate {
-    /// `None`: not now. `Some(n)`: yes, after `n` that were not. One attempt, no loop: of two
-    /// threads at once, the loser's line is a suppressed one.
+    /// `None` suppresses the line; `Some(n)` admits it, after `n` suppressed ones. There is no
+    /// retry loop, so a thread that loses a race has its line suppressed.
     fn pass(&self, now_s: u64, most: u16) -> Option<u64> {
         let old = self.window.load(Ordering::Relaxed);
         let begun = if old >> 16 == now_s { old } else { now_s << 16 };
-        // Relaxed: the numbers carry no other memory.
+        // Relaxed: the counters publish no other memory.
         let passed = begun & 0xffff < u64::from(most)
             && self
                 .window
@@ -50,7 +50,7 @@ struct Denial {
     rule: ArrayString<64>,
     domain: ArrayString<64>,
     text: Text,
-    /// The rule's own message; empty: the general one.
+    /// The rule's custom message, or empty for the default.
     message: ArrayString<MAX_LOG_MESSAGE_BYTES>,
     fields: Fields,
     hits: u64,
@@ -58,18 +58,18 @@ struct Denial {
     limit: u32,
     reset_s: u64,
     enforced: bool,
-    /// The limit had room, this member's share of it had not.
+    /// Denied because this member's share was used up, although the limit was not.
     on_share: bool,
     suppressed: u64,
 }
 
 #[derive(Debug)]
 pub(super) struct Denials {
-    /// Lines per rule and second; 0 = none.
+    /// The most lines per rule per second; 0 disables the log.
     per_second: u16,
     queue: ArrayQueue<Denial>,
     logged: AtomicU64,
-    thinned: AtomicU64,
+    dropped: AtomicU64,
 }
 
 impl Denials {
@@ -78,25 +78,25 @@ impl Denials {
             per_second,
             queue: ArrayQueue::new(DENIALS_QUEUED),
             logged: AtomicU64::new(0),
-            thinned: AtomicU64::new(0),
+            dropped: AtomicU64::new(0),
         }
     }
 
-    /// Takes down a denial, or what a dry-run rule would have denied.
-    pub(super) fn note(&self, seen: &Seen<'_>, shower: &Formatter) {
+    /// Queues a denial, real or dry-run, unless it is throttled or the queue is full.
+    pub(super) fn note(&self, seen: &Seen<'_>, formatter: &Formatter) {
         if self.per_second == 0 {
             return;
         }
         let Some(suppressed) = seen.gate.pass(seen.now_ns / SECOND_NS, self.per_second) else {
-            self.thinned.fetch_add(1, Ordering::Relaxed);
+            self.dropped.fetch_add(1, Ordering::Relaxed);
             return;
         };
         let denial = Denial {
             rule: name(seen.rule),
             domain: name(seen.domain),
             message: name(seen.log.message()),
-            fields: seen.log.fields(shower),
-            text: shower.entries(seen.entries.iter().copied()).0,
+            fields: seen.log.fields(formatter),
+            text: formatter.entries(seen.entries.iter().copied()).0,
             hits: seen.hits,
             used: seen.reading.used,
             limit: seen.reading.limit,
@@ -107,16 +107,16 @@ impl Denials {
         };
         let counter = match self.queue.push(denial) {
             Ok(()) => &self.logged,
-            Err(_full) => &self.thinned,
+            Err(_full) => &self.dropped,
         };
         counter.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// (logged, thinned out)
+    /// How many denials were queued, and how many were suppressed.
     pub(super) fn counts(&self) -> (u64, u64) {
         (
             self.logged.load(Ordering::Relaxed),
-            self.thinned.load(Ordering::Relaxed),
+            self.dropped.load(Ordering::Relaxed),
         )
     }
 
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn so_many_pass_each_second_and_the_rest_is_told() {
+    fn lines_are_limited_per_second_and_suppressed_ones_are_counted() {
         let gate = Gate::default();
         let passed = (0..100).filter(|_| gate.pass(7, 3).is_some()).count();
         assert_eq!(passed, 3);

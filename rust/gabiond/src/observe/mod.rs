@@ -29,10 +29,10 @@ pub(crate) use own_words::SHOWN;
 pub use own_words::{OwnWords, Take};
 pub use values::{Counted, Values, Verdict};
 
-/// How often queues are emptied.
+/// How often to call [`Observer::drain`].
 pub const DRAIN_EVERY: Duration = Duration::from_millis(100);
 
-/// Watches decisions; lives as long as the process, over reloads.
+/// Samples and logs decisions. One observer lasts for the whole process, across reloads.
 #[derive(Debug)]
 pub struct Observer {
     samples: Samples,
@@ -40,46 +40,46 @@ pub struct Observer {
     traces: Option<Traces>,
 }
 
-/// One decision that is going on; [`Observer::end`] takes it.
+/// A decision in progress, with its start time if it is sampled. Pass it to [`Observer::end`].
 #[must_use]
 #[derive(Debug)]
 pub struct Watch(Option<Instant>);
 
-/// What one rule said about one descriptor of a request.
+/// One rule's verdict on one descriptor of a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Seen<'a> {
-    /// Name of the rule, or of the limit that the request brought.
+    /// The name of the rule or limit override.
     pub rule: &'a str,
-    /// Its domain.
+    /// The rule's domain.
     pub domain: &'a str,
-    /// Its counters.
+    /// The identity of the rule's counters.
     pub identity: &'a CounterIdentity,
-    /// Which of them.
+    /// The key of the counter.
     pub key: Key,
-    /// The reset era it is of.
+    /// The counter's reset generation.
     pub era: u32,
-    /// What the rule counts by: the descriptor, or what it picks of it.
+    /// The entries that form the key: the whole descriptor, or those that the rule selects.
     pub entries: &'a [(&'a [u8], &'a [u8])],
-    /// What was asked about.
+    /// The request's descriptor.
     pub descriptor: &'a RateLimitDescriptor,
-    /// What the rule said.
+    /// The verdict.
     pub said: Said,
-    /// Hits the request asked for.
+    /// The request's cost in hits.
     pub hits: u64,
-    /// The counter at that moment.
+    /// The counter's state at the decision.
     pub reading: Reading,
-    /// Nanoseconds until a denied request may come again.
+    /// Nanoseconds until a denied request may be retried.
     pub wait_ns: u64,
     /// Cluster time, nanoseconds.
     pub now_ns: u64,
-    /// The rule's share of the denial log.
+    /// The rule's denial log throttle.
     pub gate: &'a Gate,
-    /// What the rule wants the log to say.
+    /// The rule's custom log message and fields.
     pub log: OwnWords<'a>,
 }
 
 impl Watch {
-    /// Whether this decision is looked at closely.
+    /// Whether this decision is sampled.
     #[inline]
     pub fn looks(&self) -> bool {
         self.0.is_some()
@@ -93,7 +93,7 @@ impl Default for Observer {
 }
 
 impl Observer {
-    /// Watches as configured.
+    /// Creates an observer that exports no traces.
     pub fn new(settings: &Observe) -> Self {
         let memory = settings.keys.then(|| RawMem::private(KeySketches::BYTES));
         Self {
@@ -108,24 +108,24 @@ impl Observer {
         }
     }
 
-    /// The same observer, which sends traces, too.
+    /// Sets the trace exporter.
     pub fn tracing_to(mut self, traces: Option<Traces>) -> Self {
         self.traces = traces;
         self
     }
 
-    /// Where calls are traced; `None`: nowhere.
+    /// The trace exporter, if enabled.
     pub fn traces(&self) -> Option<&Traces> {
         self.traces.as_ref()
     }
 
-    /// A decision begins.
+    /// Starts a decision and chooses whether to sample it.
     #[inline]
     pub fn begin(&self) -> Watch {
         Watch(is_due(self.samples.every).then(Instant::now))
     }
 
-    /// Looks at one charge of a decision.
+    /// Records one verdict of a decision.
     #[inline]
     pub fn saw(&self, watch: &Watch, seen: &Seen<'_>) {
         if watch.looks() {
@@ -156,12 +156,12 @@ impl Observer {
         }
     }
 
-    /// How descriptors are shown.
+    /// The formatter of descriptors, which hashes their values if so configured.
     pub(crate) fn shower(&self) -> &Formatter {
         &self.samples.formatter
     }
 
-    /// The decision is over.
+    /// Ends a decision, recording its latency if it is sampled.
     #[inline]
     pub fn end(&self, watch: Watch) {
         if let Some(start) = watch.0 {
@@ -174,12 +174,12 @@ impl Observer {
         &self.samples.latency
     }
 
-    /// One in so many decisions is looked at closely.
+    /// One in this many decisions is sampled.
     pub fn sample_every(&self) -> u32 {
         self.samples.every
     }
 
-    /// The most used keys of some counters in an era; `None` when keys are not sampled.
+    /// The busiest keys of a counter set in reset generation `era`; `None` if key sampling is off.
     pub fn top(&self, identity: &CounterIdentity, era: u32, most: usize) -> Option<TopKeys> {
         let keys = self.samples.keys.as_ref()?;
         Some(keys.top(identity, era, most, monotonic_ns()))
@@ -189,12 +189,12 @@ impl Observer {
         &self.samples
     }
 
-    /// Key samples that found no room.
+    /// The number of key samples that were dropped.
     pub fn samples_dropped(&self) -> u64 {
         self.samples.keys.as_ref().map_or(0, KeySketches::dropped)
     }
 
-    /// Keys held now.
+    /// The number of keys currently tracked.
     pub fn keys_held(&self) -> usize {
         self.samples
             .keys
@@ -202,7 +202,7 @@ impl Observer {
             .map_or(0, |keys| keys.held(monotonic_ns()))
     }
 
-    /// Denials that were written to the log, and those that were thinned out.
+    /// How many denials were logged, and how many were suppressed.
     pub fn denials_logged(&self) -> (u64, u64) {
         self.denials.counts()
     }

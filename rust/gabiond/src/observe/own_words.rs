@@ -1,7 +1,7 @@
-//! What a rule wants the log to say of its decisions: its message and its fields.
+//! A rule's `log` option: a custom message and fields for its denial and decision lines.
 //!
-//! I own the way from a rule's `log` to a line. I promise that nothing is derived for a line that
-//! is thinned out, and that nothing is allocated before a line is written.
+//! Field values are derived only for lines that pass the throttle, and nothing is allocated until a
+//! line is written.
 
 use std::fmt;
 
@@ -11,17 +11,17 @@ use gabion::rule::LogLine;
 
 use gabion::sampling::text::{name, Formatter, Text};
 
-/// Name of the field of an event that carries the fields of a rule, as JSON pairs; the log writes
-/// each of them under its own name.
+/// The tracing field that carries a rule's custom fields as JSON pairs. The logger expands it into
+/// one field per pair.
 pub(crate) const SHOWN: &str = "shown";
 
-/// Names and values of a line, as they are shown.
+/// The names and formatted values of a line's custom fields.
 pub(crate) type Fields = ArrayVec<(ArrayString<MAX_LOG_NAME_BYTES>, Text), MAX_LOG_FIELDS>;
 
-/// Takes a name and a value.
+/// A callback that receives a field's name and value.
 pub type Take<'t> = dyn FnMut(&str, &[u8]) + 't;
 
-/// A rule's own words about one decision.
+/// A rule's custom log message and fields for one decision.
 // spec: pol-21
 #[derive(Clone, Copy)]
 pub struct OwnWords<'a> {
@@ -30,7 +30,7 @@ pub struct OwnWords<'a> {
 }
 
 impl<'a> OwnWords<'a> {
-    /// The words of `line`; `values` derives its fields and hands each of them over.
+    /// `values` is called lazily, and passes each of `line`'s fields to its argument.
     pub fn new(line: Option<&'a LogLine>, values: &'a dyn Fn(&mut Take<'_>)) -> Self {
         OwnWords { line, values }
     }
@@ -41,13 +41,13 @@ impl<'a> OwnWords<'a> {
         message.unwrap_or("")
     }
 
-    /// The fields, derived now.
-    pub(super) fn fields(&self, shower: &Formatter) -> Fields {
+    /// Derives and formats the fields.
+    pub(super) fn fields(&self, formatter: &Formatter) -> Fields {
         let mut fields = Fields::new();
         if self.line.is_some_and(|line| !line.fields.is_empty()) {
             (self.values)(&mut |of, value| {
-                // A rule has no more fields than there is room for.
-                let _ = fields.try_push((name(of), shower.value(value)));
+                // Validation limits a rule to `MAX_LOG_FIELDS`, so the push cannot fail.
+                let _ = fields.try_push((name(of), formatter.value(value)));
             });
         }
         fields
@@ -60,12 +60,12 @@ impl fmt::Debug for OwnWords<'_> {
     }
 }
 
-/// The fields as the event carries them; `None` when there are none.
+/// Encodes the fields for [`SHOWN`]; `None` if there are none.
 pub(super) fn as_json(fields: &Fields) -> Option<String> {
     let pairs: Vec<(&str, &str)> = fields
         .iter()
         .map(|(name, value)| (name.as_str(), value.as_str()))
         .collect();
-    // Texts can always be written.
+    // Serialising strings cannot fail.
     (!pairs.is_empty()).then(|| serde_json::to_string(&pairs).unwrap_or_default())
 }

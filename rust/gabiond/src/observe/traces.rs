@@ -1,8 +1,8 @@
 //! Traces: a span for each call, sent to an OpenTelemetry collector.
 //!
-//! A call that belongs to a sampled trace is always recorded, one of an unsampled trace never, and
-//! of those without a trace one in so many. Spans wait in a bounded queue that drops when it is
-//! full; they carry no value of a descriptor.
+//! By default, a call follows its parent trace's sampling decision, and calls without a parent are
+//! sampled at a configured rate. Spans wait in a bounded queue and are dropped when it is full.
+//! They never contain descriptor values.
 
 mod provider;
 
@@ -29,16 +29,15 @@ pub struct Traces {
     propagator: TraceContextPropagator,
 }
 
-/// A call that is going on; [`Call::end`] sends its span.
+/// The span of a call in progress; [`Call::end`] completes it.
 #[derive(Debug)]
 pub struct Call(Span);
 
 impl Traces {
-    /// Begins to send. Needs the runtime of tokio around it; connects when there is something to
-    /// send.
+    /// Starts the exporter, which connects on first use. Must be called inside a tokio runtime.
     ///
     /// # Errors
-    /// A text for people when the exporter cannot be made; nothing runs then.
+    /// A message for the operator if the exporter cannot be built.
     pub fn start(settings: &Settings) -> Result<Self, String> {
         provider::build(Some(settings)).map(Self::new)
     }
@@ -57,7 +56,7 @@ impl Traces {
         }
     }
 
-    /// A call has come with this metadata.
+    /// Starts a span, as a child of the trace in `metadata` if there is one.
     pub fn begin(&self, metadata: &MetadataMap) -> Call {
         let nothing = Context::new();
         let parent = self
@@ -67,7 +66,7 @@ impl Traces {
         Call(span.start_with_context(&self.tracer, &parent))
     }
 
-    /// Sends what waits, and ends.
+    /// Flushes queued spans and shuts down, waiting at most `patience`.
     pub fn end(&self, patience: Duration) {
         if let Err(error) = self.provider.shutdown_with_timeout(patience) {
             tracing::info!(%error, "the last traces were not sent");
@@ -76,7 +75,7 @@ impl Traces {
 }
 
 impl Call {
-    /// The call is over: what it asked, and the answer, or the text of its refusal.
+    /// Records the request and its response or error message, and ends the span.
     pub fn end(mut self, request: &RateLimitRequest, answer: Result<&RateLimitResponse, &str>) {
         let span = &mut self.0;
         if !span.is_recording() {
@@ -110,6 +109,6 @@ impl Extractor for Carrier<'_> {
     }
 
     fn keys(&self) -> Vec<&str> {
-        Vec::new() // only asked for by propagators that search
+        Vec::new() // the W3C propagator does not call this
     }
 }

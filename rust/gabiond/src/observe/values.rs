@@ -1,8 +1,7 @@
-//! What rules said, told apart by values of descriptors (`metric_values`).
+//! Verdict counters per descriptor value, for the rule option `metric_values`.
 //!
-//! I own these counters and how they are found. I promise that there are no more of them than I was
-//! made for, whatever values come, that the rest is counted together, and that a decision neither
-//! waits nor allocates here. I never decide.
+//! The counters are in a fixed-size, lock-free hash table, so a decision neither blocks nor
+//! allocates. Values that find no slot share one overflow counter per rule.
 
 use std::collections::hash_map::RandomState;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,59 +14,58 @@ use gabion::rule::Rule;
 use crate::tally::{RuleCounts, RuleTally, Said};
 use gabion::sampling::text::{Formatter, Text};
 
-/// Places that are looked at for one set of values; when all are others', it is counted with the
-/// rest.
+/// The longest probe sequence. Values that find no slot within it use the overflow counter.
 const PROBES: usize = 16;
 
-/// Counters of single values, for the rules of one policy.
+/// The per-value counters of one policy's rules.
 #[derive(Debug)]
 pub struct Values {
-    /// Twice as many as may be used, so that a free place is near.
+    /// At least twice as many as may be used, to keep probe sequences short.
     slots: Box<[Slot]>,
     left: AtomicUsize,
     hasher: RandomState,
-    /// In the order of the rules; `None` for those that name no values.
-    rest: Box<[Option<Arc<RuleTally>>]>,
+    /// The overflow counter of each rule, in order; `None` for rules without `metric_values`.
+    overflow: Box<[Option<Arc<RuleTally>>]>,
 }
 
 #[derive(Debug, Default)]
 struct Slot {
-    /// 0: free. Set once.
+    /// The hash of the rule and values, or 0 while the slot is free. Set once.
     tag: AtomicU64,
     cell: Arc<Cell>,
 }
 
 #[derive(Debug, Default)]
 struct Cell {
-    /// Set by whoever took the place, so that nobody ever waits for it.
-    of: OnceLock<Of>,
+    /// Set only by the thread that claimed the slot, so setting it never blocks.
+    labels: OnceLock<Labels>,
     tally: RuleTally,
 }
 
 #[derive(Debug)]
-struct Of {
-    /// Stands for the rule over reloads; its address is not given to another while it is held.
+struct Labels {
+    /// Identifies the rule across reloads by address. Holding it prevents the address's reuse.
     rule: Arc<RuleTally>,
     text: Text,
-    whole: u64,
+    hash: u64,
 }
 
-/// The counters before a reload, with the rules and the tallies that they were made with.
+/// The counters from before a reload, with the rules and tallies that they belong to.
 pub(crate) type Before<'b> = (&'b Values, &'b [Rule], &'b [Arc<RuleTally>]);
 
-/// What a rule said about one set of values, or about all that have no counters of their own.
+/// A rule's counts for one set of values, or its overflow counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Counted {
-    /// The values as `key=value,key=value` with a hash of all of it; `None`: the rest.
+    /// The values as `key=value,key=value` and a hash of their full text; `None` for the overflow.
     pub values: Option<(Text, u64)>,
-    /// What was counted.
+    /// The verdict counts.
     pub counts: RuleCounts,
 }
 
 /// One verdict of a rule.
 #[derive(Clone, Copy, Debug)]
 pub struct Verdict {
-    /// What it said.
+    /// The outcome.
     pub said: Said,
     /// Whether the counter was near its limit.
     pub near: bool,
@@ -76,9 +74,9 @@ pub struct Verdict {
 }
 
 impl Values {
-    /// Counters for at most `most` sets of values, `None` when no rule names any. `tallies` are
-    /// those of `rules`, in their order. What `before` holds of rules that name the same values
-    /// goes on; `same` says which rule there is which one here, by their tallies.
+    /// Creates counters for at most `most` sets of values; `None` if no rule has `metric_values`.
+    /// `tallies` is parallel to `rules`. A rule keeps its counters from `before` if it has the same
+    /// tally there and its `metric_values` are unchanged.
     pub(crate) fn new(
         most: usize,
         rules: &[Rule],
@@ -94,15 +92,15 @@ impl Values {
             let (values, rules, _) = before?;
             let at = *positions.get(&Arc::as_ptr(tally))?;
             let same = rules.get(at)?.metric_values == rule.metric_values;
-            values.rest.get(at)?.as_ref().filter(|_| same)
+            values.overflow.get(at)?.as_ref().filter(|_| same)
         };
-        let (mut rest, mut kept) = (Vec::new(), BTreeSet::new());
+        let (mut overflow, mut kept) = (Vec::new(), BTreeSet::new());
         for (rule, tally) in rules.iter().zip(tallies) {
-            rest.push(
+            overflow.push(
                 (!rule.metric_values.is_empty()).then(|| match was(tally, rule) {
-                    Some(rest) => {
+                    Some(overflow) => {
                         kept.insert(Arc::as_ptr(tally));
-                        Arc::clone(rest)
+                        Arc::clone(overflow)
                     }
                     None => Arc::default(),
                 }),
@@ -113,19 +111,19 @@ impl Values {
             slots: (0..slots).map(|_| Slot::default()).collect(),
             left: AtomicUsize::new(most),
             hasher: before.map_or_else(RandomState::new, |(before, ..)| before.hasher.clone()),
-            rest: rest.into(),
+            overflow: overflow.into(),
         };
         Some(match before {
-            Some((before, ..)) => values.heir_of(before, &kept),
+            Some((before, ..)) => values.inherit(before, &kept),
             None => values,
         })
     }
 
     /// Takes over the counters of the rules in `kept`.
-    fn heir_of(mut self, before: &Values, kept: &BTreeSet<*const RuleTally>) -> Self {
+    fn inherit(mut self, before: &Values, kept: &BTreeSet<*const RuleTally>) -> Self {
         for slot in &before.slots {
             let tag = slot.tag.load(Ordering::Acquire);
-            let rule = slot.cell.of.get().map(|of| &of.rule);
+            let rule = slot.cell.labels.get().map(|labels| &labels.rule);
             let stays = rule.is_some_and(|rule| kept.contains(&Arc::as_ptr(rule)));
             if !stays || *self.left.get_mut() == 0 {
                 continue;
@@ -137,9 +135,9 @@ impl Values {
                     .map(|slot| slot.tag.load(Ordering::Relaxed));
                 tag == Some(0)
             });
-            if let Some(place) = free.and_then(|at| self.slots.get_mut(at)) {
-                *place.tag.get_mut() = tag;
-                place.cell = Arc::clone(&slot.cell);
+            if let Some(target) = free.and_then(|at| self.slots.get_mut(at)) {
+                *target.tag.get_mut() = tag;
+                target.cell = Arc::clone(&slot.cell);
                 *self.left.get_mut() -= 1;
             }
         }
@@ -152,15 +150,15 @@ impl Values {
         (0..PROBES).map(move |step| start.wrapping_add(step) & mask)
     }
 
-    /// Counts what the rule at `index` said about what it counts by. Allocates nothing.
+    /// Counts a verdict of the rule at `index` under the values in `entries`. Does not allocate.
     pub(crate) fn add(
         &self,
         (index, rule, tally): (usize, &Rule, &Arc<RuleTally>),
         entries: &[(&[u8], &[u8])],
         verdict: Verdict,
-        shower: &Formatter,
+        formatter: &Formatter,
     ) {
-        let Some(Some(rest)) = self.rest.get(index) else {
+        let Some(Some(overflow)) = self.overflow.get(index) else {
             return;
         };
         let mut hasher = self.hasher.build_hasher();
@@ -172,32 +170,32 @@ impl Values {
             hasher.write(value);
         }
         let cell = self.cell(hasher.finish() | 1, || {
-            let (text, whole) = shower.entries(named(rule, entries));
-            Of {
+            let (text, hash) = formatter.entries(named(rule, entries));
+            Labels {
                 rule: Arc::clone(tally),
                 text,
-                whole,
+                hash,
             }
         });
-        let tally = cell.map_or(&**rest, |cell| &cell.tally);
+        let tally = cell.map_or(&**overflow, |cell| &cell.tally);
         tally.add(verdict.said, verdict.near, verdict.hits);
     }
 
-    fn cell(&self, tag: u64, of: impl FnOnce() -> Of) -> Option<&Cell> {
+    fn cell(&self, tag: u64, labels: impl FnOnce() -> Labels) -> Option<&Cell> {
         for at in self.probe(tag) {
             let slot = self.slots.get(at)?;
             let mut found = slot.tag.load(Ordering::Acquire);
             if found == 0 {
                 let one_less = |left: usize| left.checked_sub(1);
-                let relaxed = Ordering::Relaxed; // a budget; orders nothing
+                let relaxed = Ordering::Relaxed; // the budget synchronises nothing
                 self.left.fetch_update(relaxed, relaxed, one_less).ok()?;
-                // Release: pairs with the load in `heir_of`; the cell itself is older than both.
+                // Release pairs with the load in `inherit`. The cell was created with the table.
                 match slot
                     .tag
                     .compare_exchange(0, tag, Ordering::AcqRel, Ordering::Acquire)
                 {
                     Ok(_) => {
-                        let _ = slot.cell.of.set(of()); // nobody else sets it
+                        let _ = slot.cell.labels.set(labels()); // only the winner sets it
                         return Some(&slot.cell);
                     }
                     Err(other) => {
@@ -213,22 +211,23 @@ impl Values {
         None
     }
 
-    /// What rules said, each by its index; `tallies` are those that this was made with.
+    /// All counts, each with its rule's index. `tallies` must be those passed to `new`.
     pub(crate) fn counted(&self, tallies: &[Arc<RuleTally>]) -> Vec<(usize, Counted)> {
-        let (mut all, mut places) = (Vec::new(), BTreeMap::new());
-        for (index, (rest, tally)) in self.rest.iter().zip(tallies).enumerate() {
-            let Some(rest) = rest else { continue };
-            places.insert(Arc::as_ptr(tally), index);
-            let counts = rest.counts();
+        let (mut all, mut indices) = (Vec::new(), BTreeMap::new());
+        for (index, (overflow, tally)) in self.overflow.iter().zip(tallies).enumerate() {
+            let Some(overflow) = overflow else { continue };
+            indices.insert(Arc::as_ptr(tally), index);
+            let counts = overflow.counts();
             let values = None;
             all.push((index, Counted { values, counts }));
         }
         for slot in &self.slots {
-            let of = slot.cell.of.get();
-            let found = of.and_then(|of| Some((*places.get(&Arc::as_ptr(&of.rule))?, of)));
-            all.extend(found.map(|(index, of)| {
+            let labels = slot.cell.labels.get();
+            let found =
+                labels.and_then(|labels| Some((*indices.get(&Arc::as_ptr(&labels.rule))?, labels)));
+            all.extend(found.map(|(index, labels)| {
                 let counts = slot.cell.tally.counts();
-                let values = Some((of.text, of.whole));
+                let values = Some((labels.text, labels.hash));
                 (index, Counted { values, counts })
             }));
         }
@@ -236,7 +235,7 @@ impl Values {
     }
 }
 
-/// Those of the entries that a rule counts by whose values the rule's metrics tell apart.
+/// The entries whose keys are in the rule's `metric_values`.
 fn named<'d>(
     rule: &'d Rule,
     entries: &'d [(&'d [u8], &'d [u8])],
@@ -251,7 +250,7 @@ mod tests {
     use super::*;
     use gabion::rule::policy::parse_limits;
 
-    const SAID: Verdict = Verdict {
+    const ALLOWED: Verdict = Verdict {
         said: Said::Allowed,
         near: false,
         hits: 1,
@@ -265,8 +264,8 @@ mod tests {
     /// Counts one request of each value of `user` under the rule `a`.
     fn count(values: &Values, rule: &Rule, tally: &Arc<RuleTally>, users: &[String]) {
         for user in users {
-            let asked: [(&[u8], &[u8]); 2] = [(b"user", user.as_bytes()), (b"route", b"r")];
-            values.add((0, rule, tally), &asked, SAID, &Formatter::new(true));
+            let entries: [(&[u8], &[u8]); 2] = [(b"user", user.as_bytes()), (b"route", b"r")];
+            values.add((0, rule, tally), &entries, ALLOWED, &Formatter::new(true));
         }
     }
 
@@ -317,20 +316,24 @@ mod tests {
         let tallies = [Arc::<RuleTally>::default()];
         let before = Values::new(10, &before_rules, &tallies, None).expect("values");
         count(&before, &before_rules[0], &tallies[0], &users(3));
-        let heir = |rules: &[Rule], tallies: &[Arc<RuleTally>]| {
+        let reloaded = |rules: &[Rule], tallies: &[Arc<RuleTally>]| {
             let before = Some((&before, &before_rules[..], &[Arc::clone(&tallies[0])][..]));
             Values::new(10, rules, tallies, before).expect("values")
         };
-        let after = heir(&before_rules, &tallies);
+        let after = reloaded(&before_rules, &tallies);
         count(&after, &before_rules[0], &tallies[0], &users(4));
         let all = counted(&after, &tallies);
         let twice = all.iter().filter(|one| one.counts.allowed == 2).count();
         assert_eq!((all.len(), twice), (5, 3), "{all:?}");
         let wider = A.replace("[user]", "[user, route]");
-        let anew = heir(&rules(&wider), &tallies);
-        assert_eq!(counted(&anew, &tallies).len(), 1, "other values: anew");
-        count(&anew, &before_rules[0], &tallies[0], &users(10));
-        assert_eq!(counted(&anew, &tallies).len(), 11, "and the room is free");
+        let restarted = reloaded(&rules(&wider), &tallies);
+        assert_eq!(counted(&restarted, &tallies).len(), 1, "counters restart");
+        count(&restarted, &before_rules[0], &tallies[0], &users(10));
+        assert_eq!(
+            counted(&restarted, &tallies).len(),
+            11,
+            "the old slots are free"
+        );
     }
 
     #[test]
@@ -349,10 +352,6 @@ mod tests {
         let all = counted(&values, &tallies);
         assert_eq!(all.len(), 21);
         assert!(all[1..].iter().all(|one| one.counts.allowed == 2_000));
-        assert_eq!(
-            values.left.load(Ordering::Relaxed),
-            44,
-            "one place for each"
-        );
+        assert_eq!(values.left.load(Ordering::Relaxed), 44, "one slot for each");
     }
 }

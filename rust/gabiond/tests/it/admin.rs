@@ -1,4 +1,4 @@
-//! What the admin server shows, and to whom, on real members.
+//! The admin API of a running member: its pages, writes and access control.
 
 use crate::common::*;
 
@@ -58,7 +58,7 @@ fn keys_can_be_hidden_or_not_kept_at_all() {
 }
 
 #[test]
-fn denials_are_logged_thinned_in_the_form_that_is_set() {
+fn denials_are_logged_throttled_in_the_configured_format() {
     let settings = "log: {format: json, denials: 2}\n";
     let member = Member::start(&format!("{RULES}{settings}"));
     member.hit_times("edge user=a\nb", 50);
@@ -69,14 +69,14 @@ fn denials_are_logged_thinned_in_the_form_that_is_set() {
     );
     assert_eq!(line["key"], "user=a\\x0ab", "no line can be forged");
     assert!((1..=3_600).contains(&line["reset_s"].as_u64().unwrap()));
-    // 48 denials within some seconds, two lines in each: what was not written is counted.
+    // Two of the 48 denials are logged per second, and the rest are counted.
     let of = |log| member.metric(&format!("gabion_denials_total log={log}"));
     assert_eq!(of("written") + of("thinned"), 48.0);
     assert!(of("thinned") > 0.0 && of("written") >= 2.0);
 }
 
 #[test]
-fn the_form_of_lines_can_be_set_by_variable_and_by_flag() {
+fn the_log_format_can_be_set_by_variable_and_by_flag() {
     let config = format!("{}{RULES}", PORTS);
     let member = Member::start_with(&config, &[("GABION_LOG_FORMAT", "logfmt")]);
     let log = member.log();
@@ -87,7 +87,7 @@ fn the_form_of_lines_can_be_set_by_variable_and_by_flag() {
 }
 
 #[test]
-fn pages_of_other_origins_and_wrong_names_are_sent_away() {
+fn foreign_hosts_unknown_paths_and_wrong_methods_are_rejected() {
     let member = Member::start(RULES);
     let (status, head, body) = member.send("GET", "/snapshot", "Host: evil.example\r\n");
     assert_eq!(status, 421, "{body}");
@@ -118,7 +118,7 @@ fn pages_of_other_origins_and_wrong_names_are_sent_away() {
 #[test]
 fn a_limiter_or_one_key_is_reset() {
     let [member, peer] = cluster(RULES);
-    assert_eq!(member.room("edge user=a user=b"), 2);
+    assert_eq!(member.admits("edge user=a user=b"), 2);
     let answer = member.post("/reset?limiter=tight&entry=user=a");
     answer.assert_fields("reach=cluster counters/0/result=forgotten");
     answer["message"].assert_contains("every member");
@@ -145,15 +145,15 @@ fn a_limiter_or_one_key_is_reset() {
 }
 
 #[test]
-fn a_member_alone_resets_itself_and_says_so() {
+fn a_standalone_member_reports_that_a_reset_is_local() {
     let member = Member::start(&format!("{RULES}observe: {{sample: 1}}\n"));
-    member.room("edge user=a");
+    member.admits("edge user=a");
     let answer = member.post("/reset?limiter=tight&domain=edge");
     assert_eq!(answer["resets"][0]["reach"], "local");
     let keys = member.json("GET /keys?rule=tight", 200);
     assert_eq!(
         keys["rules"][0]["keys_held"], 0,
-        "keys of the old era are gone: {keys}"
+        "keys of the old generation are gone: {keys}"
     );
     assert_eq!(member.code("edge user=a"), Code::Ok);
     let keys = member.json("GET /keys?rule=tight", 200);
@@ -171,7 +171,7 @@ fn a_flag_is_shown_and_set() {
     let answer = member.post("/flags/trial?value=on");
     assert_eq!(answer["reach"], "local");
     answer["message"].assert_contains("this member only");
-    assert_eq!(member.room("edge user=a"), 1);
+    assert_eq!(member.admits("edge user=a"), 1);
     assert_eq!(member.json("GET /flags", 200)[0]["value"], "on");
     member.post("/flags/trial?value=25%25");
     assert_eq!(flag()["set"], "25%");
@@ -189,7 +189,7 @@ fn a_flag_is_shown_and_set() {
 }
 
 #[test]
-fn writing_asks_for_the_token() {
+fn writes_require_the_token() {
     let scratch = Scratch::new();
     let file = scratch.file("token", "0123456789abcdef\nsecond line\n");
     let config = format!("{RULES}admin_token_file: {file:?}\n");
@@ -204,7 +204,7 @@ fn writing_asks_for_the_token() {
     };
     assert_eq!(with("0123456789abcdeg"), 401);
     assert_eq!(with("0123456789abcdef"), 200);
-    // Another token in the same file is taken up by itself, by whichever way it comes.
+    // A changed token file is reloaded automatically.
     scratch.replace("token", "fedcba9876543210\n");
     wait_for("the new token", || with("fedcba9876543210") == 200);
     assert_eq!(with("0123456789abcdef"), 401);
@@ -213,6 +213,6 @@ fn writing_asks_for_the_token() {
         "the token is never logged"
     );
     scratch.file("token", "abc\n");
-    let said = check(&config).unwrap_err();
-    said.assert_contains_all(&["admin_token_file", "16 visible"]);
+    let message = check(&config).unwrap_err();
+    message.assert_contains_all(&["admin_token_file", "16 visible"]);
 }

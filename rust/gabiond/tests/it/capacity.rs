@@ -16,7 +16,7 @@ fn tenants(count: usize) -> String {
     PER_ADDRESS.to_owned() + &(0..count).map(rule).collect::<String>()
 }
 
-/// What stands in `text` between `start` and the next space or punctuation.
+/// The alphanumeric word that follows `start` in `text`.
 fn after<'t>(text: &'t str, start: &str) -> &'t str {
     let (_, rest) = text.split_once(start).expect(start);
     rest.split(|c: char| !c.is_alphanumeric()).next().unwrap()
@@ -104,7 +104,7 @@ fn the_memory_limits_of_nginxs_manifests_cover_the_stated_total() {
 async fn evicting_live_counts_is_logged_with_the_remedy() {
     let member = Member::start(&format!("{PER_ADDRESS}storage: {{table_bytes: 64k}}\n"));
     let keys = (0..3_000).map(|n| descriptor(&[("ip", &n.to_string())]));
-    member.ask(request("d", keys.collect())).await;
+    member.evaluate(request("d", keys.collect())).await;
     let line = member.log_line("evicted");
     line.assert_contains_all(&["WARN", "storage.table_bytes"]);
     assert!(member.snapshot()["table"]["evicted_rows"].as_u64().unwrap() > 0);
@@ -145,7 +145,7 @@ fn idle_rules_leave_the_table_to_a_busy_one() {
 #[test]
 fn fifty_thousand_rules_are_served_at_default_settings() {
     let member = Member::start(&(tenants(49_999) + GOSSIP));
-    assert_eq!(member.room("d t=t49998"), 2);
+    assert_eq!(member.admits("d t=t49998"), 2);
     let metrics = member.get("/metrics").1;
     assert!(metrics.contains("\ngabion_rules 50000\n") && metrics.len() < 1 << 20);
     let explained = member.get("/explain?domain=d&descriptor=t=t49998").1;
@@ -166,7 +166,7 @@ fn a_file_for_each_of_many_tenants_is_read_and_every_one_is_watched() {
         files.file(&format!("{n}.yaml"), &tenant(n, 2));
     }
     let member = Member::start(&format!("reference: {{directory: {:?}}}\n", files.0));
-    assert_eq!(member.room("t0 k=a"), 2);
+    assert_eq!(member.admits("t0 k=a"), 2);
     let last = std::fs::read_dir(&files.0)
         .unwrap()
         .last()
@@ -179,7 +179,7 @@ fn a_file_for_each_of_many_tenants_is_read_and_every_one_is_watched() {
 }
 
 #[test]
-fn fifty_thousand_tenants_keep_the_limits_that_their_requests_bring() {
+fn fifty_thousand_tenants_keep_their_limit_overrides() {
     let member = in_process(PER_ADDRESS);
     let codes = (0..100_000).map(|n| member.code(&format!("d tenant={}@1/HOUR", n % 50_000)));
     assert_eq!(codes.filter(|code| *code == OK).count(), 50_000);

@@ -1,4 +1,4 @@
-//! The commands of the binary, against real members.
+//! The subcommands of `gabiond`, offline and against running members.
 
 use crate::common::*;
 
@@ -65,15 +65,18 @@ fn explain_says_what_would_happen_and_charges_nothing() {
 fn explain_reads_a_configuration_without_a_member() {
     let scratch = Scratch::new();
     let file = scratch.file("dry.yaml", LAYERS);
-    let said = stdout(&["explain", "--config", text(&file), "edge", "route=api,ip=1"]);
-    said.assert_contains("route: allows (0 of 9 used, 9 left");
-    assert!(!said.contains("over-admission"), "it counts alone: {said}");
+    let output = stdout(&["explain", "--config", text(&file), "edge", "route=api,ip=1"]);
+    output.assert_contains("route: allows (0 of 9 used, 9 left");
+    assert!(
+        !output.contains("over-admission"),
+        "it counts alone: {output}"
+    );
     let shared = "gossip: {bind: '127.0.0.1:7946', cluster_id: x}\n\
                   discovery: {static: ['10.0.0.2:7946', '10.0.0.3:7946']}\n";
     let both = scratch.file("both.yaml", &format!("{LAYERS}{shared}"));
-    let said = stdout(&["explain", "--config", text(&both), "edge", "route=api,ip=1"]);
+    let output = stdout(&["explain", "--config", text(&both), "edge", "route=api,ip=1"]);
     let law = "over-admission: at most 2 hits while all 3 members reach each other, 18 when none";
-    assert!(said.contains(law), "{said}");
+    assert!(output.contains(law), "{output}");
     let none = stdout(&["explain", "--config", text(&file), "nowhere", "a=b"]);
     assert!(none.contains("this domain has no rules"), "{none}");
 }
@@ -154,16 +157,16 @@ fn check_says_what_a_reload_would_change() {
         "",
     );
     let new = scratch.file("new.yaml", &format!("drain_timeout: 9s\n{changed}"));
-    let said = stdout(&["check", text(&new), "--diff", text(&old)]);
+    let output = stdout(&["check", text(&new), "--diff", text(&old)]);
     for word in [
         "rule ip of domain edge: ",
         "; its counts are kept",
         "rule other of domain else: removed",
         "takes effect at the next start only: drain_timeout",
     ] {
-        assert!(said.contains(word), "{word}: {said}");
+        assert!(output.contains(word), "{word}: {output}");
     }
-    assert_eq!(said.lines().count(), 3, "{said}");
+    assert_eq!(output.lines().count(), 3, "{output}");
     let same = stdout(&["check", text(&old), "--diff", text(&old)]);
     assert_eq!(same, "no rule changes\n");
     let bad = scratch.file("bad.yaml", "limits: 7\n");
@@ -186,10 +189,10 @@ fn check_and_import_read_a_directory_of_the_reference_service() {
         "mail.yaml",
         &MAIL.replace("requests_per_unit: 3", "requests_per_unit: 4"),
     );
-    let said = stdout(&["check", "--reference", text(&good.0)]);
-    assert!(said.ends_with(": ok, 2 rules\n"), "{said}");
+    let output = stdout(&["check", "--reference", text(&good.0)]);
+    assert!(output.ends_with(": ok, 2 rules\n"), "{output}");
     let hidden = "mail.yaml:5:3: rule kind_ab*: it never matches";
-    assert!(said.contains(hidden), "{said}");
+    assert!(output.contains(hidden), "{output}");
     let native = stdout(&["import", text(&good.0)]);
     assert!(native.contains(hidden), "{native}");
     let diff = |old: &str| stdout(&["check", "--reference", text(&good.0), "--diff", old]);
@@ -205,7 +208,7 @@ fn check_and_import_read_a_directory_of_the_reference_service() {
 }
 
 #[test]
-fn all_faults_of_all_files_of_a_directory_are_said_at_once() {
+fn the_errors_in_all_files_of_a_directory_are_reported_together() {
     let bad = Scratch::new();
     bad.file(
         "one.yaml",
@@ -218,12 +221,12 @@ fn all_faults_of_all_files_of_a_directory_are_said_at_once() {
     for command in [&["check", "--reference"][..], &["import"]] {
         let all: Vec<&str> = command.iter().copied().chain([text(&bad.0)]).collect();
         let stderr = failure(&all);
-        for fault in [
+        for error in [
             "one.yaml:3:4: descriptors[0].kee: unknown key; did you mean key?",
             "one.yaml:4:29: descriptors[1].share_threshold: ",
             "two.yaml:3:31: descriptors[0].rate_limit.unit: fortnight is not one of",
         ] {
-            assert!(stderr.contains(fault), "{fault}: {stderr}");
+            assert!(stderr.contains(error), "{error}: {stderr}");
         }
     }
 }
@@ -236,13 +239,16 @@ fn check_warns_of_rules_that_never_apply() {
 - {name: lost, domain: d, rate: 1r/s, descriptors: [{key: k}]}
 ";
     let file = scratch.file("never.yaml", rules);
-    let said = stdout(&["check", text(&file)]);
+    let output = stdout(&["check", text(&file)]);
     let want = "never.yaml:3:3: lost: never applies: the unlimited rule all exempts the request";
-    assert!(said.contains("warning: ") && said.contains(want), "{said}");
+    assert!(
+        output.contains("warning: ") && output.contains(want),
+        "{output}"
+    );
 }
 
 #[test]
-fn a_member_that_is_not_there_is_said_with_what_to_try() {
+fn an_unreachable_member_is_reported_with_advice() {
     let address = gabion_testkit::port::reserve().unwrap().to_string();
     for command in [&["top", "-n", "1"][..], &["reset", "x"]] {
         let stderr = failure(&[command, &["--member", &address]].concat());

@@ -31,7 +31,7 @@ fn a_rule_or_an_override_of_five_admits_five_in_all() {
     }
 }
 
-/// The bound that a member states for a rule, once `fits` says so.
+/// Waits until a rule's reported over-admission bound satisfies `fits`.
 fn bound_of(member: &Member, rule: usize, fits: impl Fn(u64) -> bool) -> u64 {
     until("the bound", || {
         let snapshot = member.snapshot();
@@ -53,8 +53,8 @@ fn the_bound_is_small_while_links_are_up_and_a_limit_for_each_peer_that_is_not()
         assert!(page.contains("gabion_gossip_peers_unreachable 0"), "{page}");
         let stale = "gabion_rule_staleness_seconds{domain=\"edge\",rule=\"few\"} ";
         assert!(page.contains(stale), "{page}");
-        let (_, said) = member.get("/explain?domain=edge&descriptor=ip=a");
-        assert!(said.contains("\"bound_hits\":2"), "{said}");
+        let (_, output) = member.get("/explain?domain=edge&descriptor=ip=a");
+        assert!(output.contains("\"bound_hits\":2"), "{output}");
     }
     let gone = members.remove(2);
     drop(gone);
@@ -63,7 +63,7 @@ fn the_bound_is_small_while_links_are_up_and_a_limit_for_each_peer_that_is_not()
         assert_eq!(bound_of(member, 1, |hits| hits > 5), 6);
         assert_eq!(member.snapshot()["gossip"]["unreachable_peers"], 1);
     }
-    // Discovery names it no more: there is nobody who could count alone.
+    // Once discovery drops the dead member, it no longer adds to the bound.
     introduce(&members.iter().collect::<Vec<_>>());
     for member in &members {
         assert_eq!(bound_of(member, 0, |hits| hits < 100), 1);
@@ -77,7 +77,7 @@ fn the_bound_is_small_while_links_are_up_and_a_limit_for_each_peer_that_is_not()
 }
 
 #[test]
-fn case_52_the_same_rules_in_another_order_are_one_set_of_counters() {
+fn the_same_rules_in_another_order_are_one_set_of_counters() {
     let turned = "limits:\n- {name: few, domain: edge, rate: 5r/d, descriptors: [{key: few}]}\n\
                   - {name: ip, domain: edge, rate: 100r/d, descriptors: [{key: ip}]}\n";
     let [a, b] = [RULES, turned].map(Member::start_gossiping);
@@ -92,7 +92,7 @@ fn case_52_the_same_rules_in_another_order_are_one_set_of_counters() {
 }
 
 #[test]
-fn case_36_hits_before_and_after_a_restart_add_up_everywhere() {
+fn hits_before_and_after_a_restart_add_up_everywhere() {
     let [mut a, b] = cluster(RULES);
     b.hit("edge ip=k");
     a.hit("edge*40 ip=k");
@@ -110,7 +110,7 @@ fn case_36_hits_before_and_after_a_restart_add_up_everywhere() {
 }
 
 #[test]
-fn case_43_members_of_another_cluster_do_not_share() {
+fn members_of_another_cluster_do_not_share() {
     let (a, b) = (
         Member::start_gossiping(RULES),
         Member::start_gossiping_in("other", RULES),

@@ -1,4 +1,4 @@
-//! The configuration as an operator meets it: what is accepted, what is refused, with what words.
+//! Configuration loading: accepted values, defaults and error messages.
 
 use std::time::Duration;
 
@@ -109,13 +109,13 @@ fn discovery_by_kubernetes_is_on_when_something_is_named_or_when_it_is_switched_
     }
     let port = with("kubernetes: true, gossip_port: 7946").unwrap();
     assert_eq!(port.watched.port.to_string(), "7946");
-    // A file that never had gossip loads on.
+    // Without `gossip`, Kubernetes settings are still accepted.
     let alone = load(&format!("{LIMITS}discovery: {{namespace_allow: [a]}}\n")).unwrap();
     assert!(alone.gossip.is_none());
 }
 
 #[test]
-fn every_fault_is_reported_at_once_in_the_order_of_the_file() {
+fn all_errors_are_reported_together_in_file_order() {
     let error = refusal(
         "envoy_bind: nonsense\nlimits:\n- {name: a, domain: d, rate: 0r/s, \
          descriptors: [{key: k}]}\nstorage: {table_bytes: 1}\nunknown: 1\n",
@@ -209,7 +209,7 @@ fn a_bad_setting_is_refused_with_its_key_and_advice() {
 }
 
 #[test]
-fn case_61_cluster_ids_in_hexadecimal_and_decimal_are_the_same() {
+fn cluster_ids_in_hexadecimal_and_decimal_are_the_same() {
     let tag = |id: &str| {
         load(&format!("{LIMITS}gossip: {{bind: ':1', {id}}}\n"))
             .unwrap()
@@ -251,7 +251,7 @@ fn environment_variables_win_over_the_file_and_are_checked_alike() {
 }
 
 #[test]
-fn a_variable_that_is_nearly_a_setting_is_refused_and_a_strange_one_is_noted() {
+fn a_misspelt_variable_is_an_error_and_an_unknown_one_is_a_notice() {
     let error = load_with(LIMITS, &[("GABION_GOSIP_BIND", ":1")])
         .unwrap_err()
         .to_string();
@@ -266,7 +266,7 @@ fn a_variable_that_is_nearly_a_setting_is_refused_and_a_strange_one_is_noted() {
 }
 
 #[test]
-fn case_06_what_is_no_configuration_is_refused_with_a_clear_word() {
+fn an_empty_or_malformed_configuration_gets_a_clear_error() {
     assert!(refusal("").contains("empty"), "{}", refusal(""));
     assert!(refusal("- a\n- b\n").contains("found a list"));
     assert!(refusal("a: [").contains("not YAML"));
@@ -275,7 +275,7 @@ fn case_06_what_is_no_configuration_is_refused_with_a_clear_word() {
 }
 
 #[test]
-fn unauthenticated_gossip_outside_loopback_is_said() {
+fn unauthenticated_gossip_outside_loopback_gets_a_notice() {
     let config = |ip| load(&format!("{LIMITS}gossip: {{bind: '{ip}:1'}}")).unwrap();
     let notices = |ip| config(ip).notices.concat();
     notices("0.0.0.0").assert_contains_all(&["not authenticated", "collisions"]);
@@ -283,18 +283,18 @@ fn unauthenticated_gossip_outside_loopback_is_said() {
 }
 
 #[test]
-fn a_key_file_that_everybody_can_read_is_said_and_never_quoted() {
+fn a_world_readable_key_file_gets_a_notice_and_is_never_quoted() {
     use std::os::unix::fs::PermissionsExt as _;
     let scratch = Scratch::new();
     let file = scratch.file("keys", &format!("1:{}\n", "5a".repeat(32)));
-    for (mode, said) in [(0o644, 1), (0o604, 1), (0o640, 0), (0o600, 0)] {
+    for (mode, output) in [(0o644, 1), (0o604, 1), (0o640, 0), (0o600, 0)] {
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(mode)).unwrap();
         let keys = file.display();
         let text = format!("{LIMITS}gossip: {{bind: '0.0.0.0:1', auth_key_file: '{keys}'}}\n");
         let config = load(&text).unwrap();
         let open = |notice: &&String| notice.contains("everybody on this machine can read");
         let notices: Vec<_> = config.notices.iter().filter(open).collect();
-        assert_eq!(notices.len(), said, "{mode:o}: {:?}", config.notices);
+        assert_eq!(notices.len(), output, "{mode:o}: {:?}", config.notices);
         let all = format!("{config:?}");
         assert!(
             !all.contains("5a5a5a") && !all.contains("90, 90, 90"),
@@ -325,7 +325,7 @@ fn response_headers_take_a_word_or_a_list_and_refuse_the_rest() {
     assert_eq!(config.answers.metadata, When::Always);
 }
 
-/// A configuration with these policy files beside it, in a folder that is not the current one.
+/// Loads a configuration with these policy files beside it, outside the working directory.
 fn load_beside(config: &str, files: &[(&str, &str)]) -> Result<Config, ConfigError> {
     let scratch = directory(files);
     let path = scratch.file("gabiond.yaml", config);
@@ -337,7 +337,7 @@ const SHARED: &str = "flags: {new: {default: off}}\nattributes:\n  client_ip: {c
     domain: edge, match: request, descriptors: [{key: client_ip}], rate: 5r/m, if_flag: new}\n";
 
 #[test]
-fn policy_files_are_taken_beside_the_limits_and_start_at_its_folder() {
+fn policy_files_add_to_the_limits_and_are_relative_to_the_configuration() {
     let more = SHARED.replace("name: per", "name: other");
     let files = [("a.yaml", SHARED), ("b.yaml", more.as_str())];
     let config = load_beside(
@@ -353,7 +353,7 @@ fn policy_files_are_taken_beside_the_limits_and_start_at_its_folder() {
         .map(|r| r.name.as_str())
         .collect();
     assert_eq!(names, ["own", "per", "other"]);
-    // Declared alike twice, it is one flag and one attribute.
+    // Identical declarations in two files are merged.
     assert_eq!(config.flags.len(), 1);
     assert_eq!(config.watched.len(), 3);
     let one = load_beside("rules_file: a.yaml\n", &files).unwrap();
@@ -361,7 +361,7 @@ fn policy_files_are_taken_beside_the_limits_and_start_at_its_folder() {
 }
 
 #[test]
-fn what_policy_files_declare_otherwise_or_wrongly_is_refused_with_its_place() {
+fn conflicts_and_errors_in_policy_files_are_reported_with_their_location() {
     let refusal = |other: &str| {
         let files = [("a.yaml", SHARED), ("b.yaml", other)];
         let refused = load_beside("rules_file: [a.yaml, b.yaml]\n", &files);
@@ -377,8 +377,8 @@ fn what_policy_files_declare_otherwise_or_wrongly_is_refused_with_its_place() {
         (("5r/m", "fast"), "b.yaml:5:"),
         (("if_flag: new", "if_flag: nwe"), "did you mean new"),
     ] {
-        let said = refusal(&SHARED.replace(change.0, change.1));
-        assert!(said.contains(advice), "{advice}: {said}");
+        let output = refusal(&SHARED.replace(change.0, change.1));
+        assert!(output.contains(advice), "{advice}: {output}");
     }
     let missing = load_beside("rules_file: gone.yaml\n", &[]);
     let missing = missing.unwrap_err().to_string();
@@ -408,6 +408,6 @@ fn a_registrys_block_is_checked_and_expanded_to_a_policy_that_gives_the_same_rul
     };
     assert_eq!(digests(&one), digests(&other));
     let bad = scratch.file("bad.toml", "[api.rate_limit]\nper_ip_rsp = 5\n");
-    let said = failure(&["check", text(&bad)]);
-    said.assert_contains_all(&["bad.toml:2:1:", "per_ip_rps"]);
+    let output = failure(&["check", text(&bad)]);
+    output.assert_contains_all(&["bad.toml:2:1:", "per_ip_rps"]);
 }

@@ -1,4 +1,4 @@
-//! What the service answers, asked over real gRPC.
+//! Verdicts and statuses, over gRPC.
 
 use crate::common::*;
 
@@ -17,7 +17,7 @@ limits:
 ";
 
 #[test]
-fn a_limit_is_a_limit_and_says_so() {
+fn a_limit_is_enforced_and_described_in_the_denial() {
     let member = Member::start(RULES);
     for status in ["ip 2", "ip 1", "ip 0"] {
         assert!(headers(&member.expect("edge ip=a", status)).is_empty());
@@ -49,7 +49,7 @@ fn each_descriptor_gets_a_status_and_only_an_admitted_request_is_charged() {
     member.expect("edge*0 ip=d", "ip 0");
     member.expect("edge ip=d*0", "ip 0");
     // Identical descriptors add up, and the order of entries does not matter.
-    assert_eq!(member.room("edge ip=e ip=e"), 1);
+    assert_eq!(member.admits("edge ip=e ip=e"), 1);
     member.expect("edge ip=e", "ip 0");
     member.expect("edge a=1,b=2", "pair 1");
     member.expect("edge b=2,a=1", "pair 0");
@@ -74,7 +74,7 @@ fn modes_deny_observe_or_switch_off() {
 }
 
 #[test]
-fn case_15_of_two_rules_the_one_that_denies_is_described() {
+fn of_two_rules_the_one_that_denies_is_described() {
     let member = Member::start(RULES);
     for left in (0..6).rev() {
         member.expect("two k=v", &format!("hour {left}"));
@@ -93,21 +93,21 @@ fn a_token_bucket_denies_for_at_least_a_second() {
 }
 
 #[tokio::test]
-async fn case_57_bytes_of_any_kind_are_counted_like_any_other_key() {
+async fn bytes_of_any_kind_are_counted_like_any_other_key() {
     let member = Member::start(RULES);
     let long = vec![b'x'; 64 << 10];
     for value in [&b""[..], b"\0", b"a\nb", b"\xff\xfe", &long] {
         let mut request = call("edge ip=");
         request.descriptors[0].entries[0].value = value.to_vec().into();
         for expected in [OK, OK, OK, OVER] {
-            let answer = member.ask(request.clone()).await;
+            let answer = member.evaluate(request.clone()).await;
             assert_eq!(answer.overall_code(), expected, "{} bytes", value.len());
         }
     }
 }
 
 #[test]
-fn what_is_too_much_is_let_through_and_counted_but_for_its_bytes() {
+fn excess_descriptors_and_long_keys_fail_open_but_an_oversized_request_is_denied() {
     let bounds =
         "storage: {max_descriptor_count: 2, max_descriptor_bytes: 2k, max_key_bytes: 1k}\n";
     let member = Member::start(&format!("{RULES}{bounds}"));
@@ -142,7 +142,7 @@ fn without_rules_everything_passes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn case_24_thousands_of_open_calls_are_answered_and_never_too_many_pass() {
+async fn thousands_of_concurrent_calls_admit_exactly_the_limit() {
     let member = Member::start(RULES);
     let client = member.client().await;
     let mut calls = tokio::task::JoinSet::new();

@@ -1,5 +1,5 @@
-//! The dashboard and the alerts ask only for what a member really exports, and the manual says what
-//! to do about each alert.
+//! Checks that the dashboard and alerts use only exported metrics, and that each alert is
+//! documented.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,11 +7,11 @@ use crate::common::prometheus::{parse, Family};
 use crate::common::*;
 use gabion::rule::policy::yaml::{self, Node};
 
-/// Labels that Prometheus adds to each series of a target, and the one of a histogram's buckets.
+/// The labels that Prometheus adds to a target's series, and the histogram bucket label.
 const OF_THE_TARGET: [&str; 3] = ["instance", "job", "le"];
-/// Words of the language that are followed by a list of labels.
+/// PromQL keywords that are followed by a list of labels.
 const LISTS: [&str; 4] = ["by", "without", "on", "ignoring"];
-/// Labels whose values are a closed set of words, so that a value in an expression can be checked.
+/// Labels with a fixed set of values, so that a value in an expression can be checked.
 const CLOSED: [&str; 8] = [
     "cause",
     "state",
@@ -46,7 +46,7 @@ struct Used {
     matchers: Vec<(String, String, String)>,
 }
 
-/// Takes an expression apart as far as names go.
+/// Extracts the metric and label names from a PromQL expression.
 fn used_by(expr: &str) -> Used {
     let mut used = Used::default();
     let mut rest = expr;
@@ -108,7 +108,7 @@ fn family<'e>(exported: &'e Exported, metric: &str) -> Option<(&'e Family, BTree
     Some((family, labels))
 }
 
-/// Checks that everything an expression, or a text made from its result, names is there.
+/// Checks that every metric and label in `expr`, and in the templates `texts`, is exported.
 fn check(exported: &Exported, place: &str, expr: &str, texts: &[&str]) {
     let used = used_by(expr);
     assert!(!used.metrics.is_empty(), "{place}: no metric in {expr}");
@@ -201,7 +201,7 @@ fn text<'n>(node: &'n Node, key: &str) -> &'n str {
 }
 
 #[test]
-fn the_alerts_ask_for_what_is_exported_and_the_manual_helps_with_each() {
+fn alerts_use_exported_metrics_and_are_documented() {
     let exported = exported();
     let alerts = yaml::parse("alerts.yaml", &source("deploy/grafana/alerts.yaml")).unwrap();
     let manual = source("docs/operations/monitoring.md");
@@ -232,12 +232,12 @@ fn the_alerts_ask_for_what_is_exported_and_the_manual_helps_with_each() {
         .filter_map(|line| line.strip_prefix("| `Gabion"));
     for line in documented {
         let name = format!("Gabion{}", line.split('`').next().unwrap());
-        assert!(names.contains(name.as_str()), "{name} is no alert");
+        assert!(names.contains(name.as_str()), "{name} is not an alert");
     }
 }
 
 #[test]
-fn the_dashboard_asks_for_what_is_exported_and_its_panels_do_not_overlap() {
+fn the_dashboard_uses_exported_metrics_and_its_panels_do_not_overlap() {
     let exported = exported();
     let board: Value = serde_json::from_str(&source("deploy/grafana/gabion.json")).unwrap();
     let mut shown = BTreeSet::new();
@@ -284,7 +284,7 @@ fn the_dashboard_asks_for_what_is_exported_and_its_panels_do_not_overlap() {
 }
 
 #[test]
-fn a_name_that_is_not_there_is_found() {
+fn the_checker_rejects_unknown_metrics_and_labels() {
     let page =
         "# HELP gabion_a_total A\n# TYPE gabion_a_total counter\ngabion_a_total{cause=\"x\"} 1\n";
     let exported = parse(page);

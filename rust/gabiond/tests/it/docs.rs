@@ -1,4 +1,4 @@
-//! The operator's manual names everything that a member can show.
+//! Checks that the manual documents every status field and metric.
 
 use crate::common::*;
 
@@ -9,7 +9,7 @@ const RULES: &str = "flags: {on: }\nlimits:\n- {name: ip, domain: edge, rate: 3r
     descriptors: [{key: ip}], \
                      metric_values: [ip]}\n";
 
-/// All keys of a value, but those of maps whose keys are data.
+/// Collects the keys of a JSON value, at every depth.
 fn keys(value: &Value, found: &mut Vec<String>) {
     match value {
         Value::Object(map) => map.iter().for_each(|(key, value)| {
@@ -73,7 +73,7 @@ fn documented_metrics() -> Vec<(String, Vec<String>)> {
 fn the_manual_lists_the_metrics_that_there_are_and_no_others() {
     let members = cluster::<2>(RULES);
     let documented = documented_metrics();
-    // What takes a frame of the peer, or an answer of discovery, which may come later than that.
+    // These appear only after a frame from the peer, or a discovery result.
     let late = [
         "gabion_discovery_age_seconds",
         "gabion_peer_clock_offset_seconds",
@@ -89,7 +89,7 @@ fn the_manual_lists_the_metrics_that_there_are_and_no_others() {
         let (_, labels) = row.unwrap_or_else(|| panic!("{name} is not in the manual"));
         let Some((_, used)) = family.series.keys().next() else {
             assert!(name.starts_with("gabion_tls_"), "{name} has no series");
-            continue; // of members with certificates only
+            continue; // these need TLS
         };
         let used: Vec<&String> = used.iter().map(|(l, _)| l).filter(|l| *l != "le").collect();
         assert_eq!(used, labels.iter().collect::<Vec<_>>(), "{name}");

@@ -10,7 +10,9 @@ use h2::client::SendRequest;
 use prost::Message as _;
 
 use crate::common::*;
-use crate::load::{ask, dial, frame, open, preface, read_until, resident, streams, until_reset};
+use crate::load::{
+    data_frame, dial, frame, open, preface, read_until, resident, streams, until_reset,
+};
 
 const RULES: &str = "limits: [{name: k, domain: d, rate: 2r/h, descriptors: [{key: k}]}]\n";
 const GOOGLE: (&str, &str) = (
@@ -150,10 +152,10 @@ fn a_backlog_of_cancelled_calls_costs_neither_the_connection_nor_memory() {
     for (stream, n) in streams(CANCELLED + 10).zip(0..) {
         bytes.extend(open(stream));
         if n >= CANCELLED {
-            bytes.extend(ask(stream, &call("d k=a")));
+            bytes.extend(data_frame(stream, &call("d k=a")));
             continue;
         } else if n % 2 == 0 {
-            bytes.extend(ask(stream, &call("other k=a")));
+            bytes.extend(data_frame(stream, &call("other k=a")));
         }
         bytes.extend(frame(3, 0, stream, &8u32.to_be_bytes()));
     }
@@ -179,13 +181,13 @@ fn a_backlog_that_is_sent_before_the_settings_arrive_is_answered() {
     let member = Member::start(RULES);
     let pings = frame(6, 0, 0, &[0; 8]).repeat(200);
     let opened = streams(CALLS).flat_map(open);
-    let asked = streams(CALLS).flat_map(|stream| ask(stream, &call("d k=a")));
+    let bodies = streams(CALLS).flat_map(|stream| data_frame(stream, &call("d k=a")));
     let bytes = Vec::from_iter(
         [preface(), pings]
             .concat()
             .into_iter()
             .chain(opened)
-            .chain(asked),
+            .chain(bodies),
     );
     let mut connection = dial(member.envoy);
     let mut writer = connection.try_clone().unwrap();
@@ -223,7 +225,12 @@ async fn a_call_without_a_verdict_is_counted_and_logged_with_the_remedy() {
     ]);
     let mut padded = open(1)[9..].to_vec();
     padded.extend([&b"\x00\x01x\x7f\x81\x3f"[..], &[b'a'; 8_192]].concat());
-    let oversized = [preface(), frame(1, 4, 1, &padded), ask(1, &call("d k=a"))].concat();
+    let oversized = [
+        preface(),
+        frame(1, 4, 1, &padded),
+        data_frame(1, &call("d k=a")),
+    ]
+    .concat();
     let mut connections = [dial(member.envoy), dial(member.envoy)];
     connections[0].write_all(&oversized).unwrap();
     connections[1]

@@ -1,6 +1,5 @@
-//! Every command and every configuration that the documents show is run, as a reader would, with
-//! the ports and paths of this test in place of theirs. A command that this test does not know how
-//! to run fails it.
+//! Runs every command and configuration in the documentation, with the test's own ports and paths
+//! substituted. A command that the test cannot run is a failure.
 
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, UdpSocket};
@@ -18,7 +17,7 @@ const NOT_RUN: [&str; 3] = [
     "guides/kubernetes.md",
     "reference/nginx-versions.md",
 ];
-/// What commands begin with, where they stand in a line of text.
+/// Prefixes that mark an inline code span as a command.
 const STARTS: [&str; 9] = [
     "gabiond ",
     "curl ",
@@ -30,7 +29,7 @@ const STARTS: [&str; 9] = [
     "GET ",
     "POST ",
 ];
-/// The commands of gabiond beside serving.
+/// gabiond's subcommands.
 const COMMANDS: [&str; 9] = [
     "keygen",
     "check",
@@ -104,7 +103,7 @@ fn spans(text: &str) -> impl Iterator<Item = &str> {
         .flat_map(|line| line.split('`').skip(1).step_by(2))
 }
 
-/// Each command of a document once.
+/// The distinct commands in a document.
 fn commands(document: &str) -> BTreeSet<String> {
     let (blocks, text) = blocks(document);
     let mut found = BTreeSet::new();
@@ -114,7 +113,7 @@ fn commands(document: &str) -> BTreeSet<String> {
                 found.extend(lines.replace("\\\n", "").lines().map(str::to_owned))
             }
             "yaml" | "text" | "nginx" | "rust" | "toml" => {}
-            other => panic!("a block of {other}: say here what becomes of it"),
+            other => panic!("a block of {other}: add a case for it here"),
         }
     }
     let is_command = |span: &&str| STARTS.iter().any(|start| span.starts_with(start));
@@ -123,7 +122,7 @@ fn commands(document: &str) -> BTreeSet<String> {
     found
 }
 
-/// What a synopsis stands for: without its optional parts, and with each form of each of them.
+/// Expands a synopsis: once without its optional parts, and once for each choice in each of them.
 fn forms(command: &str) -> Vec<String> {
     let mut all = Vec::new();
     let program = command.split(' ').next().unwrap();
@@ -183,7 +182,7 @@ impl World {
         text(&self.scratch.0.join(name)).to_owned()
     }
 
-    /// A word of a document as this test has it.
+    /// Substitutes a placeholder or path from the documentation.
     fn word(&self, word: &str) -> String {
         match word {
             "CONFIG.yaml" | "OLD.yaml" | "FILE.toml" => self.path(word),
@@ -199,7 +198,7 @@ impl World {
                 let marker = plain.len() > 1 && plain.chars().all(|c| c.is_ascii_uppercase());
                 assert!(
                     !marker,
-                    "the guide says {plain}: say here what stands for it"
+                    "the guide says {plain}: add a substitution for it here"
                 );
                 plain.to_owned()
             }
@@ -232,16 +231,16 @@ impl World {
         self.runs(form, &words);
     }
 
-    /// A command that ends, with a result.
+    /// Runs a command that must succeed and print something.
     fn runs(&self, form: &str, words: &[String]) {
         let output = gabiond().args(words).stdin(Stdio::null()).output().unwrap();
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{form}: {said}");
+        let message = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{form}: {message}");
         let folder = words[0] == "man" && words.len() > 1;
         assert!(folder || !output.stdout.is_empty(), "{form} prints nothing");
     }
 
-    /// A command that serves until it is told to end.
+    /// Runs a server until it is ready, and then stops it.
     fn serves(&self, form: &str, words: &[String]) {
         let ports = self.path("ports.json");
         let mut command = gabiond();
@@ -258,7 +257,7 @@ impl World {
         assert_eq!(process.wait().code(), Some(0), "{form}");
     }
 
-    /// A line for a shell that has the binary in its path.
+    /// Runs a shell line with the binary in `PATH`.
     fn shell(&self, line: &str) -> String {
         let binary = Path::new(env!("CARGO_BIN_EXE_gabiond")).parent().unwrap();
         let path = format!("{}:{}", binary.display(), std::env::var("PATH").unwrap());
@@ -267,13 +266,13 @@ impl World {
             .env("PATH", path)
             .output()
             .unwrap();
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{line}: {said}");
+        let message = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{line}: {message}");
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// A request in the words of the documents, such as `GET /keys?rule=NAME`.
-    fn asks(&self, span: &str) {
+    /// Sends a documented request, such as `GET /keys?rule=NAME`.
+    fn request(&self, span: &str) {
         let (method, path) = span.split_once(' ').unwrap();
         let path = [
             ("rule=NAME", "rule=ip"),
@@ -288,7 +287,7 @@ impl World {
         .iter()
         .fold(path.to_owned(), |path, (from, to)| path.replace(from, to));
         if path == "/json" {
-            return; // with a body: the command below it
+            return; // needs a body; the `curl` example covers it
         }
         let at = if path == "/healthcheck" {
             self.json
@@ -316,7 +315,7 @@ impl World {
         let first = command.split(' ').next().unwrap();
         match first {
             "gabiond" => forms(command).iter().for_each(|form| self.gabiond(form)),
-            "GET" | "POST" => self.asks(command),
+            "GET" | "POST" => self.request(command),
             "curl" => self.curl(command),
             "source" => {
                 let known = self.shell(&format!("{command} && complete -p gabiond"));
@@ -344,7 +343,7 @@ impl World {
                 let words = command.split(' ').skip(1);
                 words.for_each(|word| assert!(script.contains(word), "{command}"));
             }
-            other => panic!("the guide says {command}: say here how {other} is run"),
+            other => panic!("the guide says {command}: add a case for {other} here"),
         }
     }
 }
@@ -378,7 +377,7 @@ fn every_option_of_the_documents_is_known_to_the_binary() {
     for command in COMMANDS {
         known += &help(&[command]);
     }
-    // The guide names those of the benchmarks as well; the script begins with its synopsis.
+    // The documents also mention the options of `tools/bench`, which starts with its usage text.
     known += &std::fs::read_to_string(root().join("tools/bench")).unwrap();
     for name in documents() {
         let (_, text) = blocks(&document(&name));
@@ -412,7 +411,7 @@ fn files(scratch: &Scratch) -> Vec<(&'static str, String)> {
     .to_vec()
 }
 
-/// YAML that is another program's, by its first word.
+/// First words that mark a YAML block as another program's configuration.
 const NOT_OURS: [&str; 5] = [
     "apiVersion:",
     "http_filters:",
@@ -452,7 +451,7 @@ fn every_configuration_of_the_documents_is_served() {
             config = config.replace("bind: 0.0.0.0:7946", "bind: 127.0.0.1:0");
             assert!(
                 !config.contains("/etc/"),
-                "{name}: say here what this file is:\n{config}"
+                "{name}: add this file to `files`:\n{config}"
             );
             let member = Member::start(&config);
             wait_for("it is ready", || member.get("/readyz").0 == 200);
@@ -463,7 +462,7 @@ fn every_configuration_of_the_documents_is_served() {
 }
 
 #[test]
-fn what_is_read_from_a_document_is_what_a_reader_sees() {
+fn commands_and_blocks_are_extracted_from_markdown() {
     let text =
         "Say `gabiond top` or `x`.\n```\ngabiond a [--b C|D] | --e\n```\n```yaml\nk: v\n```\n";
     let found = commands(text);

@@ -33,17 +33,17 @@ fn every_way_to_start_the_service_serves_its_rules() {
         ),
     ] {
         let member = container(words, "");
-        assert_eq!(member.room("d k=x"), 3, "{words}");
+        assert_eq!(member.admits("d k=x"), 3, "{words}");
         let log = member.log();
-        let said = log.split_once("these arguments have no effect: ");
-        let said = said.and_then(|said| said.1.lines().next());
-        assert_eq!(said.unwrap_or_default(), ignored, "{log}");
+        let output = log.split_once("these arguments have no effect: ");
+        let output = output.and_then(|output| output.1.lines().next());
+        assert_eq!(output.unwrap_or_default(), ignored, "{log}");
     }
 }
 
 #[test]
 fn an_own_configuration_is_served_whatever_variables_are_left() {
-    assert_eq!(container("gabiond own.yaml", "").room("d k=x"), 5);
+    assert_eq!(container("gabiond own.yaml", "").admits("d k=x"), 5);
     let env = "GABION_RULES_FILE=rules.yaml GABION_ENVOY_BIND=127.0.0.1:0";
     let dir = directory(&[
         ("g.yaml", &source("images/gabiond.yaml")),
@@ -51,7 +51,7 @@ fn an_own_configuration_is_served_whatever_variables_are_left() {
     ]);
     let mut command = command(&dir, "ratelimit", env);
     command.arg0("gabiond").arg("g.yaml");
-    assert_eq!(Member::spawn(command, dir).room("d k=x"), 5);
+    assert_eq!(Member::spawn(command, dir).admits("d k=x"), 5);
 }
 
 #[test]
@@ -76,11 +76,11 @@ fn a_member_without_rules_warns_at_start_and_after_a_reload() {
 fn a_pattern_that_cannot_match_is_a_warning_in_check_and_in_the_log() {
     let rule = "limits:\n- name: a\n  domain: d\n  match: request\n  rate: 1r/h\n  \
                 only_if: [{method: 'POST|PUT'}]\n";
-    let said = "rule a: method: \"POST|PUT\" looks like a list and may never match; \
+    let output = "rule a: method: \"POST|PUT\" looks like a list and may never match; \
                 write [\"POST\", \"PUT\"]";
     let checked = check(rule).unwrap();
     assert!(checked.starts_with("warning: "), "{checked}");
-    checked.assert_contains(&format!("g.yaml:6:22: {said}"));
+    checked.assert_contains(&format!("g.yaml:6:22: {output}"));
     Member::start(rule)
         .log_line("may never match")
         .assert_contains("WARN");

@@ -1,4 +1,4 @@
-//! Members that find each other by EndpointSlices.
+//! Peer discovery through Kubernetes EndpointSlices, against a mock API server.
 
 use crate::common::*;
 use gabion_testkit::kubernetes::ApiServer;
@@ -12,7 +12,7 @@ fn start(kubeconfig: &str, discovery: &str) -> Member {
 }
 
 #[test]
-fn members_find_each_other_by_endpoint_slices_and_say_how_they_know() {
+fn members_find_each_other_by_endpoint_slices_and_report_the_source() {
     let (server, scratch) = (ApiServer::start(|stream| stream), Scratch::new());
     let config = format!(
         "apiVersion: v1\nkind: Config\ncurrent-context: c\nclusters: [{{name: c, cluster: \
@@ -42,7 +42,7 @@ fn members_find_each_other_by_endpoint_slices_and_say_how_they_know() {
         assert!(metrics.contains(line), "{metrics}");
         metrics.assert_contains("gabion_discovery_age_seconds{");
     }
-    // Who leaves the slices is no peer any more.
+    // A member that leaves the slices stops being a peer.
     server.endpoints(&[ends[0], ends[0]]);
     until("the other is gone", || {
         let gone = one.snapshot()["gossip"]["discovered_peers"] == 0;
@@ -51,15 +51,16 @@ fn members_find_each_other_by_endpoint_slices_and_say_how_they_know() {
 }
 
 #[test]
-fn case_45_without_a_cluster_a_member_serves_and_says_what_to_set() {
+fn without_an_api_server_a_member_serves_and_reports_the_error() {
     let member = start(
         "/nowhere/kubeconfig",
         "namespace_allow: [here], service_allow: [edge]",
     );
     wait_for("it is ready", || member.get("/readyz").0 == 200);
     until("it says so", || {
-        let said = member.log();
-        said.contains("kubeconfig /nowhere/kubeconfig: ")
+        let output = member.log();
+        output
+            .contains("kubeconfig /nowhere/kubeconfig: ")
             .then_some(())
     });
     let errors = until("it is counted", || {
@@ -75,6 +76,6 @@ fn case_45_without_a_cluster_a_member_serves_and_says_what_to_set() {
     assert_eq!(
         member.log().matches("kubeconfig /nowhere").count(),
         1,
-        "thinned"
+        "throttled"
     );
 }

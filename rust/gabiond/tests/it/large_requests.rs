@@ -38,7 +38,7 @@ async fn long_values_of_any_bytes_are_counted_to_their_last_byte() {
         let mut long = descriptor(&[(key, "")]);
         long.entries[0].value = [vec![0xff; 300_000], vec![last]].concat().into();
         for expected in [Code::Ok, Code::Ok, Code::OverLimit] {
-            let answer = member.ask(request("d", vec![long.clone()])).await;
+            let answer = member.evaluate(request("d", vec![long.clone()])).await;
             assert_eq!(answer.overall_code(), expected, "{key}");
         }
     }
@@ -117,7 +117,7 @@ async fn what_explicit_bounds_leave_uncounted_is_counted_and_logged() {
     let bounds = "storage: {max_descriptor_count: 1, max_key_bytes: 4}\n";
     let member = Member::start(&format!("{RULES}{bounds}"));
     for _ in 0..20 {
-        member.ask(request("d", wide(2))).await;
+        member.evaluate(request("d", wide(2))).await;
     }
     let log = member.log();
     let snapshot = member.snapshot();

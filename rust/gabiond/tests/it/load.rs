@@ -1,4 +1,4 @@
-//! Many streams, clients that do not read, many keys, many rules, and an hour if it is given one.
+//! Load tests: many streams, keys and rules, clients that do not read, and an optional soak.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -35,7 +35,7 @@ pub(crate) fn frame(kind: u8, flags: u8, stream: u32, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// What begins a connection: preface, settings, and room for all answers.
+/// The start of a connection: the preface, settings, and a window large enough for all responses.
 pub(crate) fn preface() -> Vec<u8> {
     let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
     bytes.extend(frame(4, 0, 0, &[]));
@@ -43,7 +43,7 @@ pub(crate) fn preface() -> Vec<u8> {
     bytes
 }
 
-/// The headers of a call, its body still to come.
+/// The HEADERS frame that opens a call.
 pub(crate) fn open(stream: u32) -> Vec<u8> {
     let mut block = vec![0x83, 0x86]; // POST, http
     let mut text = |head: &[u8], value: &str| {
@@ -58,8 +58,8 @@ pub(crate) fn open(stream: u32) -> Vec<u8> {
     frame(HEADERS, 4, stream, &block)
 }
 
-/// The body of a call, and its end.
-pub(crate) fn ask(stream: u32, request: &RateLimitRequest) -> Vec<u8> {
+/// The DATA frame that completes a call.
+pub(crate) fn data_frame(stream: u32, request: &RateLimitRequest) -> Vec<u8> {
     let message = request.encode_to_vec();
     let mut body = vec![0];
     body.extend(u32::try_from(message.len()).unwrap().to_be_bytes());
@@ -79,7 +79,7 @@ pub(crate) fn dial(addr: SocketAddr) -> TcpStream {
     stream
 }
 
-/// Reads frames until `enough` says so of (kind, flags).
+/// Reads frames until `enough(kind, flags)` is true.
 pub(crate) fn read_until(stream: &mut TcpStream, mut enough: impl FnMut(u8, u8) -> bool) {
     let mut head = [0; 9];
     loop {
@@ -98,7 +98,7 @@ fn is_served(member: &Member) {
 }
 
 #[test]
-fn case_24_ten_thousand_open_streams_cost_bounded_memory_and_are_all_answered() {
+fn ten_thousand_open_streams_cost_bounded_memory_and_are_all_answered() {
     const CONNECTIONS: usize = 10;
     const STREAMS: u32 = 1_000;
     let member = Member::start(RULES);
@@ -113,7 +113,7 @@ fn case_24_ten_thousand_open_streams_cost_bounded_memory_and_are_all_answered() 
     is_served(&member);
     for connection in &mut connections {
         let bytes: Vec<u8> = streams(STREAMS)
-            .flat_map(|stream| ask(stream, &call("edge ip=a")))
+            .flat_map(|stream| data_frame(stream, &call("edge ip=a")))
             .collect();
         connection.write_all(&bytes).unwrap();
         let mut ended = 0;
@@ -129,7 +129,7 @@ fn case_24_ten_thousand_open_streams_cost_bounded_memory_and_are_all_answered() 
 }
 
 #[test]
-fn case_24_streams_beyond_the_bound_of_a_connection_are_refused_alone() {
+fn streams_beyond_the_bound_of_a_connection_are_refused_alone() {
     let member = Member::start(&format!(
         "server: {{max_streams_per_connection: 50}}\n{RULES}"
     ));
@@ -145,9 +145,9 @@ fn case_24_streams_beyond_the_bound_of_a_connection_are_refused_alone() {
     is_served(&member);
     until_reset(&member, "refused", 30);
     assert!(member.log().contains("server.max_streams_per_connection"));
-    // Those that are open go on.
+    // The accepted streams still work.
     let bytes: Vec<u8> = streams(50)
-        .flat_map(|stream| ask(stream, &call("edge ip=a")))
+        .flat_map(|stream| data_frame(stream, &call("edge ip=a")))
         .collect();
     connection.write_all(&bytes).unwrap();
     let mut ended = 0;
@@ -172,7 +172,7 @@ fn protocol_errors_are_counted_and_logged_with_the_remedy() {
     let mut bytes = preface();
     for stream in streams(200) {
         bytes.extend(frame(HEADERS, 4, stream, &[0x86, 0x84])); // no method
-        bytes.extend(ask(stream, &call("edge ip=a")));
+        bytes.extend(data_frame(stream, &call("edge ip=a")));
     }
     let mut connection = dial(member.envoy);
     connection.write_all(&bytes).unwrap();
@@ -182,9 +182,9 @@ fn protocol_errors_are_counted_and_logged_with_the_remedy() {
     is_served(&member);
 }
 
-/// Sends what `next` gives, without end, and never reads, until it is thrown out.
+/// Sends the output of `next` without ever reading, until the server closes the connection.
 fn send_and_never_read(addr: SocketAddr, mut next: impl FnMut() -> Vec<u8>) {
-    // Little room for answers, so that the server feels it soon.
+    // A small receive buffer makes the server's writes block sooner.
     let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
     socket.set_recv_buffer_size(4_096).unwrap();
     socket.connect(&addr.into()).unwrap();
@@ -206,14 +206,14 @@ fn send_and_never_read(addr: SocketAddr, mut next: impl FnMut() -> Vec<u8>) {
     }
 }
 
-/// Lets four clients do as `rude` does until all are thrown out, while others are served; gives the
-/// bytes that the member grew by.
-async fn growth_under(member: &Member, rude: fn(SocketAddr)) -> u64 {
+/// Runs four `misbehaving` clients until all are disconnected, checking that others are served.
+/// Returns the member's peak memory growth in bytes.
+async fn growth_under(member: &Member, misbehaving: fn(SocketAddr)) -> u64 {
     is_served(member);
     let before = resident(member.child.id());
     let addr = member.envoy;
     let clients: Vec<_> = (0..4)
-        .map(|_| tokio::task::spawn_blocking(move || rude(addr)))
+        .map(|_| tokio::task::spawn_blocking(move || misbehaving(addr)))
         .collect();
     let mut most = 0;
     for client in clients {
@@ -227,9 +227,9 @@ async fn growth_under(member: &Member, rude: fn(SocketAddr)) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn case_24_clients_that_stop_reading_are_thrown_out_and_cost_bounded_memory() {
+async fn clients_that_stop_reading_are_disconnected_and_cost_bounded_memory() {
     let member = Member::start(&format!("server: {{write_timeout: 200ms}}\n{RULES}"));
-    // Within the rules of HTTP/2: each ping is to be answered.
+    // Pings are valid HTTP/2, and each requires a reply.
     let grown = growth_under(&member, |addr| {
         let pings = frame(6, 0, 0, &[0; 8]).repeat(1_000);
         send_and_never_read(addr, || pings.clone());
@@ -241,9 +241,9 @@ async fn case_24_clients_that_stop_reading_are_thrown_out_and_cost_bounded_memor
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn case_24_clients_that_ask_more_than_they_may_and_never_read_cost_bounded_memory() {
-    // Large answers, so that what the system holds for a client is full soon. What a client can
-    // hold until it is thrown out is so many calls and so many refusals.
+async fn clients_that_exceed_the_stream_limit_and_never_read_cost_bounded_memory() {
+    // Large responses fill the socket buffers quickly. Until it is disconnected, a client can hold
+    // only a bounded number of open calls and stream resets.
     let rules = RULES.replace("name: ip", &format!("name: {}", "n".repeat(100)));
     let server = "server: {write_timeout: 30s, max_streams_per_connection: 128}\n\
                   response_headers: always\n";
@@ -253,7 +253,7 @@ async fn case_24_clients_that_ask_more_than_they_may_and_never_read_cost_bounded
         send_and_never_read(addr, || {
             let stream = ids.next().unwrap();
             let mut bytes = open(stream);
-            bytes.extend(ask(stream, &call("edge ip=a")));
+            bytes.extend(data_frame(stream, &call("edge ip=a")));
             bytes
         });
     });
@@ -261,28 +261,28 @@ async fn case_24_clients_that_ask_more_than_they_may_and_never_read_cost_bounded
     assert!(grown < 32 * MIB, "{grown} bytes for 4 clients");
 }
 
-/// Clients whose answers are stuck on their way, at the end of the process.
+/// A client with blocked responses is still connected at shutdown.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn case_60_clients_that_never_read_do_not_hold_the_end_of_the_process() {
+async fn clients_that_never_read_do_not_block_shutdown() {
     let mut member = Member::start(&format!(
         "drain_timeout: 1s\nserver: {{write_timeout: 10m, keepalive_interval: off}}\n{RULES}"
     ));
     let sent: Arc<AtomicU64> = Arc::default();
     let (addr, counted) = (member.envoy, Arc::clone(&sent));
-    let rude = tokio::task::spawn_blocking(move || {
+    let misbehaving = tokio::task::spawn_blocking(move || {
         let mut ids = streams(u32::MAX / 4);
         send_and_never_read(addr, || {
             counted.fetch_add(1, Ordering::Relaxed);
             let stream = ids.next().unwrap();
             [
                 open(stream),
-                ask(stream, &call("edge ip=a")),
+                data_frame(stream, &call("edge ip=a")),
                 frame(6, 0, 0, &[0; 8]).repeat(100),
             ]
             .concat()
         });
     });
-    // Stuck: it could write all the time, and did not for a while.
+    // Wait until the client's writes have been blocked for a while.
     let (mut before, mut same) = (0, 0);
     until("nothing moves any more", || {
         let now = sent.load(Ordering::Relaxed);
@@ -296,10 +296,10 @@ async fn case_60_clients_that_never_read_do_not_hold_the_end_of_the_process() {
     });
     is_served(&member);
     member.shut_down();
-    rude.await.unwrap();
+    misbehaving.await.unwrap();
 }
 
-/// Asks about keys `from..to` of `name`, 64 a request; gives how many were let through.
+/// Hits the keys `from..to`, 64 per request, and returns how many were admitted.
 async fn sweep(mut client: RateLimitServiceClient<Channel>, from: u32, to: u32) -> u64 {
     let mut allowed = 0;
     let keys: Vec<u32> = (from..to).collect();
@@ -330,7 +330,7 @@ async fn sweep_by(member: &Member, workers: u32, from: u32, to: u32) -> u64 {
     allowed
 }
 
-/// Memory is what it was after a tenth of the keys, but for the table's own rows; none is lost.
+/// After the first tenth of the keys, memory grows only by the table's rows, and no key is lost.
 async fn keys_pass_without_growth(keys: u32) {
     let rules = RULES.replace("4000000000r/h", "1000000r/s");
     // Sized for the keys: a sparse table becomes resident by the page, not by the row.
@@ -341,7 +341,7 @@ async fn keys_pass_without_growth(keys: u32) {
     let early = resident(member.child.id());
     assert_eq!(sweep_by(&member, 4, keys / 10, keys).await, 9 * tenth);
     let grown = resident(member.child.id()).saturating_sub(early);
-    // The table is touched row by row, 64 bytes and a tag each; beyond that nothing may grow.
+    // Each key touches a 64-byte row and its tag. Nothing else may grow.
     let rows = 72 * 9 * tenth;
     assert!(grown < rows + 16 * MIB, "{grown} bytes for {keys} keys");
     let table = &member.snapshot()["table"];
@@ -351,18 +351,18 @@ async fn keys_pass_without_growth(keys: u32) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn case_26_two_hundred_thousand_keys_pass_without_growth_and_none_is_lost() {
+async fn two_hundred_thousand_keys_pass_without_growth_and_none_is_lost() {
     keys_pass_without_growth(200_000).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "20 s without optimisation"]
-async fn case_26_a_million_keys_pass_without_growth_and_none_is_lost() {
+async fn a_million_keys_pass_without_growth_and_none_is_lost() {
     keys_pass_without_growth(1_000_000).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn case_27_an_exhausted_key_stays_denied_while_many_others_pass() {
+async fn an_exhausted_key_stays_denied_while_many_others_pass() {
     // Far fewer rows than keys.
     let rules = RULES.replace("4000000000r/h", "20r/d");
     let member = Member::start(&format!("storage: {{table_bytes: 1m}}\n{rules}"));
@@ -400,7 +400,7 @@ struct Sample {
     cpu_us: u64,
 }
 
-/// One second of load: calls at a steady pace, connections that come and go, people that look.
+/// One second of load: steady calls, short-lived connections and admin requests.
 async fn second(member: &Member, second: u32) -> Sample {
     let pid = member.child.id();
     let cpu_us = |pid| cpu_ticks(pid).unwrap() * 10_000;
@@ -442,7 +442,7 @@ async fn second(member: &Member, second: u32) -> Sample {
     }
 }
 
-/// The median of what `of` says in each quarter of the soak, printed.
+/// Prints and returns the median of `of` in each quarter of the soak.
 fn quarters(what: &str, all: &[Sample], of: fn(&Sample) -> u64) -> [u64; 4] {
     let medians = [0, 1, 2, 3].map(|quarter| {
         let length = all.len() / 4;
@@ -455,7 +455,7 @@ fn quarters(what: &str, all: &[Sample], of: fn(&Sample) -> u64) -> [u64; 4] {
     medians
 }
 
-/// Replaces the rate of a rule that nobody asks for: the rules that count stay as they are.
+/// Reloads with a new rate for an unused rule, leaving the active rules unchanged.
 fn reload(member: &Member, rules: &str, round: u32) {
     let before = member.config();
     let settings = &before[..before.find("limits:").unwrap()];
@@ -483,7 +483,7 @@ async fn a_soak_leaves_memory_files_threads_and_cpu_time_flat() {
         if n % 10 == 5 {
             reload(&members[0], &rules, n / 10);
         }
-        // The second member is loaded now and then; it hears of everything.
+        // The second member gets occasional load, and replicates all of the first's.
         if n % 10 == 9 {
             second(&members[1], n).await;
             continue;

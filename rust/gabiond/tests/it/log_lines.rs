@@ -1,4 +1,4 @@
-//! What a rule says in the log in words of its own, on real members.
+//! The denial and decision logs, including rules' custom messages and fields.
 
 use crate::common::*;
 
@@ -17,14 +17,14 @@ async fn a_registry_s_denial_names_the_client_and_the_path() {
     let mut pull = call("registry forwarded=,peer=127.0.0.1,path=/v2/myapp/manifests/latest?n=1");
     pull.descriptors[0].entries[0].value = "198.51.100.9, 203.0.113.50".into();
     for _ in 0..40 {
-        member.ask(pull.clone()).await;
+        member.evaluate(pull.clone()).await;
     }
     let denied = member.log_line(
         " level=info msg=\"rate limit exceeded\" client_ip=203.0.113.50 \
          path=/v2/myapp/manifests/latest rule=registry_per_ip domain=registry ",
     );
     assert!(denied.ends_with(" target=gabion::denials"), "{denied}");
-    // Thinned: 38 denials are a few lines, and what was left out is counted.
+    // The log is throttled, so 38 denials produce only a few lines.
     let lines = member.log().matches("rate limit exceeded").count();
     assert!((1..38).contains(&lines), "{lines}");
     assert!(!member.log().contains("gabion::decisions"));
@@ -50,7 +50,7 @@ fn rules_that_match_whole_descriptors_show_their_entries() {
 }
 
 #[test]
-fn every_decision_is_shown_to_who_wants_them_all() {
+fn the_decision_log_shows_every_decision() {
     let config = format!("{}{ENTRIES}log: {{format: logfmt}}\n", PORTS);
     let only = [("GABION_LOG", "info,gabion::decisions=debug")];
     let member = Member::start_with(&config, &only);

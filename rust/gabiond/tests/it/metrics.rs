@@ -1,4 +1,4 @@
-//! `/metrics` as Prometheus reads it, on real members.
+//! The `/metrics` page of running members.
 
 use crate::common::prometheus::parse;
 use crate::common::*;
@@ -8,7 +8,7 @@ const RULES: &str = "limits:\n\
     - {name: trial, domain: edge, rate: 2r/h, mode: dry_run, descriptors: [{key: trial}]}\n";
 
 #[tokio::test]
-async fn what_happened_is_on_the_page() {
+async fn requests_and_verdicts_are_counted() {
     let member = Member::start(&format!("{RULES}observe: {{sample: 1}}\n"));
     member.hit_times("edge ip=a", 13);
     member.hit_times("edge trial=a", 3);
@@ -41,7 +41,7 @@ async fn what_happened_is_on_the_page() {
     assert!((0.0..300.0).contains(&(now.as_secs_f64() - start)));
 }
 
-/// 1,000 rules with names that want to break the page: the same number of series as few rules.
+/// With 1,000 rules whose names need escaping, the page stays valid and its series stay bounded.
 #[test]
 fn many_rules_with_odd_names_stay_within_a_bound() {
     let mut rules = "limits:\n".to_owned();
@@ -79,7 +79,7 @@ fn many_rules_with_odd_names_stay_within_a_bound() {
 }
 
 #[test]
-fn peers_are_on_the_page_and_open_metrics_is_spoken() {
+fn peers_have_metrics_and_open_metrics_is_negotiated() {
     let members = cluster::<2>(RULES);
     members[0].hit("edge ip=a");
     let peer = format!("peer={}", members[1].gossip.unwrap());

@@ -1,27 +1,27 @@
-//! What a service manager hears of a real process.
+//! systemd notifications from a running process.
 
 use std::os::unix::net::UnixDatagram;
 
 use crate::common::*;
 
 #[test]
-fn a_service_manager_hears_ready_reloading_alive_and_stopping() {
+fn systemd_is_notified_of_readiness_reloads_liveness_and_shutdown() {
     let scratch = Scratch::new();
     let path = scratch.0.join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
-    let hear = || {
+    let receive = || {
         let mut bytes = [0; 512];
         let length = socket.recv(&mut bytes).unwrap();
         String::from_utf8_lossy(&bytes[..length]).into_owned()
     };
-    // Everything else may come between: the watchdog's message comes when it wants.
-    let hear_until = |wanted: &str| loop {
-        let said = hear();
-        if said.starts_with(wanted) {
-            return said;
+    // Watchdog pings can arrive between any two messages.
+    let receive_until = |wanted: &str| loop {
+        let output = receive();
+        if output.starts_with(wanted) {
+            return output;
         }
-        assert_eq!(said, "WATCHDOG=1", "before {wanted}");
+        assert_eq!(output, "WATCHDOG=1", "before {wanted}");
     };
     let mut member = Member::start_with(
         &format!("{PORTS}limits: []\n"),
@@ -30,15 +30,15 @@ fn a_service_manager_hears_ready_reloading_alive_and_stopping() {
             ("WATCHDOG_USEC", "20000"),
         ],
     );
-    hear_until("READY=1");
-    hear_until("WATCHDOG=1");
+    receive_until("READY=1");
+    receive_until("WATCHDOG=1");
     member.hang_up();
     member.log_line("SIGHUP: the configuration was reloaded");
-    let reloading = hear_until("RELOADING=1");
+    let reloading = receive_until("RELOADING=1");
     assert!(reloading.contains("\nMONOTONIC_USEC="), "{reloading}");
-    hear_until("READY=1");
+    receive_until("READY=1");
     member.terminate();
-    hear_until("STOPPING=1");
+    receive_until("STOPPING=1");
     assert_eq!(member.wait().code(), Some(0));
 }
 

@@ -1,4 +1,4 @@
-//! Random requests against a model that a child could check: counts in a map, all or nothing.
+//! Compares random requests with a simple model: counts in a map, charged all or nothing.
 
 use std::collections::BTreeMap;
 
@@ -37,8 +37,8 @@ struct Model {
     used: BTreeMap<(usize, String), u64>,
 }
 
-/// What one descriptor asks for.
-struct Ask {
+/// One descriptor and its cost.
+struct Charge {
     key: &'static str,
     value: String,
     hits: u64,
@@ -58,12 +58,13 @@ impl Model {
         u64::from(RULES[rule].2).saturating_sub(used)
     }
 
-    /// Decides, and says which enforced (rule, value) pairs have no room for all that is asked.
-    fn decide(&mut self, asks: &[Ask]) -> Vec<(usize, String)> {
+    /// Charges the request if it fits. Returns the enforced (rule, value) pairs that it would
+    /// exceed.
+    fn decide(&mut self, charges: &[Charge]) -> Vec<(usize, String)> {
         let mut wanted: BTreeMap<(usize, String), u64> = BTreeMap::new();
-        for ask in asks {
-            for rule in Self::matching(ask.key) {
-                *wanted.entry((rule, ask.value.clone())).or_default() += ask.hits;
+        for charge in charges {
+            for rule in Self::matching(charge.key) {
+                *wanted.entry((rule, charge.value.clone())).or_default() += charge.hits;
             }
         }
         let over = |(key, hits): (&(usize, String), &u64)| {
@@ -79,16 +80,16 @@ impl Model {
         over
     }
 
-    fn check(&self, asks: &[Ask], over: &[(usize, String)], answer: &RateLimitResponse) {
+    fn check(&self, charges: &[Charge], over: &[(usize, String)], answer: &RateLimitResponse) {
         let expected = if over.is_empty() {
             Code::Ok
         } else {
             Code::OverLimit
         };
         assert_eq!(answer.overall_code(), expected);
-        assert_eq!(answer.statuses.len(), asks.len());
-        for (ask, status) in asks.iter().zip(&answer.statuses) {
-            let rules: Vec<usize> = Self::matching(ask.key).collect();
+        assert_eq!(answer.statuses.len(), charges.len());
+        for (charge, status) in charges.iter().zip(&answer.statuses) {
+            let rules: Vec<usize> = Self::matching(charge.key).collect();
             let Some(limit) = &status.current_limit else {
                 assert!(rules.is_empty());
                 continue;
@@ -98,7 +99,7 @@ impl Model {
                 .copied()
                 .find(|r| RULES[*r].0.as_bytes() == &limit.name[..]);
             let named = named.expect("a rule that matches");
-            let denies = |rule: &usize| over.contains(&(*rule, ask.value.clone()));
+            let denies = |rule: &usize| over.contains(&(*rule, charge.value.clone()));
             if rules.iter().any(denies) {
                 assert_eq!(status.code(), Code::OverLimit);
                 assert!(denies(&named));
@@ -107,14 +108,14 @@ impl Model {
                 assert_eq!(status.code(), Code::Ok);
                 let enforced = rules.iter().filter(|rule| RULES[**rule].3);
                 let least = enforced
-                    .map(|rule| self.left(*rule, &ask.value))
+                    .map(|rule| self.left(*rule, &charge.value))
                     .min()
                     .unwrap();
-                assert_eq!(self.left(named, &ask.value), least);
+                assert_eq!(self.left(named, &charge.value), least);
             }
             assert_eq!(
                 u64::from(status.limit_remaining),
-                self.left(named, &ask.value)
+                self.left(named, &charge.value)
             );
             assert!(status.limit_remaining <= RULES[named].2);
         }
@@ -133,10 +134,10 @@ impl Random {
     }
 }
 
-fn random_asks(random: &mut Random) -> (Vec<Ask>, RateLimitRequest) {
+fn random_request(random: &mut Random) -> (Vec<Charge>, RateLimitRequest) {
     let addend = u32::try_from(random.below(4)).unwrap();
     let count = 1 + random.below(5);
-    let mut asks = Vec::new();
+    let mut charges = Vec::new();
     let mut descriptors = Vec::new();
     for _ in 0..count {
         let key = ["user", "path", "all", "nobody"][usize::try_from(random.below(4)).unwrap()];
@@ -148,27 +149,27 @@ fn random_asks(random: &mut Random) -> (Vec<Ask>, RateLimitRequest) {
             ..base
         });
         let hits = own.unwrap_or_else(|| u64::from(addend.max(1)));
-        asks.push(Ask { key, value, hits });
+        charges.push(Charge { key, value, hits });
     }
     let sent = RateLimitRequest {
         hits_addend: addend,
         ..request("d", descriptors)
     };
-    (asks, sent)
+    (charges, sent)
 }
 
 #[test]
-fn cases_12_13_14_16_19_21_random_requests_are_all_or_nothing() {
+fn random_requests_are_all_or_nothing() {
     let (mut allowed, mut denied) = (0, 0);
     for seed in 1..=200 {
         println!("seed {seed}");
         let (member, mut model, mut random) = (member(), Model::default(), Random(seed));
         let engine = member.engine();
         for _ in 0..60 {
-            let (asks, sent) = random_asks(&mut random);
-            let over = model.decide(&asks);
+            let (charges, sent) = random_request(&mut random);
+            let over = model.decide(&charges);
             let answer = engine.answer(&sent);
-            model.check(&asks, &over, &answer);
+            model.check(&charges, &over, &answer);
             allowed += u32::from(over.is_empty());
             denied += u32::from(!over.is_empty());
         }

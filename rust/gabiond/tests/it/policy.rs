@@ -1,5 +1,5 @@
-//! Rules that look at a whole request, asked over real gRPC: conditions, flags, tiers, order, and
-//! charges that wait for the response.
+//! `match: request` rules over gRPC: conditions, flags, tiers, order and charging after the
+//! response.
 
 use crate::common::*;
 
@@ -73,7 +73,7 @@ limits:
 
 const PACKAGE: &str = "/api/v4/virtual_registries/packages/maven/42/com/example/app-1.0.pom";
 
-/// What `/explain` says of each rule.
+/// The `/explain` entry of each rule.
 fn explain(member: &Member, entries: &str) -> Vec<Value> {
     let entries = gabion_server::cli::client::escaped(entries);
     let line = format!("GET /explain?domain=edge&descriptor={entries}");
@@ -85,7 +85,7 @@ fn explain(member: &Member, entries: &str) -> Vec<Value> {
 fn conditions_pick_and_exempt_and_a_denial_carries_what_its_rule_says() {
     let member = Member::start(POLICY);
     let get = |path| format!("edge user=u,path={path},peer=192.0.2.1,method=GET");
-    assert_eq!(member.room(&get("/api/x?n=1")), 5);
+    assert_eq!(member.admits(&get("/api/x?n=1")), 5);
     let denied = member.expect(&get("/api/x"), "general 0 OVER");
     assert_eq!(&denied.raw_body[..], br#"{"slow":"down"}"#);
     json!(headers(&denied))
@@ -163,7 +163,7 @@ fn unknown_groups_share_a_counter_and_a_last_rule_ends_the_list() {
 }
 
 #[test]
-fn a_charge_that_waits_denies_before_and_counts_after() {
+fn a_deferred_charge_is_checked_before_the_response_and_counted_after() {
     let member = Member::start(POLICY);
     let before = "login peer=192.0.2.9";
     let after = |status| member.code(&format!("{before},status={status}"));

@@ -1,4 +1,4 @@
-//! The rest of the protocol: limits that requests bring, headers, metadata, refunds.
+//! Limit overrides, response headers, dynamic metadata and refunds.
 
 use std::collections::BTreeMap;
 
@@ -43,13 +43,13 @@ fn an_override_replaces_the_rule_and_has_its_own_counter() {
     member.expect("edge user=a@1/DAY ip=a", "override:day 0 OVER, ip 2");
     member.expect("edge user=alice@0/HOUR", "override:hour 0 OVER");
     member.log_line("override:hour").assert_contains("alice");
-    // Without a unit it is no limit.
+    // An override without a unit is ignored.
     member.expect("edge ip=a@1/UNKNOWN", "ip 1");
     assert_eq!(member.snapshot()["fail_open"]["override_ignored"], 1);
 }
 
 #[test]
-fn limits_that_are_brought_are_seen_kept_over_a_reload_and_reset_one_by_one() {
+fn overrides_are_listed_kept_across_a_reload_and_reset_one_by_one() {
     let member = Member::start(&format!("{RULES}observe: {{sample: 1}}\n"));
     let ann = "edge user=ann,route=r@3/DAY";
     assert_eq!([member.left(ann), member.left(ann)], [2, 1]);
@@ -73,7 +73,7 @@ fn limits_that_are_brought_are_seen_kept_over_a_reload_and_reset_one_by_one() {
 }
 
 #[test]
-fn a_limit_that_is_brought_holds_where_no_rule_is_and_says_its_unit() {
+fn an_override_applies_without_a_rule_and_reports_its_unit() {
     let member = Member::start("limits: []\n");
     for (name, hours) in [("hour", 1), ("day", 24), ("month", 720), ("year", 8_760)] {
         let (unit, denied) = (name.to_uppercase(), format!("override:{name} 0 OVER"));
@@ -85,17 +85,17 @@ fn a_limit_that_is_brought_holds_where_no_rule_is_and_says_its_unit() {
 }
 
 #[test]
-fn limits_that_requests_bring_can_be_switched_off() {
+fn overrides_can_be_switched_off() {
     let member = Member::start(&format!("{RULES}storage: {{override_cardinality: 0}}\n"));
     member.expect("edge ip=a@1/DAY", "ip 2");
     member.expect("edge ip=a@1/DAY", "ip 1");
     assert_eq!(member.snapshot()["fail_open"]["override_ignored"], 2);
 }
 
-/// Case 25, over the wire: 100,000 different limits, and what is kept of them stays what was set
-/// aside; one that is being denied stays denied meanwhile.
+/// 100,000 distinct overrides stay within `override_cardinality`, and an exhausted one stays denied
+/// throughout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn case_25_a_hundred_thousand_different_limits_stay_in_their_bounds() {
+async fn a_hundred_thousand_different_limits_stay_in_their_bounds() {
     let member = Member::start(&format!("{RULES}storage: {{override_cardinality: 1000}}\n"));
     let before = member.snapshot();
     member.expect("edge held=x@1/DAY", "override:day 0");
@@ -146,7 +146,7 @@ fn every_family_of_headers_describes_the_denying_rule_and_admitted_answers_too()
     ];
     let expected = expected.map(|(name, value)| (name.to_owned(), value.to_owned()));
     assert_eq!(sent, BTreeMap::from(expected));
-    // Case 15: of two descriptors the one that denies is described.
+    // Of two descriptors, the headers describe the one that denies.
     member.hit("edge*2 ip=a");
     let denied = headers(&member.hit("edge path=/ ip=a"));
     assert_eq!(denied["ratelimit-name"], "ip");
@@ -174,7 +174,7 @@ fn families_are_chosen_and_off_sends_none() {
 }
 
 #[test]
-fn case_22_a_drained_fast_bucket_says_three_seconds_at_most() {
+fn a_drained_bucket_reports_its_refill_time() {
     let member = Member::start(&format!("{RULES}response_headers: [all]\n"));
     assert_eq!(member.code("tokens*5000 k=a"), OK);
     let answer = member.hit("tokens*5000 k=a");
@@ -187,7 +187,7 @@ fn case_22_a_drained_fast_bucket_says_three_seconds_at_most() {
 }
 
 #[test]
-fn case_19_a_window_that_is_no_unit_shows_what_remaining_counts_down_from() {
+fn a_window_that_is_not_a_unit_reports_its_whole_limit() {
     let member = Member::start(RULES);
     let answer = member.expect("odd k=a", "odd 899");
     assert_eq!(limit(&answer), (900, Unit::Unknown));
@@ -199,22 +199,22 @@ fn metadata_names_who_denied_and_who_would_have() {
     let member = Member::start(RULES);
     for n in 0..4 {
         let answer = member.hit("edge ip=a");
-        let mut said = metadata(&answer);
+        let mut output = metadata(&answer);
         if n < 3 {
-            assert!(answer.dynamic_metadata.is_none(), "{said:?}");
+            assert!(answer.dynamic_metadata.is_none(), "{output:?}");
             continue;
         }
         for name in ["reset", "retry_after"] {
-            let seconds: u64 = said.remove(name).unwrap().parse().unwrap();
+            let seconds: u64 = output.remove(name).unwrap().parse().unwrap();
             assert!((1..=86_400).contains(&seconds), "{name}");
         }
-        json!(said).assert_fields(r#"domain=edge limit="3" limiter=ip remaining="0" rule=ip"#);
-        assert_eq!(said["verdict"], "denied");
-        assert_eq!(said.len(), 6);
+        json!(output).assert_fields(r#"domain=edge limit="3" limiter=ip remaining="0" rule=ip"#);
+        assert_eq!(output["verdict"], "denied");
+        assert_eq!(output.len(), 6);
     }
     assert!(metadata(&member.hit("dry k=a")).is_empty());
     let watched = member.hit("dry k=a");
-    assert_eq!(watched.overall_code(), OK, "case 16");
+    assert_eq!(watched.overall_code(), OK, "a dry run admits");
     assert_eq!(watched.statuses[0].current_limit, None);
     json!(metadata(&watched)).assert_fields("verdict=would_deny would_deny=watched rule=watched");
     let denied = member.hit("some x=y@0/MINUTE");
@@ -224,8 +224,11 @@ fn metadata_names_who_denied_and_who_would_have() {
 #[test]
 fn metadata_comes_always_or_never_as_it_is_set() {
     let always = Member::start(&format!("{RULES}dynamic_metadata: always\n"));
-    let said = metadata(&always.hit("edge ip=a"));
-    assert_eq!((&*said["verdict"], &*said["remaining"]), ("allowed", "2"));
+    let output = metadata(&always.hit("edge ip=a"));
+    assert_eq!(
+        (&*output["verdict"], &*output["remaining"]),
+        ("allowed", "2")
+    );
     let off = Member::start(&format!("{RULES}dynamic_metadata: off\n"));
     for _ in 0..4 {
         let answer = off.hit("edge ip=a");
@@ -239,12 +242,12 @@ fn metadata_comes_always_or_never_as_it_is_set() {
 }
 
 #[tokio::test]
-async fn hits_are_never_given_back_and_the_request_is_told() {
+async fn refunds_are_refused_and_reported_in_the_metadata() {
     let member = Member::start(RULES);
     member.expect("edge*3 ip=a", "ip 0");
     let mut refund = call("edge ip=a*2");
     refund.descriptors[0].is_negative_hits = true;
-    let answer = member.ask(refund).await;
+    let answer = member.evaluate(refund).await;
     assert_eq!(answer.overall_code(), OK, "the request does not fail");
     assert_eq!(answer.statuses[0].limit_remaining, 0, "nothing given back");
     assert_eq!(metadata(&answer)["refunds_refused"], "1");
@@ -253,7 +256,7 @@ async fn hits_are_never_given_back_and_the_request_is_told() {
 }
 
 #[test]
-fn a_rule_may_say_what_a_denied_client_reads() {
+fn a_rule_can_set_the_body_of_its_denials() {
     let rules = r#"
 limits:
 - name: json

@@ -1,4 +1,4 @@
-//! What a switch from the Envoy project's reference service relies on, asked over real gRPC.
+//! Compatibility with envoyproxy/ratelimit: its files, rule semantics and JSON endpoint.
 
 use std::io::Write as _;
 use std::os::unix::fs::symlink;
@@ -18,13 +18,13 @@ limits:
 "#;
 
 #[test]
-fn case_17_unlimited_allows_shields_and_names_no_limit() {
+fn an_unlimited_rule_exempts_the_request_and_reports_no_limit() {
     let member = Member::start(&format!("response_headers: always{NATIVE}"));
     for _ in 0..5 {
         assert!(headers(&member.expect("d user=staff-1", "- 4294967295")).is_empty());
     }
-    assert_eq!(member.room("d user=guest"), 2);
-    assert_eq!(member.room("d user=staff-robot"), 1, "a narrower rule");
+    assert_eq!(member.admits("d user=guest"), 2);
+    assert_eq!(member.admits("d user=staff-robot"), 1, "a narrower rule");
 }
 
 #[test]
@@ -33,7 +33,7 @@ fn a_rule_that_replaces_others_spares_the_whole_request_and_charges_them_nothing
     for left in ["2", "1", "0", "0 OVER"] {
         member.expect("d path=/x plan=pro", &format!("- 0, raised {left}"));
     }
-    assert_eq!(member.room("d path=/x"), 1, "was not charged");
+    assert_eq!(member.admits("d path=/x"), 1, "was not charged");
 }
 
 #[test]
@@ -43,7 +43,7 @@ fn shared_values_are_counted_together() {
     assert_eq!(codes, [OK, OK, OK, OVER]);
 }
 
-/// A directory like those of the reference service, in a configuration of our own.
+/// A configuration in the format of envoyproxy/ratelimit.
 const MAIL: &str = "
 domain: mail
 descriptors:
@@ -83,7 +83,7 @@ fn a_directory_of_the_reference_service_is_served_as_it_is() {
 }
 
 #[test]
-fn the_json_door_answers_with_its_status_codes() {
+fn the_json_endpoint_answers_with_its_status_codes() {
     let files = directory(&[("mail.yaml", MAIL)]);
     let member = serving(&files.0);
     let json = member.ports.get("json").unwrap();
@@ -124,10 +124,10 @@ fn the_json_door_answers_with_its_status_codes() {
 }
 
 #[test]
-fn case_04_each_file_of_a_mounted_config_map_is_read_once() {
+fn each_file_of_a_mounted_config_map_is_read_once() {
     let other = MAIL.replace("domain: mail", "domain: other");
     let files = mounted(&[("mail.yaml", MAIL), ("other.yml", &other)], "1");
-    // A second name of a file, a hidden one, and what is no configuration.
+    // Add a second link to a file, a file that is not YAML and, below, a hidden one.
     symlink(files.0.join("mail.yaml"), files.0.join("again.yaml")).unwrap();
     files.file("README", "not read");
     let mut reading = Reading::default();
@@ -151,28 +151,34 @@ fn case_04_each_file_of_a_mounted_config_map_is_read_once() {
 }
 
 #[test]
-fn case_06_what_is_no_configuration_gives_a_clear_error() {
+fn an_unreadable_or_malformed_directory_gets_a_clear_error() {
     let wrong = |files: &[(&str, &str)]| {
         let files = directory(files);
         let path = files.0.display().to_string();
         let output = run(&["import", &path]);
         ended_with(&output, 1).replace(&path, "DIR")
     };
-    let said = wrong(&[("a.yaml", ""), ("sub/b.yaml", "domain: d\nx: 1\n")]);
-    assert!(said.contains("DIR/a.yaml:1:1: the file is empty"), "{said}");
-    said.assert_contains("DIR/sub/b.yaml:2:1: x: unknown key");
-    let said = failure(&["import", "/no/such/directory"]);
-    said.assert_contains("/no/such/directory: the directory cannot be read");
+    let message = wrong(&[("a.yaml", ""), ("sub/b.yaml", "domain: d\nx: 1\n")]);
+    assert!(
+        message.contains("DIR/a.yaml:1:1: the file is empty"),
+        "{message}"
+    );
+    message.assert_contains("DIR/sub/b.yaml:2:1: x: unknown key");
+    let message = failure(&["import", "/no/such/directory"]);
+    message.assert_contains("/no/such/directory: the directory cannot be read");
     let files = directory(&[("a.yaml", MAIL)]);
-    let said = failure(&["import", text(&files.0.join("a.yaml"))]);
-    said.assert_contains("a.yaml: the directory cannot be read");
+    let message = failure(&["import", text(&files.0.join("a.yaml"))]);
+    message.assert_contains("a.yaml: the directory cannot be read");
     std::fs::write(files.0.join("b.yaml"), b"domain: \xFF\n").unwrap();
-    let said = failure(&["import", &files.0.display().to_string()]);
-    assert!(said.contains("b.yaml:1:9: the file is not UTF-8"), "{said}");
+    let message = failure(&["import", &files.0.display().to_string()]);
+    assert!(
+        message.contains("b.yaml:1:9: the file is not UTF-8"),
+        "{message}"
+    );
     std::fs::remove_file(files.0.join("b.yaml")).unwrap();
     symlink("nowhere", files.0.join("c.yaml")).unwrap();
-    let said = failure(&["import", &files.0.display().to_string()]);
-    assert!(said.contains("c.yaml: it cannot be read"), "{said}");
+    let message = failure(&["import", &files.0.display().to_string()]);
+    assert!(message.contains("c.yaml: it cannot be read"), "{message}");
 }
 
 #[test]
@@ -229,7 +235,7 @@ fn a_directory_or_the_reference_services_environment_is_enough() {
     log.assert_contains("these variables have no effect: REDIS_URL");
 }
 
-/// The limit that `("k", value)` of a domain meets, as the configuration in force has it.
+/// The current limit on the key `k` in `domain`, or 0 if there is none.
 fn limit_of(member: &Member, domain: &str) -> u32 {
     let answer = member.hit(&format!("{domain} k=x"));
     let limit = answer.statuses[0].current_limit.clone();
@@ -241,15 +247,15 @@ fn daily(domain: &str, requests: u32) -> String {
     format!("domain: {domain}\ndescriptors:\n- {{key: k, rate_limit: {limit}}}\n")
 }
 
-/// Makes a change and waits until it is in force.
+/// Makes a change and waits for the reload.
 fn change(member: &Member, make: impl FnOnce()) {
     let before = member.reloads("done");
     make();
-    wait_for("the change is in force", || member.reloads("done") > before);
+    wait_for("the change is applied", || member.reloads("done") > before);
 }
 
 #[test]
-fn case_05_every_way_to_change_a_file_is_taken_up_once_and_whole() {
+fn every_kind_of_file_change_causes_one_complete_reload() {
     let files = directory(&[
         ("a.yaml", &daily("a", 1_001)),
         ("sub/b.yaml", &daily("b", 2_001)),
@@ -260,7 +266,7 @@ fn case_05_every_way_to_change_a_file_is_taken_up_once_and_whole() {
     change(&member, || files.replace("a.yaml", &daily("a", 1_002)));
     assert_eq!(limit_of(&member, "a"), 1_002, "by rename");
     change(&member, || {
-        // Emptied, and written in two parts; half of it would be another limit.
+        // Truncate, then write in two parts. The first part alone is not a valid file.
         let text = daily("b", 2_002);
         let (head, tail) = text.split_at(text.len() - 4);
         let mut file = std::fs::File::create(&b).unwrap();
@@ -278,14 +284,14 @@ fn case_05_every_way_to_change_a_file_is_taken_up_once_and_whole() {
     assert_eq!(limit_of(&member, "c"), 3_001, "a new file");
     change(&member, || std::fs::remove_file(&a).unwrap());
     assert_eq!(limit_of(&member, "a"), 0, "a file that is gone");
-    // A machine that stalls between the two writes lets half a file be seen, which is refused.
+    // On a stalled machine, the half-written file may have been read and rejected.
     let [done, refused] = ["done", "refused"].map(|result| member.reloads(result));
     assert_eq!(done, 4, "each change once");
     std::fs::write(&b, "domain: c\n").unwrap();
     wait_for("the second domain c is refused", || {
         member.reloads("refused") == refused + 1
     });
-    assert_eq!(limit_of(&member, "b"), 2_002, "what was in force stays");
+    assert_eq!(limit_of(&member, "b"), 2_002, "the old limit remains");
     let log = member.log();
     assert!(log.contains("domain c is already given at"), "{log}");
     assert_eq!(
@@ -296,7 +302,7 @@ fn case_05_every_way_to_change_a_file_is_taken_up_once_and_whole() {
 }
 
 #[test]
-fn case_05_a_swapped_config_map_or_root_is_taken_up_at_once() {
+fn a_swapped_config_map_or_root_is_reloaded_atomically() {
     let files = mounted(
         &[("a.yaml", &daily("a", 1)), ("b.yaml", &daily("b", 2))],
         "1",
@@ -307,7 +313,7 @@ fn case_05_a_swapped_config_map_or_root_is_taken_up_at_once() {
     change(&member, || remount(&files, &next, "2"));
     assert_eq!((limit_of(&member, "a"), limit_of(&member, "b")), (11, 12));
     member.snapshot()["config"]["reloads"].assert_fields("done=1 refused=0");
-    // The way of the reference service: a root that is a link to one of several versions.
+    // envoyproxy/ratelimit's convention: the root is a symlink to one of several versions.
     let one = directory(&[("config/a.yaml", &daily("a", 1))]);
     let two = directory(&[("config/a.yaml", &daily("a", 2))]);
     let root = Scratch::new();

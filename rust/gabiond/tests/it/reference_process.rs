@@ -53,7 +53,7 @@ pub(crate) async fn start(dir: &Scratch, name: &str, env: &str) -> (Process, Por
         .unwrap()
 }
 
-pub(crate) fn ask(ports: &Ports, keys: &[&str], value: &str) -> Value {
+pub(crate) fn evaluate(ports: &Ports, keys: &[&str], value: &str) -> Value {
     let descriptor = |key| json!({"entries": [{"key": key, "value": value}]});
     let body = json!({"domain": "d", "descriptors": Vec::from_iter(keys.iter().map(descriptor))});
     let (_, answer) = http_post(ports.get("json").unwrap(), "/json", &body.to_string());
@@ -66,7 +66,7 @@ pub(crate) fn port(process: &Process, variable: &str) -> SocketAddr {
 }
 
 #[tokio::test]
-async fn quotas_deny_once_all_are_used_and_those_with_room_give_their_metadata() {
+async fn quotas_deny_once_all_are_used_and_unspent_ones_give_their_metadata() {
     let dir = Scratch::new();
     let (_process, ports) = start(&dir, "ratelimit", "RESPONSE_DYNAMIC_METADATA=true").await;
     for (codes, pool) in [
@@ -77,7 +77,7 @@ async fn quotas_deny_once_all_are_used_and_those_with_room_give_their_metadata()
         ),
         (["OVER_LIMIT"; 3], Value::Null),
     ] {
-        let answer = ask(&ports, &["a", "b", "k"], "x");
+        let answer = evaluate(&ports, &["a", "b", "k"], "x");
         let code = |at: usize| &answer["statuses"][at]["code"];
         assert_eq!(
             json!([answer["overallCode"], code(0), code(1)]),
@@ -93,7 +93,7 @@ async fn the_option_keeps_native_headers_and_a_calendar_month_ends_on_the_first(
     let env = "LIMIT_RESPONSE_HEADERS_ENABLED=1 LIMIT_LIMIT_HEADER=X-RateLimit-Limit \
                USE_CALENDAR_MONTH_RATE_LIMIT=true";
     let (_process, ports) = start(&dir, "gabiond", env).await;
-    let answer = ask(&ports, &["k"], "x");
+    let answer = evaluate(&ports, &["k"], "x");
     let headers = answer["responseHeadersToAdd"].as_array().unwrap();
     let names: Vec<_> = headers
         .iter()
@@ -122,7 +122,7 @@ async fn request_headers_per_unit_headers_and_statistics_without_dots_follow_the
     let env = "LIMIT_REQUEST_HEADERS_ENABLED=1 LIMIT_REQUEST_LIMIT_HEADER=X-Quota LOG_LEVEL=info \
                LIMIT_PER_UNIT_HEADERS_ENABLED=1 SANITIZE_DESCRIPTOR_METRIC_DOTS=1";
     let (process, ports) = start(&dir, "ratelimit", env).await;
-    let answer = ask(&ports, &["k", "b", "a"], "shop.example");
+    let answer = evaluate(&ports, &["k", "b", "a"], "shop.example");
     let headers = |field: &str| {
         let all = answer[field].as_array().unwrap().iter();
         Vec::from_iter(all.map(|h| format!("{}={}", h["key"], h["value"]).replace('"', "")))
@@ -199,7 +199,8 @@ async fn a_broken_file_keeps_rules_and_counts_and_client_text_stays_text() {
         statsd.local_addr().unwrap().port()
     );
     let (process, ports) = start(&dir, "ratelimit", &env).await;
-    let remaining = || ask(&ports, &["k"], "\"\n:1|c,")["statuses"][0]["limitRemaining"].clone();
+    let remaining =
+        || evaluate(&ports, &["k"], "\"\n:1|c,")["statuses"][0]["limitRemaining"].clone();
     assert_eq!(remaining(), 2);
     dir.file("config/limits", "domain: d\ndescriptors: [{ky: k}]");
     process.log_line("config/limits:2:");

@@ -1,4 +1,4 @@
-//! Reloads of real processes: what changes, what stays, what is said.
+//! Reloads in running members: what changes, what is kept and what is logged.
 
 use std::path::Path;
 
@@ -21,33 +21,33 @@ fn between_polls(member: &Member, change: impl FnOnce()) {
 }
 
 #[test]
-fn case_07_a_raised_limit_gives_the_difference_and_a_lowered_one_denies_at_once() {
+fn a_raised_limit_gives_the_difference_and_a_lowered_one_denies_at_once() {
     let member = Member::start(&format!("limits: [{TEN}]\n"));
-    assert_eq!(member.room("d k=x"), 10);
+    assert_eq!(member.admits("d k=x"), 10);
     member.reload(&config(&[TWENTY]));
     let log = member.log();
     let line = "rule a of domain d: rate 10r/d -> 20r/d; its counts are kept";
     assert!(log.contains(line), "{log}");
     assert!(log.contains("all counters stay"), "{log}");
-    assert_eq!(member.room("d k=x"), 10);
-    // Another rule beside it needs another table.
+    assert_eq!(member.admits("d k=x"), 10);
+    // Adding a rule needs a new table.
     member.reload(&config(&[OTHER, TEN]));
     let log = member.log();
     assert!(log.contains("rule b of domain d: added"), "{log}");
     assert!(log.contains("the counts of 1 keys were carried"), "{log}");
-    assert_eq!(member.room("d k=x"), 0);
-    assert_eq!(member.room("d k=y"), 10);
-    assert_eq!(member.room("d other=x"), 3);
+    assert_eq!(member.admits("d k=x"), 0);
+    assert_eq!(member.admits("d k=y"), 10);
+    assert_eq!(member.admits("d other=x"), 3);
     member.reload(&config(&[TEN]));
     assert!(member.log().contains("rule b of domain d: removed"));
-    assert_eq!(member.room("d k=y"), 0);
-    // What the rule said goes on, whatever the table.
+    assert_eq!(member.admits("d k=y"), 0);
+    // The rule's statistics survive the table changes.
     let rule = &member.snapshot()["rules"][0];
     assert_eq!(rule["counts"]["allowed"], 30, "{rule}");
 }
 
 #[test]
-fn case_04_a_mounted_config_map_and_secret_are_taken_up_when_they_are_swapped() {
+fn a_mounted_config_map_and_secret_are_reloaded_when_they_are_swapped() {
     let key = |id: u32, byte: &str| format!("{id}:{}\n", byte.repeat(32));
     let policy = mounted(&[("policy.yaml", &format!("limits: [{TEN}]\n"))], "1");
     let keys = mounted(&[("gossip.keys", &key(1, "ab"))], "1");
@@ -57,11 +57,11 @@ fn case_04_a_mounted_config_map_and_secret_are_taken_up_when_they_are_swapped() 
         policy.0.display(),
         keys.0.display()
     ));
-    assert_eq!(member.room("d k=x"), 10);
-    // Nobody says so: a kubelet only swaps the link, and removes the old version.
+    assert_eq!(member.admits("d k=x"), 10);
+    // The kubelet sends no signal: it only swaps the link and removes the old version.
     let swap = |volume: &Scratch, name: &str, text: &str, version: &str, wanted: u64| {
         remount(volume, &[(name, text)], version);
-        wait_for("it is taken up", || {
+        wait_for("the reload", || {
             member.reloads("done") + member.reloads("refused") >= wanted
         });
     };
@@ -73,20 +73,20 @@ fn case_04_a_mounted_config_map_and_secret_are_taken_up_when_they_are_swapped() 
         1,
     );
     std::fs::remove_dir_all(policy.0.join("..2026_1")).unwrap();
-    assert_eq!(member.room("d k=x"), 10);
+    assert_eq!(member.admits("d k=x"), 10);
     let both = key(2, "cd") + &key(1, "ab");
     swap(&keys, "gossip.keys", &both, "2", 2);
     assert_eq!(member.reloads("refused"), 0, "{}", member.log());
     swap(&keys, "gossip.keys", "no key\n", "3", 3);
     assert_eq!(member.reloads("refused"), 1, "{}", member.log());
-    assert_eq!(member.room("d k=y"), 20);
+    assert_eq!(member.admits("d k=y"), 20);
 }
 
 #[test]
-fn cases_01_03_11_a_bad_configuration_changes_nothing_and_is_reported_once() {
+fn a_bad_configuration_changes_nothing_and_is_reported_once() {
     let member = Member::start(&format!("limits: [{TEN}]\n"));
-    assert_eq!(member.room("d k=x"), 10);
-    // A misspelt key; the same counters twice; a fault at the very end; a table of no rows.
+    assert_eq!(member.admits("d k=x"), 10);
+    // A misspelt key, duplicate counters, an error on the last line, and a table that is too small.
     let misspelt = config(&["{name: a, domain: d, rate: 20r/d, descripters: [{key: k}]}"]);
     let twice = config(&[TWENTY, &TEN.replace("name: a", "name: c, limiter: a")]);
     let late = config(&[TWENTY]) + "storage: {table_bytes: 1}\n";
@@ -100,39 +100,39 @@ fn cases_01_03_11_a_bad_configuration_changes_nothing_and_is_reported_once() {
     ]) {
         member.put(text);
         wait_for("it is refused", || member.reloads("refused") == n);
-        let said = member.snapshot()["config"]["reloads"]["last_refusal"].to_string();
-        assert!(said.contains(word), "{said}");
-        assert_eq!(member.room("d k=x"), 0, "the old limit holds: {text}");
+        let output = member.snapshot()["config"]["reloads"]["last_refusal"].to_string();
+        assert!(output.contains(word), "{output}");
+        assert_eq!(member.admits("d k=x"), 0, "the old limit holds: {text}");
     }
     let lines = || member.log().matches("was refused").count();
     assert_eq!(lines(), 4, "{}", member.log());
-    // The same bad content again is not news; asked for, it is answered.
+    // The watcher does not report the same bad content again, but an explicit reload does.
     member.put(&small);
     let (status, _, body) = member.send("POST", "/reload", "Content-Length: 0\r\n");
     assert_eq!(status, 409, "{body}");
     assert_eq!(lines(), 5);
     member.put(&config(&[TWENTY]));
     wait_for("good again", || member.reloads("done") == 1);
-    assert_eq!(member.room("d k=x"), 10);
+    assert_eq!(member.admits("d k=x"), 10);
     assert_eq!(lines(), 5);
     let reloads = &member.snapshot()["config"]["reloads"];
     assert!(reloads["last_refusal"].is_null(), "{reloads}");
 }
 
 #[test]
-fn case_05_every_way_of_changing_the_file_is_picked_up_once_and_whole() {
+fn every_way_of_changing_the_file_is_picked_up_once_and_whole() {
     let member = Member::start(&format!("limits: [{TEN}]\n"));
     let at = member.scratch.0.join("gabiond.yaml");
     let limits = |n: u32| config(&[&TEN.replace("10", &n.to_string())]);
-    let in_force = |n: u32, reloads: u64| {
+    let expect_applied = |n: u32, reloads: u64| {
         // The new rules are visible before the reload is counted, so wait for the count.
         wait_for("the reload", || member.reloads("done") >= reloads);
         assert_eq!(member.snapshot()["rules"][0]["limit"], n);
         assert_eq!(member.reloads("done"), reloads);
     };
     member.put(&limits(11));
-    in_force(11, 1);
-    // In place, in two writes: a half of it would be a good file with fewer rules.
+    expect_applied(11, 1);
+    // Write in place, in two parts. The first part alone must not be loaded.
     let text = limits(12).replace("limits:", "# a comment\nlimits:");
     let (first, second) = text.split_at(text.len() / 2);
     between_polls(&member, || {
@@ -140,7 +140,7 @@ fn case_05_every_way_of_changing_the_file_is_picked_up_once_and_whole() {
         std::io::Write::write_all(&mut file, first.as_bytes()).unwrap();
         std::io::Write::write_all(&mut file, second.as_bytes()).unwrap();
     });
-    in_force(12, 2);
+    expect_applied(12, 2);
     // A link that points elsewhere.
     let versions = ["one", "two"].map(|name| member.scratch.0.join(name));
     std::fs::write(&versions[0], limits(13)).unwrap();
@@ -151,21 +151,21 @@ fn case_05_every_way_of_changing_the_file_is_picked_up_once_and_whole() {
         std::fs::rename(part, &at).unwrap();
     };
     link(&versions[0]);
-    in_force(13, 3);
+    expect_applied(13, 3);
     link(&versions[1]);
-    in_force(14, 4);
-    // Touched, or replaced by its equal: nothing to do. A later change shows that it was seen.
+    expect_applied(14, 4);
+    // Identical content causes no reload. The next change shows that the watcher has seen it.
     between_polls(&member, || {
         std::fs::write(&versions[1], limits(14)).unwrap()
     });
     link(&versions[1]);
     member.put(&limits(15));
-    in_force(15, 5);
+    expect_applied(15, 5);
     assert_eq!(member.reloads("refused"), 0, "{}", member.log());
 }
 
 #[test]
-fn case_06_what_is_no_configuration_is_refused_with_a_reason() {
+fn an_unreadable_or_empty_file_is_rejected_with_a_reason() {
     let member = Member::start(&format!("limits: [{TEN}]\n"));
     let at = member.scratch.0.join("gabiond.yaml");
     let wanted: [(&str, &dyn Fn()); 4] = [
@@ -183,17 +183,17 @@ fn case_06_what_is_no_configuration_is_refused_with_a_reason() {
     for (n, (word, change)) in (1..).zip(wanted) {
         between_polls(&member, change);
         wait_for("it is refused", || member.reloads("refused") == n);
-        let said = member.snapshot()["config"]["reloads"]["last_refusal"].to_string();
-        assert!(said.contains(word), "{word}: {said}");
+        let output = member.snapshot()["config"]["reloads"]["last_refusal"].to_string();
+        assert!(output.contains(word), "{word}: {output}");
     }
-    assert_eq!(member.room("d k=x"), 10);
+    assert_eq!(member.admits("d k=x"), 10);
     member.put(&config(&[TWENTY]));
     wait_for("good again", || member.reloads("done") == 1);
-    assert_eq!(member.room("d k=x"), 10);
+    assert_eq!(member.admits("d k=x"), 10);
 }
 
 #[test]
-fn what_takes_a_restart_is_named_and_not_applied() {
+fn settings_that_need_a_restart_are_named_and_not_applied() {
     let member = Member::start(&format!("limits: [{TEN}]\n"));
     let other = "envoy_bind: 127.0.0.1:1\nadmin_bind: 127.0.0.1:0\nruntime: {worker_threads: 1}\n\
                  log: {format: json}\nobserve: {sample: 3}\n\
@@ -203,7 +203,7 @@ fn what_takes_a_restart_is_named_and_not_applied() {
     let line = "takes effect at the next start only: envoy_bind, runtime, log, observe, \
                 traces, gossip";
     assert!(log.contains(line), "{log}");
-    assert_eq!(member.room("d k=x"), 20, "the rules are in force");
+    assert_eq!(member.admits("d k=x"), 20, "the rules are applied");
     assert!(member.snapshot()["gossip"].is_null());
 }
 
@@ -237,33 +237,33 @@ fn tiers_that_come_change_and_go_keep_the_counters() {
     };
     let limits = tiered("").replacen(PORTS, "", 1);
     let member = Member::start(&limits);
-    assert_eq!(member.room("d k=x,plan=gold"), 10, "no tiers yet");
+    assert_eq!(member.admits("d k=x,plan=gold"), 10, "no tiers yet");
 
     member.reload(&tiered("gold: 30r/d, free: 4r/d"));
     let log = member.log();
     assert!(log.contains("rule a of domain d: "), "{log}");
     assert!(log.contains("its counts are kept"), "{log}");
-    assert_eq!(member.room("d k=x,plan=free"), 0, "10 are used");
-    assert_eq!(member.room("d k=x,plan=gold"), 20);
-    assert_eq!(member.room("d k=x"), 0);
-    assert_eq!(member.room("d k=y,plan=free"), 4);
-    assert_eq!(member.room("d k=y"), 6);
+    assert_eq!(member.admits("d k=x,plan=free"), 0, "10 are used");
+    assert_eq!(member.admits("d k=x,plan=gold"), 20);
+    assert_eq!(member.admits("d k=x"), 0);
+    assert_eq!(member.admits("d k=y,plan=free"), 4);
+    assert_eq!(member.admits("d k=y"), 6);
 
     member.reload(&tiered("gold: 35r/d, free: 12r/d"));
-    assert_eq!(member.room("d k=x,plan=gold"), 5);
-    assert_eq!(member.room("d k=y,plan=free"), 2);
+    assert_eq!(member.admits("d k=x,plan=gold"), 5);
+    assert_eq!(member.admits("d k=y,plan=free"), 2);
 
     member.reload(&tiered(""));
-    assert_eq!(member.room("d k=x,plan=gold"), 0, "35 are used");
-    assert_eq!(member.room("d k=y,plan=gold"), 0, "12 are used");
-    assert_eq!(member.room("d k=z,plan=gold"), 10);
+    assert_eq!(member.admits("d k=x,plan=gold"), 0, "35 are used");
+    assert_eq!(member.admits("d k=y,plan=gold"), 0, "12 are used");
+    assert_eq!(member.admits("d k=z,plan=gold"), 10);
 
-    // Another rule beside it needs another table, with other tiers at once.
+    // Adding a rule needs a new table; change the tiers in the same reload.
     let both = tiered("gold: 40r/d").replacen("limits: [", &format!("limits: [{OTHER}, "), 1);
     member.reload(&both);
-    assert_eq!(member.room("d k=x,plan=gold"), 5);
-    assert_eq!(member.room("d k=z,plan=free"), 0);
-    let said = member.log();
-    let kept = said.matches("its counts are kept").count();
-    assert_eq!(kept, 4, "{said}");
+    assert_eq!(member.admits("d k=x,plan=gold"), 5);
+    assert_eq!(member.admits("d k=z,plan=free"), 0);
+    let output = member.log();
+    let kept = output.matches("its counts are kept").count();
+    assert_eq!(kept, 4, "{output}");
 }

@@ -14,9 +14,8 @@ const LIMIT: u64 = 1_000;
 const THREADS: usize = 4;
 const RELOADS: usize = 50;
 
-/// Five layouts of the same two rules: other rules before, between and behind them, another size of
-/// the table, other limits beside them. Of the rules that are counted nothing changes: a fixed
-/// window, and a sliding one.
+/// Five table layouts, in two sizes, around the same fixed-window and sliding-window rules. Only
+/// the other rules and the order change.
 fn config(variant: usize) -> Config {
     let fixed =
         format!("{{name: fixed, domain: d, rate: {LIMIT}r/d, descriptors: [{{key: fixed}}]}}");
@@ -67,7 +66,7 @@ impl Load<'_> {
         passed
     }
 
-    /// Hits counters in an order of its own. Once one denied, it denies for ever.
+    /// Hits counters in an order that depends on `seed`, checking that an exhausted one stays so.
     fn run(&self, seed: usize) {
         let mut spent = vec![false; 2 * KEYS];
         let mut i = seed * 97;
@@ -95,7 +94,7 @@ struct Done {
     longest: Duration,
 }
 
-/// Reloads again and again, with some hits between any two.
+/// Reloads repeatedly, letting some hits through between reloads.
 fn reload(load: &Load<'_>) -> Done {
     let mut done = Done::default();
     for variant in 1..=RELOADS {
@@ -131,12 +130,12 @@ fn fifty_reloads_under_load_admit_exactly_the_limit() {
             let load = &load;
             scope.spawn(move || load.run(seed));
         }
-        // Also when it fails: or the others would go on for ever.
+        // Stop the load threads even if a reload panics, or the scope would never end.
         let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| reload(&load)));
         load.stop.store(true, Ordering::Relaxed);
         done.unwrap()
     });
-    // What is left of each counter, alone.
+    // Use up what remains of each counter, from a single thread.
     for i in 0..2 * KEYS {
         while load.hit(i) {}
     }
@@ -148,7 +147,7 @@ fn fifty_reloads_under_load_admit_exactly_the_limit() {
     for cause in undecided {
         assert_eq!(tally.of_cause(cause), 0, "{}", cause.name());
     }
-    // On a machine that stops a thread for 20 ms in the middle of a decision, its hit may be lost.
+    // If a thread is descheduled for 20 ms in the middle of a decision, its hit may be lost.
     let raced = tally.of_cause(Cause::ReloadRace);
     let admitted = || load.admitted.iter().map(|a| a.load(Ordering::Relaxed));
     assert!(admitted().all(|admitted| admitted >= LIMIT));
@@ -164,8 +163,8 @@ fn fifty_reloads_under_load_admit_exactly_the_limit() {
     assert!(excess <= most as u64, "{excess} too many; {raced} raced");
 }
 
-/// The same over gRPC: 1,000 rules, reloads of both kinds, and no call that fails. How late answers
-/// are meanwhile, `tools/bench gabiond --only reload` measures.
+/// Reloads 1,000 rules under gRPC load, with and without a new table. `tools/bench gabiond --only
+/// reload` measures the latency.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reloads_of_a_thousand_rules_fail_no_call() {
     let rules = |n: usize, rate: usize| {

@@ -175,7 +175,7 @@ async fn a_failed_save_is_reported_keeps_the_file_and_is_retried() {
     wait_for_save(&member);
     for batch in 0..64 {
         let keys = (0..10).map(|n| descriptor(&[("fixed", &format!("{batch}.{n}"))]));
-        member.ask(request("d", keys.collect())).await;
+        member.evaluate(request("d", keys.collect())).await;
     }
     member.log_line("state cannot be saved: File too large");
     assert!(metric(&member, "errors_total cause=write") > 0.0);

@@ -1,4 +1,4 @@
-//! TLS: who is served and who is not, and certificates that change under a running process.
+//! TLS: client and server verification, and certificate rotation in a running process.
 
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity
 
 const RULES: &str = "limits:\n- {name: ip, domain: edge, rate: 99r/h, descriptors: [{key: ip}]}\n";
 
-/// Somebody who signs certificates.
+/// A certificate authority.
 struct Authority(CertifiedIssuer<'static, KeyPair>);
 
 impl Authority {
@@ -25,7 +25,7 @@ impl Authority {
         self.0.pem()
     }
 
-    /// A certificate of this machine and its key, PEM.
+    /// A certificate for `localhost` and its key, in PEM.
     fn sign(&self) -> (String, String) {
         self.sign_until(86_400 * 365)
     }
@@ -43,7 +43,7 @@ impl Authority {
     }
 }
 
-/// The certificate files of a member, in a folder that a symlink points to, as a ConfigMap has it.
+/// A member's certificate files, behind a symlink as in a mounted Secret.
 struct Files {
     scratch: Scratch,
     generation: u32,
@@ -59,7 +59,7 @@ impl Files {
         files
     }
 
-    /// Puts another pair in place of the current one, in one step.
+    /// Atomically replaces the certificate and key.
     fn renew(&mut self, (certificate, key): &(String, String)) {
         self.generation += 1;
         let files = [("tls.crt", &**certificate), ("tls.key", key)];
@@ -70,7 +70,7 @@ impl Files {
         self.scratch.0.join("..data").join(name)
     }
 
-    /// The section of the configuration.
+    /// The configuration section that names these files.
     fn section(&self, name: &str, more: &str) -> String {
         let (certificate, key) = (self.path("tls.crt"), self.path("tls.key"));
         let (certificate, key) = (text(&certificate), text(&key));
@@ -98,20 +98,20 @@ async fn connect(
     Ok(RateLimitServiceClient::new(channel))
 }
 
-async fn ask(client: &mut RateLimitServiceClient<Channel>) -> Result<Code, tonic::Status> {
+async fn evaluate(client: &mut RateLimitServiceClient<Channel>) -> Result<Code, tonic::Status> {
     let answer = client.should_rate_limit(call("edge ip=a"));
     Ok(answer.await?.into_inner().overall_code())
 }
 
-/// Whether somebody who trusts `authority` and shows `identity` gets an answer.
+/// Whether a client that trusts `authority` and presents `identity` gets a response.
 async fn is_served(
     member: &Member,
     authority: &Authority,
     identity: Option<&(String, String)>,
 ) -> bool {
-    // With TLS 1.3 a refused client hears of it only when it waits for its first answer.
+    // With TLS 1.3, a client learns of its rejection only when it reads the first response.
     match connect(member, authority, identity).await {
-        Ok(mut client) => ask(&mut client).await.is_ok(),
+        Ok(mut client) => evaluate(&mut client).await.is_ok(),
         Err(_) => false,
     }
 }
@@ -126,14 +126,14 @@ fn count(member: &Member, path: &str) -> u64 {
 
 #[tokio::test]
 async fn plain_clients_and_those_that_trust_another_are_refused() {
-    let (authority, stranger) = (Authority::new(), Authority::new());
+    let (authority, untrusted) = (Authority::new(), Authority::new());
     let files = Files::new(&authority.sign());
     let member = files.member("");
     assert!(is_served(&member, &authority, None).await);
-    assert!(!is_served(&member, &stranger, None).await);
+    assert!(!is_served(&member, &untrusted, None).await);
     let plain = Endpoint::new(format!("http://{}", member.envoy)).unwrap();
     let refused = match plain.connect().await {
-        Ok(channel) => ask(&mut RateLimitServiceClient::new(channel))
+        Ok(channel) => evaluate(&mut RateLimitServiceClient::new(channel))
             .await
             .is_err(),
         Err(_) => true,
@@ -148,29 +148,29 @@ async fn plain_clients_and_those_that_trust_another_are_refused() {
 
 #[tokio::test]
 async fn with_a_client_authority_only_its_clients_are_served() {
-    let (authority, clients, stranger) = (Authority::new(), Authority::new(), Authority::new());
+    let (authority, clients, untrusted) = (Authority::new(), Authority::new(), Authority::new());
     let files = Files::new(&authority.sign());
     let ca = files.scratch.file("clients.pem", &clients.pem());
     let member = files.member(&format!(", client_ca_file: '{}'", text(&ca)));
     assert!(is_served(&member, &authority, Some(&clients.sign())).await);
     assert!(!is_served(&member, &authority, None).await);
-    assert!(!is_served(&member, &authority, Some(&stranger.sign())).await);
+    assert!(!is_served(&member, &authority, Some(&untrusted.sign())).await);
     assert!(!is_served(&member, &authority, Some(&clients.sign_until(-60))).await);
 }
 
 #[tokio::test]
-async fn new_files_are_taken_without_a_restart_and_bad_ones_are_not() {
+async fn new_certificates_are_loaded_without_a_restart_and_bad_ones_are_not() {
     let (old, new) = (Authority::new(), Authority::new());
     let mut files = Files::new(&old.sign());
     let member = files.member("");
     let mut open = connect(&member, &old, None).await.unwrap();
-    assert_eq!(ask(&mut open).await.unwrap(), Code::Ok);
+    assert_eq!(evaluate(&mut open).await.unwrap(), Code::Ok);
     files.renew(&new.sign());
-    wait_for("they are in force", || count(&member, "/tls/reloads") == 1);
+    wait_for("they are loaded", || count(&member, "/tls/reloads") == 1);
     assert!(is_served(&member, &new, None).await);
     assert!(!is_served(&member, &old, None).await);
     assert_eq!(
-        ask(&mut open).await.unwrap(),
+        evaluate(&mut open).await.unwrap(),
         Code::Ok,
         "an open connection goes on"
     );
@@ -181,17 +181,17 @@ async fn new_files_are_taken_without_a_restart_and_bad_ones_are_not() {
     log.assert_contains("it is not the key of the certificate in");
     log.assert_contains("The certificates in force stay in force");
     assert!(is_served(&member, &new, None).await);
-    // Written in place, the key first: the half-way state is refused, the end is taken.
+    // Write in place, key first. The mismatched state is rejected, and the final one is loaded.
     let (certificate, key) = old.sign();
     std::fs::write(files.path("tls.key"), key).unwrap();
     std::fs::write(files.path("tls.crt"), certificate).unwrap();
-    wait_for("they are in force", || count(&member, "/tls/reloads") == 2);
+    wait_for("they are loaded", || count(&member, "/tls/reloads") == 2);
     assert!(is_served(&member, &old, None).await);
-    assert_eq!(ask(&mut open).await.unwrap(), Code::Ok);
+    assert_eq!(evaluate(&mut open).await.unwrap(), Code::Ok);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_never_ends_the_handshake_holds_up_nobody_and_is_closed() {
+async fn a_stalled_handshake_blocks_no_other_client_and_times_out() {
     let authority = Authority::new();
     let files = Files::new(&authority.sign());
     let start = |timeout: &str| {
@@ -210,7 +210,7 @@ async fn who_never_ends_the_handshake_holds_up_nobody_and_is_closed() {
 }
 
 #[test]
-fn the_end_of_a_certificate_is_told_in_time() {
+fn certificate_expiry_is_logged_in_advance() {
     let authority = Authority::new();
     for (seconds, words) in [
         (
@@ -280,8 +280,8 @@ fn the_command_line_reaches_an_admin_port_with_mutual_tls() {
         &["--cert-file", text(&cert), "--key-file", text(&key)],
     ];
     for (count, error) in [(1, "UnknownIssuer"), (2, "not valid for"), (3, "no answer")] {
-        let said = failure(&options[..count].concat());
-        assert!(said.contains(error), "{said}");
+        let output = failure(&options[..count].concat());
+        assert!(output.contains(error), "{output}");
     }
     stdout(&options.concat()).assert_contains("answer: OK");
 }
@@ -294,8 +294,8 @@ fn the_json_port_has_certificates_of_its_own() {
     let member = Member::start(&format!("{tls}json_bind: 127.0.0.1:0\n{RULES}"));
     let json = member.ports.get("json").unwrap();
     assert_eq!(get(json, &authority, "/healthcheck").unwrap(), "OK");
-    let said = check(&format!("{tls}{RULES}")).unwrap_err();
-    said.assert_contains("json_tls: it requires json_bind");
+    let output = check(&format!("{tls}{RULES}")).unwrap_err();
+    output.assert_contains("json_tls: it requires json_bind");
 }
 
 #[test]
@@ -324,10 +324,10 @@ fn certificates_that_cannot_be_used_are_found_before_the_start() {
         let config = format!("{PORTS}{}{RULES}", files.section("tls", ""));
         let file = files.scratch.file("g.yaml", &config);
         for arguments in [&["check", text(&file)][..], &[text(&file)]] {
-            let said = failure(arguments);
-            assert!(said.contains(place) && said.contains(word), "{said}");
-            assert!(said.contains("g.yaml:3:"), "{said}");
-            assert!(!said.contains("PRIVATE"), "{said}");
+            let output = failure(arguments);
+            assert!(output.contains(place) && output.contains(word), "{output}");
+            assert!(output.contains("g.yaml:3:"), "{output}");
+            assert!(!output.contains("PRIVATE"), "{output}");
         }
     }
 }

@@ -45,14 +45,14 @@ async fn collector() -> (Collector, String) {
 }
 
 /// One hit on a limit of 1, within the trace that `traceparent` names.
-async fn ask(member: &Member, traceparent: &str) {
-    let mut asked = Request::new(call("edge ip=10.1.2.3"));
-    let metadata = asked.metadata_mut();
+async fn evaluate(member: &Member, traceparent: &str) {
+    let mut request = Request::new(call("edge ip=10.1.2.3"));
+    let metadata = request.metadata_mut();
     metadata.insert("traceparent", traceparent.parse().unwrap());
     member
         .client()
         .await
-        .should_rate_limit(asked)
+        .should_rate_limit(request)
         .await
         .unwrap();
 }
@@ -79,9 +79,9 @@ async fn a_call_is_a_span_of_the_trace_it_belongs_to() {
          traces: {{endpoint: '{endpoint}', sample_every: 4000000000}}\n"
     ));
     let (trace, parent) = ("0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331");
-    ask(&member, &format!("00-{trace}-{parent}-01")).await;
-    ask(&member, &format!("00-{trace}-{parent}-00")).await; // not sampled by the caller
-    ask(&member, &format!("00-{trace}-{parent}-01")).await;
+    evaluate(&member, &format!("00-{trace}-{parent}-01")).await;
+    evaluate(&member, &format!("00-{trace}-{parent}-00")).await; // not sampled by the caller
+    evaluate(&member, &format!("00-{trace}-{parent}-01")).await;
     let found = spans(&collector, 2);
     let hex = |bytes: &[u8]| bytes.iter().map(|b| format!("{b:02x}")).collect::<String>();
     for (span, decision) in found.iter().zip(["allowed", "denied"]) {
@@ -98,27 +98,27 @@ async fn a_call_is_a_span_of_the_trace_it_belongs_to() {
         assert!(span.end_time_unix_nano >= span.start_time_unix_nano);
         assert!(
             !format!("{span:?}").contains("10.1.2.3"),
-            "no value is told"
+            "spans contain no descriptor values"
         );
     }
-    // What waits is sent before the end.
-    ask(&member, &format!("00-{trace}-{parent}-01")).await;
+    // Queued spans are flushed at shutdown.
+    evaluate(&member, &format!("00-{trace}-{parent}-01")).await;
     member.shut_down();
     assert_eq!(spans(&collector, 3).len(), 3);
 }
 
 #[test]
-fn a_collector_that_is_away_harms_nobody() {
+fn an_unreachable_collector_does_not_affect_requests() {
     let mut member = Member::start(
         "limits: [{name: ip, domain: edge, rate: 9r/h, descriptors: [{key: ip}]}]\n\
          traces: {endpoint: 'http://127.0.0.1:1', sample_every: 1}\n",
     );
-    assert_eq!(member.room("edge ip=a"), 9);
+    assert_eq!(member.admits("edge ip=a"), 9);
     member.shut_down();
 }
 
 #[test]
-fn an_endpoint_that_cannot_be_is_refused() {
+fn an_invalid_endpoint_is_rejected() {
     for (traces, says) in [
         ("{endpoint: 'https://localhost:4317'}", "for TLS set OTEL"),
         ("{endpoint: 'collector:4317'}", "http://HOST:PORT"),
@@ -145,7 +145,7 @@ async fn standard_variables_enable_sample_and_disable_traces() {
     ] {
         let (collector, endpoint) = collector().await;
         let mut member = member_with(&[("OTEL_EXPORTER_OTLP_ENDPOINT", &endpoint), variable]);
-        ask(&member, "none").await;
+        evaluate(&member, "none").await;
         spans(&collector, expected);
         member.shut_down();
         assert_eq!(spans(&collector, 0).len(), expected, "{variable:?}");
@@ -180,7 +180,7 @@ async fn spans_are_exported_over_http_with_headers_and_resource_attributes() {
             ("OTEL_RESOURCE_ATTRIBUTES", "zone=north"),
             ("OTEL_BSP_SCHEDULE_DELAY", "10"),
         ]);
-        ask(&member, "none").await;
+        evaluate(&member, "none").await;
         let (headers, body) = tokio::time::timeout(PATIENCE, exports.recv())
             .await
             .unwrap()

@@ -1,4 +1,4 @@
-//! Sockets, bounds and times of connections, and reflection, as clients meet them.
+//! Sockets, connection limits, timeouts and gRPC reflection.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -12,7 +12,7 @@ use gabion_testkit::raw::Connection;
 use tonic::transport::{Channel, Endpoint};
 
 const RULES: &str = "limits:\n- {name: ip, domain: edge, rate: 3r/h, descriptors: [{key: ip}]}\n";
-/// What an HTTP/2 client says first: the preface, and settings that change nothing.
+/// The HTTP/2 client preface and an empty SETTINGS frame.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 fn with(server: &str) -> Member {
@@ -39,11 +39,11 @@ async fn is_served(client: &mut RateLimitServiceClient<Channel>, ip: &str) {
     assert_eq!(answer.await.unwrap().into_inner().overall_code(), Code::Ok);
 }
 
-/// A connection that has said `words` and then says nothing more.
-pub(crate) fn mute(addr: SocketAddr, words: &[u8]) -> TcpStream {
+/// Opens a connection that sends `bytes` and then stays silent.
+pub(crate) fn mute(addr: SocketAddr, bytes: &[u8]) -> TcpStream {
     let mut stream = TcpStream::connect(addr).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    stream.write_all(words).unwrap();
+    stream.write_all(bytes).unwrap();
     stream
 }
 
@@ -63,7 +63,7 @@ fn get_over(path: &Path, what: &str) -> String {
 }
 
 #[tokio::test]
-async fn both_ports_can_be_unix_sockets_which_go_with_the_process() {
+async fn both_ports_can_be_unix_sockets_that_are_removed_on_exit() {
     let files = Scratch::new();
     let (envoy, admin) = (files.0.join("e.sock"), files.0.join("a.sock"));
     let config = format!(
@@ -98,7 +98,7 @@ async fn the_socket_of_a_dead_process_is_replaced_and_that_of_a_living_one_refus
     stderr.assert_contains("another process listens on this socket");
     assert!(stderr.contains("envoy_bind"), "{stderr}");
     is_served(&mut client_of(&path).await, "a").await;
-    first.child.kill().unwrap(); // it cannot tidy up
+    first.child.kill().unwrap(); // leaves the socket file behind
     first.wait();
     assert!(path.exists());
     let second = Member::start_with(&config, &[]);
@@ -109,7 +109,7 @@ async fn the_socket_of_a_dead_process_is_replaced_and_that_of_a_living_one_refus
 }
 
 #[test]
-fn a_file_that_is_no_socket_is_left_alone_and_an_errand_socket_is_not_removed() {
+fn a_regular_file_and_another_process_s_socket_are_left_alone() {
     let files = Scratch::new();
     let path = files.file("precious", "data");
     let config = format!("envoy_bind: unix:{}\nadmin_bind: off\n{RULES}", text(&path));
@@ -117,7 +117,7 @@ fn a_file_that_is_no_socket_is_left_alone_and_an_errand_socket_is_not_removed() 
     let stderr = failure(&[text(&file)]);
     assert!(stderr.contains("no socket"), "{stderr}");
     assert_eq!(std::fs::read_to_string(&path).unwrap(), "data");
-    // Somebody else has put a socket of his own in the place of ours.
+    // Another process replaces the member's socket with its own.
     let path = files.0.join("e.sock");
     let config = format!("envoy_bind: unix:{}\nadmin_bind: off\n{RULES}", text(&path));
     let mut member = Member::start_with(&config, &[]);
@@ -158,18 +158,18 @@ fn a_client_that_answers_no_ping_is_closed_and_one_that_does_is_kept() {
 }
 
 #[test]
-fn silent_connections_are_closed_before_and_after_their_first_word() {
+fn silent_connections_are_closed_before_and_after_their_first_bytes() {
     let member = with("handshake_timeout: 100ms, keepalive_interval: off, idle_timeout: off");
     is_closed(mute(member.envoy, b""));
     assert_eq!(count(&member, "closed_silent"), 1);
     let member = with("keepalive_interval: off, idle_timeout: 100ms, handshake_timeout: 200ms");
     is_closed(mute(member.envoy, PREFACE));
     assert_eq!(count(&member, "closed_silent"), 1);
-    wait_for("its place is free", || count(&member, "open") == 0);
+    wait_for("its slot is free", || count(&member, "open") == 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn case_24_a_connection_beyond_the_bound_waits_for_a_place() {
+async fn a_connection_beyond_the_limit_waits_for_a_free_slot() {
     let member = with("max_connections: 2, handshake_timeout: 1h, keepalive_interval: off");
     let held = [mute(member.envoy, PREFACE), mute(member.envoy, PREFACE)];
     wait_for("both are in", || count(&member, "open") == 2);
@@ -198,7 +198,7 @@ fn announced(member: &Member) -> Vec<(u16, u32)> {
 }
 
 #[test]
-fn case_24_bounds_on_streams_and_headers_are_announced() {
+fn bounds_on_streams_and_headers_are_announced() {
     const MAX_STREAMS: u16 = 3;
     const MAX_HEADERS: u16 = 6;
     let member = with("max_streams_per_connection: 7, max_header_bytes: 2k");
@@ -222,7 +222,7 @@ async fn a_request_larger_than_the_bound_is_refused_alone() {
 }
 
 #[test]
-fn an_aged_connection_is_told_to_go() {
+fn a_connection_past_its_maximum_age_gets_goaway() {
     const GOAWAY: u8 = 7;
     let member = with("max_connection_age: 50ms");
     next_frame(&mut mute(member.envoy, PREFACE), GOAWAY);

@@ -1,5 +1,4 @@
-//! Settings of the reference service that change what is seen and not what is answered: metrics per
-//! value, and quotas whose findings are in the metadata.
+//! Per-value metrics and quota metadata, as envoyproxy/ratelimit's files configure them.
 
 use std::collections::BTreeMap;
 
@@ -114,7 +113,7 @@ fn values_beyond_the_bound_share_a_series_and_a_reload_frees_what_is_gone() {
     member.reload(&rule("b"));
     assert_eq!(series(&member, name).len(), 1, "only the rest of the rule");
     member.hit("shop a=new,b=x");
-    assert_eq!(series(&member, name).len(), 2, "there is room again");
+    assert_eq!(series(&member, name).len(), 2, "slots are free again");
 }
 
 const QUOTA: &str = "
@@ -124,7 +123,7 @@ descriptors:
 - {key: user, rate_limit: {unit: day, requests_per_unit: 2}}
 ";
 
-/// What the reference service would say of quotas: whether there are any, and who is beyond.
+/// The quota metadata: whether quota mode applies, and which descriptors exceed their quota.
 fn quota(answer: &RateLimitResponse) -> Option<(bool, Vec<f64>)> {
     let metadata = answer.dynamic_metadata.as_ref()?;
     let kind = |name: &str| metadata.fields.get(name)?.kind.clone();
@@ -153,7 +152,7 @@ async fn a_request_with_a_quota_left_passes_and_lists_the_exceeded_ones() {
     assert_eq!(quota(&answer), Some((true, vec![1.0])));
     let user = || call("shop user=u");
     for expected in [Code::Ok, Code::Ok, Code::OverLimit] {
-        let answer = member.ask(user()).await;
+        let answer = member.evaluate(user()).await;
         assert_eq!(answer.overall_code(), expected, "others deny as before");
         assert_eq!(quota(&answer), None);
     }

@@ -49,7 +49,7 @@ pub trait Calls {
     }
 
     /// How many calls pass before the first denial, up to 100.
-    fn room(&self, text: &str) -> usize {
+    fn admits(&self, text: &str) -> usize {
         (0..100).take_while(|_| self.code(text) == OK).count()
     }
 
@@ -72,7 +72,7 @@ pub trait Calls {
 
 impl Calls for Member {
     fn hit(&self, text: &str) -> RateLimitResponse {
-        block_on(async { tokio::time::timeout(PATIENCE, self.ask(call(text))).await }).unwrap()
+        block_on(async { tokio::time::timeout(PATIENCE, self.evaluate(call(text))).await }).unwrap()
     }
 }
 

@@ -23,7 +23,7 @@ pub use gabion_testkit::{AssertText, Scratch};
 pub use serde_json::{json, Value};
 use tonic::transport::Channel;
 
-/// A volume as Kubernetes mounts a ConfigMap.
+/// Creates a directory with the layout of a mounted Kubernetes ConfigMap.
 pub fn mounted(files: &[(&str, &str)], version: &str) -> Scratch {
     let scratch = Scratch::new();
     remount(&scratch, files, version);
@@ -46,7 +46,7 @@ pub fn remount(scratch: &Scratch, files: &[(&str, &str)], version: &str) {
     std::fs::rename(link, scratch.0.join("..data")).unwrap();
 }
 
-/// The binary, with an environment that holds no setting by accident.
+/// A command for the binary that inherits no settings from the environment.
 pub fn gabiond() -> Command {
     let mut command = without_settings(env!("CARGO_BIN_EXE_gabiond"));
     command.envs([clock_shift()]);
@@ -61,7 +61,7 @@ pub fn clock_shift() -> (String, String) {
     ("GABION_RUNTIME_CLOCK_AHEAD".into(), format!("{seconds}s"))
 }
 
-/// Runs the binary to its end.
+/// Runs the binary to completion.
 pub fn run(arguments: &[&str]) -> Output {
     gabiond()
         .args(arguments)
@@ -106,7 +106,7 @@ pub fn source(path: &str) -> String {
     std::fs::read_to_string(format!("{}/../../{path}", env!("CARGO_MANIFEST_DIR"))).expect(path)
 }
 
-/// Members that have met.
+/// Starts `N` members and waits until they are connected.
 pub fn cluster<const N: usize>(config: &str) -> [Member; N] {
     let members = [config; N].map(Member::start_gossiping);
     introduce(&members.each_ref());
@@ -123,9 +123,9 @@ pub struct Member {
     pub scratch: Scratch,
 }
 
-/// Configuration lines that give every port to the kernel.
+/// Configuration lines that let the kernel choose the ports.
 pub const PORTS: &str = "envoy_bind: 127.0.0.1:0\nadmin_bind: 127.0.0.1:0\n";
-/// Gossip with peers from the file `peers` beside the configuration.
+/// Enables gossip on a port that the kernel chooses.
 pub const GOSSIP: &str = "gossip: {bind: '127.0.0.1:0', cluster_id: test}\n";
 
 impl Member {
@@ -139,7 +139,7 @@ impl Member {
         Self::start_gossiping_in("test", config)
     }
 
-    /// The same in a cluster of that name.
+    /// As [`Member::start_gossiping`], in the named cluster.
     pub fn start_gossiping_in(cluster: &str, config: &str) -> Self {
         let scratch = Scratch::new();
         let peers = scratch.file("peers", "");
@@ -184,7 +184,7 @@ impl Member {
         client_of(self.channel().await)
     }
 
-    pub async fn ask(&self, request: RateLimitRequest) -> RateLimitResponse {
+    pub async fn evaluate(&self, request: RateLimitRequest) -> RateLimitResponse {
         self.client()
             .await
             .should_rate_limit(request)
@@ -283,7 +283,7 @@ pub fn client_of(channel: Channel) -> RateLimitServiceClient<Channel> {
     RateLimitServiceClient::new(channel)
 }
 
-/// Tells each member the gossip addresses of all, and waits until they have met.
+/// Gives each member all gossip addresses, and waits until they are connected.
 pub fn introduce(members: &[&Member]) {
     let line = |member: &&Member| format!("{}\n", member.gossip.unwrap());
     let all: String = members.iter().map(line).collect();

@@ -1,8 +1,8 @@
-//! A strict reader of Prometheus' text form 0.0.4.
+//! A strict parser of the Prometheus text format, version 0.0.4.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One family: what it is, what it says, and its series.
+/// A metric family: its type, help text and series.
 #[derive(Debug, Default)]
 pub struct Family {
     pub kind: String,

@@ -1,4 +1,4 @@
-//! Resets and flags: what a member's decisions make of them, alone and in a cluster.
+//! The effect of resets and flags on decisions, standalone and in a cluster.
 
 use crate::common::*;
 use gabion::driver::OrderError;
@@ -17,30 +17,30 @@ const RULES: &str = "flags: {new: {default: off}, some: {default: 30%}}\nlimits:
 #[tokio::test]
 async fn a_reset_starts_every_rule_of_the_limiter_afresh_and_nothing_else() {
     let member = in_process(RULES);
-    assert_eq!(member.room("d k=x"), 3);
-    assert_eq!(member.room("d other=x"), 2);
-    assert_eq!(member.room("e k=x"), 1);
+    assert_eq!(member.admits("d k=x"), 3);
+    assert_eq!(member.admits("d other=x"), 2);
+    assert_eq!(member.admits("e k=x"), 1);
     let done = member.reset_limiter("l", Some("d")).await.unwrap();
     assert_eq!((done.len(), done[0].domain.as_str()), (1, "d"));
     assert_eq!(done[0].reach, Reach::Local, "this member counts alone");
-    assert_eq!(member.room("d k=x"), 3);
-    assert_eq!(member.room("d other=x"), 2);
-    assert_eq!(member.room("e k=x"), 0);
+    assert_eq!(member.admits("d k=x"), 3);
+    assert_eq!(member.admits("d other=x"), 2);
+    assert_eq!(member.admits("e k=x"), 0);
     let both = member.reset_limiter("l", None).await.unwrap();
-    let said: Vec<(&str, bool)> = both
+    let output: Vec<(&str, bool)> = both
         .iter()
         .map(|r| (r.domain.as_str(), r.era > 0))
         .collect();
-    assert_eq!(said, [("d", true), ("e", true)]);
+    assert_eq!(output, [("d", true), ("e", true)]);
     assert!(both[0].era > done[0].era);
-    assert_eq!(member.room("d k=x"), 3);
-    assert_eq!(member.room("e k=x"), 1);
+    assert_eq!(member.admits("d k=x"), 3);
+    assert_eq!(member.admits("e k=x"), 1);
 }
 
 #[tokio::test]
-async fn names_that_do_not_exist_change_nothing_and_say_what_was_meant() {
+async fn unknown_names_change_nothing_and_get_a_suggestion() {
     let member = in_process(RULES);
-    member.room("d k=x");
+    member.admits("d k=x");
     let error = member.reset_limiter("pars", None).await.unwrap_err();
     assert!(matches!(error, OrderFailure::NoLimiter { .. }));
     assert!(error.to_string().ends_with("did you mean part?"), "{error}");
@@ -48,19 +48,19 @@ async fn names_that_do_not_exist_change_nothing_and_say_what_was_meant() {
     assert!(error.to_string().contains("no rule of domain z"), "{error}");
     let error = member.set_flag("neww", None).await.unwrap_err();
     assert!(error.to_string().contains("did you mean new?"), "{error}");
-    assert_eq!(member.room("d k=x"), 0);
+    assert_eq!(member.admits("d k=x"), 0);
 }
 
 #[tokio::test]
 async fn a_flag_that_is_off_takes_its_rule_out_of_the_request() {
     let member = in_process(RULES);
-    assert_eq!(member.room("d off=x"), 100);
+    assert_eq!(member.admits("d off=x"), 100);
     assert_eq!(
         member.set_flag("new", Some(Share::ON)).await,
         Ok(Reach::Local)
     );
     assert_eq!(
-        member.room("d off=x"),
+        member.admits("d off=x"),
         1,
         "nothing was counted while it was off"
     );
@@ -70,7 +70,7 @@ async fn a_flag_that_is_off_takes_its_rule_out_of_the_request() {
         ("new", Share::OFF, Some(Share::ON))
     );
     assert_eq!(member.set_flag("new", None).await, Ok(Reach::Local));
-    assert_eq!(member.room("d off=x"), 100);
+    assert_eq!(member.admits("d off=x"), 100);
     assert_eq!(member.flags()[0].share(), Share::OFF);
 }
 
@@ -78,7 +78,7 @@ async fn a_flag_that_is_off_takes_its_rule_out_of_the_request() {
 async fn a_partial_flag_is_stable_per_key_also_over_a_reset() {
     let member = in_process(RULES);
     let limited = || -> Vec<bool> {
-        let value = |n: &u32| member.room(&format!("d part={n}")) < 100;
+        let value = |n: &u32| member.admits(&format!("d part={n}")) < 100;
         (0..200).map(|n| value(&n)).collect()
     };
     let first = limited();
@@ -93,7 +93,7 @@ async fn a_partial_flag_is_stable_per_key_also_over_a_reset() {
     assert!(more.iter().filter(|on| **on).count() > on);
 }
 
-/// Members that have met.
+/// Starts `N` members and waits until they are connected.
 fn cluster<const N: usize>(keys: bool) -> ([Member; N], Scratch) {
     let dir = Scratch::new();
     let peers = dir.file("peers", "");
@@ -117,11 +117,11 @@ fn cluster<const N: usize>(keys: bool) -> ([Member; N], Scratch) {
 #[tokio::test]
 async fn a_reset_at_one_member_resets_all_and_counts_go_on_together() {
     let ([a, b, c], _dir) = &cluster(false);
-    assert_eq!(a.room("d k=x"), 3);
+    assert_eq!(a.admits("d k=x"), 3);
     all_see([b, c], "d k=x", 0);
     let done = b.reset_limiter("l", Some("d")).await.unwrap();
     assert_eq!(done[0].reach, Reach::Cluster);
-    assert_eq!(b.code("d k=x"), Code::Ok, "at once where it was asked for");
+    assert_eq!(b.code("d k=x"), Code::Ok, "immediate on this member");
     wait_for("the others follow", || c.code("d k=x") == Code::Ok);
     wait_for("and a too", || a.code("d k=x") == Code::Ok);
     all_see([a, b, c], "d k=x", 0);
@@ -132,16 +132,16 @@ async fn a_flag_reaches_all_members_with_keys_and_only_one_without() {
     let ([a, b], _dir) = &cluster(true);
     assert_eq!(a.set_flag("new", Some(Share::ON)).await, Ok(Reach::Cluster));
     wait_for("b follows", || b.flags()[0].set == Some(Share::ON));
-    assert_eq!(b.room("d off=y"), 1);
+    assert_eq!(b.admits("d off=y"), 1);
     assert_eq!(b.set_flag("new", None).await, Ok(Reach::Cluster));
     wait_for("a follows", || a.flags()[0].set.is_none());
     let ([a, b], _dir) = &cluster(false);
     assert_eq!(a.set_flag("new", Some(Share::ON)).await, Ok(Reach::Local));
-    b.room("d k=z");
+    b.admits("d k=z");
     let era = a.reset_limiter("l", Some("d")).await.unwrap()[0].era;
     assert!(era > 0);
-    // Eras go the same way, so whatever was to come before one has come.
-    wait_for("b has the era", || b.code("d k=z") == Code::Ok);
+    // Resets and flags replicate the same way, so the flag would have arrived by the reset.
+    wait_for("b has the reset", || b.code("d k=z") == Code::Ok);
     assert_eq!(b.flags()[0].set, None);
     a.leave(PATIENCE);
     let error = a.reset_limiter("l", None).await.unwrap_err();
@@ -153,7 +153,7 @@ fn a_key_is_reset_by_the_rule_and_text_that_the_log_shows() {
     let member = crate::common::Member::start(
         "limits: [{name: r, limiter: l, domain: d, rate: 1r/d, descriptors: [{key: a}, {key: b}]}]",
     );
-    assert_eq!(member.room("d a=1,b=2"), 1);
+    assert_eq!(member.admits("d a=1,b=2"), 1);
     member.post("/reset?limiter=r&entry=a=1,b=2");
-    assert_eq!(member.room("d a=1,b=2"), 1);
+    assert_eq!(member.admits("d a=1,b=2"), 1);
 }

@@ -1,4 +1,4 @@
-//! The life of a process: start, ports, probes, drain, and what it says when it cannot start.
+//! The process life cycle: start-up and its errors, ports, probes and draining.
 
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream, UdpSocket};
@@ -16,14 +16,14 @@ const RULES: &str = "limits:\n- {name: ip, domain: edge, rate: 3r/d, descriptors
 const LONG_DRAIN: &str = "drain_timeout: 10m\nserver: {handshake_timeout: 10m}\n";
 
 #[test]
-fn check_prints_places_and_ends_with_one() {
+fn check_prints_the_location_of_an_error_and_exits_with_one() {
     check(RULES).unwrap().assert_contains("ok, 1 rule");
     let error = check("limits:\n- {nam: x}\n").unwrap_err();
     error.assert_contains("g.yaml:2:4: limits[0].nam: unknown key; did you mean name?");
 }
 
 #[test]
-fn case_06_missing_empty_unreadable_and_strange_files_are_named() {
+fn missing_empty_unreadable_and_strange_files_are_named() {
     let scratch = Scratch::new();
     let empty = scratch.file("empty.yaml", "");
     let binary = scratch.0.join("binary.yaml");
@@ -47,7 +47,7 @@ fn case_06_missing_empty_unreadable_and_strange_files_are_named() {
 }
 
 #[test]
-fn a_taken_port_of_a_server_ends_the_start_with_one() {
+fn start_up_exits_with_one_if_a_port_is_in_use() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = taken.local_addr().unwrap();
     let scratch = Scratch::new();
@@ -63,7 +63,7 @@ fn a_taken_port_of_a_server_ends_the_start_with_one() {
 }
 
 #[test]
-fn case_49_a_taken_gossip_port_is_said_and_retried_while_requests_are_served() {
+fn a_gossip_port_in_use_is_logged_and_retried_while_requests_are_served() {
     let taken = UdpSocket::bind(gabion_testkit::port::reserve().unwrap()).unwrap();
     let addr = taken.local_addr().unwrap();
     let gossip = format!("gossip: {{bind: '{addr}', cluster_id: test}}\n");
@@ -79,7 +79,7 @@ fn case_49_a_taken_gossip_port_is_said_and_retried_while_requests_are_served() {
 }
 
 #[test]
-fn case_45_without_a_peer_in_sight_a_member_is_ready_within_seconds() {
+fn with_no_reachable_peer_a_member_is_ready_within_seconds() {
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let peer = silent.local_addr().unwrap();
     let discovery = format!("discovery: {{static: ['{peer}']}}\n");
@@ -101,7 +101,7 @@ fn case_45_without_a_peer_in_sight_a_member_is_ready_within_seconds() {
 }
 
 #[test]
-fn admin_answers_probes_and_says_what_it_knows() {
+fn the_admin_port_serves_probes_and_the_snapshot() {
     let member = Member::start(RULES);
     assert_eq!(member.get("/healthz"), (200, "ok\n".into()));
     assert_eq!(member.get("/readyz"), (200, "ready\n".into()));
@@ -137,7 +137,7 @@ fn environment_variables_reach_the_process() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sigterm_tells_health_watchers_and_ends_with_zero_at_once_when_nobody_is_there() {
+async fn sigterm_notifies_health_watchers_and_exits_at_once_without_clients() {
     let mut member = Member::start(&format!("{LONG_DRAIN}{RULES}"));
     let mut watcher = HealthClient::new(member.channel().await);
     let request = HealthCheckRequest {
@@ -162,7 +162,7 @@ async fn a_stopping_member_serves_until_a_polling_health_checker_has_noticed() {
     wait_for("it drains", || member.get("/readyz").0 == 503);
     for expected in [Code::Ok, Code::Ok, Code::Ok, Code::OverLimit] {
         let call = call("edge ip=a");
-        assert_eq!(member.ask(call).await.overall_code(), expected);
+        assert_eq!(member.evaluate(call).await.overall_code(), expected);
     }
     let answer = checker.check(HealthCheckRequest::default()).await.unwrap();
     assert_eq!(answer.into_inner().status(), ServingStatus::NotServing);
@@ -170,7 +170,7 @@ async fn a_stopping_member_serves_until_a_polling_health_checker_has_noticed() {
 }
 
 #[tokio::test]
-async fn case_60_idle_and_stuck_connections_do_not_outlive_the_drain() {
+async fn idle_and_stuck_connections_do_not_outlive_the_drain() {
     let mut member = Member::start(&format!("drain_timeout: 1s\n{RULES}"));
     let _idle = TcpStream::connect(member.envoy).unwrap();
     let mut stuck = TcpStream::connect(member.envoy).unwrap();
@@ -192,7 +192,7 @@ async fn case_60_idle_and_stuck_connections_do_not_outlive_the_drain() {
     assert!(member.log().contains("connections open after 1s"));
 }
 
-/// A call over JSON that is under way at the stop is answered; an idle connection holds nothing.
+/// A JSON call in progress at shutdown is answered, and an idle connection does not delay the exit.
 #[test]
 fn the_json_port_drains_like_the_others() {
     let mut member = Member::start(&format!("json_bind: 127.0.0.1:0\n{LONG_DRAIN}{RULES}"));
@@ -205,7 +205,7 @@ fn the_json_port_drains_like_the_others() {
         "POST /json HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n",
         body.len()
     );
-    // The server asks for the body once it has taken the call up.
+    // `100 Continue` shows that the server has started on the call.
     write!(half, "{head}Expect: 100-continue\r\n\r\n").unwrap();
     let mut asked = [0; 25];
     half.read_exact(&mut asked).unwrap();
@@ -241,7 +241,7 @@ fn a_member_that_leaves_is_down_for_the_others_at_once() {
 }
 
 #[test]
-fn the_log_is_thinned() {
+fn the_log_is_throttled() {
     let member = Member::start(RULES);
     member.scratch.file("gabiond.yaml", "limits: wrong\n");
     let reload = || assert_eq!(member.send("POST", "/reload", "").0, 409);
@@ -250,13 +250,13 @@ fn the_log_is_thinned() {
     for _ in 0..30 {
         reload();
     }
-    // On a machine so slow that a new window began, ten more are allowed.
+    // A slow machine may span several throttle windows, each of which allows ten lines.
     let windows = 1 + usize::try_from(start.elapsed().as_secs()).unwrap() / 10;
     assert!((10..=10 * windows).contains(&lines()), "{} lines", lines());
 }
 
 #[test]
-fn case_24_more_connections_than_the_usual_limit_of_files_are_held_and_others_served() {
+fn hundreds_of_idle_or_garbage_connections_do_not_block_other_clients() {
     let member = Member::start(RULES);
     // The other tests of this process need descriptors too.
     let mut limit = getrlimit(Resource::Nofile);

@@ -1,4 +1,4 @@
-//! Situations that broke other limiters, met by a whole running member.
+//! Regression tests for failures that are known from other rate limiters.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -6,7 +6,7 @@ use crate::common::*;
 
 /// The specific branch lacks the next key, and only the wildcard has it.
 #[test]
-fn case_02_each_branch_has_its_limit_and_a_hidden_one_is_named() {
+fn each_branch_has_its_limit_and_a_hidden_one_is_named() {
     let files = Scratch::new();
     let file = files.file(
         "tree.yaml",
@@ -32,14 +32,20 @@ descriptors:
         ("user=amy,method=GET", 1),
         ("user=bob,agent=x", 2),
     ] {
-        assert_eq!(member.room(&format!("tree {entries}")), limit, "{entries}");
+        assert_eq!(
+            member.admits(&format!("tree {entries}")),
+            limit,
+            "{entries}"
+        );
     }
-    let said = stdout(&["check", "--reference", text(&files.0)]);
+    let output = stdout(&["check", "--reference", text(&files.0)]);
     let place = format!("{}:11:", file.display());
-    let line = said.lines().find(|line| line.contains("it never matches"));
-    let line = line.unwrap_or_else(|| panic!("no warning: {said}"));
+    let line = output
+        .lines()
+        .find(|line| line.contains("it never matches"));
+    let line = line.unwrap_or_else(|| panic!("no warning: {output}"));
     line.assert_contains_all(&[&place, "user_anna*.method"]);
-    assert_eq!(said.matches("it never matches").count(), 1, "{said}");
+    assert_eq!(output.matches("it never matches").count(), 1, "{output}");
 }
 
 fn limits(rate: u32) -> String {
@@ -49,8 +55,8 @@ fn limits(rate: u32) -> String {
     )
 }
 
-/// What an answer may say of its one counter, whatever limit is in force.
-fn is_sound(answer: &RateLimitResponse) {
+/// Checks that a response is consistent with itself, whichever limit applied.
+fn assert_consistent(answer: &RateLimitResponse) {
     let status = &answer.statuses[0];
     let limit = status.current_limit.as_ref().unwrap().requests_per_unit;
     assert!(status.limit_remaining <= limit, "{status:?}");
@@ -69,9 +75,9 @@ fn is_sound(answer: &RateLimitResponse) {
     }
 }
 
-/// Limits far below what is used already, and above it again, while requests come.
+/// Moves the limit far below the current count and back, while requests arrive.
 #[test]
-fn case_08_a_limit_lowered_under_load_leaves_remaining_at_zero() {
+fn a_limit_lowered_under_load_leaves_remaining_at_zero() {
     let member = Member::start_with(&limits(100_000), &[]);
     let admitted = AtomicU32::new(0);
     let used = || admitted.load(Ordering::Relaxed);
@@ -81,14 +87,14 @@ fn case_08_a_limit_lowered_under_load_leaves_remaining_at_zero() {
                 let before = used();
                 wait_for("admitted hits", || used() >= before + 20);
                 member.reload(&limits(10));
-                is_sound(&member.expect("d k=x", "a 0 OVER"));
+                assert_consistent(&member.expect("d k=x", "a 0 OVER"));
                 member.reload(&limits(100_000));
             }
         });
         let load = || {
             while !reloads.is_finished() {
                 let answer = member.hit("d k=x");
-                is_sound(&answer);
+                assert_consistent(&answer);
                 admitted.fetch_add((answer.overall_code() == OK).into(), Ordering::Relaxed);
             }
         };
@@ -97,8 +103,8 @@ fn case_08_a_limit_lowered_under_load_leaves_remaining_at_zero() {
     assert_eq!(member.left("d k=x"), 100_000 - used() - 1);
 }
 
-/// What a failed reload must not touch: who it is, and what it holds.
-fn standing(member: &Member) -> Value {
+/// The state that a failed reload must not change: the member's identity and its counters.
+fn stable_state(member: &Member) -> Value {
     let snapshot = member.snapshot();
     let (gossip, table) = (&snapshot["gossip"], &snapshot["table"]);
     serde_json::json!([
@@ -115,14 +121,14 @@ fn standing(member: &Member) -> Value {
     ])
 }
 
-/// The rules are good; what comes after them is not, at every later step of a reload.
+/// The rules are valid, and each case fails at a different later stage of the reload.
 #[test]
-fn case_11_a_reload_that_fails_late_leaves_running_counters_untouched() {
+fn a_reload_that_fails_late_leaves_running_counters_untouched() {
     let rules = "limits: [{name: a, domain: d, rate: 10r/d, descriptors: [{key: k}]}]\n";
     let [member, peer] = cluster(rules);
     let raised = member.config().replace("rate: 10r/d", "rate: 20r/d");
     member.expect("d*4 k=x", "a 6");
-    let before = standing(&member);
+    let before = stable_state(&member);
     let keys = "gossip: {auth_key_file: /no/such/keys, ";
     let many = "limits: [{name: b, domain: d, rate: 1r/d, cardinality: 4000000000, \
                 descriptors: [{key: j}]}, ";
@@ -138,7 +144,7 @@ fn case_11_a_reload_that_fails_late_leaves_running_counters_untouched() {
     ] {
         member.put(&config);
         member.json("POST /reload", 409).assert_contains(word);
-        assert_eq!(standing(&member), before, "{word}");
+        assert_eq!(stable_state(&member), before, "{word}");
     }
     member.expect("d k=x", "a 5");
     all_see([&peer], "d k=x", 5);
@@ -146,16 +152,16 @@ fn case_11_a_reload_that_fails_late_leaves_running_counters_untouched() {
     member.expect("d k=x", "a 14");
 }
 
-/// No request after the answer to a reload meets the limit before it, on a connection that stays.
+/// Once a reload has returned, requests on an existing connection see the new limit.
 #[tokio::test]
-async fn case_55_a_changed_limit_holds_for_the_next_request() {
+async fn a_changed_limit_holds_for_the_next_request() {
     let member = Member::start_with(&limits(1_000), &[]);
     let mut client = member.client().await;
     let mut used = 0;
     for (rate, layout) in (0..20u32).map(|n| (2_000 - 90 * n, n % 3 == 0)) {
         let mut config = limits(rate);
         if layout {
-            // Another table, into which counts are carried.
+            // An added rule needs a new table, into which the counts are copied.
             config += "- {name: b, domain: d, rate: 1r/d, descriptors: [{key: other}]}\n";
         }
         member.reload(&config);
