@@ -6,7 +6,7 @@
 pub(crate) mod client;
 
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -22,7 +22,6 @@ use tokio_rustls::rustls::{self, RootCertStore, ServerConfig, SupportedProtocolV
 use tokio_rustls::TlsAcceptor;
 use x509_cert::der::Decode as _;
 
-use crate::config::{read_bounded, Tls};
 use crate::limits::{
     CERTIFICATE_BYTES, CERTIFICATE_LOOK, CERTIFICATE_WARN, CERTIFICATE_WARN_EVERY,
 };
@@ -34,6 +33,19 @@ pub const HTTP: &[&[u8]] = &[b"http/1.1"];
 
 const BOTH: &[&SupportedProtocolVersion] = &[&TLS13, &TLS12];
 const ONLY_13: &[&SupportedProtocolVersion] = &[&TLS13];
+
+/// The TLS settings of a port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Tls {
+    /// The certificate chain, in PEM.
+    pub cert_file: PathBuf,
+    /// Its private key, PEM.
+    pub key_file: PathBuf,
+    /// The CAs of client certificates, in PEM; `None` disables client authentication.
+    pub client_ca_file: Option<PathBuf>,
+    /// Whether TLS 1.3 is required.
+    pub only_tls13: bool,
+}
 
 /// The file that an error refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,12 +113,7 @@ fn file_error(file: TlsFile, tls: &Tls, why: impl ToString) -> TlsError {
 
 fn read(tls: &Tls) -> Result<Content, TlsError> {
     let read = |file, path: &Path| {
-        read_bounded(path, CERTIFICATE_BYTES).map_err(|error| {
-            let text = error.to_string();
-            // `TlsError` adds the path again.
-            let bare = text.strip_prefix(&format!("{}: ", path.display()));
-            file_error(file, tls, bare.unwrap_or(&text))
-        })
+        gabion::files::read(path, CERTIFICATE_BYTES).map_err(|error| file_error(file, tls, error))
     };
     Ok(Content {
         certificate: read(TlsFile::Certificate, &tls.cert_file)?,

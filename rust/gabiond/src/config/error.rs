@@ -5,8 +5,6 @@ use std::io;
 use gabion::rule::policy::PolicyError;
 use thiserror::Error;
 
-use super::lines;
-
 /// Why a configuration was rejected.
 #[derive(Debug, Error)]
 #[non_exhaustive]
@@ -40,4 +38,13 @@ pub enum ConfigError {
     /// Errors in the content, in order, each with its location.
     #[error("{}", lines(.0))]
     Faults(Vec<PolicyError>),
+}
+
+/// Formats errors one per line.
+pub(crate) fn lines(errors: &[PolicyError]) -> String {
+    errors
+        .iter()
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join("\n")
 }

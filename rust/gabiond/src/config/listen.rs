@@ -12,7 +12,7 @@ use serde::{Serialize, Serializer};
 
 use super::read::{parse_address, ADDRESS_ADVICE};
 use crate::limits;
-use crate::tls::{self, TlsFile};
+use crate::tls::{self, Tls, TlsFile};
 
 /// An address that can be listened on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -100,19 +100,6 @@ impl Default for Server {
             socket_mode: limits::SOCKET_MODE_DEFAULT,
         }
     }
-}
-
-/// The TLS settings of a port.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Tls {
-    /// The certificate chain, in PEM.
-    pub cert_file: PathBuf,
-    /// Its private key, PEM.
-    pub key_file: PathBuf,
-    /// The CAs of client certificates, in PEM; `None` disables client authentication.
-    pub client_ca_file: Option<PathBuf>,
-    /// Whether TLS 1.3 is required.
-    pub only_tls13: bool,
 }
 
 /// Reports listeners that could not be bound together.

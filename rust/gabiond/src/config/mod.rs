@@ -12,7 +12,7 @@ use gabion::driver::ClusterId;
 use gabion::rule::attributes::Attributes;
 use gabion::rule::policy::yaml;
 use gabion::rule::policy::FlagSpec;
-use gabion::rule::policy::{MapReader, PolicyError, Problems};
+use gabion::rule::policy::{MapReader, Problems};
 use gabion::rule::RuleTable;
 use gabion::wire::KeyRing;
 
@@ -32,14 +32,16 @@ mod rules_file;
 mod schema;
 mod state;
 
+pub use crate::tls::Tls;
 pub use answers::{Answers, When};
 pub use env::Variables;
+pub(crate) use error::lines;
 pub use error::ConfigError;
 pub(crate) use files::read_bounded;
 pub(crate) use fixed::Fixed;
 pub(crate) use gabion::files::without_bom;
 pub use gabion::files::AdminToken;
-pub use listen::{Bind, Server, Tls};
+pub use listen::{Bind, Server};
 pub(crate) use read::ADMIN_BIND;
 pub use reference::{read_directory, Directory, Reading};
 pub use state::FullConfig;
@@ -323,13 +325,4 @@ impl FullConfig {
             )),
         }
     }
-}
-
-/// Formats errors one per line.
-pub(crate) fn lines(errors: &[PolicyError]) -> String {
-    errors
-        .iter()
-        .map(ToString::to_string)
-        .collect::<Vec<_>>()
-        .join("\n")
 }

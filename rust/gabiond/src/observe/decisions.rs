@@ -2,10 +2,11 @@
 //!
 //! Lines are written synchronously and are not throttled. When disabled, they cost a level check.
 
+use gabion::sampling::text::Formatter;
+use gabion::stats::Said;
+
 use super::own_words::as_json;
 use super::Seen;
-use crate::tally::Said;
-use gabion::sampling::text::Formatter;
 
 /// The log target. `--log info,gabion::decisions=debug` enables it without other debug output.
 pub(crate) const TARGET: &str = "gabion::decisions";

@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use arrayvec::ArrayString;
 use crossbeam_queue::ArrayQueue;
 use gabion::rule::limits::MAX_LOG_MESSAGE_BYTES;
+use gabion::sampling::text::{name, Formatter, Text};
+use gabion::stats::Said;
 
 use super::own_words::{as_json, Fields};
 use super::Seen;
 use crate::limits::DENIALS_QUEUED;
-use crate::tally::Said;
-use gabion::sampling::text::{name, Formatter, Text};
 
 /// Target of the lines, so that a log filter can name them.
 pub(crate) const TARGET: &str = "gabion::denials";

@@ -13,6 +13,7 @@ use gabion::driver::monotonic_ns;
 use gabion::rule::{CounterIdentity, Key};
 use gabion::sampling::text::Formatter;
 use gabion::sampling::{is_due, KeySample, KeySketches, Samples};
+use gabion::stats::Said;
 use gabion::table::RawMem;
 
 pub use denials::Gate;
@@ -21,7 +22,6 @@ pub use traces::{Call, Traces};
 
 use crate::config::Observe;
 use crate::protocol::RateLimitDescriptor;
-use crate::tally::Said;
 pub(crate) use decisions::{are_shown as decisions_are_shown, TARGET as DECISIONS_TARGET};
 use denials::Denials;
 pub(crate) use denials::TARGET as DENIALS_TARGET;

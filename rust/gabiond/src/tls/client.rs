@@ -16,7 +16,6 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt as _;
 
-use crate::config::read_bounded;
 use crate::environment::{invalid, text};
 use crate::limits::CERTIFICATE_BYTES;
 
@@ -107,8 +106,8 @@ fn read_pem<T: PemObject>(variable: &str) -> Result<Vec<T>, String> {
     let Some(path) = text(variable) else {
         return Ok(Vec::new());
     };
-    let bytes = read_bounded(Path::new(&path), CERTIFICATE_BYTES)
-        .map_err(|error| invalid(variable, error))?;
+    let bytes = gabion::files::read(Path::new(&path), CERTIFICATE_BYTES)
+        .map_err(|error| invalid(variable, format!("{path}: {error}")))?;
     let items: Result<Vec<T>, _> = T::pem_slice_iter(&super::pem(&bytes)).collect();
     let items = items.ok().filter(|items| !items.is_empty());
     items.ok_or_else(|| {
