@@ -66,7 +66,11 @@ fn send(text: &str) {
     let sent = UnixDatagram::unbound()
         .and_then(|socket| socket.send_to_addr(text.as_bytes(), &address).map(drop));
     if let Err(error) = sent {
-        tracing::debug!(%error, "the service manager could not be told {text:?}");
+        tracing::debug!(
+            event = "systemd_notify_failed",
+            %error,
+            "cannot send {text:?} to systemd"
+        );
     }
 }
 

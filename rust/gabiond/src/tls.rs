@@ -128,8 +128,7 @@ fn read(tls: &Tls) -> Result<Content, TlsError> {
 fn build(tls: &Tls, content: &Content, protocols: &[&[u8]]) -> Result<Loaded, TlsError> {
     let chain = certificates(TlsFile::Certificate, tls, &content.certificate)?;
     let key = PrivateKeyDer::from_pem_slice(&pem(&content.key)).map_err(|error| {
-        let why =
-            format!("no private key in it ({error}); a PEM file without a password is needed");
+        let why = format!("no private key found ({error}); use an unencrypted PEM file");
         file_error(TlsFile::Key, tls, why)
     })?;
     let mut expires = chain.iter().filter_map(not_after_unix_s).min();
@@ -183,7 +182,7 @@ fn certificates(
         Ok(_) => Err(file_error(
             file,
             tls,
-            "no certificate in it; a PEM file is needed",
+            "no certificate found; use a PEM file",
         )),
         Err(error) => Err(file_error(
             file,
@@ -324,7 +323,8 @@ impl Source {
         match built {
             Ok(loaded) => {
                 tracing::info!(
-                    "{}: new certificates are in force; open connections keep theirs",
+                    event = "certificates_reloaded",
+                    "{}: reloaded; new certificates are in force for new connections",
                     self.section
                 );
                 self.current.store(Arc::new(loaded));
@@ -332,7 +332,8 @@ impl Source {
             }
             Err(error) => {
                 tracing::error!(
-                    "{}: {error}. The certificates in force stay in force",
+                    event = "certificate_reload_failed",
+                    "{}: reload failed: {error}. The certificates in force stay in force",
                     self.section
                 );
                 self.refusals.fetch_add(1, Ordering::Relaxed);
@@ -351,10 +352,12 @@ impl Source {
         let section = self.section;
         match end.checked_sub(now) {
             None => tracing::error!(
-                "{section}: a certificate has expired; clients refuse it. Replace the files, they \
-                 are taken without a restart"
+                event = "certificate_expired",
+                "{section}: a certificate has expired, so clients reject it. Replace the files; \
+                 no restart is needed"
             ),
             Some(left) if Duration::from_secs(left) < CERTIFICATE_WARN => tracing::warn!(
+                event = "certificate_expiring",
                 "{section}: a certificate expires in {} days and {} hours; renew it",
                 left / 86_400,
                 left % 86_400 / 3_600

@@ -111,7 +111,7 @@ pub struct Member {
 pub enum ClientError {
     /// The connection failed.
     #[error(
-        "{target}: no connection: {error}. Is the member running, and is this its admin_bind?"
+        "{target}: cannot connect: {error}. Is the member running, and is this its admin_bind?"
     )]
     Connect {
         /// The member's address.
@@ -120,7 +120,7 @@ pub enum ClientError {
         error: std::io::Error,
     },
     /// No complete response arrived.
-    #[error("{target}: no answer: {what}. Whether the request was carried out is not known")]
+    #[error("{target}: no response: {what}. The request may or may not have taken effect")]
     NoAnswer {
         /// The member's address.
         target: Target,
@@ -229,7 +229,7 @@ impl Member {
         runtime.block_on(async {
             match tokio::time::timeout(TIMEOUT, self.send(request)).await {
                 Ok(answer) => answer,
-                Err(_) => Err(self.no_answer(&format!("none within {TIMEOUT:?}"))),
+                Err(_) => Err(self.no_answer(&format!("timed out after {}s", TIMEOUT.as_secs()))),
             }
         })
     }

@@ -17,7 +17,7 @@ use crate::engine::explain::{explain, parse_descriptor, request_costing};
 pub struct Explain {
     /// The domain of the request.
     domain: String,
-    /// Descriptors: key=value,key=value each; a comma in a value is written `\,`.
+    /// Descriptors, each as key=value,key=value. Write a comma in a value as `\,`.
     #[arg(required = true)]
     descriptors: Vec<String>,
     /// How many hits the request costs; 0 only checks.

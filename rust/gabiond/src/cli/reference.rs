@@ -7,7 +7,7 @@ use gabion::rule::reference::Options;
 
 use crate::config::{read_directory, Reading};
 
-/// Print the files of a directory of the reference service as native YAML.
+/// Convert a directory of envoyproxy/ratelimit files to native YAML.
 #[derive(Debug, clap::Args)]
 pub(super) struct Import {
     /// The directory that holds the YAML files.

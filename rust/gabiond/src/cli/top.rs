@@ -37,7 +37,7 @@ impl Top {
     /// The delay is out of range, or the member does not respond.
     pub fn run(self) -> Result<String, String> {
         if !(self.delay >= 0.1 && self.delay <= 3_600.0) {
-            return Err("--delay: between 0.1 and 3600 seconds".to_owned());
+            return Err("--delay must be between 0.1 and 3600 seconds".to_owned());
         }
         let live = std::io::stdout().is_terminal();
         let mut before = self.state()?;
@@ -203,7 +203,7 @@ fn peers_part(now: &Value) -> String {
         return "\nno gossip: this member counts alone\n".to_owned();
     }
     let mut part = format!(
-        "\n{:<24} {:<6} {:>9} {:>12}\n",
+        "\n{:<24} {:<7} {:>9} {:>12}\n",
         "PEER", "STATE", "RTT ms", "STALENESS ms"
     );
     let peers = list(now, "/gossip/peers");
@@ -216,12 +216,12 @@ fn peers_part(now: &Value) -> String {
         let both = peer["up"] == true && peer["hears_us"] == true;
         let state = match (both, peer["up"] == true) {
             (true, _) => "up",
-            (false, true) => "deaf",
+            (false, true) => "one-way",
             (false, false) => "down",
         };
         let _ = writeln!(
             part,
-            "{:<24} {:<6} {:>9} {:>12}",
+            "{:<24} {:<7} {:>9} {:>12}",
             text(peer, "/address"),
             state,
             ms(peer, "rtt_ns"),
@@ -308,10 +308,10 @@ mod tests {
         let words: Vec<&str> = lines[api.unwrap()].split_whitespace().collect();
         assert_eq!(words[..5], ["api", "10", "20", "0", "17"]);
         assert!(
-            page.contains("10.0.0.2:7946            up          1.50         2.00"),
+            page.contains("10.0.0.2:7946            up           1.50         2.00"),
             "{page}"
         );
-        assert!(page.contains("10.0.0.3:7946            deaf"), "{page}");
+        assert!(page.contains("10.0.0.3:7946            one-way"), "{page}");
         assert_eq!(busiest(&before, &now).as_deref(), Some("api"));
         assert_eq!(busiest(&now, &now), None);
         assert_eq!(busiest(&Value::Null, &now).as_deref(), Some("api"));

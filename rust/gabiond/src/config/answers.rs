@@ -92,7 +92,7 @@ pub(super) fn answers(map: &mut MapReader<'_, '_>) -> Answers {
         }
     }
     if when == Some(When::Off) && families.is_some() {
-        let message = "off sends none; leave the families out, or write denied or always";
+        let message = "off sends no headers; remove the header families, or write denied or always";
         map.problem("response_headers", message);
     }
     answers.headers = when.unwrap_or_default();
@@ -117,7 +117,7 @@ fn metadata(map: &mut MapReader<'_, '_>, answers: &mut Answers) {
     if when == Some(When::Off) && answers.reference_fields {
         map.problem(
             KEY,
-            "off sends none; leave reference out, or write denied or always",
+            "off sends no metadata; remove reference, or write denied or always",
         );
     }
     answers.metadata = when.unwrap_or_default();

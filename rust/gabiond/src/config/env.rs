@@ -187,7 +187,7 @@ fn unknown(name: &str) -> Result<String, PolicyError> {
         return Err(PolicyError {
             place: environment_place(name),
             key: String::new(),
-            message: "limits are written in the file; a variable cannot hold them".to_owned(),
+            message: "limits cannot be set in a variable; write them in the file".to_owned(),
             suggestion: None,
         });
     }

@@ -26,7 +26,7 @@ pub enum ConfigError {
         what: &'static str,
     },
     /// The file exceeds the size limit.
-    #[error("{path}: {bytes} bytes are more than the {most} a configuration may have")]
+    #[error("{path}: the file is too large: {bytes} bytes, and the limit is {most}")]
     TooLarge {
         /// The path.
         path: String,

@@ -159,7 +159,7 @@ fn socket_path(text: &str) -> Result<Bind, String> {
     }
     if path.len() > limits::SOCKET_PATH_BYTES {
         return Err(format!(
-            "the path has {} bytes; the system takes at most {} for a socket",
+            "the path has {} bytes; a Unix socket path can have at most {}",
             path.len(),
             limits::SOCKET_PATH_BYTES
         ));
@@ -222,9 +222,11 @@ fn times(map: &mut MapReader<'_, '_>, server: &mut Server) {
             map.problem(
                 "idle_timeout",
                 format!(
-                    "{idle:?} is less than keepalive_interval ({every:?}): healthy clients \
+                    "{}s is less than keepalive_interval ({}s): healthy clients \
                      would be disconnected before the first ping. Raise it, or lower \
-                     keepalive_interval"
+                     keepalive_interval",
+                    idle.as_secs_f64(),
+                    every.as_secs_f64()
                 ),
             );
         }

@@ -61,7 +61,11 @@ impl Server {
                             Err(error) if error.is_library() => {
                                 client.failed(Failure::ConnectionError, &error);
                             }
-                            Err(error) => tracing::debug!(%error, "a gRPC connection failed"),
+                            Err(error) => tracing::debug!(
+                                event = "grpc_connection_failed",
+                                %error,
+                                "a gRPC connection failed"
+                            ),
                             Ok(()) => {}
                         }
                     });

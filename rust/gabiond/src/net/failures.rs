@@ -23,6 +23,18 @@ pub(crate) enum Failure {
 const KINDS: usize = Failure::TooLarge as usize + 1;
 
 impl Failure {
+    fn event(self) -> &'static str {
+        match self {
+            Self::ProtocolError => "grpc_protocol_error",
+            Self::Refused => "grpc_stream_refused",
+            Self::Cancelled => "grpc_call_cancelled",
+            Self::ConnectionError => "grpc_connection_error",
+            Self::Malformed => "grpc_message_malformed",
+            Self::Unsupported => "grpc_call_unsupported",
+            Self::TooLarge => "grpc_message_too_large",
+        }
+    }
+
     fn advice(self) -> &'static str {
         match self {
             Self::ProtocolError => {
@@ -75,7 +87,7 @@ impl Failures {
         let (count, warning) = &self.0[failure as usize];
         if warning.pass(gabion::driver::monotonic_ns()) {
             let total = self.count(failure) + 1;
-            tracing::warn!(peer, %detail, total, "{}", failure.advice());
+            tracing::warn!(event = failure.event(), peer, %detail, total, "{}", failure.advice());
         }
         super::count(count);
     }

@@ -87,7 +87,7 @@ fn remove_stale_socket(path: &Path) -> io::Result<()> {
     };
     let taken = |what: &str| Err(io::Error::new(io::ErrorKind::AddrInUse, what.to_owned()));
     if !metadata.file_type().is_socket() {
-        return taken("there is a file of that name that is no socket");
+        return taken("a file that is not a socket exists at this path");
     }
     let probe = socket2::Socket::new(Domain::UNIX, Type::STREAM, None)?;
     probe.set_nonblocking(true)?;
@@ -95,7 +95,8 @@ fn remove_stale_socket(path: &Path) -> io::Result<()> {
         // Only a refusal proves that the socket is stale. A full backlog, for example, does not.
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
             tracing::info!(
-                "{}: nobody listens on it any more; replaced",
+                event = "stale_socket_replaced",
+                "stale socket {}: nobody listens on it any more; replaced",
                 path.display()
             );
             std::fs::remove_file(path)
@@ -146,7 +147,7 @@ impl Socket {
         match self {
             Socket::Tcp(stream) => stream
                 .peer_addr()
-                .map_or_else(|_| "somebody".to_owned(), |addr| addr.to_string()),
+                .map_or_else(|_| "an unknown address".to_owned(), |addr| addr.to_string()),
             Socket::Unix(_) => "a local process".to_owned(),
         }
     }

@@ -180,6 +180,7 @@ impl Gate {
             && self.full_warning.pass(gabion::driver::monotonic_ns())
         {
             tracing::warn!(
+                event = "connection_limit_reached",
                 port = %self.bound,
                 connections = self.bounds.connections,
                 "a port has its maximum of connections, so new ones wait unanswered. For the gRPC \
@@ -201,9 +202,10 @@ impl Gate {
                 Err(error) => {
                     count(&self.events.accept_errors);
                     tracing::warn!(
+                        event = "accept_failed",
                         %error,
-                        "a connection could not be accepted; trying again. If this goes on, raise \
-                         the limit of open files"
+                        "a connection could not be accepted; retrying. If this continues, raise \
+                         the open-file limit"
                     );
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
@@ -414,7 +416,11 @@ impl Visitor {
             }
             Poll::Ready(Err(error)) => {
                 count(&self.slot.events.handshakes_failed);
-                tracing::info!("a TLS handshake with {} failed: {error}", self.peer);
+                tracing::info!(
+                    event = "tls_handshake_failed",
+                    "a TLS handshake with {} failed: {error}",
+                    self.peer
+                );
                 self.transport = Transport::Failed;
                 Poll::Ready(Err(error))
             }

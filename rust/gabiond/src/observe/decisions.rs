@@ -5,7 +5,7 @@
 use gabion::sampling::text::Formatter;
 use gabion::stats::Said;
 
-use super::own_words::as_json;
+use super::own_words::{as_json, escape_direction, event};
 use super::Seen;
 
 /// The log target. `--log info,gabion::decisions=debug` enables it without other debug output.
@@ -24,15 +24,17 @@ pub(super) fn show(seen: &Seen<'_>, formatter: &Formatter) {
         Said::Denied => "denied",
         Said::WouldDeny => "would be denied",
     };
+    let fields = seen.log.fields(formatter);
     tracing::debug!(
         target: TARGET,
-        shown = as_json(&seen.log.fields(formatter)),
+        shown = as_json(&fields),
         rule = seen.rule,
-        domain = seen.domain,
-        key = formatter.entries(seen.entries.iter().copied()).0.as_str(),
+        domain = escape_direction(seen.domain),
+        key = escape_direction(&formatter.entries(seen.entries.iter().copied()).0),
         hits = seen.hits,
         used = seen.reading.used,
         limit = seen.reading.limit,
+        event = event("decision", &fields),
         "{message}",
     );
 }

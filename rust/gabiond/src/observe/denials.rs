@@ -8,7 +8,7 @@ use gabion::rule::limits::MAX_LOG_MESSAGE_BYTES;
 use gabion::sampling::text::{name, Formatter, Text};
 use gabion::stats::Said;
 
-use super::own_words::{as_json, Fields};
+use super::own_words::{as_json, escape_direction, event, Fields};
 use super::Seen;
 use crate::limits::DENIALS_QUEUED;
 
@@ -132,18 +132,24 @@ impl Denials {
                 (false, "") => "would be denied".to_owned(),
                 (false, own) => format!("would be denied: {own}"),
             };
+            let name = if denial.enforced {
+                "denied"
+            } else {
+                "would_deny"
+            };
             tracing::info!(
                 target: TARGET,
                 shown = as_json(&denial.fields),
                 rule = denial.rule.as_str(),
-                domain = denial.domain.as_str(),
-                key = denial.text.as_str(),
+                domain = escape_direction(&denial.domain),
+                key = escape_direction(&denial.text),
                 hits = denial.hits,
                 used = denial.used,
                 limit = denial.limit,
                 reset_s = denial.reset_s,
                 on_share = denial.on_share.then_some(true),
                 suppressed = denial.suppressed,
+                event = event(name, &denial.fields),
                 "{message}",
             );
         }

@@ -3,7 +3,7 @@
 //! Field values are derived only for lines that pass the throttle, and nothing is allocated until a
 //! line is written.
 
-use std::fmt;
+use std::fmt::{self, Write as _};
 
 use arrayvec::{ArrayString, ArrayVec};
 use gabion::rule::limits::{MAX_LOG_FIELDS, MAX_LOG_NAME_BYTES};
@@ -62,10 +62,40 @@ impl fmt::Debug for OwnWords<'_> {
 
 /// Encodes the fields for [`SHOWN`]; `None` if there are none.
 pub(super) fn as_json(fields: &Fields) -> Option<String> {
-    let pairs: Vec<(&str, &str)> = fields
+    let pairs: Vec<(&str, String)> = fields
         .iter()
-        .map(|(name, value)| (name.as_str(), value.as_str()))
+        .map(|(name, value)| (name.as_str(), escape_direction(value)))
         .collect();
     // Serialising strings cannot fail.
     (!pairs.is_empty()).then(|| serde_json::to_string(&pairs).unwrap_or_default())
+}
+
+/// The `event` field of a verdict's line, unless the rule has a custom field of that name.
+///
+/// Unlike in other lines it comes last, because custom fields must directly follow the message.
+pub(super) fn event(name: &'static str, fields: &Fields) -> Option<&'static str> {
+    let is_taken = fields.iter().any(|(field, _)| field.as_str() == "event");
+    (!is_taken).then_some(name)
+}
+
+/// Escapes Unicode direction controls, with which a client could reorder a line as it is displayed.
+///
+/// They become `\xNN` bytes, like control characters, so a logged key can still be reset.
+pub(super) fn escape_direction(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for c in text.chars() {
+        if let '\u{61c}'
+        | '\u{200e}'
+        | '\u{200f}'
+        | '\u{202a}'..='\u{202e}'
+        | '\u{2066}'..='\u{2069}' = c
+        {
+            for byte in c.encode_utf8(&mut [0; 4]).bytes() {
+                let _ = write!(escaped, "\\x{byte:02x}");
+            }
+        } else {
+            escaped.push(c);
+        }
+    }
+    escaped
 }

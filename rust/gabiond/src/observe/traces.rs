@@ -69,7 +69,7 @@ impl Traces {
     /// Flushes queued spans and shuts down, waiting at most `patience`.
     pub fn end(&self, patience: Duration) {
         if let Err(error) = self.provider.shutdown_with_timeout(patience) {
-            tracing::info!(%error, "the last traces were not sent");
+            tracing::info!(event = "trace_flush_failed", %error, "queued spans were not exported");
         }
     }
 }

@@ -74,7 +74,13 @@ impl Statsd {
             let result = open.and_then(|open| send(open, self.lines(stats, member, &mut sent)));
             if let (Err(error), false) = (&result, failing) {
                 let (host, port) = &self.address;
-                tracing::warn!(%error, host, port, "statsd is unreachable");
+                tracing::warn!(
+                    event = "statsd_unreachable",
+                    %error,
+                    host,
+                    port,
+                    "statsd is unreachable"
+                );
             }
             failing = result.is_err();
             // A UDP socket cannot tell that its server moved, so the name is resolved again.

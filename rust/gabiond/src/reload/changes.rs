@@ -48,7 +48,7 @@ impl fmt::Display for Change {
                 f.write_str(if *kept {
                     "; its counts are kept"
                 } else {
-                    "; its counters start anew"
+                    "; its counts are reset"
                 })
             }
         }
@@ -129,7 +129,7 @@ mod tests {
             described(before, after),
             [
                 "rule a of domain d: rate 10r/h -> 20r/h; its counts are kept",
-                "rule b of domain d: window 1m -> 1h, bucket 1m -> 1h; its counters start anew",
+                "rule b of domain d: window 1m -> 1h, bucket 1m -> 1h; its counts are reset",
                 "rule c of domain d: mode enforce -> dry_run; its counts are kept",
                 "rule a of domain other: added: a domain=other [k=*] rate=7r/s window=1s \
                  (limit 7) mode=enforce",
@@ -146,7 +146,7 @@ mod tests {
         let described = described(was, is);
         assert_eq!(described.len(), 1);
         assert!(
-            described[0].ends_with("its counters start anew"),
+            described[0].ends_with("its counts are reset"),
             "{described:?}"
         );
     }

@@ -87,7 +87,10 @@ impl Remote {
             roots.add(root).map_err(|error| invalid(ca, error))?;
         }
         if roots.is_empty() {
-            tracing::warn!("this system has no CA certificates, so TLS will fail; set {ca}");
+            tracing::warn!(
+                event = "no_ca_certificates",
+                "this system has no CA certificates, so TLS will fail; set {ca}"
+            );
         }
         let builder = builder.with_root_certificates(roots);
         let chain = read_pem::<CertificateDer>(cert)?;

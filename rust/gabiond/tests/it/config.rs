@@ -149,7 +149,7 @@ drain_timeout | 2h
 response_headers | alwys | did you mean always?
 response_headers | [x, iets] | did you mean ietf?
 response_headers | [denied, off] | keep one
-response_headers | [off, x] | off sends none
+response_headers | [off, x] | off sends no headers
 server.max_connections | 0 | outside 1
 server.max_conections | 5 | did you mean max_connections?
 server.socket_mode | 0888 | 0660

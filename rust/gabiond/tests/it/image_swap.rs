@@ -37,6 +37,7 @@ fn every_way_to_start_the_service_serves_its_rules() {
         let log = member.log();
         let output = log.split_once("these arguments have no effect: ");
         let output = output.and_then(|output| output.1.lines().next());
+        let output = output.and_then(|line| line.split(" event=").next());
         assert_eq!(output.unwrap_or_default(), ignored, "{log}");
     }
 }

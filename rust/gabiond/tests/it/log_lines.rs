@@ -63,3 +63,40 @@ fn the_decision_log_shows_every_decision() {
         shown("allowed") == 2 && shown("denied") == 28
     });
 }
+
+#[test]
+fn direction_controls_from_a_client_are_escaped_in_every_format() {
+    const CONTROLS: &str = "\u{61c}\u{200e}\u{200f}\u{202a}\u{202b}\u{202c}\u{202d}\u{202e}\
+                            \u{2066}\u{2067}\u{2068}\u{2069}";
+    for format in ["text", "logfmt", "json"] {
+        let config = format!("{PORTS}{ENTRIES}log: {{format: {format}}}\n");
+        let member = Member::start_with(&config, &[("GABION_LOG", "info,gabion::decisions=debug")]);
+        for control in CONTROLS.chars() {
+            member.hit(&format!("edge*3 user=a,path=/{control}"));
+        }
+        // With an override, the client chooses the domain too.
+        member.hit("d\u{202e} k=é\u{202e}@0/HOUR");
+        wait_for("its decision and denial are logged", || {
+            member.log().matches("override:hour").count() == 2
+        });
+        let log = member.log().replace(r"\\", r"\");
+        assert!(!log.contains(|c| CONTROLS.contains(c)), "{log}");
+        log.assert_contains_all(&[r"path=/\xd8\x9c", r"d\xe2\x80\xae", r"k=é\xe2\x80\xae"]);
+    }
+}
+
+#[test]
+fn a_denial_names_its_event_unless_the_rule_has_a_field_of_that_name() {
+    let entries = ENTRIES.replace("path", "event");
+    let member = Member::start(&format!("{entries}log: {{format: json}}\n"));
+    for (call, rule, event) in [
+        ("edge*3 user=a,event=login", "per_user", "login"),
+        ("edge*2 ip=a", "watched", "would_deny"),
+        ("edge k=v@0/HOUR", "override:hour", "denied"),
+    ] {
+        member.hit(call);
+        let line = member.log_line(&format!("\"rule\":\"{rule}\""));
+        assert_eq!(line.matches("\"event\":").count(), 1, "{line}");
+        assert_eq!(line.parse::<Value>().unwrap()["event"], event);
+    }
+}

@@ -62,7 +62,8 @@ pub(crate) fn evaluate(ports: &Ports, keys: &[&str], value: &str) -> Value {
 
 pub(crate) fn port(process: &Process, variable: &str) -> SocketAddr {
     let line = process.log_line(&format!("{variable} serves: "));
-    line.rsplit(' ').next().unwrap().parse().unwrap()
+    let mut words = line.split(' ').skip_while(|word| *word != "serves:");
+    words.nth(1).unwrap().parse().unwrap()
 }
 
 #[tokio::test]

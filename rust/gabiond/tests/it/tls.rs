@@ -279,7 +279,11 @@ fn the_command_line_reaches_an_admin_port_with_mutual_tls() {
         &["--server-name", "localhost"],
         &["--cert-file", text(&cert), "--key-file", text(&key)],
     ];
-    for (count, error) in [(1, "UnknownIssuer"), (2, "not valid for"), (3, "no answer")] {
+    for (count, error) in [
+        (1, "UnknownIssuer"),
+        (2, "not valid for"),
+        (3, "no response"),
+    ] {
         let output = failure(&options[..count].concat());
         assert!(output.contains(error), "{output}");
     }
@@ -312,12 +316,12 @@ fn certificates_that_cannot_be_used_are_found_before_the_start() {
         (
             ("hello".to_owned(), key.clone()),
             "tls.cert_file",
-            "no certificate in it",
+            "no certificate found",
         ),
         (
             (certificate.clone(), certificate),
             "tls.key_file",
-            "no private key in it",
+            "no private key found",
         ),
     ] {
         files.renew(&pair);

@@ -115,7 +115,7 @@ fn a_regular_file_and_another_process_s_socket_are_left_alone() {
     let config = format!("envoy_bind: unix:{}\nadmin_bind: off\n{RULES}", text(&path));
     let file = files.file("g.yaml", &config);
     let stderr = failure(&[text(&file)]);
-    assert!(stderr.contains("no socket"), "{stderr}");
+    assert!(stderr.contains("not a socket"), "{stderr}");
     assert_eq!(std::fs::read_to_string(&path).unwrap(), "data");
     // Another process replaces the member's socket with its own.
     let path = files.0.join("e.sock");
