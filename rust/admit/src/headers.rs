@@ -5,7 +5,7 @@
 //! while a request is answered. I never decide which are sent.
 
 use arrayvec::ArrayVec;
-use gabion_rule::{Algorithm, Rule};
+use gabion_rule::Rule;
 
 use crate::limits::{HEADER_BYTES_MAX, SECOND_NS};
 use crate::{retry_after_seconds, Reading};
@@ -69,17 +69,7 @@ pub struct RuleText {
 impl RuleText {
     /// The texts of a rule.
     pub fn new(rule: &Rule) -> Self {
-        let window_ns = match rule.algorithm {
-            Algorithm::Window { window_ns, .. } => u128::from(window_ns),
-            Algorithm::TokenBucket {
-                hits,
-                per_ns,
-                burst,
-                ..
-            } => (u128::from(burst) * u128::from(per_ns)).div_ceil(u128::from(hits.max(1))),
-        };
-        let window_ns = u64::try_from(window_ns).unwrap_or(u64::MAX);
-        RuleText::named(&rule.name, window_ns)
+        RuleText::named(&rule.name, rule.algorithm.period_ns())
     }
 
     /// The texts of something of this name that admits its limit in each `window_ns`.

@@ -1,7 +1,9 @@
-//! An algorithm, made ready to decide.
+//! A rule's algorithm in precomputed form, and the questions that other crates ask about it.
+//!
+//! The arithmetic of each algorithm is in a module of its own: `window` and `gcra`.
 
 use crate::{GcraPlan, Pacing, WindowPlan};
-use gabion_rule::Algorithm;
+use gabion_rule::{Algorithm, Sliding};
 
 /// Numbers precomputed from an [`Algorithm`], so that a decision is a handful of integer
 /// operations.
@@ -33,20 +35,68 @@ impl Plan {
         }
     }
 
-    /// The same plan under `pacing`. Token buckets have none: `burst` and a pace other than `fast`
-    /// are refused together.
-    pub fn paced(self, pacing: Pacing) -> Plan {
+    /// A fixed window of `limit` hits.
+    #[inline]
+    pub fn fixed_window(limit: u32, window_ns: u64) -> Plan {
+        Plan::Window(WindowPlan::new(limit, window_ns, window_ns, Sliding::Live))
+    }
+
+    /// The window, if it is one.
+    #[inline(always)]
+    pub fn as_window(&self) -> Option<&WindowPlan> {
         match self {
-            Plan::Window(window) => Plan::Window(window.with_pacing(pacing)),
-            Plan::Gcra(_) => self,
+            Plan::Window(window) => Some(window),
+            _ => None,
         }
     }
 
-    /// How the members share it.
-    pub fn pacing(&self) -> Pacing {
+    /// The token bucket, if it is one.
+    #[inline(always)]
+    pub fn as_bucket(&self) -> Option<&GcraPlan> {
         match self {
-            Plan::Window(window) => window.pacing,
-            Plan::Gcra(_) => Pacing::Fast,
+            Plan::Gcra(bucket) => Some(bucket),
+            _ => None,
+        }
+    }
+
+    /// Applies `change` to a window. Other plans stay as they are.
+    pub fn map_window(self, change: impl FnOnce(WindowPlan) -> WindowPlan) -> Plan {
+        self.as_window().map_or(self, |w| Plan::Window(change(*w)))
+    }
+
+    /// Applies `change` to a token bucket. Other plans stay as they are.
+    pub fn map_bucket(self, change: impl FnOnce(GcraPlan) -> GcraPlan) -> Plan {
+        self.as_bucket().map_or(self, |g| Plan::Gcra(change(*g)))
+    }
+
+    /// The same plan under `pacing`. Only windows are paced: validation rejects `burst` with a pace
+    /// other than `fast`.
+    pub fn paced(self, pacing: Pacing) -> Plan {
+        self.map_window(|window| window.with_pacing(pacing))
+    }
+
+    /// How the members share the limit.
+    pub fn pacing(&self) -> Pacing {
+        self.as_window().map_or(Pacing::Fast, |w| w.pacing)
+    }
+
+    /// Whether all hits stop counting at the end of their epoch.
+    #[inline]
+    pub fn is_fixed_window(&self) -> bool {
+        self.as_window().is_some_and(|w| w.closed == 0)
+    }
+
+    /// The [`GcraPlan::lineage`] of a token bucket.
+    #[inline]
+    pub fn lineage(&self) -> Option<u64> {
+        self.as_bucket()?.lineage()
+    }
+
+    /// The longest time for which a hit can count.
+    pub fn lifetime_ns(&self) -> u64 {
+        match self {
+            Plan::Window(_) => self.epoch_ns().saturating_mul(self.live_epochs().into()),
+            Plan::Gcra(g) => g.ticks_to_ns(g.debt_max_ticks()),
         }
     }
 

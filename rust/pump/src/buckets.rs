@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion_admit::{GcraPlan, Plan};
+use gabion_admit::GcraPlan;
 use gabion_node::{Node, Now, Record, Slot};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::{DirtyRow, SubSpec};
@@ -58,8 +58,8 @@ pub(crate) struct Buckets {
 
 impl Buckets {
     pub(crate) fn new(specs: &[SubSpec], tunables: &Tunables) -> Self {
-        let bucket = |(rule, spec): (RuleIdx, &SubSpec)| match spec.plan {
-            Plan::Gcra(plan) if plan.lineage().is_some() && spec.identity != crate::LOCAL => {
+        let bucket = |(rule, spec): (RuleIdx, &SubSpec)| match spec.plan.as_bucket() {
+            Some(&plan) if plan.lineage().is_some() && spec.identity != crate::LOCAL => {
                 let (width_ns, rate) = (plan.in_slots().epoch_ns(), rate_code(&plan));
                 let series = Slot {
                     start_ns: 0,

@@ -293,9 +293,8 @@ impl Pump {
             return;
         };
         table.rewind(slots, by_ns, now.cluster_ns, &mut |rule, key| {
-            let Some(plan @ Plan::Window(_)) =
-                self.rules.get(usize::from(rule)).map(|rule| rule.plan)
-            else {
+            let plan = self.rules.get(usize::from(rule)).map(|rule| rule.plan);
+            let Some(plan) = plan.filter(|plan| plan.as_bucket().is_none()) else {
                 return self
                     .buckets
                     .replay(&mut Member { table, node, now }, rule, key, false);

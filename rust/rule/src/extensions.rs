@@ -8,7 +8,7 @@ use crate::error::RuleError;
 use crate::options::{Input, OPTIONS};
 use crate::overdraft::Overdraft;
 use crate::pace::Pace;
-use crate::rule::{Algorithm, Rule};
+use crate::rule::Rule;
 
 /// The options of one rule beyond the fields of [`Rule`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -55,12 +55,8 @@ impl Extensions {
                 hint: "both match: path and reference: tree",
             });
         }
-        if self.delay.is_some() && matches!(rule.algorithm, Algorithm::Window { .. }) {
-            return Err(RuleError::Conflict {
-                first: "window",
-                second: "delay",
-                why: "only a token bucket delays requests; add burst=",
-            });
+        if self.delay.is_some() {
+            rule.algorithm.check_option("delay")?;
         }
         Ok(())
     }

@@ -15,7 +15,7 @@ use crate::attributes::Glob;
 use crate::condition::{Clause, Test};
 use crate::extensions::Extensions;
 use crate::overdraft::Overdraft;
-use crate::rule::{Algorithm, DescriptorPattern, Matching, Rule, Sliding, ValuePattern};
+use crate::rule::{DescriptorPattern, Matching, Rule, ValuePattern};
 
 /// Version of the encoding below. A change starts new counters everywhere.
 // spec: rule-12
@@ -131,26 +131,9 @@ fn encode_identity(rule: &Rule, with_epoch: bool) -> Encoder {
             }
         }
     }
-    match rule.algorithm {
-        Algorithm::Window {
-            window_ns,
-            bucket_ns,
-            sliding,
-            ..
-        } => {
-            out.byte(match sliding {
-                Sliding::Live => 1,
-                Sliding::Strict => 2,
-                Sliding::Weighted => 3,
-            });
-            out.number(window_ns);
-            out.number(bucket_ns);
-        }
-        Algorithm::TokenBucket { epoch_ns, .. } => {
-            out.byte(4);
-            out.number(if with_epoch { epoch_ns } else { 0 });
-        }
-    }
+    let (tag, numbers) = rule.algorithm.identity_fields(with_epoch);
+    out.byte(tag);
+    numbers.into_iter().for_each(|number| out.number(number));
     encode_order(rule, &mut out);
     out
 }
@@ -184,18 +167,8 @@ fn encode_order(rule: &Rule, out: &mut Encoder) {
 pub(crate) fn digest_of(rule: &Rule) -> LimitDigest {
     let mut out = Encoder::new(DIGEST_KEY);
     out.0.write(&rule.identity().0);
-    match rule.algorithm {
-        Algorithm::Window { limit, .. } => out.number(u64::from(limit)),
-        Algorithm::TokenBucket {
-            hits,
-            per_ns,
-            burst,
-            ..
-        } => {
-            out.number(hits);
-            out.number(per_ns);
-            out.number(u64::from(burst));
-        }
+    for number in rule.algorithm.digest_fields() {
+        out.number(number);
     }
     out.text(rule.mode.word().as_bytes());
     out.text(rule.pace.word().as_bytes());

@@ -10,6 +10,7 @@
 
 #![forbid(unsafe_code)]
 
+mod algorithm;
 pub mod attributes;
 mod canonical;
 mod condition;

@@ -10,7 +10,7 @@ use crate::overdraft::Overdraft;
 use crate::policy::print::{self, scalar};
 use crate::rate::{parse_ppm, Rate};
 use crate::reference::{drop_native_notices, parse_metadata};
-use crate::rule::{Algorithm, Rule, Sliding};
+use crate::rule::Rule;
 use crate::spec::RuleSpec;
 
 /// Gives a value of an option as YAML, or `None` if the rule has none.
@@ -47,12 +47,12 @@ pub static OPTIONS: &[RuleOption] = &[
     // A disabled rule keeps its rate, which gives its window and so its counters.
     spec("rate", |s| &mut s.rate, |r, _| text(r.rate))
         .or(|r, _| text(Rate::UNUSED).filter(|_| !r.mode.counts())),
-    spec("window", |s| &mut s.window, |r, _| text(window(r)?.0))
-        .or(|r, _| text(DurationText(r.rate.unit_ns()))),
-    spec("bucket", |s| &mut s.bucket, |r, _| text(window(r)?.1)).or(|r, _| text(window(r)?.0)),
-    spec("sliding", |s| &mut s.sliding, |r, _| text(window(r)?.2.word())).or(|_, _| text("live")),
-    spec("burst", |s| &mut s.burst,
-        |r, _| text(r.algorithm.limit()).filter(|_| window(r).is_none())),
+    spec("window", |s| &mut s.window, window).or(|r, _| text(DurationText(r.rate.unit_ns()))),
+    spec("bucket", |s| &mut s.bucket, |r, _| text(DurationText(r.algorithm.bucket_ns()?)))
+        .or(window),
+    spec("sliding", |s| &mut s.sliding, |r, _| text(r.algorithm.sliding()?.word()))
+        .or(|_, _| text("live")),
+    spec("burst", |s| &mut s.burst, |r, _| text(r.algorithm.burst()?)),
     extension("delay", |e, t| count("delay", t).map(|n| e.delay = Some(n)), |_, e| text(e.delay?)),
     spec("cardinality", |s| &mut s.cardinality, |r, _| text(r.cardinality?)),
     spec("mode", |s| &mut s.mode, |r, _| text(r.mode_word())).or(|_, _| text("enforce")),
@@ -206,17 +206,8 @@ fn text(value: impl ToString) -> Option<String> {
     Some(scalar(&value.to_string()))
 }
 
-fn window(rule: &Rule) -> Option<(DurationText, DurationText, Sliding)> {
-    let Algorithm::Window {
-        window_ns,
-        bucket_ns,
-        sliding,
-        ..
-    } = rule.algorithm
-    else {
-        return None;
-    };
-    Some((DurationText(window_ns), DurationText(bucket_ns), sliding))
+fn window(rule: &Rule, _: &Extensions) -> Option<String> {
+    text(DurationText(rule.algorithm.window_ns()?))
 }
 
 fn flag(rule: &Rule, key: &str) -> Option<String> {

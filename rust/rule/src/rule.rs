@@ -7,12 +7,13 @@
 
 use std::fmt;
 
+pub use crate::algorithm::{Algorithm, Sliding};
 use crate::condition::{Alternative, Shown};
 use crate::denial::Denial;
 use crate::duration::DurationText;
 use crate::error::Place;
 use crate::identity::{CounterIdentity, LimitDigest};
-use crate::limits::{DEFAULT_ERROR_BUDGET_PPM, MIN_BUCKET_NS, MIN_TOKEN_EPOCH_NS};
+use crate::limits::DEFAULT_ERROR_BUDGET_PPM;
 use crate::log_line::LogLine;
 use crate::operator::{flag_name, limiter_name, Switch};
 use crate::pace::Pace;
@@ -80,104 +81,6 @@ impl Matching {
             Matching::Path => "path",
             Matching::Request => "request",
         }
-    }
-}
-
-/// How the buckets of a window are summed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
-pub enum Sliding {
-    /// The live buckets, the current one included: never denies early.
-    #[default]
-    Live,
-    /// One closed bucket more, counted whole: never more than the limit in any window.
-    Strict,
-    /// One closed bucket more, counted by its remaining share.
-    Weighted,
-}
-
-impl Sliding {
-    /// The word of a configuration.
-    pub fn word(self) -> &'static str {
-        match self {
-            Sliding::Live => "live",
-            Sliding::Strict => "strict",
-            Sliding::Weighted => "weighted",
-        }
-    }
-}
-
-/// What is enforced, validated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Algorithm {
-    /// At most `limit` hits in `window_ns`. The window is fixed when `bucket_ns == window_ns`.
-    Window {
-        /// Hits, at least 1.
-        limit: u32,
-        /// Horizon, ns.
-        window_ns: u64,
-        /// Grain inside the horizon, ns.
-        bucket_ns: u64,
-        /// How the buckets are summed.
-        sliding: Sliding,
-    },
-    /// `burst` hits at once when idle, then `hits` per `per_ns`.
-    TokenBucket {
-        /// Hits in `per_ns`; the two are in lowest terms.
-        hits: u64,
-        /// Nanoseconds.
-        per_ns: u64,
-        /// Depth, at least 1.
-        burst: u32,
-        /// Replication epoch: a power of two of milliseconds, at least 1 s and at least the time
-        /// the bucket needs to fill.
-        epoch_ns: u64,
-    },
-}
-
-impl Algorithm {
-    /// Buckets that make up the window: `ceil(window / bucket)`; 1 for a token bucket.
-    pub fn buckets(&self) -> u64 {
-        match *self {
-            Algorithm::Window {
-                window_ns,
-                bucket_ns,
-                ..
-            } => window_ns.div_ceil(bucket_ns.max(1)),
-            Algorithm::TokenBucket { .. } => 1,
-        }
-    }
-
-    /// Most hits that can ever be admitted at once.
-    pub fn limit(&self) -> u32 {
-        match *self {
-            Algorithm::Window { limit, .. } => limit,
-            Algorithm::TokenBucket { burst, .. } => burst,
-        }
-    }
-
-    /// A token bucket with its rate in lowest terms and its epoch computed. `None` when it would
-    /// take longer than [`crate::limits::MAX_WINDOW_NS`] to fill, or when a number is 0.
-    // spec: rule-6
-    pub fn token_bucket(rate: Rate, burst: u32) -> Option<Algorithm> {
-        let Rate { hits, per_ns } = rate.reduced();
-        if hits == 0 || per_ns == 0 || burst == 0 {
-            return None;
-        }
-        let fill_ns = (u128::from(burst) * u128::from(per_ns)).div_ceil(u128::from(hits));
-        if fill_ns > u128::from(crate::limits::MAX_WINDOW_NS) {
-            return None;
-        }
-        let fill_ns = u64::try_from(fill_ns).ok()?.max(MIN_TOKEN_EPOCH_NS);
-        let epoch_ms = fill_ns
-            .div_ceil(MIN_BUCKET_NS)
-            .checked_next_power_of_two()?;
-        let epoch_ns = epoch_ms.checked_mul(MIN_BUCKET_NS)?;
-        Some(Algorithm::TokenBucket {
-            hits,
-            per_ns,
-            burst,
-            epoch_ns,
-        })
     }
 }
 
@@ -385,7 +288,8 @@ impl Rule {
 
     /// The words of a configuration that build this rule again, in canonical form.
     pub fn to_spec(&self) -> RuleSpec {
-        let mut spec = RuleSpec {
+        let duration = |ns| DurationText(ns).to_string();
+        RuleSpec {
             name: self.name.clone(),
             domain: Some(self.domain.clone()),
             limiter: Some(self.limiter.clone()),
@@ -402,6 +306,10 @@ impl Rule {
             matching: Some(self.matching.word().to_owned()),
             replaces: self.replaces.clone(),
             rate: Some(self.rate.to_string()),
+            window: self.algorithm.window_ns().map(duration),
+            bucket: self.algorithm.bucket_ns().map(duration),
+            sliding: self.algorithm.sliding().map(|s| s.word().to_owned()),
+            burst: self.algorithm.burst().map(|burst| burst.to_string()),
             cardinality: self.cardinality.map(|c| c.to_string()),
             mode: Some(self.mode_word().to_owned()),
             metric_values: self.metric_values.clone(),
@@ -417,22 +325,7 @@ impl Rule {
             denial: self.denial.clone(),
             log: self.log.clone(),
             place: self.place.clone(),
-            ..RuleSpec::default()
-        };
-        match self.algorithm {
-            Algorithm::Window {
-                window_ns,
-                bucket_ns,
-                sliding,
-                ..
-            } => {
-                spec.window = Some(DurationText(window_ns).to_string());
-                spec.bucket = Some(DurationText(bucket_ns).to_string());
-                spec.sliding = Some(sliding.word().to_owned());
-            }
-            Algorithm::TokenBucket { burst, .. } => spec.burst = Some(burst.to_string()),
         }
-        spec
     }
 
     /// The smallest limit that a request may be held to.
@@ -477,30 +370,9 @@ impl fmt::Display for Rule {
         }
         f.write_str("]")?;
         // These modes hold only a placeholder rate.
-        let has_rate = !matches!(self.mode, Mode::DenyAll | Mode::Unlimited);
-        if has_rate {
+        if !matches!(self.mode, Mode::DenyAll | Mode::Unlimited) {
             write!(f, " rate={}", self.rate)?;
-        }
-        match self.algorithm {
-            _ if !has_rate => {}
-            Algorithm::Window {
-                limit,
-                window_ns,
-                bucket_ns,
-                sliding,
-            } => {
-                write!(f, " window={}", DurationText(window_ns))?;
-                if bucket_ns != window_ns || sliding != Sliding::Live {
-                    write!(
-                        f,
-                        " bucket={} sliding={}",
-                        DurationText(bucket_ns),
-                        sliding.word()
-                    )?;
-                }
-                write!(f, " (limit {limit})")?;
-            }
-            Algorithm::TokenBucket { burst, .. } => write!(f, " burst={burst}")?,
+            self.algorithm.write_settings(f)?;
         }
         if let Some(cardinality) = self.cardinality {
             write!(f, " cardinality={cardinality}")?;

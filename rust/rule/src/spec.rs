@@ -504,15 +504,8 @@ impl Check<'_> {
                 counted_ns,
             });
         }
-        Some((
-            rate,
-            Algorithm::Window {
-                limit,
-                window_ns,
-                bucket_ns,
-                sliding,
-            },
-        ))
+        let algorithm = Algorithm::window(limit, window_ns, bucket_ns, sliding);
+        Some((rate, algorithm))
     }
 
     /// The smallest multiple of the bucket that keeps the live buckets within their bound; one that

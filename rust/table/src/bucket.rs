@@ -33,13 +33,6 @@ pub struct Level {
     pub through_ns: u64,
 }
 
-impl Sub {
-    #[inline]
-    pub(crate) fn is_replayed(&self) -> bool {
-        self.gcra().is_some_and(|plan| plan.lineage().is_some())
-    }
-}
-
 impl<M: Mem> Table<M> {
     /// Raises a replayed bucket's debt to at least `debt_ticks`, claiming a row if need be.
     /// Returns its level, or `None` when it has no row or was written by a later clock.

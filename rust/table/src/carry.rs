@@ -24,11 +24,10 @@ use crate::row::Spot;
 use crate::stats::Stat;
 use crate::types::{FailOpen, SubSpec};
 use crate::word::{
-    epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of, tat_ahead, with_tat, HeadFormat,
-    TAT_MASK,
+    epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of, tat_ahead, TAT_MASK,
 };
 use crate::Table;
-use gabion_admit::{GcraPlan, Plan};
+use gabion_admit::GcraPlan;
 use gabion_rule::{CounterIdentity, Key, RuleIdx};
 
 /// The table whose counters another one takes over, for as long as somebody else holds it.
@@ -79,7 +78,9 @@ impl<M: Mem> Table<M> {
         let ancestors: BTreeMap<CounterIdentity, &Sub> = ancestors.collect();
         for sub in self.layout.subs.iter_mut().chain(&mut self.layout.twins) {
             // The identity says as much; rows are copied word by word, so it is looked at again.
-            let ancestor = ancestors.get(&sub.identity).filter(|old| alike(old, sub));
+            let ancestor = ancestors
+                .get(&sub.identity)
+                .filter(|old| sub.can_inherit(old));
             sub.heir_of = ancestor.map(|old| old.rule);
         }
         self.heritage = Some(Heritage {
@@ -206,16 +207,6 @@ impl<M: Mem> Table<M> {
     }
 }
 
-/// Whether rows of both can be copied word by word.
-fn alike(old: &Sub, new: &Sub) -> bool {
-    let same_kind = match (&old.plan, &new.plan) {
-        (Plan::Window(a), Plan::Window(b)) => (a.bucket_ns, a.closed) == (b.bucket_ns, b.closed),
-        (Plan::Gcra(a), Plan::Gcra(b)) => new.is_replayed() || a.epoch_ns() == b.epoch_ns(),
-        _ => false,
-    };
-    same_kind && (old.ring, old.remote) == (new.ring, new.remote)
-}
-
 /// A live row of the old table.
 pub(crate) struct Ancestor<M: Mem> {
     old: Arc<Table<M>>,
@@ -277,31 +268,24 @@ impl<M: Mem> Ancestor<M> {
         (fmt.epoch(self.spot.head), count)
     }
 
-    /// `fresh`, a live head of the new table, with what the old one says.
-    pub(crate) fn head(&self, sub: &Sub, fmt: HeadFormat, fresh: u64, now_ns: u64) -> u64 {
-        match (&self.sub().plan, &sub.plan) {
-            (Plan::Gcra(from), Plan::Gcra(to)) => {
-                let tat = self.spot.head & TAT_MASK;
-                with_tat(fresh, tat_between(from, to, tat, now_ns))
-            }
-            _ => {
-                let (epoch, count) = self.head_fields();
-                // A smaller head holds less, but more than any limit of its rule.
-                fmt.with(fresh, epoch, u64::from(count).min(fmt.count_max()))
-            }
-        }
+    /// `fresh`, a live head of the window `heir`, with the old row's epoch and count.
+    pub(crate) fn window_head(&self, heir: &Sub, fresh: u64) -> u64 {
+        let (fmt, (epoch, count)) = (heir.format, self.head_fields());
+        // A narrower head saturates, but above any limit of its rule.
+        fmt.with(fresh, epoch, u64::from(count).min(fmt.count_max()))
     }
-}
 
-/// A TAT in the ticks of another rate: the same hits are owed, rounded up.
-fn tat_between(from: &GcraPlan, to: &GcraPlan, tat: u64, now_ns: u64) -> u64 {
-    if from == to {
-        return tat;
+    /// The old row's TAT in the ticks of `to`: the same hits are owed, rounded up.
+    pub(crate) fn tat_for(&self, to: &GcraPlan, now_ns: u64) -> u64 {
+        let tat = self.spot.head & TAT_MASK;
+        let Some(from) = self.sub().gcra().filter(|from| *from != to) else {
+            return tat;
+        };
+        let debt = from.debt(tat_ahead(tat, from.ticks(now_ns)));
+        let owed = (u128::from(debt) << to.tick_shift()).div_ceil(1u128 << from.tick_shift());
+        let owed = u64::try_from(owed).unwrap_or(u64::MAX);
+        to.ticks(now_ns).wrapping_add(owed.min(to.debt_max_ticks()))
     }
-    let debt = from.debt(tat_ahead(tat, from.ticks(now_ns)));
-    let owed = (u128::from(debt) << to.tick_shift()).div_ceil(1u128 << from.tick_shift());
-    let owed = u64::try_from(owed).unwrap_or(u64::MAX);
-    to.ticks(now_ns).wrapping_add(owed.min(to.debt_max_ticks()))
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use crate::word::{
     TAT_MASK,
 };
 use crate::Table;
-use gabion_admit::{GcraPlan, Plan, Verdict, WindowPlan};
+use gabion_admit::{GcraPlan, Verdict, WindowPlan};
 
 /// What to do to a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,50 +34,10 @@ pub(crate) struct Ask {
     pub(crate) act: Act,
 }
 
-impl Ask {
-    /// The limit that it is held to.
-    #[inline(always)]
-    pub(crate) fn limit_in(self, sub: &Sub) -> u32 {
-        match (&sub.plan, self.limit) {
-            (Plan::Window(_), Some(limit)) => limit,
-            (Plan::Gcra(plan), Some(burst)) if plan.lineage().is_some() => burst.min(plan.burst()),
-            (plan, _) => plan.limit(),
-        }
-    }
-}
-
 impl<M: Mem> Table<M> {
-    /// Applies `ask` to a live row. `None` when the row's life has ended: find it again.
-    #[inline(always)]
-    pub(crate) fn charge_row(
-        &self,
-        sub: &Sub,
-        fmt: HeadFormat,
-        spot: Spot,
-        ask: Ask,
-        now_ns: u64,
-    ) -> Option<Verdict> {
-        let Ask { hits, limit, act } = ask;
-        match (&sub.plan, limit) {
-            (Plan::Window(plan), _) if sub.shares => {
-                self.charge_shared(sub, plan, fmt, spot, ask, now_ns)
-            }
-            (Plan::Window(plan), None) => {
-                self.charge_window(sub, plan, fmt, spot, (hits, act), now_ns, Open)
-            }
-            (Plan::Window(plan), Some(limit)) => {
-                self.charge_limited(sub, plan.with_limit(limit), fmt, spot, (hits, act), now_ns)
-            }
-            (Plan::Gcra(plan), Some(burst)) if plan.lineage().is_some() => {
-                self.charge_bucket(sub, &plan.with_burst(burst), fmt, spot, hits, act, now_ns)
-            }
-            (Plan::Gcra(plan), _) => self.charge_bucket(sub, plan, fmt, spot, hits, act, now_ns),
-        }
-    }
-
     /// Apart, so that the way of the rules' own limits stays as short as it is.
     #[inline(never)]
-    fn charge_limited(
+    pub(crate) fn charge_limited(
         &self,
         sub: &Sub,
         plan: WindowPlan,
@@ -260,7 +220,7 @@ impl<M: Mem> Table<M> {
 
     #[allow(clippy::too_many_arguments)]
     #[inline]
-    fn charge_bucket(
+    pub(crate) fn charge_bucket(
         &self,
         sub: &Sub,
         plan: &GcraPlan,

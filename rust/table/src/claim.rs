@@ -12,15 +12,13 @@ use crate::layout::{Sub, HEAD, KEY_A, KEY_B, LINE, RING, TAG_LINE};
 use crate::limits::{CLAIM_ATTEMPTS_MAX, CLAIM_STALE_NS, STAMP_SHIFT};
 use crate::mem::{Fault, Mem};
 use crate::probe::Place;
-use crate::row::{ring_index, Spot};
+use crate::row::Spot;
 use crate::stats::Stat;
 use crate::types::FailOpen;
 use crate::word::{
-    sign_extend, tagged, tagged_is_of, with_tag_half, with_tat, HeadFormat, State, TAT_BITS,
-    TAT_MASK,
+    sign_extend, tagged_is_of, with_tag_half, HeadFormat, State, TAT_BITS, TAT_MASK,
 };
 use crate::Table;
-use gabion_admit::Plan;
 use gabion_rule::Key;
 
 /// The fingerprint of a tail line. Those of keys are odd.
@@ -92,21 +90,8 @@ impl<M: Mem> Table<M> {
                 None => old,
             })
         });
-        let born = match (&sub.plan, &ancestor) {
-            (Plan::Window(_), None) => true,
-            (Plan::Window(w), Some(ancestor)) => {
-                let (epoch, word) = ancestor.head_as_word(w.split(now_ns).0, generation);
-                let at = base + sub.offset(RING + ring_index(sub, epoch));
-                self.put(base, spot, at, |_| word)
-            }
-            (Plan::Gcra(_), Some(_)) => true, // its words say since when it lives
-            // An own count of 0 says in which epoch the row was born. spec: adm-15
-            (Plan::Gcra(g), None) => {
-                let epoch = g.split(now_ns).0;
-                let at = base + RING + (epoch & 1) as usize;
-                self.put(base, spot, at, |_| tagged(generation, epoch, 0))
-            }
-        };
+        let first = sub.first_word(ancestor.as_ref(), generation, now_ns);
+        let born = first.is_none_or(|(at, word)| self.put(base, spot, base + at, |_| word));
         let [a, b] = sub.key_words(generation, key);
         cleared
             && (1..sub.lines).all(|line| self.put_tag(sub, spot, line, TAIL_FP))
@@ -169,11 +154,7 @@ impl<M: Mem> Table<M> {
         }
         let fresh = fmt.make(fmt.generation(spot.head), State::Live, 0);
         let ancestor = self.ancestor(sub, key);
-        let live = match (&sub.plan, &ancestor) {
-            (_, Some(ancestor)) => ancestor.head(sub, fmt, fresh, now_ns),
-            (Plan::Window(w), None) => fmt.with(fresh, w.split(now_ns).0, 0),
-            (Plan::Gcra(g), None) => with_tat(fresh, g.ticks(now_ns)),
-        };
+        let live = sub.first_head(ancestor.as_ref(), fresh, now_ns);
         if self.mem.cas(base + HEAD, spot.head, live).is_ok() {
             if ancestor.is_some() {
                 self.mark_dirty(sub, spot.slot);

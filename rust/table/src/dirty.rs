@@ -12,7 +12,7 @@ use crate::row::Spot;
 use crate::types::DirtyRow;
 use crate::word::{epoch_ahead, index, tagged_count, tagged_epoch, tagged_is_of, HeadFormat};
 use crate::Table;
-use gabion_admit::{Plan, WindowPlan};
+use gabion_admit::WindowPlan;
 use gabion_rule::{Key, RuleIdx};
 
 impl<M: Mem> Table<M> {
@@ -139,7 +139,7 @@ impl<M: Mem> Table<M> {
         let mut head = self.mem.load_seq(base + HEAD);
         while self.layout.format_in(pool).is_live(head) {
             if let Some(Row { sub, key, spot }) = self.identify(pool, Spot { slot, head }) {
-                let (fmt, generation) = (sub.format, sub.format.generation(head));
+                let generation = sub.format.generation(head);
                 let mut counts = Counts {
                     row: blank(
                         sub.twin.map_or(sub.rule, |twin| twin.min(sub.rule)),
@@ -149,24 +149,9 @@ impl<M: Mem> Table<M> {
                     ),
                     f: &mut *f,
                 };
-                match &sub.plan {
-                    Plan::Window(plan) => {
-                        if let Err(newer) =
-                            self.export_window(sub, plan, fmt, spot, now_ns, &mut counts)
-                        {
-                            head = newer;
-                            continue;
-                        }
-                    }
-                    Plan::Gcra(plan) if plan.lineage().is_some() => {
-                        for (first_ns, hits) in self.own_slots(sub, plan, spot, now_ns) {
-                            counts.push(first_ns | DirtyRow::TIMED, hits);
-                        }
-                    }
-                    Plan::Gcra(plan) => {
-                        let epoch = plan.split(now_ns).0;
-                        self.export_bucket(sub, spot, generation, epoch, &mut counts);
-                    }
+                if let Err(newer) = self.export_counts(sub, spot, now_ns, &mut counts) {
+                    head = newer;
+                    continue;
                 }
                 counts.flush();
                 return;
@@ -182,7 +167,7 @@ impl<M: Mem> Table<M> {
 
     /// `Err` with a newer head when the row was rolled while its ring was read: the bucket that the
     /// old head was counting must be taken from the ring then.
-    fn export_window(
+    pub(crate) fn export_window(
         &self,
         sub: &Sub,
         plan: &WindowPlan,
@@ -227,14 +212,8 @@ impl<M: Mem> Table<M> {
         Ok(())
     }
 
-    fn export_bucket(
-        &self,
-        sub: &Sub,
-        spot: Spot,
-        generation: u64,
-        now: u64,
-        out: &mut Counts<'_>,
-    ) {
+    pub(crate) fn export_bucket(&self, sub: &Sub, spot: Spot, now: u64, out: &mut Counts<'_>) {
+        let generation = sub.format.generation(spot.head);
         let base = sub.row(spot.slot);
         let mut found = [(0u64, 0u32); 2];
         for (i, place) in found.iter_mut().enumerate() {
@@ -266,13 +245,13 @@ fn blank(rule: RuleIdx, key: Key, slot: usize, generation: u64) -> DirtyRow {
 }
 
 /// Hands counts on, two to a call.
-struct Counts<'f> {
+pub(crate) struct Counts<'f> {
     row: DirtyRow,
     f: &'f mut dyn FnMut(DirtyRow),
 }
 
 impl Counts<'_> {
-    fn push(&mut self, epoch: u64, count: u32) {
+    pub(crate) fn push(&mut self, epoch: u64, count: u32) {
         self.row.counts[usize::from(self.row.n)] = (epoch, count);
         self.row.n += 1;
         if self.row.n == 2 {

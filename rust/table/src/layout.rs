@@ -16,13 +16,12 @@
 mod v1;
 
 use crate::limits::{
-    CAPPED_ROWS_PER_SET, HEAD_AHEAD_EPOCHS_MIN, HEAD_AHEAD_NS, LARGE_FROM_ROWS, RULES_MAX,
-    SETS_MAX, SLOTS_PERCENT, WAYS,
+    CAPPED_ROWS_PER_SET, LARGE_FROM_ROWS, RULES_MAX, SETS_MAX, SLOTS_PERCENT, WAYS,
 };
 use crate::mem::Mem;
 use crate::types::{SubSpec, TableError};
-use crate::word::{index, HeadFormat, COMMON_GEN_MASK, KEY_MASK, NARROW, WIDE};
-use gabion_admit::{GcraPlan, Pacing, Plan, WindowPlan};
+use crate::word::{index, HeadFormat, KEY_MASK, NARROW};
+use gabion_admit::{GcraPlan, Plan, WindowPlan};
 use gabion_rule::{CounterIdentity, Key, RuleIdx};
 
 pub(crate) const MAGIC: u64 = u64::from_le_bytes(*b"gabiontb");
@@ -177,7 +176,7 @@ pub(crate) struct Sub {
     pub(crate) cap: Option<u64>,
     /// The rule index as the two key words carry it, and the bits that they have of a generation.
     pub(crate) key_marks: [u64; 2],
-    key_gen_mask: u64,
+    pub(crate) key_gen_mask: u64,
     /// A head further ahead of now is void: epochs of a window, ticks of a token bucket.
     pub(crate) ahead_max: i64,
     /// Words of closed buckets (windows) or own counts (token buckets).
@@ -208,66 +207,7 @@ pub(crate) struct Layout {
     pub(crate) words: usize,
 }
 
-/// What a row of this rule looks like: (ring words, remote words, words of a row).
-fn row_shape(plan: &Plan) -> (usize, usize, usize) {
-    let (ring, remote) = match plan {
-        // One more than counts, so that a closing bucket never overwrites one that does; remote
-        // totals of one past and two coming epochs besides those that count.
-        Plan::Window(w) => (usize::from(w.closed) + 1, usize::from(w.closed) + 4),
-        // Own counts of this epoch and the last; remote totals of the last, this and the next.
-        Plan::Gcra(_) => (2, 3),
-    };
-    let slice = usize::from(plan.pacing() == Pacing::Paced);
-    (ring, remote, RING + ring + remote + slice)
-}
-
-/// How far ahead of now a head still counts. spec: adm-23
-fn ahead_max(plan: &Plan) -> i64 {
-    let max = match plan {
-        Plan::Window(w) => HEAD_AHEAD_NS
-            .div_ceil(w.bucket_ns)
-            .max(HEAD_AHEAD_EPOCHS_MIN),
-        Plan::Gcra(g) => g.debt_max_ticks() + g.ticks(HEAD_AHEAD_NS).min(1 << 44),
-    };
-    i64::try_from(max).unwrap_or(i64::MAX)
-}
-
 impl Sub {
-    fn new(rule: RuleIdx, spec: &SubSpec) -> Sub {
-        let (ring, remote, words) = row_shape(&spec.plan);
-        let wide = matches!(spec.plan, Plan::Window(w) if w.limit >= NARROW_LIMIT);
-        Sub {
-            rule,
-            identity: spec.identity,
-            twin: None,
-            pool: Pool::default(),
-            plan: spec.plan,
-            format: if wide { WIDE } else { NARROW },
-            fast: match spec.plan {
-                Plan::Window(w) if w.closed == 0 && !w.pacing.shares() && !w.is_calendar() => {
-                    Some(w)
-                }
-                _ => None,
-            },
-            shares: spec.plan.pacing().shares(),
-            slice_at: (spec.plan.pacing() == Pacing::Paced).then_some(RING + ring + remote),
-            large: false,
-            sets: 1,
-            first_set: 0,
-            lines: (words - 1).div_ceil(LINE - 1),
-            words,
-            from_top: false,
-            cap: spec.cardinality.map(rows_for),
-            key_marks: rule.to_le_bytes().map(|byte| u64::from(byte) << 56),
-            key_gen_mask: COMMON_GEN_MASK,
-            ahead_max: ahead_max(&spec.plan),
-            ring,
-            remote_at: RING + ring,
-            remote,
-            heir_of: None,
-        }
-    }
-
     /// The most rows that the rule can hold.
     pub(crate) fn capacity(&self) -> u64 {
         (self.sets * self.pool.ways as u64).min(self.cap.unwrap_or(u64::MAX))
@@ -310,14 +250,6 @@ impl Sub {
             .owner
             .is_none()
             .then_some(HEADER_WORDS + usize::from(self.rule))
-    }
-
-    #[inline(always)]
-    pub(crate) fn gcra(&self) -> Option<&GcraPlan> {
-        match &self.plan {
-            Plan::Gcra(g) => Some(g),
-            Plan::Window(_) => None,
-        }
     }
 }
 
@@ -462,10 +394,7 @@ fn subs_of(rules: &[SubSpec]) -> Result<Vec<Sub>, TableError> {
     let numbered = (0..=RuleIdx::MAX).zip(rules);
     let mut subs: Vec<Sub> = numbered.map(|(rule, spec)| Sub::new(rule, spec)).collect();
     for (rule, spec) in (0..=RuleIdx::MAX).zip(rules) {
-        let Plan::Gcra(bucket) = spec.plan else {
-            continue;
-        };
-        let Some(lineage) = bucket.lineage() else {
+        let Some(lineage) = spec.plan.lineage() else {
             continue;
         };
         let twin = RuleIdx::try_from(subs.len()).ok();
@@ -475,7 +404,7 @@ fn subs_of(rules: &[SubSpec]) -> Result<Vec<Sub>, TableError> {
         }));
         let sub = &mut subs[usize::from(rule)];
         sub.identity = CounterIdentity(u128::from(lineage).to_le_bytes());
-        (sub.plan, sub.twin) = (Plan::Gcra(bucket.in_slots()), twin);
+        (sub.plan, sub.twin) = (spec.plan.map_bucket(GcraPlan::in_slots), twin);
     }
     Ok(subs)
 }
@@ -486,7 +415,7 @@ fn take(end: &mut usize, words: usize) -> usize {
 }
 
 /// Rows for a declared cardinality.
-fn rows_for(keys: u32) -> u64 {
+pub(crate) fn rows_for(keys: u32) -> u64 {
     let rows = (u64::from(keys) * SLOTS_PERCENT).div_ceil(100);
     rows.max(1).next_multiple_of(WAYS as u64)
 }
@@ -554,15 +483,7 @@ fn digest(version: u64, subs: &[Sub], rules: &[SubSpec], words: usize) -> u64 {
         }
         hash.eat(sub.plan.epoch_ns());
         hash.eat(u64::from(sub.plan.live_epochs()));
-        if let Plan::Gcra(g) = &sub.plan {
-            g.lineage()
-                .into_iter()
-                .for_each(|lineage| hash.eat(lineage));
-            let (multiplier, shift) = g.rate();
-            hash.eat(multiplier);
-            hash.eat(u64::from(shift));
-            hash.eat(u64::from(g.tick_shift()));
-        }
+        sub.digest_units(|word| hash.eat(word));
     }
     hash.0
 }

@@ -11,6 +11,7 @@
 //! The clauses cited as `spec: adm-N` are in `docs/spec/admission.md`, `spec: pace-N` in
 //! `docs/spec/pacing.md`.
 
+mod algorithm;
 mod bucket;
 mod carry;
 mod charge;

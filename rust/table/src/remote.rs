@@ -2,7 +2,6 @@
 
 use crate::evict::Door;
 use crate::layout::{Sub, HEAD, RING};
-use crate::limits::{REMOTE_AHEAD_EPOCHS_GCRA_MAX, REMOTE_AHEAD_EPOCHS_MAX, REMOTE_GRACE_EPOCHS};
 use crate::mem::{Fault, Mem};
 use crate::probe::Place;
 use crate::row::{remote_index, Spot};
@@ -11,7 +10,7 @@ use crate::word::{
     epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of, tat_ahead, with_tat, TAT_MASK,
 };
 use crate::Table;
-use gabion_admit::{GcraPlan, Plan};
+use gabion_admit::GcraPlan;
 use gabion_rule::{Key, RuleIdx};
 
 /// When the hits behind an increase of a token bucket's total were admitted.
@@ -122,14 +121,7 @@ impl<M: Mem> Table<M> {
             sub
         };
         let ahead = epoch.wrapping_sub(sub.plan.epoch_of(now_ns)) as i64;
-        let (past, coming) = match &sub.plan {
-            Plan::Window(w) => (
-                i64::from(w.closed) + REMOTE_GRACE_EPOCHS,
-                REMOTE_AHEAD_EPOCHS_MAX,
-            ),
-            Plan::Gcra(_) => (1, REMOTE_AHEAD_EPOCHS_GCRA_MAX),
-        };
-        (-past..=coming).contains(&ahead).then_some(sub)
+        sub.remote_epochs().contains(&ahead).then_some(sub)
     }
 
     /// Raise-only, and only while the row lives the life that was found.
@@ -175,7 +167,7 @@ impl<M: Mem> Table<M> {
                 break (ours && ahead == 0).then(|| tagged_count(old));
             }
         };
-        if let Plan::Gcra(plan) = &sub.plan {
+        if let Some(plan) = sub.gcra() {
             let is_recent = age == Age::Recent && (before.is_some() || lived_before);
             let before = before.unwrap_or(0);
             let left = |total| plan.debt_without_baseline(total, epoch, now_ns);

@@ -2,6 +2,7 @@
 //! comes round again. Whoever runs it must visit every row within a quarter of the shortest epoch
 //! period (2^20 buckets), also when there is no gossip. spec: adm-22
 
+use crate::algorithm::Rewound;
 use crate::layout::{Pool, Sub, HEAD, RING};
 use crate::limits::CLAIM_ATTEMPTS_MAX;
 use crate::limits::SCRUB_AGE_EPOCHS;
@@ -12,7 +13,6 @@ use crate::stats::Stat;
 use crate::types::DirtyRow;
 use crate::word::{epoch_ahead, tagged_count, tagged_epoch, tagged_is_of, State};
 use crate::Table;
-use gabion_admit::Plan;
 use gabion_rule::{Key, RuleIdx};
 use std::ops::Range;
 
@@ -78,24 +78,10 @@ impl<M: Mem> Table<M> {
                 else {
                     break;
                 };
-                let is_ahead = || {
-                    epoch_ahead(
-                        &self.mem,
-                        sub.format.epoch(spot.head),
-                        sub.plan.epoch_of(now_ns),
-                    ) > 0
-                };
-                match &sub.plan {
-                    Plan::Gcra(plan) if sub.is_replayed() => {
-                        self.rewind_level(sub, plan, spot, by_ns, now_ns)
-                    }
-                    // A paced row must keep its own count, which is what limits its share.
-                    Plan::Window(_) if !sub.shares && is_ahead() => {
-                        if !self.release(sub, spot) {
-                            continue;
-                        }
-                    }
-                    _ => break,
+                match self.rewind_row(sub, spot, by_ns, now_ns) {
+                    Rewound::Unaffected => break,
+                    Rewound::Contended => continue,
+                    Rewound::Done => {}
                 }
                 f(sub.rule, key);
                 break;
@@ -140,24 +126,6 @@ impl<M: Mem> Table<M> {
                 self.clear_old(sub, spot, now_ns);
                 self.export(pool, slot, now_ns, f);
             }
-        }
-    }
-
-    /// Whether nothing in a dead row is worth exporting any more.
-    pub(crate) fn is_forgotten(&self, sub: &Sub, spot: Spot, now_ns: u64) -> bool {
-        let fmt = sub.format;
-        let now = sub.plan.epoch_of(now_ns);
-        match &sub.plan {
-            Plan::Window(plan) => {
-                let age = epoch_ahead(&self.mem, now, fmt.epoch(spot.head));
-                age < 0 || age > i64::from(plan.closed) + 1
-            }
-            // The words say how old it is and what of the remote totals was charged.
-            Plan::Gcra(_) => !(RING..sub.remote_at + sub.remote).any(|i| {
-                let word = self.mem.load(sub.row(spot.slot) + i);
-                let age = epoch_ahead(&self.mem, now, tagged_epoch(word));
-                tagged_is_of(word, fmt.generation(spot.head)) && (-2..=2).contains(&age)
-            }),
         }
     }
 

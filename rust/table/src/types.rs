@@ -1,6 +1,7 @@
 //! What goes into a decision and what comes out of the table.
 
-use gabion_admit::{Outcome, Pacing, Plan, Reading, Verdict};
+use crate::limits::OPEN_LIMIT;
+use gabion_admit::{GcraPlan, Outcome, Pacing, Plan, Reading, Verdict};
 use gabion_rule::{CounterIdentity, Key, Mode, Rule, RuleIdx};
 
 /// One rule's counters, as the table needs to know them.
@@ -19,8 +20,8 @@ impl SubSpec {
     /// every charge on them brings its limit. spec: adm-30
     pub fn of(rule: &Rule) -> SubSpec {
         let mut spec = SubSpec::least(rule);
-        if let (true, Plan::Window(window)) = (rule.tiers.is_some(), &spec.plan) {
-            spec.plan = Plan::Window(window.with_limit(crate::limits::OPEN_LIMIT));
+        if rule.tiers.is_some() {
+            spec.plan = spec.plan.map_window(|w| w.with_limit(OPEN_LIMIT));
         }
         spec
     }
@@ -28,10 +29,10 @@ impl SubSpec {
     /// The same, as whoever moves counts must know them: by the smallest limit that a key may be
     /// held to, since that many hits are news.
     pub fn least(rule: &Rule) -> SubSpec {
-        let plan = match (rule.tiers.is_some(), Plan::new(&rule.algorithm)) {
-            (true, Plan::Window(window)) => Plan::Window(window.with_limit(rule.limit_min())),
-            (_, plan) => plan,
-        };
+        let mut plan = Plan::new(&rule.algorithm);
+        if rule.tiers.is_some() {
+            plan = plan.map_window(|w| w.with_limit(rule.limit_min()));
+        }
         SubSpec {
             identity: rule.identity(),
             plan: plan.paced(Pacing::of(rule.pace)),
@@ -41,9 +42,8 @@ impl SubSpec {
 
     /// The same counters with the rule's further options. Call it before [`SubSpec::replayed`].
     pub fn extended(mut self, extensions: &gabion_rule::Extensions) -> SubSpec {
-        let overdraft = extensions.overdraft != gabion_rule::Overdraft::Off;
-        if let (true, Plan::Gcra(bucket)) = (overdraft, &self.plan) {
-            self.plan = Plan::Gcra(bucket.with_overdraft());
+        if extensions.overdraft != gabion_rule::Overdraft::Off {
+            self.plan = self.plan.map_bucket(GcraPlan::with_overdraft);
         }
         self
     }
@@ -51,9 +51,7 @@ impl SubSpec {
     /// The same counters, replicated by replay if they are a token bucket. `lineage` is that of
     /// [`gabion_rule::RuleTable::lineage`]. spec: bkt-1
     pub fn replayed(mut self, lineage: Option<u64>) -> SubSpec {
-        if let Plan::Gcra(bucket) = &mut self.plan {
-            *bucket = bucket.with_lineage(lineage);
-        }
+        self.plan = self.plan.map_bucket(|bucket| bucket.with_lineage(lineage));
         self
     }
 }
@@ -123,7 +121,7 @@ impl Charge {
     }
 
     /// The same charge against `limit` hits per window; 0 admits none. The rule should be one made
-    /// for it: a window of [`crate::limits::OPEN_LIMIT`].
+    /// for it: a window of [`OPEN_LIMIT`].
     pub fn with_limit(self, limit: u32) -> Charge {
         let limit = Some(limit);
         Charge { limit, ..self }

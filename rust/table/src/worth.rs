@@ -8,7 +8,7 @@ use crate::word::{
     epoch_ahead, tagged_count, tagged_epoch, tagged_is_of, tat_ahead, HeadFormat, TAT_MASK,
 };
 use crate::Table;
-use gabion_admit::{GcraPlan, Plan, WindowPlan};
+use gabion_admit::{GcraPlan, WindowPlan};
 
 /// What a live row is worth.
 #[derive(Clone, Copy, Debug)]
@@ -45,15 +45,7 @@ impl<M: Mem> Table<M> {
         rank
     }
 
-    /// What a live row is worth; own and remote hits count alike.
-    pub(crate) fn worth(&self, sub: &Sub, fmt: HeadFormat, spot: Spot, now_ns: u64) -> Worth {
-        match &sub.plan {
-            Plan::Window(plan) => self.window_worth(sub, plan, fmt, spot, now_ns),
-            Plan::Gcra(plan) => self.gcra_worth(sub, plan, fmt, spot, now_ns),
-        }
-    }
-
-    fn window_worth(
+    pub(crate) fn window_worth(
         &self,
         sub: &Sub,
         plan: &WindowPlan,
@@ -97,7 +89,7 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    fn gcra_worth(
+    pub(crate) fn gcra_worth(
         &self,
         sub: &Sub,
         plan: &GcraPlan,

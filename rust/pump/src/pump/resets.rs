@@ -1,7 +1,6 @@
 //! Rebuilds the rows of reset keys, and passes their bases on to the next pump.
 //! spec: ord-13, pmp-16
 
-use gabion_admit::Plan;
 use gabion_node::{Base, Node, Now, Slot};
 use gabion_rule::{Key, RuleIdx};
 
@@ -97,7 +96,7 @@ impl Pump {
         key: Key,
     ) -> Option<u64> {
         let plan = self.rules[usize::from(rule)];
-        if let Plan::Gcra(_) = plan.plan {
+        if plan.plan.as_bucket().is_some() {
             return self.buckets.owed(m, rule, key);
         }
         let used = |epoch| {

@@ -183,19 +183,9 @@ impl Check<'_> {
     pub(super) fn tiers(&mut self, algorithm: Option<&Algorithm>) -> Option<Tiers> {
         let given = self.spec.tiers.as_ref()?;
         let setting = "tiers";
-        let window_ns = match algorithm {
-            Some(Algorithm::Window { window_ns, .. }) => Some(*window_ns),
-            Some(Algorithm::TokenBucket { .. }) => {
-                self.errors.push(RuleError::Conflict {
-                    first: "burst",
-                    second: setting,
-                    why: "tiers are limits of a window, and burst makes a token bucket; leave \
-                          burst out, or write a rule for each tier with only_if",
-                });
-                None
-            }
-            None => None,
-        };
+        let unsupported = algorithm.and_then(|algorithm| algorithm.check_option(setting).err());
+        self.errors.extend(unsupported);
+        let window_ns = algorithm.and_then(Algorithm::window_ns);
         if given.by.is_empty() || given.rates.is_empty() {
             self.errors.push(RuleError::Missing {
                 setting,

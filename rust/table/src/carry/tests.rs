@@ -5,6 +5,7 @@ use super::*;
 use crate::types::Charge;
 use crate::RawMem;
 use gabion_admit::Outcome;
+use gabion_admit::Plan;
 use gabion_rule::{Algorithm, CounterIdentity, Mode, Sliding};
 
 const SECOND_NS: u64 = 1_000_000_000;

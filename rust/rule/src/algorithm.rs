@@ -1,0 +1,242 @@
+//! The rate-limiting algorithms: their parameters, printed form, identity and valid options.
+//!
+//! This is the only module of the crate that names the variants of [`Algorithm`].
+
+use std::fmt;
+
+use crate::duration::DurationText;
+use crate::error::RuleError;
+use crate::limits::{MAX_WINDOW_NS, MIN_BUCKET_NS, MIN_TOKEN_EPOCH_NS};
+use crate::rate::Rate;
+
+/// How the buckets of a window are summed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
+pub enum Sliding {
+    /// The live buckets, the current one included: never denies early.
+    #[default]
+    Live,
+    /// One closed bucket more, counted whole: never more than the limit in any window.
+    Strict,
+    /// One closed bucket more, counted by its remaining share.
+    Weighted,
+}
+
+impl Sliding {
+    /// The word of a configuration.
+    pub fn word(self) -> &'static str {
+        match self {
+            Sliding::Live => "live",
+            Sliding::Strict => "strict",
+            Sliding::Weighted => "weighted",
+        }
+    }
+}
+
+/// What is enforced, validated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Algorithm {
+    /// At most `limit` hits in `window_ns`. The window is fixed when `bucket_ns == window_ns`.
+    Window {
+        /// Hits, at least 1.
+        limit: u32,
+        /// Horizon, ns.
+        window_ns: u64,
+        /// Grain inside the horizon, ns.
+        bucket_ns: u64,
+        /// How the buckets are summed.
+        sliding: Sliding,
+    },
+    /// `burst` hits at once when idle, then `hits` per `per_ns`.
+    TokenBucket {
+        /// Hits in `per_ns`; the two are in lowest terms.
+        hits: u64,
+        /// Nanoseconds.
+        per_ns: u64,
+        /// Depth, at least 1.
+        burst: u32,
+        /// Replication epoch: a power of two of milliseconds, at least 1 s and at least the time
+        /// the bucket needs to fill.
+        epoch_ns: u64,
+    },
+}
+
+impl Algorithm {
+    /// The number of buckets in the window, rounded up; 1 for a token bucket.
+    pub fn buckets(&self) -> u64 {
+        let window = self.window_ns().zip(self.bucket_ns());
+        window.map_or(1, |(window_ns, bucket_ns)| {
+            window_ns.div_ceil(bucket_ns.max(1))
+        })
+    }
+
+    /// Most hits that can ever be admitted at once.
+    pub fn limit(&self) -> u32 {
+        match *self {
+            Algorithm::Window { limit, .. } => limit,
+            Algorithm::TokenBucket { burst, .. } => burst,
+        }
+    }
+
+    /// A token bucket with its rate in lowest terms and its epoch computed. `None` when it would
+    /// take longer than [`MAX_WINDOW_NS`] to fill, or when a number is 0.
+    // spec: rule-6
+    pub fn token_bucket(rate: Rate, burst: u32) -> Option<Algorithm> {
+        let Rate { hits, per_ns } = rate.reduced();
+        if hits == 0 || per_ns == 0 || burst == 0 {
+            return None;
+        }
+        let fill_ns = fill_ns(hits, per_ns, burst);
+        if fill_ns > MAX_WINDOW_NS {
+            return None;
+        }
+        let epoch_ms = fill_ns
+            .max(MIN_TOKEN_EPOCH_NS)
+            .div_ceil(MIN_BUCKET_NS)
+            .checked_next_power_of_two()?;
+        let epoch_ns = epoch_ms.checked_mul(MIN_BUCKET_NS)?;
+        Some(Algorithm::TokenBucket {
+            hits,
+            per_ns,
+            burst,
+            epoch_ns,
+        })
+    }
+
+    pub(crate) fn window(limit: u32, window_ns: u64, bucket_ns: u64, sliding: Sliding) -> Self {
+        Algorithm::Window {
+            limit,
+            window_ns,
+            bucket_ns,
+            sliding,
+        }
+    }
+
+    /// The length of the window, if it has one.
+    pub fn window_ns(&self) -> Option<u64> {
+        match *self {
+            Algorithm::Window { window_ns, .. } => Some(window_ns),
+            _ => None,
+        }
+    }
+
+    /// The length of one bucket of the window, if it has one.
+    pub fn bucket_ns(&self) -> Option<u64> {
+        match *self {
+            Algorithm::Window { bucket_ns, .. } => Some(bucket_ns),
+            _ => None,
+        }
+    }
+
+    /// How the buckets of the window are summed, if it has one.
+    pub fn sliding(&self) -> Option<Sliding> {
+        match *self {
+            Algorithm::Window { sliding, .. } => Some(sliding),
+            _ => None,
+        }
+    }
+
+    /// The capacity, if it is a token bucket.
+    pub fn burst(&self) -> Option<u32> {
+        match *self {
+            Algorithm::TokenBucket { burst, .. } => Some(burst),
+            _ => None,
+        }
+    }
+
+    /// The time in which [`Algorithm::limit`] hits are allowed: the window, or the time that a
+    /// token bucket takes to fill, rounded up.
+    pub fn period_ns(&self) -> u64 {
+        match *self {
+            Algorithm::Window { window_ns, .. } => window_ns,
+            Algorithm::TokenBucket {
+                hits,
+                per_ns,
+                burst,
+                ..
+            } => fill_ns(hits, per_ns, burst),
+        }
+    }
+
+    /// The tag and the numbers that go into the identity of a rule's counters. Tag 5 marks the
+    /// order of a path. Without `with_epoch`, the rate and burst of a token bucket have no effect.
+    // spec: rule-11, bkt-1
+    pub(crate) fn identity_fields(&self, with_epoch: bool) -> (u8, Vec<u64>) {
+        match *self {
+            Algorithm::Window {
+                window_ns,
+                bucket_ns,
+                sliding,
+                ..
+            } => {
+                let tag = match sliding {
+                    Sliding::Live => 1,
+                    Sliding::Strict => 2,
+                    Sliding::Weighted => 3,
+                };
+                (tag, vec![window_ns, bucket_ns])
+            }
+            Algorithm::TokenBucket { epoch_ns, .. } => {
+                (4, vec![if with_epoch { epoch_ns } else { 0 }])
+            }
+        }
+    }
+
+    /// The numbers that go into a rule's digest: those that can change without new counters.
+    pub(crate) fn digest_fields(&self) -> Vec<u64> {
+        match *self {
+            Algorithm::Window { limit, .. } => vec![limit.into()],
+            Algorithm::TokenBucket {
+                hits,
+                per_ns,
+                burst,
+                ..
+            } => vec![hits, per_ns, burst.into()],
+        }
+    }
+
+    /// Checks that the algorithm supports the option `key`.
+    pub(crate) fn check_option(&self, key: &'static str) -> Result<(), RuleError> {
+        let (first, why) = match (self, key) {
+            (Algorithm::Window { .. }, "delay") => {
+                ("window", "only a token bucket delays requests; add burst=")
+            }
+            (Algorithm::TokenBucket { .. }, "tiers") => (
+                "burst",
+                "tiers are limits of a window, and burst makes a token bucket; leave burst out, \
+                 or write a rule for each tier with only_if",
+            ),
+            _ => return Ok(()),
+        };
+        Err(RuleError::Conflict {
+            first,
+            second: key,
+            why,
+        })
+    }
+
+    /// Writes the settings that follow the rate in a rule's one-line description.
+    pub(crate) fn write_settings(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Algorithm::Window {
+                limit,
+                window_ns,
+                bucket_ns,
+                sliding,
+            } => {
+                write!(f, " window={}", DurationText(window_ns))?;
+                if bucket_ns != window_ns || sliding != Sliding::Live {
+                    let bucket = DurationText(bucket_ns);
+                    write!(f, " bucket={bucket} sliding={}", sliding.word())?;
+                }
+                write!(f, " (limit {limit})")
+            }
+            Algorithm::TokenBucket { burst, .. } => write!(f, " burst={burst}"),
+        }
+    }
+}
+
+/// The time that an empty token bucket takes to fill, rounded up. Saturates.
+fn fill_ns(hits: u64, per_ns: u64, burst: u32) -> u64 {
+    let ns = (u128::from(burst) * u128::from(per_ns)).div_ceil(u128::from(hits.max(1)));
+    u64::try_from(ns).unwrap_or(u64::MAX)
+}

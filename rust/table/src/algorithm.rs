@@ -1,0 +1,285 @@
+//! Storage dispatch: how each algorithm lays out, starts, charges, exports and expires a row.
+//!
+//! This is the only module of the crate that names the variants of [`Plan`]. Probing, claiming,
+//! eviction and the dirty bitmap work on any row, and call these methods for the rest.
+
+use std::ops::RangeInclusive;
+
+use crate::carry::Ancestor;
+use crate::charge::Ask;
+use crate::dirty::Counts;
+use crate::layout::{rows_for, Pool, Sub, LINE, NARROW_LIMIT, RING};
+use crate::limits::{
+    HEAD_AHEAD_EPOCHS_MIN, HEAD_AHEAD_NS, REMOTE_AHEAD_EPOCHS_GCRA_MAX, REMOTE_AHEAD_EPOCHS_MAX,
+    REMOTE_GRACE_EPOCHS,
+};
+use crate::mem::Mem;
+use crate::row::{ring_index, Spot};
+use crate::share::Open;
+use crate::types::{DirtyRow, SubSpec};
+use crate::word::{
+    epoch_ahead, tagged, tagged_epoch, tagged_is_of, with_tat, HeadFormat, COMMON_GEN_MASK, NARROW,
+    WIDE,
+};
+use crate::worth::Worth;
+use crate::Table;
+use gabion_admit::{GcraPlan, Pacing, Plan, Verdict};
+use gabion_rule::RuleIdx;
+
+/// The result of adjusting one row to a backward clock step.
+pub(crate) enum Rewound {
+    Unaffected,
+    /// The row was moved back or freed, and should be restored from replicated counts.
+    Done,
+    /// A request changed the row's head; try again.
+    Contended,
+}
+
+/// What a row of this rule looks like: (ring words, remote words, words of a row).
+fn row_shape(plan: &Plan) -> (usize, usize, usize) {
+    let (ring, remote) = match plan {
+        // One more than counts, so that a closing bucket never overwrites one that does; remote
+        // totals of one past and two coming epochs besides those that count.
+        Plan::Window(w) => (usize::from(w.closed) + 1, usize::from(w.closed) + 4),
+        // Own counts of this epoch and the last; remote totals of the last, this and the next.
+        Plan::Gcra(_) => (2, 3),
+    };
+    let slice = usize::from(plan.pacing() == Pacing::Paced);
+    (ring, remote, RING + ring + remote + slice)
+}
+
+/// How far ahead of now a head still counts. spec: adm-23
+fn ahead_max(plan: &Plan) -> i64 {
+    let max = match plan {
+        Plan::Window(w) => HEAD_AHEAD_NS
+            .div_ceil(w.bucket_ns)
+            .max(HEAD_AHEAD_EPOCHS_MIN),
+        Plan::Gcra(g) => g.debt_max_ticks() + g.ticks(HEAD_AHEAD_NS).min(1 << 44),
+    };
+    i64::try_from(max).unwrap_or(i64::MAX)
+}
+
+impl Sub {
+    pub(crate) fn new(rule: RuleIdx, spec: &SubSpec) -> Sub {
+        let (ring, remote, words) = row_shape(&spec.plan);
+        let wide = matches!(spec.plan, Plan::Window(w) if w.limit >= NARROW_LIMIT);
+        Sub {
+            rule,
+            identity: spec.identity,
+            twin: None,
+            pool: Pool::default(),
+            plan: spec.plan,
+            format: if wide { WIDE } else { NARROW },
+            fast: match spec.plan {
+                Plan::Window(w) if w.closed == 0 && !w.pacing.shares() && !w.is_calendar() => {
+                    Some(w)
+                }
+                _ => None,
+            },
+            shares: spec.plan.pacing().shares(),
+            slice_at: (spec.plan.pacing() == Pacing::Paced).then_some(RING + ring + remote),
+            large: false,
+            sets: 1,
+            first_set: 0,
+            lines: (words - 1).div_ceil(LINE - 1),
+            words,
+            from_top: false,
+            cap: spec.cardinality.map(rows_for),
+            key_marks: rule.to_le_bytes().map(|byte| u64::from(byte) << 56),
+            key_gen_mask: COMMON_GEN_MASK,
+            ahead_max: ahead_max(&spec.plan),
+            ring,
+            remote_at: RING + ring,
+            remote,
+            heir_of: None,
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn gcra(&self) -> Option<&GcraPlan> {
+        self.plan.as_bucket()
+    }
+
+    /// Whether it is a token bucket that is replicated by replaying its hits.
+    #[inline]
+    pub(crate) fn is_replayed(&self) -> bool {
+        self.plan.lineage().is_some()
+    }
+
+    /// Passes to `add` the numbers that define the unit of a row's head, for the layout digest.
+    pub(crate) fn digest_units(&self, add: impl FnMut(u64)) {
+        match &self.plan {
+            Plan::Window(_) => {}
+            Plan::Gcra(g) => {
+                let (multiplier, shift) = g.rate();
+                let units = [multiplier, shift.into(), g.tick_shift().into()];
+                g.lineage().into_iter().chain(units).for_each(add);
+            }
+        }
+    }
+
+    /// Whether the rows of `old` can be copied word by word.
+    pub(crate) fn can_inherit(&self, old: &Sub) -> bool {
+        let same_kind = match (&old.plan, &self.plan) {
+            (Plan::Window(a), Plan::Window(b)) => {
+                (a.bucket_ns, a.closed) == (b.bucket_ns, b.closed)
+            }
+            (Plan::Gcra(a), Plan::Gcra(b)) => self.is_replayed() || a.epoch_ns() == b.epoch_ns(),
+            _ => false,
+        };
+        same_kind && (old.ring, old.remote) == (self.ring, self.remote)
+    }
+
+    /// The epochs, relative to the current one, for which remote totals are accepted.
+    pub(crate) fn remote_epochs(&self) -> RangeInclusive<i64> {
+        match &self.plan {
+            Plan::Window(w) => {
+                -(i64::from(w.closed) + REMOTE_GRACE_EPOCHS)..=REMOTE_AHEAD_EPOCHS_MAX
+            }
+            Plan::Gcra(_) => -1..=REMOTE_AHEAD_EPOCHS_GCRA_MAX,
+        }
+    }
+
+    /// The offset and value of a word that a new row needs besides those it inherits.
+    pub(crate) fn first_word<M: Mem>(
+        &self,
+        ancestor: Option<&Ancestor<M>>,
+        generation: u64,
+        now_ns: u64,
+    ) -> Option<(usize, u64)> {
+        match &self.plan {
+            Plan::Window(w) => {
+                let (epoch, word) = ancestor?.head_as_word(w.split(now_ns).0, generation);
+                Some((self.offset(RING + ring_index(self, epoch)), word))
+            }
+            // A local count of 0 records the epoch in which the row was created. An inherited row
+            // has that word already. spec: adm-15
+            Plan::Gcra(g) => ancestor.is_none().then(|| {
+                let epoch = g.split(now_ns).0;
+                (RING + (epoch & 1) as usize, tagged(generation, epoch, 0))
+            }),
+        }
+    }
+
+    /// The head with which a row goes live: `fresh`, with the ancestor's usage or with none.
+    pub(crate) fn first_head<M: Mem>(
+        &self,
+        ancestor: Option<&Ancestor<M>>,
+        fresh: u64,
+        now_ns: u64,
+    ) -> u64 {
+        match (&self.plan, ancestor) {
+            (Plan::Window(w), None) => self.format.with(fresh, w.split(now_ns).0, 0),
+            (Plan::Window(_), Some(old)) => old.window_head(self, fresh),
+            (Plan::Gcra(g), None) => with_tat(fresh, g.ticks(now_ns)),
+            (Plan::Gcra(g), Some(old)) => with_tat(fresh, old.tat_for(g, now_ns)),
+        }
+    }
+}
+
+impl Ask {
+    /// The limit that it is held to.
+    #[inline(always)]
+    pub(crate) fn limit_in(self, sub: &Sub) -> u32 {
+        match (&sub.plan, self.limit) {
+            (Plan::Window(_), Some(limit)) => limit,
+            (Plan::Gcra(plan), Some(burst)) if plan.lineage().is_some() => burst.min(plan.burst()),
+            (plan, _) => plan.limit(),
+        }
+    }
+}
+
+impl<M: Mem> Table<M> {
+    /// Applies `ask` to a live row. `None` when the row's life has ended: find it again.
+    #[inline(always)]
+    pub(crate) fn charge_row(
+        &self,
+        sub: &Sub,
+        fmt: HeadFormat,
+        spot: Spot,
+        ask: Ask,
+        now_ns: u64,
+    ) -> Option<Verdict> {
+        let Ask { hits, limit, act } = ask;
+        match (&sub.plan, limit) {
+            (Plan::Window(plan), _) if sub.shares => {
+                self.charge_shared(sub, plan, fmt, spot, ask, now_ns)
+            }
+            (Plan::Window(plan), None) => {
+                self.charge_window(sub, plan, fmt, spot, (hits, act), now_ns, Open)
+            }
+            (Plan::Window(plan), Some(limit)) => {
+                self.charge_limited(sub, plan.with_limit(limit), fmt, spot, (hits, act), now_ns)
+            }
+            (Plan::Gcra(plan), Some(burst)) if plan.lineage().is_some() => {
+                self.charge_bucket(sub, &plan.with_burst(burst), fmt, spot, hits, act, now_ns)
+            }
+            (Plan::Gcra(plan), _) => self.charge_bucket(sub, plan, fmt, spot, hits, act, now_ns),
+        }
+    }
+
+    /// What a live row is worth; own and remote hits count alike.
+    pub(crate) fn worth(&self, sub: &Sub, fmt: HeadFormat, spot: Spot, now_ns: u64) -> Worth {
+        match &sub.plan {
+            Plan::Window(plan) => self.window_worth(sub, plan, fmt, spot, now_ns),
+            Plan::Gcra(plan) => self.gcra_worth(sub, plan, fmt, spot, now_ns),
+        }
+    }
+
+    /// Whether nothing in a dead row is worth exporting any more.
+    pub(crate) fn is_forgotten(&self, sub: &Sub, spot: Spot, now_ns: u64) -> bool {
+        let fmt = sub.format;
+        let now = sub.plan.epoch_of(now_ns);
+        match &sub.plan {
+            Plan::Window(plan) => {
+                let age = epoch_ahead(&self.mem, now, fmt.epoch(spot.head));
+                age < 0 || age > i64::from(plan.closed) + 1
+            }
+            // The words say how old it is and what of the remote totals was charged.
+            Plan::Gcra(_) => !(RING..sub.remote_at + sub.remote).any(|i| {
+                let word = self.mem.load(sub.row(spot.slot) + i);
+                let age = epoch_ahead(&self.mem, now, tagged_epoch(word));
+                tagged_is_of(word, fmt.generation(spot.head)) && (-2..=2).contains(&age)
+            }),
+        }
+    }
+
+    /// Passes a live row's local counts to `out`. `Err` holds a newer head to start again from.
+    pub(crate) fn export_counts(
+        &self,
+        sub: &Sub,
+        spot: Spot,
+        now_ns: u64,
+        out: &mut Counts<'_>,
+    ) -> Result<(), u64> {
+        match &sub.plan {
+            Plan::Window(plan) => self.export_window(sub, plan, sub.format, spot, now_ns, out)?,
+            Plan::Gcra(plan) if sub.is_replayed() => {
+                for (first_ns, hits) in self.own_slots(sub, plan, spot, now_ns) {
+                    out.push(first_ns | DirtyRow::TIMED, hits);
+                }
+            }
+            Plan::Gcra(plan) => self.export_bucket(sub, spot, plan.split(now_ns).0, out),
+        }
+        Ok(())
+    }
+
+    /// Adjusts a live row to a clock that stepped back `by_ns` to `now_ns`. spec: pmp-14
+    pub(crate) fn rewind_row(&self, sub: &Sub, spot: Spot, by_ns: u64, now_ns: u64) -> Rewound {
+        let ahead = |now| epoch_ahead(&self.mem, sub.format.epoch(spot.head), now);
+        match &sub.plan {
+            Plan::Gcra(plan) if sub.is_replayed() => {
+                self.rewind_level(sub, plan, spot, by_ns, now_ns);
+                Rewound::Done
+            }
+            // A paced row must keep its local count, which is what limits its share.
+            Plan::Window(w) if !sub.shares && ahead(w.split(now_ns).0) > 0 => {
+                match self.release(sub, spot) {
+                    true => Rewound::Done,
+                    false => Rewound::Contended,
+                }
+            }
+            _ => Rewound::Unaffected,
+        }
+    }
+}
