@@ -88,6 +88,7 @@ impl<M: Mem> Table<M> {
             is_complete: AtomicBool::new(false),
         });
         self.inherit_shares(old);
+        self.set_legacy_peers(old.has_legacy_peers());
         self.set_renewal(old.renewal());
         self.set_rebuilds(old.rebuilds());
     }

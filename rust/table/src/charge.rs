@@ -331,25 +331,6 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// The word that said since when the row lives was overwritten by this epoch: the other one
-    /// must say that it lived before. spec: adm-15
-    #[cold]
-    fn keep_birth(&self, sub: &Sub, fmt: HeadFormat, spot: Spot, epoch: u64) {
-        let base = sub.row(spot.slot);
-        let generation = fmt.generation(spot.head);
-        let before = epoch.wrapping_sub(1);
-        let at = base + RING + (before & 1) as usize;
-        let old = self.mem.load(at);
-        let newer = epoch_ahead(&self.mem, tagged_epoch(old), before) >= 0;
-        if tagged_is_of(old, generation) && newer {
-            return;
-        }
-        if fmt.same_life(self.mem.load(base + HEAD), spot.head) {
-            // Lost: somebody else wrote a newer one, which says as much.
-            let _ = self.mem.cas(at, old, tagged(generation, before, 0));
-        }
-    }
-
     #[inline(always)]
     pub(crate) fn mark_reserved(&self, sub: &Sub, slot: usize) {
         let skip =

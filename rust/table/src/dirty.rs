@@ -211,26 +211,6 @@ impl<M: Mem> Table<M> {
             .for_each(|&(epoch, count)| out.push(epoch, count));
         Ok(())
     }
-
-    pub(crate) fn export_bucket(&self, sub: &Sub, spot: Spot, now: u64, out: &mut Counts<'_>) {
-        let generation = sub.format.generation(spot.head);
-        let base = sub.row(spot.slot);
-        let mut found = [(0u64, 0u32); 2];
-        for (i, place) in found.iter_mut().enumerate() {
-            // SeqCst: after the swap; pairs with the decider's CAS of this word.
-            let word = self.mem.load_seq(base + RING + i);
-            let ahead = epoch_ahead(&self.mem, tagged_epoch(word), now);
-            if tagged_is_of(word, generation) && (-1..=2).contains(&ahead) {
-                *place = (now.wrapping_add_signed(ahead), tagged_count(word));
-            }
-        }
-        found.sort_unstable_by_key(|&(epoch, _)| std::cmp::Reverse(epoch));
-        for (epoch, count) in found {
-            if count > 0 {
-                out.push(epoch, count);
-            }
-        }
-    }
 }
 
 fn blank(rule: RuleIdx, key: Key, slot: usize, generation: u64) -> DirtyRow {

@@ -13,8 +13,6 @@
 //! A row of `n` lines takes the same way of `n` neighbouring sets, which is contiguous memory.
 //! spec: adm-34
 
-mod v1;
-
 use crate::limits::{
     CAPPED_ROWS_PER_SET, LARGE_FROM_ROWS, RULES_MAX, SETS_MAX, SLOTS_PERCENT, WAYS,
 };
@@ -27,6 +25,8 @@ use gabion_rule::{CounterIdentity, Key, RuleIdx};
 pub(crate) const MAGIC: u64 = u64::from_le_bytes(*b"gabiontb");
 /// Raise it when the meaning of any word changes.
 pub(crate) const VERSION: u64 = 2;
+/// The layout of release 0.1, which can still be opened.
+pub(crate) const VERSION_1: u64 = 1;
 
 pub(crate) const HEADER_WORDS: usize = 64;
 pub(crate) const AT_MAGIC: usize = 0;
@@ -88,8 +88,8 @@ pub(crate) struct Pool {
     /// Its rows differ in length.
     pub(crate) mixed: bool,
     /// Distance in slots between neighbouring sets, and between neighbouring ways.
-    set_stride: usize,
-    way_stride: usize,
+    pub(crate) set_stride: usize,
+    pub(crate) way_stride: usize,
     pub(crate) slot_words: usize,
     /// First words.
     pub(crate) tags: usize,
@@ -102,7 +102,7 @@ pub(crate) struct Pool {
 
 impl Pool {
     /// Takes the addresses of a pool, stored way by way.
-    fn new(sets: usize, ways: usize, slot_words: usize, end: &mut usize) -> Pool {
+    pub(crate) fn new(sets: usize, ways: usize, slot_words: usize, end: &mut usize) -> Pool {
         let slots = sets.saturating_mul(ways);
         Pool {
             sets,
@@ -306,7 +306,7 @@ impl Layout {
         }
         let layout = match mem.load(AT_VERSION) {
             VERSION => Layout::plan(mem.len(), rules, geometry)?,
-            v1::VERSION => v1::plan(mem.len(), rules)?,
+            VERSION_1 => Layout::plan_v1(mem.len(), rules)?,
             found => {
                 return Err(TableError::OtherVersion {
                     found,
@@ -321,7 +321,7 @@ impl Layout {
     }
 
     /// Adds the dirty bitmap at `end`, and checks that everything fits into `words`.
-    fn finish(
+    pub(crate) fn finish(
         version: u64,
         mut subs: Vec<Sub>,
         pools: Vec<Pool>,
@@ -381,7 +381,7 @@ impl Layout {
     }
 }
 
-fn subs_of(rules: &[SubSpec]) -> Result<Vec<Sub>, TableError> {
+pub(crate) fn subs_of(rules: &[SubSpec]) -> Result<Vec<Sub>, TableError> {
     if rules.is_empty() {
         return Err(TableError::NoRules);
     }
@@ -397,11 +397,7 @@ fn subs_of(rules: &[SubSpec]) -> Result<Vec<Sub>, TableError> {
         let Some(lineage) = spec.plan.lineage() else {
             continue;
         };
-        let twin = RuleIdx::try_from(subs.len()).ok();
-        subs.extend(twin.map(|twin| Sub {
-            twin: Some(rule),
-            ..Sub::new(twin, &spec.clone().replayed(None))
-        }));
+        let twin = Sub::push_twin(&mut subs, rule, spec);
         let sub = &mut subs[usize::from(rule)];
         sub.identity = CounterIdentity(u128::from(lineage).to_le_bytes());
         (sub.plan, sub.twin) = (spec.plan.map_bucket(GcraPlan::in_slots), twin);
@@ -421,7 +417,7 @@ pub(crate) fn rows_for(keys: u32) -> u64 {
 }
 
 /// 64ths of a word that a set of slots costs, with its tags and dirty bits.
-fn set_cost_64ths(slot_words: usize) -> u64 {
+pub(crate) fn set_cost_64ths(slot_words: usize) -> u64 {
     ((WAYS * slot_words.next_multiple_of(LINE) + TAG_LINE + 2) * 64 + WAYS + 1) as u64
 }
 
@@ -478,7 +474,7 @@ fn digest(version: u64, subs: &[Sub], rules: &[SubSpec], words: usize) -> u64 {
         hash.eat(sub.pool.ways as u64);
         hash.eat((sub.lines * sub.pool.slot_words) as u64);
         hash.eat(u64::from(sub.format != NARROW));
-        if version != v1::VERSION {
+        if version != VERSION_1 {
             hash.eat(sub.first_set as u64);
         }
         hash.eat(sub.plan.epoch_ns());

@@ -1,15 +1,31 @@
-//! Sharing token buckets with members of release 0.1 during a rolling upgrade.
+//! Compatibility with release 0.1: its table layout, and its way of counting token buckets.
 //!
-//! Those members hash a bucket's keys differently and replicate totals per epoch. Each replayed
-//! bucket therefore has a hidden twin that counts their way, under their keys. spec: bkt-9
+//! Members of that release hash a bucket's keys differently and replicate totals per epoch. To
+//! share a bucket with them during a rolling upgrade, each replayed bucket has a hidden *twin* rule
+//! that counts their way, under their keys. spec: bkt-9
+
+mod layout;
+mod totals;
 
 use crate::charge::{Act, Ask};
 use crate::layout::{Sub, AT_LEGACY};
 use crate::mem::Mem;
 use crate::probe::Place;
+use crate::types::SubSpec;
 use crate::word::{tat_ahead, NARROW, TAT_MASK};
 use crate::Table;
 use gabion_rule::{Key, RuleIdx};
+
+impl Sub {
+    /// Appends the twin of the replayed bucket `rule`; `None` when no rule index is left.
+    pub(crate) fn push_twin(subs: &mut Vec<Sub>, rule: RuleIdx, spec: &SubSpec) -> Option<RuleIdx> {
+        let index = RuleIdx::try_from(subs.len()).ok()?;
+        let mut twin = Sub::new(index, &spec.clone().replayed(None));
+        twin.twin = Some(rule);
+        subs.push(twin);
+        Some(index)
+    }
+}
 
 impl<M: Mem> Table<M> {
     /// Says whether members of release 0.1 are in the cluster. For the driver.
@@ -64,7 +80,7 @@ impl<M: Mem> Table<M> {
     }
 
     #[inline]
-    fn has_legacy_peers(&self) -> bool {
+    pub(crate) fn has_legacy_peers(&self) -> bool {
         self.mem.load(AT_LEGACY) != 0
     }
 }

@@ -1,21 +1,18 @@
 //! Showing what other members counted.
 
 use crate::evict::Door;
-use crate::layout::{Sub, HEAD, RING};
+use crate::layout::{Sub, HEAD};
 use crate::mem::{Fault, Mem};
 use crate::probe::Place;
 use crate::row::{remote_index, Spot};
 use crate::types::Publish;
-use crate::word::{
-    epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of, tat_ahead, with_tat, TAT_MASK,
-};
+use crate::word::{epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of};
 use crate::Table;
-use gabion_admit::GcraPlan;
 use gabion_rule::{Key, RuleIdx};
 
 /// When the hits behind an increase of a token bucket's total were admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Age {
+pub(crate) enum Age {
     /// Just now, if the row has followed the total.
     Recent,
     /// At any time of their epoch.
@@ -36,20 +33,7 @@ impl<M: Mem> Table<M> {
         self.find_and_raise(rule, key, (epoch, total), now_ns, Age::Recent)
     }
 
-    /// As [`Table::publish_remote`], for a total that rose by catching up. A token bucket is
-    /// charged only what would be left of hits at the start of `epoch`. spec: bkt-9
-    pub fn publish_undated(
-        &self,
-        rule: RuleIdx,
-        key: Key,
-        epoch: u64,
-        total: u64,
-        now_ns: u64,
-    ) -> Publish {
-        self.find_and_raise(rule, key, (epoch, total), now_ns, Age::Unknown)
-    }
-
-    fn find_and_raise(
+    pub(crate) fn find_and_raise(
         &self,
         rule: RuleIdx,
         key: Key,
@@ -180,42 +164,6 @@ impl<M: Mem> Table<M> {
             Publish::Published
         } else {
             Publish::Absent
-        }
-    }
-
-    /// Whether the row has lived since before `epoch` began, so that a first total of that epoch is
-    /// all increase: an own count, if only of 0, names an earlier epoch. spec: adm-15
-    fn lived_before(&self, sub: &Sub, generation: u64, base: usize, epoch: u64) -> bool {
-        sub.gcra().is_some()
-            && (RING..RING + sub.ring).any(|i| {
-                let word = self.mem.load(base + i);
-                tagged_is_of(word, generation)
-                    && epoch_ahead(&self.mem, tagged_epoch(word), epoch) < 0
-            })
-    }
-
-    /// Charges a token bucket with a remote increase. Whoever raised the word charges it, once; if
-    /// killed in between, the increase is not charged here (fail open). spec: adm-14
-    fn fold(&self, sub: &Sub, plan: &GcraPlan, spot: Spot, ticks: u64, now_ns: u64) -> Publish {
-        let at = sub.row(spot.slot) + HEAD;
-        let now = plan.ticks(now_ns);
-        loop {
-            let head = self.mem.load(at);
-            if !sub.format.same_life(head, spot.head) {
-                return Publish::Absent;
-            }
-            let debt = plan.debt(tat_ahead(head & TAT_MASK, now));
-            let after = plan.fold_ticks(debt, ticks);
-            if after == debt {
-                return Publish::Published;
-            }
-            if self
-                .mem
-                .cas(at, head, with_tat(head, now.wrapping_add(after)))
-                .is_ok()
-            {
-                return Publish::Published;
-            }
         }
     }
 }

@@ -5,7 +5,7 @@
 //! time began. The arithmetic is `gabion_admit`'s. Rules without shares never come here.
 
 use crate::charge::{Act, Ask};
-use crate::layout::{Sub, AT_BORN, AT_CROWD, AT_LEGACY, HEAD};
+use crate::layout::{Sub, AT_BORN, AT_CROWD, HEAD};
 use crate::limits::CLOCK_SLACK_NS;
 use crate::mem::Mem;
 use crate::row::{window_reading, Spot, View};
@@ -239,7 +239,6 @@ impl<M: Mem> Table<M> {
     pub(crate) fn inherit_shares(&self, old: &Table<M>) {
         self.mem.swap(AT_BORN, old.mem.load(AT_BORN));
         self.mem.swap(AT_CROWD, old.mem.load(AT_CROWD));
-        self.mem.swap(AT_LEGACY, old.mem.load(AT_LEGACY));
     }
 }
 

@@ -1,0 +1,58 @@
+//! Layout 1, in which each rule has a pool of its own, stored set by set, with a row in each slot.
+//!
+//! Tables are no longer formatted this way, but an existing one is used in place. spec: adm-37
+
+use crate::layout::{set_cost_64ths, subs_of, Layout, Pool, Sub, HEADER_WORDS, LINE, VERSION_1};
+use crate::limits::{SETS_MAX, WAYS};
+use crate::types::{SubSpec, TableError};
+use crate::word::{index, WIDE, WIDE_V1};
+
+impl Layout {
+    pub(crate) fn plan_v1(words: usize, rules: &[SubSpec]) -> Result<Layout, TableError> {
+        let mut subs = subs_of(rules)?;
+        divide(words, &mut subs);
+        let (mut end, mut first_bit) = (HEADER_WORDS, 0);
+        for sub in &mut subs {
+            sub.pool = Pool {
+                owner: Some(sub.rule),
+                set_stride: WAYS,
+                way_stride: 1,
+                first_bit,
+                ..Pool::new(
+                    index(sub.sets),
+                    WAYS,
+                    sub.words.next_multiple_of(LINE),
+                    &mut end,
+                )
+            };
+            first_bit += sub.pool.slots();
+            (sub.lines, sub.cap, sub.fast) = (1, None, None);
+            (sub.key_marks, sub.key_gen_mask) = ([0; 2], u64::MAX);
+            if sub.format == WIDE {
+                sub.format = WIDE_V1;
+            }
+        }
+        let pools = subs.iter().map(|sub| sub.pool).collect();
+        Layout::finish(VERSION_1, subs, pools, rules, end, words)
+    }
+}
+
+/// Gives declared cardinalities their sets, and the other rules equal bytes, longest rows first.
+fn divide(words: usize, subs: &mut [Sub]) {
+    let mut left = words.saturating_sub(HEADER_WORDS + 24 * subs.len() + 32) as u64 * 64;
+    let mut order: Vec<&mut Sub> = subs.iter_mut().collect();
+    order.sort_by_key(|sub| {
+        (
+            sub.cap.is_none(),
+            std::cmp::Reverse(set_cost_64ths(sub.words)),
+        )
+    });
+    for (waiting, sub) in (1..=order.len() as u64).rev().zip(order) {
+        let cost = set_cost_64ths(sub.words);
+        let sets = sub
+            .cap
+            .map_or(left / waiting / cost, |rows| rows / WAYS as u64);
+        sub.sets = sets.clamp(1, SETS_MAX);
+        left = left.saturating_sub(sub.sets * cost);
+    }
+}

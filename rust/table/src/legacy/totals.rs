@@ -1,0 +1,117 @@
+//! Token buckets that replicate totals per epoch, as release 0.1 does.
+//!
+//! A row keeps its local count for the last two epochs, and an increase of a remote total is
+//! *folded* into its debt. Twins count this way, as do buckets without a lineage.
+//! spec: adm-14, adm-15
+
+use crate::dirty::Counts;
+use crate::layout::{Sub, HEAD, RING};
+use crate::mem::Mem;
+use crate::remote::Age;
+use crate::row::Spot;
+use crate::types::Publish;
+use crate::word::{
+    epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of, tat_ahead, with_tat, HeadFormat,
+    TAT_MASK,
+};
+use crate::Table;
+use gabion_admit::GcraPlan;
+use gabion_rule::{Key, RuleIdx};
+
+impl<M: Mem> Table<M> {
+    /// As [`Table::publish_remote`], for a total that rose by catching up. A token bucket is
+    /// charged only what would be left of hits at the start of `epoch`. spec: bkt-9
+    pub fn publish_undated(
+        &self,
+        rule: RuleIdx,
+        key: Key,
+        epoch: u64,
+        total: u64,
+        now_ns: u64,
+    ) -> Publish {
+        self.find_and_raise(rule, key, (epoch, total), now_ns, Age::Unknown)
+    }
+
+    /// The word that said since when the row lives was overwritten by this epoch: the other one
+    /// must say that it lived before. spec: adm-15
+    #[cold]
+    pub(crate) fn keep_birth(&self, sub: &Sub, fmt: HeadFormat, spot: Spot, epoch: u64) {
+        let base = sub.row(spot.slot);
+        let generation = fmt.generation(spot.head);
+        let before = epoch.wrapping_sub(1);
+        let at = base + RING + (before & 1) as usize;
+        let old = self.mem.load(at);
+        let newer = epoch_ahead(&self.mem, tagged_epoch(old), before) >= 0;
+        if tagged_is_of(old, generation) && newer {
+            return;
+        }
+        if fmt.same_life(self.mem.load(base + HEAD), spot.head) {
+            // Lost: somebody else wrote a newer one, which says as much.
+            let _ = self.mem.cas(at, old, tagged(generation, before, 0));
+        }
+    }
+
+    /// Passes the local counts of the epochs around `now` to `out`, newest first.
+    pub(crate) fn export_bucket(&self, sub: &Sub, spot: Spot, now: u64, out: &mut Counts<'_>) {
+        let generation = sub.format.generation(spot.head);
+        let base = sub.row(spot.slot);
+        let mut found = [(0u64, 0u32); 2];
+        for (i, place) in found.iter_mut().enumerate() {
+            // SeqCst: after the swap; pairs with the decider's CAS of this word.
+            let word = self.mem.load_seq(base + RING + i);
+            let ahead = epoch_ahead(&self.mem, tagged_epoch(word), now);
+            if tagged_is_of(word, generation) && (-1..=2).contains(&ahead) {
+                *place = (now.wrapping_add_signed(ahead), tagged_count(word));
+            }
+        }
+        found.sort_unstable_by_key(|&(epoch, _)| std::cmp::Reverse(epoch));
+        for (epoch, count) in found {
+            if count > 0 {
+                out.push(epoch, count);
+            }
+        }
+    }
+
+    /// Whether the row has lived since before `epoch` began, so that a first total of that epoch is
+    /// all increase: an own count, if only of 0, names an earlier epoch. spec: adm-15
+    pub(crate) fn lived_before(&self, sub: &Sub, generation: u64, base: usize, epoch: u64) -> bool {
+        sub.gcra().is_some()
+            && (RING..RING + sub.ring).any(|i| {
+                let word = self.mem.load(base + i);
+                tagged_is_of(word, generation)
+                    && epoch_ahead(&self.mem, tagged_epoch(word), epoch) < 0
+            })
+    }
+
+    /// Charges a token bucket with a remote increase. Whoever raised the word charges it, once; if
+    /// killed in between, the increase is not charged here (fail open). spec: adm-14
+    pub(crate) fn fold(
+        &self,
+        sub: &Sub,
+        plan: &GcraPlan,
+        spot: Spot,
+        ticks: u64,
+        now_ns: u64,
+    ) -> Publish {
+        let at = sub.row(spot.slot) + HEAD;
+        let now = plan.ticks(now_ns);
+        loop {
+            let head = self.mem.load(at);
+            if !sub.format.same_life(head, spot.head) {
+                return Publish::Absent;
+            }
+            let debt = plan.debt(tat_ahead(head & TAT_MASK, now));
+            let after = plan.fold_ticks(debt, ticks);
+            if after == debt {
+                return Publish::Published;
+            }
+            if self
+                .mem
+                .cas(at, head, with_tat(head, now.wrapping_add(after)))
+                .is_ok()
+            {
+                return Publish::Published;
+            }
+        }
+    }
+}
