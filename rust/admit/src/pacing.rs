@@ -5,7 +5,6 @@
 //! left than parts, members take turns. `strict` gives each member a fixed part, by a fixed place,
 //! so that what members know of each other does not matter. spec: pace-1
 
-use crate::WindowPlan;
 use gabion_rule::Pace;
 
 /// How the members share a window's limit.
@@ -149,22 +148,10 @@ impl Crowd {
     }
 }
 
-impl WindowPlan {
-    /// Nanoseconds from `now_ns` until the oldest epoch that counts began after `born_ns`; `None`
-    /// when it did. Counters that are younger do not know what was admitted before. spec: pace-7
-    #[inline]
-    pub fn unknown_ns(&self, born_ns: u64, now_ns: u64) -> Option<u64> {
-        let (epoch, into_ns) = self.split(now_ns);
-        let first =
-            born_ns.checked_sub(1).map_or(0, |ns| self.split(ns).0 + 1) + u64::from(self.closed);
-        let missing = first.checked_sub(epoch).filter(|epochs| *epochs > 0)?;
-        Some(missing.saturating_mul(self.bucket_ns) - into_ns)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::WindowPlan;
     use gabion_rule::Sliding;
 
     fn crowd(members: usize, place: usize) -> Crowd {

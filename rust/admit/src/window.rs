@@ -87,6 +87,17 @@ impl WindowPlan {
         self.divisor.divide(now_ns)
     }
 
+    /// Nanoseconds from `now_ns` until the oldest epoch that counts began after `born_ns`; `None`
+    /// when it did. Counters that are younger do not know what was admitted before. spec: pace-7
+    #[inline]
+    pub fn unknown_ns(&self, born_ns: u64, now_ns: u64) -> Option<u64> {
+        let (epoch, into_ns) = self.split(now_ns);
+        let first =
+            born_ns.checked_sub(1).map_or(0, |ns| self.split(ns).0 + 1) + u64::from(self.closed);
+        let missing = first.checked_sub(epoch).filter(|epochs| *epochs > 0)?;
+        Some(missing.saturating_mul(self.bucket_ns) - into_ns)
+    }
+
     /// Hits of the oldest counted bucket that still count `into_ns` after the current epoch began:
     /// all of them, but for `weighted` the share of that bucket still inside the window, rounded
     /// down. spec: adm-5

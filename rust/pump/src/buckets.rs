@@ -9,7 +9,7 @@ use gabion_rule::{Key, RuleIdx};
 use gabion_table::{DirtyRow, SubSpec};
 
 use crate::bases::Bases;
-use crate::counters::Counters;
+use crate::counters::{Counters, LOCAL};
 use crate::limits::Tunables;
 use crate::replay::{order, rate_code, Entry, Replay, Replayed};
 
@@ -59,7 +59,7 @@ pub(crate) struct Buckets {
 impl Buckets {
     pub(crate) fn new(specs: &[SubSpec], tunables: &Tunables) -> Self {
         let bucket = |(rule, spec): (RuleIdx, &SubSpec)| match spec.plan.as_bucket() {
-            Some(&plan) if plan.lineage().is_some() && spec.identity != crate::LOCAL => {
+            Some(&plan) if plan.lineage().is_some() && spec.identity != LOCAL => {
                 let (width_ns, rate) = (plan.in_slots().epoch_ns(), rate_code(&plan));
                 let series = Slot {
                     start_ns: 0,

@@ -7,8 +7,12 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use gabion_admit::Crowd;
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{CounterIdentity, Key, RuleIdx};
 use gabion_table::{DirtyRow, Forget, Level, Mem, Publish, Renewal, Table};
+
+/// In the rules given to [`crate::Pump::new`], the identity of one whose counts stay in the table.
+/// spec: pmp-15
+pub const LOCAL: CounterIdentity = CounterIdentity(*b"not replicated  ");
 
 /// Counters that a pump can serve. The methods mean what they mean of a [`Table`].
 pub trait Counters {
@@ -409,7 +413,7 @@ impl<M: Mem> Counters for Joined<M> {
 mod tests {
     use super::*;
     use gabion_admit::Plan;
-    use gabion_rule::{Algorithm, CounterIdentity, Mode, Sliding};
+    use gabion_rule::{Algorithm, Mode, Sliding};
     use gabion_table::{Charge, RawMem, SubSpec};
     use std::collections::BTreeMap;
 

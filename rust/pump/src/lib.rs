@@ -19,6 +19,6 @@ mod replay;
 mod rewind;
 mod shares;
 
-pub use counters::{Counters, Joined};
+pub use counters::{Counters, Joined, LOCAL};
 pub use limits::Tunables;
-pub use pump::{Pump, PumpStats, Turn, LOCAL};
+pub use pump::{Pump, PumpStats, Turn};

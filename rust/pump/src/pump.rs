@@ -9,20 +9,16 @@ use std::collections::{BTreeSet, VecDeque};
 use gabion_admit::Plan;
 use gabion_node::limits::FUTURE_EPOCHS_MAX;
 use gabion_node::{Effect, Input, Node, Now};
-use gabion_rule::{CounterIdentity, Key, RuleIdx};
+use gabion_rule::{Key, RuleIdx};
 use gabion_table::{DirtyRow, SubSpec};
 
 use crate::bases::{Bases, Early, Seen, Sight};
 use crate::buckets::{Buckets, Member};
-use crate::counters::Counters;
+use crate::counters::{Counters, LOCAL};
 use crate::limits::{self, Tunables};
 use crate::pace::Scrub;
 use crate::rewind::Rewind;
 use crate::shares::Shares;
-
-/// In the rules given to [`Pump::new`], the identity of one whose counts stay in the table.
-/// spec: pmp-15
-pub const LOCAL: CounterIdentity = CounterIdentity(*b"not replicated  ");
 
 /// What one turn did, and when the next one is due.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

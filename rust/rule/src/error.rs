@@ -9,8 +9,6 @@ use std::sync::Arc;
 
 use thiserror::Error;
 
-use crate::rule::Rule;
-
 /// Where in a configuration something was written. Lines and columns count from 1; a column counts
 /// characters; 0 means that the source does not know it (nginx knows lines only).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -307,18 +305,6 @@ impl Notice {
         use NoticeKind::{NeedsStatus, PlainText};
         matches!(self.kind, PlainText { .. } | NeedsStatus)
     }
-
-    /// `later` never matches, since `earlier` does before it.
-    pub(crate) fn never_matches(later: &Rule, earlier: &Rule) -> Notice {
-        Notice {
-            rule: later.name.clone(),
-            place: later.place.clone(),
-            kind: NoticeKind::NeverMatches {
-                by: earlier.name.clone(),
-                by_place: earlier.place.clone(),
-            },
-        }
-    }
 }
 
 /// What a [`Notice`] says.
@@ -383,71 +369,4 @@ pub enum NoticeKind {
     },
     /// The rule requires `status`, which a request that can still be denied does not have.
     NeedsStatus,
-}
-
-impl fmt::Display for Notice {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(place) = &self.place {
-            write!(f, "{place}: ")?;
-        }
-        write!(f, "rule {}: {}", self.rule, self.kind)
-    }
-}
-
-impl fmt::Display for NoticeKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        use crate::duration::DurationText as D;
-        match self {
-            NoticeKind::BucketCoarsened {
-                from_ns,
-                to_ns,
-                window_ns,
-            } => write!(
-                f,
-                "bucket={} would need {} buckets for window={}; bucket={} is used",
-                D(*from_ns),
-                window_ns.div_ceil((*from_ns).max(1)),
-                D(*window_ns),
-                D(*to_ns)
-            ),
-            NoticeKind::WindowRoundedUp {
-                window_ns,
-                counted_ns,
-            } => write!(
-                f,
-                "the bucket does not divide window={}; the limit holds over {}",
-                D(*window_ns),
-                D(*counted_ns)
-            ),
-            NoticeKind::EmptyValue { key } => write!(
-                f,
-                "descriptor {key} matches only an empty value; leave value out to match any"
-            ),
-            NoticeKind::LiteralStar { key, value } => write!(
-                f,
-                "descriptor {key}: a star inside {value} is an ordinary character; only a last one \
-                 is a wildcard"
-            ),
-            NoticeKind::NeverMatches { by, by_place } => write!(
-                f,
-                "it never matches: rule {by}{} comes first for all that it could match",
-                At(by_place)
-            ),
-            NoticeKind::Reference { what } => f.write_str(what),
-            NoticeKind::RateUnused { mode } => write!(f, "mode={mode} uses no rate"),
-            NoticeKind::PlainText {
-                key,
-                value,
-                what,
-                advice,
-            } => write!(
-                f,
-                "{key}: {value:?} looks like {what} and may never match; {advice}"
-            ),
-            NoticeKind::NeedsStatus => f.write_str(
-                "it never denies, because a request has no status until its response is known; \
-                 select statuses with charge: {after: response, status: [...]}",
-            ),
-        }
-    }
 }

@@ -5,7 +5,6 @@
 //! [`crate::RuleTable::extensions`] finds them by index.
 
 use crate::error::RuleError;
-use crate::options::{Input, OPTIONS};
 use crate::overdraft::Overdraft;
 use crate::pace::Pace;
 use crate::rule::Rule;
@@ -73,21 +72,5 @@ impl Extensions {
         if !self.sets_error_budget(rule) {
             rule.error_budget_ppm = ppm;
         }
-    }
-
-    /// [`Rule::describe`], followed by these options.
-    pub fn describe(&self, rule: &Rule) -> String {
-        let mut line = rule.describe();
-        for option in OPTIONS
-            .iter()
-            .filter(|o| matches!(o.input, Input::Extension(_)))
-        {
-            match option.unless_default(rule, self).as_deref() {
-                None | Some("reference" | "tree") => {}
-                Some("true") => line += &format!(" {}", option.key),
-                Some(value) => line += &format!(" {}={value}", option.key),
-            }
-        }
-        line
     }
 }

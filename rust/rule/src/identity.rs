@@ -84,8 +84,19 @@ impl Encoder {
     }
 }
 
-pub(crate) fn identity_of(rule: &Rule) -> CounterIdentity {
-    CounterIdentity(encode_identity(rule, true).0.finish128().as_bytes())
+impl Rule {
+    /// Identity of the rule's counters. Equal for equal domain, limiter, descriptor shape, window,
+    /// bucket and algorithm, whatever their order, whoever computes it.
+    // spec: rule-11
+    pub fn identity(&self) -> CounterIdentity {
+        CounterIdentity(encode_identity(self, true).0.finish128().as_bytes())
+    }
+
+    /// Digest of everything that decides: the identity, the numbers and the mode.
+    // spec: rule-13
+    pub fn digest(&self) -> LimitDigest {
+        digest_of(self)
+    }
 }
 
 /// The identities of `rules` with rate and burst left out of those of token buckets.
@@ -164,7 +175,7 @@ fn encode_order(rule: &Rule, out: &mut Encoder) {
     }
 }
 
-pub(crate) fn digest_of(rule: &Rule) -> LimitDigest {
+fn digest_of(rule: &Rule) -> LimitDigest {
     let mut out = Encoder::new(DIGEST_KEY);
     out.0.write(&rule.identity().0);
     for number in rule.algorithm.digest_fields() {

@@ -28,6 +28,7 @@ mod log_line;
 mod lookalikes;
 mod marks;
 mod matches;
+mod notice;
 mod operator;
 pub mod options;
 mod overdraft;

@@ -129,6 +129,24 @@ impl RuleOption {
     }
 }
 
+impl Extensions {
+    /// [`Rule::describe`], followed by these options.
+    pub fn describe(&self, rule: &Rule) -> String {
+        let mut line = rule.describe();
+        for option in OPTIONS
+            .iter()
+            .filter(|o| matches!(o.input, Input::Extension(_)))
+        {
+            match option.unless_default(rule, self).as_deref() {
+                None | Some("reference" | "tree") => {}
+                Some("true") => line += &format!(" {}", option.key),
+                Some(value) => line += &format!(" {}={value}", option.key),
+            }
+        }
+        line
+    }
+}
+
 /// The options that a directive writes as `key=value`.
 pub fn directive_options() -> impl Iterator<Item = &'static RuleOption> + Clone {
     OPTIONS.iter().filter(|option| option.in_directives)

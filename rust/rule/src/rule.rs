@@ -10,15 +10,12 @@ use std::fmt;
 pub use crate::algorithm::{Algorithm, Sliding};
 use crate::condition::{Alternative, Shown};
 use crate::denial::Denial;
-use crate::duration::DurationText;
 use crate::error::Place;
-use crate::identity::{CounterIdentity, LimitDigest};
 use crate::limits::DEFAULT_ERROR_BUDGET_PPM;
 use crate::log_line::LogLine;
 use crate::operator::{flag_name, limiter_name, Switch};
 use crate::pace::Pace;
 use crate::rate::Rate;
-use crate::spec::{DescriptorSpec, RuleSpec, TiersSpec};
 use crate::tier::{ChargeAfter, Tiers};
 
 /// What a rule does with its verdict.
@@ -254,19 +251,6 @@ pub struct Rule {
 }
 
 impl Rule {
-    /// Identity of the rule's counters. Equal for equal domain, limiter, descriptor shape, window,
-    /// bucket and algorithm, whatever their order, whoever computes it.
-    // spec: rule-11
-    pub fn identity(&self) -> CounterIdentity {
-        crate::identity::identity_of(self)
-    }
-
-    /// Digest of everything that decides: the identity, the numbers and the mode.
-    // spec: rule-13
-    pub fn digest(&self) -> LimitDigest {
-        crate::identity::digest_of(self)
-    }
-
     /// The word of a configuration for what the rule does with its verdict.
     pub fn mode_word(&self) -> &'static str {
         if self.quota {
@@ -284,48 +268,6 @@ impl Rule {
             .as_ref()
             .map(|switch| flag_name(&switch.flag.name));
         (limiter_name(&self.domain, &self.limiter), flag)
-    }
-
-    /// The words of a configuration that build this rule again, in canonical form.
-    pub fn to_spec(&self) -> RuleSpec {
-        let duration = |ns| DurationText(ns).to_string();
-        RuleSpec {
-            name: self.name.clone(),
-            domain: Some(self.domain.clone()),
-            limiter: Some(self.limiter.clone()),
-            descriptors: self
-                .descriptors
-                .iter()
-                .map(|d| DescriptorSpec {
-                    key: d.key.clone(),
-                    value: (d.value != ValuePattern::Any).then(|| d.value.text()),
-                    shared: d.shared,
-                    fallback: d.fallback.clone(),
-                })
-                .collect(),
-            matching: Some(self.matching.word().to_owned()),
-            replaces: self.replaces.clone(),
-            rate: Some(self.rate.to_string()),
-            window: self.algorithm.window_ns().map(duration),
-            bucket: self.algorithm.bucket_ns().map(duration),
-            sliding: self.algorithm.sliding().map(|s| s.word().to_owned()),
-            burst: self.algorithm.burst().map(|burst| burst.to_string()),
-            cardinality: self.cardinality.map(|c| c.to_string()),
-            mode: Some(self.mode_word().to_owned()),
-            metric_values: self.metric_values.clone(),
-            pace: Some(self.pace.word().to_owned()),
-            members: self.pace.members().map(|members| members.to_string()),
-            error_budget: Some(format!("{}ppm", self.error_budget_ppm)),
-            switch: self.switch.clone(),
-            only_if: self.only_if.clone(),
-            except_if: self.except_if.clone(),
-            tiers: self.tiers.as_ref().map(TiersSpec::of),
-            last: self.last,
-            charge: self.charge.clone(),
-            denial: self.denial.clone(),
-            log: self.log.clone(),
-            place: self.place.clone(),
-        }
     }
 
     /// The smallest limit that a request may be held to.

@@ -21,6 +21,7 @@ use crate::scalar::Decimal;
 use crate::tier::ChargeAfter;
 
 mod calendar;
+mod canonical;
 mod descriptors;
 mod vocabulary;
 

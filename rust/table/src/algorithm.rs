@@ -6,7 +6,7 @@
 use std::ops::RangeInclusive;
 
 use crate::carry::Ancestor;
-use crate::charge::Ask;
+use crate::charge::{Ask, Open};
 use crate::dirty::Counts;
 use crate::layout::{rows_for, Pool, Sub, LINE, NARROW_LIMIT, RING};
 use crate::limits::{
@@ -14,12 +14,11 @@ use crate::limits::{
     REMOTE_GRACE_EPOCHS,
 };
 use crate::mem::Mem;
-use crate::row::{ring_index, Spot};
-use crate::share::Open;
+use crate::row::ring_index;
 use crate::types::{DirtyRow, SubSpec};
 use crate::word::{
-    epoch_ahead, tagged, tagged_epoch, tagged_is_of, with_tat, HeadFormat, COMMON_GEN_MASK, NARROW,
-    WIDE,
+    epoch_ahead, tagged, tagged_epoch, tagged_is_of, with_tat, HeadFormat, Spot, COMMON_GEN_MASK,
+    NARROW, WIDE,
 };
 use crate::worth::Worth;
 use crate::Table;

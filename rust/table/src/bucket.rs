@@ -11,10 +11,9 @@ use crate::evict::Door;
 use crate::layout::{Sub, HEAD, RING};
 use crate::mem::Mem;
 use crate::probe::Place;
-use crate::row::Spot;
 use crate::word::{
-    epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of, tat_ahead, with_tat, NARROW,
-    TAT_MASK,
+    epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of, tat_ahead, with_tat, Spot,
+    NARROW, TAT_MASK,
 };
 use crate::Table;
 use gabion_admit::GcraPlan;

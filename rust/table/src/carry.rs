@@ -20,11 +20,10 @@ use crate::limits::CARRY_ROWS_PER_PAUSE;
 use crate::mem::Mem;
 use crate::pool::Row;
 use crate::probe::Place;
-use crate::row::Spot;
 use crate::stats::Stat;
 use crate::types::{FailOpen, SubSpec};
 use crate::word::{
-    epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of, tat_ahead, TAT_MASK,
+    epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of, tat_ahead, Spot, TAT_MASK,
 };
 use crate::Table;
 use gabion_admit::GcraPlan;

@@ -2,12 +2,11 @@
 
 use crate::layout::{Sub, HEAD, RING};
 use crate::mem::{Fault, Mem};
-use crate::row::{ring_index, window_reading, Spot, View};
-use crate::share::{Gate, Open};
+use crate::row::{ring_index, window_reading, View};
 use crate::stats::Stat;
 use crate::word::{
     epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of, tat_ahead, with_tat, HeadFormat,
-    TAT_MASK,
+    Spot, TAT_MASK,
 };
 use crate::Table;
 use gabion_admit::{GcraPlan, Verdict, WindowPlan};
@@ -32,6 +31,23 @@ pub(crate) struct Ask {
     /// In place of the window's own.
     pub(crate) limit: Option<u32>,
     pub(crate) act: Act,
+}
+
+/// What stands between room in the window and admission.
+pub(crate) trait Gate<M: Mem> {
+    /// Why `hits` that fit must not pass here: the nanoseconds until they may. `None` lets pass.
+    fn held(&self, spot: Spot, view: &View, hits: u32, act: Act) -> Option<u64>;
+}
+
+/// No shares.
+#[derive(Clone, Copy)]
+pub(crate) struct Open;
+
+impl<M: Mem> Gate<M> for Open {
+    #[inline(always)]
+    fn held(&self, _: Spot, _: &View, _: u32, _: Act) -> Option<u64> {
+        None
+    }
 }
 
 impl<M: Mem> Table<M> {

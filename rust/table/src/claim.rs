@@ -12,11 +12,10 @@ use crate::layout::{Sub, HEAD, KEY_A, KEY_B, LINE, RING, TAG_LINE};
 use crate::limits::{CLAIM_ATTEMPTS_MAX, CLAIM_STALE_NS, STAMP_SHIFT};
 use crate::mem::{Fault, Mem};
 use crate::probe::Place;
-use crate::row::Spot;
 use crate::stats::Stat;
 use crate::types::FailOpen;
 use crate::word::{
-    sign_extend, tagged_is_of, with_tag_half, HeadFormat, State, TAT_BITS, TAT_MASK,
+    sign_extend, tagged_is_of, with_tag_half, HeadFormat, Spot, State, TAT_BITS, TAT_MASK,
 };
 use crate::Table;
 use gabion_rule::Key;

@@ -15,9 +15,8 @@ use crate::limits::{
 use crate::mem::{Fault, Mem};
 use crate::pool::{Occupant, Row};
 use crate::probe::Place;
-use crate::row::Spot;
 use crate::types::FailOpen;
-use crate::word::State;
+use crate::word::{Spot, State};
 use crate::worth::{Worth, RANK_EXHAUSTED};
 use crate::Table;
 use gabion_rule::Key;

@@ -7,11 +7,10 @@ use crate::decide::position;
 use crate::layout::{Sub, HEAD, LINE, NARROW_LIMIT, RING, TAG_LINE};
 use crate::mem::{Fault, Mem};
 use crate::probe::Mix;
-use crate::row::Spot;
 use crate::types::{Charge, Decision};
 use crate::word::{
-    tagged, tagged_count, tagged_epoch, tat_ahead, with_tat, HeadFormat, COMMON_GEN_MASK, NARROW,
-    TAT_MASK, WIDE,
+    tagged, tagged_count, tagged_epoch, tat_ahead, with_tat, HeadFormat, Spot, COMMON_GEN_MASK,
+    NARROW, TAT_MASK, WIDE,
 };
 use crate::Table;
 use gabion_admit::{Outcome, Verdict, WindowPlan};

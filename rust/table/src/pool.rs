@@ -2,9 +2,8 @@
 
 use crate::layout::{Pool, Sub, HEAD, KEY_A, KEY_B, TAG_LINE};
 use crate::mem::{Fault, Mem};
-use crate::row::Spot;
 use crate::stats::Stat;
-use crate::word::{index, tag_half, State, COMMON_GEN_MASK, TAT_MASK};
+use crate::word::{index, tag_half, Spot, State, COMMON_GEN_MASK, TAT_MASK};
 use crate::Table;
 use gabion_rule::Key;
 

@@ -2,8 +2,7 @@
 
 use crate::layout::{Sub, HEAD, KEY_A, KEY_B, TAG_LINE};
 use crate::mem::Mem;
-use crate::row::Spot;
-use crate::word::{tag_hits, HeadFormat, FP_MASK};
+use crate::word::{tag_hits, HeadFormat, Spot, FP_MASK};
 use crate::Table;
 use gabion_rule::Key;
 

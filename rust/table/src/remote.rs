@@ -4,9 +4,9 @@ use crate::evict::Door;
 use crate::layout::{Sub, HEAD};
 use crate::mem::{Fault, Mem};
 use crate::probe::Place;
-use crate::row::{remote_index, Spot};
+use crate::row::remote_index;
 use crate::types::Publish;
-use crate::word::{epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of};
+use crate::word::{epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of, Spot};
 use crate::Table;
 use gabion_rule::{Key, RuleIdx};
 

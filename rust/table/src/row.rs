@@ -6,19 +6,12 @@
 use crate::layout::{Sub, HEAD, RING};
 use crate::mem::{Fault, Mem};
 use crate::word::{
-    epoch_ahead, index, tagged, tagged_count, tagged_epoch, tagged_is_of, HeadFormat,
+    epoch_ahead, index, tagged, tagged_count, tagged_epoch, tagged_is_of, HeadFormat, Spot,
 };
 use crate::Table;
 use gabion_admit::limits::CLOSED_BUCKETS_MAX;
 use gabion_admit::{Reading, WindowPlan};
 use gabion_rule::Sliding;
-
-/// Where a row is, and its head when it was found.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Spot {
-    pub(crate) slot: usize,
-    pub(crate) head: u64,
-}
 
 /// What a window's row shows at one moment.
 #[derive(Clone, Copy, Debug)]

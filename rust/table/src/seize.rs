@@ -8,9 +8,8 @@ use crate::evict::{Cost, Loser, Victim};
 use crate::layout::{Sub, HEAD};
 use crate::limits::ROW_LINES_MAX;
 use crate::mem::{Fault, Mem};
-use crate::row::Spot;
 use crate::stats::Stat;
-use crate::word::{sign_extend, HeadFormat, State, COMMON_GEN_MASK};
+use crate::word::{sign_extend, HeadFormat, Spot, State, COMMON_GEN_MASK};
 use crate::Table;
 
 impl<M: Mem> Table<M> {

@@ -4,32 +4,15 @@
 //! everything, and who is there), and the word of a row that says what it had when this slice of
 //! time began. The arithmetic is `gabion_admit`'s. Rules without shares never come here.
 
-use crate::charge::{Act, Ask};
+use crate::charge::{Act, Ask, Gate};
 use crate::layout::{Sub, AT_BORN, AT_CROWD, HEAD};
 use crate::limits::CLOCK_SLACK_NS;
 use crate::mem::Mem;
-use crate::row::{window_reading, Spot, View};
+use crate::row::{window_reading, View};
 use crate::stats::Stat;
-use crate::word::{tagged, tagged_count, tagged_epoch, tagged_is_of, HeadFormat, EPOCH_MASK};
+use crate::word::{tagged, tagged_count, tagged_epoch, tagged_is_of, HeadFormat, Spot, EPOCH_MASK};
 use crate::Table;
 use gabion_admit::{Crowd, Pacing, Verdict, WindowPlan};
-
-/// What stands between room in the window and admission.
-pub(crate) trait Gate<M: Mem> {
-    /// Why `hits` that fit must not pass here: the nanoseconds until they may. `None` lets pass.
-    fn held(&self, spot: Spot, view: &View, hits: u32, act: Act) -> Option<u64>;
-}
-
-/// No shares.
-#[derive(Clone, Copy)]
-pub(crate) struct Open;
-
-impl<M: Mem> Gate<M> for Open {
-    #[inline(always)]
-    fn held(&self, _: Spot, _: &View, _: u32, _: Act) -> Option<u64> {
-        None
-    }
-}
 
 /// One decision on shares.
 struct Shares<'t, M: Mem> {

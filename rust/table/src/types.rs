@@ -81,7 +81,7 @@ pub struct Charge {
     /// See [`Charge::with_overdraft`].
     pub(crate) overdraft: Option<Overdraft>,
     /// Where the row was when it was read.
-    pub(crate) spot: Option<crate::row::Spot>,
+    pub(crate) spot: Option<crate::word::Spot>,
     /// Hits to reserve after equal keys were merged; `None` when merged into another charge.
     pub(crate) merged: Option<u32>,
 }

@@ -42,6 +42,13 @@ pub(crate) enum State {
     Tail = 3,
 }
 
+/// Where a row is, and its head when it was found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Spot {
+    pub(crate) slot: usize,
+    pub(crate) head: u64,
+}
+
 /// Where the fields of a head are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HeadFormat {

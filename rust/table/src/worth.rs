@@ -3,9 +3,8 @@
 use crate::layout::{Sub, REFS_A_WORD, RING};
 use crate::limits::OPEN_LIMIT;
 use crate::mem::Mem;
-use crate::row::Spot;
 use crate::word::{
-    epoch_ahead, tagged_count, tagged_epoch, tagged_is_of, tat_ahead, HeadFormat, TAT_MASK,
+    epoch_ahead, tagged_count, tagged_epoch, tagged_is_of, tat_ahead, HeadFormat, Spot, TAT_MASK,
 };
 use crate::Table;
 use gabion_admit::{GcraPlan, WindowPlan};

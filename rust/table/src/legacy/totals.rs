@@ -8,11 +8,10 @@ use crate::dirty::Counts;
 use crate::layout::{Sub, HEAD, RING};
 use crate::mem::Mem;
 use crate::remote::Age;
-use crate::row::Spot;
 use crate::types::Publish;
 use crate::word::{
     epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of, tat_ahead, with_tat, HeadFormat,
-    TAT_MASK,
+    Spot, TAT_MASK,
 };
 use crate::Table;
 use gabion_admit::GcraPlan;

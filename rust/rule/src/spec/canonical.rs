@@ -1,0 +1,49 @@
+//! Converts a validated rule back into its settings.
+
+use super::{DescriptorSpec, RuleSpec, TiersSpec};
+use crate::duration::DurationText;
+use crate::rule::{Rule, ValuePattern};
+
+impl Rule {
+    /// The words of a configuration that build this rule again, in canonical form.
+    pub fn to_spec(&self) -> RuleSpec {
+        let duration = |ns| DurationText(ns).to_string();
+        RuleSpec {
+            name: self.name.clone(),
+            domain: Some(self.domain.clone()),
+            limiter: Some(self.limiter.clone()),
+            descriptors: self
+                .descriptors
+                .iter()
+                .map(|d| DescriptorSpec {
+                    key: d.key.clone(),
+                    value: (d.value != ValuePattern::Any).then(|| d.value.text()),
+                    shared: d.shared,
+                    fallback: d.fallback.clone(),
+                })
+                .collect(),
+            matching: Some(self.matching.word().to_owned()),
+            replaces: self.replaces.clone(),
+            rate: Some(self.rate.to_string()),
+            window: self.algorithm.window_ns().map(duration),
+            bucket: self.algorithm.bucket_ns().map(duration),
+            sliding: self.algorithm.sliding().map(|s| s.word().to_owned()),
+            burst: self.algorithm.burst().map(|burst| burst.to_string()),
+            cardinality: self.cardinality.map(|c| c.to_string()),
+            mode: Some(self.mode_word().to_owned()),
+            metric_values: self.metric_values.clone(),
+            pace: Some(self.pace.word().to_owned()),
+            members: self.pace.members().map(|members| members.to_string()),
+            error_budget: Some(format!("{}ppm", self.error_budget_ppm)),
+            switch: self.switch.clone(),
+            only_if: self.only_if.clone(),
+            except_if: self.except_if.clone(),
+            tiers: self.tiers.as_ref().map(TiersSpec::of),
+            last: self.last,
+            charge: self.charge.clone(),
+            denial: self.denial.clone(),
+            log: self.log.clone(),
+            place: self.place.clone(),
+        }
+    }
+}
