@@ -275,9 +275,7 @@ impl Pump {
         rows.clear();
         let budget = self.tunables.dirty_rows_per_turn;
         table.drain_dirty(budget, now.cluster_ns, &mut |row| rows.push(row));
-        for row in &rows {
-            self.absorb(table, node, now, row);
-        }
+        self.absorb_all(&mut Member { table, node, now }, &rows);
         let count = rows.len();
         self.rows = rows;
         count
@@ -308,6 +306,16 @@ impl Pump {
             }
             self.claim(table, node, now, rule, key);
         });
+    }
+
+    /// Absorbs each row, and returns how many had counts that were new to the node.
+    fn absorb_all<T: Counters + ?Sized>(
+        &mut self,
+        m: &mut Member<'_, T>,
+        rows: &[DirtyRow],
+    ) -> usize {
+        let is_new = |row| usize::from(self.absorb(m.table, m.node, m.now, row));
+        rows.iter().map(is_new).sum()
     }
 
     /// Gives the node the own counts of one row. True when one was news. spec: pmp-1
@@ -416,10 +424,7 @@ impl Pump {
         let mut cursor = self.scrub.cursor;
         table.scrub(&mut cursor, due, now.cluster_ns, &mut |row| rows.push(row));
         self.scrub.cursor = cursor;
-        let mut found = 0;
-        for row in &rows {
-            found += usize::from(self.absorb(table, node, now, row));
-        }
+        let found = self.absorb_all(&mut Member { table, node, now }, &rows);
         self.rows = rows;
         self.stats.scrub_found += u64::try_from(found).unwrap_or(u64::MAX);
         self.stats.scrub_passes += self.scrub.advance(due);

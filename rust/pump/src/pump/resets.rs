@@ -3,6 +3,7 @@
 
 use gabion_node::{Base, Node, Now, Slot};
 use gabion_rule::{Key, RuleIdx};
+use gabion_table::DirtyRow;
 
 use super::Pump;
 use crate::buckets::Member;
@@ -43,23 +44,19 @@ impl Pump {
         key: Key,
         rebuild: u64,
     ) -> bool {
-        let (table, now, mut rows) = (m.table, m.now, Vec::new());
-        let used = table.export_key(rule, key, now.cluster_ns, &mut |row| rows.push(row));
-        for row in &rows {
-            self.absorb(table, m.node, now, row);
-        }
+        let (table, now) = (m.table, m.now);
+        let (used, mut rows) = export(m, rule, key);
+        self.absorb_all(m, &rows);
         let may_stay = used.is_some() && !m.node.is_retired() && !m.node.has_legacy_peer();
         let stays = may_stay && used == self.used_in_node(m, rule, key);
         if !stays {
-            // Again, for the hits since: they go with the row.
-            rows.clear();
-            table.export_key(rule, key, now.cluster_ns, &mut |row| rows.push(row));
+            // Export again: hits since the first export would be lost with the row.
+            let (_, last) = export(m, rule, key);
             if !table.clear_key(rule, key) {
                 return false;
             }
-            for row in rows.drain(..) {
-                self.absorb(table, m.node, now, &row);
-            }
+            self.absorb_all(m, &last);
+            rows.clear();
         }
         let mut bases = Vec::from_iter(self.buckets.rebase(m, rule, key, &rows));
         for epoch in self.rules[usize::from(rule)].live(now.cluster_ns) {
@@ -133,11 +130,22 @@ impl Pump {
                 let remote = node.remote_total(limiter, key, epoch);
                 self.publish(table, node, now, limiter, key, epoch, remote);
             }
-            let mut rows = Vec::new();
-            table.export_key(limiter, key, now.cluster_ns, &mut |row| rows.push(row));
-            for row in &rows {
-                self.absorb(table, node, now, row);
-            }
+            let member = &mut Member { table, node, now };
+            let (_, rows) = export(member, limiter, key);
+            self.absorb_all(member, &rows);
         }
     }
+}
+
+/// The hits that a key has used, if it has a row, and its local counts.
+fn export<T: Counters + ?Sized>(
+    m: &Member<'_, T>,
+    rule: RuleIdx,
+    key: Key,
+) -> (Option<u64>, Vec<DirtyRow>) {
+    let mut rows = Vec::new();
+    let used = m
+        .table
+        .export_key(rule, key, m.now.cluster_ns, &mut |row| rows.push(row));
+    (used, rows)
 }
