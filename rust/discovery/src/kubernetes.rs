@@ -17,6 +17,7 @@ use crate::limits::{MAX_NAMESPACES, MAX_PEERS, MAX_SERVICES};
 use crate::{canonical, Health, PeerDiscovery, PeerSet, PeerStream};
 
 mod advice;
+mod connection;
 mod known;
 mod kubeconfig;
 mod place;

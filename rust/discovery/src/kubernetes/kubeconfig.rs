@@ -11,8 +11,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
 
-use super::place::access;
-use super::space::Connection;
+use super::connection::{access, Connection};
 use crate::error::{deepest, DiscoveryError};
 use crate::limits::KUBE_CONNECT_MS;
 

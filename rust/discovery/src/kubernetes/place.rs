@@ -10,11 +10,11 @@ use std::path::PathBuf;
 
 use http::uri::Authority;
 
+use super::connection::{access, Connection};
 use super::kubeconfig::{self, Connect};
 use super::pod;
-use super::space::Connection;
 use super::words::is_label;
-use crate::error::{deepest, shown, DiscoveryError};
+use crate::error::{deepest, DiscoveryError};
 
 /// Where a pod finds its service account.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -172,10 +172,6 @@ fn nowhere(outside: bool) -> String {
         "no cluster is known here: {unset} is set. Run in a pod{set} or take the Kubernetes \
          settings out"
     )
-}
-
-pub(super) fn access(why: String) -> DiscoveryError {
-    DiscoveryError::Access { why: shown(&why) }
 }
 
 #[cfg(test)]

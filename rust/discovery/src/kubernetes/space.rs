@@ -15,6 +15,7 @@ use kube::{Api, Client};
 use tokio::time::Instant;
 
 use super::advice;
+use super::connection::Connection;
 use super::place::Place;
 use super::slice::{Kept, Slice, SERVICE_LABEL};
 use super::tap::{Line, Tap};
@@ -40,16 +41,6 @@ impl Access {
             Access::Through(connection) => Ok(connection.clone()),
         }
     }
-}
-
-/// A client, and what it was made for.
-#[derive(Clone)]
-pub(super) struct Connection {
-    pub(super) client: Client,
-    /// The own namespace.
-    pub(super) namespace: String,
-    /// The server's address, for people.
-    pub(super) server: String,
 }
 
 /// What the watch of a namespace tells.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use kube::Client;
 
-use super::space::Connection;
+use super::connection::Connection;
 use super::*;
 use fake::{slice, Fake, InMemory};
 

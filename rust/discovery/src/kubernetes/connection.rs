@@ -1,0 +1,20 @@
+//! The result of connecting to an API server, whether from a pod or through a kubeconfig.
+
+use kube::Client;
+
+use crate::error::{shown, DiscoveryError};
+
+/// An API client, with its default namespace and server.
+#[derive(Clone)]
+pub(super) struct Connection {
+    pub(super) client: Client,
+    /// The member's own namespace.
+    pub(super) namespace: String,
+    /// The server's address, for messages.
+    pub(super) server: String,
+}
+
+/// The error for a client that could not be built.
+pub(super) fn access(why: String) -> DiscoveryError {
+    DiscoveryError::Access { why: shown(&why) }
+}
