@@ -1,13 +1,13 @@
-//! What discovery through Kubernetes costs: memory and CPU of one member that watches slices.
+//! Measures the memory and CPU that one member spends on Kubernetes discovery.
 //!
 //! ```text
 //! cargo run --release -p gabion-discovery --example kubernetes_cost -- [ENDPOINTS] [SECONDS]
 //! ```
 //!
-//! It serves a list and a watch over loopback from a second process, with a bookmark each second
-//! (a real server sends one a minute), discovers that many endpoints (1,000), and prints what
-//! memory they took and what share of a core the rest (20 s) took. It ends with 1 beyond the
-//! bounds: 20 MB, 1 % of a core. Numbers are of Linux (`/proc`).
+//! A second process serves a list and a watch over loopback, with a bookmark each second (a real
+//! server sends one a minute). The example discovers ENDPOINTS peers (default 1,000), idles for
+//! SECONDS (default 20), and prints its memory and CPU use. It exits with 1 above 20 MB or 1% of a
+//! core. Needs Linux (`/proc`).
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -90,7 +90,7 @@ fn list(endpoints: u64) -> String {
     list.to_string()
 }
 
-/// Prints its port, and serves until it is killed or its parent goes.
+/// Prints its port and serves until it is killed or its parent exits.
 fn serve(endpoints: u64) -> std::io::Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     println!("{}", listener.local_addr()?);
@@ -101,7 +101,7 @@ fn serve(endpoints: u64) -> std::io::Result<()> {
     });
     for stream in listener.incoming() {
         let (stream, list) = (stream?, list.clone());
-        // A client that goes ends its thread.
+        // The thread ends when its client disconnects.
         std::thread::spawn(move || answer(stream, &list));
     }
     Ok(())
@@ -219,7 +219,7 @@ fn peak_bytes() -> Result<u64, String> {
     status_bytes("VmHWM")
 }
 
-/// Nanoseconds that this thread, which runs everything, was on a core.
+/// CPU time of this thread, which does all the work, in nanoseconds.
 fn ran_ns() -> Result<u64, String> {
     let text = std::fs::read_to_string("/proc/self/schedstat").map_err(|e| e.to_string())?;
     let first = text.split(' ').next().and_then(|ns| ns.parse().ok());

@@ -8,10 +8,10 @@ use crate::listed::{PeerList, Source};
 use crate::resolve::{Resolve, Resolver, ERROR_KINDS};
 use crate::{stream, Health, PeerAddress, PeerDiscovery, PeerStream};
 
-/// All addresses of a name, A and AAAA, with one port: a Kubernetes headless service, or a list
-/// kept in a zone. The system's resolver configuration and hosts file apply.
+/// Peers at every A and AAAA address of a name, such as a Kubernetes headless service. The system's
+/// resolver configuration and hosts file apply.
 ///
-/// A member that has addresses of both families is named twice; `node` knows it by its node id.
+/// A dual-stack member appears twice; `gabion-node` recognizes it by its node id.
 pub struct DnsPeers {
     names: PeerList,
     source: Source,
@@ -34,10 +34,10 @@ impl DnsPeers {
         }
     }
 
-    /// Peers from a text `name:port`.
+    /// Parses `name:port`.
     ///
     /// # Errors
-    /// [`DiscoveryError::NoName`] when it is none, or the port is 0.
+    /// [`DiscoveryError::NoName`] if the text is malformed or the port is 0.
     pub fn parse(text: &str) -> Result<Self, DiscoveryError> {
         let no_name = || DiscoveryError::NoName {
             text: text.chars().take(64).collect(),
@@ -57,7 +57,7 @@ impl DnsPeers {
         Ok(DnsPeers::new(name, port))
     }
 
-    /// Asks these name servers instead of the system's. Needs the `dns` feature.
+    /// Queries these name servers instead of the system's. Needs the `dns` feature.
     pub fn asking(self, servers: Vec<SocketAddr>) -> Self {
         self.resolving(Resolver::with_servers(servers))
     }

@@ -1,7 +1,6 @@
-//! What can go wrong while peers are looked for, and how it is reported.
+//! Discovery errors, and throttled reporting of them.
 //!
-//! I own the room's error enum and its thinning. I promise that no error ends a stream of peer
-//! sets: the last good set stays in force. I never report the same problem over and over.
+//! No error ends a stream of peer sets; the last good set is kept.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,7 +12,7 @@ use tokio::time::Instant;
 use crate::health::Health;
 use crate::limits::{MAX_FILE_BYTES, MAX_PEERS, REPORT_ADVICE_AGAIN_MS, REPORT_AGAIN_MS};
 
-/// Why a look for peers gave nothing new. The last good peer set stays in force.
+/// A discovery failure or an invalid setting. A running source keeps its last good peer set.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum DiscoveryError {
@@ -25,10 +24,10 @@ pub enum DiscoveryError {
     File {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         why: String,
     },
-    /// A line of the peer file is no address.
+    /// A line of the peer file is not a valid address.
     #[error(
         "peer file {}:{line}: {text:?} is not an address with a port, write 10.0.0.7:7946, \
          [::1]:7946 or gabion.example:7946 ({others} more such lines); the last peers stay \
@@ -38,11 +37,11 @@ pub enum DiscoveryError {
     Line {
         /// The file.
         path: PathBuf,
-        /// First bad line, from 1.
+        /// The number of the first bad line, counted from 1.
         line: usize,
         /// Its text, shortened.
         text: String,
-        /// Bad lines after it.
+        /// How many more lines are bad.
         others: usize,
     },
     /// The peer file is not text, or too large.
@@ -54,7 +53,7 @@ pub enum DiscoveryError {
         /// The file.
         path: PathBuf,
     },
-    /// The text is no `name:port`.
+    /// The text is not of the form `name:port`.
     #[error("{text:?} is no name with a port, write gabion.example:7946")]
     NoName {
         /// The text.
@@ -65,53 +64,53 @@ pub enum DiscoveryError {
     Resolve {
         /// The name.
         name: String,
-        /// What the resolver said.
+        /// The resolver's error.
         why: String,
     },
-    /// A name that had addresses has none any more.
+    /// A name has no addresses.
     #[error("name {name}: the answer is that it has no address; check the name or its service")]
     NoAddress {
         /// The name.
         name: String,
     },
-    /// A word is no name that Kubernetes would take.
+    /// A setting is not a valid address, port or Kubernetes name.
     #[error("{text:?} is no {what}: {advice}")]
     NotAName {
-        /// What it should name.
+        /// What was expected.
         what: &'static str,
-        /// The word, shortened.
+        /// The setting, truncated.
         text: String,
         /// How to write one.
         advice: &'static str,
     },
-    /// Settings of Kubernetes that do not fit together.
+    /// The Kubernetes settings conflict or exceed a limit.
     #[error("{why}")]
     Watched {
-        /// What does not fit, and what to do.
+        /// The problem and its fix.
         why: String,
     },
-    /// It is not known where the API server is, or how to speak to it.
+    /// The API server's address or credentials are missing or unusable.
     #[error("Kubernetes: {why}; the last peers stay; it is tried again within seconds")]
     Access {
         /// What is missing, and what to do.
         why: String,
     },
-    /// The API server gives no answer that can be used.
+    /// A request to the API server failed.
     #[error(
         "Kubernetes API server {server}, namespace {namespace}: {why}; the last peers stay; it is \
          tried again within seconds"
     )]
     Server {
-        /// What kind of failure, as in the metrics.
+        /// The `kind` label in metrics.
         kind: &'static str,
-        /// Its address.
+        /// The server's address.
         server: String,
-        /// Whose slices were asked for.
+        /// The namespace that was requested.
         namespace: String,
         /// What happened.
         why: String,
     },
-    /// The API server knows this member and lets it see nothing.
+    /// RBAC denies this member access to EndpointSlices.
     #[error(
         "Kubernetes lets this member watch no EndpointSlices in namespace {namespace} ({why}); the \
          last peers stay; it is tried again within seconds. Give this to kubectl apply -f - \
@@ -120,7 +119,7 @@ pub enum DiscoveryError {
     Forbidden {
         /// The namespace.
         namespace: String,
-        /// What the server said.
+        /// The server's message.
         why: String,
         /// The Role and the RoleBinding that are missing, as YAML.
         role: String,
@@ -137,7 +136,7 @@ pub enum DiscoveryError {
         /// Where they were looked for.
         namespaces: String,
     },
-    /// Services whose slices lack the port of gossip.
+    /// Services whose EndpointSlices lack the gossip port.
     #[error(
         "Kubernetes: {services} lacks the port {port} and has {found}; add {{name: gossip, port: \
          7946, protocol: UDP}} to spec.ports of the members' Service, or name another port \
@@ -151,7 +150,7 @@ pub enum DiscoveryError {
         /// The ports of the first of them.
         found: String,
     },
-    /// More endpoints than there is room for peers.
+    /// There are more endpoints than the peer capacity.
     #[error(
         "Kubernetes: {found} endpoints are more than the {capacity} peers that have room; the \
          highest addresses are left out. Most are of {largest}: name the members' Services \
@@ -160,7 +159,7 @@ pub enum DiscoveryError {
     TooManyEndpoints {
         /// Endpoints found.
         found: usize,
-        /// Peers that have room.
+        /// The peer capacity.
         capacity: usize,
         /// The Service that most of them belong to.
         largest: String,
@@ -174,7 +173,7 @@ pub enum DiscoveryError {
 }
 
 impl DiscoveryError {
-    /// The kind, as metrics name it.
+    /// The `kind` label in metrics.
     pub fn kind(&self) -> &'static str {
         match self {
             DiscoveryError::File { .. } => "file",
@@ -194,8 +193,8 @@ impl DiscoveryError {
         }
     }
 
-    /// How long the same problem is not told again; a long text of advice is worth reading once.
-    fn again(&self) -> Duration {
+    /// How long repeats of this error are suppressed; longer for the multi-line RBAC advice.
+    fn repeat_interval(&self) -> Duration {
         Duration::from_millis(match self {
             DiscoveryError::Forbidden { .. } => REPORT_ADVICE_AGAIN_MS,
             _ => REPORT_AGAIN_MS,
@@ -203,9 +202,9 @@ impl DiscoveryError {
     }
 }
 
-/// A text from outside as it may stand in a message: on one line, and not for ever.
+/// Makes untrusted text safe to log: one line of bounded length.
 #[cfg(feature = "kubernetes")]
-pub(crate) fn shown(text: &str) -> String {
+pub(crate) fn sanitize(text: &str) -> String {
     let plain = |c: char| if c.is_control() { ' ' } else { c };
     text.trim()
         .chars()
@@ -214,9 +213,9 @@ pub(crate) fn shown(text: &str) -> String {
         .collect()
 }
 
-/// The cause at the bottom of an error, and what stands above it: the layers on top say less.
+/// The two innermost causes of an error, which are the most specific.
 #[cfg(feature = "kubernetes")]
-pub(crate) fn deepest(error: &(dyn std::error::Error + 'static)) -> String {
+pub(crate) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let mut texts = vec![error.to_string()];
     let mut cause = error.source();
     while let Some(error) = cause {
@@ -229,29 +228,29 @@ pub(crate) fn deepest(error: &(dyn std::error::Error + 'static)) -> String {
     let last = texts.len().saturating_sub(2);
     // The upper one often repeats the lower one.
     match &texts[last..] {
-        [upper, lower] if !upper.contains(lower.as_str()) => shown(&format!("{upper}: {lower}")),
-        rest => shown(rest.first().map_or("", String::as_str)),
+        [upper, lower] if !upper.contains(lower.as_str()) => sanitize(&format!("{upper}: {lower}")),
+        rest => sanitize(rest.first().map_or("", String::as_str)),
     }
 }
 
-/// Where problems go. Called at most once a minute for the same problem of one source.
+/// A callback for errors. While an error persists, it is repeated at most once a minute.
 pub type Report = Arc<dyn Fn(&DiscoveryError) + Send + Sync>;
 
-/// The default: a line in the log.
+/// The default callback, which logs a warning.
 pub(crate) fn to_log() -> Report {
     Arc::new(|error| tracing::warn!(target: "gabion::discovery", "{error}"))
 }
 
-/// Counts each problem, and reports it when it is new, or when it has lasted for another minute.
-pub(crate) struct Thinned {
+/// Counts every error, and reports those that are new or whose repeat interval has passed.
+pub(crate) struct ThrottledReporter {
     report: Report,
     health: Health,
     last: Option<(DiscoveryError, Instant)>,
 }
 
-impl Thinned {
+impl ThrottledReporter {
     pub(crate) fn new(report: Report, health: Health) -> Self {
-        Thinned {
+        ThrottledReporter {
             report,
             health,
             last: None,
@@ -261,9 +260,9 @@ impl Thinned {
     pub(crate) fn report(&mut self, error: DiscoveryError) {
         self.health.failed(error.kind());
         let now = Instant::now();
-        let again = error.again();
+        let repeat_interval = error.repeat_interval();
         match &self.last {
-            Some((last, at)) if *last == error && now.duration_since(*at) < again => {}
+            Some((last, at)) if *last == error && now.duration_since(*at) < repeat_interval => {}
             _ => {
                 (self.report)(&error);
                 self.last = Some((error, now));
@@ -271,7 +270,7 @@ impl Thinned {
         }
     }
 
-    /// All is well: the next problem is new, whatever it is.
+    /// Records a success, so that the next error is reported even if it is a repeat.
     pub(crate) fn clear(&mut self) {
         self.last = None;
     }

@@ -1,9 +1,8 @@
-//! Peers from a watched file.
+//! Peers from a polled file with one `host:port` per line; `#` starts a comment.
 //!
-//! I own the grammar of the peer file (one `host:port` per line, `#` starts a comment) and
-//! the watch over it. I promise that a change by rename, by symlink swap or by truncate-and-write
-//! is taken once and whole, and that a file that is away, unreadable or wrong leaves the last peers
-//! in force. I never block the runtime: reading happens on its blocking threads.
+//! A change by rename, symlink swap or truncate-and-write is applied once, after the content has
+//! settled. While the file is missing, unreadable or invalid, the last peers are kept. Reads run on
+//! the runtime's blocking threads.
 
 use std::fs::File;
 use std::io::Read;
@@ -13,7 +12,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::error::{DiscoveryError, Report, Thinned};
+use crate::error::{DiscoveryError, Report, ThrottledReporter};
 use crate::limits::{FILE_POLL_MS, FILE_SETTLE_MS, FILE_UNFINISHED_MS, MAX_FILE_BYTES};
 use crate::listed::{PeerList, Source};
 use crate::{canonical, stream, usable, Health, PeerAddress, PeerDiscovery, PeerStream, Resolver};
@@ -22,9 +21,9 @@ const BOM: &[u8] = "\u{feff}".as_bytes();
 
 /// A watched file that lists the peers by address or host name.
 ///
-/// The content is compared every second, so that neither the way it is replaced nor the precision
-/// of its times matters. A change is believed when a second look finds the same; a file that looks
-/// unfinished must stay as it is for three seconds.
+/// The content is compared every second, so neither the way the file is replaced nor its timestamps
+/// matter. A change is accepted once a second read confirms it. A file that looks incomplete must
+/// stay unchanged for three seconds.
 pub struct FilePeers {
     path: PathBuf,
     source: Source,
@@ -59,11 +58,11 @@ impl PeerDiscovery for FilePeers {
     fn peers(self: Box<Self>) -> PeerStream {
         let watch = Watch {
             path: self.path,
-            thinned: self.source.reporter(),
+            reporter: self.source.reporter(),
             health: self.source.health.clone(),
-            good: false,
-            judged: None,
-            fresh: None,
+            valid: false,
+            parsed_content: None,
+            unsettled: None,
             last: None,
             pause: Duration::ZERO,
         };
@@ -79,18 +78,17 @@ impl PeerDiscovery for FilePeers {
     }
 }
 
-/// The state of one watch.
 struct Watch {
     path: PathBuf,
-    thinned: Thinned,
+    reporter: ThrottledReporter,
     health: Health,
-    /// Whether the content that was judged is in force.
-    good: bool,
-    /// The content that was last judged, good or bad.
-    judged: Option<Vec<u8>>,
-    /// Content that differs from it, and when it was first seen.
-    fresh: Option<(Vec<u8>, Instant)>,
-    /// The set last given.
+    /// Whether `parsed_content` was valid.
+    valid: bool,
+    /// The content that was last parsed, valid or not.
+    parsed_content: Option<Vec<u8>>,
+    /// New content that has yet to settle, and when it was first seen.
+    unsettled: Option<(Vec<u8>, Instant)>,
+    /// The list that was last yielded.
     last: Option<PeerList>,
     pause: Duration,
 }
@@ -102,59 +100,61 @@ impl Watch {
             self.pause = Duration::from_millis(FILE_POLL_MS);
             match read(self.path.clone()).await {
                 Ok(content) => {
-                    if let Some(set) = self.look(content) {
+                    if let Some(set) = self.on_read(content) {
                         return set;
                     }
                 }
                 Err(error) => {
-                    self.fresh = None;
-                    // The same content coming back is news after this.
-                    self.judged = self.judged.take().filter(|_| self.last.is_some());
-                    self.thinned.report(error);
+                    self.unsettled = None;
+                    // If no list was ever accepted, the file is parsed again when it returns, so
+                    // that its error is reported again.
+                    self.parsed_content =
+                        self.parsed_content.take().filter(|_| self.last.is_some());
+                    self.reporter.report(error);
                 }
             }
         }
     }
 
-    /// Judges what was read; gives a set when it is new.
-    fn look(&mut self, content: Vec<u8>) -> Option<PeerList> {
-        if self.judged.as_ref() == Some(&content) {
-            self.fresh = None;
-            if self.good {
+    /// Handles one read of the file; returns the list if it has settled and changed.
+    fn on_read(&mut self, content: Vec<u8>) -> Option<PeerList> {
+        if self.parsed_content.as_ref() == Some(&content) {
+            self.unsettled = None;
+            if self.valid {
                 self.health.fresh();
             }
             return None;
         }
         let now = Instant::now();
-        let first_seen = match self.fresh.take() {
-            Some((fresh, since)) if fresh == content => Some(since),
+        let first_seen = match self.unsettled.take() {
+            Some((seen, since)) if seen == content => Some(since),
             _ => None,
         };
-        let needed = match (looks_finished(&content), self.judged.is_none()) {
-            // Nothing is in force yet: a whole file is taken at once.
+        let needed = match (looks_finished(&content), self.parsed_content.is_none()) {
+            // On the first read, a complete file is accepted at once.
             (true, true) => Duration::ZERO,
             (true, false) => Duration::from_millis(FILE_SETTLE_MS),
             (false, _) => Duration::from_millis(FILE_UNFINISHED_MS),
         };
         let since = first_seen.unwrap_or(now);
         if now.duration_since(since) < needed {
-            self.fresh = Some((content, since));
+            self.unsettled = Some((content, since));
             self.pause = Duration::from_millis(FILE_SETTLE_MS);
             return None;
         }
         let parsed = parse(&self.path, &content);
-        self.judged = Some(content);
-        self.good = parsed.is_ok();
+        self.parsed_content = Some(content);
+        self.valid = parsed.is_ok();
         match parsed {
             Ok(set) => {
-                self.thinned.clear();
+                self.reporter.clear();
                 self.health.fresh();
                 let changed = self.last.as_ref() != Some(&set);
                 self.last = Some(set.clone());
                 changed.then_some(set)
             }
             Err(error) => {
-                self.thinned.report(error);
+                self.reporter.report(error);
                 None
             }
         }
@@ -168,11 +168,11 @@ fn looks_finished(content: &[u8]) -> bool {
 }
 
 async fn read(path: PathBuf) -> Result<Vec<u8>, DiscoveryError> {
-    let shown = path.clone();
+    let error_path = path.clone();
     let result = tokio::task::spawn_blocking(move || read_bounded(&path)).await;
     result.unwrap_or_else(|_| {
         Err(DiscoveryError::File {
-            path: shown,
+            path: error_path,
             why: "the read was broken off".to_owned(),
         })
     })

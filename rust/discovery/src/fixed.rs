@@ -1,27 +1,25 @@
-//! Peers that are known from the start.
-//!
-//! I own the static list. I promise to give it once, in canonical form. I never resolve names.
+//! A static list of peer addresses, without name resolution.
 
 use std::net::SocketAddr;
 
 use crate::{canonical, stream, usable, Health, PeerDiscovery, PeerSet, PeerStream};
 
-/// A list of addresses that never changes. An empty list is a member on its own.
+/// A list of addresses that never changes. With an empty list, the member runs alone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StaticPeers {
     peers: PeerSet,
 }
 
 impl StaticPeers {
-    /// The peers of a list. Addresses that nothing can be sent to (port 0, unspecified, multicast)
-    /// are left out; so are repetitions.
+    /// Builds the set, dropping duplicates and unusable addresses (port 0, unspecified, multicast,
+    /// broadcast).
     pub fn new(peers: impl IntoIterator<Item = SocketAddr>) -> Self {
         StaticPeers {
             peers: peers.into_iter().map(canonical).filter(usable).collect(),
         }
     }
 
-    /// The set.
+    /// The peers, in canonical form.
     pub fn set(&self) -> &PeerSet {
         &self.peers
     }

@@ -1,7 +1,4 @@
-//! What a source of peers says of itself while it runs.
-//!
-//! I own the numbers that operators see of discovery: how many peers, how old the knowledge is,
-//! what failed. I promise that reading them disturbs no source. I never judge them.
+//! Per-source statistics for status pages and metrics: peer count, staleness and error counts.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,10 +6,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::time::Instant;
 
-/// Stands for "nothing yet".
+/// Sentinel for a value that has not been set.
 const NONE: u64 = u64::MAX;
 
-/// The numbers of one source; all clones are one.
+/// A shared handle to the statistics of one source.
 #[derive(Clone, Debug)]
 pub struct Health(Arc<Inner>);
 
@@ -21,27 +18,27 @@ struct Inner {
     source: &'static str,
     began: Instant,
     peers: AtomicU64,
-    /// Milliseconds from `began` to when the source last heard that its knowledge holds.
+    /// Milliseconds from `began` until the peer set was last confirmed.
     fresh_ms: AtomicU64,
     errors: Mutex<BTreeMap<&'static str, u64>>,
 }
 
-/// A source as it was when it was looked at.
+/// A snapshot of a source's statistics.
 #[derive(Clone, Debug, PartialEq)]
 pub struct HealthView {
-    /// `static`, `dns`, `file`, `kubernetes`, or the name that a foreign source gave.
+    /// `static`, `dns`, `file`, `kubernetes`, or the name of a custom source.
     pub source: &'static str,
-    /// Peers in the set it gave last; `None` before the first.
+    /// The size of the latest peer set; `None` before the first.
     pub peers: Option<u64>,
-    /// Seconds since it last heard that its knowledge holds; `None`: never, or it cannot age.
+    /// Seconds since the peer set was last confirmed; `None` if it never was or cannot go stale.
     pub age_s: Option<f64>,
-    /// Failures by kind ([`crate::DiscoveryError::kind`]), since the source was made.
+    /// Total failures by [kind](crate::DiscoveryError::kind).
     pub errors: Vec<(&'static str, u64)>,
 }
 
 impl Health {
-    /// The numbers of a source with this name; it has found nothing yet. Failures of these kinds
-    /// are shown from the start, at 0, so that the first one can be seen to come.
+    /// Empty statistics for `source`. The counters for `kinds` start at 0, so that monitoring sees
+    /// their first increase.
     pub fn new(source: &'static str, kinds: &[&'static str]) -> Self {
         Health(Arc::new(Inner {
             source,
@@ -52,27 +49,27 @@ impl Health {
         }))
     }
 
-    /// The source gave a set of so many peers.
+    /// Records the size of a new peer set.
     pub fn found(&self, peers: usize) {
-        // Relaxed, here and below: numbers for people, which order nothing.
+        // Relaxed, here and below: these statistics synchronize nothing.
         self.0.peers.store(peers as u64, Ordering::Relaxed);
     }
 
-    /// What the source knows was right just now.
+    /// Records that the peer set is confirmed as current.
     pub fn fresh(&self) {
         let ms = self.0.began.elapsed().as_millis();
         let ms = u64::try_from(ms).unwrap_or(NONE - 1);
         self.0.fresh_ms.store(ms, Ordering::Relaxed);
     }
 
-    /// Something of this kind failed.
+    /// Counts a failure.
     pub fn failed(&self, kind: &'static str) {
         let mut errors = self.0.errors.lock().unwrap_or_else(PoisonError::into_inner);
         let count = errors.entry(kind).or_default();
         *count = count.saturating_add(1);
     }
 
-    /// The source as it is now.
+    /// Takes a snapshot.
     pub fn view(&self) -> HealthView {
         let some = |cell: &AtomicU64| Some(cell.load(Ordering::Relaxed)).filter(|n| *n != NONE);
         let errors = self.0.errors.lock().unwrap_or_else(PoisonError::into_inner);
@@ -92,7 +89,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn knowledge_ages_until_it_is_confirmed() {
+    async fn age_grows_until_the_peer_set_is_confirmed() {
         let health = Health::new("test", &[]);
         assert_eq!(health.view().age_s, None);
         assert_eq!(health.view().peers, None);

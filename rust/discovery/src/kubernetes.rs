@@ -1,10 +1,9 @@
-//! Peers from the EndpointSlices of Kubernetes.
+//! Peers from Kubernetes EndpointSlices.
 //!
-//! I own which slices are watched and what they mean for the peers. I promise that a peer is known
-//! as soon as its slice is, and given up as soon as it has left; that one pod is one peer, however
-//! many slices, families and Services name it; that pods that are not ready are peers, since gossip
-//! is no traffic; and that nothing the API server does or fails to do takes the last peers away. I
-//! never write to the API server, and I ask for nothing but EndpointSlices.
+//! The peer set follows the slices as they change. Each pod is one peer, however many slices,
+//! address families and Services list it. Pods that are not ready are included, because they still
+//! gossip. API server failures never remove peers. The only requests are lists and watches of
+//! EndpointSlices.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -12,31 +11,30 @@ use std::net::SocketAddr;
 use futures_util::future::FutureExt;
 use futures_util::stream::{self, select_all, SelectAll, StreamExt};
 
-use crate::error::{to_log, DiscoveryError, Report, Thinned};
+use crate::error::{to_log, DiscoveryError, Report, ThrottledReporter};
 use crate::limits::{MAX_NAMESPACES, MAX_PEERS, MAX_SERVICES};
 use crate::{canonical, Health, PeerDiscovery, PeerSet, PeerStream};
 
 mod advice;
+mod cache;
 mod connection;
-mod known;
 mod kubeconfig;
+mod names;
 mod place;
 mod pod;
 mod retry;
 mod slice;
-mod space;
 mod tap;
-mod words;
+mod watch;
 
-use known::{Known, Own};
+use cache::{OwnAddresses, SliceCache};
+pub use names::{namespace, GossipPort, ServiceName};
 pub use place::Place;
 use retry::Jitter;
-use space::{Access, News, Space};
-use tap::Line;
-pub use words::{namespace, GossipPort, ServiceName};
+use tap::WatchState;
+use watch::{Access, NamespaceWatch, Update};
 
-/// The kinds of failure that metrics show; `docs/operations/troubleshooting.md` says what to do
-/// about each.
+/// The `kind` labels of the error metric, explained in `docs/operations/troubleshooting.md`.
 const KINDS: [&str; 14] = [
     "access",
     "broken_off",
@@ -57,19 +55,19 @@ const KINDS: [&str; 14] = [
 /// What to watch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Watched {
-    /// Namespaces; none: the member's own. At most [`crate::limits::MAX_NAMESPACES`].
+    /// The namespaces; empty means the member's own. At most [`crate::limits::MAX_NAMESPACES`].
     pub namespaces: Vec<String>,
-    /// Services; none: every one that has the port. At most [`crate::limits::MAX_SERVICES`].
+    /// The Services; empty means all that have the port. At most [`crate::limits::MAX_SERVICES`].
     pub services: Vec<ServiceName>,
-    /// The port of gossip.
+    /// The gossip port.
     pub port: GossipPort,
 }
 
 impl Watched {
-    /// Whether the settings fit together.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// [`DiscoveryError::Watched`] when they do not, or name too much.
+    /// [`DiscoveryError::Watched`] if they conflict or list too many names.
     pub fn check(&self) -> Result<(), DiscoveryError> {
         let why = |why: String| Err(DiscoveryError::Watched { why });
         if self.namespaces.len() > MAX_NAMESPACES || self.services.len() > MAX_SERVICES {
@@ -92,7 +90,7 @@ impl Watched {
     }
 
     /// The namespaces to watch; `None` is the member's own.
-    fn spaces(&self) -> Vec<Option<String>> {
+    fn namespaces(&self) -> Vec<Option<String>> {
         if !self.namespaces.is_empty() {
             let named = self.namespaces.iter().collect::<BTreeSet<_>>().into_iter();
             return named.cloned().map(Some).collect();
@@ -109,11 +107,11 @@ impl Watched {
     }
 }
 
-/// The endpoints of Services, as the API server tells them.
+/// Peers from the endpoints of Kubernetes Services.
 pub struct KubernetesPeers {
     watched: Watched,
     access: Access,
-    own: Own,
+    own: OwnAddresses,
     capacity: usize,
     report: Report,
     health: Health,
@@ -121,19 +119,19 @@ pub struct KubernetesPeers {
 }
 
 impl KubernetesPeers {
-    /// Watches what `watched` says, from where `place` is, for a member that is bound to `bind` and
-    /// that peers know as `self_addr` or by the pod's address.
+    /// Watches `watched` in the cluster that `place` describes. The member itself is recognized by
+    /// `bind`, `self_addr` and the pod's addresses.
     pub fn new(
         watched: Watched,
         place: Place,
         bind: SocketAddr,
         self_addr: Option<SocketAddr>,
     ) -> Self {
-        let own = Own::new(canonical(bind), self_addr.map(canonical), place.pod_ips());
-        Self::over(watched, Access::At(Box::new(place)), own)
+        let own = OwnAddresses::new(canonical(bind), self_addr.map(canonical), place.pod_ips());
+        Self::with_access(watched, Access::At(Box::new(place)), own)
     }
 
-    fn over(watched: Watched, access: Access, own: Own) -> Self {
+    fn with_access(watched: Watched, access: Access, own: OwnAddresses) -> Self {
         KubernetesPeers {
             watched,
             access,
@@ -141,11 +139,11 @@ impl KubernetesPeers {
             capacity: MAX_PEERS,
             report: to_log(),
             health: Health::new("kubernetes", &KINDS),
-            seed: retry::any_seed(),
+            seed: retry::random_seed(),
         }
     }
 
-    /// Gives at most so many peers; the rest is left out and reported.
+    /// Limits the number of peers; the rest are dropped and reported.
     pub fn capacity(mut self, peers: usize) -> Self {
         self.capacity = peers.min(MAX_PEERS);
         self
@@ -157,7 +155,7 @@ impl KubernetesPeers {
         self
     }
 
-    /// Draws the lots of its pauses from this seed, so that a run can be had again.
+    /// Seeds the retry jitter, for reproducible runs.
     pub fn seeded(mut self, seed: u64) -> Self {
         self.seed = seed;
         self
@@ -166,50 +164,50 @@ impl KubernetesPeers {
 
 impl PeerDiscovery for KubernetesPeers {
     fn peers(self: Box<Self>) -> PeerStream {
-        let thinned = || Thinned::new(self.report.clone(), self.health.clone());
-        let names = self.watched.spaces();
-        let mut spaces = Vec::with_capacity(names.len());
+        let reporter = || ThrottledReporter::new(self.report.clone(), self.health.clone());
+        let names = self.watched.namespaces();
+        let mut namespaces = Vec::with_capacity(names.len());
         let mut watches = Vec::with_capacity(names.len());
         for (index, name) in names.into_iter().enumerate() {
             let jitter = Jitter::new(self.seed.wrapping_add(index as u64));
             let services = match &name {
-                Some(name) => words::within(&self.watched.services, name),
+                Some(name) => names::within(&self.watched.services, name),
                 None => self.watched.services.clone(),
             };
             if services.is_empty() && !self.watched.services.is_empty() {
                 // Only Services of other namespaces are wanted.
                 continue;
             }
-            let space = Space::new(
+            let space = NamespaceWatch::new(
                 self.access.clone(),
                 name.clone(),
                 services,
                 self.watched.port.clone(),
-                thinned(),
-                Line::new(self.health.clone(), jitter),
+                reporter(),
+                WatchState::new(self.health.clone(), jitter),
             );
-            let at = spaces.len();
-            spaces.push(name);
+            let at = namespaces.len();
+            namespaces.push(name);
             watches.push(
                 stream::unfold(space, move |mut space| async move {
-                    let news = space.next().await;
-                    Some(((at, news), space))
+                    let update = space.next().await;
+                    Some(((at, update), space))
                 })
                 .boxed(),
             );
         }
-        let follow = Follow {
-            known: Known::new(self.watched, spaces, self.own, self.capacity),
-            news: select_all(watches),
-            missing: thinned(),
-            portless: thinned(),
-            crowded: thinned(),
+        let combined = Watches {
+            cache: SliceCache::new(self.watched, namespaces, self.own, self.capacity),
+            updates: select_all(watches),
+            missing: reporter(),
+            portless: reporter(),
+            crowded: reporter(),
             health: self.health,
             last: None,
         };
-        Box::pin(stream::unfold(follow, |mut follow| async move {
-            let set = follow.next().await?;
-            Some((set, follow))
+        Box::pin(stream::unfold(combined, |mut combined| async move {
+            let set = combined.next().await?;
+            Some((set, combined))
         }))
     }
 
@@ -218,32 +216,32 @@ impl PeerDiscovery for KubernetesPeers {
     }
 }
 
-type Watch = stream::BoxStream<'static, (usize, News)>;
+type Watch = stream::BoxStream<'static, (usize, Update)>;
 
-/// All watches, and what they have told.
-struct Follow {
-    known: Known,
-    news: SelectAll<Watch>,
-    missing: Thinned,
-    portless: Thinned,
-    crowded: Thinned,
+/// Combines the watches of all namespaces into peer sets.
+struct Watches {
+    cache: SliceCache,
+    updates: SelectAll<Watch>,
+    missing: ThrottledReporter,
+    portless: ThrottledReporter,
+    crowded: ThrottledReporter,
     health: Health,
-    /// The set last given.
+    /// The set that was last yielded.
     last: Option<PeerSet>,
 }
 
-impl Follow {
+impl Watches {
     /// The next set that differs from the last one.
     async fn next(&mut self) -> Option<PeerSet> {
         loop {
-            let (at, news) = self.news.next().await?;
-            self.known.take(at, news);
-            // A roll-out changes many slices at once: what is here already is one change.
-            while let Some(Some((at, news))) = self.news.next().now_or_never() {
-                self.known.take(at, news);
+            let (at, update) = self.updates.next().await?;
+            self.cache.apply(at, update);
+            // A rollout changes many slices at once, so all pending updates are applied together.
+            while let Some(Some((at, update))) = self.updates.next().now_or_never() {
+                self.cache.apply(at, update);
             }
-            let set = self.known.peers();
-            self.say();
+            let set = self.cache.peers();
+            self.report_problems();
             if self.last.as_ref() != Some(&set) {
                 self.health.found(set.len());
                 self.last = Some(set.clone());
@@ -252,16 +250,16 @@ impl Follow {
         }
     }
 
-    fn say(&mut self) {
-        let problems = self.known.problems();
-        for (thinned, problem) in [
+    fn report_problems(&mut self) {
+        let problems = self.cache.problems();
+        for (reporter, problem) in [
             (&mut self.missing, problems.missing),
             (&mut self.portless, problems.portless),
             (&mut self.crowded, problems.crowded),
         ] {
             match problem {
-                Some(problem) => thinned.report(problem),
-                None => thinned.clear(),
+                Some(problem) => reporter.report(problem),
+                None => reporter.clear(),
             }
         }
     }

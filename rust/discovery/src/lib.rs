@@ -1,10 +1,12 @@
-//! Who the peers are: a static list, a DNS name, a watched file, Kubernetes.
+//! Peer discovery from a static list, DNS, a watched file or Kubernetes.
 //!
-//! I own the [`PeerDiscovery`] trait and its sources. I promise that a
-//! source never ends, never fails for good, and keeps the last good set while it cannot find a new
-//! one; that addresses are in canonical form, so one address is one peer; and that this member is
-//! left out where [`WithoutSelf`] wraps a source. I never connect to a peer, and I never decide
-//! who is alive: that is for `node`.
+//! Every source implements [`PeerDiscovery`]. The built-in sources never end, and keep their last
+//! good peer set while lookups fail. Addresses are in canonical form, so that equal addresses
+//! compare equal, and [`WithoutSelf`] removes this member's own. Sources do not contact peers;
+//! `gabion-node` decides which are alive.
+//!
+//! The `dns` feature adds a DNS client that follows TTLs; without it, host names resolve through
+//! `getaddrinfo`. The `kubernetes` feature adds the EndpointSlice watcher.
 
 #![forbid(unsafe_code)]
 
@@ -42,24 +44,24 @@ pub use merged::MergedPeers;
 pub use own::{SelfAddress, WithoutSelf};
 pub use resolve::Resolver;
 
-/// The addresses of all peers, each once, in order.
+/// The gossip addresses of all peers, sorted and without duplicates.
 pub type PeerSet = BTreeSet<SocketAddr>;
 
 /// A stream of peer sets. Each item is a whole set that replaces the one before.
 pub type PeerStream = Pin<Box<dyn Stream<Item = PeerSet> + Send>>;
 
-/// A way to find the peers. Implement it for whatever knows them; nothing else is needed.
+/// A source of peer addresses. Custom sources need only implement [`PeerDiscovery::peers`].
 ///
-/// The stream gives the first set as soon as it is known and another one whenever the peers change.
-/// It is polled inside a tokio runtime. Until its first item there are no peers, and the member
-/// limits alone. Sets may name the member itself: see [`WithoutSelf`]. A stream that ends means
-/// that its last set stays in force for good.
+/// The stream yields the first set as soon as it is known and another whenever the peers change. It
+/// is polled inside a tokio runtime. Until its first item, the member has no peers and enforces
+/// limits locally. Sets may include the member itself: see [`WithoutSelf`]. If the stream ends, its
+/// last set is kept.
 pub trait PeerDiscovery: Send {
-    /// Starts looking.
+    /// Starts discovery.
     fn peers(self: Box<Self>) -> PeerStream;
 
-    /// What the source will say of itself once it runs, for status pages and metrics. Taken before
-    /// [`PeerDiscovery::peers`]; by default nothing.
+    /// Handles to the source's statistics, for status pages and metrics. Called before
+    /// [`PeerDiscovery::peers`]. The default is none.
     fn health(&self) -> Vec<Health> {
         Vec::new()
     }
@@ -75,8 +77,8 @@ impl PeerDiscovery for Box<dyn PeerDiscovery> {
     }
 }
 
-/// One form for each address: an IPv4 address that IPv6 carries (`::ffff:10.0.0.7`) is that IPv4
-/// address, and the flow label, which names no endpoint, is 0.
+/// Normalizes an address: an IPv4-mapped address (`::ffff:10.0.0.7`) becomes IPv4, and the IPv6
+/// flow label is cleared.
 pub(crate) fn canonical(addr: SocketAddr) -> SocketAddr {
     let ip = addr.ip().to_canonical();
     match (addr, ip) {
@@ -87,7 +89,7 @@ pub(crate) fn canonical(addr: SocketAddr) -> SocketAddr {
     }
 }
 
-/// Whether a datagram can be sent to the address at all.
+/// Whether the address is a valid unicast destination.
 pub(crate) fn usable(addr: &SocketAddr) -> bool {
     let broadcast = matches!(addr.ip(), std::net::IpAddr::V4(ip) if ip.is_broadcast());
     addr.port() != 0 && !addr.ip().is_unspecified() && !addr.ip().is_multicast() && !broadcast

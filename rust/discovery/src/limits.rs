@@ -1,18 +1,15 @@
-//! Every bound and interval of this room, with its unit in its name.
-//!
-//! I own the numbers. I promise that no other file of the room hides one. I never change at run
-//! time.
+//! The crate's bounds and intervals, with units in their names.
 
-/// Peers one set may hold; more are cut off, lowest addresses first, and reported.
+/// Maximum size of a peer set. The lowest addresses are kept and the overflow is reported.
 pub const MAX_PEERS: usize = 4096;
-/// Bytes a peer file may have.
+/// Maximum size of a peer file.
 pub const MAX_FILE_BYTES: u64 = 1 << 20;
-/// Pause between two looks at a peer file.
+/// Polling interval of a peer file.
 pub const FILE_POLL_MS: u64 = 1_000;
-/// Pause between two looks at a peer file that has just changed.
+/// Polling interval of a peer file that has just changed.
 pub const FILE_SETTLE_MS: u64 = 250;
-/// How long a file that looks unfinished (no address in it, or no newline at its end) must stay as
-/// it is before it is believed.
+/// How long a file that looks incomplete (no address, or no final newline) must stay unchanged
+/// before it is accepted.
 pub const FILE_UNFINISHED_MS: u64 = 3_000;
 /// Shortest pause between two resolutions of a name, whatever its time to live.
 pub const DNS_MIN_REFRESH_MS: u64 = 1_000;
@@ -22,7 +19,7 @@ pub const DNS_MAX_REFRESH_MS: u64 = 60_000;
 pub const DNS_MIN_RETRY_MS: u64 = 1_000;
 /// Longest pause after a failed resolution.
 pub const DNS_MAX_RETRY_MS: u64 = 5_000;
-/// How long a name that had addresses must be answered with nothing before the peers are given up.
+/// How long a name must keep returning no addresses before its peers are dropped.
 pub const DNS_NEGATIVE_GRACE_MS: u64 = 30_000;
 /// Time one query to one name server may take.
 pub const DNS_QUERY_TIMEOUT_MS: u64 = 2_000;
@@ -41,19 +38,19 @@ pub const HOSTS_REFRESH_MS: u64 = 2_000;
 pub(crate) const GETADDRINFO_REFRESH_MS: u64 = 5_000;
 /// Names that one source resolves at the same time, which bounds its open sockets.
 pub const MAX_CONCURRENT_RESOLUTIONS: usize = 32;
-/// How long an unchanged problem is not reported again.
+/// Minimum interval between reports of the same error.
 pub const REPORT_AGAIN_MS: u64 = 60_000;
-/// How long an unchanged problem whose text is long advice is not reported again.
+/// Minimum interval between reports of the same RBAC error, whose message is long.
 pub const REPORT_ADVICE_AGAIN_MS: u64 = 3_600_000;
 
-/// Namespaces that are watched at the same time.
+/// Maximum number of watched namespaces.
 pub const MAX_NAMESPACES: usize = 64;
-/// Services that may be named.
+/// Maximum number of configured Services.
 pub const MAX_SERVICES: usize = 256;
-/// Letters of a text from outside that a message shows.
+/// Maximum length of untrusted text in a message.
 pub const MAX_TEXT_CHARS: usize = 300;
-/// First pause after a request to the API server failed; it doubles up to [`KUBE_MAX_RETRY_MS`],
-/// and half of it is drawn by lot.
+/// Initial backoff after a failed API request. It doubles up to [`KUBE_MAX_RETRY_MS`], and jitter
+/// shortens it by up to half.
 pub const KUBE_MIN_RETRY_MS: u64 = 500;
 /// Longest pause after a request failed, unless the server asks for a longer one.
 pub const KUBE_MAX_RETRY_MS: u64 = 15_000;
@@ -61,19 +58,20 @@ pub const KUBE_MAX_RETRY_MS: u64 = 15_000;
 pub const KUBE_MAX_RETRY_AFTER_MS: u64 = 300_000;
 /// A watch that the server ends sooner than this counts as failed: the next one waits.
 pub const KUBE_SHORT_WATCH_MS: u64 = 5_000;
-/// How long the server keeps one watch open; then it is asked for again.
+/// Server-side timeout of a watch, after which it is reopened.
 pub const KUBE_WATCH_S: u32 = 290;
-/// How long an idle connection is left before the system asks whether it still stands.
+/// Idle time before TCP keepalive probes start.
 pub const KUBE_KEEPALIVE_MS: u64 = 30_000;
-/// Time for the head of an answer.
+/// Timeout for response headers.
 pub const KUBE_ANSWER_MS: u64 = 30_000;
 /// How long a connection may be silent: the server sends bookmarks about every minute.
 pub const KUBE_SILENCE_MS: u64 = 100_000;
-/// Time for connecting to the server.
+/// Timeout for connecting to the API server.
 pub const KUBE_CONNECT_MS: u64 = 5_000;
-/// Failures in a row after which everything is made anew: credentials, connection, list.
+/// Consecutive failures after which credentials are reloaded, the client rebuilt and slices
+/// relisted.
 pub const KUBE_FAILURES_BEFORE_ANEW: u32 = 5;
-/// Bytes of one list of slices (a slice of 100 endpoints has about 40 KB).
+/// Maximum size of a list response (a slice of 100 endpoints is about 40 KB).
 pub const KUBE_MAX_LIST_BYTES: u64 = 64 << 20;
-/// Bytes of one event of a watch; the server stores no object that is larger.
+/// Maximum size of a watch event; the server stores no larger object.
 pub const KUBE_MAX_EVENT_BYTES: u64 = 4 << 20;

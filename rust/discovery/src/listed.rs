@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, Semaphore};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep_until, Instant};
 
-use crate::error::{to_log, DiscoveryError, Report, Thinned};
+use crate::error::{to_log, DiscoveryError, Report, ThrottledReporter};
 use crate::limits::{DNS_FIRST_ANSWER_MS, MAX_CONCURRENT_RESOLUTIONS, MAX_PEERS};
 use crate::resolve::{watch, Resolution, Resolve, Resolver, ERROR_KINDS};
 use crate::{canonical, stream, usable, Health, PeerAddress, PeerDiscovery, PeerSet, PeerStream};
@@ -79,8 +79,8 @@ impl Source {
         }
     }
 
-    pub(crate) fn reporter(&self) -> Thinned {
-        Thinned::new(self.report.clone(), self.health.clone())
+    pub(crate) fn reporter(&self) -> ThrottledReporter {
+        ThrottledReporter::new(self.report.clone(), self.health.clone())
     }
 
     /// Yields the addresses of the latest list whenever they change.
@@ -119,7 +119,7 @@ impl Drop for WatchedName {
 
 struct State {
     source: Source,
-    reporter: Thinned,
+    reporter: ThrottledReporter,
     lists: BoxStream<'static, PeerList>,
     addresses: PeerSet,
     names: BTreeMap<PeerAddress, WatchedName>,

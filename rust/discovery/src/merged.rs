@@ -1,17 +1,14 @@
-//! Several sources as one.
-//!
-//! I own the union of sources. I promise that one source that is silent or wrong never holds up the
-//! others. I never give the same set twice in a row.
+//! The union of several sources. A source that is silent or failing does not delay the others.
 
 use std::collections::VecDeque;
 use std::task::Poll;
 
-use crate::error::{to_log, DiscoveryError, Report, Thinned};
+use crate::error::{to_log, DiscoveryError, Report, ThrottledReporter};
 use crate::limits::MAX_PEERS;
 use crate::{stream, Health, PeerDiscovery, PeerSet, PeerStream};
 
-/// The union of what several sources give: from the first one that answers, and again whenever the
-/// union changes. At most [`MAX_PEERS`]; the rest is reported.
+/// The union of several sources. It is yielded as soon as any source has a set, and again whenever
+/// it changes. Peers beyond [`MAX_PEERS`] are dropped and reported.
 pub struct MergedPeers {
     sources: Vec<Box<dyn PeerDiscovery>>,
     remembered: PeerSet,
@@ -19,7 +16,7 @@ pub struct MergedPeers {
 }
 
 impl MergedPeers {
-    /// The union of `sources`; of none, the empty set.
+    /// Merges `sources`. Without any, the result is the empty set.
     pub fn new(sources: Vec<Box<dyn PeerDiscovery>>) -> Self {
         MergedPeers {
             sources,
@@ -28,8 +25,8 @@ impl MergedPeers {
         }
     }
 
-    /// Begins with what was known before: until each source has given its first set, these are
-    /// peers, too. So whoever goes on for another loses no peer while a source cannot be asked.
+    /// Includes `peers` until every source has yielded its first set, so that a member keeps its
+    /// peers across a reload even if a source is unavailable.
     pub fn remembering(mut self, peers: PeerSet) -> Self {
         self.remembered = peers;
         self
@@ -42,27 +39,27 @@ impl MergedPeers {
     }
 }
 
-/// What the sources gave last.
+/// The latest set of each source.
 struct Union {
-    /// `None`: not yet anything.
+    /// `None` until the source has yielded a set.
     latest: Vec<Option<PeerSet>>,
     remembered: PeerSet,
-    /// The union last given.
+    /// The union that was last yielded.
     last: Option<PeerSet>,
-    thinned: Thinned,
+    reporter: ThrottledReporter,
 }
 
 impl Union {
-    /// The union, if it is not the one that was given last.
+    /// The union, if it has changed since it was last yielded.
     fn change(&mut self) -> Option<PeerSet> {
         if self.latest.iter().all(Option::is_some) {
             self.remembered.clear();
         }
-        let told = self.latest.iter().flatten().flatten();
-        let mut union: PeerSet = told.chain(&self.remembered).copied().collect();
+        let current = self.latest.iter().flatten().flatten();
+        let mut union: PeerSet = current.chain(&self.remembered).copied().collect();
         if union.len() > MAX_PEERS {
             let found = union.len();
-            self.thinned.report(DiscoveryError::TooMany { found });
+            self.reporter.report(DiscoveryError::TooMany { found });
             union = union.into_iter().take(MAX_PEERS).collect();
         }
         if self.last.as_ref() == Some(&union) {
@@ -79,7 +76,7 @@ impl PeerDiscovery for MergedPeers {
             latest: vec![None; self.sources.len()],
             remembered: self.remembered,
             last: None,
-            thinned: Thinned::new(self.report, Health::new("all", &[])),
+            reporter: ThrottledReporter::new(self.report, Health::new("all", &[])),
         };
         let none = self.sources.is_empty();
         let mut changed = (none || !union.remembered.is_empty())

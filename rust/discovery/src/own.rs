@@ -1,8 +1,8 @@
-//! Leaving this member out of its own peers.
+//! Removes this member's own addresses from a peer set.
 //!
-//! I own the question "is this address me?". I promise to leave out only addresses that are surely
-//! this member's: a wrong yes would silence a peer, while a wrong no costs little, since `node`
-//! drops the frames of its own node id. I never send a packet.
+//! Only addresses that certainly belong to this member are removed. A false positive would cut off
+//! a peer, while a false negative is cheap, because `gabion-node` drops frames with its own node
+//! id.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::task::{ready, Poll};
@@ -17,8 +17,8 @@ pub struct SelfAddress {
 }
 
 impl SelfAddress {
-    /// This member listens on `bind` (with its real port), and peers may know it as `advertised`
-    /// (the setting `self_addr`) when an address translation stands between.
+    /// `bind` is the bound address, with its actual port. `advertised` (the setting `self_addr`) is
+    /// the address that peers use when NAT is in between.
     pub fn new(bind: SocketAddr, advertised: Option<SocketAddr>) -> Self {
         SelfAddress {
             bind: canonical(bind),
@@ -26,8 +26,8 @@ impl SelfAddress {
         }
     }
 
-    /// Whether `addr` is this member. An unspecified bind address (`0.0.0.0`, `[::]`) stands for
-    /// every address of this host, with the bound port.
+    /// Whether `addr` is this member. A wildcard bind (`0.0.0.0`, `[::]`) matches every local
+    /// address with the bound port.
     pub fn is_self(&self, addr: SocketAddr) -> bool {
         let addr = canonical(addr);
         if addr == self.bind || Some(addr) == self.advertised {
@@ -37,9 +37,9 @@ impl SelfAddress {
     }
 }
 
-/// Whether the system would send to this address from this very address, which is so for the host's
-/// own ones. Connecting a UDP socket picks the source address and sends nothing. Binding to the
-/// address would ask the same, but answers wrongly where `ip_nonlocal_bind` is set.
+/// Whether `addr` belongs to this host, in which case the kernel picks it as the source address for
+/// reaching it. Connecting a UDP socket sends nothing. Testing with `bind` would give false
+/// positives where `ip_nonlocal_bind` is set.
 fn is_local(addr: SocketAddr) -> bool {
     if addr.ip().is_loopback() {
         return true;
@@ -56,15 +56,14 @@ fn is_local(addr: SocketAddr) -> bool {
     source().is_ok_and(|source| source.ip() == addr.ip())
 }
 
-/// A source of peers with this member left out, along with what nothing can be sent to, and every
-/// address in canonical form.
+/// Wraps a source, normalizing its addresses and removing unusable ones and this member's own.
 pub struct WithoutSelf<D> {
     source: D,
     me: SelfAddress,
 }
 
 impl<D: PeerDiscovery> WithoutSelf<D> {
-    /// Leaves `me` out of what `source` gives.
+    /// Removes `me` from the sets of `source`.
     pub fn new(source: D, me: SelfAddress) -> Self {
         WithoutSelf { source, me }
     }
@@ -132,7 +131,7 @@ mod tests {
             let me = SelfAddress::new(addr(bind), None);
             assert!(me.is_self(addr("127.0.0.1:7946")), "{bind}");
             assert!(!me.is_self(addr("127.0.0.1:7947")), "{bind}");
-            // An address for documentation is nobody's.
+            // A documentation address (RFC 5737) is never local.
             assert!(!me.is_self(addr("198.51.100.77:7946")), "{bind}");
         }
     }
@@ -154,7 +153,7 @@ mod tests {
         assert_eq!(sets.next().await, Some(PeerSet::from([addr("10.0.0.1:1")])));
     }
 
-    /// A source that gives its set as it is.
+    /// A source that yields its set unfiltered.
     struct Raw(PeerSet);
 
     impl PeerDiscovery for Raw {

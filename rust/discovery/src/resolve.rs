@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, Semaphore};
 use tokio::time::Instant;
 
-use crate::error::{DiscoveryError, Thinned};
+use crate::error::{DiscoveryError, ThrottledReporter};
 use crate::limits::{
     DNS_MAX_REFRESH_MS, DNS_MAX_RETRY_MS, DNS_MIN_REFRESH_MS, DNS_MIN_RETRY_MS,
     DNS_NEGATIVE_GRACE_MS, DNS_RESOLVE_TIMEOUT_MS,
@@ -33,11 +33,11 @@ pub(crate) const ERROR_KINDS: [&str; 3] = ["resolve", "no_address", "too_many"];
 /// What one family (A or AAAA) of a name resolved to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Family {
-    /// Addresses, and how long they may be believed.
+    /// Addresses and their TTL.
     Found(BTreeSet<IpAddr>, Duration),
-    /// The answer is that there is none.
+    /// The server answered that there are no addresses.
     Nothing,
-    /// There was no answer.
+    /// The query failed or timed out.
     Failed(String),
 }
 
@@ -64,7 +64,7 @@ impl Answer {
 
 pub(crate) type Resolving<'r> = Pin<Box<dyn Future<Output = Answer> + Send + 'r>>;
 
-/// Resolves one name, again and again. Never fails for good.
+/// A single lookup of a name. Tests substitute scripted answers.
 pub(crate) trait Resolve: Send + Sync {
     fn resolve<'r>(&'r self, name: &'r str) -> Resolving<'r>;
 }
@@ -127,13 +127,13 @@ pub(crate) async fn watch(
     name: PeerAddress,
     resolver: Arc<dyn Resolve>,
     permits: Arc<Semaphore>,
-    thinned: Thinned,
+    reporter: ThrottledReporter,
     results: mpsc::Sender<Resolution>,
 ) {
     let mut watch = Watch {
-        known: Known::default(),
+        cached: Cached::default(),
         name,
-        thinned,
+        reporter,
         resolver,
         permits,
         pause: Duration::ZERO,
@@ -142,9 +142,9 @@ pub(crate) async fn watch(
 }
 
 struct Watch {
-    known: Known,
+    cached: Cached,
     name: PeerAddress,
-    thinned: Thinned,
+    reporter: ThrottledReporter,
     resolver: Arc<dyn Resolve>,
     permits: Arc<Semaphore>,
     pause: Duration,
@@ -161,13 +161,13 @@ impl Watch {
         let error = self.error_of(&answer);
         let succeeded = error.is_none();
         match error {
-            Some(error) => self.thinned.report(error),
-            None => self.thinned.clear(),
+            Some(error) => self.reporter.report(error),
+            None => self.reporter.clear(),
         }
-        self.pause = self.known.take(answer, Instant::now());
+        self.pause = self.cached.apply(answer, Instant::now());
         Resolution {
             name: self.name.clone(),
-            peers: self.known.set(self.name.port()),
+            peers: self.cached.set(self.name.port()),
             succeeded,
         }
     }
@@ -176,7 +176,7 @@ impl Watch {
         let name = self.name.host();
         match (&answer.v4, &answer.v6) {
             // Many IPv4-only networks drop or refuse AAAA queries.
-            (Family::Found(..), _) if self.known.v6.is_empty() => None,
+            (Family::Found(..), _) if self.cached.v6.is_empty() => None,
             (Family::Failed(why), _) | (_, Family::Failed(why)) => {
                 let why = why.clone();
                 Some(DiscoveryError::Resolve { name, why })
@@ -187,27 +187,27 @@ impl Watch {
     }
 }
 
-/// What is believed about a name.
+/// The cached addresses of a name, and the state of its retries.
 #[derive(Debug, Default)]
-struct Known {
+struct Cached {
     v4: BTreeSet<IpAddr>,
     v6: BTreeSet<IpAddr>,
-    /// Whether any answer came, also an empty one.
+    /// Whether any answer has arrived, even an empty one.
     answered: bool,
-    /// Since when every answer has been that there is nothing.
-    nothing_since: Option<Instant>,
-    /// Resolutions in a row that gave nothing to believe.
-    fruitless: u32,
+    /// When the current run of empty answers began.
+    empty_since: Option<Instant>,
+    /// Consecutive lookups that found no address.
+    failures: u32,
 }
 
-impl Known {
-    /// Takes an answer; gives the pause until the next question.
-    fn take(&mut self, answer: Answer, now: Instant) -> Duration {
+impl Cached {
+    /// Applies an answer and returns the delay until the next lookup.
+    fn apply(&mut self, answer: Answer, now: Instant) -> Duration {
         let Answer { v4, v6 } = answer;
         if v4 == Family::Nothing && v6 == Family::Nothing {
-            // A name server that has just started, or a service between two roll-outs, says the
-            // same: the peers are given up only when it goes on.
-            let since = *self.nothing_since.get_or_insert(now);
+            // A name server that has just started, or a service in mid-rollout, also answers with
+            // no addresses. The peers are dropped only if that outlasts the grace period.
+            let since = *self.empty_since.get_or_insert(now);
             let grace = Duration::from_millis(DNS_NEGATIVE_GRACE_MS);
             if !self.answered || now.duration_since(since) >= grace {
                 self.v4.clear();
@@ -222,27 +222,27 @@ impl Known {
         };
         let ttl = [found(&v4), found(&v6)].into_iter().flatten().min();
         let Some(ttl) = ttl else {
-            // Nothing was found and something failed: no reason to change anything.
-            self.nothing_since = None;
+            // No address was found and a query failed, so the old addresses are kept.
+            self.empty_since = None;
             return self.retry();
         };
-        for (family, known) in [(v4, &mut self.v4), (v6, &mut self.v6)] {
+        for (family, cached) in [(v4, &mut self.v4), (v6, &mut self.v6)] {
             match family {
-                Family::Found(addresses, _) => *known = addresses,
-                Family::Nothing => known.clear(),
+                Family::Found(addresses, _) => *cached = addresses,
+                Family::Nothing => cached.clear(),
                 Family::Failed(_) => {}
             }
         }
         self.answered = true;
-        self.nothing_since = None;
-        self.fruitless = 0;
+        self.empty_since = None;
+        self.failures = 0;
         let least = Duration::from_millis(DNS_MIN_REFRESH_MS);
         ttl.clamp(least, Duration::from_millis(DNS_MAX_REFRESH_MS))
     }
 
     fn retry(&mut self) -> Duration {
-        let doubled = DNS_MIN_RETRY_MS.saturating_mul(1 << self.fruitless.min(16));
-        self.fruitless = self.fruitless.saturating_add(1);
+        let doubled = DNS_MIN_RETRY_MS.saturating_mul(1 << self.failures.min(16));
+        self.failures = self.failures.saturating_add(1);
         Duration::from_millis(doubled.min(DNS_MAX_RETRY_MS))
     }
 

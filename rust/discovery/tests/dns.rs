@@ -20,14 +20,14 @@ const AAAA: u16 = 28;
 const SERVFAIL: u8 = 2;
 const NXDOMAIN: u8 = 3;
 
-/// What the server says to every question.
+/// The records and faults that the server responds with.
 #[derive(Clone, Default)]
 struct Zone {
     addresses: BTreeSet<IpAddr>,
     ttl_s: u32,
     /// Response code to A and to AAAA questions; 0 is a good answer.
     codes: [u8; 2],
-    /// Answers over UDP are cut, so that the client comes again over TCP.
+    /// UDP responses are truncated, so that the client retries over TCP.
     truncate: bool,
     /// Queries of this type get no reply.
     dropped: Option<u16>,
@@ -61,7 +61,7 @@ impl Server {
     fn start(zone: Zone) -> Server {
         let (udp, tcp) = loop {
             let udp = UdpSocket::bind("127.0.0.1:0").expect("a port");
-            // The same number may be taken for TCP: then another one.
+            // Try another port if this one is taken for TCP.
             if let Ok(tcp) = TcpListener::bind(udp.local_addr().expect("bound")) {
                 break (udp, tcp);
             }
@@ -150,7 +150,7 @@ impl Server {
                 IpAddr::V4(ip) => ip.octets().to_vec(),
                 IpAddr::V6(ip) => ip.octets().to_vec(),
             };
-            // A pointer to the question's name, then type, class IN, life, length, address.
+            // A pointer to the question's name, then type, class IN, TTL, length and address.
             out.extend([0xC0, 12]);
             out.extend(kind.to_be_bytes());
             out.extend([0, 1]);
@@ -174,14 +174,14 @@ fn zone(addresses: &[&str]) -> Zone {
 }
 
 fn watch(server: &Server) -> (PeerStream, Arc<Mutex<Vec<String>>>) {
-    let said: Arc<Mutex<Vec<String>>> = Arc::default();
-    let sink = said.clone();
+    let reports: Arc<Mutex<Vec<String>>> = Arc::default();
+    let sink = reports.clone();
     let report: Report =
         Arc::new(move |error| sink.lock().expect("the list").push(error.to_string()));
     let peers = DnsPeers::parse("peers.gabion.test.:7946").expect("a name");
     (
         Box::new(peers.asking(vec![server.addr]).reporting(report)).peers(),
-        said,
+        reports,
     )
 }
 
@@ -194,10 +194,10 @@ async fn next(peers: &mut PeerStream) -> PeerSet {
 }
 
 /// Runs the source, which must yield no set, until it reports another problem.
-async fn await_report(peers: &mut PeerStream, said: &Mutex<Vec<String>>) {
-    said.lock().expect("the list").clear();
+async fn await_report(peers: &mut PeerStream, reports: &Mutex<Vec<String>>) {
+    reports.lock().expect("the list").clear();
     let deadline = Instant::now() + Duration::from_secs(120);
-    while said.lock().expect("the list").is_empty() {
+    while reports.lock().expect("the list").is_empty() {
         assert!(Instant::now() < deadline, "nothing was reported");
         let set = timeout(Duration::from_millis(20), peers.next()).await;
         assert!(set.is_err(), "a failure must not change the peers: {set:?}");
@@ -219,7 +219,7 @@ fn set(addresses: &[&str]) -> PeerSet {
 #[tokio::test]
 async fn both_families_are_found_and_changes_follow_by_time_to_live() {
     let server = Server::start(zone(&["10.0.0.1", "10.0.0.2", "fd00::1"]));
-    let (mut peers, said) = watch(&server);
+    let (mut peers, reports) = watch(&server);
     await_peers(
         &mut peers,
         &["10.0.0.1:7946", "10.0.0.2:7946", "[fd00::1]:7946"],
@@ -231,20 +231,20 @@ async fn both_families_are_found_and_changes_follow_by_time_to_live() {
     );
     server.set(|z| *z = zone(&["10.0.0.3"]));
     await_peers(&mut peers, &["10.0.0.3:7946"]).await;
-    assert!(said.lock().expect("the list").is_empty());
+    assert!(reports.lock().expect("the list").is_empty());
 }
 
 #[tokio::test]
-async fn case_45_a_name_server_that_fails_keeps_the_peers_and_is_asked_again() {
+async fn a_name_server_that_fails_keeps_the_peers_and_is_asked_again() {
     let server = Server::start(Zone {
         codes: [SERVFAIL; 2],
         ..zone(&["10.0.0.1"])
     });
-    let (mut peers, said) = watch(&server);
-    await_report(&mut peers, &said).await;
+    let (mut peers, reports) = watch(&server);
+    await_report(&mut peers, &reports).await;
     server.set(|z| z.codes = [0; 2]);
     assert_eq!(next(&mut peers).await, set(&["10.0.0.1:7946"]));
-    assert!(said.lock().expect("the list")[0].contains("peers.gabion.test."));
+    assert!(reports.lock().expect("the list")[0].contains("peers.gabion.test."));
     // It fails again, then only for one family: what was found stays, what is new is added.
     server.set(|z| {
         *z = Zone {
@@ -252,7 +252,7 @@ async fn case_45_a_name_server_that_fails_keeps_the_peers_and_is_asked_again() {
             ..zone(&["10.0.0.2"])
         }
     });
-    await_report(&mut peers, &said).await;
+    await_report(&mut peers, &reports).await;
     server.set(|z| {
         *z = Zone {
             codes: [0, SERVFAIL],
@@ -275,7 +275,7 @@ async fn a_name_that_does_not_exist_is_an_empty_set_and_found_when_it_appears() 
 }
 
 #[tokio::test]
-async fn case_42_five_hundred_peers_come_over_tcp_when_the_answer_is_cut() {
+async fn five_hundred_peers_come_over_tcp_when_the_answer_is_cut() {
     let many: Vec<String> = (0..500)
         .map(|i| format!("10.1.{}.{}", i / 250, i % 250))
         .collect();

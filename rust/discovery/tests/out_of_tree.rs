@@ -1,5 +1,4 @@
-//! A source of peers that this crate knows nothing about: the one method of the trait is enough to
-//! write one, to compose it with the others, and to hand it over as a boxed trait object.
+//! A custom source needs only the trait's one method to compose with the built-in sources.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -12,12 +11,12 @@ use gabion_discovery::{
 };
 use tokio::sync::mpsc;
 
-/// Peers that somebody announces through a channel.
+/// Peers announced through a channel.
 struct Announced {
     sets: mpsc::UnboundedReceiver<PeerSet>,
 }
 
-/// A stream written by hand, as a foreign crate might have it.
+/// A stream implemented without combinators.
 struct Sets(mpsc::UnboundedReceiver<PeerSet>);
 
 impl Stream for Sets {
@@ -46,7 +45,7 @@ fn me(addr: &str) -> SelfAddress {
 }
 
 #[tokio::test]
-async fn a_foreign_source_drives_the_peers() {
+async fn a_custom_source_drives_the_peers() {
     let (announce, sets) = mpsc::unbounded_channel();
     let source: Box<dyn PeerDiscovery> = Box::new(Announced { sets });
     let mut peers = Box::new(WithoutSelf::new(source, me("10.0.0.1:1"))).peers();
@@ -54,7 +53,7 @@ async fn a_foreign_source_drives_the_peers() {
         .send(set(&["10.0.0.1:1", "10.0.0.2:1"]))
         .expect("announced");
     assert_eq!(peers.next().await, Some(set(&["10.0.0.2:1"])));
-    // Only this member's own address changed: no news for the others.
+    // Only this member's own address changed, so no set is yielded.
     announce.send(set(&["10.0.0.2:1"])).expect("announced");
     announce.send(set(&["10.0.0.3:1"])).expect("announced");
     assert_eq!(peers.next().await, Some(set(&["10.0.0.3:1"])));
@@ -67,7 +66,7 @@ async fn a_foreign_source_drives_the_peers() {
 }
 
 #[tokio::test]
-async fn a_foreign_source_joins_others_and_its_end_ends_nothing() {
+async fn a_merged_stream_outlives_a_custom_source() {
     let (announce, sets) = mpsc::unbounded_channel();
     let fixed = StaticPeers::new(set(&["10.0.0.9:1"]));
     let all = MergedPeers::new(vec![Box::new(fixed), Box::new(Announced { sets })]);
@@ -91,7 +90,7 @@ async fn a_foreign_source_joins_others_and_its_end_ends_nothing() {
 }
 
 #[tokio::test]
-async fn what_was_known_before_counts_until_each_source_has_answered() {
+async fn remembered_peers_stay_until_each_source_has_answered() {
     let (one, sets) = mpsc::unbounded_channel();
     let first = Box::new(Announced { sets });
     let (two, sets) = mpsc::unbounded_channel();

@@ -1,4 +1,4 @@
-//! What answers mean for the peers, with a scripted resolver and virtual time.
+//! How DNS answers change the peer set, with a scripted resolver and virtual time.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -11,16 +11,16 @@ use super::*;
 use crate::resolve::{Answer, Family, Resolving};
 use crate::PeerSet;
 
-/// Gives one answer after the other, and the last one for ever; notes when it was asked.
+/// Returns its answers in order, repeating the last one, and records the time of each lookup.
 struct Script {
     answers: Mutex<VecDeque<Answer>>,
-    asked: Arc<Mutex<Vec<Instant>>>,
+    lookups: Arc<Mutex<Vec<Instant>>>,
 }
 
 impl Resolve for Script {
     fn resolve<'r>(&'r self, name: &'r str) -> Resolving<'r> {
         assert_eq!(name, "peers.example");
-        self.asked.lock().unwrap().push(Instant::now());
+        self.lookups.lock().unwrap().push(Instant::now());
         let mut answers = self.answers.lock().unwrap();
         let answer = match answers.len() {
             0 => panic!("an empty script"),
@@ -52,26 +52,26 @@ const NOTHING: Answer = Answer::NOTHING;
 
 struct Run {
     sets: PeerStream,
-    asked: Arc<Mutex<Vec<Instant>>>,
-    said: Arc<Mutex<Vec<String>>>,
+    lookups: Arc<Mutex<Vec<Instant>>>,
+    reports: Arc<Mutex<Vec<String>>>,
 }
 
 fn run(answers: impl IntoIterator<Item = Answer>) -> Run {
-    let asked = Arc::default();
-    let said: Arc<Mutex<Vec<String>>> = Arc::default();
-    let sink = said.clone();
+    let lookups = Arc::default();
+    let reports: Arc<Mutex<Vec<String>>> = Arc::default();
+    let sink = reports.clone();
     let report: Report = Arc::new(move |error| sink.lock().unwrap().push(error.to_string()));
     let script = Script {
         answers: Mutex::new(answers.into_iter().collect()),
-        asked: Arc::clone(&asked),
+        lookups: Arc::clone(&lookups),
     };
     let peers = DnsPeers::new("peers.example", 7946)
         .resolving(script)
         .reporting(report);
     Run {
         sets: Box::new(peers).peers(),
-        asked,
-        said,
+        lookups,
+        reports,
     }
 }
 
@@ -90,10 +90,10 @@ impl Run {
         set.iter().map(ToString::to_string).collect()
     }
 
-    /// Milliseconds between the questions so far.
+    /// Milliseconds between the lookups so far.
     fn pauses_ms(&self) -> Vec<u128> {
-        let asked = self.asked.lock().unwrap();
-        asked
+        let lookups = self.lookups.lock().unwrap();
+        lookups
             .windows(2)
             .map(|pair| (pair[1] - pair[0]).as_millis())
             .collect()
@@ -101,7 +101,7 @@ impl Run {
 }
 
 #[tokio::test(start_paused = true)]
-async fn both_families_are_peers_and_only_changes_are_given() {
+async fn both_families_are_peers_and_only_changes_are_yielded() {
     let both = |v4: &[&str]| answer(found(v4, 30), found(&["fd00::1"], 20));
     let mut run = run([
         both(&["10.0.0.1"]),
@@ -110,11 +110,7 @@ async fn both_families_are_peers_and_only_changes_are_given() {
     ]);
     assert_eq!(run.next().await, ["10.0.0.1:7946", "[fd00::1]:7946"]);
     assert_eq!(run.next().await, ["10.0.0.2:7946", "[fd00::1]:7946"]);
-    assert_eq!(
-        run.pauses_ms(),
-        [20_000, 20_000],
-        "the shorter life decides"
-    );
+    assert_eq!(run.pauses_ms(), [20_000, 20_000], "the shorter TTL applies");
 }
 
 #[tokio::test(start_paused = true)]
@@ -122,12 +118,12 @@ async fn the_time_to_live_is_bounded_on_both_sides() {
     let mut run = run([v4(&["10.0.0.1"], 0), v4(&["10.0.0.1"], 86_400)]);
     run.next().await;
     run.quiet(150).await;
-    // Virtual timers have a grain of one millisecond.
+    // Virtual timers have a resolution of one millisecond.
     assert_eq!(run.pauses_ms(), [1_000, 60_000, 60_000]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn case_45_failures_are_tried_again_in_seconds_and_keep_the_old_peers() {
+async fn failures_are_tried_again_in_seconds_and_keep_the_old_peers() {
     let away = answer(failed(), failed());
     let mut script = vec![away.clone(); 5];
     script.push(v4(&["10.0.0.1"], 5));
@@ -140,11 +136,11 @@ async fn case_45_failures_are_tried_again_in_seconds_and_keep_the_old_peers() {
         run.pauses_ms(),
         [1_000, 2_000, 4_000, 5_000, 5_000, 5_000, 1_000, 2_000, 4_000]
     );
-    let said = run.said.lock().unwrap();
-    assert_eq!(said.len(), 2, "once per outage: {said:?}");
+    let reports = run.reports.lock().unwrap();
+    assert_eq!(reports.len(), 2, "once per outage: {reports:?}");
     assert!(
-        said[0].contains("peers.example: server failure"),
-        "{said:?}"
+        reports[0].contains("peers.example: server failure"),
+        "{reports:?}"
     );
 }
 
@@ -167,31 +163,31 @@ async fn one_family_that_fails_never_hides_or_forgets_the_other() {
     assert_eq!(
         run.next().await,
         ["10.0.0.2:7946"],
-        "a clear no is believed beside an answer"
+        "an empty family is accepted when the other has addresses"
     );
-    assert_eq!(run.asked.lock().unwrap().len(), 5);
+    assert_eq!(run.lookups.lock().unwrap().len(), 5);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_name_that_answers_nothing_is_given_up_only_after_a_while() {
+async fn peers_of_an_empty_name_are_dropped_after_the_grace_period() {
     let mut short = vec![v4(&["10.0.0.1"], 1)];
     short.extend(vec![NOTHING; 4]);
     short.push(v4(&["10.0.0.1"], 60));
     let mut run = run(short);
     assert_eq!(run.next().await, ["10.0.0.1:7946"]);
     run.quiet(100).await;
-    assert_eq!(run.said.lock().unwrap().len(), 1);
+    assert_eq!(run.reports.lock().unwrap().len(), 1);
     let mut run = self::run([v4(&["10.0.0.1"], 1), NOTHING]);
     run.next().await;
     let start = Instant::now();
     assert_eq!(run.next().await, [] as [&str; 0]);
     let waited = start.elapsed().as_secs();
     assert!((30..=36).contains(&waited), "{waited}");
-    assert!(run.said.lock().unwrap()[0].contains("it has no address"));
+    assert!(run.reports.lock().unwrap()[0].contains("it has no address"));
 }
 
 #[tokio::test(start_paused = true)]
-async fn case_45_a_name_without_addresses_at_start_is_an_empty_set_at_once() {
+async fn a_name_without_addresses_at_start_is_an_empty_set_at_once() {
     let mut run = run([NOTHING, NOTHING, v4(&["10.0.0.1"], 1)]);
     let start = Instant::now();
     assert_eq!(run.next().await, [] as [&str; 0]);
@@ -201,26 +197,26 @@ async fn case_45_a_name_without_addresses_at_start_is_an_empty_set_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_resolver_that_never_answers_is_given_up_in_time() {
+async fn a_silent_resolver_times_out() {
     struct Silent;
     impl Resolve for Silent {
         fn resolve<'r>(&'r self, _: &'r str) -> Resolving<'r> {
             Box::pin(std::future::pending())
         }
     }
-    let said: Arc<Mutex<Vec<String>>> = Arc::default();
-    let sink = said.clone();
+    let reports: Arc<Mutex<Vec<String>>> = Arc::default();
+    let sink = reports.clone();
     let report: Report = Arc::new(move |error| sink.lock().unwrap().push(error.to_string()));
     let peers = DnsPeers::new("peers.example", 1)
         .resolving(Silent)
         .reporting(report);
     let mut sets = Box::new(peers).peers();
     assert!(timeout(Duration::from_secs(25), sets.next()).await.is_err());
-    assert!(said.lock().unwrap()[0].contains("no answer within 10 s"));
+    assert!(reports.lock().unwrap()[0].contains("no answer within 10 s"));
 }
 
 #[tokio::test(start_paused = true)]
-async fn case_44_mapped_and_unusable_addresses_collapse() {
+async fn mapped_and_unusable_addresses_collapse() {
     let answer = answer(
         found(&["10.0.0.1", "0.0.0.0"], 60),
         found(&["::ffff:10.0.0.1", "ff02::1"], 60),

@@ -9,7 +9,7 @@ use super::*;
 use crate::limits::MAX_PEERS;
 use crate::PeerSet;
 
-/// A directory of this test, removed at its end.
+/// A temporary directory.
 struct Dir(tempfile::TempDir);
 
 impl Dir {
@@ -26,32 +26,32 @@ impl Dir {
     }
 }
 
-type Said = Arc<Mutex<Vec<String>>>;
+type Reports = Arc<Mutex<Vec<String>>>;
 
-fn watch(path: PathBuf) -> (PeerStream, Said) {
-    let said = Said::default();
-    let sink = said.clone();
+fn watch(path: PathBuf) -> (PeerStream, Reports) {
+    let reports = Reports::default();
+    let sink = reports.clone();
     let report: Report = Arc::new(move |error| sink.lock().unwrap().push(error.to_string()));
     (
         Box::new(FilePeers::new(path).reporting(report)).peers(),
-        said,
+        reports,
     )
 }
 
-/// A watch that has taken a file with one peer.
-async fn settled() -> (Dir, PeerStream, Said) {
+/// A watch that has loaded a file with one peer.
+async fn settled() -> (Dir, PeerStream, Reports) {
     let dir = Dir::new();
     dir.write("peers", "10.0.0.1:1\n");
-    let (mut sets, said) = watch(dir.path("peers"));
+    let (mut sets, reports) = watch(dir.path("peers"));
     assert_eq!(next(&mut sets).await, set(&["10.0.0.1:1"]));
-    (dir, sets, said)
+    (dir, sets, reports)
 }
 
 fn set(addresses: &[&str]) -> PeerSet {
     addresses.iter().map(|a| a.parse().unwrap()).collect()
 }
 
-/// Runs the watch for some virtual seconds in which it must give nothing.
+/// Runs the watch for some virtual seconds and asserts that it yields nothing.
 async fn quiet(sets: &mut PeerStream, seconds: u64) {
     let found = timeout(Duration::from_secs(seconds), sets.next()).await;
     assert!(found.is_err(), "unexpected set {found:?}");
@@ -72,7 +72,7 @@ async fn addresses_comments_and_blank_lines_are_read() {
         "peers",
         "# peers\n10.0.0.1:7946 # one\r\n\n  [fd00::1]:7946\n[::ffff:10.0.0.1]:7946\n",
     );
-    let (mut sets, said) = watch(dir.path("peers"));
+    let (mut sets, reports) = watch(dir.path("peers"));
     let start = Instant::now();
     assert_eq!(
         next(&mut sets).await,
@@ -84,11 +84,11 @@ async fn addresses_comments_and_blank_lines_are_read() {
         "the first whole file is taken at once"
     );
     quiet(&mut sets, 10).await;
-    assert!(said.lock().unwrap().is_empty());
+    assert!(reports.lock().unwrap().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn case_05_a_rename_over_the_file_is_picked_up_once() {
+async fn a_rename_over_the_file_is_picked_up_once() {
     let (dir, mut sets, _) = settled().await;
     dir.write("new", "10.0.0.2:1\n10.0.0.3:1\n");
     std::fs::rename(dir.path("new"), dir.path("peers")).unwrap();
@@ -103,7 +103,7 @@ async fn case_05_a_rename_over_the_file_is_picked_up_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn case_05_a_symlink_swap_is_picked_up_once() {
+async fn a_symlink_swap_is_picked_up_once() {
     // The way a mounted ConfigMap changes: peers -> ..data/peers, ..data -> one of two directories.
     let dir = Dir::new();
     for (version, content) in [("v1", "10.0.0.1:1\n"), ("v2", "10.0.0.2:1\n")] {
@@ -112,19 +112,19 @@ async fn case_05_a_symlink_swap_is_picked_up_once() {
     }
     std::os::unix::fs::symlink("v1", dir.path("..data")).unwrap();
     std::os::unix::fs::symlink("..data/peers", dir.path("peers")).unwrap();
-    let (mut sets, said) = watch(dir.path("peers"));
+    let (mut sets, reports) = watch(dir.path("peers"));
     assert_eq!(next(&mut sets).await, set(&["10.0.0.1:1"]));
     std::os::unix::fs::symlink("v2", dir.path("..tmp")).unwrap();
     std::fs::rename(dir.path("..tmp"), dir.path("..data")).unwrap();
     std::fs::remove_dir_all(dir.path("v1")).unwrap();
     assert_eq!(next(&mut sets).await, set(&["10.0.0.2:1"]));
     quiet(&mut sets, 10).await;
-    assert!(said.lock().unwrap().is_empty());
+    assert!(reports.lock().unwrap().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn case_05_truncate_and_write_in_two_writes_is_picked_up_once_and_whole() {
-    let (dir, mut sets, said) = settled().await;
+async fn truncate_and_write_in_two_writes_is_picked_up_once_and_whole() {
+    let (dir, mut sets, reports) = settled().await;
     dir.write("peers", "");
     quiet(&mut sets, 2).await;
     dir.write("peers", "10.0.0.1:1\n10.0.0.2:1\n10.0.0.3:79");
@@ -133,23 +133,23 @@ async fn case_05_truncate_and_write_in_two_writes_is_picked_up_once_and_whole() 
     let whole = set(&["10.0.0.1:1", "10.0.0.2:1", "10.0.0.3:7946"]);
     assert_eq!(next(&mut sets).await, whole);
     quiet(&mut sets, 10).await;
-    assert!(said.lock().unwrap().is_empty());
+    assert!(reports.lock().unwrap().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_that_is_taken_back_is_no_change() {
+async fn a_reverted_change_is_ignored() {
     let (dir, mut sets, _) = settled().await;
     dir.write("peers", "10.0.0.2:1\n");
     quiet(&mut sets, 1).await;
     dir.write("peers", "10.0.0.1:1\n");
     quiet(&mut sets, 10).await;
-    // Another comment is no change either.
+    // Changing a comment does not change the set either.
     dir.write("peers", "# new words\n10.0.0.1:1\n");
     quiet(&mut sets, 10).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_emptied_file_or_one_without_a_last_newline_is_believed_when_it_stays() {
+async fn an_empty_or_unterminated_file_is_accepted_once_it_settles() {
     let (dir, mut sets, _) = settled().await;
     dir.write("peers", "# nobody\n");
     assert_eq!(next(&mut sets).await, PeerSet::new());
@@ -158,34 +158,34 @@ async fn an_emptied_file_or_one_without_a_last_newline_is_believed_when_it_stays
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_bad_line_is_reported_once_with_its_place_and_the_old_set_stays() {
-    let (dir, mut sets, said) = settled().await;
+async fn a_bad_line_is_reported_once_with_its_number_and_the_old_set_stays() {
+    let (dir, mut sets, reports) = settled().await;
     dir.write(
         "peers",
         "10.0.0.2:1\n# fine\n10.0.0.3\nlocalhost\n0.0.0.0:1\n",
     );
     quiet(&mut sets, 30).await;
     {
-        let said = said.lock().unwrap();
-        assert_eq!(said.len(), 1, "{said:?}");
-        assert!(said[0].contains("peers:3: \"10.0.0.3\""), "{said:?}");
-        assert!(said[0].contains("2 more such lines"), "{said:?}");
+        let reports = reports.lock().unwrap();
+        assert_eq!(reports.len(), 1, "{reports:?}");
+        assert!(reports[0].contains("peers:3: \"10.0.0.3\""), "{reports:?}");
+        assert!(reports[0].contains("2 more such lines"), "{reports:?}");
     }
     dir.write("peers", "10.0.0.2:1\n");
     assert_eq!(next(&mut sets).await, set(&["10.0.0.2:1"]));
 }
 
 #[tokio::test(start_paused = true)]
-async fn case_45_a_file_that_is_away_is_tried_again_and_keeps_the_old_set() {
+async fn a_missing_file_is_retried_and_keeps_the_old_set() {
     let dir = Dir::new();
-    let (mut sets, said) = watch(dir.path("peers"));
+    let (mut sets, reports) = watch(dir.path("peers"));
     quiet(&mut sets, 30).await;
-    assert_eq!(said.lock().unwrap().len(), 1, "thinned");
+    assert_eq!(reports.lock().unwrap().len(), 1, "thinned");
     dir.write("peers", "10.0.0.1:1\n");
     assert_eq!(next(&mut sets).await, set(&["10.0.0.1:1"]));
     std::fs::remove_file(dir.path("peers")).unwrap();
     quiet(&mut sets, 30).await;
-    assert_eq!(said.lock().unwrap().len(), 2, "a new problem is said");
+    assert_eq!(reports.lock().unwrap().len(), 2, "a new problem is said");
     dir.write("peers", "10.0.0.1:1\n");
     quiet(&mut sets, 5).await;
     dir.write("peers", "10.0.0.2:1\n");
@@ -193,7 +193,7 @@ async fn case_45_a_file_that_is_away_is_tried_again_and_keeps_the_old_set() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn case_06_directories_binaries_and_huge_files_give_a_clear_error() {
+async fn directories_binaries_and_huge_files_give_a_clear_error() {
     let dir = Dir::new();
     std::fs::create_dir(dir.path("folder")).unwrap();
     dir.write("binary", [0xFF, 0xFE, b'\n']);
@@ -205,12 +205,12 @@ async fn case_06_directories_binaries_and_huge_files_give_a_clear_error() {
         ("absent", "No such file"),
     ];
     for (name, words) in expected {
-        let (mut sets, said) = watch(dir.path(name));
+        let (mut sets, reports) = watch(dir.path(name));
         quiet(&mut sets, 10).await;
-        let said = said.lock().unwrap();
+        let reports = reports.lock().unwrap();
         assert!(
-            said.len() == 1 && said[0].contains(words),
-            "{name}: {said:?}"
+            reports.len() == 1 && reports[0].contains(words),
+            "{name}: {reports:?}"
         );
     }
 }
@@ -222,7 +222,7 @@ async fn more_peers_than_the_bound_are_cut_and_reported() {
         .map(|i| format!("10.1.{}.{}:1\n", i >> 8, i & 255))
         .collect();
     dir.write("peers", lines);
-    let (mut sets, said) = watch(dir.path("peers"));
+    let (mut sets, reports) = watch(dir.path("peers"));
     assert_eq!(next(&mut sets).await.len(), MAX_PEERS);
-    assert!(said.lock().unwrap()[0].contains("4101 peers are more than 4096"));
+    assert!(reports.lock().unwrap()[0].contains("4101 peers are more than 4096"));
 }

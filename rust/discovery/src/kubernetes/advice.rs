@@ -1,14 +1,11 @@
-//! What to create when the API server lets a member see nothing.
-//!
-//! I own the text of the Role and its RoleBinding. I promise that they are whole, valid, and give
-//! no more than what is needed. I never create them.
+//! Builds the minimal Role and RoleBinding that are suggested after a 403 from the API server.
 
-use super::words::is_label;
+use super::names::is_label;
 
-/// The Role and the RoleBinding that let the user whom `said` (the server's refusal) names watch
-/// the slices of `namespace`. Without a user in it, the default service account is taken.
-pub(super) fn role(namespace: &str, said: &str) -> String {
-    let user = said
+/// YAML that lets the user named in the server's `message` watch EndpointSlices in `namespace`. If
+/// no user is named, it is for the default service account.
+pub(super) fn role(namespace: &str, message: &str) -> String {
+    let user = message
         .split_once("User \"")
         .and_then(|(_, rest)| rest.split_once('"'))
         .map(|(user, _)| user);
@@ -22,7 +19,7 @@ pub(super) fn role(namespace: &str, said: &str) -> String {
     let subject = match (account, user) {
         (None, Some(user)) => format!(
             "- kind: User\n  apiGroup: rbac.authorization.k8s.io\n  name: {}",
-            // Texts of JSON are texts of YAML.
+            // A JSON string is also a valid YAML string.
             serde_json::Value::from(user)
         ),
         (account, _) => {
@@ -61,9 +58,9 @@ mod tests {
 
     #[test]
     fn the_account_is_taken_from_the_refusal() {
-        let said = "endpointslices.discovery.k8s.io is forbidden: User \
+        let message = "endpointslices.discovery.k8s.io is forbidden: User \
                     \"system:serviceaccount:prod:edge\" cannot list resource \"endpointslices\"";
-        let role = role("shop", said);
+        let role = role("shop", message);
         let subject = "subjects:\n- kind: ServiceAccount\n  name: edge\n  namespace: prod";
         assert!(role.ends_with(subject), "{role}");
         assert_eq!(role.matches("  namespace: shop\n").count(), 2, "{role}");
@@ -71,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn people_and_nonsense_are_quoted() {
+    fn user_names_and_invalid_accounts_are_quoted() {
         let people = role("shop", "User \"alice: b\" cannot");
         assert!(people.ends_with("  name: \"alice: b\""), "{people}");
         let odd = role("shop", "User \"system:serviceaccount:a:b c\nd\" cannot");
@@ -79,10 +76,10 @@ mod tests {
             odd.ends_with("  name: \"system:serviceaccount:a:b c\\nd\""),
             "{odd}"
         );
-        let unsaid = role("shop", "no");
+        let unnamed = role("shop", "no");
         assert!(
-            unsaid.ends_with("name: default\n  namespace: shop"),
-            "{unsaid}"
+            unnamed.ends_with("name: default\n  namespace: shop"),
+            "{unnamed}"
         );
     }
 }

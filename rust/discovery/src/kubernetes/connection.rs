@@ -2,7 +2,7 @@
 
 use kube::Client;
 
-use crate::error::{shown, DiscoveryError};
+use crate::error::{sanitize, DiscoveryError};
 
 /// An API client, with its default namespace and server.
 #[derive(Clone)]
@@ -16,5 +16,7 @@ pub(super) struct Connection {
 
 /// The error for a client that could not be built.
 pub(super) fn access(why: String) -> DiscoveryError {
-    DiscoveryError::Access { why: shown(&why) }
+    DiscoveryError::Access {
+        why: sanitize(&why),
+    }
 }

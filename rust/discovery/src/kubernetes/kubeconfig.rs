@@ -1,8 +1,8 @@
-//! The way to an API server from outside of its cluster.
+//! Connects to an API server from outside its cluster, using kubeconfig files.
 //!
-//! I own the connection by kubeconfig files, with whatever way of authentication they name. I
-//! promise that a program which does not ask for me is not linked with me: the reader, and the
-//! plugins for authentication, are larger than all the rest of discovery. I never write a file.
+//! The kubeconfig parser and its authentication plugins are larger than the rest of discovery. They
+//! are reached only through a function pointer, so the linker drops them from programs that never
+//! call `Place::with_kubeconfig`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,27 +12,27 @@ use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
 
 use super::connection::{access, Connection};
-use crate::error::{deepest, DiscoveryError};
+use crate::error::{root_cause, DiscoveryError};
 use crate::limits::KUBE_CONNECT_MS;
 
-/// Connects by these files, which are read as one.
+/// Builds a client from these files, merged into one configuration.
 pub(super) type Connect =
     fn(Vec<PathBuf>) -> BoxFuture<'static, Result<Connection, DiscoveryError>>;
 
 pub(super) fn connect(
     paths: Vec<PathBuf>,
 ) -> BoxFuture<'static, Result<Connection, DiscoveryError>> {
-    by(paths).boxed()
+    from_files(paths).boxed()
 }
 
-async fn by(paths: Vec<PathBuf>) -> Result<Connection, DiscoveryError> {
+async fn from_files(paths: Vec<PathBuf>) -> Result<Connection, DiscoveryError> {
     let mut all = Kubeconfig::default();
     for path in &paths {
         let bad = |error| {
             access(format!(
                 "kubeconfig {}: {}",
                 path.display(),
-                deepest(&error)
+                root_cause(&error)
             ))
         };
         let read = Kubeconfig::read_from(path).map_err(bad)?;
@@ -44,18 +44,18 @@ async fn by(paths: Vec<PathBuf>) -> Result<Connection, DiscoveryError> {
         access(format!(
             "kubeconfig {}: {}",
             paths.join(", "),
-            deepest(&error)
+            root_cause(&error)
         ))
     })?;
     config.connect_timeout = Some(Duration::from_millis(KUBE_CONNECT_MS));
-    // Retries are ours: they know Retry-After, and are counted.
+    // The watch does its own retries, which honour Retry-After and are counted.
     config.default_retry = false;
     let (namespace, server) = (
         config.default_namespace.clone(),
         config.cluster_url.to_string(),
     );
     let client = Client::try_from(config).map_err(|error| {
-        let why = deepest(&error);
+        let why = root_cause(&error);
         access(format!("no connection to {server} can be set up: {why}"))
     })?;
     Ok(Connection {

@@ -1,9 +1,7 @@
-//! Where this member is: in a pod, or outside with a kubeconfig.
+//! Finds the API server and credentials, from a pod's service account or a kubeconfig.
 //!
-//! I own what the environment and the service account's files say. I promise that the environment
-//! is read when it is there to be read (nginx empties it for its workers), and files whenever a
-//! connection is made anew, so that rotated tokens and certificates count. I never keep a secret
-//! longer than the client that uses it.
+//! The environment is captured up front, because nginx clears it in its workers. Files are read on
+//! every reconnect, so that rotated tokens and certificates take effect.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -12,25 +10,25 @@ use http::uri::Authority;
 
 use super::connection::{access, Connection};
 use super::kubeconfig::{self, Connect};
+use super::names::is_label;
 use super::pod;
-use super::words::is_label;
-use crate::error::{deepest, DiscoveryError};
+use crate::error::{root_cause, DiscoveryError};
 
 /// Where a pod finds its service account.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-/// What the environment says of the cluster and of this pod.
+/// The Kubernetes environment of this process: API server, credentials, namespace and pod IPs.
 #[derive(Clone, Debug)]
 pub struct Place {
     /// Host and port of the API server, in a pod.
     server: Option<(String, String)>,
     account: PathBuf,
-    /// `KUBECONFIG`: files that are read as one.
+    /// The files in `KUBECONFIG`, which are merged.
     kubeconfig: Vec<PathBuf>,
-    /// The one in the home directory.
+    /// `~/.kube/config`.
     at_home: Option<PathBuf>,
-    /// How to connect by kubeconfigs; `None`: they are not looked at.
-    outside: Option<Connect>,
+    /// Connects using kubeconfig files; `None` if they are disabled.
+    connector: Option<Connect>,
     namespace: Option<String>,
     pod_ips: Vec<IpAddr>,
     notices: Vec<String>,
@@ -42,7 +40,7 @@ impl Place {
         Place::of(|name| std::env::var(name).ok())
     }
 
-    /// Reads an environment.
+    /// Reads the environment through `variable`.
     pub fn of(variable: impl Fn(&str) -> Option<String>) -> Self {
         let variable = |name: &str| variable(name).filter(|text| !text.is_empty());
         let mut notices = Vec::new();
@@ -77,38 +75,39 @@ impl Place {
             account: PathBuf::from(account.unwrap_or(ACCOUNT.to_owned())),
             kubeconfig: paths.collect(),
             at_home: home.map(|home| home.join(".kube/config")),
-            outside: None,
+            connector: None,
             namespace: namespace.filter(|name| is_label(name)),
             pod_ips,
             notices,
         }
     }
 
-    /// Looks at kubeconfigs, too: `KUBECONFIG` before the service account, `~/.kube/config` after.
+    /// Enables kubeconfig files. `KUBECONFIG` takes precedence over the service account, and
+    /// `~/.kube/config` is the last resort.
     pub fn with_kubeconfig(mut self) -> Self {
-        self.outside = Some(kubeconfig::connect);
+        self.connector = Some(kubeconfig::connect);
         self
     }
 
-    /// The pod's addresses, the first being the one of its main family.
+    /// The pod's addresses, primary family first.
     pub fn pod_ips(&self) -> &[IpAddr] {
         &self.pod_ips
     }
 
-    /// What an operator should know of the environment.
+    /// Warnings about environment variables that were invalid and ignored.
     pub fn notices(&self) -> &[String] {
         &self.notices
     }
 
-    /// A client for the cluster, and the namespace that is ours.
+    /// Builds a client and determines the member's own namespace.
     pub(super) async fn connect(&self) -> Result<Connection, DiscoveryError> {
-        let outside = self.outside.filter(|_| !self.kubeconfig.is_empty());
-        let mut connection = match (outside, &self.server) {
+        let connector = self.connector.filter(|_| !self.kubeconfig.is_empty());
+        let mut connection = match (connector, &self.server) {
             (Some(connect), _) => connect(self.kubeconfig.clone()).await?,
-            (None, Some((host, port))) => self.inside(host, port)?,
-            (None, None) => match (self.outside, &self.at_home) {
+            (None, Some((host, port))) => self.in_cluster(host, port)?,
+            (None, None) => match (self.connector, &self.at_home) {
                 (Some(connect), Some(path)) if path.exists() => connect(vec![path.clone()]).await?,
-                (outside, _) => return Err(access(nowhere(outside.is_some()))),
+                (connector, _) => return Err(access(no_cluster_message(connector.is_some()))),
             },
         };
         if let Some(namespace) = &self.namespace {
@@ -117,8 +116,8 @@ impl Place {
         Ok(connection)
     }
 
-    /// By the service account of a pod.
-    fn inside(&self, host: &str, port: &str) -> Result<Connection, DiscoveryError> {
+    /// Connects using the pod's service account.
+    fn in_cluster(&self, host: &str, port: &str) -> Result<Connection, DiscoveryError> {
         let host = match host.parse::<IpAddr>() {
             Ok(IpAddr::V6(ip)) => format!("[{ip}]"),
             _ => host.to_owned(),
@@ -137,7 +136,7 @@ impl Place {
         };
         let server = format!("https://{authority}/");
         let client = pod::client(authority, &self.account, &namespace).map_err(|error| {
-            let why = deepest(error.as_ref());
+            let why = root_cause(error.as_ref());
             access(format!("{}: {why}", self.account.join("ca.crt").display()))
         })?;
         Ok(Connection {
@@ -160,8 +159,8 @@ impl Place {
     }
 }
 
-fn nowhere(outside: bool) -> String {
-    let (unset, set) = match outside {
+fn no_cluster_message(with_kubeconfig: bool) -> String {
+    let (unset, set) = match with_kubeconfig {
         true => (
             "neither KUBERNETES_SERVICE_HOST nor KUBECONFIG",
             ", set KUBECONFIG,",
@@ -188,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pods_addresses_are_each_there_once_and_odd_ones_are_said() {
+    fn pod_ips_are_deduplicated_and_invalid_ones_reported() {
         let place = place(&[
             ("POD_IP", "10.0.0.7"),
             ("POD_IPS", "10.0.0.7,fd00::7"),

@@ -1,8 +1,7 @@
-//! The way from a pod to its API server.
+//! An API client for use inside a pod: TLS with the cluster's CA, and the service account's token.
 //!
-//! I own the connection that a service account gives: TLS to the cluster's own authority, and the
-//! token. I promise that the token is read for each request, so that a rotated one counts at once,
-//! and that nothing else is linked for it: no kubeconfig, no plugin. I never keep a token.
+//! The token is read for each request, so rotation takes effect at once. kube's own client builder
+//! is avoided because it would link the kubeconfig and plugin code.
 
 use std::error::Error;
 use std::future::Future;
@@ -30,17 +29,17 @@ use tower_service::Service;
 
 use crate::limits::{KUBE_CONNECT_MS, KUBE_KEEPALIVE_MS};
 
-type Fault = Box<dyn Error + Send + Sync>;
+type BoxError = Box<dyn Error + Send + Sync>;
 
-/// A client of the server at `authority` by the service account in `account`.
+/// A client for the server at `authority`, using the service account directory `account`.
 ///
 /// # Errors
-/// What is wrong with the cluster's certificates.
+/// The CA certificate is unreadable or invalid.
 pub(super) fn client(
     authority: Authority,
     account: &Path,
     namespace: &str,
-) -> Result<Client, Fault> {
+) -> Result<Client, BoxError> {
     let pem = std::fs::read(account.join("ca.crt"))?;
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(&pem) {
@@ -71,7 +70,7 @@ pub(super) fn client(
     Ok(Client::new(pod, namespace))
 }
 
-/// Sends requests to the server, with the token of the moment.
+/// Sends requests to the server with the current token.
 struct Pod {
     http: HttpClient<HttpsConnector<HttpConnector>, Body>,
     authority: Authority,
@@ -79,7 +78,7 @@ struct Pod {
 }
 
 impl Pod {
-    fn addressed(&self, mut request: Request<Body>) -> Result<Request<Body>, Fault> {
+    fn authorize(&self, mut request: Request<Body>) -> Result<Request<Body>, BoxError> {
         let path = request.uri().path_and_query().cloned();
         let uri = Uri::builder()
             .scheme("https")
@@ -97,16 +96,16 @@ impl Pod {
 
 impl Service<Request<Body>> for Pod {
     type Response = Response<Incoming>;
-    type Error = Fault;
-    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Fault>> + Send>>;
+    type Error = BoxError;
+    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, BoxError>> + Send>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Fault>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let sent = self
-            .addressed(request)
+            .authorize(request)
             .map(|request| self.http.request(request));
         Box::pin(async move { Ok(sent?.await?) })
     }

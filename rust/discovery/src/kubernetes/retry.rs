@@ -1,19 +1,17 @@
-//! When a request is made again.
-//!
-//! I own the pauses between failures. I promise that they grow up to a bound, and that many members
-//! which failed in one moment do not come back in one. I never count what failed.
+//! Capped exponential backoff with jitter, so that members that fail together do not retry
+//! together.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::Duration;
 
 use crate::limits::{KUBE_MAX_RETRY_MS, KUBE_MIN_RETRY_MS};
 
-/// Lots; the same seed draws the same.
+/// A seeded random generator for delays.
 #[derive(Debug)]
 pub(super) struct Jitter(u64);
 
-/// A seed that no other member has.
-pub(super) fn any_seed() -> u64 {
+/// A random seed.
+pub(super) fn random_seed() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
@@ -22,7 +20,7 @@ impl Jitter {
         Jitter(seed)
     }
 
-    /// 0 to 1 (SplitMix64: lots, not secrets).
+    /// Uniform in `[0, 1)`, by SplitMix64. Not cryptographic.
     fn draw(&mut self) -> f64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.0;
@@ -31,21 +29,21 @@ impl Jitter {
         ((z ^ (z >> 31)) >> 11) as f64 / (1u64 << 53) as f64
     }
 
-    /// The pause after so many failures in a row, the first being 1: doubled with each, and between
-    /// half of that and the whole.
+    /// The backoff after `failures` consecutive failures, counted from 1. It doubles each time, and
+    /// jitter shortens it by up to half.
     pub(super) fn pause(&mut self, failures: u32) -> Duration {
         let doubled = KUBE_MIN_RETRY_MS.saturating_mul(1 << failures.saturating_sub(1).min(16));
         let most = Duration::from_millis(doubled.min(KUBE_MAX_RETRY_MS));
         most.mul_f64(0.5 + self.draw() / 2.0)
     }
 
-    /// A whole number below `below`, which is at least 1.
+    /// A random integer less than `below`, which must be at least 1.
     pub(super) fn below(&mut self, below: u32) -> u32 {
-        let lot = self.draw() * f64::from(below);
+        let value = self.draw() * f64::from(below);
         // The product is below `below`.
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
-        let lot = lot as u32;
-        lot
+        let value = value as u32;
+        value
     }
 
     /// `least`, and up to a tenth more.

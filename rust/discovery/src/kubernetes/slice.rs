@@ -1,8 +1,7 @@
-//! An EndpointSlice: the few fields that are read, and the fewer that are kept.
+//! Parses an EndpointSlice and reduces it to the fields that discovery needs.
 //!
-//! I own what of a slice counts. I promise that a slice without the port of gossip keeps no
-//! endpoint, so that strangers cost next to nothing. I never look at conditions: an endpoint that
-//! is not ready, or terminating, is a member as long as its slice names it.
+//! A slice without the gossip port keeps no endpoints, so unrelated Services cost little memory.
+//! Conditions are ignored: an endpoint that is not ready or is terminating is still a peer.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -11,7 +10,7 @@ use kube::api::ObjectMeta;
 use kube::core::NamespaceResourceScope;
 use serde::Deserialize;
 
-use super::words::GossipPort;
+use super::names::GossipPort;
 
 /// The label that names a slice's Service.
 pub(super) const SERVICE_LABEL: &str = "kubernetes.io/service-name";
@@ -19,7 +18,7 @@ pub(super) const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 /// A port name that is accepted in place of the default, `gossip`.
 const ALTERNATE_PORT_NAME: &str = "gabion";
 
-/// `discovery.k8s.io/v1` EndpointSlice, without what nobody here reads.
+/// The fields of a `discovery.k8s.io/v1` EndpointSlice that are read.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Slice {
@@ -81,21 +80,21 @@ impl kube::Resource for Slice {
 
 /// One address of one endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct End {
+pub(super) struct EndpointAddress {
     pub(super) ip: IpAddr,
-    /// Whose it is; `None` where nobody said.
+    /// The UID of its pod, if known.
     pub(super) pod: Option<Box<str>>,
 }
 
-/// What is kept of a slice.
+/// The part of a slice that is cached.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Kept {
+pub(super) struct CachedSlice {
     /// Its Service; empty where it has none.
     pub(super) service: Box<str>,
-    /// The port of gossip, or the ports that there are instead.
+    /// The gossip port or, if it is missing, a description of the ports that exist.
     pub(super) port: Result<u16, Box<str>>,
     /// Empty without the port.
-    pub(super) ends: Box<[End]>,
+    pub(super) endpoints: Box<[EndpointAddress]>,
 }
 
 impl Slice {
@@ -104,40 +103,41 @@ impl Slice {
         self.metadata.name.as_deref().unwrap_or_default().into()
     }
 
-    /// What is kept of it. `named`: its Service was asked for by name, so a port that is given by
-    /// number need not be one of the Service's.
-    pub(super) fn keep(self, wanted: &GossipPort, named: bool) -> Kept {
+    /// Reduces the slice. `named` means that its Service was configured by name, in which case a
+    /// numeric port need not be listed by the Service.
+    pub(super) fn into_cached(self, wanted: &GossipPort, named: bool) -> CachedSlice {
         let labels = self.metadata.labels.unwrap_or_default();
         let ports = self.ports.unwrap_or_default();
         let port = find(&ports, wanted, named);
-        let ends = match port {
+        let endpoints = match port {
             Ok(_) => self.endpoints.unwrap_or_default(),
             Err(_) => Vec::new(),
         };
-        let ends = ends.into_iter().flat_map(|endpoint| {
+        let endpoints = endpoints.into_iter().flat_map(|endpoint| {
             let pod = endpoint.target_ref.and_then(|target| target.uid);
             let pod: Option<Box<str>> = pod.filter(|uid| !uid.is_empty()).map(Into::into);
-            // Names (addressType FQDN) are no addresses; several of one endpoint are one pod's.
+            // Host names (addressType FQDN) are skipped. All addresses of an endpoint share its
+            // pod.
             let addresses = endpoint.addresses.unwrap_or_default().into_iter();
             addresses.filter_map(move |text| {
                 let ip = text.parse().ok()?;
                 let pod = pod.clone();
-                Some(End { ip, pod })
+                Some(EndpointAddress { ip, pod })
             })
         });
-        Kept {
+        CachedSlice {
             service: labels
                 .get(SERVICE_LABEL)
                 .cloned()
                 .unwrap_or_default()
                 .into(),
             port,
-            ends: ends.collect(),
+            endpoints: endpoints.collect(),
         }
     }
 }
 
-/// The port of gossip among those of a slice, or their list for a message.
+/// Finds the gossip port, or describes the slice's ports for an error message.
 fn find(ports: &[Port], wanted: &GossipPort, named: bool) -> Result<u16, Box<str>> {
     let number = |port: &Port| {
         port.port
@@ -160,7 +160,7 @@ fn find(ports: &[Port], wanted: &GossipPort, named: bool) -> Result<u16, Box<str
             fits.sort_by_key(|port| port.protocol.as_deref() != Some("UDP"));
             fits.first().and_then(|port| number(port))
         }
-        // A Service without ports, or with one that stands for all, has this one too.
+        // A slice without ports, or with a port that has no number, exposes every port.
         GossipPort::Number(wanted) => {
             let all = ports.is_empty() || ports.iter().any(|port| port.port.is_none());
             let has = || ports.iter().any(|port| number(port) == Some(*wanted));
@@ -174,7 +174,7 @@ fn list(ports: &[Port]) -> Box<str> {
     if ports.is_empty() {
         return "none at all".into();
     }
-    let shown = ports.iter().take(8).map(|port| {
+    let described = ports.iter().take(8).map(|port| {
         let name = port.name.as_deref().unwrap_or_default();
         let protocol = port.protocol.as_deref().unwrap_or("TCP");
         let name = if name.is_empty() {
@@ -184,7 +184,7 @@ fn list(ports: &[Port]) -> Box<str> {
         };
         format!("{name} ({} {protocol})", port.port.unwrap_or(0))
     });
-    shown.collect::<Vec<_>>().join(", ").into()
+    described.collect::<Vec<_>>().join(", ").into()
 }
 
 #[cfg(test)]
@@ -192,7 +192,7 @@ mod tests {
     use super::*;
     use serde_json::{json, Value};
 
-    fn kept(ports: Value, wanted: &str, named: bool) -> Kept {
+    fn cached(ports: Value, wanted: &str, named: bool) -> CachedSlice {
         let slice = json!({
             "metadata": { "name": "a", "labels": { SERVICE_LABEL: "edge" } },
             "addressType": "IPv4",
@@ -206,7 +206,7 @@ mod tests {
         });
         let slice: Slice = serde_json::from_value(slice).unwrap();
         assert_eq!(&*slice.name(), "a");
-        slice.keep(&wanted.parse().unwrap(), named)
+        slice.into_cached(&wanted.parse().unwrap(), named)
     }
 
     #[test]
@@ -216,15 +216,22 @@ mod tests {
             { "name": "gossip", "port": 7946, "protocol": "TCP" },
             { "name": "gossip", "port": 7947, "protocol": "UDP" },
         ]);
-        let found = kept(ports.clone(), "gossip", false);
+        let found = cached(ports.clone(), "gossip", false);
         assert_eq!(found.port, Ok(7947));
         assert_eq!(&*found.service, "edge");
-        let ips: Vec<String> = found.ends.iter().map(|end| end.ip.to_string()).collect();
+        let ips: Vec<String> = found
+            .endpoints
+            .iter()
+            .map(|end| end.ip.to_string())
+            .collect();
         assert_eq!(ips, ["10.0.0.1", "10.0.0.2", "10.0.0.3"]);
-        let other = kept(ports, "raft", false);
+        let other = cached(ports, "raft", false);
         let listed = "http (80 TCP), gossip (7946 TCP), gossip (7947 UDP)";
         assert_eq!(other.port, Err(listed.into()));
-        assert!(other.ends.is_empty(), "strangers are not kept");
+        assert!(
+            other.endpoints.is_empty(),
+            "unrelated endpoints are not kept"
+        );
     }
 
     #[test]
@@ -232,26 +239,26 @@ mod tests {
         let gabion = json!({ "name": "gabion", "port": 9000, "protocol": "UDP" });
         let gossip = json!({ "name": "gossip", "port": 7946, "protocol": "UDP" });
         let grpc = json!({ "name": "gabion", "port": 8081, "protocol": "TCP" });
-        assert_eq!(kept(json!([gabion]), "gossip", false).port, Ok(9000));
+        assert_eq!(cached(json!([gabion]), "gossip", false).port, Ok(9000));
         assert_eq!(
-            kept(json!([gabion, gossip]), "gossip", false).port,
+            cached(json!([gabion, gossip]), "gossip", false).port,
             Ok(7946)
         );
-        assert!(kept(json!([grpc]), "gossip", false).port.is_err());
-        assert!(kept(json!([gabion]), "mesh", false).port.is_err());
+        assert!(cached(json!([grpc]), "gossip", false).port.is_err());
+        assert!(cached(json!([gabion]), "mesh", false).port.is_err());
     }
 
     #[test]
     fn a_number_is_a_port_that_is_listed_or_of_a_service_that_was_named() {
         let web = || json!([{ "name": "http", "port": 80 }]);
-        assert_eq!(kept(web(), "80", false).port, Ok(80));
-        assert!(kept(web(), "7946", false).port.is_err());
-        assert_eq!(kept(web(), "7946", true).port, Ok(7946));
+        assert_eq!(cached(web(), "80", false).port, Ok(80));
+        assert!(cached(web(), "7946", false).port.is_err());
+        assert_eq!(cached(web(), "7946", true).port, Ok(7946));
         for all in [json!(null), json!([]), json!([{ "port": null }])] {
-            assert_eq!(kept(all, "7946", false).port, Ok(7946));
+            assert_eq!(cached(all, "7946", false).port, Ok(7946));
         }
         for none in [json!(null), json!([{ "name": "gossip", "port": 0 }])] {
-            assert!(kept(none, "gossip", true).port.is_err());
+            assert!(cached(none, "gossip", true).port.is_err());
         }
     }
 }

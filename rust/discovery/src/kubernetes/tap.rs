@@ -1,9 +1,8 @@
-//! What passes between a watch and the API server, seen on its way.
+//! HTTP middleware between kube's watcher and the API server.
 //!
-//! I own what the runtime's watcher does not tell: when the server was last heard (a bookmark, too,
-//! says that nothing is missing), how long it asks us to wait, and that it ended a watch too soon.
-//! I promise that no answer can take more memory than its bound, and that a server which ends every
-//! watch at once is not asked in a tight circle. I never change what passes.
+//! It observes what the watcher does not expose: when the server was last heard from (including
+//! bookmarks), Retry-After, and watches that end early. It also enforces timeouts and response size
+//! limits, and backs off if the server keeps closing watches at once. Payloads pass unchanged.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -29,10 +28,10 @@ use crate::Health;
 
 const SILENCE: Duration = Duration::from_millis(KUBE_SILENCE_MS);
 
-type Fault = Box<dyn std::error::Error + Send + Sync>;
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// What is known of the way to the server, over all connections.
-pub(super) struct Line {
+/// Backoff state and health of one namespace's watch, kept across reconnects.
+pub(super) struct WatchState {
     pub(super) health: Health,
     state: Mutex<State>,
 }
@@ -41,13 +40,13 @@ struct State {
     jitter: Jitter,
     /// Watches in a row that ended too soon.
     short: u32,
-    /// What the last answer asked for.
+    /// The Retry-After of the last error response.
     retry_after: Option<Duration>,
     /// When a watch was last opened.
     opened: Option<Instant>,
 }
 
-impl Line {
+impl WatchState {
     pub(super) fn new(health: Health, jitter: Jitter) -> Arc<Self> {
         let state = State {
             jitter,
@@ -55,7 +54,7 @@ impl Line {
             retry_after: None,
             opened: None,
         };
-        Arc::new(Line {
+        Arc::new(WatchState {
             health,
             state: Mutex::new(state),
         })
@@ -70,17 +69,21 @@ impl Line {
         self.state().opened.is_some_and(|opened| opened > then)
     }
 
-    /// The pause after so many failures in a row, or the one that the server asked for.
-    pub(super) fn pause(&self, failures: u32, asked: Option<Duration>) -> Duration {
+    /// The backoff after `failures` consecutive failures, or the server's Retry-After if that is
+    /// longer.
+    pub(super) fn pause(&self, failures: u32, retry_after: Option<Duration>) -> Duration {
         let mut state = self.state();
-        let asked = state.retry_after.take().or(asked);
+        let retry_after = state.retry_after.take().or(retry_after);
         let most = Duration::from_millis(KUBE_MAX_RETRY_AFTER_MS);
-        let asked = asked.map(|least| state.jitter.beyond(least.min(most)));
-        state.jitter.pause(failures).max(asked.unwrap_or_default())
+        let retry_after = retry_after.map(|least| state.jitter.beyond(least.min(most)));
+        state
+            .jitter
+            .pause(failures)
+            .max(retry_after.unwrap_or_default())
     }
 
-    /// A number that differs between members, below `below`.
-    pub(super) fn lot(&self, below: u32) -> u32 {
+    /// A random number less than `below`.
+    pub(super) fn random_below(&self, below: u32) -> u32 {
         self.state().jitter.below(below)
     }
 
@@ -96,7 +99,7 @@ impl Line {
         let mut state = self.state();
         if response.status().is_success() {
             if watching {
-                // What changed since the version that we named follows at once.
+                // The server sends all changes since the requested version at once.
                 state.opened = Some(Instant::now());
                 self.health.fresh();
             }
@@ -118,20 +121,20 @@ impl Line {
     }
 }
 
-/// A client whose answers are looked at.
+/// A client that monitors its responses.
 pub(super) struct Tap {
     client: Client,
-    line: Arc<Line>,
+    watch: Arc<WatchState>,
 }
 
 impl Tap {
-    pub(super) fn new(client: Client, line: Arc<Line>) -> Self {
-        Tap { client, line }
+    pub(super) fn new(client: Client, watch: Arc<WatchState>) -> Self {
+        Tap { client, watch }
     }
 }
 
 impl Service<Request<Body>> for Tap {
-    type Response = Response<Heard>;
+    type Response = Response<MonitoredBody>;
     type Error = kube::Error;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
 
@@ -140,23 +143,23 @@ impl Service<Request<Body>> for Tap {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let (client, line) = (self.client.clone(), Arc::clone(&self.line));
+        let (client, watch) = (self.client.clone(), Arc::clone(&self.watch));
         let query = request.uri().query().unwrap_or_default();
         let watching = query.split('&').any(|part| part.starts_with("watch="));
         Box::pin(async move {
             if watching {
-                tokio::time::sleep(line.before_watch()).await;
+                tokio::time::sleep(watch.before_watch()).await;
             }
             let most = Duration::from_millis(KUBE_ANSWER_MS);
             let sent = tokio::time::timeout(most, client.send(request)).await;
             let late = |_| kube::Error::Service(format!("nothing for {most:?}").into());
             let response = sent.map_err(late)??;
-            line.answered(&response, watching);
-            let good = response.status().is_success();
-            Ok(response.map(|body| Heard {
+            watch.answered(&response, watching);
+            let success = response.status().is_success();
+            Ok(response.map(|body| MonitoredBody {
                 body,
-                line,
-                good,
+                watch,
+                success,
                 watching,
                 began: Instant::now(),
                 silence: Box::pin(tokio::time::sleep(SILENCE)),
@@ -166,23 +169,23 @@ impl Service<Request<Body>> for Tap {
     }
 }
 
-/// The body of an answer.
-pub(super) struct Heard {
+/// A response body with a size limit and an idle timeout.
+pub(super) struct MonitoredBody {
     body: Body,
-    line: Arc<Line>,
-    /// Whether it is what was asked for, and no refusal.
-    good: bool,
+    watch: Arc<WatchState>,
+    /// Whether the response has a success status.
+    success: bool,
     watching: bool,
     began: Instant,
-    /// Ends when nothing was heard for too long.
+    /// The idle timeout.
     silence: Pin<Box<Sleep>>,
-    /// Bytes of the list, or of the event that is under way.
+    /// Bytes received of the list, or of the current watch event.
     bytes: u64,
 }
 
-impl Heard {
-    fn take(&mut self, data: &Bytes) -> Result<(), Fault> {
-        let (most, since) = match self.watching && self.good {
+impl MonitoredBody {
+    fn count_bytes(&mut self, data: &Bytes) -> Result<(), BoxError> {
+        let (most, since) = match self.watching && self.success {
             true => {
                 let end = data.iter().rposition(|byte| *byte == b'\n');
                 (KUBE_MAX_EVENT_BYTES, end)
@@ -198,35 +201,37 @@ impl Heard {
             let advice = "name the members' Services (service_allow)";
             return Err(format!("{what} of more than {most} bytes; {advice}").into());
         }
-        if self.good {
-            self.line.health.fresh();
+        if self.success {
+            self.watch.health.fresh();
         }
         Ok(())
     }
 }
 
-impl HttpBody for Heard {
+impl HttpBody for MonitoredBody {
     type Data = Bytes;
-    type Error = Fault;
+    type Error = BoxError;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Fault>>> {
-        let Poll::Ready(heard) = Pin::new(&mut self.body).poll_frame(context) else {
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
             std::task::ready!(self.silence.as_mut().poll(context));
-            self.line.health.failed("reset");
+            self.watch.health.failed("reset");
             return Poll::Ready(Some(Err(format!("nothing for {SILENCE:?}").into())));
         };
         self.silence.as_mut().reset(Instant::now() + SILENCE);
-        Poll::Ready(match heard {
+        Poll::Ready(match frame {
             Some(Ok(frame)) => {
-                let taken = frame.data_ref().map_or(Ok(()), |data| self.take(data));
+                let taken = frame
+                    .data_ref()
+                    .map_or(Ok(()), |data| self.count_bytes(data));
                 Some(taken.map(|()| frame))
             }
             Some(Err(error)) => {
-                // The watcher takes some of these for an end, and says nothing.
-                self.line.health.failed("reset");
+                // Counted here, because the watcher treats some of these errors as a normal end.
+                self.watch.health.failed("reset");
                 Some(Err(error.into()))
             }
             None => None,
@@ -238,10 +243,10 @@ impl HttpBody for Heard {
     }
 }
 
-impl Drop for Heard {
+impl Drop for MonitoredBody {
     fn drop(&mut self) {
-        if self.watching && self.good {
-            self.line.ended(self.began.elapsed());
+        if self.watching && self.success {
+            self.watch.ended(self.began.elapsed());
         }
     }
 }

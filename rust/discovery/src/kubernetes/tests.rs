@@ -14,33 +14,33 @@ mod fake;
 mod faults;
 mod real;
 
-/// A member that discovers.
+/// A running source and the errors that it has reported.
 struct Member {
     peers: PeerStream,
     health: Health,
-    said: Arc<Mutex<Vec<DiscoveryError>>>,
+    reports: Arc<Mutex<Vec<DiscoveryError>>>,
 }
 
 impl Member {
     /// At 10.0.0.1:7946, in namespace `here`.
     fn new(fake: &Fake, watched: Watched) -> Self {
-        let own = Own::new(addr("0.0.0.0:7946"), None, &[addr("10.0.0.1:1").ip()]);
+        let own = OwnAddresses::new(addr("0.0.0.0:7946"), None, &[addr("10.0.0.1:1").ip()]);
         Member::with(fake, watched, own, 100)
     }
 
-    fn with(fake: &Fake, watched: Watched, own: Own, capacity: usize) -> Self {
+    fn with(fake: &Fake, watched: Watched, own: OwnAddresses, capacity: usize) -> Self {
         let connection = Connection {
             client: Client::new(InMemory(fake.clone()), "here"),
             namespace: "here".to_owned(),
             server: "https://127.0.0.1/".to_owned(),
         };
-        let source = KubernetesPeers::over(watched, Access::Through(connection), own);
+        let source = KubernetesPeers::with_access(watched, Access::Through(connection), own);
         Member::of(source.capacity(capacity).seeded(7))
     }
 
     fn of(source: KubernetesPeers) -> Self {
-        let said = Arc::new(Mutex::new(Vec::new()));
-        let heard = Arc::clone(&said);
+        let reports = Arc::new(Mutex::new(Vec::new()));
+        let heard = Arc::clone(&reports);
         let source = source.reporting(Arc::new(move |error| {
             heard.lock().unwrap().push(error.clone())
         }));
@@ -48,7 +48,7 @@ impl Member {
         Member {
             peers: Box::new(source).peers(),
             health,
-            said,
+            reports,
         }
     }
 
@@ -59,32 +59,40 @@ impl Member {
         set.iter().map(ToString::to_string).collect()
     }
 
-    /// Time passes without news.
+    /// Lets time pass and asserts that no set is yielded.
     async fn quiet(&mut self, time: Duration) {
-        let news = tokio::time::timeout(time, self.peers.next()).await;
-        assert!(news.is_err(), "{news:?}");
+        let update = tokio::time::timeout(time, self.peers.next()).await;
+        assert!(update.is_err(), "{update:?}");
     }
 
     /// Runs the source, which must yield no set, until a condition holds.
     async fn quiet_until(&mut self, done: impl Fn(&Self) -> bool) {
         let deadline = tokio::time::Instant::now() + 120 * SECOND;
         while !done(self) {
-            assert!(tokio::time::Instant::now() < deadline, "{:?}", self.said());
+            assert!(
+                tokio::time::Instant::now() < deadline,
+                "{:?}",
+                self.reports()
+            );
             self.quiet(SECOND / 50).await;
         }
     }
 
-    fn said(&self) -> Vec<String> {
-        let said = self.said.lock().unwrap();
-        said.iter().map(ToString::to_string).collect()
+    fn reports(&self) -> Vec<String> {
+        let reports = self.reports.lock().unwrap();
+        reports.iter().map(ToString::to_string).collect()
     }
 
     #[track_caller]
-    fn first_said(&self, part: &str) {
-        assert!(self.said()[0].contains(part), "{part}: {:?}", self.said());
+    fn assert_first_report(&self, part: &str) {
+        assert!(
+            self.reports()[0].contains(part),
+            "{part}: {:?}",
+            self.reports()
+        );
     }
 
-    /// Failures of a kind, which must be one that metrics show from the start.
+    /// The failure count of a kind, which must be a pre-registered metric label.
     fn errors(&self, kind: &str) -> u64 {
         let errors = self.health.view().errors;
         assert_eq!(errors.len(), KINDS.len(), "{errors:?}");
@@ -133,13 +141,13 @@ async fn a_pod_is_a_peer_from_its_slice_until_it_leaves_it() {
     assert_eq!(member.set().await, ["10.0.0.3:7946"]);
     fake.remove("here", "edge-2");
     assert!(member.set().await.is_empty());
-    assert_eq!(member.said(), [] as [&str; 0]);
+    assert_eq!(member.reports(), [] as [&str; 0]);
     assert_eq!(fake.lists(), 1);
     assert_eq!(member.health.view().peers, Some(0));
 }
 
 #[tokio::test(start_paused = true)]
-async fn case_44_one_member_for_several_slices_families_and_services() {
+async fn one_member_for_several_slices_families_and_services() {
     let fake = Fake::default();
     let pods = [("10.0.0.2", "b"), ("10.0.0.3", "c")];
     fake.put("here", "edge-1", edge(&pods));
@@ -153,8 +161,8 @@ async fn case_44_one_member_for_several_slices_families_and_services() {
     let four = ["10.0.0.2:7946", "10.0.0.3:7946", "10.0.0.9:7946"];
     assert_eq!(member.set().await, four);
 
-    // The other family where the own address is of it; both Services named, in one namespace.
-    let own = Own::new(addr("[::]:7946"), Some(addr("[fd00::1]:7946")), &[]);
+    // An IPv6 member prefers IPv6 peers. Both Services are configured, in one namespace.
+    let own = OwnAddresses::new(addr("[::]:7946"), Some(addr("[fd00::1]:7946")), &[]);
     let watched = services(&["edge", "here/gossip"]);
     let mut member = Member::with(&fake, watched, own, 100);
     let six = ["10.0.0.9:7946", "[fd00::2]:7946", "[fd00::3]:7946"];
@@ -164,7 +172,7 @@ async fn case_44_one_member_for_several_slices_families_and_services() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn case_44_not_ready_at_cold_start_is_found() {
+async fn not_ready_at_cold_start_is_found() {
     let fake = Fake::default();
     let mut cold = edge(&[("10.0.0.1", "me"), ("10.0.0.2", "b")]);
     for at in 0..2 {
@@ -177,13 +185,13 @@ async fn case_44_not_ready_at_cold_start_is_found() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn case_45_an_empty_list_at_start_is_an_empty_set_and_the_first_peer_is_found_at_once() {
+async fn an_empty_list_at_start_is_an_empty_set_and_the_first_peer_is_found_at_once() {
     let fake = Fake::default();
     let mut member = Member::new(&fake, services(&["edge"]));
     assert!(member.set().await.is_empty());
-    let said = member.said();
-    assert_eq!(said.len(), 1, "{said:?}");
-    member.first_said("Service edge in namespace here");
+    let reports = member.reports();
+    assert_eq!(reports.len(), 1, "{reports:?}");
+    member.assert_first_report("Service edge in namespace here");
     fake.put("here", "edge-1", edge(&[("10.0.0.2", "b")]));
     let began = tokio::time::Instant::now();
     assert_eq!(member.set().await, ["10.0.0.2:7946"]);
@@ -219,26 +227,26 @@ async fn services_and_ports_that_are_not_there_are_named() {
     );
     let mut member = Member::new(&fake, services(&["web", "edge"]));
     assert!(member.set().await.is_empty());
-    let said = member.said();
-    member.first_said("no EndpointSlice of Service edge in namespace here");
+    let reports = member.reports();
+    member.assert_first_report("no EndpointSlice of Service edge in namespace here");
     let lacks = "Service web lacks the port gossip and has http (80 UDP)";
-    assert!(said[1].contains(lacks), "{said:?}");
+    assert!(reports[1].contains(lacks), "{reports:?}");
     assert_eq!(
         (member.errors("no_service"), member.errors("no_port")),
         (1, 1)
     );
-    // A number needs no entry in a Service that is named.
+    // A numeric port need not be listed by a Service that is configured by name.
     let watched = Watched {
         port: GossipPort::Number(7946),
         ..services(&["web"])
     };
     let mut member = Member::new(&fake, watched);
     assert_eq!(member.set().await, ["10.0.0.8:7946"]);
-    assert!(member.said().is_empty());
-    // Without names: whoever has the port.
+    assert!(member.reports().is_empty());
+    // With no Services configured, every Service that has the port counts.
     let mut member = Member::new(&fake, Watched::default());
     assert!(member.set().await.is_empty());
-    member.first_said("every Service in namespace here lacks");
+    member.assert_first_report("every Service in namespace here lacks");
 }
 
 #[tokio::test(start_paused = true)]
@@ -249,27 +257,28 @@ async fn a_thousand_foreign_endpoints_are_bounded_and_the_service_is_named() {
         .map(|n| format!("10.9.{}.{}", n / 250, n % 250 + 1))
         .collect();
     for (at, part) in foreign.chunks(100).enumerate() {
-        let ends: Vec<(&str, &str)> = part.iter().map(|ip| (ip.as_str(), ip.as_str())).collect();
+        let endpoints: Vec<(&str, &str)> =
+            part.iter().map(|ip| (ip.as_str(), ip.as_str())).collect();
         fake.put(
             "here",
             &format!("other-{at}"),
-            slice("other", "gossip", 7946, &ends),
+            slice("other", "gossip", 7946, &endpoints),
         );
     }
-    let own = Own::new(addr("0.0.0.0:7946"), None, &[]);
+    let own = OwnAddresses::new(addr("0.0.0.0:7946"), None, &[]);
     let mut member = Member::with(&fake, Watched::default(), own, 64);
     let set = member.set().await;
     assert_eq!(set.len(), 64);
     assert!(set.contains(&"10.0.0.2:7946".to_owned()), "the lowest stay");
-    let said = member.said();
-    assert_eq!(said.len(), 1, "{said:?}");
+    let reports = member.reports();
+    assert_eq!(reports.len(), 1, "{reports:?}");
     for part in [
         "1001 endpoints",
         "64 peers",
         "Service here/other (1000)",
         "service_allow",
     ] {
-        member.first_said(part);
+        member.assert_first_report(part);
     }
     assert_eq!(member.errors("too_many"), 1);
 }
@@ -278,12 +287,12 @@ async fn a_thousand_foreign_endpoints_are_bounded_and_the_service_is_named() {
 fn settings_that_contradict_each_other_are_refused() {
     let mut watched = services(&["prod/edge"]);
     assert!(watched.check().is_ok());
-    assert_eq!(watched.spaces(), [Some("prod".to_owned())]);
+    assert_eq!(watched.namespaces(), [Some("prod".to_owned())]);
     watched.namespaces = vec!["test".into()];
     let why = watched.check().unwrap_err().to_string();
     assert!(
         why.contains("namespace_allow lacks the namespace of Service prod/edge"),
         "{why}"
     );
-    assert_eq!(Watched::default().spaces(), [None]);
+    assert_eq!(Watched::default().namespaces(), [None]);
 }

@@ -76,7 +76,7 @@ impl Resolver {
         options.use_hosts_file = ResolveHosts::Never;
         options.timeout = QUERY_TIMEOUT;
         options.attempts = 2;
-        // Large sets of peers come in one answer rather than by a second question over TCP.
+        // EDNS lets a large peer set fit one UDP response, avoiding a retry over TCP.
         options.edns0 = true;
         builder.build()
     }

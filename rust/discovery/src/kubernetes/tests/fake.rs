@@ -1,5 +1,5 @@
-//! An API server for tests: lists and watches EndpointSlices, sends bookmarks, forgets old
-//! versions, and answers wrongly when it is told to.
+//! A fake API server that lists and watches EndpointSlices, sends bookmarks, expires old versions
+//! and injects faults.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
@@ -24,7 +24,7 @@ use crate::kubernetes::slice::SERVICE_LABEL;
 
 pub(super) type Answered = Result<Response<UnsyncBoxBody<Bytes, io::Error>>, io::Error>;
 
-/// What a request is answered with instead of the truth.
+/// A fault that replaces the normal response.
 #[derive(Clone, Debug)]
 pub(super) enum Answer {
     /// Status, headers, body.
@@ -56,18 +56,18 @@ struct Watcher {
 #[derive(Default)]
 pub(super) struct World {
     pub(super) version: u64,
-    /// Versions below are forgotten.
+    /// Older resource versions have expired.
     pub(super) oldest: u64,
     slices: BTreeMap<(String, String), Value>,
     log: Vec<(u64, &'static str, Value)>,
     watchers: Vec<Watcher>,
-    /// The next answers.
+    /// Faults for the next requests, in order.
     pub(super) next: VecDeque<Answer>,
-    /// The answer to every request.
+    /// A fault for every request.
     pub(super) always: Option<Answer>,
     /// The token that is accepted.
     pub(super) token: Option<String>,
-    /// Requests: when, whether a watch, and the whole query.
+    /// The time, whether it was a watch, and the query of each request.
     pub(super) asked: Vec<(Instant, bool, String)>,
 }
 
@@ -113,7 +113,7 @@ impl Fake {
         slice["metadata"]["resourceVersion"] = version.to_string().into();
         let key = (namespace.to_owned(), name.to_owned());
         let new = world.slices.insert(key, slice.clone()).is_none();
-        world.tell(if new { "ADDED" } else { "MODIFIED" }, slice);
+        world.broadcast(if new { "ADDED" } else { "MODIFIED" }, slice);
     }
 
     pub(super) fn remove(&self, namespace: &str, name: &str) {
@@ -122,10 +122,10 @@ impl Fake {
         let mut slice = world.slices.remove(&key).expect("there is such a slice");
         world.version += 1;
         slice["metadata"]["resourceVersion"] = world.version.to_string().into();
-        world.tell("DELETED", slice);
+        world.broadcast("DELETED", slice);
     }
 
-    /// Ends all watches: in order, or by this fault.
+    /// Ends all watches, cleanly or with this I/O error.
     pub(super) fn cut(&self, fault: Option<io::ErrorKind>) {
         for watcher in self.world().watchers.drain(..) {
             if let Some(kind) = fault {
@@ -160,18 +160,18 @@ impl Fake {
             .collect();
         let watch = query.contains_key("watch");
         let mut world = self.world();
-        let said = uri.query().unwrap_or_default().to_owned();
-        world.asked.push((Instant::now(), watch, said));
+        let reports = uri.query().unwrap_or_default().to_owned();
+        world.asked.push((Instant::now(), watch, reports));
         if let Some(token) = &world.token {
             let sent = request.headers().get(http::header::AUTHORIZATION);
             if sent.and_then(|s| s.to_str().ok()) != Some(&format!("Bearer {token}")) {
                 let refusal = Answer::status(401, "Unauthorized", "Unauthorized");
-                return wrong(&refusal);
+                return faulty(&refusal);
             }
         }
         let answer = world.next.pop_front().or(world.always.clone());
         if let Some(answer) = answer {
-            return wrong(&answer);
+            return faulty(&answer);
         }
         let path: Vec<&str> = uri.path().split('/').collect();
         let namespace = (*path.get(5).expect("a namespace")).to_owned();
@@ -247,7 +247,7 @@ impl Fake {
 }
 
 impl World {
-    fn tell(&mut self, kind: &'static str, slice: Value) {
+    fn broadcast(&mut self, kind: &'static str, slice: Value) {
         let line = event(kind, &slice);
         self.watchers.retain(|watcher| {
             !fits(&slice, &watcher.namespace, &watcher.services)
@@ -270,7 +270,7 @@ fn bookmark(version: u64) -> String {
     event("BOOKMARK", &object)
 }
 
-/// What a watch says of a version that is forgotten.
+/// The watch event for an expired resource version.
 pub(super) fn gone() -> String {
     let status = json!({
         "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
@@ -299,7 +299,7 @@ fn whole(status: u16, body: String) -> Response<UnsyncBoxBody<Bytes, io::Error>>
     Response::builder().status(status).body(body).unwrap()
 }
 
-fn wrong(answer: &Answer) -> Answered {
+fn faulty(answer: &Answer) -> Answered {
     match answer {
         Answer::Status(status, headers, body) => {
             let mut response = whole(*status, body.clone());

@@ -19,7 +19,7 @@ async fn settled() -> (Fake, Member) {
     (fake, member)
 }
 
-/// Requests since then, by seconds.
+/// The times of the requests after `then`, in seconds.
 fn asked_after(fake: &Fake, then: Instant) -> Vec<f64> {
     let world = fake.world();
     let later = world.asked.iter().filter(|(at, ..)| *at >= then);
@@ -29,7 +29,7 @@ fn asked_after(fake: &Fake, then: Instant) -> Vec<f64> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn case_45_a_server_away_at_start_is_tried_again_in_seconds() {
+async fn a_server_down_at_start_is_retried_in_seconds() {
     let fake = Fake::default();
     fake.put("here", "edge-1", one("10.0.0.2"));
     fake.world().always = Some(Answer::Refused);
@@ -37,10 +37,10 @@ async fn case_45_a_server_away_at_start_is_tried_again_in_seconds() {
     member.quiet(60 * SECOND).await;
     let view = member.health.view();
     assert_eq!((view.peers, view.age_s), (None, None));
-    let said = member.said();
-    assert_eq!(said.len(), 1, "{said:?}");
-    member.first_said("https://127.0.0.1/, namespace here: no answer: ");
-    member.first_said("refused");
+    let reports = member.reports();
+    assert_eq!(reports.len(), 1, "{reports:?}");
+    member.assert_first_report("https://127.0.0.1/, namespace here: no answer: ");
+    member.assert_first_report("refused");
     fake.world().always = None;
     let back = Instant::now();
     assert_eq!(member.set().await, ["10.0.0.2:7946"]);
@@ -48,7 +48,7 @@ async fn case_45_a_server_away_at_start_is_tried_again_in_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_hour_without_the_server_loses_no_peer_and_asks_seldom() {
+async fn an_hour_without_the_server_loses_no_peer_and_backs_off() {
     let (fake, mut member) = settled().await;
     let away = Instant::now();
     fake.world().always = Some(Answer::Refused);
@@ -66,8 +66,8 @@ async fn an_hour_without_the_server_loses_no_peer_and_asks_seldom() {
         "{pauses:?}"
     );
     assert!(long.clone().any(|pause| *pause < 9.0), "no jitter");
-    assert!(member.said().len() <= 62, "{}", member.said().len());
-    // What happened meanwhile counts when the server is back, and its memory is gone.
+    assert!(member.reports().len() <= 62, "{}", member.reports().len());
+    // Changes during the outage are picked up even though the server has lost its history.
     fake.remove("here", "edge-1");
     fake.put("here", "edge-2", one("10.0.0.3"));
     let version = fake.world().version;
@@ -80,9 +80,9 @@ async fn an_hour_without_the_server_loses_no_peer_and_asks_seldom() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn bookmarks_keep_the_place_and_say_that_nothing_is_missing() {
+async fn bookmarks_advance_the_version_and_confirm_freshness() {
     let (fake, mut member) = settled().await;
-    // Others change what is not ours; versions are forgotten as they go.
+    // Unrelated slices change, and old resource versions expire.
     for _ in 0..40 {
         fake.put("elsewhere", "x", one("10.5.0.1"));
         member.quiet(90 * SECOND).await;
@@ -102,16 +102,16 @@ async fn bookmarks_keep_the_place_and_say_that_nothing_is_missing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_expired_version_is_listed_anew_and_loses_no_peer() {
+async fn an_expired_version_causes_a_relist_and_loses_no_peer() {
     let (fake, mut member) = settled().await;
     fake.world().oldest = u64::MAX;
     fake.line(&super::fake::gone());
     fake.cut(None);
     member.quiet(60 * SECOND).await;
     assert!(member.errors("expired") >= 1);
-    assert!(member.said().is_empty(), "{:?}", member.said());
+    assert!(member.reports().is_empty(), "{:?}", member.reports());
     fake.world().oldest = 0;
-    // As a status of the answer, too: the same version is not asked for for ever.
+    // A 410 response status also causes a relist, rather than endless retries of that version.
     let expired = Answer::status(410, "Expired", "too old");
     fake.world().next.push_back(expired);
     fake.cut(None);
@@ -139,8 +139,8 @@ async fn a_throttling_server_is_given_the_time_it_asks_for() {
     let pause = asked[1] - asked[0];
     assert!((40.0..=44.1).contains(&pause), "{asked:?}");
     assert_eq!(member.errors("throttled"), 1);
-    member.first_said("429 Too many requests");
-    // The same in the Status, as for a server that has just started.
+    member.assert_first_report("429 Too many requests");
+    // The delay can also come in the Status body, as from a server that has just started.
     let status = serde_json::json!({
         "kind": "Status", "status": "Failure", "code": 429, "reason": "TooManyRequests",
         "message": "storage is (re)initializing", "details": { "retryAfterSeconds": 30 },
@@ -155,7 +155,7 @@ async fn a_throttling_server_is_given_the_time_it_asks_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn missing_rights_are_told_once_with_the_role_to_create() {
+async fn missing_permissions_are_reported_once_with_the_role_to_create() {
     let (fake, mut member) = settled().await;
     let message = "endpointslices.discovery.k8s.io is forbidden: User \
                    \"system:serviceaccount:here:gabion\" cannot watch resource \"endpointslices\" \
@@ -163,8 +163,8 @@ async fn missing_rights_are_told_once_with_the_role_to_create() {
     fake.world().always = Some(Answer::status(403, "Forbidden", message));
     fake.cut(None);
     member.quiet(600 * SECOND).await;
-    let said = member.said();
-    assert_eq!(said.len(), 1, "{said:?}");
+    let reports = member.reports();
+    assert_eq!(reports.len(), 1, "{reports:?}");
     for part in [
         "namespace here",
         "kind: Role\n",
@@ -173,7 +173,7 @@ async fn missing_rights_are_told_once_with_the_role_to_create() {
         "kind: RoleBinding\n",
         "- kind: ServiceAccount\n  name: gabion\n  namespace: here",
     ] {
-        member.first_said(part);
+        member.assert_first_report(part);
     }
     assert!(member.errors("forbidden") > 20);
     assert_eq!(member.health.view().peers, Some(1), "the last peers stay");
@@ -183,11 +183,11 @@ async fn missing_rights_are_told_once_with_the_role_to_create() {
     assert_eq!(member.set().await, ["10.0.0.2:7946", "10.0.0.3:7946"]);
     assert!(given_back.elapsed() <= 16 * SECOND);
     member.quiet(10 * SECOND).await;
-    // Taken away again: that is news.
+    // Losing the permission again is reported again.
     fake.world().always = Some(Answer::status(403, "Forbidden", message));
     fake.cut(None);
     member.quiet(10 * SECOND).await;
-    assert_eq!(member.said().len(), 2);
+    assert_eq!(member.reports().len(), 2);
 }
 
 #[tokio::test(start_paused = true)]
@@ -221,7 +221,7 @@ async fn server_errors_and_garbage_are_survived_and_named() {
             "{answer:?}: {:?}",
             member.health.view()
         );
-        member.first_said(part);
+        member.assert_first_report(part);
     }
 }
 
@@ -245,14 +245,14 @@ async fn garbage_in_a_watch_is_survived() {
     }
     assert!(member.errors("garbage") >= 2, "{:?}", member.health.view());
     let long = member
-        .said()
+        .reports()
         .iter()
-        .any(|said| said.contains("an event of more than"));
-    assert!(long, "{:?}", member.said());
+        .any(|reports| reports.contains("an event of more than"));
+    assert!(long, "{:?}", member.reports());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_watch_that_breaks_off_goes_on_where_it_was() {
+async fn an_interrupted_watch_resumes_at_its_version() {
     let (fake, mut member) = settled().await;
     for (at, fault) in [
         None,
@@ -276,7 +276,7 @@ async fn a_watch_that_breaks_off_goes_on_where_it_was() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_ends_every_watch_is_asked_seldom() {
+async fn watches_that_end_at_once_cause_backoff() {
     let (fake, mut member) = settled().await;
     let later = Instant::now();
     fake.world().always = Some(Answer::Nothing);
@@ -290,7 +290,7 @@ async fn a_server_that_ends_every_watch_is_asked_seldom() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_same_seed_asks_at_the_same_times() {
+async fn the_same_seed_retries_at_the_same_times() {
     let run = || async {
         let fake = Fake::default();
         fake.world().always = Some(Answer::Refused);

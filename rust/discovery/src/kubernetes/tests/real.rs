@@ -1,4 +1,4 @@
-//! Over real connections: with a kubeconfig, and as a pod does by its service account.
+//! Tests over real connections, with a kubeconfig and with a pod's service account.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,7 +25,7 @@ async fn serve(fake: Fake, tls: Option<TlsAcceptor>) -> SocketAddr {
                     std::future::ready(fake.handle::<hyper::body::Incoming>(&request))
                 });
                 let http = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
-                // Clients go as they please.
+                // Clients may disconnect at any time.
                 match tls {
                     Some(tls) => match tls.accept(stream).await {
                         Ok(stream) => {
@@ -43,7 +43,7 @@ async fn serve(fake: Fake, tls: Option<TlsAcceptor>) -> SocketAddr {
     bound
 }
 
-/// A directory that goes with the test.
+/// A temporary directory.
 struct Scratch(tempfile::TempDir);
 
 impl Scratch {
@@ -87,7 +87,7 @@ fn place(pairs: &[(&'static str, String)]) -> Place {
 }
 
 #[tokio::test]
-async fn a_rotated_token_is_taken_up_and_an_old_one_is_named() {
+async fn a_rotated_token_is_used_and_a_stale_one_is_reported() {
     let fake = Fake::default();
     fake.put("here", "edge-1", edge(&[("10.0.0.2", "b")]));
     fake.world().token = Some("second".into());
@@ -100,10 +100,10 @@ async fn a_rotated_token_is_taken_up_and_an_old_one_is_named() {
     member
         .quiet_until(|member| member.errors("unauthorized") >= 2)
         .await;
-    let said = member.said();
-    assert_eq!(said.len(), 1, "{said:?}");
-    member.first_said(&format!("http://{server}/"));
-    member.first_said("the token is not accepted");
+    let reports = member.reports();
+    assert_eq!(reports.len(), 1, "{reports:?}");
+    member.assert_first_report(&format!("http://{server}/"));
+    member.assert_first_report("the token is not accepted");
     scratch.write("token", "second");
     assert_eq!(member.set().await, ["10.0.0.2:7946"]);
     // Rotated while a watch is open: the watch goes on, and the next one has the new token.
@@ -144,8 +144,13 @@ async fn a_pod_finds_its_peers_by_its_service_account() {
     ]);
     let again = place.clone();
     let mut member = member(place, Watched::default());
-    assert_eq!(member.set().await, ["10.0.0.2:7946"], "{:?}", member.said());
-    assert!(member.said().is_empty(), "{:?}", member.said());
+    assert_eq!(
+        member.set().await,
+        ["10.0.0.2:7946"],
+        "{:?}",
+        member.reports()
+    );
+    assert!(member.reports().is_empty(), "{:?}", member.reports());
     fake.remove("shop", "edge-1");
     assert!(member.set().await.is_empty());
     // The kubelet renews the token, with or without a newline at its end.
@@ -155,11 +160,11 @@ async fn a_pod_finds_its_peers_by_its_service_account() {
     fake.put("shop", "edge-2", edge(&[("10.0.0.3", "c")]));
     assert_eq!(member.set().await, ["10.0.0.3:7946"]);
     assert_eq!(member.errors("unauthorized"), 0);
-    // Another server under the same address is not believed.
-    let stranger = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
-    scratch.write("ca.crt", &stranger.cert.pem());
+    // A server whose certificate is not from the cluster's CA is rejected.
+    let untrusted = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
+    scratch.write("ca.crt", &untrusted.cert.pem());
     let mut deceived = self::member(again, Watched::default());
     deceived
-        .quiet_until(|member| member.said().concat().contains("certificate"))
+        .quiet_until(|member| member.reports().concat().contains("certificate"))
         .await;
 }

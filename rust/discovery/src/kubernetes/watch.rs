@@ -1,8 +1,7 @@
-//! The watch over the slices of one namespace.
+//! Lists and watches the EndpointSlices of one namespace, retrying for ever.
 //!
-//! I own one list and the watch that follows it, and what is done when they fail. I promise that a
-//! failure takes nothing away, is counted by kind, is told once in words that name the object and
-//! the way out, and is tried again after a pause. I never end.
+//! A failure removes no slices. It is counted by kind, reported with advice (throttled), and
+//! retried after a backoff.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,17 +15,17 @@ use tokio::time::Instant;
 
 use super::advice;
 use super::connection::Connection;
+use super::names::{within, GossipPort, ServiceName};
 use super::place::Place;
-use super::slice::{Kept, Slice, SERVICE_LABEL};
-use super::tap::{Line, Tap};
-use super::words::{within, GossipPort, ServiceName};
-use crate::error::{deepest, shown, DiscoveryError, Thinned};
+use super::slice::{CachedSlice, Slice, SERVICE_LABEL};
+use super::tap::{Tap, WatchState};
+use crate::error::{root_cause, sanitize, DiscoveryError, ThrottledReporter};
 use crate::limits::{KUBE_FAILURES_BEFORE_ANEW, KUBE_WATCH_S};
 
 /// How the API server is reached.
 #[derive(Clone)]
 pub(super) enum Access {
-    /// As the environment says.
+    /// As the environment specifies.
     At(Box<Place>),
     /// Through a client that a test made.
     #[cfg(test)]
@@ -43,13 +42,13 @@ impl Access {
     }
 }
 
-/// What the watch of a namespace tells.
-pub(super) enum News {
-    /// The namespace's name, and all its slices by their names.
-    All(String, BTreeMap<Box<str>, Kept>),
-    /// One slice is new or another.
-    One(Box<str>, Kept),
-    /// One slice is gone.
+/// A change to the slices of a namespace.
+pub(super) enum Update {
+    /// A full list: the namespace's name, and its slices by name.
+    All(String, BTreeMap<Box<str>, CachedSlice>),
+    /// A slice was added or modified.
+    One(Box<str>, CachedSlice),
+    /// A slice was deleted.
     Gone(Box<str>),
 }
 
@@ -58,40 +57,40 @@ const NO_SLICE: &str =
 
 type Events = BoxStream<'static, watcher::Result<Event<Slice>>>;
 
-/// One namespace.
-pub(super) struct Space {
+/// The watch of one namespace.
+pub(super) struct NamespaceWatch {
     access: Access,
-    /// `None`: the own one.
+    /// `None` for the member's own namespace until its name is known.
     name: Option<String>,
     services: Vec<ServiceName>,
     port: GossipPort,
-    thinned: Thinned,
-    line: Arc<Line>,
+    reporter: ThrottledReporter,
+    watch_state: Arc<WatchState>,
     connection: Option<Connection>,
     events: Option<Events>,
-    /// Slices of a list that is under way.
-    listed: BTreeMap<Box<str>, Kept>,
+    /// The slices received so far from a list in progress.
+    listed: BTreeMap<Box<str>, CachedSlice>,
     /// Failures in a row, and when the last one was.
     failures: u32,
     failed_at: Option<Instant>,
 }
 
-impl Space {
+impl NamespaceWatch {
     pub(super) fn new(
         access: Access,
         name: Option<String>,
         services: Vec<ServiceName>,
         port: GossipPort,
-        thinned: Thinned,
-        line: Arc<Line>,
+        reporter: ThrottledReporter,
+        watch_state: Arc<WatchState>,
     ) -> Self {
-        Space {
+        NamespaceWatch {
             access,
             name,
             services,
             port,
-            thinned,
-            line,
+            reporter,
+            watch_state,
             connection: None,
             events: None,
             listed: BTreeMap::new(),
@@ -100,24 +99,24 @@ impl Space {
         }
     }
 
-    /// The next news; failures only delay it.
-    pub(super) async fn next(&mut self) -> News {
+    /// Waits for the next update, retrying after failures.
+    pub(super) async fn next(&mut self) -> Update {
         loop {
             let Some(events) = &mut self.events else {
                 if let Err(problem) = self.open().await {
-                    self.rest(Failure::anew(problem)).await;
+                    self.back_off(Failure::reconnect(problem)).await;
                 }
                 continue;
             };
             match events.next().await {
                 Some(Ok(event)) => {
-                    if let Some(news) = self.take(event) {
-                        return news;
+                    if let Some(update) = self.on_event(event) {
+                        return update;
                     }
                 }
                 Some(Err(error)) => {
-                    let failure = self.judge(error);
-                    self.rest(failure).await;
+                    let failure = self.classify(error);
+                    self.back_off(failure).await;
                 }
                 None => self.events = None,
             }
@@ -135,14 +134,14 @@ impl Space {
         let mut wanted = within(&self.services, namespace);
         wanted.dedup();
         let names: Vec<&str> = wanted.iter().map(|service| service.name.as_str()).collect();
-        // Not all at one time, after the server has started.
-        let timeout_s = KUBE_WATCH_S - self.line.lot(KUBE_WATCH_S / 10);
-        // What the server has in memory is good enough to begin with: the watch goes on from there.
+        // Jitter keeps members from renewing their watches together after a server restart.
+        let timeout_s = KUBE_WATCH_S - self.watch_state.random_below(KUBE_WATCH_S / 10);
+        // The server's cached list is recent enough, because the watch continues from its version.
         let mut config = watcher::Config::default().any_semantic().timeout(timeout_s);
         if !names.is_empty() {
             config = config.labels(&format!("{SERVICE_LABEL} in ({})", names.join(",")));
         }
-        let tap = Tap::new(connection.client.clone(), Arc::clone(&self.line));
+        let tap = Tap::new(connection.client.clone(), Arc::clone(&self.watch_state));
         let client = Client::new(tap, namespace.clone());
         let slices: Api<Slice> = Api::namespaced(client, namespace);
         self.events = Some(watcher::watcher(slices, config).boxed());
@@ -150,10 +149,13 @@ impl Space {
         Ok(())
     }
 
-    fn take(&mut self, event: Event<Slice>) -> Option<News> {
-        let keep = |slice: Slice| {
+    fn on_event(&mut self, event: Event<Slice>) -> Option<Update> {
+        let into_cached = |slice: Slice| {
             let name = slice.name();
-            (name, slice.keep(&self.port, !self.services.is_empty()))
+            (
+                name,
+                slice.into_cached(&self.port, !self.services.is_empty()),
+            )
         };
         match event {
             Event::Init => {
@@ -161,50 +163,50 @@ impl Space {
                 None
             }
             Event::InitApply(slice) => {
-                let (name, kept) = keep(slice);
-                self.listed.insert(name, kept);
+                let (name, cached) = into_cached(slice);
+                self.listed.insert(name, cached);
                 None
             }
             Event::InitDone => {
                 let name = self.name.clone().unwrap_or_default();
-                Some(News::All(name, std::mem::take(&mut self.listed)))
+                Some(Update::All(name, std::mem::take(&mut self.listed)))
             }
             Event::Apply(slice) => {
-                let (name, kept) = keep(slice);
-                Some(News::One(name, kept))
+                let (name, cached) = into_cached(slice);
+                Some(Update::One(name, cached))
             }
-            Event::Delete(slice) => Some(News::Gone(slice.name())),
+            Event::Delete(slice) => Some(Update::Gone(slice.name())),
         }
     }
 
-    /// Tells a failure, and waits until it is worth trying again.
-    async fn rest(&mut self, failure: Failure) {
+    /// Reports a failure, discards the state that must be rebuilt, and sleeps until the retry.
+    async fn back_off(&mut self, failure: Failure) {
         if self
             .failed_at
-            .is_none_or(|then| self.line.opened_since(then))
+            .is_none_or(|then| self.watch_state.opened_since(then))
         {
-            // There was a watch since the last failure: this is another story.
+            // A watch has opened since the last failure, so this is a new outage.
             self.failures = 0;
-            self.thinned.clear();
+            self.reporter.clear();
         }
         self.failures = self.failures.saturating_add(1);
         self.failed_at = Some(Instant::now());
         match failure.problem {
-            Some(problem) => self.thinned.report(problem),
-            None => self.line.health.failed(failure.kind),
+            Some(problem) => self.reporter.report(problem),
+            None => self.watch_state.health.failed(failure.kind),
         }
         let many = self.failures.checked_rem(KUBE_FAILURES_BEFORE_ANEW) == Some(0);
-        if failure.then != Then::Resume || many {
+        if failure.recovery != Recovery::Resume || many {
             self.events = None;
         }
-        if failure.then == Then::Anew || many {
+        if failure.recovery == Recovery::Reconnect || many {
             self.connection = None;
         }
-        let pause = self.line.pause(self.failures, failure.asked);
+        let pause = self.watch_state.pause(self.failures, failure.retry_after);
         tokio::time::sleep(pause).await;
     }
 
-    fn judge(&self, error: watcher::Error) -> Failure {
+    fn classify(&self, error: watcher::Error) -> Failure {
         use watcher::Error as E;
         let error = match error {
             E::WatchError(status) => return self.refused(&status),
@@ -213,56 +215,56 @@ impl Space {
             }
             E::NoResourceVersion => {
                 let why = "the answer has no resourceVersion: is this an API server?";
-                return self.failure("garbage", why.to_owned(), Then::List);
+                return self.failure("garbage", why.to_owned(), Recovery::Relist);
             }
         };
         match error {
             kube::Error::Api(status) => self.refused(&status),
             kube::Error::SerdeError(error) => {
-                self.failure("garbage", format!("{NO_SLICE} ({error})"), Then::List)
+                self.failure("garbage", format!("{NO_SLICE} ({error})"), Recovery::Relist)
             }
             kube::Error::FromUtf8(error) => self.failure(
                 "garbage",
                 format!("the answer is no text: {error}"),
-                Then::List,
+                Recovery::Relist,
             ),
             kube::Error::ReadEvents(error) => self.failure(
                 "broken_off",
                 format!("the watch broke off: {error}"),
-                Then::Resume,
+                Recovery::Resume,
             ),
             error => {
-                let why = format!("no answer: {}", deepest(&error));
-                self.failure("unreachable", why, Then::Resume)
+                let why = format!("no answer: {}", root_cause(&error));
+                self.failure("unreachable", why, Recovery::Resume)
             }
         }
     }
 
-    /// The server answered, and said no.
+    /// Classifies an error status from the server.
     fn refused(&self, status: &Status) -> Failure {
-        let said = shown(&status.message);
-        let asked = status.details.as_ref().map_or(0, |d| d.retry_after_seconds);
-        let asked = (asked > 0).then(|| Duration::from_secs(u64::from(asked)));
+        let message = sanitize(&status.message);
+        let retry_after = status.details.as_ref().map_or(0, |d| d.retry_after_seconds);
+        let retry_after = (retry_after > 0).then(|| Duration::from_secs(u64::from(retry_after)));
         let mut failure = match status.code {
             401 => {
                 let why = format!(
-                    "401 {said}: the token is not accepted; it is read again. The kubelet renews a \
+                    "401 {message}: the token is not accepted; it is read again. The kubelet renews a \
                      pod's token: look whether its ServiceAccount still exists, and restart the \
                      pod if the token stays old"
                 );
-                self.failure("unauthorized", why, Then::Anew)
+                self.failure("unauthorized", why, Recovery::Reconnect)
             }
             403 if status.message.contains("\"system:anonymous\"") => {
                 let why = format!(
-                    "403 {said}: the request had no credentials; mount the service account's \
+                    "403 {message}: the request had no credentials; mount the service account's \
                      token, or give the kubeconfig's user one"
                 );
-                self.failure("unauthorized", why, Then::Anew)
+                self.failure("unauthorized", why, Recovery::Reconnect)
             }
             403 => {
                 let namespace = self.name.clone().unwrap_or_default();
                 let role = advice::role(&namespace, &status.message);
-                let why = said;
+                let why = message;
                 let problem = DiscoveryError::Forbidden {
                     namespace,
                     why,
@@ -270,74 +272,78 @@ impl Space {
                 };
                 Failure {
                     problem: Some(problem),
-                    ..self.failure("forbidden", String::new(), Then::Resume)
+                    ..self.failure("forbidden", String::new(), Recovery::Resume)
                 }
             }
             404 => {
                 let why = format!(
-                    "404 {said}: it has no discovery.k8s.io/v1; Kubernetes 1.21 or later is needed"
+                    "404 {message}: it has no discovery.k8s.io/v1; Kubernetes 1.21 or later is needed"
                 );
-                self.failure("not_found", why, Then::List)
+                self.failure("not_found", why, Recovery::Relist)
             }
-            // Ordinary: the list is asked for again, and nobody need know.
+            // An expired resource version is routine: relist without logging.
             410 => Failure {
                 problem: None,
-                ..self.failure("expired", String::new(), Then::List)
+                ..self.failure("expired", String::new(), Recovery::Relist)
             },
-            // A line that is no event at all is read as a status without anything.
-            0 => self.failure("garbage", NO_SLICE.to_owned(), Then::List),
-            429 => self.failure("throttled", format!("429 {said}"), Then::Resume),
-            code => self.failure("server_error", format!("{code} {said}"), Then::Resume),
+            // kube parses a line that is not an event as an empty status.
+            0 => self.failure("garbage", NO_SLICE.to_owned(), Recovery::Relist),
+            429 => self.failure("throttled", format!("429 {message}"), Recovery::Resume),
+            code => self.failure(
+                "server_error",
+                format!("{code} {message}"),
+                Recovery::Resume,
+            ),
         };
-        failure.asked = asked;
+        failure.retry_after = retry_after;
         failure
     }
 
-    fn failure(&self, kind: &'static str, why: String, then: Then) -> Failure {
+    fn failure(&self, kind: &'static str, why: String, recovery: Recovery) -> Failure {
         let server = self.connection.as_ref().map(|c| c.server.clone());
         let problem = DiscoveryError::Server {
             kind,
             server: server.unwrap_or_default(),
             namespace: self.name.clone().unwrap_or_default(),
-            why: shown(&why),
+            why: sanitize(&why),
         };
         Failure {
             kind,
             problem: Some(problem),
-            asked: None,
-            then,
+            retry_after: None,
+            recovery,
         }
     }
 }
 
-/// What failed.
+/// A failed request and how to recover from it.
 struct Failure {
     kind: &'static str,
-    /// What to say; `None`: it is only counted.
+    /// The error to report; `None` if the failure is only counted.
     problem: Option<DiscoveryError>,
     /// How long the server asks to wait.
-    asked: Option<Duration>,
-    then: Then,
+    retry_after: Option<Duration>,
+    recovery: Recovery,
 }
 
 impl Failure {
-    fn anew(problem: DiscoveryError) -> Self {
+    fn reconnect(problem: DiscoveryError) -> Self {
         Failure {
             kind: problem.kind(),
             problem: Some(problem),
-            asked: None,
-            then: Then::Anew,
+            retry_after: None,
+            recovery: Recovery::Reconnect,
         }
     }
 }
 
-/// From where to go on.
+/// Where to restart after a failure.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Then {
-    /// From what was seen last.
+enum Recovery {
+    /// From the last resource version.
     Resume,
     /// From a new list.
-    List,
-    /// From new credentials.
-    Anew,
+    Relist,
+    /// From a new client with reloaded credentials.
+    Reconnect,
 }

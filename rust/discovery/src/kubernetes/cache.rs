@@ -1,65 +1,64 @@
-//! What the slices say, and the peers that follow from it.
+//! Caches the EndpointSlices of all namespaces and derives the peer set from them.
 //!
-//! I own the step from slices to peers. I promise that it is a function of the slices alone, so
-//! that members that see the same slices have the same peers; that a namespace that is not read yet
-//! counts for nothing; and that a pod is one peer. I never ask anybody.
+//! The result does not depend on the order of updates, so members that see the same slices agree on
+//! the peers. Each pod is one peer. A namespace that has not been listed yet contributes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use super::slice::Kept;
-use super::space::News;
-use super::words::{GossipPort, ServiceName};
+use super::names::{GossipPort, ServiceName};
+use super::slice::CachedSlice;
+use super::watch::Update;
 use super::Watched;
 use crate::error::DiscoveryError;
 use crate::{canonical, usable, PeerSet};
 
-/// The addresses of this very member.
+/// This member's own addresses.
 #[derive(Clone, Debug)]
-pub(super) struct Own {
+pub(super) struct OwnAddresses {
     addresses: BTreeSet<SocketAddr>,
-    /// The family that a pod is reached by when it has both.
+    /// Whether to prefer IPv6 for dual-stack pods.
     v6: bool,
 }
 
-impl Own {
-    /// From the bound address, the one that peers know, and the pod's.
+impl OwnAddresses {
+    /// Combines the bound address, the advertised address and the pod's IPs.
     pub(super) fn new(bind: SocketAddr, known_as: Option<SocketAddr>, pod: &[IpAddr]) -> Self {
         let of_pod = pod
             .iter()
             .map(|ip| canonical(SocketAddr::new(*ip, bind.port())));
         let first = known_as.map(|addr| addr.ip()).or(pod.first().copied());
-        Own {
-            // A socket of IPv4 reaches nobody by IPv6.
+        OwnAddresses {
+            // An IPv4 socket cannot reach IPv6 addresses.
             v6: bind.is_ipv6() && first.is_none_or(|ip| ip.to_canonical().is_ipv6()),
             addresses: of_pod.chain(known_as).chain([bind]).collect(),
         }
     }
 }
 
-/// One namespace.
+/// The cached slices of one namespace.
 #[derive(Debug)]
-struct Seen {
-    /// `None`: the own one, whose name is not known yet.
+struct Namespace {
+    /// `None` for the member's own namespace until its name is known.
     name: Option<String>,
-    /// Whether its slices were read at all.
+    /// Whether the initial list has arrived.
     listed: bool,
-    slices: BTreeMap<Box<str>, Kept>,
+    slices: BTreeMap<Box<str>, CachedSlice>,
 }
 
-/// All namespaces.
+/// The cached slices of all namespaces.
 #[derive(Debug)]
-pub(super) struct Known {
+pub(super) struct SliceCache {
     services: Vec<ServiceName>,
     port: GossipPort,
-    spaces: Vec<Seen>,
-    own: Own,
+    namespaces: Vec<Namespace>,
+    own: OwnAddresses,
     capacity: usize,
-    /// Peers found at the last look, those without room included.
+    /// The size of the last peer set before it was cut to `capacity`.
     found: usize,
 }
 
-/// What an operator should mend.
+/// Misconfigurations to report.
 #[derive(Debug, Default)]
 pub(super) struct Problems {
     pub(super) missing: Option<DiscoveryError>,
@@ -67,57 +66,57 @@ pub(super) struct Problems {
     pub(super) crowded: Option<DiscoveryError>,
 }
 
-impl Known {
+impl SliceCache {
     pub(super) fn new(
         watched: Watched,
-        spaces: Vec<Option<String>>,
-        own: Own,
+        namespaces: Vec<Option<String>>,
+        own: OwnAddresses,
         capacity: usize,
     ) -> Self {
-        let spaces = spaces.into_iter().map(|name| Seen {
+        let namespaces = namespaces.into_iter().map(|name| Namespace {
             name,
             listed: false,
             slices: BTreeMap::new(),
         });
-        Known {
+        SliceCache {
             services: watched.services,
             port: watched.port,
-            spaces: spaces.collect(),
+            namespaces: namespaces.collect(),
             own,
             capacity,
             found: 0,
         }
     }
 
-    /// Takes what the watch of the namespace at `at` told.
-    pub(super) fn take(&mut self, at: usize, news: News) {
-        let Some(space) = self.spaces.get_mut(at) else {
+    /// Applies an update from the watch of the namespace with index `at`.
+    pub(super) fn apply(&mut self, at: usize, update: Update) {
+        let Some(space) = self.namespaces.get_mut(at) else {
             return;
         };
-        match news {
-            News::All(name, slices) => {
+        match update {
+            Update::All(name, slices) => {
                 space.name = Some(name);
                 space.listed = true;
                 space.slices = slices;
             }
-            News::One(name, kept) => {
-                space.slices.insert(name, kept);
+            Update::One(name, cached) => {
+                space.slices.insert(name, cached);
             }
-            News::Gone(name) => {
+            Update::Gone(name) => {
                 space.slices.remove(&name);
             }
         }
     }
 
-    /// The peers, this member left out.
+    /// The peers, excluding this member.
     pub(super) fn peers(&mut self) -> PeerSet {
-        let mut alone = PeerSet::new();
+        let mut peers = PeerSet::new();
         let mut pods: BTreeMap<&str, (SocketAddr, bool)> = BTreeMap::new();
         let v6 = self.own.v6;
         let rank = |addr: &SocketAddr| (addr.is_ipv6() != v6, *addr);
-        for kept in self.spaces.iter().flat_map(|space| space.slices.values()) {
-            let Ok(port) = kept.port else { continue };
-            for end in &kept.ends {
+        for cached in self.slices() {
+            let Ok(port) = cached.port else { continue };
+            for end in &cached.endpoints {
                 let addr = canonical(SocketAddr::new(end.ip, port));
                 if !usable(&addr) {
                     continue;
@@ -125,7 +124,7 @@ impl Known {
                 let own = self.own.addresses.contains(&addr);
                 match &end.pod {
                     None if !own => {
-                        alone.insert(addr);
+                        peers.insert(addr);
                     }
                     None => {}
                     Some(pod) => {
@@ -139,17 +138,18 @@ impl Known {
             }
         }
         let others = pods.into_values().filter(|(_, own)| !own);
-        alone.extend(others.map(|(addr, _)| addr));
-        self.found = alone.len();
-        while alone.len() > self.capacity {
-            alone.pop_last();
+        peers.extend(others.map(|(addr, _)| addr));
+        self.found = peers.len();
+        while peers.len() > self.capacity {
+            peers.pop_last();
         }
-        alone
+        peers
     }
 
-    /// What is wrong with what [`Known::peers`] looked at last.
+    /// Problems with the slices as of the last [`SliceCache::peers`]; none until every namespace is
+    /// listed.
     pub(super) fn problems(&self) -> Problems {
-        if !self.spaces.iter().all(|space| space.listed) {
+        if !self.namespaces.iter().all(|space| space.listed) {
             return Problems::default();
         }
         Problems {
@@ -159,36 +159,43 @@ impl Known {
         }
     }
 
-    fn spaces_named(&self) -> String {
-        let names = self.spaces.iter().filter_map(|space| space.name.as_deref());
+    fn slices(&self) -> impl Iterator<Item = &CachedSlice> {
+        self.namespaces.iter().flat_map(|ns| ns.slices.values())
+    }
+
+    fn describe_namespaces(&self) -> String {
+        let names = self
+            .namespaces
+            .iter()
+            .filter_map(|space| space.name.as_deref());
         let names: Vec<&str> = names.collect();
         format!("namespace {}", names.join(", "))
     }
 
-    /// The slices of a Service, with the namespace of each.
-    fn of<'k>(&'k self, service: &'k ServiceName) -> impl Iterator<Item = &'k Kept> {
-        let here = self.spaces.iter().filter(move |space| {
+    /// The slices of a Service, across namespaces.
+    fn slices_of<'k>(&'k self, service: &'k ServiceName) -> impl Iterator<Item = &'k CachedSlice> {
+        let here = self.namespaces.iter().filter(move |space| {
             let wanted = service.namespace();
             wanted.is_none() || wanted == space.name.as_deref()
         });
         here.flat_map(|space| space.slices.values())
-            .filter(move |kept| *kept.service == *service.name)
+            .filter(move |cached| *cached.service == *service.name)
     }
 
     fn missing(&self) -> Option<DiscoveryError> {
         let none = |services: String| {
-            let namespaces = self.spaces_named();
+            let namespaces = self.describe_namespaces();
             Some(DiscoveryError::NoService {
                 services,
                 namespaces,
             })
         };
         if self.services.is_empty() {
-            let empty = self.spaces.iter().all(|space| space.slices.is_empty());
+            let empty = self.namespaces.iter().all(|space| space.slices.is_empty());
             return empty.then(|| "any Service".to_owned()).and_then(none);
         }
         let lost = self.services.iter();
-        let lost = lost.filter(|service| self.of(service).next().is_none());
+        let lost = lost.filter(|service| self.slices_of(service).next().is_none());
         let lost: Vec<String> = lost.map(|service| format!("Service {service}")).collect();
         match lost.as_slice() {
             [] => None,
@@ -197,22 +204,21 @@ impl Known {
     }
 
     fn portless(&self) -> Option<DiscoveryError> {
-        let all = || self.spaces.iter().flat_map(|space| space.slices.values());
         let (mut lacking, mut found): (Vec<String>, _) = (Vec::new(), None);
         if self.services.is_empty() {
-            // Others may have whatever ports they like, as long as there are members.
-            if all().any(|kept| kept.port.is_ok()) {
+            // Unrelated Services may lack the port, as long as one Service has it.
+            if self.slices().any(|cached| cached.port.is_ok()) {
                 return None;
             }
-            if let Some(kept) = all().next() {
-                lacking.push(format!("every Service in {}", self.spaces_named()));
-                found = kept.port.as_ref().err();
+            if let Some(cached) = self.slices().next() {
+                lacking.push(format!("every Service in {}", self.describe_namespaces()));
+                found = cached.port.as_ref().err();
             }
         }
         for service in &self.services {
-            let mut slices = self.of(service).peekable();
-            let first = slices.peek().and_then(|kept| kept.port.as_ref().err());
-            if let (Some(ports), true) = (first, slices.all(|kept| kept.port.is_err())) {
+            let mut slices = self.slices_of(service).peekable();
+            let first = slices.peek().and_then(|cached| cached.port.as_ref().err());
+            if let (Some(ports), true) = (first, slices.all(|cached| cached.port.is_err())) {
                 lacking.push(format!("Service {service}"));
                 found = found.or(Some(ports));
             }
@@ -230,17 +236,18 @@ impl Known {
             return None;
         }
         let mut counts: BTreeMap<(&str, &str), usize> = BTreeMap::new();
-        for space in &self.spaces {
+        for space in &self.namespaces {
             let namespace = space.name.as_deref().unwrap_or_default();
-            for kept in space.slices.values() {
-                *counts.entry((namespace, &kept.service)).or_default() += kept.ends.len();
+            for cached in space.slices.values() {
+                *counts.entry((namespace, &cached.service)).or_default() += cached.endpoints.len();
             }
         }
-        let ((namespace, service), ends) = counts.into_iter().max_by_key(|(_, ends)| *ends)?;
+        let ((namespace, service), endpoints) =
+            counts.into_iter().max_by_key(|(_, endpoints)| *endpoints)?;
         Some(DiscoveryError::TooManyEndpoints {
             found: self.found,
             capacity: self.capacity,
-            largest: format!("Service {namespace}/{service} ({ends})"),
+            largest: format!("Service {namespace}/{service} ({endpoints})"),
         })
     }
 }

@@ -1,7 +1,6 @@
-//! The words of a configuration: namespaces, Services, the port.
+//! Parses and validates namespaces, Service names and the gossip port by Kubernetes' naming rules.
 //!
-//! I own their grammar, which is Kubernetes'. I promise that what passes can stand in a request's
-//! path and selector as it is. I never ask whether the things exist.
+//! Valid names need no escaping in request paths or label selectors.
 
 use std::fmt;
 use std::str::FromStr;
@@ -36,7 +35,7 @@ impl FromStr for ServiceName {
             None => (None, text),
         };
         if !is_label(name) {
-            return Err(not("Service", text, LABEL));
+            return Err(invalid("Service", text, LABEL));
         }
         Ok(ServiceName {
             namespace: space,
@@ -54,7 +53,7 @@ impl fmt::Display for ServiceName {
     }
 }
 
-/// Which port of an endpoint is gossip's.
+/// Selects the gossip port of an endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GossipPort {
     /// The port with this name in the Service.
@@ -74,7 +73,7 @@ impl FromStr for GossipPort {
 
     fn from_str(text: &str) -> Result<Self, DiscoveryError> {
         let bad = || {
-            not(
+            invalid(
                 "port",
                 text,
                 "write the name of the Service's port, such as gossip (at most 15 lower-case \
@@ -101,15 +100,15 @@ impl fmt::Display for GossipPort {
     }
 }
 
-/// A namespace's name.
+/// Validates a namespace name.
 ///
 /// # Errors
-/// [`DiscoveryError::NotAName`] when it can be none.
+/// [`DiscoveryError::NotAName`] if it is not a DNS label.
 pub fn namespace(text: &str) -> Result<String, DiscoveryError> {
     if is_label(text) {
         return Ok(text.to_owned());
     }
-    Err(not("namespace", text, LABEL))
+    Err(invalid("namespace", text, LABEL))
 }
 
 /// The Services that are wanted in a namespace.
@@ -118,7 +117,7 @@ pub(super) fn within(services: &[ServiceName], namespace: &str) -> Vec<ServiceNa
     services.iter().filter(here).cloned().collect()
 }
 
-fn not(what: &'static str, text: &str, advice: &'static str) -> DiscoveryError {
+fn invalid(what: &'static str, text: &str, advice: &'static str) -> DiscoveryError {
     DiscoveryError::NotAName {
         what,
         text: text.chars().take(64).collect(),
@@ -126,7 +125,7 @@ fn not(what: &'static str, text: &str, advice: &'static str) -> DiscoveryError {
     }
 }
 
-/// A DNS label, as names of namespaces and Services are.
+/// Whether `text` is a DNS label, as namespace and Service names must be.
 pub(super) fn is_label(text: &str) -> bool {
     let end = |b: Option<&u8>| b.is_some_and(u8::is_ascii_alphanumeric);
     let bytes = text.as_bytes();
