@@ -18,7 +18,7 @@ use crate::limits::{MAX_FILE_BYTES, MAX_PEERS, REPORT_ADVICE_AGAIN_MS, REPORT_AG
 pub enum DiscoveryError {
     /// The peer file cannot be read.
     #[error(
-        "peer file {}: {why}; the last peers stay; it is tried again every second",
+        "peer file {}: {why}; keeping the last peers and retrying every second",
         path.display()
     )]
     File {
@@ -30,8 +30,8 @@ pub enum DiscoveryError {
     /// A line of the peer file is not a valid address.
     #[error(
         "peer file {}:{line}: {text:?} is not an address with a port, write 10.0.0.7:7946, \
-         [::1]:7946 or gabion.example:7946 ({others} more such lines); the last peers stay \
-         until the file is right",
+         [::1]:7946 or gabion.example:7946 ({others} more such lines); keeping the last peers \
+         until the file is fixed",
         path.display()
     )]
     Line {
@@ -46,7 +46,7 @@ pub enum DiscoveryError {
     },
     /// The peer file is not text, or too large.
     #[error(
-        "peer file {}: it is not UTF-8 text of at most {MAX_FILE_BYTES} bytes; the last peers stay",
+        "peer file {}: not UTF-8 text of at most {MAX_FILE_BYTES} bytes; keeping the last peers",
         path.display()
     )]
     NotText {
@@ -54,13 +54,13 @@ pub enum DiscoveryError {
         path: PathBuf,
     },
     /// The text is not of the form `name:port`.
-    #[error("{text:?} is no name with a port, write gabion.example:7946")]
+    #[error("{text:?} is not a host name with a port; write gabion.example:7946")]
     NoName {
         /// The text.
         text: String,
     },
     /// A name could not be resolved, or only in part.
-    #[error("name {name}: {why}; the last peers stay; it is tried again within seconds")]
+    #[error("name {name}: {why}; keeping the last peers and retrying")]
     Resolve {
         /// The name.
         name: String,
@@ -68,13 +68,13 @@ pub enum DiscoveryError {
         why: String,
     },
     /// A name has no addresses.
-    #[error("name {name}: the answer is that it has no address; check the name or its service")]
+    #[error("name {name}: it has no address in DNS; check the name or its service")]
     NoAddress {
         /// The name.
         name: String,
     },
     /// A setting is not a valid address, port or Kubernetes name.
-    #[error("{text:?} is no {what}: {advice}")]
+    #[error("{text:?} is not a valid {what}: {advice}")]
     NotAName {
         /// What was expected.
         what: &'static str,
@@ -90,15 +90,15 @@ pub enum DiscoveryError {
         why: String,
     },
     /// The API server's address or credentials are missing or unusable.
-    #[error("Kubernetes: {why}; the last peers stay; it is tried again within seconds")]
+    #[error("Kubernetes: {why}; keeping the last peers and retrying")]
     Access {
         /// What is missing, and what to do.
         why: String,
     },
     /// A request to the API server failed.
     #[error(
-        "Kubernetes API server {server}, namespace {namespace}: {why}; the last peers stay; it is \
-         tried again within seconds"
+        "Kubernetes API server {server}, namespace {namespace}: {why}; keeping the last peers and \
+         retrying"
     )]
     Server {
         /// The `kind` label in metrics.
@@ -112,9 +112,9 @@ pub enum DiscoveryError {
     },
     /// RBAC denies this member access to EndpointSlices.
     #[error(
-        "Kubernetes lets this member watch no EndpointSlices in namespace {namespace} ({why}); the \
-         last peers stay; it is tried again within seconds. Give this to kubectl apply -f - \
-         (if the namespace is the right one)\n{role}"
+        "Kubernetes lets this member watch no EndpointSlices in namespace {namespace} ({why}); \
+         keeping the last peers and retrying. If the namespace is correct, grant access by passing \
+         this to kubectl apply -f -\n{role}"
     )]
     Forbidden {
         /// The namespace.
@@ -152,9 +152,9 @@ pub enum DiscoveryError {
     },
     /// There are more endpoints than the peer capacity.
     #[error(
-        "Kubernetes: {found} endpoints are more than the {capacity} peers that have room; the \
-         highest addresses are left out. Most are of {largest}: name the members' Services \
-         (service_allow), so that no others are taken for members"
+        "Kubernetes: {found} endpoints are more than the capacity of {capacity} peers; the \
+         highest addresses are left out. Most belong to {largest}: list the members' Services \
+         (service_allow), so that other Services are ignored"
     )]
     TooManyEndpoints {
         /// Endpoints found.
@@ -202,10 +202,11 @@ impl DiscoveryError {
     }
 }
 
-/// Makes untrusted text safe to log: one line of bounded length.
+/// Makes untrusted text safe to log: one line of bounded length, without direction overrides.
 #[cfg(feature = "kubernetes")]
 pub(crate) fn sanitize(text: &str) -> String {
-    let plain = |c: char| if c.is_control() { ' ' } else { c };
+    let is_bidi = |c| matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    let plain = |c: char| if c.is_control() || is_bidi(c) { ' ' } else { c };
     text.trim()
         .chars()
         .map(plain)
@@ -238,7 +239,9 @@ pub type Report = Arc<dyn Fn(&DiscoveryError) + Send + Sync>;
 
 /// The default callback, which logs a warning.
 pub(crate) fn to_log() -> Report {
-    Arc::new(|error| tracing::warn!(target: "gabion::discovery", "{error}"))
+    Arc::new(|error| {
+        tracing::warn!(target: "gabion::discovery", event = "discovery_failed", "{error}");
+    })
 }
 
 /// Counts every error, and reports those that are new or whose repeat interval has passed.
@@ -273,5 +276,13 @@ impl ThrottledReporter {
     /// Records a success, so that the next error is reported even if it is a repeat.
     pub(crate) fn clear(&mut self) {
         self.last = None;
+    }
+}
+
+#[cfg(all(test, feature = "kubernetes"))]
+mod tests {
+    #[test]
+    fn untrusted_text_loses_line_breaks_and_direction_overrides() {
+        assert_eq!(super::sanitize("a\nb\u{202e}c\u{2066}d"), "a b c d");
     }
 }

@@ -173,7 +173,7 @@ async fn read(path: PathBuf) -> Result<Vec<u8>, DiscoveryError> {
     result.unwrap_or_else(|_| {
         Err(DiscoveryError::File {
             path: error_path,
-            why: "the read was broken off".to_owned(),
+            why: "the read was interrupted".to_owned(),
         })
     })
 }

@@ -200,7 +200,7 @@ async fn directories_binaries_and_huge_files_give_a_clear_error() {
     dir.write("huge", "#".repeat((1 << 20) + 1));
     let expected = [
         ("folder", "it is not a regular file"),
-        ("binary", "it is not UTF-8 text"),
+        ("binary", "not UTF-8 text"),
         ("huge", "at most 1048576 bytes"),
         ("absent", "No such file"),
     ];

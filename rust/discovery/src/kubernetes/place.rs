@@ -51,8 +51,8 @@ impl Place {
         let odd = namespace.as_ref().filter(|name| !is_label(name));
         if let Some(name) = odd {
             notices.push(format!(
-                "POD_NAMESPACE is {name:?}, which is no namespace; it is ignored. Set it from the \
-                 field metadata.namespace"
+                "POD_NAMESPACE is {name:?}, which is not a valid namespace and is ignored. Set it \
+                 from the field metadata.namespace"
             ));
         }
         let mut pod_ips = Vec::new();
@@ -61,8 +61,8 @@ impl Place {
                 match text.trim().parse() {
                     Ok(ip) if !pod_ips.contains(&ip) => pod_ips.push(ip),
                     Err(_) if !text.trim().is_empty() => notices.push(format!(
-                        "{name} has {text:?}, which is no address; it is ignored. Set it from the \
-                         field status.podIP (or podIPs)"
+                        "{name} has {text:?}, which is not an IP address and is ignored. Set it \
+                         from the field status.podIP (or podIPs)"
                     )),
                     _ => {}
                 }
@@ -150,8 +150,8 @@ impl Place {
         let file = self.account.join(name);
         std::fs::read_to_string(&file).map_err(|error| {
             access(format!(
-                "{}: {error}; the pod needs automountServiceAccountToken: true, and who runs this \
-                 member (the user of nginx's workers) must be able to read it \
+                "{}: {error}; the pod needs automountServiceAccountToken: true, and the process's \
+                 user (for nginx, the workers' user) must be able to read the file \
                  (securityContext.fsGroup)",
                 file.display()
             ))
@@ -168,8 +168,8 @@ fn no_cluster_message(with_kubeconfig: bool) -> String {
         false => ("no KUBERNETES_SERVICE_HOST", ""),
     };
     format!(
-        "no cluster is known here: {unset} is set. Run in a pod{set} or take the Kubernetes \
-         settings out"
+        "no cluster is known here: {unset} is set. Run in a pod{set} or remove the Kubernetes \
+         settings"
     )
 }
 

@@ -30,6 +30,10 @@ const SILENCE: Duration = Duration::from_millis(KUBE_SILENCE_MS);
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
+fn timed_out(after: Duration) -> BoxError {
+    format!("no data for {} s", after.as_secs()).into()
+}
+
 /// Backoff state and health of one namespace's watch, kept across reconnects.
 pub(super) struct WatchState {
     pub(super) health: Health,
@@ -152,7 +156,7 @@ impl Service<Request<Body>> for Tap {
             }
             let most = Duration::from_millis(KUBE_ANSWER_MS);
             let sent = tokio::time::timeout(most, client.send(request)).await;
-            let late = |_| kube::Error::Service(format!("nothing for {most:?}").into());
+            let late = |_| kube::Error::Service(timed_out(most));
             let response = sent.map_err(late)??;
             watch.answered(&response, watching);
             let success = response.status().is_success();
@@ -219,7 +223,7 @@ impl HttpBody for MonitoredBody {
         let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
             std::task::ready!(self.silence.as_mut().poll(context));
             self.watch.health.failed("reset");
-            return Poll::Ready(Some(Err(format!("nothing for {SILENCE:?}").into())));
+            return Poll::Ready(Some(Err(timed_out(SILENCE))));
         };
         self.silence.as_mut().reset(Instant::now() + SILENCE);
         Poll::Ready(match frame {

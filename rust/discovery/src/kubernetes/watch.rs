@@ -53,7 +53,7 @@ pub(super) enum Update {
 }
 
 const NO_SLICE: &str =
-    "the answer is no EndpointSlice; is this an API server, or a proxy before it?";
+    "the response is not an EndpointSlice; check the server's address and any proxy in between";
 
 type Events = BoxStream<'static, watcher::Result<Event<Slice>>>;
 
@@ -214,7 +214,7 @@ impl NamespaceWatch {
                 error
             }
             E::NoResourceVersion => {
-                let why = "the answer has no resourceVersion: is this an API server?";
+                let why = "the response has no resourceVersion; check the server's address";
                 return self.failure("garbage", why.to_owned(), Recovery::Relist);
             }
         };
@@ -225,12 +225,12 @@ impl NamespaceWatch {
             }
             kube::Error::FromUtf8(error) => self.failure(
                 "garbage",
-                format!("the answer is no text: {error}"),
+                format!("the response is not UTF-8: {error}"),
                 Recovery::Relist,
             ),
             kube::Error::ReadEvents(error) => self.failure(
                 "broken_off",
-                format!("the watch broke off: {error}"),
+                format!("the watch was interrupted: {error}"),
                 Recovery::Resume,
             ),
             error => {
@@ -248,9 +248,9 @@ impl NamespaceWatch {
         let mut failure = match status.code {
             401 => {
                 let why = format!(
-                    "401 {message}: the token is not accepted; it is read again. The kubelet renews a \
-                     pod's token: look whether its ServiceAccount still exists, and restart the \
-                     pod if the token stays old"
+                    "401 {message}: the token is not accepted and will be read again. Check that \
+                     the pod's ServiceAccount still exists, and restart the pod if the kubelet \
+                     does not renew its token"
                 );
                 self.failure("unauthorized", why, Recovery::Reconnect)
             }
@@ -277,7 +277,7 @@ impl NamespaceWatch {
             }
             404 => {
                 let why = format!(
-                    "404 {message}: it has no discovery.k8s.io/v1; Kubernetes 1.21 or later is needed"
+                    "404 {message}: discovery.k8s.io/v1 is missing; use Kubernetes 1.21 or later"
                 );
                 self.failure("not_found", why, Recovery::Relist)
             }

@@ -207,7 +207,7 @@ async fn server_errors_and_garbage_are_survived_and_named() {
         (anonymous, "unauthorized", "the request had no credentials"),
         (old, "not_found", "1.21"),
     ];
-    let garbage = |body| (raw(200, body), "garbage", "is this an API server");
+    let garbage = |body| (raw(200, body), "garbage", "check the server's address");
     lists.extend([html, half, odd, ""].map(garbage));
     for (answer, kind, part) in lists {
         let fake = Fake::default();
