@@ -10,12 +10,11 @@ pub mod doors;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use gabion_loader::rls::{
-    should_rate_limit, Descriptor, DescriptorStatus, Entry, RateLimitRequest, UInt64Value,
-};
-use gabion_testkit::envoy::{self, Envoy, Timeouts};
+use gabion_loader::rls::{charge, DescriptorStatus};
+use gabion_testkit::cluster::Launcher;
+use gabion_testkit::envoy::{Envoy, Timeouts};
 use gabion_testkit::http::{self, Reply};
-use gabion_testkit::member::{launch, start_cluster, ClusterSpec, Member};
+use gabion_testkit::member::{launch, Member};
 use gabion_testkit::process::{without_settings, Process};
 use gabion_testkit::upstream::Upstream;
 use gabion_testkit::wait::retry;
@@ -65,29 +64,15 @@ impl Edge {
     async fn start_with(limits: &str, timeouts: Timeouts) -> Result<Edge, AnyError> {
         let program = gabiond()?;
         avoid_midnight();
-        let envoy_program = envoy::find()?;
         let dir = RunDir::new("gabion-envoy-e2e")?;
-        let spec = ClusterSpec {
-            program,
-            limits: limits.to_owned(),
-            members: 2,
-        };
-        let members = start_cluster(&spec, dir.path()).await?;
-        let upstream = Upstream::start().await?;
-        let asked = [members[0].envoy, members[1].envoy];
-        let envoy = envoy::start(
-            &envoy_program,
-            dir.path(),
-            upstream.address(),
-            asked,
-            timeouts,
-        )
-        .await?;
+        let mut launcher = Launcher::new(dir.path(), 2).await?;
+        launcher.gabiond_pair(&program, limits).await?;
+        let envoy = launcher.shipped_envoy(timeouts).await?;
         println!("files of this edge: {}", dir.path().display());
         Ok(Edge {
-            members,
+            members: launcher.members,
             envoy,
-            upstream,
+            upstream: launcher.upstream,
             dir,
         })
     }
@@ -173,27 +158,8 @@ pub async fn ask(
     entries: &[(&str, &str)],
     hits: u64,
 ) -> Result<DescriptorStatus, AnyError> {
-    let entry = |(key, value): &(&str, &str)| Entry {
-        key: (*key).to_owned(),
-        value: (*value).to_owned(),
-    };
-    let request = RateLimitRequest {
-        domain: "edge".to_owned(),
-        descriptors: vec![Descriptor {
-            entries: entries.iter().map(entry).collect(),
-            hits_addend: Some(UInt64Value { value: hits }),
-        }],
-        hits_addend: 0,
-    };
-    let channel = Endpoint::from_shared(format!("http://{}", member.envoy))?
-        .connect()
-        .await?;
-    let answer = should_rate_limit(channel, request).await?;
-    answer
-        .statuses
-        .into_iter()
-        .next()
-        .ok_or_else(|| "an answer without a status".into())
+    let endpoint = Endpoint::from_shared(format!("http://{}", member.envoy))?;
+    Ok(charge(endpoint.connect().await?, "edge", entries, hits).await?)
 }
 
 /// Starts one member with a configuration of its own; it listens on return.

@@ -113,6 +113,34 @@ pub fn status_kind(code: Code) -> String {
     kind
 }
 
+/// Charges `hits` to one descriptor and returns its status. Zero hits only read it.
+pub async fn charge(
+    channel: Channel,
+    domain: &str,
+    entries: &[(&str, &str)],
+    hits: u64,
+) -> Result<DescriptorStatus, Status> {
+    let entry = |(key, value): &(&str, &str)| Entry {
+        key: (*key).to_owned(),
+        value: (*value).to_owned(),
+    };
+    let request = RateLimitRequest {
+        domain: domain.to_owned(),
+        descriptors: vec![Descriptor {
+            entries: entries.iter().map(entry).collect(),
+            hits_addend: Some(UInt64Value { value: hits }),
+        }],
+        hits_addend: 0,
+    };
+    let mut statuses = should_rate_limit(channel, request)
+        .await?
+        .statuses
+        .into_iter();
+    statuses
+        .next()
+        .ok_or_else(|| Status::internal("the response has no status"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

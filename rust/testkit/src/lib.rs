@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 mod assert;
+pub mod cluster;
 mod dir;
 pub mod envoy;
 pub mod http;

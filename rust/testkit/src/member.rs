@@ -170,7 +170,7 @@ pub fn peers_up(snapshot: &serde_json::Value) -> usize {
     up.count()
 }
 
-fn config_text(limits: &str, name: &str, i: usize, gossip: &[SocketAddr]) -> String {
+pub(crate) fn config_text(limits: &str, name: &str, i: usize, gossip: &[SocketAddr]) -> String {
     let mut text = String::from("envoy_bind: 127.0.0.1:0\nadmin_bind: 127.0.0.1:0\n");
     if !limits.contains("response_headers:") {
         // as in envoy/gabiond.yaml: Envoy writes the other headers

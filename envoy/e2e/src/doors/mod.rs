@@ -7,20 +7,20 @@
 pub mod compare;
 pub mod wire;
 
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 
+use gabion_testkit::cluster::Launcher;
 use gabion_testkit::envoy::{self, render, Envoy};
-use gabion_testkit::member::{free_udp_ports, Member};
-use gabion_testkit::nginx::{self, free_tcp_port};
+use gabion_testkit::member::Member;
 use gabion_testkit::process::{without_settings, Process};
 use gabion_testkit::procfs::children;
 use gabion_testkit::upstream::Upstream;
-use gabion_testkit::wait::{block_on, poll};
-use gabion_testkit::{source_root, RunDir};
+use gabion_testkit::wait::poll;
+use gabion_testkit::{port, source_root, RunDir};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
@@ -85,7 +85,6 @@ pub struct Doors {
     /// The gabiond that Envoy asks.
     pub member: Member,
     proxy: Envoy,
-    _nobody: Option<UdpSocket>,
     programs: Programs,
     policy: &'static str,
     turn: AtomicUsize,
@@ -126,43 +125,42 @@ impl Doors {
             .into_iter()
             .find(|name| folder.join(name).is_file())
             .ok_or("the example has no policy")?;
-        std::fs::write(dir.path().join(policy), read(policy)?)?;
-        std::fs::write(dir.path().join("gossip.keys"), KEYS)?;
-        let (gossip, nobody) = gossip_ports(cluster)?;
-        let upstream = runtime.block_on(Upstream::start())?;
-        let up = upstream.address().port();
-        std::fs::write(
-            dir.path().join("gabiond.yaml"),
-            render(&read("gabiond.yaml")?, &gossip.of_gabiond())?,
-        )?;
-        let more = change("gabiond.arguments", String::new());
-        let mut command = without_settings(&programs.gabiond);
-        command.current_dir(dir.path()).arg("gabiond.yaml");
-        command.args(more.split_whitespace());
-        let member = runtime.block_on(Member::launch("gabiond", command, dir.path()))?;
-        let conf = read("nginx.conf")?;
-        let (master, nginx) = start_nginx(&programs, dir.path(), &conf, &gossip, up)?;
-        let ports = [
-            ("envoy-admin", 0),
-            ("envoy", 0),
-            ("upstream", up),
-            ("gabiond", member.envoy.port()),
-        ];
-        let text = envoy::patient(&read("envoy.yaml")?);
-        let envoy = envoy::start_text(&programs.envoy, dir.path(), &text, &ports);
-        let envoy = runtime.block_on(envoy)?;
-        if cluster == Cluster::Joined {
-            runtime.block_on(member.wait_connected(1))?;
+        let mut launcher = runtime.block_on(Launcher::new(dir.path(), 2))?;
+        launcher.write(policy, &read(policy)?)?;
+        launcher.write("gossip.keys", KEYS)?;
+        let modules = dir.path().join("modules");
+        std::fs::create_dir(&modules)?;
+        std::fs::copy(&programs.module, modules.join("ngx_http_gabion_module.so"))?;
+        let own = [0, 1].map(|i| launcher.gossip[i].port());
+        let mut peer = own;
+        if cluster == Cluster::Apart {
+            // Each member's only peer is a reserved port on which nothing listens.
+            peer = [port::reserve()?.port(); 2];
+            launcher.isolate();
         }
+        let (nginx, proxy) = runtime.block_on(async {
+            let gossip = [("gossip-gabiond", own[0]), ("gossip-nginx", peer[1])];
+            let ports = [gossip, [("gabiond", 0), ("admin", 0)]].concat();
+            let config = render(&read("gabiond.yaml")?, &ports)?;
+            let arguments = change("gabiond.arguments", String::new());
+            launcher
+                .gabiond(&programs.gabiond, "gabiond", &config, &arguments)
+                .await?;
+            let gossip = [("gossip-gabiond", peer[0]), ("gossip-nginx", own[1])];
+            let config = read("nginx.conf")?;
+            let nginx = launcher.nginx(&programs.nginx, &config, &gossip).await?;
+            let config = envoy::patient(&read("envoy.yaml")?);
+            Ok::<_, AnyError>((nginx, launcher.envoy(&programs.envoy, &config).await?))
+        })?;
+        let member = launcher.members.remove(0);
         Ok(Doors {
-            nginx,
-            envoy: envoy.listener,
+            nginx: nginx.listener,
+            envoy: proxy.listener,
             admin: member.admin,
-            upstream,
-            master,
+            upstream: launcher.upstream,
+            master: nginx.process,
             member,
-            proxy: envoy,
-            _nobody: nobody,
+            proxy,
             programs,
             policy,
             turn: AtomicUsize::new(0),
@@ -314,65 +312,4 @@ pub fn until<T>(
 ) -> Result<T, AnyError> {
     let found = poll(PATIENCE, || look().transpose());
     found.ok_or_else(|| format!("not within {PATIENCE:?}: {what}"))?
-}
-
-/// The gossip addresses of nginx and gabiond, and of the peer that each has.
-#[derive(Debug)]
-struct Gossip {
-    nginx: u16,
-    gabiond: u16,
-    peer_of_nginx: u16,
-    peer_of_gabiond: u16,
-}
-
-impl Gossip {
-    fn of_gabiond(&self) -> [(&'static str, u16); 4] {
-        [
-            ("gabiond", 0),
-            ("admin", 0),
-            ("gossip-gabiond", self.gabiond),
-            ("gossip-nginx", self.peer_of_gabiond),
-        ]
-    }
-}
-
-/// Doors that count apart have a peer that never speaks.
-fn gossip_ports(cluster: Cluster) -> Result<(Gossip, Option<UdpSocket>), AnyError> {
-    let free = free_udp_ports(2)?;
-    let (nginx, gabiond) = (free[0].port(), free[1].port());
-    let nobody = match cluster {
-        Cluster::Joined => None,
-        Cluster::Apart => Some(UdpSocket::bind("127.0.0.1:0")?),
-    };
-    let silent = nobody.as_ref().map(UdpSocket::local_addr).transpose()?;
-    let silent = silent.map(|address| address.port());
-    let gossip = Gossip {
-        nginx,
-        gabiond,
-        peer_of_nginx: silent.unwrap_or(gabiond),
-        peer_of_gabiond: silent.unwrap_or(nginx),
-    };
-    Ok((gossip, nobody))
-}
-
-fn start_nginx(
-    programs: &Programs,
-    dir: &Path,
-    config: &str,
-    gossip: &Gossip,
-    upstream: u16,
-) -> Result<(Process, SocketAddr), AnyError> {
-    let modules = dir.join("modules");
-    std::fs::create_dir_all(&modules)?;
-    std::fs::copy(&programs.module, modules.join("ngx_http_gabion_module.so"))?;
-    let address = free_tcp_port()?;
-    let ports = [
-        ("nginx", address.port()),
-        ("gossip-nginx", gossip.nginx),
-        ("gossip-gabiond", gossip.peer_of_nginx),
-        ("upstream", upstream),
-    ];
-    std::fs::write(dir.join("nginx.conf"), render(config, &ports)?)?;
-    let master = block_on(nginx::launch(Command::new(&programs.nginx), dir, 2))?;
-    Ok((master, address))
 }

@@ -3,10 +3,11 @@
 //! Owns: all of them. Promises: prints what it starts and where. Never: measures.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use gabion_loader::local::envoy::{self, Envoy, Timeouts};
-use gabion_loader::local::member::{free_udp_ports, start_member, ClusterSpec, Member};
+use gabion_loader::local::cluster::Launcher;
+use gabion_loader::local::envoy::{Envoy, Timeouts};
+use gabion_loader::local::member::Member;
 use gabion_loader::local::nginx::{Nginx, NginxSpec};
 use gabion_loader::local::upstream::Upstream;
 use gabion_loader::local::RunDir;
@@ -15,8 +16,6 @@ use crate::{AnyError, Programs};
 
 /// Members of the demo: two gabiond, and nginx.
 pub(crate) const MEMBERS: usize = 3;
-/// Of them, those that are gabiond.
-const SERVICES: usize = 2;
 /// The limit, per minute of UTC, over all members.
 pub(crate) const LIMIT: u64 = 600;
 /// `probe` times how one hit gets around: so few are allowed that each is worth telling at once.
@@ -47,44 +46,33 @@ pub(crate) struct Served {
 
 impl Cluster {
     pub(crate) async fn start(programs: &Programs) -> Result<Cluster, AnyError> {
-        let envoy_program = envoy::find()?;
         let mut dir = RunDir::new("gabion-demo")?;
         println!("Starting {MEMBERS} members that share one limit of {LIMIT} requests a minute:");
-        let gossip = free_udp_ports(MEMBERS)?;
-        let behind_envoy = Upstream::start().await?;
         let behind_nginx = Upstream::start().await?;
+        let mut launcher = Launcher::new(dir.path(), MEMBERS).await?;
+        let spec = nginx_spec(programs, &launcher.gossip, behind_nginx.address());
         let started = async {
-            let members = start_services(programs, dir.path(), &gossip).await?;
-            let spec = nginx_spec(programs, &gossip, behind_nginx.address());
+            launcher.gabiond_pair(&programs.gabiond, LIMITS).await?;
             let nginx = Nginx::start(&spec, dir.path()).await?;
-            for (i, member) in members.iter().enumerate() {
-                member.wait_ready().await?;
-                member.wait_connected(MEMBERS - 1).await?;
-                println!("  gabiond {}  {}", i + 1, member_line(member));
-            }
-            println!("  nginx      {}", nginx_line(&nginx, gossip[SERVICES]));
-            let asked = [members[0].envoy, members[1].envoy];
-            let (upstream, timeouts) = (behind_envoy.address(), Timeouts::AsShipped);
-            let envoy = envoy::start(&envoy_program, dir.path(), upstream, asked, timeouts).await?;
-            println!("  Envoy      {}  (calls both gabiond)", envoy.listener);
-            Ok::<_, AnyError>((members, nginx, envoy))
+            Ok::<_, AnyError>((nginx, launcher.shipped_envoy(Timeouts::AsShipped).await?))
         };
-        let (members, nginx, envoy) = match started.await {
-            Ok(started) => started,
-            Err(error) => {
-                dir.keep();
-                let files = dir.path().display();
-                return Err(format!("{error}\n(configuration and logs: {files})").into());
-            }
-        };
-        Ok(Cluster {
+        let started = started.await;
+        let (members, behind_envoy) = (launcher.members, launcher.upstream);
+        let (nginx, envoy) = started.map_err(|error| {
+            dir.keep();
+            let files = dir.path().display();
+            format!("{error}\n(configuration and logs: {files})")
+        })?;
+        let cluster = Cluster {
             members,
             nginx,
             envoy,
             behind_envoy,
             behind_nginx,
             dir,
-        })
+        };
+        print!("{}", cluster.processes());
+        Ok(cluster)
     }
 
     /// Bytes that the members, nginx among them, have sent to each other so far.
@@ -104,22 +92,37 @@ impl Cluster {
         }
     }
 
-    /// What runs where, and what to try.
-    pub(crate) fn describe(&self) -> String {
-        let mut text = String::from("Still running:\n");
-        for (i, member) in self.members.iter().enumerate() {
-            text.push_str(&format!("  gabiond {}  {}\n", i + 1, member_line(member)));
+    /// One line for each process, with its addresses.
+    fn processes(&self) -> String {
+        let mut text = String::new();
+        for (n, member) in (1..).zip(&self.members) {
+            let (grpc, admin, gossip) = (member.envoy, member.admin, member.gossip);
+            text += &format!(
+                "  gabiond {n}  rate-limit calls {grpc}  admin {admin}  gossip {gossip}  \
+                 (pid {})\n",
+                member.process.id()
+            );
         }
+        let (nginx, pid) = (self.nginx.listener, self.nginx.process.id());
+        let Envoy {
+            listener, admin, ..
+        } = self.envoy;
+        format!(
+            "{text}  nginx      {nginx}  2 workers, deciding locally  (pid {pid})\n  \
+             Envoy      {listener}  admin {admin}  (calls both gabiond)\n"
+        )
+    }
+
+    /// The running processes, and commands to try.
+    pub(crate) fn describe(&self) -> String {
         let (nginx, envoy) = (self.nginx.listener, self.envoy.listener);
-        text.push_str(&format!(
-            "  nginx      {nginx}  (pid {})\n  Envoy      {envoy}  admin {}\nTry:\n  \
-             curl -i http://{nginx}/api/\n  curl -i http://{envoy}/api/\n  \
-             curl http://{nginx}/gabion\n  curl http://{}/snapshot\n",
-            self.nginx.process.id(),
-            self.envoy.admin,
+        format!(
+            "Still running:\n{}Try:\n  curl -i http://{nginx}/api/\n  \
+             curl -i http://{envoy}/api/\n  curl http://{nginx}/gabion\n  \
+             curl http://{}/snapshot\n",
+            self.processes(),
             self.members[0].admin
-        ));
-        text
+        )
     }
 
     /// Leaves logs and configuration there and says where.
@@ -127,23 +130,6 @@ impl Cluster {
         self.dir.keep();
         self.dir.path().to_owned()
     }
-}
-
-async fn start_services(
-    programs: &Programs,
-    dir: &Path,
-    gossip: &[SocketAddr],
-) -> Result<Vec<Member>, AnyError> {
-    let spec = ClusterSpec {
-        program: programs.gabiond.clone(),
-        limits: LIMITS.to_owned(),
-        members: SERVICES,
-    };
-    let mut members = Vec::new();
-    for i in 0..SERVICES {
-        members.push(start_member(&spec, dir, i, gossip).await?);
-    }
-    Ok(members)
 }
 
 fn nginx_spec(programs: &Programs, gossip: &[SocketAddr], upstream: SocketAddr) -> NginxSpec {
@@ -157,22 +143,7 @@ fn nginx_spec(programs: &Programs, gossip: &[SocketAddr], upstream: SocketAddr) 
         limits: LIMITS.to_owned(),
         bindings: BINDINGS.to_owned(),
         locations,
-        gossip: gossip[SERVICES],
+        gossip: gossip[MEMBERS - 1],
         peers: gossip.to_owned(),
     }
-}
-
-fn nginx_line(nginx: &Nginx, gossip: SocketAddr) -> String {
-    let (listener, pid) = (nginx.listener, nginx.process.id());
-    format!("{listener}  2 workers, deciding locally  gossip {gossip}  (pid {pid})")
-}
-
-fn member_line(member: &Member) -> String {
-    format!(
-        "rate-limit calls {}  admin {}  gossip {}  (pid {})",
-        member.envoy,
-        member.admin,
-        member.gossip,
-        member.process.id()
-    )
 }

@@ -12,7 +12,7 @@ use gabion_loader::local::nginx::Nginx;
 use gabion_loader::mix::MixSpec;
 use gabion_loader::progress;
 use gabion_loader::report::{Latencies, Report, Summary};
-use gabion_loader::rls::{should_rate_limit, Descriptor, Entry, RateLimitRequest, UInt64Value};
+use gabion_loader::rls::charge;
 use gabion_loader::run::{run, Live, Plan};
 use gabion_loader::schedule::{Arrivals, Schedule};
 use gabion_loader::target::Target;
@@ -118,24 +118,7 @@ async fn connect(member: &Member) -> Result<Channel, AnyError> {
 
 /// Asks for `hits` of the probe `value` (0 only reads); returns what is left after.
 async fn ask(channel: &Channel, value: &str, hits: u64) -> Result<u32, AnyError> {
-    let entry = Entry {
-        key: "probe".to_owned(),
-        value: value.to_owned(),
-    };
-    let hits_addend = Some(UInt64Value { value: hits });
-    let request = RateLimitRequest {
-        domain: "edge".to_owned(),
-        descriptors: vec![Descriptor {
-            entries: vec![entry],
-            hits_addend,
-        }],
-        hits_addend: 0,
-    };
-    let answer = should_rate_limit(channel.clone(), request).await?;
-    let status = answer
-        .statuses
-        .first()
-        .ok_or("an answer without a status")?;
+    let status = charge(channel.clone(), "edge", &[("probe", value)], hits).await?;
     Ok(status.limit_remaining)
 }
 
