@@ -13,10 +13,9 @@ const INSTALL: &str = "Envoy is needed: run `./tools/test --install`, or set ENV
 /// Which timeouts Envoy gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Timeouts {
-    /// Those of the example configuration: a call that takes longer than 0.25 s is let through.
+    /// Those of the example configuration: a request is admitted if its call takes over 0.25 s.
     AsShipped,
-    /// Two minutes each, for tests of what members answer: on a machine that is busy with other
-    /// things, too, an answer that comes late is not one that failed.
+    /// Two minutes each, so that a slow verdict on a busy machine does not fail open.
     Patient,
 }
 
@@ -32,9 +31,6 @@ pub struct Envoy {
 }
 
 /// Finds Envoy: `ENVOY_BINARY`, or the newest that `tools/lib` has installed into `.cache`.
-///
-/// # Errors
-/// There is none; the error says how to install it.
 pub fn find() -> Result<PathBuf, LocalError> {
     if let Some(path) = std::env::var_os("ENVOY_BINARY") {
         return Ok(PathBuf::from(path));
@@ -56,10 +52,8 @@ pub fn find() -> Result<PathBuf, LocalError> {
         .ok_or_else(|| LocalError::answer("Envoy", INSTALL))
 }
 
-/// Starts `program` in front of `upstream`, asking `members`, and waits until it serves.
-///
-/// # Errors
-/// The configuration has lost its marks, or Envoy does not start in time.
+/// Starts Envoy on `envoy/envoy.yaml` with `members` as its rate-limit service, and waits until it
+/// serves.
 pub async fn start(
     program: &Path,
     dir: &Path,
@@ -83,11 +77,7 @@ pub async fn start(
     start_text(program, dir, &text, &ports).await
 }
 
-/// Starts `program` with another configuration, whose lines `# port: NAME` get these ports, and
-/// waits until it serves.
-///
-/// # Errors
-/// A mark is not there once, or Envoy does not start in time.
+/// Starts Envoy on `text`, with `ports` filled in by [`render`], and waits until it serves.
 pub async fn start_text(
     program: &Path,
     dir: &Path,
@@ -152,11 +142,8 @@ pub fn patient(text: &str) -> String {
     text.lines().map(line).collect()
 }
 
-/// Replaces the last number before each `# port: NAME` that ends a line, in the configuration of
-/// any program; every name must be there once.
-///
-/// # Errors
-/// A name is not there, or more than once, or has no number before it.
+/// Replaces the last number on each line that ends in `# port: NAME`, in any configuration format.
+/// Fails unless each name marks exactly one such line.
 pub fn render(text: &str, ports: &[(&str, u16)]) -> Result<String, LocalError> {
     let mut seen = vec![0u32; ports.len()];
     let mut out = String::with_capacity(text.len());
@@ -186,7 +173,7 @@ pub fn render(text: &str, ports: &[(&str, u16)]) -> Result<String, LocalError> {
     }
 }
 
-/// The line with its last number replaced and without what is behind that, but for a semicolon.
+/// Replaces the last number of the line and trims trailing white space.
 fn with_port(line: &str, port: u16) -> Option<String> {
     let end = line.rfind(|c: char| c.is_ascii_digit())? + 1;
     let start = line[..end].rfind(|c: char| !c.is_ascii_digit())? + 1;
@@ -213,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn patience_is_for_timeouts_alone() {
+    fn only_request_and_connect_timeouts_are_extended() {
         let text = "# timeout: 1s\n  timeout: 0.25s\nconnect_timeout: 1s\nidle_timeout: 9s\n";
         let want = "# timeout: 1s\n  timeout: 120s\nconnect_timeout: 120s\nidle_timeout: 9s\n";
         assert_eq!(patient(text), want);

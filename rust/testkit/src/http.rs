@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use super::LocalError;
 use crate::wait::PATIENCE;
 
-/// An answer.
+/// A response.
 #[derive(Clone, Debug)]
 pub struct Reply {
     /// Status code.
@@ -30,9 +30,6 @@ impl Reply {
 }
 
 /// GETs `path` from `address` with `headers`.
-///
-/// # Errors
-/// No whole answer in time.
 pub async fn get(
     address: SocketAddr,
     path: &str,
@@ -45,10 +42,7 @@ pub async fn get(
     send(address, request, "").await
 }
 
-/// GETs JSON.
-///
-/// # Errors
-/// No answer, another status than 200, or no JSON.
+/// GETs JSON, and fails on any status but 200.
 pub async fn get_json(address: SocketAddr, path: &str) -> Result<serde_json::Value, LocalError> {
     let reply = get(address, path, &[]).await?;
     let from = format!("http://{address}{path}");

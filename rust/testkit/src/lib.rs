@@ -24,23 +24,23 @@ use std::path::{Path, PathBuf};
 pub use assert::AssertText;
 pub use dir::{RunDir, Scratch};
 
-/// Why a part of the local cluster is not there. What was started before it is ended on drop.
+/// Why part of a local cluster failed. Processes that were already started stop on drop.
 #[derive(Debug, thiserror::Error)]
 pub enum LocalError {
     /// A file could not be written or read.
     #[error("{path}: {source}")]
     File {
-        /// Which one.
+        /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         source: std::io::Error,
     },
     /// A program could not be started. Install or build it.
     #[error("cannot start {program}: {source}; {fix}")]
     Start {
-        /// Which one.
+        /// The program.
         program: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         source: std::io::Error,
         /// What to do.
         fix: &'static str,
@@ -48,17 +48,17 @@ pub enum LocalError {
     /// A child ended, or was not ready in time.
     #[error("{name} {what}; the end of its log:\n{log}")]
     Child {
-        /// Which one.
+        /// The child's name.
         name: String,
         /// What happened.
         what: String,
-        /// Its last lines.
+        /// The end of its log.
         log: String,
     },
-    /// An answer that is not what was asked for.
+    /// An unexpected response.
     #[error("{from}: {what}")]
     Answer {
-        /// Who answered.
+        /// The sender of the response.
         from: String,
         /// What is wrong with it.
         what: String,

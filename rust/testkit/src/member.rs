@@ -37,7 +37,7 @@ pub async fn launch(
     Ok((process, Ports(ports)))
 }
 
-/// What a cluster is made of.
+/// Settings for a cluster of gabiond members.
 #[derive(Clone, Debug)]
 pub struct ClusterSpec {
     /// Path of `gabiond`.
@@ -53,25 +53,23 @@ pub struct ClusterSpec {
 pub struct Member {
     /// Its process.
     pub process: Process,
-    /// Where it answers rate-limit calls.
+    /// Its gRPC address.
     pub envoy: SocketAddr,
-    /// Where it answers people.
+    /// Its admin address.
     pub admin: SocketAddr,
-    /// Where it gossips.
+    /// Its gossip address.
     pub gossip: SocketAddr,
 }
 
-/// Starts all members and waits until each serves and hears all the others.
-///
-/// # Errors
-/// One does not start, or stays deaf; those started before it are ended.
+/// Starts all members and waits until each is ready and connected to the others. On failure, those
+/// already started are stopped.
 pub async fn start_cluster(spec: &ClusterSpec, dir: &Path) -> Result<Vec<Member>, LocalError> {
     let gossip = free_udp_ports(spec.members)?;
     let mut members = Vec::new();
     for i in 0..spec.members {
         members.push(start_member(spec, dir, i, &gossip).await?);
     }
-    // a member is not ready before it has looked for its peers: so all are started before any wait
+    // Readiness depends on finding peers, so all members start before any is awaited.
     for member in &members {
         member.wait_ready().await?;
         member
@@ -81,10 +79,7 @@ pub async fn start_cluster(spec: &ClusterSpec, dir: &Path) -> Result<Vec<Member>
     Ok(members)
 }
 
-/// Starts member `i` (again) with the gossip addresses of all members; it listens on return.
-///
-/// # Errors
-/// It does not start, or does not listen in time.
+/// Starts or restarts member `i` and waits until it listens. `gossip` lists every member's address.
 pub async fn start_member(
     spec: &ClusterSpec,
     dir: &Path,
@@ -115,10 +110,7 @@ impl Member {
         })
     }
 
-    /// Asks `/readyz` until it says 200.
-    ///
-    /// # Errors
-    /// It did not in time.
+    /// Polls `/readyz` until it returns 200.
     pub async fn wait_ready(&self) -> Result<(), LocalError> {
         retry(|| async {
             match http::get(self.admin, "/readyz", &[]).await {
@@ -129,10 +121,7 @@ impl Member {
         .await
     }
 
-    /// Waits until `peers` others are up and hear this one.
-    ///
-    /// # Errors
-    /// They are not in time.
+    /// Waits until it has two-way gossip with at least `peers` members.
     pub async fn wait_connected(&self, peers: usize) -> Result<(), LocalError> {
         retry(|| async {
             match peers_up(&self.snapshot().await?) {
@@ -144,17 +133,11 @@ impl Member {
     }
 
     /// Its `/snapshot`.
-    ///
-    /// # Errors
-    /// No answer, or no JSON.
     pub async fn snapshot(&self) -> Result<serde_json::Value, LocalError> {
         http::get_json(self.admin, "/snapshot").await
     }
 
-    /// Bytes it has sent to other members so far (what UDP carries, without headers below it).
-    ///
-    /// # Errors
-    /// No answer, or none that says so.
+    /// Total gossip bytes sent, counting UDP payload only.
     pub async fn gossip_bytes(&self) -> Result<u64, LocalError> {
         let snapshot = self.snapshot().await?;
         let bytes = snapshot.pointer("/gossip/driver_counters/sent_bytes");
@@ -173,7 +156,7 @@ pub fn peers_up(snapshot: &serde_json::Value) -> usize {
 pub(crate) fn config_text(limits: &str, name: &str, i: usize, gossip: &[SocketAddr]) -> String {
     let mut text = String::from("envoy_bind: 127.0.0.1:0\nadmin_bind: 127.0.0.1:0\n");
     if !limits.contains("response_headers:") {
-        // as in envoy/gabiond.yaml: Envoy writes the other headers
+        // As in envoy/gabiond.yaml; Envoy writes the other headers.
         text.push_str("response_headers: [denied, retry_after]\n");
     }
     let _ = writeln!(

@@ -68,17 +68,14 @@ pub struct NginxSpec {
 /// A running nginx with two workers.
 #[derive(Debug)]
 pub struct Nginx {
-    /// Its master process, which ends its workers when it is told to end.
+    /// The master process, which stops its workers when it terminates.
     pub process: Process,
     /// Where clients connect; also its `/gabion` page.
     pub listener: SocketAddr,
 }
 
 impl Nginx {
-    /// Starts it and waits until it answers.
-    ///
-    /// # Errors
-    /// It does not start, or does not answer in time.
+    /// Starts nginx and waits for its workers.
     pub async fn start(spec: &NginxSpec, dir: &Path) -> Result<Nginx, LocalError> {
         let listener = free_tcp_port()?;
         let prefix = dir.join("nginx");
@@ -91,18 +88,12 @@ impl Nginx {
         Ok(Nginx { process, listener })
     }
 
-    /// What its status page says.
-    ///
-    /// # Errors
-    /// No answer, or no JSON.
+    /// The JSON of its status page.
     pub async fn status(&self) -> Result<serde_json::Value, LocalError> {
         http::get_json(self.listener, "/gabion").await
     }
 
-    /// Bytes it has sent to other members so far (what UDP carries, without headers below it).
-    ///
-    /// # Errors
-    /// No answer, or none that says so.
+    /// Total gossip bytes sent, counting UDP payload only.
     pub async fn gossip_bytes(&self) -> Result<u64, LocalError> {
         let status = self.status().await?;
         let bytes = status.pointer("/gossip/driver_counters/sent_bytes");

@@ -14,8 +14,8 @@ use crate::{procfs, LocalError};
 /// Bytes of a log that an error shows.
 const LOG_TAIL_BYTES: usize = 3_000;
 
-/// A command for `gabiond` that takes over no setting by accident: what a shell has under `GABION_`
-/// is meant for something else.
+/// A command that does not inherit the shell's `GABION_*` variables, which gabiond reads as
+/// settings.
 pub fn without_settings(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     for (variable, _) in std::env::vars_os() {
@@ -46,11 +46,8 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts `command` with its output in `dir/NAME.log`; `fix` says what to do when the program
-    /// is not there.
-    ///
-    /// # Errors
-    /// The log cannot be written, or the program not be started.
+    /// Starts `command` with its output in `dir/NAME.log`. `fix` is the advice for a missing
+    /// program.
     pub fn start(
         name: &str,
         mut command: Command,
@@ -81,10 +78,8 @@ impl Process {
         self.child.id()
     }
 
-    /// Looks until `ready` gives a value, the child ends, or `patience` is over.
-    ///
-    /// # Errors
-    /// The child ended or was not ready in time; the error carries the end of its log.
+    /// Polls until `ready` returns a value. If the child exits or `patience` runs out first, the
+    /// error includes the end of its log.
     pub async fn wait_until<T>(
         &mut self,
         patience: Duration,
@@ -103,10 +98,7 @@ impl Process {
         }
     }
 
-    /// Looks whether it still runs.
-    ///
-    /// # Errors
-    /// It has ended.
+    /// Returns an error if the child has exited.
     pub fn check_running(&mut self) -> Result<(), LocalError> {
         match self.child.try_wait() {
             Ok(Some(status)) => Err(self.failed(format!("ended too early ({status})"))),
@@ -151,19 +143,18 @@ impl Process {
         }
     }
 
-    /// Freezes it: it keeps its sockets and answers nothing. Returns once all its threads stand
-    /// still.
+    /// Sends SIGSTOP and waits until the child has stopped. Its sockets stay open.
     pub fn freeze(&self) {
         self.signal(Signal::STOP);
         let _ = waitpid(Some(Pid::from_child(&self.child)), WaitOptions::UNTRACED);
     }
 
-    /// Lets a frozen child go on.
+    /// Sends SIGCONT.
     pub fn thaw(&self) {
         self.signal(Signal::CONT);
     }
 
-    /// Ends it and its children at once, as a crash would (SIGKILL), and waits for it.
+    /// Kills it and its children with SIGKILL, to simulate a crash, and waits for it.
     pub fn kill(&mut self) {
         if let Ok(None) = self.child.try_wait() {
             let workers = procfs::children(self.id());
@@ -175,23 +166,17 @@ impl Process {
         }
     }
 
-    /// Asks it to end (SIGTERM) and waits at most `patience`.
-    ///
-    /// # Errors
-    /// It is still there, and is then killed.
+    /// Sends SIGTERM and waits for it to exit. After `patience`, kills it and returns an error.
     pub async fn stop(&mut self, patience: Duration) -> Result<ExitStatus, LocalError> {
-        self.end_by(Signal::TERM, patience).await
+        self.stop_with(Signal::TERM, patience).await
     }
 
-    /// The same with SIGQUIT, by which nginx answers what is under way first.
-    ///
-    /// # Errors
-    /// As [`Process::stop`].
+    /// Like [`Process::stop`], with SIGQUIT, on which nginx finishes open requests first.
     pub async fn quit(&mut self, patience: Duration) -> Result<ExitStatus, LocalError> {
-        self.end_by(Signal::QUIT, patience).await
+        self.stop_with(Signal::QUIT, patience).await
     }
 
-    async fn end_by(
+    async fn stop_with(
         &mut self,
         signal: Signal,
         patience: Duration,
@@ -211,7 +196,7 @@ impl Process {
         }
     }
 
-    /// As [`Process::stop`], for where nothing can be awaited; what is still there then is killed.
+    /// A blocking [`Process::stop`] that ignores the outcome.
     pub fn end_in_order(&mut self, patience: Duration) {
         if !patience.is_zero() && matches!(self.child.try_wait(), Ok(None)) {
             self.terminate();
@@ -220,13 +205,13 @@ impl Process {
         self.kill();
     }
 
-    /// Lets it live on after this value is dropped; its process id is then the caller's business.
+    /// Leaves the child running on drop, and returns its process id.
     pub fn release(&mut self) -> u32 {
         self.released = true;
         self.id()
     }
 
-    /// Tells it to read its configuration again (SIGHUP).
+    /// Sends SIGHUP, which reloads its configuration.
     pub fn hang_up(&self) {
         self.signal(Signal::HUP);
     }

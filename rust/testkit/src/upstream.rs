@@ -1,8 +1,5 @@
-//! The smallest useful upstream: answers 200, or what a request's `x-answer` asks for, and counts.
-//! It reports a request's `x-answer-tokens` as the response's cost, in `x-tokens-used`.
-//!
-//! Owns: a listener and its connections. Promises: counts every request that got through to it.
-//! Never: limits anything itself.
+//! A minimal upstream that counts requests. It responds with 200, or with the status in `x-answer`,
+//! and echoes `x-answer-tokens` as the response's cost in `x-tokens-used`.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -25,9 +22,6 @@ pub struct Upstream {
 
 impl Upstream {
     /// Serves on a port that the kernel chooses.
-    ///
-    /// # Errors
-    /// No port on loopback.
     pub async fn start() -> std::io::Result<Upstream> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?;
@@ -66,7 +60,7 @@ async fn serve(listener: TcpListener, served: Arc<AtomicU64>) {
         let service = service_fn(move |request: hyper::Request<Incoming>| {
             served.fetch_add(1, Ordering::SeqCst);
             let mut reply = hyper::Response::new(Full::new(Bytes::from_static(b"upstream\n")));
-            *reply.status_mut() = asked_for(&request).unwrap_or_default();
+            *reply.status_mut() = requested_status(&request).unwrap_or_default();
             if let Some(tokens) = request.headers().get("x-answer-tokens") {
                 reply.headers_mut().insert("x-tokens-used", tokens.clone());
             }
@@ -83,8 +77,8 @@ async fn serve(listener: TcpListener, served: Arc<AtomicU64>) {
     }
 }
 
-/// The status that a test wants.
-fn asked_for(request: &hyper::Request<Incoming>) -> Option<hyper::StatusCode> {
+/// The status in the request's `x-answer` header.
+fn requested_status(request: &hyper::Request<Incoming>) -> Option<hyper::StatusCode> {
     let wanted = request.headers().get("x-answer")?;
     hyper::StatusCode::from_bytes(wanted.as_bytes()).ok()
 }
