@@ -1,7 +1,4 @@
-//! The command line of `gabion-loader`.
-//!
-//! Owns: arguments and their defaults. Promises: everything is checked before anything is sent.
-//! Never: sends.
+//! The command line of `gabion-loader`. Arguments are validated before any request is sent.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -30,7 +27,7 @@ pub struct Cli {
 pub enum Command {
     /// Rate-limit calls over gRPC (envoy.service.ratelimit.v3), as Envoy sends them.
     Grpc {
-        /// What both protocols share.
+        /// Arguments common to both protocols.
         #[command(flatten)]
         common: Common,
         /// Domain of the rules.
@@ -48,7 +45,7 @@ pub enum Command {
     },
     /// GET requests over HTTP/1.1; 429 counts as denied.
     Http {
-        /// What both protocols share.
+        /// Arguments common to both protocols.
         #[command(flatten)]
         common: Common,
         /// Path and query; `{key}`, `{n}` and `{hits}` are filled in.
@@ -60,7 +57,7 @@ pub enum Command {
     },
 }
 
-/// Where hits go.
+/// The field that carries the hit count.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum HitsOn {
     /// On the request.
@@ -113,7 +110,7 @@ pub struct Common {
     pub quiet: bool,
 }
 
-/// What is wrong with the arguments. Nothing was sent.
+/// An invalid argument.
 #[derive(Debug, thiserror::Error)]
 pub enum ArgumentError {
     /// Rate or duration.
@@ -125,10 +122,10 @@ pub enum ArgumentError {
 }
 
 impl Cli {
-    /// The plan of these arguments, and the ones that concern the output.
+    /// Builds the plan, and returns the common arguments for their output options.
     ///
     /// # Errors
-    /// An argument that no run can be made of.
+    /// The rate, duration or a template is invalid.
     pub fn into_plan(self) -> Result<(Plan, Common), ArgumentError> {
         let (common, shape, connections) = match self.command {
             Command::Grpc {

@@ -1,7 +1,7 @@
-//! Sends one request and says what came back.
+//! Sends single requests over gRPC or HTTP and classifies the responses.
 //!
-//! Owns: connections. Promises: every call ends within its timeout; an answer is read whole, up to
-//! [`MAX_BODY_BYTES`]. Never: retries (a retry would hide a failure from the report).
+//! Every call has a timeout, and bodies are read in full up to [`MAX_BODY_BYTES`]. There are no
+//! retries, which would hide failures from the report.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -20,14 +20,14 @@ use crate::rls;
 use crate::target::Target;
 use crate::template::{HitsField, Shape};
 
-/// What one request came to.
+/// The result of one request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Let through.
+    /// Within the limits.
     Admitted,
     /// Over a limit.
     Denied,
-    /// Neither: the kind, as the report names it.
+    /// Failed, with the error kind as the report names it.
     Error(Cow<'static, str>),
 }
 
@@ -97,7 +97,7 @@ impl Client {
     async fn send(&self, target: usize, draw: &Draw, n: u64) -> Outcome {
         match &self.shape {
             Shape::Grpc { .. } => {
-                // whole rounds of the targets, so that every connection of each is used
+                // Counting whole rounds of the targets uses every connection of each.
                 let round = usize::try_from(n).unwrap_or(0) / self.urls.len();
                 let lane = round % self.connections;
                 let channel = self.channels[target * self.connections + lane].clone();
@@ -131,7 +131,7 @@ impl Client {
             Err(_) => return Outcome::Error(Cow::Borrowed("http_broken")),
         };
         let status = response.status();
-        // the body is read to its end, or the connection could not be used again
+        // The connection can be reused only if the body is read to its end.
         if Limited::new(response.into_body(), MAX_BODY_BYTES)
             .collect()
             .await

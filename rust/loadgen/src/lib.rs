@@ -3,7 +3,7 @@
 //! The offered rate never follows the responses, memory is bounded by [`limits`], and every request
 //! appears in the report. No code is shared with the server under load.
 #![forbid(unsafe_code)]
-// figures for people: nothing is decided on the last bits of a double
+// Floats are used for reported figures, where the last bits do not matter.
 #![allow(clippy::cast_precision_loss)]
 
 pub mod cli;

@@ -1,7 +1,4 @@
-//! Every bound and tunable of the load generator, with units in the names.
-//!
-//! Owns: the numbers. Promises: each queue, table and report in this room is bounded by one of
-//! them. Never: decides anything.
+//! The load generator's bounds and defaults, with units in their names.
 
 /// Highest offered rate, requests per second. One process on two cores saturates far below it.
 pub const MAX_RATE_PER_S: f64 = 1_000_000.0;
@@ -26,11 +23,11 @@ pub const MAX_ZIPF_KEYS: u64 = 4_194_304;
 pub const MAX_TENANTS: usize = 4_096;
 /// Most descriptors of one request.
 pub const MAX_DESCRIPTORS: usize = 32;
-/// Most kinds of error kept apart in a report; the rest is counted as `other`.
+/// Most error kinds in a report; further kinds are counted as `other`.
 pub const MAX_ERROR_KINDS: usize = 32;
 /// How long one request may take, when no other time is given.
 pub const DEFAULT_TIMEOUT_MS: u64 = 5_000;
-/// Longest latency a histogram tells apart; longer ones are counted as this.
+/// Longest latency that a histogram records; longer ones are clamped to it.
 pub const MAX_LATENCY_NS: u64 = 120_000_000_000;
 /// Significant decimal digits of the latency histograms.
 pub const HISTOGRAM_DIGITS: u8 = 3;

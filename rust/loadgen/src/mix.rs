@@ -1,8 +1,7 @@
-//! Which key and how many hits each request carries.
+//! Chooses the key and hit count of each request.
 //!
-//! Owns: the key mixes and their random numbers. Promises: the same seed gives the same sequence on
-//! every machine; memory is bounded by [`MAX_ZIPF_KEYS`] and [`MAX_TENANTS`]. Never: asks the
-//! system for randomness.
+//! A seed gives the same sequence on every machine. Memory is bounded by [`MAX_ZIPF_KEYS`] and
+//! [`MAX_TENANTS`].
 
 use std::str::FromStr;
 
@@ -47,7 +46,7 @@ pub struct Tenant {
     pub name: String,
     /// Share of the requests, relative to the other tenants.
     pub weight: u32,
-    /// Hits each of its requests asks for.
+    /// The hit count of each of its requests.
     pub hits: u32,
 }
 
@@ -69,7 +68,7 @@ pub enum MixSpec {
     Tenants(Vec<Tenant>),
 }
 
-/// Why a mix cannot be used. Nothing was started.
+/// An invalid key mix.
 #[derive(Debug, thiserror::Error, PartialEq)]
 #[error(
     "key mix `{given}`: {why}; write single[:KEY], uniform:N, zipf:S:N (N at most \
@@ -150,7 +149,7 @@ fn parse_tenants(text: &str) -> Result<Vec<Tenant>, &'static str> {
 pub struct Draw {
     /// What `{key}` becomes.
     pub key: String,
-    /// Hits to ask for; `None` leaves the field unset (the server then counts 1).
+    /// The hit count; `None` leaves the field unset, which the server counts as 1.
     pub hits: Option<u32>,
 }
 
@@ -158,7 +157,7 @@ pub struct Draw {
 #[derive(Clone, Debug)]
 pub struct Mix {
     spec: MixSpec,
-    /// Zipf and tenants: cumulated weights, scaled so that the last one is 1.
+    /// For Zipf and tenants: cumulative weights, scaled so that the last is 1.
     cumulated: Vec<f64>,
     rng: SplitMix64,
 }
@@ -220,7 +219,7 @@ impl Mix {
 
     fn pick(&mut self) -> usize {
         let u = self.rng.unit();
-        // rounding can leave the last sum a hair below 1
+        // Rounding can leave the last sum slightly below 1.
         self.cumulated
             .partition_point(|c| *c <= u)
             .min(self.cumulated.len().saturating_sub(1))

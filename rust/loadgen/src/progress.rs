@@ -1,7 +1,5 @@
-//! Shows how a run goes on.
-//!
-//! Owns: standard error. Promises: one line that is redrawn on a terminal, plain lines now and then
-//! in a log. Never: writes to standard output, which belongs to the report.
+//! Shows progress on standard error: one redrawn line on a terminal, periodic lines otherwise.
+//! Standard output is left to the report.
 
 use std::io::{IsTerminal, Write};
 use std::sync::atomic::Ordering;
@@ -11,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::limits::{PROGRESS_LOG_MS, PROGRESS_TTY_MS};
 use crate::run::Live;
 
-/// Prints progress until the returned task is aborted or dropped; `extra` adds a few words.
+/// Prints progress until the returned value is dropped.
 pub fn show(live: Arc<Live>, total: u64) -> Progress {
     let tty = std::io::stderr().is_terminal();
     let task = tokio::spawn(async move {
@@ -78,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_line_says_what_is_pending() {
+    fn the_line_shows_pending_requests() {
         let live = Live::default();
         live.due.store(10, Ordering::Relaxed);
         live.admitted.store(6, Ordering::Relaxed);

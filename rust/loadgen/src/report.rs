@@ -1,7 +1,5 @@
-//! What a run came to: counted while it runs, read by people and machines after.
-//!
-//! Owns: counters, histograms and their two forms. Promises: bounded memory whatever the run; the
-//! JSON form keeps its key names. Never: leaves out what went wrong (late, unsent, errors by kind).
+//! Records the results of a run in bounded memory, and reports them as text or JSON with stable
+//! keys.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -59,7 +57,7 @@ fn round1(value: f64) -> f64 {
 
 /// Latency figures in microseconds, to a tenth.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[allow(missing_docs)] // the names say it
+#[allow(missing_docs)] // The field names are self-explanatory.
 pub struct Summary {
     pub count: u64,
     pub mean_us: f64,
@@ -77,11 +75,11 @@ pub struct TargetReport {
     pub url: String,
     /// Requests sent to it.
     pub sent: u64,
-    /// Let through.
+    /// Requests within the limits.
     pub admitted: u64,
     /// Over a limit.
     pub denied: u64,
-    /// Neither.
+    /// Requests that failed.
     pub errors: u64,
     /// From the scheduled time to the answer.
     pub latency: Summary,
@@ -98,13 +96,13 @@ pub struct Report {
     pub late: u64,
     /// Not sent: too many were waiting, or the time to send was over.
     pub unsent: u64,
-    /// Let through.
+    /// Requests within the limits.
     pub admitted: u64,
     /// Over a limit.
     pub denied: u64,
-    /// Neither, in all.
+    /// Requests that failed.
     pub error_count: u64,
-    /// Neither, by kind.
+    /// Failed requests by error kind.
     pub errors: BTreeMap<String, u64>,
     /// From the first scheduled time to the last answer, seconds.
     pub elapsed_s: f64,
@@ -118,7 +116,7 @@ pub struct Report {
     pub targets: Vec<TargetReport>,
 }
 
-/// Counts while the run goes on.
+/// Accumulates results during a run.
 #[derive(Debug)]
 pub struct Recorder {
     report: Report,
@@ -128,7 +126,7 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Nothing counted yet.
+    /// An empty recorder for these targets.
     pub fn new(urls: &[String], seed: u64) -> Recorder {
         let targets = urls
             .iter()
@@ -206,7 +204,7 @@ impl Recorder {
 }
 
 impl Report {
-    /// The report for people.
+    /// The report as text.
     pub fn text(&self) -> String {
         let mut out = String::new();
         let per_s = if self.elapsed_s > 0.0 {
@@ -295,7 +293,7 @@ mod tests {
             (1, 1, 2)
         );
         assert_eq!(report.errors["connect"], 1);
-        // the refused connection is no latency, the timeout is
+        // A timeout counts towards latency; a refused connection does not.
         assert_eq!(
             (report.latency.count, report.targets[1].latency.count),
             (3, 2)

@@ -1,7 +1,6 @@
-//! The client's side of `envoy.service.ratelimit.v3`, written from the published field numbers.
+//! A minimal client for `envoy.service.ratelimit.v3`, written from the published field numbers.
 //!
-//! Owns: the few messages a client needs, and the call. Promises: shares no code with the server,
-//! so that a mistake in one does not hide in the other. Never: interprets answers beyond the code.
+//! It shares no code with the server, so that the same mistake cannot hide on both sides.
 
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -27,7 +26,7 @@ pub struct Entry {
     pub value: String,
 }
 
-/// `google.protobuf.UInt64Value`: tells 0 and unset apart.
+/// `google.protobuf.UInt64Value`, which distinguishes 0 from unset.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct UInt64Value {
     /// The value.
@@ -55,7 +54,7 @@ pub struct RateLimitRequest {
     /// What is counted.
     #[prost(message, repeated, tag = "2")]
     pub descriptors: Vec<Descriptor>,
-    /// Hits of every descriptor that does not say its own; 0 counts as 1.
+    /// The hits of descriptors that do not set their own; 0 counts as 1.
     #[prost(uint32, tag = "3")]
     pub hits_addend: u32,
 }
@@ -82,10 +81,10 @@ pub struct RateLimitResponse {
     pub statuses: Vec<DescriptorStatus>,
 }
 
-/// Asks once.
+/// Makes one `ShouldRateLimit` call.
 ///
 /// # Errors
-/// What gRPC answered instead: the connection failed, or the server returned a status.
+/// The connection failed, or the server returned an error status.
 pub async fn should_rate_limit(
     channel: Channel,
     request: RateLimitRequest,

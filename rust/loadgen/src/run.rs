@@ -1,10 +1,8 @@
-//! Runs a plan: the open loop.
+//! Runs a plan as an open loop: a pacing thread queues requests on schedule and senders drain it.
 //!
-//! Owns: the pacing thread, the queue between it and the senders, and the limit on requests in
-//! flight. Promises: what is offered never waits for an answer; latency counts from the scheduled
-//! time, so a stall of the server is seen by every request due during it (no coordinated omission);
-//! the queue holds at most [`MAX_WAITING`]; a run ends within its duration plus two timeouts.
-//! Never: drops a request without reporting it.
+//! Latency is measured from the scheduled time, so every request that is due during a server stall
+//! records it (no coordinated omission). The queue holds at most [`MAX_WAITING`] requests, and any
+//! that are dropped are reported. A run ends within its duration plus two timeouts.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -31,7 +29,7 @@ pub struct Plan {
     pub mix: MixSpec,
     /// Seed of the key mix.
     pub seed: u64,
-    /// What they say.
+    /// The protocol and content of the requests.
     pub shape: Shape,
     /// Requests in flight at once, over all targets.
     pub concurrency: usize,
@@ -63,11 +61,11 @@ pub enum RunError {
 pub struct Live {
     /// Requests due so far.
     pub due: AtomicU64,
-    /// Answers so far: let through.
+    /// Requests admitted so far.
     pub admitted: AtomicU64,
-    /// Answers so far: over a limit.
+    /// Requests denied so far.
     pub denied: AtomicU64,
-    /// Requests that came to neither.
+    /// Requests that have failed so far.
     pub errors: AtomicU64,
     stop: AtomicBool,
 }
@@ -136,7 +134,7 @@ pub async fn run(plan: Plan, live: Arc<Live>) -> Result<Report, RunError> {
         live,
     };
     sender.run(jobs, &plan, start).await;
-    // the queue is closed, so the pacer is at its end: joining does not block
+    // The queue is closed, so the pacer is finishing and the join does not block.
     let unsent = pacer
         .join()
         .map_err(|_| RunError::Pacer(std::io::Error::other("panicked")))?;
@@ -147,8 +145,8 @@ pub async fn run(plan: Plan, live: Arc<Live>) -> Result<Report, RunError> {
     Ok(recorder.finish(elapsed_s))
 }
 
-/// Offers each request at its time, from a thread of its own: a timer of the runtime would be
-/// coarser (1 ms) and would share its delays.
+/// Queues each request at its scheduled time. It has its own thread, because a runtime timer is
+/// coarser (1 ms) and shares the runtime's delays.
 struct Pacer {
     plan: Plan,
     rotation: Rotation,

@@ -1,8 +1,7 @@
-//! When each request is due.
+//! Computes when each request is due, without reading a clock.
 //!
-//! Owns: the open-loop schedule. Promises: even arrival `i` is due exactly `floor(i / rate)` after
-//! the start, with no drift however long the run; independent arrivals are as many, within the same
-//! time, and follow from their seed; neither depends on any answer. Never: reads a clock.
+//! Even arrival `i` is due `i / rate` after the start, rounded down, so there is no drift.
+//! Independent arrivals have the same count and duration, and are determined by their seed.
 
 use crate::limits::{MAX_DURATION_S, MAX_RATE_PER_S};
 use crate::mix::SplitMix64;
@@ -14,9 +13,9 @@ const NS_PER_S: u128 = 1_000_000_000;
 /// How arrivals are spread over the time of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arrivals {
-    /// At equal distances: like one metronome. Members that are asked in turn then never race.
+    /// At regular intervals, so that members that take requests in turn never race.
     Even,
-    /// Each at a moment of its own, as those of many clients (a Poisson process of known count).
+    /// At random times, as from many clients (a Poisson process with a fixed count).
     Independent,
 }
 
@@ -28,7 +27,7 @@ pub struct Schedule {
     arrivals: Arrivals,
 }
 
-/// The moments of one run, in order.
+/// The arrival times of one run, in order.
 #[derive(Clone, Debug)]
 pub struct Moments {
     schedule: Schedule,
@@ -52,7 +51,7 @@ impl Iterator for Moments {
         match self.schedule.arrivals {
             Arrivals::Even => Some(self.schedule.due_ns(i)),
             Arrivals::Independent => {
-                // the first of `left` uniform moments in the time that is left
+                // The minimum of `left` uniform samples over the remaining time.
                 let end_ns = self.schedule.due_ns(self.schedule.count) as f64;
                 let share = 1.0 - (1.0 - self.rng.unit()).powf(1.0 / left as f64);
                 self.last_ns += (end_ns - self.last_ns) * share;
@@ -62,7 +61,7 @@ impl Iterator for Moments {
     }
 }
 
-/// Why a schedule cannot be built. Nothing was started.
+/// An invalid schedule.
 #[derive(Debug, thiserror::Error, PartialEq)]
 pub enum ScheduleError {
     /// The rate is not usable.
@@ -102,14 +101,14 @@ impl Schedule {
         })
     }
 
-    /// The same rate and time with arrivals spread as said.
+    /// The same rate and duration with this arrival pattern.
     pub fn spread(self, arrivals: Arrivals) -> Schedule {
         Schedule { arrivals, ..self }
     }
 
-    /// The moments of one run; independent ones follow from `seed`.
+    /// The arrival times of one run; `seed` determines independent ones.
     pub fn moments(&self, seed: u64) -> Moments {
-        // apart from the keys, which are drawn from the same seed
+        // Decorrelates arrivals from keys, which use the same seed.
         let rng = SplitMix64::new(seed ^ 0xA5A5_5A5A_C3C3_3C3C);
         Moments {
             schedule: *self,
@@ -196,7 +195,7 @@ mod tests {
             let n = moments.iter().filter(|at| range.contains(at)).count() as f64;
             assert!((n - 2_000.0).abs() < 5.0 * 2_000f64.sqrt(), "{tenth}: {n}");
         }
-        // the distances are exponential: their standard deviation is their mean, 0.5 ms
+        // The gaps are exponential, so their standard deviation equals their mean, 0.5 ms.
         let gaps: Vec<f64> = moments.windows(2).map(|w| (w[1] - w[0]) as f64).collect();
         let variance = gaps.iter().map(|g| (g - 5e5).powi(2)).sum::<f64>() / gaps.len() as f64;
         assert!(

@@ -1,7 +1,5 @@
-//! Where requests go, in which order.
-//!
-//! Owns: the list of targets and their weights. Promises: over `sum(weights)` consecutive requests
-//! each target gets exactly its weight, spread evenly. Never: looks at answers.
+//! Targets and their weighted rotation. In every `sum(weights)` consecutive requests, each target
+//! gets exactly its weight, evenly interleaved.
 
 use std::str::FromStr;
 
@@ -16,7 +14,7 @@ pub struct Target {
     pub weight: u32,
 }
 
-/// Why a target cannot be used. Nothing was started.
+/// An invalid target or list of targets.
 #[derive(Debug, thiserror::Error, PartialEq)]
 pub enum TargetError {
     /// The text is not a target.

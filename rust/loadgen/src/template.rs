@@ -1,7 +1,4 @@
-//! What a request says, with the drawn key filled in.
-//!
-//! Owns: templates for descriptors, paths and headers. Promises: a template is parsed once and
-//! rendered without failing. Never: knows a protocol.
+//! Templates for descriptors, paths and headers. They are parsed once, and rendering cannot fail.
 
 use crate::limits::MAX_DESCRIPTORS;
 use crate::mix::Draw;
@@ -18,10 +15,10 @@ enum Part {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Template(Vec<Part>);
 
-/// Why a template cannot be used. Nothing was started.
+/// An invalid template.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum TemplateError {
-    /// A `{` that starts nothing known.
+    /// An unknown or unclosed placeholder.
     #[error("`{0}`: only {{key}}, {{n}} and {{hits}} can stand in braces")]
     Braces(String),
     /// A descriptor without `=`.
@@ -134,7 +131,7 @@ pub enum Shape {
 }
 
 impl Shape {
-    /// Builds the gRPC shape from texts as a person writes them.
+    /// Builds the gRPC shape from command-line arguments.
     ///
     /// # Errors
     /// A descriptor that does not parse, none, or too many.
@@ -155,7 +152,7 @@ impl Shape {
         })
     }
 
-    /// Builds the HTTP shape from texts as a person writes them.
+    /// Builds the HTTP shape from command-line arguments.
     ///
     /// # Errors
     /// A template or header that does not parse.

@@ -43,7 +43,7 @@ async fn go(plan: Plan) -> Report {
     report
 }
 
-/// What a server does with a request.
+/// Computes a server's response code for a request.
 type Answer = dyn Fn(&RateLimitRequest) -> i32 + Send + Sync;
 
 mod grpc_server {
@@ -184,7 +184,7 @@ async fn grpc_counts_what_two_servers_answered() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hits_reach_the_field_that_was_asked_for() {
+async fn hits_go_in_the_selected_field() {
     type Seen = (u32, Vec<Option<u64>>);
     let seen: Arc<Mutex<Vec<Seen>>> = Arc::default();
     let log = Arc::clone(&seen);
@@ -212,7 +212,7 @@ async fn hits_reach_the_field_that_was_asked_for() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn errors_are_told_apart() {
+async fn errors_are_counted_by_kind() {
     let refusing = serve_grpc(Arc::new(|_: &RateLimitRequest| -1)).await;
     let odd = serve_grpc(Arc::new(|_: &RateLimitRequest| 0)).await;
     // Bound but not listening: it refuses connections, and no other test can take the port.
@@ -228,7 +228,7 @@ async fn errors_are_told_apart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn http_tells_429_and_5xx_apart() {
+async fn http_distinguishes_429_from_5xx() {
     let target = serve_http(|path, user| {
         assert_eq!(user, "alice");
         let number: u64 = path.trim_start_matches("/item/").parse().unwrap();
@@ -251,7 +251,7 @@ async fn a_stall_is_seen_by_every_request_due_during_it() {
     let stalled = Arc::new(AtomicU64::new(0));
     let target = serve_http(move |_, _| {
         if stalled.fetch_add(1, Ordering::SeqCst) == 0 {
-            // the stall under test: the server's thread does nothing for a while
+            // The stall under test blocks the server's thread.
             std::thread::sleep(Duration::from_millis(300));
         }
         200

@@ -1,6 +1,4 @@
-//! The cluster of the demo: two gabiond, nginx, Envoy, and an upstream behind each proxy.
-//!
-//! Owns: all of them. Promises: prints what it starts and where. Never: measures.
+//! The demo's cluster: two gabiond, nginx, Envoy, and an upstream behind each proxy.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -18,13 +16,13 @@ use crate::{AnyError, Programs};
 pub(crate) const MEMBERS: usize = 3;
 /// The limit, per minute of UTC, over all members.
 pub(crate) const LIMIT: u64 = 600;
-/// `probe` times how one hit gets around: so few are allowed that each is worth telling at once.
+/// `probe` measures replication lag. Its limit is so low that every hit is replicated at once.
 const LIMITS: &str = "
 limits:
   - {name: api, domain: edge, descriptors: [{key: route, value: api}], rate: 600r/m}
   - {name: probe, domain: edge, descriptors: [{key: probe}], rate: 60r/h}
 ";
-/// nginx reads the same rules; these lines say where it takes their values from.
+/// Binds the rules' descriptor keys to nginx variables.
 const BINDINGS: &str = "gabion_limit_rule api route:\"api\";
     gabion_limit_rule probe probe:$arg_value;";
 
@@ -37,7 +35,7 @@ pub(crate) struct Cluster {
     dir: RunDir,
 }
 
-/// Requests that reached the upstreams, by the door they came through.
+/// Requests that reached the upstream behind each proxy.
 #[derive(Clone, Copy)]
 pub(crate) struct Served {
     pub(crate) envoy: u64,
@@ -125,7 +123,7 @@ impl Cluster {
         )
     }
 
-    /// Leaves logs and configuration there and says where.
+    /// Keeps the logs and configuration, and returns their directory.
     pub(crate) fn keep_files(&mut self) -> PathBuf {
         self.dir.keep();
         self.dir.path().to_owned()

@@ -1,10 +1,10 @@
-//! `gabion-demo`: one limit over nginx, Envoy and gabiond, through three doors, in under a minute.
+//! `gabion-demo`: enforces one limit across nginx, Envoy and gabiond on loopback, in under a
+//! minute.
 //!
-//! Owns: the whole local cluster while it runs. Promises: exits 0 only when the limit held within
-//! the stated bound and nearly all of it was admitted; ends its children whatever happens. Never:
-//! needs a port of its own choice, or anything but loopback.
+//! It exits with 0 only if the excess stayed within the stated bound and nearly all of the limit
+//! was admitted. It stops its child processes on exit and on interrupt.
 #![forbid(unsafe_code)]
-// figures for people: nothing is decided on the last bits of a double
+// Floats are used for reported figures, where the last bits do not matter.
 #![allow(clippy::cast_precision_loss)]
 
 mod cluster;
@@ -28,7 +28,7 @@ struct Cli {
     /// Write the figures as JSON to this file.
     #[arg(long)]
     json: Option<PathBuf>,
-    /// Seed of the moments at which requests are sent.
+    /// Seed of the request arrival times.
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Leave everything running afterwards, until interrupted.
@@ -36,7 +36,7 @@ struct Cli {
     keep: bool,
 }
 
-/// What the cluster is made of, besides Envoy.
+/// The programs to run, apart from Envoy.
 #[derive(Debug, clap::Args)]
 struct Programs {
     /// Path of `gabiond`.
@@ -84,26 +84,26 @@ fn failed(error: &dyn std::error::Error) -> ExitCode {
 
 async fn demo(cli: &Cli) -> Result<(cluster::Cluster, bool), AnyError> {
     let mut cluster = cluster::Cluster::start(&cli.programs).await?;
-    let news = measure::convergence(&cluster).await?;
-    window::wait_for_room().await;
+    let replication = measure::convergence(&cluster).await?;
+    window::wait_for_window().await;
     let load = measure::load(&cluster, cli.seed).await?;
-    let outcome = outcome::Outcome::new(&load, &news);
+    let outcome = outcome::Outcome::new(&load, &replication);
     print!("\n{}", outcome.table());
     if let Some(path) = &cli.json {
         std::fs::write(path, outcome.json()).map_err(|e| format!("{}: {e}", path.display()))?;
     }
-    let wrong = outcome.wrong();
-    for reason in &wrong {
+    let failures = outcome.failures();
+    for reason in &failures {
         eprintln!("demo: {reason}");
     }
-    if !wrong.is_empty() {
+    if !failures.is_empty() {
         let files = cluster.keep_files();
         eprintln!(
             "demo: logs and configuration are left in {}",
             files.display()
         );
     }
-    Ok((cluster, wrong.is_empty()))
+    Ok((cluster, failures.is_empty()))
 }
 
 /// Waits for SIGINT or SIGTERM.
@@ -116,7 +116,7 @@ async fn interrupt() {
                 _ = terminate.recv() => {}
             }
         }
-        // no handler to be had: the default action ends the process, and only waiting is left
+        // Without a handler, the signal's default action ends the process.
         Err(_) => std::future::pending().await,
     }
 }

@@ -1,7 +1,4 @@
-//! What the demo measures: how fast news travels, and the load.
-//!
-//! Owns: the requests. Promises: latency counts from the scheduled time; the load is offered
-//! whatever the answers. Never: judges.
+//! The demo's measurements: replication lag, and an open-loop load on every adapter.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,41 +21,40 @@ use crate::AnyError;
 
 /// How long the load lasts.
 pub(crate) const SECONDS: f64 = 10.0;
-/// Requests per second through each door: nginx, Envoy, and gabiond directly.
+/// Requests per second to each target: nginx, Envoy, and gabiond directly.
 const RATE_EACH_PER_S: f64 = 80.0;
 /// Requests per second in all.
 pub(crate) const RATE_PER_S: f64 = 3.0 * RATE_EACH_PER_S;
-/// Hits whose way around is timed.
+/// Hits whose replication is timed.
 const PROBES: usize = 30;
 /// The limit of the probe's rule.
 const PROBE_LIMIT: usize = 60;
-/// One hit must get around within this, or gossip does not work.
+/// A hit that takes longer to replicate means that gossip is broken.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The load's results.
 pub(crate) struct Load {
     pub(crate) nginx: Report,
     pub(crate) envoy: Report,
-    /// At gabiond, as a service of its own would ask.
+    /// Direct gRPC calls to gabiond.
     pub(crate) direct: Report,
     /// Requests that reached the upstreams.
     pub(crate) served: Served,
     pub(crate) gossip_bytes_per_s: f64,
 }
 
-/// Times how long it takes until a hit counted at one member is seen by the others: by both gabiond
-/// when it was counted in nginx, by the other gabiond when it was counted in one. What nginx has
-/// heard cannot be read without a hit: that it hears is shown by the limit that holds.
+/// Times how long a hit at one member takes to reach each other gabiond. nginx's count cannot be
+/// read without charging it, so replication to nginx is checked only by the limit holding.
 pub(crate) async fn convergence(cluster: &Cluster) -> Result<Summary, AnyError> {
     let mut channels = Vec::new();
     for member in &cluster.members {
         channels.push(connect(member).await?);
     }
-    // each member is asked once, so that each has a row for the probe: without one it would show
-    // what others have counted only once that matters to its decisions
+    // One hit gives each member a row for the probe. Without one, a member shows remote counts only
+    // once they could affect its decisions.
     let value = std::process::id().to_string();
     for channel in &channels {
-        ask(channel, &value, 1).await?;
+        charge_probe(channel, &value, 1).await?;
     }
     hit_nginx(&cluster.nginx, &value).await?;
     wait_agreed(&channels, &value, channels.len() + 1).await?;
@@ -66,14 +62,14 @@ pub(crate) async fn convergence(cluster: &Cluster) -> Result<Summary, AnyError> 
     for i in 0..PROBES {
         let at = i % (channels.len() + 1);
         let asked = channels.get(at);
-        let before = ask(asked.unwrap_or(&channels[0]), &value, 0).await?;
+        let before = charge_probe(asked.unwrap_or(&channels[0]), &value, 0).await?;
         match asked {
-            Some(channel) => ask(channel, &value, 1).await.map(|_left| ())?,
+            Some(channel) => charge_probe(channel, &value, 1).await.map(|_left| ())?,
             None => hit_nginx(&cluster.nginx, &value).await?,
         }
         let start = Instant::now();
         for (other, channel) in channels.iter().enumerate() {
-            while other != at && ask(channel, &value, 0).await? >= before {
+            while other != at && charge_probe(channel, &value, 0).await? >= before {
                 if start.elapsed() > PROBE_TIMEOUT {
                     let from = asked.map_or("nginx".to_owned(), |_| format!("gabiond {}", at + 1));
                     let to = other + 1;
@@ -86,16 +82,16 @@ pub(crate) async fn convergence(cluster: &Cluster) -> Result<Summary, AnyError> 
     Ok(times.summary())
 }
 
-/// Waits until each of `channels` has heard of one hit at each of `members`.
+/// Waits until each of `channels` has counted one hit from each of `members`.
 async fn wait_agreed(channels: &[Channel], value: &str, members: usize) -> Result<(), AnyError> {
     let start = Instant::now();
     for channel in channels {
-        let mut left = ask(channel, value, 0).await?;
+        let mut left = charge_probe(channel, value, 0).await?;
         while left as usize != PROBE_LIMIT - members {
             if start.elapsed() > PROBE_TIMEOUT {
                 return Err(format!("the members do not agree: {left} left at one").into());
             }
-            left = ask(channel, value, 0).await?;
+            left = charge_probe(channel, value, 0).await?;
         }
     }
     Ok(())
@@ -116,14 +112,13 @@ async fn connect(member: &Member) -> Result<Channel, AnyError> {
         .await?)
 }
 
-/// Asks for `hits` of the probe `value` (0 only reads); returns what is left after.
-async fn ask(channel: &Channel, value: &str, hits: u64) -> Result<u32, AnyError> {
+/// Charges `hits` to the probe `value` (0 only reads) and returns what remains.
+async fn charge_probe(channel: &Channel, value: &str, hits: u64) -> Result<u32, AnyError> {
     let status = charge(channel.clone(), "edge", &[("probe", value)], hits).await?;
     Ok(status.limit_remaining)
 }
 
-/// Offers the load, a third through each door, all on one key. Arrivals are independent, as those
-/// of many clients; their moments follow from `seed`.
+/// Sends the load on one key, a third to each target. Arrivals are random, determined by `seed`.
 pub(crate) async fn load(cluster: &Cluster, seed: u64) -> Result<Load, AnyError> {
     let plan = |targets: Vec<Target>, shape: Shape, seed: u64| -> Result<Plan, AnyError> {
         Ok(Plan {

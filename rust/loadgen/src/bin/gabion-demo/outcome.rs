@@ -1,7 +1,7 @@
-//! Judges what was measured, for people and for machines.
+//! Checks the demo's results and formats them as a table or JSON.
 //!
-//! Owns: the bound. Promises: the bound is computed from the rule and from what was measured before
-//! the load, never from the load's own result. Never: rounds a failure away.
+//! The bound on over-admission comes from the rule and the replication lag measured beforehand,
+//! never from the results of the load itself.
 
 use gabion_loader::report::{Report, Summary};
 use serde::Serialize;
@@ -9,20 +9,20 @@ use serde::Serialize;
 use crate::cluster::{LIMIT, MEMBERS};
 use crate::measure::{Load, RATE_PER_S};
 
-/// The rules' error budget (the default): over-admission that gossip may leave open, in percent.
+/// The default error budget: the percentage of the limit that may go unreplicated.
 const ERROR_BUDGET_PCT: u64 = 1;
 /// Of the limit, at least this much must be admitted, in percent.
 const MIN_ADMITTED_PCT: u64 = 99;
-/// News that takes longer than this counts as broken gossip, not as a reason for a wider bound.
-const MAX_NEWS_US: f64 = 100_000.0;
+/// Replication lag above this fails the demo instead of widening the bound.
+const MAX_LAG_US: f64 = 100_000.0;
 
-/// One way into the cluster.
+/// The results of one target.
 #[derive(Clone, Debug, Serialize)]
-struct Door {
+struct TargetResult {
     name: &'static str,
     offered: u64,
     admitted: u64,
-    /// Requests that reached the upstream behind it; of a door that has one.
+    /// Requests that reached its upstream, if it has one.
     served: Option<u64>,
     errors: u64,
     unsent: u64,
@@ -30,9 +30,9 @@ struct Door {
     p99_us: f64,
 }
 
-impl Door {
-    fn new(name: &'static str, report: &Report, served: Option<u64>) -> Door {
-        Door {
+impl TargetResult {
+    fn new(name: &'static str, report: &Report, served: Option<u64>) -> TargetResult {
+        TargetResult {
             name,
             offered: report.offered,
             admitted: report.admitted,
@@ -54,37 +54,37 @@ pub(crate) struct Outcome {
     over_admitted: u64,
     over_admitted_pct: f64,
     bound: u64,
-    /// Of a rate-limit call at gabiond.
+    /// The median latency of a direct call to gabiond.
     p50_us: f64,
     p99_us: f64,
     gossip_bytes_per_s: f64,
     convergence_p50_us: f64,
     convergence_max_us: f64,
-    doors: [Door; 3],
+    doors: [TargetResult; 3],
     members: usize,
 }
 
 impl Outcome {
-    pub(crate) fn new(load: &Load, news: &Summary) -> Outcome {
+    pub(crate) fn new(load: &Load, replication: &Summary) -> Outcome {
         let doors = [
-            Door::new("nginx", &load.nginx, Some(load.served.nginx)),
-            Door::new("Envoy", &load.envoy, Some(load.served.envoy)),
-            Door::new("gabiond", &load.direct, None),
+            TargetResult::new("nginx", &load.nginx, Some(load.served.nginx)),
+            TargetResult::new("Envoy", &load.envoy, Some(load.served.envoy)),
+            TargetResult::new("gabiond", &load.direct, None),
         ];
-        let admitted = doors.iter().map(|door| door.admitted).sum::<u64>();
+        let admitted = doors.iter().map(|target| target.admitted).sum::<u64>();
         let over_admitted = admitted.saturating_sub(LIMIT);
         Outcome {
-            offered: doors.iter().map(|door| door.offered).sum(),
+            offered: doors.iter().map(|target| target.offered).sum(),
             admitted,
             limit: LIMIT,
             over_admitted,
             over_admitted_pct: round2(over_admitted as f64 * 100.0 / LIMIT as f64),
-            bound: bound(news),
+            bound: bound(replication),
             p50_us: load.direct.latency.p50_us,
             p99_us: load.direct.latency.p99_us,
             gossip_bytes_per_s: load.gossip_bytes_per_s.round(),
-            convergence_p50_us: news.p50_us,
-            convergence_max_us: news.max_us,
+            convergence_p50_us: replication.p50_us,
+            convergence_max_us: replication.max_us,
             doors,
             members: MEMBERS,
         }
@@ -99,16 +99,17 @@ impl Outcome {
         let ms = |us: f64| format!("{:.2} ms", us / 1_000.0);
         let mut table =
             String::from("target      offered  admitted  rejected       p50       p99\n");
-        for door in &self.doors {
+        for target in &self.doors {
             table.push_str(&format!(
                 "{:<10}{:>9}{:>10}{:>10}{:>10}{:>10}\n",
-                door.name,
-                door.offered,
-                door.admitted,
-                door.offered
-                    .saturating_sub(door.admitted + door.errors + door.unsent),
-                ms(door.p50_us),
-                ms(door.p99_us)
+                target.name,
+                target.offered,
+                target.admitted,
+                target
+                    .offered
+                    .saturating_sub(target.admitted + target.errors + target.unsent),
+                ms(target.p50_us),
+                ms(target.p99_us)
             ));
         }
         table.push_str(&format!(
@@ -156,62 +157,62 @@ impl Outcome {
     }
 
     fn errors(&self) -> u64 {
-        self.doors.iter().map(|door| door.errors).sum()
+        self.doors.iter().map(|target| target.errors).sum()
     }
 
     fn unsent(&self) -> u64 {
-        self.doors.iter().map(|door| door.unsent).sum()
+        self.doors.iter().map(|target| target.unsent).sum()
     }
 
-    /// Every promise of the demo that did not hold.
-    pub(crate) fn wrong(&self) -> Vec<String> {
-        let mut wrong = Vec::new();
+    /// A message for each check that failed.
+    pub(crate) fn failures(&self) -> Vec<String> {
+        let mut failures = Vec::new();
         if self.over_admitted > self.bound {
-            wrong.push(format!(
+            failures.push(format!(
                 "the limit did not hold: {} admitted, {} allowed and a bound of {} more",
                 self.admitted, self.limit, self.bound
             ));
         }
         if self.admitted * 100 < self.limit * MIN_ADMITTED_PCT {
-            wrong.push(format!(
+            failures.push(format!(
                 "only {} of {} were admitted: less than {MIN_ADMITTED_PCT} %",
                 self.admitted, self.limit
             ));
         }
-        if self.convergence_max_us > MAX_NEWS_US {
-            wrong.push(format!(
+        if self.convergence_max_us > MAX_LAG_US {
+            failures.push(format!(
                 "a hit took {} us to replicate",
                 self.convergence_max_us
             ));
         }
         if self.errors() + self.unsent() > 0 {
-            wrong.push(format!(
+            failures.push(format!(
                 "{} errors, {} unsent requests",
                 self.errors(),
                 self.unsent()
             ));
         }
-        for door in &self.doors {
-            if door.served.is_some_and(|served| served != door.admitted) {
-                wrong.push(format!(
-                    "the upstream behind {} served {:?}, {} were admitted",
-                    door.name, door.served, door.admitted
+        for target in &self.doors {
+            if let Some(served) = target.served.filter(|served| *served != target.admitted) {
+                failures.push(format!(
+                    "the upstream behind {} served {served}, {} were admitted",
+                    target.name, target.admitted
                 ));
             }
-            if door.admitted == 0 {
-                wrong.push(format!("{} admitted nothing: not one limit", door.name));
+            if target.admitted == 0 {
+                failures.push(format!("{} admitted nothing: not one limit", target.name));
             }
         }
-        wrong
+        failures
     }
 }
 
-/// How many more than the limit may pass: what the error budget leaves unsaid (1 % of the limit, or
-/// one hit for each member if that is more), and what arrives while the last news travels.
-fn bound(news: &Summary) -> u64 {
+/// The allowed excess: the error budget (1% of the limit, and at least one hit per member), plus
+/// the requests that arrive while the last update is in flight.
+fn bound(replication: &Summary) -> u64 {
     let budget = (LIMIT * ERROR_BUDGET_PCT / 100).max(MEMBERS as u64);
-    let travelling = RATE_PER_S * news.max_us.min(MAX_NEWS_US) / 1e6;
-    budget + ceil(travelling)
+    let in_flight = RATE_PER_S * replication.max_us.min(MAX_LAG_US) / 1e6;
+    budget + ceil(in_flight)
 }
 
 #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // small and not negative
@@ -263,23 +264,23 @@ mod tests {
 
     #[test]
     fn a_limit_that_did_not_hold_or_was_not_used_is_a_failure() {
-        assert!(outcome(200, 200, 200).wrong().is_empty());
-        assert!(outcome(207, 200, 200).wrong().is_empty());
-        assert!(outcome(208, 200, 200).wrong()[0].contains("did not hold"));
-        assert!(outcome(194, 200, 200).wrong().is_empty());
-        assert!(outcome(193, 200, 200).wrong()[0].contains("only 593"));
+        assert!(outcome(200, 200, 200).failures().is_empty());
+        assert!(outcome(207, 200, 200).failures().is_empty());
+        assert!(outcome(208, 200, 200).failures()[0].contains("did not hold"));
+        assert!(outcome(194, 200, 200).failures().is_empty());
+        assert!(outcome(193, 200, 200).failures()[0].contains("only 593"));
         let mut lost = outcome(200, 200, 200);
         lost.doors[2].errors = 1;
-        assert_eq!(lost.wrong().len(), 1);
+        assert_eq!(lost.failures().len(), 1);
         assert_eq!(outcome(206, 200, 200).over_admitted_pct, 1.0);
     }
 
     #[test]
-    fn a_door_that_is_shut_or_leaks_is_a_failure() {
-        assert!(outcome(0, 300, 300).wrong()[0].contains("nginx admitted nothing"));
+    fn a_target_that_admits_nothing_or_leaks_is_a_failure() {
+        assert!(outcome(0, 300, 300).failures()[0].contains("nginx admitted nothing"));
         let mut leaky = outcome(200, 200, 200);
         leaky.doors[1].served = Some(201);
-        assert!(leaky.wrong()[0].contains("behind Envoy"));
+        assert!(leaky.failures()[0].contains("behind Envoy"));
     }
 
     #[test]

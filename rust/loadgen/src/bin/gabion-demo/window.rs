@@ -1,16 +1,13 @@
-//! Waits for a window with enough room.
-//!
-//! Owns: the countdown. Promises: the load that follows falls into one minute of UTC, so that the
-//! limit is met once and not twice. Never: waits longer than is missing.
+//! Delays the load until it fits within one UTC minute, so that it meets the limit only once.
 
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The window of the limit.
 const WINDOW_MS: u64 = 60_000;
-/// What the load needs of it: 10 s of sending, and some room.
+/// The time that the load needs: 10 s of sending and a margin.
 pub(crate) const NEEDED_MS: u64 = 14_000;
-/// Past the turn of the minute, so that every member has seen it.
+/// A margin that lets every member reach the new minute.
 const AFTER_TURN_MS: u64 = 300;
 
 /// Milliseconds left of the window at `now_ms`.
@@ -35,7 +32,7 @@ fn now_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(0)
 }
 
-pub(crate) async fn wait_for_room() {
+pub(crate) async fn wait_for_window() {
     let wait = wait_ms(now_ms());
     if wait == 0 {
         return;
