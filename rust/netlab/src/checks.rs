@@ -1,18 +1,16 @@
-//! What a scenario found, for people and machines.
-//!
-//! Owns: the list of checks and facts of one scenario. Promises: a check that fails is never
-//! forgotten. Never: stops a scenario.
+//! The results of one scenario, as text or JSON. A failed check is recorded and the scenario goes
+//! on.
 
 use serde::Serialize;
 
 /// One line of a report.
 #[derive(Clone, Debug, Serialize)]
 pub struct Line {
-    /// What was looked at.
+    /// What was measured.
     pub what: String,
     /// What was found.
     pub found: String,
-    /// Whether it is right; `None`: only stated.
+    /// Whether the check passed; `None` for a plain measurement.
     pub holds: Option<bool>,
 }
 
@@ -21,28 +19,28 @@ pub struct Line {
 pub struct Checks {
     /// In the order of the scenario.
     pub lines: Vec<Line>,
-    /// Why it was not run at all, if it was not.
+    /// Why the scenario was skipped, if it was.
     pub not_run: Option<String>,
 }
 
 /// How a scenario ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// Each check holds.
+    /// Every check passed.
     Holds,
-    /// One does not, or it could not be carried out.
+    /// A check failed, or the scenario could not finish.
     Fails,
-    /// Something that it needs was not given.
+    /// Skipped for lack of a prerequisite.
     NotRun,
 }
 
 impl Checks {
-    /// Something that only is stated.
+    /// Records a measurement without checking it.
     pub fn fact(&mut self, what: impl Into<String>, found: impl ToString) {
         self.add(what.into(), found.to_string(), None);
     }
 
-    /// Something that must be so; `found` says what was seen.
+    /// Records a check and the observed value.
     pub fn holds(&mut self, what: impl Into<String>, holds: bool, found: impl ToString) {
         self.add(what.into(), found.to_string(), Some(holds));
     }
@@ -52,7 +50,7 @@ impl Checks {
         self.holds(what, count == 0, count);
     }
 
-    /// States how long something took.
+    /// Records a duration.
     pub(crate) fn took(&mut self, what: impl Into<String>, time: std::time::Duration) {
         self.fact(what, format!("{} ms", time.as_millis()));
     }
@@ -63,12 +61,12 @@ impl Checks {
         self.add(what.into(), shown, Some((least..=most).contains(&found)));
     }
 
-    /// It is not run, for want of this.
+    /// Marks the scenario as skipped.
     pub fn not_run(&mut self, why: impl Into<String>) {
         self.not_run = Some(why.into());
     }
 
-    /// How it ended, where nothing kept it from being carried out.
+    /// The outcome, assuming that the scenario ran without error.
     pub fn end(&self) -> End {
         match (self.failures(), &self.not_run) {
             (0, None) => End::Holds,

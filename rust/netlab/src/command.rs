@@ -1,8 +1,7 @@
-//! What the programs that run scenarios share: arguments, the choice, what was found, the end.
+//! The command line and reporting shared by programs that run scenarios.
 //!
-//! Owns: the command line and the exit code. Promises: 0 when all held, 1 when a scenario failed, 2
-//! when it could not be run; a signal ends the work, and takes everything down. Never: knows what a
-//! scenario does.
+//! The exit code is 0 if all passed, 1 if a scenario failed and 2 if none could be run. A signal
+//! cancels the work and tears everything down.
 
 use std::fmt::Display;
 use std::future::Future;
@@ -16,15 +15,15 @@ use crate::checks::{Checks, End};
 use crate::lab::Programs;
 use crate::nginx::NginxPrograms;
 
-/// Arguments of every such program.
+/// Arguments common to all scenario runners.
 #[derive(clap::Args)]
 pub struct Common {
-    /// Scenarios to run, by name; none: all.
+    /// Scenarios to run, by name; all by default.
     pub scenarios: Vec<String>,
-    /// Only names and what happens in each.
+    /// List the scenarios without running them.
     #[arg(long)]
     pub list: bool,
-    /// Also write what was found to this file, as JSON.
+    /// Also write the results to this file, as JSON.
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
     /// Seed of arrivals, keys and faults of links.
@@ -33,20 +32,16 @@ pub struct Common {
     /// The program under test.
     #[arg(long, default_value = "target/release/gabiond")]
     pub gabiond: PathBuf,
-    /// The nginx of members that are nginx.
+    /// The nginx binary.
     #[arg(long, default_value = "/usr/sbin/nginx")]
     pub nginx: PathBuf,
-    /// Its module, under test too.
+    /// The nginx module under test.
     #[arg(long, default_value = "target/nginx/ngx_http_gabion_module.so")]
     pub module: PathBuf,
 }
 
 impl Common {
     /// The programs under test.
-    ///
-    /// # Errors
-    ///
-    /// The current directory is gone.
     pub fn programs(&self) -> std::io::Result<Programs> {
         Ok(Programs {
             gabiond: std::path::absolute(&self.gabiond)?,
@@ -58,11 +53,7 @@ impl Common {
         })
     }
 
-    /// The scenarios that were asked for, of `all`.
-    ///
-    /// # Errors
-    ///
-    /// Words about a name that none has.
+    /// Selects the requested scenarios from `all`, and fails on an unknown name.
     pub fn chosen<'a, S>(&self, all: &'a [S], name: fn(&S) -> &str) -> Result<Vec<&'a S>, String> {
         if self.scenarios.is_empty() {
             return Ok(all.iter().collect());
@@ -75,7 +66,7 @@ impl Common {
     }
 }
 
-/// What was found so far.
+/// The results so far.
 #[derive(Default)]
 pub struct Outcomes {
     found: Vec<Value>,
@@ -83,7 +74,8 @@ pub struct Outcomes {
 }
 
 impl Outcomes {
-    /// Shows what a scenario found; `why` it could not be carried out. Gives how it ended.
+    /// Prints and records a scenario's results, and returns its outcome. `why` is the error that
+    /// aborted it, if any.
     pub fn add(&mut self, scenario: &str, checks: &Checks, why: Option<&str>) -> End {
         print!("{checks}");
         if let Some(why) = why {
@@ -98,11 +90,7 @@ impl Outcomes {
         end
     }
 
-    /// Writes the file that was asked for, and says how many passed. Gives how many failed.
-    ///
-    /// # Errors
-    ///
-    /// The file cannot be written.
+    /// Writes the JSON file if requested, prints a summary, and returns the number of failures.
     pub fn end(self, common: &Common) -> std::io::Result<usize> {
         let count = |of| self.ends.iter().filter(|end| **end == of).count();
         let (passed, failed, not_run) = (count(End::Holds), count(End::Fails), count(End::NotRun));
@@ -119,7 +107,7 @@ impl Outcomes {
     }
 }
 
-/// The first process of its namespace is not ended by signals unless it asks for them.
+/// PID 1 of a namespace ignores signals unless it installs handlers.
 async fn ended_by_a_signal() -> std::io::Result<()> {
     let mut term = signal(SignalKind::terminate())?;
     tokio::select! {
@@ -128,7 +116,7 @@ async fn ended_by_a_signal() -> std::io::Result<()> {
     }
 }
 
-/// Does the work, which gives how many scenarios failed, unless a signal ends it.
+/// Runs `work`, which returns the number of failed scenarios, until it ends or a signal arrives.
 pub fn run<E>(work: impl Future<Output = Result<usize, E>>) -> ExitCode
 where
     E: Display + From<std::io::Error>,
@@ -149,7 +137,7 @@ where
     }
 }
 
-/// Says why nothing was run.
+/// Prints why nothing was run, and returns the exit code for that.
 pub fn cannot_run(why: &impl Display) -> ExitCode {
     eprintln!("{why}");
     ExitCode::from(2)

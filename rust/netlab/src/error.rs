@@ -1,6 +1,6 @@
 //! Why a scenario could not be carried out.
 
-/// What kept a scenario from its end. Namespaces and processes of it are gone when this is shown.
+/// An error that aborted a scenario. Its namespaces and processes have already been removed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LabError {
@@ -16,27 +16,27 @@ pub enum LabError {
     Tool {
         /// The whole command.
         command: String,
-        /// What it said, and what to do.
+        /// Its output, or advice.
         what: String,
     },
-    /// Something that must come did not come in time.
+    /// A wait timed out.
     #[error("not within {seconds} s: {what}")]
     Late {
-        /// What was waited for, and how far it came.
+        /// The condition, and the last state observed.
         what: String,
         /// For how long.
         seconds: u64,
     },
-    /// An answer that says too little, or a plan that the load generator refuses.
+    /// An unexpected response, or a plan that the load generator rejects.
     #[error("{0}")]
     Odd(String),
     /// A member did not start, or ended.
     #[error(transparent)]
     Local(#[from] gabion_testkit::LocalError),
-    /// The system.
+    /// An I/O error.
     #[error("the system: {0}")]
     Io(#[from] std::io::Error),
-    /// gRPC.
+    /// A gRPC error.
     #[error("gRPC: {0}")]
     Status(Box<tonic::Status>),
 }
@@ -48,7 +48,7 @@ impl From<tonic::Status> for LabError {
 }
 
 impl LabError {
-    /// For `map_err` on whatever says why it refuses.
+    /// Wraps any message, for use with `map_err`.
     pub(crate) fn odd(why: impl std::fmt::Display) -> LabError {
         LabError::Odd(why.to_string())
     }

@@ -1,7 +1,7 @@
-//! A whole lab: the network, its members, and load on them.
+//! One scenario's files, network and members, with helpers to send load and wait for convergence.
 //!
-//! Owns: the folder of files, the network and all members of one scenario. Promises: members end
-//! before their network does; every wait has a deadline and says how far it came. Never: judges.
+//! Members stop before their network is removed. Every wait has a deadline and reports the last
+//! state that it observed.
 
 use std::fs::Permissions;
 use std::future::Future;
@@ -32,25 +32,25 @@ use crate::LabError;
 /// Length of a day, in seconds.
 const DAY_S: u64 = 86_400;
 
-/// What all scenarios are given.
+/// The inputs of every scenario.
 #[derive(Clone, Debug)]
 pub struct Programs {
     /// The program under test.
     pub gabiond: PathBuf,
-    /// The other program under test.
+    /// nginx and the module under test.
     pub nginx: NginxPrograms,
     /// The seed of arrivals, keys and faults.
     pub seed: u64,
 }
 
-/// What a lab is made of.
+/// The members and links of a lab.
 #[derive(Clone, Debug)]
 pub struct LabSpec {
     /// One for each member.
     pub members: Vec<MemberSpec>,
     /// Relayed links with these faults; `None`: members reach each other over the bridge.
     pub links: Option<LinkFaults>,
-    /// Whether members are told their peers before they start.
+    /// Whether members start with their peer files filled in.
     pub introduced: bool,
     /// The key that signs frames, two hexadecimal digits that are repeated; `None`: not signed.
     pub signed: Option<&'static str>,
@@ -79,7 +79,7 @@ impl LabSpec {
         }
     }
 
-    /// The same with nginx for these members.
+    /// Makes these members nginx.
     #[must_use]
     pub fn with_nginx(mut self, members: &[usize]) -> LabSpec {
         for i in members {
@@ -100,7 +100,7 @@ pub fn rule(name: &str, limit: u64, unit: &str, more: &str) -> String {
 /// A running lab.
 #[derive(Debug)]
 pub struct Lab {
-    // in this order they are dropped: processes, relay, network, files
+    // Fields drop in this order: processes, relay, network, files.
     /// The members.
     pub members: Vec<Member>,
     /// The relay, where the scenario has one.
@@ -113,8 +113,8 @@ pub struct Lab {
     started: Instant,
 }
 
-/// Waits until a day has room: a daily window that ends amidst a scenario would start counts anew.
-async fn wait_for_room() -> Result<(), LabError> {
+/// Sleeps past midnight if it is near, because the end of a daily window would reset counts.
+async fn avoid_midnight() -> Result<(), LabError> {
     loop {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let now_s = now.map_err(LabError::odd)?.as_secs();
@@ -128,11 +128,8 @@ async fn wait_for_room() -> Result<(), LabError> {
 }
 
 impl Lab {
-    /// Makes the network, starts all members, and waits until they know each other where they are
-    /// introduced.
-    ///
-    /// # Errors
-    /// Anything of it fails; what was made is taken down.
+    /// Builds the network and starts all members. If they have peer lists, waits until they
+    /// connect.
     pub async fn start(programs: &Programs, spec: LabSpec) -> Result<Lab, LabError> {
         let introduced = spec.introduced;
         let mut lab = Lab::prepare(programs, spec).await?;
@@ -146,12 +143,9 @@ impl Lab {
         Ok(lab)
     }
 
-    /// Makes the network, and starts nobody yet.
-    ///
-    /// # Errors
-    /// Anything of it fails; what was made is taken down.
+    /// Builds the network without starting any member.
     pub async fn prepare(programs: &Programs, spec: LabSpec) -> Result<Lab, LabError> {
-        wait_for_room().await?;
+        avoid_midnight().await?;
         let count = spec.members.len();
         let dir = RunDir::new("gabion-netlab")?;
         let net = Net::new(count)?;
@@ -178,10 +172,7 @@ impl Lab {
         })
     }
 
-    /// Tells member `i` all its peers, or none.
-    ///
-    /// # Errors
-    /// The system refuses.
+    /// Writes the peer file of member `i`, with all its peers or none.
     pub fn introduce(&self, i: usize, all: bool) -> Result<(), LabError> {
         let mut peers = Vec::new();
         for peer in (0..self.members.len()).filter(|peer| all && *peer != i) {
@@ -193,18 +184,12 @@ impl Lab {
         self.members[i].set_peers(self.dir.path(), &peers)
     }
 
-    /// Writes the key file of member `i`; it takes them with its next reload.
-    ///
-    /// # Errors
-    /// The system refuses.
+    /// Writes the key file of member `i`, which takes effect on its next reload.
     pub fn set_keys(&self, i: usize, keys: &[(u8, &str)]) -> Result<(), LabError> {
         write_keys(self.dir.path(), i, keys)
     }
 
-    /// Starts a member (again), with the same address and name.
-    ///
-    /// # Errors
-    /// It does not start.
+    /// Starts or restarts a member, with the same address and name.
     pub async fn start_member(&mut self, i: usize) -> Result<(), LabError> {
         self.members[i].start(&self.programs, self.dir.path()).await
     }
@@ -219,24 +204,18 @@ impl Lab {
         self.members[i].log(self.dir.path())
     }
 
-    /// All members.
+    /// The indices of all members.
     pub fn all(&self) -> Vec<usize> {
         (0..self.members.len()).collect()
     }
 
-    /// Waits until every running member hears, and is heard by, exactly `peers` others.
-    ///
-    /// # Errors
-    /// It does not come to that in time.
+    /// Waits until every running member has two-way gossip with exactly `peers` others.
     pub async fn wait_connected(&self, peers: usize, most: Duration) -> Result<(), LabError> {
         let up = self.all().into_iter().filter(|i| self.members[*i].is_up());
         self.wait_peers(&up.collect::<Vec<_>>(), peers, most).await
     }
 
-    /// The same for some members.
-    ///
-    /// # Errors
-    /// It does not come to that in time.
+    /// Like [`Lab::wait_connected`], for a subset of the members.
     pub async fn wait_peers(
         &self,
         members: &[usize],
@@ -255,10 +234,8 @@ impl Lab {
         Ok(())
     }
 
-    /// Waits until all of `members` show `left` hits of a key, and says how long that took.
-    ///
-    /// # Errors
-    /// They do not in time.
+    /// Waits until all of `members` show `left` remaining for a key, and returns how long that
+    /// took.
     pub async fn wait_left(
         &self,
         members: &[usize],
@@ -279,9 +256,6 @@ impl Lab {
     }
 
     /// [`Loader::load`] on members of this lab.
-    ///
-    /// # Errors
-    /// The plan cannot be run.
     pub async fn load(
         &self,
         members: &[usize],
@@ -328,7 +302,7 @@ impl Lab {
         .await
     }
 
-    /// What sends load to its members, also while they come and go.
+    /// A handle that sends load while members start and stop.
     pub fn loader(&self) -> Loader {
         Loader {
             doors: self.doors.clone(),
@@ -336,11 +310,7 @@ impl Lab {
         }
     }
 
-    /// What must hold at the end of every scenario: nobody crashed, no loop was started again,
-    /// memory stayed within its bound.
-    ///
-    /// # Errors
-    /// A member does not answer.
+    /// The final checks of every scenario: no crash, no restarted gossip loop, and bounded memory.
     pub async fn check_health(&mut self, checks: &mut Checks) -> Result<(), LabError> {
         let mut most_bytes = 0;
         for i in self.all() {
@@ -380,7 +350,7 @@ impl Lab {
     }
 }
 
-/// Sends load to the members of a lab; a value of its own, so that it can run beside changes.
+/// Sends load to a lab's members. It does not borrow the lab, so the lab can change meanwhile.
 #[derive(Clone, Debug)]
 pub struct Loader {
     doors: Vec<Door>,
@@ -388,11 +358,7 @@ pub struct Loader {
 }
 
 impl Loader {
-    /// Open-loop load: independent arrivals on the members in turn, over gRPC or HTTP as each has
-    /// it.
-    ///
-    /// # Errors
-    /// The plan cannot be run.
+    /// Sends open-loop load with random arrivals to the members in turn, over gRPC or HTTP.
     pub async fn load(
         &self,
         members: &[usize],
@@ -408,7 +374,7 @@ impl Loader {
         };
         let (one, two) = tokio::join!(some(Door::Gabiond), some(Door::Nginx));
         Ok(match (one?, two?) {
-            (Some(one), Some(two)) => both(one, two),
+            (Some(one), Some(two)) => merge_reports(one, two),
             (one, two) => one.or(two).unwrap_or_default(),
         })
     }
@@ -450,7 +416,7 @@ fn keys_file(dir: &Path, i: usize) -> PathBuf {
     dir.join(format!("keys-{}", i + 1))
 }
 
-/// Each key by its id and two hexadecimal digits that are repeated. For its owner only.
+/// Writes an owner-only key file. Each key is an id and two hexadecimal digits to repeat.
 fn write_keys(dir: &Path, i: usize, keys: &[(u8, &str)]) -> Result<(), LabError> {
     let lines = keys
         .iter()
@@ -462,8 +428,8 @@ fn write_keys(dir: &Path, i: usize, keys: &[(u8, &str)]) -> Result<(), LabError>
     Ok(())
 }
 
-/// Two loads that ran at the same time; of their latencies the worse one.
-fn both(one: Report, two: Report) -> Report {
+/// Merges the reports of two concurrent loads, keeping the worse latencies.
+fn merge_reports(one: Report, two: Report) -> Report {
     let worse = if one.latency.p99_us >= two.latency.p99_us {
         one.latency
     } else {
@@ -484,26 +450,25 @@ fn both(one: Report, two: Report) -> Report {
     }
 }
 
-/// What a shared limit may admit in all: the limit, and 1 % or one hit per member more.
+/// The most that a cluster may admit: the limit plus 1%, or plus one hit per member if that is
+/// more.
 pub fn most_admitted(limit: u64, members: usize) -> u64 {
     limit + (limit * OVER_PER_MILLE / 1_000).max(members as u64)
 }
 
-/// Looks until `look` gives a value; its error text says how far it is.
-///
-/// # Errors
-/// It gives none in time, or fails.
+/// Polls until `probe` returns a value, fails or times out. Its inner error describes the current
+/// state.
 pub async fn until<T, F>(
     what: &str,
     most: Duration,
-    mut look: impl FnMut() -> F,
+    mut probe: impl FnMut() -> F,
 ) -> Result<T, LabError>
 where
     F: Future<Output = Result<Result<T, String>, LabError>>,
 {
     let start = Instant::now();
     loop {
-        match look().await? {
+        match probe().await? {
             Ok(found) => return Ok(found),
             Err(seen) if start.elapsed() > most => {
                 return Err(LabError::Late {
@@ -516,12 +481,12 @@ where
     }
 }
 
-/// The outcome of one look of [`until`]: `value` if it is `done`, or else what was `seen`.
+/// The result of one poll in [`until`]: `value` if `done`, and otherwise the state `seen`.
 pub(crate) fn when<T>(done: bool, value: T, seen: String) -> Result<T, String> {
     done.then_some(value).ok_or(seen)
 }
 
-/// One key.
+/// A key mix with a single key.
 pub fn one(key: &str) -> MixSpec {
     MixSpec::Single(key.to_owned())
 }

@@ -1,11 +1,10 @@
-//! Real members in network namespaces, with real faults between them.
+//! Runs real members in network namespaces and injects faults between them.
 //!
-//! Owns: a bridge, one namespace per member, the packet filter on the bridge, the relay, and the
-//! members it starts. Promises: nothing of a scenario outlives it; every wait has a deadline; what
-//! is sent goes to addresses of namespaces that this program made. Never: runs in the namespaces of
-//! the machine ([`net::Net::new`] refuses), installs anything.
+//! Each scenario builds a bridge, a namespace per member, a packet filter and optionally a relay,
+//! and removes them when it ends. Every wait has a deadline. Traffic stays inside those namespaces:
+//! [`net::Net::new`] refuses to run in the host's network.
 #![forbid(unsafe_code)]
-// figures for people: nothing is decided on the last bits of a double
+// Floats are used for reported figures, where the last bits do not matter.
 #![allow(clippy::cast_precision_loss)]
 
 pub mod checks;

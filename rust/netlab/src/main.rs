@@ -17,7 +17,7 @@ struct Arguments {
     common: Common,
 }
 
-/// Runs the scenarios one after the other; gives how many failed.
+/// Runs the scenarios in sequence and returns how many failed.
 async fn run_all(common: &Common, scenarios: &[&Scenario]) -> std::io::Result<usize> {
     let programs = common.programs()?;
     println!("seed {}", common.seed);

@@ -1,7 +1,7 @@
-//! One member of a lab: a real `gabiond`, or nginx with the module, in its own network namespace.
+//! One member of a lab: gabiond, or nginx with the module, in its own network namespace.
 //!
-//! Owns: its files and its process. Promises: its address stays the same over restarts. Never: has
-//! settings of the shell that a person works in.
+//! It keeps its address across restarts, and inherits no Gabion or Kubernetes settings from the
+//! shell.
 
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -26,31 +26,31 @@ use crate::LabError;
 const ENVOY_PORT: u16 = 8081;
 const ADMIN_PORT: u16 = 9090;
 
-/// Descriptors of a call on many keys; `storage.max_descriptor_count` is as many by default.
+/// Descriptors per batched call, which is the default of `storage.max_descriptor_count`.
 const DESCRIPTORS_PER_CALL: usize = 64;
 
 /// The domain of all rules.
 pub const DOMAIN: &str = "lab";
 
-/// What program a member is.
+/// The adapter that a member runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Door {
-    /// `gabiond`, asked over gRPC.
+    /// gabiond, called over gRPC.
     Gabiond,
-    /// nginx with the module, asked over HTTP.
+    /// nginx with the module, called over HTTP.
     Nginx,
 }
 
-/// What one member has that others need not have.
+/// The settings of one member.
 #[derive(Clone, Debug)]
 pub struct MemberSpec {
-    /// What program it is.
+    /// Its adapter.
     pub door: Door,
     /// The `limits:` section.
     pub limits: String,
     /// Its name, from which the node id follows.
     pub name: String,
-    /// Memory of its counters, as a configuration says it.
+    /// The size of its counter table, as written in a configuration.
     pub table_bytes: &'static str,
     /// The cluster it is in.
     pub cluster: String,
@@ -60,11 +60,11 @@ pub struct MemberSpec {
     pub keys: Option<PathBuf>,
     /// Another build of `gabiond` than the one under test, such as that of a release before it.
     pub gabiond: Option<PathBuf>,
-    /// What it has as a pod; `None`: it is none, and reads its peers from a file.
+    /// Its Kubernetes environment; with `None`, it reads its peers from a file.
     pub pod: Option<Pod>,
 }
 
-/// What a kubelet gives to a member that is a pod, and how that finds its peers.
+/// The environment and discovery settings of a member that simulates a pod.
 #[derive(Clone, Debug, Default)]
 pub struct Pod {
     /// The `discovery:` section, as one line.
@@ -73,22 +73,22 @@ pub struct Pod {
     pub directives: String,
     /// Its environment, beside that of this program.
     pub env: Vec<(String, String)>,
-    /// A folder, and where it is to be seen by this member alone.
+    /// A directory, and where to mount it for this member only.
     pub mount: Option<(PathBuf, PathBuf)>,
 }
 
-/// Variables that would make a member something else than what it is meant to be.
-fn is_foreign(variable: &str) -> bool {
+/// Whether an inherited variable could change the member's configuration.
+fn affects_config(variable: &str) -> bool {
     let of_a_cluster = variable.starts_with("KUBE") || variable.starts_with("POD_");
     of_a_cluster || variable.starts_with("GABION_") || variable == "HOME"
 }
 
-/// The beginning of a command that runs in the namespace of member `i`; the program comes next.
+/// A command prefix that enters the namespace of member `i`. The caller appends the program.
 pub(crate) fn inside(i: usize, pod: Option<&Pod>) -> Command {
     let mut command = Command::new("ip");
     command.args(["netns", "exec", &namespace(i)]);
     for (variable, _) in std::env::vars_os() {
-        if is_foreign(&variable.to_string_lossy()) {
+        if affects_config(&variable.to_string_lossy()) {
             command.env_remove(variable);
         }
     }
@@ -152,16 +152,13 @@ pub struct Usage {
     pub ticks: u64,
 }
 
-/// A line of what the kernel says of a process, in bytes: `VmHWM` is the most that was resident.
+/// A size in `/proc/PID/status`, in bytes. `VmHWM` is the peak resident size.
 fn memory_bytes(pid: u32, name: &str) -> Option<u64> {
     Some(procfs::status(pid, name)? * 1_024)
 }
 
 impl Member {
-    /// One that is not started yet.
-    ///
-    /// # Errors
-    /// Its address is no address.
+    /// A member that has not been started.
     pub fn new(index: usize, spec: MemberSpec) -> Result<Member, LabError> {
         let endpoint = Endpoint::from_shared(target(spec.door, index)).map_err(LabError::odd)?;
         let endpoint = endpoint.timeout(CALL_TIMEOUT).connect_timeout(CALL_TIMEOUT);
@@ -180,12 +177,12 @@ impl Member {
         address(self.index)
     }
 
-    /// What program it is.
+    /// Its adapter.
     pub fn door(&self) -> Door {
         self.spec.door
     }
 
-    /// Where it shows its state.
+    /// The address of its status endpoint.
     pub fn admin(&self) -> SocketAddr {
         let port = match self.spec.door {
             Door::Gabiond => ADMIN_PORT,
@@ -234,7 +231,7 @@ impl Member {
             "runtime:\n  worker_threads: 1\n  node_id_seed: {}",
             spec.name
         );
-        // Which part of strict rules it has.
+        // Its ordinal, which selects its share of strict rules.
         let _ = writeln!(text, "  member_place: {}", self.index);
         if spec.clock_ahead_s > 0 {
             let _ = writeln!(text, "  clock_ahead: {}s", spec.clock_ahead_s);
@@ -244,9 +241,6 @@ impl Member {
     }
 
     /// Writes the file of peers, by rename, so that it is never read half.
-    ///
-    /// # Errors
-    /// The system refuses.
     pub fn set_peers(&self, dir: &Path, peers: &[SocketAddr]) -> Result<(), LabError> {
         let lines: String = peers.iter().map(|peer| format!("{peer}\n")).collect();
         let part = dir.join(format!("peers-{}.part", self.index + 1));
@@ -261,9 +255,6 @@ impl Member {
     }
 
     /// Starts it in its namespace; it listens on return.
-    ///
-    /// # Errors
-    /// It does not start.
     pub async fn start(&mut self, programs: &Programs, dir: &Path) -> Result<(), LabError> {
         self.starts += 1;
         let name = self.start_name(self.starts);
@@ -297,7 +288,7 @@ impl Member {
         master.into_iter().chain(workers).collect()
     }
 
-    /// How often it has taken a configuration, from any number on.
+    /// A counter that increases with each reload; its initial value is arbitrary.
     async fn reloads(&self) -> Result<i64, LabError> {
         let pointer = match self.door() {
             Door::Gabiond => "/config/reloads/done",
@@ -306,10 +297,7 @@ impl Member {
         self.number(pointer).await
     }
 
-    /// Lets it read its configuration again, and waits until it has.
-    ///
-    /// # Errors
-    /// It has not in time.
+    /// Reloads its configuration and waits for that to complete.
     pub async fn reload(&self) -> Result<(), LabError> {
         let before = self.reloads().await?;
         if let Some(process) = &self.process {
@@ -322,7 +310,7 @@ impl Member {
         .await
     }
 
-    /// Reloads it with other numbers for the same rules, and waits until only those apply.
+    /// Reloads it with new limits for the same rules, and waits until only those apply.
     pub(crate) async fn change_limits(
         &mut self,
         dir: &Path,
@@ -353,17 +341,14 @@ impl Member {
         .await
     }
 
-    /// Ends it as a crash would.
+    /// Kills it, to simulate a crash.
     pub fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
             process.kill();
         }
     }
 
-    /// Ends it in order, as its packages do; gives whether it ended with 0.
-    ///
-    /// # Errors
-    /// It does not end in time, or does not run.
+    /// Stops it gracefully, as its packages do, and returns whether it exited with 0.
     pub async fn stop(&mut self) -> Result<bool, LabError> {
         let process = self.process.take();
         let mut process = process.ok_or_else(|| LabError::odd("a member that is down"))?;
@@ -374,7 +359,7 @@ impl Member {
         Ok(ended.success())
     }
 
-    /// Whether it is meant to run and does not; says how it ended.
+    /// An error describing its exit, if it has exited unexpectedly.
     pub fn crash(&mut self) -> Option<LocalError> {
         let process = self.process.as_mut()?;
         process.check_running().err()
@@ -385,7 +370,7 @@ impl Member {
         self.process.is_some()
     }
 
-    /// The most resident memory that it ever had, bytes: of its largest process.
+    /// The peak resident size of its largest process, in bytes.
     pub fn resident_most_bytes(&self) -> Option<u64> {
         let each = self.pids().into_iter();
         each.map(|pid| memory_bytes(pid, "VmHWM:")).max()?
@@ -416,10 +401,7 @@ impl Member {
             .collect()
     }
 
-    /// Asks for some hits on a key; gives whether they were let through.
-    ///
-    /// # Errors
-    /// No answer.
+    /// Charges hits to a key and returns whether they were admitted.
     pub async fn ask(&self, rule: &str, key: &str, hits: u64) -> Result<bool, LabError> {
         if self.spec.door == Door::Nginx {
             let mut all = true;
@@ -432,10 +414,7 @@ impl Member {
         Ok(answer.overall_code == rls::CODE_OK)
     }
 
-    /// One hit on each of many keys, as few calls as that takes.
-    ///
-    /// # Errors
-    /// No answer, or a key is denied.
+    /// Charges one hit to each key, in batches. Fails if any is denied.
     pub async fn ask_each(&self, rule: &str, keys: &[String]) -> Result<(), LabError> {
         if self.spec.door == Door::Nginx {
             return Err(LabError::odd("many keys are asked of gabiond only"));
@@ -454,10 +433,7 @@ impl Member {
         Ok(())
     }
 
-    /// What this member thinks is left of a key's limit; charges nothing.
-    ///
-    /// # Errors
-    /// No answer, or none that says so.
+    /// What remains of a key's limit according to this member. Charges nothing.
     pub async fn left(&self, rule: &str, key: &str) -> Result<u64, LabError> {
         if self.spec.door == Door::Nginx {
             return nginx::left(self.admin(), rule, key).await;
@@ -469,17 +445,11 @@ impl Member {
     }
 
     /// Its `/snapshot`.
-    ///
-    /// # Errors
-    /// No answer.
     pub async fn snapshot(&self) -> Result<Value, LabError> {
         Ok(http::get_json(self.admin(), "/snapshot").await?)
     }
 
     /// A number in its `/snapshot`, by JSON pointer.
-    ///
-    /// # Errors
-    /// No answer, or no such number.
     pub async fn number(&self, pointer: &str) -> Result<i64, LabError> {
         let snapshot = self.snapshot().await?;
         let number = snapshot.pointer(pointer).and_then(Value::as_i64);
@@ -487,9 +457,6 @@ impl Member {
     }
 
     /// A counter of the protocol (`node_counters`).
-    ///
-    /// # Errors
-    /// No answer, or no such counter.
     pub async fn counter(&self, name: &str) -> Result<u64, LabError> {
         let number = self
             .number(&format!("/gossip/node_counters/{name}"))
@@ -498,9 +465,6 @@ impl Member {
     }
 
     /// Peers with which frames pass both ways.
-    ///
-    /// # Errors
-    /// No answer.
     pub async fn peers_up(&self) -> Result<usize, LabError> {
         Ok(peers_up(&self.snapshot().await?))
     }

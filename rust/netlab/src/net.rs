@@ -1,9 +1,7 @@
-//! The network of a lab: a bridge in this program's own network namespace, one namespace per
-//! member behind it, and a packet filter on the bridge.
+//! A lab's network: a filtered bridge in this process's namespace, and a namespace for each member.
 //!
-//! Owns: these interfaces, namespaces and filter rules. Promises: they are gone when [`Net`] is
-//! dropped, and in any case when this program ends, since the namespace it runs in ends with it.
-//! Never: works in a network that has anything but loopback in it.
+//! Everything is removed when [`Net`] is dropped, or at the latest when the process and its
+//! namespace end. It refuses to run in a namespace that has any interface other than loopback.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -18,7 +16,7 @@ const BRIDGE: &str = "br0";
 /// Where a member's gossip is bound.
 pub const GOSSIP_PORT: u16 = 7946;
 
-/// The address of the bridge: where load comes from, and where the relay stands.
+/// The address of the bridge, which the load generator and the relay use.
 pub const LAB_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 254);
 
 /// The address of member `i`, from 0.
@@ -32,7 +30,7 @@ pub fn namespace(i: usize) -> String {
     format!("m{}", i + 1)
 }
 
-/// What the filter does with gossip between members.
+/// A packet filter rule that injects a network fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// Frames of one member to another one are dropped, not those the other way.
@@ -56,7 +54,7 @@ pub enum Fault {
     },
 }
 
-/// All faults that cut two groups of members apart.
+/// The faults that partition two groups of members.
 pub fn cut(left: &[usize], right: &[usize]) -> Vec<Fault> {
     let pairs = left.iter().flat_map(|a| right.iter().map(|b| (*a, *b)));
     pairs
@@ -65,8 +63,8 @@ pub fn cut(left: &[usize], right: &[usize]) -> Vec<Fault> {
         .collect()
 }
 
-/// The ruleset of some faults; it replaces the one before at once. Only UDP and the services that
-/// are named are touched, so that clients are always answered.
+/// An nftables ruleset that atomically replaces the previous one. It affects only UDP and the named
+/// services, so clients can always reach members.
 fn ruleset(faults: &[Fault]) -> String {
     let (mut rules, mut own) = (String::new(), String::new());
     for fault in faults {
@@ -80,7 +78,7 @@ fn ruleset(faults: &[Fault]) -> String {
             }
             Fault::NoService { member, port } => {
                 let (here, there) = (address(*member), LAB_ADDRESS);
-                // what the lab itself sends does not come in by a port of the bridge
+                // The lab's own packets do not enter through a bridge port.
                 let _ = writeln!(
                     own,
                     "        ip saddr {there} ip daddr {here} tcp sport {port} counter drop"
@@ -112,17 +110,15 @@ pub struct Net {
 }
 
 impl Net {
-    /// Makes it.
-    ///
-    /// # Errors
-    /// This is no network of its own, there are too many members, or a tool fails.
+    /// Builds the network. Fails in the host's namespace, with too many members, or if a tool
+    /// fails.
     pub fn new(members: usize) -> Result<Net, LabError> {
         refuse_the_machines_own_network()?;
         if !(1..=MEMBERS_MAX).contains(&members) {
             let why = format!("{members} members: from 1 to {MEMBERS_MAX} are possible");
             return Err(LabError::Odd(why));
         }
-        let net = Net { members }; // from here on, what was made is taken down again
+        let net = Net { members }; // From here on, drop cleans up.
         ip("link set lo up")?;
         ip(&format!("link add {BRIDGE} type bridge"))?;
         ip(&format!("link set {BRIDGE} up"))?;
@@ -141,19 +137,13 @@ impl Net {
         Ok(net)
     }
 
-    /// Puts these faults in force, in place of those before.
-    ///
-    /// # Errors
-    /// The kernel refuses the rules.
+    /// Replaces the active faults.
     pub fn set_faults(&self, faults: &[Fault]) -> Result<(), LabError> {
         run("nft", &["-f", "-"], &ruleset(faults)).map(|_| ())
     }
 
-    /// Lets member `i` send to addresses beyond the lab, such as `10.78.0.0/16`: the lab takes
-    /// these packets and drops them.
-    ///
-    /// # Errors
-    /// The kernel refuses the route.
+    /// Routes `addresses` outside the lab, such as `10.78.0.0/16`, from member `i` to the bridge,
+    /// which drops the packets.
     pub fn swallow(&self, i: usize, addresses: &str) -> Result<(), LabError> {
         let name = namespace(i);
         ip(&format!(
@@ -162,11 +152,7 @@ impl Net {
         .map(|_| ())
     }
 
-    /// Starts counting the datagrams that other members send to member `i`; those counted before
-    /// are forgotten.
-    ///
-    /// # Errors
-    /// The kernel refuses the rules.
+    /// Starts counting, from zero, the datagrams that other members send to member `i`.
     pub fn count_to(&self, i: usize) -> Result<(), LabError> {
         let (name, to) = (counter_table(i), address(i));
         let text = format!(
@@ -179,20 +165,13 @@ impl Net {
     }
 
     /// How many datagrams others have sent to member `i` since [`Net::count_to`].
-    ///
-    /// # Errors
-    /// They are not counted, or the tool fails.
     pub fn sent_to(&self, i: usize) -> Result<u64, LabError> {
         let name = counter_table(i);
-        let said = run("nft", &["list", "counter", "bridge", &name, "sent"], "")?;
-        packets(&said).ok_or_else(|| LabError::Odd(format!("nft does not count: {said}")))
+        let printed = run("nft", &["list", "counter", "bridge", &name, "sent"], "")?;
+        packets(&printed).ok_or_else(|| LabError::Odd(format!("nft does not count: {printed}")))
     }
 
-    /// Lets every UDP send of member `i` fail (`is_off`), or work again: its kernel answers each
-    /// with an error.
-    ///
-    /// # Errors
-    /// The kernel refuses the rules.
+    /// Makes every UDP send of member `i` fail with an error if `is_off`, and work again otherwise.
     pub fn refuse_sending(&self, i: usize, is_off: bool) -> Result<(), LabError> {
         let rule = if is_off { "meta l4proto udp drop" } else { "" };
         let text = format!(
@@ -206,7 +185,7 @@ impl Net {
 
 impl Drop for Net {
     fn drop(&mut self) {
-        // what was not made, or is gone, need not be removed
+        // Errors are ignored, because parts may not exist.
         for i in 0..self.members {
             let _ = ip(&format!("link del {}", namespace(i)));
             let _ = ip(&format!("netns del {}", namespace(i)));
@@ -220,13 +199,13 @@ fn counter_table(i: usize) -> String {
     format!("gabion_to_{}", namespace(i))
 }
 
-/// The number behind `packets` in what nft prints of a counter.
-fn packets(said: &str) -> Option<u64> {
-    let (_, rest) = said.split_once("packets ")?;
+/// The number after `packets` in nft's listing of a counter.
+fn packets(printed: &str) -> Option<u64> {
+    let (_, rest) = printed.split_once("packets ")?;
     rest.split_ascii_whitespace().next()?.parse().ok()
 }
 
-/// In a fresh namespace there is loopback alone, and after a lab there is again.
+/// Fails unless loopback is the only interface, as in a fresh namespace or after a lab has ended.
 fn refuse_the_machines_own_network() -> Result<(), LabError> {
     // two lines of headings, then `name: counters`
     let text = std::fs::read_to_string("/proc/net/dev")?;
@@ -245,7 +224,7 @@ fn ip(arguments: &str) -> Result<String, LabError> {
     run("ip", &arguments, "")
 }
 
-/// Runs a tool to its end with `input`; gives what it printed.
+/// Runs a tool with `input` on standard input, and returns its output.
 fn run(program: &str, arguments: &[&str], input: &str) -> Result<String, LabError> {
     let failed = |what: String| LabError::Tool {
         command: format!("{program} {}", arguments.join(" ")),
@@ -265,8 +244,8 @@ fn run(program: &str, arguments: &[&str], input: &str) -> Result<String, LabErro
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    Err(failed(format!("{}: {}", output.status, said.trim())))
+    let printed = String::from_utf8_lossy(&output.stderr);
+    Err(failed(format!("{}: {}", output.status, printed.trim())))
 }
 
 #[cfg(test)]
@@ -306,13 +285,13 @@ mod tests {
 
     #[test]
     fn counted_datagrams_are_read_from_what_nft_prints() {
-        let said = "table bridge t {\n\tcounter sent {\n\t\tpackets 17 bytes 900\n\t}\n}\n";
-        assert_eq!(packets(said), Some(17));
+        let printed = "table bridge t {\n\tcounter sent {\n\t\tpackets 17 bytes 900\n\t}\n}\n";
+        assert_eq!(packets(printed), Some(17));
         assert_eq!(packets("no counter"), None);
     }
 
     #[test]
-    fn a_tool_that_fails_is_shown_with_its_words() {
+    fn a_failed_tool_is_reported_with_its_output() {
         let error = run("sh", &["-c", "echo no luck >&2; exit 3"], "").unwrap_err();
         assert!(error.to_string().contains("no luck"), "{error}");
         let error = run("no-such-tool-here", &[], "").unwrap_err();

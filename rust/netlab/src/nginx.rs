@@ -1,7 +1,7 @@
 //! The configuration of an nginx member, and requests to it.
 //!
-//! `/R?k=KEY` charges a hit of rule `R`. `/R?k=KEY&reader=r` only reads: for readers, as a flag of
-//! theirs says, each rule waits for a response with a status that nginx never gives here.
+//! `/R?k=KEY` charges a hit to rule `R`. `/R?k=KEY&reader=r` only reads: it turns on a flag that
+//! makes each rule charge only for a response status that never occurs here.
 
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -39,7 +39,7 @@ fn rules(limits: &str) -> Vec<&str> {
         .collect()
 }
 
-/// The rules, which readers are not charged by.
+/// The rules file, extended so that readers are not charged.
 pub(crate) fn rules_text(limits: &str) -> String {
     let mut text = format!("flags:\n  reads: {{default: 99%, by: reader}}\n{limits}");
     for name in rules(limits) {
@@ -53,7 +53,7 @@ pub(crate) fn rules_text(limits: &str) -> String {
     text
 }
 
-/// Where a member's gossip is bound: a pod knows itself by its environment alone.
+/// A member's gossip bind address. A pod must identify itself from its environment alone.
 pub(crate) fn bind(index: usize, spec: &MemberSpec) -> SocketAddr {
     let ip = match spec.pod {
         None => crate::net::address(index),
@@ -117,10 +117,7 @@ http {{
     )
 }
 
-/// Writes its folder and gives the command that starts it in the namespace of member `index`.
-///
-/// # Errors
-/// The system refuses.
+/// Writes the member's files and returns the command that starts it in namespace `index`.
 pub(crate) fn prepare(
     index: usize,
     spec: &MemberSpec,
@@ -137,10 +134,7 @@ pub(crate) fn prepare(
     Ok(command)
 }
 
-/// One hit on a key; gives whether it was let through.
-///
-/// # Errors
-/// No answer, or another one than 200 and 429.
+/// Charges one hit and returns whether it was admitted. Fails on any status but 200 and 429.
 pub(crate) async fn ask(to: SocketAddr, rule: &str, key: &str) -> Result<bool, LabError> {
     let reply = http::get(to, &format!("/{rule}?k={key}"), &[]).await?;
     match reply.status {
@@ -151,9 +145,6 @@ pub(crate) async fn ask(to: SocketAddr, rule: &str, key: &str) -> Result<bool, L
 }
 
 /// What is left of a key's limit; charges nothing.
-///
-/// # Errors
-/// No answer, or none that says so.
 pub(crate) async fn left(to: SocketAddr, rule: &str, key: &str) -> Result<u64, LabError> {
     let reply = http::get(to, &format!("/{rule}?k={key}&reader=r"), &[]).await?;
     let said = reply.header("x-ratelimit-remaining");

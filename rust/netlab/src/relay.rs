@@ -1,10 +1,10 @@
-//! Delay, jitter, reordering and duplication, which the kernel here cannot do: a relay in user
-//! space for each pair of members.
+//! A user-space UDP relay that adds delay, jitter, reordering and duplication without needing
+//! netem.
 //!
-//! Owns: two sockets per pair. Member A knows B by the address of one, B knows A by the address of
-//! the other, and what comes in at one leaves from the other, so each member sees one peer with one
-//! address. Promises: a direction holds at most [`RELAY_QUEUE_FRAMES`]; the same seed draws the
-//! same faults for the same sequence of frames. Never: looks into a frame.
+//! Each pair of members has two sockets. A sends to one and B to the other, and a frame that
+//! arrives at one leaves from the other, so each member sees its peer at a single address. A
+//! direction queues at most [`RELAY_QUEUE_FRAMES`]. A seed gives the same faults for the same
+//! sequence of frames.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -30,15 +30,15 @@ const DATAGRAM_BYTES_MAX: usize = 2_048;
 pub struct LinkFaults {
     /// Every frame is held for this long.
     pub delay: Duration,
-    /// And for a random part of this.
+    /// The maximum random delay on top of `delay`.
     pub jitter: Duration,
-    /// So many in a hundred are held once more for `delay + jitter`, behind those sent after.
+    /// The percentage of frames delayed by a further `delay + jitter`, which reorders them.
     pub late_percent: u64,
-    /// So many in a hundred arrive twice.
+    /// The percentage of frames that are duplicated.
     pub twice_percent: u64,
 }
 
-/// When the copies of one frame arrive, after it came: one, or two.
+/// The delay of a frame, and of its duplicate if it has one.
 fn arrivals(faults: &LinkFaults, random: &mut SplitMix64) -> (Duration, Option<Duration>) {
     let mut one = || {
         let jitter_us = u64::try_from(faults.jitter.as_micros()).unwrap_or(u64::MAX);
@@ -56,12 +56,12 @@ fn arrivals(faults: &LinkFaults, random: &mut SplitMix64) -> (Duration, Option<D
     (first, twice.then_some(second))
 }
 
-/// What the relay saw.
+/// The relay's frame counters.
 #[derive(Debug, Default)]
 pub struct RelayCounts {
-    /// Frames that came.
+    /// Frames received.
     pub taken: AtomicU64,
-    /// Frames that left, copies included.
+    /// Frames forwarded, including duplicates.
     pub passed: AtomicU64,
     /// Frames that found the queue full.
     pub full: AtomicU64,
@@ -72,7 +72,7 @@ pub struct RelayCounts {
 struct Direction {
     from: usize,
     to: usize,
-    /// The receiver's name for the sender.
+    /// The socket that the receiver sees as the sender.
     out: Arc<UdpSocket>,
     captured: Arc<Mutex<Vec<Vec<u8>>>>,
 }
@@ -82,15 +82,12 @@ struct Direction {
 pub struct Relay {
     directions: Vec<Direction>,
     tasks: Vec<AbortHandle>,
-    /// What it saw.
+    /// Its frame counters.
     pub counts: Arc<RelayCounts>,
 }
 
 impl Relay {
     /// Starts a relay between each two of `members`.
-    ///
-    /// # Errors
-    /// A socket cannot be bound.
     pub async fn start(members: usize, faults: LinkFaults, seed: u64) -> Result<Relay, LabError> {
         let mut relay = Relay {
             directions: Vec::new(),
@@ -118,7 +115,7 @@ impl Relay {
     ) {
         let captured = Arc::<Mutex<Vec<Vec<u8>>>>::default();
         let random = SplitMix64::new(seed ^ ((from as u64) << 32 | (to as u64) << 16));
-        let work = Work {
+        let work = Forwarder {
             inward: Arc::clone(inward),
             out: Arc::clone(out),
             to: gossip_address(to),
@@ -143,18 +140,12 @@ impl Relay {
         found.ok_or_else(|| LabError::Odd(format!("no relayed link from {from} to {to}")))
     }
 
-    /// By which address member `me` knows `peer`.
-    ///
-    /// # Errors
-    /// There is no such link.
+    /// The address at which member `me` sees `peer`.
     pub fn address_of(&self, peer: usize, me: usize) -> Result<SocketAddr, LabError> {
         Ok(self.find(peer, me)?.out.local_addr()?)
     }
 
     /// The first frames that went from one member to another, as they came.
-    ///
-    /// # Errors
-    /// There is no such link.
     pub fn captured(&self, from: usize, to: usize) -> Result<Vec<Vec<u8>>, LabError> {
         let captured = &self.find(from, to)?.captured;
         Ok(captured
@@ -164,9 +155,6 @@ impl Relay {
     }
 
     /// Sends a frame to a member as if another one had sent it.
-    ///
-    /// # Errors
-    /// There is no such link, or the system refuses.
     pub async fn forge(&self, from: usize, to: usize, frame: &[u8]) -> Result<(), LabError> {
         let direction = self.find(from, to)?;
         direction.out.send_to(frame, gossip_address(to)).await?;
@@ -184,8 +172,8 @@ fn gossip_address(i: usize) -> SocketAddr {
     SocketAddr::V4(SocketAddrV4::new(address(i), GOSSIP_PORT))
 }
 
-/// What carries frames in one direction.
-struct Work {
+/// The task that forwards frames in one direction.
+struct Forwarder {
     inward: Arc<UdpSocket>,
     out: Arc<UdpSocket>,
     to: SocketAddr,
@@ -195,9 +183,9 @@ struct Work {
     counts: Arc<RelayCounts>,
 }
 
-impl Work {
+impl Forwarder {
     async fn run(mut self) {
-        // earliest first; equal times in the order of their coming
+        // Earliest first, with ties in arrival order.
         let mut waiting: BinaryHeap<Reverse<(Instant, u64, Vec<u8>)>> = BinaryHeap::new();
         let mut buf = [0u8; DATAGRAM_BYTES_MAX];
         let mut number = 0u64;
@@ -213,9 +201,9 @@ impl Work {
                         self.counts.passed.fetch_add(1, Ordering::Relaxed);
                     }
                 }
-                came = self.inward.recv_from(&mut buf) => {
+                received = self.inward.recv_from(&mut buf) => {
                     // an error concerns a frame sent before, to a member that is down
-                    let Ok((n, _)) = came else { continue };
+                    let Ok((n, _)) = received else { continue };
                     self.keep(&buf[..n]);
                     let now = Instant::now();
                     let (first, second) = arrivals(&self.faults, &mut self.random);

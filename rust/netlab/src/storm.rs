@@ -1,7 +1,4 @@
-//! Garbage at a gossip port, fast.
-//!
-//! Owns: the datagrams of the storm. Promises: it ends after its time, sends only to one address of
-//! the lab, and says how many left. Never: sends anything a member could take for news.
+//! Floods one gossip port in the lab with invalid datagrams for a fixed time.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
@@ -10,7 +7,7 @@ use gabion_loader::mix::SplitMix64;
 
 use crate::LabError;
 
-/// Datagrams that leave together between two looks at the clock.
+/// Datagrams sent between two reads of the clock.
 const BURST: u64 = 50;
 /// Largest datagram of the storm.
 const BYTES_MAX: u64 = 1_400;
@@ -29,11 +26,7 @@ fn garbage(random: &mut SplitMix64, real: Option<&[u8]>, buf: &mut [u8]) -> usiz
     length
 }
 
-/// Sends garbage to `to` from a port of its own; gives how many datagrams left, and in what time.
-/// Blocks: for a thread.
-///
-/// # Errors
-/// No socket can be had.
+/// Sends garbage to `to`, blocking the thread. Returns the number of datagrams and the time taken.
 pub fn blow(
     to: SocketAddr,
     per_s: u64,
@@ -49,13 +42,13 @@ pub fn blow(
     while start.elapsed() < length {
         let due = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX) * per_s / 1_000;
         if sent >= due {
-            // early: the pace is the point, not a wait for anything
+            // Ahead of schedule; this sleep sets the rate.
             std::thread::sleep(Duration::from_micros(500));
             continue;
         }
         for _ in 0..BURST.min(due - sent) {
             let n = garbage(&mut random, real, &mut buf);
-            // what the kernel has no room for is part of a storm
+            // Drops by the kernel are expected in a flood.
             let _ = socket.send_to(&buf[..n], to);
             sent += 1;
         }

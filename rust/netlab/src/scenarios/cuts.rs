@@ -1,4 +1,4 @@
-//! Members that do not reach each other.
+//! Network partitions.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::limits::{HEAL_MAX, PATIENCE};
 use crate::net::{cut, Fault};
 use crate::LabError;
 
-/// Limit that the load does not use up before all are together again.
+/// A limit that the load does not exhaust before the partition heals.
 const WIDE: u64 = 2_000;
 /// Limit that each half uses up on its own.
 const NARROW: u64 = 200;
@@ -64,12 +64,12 @@ pub(super) async fn partition(programs: &Programs, checks: &mut Checks) -> Resul
     lab.check_health(checks).await
 }
 
-/// Member 3 never gets a frame of member 1; member 2 tells it what member 1 counted.
+/// Member 3 receives no frames from member 1, so member 2 relays member 1's counts.
 pub(super) async fn one_way(programs: &Programs, checks: &mut Checks) -> Result<(), LabError> {
     let mut lab = Lab::start(programs, LabSpec::alike(3, &[rule("wide", WIDE, "d", "")])).await?;
     let all = lab.all();
     lab.net.set_faults(&[Fault::OneWay { from: 0, to: 2 }])?;
-    // member 3 has a row of its own, so that it shows what it hears
+    // A local row makes member 3 show remote counts.
     lab.members[2].ask("wide", "k", 1).await?;
     let load = lab.load(&[0], ("wide", one("k")), 100.0, 4.0).await?;
     let left = WIDE - 1 - load.admitted;
@@ -77,29 +77,29 @@ pub(super) async fn one_way(programs: &Programs, checks: &mut Checks) -> Result<
     checks.took("all show every hit after", took);
     let unheard = lab.members[2].peers_up().await?;
     checks.holds(
-        "member 3 and member 1 are no whole link",
+        "members 1 and 3 have no two-way link",
         unheard == 1,
         unheard,
     );
     let rest = lab.load(&all, ("wide", one("k")), 500.0, 5.0).await?;
-    let told = until("member 2 tells what member 1 counted", PATIENCE, || async {
+    let told = until("member 2 relays member 1's counts", PATIENCE, || async {
         let relayed = lab.members[1].counter("rows_relayed").await?;
         let repaired = lab.members[1].counter("rows_repaired").await?;
         let told = format!("{relayed} rows relayed, {repaired} in answer to digests");
         Ok(when(relayed + repaired > 0, told.clone(), told))
     })
     .await?;
-    checks.holds("member 2 tells what member 1 counted", true, told);
+    checks.holds("member 2 relays member 1's counts", true, told);
     let admitted = 1 + load.admitted + rest.admitted;
-    // news of member 1 takes a way round: half a second of its share of the load may be late
+    // Member 1's updates are relayed, so half a second of its share of the load may arrive late.
     let most = most_admitted(WIDE, 3) + 500 / 3 / 2;
     checks.within("admitted in all", admitted, WIDE, most);
     checks.none("nobody was denied before the load", load.denied);
     lab.check_health(checks).await
 }
 
-/// Cases 40 and 41: what was counted in a window that is over stays out, what is live comes in.
-pub(super) async fn case_40_41_longer_than_a_window(
+/// After a partition, hits from expired windows are discarded and live ones are replicated.
+pub(super) async fn partition_longer_than_a_window(
     programs: &Programs,
     checks: &mut Checks,
 ) -> Result<(), LabError> {
@@ -107,7 +107,7 @@ pub(super) async fn case_40_41_longer_than_a_window(
     let rules = [short.to_owned(), rule("wide", WIDE, "d", "")];
     let mut lab = Lab::start(programs, LabSpec::alike(3, &rules)).await?;
     let all = lab.all();
-    // all have a row of the key, so that they show what they hear
+    // A local row makes each member show remote counts.
     for i in &all {
         lab.members[*i].ask("wide", "k", 1).await?;
     }
@@ -129,12 +129,12 @@ pub(super) async fn case_40_41_longer_than_a_window(
         .wait_left(&all, ("wide", "k"), WIDE - 3 - live.admitted, HEAL_MAX)
         .await?;
     checks.took("the live count is everywhere after", took);
-    // a window later nothing of the old ones may be left, at anybody
+    // One window later, no member may still count the old hits.
     let took = lab
         .wait_left(&all, ("short", "k"), 60, Duration::from_secs(6))
         .await?;
     checks.took("the old counts are out after", took);
-    // 36 of 60 hits, by all members: whatever came late of an old window would deny some
+    // 36 of 60 hits across all members; late updates for an old window would cause denials.
     let fresh = lab.load(&all, ("short", one("k")), 12.0, 3.0).await?;
     checks.none("no hit of an old window denies", fresh.denied);
     lab.check_health(checks).await

@@ -1,4 +1,4 @@
-//! Far too much of something.
+//! Floods of invalid datagrams and of unique keys.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -56,7 +56,7 @@ async fn garbage(
     );
     let got = lab.members[0].counter("frames_in").await? - received;
     checks.holds(
-        "member 1 met much of it",
+        "member 1 received much of it",
         got > sent / 10,
         format!("{got} datagrams"),
     );
@@ -64,7 +64,7 @@ async fn garbage(
         "admitted meanwhile",
         load.admitted,
         LIMIT,
-        LIMIT + LIMIT / 10, // what of the news the socket lost in the storm is sent again
+        LIMIT + LIMIT / 10, // updates lost in the flood arrive late
     );
     checks.none("every request was answered", load.error_count);
     let p99_ms = load.latency.p99_us / 1_000.0;
@@ -81,7 +81,7 @@ async fn garbage(
     lab.check_health(checks).await
 }
 
-/// A rule with room for 4,096 keys meets 24,000, while one key of it is at its limit.
+/// A rule with a capacity of 4,096 keys gets 24,000, while one of its keys is exhausted.
 pub(super) async fn unique_keys_beside_a_hot_one(
     programs: &Programs,
     checks: &mut Checks,

@@ -1,4 +1,4 @@
-//! Somebody who can send from the address of a member, and has listened.
+//! An attacker who has captured frames and can spoof a member's address.
 
 use crate::checks::Checks;
 use crate::lab::{one, rule, until, when, Lab, LabSpec, Programs};
@@ -15,9 +15,12 @@ fn spec(key: Option<&'static str>) -> LabSpec {
     spec
 }
 
-/// What member 1 tells member 2 in a cluster of the same name with another key, or none: frames
-/// with 300 hits in them, well formed, that no member of the signed cluster has sent.
-async fn foreign(programs: &Programs, key: Option<&'static str>) -> Result<Vec<Vec<u8>>, LabError> {
+/// Captures well-formed frames carrying 300 hits from member 1 to member 2, in a cluster with the
+/// same name but another key or none.
+async fn frames_of_another_cluster(
+    programs: &Programs,
+    key: Option<&'static str>,
+) -> Result<Vec<Vec<u8>>, LabError> {
     let lab = Lab::start(programs, spec(key)).await?;
     lab.members[0].ask("wide", "k", 300).await?;
     lab.wait_left(&[1], ("wide", "k"), LIMIT - 300, PATIENCE)
@@ -29,8 +32,8 @@ async fn foreign(programs: &Programs, key: Option<&'static str>) -> Result<Vec<V
     relay.captured(0, 1)
 }
 
-/// Every frame, as it is, cut at some lengths, and with bits flipped.
-fn spoilt(frames: &[Vec<u8>]) -> Vec<Vec<u8>> {
+/// Each frame unchanged, truncated at several lengths, and with bits flipped.
+fn corrupted(frames: &[Vec<u8>]) -> Vec<Vec<u8>> {
     let mut all = frames.to_vec();
     for frame in frames.iter().take(20) {
         for length in (0..frame.len()).step_by(3) {
@@ -45,8 +48,8 @@ fn spoilt(frames: &[Vec<u8>]) -> Vec<Vec<u8>> {
     all
 }
 
-/// Sends `frames` to member 2 in the name of member 1, in portions that its socket holds.
-async fn pour(lab: &Lab, frames: &[Vec<u8>]) -> Result<(), LabError> {
+/// Sends `frames` to member 2 as member 1, in batches that fit its socket buffer.
+async fn inject(lab: &Lab, frames: &[Vec<u8>]) -> Result<(), LabError> {
     let relay = lab
         .relay
         .as_ref()
@@ -65,13 +68,13 @@ async fn pour(lab: &Lab, frames: &[Vec<u8>]) -> Result<(), LabError> {
     Ok(())
 }
 
-/// Cases 50 and 59, with authentication: nothing changes, and each is counted.
-pub(super) async fn case_50_59_forged_and_replayed(
+/// With authentication, forged and replayed frames are counted and change nothing.
+pub(super) async fn forged_and_replayed(
     programs: &Programs,
     checks: &mut Checks,
 ) -> Result<(), LabError> {
-    let unsigned = foreign(programs, None).await?;
-    let wrong_key = foreign(programs, Some("77")).await?;
+    let unsigned = frames_of_another_cluster(programs, None).await?;
+    let wrong_key = frames_of_another_cluster(programs, Some("77")).await?;
     let mut lab = Lab::start(programs, spec(Some("5a"))).await?;
     let all = lab.all();
     let first = lab.load(&all, ("wide", one("k")), 100.0, 2.0).await?;
@@ -85,21 +88,21 @@ pub(super) async fn case_50_59_forged_and_replayed(
     for (what, frames, causes) in [
         (
             "frames without a signature",
-            spoilt(&unsigned),
+            corrupted(&unsigned),
             &["not_signed"][..],
         ),
         (
             "frames signed with a wrong key",
-            spoilt(&wrong_key),
+            corrupted(&wrong_key),
             &["bad_mac"][..],
         ),
         (
             "replayed, cut and flipped frames",
-            spoilt(&own),
+            corrupted(&own),
             &["bad_mac", "replayed"][..],
         ),
     ] {
-        pour(&lab, &frames).await?;
+        inject(&lab, &frames).await?;
         checks.fact(what, frames.len());
         for cause in causes {
             let counted = lab.members[1].counter(cause).await?;
@@ -126,9 +129,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spoilt_frames_differ_from_the_real_ones() {
+    fn corrupted_frames_differ_from_the_real_ones() {
         let real = vec![vec![0xabu8; 60]];
-        let all = spoilt(&real);
+        let all = corrupted(&real);
         assert_eq!(all[0], real[0]);
         assert_eq!(all.iter().filter(|frame| **frame == real[0]).count(), 1);
         assert_eq!(all.len(), 1 + 20 + 30);

@@ -1,4 +1,4 @@
-//! Members that come and go, and one whose clock is wrong.
+//! Crashes, restarts and clock skew.
 
 use crate::checks::Checks;
 use crate::lab::{most_admitted, one, rule, until, when, Lab, LabSpec, Programs};
@@ -7,16 +7,16 @@ use crate::LabError;
 
 const LIMIT: u64 = 2_000;
 
-/// Case 36: a gabiond beside an nginx.
-pub(super) async fn case_36_killed_and_started_again(
+/// Kills and restarts a gabiond whose peer is an nginx.
+pub(super) async fn gabiond_killed_and_started_again(
     programs: &Programs,
     checks: &mut Checks,
 ) -> Result<(), LabError> {
     killed_and_started_again(programs, checks, &[2]).await
 }
 
-/// Case 36: an nginx with all its workers, beside a gabiond and another nginx.
-pub(super) async fn case_36_nginx_killed_and_started_again(
+/// Kills and restarts an nginx with all its workers. Its peers are a gabiond and another nginx.
+pub(super) async fn nginx_killed_and_started_again(
     programs: &Programs,
     checks: &mut Checks,
 ) -> Result<(), LabError> {
@@ -57,8 +57,7 @@ async fn killed_and_started_again(
     lab.check_health(checks).await
 }
 
-/// Each member in turn, the second of them nginx, is stopped and started, while the others and it
-/// are asked.
+/// Restarts each member in turn under load. The second is nginx.
 pub(super) async fn rolling_restart_under_load(
     programs: &Programs,
     checks: &mut Checks,
@@ -71,7 +70,7 @@ pub(super) async fn rolling_restart_under_load(
     for i in 0..3 {
         let others: Vec<usize> = all.iter().copied().filter(|other| *other != i).collect();
         let first = lab.load(&all, ("wide", one("k")), 150.0, 1.0).await?;
-        // Envoy has taken it off its list when it is told to end: load is on the others
+        // Load goes to the others, as it would once Envoy had drained this member.
         let mut leaving = lab.members.remove(i);
         let rest = lab.load(&others, ("wide", one("k")), 150.0, 2.0);
         let (rest, stopped) = tokio::join!(rest, leaving.stop());

@@ -1,4 +1,4 @@
-//! Bad links.
+//! Lossy, slow links.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -13,7 +13,8 @@ use crate::LabError;
 const LIMIT: u64 = 2_000;
 /// Requests per second, over all members.
 const PER_S: u32 = 200;
-/// How old the news of others may be: two lost frames, their repeats and the way, milliseconds.
+/// The allowed staleness of remote counts: two lost frames, their retransmissions and the link
+/// delay.
 const STALE_MS: u64 = 400;
 
 /// 30 % loss (packet filter), 5 to 55 ms of delay, duplicates and late frames (relay).
@@ -31,7 +32,8 @@ pub(super) async fn lossy(programs: &Programs, checks: &mut Checks) -> Result<()
     let load = lab
         .load(&all, ("wide", one("k")), f64::from(PER_S), 15.0)
         .await?;
-    // What others admit within the age of the news is not seen: three quarters of the load.
+    // Hits that the other members admit in that time, three quarters of the load, are not yet
+    // visible.
     let unseen = u64::from(PER_S) * 3 / 4 * STALE_MS / 1_000;
     checks.within("admitted", load.admitted, LIMIT, LIMIT + unseen);
     checks.none("every request was answered", load.error_count);

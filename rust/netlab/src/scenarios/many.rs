@@ -8,7 +8,7 @@ use crate::limits::{IDLE_BYTES_PER_S_MAX, PATIENCE};
 use crate::net::cut;
 use crate::LabError;
 
-/// How long a silence is watched.
+/// How long idle traffic is measured.
 const WATCH: Duration = Duration::from_secs(5);
 
 fn keys(prefix: &str, n: usize) -> Vec<String> {
@@ -37,8 +37,8 @@ async fn wait_cells(lab: &Lab, members: &[usize], cells: u64) -> Result<(), LabE
     Ok(())
 }
 
-/// Case 58: 20,000 new keys at member 1 reach the two others, and then nobody says much.
-pub(super) async fn case_58_twenty_thousand_keys(
+/// 20,000 new keys at member 1 reach the other two, and then gossip goes quiet.
+pub(super) async fn twenty_thousand_keys(
     programs: &Programs,
     checks: &mut Checks,
 ) -> Result<(), LabError> {
@@ -56,7 +56,7 @@ pub(super) async fn case_58_twenty_thousand_keys(
     let links = 6.0;
     let per_s = until("silence", PATIENCE, || async {
         let (before, from) = (sent_bytes(&lab).await?, Instant::now());
-        // a rate is bytes over a time: this is the time
+        // This sleep is the measurement interval.
         tokio::time::sleep(WATCH).await;
         let bytes = sent_bytes(&lab).await? - before;
         let per_s = bytes as f64 / from.elapsed().as_secs_f64() / links;
@@ -96,7 +96,7 @@ pub(super) async fn heal_100_000_rows(
     lab.wait_peers(&[2], 0, PATIENCE).await?;
     lab.members[0].ask_each("ip", &keys("left", NEW)).await?;
     lab.members[2].ask_each("ip", &keys("right", NEW)).await?;
-    // of these the third has rows of its own, and hears later how much more they were used
+    // The third member has its own rows for these keys, and later receives the others' hits.
     lab.members[2].ask_each("ip", &old[..NEW]).await?;
     lab.members[0].ask_each("ip", &old[..NEW]).await?;
     let before = sent_bytes(&lab).await?;

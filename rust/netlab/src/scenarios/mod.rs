@@ -1,7 +1,5 @@
-//! The scenarios by name.
-//!
-//! Owns: the list. Promises: each scenario ends within [`SCENARIO_S_MAX`], checks accuracy, wrong
-//! denials, crashes and memory, and leaves nothing. Never: depends on what another one left.
+//! The list of scenarios. Each is independent of the others, ends within [`SCENARIO_S_MAX`], and
+//! checks accuracy, wrong denials, crashes and memory.
 
 mod cuts;
 mod floods;
@@ -51,12 +49,12 @@ pub const ALL: &[Scenario] = &[
     scenario!(
         "partition",
         cuts::partition,
-        "two halves apart, then together again"
+        "the cluster splits in two, then heals"
     ),
     scenario!(
         "mixed",
-        mixed::two_doors_one_limit,
-        "case 52: two gabiond and two nginx share one limit and its keys"
+        mixed::two_adapters_one_limit,
+        "two gabiond and two nginx share one limit and its keys"
     ),
     scenario!(
         "rotation",
@@ -66,22 +64,22 @@ pub const ALL: &[Scenario] = &[
     scenario!(
         "one-way",
         cuts::one_way,
-        "one member is not heard by another one; a third tells its news"
+        "a link works in one direction only; a third member relays the updates"
     ),
     scenario!(
         "long-partition",
-        cuts::case_40_41_longer_than_a_window,
-        "cases 40, 41: apart for longer than a window"
+        cuts::partition_longer_than_a_window,
+        "a partition outlasts a window"
     ),
     scenario!(
         "restart",
-        life::case_36_killed_and_started_again,
-        "case 36: killed, and started again under its name"
+        life::gabiond_killed_and_started_again,
+        "killed, and started again under its name"
     ),
     scenario!(
         "restart-nginx",
-        life::case_36_nginx_killed_and_started_again,
-        "case 36: an nginx is killed with its workers, and started again"
+        life::nginx_killed_and_started_again,
+        "an nginx is killed with its workers, and started again"
     ),
     scenario!(
         "rolling",
@@ -116,48 +114,48 @@ pub const ALL: &[Scenario] = &[
     ),
     scenario!(
         "hostile",
-        hostile::case_50_59_forged_and_replayed,
-        "cases 50, 59: frames replayed, cut, flipped, unsigned, of a wrong key"
+        hostile::forged_and_replayed,
+        "frames replayed, cut, flipped, unsigned, of a wrong key"
     ),
     scenario!(
         "twins",
-        small::case_38_one_name_twice,
-        "case 38: two members with one node id"
+        small::duplicate_node_id,
+        "two members with one node id"
     ),
     scenario!(
         "strange-rule",
-        small::case_39_a_rule_never_heard_of,
-        "case 39: one member lacks a rule of the others"
+        small::unknown_rule,
+        "one member lacks a rule of the others"
     ),
     scenario!(
         "other-cluster",
-        small::case_43_an_address_of_another_cluster,
-        "case 43: an address is reused by another cluster, then by a newcomer"
+        small::an_address_of_another_cluster,
+        "an address is reused by another cluster, then by a newcomer"
     ),
     scenario!(
         "late-peers",
-        small::case_45_no_peers_at_start,
-        "case 45: no peers at the start"
+        small::no_peers_at_start,
+        "no peers at the start"
     ),
     scenario!(
         "per-minute",
-        small::case_46_450_per_minute,
-        "case 46: 450 per minute, 3 members, 10 and 20 requests per second"
+        small::per_minute_limit,
+        "450 per minute, 3 members, 10 and 20 requests per second"
     ),
     scenario!(
         "tiny-limit",
-        small::case_47_a_limit_of_five,
-        "case 47: 10 members, a limit of 5"
+        small::a_limit_of_five,
+        "10 members, a limit of 5"
     ),
     scenario!(
         "socket-errors",
-        small::case_49_sending_fails,
-        "case 49: each send of a member fails for a while"
+        small::sending_fails,
+        "each send of a member fails for a while"
     ),
     scenario!(
         "many-keys",
-        many::case_58_twenty_thousand_keys,
-        "case 58: 20,000 new keys reach everyone, then it is quiet"
+        many::twenty_thousand_keys,
+        "20,000 new keys reach everyone, then it is quiet"
     ),
     scenario!(
         "heal-many",
@@ -196,10 +194,7 @@ pub const ALL: &[Scenario] = &[
     ),
 ];
 
-/// Runs one scenario to its end or its deadline.
-///
-/// # Errors
-/// It could not be carried out; what it found until then is in `checks`.
+/// Runs one scenario to its end or its deadline. On error, `checks` has the results so far.
 pub async fn run(
     scenario: &Scenario,
     programs: &Programs,

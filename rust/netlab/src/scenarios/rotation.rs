@@ -1,4 +1,4 @@
-//! New gossip keys without a gap.
+//! Gossip key rotation without interruption.
 
 use crate::checks::Checks;
 use crate::lab::{one, rule, Lab, LabSpec, Programs};
@@ -6,7 +6,7 @@ use crate::limits::{HEAL_MAX, PATIENCE};
 use crate::LabError;
 
 const LIMIT: u64 = 4_000;
-/// The old key and the new one, as a key file says them.
+/// The old and the new key, as written in a key file.
 const KEYS: [(u8, &str); 2] = [(1, "5a"), (2, "c3")];
 /// What each member's file holds, step by step: indices of [`KEYS`].
 const STEPS: [(&str, &[usize]); 3] = [
@@ -16,12 +16,12 @@ const STEPS: [(&str, &[usize]); 3] = [
 ];
 /// Requests per second meanwhile.
 const PER_S: f64 = 60.0;
-/// Frames to a member that reloads are bound to the session it had: so many may come too late, for
-/// each reload and peer.
+/// Frames in flight to a reloading member belong to its old session. This many may be dropped per
+/// reload and peer.
 const LATE_FRAMES: u64 = 10;
 
-/// Frames that member `i` dropped for a key it does not know, and for a signature that does not
-/// match. Counters begin anew with a reload.
+/// Frames that member `i` dropped for an unknown key, and for a bad signature. A reload resets both
+/// counters.
 async fn dropped(lab: &Lab, i: usize) -> Result<(u64, u64), LabError> {
     let member = &lab.members[i];
     let mut strange = 0;
@@ -49,7 +49,7 @@ pub(super) async fn keys_change_under_load(
     let all = lab.all();
     let (mut strange, mut late, mut probes, mut count) = (0, 0, 3, 0);
     for i in &all {
-        // who has a row of the key shows what it hears
+        // A local row makes a member show remote counts.
         lab.members[*i].ask("probe", "k", 1).await?;
     }
     let (mut admitted, mut denied, mut errors) = (0, 0, 0);
@@ -66,7 +66,7 @@ pub(super) async fn keys_change_under_load(
             admitted += load.admitted;
             denied += load.denied;
             errors += load.error_count;
-            // both ways: a hit of the one that changed, and one of another
+            // Checks both directions, with a hit at the member that changed and one at another.
             for by in [*i, (*i + 1) % 3] {
                 lab.members[by].ask("probe", "k", 1).await?;
                 probes += 1;
@@ -83,7 +83,7 @@ pub(super) async fn keys_change_under_load(
         let (a, b) = dropped(&lab, *i).await?;
         (strange, late) = (strange + a, late + b);
     }
-    checks.none("nobody met a key it does not know", strange);
+    checks.none("no member saw an unknown key", strange);
     checks.within(
         "frames bound to a session that was over",
         late,
@@ -98,7 +98,7 @@ pub(super) async fn keys_change_under_load(
     lab.check_health(checks).await
 }
 
-/// No key stands in any log or state, as bytes, in hexadecimal or in base64.
+/// Checks that no log or status output contains a key as bytes, hexadecimal or base64.
 async fn no_key_is_shown(lab: &Lab, checks: &mut Checks) -> Result<(), LabError> {
     let mut said = String::new();
     for i in lab.all() {

@@ -1,4 +1,4 @@
-//! Rules whose members have fixed parts.
+//! Strict rules, which give each member a fixed share of the limit.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -13,7 +13,7 @@ const LIMIT: u64 = 100;
 const WINDOW_S: u64 = 10;
 /// Requests per second, over all members.
 const PER_S: f64 = 60.0;
-/// A load that is within its window and brings each member more than its part.
+/// A load that fits in one window and exceeds each member's share.
 const LOAD_S: f64 = 6.0;
 
 /// Waits until a window has just begun, and clocks that are a little apart agree on it.
@@ -27,8 +27,8 @@ async fn window_begins() -> Result<(), LabError> {
     Ok(())
 }
 
-/// 30 % loss, then also a cut, then also a member that is killed and started again: in no window
-/// more than the limit, and in each all parts of members that did not start in it.
+/// Adds 30% loss, then a partition, then a crash and restart. No window exceeds the limit, and
+/// every member that did not start during a window uses its full share of it.
 // spec: pace-9
 pub(super) async fn strict(programs: &Programs, checks: &mut Checks) -> Result<(), LabError> {
     let per_s = LIMIT / WINDOW_S;

@@ -5,11 +5,11 @@ use crate::lab::{most_admitted, one, rule, until, when, Lab, LabSpec, Programs};
 use crate::limits::{HEAL_MAX, PATIENCE};
 use crate::LabError;
 
-/// What the log of a member says then.
+/// The log message for a duplicate node id.
 const SHARED_NODE_ID: &str = "two members share one node id";
 
-/// Two members of one name: both are counted, and somebody says so.
-pub(super) async fn case_38_one_name_twice(
+/// Two members share a name. The hits of both count, and the conflict is logged.
+pub(super) async fn duplicate_node_id(
     programs: &Programs,
     checks: &mut Checks,
 ) -> Result<(), LabError> {
@@ -45,11 +45,8 @@ pub(super) async fn case_38_one_name_twice(
     lab.check_health(checks).await
 }
 
-/// Member 3 has never heard of a rule that the others use.
-pub(super) async fn case_39_a_rule_never_heard_of(
-    programs: &Programs,
-    checks: &mut Checks,
-) -> Result<(), LabError> {
+/// Member 3 lacks a rule that the others have.
+pub(super) async fn unknown_rule(programs: &Programs, checks: &mut Checks) -> Result<(), LabError> {
     let (few, more) = (rule("few", 100, "d", ""), rule("more", 1_000, "d", ""));
     let mut spec = LabSpec::alike(3, &[few.clone(), more]);
     spec.members[2].limits = format!("limits:\n- {few}\n");
@@ -67,8 +64,8 @@ pub(super) async fn case_39_a_rule_never_heard_of(
     lab.check_health(checks).await
 }
 
-/// Where member 3 was, a member of another cluster is, and later a newcomer of this one.
-pub(super) async fn case_43_an_address_of_another_cluster(
+/// Member 3's address is reused by a member of another cluster, then by a new member of this one.
+pub(super) async fn an_address_of_another_cluster(
     programs: &Programs,
     checks: &mut Checks,
 ) -> Result<(), LabError> {
@@ -99,7 +96,7 @@ pub(super) async fn case_43_an_address_of_another_cluster(
     lab.wait_connected(2, HEAL_MAX).await?;
     let took = lab.wait_left(&[2], ("few", "k"), 60, HEAL_MAX).await?;
     checks.holds(
-        "a newcomer at that address is told all",
+        "a new member at that address gets all counts",
         true,
         format!("{took:?}"),
     );
@@ -107,7 +104,7 @@ pub(super) async fn case_43_an_address_of_another_cluster(
 }
 
 /// The list of peers is empty at first.
-pub(super) async fn case_45_no_peers_at_start(
+pub(super) async fn no_peers_at_start(
     programs: &Programs,
     checks: &mut Checks,
 ) -> Result<(), LabError> {
@@ -127,7 +124,7 @@ pub(super) async fn case_45_no_peers_at_start(
     lab.wait_left(&all, ("few", "k"), 70, HEAL_MAX).await?;
     let took = start.elapsed();
     checks.holds(
-        "once told, all have met and agree",
+        "given peers, all connect and agree",
         true,
         format!("{} ms", took.as_millis()),
     );
@@ -135,7 +132,7 @@ pub(super) async fn case_45_no_peers_at_start(
 }
 
 /// 450 per minute, 3 members, 10 and 20 requests per second, each on a key of its own.
-pub(super) async fn case_46_450_per_minute(
+pub(super) async fn per_minute_limit(
     programs: &Programs,
     checks: &mut Checks,
 ) -> Result<(), LabError> {
@@ -153,7 +150,7 @@ pub(super) async fn case_46_450_per_minute(
 }
 
 /// A limit of 5 for 10 members.
-pub(super) async fn case_47_a_limit_of_five(
+pub(super) async fn a_limit_of_five(
     programs: &Programs,
     checks: &mut Checks,
 ) -> Result<(), LabError> {
@@ -167,7 +164,7 @@ pub(super) async fn case_47_a_limit_of_five(
 }
 
 /// Every send of member 1 fails for five seconds.
-pub(super) async fn case_49_sending_fails(
+pub(super) async fn sending_fails(
     programs: &Programs,
     checks: &mut Checks,
 ) -> Result<(), LabError> {
