@@ -113,15 +113,15 @@ impl<'a> Checker<'a> {
     fn check(&mut self, position: usize, request: &Request) {
         self.summary.requests += 1;
         self.summary.admitted += u64::from(request.admitted);
-        // The counter with the least room to spare is the one that could justify a denial.
+        // The counter with the least spare capacity is the one that could justify a denial.
         let mut tightest: Option<(f64, Entry<'_>)> = None;
         for entry in entries(position, request) {
-            let room = self.least_room(entry);
-            let spare = room - f64::from(entry.charge.hits);
+            let lowest = self.least_remaining(entry);
+            let spare = lowest - f64::from(entry.charge.hits);
             if tightest.is_none_or(|(least, _)| spare < least) {
                 tightest = Some((spare, entry));
             }
-            self.check_remaining(entry, room);
+            self.check_remaining(entry, lowest);
             if request.admitted {
                 self.check_excess(entry);
             }
@@ -152,7 +152,7 @@ impl<'a> Checker<'a> {
     }
 
     /// The least that can truly be left after the request.
-    fn least_room(&self, entry: Entry<'_>) -> f64 {
+    fn least_remaining(&self, entry: Entry<'_>) -> f64 {
         let (rule, request) = (&self.history.rules[entry.charge.rule], entry.request);
         let log = self.log(entry, |other| Some(other.request.latest_ns()));
         rule.limit(request.sent_ns..request.answered_ns, Estimate::Lowest)
@@ -160,7 +160,7 @@ impl<'a> Checker<'a> {
     }
 
     /// The most that can be left after the request, given the hits that every member must know.
-    fn most_room(&self, entry: Entry<'_>) -> f64 {
+    fn most_remaining(&self, entry: Entry<'_>) -> f64 {
         let (rule, request) = (&self.history.rules[entry.charge.rule], entry.request);
         let log = self.log(entry, |other| {
             let known = other.precedes(entry) && other.charge.replicated_ns <= request.sent_ns;
@@ -184,7 +184,7 @@ impl<'a> Checker<'a> {
             let detail = format!("Remaining {remaining}, truly at least {least:.3}");
             self.report(Kind::RemainingTooLow, entry, &detail);
         } else if remaining > 0.0 {
-            let most = self.most_room(entry);
+            let most = self.most_remaining(entry);
             if remaining > most.ceil() {
                 let detail = format!("Remaining {remaining}, truly at most {most:.3}");
                 self.report(Kind::RemainingTooHigh, entry, &detail);

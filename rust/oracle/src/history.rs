@@ -67,6 +67,6 @@ pub struct History {
     /// Reported bounds.
     pub bounds: Vec<BoundReport>,
     /// How long after an excess a report still covers it. A member cannot report a burst elsewhere
-    /// before word of it arrives, or a partition before heartbeats go missing.
+    /// before its update arrives, or a partition before heartbeats go missing.
     pub report_delay_ns: u64,
 }
