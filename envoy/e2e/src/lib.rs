@@ -1,8 +1,8 @@
-//! The fixture of the end-to-end tests: real Envoy, two real members, one upstream.
+//! Fixtures for end-to-end tests with real Envoy, gabiond and nginx.
 //!
-//! Owns: one edge for each test. Promises: the server under test is built from the present sources;
-//! ports come from the kernel; everything ends with the test. Never: skips (without Envoy a test
-//! fails and says how to install it).
+//! Unless `GABIOND` is set, gabiond is built from the current sources. Processes stop when their
+//! fixture is dropped. If Envoy is missing, a test fails with installation advice instead of
+//! skipping.
 #![forbid(unsafe_code)]
 
 pub mod doors;
@@ -43,20 +43,14 @@ pub struct Edge {
 }
 
 impl Edge {
-    /// Starts an edge whose members have these `limits` (YAML, domain `edge`) and whose Envoy waits
-    /// for their answers however busy the machine is: statuses are what members said.
-    ///
-    /// # Errors
-    /// A part is missing or does not start; the error says what to do.
+    /// Starts an edge whose members have these `limits` (YAML, domain `edge`). Envoy's timeouts are
+    /// long, so statuses reflect the members' verdicts even on a busy machine.
     pub async fn start(limits: &str) -> Result<Edge, AnyError> {
         Edge::start_with(limits, Timeouts::Patient).await
     }
 
-    /// Like [`Edge::start`], with the timeouts of the example configuration: what Envoy does when
-    /// members do not answer. A busy machine may let a request through that way, too.
-    ///
-    /// # Errors
-    /// A part is missing or does not start; the error says what to do.
+    /// Like [`Edge::start`], with the example configuration's timeouts, for testing unresponsive
+    /// members. On a busy machine, any request may then fail open.
     pub async fn start_as_shipped(limits: &str) -> Result<Edge, AnyError> {
         Edge::start_with(limits, Timeouts::AsShipped).await
     }
@@ -83,17 +77,11 @@ impl Edge {
     }
 
     /// One request through Envoy.
-    ///
-    /// # Errors
-    /// No whole answer.
     pub async fn get(&self, path: &str, headers: &[(&str, &str)]) -> Result<Reply, AnyError> {
         Ok(http::get(self.envoy.listener, path, headers).await?)
     }
 
     /// Waits until Envoy has logged `lines` lines of its access log; returns them.
-    ///
-    /// # Errors
-    /// They do not come in time, or are no JSON.
     pub async fn access_log(&self, lines: usize) -> Result<Vec<serde_json::Value>, AnyError> {
         retry(|| async {
             let log = self.envoy.process.log();
@@ -107,9 +95,6 @@ impl Edge {
     }
 
     /// The value of one of Envoy's counters.
-    ///
-    /// # Errors
-    /// Envoy does not answer, or has no such counter.
     pub async fn envoy_counter(&self, name: &str) -> Result<u64, AnyError> {
         let reply = http::get(self.envoy.admin, "/stats", &[]).await?;
         let line = reply.body.lines().find_map(|line| line.strip_prefix(name));
@@ -118,12 +103,8 @@ impl Edge {
         Ok(value.trim().parse()?)
     }
 
-    /// Charges one hit of the descriptor `entries` at each member. From then on each has a row for
-    /// it and shows every change; before, a count of the others is shown only once it matters
-    /// (past limit / 2n).
-    ///
-    /// # Errors
-    /// A member does not answer.
+    /// Charges one hit to the descriptor `entries` at each member. Each then has a row for it and
+    /// shows every remote hit; without a row, remote counts appear only above limit / 2n.
     pub async fn prime(&self, entries: &[(&str, &str)]) -> Result<(), AnyError> {
         for member in &self.members {
             ask(member, entries, 1).await?;
@@ -132,9 +113,6 @@ impl Edge {
     }
 
     /// Waits until every member reads `remaining` for the descriptor `entries`; charges nothing.
-    ///
-    /// # Errors
-    /// A member does not answer, or they do not agree in time.
     pub async fn agree(&self, entries: &[(&str, &str)], remaining: u32) -> Result<(), AnyError> {
         for member in &self.members {
             retry(|| async {
@@ -149,10 +127,7 @@ impl Edge {
     }
 }
 
-/// Asks `member` for `hits` of one descriptor; 0 only reads.
-///
-/// # Errors
-/// No answer, or no status in it.
+/// Charges `hits` to one descriptor at `member`; 0 only reads.
 pub async fn ask(
     member: &Member,
     entries: &[(&str, &str)],
@@ -163,9 +138,6 @@ pub async fn ask(
 }
 
 /// Starts one member with a configuration of its own; it listens on return.
-///
-/// # Errors
-/// There is no `gabiond`, or it does not start.
 pub async fn start_alone(dir: &Path, config: &str) -> Result<Process, AnyError> {
     avoid_midnight();
     let (file, ports) = (dir.join("gabiond.yaml"), dir.join("ports.json"));
@@ -175,20 +147,17 @@ pub async fn start_alone(dir: &Path, config: &str) -> Result<Process, AnyError> 
     Ok(launch("gabiond", command, &ports).await?.0)
 }
 
-/// Whether `gabiond check` accepts a file of the source tree, and what it says.
-///
-/// # Errors
-/// There is no `gabiond`.
+/// Whether `gabiond check` accepts a file of the source tree, and its output.
 pub fn check_config(path: &str) -> Result<(bool, String), AnyError> {
     let root = gabion_testkit::source_root();
     let run = without_settings(gabiond()?)
         .arg("check")
         .arg(root.join(path))
         .output()?;
-    let said = [run.stdout, run.stderr].concat();
+    let output = [run.stdout, run.stderr].concat();
     Ok((
         run.status.success(),
-        String::from_utf8_lossy(&said).into_owned(),
+        String::from_utf8_lossy(&output).into_owned(),
     ))
 }
 
@@ -199,19 +168,24 @@ fn gabiond() -> Result<PathBuf, AnyError> {
     }
     // target/PROFILE/deps/this-test
     let test = std::env::current_exe()?;
-    let profile_dir = test.ancestors().nth(2).ok_or("an odd place for a test")?;
+    let profile_dir = test
+        .ancestors()
+        .nth(2)
+        .ok_or("the test is not in Cargo's target directory; set GABIOND")?;
     build(profile_dir)?;
     Ok(profile_dir.join("gabiond"))
 }
 
-/// Cargo knows whether anything has changed; when nothing has, this takes a moment.
+/// Builds gabiond, which is quick if nothing has changed.
 fn build(profile_dir: &Path) -> Result<(), AnyError> {
     let profile = match profile_dir.file_name().and_then(|name| name.to_str()) {
         Some("debug") => "dev",
         Some(name) => name,
-        None => return Err("an odd place for a test".into()),
+        None => return Err("the test is not in Cargo's target directory; set GABIOND".into()),
     };
-    let target_dir = profile_dir.parent().ok_or("an odd place for a test")?;
+    let target_dir = profile_dir
+        .parent()
+        .ok_or("the test is not in Cargo's target directory; set GABIOND")?;
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let status = Command::new(cargo)
         .args([

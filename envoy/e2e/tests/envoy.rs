@@ -11,8 +11,8 @@ use gabion_loader::run::{run, Live, Plan};
 use gabion_loader::schedule::Schedule;
 use gabion_loader::template::Shape;
 
-/// Limits by the day: no test runs into the end of a window. Two hits of
-/// each are taken by `prime`: 10, 3, 20 and 20 are left.
+/// Daily limits, so that no window ends during a test. `prime` takes two hits of each, leaving 10,
+/// 3, 20 and 20.
 const LIMITS: &str = "
 limits:
   - {name: api, domain: edge, descriptors: [{key: route, value: api}], rate: 12r/d}
@@ -87,9 +87,9 @@ async fn one_limit_over_two_members_as_a_client_sees_it() {
     assert_eq!((free.status, free.header("x-ratelimit-limit")), (200, None));
 }
 
-/// Case 12, through Envoy: of two descriptors one is over its limit, so the other is not charged.
+/// One of two descriptors is over its limit, so the other is not charged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn case_12_a_denied_user_does_not_use_up_the_route() {
+async fn a_denied_user_does_not_use_up_the_route() {
     let edge = Edge::start(LIMITS).await.unwrap();
     let alice = [("x-user", "alice")];
     edge.prime(&[("route", "api")]).await.unwrap();
@@ -116,9 +116,9 @@ async fn case_12_a_denied_user_does_not_use_up_the_route() {
     edge.agree(&[("route", "api")], 6).await.unwrap();
 }
 
-/// Case 21 too: a request for more than is left is denied and charges nothing.
+/// A request for more than remains is denied and charges nothing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn both_hit_fields_charge_what_they_say() {
+async fn both_hit_fields_set_the_cost() {
     let edge = Edge::start(LIMITS).await.unwrap();
     for (path, header, route) in [
         ("/upload/", "x-cost", "upload"),
@@ -165,7 +165,7 @@ async fn until_due(live: &Live, n: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_killed_mid_traffic_is_no_error_for_any_client() {
+async fn a_member_killed_mid_traffic_causes_no_client_errors() {
     let mut edge = Edge::start_as_shipped(WIDE).await.unwrap();
     let live = Arc::new(Live::default());
     let running = tokio::spawn(run(traffic(&edge, 3.0), Arc::clone(&live)));
@@ -176,7 +176,7 @@ async fn a_member_killed_mid_traffic_is_no_error_for_any_client() {
     assert_eq!((report.offered, report.unsent), (600, 0));
     assert_eq!(report.admitted, 600, "errors {:?}", report.errors);
     assert_eq!(edge.upstream.served(), 600);
-    // the survivor limits: its headers are there
+    // The survivor's headers show that it enforces the limit.
     edge.members.remove(0);
     let give_up = Instant::now() + PATIENCE;
     loop {
@@ -194,7 +194,7 @@ async fn a_member_killed_mid_traffic_is_no_error_for_any_client() {
 
 /// A stopping member keeps answering until Envoy's health check has taken it out of rotation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_is_stopped_in_order_is_no_error_for_any_client() {
+async fn a_graceful_stop_causes_no_client_errors() {
     let mut edge = Edge::start(&format!("drain_timeout: 10m{WIDE}"))
         .await
         .unwrap();
@@ -233,7 +233,7 @@ async fn what_a_killed_member_counted_still_counts() {
     edge.agree(&[("route", "api")], 0).await.unwrap();
 }
 
-/// Asks until a request is denied, which with the shipped timeouts may take more than one.
+/// Sends requests until one is denied; with the shipped timeouts, some may fail open.
 async fn until_denied(edge: &Edge) {
     let give_up = Instant::now() + PATIENCE;
     while edge.get("/api/", &[]).await.unwrap().status != 429 {
@@ -271,7 +271,7 @@ async fn hung_members_hold_a_request_no_longer_than_envoys_timeout() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_hung_member_is_no_error_for_any_client() {
+async fn one_hung_member_causes_no_client_errors() {
     let edge = Edge::start_as_shipped(WIDE).await.unwrap();
     let live = Arc::new(Live::default());
     let running = tokio::spawn(run(traffic(&edge, 3.0), Arc::clone(&live)));
@@ -282,8 +282,8 @@ async fn one_hung_member_is_no_error_for_any_client() {
     assert_eq!(report.admitted, 600, "errors {:?}", report.errors);
 }
 
-/// Three of them and each member's own headers: Envoy's `x-ratelimit-*` stay Envoy's.
-const SPOKEN: &str = r#"
+/// Rules for testing a member's own headers, body and metadata. Envoy keeps its `x-ratelimit-*`.
+const CUSTOM_RESPONSE: &str = r#"
 response_headers: [always, ietf, name]
 limits:
   - name: api
@@ -296,7 +296,7 @@ limits:
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn headers_body_and_metadata_of_a_member_pass_through_envoy() {
-    let edge = Edge::start(SPOKEN).await.unwrap();
+    let edge = Edge::start(CUSTOM_RESPONSE).await.unwrap();
     // A hit at each member uses the limit up.
     edge.prime(&[("route", "api")]).await.unwrap();
     edge.agree(&[("route", "api")], 0).await.unwrap();

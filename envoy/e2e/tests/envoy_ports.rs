@@ -1,4 +1,5 @@
-//! Real Envoy asks gabiond over a Unix socket and over mTLS, as docs/guides/envoy.md says.
+//! Real Envoy calls gabiond over a Unix socket and over mTLS, as configured in
+//! docs/guides/envoy.md.
 #![allow(clippy::unwrap_used)] // a test fails by panicking
 
 use std::path::Path;
@@ -21,7 +22,8 @@ fn blocks() -> Vec<String> {
     blocks.filter(|block| block.starts_with("      ")).collect()
 }
 
-/// The example configuration with another end of its last cluster, and with patience.
+/// Starts Envoy on the example configuration, with long timeouts and `end` as the tail of its last
+/// cluster.
 fn example(end: &str) -> String {
     let example = std::fs::read_to_string(source_root().join("envoy/envoy.yaml")).unwrap();
     let at = example.find("      load_assignment:\n        cluster_name: gabion\n");
@@ -41,7 +43,7 @@ async fn start_envoy(dir: &Path, upstream: &Upstream, end: &str) -> Envoy {
         .unwrap()
 }
 
-/// Two pass, the others are denied: so gabiond was asked.
+/// Asserts that two requests pass and the rest are denied, which shows that gabiond was called.
 async fn limits_hold(envoy: &Envoy) {
     let give_up = Instant::now() + PATIENCE;
     let mut passed = 0;
@@ -50,7 +52,7 @@ async fn limits_hold(envoy: &Envoy) {
         if reply.status == 429 {
             break;
         }
-        // What passes without the header passes because no member was there to ask yet.
+        // A response without the header failed open before Envoy had connected to the member.
         passed += u32::from(reply.header("x-ratelimit-limit").is_some());
         if Instant::now() > give_up {
             let stats = http::get(envoy.admin, "/stats?filter=cluster.gabion", &[]).await;
@@ -61,7 +63,7 @@ async fn limits_hold(envoy: &Envoy) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn envoy_asks_over_a_unix_socket() {
+async fn envoy_calls_over_a_unix_socket() {
     let dir = RunDir::new("gabion-envoy-pipe").unwrap();
     let socket = dir.path().join("gabiond.sock");
     let socket = socket.to_str().unwrap();
@@ -84,11 +86,12 @@ fn signed(authority: &CertifiedIssuer<'_, KeyPair>, name: &str) -> (String, Stri
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn envoy_asks_over_mutual_tls() {
+async fn envoy_calls_over_mutual_tls() {
     let dir = RunDir::new("gabion-envoy-tls").unwrap();
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    // Or it would have the same name as those it signs, which Envoy takes for signed by themselves.
+    // Otherwise the CA shares its name with the certificates it signs, and Envoy treats those as
+    // self-signed.
     let name = &mut params.distinguished_name;
     name.push(DnType::CommonName, "authority");
     let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();

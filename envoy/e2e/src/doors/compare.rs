@@ -1,8 +1,7 @@
-//! Whether two doors gave the same answer.
+//! Compares the responses of two adapters.
 //!
-//! Owns: what "the same" means. Promises: statuses, every header that Gabion is the author of, and
-//! the bodies of denials are compared; moments may differ by what lies between two requests. Never:
-//! looks at what only one proxy adds for itself (`server`, `date`, `x-envoy-*`).
+//! Statuses, Gabion's headers and denial bodies must match. Times may differ by the delay between
+//! the two requests. Headers that a proxy adds itself (`server`, `date`, `x-envoy-*`) are ignored.
 
 use super::Answer;
 
@@ -18,24 +17,18 @@ const EQUAL: [&str; 7] = [
 ];
 /// Headers that count seconds.
 const SECONDS: [&str; 2] = ["retry-after", "x-ratelimit-reset"];
-/// How far apart the seconds of two requests may be that were sent one after the other.
+/// How far the times in two consecutive responses may differ.
 const BETWEEN_S: u64 = 2;
-/// A token bucket keeps time in ticks that make its rate exact to 0.1 %: at a bound between two of
-/// them the wait of a slow bucket changes by that share (9 s of 10,000).
+/// A token bucket's ticks make its rate accurate to 0.1%, so a slow bucket's wait can change by
+/// that fraction across a tick boundary (9 s in 10,000).
 const TICK_SHARE: u64 = 1000;
 
-/// Compares two answers.
-///
-/// # Errors
-/// What differs.
+/// Compares two responses; the error describes the first difference.
 pub fn same(one: &Answer, other: &Answer) -> Result<(), String> {
     same_within(one, other, 0)
 }
 
 /// Compares two answers whose times may be a further `delay_s` seconds apart.
-///
-/// # Errors
-/// What differs.
 pub fn same_within(one: &Answer, other: &Answer, delay_s: u64) -> Result<(), String> {
     let between_s = BETWEEN_S + delay_s;
     if one.status != other.status {

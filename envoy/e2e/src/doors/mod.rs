@@ -1,8 +1,8 @@
-//! Both front doors of an example, side by side: nginx with the module, and Envoy with gabiond.
+//! Runs an example on both adapters ("doors" in this API): nginx with the module, and Envoy with
+//! gabiond.
 //!
-//! Owns: their processes and a folder with the example's files. Promises: they run what is in
-//! `examples/NAME`, with other ports on the marked lines, and what a test changes in the policy;
-//! everything ends with the value. Never: uses a port of its own choice.
+//! The files of `examples/NAME` are copied to a temporary directory, with free ports on the marked
+//! lines and any changes that a test makes.
 
 pub mod compare;
 pub mod wire;
@@ -27,10 +27,10 @@ use tokio::runtime::Runtime;
 use crate::{AnyError, PATIENCE};
 pub use wire::Answer;
 
-/// A key that signs gossip; a fresh one for each start would do as well.
+/// An arbitrary gossip signing key.
 const KEYS: &str = "1:00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff\n";
 
-/// The programs that the doors are made of.
+/// The programs that run an example.
 #[derive(Clone, Debug)]
 pub struct Programs {
     /// Path of `gabiond`.
@@ -45,9 +45,6 @@ pub struct Programs {
 
 impl Programs {
     /// Those that the environment names: `NGINX_MODULE`, `NGINX_BINARY`, `GABIOND`, `ENVOY_BINARY`.
-    ///
-    /// # Errors
-    /// One is not there.
     pub fn find() -> Result<Programs, AnyError> {
         let module = std::env::var_os("NGINX_MODULE");
         let module = module.ok_or("NGINX_MODULE is not set: run ./tools/examples")?;
@@ -61,7 +58,7 @@ impl Programs {
     }
 }
 
-/// Whether the doors are members of one cluster.
+/// Whether the two adapters form one cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cluster {
     /// As shipped: one count for both.
@@ -70,7 +67,7 @@ pub enum Cluster {
     Apart,
 }
 
-/// The two doors of an example. Everything ends when this is dropped.
+/// An example running on nginx and on Envoy with gabiond. The processes stop on drop.
 #[derive(Debug)]
 pub struct Doors {
     /// nginx's listener.
@@ -82,7 +79,7 @@ pub struct Doors {
     /// What both protect.
     pub upstream: Upstream,
     master: Process,
-    /// The gabiond that Envoy asks.
+    /// The gabiond that Envoy calls.
     pub member: Member,
     proxy: Envoy,
     programs: Programs,
@@ -94,16 +91,13 @@ pub struct Doors {
     _runtime: Runtime,
 }
 
-/// What a test changes in a file of an example: its name and content. Under `gabiond.arguments` it
-/// is asked for further words for gabiond.
+/// Rewrites a file of an example, given its name and content. For the name `gabiond.arguments`, it
+/// returns extra command-line arguments.
 pub type Change<'c> = &'c dyn Fn(&str, String) -> String;
 
 impl Doors {
-    /// Starts the doors of `examples/NAME`, each file of it as `change` makes it, and waits until
-    /// both serve (and, when joined, hear each other).
-    ///
-    /// # Errors
-    /// A part is missing or does not start; the error says what to do.
+    /// Starts `examples/NAME`, with each file rewritten by `change`, and waits until both adapters
+    /// serve and, if joined, are connected.
     pub fn start(
         programs: Programs,
         example: &'static str,
@@ -170,20 +164,17 @@ impl Doors {
         })
     }
 
-    /// The same request to nginx and then to Envoy, whose answers must be the same; returns them.
+    /// Sends a request to nginx and then to Envoy, and returns nginx's response.
     ///
     /// # Panics
-    /// No answer, or the doors differ.
+    /// A request fails, or the responses differ.
     pub fn both(&self, line: &str, headers: &[(&str, &str)]) -> Answer {
         self.both_from(Ipv4Addr::LOCALHOST, line, headers)
     }
 
-    /// The same from another address of loopback.
-    ///
-    /// # Panics
-    /// No answer, or the doors differ.
+    /// Like [`Doors::both`], from another loopback address.
     pub fn both_from(&self, from: Ipv4Addr, line: &str, headers: &[(&str, &str)]) -> Answer {
-        let ask = |door| wire::ask_from(from, door, line, headers);
+        let ask = |proxy| wire::ask_from(from, proxy, line, headers);
         let start = Instant::now();
         let (nginx, envoy) = (ask(self.nginx), ask(self.envoy));
         let took_s = start.elapsed().as_secs();
@@ -198,14 +189,14 @@ impl Doors {
         nginx
     }
 
-    /// The request to one door after the other, in turn from call to call.
+    /// Sends a request to nginx or Envoy, alternating between calls.
     ///
     /// # Panics
-    /// No answer.
+    /// The request fails.
     pub fn either(&self, line: &str, headers: &[(&str, &str)]) -> Answer {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        let door = [self.nginx, self.envoy][turn % 2];
-        wire::ask(door, line, headers).unwrap_or_else(|error| panic!("{error}"))
+        let proxy = [self.nginx, self.envoy][turn % 2];
+        wire::ask(proxy, line, headers).unwrap_or_else(|error| panic!("{error}"))
     }
 
     /// Envoy's admin address.
@@ -214,47 +205,32 @@ impl Doors {
     }
 
     /// One request to gabiond's admin address.
-    ///
-    /// # Errors
-    /// No answer.
     pub fn admin(&self, line: &str) -> Result<Answer, AnyError> {
         wire::ask(self.admin, line, &[])
     }
 
     /// JSON of gabiond's admin address.
-    ///
-    /// # Errors
-    /// No answer, or no JSON.
     pub fn json(&self, path: &str) -> Result<Value, AnyError> {
         Ok(serde_json::from_str(
             &self.admin(&format!("GET {path}"))?.body,
         )?)
     }
 
-    /// What nginx says of itself.
-    ///
-    /// # Errors
-    /// No answer, or no JSON.
+    /// The JSON of nginx's status page.
     pub fn nginx_status(&self) -> Result<Value, AnyError> {
         let answer = wire::ask(self.nginx, "GET /gabion", &[])?;
         Ok(serde_json::from_str(&answer.body)?)
     }
 
-    /// Runs `gabiond` with these words, in the folder of the doors.
-    ///
-    /// # Errors
-    /// It cannot be run.
-    pub fn gabiond(&self, words: &[&str]) -> Result<Output, AnyError> {
+    /// Runs `gabiond` with these arguments in the example's directory.
+    pub fn gabiond(&self, arguments: &[&str]) -> Result<Output, AnyError> {
         let mut command = without_settings(&self.programs.gabiond);
-        command.args(words).current_dir(self.dir.path());
+        command.args(arguments).current_dir(self.dir.path());
         command.env("GABION_MEMBER", self.admin.to_string());
         Ok(command.stdin(Stdio::null()).output()?)
     }
 
-    /// Puts another policy in force at both doors, by a reload of each, and waits until it is.
-    ///
-    /// # Errors
-    /// It is refused, or not in force in time.
+    /// Rewrites the policy, reloads both adapters, and waits until both use it.
     pub fn reload(&mut self, change: &dyn Fn(String) -> String) -> Result<(), AnyError> {
         let path = self.dir.path().join(self.policy);
         let text = change(std::fs::read_to_string(&path)?);
@@ -283,12 +259,12 @@ impl Doors {
         std::fs::read_to_string(self.dir.path().join(name)).unwrap_or_default()
     }
 
-    /// The folder that all files of the doors are in.
+    /// The directory with the configuration and logs.
     pub fn folder(&self) -> &Path {
         self.dir.path()
     }
 
-    /// Leaves it there.
+    /// Keeps the directory on drop.
     pub fn keep_files(&mut self) {
         self.dir.keep();
     }
@@ -302,14 +278,11 @@ impl Drop for Doors {
     }
 }
 
-/// Looks until there is an answer.
-///
-/// # Errors
-/// A look fails, or there is none in time.
+/// Polls until `probe` returns a value, fails or times out.
 pub fn until<T>(
     what: &str,
-    mut look: impl FnMut() -> Result<Option<T>, AnyError>,
+    mut probe: impl FnMut() -> Result<Option<T>, AnyError>,
 ) -> Result<T, AnyError> {
-    let found = poll(PATIENCE, || look().transpose());
+    let found = poll(PATIENCE, || probe().transpose());
     found.ok_or_else(|| format!("not within {PATIENCE:?}: {what}"))?
 }

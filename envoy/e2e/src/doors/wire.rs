@@ -17,9 +17,6 @@ pub struct Connection {
 
 impl Connection {
     /// Connects from an address of this machine.
-    ///
-    /// # Errors
-    /// Nobody listens there.
     pub fn open(to: SocketAddr, from: Ipv4Addr) -> Result<Connection, AnyError> {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
         socket.bind(&SocketAddr::from((from, 0)).into())?;
@@ -28,10 +25,7 @@ impl Connection {
         Ok(Connection { raw, to })
     }
 
-    /// Sends `line`, such as `GET /v2/x`, with these headers; returns the answer.
-    ///
-    /// # Errors
-    /// No whole answer in time.
+    /// Sends a request such as `GET /v2/x` with these headers, and returns the response.
     pub fn ask(&mut self, line: &str, headers: &[(&str, &str)]) -> Result<Answer, AnyError> {
         let mut lines = format!("Host: {}\r\n", self.to);
         lines.extend(headers.iter().map(|(k, v)| format!("{k}: {v}\r\n")));
@@ -40,17 +34,11 @@ impl Connection {
 }
 
 /// One request on a connection of its own, from 127.0.0.1.
-///
-/// # Errors
-/// No whole answer in time.
 pub fn ask(to: SocketAddr, line: &str, headers: &[(&str, &str)]) -> Result<Answer, AnyError> {
     ask_from(Ipv4Addr::LOCALHOST, to, line, headers)
 }
 
-/// The same from another address of loopback, all of 127.0.0.0/8.
-///
-/// # Errors
-/// No whole answer in time.
+/// Like [`ask`], from any address in 127.0.0.0/8.
 pub fn ask_from(
     from: Ipv4Addr,
     to: SocketAddr,

@@ -1,4 +1,4 @@
-//! Who the client is: the address behind proxies, at both doors. Case 31.
+//! How both adapters determine the client's address behind proxies.
 
 use std::net::Ipv4Addr;
 
@@ -6,18 +6,17 @@ use gabion_envoy_e2e::doors::{until, wire, Cluster, Doors};
 
 use crate::common::{checked, denied_by, name, policy, registry};
 
-/// A peer whose headers are not believed: all of 127.0.0.0/8 is this host.
-const STRANGER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
+/// An untrusted peer. All of 127.0.0.0/8 is local.
+const UNTRUSTED: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 const LINE: &str = "GET /v2/x";
 
-/// Two requests of each address pass, and nothing comes back.
+/// Settings that admit two requests per address, with negligible refill.
 fn settings(trusted: &str) -> String {
     format!("global_rps = 100000.0\nper_ip_rps = 0.0001\nburst = 2\ntrusted_proxies = [{trusted}]")
 }
 
-/// Uses up what `client`, as the only hop of the header, has, and then asks with `forwarded`:
-/// whether that is the same client.
-fn is(doors: &Doors, forwarded: &str, client: &str) -> bool {
+/// Exhausts the limit of `client`, then returns whether `forwarded` resolves to the same client.
+fn same_client(doors: &Doors, forwarded: &str, client: &str) -> bool {
     for _ in 0..3 {
         doors.both(LINE, &[("X-Forwarded-For", client)]);
     }
@@ -27,18 +26,18 @@ fn is(doors: &Doors, forwarded: &str, client: &str) -> bool {
 }
 
 #[test]
-fn case_31_only_hops_from_trusted_proxies_are_believed_read_from_the_right() {
+fn the_client_is_the_rightmost_untrusted_hop() {
     let doors = registry(
         Cluster::Apart,
         &settings("\"127.0.0.1\", \"10.0.0.0/8\", \"192.0.2.7\", \"fd00::/8\", \"2001:db8:f::1\""),
     );
-    // A client of its own in each line, so that a wrong one has requests left and shows.
+    // Each line has its own client, so that a wrong match is admitted and fails the test.
     for (forwarded, client) in [
-        // What a client writes in front is not believed.
+        // Hops that the client prepends are ignored.
         ("6.6.6.6, 203.0.113.1", "203.0.113.1"),
         ("10.0.0.1, 203.0.113.2", "203.0.113.2"),
         ("6.6.6.6, 10.9.9.9, 203.0.113.3, 10.1.2.3", "203.0.113.3"),
-        // Trusted hops are passed, whatever their form.
+        // Trusted hops are skipped, whatever their form.
         ("203.0.113.4, 10.1.2.3", "203.0.113.4"),
         ("203.0.113.5,10.1.2.3 ,  192.0.2.7", "203.0.113.5"),
         ("203.0.113.6, fd00::7", "203.0.113.6"),
@@ -51,17 +50,20 @@ fn case_31_only_hops_from_trusted_proxies_are_believed_read_from_the_right() {
         ("::ffff:203.0.113.12", "203.0.113.12"),
         ("2001:DB8:0:0::13", "2001:db8::13"),
         ("[2001:db8::14]:443", "2001:db8::14"),
-        // One that is nearly trusted is the client.
+        // An address just outside the trusted range is the client.
         ("203.0.113.15, 192.0.2.8, 10.1.2.3", "192.0.2.8"),
         ("203.0.113.16, 11.0.0.1", "11.0.0.1"),
         // All trusted: the leftmost.
         ("10.0.0.17, 10.1.2.3", "10.0.0.17"),
-        // What is no address ends the walk; the last hop before it is the client.
+        // An invalid hop ends the search, and the last valid one is the client.
         ("203.0.113.18, unknown, 10.0.0.18", "10.0.0.18"),
         ("203.0.113.19, _hidden, 10.0.0.19, 10.1.2.3", "10.0.0.19"),
         ("203.0.113.20, 10.0.0.20, 300.1.1.1", "127.0.0.1"),
     ] {
-        assert!(is(&doors, forwarded, client), "{forwarded} is {client}");
+        assert!(
+            same_client(&doors, forwarded, client),
+            "{forwarded} is {client}"
+        );
     }
 }
 
@@ -92,7 +94,7 @@ fn without_trusted_proxies_the_peer_is_the_client() {
         denied_by(&doors, LINE, &[("X-Forwarded-For", "203.0.113.9")]),
         "registry_per_ip"
     );
-    assert_eq!(doors.both_from(STRANGER, LINE, &[]).status, 200);
+    assert_eq!(doors.both_from(UNTRUSTED, LINE, &[]).status, 200);
 }
 
 #[test]
@@ -101,7 +103,7 @@ fn forged_headers_from_others_are_ignored_and_take_no_memory() {
     let mut passed = 0;
     for n in 0..400 {
         let forged = format!("198.51.{}.{}, 127.0.0.1", n / 200, n % 200);
-        let answer = doors.both_from(STRANGER, LINE, &[("X-Forwarded-For", &forged)]);
+        let answer = doors.both_from(UNTRUSTED, LINE, &[("X-Forwarded-For", &forged)]);
         passed += u32::from(answer.status == 200);
     }
     assert_eq!(passed, 2);
@@ -116,11 +118,11 @@ fn forged_headers_from_others_are_ignored_and_take_no_memory() {
 }
 
 #[test]
-fn a_warning_names_the_untrusted_private_peer_once_in_a_while() {
+fn a_throttled_warning_names_the_untrusted_private_peer() {
     let doors = registry(Cluster::Apart, &settings("\"127.0.0.1\""));
     let start = std::time::Instant::now();
     for _ in 0..50 {
-        doors.both_from(STRANGER, LINE, &[("X-Forwarded-For", "203.0.113.50")]);
+        doors.both_from(UNTRUSTED, LINE, &[("X-Forwarded-For", "203.0.113.50")]);
     }
     let advice = "forwarded headers from untrusted peer 127.0.0.2; add it to trusted_proxies if \
                   it is your proxy";
@@ -132,10 +134,10 @@ fn a_warning_names_the_untrusted_private_peer_once_in_a_while() {
         let most = 10.max(2 * (start.elapsed().as_secs() + 1));
         assert!(lines.unwrap() as u64 <= most, "{program}");
     }
-    // A trusted peer, and a peer without the header, are nothing to warn of.
+    // Neither a trusted peer nor a request without the header causes a warning.
     let calm = registry(Cluster::Apart, &settings("\"127.0.0.1\""));
     calm.both(LINE, &[("X-Forwarded-For", "203.0.113.50")]);
-    calm.both_from(STRANGER, LINE, &[]);
+    calm.both_from(UNTRUSTED, LINE, &[]);
     for program in ["gabiond", "nginx"] {
         assert!(!calm.log(program).contains("untrusted peer"), "{program}");
     }
@@ -154,8 +156,8 @@ fn a_chain_of_very_many_hops_is_read_to_its_end() {
     assert_eq!(statuses, [200, 200, 429]);
     // The first untrusted hop is the client, however many trusted ones follow it.
     let longer = format!("6.6.6.6, 203.0.113.1, {long}");
-    assert!(!is(&doors, &longer, "6.6.6.6"));
-    assert!(is(&doors, &longer, "203.0.113.1"));
+    assert!(!same_client(&doors, &longer, "6.6.6.6"));
+    assert!(same_client(&doors, &longer, "203.0.113.1"));
 }
 
 #[test]
@@ -171,13 +173,17 @@ fn a_preset_is_a_list_of_networks_with_a_date() {
         "2a06:98c7:ffff::1",
     ] {
         let forwarded = format!("203.0.113.70, {edge}");
-        assert!(is(&doors, &forwarded, "203.0.113.70"), "{edge}");
+        assert!(same_client(&doors, &forwarded, "203.0.113.70"), "{edge}");
     }
-    // Beside the networks: the last hop is the client.
-    assert!(is(&doors, "203.0.113.71, 131.0.76.0", "131.0.76.0"));
+    // A last hop outside the preset's networks is the client.
+    assert!(same_client(
+        &doors,
+        "203.0.113.71, 131.0.76.0",
+        "131.0.76.0"
+    ));
     let unknown = "[api.rate_limit]\ntrusted_proxies = [\"preset:cloudfare\"]\n";
-    for (taken, said) in checked("rate-limit.toml", unknown) {
-        assert!(!taken && said.contains("cloudflare"), "{said}");
+    for (taken, printed) in checked("rate-limit.toml", unknown) {
+        assert!(!taken && printed.contains("cloudflare"), "{printed}");
     }
 }
 

@@ -10,7 +10,7 @@ use gabion_loader::local::process::without_settings;
 pub(crate) const OCI_BODY: &str =
     r#"{"errors":[{"code":"TOOMANYREQUESTS","message":"rate limit exceeded"}]}"#;
 
-/// The registry's doors with these lines of `[api.rate_limit]`.
+/// Starts the registry example with these lines of `[api.rate_limit]`.
 pub(crate) fn registry(cluster: Cluster, settings: &str) -> Doors {
     registry_at(cluster, "info", settings)
 }
@@ -25,7 +25,7 @@ pub(crate) fn registry_at(cluster: Cluster, level: &str, settings: &str) -> Door
     Doors::start(Programs::find().unwrap(), "registry", cluster, &change).unwrap()
 }
 
-/// The doors of the package registries, with these replacements in the policy. Every window
+/// Starts the package registries example with these replacements in the policy. Every window
 /// becomes a day, so that none ends during a test.
 pub(crate) fn packages(cluster: Cluster, replace: &[(&str, &str)]) -> Doors {
     let change = |name: &str, text: String| match name {
@@ -39,7 +39,7 @@ pub(crate) fn packages(cluster: Cluster, replace: &[(&str, &str)]) -> Doors {
     Doors::start(programs, "virtual-registries", cluster, &change).unwrap()
 }
 
-/// The same doors with another policy, in the domain `edge`.
+/// Starts the package registries example with another policy, in the domain `edge`.
 pub(crate) fn policy(cluster: Cluster, yaml: &str) -> Doors {
     let change = |name: &str, text: String| match name {
         "policy.yaml" => yaml.to_owned(),
@@ -58,7 +58,7 @@ pub(crate) fn replaced(mut text: String, replace: &[(&str, &str)]) -> String {
     text
 }
 
-/// Statuses of `count` requests, each sent to both doors.
+/// Statuses of `count` requests, each sent to both adapters.
 pub(crate) fn statuses(
     doors: &Doors,
     count: usize,
@@ -94,7 +94,7 @@ pub(crate) fn assert_shared(
     .unwrap();
 }
 
-/// Asks both doors; the rule that denied, or "passed".
+/// Sends a request to both adapters; returns the rule that denied it, or "passed".
 pub(crate) fn denied_by(doors: &Doors, line: &str, headers: &[(&str, &str)]) -> String {
     let answer = doors.both(line, headers);
     match answer.status {
@@ -111,14 +111,13 @@ pub(crate) fn name(answer: &Answer) -> String {
         .to_owned()
 }
 
-/// What a run printed, both streams.
-pub(crate) fn said(output: &Output) -> String {
-    let said = [output.stdout.clone(), output.stderr.clone()].concat();
-    String::from_utf8_lossy(&said).into_owned()
+/// Standard output followed by standard error.
+pub(crate) fn printed(output: &Output) -> String {
+    let printed = [output.stdout.clone(), output.stderr.clone()].concat();
+    String::from_utf8_lossy(&printed).into_owned()
 }
 
-/// What `gabiond check` and `nginx -t` say of a policy file of this name and content, and whether
-/// each takes it.
+/// Whether `gabiond check` and `nginx -t` accept a policy file, and the output of each.
 pub(crate) fn checked(file: &str, content: &str) -> [(bool, String); 2] {
     let programs = Programs::find().unwrap();
     let dir = gabion_loader::local::RunDir::new("gabion-example-check").unwrap();
@@ -140,6 +139,6 @@ pub(crate) fn checked(file: &str, content: &str) -> [(bool, String); 2] {
     test.arg("-c").arg(dir.path().join("nginx.conf"));
     [check, test].map(|mut command| {
         let output = command.output().unwrap();
-        (output.status.success(), said(&output))
+        (output.status.success(), printed(&output))
     })
 }

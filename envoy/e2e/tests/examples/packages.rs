@@ -1,4 +1,4 @@
-//! Package registries behind general throttles, at both doors: what the flag changes, and what not.
+//! The package registries example on both adapters, with its feature flag on and off.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -14,7 +14,7 @@ const API: &str = "GET /api/v4/projects";
 const GENERAL: &str = "throttle_authenticated_api";
 const DEDICATED: &str = "virtual_registries_endpoints_api_limit";
 
-/// Limits that are reached after few requests and do not come back while a test runs.
+/// Low limits that do not reset during a test.
 const SMALL: [(&str, &str); 4] = [
     ("rate: 2000r/m", "rate: 5r/d"),
     ("rate: 16000r/m\n  window: 15s", "rate: 8r/d"),
@@ -38,7 +38,7 @@ fn user(name: &str) -> [(&str, &str); 2] {
     [("X-User", name), ("X-Forwarded-For", "203.0.113.50")]
 }
 
-/// B.5: a general limit of 5.
+/// A general limit of 5.
 #[test]
 fn flag_off_the_sixth_request_is_denied_and_flag_on_none_is_by_that_rule() {
     let five = [("rate: 2000r/m", "rate: 5r/d")];
@@ -61,7 +61,6 @@ fn flag_off_the_sixth_request_is_denied_and_flag_on_none_is_by_that_rule() {
     assert_eq!(statuses(&on, 5, API, &user("ann")), [200; 5]);
 }
 
-/// B.2
 #[test]
 fn flag_on_package_paths_skip_the_general_throttle_and_the_plan_caps() {
     // A plan cap of 6, between the general 5 and the dedicated 8.
@@ -75,11 +74,11 @@ fn flag_on_package_paths_skip_the_general_throttle_and_the_plan_caps() {
         denied_by_rule(&on, MAVEN, &ultimate),
         (8, DEDICATED.to_owned())
     );
-    // What they did not count is all there elsewhere.
+    // Package requests left the general limit untouched.
     assert_eq!(denied_by_rule(&on, API, &ultimate), (5, GENERAL.to_owned()));
 }
 
-/// How many pass, and who denies the next one.
+/// How many requests pass, and the rule that denies the next.
 fn denied_by_rule(doors: &Doors, line: &str, headers: &[(&str, &str)]) -> (usize, String) {
     for passed in 0..100 {
         let answer = doors.both(line, headers);
@@ -90,7 +89,7 @@ fn denied_by_rule(doors: &Doors, line: &str, headers: &[(&str, &str)]) -> (usize
     panic!("{line}: 100 passed");
 }
 
-/// B.1: one rule for all plans.
+/// One rule for all plans.
 #[test]
 fn plan_caps_are_by_the_users_plan() {
     let doors = packages(
@@ -114,19 +113,19 @@ fn plan_caps_are_by_the_users_plan() {
         let denied = denied_by_rule(&doors, API, &headers);
         assert_eq!(denied, (limit, "plan_caps".to_owned()), "{plan}");
     }
-    // An upgrade counts at once: the counter is one whatever the plan.
+    // An upgrade applies at once, because all plans share one counter.
     let upgraded = [("X-User", "ann"), ("X-Plan", "ultimate")];
     assert_eq!(statuses(&doors, 4, API, &upgraded), [200, 200, 200, 429]);
 }
 
-/// B.2
 #[test]
 fn flag_on_protected_paths_still_count_package_paths() {
     let login = "PUT /api/v4/virtual_registries/packages/npm/42/-/user/org.couchdb.user:ann";
     for doors in [small(Cluster::Apart, &[]), small_on(&[])] {
         let denied = denied_by_rule(&doors, login, &user("ann"));
         assert_eq!(denied, (3, "throttle_protected_paths".to_owned()));
-        // By address: another path, another user, the same counter; another method is none.
+        // The key is the address, so another path or user shares the counter. Other methods are not
+        // counted.
         let sign_in = "POST /users/sign_in";
         assert_eq!(
             denied_by(&doors, sign_in, &user("bea")),
@@ -139,7 +138,6 @@ fn flag_on_protected_paths_still_count_package_paths() {
     }
 }
 
-/// B.2
 #[test]
 fn flag_on_the_dedicated_limit_counts_unknown_ids_and_failed_logins() {
     let doors = small_on(&[]);
@@ -158,22 +156,21 @@ fn flag_on_the_dedicated_limit_counts_unknown_ids_and_failed_logins() {
     }
 }
 
-/// B.2
 #[test]
 fn flag_off_the_dedicated_limit_counts_only_what_passed_both() {
     let many = [("rate: 5r/d", "rate: 1000r/d")];
     let doors = small(Cluster::Apart, &many);
-    for door in [doors.nginx, doors.envoy] {
+    for proxy in [doors.nginx, doors.envoy] {
         let ask = |answer: &str| {
             let headers = [("X-User", "ann"), ("X-Answer", answer)];
-            wire::ask(door, MAVEN, &headers).unwrap()
+            wire::ask(proxy, MAVEN, &headers).unwrap()
         };
         for answer in ["401", "403", "404", "422", "500"] {
             for _ in 0..5 {
                 assert_eq!(ask(answer).status.to_string(), answer);
             }
         }
-        // Charged after the answer: the count comes a moment later than the request.
+        // The charge follows the response, so the count lags slightly.
         let mut passed = 0;
         let denied = until("the limit of valid requests", || {
             let answer = ask("200");
@@ -182,14 +179,14 @@ fn flag_off_the_dedicated_limit_counts_only_what_passed_both() {
         });
         assert_eq!(name(&denied.unwrap()), DEDICATED);
         assert!((8..=16).contains(&passed), "{passed}");
-        // What is denied is denied before it can fail.
+        // A denied request never reaches the upstream.
         assert_eq!(ask("401").status, 429);
     }
 }
 
-/// B.2: all effects together, at both doors, by one reload of the one file.
+/// All effects together, at both adapters, by one reload of the one file.
 #[test]
-fn a_reload_flips_all_effects_at_both_doors() {
+fn a_reload_flips_all_effects_at_both_adapters() {
     let mut doors = small(Cluster::Apart, &[]);
     assert_eq!(
         denied_by_rule(&doors, MAVEN, &user("ann")),
@@ -198,7 +195,7 @@ fn a_reload_flips_all_effects_at_both_doors() {
     doors
         .reload(&|text| text.replace("default: off", "default: on"))
         .unwrap();
-    // The five that passed both are in the dedicated counter: it is one, whatever the flag.
+    // The dedicated counter is the same under either flag value, so it has the five earlier hits.
     assert_eq!(
         denied_by_rule(&doors, MAVEN, &user("ann")),
         (3, DEDICATED.to_owned())
@@ -210,9 +207,8 @@ fn a_reload_flips_all_effects_at_both_doors() {
     assert_eq!(doors.both(MAVEN, &user("ann")).status, 429);
 }
 
-/// B.4
 #[test]
-fn a_post_flips_the_flag_at_both_doors_for_all_or_for_a_share() {
+fn a_post_flips_the_flag_at_both_adapters_for_all_or_for_a_share() {
     let doors = small(Cluster::Joined, &[("rate: 8r/d", "rate: 100000r/d")]);
     let flag = |value: &str| {
         let answer = doors.admin(&format!("POST /flags/{FLAG}?value={value}"));
@@ -220,18 +216,18 @@ fn a_post_flips_the_flag_at_both_doors_for_all_or_for_a_share() {
         assert_eq!(answer.status, 200, "{answer:?}");
         assert!(answer.body.contains("cluster"), "{answer:?}");
     };
-    // Used up: from here on a package request passes only where the flag is on.
+    // With the general limit exhausted, a package request passes only if the flag is on.
     until("the general limit", || {
         Ok((doors.either(API, &user("ann")).status == 429).then_some(()))
     })
     .unwrap();
-    let passes = |door, client: &str| {
+    let passes = |proxy, client: &str| {
         let headers = [("X-User", "ann"), ("X-Forwarded-For", client)];
-        wire::ask(door, MAVEN, &headers).unwrap().status == 200
+        wire::ask(proxy, MAVEN, &headers).unwrap().status == 200
     };
     let all_are = |on: bool| {
         until("the flag at both doors", || {
-            let seen = [doors.nginx, doors.envoy].map(|door| passes(door, "203.0.113.50"));
+            let seen = [doors.nginx, doors.envoy].map(|proxy| passes(proxy, "203.0.113.50"));
             Ok((seen == [on, on]).then_some(()))
         })
         .unwrap();
@@ -242,23 +238,22 @@ fn a_post_flips_the_flag_at_both_doors_for_all_or_for_a_share() {
     flag("off");
     all_are(false);
     flag("30%25");
-    // A share of addresses: the same ones at both doors.
+    // A share of addresses: the same ones at both adapters.
     let clients: Vec<String> = (0..100).map(|n| format!("198.51.100.{n}")).collect();
     let share = until("a share at both doors", || {
-        let seen = |door| -> Vec<bool> { clients.iter().map(|c| passes(door, c)).collect() };
+        let seen = |proxy| -> Vec<bool> { clients.iter().map(|c| passes(proxy, c)).collect() };
         let (nginx, envoy) = (seen(doors.nginx), seen(doors.envoy));
         let share = nginx.iter().filter(|on| **on).count();
         Ok((nginx == envoy && share > 0).then_some(share))
     });
     let share = share.unwrap();
     assert!((15..=45).contains(&share), "{share} of 100 at 30 %");
-    // Shown everywhere.
+    // The flag appears in the status output.
     assert!(doors.admin("GET /snapshot").unwrap().body.contains(FLAG));
     assert!(doors.admin("GET /metrics").unwrap().body.contains(FLAG));
     assert!(doors.nginx_status().unwrap().to_string().contains(FLAG));
 }
 
-/// B.2
 #[test]
 fn internal_api_and_health_paths_stay_throttled_whatever_the_flag() {
     for doors in [small(Cluster::Apart, &[]), small_on(&[])] {
@@ -273,7 +268,6 @@ fn internal_api_and_health_paths_stay_throttled_whatever_the_flag() {
     }
 }
 
-/// B.2
 #[test]
 fn the_unauthenticated_throttle_skips_virtual_registries_whatever_the_flag() {
     for (doors, dedicated) in [(small(Cluster::Apart, &[]), false), (small_on(&[]), true)] {
@@ -286,9 +280,8 @@ fn the_unauthenticated_throttle_skips_virtual_registries_whatever_the_flag() {
     }
 }
 
-/// B.2
 #[test]
-fn container_paths_are_no_package_paths() {
+fn container_paths_are_not_package_paths() {
     let doors = small_on(&[]);
     for (name, line) in [
         (
@@ -309,7 +302,6 @@ fn container_paths_are_no_package_paths() {
     }
 }
 
-/// B.3
 #[test]
 fn unknown_and_missing_groups_share_one_bucket_of_an_address() {
     let doors = small_on(&[]);
@@ -341,16 +333,16 @@ fn unknown_and_missing_groups_share_one_bucket_of_an_address() {
     );
 }
 
-/// B.4: dry run first, its headroom read from metrics, then enforced.
+/// Dry run first, its headroom read from metrics, then enforced.
 #[test]
 fn the_dedicated_limit_is_rolled_out_in_dry_run() {
     let dry = [("rate: 8r/d", "rate: 8r/d\n  mode: dry_run")];
     let on = [("default: off", "default: on")];
     let mut doors = small(Cluster::Apart, &[&dry[..], &on].concat());
-    // Of a dry run the doors tell clients differently: nginx nothing, gabiond what it counts.
-    for door in [doors.nginx, doors.envoy] {
+    // In a dry run, nginx sends no rate-limit headers while gabiond reports its count.
+    for proxy in [doors.nginx, doors.envoy] {
         for _ in 0..12 {
-            assert_eq!(wire::ask(door, MAVEN, &user("ann")).unwrap().status, 200);
+            assert_eq!(wire::ask(proxy, MAVEN, &user("ann")).unwrap().status, 200);
         }
     }
     let metric = |name: &str| {
@@ -362,7 +354,7 @@ fn the_dedicated_limit_is_rolled_out_in_dry_run() {
         let line = line.unwrap_or_else(|| panic!("no {name} in {page}"));
         line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()
     };
-    // What the guide tells to look at: how many it would have denied, and how many were near.
+    // The metrics that the guide recommends: would-be denials, and requests near the limit.
     assert_eq!(metric("gabion_rule_dry_run_denied_total"), 4.0);
     assert_eq!(metric("gabion_rule_limit_hits"), 8.0);
     assert!(metric("gabion_rule_near_limit_total") >= 1.0);
@@ -370,11 +362,11 @@ fn the_dedicated_limit_is_rolled_out_in_dry_run() {
     doors
         .reload(&|text| text.replace("\n  mode: dry_run", ""))
         .unwrap();
-    // It counted meanwhile.
+    // Hits from the dry run still count.
     assert_eq!(denied_by(&doors, MAVEN, &user("ann")), DEDICATED);
 }
 
-/// B.5: ten jobs as one user. A tenth of the shipped limits.
+/// Ten jobs as one user. A tenth of the shipped limits.
 #[test]
 fn ten_jobs_as_one_user() {
     let scaled = [
@@ -386,22 +378,22 @@ fn ten_jobs_as_one_user() {
         Cluster::Apart,
         &[&scaled[..], &[("default: off", "default: on")]].concat(),
     );
-    for door in [off.nginx, off.envoy] {
-        assert_eq!(ten_jobs(door, 50), (200, 300, 0));
+    for proxy in [off.nginx, off.envoy] {
+        assert_eq!(ten_jobs(proxy, 50), (200, 300, 0));
     }
-    for door in [on.nginx, on.envoy] {
-        assert_eq!(ten_jobs(door, 50), (400, 0, 100));
+    for proxy in [on.nginx, on.envoy] {
+        assert_eq!(ten_jobs(proxy, 50), (400, 0, 100));
     }
 }
 
 /// Ten clients send `each` requests; how many pass, and how many each limit denies.
-fn ten_jobs(door: std::net::SocketAddr, each: usize) -> (usize, usize, usize) {
+fn ten_jobs(proxy: std::net::SocketAddr, each: usize) -> (usize, usize, usize) {
     let (general, dedicated, passed) = Default::default();
     let counts: [&AtomicUsize; 3] = [&general, &dedicated, &passed];
     std::thread::scope(|scope| {
         for _ in 0..10 {
             scope.spawn(move || {
-                let mut job = wire::Connection::open(door, [127, 0, 0, 1].into()).unwrap();
+                let mut job = wire::Connection::open(proxy, [127, 0, 0, 1].into()).unwrap();
                 for _ in 0..each {
                     let answer = job.ask(MAVEN, &user("ci")).unwrap();
                     let which = match (answer.status, name(&answer).as_str()) {
@@ -419,9 +411,8 @@ fn ten_jobs(door: std::net::SocketAddr, each: usize) -> (usize, usize, usize) {
     (passed, general, dedicated)
 }
 
-/// B.5, and one counter for the cluster.
 #[test]
-fn both_doors_share_the_dedicated_count() {
+fn both_adapters_share_the_dedicated_count() {
     let doors = small(
         Cluster::Joined,
         &[
@@ -435,16 +426,15 @@ fn both_doors_share_the_dedicated_count() {
     });
 }
 
-/// Acceptance: `explain` shows each rule's decision and why.
 #[test]
-fn explain_says_what_the_flag_does() {
+fn explain_shows_what_the_flag_does() {
     let off = small(Cluster::Apart, &[]);
     let on = small_on(&[]);
     let path = "/api/v4/virtual_registries/packages/maven/42/x";
     let request = format!("path={path},method=GET,peer=127.0.0.1,user=ann");
     let explain = |doors: &Doors| {
         let output = doors.gabiond(&["explain", "edge", &request]).unwrap();
-        let text = crate::common::said(&output);
+        let text = crate::common::printed(&output);
         println!("{text}");
         text
     };

@@ -10,7 +10,7 @@ const RULE: &str = "limits:\n- {name: per, domain: registry, rate: 3r/d, raw_bod
 /// The same, as a directive.
 const BOUND: &str = "gabion_limit_rule per path:$uri peer:$remote_addr rate=3r/d domain=registry;";
 
-/// The files of the registry's example with that rule, bound by hand.
+/// The registry example's files with that rule, bound explicitly.
 fn plain(name: &str, text: String) -> String {
     match name {
         "rate-limit.toml" => RULE.to_owned(),
@@ -26,7 +26,7 @@ fn plain(name: &str, text: String) -> String {
 }
 
 #[test]
-fn doors_that_count_apart_give_the_same_answers() {
+fn separate_adapters_give_the_same_responses() {
     let programs = Programs::find().unwrap();
     let doors = Doors::start(programs, "registry", Cluster::Apart, &plain).unwrap();
     for (line, status) in [
@@ -42,10 +42,10 @@ fn doors_that_count_apart_give_the_same_answers() {
 }
 
 #[test]
-fn doors_that_are_joined_share_one_count() {
+fn joined_adapters_share_one_count() {
     let programs = Programs::find().unwrap();
     let doors = Doors::start(programs, "registry", Cluster::Joined, &plain).unwrap();
-    // Each door may admit one that the other has not heard of.
+    // Each adapter may admit one hit that has not yet reached the other.
     assert_shared(12, 3..=5, |key| {
         doors.either(&format!("GET /v2/{key}"), &[])
     });

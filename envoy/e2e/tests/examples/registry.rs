@@ -1,4 +1,4 @@
-//! A container registry behind both doors: settings, limiters, denials.
+//! The container registry example on both adapters: settings, limiters and denials.
 
 use std::time::{Duration, Instant};
 
@@ -6,13 +6,13 @@ use gabion_envoy_e2e::doors::{until, wire, Cluster, Doors};
 use gabion_loader::local::source_root;
 
 use crate::common::{
-    assert_shared, checked, denied_by, name, registry, registry_at, said, statuses, OCI_BODY,
+    assert_shared, checked, denied_by, name, printed, registry, registry_at, statuses, OCI_BODY,
 };
 
-/// Rates at which nothing comes back while a test runs, and a proxy on this host.
-const STILL: &str = "global_rps = 0.001\nper_ip_rps = 0.001\nburst = 5\n\
+/// Rates with negligible refill during a test, and a trusted local proxy.
+const NO_REFILL: &str = "global_rps = 0.001\nper_ip_rps = 0.001\nburst = 5\n\
                      trusted_proxies = [\"127.0.0.1\"]";
-/// The same without a global limit to speak of.
+/// The same with a global limit too high to matter.
 const BY_ADDRESS: &str = "global_rps = 100000.0\nper_ip_rps = 0.001\nburst = 5\n\
                           trusted_proxies = [\"127.0.0.1\"]";
 
@@ -22,7 +22,6 @@ fn from(client: &str) -> [(&str, &str); 1] {
     [("X-Forwarded-For", client)]
 }
 
-/// A.1
 #[test]
 fn the_settings_have_the_defaults_that_users_know() {
     let doors = registry(Cluster::Apart, "trusted_proxies = [\"127.0.0.1\"]");
@@ -45,23 +44,22 @@ fn the_settings_have_the_defaults_that_users_know() {
     let written = doors
         .gabiond(&["check", "--expand", "rate-limit.toml"])
         .unwrap();
-    let written = said(&written);
+    let written = printed(&written);
     for text in ["500r/s", "50r/s", "burst: 100"] {
         assert!(written.contains(text), "{text}: {written}");
     }
 }
 
-/// A.1
 #[test]
 fn check_takes_the_block_and_expand_prints_the_rules_it_stands_for() {
     let path = source_root().join("examples/registry");
-    let doors = registry(Cluster::Apart, STILL);
+    let doors = registry(Cluster::Apart, NO_REFILL);
     let file = path.join("rate-limit.toml");
     let file = file.to_str().unwrap();
     let check = doors.gabiond(&["check", file]).unwrap();
-    assert!(check.status.success(), "{}", said(&check));
+    assert!(check.status.success(), "{}", printed(&check));
     let expanded = doors.gabiond(&["check", "--expand", file]).unwrap();
-    assert!(expanded.status.success(), "{}", said(&expanded));
+    assert!(expanded.status.success(), "{}", printed(&expanded));
     let expanded = String::from_utf8(expanded.stdout).unwrap();
     // The guide shows it whole.
     let guide = std::fs::read_to_string(path.join("README.md")).unwrap();
@@ -78,23 +76,22 @@ fn check_takes_the_block_and_expand_prints_the_rules_it_stands_for() {
         String::from_utf8(again.stdout).unwrap(),
         expanded,
         "{}",
-        said(&check)
+        printed(&check)
     );
 }
 
-/// A.1: floats and whole numbers; other tables of the file are not looked at.
+/// Floats and whole numbers; other tables of the file are not looked at.
 #[test]
 fn the_block_is_found_in_a_larger_file() {
     let toml = "[server]\nport = 8080\n[api]\nname = \"x\"\n[api.rate_limit]\nglobal_rps = 10\n\
                 per_ip_rps = 2.5\n[storage.s3]\nbucket = \"b\"\n";
-    for (taken, said) in checked("rate-limit.toml", toml) {
-        assert!(taken, "{said}");
+    for (taken, printed) in checked("rate-limit.toml", toml) {
+        assert!(taken, "{printed}");
     }
 }
 
-/// Mistakes give place and advice, at both doors.
 #[test]
-fn mistakes_in_the_block_give_place_and_advice() {
+fn mistakes_in_the_block_give_location_and_advice() {
     for (line, advice) in [
         ("per_ip_rsp = 50.0", "per_ip_rps"),
         ("burst = -1", "burst"),
@@ -107,18 +104,17 @@ fn mistakes_in_the_block_give_place_and_advice() {
         ("enabled = \"maybe\"", "enabled"),
     ] {
         let toml = format!("[api.rate_limit]\n{line}\n");
-        for (taken, said) in checked("rate-limit.toml", &toml) {
-            assert!(!taken, "{line}: {said}");
-            assert!(said.contains("rate-limit.toml:2"), "{line}: {said}");
-            assert!(said.contains(advice), "{line}: {said}");
+        for (taken, printed) in checked("rate-limit.toml", &toml) {
+            assert!(!taken, "{line}: {printed}");
+            assert!(printed.contains("rate-limit.toml:2"), "{line}: {printed}");
+            assert!(printed.contains(advice), "{line}: {printed}");
         }
     }
 }
 
-/// A.2
 #[test]
 fn v2_and_auth_share_one_limiter_and_admin_has_its_own() {
-    let doors = registry(Cluster::Apart, STILL);
+    let doors = registry(Cluster::Apart, NO_REFILL);
     // Five clients use up the global limit of /v2 and /auth together.
     for (client, line) in [
         ("203.0.113.1", V2),
@@ -135,7 +131,7 @@ fn v2_and_auth_share_one_limiter_and_admin_has_its_own() {
             "registry_global"
         );
     }
-    // /admin is counted for itself.
+    // /admin has its own counters.
     let admin = "GET /admin/gc";
     assert_eq!(statuses(&doors, 5, admin, &from("203.0.113.6")), [200; 5]);
     assert!(denied_by(&doors, admin, &from("203.0.113.6")).starts_with("admin_"));
@@ -150,7 +146,6 @@ fn v2_and_auth_share_one_limiter_and_admin_has_its_own() {
     );
 }
 
-/// A.2
 #[test]
 fn both_the_global_and_the_address_limit_must_pass() {
     let doors = registry(Cluster::Apart, BY_ADDRESS);
@@ -166,20 +161,19 @@ fn both_the_global_and_the_address_limit_must_pass() {
     );
 }
 
-/// A.2
 #[test]
 fn a_denied_address_drains_neither_limiter() {
     let doors = registry(
         Cluster::Apart,
         "global_rps = 20.0\nper_ip_rps = 0.001\nburst = 10\ntrusted_proxies = [\"127.0.0.1\"]",
     );
-    for door in [doors.nginx, doors.envoy] {
-        let ask = |client: &str| wire::ask(door, V2, &from(client)).unwrap();
+    for proxy in [doors.nginx, doors.envoy] {
+        let ask = |client: &str| wire::ask(proxy, V2, &from(client)).unwrap();
         for _ in 0..10 {
             assert_eq!(ask("203.0.113.50").status, 200);
         }
         let first = ask("203.0.113.50");
-        // While the global limit, all used up, fills again, the address is denied 20 times over.
+        // The address is denied 20 times while the exhausted global limit refills.
         let full = Instant::now() + Duration::from_millis(600);
         let mut denied = 0;
         while Instant::now() < full || denied < 40 {
@@ -199,15 +193,15 @@ fn a_denied_address_drains_neither_limiter() {
     }
 }
 
-/// A.2: the default ratio of burst to rate, scaled down so that any machine outruns the refill.
+/// The default ratio of burst to rate, scaled down so that any machine outruns the refill.
 #[test]
 fn a_full_burst_is_back_after_two_seconds() {
     let doors = registry(
         Cluster::Apart,
         "per_ip_rps = 2\nburst = 4\ntrusted_proxies = [\"127.0.0.1\"]",
     );
-    for (door, client) in [(doors.nginx, "203.0.113.50"), (doors.envoy, "203.0.113.51")] {
-        let mut connection = wire::Connection::open(door, [127, 0, 0, 1].into()).unwrap();
+    for (proxy, client) in [(doors.nginx, "203.0.113.50"), (doors.envoy, "203.0.113.51")] {
+        let mut connection = wire::Connection::open(proxy, [127, 0, 0, 1].into()).unwrap();
         let mut ask = || connection.ask(V2, &from(client)).unwrap();
         let start = Instant::now();
         for n in 0..4 {
@@ -234,7 +228,6 @@ fn a_full_burst_is_back_after_two_seconds() {
     }
 }
 
-/// A.4
 #[test]
 fn a_denial_is_what_registry_clients_understand() {
     let doors = registry(Cluster::Apart, BY_ADDRESS);
@@ -251,16 +244,15 @@ fn a_denial_is_what_registry_clients_understand() {
         assert_eq!(answer.header("content-type"), Some("application/json"));
         assert_eq!(answer.header("docker-distribution-api-version"), version);
         assert_eq!(answer.body, body);
-        // One request at 0.001 a second takes 1,000 s to come back.
+        // At 0.001 a second, one token takes 1,000 s to refill.
         let wait = answer.number("retry-after");
         let least = 995_u64.saturating_sub(start.elapsed().as_secs());
         assert!((least..=1_000).contains(&wait), "{answer:?}");
     }
 }
 
-/// A.4
 #[test]
-fn a_denial_is_one_line_of_logfmt_and_a_flood_is_thinned() {
+fn a_denial_is_one_line_of_logfmt_and_a_flood_is_throttled() {
     let doors = registry(Cluster::Apart, BY_ADDRESS);
     let start = Instant::now();
     for _ in 0..500 {
@@ -281,7 +273,6 @@ fn a_denial_is_one_line_of_logfmt_and_a_flood_is_thinned() {
     );
 }
 
-/// A.4
 #[test]
 fn at_debug_each_decision_is_shown() {
     let doors = registry_at(Cluster::Apart, "debug", BY_ADDRESS);
@@ -298,10 +289,9 @@ fn at_debug_each_decision_is_shown() {
     .unwrap();
 }
 
-/// A.5
 #[test]
 fn disabled_passes_everything_and_counts_nothing() {
-    let doors = registry(Cluster::Apart, &format!("enabled = false\n{STILL}"));
+    let doors = registry(Cluster::Apart, &format!("enabled = false\n{NO_REFILL}"));
     for line in [V2, "GET /auth/token", "GET /admin/gc"] {
         assert_eq!(statuses(&doors, 20, line, &from("203.0.113.50")), [200; 20]);
     }
@@ -325,9 +315,8 @@ fn disabled_passes_everything_and_counts_nothing() {
     }
 }
 
-/// Both doors are members of one cluster and share each count.
 #[test]
-fn both_doors_share_one_count() {
+fn both_adapters_share_one_count() {
     let doors = registry(
         Cluster::Joined,
         "global_rps = 100000.0\nper_ip_rps = 0.001\nburst = 50\ntrusted_proxies = [\"127.0.0.1\"]",
@@ -337,7 +326,7 @@ fn both_doors_share_one_count() {
     });
 }
 
-/// Paths that mean the same to a registry are the same to both doors.
+/// Both adapters normalize paths as a registry does.
 #[test]
 fn no_way_of_writing_a_path_goes_around_the_limit() {
     let doors = registry(Cluster::Apart, BY_ADDRESS);
@@ -382,9 +371,9 @@ fn no_way_of_writing_a_path_goes_around_the_limit() {
     assert_eq!(denied_by(&doors, "GET /admin/x", &client), "admin_per_ip");
 }
 
-/// A change of the one file changes both doors, and what was counted stays.
+/// Counts survive the reload.
 #[test]
-fn a_reload_of_the_one_file_changes_both_doors() {
+fn a_reload_of_the_one_file_changes_both_adapters() {
     let mut doors: Doors = registry(Cluster::Apart, BY_ADDRESS);
     let client = from("203.0.113.50");
     assert_eq!(statuses(&doors, 5, V2, &client), [200; 5]);
@@ -400,16 +389,15 @@ fn a_reload_of_the_one_file_changes_both_doors() {
     assert_eq!(statuses(&doors, 20, V2, &client), [200; 20]);
 }
 
-/// A.4, and acceptance: why a request is denied, or left alone.
 #[test]
-fn explain_says_what_each_rule_decides_and_why() {
+fn explain_shows_what_each_rule_decides_and_why() {
     let doors = registry(Cluster::Apart, BY_ADDRESS);
     for _ in 0..6 {
         wire::ask(doors.envoy, V2, &from("203.0.113.50")).unwrap();
     }
     let explain = |request: &str| {
         let output = doors.gabiond(&["explain", "registry", request]).unwrap();
-        let text = said(&output);
+        let text = printed(&output);
         println!("explain {request}:\n{text}");
         text
     };

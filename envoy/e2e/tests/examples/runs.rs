@@ -6,7 +6,7 @@ use std::time::Instant;
 use gabion_envoy_e2e::doors::Programs;
 use gabion_loader::local::source_root;
 
-use crate::common::said;
+use crate::common::printed;
 
 fn run(example: &str, notice: &[&str]) {
     let programs = Programs::find().unwrap();
@@ -20,7 +20,7 @@ fn run(example: &str, notice: &[&str]) {
         .env("GABION_EXAMPLE", env!("CARGO_BIN_EXE_gabion-example"))
         .output()
         .unwrap();
-    let text = said(&output);
+    let text = printed(&output);
     println!("{text}");
     assert!(output.status.success(), "{}", output.status);
     for words in notice {

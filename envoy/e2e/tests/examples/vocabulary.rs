@@ -1,4 +1,4 @@
-//! Each word of the policy vocabulary at both doors, with the smallest policy that shows it.
+//! Each policy keyword on both adapters, with the smallest policy that exercises it.
 
 use gabion_envoy_e2e::doors::{until, wire, Cluster, Doors};
 
@@ -9,7 +9,7 @@ const ADDRESSES: &str = "attributes:
     client_address: {peer: peer, forwarded: forwarded, trusted_proxies: [127.0.0.1]}
 ";
 
-/// The doors with these rules, one on a line, without what all have in common.
+/// Starts both adapters with these rules, one per line, omitting the fields that all share.
 fn rules(rules: &[&str]) -> Doors {
     policy(Cluster::Apart, &written("", rules))
 }
@@ -58,7 +58,7 @@ fn except_if_spares_networks_paths_and_methods() {
         assert_eq!(statuses(&doors, 2, "GET /x", &from), [200, 429], "{other}");
         assert_eq!(statuses(&doors, 2, "GET /healthz", &from), [200; 2]);
         assert_eq!(denied_by(&doors, "POST /healthz", &from), "a");
-        // A query is no part of a path, an escaped question mark is.
+        // The query is not part of the path, but an escaped question mark is.
         assert_eq!(denied_by(&doors, "GET /x?/health", &from), "a");
     }
 }
@@ -105,7 +105,7 @@ fn flags_switch_rules_on_and_off() {
     }
 }
 
-/// C: a percentage goes by one attribute, so all rules change together for one user.
+/// A percentage goes by one attribute, so all rules change together for one user.
 #[test]
 fn a_percentage_takes_whole_users() {
     let doors = flagged(
@@ -153,7 +153,7 @@ fn an_absent_key_leaves_a_rule_out() {
     assert_eq!(statuses(&doors, 2, "GET /", &USER), [200, 429]);
 }
 
-/// C: order and short-circuit.
+/// Order and short-circuit.
 #[test]
 fn last_ends_the_list_and_replaces_takes_out_by_name() {
     let doors = rules(&[
@@ -170,9 +170,9 @@ fn last_ends_the_list_and_replaces_takes_out_by_name() {
     assert_eq!(denied_by(&doors, "GET /x", &[]), "all");
 }
 
-/// Case 30, and C: one limiter for several paths by its name.
+/// Several paths share one limiter by its name.
 #[test]
-fn case_30_one_that_denies_charges_none() {
+fn a_denial_by_one_rule_charges_no_rule() {
     let doors = rules(&[
         "name: wide, descriptors: [], rate: 4r/d",
         "name: tight, descriptors: [{key: user}], rate: 1r/d",
@@ -208,8 +208,8 @@ fn a_rule_in_shadow_counts_beside_one_that_is_enforced() {
         "name: enforced, descriptors: [], rate: 4r/d",
         "name: shadow, descriptors: [], rate: 2r/d, mode: dry_run",
     ]);
-    for door in [doors.nginx, doors.envoy] {
-        let ask = || wire::ask(door, "GET /", &[]).unwrap().status;
+    for proxy in [doors.nginx, doors.envoy] {
+        let ask = || wire::ask(proxy, "GET /", &[]).unwrap().status;
         assert_eq!([(); 5].map(|()| ask()), [200, 200, 200, 200, 429]);
     }
     let page = doors.admin("GET /metrics").unwrap().body;
@@ -217,7 +217,7 @@ fn a_rule_in_shadow_counts_beside_one_that_is_enforced() {
     assert!(page.contains(line), "{page}");
 }
 
-/// C: body and headers for each rule.
+/// Body and headers for each rule.
 #[test]
 fn each_rule_has_its_own_body_and_headers() {
     let yaml = "limits:
@@ -234,8 +234,8 @@ raw_body: slow down}
         let line = format!("GET {path}");
         let passed = doors.both(&line, &[]);
         assert_eq!((passed.status, passed.header("x-why")), (200, None));
-        for door in [doors.nginx, doors.envoy] {
-            let denied = wire::ask(door, &line, &[]).unwrap();
+        for proxy in [doors.nginx, doors.envoy] {
+            let denied = wire::ask(proxy, &line, &[]).unwrap();
             assert_eq!((denied.status, denied.body.as_str()), (429, body));
             assert_eq!(denied.header("content-type"), Some(media));
             assert_eq!(denied.header("x-why"), why);
@@ -243,16 +243,16 @@ raw_body: slow down}
     }
 }
 
-/// C: charged when the answer is known.
+/// Charged when the answer is known.
 #[test]
 fn charge_after_the_response_counts_failures_only() {
     let doors = rules(&[
         "name: failed_logins, descriptors: [{key: client_ip}], rate: 3r/d, \
          charge: {after: response, status: [\"401\", \"403\"]}",
     ]);
-    for door in [doors.nginx, doors.envoy] {
+    for proxy in [doors.nginx, doors.envoy] {
         let ask = |answer: &str| {
-            let answer = wire::ask(door, "GET /login", &[("X-Answer", answer)]);
+            let answer = wire::ask(proxy, "GET /login", &[("X-Answer", answer)]);
             answer.unwrap().status
         };
         for _ in 0..10 {
@@ -270,10 +270,10 @@ fn charge_after_the_response_counts_failures_only() {
     }
 }
 
-/// Case 32: an anonymous limit does not hit signed-in users behind the same address, and a denial
-/// carries its headers.
+/// An anonymous limit does not affect signed-in users at the same address, and a denial carries its
+/// headers.
 #[test]
-fn case_32_signed_in_users_are_not_hit_by_the_anonymous_limit() {
+fn signed_in_users_are_not_hit_by_the_anonymous_limit() {
     let doors = rules(&[
         "name: anonymous, descriptors: [{key: client_ip}], rate: 2r/d, only_if: [{user: \"\"}]",
         "name: signed_in, descriptors: [{key: user}], rate: 10r/d",
@@ -296,9 +296,8 @@ fn case_32_signed_in_users_are_not_hit_by_the_anonymous_limit() {
         .starts_with("\"anonymous\";r=0;t="));
 }
 
-/// Mistakes in a policy give place and advice, at both doors.
 #[test]
-fn mistakes_in_a_policy_give_place_and_advice() {
+fn mistakes_in_a_policy_give_location_and_advice() {
     let rule = |words: &str| {
         format!(
             "attributes:\n  client_ip: {{client_address: {{peer: peer, forwarded: forwarded, \
@@ -328,10 +327,10 @@ fn mistakes_in_a_policy_give_place_and_advice() {
         ("replaces: [nobody]", "nobody"),
         ("raw_headers: {\"bad name\": x}", "bad name"),
     ] {
-        for (taken, said) in checked("policy.yaml", &rule(words)) {
-            assert!(!taken, "{words}: {said}");
-            assert!(said.contains("policy.yaml:"), "{words}: {said}");
-            assert!(said.contains(advice), "{words}: {said}");
+        for (taken, printed) in checked("policy.yaml", &rule(words)) {
+            assert!(!taken, "{words}: {printed}");
+            assert!(printed.contains("policy.yaml:"), "{words}: {printed}");
+            assert!(printed.contains(advice), "{words}: {printed}");
         }
     }
     for (attributes, advice) in [
@@ -346,10 +345,10 @@ fn mistakes_in_a_policy_give_place_and_advice() {
         ),
     ] {
         let text = format!("attributes: {{{attributes}}}\nlimits: []\n");
-        for (taken, said) in checked("policy.yaml", &text) {
-            assert!(!taken, "{attributes}: {said}");
-            assert!(said.contains("policy.yaml:1"), "{attributes}: {said}");
-            assert!(said.contains(advice), "{attributes}: {said}");
+        for (taken, printed) in checked("policy.yaml", &text) {
+            assert!(!taken, "{attributes}: {printed}");
+            assert!(printed.contains("policy.yaml:1"), "{attributes}: {printed}");
+            assert!(printed.contains(advice), "{attributes}: {printed}");
         }
     }
 }

@@ -1,7 +1,6 @@
-//! `gabion-example`: starts both doors of an example, sends requests, shows what comes back.
+//! `gabion-example`: runs an example on nginx and Envoy, sends requests and prints the responses.
 //!
-//! Owns: the doors while it runs. Promises: exits 0 only when everything it says held; ends what it
-//! started whatever happens. Never: changes a file of the example.
+//! It exits with 0 only if every expectation is met.
 #![forbid(unsafe_code)]
 
 mod packages;
@@ -22,7 +21,7 @@ fn main() -> ExitCode {
     };
     match shown {
         Ok(()) => {
-            println!("\nAll of it held.");
+            println!("\nEvery check passed.");
             ExitCode::SUCCESS
         }
         Err(error) => {
@@ -32,12 +31,12 @@ fn main() -> ExitCode {
     }
 }
 
-/// Begins a part.
-fn part(title: &str) {
+/// Prints a section heading.
+fn heading(title: &str) {
     println!("\n== {title}");
 }
 
-/// Says where the doors are.
+/// Prints the addresses and the directory.
 fn introduce(doors: &Doors) {
     println!("nginx with the module  http://{}", doors.nginx);
     println!("Envoy with gabiond     http://{}", doors.envoy);
@@ -45,30 +44,30 @@ fn introduce(doors: &Doors) {
     println!("configuration and logs {}", doors.folder().display());
 }
 
-/// What must hold for the example to end well.
-fn must(held: bool, what: &str) -> Result<(), AnyError> {
+/// Fails the example unless `held`.
+fn check(held: bool, what: &str) -> Result<(), AnyError> {
     if held {
         return Ok(());
     }
-    Err(format!("this did not hold: {what}").into())
+    Err(format!("check failed: {what}").into())
 }
 
-/// Prints an answer as a client sees it, without what is of no interest here.
-fn print(door: &str, line: &str, answer: &Answer) {
-    println!("{door}: {line} -> {}", answer.status);
+/// Prints a response's status, rate-limit headers and body.
+fn print(proxy: &str, line: &str, answer: &Answer) {
+    println!("{proxy}: {line} -> {}", answer.status);
     for (name, value) in &answer.headers {
-        let told = name.starts_with("ratelimit")
+        let relevant = name.starts_with("ratelimit")
             || name.starts_with("docker-")
             || matches!(name.as_str(), "content-type" | "retry-after");
-        if told {
-            println!("    {}: {value}", capitals(name));
+        if relevant {
+            println!("    {}: {value}", capitalize(name));
         }
     }
     println!("    {}", answer.body.trim_end());
 }
 
-/// `retry-after` as people know it.
-fn capitals(name: &str) -> String {
+/// Capitalizes a header name: `retry-after` becomes `Retry-After`.
+fn capitalize(name: &str) -> String {
     let mut start = true;
     let change = |letter: char| {
         let changed = if start {
@@ -85,14 +84,15 @@ fn capitals(name: &str) -> String {
         .replace("Ratelimit", "RateLimit")
 }
 
-/// How many of `count` requests pass, in turn through both doors; and the last denial.
+/// Sends `count` requests, alternating between the proxies. Returns how many passed, and the last
+/// denial.
 fn burst(
     doors: &Doors,
     count: usize,
     line: &str,
     headers: &[(&str, &str)],
 ) -> Result<(usize, Option<Answer>), AnyError> {
-    let open = |door| wire::Connection::open(door, Ipv4Addr::LOCALHOST);
+    let open = |proxy| wire::Connection::open(proxy, Ipv4Addr::LOCALHOST);
     let mut both = [open(doors.nginx)?, open(doors.envoy)?];
     let (mut passed, mut denied) = (0, None);
     for n in 0..count {
@@ -105,17 +105,17 @@ fn burst(
     Ok((passed, denied))
 }
 
-/// The two doors by name.
-fn named(doors: &Doors) -> [(&'static str, SocketAddr); 2] {
+/// The name and address of each proxy.
+fn proxies(doors: &Doors) -> [(&'static str, SocketAddr); 2] {
     [("nginx", doors.nginx), ("Envoy", doors.envoy)]
 }
 
-/// Prints what `gabiond explain` says of a request.
+/// Prints the output of `gabiond explain` for a request.
 fn explain(doors: &Doors, domain: &str, request: &str) -> Result<String, AnyError> {
     println!("$ gabiond explain {domain} '{request}'");
     let output = doors.gabiond(&["explain", domain, request])?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     print!("{text}");
-    must(output.status.success(), "gabiond explain answers")?;
+    check(output.status.success(), "gabiond explain answers")?;
     Ok(text)
 }

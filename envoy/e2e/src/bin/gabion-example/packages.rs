@@ -1,4 +1,4 @@
-//! Package registries behind general throttles: what a reader should notice.
+//! A walkthrough of the package registries example.
 
 use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use gabion_envoy_e2e::doors::{until, wire, Answer, Cluster, Doors, Programs};
 use gabion_envoy_e2e::AnyError;
 
-use crate::{explain, introduce, must, named, part, print};
+use crate::{check, explain, heading, introduce, print, proxies};
 
 const FLAG: &str = "virtual_registries_skip_authenticated_throttles";
 const GENERAL: &str = "throttle_authenticated_api";
@@ -18,7 +18,7 @@ const USER: [(&str, &str); 3] = [
     ("X-Forwarded-For", "203.0.113.50"),
 ];
 
-/// Runs the example with the policy as it is shipped, but for the dry run it begins with.
+/// Runs the shipped policy, starting with the dedicated limit in dry run.
 pub(crate) fn show() -> Result<(), AnyError> {
     let dry = |name: &str, text: String| match name {
         "policy.yaml" => text.replace("  window: 15s", "  mode: dry_run\n  window: 15s"),
@@ -31,39 +31,39 @@ pub(crate) fn show() -> Result<(), AnyError> {
     flag_on(&doors)?;
     enforced(&mut doors)?;
     one_bucket(&doors)?;
-    part("Why: what each rule says to the request");
+    heading("Why: each rule's decision on the request");
     let request = format!("path={PATH},method=GET,peer=127.0.0.1,forwarded=203.0.113.50,user=ci");
     let text = explain(&doors, "edge", &request)?;
-    must(text.contains(GENERAL), "explain names the rules")
+    check(text.contains(GENERAL), "explain names the rules")
 }
 
 fn flag_off(doors: &Doors) -> Result<(), AnyError> {
-    part("Flag off: ten jobs of one user fetch packages. The general throttle: 2,000 a minute");
+    heading("Flag off: ten jobs of one user fetch packages. The general throttle: 2,000 a minute");
     let (passed, denied) = jobs(doors, 6_000)?;
     println!("{passed} passed, then:");
     let denied = denied.ok_or("none of 6,000 requests was denied")?;
     print("one of the jobs", &format!("GET {PATH}"), &denied);
-    must(
+    check(
         denied.header("ratelimit-name") == Some(GENERAL),
         "the general throttle denies",
     )
 }
 
 fn flag_on(doors: &Doors) -> Result<(), AnyError> {
-    part("Flag on, for both doors at once; the dedicated limit only watches (dry run)");
+    heading("Flag on, for both proxies at once; the dedicated limit is in dry run");
     println!("$ curl -X POST '{}/flags/{FLAG}?value=on'", doors.admin);
     let answer = doors.admin(&format!("POST /flags/{FLAG}?value=on"))?;
     println!("{}", answer.body.trim_end());
-    for (name, door) in named(doors) {
+    for (name, proxy) in proxies(doors) {
         until("the flag", || {
-            let answer = wire::ask(door, &format!("GET {PATH}"), &USER)?;
+            let answer = wire::ask(proxy, &format!("GET {PATH}"), &USER)?;
             Ok((answer.status == 200).then_some(()))
         })?;
         println!("{name}: the same user -> 200");
     }
     let (passed, denied) = jobs(doors, 6_000)?;
     println!("{passed} of 6,000 passed. What the limit would have done, from /metrics:");
-    must(denied.is_none(), "a dry run denies nothing")?;
+    check(denied.is_none(), "a dry run denies nothing")?;
     let page = doors.admin("GET /metrics")?.body;
     for metric in [
         "gabion_rule_limit_hits",
@@ -79,7 +79,7 @@ fn flag_on(doors: &Doors) -> Result<(), AnyError> {
 }
 
 fn enforced(doors: &mut Doors) -> Result<(), AnyError> {
-    part("The dedicated limit is enforced, by a reload of the one file: 4,000 in 15 seconds");
+    heading("The dedicated limit is enforced, by a reload of the one file: 4,000 in 15 seconds");
     doors.reload(&|text| text.replace("  mode: dry_run\n", ""))?;
     let (mut passed, mut denied) = jobs(doors, 8_500)?;
     if denied.is_none() {
@@ -90,12 +90,12 @@ fn enforced(doors: &mut Doors) -> Result<(), AnyError> {
     println!("{passed} passed, then:");
     let denied = denied.ok_or("none of 8,500 requests was denied")?;
     print("one of the jobs", &format!("GET {PATH}"), &denied);
-    must(
+    check(
         denied.header("ratelimit-name") == Some(DEDICATED),
         "the dedicated limit denies",
     )?;
     println!(
-        "The general throttle still counts the user elsewhere; container paths are no packages:"
+        "The general throttle still counts the user elsewhere; container paths are not exempt:"
     );
     for line in [
         "GET /api/v4/projects",
@@ -108,36 +108,36 @@ fn enforced(doors: &mut Doors) -> Result<(), AnyError> {
 }
 
 fn one_bucket(doors: &Doors) -> Result<(), AnyError> {
-    part("200 made-up registry ids of one address: one bucket, though no id is valid");
+    heading("200 made-up registry ids of one address: one bucket, though no id is valid");
     let client = [("X-Forwarded-For", "203.0.113.77"), ("X-Answer", "404")];
     let (mut left, mut decreases) = (0, 0);
     for id in 0..200 {
         let line = format!("GET /api/v4/virtual_registries/packages/npm/9{id:03}/left-pad");
         let answer = wire::ask(doors.envoy, &line, &client)?;
-        must(answer.status == 404, "the upstream does not know the id")?;
+        check(answer.status == 404, "the upstream does not know the id")?;
         let now_left = answer.number("x-ratelimit-remaining");
         decreases += u32::from(now_left < left);
         left = now_left;
     }
     println!("X-RateLimit-Remaining is {left} after 200 requests with 200 ids");
     // It falls with every request except the first of each window.
-    must(decreases >= 180, "made-up ids share one bucket")
+    check(decreases >= 180, "made-up ids share one bucket")
 }
 
-/// Ten jobs send up to `most` requests together, five through each door, and end at a denial: how
-/// many passed, and that denial.
+/// Sends up to `most` requests from ten jobs, five per proxy, stopping at the first denial. Returns
+/// how many passed, and that denial.
 fn jobs(doors: &Doors, most: usize) -> Result<(usize, Option<Answer>), AnyError> {
     let (passed, sent) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let denied = std::sync::Mutex::new(None);
-    let job = |door| -> Result<(), AnyError> {
-        let mut connection = wire::Connection::open(door, Ipv4Addr::LOCALHOST)?;
+    let job = |proxy| -> Result<(), AnyError> {
+        let mut connection = wire::Connection::open(proxy, Ipv4Addr::LOCALHOST)?;
         for n in 1.. {
             if sent.fetch_add(1, Ordering::Relaxed) >= most {
                 break;
             }
             // nginx ends a connection after 1,000 requests.
             if n % 900 == 0 {
-                connection = wire::Connection::open(door, Ipv4Addr::LOCALHOST)?;
+                connection = wire::Connection::open(proxy, Ipv4Addr::LOCALHOST)?;
             }
             let answer = connection.ask(&format!("GET {PATH}"), &USER)?;
             if answer.status == 429 {
@@ -154,7 +154,7 @@ fn jobs(doors: &Doors, most: usize) -> Result<(usize, Option<Answer>), AnyError>
     let job = &job;
     std::thread::scope(|scope| -> Result<(), AnyError> {
         let doors = [doors.nginx, doors.envoy].into_iter().cycle().take(10);
-        let jobs: Vec<_> = doors.map(|door| scope.spawn(move || job(door))).collect();
+        let jobs: Vec<_> = doors.map(|proxy| scope.spawn(move || job(proxy))).collect();
         for job in jobs {
             job.join()
                 .unwrap_or_else(|_| Err("a job panicked".into()))?;
