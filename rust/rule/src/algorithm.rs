@@ -15,9 +15,9 @@ pub enum Sliding {
     /// The live buckets, the current one included: never denies early.
     #[default]
     Live,
-    /// One closed bucket more, counted whole: never more than the limit in any window.
+    /// One more closed bucket, counted in full: never admits more than the limit in any window.
     Strict,
-    /// One closed bucket more, counted by its remaining share.
+    /// One more closed bucket, prorated by how much of it is still inside the window.
     Weighted,
 }
 
@@ -32,16 +32,16 @@ impl Sliding {
     }
 }
 
-/// What is enforced, validated.
+/// A rate-limiting algorithm with validated parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Algorithm {
     /// At most `limit` hits in `window_ns`. The window is fixed when `bucket_ns == window_ns`.
     Window {
         /// Hits, at least 1.
         limit: u32,
-        /// Horizon, ns.
+        /// The length of the window, in ns.
         window_ns: u64,
-        /// Grain inside the horizon, ns.
+        /// The length of one bucket, in ns.
         bucket_ns: u64,
         /// How the buckets are summed.
         sliding: Sliding,
@@ -52,7 +52,7 @@ pub enum Algorithm {
         hits: u64,
         /// Nanoseconds.
         per_ns: u64,
-        /// Depth, at least 1.
+        /// The capacity in hits, at least 1.
         burst: u32,
         /// Replication epoch: a power of two of milliseconds, at least 1 s and at least the time
         /// the bucket needs to fill.
@@ -69,7 +69,7 @@ impl Algorithm {
         })
     }
 
-    /// Most hits that can ever be admitted at once.
+    /// The most hits that can be admitted at once.
     pub fn limit(&self) -> u32 {
         match *self {
             Algorithm::Window { limit, .. } => limit,

@@ -1,16 +1,14 @@
-//! What can be wrong with a rule, and what an operator should know about one that is right.
+//! Errors that reject a rule, and notices about rules that are accepted.
 //!
-//! I own the room's error enum and its notices. I promise that every variant says what was written
-//! and what to write instead. I never hold state: a failed build changes nothing, and the
-//! configuration in force stays in force.
+//! Each error shows what was written and what to write instead.
 
 use std::fmt;
 use std::sync::Arc;
 
 use thiserror::Error;
 
-/// Where in a configuration something was written. Lines and columns count from 1; a column counts
-/// characters; 0 means that the source does not know it (nginx knows lines only).
+/// A position in a configuration file. Lines and columns count from 1, columns in characters. 0
+/// means unknown; nginx, for example, reports only lines.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Place {
     /// File name as the operator gave it.
@@ -22,7 +20,7 @@ pub struct Place {
 }
 
 impl Place {
-    /// A place in `file`.
+    /// A position in `file`.
     pub fn new(file: impl Into<Arc<str>>, line: u32, column: u32) -> Self {
         Place {
             file: file.into(),
@@ -45,7 +43,7 @@ impl fmt::Display for Place {
     }
 }
 
-/// Prints ` (file:line:column)`, or nothing when the place is not known.
+/// Prints ` (file:line:column)`, or nothing when the position is unknown.
 pub(crate) struct At<'a>(pub(crate) &'a Option<Place>);
 
 impl fmt::Display for At<'_> {
@@ -57,7 +55,7 @@ impl fmt::Display for At<'_> {
     }
 }
 
-/// Why a rule or a set of rules was refused. Nothing changed: the rules in force stay in force.
+/// Why a rule or a set of rules was rejected. The active rules are unaffected.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum RuleError {
@@ -78,10 +76,10 @@ pub enum RuleError {
         text: String,
         /// What is wrong with it.
         why: String,
-        /// What a right text looks like.
+        /// An example of a valid value.
         hint: &'static str,
     },
-    /// A word is none of those that the setting knows.
+    /// A keyword is not one that the setting accepts.
     #[error(
         "{setting}={text} is not known{}; it is one of {known}",
         suggest(suggestion)
@@ -91,9 +89,9 @@ pub enum RuleError {
         setting: &'static str,
         /// The word.
         text: String,
-        /// The known word that is nearest, if one is near.
+        /// The most similar valid keyword, if any is close.
         suggestion: Option<String>,
-        /// All known words.
+        /// All valid keywords.
         known: &'static str,
     },
     /// A number or a duration is outside what the setting can hold.
@@ -192,7 +190,7 @@ pub enum RuleError {
         place: Option<Place>,
         /// The name it replaces.
         name: String,
-        /// The known name that is nearest, if one is near.
+        /// The most similar known name, if any is close.
         suggestion: Option<String>,
     },
     /// More rules than an index can name.
@@ -219,10 +217,10 @@ pub enum RuleError {
         matching: &'static str,
         /// The keys that it has.
         known: String,
-        /// The key that is nearest, if one is near.
+        /// The most similar key, if any is close.
         suggestion: Option<String>,
     },
-    /// Too many rules that pick their keys from a request.
+    /// A domain has too many rules with `match: request`.
     #[error(
         "domain {domain} has {count} rules with match: request, more than {most}; split them over \
              domains, or use tiers, lookups and conditions with several alternatives"
@@ -235,7 +233,7 @@ pub enum RuleError {
         /// Rules allowed.
         most: usize,
     },
-    /// Too many shapes of values over one set of descriptor keys.
+    /// Too many combinations of value patterns over one set of descriptor keys.
     #[error(
         "domain {domain}, keys {keys}: {count} combinations of exact, any and prefix lengths \
              are more than {most}; use prefixes of fewer different lengths"
@@ -307,7 +305,7 @@ impl Notice {
     }
 }
 
-/// What a [`Notice`] says.
+/// The kinds of [`Notice`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NoticeKind {
@@ -315,7 +313,7 @@ pub enum NoticeKind {
     BucketCoarsened {
         /// Bucket as written, ns.
         from_ns: u64,
-        /// Bucket in force, ns.
+        /// The bucket that is used instead, ns.
         to_ns: u64,
         /// The window, ns.
         window_ns: u64,
@@ -346,17 +344,17 @@ pub enum NoticeKind {
         /// Where it was written.
         by_place: Option<Place>,
     },
-    /// Something about a file of the reference service.
+    /// A remark on a configuration file of envoyproxy/ratelimit.
     Reference {
         /// What was done.
         what: String,
     },
-    /// A rate stands beside a mode that does not use it.
+    /// A rate is set with a mode that does not use it.
     RateUnused {
-        /// The mode's word.
+        /// The mode's keyword.
         mode: &'static str,
     },
-    /// A value looks like a pattern and is none.
+    /// A value looks like a pattern, but is matched literally.
     PlainText {
         /// The attribute or descriptor key.
         key: String,

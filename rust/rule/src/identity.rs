@@ -1,9 +1,8 @@
-//! Who a set of counters is, on every member and in every version.
+//! Hashes a rule into the identity of its counters and the digest of its settings.
 //!
-//! I own the canonical encoding of a rule and the two hashes over it. I promise that equal counters
-//! give equal identities whatever the order of the descriptors or the form of the configuration,
-//! and that the encoding only changes together with its version byte. I never look at names that
-//! only people read, nor at the place of a rule.
+//! Both hash a canonical encoding, so they are the same on every member and in every version,
+//! however the configuration is written. The encoding changes only together with its version byte.
+//! A rule's position in the file is never included.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -50,7 +49,7 @@ impl fmt::Debug for CounterIdentity {
     }
 }
 
-/// 64-bit digest of everything that decides. Members gossip it only to show differences.
+/// A 64-bit digest of the settings that affect verdicts. Members gossip it to detect differences.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct LimitDigest(pub u64);
 
@@ -60,7 +59,8 @@ impl fmt::Display for LimitDigest {
     }
 }
 
-/// Writes integers little endian and texts with their length, so that no two rules share a stream.
+/// Hashes integers in little endian and prefixes texts with their length, so that the encoding is
+/// unambiguous.
 struct Encoder(SipHasher24);
 
 impl Encoder {
@@ -85,14 +85,14 @@ impl Encoder {
 }
 
 impl Rule {
-    /// Identity of the rule's counters. Equal for equal domain, limiter, descriptor shape, window,
-    /// bucket and algorithm, whatever their order, whoever computes it.
+    /// The identity of the rule's counters. Rules with the same domain, limiter, descriptors,
+    /// window, bucket and algorithm have the same identity on every member.
     // spec: rule-11
     pub fn identity(&self) -> CounterIdentity {
         CounterIdentity(encode_identity(self, true).0.finish128().as_bytes())
     }
 
-    /// Digest of everything that decides: the identity, the numbers and the mode.
+    /// A digest of everything that affects verdicts, such as the identity, the limit and the mode.
     // spec: rule-13
     pub fn digest(&self) -> LimitDigest {
         digest_of(self)
@@ -149,7 +149,7 @@ fn encode_identity(rule: &Rule, with_epoch: bool) -> Encoder {
     out
 }
 
-/// Of the limits that callers bring, in fixed windows of `window_ns`.
+/// The identity of the counters for limit overrides, in fixed windows of `window_ns`.
 // spec: rule-30
 pub(crate) fn override_identity(window_ns: u64) -> CounterIdentity {
     let mut out = Encoder::new(OVERRIDE_KEY);
@@ -157,7 +157,7 @@ pub(crate) fn override_identity(window_ns: u64) -> CounterIdentity {
     CounterIdentity(out.0.finish128().as_bytes())
 }
 
-/// Of the values that a flag goes by.
+/// The identity under which the values of a flag's `by` attribute are hashed.
 // spec: ord-9
 pub(crate) fn flag_identity(flag: &str) -> CounterIdentity {
     let mut out = Encoder::new(FLAG_BY_KEY);
@@ -194,13 +194,14 @@ fn digest_of(rule: &Rule) -> LimitDigest {
     rule.replaces
         .iter()
         .for_each(|name| out.text(name.as_bytes()));
-    // Written for rules that have any of it, so that others keep the digests of earlier releases.
-    encode_vocabulary(rule, &mut out);
+    // Writes nothing for a rule without these settings, which keeps its digest from earlier
+    // releases.
+    encode_optional(rule, &mut out);
     LimitDigest(out.0.finish128().h1)
 }
 
 // spec: rule-13
-fn encode_vocabulary(rule: &Rule, out: &mut Encoder) {
+fn encode_optional(rule: &Rule, out: &mut Encoder) {
     let mut part = |name: &str, texts: &[Vec<u8>]| {
         out.text(name.as_bytes());
         out.number(texts.len() as u64);
@@ -264,7 +265,7 @@ pub(crate) fn extended_digest(rule: &Rule, extensions: &Extensions) -> LimitDige
     LimitDigest(out.0.finish128().h1)
 }
 
-/// One number for a whole set of rules, whatever their order.
+/// A fingerprint of a set of rules, independent of their order.
 pub(crate) fn fingerprint_of(digests: &[LimitDigest]) -> u64 {
     let mut sorted = digests.to_vec();
     sorted.sort_unstable();

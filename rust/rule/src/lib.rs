@@ -1,10 +1,9 @@
-//! Rules: rates, windows, matching, counter identity, keys, and the policy file.
+//! Rate-limiting rules: rates, windows, matching, counter identity, keys and the policy file.
 //!
-//! I own what a rule *is*: its grammar, its validated form, the identity of its counters, the index
-//! that finds it for a descriptor, the keyed hash of a counter, and the policy file. I promise that
-//! the same configuration gives the same identities and digests on every member and version, that
-//! matching and hashing never allocate, and that every refusal says where and what to write. I
-//! never count, decide, or touch a clock, a file or the network.
+//! The crate parses and validates rules, finds those that match a descriptor, and hashes
+//! descriptors into counter keys. The same configuration gives the same identities and digests on
+//! every member and in every version. Matching and hashing do not allocate. Counting happens
+//! elsewhere, and the crate does no I/O.
 //!
 //! The clauses cited as `spec: rule-N` are in `docs/spec/rules.md`.
 

@@ -7,7 +7,7 @@ use crate::error::{At, Notice, NoticeKind};
 use crate::rule::Rule;
 
 impl Notice {
-    /// `later` never matches, since `earlier` does before it.
+    /// A notice that `later` never matches, because `earlier` shadows it.
     pub(crate) fn never_matches(later: &Rule, earlier: &Rule) -> Notice {
         Notice {
             rule: later.name.clone(),

@@ -1,9 +1,8 @@
-//! One validated rule and its parts.
+//! A validated rule, its parts and its one-line description.
 //!
-//! I own the types every other room reads a limit from, and their canonical printing. I promise
-//! that a [`Rule`] made by [`crate::RuleSpec::build`] is inside every bound of [`crate::limits`]
-//! and that printing it and building it again gives an equal one. I never read text: the grammar is
-//! in `rate`, `duration` and `spec`.
+//! A [`Rule`] made by [`crate::RuleSpec::build`] is within all bounds of [`crate::limits`].
+//! Printing it and building it again gives an equal rule. Parsing is in `rate`, `duration` and
+//! `spec`.
 
 use std::fmt;
 
@@ -24,21 +23,21 @@ pub enum Mode {
     /// Count and deny.
     #[default]
     Enforce,
-    /// Count, never deny; the would-be verdict is visible.
+    /// Count and report the verdict, but never deny.
     DryRun,
     /// Neither count nor deny: the rule matches nothing.
     Disabled,
     /// Deny whatever matches, count nothing.
     DenyAll,
-    /// Admit whatever matches, count nothing, and shield it from broader rules.
+    /// Admit whatever matches, count nothing, and exempt it from broader rules.
     Unlimited,
 }
 
-/// The word for a dry run whose findings are in the metadata of answers.
+/// The mode keyword for a dry run whose verdicts are reported in response metadata.
 pub(crate) const QUOTA: &str = "quota";
 
 impl Mode {
-    /// The word of a configuration.
+    /// The configuration keyword.
     pub fn word(self) -> &'static str {
         match self {
             Mode::Enforce => "enforce",
@@ -55,23 +54,23 @@ impl Mode {
     }
 }
 
-/// How a rule finds its descriptors.
+/// How a rule is matched against descriptors.
 // spec: rule-10, rule-19
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 pub enum Matching {
     /// The order of a descriptor's entries does not matter, and every rule that matches applies.
     #[default]
     All,
-    /// The entries stand in the order of the rule, and of the rules of a domain that match by path
-    /// only the first one in the configuration applies to a descriptor.
+    /// The entries must be in the rule's order. Of a domain's rules that match by path, only the
+    /// first that matches applies to a descriptor.
     Path,
-    /// The keys are picked from the attributes of a request, which may have others; every rule that
-    /// applies is asked.
+    /// The keys are picked from a request's attributes, and other attributes are ignored. Every
+    /// rule that applies is evaluated.
     Request,
 }
 
 impl Matching {
-    /// The word of a configuration.
+    /// The configuration keyword.
     pub fn word(self) -> &'static str {
         match self {
             Matching::All => "all",
@@ -81,7 +80,7 @@ impl Matching {
     }
 }
 
-/// What one value of a descriptor must look like.
+/// A pattern for one value of a descriptor.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum ValuePattern {
     /// These bytes and no others.
@@ -93,8 +92,8 @@ pub enum ValuePattern {
 }
 
 impl ValuePattern {
-    /// Parses the text of a configuration: `*` is any, `abc*` a prefix, all else exact. A last star
-    /// that is meant as a character is written `\*`; a backslash before it is then doubled.
+    /// Parses a pattern: `*` matches anything, `abc*` is a prefix, and other text is exact. A
+    /// literal trailing star is written `\*`, and backslashes before a trailing star are doubled.
     // spec: rule-9
     pub fn parse(text: &[u8]) -> ValuePattern {
         let Some(body) = text.strip_suffix(b"*") else {
@@ -156,24 +155,24 @@ pub struct DescriptorPattern {
     pub key: Vec<u8>,
     /// What the value must look like.
     pub value: ValuePattern,
-    /// Whether all values that match share one counter. Means nothing for an exact value.
+    /// Whether all matching values share one counter. Has no effect on an exact value.
     pub shared: bool,
-    /// What stands for an absent value, with [`Matching::Request`].
+    /// The substitute for an absent value, with [`Matching::Request`].
     pub fallback: Option<Fallback>,
 }
 
-/// What a request counts as whose value is absent, or unknown.
+/// The value under which a request is counted when its own is absent or not in a known set.
 // spec: pol-6
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Fallback {
-    /// The value in its place.
+    /// The substitute value.
     pub value: Vec<u8>,
-    /// The values that are known, sorted; none: all are.
+    /// The known values, sorted. If empty, every value is accepted.
     pub known: Vec<Vec<u8>>,
 }
 
 impl Fallback {
-    /// The value itself when it is known. Never allocates.
+    /// Returns `value` if it is known, and the fallback value otherwise. Does not allocate.
     pub fn known_or_own<'v>(&'v self, value: &'v [u8]) -> &'v [u8] {
         let known = || self.known.binary_search_by(|k| k.as_slice().cmp(value));
         if self.known.is_empty() || known().is_ok() {
@@ -185,7 +184,7 @@ impl Fallback {
 }
 
 impl DescriptorPattern {
-    /// A pattern from the text of a configuration; no value is any value.
+    /// Parses a pattern. Without a value it matches any.
     pub fn new(key: impl Into<Vec<u8>>, value: Option<&[u8]>) -> Self {
         DescriptorPattern {
             key: key.into(),
@@ -196,7 +195,7 @@ impl DescriptorPattern {
     }
 }
 
-/// One policy: what is counted, how much of it is admitted, and what happens beyond.
+/// One rule: what is counted, how much is admitted, and what happens to the excess.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rule {
     /// Name that headers, metrics and logs use; unique in its domain.
@@ -207,18 +206,18 @@ pub struct Rule {
     pub limiter: String,
     /// What is counted, as written.
     pub descriptors: Vec<DescriptorPattern>,
-    /// How the descriptors are found.
+    /// How the rule is matched.
     pub matching: Matching,
-    /// Limiters of this domain whose rules a request is spared when this rule matches it.
+    /// Limiters of this domain whose rules are skipped for a request that this rule matches.
     pub replaces: Vec<String>,
     /// The rate as written; `1r/s` for a mode that uses none.
     pub rate: Rate,
-    /// What is enforced.
+    /// The algorithm and its limit.
     pub algorithm: Algorithm,
     /// What happens with the verdict.
     pub mode: Mode,
-    /// Whether metadata of answers list what is beyond the limit; with [`Mode::DryRun`] only. Part
-    /// of neither identity nor digest.
+    /// Whether response metadata lists what is over the limit; with [`Mode::DryRun`] only. Part of
+    /// neither identity nor digest.
     pub quota: bool,
     /// Keys of the descriptor whose values have metric series of their own. Part of neither
     /// identity nor digest.
@@ -229,29 +228,29 @@ pub struct Rule {
     pub cardinality: Option<u32>,
     /// Error budget in parts per million of the limit.
     pub error_budget_ppm: u32,
-    /// The flag that switches the rule, declared beside the rules. Part of neither identity nor
-    /// digest: it says whether the rule is looked at, not what it counts.
+    /// The flag that turns the rule on or off. Part of neither identity nor digest, because it does
+    /// not change what is counted.
     pub switch: Option<Switch>,
     /// The rule applies only if one of these holds; always when there are none.
     pub only_if: Vec<Alternative>,
     /// The rule does not apply if one of these holds.
     pub except_if: Vec<Alternative>,
-    /// Other limits by the value of an attribute.
+    /// Different limits, selected by the value of an attribute.
     pub tiers: Option<Tiers>,
     /// When the rule applies, later ones of its domain do not.
     pub last: bool,
-    /// It is charged when the response is known.
+    /// Set if hits are charged once the response is known.
     pub charge: Option<ChargeAfter>,
-    /// What a denied client reads. Part of neither identity nor digest.
+    /// The response to a denied client. Part of neither identity nor digest.
     pub denial: Option<Denial>,
-    /// What the log says of its denials. Part of neither identity nor digest.
+    /// How denials are logged. Part of neither identity nor digest.
     pub log: Option<LogLine>,
     /// Where the rule was written, for messages. Part of neither identity nor digest.
     pub place: Option<Place>,
 }
 
 impl Rule {
-    /// The word of a configuration for what the rule does with its verdict.
+    /// The configuration keyword for the rule's mode, which may be `quota`.
     pub fn mode_word(&self) -> &'static str {
         if self.quota {
             QUOTA
@@ -260,7 +259,8 @@ impl Rule {
         }
     }
 
-    /// What the rule's orders are called between members: its limiter's era and its flag.
+    /// The hashed names by which control commands address the rule: that of its limiter, for
+    /// resets, and that of its flag.
     // spec: ord-1, ord-2
     pub fn order_names(&self) -> (u64, Option<u64>) {
         let flag = self
@@ -270,21 +270,20 @@ impl Rule {
         (limiter_name(&self.domain, &self.limiter), flag)
     }
 
-    /// The smallest limit that a request may be held to.
+    /// The smallest limit among the rule and its tiers.
     pub fn limit_min(&self) -> u32 {
         let tiers = self.tiers.as_ref().map_or(&[][..], Tiers::all);
         let limits = tiers.iter().map(|tier| tier.limit);
         limits.fold(self.algorithm.limit(), u32::min)
     }
 
-    /// Whether nothing but the rule's descriptors says whether it applies, and nothing changes its
-    /// limit.
+    /// Whether the rule has no conditions, flag or tiers.
     pub(crate) fn is_plain(&self) -> bool {
         let unconditional = self.only_if.is_empty() && self.except_if.is_empty();
         unconditional && self.switch.is_none() && self.tiers.is_none()
     }
 
-    /// One line that says the whole rule in the words of a configuration.
+    /// The whole rule on one line, in configuration syntax.
     pub fn describe(&self) -> String {
         self.to_string()
     }
@@ -338,7 +337,7 @@ impl fmt::Display for Rule {
         if !self.metric_values.is_empty() {
             write!(f, " metric_values={}", self.metric_values.join(","))?;
         }
-        self.fmt_vocabulary(f)
+        self.fmt_optional(f)
     }
 }
 
@@ -351,8 +350,8 @@ impl Rule {
         }
     }
 
-    /// The parts of the line that most rules do not have.
-    fn fmt_vocabulary(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    /// Writes the settings that most rules do not have.
+    fn fmt_optional(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.only_if.is_empty() {
             write!(f, " only_if({})", Shown(&self.only_if))?;
         }

@@ -1,8 +1,7 @@
-//! From the words of a configuration to a validated rule.
+//! Validates a rule's settings, applies defaults, and builds the [`Rule`].
 //!
-//! I own the checks and the defaults. I promise that nginx words and YAML build the same rule,
-//! since both come through here, and that every fault of a rule is reported at once. I never guess:
-//! what contradicts itself is refused with what to write.
+//! nginx directives and YAML both come through here, so they build the same rule. All errors of a
+//! rule are reported at once, and contradictory settings are rejected with a hint.
 
 use crate::condition::Alternative;
 use crate::denial::Denial;
@@ -36,11 +35,11 @@ pub struct DescriptorSpec {
     pub value: Option<Vec<u8>>,
     /// Whether all values that match share one counter; not for an exact value.
     pub shared: bool,
-    /// What stands for an absent or unknown value, with `match: request`.
+    /// The substitute for an absent or unknown value, with `match: request`.
     pub fallback: Option<Fallback>,
 }
 
-/// The words of one rule as a configuration gives them.
+/// The settings of one rule, as written in a configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RuleSpec {
     /// Name, required.
@@ -49,11 +48,11 @@ pub struct RuleSpec {
     pub domain: Option<String>,
     /// Named set of counters; the rule's name by default.
     pub limiter: Option<String>,
-    /// What is counted; at least one entry, but with `match: request`.
+    /// What is counted. Needs at least one entry, except with `match: request`.
     pub descriptors: Vec<DescriptorSpec>,
     /// `all` (default), `path` or `request`. Written `match`.
     pub matching: Option<String>,
-    /// Limiters that a request is spared when this rule matches it.
+    /// Limiters that are skipped for a request that this rule matches.
     pub replaces: Vec<String>,
     /// `100r/s`; required for `enforce` and `dry_run`.
     pub rate: Option<String>,
@@ -61,11 +60,11 @@ pub struct RuleSpec {
     pub window: Option<String>,
     /// `1s`; the window by default.
     pub bucket: Option<String>,
-    /// Depth of a token bucket; excludes `window`, `bucket` and `sliding`.
+    /// The capacity of a token bucket; excludes `window`, `bucket` and `sliding`.
     pub burst: Option<String>,
     /// `live` (default), `strict` or `weighted`.
     pub sliding: Option<String>,
-    /// Counters the rule may hold.
+    /// The most counters that the rule may hold.
     pub cardinality: Option<String>,
     /// `enforce` (default), `dry_run`, `quota`, `disabled`, `deny` or `unlimited`.
     pub mode: Option<String>,
@@ -73,7 +72,8 @@ pub struct RuleSpec {
     pub metric_values: Vec<String>,
     /// `fast` (default), `paced` or `strict`.
     pub pace: Option<String>,
-    /// Members that share the limit; for `pace=strict` alone, which needs it.
+    /// The number of members that share the limit. Required by `pace=strict`, and invalid
+    /// otherwise.
     pub members: Option<String>,
     /// `1%`, `100bps` or `10000ppm`; 1 % by default.
     pub error_budget: Option<String>,
@@ -89,9 +89,9 @@ pub struct RuleSpec {
     pub last: bool,
     /// Charged when the response is known, with `match: request`.
     pub charge: Option<ChargeAfter>,
-    /// What a denied client reads.
+    /// The response to a denied client.
     pub denial: Option<Denial>,
-    /// What the log says of its denials.
+    /// How denials are logged.
     pub log: Option<LogLine>,
     /// Where the rule was written.
     pub place: Option<Place>,
@@ -101,7 +101,7 @@ impl RuleSpec {
     /// Builds the rule.
     ///
     /// # Errors
-    /// The first fault found; [`RuleSpec::build_all`] gives all of them.
+    /// The first error found; [`RuleSpec::build_all`] returns all of them.
     pub fn build(&self) -> Result<(Rule, Vec<Notice>), RuleError> {
         self.build_all().map_err(|mut errors| errors.swap_remove(0))
     }
@@ -109,9 +109,9 @@ impl RuleSpec {
     /// Builds the rule.
     ///
     /// # Errors
-    /// Every fault of the rule, at least one, in the order of the settings.
+    /// Every error of the rule, at least one, in the order of the settings.
     pub fn build_all(&self) -> Result<(Rule, Vec<Notice>), Vec<RuleError>> {
-        let mut check = Check {
+        let mut check = Validator {
             spec: self,
             errors: Vec::new(),
             notices: Vec::new(),
@@ -121,7 +121,7 @@ impl RuleSpec {
         let limiter = check.limiter();
         let matching = check.matching();
         let descriptors = check.descriptors(matching);
-        check.vocabulary(matching, &descriptors);
+        check.compatibility(matching, &descriptors);
         check.log(matching, &descriptors);
         check.replaces();
         let mode = check.mode();
@@ -136,7 +136,7 @@ impl RuleSpec {
             .errors
             .extend(check_pace(pace.unwrap_or_default(), self, algorithm));
         let tiers = check.tiers(limit.as_ref().map(|(_, algorithm)| algorithm));
-        let Check {
+        let Validator {
             errors,
             mut notices,
             ..
@@ -188,14 +188,14 @@ const MODES: [Mode; 5] = [
 const MATCHINGS: [Matching; 3] = [Matching::All, Matching::Path, Matching::Request];
 const SLIDINGS: [Sliding; 3] = [Sliding::Live, Sliding::Strict, Sliding::Weighted];
 
-/// The run over one spec: collects faults and notices.
-struct Check<'s> {
+/// Validates one spec, collecting errors and notices.
+struct Validator<'s> {
     spec: &'s RuleSpec,
     errors: Vec<RuleError>,
     notices: Vec<Notice>,
 }
 
-impl Check<'_> {
+impl Validator<'_> {
     fn keep<T>(&mut self, result: Result<T, RuleError>) -> Option<T> {
         result.map_err(|error| self.errors.push(error)).ok()
     }
@@ -205,7 +205,7 @@ impl Check<'_> {
         self.notices.push(Notice { rule, place, kind });
     }
 
-    /// A name people and members read: not empty, bounded, without control characters.
+    /// Checks that a name is not empty, not too long, and free of control characters.
     fn name(&mut self, setting: &'static str, text: Option<&str>) -> Option<String> {
         let hint = "a name of letters, digits, - and _";
         let Some(text) = text.filter(|t| !t.is_empty()) else {
@@ -271,7 +271,7 @@ impl Check<'_> {
         mode
     }
 
-    /// A key whose value cannot vary would have one series, which the rule has already.
+    /// Rejects keys whose value cannot vary: their one series would duplicate the rule's.
     // spec: rule-32
     fn metric_values(&mut self) {
         let spec = self.spec;
@@ -332,12 +332,12 @@ impl Check<'_> {
             self.unknown_word("pace", text, &Pace::WORDS, "fast, paced, strict");
             return None;
         }
-        let faults = self.errors.len();
+        let errors_before = self.errors.len();
         let members = spec
             .members
             .as_deref()
-            .and_then(|text| self.whole("members", text));
-        if self.errors.len() > faults {
+            .and_then(|text| self.integer("members", text));
+        if self.errors.len() > errors_before {
             return None;
         }
         let pace = pace_of(spec, members);
@@ -358,11 +358,11 @@ impl Check<'_> {
 
     fn cardinality(&mut self) -> Option<u32> {
         let text = self.spec.cardinality.as_deref()?;
-        self.whole("cardinality", text)
+        self.integer("cardinality", text)
     }
 
-    /// A whole number from 1 to 2^32 - 1.
-    fn whole(&mut self, setting: &'static str, text: &str) -> Option<u32> {
+    /// Parses an integer from 1 to 2^32 - 1.
+    fn integer(&mut self, setting: &'static str, text: &str) -> Option<u32> {
         let hint = "a whole number";
         let Some((Decimal { digits, scale: 1 }, "")) = Decimal::split(text) else {
             let why = "it is not plain digits".to_owned();
@@ -440,7 +440,7 @@ impl Check<'_> {
                 });
             }
         }
-        let depth = self.whole("burst", burst);
+        let depth = self.integer("burst", burst);
         let (rate, depth) = (rate?, depth?);
         // hits / per_s > MAX_HITS_PER_SECOND, without division.
         let too_fast = u128::from(rate.hits) * 1_000_000_000
@@ -550,7 +550,7 @@ fn bounded(setting: &'static str, text: &str, ns: u64) -> Result<u64, RuleError>
     })
 }
 
-/// The limit of a window, or why there is none.
+/// The hits that `rate` allows in a window. Fails unless that is 1 to 2^32 - 1.
 // spec: rule-3
 fn limit_of(rate: Rate, window_ns: u64) -> Result<u32, RuleError> {
     let limit = rate.limit_over(calendar::nominal_ns(rate, window_ns)?);

@@ -5,7 +5,7 @@ use crate::duration::DurationText;
 use crate::rule::{Rule, ValuePattern};
 
 impl Rule {
-    /// The words of a configuration that build this rule again, in canonical form.
+    /// The settings that build this rule again, in canonical form.
     pub fn to_spec(&self) -> RuleSpec {
         let duration = |ns| DurationText(ns).to_string();
         RuleSpec {

@@ -1,15 +1,14 @@
-//! The checks of what a rule counts by.
+//! Validates a rule's descriptors and their fallbacks.
 //!
-//! I own the bounds of descriptors and their fallbacks. I promise that a value which looks like a
-//! wildcard and is none is said.
+//! A value that looks like a wildcard but is matched literally gets a notice.
 
-use super::{Check, DescriptorSpec};
+use super::{DescriptorSpec, Validator};
 use crate::duration::shorten;
 use crate::error::{NoticeKind, RuleError};
 use crate::limits::{MAX_DESCRIPTOR_ENTRIES, MAX_KNOWN, MAX_NAME_BYTES};
 use crate::rule::{DescriptorPattern, Fallback, Matching, ValuePattern};
 
-impl Check<'_> {
+impl Validator<'_> {
     // spec: rule-8, rule-9
     pub(super) fn descriptors(&mut self, matching: Matching) -> Vec<DescriptorPattern> {
         let spec = self.spec;
@@ -78,7 +77,7 @@ impl Check<'_> {
         pattern
     }
 
-    /// A descriptor's fallback, checked.
+    /// Validates a descriptor's fallback, and sorts its known values.
     // spec: pol-6
     fn fallback(&mut self, part: &DescriptorPattern, given: &Fallback) -> Fallback {
         let setting = "descriptors";

@@ -1,4 +1,4 @@
-//! What builds, what is refused, and what is said about it.
+//! Which settings build a rule, and the errors and notices for the others.
 
 use super::*;
 use crate::options::{Input, OPTIONS};
@@ -83,7 +83,7 @@ fn windows_default_to_the_unit_of_the_rate() {
 }
 
 #[test]
-fn case_10_limits_at_the_edges_are_exact_or_refused_with_a_reason() {
+fn limits_at_the_edges_are_exact_or_refused_with_a_reason() {
     assert_eq!(window("rate=1r/d"), (1, DAY, DAY, Sliding::Live));
     assert_eq!(window("rate=700000r/s").0, 700_000);
     assert_eq!(window("rate=4294967295r/s").0, u32::MAX);
@@ -198,7 +198,7 @@ fn buckets_finer_than_the_table_are_coarsened_with_a_notice() {
 }
 
 #[test]
-fn words_that_are_not_known_are_refused_with_a_suggestion() {
+fn unknown_keywords_are_rejected_with_a_suggestion() {
     refuses("rate=1r/s mode=dry-run", "did you mean dry_run?");
     refuses("rate=1r/s sliding=strickt", "did you mean strict?");
     refuses("rate=1r/s pace=slow", "is not known");
@@ -244,7 +244,7 @@ fn shares_need_a_window_and_strict_ones_a_number_of_members_and_hits_for_each() 
 }
 
 #[test]
-fn case_61_numbers_beyond_their_range_are_refused_not_truncated() {
+fn numbers_beyond_their_range_are_refused_not_truncated() {
     for (words, setting) in [
         ("rate=1r/s cardinality=0", "cardinality"),
         ("rate=1r/s cardinality=4294967296", "cardinality"),
@@ -284,7 +284,7 @@ fn case_61_numbers_beyond_their_range_are_refused_not_truncated() {
 }
 
 #[test]
-fn names_and_descriptors_are_checked_and_all_faults_come_at_once() {
+fn all_errors_in_names_and_descriptors_are_reported_at_once() {
     let mut bad = spec("rate=1x window=5 mode=on cardinality=many pace=slow");
     bad.domain = None;
     bad.name = "a\u{7}b".into();
@@ -308,7 +308,7 @@ fn names_and_descriptors_are_checked_and_all_faults_come_at_once() {
 }
 
 #[test]
-fn values_that_look_like_wildcards_and_are_none_are_said() {
+fn literal_values_that_look_like_wildcards_get_a_notice() {
     let mut odd = spec("rate=1r/s");
     for value in ["", "a*b", "*a*", "plain", "a*"] {
         odd.descriptors.push(DescriptorSpec {
@@ -327,7 +327,7 @@ fn values_that_look_like_wildcards_and_are_none_are_said() {
 }
 
 #[test]
-fn the_canonical_line_says_the_whole_rule() {
+fn the_description_shows_the_whole_rule() {
     let (mut rule, _) =
         build("rate=600r/m bucket=1s cardinality=1000 mode=dry_run error_budget=2%");
     rule.limiter = "shared".into();

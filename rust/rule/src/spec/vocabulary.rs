@@ -1,11 +1,10 @@
-//! The checks of what picks, exempts and tiers a request.
+//! Validates a rule's conditions, tiers, log fields and deferred charges.
 //!
-//! I own the bounds of conditions, fallbacks, tiers and late charges, and what a rule may name. I
-//! promise that a rule never names what it can never see.
+//! It enforces their size limits, and rejects references to attributes that the rule can never see.
 
 use std::collections::BTreeSet;
 
-use super::{limit_of, Check};
+use super::{limit_of, Validator};
 use crate::condition::{Alternative, Test};
 use crate::duration::shorten;
 use crate::error::RuleError;
@@ -25,7 +24,7 @@ pub struct TiersSpec {
 }
 
 impl TiersSpec {
-    /// The words that make these tiers again.
+    /// The settings that build these tiers again.
     pub fn of(tiers: &Tiers) -> Self {
         let rates = tiers.all().iter();
         TiersSpec {
@@ -41,9 +40,9 @@ fn text(bytes: &[u8]) -> String {
     shorten(&String::from_utf8_lossy(bytes))
 }
 
-impl Check<'_> {
-    /// Which settings go with which way of matching.
-    pub(super) fn vocabulary(&mut self, matching: Matching, parts: &[DescriptorPattern]) {
+impl Validator<'_> {
+    /// Checks that the settings are compatible with the rule's `match`.
+    pub(super) fn compatibility(&mut self, matching: Matching, parts: &[DescriptorPattern]) {
         let spec = self.spec;
         self.conditions("only_if", &spec.only_if);
         self.conditions("except_if", &spec.except_if);
@@ -88,7 +87,7 @@ impl Check<'_> {
         self.sees(word, by.into_iter().collect(), matching, parts);
     }
 
-    /// What the log shows must be there to be seen.
+    /// Checks that the logged fields are available to the rule.
     // spec: pol-8, pol-21
     pub(super) fn log(&mut self, matching: Matching, parts: &[DescriptorPattern]) {
         let Some(log) = &self.spec.log else {
@@ -101,7 +100,7 @@ impl Check<'_> {
         }
     }
 
-    /// All names must be keys of the descriptor.
+    /// Checks that all `names` are keys of the descriptor.
     // spec: pol-8
     fn sees(
         &mut self,
@@ -128,7 +127,7 @@ impl Check<'_> {
         }
     }
 
-    /// What goes for rules that pick their keys.
+    /// Checks the descriptors of a rule with `match: request`.
     // spec: pol-3, pol-6
     fn request(&mut self, parts: &[DescriptorPattern]) {
         let mut seen = BTreeSet::new();
@@ -178,7 +177,7 @@ impl Check<'_> {
         }
     }
 
-    /// The limits of tiers in the rule's window.
+    /// Validates the tiers and computes each one's limit in the rule's window.
     // spec: pol-14
     pub(super) fn tiers(&mut self, algorithm: Option<&Algorithm>) -> Option<Tiers> {
         let given = self.spec.tiers.as_ref()?;
@@ -226,7 +225,7 @@ impl Check<'_> {
     }
 }
 
-/// An error of a tier's rate, so that it is looked for among the tiers.
+/// Wraps an error in a tier's rate, so that it points at `tiers`.
 fn in_tier(value: &[u8], error: &RuleError) -> RuleError {
     RuleError::Malformed {
         setting: "tiers",
