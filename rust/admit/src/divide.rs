@@ -1,4 +1,5 @@
-//! Division by a number known when the rule is loaded: one multiplication and one correction.
+//! Fast division by a divisor that is fixed when the rule is loaded: one multiplication and one
+//! correction.
 
 /// Divides `u64` by a fixed divisor, exactly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,20 +45,20 @@ fn high(a: u64, b: u64) -> u64 {
     low((u128::from(a) * u128::from(b)) >> 64)
 }
 
-/// The low 64 bits, meant.
+/// Truncates to the low 64 bits.
 #[inline]
 #[allow(clippy::cast_possible_truncation)]
 pub(crate) const fn low(wide: u128) -> u64 {
     wide as u64
 }
 
-/// The value, or the largest that fits.
+/// Converts with saturation.
 #[inline]
 pub(crate) fn clamp_u64(wide: u128) -> u64 {
     u64::try_from(wide).unwrap_or(u64::MAX)
 }
 
-/// The value, or the largest that fits.
+/// Converts with saturation.
 #[inline]
 pub(crate) fn clamp_u32(n: u64) -> u32 {
     u32::try_from(n).unwrap_or(u32::MAX)
@@ -85,7 +86,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn divides_like_the_machine(n: u64, by in 1u64..) {
+        fn agrees_with_native_division(n: u64, by in 1u64..) {
             prop_assert_eq!(Divisor::new(by).divide(n), (n / by, n % by));
         }
 

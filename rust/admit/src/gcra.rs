@@ -7,9 +7,13 @@ use crate::limits::{
 };
 use crate::Reading;
 
-/// A token bucket, made ready to decide.
+/// A token bucket with precomputed constants.
 ///
-/// *Debt* is TAT - now in ticks, at least 0: what has been used and not yet drained.
+/// *Debt* is max(0, TAT - now) in ticks: the capacity that is used and not yet refilled. *Depth* is
+/// the burst in ticks.
+///
+/// nginx hashes the `Debug` output into the names of its zones, so changing a field loses their
+/// counters on an upgrade.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GcraPlan {
     burst: u32,
@@ -18,17 +22,17 @@ pub struct GcraPlan {
     slack_ticks: u64,
     /// How far costs that are already spent may take the debt past the depth.
     overdraft_ticks: u64,
-    /// now in ticks = now_ns * to_ticks >> to_ticks_shift, rounded up when made.
+    /// now in ticks = now_ns * to_ticks >> to_ticks_shift. The factor is rounded up.
     to_ticks: u64,
     to_ticks_shift: u32,
-    /// ns = ticks * to_ns >> to_ns_shift, rounded up when made and when used.
+    /// ns = ticks * to_ns >> to_ns_shift. The factor and the result are rounded up.
     to_ns: u64,
     to_ns_shift: u32,
     epochs: Divisor,
     lineage: Option<u64>,
 }
 
-/// Why a token bucket refuses: how many ticks of debt must drain first.
+/// A token bucket's denial: the debt that must drain before the hits fit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Refusal {
     /// Ticks, at least 1.
@@ -36,14 +40,15 @@ pub struct Refusal {
 }
 
 impl GcraPlan {
-    /// `hits` per `per_ns`, `burst` deep, replicated in epochs of `epoch_ns`. Zeroes are read as 1.
+    /// A bucket that holds `burst` hits, refills `hits` per `per_ns`, and is replicated in epochs
+    /// of `epoch_ns`. Zeroes are read as 1.
     pub fn new(hits: u64, per_ns: u64, burst: u32, epoch_ns: u64) -> GcraPlan {
         let (hits, per_ns, burst) = (hits.max(1), per_ns.max(1), burst.max(1));
-        // Ticks are as fine as a 1024th of the emission interval, but not finer than a quarter of a
-        // nanosecond: more would only shorten the wrap. spec: adm-12
+        // A tick is a 1024th of the emission interval, but at least a quarter of a nanosecond:
+        // finer ticks would only make the clock wrap sooner. spec: adm-12
         let quarters = (per_ns / hits).saturating_mul(1 << TICK_FINEST_SHIFT);
         let tick_shift = quarters.checked_ilog2().unwrap_or(0).min(TICK_SHIFT_MAX);
-        // The number of ticks in a second is hits * 2^k / per_ns.
+        // There are hits * 2^k / per_ns ticks in a nanosecond.
         let (to_ticks, to_ticks_shift) = ratio(u128::from(hits) << tick_shift, u128::from(per_ns));
         let (to_ns, to_ns_shift) = ratio(u128::from(per_ns), u128::from(hits) << tick_shift);
         let mut plan = GcraPlan {
@@ -71,13 +76,14 @@ impl GcraPlan {
         }
     }
 
-    /// The same bucket, replicated by replaying hits at the time they happened. `lineage` names its
-    /// counters whatever the rate and burst; `None` goes back to totals per epoch. spec: bkt-1
+    /// The same bucket, replicated by replaying hits at the time they happened. `lineage` is an id
+    /// for its counters that does not depend on rate or burst. `None` replicates totals per epoch
+    /// instead. spec: bkt-1
     pub fn with_lineage(self, lineage: Option<u64>) -> GcraPlan {
         GcraPlan { lineage, ..self }
     }
 
-    /// The name of a replayed bucket's counters.
+    /// The id of a replayed bucket's counters; `None` if it is not replayed.
     #[inline]
     pub fn lineage(&self) -> Option<u64> {
         self.lineage
@@ -89,7 +95,8 @@ impl GcraPlan {
         GcraPlan { epochs, ..self }
     }
 
-    /// The same bucket with slots for epochs: a quarter to an eighth of its fill time. spec: bkt-2
+    /// The same bucket with its epoch shortened to one replay slot, a quarter to an eighth of its
+    /// fill time. spec: bkt-2
     pub fn in_slots(self) -> GcraPlan {
         let shift = (self.epoch_ns() / SLOTS_PER_EPOCH / SLOT_MIN_NS).checked_ilog2();
         let epochs = Divisor::new(SLOT_MIN_NS << shift.unwrap_or(0).min(SLOT_SHIFT_MAX));
@@ -127,13 +134,13 @@ impl GcraPlan {
         })
     }
 
-    /// The ticks by which a remote total may be late.
+    /// The debt that remote hits may add beyond the depth, to allow for their delay.
     #[inline]
     pub fn slack_ticks(&self) -> u64 {
         self.slack_ticks
     }
 
-    /// Depth, hits.
+    /// The capacity, in hits.
     #[inline]
     pub fn burst(&self) -> u32 {
         self.burst
@@ -151,9 +158,8 @@ impl GcraPlan {
         self.tick_shift
     }
 
-    /// Ticks per nanosecond as (m, s): m / 2^s. Counters of two plans mean the same only when it
-    /// and
-    /// `tick_shift` are equal.
+    /// Ticks per nanosecond as (m, s), meaning m / 2^s. The TATs of two plans are comparable only
+    /// if this and `tick_shift` are equal.
     pub fn rate(&self) -> (u64, u32) {
         (self.to_ticks, self.to_ticks_shift)
     }
@@ -164,7 +170,7 @@ impl GcraPlan {
         self.depth_ticks
     }
 
-    /// The most debt that anything can leave: the depth, any overdraft and the slack of a fold.
+    /// The most debt from any source: the depth, any overdraft, and the slack for remote hits.
     #[inline]
     pub fn debt_max_ticks(&self) -> u64 {
         self.depth_ticks + self.overdraft_ticks + self.slack_ticks
@@ -176,8 +182,8 @@ impl GcraPlan {
         self.epochs.divide(now_ns)
     }
 
-    /// The rule's clock at `now_ns`, modulo 2^64. It never runs backwards, and over any stretch it
-    /// is the exact rate to one part in 2^62, never slow. spec: adm-12
+    /// The rule's clock at `now_ns`, modulo 2^64. It is monotonic, and runs fast by less than one
+    /// part in 2^62. spec: adm-12
     #[inline]
     pub fn ticks(&self, now_ns: u64) -> u64 {
         low((u128::from(now_ns) * u128::from(self.to_ticks)) >> self.to_ticks_shift)
@@ -191,15 +197,15 @@ impl GcraPlan {
         below.map_or(0, |below| clamp_u64((below >> self.to_ns_shift) + 1))
     }
 
-    /// Debt of a TAT that is `ahead` ticks after now (negative: before). A TAT further ahead than
-    /// anything could have put it comes from a clock that was set back: full debt, no lock-out, no
-    /// free refill. spec: adm-13
+    /// The debt of a TAT that is `ahead` ticks after now, which may be negative. A TAT beyond the
+    /// maximum debt means that the clock stepped back. It is clamped, which avoids both a lockout
+    /// and a free refill. spec: adm-13
     #[inline]
     pub fn debt(&self, ahead: i64) -> u64 {
         u64::try_from(ahead).unwrap_or(0).min(self.debt_max_ticks())
     }
 
-    /// Adds `hits` to `debt`, or says how much must drain first. spec: adm-10
+    /// Adds `hits` to `debt`, or returns how much must drain first. spec: adm-10
     #[inline]
     pub fn admit(&self, debt: u64, hits: u32) -> Result<u64, Refusal> {
         let after = debt.saturating_add(u64::from(hits) << self.tick_shift);
@@ -227,8 +233,8 @@ impl GcraPlan {
         after.min(self.debt_max_ticks()).max(debt)
     }
 
-    /// Remote hits to charge for a first `total` of an epoch when nobody knows what of it was
-    /// charged before: as if all had come when the epoch began. In ticks of debt. spec: adm-15
+    /// The debt, in ticks, of an epoch's remote `total` when there is no earlier total to compare
+    /// it with. Assumes that all hits came at the start of the epoch. spec: adm-15
     pub fn debt_without_baseline(&self, total: u32, epoch: u64, now_ns: u64) -> u64 {
         let start_ns = epoch.saturating_mul(self.epochs.by());
         let drained = self.ticks(now_ns).wrapping_sub(self.ticks(start_ns));
@@ -239,7 +245,7 @@ impl GcraPlan {
             .min(self.debt_max_ticks())
     }
 
-    /// Like [`GcraPlan::fold`], for debt in ticks: the larger of the two, capped.
+    /// Like [`GcraPlan::fold`], for an increase in ticks.
     #[inline]
     pub fn fold_ticks(&self, debt: u64, ticks: u64) -> u64 {
         debt.saturating_add(ticks)
@@ -247,7 +253,7 @@ impl GcraPlan {
             .max(debt)
     }
 
-    /// What a bucket with `debt` shows; `reset_ns` is until the next hit is given back.
+    /// The reading of a bucket with `debt`. `reset_ns` is the time until the next hit is refilled.
     #[inline]
     pub fn reading(&self, debt: u64) -> Reading {
         let left = self.depth_ticks.saturating_sub(debt);
@@ -255,7 +261,7 @@ impl GcraPlan {
         let reset_ns = if debt == 0 {
             0
         } else {
-            // To the next whole hit, from what is left, or from below when the slack is in use.
+            // The ticks until `remaining` rises. Any debt beyond the depth must drain first.
             let short = if debt > self.depth_ticks {
                 debt - self.depth_ticks + hit
             } else {
@@ -271,7 +277,7 @@ impl GcraPlan {
         }
     }
 
-    /// Nanoseconds until `refusal` no longer holds; at least 1. spec: adm-8
+    /// Nanoseconds until the denied hits fit; at least 1. spec: adm-8
     #[inline]
     pub fn wait_ns(&self, refusal: Refusal) -> u64 {
         self.ticks_to_ns(refusal.wait_ticks).max(1)
@@ -280,8 +286,8 @@ impl GcraPlan {
 
 /// (m, s) with m / 2^s just at or above `over` / `under`, m as large as 64 bits allow.
 fn ratio(over: u128, under: u128) -> (u64, u32) {
-    // Largest s with ceil(over * 2^s / under) < 2^64. over * 2^s < under * 2^64 <= 2^128 / 1 holds
-    // for the s that are tried because `under` is below 2^74 and the loop stops at the first hit.
+    // Finds the largest s with ceil(over * 2^s / under) < 2^64. Nothing overflows, because `under`
+    // is below 2^74 and the remainder is below `under`.
     let mut whole = over / under;
     let mut rest = over % under;
     let mut shift = 0u32;
@@ -295,7 +301,7 @@ fn ratio(over: u128, under: u128) -> (u64, u32) {
     }
     let rounded = whole + u128::from(rest != 0);
     if rounded > u128::from(u64::MAX) {
-        // Only when the quotient was all ones, or the rate is beyond any clock: one bit less.
+        // The quotient was all ones, or the ratio is too large to represent: drop one bit.
         return (clamp_u64(rounded.div_ceil(2)), shift.saturating_sub(1));
     }
     (low(rounded), shift)

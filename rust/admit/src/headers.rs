@@ -1,8 +1,7 @@
-//! Response headers of a decision, as text.
+//! Formats the rate-limit response headers for every adapter.
 //!
-//! I own their names and forms, for every program that sends them. I promise that a remaining
-//! count is never above its limit, that `Retry-After` is at least 1, and that nothing is allocated
-//! while a request is answered. I never decide which are sent.
+//! The remaining count never exceeds the limit, `Retry-After` is at least 1, and formatting does
+//! not allocate. The caller chooses which headers are sent.
 
 use arrayvec::ArrayVec;
 use gabion_rule::Rule;
@@ -13,7 +12,7 @@ use crate::{retry_after_seconds, Reading};
 /// Which response headers are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Families {
-    /// `X-RateLimit-Limit`, `-Remaining`, `-Reset`, and `-Denied-On` of a denial on a share.
+    /// `X-RateLimit-Limit`, `-Remaining` and `-Reset`, and `-Denied-On` for a share denial.
     pub x: bool,
     /// `RateLimit` and `RateLimit-Policy`.
     pub ietf: bool,
@@ -38,10 +37,10 @@ impl Families {
         retry_after: false,
         name: false,
     };
-    /// The words that [`Families::add`] knows.
+    /// The keywords that [`Families::add`] accepts.
     pub const WORDS: [&'static str; 4] = ["x", "ietf", "retry_after", "name"];
 
-    /// Adds the family that `word` names; false, and nothing changed, when it names none.
+    /// Adds the family named `word`. Returns false if there is none.
     pub fn add(&mut self, word: &str) -> bool {
         match word {
             "x" => self.x = true,
@@ -61,18 +60,18 @@ pub struct RuleText {
     pub name: String,
     /// Its name as a quoted string of structured fields.
     pub quoted: String,
-    /// What `w` of `RateLimit-Policy` says: the window, or the time in which a token bucket fills,
-    /// s, rounded up.
+    /// The `w` parameter of `RateLimit-Policy`: the window or a token bucket's fill time, in
+    /// seconds, rounded up.
     pub window_s: u64,
 }
 
 impl RuleText {
-    /// The texts of a rule.
+    /// Precomputes the header text of a rule.
     pub fn new(rule: &Rule) -> Self {
         RuleText::named(&rule.name, rule.algorithm.period_ns())
     }
 
-    /// The texts of something of this name that admits its limit in each `window_ns`.
+    /// Precomputes the header text of a limit with this name and window.
     pub fn named(name: &str, window_ns: u64) -> Self {
         let plain = |c: char| {
             if c == ' ' || c.is_ascii_graphic() {
@@ -92,12 +91,12 @@ impl RuleText {
     }
 }
 
-/// What a decision shows.
+/// The part of a decision that headers report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shown {
     /// The counter.
     pub reading: Reading,
-    /// When denied: until the request can pass, ns.
+    /// For a denial, the nanoseconds until the request can pass.
     pub denied_for_ns: Option<u64>,
 }
 
@@ -107,7 +106,8 @@ impl Shown {
         self.reading.remaining.min(self.reading.limit)
     }
 
-    /// Whether a denial is one on this member's share: the limit itself has room. spec: pace-8
+    /// Whether the request was denied by this member's share, although the limit is not reached.
+    /// spec: pace-8
     pub fn is_on_share(&self) -> bool {
         self.denied_for_ns.is_some() && self.reading.is_share_used_up()
     }
@@ -122,13 +122,13 @@ impl Shown {
     }
 }
 
-/// Takes one header, name and value.
+/// Receives the name and value of one header.
 pub type Send<'s, E> = dyn FnMut(&'static str, &[u8]) -> Result<(), E> + 's;
 
-/// Hands every header of the families to `send`, name and value.
+/// Passes each header of `families` to `send`.
 ///
 /// # Errors
-/// What `send` returned; the rest was not sent.
+/// The first error of `send`. Later headers are not sent.
 #[inline(always)]
 pub fn headers<E>(
     families: Families,
@@ -175,9 +175,8 @@ pub fn headers<E>(
     Ok(())
 }
 
-/// A value that is put together. What does not fit is left out; names of rules are bounded so that
-/// it does not happen. (The standard library's formatting takes five times as long, and a request
-/// waits for it.)
+/// Builds a header value on the stack, five times as fast as `fmt`. Text that does not fit is
+/// dropped, which the bound on rule names rules out.
 struct Text(ArrayVec<u8, HEADER_BYTES_MAX>);
 
 impl Text {
@@ -284,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn case_19_a_denial_never_says_zero_seconds_nor_more_than_the_limit() {
+    fn a_denial_reports_at_least_a_second_and_at_most_the_limit() {
         let reading = Reading {
             limit: 100,
             remaining: 0,

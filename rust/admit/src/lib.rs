@@ -1,9 +1,8 @@
-//! Verdict arithmetic: window sums, token buckets, remaining, reset, retry-after.
+//! The arithmetic of a verdict: window sums, token buckets, remaining quota, reset and retry times.
 //!
-//! I own the numbers of a decision: which buckets count, how a token bucket drains and refills,
-//! what is left, and how long to wait. I promise to be a pure function of integers: no overflow, no
-//! panic, no float, the same answer on every member. I never hold a clock, memory, a thread or a
-//! counter; `table` keeps the words and asks me what they mean.
+//! Everything here is a pure function of integers that neither overflows nor panics, so every
+//! member computes the same answer. The counters themselves are in `gabion-table`, which calls this
+//! crate to interpret them.
 //!
 //! The clauses cited as `spec: adm-N` are in `docs/spec/admission.md`, those cited as
 //! `spec: pace-N` in `docs/spec/pacing.md`.

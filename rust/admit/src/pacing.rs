@@ -1,31 +1,31 @@
-//! How members share what a window has left, for rules that ask for it.
+//! Pacing: how members divide a window's remaining quota.
 //!
-//! `fast` knows no shares: whoever sees room admits. `paced` lets each member take, in one slice
-//! of time, a part of what is left that is small enough for the parts of all to fit; when less is
-//! left than parts, members take turns. `strict` gives each member a fixed part, by a fixed place,
-//! so that what members know of each other does not matter. spec: pace-1
+//! With `fast`, any member admits while it sees quota. With `paced`, each member may use a share of
+//! the remaining quota per time slice, small enough that all shares fit together; when too little
+//! remains to divide, members take turns. With `strict`, each member has a fixed share, assigned by
+//! its ordinal, and needs no replication. spec: pace-1
 
 use gabion_rule::Pace;
 
 /// How the members share a window's limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Pacing {
-    /// Nobody denies on a share.
+    /// No shares.
     #[default]
     Fast,
-    /// Parts of what is left.
+    /// Shares of the remaining quota.
     Paced,
-    /// A fixed part.
+    /// A fixed share of the limit.
     Strict {
-        /// Parts of the limit; at least 1.
+        /// The number of shares; at least 1.
         members: u32,
-        /// Which of them this member has, from 0; beyond them: none.
+        /// This member's ordinal, from 0. It has no share unless this is below `members`.
         place: u32,
     },
 }
 
 impl Pacing {
-    /// `strict` for the member of this place (from 0): one beyond the parts has none. spec: pace-6
+    /// `strict` pacing for the member with ordinal `place`. spec: pace-6
     pub fn strict(members: u32, place: u32) -> Pacing {
         Pacing::Strict {
             members: members.max(1),
@@ -33,7 +33,7 @@ impl Pacing {
         }
     }
 
-    /// How a rule of this pace is decided on this member.
+    /// The pacing for a rule's `pace` on this member.
     pub fn of(pace: Pace) -> Pacing {
         match pace {
             Pace::Fast => Pacing::Fast,
@@ -42,7 +42,7 @@ impl Pacing {
         }
     }
 
-    /// What this member alone may admit of `limit` under `strict`; else the limit. spec: pace-5
+    /// This member's share of `limit` under `strict`; otherwise the whole limit. spec: pace-5
     #[inline]
     pub fn part_of(self, limit: u32) -> u32 {
         match self {
@@ -52,7 +52,7 @@ impl Pacing {
         }
     }
 
-    /// This member's place under `strict`.
+    /// This member's ordinal under `strict`.
     pub fn place(self) -> Option<u32> {
         match self {
             Pacing::Fast | Pacing::Paced => None,
@@ -60,26 +60,26 @@ impl Pacing {
         }
     }
 
-    /// Whether decisions look at shares.
+    /// Whether decisions check a share.
     #[inline]
     pub fn shares(self) -> bool {
         self != Pacing::Fast
     }
 }
 
-/// What `paced` must know of the cluster, kept in one word beside the counters.
+/// The cluster membership as `paced` needs it, packed into one word of the table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Crowd {
-    /// Live members, this one included; 0 and 1: alone.
+    /// Live members, including this one. Both 0 and 1 mean that it is alone.
     pub members: u16,
-    /// This member's place among them, from 0; all members sort alike.
+    /// This member's rank among them, from 0. All members use the same order.
     pub place: u16,
-    /// A slice is 2^this nanoseconds: longer than news takes to reach every live member.
+    /// A slice is 2^this nanoseconds: long enough for an update to reach every live member.
     pub slice_shift: u8,
 }
 
 impl Crowd {
-    /// The crowd for links on which news takes at most `lag_ns`. spec: pace-3
+    /// The membership for a cluster whose replication lag is at most `lag_ns`. spec: pace-3
     pub fn new(members: usize, place: usize, lag_ns: u64) -> Crowd {
         let (least, most) = (
             crate::limits::SLICE_SHIFT_MIN,
@@ -93,12 +93,12 @@ impl Crowd {
         }
     }
 
-    /// As one word; 0 is [`Crowd::default`], and nobody else.
+    /// Packs it into one word. Only [`Crowd::default`] gives 0.
     pub fn to_word(self) -> u64 {
         u64::from(self.members) | u64::from(self.place) << 16 | u64::from(self.slice_shift) << 32
     }
 
-    /// The crowd of such a word.
+    /// The inverse of [`Crowd::to_word`].
     #[allow(clippy::cast_possible_truncation)] // the fields are those bits
     #[inline]
     pub fn from_word(word: u64) -> Crowd {
@@ -115,15 +115,15 @@ impl Crowd {
         now_ns >> self.slice_shift
     }
 
-    /// Whether the slice is this member's turn: every other one is somebody's, so that what was
-    /// admitted in one turn is known everywhere before the next begins. spec: pace-4
+    /// Whether `slice` is this member's turn. Only even slices are turns, so that the hits of one
+    /// turn replicate before the next begins. spec: pace-4
     #[inline]
     pub fn has_turn(self, slice: u64) -> bool {
         slice & 1 == 0 && (slice >> 1) % u64::from(self.members.max(1)) == u64::from(self.place)
     }
 
-    /// Whether `hits` more are within this member's part. `taken`: its hits of this slice; `left`:
-    /// what the window has left as seen here, without them. spec: pace-2, pace-4
+    /// Whether `hits` more fit in this member's share. `taken` is what it has admitted in this
+    /// slice, and `left` is the window's remaining quota as seen here. spec: pace-2, pace-4
     #[inline]
     pub fn admits(self, taken: u64, left: u64, hits: u32, slice: u64) -> bool {
         let members = u64::from(self.members);
@@ -136,7 +136,8 @@ impl Crowd {
         if wanted.saturating_mul(parts) <= start {
             return true;
         }
-        // The others may take half of what is left at the same time, unless it is less than parts.
+        // On its turn a member may take the half that the others' shares leave, or everything if
+        // their shares round to zero.
         self.has_turn(slice) && (start < parts || wanted <= start / 2)
     }
 
@@ -159,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crowd_fits_a_word_and_a_slice_is_longer_than_the_lag() {
+    fn membership_fits_a_word_and_a_slice_is_longer_than_the_lag() {
         for (members, place, lag_ns) in [(0, 0, 0), (1, 0, 1), (16, 15, 12_000_000)] {
             let crowd = Crowd::new(members, place, lag_ns);
             assert_eq!(Crowd::from_word(crowd.to_word()), crowd);
@@ -172,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn the_parts_of_all_members_fit_over_two_slices() {
+    fn the_shares_of_all_members_fit_over_two_slices() {
         for members in [2usize, 3, 16, 200] {
             for left in [0u64, 1, 5, 31, 32, 33, 1_000, 40_000] {
                 let mut all = 0;
@@ -192,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn when_less_is_left_than_parts_one_member_after_the_other_has_a_turn() {
+    fn members_take_turns_when_shares_round_to_zero() {
         let members = 5;
         for slice in 0..40u64 {
             let on_turn = (0..members).filter(|&place| crowd(members, place).has_turn(slice));
@@ -217,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn strict_parts_never_add_up_to_more_than_the_limit() {
+    fn strict_shares_never_add_up_to_more_than_the_limit() {
         for limit in [0u32, 1, 7, 8, 1_000, u32::MAX] {
             for members in [1u32, 2, 3, 7, 1_000] {
                 let part = |place| u64::from(Pacing::strict(members, place).part_of(limit));
@@ -233,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_know_a_window_that_began_after_them() {
+    fn only_windows_that_begin_after_the_counters_are_complete() {
         let fixed = WindowPlan::new(10, 100, 100, Sliding::Live);
         let cases = [
             (200, 250, None),

@@ -16,8 +16,8 @@ pub enum Plan {
 }
 
 impl Plan {
-    /// Never fails: zero times and limits are read as 1, more buckets than the bound as the bound
-    /// (a validated rule has neither).
+    /// Never fails. Zero times and limits are read as 1, and the number of buckets is capped. A
+    /// validated rule needs neither.
     pub fn new(algorithm: &Algorithm) -> Plan {
         match *algorithm {
             Algorithm::Window {
@@ -100,7 +100,7 @@ impl Plan {
         }
     }
 
-    /// The window's limit, or the token bucket's depth.
+    /// The window's limit, or the token bucket's burst.
     #[inline]
     pub fn limit(&self) -> u32 {
         match self {

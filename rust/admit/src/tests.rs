@@ -1,4 +1,4 @@
-//! The arithmetic against oracles of wide integers, and the cases that are about numbers.
+//! Checks the arithmetic against wide-integer oracles and at edge values.
 #![allow(clippy::cast_possible_truncation)]
 
 use crate::limits::{FOLD_SLACK_NS, SECOND_NS};
@@ -8,7 +8,7 @@ use proptest::prelude::*;
 
 const S: u64 = SECOND_NS;
 const DAY: u64 = 86_400 * S;
-/// A time of these days, at an odd nanosecond.
+/// A present-day time that is not a round number.
 const T0: u64 = 1_796_000_000 * S + 123_456_789;
 
 fn bucket(hits: u64, per_ns: u64, burst: u32) -> GcraPlan {
@@ -47,7 +47,7 @@ impl Load {
 }
 
 #[test]
-fn case_20_drained_idle_two_seconds_is_two_and_idle_long_is_the_burst() {
+fn an_idle_bucket_refills_at_its_rate_up_to_the_burst() {
     for offset in [0, 1, 999, 123_456_789, 999_999_999] {
         let mut load = Load::new(bucket(1, S, 5), T0 + offset);
         assert_eq!(load.drain(T0 + offset), 5);
@@ -62,7 +62,7 @@ fn case_20_drained_idle_two_seconds_is_two_and_idle_long_is_the_burst() {
 }
 
 #[test]
-fn case_22_a_fast_bucket_denies_for_milliseconds() {
+fn a_fast_bucket_denies_for_milliseconds() {
     let mut load = Load::new(bucket(2_000, S, 5_000), T0);
     assert_eq!(load.drain(T0), 5_000);
     assert!(load.hit(T0, 1).unwrap_err() <= S / 2_000 + 2);
@@ -71,7 +71,7 @@ fn case_22_a_fast_bucket_denies_for_milliseconds() {
 }
 
 #[test]
-fn case_21_more_than_the_limit_can_give_is_refused_unchanged() {
+fn more_than_the_limit_can_give_is_refused_unchanged() {
     let mut load = Load::new(bucket(1, S, 5), T0);
     assert!(load.hit(T0, 6).is_err());
     assert_eq!(load.drain(T0), 5);
@@ -81,7 +81,7 @@ fn case_21_more_than_the_limit_can_give_is_refused_unchanged() {
 }
 
 #[test]
-fn case_10_rates_at_the_edges_are_exact_to_a_thousandth() {
+fn rates_at_the_edges_are_exact_to_a_thousandth() {
     // (hits, per ns, how long to measure): 1/d, 1,000/s, 700,000/s, 0.5/s, 4,294,967,295/s.
     for (hits, per, measure) in [
         (1, DAY, 30 * DAY),
@@ -94,7 +94,7 @@ fn case_10_rates_at_the_edges_are_exact_to_a_thousandth() {
         let burst = 1_000;
         let mut load = Load::new(bucket(hits, per, burst), T0);
         assert_eq!(load.drain(T0), burst);
-        // Ask for everything a hundred times; what is given is the rate.
+        // Drain the bucket a hundred times; the admitted hits give the rate.
         let mut given = 0u64;
         let step = (measure / 100).min(per.saturating_mul(900) / hits).max(1);
         let mut now = T0;
@@ -113,7 +113,7 @@ fn case_10_rates_at_the_edges_are_exact_to_a_thousandth() {
 }
 
 #[test]
-fn case_18_three_per_second_never_doubles() {
+fn three_per_second_never_doubles() {
     let mut load = Load::new(bucket(3, S, 3), T0);
     let times: Vec<u64> = (0..600).map(|i| T0 + i * S / 10).collect();
     let passed: Vec<u64> = times
@@ -137,7 +137,7 @@ fn case_18_three_per_second_never_doubles() {
 }
 
 #[test]
-fn case_23_a_clock_that_jumps_back_neither_locks_out_nor_refills() {
+fn a_clock_that_jumps_back_neither_locks_out_nor_refills() {
     let plan = bucket(1, S, 5);
     let mut load = Load::new(plan, T0);
     assert_eq!(load.drain(T0), 5);
@@ -153,7 +153,7 @@ fn case_23_a_clock_that_jumps_back_neither_locks_out_nor_refills() {
 }
 
 #[test]
-fn case_8_remaining_saturates() {
+fn remaining_saturates() {
     let w = WindowPlan::new(10, S, S, Sliding::Live);
     let r = w.reading(50, 0);
     assert_eq!((r.limit, r.remaining, r.used, r.reset_ns), (10, 0, 50, S));
@@ -191,7 +191,7 @@ fn without_a_baseline_a_total_is_charged_as_if_it_came_when_its_epoch_began() {
     let later = g.debt_without_baseline(10, epoch, start + 4 * S);
     assert!(later.abs_diff(6 * hit) <= 1, "{later}");
     assert_eq!(g.debt_without_baseline(10, epoch, start + 11 * S), 0);
-    // Its clock is ahead of ours: nothing has drained, nothing underflows.
+    // The sender's clock is ahead: nothing has drained, and nothing underflows.
     assert_eq!(g.debt_without_baseline(10, epoch + 1, start), 10 * hit);
     assert_eq!(
         g.debt_without_baseline(u32::MAX, u64::MAX, 0),
@@ -200,7 +200,7 @@ fn without_a_baseline_a_total_is_charged_as_if_it_came_when_its_epoch_began() {
 }
 
 #[test]
-fn plans_say_which_epochs_live() {
+fn plans_report_their_live_epochs() {
     let plan = |w, b, sliding| {
         Plan::new(&Algorithm::Window {
             limit: 9,
@@ -232,7 +232,7 @@ fn plans_say_which_epochs_live() {
     assert_eq!(g.epoch_rest_ns(9 * S), 3 * S);
     // More buckets than the bound: coarser ones.
     assert_eq!(plan(640 * S, S, Sliding::Live).epoch_ns(), 10 * S);
-    // Nonsense is read as the least that means something.
+    // Invalid values are read as the smallest valid ones.
     assert_eq!(plan(0, 0, Sliding::Live).epoch_of(5), 5);
     GcraPlan::new(0, 0, 0, 0);
     GcraPlan::new(u64::MAX, 1, u32::MAX, 1);
@@ -256,7 +256,7 @@ fn the_oldest_bucket_fades_when_weighted() {
     assert_eq!(w.sum(&ages, 5 * S), 0);
 }
 
-/// By definition: the least wait after which `hits` fit, looked for nanosecond by nanosecond.
+/// The shortest wait after which `hits` fit, found by trying every nanosecond.
 fn wait_by_trial(w: &WindowPlan, by_age: &[u64], into: u64, hits: u32) -> u64 {
     for wait in 1.. {
         let at = into + wait;
@@ -361,7 +361,7 @@ proptest! {
             Ok(x) => prop_assert!(u128::from(x) == after && x <= g.depth_ticks()),
             Err(r) => {
                 prop_assert_eq!(u128::from(r.wait_ticks), after - u128::from(g.depth_ticks()));
-                // Waiting as told is enough.
+                // The reported wait is long enough.
                 let wait = g.wait_ns(r);
                 prop_assert!(wait >= 1);
                 if wait < 1 << 61 {

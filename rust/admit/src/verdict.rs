@@ -1,31 +1,31 @@
-//! What a decision says.
+//! The result of evaluating one counter.
 
 use crate::limits::SECOND_NS;
 
-/// Whether the hits may go on.
+/// Whether the hits are allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Outcome {
-    /// They may.
+    /// They fit.
     Allowed,
-    /// They would pass the limit.
+    /// They would exceed the limit.
     Denied,
 }
 
-/// What a counter shows.
+/// A counter's state, as reported to callers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reading {
-    /// The window's limit, or a token bucket's depth, in hits.
+    /// The window's limit, or a token bucket's burst, in hits.
     pub limit: u32,
     /// Hits that would be admitted now; never more than `limit`.
     pub remaining: u32,
     /// Nanoseconds until the answer can change; 0 = now.
     pub reset_ns: u64,
-    /// Hits that count now, own and remote; may exceed `limit` after an overshoot.
+    /// Local and remote hits that count now. Can exceed `limit` after over-admission.
     pub used: u64,
 }
 
 impl Reading {
-    /// A counter nobody has hit.
+    /// The reading of a counter without hits.
     #[inline]
     pub fn unused(limit: u32) -> Reading {
         Reading {
@@ -36,8 +36,7 @@ impl Reading {
         }
     }
 
-    /// Whether nothing is left here though the limit has room: this member's part of it is used up.
-    /// spec: pace-8
+    /// Whether this member's share is used up although the limit is not reached. spec: pace-8
     #[inline]
     pub fn is_share_used_up(&self) -> bool {
         self.remaining == 0 && self.used < u64::from(self.limit)
@@ -47,16 +46,16 @@ impl Reading {
 /// The answer to one charge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Verdict {
-    /// Whether the hits may go on.
+    /// Whether the hits are allowed.
     pub outcome: Outcome,
-    /// The counter after the charge; as it stood when denied.
+    /// The counter after the charge, or before it if denied.
     pub reading: Reading,
     /// Nanoseconds until the same hits can pass; at least 1 when denied, 0 when allowed.
     pub retry_after_ns: u64,
 }
 
 impl Verdict {
-    /// Allowed, showing `reading`.
+    /// An admission with `reading`.
     #[inline]
     pub fn allowed(reading: Reading) -> Verdict {
         Verdict {
@@ -66,7 +65,7 @@ impl Verdict {
         }
     }
 
-    /// Denied for at least 1 ns, showing `reading`.
+    /// A denial with `reading`. The wait is raised to at least 1 ns.
     #[inline]
     pub fn denied(reading: Reading, wait_ns: u64) -> Verdict {
         Verdict {
@@ -76,7 +75,8 @@ impl Verdict {
         }
     }
 
-    /// Whether it was denied though the limit had room: on this member's part of it. spec: pace-8
+    /// Whether it was denied by this member's share, although the limit is not reached.
+    /// spec: pace-8
     #[inline]
     pub fn is_on_share(&self) -> bool {
         self.outcome == Outcome::Denied && self.reading.is_share_used_up()
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn case_19_retry_after_is_never_zero_and_rounds_up() {
+    fn retry_after_is_never_zero_and_rounds_up() {
         assert_eq!(retry_after_seconds(0), 1);
         assert_eq!(retry_after_seconds(1), 1);
         assert_eq!(retry_after_seconds(SECOND_NS), 1);

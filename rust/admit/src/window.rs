@@ -6,15 +6,16 @@ use crate::{calendar, Pacing, Reading};
 use gabion_rule::limits::CALENDAR_MONTH_NS;
 use gabion_rule::Sliding;
 
-/// A window, made ready to decide. Counts are given by *age*: age 0 is the current epoch, age a the
-/// epoch a before it; only ages 0..=`closed` count.
+/// A window with precomputed constants. Counts are indexed by *age*: 0 is the current epoch, 1 the
+/// one before, and so on. Only ages 0..=`closed` count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WindowPlan {
     /// Hits a window admits, at least 1.
     pub limit: u32,
-    /// Grain, ns, at least 1; the epoch of replication. 31 days for calendar months.
+    /// The length of a bucket, which is also the replication epoch; at least 1 ns. 31 days for
+    /// calendar months.
     pub bucket_ns: u64,
-    /// Horizon, ns, at least `bucket_ns`; or [`CALENDAR_MONTH_NS`].
+    /// The length of the window, at least `bucket_ns`; or [`CALENDAR_MONTH_NS`].
     pub window_ns: u64,
     /// Closed buckets that count beside the current one; 0 for a fixed window. spec: adm-4
     pub closed: u8,
@@ -23,13 +24,13 @@ pub struct WindowPlan {
     /// How members share the limit.
     pub pacing: Pacing,
     divisor: Divisor,
-    /// window - (B - 1) * bucket: what of the oldest bucket is inside the window when the current
-    /// one starts; in 1..=bucket.
-    head_room_ns: u64,
+    /// How much of the oldest bucket is inside the window when the current one starts: window - (B
+    /// - 1) * bucket for B buckets, in 1..=bucket.
+    oldest_inside_ns: u64,
 }
 
 impl WindowPlan {
-    /// Zeroes are read as 1, `bucket_ns` is held to `window_ns / 64 ..= window_ns`.
+    /// Zeroes are read as 1, and `bucket_ns` is clamped to `window_ns / 64 ..= window_ns`.
     pub fn new(limit: u32, window_ns: u64, bucket_ns: u64, sliding: Sliding) -> WindowPlan {
         let window_ns = window_ns.max(1);
         let bucket_ns = bucket_ns
@@ -51,7 +52,7 @@ impl WindowPlan {
             sliding,
             pacing: Pacing::Fast,
             divisor: Divisor::new(bucket_ns),
-            head_room_ns: window_ns - (buckets - 1) * bucket_ns,
+            oldest_inside_ns: window_ns - (buckets - 1) * bucket_ns,
         }
     }
 
@@ -60,7 +61,7 @@ impl WindowPlan {
         WindowPlan { limit, ..self }
     }
 
-    /// The same window, shared like this.
+    /// The same window with another pacing.
     pub fn with_pacing(self, pacing: Pacing) -> WindowPlan {
         WindowPlan { pacing, ..self }
     }
@@ -87,8 +88,8 @@ impl WindowPlan {
         self.divisor.divide(now_ns)
     }
 
-    /// Nanoseconds from `now_ns` until the oldest epoch that counts began after `born_ns`; `None`
-    /// when it did. Counters that are younger do not know what was admitted before. spec: pace-7
+    /// Nanoseconds until every counted epoch began at or after `born_ns`, when the counters were
+    /// created; `None` if that is so already. Until then, earlier hits may be missing. spec: pace-7
     #[inline]
     pub fn unknown_ns(&self, born_ns: u64, now_ns: u64) -> Option<u64> {
         let (epoch, into_ns) = self.split(now_ns);
@@ -98,15 +99,15 @@ impl WindowPlan {
         Some(missing.saturating_mul(self.bucket_ns) - into_ns)
     }
 
-    /// Hits of the oldest counted bucket that still count `into_ns` after the current epoch began:
-    /// all of them, but for `weighted` the share of that bucket still inside the window, rounded
+    /// The hits of the oldest bucket that still count, `into_ns` into the current epoch. That is
+    /// all of them, except that `weighted` prorates by the part still inside the window, rounded
     /// down. spec: adm-5
     #[inline]
     pub fn oldest_share(&self, oldest: u64, into_ns: u64) -> u64 {
         if self.sliding != Sliding::Weighted {
             return oldest;
         }
-        let inside_ns = self.head_room_ns.saturating_sub(into_ns);
+        let inside_ns = self.oldest_inside_ns.saturating_sub(into_ns);
         clamp_u64(u128::from(oldest) * u128::from(inside_ns) / u128::from(self.bucket_ns))
     }
 
@@ -131,8 +132,8 @@ impl WindowPlan {
         used.saturating_add(u64::from(hits)) <= u64::from(self.limit)
     }
 
-    /// What a counter with `used` hits shows; `reset_ns` is the end of the current epoch, when a
-    /// bucket stops counting.
+    /// The reading of a counter with `used` hits. `reset_ns` is the time to the end of the current
+    /// epoch.
     #[inline]
     pub fn reading(&self, used: u64, into_ns: u64) -> Reading {
         let remaining = clamp_u32(u64::from(self.limit).saturating_sub(used));
@@ -149,8 +150,8 @@ impl WindowPlan {
         }
     }
 
-    /// [`WindowPlan::reading`] of a counter in use, with `into_ns` as [`WindowPlan::split`] gave
-    /// it.
+    /// A faster [`WindowPlan::reading`], for `used` > 0 and an `into_ns` from
+    /// [`WindowPlan::split`].
     #[inline]
     pub fn reading_within(&self, used: u64, into_ns: u64) -> Reading {
         let remaining = clamp_u32(u64::from(self.limit).saturating_sub(used));
@@ -163,8 +164,8 @@ impl WindowPlan {
         }
     }
 
-    /// Nanoseconds until `hits` fit if nobody else hits: at least 1. More hits than the limit wait
-    /// for the end of the window, which is when the answer can be asked for anew. spec: adm-8
+    /// Nanoseconds until `hits` fit with no other traffic; at least 1. For more hits than the
+    /// limit, it is the time to the end of the window. spec: adm-8
     pub fn wait_ns(&self, by_age: &[u64], into_ns: u64, hits: u32) -> u64 {
         let closed = usize::from(self.closed);
         let into_ns = into_ns.min(self.bucket_ns - 1);
@@ -173,14 +174,14 @@ impl WindowPlan {
             0 => 0,
             _ => self.bucket_ns.saturating_mul(step as u64) - into_ns,
         };
-        // After `step` bucket ends the oldest that counts had age `closed - step` today; what is
-        // younger counts whole until then.
+        // After `step` more buckets have closed, the oldest counted bucket is the one that now has
+        // age `closed - step`. Younger ones count in full.
         let mut rest: u128 = (0..=closed).map(|age| u128::from(at(age))).sum();
         for step in 0..=closed {
             let oldest_age = closed - step;
             rest -= u128::from(at(oldest_age));
             let younger = clamp_u64(rest);
-            let Some(room) =
+            let Some(quota) =
                 u64::from(self.limit).checked_sub(younger.saturating_add(u64::from(hits)))
             else {
                 continue;
@@ -188,12 +189,12 @@ impl WindowPlan {
             let start_ns = step_start_ns(step);
             let into_step_ns = if step == 0 { into_ns } else { 0 };
             let oldest = at(oldest_age);
-            if self.oldest_share(oldest, into_step_ns) <= room {
+            if self.oldest_share(oldest, into_step_ns) <= quota {
                 return start_ns.max(1);
             }
             if self.sliding == Sliding::Weighted {
                 return self
-                    .fade_ns(oldest, into_step_ns, room)
+                    .fade_ns(oldest, into_step_ns, quota)
                     .saturating_add(start_ns)
                     .max(1);
             }
@@ -201,15 +202,15 @@ impl WindowPlan {
         step_start_ns(closed + 1).max(1)
     }
 
-    /// Nanoseconds until the weighted share of `oldest` has fallen to `room`, which is below what
-    /// it is `into_ns` after the epoch began.
-    fn fade_ns(&self, oldest: u64, into_ns: u64, room: u64) -> u64 {
-        // floor(oldest * inside / bucket) <= room  <=>  inside <= ((room + 1) * bucket - 1) /
-        // oldest
+    /// Nanoseconds from `into_ns` until the prorated count of `oldest` has fallen to `quota`, which
+    /// must be below its current value.
+    fn fade_ns(&self, oldest: u64, into_ns: u64, quota: u64) -> u64 {
+        // floor(oldest * inside / bucket) <= quota is equivalent to inside <= ((quota + 1) * bucket
+        // - 1) / oldest.
         let inside_ns = clamp_u64(
-            ((u128::from(room) + 1) * u128::from(self.bucket_ns) - 1) / u128::from(oldest.max(1)),
+            ((u128::from(quota) + 1) * u128::from(self.bucket_ns) - 1) / u128::from(oldest.max(1)),
         );
-        self.head_room_ns
+        self.oldest_inside_ns
             .saturating_sub(into_ns)
             .saturating_sub(inside_ns)
     }

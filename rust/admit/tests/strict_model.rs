@@ -1,6 +1,6 @@
-//! `pace=strict`, explored to the end: every order of requests, restarts that lose all counts, late
-//! joiners, and news that is late, lost or cut off, in a small cluster. Nothing is ever admitted
-//! beyond the limit of a window; a fault planted in each part of the rule is found. spec: pace-9
+//! An exhaustive model of `pace=strict` in a small cluster: every order of requests, restarts that
+//! lose all counts, late joiners, and delayed or lost updates. No window ever exceeds its limit,
+//! and a bug planted in each part of the rule is found. spec: pace-9
 #![allow(clippy::unwrap_used)] // a test
 
 use std::collections::BTreeSet;
@@ -11,26 +11,26 @@ use gabion_rule::Sliding;
 const BUCKET_NS: u64 = 100;
 const TICK_NS: u64 = 50;
 
-/// What is left out of the rule, to see that it is needed.
+/// A part of the rule to omit, to show that it is needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Plant {
+enum Bug {
     Nothing,
     /// New counters admit at once.
     NoWait,
-    /// A member beyond `members=` has a part as well.
+    /// A member beyond `members=` gets a share too.
     SurplusPart,
-    /// Every member may have one hit at least.
+    /// Every member's share is at least one hit.
     OneHitFloor,
-    /// Hits that were heard of are taken off, but no part is kept to.
+    /// Remote hits count, but no share is enforced.
     NoPart,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Member {
     born_ns: Option<u64>,
-    /// Own hits by epoch, of this life.
+    /// Local hits by epoch, since the last restart.
     own: Vec<u32>,
-    /// What it heard of the others in the epochs that count.
+    /// The remote hits that it has received for the counted epochs.
     heard: u32,
     restarts: u8,
 }
@@ -39,7 +39,7 @@ struct Member {
 struct World {
     now_ns: u64,
     members: Vec<Member>,
-    /// Admitted by epoch, by whomever.
+    /// Hits admitted by all members, by epoch.
     truth: Vec<u32>,
 }
 
@@ -49,7 +49,7 @@ struct Model {
     parts: u32,
     ticks: u64,
     restarts: u8,
-    plant: Plant,
+    bug: Bug,
 }
 
 impl Model {
@@ -73,23 +73,23 @@ impl Model {
         }
     }
 
-    /// One request at one member. Whoever is asked first in a life learns that it is new.
+    /// One request at one member. The first request after a restart records the start time.
     fn hit(&self, world: &World, place: usize) -> World {
         let mut next = world.clone();
         let (now_ns, member) = (world.now_ns, &mut next.members[place]);
         let born_ns = *member.born_ns.get_or_insert(now_ns + 1);
         let (epoch, _) = self.plan.split(now_ns);
         let mut place_number = u32::try_from(place).unwrap();
-        if self.plant == Plant::SurplusPart {
+        if self.bug == Bug::SurplusPart {
             place_number %= self.parts;
         }
         let mut part = Pacing::strict(self.parts, place_number).part_of(self.plan.limit);
-        match self.plant {
-            Plant::OneHitFloor => part = part.max(1),
-            Plant::NoPart => part = self.plan.limit,
+        match self.bug {
+            Bug::OneHitFloor => part = part.max(1),
+            Bug::NoPart => part = self.plan.limit,
             _ => {}
         }
-        let knows = self.plan.unknown_ns(born_ns, now_ns).is_none() || self.plant == Plant::NoWait;
+        let knows = self.plan.unknown_ns(born_ns, now_ns).is_none() || self.bug == Bug::NoWait;
         let own: u32 = member.own[self.counting(epoch)].iter().sum();
         let fits = self.plan.fits(u64::from(own + member.heard), 1);
         if knows && own < part && fits {
@@ -107,7 +107,7 @@ impl Model {
             all.push(self.hit(world, place));
             let own: u32 = world.members[place].own[self.counting(epoch)].iter().sum();
             let truth: u32 = world.truth[self.counting(epoch)].iter().sum();
-            // News may be as old as it likes; it never tells more than the truth.
+            // An update may be arbitrarily old, but never exceeds the true count.
             let mut told = world.clone();
             told.members[place].heard = truth - own;
             all.push(told);
@@ -126,7 +126,7 @@ impl Model {
             later.now_ns += TICK_NS;
             let (after, _) = self.plan.split(later.now_ns);
             if after != epoch {
-                // What was heard of epochs that count no more is dropped; keeping it denies more.
+                // Remote hits of expired epochs are dropped; keeping them would only deny more.
                 later.members.iter_mut().for_each(|m| m.heard = 0);
             }
             all.push(later);
@@ -155,13 +155,13 @@ impl Model {
     }
 }
 
-fn model(limit: u32, parts: u32, buckets: u64, sliding: Sliding, plant: Plant) -> Model {
+fn model(limit: u32, parts: u32, buckets: u64, sliding: Sliding, bug: Bug) -> Model {
     Model {
         plan: WindowPlan::new(limit, BUCKET_NS * buckets, BUCKET_NS, sliding),
         parts,
         ticks: 2 + 2 * buckets,
         restarts: 1,
-        plant,
+        bug,
     }
 }
 
@@ -183,7 +183,7 @@ fn strict_holds_with_a_surplus_member_and_in_sliding_windows() {
 
 fn explore_all(worlds: &[(u32, u32, u64, Sliding, usize)]) {
     for &(limit, parts, buckets, sliding, members) in worlds {
-        let model = model(limit, parts, buckets, sliding, Plant::Nothing);
+        let model = model(limit, parts, buckets, sliding, Bug::Nothing);
         let (worst, states) = model.explore(members);
         println!("limit {limit}, {parts} parts, {members} members: worst {worst}, {states} states");
         assert!(
@@ -197,14 +197,14 @@ fn explore_all(worlds: &[(u32, u32, u64, Sliding, usize)]) {
 #[test]
 fn every_part_of_the_rule_is_needed() {
     let cases = [
-        (Plant::NoWait, 4, 2, 2),
-        (Plant::SurplusPart, 4, 2, 3),
-        (Plant::OneHitFloor, 2, 3, 3),
-        (Plant::NoPart, 4, 2, 2),
+        (Bug::NoWait, 4, 2, 2),
+        (Bug::SurplusPart, 4, 2, 3),
+        (Bug::OneHitFloor, 2, 3, 3),
+        (Bug::NoPart, 4, 2, 2),
     ];
-    for (plant, limit, parts, members) in cases {
-        let (worst, _) = model(limit, parts, 1, Sliding::Live, plant).explore(members);
-        println!("{plant:?}: {worst} of {limit}");
-        assert!(worst > limit, "{plant:?} was not found");
+    for (bug, limit, parts, members) in cases {
+        let (worst, _) = model(limit, parts, 1, Sliding::Live, bug).explore(members);
+        println!("{bug:?}: {worst} of {limit}");
+        assert!(worst > limit, "{bug:?} was not found");
     }
 }
