@@ -1,13 +1,14 @@
-//! Own counts that left the table, and the memory of which row held which key.
+//! The pump's bookkeeping: bases, totals for future epochs, and which key each row last held.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_rule::{Key, RuleIdx};
 
-/// Own counts per (rule, epoch, key) that are announced but no longer in a row.
+/// Bases per (rule, epoch, key): local hits that were announced to the node but are no longer in a
+/// row, for example after an eviction.
 ///
-/// Bounded: beyond its cap a new base is refused ([pmp-9]). Ordered by epoch within a rule, so that
-/// expiry takes from the front.
+/// A new base is refused once the map is full ([pmp-9]). Entries are ordered by epoch within a
+/// rule, so expiry takes from the front.
 #[derive(Debug)]
 pub(crate) struct Bases {
     map: BTreeMap<(RuleIdx, u64, Key), u32>,
@@ -78,22 +79,22 @@ impl Bases {
     }
 }
 
-/// Counters whose remote total came before their epoch began here. Bounded.
+/// A bounded set of counters whose remote total arrived before their epoch began locally.
 #[derive(Debug)]
-pub(crate) struct Early {
+pub(crate) struct FutureTotals {
     set: BTreeSet<(RuleIdx, u64, Key)>,
     max: usize,
 }
 
-impl Early {
+impl FutureTotals {
     pub(crate) fn new(max: usize) -> Self {
-        Early {
+        FutureTotals {
             set: BTreeSet::new(),
             max,
         }
     }
 
-    /// Keeps (rule, epoch, key); false when there is no room.
+    /// Adds (rule, epoch, key); false when the set is full.
     pub(crate) fn keep(&mut self, rule: RuleIdx, epoch: u64, key: Key) -> bool {
         if self.set.len() >= self.max && !self.set.contains(&(rule, epoch, key)) {
             return false;
@@ -108,7 +109,7 @@ impl Early {
         rest.next().map(|entry| entry.0)
     }
 
-    /// Takes one of `rule` whose epoch is `epoch_now` or older.
+    /// Removes and returns an entry of `rule` whose epoch is `epoch_now` or older.
     pub(crate) fn take(&mut self, rule: RuleIdx, epoch_now: u64) -> Option<(u64, Key)> {
         let low = (rule, 0, Key { a: 0, b: 0 });
         let high = (
@@ -125,30 +126,30 @@ impl Early {
     }
 }
 
-/// How a row stands to the last visit.
+/// How a row has changed since the last visit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Sight {
+pub(crate) enum RowChange {
     /// The same (generation, key).
     Same,
     /// This pump never saw the row in use.
     First,
-    /// It held something else.
+    /// It held another key or generation.
     Changed,
 }
 
 /// Which (generation, key) the pump last saw in each row: 4 bytes per row.
 ///
-/// A wrong "changed" would announce a count twice, a wrong "same" only delays a base until the
-/// count is found lower than announced. So an unknown rule answers "same".
+/// A wrong `Changed` would announce a count twice, while a wrong `Same` only delays a base until
+/// the count is seen to be lower than announced. So an unknown rule gives `Same`.
 #[derive(Debug, Default)]
-pub(crate) struct Seen {
-    /// For each rule: the rule that keeps the slots of its pool, the number of slots that it keeps
-    /// itself, and those slots once a row is visited.
+pub(crate) struct RowHistory {
+    /// For each rule: the first rule of its pool, which holds the entries; the number of entries
+    /// that it holds itself; and those entries, allocated on the first visit.
     rules: Vec<(RuleIdx, usize, Vec<u32>)>,
 }
 
-impl Seen {
-    /// Adds the next rule, with room for `rows` rows. Pages are touched when used.
+impl RowHistory {
+    /// Adds the next rule, with capacity for `rows` rows.
     pub(crate) fn push_rule(&mut self, pool: RuleIdx, rows: usize) {
         self.rules.push((pool, rows, Vec::new()));
     }
@@ -157,10 +158,16 @@ impl Seen {
         !self.rules.is_empty()
     }
 
-    /// Notes what `row` holds now.
-    pub(crate) fn visit(&mut self, rule: RuleIdx, row: u32, generation: u16, key: Key) -> Sight {
-        // 15 bits of the key beside the generation: a generation that wrapped between two visits
-        // (a driver that stood still) is still told apart. Never 0, which means "never seen".
+    /// Records what `row` holds now, and returns how that changed.
+    pub(crate) fn visit(
+        &mut self,
+        rule: RuleIdx,
+        row: u32,
+        generation: u16,
+        key: Key,
+    ) -> RowChange {
+        // Includes 15 bits of the key, to detect a generation that wrapped while the driver was
+        // stalled. Never 0, which means "never seen".
         let [a, ..] = key.a.to_le_bytes();
         let [b, ..] = key.b.to_le_bytes();
         let tag = u32::from(generation) << 16 | u32::from(a) << 8 | u32::from(b) | 1;
@@ -175,9 +182,9 @@ impl Seen {
             &mut slots[row as usize]
         });
         match slot.map(|slot| std::mem::replace(slot, tag)) {
-            Some(0) => Sight::First,
-            Some(held) if held != tag => Sight::Changed,
-            _ => Sight::Same,
+            Some(0) => RowChange::First,
+            Some(held) if held != tag => RowChange::Changed,
+            _ => RowChange::Same,
         }
     }
 }
@@ -221,7 +228,7 @@ mod tests {
 
     #[test]
     fn early_totals_wait_for_their_epoch_and_are_bounded() {
-        let mut early = Early::new(2);
+        let mut early = FutureTotals::new(2);
         assert!(early.keep(0, 11, key(1)) && early.keep(0, 12, key(1)));
         assert!(!early.keep(0, 12, key(2)), "full");
         assert!(early.keep(0, 11, key(1)), "already there");
@@ -234,22 +241,22 @@ mod tests {
 
     #[test]
     fn a_row_is_new_once_per_generation_or_key() {
-        let mut seen = Seen::default();
+        let mut seen = RowHistory::default();
         assert!(!seen.ready());
         seen.push_rule(0, 4);
         assert_eq!(
             seen.visit(0, 3, 0, key(0)),
-            Sight::First,
+            RowChange::First,
             "also generation 0 of key 0"
         );
-        assert_eq!(seen.visit(0, 3, 0, key(0)), Sight::Same);
-        assert_eq!(seen.visit(0, 3, 1, key(0)), Sight::Changed);
+        assert_eq!(seen.visit(0, 3, 0, key(0)), RowChange::Same);
+        assert_eq!(seen.visit(0, 3, 1, key(0)), RowChange::Changed);
         assert_eq!(
             seen.visit(0, 3, 1, key(2)),
-            Sight::Changed,
+            RowChange::Changed,
             "a wrapped generation"
         );
-        assert_eq!(seen.visit(0, 4, 1, key(2)), Sight::First, "it grows");
-        assert_eq!(seen.visit(1, 0, 1, key(2)), Sight::Same, "no such rule");
+        assert_eq!(seen.visit(0, 4, 1, key(2)), RowChange::First, "it grows");
+        assert_eq!(seen.visit(1, 0, 1, key(2)), RowChange::Same, "no such rule");
     }
 }

@@ -1,5 +1,5 @@
-//! Moves replayed token buckets between the table and the node: own hits and checkpoints out,
-//! replayed debt in. spec: bkt-3 to bkt-7
+//! Moves replayed token buckets between the table and the node: local hits and checkpoints go to
+//! the node, and the debt replayed from all members' history comes back. spec: bkt-3 to bkt-7
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +35,7 @@ struct Bucket {
     long: Option<Slot>,
 }
 
-/// What one step works on.
+/// The table, node and time that one step works on.
 pub(crate) struct Member<'m, T: ?Sized> {
     pub(crate) table: &'m T,
     pub(crate) node: &'m mut Node,
@@ -45,9 +45,9 @@ pub(crate) struct Member<'m, T: ?Sized> {
 #[derive(Debug)]
 pub(crate) struct Buckets {
     rules: BTreeMap<RuleIdx, Bucket>,
-    /// Own hits of earlier rows, by the start of their slot.
+    /// Local hits of a key's earlier rows, by the start of their slot.
     bases: Bases,
-    /// Keys to replay again at a cluster time. Beyond the cap, the scrub comes to them.
+    /// Keys to replay again at a cluster time. Keys that do not fit are left to the scrub.
     timers: BTreeSet<(u64, RuleIdx, Key)>,
     timers_max: usize,
     /// Monotonic time of the first turn under these rules.
@@ -97,8 +97,8 @@ impl Buckets {
         }
     }
 
-    /// Gives the node a row's own hits; true when it lacked some. `claimed` says that the row
-    /// started from nothing since the last visit. spec: pmp-2, pmp-12
+    /// Announces a row's local hits, and returns whether any were new to the node. `claimed` means
+    /// that the row started from zero since the last visit. spec: pmp-2, pmp-12
     pub(crate) fn absorb<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -149,8 +149,8 @@ impl Buckets {
         raised
     }
 
-    /// The current slot's epoch and base for a reset key. Unless its `rows` have own hits in that
-    /// slot, all that were announced become the base.
+    /// The current slot's epoch and base for a reset key. If its `rows` have no local hits in that
+    /// slot, all announced hits become the base.
     pub(crate) fn rebase<T: ?Sized>(
         &mut self,
         m: &Member<'_, T>,
@@ -169,7 +169,7 @@ impl Buckets {
         Some((slot.epoch(), self.bases.get(rule, slot.start_ns, key)))
     }
 
-    /// Takes an earlier pump's base, if that wrote the same slots.
+    /// Restores an earlier pump's base, if its slot has this pump's width and rate.
     pub(crate) fn restore_base(&mut self, rule: RuleIdx, key: Key, slot: Slot, count: u32) {
         let is_ours = self
             .rules
@@ -202,8 +202,8 @@ impl Buckets {
         ours.then(|| debt.div_ceil(1 << plan.tick_shift()))
     }
 
-    /// Raises a row to the debt that its history gives. With `own_row`, debt that only the row
-    /// knows is replicated in turn.
+    /// Raises a row to the debt that its history gives. With `own_row`, any further debt in the row
+    /// is replicated as a checkpoint.
     pub(crate) fn replay<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -292,7 +292,8 @@ impl Buckets {
         marked_ns.min(first_ns)
     }
 
-    /// Collects a key's history in order, leaving for later what a faster clock wrote.
+    /// Collects a key's history in order. Records from a faster clock are deferred until they are
+    /// due.
     fn gather(&mut self, node: &Node, rule: RuleIdx, key: Key, current: Slot, now_ns: u64) {
         self.history.clear();
         let mut early = false;

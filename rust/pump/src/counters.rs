@@ -1,7 +1,7 @@
-//! What the pump needs of counters: one table, or several behind one numbering of rules.
+//! The pump's interface to counters: one table, or several tables joined under one numbering.
 //!
-//! I own the joint numbering: rules and rows of the tables, one table after the other. I promise
-//! that no table starves another of a turn's budget. I never hold a count.
+//! [`Joined`] numbers rules and rows consecutively, and gives each table a fair part of a turn's
+//! budget.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,11 +10,11 @@ use gabion_admit::Crowd;
 use gabion_rule::{CounterIdentity, Key, RuleIdx};
 use gabion_table::{DirtyRow, Forget, Level, Mem, Publish, Renewal, Table};
 
-/// In the rules given to [`crate::Pump::new`], the identity of one whose counts stay in the table.
-/// spec: pmp-15
+/// The identity that marks a rule given to [`crate::Pump::new`] as local: its counts are not
+/// replicated. spec: pmp-15
 pub const LOCAL: CounterIdentity = CounterIdentity(*b"not replicated  ");
 
-/// Counters that a pump can serve. The methods mean what they mean of a [`Table`].
+/// Counters that a pump can serve. Each method behaves like the [`Table`] method of the same name.
 pub trait Counters {
     /// The most rows that a rule can hold; 0 when there is no such rule.
     fn capacity(&self, rule: RuleIdx) -> u64;
@@ -31,7 +31,7 @@ pub trait Counters {
     /// Visits `rows` rows from `cursor`, which is advanced and wraps.
     fn scrub(&self, cursor: &mut u64, rows: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow));
 
-    /// Shows what all other origins counted, if the key has a row.
+    /// Stores the total of all other origins, if the key has a row.
     fn publish_remote(
         &self,
         rule: RuleIdx,
@@ -51,7 +51,7 @@ pub trait Counters {
         now_ns: u64,
     ) -> Publish;
 
-    /// As `publish_remote`, but claims a row if there is room to spare.
+    /// As `publish_remote`, but claims a row if there is spare capacity.
     fn publish_remote_if_room(
         &self,
         rule: RuleIdx,
@@ -120,7 +120,7 @@ pub trait Counters {
     ) {
     }
 
-    /// Says whether members of release 0.1 are in the cluster.
+    /// Records whether members of release 0.1 are in the cluster.
     fn set_legacy_peers(&self, _present: bool) {}
 
     /// The latest change of incarnation; `None` for counters that cannot record one.
@@ -131,13 +131,13 @@ pub trait Counters {
     /// Records a change of incarnation.
     fn set_renewal(&self, _renewal: Renewal) {}
 
-    /// Says that this member has been running since `now_ns` at the latest.
+    /// Records that this member has been running since `now_ns` at the latest.
     fn mark_started(&self, _now_ns: u64) {}
 
-    /// Says who is there, for rules that are paced.
+    /// Records the cluster membership, for paced rules.
     fn set_crowd(&self, crowd: Crowd);
 
-    /// What was admitted before is not known, or was counted by another clock.
+    /// Marks the hits before `now_ns` as unknown, for example after a clock step.
     fn forget_before(&self, now_ns: u64);
 }
 
@@ -249,8 +249,8 @@ struct Part<M: Mem> {
     rows: u64,
 }
 
-/// Several tables as one. Rules are numbered through: those of the first table, then those of the
-/// second, and so on. spec: pmp-13
+/// Several tables as one. Rules are numbered consecutively: those of the first table, then those of
+/// the second, and so on. spec: pmp-13
 pub struct Joined<M: Mem> {
     parts: Vec<Part<M>>,
 }
@@ -262,8 +262,8 @@ impl<M: Mem> Joined<M> {
         let mut parts = Vec::new();
         let mut first: RuleIdx = 0;
         for (table, rules) in tables {
-            let room = RuleIdx::MAX - first;
-            let rules = RuleIdx::try_from(rules).unwrap_or(RuleIdx::MAX).min(room);
+            let unused = RuleIdx::MAX - first;
+            let rules = RuleIdx::try_from(rules).unwrap_or(RuleIdx::MAX).min(unused);
             if rules == 0 {
                 continue;
             }
@@ -287,7 +287,7 @@ impl<M: Mem> Joined<M> {
     }
 }
 
-/// The row of a part, as the whole numbers it.
+/// Converts a row's rule index from its table's numbering to the joint one.
 fn numbered(first: RuleIdx, mut row: DirtyRow) -> DirtyRow {
     row.rule = row.rule.saturating_add(first);
     row
@@ -304,18 +304,19 @@ impl<M: Mem> Counters for Joined<M> {
     fn drain_dirty(&self, budget: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) -> usize {
         let share = (budget / self.parts.len().max(1)).max(1);
         let mut left = budget;
-        // First each has its share; then, if one used its share up, what is left goes round.
+        // Each table gets an equal share first. If one used all of its share, a second pass hands
+        // out the rest.
         for most in [share, budget] {
-            let mut hungry = false;
+            let mut has_more = false;
             for part in &self.parts {
                 let (most, first) = (most.min(left), part.first);
                 let taken = part
                     .table
                     .drain_dirty(most, now_ns, &mut |row| f(numbered(first, row)));
                 left = left.saturating_sub(taken);
-                hungry |= taken == most;
+                has_more |= taken == most;
             }
-            if !hungry {
+            if !has_more {
                 break;
             }
         }
@@ -433,7 +434,7 @@ mod tests {
         }
     }
 
-    /// Tables of two, none and one rule.
+    /// Joins tables with two rules, no rule and one rule.
     fn tables() -> (Vec<Arc<Table<RawMem>>>, Joined<RawMem>) {
         let rules = [vec![sub(1), sub(2)], vec![sub(3)]];
         let tables: Vec<_> = rules
@@ -454,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_are_numbered_through_and_each_total_goes_to_its_table() {
+    fn rules_are_numbered_consecutively_and_each_total_goes_to_its_table() {
         let (tables, joined) = tables();
         hit(&tables[0], 1, 7);
         hit(&tables[1], 0, 8);

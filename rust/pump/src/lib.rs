@@ -1,12 +1,12 @@
-//! Moves dirty rows, remote totals and evicted counts between table and node.
+//! Moves counts between the counter table and the gossip node.
 //!
-//! I own: which own counts left the table while they still count (bases), the pace of draining and
-//! scrubbing. I promise: a count given to the node never exceeds what this incarnation admitted;
-//! what was announced once is never forgotten while its epoch lives, within my bounds; each turn's
-//! work is bounded. I never: decide a request, touch a socket, read a clock, or know a peer.
+//! Each turn announces the local counts of dirty rows to the node, writes remote totals into the
+//! table, and scrubs a slice of the table. Announced hits survive the eviction of their row as a
+//! *base*, within a memory bound. An announced count never exceeds what this incarnation admitted,
+//! and the work per turn is bounded.
 //!
-//! Driver, simulator and browser all run this, so what is simulated is what runs.
-//! Clauses: `docs/spec/pump.md`.
+//! The crate does no I/O, so the driver and the simulator run the same code. See
+//! `docs/spec/pump.md`.
 #![forbid(unsafe_code)]
 
 mod bases;

@@ -1,4 +1,4 @@
-//! Every bound and tunable of this room, with its unit in its name.
+//! The crate's bounds and tunables. Names end in their unit.
 
 /// Dirty rows moved into the node in one turn.
 pub const DIRTY_ROWS_PER_TURN: usize = 2_048;
@@ -10,25 +10,27 @@ pub const SCRUB_ROWS_PER_TURN: usize = 2_048;
 pub const SCRUB_PERIOD_NS: u64 = 60_000_000_000;
 /// Rows of a table carry this many bits of the epoch.
 pub const EPOCH_BITS: u32 = 22;
-/// The scrub passes a table at least this many times per epoch wrap ("well within a quarter").
+/// The scrub passes over a table at least this many times before its epoch numbers wrap. Four would
+/// be the minimum.
 pub const SCRUB_PASSES_PER_WRAP: u64 = 8;
 /// Pause after a turn that moved something.
 pub const PAUSE_BUSY_NS: u64 = 1_000_000;
-/// Shortest pause, in a burst of urgent news.
+/// The shortest pause, during a burst of urgent updates.
 pub const PAUSE_BURST_NS: u64 = 200_000;
-/// Longest pause at rest.
+/// The longest pause when idle.
 pub const PAUSE_IDLE_MAX_NS: u64 = 10_000_000;
 /// Bases kept at once (about 64 B each).
 pub const BASES_MAX: usize = 65_536;
 /// Remote totals kept for an epoch that has not begun here (about 40 B each).
 pub const EARLY_MAX: usize = 65_536;
-/// Effects handed on to the driver that wait for it; beyond, they wait in the node.
+/// The most effects queued for the driver. Further ones stay in the node.
 pub const HANDED_ON_MAX: usize = 256;
 
-/// Who is there is looked at this often.
+/// How often the membership is written to the table.
 pub const CROWD_EVERY_NS: u64 = 50_000_000;
 
-/// Cluster time that moves against monotonic time by more than this between two turns was set.
+/// If cluster time moves against monotonic time by more than this between two turns, it was
+/// stepped.
 pub const CLOCK_JUMP_NS: u64 = 200_000_000;
 
 /// The tunables of a [`crate::Pump`]; `Default` is what production uses.

@@ -1,6 +1,6 @@
-//! The pace of the scrub: how many rows are due. spec: pmp-7
+//! Paces the scrub, so that one pass over the table takes one period. spec: pmp-7
 
-/// Where the scrub is, and what it owes.
+/// The scrub's position and backlog.
 #[derive(Debug, Default)]
 pub(crate) struct Scrub {
     pub(crate) cursor: u64,
@@ -35,8 +35,8 @@ impl Scrub {
             u128::from(self.owed_ns) * u128::from(self.rows_total) / u128::from(self.period_ns);
         let rows = usize::try_from(rows).unwrap_or(usize::MAX);
         if rows >= most {
-            // Behind (the driver stood still): full speed, and the debt is not carried further
-            // than one period.
+            // Behind schedule, as after a driver stall: run at full speed, and cap the backlog at
+            // one period.
             self.owed_ns = self.owed_ns.min(self.period_ns);
         }
         let rows = rows.min(most);
@@ -48,7 +48,7 @@ impl Scrub {
         rows
     }
 
-    /// Notes `rows` visited rows; returns how many passes that completed.
+    /// Records `rows` visited rows, and returns how many passes that completed.
     pub(crate) fn advance(&mut self, rows: usize) -> u64 {
         self.visited = self
             .visited
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_driver_that_stood_still_catches_up_in_bounded_slices() {
+    fn a_stalled_driver_catches_up_in_bounded_slices() {
         let mut scrub = scrub(1_000, 1_000);
         scrub.due(0, 100);
         scrub.advance(1_000);

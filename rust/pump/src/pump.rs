@@ -1,4 +1,4 @@
-//! One turn of the pump: dirty rows out, remote totals in, a slice of scrub.
+//! The pump's turn: announces dirty rows, publishes remote totals and scrubs a slice of the table.
 
 mod inward;
 mod renewal;
@@ -12,7 +12,7 @@ use gabion_node::{Effect, Input, Node, Now};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::{DirtyRow, SubSpec};
 
-use crate::bases::{Bases, Early, Seen, Sight};
+use crate::bases::{Bases, FutureTotals, RowChange, RowHistory};
 use crate::buckets::{Buckets, Member};
 use crate::counters::{Counters, LOCAL};
 use crate::limits::{self, Tunables};
@@ -27,7 +27,7 @@ pub struct Turn {
     pub dirty_rows: usize,
     /// Remote totals moved into the table, or looked at and left in the node.
     pub remote_totals: usize,
-    /// Rows the scrub found with a count the node did not know.
+    /// Rows in which the scrub found an unannounced count.
     pub found_rows: usize,
     /// Nothing moved.
     pub idle: bool,
@@ -35,18 +35,18 @@ pub struct Turn {
     pub next_turn_ns: u64,
 }
 
-/// Named counters of a pump, since it was made.
+/// A pump's statistics since it was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PumpStats {
     /// Rows seen with a new (generation, key).
     pub rows_adopted: u64,
-    /// Own counts of earlier rows carried on as a base.
+    /// Local counts of a key's earlier rows that were kept as a base.
     pub bases_set: u64,
-    /// Bases that found their map full: the count is announced late ([pmp-9]).
+    /// Bases dropped because the map was full. The key is then undercounted ([pmp-9]).
     pub bases_refused: u64,
     /// Counts lower than announced in an unchanged row ([pmp-12]).
     pub shrunk_counts: u64,
-    /// Remote totals that stay in the node: small, and no row to spare.
+    /// Remote totals left in the node, because they were small and no row was free.
     pub remote_left: u64,
     /// Rows claimed for a remote total.
     pub remote_claims: u64,
@@ -54,7 +54,7 @@ pub struct PumpStats {
     pub remote_claims_refused: u64,
     /// Remote totals of an epoch that has not begun here, kept for it ([pmp-11]).
     pub early_kept: u64,
-    /// Early remote totals that found their set full: seen at their next change.
+    /// Such totals dropped because the set was full. They are published when they next change.
     pub early_refused: u64,
     /// Rows found by the scrub with an unannounced count.
     pub scrub_found: u64,
@@ -87,7 +87,7 @@ struct RulePlan {
     plan: Plan,
     limit: u64,
     live_epochs: u64,
-    /// The counts of earlier epochs stay in the table. spec: pmp-15, rep-25
+    /// The first epoch that is replicated; `u64::MAX` for a local rule. spec: pmp-15, rep-25
     shared_from: u64,
 }
 
@@ -96,7 +96,8 @@ impl RulePlan {
         self.shared_from == u64::MAX
     }
 
-    /// Epochs that can still count at `now_ns`, oldest first; one ahead for members whose clock is.
+    /// Epochs that can still count at `now_ns`, oldest first. Includes the next one, for members
+    /// whose clock is ahead.
     fn live(&self, now_ns: u64) -> std::ops::RangeInclusive<u64> {
         let now = self.plan.epoch_of(now_ns);
         now.saturating_sub(self.live_epochs.saturating_sub(1))..=now.saturating_add(1)
@@ -114,13 +115,13 @@ pub struct Pump {
     rewind: Rewind,
     /// Keys that were reset and still have their old row.
     resets: BTreeSet<(RuleIdx, Key)>,
-    /// The node has had the time to learn the counts that a row is rebuilt from. spec: ord-13
+    /// Whether the node has had time to learn the counts that rows are rebuilt from. spec: ord-13
     is_warm: bool,
     /// [`Counters::rebuilds`] at the first turn.
     inherited_rebuilds: u64,
-    seen: Seen,
-    early: Early,
-    handed_on: VecDeque<Effect>,
+    seen: RowHistory,
+    early: FutureTotals,
+    forwarded: VecDeque<Effect>,
     /// Reused between turns, so that a turn does not allocate once it is warm.
     rows: Vec<DirtyRow>,
     pause_ns: u64,
@@ -163,9 +164,9 @@ impl Pump {
             is_warm: false,
             inherited_rebuilds: 0,
             bases: Bases::new(tunables.bases_max),
-            seen: Seen::default(),
-            early: Early::new(tunables.early_max),
-            handed_on: VecDeque::with_capacity(limits::HANDED_ON_MAX),
+            seen: RowHistory::default(),
+            early: FutureTotals::new(tunables.early_max),
+            forwarded: VecDeque::with_capacity(limits::HANDED_ON_MAX),
             rows: Vec::with_capacity(tunables.dirty_rows_per_turn),
             pause_ns: tunables.pause_busy_ns,
             members: None,
@@ -185,7 +186,7 @@ impl Pump {
     /// socket is readable, whichever comes first, and then turns again.
     pub fn turn<T: Counters + ?Sized>(&mut self, table: &T, node: &mut Node, now: Now) -> Turn {
         if !self.seen.ready() {
-            self.size_up(table);
+            self.measure_table(table);
             self.buckets.start(now);
             self.prepare(node);
             table.mark_started(now.cluster_ns);
@@ -223,7 +224,7 @@ impl Pump {
             || self.rewind.is_running();
         self.pause_ns = match (idle, self.scrub.first_pass_done) {
             (_, false) => self.tunables.pause_busy_ns,
-            // There is nobody to tell.
+            // Without peers there is nothing to replicate.
             (false, true) if node.peer_count() == 0 => self.tunables.pause_idle_max_ns,
             (false, true) => self.tunables.pause_busy_ns,
             (true, true) => self
@@ -245,9 +246,10 @@ impl Pump {
         }
     }
 
-    /// Effects of the node that are not the pump's, in their order. To be asked after each turn.
+    /// The next effect of the node that the pump does not handle itself. Drain these after each
+    /// turn.
     pub fn poll_effect(&mut self) -> Option<Effect> {
-        self.handed_on.pop_front()
+        self.forwarded.pop_front()
     }
 
     /// Counters since the start.
@@ -260,7 +262,7 @@ impl Pump {
         self.bases.len()
     }
 
-    fn size_up<T: Counters + ?Sized>(&mut self, table: &T) {
+    fn measure_table<T: Counters + ?Sized>(&mut self, table: &T) {
         for rule in (0..=RuleIdx::MAX).take(self.rules.len()) {
             let (pool, slots) = table.pool(rule);
             let rows = if pool == rule { slots } else { 0 };
@@ -318,7 +320,8 @@ impl Pump {
         rows.iter().map(is_new).sum()
     }
 
-    /// Gives the node the own counts of one row. True when one was news. spec: pmp-1
+    /// Announces the local counts of one row, and returns whether any was new to the node.
+    /// spec: pmp-1
     fn absorb<T: Counters + ?Sized>(
         &mut self,
         table: &T,
@@ -329,12 +332,12 @@ impl Pump {
         let Some(&rule) = self.rules.get(usize::from(row.rule)) else {
             return false;
         };
-        let sight = self.seen.visit(row.rule, row.row, row.generation, row.key);
+        let change = self.seen.visit(row.rule, row.row, row.generation, row.key);
         if rule.is_local() {
             return false;
         }
-        let claimed =
-            sight == Sight::Changed || sight == Sight::First && self.scrub.first_pass_done;
+        let claimed = change == RowChange::Changed
+            || change == RowChange::First && self.scrub.first_pass_done;
         if row.is_replayed() {
             let member = &mut Member { table, node, now };
             let raised = self.buckets.absorb(member, row, claimed);
@@ -343,10 +346,10 @@ impl Pump {
             self.buckets.replay(member, row.rule, row.key, !stale);
             return raised;
         }
-        if sight != Sight::Same {
+        if change != RowChange::Same {
             self.adopt(table, node, now, row, claimed);
         }
-        let mut news = false;
+        let mut is_new = false;
         let counts = row.counts.iter().take(usize::from(row.n));
         for &(epoch, count) in counts.filter(|(epoch, _)| *epoch >= rule.shared_from) {
             let known = node.own_count(row.rule, row.key, epoch);
@@ -361,7 +364,7 @@ impl Pump {
             }
             let own = base.saturating_add(count);
             if own > known {
-                news = true;
+                is_new = true;
                 let input = Input::Own {
                     limiter: row.rule,
                     key: row.key,
@@ -371,11 +374,12 @@ impl Pump {
                 node.handle(input, now);
             }
         }
-        news
+        is_new
     }
 
-    /// A row that is new here gets what the node holds. When it was `claimed` under this pump's
-    /// eyes, all that was announced for its key before is its base. spec: pmp-2, pmp-3, pmp-5
+    /// Gives a newly seen row the node's remote totals. If it was `claimed` while this pump was
+    /// running, the hits announced for its key until then become its base.
+    /// spec: pmp-2, pmp-3, pmp-5
     fn adopt<T: Counters + ?Sized>(
         &mut self,
         table: &T,

@@ -9,7 +9,7 @@ use gabion_node::{Record, Slot};
 
 /// Rate code 0 stands for 2^-this hits per nanosecond; each doubling has 32 codes.
 const RATE_BIAS: u32 = 58;
-/// Times further than this many ticks from now are all alike.
+/// Times are clamped to this many ticks from now.
 const TICKS_MAX: i64 = 1 << 60;
 
 pub(crate) type Entry = (Slot, Record);

@@ -1,4 +1,5 @@
-//! What rules with shares must know: who is there, and that a clock was set. spec: pace-3, pace-7
+//! Keeps the table informed of the membership, clock steps and peers of release 0.1.
+//! spec: pace-3, pace-7
 
 use gabion_admit::Crowd;
 use gabion_node::{Node, Now};
@@ -8,18 +9,18 @@ use crate::limits::{CLOCK_JUMP_NS, CROWD_EVERY_NS};
 
 #[derive(Debug)]
 pub(crate) struct Shares {
-    /// A resting driver looks at its rows this much later.
-    rest_ns: u64,
+    /// The idle driver's polling interval, which adds to the replication lag.
+    idle_pause_ns: u64,
     due_ns: u64,
     legacy_peers: Option<bool>,
-    /// Cluster time ahead of monotonic time at the last turn.
+    /// Cluster time minus monotonic time at the last turn.
     offset_ns: Option<i128>,
 }
 
 impl Shares {
-    pub(crate) fn new(rest_ns: u64) -> Self {
+    pub(crate) fn new(idle_pause_ns: u64) -> Self {
         Shares {
-            rest_ns,
+            idle_pause_ns,
             due_ns: 0,
             legacy_peers: None,
             offset_ns: None,
@@ -41,7 +42,7 @@ impl Shares {
         }
         self.due_ns = now.mono_ns.saturating_add(CROWD_EVERY_NS);
         let standing = node.standing();
-        let lag_ns = standing.news_ns.saturating_add(self.rest_ns);
+        let lag_ns = standing.news_ns.saturating_add(self.idle_pause_ns);
         table.set_crowd(Crowd::new(standing.members, standing.place, lag_ns));
     }
 }

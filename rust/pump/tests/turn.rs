@@ -1,4 +1,4 @@
-//! The pump between a real table and real nodes.
+//! Tests the pump between a real table and real nodes.
 #![allow(clippy::unwrap_used)] // helpers of tests
 
 mod operations;
@@ -39,7 +39,7 @@ fn rules(limit: u32, window_ns: u64, bucket_ns: u64, cardinality: u32) -> Vec<Su
     }]
 }
 
-/// A member without clock errors; the "network" is [`Pair::exchange`].
+/// A member with an accurate clock. [`Pair::step`] delivers its messages.
 struct Member {
     table: Table<RawMem>,
     node: Node,
@@ -219,7 +219,7 @@ fn evict(pair: &mut Pair, at: usize, n: u64) {
 }
 
 #[test]
-fn own_counts_go_out_and_remote_totals_come_in() {
+fn local_counts_go_out_and_remote_totals_come_in() {
     let mut pair = Pair::new(&rules(100, HOUR, HOUR, 1_000));
     assert!(pair.members[0].hit(1, 30) && pair.members[1].hit(1, 12));
     pair.run(SECOND);
@@ -282,7 +282,7 @@ fn an_evicted_row_is_neither_forgotten_nor_counted_twice() {
     pair.run(SECOND);
     evict(&mut pair, 0, 1);
     assert_eq!(pair.members[0].own(1), 40, "what was announced stays known");
-    while !pair.members[0].hit(1, 5) {} // the doorkeeper lets newcomers wait
+    while !pair.members[0].hit(1, 5) {} // a new key's first request gets no row
     pair.run(SECOND);
     assert_eq!(pair.members[0].own(1), 45);
     assert_eq!(pair.members[0].used(1), 45, "the base is in the row");
@@ -342,7 +342,7 @@ fn a_new_leader_announces_what_the_old_one_counted_once() {
         (pair.members[0].used(1), pair.members[1].remote(1)),
         (45, 45)
     );
-    // Also a count nobody touches again is known to the new leader: the first scrub pass.
+    // The first scrub pass also announces counts that get no further hits.
     pair.members[0].new_leader(3);
     pair.members[0].turn();
     assert_eq!(pair.members[0].own(1), 45);
@@ -353,7 +353,7 @@ fn the_scrub_finds_what_a_killed_worker_left_unmarked() {
     let mut pair = Pair::new(&rules(10_000, HOUR, HOUR, 1_000));
     let member = &mut pair.members[0];
     assert!(member.hit(1, 40));
-    // The mark is lost: somebody drained it and died.
+    // Lose the dirty mark, as if a driver had drained it and died.
     member.table.drain_dirty(100, member.at_ns, &mut |_| {});
     member.turn();
     assert_eq!(member.own(1), 0);
@@ -397,7 +397,7 @@ fn at_rest_the_pause_grows_to_ten_milliseconds_and_a_hit_ends_it() {
     }
     assert_eq!(pauses.last(), Some(&10), "{pauses:?}");
     assert!(pauses.windows(2).all(|two| two[0] <= two[1]), "{pauses:?}");
-    // Alone, it has nobody to tell of a hit.
+    // Without peers, a hit needs no replication.
     assert!(member.hit(1, 1));
     let turn = member.turn();
     let shown = (turn.dirty_rows, turn.idle, turn.next_turn_ns);

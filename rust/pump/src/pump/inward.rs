@@ -10,7 +10,8 @@ use crate::counters::Counters;
 use crate::limits;
 
 impl Pump {
-    /// Raises a remote total in the table; one of an epoch to come is kept for it. spec: pmp-11
+    /// Raises a remote total in the table. A total for a future epoch is kept until that begins.
+    /// spec: pmp-11
     pub(super) fn raise<T: Counters + ?Sized>(
         &mut self,
         table: &T,
@@ -76,7 +77,7 @@ impl Pump {
     ) -> (usize, bool) {
         let mut totals = 0;
         for _ in 0..self.tunables.effects_per_turn {
-            if self.handed_on.len() >= limits::HANDED_ON_MAX {
+            if self.forwarded.len() >= limits::HANDED_ON_MAX {
                 return (totals, false);
             }
             match node.poll_effect() {
@@ -98,7 +99,7 @@ impl Pump {
                         None => self.publish(table, node, now, limiter, key, epoch, total),
                     }
                 }
-                Some(other) => self.handed_on.push_back(other),
+                Some(other) => self.forwarded.push_back(other),
             }
         }
         (totals, true)
@@ -125,7 +126,8 @@ impl Pump {
         }
     }
 
-    /// No row for `key`: everything announced for it is outside the table. spec: pmp-6
+    /// Claims a row for a key that has none, so all its announced local hits are published as
+    /// remote. spec: pmp-6
     pub(super) fn claim<T: Counters + ?Sized>(
         &mut self,
         table: &T,

@@ -35,8 +35,8 @@ impl Pump {
         table.set_rebuilds(rebuild);
     }
 
-    /// False when the row was too busy to be freed. A row that is right already stays, because
-    /// requests find nothing between its removal and its successor.
+    /// Returns false when the row was too contended to be freed. A row that is already correct is
+    /// kept, because requests would find no count between its removal and its replacement.
     fn rebuild_row<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -85,7 +85,7 @@ impl Pump {
         true
     }
 
-    /// What a key has used according to the node, if that is simple to tell.
+    /// What a key has used according to the node; `None` if its history has other settings.
     fn used_in_node<T: ?Sized>(
         &mut self,
         m: &Member<'_, T>,
@@ -104,7 +104,7 @@ impl Pump {
         Some(plan.live(m.now.cluster_ns).map(used).sum())
     }
 
-    /// Takes the bases that an earlier pump has left, unless the table was copied before them.
+    /// Restores the bases of an earlier pump, unless the table was copied before their rebuild.
     pub(super) fn restore_bases<T: Counters + ?Sized>(
         &mut self,
         table: &T,
