@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Second argument: `admit` (fixed window), `deny`, `sliding` (6 closed buckets), `bucket` (token
-//! bucket), `own` (a charge that brings its own limit). The key is hashed already, as the bar says.
+//! bucket), `own` (a charge with its own limit). Hashing the key is not included.
 
 use gabion_admit::{Outcome, Plan};
 use gabion_rule::{Algorithm, CounterIdentity, Key, Mode, Sliding};

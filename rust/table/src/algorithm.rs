@@ -5,8 +5,8 @@
 
 use std::ops::RangeInclusive;
 
-use crate::carry::Ancestor;
-use crate::charge::{Ask, Open};
+use crate::carry::OldRow;
+use crate::charge::{Open, RowOp};
 use crate::dirty::Counts;
 use crate::layout::{rows_for, Pool, Sub, LINE, NARROW_LIMIT, RING};
 use crate::limits::{
@@ -34,13 +34,13 @@ pub(crate) enum Rewound {
     Contended,
 }
 
-/// What a row of this rule looks like: (ring words, remote words, words of a row).
+/// The sizes of a row: (ring words, remote words, total words).
 fn row_shape(plan: &Plan) -> (usize, usize, usize) {
     let (ring, remote) = match plan {
-        // One more than counts, so that a closing bucket never overwrites one that does; remote
-        // totals of one past and two coming epochs besides those that count.
+        // The ring has a spare word, so that a closing bucket never overwrites a counted one.
+        // Remote totals cover the counted epochs, one past and two future ones.
         Plan::Window(w) => (usize::from(w.closed) + 1, usize::from(w.closed) + 4),
-        // Own counts of this epoch and the last; remote totals of the last, this and the next.
+        // Local counts of this epoch and the last; remote totals of the last, this and the next.
         Plan::Gcra(_) => (2, 3),
     };
     let slice = usize::from(plan.pacing() == Pacing::Paced);
@@ -90,7 +90,7 @@ impl Sub {
             ring,
             remote_at: RING + ring,
             remote,
-            heir_of: None,
+            inherits_from: None,
         }
     }
 
@@ -142,7 +142,7 @@ impl Sub {
     /// The offset and value of a word that a new row needs besides those it inherits.
     pub(crate) fn first_word<M: Mem>(
         &self,
-        ancestor: Option<&Ancestor<M>>,
+        ancestor: Option<&OldRow<M>>,
         generation: u64,
         now_ns: u64,
     ) -> Option<(usize, u64)> {
@@ -163,7 +163,7 @@ impl Sub {
     /// The head with which a row goes live: `fresh`, with the ancestor's usage or with none.
     pub(crate) fn first_head<M: Mem>(
         &self,
-        ancestor: Option<&Ancestor<M>>,
+        ancestor: Option<&OldRow<M>>,
         fresh: u64,
         now_ns: u64,
     ) -> u64 {
@@ -176,8 +176,8 @@ impl Sub {
     }
 }
 
-impl Ask {
-    /// The limit that it is held to.
+impl RowOp {
+    /// The limit that applies to it.
     #[inline(always)]
     pub(crate) fn limit_in(self, sub: &Sub) -> u32 {
         match (&sub.plan, self.limit) {
@@ -189,20 +189,21 @@ impl Ask {
 }
 
 impl<M: Mem> Table<M> {
-    /// Applies `ask` to a live row. `None` when the row's life has ended: find it again.
+    /// Applies `op` to a live row. `None` when the row was freed or reused, and must be looked up
+    /// again.
     #[inline(always)]
     pub(crate) fn charge_row(
         &self,
         sub: &Sub,
         fmt: HeadFormat,
         spot: Spot,
-        ask: Ask,
+        op: RowOp,
         now_ns: u64,
     ) -> Option<Verdict> {
-        let Ask { hits, limit, act } = ask;
+        let RowOp { hits, limit, act } = op;
         match (&sub.plan, limit) {
             (Plan::Window(plan), _) if sub.shares => {
-                self.charge_shared(sub, plan, fmt, spot, ask, now_ns)
+                self.charge_shared(sub, plan, fmt, spot, op, now_ns)
             }
             (Plan::Window(plan), None) => {
                 self.charge_window(sub, plan, fmt, spot, (hits, act), now_ns, Open)
@@ -217,7 +218,7 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// What a live row is worth; own and remote hits count alike.
+    /// Appraises a live row. Local and remote hits count alike.
     pub(crate) fn worth(&self, sub: &Sub, fmt: HeadFormat, spot: Spot, now_ns: u64) -> Worth {
         match &sub.plan {
             Plan::Window(plan) => self.window_worth(sub, plan, fmt, spot, now_ns),
@@ -225,8 +226,8 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// Whether nothing in a dead row is worth exporting any more.
-    pub(crate) fn is_forgotten(&self, sub: &Sub, spot: Spot, now_ns: u64) -> bool {
+    /// Whether an expired row has nothing left to export, and can be freed.
+    pub(crate) fn can_free(&self, sub: &Sub, spot: Spot, now_ns: u64) -> bool {
         let fmt = sub.format;
         let now = sub.plan.epoch_of(now_ns);
         match &sub.plan {
@@ -234,7 +235,7 @@ impl<M: Mem> Table<M> {
                 let age = epoch_ahead(&self.mem, now, fmt.epoch(spot.head));
                 age < 0 || age > i64::from(plan.closed) + 1
             }
-            // The words say how old it is and what of the remote totals was charged.
+            // Recent words show the row's age, and which remote totals were already charged.
             Plan::Gcra(_) => !(RING..sub.remote_at + sub.remote).any(|i| {
                 let word = self.mem.load(sub.row(spot.slot) + i);
                 let age = epoch_ahead(&self.mem, now, tagged_epoch(word));
@@ -254,7 +255,7 @@ impl<M: Mem> Table<M> {
         match &sub.plan {
             Plan::Window(plan) => self.export_window(sub, plan, sub.format, spot, now_ns, out)?,
             Plan::Gcra(plan) if sub.is_replayed() => {
-                for (first_ns, hits) in self.own_slots(sub, plan, spot, now_ns) {
+                for (first_ns, hits) in self.local_slots(sub, plan, spot, now_ns) {
                     out.push(first_ns | DirtyRow::TIMED, hits);
                 }
             }

@@ -1,16 +1,17 @@
-//! Rows of replayed token buckets: when own hits happened, and the level that the driver computes.
+//! Rows of replayed token buckets, which record when local hits happened. The driver replays the
+//! hits of all members, and merges the resulting debt back into the row.
 //!
 //! ```text
 //! head     the theoretical arrival time (TAT)
-//! 2 words  own hits of the last two slots
+//! 2 words  local hits of the last two slots
 //! 2 words  when the first of them came, in 1024ths of the slot
 //! 1 word   the debt that the driver last set beyond the burst, in hits
 //! ```
 
-use crate::evict::Door;
+use crate::evict::Claimant;
 use crate::layout::{Sub, HEAD, RING};
 use crate::mem::Mem;
-use crate::probe::Place;
+use crate::probe::Lookup;
 use crate::word::{
     epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of, tat_ahead, with_tat, Spot,
     NARROW, TAT_MASK,
@@ -23,10 +24,10 @@ const FIRST_HIT: usize = RING + 2;
 const CEILING: usize = RING + 4;
 const SLOT_PARTS: u64 = 1024;
 
-/// What a token bucket's row owes.
+/// The debt of a token bucket's row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Level {
-    /// Debt at the time that was asked about, in the plan's ticks.
+    /// The debt at the given time, in the plan's ticks.
     pub debt_ticks: u64,
     /// A time in the latest slot whose hits the debt can include.
     pub through_ns: u64,
@@ -44,18 +45,18 @@ impl<M: Mem> Table<M> {
         now_ns: u64,
     ) -> Option<Level> {
         let sub = self.sub(rule).filter(|sub| sub.is_replayed())?;
-        let (plan, place) = (sub.gcra()?, Place::of(sub, key));
+        let (plan, lookup) = (sub.gcra()?, Lookup::of(sub, key));
         let debt_ticks = debt_ticks.min(u64::from(u32::MAX) << plan.tick_shift());
         // A slot is shorter than an eighth of the fill time where callers lower the burst.
-        let door = if debt_ticks > (plan.depth_ticks() / 8).min(plan.ticks(plan.epoch_ns())) {
-            Door::Remote
+        let who = if debt_ticks > (plan.depth_ticks() / 8).min(plan.ticks(plan.epoch_ns())) {
+            Claimant::Remote
         } else {
-            Door::Spare
+            Claimant::Spare
         };
-        let mut spot = match self.find(sub, NARROW, &place, key) {
+        let mut spot = match self.find(sub, NARROW, &lookup, key) {
             Some(spot) if NARROW.is_live(spot.head) => spot,
             _ if debt_ticks == 0 => return None,
-            _ => self.claim(sub, NARROW, &place, key, now_ns, door).ok()?,
+            _ => self.claim(sub, NARROW, &lookup, key, now_ns, who).ok()?,
         };
         let (now, slot) = (plan.ticks(now_ns), plan.split(now_ns).0);
         let ahead = |spot: Spot| tat_ahead(spot.head & TAT_MASK, now);
@@ -67,11 +68,11 @@ impl<M: Mem> Table<M> {
             let raised = with_tat(spot.head, now.wrapping_add(debt_ticks));
             match self.mem.cas(sub.row(spot.slot) + HEAD, spot.head, raised) {
                 Ok(_) => spot.head = raised,
-                Err(head) if NARROW.same_life(head, spot.head) => spot.head = head,
+                Err(head) if NARROW.same_owner(head, spot.head) => spot.head = head,
                 Err(_) => return None,
             }
         }
-        // Read after the head: a decider notes its slot before it changes the TAT.
+        // Read after the head: a worker records its slot before it changes the TAT.
         let firsts = [0, 1].map(|i| self.read_word(sub, spot, FIRST_HIT + i, slot));
         let latest = firsts
             .into_iter()
@@ -93,7 +94,7 @@ impl<M: Mem> Table<M> {
         by_ns: u64,
         now_ns: u64,
     ) {
-        // Own hits in slots that are now far ahead would be charged again when those slots come.
+        // Local hits in slots that are now far ahead would be charged again when those slots come.
         let past = plan.split(now_ns).0.saturating_sub(2);
         for i in RING..CEILING {
             self.write_word(sub, spot, i, past, |ahead| (ahead? > 3).then_some(0));
@@ -104,14 +105,14 @@ impl<M: Mem> Table<M> {
             let debt = tat_ahead(tat, unstepped).min(tat_ahead(tat, now)).max(0);
             let rewound = with_tat(spot.head, now.wrapping_add(debt.unsigned_abs()));
             match self.mem.cas(sub.row(spot.slot) + HEAD, spot.head, rewound) {
-                Err(head) if NARROW.same_life(head, spot.head) => spot.head = head,
+                Err(head) if NARROW.same_owner(head, spot.head) => spot.head = head,
                 _ => return,
             }
         }
     }
 
-    /// The debt of a row whose TAT is `ahead` ticks after now. More than anybody put there comes
-    /// from a clock that was set back, and does not count. spec: adm-13
+    /// The debt of a row whose TAT is `ahead` ticks after now. Anything above the plan's maximum
+    /// and the driver's ceiling comes from a backward clock step, and is ignored. spec: adm-13
     #[inline(always)]
     pub(crate) fn debt(&self, sub: &Sub, plan: &GcraPlan, spot: Spot, ahead: i64) -> u64 {
         let debt = plan.debt(ahead);
@@ -124,7 +125,7 @@ impl<M: Mem> Table<M> {
         (ceiling << plan.tick_shift()).clamp(debt, ahead.unsigned_abs())
     }
 
-    /// Records the time of the slot's first hit. One load when it has had one.
+    /// Records the time of the slot's first hit. Costs one load if that is known already.
     #[inline(never)]
     pub(crate) fn note_first_hit(&self, sub: &Sub, plan: &GcraPlan, spot: Spot, now_ns: u64) {
         let (slot, into_ns) = plan.split(now_ns);
@@ -134,15 +135,15 @@ impl<M: Mem> Table<M> {
             FIRST_HIT + (slot & 1) as usize,
             slot,
             |old| match old {
-                // As with the count, a decider that stood still leaves the later slot alone.
+                // As with the count, a stalled worker leaves a later slot alone.
                 Some(0 | 2) => None,
                 _ => u32::try_from(into_ns / (plan.epoch_ns() / SLOT_PARTS)).ok(),
             },
         );
     }
 
-    /// The time of the first hit and the own hits of the row's two slots.
-    pub(crate) fn own_slots(
+    /// For each of the row's two slots, the time of the first local hit and the number of hits.
+    pub(crate) fn local_slots(
         &self,
         sub: &Sub,
         plan: &GcraPlan,
@@ -164,17 +165,17 @@ impl<M: Mem> Table<M> {
         })
     }
 
-    /// The slot and value in word `i`, if it is of this life.
+    /// The slot and value in word `i`, if it is of the row's generation.
     fn read_word(&self, sub: &Sub, spot: Spot, i: usize, now: u64) -> Option<(u64, u32)> {
-        // SeqCst: after the driver's swap of the dirty word; pairs with the decider's CAS.
+        // SeqCst: after the driver's swap of the dirty word; pairs with the worker's CAS.
         let word = self.mem.load_seq(sub.row(spot.slot) + i);
         let slot = now.saturating_add_signed(epoch_ahead(&self.mem, tagged_epoch(word), now));
         (word != 0 && tagged_is_of(word, NARROW.generation(spot.head)))
             .then_some((slot, tagged_count(word)))
     }
 
-    /// Writes word `i` while the row lives. `value` is told how many slots ahead the old word is.
-    /// spec: adm-24
+    /// Writes word `i` unless the row was reused. `value` receives how many slots ahead the old
+    /// word is, and returns `None` to keep it. spec: adm-24
     #[inline(always)]
     fn write_word(
         &self,

@@ -1,25 +1,24 @@
-//! Counters that move to another table: of other rules, another order, another size.
+//! Migrates counters to a new table, whose rules, order or size may differ.
 //!
-//! A new table is made the *heir* of an old one. From then on whoever gives a row to a key, a
-//! request or the driver, finds the key's row in the old table and starts the new life with all
-//! that counts there: own and remote hits, bucket by bucket, or the debt of a token bucket. The
-//! words are written while the row is still pending, so that nobody ever sees the key without them,
-//! and each row gets them once, however many want it. Meanwhile one caller walks the old table and
-//! gives a row to every key that counts, the exhausted ones first; then the old table is let go.
+//! The new table inherits from a *predecessor*. A claim in the new table then looks the key up in
+//! the old one, and copies its local and remote counts or its debt. The words are copied while the
+//! row is pending, so the key is never seen without them, and they are copied only once. Meanwhile
+//! one caller walks the old table and claims a row for every unexpired key, exhausted ones first.
+//! The old table can then be dropped.
 //!
-//! This is exact when nobody charges the old table any more. When somebody does (an nginx worker of
-//! the configuration before), his hits since the row was taken over stay behind. spec: adm-31
+//! This is exact if the old table is no longer charged. Hits charged there after a row was copied,
+//! as by an nginx worker of the previous configuration, are lost. spec: adm-31
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use crate::evict::Door;
+use crate::evict::Claimant;
 use crate::layout::Sub;
 use crate::limits::CARRY_ROWS_PER_PAUSE;
 use crate::mem::Mem;
 use crate::pool::Row;
-use crate::probe::Place;
+use crate::probe::Lookup;
 use crate::stats::Stat;
 use crate::types::{FailOpen, SubSpec};
 use crate::word::{
@@ -29,30 +28,30 @@ use crate::Table;
 use gabion_admit::GcraPlan;
 use gabion_rule::{CounterIdentity, Key, RuleIdx};
 
-/// The table whose counters another one takes over, for as long as somebody else holds it.
+/// A table's link to its predecessor, valid while the caller keeps that alive.
 #[derive(Debug)]
-pub(crate) struct Heritage<M: Mem> {
+pub(crate) struct Predecessor<M: Mem> {
     old: Weak<Table<M>>,
     /// Every row has been copied. One that is freed later must not get the old counts again.
     is_complete: AtomicBool,
 }
 
-/// What became of the counters of an old table.
+/// The result of a migration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Carried {
-    /// Keys that got a row in the new table. When it is full, one of little use may have lost it
-    /// again to another: the table's `evicted_rows` and `evicted_hits` say so.
+    /// Keys that got a row in the new table. If that is full, some may have been evicted again, as
+    /// its `evicted_rows` and `evicted_hits` show.
     pub rows: u64,
-    /// Keys of rules that both tables have, for which the new one had no room.
+    /// Keys of rules that both tables have, for which the new one had no space.
     pub left_rows: u64,
     /// Of them, those that were exhausted.
     pub left_exhausted: u64,
-    /// Own hits of them that are forgotten.
+    /// Their local hits, which are lost.
     pub left_hits: u64,
 }
 
-/// Carries the live rows of `old` into the fresh table `new`, which nobody else uses yet. `old` may
-/// be in use; it is only read.
+/// Migrates the live rows of `old` into the fresh table `new`, which must not be in use yet. `old`
+/// is only read, and may be in use.
 pub fn carry<M: Mem>(
     (old, old_rules): (&Arc<Table<M>>, &[SubSpec]),
     (new, new_rules): (&mut Table<M>, &[SubSpec]),
@@ -60,14 +59,14 @@ pub fn carry<M: Mem>(
 ) -> Carried {
     new.inherit(new_rules, old, old_rules);
     let carried = new.take_over(old, &|| now_ns, &mut || {});
-    new.heritage = None;
+    new.predecessor = None;
     carried
 }
 
 impl<M: Mem> Table<M> {
-    /// Makes this fresh table the heir of `old` for the rules that both have, by counter identity.
-    /// It takes over rows as they are asked for while somebody holds `old`; see
-    /// [`Table::take_over`] for the rest.
+    /// Makes this fresh table inherit from `old` the rules with the same counter identity. Rows are
+    /// copied on first use, as long as the caller keeps `old` alive; [`Table::take_over`] copies
+    /// the rest.
     pub fn inherit(&mut self, rules: &[SubSpec], old: &Arc<Table<M>>, old_rules: &[SubSpec]) {
         debug_assert_eq!(
             (rules.len(), old_rules.len()),
@@ -76,13 +75,13 @@ impl<M: Mem> Table<M> {
         let ancestors = old.layout.all().map(|sub| (sub.identity, sub));
         let ancestors: BTreeMap<CounterIdentity, &Sub> = ancestors.collect();
         for sub in self.layout.subs.iter_mut().chain(&mut self.layout.twins) {
-            // The identity says as much; rows are copied word by word, so it is looked at again.
+            // Equal identities imply equal shapes, but rows are copied word by word, so check.
             let ancestor = ancestors
                 .get(&sub.identity)
                 .filter(|old| sub.can_inherit(old));
-            sub.heir_of = ancestor.map(|old| old.rule);
+            sub.inherits_from = ancestor.map(|old| old.rule);
         }
-        self.heritage = Some(Heritage {
+        self.predecessor = Some(Predecessor {
             old: Arc::downgrade(old),
             is_complete: AtomicBool::new(false),
         });
@@ -92,18 +91,17 @@ impl<M: Mem> Table<M> {
         self.set_rebuilds(old.rebuilds());
     }
 
-    /// Goes on with the statistics of `old`, so that what a scrape shows only grows. To be called
-    /// once, when nobody charges `old` any more.
+    /// Adds the statistics of `old`, so that exported counters never decrease. Call it once, when
+    /// `old` is no longer charged.
     pub fn inherit_stats(&self, old: &Table<M>) {
-        // What is alive is counted as it is claimed.
+        // Live rows are counted as they are claimed.
         for stat in Stat::ALL.into_iter().filter(|stat| *stat != Stat::Live) {
             self.note(stat, old.stat(stat));
         }
     }
 
-    /// Walks `old`, of which this table is the heir, and gives a row to every key that counts
-    /// there. Nothing is inherited afterwards. `now` says the cluster time, nanoseconds; `pause` is
-    /// called now and then.
+    /// Copies every unexpired key from the predecessor `old`. Nothing is inherited afterwards.
+    /// `now` returns the cluster time in ns, and `pause` is called periodically.
     pub fn take_over(
         &self,
         old: &Table<M>,
@@ -111,15 +109,15 @@ impl<M: Mem> Table<M> {
         pause: &mut dyn FnMut(),
     ) -> Carried {
         let mut carried = Carried::default();
-        let heirs = self
+        let successors = self
             .layout
             .all()
-            .filter_map(|sub| Some((sub.heir_of?, sub)));
-        let heirs: BTreeMap<RuleIdx, &Sub> = heirs.collect();
-        if heirs.is_empty() {
+            .filter_map(|sub| Some((sub.inherits_from?, sub)));
+        let successors: BTreeMap<RuleIdx, &Sub> = successors.collect();
+        if successors.is_empty() {
             return carried;
         }
-        // The exhausted first: when there is little room, it is theirs.
+        // Exhausted keys go first, so that they get a row if space is short.
         for exhausted in [true, false] {
             let pools = old.layout.pools.iter();
             let rows = pools.flat_map(|pool| (0..pool.sets).flat_map(|set| old.rows_in(pool, set)));
@@ -127,14 +125,14 @@ impl<M: Mem> Table<M> {
                 if seen % CARRY_ROWS_PER_PAUSE == 0 {
                     pause();
                 }
-                if let Some(sub) = heirs.get(&row.sub.rule) {
+                if let Some(sub) = successors.get(&row.sub.rule) {
                     self.take_over_row(sub, (old, row), exhausted, now, &mut carried);
                 }
             }
         }
-        if let Some(heritage) = &self.heritage {
-            // Release: pairs with `Ancestor::find`, whose caller then finds the copied rows.
-            heritage.is_complete.store(true, Ordering::Release);
+        if let Some(predecessor) = &self.predecessor {
+            // Release: pairs with `OldRow::find`, whose caller then finds the copied rows.
+            predecessor.is_complete.store(true, Ordering::Release);
         }
         carried
     }
@@ -157,20 +155,20 @@ impl<M: Mem> Table<M> {
             Some(Ok(spot)) => {
                 carried.rows += 1;
                 if exhausted {
-                    self.refer(sub, spot.slot, sub.plan.epoch_of(now_ns));
+                    self.mark_denied(sub, spot.slot, sub.plan.epoch_of(now_ns));
                 }
             }
             Some(Err(_)) => {
                 carried.left_rows += 1;
                 carried.left_exhausted += u64::from(exhausted);
-                carried.left_hits = carried.left_hits.saturating_add(worth.own_hits);
+                carried.left_hits = carried.left_hits.saturating_add(worth.local_hits);
             }
-            None => {} // it died on the way
+            None => {} // it expired meanwhile
         }
     }
 
-    /// A row for a key that counts in the old table: found here, or claimed with what counts there.
-    /// `None` when nothing of it counts there.
+    /// Finds or claims a row for a key of the predecessor. `None` when the key is absent or has
+    /// expired there.
     #[cold]
     #[inline(never)]
     pub(crate) fn inherit_row(
@@ -183,15 +181,15 @@ impl<M: Mem> Table<M> {
         if ancestor.worth(now_ns).dead {
             return None;
         }
-        let place = Place::of(sub, key);
-        Some(self.claim(sub, sub.format, &place, key, now_ns, Door::Remote))
+        let lookup = Lookup::of(sub, key);
+        Some(self.claim(sub, sub.format, &lookup, key, now_ns, Claimant::Remote))
     }
 
-    /// An exhausted heir comes in as a request that brings the whole limit would: it must not be
-    /// told to come twice.
-    pub(crate) fn door_of_heir(&self, sub: &Sub, key: Key, now_ns: u64) -> Option<Door> {
+    /// Lets a key that is exhausted in the predecessor bypass the doorkeeper, by treating it as a
+    /// request for the whole limit.
+    pub(crate) fn inherited_claimant(&self, sub: &Sub, key: Key, now_ns: u64) -> Option<Claimant> {
         let worth = self.ancestor(sub, key)?.worth(now_ns);
-        (worth.exhausted && !worth.dead).then_some(Door::Request {
+        (worth.exhausted && !worth.dead).then_some(Claimant::Request {
             hits: u32::MAX,
             limit: sub.plan.limit(),
         })
@@ -199,31 +197,31 @@ impl<M: Mem> Table<M> {
 
     /// The key's live row in the old table.
     #[inline(always)]
-    pub(crate) fn ancestor(&self, sub: &Sub, key: Key) -> Option<Ancestor<M>> {
-        match &self.heritage {
-            Some(heritage) => Ancestor::find(heritage, sub.heir_of?, key),
+    pub(crate) fn ancestor(&self, sub: &Sub, key: Key) -> Option<OldRow<M>> {
+        match &self.predecessor {
+            Some(predecessor) => OldRow::find(predecessor, sub.inherits_from?, key),
             None => None,
         }
     }
 }
 
 /// A live row of the old table.
-pub(crate) struct Ancestor<M: Mem> {
+pub(crate) struct OldRow<M: Mem> {
     old: Arc<Table<M>>,
     rule: RuleIdx,
     spot: Spot,
 }
 
-impl<M: Mem> Ancestor<M> {
+impl<M: Mem> OldRow<M> {
     #[cold]
-    fn find(heritage: &Heritage<M>, rule: RuleIdx, key: Key) -> Option<Self> {
-        if heritage.is_complete.load(Ordering::Acquire) {
+    fn find(predecessor: &Predecessor<M>, rule: RuleIdx, key: Key) -> Option<Self> {
+        if predecessor.is_complete.load(Ordering::Acquire) {
             return None;
         }
-        let old = heritage.old.upgrade()?;
+        let old = predecessor.old.upgrade()?;
         let sub = old.layout.any(rule)?;
-        let place = Place::of(sub, key);
-        let spot = old.find(sub, sub.format, &place, key);
+        let lookup = Lookup::of(sub, key);
+        let spot = old.find(sub, sub.format, &lookup, key);
         let spot = spot.filter(|spot| sub.format.is_live(spot.head))?;
         Some(Self { old, rule, spot })
     }
@@ -238,13 +236,13 @@ impl<M: Mem> Ancestor<M> {
         self.old.worth(sub, sub.format, self.spot, now_ns)
     }
 
-    /// Word `i` of the row, a closed bucket, remote total or own count, for another generation;
-    /// `None` when it is not of this life.
-    pub(crate) fn word(&self, heir: &Sub, i: usize, generation: u64) -> Option<u64> {
+    /// Word `i` of the row (a closed bucket, remote total or local count), retagged with
+    /// `generation`. `None` when the word is left over from an earlier generation.
+    pub(crate) fn word(&self, successor: &Sub, i: usize, generation: u64) -> Option<u64> {
         let sub = self.sub();
         // Slots of another rate or width are already replicated as such. spec: bkt-7
         let slots = |sub: &Sub| sub.gcra().map(|g| (g.rate(), g.tick_shift(), g.epoch_ns()));
-        if heir.is_replayed() && slots(heir) != slots(sub) {
+        if successor.is_replayed() && slots(successor) != slots(sub) {
             return None;
         }
         let at = (i < sub.words).then(|| sub.row(self.spot.slot) + sub.offset(i))?;
@@ -253,8 +251,8 @@ impl<M: Mem> Ancestor<M> {
             .then(|| tagged(generation, tagged_epoch(word), tagged_count(word)))
     }
 
-    /// The bucket that the head counts, as it will be once it is closed, with its full epoch: if
-    /// the old row is rolled between the copy of its words and that of its head, it is there.
+    /// The head's count as a ring word, with its full epoch. Copying this too keeps the count if
+    /// the old row moves to a new epoch between the copies of its ring and its head.
     pub(crate) fn head_as_word(&self, now_epoch: u64, generation: u64) -> (u64, u64) {
         let (epoch, count) = self.head_fields();
         let ahead = epoch_ahead(&self.old.mem, epoch, now_epoch);
@@ -268,9 +266,9 @@ impl<M: Mem> Ancestor<M> {
         (fmt.epoch(self.spot.head), count)
     }
 
-    /// `fresh`, a live head of the window `heir`, with the old row's epoch and count.
-    pub(crate) fn window_head(&self, heir: &Sub, fresh: u64) -> u64 {
-        let (fmt, (epoch, count)) = (heir.format, self.head_fields());
+    /// `fresh`, a live head of the window `successor`, with the old row's epoch and count.
+    pub(crate) fn window_head(&self, successor: &Sub, fresh: u64) -> u64 {
+        let (fmt, (epoch, count)) = (successor.format, self.head_fields());
         // A narrower head saturates, but above any limit of its rule.
         fmt.with(fresh, epoch, u64::from(count).min(fmt.count_max()))
     }

@@ -1,4 +1,6 @@
-//! Charging hits to a row: one CAS on its head.
+//! Charges hits to a row with one compare-and-swap (CAS) on its head.
+//!
+//! This is the general path for windows and token buckets; `fast` handles the common cases.
 
 use crate::layout::{Sub, HEAD, RING};
 use crate::mem::{Fault, Mem};
@@ -14,44 +16,44 @@ use gabion_admit::{GcraPlan, Verdict, WindowPlan};
 /// What to do to a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Act {
-    /// Say what the counter shows; change nothing at all.
+    /// Report the counter's state without any write.
     Read,
-    /// Say what a charge would meet; a denial is one (it refers to the row).
+    /// Return the verdict without charging. A denial is recorded, to protect the row from eviction.
     Peek,
     /// Charge when it fits.
     Enforce,
-    /// Charge in any case, as far as it goes; the verdict says what enforcing would have said.
+    /// Charge even past the limit, until the count saturates. The verdict is that of `Enforce`.
     Saturate,
 }
 
-/// What is asked of a counter.
+/// An operation on a counter.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Ask {
+pub(crate) struct RowOp {
     pub(crate) hits: u32,
-    /// In place of the window's own.
+    /// Overrides the rule's limit.
     pub(crate) limit: Option<u32>,
     pub(crate) act: Act,
 }
 
-/// What stands between room in the window and admission.
+/// A further check on hits that fit in the window.
 pub(crate) trait Gate<M: Mem> {
-    /// Why `hits` that fit must not pass here: the nanoseconds until they may. `None` lets pass.
-    fn held(&self, spot: Spot, view: &View, hits: u32, act: Act) -> Option<u64>;
+    /// The nanoseconds that `hits` must wait, or `None` to admit them.
+    fn wait_ns(&self, spot: Spot, view: &View, hits: u32, act: Act) -> Option<u64>;
 }
 
-/// No shares.
+/// The gate of rules without shares, which admits everything.
 #[derive(Clone, Copy)]
 pub(crate) struct Open;
 
 impl<M: Mem> Gate<M> for Open {
     #[inline(always)]
-    fn held(&self, _: Spot, _: &View, _: u32, _: Act) -> Option<u64> {
+    fn wait_ns(&self, _: Spot, _: &View, _: u32, _: Act) -> Option<u64> {
         None
     }
 }
 
 impl<M: Mem> Table<M> {
-    /// Apart, so that the way of the rules' own limits stays as short as it is.
+    /// Out of line, to keep the path without a limit override short.
     #[inline(never)]
     pub(crate) fn charge_limited(
         &self,
@@ -81,15 +83,15 @@ impl<M: Mem> Table<M> {
         loop {
             let view = self.view(sub, plan, fmt, spot, now);
             let within = plan.fits(view.used, hits);
-            let ask = || gate.held(spot, &view, hits.max(1), act);
-            let held = if within { ask() } else { None };
-            if let (Some(wait), true) = (held, act != Act::Saturate || hits == 0) {
-                let asked = (hits, act, wait);
-                return self.refuse_share(sub, plan, fmt, spot, &view, asked, now_ns);
+            let check_gate = || gate.wait_ns(spot, &view, hits.max(1), act);
+            let share_wait = if within { check_gate() } else { None };
+            if let (Some(wait), true) = (share_wait, act != Act::Saturate || hits == 0) {
+                let denied = (hits, act, wait);
+                return self.deny_share(sub, plan, fmt, spot, &view, denied, now_ns);
             }
-            let fits = within && held.is_none();
+            let fits = within && share_wait.is_none();
             if !fits && (act != Act::Saturate || hits == 0) {
-                return self.refuse_window(sub, plan, fmt, spot, &view, (hits, act), now_ns);
+                return self.deny_window(sub, plan, fmt, spot, &view, (hits, act), now_ns);
             }
             if hits == 0 || matches!(act, Act::Read | Act::Peek) {
                 let verdict = Verdict::allowed(self.reading(sub, plan, spot, now, &view));
@@ -98,7 +100,7 @@ impl<M: Mem> Table<M> {
             if view.epoch != now.0 || view.head_age != 0 || view.void {
                 // Rare: once per row and epoch.
                 if let Err(head) = self.close(sub, plan, fmt, spot, &view) {
-                    if !fmt.same_life(head, spot.head) {
+                    if !fmt.same_owner(head, spot.head) {
                         return None;
                     }
                     spot.head = head;
@@ -123,23 +125,24 @@ impl<M: Mem> Table<M> {
                     if fits {
                         return Some(Verdict::allowed(reading));
                     }
-                    if held.is_some() {
+                    if share_wait.is_some() {
                         reading.remaining = 0;
                     }
-                    let wait = held
+                    let wait = share_wait
                         .unwrap_or_else(|| self.window_wait_ns(sub, plan, fmt, spot, now, hits));
                     return Some(Verdict::denied(reading, wait));
                 }
-                Err(head) if fmt.same_life(head, spot.head) => spot.head = head,
+                Err(head) if fmt.same_owner(head, spot.head) => spot.head = head,
                 Err(_) => return None,
             }
         }
     }
 
-    /// A rejection: a pure read of the row, re-checked. spec: adm-26
+    /// Denies without writing to the row. `None` if the row was reused while it was read.
+    /// spec: adm-26
     #[allow(clippy::too_many_arguments)]
     #[inline(never)]
-    fn refuse_window(
+    fn deny_window(
         &self,
         sub: &Sub,
         plan: &WindowPlan,
@@ -156,7 +159,7 @@ impl<M: Mem> Table<M> {
             return None;
         }
         if act != Act::Read {
-            self.refer(sub, spot.slot, now.0);
+            self.mark_denied(sub, spot.slot, now.0);
         }
         let mut reading = window_reading(plan, now, view, view.used);
         if plan.closed > 0 {
@@ -165,8 +168,8 @@ impl<M: Mem> Table<M> {
         Some(Verdict::denied(reading, wait))
     }
 
-    /// Before the head moves to another epoch: puts its closing bucket into the ring. `Err` with
-    /// the head as it is now, when it is no longer what the caller saw. spec: adm-6
+    /// Saves the head's count in the ring before the head moves to another epoch. Returns `Err`
+    /// with the current head if that has changed. spec: adm-6
     #[cold]
     #[inline(never)]
     fn close(
@@ -200,8 +203,8 @@ impl<M: Mem> Table<M> {
                     return Ok(());
                 }
             }
-            // Between the load and the CAS: if the head is still ours, the word we saw is of this
-            // life or an earlier one, never a later one. spec: adm-24
+            // Check the head between the load and the CAS. If it is unchanged, the loaded word is
+            // of this generation or an earlier one, never a later one. spec: adm-24
             let head = self.mem.load(base + HEAD);
             if head != spot.head && !self.mem.planted(Fault::RingSkipsGeneration) {
                 return Err(head);
@@ -212,10 +215,9 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// A void head starts again at `epoch`, from nothing. What the ring holds of that epoch and of
-    /// later ones goes with it: else it would come back, in the place of fewer hits, once the new
-    /// head has gone by, and be counted twice by whoever saw the row start again (pmp-12). `Err` as
-    /// in `close`. spec: adm-23
+    /// Prepares a void head to restart at `epoch` by clearing the ring words of that epoch and
+    /// later ones. Otherwise they would reappear once the new head has passed them, and the pump
+    /// would count them twice (pmp-12). Returns `Err` like `close`. spec: adm-23
     fn forget_from(&self, sub: &Sub, fmt: HeadFormat, spot: Spot, epoch: u64) -> Result<(), u64> {
         let base = sub.row(spot.slot);
         for at in (RING..RING + sub.ring).map(|i| base + sub.offset(i)) {
@@ -224,7 +226,8 @@ impl<M: Mem> Table<M> {
             if !later || !tagged_is_of(word, fmt.generation(spot.head)) {
                 continue;
             }
-            // As in `close`. A lost CAS: somebody else saw the same head, or has moved it.
+            // As in `close`. If the CAS fails, another worker has cleared the word or moved the
+            // head.
             let head = self.mem.load(base + HEAD);
             if head != spot.head {
                 return Err(head);
@@ -261,11 +264,11 @@ impl<M: Mem> Table<M> {
                         return None;
                     }
                     if act != Act::Read {
-                        self.refer(sub, spot.slot, plan.split(now_ns).0);
+                        self.mark_denied(sub, spot.slot, plan.split(now_ns).0);
                     }
                     if void && act != Act::Read {
-                        // A clock was set back: without this the bucket would not drain until the
-                        // clock is there again. Less ahead, it is we who stood still. spec: adm-13
+                        // The clock stepped back, so let the bucket drain from now. A smaller lead
+                        // only means that this worker stalled. spec: adm-13
                         self.note(Stat::VoidEpochs, 1);
                         let drains = with_tat(spot.head, now.wrapping_add(debt));
                         let _ = self.mem.cas(at, spot.head, drains);
@@ -280,7 +283,7 @@ impl<M: Mem> Table<M> {
             if self.mem.planted(Fault::MarkBeforeReserve) {
                 self.mark_dirty(sub, spot.slot);
             }
-            // A dry run by somebody who stood still must not lower what others wrote meanwhile.
+            // A stalled dry run must not lower a TAT that others have written meanwhile.
             let tat = match after == debt && ahead > 0 && !void {
                 true => spot.head,
                 false => now.wrapping_add(after),
@@ -293,7 +296,7 @@ impl<M: Mem> Table<M> {
             }
             match self.mem.cas(at, spot.head, with_tat(spot.head, tat)) {
                 Ok(_) => {
-                    self.add_own(sub, plan, fmt, spot, recorded, now_ns);
+                    self.add_local(sub, plan, fmt, spot, recorded, now_ns);
                     self.mark_reserved(sub, spot.slot);
                     let reading = plan.reading(after);
                     return Some(match admitted {
@@ -301,16 +304,16 @@ impl<M: Mem> Table<M> {
                         Err(refusal) => Verdict::denied(reading, plan.wait_ns(refusal)),
                     });
                 }
-                Err(head) if fmt.same_life(head, spot.head) => spot.head = head,
+                Err(head) if fmt.same_owner(head, spot.head) => spot.head = head,
                 Err(_) => return None,
             }
         }
     }
 
-    /// Adds to the own count that is announced; the TAT has the hits already, so somebody killed in
-    /// between leaves one request unannounced, never uncounted here. spec: adm-16
+    /// Adds to the local count that is replicated. The TAT already has the hits, so a worker killed
+    /// in between leaves one request unreplicated, but still counted here. spec: adm-16
     #[inline(never)]
-    pub(crate) fn add_own(
+    pub(crate) fn add_local(
         &self,
         sub: &Sub,
         plan: &GcraPlan,
@@ -335,12 +338,12 @@ impl<M: Mem> Table<M> {
             let of = if ours && ahead == 2 { epoch + 2 } else { epoch };
             let count = if ours && ahead > 2 { 0 } else { count };
             let new = tagged(generation, of, count.saturating_add(hits));
-            if !fmt.same_life(self.mem.load(base + HEAD), spot.head) {
+            if !fmt.same_owner(self.mem.load(base + HEAD), spot.head) {
                 return;
             }
             if self.mem.cas(at, old, new).is_ok() {
                 if (!ours || ahead != 0) && plan.lineage().is_none() {
-                    self.keep_birth(sub, fmt, spot, epoch);
+                    self.keep_creation_epoch(sub, fmt, spot, epoch);
                 }
                 return;
             }

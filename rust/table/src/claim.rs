@@ -1,17 +1,17 @@
-//! Giving a row to a key.
+//! The lock-free protocol by which a key claims a row.
 //!
-//! A claim moves a row's head from what was seen to *pending* with the next generation, clears what
-//! could be mistaken for the new life's, writes the key and the tag, and then, after a SeqCst
-//! fence, looks at both candidate sets again. Two claimers of one key cannot both miss each other:
-//! each has published before its fence and looks after it. The lowest slot wins, the others
-//! withdraw, and whoever meets a complete pending row of its key finishes it. So a claimer may stop
+//! A claim sets the row's head to *pending* with the next generation, clears words that could be
+//! mistaken for that generation's, and writes the key and the tag. After a SeqCst fence it searches
+//! both candidate sets again. Two claimers of one key cannot both miss each other, because each
+//! publishes before its fence and searches after it. The lowest slot wins and the others withdraw.
+//! Any worker that finds a complete pending row of its key finishes the claim, so a claimer may die
 //! at any step. spec: adm-25
 
-use crate::evict::{Choice, Door};
+use crate::evict::{Choice, Claimant};
 use crate::layout::{Sub, HEAD, KEY_A, KEY_B, LINE, RING, TAG_LINE};
 use crate::limits::{CLAIM_ATTEMPTS_MAX, CLAIM_STALE_NS, STAMP_SHIFT};
 use crate::mem::{Fault, Mem};
-use crate::probe::Place;
+use crate::probe::Lookup;
 use crate::stats::Stat;
 use crate::types::FailOpen;
 use crate::word::{
@@ -31,22 +31,22 @@ impl<M: Mem> Table<M> {
         &self,
         sub: &Sub,
         fmt: HeadFormat,
-        place: &Place,
+        lookup: &Lookup,
         key: Key,
         now_ns: u64,
-        door: Door,
+        who: Claimant,
     ) -> Result<Spot, FailOpen> {
-        let door = self.door_of_heir(sub, key, now_ns).unwrap_or(door);
+        let who = self.inherited_claimant(sub, key, now_ns).unwrap_or(who);
         for _ in 0..CLAIM_ATTEMPTS_MAX {
-            let choice = match self.find(sub, fmt, place, key) {
+            let choice = match self.find(sub, fmt, lookup, key) {
                 Some(spot) => Choice::Ours(spot),
-                None => self.choose(sub, place, key, now_ns, door)?,
+                None => self.choose(sub, lookup, key, now_ns, who)?,
             };
             let victim = match choice {
                 Choice::Ours(spot) if fmt.is_live(spot.head) => return Ok(spot),
                 Choice::Ours(spot) => {
                     if !self.mem.planted(Fault::LostTakeover) {
-                        self.settle(sub, fmt, place, key, spot, now_ns);
+                        self.settle(sub, fmt, lookup, key, spot, now_ns);
                     }
                     continue;
                 }
@@ -56,20 +56,20 @@ impl<M: Mem> Table<M> {
             let Some(spot) = self.seize(sub, victim, now_ns) else {
                 continue;
             };
-            if self.fill(sub, fmt, place, key, spot, now_ns) {
-                self.settle(sub, fmt, place, key, spot, now_ns);
+            if self.fill(sub, fmt, lookup, key, spot, now_ns) {
+                self.settle(sub, fmt, lookup, key, spot, now_ns);
             }
         }
         Err(FailOpen::TableFull)
     }
 
-    /// Writes what the new life starts with, the key last, then the tag. False when the claim was
+    /// Initialises a pending row: its counts, then the key, then the tag. False when the claim was
     /// taken over meanwhile.
     fn fill(
         &self,
         sub: &Sub,
         fmt: HeadFormat,
-        place: &Place,
+        lookup: &Lookup,
         key: Key,
         spot: Spot,
         now_ns: u64,
@@ -77,12 +77,13 @@ impl<M: Mem> Table<M> {
         let base = sub.row(spot.slot);
         let generation = fmt.generation(spot.head);
         let ancestor = self.ancestor(sub, key);
-        self.clear_reference(sub, spot.slot);
+        self.clear_denial(sub, spot.slot);
         let cleared = (RING..sub.words).all(|i| {
             let inherited = ancestor.as_ref().and_then(|a| a.word(sub, i, generation));
             self.put(base, spot, base + sub.offset(i), |old| match inherited {
                 Some(word) => word,
-                // Only a word whose short generation has come round again could be taken for ours.
+                // Only a word whose short generation has wrapped could be mistaken for a current
+                // one.
                 None if tagged_is_of(old, generation) => 0,
                 // A key word left in a tail line could match a later claim of that line.
                 None if sub.offset(i) % LINE < HEAD => 0,
@@ -90,14 +91,14 @@ impl<M: Mem> Table<M> {
             })
         });
         let first = sub.first_word(ancestor.as_ref(), generation, now_ns);
-        let born = first.is_none_or(|(at, word)| self.put(base, spot, base + at, |_| word));
+        let initialised = first.is_none_or(|(at, word)| self.put(base, spot, base + at, |_| word));
         let [a, b] = sub.key_words(generation, key);
         cleared
             && (1..sub.lines).all(|line| self.put_tag(sub, spot, line, TAIL_FP))
-            && born
+            && initialised
             && self.put(base, spot, base + KEY_A, |_| a)
             && self.put(base, spot, base + KEY_B, |_| b)
-            && (self.mem.planted(Fault::TagAfterLive) || self.put_tag(sub, spot, 0, place.fp()))
+            && (self.mem.planted(Fault::TagAfterLive) || self.put_tag(sub, spot, 0, lookup.fp()))
     }
 
     fn put_tag(&self, sub: &Sub, spot: Spot, line: usize, fp: u64) -> bool {
@@ -109,10 +110,11 @@ impl<M: Mem> Table<M> {
         })
     }
 
-    /// Changes the word `at` from whatever it is, as long as the row's head is still `spot.head`.
+    /// Updates the word `at`, as long as the row's head is still `spot.head`.
     ///
-    /// The head is looked at *between* the load of the word and its CAS: somebody whose claim was
-    /// taken over can succeed once at most, and only before the new claimer has written the word.
+    /// The head is checked *between* the load of the word and its CAS. A worker whose claim was
+    /// taken over can thus succeed at most once, and only before the new claimer has written the
+    /// word.
     #[inline(always)]
     fn put(&self, base: usize, spot: Spot, at: usize, new: impl Fn(u64) -> u64) -> bool {
         loop {
@@ -127,13 +129,13 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// Finishes the complete pending row `spot` of `key`, by its claimer or anybody who meets it:
-    /// live, unless the key is elsewhere.
+    /// Finishes the complete pending row `spot`: makes it live, or withdraws it if another row has
+    /// the key. Any worker may call this.
     pub(crate) fn settle(
         &self,
         sub: &Sub,
         fmt: HeadFormat,
-        place: &Place,
+        lookup: &Lookup,
         key: Key,
         spot: Spot,
         now_ns: u64,
@@ -145,7 +147,7 @@ impl<M: Mem> Table<M> {
         }
         let base = sub.row(spot.slot);
         let empty = fmt.emptied(spot.head);
-        if !self.mem.planted(Fault::SkipRescan) && !self.wins(sub, fmt, place, key, spot) {
+        if !self.mem.planted(Fault::SkipRescan) && !self.wins(sub, fmt, lookup, key, spot) {
             if self.mem.cas(base + HEAD, spot.head, empty).is_ok() {
                 self.note(Stat::Withdrawals, 1);
             }
@@ -161,17 +163,17 @@ impl<M: Mem> Table<M> {
             self.count_rows(sub, 1);
             self.note(Stat::Claims, 1);
             if self.mem.planted(Fault::TagAfterLive) {
-                self.put_tag(sub, Spot { head: live, ..spot }, 0, place.fp());
+                self.put_tag(sub, Spot { head: live, ..spot }, 0, lookup.fp());
             }
         }
     }
 
-    /// Looks for rows of the same key: false when one is live, or pending at a lower slot; pending
-    /// ones at higher slots are killed.
-    fn wins(&self, sub: &Sub, fmt: HeadFormat, place: &Place, key: Key, spot: Spot) -> bool {
-        for &set in place.distinct() {
-            // After a kill, or when one failed because the rival moved on, the set is read again.
-            while let Some(rival) = self.find_in(sub, fmt, set, place.fp_twice, key, spot.slot) {
+    /// Searches for other rows of the same key. False when one is live, or pending in a lower slot.
+    /// Pending rows in higher slots are cancelled.
+    fn wins(&self, sub: &Sub, fmt: HeadFormat, lookup: &Lookup, key: Key, spot: Spot) -> bool {
+        for &set in lookup.distinct() {
+            // The set is searched again after each cancellation, whether or not it succeeded.
+            while let Some(rival) = self.find_in(sub, fmt, set, lookup.fp_twice, key, spot.slot) {
                 if fmt.is_live(rival.head) || rival.slot < spot.slot {
                     return false;
                 }
@@ -188,15 +190,15 @@ impl<M: Mem> Table<M> {
         true
     }
 
-    /// Whether the claim in this pending head is so old that its owner must have stopped.
+    /// Whether the claim in this pending head is old enough to count as abandoned.
     pub(crate) fn is_stale_claim(&self, head: u64, now_ns: u64) -> bool {
         let age = sign_extend(stamp(now_ns).wrapping_sub(head & TAT_MASK), TAT_BITS);
-        // A clock that was set back makes it look as if from the future: stale as well.
+        // A claim from the future, after a backward clock step, is abandoned too.
         age.unsigned_abs() > CLAIM_STALE_NS >> STAMP_SHIFT && !self.mem.planted(Fault::LostTakeover)
     }
 }
 
-/// Coarse time in the 46 bits that every head has beside generation and state.
+/// A coarse timestamp that fits the 46 payload bits of any head.
 pub(crate) fn stamp(now_ns: u64) -> u64 {
     now_ns >> STAMP_SHIFT & TAT_MASK
 }

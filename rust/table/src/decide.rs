@@ -1,13 +1,16 @@
-//! Deciding a request (SEMANTICS 3).
+//! Decides a request against one or more counters.
+//!
+//! A request with several charges reads all its counters first, and charges them only if none
+//! denies.
 
 use std::cmp::Reverse;
 
-use crate::charge::{Act, Ask};
-use crate::evict::Door;
+use crate::charge::{Act, RowOp};
+use crate::evict::Claimant;
 use crate::layout::Sub;
 use crate::limits::{CHARGES_MAX, CLAIM_ATTEMPTS_MAX, NOW_MAX_NS};
 use crate::mem::{Fault, Mem};
-use crate::probe::Place;
+use crate::probe::Lookup;
 use crate::stats::Stat;
 use crate::types::{Charge, Decision, FailOpen, Overdraft};
 use crate::word::{HeadFormat, Spot, NARROW};
@@ -16,9 +19,10 @@ use gabion_admit::{Outcome, Reading, Verdict};
 use gabion_rule::{Key, Mode, RuleIdx};
 
 impl<M: Mem> Table<M> {
-    /// Decides a request: reads all charges, denies by the longest wait, else reserves, tightest
-    /// first. Writes a verdict into each charge; their order stays. Never allocates. When denied
-    /// nothing was charged but overdrafts and [`Decision::phantom_hits`]. spec: adm-18
+    /// Decides a request. If any charge would exceed its limit, the one with the longest wait
+    /// denies; otherwise all are charged, least remaining quota first. Writes a verdict into each
+    /// charge, keeps their order, and does not allocate. A denial charges nothing but overdrafts
+    /// and [`Decision::phantom_hits`]. spec: adm-18
     #[inline(always)]
     pub fn decide(&self, charges: &mut [Charge], now_ns: u64) -> Decision {
         self.dispatch(charges, now_ns, |decision| decision)
@@ -47,18 +51,18 @@ impl<M: Mem> Table<M> {
         keep(self.decide_many(charges, now_ns))
     }
 
-    /// What a counter shows. Changes nothing. A key without a row shows nothing used, also when
-    /// other members count hits of it that are too few to be shown here.
+    /// Reads a counter without changing it. A key without a row reads as unused, even if other
+    /// members have counted a few hits of it.
     pub fn read(&self, rule: RuleIdx, key: Key, now_ns: u64) -> Reading {
         let Some(sub) = self.sub(rule) else {
             return Reading::unused(0);
         };
-        let ask = Ask {
+        let op = RowOp {
             hits: 0,
             limit: None,
             act: Act::Read,
         };
-        self.peek(sub, key, ask, now_ns).0.reading
+        self.peek(sub, key, op, now_ns).0.reading
     }
 
     #[inline(always)]
@@ -73,7 +77,7 @@ impl<M: Mem> Table<M> {
                 Some(_) => None,
             };
             return match outcome {
-                Some(outcome) => alone(charge, outcome),
+                Some(outcome) => sole_decision(charge, outcome),
                 None => self.decide_own(sub, charge, now_ns),
             };
         }
@@ -86,10 +90,10 @@ impl<M: Mem> Table<M> {
         if charge.peek > 0 || charge.hits > charge.limit_in(sub) {
             return self.decide_many(std::slice::from_mut(charge), now_ns);
         }
-        let ask = charge.ask(charge.hits, Act::Enforce);
-        let (verdict, fail_open) = self.charge(sub, charge.key, ask, None, now_ns);
+        let op = charge.op(charge.hits, Act::Enforce);
+        let (verdict, fail_open) = self.charge(sub, charge.key, op, None, now_ns);
         (charge.verdict, charge.fail_open) = (verdict, fail_open);
-        alone(charge, verdict.outcome)
+        sole_decision(charge, verdict.outcome)
     }
 
     #[inline(never)]
@@ -99,9 +103,9 @@ impl<M: Mem> Table<M> {
             (charge.fail_open, charge.spot, charge.merged) = (None, None, Some(charge.hits));
             let known = self.sub(charge.rule).is_some() && i < CHARGES_MAX;
             if !clock_ok {
-                self.pass(charge, FailOpen::BadClock);
+                self.fail_open(charge, FailOpen::BadClock);
             } else if !known {
-                self.pass(charge, FailOpen::UnknownRule);
+                self.fail_open(charge, FailOpen::UnknownRule);
             }
         }
         if clock_ok {
@@ -109,10 +113,10 @@ impl<M: Mem> Table<M> {
             self.prefetch(charges);
             charges
                 .iter_mut()
-                .for_each(|charge| self.look(charge, now_ns));
+                .for_each(|charge| self.evaluate(charge, now_ns));
         }
         if let Some(decider) = longest_wait(charges) {
-            spread(charges);
+            copy_verdicts(charges);
             return Decision {
                 outcome: Outcome::Denied,
                 decider: Some(decider),
@@ -123,7 +127,7 @@ impl<M: Mem> Table<M> {
     }
 
     /// Admits a charge uncounted.
-    fn pass(&self, charge: &mut Charge, why: FailOpen) {
+    fn fail_open(&self, charge: &mut Charge, why: FailOpen) {
         let limit = self.sub(charge.rule).map_or(0, |s| charge.limit_in(s));
         charge.verdict = Verdict::allowed(Reading::unused(limit));
         charge.fail_open = Some(why);
@@ -138,15 +142,15 @@ impl<M: Mem> Table<M> {
     fn prefetch(&self, charges: &[Charge]) {
         for charge in charges {
             if let Some(sub) = self.sub(charge.rule) {
-                let place = Place::of(sub, charge.key);
+                let lookup = Lookup::of(sub, charge.key);
                 self.mem
-                    .prefetch(sub.pool.tags + place.sets[0] * crate::layout::TAG_LINE);
+                    .prefetch(sub.pool.tags + lookup.sets[0] * crate::layout::TAG_LINE);
             }
         }
     }
 
-    /// Reads what a charge would meet.
-    fn look(&self, charge: &mut Charge, now_ns: u64) {
+    /// Evaluates a charge without recording it, unless it is an overdraft.
+    fn evaluate(&self, charge: &mut Charge, now_ns: u64) {
         let (Some(hits), Some(sub)) = (charge.merged, self.sub(charge.rule)) else {
             return;
         };
@@ -171,8 +175,8 @@ impl<M: Mem> Table<M> {
             }
             Mode::Enforce | Mode::DryRun => {
                 let least = u32::from(charge.overdraft == Some(Overdraft::AtLimit));
-                let ask = charge.ask(hits.max(charge.peek).max(least), Act::Peek);
-                (charge.verdict, charge.spot) = self.peek(sub, charge.key, ask, now_ns);
+                let op = charge.op(hits.max(charge.peek).max(least), Act::Peek);
+                (charge.verdict, charge.spot) = self.peek(sub, charge.key, op, now_ns);
                 if charge.overdraft.is_some() && hits > 0 {
                     self.overdraw(sub, charge, hits, now_ns);
                 }
@@ -183,34 +187,34 @@ impl<M: Mem> Table<M> {
     /// Records a cost that is already spent, whatever the request's outcome. spec: adm-38
     #[inline(never)]
     fn overdraw(&self, sub: &Sub, charge: &mut Charge, hits: u32, now_ns: u64) {
-        let ask = charge.ask(hits, Act::Saturate);
-        let (mut verdict, fail_open) = self.charge(sub, charge.key, ask, charge.spot, now_ns);
+        let op = charge.op(hits, Act::Saturate);
+        let (mut verdict, fail_open) = self.charge(sub, charge.key, op, charge.spot, now_ns);
         if verdict.outcome == Outcome::Denied {
-            // The cost is not asked for again, so the wait is until the budget reopens.
+            // The cost is not retried, so the wait is until the budget reopens.
             verdict = Verdict::denied(verdict.reading, verdict.reading.reset_ns);
         }
         (charge.verdict, charge.fail_open) = (verdict, fail_open);
     }
 
-    /// What `ask` would meet, and where the row is.
-    fn peek(&self, sub: &Sub, key: Key, ask: Ask, now_ns: u64) -> (Verdict, Option<Spot>) {
+    /// The verdict of `op` without charging, and the key's row if it has one.
+    fn peek(&self, sub: &Sub, key: Key, op: RowOp, now_ns: u64) -> (Verdict, Option<Spot>) {
         let fmt = sub.format;
-        let place = Place::of(sub, key);
+        let lookup = Lookup::of(sub, key);
         for _ in 0..CLAIM_ATTEMPTS_MAX {
-            let Some(spot) = self.find_or_inherit(sub, fmt, &place, key, now_ns) else {
+            let Some(spot) = self.find_or_inherit(sub, fmt, &lookup, key, now_ns) else {
                 break;
             };
             if !fmt.is_live(spot.head) {
-                // Being claimed: nothing is in it yet.
+                // The row is being claimed, and has no hits yet.
                 break;
             }
-            if let Some(verdict) = self.charge_row(sub, fmt, spot, ask, now_ns) {
+            if let Some(verdict) = self.charge_row(sub, fmt, spot, op, now_ns) {
                 return (verdict, Some(spot));
             }
         }
-        let limit = ask.limit_in(sub);
+        let limit = op.limit_in(sub);
         let reading = Reading::unused(limit);
-        if ask.hits > limit {
+        if op.hits > limit {
             // spec: adm-11
             let wait_ns = sub.plan.epoch_rest_ns(now_ns);
             return (Verdict::denied(reading, wait_ns), None);
@@ -218,7 +222,7 @@ impl<M: Mem> Table<M> {
         (Verdict::allowed(reading), None)
     }
 
-    /// Second half of a decision: nothing denies by what was read.
+    /// The second phase of a decision: charges each counter, after none denied on reading.
     fn reserve_all(&self, charges: &mut [Charge], now_ns: u64) -> Decision {
         let mut ranks = [0u64; CHARGES_MAX];
         let ranks = tightest_first(
@@ -240,8 +244,8 @@ impl<M: Mem> Table<M> {
                 Mode::Enforce => Act::Enforce,
                 _ => Act::Saturate,
             };
-            let ask = charge.ask(hits, act);
-            let (verdict, fail_open) = self.charge(sub, charge.key, ask, charge.spot, now_ns);
+            let op = charge.op(hits, act);
+            let (verdict, fail_open) = self.charge(sub, charge.key, op, charge.spot, now_ns);
             (charge.verdict, charge.fail_open) = (verdict, fail_open);
             if verdict.outcome == Outcome::Denied && act == Act::Enforce {
                 denied = Some(charge.tag);
@@ -251,7 +255,7 @@ impl<M: Mem> Table<M> {
                 phantom_hits += u64::from(hits);
             }
         }
-        spread(charges);
+        copy_verdicts(charges);
         if let Some(tag) = denied {
             return self.lost_race(tag, phantom_hits);
         }
@@ -268,21 +272,21 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// Charges what is asked to `key`, in the row it has (`spot`, when known) or one it gets.
+    /// Applies `op` to the row of `key`, which is `spot` if known. Claims a row if there is none.
     #[inline(always)]
     pub(crate) fn charge(
         &self,
         sub: &Sub,
         key: Key,
-        ask: Ask,
+        op: RowOp,
         spot: Option<Spot>,
         now_ns: u64,
     ) -> (Verdict, Option<FailOpen>) {
-        // Constant formats, so that shifts are constants on the way that is taken most.
+        // A constant format makes the shifts constants on the common path.
         if sub.format == NARROW {
-            self.charge_as(sub, NARROW, key, ask, spot, now_ns)
+            self.charge_as(sub, NARROW, key, op, spot, now_ns)
         } else {
-            self.charge_as(sub, sub.format, key, ask, spot, now_ns)
+            self.charge_as(sub, sub.format, key, op, spot, now_ns)
         }
     }
 
@@ -292,57 +296,57 @@ impl<M: Mem> Table<M> {
         sub: &Sub,
         fmt: HeadFormat,
         key: Key,
-        ask: Ask,
+        op: RowOp,
         mut spot: Option<Spot>,
         now_ns: u64,
     ) -> (Verdict, Option<FailOpen>) {
-        // Not needed, mostly, when the row is known.
-        let mut place = None;
+        // Computed lazily, since it is rarely needed when the row is known.
+        let mut lookup = None;
         for _ in 0..CLAIM_ATTEMPTS_MAX {
-            let mut place = || *place.get_or_insert_with(|| Place::of(sub, key));
+            let mut lookup = || *lookup.get_or_insert_with(|| Lookup::of(sub, key));
             let found = match spot.take() {
-                None => self.find_or_inherit(sub, fmt, &place(), key, now_ns),
+                None => self.find_or_inherit(sub, fmt, &lookup(), key, now_ns),
                 known => known,
             };
             let found = match found {
                 Some(found) if fmt.is_live(found.head) => found,
-                _ if ask.hits == 0 => break,
+                _ if op.hits == 0 => break,
                 _ => {
-                    let door = Door::Request {
-                        hits: ask.hits,
-                        limit: ask.limit_in(sub),
+                    let who = Claimant::Request {
+                        hits: op.hits,
+                        limit: op.limit_in(sub),
                     };
-                    match self.claim(sub, fmt, &place(), key, now_ns, door) {
+                    match self.claim(sub, fmt, &lookup(), key, now_ns, who) {
                         Ok(found) => found,
-                        Err(why) => return self.uncounted(sub, ask, why),
+                        Err(why) => return self.uncounted(sub, op, why),
                     }
                 }
             };
-            if let Some(verdict) = self.charge_row(sub, fmt, found, ask, now_ns) {
+            if let Some(verdict) = self.charge_row(sub, fmt, found, op, now_ns) {
                 return (verdict, None);
             }
         }
-        if ask.hits == 0 {
-            return (Verdict::allowed(Reading::unused(ask.limit_in(sub))), None);
+        if op.hits == 0 {
+            return (Verdict::allowed(Reading::unused(op.limit_in(sub))), None);
         }
-        self.uncounted(sub, ask, FailOpen::TableFull)
+        self.uncounted(sub, op, FailOpen::TableFull)
     }
 
     #[cold]
-    fn uncounted(&self, sub: &Sub, ask: Ask, why: FailOpen) -> (Verdict, Option<FailOpen>) {
+    fn uncounted(&self, sub: &Sub, op: RowOp, why: FailOpen) -> (Verdict, Option<FailOpen>) {
         let stat = match why {
             FailOpen::Doorkeeper => Stat::DoorkeeperHits,
             _ => Stat::FullAdmits,
         };
-        self.note(stat, u64::from(ask.hits));
-        let reading = Reading::unused(ask.limit_in(sub));
+        self.note(stat, u64::from(op.hits));
+        let reading = Reading::unused(op.limit_in(sub));
         (Verdict::allowed(reading), Some(why))
     }
 }
 
 /// The decision of a request that is one enforcing charge.
 #[inline(always)]
-fn alone(charge: &Charge, outcome: Outcome) -> Decision {
+fn sole_decision(charge: &Charge, outcome: Outcome) -> Decision {
     Decision {
         outcome,
         decider: Some(charge.tag),
@@ -352,8 +356,8 @@ fn alone(charge: &Charge, outcome: Outcome) -> Decision {
 
 impl Charge {
     #[inline]
-    pub(crate) fn ask(&self, hits: u32, act: Act) -> Ask {
-        Ask {
+    pub(crate) fn op(&self, hits: u32, act: Act) -> RowOp {
+        RowOp {
             hits,
             limit: self.limit,
             act,
@@ -361,10 +365,10 @@ impl Charge {
     }
 
     fn limit_in(&self, sub: &Sub) -> u32 {
-        self.ask(0, Act::Read).limit_in(sub)
+        self.op(0, Act::Read).limit_in(sub)
     }
 
-    /// Whether both mean one counter, and mean it alike.
+    /// Whether both charge the same counter with the same mode and limit.
     fn is_like(&self, other: &Charge) -> bool {
         (self.rule, self.key, self.mode, self.limit)
             == (other.rule, other.key, other.mode, other.limit)
@@ -389,7 +393,7 @@ fn merge(charges: &mut [Charge]) {
 }
 
 /// Gives merged charges the verdict of the one they were merged into.
-fn spread(charges: &mut [Charge]) {
+fn copy_verdicts(charges: &mut [Charge]) {
     for i in 0..charges.len() {
         let c = &charges[i];
         let uncounted = matches!(c.mode, Mode::Disabled | Mode::Unlimited);
@@ -436,10 +440,9 @@ fn allowed(charges: &[Charge]) -> Decision {
     }
 }
 
-/// Where the charges are, in the order in which they are reserved: enforcing ones first, those with
-/// least remaining first, so that a race is lost before anything was charged; dry runs last. The
-/// charges themselves stay where they are: they are large. `is_fixed` leaves the order as it is.
-/// spec: adm-19
+/// The order in which to reserve the charges. Enforcing ones come first, by least remaining quota,
+/// so that a race is most likely lost before anything is charged. It sorts ranks because charges
+/// are large. `is_fixed` skips the sort. spec: adm-19
 fn tightest_first<'r>(
     charges: &[Charge],
     ranks: &'r mut [u64; CHARGES_MAX],
@@ -448,7 +451,7 @@ fn tightest_first<'r>(
     let ranks = &mut ranks[..charges.len().min(CHARGES_MAX)];
     for ((i, charge), rank) in (0u64..).zip(charges).zip(ranks.iter_mut()) {
         let is_late = u64::from(charge.mode == Mode::DryRun);
-        // The place is in it, so that equals stay in order and the rank says where.
+        // The index in the low byte keeps the sort stable and identifies the charge.
         *rank = is_late << 63 | u64::from(charge.verdict.reading.remaining) << 8 | i;
     }
     if !is_fixed {
@@ -457,7 +460,7 @@ fn tightest_first<'r>(
     ranks
 }
 
-/// The place in a rank.
+/// The index of the charge that a rank belongs to.
 #[inline]
 pub(crate) fn position(rank: u64) -> usize {
     usize::from(rank.to_le_bytes()[0])

@@ -1,8 +1,9 @@
-//! Which rows changed: a bit per row, and a bit per word of those. Deciders set, the driver walks.
+//! The dirty bitmap, which tells the driver which rows changed. Level 0 has a bit per row, and
+//! level 1 a bit per word of level 0.
 //!
-//! A decider first changes the row and then looks at the bit; the driver first clears the bit and
-//! then looks at the row. Both sides are SeqCst, so of a decider that found the bit still set and a
-//! driver that cleared it, the driver sees the decider's count. spec: adm-29
+//! A worker changes the row and then checks the bit; the driver clears the bit and then reads the
+//! row. Both use SeqCst, so if a worker finds the bit still set, the driver that clears it sees
+//! that worker's count. spec: adm-29
 
 use crate::layout::{Pool, Sub, AT_DRAIN, AT_SWEEP, HEAD, RING};
 use crate::limits::EXPORT_LOOKBACK_NS;
@@ -15,8 +16,8 @@ use gabion_admit::WindowPlan;
 use gabion_rule::{Key, RuleIdx};
 
 impl<M: Mem> Table<M> {
-    /// Says that the row's own count rose. One load when that is known already. (Whoever made it
-    /// known may have been killed between the two levels: the driver's sweep finds it.)
+    /// Marks a row whose local count rose. Costs one load if it is marked already. If a worker is
+    /// killed between the two levels, `sweep` repairs the mark.
     #[inline(always)]
     pub(crate) fn mark_dirty(&self, sub: &Sub, slot: usize) {
         let bit = sub.pool.first_bit + slot;
@@ -31,8 +32,8 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// Looks at the level-0 words of one level-1 word, each call at the next, for those whose
-    /// level-1 bit is missing because a decider or a driver was killed between the two.
+    /// Repairs level-1 bits that are missing because a worker or driver was killed between the two
+    /// levels. Each call checks the next level-1 word.
     fn sweep(&self) {
         let words = self.layout.dirty1_words;
         let high = index(self.mem.load(AT_SWEEP)) % words;
@@ -45,15 +46,15 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// Whether the driver has yet to look at the row.
+    /// Whether the row has changed since it was last drained.
     pub(crate) fn is_dirty(&self, sub: &Sub, slot: usize) -> bool {
         let bit = sub.pool.first_bit + slot;
         self.mem.load(self.layout.dirty0 + bit / 64) >> (bit % 64) & 1 == 1
     }
 
-    /// Calls `f` with each live row that changed since it was last drained, for at most `budget`
-    /// rows (the rest stays marked, and its turn comes first next time); returns how many rows. A
-    /// row with short buckets may come in several calls, the newest epochs first.
+    /// Calls `f` with each live row that changed since it was last drained, and returns how many
+    /// there were. After `budget` rows the rest stay marked, and come first next time. A row with
+    /// short buckets may take several calls, newest epochs first.
     pub fn drain_dirty(&self, budget: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) -> usize {
         let words = self.layout.dirty1_words;
         if words == 0 || budget == 0 {
@@ -124,8 +125,8 @@ impl<M: Mem> Table<M> {
         self.export(pool, slot, now_ns, f);
     }
 
-    /// Calls `f` with the own counts of row `slot`, if it is live. A row that gets another key
-    /// meanwhile is read again or left to its next mark.
+    /// Calls `f` with the local counts of row `slot`, if it is live. A row that is reused meanwhile
+    /// is read again, or left to its next mark.
     pub(crate) fn export(
         &self,
         pool: &Pool,
@@ -134,7 +135,7 @@ impl<M: Mem> Table<M> {
         f: &mut dyn FnMut(DirtyRow),
     ) {
         let base = pool.row(slot);
-        // SeqCst: after the swap of the dirty word; pairs with the decider's CAS of the head.
+        // SeqCst: after the swap of the dirty word; pairs with the worker's CAS of the head.
         let mut head = self.mem.load_seq(base + HEAD);
         while self.layout.format_in(pool).is_live(head) {
             if let Some(Row { sub, key, spot }) = self.identify(pool, Spot { slot, head }) {
@@ -155,7 +156,7 @@ impl<M: Mem> Table<M> {
                 counts.flush();
                 return;
             }
-            // Not this life's key: the row changed hands under us.
+            // The key is of another generation: the row was reused while it was read.
             let newer = self.mem.load(base + HEAD);
             if newer == head {
                 return;
@@ -164,8 +165,8 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// `Err` with a newer head when the row was rolled while its ring was read: the bucket that the
-    /// old head was counting must be taken from the ring then.
+    /// Exports a window's recent counts. Returns `Err` with the newer head if the row moved to
+    /// another epoch meanwhile; the old head's count must then be read from the ring.
     pub(crate) fn export_window(
         &self,
         sub: &Sub,
@@ -191,14 +192,14 @@ impl<M: Mem> Table<M> {
             let age = epoch_ahead(&self.mem, epoch, tagged_epoch(word));
             let counts = tagged_is_of(word, fmt.generation(spot.head)) && tagged_count(word) > 0;
             if counts && age >= 1 && age <= lookback {
-                if let Some(place) = closed.get_mut(n) {
-                    *place = (epoch.wrapping_sub(age.unsigned_abs()), tagged_count(word));
+                if let Some(entry) = closed.get_mut(n) {
+                    *entry = (epoch.wrapping_sub(age.unsigned_abs()), tagged_count(word));
                     n += 1;
                 }
             }
         }
         let head = self.mem.load(base + HEAD);
-        if !fmt.same_life(head, spot.head) || fmt.epoch(head) != fmt.epoch(spot.head) {
+        if !fmt.same_owner(head, spot.head) || fmt.epoch(head) != fmt.epoch(spot.head) {
             return Err(head);
         }
         if count > 0 {
@@ -223,7 +224,7 @@ fn blank(rule: RuleIdx, key: Key, slot: usize, generation: u64) -> DirtyRow {
     }
 }
 
-/// Hands counts on, two to a call.
+/// Batches counts, two per callback.
 pub(crate) struct Counts<'f> {
     row: DirtyRow,
     f: &'f mut dyn FnMut(DirtyRow),

@@ -1,9 +1,9 @@
-//! Which slot a new key gets.
+//! Chooses the slot for a new key, evicting another row if need be.
 //!
 //! Free slots come first, then rows of a rule that holds more of the pool, then the least valuable
-//! row of the key's own rule. For the last, a newcomer must come twice (the doorkeeper), unless it
-//! brings a good part of the limit at once. Among equals the last one goes, so that a flood of
-//! equals churns through one row of a set. spec: adm-28, adm-35, adm-36
+//! row of the key's own rule. That last step needs the key to have been seen before (the
+//! *doorkeeper* filter), unless it charges a large part of the limit at once. Among equals the last
+//! one is evicted, so that a key flood churns through one row per set. spec: adm-28, adm-35, adm-36
 
 use std::cmp::Reverse;
 
@@ -14,21 +14,21 @@ use crate::limits::{
 };
 use crate::mem::{Fault, Mem};
 use crate::pool::{Occupant, Row};
-use crate::probe::Place;
+use crate::probe::Lookup;
 use crate::types::FailOpen;
 use crate::word::{Spot, State};
 use crate::worth::{Worth, RANK_EXHAUSTED};
 use crate::Table;
 use gabion_rule::Key;
 
-/// Who wants a row.
+/// On whose behalf a row is claimed.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Door {
+pub(crate) enum Claimant {
     /// A request of this many hits under this limit.
     Request { hits: u32, limit: u32 },
     /// The driver, for a remote total; never at the cost of an exhausted row of its rule.
     Remote,
-    /// The driver, for a small remote total; only where it leaves room for requests.
+    /// The driver, for a small remote total; only if the set has capacity to spare.
     Spare,
 }
 
@@ -45,9 +45,9 @@ pub(crate) enum Cost {
     Forbidden,
 }
 
-/// Who loses a slot.
+/// What is evicted from a slot.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Loser<'t> {
+pub(crate) enum Evictee<'t> {
     Nobody,
     Claim(Spot),
     Row(Row<'t>, Worth),
@@ -57,18 +57,18 @@ pub(crate) enum Loser<'t> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Victim<'t> {
     pub(crate) line: Spot,
-    pub(crate) loser: Loser<'t>,
+    pub(crate) evictee: Evictee<'t>,
     pub(crate) cost: Cost,
 }
 
-/// What a key without a row gets.
+/// The result of choosing a slot.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Choice<'t> {
     /// The row that starts here, if it is still as it was seen. The cost covers all its lines.
     Row(Victim<'t>),
-    /// It has a row by now.
+    /// The key has gained a row meanwhile.
     Ours(Spot),
-    /// Somebody else changed the row that was to make room.
+    /// Another worker changed the row that was to be evicted; try again.
     Again,
 }
 
@@ -78,32 +78,32 @@ struct Survey<'t> {
 }
 
 impl<M: Mem> Table<M> {
-    /// Chooses a row in the two candidate sets of a key that had none when it was looked for.
+    /// Chooses a slot in the two candidate sets of a key whose lookup missed.
     pub(crate) fn choose(
         &self,
         sub: &Sub,
-        place: &Place,
+        lookup: &Lookup,
         key: Key,
         now_ns: u64,
-        door: Door,
+        who: Claimant,
     ) -> Result<Choice<'_>, FailOpen> {
         if sub.cap.is_some_and(|cap| self.held(sub) >= cap) {
-            if let Some(victim) = self.least_of_rule(sub, place, key, now_ns) {
-                self.permit(sub, place, victim.cost, door, now_ns)?;
-                if !self.evict(sub, victim.loser) {
+            if let Some(victim) = self.least_of_rule(sub, lookup, key, now_ns) {
+                self.permit(sub, lookup, victim.cost, who, now_ns)?;
+                if !self.evict(sub, victim.evictee) {
                     return Ok(Choice::Again);
                 }
             }
         }
         let fill_ways = if sub.pool.mixed || sub.cap.is_some() {
             FIRST_SET_FILL_WAYS_MIXED
-        } else if let Some(victim) = self.never_used(sub, place.sets[0]) {
+        } else if let Some(victim) = self.never_used(sub, lookup.sets[0]) {
             return Ok(Choice::Row(victim));
         } else {
             FIRST_SET_FILL_WAYS
         };
         let mut best: Option<Survey<'_>> = None;
-        for &set in place.distinct() {
+        for &set in lookup.distinct() {
             let found = match self.survey(sub, set, key, now_ns) {
                 Ok(found) => found,
                 Err(ours) => return Ok(Choice::Ours(ours)),
@@ -122,28 +122,28 @@ impl<M: Mem> Table<M> {
         }
         let crowded =
             |best: &Survey<'_>| best.occupied * WAYS >= FIRST_SET_FILL_WAYS * sub.pool.ways;
-        let best = best.filter(|best| !(matches!(door, Door::Spare) && crowded(best)));
+        let best = best.filter(|best| !(matches!(who, Claimant::Spare) && crowded(best)));
         let victim = best.ok_or(FailOpen::TableFull)?.cheapest;
-        self.permit(sub, place, victim.cost, door, now_ns)?;
+        self.permit(sub, lookup, victim.cost, who, now_ns)?;
         Ok(Choice::Row(victim))
     }
 
-    /// Whether this newcomer may have a row at this cost.
+    /// Checks that the claimant may evict at this cost.
     fn permit(
         &self,
         sub: &Sub,
-        place: &Place,
+        lookup: &Lookup,
         cost: Cost,
-        door: Door,
+        who: Claimant,
         now_ns: u64,
     ) -> Result<(), FailOpen> {
-        match (cost, door) {
+        match (cost, who) {
             (Cost::Forbidden, _)
-            | (Cost::Own(_), Door::Spare)
-            | (Cost::Own(RANK_EXHAUSTED..), Door::Remote) => Err(FailOpen::TableFull),
-            (Cost::Own(_), Door::Request { hits, limit })
+            | (Cost::Own(_), Claimant::Spare)
+            | (Cost::Own(RANK_EXHAUSTED..), Claimant::Remote) => Err(FailOpen::TableFull),
+            (Cost::Own(_), Claimant::Request { hits, limit })
                 if hits.saturating_mul(DOORKEEPER_SHARE) < limit
-                    && !self.known_at_the_door(sub, place, now_ns) =>
+                    && !self.seen_recently(sub, lookup, now_ns) =>
             {
                 Err(FailOpen::Doorkeeper)
             }
@@ -151,7 +151,7 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// A slot that was never used, in a set with room to spare, found without touching other rows.
+    /// A slot that was never used, in a set with spare capacity. Touches no other row.
     fn never_used(&self, sub: &Sub, set: usize) -> Option<Victim<'_>> {
         let pool = &sub.pool;
         let mut unused = (0..pool.ways).filter(|&way| !self.was_used(pool, set, way));
@@ -162,20 +162,22 @@ impl<M: Mem> Table<M> {
         let line = self.spot(pool, pool.slot(set, way));
         (sub.format.state(line.head) == State::Empty).then_some(Victim {
             line,
-            loser: Loser::Nobody,
+            evictee: Evictee::Nobody,
             cost: Cost::Nothing,
         })
     }
 
-    /// `Err` when a live row of the set is `key`'s own by now: it must not become its victim.
+    /// Counts a set's occupied slots and finds its cheapest. Returns `Err` with the row of `key` if
+    /// it has one by now, so that it is not evicted.
     fn survey(&self, sub: &Sub, set: usize, key: Key, now_ns: u64) -> Result<Survey<'_>, Spot> {
         let pool = &sub.pool;
         let way = |n: usize| if sub.from_top { pool.ways - 1 - n } else { n };
         let appraise = |n: usize| {
             let victim = self.appraise_row(sub, pool.slot(set, way(n)), now_ns);
-            // A row that becomes the key's own after this is not taken: the CAS is from its head.
-            match victim.loser {
-                Loser::Row(row, _) if (row.sub.rule, row.key) == (sub.rule, key) => Err(row.spot),
+            // A row that the key gains after this check is safe too: the eviction's CAS expects the
+            // head seen here.
+            match victim.evictee {
+                Evictee::Row(row, _) if (row.sub.rule, row.key) == (sub.rule, key) => Err(row.spot),
                 _ => Ok(victim),
             }
         };
@@ -201,8 +203,8 @@ impl<M: Mem> Table<M> {
         let mut first = self.appraise(sub, self.spot(&sub.pool, slot), now_ns);
         let mut last = first;
         while first.cost != Cost::Forbidden {
-            let next = match last.loser {
-                Loser::Row(row, _) => row.spot.slot + row.sub.lines,
+            let next = match last.evictee {
+                Evictee::Row(row, _) => row.spot.slot + row.sub.lines,
                 _ => last.line.slot + 1,
             };
             if next >= slot + sub.lines {
@@ -214,29 +216,33 @@ impl<M: Mem> Table<M> {
         first
     }
 
-    /// What it costs `sub` to take one line. The line is read again if it has changed hands.
+    /// The cost to `sub` of taking one line. The line is read again if it was reused meanwhile.
     pub(crate) fn appraise(&self, sub: &Sub, mut line: Spot, now_ns: u64) -> Victim<'_> {
         let mut occupant = self.occupant(&sub.pool, line);
         if matches!(occupant, Occupant::Changed) {
             line = self.spot(&sub.pool, line.slot);
             occupant = self.occupant(&sub.pool, line);
         }
-        let (loser, cost) = match occupant {
-            Occupant::Nobody => (Loser::Nobody, Cost::Nothing),
+        let (evictee, cost) = match occupant {
+            Occupant::Nobody => (Evictee::Nobody, Cost::Nothing),
             Occupant::Claim(spot) if self.is_stale_claim(spot.head, now_ns) => {
-                (Loser::Claim(spot), Cost::Expired)
+                (Evictee::Claim(spot), Cost::Expired)
             }
-            Occupant::Claim(_) | Occupant::Changed => (Loser::Nobody, Cost::Forbidden),
+            Occupant::Claim(_) | Occupant::Changed => (Evictee::Nobody, Cost::Forbidden),
             Occupant::Live(row) => self.price(sub, row, now_ns),
         };
-        Victim { line, loser, cost }
+        Victim {
+            line,
+            evictee,
+            cost,
+        }
     }
 
-    fn price<'t>(&self, sub: &Sub, row: Row<'t>, now_ns: u64) -> (Loser<'t>, Cost) {
+    fn price<'t>(&self, sub: &Sub, row: Row<'t>, now_ns: u64) -> (Evictee<'t>, Cost) {
         let worth = self.worth(row.sub, row.sub.format, row.spot, now_ns);
         let rank = || self.rank(row.sub, &worth, row.spot.slot, now_ns);
         let cost = if worth.dead {
-            match self.is_forgotten(row.sub, row.spot, now_ns) {
+            match self.can_free(row.sub, row.spot, now_ns) {
                 true => Cost::Nothing,
                 false => Cost::Expired,
             }
@@ -248,10 +254,11 @@ impl<M: Mem> Table<M> {
                 Cost::Foreign(Reverse(weight), rank())
             })
         };
-        (Loser::Row(row, worth), cost)
+        (Evictee::Row(row, worth), cost)
     }
 
-    /// How readily `owner` gives a row to `taker`; `None` when it keeps it. spec: adm-35
+    /// How strongly `taker` should prefer to evict a row of `owner`; `None` when it may not.
+    /// spec: adm-35
     fn weight(&self, taker: &Sub, owner: &Sub, exhausted: bool) -> Option<u64> {
         let wanted = (self.held(taker) + 1) * taker.lines as u64;
         let owned = self.held(owner) * owner.lines as u64;
@@ -267,22 +274,26 @@ impl<M: Mem> Table<M> {
     fn least_of_rule<'t>(
         &'t self,
         sub: &'t Sub,
-        place: &Place,
+        lookup: &Lookup,
         key: Key,
         now_ns: u64,
     ) -> Option<Victim<'t>> {
         let looks = sub.sets.min(CAPPED_SAMPLE_ROWS / CAPPED_ROWS_PER_SET);
         // A stride that depends on the key keeps the sets without expired rows from forming runs.
-        let stride = 1 + (place.fp() >> 1) % (sub.sets / looks);
-        let start = (place.sets[0] / sub.lines) as u64;
+        let stride = 1 + (lookup.fp() >> 1) % (sub.sets / looks);
+        let start = (lookup.sets[0] / sub.lines) as u64;
         let rows = (0..looks)
             .flat_map(|n| self.rows_in(&sub.pool, sub.set((start + n * stride) % sub.sets)))
             .filter(|row| row.sub.rule == sub.rule && row.key != key);
         let mut least: Option<Victim<'t>> = None;
         for (_, row) in (0..CAPPED_SAMPLE_ROWS).zip(rows) {
-            let (line, (loser, cost)) = (row.spot, self.price(sub, row, now_ns));
+            let (line, (evictee, cost)) = (row.spot, self.price(sub, row, now_ns));
             if least.is_none_or(|least| cost <= least.cost) {
-                least = Some(Victim { line, loser, cost });
+                least = Some(Victim {
+                    line,
+                    evictee,
+                    cost,
+                });
             }
             if cost <= Cost::Expired {
                 break;
@@ -291,18 +302,18 @@ impl<M: Mem> Table<M> {
         least
     }
 
-    /// Whether this newcomer was here before, lately; remembers it if not. Two fingerprints a set:
-    /// `fp24 | epoch8` each, the newer in the low half.
-    fn known_at_the_door(&self, sub: &Sub, place: &Place, now_ns: u64) -> bool {
-        let at = sub.pool.door + place.sets[0];
+    /// The doorkeeper: whether the key was seen in this epoch or the last. Records it if not. Each
+    /// set has two entries of `fp24 | epoch8`, the newer in the low half.
+    fn seen_recently(&self, sub: &Sub, lookup: &Lookup, now_ns: u64) -> bool {
+        let at = sub.pool.recent + lookup.sets[0];
         let epoch = sub.plan.epoch_of(now_ns) & 0xff;
         let old = self.mem.load(at);
-        let known = |half: u64| half >> 8 == place.fp() && epoch.wrapping_sub(half) & 0xff <= 1;
+        let known = |half: u64| half >> 8 == lookup.fp() && epoch.wrapping_sub(half) & 0xff <= 1;
         if known(old & 0xffff_ffff) || known(old >> 32) {
             return true;
         }
-        // Lost to somebody else's fingerprint: then it is not remembered, which costs one more try.
-        let _ = self.mem.cas(at, old, old << 32 | place.fp() << 8 | epoch);
+        // If another worker's CAS wins, the key is not recorded and needs one more request.
+        let _ = self.mem.cas(at, old, old << 32 | lookup.fp() << 8 | epoch);
         false
     }
 }

@@ -1,6 +1,6 @@
-//! The way most requests go: a fixed window or token bucket whose row is there and current,
-//! and nobody interferes. The same steps as `charge.rs` takes, without what those
-//! cases do not need. Anything else is left, untouched, to the general way.
+//! Fast paths for the common case: a fixed window or token bucket whose row exists and is current.
+//! They take the same steps as `charge`, without the rare cases. Anything else falls back to the
+//! general path, with nothing charged.
 
 use crate::charge::Act;
 use crate::decide::position;
@@ -24,7 +24,7 @@ struct Probe {
     spot: Spot,
     epoch: u64,
     into_ns: u64,
-    /// Own and remote hits.
+    /// Local and remote hits before this charge.
     before: u64,
 }
 
@@ -35,7 +35,7 @@ fn carries(fmt: HeadFormat, head: u64, hits: u64) -> bool {
 }
 
 impl<M: Mem> Table<M> {
-    /// Answers an enforcing charge, or does nothing and says `None`.
+    /// Decides an enforced charge on a fixed window, or charges nothing and returns `None`.
     #[inline(always)]
     pub(crate) fn decide_fast(
         &self,
@@ -72,11 +72,12 @@ impl<M: Mem> Table<M> {
         let used = before + hits;
         charge.fail_open = None;
         if used > u64::from(plan.limit) {
-            // spec: adm-26. When the row ended meanwhile, the general way looks for another.
+            // If the row was reused meanwhile, the general path looks the key up again.
+            // spec: adm-26
             if !self.still_alive(sub, fmt, spot) {
                 return None;
             }
-            self.refer(sub, slot, epoch);
+            self.mark_denied(sub, slot, epoch);
             let reading = plan.reading_within(before, into_ns);
             charge.verdict = Verdict::denied(reading, plan.bucket_ns - into_ns);
             return Some(Outcome::Denied);
@@ -84,7 +85,8 @@ impl<M: Mem> Table<M> {
         if self.mem.planted(Fault::MarkBeforeReserve) {
             self.mark_dirty(sub, slot);
         }
-        // spec: adm-3. The count has room: it is at most the limit, and that fits.
+        // The count cannot overflow: it is at most the limit, which the format can hold.
+        // spec: adm-3
         let base = sub.pool.rows + slot * LINE;
         if carries(fmt, head, hits) || self.mem.cas(base + HEAD, head, head + hits).is_err() {
             return None;
@@ -94,7 +96,7 @@ impl<M: Mem> Table<M> {
         Some(Outcome::Allowed)
     }
 
-    /// Decides a few enforced fixed windows of different rules if all have room. Otherwise it
+    /// Decides a few enforced fixed windows of different rules if the hits fit in all. Otherwise it
     /// charges nothing and returns `None`. `Err` is a denial by a lost race. spec: adm-19
     #[inline(never)]
     pub(crate) fn decide_few(
@@ -153,8 +155,8 @@ impl<M: Mem> Table<M> {
     #[cold]
     #[inline(never)]
     fn retry(&self, sub: &Sub, charge: &mut Charge, now_ns: u64) -> Outcome {
-        let ask = charge.ask(charge.hits, Act::Enforce);
-        (charge.verdict, charge.fail_open) = self.charge(sub, charge.key, ask, None, now_ns);
+        let op = charge.op(charge.hits, Act::Enforce);
+        (charge.verdict, charge.fail_open) = self.charge(sub, charge.key, op, None, now_ns);
         charge.verdict.outcome
     }
 
@@ -186,9 +188,9 @@ impl<M: Mem> Table<M> {
         }
         let head = with_tat(spot.head, now.wrapping_add(after));
         self.mem.cas(base + HEAD, spot.head, head).ok()?;
-        // The CAS of the head shows that `own` is of this life. spec: adm-24
+        // The successful CAS of the head shows that `own` is of this generation. spec: adm-24
         if !continues || self.mem.cas(base + RING + parity, own, added).is_err() {
-            self.add_own(sub, plan, NARROW, spot, charge.hits, now_ns);
+            self.add_local(sub, plan, NARROW, spot, charge.hits, now_ns);
         }
         self.mark_reserved(sub, spot.slot);
         Some(())
@@ -200,7 +202,7 @@ impl<M: Mem> Table<M> {
         let [key_a, key_b] = sub.key_words(0, key);
         let mix = Mix::of(sub, key);
         if sub.large {
-            // Its line may be needed, and would come after that of the first.
+            // Prefetch the second set's tags, which are needed if the first set misses.
             self.mem
                 .prefetch(sub.pool.tags + mix.second(sub) * TAG_LINE);
         }

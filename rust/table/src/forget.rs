@@ -1,24 +1,24 @@
-//! Forgetting one key, because an operator asked for it.
+//! Removes one key's counts, for an operator's reset.
 
 use gabion_rule::{Key, RuleIdx};
 
 use crate::layout::{Sub, AT_REBUILDS};
 use crate::limits::CLAIM_ATTEMPTS_MAX;
 use crate::mem::Mem;
-use crate::probe::Place;
+use crate::probe::Lookup;
 use crate::types::{DirtyRow, Forget};
 use crate::Table;
 
 impl<M: Mem> Table<M> {
-    /// Frees the row of a key with everything in it; its next hit claims a row and counts from 0.
-    /// What other members counted comes back with the next news of it. spec: adm-32
+    /// Frees a key's row; its next hit starts from 0. Remote counts return with their next update.
+    /// spec: adm-32
     pub fn forget(&self, rule: RuleIdx, key: Key) -> Forget {
         self.sub(rule)
             .map_or(Forget::Absent, |sub| self.forget_in(sub, key))
     }
 
-    /// Calls `f` with the own counts of one key, as [`Table::drain_dirty`] does, and returns what
-    /// the key has used after that; `None` when it has no row.
+    /// Calls `f` with the local counts of one key, like [`Table::drain_dirty`]. Returns the hits
+    /// that the key has used, or `None` when it has no row.
     pub fn export_key(
         &self,
         rule: RuleIdx,
@@ -27,13 +27,13 @@ impl<M: Mem> Table<M> {
         f: &mut dyn FnMut(DirtyRow),
     ) -> Option<u64> {
         let sub = self.sub(rule)?;
-        let spot = self.find(sub, sub.format, &Place::of(sub, key), key)?;
+        let spot = self.find(sub, sub.format, &Lookup::of(sub, key), key)?;
         self.export(&sub.pool, spot.slot, now_ns, f);
         Some(self.read(rule, key, now_ns).used)
     }
 
-    /// The number that the driver last recorded, after it had forgotten keys. An heir copies it
-    /// before any row, so it never claims more than its rows show. spec: pmp-16
+    /// The number of rebuilds of reset keys that the driver last recorded. A successor table copies
+    /// it before any row, so it is never ahead of the rows. spec: pmp-16
     pub fn rebuilds(&self) -> u64 {
         self.mem.load(AT_REBUILDS)
     }
@@ -45,13 +45,13 @@ impl<M: Mem> Table<M> {
 
     pub(crate) fn forget_in(&self, sub: &Sub, key: Key) -> Forget {
         let fmt = sub.format;
-        let place = Place::of(sub, key);
+        let lookup = Lookup::of(sub, key);
         for _ in 0..CLAIM_ATTEMPTS_MAX {
-            let Some(spot) = self.find(sub, fmt, &place, key) else {
+            let Some(spot) = self.find(sub, fmt, &lookup, key) else {
                 return Forget::Absent;
             };
-            // Live to empty in its generation, as the scrub does it: a decider's CAS from the old
-            // head fails, and the next claim raises the generation over every word left here.
+            // Empties the head and keeps its generation, like the scrub. A worker's CAS from the
+            // old head then fails, and the next claim's generation invalidates the remaining words.
             if fmt.is_live(spot.head) && self.release(sub, spot) {
                 return Forget::Forgotten;
             }
@@ -101,7 +101,7 @@ mod tests {
     #[test]
     fn what_is_forgotten_under_load_is_never_over_admitted() {
         let table = Table::private(1 << 20, &[fixed(1, 50, 3_600 * S)]).unwrap();
-        // Each thread forgets now and then, so that somebody always decides meanwhile.
+        // Each thread forgets the key periodically, while the others keep deciding.
         let decide = &|thread: usize| {
             let (mut admitted, mut forgotten) = (0, 0);
             for i in 0..20_000 {

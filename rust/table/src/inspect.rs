@@ -1,4 +1,4 @@
-//! Looking at a table from outside: for tests, explorers and traces. Loads only.
+//! Inspects a table's words, for tests and the traces of the interleaving explorer.
 
 use crate::layout::{
     Pool, AT_DRAIN, AT_STATS, HEAD, HEADER_WORDS, KEY_A, KEY_B, REFS_A_WORD, RING, TAG_LINE,
@@ -8,7 +8,7 @@ use crate::word::{tagged_count, tagged_epoch, tagged_is_of, State, TAT_MASK};
 use crate::Table;
 use gabion_rule::{Key, RuleIdx};
 
-/// What a row is.
+/// The state of a row.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RowState {
@@ -34,7 +34,7 @@ pub struct RowView {
     pub generation: u64,
     /// State.
     pub state: RowState,
-    /// The key words' key, whatever their generation.
+    /// The key in the key words, whatever their generation.
     pub key: Key,
     /// Head epoch (windows).
     pub epoch: u64,
@@ -42,7 +42,7 @@ pub struct RowView {
     pub count: u64,
     /// TAT (token buckets).
     pub tat: u64,
-    /// Closed buckets, or own counts of a token bucket, of this generation: (epoch, count).
+    /// Closed buckets, or a token bucket's local counts, of this generation: (epoch, count).
     pub ring: Vec<(u64, u32)>,
     /// Remote totals of this generation.
     pub remote: Vec<(u64, u32)>,
@@ -51,7 +51,7 @@ pub struct RowView {
 }
 
 impl<M: Mem> Table<M> {
-    /// Every row.
+    /// Calls `f` with every slot.
     #[doc(hidden)]
     pub fn inspect(&self, f: &mut dyn FnMut(RowView)) {
         for pool in &self.layout.pools {
@@ -95,7 +95,7 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// What word `i` is, such as `row1.head`.
+    /// A name for word `i`, such as `row1.head`.
     #[doc(hidden)]
     pub fn describe(&self, i: usize) -> String {
         let layout = &self.layout;
@@ -121,7 +121,7 @@ impl<M: Mem> Table<M> {
         found.unwrap_or_else(|| format!("padding[{i}]"))
     }
 
-    /// Puts a free row into a generation, for tests near the wrap; nobody else may use the table.
+    /// Sets a free row's generation, for tests near the wrap. The table must not be in use.
     #[doc(hidden)]
     pub fn set_generation(&self, rule: RuleIdx, row: u32, generation: u64) {
         if let Some(sub) = self.sub(rule) {
@@ -155,8 +155,8 @@ fn within(pool: &Pool, i: usize) -> Option<String> {
     if let Some(k) = at(pool.refs, pool.slots().div_ceil(REFS_A_WORD)) {
         return Some(format!("refs[{k}]"));
     }
-    if let Some(k) = at(pool.door, sets) {
-        return Some(format!("set{k}.door"));
+    if let Some(k) = at(pool.recent, sets) {
+        return Some(format!("set{k}.recent"));
     }
     let k = at(pool.rows, pool.slots() * pool.slot_words)?;
     let (row, word) = (k / pool.slot_words, k % pool.slot_words);

@@ -1,11 +1,12 @@
-//! Where everything is: a header, the pool of rows that all rules share, the dirty bitmap.
+//! The table's memory layout: a header, the pool of rows that all rules share, and the dirty
+//! bitmap.
 //!
 //! ```text
 //! header   64 words: magic, version, digest, rules, drain cursor, statistics
 //! held     1 word  a rule  (its live rows)
 //! tags     8 words a set   (one cache line, two tags a word)
 //! refs     4 bits  a line  (when its row last denied)
-//! door     1 word  a set   (fingerprints of newcomers)
+//! recent   1 word  a set   (the doorkeeper's fingerprints of new keys)
 //! lines    8 words each: way 0 of every set, then way 1, and so on
 //! dirty    level 0: a bit per line; level 1: a bit per level-0 word
 //! ```
@@ -35,10 +36,10 @@ pub(crate) const AT_DIGEST: usize = 2;
 pub(crate) const AT_RULES: usize = 3;
 pub(crate) const AT_DRAIN: usize = 8;
 pub(crate) const AT_SWEEP: usize = 9;
-/// Cluster time from which the counters know everything, ns; 0: nobody asked yet. spec: pace-7
-pub(crate) const AT_BORN: usize = 10;
+/// The cluster time from which the counters are complete, in ns; 0 until it is set. spec: pace-7
+pub(crate) const AT_COMPLETE_SINCE: usize = 10;
 /// A [`gabion_admit::Crowd`]. spec: pace-3
-pub(crate) const AT_CROWD: usize = 11;
+pub(crate) const AT_MEMBERSHIP: usize = 11;
 /// Not 0 while members of release 0.1 are in the cluster. spec: bkt-9
 pub(crate) const AT_LEGACY: usize = 12;
 /// The incarnation that replaced the configured one, and when; 0 for none. spec: rep-25
@@ -54,13 +55,13 @@ pub(crate) const LINE: usize = 8;
 /// Words of a tag line.
 pub(crate) const TAG_LINE: usize = 8;
 
-/// Offsets within a row; both kinds have them.
+/// Word offsets within a row, for every algorithm. `RING` is the first word after the head.
 pub(crate) const KEY_A: usize = 0;
 pub(crate) const KEY_B: usize = 1;
 pub(crate) const HEAD: usize = 2;
 pub(crate) const RING: usize = 3;
 
-/// Rows that share a word of references.
+/// Rows whose last-denial marks share a word.
 pub(crate) const REFS_A_WORD: usize = 16;
 
 /// Limits from here on need the wide head.
@@ -91,17 +92,17 @@ pub(crate) struct Pool {
     pub(crate) set_stride: usize,
     pub(crate) way_stride: usize,
     pub(crate) slot_words: usize,
-    /// First words.
+    /// The first word of each area.
     pub(crate) tags: usize,
     pub(crate) refs: usize,
-    pub(crate) door: usize,
+    pub(crate) recent: usize,
     pub(crate) rows: usize,
     /// Index of its first slot in the dirty bitmap.
     pub(crate) first_bit: usize,
 }
 
 impl Pool {
-    /// Takes the addresses of a pool, stored way by way.
+    /// Allocates the areas of a pool at `end`. Its slots are stored way by way.
     pub(crate) fn new(sets: usize, ways: usize, slot_words: usize, end: &mut usize) -> Pool {
         let slots = sets.saturating_mul(ways);
         Pool {
@@ -113,7 +114,7 @@ impl Pool {
             slot_words,
             tags: take(end, sets.saturating_mul(TAG_LINE)),
             refs: take(end, slots.div_ceil(REFS_A_WORD)),
-            door: take(end, sets),
+            recent: take(end, sets),
             rows: take(end, slots.saturating_mul(slot_words)),
             ..Pool::default()
         }
@@ -143,11 +144,11 @@ impl Pool {
     }
 }
 
-/// One rule's view of its pool.
+/// One rule's sub-table: the shape of its rows and the part of the pool that it uses.
 #[derive(Clone, Debug)]
 pub(crate) struct Sub {
     pub(crate) rule: RuleIdx,
-    /// What its rows are inherited by.
+    /// Matches the rule with its counterpart in a predecessor table.
     pub(crate) identity: CounterIdentity,
     /// For a replayed token bucket, the hidden rule that counts as release 0.1 does; for that
     /// rule, the bucket. spec: bkt-9
@@ -157,11 +158,11 @@ pub(crate) struct Sub {
     pub(crate) format: HeadFormat,
     /// The plan of a fixed window, which `fast.rs` decides.
     pub(crate) fast: Option<WindowPlan>,
-    /// Decisions look at shares.
+    /// Whether decisions check this member's share.
     pub(crate) shares: bool,
-    /// Where a row says what it had when this slice of time began; rules that are `paced`.
+    /// For a `paced` rule, the word that holds the row's count at the start of the time slice.
     pub(crate) slice_at: Option<usize>,
-    /// The sub-table is larger than caches: its lines are asked for early.
+    /// The pool exceeds the CPU caches, so tag lines are prefetched.
     pub(crate) large: bool,
     /// Its keys hash to this many sets, `lines` apart, from `first_set` on.
     pub(crate) sets: u64,
@@ -174,21 +175,22 @@ pub(crate) struct Sub {
     pub(crate) from_top: bool,
     /// The most rows that its cardinality allows.
     pub(crate) cap: Option<u64>,
-    /// The rule index as the two key words carry it, and the bits that they have of a generation.
+    /// The two bytes of the rule index, placed as the key words hold them.
     pub(crate) key_marks: [u64; 2],
     pub(crate) key_gen_mask: u64,
-    /// A head further ahead of now is void: epochs of a window, ticks of a token bucket.
+    /// How far a head may be ahead of now before it is void: in epochs for a window, in ticks for a
+    /// token bucket.
     pub(crate) ahead_max: i64,
-    /// Words of closed buckets (windows) or own counts (token buckets).
+    /// The number of words for closed buckets (windows) or local counts (token buckets).
     pub(crate) ring: usize,
-    /// Offset in a row and number of the remote words.
+    /// The offset of the first remote total in a row, and the number of them.
     pub(crate) remote_at: usize,
     pub(crate) remote: usize,
-    /// The rule of the old table whose counters these go on with.
-    pub(crate) heir_of: Option<RuleIdx>,
+    /// The rule of the predecessor table whose counters this one inherits.
+    pub(crate) inherits_from: Option<RuleIdx>,
 }
 
-/// A whole table.
+/// The layout of a whole table.
 #[derive(Clone, Debug)]
 pub(crate) struct Layout {
     pub(crate) subs: Box<[Sub]>,
@@ -282,7 +284,7 @@ impl Layout {
             sub.from_top = sub.lines > shortest;
             sub.sets = (sets / sub.lines) as u64;
             if let Some(cap) = sub.cap {
-                // Capped rules take turns round the pool, so that they overlap little.
+                // Capped rules get consecutive ranges of sets, so that they overlap little.
                 sub.sets = sub.sets.min(cap.div_ceil(CAPPED_ROWS_PER_SET));
                 sub.first_set = next_set.next_multiple_of(sub.lines);
                 if sub.set(sub.sets) > sets {
@@ -461,9 +463,9 @@ fn too_small(have: usize, need: usize, rules: usize) -> TableError {
     }
 }
 
-/// Names a layout and what the rows in it mean: two processes may share memory only when they
-/// agree. Limits of windows are not in it (a reload may change them, SEMANTICS 1), but the rate of
-/// a token bucket is: it is the unit of its TAT.
+/// A hash of the layout and of the meaning of its rows. Two processes may share memory only if
+/// theirs agree. It omits window limits, which a reload may change, but includes a token bucket's
+/// rate, which is the unit of its TAT.
 fn digest(version: u64, subs: &[Sub], rules: &[SubSpec], words: usize) -> u64 {
     let mut hash = Fnv(0xcbf2_9ce4_8422_2325);
     hash.eat(version);
@@ -484,7 +486,7 @@ fn digest(version: u64, subs: &[Sub], rules: &[SubSpec], words: usize) -> u64 {
     hash.0
 }
 
-/// FNV-1a over 64-bit words: tells layouts apart, protects against nothing.
+/// FNV-1a over 64-bit words. It distinguishes layouts, and is not cryptographic.
 struct Fnv(u64);
 
 impl Fnv {
@@ -495,7 +497,8 @@ impl Fnv {
     }
 }
 
-/// Writes the header over zeroed memory; the magic last, so that a half-made table is none.
+/// Writes the header, after wiping memory that was in use. The magic comes last, so that a
+/// half-written table is not recognised.
 pub(crate) fn write_header<M: Mem>(mem: &M, layout: &Layout, rules: usize) {
     if (0..HEADER_WORDS).any(|i| mem.load(i) != 0) {
         // Not fresh: everything has to be wiped.

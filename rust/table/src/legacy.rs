@@ -7,10 +7,10 @@
 mod layout;
 mod totals;
 
-use crate::charge::{Act, Ask};
+use crate::charge::{Act, RowOp};
 use crate::layout::{Sub, AT_LEGACY};
 use crate::mem::Mem;
-use crate::probe::Place;
+use crate::probe::Lookup;
 use crate::types::SubSpec;
 use crate::word::{tat_ahead, NARROW, TAT_MASK};
 use crate::Table;
@@ -28,7 +28,7 @@ impl Sub {
 }
 
 impl<M: Mem> Table<M> {
-    /// Says whether members of release 0.1 are in the cluster. For the driver.
+    /// Records whether members of release 0.1 are in the cluster. Called by the driver.
     pub fn set_legacy_peers(&self, present: bool) {
         self.mem.swap(AT_LEGACY, u64::from(present));
     }
@@ -44,8 +44,8 @@ impl<M: Mem> Table<M> {
     pub fn import_legacy(&self, rule: RuleIdx, key: Key, legacy_key: Key, now_ns: u64) {
         let debt = || {
             let twin = self.twin(self.sub(rule)?)?;
-            let (plan, place) = (twin.gcra()?, Place::of(twin, legacy_key));
-            let spot = self.find_or_inherit(twin, NARROW, &place, legacy_key, now_ns)?;
+            let (plan, lookup) = (twin.gcra()?, Lookup::of(twin, legacy_key));
+            let spot = self.find_or_inherit(twin, NARROW, &lookup, legacy_key, now_ns)?;
             let ahead = tat_ahead(spot.head & TAT_MASK, plan.ticks(now_ns));
             NARROW.is_live(spot.head).then(|| plan.debt(ahead))
         };
@@ -58,12 +58,12 @@ impl<M: Mem> Table<M> {
     pub fn export_legacy(&self, rule: RuleIdx, legacy_key: Key, hits: u32, now_ns: u64) {
         let twin = self.sub(rule).and_then(|sub| self.twin(sub));
         if let Some(twin) = twin.filter(|_| self.has_legacy_peers()) {
-            let ask = Ask {
+            let op = RowOp {
                 hits,
                 limit: None,
                 act: Act::Saturate,
             };
-            self.charge(twin, legacy_key, ask, None, now_ns);
+            self.charge(twin, legacy_key, op, None, now_ns);
         }
     }
 

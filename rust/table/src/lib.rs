@@ -1,12 +1,14 @@
-//! The lock-free counter table over caller-supplied memory.
+//! A lock-free counter table in caller-supplied memory, which threads or processes can share.
 //!
-//! I own the rows that counters live in: their layout, finding and claiming them, reserving hits,
-//! showing remote totals, eviction, and the marks that tell a driver what changed. I promise: what
-//! is admitted locally never exceeds the allowance in any window while the table has
-//! room; one row never serves two keys and one key never has two live rows; a denied request
-//! charges nothing but counted races; no lock, no system call and no allocation in a decision;
-//! somebody killed at any step blocks nobody. I never hold a clock, a thread, a file, or anything
-//! about peers.
+//! Each key of a rule has a *row* of 64-bit atomic words. The crate finds, claims, charges and
+//! evicts rows, stores the totals of other members in them, and marks changed rows for the driver.
+//! A row's *head* word holds its current count and a *generation*, which rises each time the row is
+//! reused.
+//!
+//! While the table has capacity, local admissions never exceed the limit in any window. A row never
+//! serves two keys, and a key never has two live rows. A denied request charges nothing, apart from
+//! overdrafts and races that are counted. A decision takes no lock, makes no system call and does
+//! not allocate, and a process killed at any step blocks no other.
 //!
 //! The clauses cited as `spec: adm-N` are in `docs/spec/admission.md`, `spec: pace-N` in
 //! `docs/spec/pacing.md`.
@@ -55,7 +57,7 @@ pub use types::{
     TableError, TableStats,
 };
 
-use carry::Heritage;
+use carry::Predecessor;
 use gabion_rule::RuleIdx;
 use layout::{Layout, Sub};
 
@@ -66,21 +68,21 @@ pub struct TableSpec<'a> {
     pub rules: &'a [SubSpec],
 }
 
-/// Counters of several rules in one piece of memory. Holds no state of its own beyond the memory
-/// and its layout: every call is a function of its arguments and of the words.
+/// The counters of several rules in one block of memory. All counts are in that memory, so several
+/// handles can share it.
 #[derive(Debug)]
 pub struct Table<M: Mem> {
     mem: M,
     layout: Layout,
-    /// Whose counters it takes over.
-    heritage: Option<Heritage<M>>,
+    /// The table whose counters this one inherits.
+    predecessor: Option<Predecessor<M>>,
 }
 
 impl Table<RawMem> {
     /// A table in zeroed private memory of at most `bytes`.
     ///
     /// # Errors
-    /// When the bytes are too few for the rules, or not to be had; nothing was changed.
+    /// When `bytes` is too small for the rules, or cannot be allocated.
     pub fn private(bytes: usize, rules: &[SubSpec]) -> Result<Table<RawMem>, TableError> {
         Table::validate(bytes, rules)?;
         Table::format(RawMem::private(bytes)?, rules)
@@ -96,15 +98,15 @@ impl Table<RawMem> {
 }
 
 impl<M: Mem> Table<M> {
-    /// Makes a table in memory that nobody else uses: all its words are zero, or are wiped first.
+    /// Creates a table in memory that is not in use. Wipes it first unless its header is zero.
     ///
     /// # Errors
-    /// When the memory is too small (case 9), before it is touched.
+    /// When the memory is too small. It is left untouched.
     pub fn format(mem: M, rules: &[SubSpec]) -> Result<Table<M>, TableError> {
         Table::make(mem, rules, None)
     }
 
-    /// Uses the table that another process or configuration made in `mem`, with its counts.
+    /// Opens the table that another process or configuration created in `mem`, with its counts.
     ///
     /// # Errors
     /// When the memory holds no table, or one of another version, other rules or another shape;
@@ -113,10 +115,10 @@ impl<M: Mem> Table<M> {
         Table::join(mem, rules, None)
     }
 
-    /// The same counters under other limits: what a reload does that changes nothing else.
+    /// Opens the same counters with other limits, for a reload that changes nothing else.
     ///
     /// # Errors
-    /// [`TableError::OtherLayout`] when `rules` need other memory; nothing was changed.
+    /// [`TableError::OtherLayout`] when `rules` need a different layout.
     pub fn share(&self, rules: &[SubSpec]) -> Result<Table<M>, TableError>
     where
         M: Clone,
@@ -156,7 +158,7 @@ impl<M: Mem> Table<M> {
         Ok(Table {
             mem,
             layout,
-            heritage: None,
+            predecessor: None,
         })
     }
 
@@ -165,7 +167,7 @@ impl<M: Mem> Table<M> {
         Ok(Table {
             mem,
             layout,
-            heritage: None,
+            predecessor: None,
         })
     }
 
@@ -175,7 +177,7 @@ impl<M: Mem> Table<M> {
         Layout::plan(usize::MAX / 64, rules, Some(geometry)).map_or(0, |l| l.words)
     }
 
-    /// The memory it lives in.
+    /// The table's memory.
     pub fn mem(&self) -> &M {
         &self.mem
     }

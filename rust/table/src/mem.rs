@@ -1,4 +1,4 @@
-//! The memory a table lives in, as a trait, so that an explorer can run the real code.
+//! The table's memory as a trait, so that model checkers can run the production code.
 
 /// 64-bit words shared by threads or processes. Word `i` of a table is a 64-bit atomic.
 ///
@@ -13,7 +13,7 @@ pub trait Mem: Sync {
     /// and `fence`. (A model checker without SeqCst loads does `fence` and `load`.)
     fn load_seq(&self, i: usize) -> u64;
 
-    /// SeqCst compare-and-exchange; on failure an Acquire load of what was there. Never spurious.
+    /// SeqCst compare-and-exchange, with an Acquire load on failure. Never fails spuriously.
     ///
     /// # Errors
     /// The value found, when it was not `old`; nothing was written.
@@ -38,7 +38,7 @@ pub trait Mem: Sync {
     /// Number of words.
     fn len(&self) -> usize;
 
-    /// Whether there is not one word.
+    /// Whether it has no words.
     fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -50,8 +50,8 @@ pub trait Mem: Sync {
         [self.load(i), self.load(i + 1), last]
     }
 
-    /// Whether a fault is planted: constant false in production, so that the branch is compiled
-    /// away. The explorer plants one at a time and must then find a counter-example.
+    /// Whether a bug is injected. Always false in production, so the branch is compiled away. The
+    /// explorer injects one at a time, and must then find a counter-example.
     #[doc(hidden)]
     #[inline(always)]
     fn planted(&self, _fault: Fault) -> bool {
@@ -106,15 +106,15 @@ impl<M: Mem + Send> Mem for std::sync::Arc<M> {
     }
 }
 
-/// One omission per property the table promises. Planting it must break that property.
+/// A bug that tests can inject. Each must break one of the table's guarantees.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Fault {
-    /// A claim goes live without looking whether the key is claimed elsewhere.
+    /// A claim goes live without checking whether the key is claimed elsewhere.
     SkipRescan,
     /// No fence between publishing a claim and the rescan (weak memory only).
     SkipClaimFence,
-    /// The rescan goes on to the next slot when killing a rival claim failed.
+    /// The rescan continues with the next slot after failing to cancel a rival claim.
     IgnoreFailedKill,
     /// The tag is set after the row went live, so that a rescan may not see the row.
     TagAfterLive,
@@ -128,8 +128,8 @@ pub enum Fault {
     RemoteSkipsGeneration,
     /// A closing bucket is published without checking the head between load and CAS.
     RingSkipsGeneration,
-    /// A rejection is not re-checked against reuse of the row, and generations of the words it
-    /// summed are not looked at.
+    /// A denial is not rechecked against reuse of the row, and ignores the generations of the words
+    /// that it sums.
     RejectSkipsRecheck,
     /// Epochs are compared as plain numbers.
     PlainEpochCompare,

@@ -1,4 +1,4 @@
-//! How full the rows of a rule are, for people. Loads only.
+//! Estimates how many rows a rule uses, for status and metrics. Only reads the table.
 
 use gabion_rule::RuleIdx;
 
@@ -8,9 +8,9 @@ use crate::types::Occupancy;
 use crate::Table;
 
 impl<M: Mem> Table<M> {
-    /// Counts rows of a rule that still count something at `now_ns`, in whole sets spread evenly
-    /// over its rows, at most `rows_max` rows (but at least one set). Exact when
-    /// [`Occupancy::looked_at`] is the rule's capacity; all zero for a rule that is not there.
+    /// Counts a rule's unexpired rows in a sample of evenly spread sets: at most `rows_max` rows,
+    /// but at least one set. Exact when [`Occupancy::looked_at`] is the rule's capacity. All zero
+    /// for an unknown rule.
     pub fn occupancy(&self, rule: RuleIdx, now_ns: u64, rows_max: u64) -> Occupancy {
         let Some(sub) = self.sub(rule) else {
             return Occupancy::default();
@@ -18,9 +18,9 @@ impl<M: Mem> Table<M> {
         self.sample(sub, now_ns, rows_max).0
     }
 
-    /// The keys of a rule that still count something, from the number of its rows and the share of
-    /// expired ones among at most `rows_max` slots. Unlike [`Occupancy::estimate`], it never misses
-    /// a rule with few keys in a large table.
+    /// Estimates a rule's unexpired keys from its row count and the share of expired rows among at
+    /// most `rows_max` slots. Unlike [`Occupancy::estimate`], it never misses a rule with few keys
+    /// in a large table.
     pub fn live_keys(&self, rule: RuleIdx, now_ns: u64, rows_max: u64) -> u64 {
         let Some(sub) = self.sub(rule) else { return 0 };
         let (found, rows) = self.sample(sub, now_ns, rows_max);

@@ -1,4 +1,4 @@
-//! Who occupies a slot of the pool, and how many rows each rule holds. spec: adm-34
+//! Identifies the row that occupies a slot of the pool, and counts each rule's rows. spec: adm-34
 
 use crate::layout::{Pool, Sub, HEAD, KEY_A, KEY_B, TAG_LINE};
 use crate::mem::{Fault, Mem};
@@ -20,7 +20,7 @@ pub(crate) enum Occupant<'t> {
     Nobody,
     Claim(Spot),
     Live(Row<'t>),
-    /// The row changed hands while it was read.
+    /// The row was reused while it was read.
     Changed,
 }
 
@@ -37,7 +37,7 @@ impl<M: Mem> Table<M> {
         let sub = self.layout.any(pool.owner.unwrap_or(marked))?;
         let key = Key::new(a, b);
         let whole = sub.key_words(sub.format.generation(spot.head), key) == [a, b];
-        // Key words of two lives could name a rule whose rows do not fit here.
+        // Key words of two generations could name a rule whose rows do not fit here.
         (whole && spot.slot + sub.lines <= pool.slots()).then_some(Row { sub, key, spot })
     }
 
@@ -68,7 +68,8 @@ impl<M: Mem> Table<M> {
         let fmt = self.layout.format_in(pool);
         let mut first = line;
         if fmt.state(line.head) == State::Tail {
-            // The first line was claimed before its tail, so a life that is not there has ended.
+            // A first line is claimed before its tail, so another generation there means that the
+            // row has ended.
             first = self.spot(pool, line.slot.saturating_sub(index(line.head & TAT_MASK)));
             let differs = fmt.generation(first.head ^ line.head) & COMMON_GEN_MASK != 0;
             if differs || self.mem.planted(Fault::TailLooksFree) {
@@ -79,7 +80,7 @@ impl<M: Mem> Table<M> {
             State::Empty | State::Tail => Occupant::Nobody,
             State::Pending => Occupant::Claim(first),
             State::Live => match self.identify(pool, first) {
-                // The generation has come round again, in a shorter row.
+                // The generation has wrapped, and now belongs to a shorter row.
                 Some(row) if first.slot + row.sub.lines <= line.slot => Occupant::Nobody,
                 Some(row) => Occupant::Live(row),
                 None => Occupant::Changed,

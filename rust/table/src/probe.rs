@@ -1,4 +1,5 @@
-//! Finding a key: two candidate sets, a line of tags each.
+//! Looks up a key's row. A key hashes to two candidate sets, and each set has a cache line of
+//! fingerprints (*tags*) that is searched before any row is read.
 
 use crate::layout::{Sub, HEAD, KEY_A, KEY_B, TAG_LINE};
 use crate::mem::Mem;
@@ -6,17 +7,17 @@ use crate::word::{tag_hits, HeadFormat, Spot, FP_MASK};
 use crate::Table;
 use gabion_rule::Key;
 
-/// Where a key may be.
+/// A key's two candidate sets and its fingerprint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct Lookup {
     pub(crate) sets: [usize; 2],
     /// The fingerprint in both halves of a word; never 0 in either, so that a tag that was never
     /// set does not match.
     pub(crate) fp_twice: u64,
 }
 
-/// A key, mixed. Keys are outputs of a PRF; the mixing is for callers (tests, mostly) whose are
-/// not.
+/// A key's hash. Keys are normally outputs of a PRF already; the mixing is for callers, mostly
+/// tests, whose keys are not.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Mix {
     once: u64,
@@ -25,7 +26,7 @@ pub(crate) struct Mix {
 impl Mix {
     #[inline(always)]
     pub(crate) fn of(sub: &Sub, key: Key) -> Mix {
-        // With the rule in it, so that rules with equal keys do not crowd the same sets.
+        // Includes the rule, so that rules with equal keys use different sets.
         let [a, b] = sub.key_words(0, key);
         Mix {
             once: (a ^ b.rotate_left(24)).wrapping_mul(0x9e37_79b9_7f4a_7c15),
@@ -37,7 +38,7 @@ impl Mix {
         sub.set(scale(self.once, sub.sets))
     }
 
-    /// Another set than the first, unless there is only one.
+    /// A set other than the first, unless there is only one.
     #[inline(always)]
     pub(crate) fn second(self, sub: &Sub) -> usize {
         let twice = (self.once ^ self.once >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93);
@@ -63,12 +64,12 @@ fn scale(hash: u64, n: u64) -> u64 {
     (hash >> 32).wrapping_mul(n) >> 32
 }
 
-impl Place {
+impl Lookup {
     #[inline(always)]
-    pub(crate) fn of(sub: &Sub, key: Key) -> Place {
+    pub(crate) fn of(sub: &Sub, key: Key) -> Lookup {
         let mix = Mix::of(sub, key);
         let fp_twice = mix.fp_twice();
-        Place {
+        Lookup {
             sets: [mix.first(sub), mix.second(sub)],
             fp_twice,
         }
@@ -79,7 +80,7 @@ impl Place {
         self.fp_twice & FP_MASK
     }
 
-    /// The sets to look at: one, when there is only one.
+    /// The candidate sets without duplicates.
     #[inline(always)]
     pub(crate) fn distinct(&self) -> &[usize] {
         if self.sets[0] == self.sets[1] {
@@ -93,25 +94,31 @@ impl Place {
 impl<M: Mem> Table<M> {
     /// The row of `key`: live, or being claimed for it and complete.
     #[inline(always)]
-    pub(crate) fn find(&self, sub: &Sub, fmt: HeadFormat, place: &Place, key: Key) -> Option<Spot> {
-        match self.find_in(sub, fmt, place.sets[0], place.fp_twice, key, usize::MAX) {
+    pub(crate) fn find(
+        &self,
+        sub: &Sub,
+        fmt: HeadFormat,
+        lookup: &Lookup,
+        key: Key,
+    ) -> Option<Spot> {
+        match self.find_in(sub, fmt, lookup.sets[0], lookup.fp_twice, key, usize::MAX) {
             Some(spot) => Some(spot),
-            None => self.find_in(sub, fmt, place.sets[1], place.fp_twice, key, usize::MAX),
+            None => self.find_in(sub, fmt, lookup.sets[1], lookup.fp_twice, key, usize::MAX),
         }
     }
 
-    /// The row of `key`; one that the old table has for it, when this one has none yet.
+    /// The row of `key`, copied from the predecessor table if this one has none yet.
     #[inline(always)]
     pub(crate) fn find_or_inherit(
         &self,
         sub: &Sub,
         fmt: HeadFormat,
-        place: &Place,
+        lookup: &Lookup,
         key: Key,
         now_ns: u64,
     ) -> Option<Spot> {
-        let found = self.find(sub, fmt, place, key);
-        match (&found, &self.heritage) {
+        let found = self.find(sub, fmt, lookup, key);
+        match (&found, &self.predecessor) {
             (None, Some(_)) => self.inherit_row(sub, key, now_ns).and_then(Result::ok),
             _ => found,
         }
@@ -145,7 +152,7 @@ impl<M: Mem> Table<M> {
         for i in 0..sub.pool.tag_words {
             let mut hits = tag_hits(self.mem.load(line + i), fp_twice);
             while hits != 0 {
-                // Bits 31 and 63 stand for the low and the high half.
+                // Bits 31 and 63 flag the low and the high half.
                 let way = i * 2 + (hits.trailing_zeros() >> 5) as usize;
                 let slot = sub.pool.slot(set, way);
                 if slot != except {
@@ -161,9 +168,9 @@ impl<M: Mem> Table<M> {
 
     /// The head of row `slot` when it is live or pending for `key`.
     ///
-    /// The head is loaded before the key words. Key words that carry its generation were written by
-    /// the claim that began this life, and no other key is ever written with that generation, so
-    /// the head belongs to `key`, and so does every later head of the same life. spec: adm-24
+    /// The head is loaded before the key words. Key words with its generation were written by the
+    /// claim that began that generation, and no other key is ever written with it. So the head
+    /// belongs to `key`, and so does every later head of the same generation. spec: adm-24
     #[inline(always)]
     pub(crate) fn row_of(&self, sub: &Sub, fmt: HeadFormat, slot: usize, key: Key) -> Option<u64> {
         const { assert!(KEY_A == 0 && KEY_B == 1 && HEAD == 2) };

@@ -12,26 +12,26 @@ const LINE_BYTES: usize = 64;
 const ALLOCATION_ALIGN: usize = 16;
 const HUGE_PAGE_BYTES: usize = 2 << 20;
 
-/// Words at an address: private memory of this process, or memory shared with others. A clone is
-/// the same memory; private memory is given back with the last clone.
+/// Atomic words in private or shared memory. A clone refers to the same memory, and private memory
+/// is freed with the last clone.
 #[derive(Clone, Debug)]
 pub struct RawMem {
     words: NonNull<AtomicU64>,
     len: usize,
-    /// What to give back at the end; `None` when the memory is somebody else's.
+    /// The allocation to free; `None` when the memory is borrowed.
     _owned: Option<Arc<Allocation>>,
 }
 
-/// Memory of the system allocator, given back on drop.
+/// Memory from the global allocator, freed on drop.
 #[derive(Debug)]
 struct Allocation {
     start: NonNull<u8>,
     layout: Layout,
 }
 
-// SAFETY: it is an address that is used once, to give the memory back, which any thread may do.
+// SAFETY: the address is used only once, to free the memory, which any thread may do.
 unsafe impl Send for Allocation {}
-// SAFETY: as above; a shared one is never looked into.
+// SAFETY: as above; a shared reference never dereferences it.
 unsafe impl Sync for Allocation {}
 
 impl Drop for Allocation {
@@ -49,9 +49,9 @@ unsafe impl Send for RawMem {}
 unsafe impl Sync for RawMem {}
 
 impl RawMem {
-    /// Zeroed private memory of `bytes` (rounded down to whole words), 64-byte aligned. Pages that
-    /// are never touched cost nothing; from `HUGE_FROM_BYTES` on the system is asked for pages of
-    /// 2 MiB, without which most of a cold decision is spent on finding pages.
+    /// Allocates `bytes` of zeroed private memory, rounded down to whole words and 64-byte aligned.
+    /// Untouched pages cost nothing. From `HUGE_FROM_BYTES` on it requests 2 MiB pages, without
+    /// which TLB misses dominate a cold decision.
     ///
     /// # Errors
     /// [`TableError::NoMemory`]; nothing was changed.
@@ -63,8 +63,8 @@ impl RawMem {
         } else {
             HUGE_PAGE_BYTES
         };
-        // The system allocator hands out untouched zero pages only for its own alignment (it clears
-        // by hand for a larger one), so we align within as many bytes more.
+        // The system allocator returns untouched zero pages only up to its own alignment, and
+        // clears them by hand beyond it. So over-allocate, and align within the allocation.
         let size = (len * 8).checked_add(align).ok_or_else(|| failed.clone())?;
         let layout = Layout::from_size_align(size, ALLOCATION_ALIGN).map_err(|_| failed.clone())?;
         if len == 0 {
@@ -89,7 +89,7 @@ impl RawMem {
         })
     }
 
-    /// Memory that somebody else owns, such as a zone shared by processes.
+    /// Borrows existing memory, such as a zone shared by processes.
     ///
     /// # Safety
     /// `start` is 8-byte aligned (64 for speed) and valid for reads and writes of `words` 64-bit
@@ -111,7 +111,7 @@ impl RawMem {
     }
 }
 
-/// A hint; refused or unknown, everything works as before.
+/// Only a hint: a failure is ignored.
 fn ask_for_huge_pages(start: NonNull<AtomicU64>, bytes: usize) {
     let bytes = bytes / HUGE_PAGE_BYTES * HUGE_PAGE_BYTES;
     #[cfg(target_os = "linux")]
@@ -152,7 +152,7 @@ impl Mem for RawMem {
     }
     #[inline(always)]
     fn fetch_add(&self, i: usize, v: u64) -> u64 {
-        // Relaxed: statistics, nothing is read because of them.
+        // Relaxed: no other read depends on these counts.
         self.words()[i].fetch_add(v, Ordering::Relaxed)
     }
     #[inline(always)]

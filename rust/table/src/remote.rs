@@ -1,9 +1,10 @@
-//! Showing what other members counted.
+//! Stores the totals that other members counted in a key's row, where decisions add them to the
+//! local count.
 
-use crate::evict::Door;
+use crate::evict::Claimant;
 use crate::layout::{Sub, HEAD};
 use crate::mem::{Fault, Mem};
-use crate::probe::Place;
+use crate::probe::Lookup;
 use crate::row::remote_index;
 use crate::types::Publish;
 use crate::word::{epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of, Spot};
@@ -20,8 +21,8 @@ pub(crate) enum Age {
 }
 
 impl<M: Mem> Table<M> {
-    /// Shows that all other origins together counted `total` in `epoch`. Only ever raises; inserts
-    /// no row. A token bucket is charged the increase. spec: adm-27
+    /// Stores `total`, the hits of all other origins in `epoch`. It only raises the stored value,
+    /// and claims no row. A token bucket is charged the increase. spec: adm-27
     pub fn publish_remote(
         &self,
         rule: RuleIdx,
@@ -44,16 +45,16 @@ impl<M: Mem> Table<M> {
         let Some(sub) = self.accepting(rule, epoch, now_ns) else {
             return Publish::Stale;
         };
-        let place = Place::of(sub, key);
-        let found = self.find(sub, sub.format, &place, key);
+        let lookup = Lookup::of(sub, key);
+        let found = self.find(sub, sub.format, &lookup, key);
         match found.filter(|spot| sub.format.is_live(spot.head)) {
             Some(spot) => self.raise(sub, spot, (epoch, total), now_ns, age),
             None => Publish::Absent,
         }
     }
 
-    /// As [`Table::publish_remote`], but claims a row for a key that has none, unless only
-    /// exhausted rows could make room ([`Publish::Absent`]).
+    /// As [`Table::publish_remote`], but claims a row for a key that has none. Returns
+    /// [`Publish::Absent`] rather than evict an exhausted row of the rule.
     pub fn publish_remote_or_claim(
         &self,
         rule: RuleIdx,
@@ -62,7 +63,7 @@ impl<M: Mem> Table<M> {
         total: u64,
         now_ns: u64,
     ) -> Publish {
-        self.claim_and_raise(rule, key, (epoch, total), now_ns, Door::Remote)
+        self.claim_and_raise(rule, key, (epoch, total), now_ns, Claimant::Remote)
     }
 
     /// As [`Table::publish_remote_or_claim`], but only takes a free row, in a set that is less than
@@ -75,7 +76,7 @@ impl<M: Mem> Table<M> {
         total: u64,
         now_ns: u64,
     ) -> Publish {
-        self.claim_and_raise(rule, key, (epoch, total), now_ns, Door::Spare)
+        self.claim_and_raise(rule, key, (epoch, total), now_ns, Claimant::Spare)
     }
 
     fn claim_and_raise(
@@ -84,19 +85,19 @@ impl<M: Mem> Table<M> {
         key: Key,
         (epoch, total): (u64, u64),
         now_ns: u64,
-        door: Door,
+        who: Claimant,
     ) -> Publish {
         let Some(sub) = self.accepting(rule, epoch, now_ns) else {
             return Publish::Stale;
         };
-        let place = Place::of(sub, key);
-        match self.claim(sub, sub.format, &place, key, now_ns, door) {
+        let lookup = Lookup::of(sub, key);
+        match self.claim(sub, sub.format, &lookup, key, now_ns, who) {
             Ok(spot) => self.raise(sub, spot, (epoch, total), now_ns, Age::Recent),
             Err(_) => Publish::Absent,
         }
     }
 
-    /// The rule's sub-table when totals of `epoch` are taken now.
+    /// The sub-table that takes the rule's totals, if `epoch` is within the accepted range.
     fn accepting(&self, rule: RuleIdx, epoch: u64, now_ns: u64) -> Option<&Sub> {
         let sub = self.sub(rule)?;
         let sub = if sub.is_replayed() {
@@ -108,7 +109,7 @@ impl<M: Mem> Table<M> {
         sub.remote_epochs().contains(&ahead).then_some(sub)
     }
 
-    /// Raise-only, and only while the row lives the life that was found.
+    /// Raises the row's remote total for `epoch`, unless the row was reused since it was found.
     fn raise(
         &self,
         sub: &Sub,
@@ -122,7 +123,7 @@ impl<M: Mem> Table<M> {
         let base = sub.row(spot.slot);
         let generation = fmt.generation(spot.head);
         let at = base + sub.offset(sub.remote_at + remote_index(sub, epoch));
-        let lived_before = self.lived_before(sub, generation, base, epoch);
+        let predates = self.predates(sub, generation, base, epoch);
         let before = loop {
             let old = self.mem.load(at);
             let ours = tagged_is_of(old, generation);
@@ -135,14 +136,15 @@ impl<M: Mem> Table<M> {
             } else if ours && ahead > 0 && ahead <= sub.remote as i64 {
                 return Publish::Stale;
             }
-            // Between the load and the CAS: while the head is of our life, the word cannot be of a
-            // later one. Pairs with the CAS by which a claimer ends a life. spec: adm-24
-            let alive = fmt.same_life(self.mem.load(base + HEAD), spot.head);
+            // Check the head between the load and the CAS: while its generation is unchanged, the
+            // word cannot be of a later one. Pairs with the CAS by which a claimer takes the row.
+            // spec: adm-24
+            let alive = fmt.same_owner(self.mem.load(base + HEAD), spot.head);
             if !alive && !self.mem.planted(Fault::RemoteSkipsGeneration) {
                 return Publish::Absent;
             }
             let word = if self.mem.planted(Fault::RemoteSkipsGeneration) {
-                // Without generations, that is: tagged like whatever is there.
+                // Simulates having no generations, by using whichever is current.
                 tagged(fmt.generation(self.mem.load(base + HEAD)), epoch, total)
             } else {
                 tagged(generation, epoch, total)
@@ -152,7 +154,7 @@ impl<M: Mem> Table<M> {
             }
         };
         if let Some(plan) = sub.gcra() {
-            let is_recent = age == Age::Recent && (before.is_some() || lived_before);
+            let is_recent = age == Age::Recent && (before.is_some() || predates);
             let before = before.unwrap_or(0);
             let left = |total| plan.debt_without_baseline(total, epoch, now_ns);
             let ticks = match is_recent {
@@ -160,7 +162,7 @@ impl<M: Mem> Table<M> {
                 false => left(total).saturating_sub(left(before)),
             };
             self.fold(sub, plan, spot, ticks, now_ns)
-        } else if fmt.same_life(self.mem.load(base + HEAD), spot.head) {
+        } else if fmt.same_owner(self.mem.load(base + HEAD), spot.head) {
             Publish::Published
         } else {
             Publish::Absent

@@ -1,5 +1,5 @@
-//! Records that the local counts belong to a new incarnation. The record lives in the table, so
-//! that whoever replicates it next takes the same one. spec: rep-25
+//! Records that the local counts belong to a new incarnation. The record is in the table, so that
+//! the next driver continues under the same incarnation. spec: rep-25
 
 use crate::layout::{AT_INCARNATION, AT_RENEWED};
 use crate::mem::Mem;

@@ -1,7 +1,7 @@
-//! Reading a row: which of its words count, and for how much.
+//! Reads a window's row: which of its words count, and what they sum to.
 //!
-//! Everything here is loads only. A word counts only when it carries the generation of the head
-//! that the reader started from, so words of an earlier or a later life of the row read as nothing.
+//! Nothing here writes. A word counts only if it has the generation of the head that the reader
+//! started from, so words of the row's earlier or later keys are ignored.
 
 use crate::layout::{Sub, HEAD, RING};
 use crate::mem::{Fault, Mem};
@@ -13,28 +13,28 @@ use gabion_admit::limits::CLOSED_BUCKETS_MAX;
 use gabion_admit::{Reading, WindowPlan};
 use gabion_rule::Sliding;
 
-/// What a window's row shows at one moment.
+/// A window's row at one moment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct View {
     /// The epoch that is current: now's, or the head's when its writer's clock is ahead.
     pub(crate) epoch: u64,
     /// ns since it began; 0 when it has not begun here.
     pub(crate) into_ns: u64,
-    /// Own count in it.
+    /// The local count in that epoch.
     pub(crate) current: u64,
     /// The head's age in epochs; 0 when it is current, ahead or void.
     pub(crate) head_age: u64,
-    /// The head is further ahead than any clock should be.
+    /// The head is implausibly far in the future, and reads as empty.
     pub(crate) void: bool,
-    /// Own and remote hits that count.
+    /// Local and remote hits that count.
     pub(crate) used: u64,
     /// Age of the oldest bucket that has any of them.
     pub(crate) oldest_age: u64,
 }
 
-/// How a head stands to the epoch of now.
+/// A head's epoch relative to now. The fields are those of [`View`].
 #[derive(Clone, Copy, Debug)]
-struct Stand {
+struct HeadTime {
     epoch: u64,
     into_ns: u64,
     head_age: u64,
@@ -43,11 +43,11 @@ struct Stand {
 
 impl<M: Mem> Table<M> {
     #[inline(always)]
-    fn stand(&self, sub: &Sub, fmt: HeadFormat, head: u64, now: (u64, u64)) -> Stand {
+    fn head_time(&self, sub: &Sub, fmt: HeadFormat, head: u64, now: (u64, u64)) -> HeadTime {
         let (epoch, into_ns) = now;
         let ahead = epoch_ahead(&self.mem, fmt.epoch(head), epoch);
         if ahead <= 0 {
-            return Stand {
+            return HeadTime {
                 epoch,
                 into_ns,
                 head_age: ahead.unsigned_abs(),
@@ -56,14 +56,14 @@ impl<M: Mem> Table<M> {
         }
         if ahead <= sub.ahead_max {
             let epoch = epoch.wrapping_add_signed(ahead);
-            return Stand {
+            return HeadTime {
                 epoch,
                 into_ns: 0,
                 head_age: 0,
                 void: false,
             };
         }
-        Stand {
+        HeadTime {
             epoch,
             into_ns,
             head_age: 0,
@@ -81,25 +81,25 @@ impl<M: Mem> Table<M> {
         spot: Spot,
         now: (u64, u64),
     ) -> View {
-        let stand = self.stand(sub, fmt, spot.head, now);
-        let count = if stand.void { 0 } else { fmt.count(spot.head) };
-        let current = if stand.head_age == 0 { count } else { 0 };
+        let time = self.head_time(sub, fmt, spot.head, now);
+        let count = if time.void { 0 } else { fmt.count(spot.head) };
+        let current = if time.head_age == 0 { count } else { 0 };
         let (used, oldest_age) = if plan.closed == 0 {
-            let at = sub.row(spot.slot) + sub.remote_at + remote_index(sub, stand.epoch);
+            let at = sub.row(spot.slot) + sub.remote_at + remote_index(sub, time.epoch);
             let word = self.mem.load(at);
-            let of_now = tagged(fmt.generation(spot.head), stand.epoch, 0) >> 32;
+            let of_now = tagged(fmt.generation(spot.head), time.epoch, 0) >> 32;
             let counts = word >> 32 == of_now || self.mem.planted(Fault::RejectSkipsRecheck);
             let remote = if counts { tagged_count(word) } else { 0 };
             (current + u64::from(remote), 0)
         } else {
-            self.sum(sub, plan, fmt, spot, stand, count)
+            self.sum(sub, plan, fmt, spot, time, count)
         };
         View {
-            epoch: stand.epoch,
-            into_ns: stand.into_ns,
+            epoch: time.epoch,
+            into_ns: time.into_ns,
             current,
-            head_age: stand.head_age,
-            void: stand.void,
+            head_age: time.head_age,
+            void: time.void,
             used,
             oldest_age,
         }
@@ -111,12 +111,12 @@ impl<M: Mem> Table<M> {
         plan: &WindowPlan,
         fmt: HeadFormat,
         spot: Spot,
-        stand: Stand,
+        time: HeadTime,
         count: u64,
     ) -> (u64, u64) {
         let closed = u64::from(plan.closed);
         let (mut younger, mut oldest, mut oldest_age) = (0u64, 0u64, 0u64);
-        self.each_counted(sub, plan, fmt, spot, stand, count, |age, hits| {
+        self.each_counted(sub, plan, fmt, spot, time, count, |age, hits| {
             if hits > 0 {
                 oldest_age = oldest_age.max(age);
             }
@@ -126,7 +126,7 @@ impl<M: Mem> Table<M> {
                 younger += hits;
             }
         });
-        let used = younger.saturating_add(plan.oldest_share(oldest, stand.into_ns));
+        let used = younger.saturating_add(plan.oldest_share(oldest, time.into_ns));
         (used, oldest_age)
     }
 
@@ -139,37 +139,37 @@ impl<M: Mem> Table<M> {
         plan: &WindowPlan,
         fmt: HeadFormat,
         spot: Spot,
-        stand: Stand,
+        time: HeadTime,
         count: u64,
         mut f: impl FnMut(u64, u64),
     ) {
         let closed = i64::from(plan.closed);
         let generation = fmt.generation(spot.head);
-        let head_age = i64::try_from(stand.head_age).unwrap_or(i64::MAX);
+        let head_age = i64::try_from(time.head_age).unwrap_or(i64::MAX);
         let any = self.mem.planted(Fault::RejectSkipsRecheck);
         if head_age <= closed {
-            f(stand.head_age, count);
+            f(time.head_age, count);
         }
         let base = sub.row(spot.slot);
-        // Closed buckets: only those older than the head. One of the head's own epoch was put there
-        // by somebody who is about to roll it, and is already counted in the head.
+        // Only closed buckets older than the head count. A word for the head's own epoch was
+        // written by a worker that is about to advance the head, which still has that count.
         for i in RING..RING + sub.ring {
             let word = self.mem.load(base + sub.offset(i));
-            let age = epoch_ahead(&self.mem, stand.epoch, tagged_epoch(word));
+            let age = epoch_ahead(&self.mem, time.epoch, tagged_epoch(word));
             if age > head_age && age <= closed && (any || tagged_is_of(word, generation)) {
                 f(age.unsigned_abs(), u64::from(tagged_count(word)));
             }
         }
         for i in sub.remote_at..sub.remote_at + sub.remote {
             let word = self.mem.load(base + sub.offset(i));
-            let age = epoch_ahead(&self.mem, stand.epoch, tagged_epoch(word));
+            let age = epoch_ahead(&self.mem, time.epoch, tagged_epoch(word));
             if age >= 0 && age <= closed && (any || tagged_is_of(word, generation)) {
                 f(age.unsigned_abs(), u64::from(tagged_count(word)));
             }
         }
     }
 
-    /// ns until `hits` fit into a window that has no room for them now. spec: adm-8
+    /// Nanoseconds until `hits` fit into a window that is too full for them now. spec: adm-8
     pub(crate) fn window_wait_ns(
         &self,
         sub: &Sub,
@@ -179,23 +179,23 @@ impl<M: Mem> Table<M> {
         now: (u64, u64),
         hits: u32,
     ) -> u64 {
-        let stand = self.stand(sub, fmt, spot.head, now);
-        let count = if stand.void { 0 } else { fmt.count(spot.head) };
+        let time = self.head_time(sub, fmt, spot.head, now);
+        let count = if time.void { 0 } else { fmt.count(spot.head) };
         if plan.closed == 0 {
             // Nothing of a fixed window outlives its end.
             let full = [u64::MAX];
-            return plan.wait_ns(&full, stand.into_ns, hits) + lag_ns(plan, now, stand.epoch);
+            return plan.wait_ns(&full, time.into_ns, hits) + lag_ns(plan, now, time.epoch);
         }
         let mut by_age = [0u64; CLOSED_BUCKETS_MAX + 1];
-        self.each_counted(sub, plan, fmt, spot, stand, count, |age, hits| {
+        self.each_counted(sub, plan, fmt, spot, time, count, |age, hits| {
             if let Some(sum) = usize::try_from(age).ok().and_then(|a| by_age.get_mut(a)) {
                 *sum = sum.saturating_add(hits);
             }
         });
-        plan.wait_ns(&by_age, stand.into_ns, hits) + lag_ns(plan, now, stand.epoch)
+        plan.wait_ns(&by_age, time.into_ns, hits) + lag_ns(plan, now, time.epoch)
     }
 
-    /// What a row shows. The reset of a sliding window is when `remaining` next rises. spec: adm-39
+    /// A row's reading. The reset of a sliding window is when `remaining` next rises. spec: adm-39
     #[inline(always)]
     pub(crate) fn reading(
         &self,
@@ -219,9 +219,8 @@ impl<M: Mem> Table<M> {
         reading
     }
 
-    /// Own hits that count in a window: the head's and those of closed buckets, without remote
-    /// totals.
-    pub(crate) fn own_used(
+    /// The local hits that count in a window: those of the head and of closed buckets.
+    pub(crate) fn local_used(
         &self,
         sub: &Sub,
         plan: &WindowPlan,
@@ -229,21 +228,21 @@ impl<M: Mem> Table<M> {
         spot: Spot,
         now: (u64, u64),
     ) -> u64 {
-        let stand = self.stand(sub, fmt, spot.head, now);
-        let count = if stand.void { 0 } else { fmt.count(spot.head) };
+        let time = self.head_time(sub, fmt, spot.head, now);
+        let count = if time.void { 0 } else { fmt.count(spot.head) };
         let closed = u64::from(plan.closed);
         let counted = |age: u64, hits: u64| match age.cmp(&closed) {
             std::cmp::Ordering::Less => hits,
-            std::cmp::Ordering::Equal if closed > 0 => plan.oldest_share(hits, stand.into_ns),
+            std::cmp::Ordering::Equal if closed > 0 => plan.oldest_share(hits, time.into_ns),
             std::cmp::Ordering::Equal => hits,
             std::cmp::Ordering::Greater => 0,
         };
-        let mut own = counted(stand.head_age, count);
+        let mut own = counted(time.head_age, count);
         let (base, generation) = (sub.row(spot.slot), fmt.generation(spot.head));
         for i in RING..RING + sub.ring {
             let word = self.mem.load(base + sub.offset(i));
-            let age = epoch_ahead(&self.mem, stand.epoch, tagged_epoch(word));
-            let younger = u64::try_from(age).is_ok_and(|age| age > stand.head_age);
+            let age = epoch_ahead(&self.mem, time.epoch, tagged_epoch(word));
+            let younger = u64::try_from(age).is_ok_and(|age| age > time.head_age);
             if younger && tagged_is_of(word, generation) {
                 own =
                     own.saturating_add(counted(age.unsigned_abs(), u64::from(tagged_count(word))));
@@ -252,18 +251,18 @@ impl<M: Mem> Table<M> {
         own
     }
 
-    /// Whether the row still lives the life that `head` was part of.
+    /// Whether the row still has the generation and state of `spot.head`.
     ///
-    /// The load is an acquire load after acquire loads of what was summed, so it is not older than
-    /// they are; it pairs with the CAS by which a claimer ends a life. spec: adm-26
+    /// This Acquire load follows the Acquire loads of the summed words, so it is not older than
+    /// they are. It pairs with the CAS by which a claimer takes the row. spec: adm-26
     #[inline(always)]
     pub(crate) fn still_alive(&self, sub: &Sub, fmt: HeadFormat, spot: Spot) -> bool {
         self.mem.planted(Fault::RejectSkipsRecheck)
-            || fmt.same_life(self.mem.load(sub.row(spot.slot) + HEAD), spot.head)
+            || fmt.same_owner(self.mem.load(sub.row(spot.slot) + HEAD), spot.head)
     }
 }
 
-/// What a view shows.
+/// The reading of a view with `used` hits.
 #[inline(always)]
 pub(crate) fn window_reading(
     plan: &WindowPlan,

@@ -1,6 +1,6 @@
-//! The slow walk over all rows: dead ones are freed, and nothing gets so old that its short epoch
-//! comes round again. Whoever runs it must visit every row within a quarter of the shortest epoch
-//! period (2^20 buckets), also when there is no gossip. spec: adm-22
+//! The scrub: a slow scan that frees expired rows and clears old words before their 22-bit epoch
+//! wraps. The caller must visit every row within a quarter of the wrap period (2^20 of the shortest
+//! buckets), even without gossip. spec: adm-22
 
 use crate::algorithm::Rewound;
 use crate::layout::{Pool, Sub, HEAD, RING};
@@ -16,9 +16,9 @@ use gabion_rule::{Key, RuleIdx};
 use std::ops::Range;
 
 impl<M: Mem> Table<M> {
-    /// Visits `rows` slots from `cursor` (any number; it is advanced and wraps), and calls `f` with
-    /// the own counts of live ones, as [`Table::drain_dirty`] does, for the pump to compare with
-    /// what it announced.
+    /// Visits `rows` slots from `cursor`, which may start anywhere and wraps. Calls `f` with the
+    /// local counts of live rows, like [`Table::drain_dirty`], so that the pump can find
+    /// unannounced hits.
     pub fn scrub(&self, cursor: &mut u64, rows: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) {
         let total = self.layout.slots;
         if self.is_unused() {
@@ -65,7 +65,7 @@ impl<M: Mem> Table<M> {
         let slots =
             (slots.start..slots.end.min(self.layout.slots)).map(|bit| self.layout.locate(bit));
         for (pool, slot) in slots.filter(|(pool, slot)| self.slot_was_used(pool, *slot)) {
-            // Repeats when a decider changes the head before it is freed.
+            // Repeats when a worker changes the head before it is freed.
             for _ in 0..CLAIM_ATTEMPTS_MAX {
                 let head = self.mem.load(pool.row(slot) + HEAD);
                 let live = self
@@ -88,7 +88,7 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// A bit was set in a level-0 word, but not the one above: its decider was killed in between.
+    /// Sets the level-1 dirty bit of word `low`, if a killed worker left it unset.
     pub(crate) fn repair_mark(&self, low: usize) {
         let at = self.layout.dirty1 + low / 64;
         if self.mem.load(self.layout.dirty0 + low) != 0 && self.mem.load(at) >> (low % 64) & 1 == 0
@@ -115,12 +115,12 @@ impl<M: Mem> Table<M> {
                     return;
                 };
                 let dead = self.worth(sub, sub.format, spot, now_ns).dead;
-                if dead && self.is_forgotten(sub, spot, now_ns) {
+                if dead && self.can_free(sub, spot, now_ns) {
                     self.note(Stat::Scrubbed, u64::from(self.release(sub, spot)));
                     return;
                 }
-                if !self.is_referenced(sub, slot, now_ns) {
-                    self.clear_reference(sub, slot);
+                if !self.denied_recently(sub, slot, now_ns) {
+                    self.clear_denial(sub, slot);
                 }
                 self.clear_old(sub, spot, now_ns);
                 self.export(pool, slot, now_ns, f);
@@ -128,7 +128,7 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// Clears words of a live row that count no more, before their epoch can come round again.
+    /// Clears a live row's old words before their epoch number can wrap.
     fn clear_old(&self, sub: &Sub, spot: Spot, now_ns: u64) {
         let fmt = sub.format;
         let base = sub.row(spot.slot);
@@ -139,7 +139,7 @@ impl<M: Mem> Table<M> {
             let old = age > SCRUB_AGE_EPOCHS && tagged_count(word) > 0;
             if old && tagged_is_of(word, fmt.generation(spot.head)) {
                 // Loaded before the head is looked at: see `Table::raise`.
-                if !fmt.same_life(self.mem.load(base + HEAD), spot.head) {
+                if !fmt.same_owner(self.mem.load(base + HEAD), spot.head) {
                     return;
                 }
                 let _ = self.mem.cas(base + sub.offset(i), word, 0);

@@ -1,10 +1,10 @@
-//! The first step of a claim: taking a row's lines from whoever had them.
+//! The first step of a claim: takes a row's lines from their previous owners.
 //!
 //! The first line becomes pending, and then each further line becomes its tail. A tail line is only
 //! taken from a row that has ended, so no line ever serves two rows. spec: adm-34
 
 use crate::claim::stamp;
-use crate::evict::{Cost, Loser, Victim};
+use crate::evict::{Cost, Evictee, Victim};
 use crate::layout::{Sub, HEAD};
 use crate::limits::ROW_LINES_MAX;
 use crate::mem::{Fault, Mem};
@@ -13,7 +13,7 @@ use crate::word::{sign_extend, HeadFormat, Spot, State, COMMON_GEN_MASK};
 use crate::Table;
 
 impl<M: Mem> Table<M> {
-    /// Makes the chosen row pending in a new generation; `None` when somebody else was faster.
+    /// Makes the chosen row pending in a new generation; `None` when it loses a race.
     pub(crate) fn seize(&self, sub: &Sub, victim: Victim<'_>, now_ns: u64) -> Option<Spot> {
         let (fmt, slot) = (sub.format, victim.line.slot);
         let mut lines = [victim.line; ROW_LINES_MAX];
@@ -52,46 +52,46 @@ impl<M: Mem> Table<M> {
 
     /// Gives one line the head `new`, which ends the row that it belonged to.
     fn take(&self, sub: &Sub, victim: Victim<'_>, new: u64) -> bool {
-        let Victim { line, loser, .. } = victim;
+        let Victim { line, evictee, .. } = victim;
         let replace = || {
             self.mem
                 .cas(sub.row(line.slot) + HEAD, line.head, new)
                 .is_ok()
         };
         if sub.format.state(line.head) == State::Tail {
-            return self.evict(sub, loser) && replace();
+            return self.evict(sub, evictee) && replace();
         }
         let replaced = replace();
         if replaced {
-            self.count_loss(loser);
+            self.count_loss(evictee);
         }
         replaced
     }
 
     /// Ends a row or a claim in the pool of `sub`. False when its head has changed.
-    pub(crate) fn evict(&self, sub: &Sub, loser: Loser<'_>) -> bool {
-        let (spot, fmt) = match loser {
-            Loser::Nobody => return true,
-            Loser::Claim(spot) => (spot, self.layout.format_in(&sub.pool)),
-            Loser::Row(row, _) => (row.spot, row.sub.format),
+    pub(crate) fn evict(&self, sub: &Sub, evictee: Evictee<'_>) -> bool {
+        let (spot, fmt) = match evictee {
+            Evictee::Nobody => return true,
+            Evictee::Claim(spot) => (spot, self.layout.format_in(&sub.pool)),
+            Evictee::Row(row, _) => (row.spot, row.sub.format),
         };
         let at = sub.row(spot.slot) + HEAD;
         let ended = self.mem.cas(at, spot.head, fmt.emptied(spot.head)).is_ok();
         if ended {
-            self.count_loss(loser);
+            self.count_loss(evictee);
         }
         ended
     }
 
-    fn count_loss(&self, loser: Loser<'_>) {
-        match loser {
-            Loser::Nobody => {}
-            Loser::Claim(_) => self.note(Stat::Takeovers, 1),
-            Loser::Row(row, worth) => {
+    fn count_loss(&self, evictee: Evictee<'_>) {
+        match evictee {
+            Evictee::Nobody => {}
+            Evictee::Claim(_) => self.note(Stat::Takeovers, 1),
+            Evictee::Row(row, worth) => {
                 self.count_rows(row.sub, -1);
-                if !worth.dead && (worth.own_hits > 0 || worth.exhausted) {
+                if !worth.dead && (worth.local_hits > 0 || worth.exhausted) {
                     self.note(Stat::EvictedRows, 1);
-                    self.note(Stat::EvictedHits, worth.own_hits);
+                    self.note(Stat::EvictedHits, worth.local_hits);
                     self.note(Stat::EvictedExhausted, u64::from(worth.exhausted));
                 }
             }
@@ -99,8 +99,8 @@ impl<M: Mem> Table<M> {
     }
 }
 
-/// A generation later than that of every line, so that a late write for any of their rows reads
-/// as nothing.
+/// A generation later than that of every line, so that a late write to any of their old rows is
+/// ignored.
 fn generation_after(fmt: HeadFormat, lines: &[Spot]) -> u64 {
     let generations = || lines.iter().map(|line| fmt.generation(line.head));
     let (first, mask) = (fmt.generation(lines[0].head), fmt.generation_mask());

@@ -1,11 +1,11 @@
-//! Decisions that look at a member's share of the limit: `pace=paced` and `pace=strict`.
+//! Enforces a member's share of the limit, for `pace=paced` and `pace=strict`.
 //!
-//! I own the two words beside the counters that shares need (since when the counters know
-//! everything, and who is there), and the word of a row that says what it had when this slice of
-//! time began. The arithmetic is `gabion_admit`'s. Rules without shares never come here.
+//! Two header words hold the membership and the time from which the counters are complete. A paced
+//! row also stores its count at the start of the current time slice. The arithmetic is in
+//! `gabion_admit`.
 
-use crate::charge::{Act, Ask, Gate};
-use crate::layout::{Sub, AT_BORN, AT_CROWD, HEAD};
+use crate::charge::{Act, Gate, RowOp};
+use crate::layout::{Sub, AT_COMPLETE_SINCE, AT_MEMBERSHIP, HEAD};
 use crate::limits::CLOCK_SLACK_NS;
 use crate::mem::Mem;
 use crate::row::{window_reading, View};
@@ -14,7 +14,7 @@ use crate::word::{tagged, tagged_count, tagged_epoch, tagged_is_of, HeadFormat, 
 use crate::Table;
 use gabion_admit::{Crowd, Pacing, Verdict, WindowPlan};
 
-/// One decision on shares.
+/// The gate that enforces a share, for one decision.
 struct Shares<'t, M: Mem> {
     table: &'t Table<M>,
     sub: &'t Sub,
@@ -24,25 +24,25 @@ struct Shares<'t, M: Mem> {
 }
 
 impl<M: Mem> Gate<M> for Shares<'_, M> {
-    fn held(&self, spot: Spot, view: &View, hits: u32, act: Act) -> Option<u64> {
+    fn wait_ns(&self, spot: Spot, view: &View, hits: u32, act: Act) -> Option<u64> {
         if hits == 0 {
             return None;
         }
         match self.plan.pacing {
             Pacing::Fast => None,
-            Pacing::Paced => self.held_paced(spot, view, hits, act),
-            Pacing::Strict { .. } => self.held_strict(spot, view, hits, act),
+            Pacing::Paced => self.paced_wait_ns(spot, view, hits, act),
+            Pacing::Strict { .. } => self.strict_wait_ns(spot, view, hits, act),
         }
     }
 }
 
 impl<M: Mem> Shares<'_, M> {
     /// spec: pace-5, pace-6, pace-7
-    fn held_strict(&self, spot: Spot, view: &View, hits: u32, act: Act) -> Option<u64> {
+    fn strict_wait_ns(&self, spot: Spot, view: &View, hits: u32, act: Act) -> Option<u64> {
         if view.void {
             if matches!(act, Act::Enforce | Act::Saturate) {
-                // A clock was set back: what the head counted is not known any more. Once noted, it
-                // starts again; lost to somebody else, it did.
+                // The clock stepped back, so the head's count is lost. Record that, then restart
+                // the head. If the CAS fails, another worker has restarted it.
                 self.table.forget_before(self.now_ns);
                 let head = self.sub.row(spot.slot) + HEAD;
                 let restarted = self.fmt.with(spot.head, view.epoch, 0);
@@ -59,7 +59,7 @@ impl<M: Mem> Shares<'_, M> {
         );
         let own = self
             .table
-            .own_used(self.sub, self.plan, self.fmt, spot, now);
+            .local_used(self.sub, self.plan, self.fmt, spot, now);
         if own.saturating_add(u64::from(hits)) <= u64::from(part) {
             return None;
         }
@@ -67,21 +67,21 @@ impl<M: Mem> Shares<'_, M> {
     }
 
     /// spec: pace-2, pace-3, pace-4
-    fn held_paced(&self, spot: Spot, view: &View, hits: u32, act: Act) -> Option<u64> {
-        let crowd = Crowd::from_word(self.table.mem.load(AT_CROWD));
+    fn paced_wait_ns(&self, spot: Spot, view: &View, hits: u32, act: Act) -> Option<u64> {
+        let crowd = Crowd::from_word(self.table.mem.load(AT_MEMBERSHIP));
         if crowd.members <= 1 {
             return None;
         }
         let slice = crowd.slice(self.now_ns);
-        let began = self.began_with(spot, view, slice, act);
+        let began = self.count_at_slice_start(spot, view, slice, act);
         let taken = view.current.saturating_sub(began);
         let left = u64::from(self.plan.limit).saturating_sub(view.used);
         let admits = crowd.admits(taken, left, hits, slice);
         (!admits).then(|| crowd.slice_rest_ns(self.now_ns))
     }
 
-    /// The own count of this bucket when this slice began. Whoever comes first in a slice notes it.
-    fn began_with(&self, spot: Spot, view: &View, slice: u64, act: Act) -> u64 {
+    /// The bucket's local count when this slice began. The slice's first charge records it.
+    fn count_at_slice_start(&self, spot: Spot, view: &View, slice: u64, act: Act) -> u64 {
         let Some(offset) = self.sub.slice_at else {
             return 0;
         };
@@ -96,8 +96,8 @@ impl<M: Mem> Shares<'_, M> {
         }
         if matches!(act, Act::Enforce | Act::Saturate) {
             let count = u32::try_from(view.current).unwrap_or(u32::MAX);
-            // Lost: somebody else noted it, or the row has another key; either way the head has
-            // moved, or the part is one more or less. spec: adm-24
+            // If the CAS fails, another worker recorded it or the row was reused. Either the head
+            // has changed too, or the share is off by one. spec: adm-24
             let _ = self
                 .table
                 .mem
@@ -116,10 +116,10 @@ impl<M: Mem> Table<M> {
         plan: &WindowPlan,
         fmt: HeadFormat,
         spot: Spot,
-        ask: Ask,
+        op: RowOp,
         now_ns: u64,
     ) -> Option<Verdict> {
-        let plan = &ask.limit.map_or(*plan, |limit| plan.with_limit(limit));
+        let plan = &op.limit.map_or(*plan, |limit| plan.with_limit(limit));
         let shares = Shares {
             table: self,
             sub,
@@ -128,12 +128,12 @@ impl<M: Mem> Table<M> {
             now_ns,
         };
         let mut verdict =
-            self.charge_window(sub, plan, fmt, spot, (ask.hits, ask.act), now_ns, shares)?;
+            self.charge_window(sub, plan, fmt, spot, (op.hits, op.act), now_ns, shares)?;
         if let Pacing::Strict { .. } = plan.pacing {
             let head = self.mem.load(sub.row(spot.slot) + HEAD);
-            if fmt.same_life(head, spot.head) {
+            if fmt.same_owner(head, spot.head) {
                 let spot = Spot { head, ..spot };
-                let own = self.own_used(sub, plan, fmt, spot, plan.split(now_ns));
+                let own = self.local_used(sub, plan, fmt, spot, plan.split(now_ns));
                 let part = u64::from(plan.pacing.part_of(plan.limit)).saturating_sub(own);
                 let left = u64::from(verdict.reading.remaining).min(part);
                 verdict.reading.remaining = u32::try_from(left).unwrap_or(u32::MAX);
@@ -142,11 +142,11 @@ impl<M: Mem> Table<M> {
         Some(verdict)
     }
 
-    /// A denial though the limit has room: the reading says that nothing is left here now.
+    /// Denies by this member's share, although the limit is not reached. `remaining` is 0.
     /// spec: pace-8
     #[cold]
     #[allow(clippy::too_many_arguments)]
-    pub(crate) fn refuse_share(
+    pub(crate) fn deny_share(
         &self,
         sub: &Sub,
         plan: &WindowPlan,
@@ -160,7 +160,7 @@ impl<M: Mem> Table<M> {
             return None;
         }
         if act != Act::Read && hits > 0 {
-            self.refer(sub, spot.slot, plan.split(now_ns).0);
+            self.mark_denied(sub, spot.slot, plan.split(now_ns).0);
         }
         if act == Act::Enforce && hits > 0 {
             self.note(Stat::ShareDenials, 1);
@@ -174,54 +174,61 @@ impl<M: Mem> Table<M> {
         Some(Verdict::denied(reading, wait_ns))
     }
 
-    /// Says who is there, for rules that are `paced`. For the one driver of these counters.
+    /// Records the membership for `paced` rules. Only the table's driver may call this.
     pub fn set_crowd(&self, crowd: Crowd) {
         let word = crowd.to_word();
-        if self.mem.load(AT_CROWD) != word {
-            self.mem.swap(AT_CROWD, word);
+        if self.mem.load(AT_MEMBERSHIP) != word {
+            self.mem.swap(AT_MEMBERSHIP, word);
         }
     }
 
-    /// Who is there, as far as it was said.
+    /// The membership that was last recorded.
     pub fn crowd(&self) -> Crowd {
-        Crowd::from_word(self.mem.load(AT_CROWD))
+        Crowd::from_word(self.mem.load(AT_MEMBERSHIP))
     }
 
-    /// What was admitted before `now_ns` is not known here any more, or was counted by another
-    /// clock: rules that are `strict` wait for a window that begins after it. spec: pace-7
+    /// Marks the hits before `now_ns` as unknown, for example after a clock step. `strict` rules
+    /// then wait for a window that begins later. spec: pace-7
     pub fn forget_before(&self, now_ns: u64) {
-        self.mem
-            .swap(AT_BORN, now_ns.saturating_add(CLOCK_SLACK_NS).max(1));
+        self.mem.swap(
+            AT_COMPLETE_SINCE,
+            now_ns.saturating_add(CLOCK_SLACK_NS).max(1),
+        );
     }
 
     /// Records when this member started, unless the table has or inherited such a time. A `strict`
     /// rule admits in windows that begin later. Without it, the first decision counts as the start.
     /// spec: pace-7
     pub fn mark_started(&self, started_ns: u64) {
-        self.born_ns(started_ns);
+        self.complete_since(started_ns);
     }
 
-    /// From when these counters know every hit. New counters take `started_ns`.
+    /// The time from which the counters are complete. New counters derive it from `started_ns`.
     #[inline]
-    fn born_ns(&self, started_ns: u64) -> u64 {
-        match self.mem.load(AT_BORN) {
+    fn complete_since(&self, started_ns: u64) -> u64 {
+        match self.mem.load(AT_COMPLETE_SINCE) {
             0 => {
                 let fresh = started_ns.saturating_add(CLOCK_SLACK_NS).max(1);
-                self.mem.cas(AT_BORN, 0, fresh).err().unwrap_or(fresh)
+                self.mem
+                    .cas(AT_COMPLETE_SINCE, 0, fresh)
+                    .err()
+                    .unwrap_or(fresh)
             }
-            born_ns => born_ns,
+            complete_since => complete_since,
         }
     }
 
-    /// Nanoseconds until a window that these counters know wholly; `None` when it is this one.
+    /// Nanoseconds until a window for which the counters are complete; `None` if the current one
+    /// is.
     fn unknown_ns(&self, plan: &WindowPlan, now_ns: u64) -> Option<u64> {
-        plan.unknown_ns(self.born_ns(now_ns), now_ns)
+        plan.unknown_ns(self.complete_since(now_ns), now_ns)
     }
 
-    /// Counters that take over those of `old` know what `old` does.
+    /// Copies the start time and the membership from the predecessor.
     pub(crate) fn inherit_shares(&self, old: &Table<M>) {
-        self.mem.swap(AT_BORN, old.mem.load(AT_BORN));
-        self.mem.swap(AT_CROWD, old.mem.load(AT_CROWD));
+        self.mem
+            .swap(AT_COMPLETE_SINCE, old.mem.load(AT_COMPLETE_SINCE));
+        self.mem.swap(AT_MEMBERSHIP, old.mem.load(AT_MEMBERSHIP));
     }
 }
 

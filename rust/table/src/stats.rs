@@ -1,11 +1,11 @@
-//! Statistics: words of the header, raised only on rare events.
+//! Statistics, kept in header words and updated only on rare events.
 
 use crate::layout::AT_STATS;
 use crate::mem::Mem;
 use crate::types::TableStats;
 use crate::Table;
 
-/// Which word.
+/// A statistic. Its value is its offset among the header's statistics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stat {
     Live,
@@ -48,7 +48,7 @@ impl Stat {
 }
 
 impl<M: Mem> Table<M> {
-    /// One counter.
+    /// Reads one statistic.
     pub(crate) fn stat(&self, stat: Stat) -> u64 {
         self.mem.load(AT_STATS + stat as usize)
     }

@@ -1,4 +1,4 @@
-//! What a table promises, on real memory.
+//! Tests the table's guarantees on real memory.
 #![allow(clippy::cast_possible_truncation)]
 
 use crate::*;
@@ -106,7 +106,7 @@ fn a_sliding_window_keeps_its_sum() {
 }
 
 #[test]
-fn case_20_a_token_bucket_refills_exactly() {
+fn a_token_bucket_refills_exactly() {
     let t = Table::private(1 << 20, &[bucket(1, 1, S, 5)]).unwrap();
     assert_eq!(admits(&t, 0, 1, 9, T0), 5);
     assert_eq!(admits(&t, 0, 1, 9, T0 + 2 * S), 2);
@@ -117,7 +117,7 @@ fn case_20_a_token_bucket_refills_exactly() {
 }
 
 #[test]
-fn case_12_one_over_its_limit_leaves_the_other_uncharged() {
+fn one_over_its_limit_leaves_the_other_uncharged() {
     let t = Table::private(1 << 20, &[fixed(1, 60, 60 * S), fixed(2, 1, 3600 * S)]).unwrap();
     let ask = |hits| {
         let mut c = [
@@ -177,7 +177,7 @@ fn ask<M: Mem>(t: &Table<M>, charges: &[(u16, u64, u32, Mode)]) -> (Decision, Ve
 }
 
 #[test]
-fn case_9_a_budget_too_small_is_refused() {
+fn a_budget_too_small_is_refused() {
     let rules = [fixed(1, 5, S), window(2, 5, 64 * S, S, Sliding::Strict)];
     let error = Table::private(4096, &rules).unwrap_err();
     let TableError::TooSmall {
@@ -205,7 +205,7 @@ fn case_9_a_budget_too_small_is_refused() {
 }
 
 #[test]
-fn case_56_the_bytes_are_used() {
+fn capacity_matches_the_memory() {
     let mut declared = fixed(1, 5, S);
     declared.cardinality = Some(10_000);
     let t = Table::private(64 << 20, &[declared, fixed(2, 5, S), fixed(3, 5, S)]).unwrap();
@@ -216,7 +216,7 @@ fn case_56_the_bytes_are_used() {
 }
 
 #[test]
-fn case_7_and_55_counts_survive_a_change_of_limit() {
+fn counts_survive_a_change_of_limit() {
     let mem = std::sync::Arc::new(RawMem::private(1 << 20).unwrap());
     let old = Table::format(mem.clone(), &[fixed(1, 10, 3_600 * S)]).unwrap();
     assert_eq!(admits(&old, 0, 1, 99, T0), 10);
@@ -224,7 +224,7 @@ fn case_7_and_55_counts_survive_a_change_of_limit() {
     assert_eq!(admits(&new, 0, 1, 99, T0), 10);
     let low = Table::attach(mem.clone(), &[fixed(1, 7, 3_600 * S)]).unwrap();
     let reading = one(&low, 0, 1, 1, T0).verdict.reading;
-    assert_eq!((reading.remaining, reading.used), (0, 20), "case 8");
+    assert_eq!((reading.remaining, reading.used), (0, 20));
     let other = Table::attach(mem.clone(), &[fixed(1, 10, S)]).unwrap_err();
     assert_eq!(other, TableError::OtherLayout);
     assert_eq!(
@@ -239,7 +239,7 @@ fn case_7_and_55_counts_survive_a_change_of_limit() {
 }
 
 #[test]
-fn case_10_the_largest_limit_is_exact() {
+fn the_largest_limit_is_exact() {
     let t = Table::private(1 << 20, &[fixed(1, u32::MAX, S)]).unwrap();
     assert_eq!(
         one(&t, 0, 1, u32::MAX - 1, T0).verdict.outcome,
@@ -251,7 +251,7 @@ fn case_10_the_largest_limit_is_exact() {
 }
 
 #[test]
-fn case_13_and_21_reads_and_impossible_charges_change_nothing() {
+fn reads_and_impossible_charges_change_nothing() {
     for spec in [
         fixed(1, 5, S),
         window(1, 5, 4 * S, S, Sliding::Live),
@@ -318,7 +318,7 @@ fn a_peek_is_denied_as_a_charge_would_be_and_counts_nothing() {
 }
 
 #[test]
-fn case_15_16_and_30_several_rules() {
+fn several_rules_are_decided_together() {
     let t = Table::private(
         1 << 20,
         &[
@@ -403,7 +403,7 @@ fn what_cannot_be_decided_is_admitted_and_counted() {
 }
 
 #[test]
-fn case_28_a_full_table_admits_and_counts_and_a_newcomer_must_come_twice() {
+fn a_full_table_fails_open_and_a_new_key_gets_a_row_on_its_second_request() {
     let g = Geometry { ways: 16, sets: 1 };
     let rules = [fixed(1, 100, 60 * S)];
     let words = Table::<RawMem>::words_needed(&rules, g);
@@ -431,7 +431,7 @@ fn case_28_a_full_table_admits_and_counts_and_a_newcomer_must_come_twice() {
         t.publish_remote_or_claim(0, key(7_777), epoch, 5, T0),
         Publish::Absent
     );
-    // The next window finds all of them dead.
+    // In the next window all of them have expired.
     assert_eq!(admits(&t, 0, 5_000, 200, T0 + 60 * S), 100);
 }
 
@@ -474,7 +474,7 @@ fn a_token_bucket_folds_remote_increases_capped() {
     let t = Table::private(1 << 20, &[bucket(1, 100, S, 20)]).unwrap();
     let epoch = t.layout.subs[0].plan.epoch_of(T0);
     assert_eq!(admits(&t, 0, 1, 1, T0), 1);
-    // Born in this epoch: what others did before cannot be told from what has drained.
+    // The row was created in this epoch, so part of the total may have drained already.
     assert_eq!(
         t.publish_remote(0, key(1), epoch, 3, T0),
         Publish::Published
@@ -528,7 +528,7 @@ fn the_drain_keeps_to_its_budget_and_the_scrub_frees_the_dead() {
 fn a_mark_that_was_left_half_set_is_found() {
     let t = Table::private(1 << 20, &[fixed(1, 9, S)]).unwrap();
     admits(&t, 0, 1, 1, T0);
-    // As if the decider had been killed after level 0.
+    // As if the worker had been killed after level 0.
     for i in 0..t.layout.dirty1_words {
         t.mem.swap(t.layout.dirty1 + i, 0);
     }
@@ -538,7 +538,7 @@ fn a_mark_that_was_left_half_set_is_found() {
 }
 
 #[test]
-fn case_23_clocks_that_jump() {
+fn counters_recover_from_clock_steps() {
     let t = Table::private(1 << 20, &[fixed(1, 5, 60 * S), bucket(2, 1, S, 5)]).unwrap();
     for rule in 0..2 {
         assert_eq!(admits(&t, rule, 1, 9, T0 + S), 5);
@@ -551,7 +551,7 @@ fn case_23_clocks_that_jump() {
 }
 
 #[test]
-fn a_row_that_a_clock_set_back_started_again_does_not_remember_what_it_forgot() {
+fn counts_discarded_after_a_clock_step_do_not_reappear() {
     let t = Table::private(1 << 20, &[window(1, 100, 10 * S, S, Sliding::Live)]).unwrap();
     let counts = |now| {
         let mut seen = Vec::new();

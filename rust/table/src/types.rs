@@ -1,23 +1,23 @@
-//! What goes into a decision and what comes out of the table.
+//! The table's inputs, outputs and errors.
 
 use crate::limits::OPEN_LIMIT;
 use gabion_admit::{GcraPlan, Outcome, Pacing, Plan, Reading, Verdict};
 use gabion_rule::{CounterIdentity, Key, Mode, Rule, RuleIdx};
 
-/// One rule's counters, as the table needs to know them.
+/// The specification of one rule's counters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SubSpec {
-    /// Names the counters; rows are bound to it across reloads.
+    /// Identifies the counters across reloads.
     pub identity: CounterIdentity,
-    /// How it decides.
+    /// The algorithm and its limit.
     pub plan: Plan,
-    /// The most keys to hold; without it, as many as the table has room for.
+    /// The most keys to hold. Without it, the rule may fill the table.
     pub cardinality: Option<u32>,
 }
 
 impl SubSpec {
-    /// The counters of a rule, as the table must know them. Those of a rule with tiers are open:
-    /// every charge on them brings its limit. spec: adm-30
+    /// The specification for the table. A rule with tiers gets an open limit, because each charge
+    /// carries its own. spec: adm-30
     pub fn of(rule: &Rule) -> SubSpec {
         let mut spec = SubSpec::least(rule);
         if rule.tiers.is_some() {
@@ -26,8 +26,8 @@ impl SubSpec {
         spec
     }
 
-    /// The same, as whoever moves counts must know them: by the smallest limit that a key may be
-    /// held to, since that many hits are news.
+    /// The specification for replication. A rule with tiers gets its smallest limit, which sets
+    /// when an update is urgent.
     pub fn least(rule: &Rule) -> SubSpec {
         let mut plan = Plan::new(&rule.algorithm);
         if rule.tiers.is_some() {
@@ -65,18 +65,18 @@ pub struct Charge {
     pub key: Key,
     /// How many hits; 0 reads only.
     pub hits: u32,
-    /// How many hits must have room, though they are not charged; see [`Charge::peeking`].
+    /// Hits that must fit, but are not charged; see [`Charge::peeking`].
     pub peek: u32,
     /// The rule's mode.
     pub mode: Mode,
-    /// What the window admits for this charge, in place of the rule's own limit; `None`: the
-    /// rule's. For a replayed token bucket it lowers the burst. spec: adm-30, bkt-8
+    /// A limit for this charge that replaces the window's. For a replayed token bucket it lowers
+    /// the burst. spec: adm-30, bkt-8
     pub limit: Option<u32>,
-    /// The caller's mark (say, its index), by which a decision names the charge that decided.
+    /// A caller-chosen id, such as an index, by which a decision names the deciding charge.
     pub tag: u8,
     /// Out: the verdict.
     pub verdict: Verdict,
-    /// Out: why it was let through uncounted, if it was.
+    /// Out: why it was admitted without being counted, if it was.
     pub fail_open: Option<FailOpen>,
     /// See [`Charge::with_overdraft`].
     pub(crate) overdraft: Option<Overdraft>,
@@ -87,7 +87,7 @@ pub struct Charge {
 }
 
 impl Charge {
-    /// A charge whose outcome is still open.
+    /// A charge that has not been decided yet.
     pub fn new(rule: RuleIdx, key: Key, hits: u32, mode: Mode, tag: u8) -> Charge {
         Charge {
             rule,
@@ -110,7 +110,8 @@ impl Charge {
         }
     }
 
-    /// The same charge, for later: denied when its hits do not fit, and never counted. spec: adm-33
+    /// The same charge as a check only: it is denied if its hits do not fit, and records nothing.
+    /// spec: adm-33
     pub fn peeking(self) -> Charge {
         Charge {
             peek: self.hits.max(self.peek),
@@ -120,8 +121,8 @@ impl Charge {
         }
     }
 
-    /// The same charge against `limit` hits per window; 0 admits none. The rule should be one made
-    /// for it: a window of [`OPEN_LIMIT`].
+    /// The same charge against `limit` hits per window; 0 admits none. The rule should be a
+    /// window of [`OPEN_LIMIT`].
     pub fn with_limit(self, limit: u32) -> Charge {
         let limit = Some(limit);
         Charge { limit, ..self }
@@ -147,29 +148,29 @@ pub enum Overdraft {
 /// Why a charge was admitted without being counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum FailOpen {
-    /// No row could be had.
+    /// No row was available.
     TableFull,
-    /// A newcomer to a full sub-table; its second request gets a row.
+    /// The key is new and the table is full. Its second request gets a row.
     Doorkeeper,
     /// The table has no such rule.
     UnknownRule,
-    /// The time given cannot be real.
+    /// The time is zero or implausibly large.
     BadClock,
 }
 
 /// The answer to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Decision {
-    /// Whether it may go on.
+    /// Whether the request is allowed.
     pub outcome: Outcome,
     /// [`Charge::tag`] of the charge that denied it, or, when allowed, of the enforcing one nearest
     /// to denying; `None` when nothing was enforced.
     pub decider: Option<u8>,
-    /// Hits that stay counted though the request was denied (SEMANTICS 3.3).
+    /// Hits that stay counted although the request was denied. spec: adm-19
     pub phantom_hits: u64,
 }
 
-/// A row whose own count may not have been announced yet.
+/// A row whose local count may not have been announced yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DirtyRow {
     /// Which rule.
@@ -180,9 +181,10 @@ pub struct DirtyRow {
     pub row: u32,
     /// Raised each time the row is given to another key (modulo 2^16, or 2^8 for wide rules).
     pub generation: u16,
-    /// (full epoch, own hits), newest first; own hits never shrink within a generation and epoch.
+    /// (full epoch, local hits), newest first. Within a generation and epoch, the hits never
+    /// decrease.
     pub counts: [(u64, u32); 2],
-    /// How many of `counts` are meant: 1 or 2.
+    /// The number of valid entries in `counts`: 1 or 2.
     pub n: u8,
 }
 
@@ -195,7 +197,7 @@ impl DirtyRow {
         self.counts[0].0 & Self::TIMED != 0
     }
 
-    /// For each slot, the cluster time of its first own hit and the number of own hits.
+    /// For each slot, the cluster time of its first local hit and the number of local hits.
     pub fn slots(&self) -> impl Iterator<Item = (u64, u32)> + '_ {
         let counts = self.counts.iter().take(usize::from(self.n));
         counts
@@ -204,80 +206,80 @@ impl DirtyRow {
     }
 }
 
-/// What became of a remote total.
+/// The result of publishing a remote total.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Publish {
-    /// The row now shows it.
+    /// The row now holds it.
     Published,
-    /// The row already showed as much.
+    /// The row already held at least as much.
     Unchanged,
     /// No row holds the key; nothing was changed.
     Absent,
-    /// The epoch counts no longer, or not yet, or the rule is unknown; nothing was changed.
+    /// The epoch has expired or is too far ahead, or the rule is unknown; nothing was changed.
     Stale,
 }
 
-/// Counters of the table: all but the first two only ever grow.
+/// The table's statistics. All but the first two only increase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TableStats {
     /// Rows that the table can hold, if all are of its shortest kind.
     pub rows: u64,
-    /// Rows that hold a key (dead ones included until they are reused or scrubbed).
+    /// Rows that hold a key, including expired ones until they are reused or scrubbed.
     pub live: u64,
     /// Claims of a row that went live.
     pub claims: u64,
-    /// Hits admitted uncounted because no row could be had.
+    /// Hits admitted uncounted because no row was available.
     pub full_admits: u64,
-    /// Hits admitted uncounted because the key was new to a full sub-table.
+    /// Hits admitted uncounted because the key was new and the table was full.
     pub doorkeeper_hits: u64,
-    /// Rows taken from a key that still counted.
+    /// Rows evicted while their hits still counted.
     pub evicted_rows: u64,
-    /// Own hits that were forgotten with them.
+    /// Local hits lost with them.
     pub evicted_hits: u64,
-    /// Rows taken that were exhausted.
+    /// Evicted rows that had no quota left.
     pub evicted_exhausted: u64,
     /// Hits that stayed counted on a denied request.
     pub phantom_hits: u64,
-    /// Claims left by somebody who stopped halfway, taken over.
+    /// Abandoned claims that were taken over.
     pub takeovers: u64,
-    /// Claims withdrawn because another had the key.
+    /// Claims withdrawn because another row had the key.
     pub withdrawals: u64,
-    /// Heads, or remote totals, further ahead of now than any clock should be; read as nothing.
+    /// Heads that were implausibly far in the future, as after a backward clock step.
     pub void_epochs: u64,
     /// Charges for a rule the table does not have.
     pub unknown_rules: u64,
-    /// Charges at a time that cannot be real.
+    /// Charges with an implausible time.
     pub bad_clock: u64,
-    /// Dead rows cleared by the scrub.
+    /// Expired rows freed by the scrub.
     pub scrubbed: u64,
-    /// Denials on a member's share, though the limit had room.
+    /// Denials by a member's share, although the limit was not reached.
     pub share_denials: u64,
-    /// Dirty marks that somebody who was killed left half set, repaired by the scrub.
+    /// Dirty marks that a killed process left half set, and that were repaired.
     pub remarked: u64,
 }
 
-/// What became of a key that was to be forgotten.
+/// The result of [`crate::Table::forget`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Forget {
     /// Its row is free.
     Forgotten,
     /// It had no row; nothing was changed.
     Absent,
-    /// It was charged at every attempt; nothing was changed.
+    /// Concurrent charges changed the row on every attempt; nothing was changed.
     Busy,
 }
 
 /// What [`crate::Table::occupancy`] found.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Occupancy {
-    /// Rows that count something.
+    /// Rows that have not expired.
     pub live: u64,
-    /// Rows that were looked at.
+    /// Rows that were sampled.
     pub looked_at: u64,
 }
 
 impl Occupancy {
-    /// Rows of `capacity` that count something: exact when all were looked at.
+    /// Extrapolates the unexpired rows to `capacity`. Exact when every row was sampled.
     pub fn estimate(&self, capacity: u64) -> u64 {
         let looked_at = u128::from(self.looked_at.max(1));
         let rows = u128::from(self.live) * u128::from(capacity) / looked_at;
@@ -285,10 +287,10 @@ impl Occupancy {
     }
 }
 
-/// Why a table could not be made. Nothing was changed unless the variant says so.
+/// Why a table could not be created or opened. The memory is left untouched.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TableError {
-    /// Nothing to hold.
+    /// The list of rules is empty.
     #[error("no rules: a table needs at least one")]
     NoRules,
     /// More rules than an index can name.
@@ -307,12 +309,12 @@ pub enum TableError {
     TooSmall {
         /// What was given.
         have_bytes: u64,
-        /// The least that works.
+        /// The smallest size that works.
         need_bytes: u64,
         /// For how many rules.
         rules: usize,
     },
-    /// A declared cardinality needs more than there is.
+    /// A declared cardinality needs more memory than the table has.
     #[error(
         "{have_bytes} bytes are too small: the declared cardinalities need {need_bytes}; \
          enlarge it or lower them"
@@ -323,10 +325,10 @@ pub enum TableError {
         /// What the largest declared cardinality needs.
         need_bytes: u64,
     },
-    /// The operating system gave no memory.
+    /// The allocation failed.
     #[error("{bytes} bytes could not be allocated; nothing was changed; lower the budget")]
     NoMemory {
-        /// What was asked for.
+        /// The requested size.
         bytes: usize,
     },
     /// The memory holds something else.
@@ -338,7 +340,7 @@ pub enum TableError {
          format new memory"
     )]
     OtherVersion {
-        /// What it says.
+        /// The version in the header.
         found: u64,
         /// What this release writes.
         ours: u64,

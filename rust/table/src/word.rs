@@ -1,4 +1,4 @@
-//! The bits of every word, and comparison of numbers that wrap.
+//! The bit layout of each kind of word, and comparisons of numbers that wrap.
 //!
 //! ```text
 //! key     rule8  | gen8 | key48                   two of them; each has half the rule index
@@ -7,7 +7,7 @@
 //! head    gen16         | state2 | tat46               token bucket
 //! head    gen           | pending | stamp46            claim under way
 //! head    gen           | tail    | distance           a later line of a long row
-//! tagged  gen10 | epoch22 | count32               closed bucket, remote total, own count
+//! tagged  gen10 | epoch22 | count32               closed bucket, remote total, local count
 //! tag     gen8  | fp24                            two to a word, low half first
 //! ```
 
@@ -21,20 +21,20 @@ pub(crate) const TAT_MASK: u64 = (1 << TAT_BITS) - 1;
 pub(crate) const TAG_GEN_MASK: u64 = 0x3ff;
 pub(crate) const FP_MASK: u64 = 0x00ff_ffff;
 
-/// A number that is known to be below the number of rows, or of words, as an index.
+/// Converts a row or word number, which is known to fit, into an index.
 #[inline(always)]
 #[allow(clippy::cast_possible_truncation)] // memory that is addressed by usize has no more words
 pub(crate) const fn index(n: u64) -> usize {
     n as usize
 }
 
-/// What a row is.
+/// The state in a head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u64)]
 pub(crate) enum State {
-    /// Nothing, or what it was is over.
+    /// Free.
     Empty = 0,
-    /// Being claimed; whole once both key words carry its generation.
+    /// Being claimed; complete once both key words carry its generation.
     Pending = 1,
     /// Counting for its key.
     Live = 2,
@@ -42,14 +42,14 @@ pub(crate) enum State {
     Tail = 3,
 }
 
-/// Where a row is, and its head when it was found.
+/// A row's slot, and its head when it was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Spot {
     pub(crate) slot: usize,
     pub(crate) head: u64,
 }
 
-/// Where the fields of a head are.
+/// The positions of a head's fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HeadFormat {
     count_bits: u32,
@@ -109,7 +109,7 @@ impl HeadFormat {
     pub(crate) fn is_taken(self, head: u64) -> bool {
         matches!(self.state(head), State::Pending | State::Live)
     }
-    /// Live and of this very epoch: one comparison of the two fields.
+    /// Whether it is live and of `epoch`, in one comparison.
     #[inline(always)]
     pub(crate) fn is_live_in(self, head: u64, epoch: u64) -> bool {
         let fields = (1 << (EPOCH_BITS + 2)) - 1;
@@ -128,7 +128,7 @@ impl HeadFormat {
     pub(crate) fn count(self, head: u64) -> u64 {
         head & ((1 << self.count_bits) - 1) | (head & self.count_high) >> 32
     }
-    /// The largest own count; counts saturate at it.
+    /// The largest local count; counts saturate at it.
     #[inline(always)]
     pub(crate) fn count_max(self) -> u64 {
         self.count(u64::MAX)
@@ -145,9 +145,9 @@ impl HeadFormat {
         let count = count & ((1 << self.count_bits) - 1) | count << 32 & self.count_high;
         head & keep | (epoch & EPOCH_MASK) << self.count_bits | count
     }
-    /// The part of a head that must stay while the row serves its key: generation and state.
+    /// Whether two heads have the same generation and state, and so serve the same key.
     #[inline(always)]
-    pub(crate) fn same_life(self, a: u64, b: u64) -> bool {
+    pub(crate) fn same_owner(self, a: u64, b: u64) -> bool {
         ((a ^ b) & !self.count_high) >> (self.count_bits + EPOCH_BITS) == 0
     }
 }
@@ -169,8 +169,8 @@ pub(crate) fn sign_extend(value: u64, bits: u32) -> i64 {
     ((value << (64 - bits)) as i64) >> (64 - bits)
 }
 
-/// `a - b` of epochs whose low 22 bits are known: serial arithmetic, right while they are less than
-/// 2^21 apart. spec: adm-22
+/// `a - b` of 22-bit epochs in serial number arithmetic, correct while they are less than 2^21
+/// apart. spec: adm-22
 #[inline(always)]
 pub(crate) fn epoch_ahead<M: Mem>(mem: &M, a: u64, b: u64) -> i64 {
     if mem.planted(Fault::PlainEpochCompare) {
@@ -179,7 +179,7 @@ pub(crate) fn epoch_ahead<M: Mem>(mem: &M, a: u64, b: u64) -> i64 {
     sign_extend(a.wrapping_sub(b), EPOCH_BITS)
 }
 
-/// A word of a closed bucket, a remote total or a token bucket's own count.
+/// Packs a closed bucket, a remote total or a token bucket's local count.
 #[inline(always)]
 pub(crate) fn tagged(generation: u64, epoch: u64, count: u32) -> u64 {
     (generation & TAG_GEN_MASK) << 54 | (epoch & EPOCH_MASK) << 32 | u64::from(count)

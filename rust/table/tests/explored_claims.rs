@@ -1,5 +1,5 @@
-//! Claiming rows under every interleaving: one key never has two live rows, one row never serves
-//! two keys, a claimer killed at any step is in nobody's way.
+//! Explores claims under every interleaving: a key never has two live rows, a row never serves two
+//! keys, and a claimer killed at any step blocks no other.
 
 mod common;
 mod explore;
@@ -17,7 +17,7 @@ use gabion_table::{Fault, Geometry};
 const LIMIT: u64 = 2;
 const NOW_NS: u64 = START_NS + 5 * SECOND_NS;
 
-/// A minute, so that the time after which a claim counts as left behind is within the window.
+/// A window of a minute, so that a claim can become abandoned within it.
 fn minute() -> Plan {
     window(2, 60 * SECOND_NS, 60 * SECOND_NS, Sliding::Live)
 }
@@ -81,11 +81,11 @@ impl Case {
         }
         let mut of_worker = self.workers.clone();
         of_worker.sort_unstable();
-        let room = self.ways * usize::try_from(self.sets).expect("small");
+        let rows = self.ways * usize::try_from(self.sets).expect("small");
         world.search(move |table, view| {
             one_row_per_key(table)?;
             let mut all = view.outcomes.iter().flat_map(|o| o.iter());
-            if all.any(|o| o[0] == FAILED_OPEN) && room >= view.done.len() {
+            if all.any(|o| o[0] == FAILED_OPEN) && rows >= view.done.len() {
                 return Err("failed open though there is room".to_owned());
             }
             // Survivors find every key as it should be, now and when a claim has become stale.
@@ -100,8 +100,9 @@ impl Case {
                     return Err(format!("key {n} denied with {used} used"));
                 }
                 let mut left = 0;
-                // Every slot may be a half-made claim; there is room again once those are stale.
-                let now = (room > view.done.len()).then_some(0);
+                // Every slot may hold an unfinished claim; they become available once those are
+                // stale.
+                let now = (rows > view.done.len()).then_some(0);
                 for wait_ns in now.into_iter().chain([10 * SECOND_NS]) {
                     left += use_up(table, 0, key(*n), NOW_NS + wait_ns)?;
                     check_key(*n, used, left, busy(view))?;

@@ -1,4 +1,5 @@
-//! The driver's side under every interleaving: no count is hidden from it, remote totals only rise.
+//! Explores the driver's side under every interleaving: it misses no count, and remote totals only
+//! rise.
 
 mod common;
 mod explore;
@@ -29,7 +30,7 @@ fn planted_ring_not_published_hides_hits_from_the_driver() {
     found.fails_with("the driver");
 }
 
-/// Own hits per epoch (low 22 bits), as a row holds them.
+/// Local hits per epoch (low 22 bits), as a row holds them.
 fn held(row: &RowView) -> BTreeMap<u64, u64> {
     let mut by_epoch: BTreeMap<u64, u64> = row
         .ring
@@ -101,7 +102,7 @@ fn rolled_is_never_lost(workers: &[u64], turns: usize) -> Found {
     })
 }
 
-/// Own hits of the present epoch that a row shows.
+/// A row's local hits in the current epoch.
 fn own(row: &DirtyRow) -> u64 {
     let shown = &row.counts[..usize::from(row.n)];
     shown
@@ -110,7 +111,7 @@ fn own(row: &DirtyRow) -> u64 {
         .map_or(0, |(_, own)| u64::from(*own))
 }
 
-/// A driver that drains twice; outcome: (key half, own hits) pairs.
+/// A driver that drains twice; outcome: (key half, local hits) pairs.
 fn driver(world: &World, turns: usize) -> Program {
     let mut program = Program::new("driver");
     for _ in 0..turns {
@@ -150,7 +151,7 @@ fn drain_world(workers: &[u64], before: &[u64], turns: usize) -> World {
     world
 }
 
-/// Once the deciders are done, what the driver has not seen it will be shown.
+/// Once the workers are done, any count that the driver has not seen is still marked dirty.
 fn dirty_is_never_lost(world: World) -> Found {
     world.search(|table, view| {
         let deciders_done = view.done[1..].iter().all(|d| *d);

@@ -37,7 +37,7 @@ fn key_on(line: u32) -> Key {
     (1..99).map(key).find(fits).expect("one key in six")
 }
 
-/// The explorer does not count rows, so a test says how many a rule holds.
+/// The explorer does not count rows, so a test sets how many a rule holds.
 fn set_held(table: &TestTable, rule: u16, rows: u64) {
     let at = (0..table.mem().words).find(|i| table.describe(*i) == format!("rule{rule}.held"));
     Mem::swap(table.mem(), at.expect("a word"), rows);

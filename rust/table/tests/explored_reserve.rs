@@ -1,5 +1,5 @@
-//! Reserving on a row that is there, under every interleaving: no window of closed buckets and the
-//! current one ever holds more than the limit, nothing that fits is denied, whatever is killed.
+//! Explores charges to an existing row under every interleaving. No window ever exceeds its limit,
+//! and nothing that fits is denied, whichever worker is killed.
 
 mod common;
 mod explore;

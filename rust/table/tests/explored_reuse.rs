@@ -1,6 +1,5 @@
-//! A row is given to another key while a slow worker, a slow driver or a slow reader still holds on
-//! to what it was: the new key inherits nothing, is never denied for a stranger's hits, and keeps
-//! what it counts.
+//! Explores the reuse of a row while a slow worker, driver or reader still refers to the old key.
+//! The new key inherits nothing, is never denied for the old key's hits, and keeps its own.
 
 mod common;
 mod explore;
@@ -15,7 +14,7 @@ use gabion_rule::{Key, Sliding};
 use gabion_table::{Fault, Geometry};
 
 const LIMIT: u64 = 2;
-/// Short, so that the slow one's clock is not so late that it takes others' claims for abandoned.
+/// Short, so that the slow party's clock is not late enough to treat other claims as abandoned.
 const BUCKET_NS: u64 = SECOND_NS / 10;
 /// What the first key had counted when its row died.
 const OLD: u64 = 1;
@@ -24,7 +23,7 @@ const NEW: u64 = 2;
 
 const ONE_SLOT: Geometry = Geometry { ways: 1, sets: 1 };
 
-/// Who is slow.
+/// Which party is slow.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Slow {
     /// Reserves for the old key, a bucket later: closes a bucket on the way.
@@ -82,7 +81,7 @@ impl Case {
         let (old_ns, slow) = (self.old_ns(), self.slow);
         let (epoch, heads) = (old_ns / BUCKET_NS, heads(&table));
         Program::new("slow").then("slow one", move || match slow {
-            // Once it has lost its row it would claim another: that has its own searches.
+            // After losing its row it would claim another, which other searches cover.
             Slow::Worker => {
                 let decide = || charge_one(&table, 0, key(OLD), 1, old_ns + BUCKET_NS);
                 vec![killed_at_claim(&heads, decide).unwrap_or(KILLED), OLD]
@@ -205,8 +204,8 @@ fn planted_claim_keeps_generation_is_found() {
     with_fault(Fault::ClaimKeepsGeneration, || case.explore()).fails_with("");
 }
 
-/// A row of the next key has a closed bucket of its own by the time a slow worker of the old key
-/// puts the old one's closing bucket where it keeps that: the two share a ring word.
+/// The new key has a closed bucket by the time a slow worker of the old key writes its own closing
+/// bucket to the same ring word.
 fn ring_against_reuse() -> Found {
     let case = Case::new(1, Slow::Worker, 1);
     let world = World::new("ring against reuse", &[sub(1, case.plan())], ONE_SLOT);
@@ -313,7 +312,7 @@ fn rejection_against_reuse() -> Found {
 }
 
 #[test]
-fn a_rejection_is_never_a_strangers() {
+fn a_key_is_never_denied_for_another_keys_hits() {
     rejection_against_reuse().holds();
 }
 

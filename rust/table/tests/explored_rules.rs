@@ -35,7 +35,7 @@ impl Case {
         let rules = [sub(1, plans[0]), sub(2, plans[1])];
         let name = format!("limits {limits:?}, {workers} workers of {hits} hits");
         let world = World::new(&name, &rules, Geometry { ways: 1, sets: 1 });
-        // The rows are there: claims have their own searches.
+        // The rows exist already; other searches cover claims.
         let world = world.before(|table| {
             for (rule, plan) in (0..).zip(plans) {
                 let epoch = plan.epoch_of(NOW_NS);

@@ -1,6 +1,5 @@
-//! The explorer itself, on small protocols with a known answer: it finds what is broken, it does
-//! not find what is not, it reports a worker that waits for a killed one, and its reduction loses
-//! nothing.
+//! Tests the explorer on small protocols with known answers. It must find real bugs and no false
+//! ones, report a worker that waits for a killed one, and lose nothing by its reduction.
 
 mod explore;
 

@@ -1,4 +1,4 @@
-//! A flood of unique keys: memory stays flat, no exhausted key re-opens (cases 26, 27).
+//! Under a flood of unique keys, memory stays flat and no exhausted key is unblocked.
 
 mod common;
 
@@ -34,8 +34,8 @@ fn exhausted_table() -> Table<RawMem> {
     table
 }
 
-/// Passes `keys` unique keys by, each coming `times` times in a row, looking at an exhausted key
-/// every 1,000; none may re-open.
+/// Sends `keys` unique keys, each `times` times in a row. After every 1,000, checks that an
+/// exhausted key is still denied.
 fn flood(keys: u64, times: u32) {
     let seed = 0x00f1_00d5;
     println!("seed {seed:#x}");
@@ -82,30 +82,30 @@ fn flood(keys: u64, times: u32) {
 }
 
 #[test]
-fn case_27_no_exhausted_key_reopens_while_two_million_keys_pass() {
+fn no_exhausted_key_reopens_while_two_million_keys_pass() {
     flood(2_000_000, 1);
 }
 
 /// The doorkeeper lets a key in that comes twice, so these take rows from one another.
 #[test]
-fn case_27_no_exhausted_key_reopens_while_a_million_keys_come_twice() {
+fn no_exhausted_key_reopens_while_a_million_keys_come_twice() {
     flood(1_000_000, 2);
 }
 
 #[test]
 #[ignore = "slow tier: minutes"]
-fn case_27_no_exhausted_key_reopens_while_a_hundred_million_keys_pass() {
+fn no_exhausted_key_reopens_while_a_hundred_million_keys_pass() {
     flood(100_000_000, 1);
 }
 
 #[test]
-fn case_26_rows_of_a_million_silent_keys_are_reusable_at_once() {
+fn rows_of_a_million_silent_keys_are_reusable_at_once() {
     let table = Table::private(TABLE_BYTES, &[sub(1, fixed(LIMIT))]).expect("room");
     for n in 0..1_000_000 {
         assert!(hit(&table, key(n), 1, START_NS), "a new key is admitted");
     }
     let before = table.stats();
-    // Silence: one window later every row is dead, without a sweep. Half the table fits exactly.
+    // One idle window later every row has expired, without a sweep. Half the table fits exactly.
     let later_ns = START_NS + SECOND_NS;
     let fresh = table.capacity(0) / 2;
     for n in 0..fresh {

@@ -1,5 +1,5 @@
-//! Processes that share one table are killed with SIGKILL at random moments; the others go on,
-//! nothing is stuck, nothing is lost and nothing is admitted twice (case 33).
+//! Processes that share one table are killed with SIGKILL at random moments. The survivors
+//! continue, and no hit is lost or admitted twice.
 //!
 //! The parent runs rounds. In a round three children hammer the same 96 keys until all are
 //! exhausted, while the parent kills some of them and starts others in their place. Then everybody
@@ -40,17 +40,17 @@ impl<'m> Control<'m> {
     fn phase(&self) -> &'m AtomicU64 {
         &self.words[0]
     }
-    /// Hits let through uncounted: there is room, so there must be none.
+    /// Hits admitted uncounted. The table has capacity, so there must be none.
     fn fail_opens(&self) -> &'m AtomicU64 {
         &self.words[1]
     }
-    /// Decisions made by whoever holds this place.
-    fn progress(&self, place: usize) -> &'m AtomicU64 {
-        &self.words[64 + place * 8]
+    /// Decisions made by the child with this index.
+    fn progress(&self, index: usize) -> &'m AtomicU64 {
+        &self.words[64 + index * 8]
     }
-    /// The last pause this place has stopped for.
-    fn paused(&self, place: usize) -> &'m AtomicU64 {
-        &self.words[64 + place * 8 + 1]
+    /// The last pause that this child has stopped for.
+    fn paused(&self, index: usize) -> &'m AtomicU64 {
+        &self.words[64 + index * 8 + 1]
     }
     /// Hits admitted on a key in a round, counted after the decision.
     fn admitted(&self, round: usize, key: u64) -> &'m AtomicU64 {
@@ -109,7 +109,7 @@ fn killed_child() {
     };
     // SAFETY: prctl with PR_SET_PDEATHSIG takes a number and touches no memory.
     unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) };
-    let place: usize = std::env::var(CHILD_PLACE)
+    let index: usize = std::env::var(CHILD_PLACE)
         .expect("a place")
         .parse()
         .expect("a number");
@@ -120,7 +120,7 @@ fn killed_child() {
     loop {
         let phase = shared.phase().load(SeqCst);
         if phase % 2 == 1 {
-            shared.paused(place).store(phase, SeqCst);
+            shared.paused(index).store(phase, SeqCst);
             std::thread::yield_now();
             continue;
         }
@@ -130,7 +130,7 @@ fn killed_child() {
         if random.below(8) == 0 {
             drive(&table, round, &mut random);
         }
-        shared.progress(place).fetch_add(1, SeqCst);
+        shared.progress(index).fetch_add(1, SeqCst);
     }
 }
 
@@ -167,11 +167,11 @@ struct Family<'m> {
 }
 
 impl Family<'_> {
-    fn start(&self, place: usize) -> Child {
+    fn start(&self, index: usize) -> Child {
         Command::new(std::env::current_exe().expect("this binary"))
             .args(["killed_child", "--exact", "--test-threads=1"])
             .env(CHILD_FILE, &self.path)
-            .env(CHILD_PLACE, place.to_string())
+            .env(CHILD_PLACE, index.to_string())
             .stdout(Stdio::null())
             .spawn()
             .expect("a child")
@@ -182,9 +182,9 @@ impl Family<'_> {
     fn wait(&mut self, what: &str, done: impl Fn(&Control<'_>) -> bool) {
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
         while !done(&self.shared) {
-            for (place, child) in self.children.iter_mut().enumerate() {
+            for (index, child) in self.children.iter_mut().enumerate() {
                 let gone = child.try_wait().expect("a status");
-                assert!(gone.is_none(), "child {place} ended by itself: {gone:?}");
+                assert!(gone.is_none(), "child {index} ended by itself: {gone:?}");
             }
             assert!(std::time::Instant::now() < deadline, "stuck: {what}");
             std::thread::yield_now();
@@ -192,18 +192,18 @@ impl Family<'_> {
     }
 
     fn kill_one(&mut self, random: &mut Random) {
-        let place = usize::try_from(random.below(PLACES as u64)).expect("small");
-        let target = self.shared.progress(place).load(SeqCst) + 1 + random.below(3_000);
+        let index = usize::try_from(random.below(PLACES as u64)).expect("small");
+        let target = self.shared.progress(index).load(SeqCst) + 1 + random.below(3_000);
         self.wait("before a kill", |s| {
-            s.progress(place).load(SeqCst) >= target
+            s.progress(index).load(SeqCst) >= target
         });
         // Some more, not counted in decisions: the kill lands anywhere in one.
         for _ in 0..random.below(2_000) {
             std::hint::spin_loop();
         }
-        self.children[place].kill().expect("SIGKILL");
-        self.children[place].wait().expect("a status");
-        self.children[place] = self.start(place);
+        self.children[index].kill().expect("SIGKILL");
+        self.children[index].wait().expect("a status");
+        self.children[index] = self.start(index);
     }
 
     fn progress(shared: &Control<'_>) -> u64 {
@@ -272,8 +272,8 @@ fn stress(rounds: usize, kills_per_round: u64) {
         shared: control(&map),
         children: Vec::new(),
     };
-    for place in 0..PLACES {
-        let child = family.start(place);
+    for index in 0..PLACES {
+        let child = family.start(index);
         family.children.push(child);
     }
     for round in 0..rounds as u64 {
@@ -310,12 +310,12 @@ fn stress(rounds: usize, kills_per_round: u64) {
 }
 
 #[test]
-fn case_33_survivors_go_on_after_sigkill() {
+fn survivors_go_on_after_sigkill() {
     stress(12, 4);
 }
 
 #[test]
 #[ignore = "slow tier: minutes"]
-fn case_33_survivors_go_on_after_a_thousand_sigkills() {
+fn survivors_go_on_after_a_thousand_sigkills() {
     stress(ROUNDS_MAX, 4);
 }

@@ -1,5 +1,5 @@
-//! The table against a map: random sequences of charges, passing time, remote totals and scrubs,
-//! for every algorithm. The map is what the semantics say, written as plainly as possible.
+//! Checks the table against a map, for every algorithm, over random sequences of charges, time
+//! steps, remote totals and scrubs. The map implements the specification as plainly as possible.
 
 mod common;
 
@@ -60,7 +60,7 @@ impl Counts {
     }
 }
 
-/// A window as the semantics say it.
+/// A window as the specification defines it.
 struct WindowOracle {
     limit: u64,
     bucket_ns: u64,
@@ -147,7 +147,7 @@ impl WindowOracle {
         let verdict = charges[0].verdict;
         let used = self.used(n, now_ns);
         let fits = used + u64::from(hits) <= self.limit;
-        // Hits of 0 only look: they are denied by what is beyond the limit already.
+        // A charge of 0 hits only reads: it is denied when the count already exceeds the limit.
         let expected = if fits {
             Outcome::Allowed
         } else {
@@ -164,7 +164,7 @@ impl WindowOracle {
         Ok(())
     }
 
-    /// Every own count that the driver sees is the whole count of that epoch.
+    /// Every local count that the driver sees is the whole count of that epoch.
     fn drain(&mut self, table: &Table<RawMem>, now_ns: u64) -> Result<(), TestCaseError> {
         let mut rows = Vec::new();
         table.drain_dirty(1_000, now_ns, &mut |row| rows.push(row));

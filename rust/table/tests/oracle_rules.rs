@@ -1,5 +1,4 @@
-//! Whole requests against a map: several charges, equal ones among them, enforced or dry run
-//! (cases 12, 13, 16, 21, 30).
+//! Checks whole requests against a map: several charges, some of them equal, enforced or dry run.
 
 mod common;
 
@@ -71,7 +70,7 @@ impl Oracle {
         for charge in &charges {
             let (rule, n, _) = request.0[usize::from(charge.tag)];
             prop_assert_eq!(charge.fail_open, None);
-            // What a dry run says to a mere look is left open.
+            // A dry run's verdict on a zero-hit check is unspecified.
             if merged[&(rule, n)] == 0 && charge.mode == Mode::DryRun {
                 continue;
             }

@@ -1,5 +1,5 @@
-//! Charges that bring their own limits: each key by its own, bounded, and not forgotten under a
-//! flood (spec: adm-30).
+//! Charges that carry their own limits: each key is held to its own, memory is bounded, and a flood
+//! unblocks no key. spec: adm-30
 
 mod common;
 
@@ -69,7 +69,7 @@ fn a_limit_of_nothing_admits_nothing_and_keeps_nothing() {
 }
 
 #[test]
-fn case_21_more_hits_than_the_own_limit_are_denied_and_change_nothing() {
+fn more_hits_than_the_own_limit_are_denied_and_change_nothing() {
     let table = a_table(1_000);
     assert!(!allowed(&ask(&table, key(1), 11, 10, START_NS)));
     assert_eq!(table.stats().live, 0);
@@ -107,7 +107,7 @@ fn a_dry_run_counts_past_its_own_limit() {
 }
 
 #[test]
-fn a_clock_that_cannot_be_and_a_rule_that_is_not_there_show_the_own_limit() {
+fn a_bad_clock_or_unknown_rule_reports_the_charges_limit() {
     let table = a_table(1_000);
     let charge = ask(&table, key(1), 1, 7, 0);
     assert_eq!(charge.fail_open, Some(FailOpen::BadClock));
@@ -121,10 +121,10 @@ fn charge_of_rule(rule: u16) -> Charge {
     charge(rule, key(1), 1).with_limit(7)
 }
 
-/// Case 25, as far as the table goes: keys beyond the cardinality take no memory, and one that is
-/// being denied stays denied while they pass.
+/// Keys beyond the cardinality take no memory, and a key that is being denied stays denied during
+/// the flood.
 #[test]
-fn case_25_a_flood_of_own_limits_stays_in_its_rows() {
+fn a_flood_of_own_limits_stays_in_its_rows() {
     let table = a_table(200);
     let rows = table.capacity(1);
     let held: Vec<Key> = (0..20).map(key).collect();
@@ -207,7 +207,7 @@ fn sliding_is_exact(seed: u64, sliding: Sliding, live_buckets: u64) -> Result<()
     let mut hits_at: HashMap<(u64, u64), u64> = HashMap::new();
     let mut now_ns = START_NS;
     for _ in 0..400 {
-        // Mostly inside a bucket, at times over several, seldom over all of the window.
+        // Mostly within a bucket, sometimes across several, rarely across the whole window.
         now_ns += match random.below(10) {
             0 => BUCKET_NS * random.below(9),
             _ => random.below(BUCKET_NS / 3),
@@ -229,7 +229,7 @@ fn sliding_is_exact(seed: u64, sliding: Sliding, live_buckets: u64) -> Result<()
             limit,
             now_ns,
         );
-        // A read of what is used up says so, and takes nothing.
+        // A read reports the exhaustion, and charges nothing.
         prop_assert_eq!(
             allowed(&charge),
             fits || hits == 0 && used <= tier,

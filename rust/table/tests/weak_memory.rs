@@ -24,7 +24,7 @@ use loom::sync::atomic::{fence, AtomicU64, Ordering};
 struct LoomMem {
     words: Vec<AtomicU64>,
     fault: Option<Fault>,
-    /// Gives `load_seq` no more than `load`: the table must notice.
+    /// Weakens `load_seq` to `load`, which the tests must detect.
     plain_loads: bool,
 }
 
@@ -33,7 +33,7 @@ impl Mem for LoomMem {
         self.words[i].load(Ordering::Acquire)
     }
     fn load_seq(&self, i: usize) -> u64 {
-        // See the module comment: stands for a SeqCst load.
+        // Models a SeqCst load; see the module comment.
         if !self.plain_loads {
             fence(Ordering::SeqCst);
         }
@@ -48,7 +48,7 @@ impl Mem for LoomMem {
     fn swap(&self, i: usize, v: u64) -> u64 {
         self.words[i].swap(v, Ordering::SeqCst)
     }
-    /// Statistics decide nothing: left out, they need not be interleaved.
+    /// Statistics affect no decision, so they are left out of the interleaving.
     fn fetch_add(&self, _i: usize, _v: u64) -> u64 {
         0
     }
@@ -180,7 +180,7 @@ fn acquire_loads_where_seq_cst_is_asked_for_are_found() {
 /// A reader of an exhausted key loses its row to another key, which must not be denied.
 fn rejection_against_reuse(fault: Option<Fault>, preemptions: usize) {
     let rules = [sub(1, fixed(1))];
-    // Both ways hold exhausted keys that are dead when the new keys come.
+    // Both ways hold exhausted keys that have expired when the new keys come.
     let words = image(&rules, |table| {
         assert!(hit(table, key(1), NOW_NS) && hit(table, key(2), NOW_NS));
     });
@@ -188,7 +188,7 @@ fn rejection_against_reuse(fault: Option<Fault>, preemptions: usize) {
     model(preemptions, move || {
         let table = attach(&words, &rules, fault);
         let slow = Arc::clone(&table);
-        // The slow one still lives in the old window, where its key is used up.
+        // The slow reader's clock is still in the old window, where its key is exhausted.
         let slow = loom::thread::spawn(move || hit(&*slow, key(1), NOW_NS));
         assert!(hit(&*table, key(3), later_ns), "a new key is denied");
         slow.join().expect("the slow one ends");
@@ -200,6 +200,6 @@ fn rejection_against_reuse(fault: Option<Fault>, preemptions: usize) {
 }
 
 #[test]
-fn a_rejection_is_never_a_strangers() {
+fn a_key_is_never_denied_for_another_keys_hits() {
     rejection_against_reuse(None, 2);
 }

@@ -1,4 +1,4 @@
-//! Nothing is lost, doubled or re-opened on the way from one table to another.
+//! Tests that a migration neither loses nor doubles hits, and unblocks no key.
 #![allow(clippy::cast_possible_truncation)] // small numbers
 
 use super::*;
@@ -54,7 +54,7 @@ fn hit(table: &Table<RawMem>, rule: RuleIdx, key: Key, hits: u32, at_ns: u64) ->
 }
 
 /// Hits of 1 that still pass.
-fn room(table: &Table<RawMem>, rule: RuleIdx, key: Key, at_ns: u64) -> u32 {
+fn remaining(table: &Table<RawMem>, rule: RuleIdx, key: Key, at_ns: u64) -> u32 {
     (0..1_000)
         .take_while(|_| hit(table, rule, key, 1, at_ns) == Outcome::Allowed)
         .count() as u32
@@ -68,7 +68,7 @@ fn tables(old: &[SubSpec], new: &[SubSpec], bytes: usize) -> (Arc<Table<RawMem>>
 }
 
 #[test]
-fn case_34_counts_follow_their_rule_into_a_table_of_another_size_and_order() {
+fn counts_follow_their_rule_into_a_table_of_another_size_and_order() {
     let old_rules = [window(1, 100, 60), bucket(2, 1, 10), window(3, 50, 1)];
     let new_rules = [bucket(2, 1, 10), window(9, 7, 1), window(1, 100, 60)];
     let (old, mut new) = tables(&old_rules, &new_rules, 1 << 17);
@@ -120,30 +120,30 @@ fn remote_totals_are_carried_too() {
 }
 
 #[test]
-fn case_7_another_limit_keeps_what_was_used_whatever_the_layout() {
+fn another_limit_keeps_what_was_used_whatever_the_layout() {
     // From narrow heads to wide ones and back, and to another rate of a token bucket.
     let narrow = [window(1, 10, 1), bucket(2, 6, 10)];
     let wide = [bucket(2, 600, 20), window(1, 1 << 24, 1)];
     let (old, mut new) = tables(&narrow, &wide, 1 << 18);
-    assert_eq!(room(&old, 0, key(1), NOW_NS), 10);
-    assert_eq!(room(&old, 1, key(1), NOW_NS), 10);
+    assert_eq!(remaining(&old, 0, key(1), NOW_NS), 10);
+    assert_eq!(remaining(&old, 1, key(1), NOW_NS), 10);
     carry((&old, &narrow), (&mut new, &wide), NOW_NS);
     assert_eq!(new.read(1, key(1), NOW_NS).used, 10);
-    assert_eq!(room(&new, 0, key(1), NOW_NS), 10, "20 deep, 10 used");
+    assert_eq!(remaining(&new, 0, key(1), NOW_NS), 10, "20 deep, 10 used");
     let (new, mut back) = (Arc::new(new), Table::private(1 << 18, &narrow).unwrap());
     carry((&new, &wide), (&mut back, &narrow), NOW_NS);
-    assert_eq!(room(&back, 0, key(1), NOW_NS), 0);
-    assert_eq!(room(&back, 1, key(1), NOW_NS), 0);
+    assert_eq!(remaining(&back, 0, key(1), NOW_NS), 0);
+    assert_eq!(remaining(&back, 1, key(1), NOW_NS), 0);
 }
 
 #[test]
 fn the_same_rules_share_the_memory_under_other_limits() {
     let ten = [window(1, 10, 1), window(2, 10, 60)];
     let table = Table::private(1 << 18, &ten).unwrap();
-    assert_eq!(room(&table, 0, key(1), NOW_NS), 10);
+    assert_eq!(remaining(&table, 0, key(1), NOW_NS), 10);
     let twenty = [window(1, 20, 1), window(2, 5, 60)];
     let other = table.share(&twenty).unwrap();
-    assert_eq!(room(&other, 0, key(1), NOW_NS), 10);
+    assert_eq!(remaining(&other, 0, key(1), NOW_NS), 10);
     assert_eq!(hit(&table, 0, key(1), 1, NOW_NS), Outcome::Denied);
     assert!(table.share(&[window(2, 5, 60), window(1, 20, 1)]).is_err());
 }
@@ -160,25 +160,25 @@ fn dead_counts_are_left_behind() {
 }
 
 #[test]
-fn an_heir_has_its_counts_from_the_first_look_on() {
+fn a_successor_has_the_counts_from_the_first_lookup() {
     let rules = [window(1, 10, 1), window(2, 10, 60), bucket(3, 1, 10)];
     let (old, mut new) = tables(&rules, &rules, 1 << 18);
     for rule in 0..3 {
-        assert_eq!(room(&old, rule, key(1), NOW_NS), 10);
+        assert_eq!(remaining(&old, rule, key(1), NOW_NS), 10);
         assert_eq!(hit(&old, rule, key(2), 3, NOW_NS), Outcome::Allowed);
     }
     new.inherit(&rules, &old, &rules);
     for rule in 0..3 {
         assert_eq!(hit(&new, rule, key(1), 1, NOW_NS), Outcome::Denied);
-        assert_eq!(room(&new, rule, key(2), NOW_NS), 7);
+        assert_eq!(remaining(&new, rule, key(2), NOW_NS), 7);
     }
     let carried = new.take_over(&old, &|| NOW_NS, &mut || {});
     assert_eq!((carried.rows, carried.left_rows), (6, 0));
     drop(old);
     for rule in 0..3 {
-        assert_eq!(room(&new, rule, key(1), NOW_NS), 0, "taken over once");
-        assert_eq!(room(&new, rule, key(2), NOW_NS), 0);
-        assert_eq!(room(&new, rule, key(3), NOW_NS), 10);
+        assert_eq!(remaining(&new, rule, key(1), NOW_NS), 0, "taken over once");
+        assert_eq!(remaining(&new, rule, key(2), NOW_NS), 0);
+        assert_eq!(remaining(&new, rule, key(3), NOW_NS), 10);
     }
 }
 
@@ -186,13 +186,13 @@ fn an_heir_has_its_counts_from_the_first_look_on() {
 fn a_key_that_is_forgotten_after_the_walk_does_not_inherit_again() {
     let rules = [window(1, 10, 1), bucket(3, 1, 10)];
     let (old, mut new) = tables(&rules, &rules, 1 << 18);
-    (0..2).for_each(|rule| assert_eq!(room(&old, rule, key(1), NOW_NS), 10));
+    (0..2).for_each(|rule| assert_eq!(remaining(&old, rule, key(1), NOW_NS), 10));
     new.inherit(&rules, &old, &rules);
     new.take_over(&old, &|| NOW_NS, &mut || {});
     for rule in 0..2 {
         new.forget(rule, key(1));
         assert_eq!(
-            room(&new, rule, key(1), NOW_NS),
+            remaining(&new, rule, key(1), NOW_NS),
             10,
             "though `old` is still held"
         );
@@ -203,7 +203,7 @@ fn a_key_that_is_forgotten_after_the_walk_does_not_inherit_again() {
 fn several_rules_of_one_request_are_all_or_nothing_while_rows_are_taken_over() {
     let rules = [window(1, 10, 1), window(2, 5, 1)];
     let (old, mut new) = tables(&rules, &rules, 1 << 18);
-    assert_eq!(room(&old, 1, key(1), NOW_NS), 5);
+    assert_eq!(remaining(&old, 1, key(1), NOW_NS), 5);
     new.inherit(&rules, &old, &rules);
     let mut both = [0, 1].map(|rule| Charge::new(rule, key(1), 1, Mode::Enforce, 0));
     assert_eq!(new.decide(&mut both, NOW_NS).outcome, Outcome::Denied);
@@ -216,23 +216,23 @@ fn exhausted_keys_come_first_into_a_table_that_is_too_small() {
     let rules = [window(1, 10, 1)];
     let old = Arc::new(Table::private(1 << 20, &rules).unwrap());
     let mut new = Table::private(1 << 14, &rules).unwrap();
-    let (room_for, exhausted) = (new.capacity(0), new.capacity(0) / 3);
-    for i in 0..4 * room_for {
+    let (capacity, exhausted) = (new.capacity(0), new.capacity(0) / 3);
+    for i in 0..4 * capacity {
         hit(&old, 0, key(i), 1, NOW_NS);
     }
     for i in 0..exhausted {
-        room(&old, 0, key(i * 7 % (4 * room_for)), NOW_NS);
+        remaining(&old, 0, key(i * 7 % (4 * capacity)), NOW_NS);
     }
     let carried = carry((&old, &rules), (&mut new, &rules), NOW_NS);
     assert_eq!(carried.left_exhausted, 0, "{carried:?}");
     let lost = carried.left_rows + new.stats().evicted_rows;
     assert!(
-        lost >= 3 * room_for,
+        lost >= 3 * capacity,
         "each key without a row is told: {carried:?}"
     );
-    assert_eq!(carried.rows + carried.left_rows, 4 * room_for);
+    assert_eq!(carried.rows + carried.left_rows, 4 * capacity);
     for i in 0..exhausted {
-        let reading = new.read(0, key(i * 7 % (4 * room_for)), NOW_NS);
+        let reading = new.read(0, key(i * 7 % (4 * capacity)), NOW_NS);
         assert_eq!(reading.remaining, 0, "key {i} was re-opened");
     }
 }

@@ -31,10 +31,11 @@ impl<M: Mem> Table<M> {
         self.find_and_raise(rule, key, (epoch, total), now_ns, Age::Unknown)
     }
 
-    /// The word that said since when the row lives was overwritten by this epoch: the other one
-    /// must say that it lived before. spec: adm-15
+    /// Preserves the evidence that the row predates `epoch`. This epoch's count has overwritten the
+    /// word that showed it, so the other word gets a count of 0 for the previous epoch.
+    /// spec: adm-15
     #[cold]
-    pub(crate) fn keep_birth(&self, sub: &Sub, fmt: HeadFormat, spot: Spot, epoch: u64) {
+    pub(crate) fn keep_creation_epoch(&self, sub: &Sub, fmt: HeadFormat, spot: Spot, epoch: u64) {
         let base = sub.row(spot.slot);
         let generation = fmt.generation(spot.head);
         let before = epoch.wrapping_sub(1);
@@ -44,8 +45,8 @@ impl<M: Mem> Table<M> {
         if tagged_is_of(old, generation) && newer {
             return;
         }
-        if fmt.same_life(self.mem.load(base + HEAD), spot.head) {
-            // Lost: somebody else wrote a newer one, which says as much.
+        if fmt.same_owner(self.mem.load(base + HEAD), spot.head) {
+            // If the CAS fails, another worker wrote a newer word, which serves as well.
             let _ = self.mem.cas(at, old, tagged(generation, before, 0));
         }
     }
@@ -55,12 +56,12 @@ impl<M: Mem> Table<M> {
         let generation = sub.format.generation(spot.head);
         let base = sub.row(spot.slot);
         let mut found = [(0u64, 0u32); 2];
-        for (i, place) in found.iter_mut().enumerate() {
-            // SeqCst: after the swap; pairs with the decider's CAS of this word.
+        for (i, entry) in found.iter_mut().enumerate() {
+            // SeqCst: after the swap; pairs with the worker's CAS of this word.
             let word = self.mem.load_seq(base + RING + i);
             let ahead = epoch_ahead(&self.mem, tagged_epoch(word), now);
             if tagged_is_of(word, generation) && (-1..=2).contains(&ahead) {
-                *place = (now.wrapping_add_signed(ahead), tagged_count(word));
+                *entry = (now.wrapping_add_signed(ahead), tagged_count(word));
             }
         }
         found.sort_unstable_by_key(|&(epoch, _)| std::cmp::Reverse(epoch));
@@ -71,9 +72,10 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// Whether the row has lived since before `epoch` began, so that a first total of that epoch is
-    /// all increase: an own count, if only of 0, names an earlier epoch. spec: adm-15
-    pub(crate) fn lived_before(&self, sub: &Sub, generation: u64, base: usize, epoch: u64) -> bool {
+    /// Whether a token bucket's row predates `epoch`, so that none of the epoch's first total has
+    /// been charged yet. A local count for an earlier epoch shows that, even if it is 0.
+    /// spec: adm-15
+    pub(crate) fn predates(&self, sub: &Sub, generation: u64, base: usize, epoch: u64) -> bool {
         sub.gcra().is_some()
             && (RING..RING + sub.ring).any(|i| {
                 let word = self.mem.load(base + i);
@@ -82,8 +84,8 @@ impl<M: Mem> Table<M> {
             })
     }
 
-    /// Charges a token bucket with a remote increase. Whoever raised the word charges it, once; if
-    /// killed in between, the increase is not charged here (fail open). spec: adm-14
+    /// Charges a token bucket with a remote increase. Only the caller that raised the total does
+    /// so; if it is killed in between, the increase is never charged here (fail open). spec: adm-14
     pub(crate) fn fold(
         &self,
         sub: &Sub,
@@ -96,7 +98,7 @@ impl<M: Mem> Table<M> {
         let now = plan.ticks(now_ns);
         loop {
             let head = self.mem.load(at);
-            if !sub.format.same_life(head, spot.head) {
+            if !sub.format.same_owner(head, spot.head) {
                 return Publish::Absent;
             }
             let debt = plan.debt(tat_ahead(head & TAT_MASK, now));

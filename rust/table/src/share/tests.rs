@@ -1,4 +1,4 @@
-//! What shares promise, on real memory.
+//! Tests `paced` and `strict` shares on real memory.
 
 use super::*;
 use crate::tests::{admits, key, one, window, S, T0};
@@ -7,7 +7,7 @@ use gabion_admit::Outcome;
 use gabion_rule::{Mode, Sliding};
 use std::sync::Arc;
 
-/// A window of 10 s in `buckets`, shared like this.
+/// A window of 10 s in `buckets`, with this pacing.
 fn shared(limit: u32, buckets: u64, sliding: Sliding, pacing: Pacing) -> SubSpec {
     let spec = window(1, limit, 10 * S, 10 * S / buckets, sliding);
     SubSpec {
@@ -24,11 +24,11 @@ fn table(spec: SubSpec) -> Table<crate::RawMem> {
     Table::private(1 << 18, &[spec]).unwrap()
 }
 
-/// The start of a window that counters which are first asked at `T0` know wholly.
+/// The start of the first window that is complete for counters first used at `T0`.
 const KNOWN: u64 = T0 + 10 * S;
 
 #[test]
-fn new_counters_admit_nothing_before_a_window_that_they_know_wholly() {
+fn new_counters_admit_nothing_before_their_first_complete_window() {
     let t = table(strict(40, 4, 0));
     let first = one(&t, 0, 7, 1, T0 + S).verdict;
     assert_eq!(
@@ -43,7 +43,7 @@ fn new_counters_admit_nothing_before_a_window_that_they_know_wholly() {
 }
 
 #[test]
-fn a_part_is_what_a_member_admits_whatever_it_hears_of_the_others() {
+fn a_member_admits_its_share_whatever_the_remote_counts() {
     for heard in [None, Some(5), Some(40), Some(4_000_000_000)] {
         let t = table(strict(43, 4, 3));
         assert_eq!(admits(&t, 0, 7, 1, T0), 0);
@@ -140,7 +140,7 @@ fn paced_is_fast_when_alone_and_takes_parts_when_not() {
         (last.reading.remaining, last.reading.used),
         (0, u64::from(1_000 - left))
     );
-    // What is left at last goes to who has the turn.
+    // The last of the quota goes to the member whose turn it is.
     let epoch = (start + 20 * slice) / (10 * S);
     t.publish_remote(0, key(2), epoch, u64::from(left) - 9, start + 20 * slice);
     let mine = start + 6 * slice + 32 * slice;
@@ -159,7 +159,7 @@ fn a_paced_row_starts_with_no_memory_of_the_key_before() {
     t.set_crowd(Crowd::new(2, 0, 10_000_000));
     let odd = (T0 >> 25 << 25) + (1 << 24) + 1;
     for k in 0..3_000 {
-        // Every key takes the row of the last one, through all short generations.
+        // Each key takes the row of the previous one, until the short generation wraps.
         let at = odd + k * 20 * S;
         let odd = (at >> 25 << 25) + (1 << 24) + 1;
         assert_eq!(admits(&t, 0, k, 60, odd), 25, "key {k}");

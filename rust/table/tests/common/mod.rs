@@ -1,4 +1,4 @@
-//! What several test binaries of this room share: rules, keys, charges, a seeded generator.
+//! Helpers shared by the crate's test binaries: rules, keys, charges and a seeded generator.
 #![allow(dead_code, reason = "each test binary uses its own part")]
 #![allow(unreachable_pub, reason = "shared by several test binaries")]
 

@@ -1,4 +1,5 @@
-//! Hashes for states: 128 bits, as sums over (place, value) pairs so that they follow a step.
+//! 128-bit state hashes: sums over (position, value) pairs, so that a step updates them
+//! incrementally.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasherDefault, Hasher};
@@ -43,9 +44,9 @@ pub fn mix(v: u64) -> u64 {
     v ^ (v >> 31)
 }
 
-/// 128 bits from a place and a value; sums of these identify a set of (place, value) pairs.
-pub fn mix2(place: u64, value: u64) -> u128 {
-    let a = mix(mix(place) ^ value);
-    let b = mix(mix(place ^ 0x5555_5555_5555_5555).wrapping_add(value.rotate_left(29)) ^ a);
+/// Hashes a position and a value. A sum of these identifies a set of such pairs.
+pub fn mix2(position: u64, value: u64) -> u128 {
+    let a = mix(mix(position) ^ value);
+    let b = mix(mix(position ^ 0x5555_5555_5555_5555).wrapping_add(value.rotate_left(29)) ^ a);
     (u128::from(a) << 64) | u128::from(b)
 }

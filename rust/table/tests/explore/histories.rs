@@ -1,8 +1,8 @@
-//! What workers do next, by history.
+//! Caches the next step of a worker for each history.
 //!
-//! A history is: program, outcomes of the operations that ended, responses within the running one.
-//! Each is run once; after that the search only looks it up. It also carries what may be written
-//! later from there on, which the reduction in [`super::search`] relies on.
+//! A history is a program, the outcomes of its finished operations, and the memory responses within
+//! the running one. Each is executed once, and looked up afterwards. It also records which words
+//! may be written later, for the reduction in [`super::search`].
 
 use std::collections::HashMap;
 
@@ -10,15 +10,15 @@ use super::hash::MixedMap;
 use super::mem::{replay, Op, Replayed};
 use super::search::Program;
 
-/// How a history goes on.
+/// What follows a history.
 #[derive(Clone, Default)]
 pub enum Next {
-    /// With this step.
+    /// This step.
     Wants(Op),
-    /// Not at all: the program is at its end.
+    /// The end of the program.
     #[default]
     Done,
-    /// Not at all: the code panicked.
+    /// A panic.
     Panicked(String),
 }
 
@@ -85,7 +85,7 @@ pub struct Histories {
     outcome_ids: HashMap<Vec<Vec<u64>>, u32>,
     /// Nodes whose last step leads to this start of an operation.
     before: MixedMap<u32, Vec<u32>>,
-    /// Bit of each word that is written or was asked about.
+    /// The bit of each word that was written or queried.
     bits: MixedMap<u32, u32>,
     /// The reduction left out a word that turned out to be written.
     pub relied_wrongly: bool,
@@ -187,7 +187,7 @@ impl Histories {
         u32::try_from(self.nodes.len() - 1).expect("histories fit 32 bits")
     }
 
-    /// Tells a node, and all that lead to it, what may be written later.
+    /// Propagates the words that may be written later to a node and its ancestors.
     fn spread(&mut self, node: u32, later: Words) {
         let mut open = vec![node];
         while let Some(id) = open.pop() {

@@ -1,13 +1,11 @@
 //! Explicit-state exploration of real code under sequential consistency.
 //!
-//! I own: a word memory whose operations can be stopped and replayed ([`mem`]), a search over every
-//! interleaving of several workers ([`search`]), readable counter-examples ([`trace`]), and the
-//! glue that makes the counter table run on it ([`table`]).
+//! It consists of a memory whose operations can be stopped and replayed ([`mem`]), a search over
+//! every interleaving of several workers ([`search`]), readable counter-examples ([`trace`]), and
+//! the glue that runs the production counter table on it ([`table`]).
 //!
-//! I promise: every reachable state within the stated bounds is visited (the one reduction made is
-//! explained in [`search`]); a bound that is met fails the test, it never shortens the search.
-//!
-//! I never: model the code under test. What runs here is what runs in production.
+//! Every reachable state within the stated bounds is visited; [`search`] explains the one
+//! reduction. Reaching a bound fails the test rather than shortening the search.
 //!
 //! A worker that is killed is a worker that is not scheduled any more. Since every state is
 //! checked, and since a survivor that cannot finish exceeds [`search::Limits::steps_per_op`], a

@@ -58,8 +58,8 @@ pub struct Limits {
     pub states: u64,
     /// Steps of one operation, retries included: beyond it, it counts as stuck.
     pub steps_per_op: usize,
-    /// Times that a worker which could go on is interrupted by another; `None`: any number. With a
-    /// bound the search is not exhaustive, and says so in its name.
+    /// How often a runnable worker may be preempted; `None` for any number. With a bound the search
+    /// is not exhaustive.
     pub preemptions: Option<u32>,
 }
 
@@ -92,7 +92,7 @@ impl View<'_> {
 /// A property of a state.
 pub type Check<'a> = Box<dyn Fn(&View<'_>) -> Result<(), String> + 'a>;
 
-/// A broken property and the way to it.
+/// A violated property and the steps that lead to it.
 pub struct Violation {
     /// Which property, and how.
     pub what: String,
@@ -125,7 +125,7 @@ pub struct Report {
     pub checked: u64,
     /// Distinct worker histories.
     pub histories: u64,
-    /// Times the states were gone through until nothing new was learnt of writers.
+    /// Passes over the states until no new writer was discovered.
     pub passes: u32,
     /// Longest path, in steps.
     pub depth: usize,

@@ -13,7 +13,7 @@ use gabion_table::{Charge, Fault, Geometry, Mem, RowState, RowView, SubSpec, Tab
 use super::mem::{on_memory, plant, writes, ExploreMem};
 use super::search::{Limits, Program, Report, Search, View, Violation};
 
-/// Where a head (of limits below 2^23) says what its row is, and what *pending* is called there.
+/// The position of the state in a narrow head, and the value of *pending*.
 const HEAD_STATE_SHIFT: u32 = 46;
 const HEAD_PENDING: u64 = 1;
 
@@ -65,7 +65,7 @@ impl Mem for ExploreMem {
     fn swap(&self, i: usize, v: u64) -> u64 {
         ExploreMem::swap(self, i, v)
     }
-    /// Statistics decide nothing, so they are no steps.
+    /// Statistics affect no decision, so they are not steps.
     fn fetch_add(&self, _i: usize, _v: u64) -> u64 {
         0
     }
@@ -142,7 +142,7 @@ impl World {
         self
     }
 
-    /// Bounds how often a worker that could go on is interrupted: no longer exhaustive then.
+    /// Bounds how often a runnable worker is preempted. The search is then not exhaustive.
     pub fn preemptions(mut self, most: u32) -> World {
         self.limits.preemptions = Some(most);
         self
@@ -175,7 +175,7 @@ impl World {
     }
 }
 
-/// What a search came to.
+/// The result of a search.
 pub struct Found {
     name: String,
     result: Result<Report, Violation>,
