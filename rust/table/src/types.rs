@@ -304,7 +304,7 @@ pub enum TableError {
     /// The memory cannot hold a line for each rule, or one set of the longest rows.
     #[error(
         "{have_bytes} bytes are too small: {rules} rules need at least {need_bytes}; \
-         enlarge it, or give fewer rules or longer buckets"
+         enlarge the table, or use fewer rules or longer buckets"
     )]
     TooSmall {
         /// What was given.
@@ -317,7 +317,7 @@ pub enum TableError {
     /// A declared cardinality needs more memory than the table has.
     #[error(
         "{have_bytes} bytes are too small: the declared cardinalities need {need_bytes}; \
-         enlarge it or lower them"
+         enlarge the table or lower them"
     )]
     CardinalityTooLarge {
         /// What was given.
@@ -326,18 +326,18 @@ pub enum TableError {
         need_bytes: u64,
     },
     /// The allocation failed.
-    #[error("{bytes} bytes could not be allocated; nothing was changed; lower the budget")]
+    #[error("could not allocate {bytes} bytes for the counter table; configure a smaller one")]
     NoMemory {
         /// The requested size.
         bytes: usize,
     },
     /// The memory holds something else.
-    #[error("the memory holds no table; it is untouched; format it")]
+    #[error("the memory does not contain a counter table; create one first")]
     NotATable,
     /// The memory holds a table of another release.
     #[error(
-        "the memory holds layout version {found}, this release reads {ours}; it is untouched; \
-         format new memory"
+        "the counter table has layout version {found}, but this release uses {ours}; \
+         create a new table"
     )]
     OtherVersion {
         /// The version in the header.
@@ -346,6 +346,6 @@ pub enum TableError {
         ours: u64,
     },
     /// The memory holds a table of other rules or of another shape.
-    #[error("the memory holds counters of other rules or sizes; untouched; format new memory")]
+    #[error("the counter table was created for other rules or another size; create a new table")]
     OtherLayout,
 }
