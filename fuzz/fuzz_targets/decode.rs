@@ -1,4 +1,4 @@
-//! Any bytes: a named error, or a frame that walks, copies, and encodes to the same bytes.
+//! Any input yields a named error, or a frame that re-encodes to the same bytes.
 #![no_main]
 
 use gabion_wire::{
@@ -20,7 +20,7 @@ fuzz_target!(|bytes: &[u8]| {
     }
     assert_eq!(unknown, frame.unknown_sections());
     let n = w.finish();
-    // What this release does not know, and the signature, are not written back.
+    // Unknown sections, other revisions and signatures are not re-encoded.
     if frame.header.version == VERSION && frame.header.flags & !0x0e == 0 && unknown == 0 {
         assert_eq!(&buf[..n], bytes);
     }

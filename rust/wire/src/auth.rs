@@ -1,4 +1,4 @@
-//! Signing and checking frames.
+//! Frame authentication: parses key files, and signs and verifies frames with HMAC-SHA256.
 
 use std::fmt;
 
@@ -12,8 +12,8 @@ use crate::limits::{MAC_BYTES, MAX_KEYS, MAX_KEY_BYTES, MIN_KEY_BYTES, TRAILER_B
 
 type HmacSha256 = Hmac<Sha256>;
 
-/// Whom a frame is for. Covered by the MAC, not sent: a frame replayed to another member, or to a
-/// later session of the same one, does not verify. spec: wire-52
+/// A frame's intended recipient. It is covered by the MAC but not sent, so a frame replayed to
+/// another member, or to a later session of the same member, does not verify. spec: wire-52
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Receiver {
     /// Node id.
@@ -23,13 +23,13 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    /// Nobody heard yet at that address: the frame is an introduction. spec: wire-53
+    /// An address that has not replied yet. Frames signed for it are introductions. spec: wire-53
     pub const UNKNOWN: Receiver = Receiver {
         node: 0,
         session: 0,
     };
 
-    /// Is it [`Receiver::UNKNOWN`]?
+    /// Whether this is [`Receiver::UNKNOWN`].
     pub fn is_unknown(&self) -> bool {
         self.node == 0
     }
@@ -40,17 +40,18 @@ impl Receiver {
 pub struct Auth<'k> {
     /// The keys; the first signs.
     pub ring: &'k KeyRing,
-    /// Whom the frame is for.
+    /// The frame's recipient.
     pub receiver: Receiver,
 }
 
-/// The keys of a cluster: the first signs, all are accepted. Keys are never printed.
+/// A cluster's signing keys. The first key signs and all of them verify. Keys are never printed.
+/// spec: wire-54
 ///
-/// Rotation: add the new key behind the old one on every member, then put it first on every member,
-/// then remove the old one. spec: wire-54
+/// To rotate, append the new key, move it first, then remove the old one, completing each step on
+/// all members.
 #[derive(Clone)]
 pub struct KeyRing {
-    /// Id and keyed, unused HMAC state. Never empty.
+    /// Each key's id and initial HMAC state. Never empty.
     keys: Vec<(u8, HmacSha256)>,
 }
 
@@ -63,7 +64,7 @@ impl fmt::Debug for KeyRing {
     }
 }
 
-/// Why a key file was refused. Never holds key material. The file changes nothing until it parses.
+/// Why a key file was rejected. Never contains key material.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum KeyFileError {
     /// A line is not `id:hex`.
@@ -78,7 +79,7 @@ pub enum KeyFileError {
         /// Line, from 1.
         line: usize,
     },
-    /// Something that is not a hex digit, or an odd number of them.
+    /// The key has a character that is not a hex digit, or an odd number of digits.
     #[error("key file line {line}: the key must be an even number of hex digits")]
     BadHex {
         /// Line, from 1.
@@ -104,7 +105,7 @@ pub enum KeyFileError {
         /// Line, from 1.
         line: usize,
     },
-    /// No key at all.
+    /// The file has no key.
     #[error("key file holds no key; add a line `id:hex`")]
     NoKey,
 }
@@ -177,8 +178,8 @@ impl KeyRing {
         out
     }
 
-    /// Fourth check of a receiver: the MAC, in constant time. `me` is the receiver itself; it is
-    /// ignored for an introduction ([`crate::Header::is_introduction`]). Gives the id of the key.
+    /// Verifies the MAC in constant time and returns the id of the signing key. `me` is the
+    /// receiving member; it is ignored for an introduction ([`crate::Header::is_introduction`]).
     ///
     /// # Errors
     /// [`WireError::NotSigned`], [`WireError::UnknownKey`], [`WireError::BadMac`], and those of

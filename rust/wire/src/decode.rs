@@ -1,4 +1,5 @@
-//! Bytes to a frame: total, zero-copy, everything checked before anything is given out.
+//! Decodes a frame in place. The whole frame is validated before any of it is returned, so
+//! iterating over its sections cannot fail.
 
 use crate::error::WireError;
 use crate::header::{split_header, Header};
@@ -8,8 +9,7 @@ use crate::status::{Status, STATUS_KIND};
 use crate::tombstone::{Tombstone, TOMBSTONES_KIND};
 use crate::varint::Cursor;
 
-/// A frame whose every section was checked. Whether it is *believed* is another matter: see the
-/// order of checks in the crate's documentation.
+/// A well-formed frame. Authentication and replay checks are separate; see the crate documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frame<'a> {
     /// The header.
@@ -19,7 +19,7 @@ pub struct Frame<'a> {
 }
 
 impl<'a> Frame<'a> {
-    /// The sections, in the order of the frame.
+    /// The sections, in frame order.
     pub fn sections(&self) -> Sections<'a> {
         Sections {
             cursor: Cursor::new(self.sections),
@@ -54,7 +54,7 @@ impl<'a> Frame<'a> {
     }
 }
 
-/// Walks the sections of a [`Frame`].
+/// An iterator over the sections of a [`Frame`].
 #[derive(Clone, Copy, Debug)]
 pub struct Sections<'a> {
     cursor: Cursor<'a>,
@@ -85,11 +85,11 @@ fn next_body<'a>(c: &mut Cursor<'a>) -> Result<(u8, &'a [u8]), WireError> {
     Ok((kind, body))
 }
 
-/// Reads a frame. Total: any bytes give a frame or a named error. Does not look at the MAC:
-/// [`crate::KeyRing::verify`] does, before.
+/// Decodes a frame, without panicking on any input. Does not check the MAC, so call
+/// [`crate::KeyRing::verify`] first.
 ///
 /// # Errors
-/// Any [`WireError`] about form; none of them changed anything.
+/// The [`WireError`] that names what is malformed.
 pub fn decode(bytes: &[u8]) -> Result<Frame<'_>, WireError> {
     let (header, mut rest) = split_header(bytes)?;
     if header.is_signed() {

@@ -1,4 +1,5 @@
-//! What a digest is made of, so that every member and release computes the same.
+//! The hash functions behind digests, which members compare to find differing counts. They are part
+//! of the wire format and must be the same in every release.
 
 use std::hash::Hasher;
 
@@ -8,10 +9,10 @@ use siphasher::sip::SipHasher13;
 use crate::limits::MAX_PARTITIONS_LOG2;
 use crate::section::Origin;
 
-/// The contribution of one row to a digest. A digest is the wrapping sum over its rows, so it can
-/// be kept up to date row by row: subtract the old contribution, add the new one. spec: wire-41
+/// One row's contribution to a digest. A digest is the wrapping sum over its rows, so it can be
+/// updated incrementally: subtract a row's old contribution and add the new one. spec: wire-41
 ///
-/// Not secret: it guards against loss, not against forgery (the MAC does that).
+/// The hash key is public. Digests detect loss; the MAC detects forgery.
 pub fn row_digest(key: Key, count: u32) -> u64 {
     let mut h = SipHasher13::new_with_keys(0x6761_6269_6f6e_2e64, 0x6967_6573_742e_7631);
     h.write(&key.to_bytes());
@@ -19,8 +20,8 @@ pub fn row_digest(key: Key, count: u32) -> u64 {
     h.finish()
 }
 
-/// What the digest of an origin is multiplied with in a digest over all origins. spec: wire-82,
-/// wire-83
+/// The factor by which an origin's digest is multiplied in a whole digest, which covers all
+/// origins. spec: wire-82, wire-83
 pub fn origin_weight(origin: Origin) -> u64 {
     let mut h = SipHasher13::new_with_keys(0x6761_6269_6f6e_2e6f, 0x7269_6769_6e2e_7631);
     h.write(&origin.node.to_le_bytes());
@@ -70,7 +71,7 @@ mod tests {
 
     #[test]
     fn a_digest_is_the_same_in_every_release() {
-        // Pinned: changing it makes adjacent releases repair for ever.
+        // Changing this value would make members of different releases repair each other forever.
         assert_eq!(row_digest(Key { a: 1, b: 2 }, 3), PINNED);
     }
 

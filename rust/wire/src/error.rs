@@ -1,9 +1,9 @@
-//! Why a frame was dropped, and why a section was not written.
+//! Errors from decoding and writing frames.
 
 use thiserror::Error;
 
-/// Why a received frame was dropped. No variant changes any state: the frame is forgotten and its
-/// cause is counted under [`WireError::name`]. spec: wire-61
+/// Why a received frame was dropped. A dropped frame changes nothing except the counter named by
+/// [`WireError::name`]. spec: wire-61
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Error)]
 #[repr(u8)]
 pub enum WireError {
@@ -13,19 +13,19 @@ pub enum WireError {
     /// Longer than [`crate::MAX_FRAME_BYTES`].
     #[error("frame is longer than 1,200 bytes; is another protocol sent to this port?")]
     TooLong,
-    /// The header layout of another, not adjacent release.
+    /// The header layout belongs to an incompatible release.
     #[error("frame layout is of another version; bring members to adjacent releases")]
     BadVersion,
-    /// A flag that a receiver must understand is set.
+    /// The frame sets a mandatory flag that this release does not know.
     #[error("frame needs a feature this release does not have; upgrade this member")]
     UnknownFlag,
     /// Another cluster's frame, for instance after an address was reused.
     #[error("frame is of another cluster; check cluster ids and address reuse")]
     WrongCluster,
-    /// The source address is no known peer.
+    /// The source address is not a known peer.
     #[error("frame comes from an address that is no peer; check discovery")]
     UnknownSource,
-    /// The frame carries this member's own node id.
+    /// The frame carries this member's own node id and incarnation.
     #[error("frame carries this member's own node id; two members share one id")]
     OwnNode,
     /// This member requires signatures and the frame has none.
@@ -37,28 +37,28 @@ pub enum WireError {
     /// Signed with a key id that is not in the ring.
     #[error("frame is signed with an unknown key id; finish the key rotation")]
     UnknownKey,
-    /// The signature does not fit: changed, forged, or meant for another receiver.
+    /// The MAC is wrong: the frame was altered, forged, or meant for another receiver.
     #[error("frame signature does not match; keys differ, or the frame was forged or replayed")]
     BadMac,
     /// An introduction carries more than a hello.
     #[error("frame without a bound receiver carries more than a hello; it proves nothing")]
     NotIntroduced,
-    /// The frame belongs to a session that is not the one believed.
+    /// The frame does not belong to the link's verified session.
     #[error("frame is of another session of that member; resolved by the next hello")]
     OtherSession,
-    /// This sequence number was already taken.
+    /// This sequence number was already accepted.
     #[error("frame was seen before; duplicated or replayed")]
     Replayed,
     /// Older than the replay window.
     #[error("frame is older than the replay window; delayed or replayed")]
     TooOld,
-    /// A varint that is cut, too long, not minimal or above its field's bound.
+    /// A varint is truncated, too long, or not in its shortest form.
     #[error("frame holds a number that is cut or not in its shortest form")]
     BadVarint,
     /// A header field is outside its bounds.
     #[error("frame header holds a value outside its bounds")]
     BadHeader,
-    /// A section is longer than what is left of the frame.
+    /// A section extends past the end of the frame.
     #[error("frame holds a section that ends behind the frame")]
     SectionOverrun,
     /// More than [`crate::limits::MAX_SECTIONS_PER_FRAME`] sections.
@@ -67,7 +67,7 @@ pub enum WireError {
     /// A section of a known kind has a body that does not parse.
     #[error("frame holds a section whose body does not parse")]
     BadSection,
-    /// A section that must name something is empty.
+    /// A section that needs at least one entry is empty.
     #[error("frame holds a section with nothing in it")]
     EmptySection,
     /// Count 0, or above 2^32 - 1.
@@ -113,7 +113,7 @@ impl WireError {
     /// How many causes there are: the length of an array of drop counters.
     pub const COUNT: usize = Self::ALL.len();
 
-    /// Place in [`WireError::ALL`], for arrays of counters.
+    /// The position in [`WireError::ALL`], for indexing arrays of counters.
     pub fn index(self) -> usize {
         self as usize
     }
@@ -149,19 +149,19 @@ impl WireError {
     }
 }
 
-/// Why a frame or section was not written. The writer is as it was before the call.
+/// Why a frame or section was not written. The writer is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum WriteError {
-    /// The section does not fit into what is left: finish this frame and start another.
+    /// The section does not fit in the remaining space; finish this frame and start another.
     #[error("section does not fit the frame: finish it and start another")]
     Full,
     /// The frame holds [`crate::limits::MAX_SECTIONS_PER_FRAME`] sections.
     #[error("frame holds the most sections allowed: finish it and start another")]
     TooManySections,
-    /// The section would name nothing.
+    /// The section would have no entries.
     #[error("section would be empty: leave it out")]
     Empty,
-    /// A field is outside the bound that readers enforce; names the field.
+    /// The named field is outside the range that readers accept.
     #[error("{0} is outside its bound and no reader would take it: a fault of the caller")]
     OutOfBounds(&'static str),
 }

@@ -1,4 +1,4 @@
-//! The frame header.
+//! The frame header: protocol version, flags, cluster, sender, sequence number and send time.
 
 use crate::error::{WireError, WriteError};
 use crate::limits::{
@@ -6,8 +6,8 @@ use crate::limits::{
 };
 use crate::varint::{Cursor, Sink};
 
-/// What this release writes: layout 1 (high nibble), revision 0 (low nibble). A reader takes any
-/// revision of its own layout. spec: wire-10
+/// Layout 1 (high nibble), revision 0 (low nibble). A reader accepts any revision of its own
+/// layout. spec: wire-10
 pub const VERSION: u8 = 0x10;
 /// Revision 1 of the same layout: the sender exchanges [`crate::Status`]. spec: wire-90
 pub const VERSION_WITH_STATUS: u8 = 0x11;
@@ -15,37 +15,40 @@ pub const VERSION_WITH_STATUS: u8 = 0x11;
 /// Flag: a trailer (key id and MAC) ends the frame.
 pub const FLAG_SIGNED: u8 = 0x01;
 
-/// Flag: the sender does not know the receiver yet. When signed, the MAC is bound to no receiver
-/// and the frame proves nothing but who holds the key. Only a `Hello` may be in it. spec: wire-53
+/// Flag: the sender does not know the receiver yet, and the frame may hold only a `Hello`. Its MAC
+/// is not bound to a receiver, so it proves only that the sender has the key. spec: wire-53
 pub const FLAG_INTRODUCTION: u8 = 0x02;
 
-/// Flag: the sender waits for an ack of this frame. May be ignored. spec: wire-33
+/// Flag: the sender requests an ack. May be ignored. spec: wire-33
 pub const FLAG_WANT_ACK: u8 = 0x04;
 
-/// Flag: the sender's liveness frames are rare, because it forwards. May be ignored. spec: dis-9
+/// Flag: the sender uses forwarding, and so sends keepalives less often. May be ignored.
+/// spec: dis-9
 pub const FLAG_SPARSE: u8 = 0x08;
 
-/// What a sender may set in [`Header::flags`]; the writer sets or clears the rest.
+/// The flags that a caller may set in [`Header::flags`]; the writer controls the rest.
 pub(crate) const FLAGS_OF_CALLER: u8 = FLAG_INTRODUCTION | FLAG_WANT_ACK | FLAG_SPARSE;
 
-/// Flags a reader must understand or drop the frame; the low nibble may be ignored. spec: wire-11
+/// A reader drops the frame if any of these is set. Unknown flags in the low nibble are ignored.
+/// spec: wire-11
 const FLAGS_CRITICAL: u8 = 0xf0;
 
-/// What every frame starts with.
+/// The start of every frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// Layout and revision; see [`VERSION`]. A writer keeps it within the versions it knows.
+    /// Layout and revision; see [`VERSION`]. The writer clamps it to the versions it knows.
     pub version: u8,
-    /// [`FLAG_WANT_ACK`] is the caller's; [`FLAG_INTRODUCTION`] too, unless the frame is signed
-    /// (then it follows from the receiver); [`FLAG_SIGNED`] is the writer's.
+    /// The caller sets [`FLAG_WANT_ACK`] and [`FLAG_SPARSE`], and the writer sets [`FLAG_SIGNED`].
+    /// [`FLAG_INTRODUCTION`] follows from the receiver in a signed frame, and is otherwise the
+    /// caller's.
     pub flags: u8,
-    /// Which cluster: a 32-bit tag of the cluster id.
+    /// A 32-bit tag of the cluster id.
     pub cluster: u32,
     /// Sender's node id; never 0.
     pub node: u64,
-    /// Sender's incarnation: random, lives with the counters' memory.
+    /// Sender's incarnation, which lasts as long as the memory that holds its counters.
     pub incarnation: u64,
-    /// Higher after each take-over of the incarnation's memory by a driver.
+    /// Increases whenever a new driver takes over the incarnation's counters.
     pub session: u32,
     /// Sequence number of the frame on this link and session; starts at 1; at most
     /// [`crate::limits::MAX_SEQ`].
@@ -56,7 +59,7 @@ pub struct Header {
 }
 
 impl Header {
-    /// A header as a sender fills it; version and flags are the writer's.
+    /// A header for the first frame of a session, with revision 0 and no flags.
     pub fn new(cluster: u32, node: u64, incarnation: u64, session: u32) -> Self {
         Header {
             version: VERSION,
@@ -70,27 +73,27 @@ impl Header {
         }
     }
 
-    /// Is the frame signed?
+    /// Whether the frame is signed.
     pub fn is_signed(&self) -> bool {
         self.flags & FLAG_SIGNED != 0
     }
 
-    /// Does the sender wait for an ack of this frame?
+    /// Whether the sender requests an ack.
     pub fn wants_ack(&self) -> bool {
         self.flags & FLAG_WANT_ACK != 0
     }
 
-    /// Are the sender's liveness frames rare?
+    /// Whether the sender's keepalives are infrequent; see [`FLAG_SPARSE`].
     pub fn is_sparse(&self) -> bool {
         self.flags & FLAG_SPARSE != 0
     }
 
-    /// Is the frame bound to no receiver?
+    /// Whether the frame is an introduction, which is not bound to a receiver.
     pub fn is_introduction(&self) -> bool {
         self.flags & FLAG_INTRODUCTION != 0
     }
 
-    /// Second check of a receiver: the cluster tag.
+    /// Checks that the frame belongs to `cluster`.
     ///
     /// # Errors
     /// [`WireError::WrongCluster`].
@@ -124,8 +127,8 @@ impl Header {
     }
 }
 
-/// First check of a receiver: length, version, flags and the bounds of the header's fields. Looks
-/// at no section. spec: wire-60
+/// Parses and validates the header alone: length, version, flags and field ranges. A receiver does
+/// this first. spec: wire-60
 ///
 /// # Errors
 /// [`WireError::TooShort`], [`WireError::TooLong`], [`WireError::BadVersion`],

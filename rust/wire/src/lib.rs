@@ -1,19 +1,14 @@
-//! The frame codec: header, sections, acks, authentication, replay window.
+//! The codec for gossip frames, specified in `docs/spec/wire.md`. It does no I/O.
 //!
-//! I own the bytes on the wire: what a frame looks like, how it is written into a caller's buffer,
-//! how it is read back without copying, how it is signed, and how a repeated one is recognised.
-//! Specified in `docs/spec/wire.md`.
+//! A frame is a header, sections and an optional signature, at most [`MAX_FRAME_BYTES`] in all.
+//! [`FrameWriter`] writes one into a caller's buffer. [`decode`] reads one in place, and returns a
+//! valid frame or a named [`WireError`] for any input, without panicking or allocating. The
+//! encoding is canonical: a decoded frame re-encodes to the same bytes.
 //!
-//! I promise: [`decode`] is total (any bytes give a valid frame or a named [`WireError`], never a
-//! panic, never an allocation); writing then reading gives back what was written, and a frame that
-//! decodes has exactly one encoding; no frame exceeds [`MAX_FRAME_BYTES`].
-//!
-//! I never hold state about peers other than a [`ReplayWindow`], never decide who is believed,
-//! never read a clock, a file or entropy, and never print a key.
-//!
-//! The receiver calls the steps in this order, cheapest first (`[wire-60]`):
-//! [`peek_header`] (length, version), [`Header::check_cluster`], the caller's own source check
-//! ([`WireError::UnknownSource`]), [`KeyRing::verify`], [`ReplayWindow::accept`], [`decode`].
+//! The only per-peer state here is the [`ReplayWindow`]; the caller decides which peers to trust. A
+//! receiver runs the checks in this order, cheapest first (`[wire-60]`): [`peek_header`] (length,
+//! version), [`Header::check_cluster`], its own source check ([`WireError::UnknownSource`]),
+//! [`KeyRing::verify`], [`ReplayWindow::accept`], [`decode`].
 #![forbid(unsafe_code)]
 
 mod auth;

@@ -1,22 +1,22 @@
-//! Registers: the eras and flags that operators set, as they travel.
+//! The encoding of registers: reset generations (eras) and flag settings.
 //!
-//! I own their form. I promise that a register is absolute, so that a frame which carries it may be
-//! lost, doubled or late without harm. Who believes which register is `node`'s matter.
+//! A register carries an absolute value, so its frame may be lost, duplicated or delayed without
+//! harm. `gabion-node` merges them.
 
 use crate::error::{WireError, WriteError};
 use crate::limits::{MAX_FLAG_PERCENT, MAX_FLAG_VERSION};
 use crate::section::{EraIter, FlagIter};
 use crate::varint::{Cursor, Sink};
 
-/// A flag's value that means "as declared".
+/// The percentage byte that stands for the flag's declared default.
 const AS_DECLARED: u8 = 0xff;
 
-/// The reset era of one limiter.
+/// The reset generation of one limiter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EraEntry {
     /// `gabion_rule::limiter_name`.
     pub limiter: u64,
-    /// The era, at least 1; the highest wins.
+    /// The generation, at least 1; the highest wins.
     pub era: u32,
 }
 
@@ -29,7 +29,7 @@ pub struct FlagEntry {
     pub version: u64,
     /// Node id of the member where it was set; never 0.
     pub node: u64,
-    /// Share of keys it is on for, 0 to 100 per cent; `None`: as declared.
+    /// The percentage of keys for which it is on, 0 to 100; `None` for the declared default.
     pub percent: Option<u8>,
 }
 

@@ -1,18 +1,18 @@
-//! Which sequence numbers of a peer's session were already taken.
+//! Replay protection: a sliding window over the sequence numbers received from a peer's session.
+//! The same window supplies the content of acks.
 
 use crate::error::WireError;
 use crate::header::Header;
 use crate::limits::REPLAY_WINDOW_FRAMES;
 use crate::section::Ack;
 
-/// A sliding set of the newest `WIDTH` (1 to 128) sequence numbers. Takes each at most once; what
-/// is older than the window is refused, because it can no longer be told from a repeat. spec:
-/// wire-70
+/// A sliding set of the newest `WIDTH` (1 to 128) sequence numbers, each accepted at most once.
+/// Older numbers are rejected, because they cannot be distinguished from replays. spec: wire-70
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SeqWindow<const WIDTH: u32> {
     largest: u64,
-    /// Bit i: `largest - i` was taken.
-    taken: u128,
+    /// Bit i: `largest - i` was accepted.
+    accepted: u128,
 }
 
 impl<const WIDTH: u32> Default for SeqWindow<WIDTH> {
@@ -27,62 +27,62 @@ impl<const WIDTH: u32> SeqWindow<WIDTH> {
         u128::MAX >> (128 - WIDTH)
     };
 
-    /// Nothing taken yet.
+    /// An empty window.
     pub fn new() -> Self {
         SeqWindow {
             largest: 0,
-            taken: 0,
+            accepted: 0,
         }
     }
 
-    /// The largest number taken; 0 when none was.
+    /// The largest number accepted; 0 before the first.
     pub fn largest(&self) -> u64 {
         self.largest
     }
 
-    /// Would [`SeqWindow::accept`] take it? Changes nothing.
+    /// Checks whether [`SeqWindow::accept`] would accept `seq`, without recording it.
     ///
     /// # Errors
     /// [`WireError::Replayed`] or [`WireError::TooOld`].
     pub fn check(&self, seq: u64) -> Result<(), WireError> {
-        if self.taken == 0 || seq > self.largest {
+        if self.accepted == 0 || seq > self.largest {
             return Ok(());
         }
         let back = self.largest - seq;
         if back >= u64::from(WIDTH) {
             return Err(WireError::TooOld);
         }
-        if self.taken >> back & 1 == 1 {
+        if self.accepted >> back & 1 == 1 {
             return Err(WireError::Replayed);
         }
         Ok(())
     }
 
-    /// Takes a number once.
+    /// Records `seq`, unless it is a duplicate or too old.
     ///
     /// # Errors
     /// [`WireError::Replayed`] or [`WireError::TooOld`]; the window is unchanged.
     pub fn accept(&mut self, seq: u64) -> Result<(), WireError> {
         self.check(seq)?;
-        if self.taken == 0 {
+        if self.accepted == 0 {
             self.largest = seq;
-            self.taken = 1;
+            self.accepted = 1;
         } else if seq > self.largest {
             let ahead = seq - self.largest;
             let shift = u32::try_from(ahead).ok().filter(|s| *s < WIDTH);
-            self.taken = shift.map_or(0, |s| self.taken << s) & Self::MASK | 1;
+            self.accepted = shift.map_or(0, |s| self.accepted << s) & Self::MASK | 1;
             self.largest = seq;
         } else {
-            self.taken |= 1 << (self.largest - seq);
+            self.accepted |= 1 << (self.largest - seq);
         }
         Ok(())
     }
 
-    /// Bit i: `largest - 1 - i` was taken. Numbers below 1 were never sent and read as taken, so
-    /// that the start of a session costs no bytes in an ack. spec: wire-31
+    /// Bit i: `largest - 1 - i` was accepted. Numbers below 1 were never sent and count as
+    /// accepted, which keeps acks short at the start of a session. spec: wire-31
     pub fn taken_before(&self) -> u64 {
         let low = u64::MAX;
-        let seen = u64::try_from(self.taken >> 1 & u128::from(low)).unwrap_or(low);
+        let seen = u64::try_from(self.accepted >> 1 & u128::from(low)).unwrap_or(low);
         let sent_before = self.largest.saturating_sub(1);
         let never_sent = if sent_before >= 64 {
             0
@@ -93,10 +93,10 @@ impl<const WIDTH: u32> SeqWindow<WIDTH> {
     }
 }
 
-/// The replay window of one peer: of one incarnation and one session.
+/// The replay window for one incarnation and session of a peer. spec: wire-71
 ///
-/// The caller replaces it when it believes a new session (after a nonce echo when frames are
-/// signed); a frame of any other session is refused here. spec: wire-71
+/// Frames of any other session are rejected. The caller replaces the window once a new session has
+/// echoed its nonce.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplayWindow {
     incarnation: u64,
@@ -114,12 +114,12 @@ impl ReplayWindow {
         }
     }
 
-    /// Is this header of the window's incarnation and session?
+    /// Whether the header has the window's incarnation and session.
     pub fn is_of(&self, header: &Header) -> bool {
         self.incarnation == header.incarnation && self.session == header.session
     }
 
-    /// Last check of a receiver, after the MAC: takes the frame's number once.
+    /// Records the frame's sequence number. Call it only after the MAC has been verified.
     ///
     /// # Errors
     /// [`WireError::OtherSession`], [`WireError::Replayed`], [`WireError::TooOld`]; nothing
@@ -131,7 +131,7 @@ impl ReplayWindow {
         self.window.accept(header.seq)
     }
 
-    /// The ack that this window calls for; `None` before the first frame.
+    /// The ack for the frames accepted so far; `None` before the first frame.
     pub fn ack(&self, delay_us: u32) -> Option<Ack> {
         let largest = self.window.largest();
         (largest > 0).then(|| Ack {
@@ -147,14 +147,14 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    /// The definition, as a set: refused when taken before, or when `WIDTH` or more behind.
-    fn oracle(taken: &mut BTreeSet<u64>, width: u64, seq: u64) -> Result<(), WireError> {
-        let largest = taken.last().copied();
+    /// A reference model: rejects a number that was seen before or is at least `WIDTH` behind.
+    fn oracle(accepted: &mut BTreeSet<u64>, width: u64, seq: u64) -> Result<(), WireError> {
+        let largest = accepted.last().copied();
         match largest {
             Some(l) if seq <= l && l - seq >= width => Err(WireError::TooOld),
-            _ if taken.contains(&seq) => Err(WireError::Replayed),
+            _ if accepted.contains(&seq) => Err(WireError::Replayed),
             _ => {
-                taken.insert(seq);
+                accepted.insert(seq);
                 Ok(())
             }
         }
@@ -163,13 +163,13 @@ mod tests {
     fn explore<const W: u32>(numbers: u64, depth: usize) -> u64 {
         let mut runs = 0;
         let mut stack = vec![(SeqWindow::<W>::new(), BTreeSet::new(), 0usize)];
-        while let Some((window, taken, at)) = stack.pop() {
+        while let Some((window, accepted, at)) = stack.pop() {
             if at == depth {
                 runs += 1;
                 continue;
             }
             for seq in 1..=numbers {
-                let (mut w, mut t) = (window, taken.clone());
+                let (mut w, mut t) = (window, accepted.clone());
                 let before = w;
                 let expected = oracle(&mut t, u64::from(W), seq);
                 assert_eq!(w.check(seq), expected);
@@ -182,12 +182,12 @@ mod tests {
         runs
     }
 
-    fn check_ack<const W: u32>(w: &SeqWindow<W>, taken: &BTreeSet<u64>) {
+    fn check_ack<const W: u32>(w: &SeqWindow<W>, accepted: &BTreeSet<u64>) {
         let largest = w.largest();
         for i in 0..u64::from(W - 1).min(64) {
             let bit = w.taken_before() >> i & 1 == 1;
-            let wanted = largest <= i + 1 || taken.contains(&(largest - 1 - i));
-            assert_eq!(bit, wanted, "largest {largest}, bit {i}, {taken:?}");
+            let wanted = largest <= i + 1 || accepted.contains(&(largest - 1 - i));
+            assert_eq!(bit, wanted, "largest {largest}, bit {i}, {accepted:?}");
         }
     }
 
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn case_50_a_frame_of_another_session_is_not_taken_and_changes_nothing() {
+    fn a_frame_of_another_session_is_rejected_and_changes_nothing() {
         let mut header = Header::new(7, 1, 10, 3);
         let mut w = ReplayWindow::new(10, 3);
         assert_eq!(w.accept(&header), Ok(()));

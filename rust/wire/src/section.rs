@@ -1,4 +1,5 @@
-//! The sections of a frame: their fields, their checks, and lazy readers over borrowed bytes.
+//! The sections of a frame: their types, encoding and validation. Lists are exposed as iterators
+//! over the frame's bytes, so decoding does not allocate.
 
 use gabion_rule::Key;
 
@@ -8,7 +9,7 @@ use crate::register::{read_eras, read_flags, EraEntry, FlagEntry};
 use crate::spread::{Spread, WholeDigest};
 use crate::varint::{Cursor, Sink};
 
-/// The kinds this release knows. Numbers are never reused. spec: wire-14
+/// The section kinds that [`Section`] has a variant for. Numbers are never reused. spec: wire-14
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum SectionKind {
@@ -28,13 +29,13 @@ pub enum SectionKind {
     Heard = 7,
     /// [`LimitEntry`] list
     Limits = 8,
-    /// The sender leaves.
+    /// The sender is leaving.
     Leave = 9,
     /// [`EraEntry`] list
     Eras = 10,
     /// [`FlagEntry`] list
     Flags = 11,
-    /// The sender's place in rules that are strict.
+    /// The sender's ordinal for strict pacing.
     Place = 15,
     /// [`Spread`]
     Spread = 12,
@@ -74,25 +75,26 @@ pub enum Section<'a> {
     Ack(Ack),
     /// Counts.
     Rows(Rows<'a>),
-    /// Introduction and proof of life.
+    /// A step of the handshake.
     Hello(Hello),
     /// One hash over the rows of a scope.
     Digest(Digest),
-    /// The sender's own sums, split by key: asks for the rows of the partitions that differ.
+    /// A repair request: the sender's sums per key partition. The reply is the rows of the
+    /// partitions that differ.
     DigestRequest(DigestRequest<'a>),
     /// The sender does not keep these rows.
     NotKept(NotKept),
-    /// Who the sender hears, or knows but does not hear.
+    /// The peers that the sender can, or cannot, reach.
     Heard(Heard<'a>),
     /// The sender's limits.
     Limits(LimitsIter<'a>),
     /// The sender is about to stop; its counts stay valid.
     Leave,
-    /// Reset eras of limiters.
+    /// Reset generations of limiters.
     Eras(EraIter<'a>),
     /// Flags that were set.
     Flags(FlagIter<'a>),
-    /// Which part of strict rules the sender has, at most [`MAX_PLACE`]. spec: pace-6
+    /// The sender's ordinal for strict pacing, at most [`MAX_PLACE`]. spec: pace-6
     Place(u32),
     /// Counts of many origins, to be forwarded.
     Spread(Spread<'a>),
@@ -100,7 +102,8 @@ pub enum Section<'a> {
     WholeDigest(WholeDigest),
     /// [`Section::DigestRequest`] over all origins.
     WholeRequest(DigestRequest<'a>),
-    /// A section of a later release: skipped, and to be counted.
+    /// A kind without a variant here. [`crate::Frame`] reads statuses and tombstones separately;
+    /// other kinds come from a later release, and are skipped and counted.
     Unknown {
         /// Its kind.
         kind: u8,
@@ -109,7 +112,8 @@ pub enum Section<'a> {
     },
 }
 
-/// Where a count came from when it is not the frame's sender. Never relabelled, never ordered.
+/// One run of a member, to which counts are attributed. Relaying preserves it. Its sort order does
+/// not imply that one run supersedes another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Origin {
     /// Node id; never 0.
@@ -118,15 +122,15 @@ pub struct Origin {
     pub incarnation: u64,
 }
 
-/// Which rows are meant: one limiter, one epoch, one origin.
+/// Selects the rows of one limiter, epoch and origin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Scope {
     /// `CounterIdentity::short()` of the limiter.
     pub limiter: u64,
     /// Full epoch number, at most [`MAX_EPOCH`].
     pub epoch: u64,
-    /// Whose counts; `None` = the sender of this frame, except in [`DigestRequest`] and
-    /// [`NotKept`], where it is the receiver.
+    /// The origin of the counts. `None` means the frame's sender, except in [`DigestRequest`] and
+    /// [`NotKept`], where it means the receiver.
     pub origin: Option<Origin>,
 }
 
@@ -139,11 +143,11 @@ pub struct Row {
     pub count: u32,
 }
 
-/// Which frames of the receiver the sender has. Also half of a clock sample.
+/// Acknowledges the receiver's frames, and provides a clock sample. spec: wire-32
 ///
 /// With t1 = when the receiver wrote frame `largest`, t3 = the header's `sent_at_us`, t2 = t3 -
 /// `delay_us` and t4 = arrival: offset = ((t2 - t1) + (t3 - t4)) / 2, round trip = (t4 - t1) -
-/// `delay_us`. spec: wire-32
+/// `delay_us`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ack {
     /// Largest sequence number received, at least 1.
@@ -157,27 +161,27 @@ pub struct Ack {
 /// Counts of one scope.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rows<'a> {
-    /// What they are counts of.
+    /// The limiter, epoch and origin of the counts.
     pub scope: Scope,
     /// At least one row.
     pub rows: RowsIter<'a>,
 }
 
-/// Introduction: a session is believed once it echoed a nonce.
+/// A handshake message. A session is verified once it has echoed the other side's nonce.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// A fresh random number of the sender.
+    /// A random number for the receiver to echo.
     pub nonce: u64,
-    /// The receiver's nonce, when the sender has one to answer.
+    /// The receiver's nonce, if the sender has seen it.
     pub echo: Option<u64>,
-    /// The sender has (re)started and asks for digests of everything live.
+    /// The sender requests the digests of all live epochs, for example after a start.
     pub wants_digests: bool,
 }
 
-/// Hash over the acknowledged, quiet rows of a scope: the wrapping sum of [`crate::row_digest`].
+/// A hash over the published rows of a scope: the wrapping sum of [`crate::row_digest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Digest {
-    /// What is hashed.
+    /// The rows that are hashed.
     pub scope: Scope,
     /// How many rows are in it (0: the sender has none).
     pub rows: u32,
@@ -185,13 +189,13 @@ pub struct Digest {
     pub hash: u64,
 }
 
-/// The sender's digest of a scope, split by [`crate::partition_of`]: asks for the receiver's rows
-/// in those partitions whose sums differ.
+/// A repair request. It carries the sender's digest of a scope, split by [`crate::partition_of`],
+/// and the receiver replies with its rows in the partitions whose sums differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DigestRequest<'a> {
-    /// What is asked for; `origin: None` = the receiver's own counts.
+    /// The rows requested; `origin: None` means the receiver's own counts.
     pub scope: Scope,
-    /// The split: 2^this partitions, 0 (the whole) to [`MAX_PARTITIONS_LOG2`].
+    /// Log2 of the number of partitions, from 0 to [`MAX_PARTITIONS_LOG2`].
     pub parts_log2: u8,
     /// Partition of the first sum.
     pub first: u32,
@@ -199,21 +203,22 @@ pub struct DigestRequest<'a> {
     pub sums: SumIter<'a>,
 }
 
-/// "Do not send me these": the sender evicted them or has no room.
+/// The reply to a [`DigestRequest`] for rows that the sender does not hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NotKept {
-    /// What; `origin: None` = the receiver's own counts.
+    /// The scope of the request.
     pub scope: Scope,
-    /// How long to leave them out of digests and repair, milliseconds.
+    /// How long the requester should wait before it requests them again, milliseconds.
     pub backoff_ms: u32,
 }
 
-/// Node ids the sender hears, or knows of and does not hear. One link's news are then relayed.
+/// The peers that the sender can, or cannot, reach. Other members use it to relay around a broken
+/// link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Heard<'a> {
-    /// False: ids that are heard. True: ids that are known and silent.
+    /// True if the listed peers are unreachable; false if they are reachable.
     pub silent: bool,
-    /// The ids; none 0; may be empty ("nobody is silent").
+    /// Their ids, none of them 0. May be empty.
     pub ids: IdIter<'a>,
 }
 
@@ -292,7 +297,7 @@ impl Ack {
             return Err(WriteError::OutOfBounds("largest"));
         }
         out.varint(self.largest);
-        // Written as "missing", which is 0 on a healthy link: one byte. spec: wire-31
+        // Inverted to list missing frames, which takes one byte on a healthy link. spec: wire-31
         out.varint(!self.before);
         out.varint(u64::from(self.delay_us));
         Ok(())
@@ -369,7 +374,7 @@ impl Digest {
     }
 }
 
-/// Does a run of `n` partitions from `first` fit a split into 2^`parts_log2`?
+/// Whether partitions `first..first + n` exist in a split into 2^`parts_log2`.
 pub(crate) fn parts_fit(parts_log2: u8, first: u32, n: usize) -> bool {
     parts_log2 <= MAX_PARTITIONS_LOG2 && first as usize + n <= 1 << parts_log2
 }
@@ -410,7 +415,7 @@ impl NotKept {
     }
 }
 
-/// Reads rows one by one; every row was checked when the frame was decoded.
+/// An iterator over rows that were validated when the frame was decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RowsIter<'a> {
     rest: &'a [u8],
@@ -456,7 +461,7 @@ macro_rules! fixed_iter {
         }
 
         impl<'a> $name<'a> {
-            /// Takes the rest of a section, which must be whole items.
+            /// Consumes the rest of a section, which must be a whole number of items.
             pub(crate) fn read(c: &mut Cursor<'a>) -> Result<Self, WireError> {
                 let rest = c.bytes(c.rest().len(), SHORT)?;
                 if rest.len() % $size == 0 {
@@ -493,25 +498,25 @@ macro_rules! fixed_iter {
 }
 
 fixed_iter!(
-    /// Reads partition sums one by one.
+    /// An iterator over partition sums.
     SumIter, u32, 4, |c: &mut Cursor<'_>| c.u32(SHORT)
 );
 fixed_iter!(
-    /// Reads node ids one by one.
+    /// An iterator over node ids.
     IdIter, u64, 8, |c: &mut Cursor<'_>| c.u64(SHORT)
 );
 fixed_iter!(
-    /// Reads limit entries one by one.
+    /// An iterator over limit entries.
     LimitsIter, LimitEntry, 16, |c: &mut Cursor<'_>| -> Result<LimitEntry, WireError> {
         Ok(LimitEntry { limiter: c.u64(SHORT)?, digest: c.u64(SHORT)? })
     }
 );
 fixed_iter!(
-    /// Reads reset eras one by one.
+    /// An iterator over reset generations.
     EraIter, EraEntry, EraEntry::BYTES, EraEntry::read
 );
 fixed_iter!(
-    /// Reads flags one by one.
+    /// An iterator over flag settings.
     FlagIter, FlagEntry, FlagEntry::BYTES, FlagEntry::read
 );
 
@@ -535,7 +540,7 @@ fn read_place(c: &mut Cursor<'_>) -> Result<u32, WireError> {
     }
 }
 
-/// Parses one body; it must be used up. spec: wire-15
+/// Parses one section body, rejecting trailing bytes. spec: wire-15
 pub(crate) fn read_section(kind: u8, body: &[u8]) -> Result<Section<'_>, WireError> {
     let Some(known) = SectionKind::from_u8(kind) else {
         if kind == 0 {

@@ -1,8 +1,8 @@
-//! Sections of the dissemination by forwarding: rows of many origins, and digests over all of them.
+//! The sections used by forwarding: rows of many origins (spread), and digests over all origins
+//! (whole digests). spec: wire-80, wire-81, wire-82, wire-83
 //!
-//! I own their bodies and their checks. A body of rows lists its origins once and names them by
-//! number, so that a burst of one member costs 16 bytes per row and a key that is hot everywhere 19
-//! bytes per member. spec: wire-80, wire-81, wire-82, wire-83
+//! A spread section lists its origins once and refers to them by index. A burst from one member
+//! costs 16 bytes per row, and a key that is hot everywhere costs 19 bytes per member.
 
 use gabion_rule::Key;
 
@@ -16,7 +16,7 @@ use crate::writer::FrameWriter;
 const ORIGIN_BYTES: usize = 16;
 const SHORT: WireError = WireError::BadSection;
 
-/// Counts of one limiter and epoch by many origins, to be forwarded by whom they are news to.
+/// Counts of one limiter and epoch from many origins. A receiver forwards those that are new to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Spread<'a> {
     /// `CounterIdentity::short()` of the limiter.
@@ -27,7 +27,7 @@ pub struct Spread<'a> {
     keys: &'a [u8],
 }
 
-/// One count in a [`Spread`], as it is written: consecutive ones of one key share the key.
+/// One count in a [`Spread`]. Consecutive rows with the same key are encoded as one entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SpreadRow {
     /// The counter's key.
@@ -38,17 +38,17 @@ pub struct SpreadRow {
     pub count: u32,
 }
 
-/// The digest of all origins together on one (limiter, epoch). Its scope names no origin.
+/// The digest of all origins for one limiter and epoch. Its scope has no origin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WholeDigest {
-    /// It answers one of the receiver's: it is not answered again.
+    /// Whether this is a reply to a whole digest. Replies are not answered.
     pub answer: bool,
-    /// Rows count each (key, origin).
+    /// The digest. Its row count is the number of (key, origin) pairs.
     pub digest: Digest,
 }
 
 impl<'a> Spread<'a> {
-    /// The origins, in the order of their numbers (the first has number 1).
+    /// The origins, in index order. The first has index 1.
     pub fn origins(&self) -> impl ExactSizeIterator<Item = Origin> + 'a {
         self.origins.chunks_exact(ORIGIN_BYTES).map(|bytes| {
             let mut c = Cursor::new(bytes);
@@ -95,7 +95,7 @@ impl<'a> Spread<'a> {
         let mut last = None;
         while !c.is_empty() {
             let key = c.array::<KEY_BYTES>(SHORT)?;
-            // The counts of a key stand together: one encoding. spec: wire-2
+            // A key's counts must be in one entry, to keep the encoding canonical. spec: wire-2
             if last.replace(key) == Some(key) {
                 return Err(WireError::BadSection);
             }
@@ -116,13 +116,13 @@ impl<'a> Spread<'a> {
     }
 }
 
-/// Walks the keys of a [`Spread`]; every one was checked when the frame was decoded.
+/// An iterator over the keys of a [`Spread`], which were validated when the frame was decoded.
 #[derive(Clone, Copy, Debug)]
 pub struct SpreadKeys<'a> {
     rest: &'a [u8],
 }
 
-/// Walks the counts of one key: (number of the origin, count).
+/// An iterator over the counts of one key, as (origin index, count).
 #[derive(Clone, Copy, Debug)]
 pub struct SpreadCounts<'a> {
     rest: &'a [u8],
@@ -221,10 +221,11 @@ impl SpreadBody<'_> {
     }
 }
 
-/// Appends one spread section to `out`, to be sent in several frames ([`FrameWriter::encoded`]).
+/// Appends one spread section to `out`, so that it can be encoded once and copied into several
+/// frames with [`FrameWriter::encoded`].
 ///
 /// # Errors
-/// [`WriteError`]; `out` is as before.
+/// [`WriteError`]; `out` is unchanged.
 pub fn encode_spread(
     out: &mut Vec<u8>,
     limiter: u64,
@@ -254,8 +255,8 @@ pub fn encode_spread(
 }
 
 impl FrameWriter<'_> {
-    /// Writes counts of many origins; `rows` of one key stand together. See [`FrameWriter::ack`]
-    /// for errors.
+    /// Writes counts of many origins. Rows with the same key must be adjacent. See
+    /// [`FrameWriter::ack`] for errors.
     #[allow(clippy::missing_errors_doc)]
     pub fn spread(
         &mut self,
@@ -296,8 +297,7 @@ impl FrameWriter<'_> {
         })
     }
 
-    /// Writes the sender's split digest of all origins, asking for the rows that differ. See
-    /// [`FrameWriter::ack`] for errors.
+    /// Writes a repair request that covers all origins. See [`FrameWriter::ack`] for errors.
     #[allow(clippy::missing_errors_doc)]
     pub fn whole_request(
         &mut self,
@@ -310,7 +310,7 @@ impl FrameWriter<'_> {
         if scope.origin.is_some() {
             return Err(WriteError::OutOfBounds("origin"));
         }
-        self.split_digest(SectionKind::WholeRequest, scope, parts_log2, first, sums)
+        self.write_request(SectionKind::WholeRequest, scope, parts_log2, first, sums)
     }
 }
 

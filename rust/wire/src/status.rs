@@ -1,4 +1,4 @@
-//! The status section: what a member tells each peer about itself. spec: wire-90
+//! The status section, in which a member reports its own state to each peer. spec: wire-90
 //!
 //! Older members skip it. [`crate::Frame::sections`] yields it as an unknown section too, and
 //! [`crate::Frame::status`] reads it.

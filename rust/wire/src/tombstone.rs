@@ -31,7 +31,8 @@ pub struct KeyReset {
     pub until_ms: u64,
 }
 
-/// Says that a departed origin's counts are part of the archive.
+/// Records that a departed origin's counts have been merged into the archive, a single count per
+/// key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Retirement {
     /// The origin.

@@ -1,11 +1,12 @@
-//! Varints (LEB128, shortest form only) and the cursor that reads a frame.
+//! Byte-level primitives: a bounds-checked reader and writer for little-endian integers and varints
+//! (LEB128, shortest form only).
 
 use crate::error::WireError;
 
 /// Longest varint of a `u64`.
 pub(crate) const MAX_VARINT_BYTES: usize = 10;
 
-/// Bytes that `v` takes.
+/// The encoded length of `v` in bytes.
 pub(crate) fn varint_len(v: u64) -> usize {
     let bits = (64 - v.leading_zeros()).max(1) as usize;
     bits.div_ceil(7)
@@ -30,7 +31,7 @@ impl<'a> Cursor<'a> {
         self.rest
     }
 
-    /// The next `n` bytes, or `short` when there are fewer.
+    /// The next `n` bytes, or the error `short` if fewer remain.
     pub(crate) fn bytes(&mut self, n: usize, short: WireError) -> Result<&'a [u8], WireError> {
         if self.rest.len() < n {
             return Err(short);
@@ -63,7 +64,7 @@ impl<'a> Cursor<'a> {
         let mut value = 0u64;
         for (i, &byte) in self.rest.iter().take(MAX_VARINT_BYTES).enumerate() {
             let low = u64::from(byte & 0x7f);
-            // The tenth byte has room for one bit; anything more would be lost.
+            // The tenth byte holds only one bit of a `u64`.
             if i == MAX_VARINT_BYTES - 1 && low > 1 {
                 return Err(WireError::BadVarint);
             }
@@ -79,14 +80,14 @@ impl<'a> Cursor<'a> {
         Err(WireError::BadVarint)
     }
 
-    /// A varint that fits a `u32`, else `above`.
+    /// A varint that fits a `u32`, or else the error `above`.
     pub(crate) fn varint_u32(&mut self, above: WireError) -> Result<u32, WireError> {
         u32::try_from(self.varint()?).map_err(|_| above)
     }
 }
 
-/// Writes forward into a borrowed buffer; a write that does not fit writes nothing more and is
-/// reported once, by [`Sink::finish`].
+/// Writes forward into a borrowed buffer. After an overflow it ignores further writes, and
+/// [`Sink::finish`] reports the failure.
 #[derive(Debug)]
 pub(crate) struct Sink<'b> {
     buf: &'b mut [u8],
@@ -105,8 +106,8 @@ impl<'b> Sink<'b> {
 
     pub(crate) fn bytes(&mut self, bytes: &[u8]) {
         match self.buf.get_mut(self.at..self.at + bytes.len()) {
-            Some(room) if !self.overflow => {
-                room.copy_from_slice(bytes);
+            Some(target) if !self.overflow => {
+                target.copy_from_slice(bytes);
                 self.at += bytes.len();
             }
             _ => self.overflow = true,
@@ -137,7 +138,7 @@ impl<'b> Sink<'b> {
         self.bytes(&out[..n]);
     }
 
-    /// Bytes written, or nothing when something did not fit.
+    /// The number of bytes written; `None` after an overflow.
     pub(crate) fn finish(self) -> Option<usize> {
         if self.overflow {
             None

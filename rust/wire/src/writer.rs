@@ -1,4 +1,5 @@
-//! A frame to bytes, into a caller's buffer.
+//! Encodes a frame into a caller's buffer, section by section, and signs it. A write that fails
+//! leaves the frame unchanged.
 
 use gabion_rule::Key;
 
@@ -35,20 +36,20 @@ pub struct FrameWriter<'b> {
     buf: &'b mut [u8],
     /// Bytes written.
     at: usize,
-    /// Where sections must end: the trailer, when there is one, comes behind.
+    /// The offset at which sections must end, leaving space for the trailer.
     end: usize,
     sections: usize,
     auth: Option<Auth<'b>>,
 }
 
 impl<'b> FrameWriter<'b> {
-    /// Starts a frame. Uses at most [`MAX_FRAME_BYTES`] of the buffer. With `auth`, the frame is
-    /// signed and room for the trailer is kept back; for [`crate::Receiver::UNKNOWN`] it becomes an
-    /// introduction, which may hold only a hello.
+    /// Starts a frame, using at most [`MAX_FRAME_BYTES`] of the buffer. With `auth`, the frame will
+    /// be signed. One signed for [`crate::Receiver::UNKNOWN`] is an introduction, which may hold
+    /// only a hello.
     ///
     /// # Errors
-    /// [`WriteError::OutOfBounds`] for a header no reader would take, [`WriteError::Full`] when the
-    /// buffer is too small for a header.
+    /// [`WriteError::OutOfBounds`] for an invalid header, and [`WriteError::Full`] if the buffer is
+    /// too small for a header.
     pub fn new(
         buf: &'b mut [u8],
         header: &Header,
@@ -84,12 +85,12 @@ impl<'b> FrameWriter<'b> {
         })
     }
 
-    /// Bytes left for sections (each takes two or three bytes beside its body).
+    /// Bytes left for sections. Each needs two or three bytes besides its body.
     pub fn remaining(&self) -> usize {
         self.end - self.at
     }
 
-    /// Has no section been written?
+    /// Whether no section has been written.
     pub fn is_empty(&self) -> bool {
         self.sections == 0
     }
@@ -97,7 +98,7 @@ impl<'b> FrameWriter<'b> {
     /// Writes an ack.
     ///
     /// # Errors
-    /// [`WriteError`]; the frame is as before. The same holds for every section below.
+    /// [`WriteError`]; the frame is unchanged. The same holds for every section below.
     pub fn ack(&mut self, ack: &Ack) -> Result<(), WriteError> {
         self.section(SectionKind::Ack as u8, |out| ack.write(out))
     }
@@ -117,8 +118,8 @@ impl<'b> FrameWriter<'b> {
         self.section(SectionKind::Digest as u8, |out| digest.write(out))
     }
 
-    /// Writes the sender's split digest, `sums` from partition `first` on, asking for the rows that
-    /// differ. See [`FrameWriter::ack`] for errors.
+    /// Writes a repair request with the sender's `sums` from partition `first` on. See
+    /// [`FrameWriter::ack`] for errors.
     #[allow(clippy::missing_errors_doc)]
     pub fn digest_request(
         &mut self,
@@ -127,11 +128,11 @@ impl<'b> FrameWriter<'b> {
         first: u32,
         sums: &[u32],
     ) -> Result<(), WriteError> {
-        self.split_digest(SectionKind::DigestRequest, scope, parts_log2, first, sums)
+        self.write_request(SectionKind::DigestRequest, scope, parts_log2, first, sums)
     }
 
-    /// A section of `kind` that holds the writer's own sums over partitions of `scope`.
-    pub(crate) fn split_digest(
+    /// Writes a repair request of either `kind`.
+    pub(crate) fn write_request(
         &mut self,
         kind: SectionKind,
         scope: &Scope,
@@ -155,14 +156,14 @@ impl<'b> FrameWriter<'b> {
         })
     }
 
-    /// Writes a "not kept". See [`FrameWriter::ack`] for errors.
+    /// Writes a "not kept" reply. See [`FrameWriter::ack`] for errors.
     #[allow(clippy::missing_errors_doc)]
     pub fn not_kept(&mut self, not_kept: &NotKept) -> Result<(), WriteError> {
         self.section(SectionKind::NotKept as u8, |out| not_kept.write(out))
     }
 
-    /// Writes which node ids are heard (`silent` false), or known and not heard (`silent` true).
-    /// See [`FrameWriter::ack`] for errors.
+    /// Writes the node ids that the sender reaches or, if `silent`, does not reach. See
+    /// [`FrameWriter::ack`] for errors.
     #[allow(clippy::missing_errors_doc)]
     pub fn heard(&mut self, silent: bool, ids: &[u64]) -> Result<(), WriteError> {
         if ids.contains(&0) {
@@ -190,7 +191,7 @@ impl<'b> FrameWriter<'b> {
         })
     }
 
-    /// Writes reset eras. See [`FrameWriter::ack`] for errors.
+    /// Writes reset generations. See [`FrameWriter::ack`] for errors.
     #[allow(clippy::missing_errors_doc)]
     pub fn eras(&mut self, eras: &[EraEntry]) -> Result<(), WriteError> {
         if eras.is_empty() {
@@ -216,7 +217,7 @@ impl<'b> FrameWriter<'b> {
         })
     }
 
-    /// Writes the sender's place in rules that are strict. See [`FrameWriter::ack`] for errors.
+    /// Writes the sender's ordinal for strict pacing. See [`FrameWriter::ack`] for errors.
     #[allow(clippy::missing_errors_doc)]
     pub fn place(&mut self, place: u32) -> Result<(), WriteError> {
         if place > MAX_PLACE {
@@ -228,24 +229,24 @@ impl<'b> FrameWriter<'b> {
         })
     }
 
-    /// Writes that the sender leaves. See [`FrameWriter::ack`] for errors.
+    /// Announces that the sender is leaving. See [`FrameWriter::ack`] for errors.
     #[allow(clippy::missing_errors_doc)]
     pub fn leave(&mut self) -> Result<(), WriteError> {
         self.section(SectionKind::Leave as u8, |_| Ok(()))
     }
 
-    /// Starts a section of rows; it takes rows until it is full, or finished.
+    /// Starts a rows section, to be filled through the returned writer.
     ///
     /// # Errors
-    /// [`WriteError::Full`] when not even one row would fit; the frame is as before.
+    /// [`WriteError::Full`] when not even one row would fit; the frame is unchanged.
     pub fn rows(&mut self, scope: &Scope) -> Result<RowsWriter<'_, 'b>, WriteError> {
         scope.check()?;
         if self.sections == MAX_SECTIONS_PER_FRAME {
             return Err(WriteError::TooManySections);
         }
         let body = self.at + SECTION_HEAD_BYTES;
-        let room = self.buf.get_mut(body..self.end).ok_or(WriteError::Full)?;
-        let mut sink = Sink::new(room);
+        let free = self.buf.get_mut(body..self.end).ok_or(WriteError::Full)?;
+        let mut sink = Sink::new(free);
         scope.write(&mut sink);
         let len = sink.finish().ok_or(WriteError::Full)?;
         let rows = RowsWriter {
@@ -253,7 +254,7 @@ impl<'b> FrameWriter<'b> {
             body_bytes: len,
             rows: 0,
         };
-        if rows.room() < crate::limits::KEY_BYTES + 1 {
+        if rows.remaining() < crate::limits::KEY_BYTES + 1 {
             return Err(WriteError::Full);
         }
         Ok(rows)
@@ -329,7 +330,7 @@ impl<'b> FrameWriter<'b> {
         }
     }
 
-    /// Ends the frame, signs it when asked to, and gives its length in bytes.
+    /// Ends the frame, signs it if it has keys, and returns its length in bytes.
     pub fn finish(self) -> usize {
         let FrameWriter { buf, at, auth, .. } = self;
         let Some(auth) = auth else { return at };
@@ -349,8 +350,8 @@ impl<'b> FrameWriter<'b> {
             return Err(WriteError::TooManySections);
         }
         let start = self.at + SECTION_HEAD_BYTES;
-        let room = self.buf.get_mut(start..self.end).ok_or(WriteError::Full)?;
-        let mut sink = Sink::new(room);
+        let free = self.buf.get_mut(start..self.end).ok_or(WriteError::Full)?;
+        let mut sink = Sink::new(free);
         body(&mut sink)?;
         let len = sink.finish().ok_or(WriteError::Full)?;
         self.close(kind, len)
@@ -370,7 +371,8 @@ impl<'b> FrameWriter<'b> {
         Ok(())
     }
 
-    /// Puts kind and length before a body of `len` bytes that starts two bytes behind `at`.
+    /// Writes the kind and length before a body of `len` bytes that starts at `at + 2`. The body
+    /// moves up if its length needs a second byte.
     fn close(&mut self, kind: u8, len: usize) -> Result<(), WriteError> {
         let len_bytes = varint_len(len as u64);
         let body = self.at + SECTION_HEAD_BYTES;
@@ -398,7 +400,7 @@ fn fill<T>(out: &mut [T], items: impl Iterator<Item = T>) -> usize {
     n
 }
 
-/// Writes the rows of one section. Dropped without [`RowsWriter::finish`], it leaves no trace.
+/// Writes the rows of one section. Dropping it without [`RowsWriter::finish`] discards the section.
 #[derive(Debug)]
 pub struct RowsWriter<'w, 'b> {
     frame: &'w mut FrameWriter<'b>,
@@ -408,8 +410,8 @@ pub struct RowsWriter<'w, 'b> {
 }
 
 impl RowsWriter<'_, '_> {
-    /// Bytes left for rows, with the longer section head that 128 bytes and more need.
-    fn room(&self) -> usize {
+    /// Bytes left for rows, allowing for the longer section head of a body of 128 bytes or more.
+    fn remaining(&self) -> usize {
         (self.frame.end - self.frame.at).saturating_sub(SECTION_HEAD_BYTES + 1 + self.body_bytes)
     }
 
@@ -417,13 +419,13 @@ impl RowsWriter<'_, '_> {
     ///
     /// # Errors
     /// [`WriteError::Full`]: finish this section and start another frame.
-    /// [`WriteError::OutOfBounds`] for count 0. The section is as before.
+    /// [`WriteError::OutOfBounds`] for count 0. The section is unchanged.
     pub fn push(&mut self, key: Key, count: u32) -> Result<(), WriteError> {
         if count == 0 {
             return Err(WriteError::OutOfBounds("count"));
         }
         let size = crate::limits::KEY_BYTES + varint_len(u64::from(count));
-        if size > self.room() {
+        if size > self.remaining() {
             return Err(WriteError::Full);
         }
         let at = self.frame.at + SECTION_HEAD_BYTES + self.body_bytes;
@@ -441,15 +443,15 @@ impl RowsWriter<'_, '_> {
         self.rows
     }
 
-    /// Has no row been written?
+    /// Whether no row has been written.
     pub fn is_empty(&self) -> bool {
         self.rows == 0
     }
 
-    /// Ends the section and gives its number of rows.
+    /// Ends the section and returns its number of rows.
     ///
     /// # Errors
-    /// [`WriteError::Empty`] when it has none; the frame is as before the section.
+    /// [`WriteError::Empty`] when it has none; the frame is unchanged.
     pub fn finish(self) -> Result<usize, WriteError> {
         if self.rows == 0 {
             return Err(WriteError::Empty);

@@ -1,8 +1,8 @@
-//! The fuzz corpus, replayed: generated frames are there, and every file decodes or is refused.
+//! Replays the fuzz corpus: it contains every generated frame, and no file causes a panic.
 //!
-//! Renew the generated part with `cargo run -p gabion-wire --example corpus`.
+//! Regenerate the frames with `cargo run -p gabion-wire --example corpus`.
 
-#![allow(clippy::disallowed_methods)] // a test is an edge: it reads the corpus
+#![allow(clippy::disallowed_methods)] // this test reads the corpus from disk
 
 mod common;
 

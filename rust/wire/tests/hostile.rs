@@ -1,4 +1,4 @@
-//! Frames that are cut, changed, invented: a named error or a valid frame, never a panic.
+//! Truncated, corrupted and random frames yield a named error or a valid frame, never a panic.
 
 #![allow(clippy::cast_possible_truncation)] // small literals
 #![allow(clippy::unwrap_used)] // a failure is a failed test
@@ -10,8 +10,7 @@ use gabion_wire::*;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-/// A frame that decodes must also walk, and must encode to the same bytes (but for what this
-/// release does not know).
+/// Decodes a frame. If it uses only known features, it must re-encode to the same bytes.
 fn check(bytes: &[u8]) -> Result<(), WireError> {
     let frame = decode(bytes)?;
     assert_eq!(peek_header(bytes), Ok(frame.header));
@@ -36,13 +35,13 @@ fn check(bytes: &[u8]) -> Result<(), WireError> {
 }
 
 #[test]
-fn case_50_frames_cut_at_every_length() {
+fn truncated_frames_decode_only_at_section_boundaries() {
     for (name, bytes) in varied_frames() {
         check(&bytes).unwrap_or_else(|e| panic!("{name}: {e}"));
         let whole = read_count(&bytes);
         for cut in 0..bytes.len() {
             if check(&bytes[..cut]).is_ok() {
-                // Only at the end of a section, and then with fewer sections.
+                // A truncated frame decodes only if it ends at a section boundary.
                 assert!(read_count(&bytes[..cut]) < whole, "{name} cut at {cut}");
             }
         }
@@ -54,7 +53,7 @@ fn read_count(bytes: &[u8]) -> usize {
 }
 
 #[test]
-fn case_50_frames_with_every_bit_flipped() {
+fn a_flipped_bit_never_panics_and_never_verifies() {
     let keys = ring(KEY_A);
     for (name, bytes) in varied_frames() {
         for bit in 0..bytes.len() * 8 {
@@ -71,7 +70,7 @@ fn case_50_frames_with_every_bit_flipped() {
 }
 
 #[test]
-fn case_50_frames_from_a_capture_or_under_another_key_are_refused_by_name() {
+fn frames_from_a_capture_or_under_another_key_are_refused_by_name() {
     let me = Receiver {
         node: 9,
         session: 2,
@@ -117,7 +116,7 @@ fn scoped(tail: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn case_61_numbers_beyond_their_range_are_refused_never_truncated() {
+fn numbers_beyond_their_range_are_refused_never_truncated() {
     let rows = SectionKind::Rows as u8;
     let row = |count: &[u8]| scoped(&[&[9u8; 12][..], count].concat());
     assert_eq!(check(&raw(rows, &row(&[1]))), Ok(()));
@@ -195,7 +194,7 @@ fn sections_that_do_not_parse_are_refused_by_name() {
         K::Ack,
         &[
             ("largest 0", vec![0, 0, 0], bad),
-            ("more behind", vec![1, 0, 0, 0], bad),
+            ("trailing bytes", vec![1, 0, 0, 0], bad),
             ("delay 2^32", vec![1, 0, 128, 128, 128, 128, 16], bad),
         ],
     );
@@ -240,13 +239,13 @@ fn sections_that_do_not_parse_are_refused_by_name() {
             ("part of one", vec![1; 19], bad),
         ],
     );
-    refused(K::Leave, &[("more behind", vec![0], bad)]);
+    refused(K::Leave, &[("trailing bytes", vec![0], bad)]);
     refused(
         K::Place,
         &[
             ("none", vec![], WireError::BadVarint),
             ("65,535", vec![0xff, 0xff, 3], bad),
-            ("more behind", vec![1, 1], bad),
+            ("trailing bytes", vec![1, 1], bad),
         ],
     );
 }
@@ -376,7 +375,7 @@ fn headers_outside_their_bounds_are_refused_by_name() {
     assert_eq!(
         with(1, 0x01),
         Err(WireError::TooShort),
-        "signed, but no room for a trailer"
+        "signed, but no space for a trailer"
     );
     assert_eq!(with(6, 0), Err(WireError::BadHeader), "node 0");
     assert_eq!(with(23, 0), Err(WireError::BadHeader), "seq 0");
@@ -398,13 +397,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(20_000))]
 
     #[test]
-    fn case_50_random_bytes_never_panic(bytes in vec(any::<u8>(), 0..1300)) {
+    fn random_bytes_never_panic(bytes in vec(any::<u8>(), 0..1300)) {
         let _ = check(&bytes);
         let _ = ring(KEY_A).verify(&bytes, &Receiver { node: 1, session: 1 });
     }
 
     #[test]
-    fn case_50_random_sections_behind_a_good_header_never_panic(
+    fn random_sections_behind_a_good_header_never_panic(
         sections in vec((0..14u8, vec(any::<u8>(), 0..60)), 0..6)
     ) {
         let (mut bytes, _) = write_frame(&Header::new(1, 2, 3, 4), &[], None);
@@ -416,7 +415,7 @@ proptest! {
     }
 
     #[test]
-    fn case_50_several_random_changes_never_panic(
+    fn several_random_changes_never_panic(
         which in any::<prop::sample::Index>(),
         changes in vec((any::<prop::sample::Index>(), any::<u8>()), 1..6),
     ) {

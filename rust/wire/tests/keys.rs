@@ -29,7 +29,7 @@ fn the_first_key_signs_and_all_are_accepted_through_a_rotation() {
             assert_eq!(to.verify(&bytes, &me), Ok(from.signing_id()));
         }
     }
-    // Leaving out the middle steps breaks, and says how.
+    // Skipping the middle steps fails with a specific error.
     let (first, last) = (ring(&steps[0]), ring(&steps[3]));
     let (bytes, _) = write_frame(
         &h,
@@ -69,7 +69,7 @@ fn the_mac_is_hmac_sha256_over_receiver_and_frame() {
 }
 
 #[test]
-fn case_61_key_files_are_refused_with_the_line_and_without_the_key() {
+fn key_files_are_refused_with_the_line_and_without_the_key() {
     let secret = "00112233445566778899aabbccddeeff";
     let table = [
         ("", "holds no key"),
@@ -142,7 +142,7 @@ fn a_key_ring_prints_ids_only() {
 }
 
 #[test]
-fn every_drop_cause_has_its_own_stable_name_and_place() {
+fn every_drop_cause_has_its_own_stable_name_and_index() {
     let mut names = std::collections::BTreeSet::new();
     for (i, e) in WireError::ALL.iter().enumerate() {
         assert_eq!(e.index(), i);

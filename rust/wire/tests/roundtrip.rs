@@ -1,4 +1,4 @@
-//! What is written is what is read, and a frame has one encoding.
+//! Frames decode to what was written, and each has exactly one encoding.
 
 mod common;
 
@@ -17,7 +17,7 @@ proptest! {
         prop_assert_eq!(header, h);
         prop_assert_eq!(&read, &written);
         prop_assert_eq!(peek_header(&bytes).unwrap(), h);
-        // And again from what was read: the same bytes.
+        // Re-encoding the decoded frame produces the same bytes.
         prop_assert_eq!(write_frame(&header, &read, None).0, bytes);
     }
 
@@ -81,7 +81,7 @@ fn an_introduction_holds_a_hello_and_nothing_else() {
     });
     let (bytes, _) = write_frame(&h, std::slice::from_ref(&hello), Some(auth));
     assert!(peek_header(&bytes).unwrap().is_introduction());
-    // Any member can verify it, because it is bound to none.
+    // Any member can verify it, because it is not bound to a receiver.
     assert_eq!(
         keys.verify(
             &bytes,
@@ -117,24 +117,24 @@ fn a_full_buffer_refuses_sections_and_keeps_the_frame() {
     }
 }
 
-fn has_no_reader<T>(done: Result<T, WriteError>) {
+fn assert_out_of_bounds<T>(done: Result<T, WriteError>) {
     assert!(matches!(done.map(|_| ()), Err(WriteError::OutOfBounds(_))));
 }
 
 #[test]
-fn case_61_a_header_that_no_reader_would_take_is_not_written() {
+fn an_invalid_header_is_not_written() {
     let mut buf = [0u8; MAX_FRAME_BYTES];
     let good = Header::new(1, 2, 3, 4);
-    has_no_reader(FrameWriter::new(
+    assert_out_of_bounds(FrameWriter::new(
         &mut buf,
         &Header { node: 0, ..good },
         None,
     ));
-    has_no_reader(FrameWriter::new(&mut buf, &Header { seq: 0, ..good }, None));
+    assert_out_of_bounds(FrameWriter::new(&mut buf, &Header { seq: 0, ..good }, None));
     let seq = limits::MAX_SEQ + 1;
-    has_no_reader(FrameWriter::new(&mut buf, &Header { seq, ..good }, None));
+    assert_out_of_bounds(FrameWriter::new(&mut buf, &Header { seq, ..good }, None));
     let sent_at_us = limits::MAX_SENT_AT_US + 1;
-    has_no_reader(FrameWriter::new(
+    assert_out_of_bounds(FrameWriter::new(
         &mut buf,
         &Header { sent_at_us, ..good },
         None,
@@ -142,7 +142,7 @@ fn case_61_a_header_that_no_reader_would_take_is_not_written() {
 }
 
 #[test]
-fn case_61_sections_that_no_reader_would_take_are_not_written() {
+fn invalid_sections_are_not_written() {
     let mut buf = [0u8; MAX_FRAME_BYTES];
     let ok = Scope {
         limiter: 1,
@@ -163,23 +163,23 @@ fn case_61_sections_that_no_reader_would_take_are_not_written() {
     let mut w = FrameWriter::new(&mut buf, &Header::new(1, 2, 3, 4), None).unwrap();
     let empty = w.remaining();
     for scope in [late, nobody] {
-        has_no_reader(w.rows(&scope));
-        has_no_reader(w.digest(&Digest {
+        assert_out_of_bounds(w.rows(&scope));
+        assert_out_of_bounds(w.digest(&Digest {
             scope,
             rows: 1,
             hash: 1,
         }));
-        has_no_reader(w.digest_request(&scope, 0, 0, &[1]));
-        has_no_reader(w.not_kept(&NotKept {
+        assert_out_of_bounds(w.digest_request(&scope, 0, 0, &[1]));
+        assert_out_of_bounds(w.not_kept(&NotKept {
             scope,
             backoff_ms: 1,
         }));
     }
-    has_no_reader(w.heard(true, &[1, 0]));
-    has_no_reader(w.digest_request(&ok, 1, 1, &[1, 2]));
-    has_no_reader(w.digest_request(&ok, 21, 0, &[1]));
-    has_no_reader(w.digest_request(&ok, 0, 1, &[1]));
-    has_no_reader(w.ack(&Ack {
+    assert_out_of_bounds(w.heard(true, &[1, 0]));
+    assert_out_of_bounds(w.digest_request(&ok, 1, 1, &[1, 2]));
+    assert_out_of_bounds(w.digest_request(&ok, 21, 0, &[1]));
+    assert_out_of_bounds(w.digest_request(&ok, 0, 1, &[1]));
+    assert_out_of_bounds(w.ack(&Ack {
         largest: 0,
         before: 0,
         delay_us: 0,
@@ -188,7 +188,7 @@ fn case_61_sections_that_no_reader_would_take_are_not_written() {
     assert_eq!(w.limits(&[]), Err(WriteError::Empty));
     assert_eq!(w.eras(&[]), Err(WriteError::Empty));
     assert_eq!(w.flags(&[]), Err(WriteError::Empty));
-    has_no_reader(w.eras(&[EraEntry { limiter: 1, era: 0 }]));
+    assert_out_of_bounds(w.eras(&[EraEntry { limiter: 1, era: 0 }]));
     let flag = FlagEntry {
         flag: 1,
         version: 1,
@@ -196,13 +196,13 @@ fn case_61_sections_that_no_reader_would_take_are_not_written() {
         percent: Some(100),
     };
     let percent = Some(101);
-    has_no_reader(w.flags(&[flag, FlagEntry { percent, ..flag }]));
-    has_no_reader(w.flags(&[FlagEntry { node: 0, ..flag }]));
-    has_no_reader(w.flags(&[FlagEntry { version: 0, ..flag }]));
+    assert_out_of_bounds(w.flags(&[flag, FlagEntry { percent, ..flag }]));
+    assert_out_of_bounds(w.flags(&[FlagEntry { node: 0, ..flag }]));
+    assert_out_of_bounds(w.flags(&[FlagEntry { version: 0, ..flag }]));
     let version = limits::MAX_FLAG_VERSION + 1;
-    has_no_reader(w.flags(&[FlagEntry { version, ..flag }]));
+    assert_out_of_bounds(w.flags(&[FlagEntry { version, ..flag }]));
     let mut rows = w.rows(&ok).unwrap();
-    has_no_reader(rows.push(gabion_rule::Key::from_bytes([1; 12]), 0));
+    assert_out_of_bounds(rows.push(gabion_rule::Key::from_bytes([1; 12]), 0));
     assert_eq!(rows.finish(), Err(WriteError::Empty));
     assert!(w.is_empty() && w.remaining() == empty);
 }

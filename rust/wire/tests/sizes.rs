@@ -1,4 +1,4 @@
-//! Bytes on the wire, against the bars.
+//! Checks encoded frame sizes against their targets.
 
 mod common;
 
@@ -6,7 +6,7 @@ use common::*;
 use gabion_rule::Key;
 use gabion_wire::*;
 
-/// A header as it is after a day at 100 frames per second, today.
+/// A header after a day at 100 frames per second, with a present-day timestamp.
 fn header() -> Header {
     Header {
         seq: 8_640_000,
@@ -23,7 +23,7 @@ fn ack() -> Model {
     })
 }
 
-/// Epoch of a 1 s bucket, today: five bytes.
+/// A scope with the present-day epoch of a 1 s bucket, which takes five bytes.
 fn scope() -> Scope {
     Scope {
         limiter: u64::MAX,
@@ -56,7 +56,7 @@ fn a_full_frame_takes_at_most_16_bytes_per_row() {
             session: 1,
         },
     };
-    for (count, bar) in [(100, 15.0), (10_000, 16.0), (u32::MAX, 20.0)] {
+    for (count, target) in [(100, 15.0), (10_000, 16.0), (u32::MAX, 20.0)] {
         for auth in [None, Some(auth)] {
             let rows = vec![(Key::from_bytes([255; 12]), count); 100];
             let (bytes, written) =
@@ -71,7 +71,7 @@ fn a_full_frame_takes_at_most_16_bytes_per_row() {
                 fitted.len(),
                 bytes.len()
             );
-            assert!(each <= bar, "{each}");
+            assert!(each <= target, "{each}");
         }
     }
 }
@@ -93,13 +93,13 @@ fn a_forwarded_burst_takes_16_bytes_per_row_and_a_hot_key_19_per_member() {
         let origins = (1..=others).map(origin).collect();
         Model::Spread(u64::MAX, 1_796_000_000, origins, rows.collect())
     };
-    for (keys, others, bar) in [(64, 0, 17.0), (1, 54, 21.0)] {
+    for (keys, others, target) in [(64, 0, 17.0), (1, 54, 21.0)] {
         let (bytes, written) = write_frame(&header(), &[ack(), spread(keys, others)], None);
         let rows = usize::from(keys) * (usize::from(others) + 1);
         let each = bytes.len() as f64 / rows as f64;
         println!("{rows} rows in {} bytes, {each:.2} per row", bytes.len());
         assert_eq!(written.len(), 2);
-        assert!(each <= bar, "{each}");
+        assert!(each <= target, "{each}");
     }
 }
 

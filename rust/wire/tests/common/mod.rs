@@ -1,4 +1,4 @@
-//! An owned model of frames, with strategies that make them, shared by the tests.
+//! An owned model of frames and proptest strategies for it, shared by the tests.
 #![allow(dead_code, unreachable_pub)] // each test file uses its part of it
 #![allow(clippy::cast_possible_truncation, clippy::unwrap_used)] // tests on small numbers
 
@@ -58,7 +58,7 @@ impl Model {
         }
     }
 
-    /// Writes what fits; gives what was written, `None` for nothing.
+    /// Writes as much as fits and returns that part; `None` if nothing fits.
     pub fn write(&self, w: &mut FrameWriter<'_>) -> Option<Model> {
         let done = match self {
             Model::Ack(s) => w.ack(s),
@@ -111,7 +111,7 @@ fn write_rows(w: &mut FrameWriter<'_>, scope: &Scope, rows: &[(Key, u32)]) -> Op
     Some(Model::Rows(*scope, rows[..taken].to_vec()))
 }
 
-/// Numbers at the edges of varints, and any.
+/// Numbers up to `max`, biased towards varint length boundaries.
 fn number(max: u64) -> BoxedStrategy<u64> {
     prop_oneof![
         0..=max.min(130),
@@ -144,13 +144,13 @@ fn request() -> impl Strategy<Value = Model> {
     (scope(), 0..=20u8, any::<u32>(), vec(any::<u32>(), 1..300)).prop_map(
         |(scope, log2, first, mut sums)| {
             sums.truncate(1 << log2);
-            let room = (1usize << log2) - sums.len() + 1;
-            Model::Request(scope, log2, first % room as u32, sums)
+            let starts = (1usize << log2) - sums.len() + 1;
+            Model::Request(scope, log2, first % starts as u32, sums)
         },
     )
 }
 
-/// Rows of up to 40 origins, those of a key together.
+/// Rows of up to 40 origins, grouped by key.
 fn spread() -> impl Strategy<Value = Model> {
     let origin =
         (1..=u64::MAX, any::<u64>()).prop_map(|(node, incarnation)| Origin { node, incarnation });
@@ -268,7 +268,7 @@ pub fn header() -> impl Strategy<Value = Header> {
         )
 }
 
-/// A frame of what fits of the sections; bytes and what they should read as.
+/// Writes as many sections as fit, and returns the bytes and the sections they should decode to.
 pub fn write_frame(
     header: &Header,
     sections: &[Model],
@@ -436,7 +436,7 @@ fn varied_sections() -> Vec<(&'static str, Vec<Model>)> {
     ]
 }
 
-/// One frame of each kind and of typical mixtures, always the same; seeds the fuzz corpus.
+/// A fixed set of frames of each kind and of typical mixtures, which seeds the fuzz corpus.
 pub fn varied_frames() -> Vec<(&'static str, Vec<u8>)> {
     let header = Header {
         seq: 70_000,
