@@ -14,19 +14,19 @@ pub enum WireError {
     #[error("frame is longer than 1,200 bytes; is another protocol sent to this port?")]
     TooLong,
     /// The header layout belongs to an incompatible release.
-    #[error("frame layout is of another version; bring members to adjacent releases")]
+    #[error("frame has an incompatible layout version; run the same or adjacent releases")]
     BadVersion,
     /// The frame sets a mandatory flag that this release does not know.
     #[error("frame needs a feature this release does not have; upgrade this member")]
     UnknownFlag,
     /// Another cluster's frame, for instance after an address was reused.
-    #[error("frame is of another cluster; check cluster ids and address reuse")]
+    #[error("frame belongs to another cluster; check cluster ids and address reuse")]
     WrongCluster,
     /// The source address is not a known peer.
-    #[error("frame comes from an address that is no peer; check discovery")]
+    #[error("frame comes from an address that is not a peer; check discovery")]
     UnknownSource,
     /// The frame carries this member's own node id and incarnation.
-    #[error("frame carries this member's own node id; two members share one id")]
+    #[error("frame was sent by this member itself; remove its own address from the peer list")]
     OwnNode,
     /// This member requires signatures and the frame has none.
     #[error("frame is not signed and this member requires it; give every member the key file")]
@@ -41,10 +41,10 @@ pub enum WireError {
     #[error("frame signature does not match; keys differ, or the frame was forged or replayed")]
     BadMac,
     /// An introduction carries more than a hello.
-    #[error("frame without a bound receiver carries more than a hello; it proves nothing")]
+    #[error("handshake frame contains sections other than a hello")]
     NotIntroduced,
     /// The frame does not belong to the link's verified session.
-    #[error("frame is of another session of that member; resolved by the next hello")]
+    #[error("frame belongs to an unverified session; the next handshake resolves this")]
     OtherSession,
     /// This sequence number was already accepted.
     #[error("frame was seen before; duplicated or replayed")]
@@ -53,13 +53,13 @@ pub enum WireError {
     #[error("frame is older than the replay window; delayed or replayed")]
     TooOld,
     /// A varint is truncated, too long, or not in its shortest form.
-    #[error("frame holds a number that is cut or not in its shortest form")]
+    #[error("frame has a number that is truncated or not in its shortest form")]
     BadVarint,
     /// A header field is outside its bounds.
-    #[error("frame header holds a value outside its bounds")]
+    #[error("frame header has an out-of-range value")]
     BadHeader,
     /// A section extends past the end of the frame.
-    #[error("frame holds a section that ends behind the frame")]
+    #[error("frame has a section that extends past its end")]
     SectionOverrun,
     /// More than [`crate::limits::MAX_SECTIONS_PER_FRAME`] sections.
     #[error("frame holds more sections than allowed")]
@@ -68,13 +68,13 @@ pub enum WireError {
     #[error("frame holds a section whose body does not parse")]
     BadSection,
     /// A section that needs at least one entry is empty.
-    #[error("frame holds a section with nothing in it")]
+    #[error("frame has an empty section")]
     EmptySection,
     /// Count 0, or above 2^32 - 1.
     #[error("frame holds a count outside 1 to 4,294,967,295")]
     BadCount,
     /// Epoch above [`crate::limits::MAX_EPOCH`].
-    #[error("frame holds an epoch above its bound")]
+    #[error("frame has an out-of-range epoch")]
     BadEpoch,
     /// An origin whose node id is 0.
     #[error("frame holds an origin with node id 0")]
@@ -162,6 +162,6 @@ pub enum WriteError {
     #[error("section would be empty: leave it out")]
     Empty,
     /// The named field is outside the range that readers accept.
-    #[error("{0} is outside its bound and no reader would take it: a fault of the caller")]
+    #[error("{0} is out of range and readers would reject it; this is a bug in the caller")]
     OutOfBounds(&'static str),
 }
