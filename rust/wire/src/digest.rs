@@ -6,8 +6,8 @@ use std::hash::Hasher;
 use gabion_rule::Key;
 use siphasher::sip::SipHasher13;
 
+use crate::body::Origin;
 use crate::limits::MAX_PARTITIONS_LOG2;
-use crate::section::Origin;
 
 /// One row's contribution to a digest. A digest is the wrapping sum over its rows, so it can be
 /// updated incrementally: subtract a row's old contribution and add the new one. spec: wire-41

@@ -12,6 +12,7 @@
 #![forbid(unsafe_code)]
 
 mod auth;
+mod body;
 mod decode;
 mod digest;
 mod error;
@@ -21,12 +22,17 @@ mod register;
 mod replay;
 mod section;
 mod spread;
+mod spread_writer;
 mod status;
 mod tombstone;
 mod varint;
 mod writer;
 
 pub use auth::{Auth, KeyFileError, KeyRing, Receiver};
+pub use body::{
+    Ack, Digest, DigestRequest, EraIter, FlagIter, Heard, Hello, IdIter, LimitEntry, LimitsIter,
+    NotKept, Origin, Row, Rows, RowsIter, Scope, SumIter,
+};
 pub use decode::{decode, Frame, Sections};
 pub use digest::{origin_weight, partition_of, row_digest};
 pub use error::{WireError, WriteError};
@@ -37,11 +43,9 @@ pub use header::{
 pub use limits::MAX_FRAME_BYTES;
 pub use register::{EraEntry, FlagEntry};
 pub use replay::{ReplayWindow, SeqWindow};
-pub use section::{
-    Ack, Digest, DigestRequest, EraIter, FlagIter, Heard, Hello, IdIter, LimitEntry, LimitsIter,
-    NotKept, Origin, Row, Rows, RowsIter, Scope, Section, SectionKind, SumIter,
-};
-pub use spread::{encode_spread, Spread, SpreadCounts, SpreadKeys, SpreadRow, WholeDigest};
+pub use section::{Section, SectionKind};
+pub use spread::{Spread, SpreadCounts, SpreadKeys, SpreadRow, WholeDigest};
+pub use spread_writer::encode_spread;
 pub use status::Status;
 pub use tombstone::{KeyReset, Retirement, Tombstone};
 pub use writer::{FrameWriter, RowsWriter};

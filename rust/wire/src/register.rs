@@ -5,7 +5,6 @@
 
 use crate::error::{WireError, WriteError};
 use crate::limits::{MAX_FLAG_PERCENT, MAX_FLAG_VERSION};
-use crate::section::{EraIter, FlagIter};
 use crate::varint::{Cursor, Sink};
 
 /// The percentage byte that stands for the flag's declared default.
@@ -101,31 +100,5 @@ impl FlagEntry {
             node,
             percent,
         })
-    }
-}
-
-/// Reads the whole body of an eras section.
-pub(crate) fn read_eras<'a>(c: &mut Cursor<'a>) -> Result<EraIter<'a>, WireError> {
-    let eras = EraIter::read(c)?;
-    let mut all = Cursor::new(eras.bytes());
-    while !all.is_empty() {
-        EraEntry::read(&mut all)?;
-    }
-    match eras.len() {
-        0 => Err(WireError::EmptySection),
-        _ => Ok(eras),
-    }
-}
-
-/// Reads the whole body of a flags section.
-pub(crate) fn read_flags<'a>(c: &mut Cursor<'a>) -> Result<FlagIter<'a>, WireError> {
-    let flags = FlagIter::read(c)?;
-    let mut all = Cursor::new(flags.bytes());
-    while !all.is_empty() {
-        FlagEntry::read(&mut all)?;
-    }
-    match flags.len() {
-        0 => Err(WireError::EmptySection),
-        _ => Ok(flags),
     }
 }

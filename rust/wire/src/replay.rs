@@ -1,10 +1,10 @@
 //! Replay protection: a sliding window over the sequence numbers received from a peer's session.
 //! The same window supplies the content of acks.
 
+use crate::body::Ack;
 use crate::error::WireError;
 use crate::header::Header;
 use crate::limits::REPLAY_WINDOW_FRAMES;
-use crate::section::Ack;
 
 /// A sliding set of the newest `WIDTH` (1 to 128) sequence numbers, each accepted at most once.
 /// Older numbers are rejected, because they cannot be distinguished from replays. spec: wire-70

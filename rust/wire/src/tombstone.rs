@@ -5,8 +5,8 @@
 
 use gabion_rule::Key;
 
+use crate::body::Origin;
 use crate::error::{WireError, WriteError};
-use crate::section::Origin;
 use crate::varint::{Cursor, Sink};
 use crate::writer::FrameWriter;
 

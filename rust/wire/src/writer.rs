@@ -4,15 +4,14 @@
 use gabion_rule::Key;
 
 use crate::auth::Auth;
+use crate::body::{parts_fit, Ack, Digest, Heard, Hello, LimitEntry, NotKept, Origin, Scope};
 use crate::error::WriteError;
 use crate::header::{
     Header, FLAGS_OF_CALLER, FLAG_INTRODUCTION, FLAG_SIGNED, VERSION, VERSION_WITH_STATUS,
 };
 use crate::limits::{MAX_FRAME_BYTES, MAX_PLACE, MAX_SECTIONS_PER_FRAME, TRAILER_BYTES};
 use crate::register::{EraEntry, FlagEntry};
-use crate::section::{
-    parts_fit, Ack, Digest, Heard, Hello, LimitEntry, NotKept, Origin, Scope, Section, SectionKind,
-};
+use crate::section::{Section, SectionKind};
 use crate::spread::SpreadRow;
 use crate::varint::{varint_len, Sink};
 
