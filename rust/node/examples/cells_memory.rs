@@ -2,7 +2,7 @@
 //! member and by two remote origins whose rows arrive in real frames.
 //!
 //! `cargo run --profile explore -p gabion-node --example cells_memory [KEYS]`
-// A measurement needs a clock and the process's size; the room itself has neither.
+// The measurement needs a clock and the process's size, which the crate itself may not read.
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -20,7 +20,7 @@ use gabion_wire::{decode, FrameWriter, Header, Hello, Scope, Section, FLAG_INTRO
 const UNIX: u64 = 1_800_000_000_000_000_000;
 const DAY_NS: u64 = 86_400_000_000_000;
 
-/// Keys are hashes in real life; this is one.
+/// A pseudo-random key, since real keys are hashes.
 fn key(i: u64) -> Key {
     let mix = |mut z: u64| {
         z = (z ^ z >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -78,7 +78,7 @@ impl Remote {
         );
     }
 
-    /// Answers the nonce of `to`, so that frames are believed.
+    /// Completes the handshake with `to`, so that it accepts this member's frames.
     fn join(&mut self, to: &mut Node, now: Now) {
         self.hello(to, now, None);
         let mut buf = [0u8; 1200];
@@ -151,7 +151,7 @@ fn new_node() -> Node {
     Node::new(config, 1)
 }
 
-/// Counts every key as own; gives the worst single input.
+/// Adds a local count for every key, and prints the slowest single input.
 fn count_own(node: &mut Node, now: Now, epoch: u64, keys: u64) {
     let (started, mut worst_ns) = (Instant::now(), 0);
     for i in 0..keys {
@@ -171,7 +171,7 @@ fn count_own(node: &mut Node, now: Now, epoch: u64, keys: u64) {
     println!("own counts: {seconds:.1} s, worst single input {worst_ns} ns");
 }
 
-/// Three days later: everything is given back in turns.
+/// Expires everything three days later, and prints the slowest tick.
 fn expire(node: &mut Node, stored: u64) {
     let (mut worst_ns, mut turns) = (0, 0u64);
     for i in 0..1_000_000u64 {
@@ -208,7 +208,7 @@ fn main() {
     let addrs: Vec<SocketAddr> = remotes.iter().map(|r| r.addr).collect();
     node.handle(Input::Peers(&addrs), now);
     remotes.iter_mut().for_each(|r| r.join(&mut node, now));
-    assert_eq!(node.peers_up(), 2, "both remotes are believed");
+    assert_eq!(node.peers_up(), 2, "both remotes are verified");
     let (before, epoch) = (resident_bytes(), UNIX / DAY_NS);
     count_own(&mut node, now, epoch, keys);
     for remote in &mut remotes {

@@ -1,4 +1,4 @@
-//! What goes into the node and what comes out of it.
+//! The node's configuration, inputs and effects.
 
 use std::net::SocketAddr;
 
@@ -8,12 +8,12 @@ use gabion_wire::{KeyRing, Origin};
 use crate::limits::Tunables;
 use crate::membership::differences::Differences;
 
-/// What the node must know of one limiter. Its place in [`Config::limiters`] is its index.
+/// The node's view of one limiter. Its position in [`Config::limiters`] is its index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LimiterSpec {
     /// 64-bit name on the wire (`CounterIdentity::short`).
     pub short: u64,
-    /// Digest of its numbers, gossiped to show differences.
+    /// A digest of its limit and options, gossiped so that members can report differences.
     pub digest: u64,
     /// Length of one epoch, nanoseconds; never 0.
     pub epoch_ns: u64,
@@ -21,7 +21,7 @@ pub struct LimiterSpec {
     pub live_epochs: u32,
     /// Limit (or burst), hits.
     pub limit: u32,
-    /// Error budget, parts per million of what is left.
+    /// The error budget, in parts per million of the remaining quota.
     pub error_budget_ppm: u32,
 }
 
@@ -31,18 +31,18 @@ impl LimiterSpec {
     pub const UNLISTED: u64 = u64::from_le_bytes(*b"unlisted");
 }
 
-/// Everything a node is made from.
+/// The configuration of a node.
 #[derive(Clone)]
 pub struct Config {
     /// Node id; never 0.
     pub node: u64,
-    /// Random; lives with the counters' memory.
+    /// Identifies this run of the member. It lasts as long as the memory that holds its counters.
     pub incarnation: u64,
-    /// Higher after each take-over of that memory.
+    /// Increases whenever a new driver takes over those counters.
     pub session: u32,
     /// Cluster tag.
     pub cluster: u32,
-    /// Keys; `None` = frames are neither signed nor required to be.
+    /// Signing keys; with `None`, frames are unsigned.
     pub keys: Option<KeyRing>,
     /// Limiters, in the order of the rule table.
     pub limiters: Vec<LimiterSpec>,
@@ -59,17 +59,18 @@ pub struct Now {
     pub cluster_ns: u64,
 }
 
-/// What the world tells the node.
+/// An event that the caller passes to the node.
 #[derive(Clone, Copy, Debug)]
 pub enum Input<'a> {
     /// A datagram arrived.
     Datagram {
-        /// Where it came from.
+        /// The source address.
         from: SocketAddr,
-        /// What it holds.
+        /// The payload.
         bytes: &'a [u8],
     },
-    /// This incarnation's absolute own count. Raise-only: a lower one changes nothing.
+    /// This incarnation's absolute count for one key and epoch. A lower value than before is
+    /// ignored.
     Own {
         /// Which limiter.
         limiter: RuleIdx,
@@ -80,16 +81,16 @@ pub enum Input<'a> {
         /// Hits admitted in it by this incarnation.
         count: u32,
     },
-    /// The whole peer set, this member left out. May be given again at any time.
+    /// The complete peer set, excluding this member. Replaces the previous one.
     Peers(&'a [SocketAddr]),
-    /// This member is about to stop: what is pending is published, each live peer gets its last
-    /// frames and a farewell, then nothing is sent any more.
+    /// This member is stopping. The node publishes pending rows, sends each live peer its last
+    /// frames and a leave message, and then sends nothing more.
     Leave,
     /// A deadline passed.
     Tick,
 }
 
-/// What the node tells the world.
+/// An output of the node for the caller to apply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// The sum over all other origins of one counter rose.
@@ -103,14 +104,14 @@ pub enum Effect {
         /// Sum of all origins but this incarnation.
         total: u64,
     },
-    /// Add this to the driver's initial Unix base from now on.
+    /// A new correction, to be added to the driver's uncorrected Unix time from now on.
     ClockOffset {
         /// Absolute correction, nanoseconds.
         offset_ns: i64,
         /// Stepped (true) or slewed.
         step: bool,
     },
-    /// A member proved itself at this address.
+    /// A peer's session was verified at this address, or came back after a silence.
     PeerUp {
         /// Address frames are sent to.
         addr: SocketAddr,
@@ -119,47 +120,47 @@ pub enum Effect {
         /// Its incarnation.
         incarnation: u64,
     },
-    /// A member is silent or left the peer set.
+    /// A peer went silent, left, or was removed from the peer set.
     PeerDown {
         /// Address frames were sent to.
         addr: SocketAddr,
         /// Its node id.
         node: u64,
     },
-    /// An event an operator should see. Thinned: one of a kind and subject per minute.
+    /// A warning for operators, throttled to one per kind and subject per minute.
     Note(Note),
 }
 
-/// Operator events. Each names what happened; what to do is in its text ([`Note::advice`]).
+/// A warning for operators. [`Note::advice`] gives the remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Note {
     /// Two live members use one node id. Both are counted. spec: link-13
     DuplicateNode {
         /// The id.
         node: u64,
-        /// Where the other one was heard.
+        /// The address of a member that shares it.
         addr: SocketAddr,
     },
-    /// Another live member says that it has the same place in strict rules: both take the same
-    /// part, and more than the limit may pass. spec: pace-10
+    /// Two live members have the same ordinal for strict pacing. Both use the same share, so more
+    /// than the limit may be admitted. spec: pace-10
     DuplicatePlace {
-        /// The place.
+        /// The ordinal.
         place: u32,
         /// The other member.
         node: u64,
-        /// Where it was heard.
+        /// Its address.
         addr: SocketAddr,
     },
-    /// A peer enforces other numbers for a limiter both have.
+    /// A peer has a different limit or different options for a shared limiter.
     LimitDiffers {
         /// The peer.
         node: u64,
         /// The limiter.
         limiter: RuleIdx,
-        /// Digest of the peer's numbers.
+        /// The peer's [`LimiterSpec::digest`].
         theirs: u64,
     },
-    /// A peer's clock is in another epoch of the smallest limiter after synchronisation.
+    /// A peer's clock still differs by more than the shortest epoch after synchronisation.
     ClockSkew {
         /// The peer.
         node: u64,
@@ -168,34 +169,34 @@ pub enum Note {
     },
     /// Frames of another cluster arrive from this address.
     ForeignCluster {
-        /// Where from.
+        /// The source address.
         addr: SocketAddr,
     },
-    /// Frames whose signature does not fit arrive from this address.
+    /// Frames with a missing or invalid signature arrive from this address.
     BadSignature {
-        /// Where from.
+        /// The source address.
         addr: SocketAddr,
     },
-    /// The cell store refuses rows: raise `max_cells`.
+    /// The cell store is full and is dropping counts; raise `max_cells`.
     CellsFull,
     /// One origin has used its share of the cell store.
     OriginShareFull {
         /// The origin's node id.
         node: u64,
     },
-    /// A peer hears us or we hear it, but not both; its rows are relayed by others.
+    /// A peer's frames arrive, but it does not acknowledge ours. Other members relay rows to it.
     OneWay {
         /// Address of the peer.
         addr: SocketAddr,
     },
-    /// No room for the name of another era or flag.
+    /// The limit on reset generations, flags or tombstones has been reached.
     RegistersFull,
     /// More peers were discovered than [`crate::limits::MAX_PEERS`].
     TooManyPeers,
 }
 
 impl Note {
-    /// What the operator does next.
+    /// What happened and what to do about it, for log lines.
     pub fn advice(&self) -> &'static str {
         match self {
             Note::DuplicateNode { .. } => "two members share one node id; give each its own seed",
@@ -216,18 +217,18 @@ impl Note {
     }
 }
 
-/// What is known of one peer, for operators.
+/// The state of one peer, for status pages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerView {
     /// Address frames are sent to.
     pub addr: SocketAddr,
-    /// Node id and incarnation, once proven.
+    /// Node id and incarnation, once verified.
     pub identity: Option<(u64, u64)>,
-    /// Proven and heard within the time-out.
+    /// Whether it is verified and was heard within the timeout.
     pub up: bool,
-    /// In the peer set (else: it introduced itself).
+    /// Whether it is in the peer set, as opposed to having introduced itself.
     pub configured: bool,
-    /// It acknowledges our frames.
+    /// Whether it acknowledges our frames.
     pub hears_us: bool,
     /// Smoothed round trip, nanoseconds; 0 = not measured.
     pub rtt_ns: u64,
@@ -235,13 +236,13 @@ pub struct PeerView {
     pub offset_ns: Option<i64>,
     /// Time since its last frame, nanoseconds.
     pub silent_ns: u64,
-    /// Age of the oldest news it has not acknowledged, nanoseconds: the live staleness bound.
+    /// Age of the oldest update that it has not acknowledged, nanoseconds.
     pub staleness_ns: u64,
     /// Frames in flight.
     pub in_flight: usize,
     /// Entries of the dirty log it has not been sent.
     pub backlog: u64,
-    /// Which of its limiters are not as ours.
+    /// How its limiters differ from ours.
     pub differences: Differences,
 }
 

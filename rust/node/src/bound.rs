@@ -1,9 +1,10 @@
-//! The over-admission bound that holds now, per limiter, and how old news may be.
+//! Estimates, per limiter, how many hits the cluster may admit beyond a key's limit, and how stale
+//! counts may be. spec: bnd-1 to bnd-8
 //!
-//! I own the law: what members may admit beyond a limit, from links, rates and hits held back. I
-//! promise: work in proportion to links, limiters and flows, never to keys; for a window, no more
-//! than is certain ((members - 1) x limit). I never decide, and nothing here changes what is
-//! sent. spec: bnd-1 to bnd-8
+//! The bound adds up the hits that each member may not have shared yet: those held back by the
+//! error budget, those in flight at the observed rate and lag, and a full limit for each
+//! unreachable peer. For a window it never exceeds (members - 1) x limit. It is only reported, and
+//! affects neither decisions nor gossip. The cost follows links, limiters and flows, not keys.
 
 use std::collections::BTreeMap;
 
@@ -21,31 +22,32 @@ use crate::replication::Replication;
 use crate::stalls::Stalls;
 use crate::store::origins::{OriginIdx, NO_ORIGIN};
 
-/// A driver that just had something to do looks at its rows again within this, nanoseconds: two
-/// turns of the pump, for the first of which it may have been resting a little.
+/// A busy driver collects new hits within this time. It covers two turns of its loop, since the
+/// first may have included a short sleep.
 const BUSY_TURN_NS: u64 = 2 * MS;
-/// A driver at rest looks at its rows within this, nanoseconds. spec: pmp-8
+/// An idle driver collects new hits within this time, nanoseconds. spec: pmp-8
 pub const REST_TURN_NS: u64 = 10 * MS;
-/// Sums of hits are kept in thousandths.
+/// Fractional hits are computed in thousandths.
 const MILLI: u64 = 1_000;
 
-/// What holds now for one limiter.
+/// The current over-admission bound of one limiter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RuleBound {
     /// Hits that all members together may admit beyond the limit of a key. spec: bnd-2
     pub bound_hits: u64,
-    /// Of which the error budget lets members that are reached hold back. spec: bnd-3
+    /// The part due to hits that reachable members may hold back under the error budget.
+    /// spec: bnd-3
     pub held_back_hits: u64,
-    /// Of which, beyond that, are under way by the rates seen. spec: bnd-5
+    /// The part due to hits in flight, estimated from recent rates. spec: bnd-5
     pub under_way_hits: u64,
-    /// Of which members that are not reached may admit. spec: bnd-6
+    /// The part due to unreachable members. spec: bnd-6
     pub unreachable_hits: u64,
-    /// Age of the oldest hit that a member which is reached may lack, nanoseconds. spec: bnd-7
+    /// Age of the oldest hit that a reachable member may lack, nanoseconds. spec: bnd-7
     pub staleness_ns: u64,
 }
 
 impl RuleBound {
-    /// The same of a rule whose members have parts of their own: nobody is ever over, only late.
+    /// The bound of a strictly paced rule: it never over-admits, so only the staleness remains.
     // spec: bnd-10
     pub fn strict(self) -> RuleBound {
         RuleBound {
@@ -55,35 +57,37 @@ impl RuleBound {
     }
 }
 
-/// What holds now.
+/// The current bounds of all configured limiters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Bounds {
-    /// Members, this one included: those of the peer set, or those that are up if that is more.
+    /// The number of members: this one, the peer set, and any other peers that are up.
     pub members: u64,
-    /// Of which are not reached both ways, or are not caught up with yet. spec: bnd-6
+    /// Members that are not reachable in both directions, or not yet caught up. spec: bnd-6
     pub unreachable: u64,
-    /// Age of the oldest published row that a peer which is reached did not acknowledge, and what
-    /// a resting driver and the emission floor add, nanoseconds.
+    /// Age of the oldest published row that a reachable peer has not acknowledged, plus an idle
+    /// turn and the interval between send rounds, nanoseconds.
     pub unacknowledged_ns: u64,
     /// In the order of the limiters.
     pub rules: Vec<RuleBound>,
 }
 
-/// Hits that one of `members` may hold back of what is `left` of a limit. spec: rep-3, bnd-3
+/// How many hits each of `members` may hold back when `left` of the limit remains; at least 1.
+/// spec: rep-3, bnd-3
 pub fn share_hits(left: u64, error_budget_ppm: u32, members: u64) -> u64 {
     let budget = u128::from(left) * u128::from(error_budget_ppm);
     let share = budget / (1_000_000 * u128::from(members.max(1)));
     u64::try_from(share).unwrap_or(u64::MAX).max(1)
 }
 
-/// The bound while all `members` reach each other and nothing is under way. spec: bnd-3
+/// The bound of an idle cluster whose `members` all reach each other. spec: bnd-3
 pub fn bound_at_rest_hits(limit: u32, error_budget_ppm: u32, members: u64) -> u64 {
     let limit = u64::from(limit);
     let each = share_hits(limit, error_budget_ppm, members).min(limit);
     each.saturating_mul(members.max(1) - 1)
 }
 
-/// What one member may have admitted that another does not know, thousandths of hits. spec: bnd-5
+/// The hits that one member may have admitted unseen by another, in thousandths. It is the lower of
+/// two estimates: its rate over all keys, and its largest `jump` once per round. spec: bnd-5
 fn unseen_milli(
     held: u64,
     jump: u64,
@@ -100,22 +104,22 @@ fn unseen_milli(
     within_lag(burst_milli, per_second).min(within_lag(0, by_jumps))
 }
 
-/// What is known of the links, for all limiters alike.
+/// A summary of the links, shared by the bounds of all limiters.
 struct Reach {
     unreachable: u64,
     /// For how long those peers have been unreachable, summed.
     unreachable_ns: u64,
     reached: u64,
-    /// How old news from each origin that is reached may be.
+    /// The lag of updates from each reachable origin.
     lags: BTreeMap<OriginIdx, u64>,
-    /// The same of own news at the peers.
+    /// The worst lag of this member's updates at its peers.
     own_lag_ns: u64,
-    /// Silence, or the way here, of the peer that is reached worst.
+    /// The worst lag of any reachable peer, assuming an idle driver.
     inward_ns: u64,
     unacknowledged_ns: u64,
 }
 
-/// The parts of a node that its bounds follow from.
+/// The components of a node that the bounds are computed from.
 pub(crate) struct Estimate<'n> {
     pub(crate) cx: &'n Context,
     pub(crate) membership: &'n Membership,
@@ -126,15 +130,15 @@ pub(crate) struct Estimate<'n> {
 }
 
 impl Estimate<'_> {
-    /// How old the newest that is known of a peer may be, or that the peer knows of this member.
+    /// The maximum age of an urgent update that has not yet crossed this link, in either direction.
     /// spec: bnd-4
-    fn way_ns(&self, link: &Link, turn_ns: u64, now_ns: u64) -> u64 {
-        let way = link.tx().srtt_ns / 2 + link.tx().rttvar_ns();
-        let mut lag = (turn_ns + Replication::floor_ns(self.forwarding, self.cx) + way)
+    fn lag_ns(&self, link: &Link, turn_ns: u64, now_ns: u64) -> u64 {
+        let one_way = link.tx().srtt_ns / 2 + link.tx().rttvar_ns();
+        let mut lag = (turn_ns + Replication::floor_ns(self.forwarding, self.cx) + one_way)
             * self.forwarding.hops(self.cx); // spec: dis-14
-        let again_ns = link.tx().rto_ns(&self.cx.t);
-        if link.rx().gap_within(now_ns, 2 * again_ns) {
-            lag += again_ns; // what was in the lost frame may be on its way once more
+        let rto_ns = link.tx().rto_ns(&self.cx.t);
+        if link.rx().gap_within(now_ns, 2 * rto_ns) {
+            lag += rto_ns; // a lost frame may need to be retransmitted
         }
         let silent = now_ns.saturating_sub(link.last_in_ns());
         if silent > self.cx.t.idle_heartbeat_ns * link.slow() + lag {
@@ -143,9 +147,9 @@ impl Estimate<'_> {
         lag
     }
 
-    /// What stalls of the driver add to news of that age: what it did not look at is older than it
-    /// knows, and what it did not let leave as well. spec: bnd-4
-    fn stalls_add_ns(&self, age_ns: u64, now_ns: u64) -> u64 {
+    /// What driver stalls add to an update's age. A stall counts twice, because it delays both
+    /// collecting the hit and sending it. spec: bnd-4
+    fn stall_allowance_ns(&self, age_ns: u64, now_ns: u64) -> u64 {
         let asleep_ns = now_ns.saturating_sub(self.cx.now.mono_ns);
         let waits_ns = self.cx.t.heartbeat_ns
             + Replication::floor_ns(self.forwarding, self.cx)
@@ -164,7 +168,7 @@ impl Estimate<'_> {
             inward_ns: 0,
             unacknowledged_ns: 0,
         };
-        // Nobody told this machine what time it is for longer than a turn: its driver stands still.
+        // If the node was last called more than a turn ago, its driver is stalled right now.
         let asleep_ns = now_ns.saturating_sub(self.cx.now.mono_ns);
         let turns = |turn_ns: u64| match asleep_ns > REST_TURN_NS {
             true => asleep_ns,
@@ -183,11 +187,11 @@ impl Estimate<'_> {
                 continue;
             }
             reach.reached += 1;
-            let lag = self.way_ns(link, busy_ns, now_ns);
-            let inward = self.way_ns(link, rest_ns, now_ns);
+            let lag = self.lag_ns(link, busy_ns, now_ns);
+            let inward = self.lag_ns(link, rest_ns, now_ns);
             reach.inward_ns = reach.inward_ns.max(inward);
             let unacked = self.replication.unacknowledged_ns(link, now_ns);
-            let unacked = unacked + self.stalls_add_ns(unacked, now_ns);
+            let unacked = unacked + self.stall_allowance_ns(unacked, now_ns);
             reach.unacknowledged_ns = reach.unacknowledged_ns.max(unacked);
             let late = unacked > link.tx().ack_within_ns(&self.cx.t);
             let out = lag.max(if late { unacked } else { 0 });
@@ -199,7 +203,8 @@ impl Estimate<'_> {
             }
         }
         if reach.reached > 0 {
-            // Who was not told directly is told within the other rounds. spec: dis-14
+            // With forwarding, peers that were not sent an update directly get it in later rounds.
+            // spec: dis-14
             let hops = self.forwarding.hops(self.cx);
             reach.unacknowledged_ns += rest_ns + Replication::floor_ns(self.forwarding, self.cx);
             reach.unacknowledged_ns += reach.own_lag_ns / hops * (hops - 1);
@@ -228,8 +233,8 @@ impl Estimate<'_> {
         });
         let held = share.saturating_mul(slots).min(limit);
         let each = held * MILLI;
-        // All members that are reached and this one, less the one that contributes least: who
-        // admits last knows its own hits.
+        // Sum over this member and its reachable peers, minus the smallest term: the last member to
+        // admit knows its own hits.
         let (mut sum, mut busy, mut least) = (0u64, 0u64, u64::MAX);
         let mut staleness_ns = reach.inward_ns;
         for (origin, flow) in self.flows.of(limiter, now_ns) {
@@ -249,12 +254,12 @@ impl Estimate<'_> {
                     staleness_ns.max(self.outward_ns(flow.run_ns(), waits, reach, now_ns));
             }
         }
-        let calm = (reach.reached + 1).saturating_sub(busy);
-        if calm > 0 {
+        let idle = (reach.reached + 1).saturating_sub(busy);
+        if idle > 0 {
             least = least.min(each);
         }
         let all = sum
-            .saturating_add(each.saturating_mul(calm))
+            .saturating_add(each.saturating_mul(idle))
             .saturating_sub(least);
         let reached = all
             .saturating_add(self.misdated_milli(limiter, reach, now_ns))
@@ -276,7 +281,7 @@ impl Estimate<'_> {
     }
 
     /// Replay dates a hit up to a slot early, by a clock that may be off by the link's delay. That
-    /// forgives what refills in this time, if there were as many hits. spec: bnd-11
+    /// can forgive the refill in this time, or the hits in it if they are fewer. spec: bnd-11
     fn misdated_milli(&self, limiter: RuleIdx, reach: &Reach, now_ns: u64) -> u64 {
         let Some(series) = self
             .cx
@@ -294,7 +299,8 @@ impl Estimate<'_> {
             .min(series.refill_milli(early_ns))
     }
 
-    /// How old own news may be that a peer lacks: nothing when there was none lately. spec: bnd-7
+    /// The maximum age of a local hit that a peer lacks; 0 if there were no recent hits.
+    /// spec: bnd-7
     fn outward_ns(&self, (first, last): (u64, u64), waits: bool, reach: &Reach, now: u64) -> u64 {
         let wait = self.cx.t.heartbeat_ns;
         let held_ns = match waits {
@@ -328,10 +334,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn at_rest_the_bound_is_the_budget_or_a_hit_of_each_other_member() {
+    fn an_idle_bound_is_the_budget_or_one_hit_per_peer() {
         for (limit, members, bound) in [
-            (450, 3, 2), // case 46: 1 % is 4.5, among three 1 each
-            (5, 10, 9),  // case 47
+            (450, 3, 2), // 1 % is 4.5, so 1 for each of three
+            (5, 10, 9),
             (1_000, 16, 15),
             (100_000, 10, 900),
             (1_000_000, 2, 5_000),
@@ -352,12 +358,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_under_way_is_the_lower_rate_times_the_lag() {
+    fn hits_in_flight_are_the_lower_rate_times_the_lag() {
         // 100 a second for 20 ms, two at once at most.
         assert_eq!(unseen_milli(1, 2, (2_000, 100), MS, 20 * MS), 4_000);
         // The same rate in clumps of seven.
         assert_eq!(unseen_milli(1, 2, (7_000, 100), MS, 20 * MS), 9_000);
-        // Very many keys: no key of theirs rises faster than one a round.
+        // Many keys: no single key rises by more than one per round.
         assert_eq!(unseen_milli(1, 1, (900_000, 1_000_000), MS, 2 * MS), 3_000);
         assert_eq!(unseen_milli(9, 0, (0, 0), MS, SECOND), 9_000);
     }

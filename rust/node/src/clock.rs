@@ -1,8 +1,10 @@
-//! The cluster clock: offsets of peers, their median with this member itself, steps and slews.
+//! Synchronises cluster time, so that all members agree on epoch boundaries.
+//! spec: time-1 to time-4, time-6, time-7
 //!
-//! Members follow the median of their cluster clocks. When that is a tie between distant clocks,
-//! the side of the longest-running member wins. Together they drift towards the time that most of
-//! their hosts show. spec: time-1 to time-4, time-6, time-7
+//! Acks yield samples of each peer's clock offset. Once a second, a member moves towards the median
+//! of all clocks, including its own: it steps a large offset and slews a small one. When the median
+//! is a tie between distant clocks, the side with the longest-running member wins. Together,
+//! members drift towards the time that most of their hosts show.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,11 +16,11 @@ use hosts::Hosts;
 
 /// Samples kept per peer.
 const SAMPLES: usize = 8;
-/// Samples older than this say nothing, nanoseconds.
+/// Older samples are discarded.
 const SAMPLE_LIFE_NS: u64 = 20 * SECOND;
 /// Time between adjustments, nanoseconds.
 const ADJUST_EVERY_NS: u64 = SECOND;
-/// First adjustment after the first sample, nanoseconds: lets more peers answer.
+/// The delay from the first sample to the first adjustment, which lets more peers answer.
 const FIRST_ADJUST_NS: u64 = 50 * MS;
 /// Offsets below this are noise, nanoseconds.
 const DEAD_BAND_NS: i64 = 20_000;
@@ -93,7 +95,7 @@ impl Clock {
         self.next_ns
     }
 
-    /// Takes a sample: peer's clock minus ours, with the round trip that bounds its error.
+    /// Records a peer's clock minus ours, with the round-trip time that bounds the sample's error.
     pub(crate) fn sample(&mut self, peer: u64, offset_ns: i64, rtt_ns: u64, now_ns: u64) {
         if self.peers.is_empty() {
             self.schedule(now_ns, FIRST_ADJUST_NS);
@@ -104,8 +106,8 @@ impl Clock {
             rtt_ns,
             at_ns: now_ns,
         };
-        // Each sample is wrong by at most half its round trip. One that contradicts an older one
-        // says that the peer's clock was set since.
+        // A sample is off by at most half its round trip. If it contradicts an older one, the
+        // peer's clock has been stepped since, and the older one is dropped.
         samples.retain(|s| {
             let bound = (s.rtt_ns + rtt_ns) / 2 + MS;
             s.offset_ns.abs_diff(offset_ns) <= bound
@@ -124,7 +126,7 @@ impl Clock {
         self.next_ns = Some(self.next_ns.unwrap_or(u64::MAX).min(now_ns + wait_ns));
     }
 
-    /// Takes a reading of the host's clock; true when peers need a new report.
+    /// Records a reading of the host's clock; true when peers need a new report.
     pub(crate) fn read_host(&mut self, host_ns: u64, now: Now) -> bool {
         self.schedule(now.mono_ns, ADJUST_EVERY_NS);
         self.hosts.read(host_ns, now)
@@ -169,12 +171,13 @@ impl Clock {
         Some((best.offset_ns, best.rtt_ns))
     }
 
-    /// When offsets were last beyond a step: alarms wait until things had time to settle.
+    /// When the last large step happened. Skew warnings wait for some time after it.
     pub(crate) fn settled_ns(&self) -> u64 {
         self.settled_ns
     }
 
-    /// The correction due now, if any. `published` = this member's counts were already sent.
+    /// The correction due now, if any. Until this member has `published` counts, even a small
+    /// offset is stepped.
     pub(crate) fn adjust(
         &mut self,
         now: Now,
@@ -205,7 +208,8 @@ impl Clock {
             .overrule(by, self.peers.keys().copied(), members, now)
             .unwrap_or(by);
         let far = by.abs() > self.step_ns.max(noise).max(DEAD_BAND_NS);
-        // What a step leaves over, because the others moved too, is stepped as well. spec: time-3
+        // Peers may have stepped at the same time, so the remaining offset is stepped too.
+        // spec: time-3
         let settling = self.settled_ns > 0 && now_ns < self.settled_ns + SETTLE_NS;
         let step = far
             || (settling && by.abs() > noise.max(MS_I64))
@@ -215,7 +219,8 @@ impl Clock {
         }
         let by = if step { by } else { self.slewed(by, elapsed) };
         self.compared = !far && !undecided && !self.peers.is_empty();
-        // Peers decay at the same pace, so their samples stay as they are.
+        // Peers drift towards the hosts at the same rate, so this part does not shift their
+        // samples.
         let decay = match far || self.is_tied() {
             true => 0,
             false => self.hosts.decay_ns(self.peers.keys().copied(), members),
@@ -299,7 +304,8 @@ impl Clock {
 mod tests {
     use super::*;
 
-    /// Members with perfect measurements and clocks at `at`, adjusting one after the other.
+    /// Simulates members whose clocks start at `at` and who measure perfectly. Returns their final
+    /// clocks and the number of steps.
     fn run(at: &[i64], seconds: u64, published: bool) -> (Vec<i64>, u64) {
         let t = Tunables::default();
         let mut truth = at.to_vec();
@@ -373,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn case_23_one_peer_an_hour_ahead_moves_nobody_in_a_cluster_of_four() {
+    fn one_peer_an_hour_ahead_moves_nobody_in_a_cluster_of_four() {
         let hour = 3_600 * SECOND as i64;
         let (end, _) = run(&[0, 0, 0, hour], 5, true);
         assert!(spread(&end[..3]) <= 2 * DEAD_BAND_NS && end[0].abs() <= DEAD_BAND_NS);

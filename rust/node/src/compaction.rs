@@ -1,4 +1,8 @@
 //! Decides which departed origins to retire, and when. spec: rep-21
+//!
+//! An origin is one run of a member. Retiring it merges its counts into one archive count per key,
+//! so that memory does not grow with restarts. An origin is eligible once its counts have stopped
+//! changing and it is unlikely to be running behind a partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -14,7 +18,7 @@ const MIN_ORIGINS: usize = 4;
 const SETTLE_NS: u64 = 3 * SECOND;
 /// The same for a gossiping member without peers, whose discovery may be failing.
 const ISOLATED_NS: u64 = 600 * SECOND;
-/// How long a member that vanished without a farewell may just be cut off.
+/// How long a member that vanished without a leave message is assumed to be merely partitioned.
 const SILENT_NS: u64 = 3_600 * SECOND;
 /// A standalone member with this many origins does not wait, since its runs are too short.
 const CRASH_LOOP_ORIGINS: usize = 16;
@@ -22,9 +26,9 @@ const PROTECTED_MAX: usize = 8_192;
 
 #[derive(Debug, Default)]
 pub(crate) struct Compactor {
-    /// Until when an incarnation may still be running.
+    /// For each incarnation that may still be running, when its protection ends.
     protected: BTreeMap<u64, u64>,
-    /// The digest of each candidate's counts, and since when it has had it.
+    /// The digest of each candidate's counts, and when it last changed.
     settled: BTreeMap<Origin, (u64, u64)>,
     standalone: bool,
 }
@@ -40,7 +44,8 @@ impl Compactor {
         }
     }
 
-    /// A member said farewell, or another one took its address.
+    /// Shortens the protection of a member that sent a leave message or was replaced at its
+    /// address.
     pub(crate) fn note_exit(&mut self, incarnation: u64, now_ns: u64) {
         self.protected
             .entry(incarnation)
@@ -62,39 +67,44 @@ impl Compactor {
             false if !has_peers => ISOLATED_NS,
             _ => SETTLE_NS,
         };
-        let mut ripe = Vec::new();
+        let mut eligible = Vec::new();
         for (origin, digest) in digests {
             let (_, since_ns) = *self.settled.entry(origin).or_insert((digest, now_ns));
             if now_ns >= since_ns + wait_ns && !self.protected.contains_key(&origin.incarnation) {
-                ripe.push(origin);
+                eligible.push(origin);
             }
         }
-        if ripe.len() < MIN_ORIGINS {
-            ripe.clear();
+        if eligible.len() < MIN_ORIGINS {
+            eligible.clear();
         }
-        ripe
+        eligible
     }
 
-    /// The ranges that retire the `ripe` origins of the last review, which must be dated. They take
-    /// in every older incarnation that has not shown itself within an hour of its start, so the
-    /// retired set has gaps only for members that may be running. spec: rep-24
-    pub(crate) fn ranges(&self, ripe: &[Origin], me: Origin, cluster_ns: u64) -> Vec<Range<u64>> {
-        let Some(newest) = ripe.iter().map(|origin| origin.incarnation).max() else {
+    /// The incarnation ranges that retire the `eligible` origins of the last review, which must be
+    /// dated. They also cover every incarnation over an hour old that is not known to be running,
+    /// so the retired set has gaps only for members that may be alive. spec: rep-24
+    pub(crate) fn ranges(
+        &self,
+        eligible: &[Origin],
+        me: Origin,
+        cluster_ns: u64,
+    ) -> Vec<Range<u64>> {
+        let Some(newest) = eligible.iter().map(|origin| origin.incarnation).max() else {
             return Vec::new();
         };
         let end = newest.min(dated_incarnation(cluster_ns.saturating_sub(SILENT_NS), 0));
-        let unripe = self
+        let ineligible = self
             .settled
             .keys()
-            .filter(|origin| ripe.binary_search(origin).is_err());
-        let running = unripe.chain([&me]).map(|origin| origin.incarnation);
+            .filter(|origin| eligible.binary_search(origin).is_err());
+        let running = ineligible.chain([&me]).map(|origin| origin.incarnation);
         let spared: BTreeSet<u64> = running.chain(self.protected.keys().copied()).collect();
         let (mut ranges, mut start) = (Vec::new(), DATED.start);
         for gap in spared.range(DATED.start..end).copied().chain([end]) {
             ranges.extend((start < gap).then_some(start..gap));
             start = gap + 1;
         }
-        let recent = ripe.iter().map(|origin| origin.incarnation);
+        let recent = eligible.iter().map(|origin| origin.incarnation);
         let recent = recent.filter(|at| *at >= end && !spared.contains(at));
         ranges.extend(recent.map(|at| at..at + 1));
         ranges
@@ -127,8 +137,11 @@ mod tests {
                     incarnation / 6 * now_ns,
                 )
             };
-            let ripe = compactor.review((1..=6).map(digest).collect(), has_peers, now_ns);
-            assert!(ripe.iter().map(|origin| origin.incarnation).eq(1..=last));
+            let eligible = compactor.review((1..=6).map(digest).collect(), has_peers, now_ns);
+            assert!(eligible
+                .iter()
+                .map(|origin| origin.incarnation)
+                .eq(1..=last));
         }
     }
 }

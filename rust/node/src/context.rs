@@ -1,4 +1,5 @@
-//! What all components work on: configuration, the time, the store and the node's outputs.
+//! The state that all of a node's components share: configuration, the current time, the cell
+//! store, pending effects and statistics. Also decides which epochs are accepted.
 
 use std::cmp::Ordering;
 
@@ -22,12 +23,12 @@ pub(crate) struct Context {
     pub(crate) now: Now,
     /// Members that share an error budget, this one included.
     pub(crate) members: u64,
-    /// Addresses of the peer set that got no link.
+    /// How many addresses of the peer set got no link, because there were too many.
     pub(crate) peers_left_out: u64,
-    /// One last frame per peer, then nothing.
+    /// The member is stopping: each peer gets its last frames, then nothing.
     pub(crate) leaving: bool,
     pub(crate) cells: Cells,
-    /// When each link is due, so that a crowd of idle links costs little.
+    /// Each link's next deadline, cached so that idle links cost little.
     pub(crate) due: Due,
     pub(crate) outbox: Outbox,
     pub(crate) stats: NodeStats,
@@ -73,14 +74,14 @@ impl Context {
         self.stats.effects_dropped += u64::from(!self.outbox.note(note, self.now.mono_ns));
     }
 
-    /// A remote count of a cell rose: its total is told once, when polled.
-    pub(crate) fn tell(&mut self, id: u32) {
+    /// Queues a cell whose remote total rose, to be reported once when effects are polled.
+    pub(crate) fn queue_total(&mut self, id: u32) {
         self.outbox.total_rose(&mut self.cells, id);
     }
 
-    /// The same for a rise by hits that may be old. spec: bkt-9
-    pub(crate) fn tell_undated(&mut self, shelf: u32, id: u32) {
-        self.tell(id);
+    /// Like [`Context::queue_total`], for a rise by hits that may be old. spec: bkt-9
+    pub(crate) fn queue_undated_total(&mut self, shelf: u32, id: u32) {
+        self.queue_total(id);
         let is_legacy =
             |s: &&Shelf| Slot::of(s.epoch).is_none() && self.limiters.series(s.limiter).is_some();
         if let Some(s) = self.cells.shelf(shelf).filter(is_legacy) {
@@ -89,6 +90,7 @@ impl Context {
         }
     }
 
+    /// Counts a rejection by the store, and warns if the store is full.
     pub(crate) fn refused(&mut self, why: Refused, origin: Option<Origin>) {
         match why {
             Refused::Full => {
@@ -113,8 +115,9 @@ impl Context {
         }
     }
 
-    /// Whether an epoch is before, among or after those that are accepted now. spec: time-5
-    pub(crate) fn place_epoch(&self, limiter: RuleIdx, epoch: u64) -> Option<Ordering> {
+    /// Whether an epoch is too old (`Less`), accepted (`Equal`) or too far ahead (`Greater`).
+    /// spec: time-5
+    pub(crate) fn classify_epoch(&self, limiter: RuleIdx, epoch: u64) -> Option<Ordering> {
         let spec = self.limiters.get(usize::from(limiter))?;
         let unnamed = self.limiters.wire_name(limiter, epoch).is_none();
         Some(if unnamed || is_future(spec, epoch, &self.t, self.now) {
@@ -126,7 +129,7 @@ impl Context {
         })
     }
 
-    /// Does a shelf live long enough to be worth a digest? spec: rep-6
+    /// Whether an epoch will count for long enough to be worth a digest. spec: rep-6
     pub(crate) fn is_lasting(&self, limiter: RuleIdx, epoch: u64) -> bool {
         if usize::from(limiter) >= self.limiters.len() {
             return false;
@@ -135,16 +138,17 @@ impl Context {
         end > self.now.cluster_ns.saturating_add(self.t.idle_heartbeat_ns)
     }
 
-    /// Which limiter a wire name means, if this member has it and the epoch counts.
+    /// Resolves a limiter's wire name. If it is unknown or the epoch is not accepted, counts `rows`
+    /// as dropped and returns `None`.
     pub(crate) fn accept_scope(&mut self, short: u64, epoch: u64, rows: u64) -> Option<RuleIdx> {
         let Some(limiter) = self.limiters.named(short) else {
             self.stats.drop_unknown_limiter += rows;
             return None;
         };
-        let place = self.place_epoch(limiter, epoch)?;
-        if place.is_lt() {
+        let class = self.classify_epoch(limiter, epoch)?;
+        if class.is_lt() {
             self.stats.drop_old_epoch += rows;
-        } else if place.is_gt() {
+        } else if class.is_gt() {
             self.stats.drop_future_epoch += rows;
         } else {
             return Some(limiter);

@@ -1,9 +1,10 @@
-//! How fast each origin admits hits of each limiter, as seen here.
+//! Measures how fast each origin admits hits for each limiter, as input to the reported bound.
+//! spec: bnd-5
 //!
-//! I own, per (limiter, origin) with news in the last ten seconds, the busiest tenth of a second
-//! and the largest jump of one count. I promise: one step per section of rows and per own count,
-//! and a bound on what I hold; beyond it a new origin is counted with this member's own hits, so
-//! that nothing is understated by more than one limit. spec: bnd-5
+//! A flow keeps three maxima over the last 5 to 10 s: the hits in a 100 ms slot, the burst above
+//! that rate, and the largest single increase of one count. Recording costs one update per rows
+//! section or local count. Beyond [`FLOWS_MAX`] flows, new origins are attributed to this member,
+//! which understates the bound by at most one limit.
 
 use std::collections::BTreeMap;
 
@@ -12,25 +13,25 @@ use gabion_rule::RuleIdx;
 use crate::limits::{FLOWS_MAX, FLOW_SLOT_NS, MS};
 use crate::store::origins::{OriginIdx, NO_ORIGIN};
 
-/// Slots in one period; the last one or two periods count.
+/// Slots per period. The maxima cover the current and the previous period.
 const SLOTS: u64 = 50;
 /// Slots in a second.
 const SLOTS_PER_SECOND: u64 = 10;
 
-/// One origin's hits of one limiter.
+/// The recent hits of one origin for one limiter.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Flow {
     slot: u64,
     in_slot: u64,
-    /// Hits in the busiest slot of this and of the last period.
+    /// Hits in the busiest slot of the current and the previous period.
     peak: [u64; 2],
-    /// Largest rise of one count at once, in this and in the last period.
+    /// Largest single increase of one count, in the current and the previous period.
     jump: [u32; 2],
-    /// Level of a leaky bucket that takes the hits and drains at the peak rate, in thousandths.
+    /// Level of a leaky bucket that fills with hits and drains at the peak rate, in thousandths.
     backlog_milli: u64,
-    /// Its highest level in this and in the last period.
+    /// Its highest level in the current and the previous period.
     burst_milli: [u64; 2],
-    /// First and last hit of a run without a pause as long as the heartbeat.
+    /// Times of the first and last hit since the last pause of a heartbeat or more.
     run_ns: (u64, u64),
 }
 
@@ -75,7 +76,7 @@ impl Flow {
         self.run_ns.1 = now_ns;
     }
 
-    /// As it is at `now_ns`.
+    /// The flow at `now_ns`, with expired periods dropped.
     pub(crate) fn at(mut self, now_ns: u64) -> Flow {
         self.roll(now_ns);
         self
@@ -97,7 +98,7 @@ impl Flow {
         u64::from(self.jump[0].max(self.jump[1]))
     }
 
-    /// First and last hit of the run that the last hit is of, monotonic nanoseconds.
+    /// Monotonic times of the first and last hit in the latest uninterrupted run.
     pub(crate) fn run_ns(&self) -> (u64, u64) {
         self.run_ns
     }
@@ -107,14 +108,14 @@ impl Flow {
     }
 }
 
-/// All flows. Own hits are those of [`NO_ORIGIN`].
+/// All flows. This member's hits are filed under [`NO_ORIGIN`].
 #[derive(Debug, Default)]
 pub(crate) struct Flows {
     flows: BTreeMap<(RuleIdx, OriginIdx), Flow>,
 }
 
 impl Flows {
-    /// `hits` of `origin` became known, one count by `jump` at once.
+    /// Records `hits` from `origin`, of which `jump` is the largest increase of a single count.
     pub(crate) fn note(
         &mut self,
         (limiter, origin): (RuleIdx, OriginIdx),
@@ -141,7 +142,7 @@ impl Flows {
         all.map(move |((_, origin), flow)| (*origin, flow.at(now_ns)))
     }
 
-    /// Forgets flows without news in the last two periods.
+    /// Drops flows that had no hits in the last two periods.
     pub(crate) fn forget_idle(&mut self, now_ns: u64) {
         self.flows.retain(|_, flow| !flow.at(now_ns).is_idle());
     }
@@ -179,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_held_is_bounded_and_nothing_is_lost() {
+    fn flows_are_bounded_and_lose_no_hits() {
         let mut flows = Flows::default();
         let origins = u16::try_from(FLOWS_MAX + 100).unwrap();
         for origin in 0..origins {

@@ -1,11 +1,9 @@
-//! Dissemination by forwarding: what is news, whom a round tells, what a frame carries of it.
+//! Forwarding, the alternative to the full mesh: each round sends updates to a few random peers,
+//! which pass on those that are new to them. spec: dis-1 to dis-5
 //!
-//! I own the news that waits, the packets of the last rounds and who is chosen. I promise: a round
-//! goes to few members whatever their number; news is encoded once per round; everything that
-//! waits is bounded, and what is dropped is left to anti-entropy. spec: dis-1 to dis-5
-//!
-//! I never decide what is published when (that is `emit`), and never draw a random number: the
-//! caller gives them.
+//! Updates are queued, encoded once per round into numbered packets, and the packet numbers are
+//! queued on the chosen links. Every queue is bounded, and anti-entropy recovers what is dropped.
+//! `replication::emit` decides when local counts are published, and the caller supplies randomness.
 
 mod packet;
 
@@ -20,30 +18,30 @@ use crate::membership::link::Link;
 use crate::membership::{set_for_link, LinkEvent, Membership};
 use crate::store::origins::OriginIdx;
 
-/// News that waits for a round, at most. spec: dis-1
-const NEWS_MAX: usize = 1 << 16;
-/// Packets of one round, at most. spec: dis-3
+/// Most updates queued for a round. spec: dis-1
+const UPDATES_MAX: usize = 1 << 16;
+/// Most packets in one round. spec: dis-3
 const ROUND_PACKETS: usize = 64;
-/// Packets kept for repeats and full windows, at most, and for how long. spec: dis-5
+/// How many packets are kept for retransmission and full windows, and for how long. spec: dis-5
 const PACKETS_MAX: usize = 1_024;
 const PACKET_LIFE_NS: u64 = 4 * SECOND;
-/// Packets that wait on one link, at most.
+/// Most packets queued on one link.
 const QUEUE_MAX: usize = 256;
-/// Members told beyond ln n. spec: dis-2
+/// How many peers a round reaches in addition to ln n. spec: dis-2
 const BEYOND_LN: usize = 2;
-/// Frames without an answer after which a member is chosen last. spec: dis-2
+/// Consecutive timeouts after which a peer is chosen last. spec: dis-2
 const UNANSWERED: u32 = 3;
-/// Rows of answers that are forwarded per second. spec: dis-7
+/// Most repaired rows that are forwarded per second. spec: dis-7
 const ANSWERS_PER_SECOND: u64 = 1_000;
-/// Liveness frames per second of a member that forwards. spec: dis-9
-const BEATS_PER_SECOND: usize = 32;
-/// A member that was forwarded to takes part in anti-entropy for this long. spec: dis-6
+/// Most keepalives per second from a forwarding member. spec: dis-9
+const KEEPALIVES_PER_SECOND: usize = 32;
+/// After receiving forwarded rows, a member takes part in anti-entropy for this long. spec: dis-6
 const TAKES_PART_NS: u64 = 10 * SECOND;
 
-/// One count that is news: shelf, cell, origin (`NO_ORIGIN` = own).
-pub(crate) type News = (u32, u32, OriginIdx);
+/// A count that rose: shelf, cell id and origin (`NO_ORIGIN` for this member).
+pub(crate) type Update = (u32, u32, OriginIdx);
 
-/// What goes into a frame.
+/// The forwarding sections of one frame.
 #[derive(Debug, Default)]
 pub(crate) struct SpreadPlan {
     packets: Vec<u64>,
@@ -59,35 +57,35 @@ impl SpreadPlan {
         self.packets.is_empty() && self.wholes.is_empty()
     }
 
-    /// What is sent again when the frame is lost: a run of packets.
-    pub(crate) fn held(&self) -> Option<(u64, u64)> {
+    /// The range of packet numbers to resend if the frame is lost.
+    pub(crate) fn packet_range(&self) -> Option<(u64, u64)> {
         Some((*self.packets.first()?, *self.packets.last()? + 1))
     }
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Forwarding {
-    /// Own rows go by rounds. spec: dis-11
+    /// Whether this member's own rows are sent by forwarding. spec: dis-11
     active: bool,
-    /// Members when that was last looked at, this one included.
+    /// The number of members at the last check, this one included.
     members: usize,
-    news: Vec<News>,
+    updates: Vec<Update>,
     packets: VecDeque<Packet>,
-    /// Number of the first packet kept.
+    /// The number of the first packet in `packets`.
     first: u64,
-    /// The next round is not before.
+    /// The earliest time for the next round.
     next_ns: u64,
     floor_ns: u64,
     heard_ns: Option<u64>,
     entropy_next_ns: u64,
-    /// By link: the numbers of the packets to be sent.
+    /// For each link, the numbers of the packets to send.
     queues: Vec<VecDeque<u64>>,
     answer_tokens: (u64, u64),
 }
 
-/// ceil(ln n), in integers: the same on every machine.
+/// ceil(ln n), computed in integers so that every machine agrees.
 fn ceil_ln(n: usize) -> usize {
-    // Whole parts of e^0, e^1, ...
+    // floor(e^0), floor(e^1), ...
     const POWERS: [usize; 12] = [
         1, 2, 7, 20, 54, 148, 403, 1_096, 2_980, 8_103, 22_026, 59_874,
     ];
@@ -95,7 +93,7 @@ fn ceil_ln(n: usize) -> usize {
 }
 
 impl Forwarding {
-    /// Whether own rows go by rounds rather than to every peer.
+    /// Whether own rows are sent by forwarding rather than to every peer.
     pub(crate) fn is_active(&self) -> bool {
         self.active
     }
@@ -124,24 +122,24 @@ impl Forwarding {
         }
     }
 
-    /// Takes part in anti-entropy.
+    /// Whether this member takes part in anti-entropy.
     pub(crate) fn takes_part(&self, now_ns: u64) -> bool {
         self.active || self.heard_ns.is_some_and(|at| now_ns < at + TAKES_PART_NS)
     }
 
-    /// Time between two rounds, as the last one set it.
+    /// The minimum interval between rounds, as set by the last round's size.
     pub(crate) fn floor_ns(&self) -> u64 {
         self.floor_ns
     }
 
     /// When a round, or anti-entropy, is due.
     pub(crate) fn deadline_ns(&self, now_ns: u64) -> Option<u64> {
-        let round = (!self.news.is_empty()).then_some(self.next_ns);
+        let round = (!self.updates.is_empty()).then_some(self.next_ns);
         let entropy = self.takes_part(now_ns).then_some(self.entropy_next_ns);
         round.into_iter().chain(entropy).min()
     }
 
-    /// Rows arrived. Whether to forward them: those of an `answer` have a budget.
+    /// Whether to forward rows that just arrived. Those that `answer` a repair are rate-limited.
     pub(crate) fn may_forward(&mut self, rows: u64, answer: bool, now_ns: u64) -> bool {
         if !answer {
             self.heard_ns = Some(now_ns);
@@ -161,7 +159,7 @@ impl Forwarding {
         membership.links().iter().filter(counts).count() + 1
     }
 
-    /// Whom a round tells, at most. spec: dis-2
+    /// How many peers a round is sent to. spec: dis-2
     fn fanout(members: usize, cx: &Context) -> usize {
         let ln = ceil_ln(members);
         match cx.t.fanout {
@@ -170,14 +168,15 @@ impl Forwarding {
         }
     }
 
-    /// Whether own rows go by rounds from now on. spec: dis-11
+    /// Switches between mesh and forwarding, and scales the keepalive interval to the cluster size.
+    /// spec: dis-11
     pub(crate) fn choose_dissemination(&mut self, membership: &mut Membership, cx: &mut Context) {
         let members = Self::members_seen(membership);
         self.members = members;
         let active = match cx.t.fanout {
             Fanout::Mesh => false,
             Fanout::Members(_) => members > Self::fanout(members, cx) + 1,
-            // A quarter of slack, so that one member that comes and goes changes nothing.
+            // 25% hysteresis, so that one flapping member does not toggle the mode.
             Fanout::Auto => AUTO_MEMBERS.is_some_and(|from| {
                 let slack = if self.active { from / 4 } else { 0 };
                 members >= from - slack
@@ -189,12 +188,12 @@ impl Forwarding {
             cx.due.invalidate();
         }
         let slow = (members.saturating_sub(1))
-            .div_ceil(BEATS_PER_SECOND)
+            .div_ceil(KEEPALIVES_PER_SECOND)
             .max(1) as u64;
         membership.slow_down(active, slow);
     }
 
-    /// Flags of every numbered frame.
+    /// The header flags for sequenced frames.
     pub(crate) fn spread_flags(&self) -> u8 {
         if self.active {
             FLAG_SPARSE
@@ -203,21 +202,28 @@ impl Forwarding {
         }
     }
 
-    /// Something to be told in the next round. spec: dis-1
-    pub(crate) fn is_news(&mut self, shelf: u32, id: u32, origin: OriginIdx, cx: &mut Context) {
-        let news = &mut self.news;
-        if news.len() >= NEWS_MAX {
-            news.sort_unstable();
-            news.dedup();
+    /// Queues an update for the next round. spec: dis-1
+    pub(crate) fn queue_update(
+        &mut self,
+        shelf: u32,
+        id: u32,
+        origin: OriginIdx,
+        cx: &mut Context,
+    ) {
+        let updates = &mut self.updates;
+        if updates.len() >= UPDATES_MAX {
+            updates.sort_unstable();
+            updates.dedup();
         }
-        if news.len() >= NEWS_MAX {
+        if updates.len() >= UPDATES_MAX {
             cx.stats.news_overflow += 1;
         } else {
-            news.push((shelf, id, origin));
+            updates.push((shelf, id, origin));
         }
     }
 
-    /// Packets of news, to members chosen at random, which it returns. spec: dis-2, dis-3, dis-4
+    /// Runs a round if one is due: encodes the queued updates, queues the packets on random links,
+    /// and returns those links. spec: dis-2, dis-3, dis-4
     pub(crate) fn spread_round(
         &mut self,
         rng: &mut dyn FnMut() -> u64,
@@ -225,15 +231,15 @@ impl Forwarding {
         cx: &mut Context,
     ) -> Vec<usize> {
         let now = cx.now.mono_ns;
-        if self.news.is_empty() || (now < self.next_ns && !cx.leaving) {
+        if self.updates.is_empty() || (now < self.next_ns && !cx.leaving) {
             return Vec::new();
         }
         let k = Self::fanout(self.members, cx);
         let targets = Self::choose_targets(k, rng, membership);
         self.forget_old(now);
         if targets.is_empty() {
-            // Nobody to tell: who comes up is told by digests.
-            self.news.clear();
+            // No peer is up. One that comes up later catches up through digests.
+            self.updates.clear();
             return targets;
         }
         let from = self.end();
@@ -254,25 +260,25 @@ impl Forwarding {
         targets
     }
 
-    /// Links that are up are told; those that do not answer only when others do not suffice.
-    fn is_good(at: usize, membership: &Membership) -> Option<bool> {
+    /// Whether a link's peer is acknowledging frames; `None` if the link cannot be used.
+    fn is_responsive(at: usize, membership: &Membership) -> Option<bool> {
         let link = membership.links().get(at)?;
         let up = link.is_up() && !link.is_alias() && !link.has_left();
-        up.then(|| link.tx().unanswered() < UNANSWERED)
+        up.then(|| link.tx().time_outs() < UNANSWERED)
     }
 
-    /// At most `k` links that are up, those that answer first.
+    /// Up to `k` random live links, preferring responsive ones.
     fn choose_targets(
         k: usize,
         rng: &mut dyn FnMut() -> u64,
         membership: &Membership,
     ) -> Vec<usize> {
-        // In a crowd, a few tries find enough, without a look at everyone.
+        // In a large cluster, a few random probes usually find enough without a full scan.
         let mut found = Vec::with_capacity(k);
-        let crowd = membership.links().len() as u64;
-        for _ in 0..if crowd > 4 * k as u64 { 3 * k } else { 0 } {
-            let at = usize::try_from(rng() % crowd).unwrap_or(0);
-            if Self::is_good(at, membership) == Some(true) && !found.contains(&at) {
+        let link_count = membership.links().len() as u64;
+        for _ in 0..if link_count > 4 * k as u64 { 3 * k } else { 0 } {
+            let at = usize::try_from(rng() % link_count).unwrap_or(0);
+            if Self::is_responsive(at, membership) == Some(true) && !found.contains(&at) {
                 found.push(at);
             }
             if found.len() == k {
@@ -287,18 +293,18 @@ impl Forwarding {
         rng: &mut dyn FnMut() -> u64,
         membership: &Membership,
     ) -> Vec<usize> {
-        let (mut good, mut doubtful) = (Vec::new(), Vec::new());
+        let (mut responsive, mut unresponsive) = (Vec::new(), Vec::new());
         for at in 0..membership.links().len() {
-            match Self::is_good(at, membership) {
-                Some(true) => good.push(at),
-                Some(false) => doubtful.push(at),
+            match Self::is_responsive(at, membership) {
+                Some(true) => responsive.push(at),
+                Some(false) => unresponsive.push(at),
                 None => {}
             }
         }
-        draw(&mut good, k, rng);
-        draw(&mut doubtful, k - good.len(), rng);
-        good.append(&mut doubtful);
-        good
+        draw(&mut responsive, k, rng);
+        draw(&mut unresponsive, k - responsive.len(), rng);
+        responsive.append(&mut unresponsive);
+        responsive
     }
 
     /// A random link that is up, for anti-entropy.
@@ -309,22 +315,23 @@ impl Forwarding {
         Self::choose_targets(1, rng, membership).first().copied()
     }
 
-    /// Encodes what waits, by shelf and cell.
+    /// Encodes the queued updates, sorted by shelf and cell. Those that do not fit stay queued.
     fn build_packets(&mut self, cx: &mut Context) {
-        let mut news = std::mem::take(&mut self.news);
-        news.sort_unstable();
-        news.dedup();
-        let done = self.encode(&news, ROUND_PACKETS, cx);
-        news.drain(..done);
-        news.shrink_to(NEWS_MAX / 16);
-        self.news = news;
+        let mut updates = std::mem::take(&mut self.updates);
+        updates.sort_unstable();
+        updates.dedup();
+        let done = self.encode(&updates, ROUND_PACKETS, cx);
+        updates.drain(..done);
+        updates.shrink_to(UPDATES_MAX / 16);
+        self.updates = updates;
     }
 
-    /// Packets that fit what is left of a frame. spec: dis-5
+    /// Takes as many of a link's queued packets as fit in the frame. Their numbers are consecutive.
+    /// spec: dis-5
     pub(crate) fn plan_packets(
         &mut self,
         at: usize,
-        room: &mut usize,
+        free_bytes: &mut usize,
         cx: &mut Context,
     ) -> SpreadPlan {
         let mut plan = SpreadPlan::default();
@@ -335,10 +342,10 @@ impl Forwarding {
                 cx.stats.packets_given_up += 1;
                 continue;
             };
-            if packet.bytes.len() > *room || !run {
+            if packet.bytes.len() > *free_bytes || !run {
                 break;
             }
-            *room -= packet.bytes.len();
+            *free_bytes -= packet.bytes.len();
             plan.packets.push(number);
             self.queues[at].pop_front();
         }
@@ -351,14 +358,14 @@ impl Forwarding {
         plan: &SpreadPlan,
     ) -> bool {
         let packets = plan.packets.iter().filter_map(|n| self.packet(*n));
-        let mut whole = true;
+        let mut complete = true;
         for packet in packets {
-            whole &= w.encoded(packet.sections, &packet.bytes).is_ok();
+            complete &= w.encoded(packet.sections, &packet.bytes).is_ok();
         }
-        whole && plan.wholes.iter().all(|d| w.whole_digest(d).is_ok())
+        complete && plan.wholes.iter().all(|d| w.whole_digest(d).is_ok())
     }
 
-    /// A frame with packets was lost. spec: dis-5
+    /// Queues the packets of a lost frame again, unless the peer is unresponsive. spec: dis-5
     pub(crate) fn packets_lost(
         &mut self,
         at: usize,
@@ -369,7 +376,7 @@ impl Forwarding {
         let Some(link) = membership.links().get(at) else {
             return;
         };
-        if link.tx().unanswered() >= UNANSWERED {
+        if link.tx().time_outs() >= UNANSWERED {
             cx.stats.packets_given_up += lost.1 - lost.0;
             return;
         }
@@ -384,7 +391,7 @@ impl Forwarding {
         self.deadline_ns(cx.now.mono_ns).filter(|_| someone)
     }
 
-    /// Rounds until news is everywhere: the first way, forwards, and one for who was missed.
+    /// Rounds until an update has reached every member, including one spare for those it missed.
     pub(crate) fn hops(&self, cx: &Context) -> u64 {
         if !self.active {
             return 1;
@@ -398,11 +405,11 @@ impl Forwarding {
         hops
     }
 
-    /// Bytes that forwarding holds: news, packets, queues.
+    /// Bytes held by updates, packets and queues.
     pub(crate) fn spread_bytes(&self) -> usize {
         let packets: usize = self.packets.iter().map(|p| p.bytes.len() + 32).sum();
         let queues: usize = self.queues.iter().map(|queue| queue.capacity() * 8).sum();
-        packets + queues + self.news.capacity() * std::mem::size_of::<News>()
+        packets + queues + self.updates.capacity() * std::mem::size_of::<Update>()
     }
 
     pub(crate) fn queued_packets(&self, at: usize) -> usize {
@@ -424,7 +431,7 @@ impl Forwarding {
     }
 }
 
-/// Leaves `k` of `from`, chosen at random.
+/// Keeps `k` random elements of `from`.
 fn draw(from: &mut Vec<usize>, k: usize, rng: &mut dyn FnMut() -> u64) {
     let k = k.min(from.len());
     for i in 0..k {
@@ -452,7 +459,7 @@ mod tests {
         forwarding.choose_dissemination(&mut membership, &mut cx);
         let (shelf, id) = own_count(5, &mut cx);
         cx.cells.publish(shelf, id, 0);
-        forwarding.is_news(shelf, id, NO_ORIGIN, &mut cx);
+        forwarding.queue_update(shelf, id, NO_ORIGIN, &mut cx);
         let chosen = forwarding.spread_round(&mut || 7, &membership, &mut cx);
         assert_eq!((forwarding.is_active(), chosen.len()), (true, 4));
         assert!(

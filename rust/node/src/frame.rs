@@ -1,36 +1,39 @@
-//! The content of one frame: fits sections into its space, and writes them.
+//! Assembles one outgoing frame.
+//!
+//! The components add content to a [`Plan`] in priority order, each reserving an upper bound of its
+//! size. The plan is then written, and yields what to resend if the frame is lost.
 
 use gabion_wire::{Digest, FrameWriter, LimitEntry, NotKept, Scope, Status, MAX_FRAME_BYTES};
 
 use crate::context::Context;
 use crate::forwarding::SpreadPlan;
-use crate::membership::acks::{Held, Range};
+use crate::membership::acks::{Carried, Range};
 use crate::registers::Changes;
-use crate::repair::Ask;
+use crate::repair::Request;
 use crate::stats::NodeStats;
 
-/// Bytes of the longest header, and of the trailer.
+/// Maximum sizes of the header and the signature trailer.
 const HEADER_BYTES: usize = 42;
 const TRAILER_BYTES: usize = gabion_wire::limits::TRAILER_BYTES;
-/// Upper bounds of the bytes of sections.
+/// Upper bounds on the sizes of sections.
 const ACK_BYTES: usize = 23;
 pub(crate) const DIGEST_BYTES: usize = 46;
 pub(crate) const LIMIT_BYTES: usize = 16;
-/// Of a place: the section's head and a varint.
-pub(crate) const PLACE_BYTES: usize = 5;
+/// An ordinal section: its head and a varint.
+pub(crate) const ORDINAL_BYTES: usize = 5;
 const SCOPE_BYTES: usize = 36;
 pub(crate) const REQUEST_BYTES: usize =
     SCOPE_BYTES + 8 + 4 * crate::repair::SUMS_PER_REQUEST as usize;
 pub(crate) const NOT_KEPT_BYTES: usize = SCOPE_BYTES + 5;
-/// Digests in one list frame.
+/// Most digests in one frame of a digest list.
 pub(crate) const LIST_DIGESTS: usize = 20;
-/// Limits in one list frame.
+/// Most limit entries in one frame of a digest list.
 pub(crate) const LIST_LIMITS: usize = 56;
 
-/// A liveness part rides on other frames in the last quarter of its time.
-pub(crate) const BEAT_EARLY_PART: u64 = 4;
-/// Places of the dirty log looked at for one frame: most of a long stretch may be stale.
-pub(crate) const PLACES_PER_FRAME: u64 = 16_384;
+/// A keepalive may be piggybacked on another frame in the last quarter of its interval.
+pub(crate) const KEEPALIVE_EARLY_PART: u64 = 4;
+/// Most dirty log entries scanned for one frame, since a long stretch may be mostly superseded.
+pub(crate) const LOG_ENTRIES_PER_FRAME: u64 = 16_384;
 
 /// One row to be written.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,45 +44,47 @@ pub(crate) struct Row {
     id: u32,
 }
 
-/// A frame before it is written.
+/// The content chosen for a frame, before it is written.
 #[derive(Default)]
 pub(crate) struct Plan {
-    pub(crate) room: usize,
+    pub(crate) free_bytes: usize,
     pub(crate) ack: bool,
     pub(crate) limits: Vec<LimitEntry>,
     pub(crate) digests: Vec<Digest>,
-    pub(crate) ask: Option<Ask>,
+    pub(crate) request: Option<Request>,
     pub(crate) not_kept: Vec<NotKept>,
     pub(crate) registers: Changes,
-    /// The registers are those that changed behind this place.
-    pub(crate) orders: Option<u64>,
+    /// The register log position after which `registers` starts.
+    pub(crate) register_cursor: Option<u64>,
     pub(crate) unreached: Option<Vec<u64>>,
-    pub(crate) place: Option<u32>,
+    pub(crate) ordinal: Option<u32>,
     pub(crate) status: Option<Status>,
     pub(crate) leave: bool,
     pub(crate) rows: Vec<Row>,
-    /// Rows sections the rows need.
+    /// The (shelf, origin) of each rows section needed so far.
     scopes: Vec<(u32, Option<u16>)>,
+    /// The dirty log range that the rows come from.
     pub(crate) range: Option<Range>,
-    /// Places passed over because their rows, if known, were published again.
-    pub(crate) passed: Vec<(u64, Option<u32>)>,
+    /// Log positions that were skipped because they are superseded or overwritten, each with its
+    /// cell id if known.
+    pub(crate) superseded: Vec<(u64, Option<u32>)>,
     pub(crate) resent: bool,
     pub(crate) relayed: u64,
     pub(crate) repaired: u64,
     pub(crate) snapshot_rows: u64,
-    pub(crate) beat: bool,
+    pub(crate) keepalive: bool,
     pub(crate) listed: bool,
     pub(crate) spread: SpreadPlan,
 }
 
-/// Rows sections in one frame: more shelves than this wait for the next.
+/// Most rows sections in one frame; further ones wait for the next frame.
 const SECTIONS_MAX: usize = 60;
 
 impl Plan {
     pub(crate) fn new(buffer_bytes: usize, signed: bool) -> Plan {
         let overhead = HEADER_BYTES + ACK_BYTES + if signed { TRAILER_BYTES } else { 0 };
         Plan {
-            room: buffer_bytes.min(MAX_FRAME_BYTES).saturating_sub(overhead),
+            free_bytes: buffer_bytes.min(MAX_FRAME_BYTES).saturating_sub(overhead),
             ..Plan::default()
         }
     }
@@ -90,35 +95,35 @@ impl Plan {
         w: &mut FrameWriter<'_>,
         packets: impl FnOnce(&mut FrameWriter<'_>) -> bool,
         cx: &Context,
-    ) -> Held {
-        let mut whole = true;
+    ) -> Carried {
+        let mut complete = true;
         if !self.limits.is_empty() {
-            whole &= w.limits(&self.limits).is_ok();
+            complete &= w.limits(&self.limits).is_ok();
         }
-        whole &= self.not_kept.iter().all(|n| w.not_kept(n).is_ok());
-        if let Some(a) = &self.ask {
-            whole &= a.write(w).is_ok();
+        complete &= self.not_kept.iter().all(|n| w.not_kept(n).is_ok());
+        if let Some(a) = &self.request {
+            complete &= a.write(w).is_ok();
         }
-        whole &= self.registers.write(w);
+        complete &= self.registers.write(w);
         if let Some(names) = &self.unreached {
-            whole &= w.heard(true, names).is_ok();
+            complete &= w.heard(true, names).is_ok();
         }
-        whole &= self.place.is_none_or(|place| w.place(place).is_ok());
-        whole &= self.status.is_none_or(|status| w.status(&status).is_ok());
-        whole &= packets(w);
-        whole &= self.write_rows(w, cx);
-        // After the rows: a receiver compares what it then holds.
-        whole &= self.digests.iter().all(|d| w.digest(d).is_ok());
+        complete &= self.ordinal.is_none_or(|ordinal| w.place(ordinal).is_ok());
+        complete &= self.status.is_none_or(|status| w.status(&status).is_ok());
+        complete &= packets(w);
+        complete &= self.write_rows(w, cx);
+        // Digests follow the rows, so the receiver compares them after applying the rows.
+        complete &= self.digests.iter().all(|d| w.digest(d).is_ok());
         if self.leave {
-            whole &= w.leave().is_ok();
+            complete &= w.leave().is_ok();
         }
-        debug_assert!(whole, "a plan fits its frame");
-        Held {
+        debug_assert!(complete, "a plan fits its frame");
+        Carried {
             range: self.range,
-            relist: self.relayed + self.repaired > 0 || self.listed || !whole,
-            orders: self.orders,
+            relist: self.relayed + self.repaired > 0 || self.listed || !complete,
+            register_cursor: self.register_cursor,
             status: self.status.is_some(),
-            packets: self.spread.held(),
+            packets: self.spread.packet_range(),
         }
     }
 
@@ -162,22 +167,23 @@ impl Plan {
         s.rows_repaired += self.repaired + self.snapshot_rows;
         s.registers_out += self.registers.eras_and_flags() as u64;
         s.digests_out += self.digests.len() as u64;
-        s.heartbeats_out += u64::from(self.beat && !wants_ack);
-        s.ack_frames_out += u64::from(self.ack && !wants_ack && !self.beat);
+        s.heartbeats_out += u64::from(self.keepalive && !wants_ack);
+        s.ack_frames_out += u64::from(self.ack && !wants_ack && !self.keepalive);
     }
 
-    /// Where to go on from `from`, when the log begins at `tail`.
-    pub(crate) fn still_there(&mut self, from: u64, tail: u64) -> u64 {
+    /// Clamps `from` to the log's `tail`, recording the skip if entries were overwritten.
+    pub(crate) fn clamp_to_tail(&mut self, from: u64, tail: u64) -> u64 {
         if from < tail {
-            self.passed.push((from, None)); // spec: bnd-4
+            self.superseded.push((from, None)); // spec: bnd-4
         }
         from.max(tail)
     }
 
+    /// Reserves space, if that much is free.
     pub(crate) fn take(&mut self, bytes: usize) -> bool {
-        let fits = bytes <= self.room;
+        let fits = bytes <= self.free_bytes;
         if fits {
-            self.room -= bytes;
+            self.free_bytes -= bytes;
         }
         fits
     }
@@ -213,7 +219,7 @@ impl Plan {
     pub(crate) fn wants_ack(&self) -> bool {
         !self.rows.is_empty()
             || self.spread.wants_ack()
-            || self.ask.is_some()
+            || self.request.is_some()
             || self.status.is_some()
             || !self.not_kept.is_empty()
             || !self.limits.is_empty()
@@ -223,7 +229,7 @@ impl Plan {
     pub(crate) fn is_empty(&self) -> bool {
         !self.wants_ack()
             && !self.ack
-            && !self.beat
+            && !self.keepalive
             && !self.leave
             && self.digests.is_empty()
             && self.spread.is_empty()

@@ -16,7 +16,7 @@ const MINUTE_BITS: u32 = 26;
 /// All dated incarnations. Earlier releases draw all 64 bits at random.
 pub(crate) const DATED: Range<u64> = 0xda7 << 52..0xda8 << 52;
 
-/// The incarnation of a member that starts at `now_ns`, Unix time, from a `random` number.
+/// The incarnation for a member that starts at Unix time `now_ns`, with low bits from `random`.
 pub fn dated_incarnation(now_ns: u64, random: u64) -> u64 {
     let minutes = (now_ns / (60 * SECOND)).min((1 << MINUTE_BITS) - 1);
     DATED.start | minutes << RANDOM_BITS | random >> (64 - RANDOM_BITS)

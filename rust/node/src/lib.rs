@@ -1,17 +1,27 @@
-//! The protocol machine: cells, links, emission, repair, cluster clock.
+//! Gabion's replication protocol, as a deterministic state machine without I/O.
 //!
-//! I own replication: every count this member knows of itself and of others, what is published
-//! when, the eras and flags that operators set, the links to peers and their acks, repair by
-//! digests, and the offset of the cluster clock. I am sans-I/O: [`Node::handle`] takes what
-//! happened, [`Node::poll_transmit`] gives frames, [`Node::poll_effect`] gives consequences,
-//! [`Node::next_deadline`] says when to come back. Specified in `docs/spec/links.md`,
-//! `docs/spec/repair.md`, `docs/spec/dissemination.md`, `docs/spec/time.md`,
-//! `docs/spec/orders.md`.
+//! A [`Node`] holds every count that one member knows, its own and its peers'. It decides when to
+//! publish them, maintains links to peers, repairs differences by comparing digests, replicates
+//! resets and flags, and synchronises the cluster clock. It does not decide requests.
 //!
-//! I promise: a count never exceeds what its origin published; counts converge once links heal;
-//! everything is bounded, and what is dropped is counted under a stable name ([`NodeStats`]).
+//! The caller supplies time, datagrams and randomness. It passes events to [`Node::handle`], sends
+//! the frames from [`Node::poll_transmit`], applies the results of [`Node::poll_effect`], and calls
+//! again at [`Node::next_deadline`].
 //!
-//! I never read a clock, a socket or entropy, never decide a request, never know a table.
+//! A count never exceeds what its origin published, and counts converge once links heal. Memory is
+//! bounded, and [`NodeStats`] counts whatever is dropped. The protocol is specified in `docs/spec`:
+//! `links.md`, `repair.md`, `dissemination.md`, `time.md` and `orders.md`.
+//!
+//! # Terms
+//!
+//! - An *origin* is one run of a member: its node id and incarnation.
+//! - An *epoch* is one time bucket of a limiter.
+//! - A *cell* holds every origin's count for one limiter, epoch and key. A *row* is one of those
+//!   counts in transit.
+//! - A *shelf* holds the cells of one limiter and epoch, which expire together.
+//! - A *link* is the state for one peer address. Its session is *proven* (verified) once the peer
+//!   has echoed a nonce.
+//! - A *register* is a replicated setting: a reset generation (*era*), a flag or a tombstone.
 #![forbid(unsafe_code)]
 
 mod api;

@@ -29,7 +29,7 @@ impl std::ops::Deref for Limiters {
 }
 
 impl Limiters {
-    /// Brings the limiters into their bounds. Of two with one name, the first has it.
+    /// Truncates the list and raises zero lengths to 1. If two share a name, the first keeps it.
     pub(crate) fn new(mut specs: Vec<LimiterSpec>) -> Self {
         specs.truncate(MAX_LIMITERS);
         let mut by_name = BTreeMap::new();
@@ -94,7 +94,7 @@ impl Limiters {
         self.by_name.get(&name).copied()
     }
 
-    /// The name under which one epoch of a limiter travels.
+    /// The wire name for one epoch of a limiter. A token bucket's slots have a name of their own.
     pub(crate) fn wire_name(&self, limiter: RuleIdx, epoch: u64) -> Option<u64> {
         match Slot::of(epoch) {
             Some(_) => self.buckets.get(&limiter).map(|(name, _)| *name),

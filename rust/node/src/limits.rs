@@ -1,10 +1,10 @@
-//! Every bound and tunable of this room, in one place, with its unit in its name.
+//! The node's fixed limits and tunable settings.
 
-/// Frames of no proven session that are looked at per second and source; as many at once.
+/// Rate and burst limit, per source, on frames from unverified sessions.
 pub const STRANGER_FRAMES_PER_S: u64 = 200;
-/// Sources that have budgets of their own; beyond, some share one.
+/// The number of budgets that sources are hashed into.
 pub const STRANGER_SOURCES: usize = 256;
-/// The same for all sources together that are in no peer set: some 10 ms of a core.
+/// The same limit for all sources outside the peer set together: about 10 ms of CPU per second.
 pub const UNLISTED_FRAMES_PER_S: u64 = 2_000;
 /// One millisecond in nanoseconds.
 pub(crate) const MS: u64 = 1_000_000;
@@ -17,59 +17,60 @@ pub(crate) const PAGE_SLOTS_MIN: usize = 7;
 pub(crate) const PAGE_SLOTS_SPLIT: usize = 896;
 /// Deepest split of the index directory: 2^20 pages.
 pub(crate) const INDEX_DEPTH_MAX: u8 = 20;
-/// Epochs ahead of now that are ever accepted, whatever the skew bound. spec: time-5
+/// Most epochs ahead of the current one that are accepted, whatever the clock skew. spec: time-5
 pub const FUTURE_EPOCHS_MAX: u64 = 2;
-/// Epochs behind the live ones that are still accepted and kept. spec: time-5
+/// Epochs older than the live ones that are still accepted and kept. spec: time-5
 pub const GRACE_EPOCHS: u64 = 1;
 /// The longest that this grace lasts, nanoseconds. spec: time-5
 pub(crate) const GRACE_MAX_NS: u64 = 24 * 3_600 * SECOND;
 /// Frames that may be unacknowledged on one link. spec: link-8
 pub const MAX_IN_FLIGHT: usize = 64;
-/// Frames after which an ack is owed at once. spec: link-7
+/// Unacknowledged frames after which an ack is sent immediately. spec: link-7
 pub const ACK_EVERY_FRAMES: u32 = 32;
-/// A frame is lost when this many later ones are acknowledged. spec: link-9
+/// A frame is lost when one this many numbers later is acknowledged first. spec: link-9
 pub(crate) const LOSS_GAP_FRAMES: u64 = 3;
 /// Lost ranges of the dirty log one link remembers; more fall back to digest repair.
 pub(crate) const MAX_RESEND_RANGES: usize = 256;
-/// Rows published again before they arrived whose age one link remembers; further ones count as
-/// one. spec: bnd-4
-pub(crate) const MAX_PASSED_ROWS: usize = 256;
+/// Superseded, unacknowledged rows whose ages one link tracks; further ones share one age.
+/// spec: bnd-4
+pub(crate) const MAX_SUPERSEDED_ROWS: usize = 256;
 /// Rows waiting to be relayed on one link; more fall back to digest repair.
 pub(crate) const MAX_RELAY_ROWS: usize = 4_096;
-/// Digest mismatches one node remembers; more wait for the next heartbeat.
+/// Most queued repairs; further mismatches wait for a later digest.
 pub(crate) const MAX_REPAIRS: usize = 1_024;
-/// Partition repairs one link serves at a time; more are refused and asked for again.
+/// Most repair requests that one link serves at a time; the peer retries the rest.
 pub(crate) const MAX_JOBS_PER_LINK: usize = 8;
-/// Notes waiting to be polled; more are dropped, counted.
+/// Most effects waiting to be polled; further ones are dropped and counted.
 pub(crate) const MAX_EFFECTS: usize = 1_024;
-/// Addresses a peer set may hold; the rest is ignored, counted.
+/// Most addresses in a peer set; the rest are ignored and counted.
 pub const MAX_PEERS: usize = 1_024;
-/// Nodes this member may announce as out of reach at once. spec: link-12
+/// Most peers that this member announces as unreachable. spec: link-12
 pub(crate) const MAX_UNREACHED: usize = 16;
-/// Differing limiters that are kept of one peer, and as many that only the peer has.
+/// Most differing limiters recorded per peer, and likewise of those that only the peer has.
 pub const MAX_DIFFERENCES: usize = 64;
 /// Limiters a configuration may hold.
 pub const MAX_LIMITERS: usize = u16::MAX as usize;
-/// Answers to an unproven source are at most this many times what it sent. spec: link-4
+/// Replies to an unverified source total at most this many times the bytes it sent. spec: link-4
 pub const UNPROVEN_REPLY_FACTOR: u64 = 3;
 
-/// Reset generations that every release keeps. This one has as many as key resets. spec: ord-6
+/// Reset generations that every release can hold. This release holds as many as key resets.
+/// spec: ord-6
 pub const MAX_ERAS: usize = 1_024;
 /// Flags a member keeps, whether it knows the flag or not. spec: ord-6
 pub const MAX_FLAGS: usize = 1_024;
 /// Key resets (one per key and epoch) that a member keeps with the smallest cell budget, and as
 /// many retirements. spec: ord-15
 pub const MAX_TOMBSTONES: usize = 4_096;
-/// Eras and flags in one frame: beside the largest, half a frame is left for rows.
+/// Most registers in one frame, which leaves at least half of it for rows.
 pub(crate) const REGISTERS_PER_FRAME: usize = 24;
 
 /// (limiter, origin) pairs whose rates are kept; further origins are counted as this member.
 pub(crate) const FLOWS_MAX: usize = 1 << 14;
-/// Rates are those of the busiest slot of this length, nanoseconds.
+/// The length of the slots over which hit rates are measured.
 pub(crate) const FLOW_SLOT_NS: u64 = 100 * MS;
 
-/// Cold rows leave this long before their heartbeat is up, nanoseconds, so that it holds from the
-/// request at one member to the table of another: each side's pump may rest for 10 ms.
+/// Non-urgent rows are flushed this long before the heartbeat expires, nanoseconds. The margin
+/// makes the heartbeat hold end to end, although each side's driver may sleep for 10 ms.
 pub const COLD_EARLY_NS: u64 = 30 * MS;
 
 /// How long a new node waits for counts that are still arriving before it counts as warm.
@@ -83,23 +84,23 @@ pub const RETENTION_NS: u64 = 24 * 3_600 * SECOND;
 /// How fast cluster time returns to the hosts' clocks at most, parts per million. spec: time-7
 pub const DECAY_MAX_PPM: u64 = 10_000;
 
-/// Members from which `fanout=auto` forwards; `None`: never. spec: dis-11
+/// The cluster size from which `fanout=auto` forwards; `None` for never. spec: dis-11
 pub const AUTO_MEMBERS: Option<usize> = None;
 
-/// How own rows reach the others. spec: dis-11
+/// How a member's own rows reach the others. spec: dis-11
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Fanout {
-    /// Whatever measures better for the number of members.
+    /// The mode that measures best for the cluster's size; see [`AUTO_MEMBERS`].
     #[default]
     Auto,
     /// Directly to every member.
     Mesh,
-    /// By rounds to this many members, who forward.
+    /// Each round goes to at least this many random peers, which forward it.
     Members(u16),
 }
 
 impl Fanout {
-    /// A setting's number: so many members per round; 0: no rounds.
+    /// Converts a numeric setting: the peers per round, or 0 for the mesh.
     pub fn of_number(members: u64) -> Fanout {
         match u16::try_from(members).unwrap_or(u16::MAX) {
             0 => Fanout::Mesh,
@@ -108,31 +109,31 @@ impl Fanout {
     }
 }
 
-/// What an operator (or the simulator) may vary. `Default` is what production runs.
+/// The node's timings and capacities. `Default` has the production values.
 #[derive(Clone, Debug)]
 pub struct Tunables {
-    /// How own rows reach the others.
+    /// How this member's own rows reach the others.
     pub fanout: Fanout,
-    /// Shortest time between two emission rounds, nanoseconds.
+    /// Shortest average time between two send rounds, nanoseconds.
     pub min_emit_interval_ns: u64,
-    /// Frames per second one member may send for its own news; sets the floor between rounds.
+    /// Frames per second that a member may send for its own updates, which spaces the send rounds.
     pub packets_per_second: u64,
-    /// Rows below the urgency threshold wait this long, nanoseconds.
+    /// The longest that non-urgent rows wait, nanoseconds.
     pub heartbeat_ns: u64,
-    /// Time between liveness frames of an idle link, nanoseconds.
+    /// Time between keepalives on a link, nanoseconds.
     pub idle_heartbeat_ns: u64,
     /// An ack is sent at most this long after the frame, nanoseconds; longer where rounds are
     /// further apart than this. spec: link-7
     pub ack_delay_ns: u64,
-    /// Time between hellos to an address that does not answer: first and longest, nanoseconds.
+    /// Initial time between hellos to an address that does not answer, nanoseconds.
     pub hello_min_ns: u64,
     /// Longest time between hellos, nanoseconds.
     pub hello_max_ns: u64,
     /// A peer that is silent for this long is down, nanoseconds.
     pub peer_timeout_ns: u64,
-    /// Shortest retransmission time-out, nanoseconds.
+    /// Shortest retransmission timeout, nanoseconds.
     pub rto_min_ns: u64,
-    /// Longest retransmission time-out after back-off, nanoseconds.
+    /// Longest retransmission timeout after backoff, nanoseconds.
     pub rto_max_ns: u64,
     /// Most cells (limiter, epoch, key) held.
     pub max_cells: u32,
@@ -145,15 +146,15 @@ pub struct Tunables {
     pub max_origins: u16,
     /// Most (limiter, epoch) pairs held at once.
     pub max_shelves: u32,
-    /// Entries of the dirty log (4 bytes each); rounded up to a power of two.
+    /// Entries in the dirty log of published rows (4 bytes each); rounded up to a power of two.
     pub dirty_log_entries: u32,
-    /// Rows below the urgency threshold that may wait; beyond, the oldest are sent early.
+    /// Most non-urgent rows that may wait; beyond that, they are flushed early.
     pub cold_queue_rows: usize,
-    /// Urgent rows of one round that are ordered by urgency; beyond, they go out unordered.
+    /// Most urgent rows queued for one round; further ones are published immediately.
     pub urgent_rows: usize,
     /// Rows one link may send for repair per second.
     pub repair_rows_per_second: u64,
-    /// Repairs this member asks for at the same time, over all peers.
+    /// Most repairs that this member runs at a time, over all peers.
     pub active_repairs: usize,
     /// First wait before the same digest is repaired again, nanoseconds (doubles to 64 times it).
     pub repair_backoff_ns: u64,
@@ -164,12 +165,12 @@ pub struct Tunables {
     pub clock_step_ns: u64,
     /// How fast a small offset is slewed, parts per million.
     pub clock_slew_ppm: u64,
-    /// Accept members whose address is not in the peer set, once they prove the address. spec:
-    /// link-5
+    /// Whether to accept members whose address is not in the peer set, once they are verified.
+    /// spec: link-5
     pub accept_unknown_sources: bool,
     /// Most links to addresses outside the peer set.
     pub max_provisional_links: usize,
-    /// Frames per second that introductions from unproven sources may make us send.
+    /// Most replies per second to unverified sources outside the peer set.
     pub unproven_replies_per_second: u64,
 }
 

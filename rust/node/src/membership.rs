@@ -1,4 +1,7 @@
-//! Membership: the links to peers, their handshake, acknowledgements and liveness.
+//! Membership: the links to peers, with their handshakes, acks and failure detection.
+//!
+//! There is one link per peer address, identified by its index, `at`. Changes to links are queued
+//! as [`LinkEvent`]s, from which the other components keep their own per-link state.
 
 pub(crate) mod acks;
 pub(crate) mod differences;
@@ -26,12 +29,12 @@ use crate::membership::links::Links;
 use crate::membership::relay::Relays;
 use crate::membership::status::Legacy;
 
-/// What happened to a link, for the components that keep state about it.
+/// A change to a link, for the components that keep state about it.
 #[derive(Debug)]
 pub(crate) enum LinkEvent {
     Added,
     Removed,
-    /// Another member or session proved itself.
+    /// A new member or session was verified on the link.
     Proven {
         old: Option<Origin>,
         new: Origin,
@@ -41,15 +44,17 @@ pub(crate) enum LinkEvent {
     Up(Origin),
     Down {
         node: u64,
-        /// The oldest place of the dirty log that was in flight.
+        /// The oldest dirty log position that was in flight.
         in_flight: Option<u64>,
+        /// The peer restarted in place, and the link comes straight back up.
         restarts: bool,
+        /// No other link is up.
         was_last: bool,
     },
     TimedOut(Vec<Sent>),
-    /// The peer asks for the digests of all origins.
+    /// The peer requests the digests of all origins.
     WantsDigests,
-    /// This member starts to relay another origin to the peer.
+    /// This member has started to relay another origin's rows to the peer.
     RelaysMore,
 }
 
@@ -57,9 +62,9 @@ pub(crate) struct Membership {
     session: u32,
     cluster: u32,
     keys: Option<KeyRing>,
-    /// Which part of strict rules this member has. spec: pace-6
-    place: Option<u32>,
-    /// Of the secret that counter keys are hashed with; 0 when unknown.
+    /// This member's ordinal for strict pacing. spec: pace-6
+    ordinal: Option<u32>,
+    /// The fingerprint of the secret that counter keys are hashed with; 0 when unknown.
     key_fingerprint: u32,
     links: Links,
     relays: Relays,
@@ -68,8 +73,8 @@ pub(crate) struct Membership {
     events: VecDeque<(usize, LinkEvent)>,
 }
 
-/// Where this process starts its numbers: elsewhere than its predecessors at the same address, so
-/// that an ack meant for them is not taken for one of ours. spec: link-3
+/// This process's first sequence number. It differs from those of its predecessors at the same
+/// address, so that acks meant for them are ignored. spec: link-3
 fn first_number(incarnation: u64, session: u32) -> u64 {
     let mixed = (incarnation ^ u64::from(session)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed >> 40
@@ -81,7 +86,7 @@ impl Membership {
             session: config.session,
             cluster: config.cluster,
             keys: config.keys.clone(),
-            place: None,
+            ordinal: None,
             key_fingerprint: 0,
             links: Links::new(first_number(config.incarnation, config.session)),
             relays: Relays::default(),
@@ -116,7 +121,7 @@ impl Membership {
         self.links.pass_turn(at);
     }
 
-    /// Notes whether a peer's liveness frames are rare; true when that changed. spec: dis-9
+    /// Records whether a peer sends infrequent keepalives; true if that changed. spec: dis-9
     pub(crate) fn heard_sparse(&mut self, at: usize, sparse: bool) -> bool {
         self.links
             .get_mut(at)
@@ -134,14 +139,14 @@ impl Membership {
         self.links.iter().filter(|l| l.alias_of.is_none()).count()
     }
 
-    /// Counts peers anew: who is up, and how many share an error budget.
+    /// Recounts the peers that are up, and the members that share an error budget.
     fn count_peers(&mut self, cx: &mut Context) {
         cx.stats.peers_up = self.peers_up() as u64;
         let named = |l: &&Link| l.alias_of.is_none() && (l.configured || l.up);
         cx.members = self.links.iter().filter(named).count() as u64 + 1;
     }
 
-    /// Does news pass both ways? spec: bnd-6
+    /// Whether the peer is caught up and updates flow in both directions. spec: bnd-6
     pub(crate) fn is_reached(&self, link: &Link, now_ns: u64, cx: &Context) -> bool {
         let silent = now_ns.saturating_sub(link.last_in_ns);
         link.up
@@ -165,7 +170,7 @@ impl Membership {
         Self::is_two_way(link, cx) && !self.has_other_secret(link)
     }
 
-    /// Drops all links and goes on under another session.
+    /// Drops all links and continues under another session.
     pub(crate) fn start_session(&mut self, session: u32, cx: &mut Context) {
         for at in 0..self.links.len() {
             self.remove_link(at, cx);
@@ -175,7 +180,7 @@ impl Membership {
             .reserve_seq(first_number(cx.me.incarnation, session));
     }
 
-    /// Waits `slow` times longer on links where either side forwards. spec: dis-9
+    /// Multiplies the keepalive timeouts by `slow` on links where either side forwards. spec: dis-9
     pub(crate) fn slow_down(&mut self, forwards: bool, slow: u64) {
         for link in self.links.iter_mut() {
             link.slow = if forwards || link.sparse { slow } else { 1 };
@@ -189,8 +194,8 @@ pub(crate) fn set_for_link<T: Default>(states: &mut Vec<T>, at: usize, state: T)
     states[at] = state;
 }
 
-/// An IPv4 address in IPv6 clothes is the IPv4 address.
-fn plain(addr: SocketAddr) -> SocketAddr {
+/// Converts an IPv4-mapped IPv6 address to IPv4.
+fn canonical(addr: SocketAddr) -> SocketAddr {
     SocketAddr::new(addr.ip().to_canonical(), addr.port())
 }
 

@@ -1,5 +1,5 @@
-//! Derives the node's capacities from one cell budget, and states the memory they allow.
-//! spec: rep-14
+//! Derives the node's capacities from one cell budget, and computes the most memory that they
+//! allow. spec: rep-14
 
 use crate::limits::{Tunables, FUTURE_EPOCHS_MAX, GRACE_EPOCHS, MAX_TOMBSTONES};
 
@@ -19,7 +19,7 @@ const ORIGINS_MAX: u32 = 60_000;
 const ORIGIN_BYTES: u64 = 96;
 /// A reset generation, a key reset and a retirement, each with its entry in the register log.
 const REGISTER_BYTES: u64 = 768;
-/// Origins whose digests a shelf has on average, and shelves that an origin has.
+/// The assumed average number of origins per shelf, and of shelves per origin.
 pub(crate) const SUMS_PER_SHELF: u64 = 8;
 /// Everything that does not grow with keys or rules: links, hit rates, origins, repairs,
 /// forwarding buffers and registers.
@@ -30,7 +30,7 @@ impl Tunables {
     /// each limiter.
     pub fn set_cell_budget(&mut self, cells: u32, live_epochs: impl IntoIterator<Item = u32>) {
         let defaults = Tunables::default();
-        // One more than are accepted at a time, since expiry runs a little late.
+        // One more epoch than is accepted at a time, since expiry runs a little late.
         let kept = |live| u64::from(live) + GRACE_EPOCHS + FUTURE_EPOCHS_MAX + 1;
         let epochs: u64 = live_epochs.into_iter().map(kept).sum();
         let epochs = u32::try_from(epochs).unwrap_or(u32::MAX);

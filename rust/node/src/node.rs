@@ -1,11 +1,11 @@
-//! The node: composes the components, and routes inputs and outputs between them.
+//! The node, which owns the components and routes inputs and outputs between them.
 //!
-//! Membership, replication, repair and forwarding each keep their own state, per link too, and
-//! learn of changes to links through [`LinkEvent`]. None of them sees the node.
+//! Membership, replication, repair and forwarding each keep their own state, including per-link
+//! state, and learn of changes to links through [`LinkEvent`]. None of them refers to the node.
 
 pub(crate) mod bases;
+mod commands;
 mod counts;
-mod orders;
 mod receive;
 mod retention;
 mod retirement;
@@ -27,7 +27,7 @@ use crate::repair::Repairer;
 use crate::replication::Replication;
 use crate::stalls::Stalls;
 
-/// The one protocol machine of a member.
+/// One member's replication state machine. The crate documentation shows how to drive it.
 pub struct Node {
     cx: Context,
     membership: Membership,
@@ -37,16 +37,16 @@ pub struct Node {
     registers: Registers,
     clock: Clock,
     compactor: Compactor,
-    /// How fast hits are admitted, here and elsewhere.
+    /// Recent hit rates of all origins, for the reported bound.
     flows: Flows,
     stalls: Stalls,
     timers: Timers,
-    /// The ack delay as configured; the one in the context follows the rounds.
+    /// The configured ack delay. The one in the context is stretched to match the send rounds.
     ack_delay_ns: u64,
     bases: Bases,
     restoring: bool,
     handing_over: bool,
-    /// Monotonic time at which this node was made.
+    /// Monotonic time at which this node was created.
     started_ns: u64,
 }
 
@@ -86,20 +86,20 @@ impl Node {
         }
     }
 
-    /// Goes on under a higher session and from another address, as a restarted member does, but
-    /// with all counts kept. The peer set is to be given again. For after [`Input::Leave`].
+    /// Continues after [`Input::Leave`] under a higher session, like a restarted member but with
+    /// all counts kept. The caller must pass the peer set again.
     // spec: link-14
     pub fn rejoin(&mut self, session: u32, now: Now) {
-        self.told(now);
+        self.advance_to(now);
         self.membership.start_session(session, &mut self.cx);
         self.dispatch_events();
         self.repair.restart_full_lists();
         (self.cx.leaving, self.handing_over) = (false, false);
     }
 
-    /// Takes one input.
+    /// Processes one input.
     pub fn handle(&mut self, input: Input<'_>, now: Now) {
-        self.told(now);
+        self.advance_to(now);
         match input {
             Input::Datagram { from, bytes } => self.on_datagram(from, bytes),
             Input::Own {
@@ -128,14 +128,14 @@ impl Node {
     }
 
     /// Gives the node this host's wall clock, in nanoseconds of Unix time, as read at `now`. Call
-    /// it about once a second. A node that is never told takes cluster time to be right.
+    /// it about once a second. Without it, the node assumes that cluster time is correct.
     pub fn set_host_time(&mut self, host_ns: u64, now: Now) {
         if self.clock.read_host(host_ns, now) {
             self.membership.announce_status(&mut self.cx);
         }
     }
 
-    /// The next consequence, if any. Poll until `None` after each input.
+    /// The next effect, if any. Poll until `None` after each input.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         self.cx.outbox.poll(&mut self.cx.cells)
     }
@@ -144,7 +144,7 @@ impl Node {
     /// departed origins to the newest peer, which is likely to stay longest. Keep driving the node
     /// until [`Node::has_handed_over`].
     pub fn hand_over(&mut self, now: Now) {
-        self.told(now);
+        self.advance_to(now);
         self.handing_over = true;
         self.membership.announce_status(&mut self.cx);
         let has_orphans = self.retain_orphans();
@@ -157,14 +157,15 @@ impl Node {
             .begin_hand_over(everything, forwarding, &self.membership, cx);
     }
 
-    fn told(&mut self, now: Now) {
+    /// Updates the node's time, recording any stall since the last call.
+    fn advance_to(&mut self, now: Now) {
         self.stalls
             .observe(self.cx.now.mono_ns, now.mono_ns, &self.cx.t);
         self.cx.now = now;
     }
 
-    /// Rounds and acks follow the number of peers: where rounds are far apart, an ack waits for the
-    /// next one, so that acks cost no frames of their own. spec: link-7, rep-3
+    /// Stretches the ack delay when send rounds are far apart, so that acks are piggybacked on the
+    /// next round instead of needing their own frames. spec: link-7, rep-3
     fn pace_acks(&mut self) {
         let next_round_ns = (Replication::floor_ns(&self.forwarding, &self.cx).saturating_mul(5)
             / 4)
@@ -172,7 +173,7 @@ impl Node {
         self.cx.t.ack_delay_ns = self.ack_delay_ns.max(next_round_ns);
     }
 
-    /// Input::Leave: publishes everything that waits.
+    /// Handles [`Input::Leave`] by publishing all pending rows.
     fn leave(&mut self) {
         self.cx.leaving = true;
         self.cx.due.invalidate();
@@ -180,7 +181,7 @@ impl Node {
             .publish_all(&mut self.forwarding, &mut self.cx);
     }
 
-    /// Passes what happened to links on to the other components.
+    /// Passes link events on to the other components.
     fn dispatch_events(&mut self) {
         let now = self.cx.now.mono_ns;
         while let Some((at, event)) = self.membership.poll_event() {
@@ -199,7 +200,8 @@ impl Node {
                     self.pace_acks();
                     self.replication
                         .choose_snapshot_source(&mut self.membership, &mut self.cx);
-                    self.repair.ask_someone(&mut self.membership, &mut self.cx);
+                    self.repair
+                        .request_full_list(&mut self.membership, &mut self.cx);
                 }
                 LinkEvent::Down { node, .. } => {
                     self.clock.forget(node);

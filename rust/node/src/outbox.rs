@@ -1,4 +1,6 @@
-//! The effects that wait to be polled: events, throttled notes, and changed totals.
+//! The effects that wait to be polled: events, throttled warnings, and changed totals.
+//!
+//! Totals are queued by cell id and read when polled, so repeated increases yield one effect.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -8,10 +10,10 @@ mod notes;
 
 use crate::api::{Effect, Note};
 use crate::limits::MAX_EFFECTS;
-use crate::store::{Cells, TOLD};
+use crate::store::{Cells, TOTAL_QUEUED};
 use notes::Notes;
 
-/// Room for totals that wait to be polled is given back beyond this, entries.
+/// The capacity to which the queue of totals shrinks when it is empty.
 const TOTALS_KEPT: usize = 1 << 14;
 
 #[derive(Debug, Default)]
@@ -70,8 +72,8 @@ impl Outbox {
 
     /// Queues a cell once, however often its total rises before it is polled.
     pub(crate) fn total_rose(&mut self, cells: &mut Cells, id: u32) {
-        if !cells.cell(id).has(TOLD) {
-            cells.set_flag(id, TOLD);
+        if !cells.cell(id).has(TOTAL_QUEUED) {
+            cells.set_flag(id, TOTAL_QUEUED);
             // Evicted cells leave their ids behind, and reuse would queue those again.
 
             if self.totals.len() == self.totals.capacity() && self.totals.len() >= self.max_cells {
@@ -93,7 +95,7 @@ impl Outbox {
             self.totals.shrink_to(TOTALS_KEPT);
         }
         while let Some(id) = self.totals.pop_front() {
-            cells.clear_flag(id, TOLD);
+            cells.clear_flag(id, TOTAL_QUEUED);
             let Some(shelf) = cells.shelf_of(id) else {
                 continue;
             };

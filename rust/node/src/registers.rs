@@ -1,8 +1,8 @@
-//! Registers: eras and flags, merged, and the log that carries them to every peer.
+//! Registers: the replicated reset generations (eras), flags and tombstones.
 //!
-//! I own what is known of each register and the order in which it changed. I promise that merging
-//! is the same whatever the order, that a register which changed is sent to every link until that
-//! link acknowledged it, and that memory is bounded. I never know what an era or a flag does.
+//! Merging keeps the higher value, so the result does not depend on arrival order. A changed
+//! register moves to the end of a log with one entry per register, and each link sends the entries
+//! after its cursor until they are acknowledged. The number of registers is bounded.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ const SECTION_HEAD_BYTES: usize = 3;
 pub(crate) struct Changes {
     eras: Vec<EraEntry>,
     flags: Vec<FlagEntry>,
-    /// Encoded.
+    /// Already encoded.
     tombstones: Vec<u8>,
 }
 
@@ -48,7 +48,7 @@ impl Changes {
         self.eras_and_flags() == 0 && self.tombstones.is_empty()
     }
 
-    /// Whether all of them fitted.
+    /// Writes the sections, and returns whether all of them fitted.
     pub(crate) fn write(&self, w: &mut FrameWriter<'_>) -> bool {
         (self.eras.is_empty() || w.eras(&self.eras).is_ok())
             && (self.flags.is_empty() || w.flags(&self.flags).is_ok())
@@ -56,23 +56,23 @@ impl Changes {
     }
 }
 
-/// Why an order was not taken. Nothing changed.
+/// Why a control command was rejected. Nothing changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum OrderError {
-    /// No room for another name.
+    /// The limit on reset generations or flags has been reached.
     #[error(
         "this member holds as many eras or flags as it can. Nothing was changed; names that are \
          no longer used go with a restart of all members"
     )]
     Full,
-    /// The highest value is in force.
+    /// The register already has its highest possible value.
     #[error(
         "this register is at its highest value, and nothing was changed. For an era, rename the \
          limiter (limiter=) to start its counters afresh; for a flag, declare another"
     )]
     Exhausted,
-    /// No room for another key reset.
+    /// The limit on key resets has been reached.
     #[error(
         "too many keys were reset in their current windows, and nothing was changed. Reset the \
          whole limiter, or wait for those windows to end"
@@ -80,29 +80,29 @@ pub enum OrderError {
     TooManyResets,
 }
 
-/// How far an order goes.
+/// Which members a control command applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// To every member.
+    /// Every member.
     Cluster,
     /// This member only, until it restarts.
     Local,
 }
 
-/// What a received register did.
+/// The outcome of merging a register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Merged {
-    /// It is newer than what was known.
+    /// It replaced an older value, or had none before.
     Newer,
-    /// It was known.
+    /// The same value was already known.
     Same,
-    /// It was known, and something newer is.
+    /// A newer value is already known.
     Older,
-    /// There is no room for its name.
+    /// There is no capacity for another register.
     Refused,
 }
 
-/// What is in a register, in the order that decides which one wins. spec: ord-4, ord-5
+/// A flag's (version, node, percent). The highest tuple wins. spec: ord-4, ord-5
 type FlagValue = (u64, u64, Option<u8>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -116,11 +116,11 @@ enum Name {
 #[derive(Clone, Debug)]
 pub(crate) struct Registers {
     max_eras: usize,
-    /// Value and place in the log.
+    /// Each register's value and log position.
     eras: BTreeMap<u64, (u32, u64)>,
     flags: BTreeMap<u64, (FlagValue, u64)>,
     tombstones: Tombstones,
-    /// Which register changed last at each place.
+    /// The register whose latest change is at each position.
     log: BTreeMap<u64, Name>,
     head: u64,
 }
@@ -138,7 +138,7 @@ impl Registers {
         }
     }
 
-    /// The place of the latest change; 0 before the first.
+    /// The log position of the latest change; 0 before the first.
     pub(crate) fn head(&self) -> u64 {
         self.head
     }
@@ -170,12 +170,12 @@ impl Registers {
             .map(|(flag, (v, _))| flag_entry(*flag, *v))
     }
 
-    /// The next era of a limiter: above the one known, and not below the clock, so that a member
-    /// that has not heard of the present era does not repeat an old one. spec: ord-3
+    /// The next generation of a limiter: above the known one, and at least the clock, so that a
+    /// member that has not learnt the current generation does not reuse an old one. spec: ord-3
     pub(crate) fn next_era(&self, limiter: u64, now_s: u32) -> Result<u32, OrderError> {
         let known = self.era(limiter);
         let next = known.checked_add(1).ok_or(OrderError::Exhausted)?;
-        // A clock at the end of time would leave no room above itself.
+        // Cap the clock, so that a wildly wrong one cannot exhaust the range.
         Ok(next.max(now_s.min(u32::MAX / 2)))
     }
 
@@ -191,34 +191,34 @@ impl Registers {
         Ok((known + 1).max(now_ms.min(MAX_FLAG_VERSION / 2)))
     }
 
-    /// Keeps the higher era.
+    /// Keeps the higher generation.
     pub(crate) fn merge_era(&mut self, entry: EraEntry) -> Merged {
         let EraEntry { limiter, era } = entry;
-        let place = match self.eras.get(&limiter) {
+        let pos = match self.eras.get(&limiter) {
             Some((known, _)) if *known == era => return Merged::Same,
             Some((known, _)) if *known > era => return Merged::Older,
-            Some((_, place)) => Some(*place),
+            Some((_, pos)) => Some(*pos),
             None if era == 0 => return Merged::Same,
             None if self.eras.len() >= self.max_eras => return Merged::Refused,
             None => None,
         };
-        let place = self.place(place, Name::Era(limiter));
-        self.eras.insert(limiter, (era, place));
+        let pos = self.move_to_head(pos, Name::Era(limiter));
+        self.eras.insert(limiter, (era, pos));
         Merged::Newer
     }
 
     /// Keeps the flag with the higher (version, node, percent).
     pub(crate) fn merge_flag(&mut self, entry: FlagEntry) -> Merged {
         let value = (entry.version, entry.node, entry.percent);
-        let place = match self.flags.get(&entry.flag) {
+        let pos = match self.flags.get(&entry.flag) {
             Some((known, _)) if *known == value => return Merged::Same,
             Some((known, _)) if *known > value => return Merged::Older,
-            Some((_, place)) => Some(*place),
+            Some((_, pos)) => Some(*pos),
             None if self.flags.len() >= MAX_FLAGS => return Merged::Refused,
             None => None,
         };
-        let place = self.place(place, Name::Flag(entry.flag));
-        self.flags.insert(entry.flag, (value, place));
+        let pos = self.move_to_head(pos, Name::Flag(entry.flag));
+        self.flags.insert(entry.flag, (value, pos));
         Merged::Newer
     }
 
@@ -229,10 +229,10 @@ impl Registers {
     pub(crate) fn merge_tombstone(&mut self, tombstone: Tombstone) -> Merged {
         match self.tombstones.insert(tombstone, self.head + 1) {
             Ok((stored, superseded)) => {
-                for place in superseded {
-                    self.log.remove(&place);
+                for pos in superseded {
+                    self.log.remove(&pos);
                 }
-                self.place(None, Name::Tombstone(stored));
+                self.move_to_head(None, Name::Tombstone(stored));
                 Merged::Newer
             }
             Err(unchanged) => unchanged,
@@ -240,13 +240,13 @@ impl Registers {
     }
 
     pub(crate) fn expire_tombstones(&mut self, now: Now, mut dropped: impl FnMut(&Tombstone)) {
-        self.tombstones.expire(now, |tombstone, place| {
-            self.log.remove(&place);
+        self.tombstones.expire(now, |tombstone, pos| {
+            self.log.remove(&pos);
             dropped(tombstone);
         });
     }
 
-    pub(crate) fn tombstones_behind(&self, cursor: u64) -> impl Iterator<Item = Tombstone> + '_ {
+    pub(crate) fn tombstones_after(&self, cursor: u64) -> impl Iterator<Item = Tombstone> + '_ {
         self.log
             .range(cursor + 1..)
             .filter_map(|(_, name)| match name {
@@ -255,9 +255,8 @@ impl Registers {
             })
     }
 
-    /// A register changed: it leaves its old place for a new one, so that the log has one entry
-    /// per register. spec: ord-10
-    fn place(&mut self, old: Option<u64>, name: Name) -> u64 {
+    /// Moves a changed register to the end of the log, and returns its new position. spec: ord-10
+    fn move_to_head(&mut self, old: Option<u64>, name: Name) -> u64 {
         if let Some(old) = old {
             self.log.remove(&old);
         }
@@ -266,20 +265,19 @@ impl Registers {
         self.head
     }
 
-    /// Whether something changed behind `cursor`.
-    pub(crate) fn is_behind(&self, cursor: u64) -> bool {
+    pub(crate) fn has_changes_after(&self, cursor: u64) -> bool {
         cursor < self.head
     }
 
-    /// What changed behind `cursor`, as it is now: at most a frame's share, and where that ends.
-    /// Flags travel only on `signed` links. spec: ord-8
-    pub(crate) fn behind(&self, cursor: u64, signed: bool) -> (Changes, u64) {
+    /// One frame's worth of the registers that changed after `cursor`, and the next cursor. Flags
+    /// are included only on `signed` links. spec: ord-8
+    pub(crate) fn changes_after(&self, cursor: u64, signed: bool) -> (Changes, u64) {
         let (mut changes, mut end) = (Changes::default(), self.head);
-        for (place, name) in self.log.range(cursor + 1..).take(REGISTERS_PER_FRAME) {
+        for (pos, name) in self.log.range(cursor + 1..).take(REGISTERS_PER_FRAME) {
             if changes.bytes() + Tombstone::MAX_BYTES > Changes::MAX_BYTES {
                 break;
             }
-            end = *place;
+            end = *pos;
             match name {
                 Name::Era(limiter) => changes.eras.push(EraEntry {
                     limiter: *limiter,
@@ -292,8 +290,8 @@ impl Registers {
         (changes, end)
     }
 
-    /// The same for deciders, all of it.
-    pub(crate) fn orders_behind(&self, cursor: u64) -> impl Iterator<Item = Order> + '_ {
+    /// The current values of all generations and flags that changed after `cursor`.
+    pub(crate) fn commands_after(&self, cursor: u64) -> impl Iterator<Item = Order> + '_ {
         self.log.range(cursor + 1..).filter_map(|(_, name)| {
             Some(match *name {
                 Name::Tombstone(_) => return None,
@@ -345,7 +343,7 @@ mod tests {
         let eras = [era(7, 3), era(7, 9), era(7, 1), era(8, 2)];
         let mut ends = BTreeSet::new();
         for turn in 0..24usize {
-            // All orders of four: by factorial digits.
+            // Enumerate all permutations of four by factorial digits.
             let mut left: Vec<usize> = (0..4).collect();
             let mut r = Registers::new(MAX_ERAS);
             for (i, base) in [(turn / 6, 4), (turn / 2 % 3, 3), (turn % 2, 2), (0, 1)] {
@@ -362,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_has_one_place_per_register_and_a_cursor_sees_every_change() {
+    fn the_log_has_one_entry_per_register_and_a_cursor_sees_every_change() {
         let mut r = Registers::new(MAX_ERAS);
         assert_eq!(r.merge_era(era(1, 1)), Merged::Newer);
         assert_eq!(r.merge_flag(flag(1, 1, 1, None)), Merged::Newer);
@@ -373,14 +371,14 @@ mod tests {
         assert_eq!(r.merge_era(era(1, 4)), Merged::Older);
         assert_eq!(r.merge_era(era(1, 499)), Merged::Same);
         assert_eq!(r.len(), 2);
-        let (Changes { eras, flags, .. }, end) = r.behind(cursor, true);
+        let (Changes { eras, flags, .. }, end) = r.changes_after(cursor, true);
         assert_eq!((eras.as_slice(), flags.len()), (&[era(1, 499)][..], 0));
-        assert!(!r.is_behind(end));
-        assert_eq!(r.orders_behind(0).count(), 2);
+        assert!(!r.has_changes_after(end));
+        assert_eq!(r.commands_after(0).count(), 2);
     }
 
     #[test]
-    fn what_does_not_fit_is_refused_and_known_names_go_on() {
+    fn a_full_set_rejects_new_names_and_updates_known_ones() {
         let names = MAX_ERAS as u64;
         let mut r = Registers::new(MAX_ERAS);
         for n in 0..names {
@@ -395,8 +393,8 @@ mod tests {
         assert_eq!(r.len(), MAX_ERAS + MAX_FLAGS);
         let mut seen = 0;
         let mut cursor = 0;
-        while r.is_behind(cursor) {
-            let (Changes { eras, flags, .. }, end) = r.behind(cursor, true);
+        while r.has_changes_after(cursor) {
+            let (Changes { eras, flags, .. }, end) = r.changes_after(cursor, true);
             assert!(end > cursor && eras.len() + flags.len() <= REGISTERS_PER_FRAME);
             seen += eras.len() + flags.len();
             cursor = end;
@@ -405,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_heard_nothing_yet_still_raises_above_what_the_others_have() {
+    fn a_new_member_picks_a_generation_above_the_existing_one() {
         let mut old = Registers::new(MAX_ERAS);
         for now in [100, 101, 101, 101] {
             let next = old.next_era(1, now).unwrap();

@@ -1,7 +1,9 @@
-//! Repair by digest: asking for rows that differ, and answering.
+//! Digest repair: requests the rows that differ from a peer's, and serves peers' requests.
+//! spec: rep-7, rep-8, rep-9
 //!
-//! I promise: few repairs at a time, rows of other origins from one peer at a time, a row budget
-//! per link, and an end to every wait. spec: rep-7, rep-8, rep-9
+//! When a digest does not match, a member sends its sums per key partition, and the peer replies
+//! with the rows of the partitions that differ. Only a few repairs run at once, third-party rows
+//! come from one peer at a time, replies are rate-limited per link, and every wait times out.
 
 mod digest;
 mod entropy;
@@ -17,7 +19,7 @@ use crate::limits::MAX_JOBS_PER_LINK;
 use crate::membership::link::Link;
 use crate::membership::Membership;
 use crate::repair::digest::Announcer;
-use crate::repair::entropy::{Waits, ALL};
+use crate::repair::entropy::{WholeBackoff, ALL};
 use crate::repair::queue::{Repair, Repairs};
 use crate::repair::session::{Job, Session};
 use crate::replication::Replication;
@@ -30,16 +32,16 @@ pub(crate) const SUMS_PER_REQUEST: u32 = 256;
 pub(crate) struct Repairer {
     repairs: Repairs,
     announcer: Announcer,
-    /// By link.
+    /// Indexed by link.
     sessions: Vec<Session>,
     /// The shelf after which the next exchange of whole digests starts.
     walk: Option<(u16, u64)>,
-    waits: BTreeMap<(u16, u64), Waits>,
+    waits: BTreeMap<(u16, u64), WholeBackoff>,
 }
 
-/// A request ready to be written.
-pub(crate) struct Ask {
-    /// Of all origins.
+/// A repair request, ready to be written.
+pub(crate) struct Request {
+    /// Whether it covers all origins.
     pub(crate) whole: bool,
     pub(crate) scope: Scope,
     pub(crate) parts_log2: u8,
@@ -47,7 +49,7 @@ pub(crate) struct Ask {
     pub(crate) sums: Vec<u32>,
 }
 
-impl Ask {
+impl Request {
     pub(crate) fn write(&self, w: &mut FrameWriter<'_>) -> Result<(), WriteError> {
         match self.whole {
             true => w.whole_request(&self.scope, self.parts_log2, self.first, &self.sums),
@@ -81,7 +83,7 @@ impl Repairer {
         due
     }
 
-    /// How many repairs may run: none beside a snapshot, which brings the same rows.
+    /// How many repairs may run. None run during a snapshot, which delivers the same rows.
     fn repair_slots(replication: &Replication, cx: &Context) -> usize {
         if replication.is_catching_up() {
             0
@@ -90,7 +92,7 @@ impl Repairer {
         }
     }
 
-    /// After a snapshot: drops the waiting repairs that it has made needless. spec: rep-15
+    /// After a snapshot, drops the queued repairs that it has made unnecessary. spec: rep-15
     pub(crate) fn drop_matching_repairs(&mut self, cx: &mut Context) {
         self.repairs.retain(|r| {
             let (rows, hash) = r.announced;
@@ -105,8 +107,8 @@ impl Repairer {
         cx.due.invalidate();
     }
 
-    /// What helped, and what went unanswered (it may have been lost), is tried again soon; only
-    /// what was answered and still differs backs off further and further. spec: rep-9
+    /// Shortens the backoff after a repair that raised counts or got no reply. Only one that was
+    /// answered and changed nothing keeps backing off. spec: rep-9
     fn repair_ended(r: &Repair, cx: &mut Context) {
         if r.origin == ALL {
             return; // spec: dis-8
@@ -137,7 +139,7 @@ impl Repairer {
     }
 
     /// The next request for a link, with this member's own sums.
-    fn next_ask(&mut self, at: usize, link: &Link, cx: &mut Context) -> Option<Ask> {
+    fn next_request(&mut self, at: usize, link: &Link, cx: &mut Context) -> Option<Request> {
         let now = cx.now.mono_ns;
         let peer = link.origin();
         let (r, first, n) = self.repairs.next_request(at, link.tx().srtt_ns, now)?;
@@ -146,7 +148,7 @@ impl Repairer {
         let idx = cx.cells.origins().find(origin);
         let whole = origin == ALL;
         let sums = match cx.cells.shelf_at(limiter, epoch) {
-            _ if whole => Self::whole_ask((limiter, epoch), bits, first, n as usize, cx),
+            _ if whole => Self::whole_request_sums((limiter, epoch), bits, first, n as usize, cx),
             Some(shelf) if own || idx.is_some() => {
                 let which = if own { None } else { idx };
                 cx.cells
@@ -157,7 +159,7 @@ impl Repairer {
         let short = cx.limiters.wire_name(limiter, epoch)?;
         let named = (!whole && (peer != Some(origin) || own)).then_some(origin);
         cx.stats.requests_out += 1;
-        Some(Ask {
+        Some(Request {
             whole,
             scope: Scope {
                 limiter: short,
@@ -175,7 +177,7 @@ impl Repairer {
         self.repairs.awaits(at, subject)
     }
 
-    /// Rows of a scope arrived: a repair of it is being answered.
+    /// Credits rows that arrived to the repair that is waiting for them, if any.
     pub(crate) fn repair_progressed(
         &mut self,
         at: usize,
@@ -189,7 +191,7 @@ impl Repairer {
         self.repairs.on_rows(at, subject, raised, srtt, now);
     }
 
-    /// A peer asks for rows that differ.
+    /// Queues a peer's repair request as a job, or a "not kept" reply if the rows are not held.
     pub(crate) fn on_request(
         &mut self,
         at: usize,
@@ -242,7 +244,7 @@ impl Repairer {
         });
     }
 
-    /// The next cell of a job; `None` when the job is done. The flag says whose count is meant.
+    /// The next (shelf, cell id, origin) to send for a job; `None` when the job is done.
     fn job_next(job: &mut Job, cx: &Context) -> Option<(u32, u32, Option<u16>)> {
         let shelf = cx.cells.shelf_at(job.limiter, job.epoch)?;
         let origin = match job.origin {
@@ -274,7 +276,7 @@ impl Repairer {
         }
     }
 
-    /// The peer has nothing of what we asked for: do not ask again soon. spec: rep-9
+    /// Cancels a repair for which the peer holds no rows. spec: rep-9
     pub(crate) fn on_not_kept(
         &mut self,
         at: usize,
@@ -295,8 +297,9 @@ impl Repairer {
             .cancel(at, (limiter, epoch, named.or(peer).unwrap_or(me)));
     }
 
-    /// The clock was stepped: what was refused as too old or too new may count now.
-    pub(crate) fn ask_all(membership: &mut Membership, cx: &mut Context) {
+    /// Requests all digests from every peer. After a clock step, rows that were rejected as too old
+    /// or too new may count.
+    pub(crate) fn request_all_digests(membership: &mut Membership, cx: &mut Context) {
         cx.due.invalidate();
         for at in 0..membership.links().len() {
             if let Some(link) = membership.link_mut(at).filter(|l| l.is_up()) {
@@ -305,9 +308,9 @@ impl Repairer {
         }
     }
 
-    /// A member that started, or heard nobody for a while, asks a few peers, one after the other,
-    /// for the digests of everything they hold. spec: rep-8
-    pub(crate) fn ask_someone(&mut self, membership: &mut Membership, cx: &mut Context) {
+    /// After a start or a time without peers, requests all digests from a few peers in turn.
+    /// spec: rep-8
+    pub(crate) fn request_full_list(&mut self, membership: &mut Membership, cx: &mut Context) {
         let now = cx.now.mono_ns;
         if !self.repairs.wants_full_list(now) {
             return;

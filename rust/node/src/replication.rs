@@ -1,12 +1,16 @@
-//! Replication: when own counts are published, the log that links send from, and snapshots.
+//! Replication: publishes this member's counts, and streams them to each peer.
+//!
+//! Published rows go into one dirty log, which each link reads with its own cursor. A link that
+//! reconnects to the same process resumes at its oldest unacknowledged entry. A joining member
+//! catches up from a snapshot, and a leaving one hands its counts over.
 
 pub(crate) mod catch_up;
 pub(crate) mod emit;
 mod log;
-mod marks;
-mod passed;
 mod snapshot;
 mod stream;
+mod superseded;
+mod timestamps;
 
 use crate::limits::Tunables;
 use crate::membership::{set_for_link, LinkEvent, Membership};
@@ -19,7 +23,7 @@ pub(crate) struct Replication {
     log: DirtyLog,
     emit: Emitter,
     catch_up: CatchUp,
-    /// By link.
+    /// Indexed by link.
     streams: Vec<Stream>,
 }
 
@@ -46,7 +50,7 @@ impl Replication {
             LinkEvent::Up(_) => {
                 // spec: rep-12
                 stream.cursor = stream.resume.take().unwrap_or(self.log.start());
-                (stream.up_at, stream.orders) = (self.log.head(), 0);
+                (stream.up_at, stream.register_cursor) = (self.log.head(), 0);
                 let status = membership
                     .links()
                     .get(at)
@@ -86,7 +90,7 @@ mod tests {
 
     use crate::forwarding::Forwarding;
     use crate::frame::Plan;
-    use crate::membership::acks::{Held, Sent};
+    use crate::membership::acks::{Carried, Sent};
     use crate::testing::{connected, own_count};
 
     #[test]
@@ -108,16 +112,16 @@ mod tests {
         };
         let range = Some((0, 1));
         assert_eq!(send(&mut replication), [range; 2]);
-        let held = Held {
+        let carried = Carried {
             range,
-            ..Held::default()
+            ..Carried::default()
         };
         assert!(!replication.settle_frames(
             1,
             &[Sent {
                 seq: 1,
                 at_ns: 0,
-                held
+                carried
             }],
             &mut membership
         ));

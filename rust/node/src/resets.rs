@@ -1,4 +1,7 @@
-//! What resetting a key forgives, and what still counts afterwards. spec: ord-12 to ord-14
+//! Computes what resetting a key forgives, and what still counts afterwards. spec: ord-12 to ord-14
+//!
+//! Counts never fall, so a reset records the amount to subtract in each epoch. A token bucket
+//! ignores slots that ended before the reset, and drops the earliest hits of later ones.
 
 use gabion_rule::{Key, RuleIdx};
 use gabion_wire::KeyReset;
@@ -32,7 +35,8 @@ impl Counter<'_> {
         self.reset_in(epoch).map_or(0, |reset| reset.forgiven)
     }
 
-    /// When a token bucket was last reset. A reset dated by a wrong clock cannot switch it off.
+    /// When a token bucket was last reset. Resets dated in the future are ignored, so a wrong clock
+    /// cannot disable the limit.
     pub(crate) fn emptied_ms(&self) -> Option<u64> {
         if self.tombstones.is_empty() {
             return None;
@@ -95,8 +99,8 @@ impl Counter<'_> {
             .collect()
     }
 
-    /// Forgives all that is known. The current epoch always gets a reset, so that every member
-    /// clears its row.
+    /// The resets that forgive all known hits. The current epoch always gets one, so that every
+    /// member clears its row.
     pub(crate) fn reset_all(&self) -> Vec<KeyReset> {
         let current = match self.limiters.series(self.limiter) {
             Some(series) => Some(series.at(self.now_ns).epoch()),
@@ -108,7 +112,7 @@ impl Counter<'_> {
         self.resets(self.now_ns / MS, |_| true, current)
     }
 
-    /// Voids the checkpoints held so far, which were computed without the reset at `at_ms`.
+    /// The resets that invalidate the checkpoints computed before the reset at `at_ms` was known.
     pub(crate) fn void_checkpoints(&self, at_ms: u64) -> Vec<KeyReset> {
         self.resets(at_ms, Slot::holds_checkpoints, None)
     }

@@ -1,7 +1,8 @@
-//! The three things that a retirement tombstone can say. spec: wire-92
+//! Encodes the three kinds of retirement tombstone: one origin, a range of incarnations, or a
+//! retained limiter. spec: wire-92
 //!
-//! Two of them are written with a reserved node id and a time that never comes, so that earlier
-//! releases store and forward them without applying them.
+//! The last two use a reserved node id and a time beyond every epoch, so that earlier releases
+//! store and forward them without applying them.
 
 use std::ops::Range;
 
@@ -22,7 +23,8 @@ pub(crate) struct RetainedLimiter {
     /// 0 for a token bucket, whose slots state their own length.
     pub(crate) epoch_ns: u64,
     pub(crate) live_epochs: u32,
-    /// 0 in a saved copy: the time starts when a member loads it and lacks the limiter.
+    /// The expiry. It is 0 in a state file, where retention starts when a member that lacks the
+    /// limiter loads it.
     pub(crate) until_ms: u64,
 }
 
@@ -30,7 +32,7 @@ pub(crate) struct RetainedLimiter {
 pub(crate) enum Subject {
     /// One origin, in some epochs. spec: rep-19
     Origin,
-    /// All origins with these dated incarnations, for good. spec: rep-24
+    /// All origins with these dated incarnations, permanently. spec: rep-24
     Range(Range<u64>),
     Limiter(RetainedLimiter),
 }

@@ -17,7 +17,7 @@ const FIRST_BITS: u32 = 10;
 const HITS_MANTISSA_BITS: u32 = 18;
 const DEBT_MANTISSA_BITS: u32 = 27;
 
-/// A stretch of time in the history of a replayed token bucket.
+/// A time interval in the history of a replayed token bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Slot {
     /// Cluster time at which it starts: a multiple of its width.
@@ -28,28 +28,28 @@ pub struct Slot {
     pub rate: u16,
 }
 
-/// What one origin says about one key in one slot.
+/// One origin's entry for one key in one slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Record {
     /// The hits that it admitted.
     Hits {
         /// How many.
         hits: u32,
-        /// Cluster time before which none of them came.
+        /// The cluster time of the first of them, rounded down.
         first_ns: u64,
     },
-    /// After the hits up to this slot's end, the bucket owes at least what this many 1024ths of a
-    /// hit at the slot's start would leave.
+    /// A lower bound on the bucket's debt after this slot's hits, in 1024ths of a hit, stated as of
+    /// the slot's start.
     Checkpoint(u64),
 }
 
 impl Slot {
-    /// Slots of one width that are kept.
+    /// How many slots of one width are kept.
     pub const LIVE: u32 = 16;
     /// The largest rate code.
     pub const RATE_MAX: u16 = 0x7ff;
 
-    /// Stands in for the slots of a bucket that this member does not write.
+    /// A placeholder series for a retained bucket, which this member does not write.
     pub(crate) const SHORTEST: Slot = Slot {
         start_ns: 0,
         width_ns: 2 * UNIT_NS,
@@ -135,8 +135,8 @@ pub(crate) fn hits_between(epoch: u64, old: u32, new: u32) -> u32 {
     hits(new).saturating_sub(hits(old))
 }
 
-/// One count of any epoch for two, 0 being none. The hits of a slot are dated by the earlier first
-/// one, so the result never causes more debt than its parts. spec: rep-24
+/// Merges two origins' counts of any epoch into one; 0 means none. A slot's hits take the earlier
+/// date, so the result never causes more debt than its parts. spec: rep-24
 pub(crate) fn combine(epoch: u64, a: u64, b: u64) -> u64 {
     let Some(slot) = Slot::of(epoch).filter(|_| a > 0 && b > 0) else {
         return a + b;
@@ -157,7 +157,7 @@ pub(crate) fn combine(epoch: u64, a: u64, b: u64) -> u64 {
     }
 }
 
-/// Exact below 2^(`bits` + 1).
+/// Encodes a value as a float with `bits` of mantissa, rounding down. Exact below 2^(`bits` + 1).
 fn compress(value: u64, bits: u32) -> u64 {
     let shift = (value >> bits).checked_ilog2().unwrap_or(0);
     (u64::from(shift) << bits) + (value >> shift)

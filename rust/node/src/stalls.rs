@@ -1,35 +1,37 @@
-//! When the driver last stood still, and for how long.
+//! Tracks pauses of the driver that calls the node, so that the reported bound can allow for them.
+//! spec: bnd-4
 //!
-//! I promise: a stall is never shown shorter than it was, or longer ago; my memory is bounded.
-//! What a stall does to the age of news is in `bound`. spec: bnd-4
+//! Memory is bounded by rounding up: a stall may be reported as longer or more recent than it was,
+//! but never as shorter or older.
 
 use std::collections::VecDeque;
 
 use crate::bound::REST_TURN_NS;
 use crate::limits::Tunables;
 
-/// Stalls kept; beyond, the two latest count as one.
+/// Most stalls kept; beyond that, the two latest are merged.
 const STALLS_MAX: usize = 32;
 
-/// Ends and lengths of stalls: ends rise, lengths fall, as a longer one hides those before it.
+/// Recent stalls as (end time, length), oldest first. Lengths decrease, because a stall makes
+/// earlier, shorter ones irrelevant.
 #[derive(Debug, Default)]
 pub(crate) struct Stalls {
     kept: VecDeque<(u64, u64)>,
 }
 
 impl Stalls {
-    /// Records the time since the driver's last call. Beyond one turn at rest, it stood still.
+    /// Records the time since the driver's last call. Any excess over an idle turn is a stall.
     pub(crate) fn observe(&mut self, last_ns: u64, now_ns: u64, t: &Tunables) {
         let gap_ns = now_ns.saturating_sub(last_ns);
         if gap_ns > REST_TURN_NS {
-            // Older news than this is no news of a peer that is reached.
+            // Discard stalls too old to affect a live peer.
             self.forget(now_ns.saturating_sub(4 * t.peer_timeout_ns + t.heartbeat_ns));
             self.push(now_ns, gap_ns - REST_TURN_NS);
         }
     }
 
-    /// The longest stall that news of `age_ns` or younger may have met, before it was looked at
-    /// or before it left. spec: bnd-4
+    /// The longest stall that may have delayed collecting or sending an update up to `age_ns` old.
+    /// spec: bnd-4
     pub(crate) fn stalled_ns(&self, age_ns: u64, now_ns: u64) -> u64 {
         let within = |ns: u64| self.longest_ns(now_ns.saturating_sub(ns));
         let leaves_ns = within(age_ns);
@@ -49,14 +51,14 @@ impl Stalls {
         }
     }
 
-    /// Forgets what ended before `since_ns`.
+    /// Drops the stalls that ended before `since_ns`.
     fn forget(&mut self, since_ns: u64) {
         while self.kept.front().is_some_and(|(end, _)| *end < since_ns) {
             self.kept.pop_front();
         }
     }
 
-    /// The longest that ended at `since_ns` or later, nanoseconds; 0: none.
+    /// The length of the longest stall that ended at `since_ns` or later; 0 if there is none.
     fn longest_ns(&self, since_ns: u64) -> u64 {
         let mut late = self.kept.iter().filter(|(end, _)| *end >= since_ns);
         late.next().map_or(0, |(_, for_ns)| *for_ns)
@@ -68,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_since_then_counts_and_memory_is_bounded() {
+    fn the_longest_recent_stall_is_found_in_bounded_memory() {
         let mut stalls = Stalls::default();
         let all: Vec<(u64, u64)> = (1..2_000).map(|n| (n * 100, n * 7_919 % 97)).collect();
         for (end, length) in &all {
@@ -85,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn beyond_the_memory_a_stall_is_shown_no_shorter() {
+    fn merged_stalls_are_never_underestimated() {
         let mut stalls = Stalls::default();
         let all: Vec<(u64, u64)> = (0..200).map(|n| (n * 10, 1_000 - n)).collect();
         for (end, length) in &all {

@@ -1,10 +1,11 @@
-//! Counters: everything that happened, and every cause of a drop, under a stable name.
+//! The node's counters and gauges, including one for every cause of a drop. Their names are stable.
 
 use gabion_wire::WireError;
 
 macro_rules! node_stats {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// Counters since start, unless said otherwise. Field names are the stable names.
+        /// Counters since start, and gauges where the description says "now". Field names are
+        /// stable.
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
         pub struct NodeStats {
             $($(#[$doc])* pub $name: u64,)*
@@ -13,7 +14,8 @@ macro_rules! node_stats {
         }
 
         impl NodeStats {
-            /// Every counter with its name, drops by the codec as their [`WireError::name`].
+            /// Every value with its name. Dropped frames are listed under their
+            /// [`WireError::name`].
             pub fn named(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
                 let own = [$((stringify!($name), self.$name),)*];
                 let wire = WireError::ALL.iter().map(|e| (e.name(), self.wire_drops[e.index()]));
@@ -26,15 +28,15 @@ macro_rules! node_stats {
 node_stats! {
     /// Datagrams received.
     frames_in,
-    /// Their bytes.
+    /// Bytes received.
     bytes_in,
     /// Datagrams sent.
     frames_out,
-    /// Their bytes.
+    /// Bytes sent.
     bytes_out,
     /// Frames sent only to acknowledge.
     ack_frames_out,
-    /// Liveness frames sent.
+    /// Keepalives sent without other content.
     heartbeats_out,
     /// Hellos sent.
     hellos_out,
@@ -54,21 +56,21 @@ node_stats! {
     spread_rounds,
     /// Packets encoded for rounds and for answers to whole requests.
     packets_built,
-    /// Packets given up because their receiver did not answer or its queue was full.
+    /// Packets dropped because their receiver was unresponsive or its queue was full.
     packets_given_up,
     /// Rows of other origins put into packets.
     rows_forwarded,
-    /// News dropped because too much waited for a round; left to digests.
+    /// Updates dropped from a full forwarding queue, and left to anti-entropy.
     news_overflow,
     /// Rows sent in answer to a digest request, or in a snapshot.
     rows_repaired,
     /// Rows published to the dirty log.
     rows_published,
-    /// Emission rounds.
+    /// Send rounds of urgent rows.
     rounds,
-    /// Frames found lost by a gap in acks.
+    /// Frames declared lost, by a gap in acks or by a timeout.
     frames_lost,
-    /// Retransmission time-outs.
+    /// Retransmission timeouts.
     rto_expired,
     /// Links that fell behind the dirty log and are repaired by digest.
     log_overruns,
@@ -80,35 +82,35 @@ node_stats! {
     digests_matched,
     /// Received digests that did not match.
     digests_mismatched,
-    /// Mismatches left alone because repair is backed off or rows of it were refused.
+    /// Mismatches not repaired because of backoff or a full store.
     repairs_backed_off,
-    /// Repairs asked for.
+    /// Repairs started.
     repairs_started,
-    /// Repairs given up because an answer did not come.
+    /// Repair attempts that got no reply.
     repairs_timed_out,
     /// Digest requests received.
     requests_in,
     /// Digest requests sent.
     requests_out,
-    /// Digest requests dropped because the link serves its bound of them.
+    /// Digest requests dropped because the link was serving too many.
     requests_refused,
     /// "Not kept" answers received.
     not_kept_in,
     /// "Not kept" answers sent.
     not_kept_out,
-    /// Eras and flags sent, repeats included.
+    /// Reset generations and flags sent, repeats included.
     registers_out,
-    /// Received eras and flags that were newer than what was known.
+    /// Received reset generations and flags that were newer than the known ones.
     registers_newer,
-    /// Eras and flags refused because as many names as fit are kept.
+    /// Reset generations, flags and tombstones rejected for lack of capacity.
     refused_registers,
     /// Received flags dropped because gossip is not authenticated here.
     drop_unsigned_flags,
-    /// Eras and flags kept now.
+    /// Reset generations and flags held now.
     registers,
     /// Sections of later releases skipped.
     sections_unknown,
-    /// Frames of a session that is not proven.
+    /// Frames dropped because their session is not verified.
     drop_unproven,
     /// Rows of a limiter this member does not have.
     drop_unknown_limiter,
@@ -128,16 +130,15 @@ node_stats! {
     refused_origins,
     /// Counts refused because too many epochs are alive.
     refused_shelves,
-    /// Frames of unknown sources refused because provisional links are used up or off.
+    /// Frames from unknown senders dropped because no provisional link was available.
     refused_provisional,
-    /// Frames of no proven session dropped unread: their source, or all that are in no peer set,
-    /// sent too many.
+    /// Frames from unverified sessions dropped unread by the rate limit.
     refused_strangers,
-    /// Addresses of the peer set beyond the bound.
+    /// Addresses ignored because the peer set was too large.
     refused_peers,
-    /// Answers to unproven sources withheld by rate.
+    /// Replies to unverified sources withheld by the rate or size limit.
     refused_replies,
-    /// Rows below the threshold sent early because their queue was full.
+    /// Non-urgent rows sent early because their queue was full.
     cold_overflow,
     /// Effects dropped because nobody polled them.
     effects_dropped,
@@ -157,17 +158,16 @@ node_stats! {
     origins,
     /// Peers up now.
     peers_up,
-    /// Own rows go by forwarding now (1) or directly to every member (0).
+    /// Whether own rows are now sent by forwarding (1) or directly to every member (0).
     forwarding,
-    /// Bytes that forwarding holds now: news, packets, queues.
+    /// Bytes that forwarding holds now, in updates, packets and queues.
     spread_bytes,
-    /// Live staleness bound: age of the oldest published row some peer that is up lacks,
-    /// nanoseconds.
+    /// Age now of the oldest published row that a live peer has not acknowledged, nanoseconds.
     staleness_ns,
 }
 
 impl NodeStats {
-    /// Counts a frame the codec or a check refused.
+    /// Counts a dropped frame.
     pub(crate) fn drop_frame(&mut self, cause: WireError) {
         self.wire_drops[cause.index()] += 1;
     }

@@ -1,8 +1,9 @@
-//! The cell store: counts per (limiter, epoch, key) and origin.
+//! The cell store: counts per (limiter, epoch, key) and origin. spec: rep-1, rep-2
 //!
-//! All rules draw cells (29 bytes each) and chunks (16 bytes for two remote origins) from two
-//! bounded pools. The cells of one (limiter, epoch) are indexed by one *shelf* and expire together.
-//! A count only rises until its cell expires or is evicted. spec: rep-1, rep-2
+//! A *cell* (29 bytes) holds one key's local count and a linked list of *chunks* (16 bytes), each
+//! with the counts of two remote origins. All rules draw these from two bounded pools. The cells of
+//! one (limiter, epoch) are indexed by one *shelf*, which keeps a running digest per origin, and
+//! expire together. A count only rises until its cell expires or is evicted.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -29,7 +30,7 @@ use crate::slot::Slot;
 use crate::store::origins::{OriginIdx, Origins, NO_ORIGIN};
 use archive::{Retired, Role};
 use evict::{Claim, Resource};
-use index::{Index, Remains};
+use index::{DroppedPages, Index};
 use pool::Pool;
 pub(crate) use shelf::{Backoff, OriginSum, Shelf};
 use usage::Usage;
@@ -39,21 +40,20 @@ const CHAIN_BITS: u32 = 29;
 const CHAIN_MASK: u32 = (1 << CHAIN_BITS) - 1;
 const CHAIN_END: u32 = CHAIN_MASK;
 
-/// Waits for the heartbeat.
+/// Cell flag: queued for the next flush.
 pub(crate) const COLD: u32 = 1 << 29;
-/// Waits for the next emission round.
+/// Cell flag: queued for the next send round.
 pub(crate) const URGENT: u32 = 1 << 30;
-/// Its new total waits to be polled.
-pub(crate) const TOLD: u32 = 1 << 31;
+/// Cell flag: its new total is waiting to be polled.
+pub(crate) const TOTAL_QUEUED: u32 = 1 << 31;
 
-/// Why a count was not stored. Nothing changed; the count stays with its origin and is offered
-/// again by repair after a back-off.
+/// Why a count was not stored. It stays with its origin, and repair offers it again later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Refused {
     /// The store holds `max_cells` or `max_chunks`: raise them, or shorten windows.
     #[error("cell store is full: the count was not kept; raise max_cells or max_chunks")]
     Full,
-    /// The store is full and the origin holds its share: look at what that member counts by.
+    /// The store is full and the origin holds its share of it; check that member for a key flood.
     #[error("origin used its share of the cell store: the count was not kept")]
     OriginShare,
     /// More origins than `max_origins` within the live epochs.
@@ -64,23 +64,24 @@ pub enum Refused {
     Shelves,
 }
 
-/// 29 bytes, packed: there may be ten million of them.
+/// One key's counts in one epoch. Packed into 29 bytes, since there may be ten million.
 #[derive(Clone, Copy, Debug)]
 #[repr(C, packed)]
 pub(crate) struct Cell {
     key: [u8; 12],
     /// Own count of this incarnation.
     pub(crate) own: u32,
-    /// What of it was published: what links send, what the own digest covers.
+    /// The published part of `own`, which links send and the digest covers.
     pub(crate) emitted: u32,
-    /// Low byte of its latest place in the dirty log: of the stale places, one in 256 is taken for
-    /// the latest, which costs a row sent twice.
+    /// The low byte of its latest dirty log position. One superseded entry in 256 is mistaken for
+    /// the latest, which only costs a duplicate row.
     pub(crate) pos: u8,
+    /// The id of its first chunk, and the flags.
     chain: u32,
     shelf: u32,
 }
 
-/// What a free id reads as: no counts and no shelf.
+/// The value that a free id reads as: no counts and no shelf.
 impl Default for Cell {
     fn default() -> Self {
         Cell {
@@ -128,11 +129,10 @@ pub(crate) struct Cells {
     shelves: Vec<Option<Box<Shelf>>>,
     free_shelves: Vec<u32>,
     by_epoch: BTreeMap<(u16, u64), u32>,
-    /// Shelves out of every index whose memory is being given back.
-    /// Their slot is reused only when nothing of them is left, so that an old id names no new
-    /// shelf.
-    dying: VecDeque<(u32, Remains)>,
-    /// Shelves that count, by the cluster time at which they stop.
+    /// Dropped shelves whose cells are still being freed. Their indexes are not reused until that
+    /// is done, so a stale cell id never resolves to a new shelf.
+    dropped: VecDeque<(u32, DroppedPages)>,
+    /// Shelves that still count, ordered by the cluster time at which they stop.
     live: BTreeSet<(u64, u32)>,
     /// Shelves in their grace period, by the cluster time at which it ends.
     ended: BTreeSet<(u64, u32)>,
@@ -151,7 +151,7 @@ pub(crate) struct Cells {
     /// For limiters that have lost counts, the cluster time until which those would have counted.
     losses: BTreeMap<u16, u64>,
     count: u32,
-    /// Origin digests that may still be created.
+    /// How many more per-origin digests may be created.
     sums_left: u64,
     max_shelves: u32,
     /// How many more shelves retained limiters may add to `max_shelves`.
@@ -167,7 +167,7 @@ impl Cells {
             shelves: Vec::new(),
             free_shelves: Vec::new(),
             by_epoch: BTreeMap::new(),
-            dying: VecDeque::new(),
+            dropped: VecDeque::new(),
             live: BTreeSet::new(),
             ended: BTreeSet::new(),
             limiters: limiters.to_vec(),
@@ -241,7 +241,7 @@ impl Cells {
         self.by_epoch.len()
     }
 
-    /// The first live shelf after a (limiter, epoch), for walks in turns.
+    /// The first shelf after a (limiter, epoch), for resumable scans.
     pub(crate) fn shelf_after(&self, after: Option<(u16, u64)>) -> Option<(u32, &Shelf)> {
         use std::ops::Bound::{Excluded, Unbounded};
         let low = after.map_or(Unbounded, Excluded);
@@ -304,7 +304,7 @@ impl Cells {
         if let Some(id) = self.find(shelf, key) {
             return Ok(id);
         }
-        self.make_room(
+        self.ensure_capacity(
             Resource::Cell,
             Claim {
                 shelf,
@@ -330,7 +330,7 @@ impl Cells {
         Ok(id)
     }
 
-    /// The shelf of a cell; `None` when the cell is gone. Ids are reused, so whoever keeps one
+    /// The shelf of a cell; `None` when the cell is gone. Ids are reused, so code that keeps one
     /// across calls must look up its shelf again.
     pub(crate) fn shelf_of(&self, id: u32) -> Option<u32> {
         Some(self.cell(id).shelf).filter(|at| self.shelf(*at).is_some())
@@ -362,7 +362,8 @@ impl Cells {
         }
     }
 
-    /// Publishes the own count at a place in the dirty log. spec: rep-4
+    /// Publishes the own count at dirty log position `pos`, and updates the shelf's digest.
+    /// spec: rep-4
     pub(crate) fn publish(&mut self, shelf: u32, id: u32, pos: u64) {
         let Some(c) = self.cells.get_mut(id) else {
             return;
@@ -377,7 +378,7 @@ impl Cells {
         }
     }
 
-    /// Max-merges one origin's count; by how much it rose, 0 when it did not. spec: rep-1
+    /// Merges one origin's count by maximum, and returns the increase. spec: rep-1
     pub(crate) fn raise_remote(
         &mut self,
         shelf: u32,
@@ -412,6 +413,7 @@ impl Cells {
         Ok(count)
     }
 
+    /// Adds an origin's first count to a cell, in the free slot `gap` or else in a new chunk.
     fn add_origin(
         &mut self,
         shelf: u32,
@@ -425,7 +427,7 @@ impl Cells {
             return Err(Refused::Origins);
         }
         let (at, slot) = match gap {
-            Some(place) => place,
+            Some(free_slot) => free_slot,
             None => {
                 let claim = Claim {
                     shelf,
@@ -433,7 +435,7 @@ impl Cells {
                     origin: Some(origin),
                     count,
                 };
-                self.make_room(Resource::Chunk, claim)?;
+                self.ensure_capacity(Resource::Chunk, claim)?;
                 let Some(Some(s)) = self.shelves.get_mut(shelf as usize) else {
                     return Err(Refused::Shelves);
                 };
@@ -456,6 +458,7 @@ impl Cells {
         Ok(())
     }
 
+    /// Updates an origin's digest for a changed count.
     fn account(&mut self, shelf: u32, origin: OriginIdx, key: Key, old: u32, new: u32) {
         if let Some(s) = self.sum_of(shelf, origin) {
             s.sum = move_sum(s.sum, key, old, new);
@@ -464,7 +467,7 @@ impl Cells {
         }
     }
 
-    /// The sum of an origin on a live shelf, made if need be.
+    /// An origin's digest on a shelf, created if necessary.
     pub(crate) fn sum_of(&mut self, shelf: u32, origin: OriginIdx) -> Option<&mut OriginSum> {
         let s = self.shelf(shelf)?;
         let i = match s.origins.binary_search_by_key(&origin, |o| o.origin) {
@@ -492,7 +495,7 @@ impl Cells {
         self.shelf_mut(shelf)?.origins.get_mut(i)
     }
 
-    /// Every live shelf's sum of one origin.
+    /// Calls `f` with one origin's digest on every shelf.
     pub(crate) fn each_sum(&mut self, origin: OriginIdx, f: &mut dyn FnMut(&mut OriginSum)) {
         for s in self.shelves.iter_mut().flatten() {
             s.origin_mut(origin).into_iter().for_each(&mut *f);
@@ -570,7 +573,7 @@ fn free_chain(chunks: &mut Pool<Chunk>, mut next: u32) -> u32 {
     freed
 }
 
-/// The low byte of a place in the dirty log.
+/// The low byte of a dirty log position.
 pub(crate) fn low_byte(pos: u64) -> u8 {
     u8::try_from(pos & 0xff).unwrap_or(0)
 }

@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::limits::{Tunables, SECOND};
 use crate::membership::Membership;
 
-/// A member whose links 0, 1, ... have each heard their nonce echoed. Its events wait to be polled.
+/// A member whose links 0, 1, ... have completed their handshakes. Its events have not been polled.
 pub(crate) fn connected(peers: u16) -> (Membership, Context) {
     let limiter = LimiterSpec {
         short: 1,

@@ -1,4 +1,4 @@
-//! The stated memory bound against what the allocator measures.
+//! Compares the computed memory bound with what the allocator measures.
 #![allow(clippy::cast_possible_truncation, clippy::unwrap_used)]
 
 mod net;

@@ -1,4 +1,8 @@
-//! What members report about their hosts' wall clocks and their own seniority. spec: time-6, time-7
+//! Tracks each member's host wall clock and clock age, as reported in its status.
+//! spec: time-6, time-7
+//!
+//! The ages break ties between distant cluster clocks. The host clocks pull cluster time slowly
+//! back to real time, or overrule it outright while the cluster is new.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +14,7 @@ use crate::Now;
 const JUMP_NS: u128 = 1_000_000_000;
 /// Until some member's clock is this old, a majority of hosts overrules cluster time.
 const ESTABLISHED_NS: u64 = 60 * SECOND;
-/// Offsets from the hosts up to this are left alone.
+/// Offsets from the hosts up to this size are ignored.
 const DEAD_BAND_MS: u64 = 20;
 
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +57,7 @@ impl Hosts {
         }
     }
 
-    /// Takes a reading of this host's clock; true when peers need a new report.
+    /// Records a reading of this host's clock; true when peers need a new report.
     pub(super) fn read(&mut self, host_ns: u64, now: Now) -> bool {
         let base_ns = i128::from(host_ns) - i128::from(now.mono_ns);
         let before = self.base_ns.replace(base_ns);
@@ -79,8 +83,8 @@ impl Hosts {
             .map_or(0, |base_ns| offset_ns(base_ns, now) / MS_I64)
     }
 
-    /// While the cluster is new: the offset that most hosts show, if that is far from the
-    /// `followed_ns` that the members' clocks suggest. spec: time-8
+    /// While the cluster is new, returns the offset that most hosts show, if it is far from
+    /// `followed_ns`, the median of the cluster clocks. spec: time-8
     pub(super) fn overrule(
         &self,
         followed_ns: i64,
@@ -109,7 +113,7 @@ impl Hosts {
         now_ns.saturating_sub(self.undisturbed_since_ns) + self.inherited_ns
     }
 
-    /// `None` for a peer that has not reported.
+    /// How long a peer's clock has run undisturbed; `None` if it has not reported.
     pub(super) fn age_ns(&self, peer: u64, now_ns: u64) -> Option<u64> {
         let report = self.peers.get(&peer)?;
         Some(

@@ -1,27 +1,28 @@
-//! Counts of many origins into packets: sections that several frames carry as they are.
+//! Encodes counts of many origins into packets: ready-made spread sections that are copied
+//! unchanged into frames for several peers. spec: dis-3
 //!
-//! I promise: a packet fits a frame beside header, ack and trailer; what it holds is what is known
-//! when it is made. spec: dis-3
+//! A packet always fits a frame beside the header, an ack and the signature. It holds the counts as
+//! they were when it was built.
 
 use gabion_wire::{encode_spread, Origin, SpreadRow, MAX_FRAME_BYTES};
 
 use crate::context::Context;
-use crate::forwarding::{Forwarding, News};
+use crate::forwarding::{Forwarding, Update};
 use crate::store::origins::{OriginIdx, NO_ORIGIN};
 
 /// Bytes of sections in a packet: what is left of a frame after header, ack and trailer.
 const PACKET_BYTES: usize = MAX_FRAME_BYTES - 42 - 23 - gabion_wire::limits::TRAILER_BYTES;
-/// Bytes of the head of a section, of an origin, of a key, and of a number of an origin, at most.
+/// Maximum sizes of a section head, an origin, a key entry and an origin index.
 const SECTION_BYTES: usize = 3 + 8 + 7 + 2;
 const ORIGIN_BYTES: usize = 16;
 const KEY_BYTES: usize = 12 + 2;
 const NUMBER_BYTES: usize = 1;
-/// Origins in one section: their numbers take a byte.
+/// Most origins in one section, so that an index takes one byte.
 const ORIGINS_MAX: usize = 64;
-/// Sections in one packet.
+/// Most sections in one packet.
 const SECTIONS_MAX: usize = 32;
 
-/// Sections as they are sent, and when they were made.
+/// Encoded spread sections, and when they were built.
 #[derive(Debug)]
 pub(crate) struct Packet {
     pub(crate) bytes: Box<[u8]>,
@@ -30,16 +31,17 @@ pub(crate) struct Packet {
 }
 
 impl Forwarding {
-    /// Packets of a few rows, sorted by shelf and cell, for one link: their numbers.
-    pub(crate) fn packets_of(&mut self, rows: &[News], cx: &mut Context) -> std::ops::Range<u64> {
+    /// Encodes a repair reply for one link, and returns the packet numbers. Each cell's rows must
+    /// be adjacent.
+    pub(crate) fn packets_of(&mut self, rows: &[Update], cx: &mut Context) -> std::ops::Range<u64> {
         self.forget_old(cx.now.mono_ns);
         let from = self.end();
         self.encode(rows, usize::MAX, cx);
         from..self.end()
     }
 
-    /// Appends packets of rows, sorted by shelf and cell; gives how many rows that took.
-    pub(super) fn encode(&mut self, rows: &[News], most: usize, cx: &mut Context) -> usize {
+    /// Encodes `rows`, stopping after about `most` packets, and returns how many rows it consumed.
+    pub(super) fn encode(&mut self, rows: &[Update], most: usize, cx: &mut Context) -> usize {
         let mut builder = Builder::new(cx.now.mono_ns);
         let mut counts = Vec::new();
         let mut done = 0;
@@ -59,12 +61,12 @@ impl Forwarding {
 
     fn build_cell(
         builder: &mut Builder,
-        run: &[News],
+        run: &[Update],
         counts: &mut Vec<(OriginIdx, u32)>,
         cx: &Context,
     ) {
         let (at, id, _) = run[0];
-        // An id may have been given to another cell since: its own shelf is what counts.
+        // The id may have been reused on another shelf since the update was queued.
         let Some(at) = cx.cells.shelf_of(id).filter(|held| *held == at) else {
             return;
         };
@@ -103,7 +105,7 @@ struct Builder {
     now_ns: u64,
     bytes: Vec<u8>,
     sections: usize,
-    /// The open section: (limiter, epoch), origins, rows, and the most bytes it may take.
+    /// The open section: (limiter, epoch), origins, rows, and an upper bound on its size.
     scope: (u64, u64),
     origins: Vec<Origin>,
     rows: Vec<SpreadRow>,
@@ -176,7 +178,7 @@ impl Builder {
         if !self.rows.is_empty() {
             let (limiter, epoch) = self.scope;
             let written = encode_spread(&mut self.bytes, limiter, epoch, &self.origins, &self.rows);
-            debug_assert_eq!(written, Ok(()), "a section that was counted fits");
+            debug_assert_eq!(written, Ok(()), "the size estimate is an upper bound");
             self.sections += usize::from(written.is_ok());
         }
         self.rows.clear();

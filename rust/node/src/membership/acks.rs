@@ -1,8 +1,9 @@
-//! Sequence numbers, acks, round trips and loss on one link.
+//! Sequence numbers, acks, round-trip estimation and loss detection on one link.
+//! spec: link-7, link-8, link-9
 //!
-//! I promise: at most [`MAX_IN_FLIGHT`] frames that want an ack are out; a frame is found lost by a
-//! gap in later acks or by a time-out that backs off; an ack is owed only to frames that want one,
-//! so acks never answer acks. spec: link-7, link-8, link-9
+//! At most [`MAX_IN_FLIGHT`] frames await an ack. A frame is lost when later ones are acknowledged
+//! first, or after a timeout with exponential backoff. Only frames that request an ack make one
+//! due, so acks never trigger acks.
 
 use std::collections::VecDeque;
 
@@ -10,29 +11,28 @@ use gabion_wire::Ack;
 
 use crate::limits::{Tunables, ACK_EVERY_FRAMES, LOSS_GAP_FRAMES, MAX_IN_FLIGHT, MS};
 
-/// A range of the dirty log, `from..to`.
+/// A half-open range of dirty log positions or packet numbers.
 pub(crate) type Range = (u64, u64);
 
-/// A frame that wants an ack.
+/// A frame that awaits its ack.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sent {
     pub(crate) seq: u64,
     pub(crate) at_ns: u64,
-    pub(crate) held: Held,
+    pub(crate) carried: Carried,
 }
 
-/// What a frame held, to be sent again when it is lost.
+/// What a frame carried, so that it can be resent if the frame is lost.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Held {
+pub(crate) struct Carried {
     /// Rows of the dirty log.
     pub(crate) range: Option<Range>,
-    /// A part of a list of digests, or rows that were relayed or asked for: lost ones are announced
-    /// by digest again.
+    /// Part of a digest list, or relayed or repaired rows. Their loss triggers a new digest list.
     pub(crate) relist: bool,
-    /// Packets of forwarding, by number. spec: dis-5
+    /// Forwarded packets, by number. spec: dis-5
     pub(crate) packets: Option<Range>,
-    /// Registers changed behind this place. spec: ord-10
-    pub(crate) orders: Option<u64>,
+    /// The registers that changed after this log position. spec: ord-10
+    pub(crate) register_cursor: Option<u64>,
     /// This member's status. spec: link-17
     pub(crate) status: bool,
 }
@@ -43,26 +43,26 @@ const RING: usize = 8;
 #[derive(Debug)]
 pub(crate) struct Tx {
     pub(crate) next_seq: u64,
-    /// Numbers below were sent to nobody, or to another member: an ack of them is not meant for us.
+    /// Lower numbers were never sent to this peer, so acks for them are ignored.
     first_seq: u64,
     in_flight: VecDeque<Sent>,
-    /// When the latest sequence numbers left, wanting an ack or not: round trips come from them.
+    /// Send times of the latest frames, with or without an ack request, for round-trip samples.
     ring: [(u64, u64); RING],
     /// Largest sequence number acknowledged.
     pub(crate) acked: u64,
-    /// When that last rose.
+    /// When `acked` last rose.
     pub(crate) acked_at_ns: u64,
     pub(crate) srtt_ns: u64,
     rttvar_ns: u64,
     backoff: u32,
 }
 
-/// What an ack told.
+/// The outcome of processing an ack.
 #[derive(Debug, Default)]
 pub(crate) struct Acked {
-    /// A round trip, when the ack gave one.
+    /// A round-trip sample, if the ack provided one.
     pub(crate) rtt_ns: Option<u64>,
-    /// It is about frames sent to this member by this process.
+    /// Whether it refers to a frame that this process sent to this peer.
     pub(crate) ours: bool,
     /// Frames now known to be lost.
     pub(crate) lost: Vec<Sent>,
@@ -95,43 +95,45 @@ impl Tx {
         self.in_flight.binary_search_by_key(&seq, |s| s.seq).is_ok()
     }
 
-    /// Part of a list of digests, or relayed rows, are in flight.
+    /// Whether part of a digest list, or relayed or repaired rows, are in flight.
     pub(crate) fn relists(&self) -> bool {
-        self.in_flight.iter().any(|s| s.held.relist)
+        self.in_flight.iter().any(|s| s.carried.relist)
     }
 
     pub(crate) fn has_registers_in_flight(&self) -> bool {
-        self.in_flight.iter().any(|s| s.held.orders.is_some())
+        self.in_flight
+            .iter()
+            .any(|s| s.carried.register_cursor.is_some())
     }
 
     pub(crate) fn rttvar_ns(&self) -> u64 {
         self.rttvar_ns
     }
 
-    /// A frame that arrived is acknowledged within this, nanoseconds.
+    /// The time within which a delivered frame's ack should arrive.
     pub(crate) fn ack_within_ns(&self, t: &Tunables) -> u64 {
         self.srtt_ns + 4 * self.rttvar_ns + t.ack_delay_ns + MS
     }
 
-    /// Time-outs in a row since an ack told something new.
+    /// Consecutive timeouts since an ack last made progress.
     pub(crate) fn time_outs(&self) -> u32 {
         self.backoff
     }
 
-    /// The oldest place of the dirty log in flight.
+    /// The oldest dirty log position in flight.
     pub(crate) fn oldest_range(&self) -> Option<u64> {
-        let ranges = self.in_flight.iter().filter_map(|s| s.held.range);
+        let ranges = self.in_flight.iter().filter_map(|s| s.carried.range);
         ranges.map(|r| r.0).min()
     }
 
-    /// Is that place of the dirty log in flight?
-    pub(crate) fn holds(&self, place: u64) -> bool {
-        let mut ranges = self.in_flight.iter().filter_map(|s| s.held.range);
-        ranges.any(|(from, to)| (from..to).contains(&place))
+    /// Whether a dirty log position is in flight.
+    pub(crate) fn holds(&self, pos: u64) -> bool {
+        let mut ranges = self.in_flight.iter().filter_map(|s| s.carried.range);
+        ranges.any(|(from, to)| (from..to).contains(&pos))
     }
 
     /// Records a frame just written under `next_seq`.
-    pub(crate) fn sent(&mut self, now_ns: u64, wants_ack: bool, held: Held) {
+    pub(crate) fn sent(&mut self, now_ns: u64, wants_ack: bool, carried: Carried) {
         let seq = self.next_seq;
         self.next_seq += 1;
         self.ring[ring_slot(seq)] = (seq, now_ns);
@@ -139,7 +141,7 @@ impl Tx {
             self.in_flight.push_back(Sent {
                 seq,
                 at_ns: now_ns,
-                held,
+                carried,
             });
         }
     }
@@ -155,8 +157,8 @@ impl Tx {
             self.acked_at_ns = now_ns;
             self.backoff = 0;
             if let Some(at) = self.sent_at(ack.largest) {
-                let held = u64::from(ack.delay_us) * 1_000;
-                let rtt = now_ns.saturating_sub(at).saturating_sub(held).max(1);
+                let delay = u64::from(ack.delay_us) * 1_000;
+                let rtt = now_ns.saturating_sub(at).saturating_sub(delay).max(1);
                 self.measure(rtt);
                 out.rtt_ns = Some(rtt);
             }
@@ -172,7 +174,7 @@ impl Tx {
         out
     }
 
-    /// When a frame left, if that is still known.
+    /// When a frame was sent, if that is still known.
     fn sent_at(&self, seq: u64) -> Option<u64> {
         let (latest, at) = self.ring[ring_slot(seq)];
         if latest == seq {
@@ -203,17 +205,12 @@ impl Tx {
             .min(t.rto_max_ns)
     }
 
-    /// Time-outs since the last ack.
-    pub(crate) fn unanswered(&self) -> u32 {
-        self.backoff
-    }
-
     /// When the oldest frame in flight counts as lost.
     pub(crate) fn deadline_ns(&self, t: &Tunables) -> Option<u64> {
         self.in_flight.front().map(|s| s.at_ns + self.rto_ns(t))
     }
 
-    /// Frames lost by time-out.
+    /// Removes and returns the frames that have timed out, and backs off if there are any.
     pub(crate) fn on_time(&mut self, t: &Tunables, now_ns: u64) -> Vec<Sent> {
         let rto = self.rto_ns(t);
         let mut lost = Vec::new();
@@ -230,13 +227,13 @@ impl Tx {
         lost
     }
 
-    /// Forgets what is in flight: the peer is another, or is down and will be repaired by digest.
+    /// Discards the frames in flight, because the peer is down or was replaced.
     pub(crate) fn forget(&mut self) {
         self.in_flight.clear();
         self.backoff = 0;
     }
 
-    /// The peer is another member: nothing is acknowledged by it yet.
+    /// Resets the state for a new peer, which has acknowledged nothing yet.
     pub(crate) fn restart(&mut self) {
         self.forget();
         self.first_seq = self.next_seq;
@@ -256,17 +253,17 @@ fn covered(ack: &Ack, seq: u64) -> bool {
     }
 }
 
-/// The receiving half: what is owed.
+/// The receiving half, which schedules acks.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Rx {
-    /// Frames that want an ack and have none yet.
+    /// Frames that requested an ack and have not had one.
     pending: u32,
     due_ns: Option<u64>,
-    /// Anything arrived since the last ack.
+    /// Whether any frame has arrived since the last ack.
     pub(crate) fresh: bool,
     largest_at_ns: u64,
     largest: u64,
-    /// When a number was last passed over, or came late.
+    /// When a frame last arrived out of sequence.
     gap_at_ns: Option<u64>,
 }
 
@@ -283,7 +280,7 @@ impl Rx {
         self.fresh = true;
         if wants_ack {
             self.pending += 1;
-            // A gap is reported sooner, so that a lost frame is repeated sooner.
+            // A gap is reported sooner, so that the lost frame is resent sooner.
             let wait = if gap {
                 t.ack_delay_ns / 8
             } else {
@@ -301,13 +298,13 @@ impl Rx {
         self.due_ns
     }
 
-    /// Was a number passed over in the last `within_ns`?
+    /// Whether a frame arrived out of sequence in the last `within_ns`.
     pub(crate) fn gap_within(&self, now_ns: u64, within_ns: u64) -> bool {
         self.gap_at_ns
             .is_some_and(|at| now_ns.saturating_sub(at) <= within_ns)
     }
 
-    /// Does any frame want an ack?
+    /// Whether any frame awaits an ack.
     pub(crate) fn is_owed(&self) -> bool {
         self.pending > 0
     }
@@ -316,13 +313,13 @@ impl Rx {
         self.deadline_ns().is_some_and(|d| d <= now_ns)
     }
 
-    /// Time since the largest arrived, microseconds.
+    /// Time since the frame with the largest number arrived, microseconds.
     pub(crate) fn delay_us(&self, now_ns: u64) -> u32 {
         let us = now_ns.saturating_sub(self.largest_at_ns) / 1_000;
         u32::try_from(us).unwrap_or(u32::MAX)
     }
 
-    /// An ack was written.
+    /// Records that an ack was sent.
     pub(crate) fn acked(&mut self) {
         self.pending = 0;
         self.due_ns = None;
@@ -351,18 +348,18 @@ mod tests {
         let mut tx = Tx::new(1);
         for i in 0..6u64 {
             let range = Some((i, i + 1));
-            let held = Held {
+            let carried = Carried {
                 range,
-                ..Held::default()
+                ..Carried::default()
             };
-            tx.sent(i, true, held);
+            tx.sent(i, true, carried);
         }
         assert!(tx.on_ack(&ack(4, &[2, 3]), 10).lost.is_empty());
         assert_eq!(tx.in_flight(), 4);
         let lost = tx.on_ack(&ack(5, &[2]), 11).lost;
         assert_eq!(
             lost.iter()
-                .map(|s| (s.seq, s.held.range))
+                .map(|s| (s.seq, s.carried.range))
                 .collect::<Vec<_>>(),
             [(2, Some((1, 2)))]
         );
@@ -372,7 +369,7 @@ mod tests {
     #[test]
     fn an_ack_of_what_was_never_sent_changes_nothing() {
         let mut tx = Tx::new(1);
-        tx.sent(0, true, Held::default());
+        tx.sent(0, true, Carried::default());
         assert!(tx.on_ack(&ack(9, &[]), 5).rtt_ns.is_none());
         assert_eq!((tx.in_flight(), tx.acked), (1, 0));
     }
@@ -384,7 +381,7 @@ mod tests {
         let mut now = 0;
         let mut waits = Vec::new();
         for _ in 0..5 {
-            tx.sent(now, true, Held::default());
+            tx.sent(now, true, Carried::default());
             let due = tx.deadline_ns(&t).unwrap();
             assert!(tx.on_time(&t, due - 1).is_empty());
             assert_eq!(tx.on_time(&t, due).len(), 1);
@@ -397,9 +394,9 @@ mod tests {
                 .all(|w| w[1] == (2 * w[0]).min(t.rto_max_ns)),
             "{waits:?}"
         );
-        tx.sent(now, true, Held::default());
+        tx.sent(now, true, Carried::default());
         assert_eq!(tx.on_ack(&ack(6, &[]), now + 40_000).rtt_ns, Some(40_000));
-        tx.sent(now, true, Held::default());
+        tx.sent(now, true, Carried::default());
         assert_eq!(tx.deadline_ns(&t).unwrap() - now, t.rto_min_ns);
     }
 

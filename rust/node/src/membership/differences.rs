@@ -1,7 +1,5 @@
-//! What a peer enforces otherwise than this member, rule by rule, for operators.
-//!
-//! I own the bounded list of one link: limiters both have with other numbers, and limiters that
-//! only the peer has. I never change what is enforced: each member enforces its own.
+//! Records how one peer's limiters differ from this member's, for operators. The lists are bounded
+//! and purely informational: each member enforces its own limits.
 
 use gabion_rule::RuleIdx;
 
@@ -11,16 +9,16 @@ use crate::limits::MAX_DIFFERENCES;
 /// [`MAX_DIFFERENCES`] entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Differences {
-    /// Limiters both have, with the digest of the peer's numbers.
+    /// Limiters that both have with different settings, with the peer's digest.
     pub differing: Vec<(RuleIdx, u64)>,
     /// Limiters that only the peer has: name on the wire and digest.
     pub not_here: Vec<(u64, u64)>,
-    /// Entries that found their list full.
+    /// How many entries were dropped because a list was full.
     pub left_off: u64,
 }
 
 impl Differences {
-    /// The peer said what its numbers of a limiter of ours are.
+    /// Records the peer's digest of a limiter that this member has too.
     pub(crate) fn heard(&mut self, limiter: RuleIdx, ours: u64, theirs: u64) {
         self.differing.retain(|(known, _)| *known != limiter);
         if ours != theirs {
@@ -28,7 +26,7 @@ impl Differences {
         }
     }
 
-    /// The peer has a limiter that we have not.
+    /// Records a limiter that only the peer has.
     pub(crate) fn heard_unknown(&mut self, short: u64, digest: u64) {
         self.not_here.retain(|(known, _)| *known != short);
         self.left_off += u64::from(!push(&mut self.not_here, (short, digest)));
@@ -36,11 +34,11 @@ impl Differences {
 }
 
 fn push<T>(list: &mut Vec<T>, entry: T) -> bool {
-    let room = list.len() < MAX_DIFFERENCES;
-    if room {
+    let fits = list.len() < MAX_DIFFERENCES;
+    if fits {
         list.push(entry);
     }
-    room
+    fits
 }
 
 #[cfg(test)]

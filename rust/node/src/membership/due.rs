@@ -1,13 +1,12 @@
-//! When each link is due: the soonest of many, and the next that is due.
+//! Caches each link's next deadline.
 //!
-//! I own a time for each link, and the soonest of each block of links. I promise: both questions
-//! cost a look at each block, not at each link, so that they hardly grow with members. Never: an
-//! answer that differs from a look at all.
+//! Links are grouped into blocks, each with its minimum. Finding the earliest deadline or the next
+//! due link scans blocks rather than links, so idle links cost little in a large cluster.
 
-/// Links of a block.
+/// Links per block.
 const BLOCK: usize = 16;
 
-/// Times of links, nanoseconds on the monotonic clock; the end of time for never.
+/// The deadlines of links, in monotonic nanoseconds; `u64::MAX` means never.
 #[derive(Debug, Default)]
 pub(crate) struct Due {
     each: Vec<u64>,
@@ -16,7 +15,7 @@ pub(crate) struct Due {
 }
 
 impl Due {
-    /// Something changed that may concern every link; the times are void until [`Due::set_all`].
+    /// Marks all deadlines as stale until the next [`Due::set_all`].
     pub(crate) fn invalidate(&mut self) {
         self.stale = true;
     }
@@ -25,7 +24,7 @@ impl Due {
         self.stale
     }
 
-    /// All times anew.
+    /// Replaces all deadlines.
     pub(crate) fn set_all(&mut self, times: impl Iterator<Item = u64>) {
         self.stale = false;
         self.each.clear();
@@ -34,17 +33,16 @@ impl Due {
         self.blocks.extend(self.each.chunks(BLOCK).map(soonest));
     }
 
-    /// How many links there are.
     pub(crate) fn len(&self) -> usize {
         self.each.len()
     }
 
-    /// The time of a link.
+    /// The deadline of a link.
     pub(crate) fn at(&self, at: usize) -> u64 {
         self.each[at]
     }
 
-    /// A link's time has changed.
+    /// Updates one link's deadline.
     pub(crate) fn set(&mut self, at: usize, ns: u64) {
         self.each[at] = ns;
         let block = at / BLOCK;
@@ -52,12 +50,12 @@ impl Due {
         self.blocks[block] = links.map_or(u64::MAX, soonest);
     }
 
-    /// The soonest of all.
+    /// The earliest deadline.
     pub(crate) fn soonest(&self) -> Option<u64> {
         self.blocks.iter().copied().min()
     }
 
-    /// The first link from `from` on, and before `end`, whose time has come.
+    /// The first link in `from..end` that is due at `now_ns`.
     pub(crate) fn next(&self, from: usize, end: usize, now_ns: u64) -> Option<usize> {
         let end = end.min(self.each.len());
         let mut at = from;
@@ -86,7 +84,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn answers_are_those_of_a_look_at_all(
+        fn queries_agree_with_a_full_scan(
             times in proptest::collection::vec(0u64..20, 0..70),
             changes in proptest::collection::vec((0usize..70, 0u64..20), 0..40),
             asked in (0usize..80, 0usize..80, 0u64..20),

@@ -1,47 +1,49 @@
-//! What strangers may cost.
+//! Rate-limits frames from unverified sessions, and replies to unknown senders. spec: link-15
 //!
-//! I own the budgets of frames that do not come from a proven session. I promise: beyond them such
-//! a frame costs neither a signature nor a parse; one source does not use up another one's budget,
-//! and sources that are in no peer set do not use up that of those which are. I never look at a
-//! frame. spec: link-15
+//! The limits apply before the signature is checked or the frame is parsed. Each source has its own
+//! budget, by address hash. Sources outside the peer set also share one further budget, so a flood
+//! from them is capped without limiting listed peers as a group.
 
 use std::net::SocketAddr;
 
 use crate::limits::{SECOND, STRANGER_FRAMES_PER_S, STRANGER_SOURCES, UNLISTED_FRAMES_PER_S};
 use crate::membership::peers::address_hash;
 
-/// So many frames in a second, and as many at once.
+/// A token bucket with a rate and a burst of `per_s` frames.
 #[derive(Clone, Copy, Debug)]
 struct Budget {
     per_s: u64,
-    /// When it would be whole again, nanoseconds.
-    whole_ns: u64,
+    /// When the bucket will be full again.
+    full_at_ns: u64,
 }
 
 impl Budget {
     fn new(per_s: u64) -> Budget {
-        Budget { per_s, whole_ns: 0 }
+        Budget {
+            per_s,
+            full_at_ns: 0,
+        }
     }
 
     fn take(&mut self, now_ns: u64) -> bool {
         let each_ns = SECOND / self.per_s;
-        let next_ns = self.whole_ns.max(now_ns) + each_ns;
+        let next_ns = self.full_at_ns.max(now_ns) + each_ns;
         let fits = next_ns <= now_ns + SECOND;
         if fits {
-            self.whole_ns = next_ns;
+            self.full_at_ns = next_ns;
         }
         fits
     }
 }
 
-/// The budgets.
+/// The budgets for unverified traffic.
 #[derive(Debug)]
 pub(crate) struct Flood {
-    /// By a hash of the address: two may share one, which halves it.
+    /// Indexed by address hash; sources that collide share a budget.
     sources: Vec<Budget>,
     unlisted: Budget,
     replies_per_s: u64,
-    /// Replies to unlisted sources that may be sent, and when that was last topped up.
+    /// Tokens for replies to unlisted sources, and when they were last refilled.
     replies: (u64, u64),
 }
 
@@ -70,10 +72,10 @@ impl Flood {
         allowed
     }
 
-    /// Whether a frame of no proven session may be looked at.
+    /// Whether a frame from an unverified session is within its budgets.
     pub(crate) fn admits(&mut self, from: SocketAddr, listed: bool, now_ns: u64) -> bool {
         let hash = address_hash(from);
-        // The remainder first: where usize has 32 bits, all sources would share one place else.
+        // Reduce before converting: with a 32-bit usize, all sources would otherwise map to 0.
         let at = usize::try_from((hash ^ hash >> 32) % STRANGER_SOURCES as u64).unwrap_or(0);
         let Some(source) = self.sources.get_mut(at) else {
             return false;
@@ -98,7 +100,7 @@ mod tests {
             let admitted = (0..5_000).filter(|_| flood.admits(addr(1, 1), true, now));
             assert_eq!(admitted.count() as u64, STRANGER_FRAMES_PER_S);
         }
-        // a steady flood gets its rate, and an hour of silence no more than a second's worth
+        // A steady flood gets the rate, plus one second's burst however long the silence was.
         let from = 200 * SECOND;
         let steady = (0..50_000u64).filter(|n| flood.admits(addr(1, 1), true, from + n * 20_000));
         let most = 2 * STRANGER_FRAMES_PER_S;
@@ -113,7 +115,7 @@ mod tests {
             admitted += u64::from(flood.admits(addr(7, port), false, SECOND));
         }
         assert_eq!(admitted, UNLISTED_FRAMES_PER_S);
-        // all buckets of sources have met the flood; a second later a peer is heard at once
+        // The flood has hit every source budget, but a second later a peer gets through.
         assert!(flood.admits(addr(1, 7_000), true, 2 * SECOND));
     }
 }

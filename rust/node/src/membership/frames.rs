@@ -11,11 +11,11 @@ use gabion_wire::{
 };
 
 use crate::context::Context;
-use crate::frame::{Plan, BEAT_EARLY_PART};
+use crate::frame::{Plan, KEEPALIVE_EARLY_PART};
 use crate::limits::Tunables;
 use crate::membership::Membership;
 
-/// The exchange of nonces on one link. spec: link-2
+/// The state of the nonce exchange on one link. spec: link-2
 #[derive(Debug, Default)]
 pub(super) struct Handshake {
     pub(super) my_nonce: u64,
@@ -25,9 +25,10 @@ pub(super) struct Handshake {
     pub(super) hello_next_ns: u64,
     pub(super) hello_wait_ns: u64,
     pub(super) replied_ns: u64,
+    /// Unverified bytes received and sent, which limit amplification.
     pub(super) unproven_in: u64,
     pub(super) unproven_out: u64,
-    /// The next hello asks for digests of everything; it was asked once.
+    /// Whether the next hello requests the digests of all origins.
     pub(super) ask_digests: bool,
 }
 
@@ -42,25 +43,32 @@ impl Handshake {
 }
 
 impl Membership {
-    /// Makes the frame a heartbeat if one is due, or soon due and the frame leaves anyway.
+    /// Makes the frame a keepalive if one is due, or nearly due and the frame is sent anyway.
     /// spec: link-11
-    pub(crate) fn plan_beat(&mut self, at: usize, forwards: bool, plan: &mut Plan, cx: &Context) {
+    pub(crate) fn plan_keepalive(
+        &mut self,
+        at: usize,
+        forwards: bool,
+        plan: &mut Plan,
+        cx: &Context,
+    ) {
         let Some(link) = self.links.get_mut(at) else {
             return;
         };
         let (now, period_ns) = (cx.now.mono_ns, cx.t.idle_heartbeat_ns);
         let early = if plan.wants_ack() {
-            period_ns / BEAT_EARLY_PART
+            period_ns / KEEPALIVE_EARLY_PART
         } else {
             0
         };
-        plan.beat = now + early >= link.beat_next_ns;
-        if plan.beat {
-            link.beat_next_ns = now + period_ns * if forwards { link.slow } else { 1 };
+        plan.keepalive = now + early >= link.keepalive_next_ns;
+        if plan.keepalive {
+            link.keepalive_next_ns = now + period_ns * if forwards { link.slow } else { 1 };
         }
     }
 
-    /// Checks a datagram, and returns it with its link unless it is to be ignored.
+    /// Checks and decodes a datagram, and finds or creates its link. `None` if a rate or link limit
+    /// dropped it.
     pub(crate) fn open<'b>(
         &mut self,
         from: SocketAddr,
@@ -76,13 +84,13 @@ impl Membership {
         if known.is_none() && !cx.t.accept_unknown_sources {
             return Err(WireError::UnknownSource);
         }
-        // what is cheap to see comes before what a stranger may cost
+        // Free checks come first, so that they do not use up the budget for unverified frames.
         match (h.is_signed(), self.keys.is_some()) {
             (false, true) => return Err(WireError::NotSigned),
             (true, false) => return Err(WireError::UnexpectedSignature),
             _ => {}
         }
-        if !self.is_proven(&h) && !self.admits_stranger(from, known, cx) {
+        if !self.is_proven(&h) && !self.admits_unverified(from, known, cx) {
             cx.stats.refused_strangers += 1;
             return Ok(None);
         }
@@ -99,7 +107,7 @@ impl Membership {
             .map(|at| (at, frame)))
     }
 
-    /// Whether a numbered frame is a new one from the link's proven member.
+    /// Accepts a sequenced frame if it comes from the link's verified session and is not a replay.
     pub(crate) fn accept(
         &mut self,
         at: usize,
@@ -112,7 +120,7 @@ impl Membership {
             return Ok(false);
         };
         if !link.is_peer(h.node, h.incarnation, h.session) {
-            // It believes us and we do not know it (we restarted, or it did): ask for a proof.
+            // One side has restarted and this session is unverified, so start a handshake.
             link.handshake.unproven_in += len as u64;
             if now >= link.handshake.replied_ns + cx.t.hello_min_ns / 2 {
                 link.handshake.hello_owed = true;
@@ -129,8 +137,8 @@ impl Membership {
         Ok(true)
     }
 
-    /// Whether a frame says that it is of a session that proved itself. A signature shows whether
-    /// that is true; without keys only who has seen the session's frames can say so.
+    /// Whether a frame claims to belong to a verified session. The signature confirms the claim.
+    /// Without keys, only someone who has seen the session's frames can make it.
     fn is_proven(&self, h: &Header) -> bool {
         let name = Origin {
             node: h.node,
@@ -139,8 +147,8 @@ impl Membership {
         !h.is_introduction() && self.links.of_session(name, h.session).is_some()
     }
 
-    /// spec: link-15
-    fn admits_stranger(&mut self, from: SocketAddr, known: Option<usize>, cx: &Context) -> bool {
+    /// Applies the rate limit for unverified frames. spec: link-15
+    fn admits_unverified(&mut self, from: SocketAddr, known: Option<usize>, cx: &Context) -> bool {
         let link = known.and_then(|at| self.links.get(at));
         let listed = link.is_some_and(|link| link.configured);
         self.flood.admits(from, listed, cx.now.mono_ns)
@@ -158,7 +166,7 @@ impl Membership {
         }
     }
 
-    /// Writes an introduction with the proof of the peer's nonce, if one is due. spec: link-2
+    /// Writes a hello, echoing the peer's nonce, if one is due. spec: link-2
     pub(crate) fn write_hello(
         &mut self,
         at: usize,
@@ -204,7 +212,7 @@ impl Membership {
         Some(len)
     }
 
-    /// Writes the header of a link's next numbered frame, and its ack.
+    /// Writes the header of a link's next sequenced frame, and its ack.
     pub(crate) fn begin_frame<'b>(
         &'b self,
         at: usize,

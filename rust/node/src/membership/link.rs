@@ -1,4 +1,5 @@
-//! One link: the member at one address, and its liveness. spec: link-1
+//! The state of one link: the peer at an address, its handshake, its acks and its liveness.
+//! spec: link-1
 
 use std::net::SocketAddr;
 
@@ -8,61 +9,63 @@ use gabion_wire::{Ack, Origin, ReplayWindow};
 use crate::context::Context;
 use crate::frame::Plan;
 use crate::limits::Tunables;
-use crate::membership::acks::{Acked, Held, Rx, Tx};
+use crate::membership::acks::{Acked, Carried, Rx, Tx};
 use crate::membership::differences::Differences;
 use crate::membership::frames::Handshake;
 use crate::membership::peers::{PROVISIONAL_LIFE_NS, REPLY_GAP_NS};
 use crate::membership::relay::Relaying;
 use crate::membership::status::Exchange;
 
-/// The member proven at an address.
+/// The verified session at an address.
 #[derive(Debug)]
 pub(crate) struct Peer {
     pub(super) origin: Origin,
     pub(super) session: u32,
     pub(super) window: ReplayWindow,
-    /// Its nonce when it was proven: another one means another process.
+    /// Its nonce when it was verified. A different nonce may mean a different process.
     pub(super) nonce: Option<u64>,
     pub(super) since_ns: u64,
 }
 
 #[derive(Debug)]
 pub(crate) struct Link {
-    /// Its number, under which the other components keep their state for it.
+    /// Its index, under which the other components keep their state for it.
     pub(super) id: usize,
     pub(super) handshake: Handshake,
     pub(super) relaying: Relaying,
-    /// The peer says that its liveness frames are rare. spec: dis-9
+    /// The peer announces that its keepalives are infrequent. spec: dis-9
     pub(super) sparse: bool,
     pub(super) addr: SocketAddr,
+    /// Whether the address is in the peer set, rather than learnt from a hello.
     pub(super) configured: bool,
     pub(super) created_ns: u64,
     pub(super) peer: Option<Peer>,
     pub(super) up: bool,
-    /// The peer acknowledged a frame of this process: it believes us.
+    /// The peer has acknowledged a frame from this process, so it has verified us.
     pub(super) confirmed: bool,
-    /// Nothing older than its coming up is missing on either side. spec: bnd-6
+    /// Neither side lacks counts from before the link came up. spec: bnd-6
     pub(super) caught_up: bool,
     /// When updates were last known to pass both ways. spec: bnd-11
     pub(super) reached_ns: u64,
-    /// This member said farewell here and says nothing more.
+    /// This member has sent its leave message and sends nothing more.
     pub(super) left: bool,
-    /// Another link leads to the same member; this one rests.
+    /// Another link leads to the same member, so this one is unused.
     pub(super) alias_of: Option<usize>,
     pub(super) last_in_ns: u64,
     pub(super) rx: Rx,
     pub(super) tx: Tx,
-    /// Next liveness part: digests and what we do not reach.
-    pub(super) beat_next_ns: u64,
-    /// How much longer silence is waited for: liveness frames of a side are rare. spec: dis-9
+    /// When the next keepalive is due.
+    pub(super) keepalive_next_ns: u64,
+    /// The factor on keepalive timeouts; above 1 when either side forwards in a large cluster.
+    /// spec: dis-9
     pub(super) slow: u64,
     pub(super) status: Exchange,
-    /// Of the proven member.
+    /// How the peer's limiters differ from this member's.
     pub(super) differences: Differences,
-    /// By index, which of this member's limiters it enforces too.
+    /// For each of this member's limiters, whether the peer enforces it too.
     pub(super) enforces: Vec<bool>,
-    /// Its place in strict rules, as it says.
-    pub(super) place: Option<u32>,
+    /// The peer's ordinal for strict pacing.
+    pub(super) ordinal: Option<u32>,
 }
 
 impl Link {
@@ -91,11 +94,11 @@ impl Link {
             last_in_ns: now,
             rx: Rx::default(),
             tx: Tx::new(seq),
-            beat_next_ns: now,
+            keepalive_next_ns: now,
             slow: 1,
             differences: Differences::default(),
             enforces: Vec::new(),
-            place: None,
+            ordinal: None,
             status: Exchange::default(),
         }
     }
@@ -164,7 +167,7 @@ impl Link {
         self.enforces.get(usize::from(limiter)) == Some(&true)
     }
 
-    /// Whether the peer says that it is about to stop.
+    /// Whether the peer has announced that it is about to stop.
     pub(crate) fn is_leaving(&self) -> bool {
         self.status.peer().is_some_and(|status| status.leaving)
     }
@@ -187,12 +190,13 @@ impl Link {
         (self.handshake.ask_digests, self.handshake.hello_owed) = (true, true);
     }
 
-    /// The peer lacks rows that only repair can bring.
+    /// Records that the peer lacks rows that only repair can deliver.
     pub(crate) fn fell_behind(&mut self) {
         self.caught_up = false;
     }
 
-    /// Notes up to when the peer has all updates, and whether anything is left to repair.
+    /// Records the time up to which the peer has all updates. The link is caught up once it has
+    /// been up for a keepalive interval and nothing is left to repair.
     pub(crate) fn review(&mut self, acked_ns: Option<u64>, repaired: bool, cx: &Context) {
         self.reached_ns = acked_ns.map_or(self.reached_ns, |ns| ns.min(self.last_in_ns));
         let long = self
@@ -207,15 +211,15 @@ impl Link {
         acked
     }
 
-    pub(crate) fn sent(&mut self, plan: &Plan, held: Held, now_ns: u64) {
+    pub(crate) fn sent(&mut self, plan: &Plan, carried: Carried, now_ns: u64) {
         if plan.ack {
             self.rx.acked();
         }
-        self.tx.sent(now_ns, plan.wants_ack(), held);
+        self.tx.sent(now_ns, plan.wants_ack(), carried);
         self.left |= plan.leave;
     }
 
-    /// When a hello, a heartbeat, an ack or a time-out is due.
+    /// When a hello, a keepalive, an ack or a timeout is next due.
     pub(crate) fn deadline_ns(&self, cx: &Context) -> u64 {
         let (now, hello) = (cx.now.mono_ns, &self.handshake);
         let mut soonest = u64::MAX;
@@ -228,7 +232,11 @@ impl Link {
         }
         if self.up {
             by(self.last_in_ns + cx.t.peer_timeout_ns * self.slow);
-            by(if cx.leaving { now } else { self.beat_next_ns });
+            by(if cx.leaving {
+                now
+            } else {
+                self.keepalive_next_ns
+            });
             self.rx
                 .deadline_ns()
                 .into_iter()
@@ -240,7 +248,7 @@ impl Link {
         soonest
     }
 
-    /// Is this the proven member of the link?
+    /// Whether this is the link's verified session.
     pub(crate) fn is_peer(&self, node: u64, incarnation: u64, session: u32) -> bool {
         self.peer
             .as_ref()
@@ -251,7 +259,7 @@ impl Link {
         self.peer.as_ref().map(|p| p.origin)
     }
 
-    /// Does the peer acknowledge what we send? Judged over two heartbeats and a half.
+    /// Whether the peer has acknowledged a frame within 2.5 keepalive intervals and one timeout.
     pub(crate) fn hears_us(&self, now_ns: u64, t: &Tunables) -> bool {
         let since = self
             .tx
@@ -260,12 +268,13 @@ impl Link {
         now_ns.saturating_sub(since) < t.idle_heartbeat_ns * self.slow * 5 / 2 + t.rto_max_ns
     }
 
-    /// Members of wire revision 0 would count an archive on top of its origins. spec: rep-22
+    /// Whether the peer may be sent archives. Members of wire revision 0 would count an archive on
+    /// top of its origins. spec: rep-22
     pub(crate) fn takes_archives(&self) -> bool {
         self.status.peer().is_some()
     }
 
-    /// Timer hellos run while the member is not up or did not prove that it believes us.
+    /// Whether to send periodic hellos: a configured peer is down or has not verified us.
     pub(crate) fn wants_hello(&self) -> bool {
         self.configured && self.alias_of.is_none() && (!self.up || !self.confirmed)
     }

@@ -1,12 +1,13 @@
-//! The table of links, indexed by number, by address and by proven session. spec: link-1, link-3
+//! The table of links, with lookups by index, by address and by verified session. It also rotates
+//! which link sends next, and tracks the highest sequence number used. spec: link-1, link-3
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use gabion_wire::{Header, Origin};
 
+use crate::membership::canonical;
 use crate::membership::link::{Link, Peer};
-use crate::membership::plain;
 
 #[derive(Debug, Default)]
 pub(crate) struct Links {
@@ -26,7 +27,7 @@ impl Links {
         }
     }
 
-    /// Every link's number is below this.
+    /// Every link's index is below this.
     pub(crate) fn len(&self) -> usize {
         self.slots.len()
     }
@@ -48,14 +49,14 @@ impl Links {
     }
 
     pub(super) fn at_address(&self, addr: SocketAddr) -> Option<usize> {
-        self.by_address.get(&plain(addr)).copied()
+        self.by_address.get(&canonical(addr)).copied()
     }
 
     pub(crate) fn of_session(&self, origin: Origin, session: u32) -> Option<usize> {
         self.by_session.get(&(origin, session)).copied()
     }
 
-    /// The link that a frame belongs to: by proven session, or else by address. spec: link-6
+    /// The link that a frame belongs to: by verified session, or else by address. spec: link-6
     pub(crate) fn find(&self, from: SocketAddr, header: &Header) -> Option<usize> {
         let origin = Origin {
             node: header.node,
@@ -89,7 +90,7 @@ impl Links {
         }
     }
 
-    /// Replaces the member that is proven on a link.
+    /// Replaces the verified session of a link.
     pub(super) fn set_peer(&mut self, at: usize, peer: Option<Peer>) {
         let Some(link) = &mut self.slots[at] else {
             return;
@@ -111,7 +112,7 @@ impl Links {
         self.used_seq = self.used_seq.max(seq);
     }
 
-    /// The link that is asked for a frame first. spec: link-10
+    /// The link that gets the first chance to send. spec: link-10
     pub(crate) fn turn(&self) -> usize {
         self.turn
     }

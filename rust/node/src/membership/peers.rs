@@ -1,8 +1,9 @@
-//! Who is at which address: the peer set, introductions, proofs, ups and downs.
-//!
-//! I promise: a session is believed only after it echoed a nonce; an unproven source is sent at
-//! most [`UNPROVEN_REPLY_FACTOR`] times what it sent; one member behind two addresses is one link.
+//! The life cycle of links: changes to the peer set, handshakes, and peers going up and down.
 //! spec: link-2 to link-6, link-13
+//!
+//! A session is trusted only after it has echoed a nonce. Until then its address is sent at most
+//! [`UNPROVEN_REPLY_FACTOR`] times the bytes received from it. When two addresses lead to one
+//! member, only one link is used.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -12,18 +13,18 @@ use crate::api::{Effect, Note};
 use crate::context::Context;
 use crate::limits::{MAX_PEERS, MS, SECOND, UNPROVEN_REPLY_FACTOR};
 use crate::membership::link::{Link, Peer};
-use crate::membership::{plain, LinkEvent, Membership};
+use crate::membership::{canonical, LinkEvent, Membership};
 
-/// An unproven link to an address outside the peer set is forgotten after this, nanoseconds.
+/// A link to an address outside the peer set is dropped after this much silence, unless it is up.
 pub(crate) const PROVISIONAL_LIFE_NS: u64 = 5 * SECOND;
 /// Bytes of the largest hello frame, signed.
 const HELLO_FRAME_BYTES: u64 = 80;
-/// Least time between two answers to one address, nanoseconds.
+/// Minimum time between two replies to one address.
 pub(crate) const REPLY_GAP_NS: u64 = 2 * MS;
-/// How long both of two members with one id must be heard before it is reported, nanoseconds.
+/// How long two members with the same id must both be up before that is reported.
 const DUPLICATE_AFTER_NS: u64 = 2 * SECOND;
 
-/// A name for an address, for members whose node id is not known. FNV-1a; never 0. spec: link-12
+/// Identifies a peer by address when its node id is unknown. FNV-1a; never 0. spec: link-12
 pub(crate) fn address_hash(addr: SocketAddr) -> u64 {
     let mut h = 0xcbf2_9ce4_8422_2325u64;
     let mut eat = |bytes: &[u8]| {
@@ -40,10 +41,10 @@ pub(crate) fn address_hash(addr: SocketAddr) -> u64 {
 }
 
 impl Membership {
-    /// Input::Peers.
+    /// Applies a new peer set, adding and removing links.
     pub(crate) fn on_peers(&mut self, set: &[SocketAddr], cx: &mut Context) {
         cx.due.invalidate();
-        let mut wanted: Vec<SocketAddr> = set.iter().map(|a| plain(*a)).collect();
+        let mut wanted: Vec<SocketAddr> = set.iter().map(|a| canonical(*a)).collect();
         wanted.sort_unstable();
         wanted.dedup();
         cx.peers_left_out = wanted.len().saturating_sub(MAX_PEERS) as u64;
@@ -77,7 +78,7 @@ impl Membership {
     }
 
     fn add_link(&mut self, addr: SocketAddr, configured: bool, cx: &mut Context) -> usize {
-        // Above every number ever used, so that a member that remembers us takes it for new.
+        // Start above every number used, so that a peer that remembers us sees no replays.
         let seq = self.links.unused_seq();
         let link = Link::new(addr, configured, seq, cx.now.mono_ns, &cx.t);
         cx.due.invalidate();
@@ -94,7 +95,7 @@ impl Membership {
         self.free_aliases(at, cx);
     }
 
-    /// Links that rested because `at` led to the same member wake up.
+    /// Reactivates the links that were unused because `at` led to the same member.
     fn free_aliases(&mut self, at: usize, cx: &Context) {
         let now = cx.now.mono_ns;
         let seq = self.links.unused_seq();
@@ -105,7 +106,7 @@ impl Membership {
         }
     }
 
-    /// A link for a source that is no peer, when that is allowed. spec: link-5
+    /// Creates a provisional link for a source outside the peer set, if allowed. spec: link-5
     pub(super) fn provisional(&mut self, from: SocketAddr, cx: &mut Context) -> Option<usize> {
         let others = self.links.iter().filter(|l| !l.configured).count();
         if !cx.t.accept_unknown_sources || others >= cx.t.max_provisional_links {
@@ -113,10 +114,10 @@ impl Membership {
             cx.stats.drop_frame(WireError::UnknownSource);
             return None;
         }
-        Some(self.add_link(plain(from), false, cx))
+        Some(self.add_link(canonical(from), false, cx))
     }
 
-    /// A hello arrived on a link from the member in the header.
+    /// Handles a hello: schedules a reply, and verifies the sender if it echoes a nonce.
     pub(crate) fn on_hello(
         &mut self,
         at: usize,
@@ -128,8 +129,7 @@ impl Membership {
         cx.stats.hellos_in += 1;
         cx.due.invalidate();
         let now = cx.now.mono_ns;
-        // An echo of another link's nonce proves that link: the member answers from another
-        // address.
+        // The echo may match another link's nonce, if the peer replies from another address.
         let proves =
             |l: &Link| l.handshake.my_nonce != 0 && hello.echo == Some(l.handshake.my_nonce);
         let proven = (0..self.links.len()).find(|at| self.links.get(*at).is_some_and(proves));
@@ -155,7 +155,7 @@ impl Membership {
         }
     }
 
-    /// The member at a link is proven.
+    /// Installs a newly verified session on a link.
     fn prove(&mut self, at: usize, name: Origin, session: u32, cx: &mut Context) {
         let now = cx.now.mono_ns;
         let same = self
@@ -173,7 +173,7 @@ impl Membership {
             }
         }
         self.link_down(at, cx);
-        self.doubt_others(at, name.node, cx);
+        self.take_down_same_node(at, name.node, cx);
         let above = self.links.unused_seq();
         let Some(link) = self.links.get_mut(at) else {
             return;
@@ -187,7 +187,7 @@ impl Membership {
             },
         ));
         if link.peer.is_some() {
-            // The proof of the member before, if recorded, must not prove it again.
+            // Replace the nonce, so that a recorded hello of the previous peer cannot be replayed.
             link.handshake.my_nonce = 0;
         }
         let peer = Peer {
@@ -203,15 +203,15 @@ impl Membership {
         link.relaying.forget_peer();
         link.status = Default::default();
         (link.differences, link.enforces) = Default::default();
-        link.place = None;
+        link.ordinal = None;
         self.links.set_peer(at, Some(peer));
         self.heard(at, cx);
     }
 
-    /// Another process of a node is proven: the one before may be gone, and its address may lead to
-    /// the new one, which would take the numbers of both links for one row. So those links are
-    /// down until who is there has answered; a living twin does at once. spec: link-16
-    fn doubt_others(&mut self, at: usize, node: u64, cx: &mut Context) {
+    /// Takes down other links to the same node id once a new process is verified. Their addresses
+    /// may now lead to the new process, which would read two links as one sequence. A process that
+    /// is still alive answers the next hello and comes back up. spec: link-16
+    fn take_down_same_node(&mut self, at: usize, node: u64, cx: &mut Context) {
         for other in (0..self.links.len()).filter(|other| *other != at) {
             let link = self.links.get(other);
             if link.is_some_and(|l| l.up && l.origin().is_some_and(|o| o.node == node)) {
@@ -220,8 +220,8 @@ impl Membership {
         }
     }
 
-    /// A process with the same incarnation and session but another nonce is a new one all the same
-    /// (its session was not raised): its numbers start again.
+    /// Handles a peer with the same incarnation and session but a new nonce. It may be a new
+    /// process whose session was not raised, so its sequence numbers start again.
     fn restarted_in_place(&mut self, at: usize, cx: &mut Context) {
         let Some(link) = self.links.get_mut(at) else {
             return;
@@ -233,7 +233,7 @@ impl Membership {
         peer.nonce = nonce;
         link.status.restart();
         (link.differences, link.enforces) = Default::default();
-        link.place = None;
+        link.ordinal = None;
         peer.window = ReplayWindow::new(peer.origin.incarnation, peer.session);
         link.rx = crate::membership::acks::Rx::default();
         link.tx.restart();
@@ -242,7 +242,7 @@ impl Membership {
         self.events.push_back((at, LinkEvent::Restarted));
     }
 
-    /// Two links lead to one member. True when `new` is to take over from `old`.
+    /// Resolves two links that lead to one member. True if `new` takes over from `old`.
     fn prefer(&mut self, new: usize, old: usize, cx: &mut Context) -> bool {
         let configured = |at: usize| self.links.get(at).is_some_and(|l| l.configured);
         let up = self.links.get(old).is_some_and(|l| l.up);
@@ -265,7 +265,7 @@ impl Membership {
         false
     }
 
-    /// A valid frame of the proven member: it is alive.
+    /// Records a valid frame from the verified peer, and brings the link up if it was down.
     pub(super) fn heard(&mut self, at: usize, cx: &mut Context) {
         let now = cx.now.mono_ns;
         let Some(link) = self.links.get_mut(at) else {
@@ -284,7 +284,7 @@ impl Membership {
         let (addr, Some(name)) = (link.addr, link.origin()) else {
             return;
         };
-        link.beat_next_ns = now + cx.t.idle_heartbeat_ns * (1 + at as u64 % link.slow);
+        link.keepalive_next_ns = now + cx.t.idle_heartbeat_ns * (1 + at as u64 % link.slow);
         if let Some(peer) = link.peer.as_mut() {
             peer.since_ns = now;
         }
@@ -297,13 +297,13 @@ impl Membership {
         self.events.push_back((at, LinkEvent::Up(name)));
     }
 
-    /// The member at a link is silent, replaced or removed.
+    /// Marks a link as down, because its peer is silent, replaced or removed.
     pub(crate) fn link_down(&mut self, at: usize, cx: &mut Context) {
         self.take_down(at, false, cx);
     }
 
-    /// May this link's hello leave? Answers to unproven sources are bounded by bytes and by rate.
-    /// spec: link-4
+    /// Whether a hello may be sent in reply. Replies to unverified sources are limited by bytes and
+    /// by rate. spec: link-4
     pub(super) fn may_reply(&mut self, at: usize, cx: &mut Context) -> bool {
         let Some(link) = self.links.get_mut(at) else {
             return false;
@@ -326,7 +326,7 @@ impl Membership {
         true
     }
 
-    /// Timers of links: silence, hellos, lost frames, forgotten introductions.
+    /// Runs the timers of due links: silent peers, expired provisional links and lost frames.
     pub(crate) fn links_on_time(&mut self, cx: &mut Context) {
         let now = cx.now.mono_ns;
         let mut from = 0;
@@ -352,7 +352,7 @@ impl Membership {
         }
     }
 
-    /// Whether somebody is there, and not just seen in passing.
+    /// Whether a peer has been up for a while and was heard recently.
     pub(super) fn is_settled(link: &Link, cx: &Context) -> bool {
         let now = cx.now.mono_ns;
         let since = link.peer.as_ref().map_or(now, |p| p.since_ns);
@@ -361,7 +361,7 @@ impl Membership {
             && now.saturating_sub(since) >= DUPLICATE_AFTER_NS
     }
 
-    /// Two members that are both alive and share a node id. spec: link-13, case 38
+    /// Warns about live members that share a node id. spec: link-13
     pub(crate) fn find_duplicates(&mut self, cx: &mut Context) {
         let mut seen: std::collections::BTreeMap<u64, u64> =
             [(cx.me.node, cx.me.incarnation)].into();

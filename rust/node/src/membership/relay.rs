@@ -1,42 +1,41 @@
-//! Pairs that cannot hear each other: who says so, and who relays.
+//! Relays rows around a broken link. spec: link-12
 //!
-//! I promise: a member announces whom it does not reach; for each such pair exactly the lowest
-//! member that reaches both relays, with explicit origins; relays end when the announcement does.
-//! spec: link-12
+//! Each member announces in its keepalives the peers that it cannot reach. Of the members that
+//! reach both ends, the one with the lowest node id relays the announcer's rows, naming their
+//! origin explicitly. Relaying stops when the announcements do.
 
 use gabion_wire::{Heard, Origin};
 
 use crate::api::Note;
 use crate::context::Context;
-use crate::frame::{Plan, PLACE_BYTES};
+use crate::frame::{Plan, ORDINAL_BYTES};
 use crate::limits::{MAX_UNREACHED, SECOND};
 use crate::membership::link::Link;
 use crate::membership::peers::address_hash;
 use crate::membership::{LinkEvent, Membership};
 
-/// A peer that was never reached is announced after this, nanoseconds.
+/// A new link is not announced as unreachable until it is this old.
 const UNREACHED_AFTER_NS: u64 = 2 * SECOND;
-/// A peer that acknowledges nothing in this many time-outs in a row is announced, too: what is sent
-/// to it does not arrive, or its acks do not.
+/// Consecutive timeouts after which a peer is announced: our frames or its acks are being lost.
 const UNREACHED_TIME_OUTS: u32 = 4;
-/// An announcement that is not repeated is over after this, nanoseconds.
+/// An announcement expires after this time unless it is repeated.
 const ANNOUNCED_FOR_NS: u64 = 4 * SECOND;
 
-/// Does an announced name mean this link's member?
-fn means(link: &Link, name: u64) -> bool {
+/// Whether an announced name, a node id or an address hash, refers to this link's peer.
+fn refers_to(link: &Link, name: u64) -> bool {
     name == address_hash(link.addr) || link.origin().is_some_and(|o| o.node == name)
 }
 
-/// The part of a link that concerns relaying.
+/// The relay state of one link.
 #[derive(Debug, Default)]
 pub(super) struct Relaying {
-    /// Origins we relay to this peer.
+    /// Origins whose rows this member relays to the peer.
     relay_of: Vec<Origin>,
-    /// What this peer does not reach: node ids or address hashes. spec: link-12
+    /// The members that the peer cannot reach, as node ids or address hashes. spec: link-12
     unreached: Vec<u64>,
     unreached_ns: u64,
-    /// The last liveness frame named somebody: an empty list must follow once.
-    told_unreached: bool,
+    /// The last keepalive listed unreachable peers, so an empty list must follow once.
+    announced_unreached: bool,
 }
 
 impl Relaying {
@@ -54,12 +53,12 @@ impl Relaying {
 #[derive(Debug, Default)]
 pub(crate) struct Relays {
     unreached: Vec<u64>,
-    /// Some link is relayed to.
+    /// Whether rows are relayed on any link.
     active: bool,
 }
 
 impl Membership {
-    /// Whom this member does not reach both ways.
+    /// The configured peers with which this member lacks two-way contact.
     fn unreached(&self, cx: &Context) -> Vec<u64> {
         let now = cx.now.mono_ns;
 
@@ -76,7 +75,7 @@ impl Membership {
             .collect()
     }
 
-    /// Whom this member does not reach, now; what is news is announced at once.
+    /// Recomputes the unreachable peers, and announces new ones immediately.
     pub(crate) fn renew_unreached(&mut self, forwards: bool, cx: &mut Context) {
         let unreached = if forwards {
             Vec::new()
@@ -84,27 +83,27 @@ impl Membership {
             self.unreached(cx)
         }; // spec: dis-10
 
-        let news = unreached.iter().any(|n| !self.relays.unreached.contains(n));
+        let has_new = unreached.iter().any(|n| !self.relays.unreached.contains(n));
         self.relays.unreached = unreached;
-        if news {
+        if has_new {
             let now = cx.now.mono_ns;
             cx.due.invalidate();
             for link in self.links.iter_mut().filter(|l| l.up) {
-                link.beat_next_ns = now;
+                link.keepalive_next_ns = now;
             }
         }
     }
 
-    /// Works out anew whom this member relays to whom.
+    /// Recomputes which origins this member relays to each peer.
     pub(crate) fn choose_relays(&mut self, cx: &mut Context) {
         let now = cx.now.mono_ns;
         let fresh = |l: &Link| {
             l.up && !l.relaying.unreached.is_empty()
                 && now < l.relaying.unreached_ns + ANNOUNCED_FOR_NS
         };
-        let telling = self.links.iter().any(fresh);
+        let any_announced = self.links.iter().any(fresh);
         let relaying = self.links.iter().any(|l| !l.relaying.relay_of.is_empty());
-        if !telling && !relaying {
+        if !any_announced && !relaying {
             return;
         }
         for to in 0..self.links.len() {
@@ -114,24 +113,32 @@ impl Membership {
             if !target.up || target.alias_of.is_some() {
                 continue;
             }
-            // `l` says that it does not reach the other.
-            let says = |l: &Link, other: &Link| {
-                fresh(l) && l.relaying.unreached.iter().any(|name| means(other, *name))
+            // Whether `l` has announced that it cannot reach `other`.
+            let cannot_reach = |l: &Link, other: &Link| {
+                fresh(l)
+                    && l.relaying
+                        .unreached
+                        .iter()
+                        .any(|name| refers_to(other, *name))
             };
-            let reaches_target = |l: &&Link| !std::ptr::eq(*l, target) && !says(l, target);
-            // A member that reaches both, and is asked before this one; the others stay quiet.
+            let reaches_target = |l: &&Link| !std::ptr::eq(*l, target) && !cannot_reach(l, target);
+            // Whether a member with a lower node id reaches both ends, and so relays instead.
             let lower = |origin: &Link| {
                 self.links
                     .iter()
                     .filter(|l| l.up && l.hears_us(now, &cx.t))
                     .filter(|l| l.origin().is_some_and(|o| o.node < cx.me.node))
                     .filter(reaches_target)
-                    .any(|l| !std::ptr::eq(l, origin) && !says(l, origin) && !says(origin, l))
+                    .any(|l| {
+                        !std::ptr::eq(l, origin)
+                            && !cannot_reach(l, origin)
+                            && !cannot_reach(origin, l)
+                    })
             };
             let wanted: Vec<_> = self
                 .links
                 .iter()
-                .filter(|l| says(l, target) && !lower(l))
+                .filter(|l| cannot_reach(l, target) && !lower(l))
                 .filter_map(Link::origin)
                 .collect();
             let Some(link) = self.links.get_mut(to) else {
@@ -150,7 +157,7 @@ impl Membership {
         self.relays.active = relaying;
     }
 
-    /// Tells the operator of one-way links.
+    /// Warns about peers that are heard but do not acknowledge our frames.
     pub(crate) fn find_one_way(&mut self, cx: &mut Context) {
         let now = cx.now.mono_ns;
         let notes: Vec<Note> = self
@@ -187,18 +194,19 @@ impl Membership {
             .is_some_and(|l| l.tx.time_outs() == UNREACHED_TIME_OUTS)
     }
 
-    /// Adds to a heartbeat whom this member does not reach, and its place.
+    /// Adds this member's unreachable peers and its ordinal to a keepalive.
     pub(crate) fn plan_reach(&mut self, at: usize, plan: &mut Plan) {
         let Some(link) = self.links.get_mut(at) else {
             return;
         };
         let names = self.relays.unreached.clone();
-        let told = std::mem::replace(&mut link.relaying.told_unreached, !names.is_empty());
-        if (told || !names.is_empty()) && plan.take(4 + 8 * names.len()) {
+        let was_announced =
+            std::mem::replace(&mut link.relaying.announced_unreached, !names.is_empty());
+        if (was_announced || !names.is_empty()) && plan.take(4 + 8 * names.len()) {
             plan.unreached = Some(names);
         }
-        if self.place.is_some() && plan.take(PLACE_BYTES) {
-            plan.place = self.place;
+        if self.ordinal.is_some() && plan.take(ORDINAL_BYTES) {
+            plan.ordinal = self.ordinal;
         }
     }
 }

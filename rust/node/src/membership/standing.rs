@@ -1,4 +1,5 @@
-//! Where this member stands among the live ones, how long news takes, and who has which place.
+//! This member's rank among the live members, and the ordinals configured for strict pacing. Warns
+//! when two members have the same ordinal.
 
 use std::collections::BTreeMap;
 
@@ -9,37 +10,36 @@ use crate::context::Context;
 use crate::membership::link::Link;
 use crate::membership::Membership;
 
-/// Where a member stands.
+/// A member's rank among the live members, and the replication delay to them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Standing {
     /// Live members, this one included.
     pub members: usize,
-    /// How many of them sort before this one, by node id and incarnation: all members that see the
-    /// same ones agree on it.
+    /// Its rank by node id and incarnation, from 0. Members that see the same peers agree on it.
     pub place: usize,
-    /// A hit that is noticed leaves with the next round and arrives after half a round trip: how
-    /// long that takes to the furthest live member, nanoseconds.
+    /// The time for an update to reach the furthest live member: one send interval plus half a
+    /// round trip, nanoseconds.
     pub news_ns: u64,
 }
 
 impl Membership {
     pub(crate) fn set_place(&mut self, place: Option<u32>) {
-        self.place = place.filter(|place| *place <= gabion_wire::limits::MAX_PLACE);
+        self.ordinal = place.filter(|place| *place <= gabion_wire::limits::MAX_PLACE);
     }
 
-    pub(crate) fn on_place(&mut self, at: usize, place: u32) {
+    pub(crate) fn on_ordinal(&mut self, at: usize, place: u32) {
         if let Some(link) = self.links.get_mut(at) {
-            link.place = Some(place);
+            link.ordinal = Some(place);
         }
     }
 
-    /// Members that are alive at the same time and have one place. spec: pace-10
-    pub(crate) fn find_shared_places(&mut self, cx: &mut Context) {
+    /// Warns about live members that share an ordinal. spec: pace-10
+    pub(crate) fn find_duplicate_ordinals(&mut self, cx: &mut Context) {
         let mut seen: BTreeMap<u32, Origin> = BTreeMap::new();
-        seen.extend(self.place.map(|place| (place, cx.me)));
+        seen.extend(self.ordinal.map(|place| (place, cx.me)));
         let mut found = Vec::new();
         for link in self.links.iter().filter(|link| Self::is_settled(link, cx)) {
-            let (Some(place), Some(origin)) = (link.place, link.origin()) else {
+            let (Some(place), Some(origin)) = (link.ordinal, link.origin()) else {
                 continue;
             };
             if *seen.entry(place).or_insert(origin) != origin {

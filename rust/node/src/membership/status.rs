@@ -1,7 +1,7 @@
-//! Exchanges each member's [`Status`] with its peers. spec: link-17, link-18
+//! Exchanges each member's [`Status`] and limit digests with its peers. spec: link-17, link-18
 //!
 //! A status is sent when a link comes up, when it changes and when its frame is lost, so an idle
-//! link carries none.
+//! link carries none. Received ones reveal peers with another counter secret or an older release.
 
 use std::net::SocketAddr;
 
@@ -53,7 +53,7 @@ impl Exchange {
         self.received_seq = 0;
     }
 
-    /// Keeps a status unless a later one has overtaken it.
+    /// Stores a status unless a newer one has already arrived.
     fn receive(&mut self, seq: u64, status: Status) -> bool {
         let newer = seq > self.received_seq;
         if newer {
@@ -106,7 +106,7 @@ impl Membership {
         }
     }
 
-    /// This component's part of the status, if the link owes one and it fits the frame.
+    /// Starts a status with membership's fields, if one is due on the link and fits the frame.
     pub(crate) fn take_status(
         &mut self,
         at: usize,
@@ -125,6 +125,7 @@ impl Membership {
         Some(status)
     }
 
+    /// Compares a peer's limit digests with this member's, and warns about differences.
     pub(crate) fn on_limits(&mut self, at: usize, limits: LimitsIter<'_>, cx: &mut Context) {
         let Some(Origin { node, .. }) = self.links.get(at).and_then(|l| l.origin()) else {
             return;
@@ -157,7 +158,7 @@ impl Membership {
         }
     }
 
-    /// Keeps a peer's status and says whether it is its first; `None` when it was overtaken.
+    /// Stores a peer's status and returns whether it is the first; `None` if it is out of date.
     pub(crate) fn keep_status(
         &mut self,
         at: usize,

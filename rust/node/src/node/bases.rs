@@ -1,4 +1,7 @@
-//! Carries the bases of reset keys from one pump to the next, in the saved state. spec: pmp-16
+//! Saves and restores the bases of reset keys, so that they survive a reload. spec: pmp-16
+//!
+//! A reset clears a key's row in the table, but replicated counts only grow. The pump, which moves
+//! counts between the table and the node, therefore adds a base to the row's count.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +21,7 @@ pub struct Base {
     pub epoch: u64,
     /// How many hits.
     pub count: u32,
-    /// The pump's number for the rebuild that left it.
+    /// The pump's sequence number for the row rebuild that produced it.
     pub rebuild: u64,
 }
 
@@ -29,7 +32,7 @@ pub(super) struct Bases {
 }
 
 impl Node {
-    /// Has a base saved with the counts, until its epoch ends.
+    /// Keeps a base until its epoch ends, to be saved with the counts.
     pub fn keep_base(&mut self, base: Base) {
         // A retired member rebuilds every row, and its next incarnation starts without bases.
         if base.count > 0 && !self.is_retired() {
@@ -54,7 +57,8 @@ impl Node {
         });
     }
 
-    /// Writes the bases as expired resets of a limiter that only this incarnation can name.
+    /// Encodes the bases as expired resets. The limiter name is masked with this origin's weight,
+    /// so that only the same incarnation can restore them.
     pub(super) fn saved_bases(&self) -> impl Iterator<Item = KeyReset> + '_ {
         self.bases.kept.values().filter_map(|base| {
             Some(KeyReset {

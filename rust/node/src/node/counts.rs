@@ -1,4 +1,7 @@
-//! Takes counts into the store, from this member, its peers and saved state, and reads them back.
+//! Merges counts into the store, from this member, its peers and saved state, and reads them back.
+//!
+//! Counts merge by maximum per origin. A local increase is queued for publication. A remote one
+//! queues the key's new total as an effect, and may be relayed or forwarded.
 
 use gabion_rule::{Key, RuleIdx};
 use gabion_wire::{Origin, Rows, Spread};
@@ -14,10 +17,12 @@ use crate::store::Refused;
 const WAITING_SLOTS: u64 = 2;
 
 impl Node {
-    /// Urgent news was published a moment ago, and rounds are saved up: how soon the next one may
-    /// run, so that whoever feeds this node looks for more by then. spec: rep-3, pmp-8
+    /// During a burst, the time until the next send round may run, so that the caller can collect
+    /// new hits by then. `None` unless a round has just run and saved rounds remain.
+    /// spec: rep-3, pmp-8
     pub fn hurries_ns(&self) -> Option<u64> {
-        self.replication.hurries_ns(&self.forwarding, &self.cx)
+        self.replication
+            .burst_round_in_ns(&self.forwarding, &self.cx)
     }
 
     /// Publishes the hits that wait for a flush or a round, before this node is replaced.
@@ -26,12 +31,12 @@ impl Node {
             .publish_all(&mut self.forwarding, &mut self.cx);
     }
 
-    /// Input::Own.
+    /// Handles [`Input::Own`].
     pub(super) fn on_own(&mut self, limiter: RuleIdx, key: Key, epoch: u64, count: u32) {
         let accepted = self
             .cx
-            .place_epoch(limiter, epoch)
-            .is_some_and(|place| place.is_eq());
+            .classify_epoch(limiter, epoch)
+            .is_some_and(|class| class.is_eq());
         if !accepted {
             self.cx.stats.drop_own += 1;
             return;
@@ -54,8 +59,8 @@ impl Node {
                 let cell = self.cx.cells.cell(id);
                 if self.cx.cells.raise_own(id, count) {
                     let hits = u64::from(hits_between(epoch, cell.own, count));
-                    let news = (hits, hits_between(epoch, cell.emitted, count));
-                    self.note_flow(limiter, NO_ORIGIN, news);
+                    let increase = (hits, hits_between(epoch, cell.emitted, count));
+                    self.note_flow(limiter, NO_ORIGIN, increase);
                     self.replication
                         .queue(shelf, id, &mut self.forwarding, &mut self.cx);
                 }
@@ -64,6 +69,7 @@ impl Node {
         }
     }
 
+    /// Merges a rows section received on link `at`.
     pub(super) fn on_rows(&mut self, at: usize, rows: &Rows<'_>) {
         let count = rows.rows.count() as u64;
         self.cx.stats.rows_in += count;
@@ -127,8 +133,8 @@ impl Node {
                     (hits, jump) = (hits + u64::from(rise), jump.max(rise));
                     self.cx.stats.rows_raised += 1;
                     match is_recent {
-                        true => self.cx.tell(id),
-                        false => self.cx.tell_undated(shelf, id),
+                        true => self.cx.queue_total(id),
+                        false => self.cx.queue_undated_total(shelf, id),
                     }
                     self.replication
                         .requeue(shelf, id, &mut self.forwarding, &mut self.cx);
@@ -141,14 +147,14 @@ impl Node {
                 Err(why) => self.cx.refused(why, Some(origin)),
             }
         }
-        // What is caught up with was not under way. spec: bnd-5
+        // Catch-up traffic does not reflect the current hit rate. spec: bnd-5
         if hits > 0 && caught_up {
             self.note_flow(limiter, idx, (hits, jump));
         }
     }
 
-    /// A peer kept counts of this very incarnation that this driver does not know (it took over, or
-    /// the table evicted the row): they are ours and are published as ours. spec: rep-11
+    /// Adopts counts of this incarnation that a peer kept and this node lacks, after a takeover or
+    /// an eviction, and publishes them. spec: rep-11
     fn on_own_echo(&mut self, shelf: u32, rows: &Rows<'_>) {
         for row in rows.rows {
             match self
@@ -167,7 +173,7 @@ impl Node {
         }
     }
 
-    /// Rows of many origins arrived. spec: dis-1, dis-12, dis-13
+    /// Merges a forwarded section, which has rows of many origins. spec: dis-1, dis-12, dis-13
     pub(super) fn on_spread(&mut self, at: usize, spread: &Spread<'_>) {
         let now = self.cx.now.mono_ns;
         let rows = spread.rows().count() as u64;
@@ -187,7 +193,7 @@ impl Node {
         let answer = self.repair.is_answer(at, limiter, spread.epoch);
         let forward = self.forwarding.may_forward(rows, answer, now);
         let mut rises = self.take_spread(shelf, spread, &names, forward);
-        // What is caught up with was not under way. spec: bnd-5
+        // Catch-up traffic does not reflect the current hit rate. spec: bnd-5
         let caught_up = self
             .membership
             .links()
@@ -213,7 +219,7 @@ impl Node {
         );
     }
 
-    /// Gives what rose: origin and by how much.
+    /// Merges the section's counts, and returns the origin and size of each increase.
     fn take_spread(
         &mut self,
         shelf: u32,
@@ -274,7 +280,7 @@ impl Node {
                 return self.cx.refused_all(why, &all);
             }
         };
-        // A peer kept counts of this very incarnation: they are ours. spec: rep-11
+        // Adopt counts of this incarnation that a peer kept. spec: rep-11
         if own > 0 && self.cx.cells.raise_own(id, own) {
             self.cx.stats.rows_raised += 1;
             self.own_count_returned(shelf, id);
@@ -292,8 +298,8 @@ impl Node {
         }
         self.cx.stats.rows_raised += counts.len() as u64;
         match forward {
-            true => self.cx.tell(id),
-            false => self.cx.tell_undated(shelf, id),
+            true => self.cx.queue_total(id),
+            false => self.cx.queue_undated_total(shelf, id),
         }
         self.replication
             .requeue(shelf, id, &mut self.forwarding, &mut self.cx);
@@ -301,19 +307,20 @@ impl Node {
         if forward {
             for (origin, _) in counts.iter() {
                 if !self.cx.cells.origins().is_archive(*origin) {
-                    self.forwarding.is_news(shelf, id, *origin, &mut self.cx);
+                    self.forwarding
+                        .queue_update(shelf, id, *origin, &mut self.cx);
                 }
             }
         }
     }
 
-    /// Gives the slots of a limiter their name on the wire. Its plain epochs keep theirs.
+    /// Sets the wire name of a token bucket's slots; the limiter's plain epochs keep theirs.
     /// `series` has the width and rate of the slots that this member writes.
     pub fn name_bucket(&mut self, limiter: RuleIdx, name: u64, series: Slot) {
         self.cx.limiters.name_bucket(limiter, name, series);
     }
 
-    /// Raises this incarnation's record of a key in a slot. False when it knew as much.
+    /// Raises this incarnation's record of a key in a slot. False if it was already as high.
     pub fn record(
         &mut self,
         limiter: RuleIdx,
@@ -351,7 +358,7 @@ impl Node {
         self.counter(limiter, key).each_record(f);
     }
 
-    /// Converts the rises of a cell's counts into hits, which differ on a slot's shelf.
+    /// Converts increases of a cell's counts into hits. The two differ for a token bucket's slots.
     fn rises_in_hits(&self, shelf: u32, id: u32, rises: &mut [(OriginIdx, u32)]) {
         let epoch = self.cx.cells.shelf(shelf).map_or(0, |shelf| shelf.epoch);
         if Slot::of(epoch).is_some() {
@@ -362,7 +369,8 @@ impl Node {
         }
     }
 
-    /// Says that a key owes `used` hits in the `current` slot, so its waiting hits may be urgent.
+    /// Re-evaluates whether a key's unpublished hits are urgent, given a debt of `used` hits in the
+    /// `current` slot.
     pub fn reconsider(&mut self, limiter: RuleIdx, key: Key, current: Slot, used: u64) {
         for back in 0..=WAITING_SLOTS {
             let slot = current.at(current.start_ns.saturating_sub(back * current.width_ns));
@@ -418,7 +426,7 @@ impl Node {
     /// Merges exported counts as if a peer had sent them, so merging twice changes nothing.
     /// Returns how many belong to a known limiter and a live epoch.
     pub fn restore(&mut self, counts: &[Count], now: Now) -> usize {
-        self.told(now);
+        self.advance_to(now);
         self.replication.note_restore();
         let mut live = 0;
         for count in counts.iter().filter(|count| count.value > 0) {
@@ -453,7 +461,7 @@ impl Node {
             .ok_or(Refused::Origins)?;
         let id = cells.find_or_insert(shelf, count.key, Some(origin), count.value)?;
         if cells.raise_remote(shelf, id, origin, count.value)? > 0 {
-            self.cx.tell_undated(shelf, id);
+            self.cx.queue_undated_total(shelf, id);
             self.replication
                 .requeue(shelf, id, &mut self.forwarding, &mut self.cx);
         }
@@ -466,7 +474,7 @@ impl Node {
         self.cx.outbox.take_undated((limiter, key, epoch))
     }
 
-    /// Says that a count was dropped on its way between table and node. The limiter's bound allows
+    /// Records that a count was dropped between the table and the node. The limiter's bound allows
     /// for that until the epoch ends. spec: bnd-13
     pub fn note_loss(&mut self, limiter: RuleIdx, epoch: u64) {
         if usize::from(limiter) < self.cx.limiters.len() {
@@ -480,8 +488,7 @@ impl Node {
             .map_or(0, |id| self.cx.cells.remote_total(id))
     }
 
-    /// What this incarnation was told by [`Input::Own`] (or by a peer that kept it); 0 when
-    /// unknown.
+    /// This incarnation's count, from [`Input::Own`] or from a peer that kept it; 0 when unknown.
     pub fn own_count(&self, limiter: RuleIdx, key: Key, epoch: u64) -> u32 {
         self.cell_of(limiter, key, epoch)
             .map_or(0, |id| self.cx.cells.cell(id).own)
@@ -493,9 +500,10 @@ impl Node {
             .find(self.cx.cells.shelf_at(limiter, epoch)?, key)
     }
 
-    /// News of a limiter: `hits` in all, one count by `jump` at once. spec: bnd-5
-    fn note_flow(&mut self, limiter: RuleIdx, origin: OriginIdx, news: (u64, u32)) {
+    /// Records an increase for rate measurement: (total hits, largest increase of one count).
+    /// spec: bnd-5
+    fn note_flow(&mut self, limiter: RuleIdx, origin: OriginIdx, increase: (u64, u32)) {
         let (now, pause) = (self.cx.now.mono_ns, self.cx.t.heartbeat_ns);
-        self.flows.note((limiter, origin), now, news, pause);
+        self.flows.note((limiter, origin), now, increase, pause);
     }
 }

@@ -1,4 +1,4 @@
-//! Routes the sections of a received frame to the components.
+//! The receive path: checks a datagram, and routes its sections to the components.
 
 use std::net::SocketAddr;
 
@@ -9,7 +9,7 @@ use crate::membership::acks::Sent;
 use crate::node::Node;
 
 impl Node {
-    /// Input::Datagram.
+    /// Handles [`crate::Input::Datagram`], counting dropped frames by cause.
     pub(super) fn on_datagram(&mut self, from: SocketAddr, bytes: &[u8]) {
         self.cx.stats.frames_in += 1;
         self.cx.stats.bytes_in += bytes.len() as u64;
@@ -92,7 +92,7 @@ impl Node {
                 }
                 Section::Eras(eras) => self.on_eras(at, eras),
                 Section::Flags(flags) => self.on_flags(at, flags),
-                Section::Place(place) => membership.on_place(at, place),
+                Section::Place(place) => membership.on_ordinal(at, place),
                 Section::Spread(spread) => self.on_spread(at, &spread),
                 Section::WholeDigest(whole) => repair.on_whole_digest(at, &whole, cx),
                 Section::WholeRequest(request) => repair.on_whole_request(at, &request, cx),
@@ -111,8 +111,8 @@ impl Node {
         let acked = link.on_ack(ack, now.mono_ns);
         let node = link.origin().map(|o| o.node);
         if let (Some(rtt), Some(node)) = (acked.rtt_ns, node) {
-            // The peer's clock when it wrote this frame, plus half the way, against ours. spec:
-            // time-1
+            // A clock sample: the peer's send time plus half the round trip, minus our time.
+            // spec: time-1
             let theirs = i128::from(h.sent_at_us) * 1_000 + i128::from(rtt / 2);
             let offset = theirs - i128::from(now.cluster_ns);
             let offset =
@@ -122,7 +122,8 @@ impl Node {
         self.on_lost(at, &acked.lost);
     }
 
-    /// Frames were lost: their rows are sent again with their current counts. spec: link-9
+    /// Queues the content of lost frames again. Rows are resent with their current counts.
+    /// spec: link-9
     pub(super) fn on_lost(&mut self, at: usize, lost: &[Sent]) {
         self.cx.stats.frames_lost += lost.len() as u64;
         if self
@@ -131,7 +132,7 @@ impl Node {
         {
             self.repair.relist(at);
         }
-        for packets in lost.iter().rev().filter_map(|sent| sent.held.packets) {
+        for packets in lost.iter().rev().filter_map(|sent| sent.carried.packets) {
             self.forwarding
                 .packets_lost(at, packets, &self.membership, &mut self.cx);
         }

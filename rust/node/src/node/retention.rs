@@ -1,5 +1,8 @@
-//! Keeps the counts of limiters that this member does not have, so that they outlive restarts
-//! while their rule is away. spec: ret-2, ret-3
+//! Keeps the counts of limiters that this member does not have, so that they survive restarts while
+//! their rule is absent. spec: ret-2, ret-3
+//!
+//! A limiter tombstone describes such a limiter and its expiry. It replicates like any register,
+//! and each member that learns of it accepts the limiter's counts until then.
 
 use gabion_rule::RuleIdx;
 use gabion_wire::Tombstone;
@@ -21,8 +24,8 @@ fn end_ms(since_ns: u64) -> u64 {
 }
 
 impl Node {
-    /// What only a saved copy needs: the limiters that have counts, in case it is loaded by a
-    /// member that lacks some of them, and the bases of [`Node::keep_base`].
+    /// The entries that only a state file needs: the limiters that have counts, in case it is
+    /// loaded by a member that lacks some of them, and the bases of [`Node::keep_base`].
     pub fn file_tombstones(&self) -> Vec<Tombstone> {
         let described = self
             .counting()
@@ -33,9 +36,9 @@ impl Node {
             .collect()
     }
 
-    /// Takes [`Node::file_tombstones`], before the counts are restored. Others are skipped.
+    /// Loads the output of [`Node::file_tombstones`], before the counts are restored.
     pub fn load_file_tombstones(&mut self, tombstones: &[Tombstone], now: Now) {
-        self.told(now);
+        self.advance_to(now);
         for tombstone in tombstones {
             match tombstone {
                 Tombstone::Reset(reset) => self.restore_base(*reset),
@@ -76,7 +79,7 @@ impl Node {
         })
     }
 
-    /// Has every member retain the limiters that `wanted` selects; true if there is one.
+    /// Makes every member retain the limiters that `wanted` selects; true if there are any.
     fn retain_where(&mut self, since_ns: u64, wanted: impl Fn(&Self, RuleIdx) -> bool) -> bool {
         let selected = self.counting().filter(|limiter| wanted(self, *limiter));
         let described = selected.filter_map(|limiter| self.describe(limiter, end_ms(since_ns)));
@@ -85,7 +88,7 @@ impl Node {
         !described.is_empty()
     }
 
-    /// Retains the rules that were removed by the reload that made this node, or by an earlier one.
+    /// Retains the rules that were removed by the reload that created this node, or an earlier one.
     pub(super) fn retain_unlisted(&mut self) {
         let is_unlisted = |spec: &LimiterSpec| spec.digest == LimiterSpec::UNLISTED;
         if self.cx.limiters.iter().any(is_unlisted) {
@@ -97,7 +100,7 @@ impl Node {
         }
     }
 
-    /// Before leaving: retains the limiters that no peer that stays has; true if there is one.
+    /// Before leaving, retains the limiters that no remaining peer has; true if there are any.
     pub(super) fn retain_orphans(&mut self) -> bool {
         self.retain_where(self.cx.now.cluster_ns, |node, limiter| {
             let links = node.membership.links().iter();

@@ -1,4 +1,5 @@
-//! Retires departed origins, and gives a member that was retired by mistake a new incarnation.
+//! Retires departed origins, which merges their counts into one archive count per key. A live
+//! member that was retired by mistake, as in a partition, continues under a new incarnation.
 //! spec: rep-21, rep-24, rep-25
 
 use gabion_wire::{origin_weight, Origin, Retirement, Tombstone};
@@ -11,17 +12,17 @@ use crate::retirement::{of_range, Subject};
 use crate::store::Refused;
 
 impl Node {
-    /// Says that this member will never have peers, so compaction need not wait for any.
+    /// Declares that this member will never have peers, so compaction need not wait for any.
     pub fn set_standalone(&mut self) {
         self.compactor.set_standalone();
     }
 
-    /// Says that an incarnation may be running although it is no peer, so it is not retired soon.
+    /// Protects an incarnation that is not a peer, but may be running, from being retired soon.
     pub fn note_alive(&mut self, incarnation: u64, now: Now) {
         self.compactor.note_alive(incarnation, now.mono_ns);
     }
 
-    /// Whether peers took this member for departed and compacted its counts. spec: rep-20
+    /// Whether peers presumed that this member had departed, and compacted its counts. spec: rep-20
     pub fn is_retired(&self) -> bool {
         self.cx.cells.is_self_retired()
     }
@@ -42,20 +43,20 @@ impl Node {
         incarnation
     }
 
-    /// Goes on under another incarnation. The counts so far become those of a departed origin, so
+    /// Continues under another incarnation. The counts so far become those of a departed origin, so
     /// [`Input::Own`] must start from 0. Peers see a restart.
     pub fn renew(&mut self, incarnation: u64, now: Now) {
         let old = self.cx.me;
         if old.incarnation == incarnation {
             return;
         }
-        self.told(now);
+        self.advance_to(now);
         self.cx.me.incarnation = incarnation;
         self.bases = Default::default();
         if self.cx.cells.disown(old, self.cx.me) > 0 {
             self.cx.refused(Refused::Full, None);
         }
-        self.tell_all_totals();
+        self.queue_all_totals();
         let listed = self
             .membership
             .links()
@@ -87,26 +88,26 @@ impl Node {
         let (now, at_ms) = (self.cx.now.mono_ns, self.cx.now.cluster_ns / MS);
         let mut waits =
             self.restoring || self.cx.leaving || self.membership.has_legacy_peer(&self.cx);
-        // Only members with a dated incarnation know ranges.
+        // Only members with a dated incarnation understand ranges.
         let mut by_range = DATED.contains(&self.cx.me.incarnation);
         let links = self.membership.links().iter();
         for link in links.filter(|l| !l.is_alias() && (l.is_configured() || l.is_up())) {
             waits |= !self.membership.is_reached(link, now, &self.cx);
             if let Some(peer) = link.origin().filter(|_| link.is_up()) {
                 self.compactor.note_alive(peer.incarnation, now);
-                // The longest-running member knows best who vanished without a farewell.
+                // Defer to the longest-running member, which knows best who vanished unannounced.
                 waits |= self.clock.is_junior_to(peer.node, now);
                 by_range &= DATED.contains(&peer.incarnation);
             }
         }
         let (digests, until_ms) = self.cx.cells.compactable(at_ms, by_range);
-        let ripe = self
+        let eligible = self
             .compactor
             .review(digests, self.cx.stats.peers_up > 0, now);
         if waits || !self.repair.is_idle() {
             return;
         }
-        let (dated, others): (Vec<_>, Vec<_>) = ripe
+        let (dated, others): (Vec<_>, Vec<_>) = eligible
             .into_iter()
             .partition(|origin| by_range && DATED.contains(&origin.incarnation));
         let ranges = self

@@ -1,4 +1,5 @@
-//! The node's interface for what it knows of its peers and says about itself.
+//! The node's status interface: bounds, readiness, peers and statistics, and the settings that it
+//! announces to peers.
 
 use std::net::SocketAddr;
 
@@ -14,8 +15,8 @@ use crate::replication::Replication;
 use crate::stats::NodeStats;
 
 impl Node {
-    /// The bounds that hold at `now`. Costs in proportion to links, limiters and what was busy in
-    /// the last ten seconds. To be asked every now and then, not for each request.
+    /// The over-admission bounds at `now`. The cost follows links, limiters and recently active
+    /// origins, so call it periodically rather than per request.
     pub fn bounds(&self, now: Now) -> Bounds {
         let Node {
             cx,
@@ -37,12 +38,12 @@ impl Node {
         .estimate(now)
     }
 
-    /// Says which part of strict rules this member has; told to all peers. spec: pace-6
+    /// Sets this member's ordinal for strict pacing, which is announced to all peers. spec: pace-6
     pub fn set_place(&mut self, place: Option<u32>) {
         self.membership.set_place(place);
     }
 
-    /// Where this member stands now. Looks at every link.
+    /// This member's rank among the live members. Scans every link.
     pub fn standing(&self) -> Standing {
         let floor_ns = Replication::floor_ns(&self.forwarding, &self.cx);
         self.membership.standing(floor_ns, &self.cx)
@@ -71,7 +72,7 @@ impl Node {
             .has_handed_over(&self.registers, &self.membership, &self.cx)
     }
 
-    /// Peers proven and heard within the time-out.
+    /// The number of peers that are verified and were heard within the timeout.
     pub fn peers_up(&self) -> usize {
         self.membership.peers_up()
     }
@@ -81,12 +82,12 @@ impl Node {
         self.membership.peer_count()
     }
 
-    /// Does news pass both ways between this member and the one with that node id? spec: bnd-6
+    /// Whether updates flow in both directions between this member and the given node. spec: bnd-6
     pub fn reaches(&self, node: u64, now: Now) -> bool {
         self.membership.reaches(node, now, &self.cx)
     }
 
-    /// How far this member has caught up. Looks at every link.
+    /// How far this member has caught up. Scans every link.
     pub fn progress(&self) -> Progress {
         let peers = || {
             self.membership

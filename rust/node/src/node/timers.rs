@@ -1,7 +1,8 @@
-//! Time: what is done when a deadline passes, and when the next one is.
+//! The node's periodic work, and the computation of its next deadline.
 //!
-//! I promise: what [`Node::next_deadline`] names is served by `Tick` or `poll_transmit` at that
-//! time, so a caller that waits for it never spins and never comes late.
+//! A tick publishes due rows, runs link and repair timers, adjusts the clock and expires epochs.
+//! Once a second it also runs upkeep. A tick or `poll_transmit` at [`Node::next_deadline`] always
+//! clears that deadline, so a caller that waits for it neither spins nor runs late.
 
 use crate::api::{Effect, Note};
 use crate::context::is_future;
@@ -9,25 +10,25 @@ use crate::limits::{MS, SECOND};
 use crate::node::Node;
 use crate::repair::Repairer;
 
-/// Cells of dropped shelves given back per call: bounds the time one call takes.
+/// Cells of dropped shelves freed per call, which bounds the time that one call takes.
 const CELLS_PER_CALL: usize = 4_096;
-/// Time between looks at duplicates, one-way links, skews and bounds, nanoseconds.
+/// The interval of upkeep: warnings, relays, compaction and gauges.
 const UPKEEP_EVERY_NS: u64 = SECOND;
-/// Cluster time that moves this far against monotonic time was set, nanoseconds.
+/// A shift this large between cluster time and monotonic time is treated as a clock step.
 const CLOCK_SET_NS: u64 = 50 * MS;
-/// Time between looks at expired epochs: shortest and longest, nanoseconds.
+/// The shortest and longest interval between checks for expired epochs.
 const EXPIRE_MIN_NS: u64 = 50 * MS;
 const EXPIRE_MAX_NS: u64 = SECOND;
 
-/// When the node's periodic work is due; at first, at once.
+/// When the node's periodic work is next due; initially at once.
 #[derive(Debug, Default)]
 pub(crate) struct Timers {
     expire_next_ns: u64,
     upkeep_next_ns: u64,
-    /// Cluster time minus monotonic time when epochs were last looked at.
+    /// Cluster time minus monotonic time at the last expiry check.
     clock_base: u64,
-    /// Dropped shelves may still hold memory.
-    giving_back: bool,
+    /// Whether dropped shelves may still hold memory.
+    reclaiming: bool,
 }
 
 impl Timers {
@@ -37,7 +38,7 @@ impl Timers {
 }
 
 impl Node {
-    /// Everything that is due now.
+    /// Runs everything that is due.
     pub(super) fn on_time(&mut self) {
         let now = self.cx.now.mono_ns;
         self.replication
@@ -58,7 +59,7 @@ impl Node {
                 step: c.step,
             });
         }
-        // Cluster time against monotonic time: a change is a clock that was set. spec: time-5
+        // Detect a clock step by a change in cluster time relative to monotonic time. spec: time-5
         let base = self.cx.now.cluster_ns.wrapping_sub(now);
         let set = base
             .wrapping_sub(self.timers.clock_base)
@@ -68,15 +69,15 @@ impl Node {
             self.expire(set > CLOCK_SET_NS);
         }
         if set > CLOCK_SET_NS {
-            // Not when a step is asked for: by the old clock, answers are refused.
-            Repairer::ask_all(&mut self.membership, &mut self.cx);
+            // Ask only once the step has taken effect, or the old clock would reject the replies.
+            Repairer::request_all_digests(&mut self.membership, &mut self.cx);
             self.replication
                 .restart_catch_up(&mut self.membership, &mut self.cx);
             // The table dropped or misdated the totals that it got under the old clock.
-            self.tell_all_totals();
+            self.queue_all_totals();
         }
-        if self.timers.giving_back {
-            self.timers.giving_back = self.cx.cells.give_back(CELLS_PER_CALL);
+        if self.timers.reclaiming {
+            self.timers.reclaiming = self.cx.cells.reclaim(CELLS_PER_CALL);
         }
         if now >= self.timers.upkeep_next_ns {
             self.upkeep();
@@ -84,10 +85,10 @@ impl Node {
         self.update_gauges();
     }
 
-    pub(super) fn tell_all_totals(&mut self) {
+    pub(super) fn queue_all_totals(&mut self) {
         for id in 0..self.cx.cells.id_limit() {
             if let Some(shelf) = self.cx.cells.shelf_of(id) {
-                self.cx.tell_undated(shelf, id);
+                self.cx.queue_undated_total(shelf, id);
             }
         }
     }
@@ -112,7 +113,7 @@ impl Node {
         s.shelves = self.cx.cells.shelf_count() as u64;
     }
 
-    /// Drops what no longer counts. spec: time-5
+    /// Drops expired epochs and, after a clock step, those that are now too far ahead. spec: time-5
     fn expire(&mut self, clock_stepped: bool) {
         let period_ns = self
             .cx
@@ -132,11 +133,11 @@ impl Node {
             self.cx.stats.void_cells += self.cx.cells.drop_future(future);
         }
         self.cx.cells.expire(self.cx.now.cluster_ns);
-        self.timers.giving_back = true;
+        self.timers.reclaiming = true;
     }
 
-    /// When to call again with [`crate::Input::Tick`], on the monotonic clock; `None` = only when
-    /// something happens.
+    /// When to call again with [`crate::Input::Tick`], on the monotonic clock; `None` if nothing is
+    /// scheduled.
     pub fn next_deadline(&self) -> Option<u64> {
         let links = match self.cx.due.is_stale() {
             true => (0..self.membership.links().len())
@@ -145,18 +146,18 @@ impl Node {
             false => self.cx.due.soonest(),
         };
         debug_assert!(
-            self.cx.due.is_stale() || self.due_is_right(),
-            "a link's deadline was not kept"
+            self.cx.due.is_stale() || self.deadline_cache_is_valid(),
+            "a cached link deadline is wrong"
         );
         let links = links.filter(|d| *d < u64::MAX);
         let cells = (self.cx.cells.len() > 0 || self.cx.stats.shelves > 0)
             .then_some(self.timers.expire_next_ns);
-        let giving = self.timers.giving_back.then_some(self.cx.now.mono_ns + MS);
+        let reclaim = self.timers.reclaiming.then_some(self.cx.now.mono_ns + MS);
         let upkeep = (self.membership.links().len() > 0).then_some(self.timers.upkeep_next_ns);
         links
             .into_iter()
             .chain(cells)
-            .chain(giving)
+            .chain(reclaim)
             .chain(upkeep)
             .chain(
                 self.replication
@@ -172,7 +173,7 @@ impl Node {
             .map(|d| d.max(self.cx.now.mono_ns))
     }
 
-    /// When a link is due; the end of time when never.
+    /// Computes when a link is next due; `u64::MAX` for never.
     fn due_ns(&self, at: usize) -> u64 {
         let Some(link) = self
             .membership
@@ -198,22 +199,22 @@ impl Node {
         content_ns.min(link.deadline_ns(&self.cx))
     }
 
-    /// Is what was kept what a look at all links gives? Asked in one of 16 calls: it is dear.
-    fn due_is_right(&self) -> bool {
+    /// Checks the cached deadlines against a full scan. That is expensive, so most calls skip it.
+    fn deadline_cache_is_valid(&self) -> bool {
         let now = self.cx.now.mono_ns;
         self.cx.stats.frames_in % 16 != 0
             || (0..self.membership.links().len())
                 .all(|at| self.cx.due.at(at).max(now) == self.due_ns(at).max(now))
     }
 
-    /// A link changed.
+    /// Updates the cached deadline of a link that changed.
     pub(super) fn touch(&mut self, at: usize) {
         if !self.cx.due.is_stale() && at < self.cx.due.len() {
             self.cx.due.set(at, self.due_ns(at));
         }
     }
 
-    /// Looks at every link again when something changed that concerns them all.
+    /// Recomputes all cached deadlines if they are stale.
     pub(super) fn refresh(&mut self) {
         if self.cx.due.is_stale() {
             let mut due = std::mem::take(&mut self.cx.due);
@@ -222,7 +223,7 @@ impl Node {
         }
     }
 
-    /// A peer's clock that is in another epoch although things had time to settle. spec: time-4
+    /// Warns about peers whose clocks are still more than an epoch off after settling. spec: time-4
     fn find_skew(&mut self) {
         let now = self.cx.now.mono_ns;
         if now < self.clock.settled_ns() + 10_000 * MS {
@@ -247,8 +248,8 @@ impl Node {
         }
     }
 
-    /// A peer that came up, or a link that fell behind the log, is caught up with when a heartbeat
-    /// passed, both lists of digests are through and nothing of it is being repaired. spec: bnd-6
+    /// Marks links as caught up once a keepalive interval has passed and no digest list, snapshot
+    /// or repair is outstanding. spec: bnd-6
     fn find_caught_up(&mut self) {
         let now = self.cx.now.mono_ns;
         for at in 0..self.membership.links().len() {
@@ -272,7 +273,7 @@ impl Node {
         let now = self.cx.now.mono_ns;
         self.timers.upkeep_next_ns = now + UPKEEP_EVERY_NS;
         self.membership.find_duplicates(&mut self.cx);
-        self.membership.find_shared_places(&mut self.cx);
+        self.membership.find_duplicate_ordinals(&mut self.cx);
         self.membership.find_one_way(&mut self.cx);
         self.find_skew();
         self.replication
@@ -282,7 +283,7 @@ impl Node {
         self.flows.forget_idle(now);
         self.forwarding
             .choose_dissemination(&mut self.membership, &mut self.cx);
-        self.repair.forget_waits(&self.cx);
+        self.repair.expire_whole_backoffs(&self.cx);
         self.review_tombstones();
         self.retain_unlisted();
         self.expire_bases();
@@ -291,7 +292,8 @@ impl Node {
             .renew_unreached(self.forwarding.is_active(), &mut self.cx);
         self.membership.choose_relays(&mut self.cx);
         self.dispatch_events();
-        self.repair.ask_someone(&mut self.membership, &mut self.cx);
+        self.repair
+            .request_full_list(&mut self.membership, &mut self.cx);
         self.cx.stats.cell_bytes = self.cx.cells.bytes() as u64;
         self.cx.stats.spread_bytes = self.forwarding.spread_bytes() as u64;
         let oldest = self

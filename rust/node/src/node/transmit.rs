@@ -1,4 +1,5 @@
-//! Asks the components in turn for the content of each frame. spec: link-7, link-10
+//! The send path: visits due links round-robin, and fills each frame from the components in
+//! priority order. spec: link-7, link-10
 
 use std::net::SocketAddr;
 
@@ -8,8 +9,8 @@ use crate::limits::MS;
 use crate::node::Node;
 
 impl Node {
-    /// The next frame to be sent, written into `buf` (at least 1,200 bytes): where to,
-    /// and its length. Call until `None` after each input. `rng` gives random 64-bit numbers.
+    /// Writes the next frame into `buf` (at least 1,200 bytes), and returns its destination and
+    /// length. Call until `None` after each input. `rng` returns random 64-bit numbers.
     pub fn poll_transmit(
         &mut self,
         now: Now,
@@ -17,7 +18,7 @@ impl Node {
         rng: &mut dyn FnMut() -> u64,
     ) -> Option<(SocketAddr, usize)> {
         let turned = now.mono_ns >= self.cx.now.mono_ns + MS;
-        self.told(now);
+        self.advance_to(now);
         if turned {
             self.on_time();
         } else {
@@ -36,7 +37,7 @@ impl Node {
         ));
         chosen.into_iter().for_each(|at| self.touch(at));
         self.repair
-            .foreign_for_beat(&self.forwarding, &self.membership, &self.cx);
+            .choose_departed_digest(&self.forwarding, &self.membership, &self.cx);
         self.refresh();
         let n = self.membership.links().len();
         let turn = self.membership.links().turn();
@@ -79,7 +80,7 @@ impl Node {
             buf,
             &self.cx,
         )?;
-        let held = plan.write(
+        let carried = plan.write(
             &mut w,
             |w| self.forwarding.write_packets(w, &plan.spread),
             &self.cx,
@@ -87,7 +88,7 @@ impl Node {
         let len = w.finish();
         self.membership
             .link_mut(at)?
-            .sent(&plan, held, self.cx.now.mono_ns);
+            .sent(&plan, carried, self.cx.now.mono_ns);
         plan.count(&mut self.cx.stats);
         Some((addr, len))
     }
@@ -106,7 +107,9 @@ impl Node {
             self.plan_status(at, &mut plan);
             self.plan_rows(at, &mut plan)?;
         }
-        plan.spread.wholes = self.repair.plan_wholes(at, &mut plan.room, &mut self.cx);
+        plan.spread.wholes = self
+            .repair
+            .plan_wholes(at, &mut plan.free_bytes, &mut self.cx);
         let drained = self.replication.is_drained(at) && self.forwarding.queued_packets(at) == 0;
         let link = self.membership.links().get(at)?;
         if may_send && drained && self.repair.has_list(at) && self.replication.has_resumed(link) {
@@ -119,9 +122,10 @@ impl Node {
             );
         }
         let forwards = self.forwarding.is_active();
-        self.membership.plan_beat(at, forwards, &mut plan, &self.cx);
+        self.membership
+            .plan_keepalive(at, forwards, &mut plan, &self.cx);
         // spec: dis-10
-        if plan.beat && !forwards {
+        if plan.keepalive && !forwards {
             self.repair.plan_digests(at, drained, &mut plan, &self.cx);
             self.membership.plan_reach(at, &mut plan);
         }
@@ -136,9 +140,13 @@ impl Node {
             self.plan_status(at, &mut plan);
         }
         plan.leave = self.cx.leaving && (drained || !may_send);
-        // What wants no ack is acknowledged by the next liveness frame, for round trips.
+        // Frames that requested no ack get one in the next keepalive, as a round-trip sample.
         let rx = self.membership.links().get(at)?.rx();
-        let rides = if plan.beat { rx.fresh } else { rx.is_owed() };
+        let rides = if plan.keepalive {
+            rx.fresh
+        } else {
+            rx.is_owed()
+        };
         plan.ack = rx.is_due(self.cx.now.mono_ns) || (rides && !plan.is_empty());
         Some(plan)
     }
@@ -146,16 +154,16 @@ impl Node {
     fn plan_rows(&mut self, at: usize, plan: &mut Plan) -> Option<()> {
         let link = self.membership.links().get(at)?;
         self.replication
-            .plan_orders(at, plan, &self.registers, &self.membership);
+            .plan_registers(at, plan, &self.registers, &self.membership);
         self.repair
             .feed_whole_jobs(link, &mut self.forwarding, &mut self.cx);
         plan.spread = self
             .forwarding
-            .plan_packets(at, &mut plan.room, &mut self.cx);
+            .plan_packets(at, &mut plan.free_bytes, &mut self.cx);
         self.repair.plan_answers(link, plan, &mut self.cx);
         let overran = self.replication.plan_log(at, plan, &mut self.cx);
         self.replication
-            .passed_over(link, plan.range, &plan.passed, &self.cx);
+            .note_superseded(link, plan.range, &plan.superseded, &self.cx);
         self.replication.plan_relays(at, plan, &self.cx);
         self.repair.plan_jobs(at, plan, &self.cx);
         if overran {

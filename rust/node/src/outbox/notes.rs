@@ -1,4 +1,4 @@
-//! Operator events, thinned: one of a kind and subject per minute, and a bound on how many at all.
+//! Throttles operator warnings to one per kind and subject per minute, in bounded memory.
 
 use std::collections::BTreeMap;
 
@@ -7,31 +7,31 @@ use crate::limits::SECOND;
 
 /// The same note is not repeated within this, nanoseconds.
 const NOTE_EVERY_NS: u64 = 60 * SECOND;
-/// Different notes remembered; beyond, new ones wait until old ones are forgotten.
+/// Most distinct notes tracked. New ones are suppressed until old ones expire.
 const NOTES_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub(crate) struct Notes {
-    said: BTreeMap<Note, u64>,
+    reported: BTreeMap<Note, u64>,
 }
 
 impl Notes {
-    /// Is it to be said now?
+    /// Whether to report the note now.
     pub(super) fn admit(&mut self, note: Note, now_ns: u64) -> bool {
-        if self.said.len() >= NOTES_MAX {
-            self.said
+        if self.reported.len() >= NOTES_MAX {
+            self.reported
                 .retain(|_, at| now_ns.saturating_sub(*at) < NOTE_EVERY_NS);
         }
-        // A skew is one subject whatever its size.
+        // Skew warnings about one peer are throttled together, whatever the offset.
         let subject = match note {
             Note::ClockSkew { node, .. } => Note::ClockSkew { node, skew_ms: 0 },
             other => other,
         };
-        match self.said.get(&subject) {
+        match self.reported.get(&subject) {
             Some(at) if now_ns.saturating_sub(*at) < NOTE_EVERY_NS => false,
-            None if self.said.len() >= NOTES_MAX => false,
+            None if self.reported.len() >= NOTES_MAX => false,
             _ => {
-                self.said.insert(subject, now_ns);
+                self.reported.insert(subject, now_ns);
                 true
             }
         }
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_note_is_said_once_a_minute_and_many_subjects_stay_bounded() {
+    fn notes_are_throttled_in_bounded_memory() {
         let mut n = Notes::default();
         assert!(n.admit(Note::CellsFull, 0));
         assert!(!n.admit(Note::CellsFull, NOTE_EVERY_NS - 1));
@@ -51,7 +51,7 @@ mod tests {
         for node in 0..1_000 {
             n.admit(Note::ClockSkew { node, skew_ms: 5 }, NOTE_EVERY_NS + 1);
         }
-        assert!(n.said.len() <= NOTES_MAX);
+        assert!(n.reported.len() <= NOTES_MAX);
         assert!(!n.admit(
             Note::ClockSkew {
                 node: 1,

@@ -1,4 +1,8 @@
-//! The bounded set of key resets and retirements. spec: ord-12, ord-15
+//! The bounded set of tombstones: key resets, retired origins and retained limiters.
+//! spec: ord-12, ord-15
+//!
+//! A higher reset of the same key and epoch replaces the lower one, a later expiry replaces an
+//! earlier one of the same limiter, and retired ranges that touch are joined.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +20,8 @@ const LINGER_NS: u64 = 60 * SECOND;
 
 #[derive(Clone, Copy, Debug)]
 struct Entry {
-    /// Its place in the register log.
-    place: u64,
+    /// Its position in the register log.
+    pos: u64,
     expired_since_ns: Option<u64>,
 }
 
@@ -27,7 +31,7 @@ pub(crate) struct Tombstones {
     /// The most key resets, and the most retirements of origins.
     max: usize,
     resets: usize,
-    /// The entries that are ranges, and those that are limiters.
+    /// Indexes of the entries that retire ranges, and of those that retain limiters.
     ranges: Ranges,
     limiters: BTreeMap<u64, RetainedLimiter>,
 }
@@ -48,7 +52,7 @@ impl Tombstones {
     }
 
     /// How many more key resets fit.
-    pub(crate) fn room_for_resets(&self) -> usize {
+    pub(crate) fn resets_left(&self) -> usize {
         self.max - self.resets
     }
 
@@ -79,12 +83,12 @@ impl Tombstones {
         next.filter(|reset| reset.epoch == epoch)
     }
 
-    /// Stores a new tombstone. Returns it as stored, since ranges are joined, and the places of
-    /// those that it supersedes.
+    /// Stores a new tombstone. Returns it as stored, since ranges are joined, and the log positions
+    /// of those that it supersedes.
     pub(super) fn insert(
         &mut self,
         new: Tombstone,
-        place: u64,
+        pos: u64,
     ) -> Result<(Tombstone, Vec<u64>), Merged> {
         if self.entries.contains_key(&new) {
             return Err(Merged::Same);
@@ -101,15 +105,15 @@ impl Tombstones {
             }
         };
         let removed = superseded.iter().filter_map(|old| self.entries.remove(old));
-        let places = removed.map(|entry| entry.place).collect();
+        let positions = removed.map(|entry| entry.pos).collect();
         self.entries.insert(
             new,
             Entry {
-                place,
+                pos,
                 expired_since_ns: None,
             },
         );
-        Ok((new, places))
+        Ok((new, positions))
     }
 
     fn admit_reset(&mut self, reset: KeyReset) -> Result<Option<KeyReset>, Merged> {
@@ -152,7 +156,7 @@ impl Tombstones {
         }
     }
 
-    /// Drops expired tombstones, calling `dropped` with each and its place.
+    /// Drops expired tombstones, calling `dropped` with each and its log position.
     pub(super) fn expire(&mut self, now: Now, mut dropped: impl FnMut(&Tombstone, u64)) {
         self.entries.retain(|tombstone, entry| {
             let (until_ms, resets) = match tombstone {
@@ -169,7 +173,7 @@ impl Tombstones {
                         self.limiters.remove(&limiter.name);
                     }
                 }
-                dropped(tombstone, entry.place);
+                dropped(tombstone, entry.pos);
             }
             keep
         });
@@ -200,7 +204,7 @@ mod tests {
         assert_eq!(set.insert(reset(7, 6), max), Ok((reset(7, 6), vec![7])));
         // The clock is wrong at first, and then corrected.
         for (step, cluster_ns) in (0..).zip([SECOND, 0, SECOND, SECOND]) {
-            assert_eq!(set.room_for_resets(), 0);
+            assert_eq!(set.resets_left(), 0);
             let mono_ns = step * LINGER_NS;
             set.expire(
                 Now {
@@ -210,6 +214,6 @@ mod tests {
                 |_, _| {},
             );
         }
-        assert!(set.is_empty() && set.room_for_resets() == MAX_TOMBSTONES);
+        assert!(set.is_empty() && set.resets_left() == MAX_TOMBSTONES);
     }
 }

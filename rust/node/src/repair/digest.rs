@@ -1,8 +1,10 @@
-//! Digests: what is announced, what is compared.
+//! Chooses the per-origin digests to announce, and compares those that arrive.
+//! spec: rep-6, rep-8, rep-10
 //!
-//! I promise: a digest of own counts leaves only when everything published was sent before it or
-//! with it, so on a link that loses nothing it always matches, however hot the rows are; what
-//! differs is lost, late or refused, and asking costs one request. spec: rep-6, rep-8, rep-10
+//! A digest summarises one origin's counts on a shelf (one limiter and epoch). A member sends its
+//! own only after all published rows, so without loss it matches even for hot keys. A mismatch
+//! means that rows were lost, delayed or rejected, and queues a repair. The digests of departed
+//! origins are announced by the holder with the lowest node id.
 
 use gabion_wire::{Digest, Origin, Scope};
 
@@ -16,14 +18,14 @@ use crate::repair::Repairer;
 use crate::store::origins::OriginIdx;
 use crate::store::{low_half, Backoff, OriginSum};
 
-/// An announcement of the same digest by a lower peer keeps us quiet for this long, nanoseconds.
+/// How long to skip a digest after a peer with a lower node id has announced the same one.
 const SERVED_FOR_NS: u64 = 90 * SECOND;
-/// Digests of other origins looked at per heartbeat.
+/// Most steps per keepalive in the search for a digest to announce.
 const FOREIGN_STEPS: usize = 64;
-/// Longest back-off of one digest: this many doublings.
+/// The most times that a digest's repair backoff doubles.
 const MAX_DOUBLINGS: u8 = 6;
 
-/// Rotates through the digests of departed origins, one per heartbeat. spec: rep-10
+/// Rotates through the digests of departed origins, one per keepalive. spec: rep-10
 #[derive(Debug, Default)]
 pub(crate) struct Announcer {
     /// The shelf before the current one, and the next origin on the current one.
@@ -33,7 +35,7 @@ pub(crate) struct Announcer {
 }
 
 impl Announcer {
-    /// The digest that all links carry in this round of heartbeats.
+    /// The digest that all links carry in this round of keepalives.
     pub(crate) fn digest(&self) -> Option<Digest> {
         self.digest
     }
@@ -62,8 +64,8 @@ impl Repairer {
         })
     }
 
-    /// Is the origin served by nobody itself?
-    fn is_gone(origin: Origin, membership: &Membership, cx: &Context) -> bool {
+    /// Whether the origin has no live session to serve its own counts.
+    fn has_departed(origin: Origin, membership: &Membership, cx: &Context) -> bool {
         origin != cx.me
             && !membership
                 .links()
@@ -71,8 +73,8 @@ impl Repairer {
                 .any(|l| l.is_up() && l.origin() == Some(origin))
     }
 
-    /// Digests for a link's list from where it has got to, at most `most`. Gives the next place;
-    /// `None` = the list is complete.
+    /// Continues a link's digest list until `out` has `most` entries, and clears the list once it
+    /// is complete.
     pub(super) fn list_digests(
         session: &mut Session,
         link: &Link,
@@ -100,7 +102,7 @@ impl Repairer {
                     if cx.cells.origins().name(sum.origin).is_some_and(|o| {
                         link.origin() == Some(o)
                             || link.relays(o)
-                            || (list.foreign && Self::is_gone(o, membership, cx))
+                            || (list.foreign && Self::has_departed(o, membership, cx))
                     }) {
                         out.extend(Self::digest_of(at, Some(sum.origin), cx));
                     }
@@ -115,7 +117,7 @@ impl Repairer {
         session.list = Some(list);
     }
 
-    /// The next own digest of a link's slow rotation.
+    /// The next own digest in a link's keepalive rotation.
     pub(super) fn rotate_digest(session: &mut Session, cx: &Context) -> Option<Digest> {
         for _ in 0..FOREIGN_STEPS {
             let Some((at, shelf)) = cx.cells.shelf_after(session.rotate) else {
@@ -132,8 +134,9 @@ impl Repairer {
         None
     }
 
-    /// The next digest of an origin that is gone and that this member serves. spec: rep-10
-    fn next_foreign(&mut self, membership: &Membership, cx: &Context) -> Option<Digest> {
+    /// The next digest of a departed origin that no peer with a lower node id is serving.
+    /// spec: rep-10
+    fn next_departed_digest(&mut self, membership: &Membership, cx: &Context) -> Option<Digest> {
         let now = cx.now.mono_ns;
         for _ in 0..FOREIGN_STEPS {
             let (after, i) = self.announcer.cursor;
@@ -153,7 +156,7 @@ impl Repairer {
                 .cells
                 .origins()
                 .name(sum.origin)
-                .is_some_and(|o| Self::is_gone(o, membership, cx));
+                .is_some_and(|o| Self::has_departed(o, membership, cx));
             if lasting && gone && !served {
                 if let Some(digest) = Self::digest_of(at, Some(sum.origin), cx) {
                     return Some(digest);
@@ -163,8 +166,8 @@ impl Repairer {
         None
     }
 
-    /// The digest of an origin that is gone for this round of heartbeats: the same for all links.
-    pub(crate) fn foreign_for_beat(
+    /// Once per keepalive interval, picks the departed origin's digest that all links carry.
+    pub(crate) fn choose_departed_digest(
         &mut self,
         forwarding: &Forwarding,
         membership: &Membership,
@@ -176,14 +179,14 @@ impl Repairer {
             let digest = if active {
                 None
             } else {
-                self.next_foreign(membership, cx)
+                self.next_departed_digest(membership, cx)
             };
             self.announcer.digest = digest;
             self.announcer.until_ns = now + cx.t.idle_heartbeat_ns;
         }
     }
 
-    /// Is the member that announced the same digest still there, and the same process?
+    /// Whether the process that announced the same digest has been up ever since.
     fn still_serves(sum: &OriginSum, membership: &Membership) -> bool {
         membership.links().iter().filter(|l| l.is_up()).any(|l| {
             l.origin().is_some_and(|o| o.node == sum.served_by)
@@ -191,7 +194,7 @@ impl Repairer {
         })
     }
 
-    /// A peer's digest arrived.
+    /// Compares a peer's digest with the local counts, and queues a repair if they differ.
     pub(crate) fn on_digest(
         &mut self,
         at: usize,
@@ -224,7 +227,7 @@ impl Repairer {
             if let Some(backoff) = Self::backoff(shelf, origin, cx) {
                 *backoff = Backoff::default();
             }
-            // What was asked for has come, by whatever way.
+            // The digests match, so a pending repair is unnecessary.
             self.repairs.cancel(at, (limiter, scope.epoch, origin));
             if !direct && sender.node < cx.me.node {
                 Self::mark_served(shelf, origin, sender.node, now, cx);
@@ -240,7 +243,7 @@ impl Repairer {
         }
     }
 
-    /// Do our counts of `origin` agree?
+    /// Whether the local counts of `origin` match the digest.
     pub(super) fn compare(shelf: u32, origin: Origin, rows: u32, hash: u64, cx: &Context) -> bool {
         let Some(s) = cx.cells.shelf(shelf) else {
             return false;
@@ -252,7 +255,8 @@ impl Repairer {
         mine.map_or((0, 0), |m| (m.rows, m.sum)) == (rows, hash)
     }
 
-    /// A member is back: what differed before may have been lost on the way. spec: rep-9
+    /// Resets the backoff for a member that has reconnected, since earlier replies may have been
+    /// lost. spec: rep-9
     pub(super) fn forget_backoff(origin: Origin, cx: &mut Context) {
         let Some(idx) = cx.cells.origins().find(origin) else {
             return;
@@ -261,7 +265,7 @@ impl Repairer {
             .each_sum(idx, &mut |sum| sum.backoff = Backoff::default());
     }
 
-    /// Rows we hold of an origin on a shelf.
+    /// How many rows of an origin a shelf holds.
     fn rows_of(shelf: u32, origin: Origin, cx: &Context) -> u32 {
         let Some(s) = cx.cells.shelf(shelf) else {
             return 0;
@@ -312,7 +316,7 @@ impl Repairer {
         let Some(backoff) = Self::backoff(shelf, origin, cx) else {
             return;
         };
-        // A peer that evicted rows differs for good, and has nothing new while its digest stands.
+        // A peer that evicted rows never matches, and has nothing new until its digest changes.
         let futile =
             rows < held && backoff.doublings == MAX_DOUBLINGS && backoff.hash == low_half(hash);
         if now < backoff.next_ns || full || queued || futile {

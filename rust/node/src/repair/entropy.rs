@@ -1,7 +1,9 @@
-//! Anti-entropy: digests over all origins between random pairs, and the rows that differ.
+//! Anti-entropy for forwarding: random pairs of members compare whole digests and repair the
+//! differences. spec: dis-6, dis-7, dis-8
 //!
-//! I promise: whatever forwarding missed is found within a few exchanges; a difference that stays
-//! costs little. spec: dis-6, dis-7, dis-8
+//! A whole digest covers all origins on a shelf (one limiter and epoch). A mismatch queues a repair
+//! and is answered with the local digest, so both sides converge within a few exchanges. Repairs
+//! that change nothing back off, so a lasting difference costs little.
 
 use gabion_rule::RuleIdx;
 use gabion_wire::{Digest, DigestRequest, Origin, Scope, WholeDigest};
@@ -16,22 +18,22 @@ use crate::repair::Repairer;
 use crate::store::low_half;
 use crate::store::origins::NO_ORIGIN;
 
-/// Stands for "all origins" where repairs and jobs name one: no node has the id 0.
+/// Stands for all origins in a repair or job. No real node has the id 0.
 pub(crate) const ALL: Origin = Origin {
     node: 0,
     incarnation: 0,
 };
-/// Whole digests of one exchange, and in one frame. spec: dis-6
+/// Most whole digests in one exchange, and in one frame. spec: dis-6
 const PER_EXCHANGE: usize = 16;
-/// Bytes of one in a frame, at most.
+/// The maximum encoded size of a whole digest.
 const WHOLE_BYTES: usize = 3 + 1 + 1 + 8 + 7 + 5 + 8;
-/// Packets of answers that wait on one link at a time.
+/// Most reply packets queued on one link.
 const ANSWER_QUEUE: usize = 32;
-/// Answers one link owes at a time.
+/// Most reply digests queued on one link.
 const ANSWERS_MAX: usize = 32;
-/// Doublings of the wait of half a second. spec: dis-8
+/// The most times that the half-second repair interval doubles. spec: dis-8
 const DOUBLINGS: u8 = 1;
-/// Fruitless repairs in a row after which peers that hold fewer rows are no longer asked.
+/// Consecutive fruitless repairs after which peers that hold fewer rows are skipped.
 const FRUITLESS_MAX: u8 = 16;
 
 /// Whole digests to be sent on one link.
@@ -42,32 +44,33 @@ pub(crate) struct WholeList {
 }
 
 impl WholeList {
-    /// For a member that asks for all digests. spec: dis-8
+    /// The list for a peer that requests all digests. spec: dis-8
     pub(super) const EVERYTHING: Self = WholeList {
         after: None,
         left: usize::MAX,
     };
 }
 
-/// When a shelf is repaired as a whole again.
+/// The backoff for whole repairs of one shelf.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Waits {
+pub(crate) struct WholeBackoff {
     next_ns: u64,
     /// Repairs in a row that changed nothing.
     fruitless: u8,
-    /// What this member held at the last repair.
+    /// This member's whole digest at the last repair.
     held: (u32, u64),
 }
 
 impl Job {
-    /// Does it ask for all origins?
+    /// Whether the request covers all origins.
     pub(crate) fn is_whole(&self) -> bool {
         self.origin == Some(ALL)
     }
 }
 
 impl Repairer {
-    /// A random member is told whole digests; returns its link. spec: dis-6
+    /// If an exchange is due, queues whole digests for a random peer and returns its link.
+    /// spec: dis-6
     pub(crate) fn entropy_round(
         &mut self,
         rng: &mut dyn FnMut() -> u64,
@@ -86,42 +89,42 @@ impl Repairer {
         Some(at)
     }
 
-    /// Whole digests for a frame.
+    /// Takes the whole digests that fit in a frame, replies first.
     pub(crate) fn plan_wholes(
         &mut self,
         at: usize,
-        room: &mut usize,
+        free_bytes: &mut usize,
         cx: &mut Context,
     ) -> Vec<WholeDigest> {
         let session = &mut self.sessions[at];
         let mut out = Vec::new();
-        while *room >= WHOLE_BYTES && out.len() < PER_EXCHANGE {
+        while *free_bytes >= WHOLE_BYTES && out.len() < PER_EXCHANGE {
             let Some((limiter, epoch)) = session.answers.pop_front() else {
                 break;
             };
             if let Some(digest) = Self::whole_digest(limiter, epoch, cx) {
-                *room -= WHOLE_BYTES;
+                *free_bytes -= WHOLE_BYTES;
                 out.push(WholeDigest {
                     answer: true,
                     digest,
                 });
             }
         }
-        while *room >= WHOLE_BYTES && out.len() < PER_EXCHANGE {
+        while *free_bytes >= WHOLE_BYTES && out.len() < PER_EXCHANGE {
             let Some(mut list) = session.whole.take().filter(|list| list.left > 0) else {
                 break;
             };
             let next = cx.cells.shelf_after(list.after);
             list.after = next.map(|(_, shelf)| (shelf.limiter, shelf.epoch));
             if list.left <= PER_EXCHANGE {
-                self.walk = list.after; // the next exchange goes on there
+                self.walk = list.after; // the next exchange continues there
             }
             let Some((limiter, epoch)) = list.after else {
                 break;
             };
             if let Some(digest) = Self::whole_digest(limiter, epoch, cx) {
                 list.left -= 1;
-                *room -= WHOLE_BYTES;
+                *free_bytes -= WHOLE_BYTES;
                 out.push(WholeDigest {
                     answer: false,
                     digest,
@@ -148,7 +151,7 @@ impl Repairer {
         (rows > 0).then_some(Digest { scope, rows, hash })
     }
 
-    /// A peer's digest over all origins arrived.
+    /// Compares a peer's whole digest. A mismatch queues a reply and a repair.
     pub(crate) fn on_whole_digest(&mut self, at: usize, whole: &WholeDigest, cx: &mut Context) {
         cx.stats.digests_in += 1;
         let Digest { scope, rows, hash } = whole.digest;
@@ -178,7 +181,7 @@ impl Repairer {
         }
     }
 
-    /// Queues a repair of all origins unless it waits. spec: dis-8
+    /// Queues a repair of all origins, unless it is backed off or would be futile. spec: dis-8
     fn want_whole(
         &mut self,
         at: usize,
@@ -211,7 +214,7 @@ impl Repairer {
     }
 
     /// This member's whole sums for a request.
-    pub(super) fn whole_ask(
+    pub(super) fn whole_request_sums(
         name: (u16, u64),
         bits: u8,
         first: u32,
@@ -224,7 +227,7 @@ impl Repairer {
         }
     }
 
-    /// A peer asks for rows of all origins.
+    /// Queues a peer's request for the rows of all origins.
     pub(crate) fn on_whole_request(
         &mut self,
         at: usize,
@@ -289,29 +292,30 @@ impl Repairer {
         }
     }
 
-    /// Packets of the next cells of a job: their numbers, their rows, and whether it is done.
+    /// Encodes a job's next cells. Returns the packet numbers, the row count, and whether it is
+    /// done.
     fn whole_packets(
         job: &mut Job,
         archives: bool,
         forwarding: &mut Forwarding,
         cx: &mut Context,
     ) -> (std::ops::Range<u64>, u64, bool) {
-        let mut news = Vec::new();
+        let mut updates = Vec::new();
         let mut counts = Vec::new();
-        while (news.len() as u64) < REPAIR_BATCH_ROWS {
+        while (updates.len() as u64) < REPAIR_BATCH_ROWS {
             let Some((shelf, id)) = Self::whole_next(job, cx) else {
                 break;
             };
             if cx.cells.cell(id).emitted > 0 {
-                news.push((shelf, id, NO_ORIGIN));
+                updates.push((shelf, id, NO_ORIGIN));
             }
             cx.cells.counts_of(id, &mut counts);
             counts.retain(|(origin, _)| archives || !cx.cells.origins().is_archive(*origin));
-            news.extend(counts.iter().map(|(origin, _)| (shelf, id, *origin)));
+            updates.extend(counts.iter().map(|(origin, _)| (shelf, id, *origin)));
         }
-        let done = (news.len() as u64) < REPAIR_BATCH_ROWS;
-        let rows = news.len() as u64;
-        (forwarding.packets_of(&news, cx), rows, done)
+        let done = (updates.len() as u64) < REPAIR_BATCH_ROWS;
+        let rows = updates.len() as u64;
+        (forwarding.packets_of(&updates, cx), rows, done)
     }
 
     fn whole_next(job: &mut Job, cx: &Context) -> Option<(u32, u32)> {
@@ -332,12 +336,12 @@ impl Repairer {
         }
     }
 
-    /// Is what comes from a link on a shelf (also) the answer to a request?
+    /// Whether rows of this limiter and epoch on the link may be the reply to a whole request.
     pub(crate) fn is_answer(&self, at: usize, limiter: u16, epoch: u64) -> bool {
         self.repairs.awaits(at, (limiter, epoch, ALL))
     }
 
-    /// Rows of all origins arrived: a repair is being answered.
+    /// Credits forwarded rows to the whole repair that is waiting for them, if any.
     pub(crate) fn whole_progressed(
         &mut self,
         at: usize,
@@ -350,8 +354,8 @@ impl Repairer {
         self.repair_progressed(at, (limiter, epoch, ALL), raised, membership, cx);
     }
 
-    /// Waits of epochs that are over are forgotten. spec: dis-13
-    pub(crate) fn forget_waits(&mut self, cx: &Context) {
+    /// Drops the backoff state of expired epochs. spec: dis-13
+    pub(crate) fn expire_whole_backoffs(&mut self, cx: &Context) {
         let cells = &cx.cells;
         let alive = |name: &(u16, u64)| cells.shelf_at(name.0, name.1).is_some();
         self.waits.retain(|name, _| alive(name));

@@ -1,5 +1,8 @@
 //! Schedules repairs: which run, when each sends its next request, and when it ends.
 //! spec: rep-8, rep-9
+//!
+//! A repair splits the keys into partitions of about 64 rows and requests them in batches. Replies
+//! have no end marker, so a batch counts as finished when its rows stop arriving.
 
 use gabion_wire::Origin;
 
@@ -8,15 +11,15 @@ use crate::repair::entropy::ALL;
 use crate::repair::SUMS_PER_REQUEST;
 use crate::stats::NodeStats;
 
-/// Rows aimed at per partition.
+/// The target number of rows per partition.
 const ROWS_PER_PARTITION: u32 = 64;
-/// One request is given this long for its first and its last row, nanoseconds.
+/// The longest waits for the first and the last row of a reply.
 const FIRST_ROW_NS: u64 = SECOND;
 const LAST_ROW_NS: u64 = 2 * SECOND;
-/// An unanswered request is repeated this many times, after this pause, doubling, nanoseconds.
+/// How often an unanswered request is repeated, and the initial delay, which doubles.
 const UNANSWERED_MAX: u32 = 5;
-const ASK_AGAIN_NS: u64 = 50 * MS;
-/// Peers a member that started asks for digests of all origins, one after the other.
+const RETRY_DELAY_NS: u64 = 50 * MS;
+/// How many peers a starting member asks, in turn, for the digests of all origins.
 const PEERS_ASKED: u32 = 3;
 
 /// What a repair is for: limiter, epoch and origin.
@@ -30,20 +33,20 @@ pub(super) struct Repair {
     pub(super) epoch: u64,
     pub(super) origin: Origin,
     pub(super) parts_log2: u8,
-    /// Next partition to ask for.
+    /// The next partition to request.
     next: u32,
     active: bool,
-    /// Times it was asked for from the start, without an answer; and when it may be again.
+    /// Attempts that got no reply, and the earliest time for the next one.
     unanswered: u32,
-    rests_until_ns: u64,
+    retry_at_ns: u64,
     asked_ns: u64,
-    /// No row came since this; the next request may leave when it is over.
+    /// When the current request counts as finished, unless more rows arrive.
     quiet_ns: u64,
     answered: bool,
-    /// Counts it raised.
+    /// How many counts it has raised.
     raised: u64,
-    /// The peer announced fewer rows than we hold: it has nothing more to give.
-    less: bool,
+    /// The peer announced fewer rows than this member holds, so it may have nothing to send.
+    peer_has_fewer: bool,
     /// The rows and hash that the peer announced.
     pub(super) announced: (u32, u64),
 }
@@ -62,12 +65,12 @@ impl Repair {
             next: 0,
             active: false,
             unanswered: 0,
-            rests_until_ns: 0,
+            retry_at_ns: 0,
             asked_ns: 0,
             quiet_ns: 0,
             answered: false,
             raised: 0,
-            less: false,
+            peer_has_fewer: false,
             announced: (0, 0),
         }
     }
@@ -76,7 +79,7 @@ impl Repair {
         (self.limiter, self.epoch, self.origin) == subject
     }
 
-    /// Was anything asked for?
+    /// Whether a request has been sent.
     fn is_asked(&self) -> bool {
         self.active && self.asked_ns > 0
     }
@@ -85,19 +88,19 @@ impl Repair {
         1 << self.parts_log2
     }
 
-    /// Nothing came: request or answer may have been lost. It is asked for again, a few times.
-    /// spec: rep-9
-    fn ask_again(&mut self, now_ns: u64) -> bool {
-        if self.answered || self.less || self.unanswered >= UNANSWERED_MAX {
+    /// Schedules a retry if there was no reply, since a frame may have been lost. False if the
+    /// repair is over. spec: rep-9
+    fn schedule_retry(&mut self, now_ns: u64) -> bool {
+        if self.answered || self.peer_has_fewer || self.unanswered >= UNANSWERED_MAX {
             return false;
         }
-        self.rests_until_ns = now_ns + (ASK_AGAIN_NS << self.unanswered);
+        self.retry_at_ns = now_ns + (RETRY_DELAY_NS << self.unanswered);
         self.unanswered += 1;
         self.start_over();
         true
     }
 
-    /// As if nothing had been asked for.
+    /// Returns to the state before the first request.
     fn start_over(&mut self) {
         (self.active, self.answered) = (false, false);
         self.next = 0;
@@ -113,11 +116,11 @@ impl Repair {
         if self.raised > 0 {
             Some(base_ns / 4)
         } else {
-            (!self.answered && !self.less).then_some(2 * base_ns)
+            (!self.answered && !self.peer_has_fewer).then_some(2 * base_ns)
         }
     }
 
-    /// When it is its turn again.
+    /// When it sends its next request, or ends.
     fn due_ns(&self) -> u64 {
         if self.asked_ns == 0 {
             return 0;
@@ -161,12 +164,12 @@ impl Repairs {
     /// Queues a repair for a digest (rows, hash) of which this member holds `held` rows.
     pub(crate) fn push(&mut self, link: usize, subject: Subject, announced: (u32, u64), held: u32) {
         let (limiter, epoch, origin) = subject;
-        let (rows, less) = match origin {
+        let (rows, peer_has_fewer) = match origin {
             ALL => (announced.0.max(held), false),
             _ => (announced.0, announced.0 < held),
         };
         self.queue.push(Repair {
-            less,
+            peer_has_fewer,
             announced,
             ..Repair::new(link, limiter, epoch, origin, rows)
         });
@@ -199,7 +202,7 @@ impl Repairs {
         loop {
             let at = self.queue.iter().position(over)?;
             stats.repairs_timed_out += u64::from(!self.queue[at].answered);
-            if !self.queue[at].ask_again(now_ns) {
+            if !self.queue[at].schedule_retry(now_ns) {
                 return Some(self.queue.swap_remove(at));
             }
         }
@@ -209,8 +212,8 @@ impl Repairs {
         self.queue.iter().filter(|r| r.active)
     }
 
-    /// Positions of the repairs that could take a free slot. Rows of a third origin come from one
-    /// peer at a time; `peer_on` names the member on a link.
+    /// Positions of the repairs that could take a free slot. Third-party rows come from one peer at
+    /// a time; `peer_on` returns the origin at the other end of a link.
     fn startable<'a>(
         &'a self,
         slots: usize,
@@ -238,8 +241,8 @@ impl Repairs {
     ) -> u64 {
         let mut started = 0;
         loop {
-            let rested = |at: &usize| now_ns >= self.queue[*at].rests_until_ns;
-            let Some(at) = self.startable(slots, &peer_on).find(rested) else {
+            let may_retry = |at: &usize| now_ns >= self.queue[*at].retry_at_ns;
+            let Some(at) = self.startable(slots, &peer_on).find(may_retry) else {
                 return started;
             };
             self.queue[at].active = true;
@@ -253,14 +256,14 @@ impl Repairs {
         now_ns: u64,
         peer_on: impl Fn(usize) -> Option<Origin>,
     ) -> Option<u64> {
-        // A request that is due already waits for its link, whose own deadline tells when.
+        // A request that is already due is covered by its link's deadline.
         let running = self
             .active()
             .filter(|r| !r.has_request(now_ns))
             .map(Repair::due_ns);
         let waiting = self
             .startable(slots, &peer_on)
-            .map(|at| self.queue[at].rests_until_ns);
+            .map(|at| self.queue[at].retry_at_ns);
         running.chain(waiting).min()
     }
 
@@ -293,7 +296,7 @@ impl Repairs {
         Some((r, first, parts))
     }
 
-    /// Rows arrived, of which `raised` were new.
+    /// Records reply rows, of which `raised` were new.
     pub(super) fn on_rows(
         &mut self,
         link: usize,

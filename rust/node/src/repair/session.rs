@@ -1,4 +1,5 @@
-//! Repair on one link: the digests to list, the requests to answer, and their row budget.
+//! Adds repair traffic to a link's frames: digest lists, keepalive digests, requests, and
+//! rate-limited replies. Also resets a link's repair state when the link changes.
 
 use std::collections::VecDeque;
 
@@ -16,10 +17,10 @@ use crate::membership::{set_for_link, LinkEvent, Membership};
 use crate::repair::entropy::WholeList;
 use crate::repair::Repairer;
 
-/// Repair rows are sent when at least this many are allowed: a frame's worth.
+/// Repair rows wait until the rate limit allows this many, about one frame.
 pub(crate) const REPAIR_BATCH_ROWS: u64 = 64;
 
-/// A digest request of the peer, being answered.
+/// A peer's repair request that is being answered.
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) limiter: u16,
@@ -30,23 +31,24 @@ pub(super) struct Job {
     pub(super) first: u32,
     /// The peer's sums, from partition `first` on.
     pub(super) sums: Vec<u32>,
-    /// Partitions that differ and were not sent, once that was found out.
+    /// The differing partitions still to send; `None` until they have been computed.
     pub(super) differ: Option<Vec<u32>>,
     /// Cells of the partition being sent.
     pub(super) ids: Vec<u32>,
 }
 
-/// Where a list of digests has got to.
+/// The progress of a digest list.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct List {
     pub(super) after: Option<(u16, u64)>,
     /// On the shelf after `after`: origins already listed, the own one included.
     pub(super) origins: usize,
-    /// Also other origins than this member.
+    /// Whether to include departed origins.
     pub(super) foreign: bool,
     pub(super) limits: usize,
 }
 
+/// The repair state of one link.
 #[derive(Debug, Default)]
 pub(super) struct Session {
     /// Whole digests to be sent.
@@ -60,12 +62,12 @@ pub(super) struct Session {
     tokens: u64,
     tokens_ns: u64,
     pub(super) rotate: Option<(u16, u64)>,
-    /// "Not kept" answers owed.
+    /// Queued "not kept" replies.
     pub(super) not_kept: VecDeque<NotKept>,
 }
 
 impl Session {
-    /// Rows that may be sent for repair now.
+    /// Refills the token bucket for repair rows, and returns its level.
     pub(super) fn repair_tokens(&mut self, now_ns: u64, per_second: u64) -> u64 {
         let per_second = per_second.max(1);
         let gained = u128::from(now_ns.saturating_sub(self.tokens_ns)) * u128::from(per_second);
@@ -81,7 +83,7 @@ impl Session {
         self.tokens = self.tokens.saturating_sub(rows);
     }
 
-    /// When a frame's worth of repair rows may be sent.
+    /// When the bucket will allow `rows` rows.
     pub(super) fn tokens_at_ns(&self, per_second: u64, rows: u64) -> u64 {
         let lacking = rows.saturating_sub(self.tokens);
         self.tokens_ns + (lacking * 1_000_000_000).div_ceil(per_second.max(1))
@@ -151,7 +153,8 @@ impl Repairer {
         }
     }
 
-    /// After a time without peers: nobody lists unasked the origins that departed meanwhile.
+    /// Asks for all digests again after a time without peers. Nobody lists the origins that
+    /// departed meanwhile unless asked.
     pub(crate) fn restart_full_lists(&mut self) {
         self.repairs.restart_full_lists();
         self.sessions
@@ -159,7 +162,7 @@ impl Repairer {
             .for_each(|session| session.asked = false);
     }
 
-    /// The peer may lack rows, and is to be sent a list of digests.
+    /// Schedules a digest list for a peer that may lack rows.
     pub(crate) fn relist(&mut self, at: usize) {
         self.sessions[at].list.get_or_insert_with(List::default);
     }
@@ -180,7 +183,7 @@ impl Repairer {
         !self.repairs.uses(at) && !self.has_list(at) && self.sessions[at].jobs.is_empty()
     }
 
-    /// When a request or an answer may leave on a link.
+    /// When a request or reply is next ready on a link.
     pub(crate) fn next_frame_ns(&self, at: usize, cx: &Context) -> u64 {
         let session = &self.sessions[at];
         if self.repairs.has_request(at, cx.now.mono_ns) || !session.not_kept.is_empty() {
@@ -192,7 +195,7 @@ impl Repairer {
         }
     }
 
-    /// Adds to a heartbeat one own digest and one of a departed origin. spec: link-11
+    /// Adds one own digest and one of a departed origin to a keepalive. spec: link-11
     pub(crate) fn plan_digests(&mut self, at: usize, drained: bool, plan: &mut Plan, cx: &Context) {
         if drained && plan.take(DIGEST_BYTES) {
             plan.digests
@@ -210,7 +213,7 @@ impl Repairer {
             cx.stats.not_kept_out += 1;
         }
         if self.repairs.has_request(at, cx.now.mono_ns) && plan.take(REQUEST_BYTES) {
-            plan.ask = self.next_ask(at, link, cx);
+            plan.request = self.next_request(at, link, cx);
         }
     }
 
@@ -222,7 +225,7 @@ impl Repairer {
         }
         while let Some(mut job) = session.jobs.pop_front() {
             if job.is_whole() {
-                session.jobs.push_front(job); // its turn is before packets
+                session.jobs.push_front(job); // served by `feed_whole_jobs`
                 break;
             }
             while let Some((shelf, id, origin)) = Self::job_next(&mut job, cx) {
@@ -242,7 +245,7 @@ impl Repairer {
         session.spend_tokens(plan.repaired);
     }
 
-    /// Limits and digests of everything, after a link came up. spec: rep-8
+    /// Adds the next part of a link's list: limit entries first, then digests. spec: rep-8
     pub(crate) fn plan_list(
         &mut self,
         link: &Link,
@@ -272,14 +275,14 @@ impl Repairer {
             session.list = None; // spec: dis-10
             return;
         }
-        let most = LIST_DIGESTS.min(plan.room / DIGEST_BYTES);
+        let most = LIST_DIGESTS.min(plan.free_bytes / DIGEST_BYTES);
         if most == 0 {
             return;
         }
         Self::list_digests(session, link, most, &mut plan.digests, membership, cx);
-        plan.room -= plan.digests.len() * DIGEST_BYTES;
+        plan.free_bytes -= plan.digests.len() * DIGEST_BYTES;
         plan.listed = !plan.digests.is_empty();
-        // A list frame must arrive: it always carries a limit, which wants an ack.
+        // Digests alone request no ack, so add a limit entry to have the frame's loss detected.
         if let (true, Some(spec)) = (plan.limits.is_empty() && plan.listed, cx.limiters.first()) {
             if plan.take(LIMIT_BYTES + 3) {
                 plan.limits.push(LimitEntry {

@@ -1,4 +1,8 @@
-//! Catch-up when a member joins, and hand-over when it leaves. spec: rep-15, rep-16, rep-17
+//! Chooses the peer from which a joining member takes a snapshot of all counts.
+//! spec: rep-15, rep-16, rep-17
+//!
+//! Each new peer announces how many counts it holds. The largest offer wins, if it exceeds what
+//! this member has, and another peer takes over if the source becomes unusable.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +16,7 @@ use crate::registers::Registers;
 use crate::replication::Replication;
 use crate::store::origins::NO_ORIGIN;
 
-/// Retransmission time-outs in a row after which a leaving member stops waiting for a peer.
+/// Consecutive retransmission timeouts after which a leaving member stops waiting for a peer.
 const HAND_OVER_TIME_OUTS: u32 = 3;
 
 /// How far a member has caught up with its peers.
@@ -30,7 +34,7 @@ pub enum Progress {
 /// Decides which peer to take a snapshot from, one at a time.
 #[derive(Debug, Default)]
 pub(crate) struct CatchUp {
-    /// How many counts each new peer announced, by link, until it is used or found needless.
+    /// How many counts each new peer announced, by link, until the offer is used or discarded.
     offers: BTreeMap<usize, u64>,
     source: Option<usize>,
     request: u32,
@@ -42,7 +46,7 @@ pub(crate) struct CatchUp {
 }
 
 impl CatchUp {
-    /// Restored counts may be stale, so their number does not make a first snapshot needless.
+    /// Restored counts may be stale, so they do not replace the first snapshot.
     pub(crate) fn note_restore(&mut self) {
         self.restored = true;
     }
@@ -130,7 +134,7 @@ impl Replication {
         self.catch_up = catch_up;
     }
 
-    /// After a clock step: rows that were refused for their epoch may count now.
+    /// Starts catch-up again after a clock step, since rows rejected for their epoch may count now.
     pub(crate) fn restart_catch_up(&mut self, membership: &mut Membership, cx: &mut Context) {
         (self.catch_up.source, self.catch_up.taken) = (None, None);
         for at in 0..membership.links().len() {
@@ -162,7 +166,7 @@ impl Replication {
         status.snapshot_served = self.streams[at].snapshot.served();
     }
 
-    /// Takes what a peer's status says of snapshots; true when it completes the running one.
+    /// Applies the snapshot fields of a peer's status; true if it completes the running snapshot.
     pub(crate) fn follow_status(
         &mut self,
         at: usize,
@@ -181,7 +185,9 @@ impl Replication {
         done
     }
 
-    /// `everything`: the heir has dropped rows until now, because it lacked their limiter.
+    /// Publishes pending rows, and sends departed origins' counts to the newest peer that is
+    /// staying. With `everything` it sends all counts, because that peer has lacked a limiter until
+    /// now.
     pub(crate) fn begin_hand_over(
         &mut self,
         everything: bool,

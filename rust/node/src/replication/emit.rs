@@ -1,8 +1,8 @@
-//! When an own count is published.
+//! Decides when this member's counts are published. spec: rep-3, rep-4, rep-18
 //!
-//! Urgent rows leave with the next emission round. All others wait for one shared flush, at most a
+//! A row is urgent once its unpublished hits reach this member's share of the error budget, and
+//! goes out in the next send round. All others are cold: they wait for one shared flush, at most a
 //! heartbeat after the oldest of them changed, so that they fill frames together.
-//! spec: rep-3, rep-4, rep-18
 
 use crate::api::LimiterSpec;
 use crate::bound::share_hits;
@@ -13,24 +13,25 @@ use crate::replication::Replication;
 use crate::slot::{hits_between, Slot};
 use crate::store::{COLD, URGENT};
 
-/// Rows of about one frame: fewer are not worth ordering.
-const ORDER_FROM_ROWS: usize = 64;
-/// Rounds that a member at rest saves up at most.
+/// About one frame of rows. Smaller rounds are not worth sorting.
+const SORT_FROM_ROWS: usize = 64;
+/// Most rounds that an idle member saves up for a burst.
 const SAVED_ROUNDS_MAX: u64 = 32;
-/// All that is saved up may send this part of a second's packets at most (one in 20).
+/// Saved rounds may use at most one twentieth of a second's packet budget.
 const SAVED_PACKETS_PART: u64 = 20;
-/// How much closer saved rounds are than the floor.
-const CLOSER: u64 = 8;
-/// Live epochs looked at when a share is worked out; more are extrapolated.
+/// How many times faster than usual saved rounds may run.
+const BURST_SPEEDUP: u64 = 8;
+/// Most earlier epochs read to compute a key's usage; the rest are extrapolated.
 const EPOCHS_READ: u32 = 8;
-/// Cold rows leave early beyond this many: half a link's window, so urgent rows find room behind.
+/// More cold rows than this are flushed early. It is half a link's window, which leaves space for
+/// urgent rows.
 const FLUSH_ROWS: usize = 2_560;
-/// A member sends single hits that could wait at once, up to one frame in this time on average.
+/// Single hits that could wait are sent immediately, at up to one frame per this interval.
 const EAGER_FRAME_NS: u64 = 100 * MS;
-/// Such frames that a quiet member saves up.
+/// The burst allowance for those frames.
 const EAGER_BURST_FRAMES: u64 = 32;
 
-/// When a row's unpublished hits leave.
+/// When a row's unpublished hits are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Urgency {
     /// With the next round.
@@ -45,15 +46,16 @@ enum Urgency {
 pub(crate) struct Emitter {
     urgent: Vec<u32>,
     cold: Vec<u32>,
-    /// When the cold rows leave, if there are any.
+    /// When the cold rows are flushed, if there are any.
     flush_ns: u64,
-    /// When the allowance of eager frames is whole again.
+    /// When the allowance for eager frames is full again.
     eager_ns: u64,
-    /// When a single hit was last held back for want of allowance.
+    /// When a single hit was last held back because that allowance was spent.
     held_ns: Option<u64>,
     /// When the last round ran.
     last_ns: Option<u64>,
-    /// When all rounds that ran would have, a floor apart: ahead of now, credit is in use.
+    /// When the next round would be due if all rounds were evenly paced. It is in the future while
+    /// saved rounds are being spent.
     paced_ns: u64,
 }
 
@@ -103,14 +105,14 @@ fn urgency(spec: &LimiterSpec, pending: u64, used: u64, members: u64) -> Urgency
     }
 }
 
-/// Hits one member may hold back: its part of the error budget of what is left, at least one.
+/// How many hits one member may hold back: its share of the error budget of the remaining quota.
 fn share(spec: &LimiterSpec, used: u64, members: u64) -> u64 {
     let left = u64::from(spec.limit).saturating_sub(used);
     share_hits(left, spec.error_budget_ppm, members)
 }
 
 impl Replication {
-    /// Time between two rounds, in the mean. spec: rep-3
+    /// The floor: the minimum average interval between send rounds. spec: rep-3
     pub(crate) fn floor_ns(forwarding: &Forwarding, cx: &Context) -> u64 {
         if forwarding.is_active() {
             return forwarding.floor_ns().max(cx.t.min_emit_interval_ns);
@@ -120,33 +122,33 @@ impl Replication {
         cx.t.min_emit_interval_ns.max(paced)
     }
 
-    /// When the next round may run. A member at rest saves up some rounds, which leave closer to
-    /// each other: a burst is told of while it lasts, and costs no packets in the mean. spec: rep-3
+    /// When the next round may run. An idle member saves up rounds and spends them faster, which
+    /// reports a burst while it lasts without raising the average packet rate. spec: rep-3
     fn next_round_ns(&self, forwarding: &Forwarding, cx: &Context) -> u64 {
         let Some(last) = self.emit.last_ns else {
             return 0;
         };
         let credit_ns = (Self::saved_rounds(cx) - 1).saturating_mul(Self::floor_ns(forwarding, cx));
         let paced = self.emit.paced_ns.saturating_sub(credit_ns);
-        paced.max(last + Self::closest_ns(forwarding, cx))
+        paced.max(last + Self::burst_interval_ns(forwarding, cx))
     }
 
-    /// Rounds a member at rest saves up, at least one.
+    /// How many rounds an idle member saves up; at least one.
     fn saved_rounds(cx: &Context) -> u64 {
         let peers = cx.stats.peers_up.max(1);
         let most = cx.t.packets_per_second / SAVED_PACKETS_PART / peers;
         most.clamp(1, SAVED_ROUNDS_MAX)
     }
 
-    /// The shortest time between two rounds, where one is saved.
-    fn closest_ns(forwarding: &Forwarding, cx: &Context) -> u64 {
+    /// The shortest interval between two rounds, while saved ones remain.
+    fn burst_interval_ns(forwarding: &Forwarding, cx: &Context) -> u64 {
         match Self::saved_rounds(cx) {
             1 => Self::floor_ns(forwarding, cx),
-            _ => Self::floor_ns(forwarding, cx) / CLOSER,
+            _ => Self::floor_ns(forwarding, cx) / BURST_SPEEDUP,
         }
     }
 
-    pub(crate) fn hurries_ns(&self, forwarding: &Forwarding, cx: &Context) -> Option<u64> {
+    pub(crate) fn burst_round_in_ns(&self, forwarding: &Forwarding, cx: &Context) -> Option<u64> {
         let now = cx.now.mono_ns;
         let lately = self.emit.last_ns.is_some_and(|l| now < l + 2 * MS);
         let next = self.next_round_ns(forwarding, cx);
@@ -157,7 +159,7 @@ impl Replication {
         (lately && saved).then(|| next.saturating_sub(now))
     }
 
-    /// Puts a cell with unpublished hits where it belongs.
+    /// Queues a cell with unpublished hits, as urgent or cold.
     pub(crate) fn queue(
         &mut self,
         shelf: u32,
@@ -168,7 +170,8 @@ impl Replication {
         self.queue_owing(shelf, id, 0, forwarding, cx);
     }
 
-    /// The same for a cell that may be of a token bucket, which owes `owed` hits. spec: bkt-3
+    /// Like [`Replication::queue`], for a cell whose token bucket has a debt of `owed` hits.
+    /// spec: bkt-3
     pub(crate) fn queue_owing(
         &mut self,
         shelf: u32,
@@ -197,7 +200,7 @@ impl Replication {
             self.emit.urgent.push(id);
         } else if !cell.has(COLD) {
             cx.cells.set_flag(id, COLD);
-            // The turns of two resting pumps and the way there fit into the rest. spec: rep-3
+            // The margin covers an idle turn of both drivers and the network delay. spec: rep-3
             let early_ns = COLD_EARLY_NS.min(cx.t.heartbeat_ns / 4);
             if self.emit.cold.is_empty() {
                 self.emit.flush_ns = now + cx.t.heartbeat_ns - early_ns;
@@ -259,7 +262,7 @@ impl Replication {
         }
     }
 
-    /// A remote count rose, so less is left: a row that waits may be urgent now.
+    /// Re-evaluates a cold row after a remote increase, which may have made it urgent.
     pub(crate) fn requeue(
         &mut self,
         shelf: u32,
@@ -286,7 +289,7 @@ impl Replication {
         self.emit.last_ns = Some(now);
         cx.stats.rounds += 1;
         let mut rows = std::mem::take(&mut self.emit.urgent);
-        if rows.len() > ORDER_FROM_ROWS {
+        if rows.len() > SORT_FROM_ROWS {
             rows.sort_by_cached_key(|id| std::cmp::Reverse(Self::fullness(*id, cx)));
         }
         for id in &rows {
@@ -301,7 +304,7 @@ impl Replication {
         self.emit.urgent = rows;
     }
 
-    /// count / limit in millionths.
+    /// A cell's total as a fraction of its limit, in millionths.
     fn fullness(id: u32, cx: &Context) -> u64 {
         let limit = cx
             .cells
@@ -315,7 +318,7 @@ impl Replication {
 
     fn flush_cold(&mut self, forwarding: &mut Forwarding, cx: &mut Context) {
         for id in std::mem::take(&mut self.emit.cold) {
-            // An id may have been given to another cell since: only a flagged one is meant.
+            // The id may have been reused, so publish only cells that are still flagged.
             if cx.cells.cell(id).has(COLD) {
                 cx.cells.clear_flag(id, COLD);
                 if let Some(shelf) = cx.cells.shelf_of(id) {
@@ -331,7 +334,7 @@ impl Replication {
         if cell.own > cell.emitted {
             cx.cells.publish(shelf, id, self.log.head());
             if forwarding.is_active() {
-                forwarding.is_news(shelf, id, crate::store::origins::NO_ORIGIN, cx);
+                forwarding.queue_update(shelf, id, crate::store::origins::NO_ORIGIN, cx);
             } else {
                 self.log.push(id, cx.now.mono_ns);
                 cx.due.invalidate();
@@ -346,7 +349,7 @@ impl Replication {
         self.emit_due(forwarding, cx);
     }
 
-    /// When something is to be published.
+    /// When the next round or flush is due.
     pub(crate) fn emit_deadline_ns(&self, forwarding: &Forwarding, cx: &Context) -> Option<u64> {
         let round = (!self.emit.urgent.is_empty()).then(|| self.next_round_ns(forwarding, cx));
         let cold = (!self.emit.cold.is_empty()).then_some(self.emit.flush_ns);

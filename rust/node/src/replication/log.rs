@@ -1,19 +1,20 @@
-//! The dirty log: one ring of cell ids in order of publication; each link keeps a cursor.
+//! The dirty log: a ring buffer of cell ids in order of publication, which each link reads with its
+//! own cursor. spec: rep-5
 //!
-//! I promise: a place is a 64-bit number that is never reused; places older than the ring are known
-//! to be gone, so a link that fell behind notices. spec: rep-5
+//! Positions are 64-bit numbers that are never reused, so a link that has fallen behind the ring
+//! can detect that its entries were overwritten.
 
-use super::marks::Marks;
+use super::timestamps::Timestamps;
 
-/// A log of up to this many places is told whole to a new peer: about a window of frames.
-const TOLD_WHOLE: u64 = 4_096;
+/// A log of up to this many entries, about one window of frames, is sent in full to a new peer.
+const FULL_REPLAY_ENTRIES: u64 = 4_096;
 
 #[derive(Debug)]
 pub(crate) struct DirtyLog {
     ring: Vec<u32>,
     cap: usize,
     head: u64,
-    marks: Marks,
+    timestamps: Timestamps,
 }
 
 impl DirtyLog {
@@ -22,24 +23,24 @@ impl DirtyLog {
             ring: Vec::new(),
             cap: entries.clamp(1, 1 << 30).next_power_of_two() as usize,
             head: 0,
-            marks: Marks::default(),
+            timestamps: Timestamps::default(),
         }
     }
 
-    /// The place the next entry gets.
+    /// The position of the next entry.
     pub(crate) fn head(&self) -> u64 {
         self.head
     }
 
-    /// The oldest place still there.
+    /// The oldest position that has not been overwritten.
     pub(crate) fn tail(&self) -> u64 {
         self.head - self.ring.len() as u64
     }
 
-    /// Where a link to a new peer starts: a log that is still short is told whole, which survives
-    /// loss better than a repair; of a long one the peer asks for what it lacks. spec: rep-12
+    /// Where a new peer's cursor starts. A short log is sent in full, which survives loss better
+    /// than repair does. With a long one, the peer requests what it lacks. spec: rep-12
     pub(crate) fn start(&self) -> u64 {
-        if self.head <= TOLD_WHOLE {
+        if self.head <= FULL_REPLAY_ENTRIES {
             self.tail()
         } else {
             self.head
@@ -50,13 +51,13 @@ impl DirtyLog {
         usize::try_from(pos & (self.cap as u64 - 1)).unwrap_or(0)
     }
 
-    /// How long ago an entry was appended; never less than is true.
+    /// How long ago an entry was appended, rounded up.
     pub(crate) fn age_ns(&self, pos: u64, now_ns: u64) -> u64 {
-        self.marks.age_ns(pos, now_ns)
+        self.timestamps.age_ns(pos, now_ns)
     }
 
     pub(super) fn push(&mut self, id: u32, now_ns: u64) {
-        self.marks.push(self.head, now_ns);
+        self.timestamps.push(self.head, now_ns);
         let slot = self.slot(self.head);
         if self.ring.len() < self.cap {
             self.ring.push(id);
@@ -66,7 +67,7 @@ impl DirtyLog {
         self.head += 1;
     }
 
-    /// The entry at a place; `None` when it is gone or not yet there.
+    /// The entry at a position; `None` if it is overwritten or not yet written.
     pub(crate) fn get(&self, pos: u64) -> Option<u32> {
         if pos >= self.head || pos < self.tail() {
             return None;

@@ -17,7 +17,7 @@ pub(crate) type RowRef = (u32, OriginIdx);
 
 #[derive(Debug, Default)]
 struct Transfer {
-    /// The peer's number for it; 0 for a hand-over, which the peer did not ask for.
+    /// The peer's request number; 0 for an unsolicited hand-over.
     request: u32,
     /// Origins to leave out, sorted.
     skipped: Vec<OriginIdx>,
@@ -72,7 +72,7 @@ impl SnapshotSender {
             .is_some_and(|t| !t.scanned || !t.queue.is_empty())
     }
 
-    /// Follows the peer's wish: a new number starts a snapshot, and 0 cancels one.
+    /// Applies the peer's request: a new number starts a snapshot, and 0 cancels one.
     pub(crate) fn request(&mut self, request: u32) {
         if request != self.transfer.as_ref().map_or(0, |t| t.request) {
             let wanted = request != 0 && request != self.served;
@@ -85,8 +85,8 @@ impl SnapshotSender {
         }
     }
 
-    /// Sends the counts of all but the `skipped` origins unasked. A running transfer goes on
-    /// instead, and starts over if nothing may be skipped.
+    /// Starts an unsolicited transfer of all but the `skipped` origins. A running transfer
+    /// continues instead, and starts over if nothing may be skipped.
     pub(crate) fn hand_over(&mut self, mut skipped: Vec<OriginIdx>) {
         skipped.sort_unstable();
         match &mut self.transfer {

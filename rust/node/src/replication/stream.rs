@@ -1,40 +1,41 @@
-//! What one peer is sent: the dirty log, registers, relayed rows and snapshots.
+//! The sending state of one link: its cursors in the dirty log and the register log, lost ranges to
+//! resend, and rows to relay.
 
 use std::collections::VecDeque;
 
 use crate::context::Context;
-use crate::frame::{Plan, PLACES_PER_FRAME};
+use crate::frame::{Plan, LOG_ENTRIES_PER_FRAME};
 use crate::limits::{MAX_RELAY_ROWS, MAX_RESEND_RANGES};
 use crate::membership::acks::{Range, Sent, Tx};
 use crate::membership::link::Link;
 use crate::membership::Membership;
 use crate::registers::{Changes, Registers};
 use crate::replication::log::DirtyLog;
-use crate::replication::passed::Passed;
 use crate::replication::snapshot::SnapshotSender;
+use crate::replication::superseded::Superseded;
 use crate::replication::Replication;
 use crate::store::origins::OriginIdx;
 
-/// How far one link has got.
+/// One link's replication progress.
 #[derive(Debug, Default)]
 pub(super) struct Stream {
     pub(super) cursor: u64,
-    /// Where the dirty log goes on when the same member comes back: its oldest place that was not
-    /// acknowledged. `None`: by digests alone. spec: rep-12
+    /// The oldest unacknowledged position, where the link resumes if the same process reconnects.
+    /// spec: rep-12
     pub(super) resume: Option<u64>,
     /// The head of the dirty log when the link came up.
     pub(super) up_at: u64,
-    /// Registers that changed up to this place were sent. spec: ord-10
-    pub(super) orders: u64,
+    /// The cursor in the register log. spec: ord-10
+    pub(super) register_cursor: u64,
     pub(super) resend: VecDeque<Range>,
-    /// What is lacked beside that. spec: bnd-4
-    pub(super) passed: Passed,
+    /// Skipped entries whose updates the peer still lacks. spec: bnd-4
+    pub(super) superseded: Superseded,
     pub(super) relay: VecDeque<(u32, OriginIdx)>,
     pub(super) snapshot: SnapshotSender,
 }
 
 impl Stream {
-    /// Remembers a lost range; false when too many are remembered (then: repair by digest).
+    /// Queues a lost range for resending. False if the queue is full and repair must take over.
     pub(super) fn lost(&mut self, range: Range) -> bool {
         if range.0 >= range.1 {
             return true;
@@ -46,41 +47,41 @@ impl Stream {
         true
     }
 
-    /// The oldest place of the dirty log that the peer may lack.
+    /// The oldest dirty log position that is unsent, in flight or lost.
     pub(super) fn oldest_unacked(&self, in_flight: Option<u64>) -> u64 {
         let waiting = self.resend.iter().map(|r| r.0);
         let oldest = in_flight.into_iter().chain(waiting).min();
         oldest.map_or(self.cursor, |at| at.min(self.cursor))
     }
 
-    /// The peer did not acknowledge what is at that place of the dirty log.
-    pub(super) fn lacks(&self, tx: &Tx, place: u64) -> bool {
-        let within = |range: &Range| (range.0..range.1).contains(&place);
-        place >= self.cursor || self.resend.iter().any(within) || tx.holds(place)
+    /// Whether a dirty log position is unacknowledged.
+    pub(super) fn lacks(&self, tx: &Tx, pos: u64) -> bool {
+        let within = |range: &Range| (range.0..range.1).contains(&pos);
+        pos >= self.cursor || self.resend.iter().any(within) || tx.holds(pos)
     }
 
-    /// The oldest place whose news the peer may lack; `None`: none. spec: bnd-4
+    /// The oldest position whose update the peer may lack, including superseded ones. spec: bnd-4
     pub(super) fn oldest_lacked(&self, tx: &Tx, head: u64) -> Option<u64> {
         let unacked = self.oldest_unacked(tx.oldest_range());
-        let passed = self.passed.oldest(unacked, |place| self.lacks(tx, place));
+        let superseded = self.superseded.oldest(unacked, |pos| self.lacks(tx, pos));
         let waiting = (unacked < head).then_some(unacked);
-        passed.into_iter().chain(waiting).min()
+        superseded.into_iter().chain(waiting).min()
     }
 
-    /// The link comes up: what was before is repaired by digest.
+    /// Discards the record of losses when the link goes up or down.
     pub(super) fn forget_lost(&mut self) {
         self.resend.clear();
-        self.passed.clear();
+        self.superseded.clear();
     }
 
-    /// All log entries were sent, so a digest in the next frame is exact. spec: rep-6
+    /// Whether all log entries were sent, so that a digest in the next frame is exact. spec: rep-6
     pub(super) fn drained(&self, head: u64) -> bool {
         self.cursor >= head && self.resend.is_empty()
     }
 }
 
 impl Replication {
-    /// Queues another origin's count for a link; false when too many wait.
+    /// Queues another origin's count for relaying on a link; false if the queue is full.
     pub(crate) fn relay(
         &mut self,
         to: usize,
@@ -99,7 +100,7 @@ impl Replication {
         let at = link.id();
         !self.is_drained(at)
             || !self.streams[at].relay.is_empty()
-            || !self.is_told(at, registers)
+            || !self.has_sent_registers(at, registers)
             || (self.streams[at].snapshot.has_rows() && !self.lacks_tombstones(link, registers))
     }
 
@@ -112,7 +113,7 @@ impl Replication {
         membership: &mut Membership,
         cx: &Context,
     ) {
-        let wanted = self.streams[at].snapshot.has_rows() && plan.orders.is_none();
+        let wanted = self.streams[at].snapshot.has_rows() && plan.register_cursor.is_none();
         let Some(link) = membership
             .links()
             .get(at)
@@ -130,14 +131,14 @@ impl Replication {
         }
     }
 
-    /// Age of the oldest published news that the peer has not acknowledged. spec: bnd-4
+    /// Age of the oldest published update that the peer has not acknowledged. spec: bnd-4
     pub(crate) fn unacknowledged_ns(&self, link: &Link, now_ns: u64) -> u64 {
         let oldest = self.streams[link.id()].oldest_lacked(link.tx(), self.log.head());
         oldest.map_or(0, |pos| self.log.age_ns(pos, now_ns))
     }
 
-    /// Registers that changed since this link was told last. spec: ord-10
-    pub(crate) fn plan_orders(
+    /// Adds the registers that changed after the link's cursor. spec: ord-10
+    pub(crate) fn plan_registers(
         &mut self,
         at: usize,
         plan: &mut Plan,
@@ -145,21 +146,24 @@ impl Replication {
         membership: &Membership,
     ) {
         let stream = &mut self.streams[at];
-        if !registers.is_behind(stream.orders) || plan.room < Changes::MAX_BYTES {
+        if !registers.has_changes_after(stream.register_cursor)
+            || plan.free_bytes < Changes::MAX_BYTES
+        {
             return;
         }
-        let (changes, end) = registers.behind(stream.orders, membership.is_signed());
-        plan.room -= changes.bytes();
-        plan.orders = Some(std::mem::replace(&mut stream.orders, end));
+        let (changes, end) =
+            registers.changes_after(stream.register_cursor, membership.is_signed());
+        plan.free_bytes -= changes.bytes();
+        plan.register_cursor = Some(std::mem::replace(&mut stream.register_cursor, end));
         plan.registers = changes;
     }
 
-    /// Published rows: first those of lost frames, then the new ones. spec: rep-5, link-9
-    /// True when the link fell behind the log.
+    /// Adds published rows: those of lost frames first, then new ones. True if the link has fallen
+    /// behind the log. spec: rep-5, link-9
     pub(crate) fn plan_log(&mut self, at: usize, plan: &mut Plan, cx: &mut Context) -> bool {
         let stream = &mut self.streams[at];
         while let Some((from, to)) = stream.resend.pop_front() {
-            let from = plan.still_there(from, self.log.tail());
+            let from = plan.clamp_to_tail(from, self.log.tail());
             let end = Self::plan_range(&self.log, from, to, plan, cx);
             if end < to {
                 stream.resend.push_front((end.max(from), to));
@@ -189,16 +193,16 @@ impl Replication {
         overran
     }
 
-    /// Adds the rows of a log range until the frame is full; gives where it stopped.
+    /// Adds the rows of a log range until the frame is full, and returns where it stopped.
     fn plan_range(log: &DirtyLog, from: u64, to: u64, plan: &mut Plan, cx: &Context) -> u64 {
-        for pos in from..to.min(from.saturating_add(PLACES_PER_FRAME)) {
+        for pos in from..to.min(from.saturating_add(LOG_ENTRIES_PER_FRAME)) {
             let Some(id) = log.get(pos) else {
                 continue;
             };
             let cell = cx.cells.cell(id);
-            // Published again since: the later place carries it. spec: rep-5
+            // The row has been republished, and is sent from its later position. spec: rep-5
             if cell.pos != crate::store::low_byte(pos) || cell.emitted == 0 {
-                plan.passed.push((pos, Some(id)));
+                plan.superseded.push((pos, Some(id)));
                 continue;
             }
             let Some(shelf) = cx.cells.shelf_of(id) else {
@@ -208,7 +212,7 @@ impl Replication {
                 return pos;
             }
         }
-        to.min(from.saturating_add(PLACES_PER_FRAME))
+        to.min(from.saturating_add(LOG_ENTRIES_PER_FRAME))
     }
 
     pub(crate) fn plan_relays(&mut self, at: usize, plan: &mut Plan, cx: &Context) {
@@ -226,21 +230,28 @@ impl Replication {
     }
 
     /// Whether every register was sent on a link.
-    pub(crate) fn is_told(&self, at: usize, registers: &Registers) -> bool {
-        !registers.is_behind(self.streams[at].orders)
+    pub(crate) fn has_sent_registers(&self, at: usize, registers: &Registers) -> bool {
+        !registers.has_changes_after(self.streams[at].register_cursor)
     }
 
-    /// What this link itself just said need not be told to it. spec: ord-11
-    pub(crate) fn tell_no_more(&mut self, at: usize, told: bool, registers: &Registers) {
-        if told {
-            self.streams[at].orders = registers.head();
+    /// Advances the cursor past registers just received on this link, if it was `up_to_date`.
+    /// spec: ord-11
+    pub(crate) fn skip_received_registers(
+        &mut self,
+        at: usize,
+        up_to_date: bool,
+        registers: &Registers,
+    ) {
+        if up_to_date {
+            self.streams[at].register_cursor = registers.head();
         }
     }
 
-    /// Whether a tombstone may be unacknowledged. Until then the peer would refuse the archive.
+    /// Whether a tombstone may be unacknowledged. Until it is, the peer would reject the archive.
     pub(super) fn lacks_tombstones(&self, link: &Link, registers: &Registers) -> bool {
         !registers.tombstones().is_empty()
-            && (!self.is_told(link.id(), registers) || link.tx().has_registers_in_flight())
+            && (!self.has_sent_registers(link.id(), registers)
+                || link.tx().has_registers_in_flight())
     }
 
     pub(crate) fn is_drained(&self, at: usize) -> bool {
@@ -251,8 +262,8 @@ impl Replication {
         self.log.head().saturating_sub(self.streams[at].cursor)
     }
 
-    /// Whether all that was published before the link came up is acknowledged, so that a list of
-    /// digests asks for nothing that is on its way.
+    /// Whether everything published before the link came up is acknowledged, so that a digest list
+    /// does not trigger repairs of rows in flight.
     pub(crate) fn has_resumed(&self, link: &Link) -> bool {
         let stream = &self.streams[link.id()];
         stream.oldest_unacked(link.tx().oldest_range()) >= stream.up_at
@@ -272,15 +283,17 @@ impl Replication {
         let (stream, mut relist) = (&mut self.streams[at], false);
         for sent in lost {
             stream.snapshot.lost(sent.seq);
-            let fits = sent.held.range.is_none_or(|range| stream.lost(range));
+            let fits = sent.carried.range.is_none_or(|range| stream.lost(range));
             if !fits {
                 link.fell_behind();
             }
-            relist |= sent.held.relist || !fits;
-            stream.orders = stream.orders.min(sent.held.orders.unwrap_or(u64::MAX));
+            relist |= sent.carried.relist || !fits;
+            stream.register_cursor = stream
+                .register_cursor
+                .min(sent.carried.register_cursor.unwrap_or(u64::MAX));
         }
         let served = stream.snapshot.settle(|seq| link.tx().is_in_flight(seq));
-        if served || lost.iter().any(|sent| sent.held.status) {
+        if served || lost.iter().any(|sent| sent.carried.status) {
             link.resend_status();
         }
         relist

@@ -1,7 +1,10 @@
-//! Sums the counts of retired origins into one count per key, the archive. spec: rep-19, rep-20
+//! Compaction: sums the counts of retired origins into one count per key, the archive.
+//! spec: rep-19, rep-20
 //!
-//! An archive count never exceeds what its retired origins admitted. The archive's name is a hash
-//! of those origins, so only members that agree on them merge their archives.
+//! An archive count never exceeds what its retired origins admitted. Counts that arrive late from
+//! such an origin may be in the archive already, so the larger of the two is used, not their sum.
+//! The archive's name is a hash of the retired origins, so only members that agree on them merge
+//! their archives.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -167,7 +170,7 @@ impl Cells {
             .map_or(Role::Active, |name| self.retired.role(name, span))
     }
 
-    /// False for an archive of other origins than those that are retired here.
+    /// Whether to accept an origin's counts. False for an archive of a different retired set.
     pub(crate) fn accepts(&self, shelf: u32, origin: Origin) -> bool {
         !is_archive(origin)
             || self
@@ -175,7 +178,7 @@ impl Cells {
                 .is_some_and(|s| s.archive == origin.incarnation)
     }
 
-    /// Whether peers took this member for departed.
+    /// Whether peers have retired this member as departed.
     pub(crate) fn is_self_retired(&self) -> bool {
         self.retired.includes_me
     }
@@ -334,8 +337,8 @@ impl Cells {
         }
     }
 
-    /// Turns this member's counts into those of the departed origin `old`, and returns how many
-    /// did not fit. It goes on as `new`. spec: rep-25
+    /// Turns this member's counts into those of the departed origin `old`, so that it can continue
+    /// as `new`. Returns how many counts did not fit. spec: rep-25
     pub(crate) fn disown(&mut self, old: Origin, new: Origin) -> u64 {
         self.retired.set_me(new);
         let mut lost = 0;
@@ -364,7 +367,7 @@ impl Cells {
         lost
     }
 
-    /// Leaves a cell with only the `kept` ones of its remote counts. Digests are not updated.
+    /// Replaces a cell's remote counts with `kept`. Digests are not updated.
     fn replace_chain(&mut self, at: u32, id: u32, kept: &[(OriginIdx, u32)]) {
         let (Some(cell), Some(shelf)) = (self.cells.get_mut(id), &mut self.shelves[at as usize])
         else {

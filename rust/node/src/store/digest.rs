@@ -1,4 +1,5 @@
-//! Digests of one origin's counts on a shelf.
+//! Splits one origin's counts on a shelf (one limiter and epoch) into key partitions, so that
+//! repair can find and send only the partitions that differ. An origin of `None` is this member.
 
 use gabion_wire::{partition_of, row_digest};
 

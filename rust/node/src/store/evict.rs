@@ -1,7 +1,8 @@
-//! Makes room in a full store. spec: rep-2, rep-13
+//! Evicts counts when the store is full. spec: rep-2, rep-13
 //!
-//! Epochs that no longer count go first. After that the largest rule gives up one of its lowest
-//! counts, which shares the pools max-min fairly between rules.
+//! Epochs that no longer count go first. After that the largest rule loses the lowest of a sample
+//! of its counts, which shares the pools max-min fairly between rules. A low count that would
+//! displace a higher one of its own rule is rejected instead.
 
 use super::usage::Usage;
 use super::{Cells, Refused, Shelf, CHAIN_END, CHAIN_MASK};
@@ -19,7 +20,7 @@ pub(super) enum Resource {
     Chunk,
 }
 
-/// A count that needs a record.
+/// A count that needs a new cell or chunk.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Claim {
     pub(super) shelf: u32,
@@ -55,10 +56,14 @@ impl Cells {
     }
 
     /// Ensures that the pool of `resource` has a free record.
-    pub(super) fn make_room(&mut self, resource: Resource, claim: Claim) -> Result<(), Refused> {
+    pub(super) fn ensure_capacity(
+        &mut self,
+        resource: Resource,
+        claim: Claim,
+    ) -> Result<(), Refused> {
         while self.is_full(resource) {
-            if !self.dying.is_empty() {
-                self.give_back(1);
+            if !self.dropped.is_empty() {
+                self.reclaim(1);
             } else if !self.drop_ended_shelf(Some(claim.shelf)) {
                 let victim = self.choose_victim(resource, claim);
                 if let (Err(_), Some(shelf)) = (victim, self.shelf_mut(claim.shelf)) {
@@ -120,7 +125,8 @@ impl Cells {
             |id: u32| resource == Resource::Cell || self.cell(id).chain & CHAIN_MASK != CHAIN_END;
         let ids = shelf.index.ids_from(self.hand).take(SEARCH_CELLS);
         let sample = ids.filter(|id| Some(*id) != spare && holds(*id));
-        // Among equals, queued cells stay, then own counts, which the table would offer again.
+        // Among equal totals, prefer to keep queued cells, then own counts, which the table would
+        // only offer again.
         sample.take(SAMPLE_CELLS).min_by_key(|id| {
             let cell = self.cell(*id);
             (self.total(*id), cell.has(!CHAIN_MASK), cell.own > 0)

@@ -1,6 +1,8 @@
-//! Drops shelves whose epoch is over and frees their records in bounded slices. spec: time-5
+//! Drops shelves (the cells of one limiter and epoch) whose epoch is over, and frees their records
+//! in bounded batches. spec: time-5
 //!
-//! Shelves are queued by deadline, so the cost follows the shelves that expire and not the rules.
+//! An epoch that stops counting stays for a grace period. Shelves are queued by deadline, so the
+//! cost depends on how many expire, not on the number of rules.
 
 use super::Cells;
 use crate::limits::{GRACE_EPOCHS, GRACE_MAX_NS};
@@ -74,16 +76,17 @@ impl Cells {
         self.count -= shelf.cell_count;
         self.cell_usage.subtract(shelf.limiter, shelf.cell_count);
         self.chunk_usage.subtract(shelf.limiter, shelf.chunk_count);
-        self.dying.push_back((at, shelf.index.into_remains()));
+        self.dropped
+            .push_back((at, shelf.index.into_dropped_pages()));
     }
 
     /// Frees about `cells` cells of dropped shelves; true when more are left.
-    pub(crate) fn give_back(&mut self, mut cells: usize) -> bool {
-        while let (true, Some((at, remains))) = (cells > 0, self.dying.front_mut()) {
+    pub(crate) fn reclaim(&mut self, mut cells: usize) -> bool {
+        while let (true, Some((at, pages))) = (cells > 0, self.dropped.front_mut()) {
             cells -= 1;
-            let Some(ids) = remains.pop_page() else {
+            let Some(ids) = pages.pop_page() else {
                 self.free_shelves.push(*at);
-                self.dying.pop_front();
+                self.dropped.pop_front();
                 continue;
             };
             for id in ids {
@@ -91,6 +94,6 @@ impl Cells {
                 cells = cells.saturating_sub(1);
             }
         }
-        !self.dying.is_empty()
+        !self.dropped.is_empty()
     }
 }

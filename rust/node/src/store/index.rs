@@ -1,9 +1,9 @@
-//! Where a key is: extendible hashing from keys to cell ids, one index per (limiter, epoch).
+//! The index from keys to cell ids for one (limiter, epoch), using extendible hashing.
 //!
-//! I promise: growth splits one page at a time, so there is no doubling spike and no long stop; a
-//! run of partitions ([`gabion_wire::partition_of`]) is a run of pages. Keys are already the output
-//! of a keyed hash; should they not be (many with the same leading bits), pages grow instead of
-//! splitting without end.
+//! A directory maps a key's leading bits to a page with linear probing. Growth splits one page at a
+//! time, which avoids memory spikes and long pauses. Consecutive digest partitions
+//! ([`gabion_wire::partition_of`]) lie in consecutive directory entries. Keys are normally uniform
+//! hashes; if many share their leading bits, the page grows instead of splitting endlessly.
 
 use gabion_rule::Key;
 
@@ -74,9 +74,9 @@ impl Page {
 
 /// The pages of a dropped index, whose cells have yet to be freed.
 #[derive(Debug)]
-pub(crate) struct Remains(Vec<Page>);
+pub(crate) struct DroppedPages(Vec<Page>);
 
-impl Remains {
+impl DroppedPages {
     /// Takes the ids of one page.
     pub(crate) fn pop_page(&mut self) -> Option<impl Iterator<Item = u32>> {
         let page = self.0.pop()?;
@@ -95,7 +95,7 @@ fn hash(key: Key) -> u64 {
     (key.b ^ key.a.rotate_left(17)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
-/// Where in a page of `slots` slots a key is looked for first.
+/// The first slot to probe for a key, in a page of `slots` slots.
 fn home(key: Key, slots: usize) -> usize {
     usize::try_from(((hash(key) >> 32) * slots as u64) >> 32).unwrap_or(0)
 }
@@ -189,8 +189,8 @@ impl Index {
         })
     }
 
-    pub(crate) fn into_remains(self) -> Remains {
-        Remains(self.pages)
+    pub(crate) fn into_dropped_pages(self) -> DroppedPages {
+        DroppedPages(self.pages)
     }
 
     /// Splits a page by its next bit; false (nothing changed) when that would not help.

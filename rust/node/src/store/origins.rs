@@ -1,7 +1,8 @@
-//! Names of origins: (node id, incarnation) to a 16-bit index and back.
+//! Interns origins: maps each (node id, incarnation) to a 16-bit index and back. spec: link-13
 //!
-//! I promise: an index means one origin for as long as any shelf holds counts of it; never more
-//! than the bound. I never order or relabel origins. spec: link-13
+//! Indexes are reference-counted by the shelves (limiter and epoch) that hold the origin's counts,
+//! and are reused only when none does. The table is bounded. Incarnations of one node are separate
+//! origins, and none supersedes another.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use gabion_wire::Origin;
 
 /// Index of an origin in [`Origins`].
 pub(crate) type OriginIdx = u16;
-/// "No origin" in a chunk.
+/// Marks an empty slot in a chunk. Elsewhere it stands for this member.
 pub(crate) const NO_ORIGIN: OriginIdx = u16::MAX;
 
 /// The node id under which the summed counts of retired origins travel. spec: rep-19
@@ -23,7 +24,7 @@ pub(crate) fn is_archive(origin: Origin) -> bool {
 pub(crate) struct Origins {
     by_name: BTreeMap<Origin, OriginIdx>,
     names: Vec<Option<Origin>>,
-    /// Shelves that hold counts of it; a free slot is reused only at 0.
+    /// For each index, how many shelves hold its counts.
     shelves: Vec<u32>,
     free: Vec<OriginIdx>,
     max: u16,
@@ -52,7 +53,7 @@ impl Origins {
         self.name(idx).is_some_and(is_archive)
     }
 
-    /// The index of an origin, given one if need be; `None` when the bound is reached.
+    /// The index of an origin, allocated if necessary; `None` when the table is full.
     pub(crate) fn intern(&mut self, name: Origin) -> Option<OriginIdx> {
         if let Some(idx) = self.find(name) {
             return Some(idx);

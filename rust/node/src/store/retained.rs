@@ -1,4 +1,6 @@
-//! Space in the store for limiters that are retained but not configured. spec: ret-2
+//! Store capacity for retained limiters: those whose counts are kept although they are not
+//! configured. They get spare shelves (one per epoch), and yield them to configured limiters.
+//! spec: ret-2
 
 use super::Cells;
 use crate::api::LimiterSpec;
@@ -15,7 +17,8 @@ impl Cells {
         self.add_shelves_for(&spec);
     }
 
-    /// The tunables allow for configured limiters only. This one may be a token bucket.
+    /// Raises the shelf limit for a retained limiter, since the tunables cover configured ones
+    /// only. It allows for a token bucket.
     pub(super) fn add_shelves_for(&mut self, spec: &LimiterSpec) {
         let epochs = u64::from(spec.live_epochs.max(3 * Slot::LIVE)) + GRACE_EPOCHS;
         let more = u32::try_from(epochs)
@@ -26,7 +29,8 @@ impl Cells {
         self.sums_left += SUMS_PER_SHELF * u64::from(more);
     }
 
-    /// Makes room for a configured limiter at the cost of a retained one, if there is any.
+    /// Frees a shelf for a configured limiter by dropping one of a retained limiter, if there is
+    /// any.
     pub(super) fn drop_retained_shelf_for(&mut self, limiter: u16) -> bool {
         let is_retained = |limiter: u16| {
             let spec = self.limiters.get(usize::from(limiter));

@@ -1,4 +1,4 @@
-//! The index and the digests of one (limiter, epoch).
+//! A shelf: the key index and the per-origin digests of one (limiter, epoch).
 
 use super::archive::Role;
 use super::index::Index;
@@ -13,7 +13,7 @@ pub(crate) struct Backoff {
     pub(crate) hash: u32,
 }
 
-/// What one shelf holds of one origin.
+/// One origin's digest and repair state on one shelf.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct OriginSum {
     pub(crate) origin: OriginIdx,
@@ -21,7 +21,8 @@ pub(crate) struct OriginSum {
     pub(crate) rows: u32,
     pub(crate) sum: u64,
     pub(crate) backoff: Backoff,
-    /// Lowest peer that announced the same digest, and when: it serves, we stay quiet. spec: rep-10
+    /// A peer with a lower node id that announced the same digest, and when. While it does, this
+    /// member need not. spec: rep-10
     pub(crate) served_by: u64,
     pub(crate) served_at_ns: u64,
 }

@@ -1,7 +1,8 @@
-//! All origins of a cell or shelf at once.
+//! Store operations over all origins at once, for forwarding and anti-entropy. spec: wire-82
 //!
-//! I promise: many counts of one key cost one walk over its origins, not one each; a whole digest
-//! is equal on two members exactly when all they hold of a (limiter, epoch) is. spec: wire-82
+//! Several origins' counts of one key are merged in one pass over its cell. A whole digest sums
+//! each origin's digest times its weight, so two members match only if they hold the same counts
+//! from the same origins.
 
 use gabion_wire::{origin_weight, partition_of, row_digest, Origin};
 
@@ -9,18 +10,18 @@ use super::{Cells, Refused, CHAIN_END, CHAIN_MASK};
 use crate::store::origins::{OriginIdx, NO_ORIGIN};
 
 impl Cells {
-    /// The counts of all remote origins of a cell, by origin.
+    /// Fills `out` with a cell's remote counts, sorted by origin.
     pub(crate) fn counts_of(&self, id: u32, out: &mut Vec<(OriginIdx, u32)>) {
         out.clear();
         self.each_origin(id, &mut |origin, count| out.push((origin, count)));
         out.sort_unstable();
     }
 
-    /// Max-merges the counts of several origins, sorted by origin and each there once. Leaves in
-    /// `counts` those that rose, each with by how much.
+    /// Merges the counts of several origins by maximum. `counts` must be sorted by origin, without
+    /// duplicates. On return it holds the origins whose counts rose, each with its increase.
     ///
     /// # Errors
-    /// The store is full: those already in it were raised, the others not.
+    /// The store is full. Existing counts were raised, but some new ones were not added.
     pub(crate) fn raise_many(
         &mut self,
         shelf: u32,
@@ -29,11 +30,11 @@ impl Cells {
     ) -> Result<(), Refused> {
         let cell = self.cell(id);
         // (origin, old count, new count); an old count of 0 is not in the chain yet.
-        let mut news: Vec<(OriginIdx, u32, u32)> =
+        let mut changes: Vec<(OriginIdx, u32, u32)> =
             counts.iter().map(|(o, c)| (*o, 0, *c)).collect();
         let (mut at, mut gap) = (cell.chain & CHAIN_MASK, None);
         let mut found = 0;
-        while at != CHAIN_END && (found < news.len() || gap.is_none()) {
+        while at != CHAIN_END && (found < changes.len() || gap.is_none()) {
             let Some(chunk) = self.chunks.get_mut(at) else {
                 break;
             };
@@ -41,27 +42,27 @@ impl Cells {
                 let origin = chunk.origin[slot];
                 if origin == NO_ORIGIN {
                     gap.get_or_insert((at, slot));
-                } else if let Ok(i) = news.binary_search_by_key(&origin, |n| n.0) {
+                } else if let Ok(i) = changes.binary_search_by_key(&origin, |n| n.0) {
                     found += 1;
-                    news[i].1 = chunk.count[slot];
-                    chunk.count[slot] = chunk.count[slot].max(news[i].2);
+                    changes[i].1 = chunk.count[slot];
+                    chunk.count[slot] = chunk.count[slot].max(changes[i].2);
                 }
             }
             at = chunk.next;
         }
         counts.clear();
         let mut refused = None;
-        for (origin, old, new) in news {
+        for (origin, old, new) in changes {
             if new <= old {
                 continue;
             }
             if old == 0 {
-                let place = gap.take();
-                if let Err(why) = self.add_origin(shelf, id, place, origin, new) {
+                let free_slot = gap.take();
+                if let Err(why) = self.add_origin(shelf, id, free_slot, origin, new) {
                     refused = Some(why);
                     continue;
                 }
-                if place.is_none() {
+                if free_slot.is_none() {
                     gap = Some((self.cell(id).chain & CHAIN_MASK, 1));
                 }
             }
@@ -71,7 +72,8 @@ impl Cells {
         refused.map_or(Ok(()), Err)
     }
 
-    /// Rows and sum over all origins of a shelf, this member (`me`) included.
+    /// A shelf's whole digest: the row count and sum over all origins, including this member
+    /// (`me`).
     pub(crate) fn whole_of(&self, shelf: u32, me: Origin) -> (u32, u64) {
         let Some(s) = self.shelf(shelf) else {
             return (0, 0);
@@ -163,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn many_counts_at_once_are_what_they_are_one_by_one() {
+    fn a_batch_merge_equals_single_merges() {
         let t = Tunables::default();
         let (mut many, mut each) = (Cells::new(&t, &[LIMITER]), Cells::new(&t, &[LIMITER]));
         for cells in [&mut many, &mut each] {
@@ -247,7 +249,7 @@ mod tests {
         assert_eq!(found, cells.len());
         cells.expire(u64::MAX);
         assert_eq!(cells.counts(), 0);
-        assert!(!cells.give_back(usize::MAX));
+        assert!(!cells.reclaim(usize::MAX));
         assert!(cells.bytes() < 1_000, "{} bytes leaked", cells.bytes());
     }
 

@@ -52,7 +52,7 @@ fn a_key_flood_neither_evicts_nor_blocks_another_rule() {
 }
 
 #[test]
-fn a_flood_from_many_origins_leaves_another_rule_room_for_remote_counts() {
+fn a_flood_from_many_origins_leaves_another_rule_space_for_remote_counts() {
     let mut net = cluster(&[500; 8], &rules(2), Fanout::Mesh);
     let epoch = net.epoch(&hour());
     (0..8).for_each(|member| flood(&mut net, member, 0..400, 1));

@@ -45,7 +45,7 @@ impl Cluster {
         }
     }
 
-    /// A cluster whose members all know ranges.
+    /// A cluster whose members all support retirement by range.
     fn dated(seed: u64, members: usize) -> Cluster {
         let mut cluster = Cluster::new(seed, members);
         cluster.minutes = Some(0);

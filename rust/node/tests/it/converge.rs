@@ -1,5 +1,5 @@
-//! Random worlds: whatever is lost, repeated, reordered or cut, no view exceeds the truth, and all
-//! views meet it once the links heal.
+//! Property tests under random loss, duplication, reordering and partitions: no member's total ever
+//! exceeds the true one, and all converge once the links heal.
 
 use std::collections::BTreeMap;
 
@@ -61,7 +61,7 @@ impl World {
             .restart(i, config(i as u64 + 1, incarnation, &self.specs));
     }
 
-    /// No member believes more of a key than was admitted.
+    /// Asserts that no member sees more hits of a key than were admitted.
     fn check_truth(&self) {
         let e = self.net.epoch(&self.specs[0]);
         for ((limiter, key), origins) in &self.truth {
@@ -82,7 +82,7 @@ impl World {
             .count()
     }
 
-    /// Rows that not all members see alike: what died untold with a member is nobody's.
+    /// The number of rows on which members disagree. Hits lost with a crashed member do not count.
     fn differing(&self) -> usize {
         let e = self.net.epoch(&self.specs[0]);
         let differs = |l: u16, k: Key| !self.net.all_see(l, k, e, self.net.total(0, l, k, e));
@@ -214,7 +214,7 @@ fn half_of_all_frames_lost_still_converges() {
 }
 
 #[test]
-fn restarts_under_loss_lose_nothing_that_was_told() {
+fn restarts_under_loss_keep_replicated_counts() {
     let mut world = World::new(36, 4);
     world.net.loss_pct = 10;
     world.net.run(2 * SECOND);
@@ -222,7 +222,7 @@ fn restarts_under_loss_lose_nothing_that_was_told() {
         for k in 0..60 {
             world.hit((k % 4) as usize, 0, k, 2);
         }
-        // Long enough to be told to everyone, also under loss.
+        // Long enough to replicate to every member, even with loss.
         world.net.run(6 * SECOND);
         world.restart((round % 4) as usize);
         world.net.run(3 * SECOND);
@@ -247,7 +247,7 @@ fn the_same_seed_gives_the_same_trace() {
 }
 
 #[test]
-fn case_42_every_frame_of_a_crowd_fits_its_budget_and_everyone_gets_a_turn() {
+fn every_frame_of_a_crowd_fits_its_budget_and_everyone_gets_a_turn() {
     let mut world = World::new(42, 24);
     world.net.run(2 * SECOND);
     for k in 0..600 {
@@ -259,7 +259,7 @@ fn case_42_every_frame_of_a_crowd_fits_its_budget_and_everyone_gets_a_turn() {
 }
 
 #[test]
-fn a_member_that_moves_under_a_new_session_keeps_what_it_knows_and_is_believed_again() {
+fn a_member_that_rejoins_under_a_new_session_keeps_its_counts() {
     let mut net = Net::mesh(3, 2, &[minute()]);
     net.run(SECOND);
     let e = net.epoch(&minute());

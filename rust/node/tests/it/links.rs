@@ -1,4 +1,5 @@
-//! Links that come back, that lose much, that carry one way; acks and liveness that ride along.
+//! Links that reconnect, lose many frames or work in one direction; piggybacked acks and
+//! keepalives.
 
 use crate::net::{config, hour, key, load, Net, MS, SECOND};
 
@@ -17,7 +18,7 @@ fn a_link_that_comes_back_sends_what_changed_and_no_more() {
     assert!((0..6_000).all(|k| net.all_see(0, key(k), e, 1)));
     cut_apart(&mut net, 0, 1);
     net.run(5 * SECOND);
-    // Every tenth: each partition of a digest has some of them.
+    // Change every tenth key, so that every digest partition differs.
     for k in (0..6_000).step_by(10) {
         net.own(0, 0, key(k), e, 2);
     }
@@ -28,16 +29,16 @@ fn a_link_that_comes_back_sends_what_changed_and_no_more() {
     net.run(1_100 * MS);
     let missing = (0..6_000).filter(|k| !net.all_see(0, key(*k), e, 1 + u64::from(k % 10 == 0)));
     assert_eq!(missing.count(), 0);
-    // Frames overtake each other here, so a few are taken for lost.
+    // Frames are reordered here, so a few are presumed lost and resent.
     let sent = sent(&net) - before;
     assert!((600..=1_000).contains(&sent), "what changed: {sent}");
     net.run(5 * SECOND);
     assert_eq!(net.members[0].node.stats().rows_repaired, 0);
 }
 
-/// The place where a link goes on is not kept for another process at the address.
+/// A link's resume position is discarded when another process takes the address.
 #[test]
-fn a_new_process_at_the_address_is_told_everything() {
+fn a_new_process_at_the_address_gets_all_counts() {
     let mut net = Net::mesh(2, 2, &[hour()]);
     net.run(SECOND);
     load(&mut net, 0, 0..6_000, 1);
@@ -81,7 +82,7 @@ fn half_of_all_frames_lost_converges_in_every_seed() {
 
 /// spec: link-12
 #[test]
-fn news_goes_around_a_link_that_stopped_to_carry_within_two_seconds() {
+fn updates_are_relayed_around_a_broken_link_within_two_seconds() {
     let mut net = Net::mesh(3, 4, &[hour()]);
     net.run(5 * SECOND);
     let e = net.epoch(&hour());
@@ -91,8 +92,8 @@ fn news_goes_around_a_link_that_stopped_to_carry_within_two_seconds() {
     assert!(net.all_see(0, key(1), e, 57));
 }
 
-/// Rounds are further apart than the ack delay: acks and liveness wait for them. spec: link-7,
-/// link-11
+/// When rounds are further apart than the ack delay, acks and keepalives are piggybacked on them.
+/// spec: link-7, link-11
 #[test]
 fn where_rounds_are_far_apart_nothing_but_rounds_is_sent() {
     let mut net = Net::new(4);

@@ -1,4 +1,4 @@
-//! Members that come late, die, fall behind, hear one way, or have no room.
+//! Catch-up and repair for members that join late, die, fall behind, are half cut off or are full.
 
 use crate::net::{addr, config, hour, key, load, minute, Net, MS, SECOND};
 use gabion_node::{Config, Input, LimiterSpec, Note};
@@ -17,7 +17,7 @@ fn a_newcomer_takes_one_snapshot_and_not_one_from_everybody() {
     net.members[7].alive = false;
     net.run(6 * SECOND);
     let before: u64 = net.members.iter().map(|m| m.node.stats().rows_out).sum();
-    // In order: overtaken frames would be taken for lost and sent again.
+    // A constant delay, since reordered frames would be presumed lost and resent.
     net.delay_ns = (MS, MS);
     net.add(config(50, 50, &[hour()]));
     net.introduce();
@@ -37,7 +37,7 @@ fn a_newcomer_takes_one_snapshot_and_not_one_from_everybody() {
 }
 
 #[test]
-fn what_a_dead_member_told_to_some_reaches_all() {
+fn partly_replicated_counts_of_a_dead_member_reach_all() {
     let mut net = Net::mesh(2, 4, &[hour()]);
     net.run(SECOND);
     let e = net.epoch(&hour());
@@ -60,7 +60,7 @@ fn what_a_dead_member_told_to_some_reaches_all() {
     assert_eq!(n, 4);
     net.run(10 * SECOND);
     assert!(net.all_see(0, key(1), e, 40) && net.all_see(0, key(2), e, 90));
-    // The lowest holder serves; the others are quiet about it.
+    // Only the holder with the lowest node id announces the departed origin's digest.
     let digests = |net: &Net| -> u64 {
         net.members
             .iter()
@@ -75,14 +75,14 @@ fn what_a_dead_member_told_to_some_reaches_all() {
 }
 
 #[test]
-fn a_member_that_heard_nobody_is_told_at_once_of_those_who_died_meanwhile() {
+fn an_isolated_member_promptly_fetches_origins_that_departed_meanwhile() {
     let mut net = Net::mesh(3, 6, &[hour()]);
     net.run(SECOND);
     for other in 1..6 {
         net.cut.extend([(0, other), (other, 0)]);
     }
     net.run(6 * SECOND);
-    // 20 processes, so that one digest of the dead in each heartbeat takes long.
+    // 20 departed processes, so that one digest per keepalive would take too long.
     for round in 1..=5 {
         for member in 2..6 {
             let incarnation = 1_000 * round + member as u64;
@@ -178,9 +178,9 @@ fn rows_reach_a_member_that_cannot_hear_their_origin() {
                 "the lowest one relays: {relayed:?}"
             );
             if cut.len() == 1 && !early {
-                let told = |n: &Note| *n == Note::OneWay { addr: addr(1) };
+                let reported = |n: &Note| *n == Note::OneWay { addr: addr(1) };
                 assert!(
-                    net.members[0].notes.iter().any(told),
+                    net.members[0].notes.iter().any(reported),
                     "{:?}",
                     net.members[0].notes
                 );
@@ -196,8 +196,8 @@ fn rows_reach_a_member_that_cannot_hear_their_origin() {
     }
 }
 
-/// Two pairs share a member that is cut off from both: 2 reaches 1, but not 0, and must
-/// not keep 3 from relaying. spec: link-12
+/// Member 0 is cut off from 1 and 2. Member 2 reaches 1 but not 0, so it must not keep 3 from
+/// relaying. spec: link-12
 #[test]
 fn a_member_that_is_cut_off_itself_keeps_nobody_from_relaying() {
     let mut net = Net::mesh(4, 4, &[hour()]);
@@ -212,7 +212,7 @@ fn a_member_that_is_cut_off_itself_keeps_nobody_from_relaying() {
     assert!(net.all_see(0, key(1), e, 60), "relayed at once");
     let relayed = |i: usize| net.members[i].node.stats().rows_relayed;
     assert!(relayed(3) > 0, "3 alone reaches all");
-    assert_eq!(relayed(1) + relayed(2), 0, "1 and 2 reach no pair's both");
+    assert_eq!(relayed(1) + relayed(2), 0, "1 and 2 do not reach both ends");
 }
 
 #[test]

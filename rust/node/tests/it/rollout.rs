@@ -1,4 +1,4 @@
-//! Members that join and leave lose no counts, and members that cannot share say so.
+//! Members that join and leave lose no counts, and members with different secrets are reported.
 
 use crate::net::{addr, config, hour, key, load, Net, MS, SECOND};
 use gabion_node::{Input, LimiterSpec, Progress};

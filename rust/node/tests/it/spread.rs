@@ -3,8 +3,8 @@
 use crate::net::{config, key, minute, Net, MS, SECOND};
 use gabion_node::{Config, Fanout, Input, LimiterSpec, NodeStats};
 
-/// Members 1.. that forward to at least `fanout`, all introduced.
-fn flock(seed: u64, n: usize, fanout: Fanout) -> Net {
+/// A connected cluster of `n` members with the given `fanout`.
+fn forwarding_cluster(seed: u64, n: usize, fanout: Fanout) -> Net {
     let mut net = Net::new(seed);
     for i in 0..n {
         net.add(forwarder(i as u64 + 1, 1_000 + i as u64, fanout));
@@ -26,8 +26,8 @@ fn sum(net: &Net, which: impl Fn(&NodeStats) -> u64) -> u64 {
 
 // spec: dis-1, dis-2
 #[test]
-fn what_one_counts_reaches_all_in_a_few_hops_and_costs_its_member_few_frames() {
-    let mut net = flock(1, 40, Fanout::Members(1));
+fn an_update_reaches_all_with_few_frames_from_its_origin() {
+    let mut net = forwarding_cluster(1, 40, Fanout::Members(1));
     assert!(net.members.iter().all(|m| m.node.stats().forwarding == 1));
     let epoch = net.epoch(&minute());
     let before = net.members[3].node.stats().frames_out;
@@ -44,7 +44,7 @@ fn what_one_counts_reaches_all_in_a_few_hops_and_costs_its_member_few_frames() {
 // spec: dis-5, dis-6
 #[test]
 fn with_a_third_of_all_frames_lost_everyone_ends_up_with_everything() {
-    let mut net = flock(2, 20, Fanout::Members(2));
+    let mut net = forwarding_cluster(2, 20, Fanout::Members(2));
     net.loss_pct = 33;
     let epoch = net.epoch(&minute());
     for round in 1..=20u32 {
@@ -60,10 +60,10 @@ fn with_a_third_of_all_frames_lost_everyone_ends_up_with_everything() {
     }
 }
 
-// spec: dis-8, case 36: two incarnations of a member stay apart.
+// spec: dis-8
 #[test]
-fn case_36_a_member_that_starts_again_catches_up_and_both_its_lives_count() {
-    let mut net = flock(3, 16, Fanout::Members(1));
+fn a_restarted_member_catches_up_and_both_incarnations_count() {
+    let mut net = forwarding_cluster(3, 16, Fanout::Members(1));
     let epoch = net.epoch(&minute());
     for k in 0..500 {
         net.own((k % 16) as usize, 0, key(k), epoch, 3);
@@ -100,14 +100,14 @@ fn members_with_different_settings_reach_each_other() {
     let later: u32 = net.members.iter().map(|m| m.downs).sum();
     assert_eq!(
         later, downs,
-        "rare liveness frames are not taken for silence"
+        "infrequent keepalives do not count as silence"
     );
 }
 
 // spec: dis-10
 #[test]
 fn a_broken_link_is_no_obstacle_and_nobody_announces_it() {
-    let mut net = flock(5, 12, Fanout::Members(1));
+    let mut net = forwarding_cluster(5, 12, Fanout::Members(1));
     (1..12).filter(|i| i % 2 == 1).for_each(|i| {
         net.cut.insert((0, i));
     });
@@ -123,8 +123,8 @@ fn a_broken_link_is_no_obstacle_and_nobody_announces_it() {
 }
 
 #[test]
-fn who_leaves_tells_its_last_counts() {
-    let mut net = flock(6, 15, Fanout::Members(1));
+fn a_leaving_member_sends_its_last_counts() {
+    let mut net = forwarding_cluster(6, 15, Fanout::Members(1));
     let epoch = net.epoch(&minute());
     net.own(2, 0, key(1), epoch, 11);
     net.handle(2, Input::Leave);
@@ -147,7 +147,7 @@ fn rule(generation: u64) -> LimiterSpec {
 
 // spec: dis-13
 #[test]
-fn case_39_a_rolling_change_of_rules_leaks_nothing() {
+fn a_rolling_change_of_rules_leaks_nothing() {
     let n = 12usize;
     let made = |i: usize, generation: u64| Config {
         limiters: vec![rule(generation), rule(generation + 1)],
@@ -180,7 +180,7 @@ fn case_39_a_rolling_change_of_rules_leaks_nothing() {
             net.run(100 * MS);
         }
         assert!(sum(&net, |s| s.drop_unknown_limiter) > 0, "rules differ");
-        // What both know arrives everywhere, whatever else differs.
+        // Counts of the shared rule still reach every member.
         let shared = rule(generation);
         let epoch = net.epoch(&shared);
         net.own(0, 0, key(77), epoch, 5);

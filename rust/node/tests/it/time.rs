@@ -68,7 +68,7 @@ fn a_newcomer_with_a_wrong_clock_counts_with_the_others_at_once() {
 }
 
 #[test]
-fn case_23_a_clock_that_jumps_back_11_s_voids_the_future_and_comes_back() {
+fn a_clock_that_jumps_back_11_s_voids_the_future_and_comes_back() {
     let mut net = with_errors(&[0, 0, 0]);
     net.run(10 * SECOND);
     let e = net.epoch(&second());
@@ -92,7 +92,7 @@ fn case_23_a_clock_that_jumps_back_11_s_voids_the_future_and_comes_back() {
 }
 
 #[test]
-fn case_23_an_hour_ahead_gives_no_refill_to_the_others() {
+fn an_hour_ahead_gives_no_refill_to_the_others() {
     let mut net = with_errors(&[0, 0, 0, 0]);
     net.run(10 * SECOND);
     let steps: u32 = net.members[1..].iter().map(|m| m.steps).sum();
@@ -103,11 +103,11 @@ fn case_23_an_hour_ahead_gives_no_refill_to_the_others() {
 }
 
 #[test]
-fn case_39_rows_of_epochs_that_are_over_or_far_ahead_are_dropped_and_counted() {
+fn rows_of_epochs_that_are_over_or_far_ahead_are_dropped_and_counted() {
     let mut net = with_errors(&[0, 0]);
-    net.members[1].stubborn = true;
+    net.members[1].ignores_corrections = true;
     net.members[1].error_ns = 60 * SECOND as i64;
-    net.members[0].stubborn = true;
+    net.members[0].ignores_corrections = true;
     net.run(SECOND);
     let e = net.epoch(&second());
     net.own(0, 0, key(1), e, 20);
@@ -123,14 +123,14 @@ fn case_39_rows_of_epochs_that_are_over_or_far_ahead_are_dropped_and_counted() {
 fn a_clock_that_cannot_be_set_is_reported() {
     let mut net = with_errors(&[0, 0, 0]);
     net.run(5 * SECOND);
-    net.members[2].stubborn = true;
+    net.members[2].ignores_corrections = true;
     net.members[2].error_ns = 5 * SECOND as i64;
     net.run(40 * SECOND);
     let about = 4_900..5_100;
-    let told =
+    let reported =
         |n: &Note| matches!(n, Note::ClockSkew { node: 3, skew_ms } if about.contains(skew_ms));
     assert!(
-        net.members[0].notes.iter().any(told),
+        net.members[0].notes.iter().any(reported),
         "{:?}",
         net.members[0].notes
     );
@@ -140,7 +140,7 @@ fn a_clock_that_cannot_be_set_is_reported() {
     );
 }
 
-/// Runs while each member is told its host's clock, which is wrong by `host_errors_s`.
+/// Advances time while giving each member its host's clock, which is off by `host_errors_s`.
 fn run_with_hosts(net: &mut Net, host_errors_s: &[i64], seconds: u64) {
     for _ in 0..seconds {
         for (member, error_s) in host_errors_s.iter().enumerate() {

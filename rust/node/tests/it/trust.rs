@@ -1,4 +1,4 @@
-//! Who is believed: signatures, replays, forgeries, addresses.
+//! Which frames and peers are accepted: signatures, replays, forgeries, floods and addresses.
 
 use crate::net::{addr, config, key, keys, minute, Net, MS, SECOND};
 use gabion_node::{Config, Input, Note};
@@ -43,14 +43,14 @@ fn signed_members_count_together_also_during_a_key_rotation() {
 }
 
 #[test]
-fn case_50_replayed_truncated_flipped_and_wrongly_signed_frames_change_nothing() {
+fn replayed_truncated_flipped_and_wrongly_signed_frames_change_nothing() {
     let mut net = signed(2, KEY_A);
     let e = net.epoch(&minute());
     net.own(0, 0, key(1), e, 40);
     net.run(2 * SECOND);
     let frames: Vec<_> = net.tap.iter().filter(|t| t.0 == addr(0)).cloned().collect();
     assert!(frames.len() > 3);
-    net.run(10 * MS); // what was under way has arrived
+    net.run(10 * MS); // let frames in flight arrive
     let before = net.members[1].node.stats().clone();
     let mut sent = 0;
     for (from, _, bytes) in &frames {
@@ -102,7 +102,7 @@ fn case_50_replayed_truncated_flipped_and_wrongly_signed_frames_change_nothing()
 }
 
 #[test]
-fn case_50_a_member_with_a_wrong_key_or_none_stays_out_and_is_reported() {
+fn a_member_with_a_wrong_key_or_none_stays_out_and_is_reported() {
     for file in [Some(KEY_B), None] {
         let mut net = signed(2, KEY_A);
         let outsider = Config {
@@ -122,8 +122,8 @@ fn case_50_a_member_with_a_wrong_key_or_none_stays_out_and_is_reported() {
             WireError::NotSigned
         };
         assert!(net.members[0].node.stats().dropped(cause) > 0);
-        let told = |n: &&Note| matches!(n, Note::BadSignature { .. });
-        assert_eq!(net.members[0].notes.iter().filter(told).count(), 1);
+        let reported = |n: &&Note| matches!(n, Note::BadSignature { .. });
+        assert_eq!(net.members[0].notes.iter().filter(reported).count(), 1);
     }
 }
 
@@ -180,7 +180,7 @@ fn forged(cluster: u32, node: u64) -> Vec<u8> {
 }
 
 #[test]
-fn case_59_one_forged_datagram_changes_no_count_with_or_without_authentication() {
+fn one_forged_datagram_changes_no_count_with_or_without_authentication() {
     for file in [Some(KEY_A), None] {
         let mut net = Net::new(59);
         for i in 0..2 {
@@ -298,7 +298,7 @@ fn a_member_that_only_knows_others_is_accepted_unless_that_is_switched_off() {
         first.tunables.accept_unknown_sources = accept;
         net.add(first);
         net.add(config(2, 2, &[minute()]));
-        // Only the second is told of the first: as behind a NAT or a stale list.
+        // Only the second member lists the first, as with NAT or a stale peer list.
         net.handle(1, Input::Peers(&[addr(0)]));
         net.run(2 * SECOND);
         let e = net.epoch(&minute());
@@ -315,7 +315,7 @@ fn a_member_that_only_knows_others_is_accepted_unless_that_is_switched_off() {
 }
 
 #[test]
-fn case_44_a_member_behind_two_addresses_is_one_member() {
+fn a_member_behind_two_addresses_is_one_member() {
     let mut net = Net::mesh(44, 2, &[minute()]);
     // A second address that leads to the same member (dual stack, two endpoint slices).
     net.alias.insert(addr(77), 1);
@@ -361,7 +361,7 @@ fn peers_that_come_and_go_keep_their_counts() {
 }
 
 #[test]
-fn a_peer_with_other_numbers_is_noted_and_still_counts_together() {
+fn a_peer_with_another_limit_is_reported_and_still_shares_counts() {
     let mut net = Net::new(10);
     net.add(config(1, 1, &[minute()]));
     let other = gabion_node::LimiterSpec {
@@ -401,7 +401,7 @@ fn hellos_never_hold_anything_else_and_carry_no_secret() {
     }
 }
 
-/// Well formed, for this cluster, of a session that nobody has: it fails at its signature.
+/// A well-formed hello for this cluster, signed with an unknown key.
 fn badly_signed(node: u64) -> Vec<u8> {
     let mut buf = [0u8; 1200];
     let flags = gabion_wire::FLAG_INTRODUCTION;
@@ -426,7 +426,7 @@ fn badly_signed(node: u64) -> Vec<u8> {
 }
 
 #[test]
-fn a_flood_that_asks_for_signatures_gets_few_and_keeps_no_peer_out() {
+fn a_flood_causes_few_signature_checks_and_keeps_no_peer_out() {
     let mut net = Net::new(15);
     for i in 0..3 {
         net.add(Config {
@@ -434,7 +434,7 @@ fn a_flood_that_asks_for_signatures_gets_few_and_keeps_no_peer_out() {
             ..config(i + 1, i + 100, &[minute()])
         });
     }
-    // member 3 is listed, and comes into a flood from one host, and one from many
+    // Member 3 is listed, and joins during a flood from one host and another from many.
     for m in 0..2 {
         net.handle(m, Input::Peers(&[addr(0), addr(1), addr(2)]));
     }
@@ -467,7 +467,7 @@ fn a_flood_that_asks_for_signatures_gets_few_and_keeps_no_peer_out() {
     let tried = stats.dropped(WireError::UnknownKey) - before.dropped(WireError::UnknownKey);
     let unread = stats.refused_strangers - before.refused_strangers;
     assert!(tried + unread >= sent, "{tried} + {unread} of {sent}");
-    // two seconds' budget and the one that was saved
+    // Two seconds of budget, plus the initial burst.
     let most = 3 * gabion_node::limits::UNLISTED_FRAMES_PER_S;
     assert!(tried <= most, "{tried} signatures were looked at");
     assert_eq!(

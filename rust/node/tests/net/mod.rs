@@ -1,4 +1,4 @@
-//! A tiny deterministic network of nodes in memory: time advances from event to event.
+//! A small deterministic in-memory network of nodes. Time advances from event to event.
 #![allow(dead_code, clippy::cast_possible_truncation, clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -32,11 +32,11 @@ impl Rng {
 pub(crate) struct Member {
     pub(crate) node: Node,
     pub(crate) addr: SocketAddr,
-    /// Error of its clock, and the correction its node asked for.
+    /// Its clock's error, and the correction that its node has requested.
     pub(crate) error_ns: i64,
     pub(crate) offset_ns: i64,
     /// Its driver ignores corrections.
-    pub(crate) stubborn: bool,
+    pub(crate) ignores_corrections: bool,
     /// Its frames look like those of wire revision 0, which has no status section.
     pub(crate) legacy: bool,
     pub(crate) alive: bool,
@@ -139,7 +139,7 @@ impl Net {
         i
     }
 
-    /// Every member is told the addresses of all others.
+    /// Gives every member the addresses of all the others.
     pub(crate) fn introduce(&mut self) {
         for i in 0..self.members.len() {
             let others: Vec<SocketAddr> = self
@@ -165,7 +165,11 @@ impl Net {
 
     pub(crate) fn clock(&self, i: usize) -> Now {
         let m = &self.members[i];
-        let offset = if m.stubborn { 0 } else { m.offset_ns };
+        let offset = if m.ignores_corrections {
+            0
+        } else {
+            m.offset_ns
+        };
         let cluster = (START + self.now) as i64 + m.error_ns + offset;
         Now {
             mono_ns: self.now,
@@ -230,7 +234,7 @@ impl Net {
                 } => {
                     let old = m.totals.insert((limiter, key, epoch), total).unwrap_or(0);
                     let evicts = m.node.stats().refused_full > 0 || m.node.is_retired();
-                    // The total of a slot is no sum; it only says that a record has changed.
+                    // A slot's total is not a sum; it only signals that a record has changed.
                     let is_slot = Slot::of(epoch).is_some();
                     assert!(total >= old || evicts || is_slot, "a remote total fell");
                 }
@@ -279,7 +283,7 @@ impl Net {
         }
     }
 
-    /// Runs for a time.
+    /// Advances time by `ns`, delivering frames and running timers.
     pub(crate) fn run(&mut self, ns: u64) {
         let end = self.now + ns;
         let (mut last, mut at_once) = (0, 0u64);
@@ -333,7 +337,7 @@ impl Net {
         node.remote_total(limiter, key, epoch) + u64::from(node.own_count(limiter, key, epoch))
     }
 
-    /// Does every living member see `total`?
+    /// Whether every live member sees `total`.
     pub(crate) fn all_see(&self, limiter: u16, key: Key, epoch: u64, total: u64) -> bool {
         (0..self.members.len())
             .filter(|i| self.members[*i].alive)
@@ -362,7 +366,7 @@ fn member(config: Config, addr: SocketAddr, now: u64) -> Member {
         addr,
         error_ns: 0,
         offset_ns: 0,
-        stubborn: false,
+        ignores_corrections: false,
         legacy: false,
         alive: true,
         due: Some(0),

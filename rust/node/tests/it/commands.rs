@@ -1,4 +1,4 @@
-//! Eras and flags: every member has them in the end, and nobody goes on talking about them.
+//! Reset generations and flags reach every member, and then cause no further traffic.
 
 use crate::net::*;
 use gabion_node::{Note, OrderError, Reach};
@@ -59,18 +59,18 @@ fn registers_out(net: &Net) -> u64 {
 }
 
 #[test]
-fn an_era_is_everywhere_within_a_round_trip_and_then_there_is_silence() {
+fn a_reset_spreads_within_a_round_trip_and_is_not_repeated() {
     let mut net = Net::mesh(1, 8, &[minute()]);
     net.run(3 * SECOND);
     let raised = raise(&mut net, 3, api());
     net.run(2 * MS);
     assert!(all_have(&net, api(), raised));
     net.run(3 * SECOND);
-    let said = registers_out(&net);
-    assert!((7..=56).contains(&said), "n - 1 to n (n - 1): {said}");
+    let sent = registers_out(&net);
+    assert!((7..=56).contains(&sent), "n - 1 to n (n - 1): {sent}");
     net.run(60 * SECOND);
-    assert_eq!(registers_out(&net), said);
-    // Deciders learn of it once, with the value of now.
+    assert_eq!(registers_out(&net), sent);
+    // The change is reported once, with its current value.
     let orders: Vec<Order> = net.members[0].node.orders_since(0).collect();
     let (limiter, era) = (api(), raised);
     assert_eq!(orders, [Order::Era { limiter, era }]);
@@ -79,7 +79,7 @@ fn an_era_is_everywhere_within_a_round_trip_and_then_there_is_silence() {
 }
 
 #[test]
-fn whoever_heard_of_it_passes_it_on_when_the_writer_is_gone() {
+fn a_reset_spreads_after_its_writer_dies() {
     let mut net = Net::mesh(2, 5, &[minute()]);
     net.run(3 * SECOND);
     (2..5).for_each(|i| {
@@ -94,7 +94,7 @@ fn whoever_heard_of_it_passes_it_on_when_the_writer_is_gone() {
 }
 
 #[test]
-fn eras_survive_loss_repetition_and_a_partition_in_which_both_sides_raise() {
+fn resets_survive_loss_duplication_and_a_partition() {
     let mut net = Net::mesh(3, 6, &[minute()]);
     (net.loss_pct, net.dup_pct, net.delay_ns) = (40, 20, (MS / 4, 20 * MS));
     net.run(5 * SECOND);
@@ -118,7 +118,7 @@ fn eras_survive_loss_repetition_and_a_partition_in_which_both_sides_raise() {
 }
 
 #[test]
-fn a_newcomer_and_a_restarted_member_get_all_of_them() {
+fn a_restarted_member_gets_all_registers() {
     let mut net = signed(4, 3);
     net.run(3 * SECOND);
     let now = net.clock(0);
@@ -155,7 +155,7 @@ fn a_newcomer_and_a_restarted_member_get_all_of_them() {
 }
 
 #[test]
-fn a_member_that_just_started_resets_although_it_knows_no_era_yet() {
+fn a_new_member_can_reset_before_it_knows_the_generation() {
     let mut net = Net::mesh(5, 2, &[minute()]);
     net.run(3 * SECOND);
     let before = (0..5).map(|_| raise(&mut net, 0, api())).max().unwrap();
@@ -202,7 +202,7 @@ fn without_keys_a_flag_is_local_and_flags_of_others_are_dropped() {
     assert_eq!(percent(&net, 0, "canary"), Some(Some(0)));
     assert_eq!(percent(&net, 1, "canary"), None);
     assert_eq!(registers_out(&net), 0);
-    // A member with other software may send one all the same.
+    // Another implementation might send one anyway.
     let flag = FlagEntry {
         flag: 1,
         version: 5,
@@ -213,12 +213,12 @@ fn without_keys_a_flag_is_local_and_flags_of_others_are_dropped() {
     assert_eq!(percent(&net, 1, "canary"), None);
     assert_eq!(net.members[1].node.flags().count(), 0);
     assert_eq!(net.members[1].node.stats().drop_unsigned_flags, 1);
-    // Whoever can forge a frame can reset counters, as it could raise counts: docs/spec/orders.md.
+    // Without keys, a forged frame can reset counters, as docs/spec/orders.md documents.
     forge(&mut net, &[], &[EraEntry { limiter: 9, era: 3 }]);
     assert_eq!(era(&net, 1, 9), 3);
 }
 
-/// A frame from member 0 to member 1 that member 0 never wrote.
+/// Sends member 1 a forged frame in member 0's name.
 fn forge(net: &mut Net, flags: &[FlagEntry], eras: &[EraEntry]) {
     let seq = 1 + last_seq(net);
     let header = gabion_wire::Header {
@@ -248,7 +248,7 @@ fn last_seq(net: &Net) -> u64 {
 }
 
 #[test]
-fn what_is_remembered_is_told_to_the_peers() {
+fn restored_registers_replicate() {
     let mut net = Net::mesh(8, 3, &[minute()]);
     net.run(3 * SECOND);
     let limiter = api();
@@ -262,12 +262,12 @@ fn what_is_remembered_is_told_to_the_peers() {
 }
 
 #[test]
-fn no_order_is_lost_to_a_member_under_two_addresses_that_restarts() {
+fn a_reset_reaches_a_restarted_member_with_two_addresses() {
     let mut lost = Vec::new();
     for seed in 0..8 {
         let mut net = Net::mesh(seed, 2, &[minute()]);
         net.alias.insert(addr(77), 1);
-        // The second of them leads to nobody yet, so its link's numbers fall behind.
+        // The second address is unused so far, so its link's sequence numbers fall behind.
         net.handle(0, gabion_node::Input::Peers(&[addr(77), addr(78)]));
         net.run(2 * SECOND);
         let (epoch, mut count) = (net.epoch(&minute()), 0);
@@ -279,7 +279,7 @@ fn no_order_is_lost_to_a_member_under_two_addresses_that_restarts() {
             }
         };
         count_on(&mut net, 20);
-        // Now both lead to a new process; that the one before is dead is not known at once.
+        // Both now lead to a new process, before the old one is known to be dead.
         net.restart(1, config(2, 2_000, &[minute()]));
         net.alias.insert(addr(78), 1);
         net.run(SECOND);

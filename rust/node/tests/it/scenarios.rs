@@ -1,4 +1,5 @@
-//! Situations that broke other limiters, as far as they live in the protocol machine.
+//! Replication scenarios that commonly break distributed limiters: restarts, partitions, duplicate
+//! ids, reused addresses and bursts.
 
 use crate::net::{addr, config, key, minute, Net, MS, SECOND};
 use gabion_node::{Input, Note};
@@ -39,7 +40,7 @@ fn a_row_below_the_share_waits_for_the_heartbeat_and_no_longer() {
 }
 
 #[test]
-fn case_36_forty_hits_a_restart_and_five_hits_are_45_everywhere() {
+fn forty_hits_a_restart_and_five_hits_are_45_everywhere() {
     let spec = minute();
     let mut net = Net::mesh(36, 3, &[spec]);
     net.run(SECOND);
@@ -59,14 +60,14 @@ fn case_36_forty_hits_a_restart_and_five_hits_are_45_everywhere() {
 }
 
 #[test]
-fn case_36_a_driver_that_takes_over_learns_the_counts_of_its_own_incarnation() {
+fn a_driver_that_takes_over_learns_the_counts_of_its_own_incarnation() {
     let spec = minute();
     let mut net = Net::mesh(37, 3, &[spec]);
     net.run(SECOND);
     let e = net.epoch(&spec);
     net.own(0, 0, key(1), e, 40);
     net.run(SECOND);
-    // Same zone memory, so the same incarnation; a higher session; the row was evicted meanwhile.
+    // A takeover: the same incarnation with a higher session, and the row was evicted meanwhile.
     net.restart(
         0,
         gabion_node::Config {
@@ -80,7 +81,7 @@ fn case_36_a_driver_that_takes_over_learns_the_counts_of_its_own_incarnation() {
 }
 
 #[test]
-fn case_37_two_restarts_at_once_are_two_incarnations_and_nothing_is_lost() {
+fn two_restarts_at_once_are_two_incarnations_and_nothing_is_lost() {
     let spec = minute();
     let mut net = Net::mesh(37, 3, &[spec]);
     net.run(SECOND);
@@ -96,7 +97,7 @@ fn case_37_two_restarts_at_once_are_two_incarnations_and_nothing_is_lost() {
 }
 
 #[test]
-fn case_38_two_members_with_one_node_id_are_both_counted_and_reported() {
+fn two_members_with_one_node_id_are_both_counted_and_reported() {
     let spec = minute();
     let mut net = Net::new(38);
     for (node, incarnation) in [(1, 1), (2, 2), (2, 3), (3, 4)] {
@@ -109,16 +110,16 @@ fn case_38_two_members_with_one_node_id_are_both_counted_and_reported() {
     net.run(6 * SECOND);
     assert!(net.all_see(0, key(1), e, 40));
     for m in &net.members {
-        let told = m
+        let reported = m
             .notes
             .iter()
             .filter(|n| matches!(n, Note::DuplicateNode { node: 2, .. }));
-        assert_eq!(told.count(), 1, "{:?}", m.notes);
+        assert_eq!(reported.count(), 1, "{:?}", m.notes);
     }
 }
 
 #[test]
-fn case_39_unknown_limiters_epochs_and_keys_are_stored_or_dropped_with_a_count() {
+fn unknown_limiters_epochs_and_keys_are_stored_or_dropped_with_a_count() {
     let (known, other) = (
         minute(),
         gabion_node::LimiterSpec {
@@ -143,7 +144,7 @@ fn case_39_unknown_limiters_epochs_and_keys_are_stored_or_dropped_with_a_count()
 }
 
 #[test]
-fn case_40_news_of_a_window_that_ended_does_not_count_in_the_new_one() {
+fn a_late_update_does_not_count_in_the_next_window() {
     let spec = gabion_node::LimiterSpec {
         epoch_ns: SECOND,
         ..minute()
@@ -163,7 +164,7 @@ fn case_40_news_of_a_window_that_ended_does_not_count_in_the_new_one() {
 }
 
 #[test]
-fn case_41_after_a_long_partition_old_counts_stay_out_and_live_ones_are_kept() {
+fn after_a_long_partition_old_counts_stay_out_and_live_ones_are_kept() {
     let hour = gabion_node::LimiterSpec {
         short: 2,
         epoch_ns: 3_600 * SECOND,
@@ -197,7 +198,7 @@ fn case_41_after_a_long_partition_old_counts_stay_out_and_live_ones_are_kept() {
 }
 
 #[test]
-fn case_43_an_address_reused_by_another_cluster_is_dropped_and_blocks_nobody() {
+fn an_address_reused_by_another_cluster_is_dropped_and_blocks_nobody() {
     let spec = minute();
     let mut net = Net::mesh(43, 3, &[spec]);
     net.run(SECOND);
@@ -216,16 +217,16 @@ fn case_43_an_address_reused_by_another_cluster_is_dropped_and_blocks_nobody() {
         .stats()
         .dropped(gabion_wire::WireError::WrongCluster);
     assert!(drops > 0);
-    let told = |n: &Note| *n == Note::ForeignCluster { addr: addr(2) };
-    assert!(net.members[0].notes.iter().any(told));
-    // The address comes back to the cluster with a new member: believed at once.
+    let reported = |n: &Note| *n == Note::ForeignCluster { addr: addr(2) };
+    assert!(net.members[0].notes.iter().any(reported));
+    // A new member of this cluster takes the address, and is accepted immediately.
     net.restart(2, config(10, 10, &[spec]));
     net.run(3 * SECOND);
     assert!(net.members.iter().all(|m| m.node.peers_up() == 2));
 }
 
 #[test]
-fn case_46_three_members_stay_within_the_bound_of_a_limit_per_minute() {
+fn three_members_stay_within_the_bound_of_a_limit_per_minute() {
     let spec = gabion_node::LimiterSpec {
         limit: 450,
         ..minute()
@@ -251,7 +252,7 @@ fn case_46_three_members_stay_within_the_bound_of_a_limit_per_minute() {
 }
 
 #[test]
-fn case_47_ten_members_and_a_limit_of_five_give_five_and_the_stated_bound() {
+fn ten_members_and_a_limit_of_five_give_five_and_the_stated_bound() {
     let spec = gabion_node::LimiterSpec {
         limit: 5,
         ..minute()
@@ -273,7 +274,7 @@ fn case_47_ten_members_and_a_limit_of_five_give_five_and_the_stated_bound() {
 }
 
 #[test]
-fn case_48_an_idle_hour_costs_about_nothing_and_the_peer_is_believed_at_once() {
+fn an_idle_link_is_cheap_and_stays_up() {
     let hour = gabion_node::LimiterSpec {
         epoch_ns: 86_400 * SECOND,
         ..minute()
@@ -298,7 +299,7 @@ fn case_48_an_idle_hour_costs_about_nothing_and_the_peer_is_believed_at_once() {
 }
 
 #[test]
-fn case_49_a_minute_without_a_socket_and_gossip_resumes_by_itself() {
+fn a_minute_without_a_socket_and_gossip_resumes_by_itself() {
     let hour = gabion_node::LimiterSpec {
         epoch_ns: 3_600 * SECOND,
         ..minute()
@@ -317,7 +318,7 @@ fn case_49_a_minute_without_a_socket_and_gossip_resumes_by_itself() {
 }
 
 #[test]
-fn case_58_twenty_thousand_keys_spread_within_seconds_and_then_it_is_quiet() {
+fn twenty_thousand_keys_spread_within_seconds_and_then_it_is_quiet() {
     let hour = gabion_node::LimiterSpec {
         epoch_ns: 3_600 * SECOND,
         ..minute()
@@ -376,7 +377,7 @@ fn a_lone_row_frame_is_at_most_80_bytes() {
 }
 
 #[test]
-fn leaving_sends_what_is_pending_says_farewell_and_then_nothing() {
+fn leaving_sends_pending_rows_and_a_leave_message_and_then_nothing() {
     let spec = gabion_node::LimiterSpec {
         limit: 1_000_000,
         ..minute()

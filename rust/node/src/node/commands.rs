@@ -1,8 +1,8 @@
-//! What operators order, and what peers say was ordered.
+//! Control commands: limiter resets, flag changes and key resets, issued here or received from
+//! peers.
 //!
-//! I own the way of an order into the registers, from this member and from others. I promise that
-//! a flag is never taken from gossip that is not authenticated, and that what was heard from a peer
-//! is not told back to it.
+//! Each is merged into the registers, from where it replicates. Flags are accepted only over
+//! authenticated gossip. A received value is not echoed to its sender if that link was up to date.
 
 use std::collections::BTreeSet;
 
@@ -16,14 +16,14 @@ use crate::resets::Counter;
 use crate::retirement::Subject;
 
 impl Node {
-    /// Raises the era of a limiter (`gabion_rule::limiter_name`): its counters start afresh here at
-    /// once, and on every member that hears of it. Returns the new era.
+    /// Resets a limiter (`gabion_rule::limiter_name`) by raising its reset generation. Its counters
+    /// restart here immediately, and on each member that learns of it. Returns the new generation.
     ///
     /// # Errors
     /// [`OrderError`]; nothing changed.
     // spec: ord-3
     pub fn raise_era(&mut self, limiter: u64, now: Now) -> Result<u32, OrderError> {
-        self.told(now);
+        self.advance_to(now);
         let seconds = u32::try_from(now.cluster_ns / 1_000_000_000).unwrap_or(u32::MAX);
         let era = self.registers.next_era(limiter, seconds)?;
         let merged = self.registers.merge_era(EraEntry { limiter, era });
@@ -34,8 +34,8 @@ impl Node {
         }
     }
 
-    /// Sets a flag (`gabion_rule::flag_name`); `None`: back to its declared default. Without keys
-    /// it holds on this member only.
+    /// Sets a flag (`gabion_rule::flag_name`); `None` restores its declared default. Without
+    /// signing keys, it applies to this member only.
     ///
     /// # Errors
     /// [`OrderError`]; nothing changed.
@@ -46,7 +46,7 @@ impl Node {
         share: Option<Share>,
         now: Now,
     ) -> Result<Reach, OrderError> {
-        self.told(now);
+        self.advance_to(now);
         let version = self
             .registers
             .next_version(flag, now.cluster_ns / 1_000_000)?;
@@ -64,7 +64,7 @@ impl Node {
         }
     }
 
-    /// Takes what was known before this node was made, as if it had been heard. Peers get it, too.
+    /// Merges generations and flags from before this node was created, and replicates them.
     pub fn remember(&mut self, eras: &[EraEntry], flags: &[FlagEntry]) {
         for entry in eras {
             let merged = self.registers.merge_era(*entry);
@@ -76,7 +76,7 @@ impl Node {
         }
     }
 
-    /// Every reset era that is known.
+    /// Every known reset generation.
     pub fn eras(&self) -> impl Iterator<Item = EraEntry> + '_ {
         self.registers.eras()
     }
@@ -86,23 +86,25 @@ impl Node {
         self.registers.flags()
     }
 
-    /// Place of the latest change of an order; 0 before the first.
+    /// The register log position of the latest change; 0 before the first.
     pub fn orders_head(&self) -> u64 {
         self.registers.head()
     }
 
-    /// What changed behind a place, each as it is now; all of it behind 0.
+    /// The current values of the generations and flags that changed after log position `place`; all
+    /// of them after 0.
     pub fn orders_since(&self, place: u64) -> impl Iterator<Item = Order> + '_ {
-        self.registers.orders_behind(place)
+        self.registers.commands_after(place)
     }
 
     pub(super) fn on_eras(&mut self, at: usize, eras: EraIter<'_>) {
-        let told = self.replication.is_told(at, &self.registers);
+        let up_to_date = self.replication.has_sent_registers(at, &self.registers);
         for entry in eras {
             let merged = self.registers.merge_era(entry);
-            self.heard_order(merged);
+            self.merged_from_peer(merged);
         }
-        self.replication.tell_no_more(at, told, &self.registers);
+        self.replication
+            .skip_received_registers(at, up_to_date, &self.registers);
     }
 
     pub(super) fn on_flags(&mut self, at: usize, flags: FlagIter<'_>) {
@@ -110,22 +112,24 @@ impl Node {
             self.cx.stats.drop_unsigned_flags += flags.count() as u64; // spec: ord-8
             return;
         }
-        let told = self.replication.is_told(at, &self.registers);
+        let up_to_date = self.replication.has_sent_registers(at, &self.registers);
         for entry in flags {
             let merged = self.registers.merge_flag(entry);
-            self.heard_order(merged);
+            self.merged_from_peer(merged);
         }
-        self.replication.tell_no_more(at, told, &self.registers);
+        self.replication
+            .skip_received_registers(at, up_to_date, &self.registers);
     }
 
     pub(super) fn on_tombstones(&mut self, at: usize, tombstones: &[Tombstone]) {
-        let told = self.replication.is_told(at, &self.registers);
+        let up_to_date = self.replication.has_sent_registers(at, &self.registers);
         let follow_ups = self.apply_tombstones(tombstones);
-        self.replication.tell_no_more(at, told, &self.registers);
+        self.replication
+            .skip_received_registers(at, up_to_date, &self.registers);
         self.apply_tombstones(&follow_ups);
     }
 
-    fn heard_order(&mut self, merged: Merged) {
+    fn merged_from_peer(&mut self, merged: Merged) {
         self.cx.stats.registers_newer += u64::from(merged == Merged::Newer);
         self.merged(merged);
     }
@@ -133,7 +137,7 @@ impl Node {
     pub(super) fn merged(&mut self, merged: Merged) {
         match merged {
             Merged::Newer => {
-                self.cx.due.invalidate(); // every link has something to say
+                self.cx.due.invalidate(); // every link has a register to send
                 self.cx.stats.registers = self.registers.len() as u64;
             }
             Merged::Refused => {
@@ -144,17 +148,17 @@ impl Node {
         }
     }
 
-    /// Forgives all that is known of these keys, on every member. spec: ord-12
+    /// Forgives all known hits of these keys, on every member. spec: ord-12
     ///
     /// # Errors
     /// [`OrderError::TooManyResets`]; nothing changed.
     pub fn reset_keys(&mut self, keys: &[(RuleIdx, Key)], now: Now) -> Result<(), OrderError> {
-        self.told(now);
+        self.advance_to(now);
         let resets = keys
             .iter()
             .flat_map(|&(limiter, key)| self.counter(limiter, key).reset_all());
         let resets: Vec<_> = resets.map(Tombstone::Reset).collect();
-        if resets.len() > self.registers.tombstones().room_for_resets() {
+        if resets.len() > self.registers.tombstones().resets_left() {
             return Err(OrderError::TooManyResets);
         }
         self.replication
@@ -176,7 +180,7 @@ impl Node {
     /// The tombstones that arrived after a value of [`Node::orders_head`]; all of them after 0.
     /// A saved copy needs them ahead of the counts that are exported afterwards.
     pub fn tombstones_since(&self, place: u64) -> Vec<Tombstone> {
-        self.registers.tombstones_behind(place).collect()
+        self.registers.tombstones_after(place).collect()
     }
 
     /// Merges tombstones as if a peer had sent them.
@@ -185,13 +189,13 @@ impl Node {
         self.apply_tombstones(&follow_ups);
     }
 
-    /// Says whether saved counts are still to be restored. Nothing is compacted meanwhile.
+    /// Sets whether saved counts are still being restored. Nothing is compacted meanwhile.
     pub fn set_restoring(&mut self, restoring: bool) {
         self.restoring = restoring;
         self.review_tombstones();
     }
 
-    /// What [`Node::set_restoring`] was last told.
+    /// The value last passed to [`Node::set_restoring`].
     pub fn is_restoring(&self) -> bool {
         self.restoring
     }
@@ -207,7 +211,8 @@ impl Node {
         }
     }
 
-    /// Returns further resets, for the checkpoints that these have made stale. spec: ord-14
+    /// Applies tombstones, and returns further resets for the checkpoints that they made stale.
+    /// spec: ord-14
     fn apply_tombstones(&mut self, tombstones: &[Tombstone]) -> Vec<Tombstone> {
         let (mut retired, mut follow_ups) = (Vec::new(), Vec::new());
         for tombstone in tombstones {
@@ -243,14 +248,15 @@ impl Node {
         }
     }
 
-    /// Whether it was new.
+    /// Stores a tombstone, and returns whether it was new.
     pub(super) fn store_tombstone(&mut self, tombstone: Tombstone) -> bool {
         let merged = self.registers.merge_tombstone(tombstone);
         self.merged(merged);
         merged == Merged::Newer
     }
 
-    /// A peer or a file knew more of this incarnation's hits. The row of a reset key lacks them.
+    /// Publishes an own count that a peer or a file has raised. If the key was reset, its row must
+    /// be rebuilt as well.
     pub(super) fn own_count_returned(&mut self, shelf: u32, id: u32) {
         self.replication
             .queue(shelf, id, &mut self.forwarding, &mut self.cx);

@@ -1,0 +1,136 @@
+//! Tracks the age of superseded, unacknowledged updates on one link, for the reported bound.
+//! spec: bnd-4
+//!
+//! A row that is republished before its ack is sent only from its later dirty log position. Until
+//! that position is acknowledged, the peer's data is still as old as the earlier one. Ages are
+//! tracked individually for [`MAX_SUPERSEDED_ROWS`] rows; further rows share one overestimate.
+
+use crate::context::Context;
+use crate::limits::MAX_SUPERSEDED_ROWS;
+use crate::membership::acks::Range;
+use crate::membership::link::Link;
+use crate::replication::Replication;
+
+/// Most positions probed to find a row's latest one before giving up.
+const PROBES_MAX: u64 = 64;
+/// A cell stores only the low byte of its latest position, so candidates are this far apart.
+const STEP: u64 = 256;
+
+/// The superseded log entries that one link has skipped.
+#[derive(Debug, Default)]
+pub(crate) struct Superseded {
+    /// For each row, its current position and its oldest unacknowledged one.
+    rows: Vec<(u64, u64)>,
+    /// For all further rows: their oldest position, and the position up to which the log must be
+    /// acknowledged to clear them.
+    others: Option<Range>,
+}
+
+impl Superseded {
+    pub(crate) fn clear(&mut self) {
+        self.rows.clear();
+        self.others = None;
+    }
+
+    /// Records that position `at` was skipped. Its row is now at `later`, if that was found.
+    fn skip(&mut self, at: u64, later: Option<u64>, head: u64, lacks: impl Fn(u64) -> bool) {
+        if let Some(others) = self.others.as_mut().filter(|o| at < o.1) {
+            others.1 = head;
+        }
+        let mut oldest = at;
+        if let Some(known) = self.rows.iter().position(|(pos, _)| *pos == at) {
+            oldest = self.rows.swap_remove(known).1;
+        }
+        if self.rows.len() >= MAX_SUPERSEDED_ROWS {
+            self.rows.retain(|(pos, _)| lacks(*pos));
+        }
+        let has_space = self.rows.len() < MAX_SUPERSEDED_ROWS;
+        let known = self.rows.iter_mut().find(|row| Some(row.0) == later);
+        match (later, known) {
+            (_, Some(row)) => row.1 = row.1.min(oldest),
+            (Some(pos), None) if has_space => self.rows.push((pos, oldest)),
+            _ => {
+                let from = self.others.map_or(oldest, |o| o.0.min(oldest));
+                self.others = Some((from, head));
+            }
+        }
+    }
+
+    /// The oldest skipped position whose update the peer still lacks. `lacks` tests whether a
+    /// position is unacknowledged, and `unacked` is the oldest such position.
+    pub(crate) fn oldest(&self, unacked: u64, lacks: impl Fn(u64) -> bool) -> Option<u64> {
+        let rows = self.rows.iter().filter(|(pos, _)| lacks(*pos));
+        let others = self.others.iter().filter(|(_, until)| *until > unacked);
+        let from = others.map(|(from, _)| *from);
+        rows.map(|(_, from)| *from).chain(from).min()
+    }
+}
+
+impl Replication {
+    /// Records the positions that a frame carrying `range` has skipped, each with its cell id, or
+    /// `None` if the log has overwritten it.
+    pub(crate) fn note_superseded(
+        &mut self,
+        link: &Link,
+        range: Option<Range>,
+        positions: &[(u64, Option<u32>)],
+        cx: &Context,
+    ) {
+        let mut superseded = std::mem::take(&mut self.streams[link.id()].superseded);
+        let in_frame = |pos: u64| range.is_some_and(|(from, to)| (from..to).contains(&pos));
+        let lacks = |pos: u64| in_frame(pos) || self.streams[link.id()].lacks(link.tx(), pos);
+        for (at, id) in positions {
+            let later = id.and_then(|id| self.later_position(*at, id, cx));
+            superseded.skip(*at, later, self.log.head(), lacks);
+        }
+        self.streams[link.id()].superseded = superseded;
+    }
+
+    /// The current log position of cell `id`, if it is after `at`.
+    fn later_position(&self, at: u64, id: u32, cx: &Context) -> Option<u64> {
+        let newest = self.log.head().checked_sub(1)?;
+        let low = u64::from(cx.cells.cell(id).pos);
+        let first = newest.checked_sub(newest.wrapping_sub(low) % STEP)?;
+        let positions = (0..PROBES_MAX).map_while(|n| first.checked_sub(n * STEP));
+        let mut later = positions.take_while(|pos| *pos > at);
+        later.find(|pos| self.log.get(*pos) == Some(id))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_update_keeps_its_first_age_until_its_last_entry_is_acknowledged() {
+        let mut superseded = Superseded::default();
+        let all = |_: u64| true;
+        superseded.skip(3, Some(7), 8, all);
+        superseded.skip(4, Some(6), 8, all);
+        assert_eq!(superseded.oldest(4, all), Some(3));
+        assert_eq!(superseded.oldest(6, |pos| pos != 7), Some(4));
+        // Position 7 is lost, and has been superseded too.
+        superseded.skip(7, Some(20), 21, all);
+        assert_eq!(superseded.oldest(8, |pos| pos == 20), Some(3));
+        assert_eq!(superseded.oldest(21, |_| false), None);
+    }
+
+    #[test]
+    fn untracked_updates_are_never_underestimated() {
+        let mut superseded = Superseded::default();
+        let rows = MAX_SUPERSEDED_ROWS as u64;
+        for at in 0..2 * rows {
+            superseded.skip(at, Some(10_000 + at), 20_000, |_| true);
+            assert!(superseded.rows.len() <= MAX_SUPERSEDED_ROWS);
+        }
+        // Untracked rows wait for everything then in the log, including what supersedes it.
+        assert_eq!(superseded.oldest(19_999, |_| false), Some(rows));
+        superseded.skip(15_000, Some(21_000), 22_000, |_| false);
+        assert_eq!(superseded.oldest(20_000, |_| false), Some(rows));
+        assert_eq!(superseded.oldest(22_000, |_| false), None);
+        // An overwritten entry has no later position.
+        superseded.clear();
+        superseded.skip(5, None, 9, |_| true);
+        assert_eq!(superseded.oldest(8, |_| false), Some(5));
+    }
+}

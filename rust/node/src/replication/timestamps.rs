@@ -1,0 +1,79 @@
+//! Approximate ages of dirty log entries, from a bounded number of timestamps. spec: bnd-4
+//!
+//! Older entries have sparser timestamps. An age is never underestimated, and is overestimated by
+//! at most about a factor of two.
+
+/// Most timestamps kept. Once there are this many, adding one scans them all.
+const STAMPS_MAX: usize = 64;
+
+/// Log positions and the times at which they were written, both ascending.
+#[derive(Debug, Default)]
+pub(crate) struct Timestamps {
+    stamps: Vec<(u64, u64)>,
+}
+
+impl Timestamps {
+    /// Records that position `pos` is written at `now_ns`.
+    pub(crate) fn push(&mut self, pos: u64, now_ns: u64) {
+        if self.stamps.last().is_some_and(|(_, at)| *at >= now_ns) {
+            return;
+        }
+        if self.stamps.len() >= STAMPS_MAX {
+            self.drop_one(now_ns);
+        }
+        self.stamps.push((pos, now_ns));
+    }
+
+    /// Drops the timestamp whose loss distorts an age by the smallest factor.
+    fn drop_one(&mut self, now_ns: u64) {
+        let age = |at: usize| u128::from(now_ns.saturating_sub(self.stamps[at].1).max(1));
+        let (mut drop, mut least) = (0, (u128::MAX, 1));
+        for at in 1..self.stamps.len().saturating_sub(1) {
+            let factor = (age(at - 1), age(at + 1));
+            if drop == 0 || factor.0 * least.1 < least.0 * factor.1 {
+                (drop, least) = (at, factor);
+            }
+        }
+        self.stamps.remove(drop);
+    }
+
+    /// The age of position `pos`, rounded up.
+    pub(crate) fn age_ns(&self, pos: u64, now_ns: u64) -> u64 {
+        let after = self
+            .stamps
+            .partition_point(|(position, _)| *position <= pos);
+        let stamp = self.stamps.get(after.saturating_sub(1));
+        stamp.map_or(0, |(_, at)| now_ns.saturating_sub(*at))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_age_is_never_too_young_and_the_youngest_are_exact() {
+        let mut stamps = Timestamps::default();
+        for pos in 0..10_000u64 {
+            stamps.push(pos, 1_000 + pos * 10);
+            assert!(stamps.stamps.len() <= STAMPS_MAX);
+        }
+        let now = 1_000 + 10_000 * 10;
+        for pos in 0..10_000u64 {
+            let (reported, actual) = (stamps.age_ns(pos, now), now - (1_000 + pos * 10));
+            assert!(
+                reported >= actual && reported <= 2 * actual,
+                "{pos}: {reported} for {actual}"
+            );
+        }
+        assert_eq!(stamps.age_ns(9_999, now), 10);
+        assert_eq!(Timestamps::default().age_ns(5, 7), 0);
+    }
+
+    #[test]
+    fn entries_written_together_share_a_timestamp() {
+        let mut stamps = Timestamps::default();
+        (0..100).for_each(|pos| stamps.push(pos, 5));
+        assert_eq!((stamps.stamps.len(), stamps.age_ns(99, 8)), (1, 3));
+    }
+}
