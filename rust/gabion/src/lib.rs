@@ -30,7 +30,7 @@
 //! | Feature | Default | Adds |
 //! |---|---|---|
 //! | `tower` | On | `RateLimitLayer` and `AdminService` |
-//! | `axum`, `tonic`, `tower-http` | On | Their response bodies; axum's full path and peer address |
+//! | `axum`, `tonic`, `tower-http` | On | Their bodies; axum's full path and peer address |
 //! | `tonic-server` | Off | tonic's peer address |
 //! | `dns` | On | A DNS client that follows TTLs, in place of the system's resolver |
 //! | `kubernetes` | Off | `KubernetesPeers` |

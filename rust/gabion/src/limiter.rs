@@ -79,7 +79,8 @@ impl Limiter {
     /// ```
     /// let limiter = gabion::Limiter::builder("limits:
     /// - {name: per_user, domain: api, descriptors: [{key: user}], rate: 1r/h, burst: 5}
-    /// - {name: per_team, domain: api, descriptors: [{key: team}], rate: 1r/h, burst: 2}").build()?;
+    /// - {name: per_team, domain: api, descriptors: [{key: team}], rate: 1r/h, burst: 2}")
+    /// .build()?;
     /// let decision = limiter.check_descriptors(&[&[("user", "ann")], &[("team", "red")]], 3);
     /// assert_eq!((decision.is_allowed(), decision.rule()), (false, Some("per_team")));
     /// # Ok::<(), gabion::Error>(())

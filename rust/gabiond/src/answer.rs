@@ -28,7 +28,7 @@ impl Policy {
             self.status(own.reduce(Finding::tighter))
         };
         let statuses = (0..request.descriptors.len()).map(status).collect();
-        let (denied, shown, answers) = (summary.denied, summary.enforced, &self.answers);
+        let (denied, shown, answers) = (summary.denied, summary.enforced, &self.settings.answers);
         let headers = shown.filter(|_| answers.headers.holds(denied));
         let mut headers = headers.map_or_else(Vec::new, |found| self.headers(found));
         let body = shown.filter(|_| denied);
@@ -101,7 +101,7 @@ impl Policy {
             });
             Ok::<(), Infallible>(())
         };
-        let families = self.answers.families;
+        let families = self.settings.answers.families;
         let Ok(()) = headers(families, &shown.text, &found.shown(), &mut keep);
         all
     }
@@ -112,7 +112,7 @@ impl Policy {
         request: &RateLimitRequest,
         summary: &Summary<'_>,
     ) -> Option<prost_types::Struct> {
-        let when = self.answers.metadata;
+        let when = self.settings.answers.metadata;
         if when == When::Off {
             return None;
         }
@@ -134,14 +134,14 @@ impl Policy {
             metadata.text("would_deny", self.name_of(&watched));
         }
         if let Some(found) = summary.reported() {
-            let rule = self.rules.rule(found.charge.rule);
+            let rule = self.rules().rule(found.charge.rule);
             metadata.who(rule.ok_or(self.name_of(&found)), &request.domain);
             metadata.shown(&found.shown());
         }
         if refunds > 0 {
             metadata.number("refunds_refused", refunds);
         }
-        if self.answers.reference_fields {
+        if self.settings.answers.reference_fields {
             metadata.request(request);
         }
         self.say_quotas(summary, &mut metadata);
@@ -152,7 +152,7 @@ impl Policy {
         let (mut enabled, mut beyond) = (false, Vec::new());
         for found in summary.findings() {
             let want = found.check;
-            if !self.any_quota || !self.rules.rule(want.rule).is_some_and(|rule| rule.quota) {
+            if !self.any_quota || !self.rules().rule(want.rule).is_some_and(|rule| rule.quota) {
                 continue;
             }
             enabled = true;
@@ -161,7 +161,7 @@ impl Policy {
                 beyond.push(index);
             }
         }
-        if enabled || self.answers.reference_fields {
+        if enabled || self.settings.answers.reference_fields {
             metadata.quota(enabled, &beyond);
         }
     }
@@ -203,7 +203,8 @@ pub(crate) fn too_large(policy: &Policy, descriptors: usize) -> RateLimitRespons
     RateLimitResponse {
         overall_code: Code::OverLimit.into(),
         statuses: vec![over; descriptors],
-        dynamic_metadata: (policy.answers.metadata != When::Off).then(|| metadata.finish()),
+        dynamic_metadata: (policy.settings.answers.metadata != When::Off)
+            .then(|| metadata.finish()),
         ..RateLimitResponse::default()
     }
 }

@@ -4,116 +4,112 @@
 //! overdraft; whatever cannot be decided is admitted, counted and logged. A decision takes no lock,
 //! allocates only for an unusually large request, and waits only while a reload moves counters.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
-use arc_swap::ArcSwap;
-use gabion::driver::{ClusterClock, DriverHandle, HitWaker, HitWeight};
-use gabion::pipeline::{Batch, Check, Finding};
+use gabion::driver::{ClusterClock, HitWeight};
+use gabion::pipeline::{Batch, Check, Descriptor, Finding, Rules as _};
 use gabion::rule::{Dropped, Mode, RuleIdx, Scan};
+use gabion::runtime::{self, Warnings};
 
 use crate::answer::too_large;
 use crate::limits::DESCRIPTORS_MAX;
-use crate::logging::Seldom;
-use crate::observe::{decisions_are_shown, Observer, OwnWords, Seen, Take, Values, Verdict, Watch};
+use crate::observe::{
+    decision_log_enabled, Observer, OwnWords, Seen, Take, Values, Verdict, Watch,
+};
 use crate::policy::Policy;
-use crate::protocol::{RateLimitDescriptor, RateLimitRequest, RateLimitResponse};
+use crate::protocol::{RateLimitRequest, RateLimitResponse};
+use crate::reference::Process;
 use crate::tally::{Cause, Said, Tally};
 
 pub mod explain;
-mod fail_open;
 mod gather;
 mod overdraft;
-mod own_words;
-mod switch;
 
-pub(crate) use gather::counted_by;
-use gather::Call;
-use own_words::log_values;
-use switch::InForce;
+use gather::{bytes_of, counted_by, keys_and_values, Call};
 
 /// Everything a decision needs, shared by all connections.
 #[derive(Debug)]
 pub struct Engine {
-    policy: ArcSwap<InForce>,
-    clock: Arc<ClusterClock>,
-    tally: Arc<Tally>,
-    /// One throttle for each cause; `None` in an engine that only explains.
-    warnings: Option<[Seldom; Cause::ALL.len()]>,
+    core: Arc<runtime::Engine<Policy>>,
     observer: Arc<Observer>,
-    waker: OnceLock<Arc<HitWaker>>,
+    /// That of every policy, without a look at the active one.
+    pub(crate) process: Option<&'static Process>,
+}
+
+/// The settings to change when a request is not counted.
+pub(crate) fn remedy(cause: Cause) -> Option<&'static str> {
+    Some(match cause {
+        Cause::TableFull | Cause::Doorkeeper => {
+            "raise the rule's cardinality if it has one, or storage.table_bytes. GET /rules shows \
+             which rule is full"
+        }
+        Cause::TooManyDescriptors => "remove storage.max_descriptor_count",
+        Cause::KeyTooLong => "remove storage.max_key_bytes",
+        Cause::OverrideIgnored => {
+            "it names no unit, or storage.override_cardinality is 0. The configured rules decide"
+        }
+        Cause::TooLarge => {
+            "it exceeds server.max_request_bytes, storage.max_descriptor_bytes or 4096 \
+             descriptors. Raise the setting or send less"
+        }
+        _ => return None,
+    })
 }
 
 impl Engine {
     /// An engine that decides by `policy`.
     pub fn new(policy: Policy, clock: Arc<ClusterClock>) -> Self {
+        let core = runtime::Engine::new(Arc::new(policy), clock, Warnings::new(remedy));
+        Self::on(Arc::new(core), Arc::default())
+    }
+
+    pub(crate) fn on(core: Arc<runtime::Engine<Policy>>, observer: Arc<Observer>) -> Self {
+        let process = core.policy().settings.process;
         Self {
-            warnings: Some(Default::default()),
-            ..Self::over(Arc::new(policy), clock)
+            core,
+            observer,
+            process,
         }
     }
 
-    fn over(policy: Arc<Policy>, clock: Arc<ClusterClock>) -> Self {
-        Self {
-            policy: ArcSwap::from_pointee(InForce::new(policy, true)),
-            clock,
-            tally: Arc::default(),
-            warnings: None,
-            observer: Arc::default(),
-            waker: OnceLock::new(),
-        }
-    }
-
-    /// The same engine, watched by `observer`.
+    /// The same engine, which reports its decisions to `observer`.
     pub fn watched_by(mut self, observer: Arc<Observer>) -> Self {
         self.observer = observer;
         self
     }
 
-    /// Wakes `driver` after decisions that should be replicated at once.
-    pub(crate) fn report_to(&self, driver: &DriverHandle) {
-        self.waker.get_or_init(|| driver.attach_waker());
-    }
-
-    /// What watches its decisions.
+    /// The observer of its decisions.
     pub fn observer(&self) -> &Arc<Observer> {
         &self.observer
     }
 
-    /// What it decides by, for everything beside a decision; holding it holds nothing up.
+    /// The active policy. Holding it does not delay a reload.
     pub fn policy(&self) -> Arc<Policy> {
-        Arc::clone(self.policy.load().policy())
+        self.core.policy()
     }
 
-    /// Cluster time, nanoseconds since 1970.
+    /// Cluster time, in nanoseconds since 1970.
     pub fn now_ns(&self) -> u64 {
-        self.clock.now_ns()
+        self.core.clock.now_ns()
     }
 
-    /// The clock it decides by.
-    pub(crate) fn clock(&self) -> &Arc<ClusterClock> {
-        &self.clock
-    }
-
-    /// What was counted so far.
+    /// The counts that belong to no rule.
     pub fn tally(&self) -> &Arc<Tally> {
-        &self.tally
+        &self.core.warnings.tally
+    }
+
+    pub(crate) fn fail_open(&self, cause: Cause, count: u64) {
+        self.core.warnings.fail_open(cause, count);
     }
 
     /// Decides one request.
     pub fn answer(&self, request: &RateLimitRequest) -> RateLimitResponse {
         let watch = self.observer.begin();
-        let in_force = self.policy.load(); // once: a request has one configuration
-        if !in_force.is_open() {
-            self.wait_until_open(&in_force);
-        }
-        let mut weight = HitWeight::default();
-        let answer = self.decide(in_force.policy(), request, &watch, &mut weight);
-        self.observer.end(watch);
-        drop(in_force);
-        if let Some(waker) = self.waker.get() {
-            waker.report(weight);
-        }
-        answer
+        self.core.decide(|policy, weight| {
+            let answer = self.decide(policy, request, &watch, weight);
+            self.observer.end(watch);
+            answer
+        })
     }
 
     fn decide(
@@ -124,44 +120,33 @@ impl Engine {
         weight: &mut HitWeight,
     ) -> RateLimitResponse {
         let descriptors = &request.descriptors;
-        self.tally.descriptors.add(descriptors.len() as u64);
+        self.tally().descriptors.add(descriptors.len() as u64);
         if descriptors.len() > DESCRIPTORS_MAX as usize {
             return self.deny_too_large(policy, 0);
         }
-        if bytes_of(descriptors) > policy.bounds.max_descriptor_bytes {
+        if bytes_of(descriptors) > policy.settings.bounds.max_descriptor_bytes {
             return self.deny_too_large(policy, descriptors.len());
         }
-        let call = Call { policy, request };
+        let (call, warnings) = (Call { policy, request }, &self.core.warnings);
         let mut batch = Batch::default(); // in a tuple, its kilobytes would be copied
-        self.gather(call, &mut batch, Scan::Indexed, |_, rule, why| {
+        call.gather(warnings, &mut batch, Scan::Indexed, |_, rule, why| {
             self.left_out(policy, rule, why);
         });
-        let now_ns = self.clock.now_ns();
-        let shows_all = watch.looks() || decisions_are_shown();
-        let mut summary = batch.decide(&call, now_ns, |_, _| {});
-        let reference = policy.reference.as_ref();
-        let quotas_deny = reference.is_some_and(|r| r.quotas_deny(request, &summary));
-        for finding in summary.findings() {
-            let (mut check, mut finding) = (*finding.check, finding);
-            // A quota is charged as a dry run, but this one denies the request.
-            if quotas_deny && policy.rules.rule(check.rule).is_some_and(|rule| rule.quota) {
-                check.mode = Mode::Enforce;
-                finding.check = &check;
-            }
-            self.count(call, finding, summary.denied);
-            weight.include(
-                finding.recorded_hits(summary.denied),
-                &finding.charge.verdict.reading,
-            );
+        let now_ns = self.now_ns();
+        let shows_all = watch.looks() || decision_log_enabled();
+        let summary = batch.decide_in(call.mode(), &call, now_ns, |finding, withheld| {
+            self.count(call, finding, withheld);
+            let reading = &finding.charge.verdict.reading;
+            weight.include(finding.recorded_hits(withheld), reading);
             if shows_all || finding.said() != Said::Allowed {
                 self.show(call, watch, finding, now_ns);
             }
+        });
+        let mut response = policy.respond(request, &summary);
+        if let Some(reference) = &policy.reference {
+            reference.adapt(policy, (request, &summary), now_ns, &mut response);
         }
-        let response = match &policy.reference {
-            Some(reference) => reference.respond(policy, request, &mut summary, now_ns),
-            None => policy.respond(request, &summary),
-        };
-        self.tally.requests(summary.denied).add(1);
+        self.tally().requests(summary.denied).add(1);
         response
     }
 
@@ -169,7 +154,7 @@ impl Engine {
     #[cold]
     pub(crate) fn deny_too_large(&self, policy: &Policy, statuses: usize) -> RateLimitResponse {
         self.fail_open(Cause::TooLarge, 1);
-        self.tally.denied.add(1);
+        self.tally().denied.add(1);
         too_large(policy, statuses)
     }
 
@@ -214,7 +199,7 @@ impl Engine {
     ) {
         let index = usize::from(want.rule);
         if let (Some(rule), Some(tally), Some(descriptor)) = (
-            policy.rules.rule(want.rule),
+            policy.rules().rule(want.rule),
             policy.tallies.get(index),
             request.descriptors.get(want.descriptor),
         ) {
@@ -247,16 +232,18 @@ impl Engine {
         if want.mode == Mode::DenyAll {
             reading.limit = 0;
         }
-        let named = policy.rules.rule(want.rule);
+        let named = policy.rules().rule(want.rule);
         let line = named.and_then(|rule| rule.log.as_ref());
-        let values = |take: &mut Take<'_>| log_values(policy, want.rule, descriptor, take);
+        let values = |take: &mut Take<'_>| {
+            Descriptor(&keys_and_values(descriptor)).log_values(policy.rules(), want.rule, take);
+        };
         counted_by(policy, want.rule, descriptor, |entries| {
             let seen = Seen {
                 rule,
                 domain,
                 identity: &identity,
                 key: want.key,
-                era: policy.era(index),
+                era: policy.ruleset.generation(want.rule),
                 entries,
                 descriptor,
                 said,
@@ -270,13 +257,4 @@ impl Engine {
             self.observer.saw(watch, &seen);
         });
     }
-}
-
-fn bytes_of(descriptors: &[RateLimitDescriptor]) -> u64 {
-    let entries = descriptors
-        .iter()
-        .flat_map(|descriptor| &descriptor.entries);
-    entries
-        .map(|entry| entry.key.len() as u64 + entry.value.len() as u64)
-        .sum()
 }

@@ -1,10 +1,9 @@
 //! gabiond: an `envoy.service.ratelimit.v3` server that decides locally against the cluster-wide
 //! count.
 //!
-//! I own the configuration file, the gRPC service, the admin HTTP server and the life of the
-//! process. I promise that a request is answered OVER_LIMIT only on a measured overflow (or when it
-//! is larger than `max_descriptor_bytes`); everything else is answered OK and counted by cause. I
-//! never take a lock, and never call the system, between a request and its verdict.
+//! The crate holds the configuration file, the gRPC service and the HTTP servers, on top of
+//! [`gabion::runtime`]. A request is answered OVER_LIMIT only on a measured overflow, or when it
+//! exceeds `max_descriptor_bytes`. Any other problem is answered OK, and counted by cause.
 #![forbid(unsafe_code)]
 
 pub mod admin;
@@ -17,7 +16,6 @@ mod discovery;
 pub mod encode;
 pub mod engine;
 mod environment;
-mod evictions;
 mod grpc;
 mod guard;
 pub mod json;

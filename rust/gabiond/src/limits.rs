@@ -124,7 +124,7 @@ pub const READY_AT_LATEST: Duration =
 /// Messages logged per call site in one [`LOG_WINDOW`]; the rest are only counted.
 pub const LOG_MESSAGES_PER_WINDOW: u32 = 10;
 /// The window of [`LOG_MESSAGES_PER_WINDOW`].
-pub const LOG_WINDOW: Duration = Duration::from_secs(10);
+pub const LOG_WINDOW: Duration = gabion::runtime::LOG_WINDOW;
 /// Call sites that are throttled separately; any further ones share one allowance.
 pub const LOG_KINDS: usize = 512;
 
@@ -185,6 +185,6 @@ pub const WATCHED_FILES: usize = 4_096;
 /// Rule changes that a reload logs individually; the rest are only counted.
 pub const CHANGES_LOGGED: usize = 200;
 /// How long a reload waits for decisions that still use the old configuration.
-pub const SWITCH_PATIENCE: Duration = Duration::from_millis(20);
+pub const SWITCH_PATIENCE: Duration = gabion::runtime::SWITCH_PATIENCE;
 /// How long a reload waits for the gossip thread to pause and release the table.
-pub const GOSSIP_REST: Duration = Duration::from_millis(250);
+pub const GOSSIP_REST: Duration = gabion::runtime::GOSSIP_PAUSE;

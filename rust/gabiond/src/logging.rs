@@ -8,7 +8,6 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::fmt::{self, Write as _};
 use std::io::Write as _;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
@@ -21,21 +20,30 @@ use tracing_subscriber::layer::{Context, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer};
 
+use gabion::runtime::{CUSTOM_FIELDS, DECISIONS_TARGET, DENIALS_TARGET};
 use serde_json::Value;
 
 use crate::config::LogFormat;
 use crate::limits::{LOG_KINDS, LOG_MESSAGES_PER_WINDOW, LOG_WINDOW};
-use crate::observe;
 
 /// Starts logging to standard error. `filter` is a level (`info`) or a tracing filter; what it
 /// does not understand it says back as an error text.
 pub fn start(filter: &str, format: LogFormat) -> Result<(), String> {
+    start_as(filter, format, false)
+}
+
+/// As [`start`]. With `reference_names`, JSON lines have the reference service's field names.
+pub(crate) fn start_as(
+    filter: &str,
+    format: LogFormat,
+    reference_names: bool,
+) -> Result<(), String> {
     let filter = quiet(filter);
     let filter = EnvFilter::try_new(&filter).map_err(|e| format!("log filter `{filter}`: {e}"))?;
     tracing_subscriber::registry()
         .with(filter)
         .with(Lines {
-            format,
+            format: (format, reference_names),
             thinner: Mutex::new(Thinner::default()),
             started: Instant::now(),
         })
@@ -55,7 +63,8 @@ fn quiet(filter: &str) -> String {
 pub(crate) const UNTHINNED: &str = "gabiond::reload";
 
 struct Lines {
-    format: LogFormat,
+    /// With whether JSON has the reference service's field names.
+    format: (LogFormat, bool),
     thinner: Mutex<Thinner>,
     started: Instant,
 }
@@ -64,11 +73,7 @@ impl<S: Subscriber> Layer<S> for Lines {
     fn on_event(&self, event: &Event<'_>, _context: Context<'_, S>) {
         // Denials are thinned where they happen, decisions are shown when all are wanted, and the
         // lines of a reload are bounded there.
-        let whole = [
-            observe::DENIALS_TARGET,
-            observe::DECISIONS_TARGET,
-            UNTHINNED,
-        ];
+        let whole = [DENIALS_TARGET, DECISIONS_TARGET, UNTHINNED];
         let suppressed = if whole.contains(&event.metadata().target()) {
             0
         } else {
@@ -115,7 +120,7 @@ impl Fields {
     fn put(&mut self, field: &Field, value: Value) {
         match (field.name(), value) {
             ("message", Value::String(text)) => self.message = text,
-            (observe::SHOWN, Value::String(pairs)) => {
+            (CUSTOM_FIELDS, Value::String(pairs)) => {
                 // Whoever logs them wrote them so.
                 let pairs = serde_json::from_str::<Vec<(String, String)>>(&pairs);
                 let pairs = pairs.unwrap_or_default().into_iter();
@@ -155,7 +160,7 @@ impl Visit for Fields {
 
 /// One line without its end.
 fn line(
-    format: LogFormat,
+    (format, reference_names): (LogFormat, bool),
     time: &str,
     level: &str,
     target: &str,
@@ -165,7 +170,11 @@ fn line(
     match format {
         LogFormat::Text => text(time, level, fields, suppressed),
         LogFormat::Logfmt => logfmt(time, level, target, fields, suppressed),
-        LogFormat::Json => json(time, level, target, fields, suppressed),
+        LogFormat::Json if reference_names => {
+            let level = level.replace("WARN", "warning").to_ascii_lowercase();
+            json((time, "@"), &level, target, fields, suppressed)
+        }
+        LogFormat::Json => json((time, ""), level, target, fields, suppressed),
     }
 }
 
@@ -215,11 +224,14 @@ fn bare_or_quoted(line: &mut String, text: &str) {
     }
 }
 
-fn json(time: &str, level: &str, target: &str, fields: &Fields, suppressed: u64) -> String {
-    let (at, level) = match crate::reference::Process::get().filter(|process| process.json_log) {
-        Some(_) => ("@", level.replace("WARN", "warning").to_ascii_lowercase()),
-        None => ("", level.to_owned()),
-    };
+/// `at` is the prefix of the names of the time and the message.
+fn json(
+    (time, at): (&str, &str),
+    level: &str,
+    target: &str,
+    fields: &Fields,
+    suppressed: u64,
+) -> String {
     let mut line = format!(
         "{{\"{at}timestamp\":{},\"level\":\"{level}\",\"target\":{},\"{at}message\":{}",
         Value::from(time),
@@ -234,28 +246,6 @@ fn json(time: &str, level: &str, target: &str, fields: &Fields, suppressed: u64)
     }
     line.push('}');
     line
-}
-
-/// Lets one message per [`LOG_WINDOW`] pass without a lock: for what a request may cause.
-#[derive(Debug, Default)]
-pub(crate) struct Seldom {
-    next_ns: AtomicU64,
-}
-
-impl Seldom {
-    /// Whether the message may be logged at `now_ns` of any clock. Of several threads at once, one
-    /// may.
-    pub(crate) fn pass(&self, now_ns: u64) -> bool {
-        // Relaxed: the number carries no other memory, and the exchange lets only one thread win.
-        let next_ns = self.next_ns.load(Ordering::Relaxed);
-        let later_ns = now_ns.saturating_add(LOG_WINDOW.as_secs() * 1_000_000_000);
-        // A clock that was stepped back must not silence the message for long.
-        let due = now_ns >= next_ns || next_ns > later_ns;
-        due && self
-            .next_ns
-            .compare_exchange(next_ns, later_ns, Ordering::Relaxed, Ordering::Relaxed)
-            .is_ok()
-    }
 }
 
 /// Counts messages per kind and window.
@@ -328,7 +318,7 @@ mod tests {
 
     #[test]
     fn each_form_is_one_line_that_its_readers_can_take_apart() {
-        let of = |format| line(format, "T", "INFO", "gabion::x", &event(), 3);
+        let of = |format| line((format, false), "T", "INFO", "gabion::x", &event(), 3);
         assert_eq!(
             of(LogFormat::Text),
             "T INFO  it is \"so\" key=\"a=b\\nfake line\" limit=5 rule=\"plain\" \
@@ -345,17 +335,5 @@ mod tests {
             "key": "a=b\nfake line", "limit": 5, "rule": "plain", "suppressed_lines": 3,
         });
         assert_eq!(object, expected);
-    }
-
-    #[test]
-    fn a_seldom_message_passes_once_per_window_also_after_a_step_back() {
-        const SECOND_NS: u64 = 1_000_000_000;
-        let seldom = Seldom::default();
-        assert!(seldom.pass(50 * SECOND_NS));
-        assert!(!seldom.pass(50 * SECOND_NS + 1));
-        assert!(!seldom.pass(60 * SECOND_NS - 1));
-        assert!(seldom.pass(60 * SECOND_NS));
-        assert!(seldom.pass(7 * SECOND_NS), "the clock was stepped back");
-        assert!(!seldom.pass(7 * SECOND_NS + 1));
     }
 }

@@ -1,43 +1,35 @@
-//! One running member: its engine, its gossip, its state.
-//!
-//! I own how a configuration becomes counters, clock, engine and driver, and what "ready" means. I
-//! promise that gossip trouble never keeps a member from deciding.
+//! One running member: translates a configuration for [`gabion::runtime`], and holds what only
+//! gabiond has.
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
-use arc_swap::{ArcSwap, ArcSwapOption};
-use gabion::admin::commands::Controller;
-use gabion::cluster::{self, Cluster, Host};
-use gabion::driver::{
-    random_incarnation, ClusterClock, DriverError, DriverHandle, DriverSnapshot, KeySecret,
-    Persistence, Replacer, StateFile, StateStatus,
-};
+use gabion::cluster::{self, Cluster, Peers};
+use gabion::driver::{DriverError, DriverSnapshot};
 pub use gabion::instance::{ReloadRecord, State};
 use gabion::node::Reach;
-use gabion::rule::{KeyHasher, Share};
+use gabion::rule::{RuleTable, Share};
+use gabion::runtime::{Applied, Options, Ruleset, Runtime, Setup};
+use gabion::specs::TableSpecs;
 use gabion::table::TableError;
-use gabion::wire::KeyRing;
 use serde::Serialize;
 use thiserror::Error;
 
-use crate::config::{
-    self, Bind, Config, Discovery, Fixed, FullConfig, Gossip, Observe, Runtime, StateSettings,
-};
+use crate::config::{self, Bind, Config, Discovery, Fixed, FullConfig, Gossip, Observe};
 use crate::discovery;
-use crate::engine::Engine;
+use crate::engine::{self, Engine};
 use crate::guard::Guard;
 use crate::memory::Memory;
 use crate::net::View;
 use crate::observe::{Observer, Traces};
-use crate::orders::{self, FlagState, Known, OrderFailure, Reset};
-use crate::policy::{Policy, PolicyParts};
+use crate::orders::{FlagState, OrderFailure, Reset};
+use crate::policy::{Policy, Settings};
+use crate::reference::Process;
 use crate::reload_queue::Reloads;
-use crate::specs::{self, Prepared, Specs};
-use crate::Counters;
+use crate::specs::{self, Prepared};
 
-/// Why a member could not be made. Nothing runs then.
+/// Why a member did not start, or refused a configuration.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum StartError {
@@ -47,9 +39,22 @@ pub enum StartError {
     /// Gossip has no thread or event loop.
     #[error(transparent)]
     Driver(#[from] DriverError),
+    /// Any other error of the runtime.
+    #[error(transparent)]
+    Runtime(gabion::Error),
 }
 
-/// The addresses that were bound, as the ports file says them too.
+impl From<gabion::Error> for StartError {
+    fn from(error: gabion::Error) -> Self {
+        match error {
+            gabion::Error::Table(error) => error.into(),
+            gabion::Error::Cluster(error) => error.into(),
+            error => Self::Runtime(error),
+        }
+    }
+}
+
+/// The bound addresses, as in the ports file.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Addresses {
     /// Process id.
@@ -61,46 +66,7 @@ pub struct Addresses {
     /// The JSON server.
     pub json: Option<Bind>,
     /// The gossip socket.
-    pub gossip: Option<std::net::SocketAddr>,
-}
-
-/// What a reload has to know of the configuration in force.
-pub(crate) struct InForce {
-    pub(crate) fixed: Fixed,
-    pub(crate) specs: Arc<Specs>,
-    pub(crate) gossip: Option<Link>,
-    pub(crate) replacer: Option<Replacer<Counters>>,
-}
-
-impl InForce {
-    fn new(fixed: Fixed, specs: &Arc<Specs>, gossip: Option<&Gossip>) -> Self {
-        Self {
-            fixed,
-            specs: Arc::clone(specs),
-            gossip: gossip.map(Link::of),
-            replacer: None,
-        }
-    }
-}
-
-/// The settings of gossip that a reload may change.
-#[derive(Clone)]
-pub(crate) struct Link {
-    pub(crate) keys: Option<KeyRing>,
-    pub(crate) tunables: gabion::node::Tunables,
-    pub(crate) bind: std::net::SocketAddr,
-    pub(crate) discovery: Discovery,
-}
-
-impl Link {
-    pub(crate) fn of(gossip: &Gossip) -> Self {
-        Self {
-            keys: gossip.keys.clone(),
-            tunables: gossip.tunables.clone(),
-            bind: gossip.bind,
-            discovery: gossip.discovery.clone(),
-        }
-    }
+    pub gossip: Option<SocketAddr>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -109,29 +75,26 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// One running member.
 pub struct Member {
+    pub(crate) runtime: Runtime<Policy>,
     engine: Arc<Engine>,
     observe: Observe,
     guard: Guard,
-    driver: ArcSwapOption<DriverHandle>,
-    persistence: Option<Persistence>,
-    in_force: Mutex<InForce>,
-    reloads: Mutex<ReloadRecord>,
+    /// The settings that only a restart changes.
+    fixed: Fixed,
+    /// The driver's address and peer sources. Locked for the whole of a reload.
+    peers: Mutex<Option<(SocketAddr, Discovery)>>,
     reloader: OnceLock<Reloads>,
-    orders: Arc<Known>,
-    notices: ArcSwap<Vec<String>>,
     memory: Mutex<Memory>,
     addresses: OnceLock<Addresses>,
     ports: OnceLock<Vec<(&'static str, View)>>,
-    started: Instant,
     started_at: SystemTime,
-    draining: AtomicU8,
 }
 
 impl Member {
     /// Makes the counters and starts gossip.
     ///
     /// # Errors
-    /// [`StartError`]; nothing runs then.
+    /// [`StartError`]; nothing is left running.
     pub fn start(config: Config) -> Result<Self, StartError> {
         Self::start_full(config.into())
     }
@@ -141,147 +104,146 @@ impl Member {
     /// # Errors
     /// As [`Member::start`].
     pub fn start_full(full: FullConfig) -> Result<Self, StartError> {
+        Self::start_in(full, None)
+    }
+
+    /// As [`Member::start_full`], in the reference service's environment if there is a `process`.
+    pub(crate) fn start_in(
+        full: FullConfig,
+        process: Option<&'static Process>,
+    ) -> Result<Self, StartError> {
         let Prepared {
-            config,
+            mut config,
             specs,
             memory,
-        } = Prepared::new(full.config)?;
-        let guard = Guard::new(config.admin_bind.as_ref(), config.admin_token.clone());
+        } = Prepared::new(full.config, process)?;
         let fixed = Fixed::of(&config, &full.state);
-        let (gossip, runtime, observe) = (config.gossip, config.runtime, config.observe);
-        let mut notices = config.notices;
-        let made = specs::counters(specs, &config.storage, None)?;
-        let clock = Arc::new(ClusterClock::ahead_of_wall_clock(runtime.clock_ahead_ns));
-        made.mark_started(clock.now_ns());
-        let cluster = gossip.as_ref().filter(|_| !full.state.standalone);
-        if cluster.is_none() {
-            notices.push("gossip is not configured: this member counts alone".to_owned());
-        } else if made.counters.is_none() {
-            notices.push("there are no rules, so there is nothing to gossip about".to_owned());
-        }
-        let (hasher, persistence) = keys_and_state(cluster, full.state);
-        let orders = Arc::<Known>::default();
-        let mut in_force = InForce::new(fixed, &made.specs, gossip.as_ref());
-        // Catch-up skips the counts of unknown rules, so the driver waits for the first xDS update.
-        let configured = crate::options::Options::get().is_configured(config.rules.rules().len());
-        let driver = match (gossip, &made.counters) {
-            (Some(gossip), Some(counters)) if configured => {
-                let settings = (gossip, &runtime, persistence.clone());
-                let (driver, replacer) =
-                    start_driver(settings, &made.specs, counters, &clock, &orders)?;
-                in_force.replacer = Some(replacer);
-                Some(Arc::new(driver))
+        let shared = config.gossip.as_ref().filter(|_| !full.state.standalone);
+        let notice = match shared {
+            None => Some("gossip is not configured: this member counts alone"),
+            Some(_) if specs.table.is_empty() => {
+                Some("there are no rules, so there is nothing to gossip about")
             }
-            _ => None,
+            Some(_) => None,
         };
-        let parts = PolicyParts {
-            rules: Arc::new(config.rules),
-            hasher,
-            counters: made.counters,
-            overrides: made.specs.overrides,
-            bounds: config.storage,
-            answers: config.answers,
-            flags: config.flags,
-            orders: Arc::clone(&orders),
-            value_series: observe.value_series,
-        };
-        let engine = Engine::new(Policy::new(parts, None), clock)
-            .watched_by(Arc::new(observer(&observe, config.traces.as_ref())));
-        if let Some(driver) = &driver {
-            engine.report_to(driver);
-        }
+        config.notices.extend(notice.map(str::to_owned));
+        let mut options = Options::default();
+        options.shared_hasher = shared.map(|own| cluster::hasher(&own.cluster, own.key_secret));
+        options.state_file = full.state.file;
+        options.clock_ahead_ns = config.runtime.clock_ahead_ns;
+        options.remedy = Some(engine::remedy);
+        let (mut setup, settings) = translate(&mut config, specs, process);
+        let peers = config
+            .gossip
+            .as_ref()
+            .map(|g| (g.bind, g.discovery.clone()));
+        // Catch-up skips the counts of unknown rules, so the driver waits for the first xDS update.
+        let configured = is_configured(process, &config.rules);
+        let gossip = config
+            .gossip
+            .filter(|_| configured && !setup.specs.table.is_empty());
+        setup.cluster = gossip.map(|gossip| cluster_of(gossip, &config.runtime, true));
+        let runtime = Runtime::start(options, setup, |resources| {
+            let ruleset = Ruleset::new(Arc::new(config.rules), config.flags, resources);
+            Policy::of(ruleset, settings, None)
+        })?;
+        let observer = Arc::new(observer(&config.observe, config.traces.as_ref()));
         Ok(Self {
-            engine: Arc::new(engine),
-            observe,
-            guard,
-            driver: ArcSwapOption::from(driver),
-            persistence,
-            in_force: Mutex::new(in_force),
-            reloads: Mutex::default(),
+            engine: Arc::new(Engine::on(Arc::clone(runtime.engine()), observer)),
+            runtime,
+            observe: config.observe,
+            guard: Guard::new(config.admin_bind.as_ref(), config.admin_token),
+            fixed,
+            peers: Mutex::new(peers),
             reloader: OnceLock::new(),
-            orders,
-            notices: ArcSwap::from_pointee(notices),
             memory: Mutex::new(memory),
             addresses: OnceLock::new(),
             ports: OnceLock::new(),
-            started: Instant::now(),
             started_at: SystemTime::now(),
-            draining: AtomicU8::new(0),
         })
     }
 
-    /// What decides.
+    /// Switches to another configuration, and blocks while the counts are carried over.
+    ///
+    /// # Errors
+    /// [`StartError`]; the active configuration stays.
+    pub fn apply(&self, config: Config) -> Result<Applied, StartError> {
+        self.apply_full(config.into())
+    }
+
+    /// As [`Member::apply`], for a member with a state file.
+    ///
+    /// # Errors
+    /// As [`Member::apply`].
+    pub fn apply_full(&self, full: FullConfig) -> Result<Applied, StartError> {
+        let started = std::time::Instant::now();
+        let Prepared {
+            mut config,
+            specs,
+            memory,
+        } = Prepared::new(full.config, self.engine.process)?;
+        let restart = self.fixed.differences(&Fixed::of(&config, &full.state));
+        let (mut setup, mut settings) = translate(&mut config, specs, self.engine.process);
+        settings.value_series = self.observe.value_series;
+        let (mut peers, running) = (lock(&self.peers), self.runtime.driver().is_some());
+        // Switching gossip on or off takes a restart. Until then it goes on as it was.
+        let same_mode = full.state.standalone == self.runtime.is_standalone();
+        let may_run = same_mode && (running || !restart.contains(&"gossip"));
+        let mut next_peers = peers.clone();
+        if let Some(mut gossip) = config.gossip.filter(|_| may_run) {
+            if let Some((bind, discovery)) = peers.as_ref().filter(|_| running) {
+                (gossip.bind, setup.keep_peers) = (*bind, *discovery == gossip.discovery);
+            }
+            // Without counters the driver is left alone.
+            if !setup.specs.table.is_empty() {
+                next_peers = Some((gossip.bind, gossip.discovery.clone()));
+            }
+            setup.cluster = Some(cluster_of(gossip, &config.runtime, !setup.keep_peers));
+        }
+        let prepared_in = started.elapsed();
+        let mut applied = self.runtime.reload(setup, |resources, before| {
+            let ruleset = Ruleset::new(Arc::new(config.rules), config.flags, resources);
+            Policy::of(ruleset, settings, Some(before))
+        })?;
+        self.guard.set_token(config.admin_token);
+        (*peers, *lock(&self.memory)) = (next_peers, memory);
+        (applied.restart, applied.took) = (restart, applied.took + prepared_in);
+        Ok(applied)
+    }
+
+    /// The engine that decides requests.
     pub fn engine(&self) -> &Arc<Engine> {
         &self.engine
     }
 
-    /// The gossip driver as it was a moment ago; `None` when this member counts alone.
+    /// A recent snapshot of gossip; `None` if this member counts alone.
     pub fn gossip(&self) -> Option<Arc<DriverSnapshot>> {
-        self.gossip_driver().map(|driver| driver.snapshot())
+        self.runtime.gossip().map(|driver| driver.snapshot())
     }
 
-    fn gossip_driver(&self) -> Option<Arc<DriverHandle>> {
-        self.driver.load_full().filter(|_| !self.is_standalone())
+    /// Whether gossip is running.
+    pub fn has_gossip(&self) -> bool {
+        self.runtime.gossip().is_some()
     }
 
-    /// Whether the driver only keeps the state file.
-    pub(crate) fn is_standalone(&self) -> bool {
-        self.persistence.as_ref().is_some_and(|p| p.standalone)
-    }
-
-    pub(crate) fn driver(&self) -> Option<Arc<DriverHandle>> {
-        self.driver.load_full()
-    }
-
-    /// Carries out control commands, given [`Member::driver`].
-    pub(crate) fn controller<'a>(&'a self, driver: Option<&'a DriverHandle>) -> Controller<'a> {
-        Controller::new(&*self.orders, driver, self.has_gossip())
-    }
-
-    /// All zeros without a state file.
-    pub(crate) fn state_status(&self) -> StateStatus {
-        let status = self.persistence.as_ref().map(|p| p.status.clone());
-        status.unwrap_or_default()
-    }
-
-    /// What an operator should know about the configuration.
+    /// What the operator should know about the configuration.
     pub fn notices(&self) -> Arc<Vec<String>> {
-        self.notices.load_full()
+        self.runtime.notices()
     }
 
     /// The reloads so far.
     pub fn reloads(&self) -> ReloadRecord {
-        lock(&self.reloads).clone()
+        self.runtime.reloads()
     }
 
-    /// Notes who reloads it; the first call counts.
+    /// Sets the handle that requests reloads. Only the first call counts.
     pub fn set_reloader(&self, reloader: Reloads) {
         let _ = self.reloader.set(reloader);
     }
 
-    /// Who reloads it.
+    /// The handle that requests reloads.
     pub fn reloader(&self) -> Option<&Reloads> {
         self.reloader.get()
-    }
-
-    /// Notes what became of a reload: done, or refused for a reason.
-    pub(crate) fn note_reload(&self, refused: Option<String>) {
-        let mut reloads = lock(&self.reloads);
-        match &refused {
-            None => reloads.done += 1,
-            Some(_) => reloads.refused += 1,
-        }
-        reloads.last_refusal = refused;
-    }
-
-    /// What a reload has to know of the configuration in force; held for as long as one takes.
-    pub(crate) fn in_force(&self) -> MutexGuard<'_, InForce> {
-        lock(&self.in_force)
-    }
-
-    /// What operators ordered so far.
-    pub(crate) fn orders(&self) -> &Arc<Known> {
-        &self.orders
     }
 
     /// The memory that the active configuration can use.
@@ -289,49 +251,19 @@ impl Member {
         *lock(&self.memory)
     }
 
-    pub(crate) fn set_memory(&self, memory: Memory) {
-        *lock(&self.memory) = memory;
-    }
-
-    pub(crate) fn set_notices(&self, notices: Vec<String>) {
-        self.notices.store(Arc::new(notices));
-    }
-
-    /// Starts gossip that was configured and had nothing to gossip about until now.
-    pub(crate) fn start_gossip(
-        &self,
-        in_force: &mut InForce,
-        (gossip, runtime): (Gossip, &Runtime),
-        specs: &Specs,
-        counters: &Arc<Counters>,
-    ) -> Result<(), DriverError> {
-        let (clock, orders) = (self.engine.clock(), &self.orders);
-        in_force.gossip = Some(Link::of(&gossip));
-        let settings = (gossip, runtime, self.persistence.clone());
-        let (driver, replacer) = start_driver(settings, specs, counters, clock, orders)?;
-        in_force.replacer = Some(replacer);
-        self.engine.report_to(&driver);
-        self.driver.store(Some(Arc::new(driver)));
-        Ok(())
-    }
-
-    /// Notes what was bound; the first call counts.
+    /// Records the bound addresses. Only the first call counts.
     pub fn set_addresses(&self, addresses: Addresses) {
         let _ = self.addresses.set(addresses);
     }
 
-    /// What was bound, with the gossip address of this moment.
+    /// The bound addresses, with the current one of gossip.
     pub fn addresses(&self) -> Addresses {
         let mut addresses = self.addresses.get().cloned().unwrap_or_default();
-        addresses.gossip = self
-            .driver
-            .load()
-            .as_ref()
-            .and_then(|driver| driver.local_addr());
+        addresses.gossip = self.runtime.driver().and_then(|driver| driver.local_addr());
         addresses
     }
 
-    /// Notes what the servers' ports are; the first call counts.
+    /// Records the servers' ports. Only the first call counts.
     pub fn set_ports(&self, ports: Vec<(&'static str, View)>) {
         let _ = self.ports.set(ports);
     }
@@ -341,28 +273,23 @@ impl Member {
         self.ports.get().map_or(&[], Vec::as_slice)
     }
 
-    /// What watches decisions.
+    /// The observer of its decisions.
     pub fn observer(&self) -> &Arc<Observer> {
         self.engine.observer()
     }
 
-    /// What is asked of whoever comes to the admin server.
+    /// The admin port's conditions of access.
     pub fn guard(&self) -> &Guard {
         &self.guard
     }
 
-    /// What is shown of single decisions.
+    /// The settings of the `observe` section.
     pub fn observe(&self) -> &Observe {
         &self.observe
     }
 
-    /// Whether gossip is configured.
-    pub fn has_gossip(&self) -> bool {
-        self.gossip_driver().is_some()
-    }
-
-    /// Starts the counters of a limiter afresh on all members, in one domain or in all that have
-    /// it. Decisions of this member know of it when this returns.
+    /// Resets a limiter's counters on all members, in one domain or in all that have it. This
+    /// member's decisions see the reset when this returns.
     ///
     /// # Errors
     /// [`OrderFailure`]. When one of several domains fails, those before it were reset.
@@ -371,31 +298,31 @@ impl Member {
         limiter: &str,
         domain: Option<&str>,
     ) -> Result<Vec<Reset>, OrderFailure> {
-        let policy = self.engine.policy();
-        let driver = self.driver.load_full();
-        self.controller(driver.as_deref())
+        let (policy, driver) = (self.engine.policy(), self.runtime.driver());
+        let controller = self.runtime.controller(driver.as_deref());
+        controller
             .reset_limiter(policy.rules(), limiter, domain)
             .await
     }
 
-    /// Sets a declared flag, on all members if gossip has keys; `None`: back to its default.
+    /// Sets a declared flag, on all members if gossip has keys. `None` restores its default.
     ///
     /// # Errors
     /// [`OrderFailure`]; nothing changed.
     pub async fn set_flag(&self, flag: &str, share: Option<Share>) -> Result<Reach, OrderFailure> {
-        let policy = self.engine.policy();
-        let driver = self.driver.load_full();
-        orders::set_flag(&self.orders, driver.as_deref(), &policy, flag, share).await
+        let driver = self.runtime.driver();
+        let controller = self.runtime.controller(driver.as_deref());
+        controller.set_flag(&self.flags(), flag, share).await
     }
 
-    /// The declared flags as they are now.
+    /// The declared flags, with their overrides.
     pub fn flags(&self) -> Vec<FlagState> {
-        orders::flags(&self.orders, &self.engine.policy())
+        self.runtime.flags()
     }
 
-    /// Time since the start.
+    /// The time since the start.
     pub fn uptime(&self) -> Duration {
-        self.started.elapsed()
+        self.runtime.uptime()
     }
 
     /// When it was started.
@@ -403,109 +330,76 @@ impl Member {
         self.started_at
     }
 
-    /// Where the member is in its life. It is ready when its addresses are bound and gossip, if
-    /// any, has caught up with the peers or timed out.
+    /// The member is ready when the runtime is, its addresses are bound and it has its rules.
     pub fn state(&self) -> State {
-        if self.draining.load(Ordering::Relaxed) != 0 {
-            return State::Draining;
-        }
-        let rules = self.engine.policy().rules().rules().len();
-        if !crate::options::Options::get().is_configured(rules) {
-            return State::Starting;
-        }
-        let bound = self.addresses.get().is_some();
-        let driver = self.gossip_driver();
-        if bound && driver.as_ref().is_none_or(|driver| driver.is_caught_up()) {
-            State::Ready
-        } else {
-            State::Starting
+        let is_configured = is_configured(self.engine.process, self.engine.policy().rules());
+        match self.runtime.state() {
+            State::Ready if !is_configured || self.addresses.get().is_none() => State::Starting,
+            state => state,
         }
     }
 
-    /// From now on the member counts as draining.
+    /// Reports [`State::Draining`] from now on.
     pub fn start_draining(&self) {
-        self.draining.store(1, Ordering::Relaxed); // one flag that carries no other memory
+        self.runtime.start_draining();
     }
 
-    /// Tells the peers goodbye, and writes what was not logged yet; waits at most `patience`,
-    /// and then for the last save of the state file.
+    /// Flushes logs and traces, and leaves the cluster. Waits for up to `patience`, and then for
+    /// the last save of the state file.
     pub fn leave(&self, patience: Duration) {
         self.observer().drain();
         if let Some(traces) = self.observer().traces() {
             traces.end(patience / 2);
         }
-        if let Some(driver) = self.driver.load_full() {
-            if !driver.shutdown(patience) && self.has_gossip() {
-                tracing::warn!("gossip did not end in time; peers will time this member out");
-            }
-            if self
-                .persistence
-                .as_ref()
-                .is_some_and(Persistence::is_durable)
-            {
-                driver.wait_until_saved();
-            }
-        }
+        self.runtime.shutdown(patience);
     }
 }
 
-/// What watches decisions. Traces that cannot be sent are no reason not to serve.
-fn observer(observe: &Observe, traces: Option<&config::Traces>) -> Observer {
-    let traces = Traces::start_if_enabled(traces).unwrap_or_else(|error| {
-        tracing::error!("no traces are sent: {error}");
-        None
-    });
-    Observer::new(observe).tracing_to(traces)
+fn is_configured(process: Option<&Process>, rules: &RuleTable) -> bool {
+    process.is_none_or(|process| process.options.is_configured(rules.rules().len()))
 }
 
-fn start_driver(
-    (gossip, runtime, persistence): (Gossip, &Runtime, Option<Persistence>),
-    specs: &Specs,
-    counters: &Arc<Counters>,
-    clock: &Arc<ClusterClock>,
-    orders: &Arc<Known>,
-) -> Result<(DriverHandle, Replacer<Counters>), DriverError> {
-    let cluster = Cluster {
+/// Takes the notices out of `config`. The setup has no cluster yet.
+fn translate(
+    config: &mut Config,
+    specs: TableSpecs,
+    process: Option<&'static Process>,
+) -> (Setup, Settings) {
+    let settings = Settings {
+        process,
+        overrides: specs.table.len() > config.rules.rules().len(),
+        bounds: config.storage.clone(),
+        answers: config.answers,
+        value_series: config.observe.value_series,
+    };
+    let mut setup = Setup::default();
+    (setup.specs, setup.table_bytes) = (specs, specs::table_bytes(&config.storage));
+    setup.notices = std::mem::take(&mut config.notices);
+    (setup, settings)
+}
+
+fn cluster_of(gossip: Gossip, runtime: &config::Runtime, with_peers: bool) -> Cluster {
+    Cluster {
         bind: gossip.bind,
         self_addr: gossip.discovery.self_addr,
         id: gossip.cluster,
         keys: gossip.keys,
         key_secret: gossip.key_secret,
         tunables: gossip.tunables,
-        peers: discovery::peers(gossip.discovery, gossip.bind),
+        peers: match with_peers {
+            true => discovery::peers(gossip.discovery, gossip.bind),
+            false => Peers::default(),
+        },
         node_id_seed: runtime.node_id_seed.clone(),
         rng_seed: runtime.rng_seed,
-    };
-    let mut host = Host::new(clock, orders);
-    host.persistence = persistence;
-    cluster.start_and_load(Arc::clone(counters), &specs.all, host)
+    }
 }
 
-/// A member without a cluster takes its key secret from the state file, or generates one.
-fn keys_and_state(
-    cluster: Option<&Gossip>,
-    state: StateSettings,
-) -> (KeyHasher, Option<Persistence>) {
-    let secret = match cluster {
-        Some(gossip) => KeySecret::Shared(cluster::hasher(&gossip.cluster, gossip.key_secret)),
-        None => {
-            let random = u128::from(random_incarnation()) << 64 | u128::from(random_incarnation());
-            let stored = state.file.as_ref().and_then(StateFile::stored_secret);
-            KeySecret::Generated(stored.unwrap_or(random.to_be_bytes()))
-        }
-    };
-    let hasher = secret.hasher();
-    let persistence = match state.file {
-        Some(file) => Some(Persistence::new(
-            file,
-            secret,
-            StateStatus::default(),
-            state.standalone,
-        )),
-        None if cluster.is_none() => None,
-        None => Persistence::in_memory(secret)
-            .inspect_err(|error| tracing::warn!("reloads will drop peers' counts: {error}"))
-            .ok(),
-    };
-    (hasher, persistence)
+/// A member serves even if it cannot send traces.
+fn observer(observe: &Observe, traces: Option<&config::Traces>) -> Observer {
+    let traces = Traces::start_if_enabled(traces).unwrap_or_else(|error| {
+        tracing::error!(event = "traces_disabled", "no traces are sent: {error}");
+        None
+    });
+    Observer::new(observe).tracing_to(traces)
 }

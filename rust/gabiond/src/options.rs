@@ -1,7 +1,7 @@
 //! Server options that only the environment of envoyproxy/ratelimit can set.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -10,8 +10,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 
 use crate::environment::{boolean, duration, host_name, parsed};
 
-static OPTIONS: OnceLock<Options> = OnceLock::new();
-
+#[derive(Debug, Default)]
 pub(crate) struct Options {
     pub(crate) xds: Option<XdsState>,
     /// The name that the certificates of gRPC clients must have.
@@ -22,25 +21,6 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    /// Reads the environment, once. An error names the variable.
-    pub(crate) fn init() -> Result<(), String> {
-        if OPTIONS.get().is_none() {
-            let _ = OPTIONS.set(Self::from_env()?);
-        }
-        Ok(())
-    }
-
-    /// Nothing is set unless [`Options::init`] has been called.
-    pub(crate) fn get() -> &'static Self {
-        static UNSET: Options = Options {
-            xds: None,
-            client_name: None,
-            age_grace: None,
-            requires_rules: false,
-        };
-        OPTIONS.get().unwrap_or(&UNSET)
-    }
-
     /// Whether a member with this many rules has the configuration that readiness requires.
     pub(crate) fn is_configured(&self, rules: usize) -> bool {
         self.xds
@@ -49,7 +29,8 @@ impl Options {
             && (rules > 0 || !self.requires_rules)
     }
 
-    fn from_env() -> Result<Self, String> {
+    /// An error names the variable.
+    pub(crate) fn from_env() -> Result<Self, String> {
         Ok(Self {
             xds: XdsState::from_env()?,
             client_name: host_name("GRPC_CLIENT_TLS_SAN")?,
@@ -62,6 +43,7 @@ impl Options {
 pub(crate) type Files = Arc<Vec<SourceFile>>;
 
 /// What the xDS client shares with configuration loading and readiness.
+#[derive(Debug)]
 pub(crate) struct XdsState {
     /// Empty until the first update.
     pub(crate) files: ArcSwapOption<Vec<SourceFile>>,

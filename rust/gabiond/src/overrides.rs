@@ -1,12 +1,11 @@
-//! Limits that requests bring along: where they are counted.
+//! The counters of limit overrides, the limits that a request brings in its descriptors.
 //!
-//! I own one sub-table for each unit, behind those of the rules, and how table, pump and protocol
-//! know it. I promise that every member that accepts such limits counts them in the same place,
-//! and that their number is bounded. I never decide.
+//! Each unit of time has one sub-table after those of the rules, in the same order on every member.
 
 use gabion::admit::{Plan, WindowPlan};
 use gabion::node::LimiterSpec;
 use gabion::rule::{OverrideUnit, RuleIdx, Sliding};
+use gabion::specs::TableSpecs;
 use gabion::table::limits::OPEN_LIMIT;
 use gabion::table::SubSpec;
 
@@ -25,9 +24,8 @@ pub fn cardinality(storage: &Storage) -> u32 {
     storage.override_cardinality.unwrap_or(UNCAPPED)
 }
 
-/// The fixed window of a unit.
-pub(crate) fn plan(unit: OverrideUnit, limit: u32) -> Plan {
-    let calendar = crate::reference::Process::get().is_some_and(|p| p.calendar_months);
+/// The fixed window of a unit. A month has 30 days, unless months follow the `calendar`.
+pub(crate) fn plan(unit: OverrideUnit, limit: u32, calendar: bool) -> Plan {
     let window_ns = match unit {
         OverrideUnit::Month if calendar => gabion::rule::limits::CALENDAR_MONTH_NS,
         _ => unit.window_ns(),
@@ -35,40 +33,43 @@ pub(crate) fn plan(unit: OverrideUnit, limit: u32) -> Plan {
     Plan::Window(WindowPlan::new(limit, window_ns, window_ns, Sliding::Live))
 }
 
-fn sub_spec(unit: OverrideUnit, limit: u32, keys: u32) -> SubSpec {
-    SubSpec {
-        identity: unit.identity(),
-        plan: plan(unit, limit),
-        cardinality: (keys != UNCAPPED).then_some(keys),
-    }
-}
-
-/// The sub-tables, as the table must know them: their charges bring the limits.
-pub fn table_specs(keys: u32) -> impl Iterator<Item = SubSpec> {
-    let units = OverrideUnit::ALL.into_iter();
-    units.map(move |unit| sub_spec(unit, OPEN_LIMIT, keys))
-}
-
-/// The same as the pump must know them: any count of the others may matter, so a row is claimed for
-/// it.
-pub fn pump_specs(keys: u32) -> impl Iterator<Item = SubSpec> {
-    let units = OverrideUnit::ALL.into_iter();
-    units.map(move |unit| sub_spec(unit, 1, keys))
-}
-
-/// The same as the protocol must know them: every hit is news, as under the smallest limit.
-pub fn limiter_specs() -> impl Iterator<Item = LimiterSpec> {
-    OverrideUnit::ALL.into_iter().map(|unit| {
-        let sub = sub_spec(unit, 1, 1);
-        LimiterSpec {
-            short: unit.identity().short(),
-            digest: unit.identity().short(),
-            epoch_ns: sub.plan.epoch_ns(),
-            live_epochs: sub.plan.live_epochs(),
-            limit: sub.plan.limit(),
+/// Appends the counters of all units to `specs`, each for up to `keys` keys.
+pub(crate) fn append(mut specs: TableSpecs, keys: u32, calendar: bool) -> TableSpecs {
+    for unit in OverrideUnit::ALL {
+        let identity = unit.identity();
+        let [table, pump] = [OPEN_LIMIT, 1].map(|limit| SubSpec {
+            identity,
+            plan: plan(unit, limit, calendar),
+            cardinality: (keys != UNCAPPED).then_some(keys),
+        });
+        specs.limiters.push(LimiterSpec {
+            short: identity.short(),
+            digest: identity.short(),
+            epoch_ns: pump.plan.epoch_ns(),
+            live_epochs: pump.plan.live_epochs(),
+            limit: pump.plan.limit(),
             error_budget_ppm: 0,
-        }
-    })
+        });
+        specs.table.push(table);
+        specs.pump.push(pump);
+        specs.names.push(name(unit));
+    }
+    specs
+}
+
+/// The sub-tables, for the table. They have no limit, since each charge brings its own.
+pub fn table_specs(keys: u32) -> impl Iterator<Item = SubSpec> {
+    append(TableSpecs::default(), keys, false).table.into_iter()
+}
+
+/// The sub-tables, for the pump. Their limit is 1, so that every remote count claims a row.
+pub fn pump_specs(keys: u32) -> impl Iterator<Item = SubSpec> {
+    append(TableSpecs::default(), keys, false).pump.into_iter()
+}
+
+/// The sub-tables, for gossip. Their limit is 1, so that every hit is replicated at once.
+pub fn limiter_specs() -> impl Iterator<Item = LimiterSpec> {
+    append(TableSpecs::default(), 1, false).limiters.into_iter()
 }
 
 /// What operators see of a unit, in logs and documents.

@@ -1,21 +1,16 @@
-//! What a reload replaces: the rules with everything that is made from them, as one value.
-//!
-//! I own what a decision reads of the configuration. I promise that a value never changes once it
-//! is made, so that a request is decided by one configuration from its first rule to its last, and
-//! that the counters of a rule's answers outlive a reload that keeps the rule's domain and name. I
-//! never decide.
+//! One configuration: the rules, and everything that gabiond derives from them.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use gabion::rule::policy::FlagSpec;
 use gabion::rule::{CounterIdentity, KeyHasher, Overdraft, OverrideUnit, RuleIdx, RuleTable};
+use gabion::runtime::{self, Resources, Ruleset};
 
 use crate::config::{Answers, Storage};
 use crate::observe::{Counted, Values};
-use crate::orders::{Board, Known};
+use crate::orders::Known;
 use crate::overrides;
-use crate::reference::Reference;
+use crate::reference::{Process, Reference};
 use crate::shown::Shown;
 use crate::tally::{RuleCounts, RuleTally};
 use crate::Counters;
@@ -25,125 +20,145 @@ use crate::Counters;
 pub struct PolicyParts {
     /// The rules.
     pub rules: Arc<RuleTable>,
-    /// Makes the keys of counters.
+    /// Hashes values into counter keys.
     pub hasher: KeyHasher,
-    /// Where they count, in the order of the rules; `None` when there are no rules.
+    /// The counters, in the order of the rules; `None` if there are no rules.
     pub counters: Option<Arc<Counters>>,
-    /// Whether the counters have the sub-tables of [`crate::overrides`], behind those of the rules.
+    /// Whether the counters of [`crate::overrides`] follow those of the rules.
     pub overrides: bool,
-    /// What one request may carry.
+    /// The size limits of a request.
     pub bounds: Storage,
-    /// What answers carry beside the verdict.
+    /// What responses carry besides the verdict.
     pub answers: Answers,
-    /// The flags that rules may name.
+    /// The declared flags.
     pub flags: Vec<FlagSpec>,
-    /// What operators ordered so far.
+    /// The reset generations and flag overrides.
     pub orders: Arc<Known>,
-    /// Most sets of values that have metric series of their own.
+    /// The most sets of values that get metric series of their own.
     pub value_series: usize,
 }
 
-/// One configuration as decisions need it.
+/// The settings of a policy, apart from its rules.
+#[derive(Clone, Debug)]
+pub(crate) struct Settings {
+    /// Set if the process runs on the reference service's environment.
+    pub(crate) process: Option<&'static Process>,
+    pub(crate) overrides: bool,
+    pub(crate) bounds: Storage,
+    pub(crate) answers: Answers,
+    pub(crate) value_series: usize,
+}
+
+/// One configuration, as decisions need it. It never changes.
 #[derive(Debug)]
 pub struct Policy {
-    pub(crate) rules: Arc<RuleTable>,
+    pub(crate) ruleset: Ruleset,
+    pub(crate) settings: Settings,
+    /// By rule, followed by the units of limit overrides.
     pub(crate) shown: Box<[Shown]>,
-    pub(crate) hasher: KeyHasher,
-    pub(crate) counters: Option<Arc<Counters>>,
-    pub(crate) overrides: bool,
-    /// In the order of the rules; behind them those of the limits that requests bring, by unit.
+    /// In the order of `shown`.
     pub(crate) tallies: Box<[Arc<RuleTally>]>,
-    /// For rules that name values which metrics tell apart.
+    /// For rules whose metrics have a series for each value.
     pub(crate) values: Option<Values>,
-    /// Whether a rule is a quota, so that answers may have to say so.
+    /// Whether any rule is a quota, which response metadata reports.
     pub(crate) any_quota: bool,
     /// Whether any rule records the hits of denied requests.
     pub(crate) any_overdraft: bool,
     /// Limit overrides follow the reference service when its configuration is served.
     pub(crate) override_overdraft: Overdraft,
     pub(crate) reference: Option<Reference>,
-    pub(crate) bounds: Storage,
-    pub(crate) answers: Answers,
-    flags: Vec<FlagSpec>,
-    /// In the order of the rules.
-    pub(crate) orders: Arc<Board>,
+}
+
+impl runtime::Policy for Policy {
+    fn ruleset(&self) -> &Ruleset {
+        &self.ruleset
+    }
+
+    fn counts(&self, rule: usize) -> RuleCounts {
+        Policy::counts(self, rule)
+    }
+
+    fn overrides(&self) -> &[OverrideUnit] {
+        match self.settings.overrides {
+            true => &OverrideUnit::ALL,
+            false => &[],
+        }
+    }
+
+    fn moved_to(&self, resources: Resources) -> Self {
+        Self::of(
+            self.ruleset.moved_to(resources),
+            self.settings.clone(),
+            Some(self),
+        )
+    }
 }
 
 impl Policy {
-    /// Puts one together. Rules that `before` has by the same domain and name go on with its
-    /// tallies, so that what a scrape shows only ever grows.
+    /// Rules that `before` has under the same domain and name keep their statistics.
     pub fn new(parts: PolicyParts, before: Option<&Policy>) -> Self {
-        let mut kept: BTreeMap<(&str, &str), &Arc<RuleTally>> = BTreeMap::new();
-        for (rule, tally) in before
-            .iter()
-            .flat_map(|before| before.rules.rules().iter().zip(&before.tallies))
-        {
-            kept.insert((&rule.domain, &rule.name), tally);
+        let resources = Resources {
+            hasher: parts.hasher,
+            counters: parts.counters,
+            registry: parts.orders,
+        };
+        let settings = Settings {
+            process: None,
+            overrides: parts.overrides,
+            bounds: parts.bounds,
+            answers: parts.answers,
+            value_series: parts.value_series,
+        };
+        Self::of(
+            Ruleset::new(parts.rules, parts.flags, resources),
+            settings,
+            before,
+        )
+    }
+
+    pub(crate) fn of(ruleset: Ruleset, settings: Settings, before: Option<&Policy>) -> Self {
+        let (table, rules) = (&*ruleset.rules, ruleset.rules.rules());
+        let mut tallies = ruleset.inherit(before.map(|before| (&before.ruleset, &*before.tallies)));
+        match before {
+            Some(old) => tallies.extend_from_slice(&old.tallies[old.rules().rules().len()..]),
+            None => tallies.extend(OverrideUnit::ALL.map(|_| Arc::default())),
         }
-        let rules = parts.rules.rules();
-        // Taken once: two rules of one name have a tally each.
-        let of_rules = rules.iter().map(|rule| {
-            kept.remove(&(rule.domain.as_str(), rule.name.as_str()))
-                .map_or_else(Arc::default, Arc::clone)
-        });
-        let of_units = OverrideUnit::ALL.map(|unit| {
-            before
-                .and_then(|before| {
-                    before
-                        .tallies
-                        .get(before.rules.rules().len() + unit.index())
-                })
-                .map_or_else(Arc::default, Arc::clone)
-        });
         let units = OverrideUnit::ALL.into_iter().map(Shown::of_unit);
-        let orders = parts.orders.board(&parts.rules);
-        let tallies: Box<[Arc<RuleTally>]> = of_rules.chain(of_units).collect();
         let values_before = before.and_then(|before| {
             let values = before.values.as_ref()?;
-            Some((values, before.rules.rules(), &*before.tallies))
+            Some((values, before.rules().rules(), &*before.tallies))
         });
         let mut overdrafts = (0..)
             .zip(rules)
-            .map(|(at, _)| parts.rules.extensions(at).overdraft);
+            .map(|(at, _)| table.extensions(at).overdraft);
         Self {
-            values: Values::new(parts.value_series, rules, &tallies, values_before),
-            reference: Reference::new(&parts.rules),
+            values: Values::new(settings.value_series, rules, &tallies, values_before),
+            reference: Reference::new(table, settings.process),
             any_quota: rules.iter().any(|rule| rule.quota),
             any_overdraft: overdrafts.clone().any(|each| each != Overdraft::Off),
             override_overdraft: overdrafts
                 .find(|each| *each == Overdraft::Reference)
                 .unwrap_or_default(),
-            tallies,
+            tallies: tallies.into(),
             shown: rules.iter().map(Shown::new).chain(units).collect(),
-            overrides: parts.overrides,
-            rules: parts.rules,
-            hasher: parts.hasher,
-            counters: parts.counters,
-            bounds: parts.bounds,
-            answers: parts.answers,
-            flags: parts.flags,
-            orders,
+            settings,
+            ruleset,
         }
     }
 
     /// The rules.
     pub fn rules(&self) -> &RuleTable {
-        &self.rules
+        &self.ruleset.rules
     }
 
     /// The flags that rules may name.
     pub fn flags(&self) -> &[FlagSpec] {
-        &self.flags
+        &self.ruleset.flags
     }
 
     /// Where they count; `None` when there are no rules.
     pub fn counters(&self) -> Option<&Arc<Counters>> {
-        self.counters.as_ref()
-    }
-
-    /// The reset era of a rule's counters.
-    pub(crate) fn era(&self, rule: usize) -> u32 {
-        self.orders.era(rule)
+        self.ruleset.counters.as_ref()
     }
 
     /// Name, domain and counters that a charge's rule stands for: a rule, or a limit that a request
@@ -154,11 +169,11 @@ impl Policy {
         domain: &'p [u8],
     ) -> Option<(&'p str, &'p str, CounterIdentity)> {
         let at = usize::from(index);
-        if let Some(rule) = self.rules.rule(index) {
-            let identity = *self.rules.identities().get(at)?;
+        if let Some(rule) = self.rules().rule(index) {
+            let identity = *self.rules().identities().get(at)?;
             return Some((&rule.name, &rule.domain, identity));
         }
-        let unit = OverrideUnit::ALL.get(at - self.rules.rules().len())?;
+        let unit = OverrideUnit::ALL.get(at - self.rules().rules().len())?;
         let domain = std::str::from_utf8(domain).unwrap_or_default();
         Some((&self.shown.get(at)?.text.name, domain, unit.identity()))
     }
@@ -166,7 +181,7 @@ impl Policy {
     /// What the limits of this unit that requests brought said so far.
     pub fn override_counts(&self, unit: OverrideUnit) -> RuleCounts {
         self.counts(usize::from(overrides::index(
-            self.rules.rules().len(),
+            self.rules().rules().len(),
             unit,
         )))
     }

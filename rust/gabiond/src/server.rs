@@ -29,8 +29,8 @@ use crate::json;
 use crate::limits;
 use crate::member::{Addresses, Member, StartError};
 use crate::net::{Bounds, Gate};
-use crate::observe::{Observer, DRAIN_EVERY};
-use crate::options::Options;
+use crate::observe::DRAIN_EVERY;
+use crate::reference::Process;
 use crate::reload::{self, Origin, Reloads};
 use crate::service::Service;
 use crate::systemd;
@@ -147,15 +147,16 @@ async fn serve(
     let drain_timeout = config.drain_timeout;
     // Signals first: one that comes while we start must end us in order, too.
     let signals = Signals::new()?;
-    let xds = Subscription::from_env().map_err(ServeError::Environment)?;
+    let process = origin.process;
+    let xds = Subscription::from_env(process).map_err(ServeError::Environment)?;
     let server = config.server.clone();
-    let mut envoy = envoy_gate(&config)?;
+    let mut envoy = envoy_gate(&config, process)?;
     let mut admin = admin_gate(&config)?;
     let mut json = json_gate(&config)?;
     let gates = [Some(&mut envoy), admin.as_mut(), json.as_mut()];
     // Removed when this function ends, however it ends.
     let _files = gates.map(|gate| gate.and_then(Gate::take_file));
-    let member = Arc::new(Member::start_full(origin.complete(config))?);
+    let member = Arc::new(Member::start_in(origin.complete(config), process)?);
     let gates = [
         ("envoy", Some(&envoy)),
         ("admin", admin.as_ref()),
@@ -166,8 +167,7 @@ async fn serve(
     for source in member.ports().iter().filter_map(|(_, port)| port.tls()) {
         tokio::spawn(Arc::clone(source).watch());
     }
-    tokio::spawn(watch_decisions(Arc::clone(member.observer())));
-    tokio::spawn(crate::evictions::report(Arc::clone(member.engine())));
+    tokio::spawn(write_logs(Arc::clone(&member)));
     let reloads = start_reloads(&member, origin, xds)?;
     let (stop, stopped) = watch::channel(false);
     let json_router = json::router(Arc::clone(&member), server.max_request_bytes);
@@ -180,7 +180,7 @@ async fn serve(
         service: Service::new(Arc::clone(member.engine())),
         routes: routes(&server, InterceptedService::new(health, checks.clone())),
         settings: server,
-        age_grace: Options::get().age_grace,
+        age_grace: process.and_then(|process| process.options.age_grace),
         stop: stopped,
     };
     let mut grpc = tokio::spawn(grpc.run(envoy));
@@ -251,21 +251,24 @@ fn start_reloads(
     Ok(reloads)
 }
 
-/// Empties what decisions left behind for people, again and again.
-async fn watch_decisions(observer: Arc<Observer>) {
+/// Logs the denials and evictions that decisions leave behind. Never returns.
+async fn write_logs(member: Arc<Member>) {
     let mut ticks = tokio::time::interval(DRAIN_EVERY);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        observer.drain();
+        member.observer().drain();
+        if let Some(counters) = member.engine().policy().counters() {
+            member.runtime.engine().warnings.report_evictions(counters);
+        }
     }
 }
 
-fn envoy_gate(config: &Config) -> Result<Gate, ServeError> {
+fn envoy_gate(config: &Config, process: Option<&Process>) -> Result<Gate, ServeError> {
     let bounds = Bounds::from(&config.server);
     let mut tls = certificates("tls", config.tls.as_ref(), tls::GRPC)?;
-    if let Some(source) = &mut tls {
-        source.client_name.clone_from(&Options::get().client_name);
+    if let Some((source, process)) = tls.as_mut().zip(process) {
+        source.client_name.clone_from(&process.options.client_name);
     }
     gate("envoy_bind", &config.envoy_bind, bounds, tls)
 }

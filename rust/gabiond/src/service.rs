@@ -61,7 +61,8 @@ impl Service {
         metadata: &MetadataMap,
         request: &RateLimitRequest,
     ) -> Result<RateLimitResponse, Status> {
-        let _timed = crate::reference::Call::start();
+        let _timed =
+            crate::reference::Call::start(self.engine.process.and_then(|p| p.stats.as_ref()));
         let Some(traces) = self.engine.observer().traces() else {
             return self.decide(request).map_err(Status::invalid_argument);
         };

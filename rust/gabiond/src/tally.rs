@@ -8,8 +8,8 @@ pub use gabion::stats::{
 };
 use gabion::stats::{Counter, RuleStats};
 
-use crate::logging::Seldom;
 use crate::observe::Gate;
+use gabion::runtime::Throttle;
 
 /// Counters of one rule, in requests.
 #[derive(Debug, Default)]
@@ -19,7 +19,7 @@ pub struct RuleTally {
     /// Whether a request has checked this rule with 0 hits.
     pub(crate) checked: AtomicBool,
     /// Throttles the warning that this rule needs `overdraft`.
-    pub(crate) overdraft_warning: Seldom,
+    pub(crate) overdraft_warning: Throttle,
 }
 
 impl RuleTally {

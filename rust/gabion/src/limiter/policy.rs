@@ -65,9 +65,8 @@ impl runtime::Policy for Policy {
     }
 
     fn moved_to(&self, resources: Resources) -> Self {
-        let Ruleset { rules, flags, .. } = &self.ruleset;
         Self {
-            ruleset: Ruleset::new(Arc::clone(rules), flags.clone(), resources),
+            ruleset: self.ruleset.moved_to(resources),
             domain: self.domain.clone(),
             plans: self.plans.clone(),
             states: self.states.clone(),

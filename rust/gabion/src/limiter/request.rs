@@ -13,9 +13,9 @@ use super::decision::Decision;
 use super::policy::{Labels, Policy};
 use crate::explain::Explanation;
 use crate::pipeline::{Batch, Check, Descriptor, Entry, Finding, Matched, Rules as _, Store};
-use crate::runtime::{Counters, Denial, Engine, OwnWords, Take};
+use crate::runtime::{Counters, Engine, OwnWords, Take, VerdictLine};
 use crate::sampling::Samples;
-use crate::stats::{Cause, Counter, Said};
+use crate::stats::{Counter, Said};
 
 /// The most lines per second that a rule with `log` writes.
 const DENIALS_PER_SECOND: u16 = 10;
@@ -71,13 +71,7 @@ impl Request<'_> {
         };
         let domain = (policy.domain.as_bytes(), Scan::Indexed);
         self.select(&mut batch, domain, skipped, |own, matched| {
-            if let Some(peer) = matched.untrusted_peer {
-                warnings.untrusted_peer(peer);
-            }
-            if matched.too_many_entries {
-                warnings.fail_open(Cause::TooManyEntries, 1);
-            } else if !matched.any {
-                warnings.tally.unmatched.add(1);
+            if warnings.report_match(matched) {
                 reporter.unmatched(own);
             }
         });
@@ -167,14 +161,13 @@ impl Request<'_> {
             let gate = &self.policy.states[index].denials;
             let suppressed = gate.pass(now_ns, DENIALS_PER_SECOND)?;
             let values = |take: &mut Take<'_>| descriptor.log_values(table, check.rule, take);
-            let (wait_ns, enforced) = (verdict.retry_after_ns, said == Said::Denied);
-            let denial = Denial::new(
+            let line = VerdictLine::new(
                 (&rule.name, &rule.domain, key),
-                (check.hits, verdict.reading, wait_ns, enforced),
+                (said, check.hits, verdict.reading, verdict.retry_after_ns),
                 OwnWords::new(Some(line), &values),
                 &samples.formatter,
             );
-            denial.log(suppressed);
+            line.log_denial(suppressed);
             Some(())
         })
     }

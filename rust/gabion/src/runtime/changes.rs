@@ -1,7 +1,5 @@
-//! What another configuration changes, rule by rule.
-//!
-//! I own the comparison and its words. I promise that every rule that is added, removed or changed
-//! is named once, and whether its counts are kept. I only read.
+//! Compares two rule tables: which rules are added, removed or changed, and whether a changed rule
+//! keeps its counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -9,27 +7,27 @@ use std::fmt;
 use gabion_rule::options::differences;
 use gabion_rule::{Rule, RuleTable};
 
-/// What becomes of one rule.
+/// The change to one rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// Its domain.
+    /// The rule's domain.
     pub domain: String,
-    /// Its name.
+    /// The rule's name.
     pub rule: String,
-    /// What becomes of it.
+    /// The kind of change.
     pub what: What,
 }
 
-/// What becomes of a rule.
+/// The kind of change to a rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum What {
-    /// It is new; as a configuration would say it.
+    /// The rule was added; holds its description.
     Added(String),
-    /// It is gone.
+    /// The rule was removed.
     Removed,
-    /// It is another now.
+    /// Some of the rule's options changed.
     Changed {
-        /// Each part with what it was and what it is.
+        /// Each changed option's name, old value and new value.
         parts: Vec<(&'static str, String, String)>,
         /// Whether its counts are kept.
         kept: bool,
@@ -50,14 +48,14 @@ impl fmt::Display for Change {
                 f.write_str(if *kept {
                     "; its counts are kept"
                 } else {
-                    "; its counters start anew"
+                    "; its counts are reset"
                 })
             }
         }
     }
 }
 
-/// What the rules of `after` change, in their order; then those that are gone.
+/// Lists added and changed rules in the order of `after`, followed by removed ones.
 pub fn changes(before: &RuleTable, after: &RuleTable) -> Vec<Change> {
     let mut old: BTreeMap<(&str, &str), Vec<&Rule>> = BTreeMap::new();
     for rule in before.rules().iter().rev() {
@@ -110,7 +108,7 @@ mod tests {
         RuleTable::build(parse_limits("test", &text).expect("good").rules).expect("rules")
     }
 
-    fn said(before: &str, after: &str) -> Vec<String> {
+    fn described(before: &str, after: &str) -> Vec<String> {
         let changes = changes(&rules(before), &rules(after));
         changes.iter().map(ToString::to_string).collect()
     }
@@ -128,25 +126,28 @@ mod tests {
             {name: c, domain: d, rate: 9r/s, burst: 20, mode: dry_run, descriptors: [{key: k}]}, \
             {name: a, domain: other, rate: 7r/s, descriptors: [{key: k}]}";
         assert_eq!(
-            said(before, after),
+            described(before, after),
             [
                 "rule a of domain d: rate 10r/h -> 20r/h; its counts are kept",
-                "rule b of domain d: window 1m -> 1h, bucket 1m -> 1h; its counters start anew",
+                "rule b of domain d: window 1m -> 1h, bucket 1m -> 1h; its counts are reset",
                 "rule c of domain d: mode enforce -> dry_run; its counts are kept",
                 "rule a of domain other: added: a domain=other [k=*] rate=7r/s window=1s \
                  (limit 7) mode=enforce",
                 "rule d of domain d: removed",
             ]
         );
-        assert_eq!(said(before, before), Vec::<String>::new());
+        assert_eq!(described(before, before), Vec::<String>::new());
     }
 
     #[test]
     fn other_descriptors_start_new_counters() {
         let was = "{name: a, domain: d, rate: 10r/h, descriptors: [{key: k}]}";
         let is = "{name: a, domain: d, rate: 10r/h, descriptors: [{key: k, value: v}]}";
-        let said = said(was, is);
-        assert_eq!(said.len(), 1);
-        assert!(said[0].ends_with("its counters start anew"), "{said:?}");
+        let described = described(was, is);
+        assert_eq!(described.len(), 1);
+        assert!(
+            described[0].ends_with("its counts are reset"),
+            "{described:?}"
+        );
     }
 }

@@ -10,11 +10,14 @@ use gabion_rule::LogLine;
 
 use crate::pipeline::Entry;
 use crate::sampling::text::{name, Formatter, Text};
+use crate::stats::Said;
 
-/// The `tracing` target of the lines.
+/// The `tracing` target of the log of all decisions, whose level is `debug`.
+pub const DECISIONS_TARGET: &str = "gabion::decisions";
+/// The `tracing` target of the denial log.
 pub const DENIALS_TARGET: &str = "gabion::denials";
 /// The event field that holds a rule's own fields, as a JSON list of pairs.
-pub const SHOWN: &str = "shown";
+pub const CUSTOM_FIELDS: &str = "shown";
 
 /// Throttles the lines of one rule.
 #[derive(Debug, Default)]
@@ -63,15 +66,9 @@ impl<'a> OwnWords<'a> {
         OwnWords { line, values }
     }
 
-    /// The message; empty if the rule has none.
-    pub fn message(&self) -> &'a str {
+    fn message(&self) -> &'a str {
         let message = self.line.and_then(|line| line.message.as_deref());
         message.unwrap_or("")
-    }
-
-    /// The value of [`SHOWN`]; `None` without fields.
-    pub fn json(&self, formatter: &Formatter) -> Option<String> {
-        json(&self.fields(formatter))
     }
 
     fn fields(&self, formatter: &Formatter) -> Fields {
@@ -97,48 +94,49 @@ fn json(fields: &Fields) -> Option<String> {
     (!pairs.is_empty()).then(|| serde_json::to_string(&pairs).unwrap_or_default())
 }
 
-/// One line: a denial, or what a dry run would have denied.
+/// One rule's verdict on a request, as a log line shows it.
 #[derive(Debug)]
-pub struct Denial {
+pub struct VerdictLine {
     rule: ArrayString<64>,
     domain: ArrayString<64>,
     key: Text,
     message: ArrayString<MAX_LOG_MESSAGE_BYTES>,
     fields: Fields,
+    said: Said,
     hits: u64,
     reading: Reading,
     wait_ns: u64,
-    enforced: bool,
 }
 
-impl Denial {
+impl VerdictLine {
     /// Copies what the line needs, so that another thread can write it.
     pub fn new(
         (rule, domain, key): (&str, &str, &[Entry<'_>]),
-        (hits, reading, wait_ns, enforced): (u64, Reading, u64, bool),
+        (said, hits, reading, wait_ns): (Said, u64, Reading, u64),
         log: OwnWords<'_>,
         formatter: &Formatter,
     ) -> Self {
         Self {
             rule: name(rule),
-            domain: name(domain),
+            // With a limit override, the domain is the client's text.
+            domain: name(&Formatter::new(true).value(domain.as_bytes())),
             key: formatter.entries(key.iter().copied()).0,
             message: name(log.message()),
             fields: log.fields(formatter),
+            said,
             hits,
             reading,
             wait_ns,
-            enforced,
         }
     }
 
-    /// Writes the line, with the result of [`Gate::pass`].
-    pub fn log(&self, suppressed: u64) {
-        let (event, message) = match (self.enforced, self.message.as_str()) {
-            (true, "") => ("denied", "denied".to_owned()),
-            (true, own) => ("denied", own.to_owned()),
-            (false, "") => ("would_deny", "would be denied".to_owned()),
-            (false, own) => ("would_deny", format!("would be denied: {own}")),
+    /// Writes it to the denial log, with the result of [`Gate::pass`].
+    pub fn log_denial(&self, suppressed: u64) {
+        let (event, message) = match (self.said, self.message.as_str()) {
+            (Said::Denied, "") => ("denied", "denied".to_owned()),
+            (Said::Denied, own) => ("denied", own.to_owned()),
+            (_, "") => ("would_deny", "would be denied".to_owned()),
+            (_, own) => ("would_deny", format!("would be denied: {own}")),
         };
         tracing::info!(
             target: DENIALS_TARGET,
@@ -152,9 +150,37 @@ impl Denial {
             reset_s = gabion_admit::retry_after_seconds(self.wait_ns.max(1)),
             on_share = self.reading.is_share_used_up().then_some(true),
             suppressed,
-            event,
+            event = self.event(event),
             "{message}",
         );
+    }
+
+    /// Writes it to the log of all decisions, which is not throttled.
+    pub fn log_decision(&self) {
+        let message = match self.said {
+            Said::Allowed => "allowed",
+            Said::Denied => "denied",
+            Said::WouldDeny => "would be denied",
+        };
+        tracing::debug!(
+            target: DECISIONS_TARGET,
+            shown = json(&self.fields),
+            rule = self.rule.as_str(),
+            domain = self.domain.as_str(),
+            key = self.key.as_str(),
+            hits = self.hits,
+            used = self.reading.used,
+            limit = self.reading.limit,
+            event = self.event("decision"),
+            "{message}",
+        );
+    }
+
+    /// A rule's own `event` field wins. The name comes last in these lines, because a rule's
+    /// fields must directly follow the message.
+    fn event(&self, name: &'static str) -> Option<&'static str> {
+        let is_taken = self.fields.iter().any(|(field, _)| field == "event");
+        (!is_taken).then_some(name)
     }
 }
 

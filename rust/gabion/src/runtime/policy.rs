@@ -69,6 +69,12 @@ impl Ruleset {
         }
     }
 
+    /// The same rules on another table.
+    #[must_use]
+    pub fn moved_to(&self, resources: Resources) -> Self {
+        Self::new(Arc::clone(&self.rules), self.flags.clone(), resources)
+    }
+
     /// State for each rule, such as its statistics. A rule that has the domain and name of one in
     /// `before` shares its state, so that counters in metrics never fall.
     pub fn inherit<T: Default>(&self, before: Option<(&Ruleset, &[Arc<T>])>) -> Vec<Arc<T>> {

@@ -9,6 +9,7 @@ use gabion_driver::monotonic_ns;
 use gabion_table::TableStats;
 
 use super::policy::Counters;
+use crate::pipeline::Matched;
 use crate::stats::{Cause, Tally};
 
 /// A throttled line is logged at most once in this time.
@@ -105,9 +106,23 @@ impl Warnings {
         }
     }
 
-    /// Reports a private peer whose forwarded header was ignored.
+    /// Reports what selection found for a descriptor. Returns whether it simply matched no rule.
+    #[inline]
+    pub fn report_match(&self, matched: Matched) -> bool {
+        if let Some(peer) = matched.untrusted_peer {
+            self.untrusted_peer(peer);
+        }
+        if matched.too_many_entries {
+            self.fail_open(Cause::TooManyEntries, 1);
+        } else if !matched.any {
+            self.tally.unmatched.add(1);
+            return true;
+        }
+        false
+    }
+
     #[cold]
-    pub fn untrusted_peer(&self, peer: IpAddr) {
+    fn untrusted_peer(&self, peer: IpAddr) {
         if self.count(Cause::UntrustedForwarded, 1) {
             tracing::warn!(
                 event = "untrusted_forwarded",

@@ -6,6 +6,7 @@ use gabion::rule::policy::{policy_to_yaml, Policy};
 
 use super::{load, ReferenceArgs};
 use crate::config::{Bind, Config, Fixed, FullConfig, WARNING};
+use crate::reference::{Alias, Process};
 use crate::reload::changes;
 use crate::specs::Prepared;
 
@@ -39,9 +40,15 @@ impl Check {
     /// # Errors
     /// Every configuration error, each with its location.
     pub fn run(self) -> Result<String, String> {
+        self.run_as(&None)
+    }
+
+    pub(super) fn run_as(self, alias: &Alias) -> Result<String, String> {
         let (file, directory) = (self.config.as_deref(), self.reference.as_deref());
-        let FullConfig { config, state } = load(file, directory, self.reference_env, &self.how)?;
-        crate::xds::Subscription::from_env()?;
+        let process = self.reference_env.then(|| Process::from_env(alias));
+        let process = process.transpose()?;
+        let FullConfig { config, state } = load(file, directory, process, &self.how)?;
+        crate::xds::Subscription::from_env(process)?;
         let checked = file.or(directory).unwrap_or(Path::new("environment"));
         // Expanded rules are shown as written, without this member's defaults.
         let expanded = self.expand.then(|| expand(&config));
@@ -51,7 +58,7 @@ impl Check {
                 true => (None, Some(old)),
                 false => (Some(old), None),
             };
-            let before = load(file, directory, false, &self.how)?;
+            let before = load(file, directory, None, &self.how)?;
             let old = prepare(before.config, old)?.config;
             let fixed = Fixed::of(&old, &before.state).differences(&Fixed::of(&config, &state));
             return Ok(difference(&old, &config, &fixed));
@@ -107,7 +114,7 @@ fn missing_directories(config: &Config) -> impl Iterator<Item = String> + '_ {
 }
 
 fn prepare(config: Config, path: &Path) -> Result<Prepared, String> {
-    Prepared::new(config)
+    Prepared::new(config, None)
         .map_err(|error| format!("{}: storage.table_bytes: {error}", path.display()))
 }
 

@@ -50,7 +50,7 @@ impl Explain {
         let explanation = match file.or(directory) {
             Some(_) => {
                 let mut config =
-                    load(file, directory, false, &ReferenceArgs::default())?.without_state();
+                    load(file, directory, None, &ReferenceArgs::default())?.without_state();
                 let members = members_of(config.gossip.take().as_ref());
                 let member = crate::member::Member::start(config).map_err(|e| e.to_string())?;
                 let request = request_costing(&self.domain, descriptors, self.hits);

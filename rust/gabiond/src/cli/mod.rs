@@ -9,7 +9,6 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::Arc;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 
@@ -24,7 +23,8 @@ mod swap;
 mod tls;
 pub mod top;
 
-use crate::reference::Process;
+use crate::config::Config;
+use crate::reference::{Alias, Process};
 use crate::reload::Origin;
 pub use client::Member;
 
@@ -135,7 +135,7 @@ struct ReferenceArgs {
 fn load(
     file: Option<&Path>,
     directory: Option<&Path>,
-    reference_env: bool,
+    process: Option<&Process>,
     how: &ReferenceArgs,
 ) -> Result<FullConfig, String> {
     let mut variables = Variables::of_process();
@@ -151,11 +151,7 @@ fn load(
         }
     }
     let none = Process::default();
-    let process = if reference_env {
-        Process::init()?
-    } else {
-        &none
-    };
+    let process = process.unwrap_or(&none);
     process.apply(&mut variables);
     let loaded = match file {
         Some(path) => FullConfig::load(path, &variables),
@@ -168,10 +164,11 @@ fn load(
 
 /// Does what the arguments of this process say.
 pub fn main() -> ExitCode {
-    let arguments = Arguments::parse_from(swap::arguments(std::env::args_os().collect()));
+    let (words, alias) = swap::arguments(std::env::args_os().collect());
+    let arguments = Arguments::parse_from(words);
     let done = match arguments.command {
-        None => return serve(arguments.serve),
-        Some(Command::Check(check)) => check.run(),
+        None => return serve(arguments.serve, &alias),
+        Some(Command::Check(check)) => check.run_as(&alias),
         Some(Command::Explain(explain)) => explain.run(),
         Some(Command::Import(import)) => import.run(),
         Some(Command::Top(top)) => top.run(),
@@ -204,25 +201,23 @@ pub fn main() -> ExitCode {
 }
 
 impl Serve {
-    /// The configuration that the arguments, the file and the environment give.
-    fn load(&self) -> Result<FullConfig, String> {
-        let file = self.config.as_deref().or(self.config_option.as_deref());
+    /// Loads the configuration that the arguments, the file and the environment give.
+    fn origin(&self, alias: &Alias) -> Result<(Origin, Config), String> {
+        let process = self.reference_env.then(|| Process::from_env(alias));
+        let process = process.transpose()?;
+        let file = self.config.clone().or(self.config_option.clone());
+        let (watched, directory) = (Vec::from_iter(file.clone()), self.reference.clone());
         let how = ReferenceArgs::default();
-        load(file, self.reference.as_deref(), self.reference_env, &how)
+        let load = move || load(file.as_deref(), directory.as_deref(), process, &how);
+        let mut origin = Origin::full(watched, Box::new(load));
+        origin.process = process;
+        origin.load().map(|config| (origin, config))
     }
 }
 
-fn serve(arguments: Serve) -> ExitCode {
-    let arguments = Arc::new(arguments);
-    let known = arguments.config.iter().chain(&arguments.config_option);
-    let known = known.cloned().collect();
-    let load = {
-        let arguments = Arc::clone(&arguments);
-        move || arguments.load()
-    };
-    let mut origin = Origin::full(known, Box::new(load));
-    let config = match origin.load() {
-        Ok(config) => config,
+fn serve(arguments: Serve, alias: &Alias) -> ExitCode {
+    let (origin, config) = match arguments.origin(alias) {
+        Ok(loaded) => loaded,
         Err(error) => {
             say(&error);
             return ExitCode::FAILURE;
@@ -233,8 +228,9 @@ fn serve(arguments: Serve) -> ExitCode {
     let filter = arguments
         .log
         .as_deref()
-        .or_else(|| Process::get()?.log_filter.as_deref());
-    if let Err(error) = crate::logging::start(filter.unwrap_or("info"), form) {
+        .or_else(|| origin.process?.log_filter.as_deref());
+    let reference_names = origin.process.is_some_and(|process| process.json_log);
+    if let Err(error) = crate::logging::start_as(filter.unwrap_or("info"), form, reference_names) {
         say(&error);
         return ExitCode::from(2);
     }

@@ -11,7 +11,7 @@ use clap::CommandFactory as _;
 
 use super::Arguments;
 use crate::environment::text;
-use crate::reference::{act_as_ratelimit, source_variable};
+use crate::reference::{source_variable, Alias};
 
 /// The lines of the image's own configuration, other than comments.
 const IMAGE_DEFAULT: [&str; 3] = [
@@ -20,8 +20,8 @@ const IMAGE_DEFAULT: [&str; 3] = [
     "limits: []",
 ];
 
-/// The command line that gabiond should act on.
-pub(super) fn arguments(mut words: Vec<OsString>) -> Vec<OsString> {
+/// The command line that gabiond should act on, and whether it acts as `ratelimit`.
+pub(super) fn arguments(mut words: Vec<OsString>) -> (Vec<OsString>, Alias) {
     let is_alias = |word: &OsString| Path::new(word).ends_with("ratelimit");
     let is_program = |word: &OsString| is_alias(word) && !is_configuration(Path::new(word));
     if words.get(1).is_some_and(is_program) {
@@ -33,10 +33,7 @@ pub(super) fn arguments(mut words: Vec<OsString>) -> Vec<OsString> {
     let is_reference = |word: &OsString| word.as_encoded_bytes().starts_with(b"--reference");
     let subcommand = words.get(1).and_then(|word| command.find_subcommand(word));
     if words.is_empty() || subcommand.is_some() || words.iter().any(is_reference) {
-        if is_named {
-            act_as_ratelimit(Vec::new());
-        }
-        return words;
+        return (words, is_named.then(Vec::new));
     }
     let sorted = Sorted::of(&command, &words[1..]);
     let config = sorted
@@ -45,11 +42,11 @@ pub(super) fn arguments(mut words: Vec<OsString>) -> Vec<OsString> {
     let has_rules = ["GABION_RULES_FILE", "GABION_REFERENCE_DIRECTORY"].map(text) != [None, None];
     let has_config = config.is_some() || sorted.has_config_option;
     if !is_named && (has_config || has_rules || source_variable().is_none()) {
-        return words;
+        return (words, None);
     }
-    act_as_ratelimit(sorted.ignored);
     let start = [words[0].clone(), "--reference-env".into()];
-    start.into_iter().chain(config).chain(sorted.own).collect()
+    let words = start.into_iter().chain(config).chain(sorted.own);
+    (words.collect(), Some(sorted.ignored))
 }
 
 /// Arguments, divided into gabiond's and the others.

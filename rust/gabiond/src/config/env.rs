@@ -16,6 +16,8 @@ const OTHERS: [&str; 3] = ["GABION_LOG", "GABION_MEMBER", "GABION_TOKEN_FILE"];
 #[derive(Clone, Debug, Default)]
 pub struct Variables {
     all: Vec<(String, String)>,
+    /// The resources from an xDS server, which take the place of `reference.directory`.
+    pub(crate) xds: Option<crate::options::Files>,
 }
 
 impl Variables {
@@ -26,7 +28,7 @@ impl Variables {
             .filter(|(name, _)| name.starts_with("GABION_"))
             .collect();
         all.sort();
-        Self { all }
+        Self { all, xds: None }
     }
 
     /// Sets a variable, replacing any existing value.

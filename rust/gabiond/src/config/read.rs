@@ -21,6 +21,7 @@ use super::{
     listen, observe, reference, rules_file, Bind, Config, Discovery, Gossip, Runtime, Storage,
     WARNING,
 };
+use crate::options::Files;
 use crate::{limits, overrides};
 
 const ENVOY_BIND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 8081);
@@ -34,7 +35,7 @@ pub(super) fn config(
     mut map: MapReader<'_, '_>,
     base: &Path,
     problems: &Problems,
-    mut notices: Vec<String>,
+    (mut notices, xds): (Vec<String>, Option<&Files>),
 ) -> Option<FullConfig> {
     let envoy_bind = listen::bind(&mut map, "envoy_bind").unwrap_or(ENVOY_BIND.into());
     let admin_bind = admin_bind(&mut map);
@@ -49,7 +50,7 @@ pub(super) fn config(
     }
     let drain_ns = map.duration_ns("drain_timeout", 0..=nanoseconds(limits::DRAIN_MAX));
     let answers = answers(&mut map);
-    let (policy, mut watched) = policy(&mut map, base, problems, &mut notices);
+    let (policy, mut watched) = policy(&mut map, (base, xds), problems, &mut notices);
     let storage = storage(&mut map, base, &mut notices);
     let runtime = runtime(&mut map);
     let (log, observe, traces) = observe::read(&mut map);
@@ -101,7 +102,7 @@ pub(super) fn config(
 /// Every rule, flag and attribute, wherever it is written, and the files to watch for changes.
 fn policy(
     map: &mut MapReader<'_, '_>,
-    base: &Path,
+    (base, xds): (&Path, Option<&Files>),
     problems: &Problems,
     notices: &mut Vec<String>,
 ) -> (Policy, Vec<PathBuf>) {
@@ -119,7 +120,7 @@ fn policy(
         map.problem("rules_file", fault);
     }
     let mut watched = files.watched;
-    let reference = reference::section(map, problems);
+    let reference = reference::section(map, xds, problems);
     if let Some(found) = reference {
         notices.extend(found.notices);
         policy.attributes.add_extensions(&found.policy.attributes);
@@ -144,7 +145,7 @@ fn policy(
         notices.push(match policy.rules.is_empty() {
             true => format!(
                 "{WARNING}there are no rules, so every request is admitted; {}",
-                no_rules_remedy(has_reference)
+                no_rules_remedy(has_reference, xds.is_some())
             ),
             false => format!("{WARNING}every rule is disabled, so every request is admitted"),
         });
@@ -152,9 +153,9 @@ fn policy(
     (policy, watched)
 }
 
-fn no_rules_remedy(has_reference: bool) -> String {
+fn no_rules_remedy(has_reference: bool, has_xds: bool) -> String {
     match crate::reference::source_variable() {
-        _ if crate::options::Options::get().xds.is_some() => {
+        _ if has_xds => {
             "the xDS server has sent none for CONFIG_GRPC_XDS_NODE_ID so far".to_owned()
         }
         _ if has_reference => "check the directory of rule files".to_owned(),

@@ -89,7 +89,11 @@ fn read(path: &Path, reading: Reading) -> Result<Directory, Vec<PolicyError>> {
 }
 
 /// The section `reference`; `None` when it is absent or faults were reported.
-pub(super) fn section(map: &mut MapReader<'_, '_>, problems: &Problems) -> Option<Directory> {
+pub(super) fn section(
+    map: &mut MapReader<'_, '_>,
+    xds: Option<&crate::options::Files>,
+    problems: &Problems,
+) -> Option<Directory> {
     let mut map = map.map("reference")?;
     let mut switch = |key| map.bool(key).unwrap_or(false);
     let reading = Reading {
@@ -103,8 +107,8 @@ pub(super) fn section(map: &mut MapReader<'_, '_>, problems: &Problems) -> Optio
     let calendar_months = switch("calendar_months");
     let path = map.required_text("directory").map(PathBuf::from);
     map.finish();
-    let found = match &crate::options::Options::get().xds {
-        Some(xds) => reference::read(&xds.files(), reading.options).map(|policy| Directory {
+    let found = match xds {
+        Some(files) => reference::read(files, reading.options).map(|policy| Directory {
             policy,
             notices: Vec::new(),
             watched: Vec::new(),

@@ -1,11 +1,11 @@
 //! Explains a protobuf request. Nothing is charged or counted.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
 use gabion::explain::Explanation;
 use gabion::pipeline::Batch;
 use gabion::rule::{Rule, Scan};
+use gabion::runtime::Warnings;
 use serde_json::Value;
 
 use super::gather::{keys_and_values, Call};
@@ -31,26 +31,19 @@ pub(crate) fn request_costing(
 
 /// Explains one request as it would be answered now.
 pub fn explain(engine: &Engine, request: &RateLimitRequest, bound: &BoundOf<'_>) -> Value {
-    // Counts and warnings of gathering go to an engine that nobody looks at.
-    let policy = engine.policy();
-    let aside = Engine::over(Arc::clone(&policy), Arc::clone(&engine.clock));
-    let mut dropped = HashMap::new();
-    let (call, mut batch) = (
-        Call {
-            policy: &policy,
-            request,
+    let (policy, mut dropped) = (&*engine.policy(), HashMap::new());
+    let (call, mut batch) = (Call { policy, request }, Batch::default());
+    call.gather(
+        &Warnings::silent(),
+        &mut batch,
+        Scan::All,
+        |at, rule, why| {
+            dropped.entry((at, rule)).or_insert(why);
         },
-        Batch::default(),
     );
-    aside.gather(call, &mut batch, Scan::All, |at, rule, why| {
-        dropped.entry((at, rule)).or_insert(why);
-    });
-    let mut summary = batch.preview(&call, engine.now_ns());
-    if let Some(reference) = &policy.reference {
-        reference.enforce_quotas(request, &mut summary);
-    }
+    let summary = batch.preview_in(call.mode(), &call, engine.now_ns());
     let explanation = Explanation {
-        rules: &policy.rules,
+        rules: policy.rules(),
         domain: &request.domain,
         skipped: &dropped,
         summary: &summary,

@@ -22,9 +22,9 @@ pub(super) fn assign(policy: &Policy, request: &RateLimitRequest, wanted: &mut [
     let has_cost = request.hits_addend > 1 || descriptors.any(|d| d.hits_addend.is_some());
     for want in wanted.iter_mut().filter(|want| !want.refund) {
         let rule = policy
-            .rules
+            .rules()
             .rule(want.rule)
-            .map(|_| policy.rules.extensions(want.rule));
+            .map(|_| policy.rules().extensions(want.rule));
         let tally = policy.tallies.get(usize::from(want.rule));
         let checked = || tally.is_some_and(|tally| tally.checked.load(Relaxed));
         want.overdraft = match rule.map_or(policy.override_overdraft, |rule| rule.overdraft) {
@@ -46,7 +46,7 @@ pub(super) fn observe(policy: &Policy, tally: &RuleTally, want: &Check, said: Sa
 
 #[cold]
 fn warn(policy: &Policy, tally: &RuleTally, want: &Check) {
-    let rule = policy.rules.rule(want.rule);
+    let rule = policy.rules().rule(want.rule);
     let Some(rule) = rule.filter(|rule| rule.mode == Mode::Enforce) else {
         return;
     };

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::logging::Seldom;
+use gabion::runtime::Throttle;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Failure {
@@ -74,7 +74,7 @@ impl Failure {
 
 /// The failures of one port.
 #[derive(Debug, Default)]
-pub(crate) struct Failures([(AtomicU64, Seldom); KINDS]);
+pub(crate) struct Failures([(AtomicU64, Throttle); KINDS]);
 
 impl Failures {
     pub(crate) fn count(&self, failure: Failure) -> u64 {

@@ -21,8 +21,8 @@ use tonic::transport::server::Connected;
 
 use crate::config::{self, Bind};
 use crate::limits::ACCEPT_PAUSE;
-use crate::logging::Seldom;
 use crate::tls::Source;
+use gabion::runtime::Throttle;
 
 mod authority;
 mod failures;
@@ -130,7 +130,7 @@ pub struct Gate {
     file: Option<SocketFile>,
     bounds: Bounds,
     slots: Arc<Semaphore>,
-    full_warning: Seldom,
+    full_warning: Throttle,
     tls: Option<Arc<Source>>,
     events: Arc<Events>,
 }
@@ -148,7 +148,7 @@ impl Gate {
             bound,
             file,
             slots: Arc::new(Semaphore::new(bounds.connections)),
-            full_warning: Seldom::default(),
+            full_warning: Throttle::default(),
             bounds,
             tls,
             events: Arc::default(),

@@ -1,8 +1,6 @@
 //! Observes decisions for sampling, the denial log and traces, without locking or allocating.
 
-mod decisions;
 mod denials;
-mod own_words;
 mod traces;
 mod values;
 
@@ -11,22 +9,18 @@ use std::time::{Duration, Instant};
 use gabion::admit::Reading;
 use gabion::driver::monotonic_ns;
 use gabion::rule::{CounterIdentity, Key};
+use gabion::runtime::{VerdictLine, DECISIONS_TARGET};
 use gabion::sampling::text::Formatter;
 use gabion::sampling::{is_due, KeySample, KeySketches, Samples};
 use gabion::stats::Said;
-use gabion::table::RawMem;
 
-pub use denials::Gate;
+pub use gabion::runtime::{Gate, OwnWords, Take};
 pub use gabion::sampling::{KeyUse, Latency, TopKeys, BOUNDS_NS, HALF_LIFE_S};
 pub use traces::{Call, Traces};
 
 use crate::config::Observe;
 use crate::protocol::RateLimitDescriptor;
-pub(crate) use decisions::{are_shown as decisions_are_shown, TARGET as DECISIONS_TARGET};
 use denials::Denials;
-pub(crate) use denials::TARGET as DENIALS_TARGET;
-pub(crate) use own_words::SHOWN;
-pub use own_words::{OwnWords, Take};
 pub use values::{Counted, Values, Verdict};
 
 /// How often to call [`Observer::drain`].
@@ -78,6 +72,12 @@ pub struct Seen<'a> {
     pub log: OwnWords<'a>,
 }
 
+/// Whether the log filter has `gabion::decisions=debug`.
+#[inline]
+pub(crate) fn decision_log_enabled() -> bool {
+    tracing::enabled!(target: DECISIONS_TARGET, tracing::Level::DEBUG)
+}
+
 impl Watch {
     /// Whether this decision is sampled.
     #[inline]
@@ -95,14 +95,8 @@ impl Default for Observer {
 impl Observer {
     /// Creates an observer that exports no traces.
     pub fn new(settings: &Observe) -> Self {
-        let memory = settings.keys.then(|| RawMem::private(KeySketches::BYTES));
         Self {
-            samples: Samples {
-                every: settings.sample,
-                formatter: Formatter::new(settings.values_shown),
-                latency: Latency::default(),
-                keys: memory.and_then(Result::ok).map(KeySketches::new),
-            },
+            samples: Samples::private(settings.sample, settings.values_shown, settings.keys),
             denials: Denials::new(settings.denials_per_second),
             traces: None,
         }
@@ -148,11 +142,16 @@ impl Observer {
                 keys.record(&sample, monotonic_ns(), text);
             }
         }
+        let line = || {
+            let verdict = (seen.said, seen.hits, seen.reading, seen.wait_ns);
+            let counter = (seen.rule, seen.domain, seen.entries);
+            VerdictLine::new(counter, verdict, seen.log, &self.samples.formatter)
+        };
         if seen.said != Said::Allowed {
-            self.denials.note(seen, &self.samples.formatter);
+            self.denials.note(seen.gate, seen.now_ns, line);
         }
-        if decisions::are_shown() {
-            decisions::show(seen, &self.samples.formatter);
+        if decision_log_enabled() {
+            line().log_decision();
         }
     }
 

@@ -8,8 +8,7 @@ use axum::http::{header, StatusCode, Uri};
 use axum::Router;
 use tokio::task::{spawn_blocking, JoinHandle};
 
-use super::process::dual_stack;
-use super::{Process, TARGET};
+use super::TARGET;
 use crate::member::Member;
 use crate::net::{Bounds, Gate};
 use crate::{config, limits};
@@ -24,7 +23,7 @@ pub(crate) struct Exporters(Option<(mpsc::Sender<()>, JoinHandle<()>)>);
 impl Exporters {
     /// Does nothing unless the process runs on the reference service's environment.
     pub(crate) fn start(member: &Arc<Member>) -> Self {
-        let Some(process) = Process::get() else {
+        let Some(process) = member.engine().process else {
             return Self(None);
         };
         // Notices are logged at the info level, which that service's default hides.
@@ -44,7 +43,7 @@ impl Exporters {
         if let Some(address) = process.debug {
             serve(
                 "DEBUG_PORT",
-                address,
+                process.dual_stack(address),
                 member,
                 move |member, path| match path {
                     "/" => Some(INDEX.to_owned()),
@@ -64,7 +63,7 @@ impl Exporters {
         if let Some((prometheus, stats)) = process.prometheus.as_ref().zip(stats) {
             serve(
                 "PROMETHEUS_ADDR",
-                prometheus.address,
+                process.dual_stack(prometheus.address),
                 member,
                 move |member, path| {
                     (path == prometheus.path).then(|| prometheus.page(stats, member))
@@ -112,7 +111,7 @@ fn serve(
         page.map(|page| (headers, page))
             .ok_or(StatusCode::NOT_FOUND)
     });
-    match Gate::bind(&dual_stack(address).into(), bounds, None) {
+    match Gate::bind(&address.into(), bounds, None) {
         Ok(gate) => {
             tracing::info!("{variable} serves: {}", gate.bound());
             tokio::spawn(async move { axum::serve(gate, router).await });

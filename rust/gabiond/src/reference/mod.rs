@@ -13,7 +13,7 @@ mod statsd;
 
 pub(crate) use answer::Reference;
 pub(crate) use http::Exporters;
-pub(crate) use process::{act_as_ratelimit, source_variable, Process};
+pub(crate) use process::{source_variable, Alias, Process};
 pub(crate) use stats::Call;
 
 /// The log target of start-up warnings, which no `LOG_LEVEL` hides.

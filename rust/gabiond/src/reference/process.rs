@@ -2,7 +2,6 @@
 
 use std::net::{Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 
 use axum::http::HeaderName;
 use bytes::Bytes;
@@ -14,15 +13,14 @@ use super::statsd::Statsd;
 use crate::config::Variables;
 use crate::environment;
 use crate::limits::{CONNECTION_TIME_MAX_NS, CONNECTION_TIME_MIN_NS};
+use crate::options::Options;
 
-static PROCESS: OnceLock<Process> = OnceLock::new();
-/// Set if the process acts as `ratelimit`.
-static IGNORED_ARGUMENTS: OnceLock<Vec<String>> = OnceLock::new();
 const DEFAULT_ROOT: &str = "/srv/runtime_data/current";
 
 /// The settings from the environment, which cannot change while the process runs.
 #[derive(Debug, Default)]
 pub(crate) struct Process {
+    pub(crate) options: Options,
     /// Called as `ratelimit`: use that service's defaults, and add nothing to its responses.
     pub(super) exact: bool,
     /// A `GABION_*` variable, its value, and the variable that it was derived from.
@@ -42,18 +40,9 @@ pub(crate) struct Process {
     /// Whether statistics replace the dots in keys and values.
     pub(super) replaces_dots: bool,
     pub(super) debug: Option<SocketAddr>,
-    pub(super) stats: Option<Stats>,
+    pub(crate) stats: Option<Stats>,
     pub(super) prometheus: Option<Prometheus>,
     pub(super) statsd: Option<Statsd>,
-}
-
-/// Gives the process that service's defaults. `ignored` names the arguments without effect.
-pub(crate) fn act_as_ratelimit(ignored: Vec<String>) {
-    let _ = IGNORED_ARGUMENTS.set(ignored);
-}
-
-fn is_called_ratelimit() -> bool {
-    IGNORED_ARGUMENTS.get().is_some()
 }
 
 /// What shows that the process has rules for the reference service: a variable or a directory.
@@ -70,24 +59,16 @@ pub(crate) fn source_variable() -> Option<&'static str> {
         .or_else(|| Path::new(DEFAULT_ROOT).is_dir().then_some(DEFAULT_ROOT))
 }
 
-/// Go listens on both IP versions when it is given 0.0.0.0.
-pub(super) fn dual_stack(address: SocketAddr) -> SocketAddr {
-    if address.ip().is_unspecified() && is_called_ratelimit() {
-        return (Ipv6Addr::UNSPECIFIED, address.port()).into();
-    }
-    address
-}
+/// The arguments without effect, if the program was called as `ratelimit`.
+pub(crate) type Alias = Option<Vec<String>>;
 
 impl Process {
-    /// Reads the environment, once. An error names the variable.
-    pub(crate) fn init() -> Result<&'static Process, String> {
-        if let Some(process) = PROCESS.get() {
-            return Ok(process);
-        }
-        crate::options::Options::init()?;
+    /// Reads the environment. An error names the variable. The result lasts as long as the process.
+    pub(crate) fn from_env(alias: &Alias) -> Result<&'static Process, String> {
         let env = &mut Env::of_process();
         let mut process = Process {
-            exact: is_called_ratelimit(),
+            options: Options::from_env()?,
+            exact: alias.is_some(),
             ..Process::default()
         };
         process.read_rules(env)?;
@@ -102,21 +83,24 @@ impl Process {
                 .notes
                 .push(format!("these variables have no effect: {unused}"));
         }
-        if let Some(ignored) = IGNORED_ARGUMENTS.get().filter(|all| !all.is_empty()) {
+        if let Some(ignored) = alias.as_ref().filter(|all| !all.is_empty()) {
             let note = format!("these arguments have no effect: {}", ignored.join(" "));
             process.notes.push(note);
         }
-        Ok(PROCESS.get_or_init(|| process))
+        Ok(Box::leak(Box::new(process)))
     }
 
-    /// `None` unless the process runs on the reference service's environment.
-    #[inline]
-    pub(crate) fn get() -> Option<&'static Process> {
-        PROCESS.get()
+    /// Go listens on both IP versions when it is given 0.0.0.0.
+    pub(super) fn dual_stack(&self, address: SocketAddr) -> SocketAddr {
+        if address.ip().is_unspecified() && self.exact {
+            return (Ipv6Addr::UNSPECIFIED, address.port()).into();
+        }
+        address
     }
 
     /// Adds the derived settings; `GABION_*` variables take precedence.
     pub(crate) fn apply(&self, variables: &mut Variables) {
+        variables.xds = self.options.xds.as_ref().map(|xds| xds.files());
         for (name, value, _) in &self.settings {
             variables.set_default(name, value);
         }
@@ -180,12 +164,12 @@ impl Process {
         } else if !env.has(&["GABION_ENVOY_BIND"]) {
             self.set(
                 "ENVOY_BIND",
-                dual_stack(env.address("GRPC_", 8081)?),
+                self.dual_stack(env.address("GRPC_", 8081)?),
                 "GRPC_PORT",
             );
         }
         if !env.has(&["GABION_JSON_BIND"]) {
-            self.set("JSON_BIND", dual_stack(env.address("", 8080)?), "PORT");
+            self.set("JSON_BIND", self.dual_stack(env.address("", 8080)?), "PORT");
         }
         if self.exact || env.has(&["DEBUG_HOST", "DEBUG_PORT"]) {
             self.debug = Some(env.address("DEBUG_", 6070)?);

@@ -7,7 +7,6 @@ use std::time::Instant;
 
 use regex::{Captures, Regex};
 
-use super::Process;
 use crate::member::Member;
 use crate::tally::Cause;
 
@@ -44,7 +43,7 @@ pub(super) struct Series {
 }
 
 #[derive(Debug)]
-pub(super) struct Stats {
+pub(crate) struct Stats {
     near_ratio: f32,
     /// A limit keeps its own series, so decisions come here only for names with values in them.
     series: RwLock<HashMap<Arc<[u8]>, Arc<Series>>>,
@@ -59,8 +58,8 @@ pub(crate) struct Call(&'static Stats, Instant);
 
 impl Call {
     #[inline]
-    pub(crate) fn start() -> Option<Call> {
-        Some(Call(Process::get()?.stats.as_ref()?, Instant::now()))
+    pub(crate) fn start(stats: Option<&'static Stats>) -> Option<Call> {
+        Some(Call(stats?, Instant::now()))
     }
 }
 

@@ -5,8 +5,6 @@
 //! logged rule by rule, and that requests never wait for a file. All of it happens on one thread of
 //! its own, one reload after the other.
 
-mod apply;
-mod changes;
 mod watch;
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -14,14 +12,15 @@ use std::path::PathBuf;
 use std::sync::{mpsc, Arc, Weak};
 use std::time::Instant;
 
-pub use apply::{Applied, Counts};
-pub use changes::{changes, Change, What};
+pub use gabion::runtime::{changes, Change, What};
+pub use gabion::runtime::{Applied, Counts};
 
 pub use crate::reload_queue::{Outcome, Reloads};
 
 use crate::config::{read_bounded, Config, FullConfig, StateSettings};
 use crate::limits::{CHANGES_LOGGED, CONFIG_BYTES, WATCH_EVERY, WATCH_TIME_PART};
 use crate::member::Member;
+use crate::reference::Process;
 use crate::reload_queue::Ask;
 use crate::systemd;
 use watch::Watch;
@@ -39,6 +38,8 @@ pub struct Origin {
     watch: Watch,
     /// Of the configuration that was loaded last.
     state: StateSettings,
+    /// Set if the process runs on the reference service's environment.
+    pub(crate) process: Option<&'static Process>,
 }
 
 impl Origin {
@@ -58,6 +59,7 @@ impl Origin {
     pub(crate) fn full(watched: Vec<PathBuf>, load: LoadFull) -> Self {
         Self {
             state: StateSettings::default(),
+            process: None,
             load,
             watch: Watch::new(watched),
         }
@@ -69,7 +71,7 @@ impl Origin {
     /// All its faults.
     pub fn load(&mut self) -> Result<Config, String> {
         let FullConfig { mut config, state } = (self.load)()?;
-        let xds = crate::options::Options::get().xds.as_ref();
+        let xds = self.process.and_then(|p| p.options.xds.as_ref());
         if xds.is_some_and(|xds| xds.files.load().is_none()) {
             // No counters until the first update: the state file and catch-up start with them,
             // and would skip the counts of rules that are not known yet.
@@ -159,7 +161,7 @@ impl Reloader {
         Some(match applied {
             Ok(applied) => {
                 let said = say(why, &applied);
-                member.note_reload(None);
+                member.runtime.record_reload(None);
                 Ok(said)
             }
             Err(faults) => {
@@ -167,7 +169,7 @@ impl Reloader {
                 tracing::error!(
                     "{why}, and the new configuration was refused; the one in force stays: {faults}"
                 );
-                member.note_reload(Some(faults.clone()));
+                member.runtime.record_reload(Some(faults.clone()));
                 Err(faults)
             }
         })

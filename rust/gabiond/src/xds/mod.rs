@@ -19,7 +19,8 @@ use tonic::metadata::MetadataMap;
 use tonic_prost::ProstCodec;
 
 use crate::member::Member;
-use crate::options::{Files, Options, XdsState};
+use crate::options::{Files, XdsState};
+use crate::reference::Process;
 use crate::reload::Reloads;
 use protocol::{DiscoveryRequest, DiscoveryResponse, ErrorDetail, METHOD, TYPE_URL};
 use settings::Settings;
@@ -35,9 +36,10 @@ pub(crate) struct Subscription {
 
 impl Subscription {
     /// `None` unless the process takes its rules over xDS. An error names the variable.
-    pub(crate) fn from_env() -> Result<Option<Self>, String> {
+    pub(crate) fn from_env(process: Option<&'static Process>) -> Result<Option<Self>, String> {
         let subscribe = |state| Settings::from_env().map(|settings| Self { settings, state });
-        Options::get().xds.as_ref().map(subscribe).transpose()
+        let state = process.and_then(|process| process.options.xds.as_ref());
+        state.map(subscribe).transpose()
     }
 
     /// Applies updates to `member` for the life of the process.
@@ -116,7 +118,7 @@ impl Client<'_> {
 
     fn refuse(&self, error: String) {
         tracing::error!("an xDS update cannot be decoded; keeping the active rules: {error}");
-        self.member.note_reload(Some(error));
+        self.member.runtime.record_reload(Some(error));
     }
 
     async fn apply(&mut self, files: Result<Files, String>) -> Result<(), String> {

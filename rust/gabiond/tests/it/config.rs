@@ -178,10 +178,10 @@ gossip.tick_interval | 10
 discovery | {static: ['10.0.0.1:1']} | requires a gossip section
 discovery.dns | 'a b:1'
 discovery.static | ['10.0.0.1:0']
-discovery.namespace_allow | [Prod] | "Prod" is no namespace
-discovery.service_allow | [a/b/c] | "a/b/c" is no Service
+discovery.namespace_allow | [Prod] | "Prod" is not a valid namespace
+discovery.service_allow | [a/b/c] | "a/b/c" is not a valid Service
 discovery.service_allow | [b/c], namespace_allow: [a] | namespace_allow lacks the namespace
-discovery.gossip_port | 0 | "0" is no port
+discovery.gossip_port | 0 | "0" is not a valid port
 discovery.kubernetes | perhaps
 discovery.self_addr | pod"#;
 

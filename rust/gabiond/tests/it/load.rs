@@ -238,6 +238,7 @@ async fn clients_that_stop_reading_are_disconnected_and_cost_bounded_memory() {
     assert!(grown < 32 * MIB, "{grown} bytes for 4 clients");
     let port = &member.snapshot()["ports"]["envoy"];
     assert_eq!(port["closed_stuck"], 4, "{port}");
+    assert_eq!(port["closed_write_timeout"], 4, "{port}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

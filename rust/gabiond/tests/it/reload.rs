@@ -28,7 +28,7 @@ fn a_raised_limit_gives_the_difference_and_a_lowered_one_denies_at_once() {
     let log = member.log();
     let line = "rule a of domain d: rate 10r/d -> 20r/d; its counts are kept";
     assert!(log.contains(line), "{log}");
-    assert!(log.contains("all counters stay"), "{log}");
+    assert!(log.contains("all counters were kept"), "{log}");
     assert_eq!(member.admits("d k=x"), 10);
     // Adding a rule needs a new table.
     member.reload(&config(&[OTHER, TEN]));
@@ -221,7 +221,7 @@ fn a_member_reloads_as_the_same_origin_and_its_peers_keep_its_counts() {
     }
     all_see([&a, &b], "d k=x", 4);
     assert_eq!(origin(), before);
-    a.log().assert_contains("gossip rested");
+    a.log().assert_contains("gossip paused for");
 }
 
 // spec: pol-14, pol-20

@@ -162,9 +162,11 @@ fn silent_connections_are_closed_before_and_after_their_first_bytes() {
     let member = with("handshake_timeout: 100ms, keepalive_interval: off, idle_timeout: off");
     is_closed(mute(member.envoy, b""));
     assert_eq!(count(&member, "closed_silent"), 1);
+    assert_eq!(count(&member, "closed_idle"), 1);
     let member = with("keepalive_interval: off, idle_timeout: 100ms, handshake_timeout: 200ms");
     is_closed(mute(member.envoy, PREFACE));
     assert_eq!(count(&member, "closed_silent"), 1);
+    assert_eq!(count(&member, "closed_idle"), 1);
     wait_for("its slot is free", || count(&member, "open") == 0);
 }
 
@@ -174,6 +176,7 @@ async fn a_connection_beyond_the_limit_waits_for_a_free_slot() {
     let held = [mute(member.envoy, PREFACE), mute(member.envoy, PREFACE)];
     wait_for("both are in", || count(&member, "open") == 2);
     assert_eq!(count(&member, "open_most"), 2);
+    assert_eq!(count(&member, "open_max"), 2);
     let addr = format!("http://{}", member.envoy);
     let waiting = tokio::spawn(async move {
         let channel = Endpoint::new(addr).unwrap().connect().await.unwrap();
