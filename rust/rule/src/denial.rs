@@ -40,7 +40,7 @@ impl Denial {
             return Err(RuleError::OutOfRange {
                 setting: "raw_body",
                 text: shorten(body),
-                why: format!("it is 1 to {MAX_RAW_BODY_BYTES} bytes; leave it out for no body"),
+                why: format!("it must be 1 to {MAX_RAW_BODY_BYTES} bytes; omit it for the default"),
             });
         }
         let plain = |text: &str| {
@@ -51,7 +51,7 @@ impl Denial {
             return Err(RuleError::Malformed {
                 setting: "raw_body_type",
                 text: shorten(text),
-                why: format!("it is not 1 to {MAX_CONTENT_TYPE_BYTES} visible ASCII characters"),
+                why: format!("it must be 1 to {MAX_CONTENT_TYPE_BYTES} visible ASCII characters"),
                 hint: "a media type like application/json",
             });
         }
@@ -83,12 +83,16 @@ impl Denial {
         let lower = name.to_ascii_lowercase();
         if RESERVED_HEADERS.contains(&lower.as_str()) {
             let why = "a rule cannot set this header".to_owned();
-            return Err(bad(name, why, "another header; a body has raw_body_type"));
+            return Err(bad(
+                name,
+                why,
+                "another header, or raw_body_type for Content-Type",
+            ));
         }
         let good = |b: u8| b == b' ' || b == b'\t' || b.is_ascii_graphic();
         let is_padded = value.trim_matches([' ', '\t']) != value;
         if !fits(value) || is_padded || !value.bytes().all(good) {
-            let why = format!("it is not 1 to {MAX_RAW_HEADER_BYTES} visible ASCII characters");
+            let why = format!("it must be 1 to {MAX_RAW_HEADER_BYTES} visible ASCII characters");
             return Err(bad(
                 value,
                 why,
@@ -100,11 +104,11 @@ impl Denial {
             .iter()
             .any(|(other, _)| other.eq_ignore_ascii_case(name))
         {
-            let why = "it is given already".to_owned();
+            let why = "this header is listed twice".to_owned();
             return Err(bad(name, why, "each header once"));
         }
         if self.headers.len() == MAX_RAW_HEADERS {
-            let why = format!("there are {MAX_RAW_HEADERS} already");
+            let why = format!("a rule has at most {MAX_RAW_HEADERS} headers");
             return Err(bad(name, why, "fewer headers"));
         }
         self.headers.push((name.to_owned(), value.to_owned()));

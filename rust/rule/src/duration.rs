@@ -87,7 +87,9 @@ pub fn parse_duration_ns(setting: &'static str, text: &str) -> Result<u64, RuleE
             ))
         })?;
         if unit >= previous_unit {
-            return Err(malformed("units go from long to short, each once".into()));
+            return Err(malformed(
+                "units must go from longest to shortest, once each".into(),
+            ));
         }
         let scaled = number
             .digits

@@ -89,16 +89,18 @@ impl fmt::Display for Miss {
                 f.write_str("the keys are in another order, which matters with match: path")
             }
             Miss::Value { key, wants, has } => {
-                write!(f, "{key}: the rule wants \"{wants}\", not \"{has}\"")
+                write!(f, "{key}: the rule requires \"{wants}\", not \"{has}\"")
             }
-            Miss::Disabled => f.write_str("it is switched off (mode: disabled)"),
+            Miss::Disabled => f.write_str("it is disabled (mode: disabled)"),
             Miss::Behind { rule, how } => match how {
                 Behind::Shielded => write!(f, "the unlimited rule {rule} exempts the request"),
-                Behind::Earlier => write!(f, "{rule} comes first on the path"),
+                Behind::Earlier => write!(f, "{rule} matches first (match: path)"),
                 Behind::Replaced => write!(f, "{rule} replaces it"),
             },
-            Miss::BeyondTheCap => f.write_str("more rules match than are looked at"),
-            Miss::TooManyEntries => f.write_str("the descriptor has more entries than can match"),
+            Miss::BeyondTheCap => f.write_str("more rules match than can be evaluated"),
+            Miss::TooManyEntries => {
+                f.write_str("the descriptor has too many entries to match any rule")
+            }
         }
     }
 }
@@ -252,7 +254,7 @@ impl RuleTable {
                         format!("the request has no {}", shown(&part.key))
                     }
                     Some((part, at)) => format!(
-                        "{}: the rule wants \"{}\", not \"{}\"",
+                        "{}: the rule requires \"{}\", not \"{}\"",
                         shown(&part.key),
                         shown(&part.value.text()),
                         shown(values.value(&part.key, *at).value().unwrap_or_default())
@@ -271,7 +273,7 @@ impl RuleTable {
             }
             Dropped::Replaced(by) => format!("{} replaces it", name(by)),
             Dropped::AfterLast(by) => format!("{} is the last rule (last: true)", name(by)),
-            Dropped::TooMany => "more rules apply than are looked at".to_owned(),
+            Dropped::TooMany => "more rules apply than can be evaluated".to_owned(),
         }
     }
 }

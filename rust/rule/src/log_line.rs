@@ -60,7 +60,8 @@ impl LogLine {
             let good = (1..=MAX_LOG_MESSAGE_BYTES).contains(&message.len());
             if !good || message.chars().any(char::is_control) {
                 let why = format!(
-                    "a message has 1 to {MAX_LOG_MESSAGE_BYTES} bytes and no control characters"
+                    "a message must have 1 to {MAX_LOG_MESSAGE_BYTES} bytes and no control \
+                     characters"
                 );
                 malformed(message, why, "a message like \"rate limit exceeded\"");
             }
@@ -70,15 +71,19 @@ impl LogLine {
             let fits = (1..=MAX_LOG_NAME_BYTES).contains(&name.len());
             if !fits || !name.bytes().all(plain) {
                 let why = format!(
-                    "a field has a name of 1 to {MAX_LOG_NAME_BYTES} letters, digits, _, - and ."
+                    "a field name must be 1 to {MAX_LOG_NAME_BYTES} letters, digits, _, - and ."
                 );
-                malformed(name, why, "a derived attribute with such a name");
-            } else if BUILT_IN_FIELDS.contains(&name.as_str()) || self.fields[..at].contains(name) {
-                let why = "the line has a field of this name already".to_owned();
                 malformed(
                     name,
                     why,
-                    "another attribute, or a derived one of another name",
+                    "the name of an attribute, or derive one with a valid name",
+                );
+            } else if BUILT_IN_FIELDS.contains(&name.as_str()) || self.fields[..at].contains(name) {
+                let why = "the log line already has this field".to_owned();
+                malformed(
+                    name,
+                    why,
+                    "another attribute, or derive this one under a new name",
                 );
             }
         }
@@ -86,7 +91,7 @@ impl LogLine {
             errors.push(RuleError::OutOfRange {
                 setting,
                 text: format!("{} fields", self.fields.len()),
-                why: format!("a rule shows at most {MAX_LOG_FIELDS}"),
+                why: format!("a rule can log at most {MAX_LOG_FIELDS}"),
             });
         }
         errors

@@ -207,7 +207,7 @@ fn mistake(subject: Subject, text: &str, position: Position) -> Option<(&'static
         return Some(("a preset of networks", Suggestion::Advice(advice)));
     }
     if is_regex(text) {
-        let advice = "write a list of patterns, in which * stands for any text";
+        let advice = "write a list of patterns, in which * matches any text";
         let suggestion =
             regex_as_patterns(text).map_or(Suggestion::Advice(advice), Suggestion::Patterns);
         return Some(("a regular expression", suggestion));
@@ -363,7 +363,7 @@ fn path_mistake(text: &str, position: Position) -> Option<(&'static str, Suggest
     let rest = text.trim_start_matches('*');
     if !rest.is_empty() && !rest.starts_with('/') && (is_pattern || rest.contains('/')) {
         return Some((
-            "a path without its slash",
+            "a path without a leading slash",
             Suggestion::one(format!("/{text}")),
         ));
     }

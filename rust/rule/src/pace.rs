@@ -76,7 +76,7 @@ pub(crate) fn pace_of(spec: &RuleSpec, members: Option<u32>) -> Result<Pace, Rul
             _ => Err(RuleError::OutOfRange {
                 setting: "members",
                 text: text.clone(),
-                why: format!("it is 1 to {MEMBERS_MAX}"),
+                why: format!("it must be 1 to {MEMBERS_MAX}"),
             }),
         },
         (_, Some(_)) => Err(RuleError::Conflict {

@@ -229,7 +229,7 @@ pub(crate) fn parse_ppm(text: &str) -> Result<u32, RuleError> {
     let range = || RuleError::OutOfRange {
         setting,
         text: shorten(text),
-        why: "it is 0% to 100%".to_owned(),
+        why: "it must be 0% to 100%".to_owned(),
     };
     let whole = whole
         .parse::<u32>()

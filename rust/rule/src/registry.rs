@@ -79,8 +79,8 @@ fn block<'d>(root: &'d Node, problems: &Problems) -> Option<(&'d Node, &'static 
         return Some((root, ""));
     }
     let message = format!(
-        "there is no table [api.rate_limit] and none of its keys: {}; write [api.rate_limit] alone \
-         for their defaults",
+        "found neither [api.rate_limit] nor its keys ({}); write an empty [api.rate_limit] \
+         to use the defaults",
         KEYS.join(", ")
     );
     problems.at(root.pos, "", message);
@@ -183,9 +183,7 @@ fn plain_decimal(text: &str) -> Result<String, &'static str> {
     let exponent: i32 = exponent.parse().map_err(|_| NO_NUMBER)?;
     let all = format!("{whole}{fraction}");
     if minus || all.bytes().all(|b| b == b'0') {
-        return Err(
-            "it admits nothing; write a number above 0, or enabled = false to limit nothing",
-        );
+        return Err("it must be above 0; write enabled = false to turn rate limiting off");
     }
     if !(-MAX_EXPONENT..=MAX_EXPONENT).contains(&exponent) {
         return Err("it is out of range; write it without an exponent");

@@ -139,7 +139,7 @@ const CONDITIONS: [(&str, &str); 29] = [
     ("path: '^/users/.*'", r#"write "/users/*""#),
     ("path: '~ ^/api/'", r#"write "/api/*""#),
     (r"path: '/users/\d+$'", r#"write "/users/{id}""#),
-    ("path: '/v[12]?/[a-z]+'", "* stands for any text"),
+    ("path: '/v[12]?/[a-z]+'", "* matches any text"),
     ("path: users/*", r#"write "/users/*""#),
     ("path: '*.php'", r#"write "/*.php""#),
     ("path: 'https://a.example/b'", r#"write "/b""#),

@@ -85,7 +85,7 @@ impl Glob {
             return Err(RuleError::OutOfRange {
                 setting,
                 text: shorten(&String::from_utf8_lossy(text)),
-                why: format!("a pattern has at most {MAX_NAME_BYTES} bytes"),
+                why: format!("a pattern may have at most {MAX_NAME_BYTES} bytes"),
             });
         }
         let mut pieces = Vec::new();

@@ -107,7 +107,7 @@ impl LookupTable {
             return Err(RuleError::OutOfRange {
                 setting,
                 text: format!("{} values", all.len()),
-                why: format!("a lookup has 1 to {MAX_LOOKUP_VALUES}"),
+                why: format!("a lookup must have 1 to {MAX_LOOKUP_VALUES}"),
             });
         }
         all.sort_unstable();
@@ -131,7 +131,7 @@ impl LookupTable {
         Err(RuleError::OutOfRange {
             setting: "values",
             text: shorten(&format!("{key}: {value}")),
-            why: format!("both texts have 1 to {MAX_NAME_BYTES} bytes"),
+            why: format!("a key and its value must each have 1 to {MAX_NAME_BYTES} bytes"),
         })
     }
 
@@ -302,7 +302,7 @@ fn check_name(name: &str) -> Result<(), RuleError> {
     if (1..=MAX_NAME_BYTES).contains(&name.len()) && !name.chars().any(char::is_control) {
         return Ok(());
     }
-    let why = format!("a name has 1 to {MAX_NAME_BYTES} bytes and no control characters");
+    let why = format!("a name must have 1 to {MAX_NAME_BYTES} bytes and no control characters");
     Err(malformed(name, why, "a name of letters, digits, - and _"))
 }
 
@@ -333,7 +333,7 @@ fn find_cycle(list: &[Attribute], names: &BTreeMap<&str, usize>) -> Option<(usiz
     };
     let path: Vec<&str> = trail[first..].iter().map(|at| &*list[*at].name).collect();
     let why = format!("it derives from itself: {}", path.join(" from "));
-    let hint = "another name for it, or derive it from what the front end sends";
+    let hint = "a different name for it, or derive it from a raw attribute";
     Some((trail[first], malformed(&list[trail[first]].name, why, hint)))
 }
 

@@ -208,18 +208,15 @@ fn parse_network(setting: &'static str, entry: &str) -> Result<(IpAddr, IpAddr),
     };
     let (address, length) =
         parse_block(address.as_bytes(), length.as_bytes()).ok_or_else(|| {
-            malformed("it is not an address with a length from 0 to 32 or 128".into())
+            malformed("it is not a valid CIDR block (/0 to /32, or /128 for IPv6)".into())
         })?;
     let (first, last) = network_of(address, length);
     if first != address {
         return Err(RuleError::Malformed {
             setting,
             text: shorten(entry),
-            why: format!(
-                "{address} is not the first address of a network; its network is {first}/{length}, \
-                 its address {address}"
-            ),
-            hint: "the one that is meant",
+            why: format!("host bits are set: the network is {first}/{length}, the host {address}"),
+            hint: "one of the two",
         });
     }
     Ok((first, last))
@@ -325,7 +322,7 @@ mod tests {
             "{}",
             text(0)
         );
-        assert!(text(0).contains("its network is 10.0.0.0/8, its address 10.0.0.1; write the one"));
+        assert!(text(0).contains("the network is 10.0.0.0/8, the host 10.0.0.1; write one of"));
         assert!(
             text(4).contains("did you mean preset:cloudflare?"),
             "{}",

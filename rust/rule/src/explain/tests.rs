@@ -34,9 +34,9 @@ fn each_rule_says_why_it_does_not_apply() {
         misses(&table, &[("route", "api")]),
         [
             "the descriptor lacks user",
-            "route: the rule wants \"web*\", not \"api\"",
+            "route: the rule requires \"web*\", not \"api\"",
             "it belongs to another domain",
-            "it is switched off (mode: disabled)",
+            "it is disabled (mode: disabled)",
             "applies"
         ]
     );
@@ -52,7 +52,7 @@ fn each_rule_says_why_it_does_not_apply() {
     let many: Vec<(&str, &str)> = vec![("route", "api"); 40];
     assert_eq!(
         misses(&table, &many)[0],
-        "the descriptor has more entries than can match"
+        "the descriptor has too many entries to match any rule"
     );
 }
 
@@ -71,7 +71,7 @@ fn rules_that_take_precedence_are_named() {
         ["applies", "the unlimited rule free exempts the request"]
     );
     let path = misses(&table, &[("a", "x"), ("b", "1")]);
-    assert_eq!(path[2..], ["applies", "first comes first on the path"]);
+    assert_eq!(path[2..], ["applies", "first matches first (match: path)"]);
     let turned = misses(&table, &[("b", "1"), ("a", "x")]);
     assert!(turned[2].contains("in another order"), "{turned:?}");
     assert!(table.never_apply().is_empty());
@@ -97,10 +97,10 @@ fn rules_that_never_apply_are_found() {
         .map(|(rule, why)| (rule, why.to_string()))
         .collect();
     let want = [
-        (1, "wide comes first on the path"),
+        (1, "wide matches first (match: path)"),
         (4, "the unlimited rule free exempts the request"),
         (6, "better replaces it"),
-        (8, "first comes first on the path"),
+        (8, "first matches first (match: path)"),
     ];
     assert_eq!(never, want.map(|(rule, why)| (rule, why.to_owned())));
 }

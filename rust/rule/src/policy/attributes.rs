@@ -76,7 +76,7 @@ fn read_derivation(node: &Node, path: &str, problems: &Problems) -> Option<Deriv
             None
         }
         [_, second, ..] => {
-            map.problem(second, format!("an attribute has one of {KINDS}"));
+            map.problem(second, format!("an attribute may have only one of {KINDS}"));
             None
         }
     };
@@ -311,8 +311,8 @@ limits: []
         (
             "  a: {client_address: {trusted_proxies: [::1, 10.0.0.1/8]}}",
             "p.yaml:3:47: attributes.a.client_address.trusted_proxies[1]: \
-                 trusted_proxies=10.0.0.1/8: 10.0.0.1 is not the first address of a network; its \
-                 network is 10.0.0.0/8, its address 10.0.0.1; write the one that is meant",
+                 trusted_proxies=10.0.0.1/8: host bits are set: \
+             the network is 10.0.0.0/8, the host 10.0.0.1; write one of the two",
         ),
         (
             "  a: {client_address: {trusted_proxies: ['preset:cloudflair']}}",
@@ -357,7 +357,7 @@ limits: []
         ),
         (
             "  a: {lookup: {from: path, values: {}}}",
-            "a lookup has 1 to 100000",
+            "a lookup must have 1 to 100000",
         ),
         (
             "  a: {lookup: {from: path, values: {x: }}}",
@@ -375,13 +375,13 @@ limits: []
         ("  a: {captures: {}}", "did you mean capture?"),
         (
             "  a: {lookup: {from: x, values: {a: b}}, capture: {}}",
-            "an attribute has one of",
+            "an attribute may have only one of",
         ),
         ("  a:", "attributes.a: "),
         ("  - a", "expected a mapping of attributes"),
         (
             "  '': {capture: {from: path, pattern: '{}'}}",
-            "a name has 1 to 1024 bytes",
+            "a name must have 1 to 1024 bytes",
         ),
     ];
 

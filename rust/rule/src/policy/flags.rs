@@ -66,8 +66,9 @@ pub(super) fn read_flags(map: &mut MapReader<'_, '_>, problems: &Problems) -> Ve
             || entry.key.len() > MAX_NAME_BYTES
             || entry.key.chars().any(char::is_control);
         if bad {
-            let message =
-                format!("a flag's name has 1 to {MAX_NAME_BYTES} bytes and no control characters");
+            let message = format!(
+                "a flag name must have 1 to {MAX_NAME_BYTES} bytes and no control characters"
+            );
             problems.at(entry.pos, &path, message);
         }
         let (mut default, mut by) = (Share::ON, None);
@@ -86,7 +87,7 @@ pub(super) fn read_flags(map: &mut MapReader<'_, '_>, problems: &Problems) -> Ve
                 .as_ref()
                 .is_some_and(|by| by.is_empty() || by.len() > MAX_NAME_BYTES)
             {
-                let message = format!("an attribute's name has 1 to {MAX_NAME_BYTES} bytes");
+                let message = format!("an attribute name must have 1 to {MAX_NAME_BYTES} bytes");
                 inner.problem("by", message);
             }
             inner.finish();

@@ -153,7 +153,7 @@ fn malformed_files_give_clear_errors() {
     assert!(error("limits: []\n---\nlimits: []").starts_with("p.yaml:3:1: a second document"));
     assert!(error("limits: []\nlimits: []").contains("key limits is already given at 1:1"));
     assert!(error("limits: !custom []").contains("tag !custom is not supported"));
-    assert!(error("? [a]\n: b").contains("a key is a single value"));
+    assert!(error("? [a]\n: b").contains("a key must be a single value"));
     let not_utf8 = yaml::parse_bytes("p.yaml", b"a: 1\nb\xFF").unwrap_err();
     assert_eq!(
         not_utf8[0].to_string(),
@@ -185,7 +185,7 @@ fn aliases_and_huge_documents_stay_bounded() {
     assert!(error(&deep).contains("p.yaml:1:"));
     let block: String = (0..200).map(|i| format!("{}a:\n", " ".repeat(i))).collect();
     assert!(error(&block).contains("nested deeper than 64 levels"));
-    assert!(error("a: &a [*a]").contains("never ends"));
+    assert!(error("a: &a [*a]").contains("inside its own anchor"));
     assert!(error("limits: *nowhere").contains("p.yaml:1:9"));
 }
 
@@ -214,7 +214,7 @@ fn merged_keys_yield_to_written_ones_and_to_earlier_merges() {
         merged,
         [("x", Some("0")), ("y", Some("1")), ("z", Some("2"))]
     );
-    assert!(error("m: {<<: 7}").contains("<< merges a mapping"));
+    assert!(error("m: {<<: 7}").contains("<< requires a mapping"));
 }
 
 #[test]
@@ -482,7 +482,7 @@ fn an_undeclared_flag_is_rejected_with_a_suggestion() {
             "flags.a: expected a mapping, found a single value",
         ),
         ("[a]", "flags: expected a mapping of flags, found a list"),
-        ("{\"\": }", "a flag's name has 1 to 1024 bytes"),
+        ("{\"\": }", "a flag name must have 1 to 1024 bytes"),
     ] {
         let all = errors(&format!("flags: {flags}\nlimits: []\n"));
         assert!(all[0].contains(says), "{flags}: {all:?}");

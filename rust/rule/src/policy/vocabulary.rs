@@ -206,7 +206,7 @@ pub(super) fn read_charge(
     if after == Some("request") && (listed.is_some() || switch.is_some()) {
         charge.problem(
             "after",
-            "status and flags go with after: response; leave them out, or charge later",
+            "status and flags require after: response; change it, or leave them out",
         );
     }
     charge.finish();

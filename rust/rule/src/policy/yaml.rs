@@ -350,7 +350,7 @@ impl<'i> Builder<'i> {
                 check_tag(tag.as_deref(), "map", pos)?;
                 (self.map(depth)?, anchor)
             }
-            _ => return Err(ParseError(pos, "this is not a value".into())),
+            _ => return Err(ParseError(pos, "expected a value".into())),
         };
         let node = Node { pos, value };
         if anchor != 0 {
@@ -382,7 +382,7 @@ impl<'i> Builder<'i> {
                 Event::Scalar(text, style, _, _) => {
                     (text.into_owned(), matches!(style, ScalarStyle::Plain))
                 }
-                _ => return Err(ParseError(pos, "a key is a single value".into())),
+                _ => return Err(ParseError(pos, "a key must be a single value".into())),
             };
             let (event, span) = self.next()?;
             let value = self.node(event, pos_of(&span), depth + 1)?;
@@ -437,7 +437,7 @@ impl<'i> Builder<'i> {
         let target = self
             .anchors
             .get(&id)
-            .ok_or_else(|| ParseError(pos, "an alias inside its own anchor never ends".into()))?
+            .ok_or_else(|| ParseError(pos, "an alias cannot be used inside its own anchor".into()))?
             .as_ref()
             .ok_or_else(too_large)?;
         if self.quoted.contains(&target.pos) {
@@ -475,7 +475,7 @@ fn merge_into(
             .try_for_each(|item| merge_into(entries, seen, item)),
         _ => Err(ParseError(
             merge.pos,
-            "<< merges a mapping or a list of mappings".into(),
+            "<< requires a mapping or a list of mappings".into(),
         )),
     }
 }

@@ -256,7 +256,7 @@ fn spec(
             replaces.push(other.clone());
         } else {
             notice(format!(
-                "it replaces {other}, and no limit of the domain has this name"
+                "it replaces {other}, but no limit in the domain has that name"
             ));
         }
     }

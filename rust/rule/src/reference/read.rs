@@ -110,7 +110,7 @@ impl FileReader<'_, '_> {
         if shared && !is_wildcard {
             map.problem(
                 "share_threshold",
-                "only the values of a wildcard share a threshold; write a value that contains *, \
+                "it requires a wildcard; write a value that contains *, \
                  or remove this key",
             );
         }
@@ -160,14 +160,14 @@ impl FileReader<'_, '_> {
             if unit.is_some_and(|unit| UNITS.iter().any(|u| u.0.eq_ignore_ascii_case(unit))) {
                 map.problem(
                     "unit",
-                    "an unlimited entry has no unit; remove one of the two",
+                    "unit and unlimited cannot be combined; remove one of the two",
                 );
             }
             if requests.is_some_and(|requests| requests > 0) {
                 self.notice(
                     key,
                     node.pos,
-                    "unlimited: requests_per_unit has no effect with it",
+                    "requests_per_unit has no effect with unlimited: true",
                 );
             }
             None
@@ -198,8 +198,8 @@ impl FileReader<'_, '_> {
         for entry in entries.filter(|entry| !own.contains(&&*entry.key)) {
             let homes = [
                 (IN_LIMIT, "in rate_limit"),
-                (BESIDE_KEY, "beside key"),
-                (AT_TOP, "at the top"),
+                (BESIDE_KEY, "next to key"),
+                (AT_TOP, "at the top level"),
             ];
             let found = homes.into_iter().find_map(|(keys, home)| {
                 Some((*keys.iter().find(|key| **key == entry.key)?, home))

@@ -97,8 +97,8 @@ pub(super) fn add(
         Some(known) if options.merge_domains => known.branches.extend(domain.branches),
         Some(known) => errors.push(PolicyError {
             message: format!(
-                "domain {} is already given at {}; one file is one domain, unless files of a \
-                 domain are merged (reference.merge_domains, MERGE_DOMAIN_CONFIG)",
+                "domain {} is already given at {}; put each domain in one file, or enable \
+                 merging (reference.merge_domains, MERGE_DOMAIN_CONFIG)",
                 domain.name, known.place
             ),
             place: domain.place,

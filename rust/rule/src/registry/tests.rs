@@ -153,14 +153,14 @@ fn the_printed_policy_loads_unchanged() {
 const ERRORS: [(&str, &str); 27] = [
     (
         "global_rps = 0",
-        "r.toml:1:14: global_rps: 0: it admits nothing; write a number above 0, or \
-                        enabled = false to limit nothing",
+        "r.toml:1:14: global_rps: 0: it must be above 0; write \
+                        enabled = false to turn rate limiting off",
     ),
     (
         "\nper_ip_rps = 0.0",
-        "r.toml:2:14: per_ip_rps: 0.0: it admits nothing",
+        "r.toml:2:14: per_ip_rps: 0.0: it must be above 0",
     ),
-    ("per_ip_rps = -1.5", "per_ip_rps: -1.5: it admits nothing"),
+    ("per_ip_rps = -1.5", "per_ip_rps: -1.5: it must be above 0"),
     (
         "per_ip_rps = nan",
         "per_ip_rps: nan: it is not a number; write requests per second",
@@ -202,7 +202,7 @@ const ERRORS: [(&str, &str); 27] = [
     ),
     (
         "trusted_proxies = ['10.0.0.1/8']",
-        "its network is 10.0.0.0/8",
+        "the network is 10.0.0.0/8",
     ),
     (
         "[api.rate_limit]\nper_ip_rsp = 5\n",
@@ -223,9 +223,9 @@ const ERRORS: [(&str, &str); 27] = [
     ),
     (
         "[storage]\npath = '/x'\n",
-        "there is no table [api.rate_limit] and none of its keys",
+        "found neither [api.rate_limit] nor its keys",
     ),
-    ("", "there is no table [api.rate_limit]"),
+    ("", "found neither [api.rate_limit]"),
     ("burst = 5\nburst = 6\n", "r.toml:2:1: this is not TOML: "),
 ];
 

@@ -22,8 +22,8 @@ except_if: [{ip: {nets: [10.0.0.0/8]}}]
   4:74: except_if[0].ip.networks: this key is required; write patterns directly, without a mapping
   4:75: except_if[0].ip.nets: unknown key; expected one of: networks
 except_if: [{ip: {networks: [10.0.0.1/8]}}]
-  4:86: except_if[0].ip.networks[0]: networks=10.0.0.1/8: 10.0.0.1 is not the first address of a
-    network; its network is 10.0.0.0/8, its address 10.0.0.1; write the one that is meant
+  4:86: except_if[0].ip.networks[0]: networks=10.0.0.1/8: host bits are set:
+    the network is 10.0.0.0/8, the host 10.0.0.1; write one of the two
 except_if: [{ip: {networks: [here]}}]
   4:86: except_if[0].ip.networks[0]: networks=here: it is not an address; write an address
     (192.0.2.1, 2001:db8::1), a network (10.0.0.0/8) or preset:NAME
@@ -80,7 +80,7 @@ charge: {after: reply}
 charge: {after: response, status: [[1]]}
   4:92: charge.status[0]: expected a status like 401 or 5*, found a list
 charge: {after: request, status: [401]}
-  4:73: charge.after: status and flags go with after: response; leave them out, or charge later
+  4:73: charge.after: status and flags require after: response; change it, or leave them out
 charge: {after: response, if_flag: skp}
   4:92: charge.if_flag: flag skp is not declared; declare it under flags; did you mean skip?
 charge: {after: response, stauts: [401]}
@@ -98,22 +98,22 @@ raw_headers: {"X A": b}
   4:71: raw_headers.X A: raw_headers=X A: it is not a valid header name; write a name like
     X-Registry
 raw_headers: {X-A: "b\nc"}
-  4:71: raw_headers.X-A: raw_headers=b\nc: it is not 1 to 1024 visible ASCII characters; write a
+  4:71: raw_headers.X-A: raw_headers=b\nc: it must be 1 to 1024 visible ASCII characters; write a
     value on one line, without spaces around it
 raw_headers: {Content-Length: 5}
   4:71: raw_headers.Content-Length: raw_headers=Content-Length: a rule cannot set this header; write
-    another header; a body has raw_body_type
+    another header, or raw_body_type for Content-Type
 log: {fields: [a, b, c, d, e]}
-  4:62: log: log=5 fields is out of range: a rule shows at most 4
+  4:62: log: log=5 fields is out of range: a rule can log at most 4
 log: {fields: ["a b"]}
-  4:72: log: log=a b: a field has a name of 1 to 32 letters, digits, _, - and .; write a derived
-    attribute with such a name
+  4:72: log: log=a b: a field name must be 1 to 32 letters, digits, _, - and .; write the name of an
+    attribute, or derive one with a valid name
 log: {message: ""}
-  4:72: log: log=: a message has 1 to 64 bytes and no control characters; write a message like "rate
-    limit exceeded"
+  4:72: log: log=: a message must have 1 to 64 bytes and no control characters; write a
+    message like "rate limit exceeded"
 log: {fields: [rule]}
-  4:72: log: log=rule: the line has a field of this name already; write another attribute, or a
-    derived one of another name
+  4:72: log: log=rule: the log line already has this field; write another attribute, or derive
+    this one under a new name
 "#;
 
 /// The same for a rule that matches whole descriptors.

@@ -136,7 +136,7 @@ fn invalid_and_contradictory_files_are_refused() {
     refused("descriptors: []", "domain: this key is required");
     refused("domain: ''", "domain: it is empty");
     refused("domain: d\ndomain: e", "already given");
-    let no_wildcard = "only the values of a wildcard";
+    let no_wildcard = "it requires a wildcard";
     for (descriptor, part) in [
         ("{value: v}", "key: this key is required"),
         ("{key: ''}", "key: it is empty"),
@@ -152,7 +152,7 @@ fn invalid_and_contradictory_files_are_refused() {
         ("unit: unknown, COUNT: 1", "is not one of"),
         ("unit: day, COUNT: -1", "not a whole number"),
         ("unit: day, COUNT: 4294967296", "is outside"),
-        ("unlimited: true, unit: day", "has no unit"),
+        ("unlimited: true, unit: day", "cannot be combined"),
         ("unlimited: perhaps", "neither true nor false"),
         ("unit: day, replaces: [{name: ''}]", "name: it is empty"),
         (
@@ -201,10 +201,10 @@ domain: e
     for part in [
         "c.yaml:4:3: rule a: shadow_mode and quota_mode have no effect without a limit",
         "c.yaml:5:24: rule b: requests_per_unit is missing, so it is 0",
-        "c.yaml:5:36: rule b: shadow_mode has no effect here; it belongs beside key",
+        "c.yaml:5:36: rule b: shadow_mode has no effect here; it belongs next to key",
         "c.yaml:9:1: rule d: only the first YAML document is read",
-        "c.yaml:6:24: rule c: unlimited: requests_per_unit has no effect with it",
-        "c.yaml:7:3: rule e: it replaces gone, and no limit of the domain has this name",
+        "c.yaml:6:24: rule c: requests_per_unit has no effect with unlimited: true",
+        "c.yaml:7:3: rule e: it replaces gone, but no limit in the domain has that name",
     ] {
         assert!(messages.contains(part), "{part}\n{messages}");
     }
