@@ -6,9 +6,9 @@
 
 use std::fmt;
 
-use crate::attributes::{AttributeRef, Found, Glob, Networks};
-use crate::request::Values;
-use crate::wants::ClauseRefs;
+use crate::attributes::glob::Glob;
+use crate::attributes::networks::Networks;
+use crate::attributes::value::{AttributeRef, Found, Values};
 
 /// A set of clauses that must all hold.
 // spec: pol-7
@@ -35,6 +35,9 @@ pub enum Test {
     /// The value is an address or CIDR block inside these networks.
     Within(Networks),
 }
+
+/// One reference per clause, grouped by alternative.
+pub(crate) type ClauseRefs = Box<[Box<[AttributeRef]>]>;
 
 /// The result of a condition; `None` if it depends on an attribute that could not be read.
 type Answer = Option<bool>;

@@ -7,13 +7,13 @@ use std::fmt;
 
 use crate::attributes::{AttributeRef, Found};
 use crate::canonical::Sorted;
-use crate::condition::{Alternative, Clause};
+use crate::condition::{Alternative, Clause, ClauseRefs};
 use crate::index::Index;
 use crate::request::{Dropped, Values};
 use crate::rule::{DescriptorPattern, Matching, Mode, Rule};
 use crate::silence::covers;
 use crate::table::{RuleIdx, RuleTable};
-use crate::wants::{ClauseRefs, STATUS};
+use crate::wants::STATUS;
 
 /// Why a rule does not apply to a descriptor.
 #[derive(Clone, Debug, PartialEq, Eq)]

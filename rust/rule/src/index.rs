@@ -7,8 +7,8 @@ use std::cmp::Ordering;
 
 use crate::error::RuleError;
 use crate::limits::MAX_SIGNATURES_PER_GROUP;
+use crate::matches::RuleIdx;
 use crate::rule::{Matching, Mode, Rule, ValuePattern};
-use crate::table::RuleIdx;
 
 /// Which part of a value is compared.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -10,7 +10,8 @@ use std::hash::Hasher;
 use siphasher::sip128::{Hasher128, SipHasher24};
 
 use crate::canonical::Sorted;
-use crate::identity::CounterIdentity;
+use crate::identity::{flag_identity, CounterIdentity};
+use crate::operator::Share;
 use crate::override_unit::OverrideUnit;
 
 const HALF: u64 = (1 << 48) - 1;
@@ -50,6 +51,24 @@ impl Key {
             b: u64::from_le_bytes([b0, b1, b2, b3, b4, b5, 0, 0]),
         }
     }
+}
+
+impl Share {
+    /// Whether the flag is on for a key. Pass the key of reset generation 0, so that a reset does
+    /// not change the outcome.
+    // spec: ord-9
+    pub fn admits(self, key: Key) -> bool {
+        // Mix the bits, so that the outcome is independent of the key's position in the table.
+        let mixed = (key.a ^ key.b.rotate_left(16)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+        (mixed * 100) >> 32 < u64::from(self.get())
+    }
+}
+
+/// Hashes a value of a flag's `by` attribute for [`Share::admits`]. The result is the same for
+/// every rule and on every member of a cluster.
+// spec: ord-9
+pub(crate) fn flag_key(hasher: &KeyHasher, flag: &str, value: &[u8]) -> Key {
+    hasher.key(&flag_identity(flag), &[(b"", value)], 0)
 }
 
 /// Computes counter keys with SipHash-2-4-128 under the cluster's secret.

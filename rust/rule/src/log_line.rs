@@ -7,9 +7,6 @@ use arrayvec::ArrayVec;
 use crate::duration::shorten;
 use crate::error::RuleError;
 use crate::limits::{MAX_LOG_FIELDS, MAX_LOG_MESSAGE_BYTES, MAX_LOG_NAME_BYTES};
-use crate::request::Values;
-use crate::table::{RuleIdx, RuleTable};
-use crate::wants::UNBOUND;
 
 /// The names and values of a log line's custom fields.
 pub type LogValues<'v> = ArrayVec<(&'v str, &'v [u8]), MAX_LOG_FIELDS>;
@@ -98,35 +95,13 @@ impl LogLine {
     }
 }
 
-impl RuleTable {
-    /// The attributes to log for a request that this rule denied, in the rule's order. Absent
-    /// attributes are omitted. Does not allocate.
-    // spec: pol-21
-    pub fn log_values<'v>(&'v self, index: RuleIdx, values: &'v impl Values) -> LogValues<'v> {
-        let mut shown = LogValues::new();
-        let line = self.rule(index).and_then(|rule| rule.log.as_ref());
-        let bindings = self
-            .compiled(index)
-            .and_then(|compiled| compiled.bindings.as_ref());
-        for (at, name) in line.iter().flat_map(|line| &line.fields).enumerate() {
-            // Rules that match whole descriptors have no bindings, and look attributes up by name.
-            let found = bindings.and_then(|bindings| bindings.log.get(at));
-            let attribute = found.copied().unwrap_or(UNBOUND);
-            if let Some(value) = values.value(name.as_bytes(), attribute).value() {
-                let pushed = shown.try_push((name, value));
-                debug_assert!(pushed.is_ok(), "the fields of a rule are bounded");
-            }
-        }
-        shown
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::attributes::{Found, Resolver};
     use crate::policy::{parse_limits, policy_to_yaml, Policy};
     use crate::request::Entries;
+    use crate::table::RuleTable;
 
     const RULES: &str = r#"
 attributes:

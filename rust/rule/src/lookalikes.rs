@@ -6,8 +6,8 @@ use crate::attributes::notation::{placeholder, status, Notation, Subject, METHOD
 use crate::attributes::{Attributes, Derivation};
 use crate::condition::Test;
 use crate::error::{Notice, NoticeKind};
-use crate::policy::yaml::nearest;
 use crate::rule::{Matching, Rule, ValuePattern};
+use crate::scalar::nearest;
 use crate::wants::STATUS;
 
 const PASTED: &str = "pasted text with typographic or invisible characters";

@@ -6,10 +6,11 @@ use std::collections::BTreeMap;
 use crate::attributes::{BoundAttributes, SourceNames};
 use crate::error::RuleError;
 use crate::operator::{Flag, Switch};
-use crate::request::FlagIdx;
 use crate::rule::{Matching, Mode, Rule};
-use crate::table::{RuleIdx, RuleTable};
 use crate::wants::Bindings;
+
+/// An index into [`crate::RuleTable::flags`].
+pub type FlagIdx = u16;
 
 /// The precomputed data of one rule.
 #[derive(Debug)]
@@ -89,53 +90,4 @@ fn shared_positions(rule: &Rule) -> u32 {
     sorted.sort_by(|a, b| a.key.cmp(&b.key));
     let bits = sorted.iter().zip(0u32..).filter(|(d, _)| d.shared);
     bits.fold(0, |bits, (_, at)| bits | 1u32.checked_shl(at).unwrap_or(0))
-}
-
-impl RuleTable {
-    /// Whether any enabled rule has `match: request`. If not, [`RuleTable::gather`] can be skipped.
-    #[inline]
-    pub fn any_requests(&self) -> bool {
-        !self.requests.is_empty()
-    }
-
-    /// A domain's enabled `match: request` rules, in configuration order.
-    pub fn request_rules(&self, domain: &[u8]) -> &[RuleIdx] {
-        self.requests
-            .domain(domain)
-            .map_or(&[], |domain| &domain.rules)
-    }
-
-    /// Whether any rule has `replaces` or `last`. If not, [`RuleTable::stands_aside`] can be
-    /// skipped.
-    #[inline]
-    pub fn any_aside(&self) -> bool {
-        self.compiled.any_displaces
-    }
-
-    /// Whether a rule depends only on its descriptor: it has no flag, condition or tier.
-    #[inline]
-    pub fn is_plain(&self, index: RuleIdx) -> bool {
-        self.compiled(index)
-            .is_none_or(|compiled| compiled.bindings.is_none())
-    }
-
-    /// The distinct flags that rules use.
-    pub fn flags(&self) -> &[Flag] {
-        &self.compiled.flags
-    }
-
-    /// The raw attributes that `match: request` rules need from the adapter, by slot.
-    pub fn sources(&self) -> &SourceNames {
-        &self.compiled.sources
-    }
-
-    /// The derived attributes.
-    pub fn attributes(&self) -> &BoundAttributes {
-        &self.compiled.attributes
-    }
-
-    #[inline]
-    pub(crate) fn compiled(&self, index: RuleIdx) -> Option<&CompiledRule> {
-        self.compiled.rules.get(usize::from(index))
-    }
 }

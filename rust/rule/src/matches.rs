@@ -1,7 +1,9 @@
 //! Match results, and an allocation-free merge of rule lists into configuration order.
 
 use crate::limits::MAX_MATCHED_RULES;
-use crate::table::RuleIdx;
+
+/// The index of a rule in its configuration.
+pub type RuleIdx = u16;
 
 /// Visits the rules of several sorted, disjoint lists in ascending order and returns their number.
 ///

@@ -10,9 +10,6 @@ use std::str::FromStr;
 
 use siphasher::sip::SipHasher24;
 
-use crate::identity::flag_identity;
-use crate::key::{Key, KeyHasher};
-
 /// Fixed hash keys: every member must compute the same ids, and they are not secret.
 const LIMITER_KEY: &[u8; 16] = b"gabion limiter 1";
 const FLAG_KEY: &[u8; 16] = b"gabion flag    1";
@@ -66,15 +63,6 @@ impl Share {
     pub const fn is_partial(self) -> bool {
         self.0 > 0 && self.0 < 100
     }
-
-    /// Whether the flag is on for a key. Pass the key of reset generation 0, so that a reset does
-    /// not change the outcome.
-    // spec: ord-9
-    pub fn admits(self, key: Key) -> bool {
-        // Mix the bits, so that the outcome is independent of the key's position in the table.
-        let mixed = (key.a ^ key.b.rotate_left(16)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
-        (mixed * 100) >> 32 < u64::from(self.0)
-    }
 }
 
 impl fmt::Display for Share {
@@ -117,13 +105,6 @@ impl Switch {
             "unless_flag"
         }
     }
-}
-
-/// Hashes a value of a flag's `by` attribute for [`Share::admits`]. The result is the same for
-/// every rule and on every member of a cluster.
-// spec: ord-9
-pub(crate) fn flag_key(hasher: &KeyHasher, flag: &str, value: &[u8]) -> Key {
-    hasher.key(&flag_identity(flag), &[(b"", value)], 0)
 }
 
 /// The error from parsing an invalid [`Share`].
@@ -233,6 +214,7 @@ pub fn applied(orders: Orders, order: Order) -> Orders {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::key::Key;
 
     #[test]
     fn ids_are_unambiguous_and_stable() {

@@ -2,8 +2,8 @@
 //!
 //! `gabion-admit` computes the shares. spec: pace-1
 
+use crate::algorithm::Algorithm;
 use crate::error::RuleError;
-use crate::rule::Algorithm;
 use crate::spec::RuleSpec;
 
 /// The smallest share of the limit that a strict rule may leave each member.

@@ -9,8 +9,12 @@ use crate::denial::Denial;
 use crate::duration::shorten;
 use crate::error::{Place, RuleError};
 use crate::log_line::LogLine;
+use crate::policy::attributes::read_networks;
+use crate::policy::document::Policy;
+use crate::policy::error::PolicyError;
+use crate::policy::reader::{MapReader, Problems};
+use crate::policy::toml;
 use crate::policy::yaml::{nearest, Node};
-use crate::policy::{read_networks, toml, MapReader, Policy, PolicyError, Problems};
 use crate::rule::{Matching, Mode, Rule};
 use crate::spec::{DescriptorSpec, RuleSpec};
 

@@ -10,33 +10,20 @@ use std::fmt;
 use arrayvec::ArrayVec;
 use smallvec::SmallVec;
 
-use crate::attributes::{AttributeRef, Found, Resolver, Source};
+use crate::attributes::{AttributeRef, Found};
 use crate::condition::any_holds;
-use crate::key::{Key, KeyHasher};
+use crate::key::{flag_key, Key, KeyHasher};
 use crate::limits::{MAX_DESCRIPTOR_ENTRIES, MAX_FLAGS, MAX_MATCHED_RULES, MAX_STANDING};
 use crate::marks::CompiledRule;
-use crate::operator::{flag_key, Flag, Share, Switch};
+use crate::operator::{Flag, Share, Switch};
 use crate::request_index::Scan;
 use crate::rule::{DescriptorPattern, Rule};
 use crate::table::{RuleIdx, RuleTable};
 use crate::tier::ChargeAfter;
 use crate::wants::{Bindings, STATUS};
 
-/// An index into [`RuleTable::flags`].
-pub type FlagIdx = u16;
-
-/// The raw and derived attributes of one request.
-pub trait Values {
-    /// Looks up an attribute. Implementations may use its name or its precomputed reference.
-    fn value(&self, name: &[u8], at: AttributeRef) -> Found<'_>;
-}
-
-impl<'r, S: Source<'r>> Values for Resolver<'r, S> {
-    #[inline]
-    fn value(&self, _name: &[u8], at: AttributeRef) -> Found<'_> {
-        Resolver::value(self, at)
-    }
-}
+pub use crate::attributes::value::Values;
+pub use crate::marks::FlagIdx;
 
 /// A descriptor's entries, viewed as attributes. The first of any duplicate keys wins.
 #[derive(Clone, Copy, Debug)]

@@ -1,4 +1,4 @@
-//! Numbers, sizes and booleans as people write them, shared by every configuration format.
+//! Parses numbers, sizes and booleans, and suggests spellings, for every configuration format.
 
 /// Removes a leading UTF-8 byte-order mark, which some editors add to text files.
 pub fn strip_bom(text: &str) -> &str {
@@ -59,4 +59,23 @@ impl Decimal {
         };
         Some((decimal, rest.trim_start()))
     }
+}
+
+/// The word closest to `text` by edit distance, if it is close enough to suggest a typo.
+pub fn nearest<'w>(text: &str, words: impl IntoIterator<Item = &'w str>) -> Option<&'w str> {
+    if text.len() > 64 {
+        return None;
+    }
+    let plain = text.to_ascii_lowercase().replace('-', "_");
+    words
+        .into_iter()
+        .map(|word| {
+            (
+                strsim::osa_distance(&plain, &word.to_ascii_lowercase()),
+                word,
+            )
+        })
+        .filter(|(distance, word)| *distance <= (word.len().max(3) / 3))
+        .min_by_key(|(distance, _)| *distance)
+        .map(|(_, word)| word)
 }

@@ -11,9 +11,9 @@ use crate::index::Index;
 use crate::limits::{
     MAX_NEVER_MATCH_COMPARISONS, MAX_SIGNATURES_PER_GROUP, MAX_SUGGESTED_LIMITERS,
 };
-use crate::policy::yaml::nearest;
+use crate::matches::RuleIdx;
 use crate::rule::{DescriptorPattern, Matching, Mode, Rule, ValuePattern};
-use crate::table::RuleIdx;
+use crate::scalar::nearest;
 
 /// Which limiters each rule replaces, with limiters numbered for fast lookup.
 #[derive(Debug, Default)]

@@ -1,5 +1,6 @@
 //! The immutable table of all rules, and descriptor matching over its indexes.
 
+use crate::attributes::value::Values;
 use crate::attributes::{Attributes, BoundAttributes, SourceNames};
 use crate::canonical::Sorted;
 use crate::conflicts::check_conflicts;
@@ -11,15 +12,17 @@ use crate::identity::{
 use crate::index::Index;
 use crate::key::{Key, KeyHasher, ValueHasher};
 use crate::limits::MAX_MATCHED_RULES;
-use crate::marks::CompiledRules;
+use crate::log_line::LogValues;
+use crate::marks::{CompiledRule, CompiledRules};
 use crate::matches::{merge, MatchReport, Matches};
+use crate::operator::Flag;
 use crate::reference::{self, Forest};
 use crate::request_index::RequestIndex;
 use crate::rule::{Matching, Mode, Rule, ValuePattern};
 use crate::silence::{covers, Replacing};
+use crate::wants::UNBOUND;
 
-/// The index of a rule in its configuration.
-pub type RuleIdx = u16;
+pub use crate::matches::RuleIdx;
 
 /// All rules of a configuration with the index over them. Immutable; share it by `Arc`.
 #[derive(Debug)]
@@ -40,7 +43,7 @@ pub struct RuleTable {
     forest: Option<Forest>,
     /// Rules with `match: request`.
     pub(crate) requests: RequestIndex,
-    pub(crate) compiled: CompiledRules,
+    compiled: CompiledRules,
     replacing: Replacing,
     /// Whether any rule is unlimited.
     shields: bool,
@@ -205,6 +208,74 @@ impl RuleTable {
                 .is_some_and(|rule| rule.mode == Mode::DryRun)
         };
         !is_dry(rule) || is_dry(other) || self.extensions(rule).reference.is_some()
+    }
+
+    /// Whether any enabled rule has `match: request`. If not, [`RuleTable::gather`] can be skipped.
+    #[inline]
+    pub fn any_requests(&self) -> bool {
+        !self.requests.is_empty()
+    }
+
+    /// A domain's enabled `match: request` rules, in configuration order.
+    pub fn request_rules(&self, domain: &[u8]) -> &[RuleIdx] {
+        self.requests
+            .domain(domain)
+            .map_or(&[], |domain| &domain.rules)
+    }
+
+    /// Whether any rule has `replaces` or `last`. If not, [`RuleTable::stands_aside`] can be
+    /// skipped.
+    #[inline]
+    pub fn any_aside(&self) -> bool {
+        self.compiled.any_displaces
+    }
+
+    /// Whether a rule depends only on its descriptor: it has no flag, condition or tier.
+    #[inline]
+    pub fn is_plain(&self, index: RuleIdx) -> bool {
+        self.compiled(index)
+            .is_none_or(|compiled| compiled.bindings.is_none())
+    }
+
+    /// The distinct flags that rules use.
+    pub fn flags(&self) -> &[Flag] {
+        &self.compiled.flags
+    }
+
+    /// The raw attributes that `match: request` rules need from the adapter, by slot.
+    pub fn sources(&self) -> &SourceNames {
+        &self.compiled.sources
+    }
+
+    /// The derived attributes.
+    pub fn attributes(&self) -> &BoundAttributes {
+        &self.compiled.attributes
+    }
+
+    #[inline]
+    pub(crate) fn compiled(&self, index: RuleIdx) -> Option<&CompiledRule> {
+        self.compiled.rules.get(usize::from(index))
+    }
+
+    /// The attributes to log for a request that this rule denied, in the rule's order. Absent
+    /// attributes are omitted. Does not allocate.
+    // spec: pol-21
+    pub fn log_values<'v>(&'v self, index: RuleIdx, values: &'v impl Values) -> LogValues<'v> {
+        let mut shown = LogValues::new();
+        let line = self.rule(index).and_then(|rule| rule.log.as_ref());
+        let bindings = self
+            .compiled(index)
+            .and_then(|compiled| compiled.bindings.as_ref());
+        for (at, name) in line.iter().flat_map(|line| &line.fields).enumerate() {
+            // Rules that match whole descriptors have no bindings, and look attributes up by name.
+            let found = bindings.and_then(|bindings| bindings.log.get(at));
+            let attribute = found.copied().unwrap_or(UNBOUND);
+            if let Some(value) = values.value(name.as_bytes(), attribute).value() {
+                let pushed = shown.try_push((name, value));
+                debug_assert!(pushed.is_ok(), "the fields of a rule are bounded");
+            }
+        }
+        shown
     }
 
     /// The rules in configuration order.

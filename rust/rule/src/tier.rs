@@ -2,7 +2,7 @@
 //!
 //! All tiers of a rule share its counters. Only the limit differs.
 
-use crate::attributes::Glob;
+use crate::attributes::glob::Glob;
 use crate::operator::Switch;
 use crate::rate::Rate;
 

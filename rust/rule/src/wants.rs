@@ -2,7 +2,7 @@
 //! needs no lookups by name.
 
 use crate::attributes::{AttributeRef, BoundAttributes, SourceNames};
-use crate::condition::Alternative;
+use crate::condition::{Alternative, ClauseRefs};
 use crate::error::RuleError;
 use crate::operator::Switch;
 use crate::rule::{Matching, Rule};
@@ -26,9 +26,6 @@ pub(crate) struct Bindings {
     /// In the order of the log's fields.
     pub(crate) log: Box<[AttributeRef]>,
 }
-
-/// One reference per clause, grouped by alternative.
-pub(crate) type ClauseRefs = Box<[Box<[AttributeRef]>]>;
 
 /// A placeholder for unused options, and for rules that read their descriptor's entries by name.
 pub(crate) const UNBOUND: AttributeRef = AttributeRef::Source(u16::MAX);

@@ -11,7 +11,7 @@ use super::presets::{preset, PRESETS};
 use crate::duration::shorten;
 use crate::error::RuleError;
 use crate::limits::MAX_NETWORKS;
-use crate::policy::yaml::nearest;
+use crate::scalar::nearest;
 
 const HINT: &str = "an address (192.0.2.1, 2001:db8::1), a network (10.0.0.0/8) or preset:NAME";
 const PRESET_WORDS: &str = "preset:private, preset:loopback, preset:link-local, preset:cloudflare";

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-use super::Networks;
+use super::networks::Networks;
 
 /// The methods of HTTP and WebDAV, and those of common caches.
 pub(crate) const METHODS: [&str; 21] = [

@@ -10,38 +10,12 @@ use arrayvec::ArrayVec;
 
 use super::address::AddressText;
 use super::client::{client, Client};
-use super::{Attributes, Derivation, Glob, LookupTable, Networks};
+use super::derived::{Attributes, Derivation, LookupTable};
+use super::glob::Glob;
+use super::networks::Networks;
+use super::value::{AttributeRef, Found, Values};
 use crate::error::RuleError;
 use crate::limits::{MAX_DERIVED_ATTRIBUTES, MAX_SOURCE_ATTRIBUTES};
-
-/// The result of looking up an attribute.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Found<'a> {
-    /// Its value, never empty.
-    Value(&'a [u8]),
-    /// The request does not have the attribute.
-    Absent,
-    /// It could not be evaluated.
-    Failed,
-}
-
-impl<'a> Found<'a> {
-    /// Wraps a value, treating an empty one as absent.
-    pub fn of(value: &'a [u8]) -> Found<'a> {
-        match value.is_empty() {
-            true => Found::Absent,
-            false => Found::Value(value),
-        }
-    }
-
-    /// The value; `None` when it is absent or could not be evaluated.
-    pub fn value(self) -> Option<&'a [u8]> {
-        match self {
-            Found::Value(value) => Some(value),
-            Found::Absent | Found::Failed => None,
-        }
-    }
-}
 
 /// An adapter's raw attributes for a request whose data lives for `'r`.
 pub trait Source<'r> {
@@ -96,15 +70,6 @@ impl SourceNames {
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &[u8]> {
         self.0.iter().map(|name| &**name)
     }
-}
-
-/// A resolved attribute name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum AttributeRef {
-    /// A raw attribute, by its slot in [`SourceNames`].
-    Source(u16),
-    /// A derived attribute, by its index in the configuration.
-    Derived(u8),
 }
 
 /// Derived attributes whose input names have been resolved.
@@ -328,6 +293,13 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
             }
             Client::Unknown => Err(Missing::Absent),
         }
+    }
+}
+
+impl<'r, S: Source<'r>> Values for Resolver<'r, S> {
+    #[inline]
+    fn value(&self, _name: &[u8], at: AttributeRef) -> Found<'_> {
+        Resolver::value(self, at)
     }
 }
 

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use super::*;
+use crate::limits::{MAX_DERIVED_ATTRIBUTES, MAX_LOOKUP_VALUES};
 use proptest::prelude::*;
 
 fn attribute(name: &str, derivation: Derivation) -> Attribute {

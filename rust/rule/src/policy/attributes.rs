@@ -5,8 +5,8 @@
 use std::fmt::Write as _;
 
 use super::print::scalar;
+use super::reader::{MapReader, Problems};
 use super::yaml::{Entry, Node, Pos};
-use super::{MapReader, Problems};
 use crate::attributes::{Attribute, Attributes, Derivation, LookupTable, Networks};
 use crate::duration::shorten;
 use crate::error::RuleError;

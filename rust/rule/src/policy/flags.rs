@@ -2,8 +2,8 @@
 //!
 //! An undeclared flag is an error, so that a typo cannot leave a rule permanently on.
 
+use super::reader::{MapReader, Problems};
 use super::yaml::nearest;
-use super::{MapReader, Problems};
 use crate::duration::shorten;
 use crate::error::Place;
 use crate::limits::{MAX_FLAGS, MAX_NAME_BYTES};

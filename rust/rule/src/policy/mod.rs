@@ -3,10 +3,7 @@
 //! A file is accepted or rejected as a whole. Each error gives the file, line, column and key, and
 //! suggests a correction for a misspelt key.
 
-use std::fmt;
-
-use crate::attributes::Attributes;
-use crate::error::{Notice, NoticeKind, Place, RuleError};
+use crate::error::{Notice, NoticeKind, RuleError};
 use crate::extensions::Extensions;
 use crate::limits::MAX_RULES;
 use crate::options::{Draft, Input, OPTIONS};
@@ -14,61 +11,25 @@ use crate::rule::Rule;
 use crate::silence::never_match;
 use crate::spec::{DescriptorSpec, RuleSpec};
 
-mod attributes;
+pub(crate) mod attributes;
+pub(crate) mod document;
+pub(crate) mod error;
+mod export;
 mod flags;
 pub(crate) mod print;
-mod reader;
+pub(crate) mod reader;
 pub mod toml;
 mod vocabulary;
 pub mod yaml;
 
 pub use attributes::attributes_to_yaml;
-pub(crate) use attributes::read_networks;
+pub use document::Policy;
+pub use error::PolicyError;
+pub use export::{flags_to_yaml, policy_to_yaml, to_yaml};
 pub use flags::{declared, FlagSpec};
-pub use print::{flags_to_yaml, policy_to_yaml, to_yaml};
 pub use reader::{MapReader, Problems};
 use vocabulary::{read_charge, read_conditions, read_denial, read_fallback, read_log, read_tiers};
 use yaml::{Node, Pos};
-
-/// The contents of a policy file, in the order written.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Policy {
-    /// The derived attributes.
-    pub attributes: Attributes,
-    /// The rules.
-    pub rules: Vec<Rule>,
-    /// The declared flags.
-    pub flags: Vec<FlagSpec>,
-    /// Warnings and notes for the operator.
-    pub notices: Vec<Notice>,
-}
-
-/// An error in a policy file. Any error rejects the whole file.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub struct PolicyError {
-    /// The file, line and column.
-    pub place: Place,
-    /// Path of the key, like `limits[2].rate`; empty for the document.
-    pub key: String,
-    /// What is wrong and what to write.
-    pub message: String,
-    /// The key or word that was probably meant.
-    pub suggestion: Option<String>,
-}
-
-impl fmt::Display for PolicyError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: ", self.place)?;
-        if !self.key.is_empty() {
-            write!(f, "{}: ", self.key)?;
-        }
-        f.write_str(&self.message)?;
-        match &self.suggestion {
-            Some(word) => write!(f, "; did you mean {word}?"),
-            None => Ok(()),
-        }
-    }
-}
 
 /// Parses a policy file: a mapping whose only keys are `limits`, `flags` and `attributes`.
 ///

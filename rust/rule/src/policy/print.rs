@@ -1,48 +1,15 @@
-//! Prints rules as YAML, omitting defaults. Loading the output gives equal rules, apart from their
-//! source locations.
+//! Formats the values of rule options as YAML.
 
 use std::fmt::Write as _;
 
-use super::{attributes_to_yaml, FlagSpec, Policy};
-use crate::attributes::Attributes;
-use crate::options::OPTIONS;
-use crate::{
-    Alternative, ChargeAfter, Clause, Denial, DescriptorPattern, LogLine, Rule, Test, Tiers,
-    ValuePattern,
-};
+use crate::condition::{Alternative, Clause, Test};
+use crate::denial::Denial;
+use crate::log_line::LogLine;
+use crate::rule::{DescriptorPattern, ValuePattern};
+use crate::tier::{ChargeAfter, Tiers};
 
 /// Starts each item of a block list.
-const ITEM: &str = "\n  - ";
-
-/// Prints a whole policy file.
-pub fn policy_to_yaml(policy: &Policy) -> String {
-    let attributes = attributes_to_yaml(&policy.attributes);
-    attributes + &flags_to_yaml(&policy.flags) + &limits(&policy.rules, &policy.attributes)
-}
-
-/// Prints the `limits:` section. Invalid UTF-8 in a value is replaced, since YAML cannot hold it.
-/// Only [`policy_to_yaml`] includes [`crate::Extensions`].
-pub fn to_yaml(rules: &[Rule]) -> String {
-    limits(rules, &Attributes::default())
-}
-
-fn limits(rules: &[Rule], attributes: &Attributes) -> String {
-    if rules.is_empty() {
-        return "limits: []\n".to_owned();
-    }
-    let mut out = String::from("limits:\n");
-    for rule in rules {
-        let _ = writeln!(out, "- name: {}", scalar(&rule.name));
-        let extensions = attributes.extensions(rule);
-        for option in OPTIONS {
-            if let Some(value) = option.unless_default(rule, extensions) {
-                let space = if value.starts_with(ITEM) { "" } else { " " };
-                let _ = writeln!(out, "  {}:{space}{value}", option.key);
-            }
-        }
-    }
-    out
-}
+pub(super) const ITEM: &str = "\n  - ";
 
 /// A printed value on one line, short enough for a log.
 pub(crate) fn summary(value: Option<String>) -> String {
@@ -138,21 +105,6 @@ fn bytes(text: &[u8]) -> String {
 
 fn list(items: impl Iterator<Item = String>) -> String {
     format!("[{}]", items.collect::<Vec<_>>().join(", "))
-}
-
-/// Prints the `flags:` section, or an empty string if there are none.
-pub fn flags_to_yaml(flags: &[FlagSpec]) -> String {
-    if flags.is_empty() {
-        return String::new();
-    }
-    let mut out = String::from("flags:\n");
-    for flag in flags {
-        let by = flag.by.as_ref();
-        let by = by.map_or(String::new(), |by| format!(", by: {}", scalar(by)));
-        let (name, default) = (scalar(&flag.name), scalar(&flag.default.to_string()));
-        let _ = writeln!(out, "  {name}: {{default: {default}{by}}}");
-    }
-    out
 }
 
 /// Formats a YAML scalar, in double quotes unless it is unambiguous without them.

@@ -7,8 +7,8 @@ use std::cell::RefCell;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use super::error::PolicyError;
 use super::yaml::{nearest, Node, Pos, Value};
-use super::PolicyError;
 use crate::duration::{parse_duration_ns, shorten, DurationText};
 use crate::error::{Place, RuleError};
 use crate::limits::MAX_REPORTED_ERRORS;

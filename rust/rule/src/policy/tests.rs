@@ -1,6 +1,7 @@
 //! Tests of valid and invalid policy files, including the exact text of errors.
 
 use super::*;
+use crate::error::Place;
 use crate::limits::{MAX_DOCUMENT_BYTES, MAX_REPORTED_ERRORS};
 use crate::rule::{Algorithm, Mode, ValuePattern};
 use proptest::prelude::*;

@@ -5,8 +5,9 @@
 
 use ::toml::de::{DeTable, DeValue};
 
+use super::error::PolicyError;
+use super::reader::Problems;
 use super::yaml::{Entry, Node, Pos, Value};
-use super::{PolicyError, Problems};
 use crate::limits::{MAX_DOCUMENT_BYTES, MAX_DOCUMENT_NODES};
 use crate::scalar::strip_bom;
 

@@ -3,8 +3,10 @@
 //!
 //! An invalid value is reported at its own position. `spec` checks how the options combine.
 
+use super::attributes::read_networks;
+use super::flags::{self, FlagSpec};
+use super::reader::{MapReader, Problems};
 use super::yaml::{Entry, Node};
-use super::{flags, FlagSpec, MapReader, Problems};
 use crate::attributes::notation::Subject;
 use crate::attributes::{Glob, Networks};
 use crate::condition::{Alternative, Clause, Test};
@@ -116,7 +118,7 @@ fn read_within(node: &Node, path: &str, problems: &Problems) -> Option<Networks>
         map.finish();
         return None;
     }
-    let networks = super::read_networks(&mut map, "networks", problems);
+    let networks = read_networks(&mut map, "networks", problems);
     if networks
         .as_ref()
         .is_some_and(|all| all.entries().is_empty())

@@ -9,12 +9,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use granit_parser::{Event, Options, Parser, ScalarStyle, ScanError, Span, StrInput, Tag};
 
-use super::{PolicyError, Problems};
+use super::error::PolicyError;
+use crate::error::Place;
 use crate::limits::{
     ALIAS_BYTES_PER_NODE, ALIAS_NODES_PER_NODE, MAX_ALIAS_BYTES, MAX_ALIAS_NODES,
     MAX_DOCUMENT_BYTES, MAX_DOCUMENT_DEPTH, MAX_DOCUMENT_NODES,
 };
 use crate::scalar::strip_bom;
+
+pub use crate::scalar::nearest;
 
 /// A position in a document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -246,9 +249,12 @@ fn with_hint(text: &str, pos: Pos, message: String) -> String {
 }
 
 fn single_error(file: &str, pos: Pos, message: String) -> Vec<PolicyError> {
-    let problems = Problems::new(file);
-    problems.at(pos, "", message);
-    problems.into_errors()
+    vec![PolicyError {
+        place: Place::new(file, pos.line, pos.column),
+        key: String::new(),
+        message,
+        suggestion: None,
+    }]
 }
 
 fn saturate(n: usize) -> u32 {
@@ -505,23 +511,4 @@ fn scalar(
         return Ok(Value::Null);
     }
     Ok(Value::Text(text.into_owned()))
-}
-
-/// The word closest to `text` by edit distance, if it is close enough to suggest a typo.
-pub fn nearest<'w>(text: &str, words: impl IntoIterator<Item = &'w str>) -> Option<&'w str> {
-    if text.len() > 64 {
-        return None;
-    }
-    let plain = text.to_ascii_lowercase().replace('-', "_");
-    words
-        .into_iter()
-        .map(|word| {
-            (
-                strsim::osa_distance(&plain, &word.to_ascii_lowercase()),
-                word,
-            )
-        })
-        .filter(|(distance, word)| *distance <= (word.len().max(3) / 3))
-        .min_by_key(|(distance, _)| *distance)
-        .map(|(_, word)| word)
 }

@@ -5,15 +5,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::tree::{Branch, BranchValue, Domain, Limit};
-use super::{Entry, Options};
+use super::entry::Entry;
+use super::tree::{Branch, BranchValue, Domain, Limit, Options};
 use crate::error::{Notice, NoticeKind};
+use crate::extensions::Extensions;
 use crate::limits::MAX_NAME_BYTES;
-use crate::policy::{Policy, PolicyError};
+use crate::operator::limiter_name;
+use crate::overdraft::Overdraft;
+use crate::policy::document::Policy;
+use crate::policy::error::PolicyError;
 use crate::rule::{Rule, ValuePattern};
 use crate::silence::never_match;
 use crate::spec::{DescriptorSpec, RuleSpec};
-use crate::{Extensions, Overdraft};
 
 /// A descriptor with its ancestors, from the root down.
 struct Item<'b> {
@@ -140,7 +143,7 @@ fn bounded(path: String) -> String {
         return path;
     }
     let start: String = path.chars().take(MAX_NAME_BYTES / 5).collect();
-    format!("{start}~{:016x}", crate::limiter_name("", &path))
+    format!("{start}~{:016x}", limiter_name("", &path))
 }
 
 /// Appends the descriptors of a level and all below it, in the order in which they are tried.

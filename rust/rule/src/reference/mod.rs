@@ -10,10 +10,12 @@ use std::collections::BTreeMap;
 use crate::conflicts::check_conflicts;
 use crate::error::Place;
 use crate::limits::{CALENDAR_MONTH_NS, MAX_REPORTED_ERRORS};
-use crate::policy::{Policy, PolicyError};
-use crate::{Algorithm, OverrideUnit};
+use crate::override_unit::OverrideUnit;
+use crate::policy::document::Policy;
+use crate::policy::error::PolicyError;
+use crate::rule::Algorithm;
 
-mod entry;
+pub(crate) mod entry;
 mod flatten;
 mod metadata;
 mod read;
@@ -23,27 +25,9 @@ mod tree;
 pub use entry::Entry;
 pub(crate) use flatten::drop_native_notices;
 pub(crate) use metadata::parse as parse_metadata;
+pub use read::SourceFile;
 pub(crate) use search::{counter_key, Forest};
-
-/// A configuration file that the caller has read.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SourceFile {
-    /// Its name, for messages.
-    pub name: String,
-    /// Its content.
-    pub bytes: Vec<u8>,
-}
-
-/// The settings that the service takes from environment variables.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Options {
-    /// Whether several files may define the same domain (`MERGE_DOMAIN_CONFIG`).
-    pub merge_domains: bool,
-    /// Whether every limit is a dry run (`SHADOW_MODE`).
-    pub shadow_mode: bool,
-    /// Whether every limit has `quota_mode` (`QUOTA_MODE`).
-    pub quota_mode: bool,
-}
+pub use tree::Options;
 
 /// Translates a set of files. Rules are ordered by file, and within a domain from the most specific
 /// to the least. Build their table with [`crate::RuleTable::with_attributes`] to get the service's

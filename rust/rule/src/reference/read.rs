@@ -4,11 +4,21 @@
 
 use std::collections::BTreeSet;
 
+use super::metadata;
 use super::tree::{Branch, BranchValue, Domain, Limit};
-use super::{metadata, SourceFile};
 use crate::error::{Notice, NoticeKind, Place};
+use crate::policy::error::PolicyError;
+use crate::policy::reader::{MapReader, Problems};
 use crate::policy::yaml::{self, nearest, Node, Pos};
-use crate::policy::{MapReader, PolicyError, Problems};
+
+/// A configuration file that the caller has read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SourceFile {
+    /// Its name, for messages.
+    pub name: String,
+    /// Its content.
+    pub bytes: Vec<u8>,
+}
 
 /// The service's units and their native suffixes. In both, a month has 30 days and a year 365.
 const UNITS: [(&str, &str); 7] = [

@@ -12,8 +12,8 @@ use crate::extensions::Extensions;
 use crate::identity::CounterIdentity;
 use crate::key::{Key, KeyHasher};
 use crate::limits::MAX_DESCRIPTOR_ENTRIES;
+use crate::matches::RuleIdx;
 use crate::rule::{Mode, Rule, ValuePattern};
-use crate::table::RuleIdx;
 
 /// The trees of all domains. Node 0 is the root, and its children are the domains.
 #[derive(Debug)]

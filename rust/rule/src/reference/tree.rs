@@ -5,9 +5,19 @@
 
 use std::collections::BTreeMap;
 
-use super::Options;
 use crate::error::Place;
-use crate::policy::PolicyError;
+use crate::policy::error::PolicyError;
+
+/// The settings that the service takes from environment variables.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Options {
+    /// Whether several files may define the same domain (`MERGE_DOMAIN_CONFIG`).
+    pub merge_domains: bool,
+    /// Whether every limit is a dry run (`SHADOW_MODE`).
+    pub shadow_mode: bool,
+    /// Whether every limit has `quota_mode` (`QUOTA_MODE`).
+    pub quota_mode: bool,
+}
 
 /// One domain with its descriptors, in the order written.
 #[derive(Debug)]

@@ -1,0 +1,321 @@
+//! Declarations of derived attributes, and the checks on their names, sizes and cycles.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::glob::Glob;
+use super::networks::Networks;
+use super::notation::Subject;
+use crate::duration::shorten;
+use crate::error::{Place, RuleError};
+use crate::extensions::Extensions;
+use crate::limits::{MAX_DERIVED_ATTRIBUTES, MAX_LOOKUP_VALUES, MAX_NAME_BYTES};
+use crate::rule::Rule;
+
+/// How an attribute is derived.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Derivation {
+    /// The client's address, taken from a forwarded header if the peer is a trusted proxy.
+    ClientAddress {
+        /// Attribute with the address of the connection.
+        peer: String,
+        /// Attribute with the forwarded header.
+        forwarded: String,
+        /// The proxies whose forwarded headers are trusted.
+        trusted_proxies: Networks,
+        /// The prefix length that identifies one IPv6 client, 1 to 128.
+        ipv6_prefix: u8,
+    },
+    /// The part of a value that `{}` matches.
+    Capture {
+        /// Attribute with the value.
+        from: String,
+        /// The pattern, with one `{}`.
+        pattern: Glob,
+    },
+    /// A value mapped through a table.
+    Lookup {
+        /// Attribute with the value that is looked up.
+        from: String,
+        /// The table.
+        values: LookupTable,
+    },
+}
+
+impl Derivation {
+    /// Creates a [`Derivation::Capture`].
+    ///
+    /// # Errors
+    /// The pattern is too long, or does not contain exactly one `{}`.
+    pub fn capture(from: &str, pattern: &str) -> Result<Derivation, RuleError> {
+        Ok(Derivation::Capture {
+            from: from.to_owned(),
+            pattern: Glob::parse_capture(Subject::of(from.as_bytes()), pattern.as_bytes())?,
+        })
+    }
+
+    /// The names of the attributes that it reads.
+    pub fn inputs(&self) -> impl Iterator<Item = &str> {
+        let (first, second) = match self {
+            Derivation::ClientAddress {
+                peer, forwarded, ..
+            } => (peer, Some(forwarded.as_str())),
+            Derivation::Capture { from, .. } | Derivation::Lookup { from, .. } => (from, None),
+        };
+        std::iter::once(first.as_str()).chain(second)
+    }
+}
+
+/// An immutable map from string to string, sorted for binary search and cheap to clone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LookupTable(Arc<[(Box<str>, Box<str>)]>);
+
+impl LookupTable {
+    /// Builds a table from key-value pairs.
+    ///
+    /// # Errors
+    /// There are no pairs or more than [`MAX_LOOKUP_VALUES`], a string is empty or longer than
+    /// [`MAX_NAME_BYTES`], or a key is repeated.
+    // spec: attr-10
+    pub fn new<'t>(
+        pairs: impl IntoIterator<Item = (&'t str, &'t str)>,
+    ) -> Result<LookupTable, RuleError> {
+        let setting = "values";
+        let mut all: Vec<(Box<str>, Box<str>)> = Vec::new();
+        for (key, value) in pairs {
+            Self::check_pair(key, value)?;
+            all.push((key.into(), value.into()));
+        }
+        if all.is_empty() || all.len() > MAX_LOOKUP_VALUES {
+            return Err(RuleError::OutOfRange {
+                setting,
+                text: format!("{} values", all.len()),
+                why: format!("a lookup must have 1 to {MAX_LOOKUP_VALUES}"),
+            });
+        }
+        all.sort_unstable();
+        if let Some(two) = all.windows(2).find(|two| two[0].0 == two[1].0) {
+            return Err(RuleError::Malformed {
+                setting,
+                text: shorten(&two[0].0),
+                why: "it is listed twice".to_owned(),
+                hint: "each value once",
+            });
+        }
+        Ok(LookupTable(all.into()))
+    }
+
+    /// Checks the lengths of a key and its value.
+    pub(crate) fn check_pair(key: &str, value: &str) -> Result<(), RuleError> {
+        let good = |text: &str| (1..=MAX_NAME_BYTES).contains(&text.len());
+        if good(key) && good(value) {
+            return Ok(());
+        }
+        Err(RuleError::OutOfRange {
+            setting: "values",
+            text: shorten(&format!("{key}: {value}")),
+            why: format!("a key and its value must each have 1 to {MAX_NAME_BYTES} bytes"),
+        })
+    }
+
+    /// Looks up a key.
+    pub fn get(&self, value: &[u8]) -> Option<&str> {
+        let found = self.0.binary_search_by(|pair| pair.0.as_bytes().cmp(value));
+        found.ok().map(|at| &*self.0[at].1)
+    }
+
+    /// The pairs in the order of their keys.
+    pub fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().map(|(key, value)| (&**key, &**value))
+    }
+}
+
+/// One derived attribute.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Attribute {
+    /// Its name, which shadows a raw attribute of the same name.
+    pub name: String,
+    /// How it is derived.
+    pub derivation: Derivation,
+    /// Where it was written, for messages.
+    pub place: Option<Place>,
+}
+
+/// The derived attributes of a configuration, in its order, and its rules' [`Extensions`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Attributes {
+    derived: Arc<Vec<Attribute>>,
+    /// By domain and rule name.
+    extensions: Arc<BTreeMap<(String, String), Extensions>>,
+}
+
+impl Attributes {
+    /// Validates a list of derived attributes.
+    ///
+    /// # Errors
+    /// Every error, with the index of its attribute: an invalid or duplicate name, a cycle, or more
+    /// than [`MAX_DERIVED_ATTRIBUTES`] attributes.
+    // spec: attr-1
+    pub fn new(list: Vec<Attribute>) -> Result<Attributes, Vec<(usize, RuleError)>> {
+        let mut errors = Vec::new();
+        let mut names: BTreeMap<&str, usize> = BTreeMap::new();
+        for (index, attribute) in list.iter().enumerate() {
+            let inputs = attribute.derivation.inputs();
+            for name in std::iter::once(attribute.name.as_str()).chain(inputs) {
+                if let Err(error) = check_name(name) {
+                    errors.push((index, error));
+                }
+            }
+            if names.insert(&attribute.name, index).is_some() {
+                let why = "another derived attribute has this name".to_owned();
+                errors.push((index, malformed(&attribute.name, why, "another name")));
+            }
+        }
+        if list.len() > MAX_DERIVED_ATTRIBUTES {
+            let error = RuleError::OutOfRange {
+                setting: "attributes",
+                text: format!("{} attributes", list.len()),
+                why: format!("a configuration has at most {MAX_DERIVED_ATTRIBUTES}"),
+            };
+            errors.push((MAX_DERIVED_ATTRIBUTES, error));
+        } else {
+            errors.extend(find_cycle(&list, &names));
+        }
+        if errors.is_empty() {
+            Ok(Attributes {
+                derived: Arc::new(list),
+                extensions: Arc::default(),
+            })
+        } else {
+            Err(errors)
+        }
+    }
+
+    /// The options of `rule` that are stored outside [`Rule`].
+    pub fn extensions(&self, rule: &Rule) -> &Extensions {
+        let name = (rule.domain.clone(), rule.name.clone());
+        self.extensions.get(&name).unwrap_or(Extensions::NONE)
+    }
+
+    /// Sets the [`Extensions`] of the rule `name`.
+    pub fn set_extensions(&mut self, domain: &str, name: &str, extensions: Extensions) {
+        let (all, name) = (
+            Arc::make_mut(&mut self.extensions),
+            (domain.into(), name.into()),
+        );
+        match extensions == *Extensions::NONE {
+            true => all.remove(&name),
+            false => all.insert(name, extensions),
+        };
+    }
+
+    /// Adds the rule options that `other` holds.
+    pub fn add_extensions(&mut self, other: &Attributes) {
+        Arc::make_mut(&mut self.extensions).extend(BTreeMap::clone(&other.extensions));
+    }
+
+    /// Combines the attributes of two files. Identical declarations are merged.
+    ///
+    /// # Errors
+    /// As for [`Attributes::new`], with indexes into the combined list.
+    pub fn merge(&self, other: &Attributes) -> Result<Attributes, Vec<(usize, RuleError)>> {
+        let mut list = self.derived.to_vec();
+        let alike = |one: &Attribute| {
+            let same = |two: &&Attribute| two.name == one.name;
+            let declared = self.derived.iter().find(same);
+            declared.is_some_and(|two| two.derivation == one.derivation)
+        };
+        list.extend(other.derived.iter().filter(|one| !alike(one)).cloned());
+        let mut merged = Attributes::new(list)?;
+        merged.add_extensions(self);
+        merged.add_extensions(other);
+        Ok(merged)
+    }
+
+    /// The attributes in the order of the configuration.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &Attribute> {
+        self.derived.iter()
+    }
+
+    /// Whether there are none.
+    pub fn is_empty(&self) -> bool {
+        self.derived.is_empty()
+    }
+
+    /// Whether a name is that of a derived attribute.
+    pub fn is_derived(&self, name: &str) -> bool {
+        self.position(name).is_some()
+    }
+
+    /// The distinct raw attributes that `name` depends on, in no particular order. A raw attribute
+    /// depends on itself.
+    pub fn sources_of(&self, name: &str) -> Vec<String> {
+        let (mut sources, mut open) = (Vec::new(), vec![name.to_owned()]);
+        let mut seen = Vec::new();
+        while let Some(name) = open.pop() {
+            if seen.contains(&name) {
+                continue;
+            }
+            match self.position(&name) {
+                Some(at) => open.extend(self.derived[at].derivation.inputs().map(str::to_owned)),
+                None => sources.push(name.clone()),
+            }
+            seen.push(name);
+        }
+        sources
+    }
+
+    fn position(&self, name: &str) -> Option<usize> {
+        self.derived
+            .iter()
+            .position(|attribute| attribute.name == name)
+    }
+}
+
+fn malformed(name: &str, why: String, hint: &'static str) -> RuleError {
+    RuleError::Malformed {
+        setting: "attributes",
+        text: shorten(name),
+        why,
+        hint,
+    }
+}
+
+fn check_name(name: &str) -> Result<(), RuleError> {
+    if (1..=MAX_NAME_BYTES).contains(&name.len()) && !name.chars().any(char::is_control) {
+        return Ok(());
+    }
+    let why = format!("a name must have 1 to {MAX_NAME_BYTES} bytes and no control characters");
+    Err(malformed(name, why, "a name of letters, digits, - and _"))
+}
+
+/// Reports the first attribute that derives from itself, directly or indirectly.
+fn find_cycle(list: &[Attribute], names: &BTreeMap<&str, usize>) -> Option<(usize, RuleError)> {
+    // An attribute is settled once all its inputs are. Any other is in a cycle or depends on one.
+    let mut settled = vec![false; list.len()];
+    let inputs = |at: usize| {
+        let derived = list[at].derivation.inputs();
+        derived.filter_map(|name| names.get(name).copied())
+    };
+    for _ in 0..list.len() {
+        for at in 0..list.len() {
+            settled[at] = settled[at] || inputs(at).all(|input| settled[input]);
+        }
+    }
+    let open = settled.iter().position(|settled| !settled)?;
+    // Following unsettled inputs must eventually reach a cycle.
+    let mut trail = vec![open];
+    let first = loop {
+        let last = *trail.last()?;
+        let next = inputs(last).find(|input| !settled[*input])?;
+        if let Some(first) = trail.iter().position(|at| *at == next) {
+            trail.push(next);
+            break first;
+        }
+        trail.push(next);
+    };
+    let path: Vec<&str> = trail[first..].iter().map(|at| &*list[*at].name).collect();
+    let why = format!("it derives from itself: {}", path.join(" from "));
+    let hint = "a different name for it, or derive it from a raw attribute";
+    Some((trail[first], malformed(&list[trail[first]].name, why, hint)))
+}

@@ -1,0 +1,32 @@
+//! The error type for policy files.
+
+use std::fmt;
+
+use crate::error::Place;
+
+/// An error in a policy file. Any error rejects the whole file.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub struct PolicyError {
+    /// The file, line and column.
+    pub place: Place,
+    /// Path of the key, like `limits[2].rate`; empty for the document.
+    pub key: String,
+    /// What is wrong and what to write.
+    pub message: String,
+    /// The key or word that was probably meant.
+    pub suggestion: Option<String>,
+}
+
+impl fmt::Display for PolicyError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: ", self.place)?;
+        if !self.key.is_empty() {
+            write!(f, "{}: ", self.key)?;
+        }
+        f.write_str(&self.message)?;
+        match &self.suggestion {
+            Some(word) => write!(f, "; did you mean {word}?"),
+            None => Ok(()),
+        }
+    }
+}

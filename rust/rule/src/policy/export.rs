@@ -1,0 +1,59 @@
+//! Prints a policy as YAML.
+//!
+//! Defaults are omitted. Loading the output gives equal rules, apart from their source
+//! locations.
+
+use std::fmt::Write as _;
+
+use super::attributes::attributes_to_yaml;
+use super::document::Policy;
+use super::flags::FlagSpec;
+use super::print::{scalar, ITEM};
+use crate::attributes::Attributes;
+use crate::options::OPTIONS;
+use crate::rule::Rule;
+
+/// Prints a whole policy file.
+pub fn policy_to_yaml(policy: &Policy) -> String {
+    let attributes = attributes_to_yaml(&policy.attributes);
+    attributes + &flags_to_yaml(&policy.flags) + &limits(&policy.rules, &policy.attributes)
+}
+
+/// Prints the `limits:` section. Invalid UTF-8 in a value is replaced, since YAML cannot hold it.
+/// Only [`policy_to_yaml`] includes [`crate::Extensions`].
+pub fn to_yaml(rules: &[Rule]) -> String {
+    limits(rules, &Attributes::default())
+}
+
+fn limits(rules: &[Rule], attributes: &Attributes) -> String {
+    if rules.is_empty() {
+        return "limits: []\n".to_owned();
+    }
+    let mut out = String::from("limits:\n");
+    for rule in rules {
+        let _ = writeln!(out, "- name: {}", scalar(&rule.name));
+        let extensions = attributes.extensions(rule);
+        for option in OPTIONS {
+            if let Some(value) = option.unless_default(rule, extensions) {
+                let space = if value.starts_with(ITEM) { "" } else { " " };
+                let _ = writeln!(out, "  {}:{space}{value}", option.key);
+            }
+        }
+    }
+    out
+}
+
+/// Prints the `flags:` section, or an empty string if there are none.
+pub fn flags_to_yaml(flags: &[FlagSpec]) -> String {
+    if flags.is_empty() {
+        return String::new();
+    }
+    let mut out = String::from("flags:\n");
+    for flag in flags {
+        let by = flag.by.as_ref();
+        let by = by.map_or(String::new(), |by| format!(", by: {}", scalar(by)));
+        let (name, default) = (scalar(&flag.name), scalar(&flag.default.to_string()));
+        let _ = writeln!(out, "  {name}: {{default: {default}{by}}}");
+    }
+    out
+}
