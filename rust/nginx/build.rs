@@ -1,4 +1,4 @@
-//! Tells the module which nginx its bindings were made for: version, and whose build.
+//! Records the version and configure arguments of the nginx that the bindings were generated for.
 
 use std::path::Path;
 
@@ -17,7 +17,7 @@ fn main() {
     if build.is_empty() {
         return; // without the feature there is no nginx
     }
-    // Other layouts than that of `--with-compat` and PCRE would be refused by nginx on loading.
+    // nginx would refuse to load a module whose structures lack `--with-compat` or PCRE.
     let features = of("DEP_NGINX_FEATURES");
     for needed in ["compat", "pcre", "http"] {
         assert!(

@@ -32,7 +32,7 @@ pub struct Site {
     pub zones: Vec<Option<Arc<Zone<RawMem>>>>,
     /// The hasher of keys; `None` without rules.
     pub hasher: Option<KeyHasher>,
-    /// The instance's own memory, if a location needs it.
+    /// Instance-wide shared memory, if a location needs it.
     pub shared: Option<Arc<Shared>>,
     /// The nginx that the module was built for.
     pub built_for: &'static str,
@@ -44,7 +44,7 @@ fn poll(write: &mut Write<'_>) -> Poll<Response> {
     write.as_mut().poll(&mut Context::from_waker(Waker::noop()))
 }
 
-/// A response as the mailbox carries it. One that is too long keeps its status.
+/// Encodes a response for the mailbox. An oversized body is replaced; the status is kept.
 fn message(response: &Response) -> String {
     let text = format!("[{},{}]", response.status, response.body);
     match text.len() > Mailbox::MESSAGE_BYTES {
@@ -56,7 +56,7 @@ fn message(response: &Response) -> String {
 }
 
 impl Site {
-    /// Its state at this moment.
+    /// A view of its current state.
     pub fn view(&self) -> View<'_, RawMem> {
         View {
             settings: &self.settings,
@@ -153,7 +153,7 @@ impl Store for Site {
     fn apply(&self, update: Order) {
         for (plan, zone) in self.catalog.zones.iter().zip(&self.zones) {
             let Some(zone) = zone.clone() else { continue };
-            orders::take(&(zone, plan.order_names.clone()), update);
+            orders::apply(&(zone, plan.order_names.clone()), update);
         }
     }
 }

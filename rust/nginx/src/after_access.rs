@@ -53,7 +53,7 @@ impl AfterAccess {
         }
     }
 
-    /// Refuses a word that is none of the `known` names.
+    /// Rejects a word that is not one of the `known` names.
     pub(crate) fn check<'n>(
         &self,
         known: impl Iterator<Item = &'n str> + Clone,

@@ -11,7 +11,7 @@ use gabion::table::{Mem, Table};
 use crate::limits::RULES_PER_REQUEST_MAX;
 use crate::zone::{Stat, STATS};
 
-/// What became of a request, as `$gabion_status` says it.
+/// The outcome of a request, as shown by `$gabion_status`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
     /// Counted and admitted.
@@ -20,9 +20,9 @@ pub enum Status {
     Rejected,
     /// Admitted; a dry-run rule would have denied it.
     RejectedDryRun,
-    /// No rule applied: conditions or empty keys left all of them out.
+    /// No rule applied: conditions or empty keys skipped all of them.
     Exempted,
-    /// Admitted uncounted, since nothing could be counted.
+    /// Admitted without being counted (fail open).
     Bypassed,
 }
 
@@ -36,7 +36,7 @@ impl Status {
         }
     }
 
-    /// Its word.
+    /// The value of `$gabion_status`.
     pub fn word(self) -> &'static str {
         match self {
             Status::Passed => "PASSED",
@@ -48,7 +48,7 @@ impl Status {
     }
 }
 
-/// One rule that is to be charged.
+/// A request to charge one rule.
 #[derive(Clone, Copy, Debug)]
 pub struct Ask {
     /// The caller's index of the rule.
@@ -61,9 +61,9 @@ pub struct Ask {
     pub key: Key,
     /// The rule's mode.
     pub mode: Mode,
-    /// The limit of the request's tier; `None`: the rule's own.
+    /// The limit of the request's tier, or `None` for the rule's own limit.
     pub limit: Option<u32>,
-    /// When it is counted.
+    /// Whether to charge now, only read, or charge after the response.
     pub counted: Counted,
 }
 
@@ -86,7 +86,7 @@ impl Ask {
     }
 }
 
-/// What a rule that does not apply counts as; `None`: it is not about such requests.
+/// The statistic that counts a skipped rule; `None` if this reason is not counted.
 pub fn stat_of(why: Dropped) -> Option<Stat> {
     match why {
         Dropped::Flag => Some(Stat::FlagOff),
@@ -100,17 +100,17 @@ pub fn stat_of(why: Dropped) -> Option<Stat> {
     }
 }
 
-/// The rules of a request.
+/// The charges of one request.
 pub type Asks = ArrayVec<Ask, RULES_PER_REQUEST_MAX>;
 
-/// The answer to a request.
+/// The decision on a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Answer {
-    /// What became of it.
+    /// The outcome.
     pub status: Status,
-    /// The rule that variables describe, and what it shows.
+    /// The rule that the `$gabion_*` variables describe, and its reading.
     pub shown: Option<(u16, Shown)>,
-    /// Whether headers describe it, too: a rule that is enforced.
+    /// Whether response headers describe that rule too, which requires it to be enforced.
     pub in_headers: bool,
 }
 
@@ -150,8 +150,8 @@ impl<M: Mem> Store for Tables<'_, '_, M> {
     }
 }
 
-/// Decides. `table` gives a zone's table. `note` gets each rule's outcome, or only that of the rule
-/// that rejects.
+/// Decides a request. `table` looks up a zone's table. `note` receives each rule's outcome, or only
+/// that of the rejecting rule if there is one.
 pub fn decide<'t, M: Mem + 't>(
     asks: &Asks,
     now_ns: u64,
@@ -172,7 +172,7 @@ pub fn decide<'t, M: Mem + 't>(
     answer
 }
 
-/// Charges what was only read, once the response is known: never denied, and beyond the limit, too.
+/// Charges deferred rules once the response is known. Never denies, and counts past the limit.
 pub fn charge_late<'t, M: Mem + 't>(
     asks: &[Ask],
     now_ns: u64,

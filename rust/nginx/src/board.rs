@@ -1,33 +1,32 @@
-//! A board in a zone: one worker posts the state of gossip, every worker may read it.
+//! A double-buffered string in shared memory, with one writer and any number of readers.
 //!
-//! I own two halves of memory and the word that says which one holds the last text. I promise that
-//! neither side waits for the other, and that a text which was overwritten while it was read, or
-//! left half-written by a killed worker, is never taken for one. I never judge what is posted.
+//! The gossip worker publishes its status this way. Neither side blocks. A checksum detects text
+//! that was overwritten during a read or left half-written by a killed worker.
 
 use gabion::table::Mem;
 
-/// Readings before a torn text is reported.
-const READS: usize = 4;
+/// Read attempts before reporting [`Posted::Torn`].
+const READ_ATTEMPTS: usize = 4;
 
-/// What a look at the board gave.
+/// The result of reading a [`Board`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Posted {
-    /// Nothing was ever posted.
+    /// Nothing has been published.
     Nothing,
-    /// Posts came too fast to be read; look again.
+    /// Every attempt overlapped a write; try again.
     Torn,
-    /// The last post.
+    /// The latest text.
     Text(String),
 }
 
-/// A board: `pointer` is the word that names the last post, words `start..end` hold it.
+/// The location of a double buffer: a pointer word, and two equal halves in words `start..end`.
 #[derive(Clone, Copy, Debug)]
 pub struct Board {
-    /// Index of the word with version and length.
+    /// Index of the word that holds the latest text's version and length.
     pub pointer: usize,
-    /// First word.
+    /// Index of the first word.
     pub start: usize,
-    /// Word after the last.
+    /// Index one past the last word.
     pub end: usize,
 }
 
@@ -38,13 +37,14 @@ impl Board {
         (self.start + odd * words, words)
     }
 
-    /// Bytes of the longest text.
+    /// The longest text that fits, in bytes.
     pub fn room_bytes(&self) -> usize {
         self.half(0).1.saturating_sub(1) * 8
     }
 
-    /// Posts a text instead of the last one. False when it is too long: nothing was changed.
-    /// For one worker at a time; if two post at once, readers find neither.
+    /// Replaces the published text. Returns false and changes nothing if it is too long.
+    ///
+    /// Only one worker may write at a time; after two concurrent writes, readers may get neither.
     pub fn post<M: Mem>(&self, mem: &M, text: &str) -> bool {
         let bytes = text.as_bytes();
         let Ok(length) = u32::try_from(bytes.len()) else {
@@ -55,20 +55,20 @@ impl Board {
         }
         let version = (mem.load(self.pointer) >> 32).wrapping_add(1) & u64::from(u32::MAX);
         let (start, _) = self.half(version);
-        mem.swap(start, sum(bytes));
+        mem.swap(start, checksum(bytes));
         for (at, chunk) in bytes.chunks(8).enumerate() {
             let mut word = [0; 8];
             word[..chunk.len()].copy_from_slice(chunk);
             mem.swap(start + 1 + at, u64::from_le_bytes(word));
         }
-        // Last; the load in `read` pairs with it.
+        // Written last. Pairs with the load in `read`.
         mem.swap(self.pointer, version << 32 | u64::from(length));
         true
     }
 
-    /// The last text.
+    /// Reads the latest text.
     pub fn read<M: Mem>(&self, mem: &M) -> Posted {
-        for _ in 0..READS {
+        for _ in 0..READ_ATTEMPTS {
             let pointer = mem.load(self.pointer);
             if pointer == 0 {
                 return Posted::Nothing;
@@ -82,7 +82,7 @@ impl Board {
                 .flat_map(|at| mem.load(start + 1 + at).to_le_bytes())
                 .collect();
             bytes.truncate(length);
-            if mem.load(start) != sum(&bytes) {
+            if mem.load(start) != checksum(&bytes) {
                 continue;
             }
             if let Ok(text) = String::from_utf8(bytes) {
@@ -93,8 +93,8 @@ impl Board {
     }
 }
 
-/// FNV-1a: tells a torn text from a whole one. Nobody who can write here is an enemy.
-fn sum(bytes: &[u8]) -> u64 {
+/// FNV-1a, which is enough to detect torn reads: all writers are trusted.
+fn checksum(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
     })
@@ -113,7 +113,7 @@ mod tests {
     };
 
     #[test]
-    fn a_text_is_read_as_it_was_posted_and_one_too_long_changes_nothing() {
+    fn texts_round_trip_and_an_oversized_one_changes_nothing() {
         let mem = RawMem::private(19 * 8).unwrap();
         assert_eq!(BOARD.read(&mem), Posted::Nothing);
         for text in ["", "a", "12345678", "ü and 123456789"] {
@@ -126,14 +126,14 @@ mod tests {
     }
 
     #[test]
-    fn a_post_that_was_never_finished_is_not_seen() {
+    fn an_unfinished_write_is_not_visible() {
         let mem = RawMem::private(19 * 8).unwrap();
         assert!(BOARD.post(&mem, "first"));
         assert!(BOARD.post(&mem, "second"));
-        // A worker died while it wrote the third, over the first.
+        // A worker died while writing a third text over the first.
         mem.swap(BOARD.start + BOARD.room_bytes() / 8 + 2, 77);
         assert_eq!(BOARD.read(&mem), Posted::Text("second".to_owned()));
-        // Memory that was written over is no text.
+        // Corrupted memory fails the checksum.
         mem.swap(BOARD.start + 1, 78);
         assert_eq!(BOARD.read(&mem), Posted::Torn);
     }

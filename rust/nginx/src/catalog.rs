@@ -1,8 +1,8 @@
-//! The rules of one configuration, bound, checked against each other and given to zones.
+//! The rules of one configuration: bound to nginx variables, validated and assigned to zones.
 //!
-//! I own which rule counts where and under which index. I promise that the order of rules in a file
-//! does not matter to a zone's memory, that two rules never share counters by accident, and that a
-//! zone is known by a name that changes when the meaning of its memory does. I never touch memory.
+//! A zone's layout does not depend on the order of its rules, and two rules never share counters by
+//! accident. The name of a zone's shared memory changes whenever its layout does, so nginx reuses
+//! only compatible memory on a reload. This module plans zones but does not access them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,30 +30,30 @@ pub use sources::SourceText;
 
 const DIRECTIVE: &str = "gabion_limit_rule";
 
-/// A rule, ready to be asked.
+/// A rule bound to its nginx variables and its zone.
 #[derive(Clone, Debug)]
 pub struct Bound {
     /// The rule.
     pub rule: Rule,
-    /// Names its counters.
+    /// Identifies its counters.
     pub identity: CounterIdentity,
     /// Where each descriptor's value comes from, in the rule's order.
     pub bindings: Vec<Binding>,
-    /// nginx text of the condition that exempts.
+    /// Template of the condition that exempts a request.
     pub except_if: Option<String>,
-    /// nginx text of the condition without which the rule does not apply.
+    /// Template of the condition that a request must meet.
     pub only_if: Option<String>,
-    /// What an empty value counts as; without it the rule is left out.
+    /// Replaces an empty value. Without it, the rule skips such a request.
     pub fallback: Option<String>,
     /// Index of its zone.
     pub zone: usize,
     /// Index within its zone's table.
     pub index: u16,
-    /// What the orders for it are called.
+    /// The identifiers by which resets and flag changes address it.
     pub order_names: Names,
     /// Its header texts.
     pub text: RuleText,
-    /// The rule's own limit when it has tiers: every charge on its counters brings a limit.
+    /// The base limit of a rule with tiers, whose every charge passes an explicit limit.
     pub tiered_limit: Option<u32>,
 }
 
@@ -62,19 +62,19 @@ pub struct Bound {
 pub struct ZonePlan {
     /// Name in the configuration.
     pub name: String,
-    /// Size.
+    /// Size in bytes.
     pub bytes: u64,
     /// Indices into [`Catalog::rules`], in the order of the table.
     pub rules: Vec<usize>,
-    /// As the table needs them.
+    /// The rules' specifications for the counter table.
     pub subs: Vec<SubSpec>,
-    /// As the pump needs them: by the smallest limit that a key may be held to.
+    /// The same for the pump, each with the smallest limit that a key can have.
     pub pump: Vec<SubSpec>,
-    /// As the node needs them.
+    /// The same for the gossip node.
     pub limiters: Vec<LimiterSpec>,
-    /// What the orders for them are called.
+    /// The identifiers by which resets and flag changes address each rule.
     pub order_names: Vec<Names>,
-    /// Name of the shared memory: the same as long as its words mean the same.
+    /// Name of the shared memory. It stays the same as long as the layout does.
     pub memory_name: String,
 }
 
@@ -84,14 +84,14 @@ impl ZonePlan {
         self.rules.len() < self.subs.len()
     }
 
-    /// What its rules are called, in the order of the table.
+    /// Descriptions of its rules, in table order.
     pub fn names(&self, catalog: &Catalog) -> Vec<String> {
         let rules = self.rules.iter().filter_map(|at| catalog.rules.get(*at));
         rules.map(|bound| bound.rule.describe()).collect()
     }
 }
 
-/// Where the state of a flag is read: the first rule that names it.
+/// Where a flag's state is read: the slot of the first rule that uses the flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FlagPlace {
     /// Index of the zone.
@@ -100,32 +100,33 @@ pub struct FlagPlace {
     pub index: u16,
     /// Which of the rule's flags it is.
     pub slot: usize,
-    /// What the flag is called.
+    /// The hash of the flag's name.
     pub name: Option<u64>,
 }
 
-/// All of it.
+/// All rules and zones of one configuration.
 #[derive(Clone, Debug)]
 pub struct Catalog {
-    /// The same rules, by which requests are asked.
+    /// The same rules, compiled for matching requests.
     pub table: Arc<RuleTable>,
     /// By index of the table's flags.
     pub flags: Vec<FlagPlace>,
-    /// By slot of the table's sources; empty when no level asks for attributes.
+    /// By slot of the table's sources; empty when no level uses attributes.
     pub sources: Vec<SourceText>,
     /// In the order of the configuration.
     pub rules: Vec<Bound>,
     /// In the order of the configuration.
     pub zones: Vec<ZonePlan>,
-    /// What the operator should know.
+    /// Notices for the operator.
     pub notices: Vec<String>,
 }
 
 impl Catalog {
-    /// Builds the catalog of a finished configuration. `hasher` is the keys' when others share it.
+    /// Builds the catalog of a complete configuration. `hasher` is the key hasher, if it is shared
+    /// with other members.
     ///
     /// # Errors
-    /// The first rule that cannot be, or cannot be beside another.
+    /// The first rule that is invalid or conflicts with another.
     pub fn build(settings: &Settings, hasher: Option<&KeyHasher>) -> Result<Catalog, ConfError> {
         let mut notices = Vec::new();
         let mut rules = bind_all(settings, &mut notices)?;
@@ -154,7 +155,7 @@ impl Catalog {
             let lines: Vec<String> = errors.iter().map(ToString::to_string).collect();
             ConfError::new(DIRECTIVE, "", lines.join("; "))
         })?;
-        let sources = sources::of(&table, settings, &mut notices)?;
+        let sources = sources::resolve(&table, settings, &mut notices)?;
         let mut catalog = Catalog {
             table: Arc::new(table.with_replayed_buckets()),
             flags: Vec::new(),
@@ -163,12 +164,12 @@ impl Catalog {
             zones: Vec::new(),
             notices,
         };
-        catalog.give_to_zones(settings, hasher);
-        catalog.place_flags();
+        catalog.assign_zones(settings, hasher);
+        catalog.locate_flags();
         Ok(catalog)
     }
 
-    fn place_flags(&mut self) {
+    fn locate_flags(&mut self) {
         let mut places = BTreeMap::new();
         for bound in &self.rules {
             for (slot, switch) in switches(&bound.rule).into_iter().enumerate() {
@@ -185,7 +186,7 @@ impl Catalog {
         self.flags = self.table.flags().iter().filter_map(place).collect();
     }
 
-    fn give_to_zones(&mut self, settings: &Settings, hasher: Option<&KeyHasher>) {
+    fn assign_zones(&mut self, settings: &Settings, hasher: Option<&KeyHasher>) {
         let mut by_zone = vec![Vec::new(); settings.zones.len()];
         for (at, bound) in self.rules.iter().enumerate() {
             if let Some(rules) = by_zone.get_mut(bound.zone) {
@@ -235,7 +236,7 @@ impl Catalog {
         (used.map(|zone| zone.bytes).sum(), rules.collect())
     }
 
-    /// Whether a rule is asked by its bindings alone, and says nothing of others.
+    /// Whether a rule depends only on its bindings and does not affect other rules.
     pub fn is_plain(&self, at: u16) -> bool {
         let rule = self.table.rule(at);
         let alone = |rule: &Rule| {
@@ -244,10 +245,10 @@ impl Catalog {
         rule.is_some_and(alone) && self.table.is_plain(at)
     }
 
-    /// Whether `gabion_domain NAME` means any rule.
+    /// Checks that `gabion_domain NAME` selects at least one rule.
     ///
     /// # Errors
-    /// When it does not, with the domains that would.
+    /// It selects none. The error lists the valid domains.
     pub fn check_domain(&self, name: &str) -> Result<(), ConfError> {
         if !self.table.request_rules(name.as_bytes()).is_empty() {
             return Ok(());
@@ -274,10 +275,10 @@ impl Catalog {
         Err(ConfError::new("gabion_domain", name, why))
     }
 
-    /// The rule that `gabion_limit NAME` means.
+    /// The index of the rule that `gabion_limit NAME` selects.
     ///
     /// # Errors
-    /// When there is none, with the nearest name.
+    /// There is no such rule. The error suggests the nearest name.
     pub fn find(&self, name: &str) -> Result<usize, ConfError> {
         if let Some(at) = self.rules.iter().position(|b| b.rule.name == name) {
             return Ok(at);
@@ -289,8 +290,8 @@ impl Catalog {
     }
 }
 
-/// Where a rule was written, for messages that come once the whole file is read.
-fn at(words: &RuleWords) -> String {
+/// A rule's file and line, for errors that are found after parsing.
+fn location_suffix(words: &RuleWords) -> String {
     let place = words.spec.place.as_ref();
     place.map_or(String::new(), |place| format!(" (rule at {place})"))
 }
@@ -311,7 +312,7 @@ fn bind_all(settings: &Settings, notices: &mut Vec<String>) -> Result<Vec<Bound>
         .iter()
         .map(|r| (&r.name, &r.domain))
         .collect();
-    let (of_file, own): (Vec<_>, Vec<_>) = settings.rules.iter().partition(|words| {
+    let (for_file, own): (Vec<_>, Vec<_>) = settings.rules.iter().partition(|words| {
         let same_domain = |domain: &&String| words.spec.domain.iter().all(|d| d == *domain);
         words.bare && in_file.get(&words.spec.name).is_some_and(same_domain)
     });
@@ -321,7 +322,7 @@ fn bind_all(settings: &Settings, notices: &mut Vec<String>) -> Result<Vec<Bound>
         return Err(ConfError::new("gabion_rules_file", "", why));
     }
     // The first directive for a rule of the file wins.
-    let of_file: BTreeMap<_, _> = of_file
+    let for_file: BTreeMap<_, _> = for_file
         .into_iter()
         .rev()
         .map(|w| (&w.spec.name, w))
@@ -329,7 +330,7 @@ fn bind_all(settings: &Settings, notices: &mut Vec<String>) -> Result<Vec<Bound>
     let mut rules = Vec::with_capacity(count);
     for words in own {
         let rule = build_rule(words, notices)?;
-        rules.push(bound(
+        rules.push(bind_rule(
             rule,
             words.bindings.clone(),
             Some(words),
@@ -338,8 +339,8 @@ fn bind_all(settings: &Settings, notices: &mut Vec<String>) -> Result<Vec<Bound>
         )?);
     }
     for rule in &settings.file_rules {
-        let words = of_file.get(&rule.name).copied();
-        rules.push(bound(
+        let words = for_file.get(&rule.name).copied();
+        rules.push(bind_rule(
             rule.clone(),
             file_bindings(rule, words)?,
             words,
@@ -350,7 +351,7 @@ fn bind_all(settings: &Settings, notices: &mut Vec<String>) -> Result<Vec<Bound>
     Ok(rules)
 }
 
-/// `gabion_limit` could not tell two rules of one name apart.
+/// Rejects a name used in two domains, which would be ambiguous in `gabion_limit`.
 fn check_names(rules: &[Bound]) -> Result<(), ConfError> {
     let mut names = BTreeMap::new();
     for bound in rules {
@@ -372,19 +373,24 @@ fn build_rule(words: &RuleWords, notices: &mut Vec<String>) -> Result<Rule, Conf
     let name = &words.spec.name;
     if words.bindings.is_empty() {
         let why = "it has no key to count by; write a binding such as $binary_remote_addr";
-        return Err(ConfError::new(DIRECTIVE, name, why.to_owned() + &at(words)));
+        return Err(ConfError::new(
+            DIRECTIVE,
+            name,
+            why.to_owned() + &location_suffix(words),
+        ));
     }
     let mut spec = words.spec.clone();
     spec.domain.get_or_insert_with(|| DOMAIN_DEFAULT.to_owned());
-    let (rule, said) = spec.build_all().map_err(|errors| {
+    let (rule, rule_notices) = spec.build_all().map_err(|errors| {
         let lines: Vec<String> = errors.iter().map(ToString::to_string).collect();
-        ConfError::new(DIRECTIVE, name, lines.join("; ") + &at(words))
+        ConfError::new(DIRECTIVE, name, lines.join("; ") + &location_suffix(words))
     })?;
-    notices.extend(said.iter().map(ToString::to_string));
+    notices.extend(rule_notices.iter().map(ToString::to_string));
     Ok(rule)
 }
 
-/// A rule of the file: bound as its directive says, or each key to the variable of its name.
+/// Binds a rule from the rules file. A key that its directive does not bind comes from the variable
+/// of the same name.
 fn file_bindings(rule: &Rule, words: Option<&RuleWords>) -> Result<Vec<Binding>, ConfError> {
     if rule.matching == Matching::Request {
         return check_request_rule(words).map(|()| Vec::new());
@@ -425,10 +431,10 @@ fn file_bindings(rule: &Rule, words: Option<&RuleWords>) -> Result<Vec<Binding>,
     Ok(bindings)
 }
 
-/// A rule that picks its keys from the request's attributes.
+/// Rejects bindings and conditions on a `match: request` rule, which uses attributes instead.
 fn check_request_rule(words: Option<&RuleWords>) -> Result<(), ConfError> {
     let bad = |value: &str, why: &str| {
-        let place = words.map_or(String::new(), at);
+        let place = words.map_or(String::new(), location_suffix);
         Err(ConfError::new(DIRECTIVE, value, why.to_owned() + &place))
     };
     if let Some(binding) = words.and_then(|w| w.bindings.first()) {
@@ -446,7 +452,7 @@ fn check_request_rule(words: Option<&RuleWords>) -> Result<(), ConfError> {
     Ok(())
 }
 
-fn bound(
+fn bind_rule(
     mut rule: Rule,
     bindings: Vec<Binding>,
     words: Option<&RuleWords>,
@@ -500,8 +506,8 @@ fn switch(words: &RuleWords, settings: &Settings) -> Result<Option<Switch>, Conf
     Ok(Some(Switch { flag, on }))
 }
 
-/// The limit of a window is not in the name, so that a reload may change it and keep the counts.
-/// From this limit on rows look otherwise.
+/// Rows have a different layout from this limit up. A window's limit is otherwise not part of the
+/// memory name, so a reload can change it and keep the counts.
 const WIDE_LIMIT: u32 = 1 << 23;
 
 pub(crate) fn memory_name(name: &str, subs: &[SubSpec], hasher: Option<&KeyHasher>) -> String {
@@ -510,7 +516,7 @@ pub(crate) fn memory_name(name: &str, subs: &[SubSpec], hasher: Option<&KeyHashe
     for sub in subs {
         text.extend(sub.identity.0);
         let shape = match &sub.plan {
-            // A paced row has a word more.
+            // A paced row has an extra word.
             Plan::Window(window) if window.pacing == Pacing::Paced => {
                 format!("{}|paced", window.limit >= WIDE_LIMIT)
             }
@@ -519,7 +525,7 @@ pub(crate) fn memory_name(name: &str, subs: &[SubSpec], hasher: Option<&KeyHashe
         };
         text.extend(format!("|{shape}|{:?}|", sub.cardinality).into_bytes());
     }
-    // The secret is not told: this is one keyed hash under it.
+    // Only a hash keyed by the secret goes into the name, which does not reveal the secret.
     let secret = hasher.map(|h| h.key(&CounterIdentity([0; 16]), &[], 0).to_bytes());
     let entries: [(&[u8], &[u8]); 2] = [
         (b"a", &text),

@@ -1,13 +1,10 @@
-//! The room's error: a directive that cannot be taken.
-//!
-//! I own the form of every message of `nginx -t`: directive, value, what is wrong, what to write.
-//! I never hold state: a configuration is taken whole or not at all, and the one in force stays.
+//! The error for an invalid directive, as `nginx -t` prints it: directive, value, problem and fix.
 
 use thiserror::Error;
 
-/// Why a configuration was refused. What is in force stays in force.
+/// Why a configuration was rejected. The running configuration stays active.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("\"{directive}\"{}: {why}", shown(value))]
+#[error("\"{directive}\"{}: {why}", value_suffix(value))]
 pub struct ConfError {
     /// The directive.
     pub directive: String,
@@ -17,7 +14,7 @@ pub struct ConfError {
     pub why: String,
 }
 
-fn shown(value: &str) -> String {
+fn value_suffix(value: &str) -> String {
     match value {
         "" => String::new(),
         _ => format!(" value \"{value}\""),

@@ -28,7 +28,7 @@ pub(crate) use redirect::Evaluation;
 pub(crate) use state::{Sent, Stage, State};
 pub(crate) use trial::Trial;
 
-/// A text of the configuration that may contain variables.
+/// A template from the configuration, which may contain nginx variables.
 #[derive(Clone, Copy)]
 pub(crate) enum Variable {
     /// A rule's binding, by position.
@@ -40,7 +40,7 @@ pub(crate) enum Variable {
     Status,
 }
 
-/// Something that the operator should hear about.
+/// A condition to log for the operator.
 #[derive(Clone, Copy)]
 pub(crate) enum Warning<'a> {
     Uncounted(&'a Bound, Cause),
@@ -69,7 +69,7 @@ pub(crate) struct Scope<'a> {
     pub(crate) is_plain: bool,
 }
 
-/// A worker's buffers for one decision. They have room for every rule, so they never grow.
+/// A worker's buffers for one decision. They have capacity for every rule, so they never grow.
 pub(crate) struct Scratch {
     pub(crate) batch: Batch,
     /// The rules that were skipped. [`Scratch::retained`] adds the others.
@@ -245,7 +245,7 @@ impl<'a, H: Host> Evaluator<'a, H> {
         Some(self.zones.get(zone.into())?.get()?)
     }
 
-    /// The zone that holds the counts which belong to no rule.
+    /// The zone that holds instance-wide statistics.
     fn first_zone(&self) -> Option<&'a Zone<RawMem>> {
         (0..self.zones.len()).find_map(|zone| self.zone(zone))
     }
@@ -269,7 +269,7 @@ impl<'a, H: Host> Evaluator<'a, H> {
             return self.fail_open(finding.check.rule, Cause::UnknownRule);
         };
         self.count(zone, finding, denied, denial);
-        self.watch(zone, finding.check.rule, denied);
+        self.warn_if_lossy(zone, finding.check.rule, denied);
     }
 
     /// Counts a finding, with `denial` in place of [`Counter::Denied`].
@@ -287,7 +287,7 @@ impl<'a, H: Host> Evaluator<'a, H> {
 
     /// Warns if the zone has lost counts.
     #[inline(always)]
-    fn watch(&self, zone: &Zone<RawMem>, rule: RuleIdx, denied: bool) {
+    fn warn_if_lossy(&self, zone: &Zone<RawMem>, rule: RuleIdx, denied: bool) {
         if zone.has_unreported_evictions() {
             self.host.warn(Warning::Evictions(self.bound(rule), zone));
         }

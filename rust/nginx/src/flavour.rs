@@ -1,12 +1,12 @@
-//! Which build of a version of nginx this is: the same version and signature, other structures.
+//! Detects nginx builds that share a version and module signature but differ in structure layout.
 //!
-//! I own what tells builds apart that nginx's own check lets through. I promise a message that
-//! names the artefact to take. I only look at text and bytes that are handed to me.
+//! nginx's own check accepts a module built for any of them. The error here names the artefact to
+//! use instead.
 
-/// Whose build.
+/// A family of nginx builds with the same structure layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flavour {
-    /// As released, or a distribution's build with the same structures.
+    /// Upstream nginx, or a distribution's build with the same structures.
     Vanilla,
     /// Debian's, which patches a structure in 1.22.1.
     Debian,
@@ -15,7 +15,7 @@ pub enum Flavour {
 }
 
 impl Flavour {
-    /// As artefacts are named.
+    /// Its name in artefact file names.
     pub fn word(self) -> &'static str {
         match self {
             Flavour::Vanilla => "nginx",
@@ -25,20 +25,21 @@ impl Flavour {
     }
 }
 
-/// A path that only Debian and its children configure.
-const OF_DEBIAN: &str = "--http-client-body-temp-path=/var/lib/nginx/body";
+/// A configure argument that only Debian and its derivatives use.
+const DEBIAN_ARGUMENT: &str = "--http-client-body-temp-path=/var/lib/nginx/body";
 const CONFIGURED: &[u8] = b"configure arguments:";
-/// Versions in which Debian's structures differ from the released ones.
+/// Versions in which Debian's structures differ from upstream's.
 const PATCHED_BY_DEBIAN: [&str; 1] = ["1.22.1"];
 
-/// From the build name (`nginx/1.22.1`, `openresty/1.27.1.2`) and the configure arguments.
+/// Detects the flavour from the build name (`nginx/1.22.1`, `openresty/1.27.1.2`) and the configure
+/// arguments.
 pub fn of(build: &str, configured: &str) -> Flavour {
     if build.starts_with("openresty") {
         return Flavour::OpenResty;
     }
     let version = build.rsplit('/').next().unwrap_or_default();
     let version = version.split(' ').next().unwrap_or_default();
-    match PATCHED_BY_DEBIAN.contains(&version) && configured.contains(OF_DEBIAN) {
+    match PATCHED_BY_DEBIAN.contains(&version) && configured.contains(DEBIAN_ARGUMENT) {
         true => Flavour::Debian,
         false => Flavour::Vanilla,
     }
@@ -54,7 +55,7 @@ pub fn configured(binary: &[u8]) -> Option<String> {
     Some(String::from_utf8_lossy(&rest[..end]).into_owned())
 }
 
-/// What is wrong when a module built for one flavour is loaded into another.
+/// The error message for a module loaded into a different flavour; `None` if they match.
 pub fn mismatch(built: Flavour, built_for: &str, running: Flavour) -> Option<String> {
     (built != running).then(|| {
         format!(
@@ -73,11 +74,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn case_35_builds_of_one_version_are_told_apart() {
-        let debian = format!(" --prefix=/usr/share/nginx {OF_DEBIAN} --with-compat");
+    fn builds_of_one_version_are_told_apart() {
+        let debian = format!(" --prefix=/usr/share/nginx {DEBIAN_ARGUMENT} --with-compat");
         assert_eq!(of("nginx/1.22.1", &debian), Flavour::Debian);
         assert_eq!(of("nginx/1.22.1", " --with-compat"), Flavour::Vanilla);
-        // Debian's later versions have the structures of the released ones.
+        // Debian's later versions have upstream's structures.
         assert_eq!(of("nginx/1.26.3", &debian), Flavour::Vanilla);
         assert_eq!(
             of("openresty/1.27.1.2", " --with-compat"),

@@ -1,9 +1,9 @@
-//! The gossip of an instance: one worker at a time runs the shared driver.
+//! The gossip thread of a worker. One worker at a time, the leader, runs the driver.
 //!
-//! I own the loop of a worker's gossip thread: look at the lease, start the driver when it is mine,
-//! post its state in the zone, stop it when the lease is not mine, give it up as soon as the worker
-//! is leaving. I promise that requests
-//! never wait for me and that an instance whose gossip fails counts on alone. I never call nginx.
+//! Each worker's thread polls a lease in the first zone. The holder starts the driver and publishes
+//! its status there. It stops the driver if it loses the lease, and releases the lease as soon as
+//! the worker begins to shut down. Requests never wait for this thread, and are decided on local
+//! counts if gossip fails. This module does not call nginx.
 
 use std::net::SocketAddr;
 use std::panic::{catch_unwind, AssertUnwindSafe};
@@ -27,7 +27,7 @@ use crate::settings::Settings;
 use crate::state;
 use crate::zone::Zone;
 
-/// The keys' hasher when the cluster shares it; `None` when the instance is alone.
+/// The key hasher shared with the cluster; `None` without gossip or a configured secret.
 pub fn shared_hasher(settings: &Settings) -> Option<KeyHasher> {
     let is_shared = settings.key_secret.is_some() || settings.bind.is_some();
     is_shared.then(|| cluster::hasher(&settings.cluster(), settings.key_secret))
@@ -36,70 +36,77 @@ pub fn shared_hasher(settings: &Settings) -> Option<KeyHasher> {
 /// Work that needs the driver, if this worker runs it. Returns whether any is unfinished.
 type Executor<'a> = dyn FnMut(Option<&Arc<DriverHandle>>) -> bool + 'a;
 
-/// What tells a worker's gossip thread to end.
+/// A shutdown signal for a worker's gossip thread.
 #[derive(Debug, Default)]
 pub struct Stop {
-    asked: Mutex<bool>,
+    requested: Mutex<bool>,
     changed: Condvar,
 }
 
 impl Stop {
-    /// Asks.
+    /// Requests shutdown.
     pub fn ask(&self) {
-        *self.asked.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        *self
+            .requested
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = true;
         self.changed.notify_all();
     }
 
-    /// Waits at most `patience`; returns whether it was asked.
-    fn asked_within(&self, patience: Duration) -> bool {
-        let asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
+    /// Waits up to `timeout`, and returns whether shutdown was requested.
+    fn wait(&self, timeout: Duration) -> bool {
+        let requested = self
+            .requested
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         let waited = self
             .changed
-            .wait_timeout_while(asked, patience, |asked| !*asked);
-        let (asked, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        *asked
+            .wait_timeout_while(requested, timeout, |requested| !*requested);
+        let (requested, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        *requested
     }
 }
 
-/// A zone as gossip sees it.
+/// One zone and the specifications that the driver needs to replicate it.
 pub struct Part<M: Mem> {
     /// The zone.
     pub zone: Arc<Zone<M>>,
-    /// What its rules are called.
+    /// Descriptions of its rules.
     pub names: Vec<String>,
-    /// As whoever moves counts between table and node needs them.
+    /// The rules' specifications for the pump, which moves counts between table and node.
     pub subs: Vec<SubSpec>,
-    /// As the node needs them.
+    /// The same for the gossip node.
     pub limiters: Vec<LimiterSpec>,
-    /// What the orders for its rules are called, in the order of its table.
+    /// The identifiers by which resets and flag changes address each rule, in table order.
     pub order_names: Vec<Names>,
 }
 
-/// A line for the log.
+/// A log message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Say<'t> {
-    /// Good to know.
+    /// Informational.
     Notice(&'t str),
-    /// Something is wrong.
+    /// An error.
     Failure(&'t str),
 }
 
-/// Everything a worker needs to take the lease.
+/// A worker's candidacy for the lease, and the zones that it replicates while it holds it.
 pub struct Leader<M: Mem> {
-    /// The zones that hold rules, in the order of the configuration, and at least one. All are
-    /// gossiped; the first holds the lease.
+    /// The zones that hold rules, in configuration order; at least one. All are replicated, and the
+    /// first holds the lease.
     pub parts: Vec<Part<M>>,
-    /// Process id, for people.
+    /// Process id, shown in the status.
     pub pid: u32,
-    /// 32 random bits, not 0.
+    /// This worker's lease id: 32 random bits, not 0.
     pub me: u32,
 }
 
-/// A driver that runs, and when its state was last posted.
+/// A running driver, and when its status was last published.
 struct Running {
     driver: Arc<DriverHandle>,
-    /// Whether it begins with peers of the driver before it; the board keeps them until it does.
-    remembers: bool,
+    /// Whether it started with the previous driver's peers. Their published list is not overwritten
+    /// until this driver has a peer set.
+    inherited_peers: bool,
     /// Whether this driver or an earlier one has caught up, so that a reload keeps readiness.
     ready: bool,
     posted_mono_ns: u64,
@@ -107,10 +114,9 @@ struct Running {
 }
 
 impl<M: Mem + Send + Sync + 'static> Leader<M> {
-    /// Runs until it is asked to stop. `leaving` says that the worker takes no new requests: the
-    /// lease goes to another worker at once, though requests may still be open. `say` is told
-    /// what an operator should know. A panic is said, costs the lease, and is followed by another
-    /// attempt.
+    /// Runs until `stop` is signalled. `leaving` returns true once the worker takes no new
+    /// requests; the lease is then released at once, even if requests are still open. `say`
+    /// receives log messages. After a panic, it logs an error, releases the lease and retries.
     pub fn run(
         &self,
         settings: &Settings,
@@ -134,9 +140,10 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
             return;
         };
         loop {
-            // What a panic left half done ends with it: the driver was dropped, which ends it, and
-            // the zone's words are atomics.
-            let life = || self.live(&first.zone, settings, stop, leaving, say, execute);
+            // A panic leaves no broken state: dropping the driver stops it, and the zone consists
+            // of atomics.
+            let life =
+                || self.run_until_stopped(&first.zone, settings, stop, leaving, say, execute);
             let ended = catch_unwind(AssertUnwindSafe(life));
             first.zone.give_lease_up(self.me);
             if ended.is_ok() {
@@ -146,13 +153,13 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
                 "gossip failed inside this worker; it decides on, and tries again. Please report \
                  this",
             ));
-            if stop.asked_within(Duration::from_millis(RETRY_AFTER_FAILURE_MS)) {
+            if stop.wait(Duration::from_millis(RETRY_AFTER_FAILURE_MS)) {
                 return;
             }
         }
     }
 
-    fn live(
+    fn run_until_stopped(
         &self,
         lead: &Zone<M>,
         settings: &Settings,
@@ -166,21 +173,21 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
             if leaving() {
                 self.resign(lead, running.take());
             } else {
-                self.look(lead, &mut running, settings, say);
+                self.poll_lease(lead, &mut running, settings, say);
             }
             if let Some(running) = &mut running {
-                post(lead, running);
+                publish_status(lead, running);
                 let snapshot = running.driver.snapshot();
                 if let Some(error) = running.monitor.check(&snapshot, settings) {
                     say(&Say::Failure(&error));
                 }
                 let session = snapshot.session;
-                // Within its life a driver raises its session, too: the next one must be above.
+                // A running driver can raise its session, and the next driver's must be higher.
                 let zones = self.parts.iter().map(|part| &part.zone);
                 zones.for_each(|zone| zone.raise_session(session));
             }
             let busy = execute(running.as_ref().map(|running| &running.driver));
-            if stop.asked_within(Duration::from_millis(if busy { 2 } else { LEASE_LOOK_MS })) {
+            if stop.wait(Duration::from_millis(if busy { 2 } else { LEASE_LOOK_MS })) {
                 break;
             }
         }
@@ -196,7 +203,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         if running.is_some() {
             state::mark_saved(&self.parts);
         }
-        let driver = end(&mut running);
+        let driver = stop_driver(&mut running);
         lead.give_lease_up(self.me);
         driver.inspect(|driver| driver.wait_until_saved());
     }
@@ -210,12 +217,12 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         std::thread::sleep(Duration::from_millis(2 * LEASE_LOOK_MS));
         if state::has_unsaved(&self.parts) {
             let mut running = None;
-            self.look(lead, &mut running, settings, say);
+            self.poll_lease(lead, &mut running, settings, say);
             self.resign(lead, running);
         }
     }
 
-    fn look(
+    fn poll_lease(
         &self,
         lead: &Zone<M>,
         running: &mut Option<Running>,
@@ -223,11 +230,11 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         say: &dyn Fn(&Say<'_>),
     ) {
         let now = tick_of(monotonic_ns());
-        let (mine, taken) = lead.look_at_lease(self.me, self.pid, now);
-        if taken && settings.bind.is_some() {
+        let (is_holder, acquired) = lead.look_at_lease(self.me, self.pid, now);
+        if acquired && settings.bind.is_some() {
             say(&Say::Notice("this worker runs gossip from now on"));
         }
-        match (mine, running.is_some()) {
+        match (is_holder, running.is_some()) {
             (true, false) => match self.start(settings) {
                 Ok(started) => *running = Some(started),
                 Err(error) => {
@@ -239,19 +246,19 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
                 say(&Say::Notice(
                     "another worker runs gossip, since this one stood still for too long",
                 ));
-                end(running);
+                stop_driver(running);
             }
             _ => {}
         }
     }
 
     fn start(&self, settings: &Settings) -> Result<Running, String> {
-        // Without an address the driver only keeps the state file, and binds nothing.
+        // Without an address the driver only maintains the state file, and binds no socket.
         let bind = settings.bind.unwrap_or(cluster::STANDALONE);
         let lead = &self.parts.first().ok_or("no zone")?.zone;
         let kept = lead.kept();
-        let known = known(lead);
-        let remembers = !known.is_empty();
+        let remembered = previous_peers(lead);
+        let inherited_peers = !remembered.is_empty();
         let zones: Vec<Arc<Zone<M>>> = self.parts.iter().map(|p| Arc::clone(&p.zone)).collect();
         let parts = self.parts.iter();
         let named = parts.map(|part| (Arc::clone(&part.zone), part.order_names.clone()));
@@ -262,7 +269,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
             keys: settings.keys.clone(),
             key_secret: settings.key_secret,
             tunables: settings.tunables.clone(),
-            peers: peers(settings, bind, known),
+            peers: peers(settings, bind, remembered),
             node_id_seed: settings.node_id_seed.clone(),
             rng_seed: settings.rng_seed,
         };
@@ -289,7 +296,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         let started = cluster.start(tables, &specs, host);
         Ok(Running {
             driver: Arc::new(started.map_err(|error| error.to_string())?.0),
-            remembers,
+            inherited_peers,
             ready: lead.posted(false).is_ok_and(|state| state["ready"] == true),
             posted_mono_ns: 0,
             monitor: Monitor::default(),
@@ -297,8 +304,8 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
     }
 }
 
-/// A session higher than any that a driver of one of the zones had: each driver gets its own, also
-/// when a reload made another zone the first.
+/// Allocates a session higher than any recorded in the zones, so that each driver gets its own even
+/// if a reload changes which zone is first.
 fn next_session<M: Mem>(zones: &[Arc<Zone<M>>]) -> u32 {
     let before = zones.iter().map(|zone| zone.kept().session).max();
     let session = before.unwrap_or(0).saturating_add(1);
@@ -306,11 +313,11 @@ fn next_session<M: Mem>(zones: &[Arc<Zone<M>>]) -> u32 {
     session
 }
 
-/// Posts what the driver last said of itself, at its pace.
-fn post<M: Mem>(lead: &Zone<M>, running: &mut Running) {
+/// Publishes the driver's latest snapshot, at most every [`POST_EVERY_MS`].
+fn publish_status<M: Mem>(lead: &Zone<M>, running: &mut Running) {
     let snapshot = running.driver.snapshot();
     let due_ns = running.posted_mono_ns + POST_EVERY_MS * 1_000_000;
-    if running.remembers && snapshot.stats.peer_sets == 0 {
+    if running.inherited_peers && snapshot.stats.peer_sets == 0 {
         return;
     }
     if running.posted_mono_ns != 0 && snapshot.taken_mono_ns < due_ns {
@@ -318,24 +325,24 @@ fn post<M: Mem>(lead: &Zone<M>, running: &mut Running) {
     }
     running.posted_mono_ns = snapshot.taken_mono_ns;
     running.ready |= running.driver.is_caught_up();
-    lead.post(|most| {
-        let mut state = snapshot.json(most);
-        state["bounds"] = snapshot.packed_bounds(most);
+    lead.post(|max| {
+        let mut state = snapshot.json(max);
+        state["bounds"] = snapshot.packed_bounds(max);
         state["ready"] = running.ready.into();
         state["taken_mono_ns"] = snapshot.taken_mono_ns.into();
         state
     });
 }
 
-/// The socket is closed before the lease is given up, so that the next holder can bind.
-fn end(running: &mut Option<Running>) -> Option<Arc<DriverHandle>> {
+/// Stops the driver. Call it before releasing the lease, so that the next holder can bind the port.
+fn stop_driver(running: &mut Option<Running>) -> Option<Arc<DriverHandle>> {
     let driver = running.take()?.driver;
     driver.shutdown(Duration::from_millis(LEAVE_PATIENCE_MS));
     Some(driver)
 }
 
-/// The peers that the sources of the driver before this one had named, as far as it posted them.
-fn known<M: Mem>(lead: &Zone<M>) -> PeerSet {
+/// The discovered peers of the previous driver, as far as it published them.
+fn previous_peers<M: Mem>(lead: &Zone<M>) -> PeerSet {
     let state = lead.posted(true).unwrap_or_default();
     let peers = state["peers"].as_array().into_iter().flatten();
     let named = peers.filter(|peer| peer["configured"] == true);
@@ -354,9 +361,9 @@ fn peers(settings: &Settings, bind: SocketAddr, remembered: PeerSet) -> Peers {
         listed: settings.listed_peers(),
         dns: first.chain(settings.more_dns.clone()).collect(),
         file: settings.peers_file.clone(),
-        other: settings.kubernetes.wanted().map(|(watched, place, most)| {
+        other: settings.kubernetes.wanted().map(|(watched, place, max)| {
             let pods = KubernetesPeers::new(watched, place, bind, settings.self_addr);
-            Box::new(pods.capacity(most)) as _
+            Box::new(pods.capacity(max)) as _
         }),
         remembered,
     }
@@ -412,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn case_49_a_panic_costs_the_lease_and_is_followed_by_another_attempt() {
+    fn a_panic_releases_the_lease_and_gossip_restarts() {
         let leader = Leader {
             parts: vec![part(3), part(8)],
             pid: 77,
@@ -420,14 +427,14 @@ mod tests {
         };
         let mut settings = Settings::default();
         let place = gabion::rule::Place::new("nginx.conf", 1, 1);
-        let taken = settings.apply("gabion_gossip_bind", &["127.0.0.1:0"], place);
-        assert_eq!(taken, Ok(()));
-        let (stop, said, looks) = (Stop::default(), RefCell::new(Vec::new()), Cell::new(0));
+        let applied = settings.apply("gabion_gossip_bind", &["127.0.0.1:0"], place);
+        assert_eq!(applied, Ok(()));
+        let (stop, logged, polls) = (Stop::default(), RefCell::new(Vec::new()), Cell::new(0));
         let zone = Arc::clone(&leader.parts[0].zone);
         let began = Instant::now();
         let leaving = || {
-            looks.set(looks.get() + 1);
-            if looks.get() == 2 {
+            polls.set(polls.get() + 1);
+            if polls.get() == 2 {
                 assert_eq!(zone.leader().0, 77, "it held the lease");
                 panic!("planted by this test");
             }
@@ -439,17 +446,17 @@ mod tests {
             false
         };
         leader.run(&settings, &stop, &leaving, &|what| {
-            said.borrow_mut().push(match what {
+            logged.borrow_mut().push(match what {
                 Say::Notice(text) => (*text).to_owned(),
                 Say::Failure(text) => format!("failure: {text}"),
             });
         });
-        let said = said.into_inner();
-        let failed = said.iter().filter(|line| line.starts_with("failure: "));
-        assert_eq!(failed.count(), 1, "{said:?}");
-        let took = said.iter().filter(|line| line.contains("runs gossip"));
-        assert_eq!(took.count(), 2, "{said:?}");
-        // The second driver, above the highest session of both zones.
+        let logged = logged.into_inner();
+        let failed = logged.iter().filter(|line| line.starts_with("failure: "));
+        assert_eq!(failed.count(), 1, "{logged:?}");
+        let took = logged.iter().filter(|line| line.contains("runs gossip"));
+        assert_eq!(took.count(), 2, "{logged:?}");
+        // The second driver's session, above the highest of both zones.
         assert_eq!(leader.parts[1].zone.kept().session, 10);
         assert_eq!(zone.leader().0, 0, "at the end the lease is given up");
     }
@@ -457,10 +464,14 @@ mod tests {
     fn the_next_worker_begins_with_the_peers_of_the_last_one() {
         let lead = part(3);
         let zone = &lead.zone;
-        assert_eq!(known(zone), PeerSet::new(), "nothing was ever posted");
+        assert_eq!(
+            previous_peers(zone),
+            PeerSet::new(),
+            "nothing was ever posted"
+        );
         let post = |text: &str| assert!(zone.board().post(zone.head(), text));
         post("{");
-        assert_eq!(known(zone), PeerSet::new(), "no state");
+        assert_eq!(previous_peers(zone), PeerSet::new(), "no state");
         post(
             r#"{"peers": [
                 {"address": "10.0.0.2:7946", "configured": true, "up": false},
@@ -471,12 +482,12 @@ mod tests {
             .map(|a| a.parse().unwrap())
             .into();
         assert_eq!(
-            known(zone),
+            previous_peers(zone),
             named,
-            "who came by itself comes again by itself"
+            "undiscovered peers reconnect by themselves"
         );
 
-        // The file is not there yet; who is in the list is known anyway.
+        // The peers file does not exist yet, but listed peers are still discovered.
         let mut settings = Settings::default();
         let place = gabion::rule::Place::new("nginx.conf", 1, 1);
         let gone = std::env::temp_dir().join(format!("gabion-none-{}", std::process::id()));

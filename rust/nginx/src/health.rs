@@ -1,4 +1,4 @@
-//! Tells a broken cluster from routine events, for nginx's log, which shows only errors by default.
+//! Distinguishes a broken cluster from routine events, since nginx logs only errors by default.
 //!
 //! A reload, an upgrade or a rollout causes some of the driver's warnings for a moment. Those stay
 //! warnings, and [`Monitor`] reports the conditions behind them as errors if they last.
@@ -19,7 +19,7 @@ const LEAVE_SILENCE_NS: u64 = 4 * SECOND_NS;
 const ADDRESSES_SHOWN: usize = 5;
 
 const NO_ANSWER: &str = "check that they run, and that UDP passes both ways";
-/// The counters of dropped frames that explain why a peer is not heard, and the remedy.
+/// The counters of dropped frames that explain why a peer is unreachable, and the remedy.
 const REFUSALS: [(&str, &str); 3] = [
     (
         "bad_mac unknown_key not_signed unexpected_signature",
@@ -68,7 +68,7 @@ pub(crate) struct Monitor {
     bound_ns: u64,
     peers: BTreeMap<SocketAddr, Peer>,
     /// Whether there ever was a peer, or the lack of one was reported.
-    had_company: bool,
+    had_peers: bool,
     /// For each of [`REFUSALS`], the count and when it last rose.
     refusals: [(u64, u64); REFUSALS.len()],
     quiet_until_ns: u64,
@@ -108,8 +108,8 @@ impl Monitor {
                 Vec::from_iter(shown.map(ToString::to_string)).join(" "),
                 self.remedy(now_ns).unwrap_or(NO_ANSWER)
             )
-        } else if !self.had_company && self.peers.is_empty() && lasts(started_ns) {
-            self.had_company = true;
+        } else if !self.had_peers && self.peers.is_empty() && lasts(started_ns) {
+            self.had_peers = true;
             let remedy = "check gabion_peers, gabion_peers_file or discovery";
             let remedy = self.remedy(now_ns).unwrap_or(remedy);
             return Some(format!(
@@ -126,19 +126,19 @@ impl Monitor {
         let now_ns = driver.taken_mono_ns;
         let members = driver.peers.iter().filter(|p| p.configured || p.up);
         let states = members.map(|peer| {
-            let said_goodbye = !peer.up && peer.identity.is_some();
-            let said_goodbye = said_goodbye && peer.silent_ns < LEAVE_SILENCE_NS;
+            let announced_leave = !peer.up && peer.identity.is_some();
+            let announced_leave = announced_leave && peer.silent_ns < LEAVE_SILENCE_NS;
             let state = match self.peers.get(&peer.addr) {
                 _ if peer.hears_us => Peer::Reached,
                 Some(Peer::Left) if !peer.up => Peer::Left,
-                _ if said_goodbye => Peer::Left,
+                _ if announced_leave => Peer::Left,
                 Some(unreached @ Peer::UnreachedSince(_)) => *unreached,
                 _ => Peer::UnreachedSince(now_ns),
             };
             (peer.addr, state)
         });
         self.peers = states.collect();
-        self.had_company |= driver.peers.iter().any(|peer| peer.up);
+        self.had_peers |= driver.peers.iter().any(|peer| peer.up);
         for ((names, _), seen) in REFUSALS.iter().zip(&mut self.refusals) {
             let counters = driver.node_stats.named();
             let counters = counters.filter(|(name, _)| names.split(' ').any(|n| n == *name));

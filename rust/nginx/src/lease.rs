@@ -1,30 +1,28 @@
-//! The lease by which one worker runs gossip: arithmetic only.
+//! The lease that elects one worker to run gossip. Pure arithmetic: callers pass the time in.
 //!
-//! I own the word in the zone: who holds the lease (32 random bits, not a process id, which may be
-//! used again) and until when (a monotonic tick). I promise that at any moment at most one worker
-//! believes itself the holder for longer than a lease's term, and that a lease whose holder is gone
-//! can be taken after its term. I never read a clock: ticks are passed in, and compared as serial
-//! numbers, so that their wrap is none.
+//! One word in the zone holds the holder's id and the expiry tick. The id is 32 random bits,
+//! because process ids are reused. A dead or stalled holder can be replaced after one term, so two
+//! workers never both keep renewing. Ticks are compared as serial numbers and may wrap.
 
 use crate::limits::{LEASE_TERM_TICKS, LEASE_TICK_MS};
 
 /// The tick of a monotonic time in nanoseconds.
 pub fn tick_of(mono_ns: u64) -> u32 {
-    // The low 32 bits are meant: ticks are serial numbers with a period of 497 days.
+    // Truncation is intended: ticks are serial numbers with a period of 497 days.
     u32::try_from((mono_ns / (LEASE_TICK_MS * 1_000_000)) & u64::from(u32::MAX)).unwrap_or(0)
 }
 
-/// A lease word.
+/// A decoded lease word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// Who holds it; 0: nobody.
+    /// The holder's id, or 0 if the lease is free.
     pub holder: u32,
-    /// Until when, as a tick.
+    /// The tick at which it expires.
     pub until: u32,
 }
 
 impl Lease {
-    /// From the zone's word.
+    /// Decodes the zone's word.
     pub fn from_word(word: u64) -> Self {
         let [a, b, c, d, e, f, g, h] = word.to_be_bytes();
         Lease {
@@ -33,29 +31,29 @@ impl Lease {
         }
     }
 
-    /// The zone's word.
+    /// Encodes it for the zone.
     pub fn word(self) -> u64 {
         u64::from(self.holder) << 32 | u64::from(self.until)
     }
 
-    fn has_ended(self, now: u32) -> bool {
+    fn has_expired(self, now: u32) -> bool {
         // Serial comparison: `now` is past `until` when it is less than half a period ahead.
         self.holder == 0 || now.wrapping_sub(self.until) < u32::MAX / 2
     }
 }
 
-/// What a worker does when it has looked at the lease.
+/// What a worker should do after reading the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Another holds it.
+    /// Another worker holds it.
     Wait,
-    /// It is mine: write this word instead of the one I saw, by compare-and-swap.
+    /// This worker holds it: compare-and-swap to this word to renew it.
     Renew(u64),
-    /// It has ended: try to write this word instead of the one I saw; it is mine when that works.
+    /// It is free or expired: a successful compare-and-swap to this word acquires it.
     Take(u64),
 }
 
-/// The next step of worker `me` (not 0), who saw `word` at tick `now`.
+/// The next step for worker `me` (not 0), which read `word` at tick `now`.
 pub fn step(word: u64, me: u32, now: u32) -> Step {
     let lease = Lease::from_word(word);
     let mine = Lease {
@@ -64,14 +62,14 @@ pub fn step(word: u64, me: u32, now: u32) -> Step {
     };
     if lease.holder == me {
         Step::Renew(mine.word())
-    } else if lease.has_ended(now) {
+    } else if lease.has_expired(now) {
         Step::Take(mine.word())
     } else {
         Step::Wait
     }
 }
 
-/// The word that gives the lease up, if `word` says that it is `me` who holds it.
+/// The word that releases the lease, if `me` holds it.
 pub fn release(word: u64, me: u32) -> Option<u64> {
     (Lease::from_word(word).holder == me).then_some(0)
 }
@@ -92,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn case_54_a_killed_holder_is_followed_after_its_term() {
+    fn a_dead_holder_is_replaced_after_its_term() {
         let Step::Take(word) = step(0, 7, 1_000) else {
             panic!("free")
         };
@@ -104,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn the_wrap_of_ticks_is_none() {
+    fn ticks_may_wrap() {
         let now = u32::MAX - 10;
         let Step::Take(word) = step(0, 7, now) else {
             panic!("free")

@@ -1,8 +1,7 @@
 //! The directives of `http`, `server` and `location`: which rules apply, and how a denial looks.
 //!
-//! I own their values and how a level inherits from the one above: as in `limit_req`, a level that
-//! names rules replaces all of its parent's; each other directive is inherited on its own. I never
-//! look names of rules up; that is the catalog's work once the whole file is read.
+//! As in `limit_req`, a level that names rules replaces all of its parent's. Every other directive
+//! is inherited separately. The catalog resolves rule names after parsing.
 
 use gabion::admit::headers::Families;
 use gabion::rule::policy::yaml::nearest;
@@ -10,7 +9,7 @@ use gabion::rule::policy::yaml::nearest;
 use crate::error::ConfError;
 use crate::limits::{REJECT_STATUS_DEFAULT, RULES_PER_REQUEST_MAX};
 
-/// Severity of the line about a rejected request; a dry run's line is one step milder.
+/// Log level for a rejected request. A dry run logs one level lower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Severity {
     /// The default, as with `limit_req`.
@@ -23,25 +22,25 @@ pub enum Severity {
     Info,
 }
 
-/// The names that one level gives.
+/// The value of `gabion_limit` at one level.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Names {
     /// `gabion_limit off`.
     Off,
-    /// Names, in order.
+    /// Rule names, in order.
     Rules(Vec<String>),
 }
 
-/// The rules that pick their keys from a request, as one level says.
+/// The value of `gabion_domain` at one level.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Domain {
     /// `gabion_domain off`.
     Off,
-    /// All of this domain.
+    /// Applies every `match: request` rule of this domain.
     Of(String),
 }
 
-/// The directives of one level; `None`: not given.
+/// The directives of one configuration level. `None` means not set there.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Level {
     /// `gabion on|off`.
@@ -58,7 +57,7 @@ pub struct Level {
     pub log_level: Option<Severity>,
 }
 
-/// The directives that [`Level::apply`] knows, for nginx's table of commands.
+/// The directives that [`Level::apply`] accepts, for nginx's command table.
 pub const DIRECTIVES: [&str; 6] = [
     "gabion",
     "gabion_limit",
@@ -69,17 +68,17 @@ pub const DIRECTIVES: [&str; 6] = [
 ];
 
 impl Level {
-    /// Takes one directive.
+    /// Applies one directive.
     ///
     /// # Errors
-    /// What is wrong with it; nothing was taken.
+    /// The directive is invalid or repeated.
     pub fn apply(&mut self, name: &str, args: &[&str]) -> Result<(), ConfError> {
         let bad = |value: &str, why: &str| Err(ConfError::new(name, value, why));
         let twice = match name {
             "gabion" => self.on.is_some(),
             "gabion_domain" => self.domain.is_some(),
             "gabion_reject_status" => self.reject_status.is_some(),
-            // Lists of families add up; `on` and `off` stand alone.
+            // Lists of header families accumulate; `on` and `off` cannot be combined with them.
             "gabion_headers" => self
                 .headers
                 .is_some_and(|earlier| earlier == Families::NONE || matches!(args, ["on" | "off"])),
@@ -150,7 +149,7 @@ impl Level {
         Ok(())
     }
 
-    /// Takes what this level does not give from the one above.
+    /// Inherits unset directives from the parent level.
     pub fn inherit(&mut self, above: &Level) {
         self.on = self.on.or(above.on);
         if self.names.is_none() {
@@ -164,7 +163,7 @@ impl Level {
         self.log_level = self.log_level.or(above.log_level);
     }
 
-    /// Whether requests are looked at.
+    /// Whether the module is enabled at this level.
     pub fn is_on(&self) -> bool {
         self.on.unwrap_or(true)
     }
@@ -174,7 +173,7 @@ impl Level {
         self.reject_status.unwrap_or(REJECT_STATUS_DEFAULT)
     }
 
-    /// Headers that are sent.
+    /// The header families to send.
     pub fn families(&self) -> Families {
         self.headers.unwrap_or(Families::ALL)
     }
@@ -272,8 +271,8 @@ mod tests {
     }
 
     #[test]
-    fn every_wrong_value_is_refused_with_what_to_write() {
-        for (lines, says) in [
+    fn invalid_values_are_rejected_with_a_fix() {
+        for (lines, expected) in [
             (vec!["gabion maybe"], "write gabion on or gabion off"),
             (
                 vec!["gabion on", "gabion off"],
@@ -303,7 +302,7 @@ mod tests {
             (vec!["gabion_domain a", "gabion_domain off"], "already"),
         ] {
             let error = level(&lines).unwrap_err().to_string();
-            assert!(error.contains(says), "{lines:?}: {error}");
+            assert!(error.contains(expected), "{lines:?}: {error}");
             assert!(error.starts_with("\"gabion"), "{error}");
         }
     }

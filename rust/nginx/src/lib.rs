@@ -1,11 +1,11 @@
-//! `ngx_http_gabion_module`: the limit decided inside the nginx worker.
+//! `ngx_http_gabion_module`: rate limiting inside nginx workers.
 //!
-//! I own the words of nginx's configuration, the zone that workers share, the answer to a request
-//! and the lease by which one worker gossips. I promise that no panic crosses the border to nginx,
-//! that every failure but a measured overflow admits, and that a configuration is taken whole or
-//! not at all. I never decide by anything but the zone's rows; `unsafe` is in [`ffi`] alone.
+//! Workers decide requests from counters in shared memory zones. One worker at a time holds a lease
+//! and replicates the counters by gossip.
 //!
-//! Without the feature `ngx-module` only the pure parts are built, and no nginx is needed.
+//! Internal errors admit the request, and no panic unwinds into nginx. A configuration is applied
+//! entirely or not at all. All `unsafe` code is in [`ffi`], which needs the `ngx-module` feature;
+//! the rest builds without nginx.
 #![deny(unsafe_code)]
 
 pub mod admin;
@@ -20,7 +20,7 @@ pub mod error;
 mod evaluate;
 mod explain;
 #[cfg(feature = "ngx-module")]
-#[allow(unsafe_code)] // the border to nginx
+#[allow(unsafe_code)] // the interface to nginx
 pub mod ffi;
 pub mod flavour;
 pub mod gossip;

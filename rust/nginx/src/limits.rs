@@ -1,4 +1,4 @@
-//! Every bound and default of the module, with its unit in its name.
+//! The module's bounds and defaults, with units in their names.
 
 /// Smallest zone: the header, the statistics and one set of rows for a few rules.
 pub const ZONE_BYTES_MIN: u64 = 64 << 10;
@@ -20,37 +20,37 @@ pub const KEY_BYTES_DEFAULT: u64 = u64::MAX;
 pub const DESCRIPTOR_BYTES_DEFAULT: u64 = u64::MAX;
 /// Largest value of both.
 pub const DESCRIPTOR_BYTES_MAX: u64 = 4 << 20;
-/// Bytes of a file of rules.
+/// Largest rules file.
 pub const RULES_FILE_BYTES_MAX: u64 = gabion::rule::limits::MAX_DOCUMENT_BYTES as u64;
-/// Bytes of a file of keys.
+/// Largest key file.
 pub const KEY_FILE_BYTES_MAX: u64 = 64 << 10;
 /// Default status of a rejected request.
 pub const REJECT_STATUS_DEFAULT: u16 = 429;
-/// Media type of a rejection's body that names none.
+/// Default content type of a rejection's body.
 pub const BODY_TYPE_DEFAULT: &str = "text/plain";
-/// Bytes of one value of a request in a log line.
+/// Bytes of one request value that are logged.
 pub const LOGGED_VALUE_BYTES_MAX: usize = 256;
 /// Worker slots that statistics are kept in, so that workers do not share cache lines.
 pub const STAT_SLOTS: usize = 8;
 /// Length of a tick of the lease's deadline, ms.
 pub const LEASE_TICK_MS: u64 = 10;
-/// How long a lease holds after its holder was last seen, in ticks: 500 ms.
+/// How long a lease lasts without renewal, in ticks: 500 ms.
 pub const LEASE_TERM_TICKS: u32 = 50;
-/// How often a worker looks at the lease, ms. A holder renews it as often.
+/// How often a worker polls the lease, and the holder renews it.
 pub const LEASE_LOOK_MS: u64 = 100;
-/// How long the end of a worker waits for its gossip thread, ms.
+/// How long a worker waits for its driver to shut down.
 pub const LEAVE_PATIENCE_MS: u64 = 1_000;
-/// Pause before a worker's gossip begins again after a panic, ms.
+/// Pause before a worker's gossip restarts after a panic.
 pub const RETRY_AFTER_FAILURE_MS: u64 = 1_000;
-/// How often the worker that gossips posts its state, ms.
+/// How often the gossip worker publishes its status.
 pub const POST_EVERY_MS: u64 = 200;
-/// A zone's board for that state has an eighth of the zone, but at least and at most so many bytes.
+/// Smallest buffer for that status. It takes an eighth of the zone, within these bounds.
 pub const BOARD_BYTES_MIN: u64 = 12 << 10;
 /// See [`BOARD_BYTES_MIN`].
 pub const BOARD_BYTES_MAX: u64 = 256 << 10;
-/// Rules that the Prometheus form shows one by one; the others are summed up.
+/// Rules with a Prometheus series of their own; the rest share one.
 pub const RULE_SERIES_MAX: usize = 512;
-/// Peers that the Prometheus form shows one by one; the JSON shows as many as the board holds.
+/// Peers with a Prometheus series of their own. The JSON status lists as many as fit.
 pub const PEER_SERIES_MAX: usize = 256;
-/// Seconds between two log lines of one kind about requests that could not be counted.
+/// Minimum interval between log lines of one kind about uncounted requests.
 pub const LOG_EVERY_S: u64 = 10;

@@ -1,13 +1,13 @@
-//! Text of log lines that holds what clients sent.
-//!
-//! I promise that no value ends a line, begins a field or grows it without bound.
+//! Escapes client-supplied values for log lines, so that a value cannot end the line, start another
+//! field or grow without bound.
 
 use std::fmt::Write as _;
 
 use crate::limits::LOGGED_VALUE_BYTES_MAX;
 
-/// ` name=value` for each value. Bytes that are no plain visible character are written `\xNN`; a
-/// value longer than [`LOGGED_VALUE_BYTES_MAX`] ends in `...`.
+/// Formats ` name=value` for each value. Quotes, backslashes, spaces and every byte outside
+/// printable ASCII become `\xNN`. A value longer than [`LOGGED_VALUE_BYTES_MAX`] is cut and ends in
+/// `...`.
 pub fn fields<'v>(values: impl IntoIterator<Item = (&'v str, &'v [u8])>) -> String {
     let mut text = String::new();
     for (name, value) in values {

@@ -91,7 +91,8 @@ pub(crate) fn missed_prefixes(outline: &[Directive], gossips: bool) -> BTreeSet<
     warnings
 }
 
-/// Finds the settings of `limit_req` in force where only `gabion_limit_req` limits, and disagrees.
+/// Finds `limit_req` settings that apply where only `gabion_limit_req` is used, and that differ
+/// from their prefixed counterparts.
 fn unused_settings<'d>(
     block: &'d [Directive],
     above: &BTreeMap<&'d str, &'d Directive>,
@@ -113,7 +114,7 @@ fn unused_settings<'d>(
     }
 }
 
-/// For each variable that the configuration defines, those that its value is made of.
+/// For each variable that the configuration defines, the variables that its value depends on.
 fn definitions(outline: &[Directive]) -> BTreeMap<String, Vec<String>> {
     let mut all: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for directive in flatten(outline) {

@@ -1,7 +1,7 @@
-//! Orders of operators in an instance: eras and flags, kept in the zones.
+//! Stores control commands (resets and flag changes, called orders in the API) in the zones.
 //!
-//! I own the way of an order into every zone. I promise that eras live as long as the counters they
-//! belong to, and that a rule's two flags do not disturb each other. I never send anything.
+//! A reset raises a limiter's reset generation (its era), which lives as long as the counters do.
+//! Each of a rule's two flags has its own slot. The driver replicates the commands.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,17 +13,17 @@ use gabion::wire::EraEntry;
 
 use crate::zone::{Zone, FLAGS_OF_RULE};
 
-/// What one rule's orders are called: its limiter's era, its flag, and the flag of its charge.
+/// The identifiers by which control commands address one rule.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Names {
-    /// Of the limiter.
+    /// The hash of its limiter, for resets.
     pub limiter: u64,
-    /// Of both flags.
+    /// The hashes of its own flag and of its charge's flag.
     pub flags: [Option<u64>; FLAGS_OF_RULE],
 }
 
 impl Names {
-    /// Of a rule.
+    /// The identifiers of `rule`.
     pub fn of(rule: &Rule) -> Names {
         let name = |switch: Option<&Switch>| switch.map(|switch| flag_name(&switch.flag.name));
         Names {
@@ -33,7 +33,7 @@ impl Names {
     }
 }
 
-/// A rule's own switch, and that of its charge.
+/// A rule's own flag condition, and that of its `charge`.
 pub fn switches(rule: &Rule) -> [Option<&Switch>; FLAGS_OF_RULE] {
     let charge = rule
         .charge
@@ -42,10 +42,11 @@ pub fn switches(rule: &Rule) -> [Option<&Switch>; FLAGS_OF_RULE] {
     [rule.switch.as_ref(), charge]
 }
 
-/// A zone with the names of its rules' orders, in the order of its table.
+/// A zone with its rules' identifiers, in table order.
 pub type NamedZone<M> = (Arc<Zone<M>>, Vec<Names>);
 
-/// What a driver starts with and whom it tells: every zone of the instance.
+/// A new driver's initial reset generations, and a callback that applies later control commands to
+/// every zone.
 // spec: ord-3, ord-4
 pub fn standing<M: Mem + Send + Sync + 'static>(zones: Vec<NamedZone<M>>) -> StandingOrders {
     let eras = zones.iter().flat_map(|(zone, names)| {
@@ -55,22 +56,22 @@ pub fn standing<M: Mem + Send + Sync + 'static>(zones: Vec<NamedZone<M>>) -> Sta
         };
         names.iter().enumerate().map(era).collect::<Vec<_>>()
     });
-    // Flags are not kept with their versions: the zones show what was heard last until a peer says
-    // what holds.
+    // Zones do not store the versions of flags, so the driver starts without any. The zones keep
+    // their last settings until a peer sends the current ones.
     let kept = Registers::new(eras, []);
     StandingOrders {
         kept,
         on_order: Some(Box::new(move |order| {
-            zones.iter().for_each(|zone| take(zone, order));
+            zones.iter().for_each(|zone| apply(zone, order));
         })),
     }
 }
 
-/// Takes an order into one zone.
-pub(crate) fn take<M: Mem>((zone, names): &NamedZone<M>, order: Order) {
+/// Applies a control command to one zone.
+pub(crate) fn apply<M: Mem>((zone, names): &NamedZone<M>, order: Order) {
     for (rule, names) in names.iter().enumerate() {
         for (slot, flag) in names.flags.into_iter().enumerate() {
-            // The era stands in the first.
+            // The reset generation is stored in the first slot only.
             let is_era = matches!(order, Order::Era { .. });
             if concerns((names.limiter, flag), order) && (slot == 0 || !is_era) {
                 zone.change_orders(rule, slot, flag, &|before| applied(before, order));
@@ -79,7 +80,7 @@ pub(crate) fn take<M: Mem>((zone, names): &NamedZone<M>, order: Order) {
     }
 }
 
-/// Copies the eras, and the flags as they are, from the zones of the configuration before.
+/// Copies reset generations and flag settings from the previous configuration's zones.
 pub fn carry<M: Mem>(old: &[(&Zone<M>, &[Names])], new: (&Zone<M>, &[Names])) {
     Saved::read(old).write(new.0, new.1);
 }
@@ -139,21 +140,21 @@ mod tests {
     }
 
     #[test]
-    fn eras_and_flags_reach_the_rules_they_name_and_outlive_a_driver() {
+    fn resets_and_flags_reach_their_rules_and_outlive_a_driver() {
         let zones = [
             (Arc::new(small(2)), vec![A, B]),
             (Arc::new(small(1)), vec![C]),
         ];
-        let told = standing(zones.to_vec()).on_order.unwrap();
-        told(Order::Era {
+        let on_order = standing(zones.to_vec()).on_order.unwrap();
+        on_order(Order::Era {
             limiter: 10,
             era: 7,
         });
-        told(Order::Era {
+        on_order(Order::Era {
             limiter: 10,
             era: 5,
         });
-        told(off(2));
+        on_order(off(2));
         let seen = |at: usize, rule: usize, slot, flag| {
             let zone = &zones[at].0;
             (zone.era(rule), zone.orders(rule, slot, flag).share())
@@ -164,21 +165,21 @@ mod tests {
         assert_eq!(seen(1, 0, 0, Some(2)), (0, Some(Share::OFF)));
         let kept = standing(zones.to_vec()).kept;
         assert_eq!((kept.era(10), kept.era(20), kept.flags().len()), (7, 0, 0));
-        // A reload that gives the rule another flag does not take the old one's setting for it.
+        // After a reload gives the rule another flag, the old flag's setting does not apply.
         assert_eq!(seen(1, 0, 0, Some(3)), (0, None));
     }
 
     #[test]
-    fn a_zone_that_follows_another_begins_with_its_orders() {
+    fn a_replacement_zone_inherits_resets_and_flags() {
         let old = (Arc::new(small(2)), vec![A, C]);
-        take(
+        apply(
             &old,
             Order::Era {
                 limiter: 10,
                 era: 7,
             },
         );
-        take(&old, off(2));
+        apply(&old, off(2));
         let (new, names) = (small(3), [C, named(30, [Some(2), None]), B]);
         let (other, alone) = (small(1), [named(40, [None, None])]);
         carry(&[(&old.0, &old.1), (&other, &alone)], (&new, &names));

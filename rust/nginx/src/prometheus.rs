@@ -18,13 +18,13 @@ const DELAYS: [(&str, &str); 2] = [
     ),
 ];
 
-/// The page of a configuration.
+/// Renders the metrics in the Prometheus text format.
 pub fn page<M: Mem>(view: &View<'_, M>) -> String {
     scrape(&Member::new(view, None, None)).render(Format::Prometheus)
 }
 
 impl<M: Mem> View<'_, M> {
-    /// As the Prometheus text format.
+    /// Renders the metrics in the Prometheus text format.
     pub fn prometheus(&self) -> String {
         page(self)
     }

@@ -17,24 +17,24 @@ use crate::settings::Settings;
 use crate::shared::Shared;
 use crate::zone::{Zone, STATS};
 
-/// A configuration with its zones' memory, by index; `None`: the zone has none.
+/// A configuration and its zones' memory, for reporting.
 pub struct View<'v, M: Mem> {
     /// The settings.
     pub settings: &'v Settings,
     /// The rules.
     pub catalog: &'v Catalog,
-    /// In the order of the catalog's zones.
+    /// In the order of the catalog's zones; `None` for a zone without memory.
     pub zones: Vec<Option<Arc<Zone<M>>>>,
     /// The nginx that the module was built for.
     pub built_for: &'v str,
-    /// Process id of the worker that answers.
+    /// Process id of the responding worker.
     pub pid: u32,
     /// Monotonic time of this host, ns.
     pub now_mono_ns: u64,
 }
 
 impl<M: Mem> View<'_, M> {
-    /// As JSON.
+    /// The response body of `gabion_status`.
     pub fn json(&self) -> String {
         let member = Member::new(self, None, None);
         let summary = member.summary();
@@ -68,7 +68,7 @@ impl<M: Mem> View<'_, M> {
         json!({ "table_bytes": table_bytes, "total_bytes": total_bytes })
     }
 
-    /// Every declared flag with the share that is in force.
+    /// Every declared flag with its current setting.
     pub(crate) fn flag_states(&self) -> Vec<FlagState> {
         let names = self.catalog.table.flags();
         let set = |flag: &FlagSpec| {
@@ -82,7 +82,7 @@ impl<M: Mem> View<'_, M> {
         flags.map(|flag| FlagState::new(flag, set(flag))).collect()
     }
 
-    /// What rules ask for: where it comes from, and what is derived of it.
+    /// The attributes that rules use: bound ones with their templates, and derived ones.
     fn attributes(&self) -> Value {
         let sources = self.catalog.sources.iter();
         let bound = sources.map(|source| (source.name.clone(), source.template.as_str().into()));
@@ -109,8 +109,8 @@ impl<M: Mem> View<'_, M> {
         zone.map_or([0; 2], |zone| zone.delays(rule.index.into()))
     }
 
-    /// The state of gossip: what the worker that runs it posted last, and who that is. Null when
-    /// gossip is not configured.
+    /// The status that the gossip worker published last, and which worker that is. Null when gossip
+    /// is not configured.
     pub(crate) fn gossip(&self) -> Value {
         let Some(bind) = self.settings.bind else {
             return Value::Null;

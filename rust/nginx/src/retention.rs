@@ -45,7 +45,7 @@ impl Retention {
         let order_names = BTreeMap::from_iter(subs.map(|(sub, names)| (counter_name(sub), *names)));
         let sizes = BTreeMap::from_iter(old.zones.iter().map(|z| (&z.memory_name, z.bytes)));
         // The driver numbers the rules of all zones with 16 bits.
-        let (mut room, mut next) = (
+        let (mut rules_left, mut next) = (
             usize::from(u16::MAX) - catalog.rules.len(),
             Retention::default(),
         );
@@ -55,12 +55,12 @@ impl Retention {
                 (&before.specs, &mut specs),
                 now_ns,
                 |counter| !placed.contains(&counter),
-                |rules| rules.len() <= room && next.0.len() < ZONES_MAX,
+                |rules| rules.len() <= rules_left && next.0.len() < ZONES_MAX,
             );
             if specs.table.is_empty() {
                 continue;
             }
-            room -= specs.table.len();
+            rules_left -= specs.table.len();
             placed.extend(specs.table.iter().map(counter_name));
             let memory_name = memory_name(&name, &specs.table, hasher);
             // With this margin, the rules fit whichever zones they came from.
@@ -112,7 +112,7 @@ impl Retention {
         all
     }
 
-    /// What the rules of a zone are called, whether it is hidden or not.
+    /// Descriptions of a zone's rules, whether it is hidden or not.
     pub(crate) fn names(&self, zone: &ZonePlan, catalog: &Catalog) -> Vec<String> {
         match self.0.get(&zone.name).filter(|_| zone.is_hidden()) {
             Some(removed) => removed.specs.names.clone(),

@@ -1,9 +1,8 @@
-//! The directives of the `http` level: what the whole instance is.
+//! The directives of the `http` level, which configure the whole instance.
 //!
-//! I own names, ranges and defaults of all directives but those of a location. I promise that a
-//! wrong value is refused with directive, value and fix, that a directive written twice is, too,
-//! and that a setting which other limiters have and this design does not need is accepted once it
-//! is well-formed, with a notice. I read the files that directives name; nothing else.
+//! An invalid or repeated directive is rejected with its value and a fix. Settings that other
+//! limiters need but this one does not are validated, then ignored with a notice. The files that
+//! directives name are read here.
 
 mod kubernetes;
 mod values;
@@ -41,22 +40,22 @@ use values::{add, address, duration, number, one, peer, size_of, words};
 pub struct ZoneWords {
     /// Name.
     pub name: String,
-    /// Size of the shared memory.
+    /// Size of the shared memory in bytes.
     pub bytes: u64,
 }
 
 /// One `gabion_bind`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bind {
-    /// The attribute.
+    /// The attribute's name.
     pub key: String,
-    /// nginx text with variables.
+    /// The nginx template.
     pub template: String,
     /// Where it was written.
     pub place: Place,
 }
 
-/// What levels name, before there are rules.
+/// The rule and domain names that levels refer to, collected while parsing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Named {
     /// `gabion_domain`.
@@ -74,13 +73,13 @@ pub struct Settings {
     pub rules: Vec<RuleWords>,
     /// Rules of `gabion_rules_file`.
     pub file_rules: Vec<Rule>,
-    /// Flags that rules may name: of `gabion_flag` and of the file.
+    /// Flags declared by `gabion_flag` or in the rules file.
     pub flags: Vec<FlagSpec>,
-    /// Attributes that the file derives.
+    /// Attributes derived in the rules file.
     pub attributes: Attributes,
     /// Where attributes come from, in the order of the file.
     pub binds: Vec<Bind>,
-    /// Rules and domains that levels name, to know whose attributes are asked for.
+    /// Rules and domains in use, which determine whether attributes are needed.
     pub named: Named,
     /// Where gossip listens; without it the instance counts alone.
     pub bind: Option<SocketAddr>,
@@ -88,9 +87,9 @@ pub struct Settings {
     pub cluster: Option<ClusterId>,
     /// Keys that sign frames.
     pub keys: Option<KeyRing>,
-    /// Secret of the counters' keys.
+    /// The secret under which counter keys are hashed.
     pub key_secret: Option<[u8; 16]>,
-    /// Error budget for rules that name none, in parts per million.
+    /// Default error budget of rules, in parts per million.
     pub error_budget_ppm: Option<u32>,
     /// The node's tunables.
     pub tunables: gabion::node::Tunables,
@@ -104,13 +103,13 @@ pub struct Settings {
     pub dns: Option<(String, u16)>,
     /// Its other names.
     pub more_dns: Vec<PeerAddress>,
-    /// `gabion_discovery_kubernetes` and its kin.
+    /// `gabion_discovery_kubernetes` and related directives.
     pub kubernetes: Kubernetes,
     /// `gabion_discovery_self_addr`.
     pub self_addr: Option<SocketAddr>,
     /// `gabion_node_id_seed`.
     pub node_id_seed: Option<String>,
-    /// `gabion_runtime_member_place`: which part of strict rules this member has.
+    /// `gabion_runtime_member_place`: this member's ordinal for strict pacing.
     pub member_place: Option<u32>,
     /// `gabion_runtime_rng_seed`.
     pub rng_seed: Option<u64>,
@@ -118,7 +117,7 @@ pub struct Settings {
     pub key_bytes_max: u64,
     /// Longest descriptors of one request, bytes.
     pub descriptor_bytes_max: u64,
-    /// What the operator should know.
+    /// Notices for the operator.
     pub notices: Vec<String>,
     /// `gabion_admin_token_file`.
     pub admin_token: Option<AdminToken>,
@@ -130,7 +129,7 @@ pub struct Settings {
     state_interval_ns: Option<u64>,
     seen: BTreeSet<String>,
     pub(crate) sharing: zones::Sharing,
-    /// Those of the notices that are about a rule which probably never matches.
+    /// The notices to log as warnings: those about a rule that probably never matches.
     warnings: BTreeSet<String>,
     /// Where the old master keeps its process id during a binary upgrade.
     pub(crate) old_pid_file: OnceLock<PathBuf>,
@@ -178,7 +177,7 @@ impl Default for Settings {
     }
 }
 
-/// The directives that [`Settings::apply`] knows, for nginx's table of commands.
+/// The directives that [`Settings::apply`] accepts, for nginx's command table.
 pub const DIRECTIVES: [&str; 40] = [
     "gabion_limit_zone",
     "gabion_limit_rule",
@@ -230,10 +229,10 @@ pub const LATER_DIRECTIVES: &[&str] = &[
 ];
 
 impl Settings {
-    /// Takes one directive.
+    /// Applies one directive.
     ///
     /// # Errors
-    /// What is wrong with it; nothing was taken.
+    /// The directive is invalid or repeated.
     pub fn apply(&mut self, name: &str, args: &[&str], place: Place) -> Result<(), ConfError> {
         let many = matches!(
             name,
@@ -480,10 +479,10 @@ impl Settings {
         Ok(())
     }
 
-    /// Checks what only the whole shows, and says what an operator should know.
+    /// Validates the settings as a whole, and adds notices for the operator.
     ///
     /// # Errors
-    /// A combination that cannot work.
+    /// The directives contradict each other, or a required one is missing.
     pub fn finish(&mut self) -> Result<(), ConfError> {
         if self.zones.is_empty() && !(self.rules.is_empty() && self.file_rules.is_empty()) {
             let why = "there are rules and no zone that holds their counters; write \

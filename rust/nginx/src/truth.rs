@@ -1,8 +1,6 @@
-//! When a variable counts as true.
-//!
-//! I own the one reading of conditions (`except_if=$var`). I never fail: a value is one of both.
+//! Interprets a variable as a condition, as in `except_if=$var`.
 
-/// Whether a value is set and none of `0`, `false`, `off`, `no`, in any case.
+/// False for an empty value and for `0`, `false`, `off` and `no` in any case; otherwise true.
 pub fn is_true(value: &[u8]) -> bool {
     let no: [&[u8]; 5] = [b"", b"0", b"false", b"off", b"no"];
     !no.iter().any(|word| value.eq_ignore_ascii_case(word))
@@ -13,7 +11,7 @@ mod tests {
     use super::is_true;
 
     #[test]
-    fn words_of_denial_are_false_in_any_case() {
+    fn negative_words_are_false_in_any_case() {
         for no in ["", "0", "false", "FALSE", "Off", "nO"] {
             assert!(!is_true(no.as_bytes()), "{no:?}");
         }

@@ -1,8 +1,7 @@
-//! The words of `gabion_limit_rule`.
+//! Parses `gabion_limit_rule NAME BINDING... [setting=value]... [dry_run] [last]`.
 //!
-//! I own the grammar `NAME BINDING... [setting=value]... [dry_run] [last]`. I promise that every
-//! word is understood or refused with what to write, and that a rule means the same here and in
-//! YAML, since both become a [`RuleSpec`]. I never look at nginx: templates are handed on as text.
+//! The result is a [`RuleSpec`], so a rule means the same as it does in YAML. Unknown words are
+//! rejected with a fix. Templates stay text, for nginx to compile later.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +14,7 @@ use crate::error::ConfError;
 use crate::limits::BINDINGS_MAX;
 
 const DIRECTIVE: &str = "gabion_limit_rule";
-/// Domain of rules written in nginx's own words.
+/// Default domain of rules declared with `gabion_limit_rule`.
 pub const DOMAIN_DEFAULT: &str = "nginx";
 
 /// Where a descriptor's value comes from.
@@ -23,22 +22,22 @@ pub const DOMAIN_DEFAULT: &str = "nginx";
 pub struct Binding {
     /// The descriptor's key.
     pub key: String,
-    /// nginx text with variables.
+    /// The nginx template.
     pub template: String,
 }
 
-/// One rule as written.
+/// One parsed `gabion_limit_rule`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RuleWords {
-    /// What becomes the rule.
+    /// The specification that the rule is built from.
     pub spec: RuleSpec,
     /// In the order of the rule's descriptors.
     pub bindings: Vec<Binding>,
-    /// nginx text of the condition that exempts.
+    /// Template of the condition that exempts a request.
     pub except_if: Option<String>,
-    /// nginx text of the condition without which the rule does not apply.
+    /// Template of the condition that a request must meet.
     pub only_if: Option<String>,
-    /// What an empty value counts as.
+    /// Replaces an empty value.
     pub fallback: Option<String>,
     /// Zone that holds the counters; the first when `None`.
     pub zone: Option<String>,
@@ -46,11 +45,11 @@ pub struct RuleWords {
     pub if_flag: Option<String>,
     /// Name of the flag that must be off.
     pub unless_flag: Option<String>,
-    /// No setting of the limit was written: the limit is in the file of rules.
+    /// Whether the directive sets nothing about the limit, so it may refer to a rule in the file.
     pub bare: bool,
 }
 
-/// Settings that go to the rule as they are.
+/// The `name=value` settings that the directive accepted in release 0.1.
 pub const SETTINGS: [&str; 18] = [
     "rate",
     "window",
@@ -72,13 +71,13 @@ pub const SETTINGS: [&str; 18] = [
     "unless_flag",
 ];
 
-/// Settings that a rule of a file may be given here, too, beside conditions.
-const OF_ANY_RULE: [&str; 5] = ["fallback", "zone", "domain", "if_flag", "unless_flag"];
+/// Settings that a directive may add to a rule from the file, besides conditions.
+const FILE_RULE_SETTINGS: [&str; 5] = ["fallback", "zone", "domain", "if_flag", "unless_flag"];
 
-/// Reads the arguments of one `gabion_limit_rule`, its name first.
+/// Parses the arguments of one `gabion_limit_rule`, starting with the rule's name.
 ///
 /// # Errors
-/// The first word that is wrong.
+/// The first invalid word.
 pub fn rule_words(args: &[&str], place: Place) -> Result<RuleWords, ConfError> {
     read_rule(args, place, &mut Attributes::default())
 }
@@ -180,7 +179,7 @@ fn descriptor(binding: &Binding) -> DescriptorSpec {
     }
 }
 
-/// `$var`, `${var}`, `name:$var`, `name:"template"`; `None` when the word is no binding.
+/// Parses `$var`, `${var}`, `name:$var` or `name:"template"`; `None` if the word is not a binding.
 fn binding(word: &str) -> Result<Option<Binding>, ConfError> {
     let bad = |why: &str| Err(ConfError::new(DIRECTIVE, word, why));
     if let Some(variable) = word.strip_prefix('$') {
@@ -211,7 +210,7 @@ fn binding(word: &str) -> Result<Option<Binding>, ConfError> {
     if key.is_empty() {
         return bad("the key before the colon is missing; write key:$var");
     }
-    // In quotes a constant is meant: one counter for all, as in Envoy's generic_key.
+    // A quoted value may be constant: all requests share a counter, as with Envoy's generic_key.
     if !value.contains('$') && (!starts || value.is_empty()) {
         return bad(
             "its value has no variable; write key:$var, or key:\"text\" when all requests \
@@ -224,8 +223,8 @@ fn binding(word: &str) -> Result<Option<Binding>, ConfError> {
     }))
 }
 
-/// Names of the variables in nginx text, in lower case as nginx keeps them. Captures of regular
-/// expressions (`$1`) are not named.
+/// The names of the variables in a template, in lower case as nginx stores them. Regular expression
+/// captures (`$1`) are left out.
 pub fn variables(template: &str) -> Vec<String> {
     let in_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let mut names = Vec::new();
@@ -259,7 +258,7 @@ fn set<'w>(
         _ if options.clone().any(|key| key == setting) => {}
         _ => {
             let near = match setting {
-                "flag" => Some("if_flag"), // what it was called once
+                "flag" => Some("if_flag"), // its former name
                 _ => nearest(setting, SETTINGS.into_iter().chain(options)),
             };
             let near = near.map_or(String::new(), |n| format!("; did you mean {n}=?"));
@@ -284,8 +283,8 @@ fn set<'w>(
         let why = "it must be a constant, without variables; a map can choose between values";
         return Err(ConfError::new(DIRECTIVE, word, why));
     }
-    let of_limit = !condition && !OF_ANY_RULE.contains(&setting);
-    words.bare &= !of_limit;
+    let defines_limit = !condition && !FILE_RULE_SETTINGS.contains(&setting);
+    words.bare &= !defines_limit;
     if words.if_flag.is_some() && words.unless_flag.is_some() {
         let why = "a rule can have only one flag: keep if_flag= or unless_flag=";
         return Err(ConfError::new(DIRECTIVE, word, why));
@@ -362,8 +361,8 @@ mod tests {
     }
 
     #[test]
-    fn every_wrong_word_is_refused_with_what_to_write() {
-        for (line, says) in [
+    fn invalid_words_are_rejected_with_a_fix() {
+        for (line, expected) in [
             ("$a rate=1r/s", "first word is the rule's name"),
             ("r $a rte=1r/s", "did you mean rate=?"),
             ("r $a rate=1r/s rate=2r/s", "rate is 1r/s already"),
@@ -386,7 +385,7 @@ mod tests {
             ("r $a mode=enforce dry_run", "mode is enforce already"),
         ] {
             let error = read(line).unwrap_err().to_string();
-            assert!(error.contains(says), "{line}: {error}");
+            assert!(error.contains(expected), "{line}: {error}");
             assert!(error.starts_with("\"gabion_limit_rule\""), "{error}");
         }
         assert!(rule_words(&[], Place::new("f", 1, 0)).is_err());

@@ -1,10 +1,9 @@
-//! The module's part of a zone: a header and statistics before the table.
+//! A shared memory zone: a header and statistics, followed by the counter table.
 //!
-//! I own the words that outlive workers and configurations: incarnation, node id, clock offset,
-//! lease, session, secret, statistics, orders, and the board on which the state of gossip is
-//! posted. I promise that memory of another release is refused and left alone, and that every word
-//! is one atomic, so that a worker killed at any step blocks nobody. I never hold a pointer:
-//! whoever maps the zone hands me words.
+//! The words before the table outlive workers and reloads. They hold the member's identity, clock
+//! offset, session and secret, the gossip lease, per-rule statistics, reset generations and flags,
+//! and the published gossip status. Each word is an atomic, so a worker killed at any point blocks
+//! no other. Memory with an unknown layout is rejected and left untouched.
 
 use std::sync::{Arc, OnceLock};
 
@@ -59,7 +58,7 @@ pub(crate) const AT_STATE_STATUS: usize = 45; // to 59
 /// Requests allowed, denied and without a rule, on a cache line that decisions do not read.
 const AT_REQUESTS: usize = 60; // to 62
 
-/// Flags that one rule may name: its own, and that of its charge.
+/// The number of flags that one rule can use: its own, and that of its `charge`.
 pub const FLAGS_OF_RULE: usize = 2;
 
 /// What happened to a rule in a request.
@@ -71,23 +70,23 @@ pub enum Stat {
     Rejected,
     /// Would have denied it.
     RejectedDryRun,
-    /// Left out by its condition.
+    /// Skipped by its condition.
     Exempted,
-    /// Left out, since a value was empty.
+    /// Skipped because a value was empty.
     EmptyKey,
-    /// Left out, since a value was too long.
+    /// Skipped because a value was too long.
     KeyTooLong,
-    /// Admitted uncounted: no room, or no clock.
+    /// Admitted uncounted, for example because the table is full or the clock is implausible.
     FailOpen,
-    /// Left out: its flag is off, or on where the rule wants it off.
+    /// Skipped by its `if_flag` or `unless_flag`.
     FlagOff,
-    /// Left out, since its condition could not be evaluated.
+    /// Skipped because its condition could not be evaluated.
     PredicateFailed,
-    /// Left out, since another rule of the request replaces its limiter.
+    /// Skipped because another matching rule replaces its limiter.
     Replaced,
-    /// Left out: a rule before it was the request's last.
+    /// Skipped because an earlier matching rule has `last`.
     AfterLast,
-    /// Left out: the request had as many rules as one may have.
+    /// Skipped because the request matched too many rules.
     Skipped,
     /// Counted once the response was known.
     Charged,
@@ -95,7 +94,7 @@ pub enum Stat {
 
 pub use gabion::stats::Cause as Event;
 
-/// All of them with their names, in the order of their words.
+/// Every [`Stat`] with its name, in storage order.
 pub const STATS: [(Stat, &str); 13] = [
     (Stat::Passed, "passed"),
     (Stat::Rejected, "rejected"),
@@ -112,33 +111,33 @@ pub const STATS: [(Stat, &str); 13] = [
     (Stat::Charged, "charged"),
 ];
 
-/// What a zone keeps beside its counters.
+/// The member's identity and clock, which a zone keeps across workers and reloads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Kept {
-    /// Names the counts; changes only when rows are lost.
+    /// Identifies this member's counts; changes only when rows are lost.
     pub incarnation: u64,
     /// Node id, when the configuration gives none.
     pub node: u64,
-    /// Cluster time less monotonic time, ns.
+    /// Cluster time minus monotonic time, ns.
     pub offset_ns: i64,
-    /// Secret of the keys when nobody else needs it.
+    /// The counter secret, used when none is shared with other members.
     pub secret: [u8; 16],
-    /// Of the last driver.
+    /// The session of the latest driver.
     pub session: u32,
 }
 
-/// Why a zone's memory was not taken. It was not touched.
+/// Why a zone's memory was rejected. It is left untouched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ZoneError {
-    /// Somebody else's memory.
+    /// The memory was not written by this module.
     #[error("the zone's memory is not this module's; it is untouched; restart nginx")]
     NotAZone,
-    /// Made by another release.
+    /// Written by an incompatible release.
     #[error("the zone has layout {found}, this release has {ours}; untouched; restart nginx")]
     OtherVersion {
-        /// What it says.
+        /// The layout version in the memory.
         found: u64,
-        /// What this release writes.
+        /// The layout version that this release writes.
         ours: u64,
     },
 }
@@ -159,7 +158,8 @@ pub struct Zone<M: Mem> {
 }
 
 impl<M: Mem> Zone<M> {
-    /// Makes a zone of zeroed memory. `head` is the words before the table, `table` is formatted.
+    /// Initialises a zone in zeroed memory. `head` is the words before the already formatted
+    /// `table`.
     pub fn format(head: M, table: Table<M>, rules: usize, kept: &Kept) -> Self {
         Self::format_with(head, table, Layout::full(rules), kept)
     }
@@ -191,14 +191,14 @@ impl<M: Mem> Zone<M> {
         zone.set_offset(kept.offset_ns);
         let secret = u128::from_be_bytes(kept.secret).to_be_bytes();
         let (a, b) = secret.split_at(8);
-        zone.store(AT_SECRET, be(a));
-        zone.store(AT_SECRET + 1, be(b));
+        zone.store(AT_SECRET, from_big_endian(a));
+        zone.store(AT_SECRET + 1, from_big_endian(b));
         zone.store(AT_SESSION, u64::from(kept.session));
-        zone.store(AT_MAGIC, MAGIC); // last, so that a half-made zone is none
+        zone.store(AT_MAGIC, MAGIC); // last, so that a partly initialised zone is rejected
         zone
     }
 
-    /// Looks whether `head` begins a zone of this release.
+    /// Checks that `head` starts a zone with a supported layout.
     ///
     /// # Errors
     /// [`ZoneError`]; the memory was not touched.
@@ -215,12 +215,12 @@ impl<M: Mem> Zone<M> {
         }
     }
 
-    /// Words of the table of a zone that exists, after [`Zone::check`].
+    /// The size in words of an existing zone's table. Call [`Zone::check`] first.
     pub fn table_words(head: &M) -> usize {
         usize::try_from(head.load(AT_TABLE_WORDS)).unwrap_or(usize::MAX)
     }
 
-    /// A zone that exists, after [`Zone::check`].
+    /// Opens an existing zone. Call [`Zone::check`] first.
     pub fn attach(head: M, table: Table<M>, rules: usize) -> Self {
         let table = Arc::new(table);
         let layout = Layout::read(&head, rules);
@@ -236,7 +236,7 @@ impl<M: Mem> Zone<M> {
         self.head.swap(at, value);
     }
 
-    /// What lives as long as the memory.
+    /// Reads the member's identity and clock offset.
     pub fn kept(&self) -> Kept {
         let (a, b) = (self.head.load(AT_SECRET), self.head.load(AT_SECRET + 1));
         Kept {
@@ -248,18 +248,18 @@ impl<M: Mem> Zone<M> {
         }
     }
 
-    /// Cluster time less monotonic time, ns.
+    /// Cluster time minus monotonic time, ns.
     pub fn offset_ns(&self) -> i64 {
         i64::from_ne_bytes(self.head.load(AT_OFFSET).to_ne_bytes())
     }
 
-    /// Written by the driver.
+    /// Stores the clock offset. Called by the driver.
     pub fn set_offset(&self, offset_ns: i64) {
         self.store(AT_OFFSET, u64::from_ne_bytes(offset_ns.to_ne_bytes()));
     }
 
-    /// Takes, renews or leaves the lease; returns whether it is `me` who holds it, and whether it
-    /// was taken just now.
+    /// Tries to acquire or renew the lease. Returns whether `me` holds it, and whether it was
+    /// acquired by this call.
     pub fn look_at_lease(&self, me: u32, pid: u32, now_tick: u32) -> (bool, bool) {
         let word = self.head.load(AT_LEASE);
         match step(word, me, now_tick) {
@@ -276,16 +276,16 @@ impl<M: Mem> Zone<M> {
         }
     }
 
-    /// Gives the lease up, if `me` holds it.
+    /// Releases the lease, if `me` holds it.
     pub fn give_lease_up(&self, me: u32) {
         let word = self.head.load(AT_LEASE);
         if let Some(next) = release(word, me) {
-            // Lost: it was taken meanwhile, which is as good.
+            // A failure means that another worker has taken it over, which is fine.
             let _ = self.head.cas(AT_LEASE, word, next);
         }
     }
 
-    /// Who holds the lease: (process id, 0 if nobody; times it was taken).
+    /// The lease holder's process id (0 if none), and how many times the lease was acquired.
     pub fn leader(&self) -> (u64, u64) {
         let held = Lease::from_word(self.head.load(AT_LEASE)).holder != 0;
         let pid = if held {
@@ -296,7 +296,7 @@ impl<M: Mem> Zone<M> {
         (pid, self.head.load(AT_TAKEOVERS))
     }
 
-    /// Raises the session of the last driver to `session`.
+    /// Raises the stored session to at least `session`.
     pub fn raise_session(&self, session: u32) {
         let mut seen = self.head.load(AT_SESSION);
         while seen < u64::from(session) {
@@ -307,18 +307,18 @@ impl<M: Mem> Zone<M> {
         }
     }
 
-    /// Marks that another configuration is in force, which has other memory in its place.
+    /// Marks that a reload has replaced this zone with other memory.
     pub fn retire(&self) {
         self.store(AT_RETIRED, 1);
     }
 
-    /// Whether what is counted here is not seen by new workers any more.
+    /// Whether the zone was replaced, so new workers do not see what is counted here.
     #[inline]
     pub fn is_retired(&self) -> bool {
         self.head.load(AT_RETIRED) != 0
     }
 
-    /// Where the state of gossip is posted.
+    /// The buffer in which the gossip status is published.
     pub fn board(&self) -> Board {
         Board {
             pointer: AT_BOARD,
@@ -332,14 +332,14 @@ impl<M: Mem> Zone<M> {
         &self.head
     }
 
-    /// The era of rule `rule`: one load.
+    /// A rule's reset generation. Takes one load.
     #[inline(always)]
     pub fn era(&self, rule: usize) -> u32 {
         self.orders(rule, 0, None).era()
     }
 
-    /// The orders in slot `slot` of rule `rule`, whose flag is called `flag` now: one load, two
-    /// with a flag.
+    /// The reset generation and flag setting in one of a rule's slots. `flag` is the hash of the
+    /// flag that the slot is for in this configuration. Takes one load, or two with a flag.
     #[inline(always)]
     pub fn orders(&self, rule: usize, slot: usize, flag: Option<u64>) -> Orders {
         if rule >= self.layout.rules || slot >= FLAGS_OF_RULE {
@@ -348,14 +348,14 @@ impl<M: Mem> Zone<M> {
         let at = self.layout.orders(rule) + 2 * slot;
         let orders = Orders::from_word(self.head.load(at));
         match flag {
-            // Said of the flag that the rule had in an earlier configuration.
+            // The setting belongs to a flag that the rule had in an earlier configuration.
             Some(flag) if self.head.load(at + 1) != flag => orders.with_share(None),
             _ => orders,
         }
     }
 
-    /// Changes them. Called by the one driver, and while a zone is made; a former driver that
-    /// still runs may come between, so eras only rise.
+    /// Updates a slot. Called by the driver and during initialisation. It uses compare-and-swap
+    /// because a previous driver may still be running, and reset generations must only rise.
     pub fn change_orders(
         &self,
         rule: usize,
@@ -374,7 +374,7 @@ impl<M: Mem> Zone<M> {
                 break;
             }
         }
-        // A decision between the two may take the old flag's setting for the default once.
+        // A decision between the two writes may briefly use the default instead of this setting.
         self.store(at + 1, flag.unwrap_or(0));
     }
 
@@ -383,7 +383,7 @@ impl<M: Mem> Zone<M> {
         self.head.fetch_add(AT_UNTRUSTED, 1);
     }
 
-    /// How many there were.
+    /// The number of such requests.
     pub fn untrusted_peers(&self) -> u64 {
         self.head.load(AT_UNTRUSTED)
     }
@@ -479,7 +479,7 @@ impl<M: Mem> Zone<M> {
         RuleCounts::read(|counter| self.sum(rule, counter as usize))
     }
 
-    /// How often it happened, over all workers.
+    /// One statistic of a rule, summed over all workers.
     pub fn count(&self, rule: usize, stat: Stat) -> u64 {
         self.sum(rule, stat as usize)
     }
@@ -507,7 +507,7 @@ fn word_of(cause: Cause) -> usize {
     }
 }
 
-fn be(bytes: &[u8]) -> u64 {
+fn from_big_endian(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |word, b| word << 8 | u64::from(*b))
 }
 

@@ -13,7 +13,7 @@ use gabion_nginx::settings::{self, Settings};
 
 const DIRECTIVES: &str = "reference/directives.md";
 const ANY_LEVEL: &str = "http, server, location";
-/// The directives that nginx's table of commands adds to those of `http` and of a level.
+/// The directives that the FFI layer registers itself, with their contexts.
 const OWN: [(&str, &str); 4] = [
     ("gabion_reject_body", ANY_LEVEL),
     ("gabion_status", "location"),
@@ -101,7 +101,7 @@ fn reference() -> BTreeMap<String, Row> {
         };
         assert!(
             all.insert(name.to_owned(), row).is_none(),
-            "{name} stands there twice"
+            "{name} is listed twice"
         );
     }
     all
@@ -125,26 +125,29 @@ fn the_reference_has_every_directive_with_its_contexts_and_no_other() {
         assert_eq!(row.contexts, *contexts, "{name}");
     }
     for name in reference.keys() {
-        assert!(known.contains_key(name.as_str()), "{name} is no directive");
+        assert!(
+            known.contains_key(name.as_str()),
+            "{name} is not a directive"
+        );
     }
 }
 
 #[test]
-fn the_reference_says_which_directives_take_several_words() {
+fn the_reference_shows_which_directives_take_several_arguments() {
     for (name, row) in reference() {
         if OWN.iter().any(|(own, _)| *own == name) {
             continue; // nginx counts their words
         }
         let two = ["\u{1}", "\u{2}"]; // no value of any directive
-        let said = match row.contexts == "http" {
+        let printed = match row.contexts == "http" {
             true => Settings::default().apply(&name, &two, Place::new("f", 1, 0)),
             false => Level::default().apply(&name, &two),
         };
-        let said = said.err().map(|e| e.to_string()).unwrap_or_default();
-        let one = said.contains("exactly one value") || said.contains("write gabion on");
+        let printed = printed.err().map(|e| e.to_string()).unwrap_or_default();
+        let one = printed.contains("exactly one value") || printed.contains("write gabion on");
         let pair = row.words == "KEY TEXT";
         let several = pair || row.words.contains("...") || row.words.contains('[');
-        assert_eq!(one, !several, "{name} {}: {said}", row.words);
+        assert_eq!(one, !several, "{name} {}: {printed}", row.words);
     }
 }
 
@@ -237,7 +240,7 @@ fn the_defaults_of_the_reference_are_those_of_the_code() {
 }
 
 #[test]
-fn every_setting_of_a_rule_stands_in_the_guide() {
+fn every_rule_setting_is_documented() {
     let words = section(DIRECTIVES, "gabion_limit_rule");
     for setting in gabion_nginx::words::SETTINGS {
         let written =
@@ -283,7 +286,7 @@ fn every_line_of_the_runbook_is_one_that_the_code_writes() {
     let runbook = runbook();
     assert!(runbook.len() > 10, "{runbook:?}");
     for cells in runbook {
-        // The parts in backticks; names in quotes and what follows a blank are filled in.
+        // Compare each code span up to its first quote, after which names are filled in.
         for part in spans(&cells[0]) {
             let fixed = part.split('"').next().unwrap_or(part).trim();
             assert!(sources.contains(fixed), "no such line: {part}");
@@ -292,7 +295,7 @@ fn every_line_of_the_runbook_is_one_that_the_code_writes() {
 }
 
 #[test]
-fn every_warning_of_a_request_and_of_gossip_stands_in_the_runbook() {
+fn every_request_and_gossip_warning_is_in_the_runbook() {
     let runbook: String = runbook()
         .into_iter()
         .map(|cells| cells[0].clone())

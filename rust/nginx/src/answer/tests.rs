@@ -1,4 +1,4 @@
-//! Tests of answers.
+//! Tests of the release 0.1 decision API.
 use super::*;
 use gabion::admit::Plan;
 use gabion::rule::{Algorithm, CounterIdentity, Sliding};
@@ -43,7 +43,7 @@ struct World {
 }
 
 impl World {
-    fn ask(&mut self, asks: &[Ask]) -> Answer {
+    fn decide(&mut self, asks: &[Ask]) -> Answer {
         let asks: Asks = asks.iter().copied().collect();
         let (tables, notes) = (&self.tables, &mut self.notes);
         let of = |zone: u16| tables.get(usize::from(zone));
@@ -62,14 +62,14 @@ fn world(tables: Vec<Table<RawMem>>) -> World {
 }
 
 #[test]
-fn case_30_a_denied_request_charges_none_of_its_rules() {
+fn a_denied_request_charges_none_of_its_rules() {
     let mut world = world(vec![table(&[10, 10, 1])]);
     let all = [0, 1, 2].map(|i| ask(i, 0, i, Mode::Enforce));
-    assert_eq!(world.ask(&all).status, Status::Passed);
+    assert_eq!(world.decide(&all).status, Status::Passed);
     world.notes.sort_unstable_by_key(|note| note.0);
     assert_eq!(world.notes, [0, 1, 2].map(|i| (i, Stat::Passed)));
     for _ in 0..5 {
-        let answer = world.ask(&all);
+        let answer = world.decide(&all);
         assert_eq!(
             (answer.status, answer.shown.unwrap().0),
             (Status::Rejected, 2)
@@ -77,37 +77,43 @@ fn case_30_a_denied_request_charges_none_of_its_rules() {
         assert!(answer.in_headers);
         assert_eq!(world.notes, [(2, Stat::Rejected)]);
     }
-    assert_eq!(world.ask(&all[..2]).shown.unwrap().1.reading.remaining, 8);
+    assert_eq!(
+        world.decide(&all[..2]).shown.unwrap().1.reading.remaining,
+        8
+    );
 }
 
 #[test]
-fn case_30_holds_over_zones() {
+fn a_denied_request_charges_no_rule_in_any_zone() {
     let mut world = world(vec![table(&[10]), table(&[1])]);
     let both = [ask(0, 0, 0, Mode::Enforce), ask(1, 1, 0, Mode::Enforce)];
-    let answer = world.ask(&both);
+    let answer = world.decide(&both);
     assert_eq!(
         (answer.status, answer.shown.unwrap().0),
         (Status::Passed, 1)
     );
     for _ in 0..5 {
-        let answer = world.ask(&both);
+        let answer = world.decide(&both);
         assert_eq!(
             (answer.status, answer.shown.unwrap().0),
             (Status::Rejected, 1)
         );
         assert!(answer.shown.unwrap().1.denied_for_ns.unwrap() > 0);
     }
-    assert_eq!(world.ask(&both[..1]).shown.unwrap().1.reading.remaining, 8);
+    assert_eq!(
+        world.decide(&both[..1]).shown.unwrap().1.reading.remaining,
+        8
+    );
 }
 
 #[test]
-fn case_16_a_dry_run_marks_and_never_denies() {
+fn a_dry_run_marks_and_never_denies() {
     let mut world = world(vec![table(&[1, 3])]);
     let both = [ask(0, 0, 0, Mode::DryRun), ask(1, 0, 1, Mode::Enforce)];
-    let first = world.ask(&both);
+    let first = world.decide(&both);
     assert_eq!((first.status, first.shown.unwrap().0), (Status::Passed, 1));
     for _ in 0..2 {
-        let answer = world.ask(&both);
+        let answer = world.decide(&both);
         assert_eq!(
             (answer.status, answer.shown.unwrap().0),
             (Status::RejectedDryRun, 0)
@@ -115,8 +121,8 @@ fn case_16_a_dry_run_marks_and_never_denies() {
         assert!(!answer.in_headers);
         assert!(world.notes.contains(&(0, Stat::RejectedDryRun)));
     }
-    assert_eq!(world.ask(&both).status, Status::Rejected);
-    let only = world.ask(&both[..1]);
+    assert_eq!(world.decide(&both).status, Status::Rejected);
+    let only = world.decide(&both[..1]);
     assert_eq!(
         (only.status, only.in_headers),
         (Status::RejectedDryRun, false)
@@ -126,34 +132,34 @@ fn case_16_a_dry_run_marks_and_never_denies() {
 #[test]
 fn what_cannot_be_counted_is_admitted_and_marked() {
     let mut world = world(vec![table(&[1])]);
-    assert_eq!(world.ask(&[]).status, Status::Exempted);
-    let lost = world.ask(&[ask(0, 7, 0, Mode::Enforce)]);
+    assert_eq!(world.decide(&[]).status, Status::Exempted);
+    let lost = world.decide(&[ask(0, 7, 0, Mode::Enforce)]);
     assert_eq!((lost.status, lost.shown), (Status::Bypassed, None));
     assert_eq!(world.notes, [(0, Stat::FailOpen)]);
     assert_eq!(
-        world.ask(&[ask(0, 0, 9, Mode::Enforce)]).status,
+        world.decide(&[ask(0, 0, 9, Mode::Enforce)]).status,
         Status::Bypassed
     );
     assert_eq!(
-        world.ask(&[ask(0, 0, 0, Mode::Enforce)]).status,
+        world.decide(&[ask(0, 0, 0, Mode::Enforce)]).status,
         Status::Passed
     );
 }
 
 #[test]
-fn case_15_headers_describe_the_rule_that_is_nearest_or_denies() {
+fn headers_describe_the_rule_that_is_nearest_or_denies() {
     let mut world = world(vec![table(&[60, 2])]);
     let both = [ask(0, 0, 0, Mode::Enforce), ask(1, 0, 1, Mode::Enforce)];
-    assert_eq!(world.ask(&both).shown.unwrap().0, 1);
-    world.ask(&both);
-    let (rule, shown) = world.ask(&both).shown.unwrap();
+    assert_eq!(world.decide(&both).shown.unwrap().0, 1);
+    world.decide(&both);
+    let (rule, shown) = world.decide(&both).shown.unwrap();
     assert_eq!((rule, shown.remaining()), (1, 0));
-    let deny = world.ask(&[ask(0, 0, 0, Mode::DenyAll)]);
+    let deny = world.decide(&[ask(0, 0, 0, Mode::DenyAll)]);
     assert_eq!(deny.status, Status::Rejected);
 }
 
 #[test]
-fn what_is_read_first_denies_and_is_counted_once_the_response_is_known() {
+fn a_deferred_rule_denies_up_front_and_is_charged_after_the_response() {
     for zones in [vec![table(&[2, 9])], vec![table(&[2]), table(&[9])]] {
         let one_zone = zones.len() == 1;
         let mut world = world(zones);
@@ -173,22 +179,22 @@ fn what_is_read_first_denies_and_is_counted_once_the_response_is_known() {
         };
         for _ in 0..4 {
             assert_eq!(
-                world.ask(&both).status,
+                world.decide(&both).status,
                 Status::Passed,
                 "reading counts nothing"
             );
         }
-        // More than the limit was under way at once: all of it is counted.
+        // More requests than the limit were in flight at once. All of them are counted.
         for _ in 0..3 {
             assert_eq!(late(&world, &[read]), [(0, Stat::Charged)]);
         }
-        let answer = world.ask(&both);
+        let answer = world.decide(&both);
         assert_eq!(
             (answer.status, answer.shown.unwrap().0),
             (Status::Rejected, 0)
         );
         assert!(answer.shown.unwrap().1.denied_for_ns > Some(0));
-        let alone = world.ask(&both[1..]).shown.unwrap().1;
+        let alone = world.decide(&both[1..]).shown.unwrap().1;
         assert_eq!(
             alone.reading.remaining, 4,
             "what was denied charged nothing"
@@ -204,7 +210,9 @@ fn a_tier_has_its_own_limit_on_the_same_counter() {
         ..ask(0, 0, 0, Mode::Enforce)
     };
     let statuses = |world: &mut World, limit, n: usize| -> Vec<Status> {
-        (0..n).map(|_| world.ask(&[tier(limit)]).status).collect()
+        (0..n)
+            .map(|_| world.decide(&[tier(limit)]).status)
+            .collect()
     };
     use Status::{Passed, Rejected};
     assert_eq!(statuses(&mut world, Some(1), 2), [Passed, Rejected]);
@@ -213,7 +221,13 @@ fn a_tier_has_its_own_limit_on_the_same_counter() {
         [Passed, Passed, Passed, Rejected]
     );
     assert_eq!(
-        world.ask(&[tier(Some(9))]).shown.unwrap().1.reading.limit,
+        world
+            .decide(&[tier(Some(9))])
+            .shown
+            .unwrap()
+            .1
+            .reading
+            .limit,
         9
     );
 }

@@ -1,7 +1,6 @@
-//! Where the attributes of requests come from.
+//! Maps each request attribute that rules use to an nginx template.
 //!
-//! I own the defaults of well-known attributes. I promise that an attribute which rules ask for has
-//! a text of nginx, or that the error says which to write.
+//! The template comes from `gabion_bind`, a built-in default, or the variable of the same name.
 
 use gabion::rule::policy::yaml::nearest;
 use gabion::rule::{Matching, RuleTable};
@@ -13,15 +12,15 @@ use crate::settings::Settings;
 /// Where one attribute comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceText {
-    /// The attribute.
+    /// The attribute's name.
     pub name: String,
-    /// nginx text.
+    /// The nginx template.
     pub template: String,
-    /// Whether it is the status, which there is only once the response is known.
+    /// Whether it is the response status, which is only available after the response.
     pub is_status: bool,
 }
 
-/// What a key without `gabion_bind` is, beside the variable of its own name.
+/// Default templates of well-known attributes. Others default to the variable of their name.
 pub(crate) const DEFAULTS: [(&str, &str); 6] = [
     ("path", "$uri"),
     ("method", "$request_method"),
@@ -32,8 +31,8 @@ pub(crate) const DEFAULTS: [(&str, &str); 6] = [
 ];
 const STATUS: &str = "status";
 
-/// The texts by slot; none when no level asks for attributes.
-pub(super) fn of(
+/// The sources by slot; empty when no level uses attributes.
+pub(super) fn resolve(
     table: &RuleTable,
     settings: &Settings,
     notices: &mut Vec<String>,
@@ -43,7 +42,8 @@ pub(super) fn of(
         .rules()
         .iter()
         .filter(|r| r.matching == Matching::Request);
-    let asks = !named.domains.is_empty() || requests.any(|r| named.rules.contains(&r.name));
+    let uses_attributes =
+        !named.domains.is_empty() || requests.any(|r| named.rules.contains(&r.name));
     let names = table.sources();
     let text = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
     for bind in &settings.binds {
@@ -57,7 +57,7 @@ pub(super) fn of(
             ));
         }
     }
-    if !asks {
+    if !uses_attributes {
         return Ok(Vec::new());
     }
     if names.iter().len() > BINDS_MAX {

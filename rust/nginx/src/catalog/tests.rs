@@ -15,7 +15,7 @@ fn catalog(lines: &[&str]) -> Result<Catalog, ConfError> {
 const ZONE: &str = "gabion_limit_zone zone=z:1m";
 
 #[test]
-fn case_52_the_order_of_rules_does_not_change_a_zone() {
+fn the_order_of_rules_does_not_change_a_zone() {
     let (a, b) = (
         "gabion_limit_rule a $a rate=5r/s",
         "gabion_limit_rule b $b rate=6r/m",
@@ -30,7 +30,7 @@ fn case_52_the_order_of_rules_does_not_change_a_zone() {
 }
 
 #[test]
-fn case_55_a_changed_limit_keeps_the_zone_and_a_changed_window_does_not() {
+fn a_changed_limit_keeps_the_zone_and_a_changed_window_does_not() {
     let of = |rule: &str| {
         let line = format!("gabion_limit_rule a $a {rule}");
         catalog(&[ZONE, &line]).unwrap().zones[0]
@@ -87,9 +87,9 @@ fn rules_go_to_the_zone_they_name_or_the_first() {
 }
 
 #[test]
-fn rules_that_cannot_be_are_refused_with_what_to_write() {
+fn invalid_rules_are_rejected_with_a_fix() {
     let rule = "gabion_limit_rule a $a rate=5r/s";
-    for (lines, says) in [
+    for (lines, expected) in [
         (vec![ZONE, rule, rule], "a"),
         (
             vec![ZONE, rule, "gabion_limit_rule b $a rate=6r/s limiter=a"],
@@ -122,13 +122,13 @@ fn rules_that_cannot_be_are_refused_with_what_to_write() {
         ),
     ] {
         let error = catalog(&lines).unwrap_err().to_string();
-        assert!(error.contains(says), "{lines:?}: {error}");
+        assert!(error.contains(expected), "{lines:?}: {error}");
         assert!(error.starts_with("\"gabion_limit_rule\""), "{error}");
     }
 }
 
 #[test]
-fn case_52_rules_of_the_file_are_bound_by_name_or_by_directive() {
+fn rules_of_the_file_are_bound_by_name_or_by_directive() {
     let yaml = "limits:\n\
         - {name: ip, domain: edge, descriptors: [{key: remote_addr}], rate: 5r/s}\n\
         - {name: tier, domain: edge, descriptors: [{key: tier, value: free}, {key: user-id}], \
@@ -161,14 +161,14 @@ fn case_52_rules_of_the_file_are_bound_by_name_or_by_directive() {
 }
 
 #[test]
-fn a_rule_names_a_declared_flag_whose_default_it_has() {
+fn a_rule_takes_the_default_of_its_declared_flag() {
     let rule = "gabion_limit_rule a $a rate=5r/s if_flag=canary";
     let flag = "gabion_flag canary default=off";
     let with = catalog(&[ZONE, rule, flag]).unwrap();
     let found = with.rules[0].rule.switch.clone().unwrap().flag;
     assert_eq!((found.name.as_str(), found.default.get()), ("canary", 0));
     assert_eq!(with.zones[0].order_names, [Names::of(&with.rules[0].rule)]);
-    // A flag more or less keeps the memory, and so the counts.
+    // Adding or removing a flag keeps the memory, and so the counts.
     let without = catalog(&[ZONE, "gabion_limit_rule a $a rate=5r/s"]).unwrap();
     assert_eq!(with.zones[0].memory_name, without.zones[0].memory_name);
     let error = catalog(&[ZONE, rule, "gabion_flag canry"])
@@ -179,7 +179,7 @@ fn a_rule_names_a_declared_flag_whose_default_it_has() {
         error.ends_with("declare it with gabion_flag; did you mean canry?"),
         "{error}"
     );
-    // A rule of the file takes the flag of its directive.
+    // A rule from the file takes the flag of its directive.
     let mut settings = Settings::default();
     for line in [
         ZONE,
@@ -199,7 +199,7 @@ fn a_rule_names_a_declared_flag_whose_default_it_has() {
 }
 
 #[test]
-fn counters_of_a_rule_with_tiers_are_open_and_each_charge_brings_its_limit() {
+fn a_tiered_rule_has_no_table_limit_and_replicates_by_its_smallest_tier() {
     let mut settings = Settings::default();
     let line = ["zone=z:1m"];
     settings

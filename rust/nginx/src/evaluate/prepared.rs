@@ -55,7 +55,7 @@ impl<H: Host> Evaluator<'_, H> {
             _ => self.first_zone()?,
         };
         // The general path applies the two bounds separately.
-        let mut room = self
+        let mut bytes_left = self
             .settings
             .descriptor_bytes_max
             .min(self.settings.key_bytes_max);
@@ -64,7 +64,7 @@ impl<H: Host> Evaluator<'_, H> {
             #[inline(always)]
             |check, hasher| {
                 let value = self.host.value(Variable::Binding(check.rule, 0))?;
-                room = room.checked_sub(value.len() as u64)?;
+                bytes_left = bytes_left.checked_sub(value.len() as u64)?;
                 if value.is_empty() {
                     return None;
                 }
@@ -76,7 +76,7 @@ impl<H: Host> Evaluator<'_, H> {
             |finding, denied| self.count(zone, finding, denied, Counter::Denied),
         )?;
         if let Some(finding) = summary.enforced {
-            self.watch(zone, finding.check.rule, summary.denied);
+            self.warn_if_lossy(zone, finding.check.rule, summary.denied);
         }
         totals.note_request(summary.denied, true);
         self.finish_sample(start, &summary);

@@ -56,7 +56,7 @@ impl Evaluation<'_> {
         iter::successors(Some(self), |evaluation| evaluation.previous)
     }
 
-    /// The last evaluation in which a rule applied, and those in which a dry run objected.
+    /// The last evaluation in which a rule applied, and those that delayed or would have rejected.
     pub(super) fn reported(&self) -> impl Iterator<Item = &Self> {
         let applied = self.history().find(|e| e.answer.status != Status::Exempted);
         let objects = |e: &&Self| e.answer.status == Status::RejectedDryRun || e.delay.is_some();
@@ -85,7 +85,7 @@ impl Evaluation<'_> {
                 Counter::Allowed | Counter::WouldDeny | Counter::Replaced | Counter::AfterLast => {
                     true
                 }
-                // A policy exempts the path that the client asked for, whatever it is rewritten to.
+                // A policy exempts the path that the client requested, whatever it is rewritten to.
                 Counter::ExceptIf => rules
                     .rule(check.rule)
                     .is_some_and(|rule| rule.matching == Matching::Request),

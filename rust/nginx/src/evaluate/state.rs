@@ -49,7 +49,7 @@ const WORDS: [&str; 7] = [
     "REJECTED",
 ];
 
-/// What the rate-limit headers of a response are made of.
+/// The inputs of a response's rate-limit headers.
 #[derive(Clone, Copy)]
 pub(crate) struct Sent<'r> {
     pub(crate) families: Families,
@@ -57,7 +57,7 @@ pub(crate) struct Sent<'r> {
     pub(crate) shown: Shown,
 }
 
-/// Lives in the request's pool.
+/// The module's per-request state. It lives in the request's pool.
 #[derive(Default)]
 pub(crate) struct State<'r> {
     pub(crate) admin_write: Cell<Option<crate::mailbox::Ticket>>,

@@ -6,7 +6,7 @@ use std::iter::Peekable;
 
 use gabion::rule::Place;
 
-/// A bound for files that have come to include each other since nginx read them.
+/// Bounds recursion, in case files were changed to include each other after nginx read them.
 const DEPTH_MAX: usize = 64;
 
 /// A directive, with its block if it has one.

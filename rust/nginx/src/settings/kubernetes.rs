@@ -1,4 +1,4 @@
-//! The directives of discovery through Kubernetes.
+//! The directives for Kubernetes discovery.
 
 use gabion::discovery::kubernetes::{namespace, GossipPort, Place, Watched};
 use gabion::node::limits::MAX_PEERS;
@@ -7,7 +7,7 @@ use super::values::{add, one, words};
 use super::Settings;
 use crate::error::ConfError;
 
-/// What the directives say.
+/// The settings of Kubernetes discovery.
 #[derive(Debug, Default)]
 pub struct Kubernetes {
     /// `gabion_discovery_kubernetes`.
@@ -19,13 +19,13 @@ pub struct Kubernetes {
 }
 
 impl Kubernetes {
-    /// Whether endpoints are watched: when it is switched on, or something is named.
+    /// Whether endpoints are watched. By default they are if a namespace or service is listed.
     pub fn is_on(&self) -> bool {
         let named = !self.watched.namespaces.is_empty() || !self.watched.services.is_empty();
         self.switch.unwrap_or(named)
     }
 
-    /// What to watch, from where, and how many endpoints are taken at most; `None` when it is off.
+    /// What to watch, how to reach the API server, and the cap on endpoints; `None` when off.
     pub fn wanted(&self) -> Option<(Watched, Place, usize)> {
         let place = self.place.clone()?;
         let most = self.peers_max.unwrap_or(MAX_PEERS);
@@ -33,7 +33,7 @@ impl Kubernetes {
     }
 }
 
-/// Whether a directive is one of them.
+/// Whether a directive configures Kubernetes discovery.
 pub(super) fn is_kubernetes(name: &str) -> bool {
     matches!(
         name,
@@ -70,8 +70,8 @@ impl Settings {
         Ok(())
     }
 
-    /// Checks the directives against each other, and reads the environment while it is there: the
-    /// workers have none.
+    /// Validates the directives together, and reads the environment now, because nginx clears it
+    /// for workers.
     pub(super) fn finish_kubernetes(&mut self) -> Result<(), ConfError> {
         let to = &mut self.kubernetes;
         to.watched.check().map_err(|error| {

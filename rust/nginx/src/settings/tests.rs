@@ -60,8 +60,8 @@ fn a_configuration_as_deployed_loads_and_unneeded_knobs_are_noted() {
 }
 
 #[test]
-fn case_61_numbers_beyond_their_range_are_refused_not_truncated() {
-    for (line, says) in [
+fn numbers_beyond_their_range_are_refused_not_truncated() {
+    for (line, expected) in [
         ("gabion_limit_zone api:64m", "write zone=NAME:SIZE"),
         ("gabion_limit_zone zone=api:", "from 65536 to"),
         ("gabion_limit_zone zone=api:8k", "from 65536 to"),
@@ -109,16 +109,16 @@ fn case_61_numbers_beyond_their_range_are_refused_not_truncated() {
             .to_string();
         let name = line.split(' ').next().unwrap();
         assert!(error.starts_with(&format!("\"{name}\"")), "{error}");
-        assert!(error.contains(says), "{line}: {error}");
+        assert!(error.contains(expected), "{line}: {error}");
     }
 }
 
 #[test]
-fn a_key_file_that_everybody_can_read_is_said() {
+fn a_world_readable_key_file_gets_a_notice() {
     use std::os::unix::fs::PermissionsExt as _;
     let file = std::env::temp_dir().join(format!("gabion-nginx-keys-{}", std::process::id()));
     std::fs::write(&file, format!("1:{}\n", "5a".repeat(32))).unwrap();
-    for (mode, said) in [(0o644, 1), (0o640, 0)] {
+    for (mode, notices) in [(0o644, 1), (0o640, 0)] {
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(mode)).unwrap();
         let mut settings = Settings::default();
         let line = format!("gabion_auth_key_file {}", file.display());
@@ -126,7 +126,7 @@ fn a_key_file_that_everybody_can_read_is_said() {
         let open = |notice: &&String| notice.contains("everybody on this machine can read");
         assert_eq!(
             settings.notices.iter().filter(open).count(),
-            said,
+            notices,
             "{mode:o}"
         );
         assert!(!settings.notices.concat().contains("5a5a"));
@@ -135,7 +135,7 @@ fn a_key_file_that_everybody_can_read_is_said() {
 }
 
 #[test]
-fn what_only_the_whole_shows_is_refused_too() {
+fn conflicting_or_incomplete_directives_are_rejected() {
     let mut settings = Settings::default();
     apply(&mut settings, "gabion_limit_rule ip $a rate=1r/s").unwrap();
     let error = settings.finish().unwrap_err().to_string();

@@ -1,4 +1,4 @@
-//! Forms of values that several directives share.
+//! Parsers for values that several directives share.
 
 use std::fmt::Display;
 use std::net::SocketAddr;

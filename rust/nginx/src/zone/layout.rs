@@ -6,7 +6,7 @@ use gabion::table::Mem;
 use super::{AT_HAS_DELAYS, AT_SLOTS, FLAGS_OF_RULE, HEADER_WORDS};
 use crate::limits::{BOARD_BYTES_MAX, BOARD_BYTES_MIN, STAT_SLOTS};
 
-/// Words of one rule's orders: for each flag its setting and its name. The first also holds the
+/// Words of one rule's control state: each flag's setting and name. The first also holds the
 /// reset generation.
 pub(super) const ORDER_WORDS: usize = 2 * FLAGS_OF_RULE;
 const DELAY_WORDS: usize = 2;
@@ -69,14 +69,14 @@ impl Layout {
         HEADER_WORDS + (slot * self.rules + rule) * Counter::WORDS
     }
 
-    /// The first word of a rule's orders.
+    /// The first word of a rule's control state.
     #[inline]
     pub(super) fn orders(self, rule: usize) -> usize {
         self.stats(self.slots, 0).next_multiple_of(8) + rule * ORDER_WORDS
     }
 
     /// The first of a rule's two counts of delays: enforced ones, then those of dry runs. They
-    /// share no cache line with the orders, which every decision reads.
+    /// share no cache line with the control state, which every decision reads.
     pub(super) fn delays(self, rule: usize) -> Option<usize> {
         let first = self.orders(self.rules).next_multiple_of(8);
         (self.has_delays && rule < self.rules).then_some(first + rule * DELAY_WORDS)

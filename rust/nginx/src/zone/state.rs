@@ -1,7 +1,7 @@
-//! The state of gossip as the first zone holds it.
+//! Publishes the gossip status in the first zone, for all workers to read.
 //!
-//! A zone's board has a fixed share of the zone. A state that outgrows it, with many peers or
-//! rules, is abridged there and posted in full in an annex, whose size follows the configuration.
+//! A zone's board has a fixed share of the zone. A status that outgrows it, with many peers or
+//! rules, is abridged there and published in full in the annex, a separate zone sized to fit.
 
 use gabion::table::Mem;
 use serde_json::Value;
@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::Zone;
 use crate::board::{Board, Posted};
 
-/// The field that marks an abridged state.
+/// The field that marks an abridged status.
 const ABRIDGED: &str = "abridged";
 
 /// The size of an annex for this many rules and the largest cluster.
@@ -26,12 +26,12 @@ fn board_of(annex: &impl Mem) -> Board {
 }
 
 impl<M: Mem> Zone<M> {
-    /// Gives the zone zeroed or used memory of [`annex_bytes`].
+    /// Attaches the annex: [`annex_bytes`] of zeroed or previously used memory.
     pub fn set_annex(&self, annex: M) {
         self.annex.get_or_init(|| annex);
     }
 
-    /// Posts a state. `state(n)` gives it with at most `n` peers and `n` bounds.
+    /// Publishes the status. `state(n)` renders it with at most `n` peers and `n` bounds.
     pub(crate) fn post(&self, state: impl Fn(usize) -> Value) {
         let whole = state(usize::MAX).to_string();
         if self.board().post(&self.head, &whole) {
@@ -56,7 +56,7 @@ impl<M: Mem> Zone<M> {
         fit(self.board(), &self.head, in_annex);
     }
 
-    /// The state that was posted last, or why there is none. Unless it is wanted `whole`, it may
+    /// The latest status, or why there is none. Unless `whole` is set, it may
     /// lack peers and bounds.
     pub(crate) fn posted(&self, whole: bool) -> Result<Value, &'static str> {
         let parse = |posted| match posted {

@@ -19,7 +19,7 @@ fn zone() -> (Arc<RawMem>, Zone<Arc<RawMem>>) {
     (Arc::clone(&head), Zone::format(head, table(), 2, &KEPT))
 }
 
-/// A zone for so many rules.
+/// A small zone with this many rules.
 pub(crate) fn small(rules: usize) -> Zone<Arc<RawMem>> {
     let words = words_before_table(rules, 0);
     let head = Arc::new(RawMem::private(words * 8).unwrap());
@@ -42,7 +42,7 @@ fn table() -> Table<Arc<RawMem>> {
 }
 
 #[test]
-fn what_is_kept_is_read_again() {
+fn the_header_round_trips() {
     let (head, zone) = zone();
     assert_eq!(Zone::check(&head), Ok(()));
     assert_eq!(zone.kept(), KEPT);
@@ -54,7 +54,7 @@ fn what_is_kept_is_read_again() {
 }
 
 #[test]
-fn memory_of_somebody_else_or_another_release_is_refused() {
+fn foreign_memory_and_unknown_layouts_are_rejected() {
     let blank = RawMem::private(words_before_table(2, 0) * 8).unwrap();
     assert_eq!(Zone::check(&blank), Err(ZoneError::NotAZone));
     let (head, _zone) = zone();
@@ -89,7 +89,7 @@ fn statistics_add_up_over_slots_and_stay_in_their_rule() {
     assert_eq!(zone.count(0, Stat::Rejected), 0);
     assert_eq!(zone.count(1, Stat::FailOpen), 0);
     assert_eq!(zone.count(9, Stat::FailOpen), 0);
-    // What is posted touches no statistics, and the other way round.
+    // The board does not overlap the statistics.
     assert!(zone
         .board()
         .post(zone.head(), &"x".repeat(zone.board().room_bytes())));

@@ -171,7 +171,7 @@ fn routes_access_and_bad_input() {
         let http = format!(
             "server {{ listen 127.0.0.1:PORT; location / {{ gabion_admin {argument}; }} }}"
         );
-        let (taken, said) = check_in(&Folder::new(), &http);
-        assert!(!taken && said.contains(error), "{said}");
+        let (accepted, printed) = check_in(&Folder::new(), &http);
+        assert!(!accepted && printed.contains(error), "{printed}");
     }
 }

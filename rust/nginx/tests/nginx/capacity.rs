@@ -112,8 +112,11 @@ fn fifty_thousand_rules_keep_their_counts_when_one_is_added() {
 
 #[test]
 fn a_zone_too_small_for_its_rules_is_refused() {
-    let (loaded, said) = check(&config(&(rules(1_000) + "gabion_limit_zone zone=z:64k;")));
-    assert!(!loaded && said.contains("too few for 1000 rules"), "{said}");
+    let (loaded, printed) = check(&config(&(rules(1_000) + "gabion_limit_zone zone=z:64k;")));
+    assert!(
+        !loaded && printed.contains("too few for 1000 rules"),
+        "{printed}"
+    );
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::path::PathBuf;
 
-use crate::server::{library, wait_for, Around, Folder, Nginx};
+use crate::server::{library, wait_for, Environment, Folder, Nginx};
 
 const SECOND_NS: u64 = 1_000_000_000;
 const MILLISECOND_NS: u64 = 1_000_000;
@@ -59,12 +59,12 @@ impl Frozen {
         );
         let link = set_time(&folder, now_ns).display().to_string();
         let shim = library(&folder, "clock", &SHIM.replace("LINK", &link));
-        let around = Around {
+        let environment = Environment {
             more: "",
             env: &[("LD_PRELOAD", shim)],
         };
         Frozen {
-            nginx: Nginx::start_with(folder, workers, &around, http),
+            nginx: Nginx::start_with(folder, workers, &environment, http),
             now_ns: now_ns.into(),
         }
     }

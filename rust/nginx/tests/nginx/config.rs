@@ -1,4 +1,4 @@
-//! What nginx takes, and which builds of it the module refuses.
+//! Configurations that nginx accepts, and nginx builds that the module rejects.
 
 use std::fs;
 use std::process::Command;
@@ -41,17 +41,17 @@ fn a_configuration_as_deployed_loads() {
             location /off { gabion off; }
             location = /state { gabion off; gabion_status; }
             location = /x.txt { root DIR/html; gabion_limit edge idle; } }";
-    let (taken, said) = check(http);
-    assert!(taken, "{said}");
-    // What is not needed is noted, by name, and nothing else is complained of.
-    let notes: std::collections::BTreeSet<&str> = said
+    let (accepted, printed) = check(http);
+    assert!(accepted, "{printed}");
+    // Each ignored directive gets a notice with its name, and nothing else is reported.
+    let notes: std::collections::BTreeSet<&str> = printed
         .lines()
         .filter(|line| line.contains("is accepted and not needed"))
         .filter_map(|line| line.split('"').nth(1))
         .collect();
     assert_eq!(notes.len(), 11, "{notes:?}");
     // Unless it runs as root, nginx warns about the `user` directive.
-    let mut lines = said.lines().filter(|line| !line.contains("super-user"));
+    let mut lines = printed.lines().filter(|line| !line.contains("super-user"));
     let complaint = lines.find(|line| line.contains("[warn]") || line.contains("[error]"));
     assert_eq!(complaint, None);
     let nginx = Nginx::start("2", http);
@@ -99,9 +99,9 @@ fn ordinary_spellings_and_byte_order_marks_load() {
 }
 
 #[test]
-fn case_35_another_build_of_the_same_version_is_refused() {
-    let (taken, said) = check(&server("gabion_limit a;"));
-    assert!(taken, "{said}");
+fn another_build_of_the_same_version_is_refused() {
+    let (accepted, printed) = check(&server("gabion_limit a;"));
+    assert!(accepted, "{printed}");
     let from = b"--http-client-body-temp-path=/var/lib/nginx/body";
     let to = b"--http-client-body-temp-path=/var/lib/other/body";
     let mut binary = fs::read(nginx_binary()).unwrap();
@@ -135,28 +135,28 @@ fn case_35_another_build_of_the_same_version_is_refused() {
         .status()
         .unwrap()
         .success());
-    let (taken, said) = check_with(&path, &server("gabion_limit a;"));
-    // Only in 1.22.1 do Debian's structures differ from those of the release.
+    let (accepted, printed) = check_with(&path, &server("gabion_limit a;"));
+    // Only in 1.22.1 do Debian's structures differ from upstream's.
     if version() == "1.22.1" {
-        assert!(!taken, "{said}");
-        said.assert_contains(&format!("take the artefact named {disguise}"));
+        assert!(!accepted, "{printed}");
+        printed.assert_contains(&format!("take the artefact named {disguise}"));
     } else {
-        assert!(taken, "{said}");
+        assert!(accepted, "{printed}");
     }
 }
 
 #[test]
-fn case_35_openresty_is_known_by_a_symbol_of_its_own_and_refused() {
+fn openresty_is_detected_by_its_symbol_and_rejected() {
     let folder = Folder::new();
     let library = library(&folder, "openresty", "int ngx_is_privileged_agent;\n");
     let http = server("gabion_limit a;");
-    let (taken, said) = check_preloading(&nginx_binary(), &library, &http);
+    let (accepted, printed) = check_preloading(&nginx_binary(), &library, &http);
     // OpenResty's versions have four parts; there the module is the right one.
     let openresty = version().split(' ').next().unwrap().split('.').count() == 4;
-    assert_eq!(taken, openresty, "{said}");
+    assert_eq!(accepted, openresty, "{printed}");
     assert!(
-        taken || said.contains("take the artefact named openresty"),
-        "{said}"
+        accepted || printed.contains("take the artefact named openresty"),
+        "{printed}"
     );
 }
 
@@ -165,8 +165,9 @@ fn version() -> String {
         .arg("-v")
         .output()
         .expect("nginx runs");
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    said.trim()
+    let printed = String::from_utf8_lossy(&output.stderr).into_owned();
+    printed
+        .trim()
         .rsplit('/')
         .next()
         .unwrap_or_default()

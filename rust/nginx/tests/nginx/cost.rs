@@ -4,7 +4,7 @@ use std::fs;
 use std::process::{Command, Stdio};
 
 use crate::http::Connection;
-use crate::server::{library, signal_to, wait_for, Around, Folder, Nginx};
+use crate::server::{library, signal_to, wait_for, Environment, Folder, Nginx};
 
 const REQUESTS: usize = 200;
 
@@ -13,7 +13,7 @@ fn system_calls(nginx: &Nginx, path: &str, status: u16) -> usize {
     let trace = nginx.folder.0.join("strace.txt");
     let _ = fs::remove_file(&trace); // of an earlier call
     let mut connection = Connection::open(nginx.port).expect("nginx listens");
-    // Whatever first requests open is open now.
+    // Warm up, so that files opened on first use are not counted.
     for _ in 0..3 {
         connection.get(path).expect("an answer");
     }
@@ -64,8 +64,7 @@ const HTTP: &str = "error_log DIR/error.log error; access_log off; keepalive_req
         location /core { limit_req zone=core; gabion off; try_files /x.txt =404; }
         location /no { gabion_limit a b c no; gabion_headers off; try_files /x.txt =404; } }";
 
-/// Every kind of thing that a policy may ask, by rules that admit. What is charged late is charged
-/// by the log phase.
+/// Every policy feature, in rules that admit. Charges after the response run in the log phase.
 const POLICY: &str = r#"
 attributes:
   ip: {client_address: {peer: peer, forwarded: forwarded, trusted_proxies: [127.0.0.1]}}
@@ -90,7 +89,7 @@ fn folder() -> Folder {
     folder
 }
 
-/// What admits is compared with what has no rule, and what denies with what `limit_req` denies.
+/// Each admitting path is compared with one that has no rule, and the denying one with `limit_req`.
 const PAIRS: [(&str, &str, u16); 5] = [
     ("/policy", "/", 200),
     ("/all", "/", 200),
@@ -108,7 +107,7 @@ fn a_decision_makes_no_system_call() {
             system_calls(&nginx, other, status),
         );
         assert!(without >= REQUESTS, "{without}");
-        // The tracer may catch the end of a call that had begun: not one for each request.
+        // Allow for calls in progress when the tracer attaches, but not for one per request.
         assert!(
             with.abs_diff(without) < REQUESTS / 10,
             "{with} of {path}, {without} of {other}"
@@ -116,7 +115,7 @@ fn a_decision_makes_no_system_call() {
     }
 }
 
-/// Counts what is asked of the system's heap, in all processes of one nginx together.
+/// Counts heap allocations across all processes of one nginx.
 const COUNTING: &str = r#"
 #include <errno.h>
 #include <fcntl.h>
@@ -146,36 +145,36 @@ int posix_memalign(void **p, size_t a, size_t n) {
 "#;
 
 #[test]
-fn a_decision_takes_no_memory_from_the_system() {
+fn a_decision_does_not_allocate_on_the_heap() {
     let folder = folder();
     let counting = library(&folder, "counting", COUNTING);
     let count = folder.0.join("count");
     fs::write(&count, [0; 4096]).expect("a file");
     let env = [("LD_PRELOAD", counting), ("GABION_COUNT", count.clone())];
-    let around = Around {
+    let environment = Environment {
         env: &env,
-        ..Around::default()
+        ..Environment::default()
     };
-    let nginx = Nginx::start_with(folder, "1", &around, HTTP);
-    let taken = || {
+    let nginx = Nginx::start_with(folder, "1", &environment, HTTP);
+    let allocations = || {
         let bytes = fs::read(&count).expect("the count");
         u64::from_ne_bytes(bytes[..8].try_into().expect("8 bytes"))
     };
     let mut connection = Connection::open(nginx.port).expect("nginx listens");
-    let mut of = |path: &str, status: u16| {
-        // The first ones make what lasts: the connection's buffers, the rule's row.
+    let mut count_for = |path: &str, status: u16| {
+        // Warm up, to allocate the connection's buffers and the rule's row.
         for _ in 0..3 {
             connection.get(path).expect("an answer");
         }
-        let before = taken();
+        let before = allocations();
         for _ in 0..REQUESTS {
             assert_eq!(connection.get(path).expect("an answer").status, status);
         }
-        taken() - before
+        allocations() - before
     };
     for (path, other, status) in PAIRS {
-        let (with, without) = (of(path, status), of(other, status));
-        // nginx itself takes memory for each request: the shim counts.
+        let (with, without) = (count_for(path, status), count_for(other, status));
+        // nginx itself allocates for each request, which shows that the shim works.
         assert!(without >= REQUESTS as u64, "{without}");
         // nginx may still be finishing the first or the last request when the count is read.
         assert!(

@@ -1,4 +1,4 @@
-//! The life of a delayed request.
+//! Delayed requests: disconnects, reloads, request bodies and HTTP/2.
 
 use crate::clock::{Frozen, LOCATIONS};
 use crate::http::Connection;

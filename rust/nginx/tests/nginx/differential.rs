@@ -22,8 +22,8 @@ const KEYS: [&str; 5] = [
 const ZONES: usize = 4;
 const HOSTS: [&str; 2] = ["stock", "gabion"];
 
-/// The contents of locations. `%` stands for random directives, and `&` for such without a dry run:
-/// in nginx, but not in the module, a dry run switches off the limits of the next location.
+/// The contents of locations. `%` is replaced by random directives, and `&` by ones without a dry
+/// run: in nginx, but not in the module, a dry run switches off the limits of the next location.
 const FEATURES: [&str; 15] = [
     "% empty_gif;",
     "% return 200 early;",

@@ -1,19 +1,19 @@
-//! Panics that a test plants in a debug build: requests are admitted, decisions go on.
+//! Panics injected into a debug build: requests are admitted and workers survive.
 
-use crate::server::{limited, udp_port, wait_for, Around, Folder, Nginx};
+use crate::server::{limited, udp_port, wait_for, Environment, Folder, Nginx};
 
 fn planted(place: &str, gossip: &str) -> Nginx {
     let more = format!("env GABION_PLANT={place};");
-    let around = Around {
+    let environment = Environment {
         more: &more,
         env: &[],
     };
     let http = format!("gabion_limit_rule a k:$arg_k rate=5r/w; {gossip}");
-    Nginx::start_with(Folder::new(), "2", &around, &limited(&http, "a"))
+    Nginx::start_with(Folder::new(), "2", &environment, &limited(&http, "a"))
 }
 
 #[test]
-fn case_56_a_panic_in_a_decision_ends_at_the_border_and_the_request_is_admitted() {
+fn a_panic_in_a_decision_is_caught_and_the_request_is_admitted() {
     let nginx = planted("decision", "");
     let workers = nginx.workers();
     assert_eq!(nginx.statuses("/?k=x", 20), [200; 20]);
@@ -24,7 +24,7 @@ fn case_56_a_panic_in_a_decision_ends_at_the_border_and_the_request_is_admitted(
 }
 
 #[test]
-fn case_49_gossip_that_fails_inside_never_stops_decisions() {
+fn a_panic_in_gossip_never_stops_decisions() {
     let gossip = format!("gabion_gossip_bind 127.0.0.1:{};", udp_port());
     let nginx = planted("gossip", &gossip);
     let workers = nginx.workers();

@@ -25,8 +25,8 @@ fn leader(nginx: &Nginx) -> u64 {
     pid.as_u64().expect("a number")
 }
 
-/// Waits until what one counts is seen by the other.
-fn wait_until_they_hear_each_other(a: &Nginx, b: &Nginx) {
+/// Waits until each instance has seen the other come up.
+fn wait_until_connected(a: &Nginx, b: &Nginx) {
     wait_for("peers", || {
         a.log().contains("peer up") && b.log().contains("peer up")
     });
@@ -39,10 +39,10 @@ fn two_instances_share_one_limit_and_outlive_the_leader() {
         Nginx::start("2", &member(a, &[b], "")),
         Nginx::start("2", &member(b, &[a], "")),
     );
-    wait_until_they_hear_each_other(&one, &two);
+    wait_until_connected(&one, &two);
     assert_eq!(one.statuses("/?k=x", 40), [200; 40]);
     two.wait_for_remaining("/?k=x", 60);
-    // Case 54: the worker that gossips is killed; another takes over and says so.
+    // When the gossip worker is killed, another takes over and logs it.
     let first = leader(&one);
     assert!(one.workers().contains(&u32::try_from(first).unwrap()));
     let victim = u32::try_from(first).unwrap();
@@ -84,9 +84,9 @@ fn a_reload_hands_gossip_over_though_a_client_is_slow() {
 }
 
 #[test]
-fn case_49_a_taken_port_is_said_and_limits_hold_alone() {
-    let taken = std::net::UdpSocket::bind(("127.0.0.1", udp_port())).unwrap();
-    let port = taken.local_addr().unwrap().port();
+fn a_port_in_use_is_logged_and_limits_apply_locally() {
+    let occupied = std::net::UdpSocket::bind(("127.0.0.1", udp_port())).unwrap();
+    let port = occupied.local_addr().unwrap().port();
     let nginx = Nginx::start("2", &member(port, &[], "").replace("gabion_peers;", ""));
     nginx.log_line("the gossip port cannot be bound");
     let statuses = nginx.statuses("/?k=z", 101);
@@ -94,12 +94,12 @@ fn case_49_a_taken_port_is_said_and_limits_hold_alone() {
         statuses.iter().filter(|status| **status == 200).count(),
         100
     );
-    drop(taken);
+    drop(occupied);
     nginx.log_line("the gossip socket is bound");
 }
 
 #[test]
-fn case_52_the_same_rule_in_nginx_and_in_gabiond_is_one_set_of_counters() {
+fn the_same_rule_in_nginx_and_in_gabiond_is_one_set_of_counters() {
     let (a, b) = (udp_port(), udp_port());
     let limits = "- {name: other, limiter: shared, domain: edge, rate: 100r/w, \
                   descriptors: [{key: k}]}\n";

@@ -1,4 +1,4 @@
-//! The configurations of the manual: nginx takes each of them, and they do what they promise.
+//! The manual's example configurations: nginx accepts each, and they behave as documented.
 
 use std::path::Path;
 
@@ -28,7 +28,7 @@ fn blocks() -> Vec<String> {
     PAGES.map(|page| blocks_of(page, "nginx")).concat()
 }
 
-/// The block about this.
+/// The one block that contains `mark`.
 fn block(mark: &str) -> String {
     let mut found = blocks().into_iter().filter(|block| block.contains(mark));
     let block = found
@@ -49,14 +49,14 @@ fn as_http(block: &str) -> String {
         http = format!("gabion_limit_zone zone=gabion:1m;\n{http}");
     }
     if !http.contains("server {") {
-        // A part that stands beside rules and servers of one's own.
+        // A fragment, which needs a rule and a server around it.
         http += "gabion_limit_rule own $uri rate=1r/s;\nserver { listen 127.0.0.1:PORT; }\n";
     }
     http
 }
 
 #[test]
-fn nginx_takes_every_configuration_of_the_guide() {
+fn nginx_accepts_every_configuration_in_the_guide() {
     let (folder, blocks) = (Folder::new(), blocks());
     assert!(blocks.len() >= 15, "{}", blocks.len());
     folder.write("policy.yaml", &blocks_of("guides/policies.md", "yaml")[0]);
@@ -64,7 +64,7 @@ fn nginx_takes_every_configuration_of_the_guide() {
     folder.write("admin.token", "0123456789abcdef");
     folder.write("counters.secret", &"0123456789abcdef".repeat(2));
     for block in blocks {
-        let (taken, said) = match block.contains("load_module") {
+        let (accepted, printed) = match block.contains("load_module") {
             true => {
                 let module = module().display().to_string();
                 let file = block
@@ -74,7 +74,7 @@ fn nginx_takes_every_configuration_of_the_guide() {
             }
             false => check_in(&folder, &as_http(&block)),
         };
-        assert!(taken, "{block}\n{said}");
+        assert!(accepted, "{block}\n{printed}");
     }
 }
 
@@ -84,7 +84,7 @@ fn the_first_rule_fits_into_ten_lines() {
     assert!(first.lines().count() <= 10, "{first}");
 }
 
-/// An nginx with a pattern of the guide whose client addresses come from a header.
+/// Starts nginx with an example from the guide, taking client addresses from a header.
 fn with_addresses(mark: &str) -> Nginx {
     let realip = "set_real_ip_from 127.0.0.1; real_ip_header X-Real-IP;";
     let locations = "location = /x.txt { } location = /state { gabion off; gabion_status; }";
@@ -106,7 +106,7 @@ fn from(nginx: &Nginx, address: &str, extra: &str) -> u16 {
 fn clients_are_counted_by_their_ipv6_network_or_ipv4_address() {
     let nginx = with_addresses("$gabion_client_network");
     for host in 0..100 {
-        // One network in three ways of writing, with the byte of a line break in the host's part.
+        // Three spellings of one network, with a newline byte in the host part.
         let network = [
             "2001:db8::a0a",
             "2001:db8:0:0:a0a:",
@@ -136,7 +136,7 @@ fn an_exempted_tenant_is_unblocked_and_others_are_not() {
 }
 
 #[test]
-fn internal_traffic_and_signed_in_users_are_exempt_as_the_guide_says() {
+fn internal_traffic_and_signed_in_users_are_exempt_as_documented() {
     let nginx = with_addresses("geo $internal");
     assert!((0..30).all(|_| from(&nginx, "10.1.2.3", "") == 200));
     assert!((0..30).all(|_| from(&nginx, "fd00::1", "") == 200));

@@ -15,7 +15,7 @@ fn member(own: u16, more: &str) -> String {
     )
 }
 
-/// Two members that list each other. `@` in their settings stands for a letter of their own.
+/// Two members that list each other. `@` in their settings is replaced by a distinct letter.
 fn pair(settings: [&str; 2]) -> [Nginx; 2] {
     let ports = [udp_port(), udp_port()];
     [0, 1].map(|at| {
@@ -40,7 +40,7 @@ fn expect_error(nginx: &Nginx, part: &str) {
 #[test]
 fn every_broken_cluster_is_an_error_that_names_its_cause() {
     let keys = "gabion_auth_key_file keys;";
-    let taken = UdpSocket::bind(("127.0.0.1", udp_port())).unwrap();
+    let occupied = UdpSocket::bind(("127.0.0.1", udp_port())).unwrap();
     let alone = |own, more: &str| vec![Nginx::start("1", &member(own, more))];
     let [survivor, crashing] = pair([""; 2]);
     wait_for_peer(&survivor);
@@ -57,7 +57,7 @@ fn every_broken_cluster_is_an_error_that_names_its_cause() {
             "the same gabion_gossip_cluster",
         ),
         (
-            alone(taken.local_addr().unwrap().port(), &absent),
+            alone(occupied.local_addr().unwrap().port(), &absent),
             "the gossip port is still not",
         ),
         (alone(udp_port(), &absent), "check that they run"),
@@ -73,7 +73,7 @@ fn every_broken_cluster_is_an_error_that_names_its_cause() {
 }
 
 #[test]
-fn reloads_rollouts_upgrades_and_leaves_are_no_errors() {
+fn reloads_rollouts_upgrades_and_leaves_log_no_errors() {
     let (a, b) = (udp_port(), udp_port());
     let peers = format!("gabion_peers 127.0.0.1:{a} 127.0.0.1:{b};");
     let (one, two) = (
@@ -155,12 +155,12 @@ int clock_gettime(clockid_t id, struct timespec *time) {
 #[test]
 fn an_uncounted_request_is_an_error_that_names_its_cause() {
     let folder = Folder::new();
-    let around = Around {
+    let environment = Environment {
         more: "",
         env: &[("LD_PRELOAD", library(&folder, "clock", SHIM))],
     };
     let http = limited(&format!("{RULE} gabion_storage_max_key_bytes 4;"), "r");
-    let nginx = Nginx::start_with(folder, "1", &around, &http);
+    let nginx = Nginx::start_with(folder, "1", &environment, &http);
     for (key, cause) in [("a", "bad_clock"), ("longer", "key_too_long")] {
         assert_eq!(nginx.get(&format!("/?k={key}")).status, 200);
         assert_eq!(nginx.state()["fail_open"][cause], 1);

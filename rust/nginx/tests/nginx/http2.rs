@@ -1,7 +1,7 @@
-//! As much of HTTP/2 as a test needs: many streams in one connection, and their statuses.
+//! A minimal HTTP/2 client: many streams on one connection, and their statuses.
 //!
-//! Header blocks are written without compression. Of an answer's block only the status is read,
-//! which nginx writes first: indexed (200), or as a literal of three digits.
+//! Header blocks are written without compression. Only a response's status is read, which nginx
+//! writes first: indexed (200), or as a literal of three digits.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -38,7 +38,7 @@ impl Http2 {
         self.stream.write_all(&frame).expect("sent");
     }
 
-    /// Opens a stream for each path, all before any answer is read; statuses in their order.
+    /// Opens a stream for each path before reading any response, and returns the statuses in order.
     pub(crate) fn get_all(&mut self, paths: &[&str]) -> Vec<u16> {
         let id = |at: usize| u32::try_from(2 * at + 1).expect("few streams");
         for (at, path) in paths.iter().enumerate() {

@@ -8,12 +8,12 @@ use serde_json::Value;
 use tokio_rustls::rustls;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::server::{udp_port, wait_for, Around, Folder, Nginx};
+use crate::server::{udp_port, wait_for, Environment, Folder, Nginx};
 
 const RULE: &str = "gabion_limit_rule shared k:$arg_k rate=100r/w domain=edge;";
 
-/// An API server whose slices never change: endpoints on loopback with these ports. Gives its port
-/// and its certificate.
+/// Starts an API server with fixed loopback endpoints on these ports. Returns its port and
+/// certificate.
 fn api_server(ports: &[u16]) -> (u16, String) {
     let cert = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]);
     let cert = cert.expect("a certificate");
@@ -48,9 +48,9 @@ fn instance(server: (u16, &str), own: u16, discovery: &str) -> Nginx {
         ("KUBERNETES_SERVICE_PORT", PathBuf::from(port.to_string())),
         ("KUBERNETES_SERVICE_ACCOUNT", account),
     ];
-    let around = Around {
+    let environment = Environment {
         env: &env,
-        ..Around::default()
+        ..Environment::default()
     };
     let http = format!(
         "gabion_limit_zone zone=z:1m; {RULE} {discovery}
@@ -60,7 +60,7 @@ fn instance(server: (u16, &str), own: u16, discovery: &str) -> Nginx {
              location = /metrics {{ gabion off; gabion_status prometheus; }}
              location / {{ gabion_limit shared; try_files /x.txt =404; }} }}"
     );
-    Nginx::start_with(folder, "2", &around, &http)
+    Nginx::start_with(folder, "2", &environment, &http)
 }
 
 fn source(nginx: &Nginx) -> Value {
@@ -84,7 +84,7 @@ fn instances_find_each_other_by_endpoint_slices_on_the_drivers_thread() {
         assert_eq!(source(nginx)["source"], "kubernetes");
         let line = r#"gabion_discovery_peers{source="kubernetes"} 1"#;
         wait_for(line, || nginx.get("/metrics").body.contains(line));
-        // The workers have no environment, and tokio no threads of its own.
+        // Discovery runs on the driver's thread, without a tokio thread pool.
         let leader = nginx.state()["gossip"]["leader_pid"]
             .as_u64()
             .expect("a pid");
@@ -102,7 +102,7 @@ fn instances_find_each_other_by_endpoint_slices_on_the_drivers_thread() {
 }
 
 #[test]
-fn case_45_without_a_cluster_an_instance_serves_and_says_what_to_set() {
+fn an_unreachable_api_server_is_logged_and_requests_are_served() {
     let (_, ca) = api_server(&[]);
     let one = instance((1, &ca), udp_port(), "gabion_discovery_service_allow edge;");
     assert_eq!(one.statuses("/?k=x", 3), [200; 3]);

@@ -60,7 +60,7 @@ fn a_level_replaces_the_rules_of_the_one_above_it() {
 }
 
 #[test]
-fn case_30_and_15_the_rule_that_denies_is_shown_and_the_others_are_not_charged() {
+fn the_rule_that_denies_is_shown_and_the_others_are_not_charged() {
     let http = limited(
         "gabion_limit_rule m k:$server_port rate=60r/w;
          gabion_limit_rule n n:$server_port rate=50r/w;
@@ -76,7 +76,7 @@ fn case_30_and_15_the_rule_that_denies_is_shown_and_the_others_are_not_charged()
 }
 
 #[test]
-fn case_32_empty_keys_and_conditions_exempt() {
+fn empty_keys_and_conditions_exempt() {
     let http = site(
         "map $http_authorization $anonymous { '' $binary_remote_addr; default ''; }
          gabion_limit_rule anon ip:$anonymous rate=1r/w;
@@ -105,7 +105,7 @@ fn case_32_empty_keys_and_conditions_exempt() {
 }
 
 #[test]
-fn case_57_keys_are_bytes_and_too_long_ones_are_left_out() {
+fn keys_are_bytes_and_too_long_ones_are_left_out() {
     let http = limited(
         "gabion_storage_max_key_bytes 16; gabion_storage_max_descriptor_bytes 64;
          gabion_limit_rule k k:$arg_k rate=1r/w; gabion_limit_rule l l:$arg_l rate=1r/w;
@@ -166,7 +166,7 @@ fn status_body_and_headers_of_a_rejection() {
 }
 
 #[test]
-fn case_28_26_and_56_a_full_zone_admits_and_shows_it() {
+fn a_full_zone_admits_and_shows_it() {
     let http = "gabion_limit_zone zone=z:128k; gabion_limit_rule k k:$arg_k rate=5r/w;
          keepalive_requests 1000000;
          server { listen 127.0.0.1:PORT; root DIR/html; access_log off;

@@ -12,8 +12,8 @@ fn warnings(http: &str) -> Vec<String> {
         "# map $a $b {\nmap $uri $included { include values; }",
     );
     folder.write("values", "default \"a;${pid}\";");
-    let (_, said) = check_in(&folder, &format!("include conf.d/*.conf; {http}"));
-    let lines = said.lines().filter(|line| line.contains("[warn]"));
+    let (_, printed) = check_in(&folder, &format!("include conf.d/*.conf; {http}"));
+    let lines = printed.lines().filter(|line| line.contains("[warn]"));
     let texts = lines.filter_map(|line| Some(line.split_once("gabion: ")?.1.to_owned()));
     Vec::from_iter(std::collections::BTreeSet::from_iter(texts))
 }
@@ -125,12 +125,12 @@ fn a_pattern_that_cannot_match_is_a_warning() {
     let rule = "{name: r, domain: d, match: request, rate: 1r/s, descriptors: [], \
         only_if: [{path: ['^/users/[0-9]+$']}]}";
     folder.write("rules.yaml", &format!("limits: [{rule}]"));
-    let (taken, said) = check_in(
+    let (accepted, printed) = check_in(
         &folder,
         "gabion_limit_zone zone=z:1m; gabion_rules_file rules.yaml;",
     );
     let warns = |line: &str| line.contains("[warn]") && line.contains("^/users/");
-    assert!(taken && said.lines().any(warns), "{said}");
+    assert!(accepted && printed.lines().any(warns), "{printed}");
 }
 
 #[test]

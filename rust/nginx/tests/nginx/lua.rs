@@ -1,11 +1,11 @@
-//! Lua beside the module: its access phase comes after limits, and sees what they said.
+//! Lua beside the module: its access phase runs after the limits, and sees their result.
 //!
 //! `GABION_LUA` names the folder that Debian's packages are unpacked in; `tools/nginx-module test`
-//! sets it, or says why it cannot. For OpenResty, which has Lua built in, it names the prefix.
+//! sets it. For OpenResty, which has Lua built in, it names the prefix.
 
 use std::path::PathBuf;
 
-use crate::server::{Around, Folder, Nginx};
+use crate::server::{Environment, Folder, Nginx};
 
 #[test]
 fn lua_and_limits_work_side_by_side() {
@@ -20,9 +20,9 @@ fn lua_and_limits_work_side_by_side() {
             "usr/share/lua/5.1",
         ),
     };
-    let around = Around {
+    let environment = Environment {
         more: &more,
-        ..Around::default()
+        ..Environment::default()
     };
     let http = format!(
         "lua_package_path '{}/{libraries}/?.lua;;'; access_log DIR/access.log told;
@@ -48,20 +48,19 @@ fn lua_and_limits_work_side_by_side() {
                  rewrite_by_lua_block {{ ngx.exec('/inner', ngx.req.get_uri_args()) }} }} }}",
         lua.display()
     );
-    let nginx = Nginx::start_with(Folder::new(), "2", &around, &http);
-    let said = |path: &str| {
+    let nginx = Nginx::start_with(Folder::new(), "2", &environment, &http);
+    let seen_by_lua = |path: &str| {
         let response = nginx.get(path);
         (response.status, response.header("X-Lua").map(str::to_owned))
     };
-    assert_eq!(said("/access?k=1"), (200, Some("PASSED 1".into())));
-    // Lua refuses what the limit has counted: as with auth, the hit stands.
-    assert_eq!(said("/access?k=1&deny=1"), (403, Some("PASSED 0".into())));
+    assert_eq!(seen_by_lua("/access?k=1"), (200, Some("PASSED 1".into())));
+    // Lua rejects a request that was already counted. As with authentication, the hit is kept.
     assert_eq!(
-        said("/access?k=1"),
-        (429, None),
-        "Lua is not asked any more"
+        seen_by_lua("/access?k=1&deny=1"),
+        (403, Some("PASSED 0".into()))
     );
-    // A variable that Lua sets in the rewrite phase is a key as any other.
+    assert_eq!(seen_by_lua("/access?k=1"), (429, None), "Lua does not run");
+    // A variable that Lua sets in the rewrite phase works as a key.
     let tenants = ["a", "a", "b", ""].map(|t| nginx.get(&format!("/tenant?t={t}")).status);
     assert_eq!(tenants, [200, 429, 200, 200]);
     assert_eq!(nginx.get("/content?k=2").body, "a\n");

@@ -1,4 +1,4 @@
-//! Rules with shares in nginx: what an instance must be told, and what it tells.
+//! Strict pacing in nginx: the required ordinal, and how denials are reported.
 
 use crate::server::*;
 
@@ -10,21 +10,21 @@ const SERVER: &str = "server { listen 127.0.0.1:PORT; root DIR/html;
     location = /metrics { gabion off; gabion_status prometheus; } }";
 
 #[test]
-fn a_strict_rule_without_a_place_is_refused_with_what_to_write() {
+fn a_strict_rule_without_an_ordinal_is_rejected_with_a_fix() {
     let advice = "write gabion_runtime_member_place 0 on the first";
     refused(&format!("{STRICT} {SERVER}"), advice);
-    let (taken, said) = check(&format!("{STRICT} gabion_runtime_member_place 3; {SERVER}"));
-    assert!(taken, "{said}");
+    let (accepted, printed) = check(&format!("{STRICT} gabion_runtime_member_place 3; {SERVER}"));
+    assert!(accepted, "{printed}");
 }
 
 // spec: pace-7, pace-8
 #[test]
-fn a_denial_on_a_share_says_so_in_headers_log_and_metrics() {
+fn a_denial_on_a_share_is_marked_in_headers_log_and_metrics() {
     let nginx = Nginx::start(
         "1",
         &format!("{STRICT} gabion_runtime_member_place 0; {SERVER}"),
     );
-    // A new zone does not know this week, so that every request is denied, though nothing is used.
+    // A new zone has no history for this week, so it denies every request although none is counted.
     let denied = nginx.get("/a?k=x");
     assert_eq!(denied.status, 429);
     assert_eq!(denied.header("X-RateLimit-Denied-On"), Some("share"));

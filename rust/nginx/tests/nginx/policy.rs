@@ -1,4 +1,4 @@
-//! Rules that pick their keys from a request, in nginx: the policy of a file, bound to variables.
+//! `match: request` rules in nginx: a policy file whose attributes are bound to variables.
 
 use std::io::Read as _;
 use std::net::TcpListener;
@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use crate::http::Connection;
 use crate::server::*;
 
-/// An nginx with this policy, what stands in `http`, and these locations.
+/// Starts nginx with this policy, these `http` directives and these locations.
 fn start(policy: &str, http: &str, locations: &str) -> Nginx {
     let folder = Folder::new();
     folder.write("policy.yaml", policy);
@@ -69,7 +69,7 @@ fn conditions_and_tiers_choose_and_a_denial_is_the_rules_own() {
     assert_eq!(nginx.get_with("/api/free/x", bob).status, 200);
     nginx.expect("/%61pi/x", bob, "429");
     nginx.expect("//api/./x", bob, "429");
-    // The tier has its limit on the same counter.
+    // A tier applies its own limit to the same counter.
     let gold = "X-User: bob\r\nX-Plan: gold\r\n";
     assert_eq!(statuses(&nginx, "/api/x", gold, 3), [200, 200, 429]);
     let none = "X-User: bob\r\nX-Plan: none\r\n";
@@ -103,7 +103,7 @@ fn derived_attributes_count_and_unknown_values_share_one_counter() {
 }
 
 #[test]
-fn named_rules_and_a_domain_stand_together_and_off_takes_the_domain_out() {
+fn named_rules_combine_with_a_domain_and_off_disables_the_domain() {
     let nginx = start(
         EDGE,
         &format!("{BINDS} gabion_domain edge; gabion_limit_rule own k:$server_port rate=3r/w;"),
@@ -128,7 +128,7 @@ fn named_rules_and_a_domain_stand_together_and_off_takes_the_domain_out() {
         "what is denied charges no rule"
     );
     assert_eq!(nginx.get("/none").header("RateLimit-Name"), None);
-    // Its condition holds wherever it is named, and naming it twice counts once.
+    // Its condition applies wherever it is named, and selecting it twice counts once.
     let user = "X-User: ann\r\n";
     nginx.expect("/named", user, "200 | RateLimit-Name: -");
     assert_eq!(statuses(&nginx, "/api/both", user, 3), [200, 200, 429]);
@@ -159,7 +159,7 @@ fn a_charge_after_the_response_counts_what_failed_once() {
     assert_eq!(statuses(&nginx, "/login", good, 5), [200; 5]);
     assert_eq!(nginx.count("failed", "charged"), 0);
     assert_eq!(statuses(&nginx, "/login", "", 1), [401]);
-    // The charge comes when the response was sent.
+    // The charge is made after the response is sent.
     wait_for("the first charge", || nginx.count("failed", "charged") == 1);
     assert_eq!(statuses(&nginx, "/login", "", 1), [401]);
     wait_for("the second charge", || {
@@ -177,7 +177,7 @@ fn a_charge_after_the_response_counts_what_failed_once() {
 }
 
 #[test]
-fn a_client_that_goes_away_is_the_status_499() {
+fn a_client_that_disconnects_is_charged_as_status_499() {
     let upstream = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = upstream.local_addr().unwrap().port();
     let http = "gabion_domain d;";
@@ -187,7 +187,7 @@ fn a_client_that_goes_away_is_the_status_499() {
     client.send(&["/slow"], "").unwrap();
     let (mut open, _) = upstream.accept().unwrap();
     drop(client);
-    // nginx lets the upstream go as soon as it sees that nobody waits.
+    // nginx closes the upstream connection as soon as it notices that the client has left.
     let _ = open.read_to_end(&mut Vec::new());
     wait_for("the charge", || nginx.count("failed", "charged") == 1);
 }
@@ -275,12 +275,12 @@ limits:
 "#;
 
 #[test]
-fn case_31_the_clients_address_is_derived_from_trusted_hops_alone() {
+fn the_clients_address_is_derived_from_trusted_hops_alone() {
     let http = "gabion_domain d; log_format who $gabion_attr_client_ip;
         access_log DIR/who.log who;";
     let locations = format!("location / {{ {FILE} }}");
     let nginx = start(&CLIENT.replace("TRUSTED", "127.0.0.1"), http, &locations);
-    let ask = |hops: &str| {
+    let request = |hops: &str| {
         nginx
             .get_with("/", &format!("X-Forwarded-For: {hops}\r\n"))
             .status
@@ -291,8 +291,8 @@ fn case_31_the_clients_address_is_derived_from_trusted_hops_alone() {
         "9.9.9.9",
         "2001:db8::1",
     ];
-    assert_eq!(hops.map(ask), [200, 200, 429, 200]);
-    assert_eq!(["2001:db8::2", "2001:db8:0:0:5::"].map(ask), [200, 429]);
+    assert_eq!(hops.map(request), [200, 200, 429, 200]);
+    assert_eq!(["2001:db8::2", "2001:db8:0:0:5::"].map(request), [200, 429]);
     let log = || std::fs::read_to_string(nginx.folder.0.join("who.log")).unwrap_or_default();
     wait_for("the log", || log().lines().count() >= 6);
     let lines = log();
@@ -312,12 +312,12 @@ fn forged_hops_are_ignored_and_a_private_peer_that_sends_them_is_named_and_count
         "gabion_domain d;",
         &locations,
     );
-    let ask = |n: u8| {
+    let request = |n: u8| {
         nginx
             .get_with("/", &format!("X-Forwarded-For: 9.9.9.{n}\r\n"))
             .status
     };
-    assert_eq!([1, 2, 3, 4].map(ask), [200, 200, 429, 429]);
+    assert_eq!([1, 2, 3, 4].map(request), [200, 200, 429, 429]);
     let line = "forwarded headers from untrusted peer 127.0.0.1; add it to trusted_proxies";
     assert_eq!(nginx.log().matches(line).count(), 1, "{}", nginx.log());
     assert_eq!(nginx.state()["untrusted_forwarded_requests"], 4);
@@ -337,18 +337,18 @@ fn registry(enabled: &str) -> Nginx {
 }
 
 #[test]
-fn the_block_of_a_registry_is_a_policy_as_it_is() {
+fn a_registry_configuration_works_unchanged_as_a_policy() {
     let nginx = registry("true");
-    let ask =
+    let request =
         |path: &str, from: &str| nginx.get_with(path, &format!("X-Forwarded-For: {from}\r\n"));
     let statuses = |path: &str, from: &str, n: usize| -> Vec<u16> {
-        (0..n).map(|_| ask(path, from).status).collect()
+        (0..n).map(|_| request(path, from).status).collect()
     };
     assert_eq!(
         statuses("/v2/myapp/manifests/latest", "9.9.9.1", 3),
         [200, 200, 200]
     );
-    let denied = ask("/v2/", "9.9.9.1");
+    let denied = request("/v2/", "9.9.9.1");
     assert_eq!(denied.status, 429);
     assert_eq!(denied.header("Content-Type"), Some("application/json"));
     let version = denied.header("Docker-Distribution-API-Version");
@@ -358,13 +358,13 @@ fn the_block_of_a_registry_is_a_policy_as_it_is() {
     assert!(denied.number("Retry-After") >= 1);
     let line = "rate limit exceeded client_ip=9.9.9.1 path=/v2/, rule \"registry_";
     assert!(nginx.log().contains(line), "{}", nginx.log());
-    let odd = ask("/v2/a%0Ab", "9.9.9.1");
+    let odd = request("/v2/a%0Ab", "9.9.9.1");
     assert_eq!(odd.status, 429);
     nginx.log().assert_contains(r"path=/v2/a\x0ab, rule");
     // /auth shares the limiter with /v2, /admin has its own, and the rest has none.
-    assert_eq!(ask("/auth/token", "9.9.9.2").status, 429);
+    assert_eq!(request("/auth/token", "9.9.9.2").status, 429);
     assert_eq!(statuses("/admin/x", "9.9.9.1", 4), [200, 200, 200, 429]);
-    let admin = ask("/admin/x", "9.9.9.1");
+    let admin = request("/admin/x", "9.9.9.1");
     assert_eq!(admin.body, r#"{"error":"rate limit exceeded"}"#);
     assert_eq!(admin.header("Docker-Distribution-API-Version"), None);
     assert_eq!(statuses("/other", "9.9.9.1", 5), [200; 5]);

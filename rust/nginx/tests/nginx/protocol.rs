@@ -26,7 +26,7 @@ fn a_hundred_pipelined_requests_are_a_hundred_hits() {
 }
 
 #[test]
-fn a_rejected_body_is_read_away_and_the_connection_goes_on() {
+fn a_rejected_body_is_discarded_and_the_connection_stays_open() {
     let http = site(
         "gabion_limit_rule a k:$server_port rate=1r/w;",
         "location / { gabion_limit a; try_files /x.txt =404; }
@@ -36,7 +36,7 @@ fn a_rejected_body_is_read_away_and_the_connection_goes_on() {
     let nginx = Nginx::start("1", &http);
     assert_eq!(nginx.get("/").status, 200);
     let mut connection = Connection::open(nginx.port).unwrap();
-    // Longer than what nginx reads with the headers.
+    // Longer than the part that nginx reads with the headers.
     let body = "b".repeat(50_000);
     for path in ["/", "/own", "/"] {
         let length = body.len();
@@ -48,7 +48,7 @@ fn a_rejected_body_is_read_away_and_the_connection_goes_on() {
         assert_eq!(response.status, 429, "{path}: {response:?}");
         assert_eq!(connection.get("/free").unwrap().status, 200, "{path}");
     }
-    // A body in chunks, and one that is promised.
+    // A chunked body.
     connection
         .send_raw(
             "POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n",
@@ -89,7 +89,7 @@ fn other_methods_and_http_1_0_count_and_malformed_requests_do_not() {
     for (request, expected) in [
         ("GET / HTTP/1.1\r\n\r\n", 400),
         ("nonsense\r\n\r\n", 400),
-        // `return` answers before the phase of limits, as it does for limit_req.
+        // `return` responds before limits are evaluated, as it does with limit_req.
         ("GET /returned HTTP/1.1\r\nHost: x\r\n\r\n", 204),
     ] {
         assert_eq!(status(request), expected, "{request}");

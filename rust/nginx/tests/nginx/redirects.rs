@@ -1,4 +1,4 @@
-//! Case 29: whatever nginx does with a request inside, its client is charged once.
+//! Policy state across internal redirects.
 
 use crate::server::Nginx;
 

@@ -1,4 +1,4 @@
-//! Every directive's wrong values, as `nginx -t` refuses them: directive, value, advice, place.
+//! Invalid values of every directive. `nginx -t` must name the directive, a fix and the line.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ const ZONE: &str = "gabion_limit_zone zone=z:1m;";
 const RULE: &str = "gabion_limit_rule a $binary_remote_addr rate=9r/w;";
 
 /// `DIRECTIVE WORDS => ADVICE`. An indented row is for the directive above it.
-const OF_HTTP: &str = r#"
+const HTTP_CASES: &str = r#"
 gabion_limit_zone api:64m => write zone=NAME:SIZE
     zone=:64m => write zone=NAME:SIZE
     zone=y => write zone=NAME:SIZE
@@ -127,7 +127,7 @@ gabion_node_id_seed '' => leave it out
 "#;
 
 /// The same for directives of a location.
-const OF_LOCATION: &str = r#"
+const LOCATION_CASES: &str = r#"
 gabion maybe => write gabion on or gabion off
     on off => write gabion on or gabion off
 gabion_limit b => there is no such rule
@@ -163,8 +163,8 @@ fn cases(table: &str) -> impl Iterator<Item = (&str, &str, &str)> {
     })
 }
 
-/// What is found out once the whole file is read, and by nginx for us: these name no line.
-const PLACELESS: [&str; 2] = ["$nosuch", "b $uri rate=1r/s cardinality=1000000"];
+/// Errors found after parsing, or reported by nginx itself. These have no line number.
+const WITHOUT_LINE: [&str; 2] = ["$nosuch", "b $uri rate=1r/s cardinality=1000000"];
 
 fn folder() -> Folder {
     let folder = Folder::new();
@@ -179,26 +179,26 @@ fn folder() -> Folder {
     folder
 }
 
-/// What is missing in what is said of one wrong line; empty when nothing is.
-fn missing(folder: &Folder, http: &str, (directive, words, says): (&str, &str, &str)) -> String {
-    let (taken, said) = check_in(folder, http);
-    let said = said.replace(&folder.0.display().to_string(), "DIR");
-    let mut parts = vec![says.to_owned()];
-    if !PLACELESS.contains(&words) {
+/// Describes what the error for one invalid line lacks; empty if it is complete.
+fn missing(folder: &Folder, http: &str, (directive, words, advice): (&str, &str, &str)) -> String {
+    let (accepted, printed) = check_in(folder, http);
+    let printed = printed.replace(&folder.0.display().to_string(), "DIR");
+    let mut parts = vec![advice.to_owned()];
+    if !WITHOUT_LINE.contains(&words) {
         parts.push("nginx.conf:".to_owned());
         parts.push(format!("gabion: \"{directive}\""));
     }
-    parts.retain(|part| !said.contains(part));
-    match taken || !parts.is_empty() {
-        true => format!("\n{directive} {words}\nsays: {said}\nand not: {parts:?}\n"),
+    parts.retain(|part| !printed.contains(part));
+    match accepted || !parts.is_empty() {
+        true => format!("\n{directive} {words}\nsays: {printed}\nand not: {parts:?}\n"),
         false => String::new(),
     }
 }
 
 #[test]
-fn case_61_and_11_every_wrong_value_in_http_is_refused_with_directive_advice_and_place() {
+fn invalid_values_in_http_are_rejected_with_directive_fix_and_line() {
     let (folder, mut all) = (folder(), String::new());
-    for case in cases(OF_HTTP) {
+    for case in cases(HTTP_CASES) {
         let (directive, words, _) = case;
         let line = format!("{directive} {words};").replace("DIR", &folder.0.display().to_string());
         let http = format!("{ZONE} {RULE}\n{line}\nserver {{ listen 127.0.0.1:PORT; }}");
@@ -208,9 +208,9 @@ fn case_61_and_11_every_wrong_value_in_http_is_refused_with_directive_advice_and
 }
 
 #[test]
-fn every_wrong_value_in_a_location_is_refused_with_directive_advice_and_place() {
+fn invalid_values_in_a_location_are_rejected_with_directive_fix_and_line() {
     let (folder, mut all) = (folder(), String::new());
-    for case in cases(OF_LOCATION) {
+    for case in cases(LOCATION_CASES) {
         let (directive, words, _) = case;
         for (before, after) in [
             ("server { listen 127.0.0.1:PORT; location / {", "} }"),
@@ -228,7 +228,7 @@ fn every_wrong_value_in_a_location_is_refused_with_directive_advice_and_place() 
 }
 
 /// The directive that is blamed, lines of `http` beside a policy, and the advice.
-const OF_POLICY: &str = "
+const POLICY_CASES: &str = "
 gabion_domain gabion_domain edeg; => did you mean edge?
 gabion_bind gabion_domain edge; => write gabion_bind user $variable
     gabion_domain edge; gabion_bind user $http_x_user; => write gabion_bind user-id $variable
@@ -242,7 +242,7 @@ fn mistakes_between_a_policy_and_its_nginx_name_the_line_to_write() {
                   descriptors: [{key: user}]}\n";
     let odd = "- {name: q, domain: edge, match: request, rate: 5r/s, \
                descriptors: [{key: user-id}]}\n";
-    for (directive, lines, says) in cases(OF_POLICY) {
+    for (directive, lines, advice) in cases(POLICY_CASES) {
         let more = if lines.contains("gabion_bind") {
             odd
         } else {
@@ -252,33 +252,34 @@ fn mistakes_between_a_policy_and_its_nginx_name_the_line_to_write() {
         let http = format!(
             "{ZONE} gabion_rules_file DIR/policy.yaml; {lines} server {{ listen 127.0.0.1:PORT; }}"
         );
-        let (taken, said) = check_in(&folder, &http);
-        let told = said.contains(&format!("gabion: \"{directive}\"")) && said.contains(says);
-        if taken || !told {
-            all += &format!("\n{lines}\nsays: {said}\nand not: {says}\n");
+        let (accepted, printed) = check_in(&folder, &http);
+        let is_clear =
+            printed.contains(&format!("gabion: \"{directive}\"")) && printed.contains(advice);
+        if accepted || !is_clear {
+            all += &format!("\n{lines}\nsays: {printed}\nand not: {advice}\n");
         }
     }
-    // What nobody asks needs no variable.
+    // An attribute that no rule uses needs no variable.
     folder.write("policy.yaml", policy);
     let http = format!("{ZONE} gabion_rules_file DIR/policy.yaml; gabion_bind usr $uri;");
-    let (taken, said) = check_in(&folder, &http);
+    let (accepted, printed) = check_in(&folder, &http);
     assert!(
-        taken && said.contains("no rule asks for this attribute"),
-        "{said}"
+        accepted && printed.contains("no rule asks for this attribute"),
+        "{printed}"
     );
     let http = format!("{http} log_format who $gabion_attr_usr; access_log off;");
-    let (taken, said) = check_in(&folder, &http);
+    let (accepted, printed) = check_in(&folder, &http);
     assert!(
-        taken && said.contains("did you mean gabion_attr_user?"),
-        "{said}"
+        accepted && printed.contains("did you mean gabion_attr_user?"),
+        "{printed}"
     );
     assert!(all.is_empty(), "{all}");
 }
 
 #[test]
 fn every_directive_has_a_wrong_value_above() {
-    let tried: BTreeSet<&str> = cases(OF_HTTP)
-        .chain(cases(OF_LOCATION))
+    let tried: BTreeSet<&str> = cases(HTTP_CASES)
+        .chain(cases(LOCATION_CASES))
         .map(|(directive, ..)| directive)
         .collect();
     let known = settings::DIRECTIVES.iter().chain(&level::DIRECTIVES);
@@ -290,7 +291,7 @@ fn every_directive_has_a_wrong_value_above() {
 #[test]
 fn a_directive_at_the_wrong_place_or_twice_at_one_level_is_refused() {
     let in_location =
-        |line: &str, says| refused(&site(RULE, &format!("location / {{\n{line}\n}}")), says);
+        |line: &str, advice| refused(&site(RULE, &format!("location / {{\n{line}\n}}")), advice);
     for name in settings::DIRECTIVES {
         in_location(&format!("{name} x;"), "is not allowed here");
     }

@@ -18,23 +18,23 @@ fn http(gossip: &str) -> String {
     )
 }
 
-/// What a process holds.
+/// The resources that a process holds.
 #[derive(Clone, Copy, Debug)]
-struct Held {
+struct Usage {
     descriptors: usize,
     threads: usize,
-    /// Shared memory, nginx's zones among it, in mappings: it never grows but by another one.
+    /// The number of shared mappings, including nginx's zones. A mapping itself never grows.
     shared: usize,
-    /// Memory of its own. Pages of programs and of zones are no one's to lose, and a worker that
-    /// has served for a while has touched more of them than a new one.
+    /// Anonymous resident memory. Code and zone pages are excluded: they cannot leak, and an old
+    /// worker has touched more of them than a new one.
     resident_kib: u64,
 }
 
-fn held(pid: u32) -> Held {
+fn usage(pid: u32) -> Usage {
     let entries =
         |what: &str| fs::read_dir(format!("/proc/{pid}/{what}")).map_or(0, Iterator::count);
     let maps = fs::read_to_string(format!("/proc/{pid}/maps")).unwrap_or_default();
-    Held {
+    Usage {
         descriptors: entries("fd"),
         threads: entries("task"),
         shared: maps.matches("/dev/zero").count(),
@@ -42,28 +42,28 @@ fn held(pid: u32) -> Held {
     }
 }
 
-/// Descriptors that workers hold more, at most, when one of them drives gossip.
-const OTHER_ROLE: usize = 3;
+/// The most extra descriptors that workers hold while one of them runs gossip.
+const LEADER_DESCRIPTORS: usize = 3;
 
-/// The master's, and that of all workers together: one of them drives gossip for all. Once they run
-/// their threads.
-fn now(nginx: &Nginx, threads: usize) -> [Held; 2] {
+/// The master's usage, and the sum over both workers, since either may run gossip. Waits until the
+/// workers have started their threads.
+fn current_usage(nginx: &Nginx, threads: usize) -> [Usage; 2] {
     wait_for("the workers' threads", || {
         let workers = nginx.workers();
-        workers.len() == 2 && workers.iter().all(|pid| held(*pid).threads >= threads)
+        workers.len() == 2 && workers.iter().all(|pid| usage(*pid).threads >= threads)
     });
-    let workers = nginx.workers().into_iter().map(held);
-    let workers = workers.reduce(|a, b| Held {
+    let workers = nginx.workers().into_iter().map(usage);
+    let workers = workers.reduce(|a, b| Usage {
         descriptors: a.descriptors + b.descriptors,
         threads: a.threads + b.threads,
         shared: a.shared + b.shared,
         resident_kib: a.resident_kib + b.resident_kib,
     });
-    [held(nginx.master_pid()), workers.expect("two of them")]
+    [usage(nginx.master_pid()), workers.expect("two of them")]
 }
 
-/// Four clients ask while something is done; `asked` counts what was answered.
-fn under_load(nginx: &Nginx, asked: &AtomicU64, mut done: impl FnMut()) {
+/// Runs `action` while four clients send requests. `answered` counts the responses.
+fn under_load(nginx: &Nginx, answered: &AtomicU64, mut action: impl FnMut()) {
     let load = Load::default();
     std::thread::scope(|scope| {
         let _load = load.until_dropped();
@@ -71,52 +71,53 @@ fn under_load(nginx: &Nginx, asked: &AtomicU64, mut done: impl FnMut()) {
             let load = &load;
             scope.spawn(move || {
                 loop {
-                    // A connection each: nginx closes idle ones at a reload, as it may.
+                    // One connection per request, because nginx closes idle ones on a reload.
                     let path = format!("/?c={client}");
                     assert_eq!(nginx.get(&path).status, 200);
-                    asked.fetch_add(1, Ordering::Relaxed);
-                    if !load.goes_on() {
+                    answered.fetch_add(1, Ordering::Relaxed);
+                    if !load.is_running() {
                         break;
                     }
                 }
             });
         }
-        done();
+        action();
     });
 }
 
-/// Reloads so often while clients ask; compares what is held after the `first` with the end, both
-/// times when nobody asks.
+/// Reloads `all` times under load, and compares resource usage after the `first` reloads with that
+/// at the end. Both are measured without load.
 fn reload_under_load(nginx: &Nginx, http: &str, threads: usize, (first, all): (u32, u32)) {
-    let asked = AtomicU64::new(0);
+    let answered = AtomicU64::new(0);
     let reloads = |count| {
-        under_load(nginx, &asked, || {
+        under_load(nginx, &answered, || {
             for _ in 0..count {
-                let before = asked.load(Ordering::Relaxed);
+                let before = answered.load(Ordering::Relaxed);
                 nginx.reload(http);
-                wait_for("requests", || asked.load(Ordering::Relaxed) > before + 1);
+                wait_for("requests", || answered.load(Ordering::Relaxed) > before + 1);
             }
         })
     };
     reloads(first);
-    let early = now(nginx, threads);
+    let early = current_usage(nginx, threads);
     reloads(all - first);
-    let asked = asked.into_inner();
-    assert!(asked > u64::from(all), "{asked}");
-    println!("{asked} requests over {all} reloads");
+    let answered = answered.into_inner();
+    assert!(answered > u64::from(all), "{answered}");
+    println!("{answered} requests over {all} reloads");
     for rule in ["a", "b"] {
-        assert_eq!(nginx.count(rule, "passed"), asked, "{rule}");
+        assert_eq!(nginx.count(rule, "passed"), answered, "{rule}");
     }
     let dry = ["passed", "rejected_dry_run"].map(|what| nginx.count("c", what));
-    assert_eq!((dry[0], dry[0] + dry[1]), (4, asked));
+    assert_eq!((dry[0], dry[0] + dry[1]), (4, answered));
     let left = nginx.get("/?c=last").number("X-RateLimit-Remaining");
-    assert_eq!(100_000_000 - left - 1, asked, "in the row itself");
+    assert_eq!(100_000_000 - left - 1, answered, "in the row itself");
     // A connection, or the thread of a driver, may be about to end.
-    let mut late = now(nginx, threads);
-    wait_for(&format!("no more than {early:?} held"), || {
-        late = now(nginx, threads);
+    let mut late = current_usage(nginx, threads);
+    wait_for(&format!("no more than {early:?} in use"), || {
+        late = current_usage(nginx, threads);
         early.iter().zip(&late).all(|(early, late)| {
-            late.descriptors <= early.descriptors + OTHER_ROLE && late.threads <= early.threads
+            late.descriptors <= early.descriptors + LEADER_DESCRIPTORS
+                && late.threads <= early.threads
         })
     });
     println!("held early: {early:?}\nheld late:  {late:?}");

@@ -54,8 +54,11 @@ fn doubtful_bodies_are_reported_when_the_configuration_loads() {
         ("'a ${uri' text/html", false, "cannot be compiled"),
         ("'5 $' text/html", false, "cannot be compiled"),
     ] {
-        let (loaded, said) = check(&config(&format!("gabion_reject_body {words};")));
-        assert!(loaded == loads && said.contains(message), "{words}: {said}");
+        let (loaded, printed) = check(&config(&format!("gabion_reject_body {words};")));
+        assert!(
+            loaded == loads && printed.contains(message),
+            "{words}: {printed}"
+        );
     }
 }
 

@@ -44,7 +44,7 @@ const ALL: [&str; 4] = ["window", "bucket", "zoned", "req"];
 #[test]
 fn a_rule_is_right_at_its_first_request_after_any_absence() {
     for head in ["", "gabion_gossip_bind 127.0.0.1:0;"] {
-        // Nothing refills while the clock stands still.
+        // Nothing refills while the clock is frozen.
         let site =
             crate::clock::Frozen::start("1", &config(head, &[]).replace(" token_file=token", ""));
         let nginx = &site.nginx;

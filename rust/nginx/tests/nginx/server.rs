@@ -1,4 +1,4 @@
-//! One nginx: its folder, its configuration, its processes.
+//! Starts and controls one nginx for a test.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,8 +16,8 @@ use gabion_testkit::Scratch;
 
 use crate::http::{get_with, Connection, Response};
 
-/// Where cargo puts what it builds: the folder above the test's own.
-fn built() -> PathBuf {
+/// Cargo's output folder: the parent of the test binary's folder.
+fn target_dir() -> PathBuf {
     let test = std::env::current_exe().expect("own path");
     let folder = test.parent().and_then(Path::parent);
     folder.expect("target folder").to_owned()
@@ -26,13 +26,13 @@ fn built() -> PathBuf {
 /// The module under test: `GABION_MODULE`, or that of this test's own build.
 pub(crate) fn module() -> PathBuf {
     let given = std::env::var_os("GABION_MODULE").map(PathBuf::from);
-    existing(given.unwrap_or_else(|| built().join("libgabion_nginx.so")))
+    existing(given.unwrap_or_else(|| target_dir().join("libgabion_nginx.so")))
 }
 
 /// Another program of this build: in the folder `GABION_PROGRAMS`, or beside the test.
 pub(crate) fn program(name: &str) -> PathBuf {
     let given = std::env::var_os("GABION_PROGRAMS").map(PathBuf::from);
-    existing(given.unwrap_or_else(built).join(name))
+    existing(given.unwrap_or_else(target_dir).join(name))
 }
 
 fn existing(path: PathBuf) -> PathBuf {
@@ -65,16 +65,16 @@ pub(crate) fn wait_for_remaining(remaining: u64, probe: impl Fn() -> u64) -> u64
     panic!("the counter never fell to {remaining}");
 }
 
-/// Tells threads of load to end, also when the test fails between.
+/// A stop signal for load threads, which is also set if the test panics.
 #[derive(Default)]
 pub(crate) struct Load(AtomicBool);
 
 impl Load {
-    pub(crate) fn goes_on(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         !self.0.load(Ordering::Relaxed)
     }
 
-    /// The load goes on until the result is dropped.
+    /// The load continues until the result is dropped.
     pub(crate) fn until_dropped(&self) -> impl Drop + '_ {
         EndOfLoad(&self.0)
     }
@@ -110,24 +110,24 @@ pub(crate) struct Nginx {
     pub(crate) port: u16,
     workers: &'static str,
     more: String,
-    /// The process itself, unless nginx is a daemon, which it must be to upgrade in place.
+    /// The pid of `process`, unless nginx runs as a daemon, which binary upgrades require.
     master: u32,
 }
 
-/// What is around `http`.
+/// Settings outside the `http` block.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Around<'a> {
+pub(crate) struct Environment<'a> {
     /// Lines above `events`.
     pub(crate) more: &'a str,
     /// The master's environment.
     pub(crate) env: &'a [(&'a str, PathBuf)],
 }
 
-/// The whole configuration. In `http`, PORT and DIR stand for what they say.
-fn whole(folder: &Folder, port: u16, top: &str, http: &str) -> String {
+/// The whole configuration. `PORT` and `DIR` are replaced by the port and the folder.
+fn full_config(folder: &Folder, port: u16, main_context: &str, http: &str) -> String {
     let dir = folder.0.display().to_string();
     let text = format!(
-        "load_module {};\nuser root;\npid DIR/nginx.pid;\n{top}\n\
+        "load_module {};\nuser root;\npid DIR/nginx.pid;\n{main_context}\n\
          error_log DIR/error.log info;\nevents {{ worker_connections 256; }}\nhttp {{\n\
          {TEMP_PATHS}\nlog_format told '$status $gabion_status $gabion_rule';\n\
          access_log DIR/access.log told;\n{http}\n}}\n",
@@ -153,28 +153,28 @@ pub(crate) fn limited(http: &str, names: &str) -> String {
 }
 
 impl Nginx {
-    /// Starts one with this content of `http`.
+    /// Starts nginx with this content of `http`.
     pub(crate) fn start(workers: &'static str, http: &str) -> Nginx {
         Nginx::start_in(Folder::new(), workers, http)
     }
 
     pub(crate) fn start_in(folder: Folder, workers: &'static str, http: &str) -> Nginx {
-        Nginx::start_with(folder, workers, &Around::default(), http)
+        Nginx::start_with(folder, workers, &Environment::default(), http)
     }
 
     pub(crate) fn start_with(
         folder: Folder,
         workers: &'static str,
-        around: &Around<'_>,
+        environment: &Environment<'_>,
         http: &str,
     ) -> Nginx {
         avoid_midnight(120);
-        let (port, more) = (tcp_port(), around.more.to_owned());
-        let config = whole(&folder, port, &top(workers, &more), http);
+        let (port, more) = (tcp_port(), environment.more.to_owned());
+        let config = full_config(&folder, port, &main_context(workers, &more), http);
         folder.write("nginx.conf", &config);
         let mut command = Command::new(nginx_binary());
         command.env_remove("KUBERNETES_SERVICE_HOST");
-        command.envs(around.env.iter().cloned());
+        command.envs(environment.env.iter().cloned());
         let process = if workers == "daemon" {
             // nginx ignores USR2 until the process that forked the daemon has exited.
             let mut first = nginx::spawn(command, &folder.0).expect("nginx runs");
@@ -260,7 +260,7 @@ impl Nginx {
         self.folder.1.read("access.log")
     }
 
-    /// The answer of `location = /state { gabion_status; }`.
+    /// The response of `location = /state { gabion_status; }`.
     pub(crate) fn state(&self) -> serde_json::Value {
         serde_json::from_str(&self.get("/state").body).expect("JSON")
     }
@@ -269,7 +269,7 @@ impl Nginx {
         self.counts(rule)[what].as_u64().expect("a count")
     }
 
-    /// A rule's counts in the state.
+    /// A rule's counts in the status.
     pub(crate) fn counts(&self, rule: &str) -> serde_json::Value {
         let state = self.state();
         let zones = state["zones"].as_array().expect("zones").iter();
@@ -290,7 +290,7 @@ impl Nginx {
         signal_to(pid, signal);
     }
 
-    /// Puts another content of `http` in force and waits until only new workers are left.
+    /// Reloads with this content of `http`, and waits until only new workers are left.
     pub(crate) fn reload(&self, http: &str) {
         let old = self.workers();
         self.change(http);
@@ -301,19 +301,19 @@ impl Nginx {
         });
     }
 
-    /// Writes another content of `http`; what runs does not change.
+    /// Rewrites the configuration without reloading.
     pub(crate) fn change(&self, http: &str) {
-        let text = whole(
+        let text = full_config(
             &self.folder,
             self.port,
-            &top(self.workers, &self.more),
+            &main_context(self.workers, &self.more),
             http,
         );
         self.folder.write("nginx.conf", &text);
     }
 }
 
-fn top(workers: &str, more: &str) -> String {
+fn main_context(workers: &str, more: &str) -> String {
     let processes = match workers {
         "single" => "daemon off; master_process off;".to_owned(),
         "daemon" => "worker_processes 1;".to_owned(),
@@ -322,7 +322,7 @@ fn top(workers: &str, more: &str) -> String {
     format!("{processes} {more}")
 }
 
-/// How many workers there are at least.
+/// The minimum number of workers.
 fn count(workers: &str) -> usize {
     match workers {
         "single" => 0,
@@ -331,7 +331,7 @@ fn count(workers: &str) -> usize {
     }
 }
 
-/// Compiles C into a library of a folder.
+/// Compiles C source into a shared library in `folder`.
 pub(crate) fn library(folder: &Folder, name: &str, source: &str) -> PathBuf {
     let source = folder.write(&format!("{name}.c"), source);
     let library = folder.0.join(format!("{name}.so"));
@@ -361,7 +361,7 @@ impl Drop for Nginx {
     }
 }
 
-/// What `nginx -t` says of this content of `http`, and whether it takes it.
+/// Runs `nginx -t` on this content of `http`. Returns whether it passed, and its output.
 pub(crate) fn check_with(binary: &Path, http: &str) -> (bool, String) {
     check_preloading(binary, Path::new(""), http)
 }
@@ -370,23 +370,23 @@ pub(crate) fn check_with(binary: &Path, http: &str) -> (bool, String) {
 pub(crate) fn check_preloading(binary: &Path, library: &Path, http: &str) -> (bool, String) {
     let mut command = Command::new(binary);
     command.env("LD_PRELOAD", library);
-    test_by(command, &Folder::new(), http)
+    test_http(command, &Folder::new(), http)
 }
 
-/// As [`check`], in a folder that holds more.
+/// As [`check`], in a folder with additional files.
 pub(crate) fn check_in(folder: &Folder, http: &str) -> (bool, String) {
-    test_by(Command::new(nginx_binary()), folder, http)
+    test_http(Command::new(nginx_binary()), folder, http)
 }
 
-/// As [`check_in`], of a whole file.
+/// As [`check_in`], for a complete configuration file.
 pub(crate) fn whole_file_check(folder: &Folder, file: &str) -> (bool, String) {
     let own = format!("http {{ {TEMP_PATHS} access_log access.log;");
     let file = format!("pid nginx.pid;\n{}", file.replacen("http {", &own, 1));
     test_file(Command::new(nginx_binary()), folder, &file)
 }
 
-fn test_by(command: Command, folder: &Folder, http: &str) -> (bool, String) {
-    test_file(command, folder, &whole(folder, tcp_port(), "", http))
+fn test_http(command: Command, folder: &Folder, http: &str) -> (bool, String) {
+    test_file(command, folder, &full_config(folder, tcp_port(), "", http))
 }
 
 fn test_file(mut command: Command, folder: &Folder, file: &str) -> (bool, String) {
@@ -405,6 +405,6 @@ pub(crate) fn check(http: &str) -> (bool, String) {
 /// Asserts that `nginx -t` fails with a message that contains `part`.
 #[track_caller]
 pub(crate) fn refused(http: &str, part: &str) {
-    let (taken, said) = check(http);
-    assert!(!taken && said.contains(part), "{http}: {said}");
+    let (accepted, printed) = check(http);
+    assert!(!accepted && printed.contains(part), "{http}: {printed}");
 }

@@ -1,4 +1,4 @@
-//! An upgrade in place (USR2): the new instance has new memory, and the counts come back.
+//! Binary upgrades (USR2): the new instance has new memory and recovers the counts by gossip.
 
 use crate::peer::Gabiond;
 use crate::server::{children, signal_to, udp_port, wait_for, wait_for_remaining, Nginx};
@@ -13,8 +13,8 @@ fn member(own: u16, peers: &str) -> String {
     )
 }
 
-/// Starts the new instance beside the old one and waits until it alone takes requests; the old one
-/// is not asked to quit its master. Returns the new master.
+/// Starts the new instance beside the old one, and waits until only the new one takes requests. The
+/// old master keeps running. Returns the new master's pid.
 pub(crate) fn upgrade(nginx: &Nginx, meanwhile: impl FnOnce(u32)) -> u32 {
     let old = nginx.workers();
     signal_to(nginx.master_pid(), "USR2");
@@ -34,7 +34,7 @@ pub(crate) fn end(nginx: &Nginx, new_master: u32) {
 }
 
 #[test]
-fn case_34_counts_come_back_from_the_old_instance_while_it_still_runs() {
+fn counts_come_back_from_the_old_instance_while_it_still_runs() {
     let own = udp_port();
     let nginx = Nginx::start("daemon", &member(own, ""));
     wait_for("the socket", || nginx.log().contains("socket is bound"));
@@ -60,7 +60,7 @@ fn case_34_counts_come_back_from_the_old_instance_while_it_still_runs() {
 }
 
 #[test]
-fn case_34_counts_come_back_from_a_peer() {
+fn counts_come_back_from_a_peer() {
     let (own, other) = (udp_port(), udp_port());
     let limits = "- {name: a, domain: edge, rate: 100r/w, descriptors: [{key: k}]}\n";
     let gabiond = Gabiond::start(limits, other, own);
@@ -71,14 +71,14 @@ fn case_34_counts_come_back_from_a_peer() {
     });
     assert_eq!(nginx.statuses("/?k=x", 60), [200; 60]);
     let left = wait_for_remaining(40, || gabiond.hit(&[("k", "x")]).1);
-    // The old instance is gone before the new one is asked anything.
+    // The old instance is gone before the new one gets a request.
     let new_master = upgrade(&nginx, |_| {});
     nginx.wait_for_remaining("/?k=x", left);
     end(&nginx, new_master);
 }
 
 #[test]
-fn what_an_old_worker_counts_in_replaced_memory_is_told_when_it_ends() {
+fn hits_counted_in_replaced_memory_are_logged_when_the_worker_exits() {
     let of = |size: &str| member(udp_port(), "").replace("zone=z:1m", &format!("zone=z:{size}"));
     let nginx = Nginx::start("1", &of("1m"));
     assert_eq!(nginx.statuses("/?k=x", 4), [200; 4]);
@@ -99,7 +99,7 @@ fn what_an_old_worker_counts_in_replaced_memory_is_told_when_it_ends() {
     wait_for("the old worker's end", || {
         nginx.workers().iter().all(|pid| !old.contains(pid))
     });
-    let said = "1 requests were counted in memory that a reload had replaced";
-    wait_for("the line", || nginx.log().contains(said));
+    let message = "1 requests were counted in memory that a reload had replaced";
+    wait_for("the line", || nginx.log().contains(message));
     assert_eq!(nginx.get("/?k=x").number("X-RateLimit-Remaining"), 95);
 }

@@ -43,7 +43,7 @@ fn follow(options: &str, steps: &[(u64, usize, usize)]) {
 }
 
 #[test]
-fn a_live_window_lets_each_bucket_go_when_it_has_left() {
+fn a_live_window_expires_one_bucket_at_a_time() {
     let steps = [
         (0, 5, 5),
         (1_000, 5, 3),
@@ -63,7 +63,7 @@ fn a_strict_window_counts_its_oldest_bucket_whole_and_a_weighted_one_by_its_shar
 }
 
 #[test]
-fn case_18_a_strict_window_never_admits_more_in_any_second() {
+fn a_strict_window_never_admits_more_in_any_second() {
     let steps = [
         (99, 4, 3),
         (1_000, 1, 0),
@@ -75,7 +75,7 @@ fn case_18_a_strict_window_never_admits_more_in_any_second() {
 }
 
 #[test]
-fn case_20_a_drained_bucket_gives_back_what_time_has_brought_and_never_more_than_its_depth() {
+fn a_drained_bucket_refills_with_time_up_to_its_depth() {
     follow(
         "rate=30r/m burst=5",
         &[(0, 6, 5), (1_990, 1, 0), (2_010, 3, 2), (50_000, 6, 5)],
@@ -83,7 +83,7 @@ fn case_20_a_drained_bucket_gives_back_what_time_has_brought_and_never_more_than
 }
 
 #[test]
-fn case_51_two_windows_on_one_key_are_two_counters() {
+fn two_windows_on_one_key_are_two_counters() {
     let rules =
         "gabion_limit_rule long $host rate=50r/w; gabion_limit_rule short $host rate=40r/d;";
     let nginx = start("2", rules, "long short").nginx;
@@ -97,7 +97,7 @@ fn case_51_two_windows_on_one_key_are_two_counters() {
 }
 
 #[test]
-fn case_22_the_wait_of_a_denied_burst_is_that_of_one_token() {
+fn the_wait_of_a_denied_burst_is_that_of_one_token() {
     let site = start("2", "gabion_limit_rule r $host rate=60r/m burst=50;", "r");
     assert_eq!(admitted(site.nginx.port, 6), 50);
     site.advance(1);

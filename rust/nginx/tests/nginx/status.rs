@@ -1,4 +1,4 @@
-//! What `gabion_status` shows of gossip: every zone shared, peers, counters, differences.
+//! The gossip section of `gabion_status`: zones, peers, counters and rule differences.
 
 use std::collections::BTreeSet;
 
@@ -48,7 +48,7 @@ fn the_rules_of_every_zone_are_shared() {
     assert_eq!(zones[0]["incarnation"], zones[1]["incarnation"]);
     assert_eq!(zones[0]["node"], state["gossip"]["node"]);
     assert_eq!(state["gossip"]["peers"].as_array().unwrap().len(), 1);
-    // A rule that moves to the other zone takes its counts along, and the first zone changes.
+    // A rule that moves to the other zone keeps its counts, although the first zone changes.
     assert_eq!(one.statuses("/both?k=own", 7), [200; 7]);
     one.reload(&two_zones(a, b).replace("edge zone=one", "edge zone=two"));
     assert_eq!(one.left("/a?k=own"), 92);
@@ -62,8 +62,8 @@ fn the_rules_of_every_zone_are_shared() {
     two.wait_for_remaining("/a?k=z", 80);
 }
 
-/// With every rule of every zone, once the peer is caught up with.
-fn bounds_are_shown(nginx: &Nginx) {
+/// Waits until every rule shows an over-admission bound, after catching up with the peer.
+fn wait_for_bounds(nginx: &Nginx) {
     wait_for("the peer to be caught up with", || {
         nginx.state()["gossip"]["unreachable_peers"] == 0
     });
@@ -71,7 +71,7 @@ fn bounds_are_shown(nginx: &Nginx) {
         let state = nginx.state();
         (0..2).all(|zone| {
             let over = &state["zones"][zone]["rules"][0]["over_admission"];
-            // One other member: its one hit, and what of the ten may be under way as fast again.
+            // One other member: one held-back hit, plus an estimate of hits in flight.
             matches!(over["bound_hits"].as_u64(), Some(1..=50))
                 && over["staleness_ns"].as_u64() > Some(0)
         })
@@ -87,11 +87,11 @@ fn every_worker_shows_the_state_of_gossip() {
     let nginx = Nginx::start("4", &two_zones(a, b).replace("PORT;", "PORT reuseport;"));
     wait_for("the peer", || is_up(&nginx.state()));
     assert_eq!(nginx.statuses("/both?k=x", 10), [200; 10]);
-    let mut asked = BTreeSet::new();
+    let mut responders = BTreeSet::new();
     wait_for("answers of two workers", || {
         let state = nginx.state();
-        asked.extend(state["pid"].as_u64().filter(|_| is_up(&state)));
-        asked.len() > 1
+        responders.extend(state["pid"].as_u64().filter(|_| is_up(&state)));
+        responders.len() > 1
     });
     let shows = |state: &Value, name: &str, least: u64| {
         let counters = ["node_counters", "pump_counters", "driver_counters"];
@@ -106,8 +106,8 @@ fn every_worker_shows_the_state_of_gossip() {
                 .iter()
                 .all(|name| shows(&state, name, 1))
     });
-    bounds_are_shown(&nginx);
-    // The same names as gabiond's, and a few of its own.
+    wait_for_bounds(&nginx);
+    // nginx has all of gabiond's keys, plus a few of its own.
     let (state, snapshot) = (nginx.state(), gabiond.snapshot());
     let (ours, theirs) = (&state["gossip"], &snapshot["gossip"]);
     for (name, value) in theirs.as_object().unwrap() {
@@ -147,7 +147,7 @@ fn every_worker_shows_the_state_of_gossip() {
 }
 
 #[test]
-fn other_numbers_for_one_rule_are_shown_on_both_sides() {
+fn different_limits_for_one_rule_are_shown_on_both_sides() {
     let (a, b) = (udp_port(), udp_port());
     let limits = "- {name: a, domain: edge, rate: 100r/w, descriptors: [{key: k}]}\n\
                   - {name: b, domain: edge, rate: 70r/w, descriptors: [{key: k}]}\n\
@@ -178,11 +178,11 @@ fn other_numbers_for_one_rule_are_shown_on_both_sides() {
         let mut list = not_here.as_array().into_iter().flatten();
         list.any(|rule| rule["short"] == only["short"])
     });
-    let said = "enforces other numbers";
+    let message = "enforces other numbers";
     wait_for("both logs", || {
-        nginx.log().contains(said) && gabiond.log().contains(said)
+        nginx.log().contains(message) && gabiond.log().contains(message)
     });
-    // Once the numbers are the same, nothing is shown any more.
+    // Once the limits agree, the difference disappears.
     nginx.reload(&two_zones(a, b).replace("50r/w", "70r/w"));
     wait_for("no difference at nginx", || {
         let state = nginx.state();

@@ -1,4 +1,4 @@
-//! Words of a rule that say when it applies and how it denies.
+//! Rule options that control when it applies and how it denies.
 
 use crate::server::*;
 
@@ -10,12 +10,12 @@ fn only_if_lets_a_rule_apply_and_except_if_takes_it_out_again() {
         "r",
     );
     let nginx = Nginx::start("1", &http);
-    let ask = |extra: &str| nginx.get_with("/", extra).status;
-    assert_eq!([(); 3].map(|()| ask("")), [200; 3]);
+    let request = |extra: &str| nginx.get_with("/", extra).status;
+    assert_eq!([(); 3].map(|()| request("")), [200; 3]);
     assert_eq!(nginx.count("r", "exempted"), 3);
     let api = "X-Kind: api2\r\n";
-    assert_eq!([(); 3].map(|()| ask(api)), [200, 429, 429]);
-    assert_eq!(ask(&format!("{api}X-Free: 1\r\n")), 200);
+    assert_eq!([(); 3].map(|()| request(api)), [200, 429, 429]);
+    assert_eq!(request(&format!("{api}X-Free: 1\r\n")), 200);
     let counts = ["passed", "rejected", "exempted"].map(|what| nginx.count("r", what));
     assert_eq!(counts, [1, 2, 4]);
 }
@@ -27,18 +27,18 @@ fn an_empty_value_counts_as_the_fallback_and_all_of_them_together() {
         "r",
     );
     let nginx = Nginx::start("1", &http);
-    let ask = |group: &str| nginx.get_with("/", &format!("X-Group: {group}\r\n")).status;
-    assert_eq!(["a", "a", "a", "b"].map(ask), [200, 200, 429, 200]);
+    let request = |group: &str| nginx.get_with("/", &format!("X-Group: {group}\r\n")).status;
+    assert_eq!(["a", "a", "a", "b"].map(request), [200, 200, 429, 200]);
     assert_eq!(nginx.statuses("/", 3), [200, 200, 429]);
     assert_eq!(
-        ask("unknown"),
+        request("unknown"),
         429,
         "whoever sends the text is in the same counter"
     );
     assert_eq!(nginx.count("r", "empty_key"), 0);
 }
 
-/// Rules of a file that bring bodies of their own, and one that brings none.
+/// Two rules with their own response bodies, and one without.
 const BODIES: &str = r#"
 limits:
 - {name: json, domain: d, rate: 1r/w, descriptors: [{key: server_port}],
@@ -48,7 +48,7 @@ limits:
 "#;
 
 #[test]
-fn a_rules_own_body_goes_before_the_locations_and_that_before_error_page() {
+fn a_rules_body_overrides_the_locations_which_overrides_error_page() {
     let http = site(
         "gabion_rules_file DIR/rules.yaml; error_page 429 /page;",
         "location = /page { gabion off; return 200 page; }

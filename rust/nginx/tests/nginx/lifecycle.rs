@@ -1,4 +1,4 @@
-//! Reloads, crashes, upgrades: counters live on.
+//! Counters across reloads, worker crashes and binary upgrades.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -11,7 +11,7 @@ fn with(zone: &str, rules: &str) -> String {
 }
 
 #[test]
-fn case_55_and_11_a_reload_keeps_counts_and_takes_the_new_limit() {
+fn a_reload_keeps_counts_and_takes_the_new_limit() {
     for workers in ["1", "4"] {
         let rule = "gabion_limit_rule a k:$server_port rate=10r/w;";
         let nginx = Nginx::start(workers, &with("1m", rule));
@@ -38,7 +38,7 @@ fn case_55_and_11_a_reload_keeps_counts_and_takes_the_new_limit() {
 }
 
 #[test]
-fn case_34_a_zone_of_another_size_or_other_rules_takes_the_counts_along() {
+fn a_zone_keeps_its_counts_when_its_size_or_rules_change() {
     let rule = "gabion_limit_rule a k:$server_port rate=10r/w;";
     let nginx = Nginx::start("2", &with("1m", rule));
     assert_eq!(nginx.statuses("/", 4), [200; 4]);
@@ -55,7 +55,7 @@ fn case_34_a_zone_of_another_size_or_other_rules_takes_the_counts_along() {
 }
 
 #[test]
-fn case_33_killed_workers_leave_the_counts_and_block_nobody() {
+fn killed_workers_leave_the_counts_and_block_nobody() {
     let rule = "gabion_limit_rule a k:$server_port rate=100000000r/w;";
     let nginx = Nginx::start("4", &with("1m", rule));
     let (load, answered) = (Load::default(), AtomicU64::new(0));
@@ -63,15 +63,15 @@ fn case_33_killed_workers_leave_the_counts_and_block_nobody() {
         let _load = load.until_dropped();
         for _ in 0..4 {
             scope.spawn(|| {
-                while load.goes_on() {
-                    // The connection of a killed worker breaks: that is nginx's, not ours.
+                while load.is_running() {
+                    // Connections to a killed worker break, as in any nginx.
                     let Ok(mut connection) = Connection::open(nginx.port) else {
                         continue;
                     };
                     while let Ok(response) = connection.get("/") {
                         assert_eq!(response.status, 200);
                         answered.fetch_add(1, Ordering::Relaxed);
-                        if !load.goes_on() {
+                        if !load.is_running() {
                             break;
                         }
                     }
@@ -97,12 +97,12 @@ fn case_33_killed_workers_leave_the_counts_and_block_nobody() {
 }
 
 #[test]
-fn case_34_an_upgrade_in_place_serves_on() {
+fn a_binary_upgrade_keeps_serving() {
     let rule = "gabion_limit_rule a k:$server_port rate=10r/w;";
     let nginx = Nginx::start("daemon", &with("1m", rule));
     assert_eq!(nginx.statuses("/", 3), [200; 3]);
     let new_master = upgrade(&nginx, |_| {});
-    // New memory: this instance counts from nothing; peers would send their counts.
+    // The new instance has new memory and no peers, so it counts from zero.
     assert_eq!(nginx.left("/"), 9);
     end(&nginx, new_master);
 }

@@ -49,16 +49,16 @@ fn a_reset_and_a_flag_reach_nginx_and_outlive_a_reload_without_peers() {
     post("flags/later?value=on");
     wait_for("the flag", || nginx.get("/?j=y").status == 429);
     assert_eq!(admitted(&nginx, "/?j=z"), 2);
-    // Nobody is there to tell the next workers: the zone is.
+    // With no peer left, the new workers get this state from the zone.
     drop(operator);
     nginx.reload(&config(own, other));
     assert_eq!(
         admitted(&nginx, "/?k=x"),
         0,
-        "the counts of the new era are there"
+        "the counts since the reset are kept"
     );
     assert_eq!(admitted(&nginx, "/?j=z"), 0);
-    // Another size is another zone: it begins with the orders of the one it follows.
+    // A resized zone is new memory, and inherits the old one's resets and flags.
     let larger = config(own, other).replace("zone=z:1m", "zone=z:2m");
     nginx.reload(&larger);
     assert!(nginx.log().contains("were carried over"));

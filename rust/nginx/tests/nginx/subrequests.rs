@@ -1,8 +1,8 @@
-//! What nginx does with a request inside: each way is charged once, by the first rules it meets.
+//! Internal redirects and subrequests: a request is charged once, by the first rules it meets.
 
 use crate::server::*;
 
-fn one(locations: &str) -> String {
+fn config(locations: &str) -> String {
     format!(
         "gabion_limit_zone zone=z:1m; gabion_limit_rule a k:$server_port rate=1000r/w;
          gabion_limit_rule b b:$server_port rate=1000r/w;
@@ -27,8 +27,9 @@ fn charges_once(nginx: &Nginx, paths: &[(&str, u16)]) {
 }
 
 #[test]
-fn case_29_every_other_way_through_nginx_charges_once() {
-    let http = one("
+fn redirects_and_subrequests_charge_once() {
+    let http = config(
+        "
         location = /added { add_before_body /plain; add_after_body /plain; addition_types *;
             try_files /x.txt =404; }
         location = /slice { slice 1; proxy_pass http://127.0.0.1:PORT/part;
@@ -60,7 +61,8 @@ fn case_29_every_other_way_through_nginx_charges_once() {
         location = /page { error_page 404 = /plain; try_files /none =404; }
         location = /proxy { proxy_pass http://127.0.0.1:PORT/inner; }
         location = /inner { gabion_limit off; try_files /x.txt =404; }
-        location /alias/ { alias DIR/html/; }");
+        location /alias/ { alias DIR/html/; }",
+    );
     let folder = Folder::new();
     std::fs::create_dir(folder.0.join("html/index")).expect("a folder");
     folder.write("html/index/x.html", "x\n");
@@ -90,21 +92,23 @@ fn case_29_every_other_way_through_nginx_charges_once() {
     charges_once(&nginx, &paths);
     assert_eq!(nginx.get("/added").body, "x\nx\nx\n");
     assert_eq!(nginx.get("/included").body, "x\n".repeat(5));
-    // Rewrites that never end are answered before any limit is asked.
+    // A rewrite loop fails before any limit is evaluated.
     let before = nginx.count("a", "passed");
     assert_eq!(nginx.get("/broken").status, 500);
     assert_eq!(nginx.count("a", "passed"), before);
 }
 
 #[test]
-fn what_a_rejection_leads_to_asks_no_other_rule() {
-    let http = one("
+fn the_error_page_of_a_rejection_evaluates_no_other_rule() {
+    let http = config(
+        "
         location = /page { gabion_limit tight; error_page 429 = /shown; try_files /x.txt =404; }
         location = /shown { gabion_limit b; try_files /x.txt =404; }
         location = /named { gabion_limit tight; error_page 429 = @other; try_files /x.txt =404; }
         location @other { gabion_limit b; add_header X-Said $gabion_status always;
             try_files /x.txt =404; }
-        location = /away { gabion_limit tight; error_page 429 http://localhost/away; }");
+        location = /away { gabion_limit tight; error_page 429 http://localhost/away; }",
+    );
     let nginx = Nginx::start("1", &http);
     assert_eq!(nginx.get("/page").header("RateLimit-Name"), Some("tight"));
     let shown = nginx.get("/page");
@@ -122,13 +126,15 @@ fn what_a_rejection_leads_to_asks_no_other_rule() {
 }
 
 #[test]
-fn conditions_of_nginx_keep_the_rules_of_their_location() {
-    let http = one("
+fn if_blocks_keep_the_rules_of_their_location() {
+    let http = config(
+        "
         location = /x.txt { gabion_limit b; if ($arg_x) { add_header X-In yes; }
             add_header X-Out yes; }
         location = /refused { gabion_limit b; if ($arg_x) { return 403; } try_files /x.txt =404; }
         location = /moved { gabion_limit b; if ($arg_x) { rewrite ^ /plain last; }
-            try_files /x.txt =404; }");
+            try_files /x.txt =404; }",
+    );
     let nginx = Nginx::start("1", &http);
     let inside = nginx.get("/x.txt?x=1");
     assert_eq!(inside.header("X-In"), Some("yes"));
@@ -139,7 +145,7 @@ fn conditions_of_nginx_keep_the_rules_of_their_location() {
     assert_eq!(
         nginx.count("b", "passed"),
         2,
-        "refused before limits are asked"
+        "refused before limits are evaluated"
     );
     assert_eq!(nginx.get("/moved?x=1").header("RateLimit-Name"), Some("a"));
     assert_eq!(
