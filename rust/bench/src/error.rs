@@ -2,45 +2,45 @@
 
 use thiserror::Error;
 
-/// Why a measurement did not come about. Nothing outlives it: children are ended, folders removed.
+/// Why a measurement failed. Child processes and temporary folders are cleaned up regardless.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum BenchError {
-    /// A program that is needed is not there, or failed.
+    /// A required program is missing or failed.
     #[error("{program}: {what}")]
     Tool {
-        /// Which one.
+        /// The program.
         program: String,
         /// What happened, and what to do.
         what: String,
     },
-    /// A part of the product refused to start.
+    /// A component of Gabion failed to start.
     #[error("{part} did not start: {why}")]
     Start {
-        /// Which part.
+        /// The component.
         part: &'static str,
-        /// Its own words.
+        /// Its error message.
         why: String,
     },
-    /// Something that must hold for the measurement to mean anything does not.
+    /// A precondition of the measurement does not hold, so the result would be meaningless.
     #[error("the measurement is void: {0}")]
     Void(String),
-    /// A member or another child.
+    /// A member or another child process failed.
     #[error(transparent)]
     Local(#[from] gabion_testkit::LocalError),
-    /// The system.
+    /// An I/O error.
     #[error("the system: {0}")]
     Io(#[from] std::io::Error),
-    /// gRPC.
+    /// A gRPC call failed.
     #[error("gRPC: {0}")]
     Status(#[from] tonic::Status),
-    /// A gRPC connection.
+    /// A gRPC connection failed.
     #[error("gRPC connection: {0}")]
     Transport(#[from] tonic::transport::Error),
 }
 
 impl BenchError {
-    /// For `map_err` on a part of the product.
+    /// Wraps a component's start-up error, for `map_err`.
     pub(crate) fn start<E: std::fmt::Display>(part: &'static str) -> impl FnOnce(E) -> BenchError {
         move |e| BenchError::Start {
             part,

@@ -1,12 +1,10 @@
-//! Benchmarks against the bars: a table for people, JSON for machines.
+//! Benchmarks that check Gabion's performance targets, with a table or JSON as output.
 //!
-//! I own the measurements, the bars they are held against and their report. I promise: every figure
-//! is measured in this run, on this machine, and says its unit; what is compared is measured
-//! interleaved in one run; a figure that could not be measured is said to be missing, never filled
-//! in. I never change what I measure: every subject is the production code with production
-//! settings, and a setting that differs is named in the figure.
+//! Every figure is measured in the current run, and alternatives are measured interleaved. A figure
+//! that cannot be measured is reported as missing. Subjects are production code with production
+//! settings, unless the figure's name states a difference.
 #![forbid(unsafe_code)]
-// Figures for people: nothing is decided on the last bits of a double.
+// The last bits of a double do not matter in a benchmark figure.
 #![allow(clippy::cast_precision_loss)]
 
 pub mod core;

@@ -19,14 +19,14 @@ pub const MANY_KEYS_RSS_BYTES_MAX: f64 = 1.4e9;
 pub const MANY_KEYS_P99_RATIO_MAX: f64 = 2.0;
 /// Timed decisions of one block, for percentiles.
 pub const BLOCK_DECISIONS: usize = 50_000;
-/// Blocks of each kind, in turns.
+/// Blocks of each kind, interleaved.
 pub const BLOCKS: usize = 30;
 
 /// A frame with one row and an ack, bytes, not signed.
 pub const LONE_ROW_BYTES_MAX: f64 = 80.0;
 /// Bytes per row of a full frame.
 pub const ROW_BYTES_MAX: f64 = 16.0;
-/// Bytes per second and direction of a link that has nothing to say.
+/// Bytes per second and direction of an idle link.
 pub const IDLE_BYTES_PER_S_MAX: f64 = 200.0;
 /// How long an idle mesh is watched.
 pub const IDLE_WATCH: Duration = Duration::from_secs(12);
@@ -111,7 +111,7 @@ pub const NGINX_FOUR_RULES_RATIO_MIN: f64 = 0.93;
 pub const NGINX_REJECTION_RATIO_MIN: f64 = 1.0;
 /// One key on [`HOT_KEY_WORKERS`] workers, as a share of `limit_req`'s.
 pub const HOT_KEY_RATIO_MIN: f64 = 1.0;
-/// Workers that ask for one key.
+/// Workers that contend for one key.
 pub const HOT_KEY_WORKERS: usize = 4;
 /// Connections of wrk to one worker.
 pub const NGINX_CONNECTIONS: usize = 8;
@@ -124,13 +124,13 @@ pub const NGINX_COUNTED_REQUESTS: u64 = 1_000;
 
 /// Reloads of each kind that are measured.
 pub const RELOADS: u64 = 10;
-/// Clients that ask meanwhile.
+/// Clients that send requests during the reloads.
 pub const RELOAD_CLIENTS: u64 = 8;
 /// Pause after each reload.
 pub const RELOAD_PAUSE: Duration = Duration::from_millis(100);
 /// Longest reload of [`MANY_RULES`] rules.
 pub const RELOAD_MS_MAX: f64 = 50.0;
-/// Envoy gives up an answer after this, as it is shipped.
+/// Envoy's default timeout for a rate-limit call.
 pub const RELOAD_ANSWER_MS_MAX: f64 = 20.0;
 
 // No benchmark uses these; they are part of the released API.

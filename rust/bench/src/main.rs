@@ -81,7 +81,7 @@ enum Suite {
     },
     #[command(hide = true)]
     WorkGarbage {
-        /// Of what kind.
+        /// The kind of datagram.
         kind: String,
         /// How many datagrams.
         n: u64,
@@ -130,8 +130,8 @@ fn main() -> ExitCode {
 fn work(suite: Suite) -> Result<ExitCode, BenchError> {
     match suite {
         Suite::WorkKeys { keys } => {
-            let said = serde_json::to_string(&keys::work(keys)?);
-            println!("{}", said.map_err(std::io::Error::other)?);
+            let text = serde_json::to_string(&keys::work(keys)?);
+            println!("{}", text.map_err(std::io::Error::other)?);
         }
         Suite::WorkLoop { n } => println!("{}", core::decision::loop_work(n)),
         Suite::WorkHash { n } => println!("{}", core::decision::hash_work(n)),

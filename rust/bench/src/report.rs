@@ -14,13 +14,13 @@ pub struct Figure {
     pub value: Option<f64>,
     /// Unit of the value.
     pub unit: &'static str,
-    /// The target, such as `<= 250`; `None` for a figure that is only stated.
+    /// The target, such as `<= 250`; `None` for an informational figure.
     pub bar: Option<String>,
     /// Whether the target holds; `None` without a target.
     pub holds: Option<bool>,
 }
 
-/// The direction of a target.
+/// A performance target.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Bar {
     /// At most this.
@@ -45,7 +45,7 @@ impl Figure {
         }
     }
 
-    /// A figure that is only stated.
+    /// An informational figure, without a target.
     pub fn stated(name: impl Into<String>, value: f64, unit: &'static str) -> Figure {
         Figure {
             name: name.into(),
@@ -56,7 +56,7 @@ impl Figure {
         }
     }
 
-    /// A figure held against a target.
+    /// A figure checked against a target.
     pub fn barred(name: impl Into<String>, value: f64, unit: &'static str, bar: Bar) -> Figure {
         let (text, holds) = match bar {
             Bar::AtMost(max) => (format!("<= {}", plain(max)), value <= max),
@@ -111,7 +111,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// Takes a figure and prints it at once, so that a long run shows its progress.
+    /// Adds a figure and prints it at once, so that a long run shows its progress.
     pub fn add(&mut self, figure: Figure) {
         let value = figure.value.map_or_else(|| "-".to_owned(), shown);
         let verdict = match figure.holds {
@@ -128,7 +128,7 @@ impl Report {
         self.figures.push(figure);
     }
 
-    /// Takes the figures of one measurement, or says why there are none.
+    /// Adds the figures of one measurement, or its error as a missing figure.
     pub fn take(&mut self, name: &str, figures: Result<Vec<Figure>, crate::BenchError>) {
         match figures {
             Ok(figures) => figures.into_iter().for_each(|figure| self.add(figure)),
@@ -157,7 +157,7 @@ impl Report {
     /// Writes all figures as a JSON list.
     ///
     /// # Errors
-    /// What the system says about the file.
+    /// The file cannot be written.
     pub fn write_json(&self, path: &Path) -> std::io::Result<()> {
         let text = serde_json::to_string_pretty(&self.figures).map_err(std::io::Error::other)?;
         std::fs::write(path, text + "\n")
@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bar_holds_at_its_edge_and_fails_beyond_it() {
+    fn a_target_holds_at_its_edge_and_fails_beyond_it() {
         let holds = |value, bar| Figure::barred("x", value, "", bar).holds;
         assert_eq!(holds(250.0, Bar::AtMost(250.0)), Some(true));
         assert_eq!(holds(250.1, Bar::AtMost(250.0)), Some(false));

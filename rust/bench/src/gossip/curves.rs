@@ -1,24 +1,23 @@
-//! Scenarios that the figures of docs/performance.md are drawn from. All are simulated.
+//! The simulated scenarios behind the charts in docs/performance.md.
 //!
-//! I own what is varied in them. A figure's name ends in `: ` and the name of its curve, by which
-//! tools/figures finds it.
+//! A figure's name ends in `: ` and the name of its curve, by which tools/figures finds it.
 
 use gabion_sim::config::{Fault, Keys, Load, MS, SECOND};
 use gabion_sim::World;
 
-use super::worlds::{check, hit_each, lag_us, prime, roomy, wait_known, world, MET_NS};
+use super::setup::{check, hit_each, lag_us, prime, sized_for, wait_known, world, CONNECTED_NS};
 use super::Scenario;
 use crate::report::{percentile, Figure};
 use crate::BenchError;
 
-/// Limit of rows that are not used up.
-const WIDE: u32 = 100;
+/// A limit that these scenarios never reach.
+const HIGH_LIMIT: u32 = 100;
 
-fn wrong() -> BenchError {
+fn wrong_kind() -> BenchError {
     BenchError::Void("it is another kind of scenario".to_owned())
 }
 
-/// Hits one after the other, each followed until all know it.
+/// Sends hits one at a time, and measures how long each takes to reach all members.
 pub(super) fn converge(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
     let Scenario::Converge {
         members,
@@ -29,7 +28,7 @@ pub(super) fn converge(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
         every_ms,
     } = *scenario
     else {
-        return Err(wrong());
+        return Err(wrong_kind());
     };
     let mut config = world(11, members, limit, delay_us);
     config.calm.loss_ppm = loss_percent * 10_000;
@@ -40,12 +39,12 @@ pub(super) fn converge(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
     let before = world.report();
     let mut lags_us = Vec::new();
     for n in used..used + hits {
-        let asked_ns = world.now_ns();
+        let sent_ns = world.now_ns();
         lags_us.push(lag_us(&mut world, members, n)?);
-        world.run_until((asked_ns + every_ms * MS).max(world.now_ns()));
+        world.run_until((sent_ns + every_ms * MS).max(world.now_ns()));
     }
     check(&world)?;
-    let seconds = (world.now_ns() - MET_NS) as f64 / 1e9;
+    let seconds = (world.now_ns() - CONNECTED_NS) as f64 / 1e9;
     let each = members as f64 * seconds;
     let after = world.report();
     let per = |now: u64, then: u64| (now - then) as f64 / each;
@@ -63,7 +62,7 @@ pub(super) fn converge(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
     ])
 }
 
-/// A limit per hour is offered several times while the members are in so many parts.
+/// Offers a multiple of an hourly limit while the cluster is partitioned, then heals it.
 pub(super) fn cut(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
     let Scenario::Cut {
         members,
@@ -73,7 +72,7 @@ pub(super) fn cut(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
         delay_us,
     } = *scenario
     else {
-        return Err(wrong());
+        return Err(wrong_kind());
     };
     if parts == 0 || parts > members {
         return Err(BenchError::Void("parts: from 1 to members".to_owned()));
@@ -82,11 +81,15 @@ pub(super) fn cut(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
     let mut config = world(12, members, limit, delay_us);
     config.starve_ns = 0;
     let mean_ns = (LENGTH_NS / (u64::from(limit) * offered)).max(1);
-    let load = Load::poisson(Keys::One(1), mean_ns, MET_NS..MET_NS + LENGTH_NS);
+    let load = Load::poisson(
+        Keys::One(1),
+        mean_ns,
+        CONNECTED_NS..CONNECTED_NS + LENGTH_NS,
+    );
     config.loads.push(load);
     let plan = config.rules[0].plan();
     let mut world = World::new(config);
-    world.run_until(MET_NS - 1);
+    world.run_until(CONNECTED_NS - 1);
     for from in 0..members {
         for to in 0..members {
             if from != to && from % parts != to % parts {
@@ -94,7 +97,7 @@ pub(super) fn cut(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
             }
         }
     }
-    world.run_until(MET_NS + LENGTH_NS + SECOND);
+    world.run_until(CONNECTED_NS + LENGTH_NS + SECOND);
     let epoch = plan.epoch_of(gabion_sim::clock::WORLD_UNIX_NS);
     let key = gabion_sim::member::key(0, 1);
     let admitted = world.truth.epoch(0, key, epoch).total();
@@ -128,7 +131,7 @@ pub(super) fn budget(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
         delay_us,
     } = *scenario
     else {
-        return Err(wrong());
+        return Err(wrong_kind());
     };
     let (mut worst, mut bytes, mut frames) = (0.0f64, 0.0, 0.0);
     for seed in 1..=seeds {
@@ -136,13 +139,17 @@ pub(super) fn budget(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
         config.rules[0].error_budget_ppm = budget_ppm;
         config.starve_ns = 0;
         let mean_ns = (length_s * SECOND / (u64::from(limit) * 2)).max(1);
-        let load = Load::poisson(Keys::One(1), mean_ns, MET_NS..MET_NS + length_s * SECOND);
+        let load = Load::poisson(
+            Keys::One(1),
+            mean_ns,
+            CONNECTED_NS..CONNECTED_NS + length_s * SECOND,
+        );
         config.loads.push(load);
         let plan = config.rules[0].plan();
         let mut world = World::new(config);
-        world.run_until(MET_NS);
+        world.run_until(CONNECTED_NS);
         let before = world.report();
-        world.run_until(MET_NS + length_s * SECOND);
+        world.run_until(CONNECTED_NS + length_s * SECOND);
         check(&world)?;
         let after = world.report();
         let epoch = plan.epoch_of(gabion_sim::clock::WORLD_UNIX_NS);
@@ -163,7 +170,7 @@ pub(super) fn budget(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
     ])
 }
 
-/// Many keys that change a little.
+/// Bandwidth for many keys with few hits each.
 pub(super) fn sizing(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
     let Scenario::Sizing {
         members,
@@ -173,19 +180,19 @@ pub(super) fn sizing(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
         delay_us,
     } = *scenario
     else {
-        return Err(wrong());
+        return Err(wrong_kind());
     };
     let keys = u32::try_from(per_s).map_err(|_| BenchError::Void("too many keys".to_owned()))?;
-    let mut config = roomy(world(15, members, limit, delay_us), keys);
+    let mut config = sized_for(world(15, members, limit, delay_us), keys);
     let mean_ns = (SECOND / per_s.max(1)).max(1);
     let load = Load::poisson(
         Keys::Uniform(keys),
         mean_ns,
-        MET_NS..MET_NS + (length_s + 1) * SECOND,
+        CONNECTED_NS..CONNECTED_NS + (length_s + 1) * SECOND,
     );
     config.loads.push(load);
     let mut world = World::new(config);
-    world.run_until(MET_NS + SECOND);
+    world.run_until(CONNECTED_NS + SECOND);
     let before = world.report();
     world.run_for(length_s * SECOND);
     check(&world)?;
@@ -200,11 +207,11 @@ pub(super) fn sizing(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
     ])
 }
 
-/// A member starts anew, with nothing, beside others that hold rows; then it is gone for good.
+/// An empty member joins a cluster that holds rows, and later leaves permanently.
 pub(super) fn join(members: usize, rows: u32, delay_us: u64) -> Result<Vec<Figure>, BenchError> {
-    let mut world = World::new(roomy(world(13, members, WIDE, delay_us), rows));
+    let mut world = World::new(sized_for(world(13, members, HIGH_LIMIT, delay_us), rows));
     let last = members - 1;
-    world.run_until(MET_NS);
+    world.run_until(CONNECTED_NS);
     hit_each(&mut world, 0, 1..rows + 1, 10_000);
     let all: Vec<usize> = (0..members).collect();
     wait_known(&mut world, &all, 1..rows + 1, 1)?;
@@ -241,16 +248,16 @@ pub(super) fn join(members: usize, rows: u32, delay_us: u64) -> Result<Vec<Figur
     ])
 }
 
-/// What each member holds when all members have counted all keys.
+/// Memory per key when every member has counted every key.
 pub(super) fn memory(members: usize, keys: u32) -> Result<Vec<Figure>, BenchError> {
-    let mut world = World::new(roomy(world(14, members, WIDE, 500), keys));
-    world.run_until(MET_NS);
+    let mut world = World::new(sized_for(world(14, members, HIGH_LIMIT, 500), keys));
+    world.run_until(CONNECTED_NS);
     for member in 0..members {
         hit_each(&mut world, member, 1..keys + 1, 10_000);
     }
     let all: Vec<usize> = (0..members).collect();
     wait_known(&mut world, &all, 1..keys + 1, members as u64)?;
-    world.run_for(2 * SECOND); // what is held is counted from time to time
+    world.run_for(2 * SECOND); // memory statistics are updated periodically
     let most = |stat: fn(&gabion_node::NodeStats) -> u64| {
         let each = (0..members).map(|member| stat(world.member(member).node.stats()));
         each.max().unwrap_or(0) as f64 / f64::from(keys)
@@ -275,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_lost_comes_later() {
+    fn packet_loss_increases_lag() {
         let at = |loss_percent| {
             converge(&Scenario::Converge {
                 members: 4,
@@ -296,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn more_hits_cost_more_and_less_for_each() {
+    fn traffic_grows_sublinearly_with_hits() {
         let at = |per_s| {
             let figures = sizing(&Scenario::Sizing {
                 members: 3,
@@ -312,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn each_part_admits_its_own_limit() {
+    fn each_partition_admits_the_full_limit() {
         let figures = cut(&Scenario::Cut {
             members: 4,
             parts: 2,
@@ -326,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn who_joins_learns_everything_and_who_leaves_is_remembered() {
+    fn a_new_member_catches_up_and_a_departed_members_hits_remain() {
         let figures = join(3, 300, 500).unwrap();
         assert!(
             value(&figures, "hits of a member that left, kept") >= 1.0,

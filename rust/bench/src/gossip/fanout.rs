@@ -1,8 +1,7 @@
-//! The mesh and forwarding side by side, for a number of members.
+//! Compares the full mesh with forwarding, for a given cluster size.
 //!
-//! I measure lag, frames, bytes, time in the protocol machine and memory with
-//! [`gabion_sim::flock`]. Figures of time and memory are of this machine; the others are the same
-//! everywhere.
+//! Measures lag, frames, bytes, protocol CPU time and memory with [`gabion_sim::flock`]. CPU time
+//! and memory depend on the host; the other figures are deterministic.
 
 use gabion_node::Fanout;
 use gabion_sim::flock::{measure as cost_of, Cost, Work};
@@ -19,8 +18,8 @@ fn coverage(members: usize) -> u16 {
     (0..u16::MAX).find(reached).unwrap_or(0) + 2
 }
 
-/// Measures `members` both ways under each load for `length_ms`. `packets_most` is the bar on
-/// frames per second of any member when all are hot.
+/// Measures `members` in both modes under each load for `length_ms`. `packets_most` is the target
+/// for any forwarding member's frames per second when every member has a hot row.
 pub(super) fn measure(
     members: usize,
     length_ms: u64,

@@ -1,14 +1,15 @@
-//! The bars of replication: scenarios as JSON in, figures as JSON out.
+//! Replication benchmarks: reads scenarios as JSON and writes figures as JSON.
 //!
-//! I own the form of a scenario. Most run in the simulator: there is the production table, with its
-//! pump and node, in virtual time, so that a figure is not of this machine. The others run
-//! on loopback, and say so. I never fill in a default that a scenario leaves out.
+//! Most scenarios run the production table, pump and node in the simulator's virtual time, so their
+//! figures do not depend on the host. The others use loopback sockets. Scenario fields have no
+//! defaults.
 
 mod curves;
 mod fanout;
 mod full_mesh;
 mod rollouts;
 mod scale;
+mod setup;
 mod skew;
 mod state_file;
 mod worlds;
@@ -25,7 +26,7 @@ use crate::report::{Figure, Report};
 use crate::served::{cluster, gossip_cost, ServedOptions};
 use crate::BenchError;
 
-/// The scenarios of the bars.
+/// The scenarios that check the performance targets.
 const STANDARD: &str = include_str!("../../scenarios/gossip.json");
 
 /// Benchmarks that take no parameters. They run with the standard scenarios.
@@ -42,48 +43,48 @@ const FIXED: [&str; 6] = [
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Scenario {
-    /// A limit meets a burst on all members; how much is admitted. Simulated.
+    /// How much of a burst across all members is admitted. Simulated.
     Burst {
         /// Members.
         members: usize,
         /// Hits per window.
         limit: u32,
-        /// How members share it; of a strict one each has a part.
+        /// The pacing mode.
         pace: PaceWord,
         /// How many times the limit is offered.
         offered: u64,
-        /// In what time.
+        /// Duration of the burst.
         length_ms: u64,
         /// One-way delay of every link.
         delay_us: u64,
         /// How many seeds; the worst one counts.
         seeds: u64,
-        /// The bar, in percent of the limit.
+        /// The maximum admitted, in percent of the limit.
         most_percent: Option<f64>,
     },
-    /// How long a hit on a row that all use takes to be everywhere. Simulated.
+    /// How long a hit on a shared hot row takes to reach all members. Simulated.
     HotRow {
         /// Members.
         members: usize,
         /// One-way delay of every link.
         delay_us: u64,
-        /// Hits that are followed.
+        /// Hits whose lag is measured.
         hits: usize,
-        /// The bar on the 99th percentile.
+        /// The target for the 99th percentile.
         p99_most_ms: f64,
     },
-    /// Datagrams are lost; in every seed all views are equal in the end. Simulated.
+    /// Whether all members converge under packet loss, for every seed. Simulated.
     Loss {
         /// Members.
         members: usize,
-        /// Datagrams lost.
+        /// Percentage of datagrams lost.
         percent: u32,
         /// How many seeds.
         seeds: u64,
-        /// How long requests come.
+        /// Duration of the load.
         load_s: u64,
     },
-    /// New keys at one member: when all have them, and what the silence after costs. Simulated.
+    /// New keys at one member: time to replicate them, and idle traffic afterwards. Simulated.
     NewKeys {
         /// Members.
         members: usize,
@@ -91,44 +92,44 @@ pub enum Scenario {
         keys: u32,
         /// One-way delay of every link.
         delay_us: u64,
-        /// The bar, from the last request.
+        /// The target for replication time, from the last request.
         most_ms: u64,
-        /// The bar on a link's bytes per second and direction, afterwards.
+        /// The target for idle bytes per second, per link and direction.
         idle_most_bytes_per_s: f64,
     },
-    /// A cut heals while many rows are live. Simulated.
+    /// A partition heals while many rows are live. Simulated.
     Heal {
         /// Members; the last one is cut off.
         members: usize,
-        /// Live rows that all know.
+        /// Live rows that all members hold.
         rows: u32,
-        /// Rows that change on each side of the cut.
+        /// Rows that change on each side of the partition.
         changed: u32,
         /// One-way delay of every link.
         delay_us: u64,
-        /// The bar, from the end of the cut.
+        /// The target for convergence time, from the end of the partition.
         most_ms: u64,
     },
-    /// How soon a hit is everywhere, and what that costs. Simulated.
+    /// Replication lag and its cost in traffic. Simulated.
     Converge {
         /// Members.
         members: usize,
-        /// Hits per hour: with few, each hit is urgent; with many, it can wait.
+        /// Hits per hour. Under a low limit each hit is urgent; under a high one, hits are batched.
         limit: u32,
         /// One-way delay of every link.
         delay_us: u64,
-        /// Datagrams lost.
+        /// Percentage of datagrams lost.
         loss_percent: u32,
-        /// Hits that are followed.
+        /// Hits whose lag is measured.
         hits: usize,
-        /// Time from one to the next.
+        /// Interval between those hits.
         every_ms: u64,
     },
-    /// A limit per hour while the members are in parts. Simulated.
+    /// An hourly limit in a partitioned cluster. Simulated.
     Cut {
         /// Members.
         members: usize,
-        /// Parts that do not hear each other.
+        /// The number of partitions.
         parts: usize,
         /// Hits per hour.
         limit: u32,
@@ -137,7 +138,7 @@ pub enum Scenario {
         /// One-way delay of every link.
         delay_us: u64,
     },
-    /// A limit per hour that is offered twice, with an error budget. Simulated.
+    /// Accuracy and traffic for an error budget, at twice an hourly limit. Simulated.
     Budget {
         /// Members.
         members: usize,
@@ -145,29 +146,29 @@ pub enum Scenario {
         limit: u32,
         /// The error budget, parts per million.
         budget_ppm: u32,
-        /// In what time it is offered.
+        /// Duration of the load.
         length_s: u64,
         /// How many seeds; the worst one counts.
         seeds: u64,
         /// One-way delay of every link.
         delay_us: u64,
     },
-    /// What rows that change cost a member, many keys under a wide limit. Simulated.
+    /// Traffic per member for many keys that stay below their limit. Simulated.
     Sizing {
         /// Members.
         members: usize,
-        /// Hits in a second, over all members, each on any of as many keys.
+        /// Hits per second over all members, spread over the same number of keys.
         per_s: u64,
         /// Hits per hour and key.
         limit: u32,
-        /// For how long.
+        /// Duration of the load.
         length_s: u64,
         /// One-way delay of every link.
         delay_us: u64,
     },
     /// A member joins others that hold rows, and leaves. Simulated.
     Join {
-        /// Members, with the one that joins.
+        /// Members, including the one that joins.
         members: usize,
         /// Live rows.
         rows: u32,
@@ -187,11 +188,12 @@ pub enum Scenario {
         members: usize,
         /// How long each load lasts.
         length_ms: u64,
-        /// The bar on frames per second of the busiest member that forwards, all being hot.
+        /// The target for the busiest forwarding member's frames per second, with a hot row at
+        /// each.
         packets_most: Option<f64>,
     },
-    /// A burst and a steady load, with right clocks, with clocks that are off, and with members
-    /// that start in any order, too. Simulated.
+    /// A burst and a steady load with correct clocks, skewed clocks, and skewed clocks plus a
+    /// random start order. Simulated.
     Skew {
         /// Members.
         members: usize,
@@ -199,15 +201,15 @@ pub enum Scenario {
         limit: u32,
         /// How many times the limit the burst offers.
         offered: u64,
-        /// In what time.
+        /// Duration of the burst.
         length_ms: u64,
         /// One-way delay of every link.
         delay_us: u64,
-        /// What a clock is off by at most, either way.
+        /// The largest clock error, in either direction.
         skew_ms: u64,
         /// How many seeds; the worst one counts.
         seeds: u64,
-        /// The bar of the burst, in percent of the limit.
+        /// The maximum admitted in the burst, in percent of the limit.
         most_percent: Option<f64>,
     },
     /// A full mesh of very many members, each with a hot row of its own. Simulated.
@@ -218,10 +220,10 @@ pub enum Scenario {
         limit: u32,
         /// One-way delay of every link.
         delay_us: u64,
-        /// The bar on a member's packets per second, sent and received.
+        /// The target for a member's packets per second, sent and received.
         packets_most_per_s: f64,
     },
-    /// Very many live keys: memory, and whether anything stops. Simulated.
+    /// Very many live keys: memory, replication time and the longest pause. Simulated.
     Scale {
         /// Members.
         members: usize,
@@ -260,23 +262,23 @@ impl PaceWord {
             PaceWord::Paced => Pace::Paced,
             PaceWord::Strict => Pace::Strict {
                 members: u32::try_from(members).unwrap_or(u32::MAX),
-                place: None, // the simulator's members have their numbers as places
+                place: None, // simulated members use their index as ordinal
             },
         }
     }
 }
 
-/// What a run of one scenario came to.
+/// The result of one scenario.
 #[derive(Debug, Serialize)]
-struct Done {
+struct Outcome {
     scenario: Value,
     figures: Vec<Figure>,
 }
 
-/// Scenarios of a file, or those of the bars.
+/// Reads scenarios from a file, or returns the standard ones.
 ///
 /// # Errors
-/// The file cannot be read, or is no list of scenarios.
+/// The file cannot be read or is not a list of scenarios.
 pub fn scenarios(file: Option<&Path>) -> Result<Vec<Scenario>, BenchError> {
     let text = match file {
         Some(file) => std::fs::read_to_string(file)?,
@@ -286,7 +288,7 @@ pub fn scenarios(file: Option<&Path>) -> Result<Vec<Scenario>, BenchError> {
     Ok(parsed)
 }
 
-/// Runs the scenarios one after the other and writes what they came to.
+/// Runs the scenarios in order and writes their results.
 ///
 /// # Errors
 /// The results cannot be written; a scenario that fails is part of the report.
@@ -327,7 +329,7 @@ async fn run_with(
     let mut record = |kind: &str, scenario, figures: Result<_, BenchError>| {
         let figures = figures.unwrap_or_else(|why| vec![Figure::missing(kind, &why)]);
         report.take(kind, Ok(figures.clone()));
-        all.push(Done { scenario, figures });
+        all.push(Outcome { scenario, figures });
     };
     let options = ServedOptions {
         gabiond,
@@ -370,7 +372,7 @@ async fn run_with(
 }
 
 impl Scenario {
-    /// Its kind, as the file says it.
+    /// Its `kind` in the JSON file.
     fn name(&self) -> String {
         let value = serde_json::to_value(self).unwrap_or_default();
         value["kind"].as_str().unwrap_or_default().to_owned()

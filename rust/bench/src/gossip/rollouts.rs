@@ -6,7 +6,7 @@ use gabion_sim::differential::{Trial, Workload};
 use gabion_sim::swarm::fixed;
 use gabion_sim::year::{Year, FULL_WEEK, GROWTH_MAX};
 
-use super::worlds::{roomy, world};
+use super::setup::{sized_for, world};
 use crate::report::{Bar, Figure};
 
 const MEMBERS: usize = 3;
@@ -25,7 +25,7 @@ pub(super) fn oracle(seeds: u64) -> Vec<Figure> {
 
 /// Members on 2 ms links that all know one hit on each key of a yearly quota.
 fn filled(keys: u32) -> Trial {
-    let mut config = roomy(world(1, MEMBERS, LIMIT, 2_000), keys);
+    let mut config = sized_for(world(1, MEMBERS, LIMIT, 2_000), keys);
     config.rules[0] = fixed(LIMIT, 365 * 86_400 * SECOND);
     let mut trial = Trial::new(config);
     hit(&mut trial, 0, 0..keys);

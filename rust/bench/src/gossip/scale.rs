@@ -1,4 +1,4 @@
-//! Millions of live keys: memory against its design, when all know them, how long one step takes.
+//! Millions of live keys: memory per key, replication time and the longest pause.
 
 use std::time::{Duration, Instant};
 
@@ -9,32 +9,32 @@ use gabion_sim::swarm::fixed;
 use gabion_sim::World;
 use gabion_table::Charge;
 
-use super::worlds;
+use super::setup;
 use crate::report::{Bar, Figure};
 use crate::{system, BenchError};
 
-/// When members have met.
-const MET_NS: u64 = 3 * SECOND;
-/// Window: it ends while the world runs. (Worlds start at its beginning.)
+/// The time by which all members have connected.
+const CONNECTED_NS: u64 = 3 * SECOND;
+/// The rule's window. The simulation starts at its beginning.
 const WINDOW_NS: u64 = 300 * SECOND;
-/// Limit that nobody reaches.
+/// A limit that is never reached.
 const LIMIT: u32 = 1_000;
 /// New keys per second, over all members.
 const KEYS_PER_S: u64 = 200_000;
-/// Simulated time of one step that is timed; members' turns in it are counted together.
+/// Simulated length of one timed step, which includes the work of all members.
 const STEP_NS: u64 = 100_000;
-/// How long it may take until all know all.
-const PATIENCE_NS: u64 = 60 * SECOND;
-/// Keys that are looked for at every member.
+/// Timeout for replicating every key.
+const TIMEOUT_NS: u64 = 60 * SECOND;
+/// Keys that are checked at every member.
 const SAMPLED: u32 = 10_000;
-/// Bytes of a cell, of its place in the index, and of two remote origins' counts.
+/// Bytes of a cell, of its index entry, and of two remote origins' counts.
 const CELL_BYTES: f64 = 29.0;
 const INDEX_BYTES: f64 = 7.0;
 const PAIR_BYTES: f64 = 16.0;
-/// How much more than that a store may hold: pages and segments that are not full.
+/// Allowed overhead factor, for partly filled pages and segments.
 const SLACK: f64 = 1.35;
 
-/// Lets time pass in steps; keeps the longest of them, in real time.
+/// Advances the simulation in steps, and records the longest in wall-clock time.
 struct Steps {
     longest: Duration,
 }
@@ -50,8 +50,8 @@ impl Steps {
     }
 }
 
-/// Hits a key at `hitters` members. The table decides alone: what was admitted is not remembered
-/// by the world, which would need more memory than the members.
+/// Hits a key at `hitters` members. Goes to the tables directly, because the simulator's record of
+/// admitted hits would need more memory than the members do.
 fn hit(world: &World, n: u32, hitters: usize) -> Result<(), BenchError> {
     for k in 0..hitters {
         let member = world.member((n as usize + k) % world.members());
@@ -73,18 +73,18 @@ pub(super) fn measure(
     delay_us: u64,
 ) -> Result<Vec<Figure>, BenchError> {
     let own = u64::from(keys) * hitters as u64 / members as u64;
-    let mut config = worlds::world(13, members, LIMIT, delay_us);
+    let mut config = setup::world(13, members, LIMIT, delay_us);
     config.rules = vec![fixed(LIMIT, WINDOW_NS)];
     config.node = gabion_node::Tunables::default();
     config.starve_ns = 0;
-    // 64 bytes a slot and its tag, and room for keys that fall together.
+    // 64 bytes per slot plus its tag, with headroom for collisions.
     config.table_bytes = usize::try_from(own * 128).unwrap_or(usize::MAX) + (1 << 20);
     let mut world = World::new(config);
     world.hit_from_outside();
     let mut steps = Steps {
         longest: Duration::ZERO,
     };
-    steps.run(&mut world, MET_NS);
+    steps.run(&mut world, CONNECTED_NS);
     let per_step = u32::try_from(KEYS_PER_S * STEP_NS / 1_000_000_000).unwrap_or(1);
     let mut n = 0;
     while n < keys {
@@ -105,9 +105,9 @@ pub(super) fn measure(
         usize::from(cells) + sampled.filter(|n| !all(*n)).count()
     };
     while missing(&world) > 0 {
-        worlds::check(&world)?;
+        setup::check(&world)?;
         steps.run(&mut world, 50 * MS);
-        if world.now_ns() > filled_ns + PATIENCE_NS {
+        if world.now_ns() > filled_ns + TIMEOUT_NS {
             return Err(BenchError::Void(format!(
                 "{} keys are missing",
                 missing(&world)
@@ -116,7 +116,7 @@ pub(super) fn measure(
     }
     let known_ns = world.now_ns() - filled_ns;
     let figures = figures(&world, members, keys, hitters, known_ns, &mut steps)?;
-    worlds::check(&world)?;
+    setup::check(&world)?;
     Ok(figures)
 }
 

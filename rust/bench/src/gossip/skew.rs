@@ -1,7 +1,7 @@
-//! Clocks that disagree by seconds, members that start in any order.
+//! Over-admission with clocks that differ by seconds and members that start in any order.
 //!
-//! I measure the same burst and the same steady load twice, with right clocks and with wrong ones,
-//! so that the difference is what the clocks cost. I look at windows that begin after all have met.
+//! The same burst and steady load run with correct and with skewed clocks, so the difference is the
+//! cost of skew. The load starts after all members have connected.
 
 use gabion_sim::clock::{ClockFault, WORLD_UNIX_NS};
 use gabion_sim::config::{Fault, Keys, Load, WorldConfig, MS, SECOND};
@@ -10,12 +10,12 @@ use gabion_sim::rng::Rng;
 use gabion_sim::swarm::fixed;
 use gabion_sim::World;
 
-use super::worlds;
+use super::setup;
 use super::Scenario;
 use crate::report::{Bar, Figure};
 use crate::BenchError;
 
-/// The last member starts before this; the load comes a while later.
+/// All members start before this time.
 const STARTED_NS: u64 = 5 * SECOND;
 /// Between the last start and the load.
 const MEET_NS: u64 = 3 * SECOND;
@@ -25,11 +25,11 @@ const WINDOW_NS: u64 = 10 * SECOND;
 const STEADY_OFFERED: u64 = 4;
 const STEADY_WINDOWS: u64 = 3;
 
-/// One of the worlds that are compared.
+/// One of the compared setups.
 #[derive(Clone, Copy)]
 struct Kind {
     skew_ns: u64,
-    /// Members start one after the other, in an order of the seed.
+    /// Whether members start at random times.
     staggered: bool,
     window_ns: u64,
     until_ns: u64,
@@ -49,7 +49,7 @@ pub(super) fn measure(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
         most_percent,
     } = *scenario
     else {
-        return Err(BenchError::Void("it is no skew".to_owned()));
+        return Err(BenchError::Void("not a skew scenario".to_owned()));
     };
     let from_ns = STARTED_NS + MEET_NS;
     let burst = Kind {
@@ -102,7 +102,7 @@ fn admitted(
     seed: u64,
     kind: Kind,
 ) -> Result<f64, BenchError> {
-    let mut config = worlds::world(seed, members, limit, delay_us);
+    let mut config = setup::world(seed, members, limit, delay_us);
     config.rules = vec![fixed(limit, kind.window_ns)];
     config.starve_ns = 0;
     let mut rng = Rng::new(seed ^ 0x5e_ed);
@@ -113,12 +113,12 @@ fn admitted(
     let plan = config.rules[0].plan();
     let mut world = World::new(config);
     world.run_until(kind.until_ns + SECOND);
-    worlds::check(&world)?;
-    // Members agree on a clock, which need not be the right one: up to the skew beside it.
+    setup::check(&world)?;
+    // Members agree on a cluster clock, which may be off by up to the skew.
     let first = plan.epoch_of(WORLD_UNIX_NS - kind.skew_ns);
     let last = plan.epoch_of(WORLD_UNIX_NS + world.now_ns() + kind.skew_ns);
-    // Where a clock went back the world cannot say which window a hit is of, and credits two: the
-    // windows after that are looked at.
+    // After a clock steps back, the simulator cannot attribute a hit to one window. Skip those
+    // windows.
     let clear = (first..=last)
         .map(|epoch| world.truth.epoch(0, key(0, 1), epoch))
         .filter(|truth| !truth.ambiguous);
@@ -129,7 +129,7 @@ fn admitted(
     Ok(most as f64 / f64::from(limit) * 100.0)
 }
 
-/// Each member's clock is wrong by anything up to the skew, the first two by all of it.
+/// Gives each member a random clock error within the skew. The first two get the extremes.
 fn skew(config: &mut WorldConfig, rng: &mut Rng, kind: Kind) {
     let most = i64::try_from(kind.skew_ns).unwrap_or(i64::MAX);
     for member in 0..config.members {

@@ -1,26 +1,19 @@
-//! Scenarios in the simulator.
+//! Dispatches simulated scenarios, and implements burst, hot row, loss, new keys and healing.
 
-use gabion_sim::config::{Fault, Keys, Load, WorldConfig, MS, SECOND};
+use gabion_sim::config::{Fault, Keys, Load, MS, SECOND};
 use gabion_sim::member::key;
-use gabion_sim::network::{NetworkFault, CALM};
 use gabion_sim::swarm::fixed;
 use gabion_sim::World;
 
+use super::setup::{check, hit_each, lag_us, prime, sized_for, wait_known, world, CONNECTED_NS};
 use super::{curves, full_mesh, scale, skew, Scenario};
 use crate::report::{percentile, Bar, Figure};
 use crate::BenchError;
 
-const HOUR: u64 = 3_600 * SECOND;
-/// Window that a burst falls into, well before its end.
+/// The window of a burst, which ends well before the window does.
 const WINDOW_NS: u64 = 20 * SECOND;
-/// When members have met.
-pub(super) const MET_NS: u64 = 3 * SECOND;
-/// How long anything simulated may take before it is given up.
-const PATIENCE_NS: u64 = 120 * SECOND;
-/// How often a world is looked at.
-const LOOK_NS: u64 = 5 * MS;
-/// Limit that no scenario of many keys uses up.
-const WIDE: u32 = 100;
+/// A limit that the scenarios with many keys never reach.
+const HIGH_LIMIT: u32 = 100;
 
 /// Measures one simulated scenario.
 pub(super) fn measure(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
@@ -81,58 +74,6 @@ pub(super) fn measure(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
     }
 }
 
-/// Members that are right about the time, on links of one delay.
-pub(super) fn world(seed: u64, members: usize, limit: u32, delay_us: u64) -> WorldConfig {
-    let mut config = WorldConfig::calm(seed, members, vec![fixed(limit, HOUR)]);
-    let delay_ns = delay_us * 1_000;
-    config.calm = NetworkFault {
-        delay_min_ns: delay_ns,
-        delay_max_ns: delay_ns,
-        ..CALM
-    };
-    config
-}
-
-/// Lets the members meet and uses `hits` of the key of [`lag_us`]. Hits on a key below half of its
-/// limit may be batched, however small the limit.
-pub(super) fn prime(world: &mut World, hits: u32) -> usize {
-    world.run_until(MET_NS - SECOND);
-    world.request(0, 0, 1, hits);
-    world.run_until(MET_NS);
-    hits as usize
-}
-
-/// Sends the `n`th hit of one key and returns the microseconds until every member knows it.
-pub(super) fn lag_us(world: &mut World, members: usize, n: usize) -> Result<u64, BenchError> {
-    let sent_ns = world.now_ns();
-    let answer = world.request(n % members, 0, 1, 1);
-    if !answer.is_some_and(|answer| answer.allowed()) {
-        return Err(BenchError::Void("a hit was denied".to_owned()));
-    }
-    while !known_everywhere(world, members, 1, n as u64 + 1) {
-        world.run_for(50_000);
-        if world.now_ns() > sent_ns + PATIENCE_NS {
-            return Err(BenchError::Void("a hit never arrives".to_owned()));
-        }
-    }
-    Ok((world.now_ns() - sent_ns) / 1_000)
-}
-
-/// Room for many rows: memory as in production.
-pub(super) fn roomy(mut config: WorldConfig, rows: u32) -> WorldConfig {
-    config.node = gabion_node::Tunables::default();
-    config.table_bytes = usize::try_from(rows).unwrap_or(usize::MAX) * 128 + (1 << 20);
-    config.starve_ns = 0; // what is looked at here is how long it takes
-    config
-}
-
-pub(super) fn check(world: &World) -> Result<(), BenchError> {
-    match world.violation() {
-        None => Ok(()),
-        Some(found) => Err(BenchError::Void(found.to_string())),
-    }
-}
-
 fn burst(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
     let Scenario::Burst {
         members,
@@ -145,7 +86,7 @@ fn burst(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
         most_percent,
     } = *scenario
     else {
-        return Err(BenchError::Void("it is no burst".to_owned()));
+        return Err(BenchError::Void("not a burst scenario".to_owned()));
     };
     let mut worst = 0.0f64;
     let mut sum = 0.0;
@@ -154,16 +95,17 @@ fn burst(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
         config.rules[0] = fixed(limit, WINDOW_NS);
         config.rules[0].pace = pace.of(members);
         let unix_ns = gabion_sim::clock::WORLD_UNIX_NS;
-        let from_ns = ((unix_ns + MET_NS) / WINDOW_NS + 2) * WINDOW_NS + MET_NS - unix_ns;
+        let from_ns =
+            ((unix_ns + CONNECTED_NS) / WINDOW_NS + 2) * WINDOW_NS + CONNECTED_NS - unix_ns;
         let length_ns = length_ms * MS;
         let mean_ns = (length_ns / (u64::from(limit) * offered)).max(1);
         let load = Load::poisson(Keys::One(1), mean_ns, from_ns..from_ns + length_ns);
         config.loads.push(load);
         let plan = config.rules[0].plan();
         let mut world = World::new(config);
-        world.run_until(MET_NS);
-        // New counters of a strict rule know the window after the one in which they were first
-        // asked: for another key, so that this one's burst meets nothing.
+        world.run_until(CONNECTED_NS);
+        // A new strict counter admits only from the window after its first request. Prime it with
+        // another key, so that the burst's key starts at zero.
         for member in 0..members {
             world.request(member, 0, 2, 1);
         }
@@ -190,7 +132,7 @@ fn hot_row(
     hits: usize,
     p99_most_ms: f64,
 ) -> Result<Vec<Figure>, BenchError> {
-    // a limit of which each hit is a large part
+    // A limit low enough that each hit is urgent.
     let limit = u32::try_from(2 * (hits + 100)).unwrap_or(u32::MAX);
     let mut world = World::new(world(5, members, limit, delay_us));
     let used = prime(&mut world, limit / 2);
@@ -228,48 +170,6 @@ fn loss(members: usize, percent: u32, seeds: u64, load_s: u64) -> Result<Vec<Fig
     Ok(vec![Figure::barred(name, converged as f64, "seeds", bar)])
 }
 
-/// Hits keys `from..to` once at a member, `every_ns` apart.
-pub(super) fn hit_each(
-    world: &mut World,
-    member: usize,
-    keys: std::ops::Range<u32>,
-    every_ns: u64,
-) {
-    for n in keys {
-        world.request(member, 0, n, 1);
-        world.run_for(every_ns);
-    }
-}
-
-/// Whether all members know so many hits of a key.
-pub(super) fn known_everywhere(world: &World, members: usize, n: u32, hits: u64) -> bool {
-    (0..members).all(|member| world.known(member, 0, n) >= hits)
-}
-
-/// Lets time pass until `members` know `wanted` hits of all `keys`; gives when.
-pub(super) fn wait_known(
-    world: &mut World,
-    members: &[usize],
-    keys: std::ops::Range<u32>,
-    wanted: u64,
-) -> Result<u64, BenchError> {
-    let give_up = world.now_ns() + PATIENCE_NS;
-    for member in members {
-        for n in keys.clone() {
-            // what was known once stays known: each key is waited for in turn
-            while world.known(*member, 0, n) < wanted {
-                world.run_for(LOOK_NS);
-                check(world)?;
-                if world.now_ns() > give_up {
-                    let why = format!("key {n} did not reach member {member}");
-                    return Err(BenchError::Void(why));
-                }
-            }
-        }
-    }
-    Ok(world.now_ns())
-}
-
 fn new_keys(
     members: usize,
     keys: u32,
@@ -277,22 +177,22 @@ fn new_keys(
     most_ms: u64,
     idle_most: f64,
 ) -> Result<Vec<Figure>, BenchError> {
-    let mut world = World::new(roomy(world(7, members, WIDE, delay_us), keys));
-    world.run_until(MET_NS);
+    let mut world = World::new(sized_for(world(7, members, HIGH_LIMIT, delay_us), keys));
+    world.run_until(CONNECTED_NS);
     let bytes = world.report().bytes;
     hit_each(&mut world, 0, 1..keys + 1, 10_000);
-    let asked_ns = world.now_ns();
+    let sent_ns = world.now_ns();
     let others: Vec<usize> = (1..members).collect();
     let known_ns = wait_known(&mut world, &others, 1..keys + 1, 1)?;
     let bytes = world.report().bytes - bytes;
-    // digests of what is quiet come first, then there is nothing to say
+    // Let the anti-entropy digests finish before measuring idle traffic.
     world.run_for(10 * SECOND);
     let before = world.report().bytes;
     world.run_for(10 * SECOND);
     check(&world)?;
     let links = (members * (members - 1)) as f64;
     let idle = (world.report().bytes - before) as f64 / 10.0 / links;
-    let ms = (known_ns - asked_ns) as f64 / 1e6;
+    let ms = (known_ns - sent_ns) as f64 / 1e6;
     let name = format!("{keys} new keys on one of {members} members");
     let per_row = bytes as f64 / f64::from(keys) / (members - 1) as f64;
     Ok(vec![
@@ -319,10 +219,13 @@ fn heal(
     delay_us: u64,
     most_ms: u64,
 ) -> Result<Vec<Figure>, BenchError> {
-    let mut world = World::new(roomy(world(9, members, WIDE, delay_us), rows + changed));
+    let mut world = World::new(sized_for(
+        world(9, members, HIGH_LIMIT, delay_us),
+        rows + changed,
+    ));
     let all: Vec<usize> = (0..members).collect();
     let last = members - 1;
-    world.run_until(MET_NS);
+    world.run_until(CONNECTED_NS);
     hit_each(&mut world, 0, 1..rows + 1, 10_000);
     wait_known(&mut world, &all, 1..rows + 1, 1)?;
     world.run_for(10 * SECOND);
@@ -333,7 +236,7 @@ fn heal(
     world.run_for(5 * SECOND);
     let apart = (0..members).any(|member| world.known(member, 0, 1) < 2);
     if !apart {
-        return Err(BenchError::Void("the cut did not cut".to_owned()));
+        return Err(BenchError::Void("the partition had no effect".to_owned()));
     }
     let (bytes, healed_ns) = (world.report().bytes, world.now_ns());
     world.apply(Fault::Heal);
@@ -358,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_small_burst_is_measured_and_held_against_its_bar() {
+    fn a_small_burst_is_checked_against_its_target() {
         let scenario = |most_percent| Scenario::Burst {
             members: 4,
             limit: 100,

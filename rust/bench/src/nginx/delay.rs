@@ -7,7 +7,7 @@ use std::time::Duration;
 use gabion_testkit::wait::PATIENCE;
 use gabion_testkit::{http, procfs};
 
-use super::server::{Server, Way};
+use super::server::{Launch, Server};
 use super::NginxOptions;
 use crate::report::{Bar, Figure};
 use crate::BenchError;
@@ -20,8 +20,13 @@ const DELAYED: usize = 10_000;
 /// Three instances share `rate=100r/s burst=200` and are offered four times that.
 pub(super) async fn pacing(options: &NginxOptions) -> Result<Vec<Figure>, BenchError> {
     let logging = "location / { access_log arrivals time; return 204; }";
-    let upstream =
-        Server::start(options, Way::Workers(1), "log_format time $msec;", logging).await?;
+    let upstream = Server::start(
+        options,
+        Launch::Workers(1),
+        "log_format time $msec;",
+        logging,
+    )
+    .await?;
     let location = format!(
         "location / {{ gabion_limit_req zone=z burst=200; proxy_pass http://{}; }}",
         upstream.addr
@@ -83,7 +88,7 @@ async fn growth_kb(options: &NginxOptions, prefix: &str) -> Result<f64, BenchErr
         "location / {{ {prefix}limit_req zone=z burst={DELAYED};
              error_log delays info; empty_gif; }}"
     );
-    let server = Server::start(options, Way::Workers(1), &zone, &location).await?;
+    let server = Server::start(options, Launch::Workers(1), &zone, &location).await?;
     http::get(server.addr, "/", &[]).await?;
     let resident_kb = || -> Result<f64, BenchError> {
         let kb = procfs::status(server.workers()[0], "VmRSS:").map(|kb| kb as f64);

@@ -1,13 +1,13 @@
-//! Instructions that a request costs more, counted by callgrind: the same whatever else runs.
+//! Instructions that a limiter adds to a request, counted by callgrind and so independent of load.
 //!
-//! nginx runs as one process. A location's cost is the difference of two runs of different length,
-//! so that start and end are not in it; a rule's cost is what its location has more than the one
-//! without a limiter.
+//! nginx runs as one process. A location's cost is the difference between two runs of different
+//! length, which excludes start-up and shutdown. A rule's cost is its location's minus that of a
+//! location without a limiter.
 
 use gabion_testkit::raw::Connection;
 
 use super::rates::{self, location, Case, RULES};
-use super::server::{Server, Way};
+use super::server::{Launch, Server};
 use super::NginxOptions;
 use crate::limits::{NGINX_COUNTED_REQUESTS, NGINX_REQUEST_INSTRUCTIONS_MAX};
 use crate::report::{Bar, Figure};
@@ -19,20 +19,20 @@ const CALLGRIND: [&str; 3] = [
     "--callgrind-out-file=/dev/null",
 ];
 
-/// Instructions of a whole run with so many requests.
+/// Instructions of a whole run with `count` requests.
 async fn run(options: &NginxOptions, case: Case, count: u64) -> Result<f64, BenchError> {
-    let way = Way::Under(&CALLGRIND);
-    let server = Server::start(options, way, RULES, &location(case.1)).await?;
+    let mode = Launch::Under(&CALLGRIND);
+    let server = Server::start(options, mode, RULES, &location(case.1)).await?;
     let mut connection = Connection::to(server.addr)?;
     for _ in 0..count {
         connection.get("/a")?;
     }
     drop(connection);
     let out = server.dir.path().join("nginx.log");
-    let said = server.stop_and_read(&out).await?;
-    let collected = said.rsplit_once("Collected :").map(|(_, rest)| rest);
+    let text = server.stop_and_read(&out).await?;
+    let collected = text.rsplit_once("Collected :").map(|(_, rest)| rest);
     let number = collected.and_then(|rest| rest.split_whitespace().next()?.parse().ok());
-    number.ok_or_else(|| BenchError::Void(format!("callgrind's answer is not understood: {said}")))
+    number.ok_or_else(|| BenchError::Void(format!("callgrind's answer is not understood: {text}")))
 }
 
 /// Instructions of one request to a location.
@@ -42,7 +42,7 @@ async fn cost(options: &NginxOptions, case: Case) -> Result<f64, BenchError> {
     Ok((many - few) / NGINX_COUNTED_REQUESTS as f64)
 }
 
-/// Counts.
+/// Counts the instructions of each case.
 ///
 /// # Errors
 /// valgrind or nginx does not run.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use gabion_testkit::raw::Connection;
 
 use super::rates::location;
-use super::server::{Server, Way};
+use super::server::{Launch, Server};
 use super::NginxOptions;
 use crate::limits::{NGINX_PREFIXED_RATIO_MIN, NGINX_TO_LIMIT_REQ_RATIO_MIN};
 use crate::report::{median, Bar, Figure};
@@ -63,7 +63,7 @@ async fn turn(servers: &[Server], seed: usize) -> Result<Vec<f64>, BenchError> {
 
 pub(super) async fn measure(options: &NginxOptions) -> Result<Vec<Figure>, BenchError> {
     gabion_testkit::wait::avoid_midnight(600);
-    let stock = [Server::start(options, Way::Workers(1), ZONE, &location(LIMIT)).await?];
+    let stock = [Server::start(options, Launch::Workers(1), ZONE, &location(LIMIT)).await?];
     fill(&stock[0])?;
     let native = [RULE, "gabion_headers off; gabion_limit a;"].map(str::to_owned);
     let prefixed = [ZONE, LIMIT].map(|directive| format!("gabion_{directive}"));

@@ -1,8 +1,7 @@
-//! What is measured on a running nginx: the module beside core `limit_req` and beside nothing.
+//! Benchmarks of the nginx module against core `limit_req` and against no limiter.
 //!
-//! I own the servers and end them. Rates are requests per CPU second of nginx's workers, so that a
-//! busy machine, which takes time from both sides, does not decide; locations take turns in one
-//! nginx, and what is compared is a turn with the same turn.
+//! Rates are requests per CPU second of nginx's workers, so other load on the host matters little.
+//! The alternatives take turns, and results from the same turn are compared.
 
 mod delay;
 mod idle;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::server::{Server, Way};
+use super::server::{Launch, Server};
 use super::NginxOptions;
 use crate::limits::{
     EXACT_LIMIT, HOT_KEY_RATIO_MIN, HOT_KEY_WORKERS, NGINX_FOUR_RULES_RATIO_MIN,
@@ -55,7 +55,8 @@ async fn compare(
     let mut rates: BTreeMap<_, _> = cases.map(|case| (case, Vec::new())).collect();
     let mut order = Vec::new();
     for ((_, limit), rates) in &mut rates {
-        let server = Server::start(options, Way::Workers(workers), RULES, &location(limit)).await?;
+        let server =
+            Server::start(options, Launch::Workers(workers), RULES, &location(limit)).await?;
         order.push((server, rates));
     }
     for _ in 0..options.turns {
@@ -100,8 +101,8 @@ pub(super) async fn measure_hot(options: &NginxOptions) -> Result<Vec<Figure>, B
 pub(super) async fn measure_exact(options: &NginxOptions) -> Result<Vec<Figure>, BenchError> {
     gabion_testkit::wait::avoid_midnight(60);
     let rules = RULES.replace("rate=1r/w", &format!("rate={EXACT_LIMIT}r/d"));
-    let way = Way::Workers(HOT_KEY_WORKERS);
-    let server = Server::start(options, way, &rules, &location(REJECTS.1)).await?;
+    let mode = Launch::Workers(HOT_KEY_WORKERS);
+    let server = Server::start(options, mode, &rules, &location(REJECTS.1)).await?;
     let counted = server.wrk(&[])?;
     let name = format!("admitted of {} requests", counted.requests);
     let admitted = (counted.requests - counted.denied) as f64;

@@ -22,10 +22,10 @@ pub(super) struct Server {
     pub(super) dir: RunDir,
 }
 
-/// How it runs.
+/// How nginx is run.
 #[derive(Clone, Copy)]
-pub(super) enum Way<'a> {
-    /// As a master with so many workers.
+pub(super) enum Launch<'a> {
+    /// As a master with this many workers.
     Workers(usize),
     /// As one process, under a program with these arguments.
     Under(&'a [&'a str]),
@@ -35,21 +35,21 @@ impl Server {
     /// Starts one with these rules in `http` and these locations.
     pub(super) async fn start(
         options: &NginxOptions,
-        way: Way<'_>,
+        mode: Launch<'_>,
         rules: &str,
         locations: &str,
     ) -> Result<Server, BenchError> {
         let dir = RunDir::new("gabion-bench-nginx")?;
         let path = dir.path();
         let addr = port::reserve()?;
-        let conf = conf(options, way, path, addr)
+        let conf = conf(options, mode, path, addr)
             .replace("RULES", rules)
             .replace("LOCATIONS", locations);
         std::fs::write(path.join("nginx.conf"), conf)?;
         std::fs::write(path.join("x.txt"), "hello\n")?;
-        let (command, workers) = match way {
-            Way::Workers(count) => (Command::new(&options.nginx), count),
-            Way::Under(words) => {
+        let (command, workers) = match mode {
+            Launch::Workers(count) => (Command::new(&options.nginx), count),
+            Launch::Under(words) => {
                 let (program, args) = words.split_first().ok_or_else(|| void("no program"))?;
                 let mut command = Command::new(program);
                 command.args(args).arg(&options.nginx);
@@ -71,7 +71,7 @@ impl Server {
         let (peers, mut servers) = (binds.join(" "), Vec::new());
         for bind in binds {
             let http = format!("{rules} gabion_gossip_bind {bind}; gabion_peers {peers};");
-            servers.push(Server::start(options, Way::Workers(1), &http, locations).await?);
+            servers.push(Server::start(options, Launch::Workers(1), &http, locations).await?);
         }
         for server in &servers {
             let connected = |status: &_| peers_up(status) == count - 1;
@@ -115,20 +115,20 @@ impl Server {
         let mut wrk = Command::new("wrk");
         wrk.current_dir(self.dir.path()).args(arguments);
         wrk.args(["-t1", "-d1s", &connections]);
-        let said = system::output(wrk.arg(format!("http://{}/a", self.addr)))?;
-        match counted(&said) {
-            Some(counted) if counted.requests > 0 && !said.contains("Socket errors") => Ok(counted),
-            _ => Err(BenchError::Void(format!("wrk: {said}"))),
+        let text = system::output(wrk.arg(format!("http://{}/a", self.addr)))?;
+        match counted(&text) {
+            Some(counted) if counted.requests > 0 && !text.contains("Socket errors") => Ok(counted),
+            _ => Err(BenchError::Void(format!("wrk: {text}"))),
         }
     }
 
-    /// Ends it, and gives what stands in a file then.
+    /// Stops nginx, then reads `file`.
     ///
     /// # Errors
-    /// It did not end by itself, or there is no such file.
+    /// It did not exit in time, or the file is missing.
     pub(super) async fn stop_and_read(mut self, file: &Path) -> Result<String, BenchError> {
-        // Under valgrind a signal may come just before nginx waits for events, which then goes on
-        // until there is one.
+        // Under valgrind a signal can arrive just before nginx waits for events, and then has no
+        // effect until one occurs.
         let addr = self.addr;
         let events = tokio::spawn(async move {
             loop {
@@ -147,10 +147,10 @@ fn void(why: &str) -> BenchError {
     BenchError::Void(why.to_owned())
 }
 
-fn conf(options: &NginxOptions, way: Way<'_>, dir: &Path, addr: SocketAddr) -> String {
-    let processes = match way {
-        Way::Workers(count) => format!("worker_processes {count};"),
-        Way::Under(_) => "master_process off;".to_owned(),
+fn conf(options: &NginxOptions, mode: Launch<'_>, dir: &Path, addr: SocketAddr) -> String {
+    let processes = match mode {
+        Launch::Workers(count) => format!("worker_processes {count};"),
+        Launch::Under(_) => "master_process off;".to_owned(),
     };
     let module = options.module.display();
     let dir = dir.display();
@@ -174,9 +174,9 @@ pub(super) struct Counted {
     pub(super) denied: u64,
 }
 
-fn counted(said: &str) -> Option<Counted> {
+fn counted(text: &str) -> Option<Counted> {
     let number = |mark: &str| {
-        let line = said.lines().find(|line| line.contains(mark))?;
+        let line = text.lines().find(|line| line.contains(mark))?;
         line.split_whitespace().find_map(|word| word.parse().ok())
     };
     Some(Counted {
@@ -190,11 +190,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_wrk_says_is_read() {
-        let said = "Running 1s test @ http://x/\n  1 threads and 8 connections\n  Thread Stats\n  \
+    fn wrk_output_is_parsed() {
+        let text = "Running 1s test @ http://x/\n  1 threads and 8 connections\n  Thread Stats\n  \
                     43029 requests in 1.10s, 10.01MB read\n  Non-2xx or 3xx responses: 17\n\
                     Requests/sec:  39117.01\n";
-        let counted = counted(said).unwrap();
+        let counted = counted(text).unwrap();
         assert_eq!((counted.requests, counted.denied), (43_029, 17));
         assert!(super::counted("nothing").is_none());
     }

@@ -1,7 +1,7 @@
-//! The yardstick: a server on the very same gRPC stack and settings that answers without deciding.
+//! A baseline server with gabiond's gRPC stack and settings that answers without deciding.
 //!
-//! It answers with a message of the same shape as gabiond's, so that what is compared is the
-//! limiter and not the encoding. It runs in a process of its own, as gabiond does.
+//! Its response has the same shape as gabiond's, so a comparison measures the limiter and not the
+//! encoding. It runs in its own process, as gabiond does.
 
 use std::path::Path;
 
@@ -52,10 +52,10 @@ const HEADERS: [(&str, &str); 3] = [
     ("x-ratelimit-reset", "42"),
 ];
 
-/// Serves until the process is ended; writes its address to `address_file` by rename.
+/// Serves until the process is killed, and atomically writes its address to `address_file`.
 ///
 /// # Errors
-/// No socket, no file.
+/// The socket cannot be bound, or the file cannot be written.
 pub async fn serve(address_file: &Path, has_headers: bool) -> Result<(), BenchError> {
     let bind = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
     let server = config::Server::default();

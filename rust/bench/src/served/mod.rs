@@ -1,6 +1,4 @@
-//! What is measured on running `gabiond` processes.
-//!
-//! I own the children and end them. I never talk to anything but loopback.
+//! Benchmarks of running `gabiond` processes, all on loopback.
 
 pub mod cluster;
 pub mod echo;

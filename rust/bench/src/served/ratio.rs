@@ -31,7 +31,7 @@ fn matched_rules(descriptors: usize) -> String {
     let mut text = String::from("response_headers: always\nlimits:\n");
     for (i, key) in load::DESCRIPTOR_KEYS.iter().enumerate() {
         let key = if descriptors == 1 { "key" } else { key };
-        // Another rate each: rules that are equal in all but their name would be one.
+        // Rules that differ only in name would be merged, so each gets its own rate.
         let rate = (4_000_000_000 - i).to_string();
         text.push_str(&rule(&format!("bench{i}"), key).replace("4000000000", &rate));
     }

@@ -17,7 +17,7 @@ use crate::limits::{
 use crate::report::{Bar, Figure};
 use crate::BenchError;
 
-/// `n` rules, of which the first is asked for.
+/// `n` rules, of which requests match the first.
 fn rules(n: u64, rate: u64) -> String {
     let rule = |i: u64| {
         let key = if i == 0 {
@@ -38,7 +38,7 @@ async fn post_reload(admin: SocketAddr) -> Result<f64, BenchError> {
     ms.ok_or_else(|| BenchError::Void(format!("no time in {answer}")))
 }
 
-/// Asks again and again; gives the longest time to an answer.
+/// Sends requests until stopped, and returns the longest latency in milliseconds.
 async fn client(addr: SocketAddr, name: String, stop: Arc<AtomicBool>) -> Result<f64, BenchError> {
     let mut client = load::connect(addr).await?;
     let mut longest = Duration::ZERO;
@@ -58,7 +58,7 @@ fn put(file: &Path, head: &str, rules: &str) -> Result<(), BenchError> {
     Ok(std::fs::rename(&part, file)?)
 }
 
-/// Reloads of both kinds: other limits alone, and another number of rules.
+/// Measures two kinds of reload: changed limits only, and a changed number of rules.
 ///
 /// # Errors
 /// The member does not start, answer, or reload.

@@ -1,8 +1,8 @@
 //! gabiond against Envoy's reference rate-limit service and its Redis: same client, same rule, same
 //! run.
 //!
-//! The reference service runs twice: as it comes, and with the pipelining that its manual advises
-//! under load. The bars hold against both.
+//! The reference service runs twice: with its defaults, and with the pipelining that its manual
+//! advises under load. The targets apply to both.
 
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
@@ -23,8 +23,8 @@ use crate::BenchError;
 const RULES: &str = "domain: bench\ndescriptors:\n  - key: key\n    rate_limit:\n      \
                      unit: day\n      requests_per_unit: 4000000000\n";
 
-/// The ways in which it runs: a name, and its settings beside those of [`service`].
-const WAYS: [(&str, &[(&str, &str)]); 2] = [
+/// The reference service's variants: a name, and settings beyond those of [`service`].
+const VARIANTS: [(&str, &[(&str, &str)]); 2] = [
     ("default", &[]),
     (
         "pipelined",
@@ -35,7 +35,7 @@ const WAYS: [(&str, &[(&str, &str)]); 2] = [
     ),
 ];
 
-/// What it is made of.
+/// The programs that make up the reference service.
 #[derive(Clone, Debug)]
 pub struct Programs {
     /// The service.
@@ -101,7 +101,7 @@ pub async fn measure(
     programs: &Programs,
 ) -> Result<Vec<Figure>, BenchError> {
     let mut figures = Vec::new();
-    for (way, settings) in WAYS {
+    for (variant, settings) in VARIANTS {
         let dir = RunDir::new("gabion-versus")?;
         let (redis, port) = redis(programs, &dir).await?;
         let (process, addr) = service(programs, &dir, port, settings).await?;
@@ -119,7 +119,7 @@ pub async fn measure(
             p99_ratio: Some(Bar::AtMost(REFERENCE_P99_MAX)),
             resident_mb: None,
         };
-        let names = ["gabiond", &format!("ratelimit + Redis ({way})")];
+        let names = ["gabiond", &format!("ratelimit + Redis ({variant})")];
         let sides = [Side::of(&gabiond, 1), theirs];
         figures.extend(compare(names, sides, REFERENCE_ROUNDS, targets).await?);
     }
