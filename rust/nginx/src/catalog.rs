@@ -137,7 +137,7 @@ impl Catalog {
                     .extensions(&bound.rule)
                     .inherit_error_budget(&mut bound.rule, ppm);
             }
-            if settings.is_local(bound) && bound.rule.pace != Pace::Fast {
+            if settings.is_local(&bound.rule.name, bound.zone) && bound.rule.pace != Pace::Fast {
                 let why = "it is local, so there are no members to share its limit; remove pace=";
                 return Err(ConfError::new(DIRECTIVE, &bound.rule.name, why));
             }
@@ -203,7 +203,7 @@ impl Catalog {
             let mut specs =
                 TableSpecs::of_subset(&self.table, order, |mode| mode != Mode::Unlimited);
             for (at, bound) in rules.iter().map(|rule| &self.rules[*rule]).enumerate() {
-                if settings.is_local(bound) {
+                if settings.is_local(&bound.rule.name, bound.zone) {
                     specs.keep_local(at);
                 } else if let Some(burst) = settings.sharing.least_bursts.get(&bound.rule.name) {
                     specs.set_least_burst(at, *burst);
@@ -287,6 +287,14 @@ impl Catalog {
         let near = near.map_or(String::new(), |n| format!("; did you mean {n}?"));
         let why = format!("there is no such rule; declare it with gabion_limit_rule{near}");
         Err(ConfError::new("gabion_limit", name, why))
+    }
+}
+
+impl Settings {
+    /// Derives the cell budget from the sizes of the zones, unless it is set explicitly.
+    pub fn size_tunables(&mut self, catalog: &Catalog) {
+        let ((zone_bytes, rules), cells) = (catalog.capacity_specs(), self.explicit_max_cells());
+        gabion::driver::size_tunables(&mut self.tunables, zone_bytes, &rules, cells);
     }
 }
 

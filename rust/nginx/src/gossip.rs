@@ -15,7 +15,6 @@ use gabion::discovery::{KubernetesPeers, PeerAddress, PeerSet};
 use gabion::driver::{monotonic_ns, ClusterClock, DriverHandle};
 use gabion::node::LimiterSpec;
 use gabion::pump::Joined;
-use gabion::rule::KeyHasher;
 use gabion::specs::TableSpecs;
 use gabion::table::{Mem, SubSpec};
 
@@ -25,13 +24,9 @@ use crate::limits::{LEASE_LOOK_MS, LEAVE_PATIENCE_MS, POST_EVERY_MS, RETRY_AFTER
 use crate::orders::{standing, Names};
 use crate::settings::Settings;
 use crate::state;
-use crate::zone::Zone;
+use crate::zone::{Stat, Zone, AT_SAVED_REQUESTS};
 
-/// The key hasher shared with the cluster; `None` without gossip or a configured secret.
-pub fn shared_hasher(settings: &Settings) -> Option<KeyHasher> {
-    let is_shared = settings.key_secret.is_some() || settings.bind.is_some();
-    is_shared.then(|| cluster::hasher(&settings.cluster(), settings.key_secret))
-}
+pub use crate::settings::shared_hasher;
 
 /// Work that needs the driver, if this worker runs it. Returns whether any is unfinished.
 type Executor<'a> = dyn FnMut(Option<&Arc<DriverHandle>>) -> bool + 'a;
@@ -201,7 +196,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
     /// Stops the driver and frees the lease, and only then waits for the last save.
     fn resign(&self, lead: &Zone<M>, mut running: Option<Running>) {
         if running.is_some() {
-            state::mark_saved(&self.parts);
+            mark_saved(&self.parts);
         }
         let driver = stop_driver(&mut running);
         lead.give_lease_up(self.me);
@@ -210,12 +205,12 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
 
     /// In a graceful shutdown, requests can end after the leader has resigned. spec: state-8
     fn save_late_requests(&self, lead: &Zone<M>, settings: &Settings, say: &dyn Fn(&Say<'_>)) {
-        if !state::has_unsaved(&self.parts) {
+        if !has_unsaved(&self.parts) {
             return;
         }
         // After a reload, a new worker takes the lease within this time and saves them.
         std::thread::sleep(Duration::from_millis(2 * LEASE_LOOK_MS));
-        if state::has_unsaved(&self.parts) {
+        if has_unsaved(&self.parts) {
             let mut running = None;
             self.poll_lease(lead, &mut running, settings, say);
             self.resign(lead, running);
@@ -302,6 +297,32 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
             monitor: Monitor::default(),
         })
     }
+}
+
+/// Rises with every request that may have been charged in a zone.
+fn requests<M: Mem>(part: &Part<M>) -> u64 {
+    let stats = [
+        Stat::Passed,
+        Stat::Rejected,
+        Stat::RejectedDryRun,
+        Stat::Charged,
+    ];
+    let of_rule = |rule| stats.map(|stat| part.zone.count(rule, stat));
+    (0..part.subs.len()).flat_map(of_rule).sum()
+}
+
+/// Records that the save which is about to start covers all requests so far.
+fn mark_saved<M: Mem>(parts: &[Part<M>]) {
+    for part in parts {
+        part.zone.head().swap(AT_SAVED_REQUESTS, requests(part));
+    }
+}
+
+/// Whether requests arrived after [`mark_saved`]. Not so once a reload has replaced the first zone:
+/// its lease no longer excludes the current leader.
+fn has_unsaved<M: Mem>(parts: &[Part<M>]) -> bool {
+    let changed = |part: &Part<M>| part.zone.head().load(AT_SAVED_REQUESTS) != requests(part);
+    parts.first().is_some_and(|lead| !lead.zone.is_retired()) && parts.iter().any(changed)
 }
 
 /// Allocates a session higher than any recorded in the zones, so that each driver gets its own even

@@ -168,7 +168,8 @@ pub(crate) fn unshareable_keys(
                 inputs.insert(name);
             }
         }
-        let is_apart = settings.is_local(bound) || inputs.contains("hostname");
+        let is_apart =
+            settings.is_local(&bound.rule.name, bound.zone) || inputs.contains("hostname");
         let found = PER_INSTANCE.iter().find(|name| inputs.contains(**name));
         if let (Some(variable), false) = (found, is_apart) {
             let (name, place) = (&bound.rule.name, bound.rule.place.as_ref());

@@ -211,7 +211,11 @@ impl<'a, M: Mem> Member<'a, M> {
         for key in "name domain limiter rule limit digest over_admission".split(' ') {
             rule[key] = all[key].take();
         }
-        rule["local"] = self.view.settings.is_local(bound).into();
+        rule["local"] = self
+            .view
+            .settings
+            .is_local(&bound.rule.name, bound.zone)
+            .into();
         rule["mode"] = bound.rule.mode.word().into();
         rule["counts"] = Value::from_iter(self.view.results(bound));
         rule["counts"]["hits"] = all["counts"]["hits"].take();

@@ -19,11 +19,10 @@ use gabion::files::{self, AdminToken};
 use gabion::rule::attributes::Attributes;
 use gabion::rule::limits::MAX_FLAGS;
 use gabion::rule::policy::FlagSpec;
-use gabion::rule::{policy, Place, Rule, Share};
+use gabion::rule::{policy, KeyHasher, Place, Rule, Share};
 use gabion::settings::{Missing, Syntax, Tuning, SETTINGS};
 use gabion::wire::KeyRing;
 
-use crate::catalog::Catalog;
 use crate::error::ConfError;
 use crate::limits::{
     BINDS_MAX, DESCRIPTOR_BYTES_DEFAULT, DESCRIPTOR_BYTES_MAX, KEY_BYTES_DEFAULT,
@@ -521,12 +520,10 @@ impl Settings {
         Ok(())
     }
 
-    /// Derives the cell budget from the sizes of the zones, unless it is set explicitly.
-    pub fn size_tunables(&mut self, catalog: &Catalog) {
-        let (zone_bytes, rules) = catalog.capacity_specs();
+    /// `gabion_storage_max_cells`, if it is set.
+    pub(crate) fn explicit_max_cells(&self) -> Option<u32> {
         let explicit = self.seen.contains("gabion_storage_max_cells");
-        let max_cells = explicit.then_some(self.tunables.max_cells);
-        gabion::driver::size_tunables(&mut self.tunables, zone_bytes, &rules, max_cells);
+        explicit.then_some(self.tunables.max_cells)
     }
 
     /// `gabion_state_file` with its interval.
@@ -559,6 +556,12 @@ impl Settings {
             None => gabion::cluster::default_id(),
         }
     }
+}
+
+/// The key hasher shared with the cluster; `None` without gossip or a configured secret.
+pub fn shared_hasher(settings: &Settings) -> Option<KeyHasher> {
+    let is_shared = settings.key_secret.is_some() || settings.bind.is_some();
+    is_shared.then(|| gabion::cluster::hasher(&settings.cluster(), settings.key_secret))
 }
 
 #[cfg(test)]

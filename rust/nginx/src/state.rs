@@ -5,9 +5,8 @@ use std::sync::{Arc, OnceLock};
 use gabion::driver::{KeySecret, Persistence, StateStatus, StatusWords};
 use gabion::table::Mem;
 
-use crate::gossip::{shared_hasher, Part};
-use crate::settings::Settings;
-use crate::zone::{Stat, Zone, AT_SAVED_REQUESTS, AT_STATE_STATUS};
+use crate::settings::{shared_hasher, Settings};
+use crate::zone::{Zone, AT_STATE_STATUS};
 
 impl<M: Mem + Send + Sync> StatusWords for Zone<M> {
     fn get(&self, index: usize) -> u64 {
@@ -58,30 +57,4 @@ pub(crate) fn persistence<M: Mem + Send + Sync + 'static>(
     };
     let standalone = settings.bind.is_none();
     Some(Persistence::new(file, secret, status(lead), standalone))
-}
-
-/// Rises with every request that may have been charged in a zone.
-fn requests<M: Mem>(part: &Part<M>) -> u64 {
-    let stats = [
-        Stat::Passed,
-        Stat::Rejected,
-        Stat::RejectedDryRun,
-        Stat::Charged,
-    ];
-    let of_rule = |rule| stats.map(|stat| part.zone.count(rule, stat));
-    (0..part.subs.len()).flat_map(of_rule).sum()
-}
-
-/// Records that the save which is about to start covers all requests so far.
-pub(crate) fn mark_saved<M: Mem>(parts: &[Part<M>]) {
-    for part in parts {
-        part.zone.head().swap(AT_SAVED_REQUESTS, requests(part));
-    }
-}
-
-/// Whether requests arrived after [`mark_saved`]. Not so once a reload has replaced the first zone:
-/// its lease no longer excludes the current leader.
-pub(crate) fn has_unsaved<M: Mem>(parts: &[Part<M>]) -> bool {
-    let changed = |part: &Part<M>| part.zone.head().load(AT_SAVED_REQUESTS) != requests(part);
-    parts.first().is_some_and(|lead| !lead.zone.is_retired()) && parts.iter().any(changed)
 }

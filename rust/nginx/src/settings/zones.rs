@@ -6,7 +6,6 @@ use gabion::rule::Place;
 
 use super::values::size_of;
 use super::{Settings, ZoneWords};
-use crate::catalog::Bound;
 use crate::error::ConfError;
 use crate::limits::{RULES_MAX, ZONES_MAX, ZONE_BYTES_MAX, ZONE_BYTES_MIN};
 use crate::words::read_rule;
@@ -71,9 +70,9 @@ impl Settings {
     }
 
     /// Whether a rule counts on this instance alone, because it or its zone is `local`.
-    pub(crate) fn is_local(&self, bound: &Bound) -> bool {
-        let zone = self.zones.get(bound.zone);
-        self.sharing.local_rules.contains(&bound.rule.name)
+    pub(crate) fn is_local(&self, rule: &str, zone: usize) -> bool {
+        let zone = self.zones.get(zone);
+        self.sharing.local_rules.contains(rule)
             || zone.is_some_and(|zone| self.sharing.local_zones.contains(&zone.name))
     }
 }
