@@ -420,7 +420,7 @@ fn file_bindings(rule: &Rule, words: Option<&RuleWords>) -> Result<Vec<Binding>,
             }
             _ => {
                 let why = format!(
-                    "nothing says where \"{key}\" comes from; write gabion_limit_rule {} \
+                    "the key \"{key}\" is not bound to a variable; write gabion_limit_rule {} \
                      {key}:$var",
                     rule.name
                 );
@@ -446,9 +446,8 @@ fn check_request_rule(words: Option<&RuleWords>) -> Result<(), ConfError> {
         Err(ConfError::new(DIRECTIVE, value, why.to_owned() + &place))
     };
     if let Some(binding) = words.and_then(|w| w.bindings.first()) {
-        let why =
-            "the rule has match: request, and picks its keys itself; say where the attribute \
-                   comes from with gabion_bind KEY $variable";
+        let why = "the rule has match: request, and takes its keys from attributes; bind them \
+             with gabion_bind KEY $variable";
         return bad(&binding.key, why);
     }
     let conditions = words.map(|w| [&w.except_if, &w.only_if, &w.fallback]);

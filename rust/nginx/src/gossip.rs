@@ -31,6 +31,9 @@ pub use crate::settings::shared_hasher;
 /// Work that needs the driver, if this worker runs it. Returns whether any is unfinished.
 type Executor<'a> = dyn FnMut(Option<&Arc<DriverHandle>>) -> bool + 'a;
 
+/// Receives a log message and its stable event name.
+type Logger<'a> = dyn Fn(&Say<'_>, &str) + 'a;
+
 /// A shutdown signal for a worker's gossip thread.
 #[derive(Debug, Default)]
 pub struct Stop {
@@ -131,6 +134,18 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         say: &dyn Fn(&Say<'_>),
         execute: &mut Executor<'_>,
     ) {
+        self.run_with_events(settings, stop, leaving, &|what, _| say(what), execute);
+    }
+
+    /// As [`Leader::run_with`], and also passes each message's event name to `say`.
+    pub(crate) fn run_with_events(
+        &self,
+        settings: &Settings,
+        stop: &Stop,
+        leaving: &dyn Fn() -> bool,
+        say: &Logger<'_>,
+        execute: &mut Executor<'_>,
+    ) {
         let Some(first) = self.parts.first() else {
             return;
         };
@@ -145,9 +160,9 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
                 return;
             }
             say(&Say::Failure(
-                "gossip failed inside this worker; it decides on, and tries again. Please report \
-                 this",
-            ));
+                "gossip failed inside this worker; requests are decided on local counts while it \
+                 restarts. Please report this",
+            ), "gossip_panicked");
             if stop.wait(Duration::from_millis(RETRY_AFTER_FAILURE_MS)) {
                 return;
             }
@@ -160,7 +175,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         settings: &Settings,
         stop: &Stop,
         leaving: &dyn Fn() -> bool,
-        say: &dyn Fn(&Say<'_>),
+        say: &Logger<'_>,
         execute: &mut Executor<'_>,
     ) {
         let mut running: Option<Running> = None;
@@ -173,8 +188,8 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
             if let Some(running) = &mut running {
                 publish_status(lead, running);
                 let snapshot = running.driver.snapshot();
-                if let Some(error) = running.monitor.check(&snapshot, settings) {
-                    say(&Say::Failure(&error));
+                if let Some((error, event)) = running.monitor.check(&snapshot, settings) {
+                    say(&Say::Failure(&error), event);
                 }
                 let session = snapshot.session;
                 // A running driver can raise its session, and the next driver's must be higher.
@@ -204,7 +219,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
     }
 
     /// In a graceful shutdown, requests can end after the leader has resigned. spec: state-8
-    fn save_late_requests(&self, lead: &Zone<M>, settings: &Settings, say: &dyn Fn(&Say<'_>)) {
+    fn save_late_requests(&self, lead: &Zone<M>, settings: &Settings, say: &Logger<'_>) {
         if !has_unsaved(&self.parts) {
             return;
         }
@@ -222,25 +237,31 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         lead: &Zone<M>,
         running: &mut Option<Running>,
         settings: &Settings,
-        say: &dyn Fn(&Say<'_>),
+        say: &Logger<'_>,
     ) {
         let now = tick_of(monotonic_ns());
         let (is_holder, acquired) = lead.look_at_lease(self.me, self.pid, now);
         if acquired && settings.bind.is_some() {
-            say(&Say::Notice("this worker runs gossip from now on"));
+            say(
+                &Say::Notice("this worker runs gossip from now on"),
+                "lease_acquired",
+            );
         }
         match (is_holder, running.is_some()) {
             (true, false) => match self.start(settings) {
                 Ok(started) => *running = Some(started),
                 Err(error) => {
                     let text = format!("gossip could not start, next try soon: {error}");
-                    say(&Say::Failure(&text));
+                    say(&Say::Failure(&text), "gossip_start_failed");
                 }
             },
             (false, true) => {
-                say(&Say::Notice(
-                    "another worker runs gossip, since this one stood still for too long",
-                ));
+                say(
+                    &Say::Notice(
+                        "another worker runs gossip, since this one stood still for too long",
+                    ),
+                    "lease_lost",
+                );
                 stop_driver(running);
             }
             _ => {}

@@ -75,8 +75,12 @@ pub(crate) struct Monitor {
 }
 
 impl Monitor {
-    /// The error to log now, if any.
-    pub(crate) fn check(&mut self, driver: &DriverSnapshot, settings: &Settings) -> Option<String> {
+    /// The error to log now, if any, and its event name.
+    pub(crate) fn check(
+        &mut self,
+        driver: &DriverSnapshot,
+        settings: &Settings,
+    ) -> Option<(String, &'static str)> {
         let (bind, now_ns) = (settings.bind?, driver.taken_mono_ns);
         let started_ns = *self.started_ns.get_or_insert(now_ns);
         let has_port = match driver.stands_in_for {
@@ -92,34 +96,35 @@ impl Monitor {
         let unreached =
             peers.filter(|(_, peer)| matches!(peer, Peer::UnreachedSince(t) if lasts(*t)));
         let unreached: Vec<_> = unreached.map(|(address, _)| address).collect();
-        let text = if now_ns < self.quiet_until_ns {
+        let error = if now_ns < self.quiet_until_ns {
             return None;
         } else if lasts(self.bound_ns) {
-            format!(
+            let text = format!(
                 "the gossip port is still not available: {bind}. Peers cannot reach this instance \
                  there, so limits may not be shared; free it or change gabion_gossip_bind"
-            )
+            );
+            (text, "gossip_port_unavailable")
         } else if !unreached.is_empty() {
             let shown = unreached.iter().take(ADDRESSES_SHOWN);
-            format!(
+            let text = format!(
                 "limits are not shared with peers that do not answer ({} of {}, such as {}): {}",
                 unreached.len(),
                 self.peers.len(),
                 Vec::from_iter(shown.map(ToString::to_string)).join(" "),
                 self.remedy(now_ns).unwrap_or(NO_ANSWER)
-            )
+            );
+            (text, "peers_unreachable")
         } else if !self.had_peers && self.peers.is_empty() && lasts(started_ns) {
             self.had_peers = true;
             let remedy = "check gabion_peers, gabion_peers_file or discovery";
             let remedy = self.remedy(now_ns).unwrap_or(remedy);
-            return Some(format!(
-                "gossip has no peers, so this instance counts alone: {remedy}"
-            ));
+            let text = format!("gossip has no peers, so this instance counts alone: {remedy}");
+            return Some((text, "no_peers"));
         } else {
             return None;
         };
         self.quiet_until_ns = now_ns + REPEAT_NS;
-        Some(text)
+        Some(error)
     }
 
     fn observe(&mut self, driver: &DriverSnapshot) {

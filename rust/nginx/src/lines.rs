@@ -1,9 +1,9 @@
-//! Escapes client-supplied values for log lines, so that a value cannot end the line, start another
-//! field or grow without bound.
+//! Formats log lines. Client-supplied values are escaped, so that a value cannot end the line,
+//! start another field, reorder the displayed text or grow without bound.
 
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
 
-use crate::limits::LOGGED_VALUE_BYTES_MAX;
+use crate::limits::{LOGGED_TEXT_BYTES_MAX, LOGGED_VALUE_BYTES_MAX};
 
 /// Formats ` name=value` for each value. Quotes, backslashes, spaces and every byte outside
 /// printable ASCII become `\xNN`. A value longer than [`LOGGED_VALUE_BYTES_MAX`] is cut and ends in
@@ -27,6 +27,41 @@ pub fn fields<'v>(values: impl IntoIterator<Item = (&'v str, &'v [u8])>) -> Stri
     text
 }
 
+/// Displays as `gabion: TEXT event=NAME`. Control characters and direction overrides in the text
+/// become `\u{N}`, and a text that would push the name out of nginx's buffer ends in `...`.
+#[cfg_attr(not(feature = "ngx-module"), allow(dead_code))]
+pub(crate) struct Line<'a> {
+    pub(crate) text: &'a str,
+    pub(crate) event: &'a str,
+}
+
+impl fmt::Display for Line<'_> {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Line { text, event } = *self;
+        if text.len() <= LOGGED_TEXT_BYTES_MAX && text.bytes().all(|b| matches!(b, b' '..=b'~')) {
+            return write!(out, "gabion: {text} event={event}");
+        }
+        let mut escaped = String::new();
+        for c in text.chars() {
+            if escaped.len() >= LOGGED_TEXT_BYTES_MAX {
+                escaped.push_str("...");
+                break;
+            }
+            match needs_escape(c) {
+                true => escaped.extend(c.escape_unicode()),
+                false => escaped.push(c),
+            }
+        }
+        write!(out, "gabion: {escaped} event={event}")
+    }
+}
+
+fn needs_escape(c: char) -> bool {
+    c.is_control()
+        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}')
+        || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -39,5 +74,27 @@ mod tests {
         let long = vec![b'x'; LOGGED_VALUE_BYTES_MAX + 1];
         assert!(fields([("k", &long[..])]).ends_with("x..."));
         assert_eq!(fields([]), "");
+    }
+
+    fn line(text: &str) -> String {
+        Line { text, event: "e" }.to_string()
+    }
+
+    #[test]
+    fn control_characters_and_direction_overrides_are_escaped() {
+        let text = "\u{fc}\n\u{85}\u{61c}\u{200f}a\u{202e}\u{2066}";
+        let escaped = r"\u{a}\u{85}\u{61c}\u{200f}a\u{202e}\u{2066}";
+        assert_eq!(line(text), format!("gabion: \u{fc}{escaped} event=e"));
+        assert_eq!(fields([("k", "\u{202e}".as_bytes())]), r" k=\xe2\x80\xae");
+    }
+
+    #[test]
+    fn a_long_text_is_cut_before_the_event_name() {
+        assert!(line(&"x".repeat(LOGGED_TEXT_BYTES_MAX)).ends_with("x event=e"));
+        for part in ["x", "\u{20ac}", "\n", "ab\u{202e}"] {
+            let line = line(&part.repeat(3_000));
+            assert!(line.ends_with("... event=e"), "{line}");
+            assert!((1_900..1_940).contains(&line.len()), "{}", line.len());
+        }
     }
 }

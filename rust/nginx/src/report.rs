@@ -204,7 +204,7 @@ impl<'a, M: Mem> Member<'a, M> {
         })
     }
 
-    /// A rule with the fields that `gabion_status` had in release 0.1.
+    /// A rule with the fields that `gabion_status` had in release 0.1, and gabiond's counts.
     fn rule(&self, index: usize) -> Option<Value> {
         let (mut all, bound) = (status::rule(self, index)?, &self.view.catalog.rules[index]);
         let mut rule = json!({ "identity": all["short"], "capacity": all["capacity_keys"] });
@@ -218,7 +218,9 @@ impl<'a, M: Mem> Member<'a, M> {
             .into();
         rule["mode"] = bound.rule.mode.word().into();
         rule["counts"] = Value::from_iter(self.view.results(bound));
-        rule["counts"]["hits"] = all["counts"]["hits"].take();
+        for key in ["allowed", "denied", "would_deny", "near_limit", "hits"] {
+            rule["counts"][key] = all["counts"][key].take();
+        }
         let [delayed, dry_run] = self.view.delays(bound);
         rule["counts"]["delayed"] = delayed.into();
         rule["counts"]["delayed_dry_run"] = dry_run.into();

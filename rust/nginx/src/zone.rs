@@ -130,10 +130,10 @@ pub struct Kept {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ZoneError {
     /// The memory was not written by this module.
-    #[error("the zone's memory is not this module's; it is untouched; restart nginx")]
+    #[error("the zone's memory was not written by this module; restart nginx")]
     NotAZone,
     /// Written by an incompatible release.
-    #[error("the zone has layout {found}, this release has {ours}; untouched; restart nginx")]
+    #[error("the zone has layout {found}, but this release needs {ours}; restart nginx")]
     OtherVersion {
         /// The layout version in the memory.
         found: u64,

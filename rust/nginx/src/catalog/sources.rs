@@ -61,7 +61,7 @@ pub(super) fn resolve(
         return Ok(Vec::new());
     }
     if names.iter().len() > BINDS_MAX {
-        let why = format!("its rules ask for more than {BINDS_MAX} attributes");
+        let why = format!("its rules use more than {BINDS_MAX} attributes");
         return Err(ConfError::new("gabion_rules_file", "", why));
     }
     names
@@ -80,7 +80,7 @@ fn source(name: &str, settings: &Settings) -> Result<SourceText, ConfError> {
         (None, None) if is_variable => format!("${{{name}}}"),
         (None, None) => {
             let why = format!(
-                "nothing says where this attribute comes from; write gabion_bind {name} $variable"
+                "this attribute is not bound to a variable; write gabion_bind {name} $variable"
             );
             return Err(ConfError::new("gabion_bind", name, why));
         }

@@ -220,7 +220,7 @@ fn build(
         })
     });
     if catalog.rules.is_empty() && settings.bind.is_some() {
-        log::say(log::WARN, NO_RULES);
+        log::say(log::WARN, NO_RULES, "no_rules");
     }
     settings.size_tunables(&catalog);
     let compiled = catalog.rules.iter().map(|bound| compiled(cf, bound));
@@ -228,8 +228,8 @@ fn build(
     let (sources, status) = compiled_sources(cf, &catalog)?;
     for notice in settings.notices.iter().chain(&catalog.notices) {
         match settings.is_warning(notice) {
-            true => log::say(log::WARN, notice),
-            false => log::say(log::NOTICE, notice),
+            true => log::say(log::WARN, notice, "config_warning"),
+            false => log::say(log::NOTICE, notice, "config_notice"),
         }
     }
     let names = catalog.rules.iter().map(|bound| &bound.rule.name).zip(0..);
@@ -319,7 +319,7 @@ pub(super) fn merge(
         too_early(&loc.early, &ready.catalog, &unset)
     }) {
         if cf.main_mut().warnings.insert(warning.clone()) {
-            log::say(log::WARN, &warning);
+            log::say(log::WARN, &warning, "config_warning");
         }
     }
     Ok(())

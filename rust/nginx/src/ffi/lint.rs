@@ -40,6 +40,6 @@ pub(super) fn outline(cf: &Conf<'_>) -> Vec<Directive> {
 
 pub(super) fn report(warnings: impl IntoIterator<Item = String>) {
     for warning in warnings {
-        log::say(log::WARN, &warning);
+        log::say(log::WARN, &warning, "config_warning");
     }
 }

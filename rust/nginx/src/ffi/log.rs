@@ -16,6 +16,7 @@ use tracing::span;
 use crate::health::is_routine;
 use crate::level::Severity;
 use crate::limits::LOG_EVERY_S;
+use crate::lines::Line;
 
 pub(super) const EMERG: ngx_uint_t = NGX_LOG_EMERG as ngx_uint_t;
 pub(super) const ERROR: ngx_uint_t = NGX_LOG_ERR as ngx_uint_t;
@@ -51,11 +52,11 @@ pub(super) unsafe fn use_log(log: *mut ngx_log_t) {
 }
 
 /// A line that belongs to no request.
-pub(super) fn say(level: ngx_uint_t, text: &str) {
+pub(super) fn say(level: ngx_uint_t, text: &str, event: &str) {
     // Acquire: pairs with `use_log`.
     let log = LOG.load(Ordering::Acquire);
     // SAFETY: null, or a cycle's log, which outlives the worker and its threads.
-    unsafe { Log::new(log) }.line(level, text);
+    unsafe { Log::new(log) }.line(level, text, event);
 }
 
 /// An error log.
@@ -74,9 +75,9 @@ impl Log<'_> {
         unsafe { self.0.as_ref() }.is_some_and(|log| log.log_level >= level)
     }
 
-    /// Logs `text` after the module's name.
-    pub(super) fn line(self, level: ngx_uint_t, text: &str) {
-        self.write(level, format_args!("gabion: {text}"));
+    /// Logs `text` between the module's name and the line's stable name, `event`.
+    pub(super) fn line(self, level: ngx_uint_t, text: &str, event: &str) {
+        self.write(level, format_args!("{}", Line { text, event }));
     }
 
     /// Logs `text` as it is, without allocating.
@@ -119,7 +120,7 @@ impl Seldom {
 ///
 /// nginx dates a line by a clock that stands still while the worker is idle, and that only its own
 /// thread may advance safely. So the line passes through a log that corrects its date.
-pub(super) fn say_from_thread(level: ngx_uint_t, text: &str) {
+pub(super) fn say_from_thread(level: ngx_uint_t, text: &str, event: &str) {
     // Acquire: pairs with `use_log`.
     let target = LOG.load(Ordering::Acquire);
     // SAFETY: as in `say`. A log with a writer needs no file, so all else can be zero.
@@ -131,7 +132,7 @@ pub(super) fn say_from_thread(level: ngx_uint_t, text: &str) {
                 wdata: target.cast(),
                 ..std::mem::zeroed()
             };
-            Log::new(&mut log).line(level, text);
+            Log::new(&mut log).line(level, text, event);
         }
     }
 }
@@ -188,14 +189,29 @@ pub(super) fn listening<T>(body: impl FnOnce() -> T) -> T {
     tracing::subscriber::with_default(Lines::new(), body)
 }
 
-struct Text(String);
+/// A library event, taken apart.
+#[derive(Default)]
+struct Parts {
+    message: String,
+    /// ` name=value` for each field but `event`.
+    fields: String,
+    event: Option<String>,
+}
 
-impl Visit for Text {
+impl Visit for Parts {
+    fn record_str(&mut self, field: &Field, value: &str) {
+        match field.name() {
+            "event" => self.event = Some(value.to_owned()),
+            _ => self.record_debug(field, &value),
+        }
+    }
+
+    // tracing passes messages, numbers and `%` fields as `Debug`, which then prints their text.
     fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
         // Writing into a string cannot fail.
         let _ = match field.name() {
-            "message" => write!(self.0, "{value:?}"),
-            name => write!(self.0, " {name}={value:?}"),
+            "message" => write!(self.message, "{value:?}"),
+            name => write!(self.fields, " {name}={value:?}"),
         };
     }
 }
@@ -210,15 +226,16 @@ impl tracing::Subscriber for Lines {
     fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
     fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
     fn event(&self, event: &tracing::Event<'_>) {
-        let mut text = Text(String::with_capacity(128));
-        event.record(&mut text);
+        let mut parts = Parts::default();
+        event.record(&mut parts);
+        let text = parts.message + &parts.fields;
         let uptime_ns = monotonic_ns().saturating_sub(self.started_ns);
         let level = match *event.metadata().level() {
-            tracing::Level::WARN if is_routine(&text.0, uptime_ns) => WARN,
+            tracing::Level::WARN if is_routine(&text, uptime_ns) => WARN,
             tracing::Level::WARN | tracing::Level::ERROR => ERROR,
             _ => NOTICE,
         };
-        say_from_thread(level, &text.0);
+        say_from_thread(level, &text, parts.event.as_deref().unwrap_or("library"));
     }
     fn enter(&self, _: &span::Id) {}
     fn exit(&self, _: &span::Id) {}

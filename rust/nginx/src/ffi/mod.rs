@@ -37,7 +37,7 @@ fn caught<T>(otherwise: T, body: impl FnOnce() -> T) -> T {
     // Whatever a panic left half done is the request's or the configuration's, which end with it;
     // the zone's words are atomics.
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(body)).unwrap_or_else(|_| {
-        log::say(log::ERROR, INTERNAL_ERROR);
+        log::say(log::ERROR, INTERNAL_ERROR, "internal_error");
         otherwise
     })
 }

@@ -39,6 +39,7 @@ pub(super) unsafe extern "C" fn init_module(cycle: *mut ngx_cycle_t) -> ngx_int_
             log::say(
                 log::ERROR,
                 &format!("reloads will drop peers' counts: {error}"),
+                "handoff_unavailable",
             );
         }
         // A single process has no worker that ends with the old configuration, whose memory is
@@ -73,7 +74,7 @@ pub(super) extern "C" fn exit_process(_cycle: *mut ngx_cycle_t) {
                 "{late} requests were counted in memory that a reload had replaced; their hits may \
                  be missing from the new counters"
             );
-            log::say(log::NOTICE, &text);
+            log::say(log::NOTICE, &text, "counted_in_replaced_zone");
         }
     });
 }
@@ -127,11 +128,11 @@ fn start(ready: &Ready) {
         std::thread::Builder::new()
             .name("gabion-lease".to_owned())
             .spawn(move || {
-                let say = |what: &Say<'_>| match what {
-                    Say::Notice(text) => log::say_from_thread(log::NOTICE, text),
-                    Say::Failure(text) => log::say_from_thread(log::ERROR, text),
+                let say = |what: &Say<'_>, event: &str| match what {
+                    Say::Notice(text) => log::say_from_thread(log::NOTICE, text, event),
+                    Say::Failure(text) => log::say_from_thread(log::ERROR, text, event),
                 };
-                leader.run_with(&site.settings, &told, &leaving, &say, &mut site.executor());
+                leader.run_with_events(&site.settings, &told, &leaving, &say, &mut site.executor());
             })
     });
     match thread {
@@ -143,7 +144,10 @@ fn start(ready: &Ready) {
         }
         Err(error) => log::say(
             log::ERROR,
-            &format!("no thread for gossip, this worker counts on: {error}"),
+            &format!(
+                "the gossip thread could not start, so this worker cannot run gossip: {error}"
+            ),
+            "gossip_thread_failed",
         ),
     }
 }

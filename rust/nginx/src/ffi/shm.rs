@@ -175,7 +175,7 @@ impl Region {
 
     fn slice(&self, from: usize, words: usize) -> Result<RawMem, String> {
         let start = NonNull::new(self.start).filter(|_| from.saturating_add(words) <= self.words);
-        let start = start.ok_or("its memory is smaller than it says; restart nginx")?;
+        let start = start.ok_or("its memory is smaller than its header records; restart nginx")?;
         // SAFETY: the range is inside the region, which is page-aligned and used only as atomics.
         Ok(unsafe { RawMem::from_raw(start.add(from), words) })
     }
@@ -200,7 +200,7 @@ unsafe extern "C" fn init(zone: *mut ngx_shm_zone_t, old: *mut c_void) -> ngx_in
         let Content::Counters(index) = content else {
             let opened = open_own(content, &region, ready);
             return opened
-                .inspect_err(|why| log.line(log::EMERG, why))
+                .inspect_err(|why| log.line(log::EMERG, why, "config_rejected"))
                 .map_or(code::ERROR, |()| code::OK);
         };
         let plan = &ready.catalog.zones[index];
@@ -208,7 +208,7 @@ unsafe extern "C" fn init(zone: *mut ngx_shm_zone_t, old: *mut c_void) -> ngx_in
         let is_first = ready.zones.iter().all(|zone| zone.get().is_none());
         let check = |old: &Ready| ready.limit_req.check_reload(&old.limit_req).err();
         if let Some(error) = previous.filter(|_| is_first).and_then(check) {
-            log.line(log::EMERG, &error.to_string());
+            log.line(log::EMERG, &error.to_string(), "config_rejected");
             return code::ERROR;
         }
         let opened = match old.is_null() {
@@ -219,7 +219,7 @@ unsafe extern "C" fn init(zone: *mut ngx_shm_zone_t, old: *mut c_void) -> ngx_in
             Ok(zone) => Arc::new(zone),
             Err(why) => {
                 let error = ConfError::new("gabion_limit_zone", &plan.name, why);
-                log.line(log::EMERG, &error.to_string());
+                log.line(log::EMERG, &error.to_string(), "config_rejected");
                 return code::ERROR;
             }
         };
@@ -307,6 +307,10 @@ fn make(
 
 fn report_migration(plan: &ZonePlan, rows: u64, lost: u64, log: Log<'_>) {
     let name = &plan.name;
+    let event = match plan.is_hidden() {
+        true => "rules_retained",
+        false => "zone_migrated",
+    };
     let text = match plan.is_hidden() {
         true => format!("rules removed from zone \"{name}\" retain the counts of {rows} keys"),
         false => format!(
@@ -314,10 +318,10 @@ fn report_migration(plan: &ZonePlan, rows: u64, lost: u64, log: Log<'_>) {
              were carried over"
         ),
     };
-    log.line(log::NOTICE, &text);
+    log.line(log::NOTICE, &text, event);
     if lost > 0 {
         let text = format!("the reload lost the counts of {lost} keys; enlarge zone \"{name}\"");
-        log.line(log::ERROR, &text);
+        log.line(log::ERROR, &text, "reload_lost_counts");
     }
 }
 
@@ -346,7 +350,7 @@ fn identity(ready: &Ready, previous: Option<&Ready>) -> Kept {
         true => Kept { session, ..*first },
         false => {
             let text = "the counter secret has changed, so all counts start from zero";
-            log::say(log::ERROR, text);
+            log::say(log::ERROR, text, "counter_secret_changed");
             Kept {
                 node: first.node,
                 offset_ns: first.offset_ns,

@@ -47,19 +47,22 @@ impl<'r> Asked<'r> {
             self.line(
                 log::WARN,
                 "there is no memory for response headers; they are left out",
+                "headers_omitted",
             );
         }
         if self.logs(log::DEBUG) {
             self.line_of_decision(answer);
         }
         let said = match answer.status {
-            Status::Rejected => Some(("", log::of(self.loc.level.severity()))),
-            Status::RejectedDryRun => {
-                Some((", dry run", log::milder(log::of(self.loc.level.severity()))))
-            }
+            Status::Rejected => Some(("", "request_rejected", log::of(self.loc.level.severity()))),
+            Status::RejectedDryRun => Some((
+                ", dry run",
+                "request_rejected_dry_run",
+                log::milder(log::of(self.loc.level.severity())),
+            )),
             _ => None,
         };
-        if let (Some((how, level)), Some((bound, shown))) = (said, &shown) {
+        if let (Some((how, event, level)), Some((bound, shown))) = (said, &shown) {
             if self.logs(level) {
                 let wait_s = gabion::admit::retry_after_seconds(shown.denied_for_ns.unwrap_or(0));
                 let (name, limit) = (&bound.rule.name, shown.reading.limit);
@@ -67,7 +70,7 @@ impl<'r> Asked<'r> {
                 let on = if shown.is_on_share() { ON_SHARE } else { "" };
                 let text =
                     format!("{what}{how}, rule \"{name}\", limit {limit}{on}, retry in {wait_s} s");
-                self.line(level, &text);
+                self.line(level, &text, event);
             }
         }
         match answer.status {
@@ -115,13 +118,16 @@ impl<'r> Asked<'r> {
             ms,
             rule,
         } = delay;
-        let (mode, name) = (
-            if is_enforced { "" } else { ", dry run" },
-            &self.bound(rule).rule.name,
-        );
+        let (mode, event) = match is_enforced {
+            true => ("", "request_delayed"),
+            false => (", dry run", "request_delayed_dry_run"),
+        };
+        let name = &self.bound(rule).rule.name;
         self.r.log().write(
             log::milder(log::of(self.loc.level.severity())),
-            format_args!("gabion: delaying request{mode}, rule \"{name}\", by {ms} ms"),
+            format_args!(
+                "gabion: delaying request{mode}, rule \"{name}\", by {ms} ms event={event}"
+            ),
         );
         self.wait(delay)
     }
@@ -173,24 +179,31 @@ impl<'r> Asked<'r> {
             format!(", rule \"{name}\", {left} of {limit} left")
         });
         let text = format!("decided: {}{rule}", answer.status.word());
-        self.line(log::DEBUG, &text);
+        self.line(log::DEBUG, &text, "decision");
     }
 
     pub(super) fn logs(&self, level: ngx_uint_t) -> bool {
         self.r.log().enabled(level)
     }
 
-    pub(super) fn line(&self, level: ngx_uint_t, text: &str) {
-        self.r.log().line(level, text);
+    pub(super) fn line(&self, level: ngx_uint_t, text: &str, event: &str) {
+        self.r.log().line(level, text, event);
     }
 
     /// Logs a line unless one of its kind was logged recently.
     #[cold]
-    pub(super) fn throttled(&self, kind: &Seldom, level: ngx_uint_t, text: &dyn Fn() -> String) {
+    pub(super) fn throttled(
+        &self,
+        kind: &Seldom,
+        level: ngx_uint_t,
+        event: &str,
+        text: &dyn Fn() -> String,
+    ) {
         if let Some(held_back) = self.logs(level).then(|| kind.pass()).flatten() {
             self.line(
                 level,
                 &format!("{} ({held_back} more were not logged)", text()),
+                event,
             );
         }
     }

@@ -62,7 +62,7 @@ pub(super) fn name_unknown(cf: &Conf<'_>, ready: &Ready) {
                 "\"gabion_bind\" value \"{key}\": the attribute comes from ${name}, which is not \
                  defined; write gabion_bind {key} $variable, or define it with map, geo or set"
             );
-            log::say(log::WARN, &text);
+            log::say(log::WARN, &text, "config_warning");
         }
     }
     let mut checked = BTreeSet::new();
@@ -88,7 +88,7 @@ pub(super) fn name_unknown(cf: &Conf<'_>, ready: &Ready) {
                  defined; define it with map, geo or set, or correct its name{place}",
                 bound.rule.name
             );
-            log::say(log::WARN, &text);
+            log::say(log::WARN, &text, "config_warning");
         }
     }
 }
@@ -108,7 +108,7 @@ fn name_unknown_attributes(ready: &Ready, used: &[String]) {
             let near = nearest(attribute, known.iter().map(String::as_str));
             let near = near.map_or(String::new(), |n| format!("; did you mean {ATTRIBUTE}{n}?"));
             let text = format!("\"${name}\": no rule asks for this attribute{near}");
-            log::say(log::WARN, &text);
+            log::say(log::WARN, &text, "config_warning");
         }
     }
 }

@@ -16,7 +16,7 @@ static THROTTLES: [Seldom; Cause::ALL.len()] = [const { Seldom::new() }; Cause::
 impl Asked<'_> {
     /// Logs a line that names its cause, unless one of that cause was logged recently.
     fn report(&self, cause: Cause, level: ngx_uint_t, text: Arguments<'_>) {
-        self.throttled(&THROTTLES[cause as usize], level, &|| {
+        self.throttled(&THROTTLES[cause as usize], level, "fail_open", &|| {
             format!("{text}, cause={}", cause.name())
         });
     }
@@ -60,7 +60,7 @@ impl Asked<'_> {
                  keys at their limit) since the last report, so their clients can exceed a limit; \
                  {remedy}. gabion_status has the totals"
             );
-            self.line(log::ERROR, &text);
+            self.line(log::ERROR, &text, "keys_evicted");
         }
     }
 

@@ -61,10 +61,9 @@ impl<M: Mem> Zone<M> {
     pub(crate) fn posted(&self, whole: bool) -> Result<Value, &'static str> {
         let parse = |posted| match posted {
             Posted::Nothing => Err("nothing was posted yet"),
-            Posted::Torn => Err("it changed while it was read; ask again"),
-            Posted::Text(text) => {
-                serde_json::from_str::<Value>(&text).or(Err("what was posted is no JSON"))
-            }
+            Posted::Torn => Err("the status changed while it was read; try again"),
+            Posted::Text(text) => serde_json::from_str::<Value>(&text)
+                .or(Err("the published status is not valid JSON")),
         };
         let mut state = parse(self.board().read(&self.head))?;
         let mark = state

@@ -1,7 +1,7 @@
 //! Instances and members that share one limit.
 
 use crate::peer::Gabiond;
-use crate::server::{signal_to, udp_port, wait_for, wait_for_remaining, Nginx};
+use crate::server::{signal_to, udp_port, wait_for, wait_for_remaining, AssertText, Nginx};
 
 const RULE: &str = "gabion_limit_rule shared k:$arg_k rate=100r/w domain=edge;";
 
@@ -57,6 +57,25 @@ fn two_instances_share_one_limit_and_outlive_the_leader() {
     });
     assert_eq!(one.statuses("/?k=y", 30), [200; 30]);
     two.wait_for_remaining("/?k=y", 70);
+}
+
+#[test]
+fn every_log_line_ends_with_an_event_name() {
+    let (a, b) = (udp_port(), udp_port());
+    let one = Nginx::start("1", &member(a, &[b], ""));
+    let two = Nginx::start("1", &member(b, &[a], ""));
+    wait_until_connected(&one, &two);
+    one.statuses("/?k=x", 101);
+    one.reload(&member(a, &[b], "").replace("z:1m", "z:2m"));
+    let events = one.events();
+    for name in ["lease_acquired", "request_rejected", "zone_migrated"] {
+        assert!(
+            events.iter().any(|event| event == name),
+            "{name}: {events:?}"
+        );
+    }
+    // The driver's fields follow its message.
+    one.log().assert_contains(&format!(" addr=127.0.0.1:{b} "));
 }
 
 #[test]

@@ -25,7 +25,10 @@ fn a_limit_holds_and_is_shown() {
         let log = nginx.log();
         log.assert_contains("limiting requests, rule \"ip\", limit 10");
         assert!(log.contains("client: 127.0.0.1"), "{log}");
-        nginx.counts("ip").assert_fields("passed=10 rejected=1");
+        log.assert_contains(" s event=request_rejected, client: ");
+        nginx
+            .counts("ip")
+            .assert_fields("passed=10 rejected=1 allowed=10 denied=1 would_deny=0");
         // The line is written after the response.
         wait_for("the access log", || {
             nginx.access_log().contains("429 REJECTED ip")
@@ -137,7 +140,9 @@ fn a_dry_run_counts_marks_and_never_denies() {
     for status in ["PASSED", "PASSED", "REJECTED_DRY_RUN", "REJECTED_DRY_RUN"] {
         nginx.expect("/", "", &format!("200 | X-Said: {status}"));
     }
-    assert_eq!(nginx.count("d", "rejected_dry_run"), 2);
+    nginx
+        .counts("d")
+        .assert_fields("rejected_dry_run=2 would_deny=2 allowed=2 denied=0");
     nginx
         .log()
         .assert_contains("limiting requests, dry run, rule \"d\"");

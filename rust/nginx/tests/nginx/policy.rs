@@ -361,6 +361,10 @@ fn a_registry_configuration_works_unchanged_as_a_policy() {
     let odd = request("/v2/a%0Ab", "9.9.9.1");
     assert_eq!(odd.status, 429);
     nginx.log().assert_contains(r"path=/v2/a\x0ab, rule");
+    assert_eq!(request("/v2/a%E2%80%AEb", "9.9.9.1").status, 429);
+    nginx
+        .log()
+        .assert_contains(r"path=/v2/a\xe2\x80\xaeb, rule");
     // /auth shares the limiter with /v2, /admin has its own, and the rest has none.
     assert_eq!(request("/auth/token", "9.9.9.2").status, 429);
     assert_eq!(statuses("/admin/x", "9.9.9.1", 4), [200, 200, 200, 429]);

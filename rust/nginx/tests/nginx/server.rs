@@ -250,6 +250,23 @@ impl Nginx {
         self.log().split_inclusive('\n').filter(is_shown).collect()
     }
 
+    /// Asserts that each of the module's log lines has one event name, and returns the names.
+    #[track_caller]
+    pub(crate) fn events(&self) -> Vec<String> {
+        let log = self.log();
+        let name = |line: &str| {
+            let [_, rest] = Vec::from_iter(line.split(" event="))[..] else {
+                panic!("not exactly one event: {line}");
+            };
+            let name = rest.split(',').next().unwrap_or_default();
+            let is_plain = name.bytes().all(|b| b.is_ascii_lowercase() || b == b'_');
+            assert!(is_plain && !name.is_empty(), "{line}");
+            name.to_owned()
+        };
+        let ours = log.lines().filter(|line| line.contains(" gabion: "));
+        ours.map(name).collect()
+    }
+
     /// Waits until the error log contains `part`.
     #[track_caller]
     pub(crate) fn log_line(&self, part: &str) {
