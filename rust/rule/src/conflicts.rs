@@ -59,7 +59,7 @@ pub(crate) fn check_conflicts(rules: &[Rule]) -> Vec<RuleError> {
             ));
         }
     }
-    errors.extend(crate::silence::unknown_replaced(rules));
+    errors.extend(crate::precedence::unknown_replaced(rules));
     errors.sort_by_key(|(i, _)| *i);
     errors.into_iter().map(|(_, error)| error).collect()
 }

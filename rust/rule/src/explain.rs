@@ -6,14 +6,14 @@
 use std::fmt;
 
 use crate::attributes::{AttributeRef, Found};
+use crate::bindings::STATUS;
 use crate::canonical::Sorted;
 use crate::condition::{Alternative, Clause, ClauseRefs};
 use crate::index::Index;
+use crate::precedence::covers;
 use crate::request::{Dropped, Values};
 use crate::rule::{DescriptorPattern, Matching, Mode, Rule};
-use crate::silence::covers;
 use crate::table::{RuleIdx, RuleTable};
-use crate::wants::STATUS;
 
 /// Why a rule does not apply to a descriptor.
 #[derive(Clone, Debug, PartialEq, Eq)]

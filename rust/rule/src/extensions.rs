@@ -20,7 +20,7 @@ pub struct Extensions {
     /// How many excess requests of a token bucket nginx serves before it delays the rest.
     pub delay: Option<u32>,
     /// Set if the rule is a descriptor of a reference tree.
-    pub reference: Option<crate::reference::Entry>,
+    pub reference: Option<crate::reference::entry::Entry>,
     /// A JSON object for the dynamic metadata of requests that are within the limit.
     pub metadata: Option<String>,
 }

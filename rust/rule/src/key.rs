@@ -10,8 +10,8 @@ use std::hash::Hasher;
 use siphasher::sip128::{Hasher128, SipHasher24};
 
 use crate::canonical::Sorted;
+use crate::control::Share;
 use crate::identity::{flag_identity, CounterIdentity};
-use crate::operator::Share;
 use crate::override_unit::OverrideUnit;
 
 const HALF: u64 = (1 << 48) - 1;

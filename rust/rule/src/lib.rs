@@ -11,9 +11,12 @@
 
 mod algorithm;
 pub mod attributes;
+mod bindings;
 mod canonical;
+mod compiled;
 mod condition;
 mod conflicts;
+mod control;
 mod denial;
 mod duration;
 mod error;
@@ -25,15 +28,14 @@ mod key;
 pub mod limits;
 mod log_line;
 mod lookalikes;
-mod marks;
 mod matches;
 mod notice;
-mod operator;
 pub mod options;
 mod overdraft;
 mod override_unit;
 mod pace;
 pub mod policy;
+mod precedence;
 mod rate;
 pub mod reference;
 pub mod registry;
@@ -41,13 +43,14 @@ mod request;
 mod request_index;
 mod rule;
 mod scalar;
-mod silence;
 mod spec;
 mod table;
 mod tier;
-mod wants;
 
 pub use condition::{Alternative, Clause, Test};
+pub use control::{
+    applied, concerns, flag_name, limiter_name, Flag, Order, Orders, Share, ShareError, Switch,
+};
 pub use denial::Denial;
 pub use duration::{parse_duration_ns, DurationText};
 pub use error::{Notice, NoticeKind, Place, RuleError};
@@ -58,9 +61,6 @@ pub use key::{Key, KeyHasher, ValueHasher};
 pub use limits::MAX_MATCHED_RULES;
 pub use log_line::{LogLine, LogValues};
 pub use matches::{MatchReport, Matches};
-pub use operator::{
-    applied, concerns, flag_name, limiter_name, Flag, Order, Orders, Share, ShareError, Switch,
-};
 pub use overdraft::Overdraft;
 pub use override_unit::OverrideUnit;
 pub use pace::Pace;

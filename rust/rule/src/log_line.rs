@@ -42,7 +42,7 @@ pub struct LogLine {
 
 impl LogLine {
     /// Returns every validation error.
-    pub(crate) fn faults(&self) -> Vec<RuleError> {
+    pub(crate) fn errors(&self) -> Vec<RuleError> {
         let setting = "log";
         let mut errors = Vec::new();
         let mut malformed = |text: &str, why: String, hint| {
@@ -178,7 +178,7 @@ limits:
             Some("rate limit exceeded"),
             &["client_ip", "path", "x-y", "a.b"],
         );
-        assert_eq!(good.faults(), []);
+        assert_eq!(good.errors(), []);
         for bad in [
             line(Some(""), &[]),
             line(Some("a\nb"), &[]),
@@ -190,7 +190,7 @@ limits:
             line(None, &["a", "a"]),
             line(None, &["a", "b", "c", "d", "e"]),
         ] {
-            let errors = bad.faults();
+            let errors = bad.errors();
             assert_eq!(errors.len(), 1, "{bad:?}: {errors:?}");
             assert_eq!(errors[0].setting(), "log");
         }

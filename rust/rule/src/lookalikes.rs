@@ -4,11 +4,11 @@ use std::net::IpAddr;
 
 use crate::attributes::notation::{placeholder, status, Notation, Subject, METHODS};
 use crate::attributes::{Attributes, Derivation};
+use crate::bindings::STATUS;
 use crate::condition::Test;
 use crate::error::{Notice, NoticeKind};
 use crate::rule::{Matching, Rule, ValuePattern};
 use crate::scalar::nearest;
-use crate::wants::STATUS;
 
 const PASTED: &str = "pasted text with typographic or invisible characters";
 

@@ -4,7 +4,6 @@
 
 use crate::algorithm::Algorithm;
 use crate::error::RuleError;
-use crate::spec::RuleSpec;
 
 /// The smallest share of the limit that a strict rule may leave each member.
 const HITS_PER_MEMBER_MIN: u64 = 4;
@@ -62,8 +61,12 @@ impl Pace {
 
 /// Combines `pace`, which must be absent or one of [`Pace::WORDS`], with `members`.
 // spec: rule-33
-pub(crate) fn pace_of(spec: &RuleSpec, members: Option<u32>) -> Result<Pace, RuleError> {
-    match (spec.pace.as_deref(), &spec.members) {
+pub(crate) fn pace_of(
+    pace: Option<&str>,
+    members_text: Option<&String>,
+    members: Option<u32>,
+) -> Result<Pace, RuleError> {
+    match (pace, members_text) {
         (Some("strict"), None) => Err(RuleError::Missing {
             setting: "members",
             hint: "how many members share the limit, like members=4; pace=strict needs it",
@@ -93,13 +96,14 @@ pub(crate) fn pace_of(spec: &RuleSpec, members: Option<u32>) -> Result<Pace, Rul
 // spec: rule-33
 pub(crate) fn check_pace(
     pace: Pace,
-    spec: &RuleSpec,
+    has_burst: bool,
+    has_tiers: bool,
     algorithm: Option<&Algorithm>,
 ) -> Option<RuleError> {
     if pace == Pace::Fast {
         return None;
     }
-    if spec.burst.is_some() {
+    if has_burst {
         return Some(RuleError::Conflict {
             first: "burst",
             second: "pace",
@@ -108,7 +112,7 @@ pub(crate) fn check_pace(
         });
     }
     let members = pace.members()?;
-    if spec.tiers.is_some() {
+    if has_tiers {
         return Some(RuleError::Conflict {
             first: "tiers",
             second: "pace",
@@ -122,8 +126,8 @@ pub(crate) fn check_pace(
         setting: "members",
         text: members.to_string(),
         why: format!(
-            "a strict rule needs {HITS_PER_MEMBER_MIN} hits for each member, which are {least}, \
-             and its limit is {limit}; raise the rate or the window, or use pace=paced"
+            "a strict rule needs {HITS_PER_MEMBER_MIN} hits per member, {least} in total, \
+             but its limit is {limit}; raise the rate or the window, or use pace=paced"
         ),
     })
 }

@@ -11,19 +11,19 @@ use arrayvec::ArrayVec;
 use smallvec::SmallVec;
 
 use crate::attributes::{AttributeRef, Found};
+use crate::bindings::{Bindings, STATUS};
+use crate::compiled::CompiledRule;
 use crate::condition::any_holds;
+use crate::control::{Flag, Share, Switch};
 use crate::key::{flag_key, Key, KeyHasher};
 use crate::limits::{MAX_DESCRIPTOR_ENTRIES, MAX_FLAGS, MAX_MATCHED_RULES, MAX_STANDING};
-use crate::marks::CompiledRule;
-use crate::operator::{Flag, Share, Switch};
 use crate::request_index::Scan;
 use crate::rule::{DescriptorPattern, Rule};
 use crate::table::{RuleIdx, RuleTable};
 use crate::tier::ChargeAfter;
-use crate::wants::{Bindings, STATUS};
 
 pub use crate::attributes::value::Values;
-pub use crate::marks::FlagIdx;
+pub use crate::compiled::FlagIdx;
 
 /// A descriptor's entries, viewed as attributes. The first of any duplicate keys wins.
 #[derive(Clone, Copy, Debug)]

@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::attributes::value::Values;
 use crate::attributes::{AttributeRef, Found, Glob};
+use crate::bindings::Bindings;
+use crate::compiled::CompiledRules;
 use crate::condition::Test;
 use crate::index::Shape;
 use crate::limits::MAX_REQUEST_RULES;
-use crate::marks::CompiledRules;
 use crate::matches::{merge, RuleIdx};
 use crate::rule::{Matching, Mode, Rule};
-use crate::wants::Bindings;
 
 /// Which rules [`crate::RuleTable::for_each_request_rule`] reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,11 +8,11 @@ use std::fmt;
 
 pub use crate::algorithm::{Algorithm, Sliding};
 use crate::condition::{Alternative, Shown};
+use crate::control::{flag_name, limiter_name, Switch};
 use crate::denial::Denial;
 use crate::error::Place;
 use crate::limits::DEFAULT_ERROR_BUDGET_PPM;
 use crate::log_line::LogLine;
-use crate::operator::{flag_name, limiter_name, Switch};
 use crate::pace::Pace;
 use crate::rate::Rate;
 use crate::tier::{ChargeAfter, Tiers};

@@ -4,6 +4,7 @@
 //! rule are reported at once, and contradictory settings are rejected with a hint.
 
 use crate::condition::Alternative;
+use crate::control::Switch;
 use crate::denial::Denial;
 use crate::duration::{parse_duration_ns, shorten, DurationText};
 use crate::error::{Notice, NoticeKind, Place, RuleError};
@@ -12,7 +13,6 @@ use crate::limits::{
     MAX_WINDOW_NS, MIN_BUCKET_NS,
 };
 use crate::log_line::LogLine;
-use crate::operator::Switch;
 use crate::pace::{check_pace, pace_of, Pace};
 use crate::rate::{bounded_period, parse_ppm, Rate};
 use crate::rule::{Algorithm, Fallback, Matching, Mode, Rule, Sliding, ValuePattern, QUOTA};
@@ -132,9 +132,12 @@ impl RuleSpec {
         let budget = check.error_budget();
         let limit = check.limit(mode.unwrap_or_default(), sliding);
         let algorithm = limit.as_ref().map(|(_, algorithm)| algorithm);
-        check
-            .errors
-            .extend(check_pace(pace.unwrap_or_default(), self, algorithm));
+        check.errors.extend(check_pace(
+            pace.unwrap_or_default(),
+            self.burst.is_some(),
+            self.tiers.is_some(),
+            algorithm,
+        ));
         let tiers = check.tiers(limit.as_ref().map(|(_, algorithm)| algorithm));
         let Validator {
             errors,
@@ -243,7 +246,7 @@ impl Validator<'_> {
         words: &[&str],
         known: &'static str,
     ) {
-        let suggestion = crate::policy::yaml::nearest(text, words.iter().copied());
+        let suggestion = crate::scalar::nearest(text, words.iter().copied());
         let (text, suggestion) = (shorten(text), suggestion.map(str::to_owned));
         self.errors.push(RuleError::UnknownWord {
             setting,
@@ -340,7 +343,7 @@ impl Validator<'_> {
         if self.errors.len() > errors_before {
             return None;
         }
-        let pace = pace_of(spec, members);
+        let pace = pace_of(spec.pace.as_deref(), spec.members.as_ref(), members);
         self.keep(pace)
     }
 

@@ -2,8 +2,11 @@
 
 use crate::attributes::value::Values;
 use crate::attributes::{Attributes, BoundAttributes, SourceNames};
+use crate::bindings::UNBOUND;
 use crate::canonical::Sorted;
+use crate::compiled::{CompiledRule, CompiledRules};
 use crate::conflicts::check_conflicts;
+use crate::control::Flag;
 use crate::error::RuleError;
 use crate::extensions::Extensions;
 use crate::identity::{
@@ -13,14 +16,11 @@ use crate::index::Index;
 use crate::key::{Key, KeyHasher, ValueHasher};
 use crate::limits::MAX_MATCHED_RULES;
 use crate::log_line::LogValues;
-use crate::marks::{CompiledRule, CompiledRules};
 use crate::matches::{merge, MatchReport, Matches};
-use crate::operator::Flag;
+use crate::precedence::{covers, Replacing};
 use crate::reference::{self, Forest};
 use crate::request_index::RequestIndex;
 use crate::rule::{Matching, Mode, Rule, ValuePattern};
-use crate::silence::{covers, Replacing};
-use crate::wants::UNBOUND;
 
 pub use crate::matches::RuleIdx;
 

@@ -3,7 +3,7 @@
 //! All tiers of a rule share its counters. Only the limit differs.
 
 use crate::attributes::glob::Glob;
-use crate::operator::Switch;
+use crate::control::Switch;
 use crate::rate::Rate;
 
 /// Limits selected by the value of one attribute. If the attribute is absent or its value is not

@@ -4,10 +4,10 @@
 
 use super::reader::{MapReader, Problems};
 use super::yaml::nearest;
+use crate::control::{Flag, Share, Switch};
 use crate::duration::shorten;
 use crate::error::Place;
 use crate::limits::{MAX_FLAGS, MAX_NAME_BYTES};
-use crate::operator::{Flag, Share, Switch};
 
 /// A declared flag.
 #[derive(Clone, Debug, PartialEq, Eq)]

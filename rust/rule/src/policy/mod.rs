@@ -7,8 +7,8 @@ use crate::error::{Notice, NoticeKind, RuleError};
 use crate::extensions::Extensions;
 use crate::limits::MAX_RULES;
 use crate::options::{Draft, Input, OPTIONS};
+use crate::precedence::never_match;
 use crate::rule::Rule;
-use crate::silence::never_match;
 use crate::spec::{DescriptorSpec, RuleSpec};
 
 pub(crate) mod attributes;

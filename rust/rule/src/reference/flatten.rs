@@ -7,15 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::entry::Entry;
 use super::tree::{Branch, BranchValue, Domain, Limit, Options};
+use crate::control::limiter_name;
 use crate::error::{Notice, NoticeKind};
 use crate::extensions::Extensions;
 use crate::limits::MAX_NAME_BYTES;
-use crate::operator::limiter_name;
 use crate::overdraft::Overdraft;
 use crate::policy::document::Policy;
 use crate::policy::error::PolicyError;
+use crate::precedence::never_match;
 use crate::rule::{Rule, ValuePattern};
-use crate::silence::never_match;
 use crate::spec::{DescriptorSpec, RuleSpec};
 
 /// A descriptor with its ancestors, from the root down.

@@ -78,15 +78,10 @@ pub fn read(files: &[SourceFile], options: Options) -> Result<Policy, Vec<Policy
 /// Makes the monthly limits that [`read`] returned follow calendar months.
 pub fn use_calendar_months(policy: &mut Policy) {
     for rule in &mut policy.rules {
-        if let Algorithm::Window {
-            window_ns,
-            bucket_ns,
-            ..
-        } = &mut rule.algorithm
-        {
-            if *window_ns == OverrideUnit::Month.window_ns() {
-                (*window_ns, *bucket_ns) = (CALENDAR_MONTH_NS, CALENDAR_MONTH_NS);
-            }
+        let old = rule.algorithm;
+        if old.window_ns() == Some(OverrideUnit::Month.window_ns()) {
+            let (month_ns, sliding) = (CALENDAR_MONTH_NS, old.sliding().unwrap_or_default());
+            rule.algorithm = Algorithm::window(old.limit(), month_ns, month_ns, sliding);
         }
     }
 }

@@ -227,7 +227,7 @@ fn shares_need_a_window_and_strict_ones_a_number_of_members_and_hits_for_each() 
     let digests = [&fast, &strict, &three].map(Rule::digest);
     assert!(digests[0] != digests[1] && digests[1] != digests[2]);
     for (words, why) in [
-        ("pace=strict members=4", "are 16, and its limit is 15"),
+        ("pace=strict members=4", "16 in total, but its limit is 15"),
         ("pace=strict", "members=4"),
         ("pace=strict members=0", "1 to"),
         ("pace=strict members=two", "digits"),

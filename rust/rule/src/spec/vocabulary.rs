@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 
 use super::{limit_of, Validator};
 use crate::condition::{Alternative, Test};
+use crate::control::Switch;
 use crate::duration::shorten;
 use crate::error::RuleError;
 use crate::limits::{MAX_ALTERNATIVES, MAX_CLAUSES, MAX_NAME_BYTES, MAX_PATTERNS, MAX_TIERS};
-use crate::operator::Switch;
 use crate::rate::Rate;
 use crate::rule::{Algorithm, DescriptorPattern, Matching, Mode, ValuePattern};
 use crate::tier::{Tier, Tiers};
@@ -93,7 +93,7 @@ impl Validator<'_> {
         let Some(log) = &self.spec.log else {
             return;
         };
-        self.errors.extend(log.faults());
+        self.errors.extend(log.errors());
         if matching != Matching::Request {
             let names = log.fields.iter().map(|name| name.clone().into_bytes());
             self.sees("log", names.collect(), matching, parts);
@@ -116,7 +116,7 @@ impl Validator<'_> {
             }
             let keys: Vec<String> = parts.iter().map(|part| text(&part.key)).collect();
             let key = text(&name);
-            let near = crate::policy::yaml::nearest(&key, keys.iter().map(String::as_str));
+            let near = crate::scalar::nearest(&key, keys.iter().map(String::as_str));
             self.errors.push(RuleError::NeverSeen {
                 setting,
                 suggestion: near.map(str::to_owned),

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use crate::attributes::{BoundAttributes, SourceNames};
+use crate::bindings::Bindings;
+use crate::control::{Flag, Switch};
 use crate::error::RuleError;
-use crate::operator::{Flag, Switch};
 use crate::rule::{Matching, Mode, Rule};
-use crate::wants::Bindings;
 
 /// An index into [`crate::RuleTable::flags`].
 pub type FlagIdx = u16;

@@ -3,8 +3,8 @@
 
 use crate::attributes::{AttributeRef, BoundAttributes, SourceNames};
 use crate::condition::{Alternative, ClauseRefs};
+use crate::control::Switch;
 use crate::error::RuleError;
-use crate::operator::Switch;
 use crate::rule::{Matching, Rule};
 use crate::tier::Tiers;
 
