@@ -201,17 +201,23 @@ impl Note {
         match self {
             Note::DuplicateNode { .. } => "two members share one node id; give each its own seed",
             Note::DuplicatePlace { .. } => {
-                "two members have one place, so pace=strict may admit more than its limit; give \
-                 each its own"
+                "two members have the same ordinal, so pace=strict may admit more than its limit; \
+                 give each its own"
             }
-            Note::LimitDiffers { .. } => "members enforce different numbers; finish the roll-out",
-            Note::ClockSkew { .. } => "clocks disagree by more than an epoch; check NTP on both",
-            Note::ForeignCluster { .. } => "another cluster sends here; check ids and addresses",
-            Note::BadSignature { .. } => "a frame's signature does not fit; check the key files",
-            Note::CellsFull => "the cell store is full; raise its cap or shorten windows",
-            Note::OriginShareFull { .. } => "one member floods keys; check what it counts by",
+            Note::LimitDiffers { .. } => "members have different limits; finish the rollout",
+            Note::ClockSkew { .. } => "clocks differ by over one time bucket; check NTP on both",
+            Note::ForeignCluster { .. } => {
+                "frames arrive from another cluster; check cluster ids and peer addresses"
+            }
+            Note::BadSignature { .. } => "a signature is missing or wrong; compare the key files",
+            Note::CellsFull => "the cell store is full; raise the cell budget or shorten windows",
+            Note::OriginShareFull { .. } => {
+                "one member has a key flood; check the keys of its rules"
+            }
             Note::OneWay { .. } => "packets pass one way only; check firewalls between the two",
-            Note::RegistersFull => "too many eras or flags; restart all members to drop old names",
+            Note::RegistersFull => {
+                "too many resets or flags are stored; restart all members to drop unused ones"
+            }
             Note::TooManyPeers => "more peers were discovered than this release can hold",
         }
     }

@@ -62,14 +62,14 @@ impl Changes {
 pub enum OrderError {
     /// The limit on reset generations or flags has been reached.
     #[error(
-        "this member holds as many eras or flags as it can. Nothing was changed; names that are \
-         no longer used go with a restart of all members"
+        "this member cannot store more limiter resets or flags, so nothing was changed. Restart \
+         all members to drop those that are no longer used"
     )]
     Full,
     /// The register already has its highest possible value.
     #[error(
-        "this register is at its highest value, and nothing was changed. For an era, rename the \
-         limiter (limiter=) to start its counters afresh; for a flag, declare another"
+        "the reset generation or flag version is at its maximum, so nothing was changed. To reset \
+         a limiter, rename it (limiter=); for a flag, declare a new one"
     )]
     Exhausted,
     /// The limit on key resets has been reached.

@@ -51,16 +51,18 @@ pub(crate) const TOTAL_QUEUED: u32 = 1 << 31;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Refused {
     /// The store holds `max_cells` or `max_chunks`: raise them, or shorten windows.
-    #[error("cell store is full: the count was not kept; raise max_cells or max_chunks")]
+    #[error("cell store is full: the count was dropped; raise max_cells or max_chunks")]
     Full,
     /// The store is full and the origin holds its share of it; check that member for a key flood.
-    #[error("origin used its share of the cell store: the count was not kept")]
+    #[error("one member has used its share of the cell store: the count was dropped")]
     OriginShare,
     /// More origins than `max_origins` within the live epochs.
-    #[error("too many origins are alive: the count was not kept; raise max_origins")]
+    #[error(
+        "too many current and past members have counts: the count was dropped; raise max_origins"
+    )]
     Origins,
     /// More (limiter, epoch) pairs than `max_shelves`.
-    #[error("too many epochs are alive: the count was not kept; raise max_shelves")]
+    #[error("too many time buckets are in use: the count was dropped; raise max_shelves")]
     Shelves,
 }
 
