@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use gabion_rule::{Key, RuleIdx};
 use gabion_wire::{KeyRing, Origin};
 
+use crate::differences::Differences;
 use crate::limits::Tunables;
-use crate::membership::differences::Differences;
 
 /// The node's view of one limiter. Its position in [`Config::limiters`] is its index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -17,16 +17,14 @@ use crate::forwarding::Forwarding;
 use crate::limits::{MS, SECOND};
 use crate::membership::link::Link;
 use crate::membership::Membership;
-use crate::replication::emit::is_far_from_limit;
+use crate::replication::emit::{is_far_from_limit, share_hits};
 use crate::replication::Replication;
-use crate::stalls::Stalls;
+use crate::stalls::{Stalls, REST_TURN_NS};
 use crate::store::origins::{OriginIdx, NO_ORIGIN};
 
 /// A busy driver collects new hits within this time. It covers two turns of its loop, since the
 /// first may have included a short sleep.
 const BUSY_TURN_NS: u64 = 2 * MS;
-/// An idle driver collects new hits within this time, nanoseconds. spec: pmp-8
-pub const REST_TURN_NS: u64 = 10 * MS;
 /// Fractional hits are computed in thousandths.
 const MILLI: u64 = 1_000;
 
@@ -69,14 +67,6 @@ pub struct Bounds {
     pub unacknowledged_ns: u64,
     /// In the order of the limiters.
     pub rules: Vec<RuleBound>,
-}
-
-/// How many hits each of `members` may hold back when `left` of the limit remains; at least 1.
-/// spec: rep-3, bnd-3
-pub fn share_hits(left: u64, error_budget_ppm: u32, members: u64) -> u64 {
-    let budget = u128::from(left) * u128::from(error_budget_ppm);
-    let share = budget / (1_000_000 * u128::from(members.max(1)));
-    u64::try_from(share).unwrap_or(u64::MAX).max(1)
 }
 
 /// The bound of an idle cluster whose `members` all reach each other. spec: bnd-3

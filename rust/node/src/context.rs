@@ -7,9 +7,9 @@ use gabion_rule::RuleIdx;
 use gabion_wire::Origin;
 
 use crate::api::{Config, Effect, LimiterSpec, Note, Now};
+use crate::due::Due;
 use crate::limiters::Limiters;
 use crate::limits::{Tunables, FUTURE_EPOCHS_MAX};
-use crate::membership::due::Due;
 use crate::outbox::Outbox;
 use crate::slot::Slot;
 use crate::stats::NodeStats;

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use gabion_wire::FLAG_SPARSE;
 
 use crate::context::Context;
-use crate::forwarding::packet::Packet;
+use crate::frame::SpreadPlan;
 use crate::limits::{Fanout, AUTO_MEMBERS, MS, SECOND};
 use crate::membership::link::Link;
 use crate::membership::{set_for_link, LinkEvent, Membership};
@@ -41,26 +41,12 @@ const TAKES_PART_NS: u64 = 10 * SECOND;
 /// A count that rose: shelf, cell id and origin (`NO_ORIGIN` for this member).
 pub(crate) type Update = (u32, u32, OriginIdx);
 
-/// The forwarding sections of one frame.
-#[derive(Debug, Default)]
-pub(crate) struct SpreadPlan {
-    packets: Vec<u64>,
-    pub(crate) wholes: Vec<gabion_wire::WholeDigest>,
-}
-
-impl SpreadPlan {
-    pub(crate) fn wants_ack(&self) -> bool {
-        !self.packets.is_empty()
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.packets.is_empty() && self.wholes.is_empty()
-    }
-
-    /// The range of packet numbers to resend if the frame is lost.
-    pub(crate) fn packet_range(&self) -> Option<(u64, u64)> {
-        Some((*self.packets.first()?, *self.packets.last()? + 1))
-    }
+/// Encoded spread sections, and when they were built.
+#[derive(Debug)]
+struct Packet {
+    bytes: Box<[u8]>,
+    sections: usize,
+    at_ns: u64,
 }
 
 #[derive(Debug, Default)]

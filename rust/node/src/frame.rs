@@ -3,13 +3,12 @@
 //! The components add content to a [`Plan`] in priority order, each reserving an upper bound of its
 //! size. The plan is then written, and yields what to resend if the frame is lost.
 
-use gabion_wire::{Digest, FrameWriter, LimitEntry, NotKept, Scope, Status, MAX_FRAME_BYTES};
+use gabion_wire::{
+    Digest, FrameWriter, LimitEntry, NotKept, Scope, Status, WriteError, MAX_FRAME_BYTES,
+};
 
 use crate::context::Context;
-use crate::forwarding::SpreadPlan;
-use crate::membership::acks::{Carried, Range};
 use crate::registers::Changes;
-use crate::repair::Request;
 use crate::stats::NodeStats;
 
 /// Maximum sizes of the header and the signature trailer.
@@ -22,8 +21,7 @@ pub(crate) const LIMIT_BYTES: usize = 16;
 /// An ordinal section: its head and a varint.
 pub(crate) const ORDINAL_BYTES: usize = 5;
 const SCOPE_BYTES: usize = 36;
-pub(crate) const REQUEST_BYTES: usize =
-    SCOPE_BYTES + 8 + 4 * crate::repair::SUMS_PER_REQUEST as usize;
+pub(crate) const REQUEST_BYTES: usize = SCOPE_BYTES + 8 + 4 * SUMS_PER_REQUEST as usize;
 pub(crate) const NOT_KEPT_BYTES: usize = SCOPE_BYTES + 5;
 /// Most digests in one frame of a digest list.
 pub(crate) const LIST_DIGESTS: usize = 20;
@@ -34,6 +32,68 @@ pub(crate) const LIST_LIMITS: usize = 56;
 pub(crate) const KEEPALIVE_EARLY_PART: u64 = 4;
 /// Most dirty log entries scanned for one frame, since a long stretch may be mostly superseded.
 pub(crate) const LOG_ENTRIES_PER_FRAME: u64 = 16_384;
+
+/// Partition sums in one request (4 bytes each).
+pub(crate) const SUMS_PER_REQUEST: u32 = 256;
+
+/// A half-open range of dirty log positions or packet numbers.
+pub(crate) type Range = (u64, u64);
+
+/// What a frame carried, so that it can be resent if the frame is lost.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Carried {
+    /// Rows of the dirty log.
+    pub(crate) range: Option<Range>,
+    /// Part of a digest list, or relayed or repaired rows. Their loss triggers a new digest list.
+    pub(crate) relist: bool,
+    /// Forwarded packets, by number. spec: dis-5
+    pub(crate) packets: Option<Range>,
+    /// The registers that changed after this log position. spec: ord-10
+    pub(crate) register_cursor: Option<u64>,
+    /// This member's status. spec: link-17
+    pub(crate) status: bool,
+}
+
+/// A repair request, ready to be written.
+pub(crate) struct Request {
+    /// Whether it covers all origins.
+    pub(crate) whole: bool,
+    pub(crate) scope: Scope,
+    pub(crate) parts_log2: u8,
+    pub(crate) first: u32,
+    pub(crate) sums: Vec<u32>,
+}
+
+impl Request {
+    pub(crate) fn write(&self, w: &mut FrameWriter<'_>) -> Result<(), WriteError> {
+        match self.whole {
+            true => w.whole_request(&self.scope, self.parts_log2, self.first, &self.sums),
+            false => w.digest_request(&self.scope, self.parts_log2, self.first, &self.sums),
+        }
+    }
+}
+
+/// The forwarding sections of one frame.
+#[derive(Debug, Default)]
+pub(crate) struct SpreadPlan {
+    pub(crate) packets: Vec<u64>,
+    pub(crate) wholes: Vec<gabion_wire::WholeDigest>,
+}
+
+impl SpreadPlan {
+    pub(crate) fn wants_ack(&self) -> bool {
+        !self.packets.is_empty()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.packets.is_empty() && self.wholes.is_empty()
+    }
+
+    /// The range of packet numbers to resend if the frame is lost.
+    pub(crate) fn packet_range(&self) -> Option<(u64, u64)> {
+        Some((*self.packets.first()?, *self.packets.last()? + 1))
+    }
+}
 
 /// One row to be written.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,6 +129,7 @@ pub(crate) struct Plan {
     /// cell id if known.
     pub(crate) superseded: Vec<(u64, Option<u32>)>,
     pub(crate) resent: bool,
+    /// How many of the rows are relayed, repaired, and part of a snapshot.
     pub(crate) relayed: u64,
     pub(crate) repaired: u64,
     pub(crate) snapshot_rows: u64,

@@ -4,8 +4,7 @@
 //! as [`LinkEvent`]s, from which the other components keep their own per-link state.
 
 pub(crate) mod acks;
-pub(crate) mod differences;
-pub(crate) mod due;
+mod address;
 mod flood;
 mod frames;
 pub(crate) mod link;
@@ -13,10 +12,9 @@ mod links;
 mod peers;
 mod relay;
 pub(crate) mod standing;
-pub(crate) mod status;
+mod status;
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 
 use gabion_wire::{KeyRing, Origin};
 
@@ -26,8 +24,6 @@ use crate::membership::acks::Sent;
 use crate::membership::flood::Flood;
 use crate::membership::link::Link;
 use crate::membership::links::Links;
-use crate::membership::relay::Relays;
-use crate::membership::status::Legacy;
 
 /// A change to a link, for the components that keep state about it.
 #[derive(Debug)]
@@ -56,6 +52,22 @@ pub(crate) enum LinkEvent {
     WantsDigests,
     /// This member has started to relay another origin's rows to the peer.
     RelaysMore,
+}
+
+/// What this member announces and relays, as of the last upkeep.
+#[derive(Debug, Default)]
+struct Relays {
+    unreached: Vec<u64>,
+    /// Whether rows are relayed on any link.
+    active: bool,
+}
+
+/// Until when the cluster counts as having members of wire revision 0. spec: link-19
+#[derive(Debug, Default)]
+struct Legacy {
+    /// From this member's own links. Only this is passed on, so that a report cannot circulate.
+    heard_until_ns: u64,
+    reported_until_ns: u64,
 }
 
 pub(crate) struct Membership {
@@ -192,11 +204,6 @@ impl Membership {
 pub(crate) fn set_for_link<T: Default>(states: &mut Vec<T>, at: usize, state: T) {
     states.resize_with(states.len().max(at + 1), T::default);
     states[at] = state;
-}
-
-/// Converts an IPv4-mapped IPv6 address to IPv4.
-fn canonical(addr: SocketAddr) -> SocketAddr {
-    SocketAddr::new(addr.ip().to_canonical(), addr.port())
 }
 
 #[cfg(test)]

@@ -9,24 +9,21 @@ mod digest;
 mod entropy;
 mod queue;
 mod session;
+mod state;
 
 use std::collections::BTreeMap;
 
-use gabion_wire::{DigestRequest, FrameWriter, NotKept, Origin, Scope, WriteError};
+use gabion_wire::{DigestRequest, NotKept, Origin, Scope};
 
 use crate::context::Context;
+use crate::frame::Request;
 use crate::limits::MAX_JOBS_PER_LINK;
 use crate::membership::link::Link;
 use crate::membership::Membership;
-use crate::repair::digest::Announcer;
-use crate::repair::entropy::{WholeBackoff, ALL};
 use crate::repair::queue::{Repair, Repairs};
-use crate::repair::session::{Job, Session};
+use crate::repair::state::{Announcer, Job, Session, WholeBackoff, ALL};
 use crate::replication::Replication;
 use crate::store::origins::is_archive;
-
-/// Partition sums in one request (4 bytes each).
-pub(crate) const SUMS_PER_REQUEST: u32 = 256;
 
 #[derive(Default)]
 pub(crate) struct Repairer {
@@ -37,25 +34,6 @@ pub(crate) struct Repairer {
     /// The shelf after which the next exchange of whole digests starts.
     walk: Option<(u16, u64)>,
     waits: BTreeMap<(u16, u64), WholeBackoff>,
-}
-
-/// A repair request, ready to be written.
-pub(crate) struct Request {
-    /// Whether it covers all origins.
-    pub(crate) whole: bool,
-    pub(crate) scope: Scope,
-    pub(crate) parts_log2: u8,
-    pub(crate) first: u32,
-    pub(crate) sums: Vec<u32>,
-}
-
-impl Request {
-    pub(crate) fn write(&self, w: &mut FrameWriter<'_>) -> Result<(), WriteError> {
-        match self.whole {
-            true => w.whole_request(&self.scope, self.parts_log2, self.first, &self.sums),
-            false => w.digest_request(&self.scope, self.parts_log2, self.first, &self.sums),
-        }
-    }
 }
 
 impl Repairer {

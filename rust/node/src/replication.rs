@@ -6,16 +6,19 @@
 
 pub(crate) mod catch_up;
 pub(crate) mod emit;
+mod emitter;
 mod log;
+mod send;
 mod snapshot;
 mod stream;
 mod superseded;
 mod timestamps;
+mod transfer;
 
 use crate::limits::Tunables;
 use crate::membership::{set_for_link, LinkEvent, Membership};
 use crate::replication::catch_up::CatchUp;
-use crate::replication::emit::Emitter;
+use crate::replication::emitter::Emitter;
 use crate::replication::log::DirtyLog;
 use crate::replication::stream::Stream;
 
@@ -89,8 +92,8 @@ mod tests {
     use gabion_wire::MAX_FRAME_BYTES;
 
     use crate::forwarding::Forwarding;
-    use crate::frame::Plan;
-    use crate::membership::acks::{Carried, Sent};
+    use crate::frame::{Carried, Plan};
+    use crate::membership::acks::Sent;
     use crate::testing::{connected, own_count};
 
     #[test]

@@ -6,8 +6,10 @@
 
 use std::collections::VecDeque;
 
-use crate::bound::REST_TURN_NS;
-use crate::limits::Tunables;
+use crate::limits::{Tunables, MS};
+
+/// An idle driver collects new hits within this time, nanoseconds. spec: pmp-8
+pub const REST_TURN_NS: u64 = 10 * MS;
 
 /// Most stalls kept; beyond that, the two latest are merged.
 const STALLS_MAX: usize = 32;

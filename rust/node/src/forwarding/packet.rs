@@ -7,7 +7,7 @@
 use gabion_wire::{encode_spread, Origin, SpreadRow, MAX_FRAME_BYTES};
 
 use crate::context::Context;
-use crate::forwarding::{Forwarding, Update};
+use crate::forwarding::{Forwarding, Packet, Update};
 use crate::store::origins::{OriginIdx, NO_ORIGIN};
 
 /// Bytes of sections in a packet: what is left of a frame after header, ack and trailer.
@@ -21,14 +21,6 @@ const NUMBER_BYTES: usize = 1;
 const ORIGINS_MAX: usize = 64;
 /// Most sections in one packet.
 const SECTIONS_MAX: usize = 32;
-
-/// Encoded spread sections, and when they were built.
-#[derive(Debug)]
-pub(crate) struct Packet {
-    pub(crate) bytes: Box<[u8]>,
-    pub(crate) sections: usize,
-    pub(crate) at_ns: u64,
-}
 
 impl Forwarding {
     /// Encodes a repair reply for one link, and returns the packet numbers. Each cell's rows must

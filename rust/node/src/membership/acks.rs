@@ -9,10 +9,8 @@ use std::collections::VecDeque;
 
 use gabion_wire::Ack;
 
+use crate::frame::Carried;
 use crate::limits::{Tunables, ACK_EVERY_FRAMES, LOSS_GAP_FRAMES, MAX_IN_FLIGHT, MS};
-
-/// A half-open range of dirty log positions or packet numbers.
-pub(crate) type Range = (u64, u64);
 
 /// A frame that awaits its ack.
 #[derive(Clone, Copy, Debug)]
@@ -20,21 +18,6 @@ pub(crate) struct Sent {
     pub(crate) seq: u64,
     pub(crate) at_ns: u64,
     pub(crate) carried: Carried,
-}
-
-/// What a frame carried, so that it can be resent if the frame is lost.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Carried {
-    /// Rows of the dirty log.
-    pub(crate) range: Option<Range>,
-    /// Part of a digest list, or relayed or repaired rows. Their loss triggers a new digest list.
-    pub(crate) relist: bool,
-    /// Forwarded packets, by number. spec: dis-5
-    pub(crate) packets: Option<Range>,
-    /// The registers that changed after this log position. spec: ord-10
-    pub(crate) register_cursor: Option<u64>,
-    /// This member's status. spec: link-17
-    pub(crate) status: bool,
 }
 
 const RING: usize = 8;

@@ -7,7 +7,7 @@
 use std::net::SocketAddr;
 
 use crate::limits::{SECOND, STRANGER_FRAMES_PER_S, STRANGER_SOURCES, UNLISTED_FRAMES_PER_S};
-use crate::membership::peers::address_hash;
+use crate::membership::address::address_hash;
 
 /// A token bucket with a rate and a burst of `per_s` frames.
 #[derive(Clone, Copy, Debug)]

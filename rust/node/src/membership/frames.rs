@@ -12,35 +12,7 @@ use gabion_wire::{
 
 use crate::context::Context;
 use crate::frame::{Plan, KEEPALIVE_EARLY_PART};
-use crate::limits::Tunables;
 use crate::membership::Membership;
-
-/// The state of the nonce exchange on one link. spec: link-2
-#[derive(Debug, Default)]
-pub(super) struct Handshake {
-    pub(super) my_nonce: u64,
-    pub(super) peer_nonce: Option<u64>,
-    pub(super) echoed: Option<u64>,
-    pub(super) hello_owed: bool,
-    pub(super) hello_next_ns: u64,
-    pub(super) hello_wait_ns: u64,
-    pub(super) replied_ns: u64,
-    /// Unverified bytes received and sent, which limit amplification.
-    pub(super) unproven_in: u64,
-    pub(super) unproven_out: u64,
-    /// Whether the next hello requests the digests of all origins.
-    pub(super) ask_digests: bool,
-}
-
-impl Handshake {
-    pub(super) fn new(now_ns: u64, t: &Tunables) -> Self {
-        Handshake {
-            hello_next_ns: now_ns,
-            hello_wait_ns: t.hello_min_ns,
-            ..Self::default()
-        }
-    }
-}
 
 impl Membership {
     /// Makes the frame a keepalive if one is due, or nearly due and the frame is sent anyway.

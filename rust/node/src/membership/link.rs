@@ -1,20 +1,111 @@
-//! The state of one link: the peer at an address, its handshake, its acks and its liveness.
+//! The state of one link: the peer at an address, its handshake, acks, status and liveness.
 //! spec: link-1
 
 use std::net::SocketAddr;
 
 use gabion_rule::RuleIdx;
-use gabion_wire::{Ack, Origin, ReplayWindow};
+use gabion_wire::{Ack, Origin, ReplayWindow, Status};
 
 use crate::context::Context;
-use crate::frame::Plan;
-use crate::limits::Tunables;
-use crate::membership::acks::{Acked, Carried, Rx, Tx};
-use crate::membership::differences::Differences;
-use crate::membership::frames::Handshake;
-use crate::membership::peers::{PROVISIONAL_LIFE_NS, REPLY_GAP_NS};
-use crate::membership::relay::Relaying;
-use crate::membership::status::Exchange;
+use crate::differences::Differences;
+use crate::frame::{Carried, Plan};
+use crate::limits::{Tunables, MS, SECOND};
+use crate::membership::acks::{Acked, Rx, Tx};
+
+/// A link to an address outside the peer set is dropped after this much silence, unless it is up.
+pub(crate) const PROVISIONAL_LIFE_NS: u64 = 5 * SECOND;
+
+/// Minimum time between two replies to one address.
+pub(crate) const REPLY_GAP_NS: u64 = 2 * MS;
+
+/// The state of the nonce exchange on one link. spec: link-2
+#[derive(Debug, Default)]
+pub(super) struct Handshake {
+    pub(super) my_nonce: u64,
+    pub(super) peer_nonce: Option<u64>,
+    /// The peer's nonce that this member last echoed.
+    pub(super) echoed: Option<u64>,
+    /// Whether a hello is due in reply.
+    pub(super) hello_owed: bool,
+    pub(super) hello_next_ns: u64,
+    pub(super) hello_wait_ns: u64,
+    pub(super) replied_ns: u64,
+    /// Unverified bytes received and sent, which limit amplification.
+    pub(super) unproven_in: u64,
+    pub(super) unproven_out: u64,
+    /// Whether the next hello requests the digests of all origins.
+    pub(super) ask_digests: bool,
+}
+
+impl Handshake {
+    pub(super) fn new(now_ns: u64, t: &Tunables) -> Self {
+        Handshake {
+            hello_next_ns: now_ns,
+            hello_wait_ns: t.hello_min_ns,
+            ..Self::default()
+        }
+    }
+}
+
+/// The relay state of one link.
+#[derive(Debug, Default)]
+pub(super) struct Relaying {
+    /// Origins whose rows this member relays to the peer.
+    pub(super) relay_of: Vec<Origin>,
+    /// The members that the peer cannot reach, as node ids or address hashes. spec: link-12
+    pub(super) unreached: Vec<u64>,
+    pub(super) unreached_ns: u64,
+    /// The last keepalive listed unreachable peers, so an empty list must follow once.
+    pub(super) announced_unreached: bool,
+}
+
+impl Relaying {
+    pub(super) fn includes(&self, origin: Origin) -> bool {
+        self.relay_of.contains(&origin)
+    }
+
+    pub(super) fn forget_peer(&mut self) {
+        self.relay_of.clear();
+        self.unreached.clear();
+    }
+}
+
+/// Both directions of the status exchange on one link.
+#[derive(Debug, Default)]
+pub(crate) struct Exchange {
+    pub(super) owed: bool,
+    pub(super) received: Option<Status>,
+    pub(super) received_seq: u64,
+}
+
+impl Exchange {
+    /// The peer's latest status; `None` before the first, and for an older release.
+    pub(crate) fn peer(&self) -> Option<&Status> {
+        self.received.as_ref()
+    }
+
+    pub(crate) fn is_owed(&self) -> bool {
+        self.owed
+    }
+
+    pub(crate) fn resend(&mut self) {
+        self.owed = true;
+    }
+
+    /// The peer's sequence numbers may start again.
+    pub(crate) fn restart(&mut self) {
+        self.received_seq = 0;
+    }
+
+    /// Stores a status unless a newer one has already arrived.
+    pub(super) fn receive(&mut self, seq: u64, status: Status) -> bool {
+        let newer = seq > self.received_seq;
+        if newer {
+            (self.received, self.received_seq) = (Some(status), seq);
+        }
+        newer
+    }
+}
 
 /// The verified session at an address.
 #[derive(Debug)]

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use gabion_wire::{Header, Origin};
 
-use crate::membership::canonical;
+use crate::membership::address::canonical;
 use crate::membership::link::{Link, Peer};
 
 #[derive(Debug, Default)]

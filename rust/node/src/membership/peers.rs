@@ -5,40 +5,21 @@
 //! [`UNPROVEN_REPLY_FACTOR`] times the bytes received from it. When two addresses lead to one
 //! member, only one link is used.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use gabion_wire::{Header, Hello, Origin, ReplayWindow, WireError};
 
 use crate::api::{Effect, Note};
 use crate::context::Context;
-use crate::limits::{MAX_PEERS, MS, SECOND, UNPROVEN_REPLY_FACTOR};
-use crate::membership::link::{Link, Peer};
-use crate::membership::{canonical, LinkEvent, Membership};
+use crate::limits::{MAX_PEERS, SECOND, UNPROVEN_REPLY_FACTOR};
+use crate::membership::address::canonical;
+use crate::membership::link::{Link, Peer, PROVISIONAL_LIFE_NS, REPLY_GAP_NS};
+use crate::membership::{LinkEvent, Membership};
 
-/// A link to an address outside the peer set is dropped after this much silence, unless it is up.
-pub(crate) const PROVISIONAL_LIFE_NS: u64 = 5 * SECOND;
 /// Bytes of the largest hello frame, signed.
 const HELLO_FRAME_BYTES: u64 = 80;
-/// Minimum time between two replies to one address.
-pub(crate) const REPLY_GAP_NS: u64 = 2 * MS;
 /// How long two members with the same id must both be up before that is reported.
 const DUPLICATE_AFTER_NS: u64 = 2 * SECOND;
-
-/// Identifies a peer by address when its node id is unknown. FNV-1a; never 0. spec: link-12
-pub(crate) fn address_hash(addr: SocketAddr) -> u64 {
-    let mut h = 0xcbf2_9ce4_8422_2325u64;
-    let mut eat = |bytes: &[u8]| {
-        for b in bytes {
-            h = (h ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3);
-        }
-    };
-    match addr.ip() {
-        IpAddr::V4(ip) => eat(&ip.octets()),
-        IpAddr::V6(ip) => eat(&ip.octets()),
-    }
-    eat(&addr.port().to_le_bytes());
-    h.max(1)
-}
 
 impl Membership {
     /// Applies a new peer set, adding and removing links.

@@ -10,8 +10,8 @@ use crate::api::Note;
 use crate::context::Context;
 use crate::frame::{Plan, ORDINAL_BYTES};
 use crate::limits::{MAX_UNREACHED, SECOND};
+use crate::membership::address::address_hash;
 use crate::membership::link::Link;
-use crate::membership::peers::address_hash;
 use crate::membership::{LinkEvent, Membership};
 
 /// A new link is not announced as unreachable until it is this old.
@@ -24,37 +24,6 @@ const ANNOUNCED_FOR_NS: u64 = 4 * SECOND;
 /// Whether an announced name, a node id or an address hash, refers to this link's peer.
 fn refers_to(link: &Link, name: u64) -> bool {
     name == address_hash(link.addr) || link.origin().is_some_and(|o| o.node == name)
-}
-
-/// The relay state of one link.
-#[derive(Debug, Default)]
-pub(super) struct Relaying {
-    /// Origins whose rows this member relays to the peer.
-    relay_of: Vec<Origin>,
-    /// The members that the peer cannot reach, as node ids or address hashes. spec: link-12
-    unreached: Vec<u64>,
-    unreached_ns: u64,
-    /// The last keepalive listed unreachable peers, so an empty list must follow once.
-    announced_unreached: bool,
-}
-
-impl Relaying {
-    pub(super) fn includes(&self, origin: Origin) -> bool {
-        self.relay_of.contains(&origin)
-    }
-
-    pub(super) fn forget_peer(&mut self) {
-        self.relay_of.clear();
-        self.unreached.clear();
-    }
-}
-
-/// What this member announces and relays, as of the last upkeep.
-#[derive(Debug, Default)]
-pub(crate) struct Relays {
-    unreached: Vec<u64>,
-    /// Whether rows are relayed on any link.
-    active: bool,
 }
 
 impl Membership {

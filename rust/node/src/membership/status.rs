@@ -18,51 +18,6 @@ use crate::membership::Membership;
 const LEGACY_MEMORY_NS: u64 = 600 * SECOND;
 const LEGACY_RENEW_NS: u64 = 60 * SECOND;
 
-/// Until when the cluster counts as having members of wire revision 0. spec: link-19
-#[derive(Debug, Default)]
-pub(crate) struct Legacy {
-    /// From this member's own links. Only this is passed on, so that a report cannot circulate.
-    heard_until_ns: u64,
-    reported_until_ns: u64,
-}
-
-/// Both directions of the exchange on one link.
-#[derive(Debug, Default)]
-pub(crate) struct Exchange {
-    owed: bool,
-    received: Option<Status>,
-    received_seq: u64,
-}
-
-impl Exchange {
-    /// The peer's latest status; `None` before the first, and for an older release.
-    pub(crate) fn peer(&self) -> Option<&Status> {
-        self.received.as_ref()
-    }
-
-    pub(crate) fn is_owed(&self) -> bool {
-        self.owed
-    }
-
-    pub(crate) fn resend(&mut self) {
-        self.owed = true;
-    }
-
-    /// The peer's sequence numbers may start again.
-    pub(crate) fn restart(&mut self) {
-        self.received_seq = 0;
-    }
-
-    /// Stores a status unless a newer one has already arrived.
-    fn receive(&mut self, seq: u64, status: Status) -> bool {
-        let newer = seq > self.received_seq;
-        if newer {
-            (self.received, self.received_seq) = (Some(status), seq);
-        }
-        newer
-    }
-}
-
 impl Membership {
     pub(crate) fn has_legacy_peer(&self, cx: &Context) -> bool {
         cx.now.mono_ns

@@ -13,7 +13,7 @@ use crate::forwarding::Forwarding;
 use crate::limits::SECOND;
 use crate::membership::link::Link;
 use crate::membership::Membership;
-use crate::repair::session::Session;
+use crate::repair::state::Session;
 use crate::repair::Repairer;
 use crate::store::origins::OriginIdx;
 use crate::store::{low_half, Backoff, OriginSum};
@@ -24,22 +24,6 @@ const SERVED_FOR_NS: u64 = 90 * SECOND;
 const FOREIGN_STEPS: usize = 64;
 /// The most times that a digest's repair backoff doubles.
 const MAX_DOUBLINGS: u8 = 6;
-
-/// Rotates through the digests of departed origins, one per keepalive. spec: rep-10
-#[derive(Debug, Default)]
-pub(crate) struct Announcer {
-    /// The shelf before the current one, and the next origin on the current one.
-    cursor: (Option<(u16, u64)>, usize),
-    digest: Option<Digest>,
-    until_ns: u64,
-}
-
-impl Announcer {
-    /// The digest that all links carry in this round of keepalives.
-    pub(crate) fn digest(&self) -> Option<Digest> {
-        self.digest
-    }
-}
 
 impl Repairer {
     /// This member's digest of one shelf; `None` when it holds nothing of that origin.

@@ -6,23 +6,18 @@
 //! that change nothing back off, so a lasting difference costs little.
 
 use gabion_rule::RuleIdx;
-use gabion_wire::{Digest, DigestRequest, Origin, Scope, WholeDigest};
+use gabion_wire::{Digest, DigestRequest, Scope, WholeDigest};
 
 use crate::context::Context;
 use crate::forwarding::Forwarding;
 use crate::limits::MAX_JOBS_PER_LINK;
 use crate::membership::link::Link;
 use crate::membership::Membership;
-use crate::repair::session::{Job, REPAIR_BATCH_ROWS};
+use crate::repair::state::{Job, WholeList, ALL, REPAIR_BATCH_ROWS};
 use crate::repair::Repairer;
 use crate::store::low_half;
 use crate::store::origins::NO_ORIGIN;
 
-/// Stands for all origins in a repair or job. No real node has the id 0.
-pub(crate) const ALL: Origin = Origin {
-    node: 0,
-    incarnation: 0,
-};
 /// Most whole digests in one exchange, and in one frame. spec: dis-6
 const PER_EXCHANGE: usize = 16;
 /// The maximum encoded size of a whole digest.
@@ -35,38 +30,6 @@ const ANSWERS_MAX: usize = 32;
 const DOUBLINGS: u8 = 1;
 /// Consecutive fruitless repairs after which peers that hold fewer rows are skipped.
 const FRUITLESS_MAX: u8 = 16;
-
-/// Whole digests to be sent on one link.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct WholeList {
-    after: Option<(u16, u64)>,
-    left: usize,
-}
-
-impl WholeList {
-    /// The list for a peer that requests all digests. spec: dis-8
-    pub(super) const EVERYTHING: Self = WholeList {
-        after: None,
-        left: usize::MAX,
-    };
-}
-
-/// The backoff for whole repairs of one shelf.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct WholeBackoff {
-    next_ns: u64,
-    /// Repairs in a row that changed nothing.
-    fruitless: u8,
-    /// This member's whole digest at the last repair.
-    held: (u32, u64),
-}
-
-impl Job {
-    /// Whether the request covers all origins.
-    pub(crate) fn is_whole(&self) -> bool {
-        self.origin == Some(ALL)
-    }
-}
 
 impl Repairer {
     /// If an exchange is due, queues whole digests for a random peer and returns its link.

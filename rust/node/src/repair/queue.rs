@@ -6,9 +6,9 @@
 
 use gabion_wire::Origin;
 
+use crate::frame::SUMS_PER_REQUEST;
 use crate::limits::{MAX_REPAIRS, MS, SECOND};
-use crate::repair::entropy::ALL;
-use crate::repair::SUMS_PER_REQUEST;
+use crate::repair::state::ALL;
 use crate::stats::NodeStats;
 
 /// The target number of rows per partition.

@@ -1,9 +1,7 @@
 //! Adds repair traffic to a link's frames: digest lists, keepalive digests, requests, and
 //! rate-limited replies. Also resets a link's repair state when the link changes.
 
-use std::collections::VecDeque;
-
-use gabion_wire::{LimitEntry, NotKept, Origin};
+use gabion_wire::LimitEntry;
 
 use crate::api::LimiterSpec;
 use crate::context::Context;
@@ -14,81 +12,8 @@ use crate::frame::{
 use crate::limits::MAX_LIMITERS;
 use crate::membership::link::Link;
 use crate::membership::{set_for_link, LinkEvent, Membership};
-use crate::repair::entropy::WholeList;
+use crate::repair::state::{List, Session, WholeList, REPAIR_BATCH_ROWS};
 use crate::repair::Repairer;
-
-/// Repair rows wait until the rate limit allows this many, about one frame.
-pub(crate) const REPAIR_BATCH_ROWS: u64 = 64;
-
-/// A peer's repair request that is being answered.
-#[derive(Debug)]
-pub(super) struct Job {
-    pub(super) limiter: u16,
-    pub(super) epoch: u64,
-    /// `None` = this member's own counts.
-    pub(super) origin: Option<Origin>,
-    pub(super) parts_log2: u8,
-    pub(super) first: u32,
-    /// The peer's sums, from partition `first` on.
-    pub(super) sums: Vec<u32>,
-    /// The differing partitions still to send; `None` until they have been computed.
-    pub(super) differ: Option<Vec<u32>>,
-    /// Cells of the partition being sent.
-    pub(super) ids: Vec<u32>,
-}
-
-/// The progress of a digest list.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct List {
-    pub(super) after: Option<(u16, u64)>,
-    /// On the shelf after `after`: origins already listed, the own one included.
-    pub(super) origins: usize,
-    /// Whether to include departed origins.
-    pub(super) foreign: bool,
-    pub(super) limits: usize,
-}
-
-/// The repair state of one link.
-#[derive(Debug, Default)]
-pub(super) struct Session {
-    /// Whole digests to be sent.
-    pub(super) whole: Option<WholeList>,
-    /// Whole digests owed as answers: (limiter, epoch).
-    pub(super) answers: VecDeque<(u16, u64)>,
-    pub(super) asked: bool,
-    pub(super) last_list_ns: u64,
-    pub(super) list: Option<List>,
-    pub(super) jobs: VecDeque<Job>,
-    tokens: u64,
-    tokens_ns: u64,
-    pub(super) rotate: Option<(u16, u64)>,
-    /// Queued "not kept" replies.
-    pub(super) not_kept: VecDeque<NotKept>,
-}
-
-impl Session {
-    /// Refills the token bucket for repair rows, and returns its level.
-    pub(super) fn repair_tokens(&mut self, now_ns: u64, per_second: u64) -> u64 {
-        let per_second = per_second.max(1);
-        let gained = u128::from(now_ns.saturating_sub(self.tokens_ns)) * u128::from(per_second);
-        let whole = u64::try_from(gained / 1_000_000_000).unwrap_or(u64::MAX);
-        if whole > 0 {
-            self.tokens = (self.tokens.saturating_add(whole)).min(per_second / 20 + 256);
-            self.tokens_ns = now_ns;
-        }
-        self.tokens
-    }
-
-    pub(super) fn spend_tokens(&mut self, rows: u64) {
-        self.tokens = self.tokens.saturating_sub(rows);
-    }
-
-    /// When the bucket will allow `rows` rows.
-    pub(super) fn tokens_at_ns(&self, per_second: u64, rows: u64) -> u64 {
-        let lacking = rows.saturating_sub(self.tokens);
-        self.tokens_ns + (lacking * 1_000_000_000).div_ceil(per_second.max(1))
-    }
-}
 
 impl Repairer {
     pub(crate) fn on_link_event(

@@ -5,7 +5,6 @@
 //! heartbeat after the oldest of them changed, so that they fill frames together.
 
 use crate::api::LimiterSpec;
-use crate::bound::share_hits;
 use crate::context::Context;
 use crate::forwarding::Forwarding;
 use crate::limits::{COLD_EARLY_NS, MS, SECOND};
@@ -26,10 +25,6 @@ const EPOCHS_READ: u32 = 8;
 /// More cold rows than this are flushed early. It is half a link's window, which leaves space for
 /// urgent rows.
 const FLUSH_ROWS: usize = 2_560;
-/// Single hits that could wait are sent immediately, at up to one frame per this interval.
-const EAGER_FRAME_NS: u64 = 100 * MS;
-/// The burst allowance for those frames.
-const EAGER_BURST_FRAMES: u64 = 32;
 
 /// When a row's unpublished hits are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,54 +35,6 @@ enum Urgency {
     Eager,
     /// With the flush.
     Cold,
-}
-
-#[derive(Debug)]
-pub(crate) struct Emitter {
-    urgent: Vec<u32>,
-    cold: Vec<u32>,
-    /// When the cold rows are flushed, if there are any.
-    flush_ns: u64,
-    /// When the allowance for eager frames is full again.
-    eager_ns: u64,
-    /// When a single hit was last held back because that allowance was spent.
-    held_ns: Option<u64>,
-    /// When the last round ran.
-    last_ns: Option<u64>,
-    /// When the next round would be due if all rounds were evenly paced. It is in the future while
-    /// saved rounds are being spent.
-    paced_ns: u64,
-}
-
-impl Emitter {
-    pub(crate) fn new() -> Emitter {
-        Emitter {
-            urgent: Vec::new(),
-            cold: Vec::new(),
-            flush_ns: 0,
-            eager_ns: 0,
-            held_ns: None,
-            last_ns: None,
-            paced_ns: 0,
-        }
-    }
-
-    /// Spends the allowance for one eager round. Cold rows join its frames.
-    fn take_eager_round(&mut self, peers: u64, now_ns: u64) -> bool {
-        let allowed = self.eager_ns < now_ns + EAGER_BURST_FRAMES * EAGER_FRAME_NS;
-        if allowed {
-            self.eager_ns = self.eager_ns.max(now_ns) + peers * EAGER_FRAME_NS;
-            self.flush_ns = now_ns;
-        } else {
-            self.held_ns = Some(now_ns);
-        }
-        allowed
-    }
-
-    /// Whether a single hit was held back at `since_ns` or later.
-    pub(crate) fn held_since(&self, since_ns: u64) -> bool {
-        self.held_ns.is_some_and(|at| at >= since_ns)
-    }
 }
 
 /// Whether a key would stay within half its limit even if every member held back one hit.
@@ -103,6 +50,14 @@ fn urgency(spec: &LimiterSpec, pending: u64, used: u64, members: u64) -> Urgency
     } else {
         Urgency::Urgent
     }
+}
+
+/// How many hits each of `members` may hold back when `left` of the limit remains; at least 1.
+/// spec: rep-3, bnd-3
+pub fn share_hits(left: u64, error_budget_ppm: u32, members: u64) -> u64 {
+    let budget = u128::from(left) * u128::from(error_budget_ppm);
+    let share = budget / (1_000_000 * u128::from(members.max(1)));
+    u64::try_from(share).unwrap_or(u64::MAX).max(1)
 }
 
 /// How many hits one member may hold back: its share of the error budget of the remaining quota.

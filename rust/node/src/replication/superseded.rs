@@ -5,16 +5,8 @@
 //! that position is acknowledged, the peer's data is still as old as the earlier one. Ages are
 //! tracked individually for [`MAX_SUPERSEDED_ROWS`] rows; further rows share one overestimate.
 
-use crate::context::Context;
+use crate::frame::Range;
 use crate::limits::MAX_SUPERSEDED_ROWS;
-use crate::membership::acks::Range;
-use crate::membership::link::Link;
-use crate::replication::Replication;
-
-/// Most positions probed to find a row's latest one before giving up.
-const PROBES_MAX: u64 = 64;
-/// A cell stores only the low byte of its latest position, so candidates are this far apart.
-const STEP: u64 = 256;
 
 /// The superseded log entries that one link has skipped.
 #[derive(Debug, Default)]
@@ -33,7 +25,13 @@ impl Superseded {
     }
 
     /// Records that position `at` was skipped. Its row is now at `later`, if that was found.
-    fn skip(&mut self, at: u64, later: Option<u64>, head: u64, lacks: impl Fn(u64) -> bool) {
+    pub(super) fn skip(
+        &mut self,
+        at: u64,
+        later: Option<u64>,
+        head: u64,
+        lacks: impl Fn(u64) -> bool,
+    ) {
         if let Some(others) = self.others.as_mut().filter(|o| at < o.1) {
             others.1 = head;
         }
@@ -63,37 +61,6 @@ impl Superseded {
         let others = self.others.iter().filter(|(_, until)| *until > unacked);
         let from = others.map(|(from, _)| *from);
         rows.map(|(_, from)| *from).chain(from).min()
-    }
-}
-
-impl Replication {
-    /// Records the positions that a frame carrying `range` has skipped, each with its cell id, or
-    /// `None` if the log has overwritten it.
-    pub(crate) fn note_superseded(
-        &mut self,
-        link: &Link,
-        range: Option<Range>,
-        positions: &[(u64, Option<u32>)],
-        cx: &Context,
-    ) {
-        let mut superseded = std::mem::take(&mut self.streams[link.id()].superseded);
-        let in_frame = |pos: u64| range.is_some_and(|(from, to)| (from..to).contains(&pos));
-        let lacks = |pos: u64| in_frame(pos) || self.streams[link.id()].lacks(link.tx(), pos);
-        for (at, id) in positions {
-            let later = id.and_then(|id| self.later_position(*at, id, cx));
-            superseded.skip(*at, later, self.log.head(), lacks);
-        }
-        self.streams[link.id()].superseded = superseded;
-    }
-
-    /// The current log position of cell `id`, if it is after `at`.
-    fn later_position(&self, at: u64, id: u32, cx: &Context) -> Option<u64> {
-        let newest = self.log.head().checked_sub(1)?;
-        let low = u64::from(cx.cells.cell(id).pos);
-        let first = newest.checked_sub(newest.wrapping_sub(low) % STEP)?;
-        let positions = (0..PROBES_MAX).map_while(|n| first.checked_sub(n * STEP));
-        let mut later = positions.take_while(|pos| *pos > at);
-        later.find(|pos| self.log.get(*pos) == Some(id))
     }
 }
 

@@ -1,0 +1,137 @@
+//! The data that repair keeps: each link's digest lists, queued replies and row budget, and the
+//! cursors and backoffs that all links share.
+
+use std::collections::VecDeque;
+
+use gabion_wire::{Digest, NotKept, Origin};
+
+/// Stands for all origins in a repair or job. No real node has the id 0.
+pub(crate) const ALL: Origin = Origin {
+    node: 0,
+    incarnation: 0,
+};
+
+/// Repair rows wait until the rate limit allows this many, about one frame.
+pub(crate) const REPAIR_BATCH_ROWS: u64 = 64;
+
+/// A peer's repair request that is being answered.
+#[derive(Debug)]
+pub(super) struct Job {
+    pub(super) limiter: u16,
+    pub(super) epoch: u64,
+    /// `None` = this member's own counts.
+    pub(super) origin: Option<Origin>,
+    pub(super) parts_log2: u8,
+    pub(super) first: u32,
+    /// The peer's sums, from partition `first` on.
+    pub(super) sums: Vec<u32>,
+    /// The differing partitions still to send; `None` until they have been computed.
+    pub(super) differ: Option<Vec<u32>>,
+    /// Cells of the partition being sent.
+    pub(super) ids: Vec<u32>,
+}
+
+impl Job {
+    /// Whether the request covers all origins.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.origin == Some(ALL)
+    }
+}
+
+/// The progress of a digest list.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct List {
+    pub(super) after: Option<(u16, u64)>,
+    /// On the shelf after `after`: origins already listed, the own one included.
+    pub(super) origins: usize,
+    /// Whether to include departed origins.
+    pub(super) foreign: bool,
+    /// How many limiters have been listed.
+    pub(super) limits: usize,
+}
+
+/// Whole digests to be sent on one link.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WholeList {
+    pub(super) after: Option<(u16, u64)>,
+    pub(super) left: usize,
+}
+
+impl WholeList {
+    /// The list for a peer that requests all digests. spec: dis-8
+    pub(super) const EVERYTHING: Self = WholeList {
+        after: None,
+        left: usize::MAX,
+    };
+}
+
+/// The backoff for whole repairs of one shelf.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct WholeBackoff {
+    pub(super) next_ns: u64,
+    /// Repairs in a row that changed nothing.
+    pub(super) fruitless: u8,
+    /// This member's whole digest at the last repair.
+    pub(super) held: (u32, u64),
+}
+
+/// The repair state of one link.
+#[derive(Debug, Default)]
+pub(super) struct Session {
+    /// Whole digests to be sent.
+    pub(super) whole: Option<WholeList>,
+    /// Whole digests owed as answers: (limiter, epoch).
+    pub(super) answers: VecDeque<(u16, u64)>,
+    /// Whether this peer has been asked for the digests of all origins.
+    pub(super) asked: bool,
+    /// When the peer's last request for all digests was honoured.
+    pub(super) last_list_ns: u64,
+    pub(super) list: Option<List>,
+    pub(super) jobs: VecDeque<Job>,
+    pub(super) tokens: u64,
+    pub(super) tokens_ns: u64,
+    /// The last shelf whose own digest went into a keepalive.
+    pub(super) rotate: Option<(u16, u64)>,
+    /// Queued "not kept" replies.
+    pub(super) not_kept: VecDeque<NotKept>,
+}
+
+impl Session {
+    /// Refills the token bucket for repair rows, and returns its level.
+    pub(super) fn repair_tokens(&mut self, now_ns: u64, per_second: u64) -> u64 {
+        let per_second = per_second.max(1);
+        let gained = u128::from(now_ns.saturating_sub(self.tokens_ns)) * u128::from(per_second);
+        let whole = u64::try_from(gained / 1_000_000_000).unwrap_or(u64::MAX);
+        if whole > 0 {
+            self.tokens = (self.tokens.saturating_add(whole)).min(per_second / 20 + 256);
+            self.tokens_ns = now_ns;
+        }
+        self.tokens
+    }
+
+    pub(super) fn spend_tokens(&mut self, rows: u64) {
+        self.tokens = self.tokens.saturating_sub(rows);
+    }
+
+    /// When the bucket will allow `rows` rows.
+    pub(super) fn tokens_at_ns(&self, per_second: u64, rows: u64) -> u64 {
+        let lacking = rows.saturating_sub(self.tokens);
+        self.tokens_ns + (lacking * 1_000_000_000).div_ceil(per_second.max(1))
+    }
+}
+
+/// Rotates through the digests of departed origins, one per keepalive. spec: rep-10
+#[derive(Debug, Default)]
+pub(crate) struct Announcer {
+    /// The shelf before the current one, and the next origin on the current one.
+    pub(super) cursor: (Option<(u16, u64)>, usize),
+    pub(super) digest: Option<Digest>,
+    pub(super) until_ns: u64,
+}
+
+impl Announcer {
+    /// The digest that all links carry in this round of keepalives.
+    pub(crate) fn digest(&self) -> Option<Digest> {
+        self.digest
+    }
+}

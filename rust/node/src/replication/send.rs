@@ -1,0 +1,268 @@
+//! Fills a link's frames from its stream: changed registers, published rows from the dirty log,
+//! relayed rows and snapshot rows. When a frame is lost, queues its content again.
+
+use crate::context::Context;
+use crate::frame::{Plan, Range, LOG_ENTRIES_PER_FRAME};
+use crate::limits::MAX_RELAY_ROWS;
+use crate::membership::acks::Sent;
+use crate::membership::link::Link;
+use crate::membership::Membership;
+use crate::registers::{Changes, Registers};
+use crate::replication::log::DirtyLog;
+use crate::replication::Replication;
+use crate::store::origins::OriginIdx;
+
+/// Most positions probed to find a row's latest one before giving up.
+const PROBES_MAX: u64 = 64;
+
+/// A cell stores only the low byte of its latest position, so candidates are this far apart.
+const STEP: u64 = 256;
+
+impl Replication {
+    /// Queues another origin's count for relaying on a link; false if the queue is full.
+    pub(crate) fn relay(
+        &mut self,
+        to: usize,
+        id: u32,
+        origin: OriginIdx,
+        cx: &mut Context,
+    ) -> bool {
+        cx.due.invalidate();
+        let queue = &mut self.streams[to].relay;
+        let fits = queue.len() < MAX_RELAY_ROWS;
+        queue.extend(fits.then_some((id, origin)));
+        fits
+    }
+
+    pub(crate) fn has_rows(&self, link: &Link, registers: &Registers) -> bool {
+        let at = link.id();
+        !self.is_drained(at)
+            || !self.streams[at].relay.is_empty()
+            || !self.has_sent_registers(at, registers)
+            || (self.streams[at].snapshot.has_rows() && !self.lacks_tombstones(link, registers))
+    }
+
+    /// Fills what is left of a frame with snapshot rows. spec: rep-15
+    pub(crate) fn plan_snapshot(
+        &mut self,
+        at: usize,
+        plan: &mut Plan,
+        registers: &Registers,
+        membership: &mut Membership,
+        cx: &Context,
+    ) {
+        let wanted = self.streams[at].snapshot.has_rows() && plan.register_cursor.is_none();
+        let Some(link) = membership
+            .links()
+            .get(at)
+            .filter(|link| wanted && !self.lacks_tombstones(link, registers))
+        else {
+            return;
+        };
+        let add = |shelf, origin, id, count| plan.row(shelf, origin, id, count);
+        let snapshot = &mut self.streams[at].snapshot;
+        plan.snapshot_rows =
+            snapshot.fill(&cx.cells, link.tx().next_seq, link.takes_archives(), add);
+        if plan.snapshot_rows == 0 {
+            // Nothing was left to send, so no ack may come to complete it.
+            self.settle_frames(at, &[], membership);
+        }
+    }
+
+    /// Age of the oldest published update that the peer has not acknowledged. spec: bnd-4
+    pub(crate) fn unacknowledged_ns(&self, link: &Link, now_ns: u64) -> u64 {
+        let oldest = self.streams[link.id()].oldest_lacked(link.tx(), self.log.head());
+        oldest.map_or(0, |pos| self.log.age_ns(pos, now_ns))
+    }
+
+    /// Adds the registers that changed after the link's cursor. spec: ord-10
+    pub(crate) fn plan_registers(
+        &mut self,
+        at: usize,
+        plan: &mut Plan,
+        registers: &Registers,
+        membership: &Membership,
+    ) {
+        let stream = &mut self.streams[at];
+        if !registers.has_changes_after(stream.register_cursor)
+            || plan.free_bytes < Changes::MAX_BYTES
+        {
+            return;
+        }
+        let (changes, end) =
+            registers.changes_after(stream.register_cursor, membership.is_signed());
+        plan.free_bytes -= changes.bytes();
+        plan.register_cursor = Some(std::mem::replace(&mut stream.register_cursor, end));
+        plan.registers = changes;
+    }
+
+    /// Adds published rows: those of lost frames first, then new ones. True if the link has fallen
+    /// behind the log. spec: rep-5, link-9
+    pub(crate) fn plan_log(&mut self, at: usize, plan: &mut Plan, cx: &mut Context) -> bool {
+        let stream = &mut self.streams[at];
+        while let Some((from, to)) = stream.resend.pop_front() {
+            let from = plan.clamp_to_tail(from, self.log.tail());
+            let end = Self::plan_range(&self.log, from, to, plan, cx);
+            if end < to {
+                stream.resend.push_front((end.max(from), to));
+            }
+            if !plan.rows.is_empty() {
+                plan.range = Some((from, end));
+                plan.resent = true;
+                return false;
+            }
+            if end < to {
+                return false;
+            }
+        }
+        let head = self.log.head();
+        let overran = stream.cursor < self.log.tail();
+        if overran {
+            cx.stats.log_overruns += 1;
+            stream.cursor = self.log.tail();
+        }
+        if stream.cursor < head {
+            let end = Self::plan_range(&self.log, stream.cursor, head, plan, cx);
+            if !plan.rows.is_empty() {
+                plan.range = Some((stream.cursor, end));
+            }
+            stream.cursor = end;
+        }
+        overran
+    }
+
+    /// Adds the rows of a log range until the frame is full, and returns where it stopped.
+    fn plan_range(log: &DirtyLog, from: u64, to: u64, plan: &mut Plan, cx: &Context) -> u64 {
+        for pos in from..to.min(from.saturating_add(LOG_ENTRIES_PER_FRAME)) {
+            let Some(id) = log.get(pos) else {
+                continue;
+            };
+            let cell = cx.cells.cell(id);
+            // The row has been republished, and is sent from its later position. spec: rep-5
+            if cell.pos != crate::store::low_byte(pos) || cell.emitted == 0 {
+                plan.superseded.push((pos, Some(id)));
+                continue;
+            }
+            let Some(shelf) = cx.cells.shelf_of(id) else {
+                continue;
+            };
+            if !plan.row(shelf, None, id, cell.emitted) {
+                return pos;
+            }
+        }
+        to.min(from.saturating_add(LOG_ENTRIES_PER_FRAME))
+    }
+
+    pub(crate) fn plan_relays(&mut self, at: usize, plan: &mut Plan, cx: &Context) {
+        let stream = &mut self.streams[at];
+        while let Some((id, origin)) = stream.relay.front().copied() {
+            let count = cx.cells.count_of(id, origin);
+            if let (Some(shelf), true) = (cx.cells.shelf_of(id), count > 0) {
+                if !plan.row(shelf, Some(origin), id, count) {
+                    return;
+                }
+                plan.relayed += 1;
+            }
+            stream.relay.pop_front();
+        }
+    }
+
+    /// Whether every register was sent on a link.
+    pub(crate) fn has_sent_registers(&self, at: usize, registers: &Registers) -> bool {
+        !registers.has_changes_after(self.streams[at].register_cursor)
+    }
+
+    /// Advances the cursor past registers just received on this link, if it was `up_to_date`.
+    /// spec: ord-11
+    pub(crate) fn skip_received_registers(
+        &mut self,
+        at: usize,
+        up_to_date: bool,
+        registers: &Registers,
+    ) {
+        if up_to_date {
+            self.streams[at].register_cursor = registers.head();
+        }
+    }
+
+    /// Whether a tombstone may be unacknowledged. Until it is, the peer would reject the archive.
+    pub(super) fn lacks_tombstones(&self, link: &Link, registers: &Registers) -> bool {
+        !registers.tombstones().is_empty()
+            && (!self.has_sent_registers(link.id(), registers)
+                || link.tx().has_registers_in_flight())
+    }
+
+    pub(crate) fn is_drained(&self, at: usize) -> bool {
+        self.streams[at].drained(self.log.head())
+    }
+
+    pub(crate) fn backlog(&self, at: usize) -> u64 {
+        self.log.head().saturating_sub(self.streams[at].cursor)
+    }
+
+    /// Whether everything published before the link came up is acknowledged, so that a digest list
+    /// does not trigger repairs of rows in flight.
+    pub(crate) fn has_resumed(&self, link: &Link) -> bool {
+        let stream = &self.streams[link.id()];
+        stream.oldest_unacked(link.tx().oldest_range()) >= stream.up_at
+    }
+
+    /// Queues the content of `lost` frames again, and completes a snapshot that is acknowledged.
+    /// True when the peer needs a list of digests to find the rest. spec: link-9
+    pub(crate) fn settle_frames(
+        &mut self,
+        at: usize,
+        lost: &[Sent],
+        membership: &mut Membership,
+    ) -> bool {
+        let Some(link) = membership.link_mut(at) else {
+            return false;
+        };
+        let (stream, mut relist) = (&mut self.streams[at], false);
+        for sent in lost {
+            stream.snapshot.lost(sent.seq);
+            let fits = sent.carried.range.is_none_or(|range| stream.lost(range));
+            if !fits {
+                link.fell_behind();
+            }
+            relist |= sent.carried.relist || !fits;
+            stream.register_cursor = stream
+                .register_cursor
+                .min(sent.carried.register_cursor.unwrap_or(u64::MAX));
+        }
+        let served = stream.snapshot.settle(|seq| link.tx().is_in_flight(seq));
+        if served || lost.iter().any(|sent| sent.carried.status) {
+            link.resend_status();
+        }
+        relist
+    }
+
+    /// Records the positions that a frame carrying `range` has skipped, each with its cell id, or
+    /// `None` if the log has overwritten it.
+    pub(crate) fn note_superseded(
+        &mut self,
+        link: &Link,
+        range: Option<Range>,
+        positions: &[(u64, Option<u32>)],
+        cx: &Context,
+    ) {
+        let mut superseded = std::mem::take(&mut self.streams[link.id()].superseded);
+        let in_frame = |pos: u64| range.is_some_and(|(from, to)| (from..to).contains(&pos));
+        let lacks = |pos: u64| in_frame(pos) || self.streams[link.id()].lacks(link.tx(), pos);
+        for (at, id) in positions {
+            let later = id.and_then(|id| self.later_position(*at, id, cx));
+            superseded.skip(*at, later, self.log.head(), lacks);
+        }
+        self.streams[link.id()].superseded = superseded;
+    }
+
+    /// The current log position of cell `id`, if it is after `at`.
+    fn later_position(&self, at: u64, id: u32, cx: &Context) -> Option<u64> {
+        let newest = self.log.head().checked_sub(1)?;
+        let low = u64::from(cx.cells.cell(id).pos);
+        let first = newest.checked_sub(newest.wrapping_sub(low) % STEP)?;
+        let positions = (0..PROBES_MAX).map_while(|n| first.checked_sub(n * STEP));
+        let mut later = positions.take_while(|pos| *pos > at);
+        later.find(|pos| self.log.get(*pos) == Some(id))
+    }
+}

@@ -1,0 +1,148 @@
+//! Snapshot transfers: catch-up when a member joins, and hand-over when it leaves.
+//! spec: rep-15, rep-16, rep-17
+//!
+//! Requests and completions travel in the status section. A leaving member publishes its pending
+//! rows, sends the counts of departed origins to its newest peer, and waits for the acks.
+
+use gabion_wire::Status;
+
+use crate::context::Context;
+use crate::forwarding::Forwarding;
+use crate::membership::link::Link;
+use crate::membership::Membership;
+use crate::registers::Registers;
+use crate::replication::Replication;
+use crate::store::origins::NO_ORIGIN;
+
+/// Consecutive retransmission timeouts after which a leaving member stops waiting for a peer.
+const HAND_OVER_TIME_OUTS: u32 = 3;
+
+impl Replication {
+    pub(crate) fn has_handed_over(
+        &self,
+        registers: &Registers,
+        membership: &Membership,
+        cx: &Context,
+    ) -> bool {
+        let responsive =
+            |l: &&Link| Membership::is_two_way(l, cx) && l.tx().time_outs() < HAND_OVER_TIME_OUTS;
+        membership.links().iter().filter(responsive).all(|link| {
+            let stream = &self.streams[link.id()];
+            !stream.snapshot.is_running()
+                && !self.lacks_tombstones(link, registers)
+                && stream.oldest_unacked(link.tx().oldest_range()) >= self.catch_up.hand_over_head
+        })
+    }
+
+    /// Starts a snapshot if one is needed, and gives up on a source that has gone silent.
+    pub(crate) fn choose_snapshot_source(&mut self, membership: &mut Membership, cx: &mut Context) {
+        let mut catch_up = std::mem::take(&mut self.catch_up);
+        let before = catch_up.source;
+        catch_up.choose(cx.cells.counts(), |at| {
+            let link = membership.links().get(at);
+            link.is_some_and(|link| {
+                link.status().peer().is_some() && membership.can_share(link, cx)
+            })
+        });
+        if catch_up.source != before {
+            cx.due.invalidate();
+            for at in before.into_iter().chain(catch_up.source) {
+                if let Some(link) = membership.link_mut(at) {
+                    link.resend_status();
+                }
+            }
+        }
+        self.catch_up = catch_up;
+    }
+
+    /// Starts catch-up again after a clock step, since rows rejected for their epoch may count now.
+    pub(crate) fn restart_catch_up(&mut self, membership: &mut Membership, cx: &mut Context) {
+        (self.catch_up.source, self.catch_up.taken) = (None, None);
+        for at in 0..membership.links().len() {
+            if let Some(status) = membership
+                .links()
+                .get(at)
+                .and_then(|link| link.status().peer())
+            {
+                self.catch_up.offer(at, status.counts);
+            }
+        }
+        membership.announce_status(cx);
+        self.choose_snapshot_source(membership, cx);
+    }
+
+    pub(crate) fn is_sending_snapshot(&self, at: usize) -> bool {
+        self.streams[at].snapshot.is_running()
+    }
+
+    pub(crate) fn rescan_snapshots(&mut self) {
+        self.streams
+            .iter_mut()
+            .for_each(|stream| stream.snapshot.rescan());
+    }
+
+    pub(crate) fn fill_status(&self, at: usize, status: &mut Status, cx: &Context) {
+        status.counts = cx.cells.counts();
+        status.snapshot_wanted = self.catch_up.wanted_from(at);
+        status.snapshot_served = self.streams[at].snapshot.served();
+    }
+
+    /// Applies the snapshot fields of a peer's status; true if it completes the running snapshot.
+    pub(crate) fn follow_status(
+        &mut self,
+        at: usize,
+        status: &Status,
+        first: bool,
+        membership: &mut Membership,
+    ) -> bool {
+        self.streams[at].snapshot.request(status.snapshot_wanted);
+        if first {
+            self.catch_up.offer(at, status.counts);
+        }
+        let done = self.catch_up.complete(at, status.snapshot_served);
+        if let Some(link) = membership.link_mut(at).filter(|_| done) {
+            link.resend_status();
+        }
+        done
+    }
+
+    /// Publishes pending rows, and sends departed origins' counts to the newest peer that is
+    /// staying. With `everything` it sends all counts, because that peer has lacked a limiter until
+    /// now.
+    pub(crate) fn begin_hand_over(
+        &mut self,
+        everything: bool,
+        forwarding: &mut Forwarding,
+        membership: &Membership,
+        cx: &mut Context,
+    ) {
+        self.publish_all(forwarding, cx);
+        self.catch_up.hand_over_head = self.log.head();
+        let live = membership
+            .links()
+            .iter()
+            .filter(|l| l.is_up())
+            .filter_map(Link::origin);
+        let mut skipped: Vec<_> = live.filter_map(|o| cx.cells.origins().find(o)).collect();
+        let candidates = (0..membership.links().len()).filter_map(|at| {
+            let link = membership
+                .links()
+                .get(at)
+                .filter(|l| membership.can_share(l, cx))?;
+            Some(((!link.is_leaving(), link.up_since_ns()?), at))
+        });
+        let Some(heir) = candidates
+            .max()
+            .and_then(|(_, at)| membership.links().get(at))
+        else {
+            return;
+        };
+        if everything {
+            skipped.clear();
+        } else {
+            skipped.extend(heir.is_caught_up().then_some(NO_ORIGIN));
+        }
+        self.streams[heir.id()].snapshot.hand_over(skipped);
+        cx.due.invalidate();
+    }
+}
