@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use gabion::admit::headers::RuleText;
-use gabion::admit::{Pacing, Plan};
+use gabion::admit::Pacing;
 use gabion::node::LimiterSpec;
 use gabion::rule::policy::declared;
 use gabion::rule::policy::yaml::nearest;
@@ -522,13 +522,17 @@ pub(crate) fn memory_name(name: &str, subs: &[SubSpec], hasher: Option<&KeyHashe
     let mut text = Vec::new();
     for sub in subs {
         text.extend(sub.identity.0);
-        let shape = match &sub.plan {
+        let shape = match sub.plan.as_window() {
             // A paced row has an extra word.
-            Plan::Window(window) if window.pacing == Pacing::Paced => {
+            Some(window) if window.pacing == Pacing::Paced => {
                 format!("{}|paced", window.limit >= WIDE_LIMIT)
             }
-            Plan::Window(window) => format!("{}", window.limit >= WIDE_LIMIT),
-            Plan::Gcra(bucket) => format!("{bucket:?}"),
+            Some(window) => format!("{}", window.limit >= WIDE_LIMIT),
+            None => sub
+                .plan
+                .as_bucket()
+                .map(|bucket| format!("{bucket:?}"))
+                .unwrap_or_default(),
         };
         text.extend(format!("|{shape}|{:?}|", sub.cardinality).into_bytes());
     }

@@ -22,6 +22,12 @@ pub struct Throttle {
 }
 
 impl Throttle {
+    /// A throttle that lets its first line through.
+    pub const fn new() -> Self {
+        let next_ns = AtomicU64::new(0);
+        Self { next_ns }
+    }
+
     /// Whether a line may be logged at `now_ns` of any clock. Of concurrent callers, one may.
     pub fn pass(&self, now_ns: u64) -> bool {
         let later_ns = now_ns.saturating_add(LOG_WINDOW.as_secs() * 1_000_000_000);

@@ -1,6 +1,5 @@
 //! Token buckets that delay requests: `gabion_limit_req` zones, and rules with `delay`.
 
-use gabion::admit::Plan;
 use gabion::pipeline::{Check, Cost, Finding, Rules, Summary};
 use gabion::rule::{Applies, Counted, Mode, RuleIdx};
 use gabion::stats::{Counter, Said};
@@ -131,17 +130,10 @@ impl<H: Host> Evaluator<'_, H> {
                 ..
             } = *finding.check;
             let undelayed = self.table().extensions(rule).delay?;
-            let Plan::Gcra(plan) =
-                &self.catalog.zones[usize::from(zone)].subs[usize::from(index)].plan
-            else {
-                return None;
-            };
-            // The reading includes this request, unless it is charged after the response.
-            let own = u32::from(finding.check.counted == Counted::Now);
-            let reading = &finding.charge.verdict.reading;
-            let ms = plan.drain_ns(reading, undelayed.saturating_add(own)) / 1_000_000;
+            let sub = &self.catalog.zones[usize::from(zone)].subs[usize::from(index)];
+            let ms = finding.delay_ns(&sub.plan, undelayed) / 1_000_000;
             let is_enforced = mode == Mode::Enforce;
-            (ms > 0 && finding.said() == Said::Allowed).then_some(Delay {
+            (ms > 0).then_some(Delay {
                 is_enforced,
                 ms,
                 rule,

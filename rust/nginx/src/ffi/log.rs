@@ -6,6 +6,7 @@ use std::ptr;
 use std::sync::atomic::{AtomicPtr, AtomicU64, Ordering};
 
 use gabion::driver::monotonic_ns;
+use gabion::runtime::Throttle;
 use ngx::ffi::{
     ngx_log_t, ngx_uint_t, NGX_LOG_DEBUG, NGX_LOG_EMERG, NGX_LOG_ERR, NGX_LOG_INFO, NGX_LOG_NOTICE,
     NGX_LOG_WARN,
@@ -15,7 +16,6 @@ use tracing::span;
 
 use crate::health::is_routine;
 use crate::level::Severity;
-use crate::limits::LOG_EVERY_S;
 use crate::lines::Line;
 
 pub(super) const EMERG: ngx_uint_t = NGX_LOG_EMERG as ngx_uint_t;
@@ -88,31 +88,28 @@ impl Log<'_> {
     }
 }
 
-/// Lets one line of a kind pass every [`LOG_EVERY_S`] seconds and counts the others.
-pub(super) struct Seldom {
-    last_s: AtomicU64,
-    held_back: AtomicU64,
+/// Throttles one kind of line, and counts those that it suppresses.
+pub(super) struct LineThrottle {
+    throttle: Throttle,
+    suppressed: AtomicU64,
 }
 
-impl Seldom {
+impl LineThrottle {
     pub(super) const fn new() -> Self {
-        Seldom {
-            last_s: AtomicU64::new(0),
-            held_back: AtomicU64::new(0),
+        LineThrottle {
+            throttle: Throttle::new(),
+            suppressed: AtomicU64::new(0),
         }
     }
 
-    /// How many were held back since the last line, when this one may be written.
+    /// If a line may be written, the number that were suppressed since the last one.
     pub(super) fn pass(&self) -> Option<u64> {
-        let now_s = monotonic_ns() / 1_000_000_000 + 1;
-        // Relaxed: numbers for people, in one thread.
-        let last_s = self.last_s.load(Ordering::Relaxed);
-        if last_s != 0 && now_s < last_s + LOG_EVERY_S {
-            self.held_back.fetch_add(1, Ordering::Relaxed);
+        // Relaxed: the number publishes no other memory.
+        if !self.throttle.pass(monotonic_ns()) {
+            self.suppressed.fetch_add(1, Ordering::Relaxed);
             return None;
         }
-        self.last_s.store(now_s, Ordering::Relaxed);
-        Some(self.held_back.swap(0, Ordering::Relaxed))
+        Some(self.suppressed.swap(0, Ordering::Relaxed))
     }
 }
 

@@ -5,7 +5,6 @@ use std::ffi::c_void;
 use std::ptr::{self, NonNull};
 use std::sync::Arc;
 
-use gabion::admit::Plan;
 use gabion::driver::{
     monotonic_ns, new_incarnation, random_incarnation, random_node_id, ClusterClock,
 };
@@ -93,11 +92,7 @@ impl Inherited {
 
 /// A rule's identity and, for a token bucket, the name that survives a new rate or burst.
 fn counter_names(sub: &SubSpec) -> impl Iterator<Item = u64> {
-    let lineage = match &sub.plan {
-        Plan::Gcra(bucket) => bucket.lineage(),
-        Plan::Window(_) => None,
-    };
-    lineage.into_iter().chain([sub.identity.short()])
+    sub.plan.lineage().into_iter().chain([sub.identity.short()])
 }
 
 /// Asks nginx for the memory of every zone that holds a rule.

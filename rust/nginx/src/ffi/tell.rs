@@ -4,7 +4,7 @@ use gabion::admit::headers::{headers, Families, RuleText, Shown};
 use ngx::ffi::{ngx_int_t, ngx_uint_t};
 
 use super::ask::Asked;
-use super::log::Seldom;
+use super::log::LineThrottle;
 use super::{code, log};
 use crate::answer::{Answer, InHeaders, Status};
 use crate::catalog::Bound;
@@ -194,7 +194,7 @@ impl<'r> Asked<'r> {
     #[cold]
     pub(super) fn throttled(
         &self,
-        kind: &Seldom,
+        kind: &LineThrottle,
         level: ngx_uint_t,
         event: &str,
         text: &dyn Fn() -> String,

@@ -8,10 +8,11 @@ use ngx::ffi::ngx_uint_t;
 
 use super::ask::Asked;
 use super::conf::SharedZone;
-use super::log::{self, Seldom};
+use super::log::{self, LineThrottle};
 use crate::catalog::Bound;
 
-static THROTTLES: [Seldom; Cause::ALL.len()] = [const { Seldom::new() }; Cause::ALL.len()];
+static THROTTLES: [LineThrottle; Cause::ALL.len()] =
+    [const { LineThrottle::new() }; Cause::ALL.len()];
 
 impl Asked<'_> {
     /// Logs a line that names its cause, unless one of that cause was logged recently.
