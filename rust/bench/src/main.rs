@@ -31,7 +31,7 @@ enum Suite {
     /// Frames, decisions, ten million keys, a mesh of ten members.
     Core {
         /// Only groups with this in their name: frames, garbage, decision, hash, rejection, keys,
-        /// mesh.
+        /// mesh, governor.
         #[arg(long, value_name = "GROUP")]
         only: Option<String>,
         /// Keys of the large table.
@@ -40,6 +40,9 @@ enum Suite {
         /// The table's example `callgrind_decide`.
         #[arg(long, default_value = "target/release/examples/callgrind_decide")]
         decide_example: PathBuf,
+        /// The program of `rust/bench/governor`.
+        #[arg(long, default_value = "target/release/versus-governor")]
+        governor: PathBuf,
     },
     /// Running `gabiond` processes: exactness, CPU per decision, a cluster.
     Gabiond {
@@ -150,7 +153,11 @@ fn run(arguments: Arguments) -> Result<ExitCode, BenchError> {
             only,
             keys,
             decide_example,
+            governor,
         } => {
+            if "governor".contains(only.as_deref().unwrap_or_default()) {
+                report.take("governor", core::governor::measure(&governor));
+            }
             let options = CoreOptions {
                 decide_example,
                 many_keys: keys,

@@ -17,7 +17,7 @@ use crate::rig::{self, SECOND_NS};
 use crate::system::output;
 use crate::BenchError;
 
-/// The first number behind `mark`, thousands separators skipped.
+/// The first number after `mark`, ignoring thousands separators.
 fn number_behind(text: &str, mark: &str) -> Option<f64> {
     let behind = text[text.find(mark)? + mark.len()..].trim_start();
     let digits: String = behind
@@ -122,7 +122,7 @@ pub fn measure(example: &Path) -> Result<Vec<Figure>, BenchError> {
     Ok(figures)
 }
 
-/// What the example does around each decision: `n` charges made, and their verdicts looked at.
+/// What the example does around each decision: `n` charges made, and their verdicts read.
 pub fn loop_work(n: u64) -> u64 {
     let (mut allowed, key) = (0u64, rig::key(1));
     for i in 0..n {
@@ -175,7 +175,7 @@ impl WatchedMem {
     }
 }
 
-// One thread uses it, so the strongest order is simply the easiest to be right with.
+// Only one thread uses it, so the strongest ordering costs nothing.
 impl Mem for WatchedMem {
     fn load(&self, i: usize) -> u64 {
         self.words[i].load(Ordering::SeqCst)
@@ -226,7 +226,7 @@ pub fn measure_rejection() -> Result<Vec<Figure>, BenchError> {
         let mut charges = [Charge::new(0, rig::key(1), 1, Mode::Enforce, 0)];
         table.decide(&mut charges, now_ns + n).outcome
     };
-    // The limit, and the rejection that may leave its mark for this epoch.
+    // The limit, and the rejection that may mark the row for this epoch.
     let admitted = (0..6).filter(|n| decide(*n) == Outcome::Allowed).count();
     let before = table.mem().writes.load(Ordering::Relaxed);
     let counted = table.mem().statistics.load(Ordering::Relaxed);

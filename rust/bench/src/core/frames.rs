@@ -110,7 +110,7 @@ fn full_frame(auth: Option<Auth<'_>>, buf: &mut [u8]) -> Result<usize, WriteErro
     Ok(writer.finish())
 }
 
-/// Times of full frames; only stated.
+/// Times of full frames. They have no target.
 ///
 /// # Errors
 /// [`BenchError::Void`] when a frame could not be written.

@@ -1,7 +1,6 @@
-//! What a datagram costs a member that has no use for it, by cause.
+//! The cost of dropping an unwanted datagram, by cause.
 //!
-//! I own the datagrams. I count instructions of the node alone: to receive a datagram costs a
-//! system call besides, whatever is in it.
+//! Counts the node's instructions only. Receiving any datagram also costs a system call.
 
 use std::net::SocketAddr;
 
@@ -84,7 +83,7 @@ fn datagram(kind: &str) -> Result<Vec<u8>, BenchError> {
     Ok(buf[..length].to_vec())
 }
 
-/// Hands `n` datagrams of a kind to a member with keys; gives how many it took notice of.
+/// Hands `n` datagrams of a kind to a member with keys; returns how many it reported.
 ///
 /// # Errors
 /// There is no such kind.
@@ -108,7 +107,7 @@ pub fn work(kind: &str, n: u64) -> Result<u64, BenchError> {
     };
     let mut node = Node::new(config, 0);
     let from = SocketAddr::from(([10, 0, 0, 7], 7_946));
-    // within the budget each comes after a pause, beyond it all at once
+    // Within the budget each datagram follows a pause; beyond it they arrive at once.
     let apart_ns = if kind.ends_with("-first") {
         10_000_000
     } else {

@@ -1,6 +1,6 @@
 //! Many keys of one rule, each with remote counts of two members: memory and decision time.
 //!
-//! Table, node and pump are the production ones; the two other members are counterfeit, so that the
+//! Table, node and pump are the production ones; the two other members are stubs, so that the
 //! memory is that of one member. It runs in a process of its own.
 
 use std::net::SocketAddr;
@@ -41,21 +41,21 @@ const CHECKED: u64 = 10_000;
 const SEED: u64 = 42;
 
 /// Decision times in nanoseconds, clock read included: medians over blocks of decisions, so that
-/// what else the machine did for a moment is in none of them.
+/// a brief load on the machine affects none of them.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Times {
-    /// Half of the decisions take at most this.
+    /// The median.
     pub p50_ns: u64,
-    /// 99 of 100 take at most this.
+    /// The 99th percentile.
     pub p99_ns: u64,
-    /// 999 of 1,000 take at most this.
+    /// The 99.9th percentile.
     pub p999_ns: u64,
 }
 
-/// What many keys came to.
+/// The results.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct KeysResult {
-    /// Most resident memory until the table was full, bytes.
+    /// Peak resident memory until the table was full, bytes.
     pub resident_most_bytes: u64,
     /// Bytes of the table in it.
     pub table_bytes: u64,
@@ -185,7 +185,7 @@ impl World {
             }
             from += BATCH;
         }
-        // Until what is left has moved.
+        // Let the remaining counts replicate.
         let settled = (0..10_000).any(|_| self.step().is_ok_and(|moved| moved == 0));
         if settled {
             Ok(())
@@ -196,7 +196,7 @@ impl World {
         }
     }
 
-    /// Every key has its own hit and those of both members, but for what the table evicted.
+    /// Every key has its own hit and those of both members, except those that the table evicted.
     fn check(&mut self, keys: u64) -> Result<(), BenchError> {
         let want = u64::from(1 + REMOTE[0] + REMOTE[1]);
         let now_ns = self.now().cluster_ns;
@@ -214,8 +214,8 @@ impl World {
         Ok(())
     }
 
-    /// One block of decisions on the first `keys` keys. Few keys are asked for once before, so that
-    /// they are as warm as keys that are asked for all the time.
+    /// One block of decisions on the first `keys` keys. Few keys are checked once before, so that
+    /// they are as warm as keys that are in constant use.
     fn time(&mut self, keys: u64) -> Result<Times, BenchError> {
         if keys <= FEW_KEYS {
             (0..keys).for_each(|n| {

@@ -26,7 +26,7 @@ const HOT: u16 = 0;
 const HOT_USED: usize = 1_100;
 /// Rule 1: limit 1,000,000, so that one hit waits for the heartbeat: cold.
 const COLD: u16 = 1;
-/// How often the watcher looks at all tables.
+/// How often the watcher reads all tables.
 const LOOK_EVERY: Duration = Duration::from_micros(50);
 const DAY_NS: u64 = 86_400 * SECOND_NS;
 
@@ -35,7 +35,7 @@ struct MeshMember {
     driver: DriverHandle,
 }
 
-/// The members; dropped, they end.
+/// The members, which stop when dropped.
 struct Mesh {
     members: Vec<MeshMember>,
 }
@@ -80,7 +80,7 @@ impl Mesh {
     }
 
     /// How long until every member shows `used` hits. Remote totals are shown for keys that have a
-    /// row or pass a share of the limit, so each member has asked for the key before.
+    /// row or pass a share of the limit, so each member has checked the key before.
     fn arrival(&self, rule: u16, key: Key, used: u64) -> Result<Duration, BenchError> {
         let from = Instant::now();
         let mut missing: Vec<usize> = (0..self.members.len()).collect();
@@ -153,7 +153,7 @@ fn cold(mesh: &Mesh) -> Result<Vec<Figure>, BenchError> {
             mesh.hit(i, COLD, key)?;
         }
         mesh.arrival(COLD, key, MESH_MEMBERS as u64)?;
-        // Anywhere between two heartbeats, not right behind one.
+        // Anywhere between two heartbeats, not right after one.
         std::thread::sleep(Duration::from_millis(pause.below(500)));
         mesh.hit(n % MESH_MEMBERS, COLD, key)?;
         times.push(mesh.arrival(COLD, key, MESH_MEMBERS as u64 + 1)?);

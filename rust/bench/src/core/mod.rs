@@ -1,10 +1,9 @@
-//! What needs no server: frames, decisions, many keys, a mesh of drivers.
-//!
-//! I own the order of the measurements. I never run two at once: they would measure each other.
+//! Benchmarks that need no server. They run one at a time, so that they do not disturb each other.
 
 pub mod decision;
 pub mod frames;
 pub mod garbage;
+pub mod governor;
 pub mod keys;
 pub mod mesh;
 mod peer;

@@ -10,7 +10,7 @@ use gabion_wire::{
     FLAG_INTRODUCTION, MAX_FRAME_BYTES,
 };
 
-/// A counterfeit member.
+/// A stub of a member.
 pub(crate) struct FakePeer {
     addr: SocketAddr,
     header: Header,

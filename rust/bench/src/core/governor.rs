@@ -1,0 +1,34 @@
+//! `Limiter::check_key` beside governor's, as timed by the crate in `rust/bench/governor`.
+
+use std::path::Path;
+use std::process::Command;
+
+use crate::report::{Bar, Figure};
+use crate::system::output;
+use crate::BenchError;
+
+/// The most time that a check may take, as a multiple of governor's.
+const RATIO_MAX: f64 = 1.5;
+
+/// Runs `program`, and reports each of its cases.
+///
+/// # Errors
+/// The program fails, or prints something else.
+pub fn measure(program: &Path) -> Result<Vec<Figure>, BenchError> {
+    let text = output(&mut Command::new(program))?;
+    let case = |line: &str| {
+        let [threads, algorithm, ours, theirs] = line.split(' ').collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        let (ours, theirs): (f64, f64) = (ours.parse().ok()?, theirs.parse().ok()?);
+        let name = format!("check_key, {algorithm}, {threads} thread(s)");
+        let ratio = format!("{name}, against governor");
+        Some([
+            Figure::stated(name, ours, "ns"),
+            Figure::barred(ratio, ours / theirs, "x", Bar::AtMost(RATIO_MAX)),
+        ])
+    };
+    let cases: Option<Vec<_>> = text.lines().map(case).collect();
+    let cases = cases.ok_or_else(|| BenchError::Void(format!("unexpected output: {text}")))?;
+    Ok(cases.into_iter().flatten().collect())
+}
