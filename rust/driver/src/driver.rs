@@ -177,7 +177,8 @@ impl DriverHandle {
 
     /// Makes the driver poll less often. The caller must report every decision from now on.
     pub fn attach_waker(&self) -> Arc<HitWaker> {
-        self.shared.waker.attach()
+        self.shared.waker.allowance.attach();
+        Arc::clone(&self.shared.waker)
     }
 
     /// Turns of the loop so far; it rises as long as the loop lives.

@@ -1,9 +1,9 @@
 //! Every bound and tunable of the driver, with its unit in its name.
 
 /// How soon the loop looks at the table again after it saw activity.
-pub const POLL_MIN_NS: u64 = 1_000_000;
+pub const POLL_MIN_NS: u64 = gabion_pipeline::wake::POLL_MIN_NS;
 /// How rarely the loop looks at the table when nothing happens.
-pub const POLL_MAX_NS: u64 = 10_000_000;
+pub const POLL_MAX_NS: u64 = gabion_pipeline::wake::POLL_MAX_NS;
 /// How much shorter than asked a sleep is set: timers here fire on whole milliseconds, rounded up,
 /// so a sleep of 1 ms set just after one would last two.
 pub const TIMER_EARLY_NS: u64 = 900_000;

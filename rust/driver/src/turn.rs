@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use gabion_discovery::{Health, PeerSet, SelfAddress};
 use gabion_node::{Effect, Input, Node, Note, Now, PeerView, Progress};
+use gabion_pipeline::wake::PollSchedule;
 use gabion_pump::{Counters, Pump};
 use gabion_wire::Origin;
 use tokio::sync::watch;
@@ -21,7 +22,7 @@ use crate::driver::Shared;
 use crate::entropy::Entropy;
 use crate::health::{becomes_ready, log_renewal, Warnings};
 use crate::limits::{
-    BURST_PAUSE_MAX_NS, EFFECTS_PER_TURN, FAREWELL_NS, POLL_MAX_NS, POLL_MIN_NS, RECEIVES_PER_TURN,
+    BURST_PAUSE_MAX_NS, EFFECTS_PER_TURN, FAREWELL_NS, POLL_MIN_NS, RECEIVES_PER_TURN,
     RESET_CATCH_UP_NS, SENDS_PER_TURN, SNAPSHOT_EVERY_NS, SNAPSHOT_PER_RULE_NS, TIMER_EARLY_NS,
 };
 use crate::machine::Machine;
@@ -31,7 +32,6 @@ use crate::replace::Replaced;
 use crate::socket::{canonical, here, Binder};
 use crate::state::{Jobs, StateLink, FLUSH_MAX_NS};
 use crate::stats::{DriverSnapshot, DriverStats};
-use crate::wake::Backoff;
 
 /// Why a loop ended by itself.
 #[derive(Debug, PartialEq, Eq)]
@@ -76,8 +76,7 @@ pub(crate) struct Loop<'a, T: Counters, B> {
     outgoing: Batch,
     discovery_ended: bool,
     discovered: Option<usize>,
-    pump_due_ns: u64,
-    backoff: Backoff,
+    schedule: PollSchedule,
     snapshot_due_ns: u64,
     /// Cluster time minus the host's clock at the last reading.
     clock_offset_ns: i64,
@@ -113,8 +112,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             outgoing: Batch::new(),
             discovery_ended: false,
             discovered: None,
-            pump_due_ns: 0,
-            backoff: Backoff::default(),
+            schedule: PollSchedule::default(),
             snapshot_due_ns: 0,
             clock_offset_ns: 0,
             warnings: Warnings::default(),
@@ -291,11 +289,11 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
 
     fn pump_if_due(&mut self, active: bool) -> bool {
         let now = self.now();
-        if !active && now.mono_ns < self.pump_due_ns {
+        if !active && !self.schedule.is_due(now.mono_ns) {
             return false;
         }
-        self.backoff
-            .start_poll(&self.shared.waker, self.node.peer_count(), now.mono_ns);
+        let (allowance, peers) = (&self.shared.waker.allowance, self.node.peer_count());
+        self.schedule.start_poll(allowance, peers, now.mono_ns);
         let was_retired = self.node.is_retired();
         let turn = self.pump.turn(self.table, &mut self.node, now);
         if was_retired && !self.node.is_retired() {
@@ -304,15 +302,14 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         if let Some(jobs) = self.state.as_mut().filter(|_| !turn.idle) {
             jobs.note_change();
         }
-        let pause_ns = turn.next_turn_ns.min(POLL_MAX_NS);
-        self.pump_due_ns = now.mono_ns.saturating_add(pause_ns);
+        self.schedule.end_poll(turn.next_turn_ns);
         for _ in 0..EFFECTS_PER_TURN {
             let Some(effect) = self.pump.poll_effect() else {
                 break;
             };
             self.take_effect(effect, now.mono_ns);
         }
-        pause_ns == 0
+        turn.next_turn_ns == 0
     }
 
     fn take_effect(&mut self, effect: Effect, mono_ns: u64) {
@@ -498,18 +495,10 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
     /// Sleeps until something is due, ready, or said from outside.
     async fn wait(&mut self) {
         let mono_ns = monotonic_ns();
-        let poll_ns = match self.pump.stats().scrub_passes {
-            0 => self.pump_due_ns, // the first pass over the table runs at full speed
-            _ => self
-                .backoff
-                .next_poll_ns(self.pump_due_ns, self.node.stats().rounds),
-        };
-        self.pump_due_ns = self.pump_due_ns.min(poll_ns);
-        let mut due_ns = poll_ns.min(self.snapshot_due_ns);
-        if let Some(deadline_ns) = self.node.next_deadline() {
-            // A deadline that is past after a turn waits for the socket, so do not spin on it.
-            due_ns = due_ns.min(deadline_ns.max(mono_ns.saturating_add(POLL_MIN_NS)));
-        }
+        let (passes, rounds) = (self.pump.stats().scrub_passes, self.node.stats().rounds);
+        let deadline_ns = self.node.next_deadline();
+        let sleep = self.schedule.sleep(mono_ns, passes, rounds, deadline_ns);
+        let mut due_ns = sleep.until_ns.min(self.snapshot_due_ns);
         let held = self.holds_gossip();
         if let Some(retry_ns) = self.port.retry_at_ns().filter(|_| !held) {
             due_ns = due_ns.min(retry_ns);
@@ -518,7 +507,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             .saturating_sub(mono_ns)
             .saturating_sub(TIMER_EARLY_NS);
         let pause = Duration::from_nanos(pause_ns.max(POLL_MIN_NS - TIMER_EARLY_NS));
-        let burst_ns = poll_ns.saturating_sub(mono_ns);
+        let burst_ns = sleep.poll_ns.saturating_sub(mono_ns);
         if burst_ns < BURST_PAUSE_MAX_NS {
             // A burst of urgent news: the timers here are too coarse for it.
             std::thread::sleep(Duration::from_nanos(burst_ns));
@@ -533,7 +522,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             _ = peers.changed(), if !discovery_ended && !held => { peers.mark_changed(); }
             () = desk.wait() => {}
             () = Jobs::wait(self.state.as_mut()) => {}
-            () = self.shared.waker.woken(), if burst_ns > POLL_MIN_NS => self.pump_due_ns = 0,
+            () = self.shared.waker.woken(), if sleep.wakeable => self.schedule.wake(),
             () = port.readable() => {}
             () = port.writable(), if full => {}
             () = tokio::time::sleep(pause) => {}

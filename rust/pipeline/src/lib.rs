@@ -20,6 +20,7 @@ mod prepared;
 mod reference;
 mod select;
 pub mod stats;
+pub mod wake;
 
 pub use descriptor::{Descriptor, Entry};
 pub use finding::{Finding, Summary};

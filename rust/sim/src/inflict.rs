@@ -94,6 +94,9 @@ impl World {
                 let held = &mut self.members[member];
                 held.slow_until_ns = self.now_ns + for_ns;
                 held.slow_pause_ns = pause_ns;
+                // The iteration that is already scheduled is late too.
+                let due_ns = std::mem::replace(&mut held.wake_at_ns, u64::MAX);
+                self.wake(member, due_ns);
                 self.push(self.now_ns + for_ns, Event::Back(member));
             }
             Fault::ClockStep { member, by_ns } => {
@@ -287,9 +290,8 @@ impl World {
 
     /// Ends all faults, lets the world settle, compares views. True when nothing was found.
     pub fn settle(&mut self) -> bool {
-        let well = |m: &Member| m.away_until_ns.max(m.stopped_until_ns).max(m.slow_until_ns);
         let there = self.members.iter().filter(|m| !m.gone);
-        let well_ns = there.map(well).max().unwrap_or(0);
+        let well_ns = there.map(Member::healthy_from_ns).max().unwrap_or(0);
         let free_ns = self.network.clogged_until_ns();
         self.run_until(well_ns.max(free_ns).max(self.now_ns));
         self.apply(Fault::Heal);

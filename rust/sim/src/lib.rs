@@ -8,6 +8,7 @@
 //! How to run it: `docs/dev/simulator.md`.
 #![forbid(unsafe_code)]
 
+mod adapter;
 mod bound;
 mod budget;
 mod check;

@@ -86,7 +86,7 @@ fn within(what: &'static str, value: u64, least: u64, most: u64) -> Result<(), L
 }
 
 fn started(config: WorldConfig) -> World {
-    let mut world = World::new(config);
+    let mut world = World::seeded(config);
     world.record();
     world
 }

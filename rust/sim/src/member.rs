@@ -8,11 +8,13 @@ use gabion_admit::{Pacing, Plan, Reading};
 use gabion_node::{
     Config as NodeConfig, Effect, Input, LimiterSpec, Node, Note, Now, Record, Slot,
 };
+use gabion_pipeline::wake::{Allowance, HitWeight, PollSchedule};
 use gabion_pump::Pump;
 use gabion_rule::{CounterIdentity, Key, Pace, RuleIdx};
 use gabion_table::{Fault, RawMem, SubSpec, Table};
 use gabion_wire::{KeyRing, MAX_FRAME_BYTES};
 
+use crate::adapter::Unpolled;
 use crate::budget::Traffic;
 use crate::clock::{Clock, ClockFault};
 use crate::config::{Plant, WorldConfig, MS};
@@ -25,6 +27,8 @@ pub type SimTable = Table<SimMem>;
 
 /// Frames one service sends at most before the world goes on.
 const FRAMES_PER_SERVICE: usize = 512;
+/// How long a turn of the pump takes that uses up its budget.
+const FULL_TURN_NS: u64 = 100_000;
 /// How often the driver reads the host's clock.
 const HOST_CLOCK_EVERY_NS: u64 = 200 * MS;
 
@@ -94,6 +98,14 @@ pub struct Member {
     /// The rules that its table was made for.
     specs: Vec<SubSpec>,
     host_clock_due_ns: u64,
+    /// Whether decisions are reported to `allowance`.
+    pub(crate) has_waker: bool,
+    allowance: Allowance,
+    /// Runs on true time.
+    schedule: PollSchedule,
+    /// Whether a spent allowance ends the driver's current sleep.
+    wakeable: bool,
+    pub(crate) unpolled: Unpolled,
     rng: Rng,
 }
 
@@ -286,6 +298,11 @@ impl Member {
             places: places(config, start.index),
             specs: sub_specs(config, start.index),
             host_clock_due_ns: 0,
+            has_waker: false,
+            allowance: Allowance::default(),
+            schedule: PollSchedule::default(),
+            wakeable: false,
+            unpolled: Unpolled::default(),
             rng,
         }
     }
@@ -430,6 +447,28 @@ impl Member {
         self.node.remember(&eras, &flags);
         self.pump = Pump::new(&sub_specs(config, self.index), members, config.pump);
         self.pump_due_ns = now_ns;
+        (self.schedule, self.unpolled) = Default::default();
+    }
+
+    /// Makes the adapter report its hits to the driver.
+    pub(crate) fn attach_waker(&mut self) {
+        self.has_waker = true;
+        self.allowance.attach();
+    }
+
+    /// Reports a decision. Returns whether it wakes the driver.
+    pub(crate) fn report(&mut self, weight: HitWeight) -> bool {
+        let wakes = self.has_waker && self.allowance.spend(weight) && self.wakeable;
+        if wakes {
+            self.schedule.wake();
+        }
+        wakes
+    }
+
+    /// When the last fault ends that stops or slows its driver.
+    pub(crate) fn healthy_from_ns(&self) -> u64 {
+        let stopped_ns = self.away_until_ns.max(self.stopped_until_ns);
+        stopped_ns.max(self.slow_until_ns)
     }
 
     /// One round of the driver: a turn of the pump when it is due or something arrived, then
@@ -440,8 +479,8 @@ impl Member {
         now_ns: u64,
         out: &mut Vec<(SocketAddr, Vec<u8>)>,
     ) -> u64 {
-        let received = self.received && plant != Plant::LateTurns;
-        if received || now_ns >= self.pump_due_ns {
+        let early = self.received || self.schedule.is_due(now_ns);
+        if early && plant != Plant::LateTurns || now_ns >= self.pump_due_ns {
             self.turn(plant, now_ns);
         }
         let now = self.now(now_ns);
@@ -461,12 +500,16 @@ impl Member {
             let Some((to, length)) = sent else { break };
             out.push((to, buffer[..length].to_vec()));
         }
-        match self.node.next_deadline() {
-            Some(mono_ns) => self
-                .pump_due_ns
-                .min(self.clock.when(mono_ns, now_ns).max(now_ns + 10_000)),
-            None => self.pump_due_ns,
+        let (passes, rounds) = (self.pump.stats().scrub_passes, self.node.stats().rounds);
+        let deadline = self.node.next_deadline();
+        let deadline_ns = deadline.map(|mono_ns| self.clock.when(mono_ns, now_ns));
+        let sleep = self.schedule.sleep(now_ns, passes, rounds, deadline_ns);
+        if plant == Plant::LateTurns {
+            // The poll that the schedule asks for is skipped, so it may lie in the past.
+            return sleep.until_ns.max(now_ns + MS);
         }
+        (self.pump_due_ns, self.wakeable) = (sleep.poll_ns, sleep.wakeable);
+        sleep.until_ns
     }
 
     fn turn(&mut self, plant: Plant, now_ns: u64) {
@@ -479,9 +522,11 @@ impl Member {
         if plant == Plant::SkipKeys && self.rng.below(4) == 0 {
             self.table.drain_dirty(1, now.cluster_ns, &mut |_| {});
         }
+        let peers = self.node.peer_count();
+        self.unpolled = Unpolled::new(peers);
+        self.schedule.start_poll(&self.allowance, peers, now_ns);
         let turn = self.pump.turn(&self.table, &mut self.node, now);
-        // A turn that used up its budget comes again after what such a turn costs.
-        self.pump_due_ns = now_ns.saturating_add(turn.next_turn_ns.max(100_000));
+        self.schedule.end_poll(turn.next_turn_ns.max(FULL_TURN_NS));
         if plant == Plant::LateTurns {
             self.pump_due_ns = now_ns.saturating_add(400 * MS);
         }

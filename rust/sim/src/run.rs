@@ -36,7 +36,7 @@ pub fn run_watched(config: WorldConfig, watch: Option<(u16, u64)>) -> Result<Rep
     let loads = config.loads.iter().map(|load| load.until_ns);
     let faults = config.faults.iter().map(|fault| fault.0);
     let last_ns = loads.chain(faults).max().unwrap_or(0);
-    let mut world = World::new(config);
+    let mut world = World::seeded(config);
     if let Some((rule, key_a)) = watch {
         world.watch(rule, key_a);
     }

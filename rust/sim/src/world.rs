@@ -1,5 +1,6 @@
 //! The event loop: virtual time, members, network, loads and faults.
 
+mod request;
 mod skip;
 
 use std::cmp::Reverse;
@@ -7,10 +8,11 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::net::SocketAddr;
 
 use gabion_admit::{Outcome, Plan, Verdict};
-use gabion_rule::{Key, Mode, RuleIdx};
+use gabion_rule::RuleIdx;
 use gabion_table::limits::{HEAD_AHEAD_EPOCHS_MIN, HEAD_AHEAD_NS};
-use gabion_table::{Charge, FailOpen};
+use gabion_table::FailOpen;
 
+use crate::adapter::Wakers;
 use crate::check::{Sample, Violation};
 use crate::clock::WORLD_UNIX_NS;
 use crate::config::{Plant, WorldConfig, MS, SECOND};
@@ -106,6 +108,7 @@ pub struct World {
     pub(crate) config: WorldConfig,
     pub(crate) now_ns: u64,
     pub(crate) members: Vec<Member>,
+    pub(crate) wakers: Wakers,
     /// The network between them.
     pub network: Network,
     /// What was really admitted.
@@ -141,12 +144,24 @@ pub struct World {
 }
 
 impl World {
-    /// A world at true time 0, all members started.
+    /// Starts all members at true time 0. Their drivers poll, as nginx's does.
     pub fn new(config: WorldConfig) -> World {
+        World::with_wakers(config, Wakers::None)
+    }
+
+    /// As [`World::new`], but the seed decides which members wake their drivers, as gabiond does.
+    /// Sweeps, replays and the browser use this.
+    pub fn seeded(config: WorldConfig) -> World {
+        let wakers = Wakers::of_seed(&config);
+        World::with_wakers(config, wakers)
+    }
+
+    fn with_wakers(config: WorldConfig, wakers: Wakers) -> World {
         let rng = Rng::new(config.seed);
         let mut world = World {
             now_ns: 0,
             members: Vec::new(),
+            wakers,
             network: Network::new(
                 config.calm,
                 &config.links,
@@ -250,7 +265,11 @@ impl World {
             life: self.lives,
             clock,
         };
-        Member::start(&self.config, start, rng)
+        let mut member = Member::start(&self.config, start, rng);
+        if self.wakers.includes(index) {
+            member.attach_waker();
+        }
+        member
     }
 
     /// True time since the start, nanoseconds.
@@ -387,6 +406,7 @@ impl World {
     }
 
     pub(crate) fn serve(&mut self, index: usize) {
+        self.check_wake(index);
         for (from, bytes) in std::mem::take(&mut self.members[index].inbox) {
             self.hear(index, from, &bytes);
         }
@@ -471,79 +491,6 @@ impl World {
             self.hear(to, from, bytes);
         }
         self.wake(to, now_ns + BATCH_NS);
-    }
-
-    /// One request of one rule at one member; `None` when the member is away.
-    pub fn request(&mut self, member: usize, rule: RuleIdx, n: u32, hits: u32) -> Option<Answer> {
-        let now_ns = self.now_ns;
-        if !self.members[member].here(now_ns) {
-            return None;
-        }
-        let key = member::key(rule, n);
-        let local = self.members[member].local(rule)?;
-        let cluster_ns = self.members[member].clock.cluster_ns(now_ns);
-        let mut charges = [Charge::new(local, key, hits, Mode::Enforce, 0)];
-        self.members[member].table.decide(&mut charges, cluster_ns);
-        let [charge] = charges;
-        let mut answer = Answer {
-            verdict: charge.verdict,
-            fail_open: charge.fail_open,
-        };
-        if self.config.plant == Plant::DenyEarly && answer.verdict.reading.remaining < 3 {
-            answer.verdict.outcome = Outcome::Denied;
-        }
-        self.report.requests += 1;
-        if !answer.allowed() {
-            self.report.denied += 1;
-            self.check_denial(member, rule, key, hits, &answer.verdict);
-        } else if answer.fail_open.is_some() {
-            self.report.failed_open += 1;
-        } else {
-            self.report.admitted += 1;
-            self.members[member].traffic.admitted += 1;
-            self.admitted(member, rule, key, hits, cluster_ns);
-        }
-        self.trace_answer(member, &answer);
-        self.record_answer(member, rule, &answer);
-        self.watch_answer(member, rule, key, &answer);
-        self.check_counter(member, rule, key);
-        Some(answer)
-    }
-
-    fn admitted(&mut self, member: usize, rule: RuleIdx, key: Key, hits: u32, cluster_ns: u64) {
-        let plan = self.config.rules[usize::from(rule)].plan();
-        let epoch = plan.epoch_of(cluster_ns);
-        let held = &self.members[member];
-        // A row may be ahead of this member's clock: the clock went back, or remote totals of a
-        // later epoch came early. So the table may have charged a later one.
-        let mut maybe = self.truth.later(rule, key, epoch, held.life);
-        let peak = plan.epoch_of(held.peak_cluster_ns);
-        for later in epoch + 1..=epoch + head_ahead(&plan) {
-            let possible = later <= peak || held.remote(rule, key, later) > 0;
-            if possible && !maybe.contains(&later) {
-                maybe.push(later);
-            }
-        }
-        self.truth
-            .admit(rule, key, epoch, &maybe, held.life, u64::from(hits));
-        if matches!(plan, Plan::Gcra(_)) {
-            self.truth.log_hit(rule, key, cluster_ns, hits);
-        }
-        self.check_strict(member, rule, key, epoch);
-        self.check_bound(member, rule, key, hits);
-        self.sample(rule, key, epoch);
-        self.plant_lie(member, rule, key, epoch);
-    }
-
-    fn trace_answer(&mut self, member: usize, answer: &Answer) {
-        let reading = answer.verdict.reading;
-        self.trace.add(self.now_ns);
-        self.trace
-            .add(u64::try_from(member).unwrap_or(0) << 1 | u64::from(answer.allowed()));
-        self.trace
-            .add(u64::from(reading.remaining) << 32 | u64::from(reading.limit));
-        self.trace
-            .add(reading.reset_ns ^ answer.verdict.retry_after_ns.rotate_left(32));
     }
 
     /// Hits that count now at `member` for the `n`-th key of a rule, as its table shows them.

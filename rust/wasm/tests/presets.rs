@@ -53,7 +53,7 @@ fn a_preset_exported_at_its_end_replays_to_the_same_trace() {
         session.live().seek(end_ns, 0);
         let exported = session.scenario();
         let config = gabion_sim::scenario::parse(id.as_ref(), &exported).unwrap();
-        let mut world = World::new(config);
+        let mut world = World::seeded(config);
         world.run_until(end_ns);
         assert_eq!(world.violation(), None, "{id}");
         assert_eq!(

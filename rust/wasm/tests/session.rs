@@ -188,7 +188,7 @@ fn a_permalink_and_a_scenario_file_are_the_same_run() {
 
     let exported = session.scenario();
     let config = scenario::parse("exported".as_ref(), &exported).unwrap();
-    let mut world = World::new(config);
+    let mut world = World::seeded(config);
     world.run_until(end_ns);
     assert_eq!(format!("{:016x}", world.report().trace), session.trace());
     assert!(world.settle(), "{:?}", world.violation());

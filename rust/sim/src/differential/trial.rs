@@ -2,14 +2,13 @@
 
 use std::collections::VecDeque;
 
-use gabion_admit::Outcome;
 use gabion_node::{Fanout, Progress};
 use gabion_oracle::{BoundReport, History, Policy, Request, Rule, Summary};
 use gabion_rule::limits::MIN_TOKEN_EPOCH_NS;
-use gabion_rule::{Algorithm, Mode, RuleIdx};
-use gabion_table::Charge;
+use gabion_rule::{Algorithm, RuleIdx};
 
 use super::policy;
+use crate::adapter::check;
 use crate::clock::WORLD_UNIX_NS;
 use crate::config::{Fault, SimRule, WorldConfig, MS, SECOND};
 use crate::member;
@@ -58,7 +57,7 @@ pub struct Trial {
 impl Trial {
     /// Starts the members of `config` and lets them meet.
     pub fn new(config: WorldConfig) -> Trial {
-        Trial::of(World::new(config))
+        Trial::of(World::seeded(config))
     }
 
     /// [`Trial::new`] for one token bucket, all of whose callers lower its burst to `burst`. The
@@ -77,7 +76,7 @@ impl Trial {
             panic!("only a token bucket has a burst");
         };
         *epoch_ns = (*epoch_ns / u64::from(own) * u64::from(burst)).max(MIN_TOKEN_EPOCH_NS);
-        let mut world = World::new(config);
+        let mut world = World::seeded(config);
         for index in 0..world.members() {
             world.members[index].lower_limit(&world.config, 0, burst);
             world.tell_peers(index);
@@ -175,23 +174,12 @@ impl Trial {
         let member = candidates
             .find(|index| self.serving[*index])
             .unwrap_or(member);
-        let charge = |&(rule, key, hits): &(RuleIdx, u32, u32)| {
+        let checks = charges.iter().map(|&(rule, key, hits)| {
             let mut key = member::key(rule, key);
             key.b ^= u64::from(self.secrets[member]);
-            let charge = Charge::new(rule, key, hits, Mode::Enforce, 0);
-            match self.burst {
-                Some(burst) => charge.with_limit(burst),
-                None => charge,
-            }
-        };
-        let mut decided: Vec<Charge> = charges.iter().map(charge).collect();
-        let target = &self.world.members[member];
-        target
-            .table
-            .decide(&mut decided, target.clock.cluster_ns(self.world.now_ns));
-        let admitted = decided
-            .iter()
-            .all(|charge| charge.verdict.outcome == Outcome::Allowed);
+            check(rule, key, hits, self.burst)
+        });
+        let (admitted, decided) = self.world.decide(member, checks);
         let observed = charges
             .iter()
             .zip(&decided)

@@ -54,7 +54,7 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) fn new(year: &Year, tenants: Tenants, rng: Rng) -> Cluster {
-        let mut world = World::new(WorldConfig {
+        let mut world = World::seeded(WorldConfig {
             node: Tunables::default(),
             calm: NetworkFault {
                 delay_min_ns: DELAY_NS,
@@ -127,16 +127,15 @@ impl Cluster {
     fn run_for(&mut self, for_ns: u64) {
         let until_ns = self.world.now_ns + for_ns;
         while self.next_batch_ns <= until_ns && self.tenants.has_requests() {
-            self.world.run_until(self.next_batch_ns);
-            let member = self.world.member(self.serving[0]);
+            self.tenants.run_until(&mut self.world, self.next_batch_ns);
             for _ in 0..self.batch_requests {
                 self.tenants
-                    .request(member, self.world.now_ns, &mut self.tally);
+                    .request(&mut self.world, self.serving[0], &mut self.tally);
             }
             self.serving.rotate_left(1);
             self.next_batch_ns += self.rng.exponential(self.batch_gap_ns);
         }
-        self.world.run_until(until_ns);
+        self.tenants.run_until(&mut self.world, until_ns);
     }
 
     /// Drains members, and lets each leave once it has handed over its counts.

@@ -1,20 +1,21 @@
 //! The rules, a steady population of tenants, and the comparison of their answers with the oracle.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
-use gabion_admit::Outcome;
 use gabion_oracle::{BoundReport, Finding, History, Request, Rule};
-use gabion_rule::{Mode, RuleIdx};
-use gabion_table::Charge;
+use gabion_rule::RuleIdx;
 
 use super::weeks::Tally;
 use super::{Year, DAY, HOUR};
+use crate::adapter::check;
 use crate::clock::WORLD_UNIX_NS;
 use crate::config::{SimRule, MS};
 use crate::differential::policy;
-use crate::member::{self, Member};
+use crate::member;
 use crate::rng::Rng;
 use crate::swarm::{bucket, fixed};
+use crate::truth::Life;
+use crate::World;
 
 pub(super) const RULE_NAMES: [&str; 4] = ["month", "year", "bucket", "hour"];
 /// The short rule. Tenants use the ones before it.
@@ -23,6 +24,8 @@ const MONTHLY_QUOTA: u32 = 60;
 const HOURLY_QUOTA: u32 = 50;
 /// The heartbeat, a link's delay, and an idle turn of the driver at each end.
 const REPLICATION_NS: u64 = 526 * MS;
+/// Time for urgent hits to reach a peer, which then includes their burst in its bound.
+const BOUND_DELAY_NS: u64 = 25 * MS;
 
 pub(super) fn rules() -> Vec<SimRule> {
     vec![
@@ -62,7 +65,16 @@ struct Counter {
     ideal: Vec<(u64, u32)>,
 }
 
+/// An admission beyond the limit. The bound that covers it may be reported late. spec: bnd-12
+struct Excess {
+    due_ns: u64,
+    member: usize,
+    life: Life,
+    counter: (RuleIdx, u32),
+}
+
 pub(super) struct Tenants {
+    excesses: VecDeque<Excess>,
     rules: Vec<Rule>,
     counters: BTreeMap<(RuleIdx, u32), Counter>,
     /// Each tenant's part of a request that is left over from earlier periods.
@@ -79,6 +91,7 @@ impl Tenants {
         let periods_per_month = 30 * year.deployments_per_day;
         let oracle = |rule: &SimRule| Rule::new(policy(&rule.algorithm));
         Tenants {
+            excesses: VecDeque::new(),
             rules: rules().iter().map(oracle).collect(),
             counters: BTreeMap::new(),
             credits: (0..year.tenants)
@@ -120,29 +133,34 @@ impl Tenants {
     }
 
     /// Sends the next caller to `member`.
-    pub(super) fn request(&mut self, member: &Member, now_ns: u64, tally: &mut Tally) {
+    pub(super) fn request(&mut self, world: &mut World, member: usize, tally: &mut Tally) {
         let (rules, key) = match self.queue.pop() {
             Some(Caller::Tenant(key)) => (0..HOURLY, key),
             Some(Caller::Visitor(key)) => (HOURLY..HOURLY + 1, key),
             None => return,
         };
+        let now_ns = world.now_ns;
         self.last_request_ns = now_ns;
-        let (at_ns, now) = (WORLD_UNIX_NS + now_ns, member.now(now_ns));
-        let bounds = member.node.bounds(now);
+        let (at_ns, now) = (WORLD_UNIX_NS + now_ns, world.member(member).now(now_ns));
+        let bounds = world.member(member).node.bounds(now);
         for local in rules {
             let rule = usize::from(local);
             let hashed = member::key(local, key);
-            let mut charges = [Charge::new(local, hashed, 1, Mode::Enforce, 0)];
-            member.table.decide(&mut charges, now.cluster_ns);
-            let verdict = charges[0].verdict;
-            let (admitted, remaining) = (
-                verdict.outcome == Outcome::Allowed,
-                verdict.reading.remaining,
-            );
+            let (admitted, answers) = world.decide(member, [check(local, hashed, 1, None)]);
+            let verdict = answers[0].verdict;
+            let remaining = verdict.reading.remaining;
             let (oracle, counter) = (
                 &self.rules[rule],
                 self.counters.entry((local, key)).or_default(),
             );
+            if admitted && !oracle.admits(&counter.admitted, 1, at_ns) {
+                self.excesses.push_back(Excess {
+                    due_ns: now_ns + BOUND_DELAY_NS,
+                    member,
+                    life: world.member(member).life,
+                    counter: (local, key),
+                });
+            }
             let ideal = oracle.admits(&counter.ideal, 1, at_ns);
             counter.ideal.extend(ideal.then_some((at_ns, 1)));
             counter.admitted.extend(admitted.then_some((at_ns, 1)));
@@ -150,7 +168,7 @@ impl Tenants {
             let error = f64::from(error) / f64::from(verdict.reading.limit);
             tally.rules[rule].add(admitted, ideal, error);
             counter.history.requests.push(Request {
-                member: member.index,
+                member,
                 sent_ns: at_ns,
                 answered_ns: at_ns,
                 clock_error_ns: now.cluster_ns.abs_diff(at_ns).min(20 * MS),
@@ -172,6 +190,28 @@ impl Tenants {
         }
     }
 
+    /// Runs `world` until `until_ns`, reading bounds again shortly after each excess.
+    pub(super) fn run_until(&mut self, world: &mut World, until_ns: u64) {
+        while let Some(excess) = self.excesses.pop_front_if(|next| next.due_ns <= until_ns) {
+            world.run_until(excess.due_ns);
+            let member = world.member(excess.member);
+            let counter = self.counters.get_mut(&excess.counter);
+            if let Some(counter) = counter.filter(|_| member.life == excess.life) {
+                let at_ns = WORLD_UNIX_NS + excess.due_ns - BOUND_DELAY_NS;
+                let bounds = member.node.bounds(member.now(world.now_ns));
+                for report in counter
+                    .history
+                    .bounds
+                    .iter_mut()
+                    .filter(|r| r.at_ns == at_ns)
+                {
+                    report.hits = report.hits.max(bounds.rules[report.rule].bound_hits);
+                }
+            }
+        }
+        world.run_until(until_ns);
+    }
+
     /// A member crashed, so the hits that it had no time to replicate may be lost.
     pub(super) fn excuse_recent_hits(&mut self, member: usize, now_ns: u64) {
         for counter in self.counters.values_mut() {
@@ -187,8 +227,8 @@ impl Tenants {
     pub(super) fn check(self) -> Vec<Finding> {
         let mut findings = Vec::new();
         for Counter { mut history, .. } in self.counters.into_values() {
-            // Bounds are read at each request, from the member that answers. With all of them under
-            // one name, the oracle holds each admission to exactly that reading.
+            // Each request has its own bound, from the member that answered. With all of them under
+            // one name, the oracle holds each admission to exactly that bound.
             history.requests.iter_mut().for_each(|r| r.member = 0);
             history.rules.clone_from(&self.rules);
             findings.extend(history.check().findings);

@@ -1,0 +1,208 @@
+//! Decides when the driver polls the table for new hits. spec: pmp-8
+//!
+//! A poll costs far more than the few rows that it finds. An adapter that shares a process with the
+//! driver reports its hits to an [`Allowance`], and wakes the driver when that is spent. The driver
+//! then needs fast polling only in a burst. The driver and the simulator supply the timers.
+
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+
+use gabion_admit::Reading;
+
+/// The poll interval after activity.
+pub const POLL_MIN_NS: u64 = 1_000_000;
+/// The poll interval of an idle driver.
+pub const POLL_MAX_NS: u64 = 10_000_000;
+
+/// The weight of hits that use up all that a key had left.
+const WHOLE: i64 = 1 << 30;
+/// The allowance of a member without peers.
+const UNLIMITED: i64 = i64::MAX;
+
+/// The largest share of a key's remaining quota that one request took.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct HitWeight(i64);
+
+impl HitWeight {
+    /// Includes `hits` that were charged to a key and left it at `reading`.
+    #[inline]
+    pub fn include(&mut self, hits: u32, reading: &Reading) {
+        let (hits, left) = (i64::from(hits), i64::from(reading.remaining));
+        self.0 = self.0.max(match hits {
+            0 => 0,
+            _ if reading.remaining <= reading.limit / 2 => WHOLE,
+            _ => hits * WHOLE / (left + hits),
+        });
+    }
+}
+
+/// The weight of hits that may wait for the next poll. Shared by the adapter and the driver.
+#[derive(Debug, Default)]
+pub struct Allowance {
+    attached: AtomicBool,
+    left: AtomicI64,
+}
+
+impl Allowance {
+    /// Lets polls slow down. The adapter must pass every decision to [`Allowance::spend`].
+    pub fn attach(&self) {
+        self.attached.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether this request spent the rest, so that the caller must wake the driver. True at most
+    /// once per poll.
+    #[inline]
+    pub fn spend(&self, HitWeight(weight): HitWeight) -> bool {
+        // The release pairs with the acquire in `renew`, so the next poll sees these hits.
+        weight > 0
+            && (1..UNLIMITED).contains(&self.left.load(Ordering::Relaxed))
+            && (1..=weight).contains(&self.left.fetch_sub(weight, Ordering::AcqRel))
+    }
+
+    /// Whether hits are waiting that should wake the driver.
+    pub fn is_spent(&self) -> bool {
+        self.left.load(Ordering::Acquire) <= 0
+    }
+
+    /// Grants an allowance with which all members together take at most half of what a key has
+    /// left. Returns whether the previous one was spent.
+    fn renew(&self, peers: usize) -> bool {
+        let allowance = match i64::try_from(peers) {
+            Ok(peers @ 1..) => WHOLE / 2 / (peers + 1),
+            _ => UNLIMITED,
+        };
+        self.left.swap(allowance, Ordering::AcqRel) <= 0
+    }
+}
+
+/// When to poll. Follows the pump's proposal, but with an attached [`Allowance`] the interval
+/// doubles from the last wake-up or urgent send round.
+#[derive(Debug, Default)]
+pub struct PollSchedule {
+    due_ns: u64,
+    polled_ns: u64,
+    urgent_ns: u64,
+    rounds: u64,
+    woken: bool,
+}
+
+/// How long the driver may sleep.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Sleep {
+    /// The time of the next poll.
+    pub poll_ns: u64,
+    /// That time, or the node's deadline if it comes first.
+    pub until_ns: u64,
+    /// Whether a spent [`Allowance`] ends the sleep. It does not if the poll is imminent.
+    pub wakeable: bool,
+}
+
+impl PollSchedule {
+    /// Whether a driver that is awake for any reason should poll.
+    pub fn is_due(&self, now_ns: u64) -> bool {
+        now_ns >= self.due_ns
+    }
+
+    /// Makes a poll due, because the allowance is spent.
+    pub fn wake(&mut self) {
+        self.due_ns = 0;
+    }
+
+    /// Call before the table is read.
+    pub fn start_poll(&mut self, allowance: &Allowance, peers: usize, now_ns: u64) {
+        self.polled_ns = now_ns;
+        self.woken = allowance.renew(peers);
+        if self.woken || !allowance.attached.load(Ordering::Relaxed) {
+            self.urgent_ns = now_ns;
+        }
+    }
+
+    /// Call afterwards, with the pause that the pump proposes.
+    pub fn end_poll(&mut self, pause_ns: u64) {
+        self.due_ns = self.polled_ns.saturating_add(pause_ns.min(POLL_MAX_NS));
+    }
+
+    /// Plans a sleep from the pump's completed scrub passes, and the node's count of urgent rounds
+    /// and next deadline.
+    pub fn sleep(
+        &mut self,
+        now_ns: u64,
+        scrub_passes: u64,
+        rounds: u64,
+        deadline_ns: Option<u64>,
+    ) -> Sleep {
+        let poll_ns = match scrub_passes {
+            0 => self.due_ns, // the first pass over the table runs at full speed
+            _ => self.next_poll_ns(rounds),
+        };
+        self.due_ns = self.due_ns.min(poll_ns);
+        let soonest_ns = now_ns.saturating_add(POLL_MIN_NS);
+        Sleep {
+            poll_ns,
+            // A deadline that is past after a turn waits for the socket, so do not spin on it.
+            until_ns: deadline_ns.map_or(poll_ns, |at_ns| poll_ns.min(at_ns.max(soonest_ns))),
+            wakeable: poll_ns > soonest_ns,
+        }
+    }
+
+    fn next_poll_ns(&mut self, rounds: u64) -> u64 {
+        if std::mem::replace(&mut self.rounds, rounds) != rounds {
+            self.urgent_ns = self.polled_ns;
+        }
+        let calm_ns = self.polled_ns.saturating_sub(self.urgent_ns);
+        match self.woken {
+            true => self.due_ns.min(self.polled_ns + POLL_MIN_NS),
+            false => self.due_ns.max(self.polled_ns + calm_ns.min(POLL_MAX_NS)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exactly_one_request_spends_the_allowance() {
+        for (peers, hits, remaining, limit, requests) in [
+            (7, 1, 999, 1_000, &[63][..]),
+            (1, 100, 900, 1_000, &[3]),
+            (7, 1, 500, 1_000, &[1]),
+            (7, u32::MAX, u32::MAX, u32::MAX, &[1]),
+            (7, 0, 0, 1_000, &[]),
+            (0, 1, 0, 1_000, &[]),
+        ] {
+            let (allowance, mut weight) = (Allowance::default(), HitWeight::default());
+            let reading = Reading {
+                remaining,
+                ..Reading::unused(limit)
+            };
+            weight.include(hits, &reading);
+            allowance.renew(peers);
+            let found: Vec<_> = (1..100).filter(|_| allowance.spend(weight)).collect();
+            assert_eq!(found, requests);
+            assert_eq!(allowance.renew(peers), !requests.is_empty());
+        }
+    }
+
+    #[test]
+    fn polls_slow_down_only_while_an_adapter_reports_and_nothing_is_urgent() {
+        let (allowance, mut schedule) = (Allowance::default(), PollSchedule::default());
+        let mut now_ns = 0;
+        let mut pauses_ms = |rounds| {
+            [(); 6].map(|()| {
+                schedule.start_poll(&allowance, 7, now_ns);
+                schedule.end_poll(POLL_MIN_NS);
+                let sleep = schedule.sleep(now_ns, 1, rounds, None);
+                let pause_ns = sleep.poll_ns - std::mem::replace(&mut now_ns, sleep.poll_ns);
+                assert_eq!(sleep.wakeable, pause_ns > POLL_MIN_NS);
+                pause_ns / 1_000_000
+            })
+        };
+        assert_eq!(pauses_ms(0), [1; 6]);
+        allowance.attach();
+        assert_eq!(pauses_ms(0), [1, 2, 4, 8, 10, 10]);
+        assert_eq!(pauses_ms(1), [1, 1, 2, 4, 8, 10]);
+        assert!(allowance.spend(HitWeight(WHOLE)));
+        assert_eq!(pauses_ms(1), [1, 1, 2, 4, 8, 10]);
+    }
+}

@@ -1,0 +1,190 @@
+//! The simulated adapter: decides requests with the production pipeline, and wakes the driver.
+//!
+//! Simulated rules have no conditions and keys are numbers, so requests skip rule selection. A
+//! member either reports its hits to the driver, as gabiond does, or leaves the driver to poll, as
+//! nginx does. The `wake` checker verifies the first kind. spec: pmp-8
+
+use gabion_pipeline::wake::{HitWeight, POLL_MIN_NS};
+use gabion_pipeline::{Batch, Check, Cost, Store};
+use gabion_rule::{Applies, Counted, Key, Mode, RuleIdx};
+
+use crate::config::{Plant, WorldConfig};
+use crate::mem::SimMem;
+use crate::member::{Member, SimTable};
+use crate::world::{Answer, World, BATCH_NS};
+
+/// Which members report their hits to the driver.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Wakers {
+    None,
+    All,
+    EvenMembers,
+}
+
+impl Wakers {
+    pub(crate) fn of_seed(config: &WorldConfig) -> Wakers {
+        match config.seed % 3 {
+            // A waker would make the turns timely again.
+            _ if config.plant == Plant::LateTurns => Wakers::None,
+            0 => Wakers::EvenMembers,
+            1 => Wakers::None,
+            _ => Wakers::All,
+        }
+    }
+
+    pub(crate) fn includes(self, member: usize) -> bool {
+        self == Wakers::All || self == Wakers::EvenMembers && member % 2 == 0
+    }
+}
+
+/// The `wake` checker's record of one member since its last poll.
+#[derive(Debug, Default)]
+pub(crate) struct Unpolled {
+    /// The peers that the member had at that poll.
+    peers: usize,
+    /// The sum of the shares of their remaining quota that requests took.
+    taken: f64,
+    /// When the hits became urgent.
+    urgent_ns: Option<u64>,
+}
+
+impl Unpolled {
+    pub(crate) fn new(peers: usize) -> Self {
+        Unpolled {
+            peers,
+            ..Unpolled::default()
+        }
+    }
+}
+
+impl Store for Member {
+    type Mem = SimMem;
+
+    fn counters(&self, _zone: u16) -> Option<&SimTable> {
+        Some(&self.table)
+    }
+
+    fn legacy_key(&self, _check: &Check) -> Option<Key> {
+        None
+    }
+}
+
+/// An enforced check of the rule with this index in the member's table.
+pub(crate) fn check(rule: RuleIdx, key: Key, hits: u32, limit: Option<u32>) -> Check {
+    let applies = Applies {
+        rule,
+        key,
+        limit,
+        counted: Counted::Now,
+    };
+    let cost = Cost {
+        hits: hits.into(),
+        ..Cost::ONE
+    };
+    Check::new(applies, (0, rule), Mode::Enforce, cost)
+}
+
+impl World {
+    /// Decides one request at a member. Returns whether it is admitted, and each check's answer.
+    pub(crate) fn decide(
+        &mut self,
+        index: usize,
+        checks: impl IntoIterator<Item = Check>,
+    ) -> (bool, Vec<Answer>) {
+        let (member, now_ns) = (&mut self.members[index], self.now_ns);
+        let (mut batch, mut weight) = (Batch::default(), HitWeight::default());
+        batch.checks.extend(checks);
+        let mut answers = Vec::new();
+        let cluster_ns = member.clock.cluster_ns(now_ns);
+        let summary = batch.decide(member, cluster_ns, |finding, denied| {
+            let (verdict, fail_open) = (finding.charge.verdict, finding.charge.fail_open);
+            weight.include(finding.recorded_hits(denied), &verdict.reading);
+            answers.push(Answer { verdict, fail_open });
+        });
+        if member.report(weight) {
+            self.wake(index, now_ns + BATCH_NS);
+        }
+        (!summary.denied, answers)
+    }
+
+    /// Notes an admission for the `wake` checker. The thresholds are the specification's.
+    pub(crate) fn note_unpolled(&mut self, member: usize, hits: u32, answer: &Answer) {
+        let (unpolled, reading) = (&mut self.members[member].unpolled, answer.verdict.reading);
+        if !self.wakers.includes(member) || unpolled.peers == 0 || hits == 0 {
+            return;
+        }
+        unpolled.taken += f64::from(hits) / (f64::from(reading.remaining) + f64::from(hits));
+        // The driver rounds each share down, hence 1.01.
+        let share_taken = unpolled.taken * 2.0 * (unpolled.peers + 1) as f64 > 1.01;
+        if share_taken || reading.remaining <= reading.limit / 2 {
+            unpolled.urgent_ns.get_or_insert(self.now_ns);
+        }
+    }
+
+    /// `wake`: a healthy driver polls within 1 ms of urgent hits.
+    pub(crate) fn check_wake(&mut self, index: usize) {
+        let member = &self.members[index];
+        let Some(urgent_ns) = member.unpolled.urgent_ns else {
+            return;
+        };
+        self.report.checks += 1;
+        let waited_ns = self.now_ns - urgent_ns;
+        if waited_ns > POLL_MIN_NS && member.healthy_from_ns() < urgent_ns {
+            let detail = format!("urgent hits have waited {waited_ns} ns for a poll");
+            self.violate("wake", index, detail);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{Keys, Load, MS, SECOND};
+    use crate::swarm::fixed;
+
+    /// Three members with wakers, and about 100 requests.
+    fn world(limit: u32, hits: u32, keys: Keys) -> World {
+        let mut config = WorldConfig::calm(2, 3, vec![fixed(limit, 3_600 * SECOND)]);
+        config.loads.push(Load {
+            hits,
+            ..Load::poisson(keys, 30 * MS, 3 * SECOND..6 * SECOND)
+        });
+        World::seeded(config)
+    }
+
+    #[test]
+    fn a_lost_wake_up_is_a_violation() {
+        // A key that gets half used, and keys that lose a fifth of their quota at once.
+        for (limit, hits, keys) in [(100, 1, Keys::One(0)), (100, 20, Keys::Fresh)] {
+            let mut sound = world(limit, hits, keys);
+            sound.run_until(7 * SECOND);
+            assert_eq!(sound.violation(), None);
+
+            let mut broken = world(limit, hits, keys);
+            broken.members[1].has_waker = false;
+            broken.run_until(7 * SECOND);
+            let found = broken
+                .violation()
+                .map(|found| (found.checker, found.member));
+            assert_eq!(found, Some(("wake", 1)), "{keys:?}");
+        }
+    }
+
+    #[test]
+    fn a_waker_saves_polls_while_keys_are_far_from_their_limits() {
+        let polls = |seed| {
+            let mut config = WorldConfig::calm(seed, 2, vec![fixed(1_000_000, 3_600 * SECOND)]);
+            let load = Load::poisson(Keys::Uniform(100), MS / 5, 3 * SECOND..5 * SECOND);
+            config.loads.push(load);
+            let mut world = World::seeded(config);
+            world.run_until(4 * SECOND);
+            let due = (0..10_000).map(|_| {
+                world.run_for(MS / 10);
+                world.member(0).pump_due_ns
+            });
+            due.collect::<std::collections::BTreeSet<_>>().len()
+        };
+        let (polling, woken) = (polls(1), polls(2));
+        assert!(polling > 900 && woken < 200, "{polling} and {woken} polls");
+    }
+}

@@ -1,0 +1,79 @@
+//! Makes one request, records it in the ground truth and runs the checkers on its answer.
+
+use gabion_admit::{Outcome, Plan};
+use gabion_rule::{Key, RuleIdx};
+
+use super::{head_ahead, Answer, World};
+use crate::adapter::check;
+use crate::config::Plant;
+use crate::member;
+
+impl World {
+    /// One request of one rule at one member; `None` when the member is away.
+    pub fn request(&mut self, member: usize, rule: RuleIdx, n: u32, hits: u32) -> Option<Answer> {
+        let now_ns = self.now_ns;
+        if !self.members[member].here(now_ns) {
+            return None;
+        }
+        let key = member::key(rule, n);
+        let local = self.members[member].local(rule)?;
+        let cluster_ns = self.members[member].clock.cluster_ns(now_ns);
+        let mut answer = self.decide(member, [check(local, key, hits, None)]).1[0];
+        if self.config.plant == Plant::DenyEarly && answer.verdict.reading.remaining < 3 {
+            answer.verdict.outcome = Outcome::Denied;
+        }
+        self.report.requests += 1;
+        if !answer.allowed() {
+            self.report.denied += 1;
+            self.check_denial(member, rule, key, hits, &answer.verdict);
+        } else if answer.fail_open.is_some() {
+            self.report.failed_open += 1;
+        } else {
+            self.report.admitted += 1;
+            self.members[member].traffic.admitted += 1;
+            self.note_unpolled(member, hits, &answer);
+            self.admitted(member, rule, key, hits, cluster_ns);
+        }
+        self.trace_answer(member, &answer);
+        self.record_answer(member, rule, &answer);
+        self.watch_answer(member, rule, key, &answer);
+        self.check_counter(member, rule, key);
+        Some(answer)
+    }
+
+    fn admitted(&mut self, member: usize, rule: RuleIdx, key: Key, hits: u32, cluster_ns: u64) {
+        let plan = self.config.rules[usize::from(rule)].plan();
+        let epoch = plan.epoch_of(cluster_ns);
+        let held = &self.members[member];
+        // A row may be ahead of this member's clock: the clock went back, or remote totals of a
+        // later epoch came early. So the table may have charged a later one.
+        let mut maybe = self.truth.later(rule, key, epoch, held.life);
+        let peak = plan.epoch_of(held.peak_cluster_ns);
+        for later in epoch + 1..=epoch + head_ahead(&plan) {
+            let possible = later <= peak || held.remote(rule, key, later) > 0;
+            if possible && !maybe.contains(&later) {
+                maybe.push(later);
+            }
+        }
+        self.truth
+            .admit(rule, key, epoch, &maybe, held.life, u64::from(hits));
+        if matches!(plan, Plan::Gcra(_)) {
+            self.truth.log_hit(rule, key, cluster_ns, hits);
+        }
+        self.check_strict(member, rule, key, epoch);
+        self.check_bound(member, rule, key, hits);
+        self.sample(rule, key, epoch);
+        self.plant_lie(member, rule, key, epoch);
+    }
+
+    fn trace_answer(&mut self, member: usize, answer: &Answer) {
+        let reading = answer.verdict.reading;
+        self.trace.add(self.now_ns);
+        self.trace
+            .add(u64::try_from(member).unwrap_or(0) << 1 | u64::from(answer.allowed()));
+        self.trace
+            .add(u64::from(reading.remaining) << 32 | u64::from(reading.limit));
+        self.trace
+            .add(reading.reset_ns ^ answer.verdict.retry_after_ns.rotate_left(32));
+    }
+}
