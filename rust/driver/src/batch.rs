@@ -24,7 +24,7 @@ impl Datagram {
     }
 }
 
-/// Room for the datagrams of one receive call.
+/// Buffers for one receive call.
 pub(crate) struct Inbox {
     pub(crate) buffers: [[u8; RECEIVE_BUFFER_BYTES]; BATCH_FRAMES],
     pub(crate) headers: [RecvMeta; BATCH_FRAMES],
@@ -80,7 +80,7 @@ impl Batch {
         &self.slots[self.unsent.clone()]
     }
 
-    /// The first `frames` unsent frames have left, or were given up.
+    /// Marks the next `frames` frames as sent or dropped.
     pub(crate) fn advance(&mut self, frames: usize) {
         self.unsent.start += frames;
     }

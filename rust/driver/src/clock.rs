@@ -1,8 +1,7 @@
 //! The cluster clock: local monotonic time plus an offset that the cluster agrees on.
 //!
-//! I own the one number that turns monotonic time into cluster time. I promise that reading it is
-//! one vDSO clock read and one atomic load, and that cluster time never runs backwards while it is
-//! slewed. Setting the wall clock never steps it.
+//! A reading costs one vDSO call and one atomic load. Cluster time never runs backwards while it is
+//! slewed, and setting the wall clock does not step it.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -20,7 +19,7 @@ pub fn monotonic_ns() -> u64 {
     nanoseconds(clock_gettime(ClockId::Monotonic))
 }
 
-/// Wall-clock time in nanoseconds since 1970; 0 when the clock stands before that.
+/// Wall-clock time in nanoseconds since 1970; 0 if the clock is set earlier.
 pub fn wall_clock_ns() -> u64 {
     nanoseconds(clock_gettime(ClockId::Realtime))
 }
@@ -33,11 +32,11 @@ fn nanoseconds(time: Timespec) -> u64 {
         .saturating_add(fraction)
 }
 
-/// Cluster time for deciders; shared by `Arc`, written by the driver alone.
+/// The time that decisions use. Only the driver adjusts it.
 #[derive(Debug)]
 pub struct ClusterClock {
     offset_ns: AtomicI64,
-    /// How far the host's clock is taken to be ahead of the real one.
+    /// A simulated error of the host's clock, for tests.
     host_ahead_ns: u64,
 }
 
@@ -47,8 +46,7 @@ impl ClusterClock {
         Self::ahead_of_wall_clock(0)
     }
 
-    /// A clock that is ahead of this host's wall clock: for tests of what a cluster does with a
-    /// clock that is wrong.
+    /// A clock that is ahead of this host's wall clock, to test clock errors.
     pub fn ahead_of_wall_clock(ahead_ns: u64) -> Self {
         let wall_ns = wall_clock_ns().saturating_add(ahead_ns);
         Self {
@@ -80,7 +78,7 @@ impl ClusterClock {
     /// What is added to monotonic time, in nanoseconds.
     #[inline]
     pub fn offset_ns(&self) -> i64 {
-        // Relaxed: one number that carries no other memory with it; any recent value is right.
+        // Relaxed: it publishes no other memory, and any recent value will do.
         self.offset_ns.load(Ordering::Relaxed)
     }
 
@@ -96,7 +94,7 @@ impl ClusterClock {
         (monotonic_ns() - mono_ns < READING_MAX_NS).then_some((host_ns, now))
     }
 
-    /// Sets the offset. For the one driver of this clock.
+    /// Sets the offset. Only this clock's driver may call it.
     pub fn set_offset(&self, offset_ns: i64) {
         self.offset_ns.store(offset_ns, Ordering::Relaxed);
     }
@@ -108,7 +106,7 @@ pub(crate) fn difference_ns(a: u64, b: u64) -> i64 {
     i64::try_from(wide).unwrap_or(if wide < 0 { i64::MIN } else { i64::MAX })
 }
 
-/// Brings an offset to where the node wants it: at once, or gradually.
+/// Applies the node's clock corrections, by stepping or slewing.
 #[derive(Debug, Clone)]
 pub(crate) struct Steering {
     base_ns: i64,
@@ -137,7 +135,7 @@ impl Steering {
         if step {
             self.current_ns = self.target_ns;
         }
-        // A decaying offset needs more than the ordinary pace: spread it over two seconds.
+        // A decaying offset needs faster slewing: spread it over two seconds.
         let needed_ppm = self.target_ns.abs_diff(self.current_ns) / 2_000;
         self.slew_ppm = needed_ppm.clamp(SLEW_PPM, SLEW_PPM + DECAY_MAX_PPM);
     }
@@ -147,7 +145,7 @@ impl Steering {
         let passed_ns = mono_ns.saturating_sub(self.moved_at_mono_ns);
         let most_ns = passed_ns.saturating_mul(self.slew_ppm) / 1_000_000;
         if most_ns == 0 && self.current_ns != self.target_ns {
-            return self.current_ns; // too soon for a whole nanosecond: let the time add up
+            return self.current_ns; // less than a nanosecond so far; let time accumulate
         }
         self.moved_at_mono_ns = self.moved_at_mono_ns.max(mono_ns);
         let most_ns = i64::try_from(most_ns).unwrap_or(i64::MAX);
@@ -184,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn slewing_bends_by_500_ppm_and_stops_at_the_target() {
+    fn slewing_runs_at_500_ppm_and_stops_at_the_target() {
         let mut steering = Steering::new(0, 0);
         steering.correct(1_000_000, false, 0); // one millisecond late: takes two seconds
         assert_eq!(steering.advance(SECOND_NS), 500_000);
@@ -234,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn case_23_extreme_numbers_saturate() {
+    fn extreme_numbers_saturate() {
         let clock = ClusterClock::with_offset(i64::MIN);
         assert_eq!(clock.at(5), 0);
         let mut steering = Steering::new(i64::MAX, 0);

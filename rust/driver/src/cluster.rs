@@ -1,7 +1,6 @@
-//! How a configuration names a cluster, and what follows from the name.
+//! Parses cluster ids, for all adapters.
 //!
-//! I own the one reading of cluster ids that nginx and gabiond share. I promise that the same text
-//! gives the same tag on every member, and that no digit of a number is lost silently.
+//! The same text gives the same tag on every member. A number that overflows is an error.
 
 use std::fmt;
 
@@ -17,10 +16,11 @@ pub struct ClusterId {
 impl ClusterId {
     /// Reads a cluster id: a number (decimal, or hexadecimal with `0x`) or a name.
     ///
-    /// `31` and `0x1f` are the same cluster. A text that starts with a digit must be a number.
+    /// `31` and `0x1f` are the same cluster.
     ///
     /// # Errors
-    /// [`ClusterIdError`] when it is empty, or looks like a number and is none of 64 bits.
+    /// [`ClusterIdError`] if it is empty, or is all digits or starts with `0x` but is not a valid
+    /// 64-bit number.
     pub fn parse(text: &str) -> Result<Self, ClusterIdError> {
         let text = text.trim();
         if text.is_empty() {
@@ -75,14 +75,14 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// A number for a name. Not secret: it tells clusters apart, authentication is the MAC's work.
+/// Hashes a name. It only tells clusters apart; the frame's MAC authenticates them.
 fn fnv1a(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
     })
 }
 
-/// The node id of a seed text: the number itself when it is one and not 0, else a hash of it.
+/// The node id for a seed: its value if it is a number, and otherwise its hash. Never 0.
 pub fn node_id_from_seed(seed: &str) -> u64 {
     let hash = ClusterId::parse(seed).map_or_else(|_| fnv1a(seed.as_bytes()), |id| id.hash);
     hash.max(1)
@@ -93,14 +93,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn case_61_hexadecimal_and_decimal_name_the_same_cluster() {
+    fn hexadecimal_and_decimal_name_the_same_cluster() {
         assert_eq!(ClusterId::parse("0x1F"), ClusterId::parse("31"));
         assert_eq!(ClusterId::parse("31").unwrap().tag(), 31);
         assert_eq!(ClusterId::parse("4294967295").unwrap().tag(), u32::MAX);
     }
 
     #[test]
-    fn case_61_no_digit_is_lost_silently() {
+    fn no_digit_is_lost_silently() {
         let wide = ClusterId::parse("0x1_0000_001f".replace('_', "").as_str()).unwrap();
         assert_ne!(wide.tag(), ClusterId::parse("0x1f").unwrap().tag());
         for bad in [

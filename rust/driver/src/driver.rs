@@ -1,8 +1,6 @@
-//! The driver's thread and the handle to it.
+//! Starts the gossip thread, supervises its loop and provides the handle to it.
 //!
-//! I own the thread, its runtime, the supervision of the loop and the shared view of it. I promise
-//! that a panic inside the loop neither reaches the caller nor ends gossip: the loop starts again
-//! with a higher session. I never decide a request, and deciders never wait for me.
+//! A panic in the loop does not reach the caller: the loop restarts with a higher session number.
 
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
@@ -22,62 +20,62 @@ use gabion_wire::KeyRing;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
 
+use crate::blueprint::Blueprint;
 use crate::clock::{monotonic_ns, ClusterClock, Steering};
 use crate::error::DriverError;
 use crate::limits::{HAND_OVER_MAX_NS, ORDERS_WAITING, RESTART_MAX_NS, RESTART_MIN_NS};
-use crate::machine::Machine;
-use crate::orders::{Command, Desk, OrderError, Registers, Reset, StandingOrders};
-use crate::replace::{pair, Replaced, Replacer, Rest};
+use crate::orders::{Command, CommandQueue, OrderError, Registers, Reset, StandingOrders};
+use crate::replace::{pair, ReloadReceiver, Replacer, Resume};
 use crate::socket::{Binder, UdpBinder};
 use crate::state::{self, Persistence};
 use crate::stats::{DriverSnapshot, DriverStats};
-use crate::turn::{End, Lasting, Loop};
+use crate::turn::{End, Loop, LoopState};
 use crate::wake::HitWaker;
 
-/// Everything a driver is made from, but the table.
+/// A driver's configuration.
 pub struct DriverConfig {
-    /// Where the one socket is bound. Port 0: the kernel's choice, kept over re-binds.
+    /// The socket's address. With port 0 the kernel chooses a port, which is reused on rebinding.
     pub bind: SocketAddr,
     /// This member's address as peers see it, if discovery names it and it is not `bind`.
     pub self_addr: Option<SocketAddr>,
     /// Node id; never 0.
     pub node: u64,
-    /// Random; lives with the counters' memory.
+    /// Identifies this run of the member. Keep it for as long as the table's memory.
     pub incarnation: u64,
-    /// Higher after each take-over of that memory.
+    /// Must increase whenever another driver takes over that memory.
     pub session: u32,
     /// Cluster tag ([`crate::ClusterId::tag`]).
     pub cluster: u32,
-    /// Keys; `None`: frames are neither signed nor required to be.
+    /// Signing keys. With `None`, frames are neither signed nor verified.
     pub keys: Option<KeyRing>,
-    /// What the rules are called, in their order, for people; may be left empty.
+    /// The rules' names for logs and status, in table order. May be empty.
     pub rule_names: Vec<String>,
-    /// Who the peers are.
+    /// The source of peer addresses.
     pub discovery: Box<dyn PeerDiscovery>,
-    /// Members that the cluster is expected to have while no peer is known yet; 0 counts as 1.
+    /// The expected cluster size while no peer is known; 0 counts as 1.
     pub members_hint: u32,
     /// The node's tunables.
     pub node_tunables: gabion_node::Tunables,
     /// The pump's tunables.
     pub pump_tunables: gabion_pump::Tunables,
-    /// Reproduces a run; `None` draws from the system, as production should.
+    /// A seed to reproduce a run. Production uses `None`, for system randomness.
     pub rng_seed: Option<u64>,
-    /// The clock that deciders read; the driver alone steers it.
+    /// The clock that decisions read. Only the driver adjusts it.
     pub clock: Arc<ClusterClock>,
-    /// Told whenever the clock's offset changed, nanoseconds (nginx keeps it in its zone).
+    /// Called with the clock's offset in nanoseconds when it changes. nginx stores it in its zone.
     pub on_offset: Option<Box<dyn Fn(i64) + Send>>,
-    /// What operators ordered before, and who is told of orders.
+    /// Earlier control commands, and the callback for new ones.
     pub orders: StandingOrders,
 }
 
-/// What the loop and its readers share.
+/// State shared by the loop and the handle.
 pub(crate) struct Shared {
     pub(crate) snapshot: ArcSwap<DriverSnapshot>,
     pub(crate) registers: ArcSwap<Registers>,
     pub(crate) turns: AtomicU64,
     pub(crate) ready: AtomicBool,
     pub(crate) key_fingerprint: AtomicU32,
-    /// How long the loop may spend on its hand-over once it is told to stop.
+    /// How long the loop may spend on its hand-over at shutdown.
     pub(crate) hand_over_ns: AtomicU64,
     pub(crate) waker: Arc<HitWaker>,
 }
@@ -94,7 +92,7 @@ pub struct DriverHandle {
 }
 
 impl DriverHandle {
-    /// The driver as it was at most about 200 ms ago.
+    /// The driver's latest status, normally at most 200 ms old.
     pub fn snapshot(&self) -> Arc<DriverSnapshot> {
         self.shared.snapshot.load_full()
     }
@@ -116,19 +114,19 @@ impl DriverHandle {
             .store(fingerprint, Ordering::Relaxed);
     }
 
-    /// Raises the reset era of a limiter (`gabion_rule::limiter_name`) on all members; gives the
-    /// new one. This member's deciders have it then.
+    /// Resets a limiter (`gabion_rule::limiter_name`) on all members, and returns its new reset
+    /// generation. It applies on this member by the time this returns.
     ///
     /// # Errors
     /// [`OrderError`]; nothing changed.
     pub async fn raise_era(&self, limiter: u64) -> Result<u32, OrderError> {
         let (answer, answered) = oneshot::channel();
-        self.ask(Command::Raise { limiter, answer }).await?;
+        self.submit(Command::Raise { limiter, answer }).await?;
         answered.await.unwrap_or(Err(OrderError::NotRunning))
     }
 
-    /// Sets a flag (`gabion_rule::flag_name`); `None`: back to its declared default. Says whether
-    /// that holds on all members or, since gossip has no keys, on this one only.
+    /// Sets a flag (`gabion_rule::flag_name`), or restores its default with `None`. Returns whether
+    /// the change reaches all members or, because gossip is unsigned, only this one.
     ///
     /// # Errors
     /// [`OrderError`]; nothing changed.
@@ -139,7 +137,7 @@ impl DriverHandle {
             share,
             answer,
         };
-        self.ask(command).await?;
+        self.submit(command).await?;
         answered.await.unwrap_or(Err(OrderError::NotRunning))
     }
 
@@ -151,21 +149,21 @@ impl DriverHandle {
     /// [`OrderError`]; nothing changed.
     pub async fn reset_keys(&self, keys: Vec<(RuleIdx, Key)>) -> Result<(), OrderError> {
         let (answer, answered) = oneshot::channel();
-        self.ask(Command::Reset(Reset { keys, answer })).await?;
+        self.submit(Command::Reset(Reset { keys, answer })).await?;
         answered.await.unwrap_or(Err(OrderError::NotRunning))
     }
 
-    async fn ask(&self, command: Command) -> Result<(), OrderError> {
+    async fn submit(&self, command: Command) -> Result<(), OrderError> {
         let sent = self.commands.send(command).await;
         sent.map_err(|_| OrderError::NotRunning)
     }
 
-    /// The eras and flags that are in force on this member.
+    /// This member's current reset generations and flags.
     pub fn registers(&self) -> Arc<Registers> {
         self.shared.registers.load_full()
     }
 
-    /// The address of the socket; `None` while there is none (taken port, failed interface).
+    /// The socket's address, or `None` while unbound.
     pub fn local_addr(&self) -> Option<SocketAddr> {
         self.shared.snapshot.load().local_addr
     }
@@ -181,9 +179,9 @@ impl DriverHandle {
         Arc::clone(&self.shared.waker)
     }
 
-    /// Turns of the loop so far; it rises as long as the loop lives.
+    /// Iterations of the loop so far, for liveness checks.
     pub fn turns(&self) -> u64 {
-        self.shared.turns.load(Ordering::Relaxed) // a statistic; orders nothing
+        self.shared.turns.load(Ordering::Relaxed) // a statistic, which needs no ordering
     }
 
     /// Whether the thread still runs.
@@ -192,7 +190,7 @@ impl DriverHandle {
         thread.as_ref().is_some_and(|thread| !thread.is_finished())
     }
 
-    /// Hands counts over to the peers for up to half of `patience`, says goodbye and ends the
+    /// Hands counts over to the peers for up to half of `patience`, leaves and ends the
     /// thread. Waits at most `patience`; returns whether the thread has ended. May be called again.
     pub fn shutdown(&self, patience: Duration) -> bool {
         let half_ns = u64::try_from(patience.as_nanos() / 2).unwrap_or(u64::MAX);
@@ -201,7 +199,7 @@ impl DriverHandle {
             .store(half_ns.min(HAND_OVER_MAX_NS), Ordering::Relaxed);
         self.stop.send_replace(true);
         let ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
-        // Disconnected means ended, too: the sender dies with the thread.
+        // The sender is dropped with the thread, so a disconnect also means that it ended.
         if let Err(mpsc::RecvTimeoutError::Timeout) = ended.recv_timeout(patience) {
             return false;
         }
@@ -232,13 +230,13 @@ impl Drop for DriverHandle {
     }
 }
 
-/// Starts a driver on its own thread. A socket that cannot be bound is no error: the loop says so,
-/// and tries again.
+/// Starts a driver on its own thread. If the socket cannot be bound, the loop logs that and
+/// retries.
 ///
 /// `rules` and `limiters` are in the order of the table's rules.
 ///
 /// # Errors
-/// [`DriverError`] when the system gives no thread or event loop; nothing was started then.
+/// [`DriverError`] if the thread or its event loop cannot be created.
 pub fn spawn<T: Counters + Send + Sync + 'static>(
     config: DriverConfig,
     table: Arc<T>,
@@ -248,7 +246,7 @@ pub fn spawn<T: Counters + Send + Sync + 'static>(
     spawn_persistent(config, table, rules, limiters, None).map(|(handle, _replacer)| handle)
 }
 
-/// As [`spawn`], with the means to give the driver another table later.
+/// As [`spawn`], and also returns a [`Replacer`] for reloads.
 ///
 /// # Errors
 /// As [`spawn`].
@@ -264,7 +262,7 @@ pub fn spawn_replaceable<T: Counters + Send + Sync + 'static>(
 /// As [`spawn_replaceable`], with an optional state file.
 ///
 /// # Errors
-/// As [`spawn`]. A file that cannot be loaded or saved is logged and counted, and is no error.
+/// As [`spawn`]. A file that cannot be loaded or saved is only logged and counted.
 pub fn spawn_persistent<T: Counters + Send + Sync + 'static>(
     config: DriverConfig,
     table: Arc<T>,
@@ -295,9 +293,9 @@ pub(crate) fn spawn_with<T: Counters + Send + Sync + 'static, B: Binder>(
     let state = persistence.map(|file| state::start(file, config.cluster, config.incarnation));
     let (state, saved) = state.transpose().map_err(DriverError::Thread)?.unzip();
     let known = std::mem::take(&mut config.orders.kept);
-    let machine = Machine::new(config, rules, limiters);
+    let blueprint = Blueprint::new(config, rules, limiters);
     let shared = Arc::new(Shared {
-        snapshot: ArcSwap::from_pointee(machine.first_snapshot()),
+        snapshot: ArcSwap::from_pointee(blueprint.first_snapshot()),
         registers: ArcSwap::from_pointee(known),
         turns: AtomicU64::new(0),
         ready: AtomicBool::new(false),
@@ -305,29 +303,29 @@ pub(crate) fn spawn_with<T: Counters + Send + Sync + 'static, B: Binder>(
         hand_over_ns: AtomicU64::new(0),
         waker: Arc::default(),
     });
-    let lasting = Lasting {
+    let kept = LoopState {
         binder,
         steering: Steering::new(clock.offset_ns(), monotonic_ns()),
         stats: DriverStats::default(),
         started_ns: monotonic_ns(),
         bound: None,
         port: None,
-        desk: Desk::new(orders),
+        commands: CommandQueue::new(orders),
         state,
     };
-    let (replacer, replaced) = pair();
+    let (replacer, reload) = pair();
     let supervisor = Supervisor {
-        replaced,
+        reload,
         table,
-        machine,
-        lasting,
+        blueprint,
+        kept,
         shared: Arc::clone(&shared),
         stopped,
     };
     let thread = std::thread::Builder::new()
         .name("gabion-gossip".to_owned())
         .spawn(move || {
-            let _ending: mpsc::Sender<()> = ending; // dropped last: says that the thread ended
+            let _ending: mpsc::Sender<()> = ending; // dropped last, to signal the thread's end
             supervisor.run(&runtime);
         })
         .map_err(DriverError::Thread)?;
@@ -343,17 +341,17 @@ pub(crate) fn spawn_with<T: Counters + Send + Sync + 'static, B: Binder>(
     Ok((handle, replacer))
 }
 
-/// Keeps the loop running until it is told to stop.
+/// Restarts the loop after panics and reloads, until shutdown.
 struct Supervisor<T: Counters + Send + Sync + 'static, B: Binder> {
     table: Arc<T>,
-    machine: Machine,
-    lasting: Lasting<B>,
+    blueprint: Blueprint,
+    kept: LoopState<B>,
     shared: Arc<Shared>,
     stopped: watch::Receiver<bool>,
-    replaced: Replaced<T>,
+    reload: ReloadReceiver<T>,
 }
 
-/// The latest peer set, and the task that keeps it so.
+/// The latest peer set, and the task that updates it.
 struct Discovery {
     peers: watch::Receiver<Option<PeerSet>>,
     task: Option<tokio::task::AbortHandle>,
@@ -373,18 +371,18 @@ impl<T: Counters + Send + Sync + 'static, B: Binder> Supervisor<T, B> {
         let mut pause_ns = RESTART_MIN_NS;
         loop {
             let started_ns = monotonic_ns();
-            match self.live(runtime, discovery.peers.clone()) {
+            match self.run_loop(runtime, discovery.peers.clone()) {
                 Some(End::Stopped) => break,
                 Some(End::Paused) => {
-                    if !self.rest(runtime, &mut discovery) {
+                    if !self.await_reload(runtime, &mut discovery) {
                         break;
                     }
                     continue;
                 }
                 None => {}
             }
-            self.lasting.stats.restarts += 1;
-            self.machine.next_session();
+            self.kept.stats.restarts += 1;
+            self.blueprint.next_session();
             if monotonic_ns().saturating_sub(started_ns) > RESTART_MAX_NS {
                 pause_ns = RESTART_MIN_NS;
             }
@@ -399,49 +397,53 @@ impl<T: Counters + Send + Sync + 'static, B: Binder> Supervisor<T, B> {
             pause_ns = pause_ns.saturating_mul(2).min(RESTART_MAX_NS);
         }
         let mut last = DriverSnapshot::clone(&self.shared.snapshot.load());
-        (last.running, last.local_addr, last.stats) = (false, None, self.lasting.stats);
+        (last.running, last.local_addr, last.stats) = (false, None, self.kept.stats);
         self.shared.snapshot.store(Arc::new(last));
     }
 
-    /// Rests, and takes what to go on with; false when it is told to end.
-    fn rest(&mut self, runtime: &Runtime, discovery: &mut Discovery) -> bool {
+    /// Waits out a reload and adopts its configuration. Returns false on shutdown.
+    fn await_reload(&mut self, runtime: &Runtime, discovery: &mut Discovery) -> bool {
         let stopped = &self.stopped;
-        let next = match self.replaced.rest(|| *stopped.borrow()) {
-            Rest::Stop => return false,
-            Rest::AsBefore => {
-                self.machine.next_session();
+        let next = match self.reload.wait_for_resume(|| *stopped.borrow()) {
+            Resume::Stop => return false,
+            Resume::Unchanged => {
+                self.blueprint.next_session();
                 return true;
             }
-            Rest::With(next) => *next,
+            Resume::With(next) => *next,
         };
         self.table = Arc::clone(&next.table);
-        self.machine.replace(next);
-        self.machine.next_session();
-        if self.machine.discovery.is_some() {
-            // Until the new sources have an answer, the peers are those of the old ones.
+        self.blueprint.replace(next);
+        self.blueprint.next_session();
+        if self.blueprint.discovery.is_some() {
+            // Keep the old sources' peers until the new ones answer.
             let known = discovery.peers.borrow().clone();
             *discovery = self.discover(runtime, known);
         }
         true
     }
 
-    /// One life of the loop; `None` when it ended by a panic.
-    fn live(&mut self, runtime: &Runtime, peers: watch::Receiver<Option<PeerSet>>) -> Option<End> {
-        // Whatever a panic left half-done is dropped with the loop; counts live in the table.
-        let life = AssertUnwindSafe(async {
+    /// Runs the loop once. Returns `None` if it panicked.
+    fn run_loop(
+        &mut self,
+        runtime: &Runtime,
+        peers: watch::Receiver<Option<PeerSet>>,
+    ) -> Option<End> {
+        // State that a panic left inconsistent is dropped with the loop. Counts are in the table.
+        let run = AssertUnwindSafe(async {
             let stopped = self.stopped.clone();
-            let (table, machine, lasting) = (&*self.table, &self.machine, &mut self.lasting);
-            let durable = lasting
+            let (table, blueprint, kept) = (&*self.table, &self.blueprint, &mut self.kept);
+            let durable = kept
                 .state
                 .as_ref()
                 .is_some_and(|s| s.persistence.is_durable());
-            let mut life = Loop::new(table, machine, lasting, &self.shared, peers, stopped);
-            let end = life.run(&self.replaced).await;
-            // Without a state file, a stop needs no more from the table than a pause does.
-            life.finish(if durable { &end } else { &End::Paused });
+            let mut gossip = Loop::new(table, blueprint, kept, &self.shared, peers, stopped);
+            let end = gossip.run(&self.reload).await;
+            // Without a state file, a shutdown need not drain the table first.
+            gossip.finish(if durable { &end } else { &End::Paused });
             end
         });
-        runtime.block_on(life.catch_unwind()).ok()
+        runtime.block_on(run.catch_unwind()).ok()
     }
 
     fn stopped_within(&self, runtime: &Runtime, pause: Duration) -> bool {
@@ -453,12 +455,12 @@ impl<T: Counters + Send + Sync + 'static, B: Binder> Supervisor<T, B> {
         })
     }
 
-    /// Turns discovery's stream into the latest peer set. The stream lives beside the loop, so that
-    /// neither a slow answer nor a panic of one stops the other.
+    /// Follows discovery in a separate task, so that a delay or panic in either the task or the
+    /// loop does not stop the other.
     fn discover(&mut self, runtime: &Runtime, known: Option<PeerSet>) -> Discovery {
         let (sender, peers) = watch::channel(known);
-        let discovery = self.machine.discovery.take();
-        self.machine.sources = discovery.as_ref().map_or_else(Vec::new, |d| d.health());
+        let discovery = self.blueprint.discovery.take();
+        self.blueprint.sources = discovery.as_ref().map_or_else(Vec::new, |d| d.health());
         let task = discovery.map(|discovery| {
             let following = async move {
                 let mut sets = discovery.peers();

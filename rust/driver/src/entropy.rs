@@ -1,9 +1,9 @@
-//! Random numbers for the protocol machine.
+//! Randomness for the gossip node.
 //!
-//! I own the only entropy of the cluster path. I promise unpredictable numbers while the system has
-//! them, and numbers that still differ when it has not. A fixed seed is for reproducing a run.
+//! Numbers come from the operating system. If that fails, they come from a generator seeded with
+//! the time and process id, and are no longer unpredictable. A fixed seed reproduces a run.
 
-/// Numbers drawn per call of the system.
+/// Numbers per system call.
 const BATCH: usize = 64;
 
 /// The incarnation of a member that starts now, to be kept with the counters' memory.
@@ -25,7 +25,7 @@ pub fn random_node_id() -> u64 {
 pub(crate) struct Entropy {
     batch: [u8; BATCH * 8],
     used: usize,
-    /// `Some`: no system entropy is asked for.
+    /// The generator's state, if system randomness is not used.
     state: Option<u64>,
 }
 
@@ -82,7 +82,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn case_37_incarnations_differ_even_within_one_instant() {
+    fn incarnations_differ_even_within_one_instant() {
         let all: BTreeSet<u64> = (0..1_000).map(|_| random_incarnation()).collect();
         assert_eq!(all.len(), 1_000);
     }

@@ -6,8 +6,8 @@ use gabion_pump::PumpStats;
 
 use crate::limits::{CATCH_UP_TIMEOUT_NS, CLOCK_OFFSET_WARN_NS, CONNECT_TIMEOUT_NS, WARN_EVERY_NS};
 
-/// Whether a member that started `waited_ns` ago may take traffic. Logs the reason when it may,
-/// so the caller stops asking then. spec: rep-16
+/// Whether a member that started `waited_ns` ago may take traffic. Logs the reason if so, so do not
+/// call it again after that. spec: rep-16
 pub(crate) fn becomes_ready(progress: Progress, waited_ns: u64) -> bool {
     let waited_ms = waited_ns / 1_000_000;
     match progress {

@@ -1,12 +1,12 @@
-//! Runs pump and node over a UDP socket: timers, entropy, clock.
+//! Runs a member's pump and gossip node on a background thread, over a UDP socket.
 //!
-//! I own the gossip thread of a member, its socket, the cluster clock and the entropy. I promise
-//! that every deadline of the node is served, that neither a socket error nor a panic ends gossip
-//! for good, and that deciders never wait for me: they share only the table and a few atomics.
-//! I never decide a request.
+//! The driver supplies what the sans-I/O crates lack: the socket, timers, the cluster clock and
+//! randomness. It survives socket errors and panics. Request threads never wait for it, since they
+//! share only the table and a few atomics.
 #![forbid(unsafe_code)]
 
 mod batch;
+mod blueprint;
 mod clock;
 mod cluster;
 mod driver;
@@ -14,7 +14,6 @@ mod entropy;
 mod error;
 mod health;
 pub mod limits;
-mod machine;
 mod memory;
 mod orders;
 mod port;

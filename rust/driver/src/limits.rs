@@ -1,52 +1,52 @@
-//! Every bound and tunable of the driver, with its unit in its name.
+//! The driver's limits and timings.
 
-/// How soon the loop looks at the table again after it saw activity.
+/// The table's poll interval after activity.
 pub const POLL_MIN_NS: u64 = gabion_pipeline::wake::POLL_MIN_NS;
-/// How rarely the loop looks at the table when nothing happens.
+/// The table's poll interval when idle.
 pub const POLL_MAX_NS: u64 = gabion_pipeline::wake::POLL_MAX_NS;
-/// How much shorter than asked a sleep is set: timers here fire on whole milliseconds, rounded up,
-/// so a sleep of 1 ms set just after one would last two.
+/// How much each sleep is shortened. tokio rounds timers up to whole milliseconds, so a 1 ms sleep
+/// would otherwise last up to 2 ms.
 pub const TIMER_EARLY_NS: u64 = 900_000;
-/// The loop sleeps in its thread, beside timers, when the pump is due sooner than this: it is only
-/// while a burst is told of.
+/// If the next poll is due sooner than this, as in a burst, the loop blocks its thread instead of
+/// using a timer.
 pub const BURST_PAUSE_MAX_NS: u64 = 300_000;
-/// Datagrams that one turn receives before it serves everything else.
+/// The most datagrams that one turn receives.
 pub const RECEIVES_PER_TURN: usize = 256;
-/// Frames that one turn sends before it receives again.
+/// The most frames that one turn sends.
 pub const SENDS_PER_TURN: usize = 512;
-/// Effects that one turn takes out of the node; the rest waits for the next turn.
+/// The most node effects that one turn handles.
 pub const EFFECTS_PER_TURN: usize = 8_192;
-/// Largest datagram that is received whole. Frames are at most 1,200 bytes (1,500 with room for
-/// a later format), so anything longer is foreign and is cut here, then dropped by the decoder.
+/// The receive buffer per datagram. Frames have at most 1,200 bytes, or 1,500 in a later format.
+/// Anything longer than this is truncated, and then rejected by the decoder.
 pub const RECEIVE_BUFFER_BYTES: usize = 2_048;
-/// Socket buffer that is asked for in each direction; the kernel may grant less (`rmem_max`).
+/// The socket buffer requested in each direction. The kernel may grant less (`rmem_max`).
 pub const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 /// First pause before a socket is bound again.
 pub const REBIND_MIN_NS: u64 = 100_000_000;
 /// Longest pause before a socket is bound again.
 pub const REBIND_MAX_NS: u64 = 5_000_000_000;
-/// How long the port must be taken before another one stands in for it: longer than a reload, in
-/// which one worker hands the port to another.
+/// How long the port must be in use before a fallback port is bound. This is longer than a reload,
+/// in which one worker hands the port to another.
 pub const STAND_IN_AFTER_NS: u64 = 2_000_000_000;
-/// Pause between looks whether the port that another one stands in for is free.
+/// The interval between attempts to bind the configured port while on a fallback port.
 pub const STAND_IN_LOOK_NS: u64 = 500_000_000;
-/// Send errors in a row, with no success between them, after which the socket is replaced.
+/// Consecutive send errors after which the socket is replaced.
 pub const SEND_ERRORS_BEFORE_REBIND: u32 = 64;
-/// How often the snapshot for people is renewed.
+/// The interval between status snapshots.
 pub const SNAPSHOT_EVERY_NS: u64 = 200_000_000;
 /// A snapshot has an entry per rule, so beyond 10,000 rules the interval is this much per rule.
 pub const SNAPSHOT_PER_RULE_NS: u64 = 20_000;
 /// How fast a small correction of the cluster clock is applied: 500 parts per million.
 pub const SLEW_PPM: u64 = 500;
-/// Longest time that the last frames get at shutdown.
+/// How long the last frames may take to send at shutdown.
 pub const FAREWELL_NS: u64 = 50_000_000;
 /// First pause before a loop that panicked is started again.
 pub const RESTART_MIN_NS: u64 = 100_000_000;
 /// Longest pause before a loop that panicked is started again.
 pub const RESTART_MAX_NS: u64 = 5_000_000_000;
-/// Orders of operators that may wait for the loop; whoever gives more waits.
+/// The capacity of the control command queue. Further senders wait.
 pub const ORDERS_WAITING: usize = 64;
-/// Orders that one turn carries out.
+/// The most control commands that one turn executes.
 pub const ORDERS_PER_TURN: usize = 64;
 /// How long a starting member waits for discovery and for peers that do not answer.
 pub const CONNECT_TIMEOUT_NS: u64 = 5_000_000_000;

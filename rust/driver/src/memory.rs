@@ -1,4 +1,4 @@
-//! Sizes replication from the counter table, and states a member's total memory. spec: rep-14
+//! Sizes replication from the counter table, and computes a member's memory bound. spec: rep-14
 
 use gabion_node::Tunables;
 use gabion_table::SubSpec;
@@ -18,7 +18,7 @@ const THREAD_BYTES: u64 = 4 << 20;
 
 /// The number of replication cells that suits a table of `table_bytes` with these rules.
 pub fn default_max_cells(table_bytes: u64, rules: &[SubSpec]) -> u32 {
-    let per_cell = match rules.iter().any(|rule| shelves(rule) > 2) {
+    let per_cell = match rules.iter().any(|rule| epochs_kept(rule) > 2) {
         true => SLIDING_TABLE_BYTES_PER_CELL,
         false => TABLE_BYTES_PER_CELL,
     };
@@ -34,11 +34,11 @@ pub fn size_tunables(
     max_cells: Option<u32>,
 ) {
     let cells = max_cells.unwrap_or_else(|| default_max_cells(table_bytes, rules));
-    tunables.set_cell_budget(cells, rules.iter().map(shelves));
+    tunables.set_cell_budget(cells, rules.iter().map(epochs_kept));
 }
 
 /// The epochs that a rule keeps. A token bucket's slots have one for hits and one for checkpoints.
-fn shelves(rule: &SubSpec) -> u32 {
+fn epochs_kept(rule: &SubSpec) -> u32 {
     let series = match rule.plan {
         gabion_admit::Plan::Gcra(plan) => 2 + u32::from(plan.long_slot_ns().is_some()),
         gabion_admit::Plan::Window(_) => 0,

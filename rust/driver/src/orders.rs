@@ -1,8 +1,8 @@
-//! Orders of operators: from a handle to the node, and from the node to deciders.
+//! Control commands (resets and flag changes): passes them from a handle to the node, and their
+//! results from the node to the adapter.
 //!
-//! I own what is said between the two threads. I promise that this member's deciders know of an
-//! order before whoever gave it has the answer, and that orders outlive a restart of the loop. I
-//! never decide which of two orders wins: that is the node's.
+//! A command applies on this member before its caller gets the answer, and survives a restart of
+//! the loop. The node resolves conflicts between commands.
 
 use std::fmt;
 
@@ -14,19 +14,19 @@ use tokio::sync::oneshot;
 
 use crate::limits::{ORDERS_PER_TURN, ORDERS_WAITING};
 
-/// Why an order was not carried out. Nothing changed.
+/// Why a control command failed. Nothing changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum OrderError {
     /// The protocol refused it.
     #[error(transparent)]
     Refused(#[from] gabion_node::OrderError),
-    /// Gossip does not run, or began anew while it was asked.
+    /// Gossip is not running, or restarted during the call.
     #[error("gossip does not run at this moment, and nothing was changed; try again")]
     NotRunning,
 }
 
-/// The eras and flags a member knows of.
+/// A member's reset generations (eras) and flags.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Registers {
     eras: Vec<EraEntry>,
@@ -34,8 +34,7 @@ pub struct Registers {
 }
 
 impl Registers {
-    /// Registers from elsewhere, such as memory that outlives a driver. Of two of one name the
-    /// later one counts.
+    /// Builds them from saved entries. Of two entries with the same name, the newer one applies.
     pub fn new(
         eras: impl IntoIterator<Item = EraEntry>,
         flags: impl IntoIterator<Item = FlagEntry>,
@@ -57,7 +56,7 @@ impl Registers {
         Registers::new(node.eras(), node.flags())
     }
 
-    /// The era of a limiter (`gabion_rule::limiter_name`); 0 before its first reset.
+    /// The reset generation of a limiter (`gabion_rule::limiter_name`); 0 before its first reset.
     pub fn era(&self, limiter: u64) -> u32 {
         let end = self.eras.partition_point(|entry| entry.limiter <= limiter);
         let last = end.checked_sub(1).and_then(|at| self.eras.get(at));
@@ -65,7 +64,7 @@ impl Registers {
             .map_or(0, |entry| entry.era)
     }
 
-    /// What a flag (`gabion_rule::flag_name`) was set to; `None`: its declared default holds.
+    /// The value of a flag (`gabion_rule::flag_name`); `None` if it has its default.
     pub fn flag(&self, flag: u64) -> Option<Share> {
         let end = self.flags.partition_point(|entry| entry.flag <= flag);
         let last = end.checked_sub(1).and_then(|at| self.flags.get(at));
@@ -74,24 +73,24 @@ impl Registers {
             .and_then(Share::percent)
     }
 
-    /// All eras, by name.
+    /// All reset generations, sorted by name.
     pub fn eras(&self) -> &[EraEntry] {
         &self.eras
     }
 
-    /// All flags that were set, by name.
+    /// All flags that were set, sorted by name.
     pub fn flags(&self) -> &[FlagEntry] {
         &self.flags
     }
 }
 
-/// What a driver starts with, and whom it tells.
+/// The control commands that a driver starts with, and the callback for changes.
 #[derive(Default)]
 pub struct StandingOrders {
-    /// What is known already: from a zone, or from the driver before.
+    /// The state kept in an nginx zone or by the previous driver.
     pub kept: Registers,
-    /// Told of each order that is known at the start, and of each that changes, on the driver's
-    /// thread. Quick, and without waiting: deciders read what it writes.
+    /// Called on the gossip thread for each entry at the start, and for each change. Must not
+    /// block.
     pub on_order: Option<Box<dyn Fn(Order) + Send>>,
 }
 
@@ -109,7 +108,7 @@ pub(crate) struct Reset {
     pub(crate) answer: oneshot::Sender<Result<(), OrderError>>,
 }
 
-/// What a handle asks of the loop.
+/// A request from a handle to the loop.
 pub(crate) enum Command {
     Reset(Reset),
     Raise {
@@ -123,23 +122,23 @@ pub(crate) enum Command {
     },
 }
 
-/// The loop's end of it.
-pub(crate) struct Desk {
+/// The loop's end of the command channel.
+pub(crate) struct CommandQueue {
     commands: tokio::sync::mpsc::Receiver<Command>,
     next: Option<Command>,
     resets: Vec<Reset>,
 }
 
-impl Desk {
-    pub(crate) fn new(commands: tokio::sync::mpsc::Receiver<Command>) -> Desk {
-        Desk {
+impl CommandQueue {
+    pub(crate) fn new(commands: tokio::sync::mpsc::Receiver<Command>) -> CommandQueue {
+        CommandQueue {
             commands,
             next: None,
             resets: Vec::new(),
         }
     }
 
-    /// Waits for a command; for ever when nobody can give one any more.
+    /// Waits for a command. Never resolves once the channel is closed.
     pub(crate) async fn wait(&mut self) {
         if self.next.is_none() {
             match self.commands.recv().await {
@@ -149,7 +148,7 @@ impl Desk {
         }
     }
 
-    /// The waiting key resets, once the node `knows_counts` that they are to forgive.
+    /// Takes the queued key resets, once the node knows the counts that they must clear.
     pub(crate) fn take_resets(&mut self, knows_counts: impl FnOnce() -> bool) -> Vec<Reset> {
         if self.resets.is_empty() || !knows_counts() {
             return Vec::new();
@@ -157,14 +156,14 @@ impl Desk {
         std::mem::take(&mut self.resets)
     }
 
-    /// Carries out what waits. `tell` is called after each, before its answer.
-    pub(crate) fn serve(&mut self, node: &mut Node, now: Now, tell: &mut dyn FnMut(&Node)) {
+    /// Executes waiting commands. Calls `publish` after each change, before answering.
+    pub(crate) fn serve(&mut self, node: &mut Node, now: Now, publish: &mut dyn FnMut(&Node)) {
         for _ in 0..ORDERS_PER_TURN {
             let next = self.next.take();
             let Some(command) = next.or_else(|| self.commands.try_recv().ok()) else {
                 return;
             };
-            // Whoever asked may have gone meanwhile; the order holds all the same.
+            // A command takes effect even if its caller has gone.
             match command {
                 Command::Reset(reset) if self.resets.len() < ORDERS_WAITING => {
                     self.resets.push(reset)
@@ -172,7 +171,7 @@ impl Desk {
                 Command::Reset(reset) => _ = reset.answer.send(Err(OrderError::NotRunning)),
                 Command::Raise { limiter, answer } => {
                     let raised = node.raise_era(limiter, now).map_err(OrderError::from);
-                    tell(node);
+                    publish(node);
                     let _ = answer.send(raised);
                 }
                 Command::Set {
@@ -181,7 +180,7 @@ impl Desk {
                     answer,
                 } => {
                     let set = node.set_flag(flag, share, now).map_err(OrderError::from);
-                    tell(node);
+                    publish(node);
                     let _ = answer.send(set);
                 }
             }
@@ -189,31 +188,31 @@ impl Desk {
     }
 }
 
-/// What deciders and readers were told.
-pub(crate) struct Told {
-    place: u64,
+/// The position in the node's command log up to which the adapter was notified.
+pub(crate) struct CommandCursor {
+    position: u64,
 }
 
-impl Told {
-    /// A fresh node learns what is known; everything is told once more.
-    pub(crate) fn start(node: &mut Node, known: &Registers) -> Told {
+impl CommandCursor {
+    /// Loads `known` into a new node. The adapter is then notified of every entry again.
+    pub(crate) fn start(node: &mut Node, known: &Registers) -> CommandCursor {
         node.remember(known.eras(), known.flags());
-        Told { place: 0 }
+        CommandCursor { position: 0 }
     }
 
-    /// Tells what changed; gives all registers when something did.
-    pub(crate) fn tell(
+    /// Passes each change to `on_order`. Returns the new registers if anything changed.
+    pub(crate) fn publish(
         &mut self,
         node: &Node,
         on_order: Option<&(dyn Fn(Order) + Send)>,
     ) -> Option<Registers> {
-        if node.orders_head() == self.place {
+        if node.orders_head() == self.position {
             return None;
         }
         if let Some(on_order) = on_order {
-            node.orders_since(self.place).for_each(on_order);
+            node.orders_since(self.position).for_each(on_order);
         }
-        self.place = node.orders_head();
+        self.position = node.orders_head();
         Some(Registers::of(node))
     }
 }

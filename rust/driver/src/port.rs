@@ -1,8 +1,7 @@
-//! The socket's life: bound, used, given up, bound again.
+//! Binds the gossip socket, and rebinds it with backoff after errors.
 //!
-//! I own the back-off between attempts and the judgement of errors. I promise that a bad socket is
-//! replaced, a bad peer is only counted, and the port a member is known by stays the same: while
-//! somebody else has it, another port stands in.
+//! An error of the socket replaces it, while an error that concerns one peer is only counted. The
+//! member keeps its port across rebinds, and uses a fallback port while another process holds it.
 
 use std::net::SocketAddr;
 
@@ -10,33 +9,33 @@ use crate::batch::{Datagram, Inbox};
 use crate::limits::{
     REBIND_MAX_NS, REBIND_MIN_NS, SEND_ERRORS_BEFORE_REBIND, STAND_IN_AFTER_NS, STAND_IN_LOOK_NS,
 };
-use crate::socket::{judge, Binder, Fault, Link};
+use crate::socket::{classify, Binder, ErrorScope, Link};
 use crate::stats::DriverStats;
 
-/// What an attempt to bind came to.
+/// The result of an attempt to bind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// None was due, or it failed.
+    /// No attempt was due, or it failed.
     Nothing,
     /// There is a new socket.
     Bound,
-    /// The wanted address is free and held, and another one still stands in for it: say goodbye
-    /// through that one, then [`Port::take_wanted`].
+    /// The configured address is bound, but the fallback port is still in use. Send the leave
+    /// message through it, then call [`Port::take_wanted`].
     Freed,
 }
 
 pub(crate) struct Port {
     wanted: SocketAddr,
     link: Option<Box<dyn Link>>,
-    /// `link` has another port, since the wanted one is taken (by an instance that is replaced).
-    stands_in: bool,
-    /// Has the wanted address, while `link` still stands in for it.
+    /// `link` is on a fallback port, typically because the instance being replaced holds ours.
+    on_fallback: bool,
+    /// The socket on the configured address, until it replaces the fallback.
     next: Option<Box<dyn Link>>,
-    /// Since when attempts fail; `None`: the last one did not.
+    /// When binding began to fail; `None` if the last attempt succeeded.
     failing_since_ns: Option<u64>,
     retry_at_ns: u64,
     pause_ns: u64,
-    errors_in_row: u32,
+    consecutive_errors: u32,
 }
 
 impl Port {
@@ -44,12 +43,12 @@ impl Port {
         Self {
             wanted,
             link: None,
-            stands_in: false,
+            on_fallback: false,
             next: None,
             failing_since_ns: None,
             retry_at_ns: 0,
             pause_ns: REBIND_MIN_NS,
-            errors_in_row: 0,
+            consecutive_errors: 0,
         }
     }
 
@@ -61,34 +60,34 @@ impl Port {
         self.link.as_ref().map(|link| link.local_addr())
     }
 
-    /// The wanted address, while another one stands in for it.
+    /// The configured address, while a fallback port is in use.
     pub(crate) fn stands_in_for(&self) -> Option<SocketAddr> {
-        self.stands_in.then_some(self.wanted)
+        self.on_fallback.then_some(self.wanted)
     }
 
     pub(crate) fn buffers(&self) -> (usize, usize) {
         self.link.as_ref().map_or((0, 0), |link| link.buffers())
     }
 
-    /// When a new attempt to bind is due; `None` while there is the wanted socket.
+    /// When to try binding again; `None` while the configured address is bound.
     pub(crate) fn retry_at_ns(&self) -> Option<u64> {
-        (self.link.is_none() || self.stands_in).then_some(self.retry_at_ns)
+        (self.link.is_none() || self.on_fallback).then_some(self.retry_at_ns)
     }
 
-    /// Binds when there is no wanted socket and an attempt is due.
+    /// Binds the configured address if it is not bound and an attempt is due.
     pub(crate) fn ensure(
         &mut self,
         mono_ns: u64,
         binder: &mut impl Binder,
         stats: &mut DriverStats,
     ) -> Step {
-        if (self.link.is_some() && !self.stands_in) || mono_ns < self.retry_at_ns {
+        if (self.link.is_some() && !self.on_fallback) || mono_ns < self.retry_at_ns {
             return Step::Nothing;
         }
         // Set first, so that a socket which fails at once is not replaced in a tight loop.
         self.retry_at_ns = mono_ns.saturating_add(self.pause_ns);
         match binder.bind(self.wanted) {
-            Ok(link) if self.stands_in => {
+            Ok(link) if self.on_fallback => {
                 self.next = Some(link);
                 Step::Freed
             }
@@ -103,10 +102,10 @@ impl Port {
         }
     }
 
-    /// From now on frames go through the wanted address.
+    /// Switches from the fallback port to the configured address.
     pub(crate) fn take_wanted(&mut self, stats: &mut DriverStats) {
         if let Some(link) = self.next.take() {
-            self.stands_in = false;
+            self.on_fallback = false;
             self.adopt(link, stats);
         }
     }
@@ -115,7 +114,7 @@ impl Port {
         let again = stats.binds > 0 || stats.bind_failures > 0;
         stats.binds += 1;
         self.wanted = link.local_addr();
-        self.errors_in_row = 0;
+        self.consecutive_errors = 0;
         self.failing_since_ns = None;
         let verb = if again { "is bound again" } else { "is bound" };
         tracing::info!(addr = %link.local_addr(), "the gossip socket {verb}");
@@ -138,10 +137,10 @@ impl Port {
                  until it can, and it is tried again; free the address or set another gossip bind"
             );
         }
-        if self.stands_in {
+        if self.on_fallback {
             return Step::Nothing;
         }
-        self.slow_down();
+        self.back_off();
         let long = mono_ns.saturating_sub(since_ns) >= STAND_IN_AFTER_NS;
         let taken = error.kind() == std::io::ErrorKind::AddrInUse && self.wanted.port() != 0;
         let any = SocketAddr::new(self.wanted.ip(), 0);
@@ -156,15 +155,15 @@ impl Port {
             "gossip goes through another port until its own is free; peers that take no unknown \
              members do not hear it meanwhile"
         );
-        self.stands_in = true;
+        self.on_fallback = true;
         self.link = Some(link);
         Step::Bound
     }
 
-    /// Takes datagrams that are ready and returns how many. Errors are counted and, if they are
-    /// the socket's, cost it its place.
+    /// Receives waiting datagrams and returns their number. Counts errors, and closes a socket that
+    /// is unusable.
     pub(crate) fn receive(&mut self, inbox: &mut Inbox, stats: &mut DriverStats) -> usize {
-        // A peer's ICMP errors may queue up before a datagram: pass a bounded number of them.
+        // ICMP errors may be queued ahead of a datagram; skip a bounded number of them.
         for _ in 0..SEND_ERRORS_BEFORE_REBIND {
             let Some(link) = &self.link else { break };
             match link.try_recv(inbox) {
@@ -175,11 +174,11 @@ impl Port {
                     }
                     return count;
                 }
-                Err(error) => match judge(&error) {
-                    Fault::NotReady => break,
-                    Fault::Peer => stats.receive_errors += 1,
-                    Fault::Socket => {
-                        self.give_up(&error, stats);
+                Err(error) => match classify(&error) {
+                    ErrorScope::NotReady => break,
+                    ErrorScope::Peer => stats.receive_errors += 1,
+                    ErrorScope::Socket => {
+                        self.close(&error, stats);
                     }
                 },
             }
@@ -187,8 +186,8 @@ impl Port {
         0
     }
 
-    /// Returns how many frames of a non-empty batch left or were given up and counted; 0 when the
-    /// kernel has no room.
+    /// Returns how many frames of a non-empty batch were sent or dropped; 0 if the send buffer is
+    /// full.
     pub(crate) fn send(&mut self, batch: &[Datagram], stats: &mut DriverStats) -> usize {
         let Some(link) = &self.link else {
             return batch.len();
@@ -200,52 +199,52 @@ impl Port {
                     .iter()
                     .map(|d| d.bytes().len() as u64)
                     .sum::<u64>();
-                self.errors_in_row = 0;
-                if !self.stands_in {
-                    self.pause_ns = REBIND_MIN_NS; // it works: the next trouble starts afresh
+                self.consecutive_errors = 0;
+                if !self.on_fallback {
+                    self.pause_ns = REBIND_MIN_NS; // a success resets the backoff
                 }
                 return sent;
             }
-            Err(error) => match judge(&error) {
-                Fault::NotReady => {
+            Err(error) => match classify(&error) {
+                ErrorScope::NotReady => {
                     stats.send_waits += 1;
                     return 0;
                 }
-                Fault::Peer => {
+                ErrorScope::Peer => {
                     stats.send_errors += 1;
-                    self.errors_in_row = self.errors_in_row.saturating_add(1);
-                    if self.errors_in_row >= SEND_ERRORS_BEFORE_REBIND {
-                        self.give_up(&error, stats);
+                    self.consecutive_errors = self.consecutive_errors.saturating_add(1);
+                    if self.consecutive_errors >= SEND_ERRORS_BEFORE_REBIND {
+                        self.close(&error, stats);
                     }
                 }
-                Fault::Socket => {
+                ErrorScope::Socket => {
                     stats.send_errors += 1;
-                    self.give_up(&error, stats);
+                    self.close(&error, stats);
                 }
             },
         }
         1
     }
 
-    fn give_up(&mut self, error: &std::io::Error, stats: &mut DriverStats) {
+    fn close(&mut self, error: &std::io::Error, stats: &mut DriverStats) {
         stats.socket_faults += 1;
         tracing::warn!(
             addr = %self.wanted, %error,
             "the gossip socket failed and is replaced; decisions go on locally meanwhile"
         );
         self.link = None;
-        self.stands_in = false;
+        self.on_fallback = false;
         self.next = None;
-        self.slow_down();
+        self.back_off();
     }
 
-    fn slow_down(&mut self) {
+    fn back_off(&mut self) {
         self.pause_ns = self.pause_ns.saturating_mul(2).min(REBIND_MAX_NS);
     }
 
     pub(crate) async fn readable(&self) {
         match &self.link {
-            // An error shows itself again in `receive`, where it is judged.
+            // An error recurs in `receive`, which handles it.
             Some(link) => drop(link.readable().await),
             None => std::future::pending().await,
         }

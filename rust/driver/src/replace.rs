@@ -1,9 +1,7 @@
-//! Other rules and another table for a running driver.
+//! Gives a running driver new rules and a new table, for a reload.
 //!
-//! I own what is said between whoever reloads a configuration and the gossip thread. I promise that
-//! the thread, the socket, discovery and the identity of this member stay: only the node and the
-//! pump are made anew, under a higher session, over what is given. Nothing is said to the peers;
-//! for them it is as if the link had been silent for a moment.
+//! The thread, the socket and the member's identity stay. The node and the pump are rebuilt in a
+//! higher session. Peers get no leave message, and see only a short silence.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -17,7 +15,7 @@ use gabion_node::{LimiterSpec, Node, Progress};
 use gabion_table::SubSpec;
 use gabion_wire::KeyRing;
 
-/// What a driver goes on with.
+/// The configuration that a driver resumes with.
 pub struct Next<T> {
     /// The counters.
     pub table: Arc<T>,
@@ -27,18 +25,18 @@ pub struct Next<T> {
     pub limiters: Vec<LimiterSpec>,
     /// As in [`crate::DriverConfig`].
     pub rule_names: Vec<String>,
-    /// Keys; `None`: frames are neither signed nor required to be.
+    /// Signing keys. With `None`, frames are neither signed nor verified.
     pub keys: Option<KeyRing>,
     /// The node's tunables.
     pub node_tunables: gabion_node::Tunables,
     /// As in [`crate::DriverConfig`].
     pub members_hint: u32,
-    /// Who the peers are; `None`: discovery goes on as it is.
+    /// The source of peer addresses; `None` keeps the current one.
     pub discovery: Option<Box<dyn PeerDiscovery>>,
 }
 
-/// Takes a driver from one table to another, in two steps, so that nobody writes to the old one
-/// while its counts are carried.
+/// Moves a driver to another table in two steps, pause and resume, so that it does not write to the
+/// old table while the counts are copied.
 pub struct Replacer<T> {
     pub(crate) pause: Arc<AtomicBool>,
     pub(crate) paused: mpsc::Receiver<()>,
@@ -50,41 +48,44 @@ pub struct Replacer<T> {
 #[derive(Default)]
 struct Restored {
     /// Calls of [`Replacer::resume`].
-    asked: AtomicU64,
-    /// One more than those after which the table has received all counts.
+    resumes: AtomicU64,
+    /// One more than the number of resumes after which the table last had all counts.
     done: AtomicU64,
     retained: ArcSwap<BTreeSet<u64>>,
 }
 
 impl<T> Replacer<T> {
-    /// Sends what is due and lets go of the table. Waits at most `patience`; returns whether the
-    /// driver rests. To be followed by [`Replacer::resume`] in any case.
+    /// Makes the driver send pending counts and release the table. Waits at most `patience`, and
+    /// returns whether it has paused. Always follow it with [`Replacer::resume`].
     pub fn pause(&self, patience: Duration) -> bool {
-        // Answers of an earlier pause that came too late.
+        // Discard late answers to an earlier pause.
         while self.paused.try_recv().is_ok() {}
-        // Relaxed: what the driver wrote to the table is atomic, and the answer orders the rest.
+        // Relaxed: the driver's writes to the table are atomic, and the answer orders the rest.
         self.pause.store(true, Ordering::Relaxed);
         self.paused.recv_timeout(patience).is_ok()
     }
 
-    /// Goes on, with something else or as before.
+    /// Resumes the driver, with `next` or with its previous configuration.
     pub fn resume(&self, next: Option<Next<T>>) {
         // Relaxed: only this thread reads it.
-        self.restored.asked.fetch_add(1, Ordering::Relaxed);
-        // Gone: the driver has ended, and needs nothing.
+        self.restored.resumes.fetch_add(1, Ordering::Relaxed);
+        // Fails only if the driver has ended.
         let _ = self.next.send(next.map(Box::new));
     }
 
     /// Waits until the table has the counts that were saved or that peers offer, but at most for
     /// `patience`. Returns whether it has.
     pub fn wait_until_restored(&self, patience: Duration) -> bool {
-        let (asked, started) = (self.restored.asked.load(Ordering::Relaxed), Instant::now());
-        // Acquire: pairs with `Replaced::observe`.
-        while self.restored.done.load(Ordering::Acquire) <= asked {
+        let (resumes, started) = (
+            self.restored.resumes.load(Ordering::Relaxed),
+            Instant::now(),
+        );
+        // Acquire: pairs with `ReloadReceiver::observe`.
+        while self.restored.done.load(Ordering::Acquire) <= resumes {
             if started.elapsed() >= patience {
                 return false;
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
         true
     }
@@ -95,8 +96,8 @@ impl<T> Replacer<T> {
     }
 }
 
-/// The driver's end of it.
-pub(crate) struct Replaced<T> {
+/// The driver's end of a [`Replacer`].
+pub(crate) struct ReloadReceiver<T> {
     pub(crate) pause: Arc<AtomicBool>,
     pub(crate) paused: mpsc::Sender<()>,
     pub(crate) next: mpsc::Receiver<Option<Box<Next<T>>>>,
@@ -106,20 +107,17 @@ pub(crate) struct Replaced<T> {
     listed_at: Cell<Option<u64>>,
 }
 
-/// What a pause ended with.
-pub(crate) enum Rest<T> {
-    /// Go on with this.
+/// How a pause ended.
+pub(crate) enum Resume<T> {
     With(Box<Next<T>>),
-    /// Go on as before.
-    AsBefore,
-    /// End.
+    Unchanged,
     Stop,
 }
 
-/// How often a resting driver looks whether it has to end.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+/// The interval at which either side polls while it waits for the other.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-impl<T> Replaced<T> {
+impl<T> ReloadReceiver<T> {
     /// Reports the node's state to the [`Replacer`], after a turn that left nothing to do.
     pub(crate) fn observe(&self, node: &Node) {
         if node.is_restoring() {
@@ -136,26 +134,26 @@ impl<T> Replaced<T> {
         }
     }
 
-    /// Rests until there is something to go on with.
-    pub(crate) fn rest(&self, stopped: impl Fn() -> bool) -> Rest<T> {
+    /// Acknowledges the pause, and blocks until a resume or shutdown.
+    pub(crate) fn wait_for_resume(&self, stopped: impl Fn() -> bool) -> Resume<T> {
         // Cleared before the answer: once answered, the caller may resume and pause again at once.
         self.pause.store(false, Ordering::Relaxed);
-        let _ = self.paused.send(()); // nobody waits any more: the answer comes all the same
+        let _ = self.paused.send(()); // the caller may have stopped waiting, but still resumes
         self.resumed.set(self.resumed.get() + 1);
         self.listed_at.set(None);
         loop {
-            match self.next.recv_timeout(LOOK_EVERY) {
-                Ok(Some(next)) => break Rest::With(next),
-                Ok(None) | Err(mpsc::RecvTimeoutError::Disconnected) => break Rest::AsBefore,
-                Err(mpsc::RecvTimeoutError::Timeout) if stopped() => break Rest::Stop,
+            match self.next.recv_timeout(POLL_INTERVAL) {
+                Ok(Some(next)) => break Resume::With(next),
+                Ok(None) | Err(mpsc::RecvTimeoutError::Disconnected) => break Resume::Unchanged,
+                Err(mpsc::RecvTimeoutError::Timeout) if stopped() => break Resume::Stop,
                 Err(mpsc::RecvTimeoutError::Timeout) => {}
             }
         }
     }
 }
 
-/// Both ends.
-pub(crate) fn pair<T>() -> (Replacer<T>, Replaced<T>) {
+/// Creates both ends.
+pub(crate) fn pair<T>() -> (Replacer<T>, ReloadReceiver<T>) {
     let pause = Arc::new(AtomicBool::new(false));
     let (paused, answers) = mpsc::channel();
     let (next, nexts) = mpsc::channel();
@@ -165,7 +163,7 @@ pub(crate) fn pair<T>() -> (Replacer<T>, Replaced<T>) {
         next,
         restored: Arc::default(),
     };
-    let replaced = Replaced {
+    let replaced = ReloadReceiver {
         pause,
         paused,
         next: nexts,
@@ -184,13 +182,13 @@ mod tests {
     fn a_pause_requested_before_the_driver_wakes_is_not_lost() {
         let (replacer, driver) = pair::<()>();
         replacer.pause(Duration::ZERO);
-        // `stopped` runs while the driver rests, which fixes the order of events.
-        let rest = driver.rest(|| {
+        // `stopped` runs during the pause, which fixes the order of events.
+        let resume = driver.wait_for_resume(|| {
             replacer.resume(None);
             replacer.pause(Duration::ZERO);
             false
         });
-        assert!(matches!(rest, Rest::AsBefore));
+        assert!(matches!(resume, Resume::Unchanged));
         assert!(driver.pause.load(Ordering::Relaxed));
     }
 }

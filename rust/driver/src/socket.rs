@@ -1,8 +1,5 @@
-//! The one UDP socket of a member, for both directions.
-//!
-//! I own binding, buffer sizes, the mapping between IPv4 and dual-stack IPv6 addresses, and the
-//! question whether an error concerns one peer or the socket. I never retry and never wait: the
-//! loop does.
+//! The member's UDP socket: binding, buffer sizes, batched I/O, dual-stack address mapping and
+//! error classification. Retries are in [`crate::port`].
 
 use std::future::Future;
 use std::io;
@@ -16,7 +13,7 @@ use tokio::net::UdpSocket;
 use crate::batch::{Datagram, Inbox, BATCH_FRAMES};
 use crate::limits::SOCKET_BUFFER_BYTES;
 
-/// What the loop needs of a socket. Tests put faults behind it.
+/// The socket operations that the loop uses. Tests inject errors through it.
 pub(crate) trait Link: Send + 'static {
     /// Takes datagrams that are ready and returns how many, or `WouldBlock`.
     fn try_recv(&self, inbox: &mut Inbox) -> io::Result<usize>;
@@ -27,7 +24,7 @@ pub(crate) trait Link: Send + 'static {
     fn try_send_batch(&self, batch: &[Datagram]) -> io::Result<usize> {
         self.try_send(batch[0].bytes(), batch[0].to).map(|()| 1)
     }
-    /// The address that the kernel gave.
+    /// The bound address.
     fn local_addr(&self) -> SocketAddr;
     /// Granted receive and send buffers in bytes.
     fn buffers(&self) -> (usize, usize);
@@ -37,7 +34,7 @@ pub(crate) trait Link: Send + 'static {
     fn writable(&self) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send + '_>>;
 }
 
-/// Makes a [`Link`]; called again whenever the last one failed.
+/// Creates a [`Link`], and another whenever one fails.
 pub(crate) trait Binder: Send + 'static {
     /// Binds `addr` inside the driver's runtime.
     fn bind(&mut self, addr: SocketAddr) -> io::Result<Box<dyn Link>>;
@@ -55,7 +52,7 @@ impl Binder for UdpBinder {
 /// A real UDP socket.
 pub(crate) struct UdpLink {
     socket: UdpSocket,
-    /// `None` where the system refuses its set-up; datagrams are then read one by one.
+    /// `None` if batching is unavailable; datagrams are then read one by one.
     batcher: Option<UdpSocketState>,
     local: SocketAddr,
     buffers: (usize, usize),
@@ -68,7 +65,7 @@ impl UdpLink {
         if addr.is_ipv6() && addr.ip().is_unspecified() {
             socket.set_only_v6(false)?;
         }
-        // Refused sizes are no reason not to run: the kernel's default then stays.
+        // If a size is refused, the kernel's default is good enough.
         let _ = socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES);
         let _ = socket.set_send_buffer_size(SOCKET_BUFFER_BYTES);
         socket.set_nonblocking(true)?;
@@ -164,13 +161,13 @@ impl Link for UdpLink {
     }
 }
 
-/// `addr` with an IPv4 address written as such, also when a dual-stack socket reported it mapped.
+/// Converts an IPv4-mapped address, as a dual-stack socket reports it, to plain IPv4.
 pub(crate) fn canonical(addr: SocketAddr) -> SocketAddr {
     SocketAddr::new(addr.ip().to_canonical(), addr.port())
 }
 
 /// Where a socket bound to `addr` is reached on this host.
-pub(crate) fn here(addr: SocketAddr) -> SocketAddr {
+pub(crate) fn on_this_host(addr: SocketAddr) -> SocketAddr {
     let ip = match addr.ip() {
         ip if !ip.is_unspecified() => ip,
         IpAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
@@ -179,7 +176,7 @@ pub(crate) fn here(addr: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, addr.port())
 }
 
-/// `addr` as a socket bound to `local` can send to it.
+/// Converts `addr` to the address family of a socket bound to `local`.
 fn for_family(addr: SocketAddr, local: SocketAddr) -> SocketAddr {
     match (addr.ip(), local.ip()) {
         (IpAddr::V4(v4), IpAddr::V6(_)) => {
@@ -189,22 +186,22 @@ fn for_family(addr: SocketAddr, local: SocketAddr) -> SocketAddr {
     }
 }
 
-/// What an I/O error says about the socket.
+/// What an I/O error means for the socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
-    /// Nothing is ready, or no room is left: try again when the socket says so.
+pub(crate) enum ErrorScope {
+    /// Nothing to read, or no space to write: retry on readiness.
     NotReady,
-    /// One peer, one route or one datagram is at fault: count it and go on.
+    /// It concerns one peer, route or datagram: count it and continue.
     Peer,
     /// The socket itself is unusable: bind a new one.
     Socket,
 }
 
-/// Sorts an error of a receive or a send.
-pub(crate) fn judge(error: &io::Error) -> Fault {
+/// Classifies a receive or send error.
+pub(crate) fn classify(error: &io::Error) -> ErrorScope {
     use io::ErrorKind as Kind;
     match error.kind() {
-        Kind::WouldBlock => Fault::NotReady,
+        Kind::WouldBlock => ErrorScope::NotReady,
         Kind::Interrupted
         | Kind::ConnectionRefused
         | Kind::ConnectionReset
@@ -212,14 +209,14 @@ pub(crate) fn judge(error: &io::Error) -> Fault {
         | Kind::NetworkUnreachable
         | Kind::PermissionDenied
         | Kind::InvalidInput
-        | Kind::OutOfMemory => Fault::Peer,
+        | Kind::OutOfMemory => ErrorScope::Peer,
         Kind::AddrNotAvailable | Kind::NetworkDown | Kind::NotConnected | Kind::BrokenPipe => {
-            Fault::Socket
+            ErrorScope::Socket
         }
         _ => match error.raw_os_error() {
-            // EMSGSIZE, ENOBUFS, EAFNOSUPPORT: this datagram, this moment, this address.
-            Some(90 | 105 | 97) => Fault::Peer,
-            _ => Fault::Socket,
+            // EMSGSIZE, ENOBUFS and EAFNOSUPPORT leave the socket usable.
+            Some(90 | 105 | 97) => ErrorScope::Peer,
+            _ => ErrorScope::Socket,
         },
     }
 }
@@ -250,25 +247,28 @@ mod tests {
                     let (from, bytes) = inbox.datagrams(count).next().unwrap();
                     return (from, bytes.to_vec());
                 }
-                Err(e) => assert_eq!(judge(&e), Fault::NotReady, "{e}"),
+                Err(e) => assert_eq!(classify(&e), ErrorScope::NotReady, "{e}"),
             }
         }
     }
 
     #[tokio::test]
-    async fn case_49_a_taken_port_is_an_error_and_not_a_shared_socket() {
+    async fn a_taken_port_is_an_error_and_not_a_shared_socket() {
         let first = UdpLink::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let error = UdpLink::bind(first.local_addr()).err().unwrap();
         assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
     }
 
     #[test]
-    fn errors_are_sorted_by_what_they_concern() {
+    fn errors_are_classified_by_scope() {
         let os = io::Error::from_raw_os_error;
-        assert_eq!(judge(&io::ErrorKind::WouldBlock.into()), Fault::NotReady);
-        assert_eq!(judge(&os(111)), Fault::Peer); // ECONNREFUSED
-        assert_eq!(judge(&os(90)), Fault::Peer); // EMSGSIZE
-        assert_eq!(judge(&os(9)), Fault::Socket); // EBADF
-        assert_eq!(judge(&os(100)), Fault::Socket); // ENETDOWN
+        assert_eq!(
+            classify(&io::ErrorKind::WouldBlock.into()),
+            ErrorScope::NotReady
+        );
+        assert_eq!(classify(&os(111)), ErrorScope::Peer); // ECONNREFUSED
+        assert_eq!(classify(&os(90)), ErrorScope::Peer); // EMSGSIZE
+        assert_eq!(classify(&os(9)), ErrorScope::Socket); // EBADF
+        assert_eq!(classify(&os(100)), ErrorScope::Socket); // ENETDOWN
     }
 }

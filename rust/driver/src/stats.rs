@@ -1,4 +1,4 @@
-//! What the driver counts, and the snapshot of it that others read.
+//! The driver's counters and status snapshot.
 
 use std::net::SocketAddr;
 
@@ -8,26 +8,26 @@ use gabion_pump::PumpStats;
 
 use crate::view::RuleNames;
 
-/// Counters of the loop and its socket. All only rise, over restarts of the loop too.
+/// Counters of the loop and its socket. They survive restarts of the loop.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DriverStats {
     /// Turns of the loop.
     pub turns: u64,
     /// Datagrams received.
     pub received: u64,
-    /// Bytes in them.
+    /// Bytes received.
     pub received_bytes: u64,
     /// Frames sent.
     pub sent: u64,
-    /// Bytes in them.
+    /// Bytes sent.
     pub sent_bytes: u64,
-    /// Frames given up because of one peer's address or route.
+    /// Frames dropped because sending failed.
     pub send_errors: u64,
     /// Times the kernel's send buffer was full; the frame was kept and sent later.
     pub send_waits: u64,
     /// Receive errors that concerned one peer.
     pub receive_errors: u64,
-    /// Times the socket was given up.
+    /// Times that the socket was closed after an error.
     pub socket_faults: u64,
     /// Attempts to bind that failed.
     pub bind_failures: u64,
@@ -35,15 +35,15 @@ pub struct DriverStats {
     pub binds: u64,
     /// Peer sets taken from discovery.
     pub peer_sets: u64,
-    /// Times discovery ended or failed for good; the last peer set stays in force.
+    /// Times that discovery ended or failed permanently. The last peer set is kept.
     pub discovery_ended: u64,
     /// Times the loop panicked and was started again with a higher session.
     pub restarts: u64,
-    /// Operator events that were logged.
+    /// Warnings from the node that were logged.
     pub notes: u64,
 }
 
-/// The driver as it was when the snapshot was taken (at most about 200 ms ago while it runs).
+/// The driver's status, normally at most 200 ms old.
 #[derive(Clone, Debug)]
 pub struct DriverSnapshot {
     /// Node id.
@@ -52,23 +52,23 @@ pub struct DriverSnapshot {
     pub incarnation: u64,
     /// Session.
     pub session: u32,
-    /// Address of the socket; `None` while there is none.
+    /// The socket's address, or `None` while unbound.
     pub local_addr: Option<SocketAddr>,
-    /// The address that is wanted, while another one stands in for it since it is taken.
+    /// The configured address, while it is in use elsewhere and a fallback port is bound.
     pub stands_in_for: Option<SocketAddr>,
-    /// What the limiters are called, in their order.
+    /// The rules' names, in table order.
     pub rules: RuleNames,
     /// Granted receive and send buffer in bytes.
     pub socket_buffers: (usize, usize),
-    /// Members that discovery named, this one left out; `None` before the first answer.
+    /// The number of discovered peers; `None` before discovery first answers.
     pub discovered: Option<usize>,
-    /// What the sources of peers say of themselves.
+    /// The health of each discovery source.
     pub sources: Vec<HealthView>,
     /// What is known of each peer.
     pub peers: Vec<PeerView>,
     /// The over-admission bound and the staleness of each limiter.
     pub bounds: Bounds,
-    /// Counters of the protocol machine.
+    /// Counters of the gossip node.
     pub node_stats: NodeStats,
     /// Counters of the pump.
     pub pump_stats: PumpStats,
@@ -83,8 +83,8 @@ pub struct DriverSnapshot {
 }
 
 impl DriverSnapshot {
-    /// What holds for the limiter at `index`; `None` while nothing was stated, or when the limiter
-    /// there has other numbers than `digest` says: a reload is on its way.
+    /// The bound of the limiter at `index`. `None` if none was computed yet, or if `digest` does
+    /// not match because a reload is in progress.
     pub fn bound(&self, index: usize, digest: u64) -> Option<&RuleBound> {
         let same = self.rules.get(index)?.digest == digest;
         self.bounds.rules.get(index).filter(|_| same)

@@ -1,4 +1,4 @@
-//! Drivers against real sockets on loopback, with faults behind the socket where one is needed.
+//! Tests drivers over loopback sockets, with injected errors where needed.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -35,19 +35,19 @@ fn clock() -> Arc<ClusterClock> {
     Arc::new(ClusterClock::with_offset(*OFFSET_NS))
 }
 
-/// Peers as a test says them.
-struct Told(watch::Receiver<PeerSet>);
+/// A peer set that the test controls.
+struct ManualPeers(watch::Receiver<PeerSet>);
 
-impl PeerDiscovery for Told {
+impl PeerDiscovery for ManualPeers {
     fn peers(self: Box<Self>) -> PeerStream {
         Box::pin(futures_util::stream::unfold(
             (self.0, true),
-            |(mut told, first)| async move {
-                if !first && told.changed().await.is_err() {
+            |(mut current, first)| async move {
+                if !first && current.changed().await.is_err() {
                     return std::future::pending().await;
                 }
-                let set = told.borrow_and_update().clone();
-                Some((set, (told, false)))
+                let set = current.borrow_and_update().clone();
+                Some((set, (current, false)))
             },
         ))
     }
@@ -76,7 +76,7 @@ fn rule(name: u8, limit: u32) -> (SubSpec, LimiterSpec) {
     (sub, limiter)
 }
 
-/// A source that never has an answer.
+/// A discovery source that never answers.
 struct Silent;
 
 impl PeerDiscovery for Silent {
@@ -109,7 +109,7 @@ impl Member {
     ) -> Self {
         let (sub, limiter) = rule(3, LIMIT);
         let table = Arc::new(Table::private(1 << 20, std::slice::from_ref(&sub)).unwrap());
-        let (peers, told) = watch::channel(PeerSet::new());
+        let (peers, current) = watch::channel(PeerSet::new());
         let config = DriverConfig {
             bind,
             self_addr: None,
@@ -119,7 +119,7 @@ impl Member {
             cluster: 77,
             keys,
             rule_names: Vec::new(),
-            discovery: Box::new(Told(told)),
+            discovery: Box::new(ManualPeers(current)),
             members_hint: 2,
             node_tunables: gabion_node::Tunables::default(),
             pump_tunables: gabion_pump::Tunables::default(),
@@ -161,8 +161,8 @@ impl Member {
     }
 }
 
-/// Introduces all members to each other. Each hits the key once: a remote count that is small
-/// enters the table only where the key is asked for.
+/// Introduces all members to each other. Each hits the key once, because a small remote count
+/// enters only a table that has a row for the key.
 fn introduce(members: &[&Member]) {
     for member in members {
         member.hit(1);
@@ -173,7 +173,7 @@ fn introduce(members: &[&Member]) {
         .for_each(|member| drop(member.peers.send_replace(all.clone())));
 }
 
-/// Looks until there is an answer; the sleep only spares the processor.
+/// Polls until `look` returns a value.
 fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
@@ -216,7 +216,7 @@ fn a_member_finds_itself_in_the_peer_set_and_leaves_itself_out() {
 }
 
 #[test]
-fn case_49_a_taken_port_is_waited_for_while_decisions_go_on() {
+fn a_taken_port_is_waited_for_while_decisions_go_on() {
     let squatter = UdpSocket::bind("127.0.0.1:0").unwrap();
     let addr = squatter.local_addr().unwrap();
     let a = Member::start_with(addr, UdpBinder);
@@ -229,11 +229,11 @@ fn case_49_a_taken_port_is_waited_for_while_decisions_go_on() {
     until_true("its own port", || a.driver.local_addr() == Some(addr));
 }
 
-/// Real sockets that fail while a switch is on.
+/// Real sockets with errors that a test switches on.
 #[derive(Clone, Default)]
 struct Faulty {
     broken: Arc<AtomicBool>,
-    /// Sends that find no room before the next one does.
+    /// How many further sends fail with `WouldBlock`.
     full: Arc<AtomicU32>,
 }
 
@@ -290,7 +290,7 @@ impl Link for FaultyLink {
 }
 
 #[test]
-fn case_49_a_socket_that_fails_is_replaced_at_the_same_port_and_counts_catch_up() {
+fn a_socket_that_fails_is_replaced_at_the_same_port_and_counts_catch_up() {
     let faulty = Faulty::default();
     let broken = Arc::clone(&faulty.broken);
     let a = Member::start_with("127.0.0.1:0".parse().unwrap(), faulty);
@@ -299,7 +299,7 @@ fn case_49_a_socket_that_fails_is_replaced_at_the_same_port_and_counts_catch_up(
     until_true("they talk", || a.used() == 2 && b.used() == 2);
     let addr = a.addr();
     broken.store(true, Ordering::SeqCst);
-    until_true("the socket was given up", || {
+    until_true("the socket was closed", || {
         a.driver.snapshot().stats.socket_faults > 0
     });
     assert_eq!(a.hit(10), Outcome::Allowed, "decisions go on");
@@ -312,7 +312,7 @@ fn case_49_a_socket_that_fails_is_replaced_at_the_same_port_and_counts_catch_up(
 }
 
 #[test]
-fn a_frame_that_finds_no_room_is_kept_and_sent_later() {
+fn a_frame_is_kept_while_the_send_buffer_is_full() {
     let faulty = Faulty::default();
     let full = Arc::clone(&faulty.full);
     let a = Member::start_with("127.0.0.1:0".parse().unwrap(), faulty);
@@ -343,7 +343,7 @@ impl Binder for Panicking {
 }
 
 #[test]
-fn case_49_a_loop_that_panics_starts_again_with_a_higher_session() {
+fn a_loop_that_panics_starts_again_with_a_higher_session() {
     let left = Arc::new(AtomicU32::new(2));
     let panicking = Panicking {
         left: Arc::clone(&left),
@@ -369,7 +369,7 @@ fn shutdown_says_goodbye_and_ends_the_thread() {
     assert!(a.driver.shutdown(PATIENCE));
     assert!(!a.driver.is_running() && !a.driver.snapshot().running);
     assert!(a.driver.shutdown(Duration::ZERO), "once more does no harm");
-    until_true("the last hits were still told", || b.used() == 4);
+    until_true("the last hits were replicated", || b.used() == 4);
     assert_eq!(
         a.hit(1),
         Outcome::Allowed,
@@ -378,7 +378,7 @@ fn shutdown_says_goodbye_and_ends_the_thread() {
 }
 
 #[test]
-fn an_idle_driver_rests() {
+fn an_idle_driver_does_not_spin() {
     let a = Member::start();
     a.addr();
     // A busy machine only makes turns rarer; a loop that spins never gets there.
@@ -390,7 +390,7 @@ fn an_idle_driver_rests() {
     });
 }
 
-/// One word, as deciders have it.
+/// Collects control commands in one atomic word, as an adapter does.
 fn word(orders: &mut StandingOrders) -> Arc<AtomicU64> {
     let word = Arc::new(AtomicU64::new(0));
     let cell = Arc::clone(&word);
@@ -407,7 +407,7 @@ fn block<T>(future: impl std::future::Future<Output = T>) -> T {
 }
 
 #[test]
-fn an_order_is_in_force_here_when_it_is_answered_and_soon_everywhere() {
+fn a_control_command_applies_locally_on_return_and_then_on_peers() {
     let ring = || KeyRing::parse("1:000102030405060708090a0b0c0d0e0f\n").ok();
     let bind: SocketAddr = "127.0.0.1:0".parse().unwrap();
     let mut orders = [(); 2].map(|()| StandingOrders::default());
@@ -434,13 +434,13 @@ fn an_order_is_in_force_here_when_it_is_answered_and_soon_everywhere() {
 }
 
 #[test]
-fn orders_outlive_a_loop_that_panics_and_a_driver() {
+fn control_commands_survive_panics_and_a_new_driver() {
     let left = Arc::new(AtomicU32::new(0));
     let panicking = Panicking {
         left: Arc::clone(&left),
     };
     let mut orders = StandingOrders::default();
-    let told = word(&mut orders);
+    let current = word(&mut orders);
     let bind = "127.0.0.1:0".parse().unwrap();
     let a = Member::start_all(bind, panicking, orders, None);
     a.addr();
@@ -448,7 +448,7 @@ fn orders_outlive_a_loop_that_panics_and_a_driver() {
     let off = Some(Share::OFF);
     assert_eq!(block(a.driver.set_flag(6, off)), Ok(Reach::Local));
     let kept = a.driver.registers();
-    told.store(0, Ordering::SeqCst);
+    current.store(0, Ordering::SeqCst);
     let mut orders = StandingOrders {
         kept: (*kept).clone(),
         ..StandingOrders::default()
@@ -457,7 +457,7 @@ fn orders_outlive_a_loop_that_panics_and_a_driver() {
     left.store(2, Ordering::SeqCst);
     let panicking = Panicking { left };
     let b = Member::start_all(bind, panicking, orders, None);
-    until_true("a restarted loop tells it", || {
+    until_true("a restarted loop publishes it", || {
         Orders::from_word(again.load(Ordering::SeqCst)).era() == era
     });
     until_true("it restarted", || b.driver.snapshot().stats.restarts == 2);
@@ -465,10 +465,9 @@ fn orders_outlive_a_loop_that_panics_and_a_driver() {
     assert!(block(b.driver.raise_era(5)).unwrap() > era);
 }
 
-/// A reload: another table, in which the rule has another number, and another limit; and other
-/// sources of peers.
+/// The reload changes the table, the rule's index and limit, and the discovery source.
 #[test]
-fn a_driver_goes_on_over_another_table_as_the_same_member() {
+fn a_reload_keeps_the_identity_socket_and_counts() {
     let (mut a, b) = (Member::start(), Member::start());
     introduce(&[&a, &b]);
     assert_eq!(a.hit(39), Outcome::Allowed);
@@ -521,7 +520,7 @@ fn a_driver_goes_on_over_another_table_as_the_same_member() {
 }
 
 #[test]
-fn a_pause_that_leads_nowhere_is_ended_by_whoever_made_it_or_by_the_end() {
+fn a_pause_ends_with_a_resume_or_a_shutdown() {
     let (a, b) = (Member::start(), Member::start());
     introduce(&[&a, &b]);
     assert!(a.replacer.pause(PATIENCE));
@@ -529,11 +528,11 @@ fn a_pause_that_leads_nowhere_is_ended_by_whoever_made_it_or_by_the_end() {
     a.replacer.resume(None);
     until_true("both count 6", || a.used() == 6 && b.used() == 6);
     assert!(a.replacer.pause(PATIENCE));
-    assert!(a.driver.shutdown(PATIENCE), "also a resting driver ends");
+    assert!(a.driver.shutdown(PATIENCE), "a paused driver also ends");
 }
 
 #[test]
-fn a_member_that_replaces_another_at_its_port_hears_it_out_and_then_takes_the_port() {
+fn a_replacement_copies_the_old_members_counts_and_then_takes_its_port() {
     let old = Member::start();
     let port = old.addr();
     let third = Member::start();
@@ -541,7 +540,7 @@ fn a_member_that_replaces_another_at_its_port_hears_it_out_and_then_takes_the_po
     old.hit(30);
     third.hit(1);
     until_true("the third hears the old one", || third.used() == 31);
-    // Nobody tells the new one who else is there.
+    // The new member is given no peers.
     let new = Member::start_with(port, UdpBinder);
     let stand_in = new.addr();
     assert_ne!(stand_in, port);
@@ -563,7 +562,7 @@ fn a_member_that_replaces_another_at_its_port_hears_it_out_and_then_takes_the_po
 }
 
 #[test]
-fn a_port_that_stays_taken_is_said_once_and_tried_again() {
+fn a_port_that_stays_taken_leads_to_a_fallback_and_is_retried() {
     let taken = UdpSocket::bind("127.0.0.1:0").unwrap();
     let a = Member::start_with(taken.local_addr().unwrap(), UdpBinder);
     until_true("several attempts", || {
@@ -571,7 +570,7 @@ fn a_port_that_stays_taken_is_said_once_and_tried_again() {
     });
     assert_eq!(a.hit(1), Outcome::Allowed);
     let port = taken.local_addr().unwrap();
-    until_true("another port stands in", || {
+    until_true("a fallback port is bound", || {
         a.driver.snapshot().stands_in_for == Some(port)
     });
     drop(taken);

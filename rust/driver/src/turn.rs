@@ -1,8 +1,8 @@
-//! The loop: receive, pump, tick, send, look around, wait.
+//! The driver's event loop.
 //!
-//! I own the order of work and its bounds per turn. I promise that every deadline of the node is
-//! served, that no error of a socket ends the loop, and that a frame the kernel had no room for is
-//! kept until it has. I never block but in `wait`.
+//! Each turn receives datagrams, polls the table, runs the node's timers and sends frames, all
+//! within fixed budgets. Socket errors do not end the loop, and frames that do not fit in the
+//! kernel's buffer are kept until they do.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
@@ -17,6 +17,7 @@ use gabion_wire::Origin;
 use tokio::sync::watch;
 
 use crate::batch::{Batch, Inbox};
+use crate::blueprint::Blueprint;
 use crate::clock::{difference_ns, monotonic_ns, Steering};
 use crate::driver::Shared;
 use crate::entropy::Entropy;
@@ -25,54 +26,53 @@ use crate::limits::{
     BURST_PAUSE_MAX_NS, EFFECTS_PER_TURN, FAREWELL_NS, POLL_MIN_NS, RECEIVES_PER_TURN,
     RESET_CATCH_UP_NS, SENDS_PER_TURN, SNAPSHOT_EVERY_NS, SNAPSHOT_PER_RULE_NS, TIMER_EARLY_NS,
 };
-use crate::machine::Machine;
-use crate::orders::{Desk, Told};
+use crate::orders::{CommandCursor, CommandQueue};
 use crate::port::{Port, Step};
-use crate::replace::Replaced;
-use crate::socket::{canonical, here, Binder};
+use crate::replace::ReloadReceiver;
+use crate::socket::{canonical, on_this_host, Binder};
 use crate::state::{Jobs, StateLink, FLUSH_MAX_NS};
 use crate::stats::{DriverSnapshot, DriverStats};
 
-/// Why a loop ended by itself.
+/// Why the loop returned.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum End {
-    /// It was told to.
+    /// Shutdown.
     Stopped,
-    /// It was told to rest.
+    /// A reload.
     Paused,
 }
 
-/// What outlives one life of the loop.
-pub(crate) struct Lasting<B> {
+/// State that survives restarts of the loop.
+pub(crate) struct LoopState<B> {
     pub(crate) binder: B,
     pub(crate) started_ns: u64,
     pub(crate) steering: Steering,
     pub(crate) stats: DriverStats,
-    /// The address that the kernel gave first; later sockets ask for the same one.
+    /// The first bound address, which later sockets reuse.
     pub(crate) bound: Option<SocketAddr>,
-    /// The socket, while the loop rests.
+    /// The socket, during a reload.
     pub(crate) port: Option<Port>,
-    /// Where orders of operators arrive.
-    pub(crate) desk: Desk,
+    /// Incoming control commands.
+    pub(crate) commands: CommandQueue,
     pub(crate) state: Option<StateLink>,
 }
 
-/// One life of the loop.
+/// One run of the loop, until a reload, panic or shutdown.
 pub(crate) struct Loop<'a, T: Counters, B> {
     table: &'a T,
-    machine: &'a Machine,
-    lasting: &'a mut Lasting<B>,
+    blueprint: &'a Blueprint,
+    kept: &'a mut LoopState<B>,
     shared: &'a Shared,
     peers: watch::Receiver<Option<PeerSet>>,
     stopped: watch::Receiver<bool>,
     node: Node,
-    told: Told,
+    cursor: CommandCursor,
     node_started_ns: u64,
     pump: Pump,
     port: Port,
     entropy: Entropy,
     received: Box<Inbox>,
-    /// Between turns: the frames that wait for room in the kernel.
+    /// Between turns, the frames that wait for space in the send buffer.
     outgoing: Batch,
     discovery_ended: bool,
     discovered: Option<usize>,
@@ -87,27 +87,27 @@ pub(crate) struct Loop<'a, T: Counters, B> {
 impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
     pub(crate) fn new(
         table: &'a T,
-        machine: &'a Machine,
-        lasting: &'a mut Lasting<B>,
+        blueprint: &'a Blueprint,
+        kept: &'a mut LoopState<B>,
         shared: &'a Shared,
         mut peers: watch::Receiver<Option<PeerSet>>,
         stopped: watch::Receiver<bool>,
     ) -> Self {
-        peers.mark_changed(); // a restarted loop takes the set that is already known
-                              // A fresh node corrects the clock relative to what it is now.
-        lasting.steering = Steering::new(machine.clock.offset_ns(), monotonic_ns());
-        let port = lasting.port.take();
-        let mut node = machine.node();
-        let pump = machine.pump(&mut node);
-        let told = Told::start(&mut node, &shared.registers.load());
-        let state = lasting.state.as_ref().map(|link| link.connect(&mut node));
+        // A restarted loop takes the known peer set, and corrects the clock from where it is.
+        peers.mark_changed();
+        kept.steering = Steering::new(blueprint.clock.offset_ns(), monotonic_ns());
+        let port = kept.port.take();
+        let mut node = blueprint.node();
+        let pump = blueprint.pump(&mut node);
+        let cursor = CommandCursor::start(&mut node, &shared.registers.load());
+        let state = kept.state.as_ref().map(|link| link.connect(&mut node));
         Self {
             node,
-            told,
+            cursor,
             node_started_ns: monotonic_ns(),
             pump,
-            port: port.unwrap_or_else(|| Port::new(lasting.bound.unwrap_or(machine.bind))),
-            entropy: machine.entropy(),
+            port: port.unwrap_or_else(|| Port::new(kept.bound.unwrap_or(blueprint.bind))),
+            entropy: blueprint.entropy(),
             received: Inbox::new(),
             outgoing: Batch::new(),
             discovery_ended: false,
@@ -118,33 +118,33 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             warnings: Warnings::default(),
             state,
             table,
-            machine,
-            lasting,
+            blueprint,
+            kept,
             shared,
             peers,
             stopped,
         }
     }
 
-    /// Runs until it is told to stop or to rest.
-    pub(crate) async fn run(&mut self, replaced: &Replaced<T>) -> End {
+    /// Runs until a shutdown or reload.
+    pub(crate) async fn run(&mut self, reload: &ReloadReceiver<T>) -> End {
         loop {
             if *self.stopped.borrow() || self.stopped.has_changed().is_err() {
                 self.hand_over().await;
-                self.farewell(Some(Input::Leave)).await;
+                self.flush(Some(Input::Leave)).await;
                 return End::Stopped;
             }
-            if replaced.pause.load(Ordering::Relaxed) {
-                self.farewell(None).await;
-                let fresh = Port::new(self.lasting.bound.unwrap_or(self.machine.bind));
-                self.lasting.port = Some(std::mem::replace(&mut self.port, fresh));
+            if reload.pause.load(Ordering::Relaxed) {
+                self.flush(None).await;
+                let fresh = Port::new(self.kept.bound.unwrap_or(self.blueprint.bind));
+                self.kept.port = Some(std::mem::replace(&mut self.port, fresh));
                 return End::Paused;
             }
             if self.turn() {
-                // Much to do: let discovery's task run, then go on.
+                // More work is waiting; only let the discovery task run.
                 tokio::task::yield_now().await;
             } else {
-                replaced.observe(&self.node);
+                reload.observe(&self.node);
                 self.wait().await;
             }
         }
@@ -165,7 +165,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
     }
 
     fn holds_gossip(&self) -> bool {
-        self.lasting
+        self.kept
             .state
             .as_ref()
             .is_some_and(StateLink::holds_gossip)
@@ -175,25 +175,25 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         let mono_ns = monotonic_ns();
         Now {
             mono_ns,
-            cluster_ns: self.machine.clock.at(mono_ns),
+            cluster_ns: self.blueprint.clock.at(mono_ns),
         }
     }
 
-    /// One bounded round of everything; returns whether more is waiting already.
+    /// Does a bounded amount of each kind of work. Returns whether more is waiting.
     fn turn(&mut self) -> bool {
-        self.lasting.stats.turns += 1;
+        self.kept.stats.turns += 1;
         self.shared.turns.fetch_add(1, Ordering::Relaxed);
         if self.holds_gossip() {
-            self.lasting.started_ns = monotonic_ns();
+            self.kept.started_ns = monotonic_ns();
         } else {
             self.ensure_port();
             self.take_peers();
         }
-        self.take_orders();
+        self.run_commands();
         let fingerprint = self.shared.key_fingerprint.load(Ordering::Relaxed);
         self.node.set_key_fingerprint(fingerprint);
         let received = self.receive();
-        self.tell_orders();
+        self.publish_commands();
         let has_job = self.state.as_mut().is_some_and(Jobs::has_job);
         let pump_busy = self.pump_if_due(received > 0 || has_job);
         self.reset_keys();
@@ -216,36 +216,36 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
     }
 
     fn ensure_port(&mut self) {
-        let (binder, stats) = (&mut self.lasting.binder, &mut self.lasting.stats);
+        let (binder, stats) = (&mut self.kept.binder, &mut self.kept.stats);
         match self.port.ensure(monotonic_ns(), binder, stats) {
             Step::Nothing => return,
             Step::Bound => {}
             Step::Freed => self.move_to_wanted(),
         }
         if self.port.stands_in_for().is_none() {
-            self.lasting.bound = self.port.local_addr();
+            self.kept.bound = self.port.local_addr();
         }
         self.snapshot_due_ns = 0;
-        self.peers.mark_changed(); // what is "this member itself" depends on the socket
+        self.peers.mark_changed(); // which peer address is this member's own depends on the socket
     }
 
-    /// Peers know a member by its address, so a move is a goodbye and a new session. spec: link-14
+    /// Peers know a member by its address, so it leaves and rejoins in a new session. spec: link-14
     fn move_to_wanted(&mut self) {
         let now = self.now();
         self.node.handle(Input::Leave, now);
         self.transmit();
         self.outgoing.clear();
-        self.machine.next_session();
-        self.node.rejoin(self.machine.session(), self.now());
-        self.port.take_wanted(&mut self.lasting.stats);
+        self.blueprint.next_session();
+        self.node.rejoin(self.blueprint.session(), self.now());
+        self.port.take_wanted(&mut self.kept.stats);
     }
 
-    /// Carries out what operators ordered on this member.
-    fn take_orders(&mut self) {
+    /// Executes control commands given on this member.
+    fn run_commands(&mut self) {
         let now = self.now();
-        let (told, machine, shared) = (&mut self.told, self.machine, self.shared);
-        self.lasting.desk.serve(&mut self.node, now, &mut |node| {
-            tell(told, node, machine, shared)
+        let (cursor, blueprint, shared) = (&mut self.cursor, self.blueprint, self.shared);
+        self.kept.commands.serve(&mut self.node, now, &mut |node| {
+            publish(cursor, node, blueprint, shared)
         });
     }
 
@@ -255,7 +255,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         let read_table = self.pump.stats().scrub_passes > 0
             || now.mono_ns.saturating_sub(self.node_started_ns) >= RESET_CATCH_UP_NS;
         let knows_counts = || read_table && self.node.is_warm(now);
-        for reset in self.lasting.desk.take_resets(knows_counts) {
+        for reset in self.kept.commands.take_resets(knows_counts) {
             self.pump_if_due(true);
             let done = self.node.reset_keys(&reset.keys, self.now());
             self.pump_if_due(true);
@@ -263,18 +263,16 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         }
     }
 
-    /// Tells deciders what peers said was ordered.
-    fn tell_orders(&mut self) {
-        tell(&mut self.told, &self.node, self.machine, self.shared);
+    /// Publishes resets and flag changes to the adapter.
+    fn publish_commands(&mut self) {
+        publish(&mut self.cursor, &self.node, self.blueprint, self.shared);
     }
 
-    /// Hands what is ready to the node; returns how many datagrams that were.
+    /// Passes waiting datagrams to the node and returns their number.
     fn receive(&mut self) -> usize {
         let mut total = 0;
         while total < RECEIVES_PER_TURN {
-            let count = self
-                .port
-                .receive(&mut self.received, &mut self.lasting.stats);
+            let count = self.port.receive(&mut self.received, &mut self.kept.stats);
             if count == 0 {
                 break;
             }
@@ -314,7 +312,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
 
     fn take_effect(&mut self, effect: Effect, mono_ns: u64) {
         match effect {
-            Effect::RemoteTotal { .. } => {} // the pump's own; it hands on none
+            Effect::RemoteTotal { .. } => {} // the pump consumes these
             Effect::ClockOffset { offset_ns, step } => {
                 if step {
                     tracing::info!(
@@ -322,7 +320,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
                         "the cluster clock was stepped to agree with the peers"
                     );
                 }
-                self.lasting.steering.correct(offset_ns, step, mono_ns);
+                self.kept.steering.correct(offset_ns, step, mono_ns);
             }
             Effect::PeerUp {
                 addr,
@@ -338,7 +336,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
                 );
             }
             Effect::Note(note) => {
-                self.lasting.stats.notes += 1;
+                self.kept.stats.notes += 1;
                 self.say(note);
             }
         }
@@ -354,7 +352,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             tracing::warn!("gossip: {note:?}: {}", note.advice());
             return;
         };
-        let rule = self.machine.names.get(usize::from(limiter));
+        let rule = self.blueprint.names.get(usize::from(limiter));
         let rule = rule.cloned().unwrap_or_default();
         let is_of = |peer: &PeerView| peer.identity.is_some_and(|(n, _)| n == node);
         let peer = self.node.peers().find(is_of);
@@ -368,7 +366,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         );
     }
 
-    /// Sends what the node has to say; returns how many frames were handled.
+    /// Sends the node's pending frames. Returns how many were sent or dropped.
     fn transmit(&mut self) -> usize {
         let (mut count, mut drained) = (0, false);
         while count < SENDS_PER_TURN && self.port.is_open() {
@@ -382,9 +380,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             if self.outgoing.is_empty() {
                 break;
             }
-            let sent = self
-                .port
-                .send(self.outgoing.unsent(), &mut self.lasting.stats);
+            let sent = self.port.send(self.outgoing.unsent(), &mut self.kept.stats);
             if sent == 0 {
                 break;
             }
@@ -401,35 +397,35 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             Err(_ended) if self.discovery_ended => return,
             Err(_ended) => {
                 self.discovery_ended = true;
-                self.lasting.stats.discovery_ended += 1;
+                self.kept.stats.discovery_ended += 1;
             }
         }
         let Some(set) = self.peers.borrow_and_update().clone() else {
             return;
         };
-        let bound = self.port.local_addr().unwrap_or(self.machine.bind);
-        let me = SelfAddress::new(bound, self.machine.self_addr);
+        let bound = self.port.local_addr().unwrap_or(self.blueprint.bind);
+        let me = SelfAddress::new(bound, self.blueprint.self_addr);
         let mut others: Vec<SocketAddr> = set
             .into_iter()
             .map(canonical)
             .filter(|peer| !me.is_self(*peer))
             .collect();
-        self.lasting.stats.peer_sets += 1;
+        self.kept.stats.peer_sets += 1;
         self.discovered = Some(others.len());
         if let Some(wanted) = self.port.stands_in_for() {
-            // Who has the address is most likely the instance that this one replaces.
-            others.push(here(wanted));
+            // The address's holder is most likely the instance that this one replaces.
+            others.push(on_this_host(wanted));
         }
         let now = self.now();
         self.node.handle(Input::Peers(&others), now);
     }
 
     fn steer(&mut self, mono_ns: u64) {
-        let offset_ns = self.lasting.steering.advance(mono_ns);
-        if offset_ns != self.machine.clock.offset_ns() {
-            self.machine.clock.set_offset(offset_ns);
-            if let Some(tell) = &self.machine.on_offset {
-                tell(offset_ns);
+        let offset_ns = self.kept.steering.advance(mono_ns);
+        if offset_ns != self.blueprint.clock.offset_ns() {
+            self.blueprint.clock.set_offset(offset_ns);
+            if let Some(on_offset) = &self.blueprint.on_offset {
+                on_offset(offset_ns);
             }
         }
     }
@@ -443,8 +439,8 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             Progress::CaughtUp if !connected => Progress::Connecting,
             progress => progress,
         };
-        if becomes_ready(progress, mono_ns.saturating_sub(self.lasting.started_ns)) {
-            // Whoever sees the member ready also sees the peers that made it so.
+        if becomes_ready(progress, mono_ns.saturating_sub(self.kept.started_ns)) {
+            // Publish the snapshot first, so that a ready member's status lists its peers.
             self.snapshot_due_ns = 0;
             self.publish_if_due(mono_ns);
             self.shared.ready.store(true, Ordering::Release);
@@ -452,7 +448,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
     }
 
     fn check_health(&mut self, mono_ns: u64) {
-        if let Some((host_ns, now)) = self.machine.clock.read_host() {
+        if let Some((host_ns, now)) = self.blueprint.clock.read_host() {
             self.node.set_host_time(host_ns, now);
             self.clock_offset_ns = difference_ns(now.cluster_ns, host_ns) / 1_000_000 * 1_000_000;
         }
@@ -466,7 +462,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         if mono_ns < self.snapshot_due_ns {
             return;
         }
-        let interval_ns = SNAPSHOT_PER_RULE_NS * self.machine.names.len() as u64;
+        let interval_ns = SNAPSHOT_PER_RULE_NS * self.blueprint.names.len() as u64;
         self.snapshot_due_ns = mono_ns.saturating_add(interval_ns.max(SNAPSHOT_EVERY_NS));
         self.check_health(mono_ns);
         let Origin { node, incarnation } = self.node.origin();
@@ -475,24 +471,24 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             bounds,
             node,
             incarnation,
-            session: self.machine.session(),
+            session: self.blueprint.session(),
             local_addr: self.port.local_addr(),
-            rules: self.machine.names.clone(),
+            rules: self.blueprint.names.clone(),
             stands_in_for: self.port.stands_in_for(),
             socket_buffers: self.port.buffers(),
             discovered: self.discovered,
-            sources: self.machine.sources.iter().map(Health::view).collect(),
+            sources: self.blueprint.sources.iter().map(Health::view).collect(),
             peers: self.node.peers().collect(),
             node_stats: self.node.stats().clone(),
             pump_stats: self.pump.stats(),
-            stats: self.lasting.stats,
+            stats: self.kept.stats,
             clock_correction_ns: self.clock_offset_ns,
             taken_mono_ns: mono_ns,
             running: true,
         }));
     }
 
-    /// Sleeps until something is due, ready, or said from outside.
+    /// Sleeps until a deadline, socket readiness or a signal from another thread.
     async fn wait(&mut self) {
         let mono_ns = monotonic_ns();
         let (passes, rounds) = (self.pump.stats().scrub_passes, self.node.stats().rounds);
@@ -509,18 +505,18 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         let pause = Duration::from_nanos(pause_ns.max(POLL_MIN_NS - TIMER_EARLY_NS));
         let burst_ns = sleep.poll_ns.saturating_sub(mono_ns);
         if burst_ns < BURST_PAUSE_MAX_NS {
-            // A burst of urgent news: the timers here are too coarse for it.
+            // Urgent updates are due sooner than tokio's timers can fire.
             std::thread::sleep(Duration::from_nanos(burst_ns));
             return tokio::task::yield_now().await;
         }
         let (discovery_ended, full) = (self.discovery_ended, !self.outgoing.is_empty());
         let (port, stopped, peers) = (&self.port, &mut self.stopped, &mut self.peers);
-        let desk = &mut self.lasting.desk;
+        let commands = &mut self.kept.commands;
         tokio::select! {
             biased;
             _ = stopped.changed() => {}
             _ = peers.changed(), if !discovery_ended && !held => { peers.mark_changed(); }
-            () = desk.wait() => {}
+            () = commands.wait() => {}
             () = Jobs::wait(self.state.as_mut()) => {}
             () = self.shared.waker.woken(), if sleep.wakeable => self.schedule.wake(),
             () = port.readable() => {}
@@ -551,13 +547,13 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         }
     }
 
-    /// The last counts, and a goodbye if there is one, as far as they go out at once.
-    async fn farewell(&mut self, goodbye: Option<Input<'_>>) {
+    /// Sends the last counts and the optional leave message, without waiting for acknowledgements.
+    async fn flush(&mut self, leave: Option<Input<'_>>) {
         self.receive();
         self.pump_if_due(true);
         let now = self.now();
-        match goodbye {
-            Some(goodbye) => self.node.handle(goodbye, now),
+        match leave {
+            Some(leave) => self.node.handle(leave, now),
             None => self.node.publish_all(),
         }
         let until_ns = monotonic_ns().saturating_add(FAREWELL_NS);
@@ -576,8 +572,8 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
     }
 }
 
-fn tell(told: &mut Told, node: &Node, machine: &Machine, shared: &Shared) {
-    if let Some(registers) = told.tell(node, machine.on_order.as_deref()) {
+fn publish(cursor: &mut CommandCursor, node: &Node, blueprint: &Blueprint, shared: &Shared) {
+    if let Some(registers) = cursor.publish(node, blueprint.on_order.as_deref()) {
         shared.registers.store(Arc::new(registers));
     }
 }

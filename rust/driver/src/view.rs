@@ -1,7 +1,5 @@
-//! The driver's snapshot as JSON: the part about gossip of gabiond's `/snapshot` and of nginx's
-//! `gabion_status`, the same in both.
-//!
-//! I own its form; its names are documented in `docs/reference/status.md`. I only read.
+//! Renders the driver's status as the `gossip` object of gabiond's `/snapshot` and nginx's
+//! `gabion_status`. See `docs/reference/status.md`.
 
 use std::sync::Arc;
 
@@ -11,19 +9,19 @@ use serde_json::{json, Value};
 
 use crate::stats::{DriverSnapshot, DriverStats};
 
-/// A rule as operators know it, in the order of the limiters.
+/// A rule's description in logs and status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RuleName {
-    /// What it is called and does, in the words of a configuration.
+    /// Its name and settings, in configuration syntax.
     pub text: String,
-    /// Digest of its numbers, as peers are told.
+    /// The digest of its limit, as sent to peers.
     pub digest: u64,
 }
 
 /// The names of all rules.
 pub type RuleNames = Arc<[RuleName]>;
 
-/// 64-bit names are texts: JSON's numbers would round them.
+/// 64-bit identifiers are strings, because JSON numbers would round them.
 pub(crate) fn hex(n: u64) -> String {
     format!("{n:016x}")
 }
@@ -86,8 +84,7 @@ impl DriverSnapshot {
         })
     }
 
-    /// The bounds of at most `rules_max` limiters, in their order, as little text as there can be;
-    /// [`unpacked`] reads one of them.
+    /// The bounds of the first `rules_max` limiters as compact arrays. [`unpacked`] decodes one.
     pub fn packed_bounds(&self, rules_max: usize) -> Value {
         let rules = self.bounds.rules.iter().take(rules_max);
         let packed = rules.map(|b| {
@@ -102,7 +99,7 @@ impl DriverSnapshot {
         packed.collect()
     }
 
-    /// The rules that a peer enforces with other numbers.
+    /// The rules for which a peer has a different limit.
     fn differences<'s>(&'s self, peer: &'s PeerView) -> impl Iterator<Item = Value> + 's {
         let differing = peer.differences.differing.iter();
         differing.filter_map(move |(limiter, theirs)| {
@@ -129,7 +126,7 @@ pub fn bound_json(bound: &RuleBound) -> Value {
     })
 }
 
-/// One of [`DriverSnapshot::packed_bounds`]; `None`: it is none.
+/// Decodes one element of [`DriverSnapshot::packed_bounds`]; `None` if it is malformed.
 pub fn unpacked(packed: &Value) -> Option<RuleBound> {
     let number = |at: usize| packed.get(at).and_then(Value::as_u64);
     Some(RuleBound {
@@ -177,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_packed_bound_is_read_as_it_was() {
+    fn unpacked_reads_five_numbers_and_rejects_fewer() {
         let bound = RuleBound {
             bound_hits: 1,
             held_back_hits: 2,

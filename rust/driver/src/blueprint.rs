@@ -1,4 +1,4 @@
-//! What a loop is built from, again after every restart: identity, rules, tunables.
+//! The identity, rules and tunables from which each run of the loop builds its node and pump.
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -18,18 +18,17 @@ use crate::replace::Next;
 use crate::stats::{DriverSnapshot, DriverStats};
 use crate::view::{RuleName, RuleNames};
 
-/// The lasting part of a driver.
-pub(crate) struct Machine {
+pub(crate) struct Blueprint {
     pub(crate) bind: SocketAddr,
     pub(crate) self_addr: Option<SocketAddr>,
     pub(crate) clock: Arc<ClusterClock>,
     pub(crate) on_offset: Option<Box<dyn Fn(i64) + Send>>,
     pub(crate) on_order: Option<Box<dyn Fn(Order) + Send>>,
     pub(crate) discovery: Option<Box<dyn PeerDiscovery>>,
-    /// What the sources of peers say of themselves.
+    /// The health of each discovery source.
     pub(crate) sources: Vec<Health>,
     pub(crate) names: RuleNames,
-    /// Read by the driver's thread alone, once it runs.
+    /// Only the gossip thread uses it.
     session: Cell<u32>,
     node: Config,
     rules: Vec<SubSpec>,
@@ -38,7 +37,7 @@ pub(crate) struct Machine {
     pump_tunables: gabion_pump::Tunables,
 }
 
-impl Machine {
+impl Blueprint {
     pub(crate) fn new(
         config: DriverConfig,
         rules: Vec<SubSpec>,
@@ -70,7 +69,7 @@ impl Machine {
         }
     }
 
-    /// Takes other rules and settings; who this member is stays.
+    /// Adopts a reload's rules and settings. The member's identity stays.
     pub(crate) fn replace<T>(&mut self, next: Next<T>) {
         self.names = names(next.rule_names, &next.limiters);
         self.node.limiters = next.limiters;
@@ -81,7 +80,7 @@ impl Machine {
         self.discovery = next.discovery;
     }
 
-    /// A fresh protocol machine under the current session.
+    /// A new node in the current session.
     pub(crate) fn node(&self) -> Node {
         let mut config = self.node.clone();
         config.session = self.session();
@@ -107,7 +106,7 @@ impl Machine {
             .map_or_else(Entropy::from_system, Entropy::from_seed)
     }
 
-    /// After a restart, sequence numbers begin again, so the session must rise; after a move, too.
+    /// Needed after a restart, which resets sequence numbers, and after a change of address.
     pub(crate) fn next_session(&self) {
         self.session.set(self.session().saturating_add(1));
     }
