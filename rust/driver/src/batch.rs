@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use gabion_wire::MAX_FRAME_BYTES;
 use quinn_udp::RecvMeta;
 
+use crate::address::canonical;
 use crate::limits::RECEIVE_BUFFER_BYTES;
-use crate::socket::canonical;
 
 /// Frames per system call.
 pub(crate) const BATCH_FRAMES: usize = 16;

@@ -9,14 +9,50 @@ use gabion_node::{Config, LimiterSpec, Node};
 use gabion_pump::Pump;
 use gabion_rule::Order;
 use gabion_table::SubSpec;
+use gabion_wire::KeyRing;
 
 use crate::clock::{monotonic_ns, ClusterClock};
-use crate::driver::DriverConfig;
 use crate::entropy::Entropy;
 use crate::memory::size_pump;
+use crate::orders::StandingOrders;
 use crate::replace::Next;
-use crate::stats::{DriverSnapshot, DriverStats};
-use crate::view::{RuleName, RuleNames};
+use crate::stats::{DriverSnapshot, DriverStats, RuleName, RuleNames};
+
+/// A driver's configuration.
+pub struct DriverConfig {
+    /// The socket's address. With port 0 the kernel chooses a port, which is reused on rebinding.
+    pub bind: SocketAddr,
+    /// This member's address as peers see it, if discovery names it and it is not `bind`.
+    pub self_addr: Option<SocketAddr>,
+    /// Node id; never 0.
+    pub node: u64,
+    /// Identifies this run of the member. Keep it for as long as the table's memory.
+    pub incarnation: u64,
+    /// Must increase whenever another driver takes over that memory.
+    pub session: u32,
+    /// Cluster tag ([`crate::ClusterId::tag`]).
+    pub cluster: u32,
+    /// Signing keys. With `None`, frames are neither signed nor verified.
+    pub keys: Option<KeyRing>,
+    /// The rules' names for logs and status, in table order. May be empty.
+    pub rule_names: Vec<String>,
+    /// The source of peer addresses.
+    pub discovery: Box<dyn PeerDiscovery>,
+    /// The expected cluster size while no peer is known; 0 counts as 1.
+    pub members_hint: u32,
+    /// The node's tunables.
+    pub node_tunables: gabion_node::Tunables,
+    /// The pump's tunables.
+    pub pump_tunables: gabion_pump::Tunables,
+    /// A seed to reproduce a run. Production uses `None`, for system randomness.
+    pub rng_seed: Option<u64>,
+    /// The clock that decisions read. Only the driver adjusts it.
+    pub clock: Arc<ClusterClock>,
+    /// Called with the clock's offset in nanoseconds when it changes. nginx stores it in its zone.
+    pub on_offset: Option<Box<dyn Fn(i64) + Send>>,
+    /// Earlier control commands, and the callback for new ones.
+    pub orders: StandingOrders,
+}
 
 pub(crate) struct Blueprint {
     pub(crate) bind: SocketAddr,

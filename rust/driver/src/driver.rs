@@ -11,74 +11,26 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use futures_util::{FutureExt as _, StreamExt as _};
-use gabion_discovery::{PeerDiscovery, PeerSet};
+use gabion_discovery::PeerSet;
 use gabion_node::{LimiterSpec, Reach};
 use gabion_pump::Counters;
 use gabion_rule::{CounterIdentity, Key, KeyHasher, RuleIdx, Share};
 use gabion_table::SubSpec;
-use gabion_wire::KeyRing;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
 
-use crate::blueprint::Blueprint;
+use crate::blueprint::{Blueprint, DriverConfig};
 use crate::clock::{monotonic_ns, ClusterClock, Steering};
 use crate::error::DriverError;
 use crate::limits::{HAND_OVER_MAX_NS, ORDERS_WAITING, RESTART_MAX_NS, RESTART_MIN_NS};
-use crate::orders::{Command, CommandQueue, OrderError, Registers, Reset, StandingOrders};
+use crate::orders::{Command, CommandQueue, OrderError, Registers, Reset};
 use crate::replace::{pair, ReloadReceiver, Replacer, Resume};
+use crate::shared::Shared;
 use crate::socket::{Binder, UdpBinder};
 use crate::state::{self, Persistence};
 use crate::stats::{DriverSnapshot, DriverStats};
 use crate::turn::{End, Loop, LoopState};
 use crate::wake::HitWaker;
-
-/// A driver's configuration.
-pub struct DriverConfig {
-    /// The socket's address. With port 0 the kernel chooses a port, which is reused on rebinding.
-    pub bind: SocketAddr,
-    /// This member's address as peers see it, if discovery names it and it is not `bind`.
-    pub self_addr: Option<SocketAddr>,
-    /// Node id; never 0.
-    pub node: u64,
-    /// Identifies this run of the member. Keep it for as long as the table's memory.
-    pub incarnation: u64,
-    /// Must increase whenever another driver takes over that memory.
-    pub session: u32,
-    /// Cluster tag ([`crate::ClusterId::tag`]).
-    pub cluster: u32,
-    /// Signing keys. With `None`, frames are neither signed nor verified.
-    pub keys: Option<KeyRing>,
-    /// The rules' names for logs and status, in table order. May be empty.
-    pub rule_names: Vec<String>,
-    /// The source of peer addresses.
-    pub discovery: Box<dyn PeerDiscovery>,
-    /// The expected cluster size while no peer is known; 0 counts as 1.
-    pub members_hint: u32,
-    /// The node's tunables.
-    pub node_tunables: gabion_node::Tunables,
-    /// The pump's tunables.
-    pub pump_tunables: gabion_pump::Tunables,
-    /// A seed to reproduce a run. Production uses `None`, for system randomness.
-    pub rng_seed: Option<u64>,
-    /// The clock that decisions read. Only the driver adjusts it.
-    pub clock: Arc<ClusterClock>,
-    /// Called with the clock's offset in nanoseconds when it changes. nginx stores it in its zone.
-    pub on_offset: Option<Box<dyn Fn(i64) + Send>>,
-    /// Earlier control commands, and the callback for new ones.
-    pub orders: StandingOrders,
-}
-
-/// State shared by the loop and the handle.
-pub(crate) struct Shared {
-    pub(crate) snapshot: ArcSwap<DriverSnapshot>,
-    pub(crate) registers: ArcSwap<Registers>,
-    pub(crate) turns: AtomicU64,
-    pub(crate) ready: AtomicBool,
-    pub(crate) key_fingerprint: AtomicU32,
-    /// How long the loop may spend on its hand-over at shutdown.
-    pub(crate) hand_over_ns: AtomicU64,
-    pub(crate) waker: Arc<HitWaker>,
-}
 
 /// A running driver. Dropping it asks the thread to end, and does not wait.
 pub struct DriverHandle {

@@ -3,12 +3,14 @@
 //! Numbers come from the operating system. If that fails, they come from a generator seeded with
 //! the time and process id, and are no longer unpredictable. A fixed seed reproduces a run.
 
+use crate::clock::wall_clock_ns;
+
 /// Numbers per system call.
 const BATCH: usize = 64;
 
 /// The incarnation of a member that starts now, to be kept with the counters' memory.
 pub fn new_incarnation() -> u64 {
-    gabion_node::dated_incarnation(crate::wall_clock_ns(), Entropy::from_system().next())
+    gabion_node::dated_incarnation(wall_clock_ns(), Entropy::from_system().next())
 }
 
 /// 64 random bits, never 0. They are a valid incarnation, but one of [`new_incarnation`] takes less
@@ -51,7 +53,7 @@ impl Entropy {
         }
         if self.used >= BATCH {
             if getrandom::fill(&mut self.batch).is_err() {
-                let seed = crate::wall_clock_ns() ^ u64::from(std::process::id()).rotate_left(32);
+                let seed = wall_clock_ns() ^ u64::from(std::process::id()).rotate_left(32);
                 self.state = Some(seed);
                 return self.next();
             }

@@ -5,6 +5,7 @@
 //! share only the table and a few atomics.
 #![forbid(unsafe_code)]
 
+mod address;
 mod batch;
 mod blueprint;
 mod clock;
@@ -18,6 +19,7 @@ mod memory;
 mod orders;
 mod port;
 mod replace;
+mod shared;
 mod socket;
 mod state;
 mod stats;
@@ -27,9 +29,10 @@ mod turn;
 mod view;
 mod wake;
 
+pub use blueprint::DriverConfig;
 pub use clock::{monotonic_ns, wall_clock_ns, ClusterClock};
 pub use cluster::{node_id_from_seed, ClusterId};
-pub use driver::{spawn, spawn_persistent, spawn_replaceable, DriverConfig, DriverHandle};
+pub use driver::{spawn, spawn_persistent, spawn_replaceable, DriverHandle};
 pub use entropy::{new_incarnation, random_incarnation, random_node_id};
 pub use error::{ClusterIdError, DriverError};
 pub use gabion_pipeline::wake::HitWeight;
@@ -37,6 +40,6 @@ pub use memory::{default_max_cells, memory_bound, size_tunables};
 pub use orders::{OrderError, Registers, StandingOrders};
 pub use replace::{Next, Replacer};
 pub use state::{KeySecret, Persistence, StateFile, StateMetric, StateStatus, StatusWords};
-pub use stats::{DriverSnapshot, DriverStats};
-pub use view::{bound_json, unpacked, RuleName, RuleNames};
+pub use stats::{DriverSnapshot, DriverStats, RuleName, RuleNames};
+pub use view::{bound_json, unpacked};
 pub use wake::HitWaker;

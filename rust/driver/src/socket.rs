@@ -3,13 +3,14 @@
 
 use std::future::Future;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::pin::Pin;
 
 use quinn_udp::{UdpSocketState, BATCH_SIZE};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::UdpSocket;
 
+use crate::address::for_family;
 use crate::batch::{Datagram, Inbox, BATCH_FRAMES};
 use crate::limits::SOCKET_BUFFER_BYTES;
 
@@ -161,31 +162,6 @@ impl Link for UdpLink {
     }
 }
 
-/// Converts an IPv4-mapped address, as a dual-stack socket reports it, to plain IPv4.
-pub(crate) fn canonical(addr: SocketAddr) -> SocketAddr {
-    SocketAddr::new(addr.ip().to_canonical(), addr.port())
-}
-
-/// Where a socket bound to `addr` is reached on this host.
-pub(crate) fn on_this_host(addr: SocketAddr) -> SocketAddr {
-    let ip = match addr.ip() {
-        ip if !ip.is_unspecified() => ip,
-        IpAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
-        IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
-    };
-    SocketAddr::new(ip, addr.port())
-}
-
-/// Converts `addr` to the address family of a socket bound to `local`.
-fn for_family(addr: SocketAddr, local: SocketAddr) -> SocketAddr {
-    match (addr.ip(), local.ip()) {
-        (IpAddr::V4(v4), IpAddr::V6(_)) => {
-            SocketAddr::new(IpAddr::V6(v4.to_ipv6_mapped()), addr.port())
-        }
-        _ => addr,
-    }
-}
-
 /// What an I/O error means for the socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ErrorScope {
@@ -230,7 +206,7 @@ mod tests {
         let dual = UdpLink::bind("[::]:0".parse().unwrap()).expect("this test needs IPv6");
         let plain = UdpLink::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         plain.writable().await.unwrap();
-        let to = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), dual.local_addr().port());
+        let to = SocketAddr::from(([127, 0, 0, 1], dual.local_addr().port()));
         plain.try_send(b"ping", to).unwrap();
         let (from, bytes) = receive(&dual).await;
         assert_eq!((&bytes[..], from), (&b"ping"[..], plain.local_addr()));

@@ -1,12 +1,23 @@
 //! The driver's counters and status snapshot.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use gabion_discovery::HealthView;
 use gabion_node::{Bounds, NodeStats, PeerView, RuleBound};
 use gabion_pump::PumpStats;
 
-use crate::view::RuleNames;
+/// A rule's description in logs and status.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RuleName {
+    /// Its name and settings, in configuration syntax.
+    pub text: String,
+    /// The digest of its limit, as sent to peers.
+    pub digest: u64,
+}
+
+/// The names of all rules.
+pub type RuleNames = Arc<[RuleName]>;
 
 /// Counters of the loop and its socket. They survive restarts of the loop.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

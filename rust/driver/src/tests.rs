@@ -14,8 +14,9 @@ use gabion_table::{Charge, RawMem, SubSpec, Table};
 use gabion_wire::KeyRing;
 use tokio::sync::watch;
 
+use crate::blueprint::DriverConfig;
 use crate::clock::{difference_ns, monotonic_ns};
-use crate::driver::{spawn_with, DriverConfig, DriverHandle};
+use crate::driver::{spawn_with, DriverHandle};
 use crate::replace::{Next, Replacer};
 use crate::socket::{Binder, Link, UdpBinder};
 use crate::{random_incarnation, random_node_id, ClusterClock, OrderError, StandingOrders};

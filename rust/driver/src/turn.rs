@@ -16,10 +16,10 @@ use gabion_pump::{Counters, Pump};
 use gabion_wire::Origin;
 use tokio::sync::watch;
 
+use crate::address::{canonical, on_this_host};
 use crate::batch::{Batch, Inbox};
 use crate::blueprint::Blueprint;
 use crate::clock::{difference_ns, monotonic_ns, Steering};
-use crate::driver::Shared;
 use crate::entropy::Entropy;
 use crate::health::{becomes_ready, log_renewal, Warnings};
 use crate::limits::{
@@ -29,7 +29,8 @@ use crate::limits::{
 use crate::orders::{CommandCursor, CommandQueue};
 use crate::port::{Port, Step};
 use crate::replace::ReloadReceiver;
-use crate::socket::{canonical, on_this_host, Binder};
+use crate::shared::Shared;
+use crate::socket::Binder;
 use crate::state::{Jobs, StateLink, FLUSH_MAX_NS};
 use crate::stats::{DriverSnapshot, DriverStats};
 

@@ -1,25 +1,11 @@
 //! Renders the driver's status as the `gossip` object of gabiond's `/snapshot` and nginx's
 //! `gabion_status`. See `docs/reference/status.md`.
 
-use std::sync::Arc;
-
 use gabion_discovery::HealthView;
 use gabion_node::{PeerView, RuleBound};
 use serde_json::{json, Value};
 
 use crate::stats::{DriverSnapshot, DriverStats};
-
-/// A rule's description in logs and status.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RuleName {
-    /// Its name and settings, in configuration syntax.
-    pub text: String,
-    /// The digest of its limit, as sent to peers.
-    pub digest: u64,
-}
-
-/// The names of all rules.
-pub type RuleNames = Arc<[RuleName]>;
 
 /// 64-bit identifiers are strings, because JSON numbers would round them.
 pub(crate) fn hex(n: u64) -> String {

@@ -10,8 +10,7 @@ use rustix::fs::{fcntl_lock, FlockOperation};
 
 use super::access::Access;
 use super::format::{Header, Rejection};
-use super::transfer;
-use super::worker::POLL;
+use super::transfer::{self, POLL};
 
 /// Empty except during a reload. Child processes share it with their parent.
 #[derive(Clone)]

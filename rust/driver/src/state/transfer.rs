@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, BufReader, Seek as _, SeekFrom};
+use std::time::Duration;
 
 use gabion_wire::Tombstone;
 
@@ -11,6 +12,8 @@ use crate::orders::Registers;
 
 /// Counts per job, which bounds how long the driver's loop is occupied.
 const BATCH: usize = 2_048;
+/// How often the file is checked for a save by another process.
+pub(super) const POLL: Duration = Duration::from_millis(100);
 
 /// Verifies and merges a file. Returns its header, its number of counts, and how many are live.
 pub(super) fn read(

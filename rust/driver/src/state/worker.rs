@@ -12,11 +12,10 @@ use super::access::{Access, Revision, StateLink};
 use super::format::{Header, Rejection};
 use super::status::Word;
 use super::store::{self, Stamp};
-use super::{transfer, Medium, Persistence, StateStatus};
+use super::transfer::{self, POLL};
+use super::{Medium, Persistence, StateStatus};
 use crate::clock::wall_clock_ns;
 
-/// How often the file is checked for a save by another process.
-pub(super) const POLL: Duration = Duration::from_millis(100);
 const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(5);
 const LOG_EVERY: Duration = Duration::from_secs(60);
 /// A file dated further ahead may hold counts that the node does not accept yet.

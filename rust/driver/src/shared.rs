@@ -1,0 +1,21 @@
+//! What the driver's loop and its handle share.
+
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+
+use crate::orders::Registers;
+use crate::stats::DriverSnapshot;
+use crate::wake::HitWaker;
+
+pub(crate) struct Shared {
+    pub(crate) snapshot: ArcSwap<DriverSnapshot>,
+    pub(crate) registers: ArcSwap<Registers>,
+    pub(crate) turns: AtomicU64,
+    pub(crate) ready: AtomicBool,
+    pub(crate) key_fingerprint: AtomicU32,
+    /// How long the loop may spend on its hand-over at shutdown.
+    pub(crate) hand_over_ns: AtomicU64,
+    pub(crate) waker: Arc<HitWaker>,
+}
