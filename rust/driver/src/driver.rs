@@ -171,7 +171,10 @@ impl DriverHandle {
         let Some(saved) = &self.saved else { return };
         let saved = saved.lock().unwrap_or_else(PoisonError::into_inner);
         if saved.recv_timeout(state::LAST_SAVE_TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
-            tracing::error!("state file: the last save timed out; the previous file is kept");
+            tracing::error!(
+                event = "state_save_timed_out",
+                "state file: the last save timed out; the previous file is kept"
+            );
         }
     }
 }
@@ -339,9 +342,10 @@ impl<T: Counters + Send + Sync + 'static, B: Binder> Supervisor<T, B> {
                 pause_ns = RESTART_MIN_NS;
             }
             tracing::error!(
+                event = "gossip_panicked",
                 pause_ms = pause_ns / 1_000_000,
-                "gossip failed inside and starts again; decisions go on locally. Please report \
-                 this with the panic message above"
+                "gossip failed inside and is restarting; requests use local counts meanwhile. \
+                 Please report this with the panic message above"
             );
             if self.stopped_within(runtime, Duration::from_nanos(pause_ns)) {
                 break;

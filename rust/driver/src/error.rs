@@ -9,10 +9,10 @@ use thiserror::Error;
 #[non_exhaustive]
 pub enum DriverError {
     /// The thread could not be created.
-    #[error("no thread for gossip: {0}. Nothing was started; raise the limit of threads")]
+    #[error("cannot create the gossip thread: {0}; raise the limit on threads")]
     Thread(io::Error),
     /// The event loop could not be created.
-    #[error("no event loop for gossip: {0}. Nothing was started; raise the limit of open files")]
+    #[error("cannot create the gossip event loop: {0}; raise the limit on open files")]
     Runtime(io::Error),
 }
 

@@ -1,23 +1,31 @@
-//! Readiness, and warnings about conditions that persist: a clock offset, another secret or a
-//! capacity that is used up.
+//! Readiness, the node's warnings, and warnings about conditions that persist: a clock offset,
+//! another secret or a capacity that is used up.
 
-use gabion_node::{Node, Progress};
+use gabion_node::{Node, Note, PeerView, Progress};
 use gabion_pump::PumpStats;
 
 use crate::limits::{CATCH_UP_TIMEOUT_NS, CLOCK_OFFSET_WARN_NS, CONNECT_TIMEOUT_NS, WARN_EVERY_NS};
+use crate::stats::RuleName;
+use crate::view::hex;
 
 /// Whether a member that started `waited_ns` ago may take traffic. Logs the reason if so, so do not
 /// call it again after that. spec: rep-16
 pub(crate) fn becomes_ready(progress: Progress, waited_ns: u64) -> bool {
     let waited_ms = waited_ns / 1_000_000;
     match progress {
-        Progress::CaughtUp => tracing::info!(waited_ms, "gossip: caught up with all known peers"),
+        Progress::CaughtUp => tracing::info!(
+            event = "caught_up",
+            waited_ms,
+            "gossip: caught up with all known peers"
+        ),
         Progress::Connecting if waited_ns >= CONNECT_TIMEOUT_NS => tracing::warn!(
+            event = "ready_without_peers",
             waited_ms,
             "gossip: ready without an answer from every peer, so counts may be missing; check \
              discovery and the gossip port"
         ),
         _ if waited_ns >= CATCH_UP_TIMEOUT_NS => tracing::warn!(
+            event = "catch_up_timed_out",
             waited_ms,
             "gossip: catch-up timed out and continues in the background; until it ends, this \
              member may admit more than the limits allow"
@@ -29,9 +37,56 @@ pub(crate) fn becomes_ready(progress: Progress, waited_ns: u64) -> bool {
 
 pub(crate) fn log_renewal() {
     tracing::warn!(
+        event = "incarnation_renewed",
         "gossip: peers compacted this member's counts while it was away. It shares them again \
          under a new incarnation; hits that it admitted meanwhile may be lost"
     );
+}
+
+/// Logs a warning of the node. The word in parentheses is the one that the runbook lists.
+pub(crate) fn log_note(note: Note, node: &Node, rules: &[RuleName]) {
+    // One call site for each kind, since adapters throttle by call site.
+    macro_rules! warn {
+        ($event:literal, $kind:literal $(, $($field:tt)+)?) => {
+            tracing::warn!(event = $event, $($($field)+,)? "gossip: {} ({})", note.advice(), $kind)
+        };
+    }
+    match note {
+        Note::DuplicateNode { node, addr } => {
+            warn!("duplicate_node_id", "DuplicateNode", %addr, node = %hex(node))
+        }
+        Note::DuplicatePlace { place, node, addr } => {
+            warn!("duplicate_ordinal", "DuplicatePlace", %addr, node = %hex(node), ordinal = place)
+        }
+        Note::ClockSkew { node, skew_ms } => {
+            warn!("clock_skew", "ClockSkew", node = %hex(node), skew_ms)
+        }
+        Note::ForeignCluster { addr } => warn!("foreign_cluster", "ForeignCluster", %addr),
+        Note::BadSignature { addr } => warn!("bad_signature", "BadSignature", %addr),
+        Note::CellsFull => warn!("cells_full", "CellsFull"),
+        Note::OriginShareFull { node } => {
+            warn!("origin_share_full", "OriginShareFull", node = %hex(node))
+        }
+        Note::OneWay { addr } => warn!("one_way_link", "OneWay", %addr),
+        Note::RegistersFull => warn!("registers_full", "RegistersFull"),
+        Note::TooManyPeers => warn!("too_many_peers", "TooManyPeers"),
+        Note::LimitDiffers {
+            node: id,
+            limiter,
+            theirs,
+        } => {
+            let rule = rules.get(usize::from(limiter)).cloned().unwrap_or_default();
+            let has_id = |peer: &PeerView| peer.identity.is_some_and(|(node, _)| node == id);
+            tracing::warn!(
+                event = "limit_differs",
+                addr = node.peers().find(has_id).map(|peer| tracing::field::display(peer.addr)),
+                node = %hex(id), digest = %hex(rule.digest), peer_digest = %hex(theirs),
+                "gossip: rule {}: a peer has a different limit, and each member enforces its own; \
+                 finish the rollout",
+                rule.text
+            );
+        }
+    }
 }
 
 /// When each warning may be logged again.
@@ -70,6 +125,7 @@ impl Warnings {
         {
             if refused > *logged && now_ns >= *next_ns {
                 tracing::warn!(
+                    event = "capacity_exhausted",
                     capacity,
                     dropped = refused - *logged,
                     "gossip: a capacity is used up and counts are not shared; {remedy}"
@@ -83,6 +139,7 @@ impl Warnings {
         if clock_offset_ns.unsigned_abs() > CLOCK_OFFSET_WARN_NS && now_ns >= self.clock_ns {
             self.clock_ns = now_ns + WARN_EVERY_NS;
             tracing::warn!(
+                event = "clock_offset",
                 offset_ms = clock_offset_ns / 1_000_000,
                 "gossip: cluster time differs from this host's clock; check NTP. If most hosts \
                  agree, the offset decays by 36 s an hour; stopping all members clears it"
@@ -91,6 +148,7 @@ impl Warnings {
         if now_ns >= self.retired_ns && node.is_retired() {
             self.retired_ns = now_ns + WARN_EVERY_NS;
             tracing::warn!(
+                event = "member_retired",
                 "gossip: peers compacted this member's counts while it was away, and may miss its \
                  hits until the current windows end; restart it"
             );
@@ -99,6 +157,7 @@ impl Warnings {
         if let Some(peer) = mismatched.filter(|_| now_ns >= self.secret_ns) {
             self.secret_ns = now_ns + WARN_EVERY_NS;
             tracing::warn!(
+                event = "key_secret_differs",
                 %peer,
                 "gossip: a peer uses a different key secret, so the two share no counters and \
                  each admits the full limit; give all members the same key secret file"

@@ -22,7 +22,7 @@ pub enum OrderError {
     #[error(transparent)]
     Refused(#[from] gabion_node::OrderError),
     /// Gossip is not running, or restarted during the call.
-    #[error("gossip does not run at this moment, and nothing was changed; try again")]
+    #[error("gossip is not running, so nothing was changed; try again")]
     NotRunning,
 }
 

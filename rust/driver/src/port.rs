@@ -117,7 +117,11 @@ impl Port {
         self.consecutive_errors = 0;
         self.failing_since_ns = None;
         let verb = if again { "is bound again" } else { "is bound" };
-        tracing::info!(addr = %link.local_addr(), "the gossip socket {verb}");
+        tracing::info!(
+            event = "gossip_bound",
+            addr = %link.local_addr(),
+            "the gossip socket {verb}"
+        );
         self.link = Some(link);
     }
 
@@ -132,9 +136,10 @@ impl Port {
         let since_ns = *self.failing_since_ns.get_or_insert(mono_ns);
         if first {
             tracing::warn!(
+                event = "gossip_bind_failed",
                 addr = %self.wanted, %error,
-                "the gossip port cannot be bound. Requests are decided on local counts alone \
-                 until it can, and it is tried again; free the address or set another gossip bind"
+                "the gossip port cannot be bound. Requests are decided on local counts while \
+                 binding is retried; free the address or configure another"
             );
         }
         if self.on_fallback {
@@ -151,9 +156,10 @@ impl Port {
         self.pause_ns = STAND_IN_LOOK_NS;
         self.retry_at_ns = mono_ns.saturating_add(self.pause_ns);
         tracing::warn!(
+            event = "gossip_fallback_port",
             addr = %link.local_addr(), wanted = %self.wanted,
-            "gossip goes through another port until its own is free; peers that take no unknown \
-             members do not hear it meanwhile"
+            "gossip goes through another port until its own is free; until then, peers that \
+             reject unknown senders ignore this member"
         );
         self.on_fallback = true;
         self.link = Some(link);
@@ -229,8 +235,9 @@ impl Port {
     fn close(&mut self, error: &std::io::Error, stats: &mut DriverStats) {
         stats.socket_faults += 1;
         tracing::warn!(
+            event = "gossip_socket_failed",
             addr = %self.wanted, %error,
-            "the gossip socket failed and is replaced; decisions go on locally meanwhile"
+            "the gossip socket failed and is replaced; requests use local counts meanwhile"
         );
         self.link = None;
         self.on_fallback = false;

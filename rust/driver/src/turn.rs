@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gabion_discovery::{Health, PeerSet, SelfAddress};
-use gabion_node::{Effect, Input, Node, Note, Now, PeerView, Progress};
+use gabion_node::{Effect, Input, Node, Now, Progress};
 use gabion_pipeline::wake::PollSchedule;
 use gabion_pump::{Counters, Pump};
 use gabion_wire::Origin;
@@ -21,7 +21,7 @@ use crate::batch::{Batch, Inbox};
 use crate::blueprint::Blueprint;
 use crate::clock::{difference_ns, monotonic_ns, Steering};
 use crate::entropy::Entropy;
-use crate::health::{becomes_ready, log_renewal, Warnings};
+use crate::health::{becomes_ready, log_note, log_renewal, Warnings};
 use crate::limits::{
     BURST_PAUSE_MAX_NS, EFFECTS_PER_TURN, FAREWELL_NS, POLL_MIN_NS, RECEIVES_PER_TURN,
     RESET_CATCH_UP_NS, SENDS_PER_TURN, SNAPSHOT_EVERY_NS, SNAPSHOT_PER_RULE_NS, TIMER_EARLY_NS,
@@ -317,6 +317,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             Effect::ClockOffset { offset_ns, step } => {
                 if step {
                     tracing::info!(
+                        event = "clock_stepped",
                         offset_ms = offset_ns / 1_000_000,
                         "the cluster clock was stepped to agree with the peers"
                     );
@@ -328,43 +329,24 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
                 node,
                 incarnation,
             } => {
-                tracing::info!(%addr, "peer up: node={node:016x} incarnation={incarnation:016x}");
+                tracing::info!(
+                    event = "peer_up",
+                    %addr,
+                    "peer up: node={node:016x} incarnation={incarnation:016x}"
+                );
             }
             Effect::PeerDown { addr, node } => {
                 tracing::info!(
+                    event = "peer_down",
                     %addr,
-                    "peer down: node={node:016x}. Its counts stay in force until their windows end"
+                    "peer down: node={node:016x}. Its hits still count until their windows end"
                 );
             }
             Effect::Note(note) => {
                 self.kept.stats.notes += 1;
-                self.say(note);
+                log_note(note, &self.node, &self.blueprint.names);
             }
         }
-    }
-
-    fn say(&self, note: Note) {
-        let Note::LimitDiffers {
-            node,
-            limiter,
-            theirs,
-        } = note
-        else {
-            tracing::warn!("gossip: {note:?}: {}", note.advice());
-            return;
-        };
-        let rule = self.blueprint.names.get(usize::from(limiter));
-        let rule = rule.cloned().unwrap_or_default();
-        let is_of = |peer: &PeerView| peer.identity.is_some_and(|(n, _)| n == node);
-        let peer = self.node.peers().find(is_of);
-        let peer = peer.map_or(String::new(), |peer| peer.addr.to_string());
-        tracing::warn!(
-            "gossip: rule {}: the peer {peer} (node {node:016x}) enforces other numbers (digest \
-             {:016x} here, {theirs:016x} there); {}",
-            rule.text,
-            rule.digest,
-            note.advice()
-        );
     }
 
     /// Sends the node's pending frames. Returns how many were sent or dropped.
@@ -536,7 +518,10 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         self.node.hand_over(self.now());
         while !self.node.has_handed_over() {
             if monotonic_ns() >= until_ns {
-                tracing::warn!("gossip: hand-over timed out; peers may lack some counts");
+                tracing::warn!(
+                    event = "hand_over_timed_out",
+                    "gossip: hand-over timed out; peers may lack some counts"
+                );
                 return;
             }
             if self.turn() {

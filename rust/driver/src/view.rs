@@ -12,8 +12,23 @@ pub(crate) fn hex(n: u64) -> String {
     format!("{n:016x}")
 }
 
+/// Counters that also appear under a plainer name.
+const ALIASES: [(&str, &str); 7] = [
+    ("news_overflow", "update_overflow"),
+    ("refused_shelves", "refused_epochs"),
+    ("refused_strangers", "refused_unknown_senders"),
+    ("shelves", "epochs"),
+    ("socket_faults", "socket_errors"),
+    ("spread_bytes", "forwarding_bytes"),
+    ("spread_rounds", "forwarding_rounds"),
+];
+
 fn named<'n>(counters: impl Iterator<Item = (&'n str, u64)>) -> Value {
-    let counters = counters.map(|(name, count)| (name.to_owned(), Value::from(count)));
+    let counters = counters.flat_map(|(name, count)| {
+        let alias = ALIASES.iter().find(|(old, _)| *old == name);
+        let names = [name].into_iter().chain(alias.map(|(_, alias)| *alias));
+        names.map(move |name| (name.to_owned(), Value::from(count)))
+    });
     Value::Object(counters.collect())
 }
 
@@ -54,11 +69,13 @@ impl DriverSnapshot {
             "running": self.running,
             "bound": self.local_addr,
             "stands_in_for": self.stands_in_for,
+            "fallback_for": self.stands_in_for,
             "receive_buffer_bytes": self.socket_buffers.0,
             "send_buffer_bytes": self.socket_buffers.1,
             "discovered_peers": self.discovered,
             "discovery": self.sources.iter().map(source_json).collect::<Vec<_>>(),
             "peers_left_off": self.peers.len().saturating_sub(peers_max),
+            "peers_omitted": self.peers.len().saturating_sub(peers_max),
             "peers": peers,
             "differences": differences.collect::<Vec<_>>(),
             "members": self.bounds.members,
@@ -158,6 +175,16 @@ fn peer_json(peer: &PeerView) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_alias_repeats_an_existing_counter() {
+        let (node, driver) = (gabion_node::NodeStats::default(), DriverStats::default());
+        let names = node.named().chain(driver.named()).map(|(name, _)| name);
+        let json = named(names.zip(1..));
+        for (name, alias) in ALIASES {
+            assert!(json[name].is_u64() && json[name] == json[alias], "{name}");
+        }
+    }
 
     #[test]
     fn unpacked_reads_five_numbers_and_rejects_fewer() {

@@ -42,7 +42,10 @@ impl Handoff {
             transfer::write(file, header, node)
         });
         if let Some(error) = left.err().filter(|error| error.kind() != Interrupted) {
-            tracing::warn!("gossip: counts cannot be carried over the reload: {error}");
+            tracing::warn!(
+                event = "reload_handoff_failed",
+                "gossip: counts cannot be carried over the reload: {error}"
+            );
         }
     }
 

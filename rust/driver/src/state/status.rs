@@ -86,8 +86,10 @@ impl StateStatus {
         while self.is_loading() {
             if started.elapsed() > LOAD_TIMEOUT {
                 tracing::warn!(
-                    "state file: still loading after {LOAD_TIMEOUT:?}; serving with incomplete \
-                     counts until it is done"
+                    event = "state_load_timed_out",
+                    "state file: still loading after {} s; serving with incomplete counts until it \
+                     is done",
+                    LOAD_TIMEOUT.as_secs()
                 );
                 self.increment(Word::Read);
                 self.set(Word::Loading, 0);

@@ -205,6 +205,7 @@ impl Worker {
         self.merges += 1;
         if self.status.is_loading() {
             tracing::info!(
+                event = "state_loaded",
                 "state file {}: loaded {live} counts in {} ms; {} more had expired or have no rule",
                 path.display(),
                 started.elapsed().as_millis(),
@@ -225,7 +226,11 @@ impl Worker {
         match self.save_if_changed() {
             Ok(()) => {
                 if std::mem::take(&mut self.save_failed) {
-                    tracing::info!("state file {}: saving works again", path.display());
+                    tracing::info!(
+                        event = "state_save_recovered",
+                        "state file {}: saving works again",
+                        path.display()
+                    );
                 }
                 self.update_health();
                 self.status.set(Word::SavedAt, started_s);
@@ -283,6 +288,7 @@ impl Worker {
             if let Some(Rejection::OtherSecret) = file.rejection {
                 let aside = store::set_aside(&file.path)?;
                 tracing::warn!(
+                    event = "state_set_aside",
                     "state file {} was moved to {}",
                     file.path.display(),
                     aside.display()
@@ -331,7 +337,11 @@ impl Worker {
         let logged = &mut self.logged[cause as usize];
         if logged.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
             *logged = Some(Instant::now());
-            tracing::error!("state file {} {problem}", path.display());
+            let event = match cause {
+                Word::Write => "state_save_failed",
+                _ => "state_load_failed",
+            };
+            tracing::error!(event, "state file {} {problem}", path.display());
         }
     }
 }
