@@ -1,8 +1,7 @@
-//! The checker `bound`: nobody is further over a limit than the law allows.
+//! The `bound` checker: over-admission never exceeds what members' reported staleness allows.
 //!
-//! I own what was admitted lately, by whom and when. I promise: a look costs in proportion to the
-//! hits of the last seconds, and only when a limit is exceeded. The law is told from what members
-//! state at that moment, and from the truth. spec: bnd-9
+//! It keeps the last seconds of admissions, and searches them only when a limit is exceeded.
+//! spec: bnd-9
 
 use std::collections::VecDeque;
 
@@ -14,9 +13,9 @@ use crate::config::SECOND;
 use crate::truth::Life;
 use crate::world::World;
 
-/// Hits are remembered for this long; what is staler is taken for not reached.
+/// How long hits are remembered. A peer with staler counts is treated as unreachable.
 const KEPT_NS: u64 = 10 * SECOND;
-/// Clocks of members agree by this long after one was stepped, beside the rule's own window.
+/// How long clocks take to agree after a step, in addition to the rule's window.
 const CLOCKS_SETTLE_NS: u64 = 5 * SECOND;
 
 struct Hit {
@@ -27,15 +26,15 @@ struct Hit {
     hits: u64,
 }
 
-/// What was admitted lately, and when a clock was last stepped.
+/// Recent admissions, and when a clock was last stepped.
 #[derive(Default)]
-pub(crate) struct Lately {
+pub(crate) struct RecentHits {
     hits: VecDeque<Hit>,
     stepped_ns: Option<u64>,
 }
 
-impl Lately {
-    /// A member's clock was stepped.
+impl RecentHits {
+    /// Records that a member's clock was stepped.
     pub(crate) fn stepped(&mut self, now_ns: u64) {
         self.stepped_ns = Some(now_ns);
     }
@@ -57,10 +56,10 @@ impl Lately {
 }
 
 impl World {
-    /// `bound`, for a hit just admitted at `member` and entered in the truth.
+    /// `bound`, for a hit that `member` just admitted and that is already in the truth.
     pub(crate) fn check_bound(&mut self, member: usize, rule: RuleIdx, key: Key, hits: u32) {
         let (at_ns, life) = (self.now_ns, self.members[member].life);
-        self.lately.push(Hit {
+        self.recent.push(Hit {
             at_ns,
             rule,
             key,
@@ -76,11 +75,11 @@ impl World {
             return;
         }
         if matches!(self.config.node.fanout, Fanout::Members(_)) {
-            return; // who is missed by all rounds hears later than is stated. spec: dis-14
+            return; // forwarding can miss a member for longer than is reported. spec: dis-14
         }
         let window_ns = plan.bucket_ns.saturating_mul(u64::from(plan.closed) + 2);
         let unsettled = window_ns.saturating_add(CLOCKS_SETTLE_NS);
-        let stepped = self.lately.stepped_ns;
+        let stepped = self.recent.stepped_ns;
         if stepped.is_some_and(|at| at_ns < at.saturating_add(unsettled)) {
             return;
         }
@@ -99,14 +98,14 @@ impl World {
         if over > allowed {
             let limit = plan.limit;
             let detail = format!(
-                "rule {rule} {key:?}: {truth} admitted of {limit}, the law allows {allowed} more: \
-                 {why}"
+                "rule {rule} {key:?}: {truth} admitted of {limit}, the bound allows {allowed} \
+                 more: {why}"
             );
             self.violate("bound", member, detail);
         }
     }
 
-    /// What the law allows `member` not to know now, and how that comes. spec: bnd-9
+    /// How many hits `member` may be unaware of, and a breakdown for the message. spec: bnd-9
     fn allowed_over(
         &self,
         member: usize,
@@ -131,18 +130,18 @@ impl World {
             allowed += may;
             why += &format!("{may} of member {}'s {own}; ", other.index);
         }
-        // Lives that ended, and what the node knows and the table does not.
+        // Hits of earlier incarnations, and hits in the node that are not yet in the table.
         let total = self.truth.window(rule, key, epochs.clone());
         let heard: u64 = epochs.clone().map(|e| me.remote(rule, key, e)).sum();
         let unheard = total.saturating_sub(of(me.life) + heard);
         let dead = (total - living.min(total)).min(unheard);
         let used = me.read(rule, key, self.now_ns).map_or(0, |r| r.used);
         let outside = (of(me.life) + heard).saturating_sub(used);
-        why += &format!("{dead} of lives that ended; {outside} not in the table yet");
+        why += &format!("{dead} of earlier incarnations; {outside} not in the table yet");
         (allowed + dead + outside, why)
     }
 
-    /// What `other` may have admitted that `member` does not know.
+    /// How many of `other`'s hits may not have reached `member`.
     fn unseen(&self, member: usize, other: usize, rule: RuleIdx, key: Key, limit: u32) -> u64 {
         let (me, other) = (&self.members[member], &self.members[other]);
         let (mine, theirs) = (me.now(self.now_ns), other.now(self.now_ns));
@@ -159,7 +158,7 @@ impl World {
         let late = |age_ns: u64| match age_ns < KEPT_NS {
             true => {
                 let since_ns = self.now_ns.saturating_sub(age_ns);
-                self.lately.since(rule, key, other.life, since_ns)
+                self.recent.since(rule, key, other.life, since_ns)
             }
             false => u64::MAX,
         };

@@ -1,20 +1,21 @@
-//! What members may cost: frames and bytes per second, and memory. Checkers `bounds` (what one
-//! frame may be) and `budget`.
+//! The `budget` checker, for each member's frames, bytes and memory, and the frame size check of
+//! `bounds`.
 //!
-//! The budgets, for one member and one second, with L links, `a` hits admitted there in this and
-//! the last second (where news is forwarded: anywhere), `f` frames received, R rows (rule, key,
-//! epoch) that anybody may still count:
+//! Budgets are per member and second, with L links, `a` hits admitted there in this and the
+//! previous second (anywhere, with forwarding), `f` frames received and R live rows (rule, key,
+//! epoch):
 //!
-//! - frames, while no fault is on: `L * (30 + min(a, 1000) + R/12) + f/2 + 10`. A hit is at most
-//!   one round, a round one frame a link (two where links have delays of their own: those that
-//!   overtake others look like losses, and rows are sent again); 30 are heartbeats, digests and
-//!   cold rows; every other frame received may be answered; and rows are repaired.
-//! - frames, always: `packets_per_second + L * (300 + R/4) + f`.
-//! - bytes, while no fault is on: `70 * frames + L * (20 * a + 30 * R)`; always: as many frames of
-//!   the greatest length.
-//! - rows held: R, and `max_cells` in any case. Their memory: 128 bytes each (a cell, an index slot
-//!   and up to 12 origins), 16 KiB for each (rule, epoch) that is kept or about to go (a segment of
-//!   cells, one of origins, an index page), and 704 KiB of emptied segments kept for reuse.
+//! - Frames without faults: `L * (30 + min(a, 1000) + R/12) + f/2 + 10`. A hit causes at most one
+//!   send round, and a round one frame per link. That doubles with per-link delays, where
+//!   reordering looks like loss. The other terms cover heartbeats, digests and non-urgent rows
+//!   (30), acknowledgements (`f/2`) and repair (`R/12`).
+//! - Frames always: `packets_per_second + L * (300 + R/4) + f`.
+//! - Bytes without faults: `70 * frames + L * (20 * a + 30 * R)`. Always: every frame at the
+//!   maximum size.
+//! - Rows held: R, and never more than `max_cells`.
+//! - Memory: 128 bytes per row (a cell, an index slot and up to 12 origins), 16 KiB per (rule,
+//!   epoch) that is live or expiring (a segment of cells, one of origins and an index page), and
+//!   704 KiB of empty segments kept for reuse.
 
 use gabion_node::limits::GRACE_EPOCHS;
 use gabion_node::Fanout;
@@ -24,23 +25,23 @@ use crate::check::RECOVERY_NS;
 use crate::config::{Plant, SECOND};
 use crate::world::World;
 
-/// Members meet in this time; until then they say more than they will.
-const MEETING_NS: u64 = 4 * SECOND;
-/// Rows that are over are still held for so many epochs: their memory is given back in slices.
+/// The time that members take to connect, during which they send more.
+const CONNECT_NS: u64 = 4 * SECOND;
+/// Expired rows may be held for this many epochs, because memory is freed incrementally.
 const EXPIRY_EPOCHS: u64 = 2;
-/// Worlds with more counters than this are too large to be counted each second.
+/// With more counters than this, counting rows every second is too slow.
 const COUNTERS_MAX: usize = 50_000;
-/// Length of a padded frame, when that fault is planted.
+/// The frame size that [`Plant::FatFrames`] accounts for.
 const FAT_BYTES: usize = 1_150;
 
 /// Memory of emptied segments that a store keeps for reuse: 64 of cells, 64 of origins.
 const SPARE_BYTES: u64 = 704 << 10;
-/// Memory of a row at most.
+/// The most memory per row.
 const ROW_BYTES: u64 = 128;
-/// Memory of a (rule, epoch), beside its rows.
-const SHELF_BYTES: u64 = 16 << 10;
+/// The fixed memory per (rule, epoch).
+const EPOCH_BYTES: u64 = 16 << 10;
 
-/// What a member sent in this second and why.
+/// A member's traffic in the current second.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Traffic {
     pub(crate) frames: u64,
@@ -59,7 +60,7 @@ struct Budget {
 }
 
 impl World {
-    /// One frame leaves a member: `bounds` looks at it, `budget` counts it.
+    /// Checks the size of an outgoing frame, and counts it against the budget.
     pub(crate) fn account(&mut self, from: usize, bytes: &[u8]) {
         self.report.checks += 1;
         let mut length = bytes.len();
@@ -77,9 +78,9 @@ impl World {
     /// `budget`: what each member sent in the last second, and what it holds.
     pub(crate) fn check_budgets(&mut self) {
         let rows = self.rows_that_may_count();
-        let well_ns = self.troubled_ns.saturating_add(RECOVERY_NS);
-        let met = self.now_ns > MEETING_NS;
-        let calm = met && (self.troubled_ns == 0 || self.now_ns > well_ns + SECOND);
+        let well_ns = self.last_fault_ns.saturating_add(RECOVERY_NS);
+        let met = self.now_ns > CONNECT_NS;
+        let calm = met && (self.last_fault_ns == 0 || self.now_ns > well_ns + SECOND);
         let forwards = matches!(self.config.node.fanout, Fanout::Members(_));
         let all = |count: fn(&Traffic) -> u64| -> u64 {
             self.members
@@ -115,7 +116,7 @@ impl World {
             (memory, budget.memory, "bytes of rows held"),
         ];
         for (n, (used, most, what)) in used.into_iter().enumerate() {
-            // The shares of `cells` and of their bytes are one figure.
+            // Rows and their bytes are reported as one figure.
             let share = &mut self.report.budget_permille[n.min(2)];
             *share = (*share).max(used * 1_000 / most.max(1));
             if used > most {
@@ -130,7 +131,7 @@ impl World {
         let links = u64::try_from(self.members.len()).unwrap_or(u64::MAX) - 1;
         let (heard, tunables) = (traffic.heard, &self.config.node);
         let max_cells = u64::from(tunables.max_cells);
-        // What is known of a forged world is what it is bounded by.
+        // Once corrupt frames were accepted, only the configured cap bounds the rows.
         let forged = !self.config.authenticated && self.network.stats.damaged > 0;
         let counted = rows.filter(|_| !forged);
         let rows = counted.unwrap_or(max_cells).min(max_cells);
@@ -138,7 +139,7 @@ impl World {
         let always = tunables.packets_per_second + links * (300 + rows / 4) + heard;
         let longest = u64::try_from(MAX_FRAME_BYTES).unwrap_or(u64::MAX);
         let (frames, bytes) = if calm {
-            let rounds = admitted.min(1_000) * self.sent_for_a_round();
+            let rounds = admitted.min(1_000) * self.frames_per_round();
             let frames = links * (30 + rounds + rows / 12) + heard / 2 + 10;
             (frames, 70 * frames + links * (20 * admitted + 30 * rows))
         } else {
@@ -148,12 +149,12 @@ impl World {
             frames: frames.min(always),
             bytes,
             cells: rows,
-            memory: SPARE_BYTES + rows * ROW_BYTES + (stats.shelves + 4) * SHELF_BYTES,
+            memory: SPARE_BYTES + rows * ROW_BYTES + (stats.shelves + 4) * EPOCH_BYTES,
         }
     }
 
-    /// Frames a link may need for one round: what is overtaken is taken for lost. spec: link-9
-    fn sent_for_a_round(&self) -> u64 {
+    /// Frames per link and send round. Reordered frames are taken for lost and resent. spec: link-9
+    fn frames_per_round(&self) -> u64 {
         if self.config.links.is_empty() {
             1
         } else {
@@ -170,7 +171,7 @@ impl World {
         let floor = |rule| {
             let plan = self.plan(rule);
             let now_of = |ns| plan.epoch_of(ns);
-            // A driver that stood still has not looked yet: that is its second of grace.
+            // Allow two seconds for a stalled driver to expire rows.
             let clock = |m: &crate::member::Member| {
                 m.clock.cluster_ns(self.now_ns).saturating_sub(2 * SECOND)
             };

@@ -1,10 +1,13 @@
-//! The checkers: what must hold in every world, whatever is done to it.
+//! The checkers for counts and denials. They hold under any fault.
 //!
-//! `truth`: no view exceeds what was admitted. `early-denial`: nobody is denied while the truth is
-//! under the limit. `starve`: while no fault is on, news reaches every peer in time. `converge`:
-//! once faults end, all views are equal. `bounds`: cells, bases, rows. `strict`: of a strict rule
-//! nothing is admitted beyond the limit. `budget` lives in
-//! [`crate::budget`], `same-trace`, which compares two runs, in [`crate::run`].
+//! - `truth`: no member counts more than was admitted.
+//! - `early-denial`: no request is denied while the true count is under the limit.
+//! - `starve`: without faults, every hit reaches every peer in time.
+//! - `converge`: once faults end, all members have the same counts.
+//! - `bounds`: cells, bases and rows stay within their caps.
+//! - `strict`: a strict rule never exceeds its limit.
+//!
+//! `docs/dev/simulator.md` lists the checkers in other modules.
 
 use std::fmt;
 
@@ -18,16 +21,15 @@ use crate::member::Member;
 use crate::truth::EpochTruth;
 use crate::world::{head_ahead, ms, Event, World};
 
-/// One admitted hit in this many is followed to every peer.
+/// One admission in this many is sampled for `starve`.
 const SAMPLE_ONE_IN: u64 = 4;
-/// Faults must be over for this long before news has a deadline again: links are found dead and
-/// alive, sessions believed, repairs run.
+/// How long after a fault the `starve` deadline applies again. Links must reconnect and repair.
 pub(crate) const RECOVERY_NS: u64 = 10 * SECOND;
 
-/// What still holds once a damaged datagram passed for a good one: nothing about counts.
-const HOLD_UNDER_FORGERY: [&str; 2] = ["bounds", "budget"];
+/// The checkers that still apply once a corrupt datagram was accepted.
+const CHECKED_AFTER_CORRUPTION: [&str; 2] = ["bounds", "budget"];
 
-/// Something that must not be.
+/// A broken invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// Which checker found it.
@@ -56,7 +58,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What was known when a hit was admitted, to see whether it reaches the others.
+/// The true count when a hit was admitted, which every peer must later know.
 pub(crate) struct Sample {
     rule: RuleIdx,
     key: Key,
@@ -68,7 +70,7 @@ pub(crate) struct Sample {
 impl World {
     pub(crate) fn violate(&mut self, checker: &'static str, member: usize, detail: String) {
         let forged = !self.config.authenticated && self.network.stats.damaged > 0;
-        if forged && !HOLD_UNDER_FORGERY.contains(&checker) {
+        if forged && !CHECKED_AFTER_CORRUPTION.contains(&checker) {
             return;
         }
         let violation = Violation {
@@ -98,11 +100,11 @@ impl World {
         key: Key,
     ) -> std::ops::RangeInclusive<u64> {
         let plan = self.plan(rule);
-        let held = &self.members[member];
-        let now = plan.epoch_of(held.clock.cluster_ns(self.now_ns));
+        let state = &self.members[member];
+        let now = plan.epoch_of(state.clock.cluster_ns(self.now_ns));
         let last = now + head_ahead(&plan);
-        let mut later = self.truth.later(rule, key, now, held.life);
-        later.push(plan.epoch_of(held.peak_cluster_ns).min(last));
+        let mut later = self.truth.later(rule, key, now, state.life);
+        later.push(plan.epoch_of(state.peak_cluster_ns).min(last));
         let head = later
             .into_iter()
             .filter(|&epoch| epoch <= last)
@@ -111,7 +113,7 @@ impl World {
         now.saturating_sub(u64::from(plan.live_epochs()) - 1)..=now.max(head)
     }
 
-    /// `early-denial`: a denial needs a truth that is at the limit.
+    /// `early-denial`: a denial requires the true count to be at the limit.
     pub(crate) fn check_denial(
         &mut self,
         member: usize,
@@ -124,7 +126,7 @@ impl World {
         let plan = self.plan(rule);
         let pace = self.config.rules[usize::from(rule)].pace;
         if hits > plan.limit() || pace != Pace::Fast && verdict.is_on_share() {
-            return; // more than it could ever give, or more than this member's share
+            return; // the request exceeds the whole limit, or this member's share
         }
         match plan {
             Plan::Window(_) => {
@@ -167,7 +169,7 @@ impl World {
         }
     }
 
-    /// `strict`: all that members admitted of a strict rule in a window is within its limit.
+    /// `strict`: the cluster's total in a window is within the limit.
     pub(crate) fn check_strict(&mut self, member: usize, rule: RuleIdx, key: Key, epoch: u64) {
         let (Plan::Window(plan), Pace::Strict { .. }) =
             (self.plan(rule), self.config.rules[usize::from(rule)].pace)
@@ -178,7 +180,7 @@ impl World {
             || self.config.has_wrong_clocks()
             || !self.config.roomy
         {
-            return; // shares of buckets; restarts in other epochs; rows that are forgotten
+            return; // weighting, wrong clocks and evictions each allow some excess
         }
         self.report.checks += 1;
         let first = epoch.saturating_sub(u64::from(plan.closed));
@@ -199,15 +201,15 @@ impl World {
     /// `truth` for one counter at one member, in the node and in the table.
     pub(crate) fn check_counter(&mut self, member: usize, rule: RuleIdx, key: Key) {
         let epochs = self.counting(member, rule, key);
-        let held = &self.members[member];
+        let state = &self.members[member];
         let last = epochs.end().saturating_add(1);
         for epoch in *epochs.start()..=last {
             self.report.checks += 1;
-            let remote = held.remote(rule, key, epoch);
+            let remote = state.remote(rule, key, epoch);
             if remote == 0 {
                 continue;
             }
-            let others = self.truth.epoch(rule, key, epoch).others(held.life);
+            let others = self.truth.epoch(rule, key, epoch).others(state.life);
             if remote > others {
                 let detail = format!(
                     "rule {rule} {key:?} epoch {epoch}: node shows {remote} of others, who \
@@ -219,7 +221,7 @@ impl World {
         if !matches!(self.plan(rule), Plan::Window(_)) {
             return;
         }
-        let used = held
+        let used = state
             .read(rule, key, self.now_ns)
             .map_or(0, |reading| reading.used);
         let truth = self.truth.window(rule, key, epochs.clone());
@@ -231,10 +233,10 @@ impl World {
         }
     }
 
-    /// All counters at all members, and every bound.
+    /// Runs the periodic checks on all members.
     pub(crate) fn sweep(&mut self) {
         let counters: Vec<(RuleIdx, Key)> = self.truth.counters().collect();
-        // Worlds with very many keys are swept in part, another part each time.
+        // With very many keys, each sweep checks a different subset.
         let stride = (counters.len() * self.members.len() / 4_000).max(1);
         let phase = usize::try_from(self.now_ns / SECOND).unwrap_or(0) % stride;
         for member in 0..self.members.len() {
@@ -252,12 +254,12 @@ impl World {
         self.check_budgets();
     }
 
-    /// `bounds`: what a member holds.
+    /// `bounds`: a member's storage is within its caps.
     fn check_bounds(&mut self, member: usize) {
         self.report.checks += 3;
-        let held = &self.members[member];
-        let cells = held.node.stats().cells;
-        let (bases, table) = (held.pump.bases(), held.table.stats());
+        let state = &self.members[member];
+        let cells = state.node.stats().cells;
+        let (bases, table) = (state.pump.bases(), state.table.stats());
         let cells_max = u64::from(self.config.node.max_cells);
         if cells > cells_max {
             self.violate(
@@ -272,7 +274,7 @@ impl World {
         }
     }
 
-    /// Follows one admitted hit in some.
+    /// Samples an admission, to check it after `starve_ns`.
     pub(crate) fn sample(&mut self, rule: RuleIdx, key: Key, epoch: u64) {
         if self.config.starve_ns == 0 || self.rng.below(SAMPLE_ONE_IN) != 0 {
             return;
@@ -289,38 +291,38 @@ impl World {
         self.push(due_ns, Event::Sample(Box::new(sample)));
     }
 
-    /// `starve`: everybody who could hear of a hit has.
+    /// `starve`: every member with the rule knows the sampled hits.
     pub(crate) fn check_sample(&mut self, sample: &Sample) {
-        self.note_trouble();
-        let calm_since = self.troubled_ns.saturating_add(RECOVERY_NS);
-        if (self.troubled_ns > 0 && sample.at_ns < calm_since) || !self.config.roomy {
+        self.note_active_fault();
+        let calm_since = self.last_fault_ns.saturating_add(RECOVERY_NS);
+        if (self.last_fault_ns > 0 && sample.at_ns < calm_since) || !self.config.roomy {
             return;
         }
         let plan = self.plan(sample.rule);
         let there = self.members.iter().filter(|member| !member.gone);
         let alive: Vec<u32> = there.map(|member| member.life).collect();
         for member in 0..self.members.len() {
-            let held = &self.members[member];
-            if held.gone {
+            let state = &self.members[member];
+            if state.gone {
                 continue;
             }
-            let now = plan.epoch_of(held.clock.cluster_ns(self.now_ns));
+            let now = plan.epoch_of(state.clock.cluster_ns(self.now_ns));
             let oldest = now.saturating_sub(u64::from(plan.live_epochs()) - 1);
-            let known = held.local(sample.rule).is_some();
+            let known = state.local(sample.rule).is_some();
             if !known || sample.epoch < oldest || sample.epoch > now {
                 continue;
             }
-            let news: u64 = alive
+            let expected: u64 = alive
                 .iter()
-                .filter(|&&life| life != held.life)
+                .filter(|&&life| life != state.life)
                 .map(|&life| sample.truth.of(life))
                 .sum();
-            let remote = held.remote(sample.rule, sample.key, sample.epoch);
+            let remote = state.remote(sample.rule, sample.key, sample.epoch);
             self.report.news_followed += 1;
-            if remote < news && !sample.truth.ambiguous {
+            if remote < expected && !sample.truth.ambiguous {
                 let detail = format!(
-                    "rule {} {:?} epoch {}: shows {remote} of {news} that others had admitted at \
-                     {} ms",
+                    "rule {} {:?} epoch {}: shows {remote} of {expected} that others had admitted \
+                     at {} ms",
                     sample.rule,
                     sample.key,
                     sample.epoch,
@@ -331,7 +333,7 @@ impl World {
         }
     }
 
-    /// `converge`: every view of every live epoch is the same.
+    /// `converge`: all members have the same count for every live epoch.
     pub(crate) fn compare_views(&mut self) {
         let counters: Vec<(RuleIdx, Key)> = self.truth.counters().collect();
         for (rule, key) in counters {
@@ -385,7 +387,7 @@ impl World {
         }
     }
 
-    /// What the tables show is what the nodes know, where a row is due.
+    /// Tables match their nodes, for keys that must have a row.
     fn compare_tables(&mut self, rule: RuleIdx, key: Key) {
         let plan = self.plan(rule);
         let Plan::Window(window) = plan else { return };
@@ -394,35 +396,35 @@ impl World {
             return;
         }
         for index in 0..self.members.len() {
-            let held = &self.members[index];
-            if held.gone || held.local(rule).is_none() {
+            let state = &self.members[index];
+            if state.gone || state.local(rule).is_none() {
                 continue;
             }
             let epochs = self.counting(index, rule, key);
-            let now = plan.epoch_of(held.clock.cluster_ns(self.now_ns));
+            let now = plan.epoch_of(state.clock.cluster_ns(self.now_ns));
             if *epochs.end() > now {
-                continue; // its clock went back: the head is ahead
+                continue; // its clock went back, so the row is in a later epoch
             }
             let mut known = 0;
-            let mut asked = 0;
+            let mut own_hits = 0;
             let mut ambiguous = false;
             for epoch in epochs {
-                known += held.remote(rule, key, epoch) + held.own(rule, key, epoch);
+                known += state.remote(rule, key, epoch) + state.own(rule, key, epoch);
                 let truth = self.truth.epoch(rule, key, epoch);
-                asked += truth.of(held.life);
+                own_hits += truth.of(state.life);
                 ambiguous |= truth.ambiguous;
             }
-            let used = held
+            let used = state
                 .read(rule, key, self.now_ns)
                 .map_or(0, |reading| reading.used);
             let members = u64::try_from(self.members.len()).unwrap_or(1);
-            let due = asked > 0 || known > u64::from(plan.limit()) / (2 * members);
-            // A table keeps what an earlier leader was told by members that are gone since.
-            let kept = held.identity.session > 1 && used > known;
+            let due = own_hits > 0 || known > u64::from(plan.limit()) / (2 * members);
+            // After a leader change, the table may keep counts of members that have since left.
+            let kept = state.identity.session > 1 && used > known;
             if !ambiguous && !kept && used != known && (due || used != 0) {
                 let detail = format!(
                     "rule {rule} {key:?}: table shows {used}, node knows {known} (own hits: \
-                     {asked})"
+                     {own_hits})"
                 );
                 return self.violate("converge", index, detail);
             }

@@ -1,22 +1,21 @@
 //! A member's clocks, all driven by the world's true time.
 //!
-//! True time is nanoseconds since the start of the world. A member sees a monotonic clock that
-//! starts anywhere, drifts, and may stand still (a host that was asleep), plus a wall clock that
-//! it reads once, when its driver starts; cluster time = monotonic + that base + the offset its
-//! node found.
+//! True time is nanoseconds since the start of the world. A member's monotonic clock starts at any
+//! value, drifts, and may stop while the host sleeps. Its wall clock is read once, when the driver
+//! starts. Cluster time is the monotonic time, plus that base, plus the node's correction.
 
 use serde::{Deserialize, Serialize};
 
 /// Unix time at the start of every world, nanoseconds: 2026-11-29 00:00:00 UTC.
 pub const WORLD_UNIX_NS: u64 = 1_795_910_400_000_000_000;
 
-/// How a clock is wrong.
+/// A clock's errors.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ClockFault {
-    /// What the wall clock is ahead of true time when the driver starts, nanoseconds.
+    /// How far the wall clock is ahead of true time when the driver starts.
     pub wall_error_ns: i64,
-    /// How fast the monotonic clock runs too fast, parts per million.
+    /// The monotonic clock's drift, in parts per million.
     pub drift_ppm: i32,
 }
 
@@ -31,7 +30,7 @@ pub struct Clock {
     base_ns: i64,
     /// The same for the host's clock, which no correction changes.
     host_base_ns: i64,
-    /// What the node added.
+    /// The node's correction.
     offset_ns: i64,
 }
 
@@ -82,7 +81,7 @@ impl Clock {
             .saturating_add_signed(self.offset_ns)
     }
 
-    /// The node's verdict on this clock, relative to the base.
+    /// Sets the node's correction, relative to the base.
     pub fn set_offset(&mut self, offset_ns: i64) {
         self.offset_ns = offset_ns;
     }
@@ -92,7 +91,7 @@ impl Clock {
         self.offset_ns
     }
 
-    /// A new driver over kept memory: the offset found so far moves into the base.
+    /// Folds the correction into the base, for a new driver on the same table.
     pub fn keep_offset(&mut self) {
         self.base_ns = self.base_ns.saturating_add(self.offset_ns);
         self.offset_ns = 0;
@@ -110,7 +109,7 @@ impl Clock {
         self.base_ns = self.base_ns.saturating_sub(by_ns);
     }
 
-    /// The monotonic clock stood still for the `by_ns` before true time `now_ns`.
+    /// Makes the monotonic clock stop for the `by_ns` before true time `now_ns`.
     pub fn lose(&mut self, now_ns: u64, by_ns: u64) {
         self.since_mono_ns = self.mono_ns(now_ns.saturating_sub(by_ns));
         self.since_true_ns = now_ns;
@@ -135,7 +134,7 @@ mod tests {
     const SECOND: u64 = 1_000_000_000;
 
     #[test]
-    fn a_right_clock_tells_true_time_whatever_its_monotonic_start() {
+    fn a_correct_clock_shows_true_time_whatever_its_monotonic_start() {
         let clock = Clock::new(ClockFault::default(), 5 * SECOND, 77);
         assert_eq!(clock.mono_ns(5 * SECOND), 77);
         assert_eq!(clock.cluster_ns(9 * SECOND), WORLD_UNIX_NS + 9 * SECOND);
@@ -166,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn when_is_the_first_moment_or_nearly() {
+    fn when_inverts_the_monotonic_clock_within_nanoseconds() {
         for drift_ppm in [-200, 0, 200] {
             let clock = Clock::new(
                 ClockFault {

@@ -1,5 +1,5 @@
-//! What a world is made of, and what is done to it. As JSON this is a scenario:
-//! `docs/dev/simulator.md`.
+//! The scenario: a world's members, rules, network, loads and faults. `docs/dev/simulator.md`
+//! describes its JSON form.
 
 use gabion_admit::Plan;
 use gabion_node::Tunables as NodeTunables;
@@ -12,7 +12,7 @@ use crate::forms;
 use crate::network::{LinkDelay, NetworkFault, CALM};
 use crate::orders::Order;
 
-/// One rule of a world; all members have the same.
+/// A simulated rule.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SimRule {
@@ -25,7 +25,7 @@ pub struct SimRule {
     /// Error budget, parts per million.
     #[serde(default = "one_percent")]
     pub error_budget_ppm: u32,
-    /// How members share it; a strict rule has a part for each member.
+    /// How members share the limit.
     #[serde(default, with = "forms::PaceForm", skip_serializing_if = "is_fast")]
     pub pace: Pace,
 }
@@ -39,7 +39,7 @@ fn one_percent() -> u32 {
 }
 
 impl SimRule {
-    /// A rule with the default error budget and room for everything.
+    /// A rule with the default error budget and no cardinality cap.
     pub fn new(algorithm: Algorithm) -> Self {
         SimRule {
             algorithm,
@@ -49,50 +49,50 @@ impl SimRule {
         }
     }
 
-    /// Its precomputed numbers.
+    /// Its precomputed parameters.
     pub fn plan(&self) -> Plan {
         Plan::new(&self.algorithm)
     }
 }
 
-/// A fault that the code under test is made to have, to show that a checker finds it.
+/// A bug that is injected to show that a checker finds it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Plant {
-    /// None: the real thing.
+    /// No bug.
     #[default]
     None,
-    /// Own counts are announced twice over. Found by `truth`.
+    /// A member announces twice its count. Found by `truth`.
     DoubleAnnounce,
-    /// A remote total is raised in the table beyond what the node said. Found by `truth`.
+    /// The table gets a higher remote total than the node has. Found by `truth`.
     CorruptTotals,
-    /// A request that would leave little is denied. Found by `early-denial`.
+    /// A request that would leave fewer than 3 hits is denied. Found by `early-denial`.
     DenyEarly,
-    /// Frames of one member to one other vanish although no fault is on. Found by `converge`.
+    /// Frames to member 1 vanish while no fault is active. Found by `converge`.
     DropLink,
-    /// Own counts of one key in eight are never given to the node. Found by `starve`.
+    /// One turn in four discards a changed row before the pump sees it. Found by `starve`.
     SkipKeys,
-    /// Something in the order of a hash map. Found by `same-trace`.
+    /// Delays depend on a randomly seeded hasher. Found by `same-trace`.
     HashOrder,
     /// Frames grow past their budget. Found by `bounds`.
     LongFrames,
-    /// The node's cell cap is not what the world was told. Found by `bounds`.
+    /// The node's cell cap is higher than configured. Found by `bounds`.
     LeakCells,
     /// The table does not mark charged rows dirty. Found by `starve`.
     Unmarked,
     /// The table drops a bucket when it closes. Found by `converge`.
     LostBuckets,
-    /// Every driver looks at its rows every 0.4 s, and says that it does in time. Found by `bound`.
+    /// Drivers poll only every 0.4 s, without reporting the delay. Found by `bound`.
     LateTurns,
-    /// A member believes that the whole limit of a strict rule is its part. Found by `strict`.
+    /// Each member takes the whole limit of a strict rule as its share. Found by `strict`.
     WholePart,
     /// Every frame is sent twice. Found by `budget`.
     TwiceFrames,
-    /// Every frame is padded, which the receiver skips. Found by `budget`.
+    /// Every frame counts as padded to nearly the maximum size. Found by `budget`.
     FatFrames,
-    /// Each admitted hit leaves made-up counters in the node. Found by `budget`.
+    /// Each admitted hit adds spurious counters to the node. Found by `budget`.
     Hoard,
-    /// One member acknowledges eras and flags and does not take them. Found by `orders`.
+    /// One member acknowledges resets and flags without applying them. Found by `orders`.
     DeafToOrders,
 }
 
@@ -151,7 +151,7 @@ pub enum Target {
 pub enum Keys {
     /// Always this one.
     One(u32),
-    /// Any of the first n, alike.
+    /// One of the first n, uniformly.
     Uniform(u32),
     /// Any of the first n, Zipf with exponent 1.
     Zipf(u32),
@@ -168,7 +168,7 @@ pub enum Arrival {
         /// Pause between two.
         every_ns: u64,
     },
-    /// At random, without memory.
+    /// A Poisson process.
     Poisson {
         /// Mean pause.
         mean_ns: u64,
@@ -188,13 +188,13 @@ pub enum Arrival {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Load {
-    /// Under which rule.
+    /// The rule's index.
     pub rule: RuleIdx,
-    /// For which keys.
+    /// The distribution of keys.
     pub keys: Keys,
-    /// At which members.
+    /// The members that receive them.
     pub target: Target,
-    /// At what times.
+    /// The arrival process.
     pub arrival: Arrival,
     /// Hits per request.
     pub hits: u32,
@@ -204,40 +204,40 @@ pub struct Load {
     pub until_ns: u64,
 }
 
-/// What can be done to a world.
+/// A fault to inject, or the end of one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Fault {
     /// Every link behaves like this from now on.
     Network(NetworkFault),
-    /// Members whose bit is set in `side` and the others no longer reach each other.
+    /// Separates the members whose bit is set in `side` from the others.
     Partition {
         /// Bit per member.
         #[serde(with = "forms::side")]
         side: u64,
     },
-    /// Nothing passes from one to another; the way back works.
+    /// Cuts one direction of a link.
     OneWay {
         /// Sender.
         from: usize,
         /// Receiver.
         to: usize,
     },
-    /// Nothing passes between two members, either way; others still reach both.
+    /// Cuts both directions of a link. Other members still reach both ends.
     Apart {
-        /// One.
+        /// One end.
         one: usize,
-        /// The other.
+        /// The other end.
         other: usize,
     },
-    /// What was cut between two members, either way, carries again.
+    /// Restores both directions of a link.
     Mend {
-        /// One.
+        /// One end.
         one: usize,
-        /// The other.
+        /// The other end.
         other: usize,
     },
-    /// What is sent on one link waits until the clog dissolves, then arrives all at once.
+    /// Holds back the datagrams on one link for a while, then delivers them all at once.
     Clog {
         /// Sender.
         from: usize,
@@ -246,77 +246,76 @@ pub enum Fault {
         /// For how long.
         for_ns: u64,
     },
-    /// All links carry again; clogs dissolve in their own time.
+    /// Restores all links. Clogs still last their full time.
     Heal,
-    /// The process ends and starts anew: rows lost, new incarnation.
+    /// The process crashes, and restarts with an empty table and a new incarnation.
     Restart {
-        /// Who.
+        /// The member.
         member: usize,
-        /// How long it is away.
+        /// How long it is down.
         down_ns: u64,
-        /// It comes back with another address.
+        /// Whether it returns at another address.
         moves: bool,
-        /// What its wall clock is ahead by when it comes back.
+        /// How far its wall clock is ahead when it returns.
         wall_error_ns: i64,
     },
     /// Another driver takes over the member's memory: rows and incarnation kept, session + 1.
     LeaderChange {
-        /// Whose.
+        /// The member.
         member: usize,
     },
-    /// The driver stands still; decisions go on.
+    /// The driver stalls while decisions continue.
     DriverStops {
-        /// Whose.
+        /// The member.
         member: usize,
         /// For how long.
         for_ns: u64,
     },
     /// The host sleeps: no decisions, no driver.
     Sleep {
-        /// Who.
+        /// The member.
         member: usize,
         /// For how long.
         for_ns: u64,
-        /// Its monotonic clock stands still meanwhile (suspend to memory).
+        /// Whether its monotonic clock stops too, as in a suspend to memory.
         clock_stops: bool,
     },
-    /// The driver runs seldom: each round comes this much later, and its socket waits as long.
+    /// The driver is starved of CPU: each iteration is delayed, and datagrams queue in its socket.
     Slow {
-        /// Whose.
+        /// The member.
         member: usize,
-        /// Pause before each round.
+        /// The delay of each iteration.
         pause_ns: u64,
         /// For how long.
         for_ns: u64,
     },
-    /// The member's clock jumps: forward as after a move of its virtual machine, back as after a
-    /// wrong correction.
+    /// The member's clock jumps, as after a live migration or a wrong correction.
     ClockStep {
-        /// Whose.
+        /// The member.
         member: usize,
         /// By how much, nanoseconds.
         by_ns: i64,
     },
     /// A member that was not there at the start ([`WorldConfig::later`]) starts.
     Join {
-        /// Who.
+        /// The member.
         member: usize,
     },
-    /// A member says farewell and is gone for good; discovery forgets it a second later.
+    /// A member leaves gracefully. Discovery drops it within two seconds.
     Leave {
-        /// Who.
+        /// The member.
         member: usize,
     },
     /// Discovery answers with an empty set (or with all again).
     Peers {
-        /// Whose.
+        /// The member.
         member: usize,
-        /// True: none. False: all.
+        /// Whether the set is empty.
         none: bool,
     },
 }
 
-/// A whole world.
+/// A complete scenario.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct WorldConfig {
@@ -330,16 +329,16 @@ pub struct WorldConfig {
     pub table_bytes: usize,
     /// Frames are signed.
     pub authenticated: bool,
-    /// The network when no fault is on.
+    /// The network's behaviour while no fault is active.
     pub calm: NetworkFault,
-    /// Links with a delay of their own, whatever `calm` and network faults say.
+    /// Per-link delays, which override `calm` and network faults.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub links: Vec<LinkDelay>,
-    /// Damaged datagrams arrive although nothing is signed (one in 65,536 passes the UDP checksum).
-    /// Counts may then be anything: only panics, bounds and budgets are looked at.
+    /// Delivers corrupt datagrams although frames are unsigned, as one in 65,536 passes the UDP
+    /// checksum. Counts may then be arbitrary, so only panics, bounds and budgets are checked.
     #[serde(skip_serializing_if = "is_false")]
     pub damage_passes: bool,
-    /// Clocks by member; missing ones are right.
+    /// Clock errors by member; missing clocks are correct.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub clocks: Vec<ClockFault>,
     /// Cluster tags by member; missing ones are 1.
@@ -364,26 +363,26 @@ pub struct WorldConfig {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub later: Vec<usize>,
     /// Bounds and timings of every node.
-    #[serde(with = "forms::node", skip_serializing_if = "forms::node::is_usual")]
+    #[serde(with = "forms::node", skip_serializing_if = "forms::node::is_default")]
     pub node: NodeTunables,
     /// Bounds and timings of every pump.
-    #[serde(with = "forms::pump", skip_serializing_if = "forms::pump::is_usual")]
+    #[serde(with = "forms::pump", skip_serializing_if = "forms::pump::is_default")]
     pub pump: PumpTunables,
     /// Streams of requests.
     pub loads: Vec<Load>,
     /// Faults and their true times.
     #[serde(with = "forms::timed", skip_serializing_if = "Vec::is_empty")]
     pub faults: Vec<(u64, Fault)>,
-    /// What operators order, and when (true time).
+    /// Control commands and their true times.
     #[serde(with = "forms::timed", skip_serializing_if = "Vec::is_empty")]
     pub orders: Vec<(u64, Order)>,
-    /// Views must be equal this long after the last fault and request.
+    /// All members' counts must agree this long after the last fault and request.
     pub settle_ns: u64,
-    /// News must have reached every peer after this long while no fault is on; 0 = not checked.
+    /// The deadline for a hit to reach every peer while no fault is active; 0 disables the check.
     pub starve_ns: u64,
-    /// The table and the cells have room for every key, so views must become *equal*.
+    /// Whether tables and cell stores can hold every key, so that counts must converge exactly.
     pub roomy: bool,
-    /// The fault planted in the code under test.
+    /// The injected bug.
     #[serde(skip_serializing_if = "Plant::is_none")]
     pub plant: Plant,
 }
@@ -392,7 +391,7 @@ pub struct WorldConfig {
 pub const SECOND: u64 = 1_000_000_000;
 /// One millisecond, nanoseconds.
 pub const MS: u64 = 1_000_000;
-/// Memory of a simulated table unless a world says otherwise.
+/// The default size of a simulated table.
 pub const TABLE_BYTES: usize = 1 << 20;
 
 impl WorldConfig {
@@ -411,7 +410,7 @@ impl WorldConfig {
             .any(|off_ns| off_ns.unsigned_abs() * 2 > slack_ns)
     }
 
-    /// A calm world of `members` with `rules`, right clocks and no load.
+    /// A scenario with correct clocks, and no faults or load.
     pub fn calm(seed: u64, members: usize, rules: Vec<SimRule>) -> Self {
         WorldConfig {
             seed,
@@ -453,7 +452,7 @@ impl Default for WorldConfig {
     }
 }
 
-/// Small worlds: a node's fixed memory is what a seed costs.
+/// Small capacities, because a node's fixed memory dominates the cost of a seed.
 pub(crate) fn small_node() -> NodeTunables {
     NodeTunables {
         max_cells: 50_000,

@@ -1,8 +1,7 @@
-//! Many members without tables: the protocol machines alone, in virtual time, up to 1,024 of them.
+//! Measures dissemination among up to 1,024 bare gossip nodes, without tables or checkers.
 //!
-//! I measure how news spreads and what that costs a member: lag, frames, bytes, time in the
-//! machine, memory. I promise the same figures for the same seed, but for time and memory, which
-//! are of this process. I check no invariants: worlds do.
+//! It reports lag, frames, bytes, CPU time and memory. The last two are measured in this process;
+//! the rest depend only on the seed.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -18,23 +17,23 @@ use crate::config::{MS, SECOND};
 use crate::member::{address, key};
 use crate::rng::Rng;
 
-/// A machine that a datagram woke handles what arrives within this time in one go.
+/// A node that a datagram woke handles all that arrive within this time together.
 const BATCH_NS: u64 = 20_000;
 /// One-way delay of every link, nanoseconds: shortest and longest.
 const DELAY_NS: (u64, u64) = (200_000, 500_000);
-/// Epoch of the one limiter: nothing ends during a measurement.
+/// The epoch of the only limiter, long enough not to end during a measurement.
 const EPOCH_NS: u64 = 3_600 * SECOND;
-/// A member is told its own hits this often, as a driver's turn would.
+/// The interval at which a node gets its own hits, as from a driver's turn.
 const TURN_NS: u64 = MS;
-/// Time between two keys whose way is followed.
+/// The interval between probes: hits on new keys whose lag is measured.
 const PROBE_NS: u64 = 20 * MS;
-/// Keys that are followed have numbers from here.
+/// The first probe's key number.
 const PROBES: u32 = 1 << 24;
 
-/// What the members count.
+/// The workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
-    /// Nothing but the keys that are followed.
+    /// Only probes.
     Idle,
     /// One key is hit at every member in every turn.
     HotEverywhere,
@@ -59,15 +58,15 @@ pub struct Cost {
     pub frames_most: f64,
     /// Bytes sent per member and second.
     pub bytes: f64,
-    /// Time in the machine, microseconds per member and second.
+    /// CPU time in the node, in microseconds per member and second.
     pub cpu_us: f64,
-    /// Frames sent per member until all had met.
+    /// Frames sent per member until all were connected.
     pub meeting_frames: f64,
     /// Resident memory per member, bytes.
     pub memory: f64,
-    /// Of which cells, and what forwarding holds.
+    /// The cell store's part of that.
     pub cells: f64,
-    /// News, packets and queues of forwarding, bytes per member.
+    /// Forwarding's updates, packets and queues, in bytes per member.
     pub spread: f64,
 }
 
@@ -82,12 +81,12 @@ enum Event {
     Probe(u32),
 }
 
-/// Members, and what is on its way between them.
+/// A set of nodes and the frames in flight between them.
 pub struct Flock {
     now_ns: u64,
     nodes: Vec<Node>,
     wakes: Vec<u64>,
-    places: BTreeMap<SocketAddr, usize>,
+    by_address: BTreeMap<SocketAddr, usize>,
     queue: BinaryHeap<Reverse<(u64, u64)>>,
     events: BTreeMap<u64, Event>,
     sequence: u64,
@@ -110,8 +109,8 @@ fn resident() -> u64 {
     pages.unwrap_or(0) * 4_096
 }
 
-/// Time this thread ran, as far as the system tells.
-fn ran() -> Duration {
+/// This thread's CPU time, or zero if the system does not report it.
+fn cpu_time() -> Duration {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     let ns = text.split(' ').next().and_then(|n| n.parse::<u64>().ok());
     Duration::from_nanos(ns.unwrap_or(0))
@@ -136,7 +135,7 @@ impl Flock {
             digest: 7,
             epoch_ns: EPOCH_NS,
             live_epochs: 1,
-            // Whatever comes is urgent.
+            // Makes every hit urgent.
             limit: 1,
             error_budget_ppm: 10_000,
         };
@@ -156,7 +155,7 @@ impl Flock {
             now_ns: SECOND,
             nodes: (0..members).map(node).collect(),
             wakes: vec![u64::MAX; members],
-            places: (0..members).map(|i| (address(i, 0), i)).collect(),
+            by_address: (0..members).map(|i| (address(i, 0), i)).collect(),
             queue: BinaryHeap::new(),
             events: BTreeMap::new(),
             sequence: 0,
@@ -254,7 +253,7 @@ impl Flock {
         self.cpu += began.elapsed();
         raised.into_iter().for_each(|key| self.arrived(index, key));
         for (to, bytes) in out {
-            if let Some(to) = self.places.get(&to).copied() {
+            if let Some(to) = self.by_address.get(&to).copied() {
                 let at = self.now_ns + self.rng.between(DELAY_NS.0, DELAY_NS.1);
                 let from = index;
                 self.push(at, Event::Frame { from, to, bytes });
@@ -315,7 +314,7 @@ impl Flock {
         self.push(self.now_ns + PROBE_NS, Event::Probe(number + 1));
     }
 
-    /// Are all links up?
+    /// Whether all links are up.
     pub fn met(&self) -> bool {
         let all = self.nodes.len() - 1;
         self.nodes.iter().all(|node| node.peers_up() == all)
@@ -347,7 +346,7 @@ impl Flock {
     }
 }
 
-fn share(sorted: &[u64], millionths: usize) -> u64 {
+fn quantile(sorted: &[u64], millionths: usize) -> u64 {
     let last = sorted.len().saturating_sub(1);
     sorted
         .get(last * millionths / 1_000_000)
@@ -355,9 +354,9 @@ fn share(sorted: &[u64], millionths: usize) -> u64 {
         .unwrap_or(0)
 }
 
-/// Lets `members` meet, then work for `for_ns`, and gives what it cost. `None`: they never met.
+/// Connects `members`, runs `work` for `for_ns` and returns the cost; `None` if they never connect.
 pub fn measure(seed: u64, members: usize, fanout: Fanout, work: Work, for_ns: u64) -> Option<Cost> {
-    let resident_ns = resident();
+    let resident_before = resident();
     let mut flock = Flock::new(seed, members, fanout, work);
     let most_ns = 60 * SECOND;
     while !flock.met() {
@@ -367,16 +366,16 @@ pub fn measure(seed: u64, members: usize, fanout: Fanout, work: Work, for_ns: u6
         }
     }
     let met: u64 = flock.sent(|s| s.frames_out).iter().sum();
-    // Introductions end, modes settle.
+    // Let handshakes finish and the choice of fanout settle.
     flock.run(3 * SECOND);
     let (frames, bytes) = (flock.sent(|s| s.frames_out), flock.sent(|s| s.bytes_out));
     flock.cpu = Duration::ZERO;
     let began_ns = flock.now_ns;
-    let (clock, ran_before) = (Instant::now(), ran());
+    let (clock, cpu_before) = (Instant::now(), cpu_time());
     flock.start(for_ns);
     flock.run(for_ns);
-    // Less what other processes took meanwhile.
-    let on_cpu = (ran() - ran_before).as_secs_f64() / clock.elapsed().as_secs_f64();
+    // Discount the time for which this thread was preempted.
+    let on_cpu = (cpu_time() - cpu_before).as_secs_f64() / clock.elapsed().as_secs_f64();
     let cpu = flock.cpu.mul_f64(on_cpu.min(1.0));
     let frames_then = flock.sent(|s| s.frames_out);
     let each: Vec<u64> = frames_then
@@ -390,9 +389,9 @@ pub fn measure(seed: u64, members: usize, fanout: Fanout, work: Work, for_ns: u6
         .zip(&bytes)
         .map(|(b, a)| b - a)
         .sum();
-    // What is under way may arrive.
+    // Let frames in flight arrive.
     flock.run(6 * SECOND);
-    let resident_bytes = resident().saturating_sub(resident_ns);
+    let resident_bytes = resident().saturating_sub(resident_before);
     let (n, seconds) = (members as f64, for_ns as f64 / 1e9);
     flock.lags_ns.sort_unstable();
     let lags = &flock.lags_ns;
@@ -400,9 +399,9 @@ pub fn measure(seed: u64, members: usize, fanout: Fanout, work: Work, for_ns: u6
     let per = |total: u64| total as f64 / n / seconds;
     Some(Cost {
         lag_ns: [
-            share(lags, 500_000),
-            share(lags, 990_000),
-            share(lags, 1_000_000),
+            quantile(lags, 500_000),
+            quantile(lags, 990_000),
+            quantile(lags, 1_000_000),
         ],
         unreached: (expected - lags.len().min(expected)) as u64,
         burst_ns: flock.burst_done_ns.saturating_sub(began_ns),
@@ -427,8 +426,8 @@ mod tests {
         let (mesh, spread) = (cost(Fanout::Mesh), cost(Fanout::Members(6)));
         println!("{mesh:?}\n{spread:?}");
         assert_eq!((mesh.unreached, spread.unreached), (0, 0));
-        // A round of the mesh has 47 receivers, one of forwarding 6, which all forward what is
-        // news; both have rounds as close as packets per second allow.
+        // A mesh round has 47 receivers. A forwarding round has 6, which pass new counts on. Both
+        // send rounds as often as the packet budget allows.
         assert!(spread.frames_most < mesh.frames_most * 0.6);
         assert!(spread.lag_ns[1] < 50 * MS, "{spread:?}");
     }

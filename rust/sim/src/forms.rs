@@ -1,8 +1,7 @@
-//! How a world is written as JSON where its own types do not say it.
+//! Serde adapters for the parts of a scenario whose types have no JSON form of their own.
 //!
-//! I own the names of those places. I promise: whatever is written is read back the same, unknown
-//! names are refused, and bounds of nodes and pumps are written only where they are not the usual
-//! ones. I never: check whether a world makes sense; that is [`crate::scenario`].
+//! Values round-trip, unknown names are rejected, and tunables are written only if they differ from
+//! the defaults. [`crate::scenario`] validates the result.
 
 use gabion_rule::{Algorithm, Pace, Sliding};
 use serde::{Deserialize, Serialize};
@@ -35,7 +34,7 @@ pub(crate) enum SlidingForm {
     Weighted,
 }
 
-/// [`Pace`] as JSON; places follow from the numbers of members.
+/// [`Pace`] as JSON. Ordinals default to the members' indices.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Pace", rename_all = "snake_case", deny_unknown_fields)]
 pub(crate) enum PaceForm {
@@ -98,7 +97,7 @@ pub(crate) mod timed {
     }
 }
 
-/// How own rows reach the others: "auto", "mesh" or a number.
+/// The fanout: "auto", "mesh" or a number.
 pub(crate) mod fanout {
     use gabion_node::Fanout;
     use serde::{de::Error, Deserialize, Deserializer, Serialize, Serializer};
@@ -152,7 +151,7 @@ macro_rules! tunables {
                 Form { $($field: (held.$field != usual.$field).then_some(held.$field),)* }
             }
 
-            pub(crate) fn is_usual(held: &$type) -> bool {
+            pub(crate) fn is_default(held: &$type) -> bool {
                 let form = form(held);
                 true $(&& form.$field.is_none())*
             }
@@ -177,7 +176,7 @@ macro_rules! tunables {
 }
 
 tunables! {
-    /// Bounds and timings of nodes that are not those of [`crate::config::WorldConfig::calm`].
+    /// Node tunables that differ from those of [`crate::config::WorldConfig::calm`].
     node: gabion_node::Tunables, crate::config::small_node(), {
         #[serde(with = "super::fanout")]
         fanout: gabion_node::Fanout,
@@ -212,7 +211,7 @@ tunables! {
 }
 
 tunables! {
-    /// Bounds and timings of pumps that are not those of production.
+    /// Pump tunables that differ from the defaults.
     pump: gabion_pump::Tunables, gabion_pump::Tunables::default(), {
         dirty_rows_per_turn: usize,
         effects_per_turn: usize,

@@ -1,4 +1,4 @@
-//! What is done to a world: faults, and their end.
+//! Injects faults into a world, and ends them.
 
 use gabion_node::limits::FUTURE_EPOCHS_MAX;
 use gabion_node::Input;
@@ -8,14 +8,14 @@ use crate::config::{Fault, Plant, SECOND};
 use crate::member::{self, Member};
 use crate::world::{Event, World, BATCH_NS};
 
-/// Discovery tells a member of a join or a leave within this time.
+/// Discovery reports a join or a leave within this time.
 const DISCOVERY_NS: u64 = 2 * SECOND;
 
-/// Where members are that discovery lists twice.
-pub(crate) const SECOND_PLACE: u32 = 249;
+/// Selects the second address of a member that discovery lists twice.
+pub(crate) const SECOND_ADDRESS: u32 = 249;
 
 impl World {
-    pub(crate) fn tell_peers(&mut self, index: usize) {
+    pub(crate) fn update_peers(&mut self, index: usize) {
         let now_ns = self.now_ns;
         let mut peers = Vec::new();
         if self.members[index].gone {
@@ -26,7 +26,7 @@ impl World {
             peers.extend(others.filter(|m| !m.unlisted).map(|member| member.addr));
             let twice = &self.config.two_addresses;
             let seconds = twice.iter().filter(|&&member| member != index);
-            peers.extend(seconds.map(|&member| member::address(member, SECOND_PLACE)));
+            peers.extend(seconds.map(|&member| member::address(member, SECOND_ADDRESS)));
         }
         let member = &mut self.members[index];
         let now = member.now(now_ns);
@@ -34,9 +34,9 @@ impl World {
         self.wake(index, now_ns + BATCH_NS);
     }
 
-    /// Does something to the world, now.
+    /// Injects a fault now.
     pub fn apply(&mut self, fault: Fault) {
-        self.troubled_ns = self.now_ns;
+        self.last_fault_ns = self.now_ns;
         match fault {
             Fault::Network(fault) => self.network.fault = fault,
             Fault::Partition { side } => self.partition(side),
@@ -55,7 +55,7 @@ impl World {
             Fault::Heal => self.network.heal(),
             Fault::Join { member } => self.join(member),
             _ => {
-                // The others are done to one member, and nothing can be done to one that is gone.
+                // The remaining faults affect one member, and are ignored if it is gone.
                 if fault
                     .members()
                     .iter()
@@ -91,13 +91,13 @@ impl World {
                 pause_ns,
                 for_ns,
             } => {
-                let held = &mut self.members[member];
-                held.slow_until_ns = self.now_ns + for_ns;
-                held.slow_pause_ns = pause_ns;
+                let state = &mut self.members[member];
+                state.slow_until_ns = self.now_ns + for_ns;
+                state.slow_pause_ns = pause_ns;
                 // The iteration that is already scheduled is late too.
-                let due_ns = std::mem::replace(&mut held.wake_at_ns, u64::MAX);
+                let due_ns = std::mem::replace(&mut state.wake_at_ns, u64::MAX);
                 self.wake(member, due_ns);
-                self.push(self.now_ns + for_ns, Event::Back(member));
+                self.push(self.now_ns + for_ns, Event::Recover(member));
             }
             Fault::ClockStep { member, by_ns } => {
                 let before_ns = self.members[member].clock.cluster_ns(self.now_ns);
@@ -108,14 +108,14 @@ impl World {
             Fault::Leave { member } => self.leave(member),
             Fault::Peers { member, none } => {
                 self.members[member].no_peers = none;
-                self.tell_peers(member);
+                self.update_peers(member);
             }
             _ => {}
         }
     }
 
-    /// The clock of a member showed `before_ns`, now. If it went back, what it counted in epochs
-    /// that no node accepts is void. spec: time-5
+    /// Handles a step of a member's clock from `before_ns`. After a step back, its hits in epochs
+    /// too far ahead for any node to accept are discarded. spec: time-5
     pub(crate) fn clock_changed(&mut self, member: usize, before_ns: u64) {
         let (life, clock) = (self.members[member].life, &self.members[member].clock);
         let cluster_ns = clock.cluster_ns(self.now_ns);
@@ -138,7 +138,7 @@ impl World {
     fn change_leader(&mut self, member: usize) {
         if self.members[member].here(self.now_ns) {
             self.members[member].change_leader(&self.config, self.now_ns);
-            self.tell_peers(member);
+            self.update_peers(member);
         }
     }
 
@@ -146,25 +146,25 @@ impl World {
         let until = self.now_ns + for_ns;
         let held = &mut self.members[member].stopped_until_ns;
         *held = (*held).max(until);
-        self.push(until, Event::Back(member));
+        self.push(until, Event::Recover(member));
     }
 
-    /// A member starts that was not there; the others hear of it from discovery, each in its time.
+    /// Starts a late member. Discovery reports it to each peer after a random delay.
     fn join(&mut self, index: usize) {
         let started = !self.config.later.contains(&index)
-            || self.places.contains_key(&self.members[index].addr);
+            || self.by_address.contains_key(&self.members[index].addr);
         if started || !self.members[index].gone {
             return;
         }
         let mut member = self.fresh_member(index, None, 0);
         member.gone = false;
-        self.places.insert(member.addr, index);
+        self.by_address.insert(member.addr, index);
         self.members[index] = member;
-        self.tell_peers(index);
+        self.update_peers(index);
         self.rediscover(index);
     }
 
-    /// An orderly stop. What it still has to say is on its way when it is gone.
+    /// Stops a member gracefully. Its last frames are still delivered.
     fn leave(&mut self, index: usize) {
         if !self.members[index].driving(self.now_ns) {
             return;
@@ -218,10 +218,10 @@ impl World {
         let until = self.now_ns + for_ns;
         self.members[member].away_until_ns = until;
         if clock_stops {
-            // Nobody reads it before it wakes.
+            // Safe to do early, since nothing reads the clock during the sleep.
             self.members[member].clock.lose(until, for_ns);
         }
-        self.push(until, Event::Back(member));
+        self.push(until, Event::Recover(member));
     }
 
     fn partition(&mut self, side: u64) {
@@ -246,33 +246,33 @@ impl World {
         };
         member.no_peers = no_peers;
         member.away_until_ns = self.now_ns + down_ns;
-        self.places.remove(&addr);
-        self.places.insert(member.addr, index);
+        self.by_address.remove(&addr);
+        self.by_address.insert(member.addr, index);
         self.members[index] = member;
         for other in 0..self.members.len() {
             if moves || other == index {
-                self.tell_peers(other);
+                self.update_peers(other);
             }
         }
-        self.push(self.now_ns + down_ns, Event::Back(index));
+        self.push(self.now_ns + down_ns, Event::Recover(index));
     }
 
-    /// The address of `index` is taken over by a process of another cluster, and back again.
+    /// Restarts member `index` at the same address, with another cluster tag.
     pub fn set_cluster(&mut self, index: usize, cluster: u32) {
         self.members[index].identity.cluster = cluster;
         self.restart(index, 0, false, 0);
     }
 
-    pub(crate) fn on_back(&mut self, index: usize) {
-        self.troubled_ns = self.now_ns;
-        // Its clocks may have stood still, and ages with them.
-        self.lately.stepped(self.now_ns);
+    pub(crate) fn on_recover(&mut self, index: usize) {
+        self.last_fault_ns = self.now_ns;
+        // Its clock may have stopped, which understates the ages that it reports.
+        self.recent.stepped(self.now_ns);
         if !self.members[index].gone {
             self.wake(index, self.now_ns);
         }
     }
 
-    /// Whether something is wrong now: with the network, or with a member that is there.
+    /// Whether a fault is active in the network or in a member that has not left.
     pub fn troubled(&self) -> bool {
         let now = self.now_ns;
         let mut there = self.members.iter().filter(|m| !m.gone);
@@ -281,14 +281,15 @@ impl World {
         there.any(wrong) || self.network.troubled(now)
     }
 
-    /// Keeps the time at which something was last wrong.
-    pub(crate) fn note_trouble(&mut self) {
+    /// Records the time if a fault is active.
+    pub(crate) fn note_active_fault(&mut self) {
         if self.troubled() {
-            self.troubled_ns = self.now_ns;
+            self.last_fault_ns = self.now_ns;
         }
     }
 
-    /// Ends all faults, lets the world settle, compares views. True when nothing was found.
+    /// Ends all faults, runs for `settle_ns` and checks convergence. Returns whether all checks
+    /// passed.
     pub fn settle(&mut self) -> bool {
         let there = self.members.iter().filter(|m| !m.gone);
         let well_ns = there.map(Member::healthy_from_ns).max().unwrap_or(0);
@@ -307,21 +308,23 @@ impl World {
         if self.violation.is_none() {
             self.sweep();
             self.compare_views();
-            self.compare_orders();
+            self.compare_commands();
         }
         self.violation.is_none()
     }
 
-    /// The planted lies, each time a hit is admitted.
-    pub(crate) fn plant_lie(&mut self, member: usize, rule: RuleIdx, key: Key, epoch: u64) {
+    /// Applies the injected bugs that falsify counts, after each admission.
+    pub(crate) fn falsify_counts(&mut self, member: usize, rule: RuleIdx, key: Key, epoch: u64) {
         let truth = self.truth.epoch(rule, key, epoch);
         let now = self.members[member].now(self.now_ns);
-        let held = &mut self.members[member];
-        let Some(rule) = held.local(rule) else { return };
+        let state = &mut self.members[member];
+        let Some(rule) = state.local(rule) else {
+            return;
+        };
         match self.config.plant {
             Plant::DoubleAnnounce => {
-                let count = u32::try_from(truth.of(held.life) * 2).unwrap_or(u32::MAX);
-                held.node.handle(
+                let count = u32::try_from(truth.of(state.life) * 2).unwrap_or(u32::MAX);
+                state.node.handle(
                     Input::Own {
                         limiter: rule,
                         key,
@@ -332,8 +335,9 @@ impl World {
                 );
             }
             Plant::CorruptTotals => {
-                let total = truth.others(held.life) + 1;
-                held.table
+                let total = truth.others(state.life) + 1;
+                state
+                    .table
                     .publish_remote(rule, key, epoch, total, now.cluster_ns);
             }
             Plant::Hoard => {
@@ -342,7 +346,7 @@ impl World {
                         a: key.a ^ made_up,
                         b: key.b ^ truth.total(),
                     };
-                    held.node.handle(
+                    state.node.handle(
                         Input::Own {
                             limiter: rule,
                             key,

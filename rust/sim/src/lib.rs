@@ -1,9 +1,10 @@
-//! The deterministic world: clocks, network, faults, checkers.
+//! A deterministic simulator of a cluster, with virtual time, an unreliable network and invariant
+//! checkers.
 //!
-//! I own: virtual time, a network that misbehaves on purpose, and the truth to compare against. I
-//! promise: the same seed gives the same byte trace; members run the very table, pump and node that
-//! production runs; each checker is shown to bite by a planted fault. I never: read a real clock,
-//! open a socket, or use randomness that is not from the seed.
+//! Members run the production pipeline, table, pump, node and poll schedule. A *world* is one
+//! simulated cluster. *True time* is its reference clock, which members' clocks may deviate from.
+//! Checkers compare members' counts with the *truth*, a record of every admitted hit. A *plant* is
+//! an injected bug that proves that a checker can fail. The same seed always gives the same trace.
 //!
 //! How to run it: `docs/dev/simulator.md`.
 #![forbid(unsafe_code)]

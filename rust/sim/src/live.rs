@@ -1,9 +1,7 @@
-//! A world that somebody drives by hand: time in small steps, and things done to it meanwhile.
+//! An interactive world, which the caller steps through time and sends commands to.
 //!
-//! I own the programme: what was done is put on the world's own list of loads and faults, with its
-//! time. I promise: a world that is run anew from that list, here or by `--replay`, is the same to
-//! the last byte of its trace; what cannot be done is refused with the reason and changes nothing.
-//! I never: read a clock. How fast time passes is the caller's matter.
+//! Each command is appended to the scenario with its time, so a replay gives the same trace. An
+//! invalid command is rejected and changes nothing.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -14,38 +12,38 @@ use crate::config::{Arrival, Fault, Keys, Load, Target, WorldConfig, MS, SECOND}
 use crate::scenario::{self, ScenarioError, MAX_TIME_NS};
 use crate::world::{Event, World};
 
-/// Hits of one burst, at most.
+/// The most hits in a burst.
 pub const BURST_MOST: u32 = 100_000;
-/// Requests per second of one load, at most.
+/// The highest rate of a load, in requests per second.
 pub const RATE_MOST: u64 = 100_000;
-/// Things that can be done in one run.
+/// The most commands in a run.
 pub const DONE_MOST: usize = 100_000;
-/// A round of gossip takes at most this long.
+/// The longest that [`Live::step_round`] runs.
 pub const ROUND_MOST_NS: u64 = SECOND;
-/// Grain in which a round of gossip is looked for.
+/// The resolution of [`Live::step_round`].
 const ROUND_STEP_NS: u64 = MS / 2;
-/// "Until it is stopped."
+/// The end time of something that lasts until it is stopped.
 const OPEN_NS: u64 = MAX_TIME_NS;
 
-/// Why something was not done. Nothing has changed.
+/// Why a command was rejected. Nothing has changed.
 #[derive(Debug, thiserror::Error)]
 pub enum LiveError {
-    /// A number is out of its range; give one within.
+    /// A number is out of range.
     #[error("{what} is {value}; it may be {least} to {most}")]
     Range {
-        /// Which.
+        /// The parameter.
         what: &'static str,
-        /// What was given.
+        /// Its value.
         value: u64,
-        /// Least.
+        /// The minimum.
         least: u64,
-        /// Most.
+        /// The maximum.
         most: u64,
     },
-    /// It is not in a state for that.
+    /// The command is invalid in the current state.
     #[error("{0}")]
     State(String),
-    /// The world as it would be cannot be run.
+    /// The resulting scenario is invalid.
     #[error(transparent)]
     Scenario(#[from] ScenarioError),
 }
@@ -65,11 +63,10 @@ pub struct Burst {
     pub over_ns: u64,
 }
 
-/// A world and its programme.
+/// A world that records the commands given to it.
 pub struct Live {
     world: World,
-    /// Times at which something is on the programme: no two things at one time, so that their
-    /// order in the list does not matter.
+    /// The times of scenario events. No two share a time, so their order in the list is irrelevant.
     taken: BTreeSet<u64>,
 }
 
@@ -92,7 +89,7 @@ fn started(config: WorldConfig) -> World {
 }
 
 impl Live {
-    /// A recorded world at true time 0.
+    /// Starts a recording world at true time 0.
     ///
     /// # Errors
     /// [`ScenarioError`] when it cannot be run.
@@ -106,7 +103,7 @@ impl Live {
         Ok(Live { world, taken })
     }
 
-    /// The world, to look at.
+    /// The world.
     pub fn world(&self) -> &World {
         &self.world
     }
@@ -116,7 +113,7 @@ impl Live {
         &mut self.world
     }
 
-    /// What it is made of, with everything that was done, or will be.
+    /// The scenario, including all commands so far.
     pub fn config(&self) -> &WorldConfig {
         self.world.config()
     }
@@ -126,7 +123,7 @@ impl Live {
         self.world.now_ns()
     }
 
-    /// Lets `by_ns` pass, but at most `most_events` events (0: any number). Returns the time then.
+    /// Runs for `by_ns`, or at most `most_events` events (0: no limit). Returns the new time.
     pub fn step(&mut self, by_ns: u64, most_events: u64) -> u64 {
         let until_ns = self.now_ns().saturating_add(by_ns);
         self.run(until_ns, most_events)
@@ -142,8 +139,8 @@ impl Live {
         self.now_ns()
     }
 
-    /// One round of gossip: until a frame with counts is sent and all that are then under way have
-    /// arrived; at most [`ROUND_MOST_NS`]. Returns the time then.
+    /// Runs until a frame with counts is sent and all frames then in flight have arrived, for at
+    /// most [`ROUND_MOST_NS`]. Returns the new time.
     pub fn step_round(&mut self) -> u64 {
         let end_ns = self.now_ns().saturating_add(ROUND_MOST_NS);
         let telling = |live: &Live| live.world.records().map_or(0, |records| records.telling);
@@ -155,8 +152,8 @@ impl Live {
         self.run(arrived_ns.clamp(self.now_ns(), end_ns), 0)
     }
 
-    /// To `to_ns`, back or forth, in slices of `most_events` as [`Live::step`]: the past is run
-    /// anew from the start. Returns the time then; to be called until it is `to_ns`.
+    /// Moves towards `to_ns` by at most `most_events` events, replaying from the start to go back.
+    /// Returns the new time; call it until that is `to_ns`.
     pub fn seek(&mut self, to_ns: u64, most_events: u64) -> u64 {
         if to_ns < self.now_ns() {
             self.world = started(self.world.config().clone());
@@ -164,7 +161,7 @@ impl Live {
         self.run(to_ns, most_events)
     }
 
-    /// What is on the programme after now is struck out.
+    /// Removes the scenario's future events.
     pub fn forget_later(&mut self) {
         let now_ns = self.now_ns();
         let mut config = self.world.config().clone();
@@ -203,10 +200,10 @@ impl Live {
         within("the rule", u64::from(rule), 0, last)
     }
 
-    /// Does `fault`, now: the time moves on to when it is done, a nanosecond or few. Returns when.
+    /// Injects `fault` at the next free nanosecond, and returns that time.
     ///
     /// # Errors
-    /// When it names what is not there, or lasts too long.
+    /// It names an unknown member, or lasts too long.
     pub fn fault(&mut self, fault: Fault) -> Result<u64, LiveError> {
         for member in fault.members() {
             self.member(member)?;
@@ -214,15 +211,15 @@ impl Live {
         within("how long it lasts", fault.lasts_ns(), 0, MAX_TIME_NS)?;
         let at_ns = self.free_ns()?;
         self.taken.insert(at_ns);
-        self.world.programme_fault(at_ns, fault);
+        self.world.schedule_fault(at_ns, fault);
         self.world.run_until(at_ns);
         Ok(at_ns)
     }
 
-    /// Requests come, from now on. Returns the number of the stream, and when it starts.
+    /// Starts a request stream now. Returns its index and start time.
     ///
     /// # Errors
-    /// When it names what is not there.
+    /// It names an unknown member or rule.
     pub fn load(&mut self, load: Load) -> Result<(usize, u64), LiveError> {
         self.rule(load.rule)?;
         if let Target::One(member) = load.target {
@@ -236,7 +233,7 @@ impl Live {
             ..load
         };
         self.taken.insert(at_ns);
-        let number = self.world.programme_load(load);
+        let number = self.world.schedule_load(load);
         self.world.run_until(at_ns);
         Ok((number, at_ns))
     }
@@ -244,7 +241,7 @@ impl Live {
     /// A burst at one member.
     ///
     /// # Errors
-    /// When it names what is not there, or is too large.
+    /// It names an unknown member or rule, or is too large.
     pub fn burst(&mut self, burst: Burst) -> Result<u64, LiveError> {
         self.member(burst.member)?;
         within("hits", u64::from(burst.hits), 1, u64::from(BURST_MOST))?;
@@ -263,10 +260,10 @@ impl Live {
         Ok(at_ns)
     }
 
-    /// Requests at a rate, until they are stopped: `keys` of them by Zipf, or one.
+    /// Starts an open-ended stream at a fixed rate, over `keys` Zipf-distributed keys.
     ///
     /// # Errors
-    /// When it names what is not there, or is too much.
+    /// It names an unknown member or rule, or a number is out of range.
     pub fn stream(
         &mut self,
         rule: RuleIdx,
@@ -305,10 +302,10 @@ impl Live {
         loads.filter(|(_, load)| runs(load)).collect()
     }
 
-    /// No request of this stream after now.
+    /// Ends a stream now.
     ///
     /// # Errors
-    /// When there is none of that number.
+    /// There is no such stream.
     pub fn stop(&mut self, load: usize) -> Result<u64, LiveError> {
         let loads = self.config().loads.len() as u64;
         let last = loads.checked_sub(1);
@@ -319,10 +316,10 @@ impl Live {
         Ok(at_ns)
     }
 
-    /// The process of a member ends, and stays away.
+    /// Kills a member until [`Live::start`].
     ///
     /// # Errors
-    /// When it is away already.
+    /// It is already down.
     pub fn kill(&mut self, member: usize) -> Result<u64, LiveError> {
         self.member(member)?;
         if !self.world.member(member).here(self.now_ns()) {
@@ -337,10 +334,10 @@ impl Live {
         })
     }
 
-    /// A member that was killed starts, with empty memory.
+    /// Starts a killed member, with empty memory.
     ///
     /// # Errors
-    /// When it runs, or has left for good.
+    /// It is running, or has left.
     pub fn start(&mut self, member: usize) -> Result<u64, LiveError> {
         self.member(member)?;
         let held = self.world.member(member);
@@ -359,8 +356,8 @@ impl Live {
         })
     }
 
-    /// The run up to now, for `--replay`: what comes later is left out, streams end now, and who is
-    /// down starts now.
+    /// The run so far, for `--replay`. Future events are dropped, streams end now, and killed
+    /// members start now.
     pub fn scenario(&self) -> WorldConfig {
         let now_ns = self.now_ns();
         let mut config = self.config().clone();
@@ -380,20 +377,20 @@ impl Live {
 }
 
 impl World {
-    /// What it is made of.
+    /// Its scenario.
     pub fn config(&self) -> &WorldConfig {
         &self.config
     }
 
-    pub(crate) fn programme_fault(&mut self, at_ns: u64, fault: Fault) {
+    pub(crate) fn schedule_fault(&mut self, at_ns: u64, fault: Fault) {
         self.config.faults.push((at_ns, fault));
-        self.programme(at_ns, Event::Fault(self.config.faults.len() - 1));
+        self.schedule(at_ns, Event::Fault(self.config.faults.len() - 1));
     }
 
-    fn programme_load(&mut self, load: Load) -> usize {
+    fn schedule_load(&mut self, load: Load) -> usize {
         self.config.loads.push(load);
         let number = self.config.loads.len() - 1;
-        self.programme(load.from_ns, Event::Load(number));
+        self.schedule(load.from_ns, Event::Load(number));
         number
     }
 

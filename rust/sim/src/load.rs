@@ -1,4 +1,4 @@
-//! Streams of requests: when the next one comes, where, and for which key.
+//! Generates request streams: arrival times, members and keys.
 
 use crate::config::{Arrival, Keys, Load, Target};
 use crate::rng::Zipf;

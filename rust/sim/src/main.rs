@@ -1,4 +1,4 @@
-//! `gabion-sim`: runs worlds by seed, and replays the one that failed.
+//! `gabion-sim`: runs, replays and shrinks simulations.
 #![forbid(unsafe_code)]
 
 use std::path::{Path, PathBuf};
@@ -14,16 +14,16 @@ use gabion_sim::shrink::{shrink, TRIES};
 use gabion_sim::year::{Week, Year};
 use gabion_sim::{scenario, swarm, Report, Violation};
 
-/// Prints a line; a reader that went away (`| head`) is no reason to panic.
-macro_rules! say {
+/// Prints a line, without panicking on a closed pipe.
+macro_rules! print_line {
     ($($part:tt)*) => {{
         use std::io::Write;
         let _ = writeln!(std::io::stdout(), $($part)*);
     }};
 }
 
-/// Simulates clusters by seed; a failing seed is printed with the command that replays it, made
-/// smaller, and written as a scenario.
+/// Simulates clusters by seed. A failing seed is printed with its replay command, shrunk, and saved
+/// as a scenario.
 #[derive(Parser)]
 struct Args {
     /// How many seeds to run.
@@ -32,7 +32,7 @@ struct Args {
     /// First seed.
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// Run this one seed, or the scenario in a JSON file, twice, and say all about it.
+    /// Run one seed, or the scenario in a JSON file, twice, and print the details.
     #[arg(long, value_name = "SEED|FILE")]
     replay: Option<String>,
     /// Write the scenario of a seed into a JSON file, and run nothing.
@@ -41,7 +41,7 @@ struct Args {
     /// With --replay: follow the counter RULE,KEY (KEY = `a` of the key a violation names).
     #[arg(long)]
     watch: Option<String>,
-    /// Plant a fault in the code under test (`list` names them).
+    /// Inject a bug that a checker must find (`list` prints the names).
     #[arg(long)]
     plant: Option<String>,
     /// Run or replay only the comparison with a single limiter, without the fault scenarios.
@@ -55,19 +55,19 @@ struct Args {
     /// Threads.
     #[arg(long, default_value_t = 2)]
     jobs: u64,
-    /// Go on after a violation.
+    /// Continue after a violation.
     #[arg(long)]
     keep_going: bool,
-    /// Where small scenarios of failing seeds are written.
+    /// The directory for shrunk scenarios.
     #[arg(long, value_name = "DIR", default_value = ".")]
     shrunk: PathBuf,
-    /// Do not look for a smaller scenario that fails alike.
+    /// Do not shrink failing scenarios.
     #[arg(long)]
     no_shrink: bool,
 }
 
-/// Failing seeds of one sweep that are made smaller; each takes some hundred runs.
-const SHRINK_MOST: usize = 3;
+/// How many failing seeds are shrunk. Each takes a few hundred runs.
+const SHRINK_MAX: usize = 3;
 
 fn plant_named(name: Option<&str>) -> Result<Plant, String> {
     let Some(name) = name else {
@@ -83,9 +83,9 @@ fn plant_named(name: Option<&str>) -> Result<Plant, String> {
 fn main() -> ExitCode {
     let args = Args::parse();
     if let Some(year) = args.year {
-        say!("{year:?}\n{}", Week::HEADING);
-        let outcome = year.run(|week| say!("{week}"));
-        say!("{}", outcome.to_string().trim_end());
+        print_line!("{year:?}\n{}", Week::HEADING);
+        let outcome = year.run(|week| print_line!("{week}"));
+        print_line!("{}", outcome.to_string().trim_end());
         return ExitCode::from(u8::from(!outcome.faults().is_empty()));
     }
     let plant = match plant_named(args.plant.as_deref()) {
@@ -113,10 +113,10 @@ fn export(words: &[String], plant: Plant) -> Result<ExitCode, String> {
     };
     let seed = seed
         .parse()
-        .map_err(|_| format!("--export: {seed} is no seed"))?;
+        .map_err(|_| format!("--export: {seed} is not a seed"))?;
     let config = swarm::world(seed, plant);
     scenario::write(Path::new(file), &config).map_err(|error| error.to_string())?;
-    say!("seed {seed} is in {file}");
+    print_line!("wrote seed {seed} to {file}");
     Ok(ExitCode::SUCCESS)
 }
 
@@ -126,7 +126,7 @@ fn replay(what: &str, plant: Plant, args: &Args) -> Result<ExitCode, String> {
         Some(seed) => swarm::world(seed, plant),
         None => scenario::read(Path::new(what)).map_err(|error| error.to_string())?,
     };
-    say!("{}", scenario::text(&config).trim_end());
+    print_line!("{}", scenario::text(&config).trim_end());
     let watch = args.watch.as_deref().and_then(|text| {
         let (rule, key) = text.split_once(',')?;
         Some((rule.trim().parse().ok()?, key.trim().parse().ok()?))
@@ -138,25 +138,25 @@ fn replay(what: &str, plant: Plant, args: &Args) -> Result<ExitCode, String> {
     let again = run_caught(config.clone());
     Ok(match (first, again) {
         (Ok(report), Ok(again)) if report == again => {
-            say!("{what}: holds, twice alike\n{report:#?}");
+            print_line!("{what}: passed twice with the same result\n{report:#?}");
             ExitCode::SUCCESS
         }
         (Err(violation), Err(again)) if violation == again => {
-            say!("{what}: {violation}");
+            print_line!("{what}: {violation}");
             if let Some(seed) = seed {
-                make_smaller(seed, config, violation, args);
+                shrink_and_save(seed, config, violation, args);
             }
             ExitCode::FAILURE
         }
         (first, again) => {
-            say!("{what}: two runs differ:\n{first:?}\n{again:?}");
+            print_line!("{what}: two runs differ:\n{first:?}\n{again:?}");
             ExitCode::FAILURE
         }
     })
 }
 
-/// Looks for a smaller world that fails alike, and writes it.
-fn make_smaller(seed: u64, config: WorldConfig, violation: Violation, args: &Args) {
+/// Shrinks a failing scenario and saves it.
+fn shrink_and_save(seed: u64, config: WorldConfig, violation: Violation, args: &Args) {
     if args.no_shrink {
         return;
     }
@@ -164,14 +164,14 @@ fn make_smaller(seed: u64, config: WorldConfig, violation: Violation, args: &Arg
     let file = args.shrunk.join(format!("sim-seed-{seed}.json"));
     let made = std::fs::create_dir_all(&args.shrunk);
     if let Err(error) = made {
-        say!("  {}: {error}", args.shrunk.display());
+        print_line!("  {}: {error}", args.shrunk.display());
         return;
     }
     if let Err(error) = scenario::write(&file, &small.config) {
-        say!("  {error}");
+        print_line!("  {error}");
         return;
     }
-    say!(
+    print_line!(
         "  smaller, after {} runs: {} members, {} rules, {} streams, {} faults: {}",
         small.tries,
         small.config.members,
@@ -180,18 +180,18 @@ fn make_smaller(seed: u64, config: WorldConfig, violation: Violation, args: &Arg
         small.config.faults.len(),
         small.violation
     );
-    say!("  replay: ./tools/sim --replay {}", file.display());
+    print_line!("  replay: ./tools/sim --replay {}", file.display());
 }
 
 fn replay_oracle(seed: &str) -> Result<ExitCode, String> {
     let seed = seed
         .parse()
         .map_err(|_| format!("--oracle --replay: {seed} is not a seed"))?;
-    say!("{:?}", Workload::new(seed));
+    print_line!("{:?}", Workload::new(seed));
     let result = run_oracle(seed);
     match &result {
-        Ok(summary) => say!("{seed}: {summary}"),
-        Err(violation) => say!("{seed}: {violation}"),
+        Ok(summary) => print_line!("{seed}: {summary}"),
+        Err(violation) => print_line!("{seed}: {violation}"),
     }
     Ok(ExitCode::from(u8::from(result.is_err())))
 }
@@ -229,8 +229,8 @@ fn each_seed<T: Send>(
             match result {
                 Ok(report) => passed(report),
                 Err(violation) => {
-                    say!("seed {seed} FAILS: {violation}");
-                    say!("  replay: ./tools/sim --replay {seed}{flags}");
+                    print_line!("seed {seed} FAILS: {violation}");
+                    print_line!("  replay: ./tools/sim --replay {seed}{flags}");
                     if !args.keep_going {
                         next.store(end, Ordering::Relaxed);
                     }
@@ -250,7 +250,7 @@ fn sweep_oracle(args: &Args) -> bool {
         admitted += summary.admitted;
         ideal += summary.ideal;
     });
-    say!(
+    print_line!(
         "oracle: {passed} seeds passed, {} failed; {requests} requests, {admitted} admitted, \
          {ideal} by one limiter",
         failed.len()
@@ -267,9 +267,9 @@ fn sweep_faults(args: &Args, plant: Plant) -> bool {
         add(&mut sum, &report)
     });
     let failures = failed.len();
-    for (seed, violation) in failed.into_iter().take(SHRINK_MOST) {
-        say!("seed {seed} is made smaller ..");
-        make_smaller(seed, swarm::world(seed, plant), violation, args);
+    for (seed, violation) in failed.into_iter().take(SHRINK_MAX) {
+        print_line!("shrinking seed {seed}");
+        shrink_and_save(seed, swarm::world(seed, plant), violation, args);
     }
     let Report {
         requests,
@@ -280,11 +280,11 @@ fn sweep_faults(args: &Args, plant: Plant) -> bool {
         checks,
         ..
     } = sum;
-    say!(
+    print_line!(
         "seeds {}..{end}: {failures} failed; {requests} requests ({admitted} admitted, {denied} \
          denied, {failed_open} failed open), {datagrams} datagrams, longest {} bytes, {checks} \
-         checks, {} views compared, {} news followed; budgets used at most: frames {} %, bytes \
-         {} %, memory {} %",
+         checks, {} views compared, {} deliveries checked; budgets used at most: frames {} %, \
+         bytes {} %, memory {} %",
         args.from,
         sum.longest_bytes,
         sum.views_compared,

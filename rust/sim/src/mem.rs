@@ -1,8 +1,8 @@
-//! The table's memory, with room for a planted fault.
+//! The table's memory, with an optional injected bug.
 
 use gabion_table::{Fault, Mem, RawMem};
 
-/// Real memory; `fault` is an omission the table is told to make.
+/// Real memory, and a step that the table is made to skip.
 #[derive(Debug)]
 pub struct SimMem {
     raw: RawMem,

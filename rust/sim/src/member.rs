@@ -25,41 +25,41 @@ use crate::truth::Life;
 /// The table of a simulated member.
 pub type SimTable = Table<SimMem>;
 
-/// Frames one service sends at most before the world goes on.
+/// The most frames that one iteration of the driver sends.
 const FRAMES_PER_SERVICE: usize = 512;
 /// How long a turn of the pump takes that uses up its budget.
 const FULL_TURN_NS: u64 = 100_000;
 /// How often the driver reads the host's clock.
 const HOST_CLOCK_EVERY_NS: u64 = 200 * MS;
 
-/// Who a member is: what a restart changes and what it keeps.
+/// A member's identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// Its node id.
     pub node: u64,
-    /// Lives with the rows.
+    /// Identifies one run; it changes when the table's memory is lost.
     pub incarnation: u64,
-    /// Raised by each driver.
+    /// Increases with each driver that takes over the table.
     pub session: u32,
     /// Its cluster tag.
     pub cluster: u32,
 }
 
-/// A member.
+/// A simulated member.
 pub struct Member {
-    /// Its number.
+    /// Its index in the world.
     pub index: usize,
-    /// Where it is reached now.
+    /// Its current address.
     pub addr: SocketAddr,
-    /// Who it is.
+    /// Its identity.
     pub identity: Identity,
-    /// Names its rows' life in the truth.
+    /// Identifies this incarnation in the ground truth.
     pub life: Life,
     /// Its counters.
     pub table: SimTable,
-    /// Its protocol machine.
+    /// Its gossip node.
     pub node: Node,
-    /// What moves between the two.
+    /// Moves counts between the table and the node.
     pub pump: Pump,
     /// Its clocks.
     pub clock: Clock,
@@ -71,30 +71,31 @@ pub struct Member {
     pub wake_at_ns: u64,
     /// When the pump's next turn is due (true time).
     pub pump_due_ns: u64,
-    /// Something arrived since the last turn.
+    /// Whether a datagram arrived since the last turn.
     pub received: bool,
-    /// What the node told operators, counted.
+    /// How often the node raised each warning.
     pub notes: BTreeMap<Note, u64>,
-    /// The latest cluster time its clock ever showed: a clock may go back, rows do not.
+    /// The highest cluster time that its clock has shown. Rows keep their epoch if the clock goes
+    /// back.
     pub peak_cluster_ns: u64,
     /// Clock steps so far.
     pub steps: u64,
-    /// Discovery answers nothing.
+    /// Whether discovery returns no peers.
     pub no_peers: bool,
     /// Discovery does not list it to the others.
     pub(crate) unlisted: bool,
-    /// It has not started yet, or has left for good.
+    /// It has not started yet, or has left permanently.
     pub gone: bool,
     /// Until this true time each round of its driver comes `slow_pause_ns` late.
     pub slow_until_ns: u64,
     /// See `slow_until_ns`.
     pub slow_pause_ns: u64,
-    /// What it sent and why, in this second and the one before.
+    /// Its recent traffic, for the `budget` checker.
     pub(crate) traffic: Traffic,
-    /// What waits in the socket of a slow driver.
+    /// Datagrams waiting in the socket of a slow driver.
     pub inbox: Vec<(SocketAddr, Vec<u8>)>,
-    /// The place of each of the world's rules in this member's configuration.
-    places: Vec<Option<RuleIdx>>,
+    /// This member's index of each of the world's rules.
+    rule_indices: Vec<Option<RuleIdx>>,
     /// The rules that its table was made for.
     specs: Vec<SubSpec>,
     host_clock_due_ns: u64,
@@ -109,7 +110,7 @@ pub struct Member {
     rng: Rng,
 }
 
-/// Address of member `index` in its `life`-th place.
+/// The address of member `index`. Each `place` gives a different one, for members that move.
 pub fn address(index: usize, place: u32) -> SocketAddr {
     let [_, _, high, low] = u32::try_from(index).unwrap_or(0).to_be_bytes();
     let place = u8::try_from(place % 250).unwrap_or(0);
@@ -142,7 +143,7 @@ fn rules_of(config: &WorldConfig, index: usize) -> Vec<usize> {
     )
 }
 
-/// How member `index` decides a rule of the world.
+/// The pacing of a rule at member `index`.
 fn pacing(config: &WorldConfig, rule: usize, index: usize) -> Pacing {
     match config.rules[rule].pace {
         Pace::Strict { .. } if config.plant == Plant::WholePart => Pacing::strict(1, 0),
@@ -217,8 +218,8 @@ fn node_with(
         tunables,
     };
     let mut node = Node::new(node_config, now.mono_ns);
-    let places = sub_specs(config, index);
-    node.set_place(places.iter().find_map(|sub| sub.plan.pacing().place()));
+    let specs = sub_specs(config, index);
+    node.set_place(specs.iter().find_map(|sub| sub.plan.pacing().place()));
     node
 }
 
@@ -237,7 +238,7 @@ pub fn make_table(config: &WorldConfig, index: usize) -> SimTable {
     }
 }
 
-fn places(config: &WorldConfig, index: usize) -> Vec<Option<RuleIdx>> {
+fn rule_indices(config: &WorldConfig, index: usize) -> Vec<Option<RuleIdx>> {
     let own = rules_of(config, index);
     let place = |rule| own.iter().position(|&held| held == rule);
     (0..config.rules.len())
@@ -245,16 +246,16 @@ fn places(config: &WorldConfig, index: usize) -> Vec<Option<RuleIdx>> {
         .collect()
 }
 
-/// What a fresh start needs to know.
+/// The parameters of a starting member.
 #[derive(Clone, Copy, Debug)]
 pub struct Start {
     /// Member number.
     pub index: usize,
     /// True time.
     pub now_ns: u64,
-    /// Who.
+    /// Its identity.
     pub identity: Identity,
-    /// Its rows' life.
+    /// Its incarnation in the ground truth.
     pub life: Life,
     /// Its clocks' errors.
     pub clock: ClockFault,
@@ -295,7 +296,7 @@ impl Member {
             slow_pause_ns: 0,
             traffic: Traffic::default(),
             inbox: Vec::new(),
-            places: places(config, start.index),
+            rule_indices: rule_indices(config, start.index),
             specs: sub_specs(config, start.index),
             host_clock_due_ns: 0,
             has_waker: false,
@@ -324,10 +325,10 @@ impl Member {
 
     /// This member's index of a rule of the world; `None` when it has no such rule.
     pub fn local(&self, rule: RuleIdx) -> Option<RuleIdx> {
-        self.places.get(usize::from(rule)).copied().flatten()
+        self.rule_indices.get(usize::from(rule)).copied().flatten()
     }
 
-    /// What the others admitted, as its node knows it.
+    /// The other members' hits, as its node knows them.
     pub fn remote(&self, rule: RuleIdx, key: Key, epoch: u64) -> u64 {
         self.local(rule)
             .map_or(0, |rule| match self.bucket_hits(rule, key, epoch) {
@@ -336,7 +337,7 @@ impl Member {
             })
     }
 
-    /// What it admitted, as its node knows it.
+    /// Its own hits, as its node knows them.
     pub fn own(&self, rule: RuleIdx, key: Key, epoch: u64) -> u64 {
         self.local(rule)
             .map_or(0, |rule| match self.bucket_hits(rule, key, epoch) {
@@ -373,19 +374,19 @@ impl Member {
         Some(self.table.read(rule, key, self.clock.cluster_ns(now_ns)))
     }
 
-    /// Decides requests now.
+    /// Whether it is up and decides requests.
     pub fn here(&self, now_ns: u64) -> bool {
         !self.gone && now_ns >= self.away_until_ns
     }
 
-    /// A datagram is read from its socket at true time `now_ns`.
+    /// Receives a datagram at true time `now_ns`.
     pub fn hear(&mut self, from: SocketAddr, bytes: &[u8], now_ns: u64) {
         let now = self.now(now_ns);
         self.node.handle(Input::Datagram { from, bytes }, now);
         self.received = true;
     }
 
-    /// Its driver comes late now.
+    /// Whether its driver is slowed down.
     pub fn slow(&self, now_ns: u64) -> bool {
         now_ns < self.slow_until_ns
     }
@@ -406,7 +407,7 @@ impl Member {
         self.node.hand_over(now);
     }
 
-    /// The last round of an orderly stop: everything is published, then a farewell.
+    /// Stops gracefully: publishes all counts and sends the leave message.
     pub fn leave(&mut self, plant: Plant, now_ns: u64, out: &mut Vec<(SocketAddr, Vec<u8>)>) {
         self.turn(plant, now_ns);
         self.node.handle(Input::Leave, self.now(now_ns));
@@ -414,7 +415,7 @@ impl Member {
         self.gone = true;
     }
 
-    /// Runs its driver now.
+    /// Whether its driver is running.
     pub fn driving(&self, now_ns: u64) -> bool {
         self.here(now_ns) && now_ns >= self.stopped_until_ns
     }
@@ -434,13 +435,13 @@ impl Member {
         );
     }
 
-    /// Another driver over the same memory.
+    /// Starts a new driver on the same table, as when another nginx worker takes over.
     pub fn change_leader(&mut self, config: &WorldConfig, now_ns: u64) {
         self.identity.session += 1;
         self.peak_cluster_ns = self.peak_cluster_ns.max(self.clock.cluster_ns(now_ns));
         self.clock.keep_offset();
         let members = u32::try_from(config.members).unwrap_or(u32::MAX);
-        // As a driver's next life gets them, and as nginx keeps eras in its zone.
+        // Reset generations and flags survive, as they do in nginx's zone.
         let (eras, flags): (Vec<_>, Vec<_>) =
             (self.node.eras().collect(), self.node.flags().collect());
         self.node = make_node(config, self.index, self.identity, self.now(now_ns));
@@ -471,8 +472,9 @@ impl Member {
         stopped_ns.max(self.slow_until_ns)
     }
 
-    /// One round of the driver: a turn of the pump when it is due or something arrived, then
-    /// frames. Returns the true time at which the next is due. `out` gets (to, frame).
+    /// One iteration of the driver: polls the table if that is due or a datagram arrived, then
+    /// appends outgoing `(address, frame)` pairs to `out`. Returns the true time of the next
+    /// iteration.
     pub fn serve(
         &mut self,
         plant: Plant,

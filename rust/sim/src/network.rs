@@ -10,12 +10,12 @@ use crate::rng::Rng;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Delay {
-    /// Always the same: order is kept.
+    /// A constant delay, which preserves order.
     Constant {
         /// This long.
         ns: u64,
     },
-    /// Anything between two ends, alike.
+    /// A uniform distribution.
     Uniform {
         /// Shortest.
         min_ns: u64,
@@ -26,9 +26,9 @@ pub enum Delay {
     Exponential {
         /// Shortest.
         min_ns: u64,
-        /// Mean of what is on top of the shortest.
+        /// The mean of the delay beyond `min_ns`.
         mean_ns: u64,
-        /// Longest, all in all.
+        /// The cap on the total delay.
         most_ns: u64,
     },
 }
@@ -91,9 +91,8 @@ pub struct NetworkFault {
     pub late_max_ns: u64,
     /// Datagrams of which a copy arrives seconds later (a capture that is played back).
     pub replay_ppm: u32,
-    /// Datagrams with flipped bits. Without authentication the UDP checksum is what stands between
-    /// a flipped bit and a count, and such a datagram is lost, unless the world says
-    /// `damage_passes`.
+    /// Datagrams with flipped bits. Without authentication they count as caught by the UDP checksum
+    /// and are lost, unless `damage_passes` is set.
     pub corrupt_ppm: u32,
     /// Datagrams cut short.
     pub truncate_ppm: u32,
@@ -129,7 +128,7 @@ pub struct NetworkStats {
     pub longest_bytes: usize,
     /// Lost by chance.
     pub lost: u64,
-    /// Stopped by a cut.
+    /// Dropped on a cut link.
     pub cut: u64,
     /// Delivered copies beyond the first.
     pub copies: u64,
@@ -144,7 +143,7 @@ pub struct Network {
     pub fault: NetworkFault,
     /// What `fault` returns to when faults end.
     pub calm: NetworkFault,
-    /// Directed links that carry nothing.
+    /// Directed links that are cut.
     cut: BTreeSet<(usize, usize)>,
     /// Directed links that hold everything back until this true time.
     clogged: BTreeMap<(usize, usize), u64>,
@@ -166,8 +165,7 @@ pub struct Copy {
 }
 
 impl Network {
-    /// A network with some links of their own; `damage_arrives`: damaged datagrams are delivered,
-    /// not lost.
+    /// A network with per-link delays. With `damage_arrives`, corrupt datagrams are delivered.
     pub fn new(calm: NetworkFault, links: &[LinkDelay], damage_arrives: bool, rng: Rng) -> Self {
         Network {
             fault: calm,
@@ -193,7 +191,7 @@ impl Network {
         }
     }
 
-    /// Directed links that carry nothing.
+    /// Directed links that are cut.
     pub fn cuts(&self) -> impl Iterator<Item = (usize, usize)> + '_ {
         self.cut.iter().copied()
     }
@@ -204,18 +202,18 @@ impl Network {
         *held = (*held).max(until_ns);
     }
 
-    /// The true time at which the last clog dissolves; 0 when there was none.
+    /// The true time at which the last clog ends; 0 if there was none.
     pub fn clogged_until_ns(&self) -> u64 {
         self.clogged.values().copied().max().unwrap_or(0)
     }
 
-    /// All links carry again, and calmly; clogs dissolve in their own time.
+    /// Restores all links. Clogs still last their full time.
     pub fn heal(&mut self) {
         self.cut.clear();
         self.fault = self.calm;
     }
 
-    /// Whether anything is wrong at true time `now_ns`.
+    /// Whether a fault is active at true time `now_ns`.
     pub fn troubled(&self, now_ns: u64) -> bool {
         !self.cut.is_empty() || self.fault != self.calm || self.clogged_until_ns() > now_ns
     }
@@ -314,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_are_what_they_say() {
+    fn the_loss_rate_matches_its_setting() {
         let mut net = network(
             NetworkFault {
                 loss_ppm: 500_000,
@@ -342,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_reaches_only_those_who_can_tell() {
+    fn corrupt_datagrams_arrive_only_if_enabled() {
         let fault = NetworkFault {
             corrupt_ppm: 1_000_000,
             ..CALM

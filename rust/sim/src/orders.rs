@@ -1,7 +1,7 @@
-//! Eras and flags in a world: given at one member, compared at all.
+//! Simulated control commands (resets and flag changes), and the `orders` checker.
 //!
-//! I own what operators ordered, and the checker `orders`: once faults end every member has the
-//! same eras and flags, and whatever was ordered at a member that still lives is in force.
+//! Once faults end, all members must have the same reset generations and flags, including every
+//! command given at a member that is still running.
 
 use gabion_rule::Share;
 use gabion_wire::{decode, EraEntry, FlagEntry, FrameWriter, Section, MAX_FRAME_BYTES};
@@ -12,7 +12,7 @@ use crate::member::Member;
 use crate::truth::Life;
 use crate::world::World;
 
-/// What an operator does.
+/// A control command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Order {
@@ -20,23 +20,23 @@ pub enum Order {
     Raise {
         /// At which member.
         member: usize,
-        /// Its name.
+        /// The limiter's name hash.
         limiter: u64,
     },
     /// Sets a flag.
     Set {
         /// At which member.
         member: usize,
-        /// Its name.
+        /// The flag's name hash.
         flag: u64,
-        /// What to, per cent; `None`: as declared.
+        /// Its value in percent; `None` restores the default.
         percent: Option<u8>,
     },
 }
 
-/// What came of it.
+/// The result of a command, and the incarnation that accepted it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Given {
+pub(crate) struct AcceptedCommand {
     life: Life,
     what: Value,
 }
@@ -48,7 +48,7 @@ enum Value {
 }
 
 impl World {
-    /// Gives an order now; nothing happens at a member that is away.
+    /// Executes a control command now, unless the member's driver is not running.
     pub fn order(&mut self, order: Order) {
         let (Order::Raise { member, .. } | Order::Set { member, .. }) = order;
         if !self.members[member].driving(self.now_ns) {
@@ -56,31 +56,32 @@ impl World {
         }
         let now = self.members[member].now(self.now_ns);
         let authenticated = self.config.authenticated;
-        let held = &mut self.members[member];
+        let state = &mut self.members[member];
         let what = match order {
             Order::Raise { limiter, .. } => {
-                let Ok(era) = held.node.raise_era(limiter, now) else {
+                let Ok(era) = state.node.raise_era(limiter, now) else {
                     return;
                 };
                 Some(Value::Era(EraEntry { limiter, era }))
             }
             Order::Set { flag, percent, .. } => {
                 let share = percent.and_then(Share::percent);
-                if held.node.set_flag(flag, share, now).is_err() {
+                if state.node.set_flag(flag, share, now).is_err() {
                     return;
                 }
-                let set = held.node.flags().find(|entry| entry.flag == flag);
-                // Without authentication it is meant for this member alone.
+                let set = state.node.flags().find(|entry| entry.flag == flag);
+                // Without authentication, a flag is not replicated.
                 set.filter(|_| authenticated).map(Value::Flag)
             }
         };
-        let life = held.life;
-        self.given.extend(what.map(|what| Given { life, what }));
+        let life = state.life;
+        self.commands
+            .extend(what.map(|what| AcceptedCommand { life, what }));
         self.wake(member, self.now_ns);
     }
 
-    /// `orders`: equal everywhere, and nothing that a living member was told is lost.
-    pub(crate) fn compare_orders(&mut self) {
+    /// `orders`: all members agree, and no command given at a running member is lost.
+    pub(crate) fn compare_commands(&mut self) {
         let authenticated = self.config.authenticated;
         let view = |member: &Member| {
             let eras: Vec<EraEntry> = member.node.eras().collect();
@@ -97,9 +98,9 @@ impl World {
             let detail = format!("member {one} has {first:?}, this one {:?}", views[other]);
             return self.violate("orders", other_index, detail);
         }
-        let lost = |given: &&Given| {
-            lives.contains(&given.life)
-                && match given.what {
+        let lost = |commands: &&AcceptedCommand| {
+            lives.contains(&commands.life)
+                && match commands.what {
                     Value::Era(era) => {
                         let mut all = first.0.iter();
                         !all.any(|held| held.limiter == era.limiter && held.era >= era.era)
@@ -111,14 +112,14 @@ impl World {
                     }
                 }
         };
-        if let Some(lost) = self.given.iter().find(lost) {
-            let detail = format!("{lost:?} was ordered, and is not in force: {first:?}");
+        if let Some(lost) = self.commands.iter().find(lost) {
+            let detail = format!("{lost:?} was accepted, but is missing from: {first:?}");
             self.violate("orders", 0, detail);
         }
     }
 
-    /// The planted fault: member 1 takes a frame's rows and acknowledges it, and not its orders.
-    pub(crate) fn without_orders(&self, to: usize, bytes: &mut Vec<u8>) {
+    /// With [`Plant::DeafToOrders`], strips resets and flags from frames to member 1.
+    pub(crate) fn strip_commands(&self, to: usize, bytes: &mut Vec<u8>) {
         if self.config.plant != Plant::DeafToOrders || to != 1 {
             return;
         }
@@ -129,7 +130,7 @@ impl World {
         };
         for section in frame.sections() {
             if !matches!(section, Section::Eras(_) | Section::Flags(_)) {
-                let _ = writer.copy(&section); // what fitted fits
+                let _ = writer.copy(&section); // a subset of a frame always fits
             }
         }
         let length = writer.finish();

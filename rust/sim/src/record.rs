@@ -1,8 +1,7 @@
-//! What a world says of itself while it runs, for who watches it: frames, merges, verdicts.
+//! Records a world's frames, merges and verdicts for display.
 //!
-//! I own the records. I promise: a world that is recorded runs as one that is not, but for what
-//! checkers object to, which is noted and stops nothing; what is kept between two looks is bounded.
-//! I never: change what is recorded, or cost anything where nobody looks.
+//! Recording does not change a run, except that violations are collected instead of stopping it.
+//! All buffers are bounded.
 
 use std::net::SocketAddr;
 
@@ -13,22 +12,22 @@ use crate::check::Violation;
 use crate::network::Copy;
 use crate::world::{Answer, World};
 
-/// Frames that are kept until somebody takes them; beyond, the older half is dropped and counted.
+/// The capacity of the frame buffer. On overflow the older half is dropped and counted.
 pub const FRAMES_MOST: usize = 20_000;
-/// Merges that are kept until somebody takes them; beyond, the older half is dropped.
+/// The capacity of the merge buffer. On overflow the older half is dropped.
 pub const MERGES_MOST: usize = 20_000;
-/// Objections of checkers that are kept; more are counted.
+/// How many violations are kept. Further ones are only counted.
 pub const OBJECTIONS_MOST: usize = 16;
 
 /// What is in a frame, as bits.
 pub mod kind {
     /// Counts.
     pub const ROWS: u32 = 1;
-    /// A greeting.
+    /// A handshake.
     pub const HELLO: u32 = 2;
     /// An acknowledgement.
     pub const ACK: u32 = 4;
-    /// A digest, or what is asked after one.
+    /// A digest or a repair request.
     pub const DIGEST: u32 = 8;
     /// Anything else.
     pub const OTHER: u32 = 16;
@@ -39,11 +38,11 @@ pub mod kind {
 pub enum Fate {
     /// It arrives.
     Arrives,
-    /// It is lost by chance.
+    /// It is lost at random.
     Lost,
-    /// The link carries nothing.
+    /// The link is cut.
     Cut,
-    /// A second copy of one that arrives.
+    /// It is a duplicate.
     Copy,
     /// It arrives damaged.
     Damaged,
@@ -54,7 +53,7 @@ pub enum Fate {
 pub struct FrameRecord {
     /// When it was sent, true time.
     pub sent_ns: u64,
-    /// When it arrives; of one that does not, when it would have, about.
+    /// When it arrives, or roughly when it would have.
     pub arrives_ns: u64,
     /// Sender.
     pub from: usize,
@@ -70,7 +69,7 @@ pub struct FrameRecord {
     pub fate: Fate,
 }
 
-/// A frame raised what its receiver knows.
+/// A frame that raised its receiver's counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MergeRecord {
     /// When, true time.
@@ -104,14 +103,14 @@ impl Tally {
     }
 }
 
-/// What one member sent and heard since the start, over restarts.
+/// A member's total traffic, across restarts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sent {
     /// Frames sent.
     pub frames: u64,
     /// Their bytes.
     pub bytes: u64,
-    /// Frames heard.
+    /// Frames received.
     pub heard_frames: u64,
     /// Their bytes.
     pub heard_bytes: u64,
@@ -122,12 +121,12 @@ pub struct Sent {
 pub struct Recorder {
     frames: Vec<FrameRecord>,
     merges: Vec<MergeRecord>,
-    /// By member and rule: since the start, and since somebody took them.
+    /// By member and rule: the total, and the part not yet taken.
     tallies: Vec<(Tally, Tally)>,
     sent: Vec<Sent>,
     rules: usize,
     objections: Vec<Violation>,
-    /// Objections in all.
+    /// The number of violations.
     pub objected: u64,
     /// Frames dropped because nobody took them.
     pub frames_dropped: u64,
@@ -135,7 +134,7 @@ pub struct Recorder {
     pub merged: u64,
     /// Frames with counts sent since the start.
     pub telling: u64,
-    /// When the last of all frames that are under way arrives.
+    /// When the last frame in flight arrives.
     pub arrived_by_ns: u64,
 }
 
@@ -177,12 +176,12 @@ impl Recorder {
         held.map_or(Tally::default(), |(all, _)| *all)
     }
 
-    /// What a member sent and heard since the start.
+    /// A member's total traffic.
     pub fn sent(&self, member: usize) -> Sent {
         self.sent.get(member).copied().unwrap_or_default()
     }
 
-    /// What checkers objected to: the first [`OBJECTIONS_MOST`].
+    /// The first [`OBJECTIONS_MOST`] violations.
     pub fn objections(&self) -> &[Violation] {
         &self.objections
     }
@@ -235,7 +234,7 @@ fn contents(bytes: &[u8]) -> (u32, u32) {
 }
 
 impl World {
-    /// From now on the world records what happens, and checkers stop nothing.
+    /// Starts recording. Violations no longer stop the run.
     pub fn record(&mut self) {
         let recorder = Recorder::new(self.members.len(), self.config.rules.len());
         self.recorder = Some(Box::new(recorder));
@@ -246,12 +245,12 @@ impl World {
         self.recorder.as_deref_mut()
     }
 
-    /// The records, to look at.
+    /// The records, read-only.
     pub fn records(&self) -> Option<&Recorder> {
         self.recorder.as_deref()
     }
 
-    /// A datagram is read from the socket of a member.
+    /// Passes a datagram to a member and records its effect.
     pub(crate) fn hear(&mut self, to: usize, from: SocketAddr, bytes: &[u8]) {
         let raised = self.members[to].node.stats().rows_raised;
         self.members[to].hear(from, bytes, self.now_ns);
@@ -264,7 +263,7 @@ impl World {
             sent.heard_bytes += bytes.len() as u64;
         }
         recorder.merged += rows;
-        let Some(&from) = self.places.get(&from).filter(|_| rows > 0) else {
+        let Some(&from) = self.by_address.get(&from).filter(|_| rows > 0) else {
             return;
         };
         if recorder.merges.len() >= MERGES_MOST {
@@ -278,7 +277,7 @@ impl World {
         });
     }
 
-    /// A datagram was given to the network.
+    /// Records a sent datagram and its copies.
     pub(crate) fn record_sent(
         &mut self,
         (from, to): (usize, usize),
@@ -321,7 +320,7 @@ impl World {
         }
     }
 
-    /// A request was answered.
+    /// Records a verdict.
     pub(crate) fn record_answer(&mut self, member: usize, rule: RuleIdx, answer: &Answer) {
         let Some(recorder) = &mut self.recorder else {
             return;

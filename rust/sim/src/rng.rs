@@ -1,9 +1,9 @@
 //! The simulator's own random numbers, so that a seed means the same on every machine and version.
 //!
 //! SplitMix64: one 64-bit counter, stepped by the golden ratio and mixed (Steele, Lea, Flood 2014).
-//! Plenty for choosing faults; nothing here is a secret.
+//! It is not cryptographic.
 
-/// A seeded generator. `Clone` gives the same future twice; use [`Rng::fork`] for another future.
+/// A seeded generator. A clone repeats its stream; [`Rng::fork`] gives an independent one.
 #[derive(Clone, Debug)]
 pub struct Rng {
     state: u64,
@@ -56,7 +56,7 @@ impl Rng {
         self.below(1_000_000) < u64::from(ppm)
     }
 
-    /// One of `items` (the first, when asked of none, cannot happen: callers pass literals).
+    /// One of `items`, which must not be empty.
     pub fn pick<T: Copy>(&mut self, items: &[T]) -> T {
         items[self.index(items.len())]
     }
@@ -75,8 +75,8 @@ impl Rng {
         value.saturating_sub(most)
     }
 
-    /// A pause with mean `mean_ns`, exponentially distributed in 64 steps of its quantile: memory-
-    /// less enough for arrivals, and exact in integers.
+    /// A roughly exponential delay with mean `mean_ns`, computed in integers so that it is the same
+    /// on every platform.
     pub fn exponential(&mut self, mean_ns: u64) -> u64 {
         // -ln(u) by counting halvings (each ln 2) and a linear remainder: the error is below 6 %.
         let bits = self.next_u64();
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_names_one_stream_for_ever() {
+    fn a_seed_determines_its_stream() {
         let mut rng = Rng::new(1);
         let first: Vec<u64> = (0..3).map(|_| rng.next_u64()).collect();
         let mut again = Rng::new(1);

@@ -1,7 +1,4 @@
-//! Runs a world to its end.
-//!
-//! I promise: a panic of the code under test is a violation like any other, and where two runs of
-//! one world are compared, any difference is one, too.
+//! Runs a scenario to its end. A panic, or a difference between two runs, is also a violation.
 
 use std::panic::UnwindSafe;
 
@@ -20,7 +17,7 @@ pub const TWICE_ONE_IN: u64 = 8;
 /// Name of the checker that compares two runs.
 pub(crate) const SAME_TRACE: &str = "same-trace";
 
-/// Runs one world to its end and lets every checker look.
+/// Runs a scenario to its end, with all checkers.
 ///
 /// # Errors
 /// The first violation.

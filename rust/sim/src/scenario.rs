@@ -1,8 +1,7 @@
-//! Worlds as files: the JSON form of a [`WorldConfig`], documented in `docs/dev/simulator.md`.
+//! Reads, writes and validates scenario files: the JSON form of a [`WorldConfig`], documented in
+//! `docs/dev/simulator.md`.
 //!
-//! I own reading, writing and refusing them. I promise: a world that was written is read back the
-//! same; a file that cannot be run is refused with the place or the name of what is wrong, before
-//! anything runs. I never: run a world.
+//! Scenarios round-trip. An invalid file is rejected with the position or name of the error.
 
 use std::path::{Path, PathBuf};
 
@@ -17,7 +16,7 @@ use crate::orders::Order;
 pub const MAX_MEMBERS: usize = 1_024;
 /// Rules a scenario may have.
 pub const MAX_RULES: usize = 64;
-/// Longest time anything in a scenario may take, and latest time it may be at: a week.
+/// The longest duration and latest time in a scenario: one week.
 pub const MAX_TIME_NS: u64 = 7 * 24 * 3_600 * SECOND;
 /// Memory of one member's table at most: 4 GiB, or 1 GiB where addresses have 32 bits.
 pub const MAX_TABLE_BYTES: usize = 1 << (28 + 2 * (usize::BITS / 32));
@@ -25,16 +24,15 @@ pub const MAX_TABLE_BYTES: usize = 1 << (28 + 2 * (usize::BITS / 32));
 /// Why a scenario was not read or written. Nothing has run.
 #[derive(Debug, thiserror::Error)]
 pub enum ScenarioError {
-    /// The file cannot be read or written. Look at its name and permissions.
+    /// The file cannot be read or written.
     #[error("{path}: {source}")]
     File {
-        /// Which.
+        /// The file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// It is not JSON, or has a name or a value that is not known there. The place is the one to
-    /// correct; `docs/dev/simulator.md` lists all names.
+    /// The JSON is malformed, or has an unknown name or value.
     #[error(
         "{path}:{line}:{column}: {what} (docs/dev/simulator.md lists what a scenario may hold)"
     )]
@@ -48,19 +46,19 @@ pub enum ScenarioError {
         /// What is wrong.
         what: String,
     },
-    /// It is well formed and cannot be run: correct the named value.
+    /// A value is out of range.
     #[error("{path}: {what}")]
     Invalid {
         /// Which file.
         path: PathBuf,
-        /// Which value, and what it may be.
+        /// The value and its allowed range.
         what: String,
     },
 }
 
 /// The JSON text of a world.
 pub fn text(config: &WorldConfig) -> String {
-    // Nothing in a world refuses to be written: no maps with odd keys, no floating point.
+    // Serialization cannot fail: there are no floats or non-string map keys.
     let mut text = serde_json::to_string_pretty(config).unwrap_or_default();
     text.push('\n');
     text
@@ -230,7 +228,7 @@ fn check_rule(name: &str, algorithm: &Algorithm) -> Result<(), String> {
     }
 }
 
-/// Every member that something names, but those of a partition: bits beyond the last are harmless.
+/// Every member that the scenario names, except in partitions, where extra bits are harmless.
 fn named_members(config: &WorldConfig) -> Vec<usize> {
     let mut named: Vec<usize> = config.rules_at.iter().map(|(member, _)| *member).collect();
     named.extend(
@@ -255,7 +253,7 @@ fn named_members(config: &WorldConfig) -> Vec<usize> {
 }
 
 impl Fault {
-    /// The members it names; none for what is done to all.
+    /// The members that it names; none for network-wide faults.
     pub fn members(&self) -> Vec<usize> {
         match *self {
             Fault::Network(_) | Fault::Partition { .. } | Fault::Heal => Vec::new(),
@@ -273,7 +271,7 @@ impl Fault {
         }
     }
 
-    /// How long it lasts by itself, nanoseconds.
+    /// Its own duration; 0 if it has none.
     pub fn lasts_ns(&self) -> u64 {
         match *self {
             Fault::Restart { down_ns, .. } => down_ns,

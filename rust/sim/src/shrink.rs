@@ -1,8 +1,7 @@
-//! From a world that fails to a small one that fails alike.
+//! Shrinks a failing scenario to a small one that fails in the same checker.
 //!
-//! I own the order in which things are left out: faults, streams, orders, members, rules, time,
-//! then whatever is unusual. I promise: the result fails in the same checker, and no more than the
-//! given number of worlds is run. I never: change a plant or the seed.
+//! It repeatedly removes faults, streams, control commands, members, rules and time, and then
+//! resets settings to their defaults. The seed and the injected bug stay.
 
 use crate::config::{Fault, SimRule, Target, WorldConfig};
 use crate::network::CALM;
@@ -10,10 +9,10 @@ use crate::orders::Order;
 use crate::run::{run_caught, run_twice, SAME_TRACE};
 use crate::Violation;
 
-/// Worlds that are tried unless one asks for another number.
+/// The default budget of runs.
 pub const TRIES: u32 = 400;
 
-/// What shrinking came to.
+/// The result of shrinking.
 #[derive(Clone, Debug)]
 pub struct Shrunk {
     /// The smallest world found that fails.
@@ -41,13 +40,13 @@ pub fn shrink(config: WorldConfig, violation: Violation, tries_max: u32) -> Shru
     };
     let mut search = Search { best, tries_max };
     loop {
-        let mut smaller = search.thin_out(|config| &mut config.faults);
-        smaller |= search.thin_out(|config| &mut config.loads);
-        smaller |= search.thin_out(|config| &mut config.orders);
+        let mut smaller = search.remove_chunks(|config| &mut config.faults);
+        smaller |= search.remove_chunks(|config| &mut config.loads);
+        smaller |= search.remove_chunks(|config| &mut config.orders);
         smaller |= search.drop_members();
         smaller |= search.drop_rules();
         smaller |= search.shorten();
-        smaller |= search.make_usual();
+        smaller |= search.reset_settings();
         if !smaller || search.best.tries >= tries_max {
             return search.best;
         }
@@ -83,8 +82,8 @@ impl Search {
         self.keep(config)
     }
 
-    /// Leaves out parts of a list: all of it, halves, .. single entries.
-    fn thin_out<T>(&mut self, list: fn(&mut WorldConfig) -> &mut Vec<T>) -> bool {
+    /// Removes chunks of a list: all of it, then halves, down to single entries.
+    fn remove_chunks<T>(&mut self, list: fn(&mut WorldConfig) -> &mut Vec<T>) -> bool {
         let mut smaller = false;
         let mut part = list(&mut self.best.config).len();
         while part > 0 {
@@ -141,7 +140,7 @@ impl Search {
         smaller
     }
 
-    /// Streams that end earlier, and nothing that happens after what was found.
+    /// Drops events after the violation, and halves the duration of streams.
     fn shorten(&mut self) -> bool {
         let at_ns = self.best.violation.at_ns;
         let has_later = |config: &WorldConfig| {
@@ -172,8 +171,8 @@ impl Search {
         smaller
     }
 
-    /// Whatever is out of the ordinary, if it does not matter.
-    fn make_usual(&mut self) -> bool {
+    /// Resets settings that the failure does not depend on.
+    fn reset_settings(&mut self) -> bool {
         let usual = WorldConfig::default();
         let changes: [(bool, Change); 14] = {
             let config = &self.best.config;
@@ -195,8 +194,8 @@ impl Search {
                 (config.node.heartbeat_ns != usual.node.heartbeat_ns, |c| {
                     c.node.heartbeat_ns = WorldConfig::default().node.heartbeat_ns;
                 }),
-                (config.rules.iter().any(is_unusual), |c| {
-                    c.rules.iter_mut().for_each(make_usual_rule);
+                (config.rules.iter().any(has_custom_settings), |c| {
+                    c.rules.iter_mut().for_each(reset_rule);
                 }),
             ]
         };
@@ -208,25 +207,25 @@ impl Search {
     }
 }
 
-fn make_usual_rule(rule: &mut SimRule) {
+fn reset_rule(rule: &mut SimRule) {
     *rule = SimRule {
         cardinality: rule.cardinality,
         ..SimRule::new(rule.algorithm)
     };
 }
 
-fn is_unusual(rule: &SimRule) -> bool {
+fn has_custom_settings(rule: &SimRule) -> bool {
     let usual = SimRule::new(rule.algorithm);
     rule.error_budget_ppm != usual.error_budget_ppm || rule.pace != usual.pace
 }
 
-/// The number of a member once `gone` is left out; what was at it happens at another.
+/// A member's index once `gone` is removed. `gone` itself maps to a neighbour.
 fn moved(member: usize, gone: usize, members: usize) -> usize {
     let moved = if member > gone { member - 1 } else { member };
     moved.min(members.saturating_sub(2))
 }
 
-/// The world without one member: what was done to it is left out, requests go to another.
+/// Removes a member with its faults and commands. Its requests go to another member.
 fn without_member(config: &WorldConfig, gone: usize) -> WorldConfig {
     let mut config = config.clone();
     let members = config.members;
@@ -336,7 +335,7 @@ mod tests {
     use crate::swarm::fixed;
 
     #[test]
-    fn a_member_that_is_left_out_takes_its_own_along_and_moves_the_others() {
+    fn removing_a_member_or_rule_drops_its_events_and_renumbers_the_rest() {
         let rules = vec![fixed(1, SECOND), fixed(2, SECOND)];
         let mut config = WorldConfig::calm(1, 4, rules);
         config.no_peers = vec![1, 3];

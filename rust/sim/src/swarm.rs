@@ -1,4 +1,4 @@
-//! From a seed to a world: which members, rules, clocks, network, loads and faults.
+//! Generates a random scenario from a seed (swarm testing).
 
 use gabion_rule::{Algorithm, Pace, Sliding};
 
@@ -8,7 +8,7 @@ use crate::network::{Delay, LinkDelay, NetworkFault, CALM};
 use crate::orders::Order;
 use crate::rng::Rng;
 
-/// Requests per world, about.
+/// The approximate number of requests per scenario.
 const REQUESTS: u64 = 3_000;
 
 /// A fixed window of `window_ns`.
@@ -34,8 +34,8 @@ pub fn sliding(limit: u32, window_ns: u64, bucket_ns: u64, sliding: Sliding) -> 
 
 /// A token bucket of `hits` per `per_ns` and depth `burst`.
 pub fn bucket(hits: u64, per_ns: u64, burst: u32) -> SimRule {
-    // The replication epoch as the rule room derives it: a power of two milliseconds, at least 1 s
-    // and at least the time the whole depth takes to refill.
+    // The replication epoch as `gabion-rule` derives it: a power of two milliseconds, at least 1 s
+    // and at least the time that the bucket takes to refill.
     let refill_ms = u64::from(burst).saturating_mul(per_ns) / hits.max(1) / MS;
     let epoch_ms = refill_ms.max(1_000).next_power_of_two();
     let epoch_ns = epoch_ms * MS;
@@ -136,8 +136,8 @@ fn load(rng: &mut Rng, config: &WorldConfig, keys: u32, requests: u64, until_ns:
     }
 }
 
-/// One trouble, or several at once where one alone is none.
-fn trouble(rng: &mut Rng, config: &WorldConfig) -> Vec<Fault> {
+/// One random fault, or a group that affects several links.
+fn random_faults(rng: &mut Rng, config: &WorldConfig) -> Vec<Fault> {
     let members = config.members;
     let member = rng.index(members);
     let fault = match rng.below(14) {
@@ -230,8 +230,8 @@ fn delay(rng: &mut Rng) -> Delay {
     }
 }
 
-/// What is odd about a world from the start: links, identities, who comes and goes, floods.
-fn oddities(config: &mut WorldConfig, rng: &mut Rng, until_ns: u64) {
+/// Adds rarer features: link delays, duplicate identities, joins and leaves, and key floods.
+fn add_rare_features(config: &mut WorldConfig, rng: &mut Rng, until_ns: u64) {
     let members = config.members;
     let last = members - 1;
     if rng.chance(300_000) {
@@ -271,7 +271,7 @@ fn oddities(config: &mut WorldConfig, rng: &mut Rng, until_ns: u64) {
     }
 }
 
-/// The world of `seed`, with `plant` in the code under test.
+/// The scenario of `seed`, with the bug `plant` injected.
 pub fn world(seed: u64, plant: Plant) -> WorldConfig {
     let mut rng = Rng::new(seed).fork(99);
     let members = match rng.below(5) {
@@ -297,15 +297,15 @@ pub fn world(seed: u64, plant: Plant) -> WorldConfig {
         let load = load(&mut rng, &config, keys, REQUESTS / streams, until_ns);
         config.loads.push(load);
     }
-    // A planted fault must not hide behind a table without room.
+    // A full table could mask the injected bug.
     if rng.chance(200_000) && plant == Plant::None {
         tighten(&mut config, &mut rng);
     }
-    // One world in four has no fault at all: there news has a deadline from the start.
+    // One scenario in four has no random faults, so `starve` applies from the start.
     if !rng.chance(250_000) {
         for _ in 0..rng.between(1, 6) {
             let at_ns = rng.between(0, until_ns * 2 / 3);
-            let faults = trouble(&mut rng, &config);
+            let faults = random_faults(&mut rng, &config);
             config
                 .faults
                 .extend(faults.into_iter().map(|fault| (at_ns, fault)));
@@ -314,28 +314,28 @@ pub fn world(seed: u64, plant: Plant) -> WorldConfig {
         }
     }
     if plant == Plant::None {
-        oddities(&mut config, &mut Rng::new(seed).fork(94), until_ns);
+        add_rare_features(&mut config, &mut Rng::new(seed).fork(94), until_ns);
     }
-    // Other plants are for other checkers.
+    // With an injected bug, keep other checkers from failing first.
     if plant == Plant::None {
         config.orders = orders(&mut Rng::new(seed).fork(98), members, until_ns);
     }
     if plant == Plant::None {
         paces(&mut config, &mut Rng::new(seed).fork(97));
     }
-    // One world in three forwards, if it has members enough. spec: dis-11
+    // One scenario in three uses forwarding, if it has enough members. spec: dis-11
     let mut rng = Rng::new(seed).fork(95);
     if rng.chance(333_333) {
         let members = u16::try_from(rng.between(1, 6)).unwrap_or(1);
         config.node.fanout = gabion_node::Fanout::Members(members);
-        // What forwarding misses waits for exchanges, which take turns. spec: dis-14
+        // What forwarding misses waits for anti-entropy, which visits peers in turn. spec: dis-14
         config.starve_ns = 10 * SECOND;
     }
-    plant_needs(&mut config);
+    adapt_to_plant(&mut config);
     config
 }
 
-/// Some rules share their limit.
+/// Makes some rules paced or strict.
 fn paces(config: &mut WorldConfig, rng: &mut Rng) {
     let members = u32::try_from(config.members).unwrap_or(1);
     for rule in &mut config.rules {
@@ -353,7 +353,7 @@ fn paces(config: &mut WorldConfig, rng: &mut Rng) {
     }
 }
 
-/// A few resets and flags, two names each, at any member at any time.
+/// A few resets and flag changes, over two names, at random members and times.
 fn orders(rng: &mut Rng, members: usize, until_ns: u64) -> Vec<(u64, Order)> {
     let count = rng.below(7);
     let one = |_| {
@@ -374,7 +374,7 @@ fn orders(rng: &mut Rng, members: usize, until_ns: u64) -> Vec<(u64, Order)> {
     (0..count).map(one).collect()
 }
 
-/// A world whose tables and cells are too small: bounds must hold, views need not be equal.
+/// Makes tables and cell stores too small. Caps must still hold, but counts need not converge.
 fn tighten(config: &mut WorldConfig, rng: &mut Rng) {
     config.roomy = false;
     config.node.max_cells = rng.pick(&[100, 1_000]);
@@ -390,9 +390,9 @@ fn tighten(config: &mut WorldConfig, rng: &mut Rng) {
     }
 }
 
-/// A burst at one member in an idle cluster, of which every hit is news at once: what hits may cost
-/// is what they cost.
-fn burst_at_rest(config: &WorldConfig) -> WorldConfig {
+/// A burst at one member of an idle cluster. Every hit is sent at once, so traffic comes close to
+/// its budget.
+fn idle_burst(config: &WorldConfig) -> WorldConfig {
     let rule = fixed(1_000_000, 3_600 * SECOND);
     let mut rest = WorldConfig {
         plant: config.plant,
@@ -408,16 +408,16 @@ fn burst_at_rest(config: &WorldConfig) -> WorldConfig {
         from_ns: 20 * SECOND + 50 * MS,
         until_ns: 20 * SECOND + 950 * MS,
     });
-    // The world is at rest when the burst's second is looked at.
+    // Keeps the run going until the burst's second has been checked.
     rest.faults.push((25 * SECOND, Fault::Heal));
     rest
 }
 
-/// What a planted fault needs around it to show.
-fn plant_needs(config: &mut WorldConfig) {
+/// Adjusts the scenario so that the injected bug has an effect.
+fn adapt_to_plant(config: &mut WorldConfig) {
     match config.plant {
         Plant::None | Plant::HashOrder => {}
-        Plant::TwiceFrames | Plant::FatFrames => *config = burst_at_rest(config),
+        Plant::TwiceFrames | Plant::FatFrames => *config = idle_burst(config),
         Plant::LeakCells => {
             config.roomy = false;
             config.node.max_cells = 64;
@@ -486,14 +486,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_names_one_world_and_seeds_differ() {
+    fn a_seed_determines_its_scenario() {
         let text = |seed| format!("{:?}", world(seed, Plant::None));
         assert_eq!(text(7), text(7));
         assert_ne!(text(7), text(8));
     }
 
     #[test]
-    fn the_swarm_has_every_kind_of_trouble() {
+    fn seeds_generate_every_kind_of_fault() {
         let all: String = (0..200)
             .map(|seed| format!("{:?}", world(seed, Plant::None)))
             .collect();

@@ -1,4 +1,4 @@
-//! A running 64-bit digest of all that happened, to compare two runs of a seed.
+//! A running digest of a run's events, to compare two runs of a seed.
 
 use crate::rng::mix;
 

@@ -1,19 +1,19 @@
-//! What was really admitted, by whom and in which epoch: the yardstick of the checkers.
+//! The ground truth for the checkers: every admitted hit, by counter, epoch and incarnation.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use gabion_rule::{Key, RuleIdx};
 
-/// One life of one member: rows live as long as it.
+/// Identifies one incarnation of a member, from a start with empty memory to its end.
 pub type Life = u32;
 
-/// Hits of one (rule, key, epoch), by life.
+/// Hits of one (rule, key, epoch), by incarnation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EpochTruth {
     by_life: BTreeMap<Life, u64>,
-    /// Some hit might belong to a neighbouring epoch (a clock had gone back), so it is credited to
-    /// both; or it was void when the clock went back. Totals are upper bounds.
+    /// Whether totals are only upper bounds, because a clock went back: a hit may belong to another
+    /// epoch and is credited to both, or it was discarded.
     pub ambiguous: bool,
 }
 
@@ -23,12 +23,12 @@ impl EpochTruth {
         self.by_life.values().sum()
     }
 
-    /// Hits of one life.
+    /// Hits of one incarnation.
     pub fn of(&self, life: Life) -> u64 {
         self.by_life.get(&life).copied().unwrap_or(0)
     }
 
-    /// Hits of all other lives.
+    /// Hits of all other incarnations.
     pub fn others(&self, life: Life) -> u64 {
         self.total() - self.of(life)
     }
@@ -137,8 +137,8 @@ impl Truth {
             .collect()
     }
 
-    /// The clock of `life` went back: what it counted in epochs from `firsts[rule]` on is void to
-    /// all, itself included, so that totals there are upper bounds.
+    /// Marks the epochs from `firsts[rule]` on as ambiguous where `life` has hits. Its clock went
+    /// back, so every member discards them.
     pub fn void_from(&mut self, firsts: &[u64], life: Life) {
         for ((rule, _), epochs) in &mut self.counters {
             let first = firsts.get(usize::from(*rule)).copied().unwrap_or(0);

@@ -1,4 +1,4 @@
-//! Following one counter through a replayed seed, on standard output.
+//! Prints the events of one counter during a replay.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use gabion_rule::{Key, RuleIdx};
 
 use crate::world::{Answer, World};
 
-/// A counter to follow, and what was last shown of it by each member and epoch.
+/// The watched counter, and the counts last printed for each member and epoch.
 #[derive(Debug)]
 pub(crate) struct Watch {
     rule: RuleIdx,
@@ -30,12 +30,14 @@ impl World {
             .as_ref()
             .is_some_and(|w| w.rule == rule && w.key_a == key.a);
         if watched {
-            let held = &self.members[member];
-            let epoch = self.plan(rule).epoch_of(held.clock.cluster_ns(self.now_ns));
+            let state = &self.members[member];
+            let epoch = self
+                .plan(rule)
+                .epoch_of(state.clock.cluster_ns(self.now_ns));
             let at = self.now_ns;
             println!(
                 "{at:>12} member {member} life {} epoch {epoch}: {answer:?}",
-                held.life
+                state.life
             );
         }
     }
@@ -50,12 +52,12 @@ impl World {
             .counters()
             .find(|&(r, k)| r == watch.rule && k.a == watch.key_a);
         if let Some((rule, key)) = found {
-            let held = &self.members[member];
+            let state = &self.members[member];
             let plan = self.plan(rule);
-            let now = plan.epoch_of(held.clock.cluster_ns(self.now_ns));
+            let now = plan.epoch_of(state.clock.cluster_ns(self.now_ns));
             let oldest = now.saturating_sub(u64::from(plan.live_epochs()));
             for epoch in oldest..=now + 2 {
-                let view = (held.own(rule, key, epoch), held.remote(rule, key, epoch));
+                let view = (state.own(rule, key, epoch), state.remote(rule, key, epoch));
                 if watch.shown.insert((member, epoch), view).unwrap_or((0, 0)) != view {
                     let (own, remote) = view;
                     println!(

@@ -16,10 +16,10 @@ use crate::adapter::Wakers;
 use crate::check::{Sample, Violation};
 use crate::clock::WORLD_UNIX_NS;
 use crate::config::{Plant, WorldConfig, MS, SECOND};
-use crate::inflict::SECOND_PLACE;
+use crate::inflict::SECOND_ADDRESS;
 use crate::member::{self, Identity, Member, Start};
 use crate::network::Network;
-use crate::orders::Given;
+use crate::orders::AcceptedCommand;
 use crate::rng::{Rng, Zipf};
 use crate::trace::Trace;
 use crate::truth::{Life, Truth};
@@ -28,18 +28,18 @@ use crate::truth::{Life, Truth};
 pub(crate) const BATCH_NS: u64 = 20_000;
 /// Datagrams that wait in the socket of a slow driver; more are lost.
 const SOCKET_DATAGRAMS: usize = 1_024;
-/// Epochs a row's head may be ahead of now; further ahead it is void. (Simulated epochs are long
-/// enough for the cap here not to matter.)
+/// How many epochs a row's newest epoch may be ahead of the clock before it is discarded. Simulated
+/// epochs are long enough for the cap here not to matter.
 pub(crate) fn head_ahead(plan: &Plan) -> u64 {
     HEAD_AHEAD_NS
         .div_ceil(plan.epoch_ns().max(1))
         .clamp(HEAD_AHEAD_EPOCHS_MIN, 64)
 }
 
-/// Things that can be put on a world's programme while it runs.
-const PROGRAMME_MOST: u64 = 1 << 20;
+/// Sequence numbers reserved for events that are added to the scenario during a run.
+const SCENARIO_EVENTS_MAX: u64 = 1 << 20;
 
-/// Time between two sweeps of the checkers.
+/// The interval of the periodic checkers.
 const SWEEP_NS: u64 = SECOND;
 
 pub(crate) enum Event {
@@ -53,12 +53,12 @@ pub(crate) enum Event {
     Fault(usize),
     Order(usize),
     Sample(Box<Sample>),
-    Back(usize),
+    Recover(usize),
     Discover(usize),
     Sweep,
 }
 
-/// What a request was answered.
+/// The result of one check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Answer {
     /// The rule's verdict.
@@ -68,34 +68,34 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// It was admitted.
+    /// Whether the request was admitted.
     pub fn allowed(&self) -> bool {
         self.verdict.outcome == Outcome::Allowed
     }
 }
 
-/// What a run amounted to.
+/// The statistics of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// Requests answered.
     pub requests: u64,
-    /// Of which admitted and counted.
+    /// Requests admitted and counted.
     pub admitted: u64,
-    /// Of which denied.
+    /// Requests denied.
     pub denied: u64,
-    /// Of which admitted uncounted.
+    /// Requests admitted without being counted.
     pub failed_open: u64,
     /// Datagrams sent.
     pub datagrams: u64,
-    /// Their bytes.
+    /// Bytes sent.
     pub bytes: u64,
     /// Longest datagram.
     pub longest_bytes: usize,
-    /// Single comparisons the checkers made.
+    /// Individual comparisons that the checkers made.
     pub checks: u64,
-    /// Of which views compared at the end.
+    /// Members' counts that were compared at the end.
     pub views_compared: u64,
-    /// Of which news followed to every peer.
+    /// Checks that a sampled hit reached a peer.
     pub news_followed: u64,
     /// Largest share of a budget that was used: frames, bytes, memory; parts per thousand.
     pub budget_permille: [u64; 3],
@@ -103,7 +103,7 @@ pub struct Report {
     pub trace: u64,
 }
 
-/// A world.
+/// A simulated cluster.
 pub struct World {
     pub(crate) config: WorldConfig,
     pub(crate) now_ns: u64,
@@ -111,35 +111,36 @@ pub struct World {
     pub(crate) wakers: Wakers,
     /// The network between them.
     pub network: Network,
-    /// What was really admitted.
+    /// The ground truth: every admitted hit.
     pub truth: Truth,
     pub(crate) report: Report,
     pub(crate) violation: Option<Violation>,
-    /// When a fault was last on.
-    pub(crate) troubled_ns: u64,
+    /// When a fault was last active.
+    pub(crate) last_fault_ns: u64,
     /// See [`World::hit_from_outside`].
     pub(crate) hit_from_outside: bool,
     /// Whether the periodic checkers run. They need all requests to pass [`World::request`].
     pub(crate) sweeps: bool,
-    /// What was admitted lately.
-    pub(crate) lately: crate::bound::Lately,
-    /// What operators ordered so far.
-    pub(crate) given: Vec<Given>,
+    /// Recent admissions, for the `bound` checker.
+    pub(crate) recent: crate::bound::RecentHits,
+    /// The control commands given so far.
+    pub(crate) commands: Vec<AcceptedCommand>,
     pub(crate) rng: Rng,
     pub(crate) watch: Option<crate::watch::Watch>,
     pub(crate) recorder: Option<Box<crate::record::Recorder>>,
     queue: BinaryHeap<Reverse<(u64, u64)>>,
     events: BTreeMap<u64, Event>,
     sequence: u64,
-    /// Number of the last thing that was on the programme; those come first at their time.
-    programmed: u64,
+    /// The last sequence number given to a scenario event. Those run first among events at one
+    /// time.
+    last_scenario_event: u64,
     trace: Trace,
     pub(crate) lives: Life,
-    pub(crate) places: BTreeMap<SocketAddr, usize>,
+    pub(crate) by_address: BTreeMap<SocketAddr, usize>,
     pub(crate) zipfs: BTreeMap<u32, Zipf>,
     pub(crate) fresh_key: u32,
     out: Vec<(SocketAddr, Vec<u8>)>,
-    capture_room: usize,
+    capture_max: usize,
     captured: Vec<(SocketAddr, usize, Vec<u8>)>,
 }
 
@@ -171,25 +172,25 @@ impl World {
             truth: Truth::default(),
             report: Report::default(),
             violation: None,
-            troubled_ns: 0,
+            last_fault_ns: 0,
             hit_from_outside: false,
             sweeps: true,
-            lately: Default::default(),
-            given: Vec::new(),
+            recent: Default::default(),
+            commands: Vec::new(),
             rng: rng.fork(2),
             watch: None,
             recorder: None,
             queue: BinaryHeap::new(),
             events: BTreeMap::new(),
             sequence: 0,
-            programmed: 0,
+            last_scenario_event: 0,
             trace: Trace::default(),
             lives: 0,
-            places: BTreeMap::new(),
+            by_address: BTreeMap::new(),
             zipfs: BTreeMap::new(),
             fresh_key: 1 << 20,
             out: Vec::new(),
-            capture_room: 0,
+            capture_max: 0,
             captured: Vec::new(),
             config,
         };
@@ -197,16 +198,16 @@ impl World {
             let mut member = world.fresh_member(index, None, 0);
             member.gone = world.config.later.contains(&index);
             if !member.gone {
-                world.places.insert(member.addr, index);
+                world.by_address.insert(member.addr, index);
             }
             world.members.push(member);
         }
         for &index in &world.config.two_addresses {
-            let second = member::address(index, SECOND_PLACE);
-            world.places.insert(second, index);
+            let second = member::address(index, SECOND_ADDRESS);
+            world.by_address.insert(second, index);
         }
         for index in 0..world.config.members {
-            world.tell_peers(index);
+            world.update_peers(index);
             if !world.members[index].gone {
                 world.wake(index, 0);
             }
@@ -229,8 +230,8 @@ impl World {
             let at_ns = self.config.orders[order].0;
             self.push(at_ns, Event::Order(order));
         }
-        self.programmed = self.sequence;
-        self.sequence += PROGRAMME_MOST;
+        self.last_scenario_event = self.sequence;
+        self.sequence += SCENARIO_EVENTS_MAX;
     }
 
     pub(crate) fn fresh_member(
@@ -287,12 +288,12 @@ impl World {
         self.members.len()
     }
 
-    /// The first thing a checker found.
+    /// The first violation that a checker found.
     pub fn violation(&self) -> Option<&Violation> {
         self.violation.as_ref()
     }
 
-    /// What happened so far.
+    /// The statistics so far.
     pub fn report(&self) -> Report {
         Report {
             datagrams: self.network.stats.sent,
@@ -308,11 +309,10 @@ impl World {
         self.enqueue(at_ns, self.sequence, event);
     }
 
-    /// Something that could have been on the programme from the start: it comes before whatever
-    /// else is at its time, as it would have then.
-    pub(crate) fn programme(&mut self, at_ns: u64, event: Event) {
-        self.programmed += 1;
-        self.enqueue(at_ns, self.programmed, event);
+    /// Adds a scenario event during the run, in the order that it will have in a replay.
+    pub(crate) fn schedule(&mut self, at_ns: u64, event: Event) {
+        self.last_scenario_event += 1;
+        self.enqueue(at_ns, self.last_scenario_event, event);
     }
 
     fn enqueue(&mut self, at_ns: u64, sequence: u64, event: Event) {
@@ -333,13 +333,13 @@ impl World {
         }
     }
 
-    /// Lets time pass until true time `until_ns`, or until a checker objects.
+    /// Runs until true time `until_ns`, or until a checker fails.
     pub fn run_until(&mut self, until_ns: u64) {
         self.run_some(until_ns, u64::MAX);
     }
 
-    /// [`World::run_until`], but at most `most` events: false when there are more up to then, and
-    /// the time is that of the last one.
+    /// As [`World::run_until`], for at most `most` events. Returns false if it stopped early, with
+    /// the clock at the last event.
     pub fn run_some(&mut self, until_ns: u64, most: u64) -> bool {
         let mut left = most;
         while self.violation.is_none() {
@@ -383,11 +383,11 @@ impl World {
                 self.order(order);
             }
             Event::Sample(sample) => self.check_sample(&sample),
-            Event::Back(index) => self.on_back(index),
-            Event::Discover(index) => self.tell_peers(index),
+            Event::Recover(index) => self.on_recover(index),
+            Event::Discover(index) => self.update_peers(index),
             Event::Sweep if !self.sweeps => {}
             Event::Sweep => {
-                self.note_trouble();
+                self.note_active_fault();
                 self.sweep();
                 self.push(self.now_ns + SWEEP_NS, Event::Sweep);
             }
@@ -400,7 +400,7 @@ impl World {
         }
         self.members[index].wake_at_ns = u64::MAX;
         if !self.members[index].driving(self.now_ns) {
-            return; // `Back` wakes it
+            return; // `Event::Recover` wakes it
         }
         self.serve(index);
     }
@@ -415,10 +415,10 @@ impl World {
         let before_ns = self.members[index].clock.cluster_ns(self.now_ns);
         let due = self.members[index].serve(self.config.plant, self.now_ns, &mut out);
         if self.members[index].steps != steps {
-            // What it counted by the wrong clock may be in an epoch that is void to all.
-            self.troubled_ns = self.now_ns;
+            // Hits counted under the wrong clock may be in an epoch that all members discard.
+            self.last_fault_ns = self.now_ns;
             self.clock_changed(index, before_ns);
-            self.lately.stepped(self.now_ns);
+            self.recent.stepped(self.now_ns);
         }
         for (to, bytes) in out.drain(..) {
             self.send(index, to, bytes);
@@ -437,15 +437,15 @@ impl World {
         self.trace
             .add(u64::try_from(from).unwrap_or(0) << 32 | u64::from(to.port()));
         self.trace.add_bytes(&bytes);
-        let Some(&to) = self.places.get(&to) else {
+        let Some(&to) = self.by_address.get(&to) else {
             return;
         };
         if self.config.plant == Plant::DropLink && to == 1 && !self.network.troubled(self.now_ns) {
             return;
         }
-        self.without_orders(to, &mut bytes);
+        self.strip_commands(to, &mut bytes);
         let from_addr = self.members[from].addr;
-        if self.captured.len() < self.capture_room {
+        if self.captured.len() < self.capture_max {
             self.captured.push((from_addr, to, bytes.clone()));
         }
         let cuts = self.network.stats.cut;
@@ -467,7 +467,7 @@ impl World {
         }
     }
 
-    /// The order of a hash map, when that fault is planted: differs between two runs.
+    /// With [`Plant::HashOrder`], a delay that differs between two runs.
     fn planted_delay(&self) -> u64 {
         use std::hash::BuildHasher;
         if self.config.plant != Plant::HashOrder {
@@ -480,7 +480,7 @@ impl World {
         let now_ns = self.now_ns;
         let member = &mut self.members[to];
         if !member.driving(now_ns) {
-            return; // nobody reads the socket; a full socket buffer loses it
+            return; // nothing reads the socket, so the datagram is lost
         }
         member.traffic.heard += 1;
         if member.slow(now_ns) {
@@ -511,22 +511,22 @@ impl World {
             .sum()
     }
 
-    /// Members' tables are given hits past the world: it cannot say how many rows they may hold.
+    /// Declares that the caller charges tables directly, which turns off the check of row counts.
     pub fn hit_from_outside(&mut self) {
         self.hit_from_outside = true;
     }
 
-    /// A datagram that nobody sent arrives at `to`, now.
+    /// Delivers a datagram to `to` now, bypassing the network.
     pub fn inject(&mut self, from: SocketAddr, to: usize, bytes: &[u8]) {
         self.on_datagram(from, to, bytes);
     }
 
     /// Keeps the next `count` datagrams that are sent: (from, to, bytes).
     pub fn capture(&mut self, count: usize) {
-        self.capture_room = count;
+        self.capture_max = count;
     }
 
-    /// What was kept since [`World::capture`].
+    /// The datagrams kept since [`World::capture`].
     pub fn captured(&self) -> &[(SocketAddr, usize, Vec<u8>)] {
         &self.captured
     }

@@ -79,7 +79,7 @@ impl Trial {
         let mut world = World::seeded(config);
         for index in 0..world.members() {
             world.members[index].lower_limit(&world.config, 0, burst);
-            world.tell_peers(index);
+            world.update_peers(index);
         }
         let mut trial = Trial::of(world);
         trial.history.rules[0] = Rule::new(Policy::TokenBucket { rate, burst });
@@ -267,7 +267,7 @@ impl Trial {
     pub fn partition(&mut self, side: u64, for_ns: u64) {
         self.world.apply(Fault::Partition { side });
         self.world
-            .programme_fault(self.world.now_ns + for_ns, Fault::Heal);
+            .schedule_fault(self.world.now_ns + for_ns, Fault::Heal);
         self.history.report_delay_ns = self.history.report_delay_ns.max(PARTITION_NOTICED_NS);
         self.interrupt_replication(for_ns + REPAIR_NS);
     }
@@ -289,7 +289,7 @@ impl Trial {
 
     fn list(&mut self, member: usize, listed: bool) {
         self.world.members[member].unlisted = !listed;
-        (0..self.serving.len()).for_each(|other| self.world.tell_peers(other));
+        (0..self.serving.len()).for_each(|other| self.world.update_peers(other));
     }
 
     /// Extends the deadline of hits that are in flight now or admitted within `for_ns`.

@@ -44,26 +44,26 @@ impl World {
     fn admitted(&mut self, member: usize, rule: RuleIdx, key: Key, hits: u32, cluster_ns: u64) {
         let plan = self.config.rules[usize::from(rule)].plan();
         let epoch = plan.epoch_of(cluster_ns);
-        let held = &self.members[member];
-        // A row may be ahead of this member's clock: the clock went back, or remote totals of a
-        // later epoch came early. So the table may have charged a later one.
-        let mut maybe = self.truth.later(rule, key, epoch, held.life);
-        let peak = plan.epoch_of(held.peak_cluster_ns);
+        let state = &self.members[member];
+        // The table may have charged a later epoch, if the clock went back or a later epoch's
+        // remote totals came early.
+        let mut maybe = self.truth.later(rule, key, epoch, state.life);
+        let peak = plan.epoch_of(state.peak_cluster_ns);
         for later in epoch + 1..=epoch + head_ahead(&plan) {
-            let possible = later <= peak || held.remote(rule, key, later) > 0;
+            let possible = later <= peak || state.remote(rule, key, later) > 0;
             if possible && !maybe.contains(&later) {
                 maybe.push(later);
             }
         }
         self.truth
-            .admit(rule, key, epoch, &maybe, held.life, u64::from(hits));
+            .admit(rule, key, epoch, &maybe, state.life, u64::from(hits));
         if matches!(plan, Plan::Gcra(_)) {
             self.truth.log_hit(rule, key, cluster_ns, hits);
         }
         self.check_strict(member, rule, key, epoch);
         self.check_bound(member, rule, key, hits);
         self.sample(rule, key, epoch);
-        self.plant_lie(member, rule, key, epoch);
+        self.falsify_counts(member, rule, key, epoch);
     }
 
     fn trace_answer(&mut self, member: usize, answer: &Answer) {

@@ -23,7 +23,8 @@ const PROBE_NS: u64 = MS;
 const RECONNECT_NS: u64 = 500 * MS;
 /// The longest pause between waves. Origins are sometimes compacted in mid-deployment.
 const WAVE_PAUSE_MAX_NS: u64 = 1_500 * MS;
-/// Time after the last wave: origins ripen for 3 s, and are reviewed once a second. spec: rep-21
+/// Time after the last wave: departed origins are retired after 3 s, checked each second.
+/// spec: rep-21
 const SETTLE_NS: u64 = 4_500 * MS;
 /// A deployment's requests are spread over this time.
 const TRAFFIC_NS: u64 = 6 * SECOND;
@@ -37,7 +38,7 @@ const READY_WAIT_NS: u64 = 60 * SECOND;
 const START_NS: u64 = 10 * MS;
 /// Chance that a member crashes after a wave: once in ten deployments.
 const CRASH_PPM: u32 = 25_000;
-/// Table memory for each tenant, with room to spare so that no row is evicted.
+/// Table memory for each tenant, enough that no row is evicted.
 const TABLE_BYTES_PER_TENANT: usize = 2_048;
 
 pub(super) struct Cluster {
@@ -143,7 +144,7 @@ impl Cluster {
         let began_ns = self.world.now_ns;
         self.serving.retain(|member| !wave.contains(member));
         for &index in wave {
-            self.weigh(index);
+            self.measure_storage(index);
             self.world.members[index].hand_over(began_ns);
             self.world.wake(index, began_ns);
         }
@@ -192,7 +193,8 @@ impl Cluster {
         }
     }
 
-    /// Kills a member without a farewell. It restarts at its address, or is replaced elsewhere.
+    /// Kills a member without a leave message. It restarts at its address, or is replaced
+    /// elsewhere.
     fn crash(&mut self) {
         let member = self.rng.index(self.world.members());
         self.serving.retain(|serving| *serving != member);
@@ -207,7 +209,7 @@ impl Cluster {
         self.await_ready(&[member]);
     }
 
-    /// Measures what the counts of a member are for.
+    /// Tallies a member's counts by kind: windows, bucket slots and checkpoints.
     fn classify_counts(&mut self, index: usize) {
         let (node, mut kinds, mut cursor) = (&self.world.member(index).node, [0; 3], Some(0));
         while let Some((counts, next)) = cursor.map(|from| node.export(from, 4_096)) {
@@ -224,8 +226,8 @@ impl Cluster {
         }
     }
 
-    /// Measures a member at the end of its life.
-    fn weigh(&mut self, index: usize) {
+    /// Measures a member's storage before it leaves.
+    fn measure_storage(&mut self, index: usize) {
         let node = &self.world.member(index).node;
         let (stats, tombstones) = (node.stats(), node.tombstones_since(0).len());
         let tombstone_bytes = (tombstones * size_of::<Tombstone>()) as u64;

@@ -164,7 +164,8 @@ impl Tenants {
             let ideal = oracle.admits(&counter.ideal, 1, at_ns);
             counter.ideal.extend(ideal.then_some((at_ns, 1)));
             counter.admitted.extend(admitted.then_some((at_ns, 1)));
-            let error = remaining.abs_diff(room(oracle, &counter.admitted, at_ns, remaining));
+            let error =
+                remaining.abs_diff(true_remaining(oracle, &counter.admitted, at_ns, remaining));
             let error = f64::from(error) / f64::from(verdict.reading.limit);
             tally.rules[rule].add(admitted, ideal, error);
             counter.history.requests.push(Request {
@@ -239,7 +240,7 @@ impl Tenants {
 }
 
 /// The hits that truly fit after `log`, searched for from `guess`.
-fn room(rule: &Rule, log: &[(u64, u32)], now_ns: u64, guess: u32) -> u32 {
+fn true_remaining(rule: &Rule, log: &[(u64, u32)], now_ns: u64, guess: u32) -> u32 {
     let mut hits = guess;
     while rule.admits(log, hits + 1, now_ns) {
         hits += 1;

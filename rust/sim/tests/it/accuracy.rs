@@ -1,4 +1,4 @@
-//! How far the cluster is over or under, how fast news travels, what it costs.
+//! Over-admission, replication lag and traffic.
 
 use gabion_sim::config::{Keys, Load, WorldConfig, MS, SECOND};
 use gabion_sim::member::key;
@@ -8,7 +8,7 @@ use gabion_sim::World;
 
 const HOUR: u64 = 3_600 * SECOND;
 
-/// Hits admitted in each of the first whole minutes, offered `per_second` in all.
+/// Hits admitted in each of the first whole minutes, at a total of `per_second` requests.
 fn minutes(members: usize, limit: u32, per_second: u64, minutes: u64) -> Vec<u64> {
     let mut config = WorldConfig::calm(7, members, vec![fixed(limit, 60 * SECOND)]);
     config.starve_ns = 0;
@@ -46,7 +46,7 @@ fn a_steady_overload_admits_the_limit_in_every_minute() {
 }
 
 #[test]
-fn case_47_ten_members_and_a_limit_of_5() {
+fn ten_members_exceed_a_limit_of_5_by_at_most_one() {
     let mut world = World::new(WorldConfig::calm(3, 10, vec![fixed(5, HOUR)]));
     world.run_for(2 * SECOND);
     let mut admitted = 0;
@@ -54,7 +54,7 @@ fn case_47_ten_members_and_a_limit_of_5() {
         admitted += usize::from(world.request(n % 10, 0, 1, 1).unwrap().allowed());
         world.run_for(20 * MS);
     }
-    // A driver at rest looks at its rows every 10 ms; so one hit may be in flight.
+    // An idle driver polls every 10 ms, so one hit may be in flight.
     assert!((5..=6).contains(&admitted), "{admitted}");
     world.run_for(SECOND);
     assert!((0..10).all(|member| !world.request(member, 0, 1, 1).unwrap().allowed()));
@@ -82,12 +82,12 @@ fn a_hot_row_reaches_10_members_in_10_milliseconds() {
         "lag of a hot row over 10 members, us: p50 {} p99 {}",
         lags_us[45], lags_us[89]
     );
-    // The last in 90 is above p98; the first hit finds drivers at rest.
+    // The second largest of 90 is above p98. The first hit finds the drivers idle.
     assert!(lags_us[88] <= 10_000, "{lags_us:?}");
 }
 
 #[test]
-fn half_of_all_datagrams_lost_and_still_equal() {
+fn counts_converge_with_half_of_all_datagrams_lost() {
     let mut config = WorldConfig::calm(11, 5, vec![fixed(10_000, HOUR)]);
     config.calm = gabion_sim::network::NetworkFault {
         loss_ppm: 500_000,
@@ -105,7 +105,7 @@ fn half_of_all_datagrams_lost_and_still_equal() {
 }
 
 #[test]
-fn case_58_twenty_thousand_new_keys_arrive_in_seconds_and_then_it_is_quiet() {
+fn twenty_thousand_new_keys_arrive_in_seconds_and_then_it_is_quiet() {
     let mut rule = fixed(100, HOUR);
     rule.cardinality = Some(40_000);
     let mut config = WorldConfig::calm(2, 3, vec![rule]);
@@ -139,7 +139,7 @@ fn case_58_twenty_thousand_new_keys_arrive_in_seconds_and_then_it_is_quiet() {
     assert_eq!(world.violation(), None);
 }
 
-/// Case 42: a mesh of many members; each has news, and each hears of all.
+/// Every member of a large mesh admits a hit, and must learn of all the others.
 fn mesh(members: usize, seconds: u64) {
     let mut config = WorldConfig::calm(4, members, vec![fixed(1_000_000, HOUR)]);
     config.table_bytes = 64 << 10;
@@ -170,13 +170,13 @@ fn mesh(members: usize, seconds: u64) {
 }
 
 #[test]
-fn case_42_every_member_of_120_is_heard_by_all_within_frames_of_1200_bytes() {
+fn every_member_of_120_is_heard_by_all_within_frames_of_1200_bytes() {
     mesh(120, 5);
 }
 
 #[test]
 #[ignore = "40 s of one core, and gigabytes: in the slow tier"]
-fn case_42_every_member_of_500_is_heard_by_all() {
+fn every_member_of_500_is_heard_by_all() {
     mesh(500, 5);
 }
 

@@ -1,12 +1,12 @@
-//! What members state of a bound, against what is really admitted.
+//! Compares the reported bound with the actual over-admission.
 
 use gabion_sim::config::{Keys, Load, WorldConfig, MS, SECOND};
 use gabion_sim::member::key;
 use gabion_sim::swarm::fixed;
 use gabion_sim::World;
 
-/// The largest bound that any member states now.
-fn stated(world: &World) -> u64 {
+/// The largest bound that any member reports now.
+fn reported(world: &World) -> u64 {
     let bound = |index: usize| {
         let member = world.member(index);
         let bounds = member.node.bounds(member.now(world.now_ns()));
@@ -15,7 +15,7 @@ fn stated(world: &World) -> u64 {
     (0..world.members()).map(bound).max().unwrap_or(0)
 }
 
-/// (most over the limit, most stated) in the third minute, offered `per_second` in all.
+/// The excess and the highest reported bound in the third minute, at `per_second` requests.
 fn minute(members: usize, limit: u32, per_second: u64) -> (u64, u64) {
     let mut config = WorldConfig::calm(9, members, vec![fixed(limit, 60 * SECOND)]);
     config.starve_ns = 0;
@@ -30,7 +30,7 @@ fn minute(members: usize, limit: u32, per_second: u64) -> (u64, u64) {
         world.run_for(50 * MS);
     }
     while world.now_ns() < 180 * SECOND {
-        most = most.max(stated(&world));
+        most = most.max(reported(&world));
         world.run_for(100 * MS);
     }
     assert_eq!(world.violation(), None);
@@ -39,32 +39,32 @@ fn minute(members: usize, limit: u32, per_second: u64) -> (u64, u64) {
 }
 
 #[test]
-fn case_46_what_is_admitted_beyond_450_is_within_what_is_stated() {
+fn the_excess_over_450_is_within_the_reported_bound() {
     for per_second in [10, 20] {
-        let (over, stated) = minute(3, 450, per_second);
-        println!("3 members, 450/min at {per_second} r/s: {over} over, {stated} stated");
+        let (over, reported) = minute(3, 450, per_second);
+        println!("3 members, 450/min at {per_second} r/s: {over} over, {reported} reported");
         assert!(
-            over <= stated && (2..=12).contains(&stated),
-            "{over} {stated}"
+            over <= reported && (2..=12).contains(&reported),
+            "{over} {reported}"
         );
     }
 }
 
 #[test]
-fn ten_times_the_limit_is_within_what_is_stated() {
-    let (over, stated) = minute(8, 1_000, 167);
-    println!("8 members, 1,000/min at 167 r/s: {over} over, {stated} stated");
+fn the_excess_at_ten_times_the_limit_is_within_the_reported_bound() {
+    let (over, reported) = minute(8, 1_000, 167);
+    println!("8 members, 1,000/min at 167 r/s: {over} over, {reported} reported");
     assert!(
-        over <= stated && (7..=60).contains(&stated),
-        "{over} {stated}"
+        over <= reported && (7..=60).contains(&reported),
+        "{over} {reported}"
     );
 }
 
 #[test]
-fn case_47_ten_members_and_a_limit_of_5_state_a_hit_of_each_other_member() {
+fn ten_idle_members_report_a_bound_of_one_hit_per_peer() {
     let mut world = World::new(WorldConfig::calm(3, 10, vec![fixed(5, 3_600 * SECOND)]));
     world.run_for(6 * SECOND);
-    assert_eq!(stated(&world), 9);
+    assert_eq!(reported(&world), 9);
     let mut admitted = 0;
     for n in 0..40 {
         let answer = world.request(n % 10, 0, 1, 1);
@@ -72,7 +72,7 @@ fn case_47_ten_members_and_a_limit_of_5_state_a_hit_of_each_other_member() {
         world.run_for(20 * MS);
     }
     assert!(
-        admitted >= 5 && admitted - 5 <= stated(&world),
+        admitted >= 5 && admitted - 5 <= reported(&world),
         "{admitted}"
     );
     assert_eq!(world.violation(), None);

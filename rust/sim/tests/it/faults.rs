@@ -1,4 +1,4 @@
-//! What seeds do to a world, one at a time, with the outcome written out by hand.
+//! Each kind of fault on its own, with explicit expected counts.
 
 use gabion_sim::config::{Fault, WorldConfig, MS, SECOND};
 use gabion_sim::network::{Delay, LinkDelay};
@@ -33,10 +33,10 @@ fn a_member_that_joins_learns_what_was_counted_and_is_counted() {
 }
 
 #[test]
-fn a_member_that_leaves_in_order_takes_no_hit_along() {
+fn a_graceful_leave_loses_no_hits() {
     let mut world = World::new(config(3, 1_000));
     world.run_for(2 * SECOND);
-    // The last hits are on nobody's wire yet when it stops.
+    // The last hits have not been sent when it stops.
     assert_eq!(hits(&mut world, 1, 25), 25);
     world.apply(Fault::Leave { member: 1 });
     assert_eq!(world.request(1, 0, 1, 1), None);
@@ -47,7 +47,7 @@ fn a_member_that_leaves_in_order_takes_no_hit_along() {
 }
 
 #[test]
-fn what_a_clog_held_back_arrives_late_and_harms_nobody() {
+fn datagrams_held_by_a_clog_arrive_when_it_ends() {
     let mut world = World::new(config(2, 1_000));
     world.run_for(2 * SECOND);
     world.apply(Fault::Clog {
@@ -66,7 +66,7 @@ fn what_a_clog_held_back_arrives_late_and_harms_nobody() {
 }
 
 #[test]
-fn a_pair_that_is_cut_hears_of_each_other_from_the_third() {
+fn a_third_member_relays_around_a_cut_link() {
     let mut world = World::new(config(3, 1_000));
     world.run_for(2 * SECOND);
     world.apply(Fault::Apart { one: 0, other: 1 });
@@ -95,7 +95,7 @@ fn a_slow_driver_is_late_and_loses_nothing() {
 }
 
 #[test]
-fn case_23_a_clock_that_steps_while_running_is_brought_back() {
+fn a_clock_that_steps_while_running_is_brought_back() {
     for by_ns in [-11_000_000_000, 11_000_000_000] {
         let mut world = World::new(WorldConfig::calm(1, 3, vec![fixed(10, 60 * SECOND)]));
         world.run_until(61 * SECOND);
@@ -124,7 +124,7 @@ fn case_23_a_clock_that_steps_while_running_is_brought_back() {
 }
 
 #[test]
-fn links_of_their_own_delay_deliver_each_in_its_time() {
+fn each_link_has_its_own_delay() {
     let mut config = config(3, 1_000);
     let link = |from, to, delay| LinkDelay { from, to, delay };
     config.links = vec![
@@ -150,7 +150,7 @@ fn links_of_their_own_delay_deliver_each_in_its_time() {
 }
 
 #[test]
-fn case_49_a_socket_that_fails_for_a_minute_leaves_decisions_and_resumes() {
+fn an_isolated_member_decides_locally_and_then_catches_up() {
     let mut world = World::new(config(3, 100));
     world.run_for(2 * SECOND);
     world.apply(Fault::Partition { side: 0b001 });
@@ -170,7 +170,7 @@ fn case_49_a_socket_that_fails_for_a_minute_leaves_decisions_and_resumes() {
 }
 
 #[test]
-fn case_44_a_member_that_is_listed_under_two_addresses_is_one() {
+fn a_member_listed_under_two_addresses_counts_once() {
     let mut config = config(3, 1_000);
     config.two_addresses = vec![1];
     let mut world = World::new(config);
@@ -187,7 +187,7 @@ fn case_44_a_member_that_is_listed_under_two_addresses_is_one() {
 }
 
 #[test]
-fn case_50_damage_that_passes_the_checksum_stops_nobody() {
+fn members_survive_corruption_that_passes_the_checksum() {
     let mut config = config(3, 100);
     config.damage_passes = true;
     config.calm.corrupt_ppm = 300_000;
@@ -202,13 +202,13 @@ fn case_50_damage_that_passes_the_checksum_stops_nobody() {
         "{:?}",
         world.network.stats
     );
-    // Whatever was counted, the members are there, within their budgets, and agree on bounds.
+    // Counts may be wrong, but the members keep running within their caps and budgets.
     assert!(world.settle(), "{:?}", world.violation());
     assert!(world.request(0, 0, 77, 1).is_some());
 }
 
 #[test]
-fn own_counts_that_a_set_back_clock_let_go_come_back_from_a_peer() {
+fn own_counts_dropped_after_a_backward_step_return_from_a_peer() {
     let world = r#"{
         "seed": 2916, "members": 2,
         "rules": [{"algorithm": {"window": {"limit": 148, "window_ns": 10000000000,

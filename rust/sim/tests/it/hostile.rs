@@ -1,4 +1,4 @@
-//! Case 50: frames that were replayed, cut, damaged or signed with another key.
+//! Frames that are replayed, truncated, corrupt or signed with another key.
 
 use std::net::SocketAddr;
 
@@ -9,7 +9,7 @@ use gabion_sim::World;
 
 const HOUR: u64 = 3_600 * SECOND;
 
-/// A world in which member 0 admitted 30 hits, all views equal, and frames of it.
+/// A converged world in which member 0 admitted 30 requests, and 60 frames captured from it.
 fn captured(authenticated: bool) -> (World, Vec<(SocketAddr, usize, Vec<u8>)>) {
     let mut config = WorldConfig::calm(1, 3, vec![fixed(1_000, HOUR)]);
     config.authenticated = authenticated;
@@ -36,7 +36,7 @@ fn totals(world: &World) -> Vec<u64> {
 }
 
 #[test]
-fn case_50_replayed_frames_change_nothing() {
+fn replayed_frames_change_nothing() {
     for authenticated in [false, true] {
         let (mut world, frames) = captured(authenticated);
         let before = totals(&world);
@@ -50,7 +50,7 @@ fn case_50_replayed_frames_change_nothing() {
 }
 
 #[test]
-fn case_50_frames_cut_at_every_length_change_nothing() {
+fn frames_cut_at_every_length_change_nothing() {
     for authenticated in [false, true] {
         let (mut world, frames) = captured(authenticated);
         let before = totals(&world);
@@ -66,7 +66,7 @@ fn case_50_frames_cut_at_every_length_change_nothing() {
 }
 
 #[test]
-fn case_50_every_flipped_bit_is_caught_by_the_signature() {
+fn every_flipped_bit_is_caught_by_the_signature() {
     let (mut world, frames) = captured(true);
     let before = totals(&world);
     for (from, to, bytes) in frames.iter().take(20) {
@@ -82,7 +82,7 @@ fn case_50_every_flipped_bit_is_caught_by_the_signature() {
 }
 
 #[test]
-fn case_50_a_member_with_a_wrong_key_is_not_believed() {
+fn a_member_with_a_wrong_key_is_ignored() {
     let mut config = WorldConfig::calm(1, 3, vec![fixed(1_000, HOUR)]);
     config.authenticated = true;
     config.wrong_key = vec![2];
@@ -99,7 +99,7 @@ fn case_50_a_member_with_a_wrong_key_is_not_believed() {
 }
 
 #[test]
-fn case_59_a_forged_datagram_with_the_right_cluster_changes_nothing() {
+fn a_forged_datagram_with_the_right_cluster_changes_nothing() {
     // Good frames of another cluster with the same tag, from a source the members know, from one
     // they do not know, and from a member's own address.
     let mut other = WorldConfig::calm(77, 3, vec![fixed(1_000, HOUR)]);
@@ -127,7 +127,7 @@ fn case_59_a_forged_datagram_with_the_right_cluster_changes_nothing() {
 }
 
 #[test]
-fn garbage_from_strangers_is_dropped() {
+fn garbage_from_unknown_senders_is_dropped() {
     let (mut world, _) = captured(false);
     let before = totals(&world);
     let mut rng = gabion_sim::rng::Rng::new(5);

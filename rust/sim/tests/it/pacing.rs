@@ -1,4 +1,4 @@
-//! How far each pace is over its limit when ten times the limit comes at once.
+//! The excess of each pace under a burst of ten times the limit.
 
 use gabion_rule::Pace;
 use gabion_sim::config::{WorldConfig, MS, SECOND};
@@ -25,7 +25,7 @@ fn admitted(seed: u64, pace: Pace, for_ns: u64) -> u64 {
     let mut world = World::new(config);
     world.run_until(5 * SECOND);
     for member in 0..MEMBERS {
-        // New counters of a strict rule learn that they are new.
+        // Create the rows early, so that a strict rule grants its shares in the measured window.
         world.request(member, 0, 1, 1);
     }
     let window_ns = 60 * SECOND;
@@ -56,7 +56,7 @@ const STRICT: Pace = Pace::Strict {
 };
 
 #[test]
-fn strict_admits_all_of_its_parts_and_nothing_beyond() {
+fn strict_admits_exactly_the_sum_of_its_shares() {
     for for_ns in [SECOND, 50 * MS, 5 * MS] {
         assert_eq!(worst("strict", STRICT, for_ns), (992, 992), "16 x 62");
     }
@@ -73,7 +73,7 @@ fn paced_is_within_half_a_percent_in_a_second_and_one_in_50_milliseconds() {
 }
 
 #[test]
-fn fast_is_as_far_over_as_what_comes_before_news_does() {
+fn fast_is_within_ten_percent_in_a_second() {
     let (least, over) = worst("fast", Pace::Fast, SECOND);
     assert!(least >= 1_000 && over <= 1_100, "{least} to {over}");
     worst("fast", Pace::Fast, 50 * MS);

@@ -1,9 +1,9 @@
-//! Every checker bites: a planted fault is found, and by the checker that should.
+//! Each injected bug is found, and by the intended checker.
 
 use gabion_sim::config::Plant;
 use gabion_sim::run::run_seed;
 
-/// Seeds a planted fault gets to show itself; printed with what was found.
+/// The number of seeds within which a bug must show.
 const SEEDS: u64 = 12;
 
 #[test]
@@ -22,7 +22,7 @@ fn each_planted_fault_is_found_by_its_checker() {
 }
 
 #[test]
-fn a_few_seeds_hold_without_one() {
+fn a_few_seeds_pass_without_an_injected_bug() {
     for seed in 0..6 {
         if let Err(violation) = run_seed(seed, Plant::None) {
             panic!("seed {seed}: {violation}\n  replay: ./tools/sim --replay {seed}");

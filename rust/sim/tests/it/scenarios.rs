@@ -1,4 +1,4 @@
-//! Named situations, each of which broke some limiter: restarts, partitions, clocks, discovery.
+//! Scripted scenarios: restarts, partitions, clock errors and discovery.
 
 use std::collections::BTreeSet;
 
@@ -40,7 +40,7 @@ pub(crate) fn settled(world: &mut World) {
 }
 
 #[test]
-fn case_36_a_restarted_member_adds_up_with_what_it_was() {
+fn a_restarted_member_adds_to_its_earlier_hits() {
     let mut world = world(3, 1_000, HOUR);
     world.run_for(2 * SECOND);
     assert_eq!(hits(&mut world, 0, 40), 40);
@@ -53,7 +53,7 @@ fn case_36_a_restarted_member_adds_up_with_what_it_was() {
 }
 
 #[test]
-fn case_36_the_restarted_member_enforces_what_it_forgot() {
+fn a_restarted_member_enforces_its_earlier_hits() {
     let mut world = world(3, 40, HOUR);
     world.run_for(2 * SECOND);
     assert_eq!(hits(&mut world, 0, 40), 40);
@@ -69,7 +69,7 @@ fn case_36_the_restarted_member_enforces_what_it_forgot() {
 }
 
 #[test]
-fn case_37_two_restarts_in_a_millisecond_and_a_clock_that_went_back() {
+fn two_restarts_in_a_millisecond_and_a_clock_that_went_back() {
     let mut world = world(3, 1_000, HOUR);
     let mut incarnations = BTreeSet::from([world.member(0).identity.incarnation]);
     world.run_for(2 * SECOND);
@@ -93,7 +93,7 @@ fn case_37_two_restarts_in_a_millisecond_and_a_clock_that_went_back() {
 }
 
 #[test]
-fn case_38_two_members_with_one_node_id_are_both_counted_and_reported() {
+fn two_members_with_one_node_id_are_both_counted_and_reported() {
     let mut config = WorldConfig::calm(1, 3, vec![fixed(1_000, HOUR)]);
     config.node_ids = vec![7, 7, 9];
     let mut world = World::new(config);
@@ -111,7 +111,7 @@ fn case_38_two_members_with_one_node_id_are_both_counted_and_reported() {
 }
 
 #[test]
-fn case_39_updates_for_rules_and_members_never_heard_of() {
+fn updates_for_unknown_rules_and_from_unlisted_members_are_handled() {
     let mut config = WorldConfig::calm(1, 3, vec![fixed(1_000, HOUR), fixed(500, HOUR)]);
     config.rules_at = vec![(2, vec![0])];
     config.no_peers = vec![1];
@@ -133,7 +133,7 @@ fn case_39_updates_for_rules_and_members_never_heard_of() {
 }
 
 #[test]
-fn case_40_news_that_arrives_after_its_window_does_not_count() {
+fn an_update_that_arrives_after_its_window_does_not_count() {
     let mut config = WorldConfig::calm(1, 2, vec![fixed(10, SECOND)]);
     config.calm.delay_min_ns = 30 * MS;
     config.calm.delay_max_ns = 40 * MS;
@@ -154,7 +154,7 @@ fn case_40_news_that_arrives_after_its_window_does_not_count() {
 }
 
 #[test]
-fn case_41_a_partition_longer_than_the_window() {
+fn a_partition_longer_than_the_window() {
     let mut world = world(4, 10, 10 * SECOND);
     world.run_for(2 * SECOND);
     world.apply(Fault::Partition { side: 0b0011 });
@@ -175,7 +175,7 @@ fn case_41_a_partition_longer_than_the_window() {
 }
 
 #[test]
-fn case_43_an_address_is_reused_by_another_cluster_and_comes_back() {
+fn an_address_is_reused_by_another_cluster_and_comes_back() {
     let mut world = world(3, 1_000, HOUR);
     world.run_for(2 * SECOND);
     world.set_cluster(2, 9);
@@ -191,7 +191,7 @@ fn case_43_an_address_is_reused_by_another_cluster_and_comes_back() {
 }
 
 #[test]
-fn case_45_no_peers_at_start_serves_at_once_and_joins_in_seconds() {
+fn no_peers_at_start_serves_at_once_and_joins_in_seconds() {
     let mut config = WorldConfig::calm(1, 3, vec![fixed(100, HOUR)]);
     config.no_peers = vec![0, 1, 2];
     let mut world = World::new(config);
@@ -212,7 +212,7 @@ fn case_45_no_peers_at_start_serves_at_once_and_joins_in_seconds() {
 }
 
 #[test]
-fn case_48_an_idle_hour_costs_little_and_the_idle_one_is_believed_at_once() {
+fn an_idle_hour_costs_little_and_does_not_delay_the_next_hits() {
     let mut world = world(3, 1_000, HOUR);
     world.run_for(10 * SECOND);
     let before = world.report().bytes;
@@ -228,7 +228,7 @@ fn case_48_an_idle_hour_costs_little_and_the_idle_one_is_believed_at_once() {
 }
 
 #[test]
-fn case_49_the_driver_stands_still_for_a_minute() {
+fn decisions_continue_while_the_driver_stalls_for_a_minute() {
     let mut world = world(3, 100, HOUR);
     world.run_for(2 * SECOND);
     world.apply(Fault::DriverStops {
@@ -255,7 +255,7 @@ fn case_49_the_driver_stands_still_for_a_minute() {
 }
 
 #[test]
-fn case_52_the_same_rules_in_another_order_are_one_set_of_counters() {
+fn the_same_rules_in_another_order_are_one_set_of_counters() {
     let mut config = WorldConfig::calm(1, 3, vec![fixed(100, HOUR), fixed(200, HOUR)]);
     config.rules_at = vec![(1, vec![1, 0])];
     let mut world = World::new(config);
@@ -278,7 +278,7 @@ fn case_52_the_same_rules_in_another_order_are_one_set_of_counters() {
 }
 
 #[test]
-fn case_23_a_wall_clock_that_is_off_neither_locks_out_nor_refills() {
+fn a_wall_clock_that_is_off_neither_locks_out_nor_refills() {
     for error_ns in [-11_000_000_000, 3_600_000_000_000] {
         let mut world = world(3, 10, 60 * SECOND);
         world.run_until(20 * SECOND);
@@ -304,7 +304,7 @@ fn case_23_a_wall_clock_that_is_off_neither_locks_out_nor_refills() {
 }
 
 #[test]
-fn case_23_a_host_that_slept_comes_back_behind() {
+fn a_host_that_slept_corrects_its_clock() {
     let mut world = world(3, 10, 60 * SECOND);
     world.run_until(61 * SECOND);
     assert_eq!(hits(&mut world, 1, 4), 4);
@@ -335,7 +335,7 @@ fn a_new_leader_over_kept_memory_counts_nothing_twice_and_forgets_nothing() {
 }
 
 #[test]
-fn a_one_way_link_is_gone_around() {
+fn peers_relay_around_a_one_way_link() {
     let mut world = world(4, 1_000, HOUR);
     world.run_for(2 * SECOND);
     world.apply(Fault::OneWay { from: 0, to: 1 });

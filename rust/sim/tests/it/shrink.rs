@@ -1,4 +1,4 @@
-//! Scenarios as files, and the way from a seed that fails to a small one.
+//! Scenario files and shrinking.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use gabion_sim::scenario::{parse, read, text, write};
 use gabion_sim::shrink::{shrink, TRIES};
 use gabion_sim::swarm;
 
-/// Plants of which the small world is looked at: one for most checkers.
+/// The injected bugs whose scenarios are shrunk, covering most checkers.
 const SHRUNK: [Plant; 5] = [
     Plant::DoubleAnnounce,
     Plant::DenyEarly,
@@ -18,7 +18,7 @@ const SHRUNK: [Plant; 5] = [
 ];
 
 #[test]
-fn a_failing_seed_becomes_a_small_file_that_fails_alike() {
+fn a_failing_seed_shrinks_to_a_small_file_with_the_same_failure() {
     let dir = tempfile::tempdir().unwrap();
     for plant in SHRUNK {
         let failing = |seed| Some((seed, run_seed(seed, plant).err()?));
@@ -61,7 +61,7 @@ fn every_world_is_read_back_as_it_was_written() {
 }
 
 #[test]
-fn what_is_left_out_is_as_in_a_calm_world() {
+fn omitted_fields_take_their_defaults() {
     let rule = r#"{"algorithm": {"window": {"limit": 5, "window_ns": 1000000000,
         "bucket_ns": 1000000000, "sliding": "live"}}}"#;
     let config = parse(Path::new("x.json"), &format!(r#"{{"rules": [{rule}]}}"#)).unwrap();
@@ -70,7 +70,7 @@ fn what_is_left_out_is_as_in_a_calm_world() {
 }
 
 #[test]
-fn a_wrong_scenario_is_refused_with_its_place_or_its_name() {
+fn an_invalid_scenario_is_rejected_with_a_position_or_name() {
     let whole = text(&swarm::world(3, Plant::None));
     let refused = |from: &str, to: &str| {
         let bad = whole.replacen(from, to, 1);
