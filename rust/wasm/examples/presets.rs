@@ -1,7 +1,7 @@
-//! Runs every preset to its end and says what holds then; with `--write` that is put into its file.
+//! Runs every preset and prints its final figures. `--write` saves them in the preset's file.
 //!
 //!     cargo run -p gabion-wasm --example presets [-- --write]
-#![allow(clippy::unwrap_used)] // a tool for those who change presets
+#![allow(clippy::unwrap_used)] // a developer tool
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use gabion_wasm::session::Session;
 fn main() {
     let write = std::env::args().any(|word| word == "--write");
     for (id, _) in PRESETS {
-        // From the folder, not as built in: it may have changed since.
+        // Read the file, which may have changed since this was built.
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("presets/{id}.json"));
         let mut session = Session::new(&std::fs::read_to_string(&file).unwrap()).unwrap();
         let end_ns = session.about().end_ns;

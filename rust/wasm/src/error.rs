@@ -1,12 +1,12 @@
-//! What is refused, in words for people.
+//! Errors for the page to display.
 
 use gabion_sim::live::LiveError;
 use gabion_sim::scenario::ScenarioError;
 
-/// Why something was refused. Nothing has changed.
+/// Why an input was rejected. Nothing has changed.
 #[derive(Debug, thiserror::Error)]
 pub enum BridgeError {
-    /// It is not JSON, or has a name or a value that is not known there: correct it at its place.
+    /// The JSON is malformed, or has an unknown name or value.
     #[error("{what}:{line}:{column}: {why}")]
     Json {
         /// What was read.
@@ -18,17 +18,17 @@ pub enum BridgeError {
         /// What is wrong.
         why: String,
     },
-    /// A text is longer than can be meant: give a shorter one.
+    /// A text is too long.
     #[error("{what} has {bytes} bytes; it may have {most}")]
     Long {
         /// Which text.
         what: &'static str,
         /// Its length.
         bytes: usize,
-        /// What is allowed.
+        /// The maximum length.
         most: usize,
     },
-    /// The rules cannot be read: correct the first fault, which is named with line and column.
+    /// The first error in the rules.
     #[error("rules:{line}:{column}: {message}")]
     Rules {
         /// Line, from 1.
@@ -41,10 +41,10 @@ pub enum BridgeError {
     /// There is no preset of that name; `presets` lists them.
     #[error("there is no preset {0:?}")]
     NoPreset(String),
-    /// The world cannot be run: correct the named value.
+    /// The scenario is invalid.
     #[error(transparent)]
     Scenario(#[from] ScenarioError),
-    /// The world does not do that: the reason is named.
+    /// The world rejected a command.
     #[error(transparent)]
     Live(#[from] LiveError),
 }
@@ -75,7 +75,7 @@ pub(crate) fn json_error(what: &'static str, error: &serde_json::Error) -> Bridg
     }
 }
 
-/// JSON of what nothing can refuse to write: no maps with odd keys.
+/// Serializes a value that cannot fail to: one without non-string map keys.
 pub(crate) fn to_json<T: serde::Serialize>(value: &T) -> String {
     serde_json::to_string(value).unwrap_or_default()
 }

@@ -1,6 +1,5 @@
-//! What JavaScript sees: [`Session`] with numbers and texts as JavaScript has them.
-//!
-//! I own names and conversions, nothing else. `web/src/bridge.d.ts` documents each.
+//! The JavaScript bindings of [`Session`]. They only rename and convert; `web/src/bridge.d.ts`
+//! documents them.
 
 use wasm_bindgen::prelude::*;
 
@@ -8,13 +7,13 @@ use crate::error::{to_json, BridgeError};
 use crate::rules::{self, RuleFault, RuleInfo};
 use crate::session::Session;
 
-fn said(error: BridgeError) -> JsError {
+fn js_error(error: BridgeError) -> JsError {
     JsError::new(&error.to_string())
 }
 
-/// A time or a number of events from JavaScript: no fraction, nothing below 0.
-#[allow(clippy::cast_possible_truncation)] // what is too large becomes the largest
-fn whole(number: f64) -> u64 {
+/// Converts a JavaScript number, dropping fractions and clamping at 0.
+#[allow(clippy::cast_possible_truncation)] // the cast saturates
+fn to_u64(number: f64) -> u64 {
     number.max(0.0) as u64
 }
 
@@ -25,14 +24,14 @@ enum RuleCheck<'r> {
     Bad { ok: bool, faults: &'r [RuleFault] },
 }
 
-/// Reads rules: JSON of what was understood, or of every fault.
+/// Parses rules. Returns them, or all their errors, as JSON.
 #[wasm_bindgen(js_name = checkRules)]
 pub fn check_rules(text: &str, members: u32) -> String {
     let members = usize::try_from(members).unwrap_or(1).max(1);
     match rules::read(text, members) {
-        Ok(held) => to_json(&RuleCheck::Good {
+        Ok(parsed) => to_json(&RuleCheck::Good {
             ok: true,
-            rules: held.iter().map(|held| &held.info).collect(),
+            rules: parsed.iter().map(|parsed| &parsed.info).collect(),
         }),
         Err(faults) => to_json(&RuleCheck::Bad {
             ok: false,
@@ -47,7 +46,7 @@ pub fn check_rules(text: &str, members: u32) -> String {
 /// None in a build that passed its tests.
 #[wasm_bindgen]
 pub fn presets() -> Result<String, JsError> {
-    let list = crate::presets::list().map_err(said)?;
+    let list = crate::presets::list().map_err(js_error)?;
     Ok(to_json(&list))
 }
 
@@ -57,10 +56,12 @@ pub fn presets() -> Result<String, JsError> {
 /// When there is none of that name.
 #[wasm_bindgen(js_name = presetRun)]
 pub fn preset_run(id: &str) -> Result<String, JsError> {
-    crate::presets::text(id).map(str::to_owned).map_err(said)
+    crate::presets::text(id)
+        .map(str::to_owned)
+        .map_err(js_error)
 }
 
-/// A world on a page.
+/// A simulation, as JavaScript sees it.
 #[wasm_bindgen]
 pub struct Simulator {
     session: Session,
@@ -68,13 +69,13 @@ pub struct Simulator {
 
 #[wasm_bindgen]
 impl Simulator {
-    /// A run, from its JSON, at time 0.
+    /// Loads a run from JSON, at time 0.
     ///
     /// # Errors
-    /// What is wrong, and where.
+    /// The run is invalid.
     #[wasm_bindgen(constructor)]
     pub fn new(json: &str) -> Result<Simulator, JsError> {
-        let session = Session::new(json).map_err(said)?;
+        let session = Session::new(json).map_err(js_error)?;
         Ok(Simulator { session })
     }
 
@@ -89,36 +90,36 @@ impl Simulator {
         self.session.live().now_ns() as f64
     }
 
-    /// Lets time pass; returns the time then.
+    /// Advances time, and returns the new time.
     pub fn step(&mut self, by_ns: f64, most_events: f64) -> f64 {
         let live = self.session.live();
-        live.step(whole(by_ns), whole(most_events)) as f64
+        live.step(to_u64(by_ns), to_u64(most_events)) as f64
     }
 
-    /// One round of gossip; returns the time then.
+    /// Runs one round of gossip, and returns the new time.
     #[wasm_bindgen(js_name = stepRound)]
     pub fn step_round(&mut self) -> f64 {
         self.session.live().step_round() as f64
     }
 
-    /// To any time, in slices; returns the time then.
+    /// Moves towards `to_ns` by at most `most_events` events, and returns the new time.
     pub fn seek(&mut self, to_ns: f64, most_events: f64) -> f64 {
         let live = self.session.live();
-        live.seek(whole(to_ns), whole(most_events)) as f64
+        live.seek(to_u64(to_ns), to_u64(most_events)) as f64
     }
 
-    /// Strikes out what is recorded after now.
+    /// Removes the recorded future events.
     #[wasm_bindgen(js_name = forgetLater)]
     pub fn forget_later(&mut self) {
         self.session.live().forget_later();
     }
 
-    /// Does something now.
+    /// Executes a command now.
     ///
     /// # Errors
-    /// Why not.
+    /// The command is invalid.
     pub fn command(&mut self, json: &str) -> Result<String, JsError> {
-        self.session.command(json).map_err(said)
+        self.session.command(json).map_err(js_error)
     }
 
     /// See [`Session::frames`].

@@ -1,13 +1,11 @@
-//! The browser's face of the simulator.
+//! The simulator's interface for the browser.
 //!
-//! I own what a page may ask of a world: runs as JSON, rules as text, commands, records as flat
-//! arrays of numbers. I promise: the same run gives the same numbers here and natively, since all
-//! of it is `gabion-sim`'s; bad input is refused with what is wrong and where, and changes nothing.
-//! I never: decide anything about counters, read a clock, or draw random numbers.
+//! It accepts runs and commands as JSON and rules as text, and returns records as flat arrays of
+//! numbers. All simulation happens in `gabion-sim`, so a run gives the same numbers in a browser as
+//! natively. Invalid input is rejected with its position, and changes nothing.
 //!
-//! [`session`] and what is beside it are plain Rust, used and tested natively; [`face`] alone knows
-//! that there is a browser. `docs/dev/browser-simulator.md` says how it is built; the meaning of
-//! each record is in `web/src/bridge.d.ts`.
+//! Only [`face`] uses JavaScript bindings; the rest is tested natively. See
+//! `docs/dev/browser-simulator.md` for the build and `web/src/bridge.d.ts` for the record formats.
 #![forbid(unsafe_code)]
 
 pub mod error;

@@ -1,4 +1,4 @@
-//! Runs to begin with, as data: the files of `presets/`, built in.
+//! The example runs in `presets/`, embedded in the module.
 
 use serde::Serialize;
 
@@ -32,7 +32,7 @@ pub struct PresetInfo {
     pub id: String,
     /// Its title.
     pub title: String,
-    /// A sentence or two.
+    /// Its description.
     pub tells: String,
     /// How many members.
     pub members: usize,

@@ -1,8 +1,7 @@
-//! Rules as text: the words of one rule a line, or a policy file; read by the real parser.
+//! Parses rules for the simulator, from a policy file or from lines of `NAME setting=value ..`.
 //!
-//! I own the line form `NAME setting=value ..`. I promise: a rule means here what it means in a
-//! configuration, since both become a [`RuleSpec`]; every fault has a line and a column. I never:
-//! evaluate conditions, tiers or descriptors: here every request counts for a numbered key.
+//! Both forms go through the production parser's [`RuleSpec`], and every error has a line and a
+//! column. Conditions, tiers and descriptors are not evaluated: simulated keys are numbers.
 
 use gabion_node::bound_at_rest_hits;
 use gabion_rule::options::{directive_options, Draft};
@@ -21,7 +20,7 @@ use crate::limits::{RULES_BYTES_MAX, TABLE_BYTES};
 /// Keys with which a policy file begins.
 const POLICY_KEYS: [&str; 3] = ["limits:", "flags:", "attributes:"];
 
-/// A rule that was understood.
+/// A parsed rule.
 #[derive(Clone, Debug)]
 pub struct Understood {
     /// What a page shows of it.
@@ -35,34 +34,34 @@ pub struct Understood {
 pub struct RuleInfo {
     /// Its name.
     pub name: String,
-    /// In the words of a line; empty when no such words give it.
+    /// The rule in line syntax; empty if it came from a scenario.
     pub words: String,
-    /// In plain words.
+    /// A description in English.
     pub describe: String,
     /// Hits in a window; depth of a bucket.
     pub limit: u32,
-    /// Window, nanoseconds; of a token bucket the time in which it fills.
+    /// The window, or the time that a token bucket takes to fill.
     pub window_ns: u64,
-    /// Grain inside the window, nanoseconds.
+    /// The length of an epoch.
     pub epoch_ns: u64,
     /// `fast`, `paced` or `strict`.
     pub pace: &'static str,
     /// Error budget, parts per million.
     pub error_budget_ppm: u32,
-    /// What the cluster may be over by that budget at rest, hits.
+    /// The over-admission bound of an idle cluster.
     pub bound_at_rest_hits: u64,
     /// What an operator should know about it.
     pub notices: Vec<String>,
 }
 
-/// One fault in a text of rules.
+/// An error in the rules' text.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct RuleFault {
     /// Line, from 1.
     pub line: u32,
     /// Column in characters, from 1.
     pub column: u32,
-    /// The setting or key; empty for the whole.
+    /// The setting or key; empty if the error concerns the whole text.
     pub key: String,
     /// What is wrong and what to write.
     pub message: String,
@@ -73,11 +72,11 @@ pub struct RuleFault {
 /// Reads rules for a cluster of `members`.
 ///
 /// # Errors
-/// Every fault that can be found at once, at least one.
+/// All errors that one pass can find; at least one.
 pub fn read(text: &str, members: usize) -> Result<Vec<Understood>, Vec<RuleFault>> {
     if text.len() > RULES_BYTES_MAX {
         let message = format!("longer than {RULES_BYTES_MAX} bytes; leave rules out");
-        return Err(vec![whole(message)]);
+        return Err(vec![error_in_text(message)]);
     }
     let policy = |line: &str| POLICY_KEYS.iter().any(|key| line.starts_with(key));
     let read = if text.lines().any(policy) {
@@ -105,13 +104,13 @@ pub fn read(text: &str, members: usize) -> Result<Vec<Understood>, Vec<RuleFault
     };
     let understood: Vec<Understood> = read
         .iter()
-        .map(|built| understood(built, members))
+        .map(|built| to_simulated(built, members))
         .collect();
-    trial(&understood, members).map_err(|message| vec![whole(message)])?;
+    check_limits(&understood, members).map_err(|message| vec![error_in_text(message)])?;
     Ok(understood)
 }
 
-fn whole(message: String) -> RuleFault {
+fn error_in_text(message: String) -> RuleFault {
     RuleFault {
         line: 1,
         column: 1,
@@ -131,9 +130,9 @@ fn of_policy(error: &PolicyError) -> RuleFault {
     }
 }
 
-/// Whether a world takes these rules; it has bounds of its own.
-fn trial(rules: &[Understood], members: usize) -> Result<(), String> {
-    let rules = rules.iter().map(|held| held.rule.clone()).collect();
+/// Checks the rules against the simulator's own limits.
+fn check_limits(rules: &[Understood], members: usize) -> Result<(), String> {
+    let rules = rules.iter().map(|parsed| parsed.rule.clone()).collect();
     let mut config = WorldConfig::calm(1, members, rules);
     config.table_bytes = TABLE_BYTES;
     validate("".as_ref(), &config).map_err(|error| match error {
@@ -142,7 +141,7 @@ fn trial(rules: &[Understood], members: usize) -> Result<(), String> {
     })
 }
 
-/// A word and its place.
+/// A word and its position.
 struct Word<'t> {
     text: &'t str,
     line: u32,
@@ -198,7 +197,7 @@ fn read_lines(text: &str, members: usize) -> Result<Vec<Built>, Vec<RuleFault>> 
         }
     }
     if rules.is_empty() && faults.is_empty() {
-        faults.push(whole(
+        faults.push(error_in_text(
             "no rule is written; write a line like: api rate=10/s window=10s".to_owned(),
         ));
     }
@@ -244,7 +243,7 @@ fn read_line(words: &[Word<'_>], members: usize) -> Result<Built, Vec<RuleFault>
     }
 }
 
-/// An error of the real parser, at the word it is about.
+/// Locates a parser error at the word that it concerns.
 fn of_rule(error: &RuleError, words: &[Word<'_>]) -> RuleFault {
     let setting = error.setting();
     let is = |word: &&Word<'_>| {
@@ -274,7 +273,7 @@ fn set(draft: &mut Draft, word: &Word<'_>, earlier: &[Word<'_>]) -> Result<(), R
     Ok(())
 }
 
-fn understood((rule, extensions, notices): &Built, members: usize) -> Understood {
+fn to_simulated((rule, extensions, notices): &Built, members: usize) -> Understood {
     let sim = SimRule {
         algorithm: rule.algorithm,
         cardinality: rule.cardinality,
@@ -298,7 +297,7 @@ fn understood((rule, extensions, notices): &Built, members: usize) -> Understood
         notices.push("delay is not simulated: admitted requests pass at once".to_owned());
     }
     let mut info = info(&rule.name, &sim, members);
-    info.words = words(rule, extensions);
+    info.words = format_line(rule, extensions);
     info.notices = notices;
     Understood { info, rule: sim }
 }
@@ -380,8 +379,8 @@ fn describe(rule: &SimRule) -> String {
     format!("{what}; {how}")
 }
 
-/// The words of a line that gives this rule again.
-fn words(rule: &Rule, extensions: &Extensions) -> String {
+/// Formats a rule in line syntax.
+fn format_line(rule: &Rule, extensions: &Extensions) -> String {
     let mut line = rule.name.clone();
     for option in directive_options().filter(|o| !["domain", "limiter", "mode"].contains(&o.key)) {
         if let Some(value) = option.unless_default(rule, extensions) {
@@ -414,12 +413,15 @@ mod tests {
     }
 
     #[test]
-    fn words_give_the_same_rule_again() {
+    fn a_formatted_rule_parses_to_the_same_rule() {
         let lines = "a rate=10/s\nb rate=100/m bucket=10s sliding=strict error_budget=5%\n\
                      c rate=5/s burst=20 cardinality=99\nd rate=60/m pace=strict\n\
                      e rate=60/m pace=paced";
         let first = read(lines, 6).unwrap();
-        let printed: Vec<String> = first.iter().map(|held| held.info.words.clone()).collect();
+        let printed: Vec<String> = first
+            .iter()
+            .map(|parsed| parsed.info.words.clone())
+            .collect();
         let again = read(&printed.join("\n"), 6).unwrap();
         for (one, other) in first.iter().zip(&again) {
             assert_eq!(one.info, other.info);
@@ -437,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn every_fault_has_its_place() {
+    fn every_error_has_its_position() {
         let found = faults("api rate=10/s wndow=10s\n\nb  rate=ten/s  window=1x\n=");
         let places: Vec<_> = found
             .iter()

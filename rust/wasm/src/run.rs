@@ -1,7 +1,7 @@
-//! A whole run as one JSON document: what a permalink, a preset and an export carry.
+//! A run: the JSON document behind a permalink, a preset or an export.
 //!
-//! I own its form. I promise: what is written is read back the same; unknown names are refused; a
-//! scenario file of `./tools/sim` is a run, too. I never: run anything.
+//! Runs round-trip, and unknown names are rejected. A scenario file of `./tools/sim` is also
+//! accepted.
 
 use gabion_sim::config::{SimRule, WorldConfig};
 use gabion_sim::scenario;
@@ -16,7 +16,7 @@ use crate::rules::{self, Understood};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Run {
-    /// The form's name and number.
+    /// The format's version.
     pub format: Format,
     /// A preset's name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -24,16 +24,16 @@ pub struct Run {
     /// Its title.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub title: Option<String>,
-    /// A sentence or two for newcomers.
+    /// Its description.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tells: Option<String>,
     /// Text of the rules; unused when the scenario has its own.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub rules: String,
-    /// From when on there is something to see, nanoseconds.
+    /// When the interesting part begins.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub start_ns: u64,
-    /// Where it ends, or where it was looked at, nanoseconds.
+    /// When it ends, or the time at which it was shared.
     pub end_ns: u64,
     /// Virtual seconds in one second.
     #[serde(default = "real_time")]
@@ -44,14 +44,14 @@ pub struct Run {
     /// Rules to show side by side.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<Group>,
-    /// What holds at the end.
+    /// The expected figures at the end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ends: Option<Ends>,
     /// The world, as `docs/dev/simulator.md` has it.
     pub scenario: Value,
 }
 
-/// The form's name.
+/// The version of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Format {
     /// The first.
@@ -73,21 +73,21 @@ pub struct Focus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Group {
-    /// Above it.
+    /// The heading.
     pub title: String,
-    /// Which.
+    /// The rule's index.
     pub rule: u16,
 }
 
-/// What holds at the end of a run, of the counter in focus.
+/// The figures at the end of a run. The first three are for the counter in focus.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Ends {
-    /// Hits that really count.
+    /// The true count.
     pub truth: u64,
-    /// Over-admitted.
+    /// Hits beyond the limit.
     pub over: u64,
-    /// Greatest less smallest view.
+    /// The difference between the highest and lowest count among members.
     pub disagreement: u64,
     /// Requests admitted, of all rules.
     pub admitted: u64,
@@ -109,7 +109,7 @@ fn real_time() -> f64 {
     1.0
 }
 
-/// A run with its rules understood.
+/// A run with its rules parsed.
 pub struct Read {
     /// As it was written.
     pub run: Run,
@@ -129,7 +129,7 @@ pub fn read(text: &str) -> Result<Read, BridgeError> {
     if !is_run {
         return of_scenario(text);
     }
-    // From the text: a value has no places to point at.
+    // Parse the text again, since a `Value` has no positions for errors.
     let mut run: Run = from_json("run", text)?;
     let mut config = world(&run.scenario)?;
     let rules = if config.rules.is_empty() {
@@ -146,7 +146,7 @@ pub fn read(text: &str) -> Result<Read, BridgeError> {
         run.rules.clear();
         named(&config.rules, config.members)
     };
-    config.rules = rules.iter().map(|held| held.rule.clone()).collect();
+    config.rules = rules.iter().map(|parsed| parsed.rule.clone()).collect();
     if !run.speed.is_finite() || run.speed <= 0.0 {
         run.speed = real_time();
     }
@@ -160,7 +160,7 @@ fn named(rules: &[SimRule], members: usize) -> Vec<Understood> {
         .collect()
 }
 
-/// The world of a run: tables are small unless it says otherwise.
+/// Parses a run's scenario, with small tables by default.
 fn world(scenario: &Value) -> Result<WorldConfig, BridgeError> {
     let mut scenario = scenario.clone();
     if let Some(map) = scenario.as_object_mut() {
@@ -193,7 +193,7 @@ fn of_scenario(text: &str) -> Result<Read, BridgeError> {
 }
 
 impl Run {
-    /// The same run with `config` as it is now, looked at at `now_ns`.
+    /// This run with an updated scenario and focus, ending at `now_ns`.
     pub fn with(&self, config: &WorldConfig, now_ns: u64, focus: Focus) -> Run {
         let mut scenario = serde_json::to_value(config).unwrap_or_default();
         if !self.rules.is_empty() {

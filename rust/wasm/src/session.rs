@@ -1,8 +1,7 @@
-//! One world on a page: time, commands, looks.
+//! One simulation on a page: executes commands and takes snapshots of the counter in focus.
 //!
-//! I own the commands and the counter in focus. I promise: what is refused changes nothing; `run`
-//! and `scenario` give the same run again. I never: hold anything of the world beside
-//! [`gabion_sim::live::Live`].
+//! All simulation state is in [`gabion_sim::live::Live`], so an exported run replays exactly. A
+//! rejected command changes nothing.
 
 use std::cell::OnceCell;
 
@@ -18,7 +17,7 @@ use crate::rules::{RuleInfo, Understood};
 use crate::run::{self, Ends, Focus, Group, Run};
 use crate::snapshot;
 
-/// What can be done now.
+/// A command from the page.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Command {
@@ -48,31 +47,31 @@ pub enum Command {
         /// Under which rule.
         #[serde(default)]
         rule: u16,
-        /// For so many keys, by Zipf.
+        /// The number of Zipf-distributed keys.
         #[serde(default = "one_key")]
         keys: u32,
         /// Evenly, not at random.
         #[serde(default)]
         steady: bool,
     },
-    /// One stream ends.
+    /// Ends one stream.
     StopLoad {
         /// Its number.
         load: usize,
     },
-    /// All streams end.
+    /// Ends all streams.
     StopLoads {},
-    /// A process ends.
+    /// Kills a member.
     Kill {
-        /// Whose.
+        /// The member.
         member: usize,
     },
-    /// It starts again.
+    /// Starts a killed member.
     Start {
-        /// Which.
+        /// The member.
         member: usize,
     },
-    /// All links, from now on; what is left out stays.
+    /// Changes all links. Omitted fields keep their values.
     Links {
         /// Frames lost, parts per million.
         loss_ppm: Option<u32>,
@@ -83,7 +82,7 @@ pub enum Command {
         /// Frames that arrive twice, parts per million.
         duplicate_ppm: Option<u32>,
     },
-    /// Anything a scenario knows.
+    /// Injects any fault.
     Fault(Fault),
 }
 
@@ -95,7 +94,7 @@ fn one_key() -> u32 {
     1
 }
 
-/// What came of a command.
+/// The result of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Done {
     /// When, nanoseconds.
@@ -165,15 +164,15 @@ pub struct Session {
     run: Run,
     rules: Vec<Understood>,
     focus: Focus,
-    /// What members state now, once somebody looked.
+    /// A cache of the members' reported bounds.
     bounds: OnceCell<Vec<Bounds>>,
 }
 
 impl Session {
-    /// A run, from its JSON, at time 0.
+    /// Loads a run from JSON, at time 0.
     ///
     /// # Errors
-    /// [`BridgeError`]: what is wrong, and where.
+    /// The run is invalid.
     pub fn new(json: &str) -> Result<Session, BridgeError> {
         let run::Read { run, rules, config } = run::read(json)?;
         let focus = run.focus;
@@ -198,7 +197,7 @@ impl Session {
             .get_or_init(|| snapshot::bounds(self.live.world()))
     }
 
-    /// What the run is, as JSON.
+    /// Describes the run as JSON.
     pub fn info(&self) -> String {
         let config = self.live.config();
         let faults = config.faults.iter().map(|&(at_ns, fault)| Recorded {
@@ -231,20 +230,20 @@ impl Session {
         })
     }
 
-    /// Does what the JSON of a [`Command`] says. Returns JSON of [`Done`].
+    /// Executes a [`Command`] given as JSON, and returns [`Done`] as JSON.
     ///
     /// # Errors
-    /// [`BridgeError`]: why not.
+    /// The command is malformed or invalid.
     pub fn command(&mut self, json: &str) -> Result<String, BridgeError> {
         let command: Command = from_json("command", json)?;
         let done = self.run(command)?;
         Ok(to_json(&done))
     }
 
-    /// Does something now.
+    /// Executes a command now.
     ///
     /// # Errors
-    /// [`BridgeError`]: why not.
+    /// The command is invalid.
     pub fn run(&mut self, command: Command) -> Result<Done, BridgeError> {
         self.bounds.take();
         let mut load = None;
@@ -303,7 +302,7 @@ impl Session {
         Ok(Done { at_ns, load })
     }
 
-    /// Which counter is shown from now on; one that is not there shows nothing.
+    /// Selects the counter to show. An unknown rule gives empty snapshots.
     pub fn focus(&mut self, rule: u16, key: u32) {
         self.focus = Focus { rule, key };
     }
@@ -342,14 +341,14 @@ impl Session {
         snapshot::cluster(self.live.world(), self.bounds(), Focus { rule, key })
     }
 
-    /// Pairs of members, sender first, of links that carry nothing.
+    /// The cut links, as pairs of sender and receiver.
     pub fn cuts(&self) -> Vec<f64> {
         let cuts = self.live.world().network.cuts();
         cuts.flat_map(|(from, to)| [from as f64, to as f64])
             .collect()
     }
 
-    /// What a member's node knows of each peer, as JSON; nothing for one that is not there.
+    /// A member's view of each peer, as JSON; empty for an unknown member.
     pub fn links_of(&self, member: usize) -> String {
         let world = self.live.world();
         if member >= world.members() {
@@ -373,7 +372,7 @@ impl Session {
         to_json(&links.collect::<Vec<_>>())
     }
 
-    /// This run with all that was done, as JSON.
+    /// This run, including all commands so far, as JSON.
     pub fn run_json(&self) -> String {
         let now_ns = self.live.now_ns();
         to_json(&self.run.with(self.live.config(), now_ns, self.focus))
@@ -384,7 +383,7 @@ impl Session {
         gabion_sim::scenario::text(&self.live.scenario())
     }
 
-    /// What the checkers objected to, as a JSON list of texts.
+    /// The checkers' violations, as a JSON list of strings.
     pub fn violations(&self) -> String {
         let records = self.live.world().records();
         let all = records
@@ -398,7 +397,7 @@ impl Session {
         format!("{:016x}", self.live.world().report().trace)
     }
 
-    /// What holds now, as a preset documents it.
+    /// The current figures, in the form that a preset records.
     // Counts: whole numbers, not negative, far below 2^53.
     #[allow(clippy::cast_possible_truncation)]
     pub fn ends(&self) -> Ends {

@@ -1,7 +1,6 @@
-//! Looks at a world as flat rows of numbers; `web/src/bridge.d.ts` names the columns.
+//! Read-only snapshots of a world as flat arrays. `web/src/bridge.d.ts` names the columns.
 //!
-//! I own the order of the columns. I promise: a look changes nothing. Numbers are `f64`, as pages
-//! have no other: exact up to 2^53, which is 104 days of nanoseconds.
+//! Numbers are `f64`, as in JavaScript. They are exact up to 2^53, or 104 days of nanoseconds.
 
 use gabion_admit::Plan;
 use gabion_node::Bounds;
@@ -84,7 +83,7 @@ struct Counter<'w> {
     number: u32,
     key: Key,
     plan: Plan,
-    /// The table says how many hits count; else the sum of what the node knows is comparable.
+    /// Whether the table's count is comparable with the truth. Otherwise the node's is used.
     by_table: bool,
 }
 
@@ -117,8 +116,7 @@ impl<'w> Counter<'w> {
         self.world.truth.window(self.rule, self.key, live)
     }
 
-    /// Hits that count now, as a member knows them: its table, or its node where no row is; what
-    /// is small waits there until the first request.
+    /// A member's current count: from its table, or from its node if the key has no row yet.
     fn used(&self, member: &Member) -> u64 {
         let shown = match self.by_table {
             true => self.world.used(member.index, self.rule, self.number),
@@ -142,7 +140,7 @@ impl<'w> Counter<'w> {
     }
 }
 
-/// What every member states now. It costs more than all the rest of a look: to be asked once.
+/// Every member's reported bounds. This is the costliest part of a snapshot, so compute it once.
 pub fn bounds(world: &World) -> Vec<Bounds> {
     let all = (0..world.members()).map(|index| world.member(index));
     all.map(|member| member.node.bounds(member.now(world.now_ns())))

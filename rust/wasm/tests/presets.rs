@@ -1,4 +1,4 @@
-//! Every preset reaches the end that its file documents, and can be driven, exported and replayed.
+//! Every preset reaches its recorded end, and can be exported and replayed.
 #![allow(clippy::unwrap_used)]
 
 use gabion_sim::World;
@@ -13,7 +13,7 @@ fn every_preset_reaches_its_documented_end() {
         let about = session.about().clone();
         assert_eq!(about.id.as_deref(), Some(*id));
         assert!(about.title.is_some() && about.tells.is_some(), "{id}");
-        // In steps as a page takes them: how time is cut does not matter.
+        // Step as a page does. The step size must not affect the result.
         while session.live().now_ns() < about.end_ns {
             let left_ns = about.end_ns - session.live().now_ns();
             session.live().step(left_ns.min(16_666_667), 500);

@@ -1,4 +1,4 @@
-//! A world driven by commands: refused or done, recorded, sought, carried and replayed alike.
+//! Commands, seeking, export and replay.
 #![allow(clippy::unwrap_used, clippy::cast_possible_truncation)]
 
 use gabion_sim::{scenario, World};
@@ -17,7 +17,7 @@ fn session() -> Session {
     session
 }
 
-fn does(session: &mut Session, command: &str) -> Value {
+fn execute(session: &mut Session, command: &str) -> Value {
     serde_json::from_str(&session.command(command).unwrap()).unwrap()
 }
 
@@ -37,13 +37,13 @@ fn within_10_s(session: &mut Session, holds: impl Fn(&Session) -> bool) -> u64 {
         let now_ns = session.live().step(10 * MS, 0);
         assert!(
             now_ns < from_ns + 10 * SECOND,
-            "it does not hold within 10 s"
+            "it execute not hold within 10 s"
         );
     }
     session.live().now_ns() - from_ns
 }
 
-/// Everything there is to do, in 8 s.
+/// Runs every kind of command, over 8 s.
 fn busy(session: &mut Session) {
     let script = [
         r#"{"burst": {"member": 0, "hits": 30}}"#,
@@ -62,7 +62,7 @@ fn busy(session: &mut Session) {
         r#"{"stop_loads": {}}"#,
     ];
     for command in script {
-        does(session, command);
+        execute(session, command);
         session.live().step(571 * MS, 0);
     }
 }
@@ -70,7 +70,7 @@ fn busy(session: &mut Session) {
 #[test]
 fn a_burst_spreads_and_the_disagreement_falls_to_zero() {
     let mut session = session();
-    let at = does(&mut session, r#"{"burst": {"member": 1, "hits": 30}}"#);
+    let at = execute(&mut session, r#"{"burst": {"member": 1, "hits": 30}}"#);
     assert_eq!(at["at_ns"], SECOND + 1);
     session.frames();
     session.live().step(10 * MS, 0);
@@ -82,10 +82,10 @@ fn a_burst_spreads_and_the_disagreement_falls_to_zero() {
     );
     let frames = session.frames();
     assert!(frames.len() >= 3 * 8 && frames.len() % 8 == 0);
-    let told = frames
+    let with_counts = frames
         .chunks(8)
         .filter(|frame| frame[2] == 1.0 && frame[5] > 0.0);
-    for frame in told {
+    for frame in with_counts {
         let flight_ns = frame[1] - frame[0];
         assert!((20e6..=40e6).contains(&flight_ns), "{frame:?}");
     }
@@ -96,23 +96,23 @@ fn a_burst_spreads_and_the_disagreement_falls_to_zero() {
 }
 
 #[test]
-fn a_cut_link_carries_nothing_until_it_is_mended() {
+fn a_cut_link_carries_nothing_until_it_is_restored() {
     let mut session = session();
     for other in [1, 2, 3] {
         let cut = format!(r#"{{"fault": {{"apart": {{"one": 0, "other": {other}}}}}}}"#);
-        does(&mut session, &cut);
+        execute(&mut session, &cut);
     }
     assert_eq!(
         session.cuts().len(),
         12,
         "at once, though no time was let pass"
     );
-    does(&mut session, r#"{"burst": {"member": 0, "hits": 10}}"#);
+    execute(&mut session, r#"{"burst": {"member": 0, "hits": 10}}"#);
     session.live().step(2 * SECOND, 0);
     assert_eq!(cluster(&session, DISAGREEMENT), 10);
     assert!(cluster(&session, CUT) > 0);
     assert!(session.frames().chunks(8).any(|frame| frame[7] == 2.0));
-    does(
+    execute(
         &mut session,
         r#"{"fault": {"mend": {"one": 0, "other": 3}}}"#,
     );
@@ -121,15 +121,15 @@ fn a_cut_link_carries_nothing_until_it_is_mended() {
         session.members()[3 * 20 + 1] == 10.0
     });
     println!("member 3 hears of it after {} ms", heard_ns / MS);
-    does(&mut session, r#"{"fault": "heal"}"#);
+    execute(&mut session, r#"{"fault": "heal"}"#);
     let equal_ns = within_10_s(&mut session, |session| cluster(session, DISAGREEMENT) == 0);
     println!("all agree after {} ms", equal_ns / MS);
 }
 
 #[test]
-fn a_round_ends_when_what_was_told_has_arrived() {
+fn a_round_ends_when_its_frames_have_arrived() {
     let mut session = session();
-    does(
+    execute(
         &mut session,
         r#"{"burst": {"member": 1, "hits": 30, "over_ns": 0}}"#,
     );
@@ -143,9 +143,9 @@ fn a_round_ends_when_what_was_told_has_arrived() {
 }
 
 #[test]
-fn who_is_killed_stays_away_until_it_is_started() {
+fn a_killed_member_stays_down_until_it_is_started() {
     let mut session = session();
-    does(&mut session, r#"{"kill": {"member": 2}}"#);
+    execute(&mut session, r#"{"kill": {"member": 2}}"#);
     let state = |session: &Session| session.members()[2 * 20];
     assert_eq!(state(&session), 1.0);
     let refused = session
@@ -155,7 +155,7 @@ fn who_is_killed_stays_away_until_it_is_started() {
     assert!(refused.contains("down or away already"), "{refused}");
     session.live().step(5 * SECOND, 0);
     assert_eq!(state(&session), 1.0);
-    does(&mut session, r#"{"start": {"member": 2}}"#);
+    execute(&mut session, r#"{"start": {"member": 2}}"#);
     assert_eq!(state(&session), 0.0);
     let refused = session
         .command(r#"{"start": {"member": 2}}"#)
@@ -165,7 +165,7 @@ fn who_is_killed_stays_away_until_it_is_started() {
 }
 
 #[test]
-fn back_and_forth_is_the_same_run() {
+fn seeking_back_and_forth_repeats_the_run() {
     let mut session = session();
     busy(&mut session);
     let (end_ns, trace, cluster) = (session.live().now_ns(), session.trace(), session.cluster());
@@ -199,11 +199,11 @@ fn a_permalink_and_a_scenario_file_are_the_same_run() {
 }
 
 #[test]
-fn the_same_whatever_was_done_after_a_look_back() {
+fn a_command_given_after_seeking_back_replays_exactly() {
     let mut session = session();
     busy(&mut session);
     session.live().seek(2 * SECOND, 0);
-    does(&mut session, r#"{"burst": {"member": 2, "hits": 7}}"#);
+    execute(&mut session, r#"{"burst": {"member": 2, "hits": 7}}"#);
     let end_ns = 9 * SECOND;
     session.live().seek(end_ns, 0);
     let mut again = Session::new(&session.run_json()).unwrap();
@@ -219,7 +219,7 @@ fn the_same_whatever_was_done_after_a_look_back() {
 }
 
 #[test]
-fn what_cannot_be_done_is_refused_and_changes_nothing() {
+fn an_invalid_command_is_rejected_and_changes_nothing() {
     let mut session = session();
     let before = (session.trace(), session.run_json());
     for (command, part) in [
@@ -255,7 +255,7 @@ fn what_cannot_be_done_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn what_is_no_run_is_refused_with_its_place() {
+fn an_invalid_run_is_rejected_with_its_position() {
     for (json, part) in [
         ("", "run:1:"),
         ("[]", "the number of rules is 0"),
@@ -284,7 +284,7 @@ fn what_is_no_run_is_refused_with_its_place() {
 }
 
 #[test]
-fn links_say_what_a_node_knows_of_its_peers() {
+fn links_show_a_members_view_of_its_peers() {
     let session = session();
     let links: Value = serde_json::from_str(&session.links_of(0)).unwrap();
     let to: Vec<u64> = links
