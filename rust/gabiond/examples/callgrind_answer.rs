@@ -1,6 +1,5 @@
-//! Answers N requests, from their bytes to the answer's bytes, without a network and with nothing
-//! else that grows with N, so that the difference between two runs under
-//! `valgrind --tool=callgrind` gives instructions per request:
+//! Decodes, decides and encodes N requests without a network. Nothing else grows with N, so the
+//! difference between two runs under callgrind gives the instructions per request:
 //!
 //! ```text
 //! cargo build --release -p gabion-server --example callgrind_answer
@@ -8,9 +7,9 @@
 //! valgrind --tool=callgrind target/release/examples/callgrind_answer 20000 descriptors
 //! ```
 //!
-//! Second argument: `one` (a rule, no headers), `rules` (ten that match one descriptor, headers),
-//! `descriptors` (a rule on each of ten, headers). Third: `decode` stops when the request is read,
-//! `decide` before the answer is encoded; without it all is done.
+//! The second argument is `one` (one rule, no headers), `rules` (ten rules on one descriptor, with
+//! headers) or `descriptors` (ten descriptors with a rule each, with headers). An optional third
+//! stops early: `decode` after decoding, and `decide` before encoding.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -35,9 +34,9 @@ const KEYS: [&str; 10] = [
 const TABLE_BYTES: usize = 1 << 22;
 
 /// An engine with `rules` rules, each on its own key or all on one.
-fn engine(rules: usize, is_apart: bool, headers: When) -> Result<Engine, String> {
+fn engine(rules: usize, distinct_keys: bool, headers: When) -> Result<Engine, String> {
     let rule = |i: usize| {
-        let key = if is_apart { KEYS[i] } else { KEYS[0] };
+        let key = if distinct_keys { KEYS[i] } else { KEYS[0] };
         let rate = 4_000_000_000 - i;
         format!(
             "- {{name: bench{i}, domain: bench, rate: {rate}r/m, window: 60s, \
@@ -89,10 +88,10 @@ fn main() -> Result<(), String> {
         "descriptors" => (engine(10, true, When::Always)?, 10),
         _ => (engine(1, true, When::Off)?, 1),
     };
-    let ask = (0..descriptors).map(|i| descriptor(&[(KEYS[i], "client-3-14")]));
-    let ask = request("bench", ask.collect());
-    let bytes = Bytes::from(ask.encode_to_vec());
-    drop(bytes.clone()); // from here on its clones share what they point to
+    let message = (0..descriptors).map(|i| descriptor(&[(KEYS[i], "client-3-14")]));
+    let message = request("bench", message.collect());
+    let bytes = Bytes::from(message.encode_to_vec());
+    drop(bytes.clone()); // the first clone allocates; later ones do not
     let mut buffer = bytes::BytesMut::with_capacity(4_096);
     for _ in 0..count {
         let request = RateLimitRequest::decode(black_box(bytes.clone()));

@@ -1,7 +1,5 @@
-//! From verdicts to the response: statuses, the finding that decides, headers, metadata.
-//!
-//! I own the form of an answer. I promise that every descriptor gets a status in the request's
-//! order. I allocate the answer itself and nothing else.
+//! Builds a response from verdicts: one status per descriptor, in request order, plus headers,
+//! body and metadata.
 
 use std::convert::Infallible;
 
@@ -106,7 +104,7 @@ impl Policy {
         all
     }
 
-    /// `None` when it is off, or when there is nothing to say.
+    /// The dynamic metadata; `None` if it is off, or not wanted for this verdict.
     fn metadata(
         &self,
         request: &RateLimitRequest,
@@ -116,27 +114,27 @@ impl Policy {
         if when == When::Off {
             return None;
         }
-        let watched = summary.would_deny;
+        let would_deny = summary.would_deny;
         let refunds = request.descriptors.iter().filter(|d| d.is_negative_hits);
         let refunds = refunds.count() as u64;
-        let worth_saying = summary.denied || watched.is_some() || refunds > 0;
-        if !when.holds(worth_saying) {
+        let is_notable = summary.denied || would_deny.is_some() || refunds > 0;
+        if !when.holds(is_notable) {
             return None;
         }
         let mut metadata = Metadata::default();
-        let verdict = match (summary.denied, watched) {
+        let verdict = match (summary.denied, would_deny) {
             (true, _) => "denied",
             (false, Some(_)) => "would_deny",
             (false, None) => "allowed",
         };
         metadata.text("verdict", verdict);
-        if let Some(watched) = watched {
-            metadata.text("would_deny", self.name_of(&watched));
+        if let Some(would_deny) = would_deny {
+            metadata.text("would_deny", self.name_of(&would_deny));
         }
         if let Some(found) = summary.reported() {
             let rule = self.rules().rule(found.charge.rule);
-            metadata.who(rule.ok_or(self.name_of(&found)), &request.domain);
-            metadata.shown(&found.shown());
+            metadata.limit_name(rule.ok_or(self.name_of(&found)), &request.domain);
+            metadata.counter(&found.shown());
         }
         if refunds > 0 {
             metadata.number("refunds_refused", refunds);
@@ -144,25 +142,25 @@ impl Policy {
         if self.settings.answers.reference_fields {
             metadata.request(request);
         }
-        self.say_quotas(summary, &mut metadata);
+        self.add_quotas(summary, &mut metadata);
         Some(metadata.finish())
     }
 
-    fn say_quotas(&self, summary: &Summary<'_>, metadata: &mut Metadata) {
-        let (mut enabled, mut beyond) = (false, Vec::new());
+    fn add_quotas(&self, summary: &Summary<'_>, metadata: &mut Metadata) {
+        let (mut enabled, mut exceeded) = (false, Vec::new());
         for found in summary.findings() {
-            let want = found.check;
-            if !self.any_quota || !self.rules().rule(want.rule).is_some_and(|rule| rule.quota) {
+            let check = found.check;
+            if !self.any_quota || !self.rules().rule(check.rule).is_some_and(|rule| rule.quota) {
                 continue;
             }
             enabled = true;
-            let index = want.descriptor;
-            if found.said() == Said::WouldDeny && beyond.last() != Some(&index) {
-                beyond.push(index);
+            let index = check.descriptor;
+            if found.said() == Said::WouldDeny && exceeded.last() != Some(&index) {
+                exceeded.push(index);
             }
         }
         if enabled || self.settings.answers.reference_fields {
-            metadata.quota(enabled, &beyond);
+            metadata.quota(enabled, &exceeded);
         }
     }
 
@@ -180,7 +178,7 @@ fn reset_seconds(found: Finding<'_>) -> u64 {
     }
 }
 
-/// The name of a header as HTTP/2 has it.
+/// A header name in lowercase, as HTTP/2 requires.
 fn lower(name: &'static str) -> Bytes {
     Bytes::from_static(match name {
         "X-RateLimit-Limit" => b"x-ratelimit-limit",
@@ -191,7 +189,7 @@ fn lower(name: &'static str) -> Bytes {
     })
 }
 
-/// The answer to a request over `max_descriptor_bytes`.
+/// The response to a request that exceeds a size limit.
 pub(crate) fn too_large(policy: &Policy, descriptors: usize) -> RateLimitResponse {
     let mut metadata = Metadata::default();
     metadata.text("verdict", "denied");

@@ -4,9 +4,9 @@ use gabion::node::bound_at_rest_hits;
 use gabion::rule::{Pace, Rule};
 use serde_json::{json, Value};
 
-/// What the law says of a rule that `members` share: while all reach each other, and at worst.
+/// The bound for a rule that `members` share: with all of them connected, and in the worst case.
 // spec: bnd-2, bnd-3, bnd-10
-pub(crate) fn by_law(rule: &Rule, members: u64) -> Value {
+pub(crate) fn from_config(rule: &Rule, members: u64) -> Value {
     let limit = match rule.pace {
         Pace::Strict { .. } => 0,
         Pace::Fast | Pace::Paced => rule.algorithm.limit(),

@@ -1,4 +1,4 @@
-//! One request, decided.
+//! Decides requests.
 //!
 //! Runs a protobuf request through the pipeline. A denied request charges only rules with
 //! overdraft; whatever cannot be decided is admitted, counted and logged. A decision takes no lock,
@@ -32,7 +32,7 @@ use gather::{bytes_of, counted_by, keys_and_values, Call};
 pub struct Engine {
     core: Arc<runtime::Engine<Policy>>,
     observer: Arc<Observer>,
-    /// That of every policy, without a look at the active one.
+    /// A copy of every policy's `process`, readable without loading the active policy.
     pub(crate) process: Option<&'static Process>,
 }
 
@@ -158,7 +158,7 @@ impl Engine {
         too_large(policy, statuses)
     }
 
-    /// Counts that a rule was left out.
+    /// Counts that a rule was skipped.
     // spec: pol-9
     fn left_out(&self, policy: &Policy, rule: RuleIdx, why: Dropped) {
         if why == Dropped::Unreadable {
@@ -189,28 +189,28 @@ impl Engine {
         }
     }
 
-    /// Counts by the values that the metrics of the rule tell apart.
+    /// Updates the per-value metrics of a rule with `metric_values`.
     fn count_values(
         &self,
         (policy, values): (&Policy, &Values),
         request: &RateLimitRequest,
-        want: &Check,
+        check: &Check,
         verdict: Verdict,
     ) {
-        let index = usize::from(want.rule);
+        let index = usize::from(check.rule);
         if let (Some(rule), Some(tally), Some(descriptor)) = (
-            policy.rules().rule(want.rule),
+            policy.rules().rule(check.rule),
             policy.tallies.get(index),
-            request.descriptors.get(want.descriptor),
+            request.descriptors.get(check.descriptor),
         ) {
-            let shower = self.observer.shower();
-            counted_by(policy, want.rule, descriptor, |entries| {
-                values.add((index, rule, tally), entries, verdict, shower);
+            let formatter = self.observer.formatter();
+            counted_by(policy, check.rule, descriptor, |entries| {
+                values.add((index, rule, tally), entries, verdict, formatter);
             });
         }
     }
 
-    /// Shows what happened to the observer.
+    /// Reports a finding to the observer, for logs and key samples.
     fn show(
         &self,
         Call { policy, request }: Call<'_>,
@@ -218,36 +218,36 @@ impl Engine {
         finding: Finding<'_>,
         now_ns: u64,
     ) {
-        let (want, charge, said) = (finding.check, finding.charge, finding.said());
-        let index = usize::from(want.rule);
+        let (check, charge, said) = (finding.check, finding.charge, finding.said());
+        let index = usize::from(check.rule);
         let (Some((rule, domain, identity)), Some(descriptor), Some(tally)) = (
-            policy.who(want.rule, &request.domain),
-            request.descriptors.get(want.descriptor),
+            policy.identify(check.rule, &request.domain),
+            request.descriptors.get(check.descriptor),
             policy.tallies.get(index),
         ) else {
             return;
         };
         let verdict = &charge.verdict;
         let mut reading = verdict.reading;
-        if want.mode == Mode::DenyAll {
+        if check.mode == Mode::DenyAll {
             reading.limit = 0;
         }
-        let named = policy.rules().rule(want.rule);
+        let named = policy.rules().rule(check.rule);
         let line = named.and_then(|rule| rule.log.as_ref());
         let values = |take: &mut Take<'_>| {
-            Descriptor(&keys_and_values(descriptor)).log_values(policy.rules(), want.rule, take);
+            Descriptor(&keys_and_values(descriptor)).log_values(policy.rules(), check.rule, take);
         };
-        counted_by(policy, want.rule, descriptor, |entries| {
+        counted_by(policy, check.rule, descriptor, |entries| {
             let seen = Seen {
                 rule,
                 domain,
                 identity: &identity,
-                key: want.key,
-                era: policy.ruleset.generation(want.rule),
+                key: check.key,
+                era: policy.ruleset.generation(check.rule),
                 entries,
                 descriptor,
                 said,
-                hits: want.hits,
+                hits: check.hits,
                 reading,
                 wait_ns: verdict.retry_after_ns,
                 now_ns,

@@ -1,8 +1,7 @@
-//! The same decisions for callers that speak HTTP and JSON: `POST /json`, `GET /healthcheck`.
+//! The HTTP interface: `POST /json` and `GET /healthcheck`.
 //!
-//! I own the JSON form of a request and its answer, as protobuf defines it. I promise the status
-//! codes of the Envoy project's reference service: 200, 429 when over a limit, 400 when the
-//! request is none. I never decide.
+//! Messages use protobuf's JSON mapping. The status codes are those of envoyproxy/ratelimit: 200,
+//! 429 when over a limit, and 400 for an invalid request.
 
 use std::sync::{Arc, OnceLock};
 
@@ -16,13 +15,13 @@ use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 
 use crate::member::{Member, State};
-use crate::protocol::{described, Code, RateLimitRequest, RateLimitResponse};
+use crate::protocol::{envoy_descriptors, Code, RateLimitRequest, RateLimitResponse};
 use crate::service::Service;
 
 const REQUEST: &str = "envoy.service.ratelimit.v3.RateLimitRequest";
 const RESPONSE: &str = "envoy.service.ratelimit.v3.RateLimitResponse";
 
-/// The routes over one member; a body has at most `body_bytes`.
+/// The routes of a member. A request body may have at most `body_bytes`.
 pub fn router(member: Arc<Member>, body_bytes: usize) -> Router {
     Router::new()
         .route("/json", post(decide))
@@ -45,12 +44,12 @@ async fn decide(Shared(member): Shared<Arc<Member>>, body: Bytes) -> Response {
         answer.map_err(str::to_owned)
     });
     match answer {
-        Ok(answer) => shown(&answer),
+        Ok(answer) => http_response(&answer),
         Err(why) => (StatusCode::BAD_REQUEST, format!("Bad Request: {why}\n")).into_response(),
     }
 }
 
-fn shown(answer: &RateLimitResponse) -> Response {
+fn http_response(answer: &RateLimitResponse) -> Response {
     let status = match answer.overall_code() {
         Code::OverLimit => StatusCode::TOO_MANY_REQUESTS,
         Code::Ok => StatusCode::OK,
@@ -65,10 +64,10 @@ fn shown(answer: &RateLimitResponse) -> Response {
     }
 }
 
-/// The protocol's messages, with texts as texts.
+/// The protocol's message descriptors, with text fields typed as strings.
 fn pool() -> Option<&'static DescriptorPool> {
     static POOL: OnceLock<Option<DescriptorPool>> = OnceLock::new();
-    POOL.get_or_init(|| DescriptorPool::from_file_descriptor_set(described()?).ok())
+    POOL.get_or_init(|| DescriptorPool::from_file_descriptor_set(envoy_descriptors()?).ok())
         .as_ref()
 }
 
@@ -108,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_request_is_refused_with_a_reason() {
+    fn invalid_requests_are_rejected() {
         let wrong: [&[u8]; 6] = [
             b"",
             b"[]",

@@ -1,8 +1,7 @@
-//! Log lines for people, thinned.
+//! Formats log lines and throttles repeated messages.
 //!
-//! I own the form of a line and how often one kind of message may appear. I promise that a flood
-//! of one message becomes a few lines and a count, and that nothing is dropped without one. I never
-//! fail: a line that cannot be written is gone.
+//! Each call site may log a few lines per window. The rest are counted, and its next line reports
+//! the count. Write errors are ignored.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -26,8 +25,8 @@ use serde_json::Value;
 use crate::config::LogFormat;
 use crate::limits::{LOG_KINDS, LOG_MESSAGES_PER_WINDOW, LOG_WINDOW};
 
-/// Starts logging to standard error. `filter` is a level (`info`) or a tracing filter; what it
-/// does not understand it says back as an error text.
+/// Starts logging to standard error. `filter` is a level (`info`) or a tracing filter; an invalid
+/// one is returned as an error.
 pub fn start(filter: &str, format: LogFormat) -> Result<(), String> {
     start_as(filter, format, false)
 }
@@ -44,14 +43,14 @@ pub(crate) fn start_as(
         .with(filter)
         .with(Lines {
             format: (format, reference_names),
-            thinner: Mutex::new(Thinner::default()),
+            throttle: Mutex::new(Throttle::default()),
             started: Instant::now(),
         })
         .try_init()
         .map_err(|e| e.to_string())
 }
 
-/// kube tells each failed request by itself; discovery says the same once, and what to do.
+/// Silences kube, which logs every failed request. Discovery reports the same failure once.
 fn quiet(filter: &str) -> String {
     match filter.contains("kube_") {
         true => filter.to_owned(),
@@ -59,22 +58,21 @@ fn quiet(filter: &str) -> String {
     }
 }
 
-/// Target of lines that are bounded by whoever writes them.
-pub(crate) const UNTHINNED: &str = "gabiond::reload";
+/// The target of reload lines. They are not throttled here, since a reload limits their number.
+pub(crate) const RELOAD_TARGET: &str = "gabiond::reload";
 
 struct Lines {
-    /// With whether JSON has the reference service's field names.
+    /// The format, and whether JSON uses the reference service's field names.
     format: (LogFormat, bool),
-    thinner: Mutex<Thinner>,
+    throttle: Mutex<Throttle>,
     started: Instant,
 }
 
 impl<S: Subscriber> Layer<S> for Lines {
     fn on_event(&self, event: &Event<'_>, _context: Context<'_, S>) {
-        // Denials are thinned where they happen, decisions are shown when all are wanted, and the
-        // lines of a reload are bounded there.
-        let whole = [DENIALS_TARGET, DECISIONS_TARGET, UNTHINNED];
-        let suppressed = if whole.contains(&event.metadata().target()) {
+        // Denials are throttled at their source, and the decision log must be complete.
+        let exempt = [DENIALS_TARGET, DECISIONS_TARGET, RELOAD_TARGET];
+        let suppressed = if exempt.contains(&event.metadata().target()) {
             0
         } else {
             match self.pass(event.metadata().callsite()) {
@@ -102,10 +100,10 @@ impl<S: Subscriber> Layer<S> for Lines {
 }
 
 impl Lines {
-    fn pass(&self, kind: Identifier) -> Option<u64> {
+    fn pass(&self, site: Identifier) -> Option<u64> {
         let now_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let mut thinner = self.thinner.lock().unwrap_or_else(PoisonError::into_inner);
-        thinner.pass(kind, now_ms)
+        let mut throttle = self.throttle.lock().unwrap_or_else(PoisonError::into_inner);
+        throttle.pass(site, now_ms)
     }
 }
 
@@ -121,7 +119,7 @@ impl Fields {
         match (field.name(), value) {
             ("message", Value::String(text)) => self.message = text,
             (CUSTOM_FIELDS, Value::String(pairs)) => {
-                // Whoever logs them wrote them so.
+                // The value is a JSON array of name-value pairs.
                 let pairs = serde_json::from_str::<Vec<(String, String)>>(&pairs);
                 let pairs = pairs.unwrap_or_default().into_iter();
                 let shown = pairs.map(|(name, value)| (Cow::from(name), Value::from(value)));
@@ -158,7 +156,7 @@ impl Visit for Fields {
     }
 }
 
-/// One line without its end.
+/// Formats one line, without the newline.
 fn line(
     (format, reference_names): (LogFormat, bool),
     time: &str,
@@ -181,7 +179,7 @@ fn line(
 fn text(time: &str, level: &str, fields: &Fields, suppressed: u64) -> String {
     let mut line = format!("{time} {level:5} {}", fields.message);
     for (name, value) in &fields.others {
-        // Texts are quoted, so that nothing that came from outside can end a line.
+        // Strings are quoted, so that a client's text cannot pass for another field.
         let _ = match value {
             Value::String(text) => write!(line, " {name}={text:?}"),
             value => write!(line, " {name}={value}"),
@@ -214,7 +212,7 @@ fn logfmt(time: &str, level: &str, target: &str, fields: &Fields, suppressed: u6
     line
 }
 
-/// A value that could be misread is quoted as JSON does it.
+/// Appends a logfmt value, quoted as a JSON string unless it is a plain word.
 fn bare_or_quoted(line: &mut String, text: &str) {
     let bare = |c: char| c.is_ascii_graphic() && !matches!(c, '"' | '=' | '\\');
     if !text.is_empty() && text.chars().all(bare) {
@@ -248,10 +246,10 @@ fn json(
     line
 }
 
-/// Counts messages per kind and window.
+/// Counts messages per call site and window.
 #[derive(Default)]
-struct Thinner {
-    kinds: HashMap<Identifier, Window>,
+struct Throttle {
+    sites: HashMap<Identifier, Window>,
     others: Window,
 }
 
@@ -262,12 +260,12 @@ struct Window {
     suppressed: u64,
 }
 
-impl Thinner {
-    /// `None` suppresses the message; `Some(n)` lets it pass, after `n` that were suppressed.
-    fn pass(&mut self, kind: Identifier, now_ms: u64) -> Option<u64> {
-        let known = self.kinds.contains_key(&kind);
-        let window = if known || self.kinds.len() < LOG_KINDS {
-            self.kinds.entry(kind).or_default()
+impl Throttle {
+    /// `None` suppresses the message. `Some(n)` lets it through after `n` suppressed ones.
+    fn pass(&mut self, site: Identifier, now_ms: u64) -> Option<u64> {
+        let known = self.sites.contains_key(&site);
+        let window = if known || self.sites.len() < LOG_KINDS {
+            self.sites.entry(site).or_default()
         } else {
             &mut self.others
         };
@@ -296,12 +294,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_becomes_a_few_lines_and_a_count() {
+    fn repeated_messages_are_suppressed_and_counted() {
         let mut window = Window::default();
         let passed = (0..1_000).filter(|_| window.pass(5).is_some()).count();
         assert_eq!(passed, 10);
         assert_eq!(window.pass(9_999), None);
-        assert_eq!(window.pass(10_000), Some(991), "the count is told once");
+        assert_eq!(window.pass(10_000), Some(991), "the count is reported once");
         assert_eq!(window.pass(10_001), Some(0));
     }
 
@@ -317,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn each_form_is_one_line_that_its_readers_can_take_apart() {
+    fn each_format_gives_one_parseable_line() {
         let of = |format| line((format, false), "T", "INFO", "gabion::x", &event(), 3);
         assert_eq!(
             of(LogFormat::Text),

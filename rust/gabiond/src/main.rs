@@ -1,4 +1,4 @@
-//! The `gabiond` binary; `gabion_server::cli` says what it does.
+//! The `gabiond` binary; see `gabion_server::cli`.
 #![forbid(unsafe_code)]
 
 fn main() -> std::process::ExitCode {

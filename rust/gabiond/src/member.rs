@@ -16,7 +16,7 @@ use gabion::table::TableError;
 use serde::Serialize;
 use thiserror::Error;
 
-use crate::config::{self, Bind, Config, Discovery, Fixed, FullConfig, Gossip, Observe};
+use crate::config::{self, Bind, Config, Discovery, FullConfig, Gossip, Observe, StartupSettings};
 use crate::discovery;
 use crate::engine::{self, Engine};
 use crate::guard::Guard;
@@ -36,7 +36,7 @@ pub enum StartError {
     /// The counters do not fit.
     #[error("storage.table_bytes: {0}")]
     Table(#[from] TableError),
-    /// Gossip has no thread or event loop.
+    /// The gossip thread or its event loop could not be created.
     #[error(transparent)]
     Driver(#[from] DriverError),
     /// Any other error of the runtime.
@@ -80,7 +80,7 @@ pub struct Member {
     observe: Observe,
     guard: Guard,
     /// The settings that only a restart changes.
-    fixed: Fixed,
+    startup: StartupSettings,
     /// The driver's address and peer sources. Locked for the whole of a reload.
     peers: Mutex<Option<(SocketAddr, Discovery)>>,
     reloader: OnceLock<Reloads>,
@@ -91,7 +91,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// Makes the counters and starts gossip.
+    /// Allocates the counters and starts gossip.
     ///
     /// # Errors
     /// [`StartError`]; nothing is left running.
@@ -117,7 +117,7 @@ impl Member {
             specs,
             memory,
         } = Prepared::new(full.config, process)?;
-        let fixed = Fixed::of(&config, &full.state);
+        let startup = StartupSettings::of(&config, &full.state);
         let shared = config.gossip.as_ref().filter(|_| !full.state.standalone);
         let notice = match shared {
             None => Some("gossip is not configured: this member counts alone"),
@@ -153,7 +153,7 @@ impl Member {
             runtime,
             observe: config.observe,
             guard: Guard::new(config.admin_bind.as_ref(), config.admin_token),
-            fixed,
+            startup,
             peers: Mutex::new(peers),
             reloader: OnceLock::new(),
             memory: Mutex::new(memory),
@@ -182,7 +182,9 @@ impl Member {
             specs,
             memory,
         } = Prepared::new(full.config, self.engine.process)?;
-        let restart = self.fixed.differences(&Fixed::of(&config, &full.state));
+        let restart = self
+            .startup
+            .differences(&StartupSettings::of(&config, &full.state));
         let (mut setup, mut settings) = translate(&mut config, specs, self.engine.process);
         settings.value_series = self.observe.value_series;
         let (mut peers, running) = (lock(&self.peers), self.runtime.driver().is_some());

@@ -139,7 +139,7 @@ impl Metadata {
     }
 
     /// Names the deciding limit: a rule (`Ok`), or a limit override of that name (`Err`).
-    pub(crate) fn who(&mut self, rule: Result<&Rule, &str>, domain: &[u8]) {
+    pub(crate) fn limit_name(&mut self, rule: Result<&Rule, &str>, domain: &[u8]) {
         match rule {
             Ok(rule) => {
                 self.text("rule", rule.name.as_str());
@@ -155,7 +155,7 @@ impl Metadata {
     }
 
     /// Adds the state of the deciding limit's counter.
-    pub(crate) fn shown(&mut self, shown: &Shown) {
+    pub(crate) fn counter(&mut self, shown: &Shown) {
         self.number("limit", u64::from(shown.reading.limit));
         self.number("remaining", u64::from(shown.remaining()));
         self.number("reset", shown.reset_s());

@@ -11,7 +11,7 @@ pub use gabion::instance::FlagState;
 
 use crate::policy::Policy;
 
-/// Starts the counters of a limiter afresh, in one domain or in all that have it.
+/// Resets the counters of a limiter, in one domain or in all that have it.
 ///
 /// # Errors
 /// [`OrderFailure`]. When one of several domains fails, those before it were reset.
@@ -27,7 +27,7 @@ pub async fn reset_limiter(
         .await
 }
 
-/// Sets a declared flag; `None`: back to its default.
+/// Overrides a declared flag; `None` restores its default.
 ///
 /// # Errors
 /// [`OrderFailure`]; nothing changed.
@@ -43,7 +43,7 @@ pub async fn set_flag(
         .await
 }
 
-/// The declared flags as they are now.
+/// The current state of the declared flags.
 pub fn flags(known: &Known, policy: &Policy) -> Vec<FlagState> {
     let declared = policy.flags().iter();
     declared

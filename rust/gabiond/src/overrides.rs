@@ -1,4 +1,4 @@
-//! The counters of limit overrides, the limits that a request brings in its descriptors.
+//! The counters of limit overrides: limits that a request specifies in its descriptors.
 //!
 //! Each unit of time has one sub-table after those of the rules, in the same order on every member.
 
@@ -12,14 +12,13 @@ use gabion::table::SubSpec;
 use crate::config::Storage;
 use crate::protocol::{RateLimitOverride, RateLimitUnit};
 
-/// How many rules there are besides, once limits that requests bring are accepted.
+/// The number of sub-tables that limit overrides add after those of the rules.
 pub const UNITS: usize = OverrideUnit::ALL.len();
 
 /// The [`cardinality`] of units that share the table like rules without one.
 const UNCAPPED: u32 = u32::MAX;
 
-/// Keys that each unit may hold; 0: limits that requests bring are not accepted. Without a setting
-/// only the table limits them.
+/// The most keys per unit; 0 disables limit overrides. By default only the table limits them.
 pub fn cardinality(storage: &Storage) -> u32 {
     storage.override_cardinality.unwrap_or(UNCAPPED)
 }
@@ -57,7 +56,7 @@ pub(crate) fn append(mut specs: TableSpecs, keys: u32, calendar: bool) -> TableS
     specs
 }
 
-/// The sub-tables, for the table. They have no limit, since each charge brings its own.
+/// The sub-tables, for the table. They have no limit, since each charge supplies its own.
 pub fn table_specs(keys: u32) -> impl Iterator<Item = SubSpec> {
     append(TableSpecs::default(), keys, false).table.into_iter()
 }
@@ -72,22 +71,22 @@ pub fn limiter_specs() -> impl Iterator<Item = LimiterSpec> {
     append(TableSpecs::default(), 1, false).limiters.into_iter()
 }
 
-/// What operators see of a unit, in logs and documents.
+/// The name of a unit's counters in logs and status output.
 pub fn name(unit: OverrideUnit) -> String {
     gabion::instance::override_name(unit)
 }
 
-/// Stands for the domain where all limits of a unit are shown together.
+/// The placeholder domain under which all overrides of a unit are reported.
 pub const DOMAIN: &str = gabion::instance::OVERRIDE_DOMAIN;
 
-/// The unit that operators mean by a name of [`name`].
+/// The inverse of [`name`].
 pub fn unit_named(of: &str) -> Option<OverrideUnit> {
     OverrideUnit::ALL.into_iter().find(|unit| name(*unit) == of)
 }
 
-/// The unit of a limit that a request brings; `None` when it names none.
-pub(crate) fn unit_of(brought: &RateLimitOverride) -> Option<OverrideUnit> {
-    match brought.unit() {
+/// The unit of a limit override; `None` if it is unspecified.
+pub(crate) fn unit_of(limit: &RateLimitOverride) -> Option<OverrideUnit> {
+    match limit.unit() {
         RateLimitUnit::Unknown => None,
         RateLimitUnit::Second => Some(OverrideUnit::Second),
         RateLimitUnit::Minute => Some(OverrideUnit::Minute),
@@ -98,7 +97,7 @@ pub(crate) fn unit_of(brought: &RateLimitOverride) -> Option<OverrideUnit> {
     }
 }
 
-/// The sub-table of `unit` behind those of `rules` rules.
+/// The index of the sub-table of `unit`, in a table with `rules` rules.
 pub(crate) fn index(rules: usize, unit: OverrideUnit) -> RuleIdx {
     RuleIdx::try_from(rules + unit.index()).unwrap_or(RuleIdx::MAX)
 }
@@ -126,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn all_rooms_agree_on_the_order_and_the_epochs() {
+    fn table_pump_and_gossip_agree_on_order_and_epochs() {
         let limiters: Vec<LimiterSpec> = limiter_specs().collect();
         for (at, (table, pump)) in table_specs(9).zip(pump_specs(9)).enumerate() {
             assert_eq!(table.identity, pump.identity);

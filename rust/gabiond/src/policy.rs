@@ -156,14 +156,13 @@ impl Policy {
         &self.ruleset.flags
     }
 
-    /// Where they count; `None` when there are no rules.
+    /// The counter table; `None` if there are no rules.
     pub fn counters(&self) -> Option<&Arc<Counters>> {
         self.ruleset.counters.as_ref()
     }
 
-    /// Name, domain and counters that a charge's rule stands for: a rule, or a limit that a request
-    /// for `domain` brought.
-    pub(crate) fn who<'p>(
+    /// The name, domain and counter identity of a rule, or of a limit override in `domain`.
+    pub(crate) fn identify<'p>(
         &'p self,
         index: RuleIdx,
         domain: &'p [u8],
@@ -178,7 +177,7 @@ impl Policy {
         Some((&self.shown.get(at)?.text.name, domain, unit.identity()))
     }
 
-    /// What the limits of this unit that requests brought said so far.
+    /// The statistics of this unit's limit overrides.
     pub fn override_counts(&self, unit: OverrideUnit) -> RuleCounts {
         self.counts(usize::from(overrides::index(
             self.rules().rules().len(),
@@ -186,13 +185,13 @@ impl Policy {
         )))
     }
 
-    /// What rules said so far by the values that their metrics tell apart, each by its index.
+    /// The per-value statistics of rules with `metric_values`, each with its rule's index.
     pub fn counts_by_value(&self) -> Vec<(usize, Counted)> {
         let values = self.values.as_ref();
-        values.map_or_else(Vec::new, |values| values.counted(&self.tallies))
+        values.map_or_else(Vec::new, |values| values.counts(&self.tallies))
     }
 
-    /// What the rule of this index said so far; nothing for an index beyond the rules.
+    /// The statistics of the rule at this index; zero if the index is out of range.
     pub fn counts(&self, rule: usize) -> RuleCounts {
         self.tallies
             .get(rule)
@@ -230,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn what_rules_said_follows_their_names_over_a_reload() {
+    fn statistics_follow_rule_names_across_a_reload() {
         let a = "{name: a, domain: d, rate: 5r/s, descriptors: [{key: k}]}";
         let b = "{name: b, domain: d, rate: 9r/s, descriptors: [{key: k}]}";
         let wider = "{name: b, domain: d, rate: 90r/m, descriptors: [{key: k}]}";
@@ -244,6 +243,6 @@ mod tests {
         assert_eq!(gone.counts(0).allowed, 1);
         assert_eq!(gone.counts(1), RuleCounts::default());
         let back = policy(&format!("{a}, {b}"), Some(&gone));
-        assert_eq!(back.counts(1).denied, 0, "a rule that was gone begins anew");
+        assert_eq!(back.counts(1).denied, 0, "a re-added rule starts at 0");
     }
 }

@@ -30,7 +30,7 @@ pub const FILE_DESCRIPTORS: &[u8] =
 const REAL_BYTES: [&str; 2] = ["raw_value", "raw_body"];
 
 /// The protocol with the field types that Envoy declares, for reflection and JSON.
-pub(crate) fn described() -> Option<prost_types::FileDescriptorSet> {
+pub(crate) fn envoy_descriptors() -> Option<prost_types::FileDescriptorSet> {
     let mut files: prost_types::FileDescriptorSet =
         prost::Message::decode(FILE_DESCRIPTORS).ok()?;
     for file in &mut files.file {

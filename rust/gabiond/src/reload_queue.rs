@@ -4,34 +4,34 @@ use std::sync::mpsc;
 
 use tokio::sync::oneshot;
 
-/// What became of a request to reload, in words.
+/// The summary of a successful reload, or the errors of a refused one.
 pub type Outcome = Result<String, String>;
 
-pub(crate) struct Ask {
+pub(crate) struct ReloadRequest {
     pub(crate) why: &'static str,
     pub(crate) answer: Option<oneshot::Sender<Outcome>>,
 }
 
-/// Asks for reloads.
+/// A handle that requests reloads.
 #[derive(Clone, Debug)]
 pub struct Reloads {
-    pub(crate) asks: mpsc::Sender<Ask>,
+    pub(crate) sender: mpsc::Sender<ReloadRequest>,
 }
 
 impl Reloads {
-    /// Asks for a reload, and does not wait.
+    /// Requests a reload without waiting for it. `why` starts the log line.
     pub fn ask(&self, why: &'static str) {
-        let _ = self.asks.send(Ask { why, answer: None }); // gone: the process ends
+        let _ = self.sender.send(ReloadRequest { why, answer: None }); // fails only at shutdown
     }
 
-    /// Asks for a reload, and waits for what becomes of it.
+    /// Requests a reload and waits for its outcome.
     ///
     /// # Errors
-    /// The faults of the configuration; the one in force stays.
+    /// The errors in the new configuration; the active one stays.
     pub async fn ask_and_wait(&self, why: &'static str) -> Outcome {
         let (answer, answered) = oneshot::channel();
         let answer = Some(answer);
-        let _ = self.asks.send(Ask { why, answer });
+        let _ = self.sender.send(ReloadRequest { why, answer });
         let ended = "the process is ending, and nothing was changed".to_owned();
         answered.await.unwrap_or(Err(ended))
     }

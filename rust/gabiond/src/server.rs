@@ -1,8 +1,7 @@
-//! The life of a process: bind, serve, drain, end.
+//! The process's life cycle: binds the ports, serves, handles signals and drains.
 //!
-//! I own the two servers, the health service and the signals. I promise that a taken port is an
-//! error before anything is served, that SIGTERM lets open calls finish, and that the process ends
-//! within its drain time whatever its clients do.
+//! A listener that cannot be bound is an error before anything is served. On SIGTERM open calls may
+//! finish, but clients cannot delay the exit beyond `drain_timeout`.
 
 mod lame_duck;
 mod readiness;
@@ -40,15 +39,15 @@ use lame_duck::HealthChecks;
 use readiness::Readiness;
 
 /// Longest wait for the first attempt to bind the gossip socket.
-const GOSSIP_PATIENCE: Duration = Duration::from_secs(30);
-/// How often an awaited condition is looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(2);
+const GOSSIP_BIND_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often to check whether the gossip socket is bound.
+const BIND_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Why a process ends with an error.
+/// Why the server failed to start or stopped.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum ServeError {
-    /// An address cannot be had.
+    /// An address cannot be bound.
     #[error(
         "{setting}: {addr} cannot be bound: {error}. Nothing is served; free the address or set \
          another {setting}"
@@ -58,7 +57,7 @@ pub enum ServeError {
         setting: &'static str,
         /// The address.
         addr: Bind,
-        /// What the system says.
+        /// The system's error.
         error: io::Error,
     },
     /// Certificates cannot be used.
@@ -66,7 +65,7 @@ pub enum ServeError {
     Tls {
         /// The section of the configuration.
         section: &'static str,
-        /// What is wrong.
+        /// The cause.
         error: TlsError,
     },
     /// The ports file cannot be written.
@@ -74,29 +73,29 @@ pub enum ServeError {
     PortsFile {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The system's error.
         error: io::Error,
     },
     /// An environment variable is invalid.
     #[error("{0}")]
     Environment(String),
-    /// The member could not be made.
+    /// The member could not be started.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// The system gives no signals, threads or event loop.
+    /// A signal handler, thread or event loop could not be created.
     #[error("the system gives no {what}: {error}. Raise the limits of this process")]
     System {
-        /// What is missing.
+        /// The resource.
         what: &'static str,
-        /// What the system says.
+        /// The system's error.
         error: io::Error,
     },
-    /// A server ended by itself.
+    /// A server stopped unexpectedly.
     #[error("the {which} server ended by itself: {why}")]
     Ended {
-        /// Which one.
+        /// The server's name.
         which: &'static str,
-        /// Why.
+        /// The reason.
         why: String,
     },
 }
@@ -104,7 +103,7 @@ pub enum ServeError {
 /// Runs a member until SIGTERM or SIGINT, then drains it.
 ///
 /// # Errors
-/// [`ServeError`] when it could not start or a server ended by itself.
+/// [`ServeError`] if it could not start or a server stopped unexpectedly.
 pub fn run(config: Config, origin: Origin, ports_file: Option<&Path>) -> Result<(), ServeError> {
     allow_open_files();
     let mut builder = tokio::runtime::Builder::new_multi_thread();
@@ -120,13 +119,13 @@ pub fn run(config: Config, origin: Origin, ports_file: Option<&Path>) -> Result<
             error,
         })?;
     let result = runtime.block_on(serve(config, origin, ports_file));
-    // Whatever still runs had its drain time: do not wait for it.
+    // The drain is over, so remaining tasks are not awaited.
     runtime.shutdown_background();
     result
 }
 
-/// Takes as many open files as the system lets this process have: its connections need them, and
-/// the usual 1,024 are fewer than the places of the gRPC port.
+/// Raises the soft limit on open files to the hard limit. The usual 1,024 are far fewer than the
+/// default `server.max_connections`.
 fn allow_open_files() {
     use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
     let limit = getrlimit(Resource::Nofile);
@@ -145,7 +144,7 @@ async fn serve(
     ports_file: Option<&Path>,
 ) -> Result<(), ServeError> {
     let drain_timeout = config.drain_timeout;
-    // Signals first: one that comes while we start must end us in order, too.
+    // Handlers come first, so that a signal during start-up also leads to a clean shutdown.
     let signals = Signals::new()?;
     let process = origin.process;
     let xds = Subscription::from_env(process).map_err(ServeError::Environment)?;
@@ -154,7 +153,7 @@ async fn serve(
     let mut admin = admin_gate(&config)?;
     let mut json = json_gate(&config)?;
     let gates = [Some(&mut envoy), admin.as_mut(), json.as_mut()];
-    // Removed when this function ends, however it ends.
+    // Unix socket files are removed when these guards drop, on every return path.
     let _files = gates.map(|gate| gate.and_then(Gate::take_file));
     let member = Arc::new(Member::start_in(origin.complete(config), process)?);
     let gates = [
@@ -210,7 +209,7 @@ async fn serve(
     Ok(())
 }
 
-/// Lets open calls finish and says goodbye to the peers, by `until`, the end of `drain_timeout`.
+/// Lets open calls finish and leaves the cluster. `until` is the end of `drain_timeout`.
 async fn end<T, J>(
     member: Arc<Member>,
     (grpc, json): (JoinHandle<T>, Option<JoinHandle<J>>),
@@ -251,7 +250,7 @@ fn start_reloads(
     Ok(reloads)
 }
 
-/// Logs the denials and evictions that decisions leave behind. Never returns.
+/// Periodically logs queued denials and evictions. Never returns.
 async fn write_logs(member: Arc<Member>) {
     let mut ticks = tokio::time::interval(DRAIN_EVERY);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -318,7 +317,7 @@ fn gate(
     })
 }
 
-/// Says and writes down which addresses were bound.
+/// Logs the notices and the bound addresses, and writes the ports file.
 async fn announce(
     member: &Member,
     gates: [(&'static str, Option<&Gate>); 3],
@@ -330,15 +329,15 @@ async fn announce(
             None => tracing::info!("{notice}"),
         }
     }
-    let patience = Instant::now() + GOSSIP_PATIENCE;
+    let deadline = Instant::now() + GOSSIP_BIND_TIMEOUT;
     let bind_failed = || {
         member
             .gossip()
             .is_some_and(|gossip| gossip.stats.bind_failures > 0)
     };
     let binding = || member.addresses().gossip.is_none() && !bind_failed();
-    while member.has_gossip() && binding() && Instant::now() < patience {
-        tokio::time::sleep(LOOK_EVERY).await;
+    while member.has_gossip() && binding() && Instant::now() < deadline {
+        tokio::time::sleep(BIND_POLL_INTERVAL).await;
     }
     let bound = gates.map(|(_, gate)| gate.map(|gate| gate.bound().clone()));
     member.set_addresses(Addresses {
@@ -354,9 +353,9 @@ async fn announce(
     tracing::info!(
         "gabiond {} serves: envoy={} admin={} gossip={} rules={}",
         env!("CARGO_PKG_VERSION"),
-        shown(addresses.envoy.as_ref()),
-        shown(addresses.admin.as_ref()),
-        shown(addresses.gossip.as_ref()),
+        address_or_off(addresses.envoy.as_ref()),
+        address_or_off(addresses.admin.as_ref()),
+        address_or_off(addresses.gossip.as_ref()),
         member.engine().policy().rules().rules().len(),
     );
     if let Some(path) = ports_file {
@@ -365,7 +364,7 @@ async fn announce(
             error,
         };
         let text = serde_json::to_string(&addresses).map_err(|e| failed(e.into()))?;
-        // By rename, so that a reader never sees half of it.
+        // The rename is atomic, so a reader never sees a partial file.
         let part = path.with_extension("part");
         std::fs::write(&part, text + "\n").map_err(failed)?;
         std::fs::rename(&part, path).map_err(failed)?;
@@ -373,7 +372,7 @@ async fn announce(
     Ok(())
 }
 
-fn shown(addr: Option<&impl ToString>) -> String {
+fn address_or_off(addr: Option<&impl ToString>) -> String {
     addr.map_or("off".to_owned(), ToString::to_string)
 }
 
@@ -393,9 +392,9 @@ pub fn grpc_server(bounds: &config::Server) -> Server {
     }
 }
 
-/// What gRPC reflection shows; `None` when it is off.
+/// The builder of the gRPC reflection service; `None` if reflection is off.
 fn reflection(bounds: &config::Server) -> Option<tonic_reflection::server::Builder<'static>> {
-    let files = crate::protocol::described().filter(|_| bounds.reflection);
+    let files = crate::protocol::envoy_descriptors().filter(|_| bounds.reflection);
     files.map(|files| {
         tonic_reflection::server::Builder::configure()
             .register_file_descriptor_set(files)
@@ -407,7 +406,7 @@ fn serve_http(gate: Gate, router: axum::Router) -> JoinHandle<io::Result<()>> {
     tokio::spawn(async move { axum::serve(gate, router).await })
 }
 
-/// Serves until it is stopped, and then until open calls are answered.
+/// Serves until `stopped` completes, then lets open requests finish.
 fn serve_until(
     gate: Gate,
     router: axum::Router,
@@ -417,13 +416,13 @@ fn serve_until(
     tokio::spawn(async move { server.await })
 }
 
-/// The services beside the rate-limit service.
+/// The health and reflection services.
 fn routes(
     bounds: &config::Server,
     health: InterceptedService<HealthServer<impl Health>, HealthChecks>,
 ) -> Routes {
     let mut routes = Routes::new(health);
-    // Descriptors are part of the program: that they parse is proven by a test.
+    // The descriptors are compiled in, and a test checks that they parse.
     if let Some(v1) = reflection(bounds).and_then(|builder| builder.build_v1().ok()) {
         routes = routes.add_service(v1);
     }
@@ -465,7 +464,7 @@ impl Signals {
         })
     }
 
-    /// The name of the signal that ends the process; SIGHUP asks for a reload meanwhile.
+    /// Waits for SIGTERM or SIGINT and returns its name. Meanwhile, each SIGHUP requests a reload.
     async fn next(mut self, reloads: &Reloads) -> &'static str {
         loop {
             tokio::select! {

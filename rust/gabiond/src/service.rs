@@ -1,7 +1,4 @@
-//! The gRPC face of the engine.
-//!
-//! I own what a call is refused for, and what becomes of a fault inside: the request is let
-//! through.
+//! The gRPC service. It rejects invalid calls, and admits a request whose decision panics.
 
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::Arc;
@@ -15,7 +12,7 @@ use crate::protocol::{
 };
 use crate::tally::Cause;
 
-/// The gRPC face of an [`Engine`].
+/// Exposes an [`Engine`] over gRPC.
 #[derive(Clone, Debug)]
 pub struct Service {
     engine: Arc<Engine>,
@@ -27,10 +24,10 @@ impl Service {
         Self { engine }
     }
 
-    /// Decides one request, whatever it came by.
+    /// Decides one request, from gRPC or JSON.
     ///
     /// # Errors
-    /// What is missing in it; nothing was decided then.
+    /// The request has no domain or no descriptors.
     pub fn decide(&self, request: &RateLimitRequest) -> Result<RateLimitResponse, &'static str> {
         if request.domain.is_empty() {
             self.engine.fail_open(Cause::NoDomain, 1);

@@ -1,6 +1,5 @@
-//! How a rule shows itself in an answer: `requests_per_unit`, `unit`, `name`, texts of headers.
-//!
-//! I own the translation from a window or a token bucket to the units that the protocol has.
+//! How a rule is described in a response: `name`, `requests_per_unit`, `unit`, headers and the
+//! denial body. Windows and token buckets are translated into the protocol's units.
 
 use bytes::Bytes;
 use gabion::admit::headers::RuleText;
@@ -21,33 +20,33 @@ const UNITS: [(Unit, u64); 7] = [
     (Unit::Year, 365 * 86_400 * SECOND_NS),
 ];
 
-/// What is ready to be put into an answer. Cloning it copies no text.
+/// The precomputed response fields of one rule.
 #[derive(Clone, Debug)]
 pub(crate) struct Shown {
     name: Bytes,
-    /// `None`: the limit that was brought, or that of a tier.
+    /// `None` if the limit varies by request: a limit override, or a rule with tiers.
     requests_per_unit: Option<u32>,
     unit: Unit,
-    /// For headers.
+    /// The rule's text in headers.
     pub(crate) text: RuleText,
-    /// What a denied client reads.
+    /// The custom response to a denied request.
     pub(crate) denial: Option<Body>,
 }
 
 /// A body with its media type, and headers. Cloning the text copies nothing.
 #[derive(Clone, Debug)]
 pub(crate) struct Body {
-    /// Empty: the proxy's own.
+    /// Empty to keep the proxy's default body.
     pub(crate) text: Bytes,
     pub(crate) content_type: Option<Bytes>,
     pub(crate) headers: Vec<HeaderValue>,
 }
 
 impl Shown {
-    /// A window that is one unit long shows its limit, since that is what `limit_remaining` counts
-    /// down from; anything else shows its rate in the unit it was written with, or in the shortest
-    /// longer one in which it is a whole number. Where that is less than may remain, the limit (or
-    /// burst) is shown without a unit. A rule that denies all shows 0 in its unit.
+    /// A window of exactly one unit reports its limit, since `limit_remaining` counts down from it.
+    /// Other rules report their rate in the configured unit, or in the shortest longer one that
+    /// makes it a whole number. If that is below the limit (or burst), they report the limit
+    /// without a unit. A rule that denies everything reports 0.
     pub(crate) fn new(rule: &Rule) -> Self {
         let limit = rule.algorithm.limit();
         let as_limit = match rule.algorithm {
@@ -65,7 +64,7 @@ impl Shown {
             Some(_) => None,
             None => Some(requests_per_unit),
         };
-        // Each tier shows its limit, which is a rate only of a window of one unit.
+        // A tier reports its limit, which is a rate only if the window is one unit long.
         let unit = match (&rule.tiers, as_limit) {
             (Some(_), None) => Unit::Unknown,
             _ => unit,
@@ -83,7 +82,7 @@ impl Shown {
         }
     }
 
-    /// Limits that requests bring, of one unit.
+    /// The fields for the limit overrides of one unit.
     pub(crate) fn of_unit(unit: OverrideUnit) -> Self {
         let name = overrides::name(unit);
         let window_ns = unit.window_ns();
@@ -96,7 +95,7 @@ impl Shown {
         }
     }
 
-    /// As the protocol says it, of a counter that is held to `limit`.
+    /// The `current_limit` of a counter whose limit is `limit`.
     pub(crate) fn limit(&self, limit: u32) -> RateLimit {
         RateLimit {
             name: self.name.clone(),
@@ -116,7 +115,7 @@ fn header((name, value): &(String, String)) -> HeaderValue {
 
 fn shared(text: &str) -> Bytes {
     let bytes = Bytes::from(text.to_owned());
-    // The first clone of fresh bytes allocates what all share: here, and not in a request.
+    // The first clone of `Bytes` allocates its reference count. Do that here, not in a request.
     drop(bytes.clone());
     bytes
 }
@@ -194,14 +193,14 @@ mod tests {
     }
 
     #[test]
-    fn case_19_what_may_remain_is_never_more_than_what_is_shown() {
+    fn the_reported_limit_is_never_below_what_can_remain() {
         assert_eq!(shown("10r/s", Some("90s"), None), (900, Unit::Unknown));
         assert_eq!(shown("50r/s", None, Some("100")), (100, Unit::Unknown));
         assert_eq!(shown("50r/s", None, Some("50")), (50, Unit::Second));
     }
 
     #[test]
-    fn a_limit_that_was_brought_shows_itself_in_its_unit() {
+    fn a_limit_override_is_reported_in_its_unit() {
         for (at, unit) in OverrideUnit::ALL.into_iter().enumerate() {
             let limit = Shown::of_unit(unit).limit(7);
             assert_eq!(limit.requests_per_unit, 7);

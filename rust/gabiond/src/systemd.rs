@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_watchdog_is_fed_twice_in_its_time_by_its_own_process() {
+    fn the_watchdog_interval_is_half_the_timeout_for_this_pid_only() {
         let me = std::process::id().to_string();
         let half = Some(Duration::from_secs(5));
         assert_eq!(watchdog(Some("10000000"), None), half);

@@ -23,7 +23,7 @@ pub struct RuleTally {
 }
 
 impl RuleTally {
-    /// Counts what the rule said to a request of `hits`, which found it `near` its limit or not.
+    /// Counts the rule's verdict on a request of `hits`, and whether it was `near` its limit.
     pub fn add(&self, said: Said, near: bool, hits: u32) {
         self.stats.add(said.into(), 1);
         if near && said == Said::Allowed {
@@ -46,12 +46,12 @@ impl RuleTally {
         }
     }
 
-    /// The rule's share of the denial log.
+    /// The rule's throttle for the denial log.
     pub fn gate(&self) -> &Gate {
         &self.gate
     }
 
-    /// What was counted so far.
+    /// The current values.
     pub fn counts(&self) -> RuleCounts {
         self.stats.counts()
     }

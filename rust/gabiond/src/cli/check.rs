@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use gabion::rule::policy::{policy_to_yaml, Policy};
 
 use super::{load, ReferenceArgs};
-use crate::config::{Bind, Config, Fixed, FullConfig, WARNING};
+use crate::config::{Bind, Config, FullConfig, StartupSettings, WARNING};
 use crate::reference::{Alias, Process};
 use crate::reload::changes;
 use crate::specs::Prepared;
@@ -60,8 +60,9 @@ impl Check {
             };
             let before = load(file, directory, None, &self.how)?;
             let old = prepare(before.config, old)?.config;
-            let fixed = Fixed::of(&old, &before.state).differences(&Fixed::of(&config, &state));
-            return Ok(difference(&old, &config, &fixed));
+            let restart = StartupSettings::of(&old, &before.state)
+                .differences(&StartupSettings::of(&config, &state));
+            return Ok(difference(&old, &config, &restart));
         }
         let rules = config.rules.rules();
         if let Some(expanded) = expanded {
@@ -128,14 +129,14 @@ fn expand(config: &Config) -> String {
 }
 
 /// Describes what a reload would change, in the same words as the reload's log lines.
-fn difference(old: &Config, new: &Config, fixed: &[&str]) -> String {
+fn difference(old: &Config, new: &Config, restart: &[&str]) -> String {
     let mut lines: Vec<String> = changes(&old.rules, &new.rules)
         .iter()
         .map(ToString::to_string)
         .collect();
-    if !fixed.is_empty() {
-        let fixed = fixed.join(", ");
-        lines.push(format!("takes effect at the next start only: {fixed}"));
+    if !restart.is_empty() {
+        let restart = restart.join(", ");
+        lines.push(format!("takes effect at the next start only: {restart}"));
     }
     if lines.is_empty() {
         lines.push("no rule changes".to_owned());

@@ -54,7 +54,7 @@ impl Explain {
                 let members = members_of(config.gossip.take().as_ref());
                 let member = crate::member::Member::start(config).map_err(|e| e.to_string())?;
                 let request = request_costing(&self.domain, descriptors, self.hits);
-                let law = |_, rule: &Rule| bound::by_law(rule, members);
+                let law = |_, rule: &Rule| bound::from_config(rule, members);
                 explain(member.engine(), &request, &law)
             }
             None => {

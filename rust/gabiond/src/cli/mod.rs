@@ -1,9 +1,8 @@
-//! The command line: arguments and commands of the `gabiond` binary.
+//! The arguments and subcommands of the `gabiond` binary.
 //!
-//! I own the words an operator types, and what each command prints. I promise that results go to
-//! standard output and faults to standard error, that the exit code says which (0 done, 1 a fault
-//! in a file or at a member, 2 a fault in the arguments), and that `--help`, the man page and shell
-//! completions come from one description. I never change a configuration.
+//! Results go to standard output and errors to standard error. The exit code is 0 on success, 1 for
+//! an error in a file or from a member, and 2 for a usage error. `--help`, the man page and shell
+//! completions are all generated from [`Arguments`].
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -28,7 +27,7 @@ use crate::reference::{Alias, Process};
 use crate::reload::Origin;
 pub use client::Member;
 
-/// Version, with what it was built from.
+/// The version, with the build's commit, target and profile.
 pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("GABION_BUILD"), ")");
 
 /// A rate-limit service for Envoy that decides locally against the cluster-wide count.
@@ -46,7 +45,7 @@ pub struct Arguments {
     serve: Serve,
 }
 
-/// What serving takes.
+/// The arguments for running the server.
 #[derive(Debug, clap::Args)]
 struct Serve {
     /// The YAML file to serve.
@@ -120,7 +119,7 @@ struct Reset {
     member: Member,
 }
 
-/// A directory of Envoy's reference service in place of a file.
+/// Options for reading a directory of envoyproxy/ratelimit files.
 #[derive(Clone, Debug, Default, clap::Args)]
 struct ReferenceArgs {
     /// Allow a domain to span several files.
@@ -131,7 +130,7 @@ struct ReferenceArgs {
     ignore_dot_files: bool,
 }
 
-/// The configuration of a file, of a directory of Envoy's reference service, or of both.
+/// Loads a configuration from a native file, an envoyproxy/ratelimit directory, or both.
 fn load(
     file: Option<&Path>,
     directory: Option<&Path>,
@@ -162,7 +161,7 @@ fn load(
     Ok(config)
 }
 
-/// Does what the arguments of this process say.
+/// Parses the process's arguments and runs the command.
 pub fn main() -> ExitCode {
     let (words, alias) = swap::arguments(std::env::args_os().collect());
     let arguments = Arguments::parse_from(words);
@@ -189,12 +188,12 @@ pub fn main() -> ExitCode {
     };
     match done {
         Ok(text) => {
-            // A reader that has gone away is no reason to fail.
+            // A closed pipe is not an error.
             let _ = std::io::stdout().write_all(text.as_bytes());
             ExitCode::SUCCESS
         }
         Err(text) => {
-            say(&text);
+            print_error(&text);
             ExitCode::FAILURE
         }
     }
@@ -219,7 +218,7 @@ fn serve(arguments: Serve, alias: &Alias) -> ExitCode {
     let (origin, config) = match arguments.origin(alias) {
         Ok(loaded) => loaded,
         Err(error) => {
-            say(&error);
+            print_error(&error);
             return ExitCode::FAILURE;
         }
     };
@@ -231,13 +230,13 @@ fn serve(arguments: Serve, alias: &Alias) -> ExitCode {
         .or_else(|| origin.process?.log_filter.as_deref());
     let reference_names = origin.process.is_some_and(|process| process.json_log);
     if let Err(error) = crate::logging::start_as(filter.unwrap_or("info"), form, reference_names) {
-        say(&error);
+        print_error(&error);
         return ExitCode::from(2);
     }
     match crate::server::run(config, origin, arguments.ports_file.as_deref()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            say(&error);
+            print_error(&error);
             ExitCode::FAILURE
         }
     }
@@ -292,7 +291,7 @@ impl Reset {
     }
 }
 
-/// Prints to standard error; a reader that has gone away is no reason to panic.
-fn say(error: &dyn std::fmt::Display) {
+/// Prints to standard error. Unlike `eprintln!`, it does not panic on a closed pipe.
+fn print_error(error: &dyn std::fmt::Display) {
     let _ = writeln!(std::io::stderr(), "{error}");
 }

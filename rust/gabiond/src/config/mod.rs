@@ -23,13 +23,13 @@ mod discovery;
 mod env;
 mod error;
 mod files;
-mod fixed;
 mod listen;
 mod observe;
 mod read;
 mod reference;
 mod rules_file;
 mod schema;
+mod startup;
 mod state;
 
 pub use crate::tls::Tls;
@@ -38,12 +38,12 @@ pub use env::Variables;
 pub(crate) use error::lines;
 pub use error::ConfigError;
 pub(crate) use files::read_bounded;
-pub(crate) use fixed::Fixed;
 pub(crate) use gabion::files::without_bom;
 pub use gabion::files::AdminToken;
 pub use listen::{Bind, Server};
 pub(crate) use read::ADMIN_BIND;
 pub use reference::{read_directory, Directory, Reading};
+pub(crate) use startup::StartupSettings;
 pub use state::FullConfig;
 pub(crate) use state::StateSettings;
 

@@ -1,6 +1,6 @@
-//! From the located tree to typed settings, section by section.
+//! Converts the parsed YAML into typed settings, section by section.
 //!
-//! Faults go to `Problems` and reading goes on, so that an operator sees all of them at once.
+//! Errors are collected in `Problems` and reading continues, so that all are reported at once.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -55,16 +55,16 @@ pub(super) fn config(
     let runtime = runtime(&mut map);
     let (log, observe, traces) = observe::read(&mut map);
     if let Some(path) = map.text("admin_token_file") {
-        watched.push(PathBuf::from(path)); // another token is taken up by itself
+        watched.push(PathBuf::from(path)); // the token is rotated by changing the file
     }
     let admin_token = file_of(&mut map, "admin_token_file", files::admin_token);
     let discovery = discovery(&mut map, storage.tuning.peers_max);
     let gossip = gossip(&mut map, discovery, &mut notices, &mut watched);
     let (gossip, state) = storage.driver(gossip, &policy.rules);
-    check_place(&policy.rules, &runtime, &map);
+    check_ordinal(&policy.rules, &runtime, &map);
     let rules = match RuleTable::with_attributes(policy.rules, &policy.attributes) {
         Ok(rules) => Some(rules.with_replayed_buckets()),
-        Err(_) if !problems.is_empty() => None, // said already, with its place
+        Err(_) if !problems.is_empty() => None, // already reported, with a location
         Err(errors) => {
             errors
                 .iter()
@@ -99,7 +99,7 @@ pub(super) fn config(
     Some(FullConfig { config, state })
 }
 
-/// Every rule, flag and attribute, wherever it is written, and the files to watch for changes.
+/// The rules, flags and attributes from all sources, and the files to watch for changes.
 fn policy(
     map: &mut MapReader<'_, '_>,
     (base, xds): (&Path, Option<&Files>),
@@ -116,8 +116,8 @@ fn policy(
     }
     let mut policy = read_limits(map, problems);
     let files = rules_file::section(map, base, problems);
-    for fault in rules_file::join(&mut policy, files.policy) {
-        map.problem("rules_file", fault);
+    for error in rules_file::join(&mut policy, files.policy) {
+        map.problem("rules_file", error);
     }
     let mut watched = files.watched;
     let reference = reference::section(map, xds, problems);
@@ -309,8 +309,8 @@ fn runtime(map: &mut MapReader<'_, '_>) -> Runtime {
     runtime
 }
 
-/// A strict rule has parts, and the member must say which of them is its own.
-fn check_place(rules: &[Rule], runtime: &Runtime, map: &MapReader<'_, '_>) {
+/// A strict rule splits its limit among members, so each member needs an ordinal.
+fn check_ordinal(rules: &[Rule], runtime: &Runtime, map: &MapReader<'_, '_>) {
     let strict = rules.iter().find(|rule| rule.pace.members().is_some());
     if let (Some(rule), None) = (strict, runtime.member_place) {
         let text = format!(
@@ -329,13 +329,13 @@ fn gossip(
     watched: &mut Vec<PathBuf>,
 ) -> Option<Gossip> {
     let Some(mut map) = map.map("gossip") else {
-        let asked = discovery.is_some_and(|found| {
+        let has_sources = discovery.is_some_and(|found| {
             Discovery {
                 kubernetes: None,
                 ..found
             } != Discovery::default()
         });
-        if asked {
+        if has_sources {
             map.problem(
                 "discovery",
                 "it requires a gossip section; add gossip: {bind: ...} or remove it",

@@ -1,8 +1,7 @@
-//! Directories of files in the format of the Envoy project's reference service.
+//! Reads the `reference` section and collects the files of an envoyproxy/ratelimit directory.
 //!
-//! I own the section `reference` and the walk over a directory. I promise that each file is read
-//! once, however many links lead to it, and that what is not read is named. I never look into a
-//! file: that is for `gabion::rule::reference`.
+//! Each file is read once, even if several links point to it, and skipped files get a notice.
+//! `gabion::rule::reference` parses their contents.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -15,7 +14,7 @@ use super::files::read_config;
 use super::ConfigError;
 use crate::limits::{REFERENCE_DEPTH, REFERENCE_FILES};
 
-/// How the names of documentation, backups and unfinished files end.
+/// The suffixes of documentation, backups and temporary files.
 const LEFTOVERS: &[&str] = &[
     "~",
     ".md",
@@ -31,27 +30,27 @@ const LEFTOVERS: &[&str] = &[
 /// How a directory is read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reading {
-    /// Whether names that begin with a point are skipped.
+    /// Whether names that start with a dot are skipped.
     pub ignore_dot_files: bool,
-    /// How the files are taken.
+    /// How the files are interpreted.
     pub options: Options,
 }
 
-/// What a directory holds.
+/// The contents of a directory.
 #[derive(Debug)]
 pub struct Directory {
     /// Its rules.
     pub policy: Policy,
-    /// What was not read, and why.
+    /// The files that were skipped, and why.
     pub notices: Vec<String>,
-    /// It and every directory in it: a change in one of them is another configuration.
+    /// The directory and its subdirectories, to watch for changes.
     pub watched: Vec<PathBuf>,
 }
 
-/// Reads a directory of files as they are deployed for the reference service.
+/// Reads a directory of envoyproxy/ratelimit configuration files.
 ///
 /// # Errors
-/// Every fault of every file that can be found at once.
+/// The errors of all files together.
 pub fn read_directory(path: &Path, reading: Reading) -> Result<Directory, ConfigError> {
     read(path, reading).map_err(ConfigError::Faults)
 }
@@ -88,7 +87,7 @@ fn read(path: &Path, reading: Reading) -> Result<Directory, Vec<PolicyError>> {
     }
 }
 
-/// The section `reference`; `None` when it is absent or faults were reported.
+/// Reads the `reference` section; `None` if it is absent or errors were reported.
 pub(super) fn section(
     map: &mut MapReader<'_, '_>,
     xds: Option<&crate::options::Files>,
@@ -134,7 +133,7 @@ fn is_yaml(path: &Path) -> bool {
         .is_some_and(|end| end == "yaml" || end == "yml")
 }
 
-fn fault(path: &Path, message: String) -> PolicyError {
+fn error_at(path: &Path, message: String) -> PolicyError {
     PolicyError {
         place: Place::new(path.display().to_string(), 0, 0),
         key: String::new(),
@@ -143,13 +142,13 @@ fn fault(path: &Path, message: String) -> PolicyError {
     }
 }
 
-/// The run over one directory.
+/// The state of a directory traversal.
 struct Walk {
     reading: Reading,
     files: Vec<SourceFile>,
     /// Files whose names do not end in `.yaml` or `.yml`.
     others: Vec<PathBuf>,
-    /// Where the files really are.
+    /// The canonical paths of the files read so far.
     seen: BTreeSet<PathBuf>,
     notices: Vec<String>,
     watched: Vec<PathBuf>,
@@ -160,7 +159,7 @@ impl Walk {
     fn directory(&mut self, path: &Path, depth: usize) {
         if depth > REFERENCE_DEPTH {
             let why = format!("directories are nested deeper than {REFERENCE_DEPTH}");
-            return self.errors.push(fault(path, why));
+            return self.errors.push(error_at(path, why));
         }
         self.watched.push(path.to_owned());
         let names = std::fs::read_dir(path).and_then(|entries| {
@@ -176,29 +175,29 @@ impl Walk {
                     "the directory cannot be read: {error}. Name the directory that holds the \
                      files, and check its permissions"
                 );
-                self.errors.push(fault(path, why));
+                self.errors.push(error_at(path, why));
             }
         }
     }
 
     fn entry(&mut self, path: PathBuf, name: &str, depth: usize) {
-        // `..data` and its kin are how Kubernetes swaps all files of a mounted ConfigMap at once:
-        // the files are reached by the links beside them.
+        // Kubernetes swaps a mounted ConfigMap through `..data` and similar entries. The links next
+        // to them lead to the same files.
         if name.starts_with("..") || self.reading.ignore_dot_files && name.starts_with('.') {
             return;
         }
-        let about = match std::fs::metadata(&path) {
-            Ok(about) => about,
+        let metadata = match std::fs::metadata(&path) {
+            Ok(metadata) => metadata,
             Err(error) => {
                 let why = format!("it cannot be read: {error}. Check the file and its permissions");
-                return self.errors.push(fault(&path, why));
+                return self.errors.push(error_at(&path, why));
             }
         };
-        let skipped = if !about.is_dir() && is_yaml(&path) {
+        let skipped = if !metadata.is_dir() && is_yaml(&path) {
             return self.file(&path);
-        } else if about.is_file() {
+        } else if metadata.is_file() {
             return self.others.push(path);
-        } else if !about.is_dir() {
+        } else if !metadata.is_dir() {
             "it is not a regular file"
         } else if path.is_symlink() {
             "a link to a directory is not followed"
@@ -245,7 +244,7 @@ impl Walk {
         }
         if self.files.len() >= REFERENCE_FILES {
             let why = format!("more than {REFERENCE_FILES} files; join some of them");
-            return self.errors.push(fault(path, why));
+            return self.errors.push(error_at(path, why));
         }
         match read_config(path) {
             Ok(bytes) => self.files.push(SourceFile {
@@ -253,10 +252,10 @@ impl Walk {
                 bytes,
             }),
             Err(error) => {
-                let said = error.to_string();
+                let message = error.to_string();
                 let own = format!("{}: ", path.display());
-                let why = said.strip_prefix(&own).unwrap_or(&said).to_owned();
-                self.errors.push(fault(path, why));
+                let why = message.strip_prefix(&own).unwrap_or(&message).to_owned();
+                self.errors.push(error_at(path, why));
             }
         }
     }

@@ -12,10 +12,10 @@ use super::gather::{keys_and_values, Call};
 use super::Engine;
 use crate::protocol::{Entry, RateLimitDescriptor, RateLimitRequest};
 
-/// What is known of the over-admission of the rule at an index; null when nothing is.
+/// Returns the over-admission bound of the rule at an index, or null if it is unknown.
 pub type BoundOf<'a> = dyn Fn(usize, &Rule) -> Value + 'a;
 
-/// A request that costs `hits`. The protocol can say 0 hits only on each descriptor.
+/// A request that costs `hits`. The protocol can express 0 hits only per descriptor.
 pub(crate) fn request_costing(
     domain: &str,
     descriptors: Vec<RateLimitDescriptor>,
@@ -73,10 +73,10 @@ pub(crate) fn to_protocol(entries: gabion::admin::Descriptor) -> RateLimitDescri
     }
 }
 
-/// A descriptor as people write it: `key=value,key=value`; a comma of a value is written `\,`.
+/// Parses `key=value,key=value`. A comma within a value is written `\,`.
 ///
 /// # Errors
-/// What to write instead.
+/// A part is not `key=value`.
 pub fn parse_descriptor(text: &str) -> Result<RateLimitDescriptor, String> {
     gabion::admin::parse_descriptor(text.as_bytes()).map(to_protocol)
 }
@@ -87,15 +87,18 @@ mod tests {
 
     #[test]
     fn descriptors_are_read_as_they_are_shown() {
-        let there = |given: &str| {
+        let round_trip = |given: &str| {
             parse_descriptor(given).map(|d| gabion::explain::text(&keys_and_values(&d)))
         };
-        assert_eq!(there("a=b"), Ok("a=b".to_owned()));
-        assert_eq!(there("a=b,c=d=e"), Ok("a=b,c=d=e".to_owned()));
-        assert_eq!(there(r"a=1\,2,b=\\x\y"), Ok(r"a=1,2,b=\x\y".to_owned()));
-        assert_eq!(there("a="), Ok("a=".to_owned()));
+        assert_eq!(round_trip("a=b"), Ok("a=b".to_owned()));
+        assert_eq!(round_trip("a=b,c=d=e"), Ok("a=b,c=d=e".to_owned()));
+        assert_eq!(
+            round_trip(r"a=1\,2,b=\\x\y"),
+            Ok(r"a=1,2,b=\x\y".to_owned())
+        );
+        assert_eq!(round_trip("a="), Ok("a=".to_owned()));
         for bad in ["", "a", "=b", "a=b,", "a=b,c"] {
-            assert!(there(bad).is_err(), "{bad}");
+            assert!(round_trip(bad).is_err(), "{bad}");
         }
     }
 }

@@ -140,7 +140,7 @@ pub(super) fn keys_and_values(
     entries.map(|entry| (&*entry.key, &*entry.value)).collect()
 }
 
-/// Calls `show` with what a rule counts a descriptor by: what it picks of it, or all of it.
+/// Calls `show` with the entries that make up the rule's key: those it selects, or all of them.
 pub(super) fn counted_by<T>(
     policy: &Policy,
     rule: RuleIdx,

@@ -17,36 +17,36 @@ use crate::tally::{RuleTally, Said};
 
 /// Marks the charges of `request` that are recorded even if it is denied.
 // spec: rule-34
-pub(super) fn assign(policy: &Policy, request: &RateLimitRequest, wanted: &mut [Check]) {
+pub(super) fn assign(policy: &Policy, request: &RateLimitRequest, checks: &mut [Check]) {
     let mut descriptors = request.descriptors.iter();
     let has_cost = request.hits_addend > 1 || descriptors.any(|d| d.hits_addend.is_some());
-    for want in wanted.iter_mut().filter(|want| !want.refund) {
+    for check in checks.iter_mut().filter(|check| !check.refund) {
         let rule = policy
             .rules()
-            .rule(want.rule)
-            .map(|_| policy.rules().extensions(want.rule));
-        let tally = policy.tallies.get(usize::from(want.rule));
+            .rule(check.rule)
+            .map(|_| policy.rules().extensions(check.rule));
+        let tally = policy.tallies.get(usize::from(check.rule));
         let checked = || tally.is_some_and(|tally| tally.checked.load(Relaxed));
-        want.overdraft = match rule.map_or(policy.override_overdraft, |rule| rule.overdraft) {
+        check.overdraft = match rule.map_or(policy.override_overdraft, |rule| rule.overdraft) {
             Setting::Reference if has_cost || checked() => Some(Overdraft::PastLimit),
-            _ => want.overdraft,
+            _ => check.overdraft,
         };
     }
 }
 
 /// Remembers a 0-hit check, and warns when a checked rule without `overdraft` drops a cost.
 #[inline]
-pub(super) fn observe(policy: &Policy, tally: &RuleTally, want: &Check, said: Said) {
-    if want.hits == 0 && !want.refund {
+pub(super) fn observe(policy: &Policy, tally: &RuleTally, check: &Check, said: Said) {
+    if check.hits == 0 && !check.refund {
         tally.checked.store(true, Relaxed);
-    } else if said == Said::Denied && want.overdraft.is_none() && tally.checked.load(Relaxed) {
-        warn(policy, tally, want);
+    } else if said == Said::Denied && check.overdraft.is_none() && tally.checked.load(Relaxed) {
+        warn(policy, tally, check);
     }
 }
 
 #[cold]
-fn warn(policy: &Policy, tally: &RuleTally, want: &Check) {
-    let rule = policy.rules().rule(want.rule);
+fn warn(policy: &Policy, tally: &RuleTally, check: &Check) {
+    let rule = policy.rules().rule(check.rule);
     let Some(rule) = rule.filter(|rule| rule.mode == Mode::Enforce) else {
         return;
     };
@@ -54,7 +54,7 @@ fn warn(policy: &Policy, tally: &RuleTally, want: &Check) {
         tracing::warn!(
             rule = rule.name,
             domain = rule.domain,
-            hits = want.hits,
+            hits = check.hits,
             "a rule that is checked with 0 hits denied a cost without recording it. If costs are \
              charged after the response, this budget never runs out; set overdraft: true"
         );

@@ -1,5 +1,4 @@
-//! What Prometheus expects to know of any process. A number that the system does not give is left
-//! out.
+//! The standard Prometheus `process_*` metrics. Those that the system cannot supply are omitted.
 
 use std::fmt;
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -1,7 +1,7 @@
-//! Metrics per value of a descriptor, for rules that ask for them (`metric_values`).
+//! Per-value metrics, for rules with `metric_values`.
 //!
-//! I promise that no set of labels appears twice, and that there are no more series than
-//! `observe.value_series` and one for the rest of each rule that has series of its own.
+//! Series with equal labels are merged. There are at most `observe.value_series` of them, plus one
+//! per rule for its remaining values.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -156,7 +156,7 @@ impl Observer {
     }
 
     /// The formatter of descriptors, which hashes their values if so configured.
-    pub(crate) fn shower(&self) -> &Formatter {
+    pub(crate) fn formatter(&self) -> &Formatter {
         &self.samples.formatter
     }
 

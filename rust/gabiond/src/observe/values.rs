@@ -212,7 +212,7 @@ impl Values {
     }
 
     /// All counts, each with its rule's index. `tallies` must be those passed to `new`.
-    pub(crate) fn counted(&self, tallies: &[Arc<RuleTally>]) -> Vec<(usize, Counted)> {
+    pub(crate) fn counts(&self, tallies: &[Arc<RuleTally>]) -> Vec<(usize, Counted)> {
         let (mut all, mut indices) = (Vec::new(), BTreeMap::new());
         for (index, (overflow, tally)) in self.overflow.iter().zip(tallies).enumerate() {
             let Some(overflow) = overflow else { continue };
@@ -270,7 +270,7 @@ mod tests {
     }
 
     fn counted(values: &Values, tallies: &[Arc<RuleTally>]) -> Vec<Counted> {
-        let all = values.counted(tallies).into_iter();
+        let all = values.counts(tallies).into_iter();
         all.map(|(_, counted)| counted).collect()
     }
 

@@ -118,7 +118,7 @@ impl Reference {
                 continue;
             };
             let status = &mut response.statuses[outcome.descriptor];
-            // A status that a native rule has a part in is left alone.
+            // A status that also involves a native rule is left unchanged.
             if group.len() == 1 {
                 limit.correct(status, policy, outcome, now_ns);
             }

@@ -45,7 +45,7 @@ pub(crate) struct Process {
     pub(super) statsd: Option<Statsd>,
 }
 
-/// What shows that the process has rules for the reference service: a variable or a directory.
+/// The variable or directory, if any, that suggests rules meant for the reference service.
 pub(crate) fn source_variable() -> Option<&'static str> {
     let is_set = |name: &&str| environment::text(name).is_some();
     let is_xds = environment::text("CONFIG_TYPE").is_some_and(|kind| kind == "GRPC_XDS_SOTW");

@@ -1,9 +1,8 @@
-//! Another configuration for a running member.
+//! Reloads a running member's configuration, on request or when its files change.
 //!
-//! I own when a configuration is read again, and what is said about it. I promise that a new one is
-//! in force whole or not at all, that the same bad content is reported once, that every change is
-//! logged rule by rule, and that requests never wait for a file. All of it happens on one thread of
-//! its own, one reload after the other.
+//! Reloads run one at a time on their own thread, so requests never wait for file I/O. A new
+//! configuration applies completely or not at all. Invalid content is reported once, unless a
+//! reload is requested explicitly.
 
 mod watch;
 
@@ -21,13 +20,11 @@ use crate::config::{read_bounded, Config, FullConfig, StateSettings};
 use crate::limits::{CHANGES_LOGGED, CONFIG_BYTES, WATCH_EVERY, WATCH_TIME_PART};
 use crate::member::Member;
 use crate::reference::Process;
-use crate::reload_queue::Ask;
+use crate::reload_queue::ReloadRequest;
 use crate::systemd;
 use watch::Watch;
 
-/// Reads the configuration again, as it was read at the start.
-///
-/// Errors say all faults.
+/// Reads the configuration from the same sources as at start-up. An error lists every problem.
 pub type Load = Box<dyn Fn() -> Result<Config, String> + Send>;
 
 type LoadFull = Box<dyn Fn() -> Result<FullConfig, String> + Send>;
@@ -36,16 +33,15 @@ type LoadFull = Box<dyn Fn() -> Result<FullConfig, String> + Send>;
 pub struct Origin {
     load: LoadFull,
     watch: Watch,
-    /// Of the configuration that was loaded last.
+    /// The state file settings of the configuration that was loaded last.
     state: StateSettings,
     /// Set if the process runs on the reference service's environment.
     pub(crate) process: Option<&'static Process>,
 }
 
 impl Origin {
-    /// To be made before the configuration is read for the first time, so that no change is missed.
-    /// `watched`: files and directories whose change means another configuration, as far as they
-    /// are known yet; those that a configuration names itself come with it.
+    /// Create it before the first read of the configuration, so that no change is missed. `watched`
+    /// holds the paths known so far; each load replaces them with those of the configuration.
     pub fn new(watched: Vec<PathBuf>, load: Load) -> Self {
         Self::full(watched, Box::new(move || load().map(FullConfig::from)))
     }
@@ -68,7 +64,7 @@ impl Origin {
     /// Reads the configuration.
     ///
     /// # Errors
-    /// All its faults.
+    /// Every problem in the configuration.
     pub fn load(&mut self) -> Result<Config, String> {
         let FullConfig { mut config, state } = (self.load)()?;
         let xds = self.process.and_then(|p| p.options.xds.as_ref());
@@ -83,12 +79,12 @@ impl Origin {
     }
 }
 
-/// Starts the thread that reloads `member`, which ends with it.
+/// Starts the reload thread, which exits when `member` is dropped.
 ///
 /// # Errors
-/// What the system says when it gives no thread.
+/// The thread cannot be spawned.
 pub fn start(member: &Arc<Member>, origin: Origin) -> std::io::Result<Reloads> {
-    let (asks, asked) = mpsc::channel();
+    let (sender, requests) = mpsc::channel();
     let reloader = Reloader {
         member: Arc::downgrade(member),
         origin,
@@ -96,26 +92,26 @@ pub fn start(member: &Arc<Member>, origin: Origin) -> std::io::Result<Reloads> {
     };
     std::thread::Builder::new()
         .name("gabiond-reload".to_owned())
-        .spawn(move || reloader.run(&asked))?;
-    Ok(Reloads { asks })
+        .spawn(move || reloader.run(&requests))?;
+    Ok(Reloads { sender })
 }
 
 struct Reloader {
     member: Weak<Member>,
     origin: Origin,
-    /// Names the content that was tried last.
+    /// The hash of the content that was tried last.
     tried: Option<u64>,
 }
 
 impl Reloader {
-    fn run(mut self, asked: &mpsc::Receiver<Ask>) {
+    fn run(mut self, requests: &mpsc::Receiver<ReloadRequest>) {
         let mut pause = WATCH_EVERY;
         loop {
-            match asked.recv_timeout(pause) {
-                Ok(Ask { why, answer }) => {
+            match requests.recv_timeout(pause) {
+                Ok(ReloadRequest { why, answer }) => {
                     let outcome = self.reload(why, true);
                     if let (Some(answer), Some(outcome)) = (answer, outcome) {
-                        let _ = answer.send(outcome); // nobody waits any more
+                        let _ = answer.send(outcome); // the caller may have stopped waiting
                     }
                 }
                 Err(mpsc::RecvTimeoutError::Timeout) => {
@@ -134,12 +130,12 @@ impl Reloader {
         }
     }
 
-    /// Tries the configuration as it is now; `None` when there was nothing to do.
-    fn reload(&mut self, why: &'static str, asked: bool) -> Option<Outcome> {
-        self.origin.watch.take();
-        let content = self.content();
-        if !asked && self.tried == Some(content) {
-            return None; // touched, or replaced by its equal
+    /// Loads and applies the configuration; `None` if there was nothing to do.
+    fn reload(&mut self, why: &'static str, forced: bool) -> Option<Outcome> {
+        self.origin.watch.mark_loaded();
+        let content = self.content_hash();
+        if !forced && self.tried == Some(content) {
+            return None; // the content is unchanged
         }
         self.tried = Some(content);
         let member = self.member.upgrade()?;
@@ -160,27 +156,27 @@ impl Reloader {
         }
         Some(match applied {
             Ok(applied) => {
-                let said = say(why, &applied);
+                let summary = log_applied(why, &applied);
                 member.runtime.record_reload(None);
-                Ok(said)
+                Ok(summary)
             }
-            Err(faults) => {
-                let faults = faults.replace('\n', "; ");
+            Err(errors) => {
+                let errors = errors.replace('\n', "; ");
                 tracing::error!(
-                    "{why}, and the new configuration was refused; the one in force stays: {faults}"
+                    "{why}, and the new configuration was refused; the one in force stays: {errors}"
                 );
-                member.runtime.record_reload(Some(faults.clone()));
-                Err(faults)
+                member.runtime.record_reload(Some(errors.clone()));
+                Err(errors)
             }
         })
     }
 
-    /// Names what the watched files hold.
-    fn content(&self) -> u64 {
+    /// A hash of the watched files' contents.
+    fn content_hash(&self) -> u64 {
         let mut hash = DefaultHasher::new();
         for path in self.origin.watch.files() {
             path.hash(&mut hash);
-            // Of what cannot be read, or is a directory, the reason.
+            // For a directory or an unreadable file, the error is hashed instead.
             let bytes = read_bounded(path, CONFIG_BYTES);
             bytes.map_err(|why| why.to_string()).hash(&mut hash);
         }
@@ -194,12 +190,12 @@ fn cpu_time() -> std::time::Duration {
     time.try_into().unwrap_or_default()
 }
 
-/// Logs what a reload did; gives its first line.
-fn say(why: &str, applied: &Applied) -> String {
-    let first = format!("{why}: {applied}");
-    tracing::info!(target: crate::logging::UNTHINNED, "{first}");
+/// Logs the changes of a reload, and returns the summary line.
+fn log_applied(why: &str, applied: &Applied) -> String {
+    let summary = format!("{why}: {applied}");
+    tracing::info!(target: crate::logging::RELOAD_TARGET, "{summary}");
     for change in applied.changes.iter().take(CHANGES_LOGGED) {
-        tracing::info!(target: crate::logging::UNTHINNED, "reload: {change}");
+        tracing::info!(target: crate::logging::RELOAD_TARGET, "reload: {change}");
     }
     let more = applied.changes.len().saturating_sub(CHANGES_LOGGED);
     if more > 0 {
@@ -208,7 +204,7 @@ fn say(why: &str, applied: &Applied) -> String {
     for notice in &applied.notices {
         match notice.strip_prefix(crate::config::WARNING) {
             Some(warning) => tracing::warn!("reload: {warning}"),
-            None => tracing::info!(target: crate::logging::UNTHINNED, "reload: {notice}"),
+            None => tracing::info!(target: crate::logging::RELOAD_TARGET, "reload: {notice}"),
         }
     }
     if !applied.restart.is_empty() {
@@ -217,5 +213,5 @@ fn say(why: &str, applied: &Applied) -> String {
             applied.restart.join(", ")
         );
     }
-    first
+    summary
 }

@@ -14,11 +14,11 @@ use crate::limits::WATCH_EMPTY_LOOKS;
 /// A path and its metadata fingerprint, which is `None` if `stat` fails.
 type Fingerprint = (PathBuf, Option<[u64; 6]>);
 
-/// Watched paths, with their fingerprints at the last load (`taken`) and the last poll (`last`).
+/// Watched paths, with their fingerprints at the last load (`loaded`) and the last poll (`last`).
 #[derive(Debug)]
 pub(super) struct Watch {
     paths: Vec<PathBuf>,
-    taken: Vec<Fingerprint>,
+    loaded: Vec<Fingerprint>,
     last: Vec<Fingerprint>,
     empty_polls: u32,
 }
@@ -26,11 +26,11 @@ pub(super) struct Watch {
 impl Watch {
     /// Watches `paths`. A directory includes its direct entries.
     pub(super) fn new(paths: Vec<PathBuf>) -> Self {
-        let taken = poll(&paths);
+        let loaded = poll(&paths);
         Self {
-            last: taken.clone(),
+            last: loaded.clone(),
             paths,
-            taken,
+            loaded,
             empty_polls: 0,
         }
     }
@@ -41,10 +41,10 @@ impl Watch {
             return;
         }
         let mut watch = Self::new(paths.to_vec());
-        let known: HashMap<_, _> = self.taken.drain(..).collect();
-        for (path, fingerprint) in &mut watch.taken {
-            if let Some(taken) = known.get(path) {
-                *fingerprint = *taken;
+        let known: HashMap<_, _> = self.loaded.drain(..).collect();
+        for (path, fingerprint) in &mut watch.loaded {
+            if let Some(loaded) = known.get(path) {
+                *fingerprint = *loaded;
             }
         }
         *self = watch;
@@ -60,16 +60,16 @@ impl Watch {
         let now = poll(&self.paths);
         let quiet = now == self.last;
         self.last = now;
-        if self.last == self.taken {
+        if self.last == self.loaded {
             self.empty_polls = 0;
             return false;
         }
         // A file that was emptied or removed may be about to be rewritten, so wait a few polls.
-        let taken: HashMap<_, _> = self.taken.iter().map(|(path, was)| (path, *was)).collect();
+        let loaded: HashMap<_, _> = self.loaded.iter().map(|(path, was)| (path, *was)).collect();
         let emptied = |(path, fingerprint): &Fingerprint| {
             let is_empty = fingerprint.is_none_or(|fingerprint| fingerprint[2] == 0);
             is_empty
-                && taken
+                && loaded
                     .get(path)
                     .is_some_and(|was| was.is_some_and(|was| was[2] > 0))
         };
@@ -82,8 +82,8 @@ impl Watch {
 
     /// Marks the last polled state as loaded. Call it before reading the files, so that a change
     /// during the read is reported again.
-    pub(super) fn take(&mut self) {
-        self.taken.clone_from(&self.last);
+    pub(super) fn mark_loaded(&mut self) {
+        self.loaded.clone_from(&self.last);
         self.empty_polls = 0;
     }
 }
@@ -158,7 +158,7 @@ mod tests {
         scratch.write("a.yaml", "two");
         assert!(!watch.is_due(), "it was written again");
         assert!(watch.is_due());
-        watch.take();
+        watch.mark_loaded();
         assert!((0..5).all(|_| !watch.is_due()), "reported once");
         let other = scratch.write("b.yaml", "three");
         std::fs::rename(other, scratch.0.path().join("a.yaml")).expect("renamed");
@@ -174,7 +174,7 @@ mod tests {
         assert!((0..WATCH_EMPTY_LOOKS).all(|_| !watch.is_due()));
         scratch.write("a.yaml", "two");
         assert_eq!(polls_until_due(&mut watch), 2);
-        watch.take();
+        watch.mark_loaded();
         scratch.write("a.yaml", "");
         assert_eq!(polls_until_due(&mut watch), WATCH_EMPTY_LOOKS + 1);
     }
@@ -198,7 +198,7 @@ mod tests {
         link("..2", "..data");
         std::fs::remove_dir_all(scratch.0.path().join("..1")).expect("the old version is removed");
         assert_eq!(polls_until_due(&mut watch), 2);
-        watch.take();
+        watch.mark_loaded();
         assert!(!watch.is_due() && !watch.is_due());
     }
 
@@ -214,7 +214,7 @@ mod tests {
                 _ => std::fs::remove_file(scratch.0.path().join("b.yaml")).expect("removed"),
             }
             polls_until_due(&mut watch);
-            watch.take();
+            watch.mark_loaded();
             assert!(!watch.is_due(), "change {change} is reported once");
         }
     }
@@ -227,7 +227,7 @@ mod tests {
         scratch.write("a.yaml", "three");
         watch.set_paths(&[a, b]);
         polls_until_due(&mut watch);
-        watch.take();
+        watch.mark_loaded();
         assert!(!watch.is_due());
         scratch.write("b.yaml", "22");
         polls_until_due(&mut watch);

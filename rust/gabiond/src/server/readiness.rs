@@ -48,7 +48,7 @@ impl<'m> Readiness<'m> {
         }
     }
 
-    /// Keeps reporting. A ready member starts again when its first rules start gossip.
+    /// Reports every change. A ready member reverts to starting when its first rules start gossip.
     pub(super) async fn follow(&mut self) -> Infallible {
         loop {
             let is_ready = self.reported == Some(State::Ready);

@@ -6,9 +6,9 @@ use crate::config::{Config, Gossip, Runtime, StateSettings};
 
 /// The name and formatted value of each start-up setting. Values are compared, never displayed.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Fixed(Vec<(&'static str, String)>);
+pub(crate) struct StartupSettings(Vec<(&'static str, String)>);
 
-impl Fixed {
+impl StartupSettings {
     pub(crate) fn of(config: &Config, state: &StateSettings) -> Self {
         let gossip = config.gossip.as_ref().filter(|_| !state.standalone);
         let file = state.file.as_ref();
