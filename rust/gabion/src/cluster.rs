@@ -24,7 +24,7 @@ use crate::specs::TableSpecs;
 /// The address of a driver that only keeps a state file. It is never bound.
 pub const STANDALONE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
-/// The cluster of members that name none.
+/// The default cluster id.
 pub fn default_id() -> ClusterId {
     ClusterId::parse("gabion").unwrap_or_else(|_| ClusterId::from_hash(0))
 }

@@ -12,11 +12,11 @@ use gabion_rule::{
 /// The reset generation of each rule and the override of each flag, in a rule table's order.
 #[derive(Debug)]
 pub struct Switches {
-    eras: Words,
+    generations: Words,
     flags: Words,
 }
 
-/// Words with the names of the orders that they take.
+/// One packed [`Orders`] word per entry, with the limiter and flag names whose updates it receives.
 #[derive(Debug)]
 struct Words {
     names: Box<[(u64, Option<u64>)]>,
@@ -32,7 +32,7 @@ impl Words {
         }
     }
 
-    /// Relaxed: a word stands alone, it publishes no other memory.
+    /// The load is relaxed, because a word publishes no other memory.
     #[inline]
     fn of(&self, at: usize) -> Orders {
         let word = self.words.get(at);
@@ -41,8 +41,8 @@ impl Words {
         })
     }
 
-    /// Only ever called under the lock of [`Registry`], so nothing comes between load and store.
-    fn take(&self, order: Order) {
+    /// Called only under the [`Registry`] lock, so the load and the store cannot race.
+    fn apply(&self, order: Order) {
         for (names, word) in self.names.iter().zip(&self.words) {
             if concerns(*names, order) {
                 let before = Orders::from_word(word.load(Ordering::Relaxed));
@@ -55,12 +55,12 @@ impl Words {
 /// Every reset generation and flag override that this process knows.
 #[derive(Debug, Default)]
 pub struct Registry {
-    all: Mutex<All>,
+    all: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
-struct All {
-    eras: BTreeMap<u64, u32>,
+struct State {
+    generations: BTreeMap<u64, u32>,
     flags: BTreeMap<u64, Option<Share>>,
     /// Two while a policy replaces another, else one.
     subscribers: Vec<Weak<Switches>>,
@@ -69,29 +69,29 @@ struct All {
 impl Switches {
     fn new(rules: &RuleTable) -> Self {
         let limiter = |rule: &Rule| (limiter_name(&rule.domain, &rule.limiter), None);
-        // No limiter is called 0.
+        // 0 stands for no limiter.
         let flag = |flag: &Flag| (0, Some(flag_name(&flag.name)));
         Self {
-            eras: Words::new(rules.rules().iter().map(limiter)),
+            generations: Words::new(rules.rules().iter().map(limiter)),
             flags: Words::new(rules.flags().iter().map(flag)),
         }
     }
 
-    /// The reset era of a rule's counters.
+    /// The reset generation of a rule's counters.
     #[inline]
     pub fn era(&self, rule: usize) -> u32 {
-        self.eras.of(rule).era()
+        self.generations.of(rule).era()
     }
 
-    /// What a flag was set to; `None`: its declared default holds.
+    /// A flag's override; `None` if its declared default applies.
     #[inline]
     pub fn flag(&self, flag: FlagIdx) -> Option<Share> {
         self.flags.of(usize::from(flag)).share()
     }
 
-    fn take(&self, order: Order) {
-        self.eras.take(order);
-        self.flags.take(order);
+    fn apply(&self, order: Order) {
+        self.generations.apply(order);
+        self.flags.apply(order);
     }
 }
 
@@ -100,15 +100,15 @@ impl Registry {
     pub fn board(&self, rules: &RuleTable) -> Arc<Switches> {
         let board = Arc::new(Switches::new(rules));
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
-        for (names, word) in board.eras.names.iter().zip(&board.eras.words) {
-            if let Some((&limiter, &era)) = all.eras.get_key_value(&names.0) {
+        for (names, word) in board.generations.names.iter().zip(&board.generations.words) {
+            if let Some((&limiter, &era)) = all.generations.get_key_value(&names.0) {
                 let orders = applied(Orders::default(), Order::Era { limiter, era });
                 word.store(orders.word(), Ordering::Relaxed); // not shared yet
             }
         }
         for (flag, share) in &all.flags {
             let (flag, share) = (*flag, *share);
-            board.take(Order::Flag { flag, share });
+            board.apply(Order::Flag { flag, share });
         }
         all.subscribers.retain(|board| board.strong_count() > 0);
         all.subscribers.push(Arc::downgrade(&board));
@@ -120,7 +120,7 @@ impl Registry {
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
         match order {
             Order::Era { limiter, era } => {
-                let known = all.eras.entry(limiter).or_default();
+                let known = all.generations.entry(limiter).or_default();
                 *known = era.max(*known);
             }
             Order::Flag { flag, share } => {
@@ -128,16 +128,16 @@ impl Registry {
             }
         }
         let subscribers = all.subscribers.iter().filter_map(Weak::upgrade);
-        subscribers.for_each(|board| board.take(order));
+        subscribers.for_each(|board| board.apply(order));
     }
 
-    /// The era of a limiter; 0 before its first reset.
+    /// The reset generation of a limiter; 0 before its first reset.
     pub fn era(&self, limiter: u64) -> u32 {
         let all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
-        all.eras.get(&limiter).copied().unwrap_or(0)
+        all.generations.get(&limiter).copied().unwrap_or(0)
     }
 
-    /// What a flag was set to; `None`: its declared default holds.
+    /// A flag's override; `None` if its declared default applies.
     pub fn flag(&self, flag: u64) -> Option<Share> {
         let all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
         all.flags.get(&flag).copied().flatten()

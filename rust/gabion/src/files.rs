@@ -1,4 +1,4 @@
-//! Reads the files that a configuration names. Sizes are bounded, and no error quotes a content.
+//! Reads the files that a configuration names. Sizes are bounded, and errors never quote contents.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -16,10 +16,10 @@ pub const TOKEN_BYTES_MIN: usize = 16;
 /// Why a file could not be read. The caller adds the path.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// The system refused.
+    /// An I/O error.
     #[error("it cannot be read: {0}")]
     Unreadable(#[from] io::Error),
-    /// The path names something else.
+    /// The path is not a regular file.
     #[error("it is {0}; name a file")]
     NotAFile(&'static str),
     /// The file's size, and the limit that it exceeds.

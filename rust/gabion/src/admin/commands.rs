@@ -9,29 +9,29 @@ use thiserror::Error;
 use crate::control::Registry;
 use crate::instance::FlagState;
 
-/// Why a command was not carried out. Nothing changed, unless it says so.
+/// Why a command failed. Nothing changed, unless the message says otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum CommandError {
     /// No rule uses the limiter.
     #[error("no rule{in_domain} has the limiter {limiter}, and nothing was reset{hint}")]
     NoLimiter {
-        /// What was asked for.
+        /// The requested limiter.
         limiter: String,
-        /// ` of domain d`, when one was asked for.
+        /// ` of domain d`, if a domain was given.
         in_domain: String,
-        /// What was probably meant.
+        /// A suggestion of a similar name, or empty.
         hint: String,
     },
     /// The flag is not declared.
     #[error("flag {flag} is not declared, and nothing was set{hint}; declare it under flags")]
     NoFlag {
-        /// What was asked for.
+        /// The requested flag.
         flag: String,
-        /// What was probably meant.
+        /// A suggestion of a similar name, or empty.
         hint: String,
     },
-    /// Gossip did not take it.
+    /// The gossip driver rejected the command or is not running.
     #[error("{0}")]
     Gossip(#[from] OrderError),
 }
@@ -43,7 +43,7 @@ pub struct Reset {
     pub domain: String,
     /// The new reset generation.
     pub era: u32,
-    /// Whether other members follow.
+    /// Whether the reset is replicated to other members.
     pub reach: Reach,
 }
 

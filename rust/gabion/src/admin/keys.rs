@@ -1,4 +1,4 @@
-//! The pages `rules` and `keys`: what is counted, and who uses most of it.
+//! The `rules` and `keys` pages: each rule's statistics, and its busiest keys.
 
 use gabion_rule::policy::yaml::nearest;
 use serde_json::{json, Value};
@@ -9,7 +9,7 @@ use crate::instance::{Instance, Limit};
 use crate::sampling::HALF_LIFE_S;
 use crate::status::{self, Streamed};
 
-/// The keys that are shown of a rule by default.
+/// How many keys are listed per rule by default.
 pub const KEYS_SHOWN: usize = 20;
 
 fn parse(request: &Request) -> Result<Query, Response> {

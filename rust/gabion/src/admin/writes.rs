@@ -1,4 +1,4 @@
-//! The routes that change something: resets and flags. Each response says how far it reached.
+//! The POST routes: resets and flags. Each response says whether the change is cluster-wide.
 
 use gabion_driver::OrderError;
 use gabion_node::Reach;
@@ -71,13 +71,13 @@ async fn set_flag(
     }))
 }
 
-/// What a reset names.
+/// The counters that a reset request selects.
 struct Target<'a> {
     limiter: &'a str,
     domain: Option<&'a str>,
     entries: Descriptor,
     /// The unit and limit of an override.
-    brought: Option<(OverrideUnit, u32)>,
+    limit_override: Option<(OverrideUnit, u32)>,
 }
 
 impl<'a> Target<'a> {
@@ -100,7 +100,7 @@ impl<'a> Target<'a> {
         }
         let mut units = OverrideUnit::ALL.into_iter();
         let unit = units.find(|unit| override_name(*unit) == limiter);
-        let brought = match (unit, query.number("requests")?) {
+        let limit_override = match (unit, query.number("requests")?) {
             (None, None) => None,
             (None, Some(_)) => return Err(query.error("requests applies only to limit overrides")),
             (Some(_), _) if overrides.is_empty() => {
@@ -117,7 +117,7 @@ impl<'a> Target<'a> {
             limiter,
             domain,
             entries,
-            brought,
+            limit_override,
         })
     }
 }
@@ -230,7 +230,7 @@ fn keys(
     entries: &Descriptor,
 ) -> Option<(Key, Key)> {
     let mut entries = Vec::from_iter(entries.iter().map(|(key, value)| (&**key, &**value)));
-    if let Some((unit, limit)) = target.brought {
+    if let Some((unit, limit)) = target.limit_override {
         let key = hasher.override_key(unit, limit, target.domain?.as_bytes(), &entries);
         return Some((key, key));
     }

@@ -61,17 +61,17 @@ pub struct KeySample<'a> {
 /// One key of a sketch.
 #[derive(Clone, Debug)]
 pub struct KeyUse {
-    /// Which counter.
+    /// The counter's key.
     pub key: Key,
-    /// The descriptor, cut to a length.
+    /// The descriptor as text, possibly truncated.
     pub text: String,
-    /// Hits asked for lately, estimated from samples.
+    /// Recently requested hits, estimated from samples.
     pub hits: u64,
-    /// Of `hits`, at most so many may be other keys'.
+    /// The most of `hits` that may belong to other keys.
     pub hits_error: u64,
-    /// Requests found over the limit lately, estimated from samples.
+    /// Recent requests over the limit, estimated from samples.
     pub over: u64,
-    /// The limit that the last sampled request met.
+    /// The limit that applied to the last sampled request.
     pub limit: u32,
 }
 
@@ -80,7 +80,7 @@ pub struct KeyUse {
 pub struct TopKeys {
     /// Most used first.
     pub keys: Vec<KeyUse>,
-    /// Keys held, of which `keys` are the first.
+    /// How many keys the sketch holds; `keys` lists the busiest of them.
     pub held: usize,
 }
 
@@ -120,7 +120,7 @@ impl KeySketches {
             return;
         };
         let weight = u64::from(sample.weight);
-        // A request that only reads uses its key, too.
+        // A request of 0 hits also counts as a use of its key.
         let hits = sample.hits.clamp(1, u32::MAX.into());
         self.0.fetch_add(at + HITS, hits * weight);
         self.0.fetch_add(at + OVER, u64::from(sample.over) * weight);
@@ -188,7 +188,7 @@ impl KeySketches {
         Some(at)
     }
 
-    /// The samples that found no room.
+    /// The samples that were dropped.
     pub fn dropped(&self) -> u64 {
         self.0.load(DROPPED)
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use gabion_table::{Mem, RawMem};
 
-/// Upper bounds of the buckets, nanoseconds; what is longer goes into one more.
+/// The buckets' upper bounds, in nanoseconds. One more bucket holds longer durations.
 pub const BOUNDS_NS: [u64; 16] = [
     250,
     500,
@@ -24,7 +24,7 @@ pub const BOUNDS_NS: [u64; 16] = [
     100_000_000,
 ];
 
-/// A histogram whose counting is two relaxed additions.
+/// A histogram of durations. Recording one takes two relaxed additions.
 #[derive(Debug)]
 pub struct Latency(Option<RawMem>);
 
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bound_belongs_to_its_bucket_and_nothing_is_too_long() {
+    fn bounds_are_inclusive_and_the_last_bucket_is_unbounded() {
         let latency = Latency::default();
         for ns in [0, 250, 251, 100_000_000, 100_000_001, 7_000_000_000] {
             latency.record(Duration::from_nanos(ns));

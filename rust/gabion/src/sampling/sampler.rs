@@ -1,18 +1,18 @@
-//! Which decisions are looked at closely: about one in so many, per thread, at random distances, so
-//! that a pattern in the traffic cannot hide from it.
+//! Chooses the decisions to sample. Each thread skips a random number between samples, so that
+//! periodic traffic does not bias them.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 thread_local! {
-    /// (decisions until the next sample, state of the generator; 0 = not begun)
+    /// The decisions until the next sample, and the generator's state (0 until it is seeded).
     static STATE: Cell<(u32, u64)> = const { Cell::new((0, 0)) };
 }
 
-/// Makes each thread's generator begin elsewhere.
+/// Gives each thread's generator a different seed.
 static THREADS: AtomicU64 = AtomicU64::new(1);
 
-/// Whether this decision is one of about one in `every`.
+/// Whether to sample this decision. True once in `every` calls on average.
 #[inline]
 pub fn is_due(every: u32) -> bool {
     STATE.with(|state| {
@@ -30,7 +30,7 @@ pub fn is_due(every: u32) -> bool {
     })
 }
 
-/// xorshift64; statistics need no better.
+/// xorshift64, which is good enough for sampling.
 fn next(seed: u64) -> u64 {
     let mut x = match seed {
         0 => THREADS
@@ -49,11 +49,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn about_one_in_so_many_is_due_and_every_one_when_asked() {
+    fn samples_at_the_given_rate_without_periodic_bias() {
         assert!((0..100).all(|_| is_due(1)));
         let due = (0..100_000).filter(|_| is_due(10)).count();
         assert!((9_000..11_000).contains(&due), "{due}");
         let even = (0..100_000).filter(|i| is_due(10) && i % 2 == 0).count();
-        assert!((4_000..6_000).contains(&even), "no pattern hides: {even}");
+        assert!(
+            (4_000..6_000).contains(&even),
+            "even decisions sampled: {even}"
+        );
     }
 }

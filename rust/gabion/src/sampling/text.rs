@@ -1,4 +1,4 @@
-//! Descriptors as short texts, made without allocating.
+//! Formats descriptors as short strings, without allocating.
 
 use std::collections::hash_map::RandomState;
 use std::fmt::Write as _;
@@ -6,7 +6,7 @@ use std::hash::BuildHasher as _;
 
 use arrayvec::ArrayString;
 
-/// Bytes of a descriptor's text.
+/// The maximum length of a descriptor's text.
 pub const TEXT_BYTES: usize = 120;
 const MORE: &str = "...";
 
@@ -47,7 +47,7 @@ impl Formatter {
         (text, hash)
     }
 
-    /// A value alone.
+    /// Formats a single value.
     pub fn value(&self, of: &[u8]) -> Text {
         let mut text = Text::new();
         let whole = match &self.hashed {
@@ -87,17 +87,17 @@ pub fn unescape(mut text: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Where a hash of nothing stands.
+/// The FNV-1a offset basis: the hash of no bytes.
 pub const FNV_START: u64 = 0xcbf2_9ce4_8422_2325;
 
-/// FNV-1a of more bytes: the same on every member.
+/// Extends an FNV-1a hash with `bytes`. The result is the same on every member.
 pub fn fnv1a(hash: u64, bytes: &[u8]) -> u64 {
     bytes.iter().fold(hash, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
     })
 }
 
-/// As much of a name as fits.
+/// A name, truncated with `...` to `N` bytes.
 pub fn name<const N: usize>(of: &str) -> ArrayString<N> {
     let mut text = ArrayString::new();
     let whole = of.chars().all(|c| text.try_push(c).is_ok());

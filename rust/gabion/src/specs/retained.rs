@@ -23,7 +23,7 @@ pub fn counter_name(spec: &SubSpec) -> u64 {
 /// The removed rules that a table still holds, after its configured ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Retained {
-    /// Until when, by [`counter_name`].
+    /// The end of each rule's retention, by [`counter_name`].
     until_ns: BTreeMap<u64, u64>,
 }
 
@@ -31,7 +31,7 @@ impl Retained {
     /// Appends to `specs` the rules of `before` that it lacks, and returns them. `self` describes
     /// `before`, and `now_ns` is monotonic time.
     ///
-    /// `wanted` is asked with each [`counter_name`], for callers with several tables. `fits` says
+    /// `wanted` filters by [`counter_name`], for callers with several tables. `fits` returns
     /// whether a table can hold these rules; if not, those that were removed first are left out.
     #[must_use]
     pub fn carry_over(
