@@ -75,7 +75,7 @@ impl<'b> Finding<'b> {
         is_near(reading.used, reading.limit)
     }
 
-    /// The counter that stands for this finding.
+    /// The statistic that this finding increments.
     #[inline]
     pub fn counter(self) -> Counter {
         match (self.charge.fail_open, self.check.counted) {

@@ -31,7 +31,7 @@ impl Cost {
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Matched {
-    /// Whether any rule is about this descriptor.
+    /// Whether any rule matches this descriptor.
     pub any: bool,
     /// Whether it matched nothing because it has too many entries.
     pub too_many_entries: bool,

@@ -8,17 +8,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use gabion_rule::Dropped;
 use gabion_table::FailOpen;
 
-/// Why something was admitted undecided, or answered without a decision. The manual lists
-/// the causes by name.
+/// Why a request failed open or was answered without a decision. The manual lists these by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// The rule's sub-table had no row to give.
+    /// The rule's sub-table had no free row.
     TableFull,
-    /// First sight of a key in a full sub-table; its next request is counted.
+    /// The first request for a key in a full sub-table; the next one is counted.
     Doorkeeper,
     /// The table has no such rule.
     UnknownRule,
-    /// The clock cannot be right.
+    /// The clock's value is implausible.
     BadClock,
     /// Descriptors beyond `max_descriptor_count`.
     TooManyDescriptors,
@@ -28,16 +27,16 @@ pub enum Cause {
     KeyTooLong,
     /// Always 0: every rule that matches is charged. Kept for dashboards that name it.
     TooManyRules,
-    /// A descriptor that asks for hits to be given back; read, not charged.
+    /// A descriptor that requests a refund; its counter is read but not charged.
     NegativeHits,
-    /// A descriptor that brings its own limit; the configured rules are used.
+    /// A limit override that was ignored; the configured rules are used instead.
     OverrideIgnored,
-    /// A rule that needs an attribute that could not be read; the rule was left out.
+    /// A rule was skipped because an attribute that it needs could not be read.
     PredicateFailed,
     /// A forwarded header from a private peer that is not among the trusted proxies; ignored.
     UntrustedForwarded,
-    /// A reload that began to decide while a decision by the configuration before was still under
-    /// way: its hits may be missing in the new table. And a request that did not wait for that.
+    /// A reload stopped waiting for a decision under the old configuration, or a decision stopped
+    /// waiting for a reload. Its hits may be missing from the new table.
     ReloadRace,
     /// An internal error; the request was let through.
     Internal,
@@ -115,10 +114,10 @@ impl Count {
     /// Adds `n`.
     #[inline]
     pub fn add(&self, n: u64) {
-        self.0.fetch_add(n, Ordering::Relaxed); // a statistic; orders nothing
+        self.0.fetch_add(n, Ordering::Relaxed); // a statistic needs no ordering
     }
 
-    /// What was counted so far.
+    /// The current value.
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
@@ -232,8 +231,7 @@ impl RuleStats {
     }
 }
 
-/// The ways in which a rule is left out of a request that it might have applied to, as metrics
-/// name them.
+/// The metric labels of the reasons for skipping a rule.
 pub const LEFT_OUT: [&str; 7] = [
     "flag",
     "only_if",
@@ -244,31 +242,31 @@ pub const LEFT_OUT: [&str; 7] = [
     "predicate_failed",
 ];
 
-/// What one rule said to one request.
+/// One rule's verdict on one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Said {
-    /// It had room.
+    /// Within the limit.
     Allowed,
-    /// It had none, and denied.
+    /// Over the limit, and denied.
     Denied,
-    /// It had none, and only watches (`mode=dry_run`).
+    /// Over the limit, but not enforced (`mode=dry_run`).
     WouldDeny,
 }
 
 /// Counters of one rule at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RuleCounts {
-    /// Requests it let pass.
+    /// Requests it allowed.
     pub allowed: u64,
     /// Requests it denied.
     pub denied: u64,
-    /// Requests it would have denied, were it enforced.
+    /// Requests it would have denied if it were enforced.
     pub would_deny: u64,
-    /// Requests it let pass with [`NEAR_LIMIT_PERCENT`] of its limit used, or more.
+    /// Requests it allowed with at least [`NEAR_LIMIT_PERCENT`] of its limit used.
     pub near_limit: u64,
-    /// Hits of the requests it let pass.
+    /// Hits it recorded.
     pub hits: u64,
-    /// Requests that it was left out of, by the way of [`LEFT_OUT`].
+    /// Requests for which it was skipped, by reason, in the order of [`LEFT_OUT`].
     pub left_out: [u64; LEFT_OUT.len()],
 }
 
@@ -296,15 +294,15 @@ impl RuleCounts {
         self.would_deny += other.would_deny;
         self.near_limit += other.near_limit;
         self.hits += other.hits;
-        let ways = self.left_out.iter_mut().zip(other.left_out);
-        ways.for_each(|(mine, theirs)| *mine += theirs);
+        let reasons = self.left_out.iter_mut().zip(other.left_out);
+        reasons.for_each(|(mine, theirs)| *mine += theirs);
     }
 }
 
-/// From this share of its limit on, a rule counts what it lets pass as near the limit.
+/// The percentage of a limit from which an allowed request counts as near the limit.
 pub const NEAR_LIMIT_PERCENT: u64 = 80;
 
-/// Whether `used` hits of `limit` are near it.
+/// Whether `used` is at least [`NEAR_LIMIT_PERCENT`] of `limit`.
 #[inline]
 pub fn is_near(used: u64, limit: u32) -> bool {
     limit > 0 && used.saturating_mul(100) >= u64::from(limit) * NEAR_LIMIT_PERCENT
@@ -317,7 +315,7 @@ pub struct Tally {
     pub allowed: Count,
     /// Requests answered OVER_LIMIT.
     pub denied: Count,
-    /// Descriptors looked at.
+    /// Descriptors received.
     pub descriptors: Count,
     /// Descriptors that matched no rule.
     pub unmatched: Count,
@@ -353,7 +351,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_cause_has_its_own_place_and_name() {
+    fn every_cause_has_its_own_counter_and_name() {
         let tally = Tally::default();
         for (index, cause) in Cause::ALL.into_iter().enumerate() {
             assert_eq!(cause as usize, index);
