@@ -2,7 +2,6 @@
 
 mod retained;
 
-use gabion_admit::Plan;
 use gabion_node::LimiterSpec;
 use gabion_rule::limits::MIN_TOKEN_EPOCH_NS;
 use gabion_rule::{Mode, RuleIdx, RuleTable};
@@ -72,7 +71,7 @@ impl TableSpecs {
     /// Replicates the token bucket at index `at` as precisely as callers need that lower its burst
     /// to `burst`. Call it once. spec: bkt-11
     pub fn set_least_burst(&mut self, at: usize, burst: u32) {
-        let Plan::Gcra(plan) = self.pump[at].plan else {
+        let Some(&plan) = self.pump[at].plan.as_bucket() else {
             return;
         };
         if !(1..plan.burst()).contains(&burst) {
@@ -81,7 +80,7 @@ impl TableSpecs {
         let epoch_ns = plan.epoch_ns() / u64::from(plan.burst()) * u64::from(burst);
         let epoch_ns = epoch_ns.max(MIN_TOKEN_EPOCH_NS);
         for spec in [&mut self.table[at], &mut self.pump[at]] {
-            spec.plan = Plan::Gcra(plan.with_epoch(epoch_ns));
+            spec.plan = spec.plan.map_bucket(|_| plan.with_epoch(epoch_ns));
         }
         (self.limiters[at].limit, self.limiters[at].epoch_ns) = (burst, epoch_ns);
     }

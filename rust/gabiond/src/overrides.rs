@@ -2,9 +2,9 @@
 //!
 //! Each unit of time has one sub-table after those of the rules, in the same order on every member.
 
-use gabion::admit::{Plan, WindowPlan};
+use gabion::admit::Plan;
 use gabion::node::LimiterSpec;
-use gabion::rule::{OverrideUnit, RuleIdx, Sliding};
+use gabion::rule::{OverrideUnit, RuleIdx};
 use gabion::specs::TableSpecs;
 use gabion::table::limits::OPEN_LIMIT;
 use gabion::table::SubSpec;
@@ -29,7 +29,7 @@ pub(crate) fn plan(unit: OverrideUnit, limit: u32, calendar: bool) -> Plan {
         OverrideUnit::Month if calendar => gabion::rule::limits::CALENDAR_MONTH_NS,
         _ => unit.window_ns(),
     };
-    Plan::Window(WindowPlan::new(limit, window_ns, window_ns, Sliding::Live))
+    Plan::fixed_window(limit, window_ns)
 }
 
 /// Appends the counters of all units to `specs`, each for up to `keys` keys.

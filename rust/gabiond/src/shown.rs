@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use gabion::admit::headers::RuleText;
-use gabion::rule::{Algorithm, Mode, OverrideUnit, Rate, Rule};
+use gabion::rule::{Mode, OverrideUnit, Rate, Rule};
 
 use crate::overrides;
 use crate::protocol::{HeaderValue, RateLimit, Unit};
@@ -49,10 +49,7 @@ impl Shown {
     /// without a unit. A rule that denies everything reports 0.
     pub(crate) fn new(rule: &Rule) -> Self {
         let limit = rule.algorithm.limit();
-        let as_limit = match rule.algorithm {
-            Algorithm::Window { window_ns, .. } => unit_of(window_ns),
-            Algorithm::TokenBucket { .. } => None,
-        };
+        let as_limit = rule.algorithm.window_ns().and_then(unit_of);
         let (requests_per_unit, unit) = match (as_limit, rate_per_unit(rule.rate)) {
             (Some(unit), _) => (limit, unit),
             (None, (least, _)) if least < limit => (limit, Unit::Unknown),

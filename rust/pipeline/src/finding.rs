@@ -60,7 +60,7 @@ impl<'b> Finding<'b> {
     /// requests at once. Zero for other plans.
     #[inline]
     pub fn delay_ns(self, plan: &Plan, undelayed: u32) -> u64 {
-        let (Plan::Gcra(bucket), Said::Allowed) = (plan, self.said()) else {
+        let (Some(bucket), Said::Allowed) = (plan.as_bucket(), self.said()) else {
             return 0;
         };
         // The reading includes this request, unless it is charged after the response.

@@ -13,11 +13,7 @@ use super::TableSpecs;
 
 /// The name of a rule's counters. That of a token bucket does not depend on its rate or burst.
 pub fn counter_name(spec: &SubSpec) -> u64 {
-    let lineage = match &spec.plan {
-        Plan::Gcra(bucket) => bucket.lineage(),
-        Plan::Window(_) => None,
-    };
-    lineage.unwrap_or_else(|| spec.identity.short())
+    spec.plan.lineage().unwrap_or_else(|| spec.identity.short())
 }
 
 /// The removed rules that a table still holds, after its configured ones.
@@ -92,11 +88,7 @@ impl Retained {
 
 /// How long a removed rule is retained: no longer than its hits can count.
 fn retention_ns(plan: &Plan) -> u64 {
-    let counts_ns = match plan {
-        Plan::Gcra(bucket) => bucket.ticks_to_ns(bucket.debt_max_ticks()),
-        Plan::Window(_) => plan.epoch_ns().saturating_mul(plan.live_epochs().into()),
-    };
-    counts_ns.min(RETENTION_NS)
+    plan.lifetime_ns().min(RETENTION_NS)
 }
 
 #[cfg(test)]

@@ -198,7 +198,7 @@ impl Limit {
         if self.rule.entry.zero {
             (limit.requests_per_unit, status.limit_remaining) = (0, 0);
         }
-        if matches!(plan, Plan::Window(window) if window.closed == 0) {
+        if plan.is_fixed_window() {
             let seconds = plan.epoch_rest_ns(now_ns).div_ceil(1_000_000_000);
             status.duration_until_reset.get_or_insert_default().seconds =
                 i64::try_from(seconds).unwrap_or(i64::MAX);
