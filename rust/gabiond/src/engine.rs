@@ -144,7 +144,7 @@ impl Engine {
         });
         let mut response = policy.respond(request, &summary);
         if let Some(reference) = &policy.reference {
-            reference.adapt(policy, (request, &summary), now_ns, &mut response);
+            reference.adapt(policy.active(), (request, &summary), now_ns, &mut response);
         }
         self.tally().requests(summary.denied).add(1);
         response

@@ -40,6 +40,7 @@ pub mod service;
 mod shown;
 pub mod snapshot;
 mod specs;
+mod storage;
 pub mod systemd;
 pub mod tally;
 pub mod tls;

@@ -1,5 +1,6 @@
 //! Server options that only the environment of envoyproxy/ratelimit can set.
 
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +9,23 @@ use arc_swap::ArcSwapOption;
 use gabion::rule::reference::SourceFile;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use crate::environment::{boolean, duration, host_name, parsed};
+use crate::environment::{self, boolean, duration, host_name, parsed};
+
+pub(crate) const DEFAULT_ROOT: &str = "/srv/runtime_data/current";
+
+/// The variable or directory, if any, that suggests rules meant for the reference service.
+pub(crate) fn source_variable() -> Option<&'static str> {
+    let is_set = |name: &&str| environment::text(name).is_some();
+    let is_xds = environment::text("CONFIG_TYPE").is_some_and(|kind| kind == "GRPC_XDS_SOTW");
+    let files = [
+        "RUNTIME_ROOT",
+        "RUNTIME_SUBDIRECTORY",
+        "RUNTIME_APPDIRECTORY",
+    ];
+    (is_xds.then_some("CONFIG_TYPE"))
+        .or_else(|| files.into_iter().find(is_set))
+        .or_else(|| Path::new(DEFAULT_ROOT).is_dir().then_some(DEFAULT_ROOT))
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Options {

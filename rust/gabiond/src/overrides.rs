@@ -9,8 +9,8 @@ use gabion::specs::TableSpecs;
 use gabion::table::limits::OPEN_LIMIT;
 use gabion::table::SubSpec;
 
-use crate::config::Storage;
 use crate::protocol::{RateLimitOverride, RateLimitUnit};
+use crate::storage::Storage;
 
 /// The number of sub-tables that limit overrides add after those of the rules.
 pub const UNITS: usize = OverrideUnit::ALL.len();

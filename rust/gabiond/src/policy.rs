@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
+use gabion::control::Registry;
 use gabion::rule::policy::FlagSpec;
 use gabion::rule::{CounterIdentity, KeyHasher, Overdraft, OverrideUnit, RuleIdx, RuleTable};
 use gabion::runtime::{self, Resources, Ruleset};
 
 use crate::config::{Answers, Storage};
 use crate::observe::{Counted, Values};
-use crate::orders::Known;
 use crate::overrides;
-use crate::reference::{Process, Reference};
+use crate::reference::{Active, Process, Reference};
 use crate::shown::Shown;
 use crate::tally::{RuleCounts, RuleTally};
 use crate::Counters;
@@ -33,7 +33,7 @@ pub struct PolicyParts {
     /// The declared flags.
     pub flags: Vec<FlagSpec>,
     /// The reset generations and flag overrides.
-    pub orders: Arc<Known>,
+    pub orders: Arc<Registry>,
     /// The most sets of values that get metric series of their own.
     pub value_series: usize,
 }
@@ -149,6 +149,14 @@ impl Policy {
     /// The rules.
     pub fn rules(&self) -> &RuleTable {
         &self.ruleset.rules
+    }
+
+    pub(crate) fn active(&self) -> Active<'_> {
+        Active {
+            rules: self.rules(),
+            shown: &self.shown,
+            process: self.settings.process,
+        }
     }
 
     /// The flags that rules may name.

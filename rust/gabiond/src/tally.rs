@@ -3,13 +3,11 @@
 use std::sync::atomic::AtomicBool;
 
 use gabion::rule::Dropped;
+use gabion::runtime::{Gate, Throttle};
 pub use gabion::stats::{
     is_near, Cause, Count, RuleCounts, Said, Tally, LEFT_OUT, NEAR_LIMIT_PERCENT,
 };
 use gabion::stats::{Counter, RuleStats};
-
-use crate::observe::Gate;
-use gabion::runtime::Throttle;
 
 /// Counters of one rule, in requests.
 #[derive(Debug, Default)]

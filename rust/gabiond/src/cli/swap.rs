@@ -11,7 +11,8 @@ use clap::CommandFactory as _;
 
 use super::Arguments;
 use crate::environment::text;
-use crate::reference::{source_variable, Alias};
+use crate::options::source_variable;
+use crate::reference::Alias;
 
 /// The lines of the image's own configuration, other than comments.
 const IMAGE_DEFAULT: [&str; 3] = [

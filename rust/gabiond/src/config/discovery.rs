@@ -7,7 +7,7 @@ use gabion::discovery::kubernetes::{namespace, Watched};
 use gabion::discovery::PeerAddress;
 use gabion::rule::policy::MapReader;
 
-use super::read::address;
+use super::listen::address;
 use super::{Discovery, Kubernetes};
 
 impl Discovery {

@@ -32,6 +32,7 @@ mod schema;
 mod startup;
 mod state;
 
+pub use crate::storage::Storage;
 pub use crate::tls::Tls;
 pub use answers::{Answers, When};
 pub use env::Variables;
@@ -212,22 +213,6 @@ pub struct Kubernetes {
     pub watched: Watched,
     /// The most endpoints to use as peers; `None` uses the node's capacity.
     pub peers_max: Option<usize>,
-}
-
-/// The table's size and the request size limits.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Storage {
-    /// Memory of the counter table, bytes.
-    pub table_bytes: u64,
-    /// Counters per time unit for limit overrides. 0 ignores overrides, and `None` leaves the
-    /// table's size as the only bound.
-    pub override_cardinality: Option<u32>,
-    /// How many descriptors of a request are evaluated.
-    pub max_descriptor_count: usize,
-    /// The most bytes of keys and values in a request; a larger one gets `OVER_LIMIT`.
-    pub max_descriptor_bytes: u64,
-    /// The most bytes of keys and values in a descriptor; a larger one is skipped.
-    pub max_key_bytes: u64,
 }
 
 /// Threads and seeds.

@@ -10,7 +10,6 @@ use gabion::driver::ClusterId;
 use gabion::files;
 use gabion::rule::policy::{read_limits, MapReader, Policy, Problems};
 use gabion::rule::{Rule, RuleTable};
-pub(super) use gabion::settings::parse_address;
 use gabion::settings::{Missing, Syntax, Tuning, SETTINGS};
 use gabion::table::SubSpec;
 
@@ -21,13 +20,11 @@ use super::{
     listen, observe, reference, rules_file, Bind, Config, Discovery, Gossip, Runtime, Storage,
     WARNING,
 };
-use crate::options::Files;
+use crate::options::{source_variable, Files};
 use crate::{limits, overrides};
 
 const ENVOY_BIND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 8081);
 pub(crate) const ADMIN_BIND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9090);
-pub(super) const ADDRESS_ADVICE: &str = "not an address with a port from 0 to 65535; write \
-     127.0.0.1:8081, [::1]:8081, or :8081 for every address";
 const MS_NS: u64 = 1_000_000;
 const HOUR_NS: u64 = 3_600_000 * MS_NS;
 
@@ -154,7 +151,7 @@ fn policy(
 }
 
 fn no_rules_remedy(has_reference: bool, has_xds: bool) -> String {
-    match crate::reference::source_variable() {
+    match source_variable() {
         _ if has_xds => {
             "the xDS server has sent none for CONFIG_GRPC_XDS_NODE_ID so far".to_owned()
         }
@@ -174,16 +171,6 @@ fn admin_bind(map: &mut MapReader<'_, '_>) -> Option<Bind> {
         return None;
     }
     Some(listen::bind(map, "admin_bind").unwrap_or(ADMIN_BIND.into()))
-}
-
-/// `127.0.0.1:8081`, `[::1]:8081`, `localhost:8081`, or `:8081` for every address.
-pub(super) fn address(map: &mut MapReader<'_, '_>, key: &'static str) -> Option<SocketAddr> {
-    let text = map.text(key)?;
-    let parsed = parse_address(text);
-    if parsed.is_none() {
-        map.problem(key, format!("`{text}` is {ADDRESS_ADVICE}"));
-    }
-    parsed
 }
 
 struct StorageRead {
@@ -349,7 +336,7 @@ fn gossip(
             "this key is required; write the UDP address, such as 0.0.0.0:7946",
         );
     }
-    let bind = address(&mut map, "bind").unwrap_or(ADMIN_BIND);
+    let bind = listen::address(&mut map, "bind").unwrap_or(ADMIN_BIND);
     let cluster = cluster(&mut map);
     for key in ["auth_key_file", "key_secret_file"] {
         notices.extend(map.text(key).and_then(files::permission_notice));

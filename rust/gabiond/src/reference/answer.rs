@@ -15,10 +15,18 @@ use smallvec::SmallVec;
 use super::stats::{Series, Stats};
 use super::Process;
 use crate::metadata;
-use crate::policy::Policy;
 use crate::protocol::{
     Code, DescriptorStatus, RateLimitDescriptor, RateLimitRequest, RateLimitResponse,
 };
+use crate::shown::Shown;
+
+/// The parts of the active policy that this module reads.
+#[derive(Clone, Copy)]
+pub(crate) struct Active<'p> {
+    pub(crate) rules: &'p RuleTable,
+    pub(crate) shown: &'p [Shown],
+    pub(crate) process: Option<&'static Process>,
+}
 
 /// What one rule or limit override found for one descriptor.
 #[derive(Clone, Copy)]
@@ -87,6 +95,33 @@ impl Reference {
         self.domains.as_ref().is_none_or(|all| all.contains(domain))
     }
 
+    /// The text of `/rlconfig`: one line for each limit.
+    pub(super) fn dump(&self, policy: Active<'_>) -> String {
+        let rules = policy.rules.rules().iter().zip(policy.shown);
+        let mut text = String::new();
+        for ((rule, shown), limit) in rules.zip(&self.limits) {
+            let Some(limit) = limit.as_ref().filter(|limit| !limit.rule.entry.no_limit) else {
+                continue;
+            };
+            let (entry, plan) = (&limit.rule.entry, limit.plan);
+            let shown = plan.map(|_| shown.limit(0)).unwrap_or_default();
+            let _ = writeln!(
+                text,
+                "{}: unit={} requests_per_unit={}, shadow_mode: {}, quota_mode: {}",
+                String::from_utf8_lossy(&full_key(policy, rule, *entry)),
+                shown.unit().as_str_name(),
+                if entry.zero {
+                    0
+                } else {
+                    shown.requests_per_unit
+                },
+                entry.shadow,
+                entry.quota,
+            );
+        }
+        text
+    }
+
     fn limit(&self, outcome: &Outcome) -> Option<&Limit> {
         self.limits.get(usize::from(outcome.rule))?.as_ref()
     }
@@ -96,7 +131,7 @@ impl Reference {
     #[inline(never)]
     pub(crate) fn adapt(
         &self,
-        policy: &Policy,
+        policy: Active<'_>,
         (request, summary): (&RateLimitRequest, &Summary<'_>),
         now_ns: u64,
         response: &mut RateLimitResponse,
@@ -109,7 +144,7 @@ impl Reference {
             limit: finding.charge.verdict.reading.limit,
             found: InOrder::of(finding, summary),
         }));
-        let process = policy.settings.process;
+        let process = policy.process;
         let stats = process.and_then(|process| process.stats.as_ref());
         let (mut denying, mut passed) = (None, Struct::default());
         for group in outcomes.chunk_by(|a, b| a.descriptor == b.descriptor) {
@@ -163,7 +198,7 @@ impl Limit {
     fn correct(
         &self,
         status: &mut DescriptorStatus,
-        policy: &Policy,
+        policy: Active<'_>,
         outcome: &Outcome,
         now_ns: u64,
     ) {
@@ -184,7 +219,7 @@ impl Limit {
         let limit = status
             .current_limit
             .get_or_insert_with(|| shown.limit(outcome.limit));
-        if policy.settings.process.is_some()
+        if policy.process.is_some()
             || self.rule.entry.shadow
             || self.rule.entry.global_shadow
             || self.rule.is_quota()
@@ -192,7 +227,7 @@ impl Limit {
             let used = u32::try_from(outcome.found.used).unwrap_or(u32::MAX);
             status.limit_remaining = outcome.limit.saturating_sub(used);
         }
-        if policy.settings.process.is_some() {
+        if policy.process.is_some() {
             limit.name = self.name.clone();
         }
         if self.rule.entry.zero {
@@ -208,12 +243,12 @@ impl Limit {
     fn series(
         &self,
         stats: &Stats,
-        policy: &Policy,
+        policy: Active<'_>,
         request: &RateLimitRequest,
         outcome: &Outcome,
     ) -> Arc<Series> {
         let (rule, descriptor) = (
-            policy.rules().rule(outcome.rule),
+            policy.rules.rule(outcome.rule),
             &request.descriptors[outcome.descriptor],
         );
         let is_static = |rule: &Rule| {
@@ -236,7 +271,7 @@ impl Limit {
 }
 
 /// The domain and the composite keys of a rule, joined with dots.
-fn full_key(policy: &Policy, rule: &Rule, entry: Entry) -> Vec<u8> {
+fn full_key(policy: Active<'_>, rule: &Rule, entry: Entry) -> Vec<u8> {
     let mut path = Vec::from_iter(entry.path(rule));
     path.iter_mut()
         .for_each(|level| replace_dots(policy, level));
@@ -245,8 +280,8 @@ fn full_key(policy: &Policy, rule: &Rule, entry: Entry) -> Vec<u8> {
 }
 
 /// Keeps the dots in a key or value from adding levels to a statistic's name, if so configured.
-fn replace_dots(policy: &Policy, level: &mut [u8]) {
-    if policy.settings.process.is_some_and(|p| p.replaces_dots) {
+fn replace_dots(policy: Active<'_>, level: &mut [u8]) {
+    if policy.process.is_some_and(|p| p.replaces_dots) {
         level
             .iter_mut()
             .filter(|byte| **byte == b'.')
@@ -256,7 +291,7 @@ fn replace_dots(policy: &Policy, level: &mut [u8]) {
 
 /// The name of a statistic that depends on the request. A limit override has no rule.
 fn stat_name(
-    policy: &Policy,
+    policy: Active<'_>,
     rule: Option<&Rule>,
     entry: Entry,
     domain: &[u8],
@@ -282,34 +317,4 @@ fn stat_name(
         replace_dots(policy, &mut name[start..]);
     }
     name
-}
-
-/// The text of `/rlconfig`: one line for each limit.
-pub(super) fn dump(policy: &Policy) -> String {
-    let limits = policy
-        .reference
-        .iter()
-        .flat_map(|reference| &reference.limits);
-    let mut text = String::new();
-    for ((rule, shown), limit) in policy.rules().rules().iter().zip(&policy.shown).zip(limits) {
-        let Some(limit) = limit.as_ref().filter(|limit| !limit.rule.entry.no_limit) else {
-            continue;
-        };
-        let (entry, plan) = (&limit.rule.entry, limit.plan);
-        let shown = plan.map(|_| shown.limit(0)).unwrap_or_default();
-        let _ = writeln!(
-            text,
-            "{}: unit={} requests_per_unit={}, shadow_mode: {}, quota_mode: {}",
-            String::from_utf8_lossy(&full_key(policy, rule, *entry)),
-            shown.unit().as_str_name(),
-            if entry.zero {
-                0
-            } else {
-                shown.requests_per_unit
-            },
-            entry.shadow,
-            entry.quota,
-        );
-    }
-    text
 }

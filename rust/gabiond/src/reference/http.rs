@@ -8,6 +8,7 @@ use axum::http::{header, StatusCode, Uri};
 use axum::Router;
 use tokio::task::{spawn_blocking, JoinHandle};
 
+use super::stats::{Stats, Totals};
 use super::TARGET;
 use crate::member::Member;
 use crate::net::{Bounds, Gate};
@@ -47,9 +48,16 @@ impl Exporters {
                 member,
                 move |member, path| match path {
                     "/" => Some(INDEX.to_owned()),
-                    "/rlconfig" => Some(super::answer::dump(&member.engine().policy())),
+                    "/rlconfig" => {
+                        let policy = member.engine().policy();
+                        let dump = policy
+                            .reference
+                            .as_ref()
+                            .map(|own| own.dump(policy.active()));
+                        Some(dump.unwrap_or_default())
+                    }
                     "/stats" => {
-                        let counters = stats.into_iter().flat_map(|stats| stats.counters(member));
+                        let counters = stats.into_iter().flat_map(|stats| totals(stats, member));
                         Some(
                             counters
                                 .map(|(name, count)| format!("{name}: {count}\n"))
@@ -66,7 +74,7 @@ impl Exporters {
                 process.dual_stack(prometheus.address),
                 member,
                 move |member, path| {
-                    (path == prometheus.path).then(|| prometheus.page(stats, member))
+                    (path == prometheus.path).then(|| prometheus.page(stats, totals(stats, member)))
                 },
             );
         }
@@ -74,7 +82,7 @@ impl Exporters {
             let ((stop, stopped), member) = (mpsc::channel(), Arc::clone(member));
             (
                 stop,
-                spawn_blocking(move || statsd.run(stats, &member, &stopped)),
+                spawn_blocking(move || statsd.run(stats, || totals(stats, &member), &stopped)),
             )
         }))
     }
@@ -86,6 +94,10 @@ impl Exporters {
             let _ = tokio::time::timeout(FLUSH_TIMEOUT, task).await;
         }
     }
+}
+
+fn totals(stats: &Stats, member: &Member) -> Totals {
+    stats.counters(member.engine().tally(), &member.reloads())
 }
 
 /// Serves text pages. As in the reference service, a port that is taken does not stop the process.

@@ -11,9 +11,9 @@ mod prometheus;
 mod stats;
 mod statsd;
 
-pub(crate) use answer::Reference;
+pub(crate) use answer::{Active, Reference};
 pub(crate) use http::Exporters;
-pub(crate) use process::{source_variable, Alias, Process};
+pub(crate) use process::{Alias, Process};
 pub(crate) use stats::Call;
 
 /// The log target of start-up warnings, which no `LOG_LEVEL` hides.

@@ -1,7 +1,7 @@
 //! What the reference service's environment variables mean for this process.
 
 use std::net::{Ipv6Addr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use axum::http::HeaderName;
 use bytes::Bytes;
@@ -11,11 +11,8 @@ use super::prometheus::Prometheus;
 use super::stats::Stats;
 use super::statsd::Statsd;
 use crate::config::Variables;
-use crate::environment;
 use crate::limits::{CONNECTION_TIME_MAX_NS, CONNECTION_TIME_MIN_NS};
-use crate::options::Options;
-
-const DEFAULT_ROOT: &str = "/srv/runtime_data/current";
+use crate::options::{Options, DEFAULT_ROOT};
 
 /// The settings from the environment, which cannot change while the process runs.
 #[derive(Debug, Default)]
@@ -43,20 +40,6 @@ pub(crate) struct Process {
     pub(crate) stats: Option<Stats>,
     pub(super) prometheus: Option<Prometheus>,
     pub(super) statsd: Option<Statsd>,
-}
-
-/// The variable or directory, if any, that suggests rules meant for the reference service.
-pub(crate) fn source_variable() -> Option<&'static str> {
-    let is_set = |name: &&str| environment::text(name).is_some();
-    let is_xds = environment::text("CONFIG_TYPE").is_some_and(|kind| kind == "GRPC_XDS_SOTW");
-    let files = [
-        "RUNTIME_ROOT",
-        "RUNTIME_SUBDIRECTORY",
-        "RUNTIME_APPDIRECTORY",
-    ];
-    (is_xds.then_some("CONFIG_TYPE"))
-        .or_else(|| files.into_iter().find(is_set))
-        .or_else(|| Path::new(DEFAULT_ROOT).is_dir().then_some(DEFAULT_ROOT))
 }
 
 /// The arguments without effect, if the program was called as `ratelimit`.

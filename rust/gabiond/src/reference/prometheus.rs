@@ -8,8 +8,7 @@ use std::net::SocketAddr;
 
 use super::env::{error, resolve, Env};
 use super::mapper::{self, Labels, Mapping};
-use super::stats::{Stats, RESPONSE_TIME};
-use crate::member::Member;
+use super::stats::{Stats, Totals, RESPONSE_TIME};
 
 const BUCKETS: &[f64] = &[
     0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
@@ -52,9 +51,9 @@ impl Prometheus {
         }))
     }
 
-    pub(super) fn page(&self, stats: &Stats, member: &Member) -> String {
+    pub(super) fn page(&self, stats: &Stats, totals: Totals) -> String {
         let mut families = BTreeMap::<String, BTreeMap<String, f64>>::new();
-        for (name, count) in stats.counters(member) {
+        for (name, count) in totals {
             let (name, labels, mapping) = mapper::map(&self.mappings, &name, true);
             if !mapping.is_some_and(|mapping| mapping.drop) {
                 let family = families.entry(identifier(&name)).or_default();

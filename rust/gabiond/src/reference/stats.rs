@@ -5,10 +5,9 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock, PoisonError, RwLock};
 use std::time::Instant;
 
+use gabion::instance::ReloadRecord;
+use gabion::stats::{Cause, Tally};
 use regex::{Captures, Regex};
-
-use crate::member::Member;
-use crate::tally::Cause;
 
 /// How many series may be named after what requests contain, and how long such a name may be.
 const DYNAMIC_SERIES_MAX: usize = 10_000;
@@ -16,6 +15,9 @@ const DYNAMIC_NAME_BYTES: usize = 2_048;
 /// A slower call counts as taking this many milliseconds.
 const RESPONSE_MS_MAX: usize = 10_001;
 pub(super) const RESPONSE_TIME: &str = "ratelimit_server.ShouldRateLimit.response_time";
+
+/// Counter values by name.
+pub(super) type Totals = BTreeMap<String, u64>;
 
 /// A counter without cache-line padding, since there are many.
 #[derive(Debug, Default)]
@@ -128,8 +130,7 @@ impl Stats {
     }
 
     /// Every counter's total since the start.
-    pub(super) fn counters(&self, member: &Member) -> BTreeMap<String, u64> {
-        let (reloads, tally) = (member.reloads(), member.engine().tally());
+    pub(super) fn counters(&self, tally: &Tally, reloads: &ReloadRecord) -> Totals {
         let invalid = tally.of_cause(Cause::NoDomain) + tally.of_cause(Cause::NoDescriptors);
         let mut all = BTreeMap::from(
             [

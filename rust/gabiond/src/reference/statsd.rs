@@ -10,8 +10,7 @@ use socket2::{Domain, Socket, Type};
 
 use super::env::{error, Env};
 use super::mapper::{self, Labels, Mapping};
-use super::stats::{Stats, RESPONSE_TIME};
-use crate::member::Member;
+use super::stats::{Stats, Totals, RESPONSE_TIME};
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 const PACKET_BYTES: usize = 1_432;
@@ -31,7 +30,7 @@ pub(super) struct Statsd {
 /// The totals that the server has been sent.
 #[derive(Default)]
 struct Sent {
-    counters: BTreeMap<String, u64>,
+    counters: Totals,
     times: BTreeMap<u32, u64>,
 }
 
@@ -61,7 +60,7 @@ impl Statsd {
     }
 
     /// Flushes at every interval, and once more when `stop` is disconnected.
-    pub(super) fn run(&self, stats: &Stats, member: &Member, stop: &Receiver<()>) {
+    pub(super) fn run(&self, stats: &Stats, totals: impl Fn() -> Totals, stop: &Receiver<()>) {
         let (mut sent, mut socket) = (Sent::default(), None);
         let (mut running, mut failing) = (true, false);
         while running {
@@ -71,7 +70,7 @@ impl Statsd {
                 .take()
                 .filter(is_open)
                 .map_or_else(|| self.connect(), Ok);
-            let result = open.and_then(|open| send(open, self.lines(stats, member, &mut sent)));
+            let result = open.and_then(|open| send(open, self.lines(stats, totals(), &mut sent)));
             if let (Err(error), false) = (&result, failing) {
                 let (host, port) = &self.address;
                 tracing::warn!(
@@ -102,9 +101,9 @@ impl Statsd {
         })
     }
 
-    fn lines(&self, stats: &Stats, member: &Member, sent: &mut Sent) -> Vec<String> {
+    fn lines(&self, stats: &Stats, totals: Totals, sent: &mut Sent) -> Vec<String> {
         let mut lines = Vec::new();
-        for (name, total) in stats.counters(member) {
+        for (name, total) in totals {
             let added = total.wrapping_sub(sent.counters.insert(name.clone(), total).unwrap_or(0));
             lines.extend((added > 0).then(|| self.line(&name, &format!("{added}|c"))));
         }
