@@ -78,7 +78,7 @@ impl Explanation<'_> {
                     .with_attributes(table, |values| table.why_dropped(index, *why, values)),
                 (Some(why), _) => table.why_dropped(index, *why, &descriptor.entries()),
                 _ if entries.len() > MAX_DESCRIPTOR_ENTRIES => {
-                    "the descriptor has more entries than are looked at".to_owned()
+                    "the descriptor has too many entries to match".to_owned()
                 }
                 _ if rule.mode == Mode::Disabled => Miss::Disabled.to_string(),
                 (None, Some(miss)) if !picks => miss.to_string(),

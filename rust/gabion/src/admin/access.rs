@@ -36,7 +36,8 @@ impl Access<'_> {
         let (host, setting) = (request.host.as_deref(), self.setting);
         // DNS rebinding lets a web page reach loopback, but under its own host name.
         if self.exposure == Exposure::Loopback && !host.is_none_or(is_local) {
-            let error = "this server answers on loopback, and to its address or `localhost` only; \
+            let error =
+                "this server is on loopback and accepts only an IP address or `localhost`; \
                          set the Host header accordingly";
             return Some(Response::error(421, error));
         }

@@ -131,7 +131,13 @@ impl<'a> Controller<'a> {
                     era
                 }
             };
-            tracing::info!(domain, limiter, era, "the counters of a limiter were reset");
+            tracing::info!(
+                event = "limiter_reset",
+                domain,
+                limiter,
+                era,
+                "the counters of a limiter were reset"
+            );
             let domain = domain.to_owned();
             done.push(Reset { domain, era, reach });
         }
@@ -164,8 +170,23 @@ impl<'a> Controller<'a> {
             }
         };
         let share = share.map_or_else(|| "default".to_owned(), |share| share.to_string());
-        tracing::info!(flag, share, ?reach, "a flag was set");
+        let (scope, _) = describe(reach);
+        tracing::info!(
+            event = "flag_set",
+            flag,
+            share,
+            reach = scope,
+            "a flag was set"
+        );
         Ok(reach)
+    }
+}
+
+/// A reach's name, and its description.
+pub(super) fn describe(reach: Reach) -> (&'static str, &'static str) {
+    match reach {
+        Reach::Cluster => ("cluster", "here and, within moments, on every member"),
+        Reach::Local => ("local", "on this member only"),
     }
 }
 

@@ -48,7 +48,7 @@ impl Query {
 
     pub(super) fn one(&self, name: &'static str) -> Result<Option<&str>, Response> {
         if self.all(name).count() > 1 {
-            return Err(self.error(&format!("`{name}` is there twice")));
+            return Err(self.error(&format!("`{name}` is given twice")));
         }
         let value = self.all(name).next().map(std::str::from_utf8).transpose();
         value.map_err(|_| self.error(&format!("`{name}` is not UTF-8")))
@@ -91,7 +91,7 @@ pub fn parse_descriptor(mut text: &[u8]) -> Result<Descriptor, String> {
     let entries = parts.iter().chain([&part]).map(|part| {
         let shown = String::from_utf8_lossy(part);
         parse_entry(part).ok_or(format!(
-            "\"{shown}\" is no entry; write key=value,key=value"
+            "\"{shown}\" is not an entry; write key=value,key=value"
         ))
     });
     entries.collect()

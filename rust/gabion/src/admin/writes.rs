@@ -6,7 +6,7 @@ use gabion_rule::{Key, KeyHasher, Matching, OverrideUnit, Rule, RuleIdx, RuleTab
 use gabion_table::Forget;
 use serde_json::{json, Value};
 
-use super::commands::{CommandError, Controller};
+use super::commands::{describe, CommandError, Controller};
 use super::query::{parse_descriptor, parse_entry, Descriptor, Query};
 use super::{Admin, Request, Response};
 use crate::instance::{override_name, Limit};
@@ -35,14 +35,6 @@ pub async fn write(admin: &impl Admin, controller: Controller<'_>, request: &Req
         _ => Err(request.unrouted()),
     };
     done.map_or_else(|error| error, |body| Response::json(200, &body))
-}
-
-/// A reach's name, and its description.
-fn describe(reach: Reach) -> (&'static str, &'static str) {
-    match reach {
-        Reach::Cluster => ("cluster", "here and, within moments, on every member"),
-        Reach::Local => ("local", "on this member only"),
-    }
 }
 
 async fn set_flag(
@@ -96,7 +88,7 @@ impl<'a> Target<'a> {
         let entries: Option<Descriptor> = query.all("entry").map(parse_entry).collect();
         let entries = entries.ok_or_else(|| query.error("an entry has no `=`"))?;
         if entries.len() > gabion_rule::limits::MAX_DESCRIPTOR_ENTRIES {
-            return Err(query.error("more entries than a descriptor has"));
+            return Err(query.error("too many entries for one descriptor"));
         }
         let mut units = OverrideUnit::ALL.into_iter();
         let unit = units.find(|unit| override_name(*unit) == limiter);
@@ -134,7 +126,11 @@ async fn reset(
     let (limiter, (reach, scope)) = (target.limiter, describe(controller.reach));
     if !target.entries.is_empty() {
         let counters = reset_key(admin, controller, &target).await?;
-        tracing::info!(limiter, "one key of a limiter was reset");
+        tracing::info!(
+            event = "key_reset",
+            limiter,
+            "one key of a limiter was reset"
+        );
         let message = match counters.iter().all(|counter| counter["result"] == ABSENT) {
             true => format!("check the value: no count was found. The reset applies {scope}"),
             false => format!("the key was reset {scope}"),

@@ -57,6 +57,7 @@ impl Retained {
         if kept < removed.len() {
             let rules = removed.len() - kept;
             tracing::warn!(
+                event = "retention_dropped",
                 rules,
                 "the table has no space to retain removed rules' counts"
             );
