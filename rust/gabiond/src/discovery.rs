@@ -23,7 +23,7 @@ pub(crate) fn peers(config: Discovery, bind: SocketAddr) -> Peers {
 fn pods(config: Kubernetes, bind: SocketAddr, own: Option<SocketAddr>) -> KubernetesPeers {
     let place = Place::here().with_kubeconfig();
     for notice in place.notices() {
-        tracing::warn!("{notice}");
+        tracing::warn!(event = "config_warning", "{notice}");
     }
     let most = config.peers_max.unwrap_or(gabion::node::limits::MAX_PEERS);
     KubernetesPeers::new(config.watched, place, bind, own).capacity(most)

@@ -46,7 +46,7 @@ pub(crate) fn remedy(cause: Cause) -> Option<&'static str> {
         Cause::TooManyDescriptors => "remove storage.max_descriptor_count",
         Cause::KeyTooLong => "remove storage.max_key_bytes",
         Cause::OverrideIgnored => {
-            "it names no unit, or storage.override_cardinality is 0. The configured rules decide"
+            "it has no unit, or storage.override_cardinality is 0. The configured rules apply"
         }
         Cause::TooLarge => {
             "it exceeds server.max_request_bytes, storage.max_descriptor_bytes or 4096 \

@@ -76,7 +76,7 @@ fn message(name: &str) -> Option<MessageDescriptor> {
 }
 
 fn request_of(body: &[u8]) -> Result<RateLimitRequest, String> {
-    let form = message(REQUEST).ok_or_else(|| "the protocol is not there".to_owned())?;
+    let form = message(REQUEST).ok_or_else(|| "the protocol descriptors are missing".to_owned())?;
     let mut text = serde_json::Deserializer::from_slice(body);
     let read = DynamicMessage::deserialize(form, &mut text).map_err(|e| e.to_string())?;
     text.end().map_err(|e| e.to_string())?;

@@ -20,6 +20,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer};
 
 use gabion::runtime::{CUSTOM_FIELDS, DECISIONS_TARGET, DENIALS_TARGET};
+use gabion::sampling::text::is_unprintable;
 use serde_json::Value;
 
 use crate::config::LogFormat;
@@ -165,7 +166,7 @@ fn line(
     fields: &Fields,
     suppressed: u64,
 ) -> String {
-    match format {
+    let line = match format {
         LogFormat::Text => text(time, level, fields, suppressed),
         LogFormat::Logfmt => logfmt(time, level, target, fields, suppressed),
         LogFormat::Json if reference_names => {
@@ -173,7 +174,25 @@ fn line(
             json((time, "@"), &level, target, fields, suppressed)
         }
         LogFormat::Json => json((time, ""), level, target, fields, suppressed),
+    };
+    escape_unprintable(line, format)
+}
+
+/// Escapes control characters and direction overrides, which could forge or reorder lines. In JSON
+/// and logfmt they are inside JSON strings, so the escape is JSON's.
+fn escape_unprintable(line: String, format: LogFormat) -> String {
+    if !line.contains(is_unprintable) {
+        return line;
     }
+    let mut escaped = String::with_capacity(line.len());
+    for c in line.chars() {
+        let _ = match format {
+            _ if !is_unprintable(c) => escaped.write_char(c),
+            LogFormat::Text => write!(escaped, "{}", c.escape_default()),
+            LogFormat::Json | LogFormat::Logfmt => write!(escaped, "\\u{:04x}", u32::from(c)),
+        };
+    }
+    escaped
 }
 
 fn text(time: &str, level: &str, fields: &Fields, suppressed: u64) -> String {
@@ -333,5 +352,26 @@ mod tests {
             "key": "a=b\nfake line", "limit": 5, "rule": "plain", "suppressed_lines": 3,
         });
         assert_eq!(object, expected);
+    }
+
+    #[test]
+    fn every_format_escapes_control_characters_and_direction_overrides() {
+        let text = "\u{fc}\n\u{1b}\u{7f}\u{85}\u{2028}\u{202e}\u{2066}";
+        let fields = Fields {
+            message: text.to_owned(),
+            others: vec![("key".into(), text.into())],
+        };
+        let of = |format| line((format, false), "T", "INFO", "x", &fields, 0);
+        let rust = r"ü\n\u{1b}\u{7f}\u{85}\u{2028}\u{202e}\u{2066}";
+        let json = r#""ü\n\u001b\u007f\u0085\u2028\u202e\u2066""#;
+        assert_eq!(
+            of(LogFormat::Text),
+            format!("T INFO  {rust} key=\"{rust}\"")
+        );
+        let logfmt = format!("ts=T level=info msg={json} key={json} target=x");
+        assert_eq!(of(LogFormat::Logfmt), logfmt);
+        assert!(!of(LogFormat::Json).contains(is_unprintable));
+        let object: Value = serde_json::from_str(&of(LogFormat::Json)).unwrap();
+        assert_eq!([&object["message"], &object["key"]], [text, text]);
     }
 }

@@ -32,7 +32,7 @@ impl Reloads {
         let (answer, answered) = oneshot::channel();
         let answer = Some(answer);
         let _ = self.sender.send(ReloadRequest { why, answer });
-        let ended = "the process is ending, and nothing was changed".to_owned();
+        let ended = "the process is shutting down; nothing was changed".to_owned();
         answered.await.unwrap_or(Err(ended))
     }
 }

@@ -83,7 +83,7 @@ pub enum ServeError {
     #[error(transparent)]
     Start(#[from] StartError),
     /// A signal handler, thread or event loop could not be created.
-    #[error("the system gives no {what}: {error}. Raise the limits of this process")]
+    #[error("cannot create the {what}: {error}. Raise this process's resource limits")]
     System {
         /// The resource.
         what: &'static str,
@@ -91,7 +91,7 @@ pub enum ServeError {
         error: io::Error,
     },
     /// A server stopped unexpectedly.
-    #[error("the {which} server ended by itself: {why}")]
+    #[error("the {which} server stopped unexpectedly: {why}")]
     Ended {
         /// The server's name.
         which: &'static str,
@@ -134,7 +134,12 @@ fn allow_open_files() {
         maximum: limit.maximum,
     };
     if let Err(error) = setrlimit(Resource::Nofile, raised) {
-        tracing::info!(%error, "the limit of open files stays at {:?}", limit.current);
+        tracing::info!(
+            event = "file_limit_unchanged",
+            %error,
+            limit = limit.current,
+            "cannot raise the limit on open files"
+        );
     }
 }
 
@@ -187,11 +192,11 @@ async fn serve(
     tokio::spawn(systemd::keep_alive());
     tokio::select! {
         name = signals.next(&reloads) => {
-            tracing::info!("{name}: draining for at most {drain_timeout:?}");
+            tracing::info!(event = "draining", "{name}: draining for at most {drain_timeout:?}");
         }
         never = readiness.follow() => match never {},
         ended = &mut grpc => {
-            let why = format!("{ended:?}");
+            let why = ended.map_or_else(|error| error.to_string(), |()| "its task exited".into());
             return Err(ServeError::Ended { which: "gRPC", why });
         }
     }
@@ -205,7 +210,7 @@ async fn serve(
     if let Some(admin) = admin {
         admin.abort();
     }
-    tracing::info!("ended");
+    tracing::info!(event = "stopped", "gabiond has stopped");
     Ok(())
 }
 
@@ -225,6 +230,7 @@ async fn end<T, J>(
     let finished = tokio::time::timeout_at(until, all).await.is_ok();
     if !finished {
         tracing::warn!(
+            event = "drain_timeout",
             "clients still had connections open after {drain_timeout:?}; they are closed now"
         );
     }
@@ -240,7 +246,7 @@ fn start_reloads(
     xds: Option<Subscription>,
 ) -> Result<Reloads, ServeError> {
     let reloads = reload::start(member, origin).map_err(|error| ServeError::System {
-        what: "thread",
+        what: "reload thread",
         error,
     })?;
     member.set_reloader(reloads.clone());
@@ -325,8 +331,8 @@ async fn announce(
 ) -> Result<(), ServeError> {
     for notice in member.notices().iter() {
         match notice.strip_prefix(config::WARNING) {
-            Some(warning) => tracing::warn!("{warning}"),
-            None => tracing::info!("{notice}"),
+            Some(warning) => tracing::warn!(event = "config_warning", "{warning}"),
+            None => tracing::info!(event = "config_notice", "{notice}"),
         }
     }
     let deadline = Instant::now() + GOSSIP_BIND_TIMEOUT;
@@ -351,6 +357,7 @@ async fn announce(
     member.set_ports(views.into_iter().flatten().collect());
     let addresses = member.addresses();
     tracing::info!(
+        event = "started",
         "gabiond {} serves: envoy={} admin={} gossip={} rules={}",
         env!("CARGO_PKG_VERSION"),
         address_or_off(addresses.envoy.as_ref()),
@@ -449,7 +456,7 @@ impl Signals {
     fn new() -> Result<Self, ServeError> {
         let listen = |kind| {
             signal(kind).map_err(|error| ServeError::System {
-                what: "signals",
+                what: "signal handlers",
                 error,
             })
         };

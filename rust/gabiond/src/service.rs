@@ -31,7 +31,7 @@ impl Service {
     pub fn decide(&self, request: &RateLimitRequest) -> Result<RateLimitResponse, &'static str> {
         if request.domain.is_empty() {
             self.engine.fail_open(Cause::NoDomain, 1);
-            return Err("the request names no domain");
+            return Err("the request has no domain");
         }
         if request.descriptors.is_empty() {
             self.engine.fail_open(Cause::NoDescriptors, 1);

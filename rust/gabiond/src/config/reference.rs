@@ -243,7 +243,7 @@ impl Walk {
             return;
         }
         if self.files.len() >= REFERENCE_FILES {
-            let why = format!("more than {REFERENCE_FILES} files; join some of them");
+            let why = format!("more than {REFERENCE_FILES} files; merge some of them");
             return self.errors.push(error_at(path, why));
         }
         match read_config(path) {

@@ -51,7 +51,7 @@ pub fn explain(engine: &Engine, request: &RateLimitRequest, bound: &BoundOf<'_>)
     };
     let descriptors = request.descriptors.iter().zip(0..).map(|(descriptor, at)| {
         let otherwise = match descriptor.limit {
-            Some(_) => "the request brings a limit of its own, which is counted instead",
+            Some(_) => "the descriptor has a limit override, which applies instead",
             None => "the request exceeds storage.max_key_bytes or max_descriptor_count",
         };
         explanation.descriptor(at, &keys_and_values(descriptor), otherwise)

@@ -52,6 +52,7 @@ fn warn(policy: &Policy, tally: &RuleTally, check: &Check) {
     };
     if tally.overdraft_warning.pass(gabion::driver::monotonic_ns()) {
         tracing::warn!(
+            event = "overdraft_needed",
             rule = rule.name,
             domain = rule.domain,
             hits = check.hits,

@@ -33,7 +33,7 @@ pub(crate) fn write(member: &Member, page: &mut Page<'_, '_>) -> fmt::Result {
     )?;
     page.counter(
         "gabion_descriptors",
-        "Descriptors looked at",
+        "Descriptors received",
         tally.descriptors.get(),
     )?;
     page.counter(
@@ -44,7 +44,7 @@ pub(crate) fn write(member: &Member, page: &mut Page<'_, '_>) -> fmt::Result {
     let (logged, thinned) = observer.denials_logged();
     page.counters(
         "gabion_denials",
-        "Denials and would-be denials by whether they were logged or thinned out",
+        "Denials and would-be denials by whether they were logged or throttled",
         [
             ([("log", "written")], logged),
             ([("log", "thinned")], thinned),

@@ -29,11 +29,7 @@ pub(super) fn write(ports: &[(&'static str, View)], page: &mut Page<'_, '_>) -> 
         let counts = view.events().counts().into_iter();
         counts.map(|(event, count)| ([("port", *port), ("event", event)], count))
     });
-    page.counters(
-        "gabion_port_events",
-        "What happened to connections, by event",
-        events,
-    )?;
+    page.counters("gabion_port_events", "Connection events, by kind", events)?;
     let resets = [
         ("protocol_error", Failure::ProtocolError),
         ("refused", Failure::Refused),
@@ -53,12 +49,12 @@ pub(super) fn write(ports: &[(&'static str, View)], page: &mut Page<'_, '_>) -> 
     let of = |pick: fn(&Arc<Source>) -> u64| tls().map(move |(port, tls)| (label(port), pick(tls)));
     page.gauges(
         "gabion_tls_certificate_expiry_timestamp_seconds",
-        "When the certificate of a port ends, seconds since 1970",
+        "When a port's certificate expires, seconds since 1970",
         tls().filter_map(|(port, tls)| Some((label(port), tls.expires_unix_s()?))),
     )?;
     page.counters(
         "gabion_tls_reloads",
-        "Certificates taken from changed files",
+        "Certificates reloaded from changed files",
         of(|t| t.reloads()),
     )?;
     page.counters(

@@ -30,14 +30,14 @@ impl Exporters {
         // Notices are logged at the info level, which that service's default hides.
         if !tracing::enabled!(tracing::Level::INFO) {
             for note in &process.notes {
-                tracing::warn!(target: TARGET, "{note}");
+                tracing::warn!(target: TARGET, event = "config_notice", "{note}");
             }
             for notice in member
                 .notices()
                 .iter()
                 .filter(|n| !process.notes.contains(n) && !n.starts_with(config::WARNING))
             {
-                tracing::warn!("{notice}");
+                tracing::warn!(event = "config_notice", "{notice}");
             }
         }
         let stats = process.stats.as_ref();
@@ -125,11 +125,21 @@ fn serve(
     });
     match Gate::bind(&address.into(), bounds, None) {
         Ok(gate) => {
-            tracing::info!("{variable} serves: {}", gate.bound());
+            tracing::info!(
+                event = "monitoring_started",
+                "{variable} serves: {}",
+                gate.bound()
+            );
             tokio::spawn(async move { axum::serve(gate, router).await });
         }
         Err(error) => {
-            tracing::error!(variable, %address, %error, "a monitoring port is not served")
+            tracing::error!(
+                event = "monitoring_bind_failed",
+                variable,
+                %address,
+                %error,
+                "a monitoring port is not served"
+            );
         }
     }
 }

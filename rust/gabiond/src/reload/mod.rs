@@ -18,6 +18,7 @@ pub use crate::reload_queue::{Outcome, Reloads};
 
 use crate::config::{read_bounded, Config, FullConfig, StateSettings};
 use crate::limits::{CHANGES_LOGGED, CONFIG_BYTES, WATCH_EVERY, WATCH_TIME_PART};
+use crate::logging::RELOAD_TARGET;
 use crate::member::Member;
 use crate::reference::Process;
 use crate::reload_queue::ReloadRequest;
@@ -119,7 +120,7 @@ impl Reloader {
                     let is_due = self.origin.watch.is_due();
                     pause = WATCH_EVERY.max(cpu_time().saturating_sub(before) * WATCH_TIME_PART);
                     if is_due {
-                        self.reload("its files changed", false);
+                        self.reload("a watched file changed", false);
                     }
                 }
                 Err(mpsc::RecvTimeoutError::Disconnected) => return,
@@ -163,7 +164,8 @@ impl Reloader {
             Err(errors) => {
                 let errors = errors.replace('\n', "; ");
                 tracing::error!(
-                    "{why}, and the new configuration was refused; the one in force stays: {errors}"
+                    event = "reload_refused",
+                    "{why}: the new configuration was refused; the active one stays: {errors}"
                 );
                 member.runtime.record_reload(Some(errors.clone()));
                 Err(errors)
@@ -193,23 +195,29 @@ fn cpu_time() -> std::time::Duration {
 /// Logs the changes of a reload, and returns the summary line.
 fn log_applied(why: &str, applied: &Applied) -> String {
     let summary = format!("{why}: {applied}");
-    tracing::info!(target: crate::logging::RELOAD_TARGET, "{summary}");
+    tracing::info!(target: RELOAD_TARGET, event = "reloaded", "{summary}");
     for change in applied.changes.iter().take(CHANGES_LOGGED) {
-        tracing::info!(target: crate::logging::RELOAD_TARGET, "reload: {change}");
+        tracing::info!(target: RELOAD_TARGET, event = "rule_changed", "reload: {change}");
     }
     let more = applied.changes.len().saturating_sub(CHANGES_LOGGED);
     if more > 0 {
-        tracing::info!("reload: {more} more rules changed");
+        tracing::info!(
+            event = "rule_changes_omitted",
+            "reload: {more} more rules changed"
+        );
     }
     for notice in &applied.notices {
         match notice.strip_prefix(crate::config::WARNING) {
-            Some(warning) => tracing::warn!("reload: {warning}"),
-            None => tracing::info!(target: crate::logging::RELOAD_TARGET, "reload: {notice}"),
+            Some(warning) => tracing::warn!(event = "config_warning", "reload: {warning}"),
+            None => {
+                tracing::info!(target: RELOAD_TARGET, event = "config_notice", "reload: {notice}");
+            }
         }
     }
     if !applied.restart.is_empty() {
         tracing::warn!(
-            "reload: what changed here takes effect at the next start only: {}",
+            event = "restart_required",
+            "reload: a change to these settings takes effect at the next start only: {}",
             applied.restart.join(", ")
         );
     }

@@ -59,6 +59,7 @@ impl Subscription {
             let causes = std::iter::successors(Some(&*error as &dyn Error), |&e| e.source());
             let cause = causes.last().map(ToString::to_string);
             tracing::warn!(
+                event = "xds_stream_failed",
                 server = self.settings.url,
                 error = cause,
                 "the xDS stream failed; keeping the active rules and reconnecting in {delay:.1?}"
@@ -117,7 +118,10 @@ impl Client<'_> {
     }
 
     fn refuse(&self, error: String) {
-        tracing::error!("an xDS update cannot be decoded; keeping the active rules: {error}");
+        tracing::error!(
+            event = "reload_refused",
+            "an xDS update cannot be decoded; keeping the active rules: {error}"
+        );
         self.member.runtime.record_reload(Some(error));
     }
 
