@@ -9,6 +9,7 @@ use gabion_node::RuleBound;
 use gabion_rule::policy::FlagSpec;
 use gabion_rule::{CounterIdentity, OverrideUnit, Pace, Rule, RuleIdx, RuleTable, Share};
 use gabion_table::{Mem, Table, TableStats};
+use serde_core::ser::{Serialize, SerializeStruct, Serializer};
 use serde_json::Value;
 
 use crate::sampling::Samples;
@@ -116,7 +117,7 @@ impl State {
 }
 
 /// The reloads of a process.
-#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReloadRecord {
     /// Configurations that were applied after the first.
     pub done: u64,
@@ -124,6 +125,16 @@ pub struct ReloadRecord {
     pub refused: u64,
     /// Why the last one was refused; `None` when the last one is active.
     pub last_refusal: Option<String>,
+}
+
+impl Serialize for ReloadRecord {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut record = serializer.serialize_struct("ReloadRecord", 3)?;
+        record.serialize_field("done", &self.done)?;
+        record.serialize_field("refused", &self.refused)?;
+        record.serialize_field("last_refusal", &self.last_refusal)?;
+        record.end()
+    }
 }
 
 /// A declared flag as it is now.

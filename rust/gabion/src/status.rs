@@ -3,7 +3,7 @@
 use gabion_driver::bound_json;
 use gabion_rule::{Algorithm, Overdraft, RuleIdx};
 use gabion_table::TableStats;
-use serde::{Serialize, Serializer};
+use serde_core::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::{json, Value};
 
 use crate::instance::{FlagState, Instance, Limit};
@@ -19,13 +19,23 @@ impl<I: Iterator<Item = Value> + Clone> Serialize for Streamed<I> {
     }
 }
 
-#[derive(Serialize)]
+/// One JSON object: the fields of `common`, those of `extra`, then `rules`.
 struct Snapshot<R> {
-    #[serde(flatten)]
     common: Value,
-    #[serde(flatten)]
     extra: Value,
     rules: R,
+}
+
+impl<R: Serialize> Serialize for Snapshot<R> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut map = serializer.serialize_map(None)?;
+        let objects = [self.common.as_object(), self.extra.as_object()];
+        for (name, value) in objects.into_iter().flatten().flatten() {
+            map.serialize_entry(name, value)?;
+        }
+        map.serialize_entry("rules", &self.rules)?;
+        map.end()
+    }
 }
 
 /// The whole state, plus the fields of the object `extra`.

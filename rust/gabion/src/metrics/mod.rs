@@ -1,19 +1,38 @@
 //! Prometheus metrics, read at the time of a scrape. The number of series is bounded.
 
 mod gossip;
-mod page;
+mod label;
 mod rules;
+
+// Tests build both writers to compare them, but only one is exported.
+#[cfg(any(test, feature = "prometheus-client"))]
+#[cfg_attr(test, allow(unreachable_pub))]
+mod page;
+#[cfg(test)]
+mod tests;
+#[cfg(any(test, not(feature = "prometheus-client")))]
+#[cfg_attr(test, allow(unreachable_pub))]
+mod text;
+#[cfg(any(test, not(feature = "prometheus-client")))]
+#[cfg_attr(test, allow(unreachable_pub))]
+mod value;
 
 use std::fmt;
 
 use gabion_table::TableStats;
+#[cfg(feature = "prometheus-client")]
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{prometheus_text, text, DescriptorEncoder};
-use prometheus_client::registry::Registry;
+#[cfg(feature = "prometheus-client")]
+use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue as GaugeValue};
 
-use page::seconds;
-pub use page::{label, values_label, Page, LABEL_BYTES};
+pub use label::{label, values_label, LABEL_BYTES};
+#[cfg(feature = "prometheus-client")]
+pub use page::Page;
 pub use rules::{RuleCounter, RULE_COUNTERS};
+#[cfg(not(feature = "prometheus-client"))]
+pub use text::Page;
+#[cfg(not(feature = "prometheus-client"))]
+use value::GaugeValue;
 
 use crate::instance::{Instance, State, Summary};
 use crate::sampling::{Samples, BOUNDS_NS};
@@ -21,6 +40,9 @@ use crate::stats::Cause;
 
 /// The label value of the series that rules without their own share.
 pub const OTHERS: &str = "(others)";
+
+const NO_LABELS: [(&str, &str); 0] = [];
+const CPU_SECONDS: (&str, &str) = ("process_cpu_seconds", "User and system time of the process");
 
 /// An exposition format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +65,7 @@ impl Format {
     /// Its media type.
     pub fn content_type(self) -> &'static str {
         match self {
-            Format::Prometheus => prometheus_text::CONTENT_TYPE,
+            Format::Prometheus => "text/plain; version=0.0.4; charset=utf-8",
             Format::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
         }
     }
@@ -85,15 +107,17 @@ impl Scrape {
 
     /// The page as text.
     pub fn render(self, format: Format) -> String {
-        let mut registry = Registry::default();
-        registry.register_collector(Box::new(self));
         let mut out = String::with_capacity(64 << 10);
         // Writing into a string cannot fail.
-        let _ = match format {
-            Format::Prometheus => prometheus_text::encode(&mut out, &registry),
-            Format::OpenMetrics => text::encode(&mut out, &registry),
-        };
+        #[cfg(feature = "prometheus-client")]
+        let _ = page::encode(self, format, &mut out);
+        #[cfg(not(feature = "prometheus-client"))]
+        let _ = text::encode(|page| self.write(page), format, &mut out);
         out
+    }
+
+    fn write(&self, page: &mut Page<'_, '_>) -> fmt::Result {
+        self.0.iter().try_for_each(|section| section(page))
     }
 }
 
@@ -103,11 +127,29 @@ impl fmt::Debug for Scrape {
     }
 }
 
+#[cfg(feature = "prometheus-client")]
 impl Collector for Scrape {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut page = Page::new(&mut encoder);
-        self.0.iter().try_for_each(|write| write(&mut page))
+        let encoder = &mut encoder;
+        self.write(&mut Page { encoder })
     }
+}
+
+#[allow(clippy::missing_errors_doc)] // every error is the underlying writer's
+impl Page<'_, '_> {
+    /// Writes a counter without labels.
+    pub fn counter(&mut self, name: &str, help: &str, count: u64) -> fmt::Result {
+        self.counters(name, help, [(NO_LABELS, count)])
+    }
+
+    /// Writes a gauge without labels.
+    pub fn gauge<V: GaugeValue>(&mut self, name: &str, help: &str, value: V) -> fmt::Result {
+        self.gauges(name, help, [(NO_LABELS, value)])
+    }
+}
+
+fn seconds(ns: u64) -> f64 {
+    ns as f64 / 1e9
 }
 
 fn lifecycle(summary: &Summary, page: &mut Page<'_, '_>) -> fmt::Result {

@@ -1,0 +1,48 @@
+//! Shortens names so that label values have a bounded length.
+
+use crate::sampling::text::{fnv1a, FNV_START};
+
+/// The maximum length of a label value, in bytes.
+pub const LABEL_BYTES: usize = 64;
+
+/// A name as a label's value: as it is, or its beginning and a hash of all of it.
+pub fn label(name: &str) -> String {
+    if name.len() <= LABEL_BYTES {
+        return name.to_owned();
+    }
+    cut(name, fnv1a(FNV_START, name.as_bytes()))
+}
+
+/// Values of descriptors as a label's value, the same way; `hash` is of all of them.
+pub fn values_label(text: &str, hash: u64) -> String {
+    if text.len() <= LABEL_BYTES {
+        return text.to_owned();
+    }
+    cut(text, hash)
+}
+
+fn cut(name: &str, hash: u64) -> String {
+    let mut end = LABEL_BYTES - 17;
+    while !name.is_char_boundary(end) {
+        end -= 1;
+    }
+    format!("{}~{hash:016x}", &name[..end])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_name_is_cut_and_still_told_apart() {
+        assert_eq!(label("short"), "short");
+        let (a, b) = ("ü".repeat(100) + "a", "ü".repeat(100) + "b");
+        assert!(label(&a).len() <= LABEL_BYTES && label(&a).starts_with("üüü"));
+        assert_ne!(label(&a), label(&b));
+        assert_eq!(
+            fnv1a(FNV_START, b"foobar"),
+            0x8594_4171_f739_67e8,
+            "FNV-1a's published example"
+        );
+    }
+}
