@@ -1,25 +1,25 @@
-"""How a room (a crate) is built and tested. Every room has targets of the same names:
+"""Macros that build and test a crate. Every crate has the same targets:
 
-    //rust/ROOM:ROOM            the library
-    //rust/ROOM:unit_test       the tests inside it
-    //rust/ROOM:NAME_test       tests/NAME.rs, for every such file
-    //rust/ROOM:it_test         tests/it/main.rs and its modules
-    //rust/ROOM:example_NAME    examples/NAME.rs, for every such file
-    //rust/ROOM:clippy          clippy over the library and its unit tests
-    //rust/ROOM:srcs            its sources
+    //rust/CRATE:CRATE           the library
+    //rust/CRATE:unit_test       the tests inside it
+    //rust/CRATE:NAME_test       tests/NAME.rs, for every such file
+    //rust/CRATE:it_test         tests/it/main.rs and its modules
+    //rust/CRATE:example_NAME    examples/NAME.rs, for every such file
+    //rust/CRATE:clippy          clippy over the library and its unit tests
+    //rust/CRATE:srcs            its sources
 """
 
 load("@crates//:defs.bzl", "aliases", "all_crate_deps")
 load("@rules_rust//cargo:defs.bzl", "cargo_build_script")
 load("@rules_rust//rust:defs.bzl", "rust_binary", "rust_clippy", "rust_library", "rust_test")
 
-# The version in the root Cargo.toml; tools/tidy sees to it that they are the same.
+# The version in the root Cargo.toml; tools/tidy checks that they match.
 VERSION = "0.1.0"
 
-# The oldest compiler, as there: clippy asks for nothing newer.
+# The minimum Rust version, also from there, so that clippy suggests nothing newer.
 _RUST_VERSION = "1.95"
 
-# Rooms are optimised a little even in quick builds: their tests take millions of steps. All checks
+# Crates are optimised a little even in quick builds: their tests take millions of steps. All checks
 # stay on.
 FLAGS = select({
     "//tools/bazel:fastbuild": [
@@ -48,12 +48,12 @@ def room(
         exclude = [],
         test_data = [],
         test_env = {}):
-    """The library of a room, its unit tests, and clippy.
+    """The library of a crate, its unit tests, and clippy.
 
     Args:
-      name: the room.
+      name: the crate's directory.
       crate_name: as Rust code names it.
-      deps: libraries of other rooms. Crates from elsewhere come from Cargo.toml.
+      deps: libraries of other workspace crates. Third-party crates come from Cargo.toml.
       crate_features: the Cargo features to enable.
       compile_data: files that the code includes.
       build_data: files that build.rs reads; None where there is no build.rs.
@@ -72,7 +72,7 @@ def room(
             proc_macro_deps = all_crate_deps(build_proc_macro = True),
         )
 
-    # A guide names what these say, and the module is built once for each nginx.
+    # For tests that check guides against the sources, and for the per-nginx module builds.
     native.filegroup(
         name = "srcs",
         srcs = native.glob(["src/**/*.rs"]),
@@ -120,7 +120,7 @@ def room(
     )
 
 def binary(name, srcs, crate_root, deps, **kwargs):
-    """A program of a room."""
+    """A program of a crate."""
     rust_binary(
         name = name,
         srcs = srcs,
@@ -137,7 +137,7 @@ def integration_tests(deps, data = [], env = {}, tags = {}, sizes = {}, args = {
     """A test for each file of tests/, and a program for each of examples/.
 
     Args:
-      deps: libraries of rooms, this room's first.
+      deps: libraries of workspace crates, this crate's first.
       data: files and programs that the tests read and run.
       env: variables for all of them.
       tags: tags for a test, by the name of its file.

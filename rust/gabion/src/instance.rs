@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::sampling::Samples;
 use crate::stats::{RuleCounts, Tally};
 
-/// The most table rows that one page reads to count live keys.
+/// The maximum number of table rows that one request scans to count live keys.
 pub const ROWS_PER_PAGE: u64 = 2 << 20;
 /// The domain under which limit overrides are reported.
 pub const OVERRIDE_DOMAIN: &str = "(overrides)";
@@ -25,7 +25,7 @@ pub fn override_name(unit: OverrideUnit) -> String {
     format!("override:{}", unit.word())
 }
 
-/// One configuration of a running limiter.
+/// A running limiter, seen under one loaded configuration.
 pub trait Instance {
     /// The memory of its counter tables.
     type Mem: Mem;
@@ -39,7 +39,7 @@ pub trait Instance {
     /// The state of a rule. The indices after the last rule are those of [`Instance::overrides`].
     fn rule_state(&self, index: usize) -> RuleState<'_, Self::Mem>;
 
-    /// The units of the limit overrides that requests may bring.
+    /// The units of the limit overrides that requests may carry.
     fn overrides(&self) -> &[OverrideUnit] {
         &[]
     }
@@ -47,7 +47,7 @@ pub trait Instance {
     /// Cluster time, in nanoseconds since 1970.
     fn now_ns(&self) -> u64;
 
-    /// Everything that does not belong to one rule.
+    /// The state that is not specific to one rule.
     fn summary(&self) -> Summary;
 
     /// Samples of its decisions, if it takes any.
@@ -72,13 +72,13 @@ pub struct RuleState<'a, M: Mem> {
 /// The state of a limiter as a whole.
 #[derive(Default)]
 pub struct Summary {
-    /// Whether it takes traffic.
+    /// Whether it is ready for traffic.
     pub state: State,
     /// The time since it started.
     pub uptime: Duration,
-    /// Its reloads.
+    /// Its configuration reloads.
     pub reloads: ReloadRecord,
-    /// What the operator should know about the configuration.
+    /// Warnings about the configuration, for the operator.
     pub notices: Vec<String>,
     /// Its decisions so far.
     pub tally: Arc<Tally>,
@@ -86,27 +86,27 @@ pub struct Summary {
     pub flags: Vec<FlagState>,
     /// Each counter table, with its zone's name if it has one.
     pub tables: Vec<(Option<String>, TableStats)>,
-    /// All zeros without a state file.
+    /// Statistics of the state file; all zeros without one.
     pub state_file: StateStatus,
     /// [`gabion_driver::DriverSnapshot::json`], which can come from another process; null without
     /// gossip.
     pub gossip: Value,
 }
 
-/// Where a member is in its life.
+/// A member's lifecycle phase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum State {
-    /// Not all of its parts are there, or its peers were not heard yet.
+    /// Still initializing, or waiting for first contact with its peers.
     #[default]
     Starting,
     /// Serving.
     Ready,
-    /// Finishing what is open.
+    /// Shutting down, and finishing requests in flight.
     Draining,
 }
 
 impl State {
-    /// Its word in snapshots.
+    /// Its name in snapshots and metrics.
     pub fn word(self) -> &'static str {
         match self {
             State::Starting => "starting",
@@ -116,14 +116,14 @@ impl State {
     }
 }
 
-/// The reloads of a process.
+/// The outcomes of a process's configuration reloads.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReloadRecord {
     /// Configurations that were applied after the first.
     pub done: u64,
-    /// Configurations that were refused.
+    /// Configurations that were rejected.
     pub refused: u64,
-    /// Why the last one was refused; `None` when the last one is active.
+    /// Why the last one was rejected; `None` when the last one is active.
     pub last_refusal: Option<String>,
 }
 
@@ -137,16 +137,16 @@ impl Serialize for ReloadRecord {
     }
 }
 
-/// A declared flag as it is now.
+/// A declared feature flag and its current setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FlagState {
     /// Its name.
     pub name: String,
-    /// What its declaration says.
+    /// The default from its declaration.
     pub default: Share,
-    /// The attribute that a share is a share of the values of.
+    /// The request attribute whose value decides whether a partial rollout applies.
     pub by: Option<String>,
-    /// What it was set to.
+    /// The override set at run time, if any.
     pub set: Option<Share>,
 }
 
@@ -219,13 +219,13 @@ impl<'a, M: Mem> Limit<'a, M> {
         self.state.table.map_or(0, |(table, at)| table.capacity(at))
     }
 
-    /// Whether counting its keys takes a scan. It does not for an idle rule.
+    /// Whether counting its keys requires a table scan. An idle rule needs none.
     pub(crate) fn needs_scan(&self, now_ns: u64) -> bool {
         let table = self.state.table;
         table.is_some_and(|(table, at)| table.occupancy(at, now_ns, 0).looked_at < self.capacity())
     }
 
-    /// How many rows each of `limits` may scan for one page.
+    /// How many rows each of `limits` may scan for one request.
     pub(crate) fn scan_budget(limits: impl Iterator<Item = Self>, now_ns: u64) -> u64 {
         let busy = limits.filter(|limit| limit.needs_scan(now_ns));
         ROWS_PER_PAGE / (busy.count() as u64).max(1)

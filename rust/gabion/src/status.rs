@@ -10,7 +10,7 @@ use crate::instance::{FlagState, Instance, Limit};
 use crate::metrics::table_counters;
 use crate::stats::{Cause, RuleCounts, Tally, LEFT_OUT};
 
-/// A JSON array whose items are built one at a time, so that only the text of a long one is held.
+/// A JSON array whose items are built one at a time, so that only its text is held in memory.
 pub(crate) struct Streamed<I>(pub(crate) I);
 
 impl<I: Iterator<Item = Value> + Clone> Serialize for Streamed<I> {

@@ -1,4 +1,4 @@
-//! Metrics of gossip. A member without it has every family too, so that alerts find them.
+//! Gossip metrics. Every family is exported even without gossip, so that alerts can rely on it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,24 +14,24 @@ use super::Page;
 /// Name after `gabion_gossip_`, JSON pointer into the driver's status, and help.
 #[rustfmt::skip]
 const GAUGES: [(&str, &str, &str); 7] = [
-    ("peers_unreachable", "/unreachable_peers", "Peers that may be counting alone"),
-    ("peers_discovered", "/discovered_peers", "Peers that discovery named last"),
-    ("cells", "/node_counters/cells", "Replicated counters held beside the table"),
+    ("peers_unreachable", "/unreachable_peers", "Unreachable peers that may be counting alone"),
+    ("peers_discovered", "/discovered_peers", "Peers in the latest discovery result"),
+    ("cells", "/node_counters/cells", "Replicated counters held outside the counter table"),
     ("cell_bytes", "/node_counters/cell_bytes", "Memory of the replicated counters"),
     ("epochs", "/node_counters/shelves", "(limiter, epoch) pairs held"),
-    ("origins", "/node_counters/origins", "Origins known"),
+    ("origins", "/node_counters/origins", "Known origins of replicated counts"),
     ("registers", "/node_counters/registers", "Reset generations and flags held"),
 ];
 
-/// The same after `gabion_` and before `_seconds`.
+/// Like [`GAUGES`], for durations named `gabion_NAME_seconds`.
 #[rustfmt::skip]
 const TIMES: [(&str, &str, &str); 3] = [
     ("clock_correction", "/clock_correction_ns", "Cluster time minus this host's clock"),
     ("gossip_staleness", "/node_counters/staleness_ns", "Age of the oldest unreplicated update"),
-    ("gossip_state_age", "/age_ms", "Age of the gossip state that another process posted"),
+    ("gossip_state_age", "/age_ms", "Age of the gossip state published by another process"),
 ];
 
-/// The same after `gabion_peer_`, within one peer.
+/// Like [`TIMES`], for `gabion_peer_NAME_seconds`. Pointers are relative to one peer.
 #[rustfmt::skip]
 const PEER_TIMES: [(&str, &str, &str); 4] = [
     ("round_trip", "/rtt_ns", "Smoothed round-trip time to the peer"),
@@ -54,7 +54,7 @@ const COUNTERS: [(&str, &str, &str, &str, Fields); 5] = [
         &[("in", "rows_in"), ("out", "rows_out")]),
     ("gabion_clock_changes", "Changes of the cluster clock by kind", "kind", "node_counters",
         &[("step", "clock_steps"), ("slew", "clock_slews")]),
-    ("gabion_gossip_errors", "Errors of the socket and the loop by kind", "kind", "driver_counters",
+    ("gabion_gossip_errors", "Socket and gossip loop errors by kind", "kind", "driver_counters",
         &[("send", "send_errors"), ("send_wait", "send_waits"), ("receive", "receive_errors"),
           ("socket", "socket_faults"), ("bind", "bind_failures"), ("restart", "restarts"),
           ("discovery_ended", "discovery_ended")]),
@@ -68,7 +68,7 @@ fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
-/// A time whose field is named after its unit.
+/// Reads a duration in nanoseconds if the field ends in `_ns`, and otherwise in milliseconds.
 fn seconds(object: &Value, pointer: &str) -> Option<f64> {
     let per_second = if pointer.ends_with("_ns") { 1e9 } else { 1e3 };
     let time = object.pointer(pointer)?.as_f64()?;
@@ -93,10 +93,18 @@ pub(super) fn write(state: &Value, peers_max: usize, page: &mut Page<'_, '_>) ->
     let derived = [
         ("configured", configured, "1 when gossip is configured"),
         ("up", running, "1 while gossip runs and has its socket"),
-        ("peers_known", known, "Peers that are known"),
-        ("peers_up", up, "Peers that were heard recently"),
-        ("peers_deaf", one_way, "Peers that do not hear this member"),
-        ("peers_without_series", hidden, "Peers without own series"),
+        ("peers_known", known, "Known peers"),
+        ("peers_up", up, "Peers that sent a frame recently"),
+        (
+            "peers_deaf",
+            one_way,
+            "Peers not receiving from this member",
+        ),
+        (
+            "peers_without_series",
+            hidden,
+            "Peers without their own series",
+        ),
         ("rule_differences", differing, "Rules that differ on a peer"),
     ];
     let read = GAUGES.map(|(name, at, help)| (name, state.pointer(at).map_or(0, count), help));
@@ -123,7 +131,7 @@ fn discovery(sources: &[Value], page: &mut Page<'_, '_>) -> fmt::Result {
     };
     page.gauges(
         "gabion_discovery_peers",
-        "Peers that a discovery source named last",
+        "Peers in a discovery source's latest result",
         sources().filter_map(|(label, source)| Some(([label], source["peers"].as_u64()?))),
     )?;
     page.gauges(
@@ -147,7 +155,7 @@ fn each_peer(peers: &[Value], peers_max: usize, page: &mut Page<'_, '_>) -> fmt:
     let sorted: BTreeMap<_, _> = labelled.collect();
     let peers = || sorted.iter().take(peers_max);
     let up = peers().map(|(label, peer)| (*label, u64::from(peer["up"] == true)));
-    page.gauges("gabion_peer_up", "1 while the peer is heard", up)?;
+    page.gauges("gabion_peer_up", "1 while the peer is up", up)?;
     for (name, pointer, help) in PEER_TIMES {
         let series = peers().filter_map(|(label, peer)| Some((*label, seconds(peer, pointer)?)));
         page.gauges(&format!("gabion_peer_{name}_seconds"), help, series)?;
@@ -193,7 +201,7 @@ pub(super) fn events(state: &Value, repeat: bool, page: &mut Page<'_, '_>) -> fm
     all.retain(|(_, name, _)| !is_gauge(name));
     for (name, help) in [
         ("rows_resent", "Rows sent again after a loss"),
-        ("frames_lost", "Frames found lost by a gap in acks"),
+        ("frames_lost", "Lost frames, detected by gaps in acks"),
     ] {
         let value = count(&state["node_counters"][name]);
         page.counter(&format!("gabion_gossip_{name}"), help, value)?;

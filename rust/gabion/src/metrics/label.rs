@@ -5,23 +5,23 @@ use crate::sampling::text::{fnv1a, FNV_START};
 /// The maximum length of a label value, in bytes.
 pub const LABEL_BYTES: usize = 64;
 
-/// A name as a label's value: as it is, or its beginning and a hash of all of it.
+/// Returns `name` as a label value. A long name is truncated and ends in a hash of the whole.
 pub fn label(name: &str) -> String {
     if name.len() <= LABEL_BYTES {
         return name.to_owned();
     }
-    cut(name, fnv1a(FNV_START, name.as_bytes()))
+    truncate(name, fnv1a(FNV_START, name.as_bytes()))
 }
 
-/// Values of descriptors as a label's value, the same way; `hash` is of all of them.
+/// Like [`label`], for descriptor values. `hash` must cover all the values.
 pub fn values_label(text: &str, hash: u64) -> String {
     if text.len() <= LABEL_BYTES {
         return text.to_owned();
     }
-    cut(text, hash)
+    truncate(text, hash)
 }
 
-fn cut(name: &str, hash: u64) -> String {
+fn truncate(name: &str, hash: u64) -> String {
     let mut end = LABEL_BYTES - 17;
     while !name.is_char_boundary(end) {
         end -= 1;
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_name_is_cut_and_still_told_apart() {
+    fn long_names_are_truncated_and_stay_distinct() {
         assert_eq!(label("short"), "short");
         let (a, b) = ("ü".repeat(100) + "a", "ü".repeat(100) + "b");
         assert!(label(&a).len() <= LABEL_BYTES && label(&a).starts_with("üüü"));

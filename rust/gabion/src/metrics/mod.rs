@@ -1,4 +1,4 @@
-//! Prometheus metrics, read at the time of a scrape. The number of series is bounded.
+//! Prometheus metrics, collected on each scrape. The number of series is bounded.
 
 mod gossip;
 mod label;
@@ -38,7 +38,7 @@ use crate::instance::{Instance, State, Summary};
 use crate::sampling::{Samples, BOUNDS_NS};
 use crate::stats::Cause;
 
-/// The label value of the series that rules without their own share.
+/// The label value of the series shared by all rules that lack their own.
 pub const OTHERS: &str = "(others)";
 
 const NO_LABELS: [(&str, &str); 0] = [];
@@ -73,7 +73,7 @@ impl Format {
 
 type Section = Box<dyn Fn(&mut Page<'_, '_>) -> fmt::Result + Send + Sync>;
 
-/// The metrics of one moment.
+/// A snapshot of the metrics, ready to render.
 pub struct Scrape(Vec<Section>);
 
 impl Scrape {
@@ -105,7 +105,7 @@ impl Scrape {
         self
     }
 
-    /// The page as text.
+    /// Renders the metrics as text.
     pub fn render(self, format: Format) -> String {
         let mut out = String::with_capacity(64 << 10);
         // Writing into a string cannot fail.
@@ -165,7 +165,7 @@ fn lifecycle(summary: &Summary, page: &mut Page<'_, '_>) -> fmt::Result {
     ];
     page.gauges(
         "gabion_build_info",
-        "1, with what this is as labels",
+        "Always 1; the labels identify the build",
         [(build, 1u64)],
     )?;
     let state = summary.state;
@@ -175,7 +175,7 @@ fn lifecycle(summary: &Summary, page: &mut Page<'_, '_>) -> fmt::Result {
     let reloads = &summary.reloads;
     page.counters(
         "gabion_config_reloads",
-        "Configurations read after the first, by what became of them",
+        "Configuration reloads by result",
         [
             ([("result", "done")], reloads.done),
             ([("result", "refused")], reloads.refused),
@@ -183,7 +183,7 @@ fn lifecycle(summary: &Summary, page: &mut Page<'_, '_>) -> fmt::Result {
     )?;
     page.gauge(
         "gabion_config_last_reload_successful",
-        "1 while the configuration read last is active",
+        "1 if the last configuration reload succeeded",
         u64::from(reloads.last_refusal.is_none()),
     )
 }
@@ -224,8 +224,16 @@ fn requests(summary: &Summary, flags_max: usize, page: &mut Page<'_, '_>) -> fmt
         Vec::from_iter(flags.map(|flag| (label(&flag.name), u32::from(flag.share().get()))));
     let percent = flags.iter().map(|(name, n)| ([("flag", &**name)], *n));
     let ratio = percent.clone().map(|(l, n)| (l, f64::from(n) / 100.0));
-    page.gauges("gabion_flag_ratio", "Share of keys a flag is on for", ratio)?;
-    page.gauges("gabion_flag_percent", "A flag's share in percent", percent)
+    page.gauges(
+        "gabion_flag_ratio",
+        "Fraction of keys a flag is on for",
+        ratio,
+    )?;
+    page.gauges(
+        "gabion_flag_percent",
+        "Percentage of keys a flag is on for",
+        percent,
+    )
 }
 
 fn samples(samples: Option<&Samples>) -> Section {
@@ -274,19 +282,19 @@ fn tables(tables: &[(Option<String>, TableStats)], page: &mut Page<'_, '_>) -> f
 #[rustfmt::skip]
 pub(crate) fn table_counters(stats: &TableStats) -> [(&'static str, &'static str, u64); 15] {
     [
-        ("claims", "Rows given to a key", stats.claims),
+        ("claims", "Rows allocated to a key", stats.claims),
         ("full_admits", "Hits admitted uncounted: no row", stats.full_admits),
         ("doorkeeper_hits", "Hits admitted uncounted: new to a full table", stats.doorkeeper_hits),
-        ("evicted_rows", "Rows taken from a key that still counted", stats.evicted_rows),
+        ("evicted_rows", "Rows evicted while their hits still counted", stats.evicted_rows),
         ("evicted_hits", "Local hits lost with evicted rows", stats.evicted_hits),
         ("evicted_exhausted", "Evicted rows whose key was at its limit", stats.evicted_exhausted),
         ("phantom_hits", "Hits that stayed counted on a denied request", stats.phantom_hits),
         ("takeovers", "Abandoned claims that were taken over", stats.takeovers),
-        ("withdrawals", "Claims withdrawn because another had the key", stats.withdrawals),
-        ("void_epochs", "Counts ignored for lying in the future", stats.void_epochs),
+        ("withdrawals", "Claims withdrawn because another row had the key", stats.withdrawals),
+        ("void_epochs", "Counts ignored because their time is in the future", stats.void_epochs),
         ("unknown_rules", "Charges for a rule the table does not have", stats.unknown_rules),
-        ("bad_clock", "Charges at an impossible time", stats.bad_clock),
-        ("scrubbed", "Dead rows cleared by the scrub", stats.scrubbed),
+        ("bad_clock", "Charges with an implausible timestamp", stats.bad_clock),
+        ("scrubbed", "Expired rows freed by the scrub", stats.scrubbed),
         ("remarked", "Dirty marks repaired by the scrub", stats.remarked),
         ("share_denials", "Denials on a member's share of a paced rule", stats.share_denials),
     ]

@@ -9,7 +9,7 @@ use super::{label, seconds, Page, OTHERS};
 use crate::instance::{override_name, Instance, Limit, OVERRIDE_DOMAIN};
 use crate::stats::{RuleCounts, LEFT_OUT};
 
-/// Name, help and value of a counter.
+/// A counter's name, help text and accessor.
 pub type RuleCounter = (&'static str, &'static str, fn(&RuleCounts) -> u64);
 
 /// The counters of a rule's decisions.
@@ -32,7 +32,7 @@ pub(super) struct Series {
     bound_hits: u64,
     staleness_ns: u64,
     conditional: bool,
-    /// Limit, error budget and refill rate; only of a rule with its own series.
+    /// Limit, error budget and refill rate; set only for a rule with its own series.
     settings: Option<(u64, f64, Option<f64>)>,
 }
 
@@ -98,7 +98,11 @@ pub(super) fn gather(instance: &impl Instance, series_max: usize, table_rows: u6
 
 pub(super) fn write(all: &[Series], rules: usize, page: &mut Page<'_, '_>) -> fmt::Result {
     let settings = || all.iter().filter_map(|s| Some((s.labels(), s.settings?)));
-    page.gauge("gabion_rules", "Rules of the configuration", rules as u64)?;
+    page.gauge(
+        "gabion_rules",
+        "Rules in the active configuration",
+        rules as u64,
+    )?;
     page.gauge(
         "gabion_rules_sharing_a_series",
         "Rules that are summed into one series",
@@ -116,12 +120,12 @@ pub(super) fn write(all: &[Series], rules: usize, page: &mut Page<'_, '_>) -> fm
     page.counters("gabion_rule_left_out", "Requests the rule skipped", skipped)?;
     page.gauges(
         "gabion_rule_capacity_keys",
-        "Most keys that the rule can hold; rules share the table",
+        "Maximum keys the rule can hold; rules share the table",
         all.iter().map(|s| (s.labels(), s.capacity)),
     )?;
     page.gauges(
         "gabion_rule_live_keys",
-        "Keys that count now; estimated when the table is large",
+        "Keys with unexpired hits; estimated when the table is large",
         all.iter().map(|s| (s.labels(), s.live)),
     )?;
     page.gauges(
@@ -141,12 +145,12 @@ pub(super) fn write(all: &[Series], rules: usize, page: &mut Page<'_, '_>) -> fm
     )?;
     page.gauges(
         "gabion_rule_error_budget_ratio",
-        "How much of its limit members may disagree on",
+        "Fraction of the limit by which members' counts may differ",
         settings().map(|(labels, (_, budget, _))| (labels, budget)),
     )?;
     page.gauges(
         "gabion_rule_refill_hits_per_second",
-        "A token bucket's rate",
+        "Refill rate of the rule's token bucket",
         settings().filter_map(|(labels, (.., refill))| Some((labels, refill?))),
     )
 }
