@@ -39,10 +39,10 @@ pub fn size_tunables(
 
 /// The epochs that a rule keeps. A token bucket's slots have one for hits and one for checkpoints.
 fn epochs_kept(rule: &SubSpec) -> u32 {
-    let series = match rule.plan {
-        gabion_admit::Plan::Gcra(plan) => 2 + u32::from(plan.long_slot_ns().is_some()),
-        gabion_admit::Plan::Window(_) => 0,
-    };
+    let series = rule
+        .plan
+        .as_bucket()
+        .map_or(0, |plan| 2 + u32::from(plan.long_slot_ns().is_some()));
     rule.plan.live_epochs() + series * (gabion_node::Slot::LIVE + 1)
 }
 

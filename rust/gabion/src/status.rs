@@ -1,7 +1,7 @@
 //! A limiter's state as JSON: the `snapshot` page and its parts.
 
 use gabion_driver::bound_json;
-use gabion_rule::{Algorithm, Overdraft, RuleIdx};
+use gabion_rule::{Overdraft, RuleIdx};
 use gabion_table::TableStats;
 use serde_core::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::{json, Value};
@@ -87,14 +87,7 @@ pub fn rule(instance: &impl Instance, index: usize) -> Option<Value> {
     let limit = Limit::at(instance, index)?;
     let (rule, rules) = (limit.rule?, instance.rules());
     let extensions = rules.extensions(RuleIdx::try_from(index).ok()?);
-    let window = match rule.algorithm {
-        Algorithm::Window {
-            window_ns,
-            bucket_ns,
-            ..
-        } => Some((window_ns, bucket_ns)),
-        Algorithm::TokenBucket { .. } => None,
-    };
+    let window = rule.algorithm.window_ns().zip(rule.algorithm.bucket_ns());
     Some(json!({
         "name": rule.name,
         "domain": rule.domain,

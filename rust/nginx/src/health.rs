@@ -41,7 +41,7 @@ pub(crate) fn is_routine(warning: &str, uptime_ns: u64) -> bool {
     const TRANSIENT: [&str; 6] = [
         "gossip goes through another port",
         "ready without an answer from every peer",
-        "enforces other numbers",
+        "a peer has a different limit",
         "BadSignature",
         "ForeignCluster",
         "OneWay",

@@ -1,4 +1,4 @@
-//! `Limiter::check_key` beside governor's, as timed by the crate in `rust/bench/governor`.
+//! `Limiter::check_key` beside governor's, as timed by the crate in `tools/versus-governor`.
 
 use std::path::Path;
 use std::process::Command;

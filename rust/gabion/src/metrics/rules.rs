@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use gabion_rule::{Algorithm, Rate};
+use gabion_rule::Rate;
 
 use super::{label, seconds, Page, OTHERS};
 use crate::instance::{override_name, Instance, Limit, OVERRIDE_DOMAIN};
@@ -64,10 +64,10 @@ pub(super) fn gather(instance: &impl Instance, series_max: usize, table_rows: u6
             all.push(Series::named(names));
             all[next].settings = limit.rule.map(|rule| {
                 let Rate { hits, per_ns, .. } = rule.rate;
-                let refill = match rule.algorithm {
-                    Algorithm::TokenBucket { .. } => Some(hits as f64 / seconds(per_ns.max(1))),
-                    Algorithm::Window { .. } => None,
-                };
+                let refill = rule
+                    .algorithm
+                    .burst()
+                    .map(|_| hits as f64 / seconds(per_ns.max(1)));
                 let budget = f64::from(rule.error_budget_ppm) / 1e6;
                 (rule.reported_limit().into(), budget, refill)
             });

@@ -88,7 +88,7 @@ fn reloads_rollouts_upgrades_and_leaves_log_no_errors() {
         wait_for("the next driver", || session() > Some(before));
         wait_for_peer(&two);
     }
-    one.log_line("enforces other numbers");
+    one.log_line("a peer has a different limit");
     // An instance that starts later shows when a lasting condition would have been logged.
     let outlast_grace = || expect_error(&Nginx::start("1", &member(0, "")), "no peers");
     let new_master = upgrade(&one, |_| {

@@ -178,7 +178,7 @@ fn different_limits_for_one_rule_are_shown_on_both_sides() {
         let mut list = not_here.as_array().into_iter().flatten();
         list.any(|rule| rule["short"] == only["short"])
     });
-    let message = "enforces other numbers";
+    let message = "a peer has a different limit";
     wait_for("both logs", || {
         nginx.log().contains(message) && gabiond.log().contains(message)
     });

@@ -1,6 +1,7 @@
 //! Times `Limiter::check_key` beside governor's keyed `check_key`, over 10,000 string keys.
 //!
 //! Prints one line per case: its threads, its algorithm, and both medians in nanoseconds per check.
+#![forbid(unsafe_code)]
 
 use std::hint::black_box;
 use std::num::NonZeroU32;
