@@ -1,21 +1,30 @@
-# Builds of earlier releases, for the upgrade tests. Source it after tools/lib, and after the debug
-# build of this tree. Each release is built from git history once and kept in target/previous.
+# Sources and builds of earlier releases. Source it after tools/lib, and call need_release after the
+# debug build of this tree. Each release is built from git history once and kept in target/previous.
 # shellcheck shell=bash
 
-NGINX_BINARY="${NGINX_BINARY:-$(type -P nginx)}"
+FIRST_RELEASE=bc2c1f8ebf4b0e8cfa91cd8ffcd403f8699646b2 # 0.1.0
+SECOND_RELEASE=b706ed4d59b5407255b2a4aae6376f9b44479cd5
+
+NGINX_BINARY="${NGINX_BINARY:-$(type -P nginx || echo nginx)}"
 export NGINX_BINARY
+
+# check_out_release COMMIT DIRECTORY: replaces DIRECTORY with the release's sources.
+check_out_release() {
+    git cat-file -e "$1^{commit}" ||
+        die "commit $1 is not in this clone; run: git fetch --unshallow"
+    rm -rf "$2"
+    mkdir -p "$2"
+    git archive "$1" | tar -x -C "$2"
+}
 
 # build_release COMMIT DIRECTORY
 # Cargo gives the crates of both trees the same file names, so they cannot share a target
 # directory. The release gets its own, with a copy of the compiled third-party crates.
 build_release() {
-    git cat-file -e "$1^{commit}" ||
-        die "commit $1 is not in this clone; run: git fetch --unshallow"
     say "building release ${1:0:7}"
     local work="$TARGET/previous/work"
-    rm -rf "$work"
+    check_out_release "$1" "$work"
     mkdir -p "$work/target/debug" "$work/done"
-    git archive "$1" | tar -x -C "$work"
     ln -s "$CACHE" "$work/.cache"
     (
         cd "$TARGET/debug" || exit
@@ -37,8 +46,8 @@ build_release() {
 need_release() {
     local commit
     case "$1" in
-        first) commit=bc2c1f8ebf4b0e8cfa91cd8ffcd403f8699646b2 ;; # 0.1.0
-        second) commit=b706ed4d59b5407255b2a4aae6376f9b44479cd5 ;;
+        first) commit=$FIRST_RELEASE ;;
+        second) commit=$SECOND_RELEASE ;;
         *) die "there is no $1 release" ;;
     esac
     RELEASE_BUILD="$TARGET/previous/$commit-$("$NGINX_BINARY" -V 2>&1 | cksum | cut -d ' ' -f 1)"
