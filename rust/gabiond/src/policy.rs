@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use gabion::control::Registry;
+use gabion::pipeline::Rules;
 use gabion::rule::policy::FlagSpec;
 use gabion::rule::{CounterIdentity, KeyHasher, Overdraft, OverrideUnit, RuleIdx, RuleTable};
 use gabion::runtime::{self, Resources, Ruleset};
@@ -67,6 +68,24 @@ pub struct Policy {
     /// Limit overrides follow the reference service when its configuration is served.
     pub(crate) override_overdraft: Overdraft,
     pub(crate) reference: Option<Reference>,
+}
+
+impl Rules for Policy {
+    fn table(&self) -> &RuleTable {
+        self.ruleset.table()
+    }
+
+    fn hasher(&self) -> &KeyHasher {
+        self.ruleset.hasher()
+    }
+
+    fn generation(&self, rule: RuleIdx) -> u32 {
+        Rules::generation(&self.ruleset, rule)
+    }
+
+    fn flag(&self, flag: gabion::rule::FlagIdx) -> Option<gabion::rule::Share> {
+        self.ruleset.flag(flag)
+    }
 }
 
 impl runtime::Policy for Policy {
