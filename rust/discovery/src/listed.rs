@@ -3,8 +3,10 @@
 //! Each name is resolved on its own schedule, so one that fails does not affect the others.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::poll_fn;
+use std::future::{poll_fn, Future};
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use futures_core::stream::BoxStream;
@@ -133,17 +135,21 @@ struct State {
 impl State {
     async fn next(&mut self) -> PeerSet {
         loop {
-            let hold = sleep_until(self.hold_until.unwrap_or_else(Instant::now));
-            tokio::select! {
-                Some(list) = poll_fn(|cx| self.lists.as_mut().poll_next(cx)) => {
+            let mut hold = pin!(sleep_until(self.hold_until.unwrap_or_else(Instant::now)));
+            let updated = poll_fn(|cx| {
+                if let Poll::Ready(Some(list)) = self.lists.as_mut().poll_next(cx) {
                     self.replace_list(list);
+                } else if let Poll::Ready(Some(resolution)) = self.resolutions.poll_recv(cx) {
+                    return Poll::Ready(self.update_name(resolution));
+                } else if self.hold_until.is_some() && hold.as_mut().poll(cx).is_ready() {
+                    self.hold_until = None;
+                } else {
+                    return Poll::Pending;
                 }
-                Some(resolution) = self.resolutions.recv() => {
-                    if !self.update_name(resolution) {
-                        continue;
-                    }
-                }
-                () = hold, if self.hold_until.is_some() => self.hold_until = None,
+                Poll::Ready(true)
+            });
+            if !updated.await {
+                continue;
             }
             if let Some(set) = self.changed() {
                 return set;

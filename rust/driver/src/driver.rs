@@ -2,15 +2,15 @@
 //!
 //! A panic in the loop does not reach the caller: the loop restarts with a higher session number.
 
+use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::panic::AssertUnwindSafe;
+use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{mpsc, Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use futures_util::{FutureExt as _, StreamExt as _};
 use gabion_discovery::PeerSet;
 use gabion_node::{LimiterSpec, Reach};
 use gabion_pump::Counters;
@@ -386,7 +386,7 @@ impl<T: Counters + Send + Sync + 'static, B: Binder> Supervisor<T, B> {
         peers: watch::Receiver<Option<PeerSet>>,
     ) -> Option<End> {
         // State that a panic left inconsistent is dropped with the loop. Counts are in the table.
-        let run = AssertUnwindSafe(async {
+        let run = async {
             let stopped = self.stopped.clone();
             let (table, blueprint, kept) = (&*self.table, &self.blueprint, &mut self.kept);
             let durable = kept
@@ -398,8 +398,8 @@ impl<T: Counters + Send + Sync + 'static, B: Binder> Supervisor<T, B> {
             // Without a state file, a shutdown need not drain the table first.
             gossip.finish(if durable { &end } else { &End::Paused });
             end
-        });
-        runtime.block_on(run.catch_unwind()).ok()
+        };
+        catch_unwind(AssertUnwindSafe(|| runtime.block_on(run))).ok()
     }
 
     fn stopped_within(&self, runtime: &Runtime, pause: Duration) -> bool {
@@ -420,7 +420,7 @@ impl<T: Counters + Send + Sync + 'static, B: Binder> Supervisor<T, B> {
         let task = discovery.map(|discovery| {
             let following = async move {
                 let mut sets = discovery.peers();
-                while let Some(set) = sets.next().await {
+                while let Some(set) = poll_fn(|cx| sets.as_mut().poll_next(cx)).await {
                     sender.send_replace(Some(set));
                 }
             };

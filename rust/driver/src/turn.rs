@@ -4,9 +4,12 @@
 //! within fixed budgets. Socket errors do not end the loop, and frames that do not fit in the
 //! kernel's buffer are kept until they do.
 
+use std::future::{poll_fn, Future};
 use std::net::SocketAddr;
+use std::pin::{pin, Pin};
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use gabion_discovery::{Health, PeerSet, SelfAddress};
@@ -83,6 +86,18 @@ pub(crate) struct Loop<'a, T: Counters, B> {
     clock_offset_ns: i64,
     warnings: Warnings,
     state: Option<Jobs>,
+}
+
+/// Waits for the first enabled future, polling in order. Avoids depending on tokio's macros.
+async fn first_of<const N: usize>(mut events: [(bool, Pin<&mut dyn Future<Output = ()>>); N]) {
+    poll_fn(|cx| {
+        let mut enabled = events.iter_mut().filter(|(enabled, _)| *enabled);
+        match enabled.any(|(_, event)| event.as_mut().poll(cx).is_ready()) {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        }
+    })
+    .await;
 }
 
 impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
@@ -495,17 +510,26 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         let (discovery_ended, full) = (self.discovery_ended, !self.outgoing.is_empty());
         let (port, stopped, peers) = (&self.port, &mut self.stopped, &mut self.peers);
         let commands = &mut self.kept.commands;
-        tokio::select! {
-            biased;
-            _ = stopped.changed() => {}
-            _ = peers.changed(), if !discovery_ended && !held => { peers.mark_changed(); }
-            () = commands.wait() => {}
-            () = Jobs::wait(self.state.as_mut()) => {}
-            () = self.shared.waker.woken(), if sleep.wakeable => self.schedule.wake(),
-            () = port.readable() => {}
-            () = port.writable(), if full => {}
-            () = tokio::time::sleep(pause) => {}
-        }
+        let stop = async { stopped.changed().await.unwrap_or(()) };
+        let discovered = async {
+            let _ = peers.changed().await;
+            peers.mark_changed();
+        };
+        let woken = async {
+            self.shared.waker.woken().await;
+            self.schedule.wake();
+        };
+        first_of([
+            (true, pin!(stop)),
+            (!discovery_ended && !held, pin!(discovered)),
+            (true, pin!(commands.wait())),
+            (true, pin!(Jobs::wait(self.state.as_mut()))),
+            (sleep.wakeable, pin!(woken)),
+            (true, pin!(port.readable())),
+            (full, pin!(port.writable())),
+            (true, pin!(tokio::time::sleep(pause))),
+        ])
+        .await;
     }
 
     /// Keeps gossiping until the peers have acknowledged this member's counts. spec: rep-17

@@ -8,7 +8,7 @@ mod query;
 mod writes;
 
 use gabion_rule::{KeyHasher, RuleIdx};
-use serde::Serialize;
+use serde_core::Serialize;
 use serde_json::{json, Value};
 
 pub use access::{Access, Exposure, CHALLENGE};
