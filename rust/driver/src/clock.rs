@@ -15,6 +15,7 @@ use crate::limits::SLEW_PPM;
 const READING_MAX_NS: u64 = 500_000;
 
 /// Monotonic time in nanoseconds, the same for every process of this host since its boot.
+#[inline]
 pub fn monotonic_ns() -> u64 {
     nanoseconds(clock_gettime(ClockId::Monotonic))
 }
@@ -24,6 +25,7 @@ pub fn wall_clock_ns() -> u64 {
     nanoseconds(clock_gettime(ClockId::Realtime))
 }
 
+#[inline]
 fn nanoseconds(time: Timespec) -> u64 {
     let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
     let fraction = u64::try_from(time.tv_nsec).unwrap_or(0);

@@ -7,10 +7,10 @@ use std::cmp::Reverse;
 
 use crate::charge::{Act, RowOp};
 use crate::evict::Claimant;
-use crate::layout::Sub;
+use crate::layout::{Sub, LINE, TAG_LINE};
 use crate::limits::{CHARGES_MAX, CLAIM_ATTEMPTS_MAX, NOW_MAX_NS};
 use crate::mem::{Fault, Mem};
-use crate::probe::Lookup;
+use crate::probe::{Lookup, Mix};
 use crate::stats::Stat;
 use crate::types::{Charge, Decision, FailOpen, Overdraft};
 use crate::word::{HeadFormat, Spot, NARROW};
@@ -49,6 +49,18 @@ impl<M: Mem> Table<M> {
             },
         }
         keep(self.decide_many(charges, now_ns))
+    }
+
+    /// Starts to load the lines that the lookup of `key` reads first, so that the cache miss
+    /// overlaps with the caller's other work.
+    #[inline(always)]
+    pub fn prefetch_key(&self, rule: RuleIdx, key: Key) {
+        if let Some(sub) = self.sub(rule) {
+            let set = Mix::of(sub, key).first(sub);
+            self.mem.prefetch(sub.pool.tags + set * TAG_LINE);
+            // A set fills from its first row.
+            self.mem.prefetch(sub.pool.rows + set * LINE);
+        }
     }
 
     /// Reads a counter without changing it. A key without a row reads as unused, even if other
@@ -143,8 +155,7 @@ impl<M: Mem> Table<M> {
         for charge in charges {
             if let Some(sub) = self.sub(charge.rule) {
                 let lookup = Lookup::of(sub, charge.key);
-                self.mem
-                    .prefetch(sub.pool.tags + lookup.sets[0] * crate::layout::TAG_LINE);
+                self.mem.prefetch(sub.pool.tags + lookup.sets[0] * TAG_LINE);
             }
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use gabion_admit::headers::{headers, Families, Shown};
 use gabion_rule::{Counted, Denial, Mode};
 
-use super::policy::{Label, Labels, Policy};
+use super::policy::{Labels, Policy};
 use crate::pipeline::{Finding, Summary};
 
 /// The result of a check. Its figures describe the enforced rule that denied the request, or else
@@ -15,8 +15,10 @@ use crate::pipeline::{Finding, Summary};
 #[must_use = "a check limits nothing unless its result is used"]
 pub struct Decision<'l> {
     denied: bool,
-    enforced: Option<(&'l Label, Shown)>,
-    would_deny: Option<&'l Label>,
+    /// Rules are indices into these, so that a caller who wants only the verdict looks up none.
+    labels: &'l Labels,
+    enforced: Option<(usize, Shown)>,
+    would_deny: Option<usize>,
     charges_response: bool,
     delay_ns: u64,
 }
@@ -24,9 +26,10 @@ pub struct Decision<'l> {
 impl<'l> Decision<'l> {
     #[inline(always)]
     pub(super) fn new(policy: &Policy, labels: &'l Labels, summary: &Summary<'_>) -> Self {
-        let label = |found: Finding<'_>| &labels.0[policy.labels[usize::from(found.check.rule)]];
+        let label = |found: Finding<'_>| policy.labels[usize::from(found.check.rule)];
         Decision {
             denied: summary.denied,
+            labels,
             enforced: summary.enforced.map(|found| (label(found), found.shown())),
             would_deny: summary.would_deny.map(label),
             charges_response: false,
@@ -56,7 +59,7 @@ impl<'l> Decision<'l> {
 
     /// The rule's name.
     pub fn rule(&self) -> Option<&'l str> {
-        Some(&self.enforced?.0.name)
+        Some(&self.labels.get(self.enforced?.0).name)
     }
 
     /// The window's limit, or the token bucket's burst.
@@ -76,7 +79,7 @@ impl<'l> Decision<'l> {
 
     /// The name of a dry-run rule that would have denied the request.
     pub fn would_deny(&self) -> Option<&'l str> {
-        Some(&self.would_deny?.name)
+        Some(&self.labels.get(self.would_deny?).name)
     }
 
     /// How long an allowed request should wait before it is served, for a rule with `delay`.
@@ -91,12 +94,14 @@ impl<'l> Decision<'l> {
 
     /// The response that the denying rule configures, if any.
     pub fn denial(&self) -> Option<&'l Denial> {
-        self.enforced.filter(|_| self.denied)?.0.denial.as_ref()
+        let (label, _) = self.enforced.filter(|_| self.denied)?;
+        self.labels.get(label).denial.as_ref()
     }
 
     /// Calls `add` with the name and value of each rate-limit header in `families`.
     pub fn headers(&self, families: Families, mut add: impl FnMut(&'static str, &[u8])) {
-        if let Some((Label { text, .. }, shown)) = &self.enforced {
+        if let Some((label, shown)) = &self.enforced {
+            let text = &self.labels.get(*label).text;
             let Ok(()) = headers::<Infallible>(families, text, shown, &mut |name, value| {
                 add(name, value);
                 Ok(())

@@ -65,6 +65,7 @@ impl Inner {
     }
 
     /// Charges one hit for a request with one attribute.
+    #[inline]
     pub(super) fn decide_one(&self, entry: Entry<'_>) -> Decision<'_> {
         let (engine, is_sampled) = (self.runtime.engine(), self.is_sampled());
         if !is_sampled {

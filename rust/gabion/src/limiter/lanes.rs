@@ -82,7 +82,9 @@ impl Lane {
         let (ruleset, mut weight) = (&self.policy.ruleset, HitWeight::default());
         let table = ruleset.counters.as_deref()?;
         let key = |check: &Check, hasher: &mut ValueHasher| {
-            Some(hasher.key(&ruleset.hasher, value, ruleset.generation(check.rule)))
+            let key = hasher.key(&ruleset.hasher, value, ruleset.generation(check.rule));
+            table.prefetch_key(check.index, key); // while the clock is read
+            Some(key)
         };
         let record = |finding: Finding<'_>, denied| {
             let stats = &self.stats[usize::from(finding.check.rule - self.first)];
@@ -97,6 +99,16 @@ impl Lane {
             waker.report(weight);
         }
         Some(Decision::new(&self.policy, labels, &summary))
+    }
+
+    #[inline(never)]
+    fn decide_several<'l>(
+        &mut self,
+        engine: &Engine<Policy>,
+        labels: &'l Labels,
+        value: &[u8],
+    ) -> Option<Decision<'l>> {
+        self.decide::<false>(engine, labels, value)
     }
 
     fn flush(&mut self, tally: &Tally) {
@@ -125,10 +137,12 @@ impl Lanes {
     ) -> Option<Decision<'l>> {
         let slot = &self.0[LANE.try_with(|lane| *lane).ok()? % LANES];
         let mut lane = slot.0.try_lock().ok()?;
-        let lane = lane.as_mut().filter(|lane| *lane.attribute == *name)?;
+        // Names are short, so a loop is faster than a call of `memcmp`.
+        let is_named = |own: &[u8]| own.len() == name.len() && own.iter().eq(name);
+        let lane = lane.as_mut().filter(|lane| is_named(&lane.attribute))?;
         match lane.stats.len() {
             1 => lane.decide::<true>(engine, labels, value),
-            _ => lane.decide::<false>(engine, labels, value),
+            _ => lane.decide_several(engine, labels, value),
         }
     }
 

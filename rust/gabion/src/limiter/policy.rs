@@ -86,9 +86,13 @@ pub(super) struct Label {
 /// Every distinct label that a limiter has had. They stay until the limiter is dropped, because a
 /// decision may be held across a reload.
 #[derive(Default)]
-pub(super) struct Labels(pub(super) boxcar::Vec<Label>);
+pub(super) struct Labels(boxcar::Vec<Label>);
 
 impl Labels {
+    pub(super) fn get(&self, index: usize) -> &Label {
+        &self.0[index]
+    }
+
     fn intern(&self, rules: &[Rule]) -> Vec<usize> {
         let mut by_name = HashMap::<&str, Vec<usize>>::new();
         for (at, label) in &self.0 {
