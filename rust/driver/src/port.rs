@@ -27,7 +27,7 @@ pub(crate) enum Step {
 pub(crate) struct Port {
     wanted: SocketAddr,
     link: Option<Box<dyn Link>>,
-    /// `link` is on a fallback port, typically because the instance being replaced holds ours.
+    /// `link` is on a fallback port, typically because the instance being replaced holds `wanted`.
     on_fallback: bool,
     /// The socket on the configured address, until it replaces the fallback.
     next: Option<Box<dyn Link>>,

@@ -77,7 +77,8 @@ impl UdpLink {
         );
         let socket = UdpSocket::from_std(socket.into())?;
         let local = socket.local_addr()?;
-        // Set up on a spare socket, since that also turns on coalescing and forbids fragments.
+        // `UdpSocketState::new` enables GRO and disables IP fragmentation on its socket. Neither is
+        // wanted here, so it gets a throwaway socket.
         let spare = Socket::new(domain, Type::DGRAM, Some(Protocol::UDP));
         let batcher = spare
             .and_then(|spare| UdpSocketState::new((&spare).into()))
@@ -102,7 +103,7 @@ impl Link for UdpLink {
         let result = self.socket.try_io(tokio::io::Interest::READABLE, || {
             let mut buffers = inbox.buffers.each_mut().map(|b| io::IoSliceMut::new(b));
             count = batcher.recv((&self.socket).into(), &mut buffers, &mut inbox.headers)?;
-            // A short batch has emptied the queue; saying so saves the call that would find out.
+            // A short batch emptied the queue. `WouldBlock` clears readiness and saves a syscall.
             match count < BATCH_FRAMES.min(BATCH_SIZE) {
                 true => Err(io::ErrorKind::WouldBlock.into()),
                 false => Ok(count),

@@ -164,7 +164,7 @@ pub enum Note {
     ClockSkew {
         /// The peer.
         node: u64,
-        /// Peer's cluster clock minus ours, milliseconds.
+        /// The peer's cluster clock minus this member's, milliseconds.
         skew_ms: i64,
     },
     /// Frames of another cluster arrive from this address.
@@ -184,7 +184,8 @@ pub enum Note {
         /// The origin's node id.
         node: u64,
     },
-    /// A peer's frames arrive, but it does not acknowledge ours. Other members relay rows to it.
+    /// A peer's frames arrive, but it does not acknowledge this member's. Other members relay rows
+    /// to it.
     OneWay {
         /// Address of the peer.
         addr: SocketAddr,
@@ -234,11 +235,11 @@ pub struct PeerView {
     pub up: bool,
     /// Whether it is in the peer set, as opposed to having introduced itself.
     pub configured: bool,
-    /// Whether it acknowledges our frames.
+    /// Whether it acknowledges this member's frames.
     pub hears_us: bool,
     /// Smoothed round trip, nanoseconds; 0 = not measured.
     pub rtt_ns: u64,
-    /// Its cluster clock minus ours, nanoseconds, when measured.
+    /// Its cluster clock minus this member's, nanoseconds, when measured.
     pub offset_ns: Option<i64>,
     /// Time since its last frame, nanoseconds.
     pub silent_ns: u64,
@@ -248,7 +249,7 @@ pub struct PeerView {
     pub in_flight: usize,
     /// Entries of the dirty log it has not been sent.
     pub backlog: u64,
-    /// How its limiters differ from ours.
+    /// How its limiters differ from this member's.
     pub differences: Differences,
 }
 

@@ -3,8 +3,9 @@
 //!
 //! Acks yield samples of each peer's clock offset. Once a second, a member moves towards the median
 //! of all clocks, including its own: it steps a large offset and slews a small one. When the median
-//! is a tie between distant clocks, the side with the longest-running member wins. Together,
-//! members drift towards the time that most of their hosts show.
+//! is a tie between distant clocks, the side with the oldest clock wins; a clock's age restarts
+//! when its host's clock jumps. Members drift towards the time that most of their hosts show, and
+//! in a new cluster of three or more they step to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +25,7 @@ const ADJUST_EVERY_NS: u64 = SECOND;
 const FIRST_ADJUST_NS: u64 = 50 * MS;
 /// Offsets below this are noise, nanoseconds.
 const DEAD_BAND_NS: i64 = 20_000;
-/// Adjustments for which a tie waits for members that have not been heard. spec: time-8
+/// How many adjustments a tie-break is deferred while some members have no samples. spec: time-8
 const TIE_WAIT_ROUNDS: u32 = 3;
 /// Ages this close count as equal, nanoseconds. The margin doubles while a tie lasts, in case the
 /// two sides measured differently.
@@ -61,7 +62,7 @@ pub(crate) struct Clock {
 const SETTLE_NS: u64 = 8 * SECOND;
 const MS_I64: i64 = 1_000_000;
 
-/// A correction to be made now.
+/// The result of an adjustment. `offset_ns` is the sum of all corrections so far, not a delta.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Correction {
     pub(crate) offset_ns: i64,
@@ -95,7 +96,7 @@ impl Clock {
         self.next_ns
     }
 
-    /// Records a peer's clock minus ours, with the round-trip time that bounds the sample's error.
+    /// Records a peer's clock minus this member's, with the round-trip time that bounds the error.
     pub(crate) fn sample(&mut self, peer: u64, offset_ns: i64, rtt_ns: u64, now_ns: u64) {
         if self.peers.is_empty() {
             self.schedule(now_ns, FIRST_ADJUST_NS);
@@ -148,7 +149,7 @@ impl Clock {
         self.hosts.retain(|peer| peers.contains(&peer));
     }
 
-    /// Whether `peer` has been running for clearly longer than this member.
+    /// Whether `peer`'s clock is more than a second older than this member's.
     pub(crate) fn is_junior_to(&self, peer: u64, now_ns: u64) -> bool {
         self.hosts.age_ns(peer, now_ns) > Some(self.hosts.own_age_ns(now_ns) + SECOND)
     }
@@ -263,7 +264,7 @@ impl Clock {
         senior.clamp(low, high)
     }
 
-    /// The offset of the longest-running member; among equals, of the lowest node id.
+    /// The offset of the member with the oldest clock; among equals, of the lowest node id.
     fn senior_offset(&self, now_ns: u64) -> i64 {
         let peers = self.estimates().filter_map(|(id, offset, rtt)| {
             Some((

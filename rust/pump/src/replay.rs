@@ -1,4 +1,4 @@
-//! Computes a token bucket's debt from its replicated history.
+//! Computes a token bucket's debt (tokens spent and not yet refilled) from its replicated history.
 //!
 //! Every hit is replayed no later than it happened, so the result never exceeds the debt of one
 //! ideal bucket that was charged with all of them. spec: bkt-4, bkt-7
@@ -7,7 +7,7 @@ use gabion_admit::limits::TICK_SHIFT_MAX;
 use gabion_admit::GcraPlan;
 use gabion_node::{Record, Slot};
 
-/// Rate code 0 stands for 2^-this hits per nanosecond; each doubling has 32 codes.
+/// Rate code 0 stands for `2^-RATE_BIAS` hits per nanosecond; each doubling has 32 codes.
 const RATE_BIAS: u32 = 58;
 /// Times are clamped to this many ticks from now.
 const TICKS_MAX: i64 = 1 << 60;
@@ -49,7 +49,7 @@ pub(crate) struct Replay<'p> {
 /// The outcome of a replay.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Replayed {
-    /// When the bucket owes nothing again.
+    /// GCRA's theoretical arrival time: when the bucket is full again, in ticks from now.
     pub(crate) tat: i64,
     /// The oldest slot that `tat` depends on.
     pub(crate) anchor: Option<Slot>,
@@ -127,7 +127,7 @@ impl Replay<'_> {
                 Record::Hits { first_ns, .. } => first_ns,
                 Record::Checkpoint(_) => &mut slot.start_ns,
             };
-            #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // a part of a u64
+            #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // fits in a u64
             let later_ns = (raised_ns.saturating_sub(*at_ns) as f64 * (1.0 - ratio)) as u64;
             *at_ns += later_ns;
         }
@@ -140,8 +140,8 @@ impl Replay<'_> {
         Record::Checkpoint(debt.saturating_mul(1 << (TICK_SHIFT_MAX - self.plan.tick_shift())))
     }
 
-    /// The same for a debt that is owed now, rounded down to a 128th of the burst, so that few
-    /// hits change it.
+    /// The same for a debt that is owed now, rounded down to a multiple of 1/128 of the burst, so
+    /// that most hits leave the record unchanged.
     pub(crate) fn coarse_checkpoint(&self, slot: Slot, debt_ticks: u64) -> Record {
         let tat = i64::try_from(debt_ticks).unwrap_or(TICKS_MAX);
         let step = i64::try_from(self.plan.depth_ticks() / 128).map_or(1, |step| step.max(1));

@@ -1,6 +1,7 @@
 //! Parses and prints durations such as `30s`, `2h30m` and `500ms`.
 //!
 //! A unit is required and nothing is rounded, so a printed duration parses to the same value.
+//! The exception is `calendar_month`, which parses only for the `window` and `bucket` settings.
 
 use std::fmt;
 
@@ -28,7 +29,7 @@ const HINT: &str = "a duration like 500ms, 30s or 2h30m";
 /// The length of a unit in nanoseconds, by any of its usual names.
 pub(crate) fn unit_ns(name: &str) -> Option<u64> {
     let (times, unit) = match name.to_ascii_lowercase().as_str() {
-        // A month in nginx and a minute elsewhere.
+        // `M` is rejected as ambiguous: a month in nginx and a minute elsewhere.
         "m" if name == "M" => return None,
         "y" | "yr" | "yrs" | "year" | "years" => (365, "d"),
         "mo" | "mon" | "month" | "months" => (30, "d"),
@@ -105,7 +106,8 @@ pub fn parse_duration_ns(setting: &'static str, text: &str) -> Result<u64, RuleE
     Ok(total)
 }
 
-/// Prints nanoseconds in the duration grammar, longest units first; zero is `0s`.
+/// Prints nanoseconds in the duration grammar, longest units first. Zero prints as `0s`, and
+/// [`CALENDAR_MONTH_NS`] as `calendar_month`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DurationText(pub u64);
 

@@ -131,7 +131,8 @@ pub struct Applies {
 pub enum Counted {
     /// Immediately.
     Now,
-    /// After the response. For now it is only checked, and denied if one more hit would not fit.
+    /// After the response. This evaluation charges nothing, but denies if one more hit would
+    /// exceed the limit.
     Read,
     /// The response is known: the request is charged, even past the limit, and never denied.
     Late,
@@ -149,7 +150,7 @@ pub enum Dropped {
     ExceptIf,
     /// An attribute in its key is absent and has no fallback.
     Absent,
-    /// A value does not match its pattern.
+    /// An attribute in its key does not match its value pattern.
     Value,
     /// An attribute that it needs could not be read.
     Unreadable,
@@ -226,7 +227,8 @@ impl RuleTable {
     }
 
     /// Evaluates a domain's rules with `match: request` against one set of attributes and visits
-    /// each outcome in configuration order. `aside` is both honoured and updated. Never allocates.
+    /// each outcome in configuration order. `aside` is both honoured and updated. Allocates only in
+    /// [`Aside::note`].
     // spec: pol-4
     pub fn for_each_request_rule(
         &self,

@@ -39,7 +39,7 @@ pub struct RuleTable {
     groups: Index,
     /// Rules with `match: path`.
     paths: Index,
-    /// Rules that match as in the reference service.
+    /// Rules that match as in the reference service, `envoyproxy/ratelimit`.
     forest: Option<Forest>,
     /// Rules with `match: request`.
     pub(crate) requests: RequestIndex,
@@ -119,7 +119,8 @@ impl RuleTable {
         self
     }
 
-    /// The id of a replayed token bucket's counters; `None` for any other rule.
+    /// The rate-independent id of a token bucket's counters. `None` for any other rule, or without
+    /// [`RuleTable::with_replayed_buckets`].
     pub fn lineage(&self, rule: RuleIdx) -> Option<u64> {
         let stable = self.key_identities.get(usize::from(rule))?;
         (*stable != self.identities[usize::from(rule)]).then(|| stable.short())
@@ -343,7 +344,8 @@ impl RuleTable {
         MatchReport { skipped, ..report }
     }
 
-    /// Visits every rule that matches a descriptor, in configuration order. Never allocates.
+    /// Visits the rules that match a descriptor, in configuration order. Skips path rules after the
+    /// first, and rules from which an unlimited rule exempts the descriptor. Never allocates.
     // spec: rule-8, rule-10, rule-19, rule-20
     pub fn for_each_match<'e>(
         &self,

@@ -92,7 +92,7 @@ impl Lookup {
 }
 
 impl<M: Mem> Table<M> {
-    /// The row of `key`: live, or being claimed for it and complete.
+    /// The row of `key`: live, or pending with its key words already written.
     #[inline(always)]
     pub(crate) fn find(
         &self,
@@ -124,7 +124,8 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// The first slot of `set` with this fingerprint, in layout 2. It may hold another key.
+    /// The first slot of `set` with this fingerprint. It may hold another key. Only for layout 2,
+    /// in which all rules share one pool.
     #[inline(always)]
     pub(crate) fn first_tagged(&self, sub: &Sub, set: usize, fp_twice: u64) -> Option<usize> {
         let line = sub.pool.tags + set * TAG_LINE;
@@ -166,7 +167,7 @@ impl<M: Mem> Table<M> {
         None
     }
 
-    /// The head of row `slot` when it is live or pending for `key`.
+    /// The head (state word) of row `slot`, if the row is live or pending for `key`.
     ///
     /// The head is loaded before the key words. Key words with its generation were written by the
     /// claim that began that generation, and no other key is ever written with it. So the head

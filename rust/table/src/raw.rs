@@ -115,7 +115,7 @@ impl RawMem {
 fn ask_for_huge_pages(start: NonNull<AtomicU64>, bytes: usize) {
     let bytes = bytes / HUGE_PAGE_BYTES * HUGE_PAGE_BYTES;
     #[cfg(target_os = "linux")]
-    // SAFETY: the range is within our own fresh allocation, starts at a page and has whole pages;
+    // SAFETY: the range is within the fresh allocation, starts at a page and has whole pages;
     // the advice changes no content and no address.
     unsafe {
         libc::madvise(start.as_ptr().cast(), bytes, libc::MADV_HUGEPAGE);

@@ -18,7 +18,7 @@ fn resident_bytes() -> u64 {
         .expect("a field")
         .parse()
         .expect("a number");
-    // SAFETY: sysconf takes a name and touches no memory of ours.
+    // SAFETY: sysconf takes a name and touches none of the caller's memory.
     let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
     pages * u64::try_from(page).expect("a page size")
 }

@@ -436,7 +436,7 @@ pub(crate) fn read_place(c: &mut Cursor<'_>) -> Result<u32, WireError> {
     }
 }
 
-/// Reads the whole body of an eras section.
+/// Reads the whole body of a section of reset generations.
 pub(crate) fn read_eras<'a>(c: &mut Cursor<'a>) -> Result<EraIter<'a>, WireError> {
     let eras = EraIter::read(c)?;
     let mut all = Cursor::new(eras.bytes());

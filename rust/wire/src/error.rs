@@ -2,7 +2,7 @@
 
 use thiserror::Error;
 
-/// Why a received frame was dropped. A dropped frame changes nothing except the counter named by
+/// Why a received frame was dropped. None of its sections is applied, and the drop is counted under
 /// [`WireError::name`]. spec: wire-61
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Error)]
 #[repr(u8)]
@@ -34,13 +34,13 @@ pub enum WireError {
     /// The frame is signed and this member has no keys.
     #[error("frame is signed and this member has no keys; give every member the key file")]
     UnexpectedSignature,
-    /// Signed with a key id that is not in the ring.
+    /// Signed with a key id that is not in the key ring.
     #[error("frame is signed with an unknown key id; finish the key rotation")]
     UnknownKey,
     /// The MAC is wrong: the frame was altered, forged, or meant for another receiver.
     #[error("frame signature does not match; keys differ, or the frame was forged or replayed")]
     BadMac,
-    /// An introduction carries more than a hello.
+    /// A handshake frame carries a known section other than a hello.
     #[error("handshake frame contains sections other than a hello")]
     NotIntroduced,
     /// The frame does not belong to the link's verified session.

@@ -132,7 +132,7 @@ pub(crate) struct Link {
     pub(super) created_ns: u64,
     pub(super) peer: Option<Peer>,
     pub(super) up: bool,
-    /// The peer has acknowledged a frame from this process, so it has verified us.
+    /// The peer has acknowledged a frame from this process, so it has verified this session.
     pub(super) confirmed: bool,
     /// Neither side lacks counts from before the link came up. spec: bnd-6
     pub(super) caught_up: bool,
@@ -365,7 +365,7 @@ impl Link {
         self.status.peer().is_some()
     }
 
-    /// Whether to send periodic hellos: a configured peer is down or has not verified us.
+    /// Whether to send periodic hellos: a configured peer is down or has not verified this session.
     pub(crate) fn wants_hello(&self) -> bool {
         self.configured && self.alias_of.is_none() && (!self.up || !self.confirmed)
     }

@@ -59,7 +59,7 @@ impl Membership {
     }
 
     fn add_link(&mut self, addr: SocketAddr, configured: bool, cx: &mut Context) -> usize {
-        // Start above every number used, so that a peer that remembers us sees no replays.
+        // Start above every number used, so a peer that remembers this session sees no replays.
         let seq = self.links.unused_seq();
         let link = Link::new(addr, configured, seq, cx.now.mono_ns, &cx.t);
         cx.due.invalidate();

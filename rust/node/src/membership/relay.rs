@@ -16,7 +16,7 @@ use crate::membership::{LinkEvent, Membership};
 
 /// A new link is not announced as unreachable until it is this old.
 const UNREACHED_AFTER_NS: u64 = 2 * SECOND;
-/// Consecutive timeouts after which a peer is announced: our frames or its acks are being lost.
+/// Consecutive timeouts after which a peer is announced as unreachable.
 const UNREACHED_TIME_OUTS: u32 = 4;
 /// An announcement expires after this time unless it is repeated.
 const ANNOUNCED_FOR_NS: u64 = 4 * SECOND;
@@ -126,7 +126,7 @@ impl Membership {
         self.relays.active = relaying;
     }
 
-    /// Warns about peers that are heard but do not acknowledge our frames.
+    /// Warns about peers that are heard but do not acknowledge this member's frames.
     pub(crate) fn find_one_way(&mut self, cx: &mut Context) {
         let now = cx.now.mono_ns;
         let notes: Vec<Note> = self

@@ -111,7 +111,7 @@ impl Node {
         let acked = link.on_ack(ack, now.mono_ns);
         let node = link.origin().map(|o| o.node);
         if let (Some(rtt), Some(node)) = (acked.rtt_ns, node) {
-            // A clock sample: the peer's send time plus half the round trip, minus our time.
+            // A clock sample: the peer's send time plus half the round trip, minus the local time.
             // spec: time-1
             let theirs = i128::from(h.sent_at_us) * 1_000 + i128::from(rtt / 2);
             let offset = theirs - i128::from(now.cluster_ns);
