@@ -26,7 +26,8 @@ pub struct Scope {
     /// Full epoch number, at most [`MAX_EPOCH`].
     pub epoch: u64,
     /// The origin of the counts. `None` means the frame's sender, except in [`DigestRequest`] and
-    /// [`NotKept`], where it means the receiver.
+    /// [`NotKept`], where it means the receiver, and in whole digests and whole requests, where it
+    /// means all origins.
     pub origin: Option<Origin>,
 }
 
@@ -35,7 +36,7 @@ pub struct Scope {
 pub struct Row {
     /// The counter's key.
     pub key: Key,
-    /// Absolute count, 1 to `u32::MAX`.
+    /// The origin's total so far, not an increment; 1 to `u32::MAX`. Receivers keep the maximum.
     pub count: u32,
 }
 
@@ -74,7 +75,8 @@ pub struct Hello {
     pub wants_digests: bool,
 }
 
-/// A hash over the published rows of a scope: the wrapping sum of [`crate::row_digest`].
+/// A hash over the rows of a scope that the sender has published for replication: the wrapping sum
+/// of [`crate::row_digest`]. A receiver whose own hash differs can send a [`DigestRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Digest {
     /// The rows that are hashed.
@@ -118,7 +120,7 @@ pub struct Heard<'a> {
     pub ids: IdIter<'a>,
 }
 
-/// One limiter as the sender enforces it.
+/// One limiter as the sender enforces it. Receivers use it only to report differences.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LimitEntry {
     /// `CounterIdentity::short()`.

@@ -43,7 +43,8 @@ pub enum WireError {
     /// A handshake frame carries a known section other than a hello.
     #[error("handshake frame contains sections other than a hello")]
     NotIntroduced,
-    /// The frame does not belong to the link's verified session.
+    /// The frame does not belong to the replay window's session. The node tests the session before
+    /// it consults the window, and counts such frames as `drop_unproven` instead.
     #[error("frame belongs to an unverified session; the next handshake resolves this")]
     OtherSession,
     /// This sequence number was already accepted.
@@ -64,19 +65,19 @@ pub enum WireError {
     /// More than [`crate::limits::MAX_SECTIONS_PER_FRAME`] sections.
     #[error("frame holds more sections than allowed")]
     TooManySections,
-    /// A section of a known kind has a body that does not parse.
+    /// A section has kind 0, or has a known kind and a body that does not parse.
     #[error("frame holds a section whose body does not parse")]
     BadSection,
     /// A section that needs at least one entry is empty.
     #[error("frame has an empty section")]
     EmptySection,
-    /// Count 0, or above 2^32 - 1.
+    /// A count or reset generation of 0, or a count or a digest's number of rows above 2^32 - 1.
     #[error("frame holds a count outside 1 to 4,294,967,295")]
     BadCount,
     /// Epoch above [`crate::limits::MAX_EPOCH`].
     #[error("frame has an out-of-range epoch")]
     BadEpoch,
-    /// An origin whose node id is 0.
+    /// A section has node id 0, or refers to an origin that it does not list.
     #[error("frame holds an origin with node id 0")]
     BadOrigin,
 }

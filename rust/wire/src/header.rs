@@ -48,7 +48,7 @@ pub struct Header {
     pub node: u64,
     /// Sender's incarnation, which lasts as long as the memory that holds its counters.
     pub incarnation: u64,
-    /// Increases whenever a new driver takes over the incarnation's counters.
+    /// Increases whenever the sender's gossip restarts within one incarnation, as after a reload.
     pub session: u32,
     /// Sequence number of the frame on this link and session; starts at 1; at most
     /// [`crate::limits::MAX_SEQ`].

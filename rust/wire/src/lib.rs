@@ -3,12 +3,14 @@
 //! A frame is a header, sections and an optional signature, at most [`MAX_FRAME_BYTES`] in all.
 //! [`FrameWriter`] writes one into a caller's buffer. [`decode`] reads one in place, and returns a
 //! valid frame or a named [`WireError`] for any input, without panicking or allocating. The
-//! encoding is canonical: a decoded frame re-encodes to the same bytes.
+//! encoding is canonical: a decoded frame of known revision and sections re-encodes to the same
+//! bytes.
 //!
 //! The only per-peer state here is the [`ReplayWindow`]; the caller decides which peers to trust. A
-//! receiver runs the checks in this order, cheapest first (`[wire-60]`): [`peek_header`] (length,
-//! version), [`Header::check_cluster`], its own source check ([`WireError::UnknownSource`]),
-//! [`KeyRing::verify`], [`ReplayWindow::accept`], [`decode`].
+//! receiver runs the checks in this order (`[wire-60]`): [`peek_header`] (length, version),
+//! [`Header::check_cluster`], its own source check ([`WireError::UnknownSource`]),
+//! [`KeyRing::verify`], [`decode`], [`ReplayWindow::accept`]. Sections are thus parsed only after
+//! the MAC check, and applied only after the replay check. Introductions skip the replay check.
 #![forbid(unsafe_code)]
 
 mod auth;

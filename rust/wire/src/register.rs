@@ -1,4 +1,5 @@
-//! The encoding of registers: reset generations (eras) and flag settings.
+//! The encoding of registers, the cluster-wide values that operators change: a limiter's reset
+//! generation (era), which each reset raises, and the setting of a flag that switches rules.
 //!
 //! A register carries an absolute value, so its frame may be lost, duplicated or delayed without
 //! harm. `gabion-node` merges them.

@@ -72,7 +72,7 @@ impl SectionKind {
 pub enum Section<'a> {
     /// What the sender has received of the receiver's frames.
     Ack(Ack),
-    /// Counts.
+    /// Counts of one limiter, epoch and origin.
     Rows(Rows<'a>),
     /// A step of the handshake.
     Hello(Hello),
@@ -85,13 +85,13 @@ pub enum Section<'a> {
     NotKept(NotKept),
     /// The peers that the sender can, or cannot, reach.
     Heard(Heard<'a>),
-    /// The sender's limits.
+    /// Digests of the sender's limits, so that the receiver can report differences.
     Limits(LimitsIter<'a>),
     /// The sender is about to stop; its counts stay valid.
     Leave,
     /// Reset generations of limiters.
     Eras(EraIter<'a>),
-    /// Flags that were set.
+    /// Settings of the flags that operators use to switch rules on and off.
     Flags(FlagIter<'a>),
     /// The sender's ordinal for strict pacing, at most [`crate::limits::MAX_PLACE`].
     /// spec: pace-6

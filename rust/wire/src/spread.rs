@@ -1,8 +1,9 @@
 //! The sections used by forwarding: rows of many origins (spread), and digests over all origins
 //! (whole digests). spec: wire-80, wire-81, wire-82, wire-83
 //!
-//! A spread section lists its origins once and refers to them by index. A burst from one member
-//! costs 16 bytes per row, and a key that is hot everywhere costs 19 bytes per member.
+//! With forwarding, members pass on each other's counts instead of each sending to every peer. A
+//! spread section lists its origins once and refers to them by index. With two-byte counts, a burst
+//! from one member costs 16 bytes per row, and a key that is hot everywhere 19 bytes per member.
 
 use gabion_rule::Key;
 
@@ -94,7 +95,7 @@ impl<'a> Spread<'a> {
         let mut last = None;
         while !c.is_empty() {
             let key = c.array::<KEY_BYTES>(SHORT)?;
-            // A key's counts must be in one entry, to keep the encoding canonical. spec: wire-2
+            // Adjacent entries must differ in key, to keep the encoding canonical. spec: wire-2
             if last.replace(key) == Some(key) {
                 return Err(WireError::BadSection);
             }

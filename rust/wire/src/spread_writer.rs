@@ -109,8 +109,8 @@ impl FrameWriter<'_> {
         })
     }
 
-    /// Copies `sections` sections that [`encode_spread`] wrote. See [`FrameWriter::ack`] for
-    /// errors.
+    /// Copies `bytes`, which must be `sections` whole sections from [`encode_spread`]; they are not
+    /// validated again. See [`FrameWriter::ack`] for errors.
     #[allow(clippy::missing_errors_doc)]
     pub fn encoded(&mut self, sections: usize, bytes: &[u8]) -> Result<(), WriteError> {
         self.copy_sections(sections, bytes)

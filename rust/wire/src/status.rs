@@ -21,11 +21,13 @@ pub struct Status {
     pub clock_age_ms: u64,
     /// How many (limiter, epoch, key, origin) counts the sender holds.
     pub counts: u64,
-    /// The number of the snapshot that the sender wants from the receiver; 0 for none.
+    /// The number of the snapshot (a transfer of all counts) that the sender wants from the
+    /// receiver; 0 for none. The requester chooses the number.
     pub snapshot_wanted: u32,
     /// The number of the last snapshot that the receiver has acknowledged in full; 0 for none.
     pub snapshot_served: u32,
-    /// For how many more seconds the sender remembers having heard a member of revision 0.
+    /// For how many more seconds the sender remembers having heard a member of the older protocol
+    /// revision 0. It tells new members that some counts come from that release.
     pub legacy_for_s: u32,
     /// The sender is handing its counts over, and will stop.
     pub leaving: bool,

@@ -23,7 +23,8 @@ pub struct KeyReset {
     pub limiter: u64,
     /// The full epoch number.
     pub epoch: u64,
-    /// How much of the key's total no longer counts.
+    /// How much of the key's total no longer counts. Replicated counts only grow, so a reset is
+    /// recorded as an amount to subtract.
     pub forgiven: u64,
     /// Cluster time of the reset, milliseconds.
     pub at_ms: u64,
@@ -32,7 +33,7 @@ pub struct KeyReset {
 }
 
 /// Records that a departed origin's counts have been merged into the archive, a single count per
-/// key.
+/// key. Two reserved node ids give the fields other meanings; see `[wire-92]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Retirement {
     /// The origin.

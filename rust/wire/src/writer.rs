@@ -44,7 +44,7 @@ pub struct FrameWriter<'b> {
 impl<'b> FrameWriter<'b> {
     /// Starts a frame, using at most [`MAX_FRAME_BYTES`] of the buffer. With `auth`, the frame will
     /// be signed. One signed for [`crate::Receiver::UNKNOWN`] is an introduction, which may hold
-    /// only a hello.
+    /// only a hello; the writer does not enforce that.
     ///
     /// # Errors
     /// [`WriteError::OutOfBounds`] for an invalid header, and [`WriteError::Full`] if the buffer is
@@ -237,7 +237,7 @@ impl<'b> FrameWriter<'b> {
     /// Starts a rows section, to be filled through the returned writer.
     ///
     /// # Errors
-    /// [`WriteError::Full`] when not even one row would fit; the frame is unchanged.
+    /// [`WriteError::Full`] when not even one row would fit, and otherwise as [`FrameWriter::ack`].
     pub fn rows(&mut self, scope: &Scope) -> Result<RowsWriter<'_, 'b>, WriteError> {
         scope.check()?;
         if self.sections == MAX_SECTIONS_PER_FRAME {
@@ -259,7 +259,7 @@ impl<'b> FrameWriter<'b> {
         Ok(rows)
     }
 
-    /// Copies a decoded section, for relays and tests.
+    /// Re-encodes a decoded section, for tests and the simulator.
     ///
     /// # Errors
     /// [`WriteError`]; an unknown section cannot be copied ([`WriteError::OutOfBounds`]); rows that
