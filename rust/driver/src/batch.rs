@@ -85,7 +85,8 @@ impl Batch {
         self.unsent.start += frames;
     }
 
-    /// Replaces the batch with the frames that `write` produces; true when it has no more.
+    /// Replaces the batch with the frames that `write` produces. Returns true if `write` ran out of
+    /// frames, and false if the batch filled up first.
     pub(crate) fn fill(
         &mut self,
         mut write: impl FnMut(&mut [u8]) -> Option<(SocketAddr, usize)>,

@@ -44,7 +44,7 @@ pub struct DriverConfig {
     pub node_tunables: gabion_node::Tunables,
     /// The pump's tunables.
     pub pump_tunables: gabion_pump::Tunables,
-    /// A seed to reproduce a run. Production uses `None`, for system randomness.
+    /// A seed for repeatable random numbers. Production uses `None`, for system randomness.
     pub rng_seed: Option<u64>,
     /// The clock that decisions read. Only the driver adjusts it.
     pub clock: Arc<ClusterClock>,
@@ -129,7 +129,7 @@ impl Blueprint {
         node
     }
 
-    /// A fresh pump; its first scrub finds every live row again.
+    /// A new pump. Its first pass over the table finds every live row again.
     pub(crate) fn pump(&self, node: &mut Node) -> Pump {
         let tunables = size_pump(self.pump_tunables, &self.node.tunables);
         let pump = Pump::new(&self.rules, self.members_hint, tunables);
@@ -142,7 +142,8 @@ impl Blueprint {
             .map_or_else(Entropy::from_system, Entropy::from_seed)
     }
 
-    /// Needed after a restart, which resets sequence numbers, and after a change of address.
+    /// Raises the session number. Needed for each new node, whose sequence numbers start over, and
+    /// after a change of address.
     pub(crate) fn next_session(&self) {
         self.session.set(self.session().saturating_add(1));
     }

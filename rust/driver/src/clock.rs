@@ -1,7 +1,9 @@
 //! The cluster clock: local monotonic time plus an offset that the cluster agrees on.
 //!
-//! A reading costs one vDSO call and one atomic load. Cluster time never runs backwards while it is
-//! slewed, and setting the wall clock does not step it.
+//! A reading costs one vDSO call and one atomic load, and setting the wall clock does not step it.
+//! The driver applies the node's corrections at once (a step) or a little in each turn of its loop
+//! (slewing). Cluster time is not strictly monotonic: a step can set it back, and so can slewing,
+//! by one turn's adjustment, which is typically microseconds.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -137,7 +139,8 @@ impl Steering {
         if step {
             self.current_ns = self.target_ns;
         }
-        // A decaying offset needs faster slewing: spread it over two seconds.
+        // Aim to arrive in two seconds, within the allowed rates. The base rate could not keep up
+        // while the node moves cluster time back towards the hosts' clocks.
         let needed_ppm = self.target_ns.abs_diff(self.current_ns) / 2_000;
         self.slew_ppm = needed_ppm.clamp(SLEW_PPM, SLEW_PPM + DECAY_MAX_PPM);
     }

@@ -32,7 +32,8 @@ use crate::stats::{DriverSnapshot, DriverStats};
 use crate::turn::{End, Loop, LoopState};
 use crate::wake::HitWaker;
 
-/// A running driver. Dropping it asks the thread to end, and does not wait.
+/// A running driver. Dropping it asks the thread to end, but does not wait, and skips the hand-over
+/// of [`DriverHandle::shutdown`].
 pub struct DriverHandle {
     shared: Arc<Shared>,
     clock: Arc<ClusterClock>,
@@ -55,8 +56,8 @@ impl DriverHandle {
         self.shared.ready.load(Ordering::Acquire)
     }
 
-    /// Names the hasher of this member's counter keys, so that peers with another secret are
-    /// reported. Peers see 32 bits of one keyed hash, never the secret.
+    /// Derives a fingerprint from the hasher of this member's counter keys, so that peers with a
+    /// different secret are reported. Peers see 32 bits of one keyed hash, never the secret.
     pub fn set_key_hasher(&self, hasher: &KeyHasher) {
         let key = hasher.key(&CounterIdentity(*b"key fingerprint "), &[], 0);
         let [a, b, c, d, ..] = key.to_bytes();
@@ -94,8 +95,8 @@ impl DriverHandle {
     }
 
     /// Resets keys on all members. This member's rows are cleared when it returns. For a token
-    /// bucket, pass its legacy key as well. After a start or reload it first waits for catch-up,
-    /// at most 10 seconds.
+    /// bucket, also pass its key as release 0.1 computes it (`RuleTable::legacy_key`). After a
+    /// start or reload it first waits for catch-up, at most 10 seconds.
     ///
     /// # Errors
     /// [`OrderError`]; nothing changed.
@@ -125,7 +126,8 @@ impl DriverHandle {
         Arc::clone(&self.clock)
     }
 
-    /// Makes the driver poll less often. The caller must report every decision from now on.
+    /// Lets the driver poll the table less often. From now on the caller must pass every decision
+    /// to [`HitWaker::report`].
     pub fn attach_waker(&self) -> Arc<HitWaker> {
         self.shared.waker.allowance.attach();
         Arc::clone(&self.shared.waker)
@@ -142,8 +144,9 @@ impl DriverHandle {
         thread.as_ref().is_some_and(|thread| !thread.is_finished())
     }
 
-    /// Hands counts over to the peers for up to half of `patience`, leaves and ends the
-    /// thread. Waits at most `patience`; returns whether the thread has ended. May be called again.
+    /// Hands counts over to the peers for up to half of `patience` (5 seconds at most), sends a
+    /// leave message and ends the thread. Waits at most `patience`; returns whether the thread has
+    /// ended. May be called again.
     pub fn shutdown(&self, patience: Duration) -> bool {
         let half_ns = u64::try_from(patience.as_nanos() / 2).unwrap_or(u64::MAX);
         self.shared
@@ -214,7 +217,7 @@ pub fn spawn_replaceable<T: Counters + Send + Sync + 'static>(
     spawn_persistent(config, table, rules, limiters, None)
 }
 
-/// As [`spawn_replaceable`], with an optional state file.
+/// As [`spawn_replaceable`], and optionally keeps counts in a state file or in memory.
 ///
 /// # Errors
 /// As [`spawn`]. A file that cannot be loaded or saved is only logged and counted.
@@ -379,7 +382,7 @@ impl<T: Counters + Send + Sync + 'static, B: Binder> Supervisor<T, B> {
         true
     }
 
-    /// Runs the loop once. Returns `None` if it panicked.
+    /// Builds a loop and runs it until a reload or shutdown. Returns `None` if it panicked.
     fn run_loop(
         &mut self,
         runtime: &Runtime,

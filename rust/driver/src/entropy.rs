@@ -1,14 +1,15 @@
 //! Randomness for the gossip node.
 //!
 //! Numbers come from the operating system. If that fails, they come from a generator seeded with
-//! the time and process id, and are no longer unpredictable. A fixed seed reproduces a run.
+//! the time and process id, and are no longer unpredictable. A fixed seed repeats the same numbers.
 
 use crate::clock::wall_clock_ns;
 
 /// Numbers per system call.
 const BATCH: usize = 64;
 
-/// The incarnation of a member that starts now, to be kept with the counters' memory.
+/// The incarnation (the id of one run) of a member that starts now, made of the time and random
+/// bits. It must be kept for as long as the counters' memory.
 pub fn new_incarnation() -> u64 {
     gabion_node::dated_incarnation(wall_clock_ns(), Entropy::from_system().next())
 }

@@ -1,5 +1,6 @@
-//! Readiness, the node's warnings, and warnings about conditions that persist: a clock offset,
-//! another secret or a capacity that is used up.
+//! Decides when a starting member is ready, and logs the node's warnings. Conditions that persist
+//! are logged at most once a minute: a clock offset, a peer with a different counter secret, a
+//! capacity that is used up, or peers that treat this member as departed.
 
 use gabion_node::{Node, Note, PeerView, Progress};
 use gabion_pump::PumpStats;

@@ -1,8 +1,9 @@
 //! Runs a member's pump and gossip node on a background thread, over a UDP socket.
 //!
-//! The driver supplies what the sans-I/O crates lack: the socket, timers, the cluster clock and
-//! randomness. It survives socket errors and panics. Request threads never wait for it, since they
-//! share only the table and a few atomics.
+//! The node is the gossip state machine, and the pump moves counts between it and the counter
+//! table. Neither does I/O, so the driver supplies the socket, timers, the cluster clock,
+//! randomness and the state file. It survives socket errors and panics. Decisions do not wait for
+//! its loop, since they share only the table, a few atomics and a wake-up signal with it.
 #![forbid(unsafe_code)]
 
 mod address;

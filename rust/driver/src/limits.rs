@@ -10,9 +10,9 @@ pub const TIMER_EARLY_NS: u64 = 900_000;
 /// If the next poll is due sooner than this, as in a burst, the loop blocks its thread instead of
 /// using a timer.
 pub const BURST_PAUSE_MAX_NS: u64 = 300_000;
-/// The most datagrams that one turn receives.
+/// One turn (iteration of the loop) stops receiving once it has this many datagrams.
 pub const RECEIVES_PER_TURN: usize = 256;
-/// The most frames that one turn sends.
+/// One turn stops sending once it has sent or dropped this many frames.
 pub const SENDS_PER_TURN: usize = 512;
 /// The most node effects that one turn handles.
 pub const EFFECTS_PER_TURN: usize = 8_192;
@@ -36,15 +36,16 @@ pub const SEND_ERRORS_BEFORE_REBIND: u32 = 64;
 pub const SNAPSHOT_EVERY_NS: u64 = 200_000_000;
 /// A snapshot has an entry per rule, so beyond 10,000 rules the interval is this much per rule.
 pub const SNAPSHOT_PER_RULE_NS: u64 = 20_000;
-/// How fast a small correction of the cluster clock is applied: 500 parts per million.
+/// The lowest rate at which the cluster clock is slewed: 500 parts per million.
 pub const SLEW_PPM: u64 = 500;
-/// How long the last frames may take to send at shutdown.
+/// How long the last frames may take to send at a shutdown or reload.
 pub const FAREWELL_NS: u64 = 50_000_000;
 /// First pause before a loop that panicked is started again.
 pub const RESTART_MIN_NS: u64 = 100_000_000;
 /// Longest pause before a loop that panicked is started again.
 pub const RESTART_MAX_NS: u64 = 5_000_000_000;
-/// The capacity of the control command queue. Further senders wait.
+/// The capacity of the control command queue; further senders wait. Also the most key resets that
+/// can wait for catch-up; further ones fail.
 pub const ORDERS_WAITING: usize = 64;
 /// The most control commands that one turn executes.
 pub const ORDERS_PER_TURN: usize = 64;

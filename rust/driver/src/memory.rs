@@ -1,4 +1,6 @@
 //! Sizes replication from the counter table, and computes a member's memory bound. spec: rep-14
+//!
+//! The unit is the cell: the node's replication state for one key in one epoch.
 
 use gabion_node::Tunables;
 use gabion_table::SubSpec;
@@ -25,8 +27,8 @@ pub fn default_max_cells(table_bytes: u64, rules: &[SubSpec]) -> u32 {
     u32::try_from((table_bytes / per_cell).clamp(MIN_CELLS, MAX_CELLS)).unwrap_or(u32::MAX)
 }
 
-/// Sets every capacity in `tunables` for a table. `max_cells` is the operator's own budget, if any.
-/// With several tables, pass their total size and all their rules.
+/// Sets the cell budget in `tunables`, and the capacities that follow from it. `max_cells` is the
+/// operator's own budget, if any. With several tables, pass their total size and all their rules.
 pub fn size_tunables(
     tunables: &mut Tunables,
     table_bytes: u64,
@@ -37,7 +39,8 @@ pub fn size_tunables(
     tunables.set_cell_budget(cells, rules.iter().map(epochs_kept));
 }
 
-/// The epochs that a rule keeps. A token bucket's slots have one for hits and one for checkpoints.
+/// The number of epochs that a rule keeps. A token bucket's history is replicated in time slots,
+/// each with one epoch for hits and one for checkpoints; some buckets add a series of long slots.
 fn epochs_kept(rule: &SubSpec) -> u32 {
     let series = rule
         .plan

@@ -21,7 +21,7 @@ pub enum OrderError {
     /// The protocol refused it.
     #[error(transparent)]
     Refused(#[from] gabion_node::OrderError),
-    /// Gossip is not running, or restarted during the call.
+    /// Gossip is not running or restarted during the call, or too many key resets are waiting.
     #[error("gossip is not running, so nothing was changed; try again")]
     NotRunning,
 }
@@ -156,7 +156,8 @@ impl CommandQueue {
         std::mem::take(&mut self.resets)
     }
 
-    /// Executes waiting commands. Calls `publish` after each change, before answering.
+    /// Executes waiting commands. Calls `publish` after each change, before answering. Key resets
+    /// are only queued, for [`CommandQueue::take_resets`].
     pub(crate) fn serve(&mut self, node: &mut Node, now: Now, publish: &mut dyn FnMut(&Node)) {
         for _ in 0..ORDERS_PER_TURN {
             let next = self.next.take();

@@ -1,7 +1,9 @@
 //! Binds the gossip socket, and rebinds it with backoff after errors.
 //!
-//! An error of the socket replaces it, while an error that concerns one peer is only counted. The
-//! member keeps its port across rebinds, and uses a fallback port while another process holds it.
+//! An error of the socket replaces it. An error that concerns one peer is only counted, unless
+//! [`SEND_ERRORS_BEFORE_REBIND`] sends fail in a row. The member keeps its port across rebinds. If
+//! another process holds that port for [`STAND_IN_AFTER_NS`], the member uses a fallback port that
+//! the kernel chooses, until its own is free.
 
 use std::net::SocketAddr;
 
@@ -19,8 +21,8 @@ pub(crate) enum Step {
     Nothing,
     /// There is a new socket.
     Bound,
-    /// The configured address is bound, but the fallback port is still in use. Send the leave
-    /// message through it, then call [`Port::take_wanted`].
+    /// The configured address is now bound, but frames still use the fallback port. Send the leave
+    /// message through that, then call [`Port::take_wanted`].
     Freed,
 }
 

@@ -49,14 +49,14 @@ pub struct Replacer<T> {
 struct Restored {
     /// Calls of [`Replacer::resume`].
     resumes: AtomicU64,
-    /// One more than the number of resumes after which the table last had all counts.
+    /// Exceeds `resumes` once the current node has finished restoring: it is then `resumes + 1`.
     done: AtomicU64,
     retained: ArcSwap<BTreeSet<u64>>,
 }
 
 impl<T> Replacer<T> {
-    /// Makes the driver send pending counts and release the table. Waits at most `patience`, and
-    /// returns whether it has paused. Always follow it with [`Replacer::resume`].
+    /// Makes the driver send pending counts and stop using the table. Waits at most `patience`, and
+    /// returns whether it has paused. Even after false, follow it with [`Replacer::resume`].
     pub fn pause(&self, patience: Duration) -> bool {
         // Discard late answers to an earlier pause.
         while self.paused.try_recv().is_ok() {}
@@ -74,7 +74,7 @@ impl<T> Replacer<T> {
     }
 
     /// Waits until the table has the counts that were saved or that peers offer, but at most for
-    /// `patience`. Returns whether it has.
+    /// `patience`. Returns whether it has. Peers that have not answered yet are not waited for.
     pub fn wait_until_restored(&self, patience: Duration) -> bool {
         let (resumes, started) = (
             self.restored.resumes.load(Ordering::Relaxed),

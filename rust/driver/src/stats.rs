@@ -19,10 +19,10 @@ pub struct RuleName {
 /// The names of all rules.
 pub type RuleNames = Arc<[RuleName]>;
 
-/// Counters of the loop and its socket. They survive restarts of the loop.
+/// Counters of the loop and its socket: totals since the driver started, across reloads and panics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DriverStats {
-    /// Turns of the loop.
+    /// Iterations of the loop.
     pub turns: u64,
     /// Datagrams received.
     pub received: u64,
@@ -44,7 +44,7 @@ pub struct DriverStats {
     pub bind_failures: u64,
     /// Sockets bound, the first included.
     pub binds: u64,
-    /// Peer sets taken from discovery.
+    /// Times that discovery's peer set was passed to the node, also after a rebind or reload.
     pub peer_sets: u64,
     /// Times that discovery ended or failed permanently. The last peer set is kept.
     pub discovery_ended: u64,
@@ -71,7 +71,7 @@ pub struct DriverSnapshot {
     pub rules: RuleNames,
     /// Granted receive and send buffer in bytes.
     pub socket_buffers: (usize, usize),
-    /// The number of discovered peers; `None` before discovery first answers.
+    /// The number of discovered peers, without this member; `None` before discovery first answers.
     pub discovered: Option<usize>,
     /// The health of each discovery source.
     pub sources: Vec<HealthView>,
@@ -85,7 +85,7 @@ pub struct DriverSnapshot {
     pub pump_stats: PumpStats,
     /// Counters of the loop.
     pub stats: DriverStats,
-    /// Cluster time minus this host's wall clock, nanoseconds, in whole milliseconds.
+    /// Cluster time minus this host's wall clock, in nanoseconds, truncated to whole milliseconds.
     pub clock_correction_ns: i64,
     /// Monotonic time at which this was taken.
     pub taken_mono_ns: u64,

@@ -166,7 +166,8 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         }
     }
 
-    /// Hands the node over for a last save. At shutdown it first gets all that is in the table.
+    /// Gives the node to the state thread, if any, for a last save. With [`End::Stopped`], first
+    /// moves the table's counts into the node, for at most [`FLUSH_MAX_NS`].
     pub(crate) fn finish(mut self, end: &End) {
         if self.state.is_some() && *end == End::Stopped {
             let until_ns = monotonic_ns() + FLUSH_MAX_NS;
@@ -265,7 +266,8 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         });
     }
 
-    /// Pumps before a reset, so that it covers the latest hits, and after it, to clear the rows.
+    /// Executes queued key resets once the node has caught up. Runs the pump before each, so that
+    /// it covers the latest hits, and after it, to clear the rows.
     fn reset_keys(&mut self) {
         let now = self.now();
         let read_table = self.pump.stats().scrub_passes > 0
@@ -301,6 +303,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         total
     }
 
+    /// Runs the pump if a poll is due or `active` forces one. Returns whether it has more to do.
     fn pump_if_due(&mut self, active: bool) -> bool {
         let now = self.now();
         if !active && !self.schedule.is_due(now.mono_ns) {
@@ -532,7 +535,8 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         .await;
     }
 
-    /// Keeps gossiping until the peers have acknowledged this member's counts. spec: rep-17
+    /// Keeps gossiping until the peers have acknowledged this member's counts, or the time that
+    /// the shutdown allows is up. spec: rep-17
     async fn hand_over(&mut self) {
         let until_ns = monotonic_ns() + self.shared.hand_over_ns.load(Ordering::Relaxed);
         if monotonic_ns() >= until_ns || !self.port.is_open() || self.node.peers_up() == 0 {

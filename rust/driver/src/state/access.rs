@@ -10,7 +10,7 @@ use tokio::sync::mpsc::{unbounded_channel, UnboundedReceiver, UnboundedSender};
 
 use super::Persistence;
 
-/// Differs after counts, resets or flags have changed or expired.
+/// Differs after counts, resets or flags have changed or expired. An equal one skips a save.
 pub(super) type Revision = [u64; 3];
 
 /// The loop's state when it runs a job.
@@ -53,13 +53,14 @@ impl StateLink {
         }
     }
 
-    /// Gossip waits for the first load, so that peers are offered the restored counts.
+    /// Whether the socket must stay unbound: always for a standalone member, and otherwise until
+    /// the first load is done, so that peers are offered the restored counts.
     pub(crate) fn holds_gossip(&self) -> bool {
         self.persistence.standalone || self.persistence.status.is_loading()
     }
 }
 
-/// The loop's end. At most one job waits at a time.
+/// The loop's side of the connection, which runs the jobs. At most one job waits at a time.
 pub(crate) struct Jobs {
     queue: UnboundedReceiver<Job>,
     next: Option<Job>,
@@ -77,7 +78,7 @@ impl Jobs {
         self.next.is_some()
     }
 
-    /// Resolves when a job waits; never without a state file.
+    /// Resolves when a job waits; never if there is no state thread.
     pub(crate) async fn wait(jobs: Option<&mut Self>) {
         if let Some(jobs) = jobs {
             if jobs.next.is_none() {
@@ -111,7 +112,7 @@ impl Jobs {
     }
 }
 
-/// The state thread's end.
+/// The state thread's side of the connection, which submits jobs and waits for their results.
 pub(super) struct Access {
     jobs: UnboundedSender<Job>,
     ending: mpsc::Receiver<Ended>,
@@ -140,7 +141,8 @@ impl Access {
         }
     }
 
-    /// Waits up to `pause`; true once the loop has ended.
+    /// Waits up to `pause`; true once the loop has ended. Unless the loop panicked, this takes over
+    /// its node, and later calls run on that directly.
     pub(super) fn ends_within(&mut self, pause: Duration) -> bool {
         match self.ending.recv_timeout(pause) {
             Ok(ended) => self.ended = Some(ended),

@@ -1,4 +1,7 @@
 //! Encodes and decodes version 1 of the state file. spec: state-2
+//!
+//! A file is a header, tagged records (counts, tombstones, reset generations and flags), an end tag
+//! and an 8-byte checksum of all that. The checksum detects corruption, not tampering.
 
 use std::hash::Hasher as _;
 use std::io::{self, BufRead, Read, Seek, Write};
@@ -126,7 +129,7 @@ impl Header {
     }
 }
 
-/// Verifies a whole file of `length` bytes and leaves `input` at its first record.
+/// Checks the header and checksum of a file of `length` bytes; leaves `input` at its first record.
 pub(super) fn verify(input: &mut (impl BufRead + Seek), length: u64) -> Result<Header, Rejection> {
     Header::read(input)?;
     input.rewind()?;
@@ -156,7 +159,7 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    /// Reads records until it has at least `entries` entries or the file ends.
+    /// Reads records until it has at least `entries` entries, has read tombstones or the file ends.
     pub(super) fn read(input: &mut impl Read, entries: usize) -> Result<Self, Rejection> {
         let mut batch = Batch::default();
         while !batch.is_last

@@ -1,4 +1,5 @@
-//! Load progress and metrics of the state file, in words that several processes can share.
+//! Load progress and metrics of the state file, kept in 64-bit words so that nginx's processes can
+//! share them in a zone.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;

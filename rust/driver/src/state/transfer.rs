@@ -42,7 +42,8 @@ pub(super) fn read(
     Ok((header, counts, live))
 }
 
-/// Reads ahead to the last tombstones, which have what only a file needs.
+/// Reads ahead to the file's last tombstone record, then seeks back. That record holds the output
+/// of `Node::file_tombstones`, if there was any, which must be loaded before the counts.
 fn last_tombstones(input: &mut BufReader<&File>) -> Result<Vec<Tombstone>, Rejection> {
     let (start, mut last) = (input.stream_position()?, Vec::new());
     loop {

@@ -1,4 +1,9 @@
-//! The state thread: merges the file into each new node and saves that node periodically.
+//! The state thread: merges the file into each new node, and saves that node periodically and when
+//! its loop ends. Without a state file, it runs [`super::handoff`] instead.
+//!
+//! Several processes may share a file, so a save first locks it and merges what the others saved. A
+//! rejected file is not overwritten; saves go to a recovery file beside it. One that was written
+//! under a different secret is moved aside, if it is found before the first save.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -18,7 +23,8 @@ use crate::clock::wall_clock_ns;
 
 const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(5);
 const LOG_EVERY: Duration = Duration::from_secs(60);
-/// A file dated further ahead may hold counts that the node does not accept yet.
+/// A file dated further ahead than this is rejected if the node did not accept all its counts,
+/// since they may belong to future epochs.
 const FUTURE_MAX_S: u64 = 3_600;
 const WRITERS_MAX: usize = 4_096;
 const SECOND_NS: u64 = 1_000_000_000;
@@ -122,8 +128,8 @@ impl Worker {
         self.save();
     }
 
-    /// Merges what other processes have saved. Gossip already brings the counts of known members
-    /// that share the file, so theirs can wait for the next save.
+    /// Merges what other processes have saved, and returns whether one of them is new. Gossip
+    /// already brings the counts of known writers, so with gossip theirs wait for the next save.
     fn finds_new_writer(&mut self) -> bool {
         let known = self.other_writers.len();
         let is_known = |header: Header| self.other_writers.contains(&header.writer);
@@ -136,7 +142,9 @@ impl Worker {
         self.other_writers.len() != known
     }
 
-    /// Returns once the saved counts are in the table.
+    /// Merges the files into the node and, at start-up, waits until the counts are in the table. If
+    /// the process being replaced still runs, a save prompts it to answer with its newer counts,
+    /// which are awaited for at most [`PREDECESSOR_TIMEOUT`].
     fn load(&mut self) -> io::Result<()> {
         let _ = self.merge_changed_files();
         let has_predecessor =
@@ -282,7 +290,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Only before the first save, so that two live processes do not keep displacing each other.
+    /// Renames files that were written under a different secret. Called only before the first save,
+    /// so that two live processes do not keep displacing each other.
     fn set_other_secrets_aside(&mut self) -> io::Result<()> {
         for file in &mut self.files {
             if let Some(Rejection::OtherSecret) = file.rejection {
