@@ -1,4 +1,9 @@
-//! Charges the checks of a request, all or nothing, across any number of tables.
+//! Charges the checks of a request, across any number of tables.
+//!
+//! Usually one table call decides all checks. Checks in several zones, or more than one call takes,
+//! are first all read and then charged call by call. Either way a denied request charges only its
+//! overdrafts (checks that record their hits regardless). The exception is a race: if a counter
+//! fills up after it was read, the counters that were already charged can keep the request's hits.
 
 use std::collections::BTreeMap;
 
@@ -35,8 +40,9 @@ impl Check {
 }
 
 impl Batch {
-    /// Decides the request. A denied request charges only its overdrafts. `record` gets each
-    /// finding, and whether the request was denied.
+    /// Decides the request. A denied request charges only its overdrafts, unless a counter fills up
+    /// while the others are charged. `record` gets each finding, and whether the request was
+    /// denied.
     #[inline(always)]
     pub fn decide(
         &mut self,
@@ -76,7 +82,8 @@ impl Batch {
     }
 
     /// Builds the charges. Returns whether one table call can decide them, and whether any token
-    /// bucket is shared with release 0.1.
+    /// bucket is shared with release 0.1. Such a bucket has a second, legacy key, whose usage is
+    /// imported here.
     // spec: bkt-9
     #[inline(always)]
     fn prepare(&mut self, store: &impl Store, now_ns: u64) -> (bool, bool) {
@@ -114,7 +121,8 @@ fn export_legacy(store: &impl Store, finding: Finding<'_>, denied: bool, now_ns:
     }
 }
 
-/// Returns whether the charges were denied.
+/// Decides charges of one zone in one table call, and returns whether they were denied. They fail
+/// open if the zone has no table.
 #[inline(never)]
 fn in_zone(store: &impl Store, zone: u16, charges: &mut [Charge], now_ns: u64) -> bool {
     let Some(table) = store.counters(zone) else {
@@ -128,7 +136,8 @@ fn in_zone(store: &impl Store, zone: u16, charges: &mut [Charge], now_ns: u64) -
 
 type Pass<'p> = dyn Fn(&[Check], &mut [Charge]) -> bool + 'p;
 
-/// Runs `pass` with one check per counter. Only different descriptors can share a counter.
+/// Runs `pass` with one check per counter: checks that share a counter have their hits summed, and
+/// all get the verdict of the sum. Only different descriptors can share a counter.
 #[cold]
 fn merged(checks: &[Check], charges: &mut [Charge], pass: &Pass<'_>) -> bool {
     if checks.iter().all(|check| check.descriptor == 0) {
@@ -152,7 +161,8 @@ fn merged(checks: &[Check], charges: &mut [Charge], pass: &Pass<'_>) -> bool {
     denied
 }
 
-/// Gives each charge the verdict that it would get alone.
+/// Gives each charge the verdict that it would get alone, without charging. Returns whether any of
+/// them denies the request.
 fn peek(store: &impl Store, checks: &[Check], charges: &mut [Charge], now_ns: u64) -> bool {
     let mut denied = false;
     for (check, charge) in checks.iter().zip(charges) {

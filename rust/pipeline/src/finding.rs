@@ -47,7 +47,8 @@ impl<'b> Finding<'b> {
         }
     }
 
-    /// The hits that were charged, given whether the request was `denied`.
+    /// The hits that were charged, given whether the request was `denied`. Includes hits that
+    /// failed open and so reached no counter.
     #[inline]
     pub fn recorded_hits(self, denied: bool) -> u32 {
         match self.check.overdraft {
@@ -98,8 +99,8 @@ impl<'b> Finding<'b> {
         }
     }
 
-    /// The finding that constrains the client more: a denial with the longer wait, or else the
-    /// enforced one with less remaining, for longer. `self` wins a tie.
+    /// The finding that constrains the client more. In order: a denial, the longer wait, an
+    /// enforced rule, one that did not fail open, less remaining, a later reset. `self` wins a tie.
     #[inline]
     pub fn tighter(self, other: Self) -> Self {
         let rank = |finding: Self| {
@@ -138,7 +139,8 @@ pub struct Summary<'b> {
     pub enforced: Option<Finding<'b>>,
     /// The first dry run that would have denied the request.
     pub would_deny: Option<Finding<'b>>,
-    /// Whether it is denied because all its quotas are used up. Its hits were charged.
+    /// Whether it is denied because all its quotas (see [`crate::ReferenceMode`]) are used up.
+    /// Unlike other denials, this one does not keep the hits from being charged.
     pub denied_by_quotas: bool,
     dry_run: Option<Finding<'b>>,
     checks: &'b [Check],
@@ -175,7 +177,8 @@ impl<'b> Summary<'b> {
         self.checks.iter().zip(self.charges).map(Finding::new)
     }
 
-    /// The finding that logs, variables and metadata describe.
+    /// The finding that logs, variables and metadata describe: in an allowed request a dry run that
+    /// would have denied it, or else the tightest enforced rule, or else the tightest dry run.
     #[inline]
     pub fn reported(&self) -> Option<Finding<'b>> {
         let would_deny = self.would_deny.filter(|_| !self.denied);

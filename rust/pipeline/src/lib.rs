@@ -1,11 +1,13 @@
 //! The decision pipeline that every adapter runs.
 //!
 //! 1. [`Batch::select`] finds the rules that apply to a request and makes a [`Check`] for each.
-//! 2. [`Batch::decide`] charges the checks, all or nothing, and reports a [`Finding`] for each.
+//! 2. [`Batch::decide`] charges the checks if all have quota, and reports a [`Finding`] for each.
 //! 3. Its [`Summary`] names the findings that the response describes.
 //!
 //! An adapter supplies its configuration as [`Rules`] and its memory as a [`Store`]. Nothing here
-//! locks, and nothing allocates while a request fits its [`Batch`].
+//! locks. A typical request that fits its [`Batch`] does not allocate. Tracking `replaces` and
+//! `last` can, and so does a request with several descriptors that is previewed or needs more than
+//! one table call.
 
 #![forbid(unsafe_code)]
 
@@ -38,7 +40,8 @@ pub trait Rules {
     fn generation(&self, rule: RuleIdx) -> u32;
     /// What an operator set a flag to; `None` for its default.
     fn flag(&self, flag: FlagIdx) -> Option<Share>;
-    /// A rule's zone, and its index in that zone's table.
+    /// A rule's zone, and its index in that zone's table. A zone is one counter table; nginx can
+    /// have several.
     #[inline]
     fn locate(&self, rule: RuleIdx) -> (u16, RuleIdx) {
         (0, rule)
@@ -75,7 +78,8 @@ pub struct Check {
     pub limit: Option<u32>,
     /// When the hits are counted.
     pub counted: Counted,
-    /// Whether the caller wants hits back. The counter is only read.
+    /// Whether the caller asked for hits back, which is not supported. Such a check cannot deny,
+    /// and the adapter gives it 0 hits, so that the counter is only read.
     pub refund: bool,
     /// Set if the hits are recorded even when the request is denied.
     pub overdraft: Option<Overdraft>,

@@ -1,4 +1,5 @@
-//! Checks that are selected once, for requests that differ only in their keys.
+//! A fast path for requests that always meet the same rules and differ only in their keys. The
+//! checks are built once, and each request only hashes its keys and makes one table call.
 
 use std::cmp::Reverse;
 
@@ -55,7 +56,8 @@ impl Prepared {
     }
 
     /// As [`super::Batch::decide`]. Charges nothing and returns `None` if `key` returns `None` or
-    /// a bucket is shared with release 0.1. `ONE` compiles the loops away, and needs a single rule.
+    /// a token bucket is shared with release 0.1; the caller then uses a [`super::Batch`]. `ONE`
+    /// compiles the loops away, and gives `None` unless there is exactly one rule.
     #[inline(always)]
     pub fn decide<const ONE: bool>(
         &mut self,

@@ -1,6 +1,9 @@
-//! Decides as envoyproxy/ratelimit does, where that differs: quotas, and the modes of overrides.
+//! Decides as envoyproxy/ratelimit (the "reference") does, for rules read from its configuration
+//! format. It differs in quotas, and in the mode of limit overrides, which a request supplies.
 //!
-//! A quota is charged as a dry run. It denies a request only if all of its quotas are used up.
+//! A quota is a rule under `quota_mode` or `QUOTA_MODE`. It is charged as a dry run, so it does not
+//! deny by itself. The request is then denied if all the quotas that it meets are used up, unless
+//! `SHADOW_MODE` is set.
 
 use gabion_rule::reference::Entry;
 use gabion_rule::{Mode, OverrideUnit, RuleIdx, RuleTable};
@@ -41,7 +44,8 @@ pub struct InOrder {
 }
 
 impl InOrder {
-    /// For one of the findings of `summary`.
+    /// Computes it for one of the findings of `summary`. Descriptors that share a counter get one
+    /// reading for all their hits, so the hits of later descriptors are left out here.
     pub fn of(finding: Finding<'_>, summary: &Summary<'_>) -> Self {
         let (own, reading) = (finding.check, finding.charge.verdict.reading);
         let (mut so_far, mut later) = (0u64, 0u64);
@@ -61,7 +65,8 @@ impl InOrder {
     }
 }
 
-/// The options of the pipeline for a configuration with reference rules.
+/// The options of the pipeline for a configuration with envoyproxy/ratelimit's rules. Its quotas
+/// (rules in `quota_mode`) deny a request only if all that it meets are used up.
 #[derive(Debug)]
 pub struct ReferenceMode {
     /// By rule, followed by the units of limit overrides; `None` for a native rule.
@@ -127,7 +132,8 @@ impl ReferenceMode {
         quotas > 0 && exceeded == quotas
     }
 
-    /// `SHADOW_MODE` and `QUOTA_MODE` also apply to limit overrides, which follow the rules.
+    /// Makes limit overrides dry runs under `SHADOW_MODE` or `QUOTA_MODE`. An override is a check
+    /// whose index lies beyond the configured rules.
     fn relax_overrides(&self, checks: &mut [Check]) {
         if self.global.global_shadow || self.global.global_quota {
             let is_override = |check: &&mut Check| usize::from(check.rule) >= self.quotas.len();
@@ -146,7 +152,8 @@ impl ReferenceMode {
 
 impl Batch {
     /// As [`Batch::decide`], in a `mode`, for a request with this many descriptors. `record` gets
-    /// each finding, and whether the request's hits were withheld.
+    /// each finding, and whether the request's hits were withheld. They are not if only quotas deny
+    /// it, since those are judged after charging.
     #[inline(always)]
     pub fn decide_in(
         &mut self,

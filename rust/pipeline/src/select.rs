@@ -43,7 +43,7 @@ pub struct Matched {
 pub struct Selector<'s, R, F> {
     /// The cost of the checks that are added next.
     pub cost: Cost,
-    /// Whether to report rules that the index rules out.
+    /// Whether to also evaluate the rules that the attribute index excludes, for explanations.
     pub scan: Scan,
     rules: &'s R,
     context: Context<'s>,
@@ -123,7 +123,8 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
     }
 
     /// Selects the `match: request` rules of `domain`, other than those in `except`. Returns
-    /// whether one applies, now or in the request's other phase.
+    /// whether any rule, even one in `except`, applies now or in the request's other phase (before
+    /// or after the response).
     pub fn domain(&mut self, domain: &[u8], values: &impl Values, except: &[RuleIdx]) -> bool {
         let mut any = false;
         let visit = |rule, result: Result<Applies, Dropped>| {

@@ -1,7 +1,8 @@
 //! Decision statistics: what is counted, and counters for it in process memory.
 //!
-//! A rule's counts describe its own verdict, whatever other rules say about the same request.
-//! Counting is one relaxed addition.
+//! A rule's counts describe its own verdict, whatever other rules say about the same request. The
+//! exception is [`Counter::Hits`], because any rule's denial withholds the hits. All counts are
+//! running totals, updated with relaxed atomics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -256,7 +257,7 @@ pub enum Said {
 /// Counters of one rule at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RuleCounts {
-    /// Requests it allowed.
+    /// Requests it allowed, including those that failed open.
     pub allowed: u64,
     /// Requests it denied.
     pub denied: u64,
@@ -308,7 +309,7 @@ pub fn is_near(used: u64, limit: u32) -> bool {
     limit > 0 && used.saturating_mul(100) >= u64::from(limit) * NEAR_LIMIT_PERCENT
 }
 
-/// The counters of this process that belong to no rule; they outlive reloads.
+/// The counters that belong to no rule; they outlive reloads.
 #[derive(Debug, Default)]
 pub struct Tally {
     /// Requests answered OK.

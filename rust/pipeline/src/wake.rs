@@ -18,7 +18,8 @@ const WHOLE: i64 = 1 << 30;
 /// The allowance of a member without peers.
 const UNLIMITED: i64 = i64::MAX;
 
-/// The largest share of a key's remaining quota that one request took.
+/// The largest share of a key's remaining quota that one request took. A key with at most half of
+/// its limit left counts as fully taken, so a single hit on it spends the [`Allowance`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HitWeight(i64);
 
@@ -74,8 +75,9 @@ impl Allowance {
     }
 }
 
-/// When to poll. Follows the pump's proposal, but with an attached [`Allowance`] the interval
-/// doubles from the last wake-up or urgent send round.
+/// When to poll. Follows the pause that the pump proposes. With an attached [`Allowance`] the
+/// interval also doubles with each poll, up to [`POLL_MAX_NS`], and starts over when the allowance
+/// is spent or the node sends urgent updates.
 #[derive(Debug, Default)]
 pub struct PollSchedule {
     due_ns: u64,
@@ -122,8 +124,8 @@ impl PollSchedule {
         self.due_ns = self.polled_ns.saturating_add(pause_ns.min(POLL_MAX_NS));
     }
 
-    /// Plans a sleep from the pump's completed scrub passes, and the node's count of urgent rounds
-    /// and next deadline.
+    /// Plans a sleep. `scrub_passes` is the pump's total of complete passes over the table,
+    /// `rounds` the node's total of urgent send rounds, and `deadline_ns` its next timer.
     pub fn sleep(
         &mut self,
         now_ns: u64,
@@ -139,7 +141,8 @@ impl PollSchedule {
         let soonest_ns = now_ns.saturating_add(POLL_MIN_NS);
         Sleep {
             poll_ns,
-            // A deadline that is past after a turn waits for the socket, so do not spin on it.
+            // A deadline that is still past after a turn means that the node is waiting for the
+            // socket. Sleep at least the minimum instead of spinning on it.
             until_ns: deadline_ns.map_or(poll_ns, |at_ns| poll_ns.min(at_ns.max(soonest_ns))),
             wakeable: poll_ns > soonest_ns,
         }
