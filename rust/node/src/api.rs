@@ -84,7 +84,7 @@ pub enum Input<'a> {
     /// The complete peer set, excluding this member. Replaces the previous one.
     Peers(&'a [SocketAddr]),
     /// This member is stopping. The node publishes pending rows, sends each live peer its last
-    /// frames and a leave message, and then sends nothing more.
+    /// frames and a leave message, and then sends that peer nothing more.
     Leave,
     /// A deadline passed.
     Tick,
@@ -93,7 +93,8 @@ pub enum Input<'a> {
 /// An output of the node for the caller to apply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// The sum over all other origins of one counter rose.
+    /// The current sum over all other origins of one counter, not a delta. It is reported when it
+    /// rises, and again after a clock step or [`crate::Node::renew`].
     RemoteTotal {
         /// Which limiter.
         limiter: RuleIdx,
@@ -104,9 +105,10 @@ pub enum Effect {
         /// Sum of all origins but this incarnation.
         total: u64,
     },
-    /// A new correction, to be added to the driver's uncorrected Unix time from now on.
+    /// The correction to add to the driver's uncorrected Unix time from now on. It replaces the
+    /// previous one.
     ClockOffset {
-        /// Absolute correction, nanoseconds.
+        /// The sum of all corrections that this node has made, nanoseconds.
         offset_ns: i64,
         /// Stepped (true) or slewed.
         step: bool,
@@ -120,7 +122,7 @@ pub enum Effect {
         /// Its incarnation.
         incarnation: u64,
     },
-    /// A peer went silent, left, or was removed from the peer set.
+    /// A peer went silent, left, restarted, or was removed from the peer set.
     PeerDown {
         /// Address frames were sent to.
         addr: SocketAddr,
@@ -184,8 +186,8 @@ pub enum Note {
         /// The origin's node id.
         node: u64,
     },
-    /// A peer's frames arrive, but it does not acknowledge this member's. Other members relay rows
-    /// to it.
+    /// A peer's frames arrive, but it does not acknowledge this member's. In a full mesh, a member
+    /// that reaches both relays rows to it.
     OneWay {
         /// Address of the peer.
         addr: SocketAddr,
@@ -235,7 +237,7 @@ pub struct PeerView {
     pub up: bool,
     /// Whether it is in the peer set, as opposed to having introduced itself.
     pub configured: bool,
-    /// Whether it acknowledges this member's frames.
+    /// Whether it is up, and has recently acknowledged a frame or only just come up.
     pub hears_us: bool,
     /// Smoothed round trip, nanoseconds; 0 = not measured.
     pub rtt_ns: u64,
@@ -264,6 +266,7 @@ pub struct Count {
     pub origin: Origin,
     /// The counter key.
     pub key: Key,
-    /// Of two values for the same count, the larger is the later one.
+    /// Hits, or an encoded [`crate::Record`] if the epoch is a [`crate::Slot`]. Of two values for
+    /// the same count, the larger is the later one.
     pub value: u32,
 }

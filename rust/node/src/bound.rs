@@ -4,7 +4,8 @@
 //! The bound adds up the hits that each member may not have shared yet: those held back by the
 //! error budget, those in flight at the observed rate and lag, and a full limit for each
 //! unreachable peer. For a window it never exceeds (members - 1) x limit. It is only reported, and
-//! affects neither decisions nor gossip. The cost follows links, limiters and flows, not keys.
+//! affects neither decisions nor gossip. The cost grows with links, limiters and recently active
+//! origins, not with keys.
 
 use std::collections::BTreeMap;
 
@@ -38,14 +39,16 @@ pub struct RuleBound {
     pub held_back_hits: u64,
     /// The part due to hits in flight, estimated from recent rates. spec: bnd-5
     pub under_way_hits: u64,
-    /// The part due to unreachable members. spec: bnd-6
+    /// The part due to unreachable members. While this member lacks counts of the limiter that it
+    /// had no capacity for, every peer is included. spec: bnd-6, bnd-13
     pub unreachable_hits: u64,
     /// Age of the oldest hit that a reachable member may lack, nanoseconds. spec: bnd-7
     pub staleness_ns: u64,
 }
 
 impl RuleBound {
-    /// The bound of a strictly paced rule: it never over-admits, so only the staleness remains.
+    /// The bound of a strictly paced rule. With distinct ordinals it does not over-admit, so only
+    /// the staleness remains.
     // spec: bnd-10
     pub fn strict(self) -> RuleBound {
         RuleBound {
@@ -62,8 +65,9 @@ pub struct Bounds {
     pub members: u64,
     /// Members that are not reachable in both directions, or not yet caught up. spec: bnd-6
     pub unreachable: u64,
-    /// Age of the oldest published row that a reachable peer has not acknowledged, plus an idle
-    /// turn and the interval between send rounds, nanoseconds.
+    /// Age of the oldest published row that a reachable peer has not acknowledged, plus allowances
+    /// for driver stalls, an idle turn, the interval between send rounds and forwarding,
+    /// nanoseconds.
     pub unacknowledged_ns: u64,
     /// In the order of the limiters.
     pub rules: Vec<RuleBound>,
@@ -77,7 +81,8 @@ pub fn bound_at_rest_hits(limit: u32, error_budget_ppm: u32, members: u64) -> u6
 }
 
 /// The hits that one member may have admitted unseen by another, in thousandths. It is the lower of
-/// two estimates: its rate over all keys, and its largest `jump` once per round. spec: bnd-5
+/// two estimates: its rate over all keys, and its largest `jump` (increase of one count) once per
+/// round. spec: bnd-5
 fn unseen_milli(
     held: u64,
     jump: u64,
@@ -270,8 +275,9 @@ impl Estimate<'_> {
         }
     }
 
-    /// Replay dates a hit up to a slot early, by a clock that may be off by the link's delay. That
-    /// can forgive the refill in this time, or the hits in it if they are fewer. spec: bnd-11
+    /// Replaying a token bucket dates a hit up to a slot early, by a clock that may be off by the
+    /// link's delay. That can forgive the refill in this time, or the hits in it if they are fewer.
+    /// spec: bnd-11
     fn misdated_milli(&self, limiter: RuleIdx, reach: &Reach, now_ns: u64) -> u64 {
         let Some(series) = self
             .cx

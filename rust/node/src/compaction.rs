@@ -52,7 +52,8 @@ impl Compactor {
             .and_modify(|until_ns| *until_ns = now_ns + SETTLE_NS);
     }
 
-    /// Takes the current digest of every compactable origin, and returns those to retire.
+    /// Takes the current digest of every compactable origin, and returns those to retire: none,
+    /// unless at least [`MIN_ORIGINS`] are eligible.
     pub(crate) fn review(
         &mut self,
         digests: BTreeMap<Origin, u64>,
@@ -80,9 +81,10 @@ impl Compactor {
         eligible
     }
 
-    /// The incarnation ranges that retire the `eligible` origins of the last review, which must be
-    /// dated. They also cover every incarnation over an hour old that is not known to be running,
-    /// so the retired set has gaps only for members that may be alive. spec: rep-24
+    /// The incarnation ranges that retire the `eligible` origins of the last review, which must
+    /// have dated incarnations. Below the newest of those, they also cover every incarnation over
+    /// an hour old that is neither protected nor still waiting to be eligible, so the retired set
+    /// has gaps only for members that may be alive. spec: rep-24
     pub(crate) fn ranges(
         &self,
         eligible: &[Origin],

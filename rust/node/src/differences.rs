@@ -13,7 +13,7 @@ pub struct Differences {
     pub differing: Vec<(RuleIdx, u64)>,
     /// Limiters that only the peer has: name on the wire and digest.
     pub not_here: Vec<(u64, u64)>,
-    /// How many entries were dropped because a list was full.
+    /// How often an entry was dropped because a list was full, repeats included.
     pub left_off: u64,
 }
 

@@ -4,7 +4,7 @@
 //! A flow keeps three maxima over the last 5 to 10 s: the hits in a 100 ms slot, the burst above
 //! that rate, and the largest single increase of one count. Recording costs one update per rows
 //! section or local count. Beyond [`FLOWS_MAX`] flows, new origins are attributed to this member,
-//! which understates the bound by at most one limit.
+//! which can understate the bound, because their hits then share one member's cap.
 
 use std::collections::BTreeMap;
 

@@ -2,8 +2,9 @@
 //! which pass on those that are new to them. spec: dis-1 to dis-5
 //!
 //! Updates are queued, encoded once per round into numbered packets, and the packet numbers are
-//! queued on the chosen links. Every queue is bounded, and anti-entropy recovers what is dropped.
-//! `replication::emit` decides when local counts are published, and the caller supplies randomness.
+//! queued on the chosen links. Every queue is bounded, and anti-entropy (`repair::entropy`)
+//! recovers what is dropped. `replication::emit` decides when local counts are published, and the
+//! caller supplies randomness.
 
 mod packet;
 
@@ -22,12 +23,14 @@ use crate::store::origins::OriginIdx;
 const UPDATES_MAX: usize = 1 << 16;
 /// Most packets in one round. spec: dis-3
 const ROUND_PACKETS: usize = 64;
-/// How many packets are kept for retransmission and full windows, and for how long. spec: dis-5
+/// How many packets are kept for retransmission and for links that cannot send yet, and for how
+/// long. spec: dis-5
 const PACKETS_MAX: usize = 1_024;
 const PACKET_LIFE_NS: u64 = 4 * SECOND;
 /// Most packets queued on one link.
 const QUEUE_MAX: usize = 256;
-/// How many peers a round reaches in addition to ln n. spec: dis-2
+/// How many peers a round reaches in addition to ln(members), unless the fanout is set to a number.
+/// spec: dis-2
 const BEYOND_LN: usize = 2;
 /// Consecutive timeouts after which a peer is chosen last. spec: dis-2
 const UNANSWERED: u32 = 3;

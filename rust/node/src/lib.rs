@@ -8,9 +8,9 @@
 //! the frames from [`Node::poll_transmit`], applies the results of [`Node::poll_effect`], and calls
 //! again at [`Node::next_deadline`].
 //!
-//! A count never exceeds what its origin published, and counts converge once links heal. Memory is
-//! bounded, and [`NodeStats`] counts whatever is dropped. The protocol is specified in `docs/spec`:
-//! `links.md`, `repair.md`, `dissemination.md`, `time.md` and `orders.md`.
+//! A peer's copy of a count never exceeds what its origin published, and counts converge once links
+//! heal. Memory is bounded, and [`NodeStats`] counts whatever is dropped. The protocol is specified
+//! in `docs/spec`: `links.md`, `repair.md`, `dissemination.md`, `time.md` and `orders.md`.
 //!
 //! # Terms
 //!
@@ -21,7 +21,15 @@
 //! - A *shelf* holds the cells of one limiter and epoch, which expire together.
 //! - A *link* is the state for one peer address. Its session is *proven* (verified) once the peer
 //!   has echoed a nonce.
-//! - A *register* is a replicated setting: a reset generation (*era*), a flag or a tombstone.
+//! - A *register* is a replicated setting: a reset generation (*era*), a flag or a tombstone. A
+//!   *tombstone* records a key reset, a retired origin, or a removed limiter whose counts are kept.
+//! - The *dirty log* lists this member's published rows in order. Each link sends from it.
+//! - A *digest* is the row count and hash of one origin's counts on a shelf. A *whole* digest
+//!   covers all origins.
+//! - An *archive* is one count per key that replaces the counts of retired (departed) origins.
+//! - A *slot* is a time interval of a token bucket's history, encoded as an epoch; see [`Slot`].
+//! - The *driver* is the loop that calls the node, and a *turn* is one pass of it. The *pump* moves
+//!   counts between the node and the *table*, the counters that decide requests.
 #![forbid(unsafe_code)]
 
 mod api;

@@ -1,4 +1,5 @@
-//! The configured limiters, and the mapping between their indexes and their names on the wire.
+//! The configured and retained limiters, and the mapping between their indexes and their names on
+//! the wire.
 
 use std::collections::BTreeMap;
 

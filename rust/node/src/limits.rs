@@ -40,7 +40,8 @@ pub(crate) const MAX_RELAY_ROWS: usize = 4_096;
 pub(crate) const MAX_REPAIRS: usize = 1_024;
 /// Most repair requests that one link serves at a time; the peer retries the rest.
 pub(crate) const MAX_JOBS_PER_LINK: usize = 8;
-/// Most effects waiting to be polled; further ones are dropped and counted.
+/// Most effects waiting to be polled; further ones are dropped and counted. Changed totals are
+/// queued separately, and are exempt.
 pub(crate) const MAX_EFFECTS: usize = 1_024;
 /// Most addresses in a peer set; the rest are ignored and counted.
 pub const MAX_PEERS: usize = 1_024;
@@ -53,7 +54,8 @@ pub const MAX_LIMITERS: usize = u16::MAX as usize;
 /// Replies to an unverified source total at most this many times the bytes it sent. spec: link-4
 pub const UNPROVEN_REPLY_FACTOR: u64 = 3;
 
-/// Reset generations that every release can hold. This release holds as many as key resets.
+/// The number of reset generations that every release can hold. This release holds at least
+/// [`MAX_TOMBSTONES`].
 /// spec: ord-6
 pub const MAX_ERAS: usize = 1_024;
 /// Flags a member keeps, whether it knows the flag or not. spec: ord-6
@@ -61,7 +63,7 @@ pub const MAX_FLAGS: usize = 1_024;
 /// Key resets (one per key and epoch) that a member keeps with the smallest cell budget, and as
 /// many retirements. spec: ord-15
 pub const MAX_TOMBSTONES: usize = 4_096;
-/// Most registers in one frame, which leaves at least half of it for rows.
+/// Most registers in one frame, which leaves about half of it for rows.
 pub(crate) const REGISTERS_PER_FRAME: usize = 24;
 
 /// (limiter, origin) pairs whose rates are kept; further origins are counted as this member.
@@ -90,12 +92,13 @@ pub const AUTO_MEMBERS: Option<usize> = None;
 /// How a member's own rows reach the others. spec: dis-11
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Fanout {
-    /// The mode that measures best for the cluster's size; see [`AUTO_MEMBERS`].
+    /// Chosen by cluster size. While [`AUTO_MEMBERS`] is `None`, that is always the mesh.
     #[default]
     Auto,
     /// Directly to every member.
     Mesh,
-    /// Each round goes to at least this many random peers, which forward it.
+    /// Each round goes to at least this many random peers, which forward it. A cluster so small
+    /// that a round would reach every peer uses the mesh.
     Members(u16),
 }
 
@@ -148,7 +151,8 @@ pub struct Tunables {
     pub max_shelves: u32,
     /// Entries in the dirty log of published rows (4 bytes each); rounded up to a power of two.
     pub dirty_log_entries: u32,
-    /// Most non-urgent rows that may wait; beyond that, they are flushed early.
+    /// Most non-urgent rows that may wait; beyond that, they are flushed early. Values above 2,560
+    /// act as 2,560.
     pub cold_queue_rows: usize,
     /// Most urgent rows queued for one round; further ones are published immediately.
     pub urgent_rows: usize,

@@ -62,7 +62,7 @@ struct Relays {
     active: bool,
 }
 
-/// Until when the cluster counts as having members of wire revision 0. spec: link-19
+/// Until when the cluster counts as having members of wire revision 0 (release 0.1). spec: link-19
 #[derive(Debug, Default)]
 struct Legacy {
     /// From this member's own links. Only this is passed on, so that a report cannot circulate.
@@ -85,8 +85,8 @@ pub(crate) struct Membership {
     events: VecDeque<(usize, LinkEvent)>,
 }
 
-/// This process's first sequence number. It differs from those of its predecessors at the same
-/// address, so that acks meant for them are ignored. spec: link-3
+/// This process's first sequence number. It is a hash, so it is unlikely to be near those of its
+/// predecessors at the same address, and acks meant for them are ignored. spec: link-3
 fn first_number(incarnation: u64, session: u32) -> u64 {
     let mixed = (incarnation ^ u64::from(session)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed >> 40
@@ -192,7 +192,8 @@ impl Membership {
             .reserve_seq(first_number(cx.me.incarnation, session));
     }
 
-    /// Multiplies the keepalive timeouts by `slow` on links where either side forwards. spec: dis-9
+    /// Sets the factor on keepalive timeouts: `slow` on links where either side forwards, and 1 on
+    /// the others. spec: dis-9
     pub(crate) fn slow_down(&mut self, forwards: bool, slow: u64) {
         for link in self.links.iter_mut() {
             link.slow = if forwards || link.sparse { slow } else { 1 };

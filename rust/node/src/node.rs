@@ -61,8 +61,8 @@ impl std::fmt::Debug for Node {
 }
 
 impl Node {
-    /// A node without peers. Limiters beyond 65,535 are ignored, and so is one with the
-    /// wire name of an earlier one; an epoch length of 0 is taken as 1 ns, a node id of 0 as 1.
+    /// A node without peers. Limiters beyond 65,535 are ignored. If two share a wire name, received
+    /// counts go to the first. An epoch length of 0 is taken as 1 ns, a node id of 0 as 1.
     pub fn new(config: Config, now_ns: u64) -> Self {
         let membership = Membership::new(&config, now_ns);
         let cx = Context::new(config, now_ns);

@@ -23,7 +23,8 @@ pub(crate) struct Outbox {
     totals: VecDeque<u32>,
     max_cells: usize,
     resets: BTreeSet<(RuleIdx, Key)>,
-    /// Legacy totals of token buckets that rose by hits of unknown age.
+    /// Token buckets' plain totals per epoch, kept for release 0.1, that rose by hits of unknown
+    /// age.
     undated: BTreeSet<(RuleIdx, Key, u64)>,
     notes: Notes,
 }

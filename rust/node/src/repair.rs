@@ -2,8 +2,9 @@
 //! spec: rep-7, rep-8, rep-9
 //!
 //! When a digest does not match, a member sends its sums per key partition, and the peer replies
-//! with the rows of the partitions that differ. Only a few repairs run at once, third-party rows
-//! come from one peer at a time, replies are rate-limited per link, and every wait times out.
+//! with the rows of the partitions that differ. Only a few repairs run at once, rows that a peer
+//! holds for other origins come from one peer at a time, replies are rate-limited per link, and
+//! every wait times out.
 
 mod digest;
 mod entropy;

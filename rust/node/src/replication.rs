@@ -1,8 +1,9 @@
 //! Replication: publishes this member's counts, and streams them to each peer.
 //!
-//! Published rows go into one dirty log, which each link reads with its own cursor. A link that
-//! reconnects to the same process resumes at its oldest unacknowledged entry. A joining member
-//! catches up from a snapshot, and a leaving one hands its counts over.
+//! In a full mesh, published rows go into one dirty log, which each link reads with its own cursor.
+//! With forwarding, they go to `forwarding` instead. A link that reconnects to the same process
+//! resumes at its oldest unacknowledged entry. A joining member catches up from a snapshot, and a
+//! leaving one hands its counts over.
 
 pub(crate) mod catch_up;
 pub(crate) mod emit;

@@ -1,4 +1,8 @@
-//! How the history of a replayed token bucket is written as epochs and counts.
+//! Encodes a token bucket's history as epochs and counts, so that it replicates like a window's.
+//!
+//! Each origin records, per key and time slot, its hits and the time of the first. Members *replay*
+//! all origins' records in time order to compute the bucket's *debt*: the tokens that are spent and
+//! not yet refilled. The layouts, with each field's width in bits, are:
 //!
 //! ```text
 //! epoch       1 | midpoint35 | rate11 | checkpoint1

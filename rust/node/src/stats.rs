@@ -36,7 +36,7 @@ node_stats! {
     bytes_out,
     /// Frames sent only to acknowledge.
     ack_frames_out,
-    /// Keepalives sent without other content.
+    /// Keepalives sent without content that needs an ack.
     heartbeats_out,
     /// Hellos sent.
     hellos_out,
@@ -54,9 +54,9 @@ node_stats! {
     rows_relayed,
     /// Rounds of forwarding.
     spread_rounds,
-    /// Packets encoded for rounds and for answers to whole requests.
+    /// Packets encoded for rounds of forwarding, excluding repair replies.
     packets_built,
-    /// Packets dropped because their receiver was unresponsive or its queue was full.
+    /// Packets dropped because they expired, their receiver was unresponsive or its queue was full.
     packets_given_up,
     /// Rows of other origins put into packets.
     rows_forwarded,
@@ -64,7 +64,7 @@ node_stats! {
     news_overflow,
     /// Rows sent in answer to a digest request, or in a snapshot.
     rows_repaired,
-    /// Rows published to the dirty log.
+    /// Own rows published, to the dirty log or to forwarding.
     rows_published,
     /// Send rounds of urgent rows.
     rounds,
@@ -82,7 +82,8 @@ node_stats! {
     digests_matched,
     /// Received digests that did not match.
     digests_mismatched,
-    /// Mismatches not repaired because of backoff or a full store.
+    /// Mismatches not repaired because of backoff, a full store or queue, or an already queued
+    /// repair.
     repairs_backed_off,
     /// Repairs started.
     repairs_started,
@@ -92,7 +93,8 @@ node_stats! {
     requests_in,
     /// Digest requests sent.
     requests_out,
-    /// Digest requests dropped because the link was serving too many.
+    /// Digest requests dropped because the link was serving too many, or because they asked for all
+    /// origins of an epoch that is not held.
     requests_refused,
     /// "Not kept" answers received.
     not_kept_in,
@@ -122,13 +124,13 @@ node_stats! {
     drop_own,
     /// Cells dropped because a backward clock step put them in the future.
     void_cells,
-    /// Counts refused or evicted because the cell store is full.
+    /// Counts refused, and cells evicted, because the cell store is full.
     refused_full,
     /// Counts refused because their origin used its share.
     refused_origin_share,
     /// Counts refused because too many origins are alive.
     refused_origins,
-    /// Counts refused because too many epochs are alive.
+    /// Counts, or whole received sections, refused because too many epochs are alive.
     refused_shelves,
     /// Frames from unknown senders dropped because no provisional link was available.
     refused_provisional,
@@ -138,7 +140,8 @@ node_stats! {
     refused_peers,
     /// Replies to unverified sources withheld by the rate or size limit.
     refused_replies,
-    /// Non-urgent rows sent early because their queue was full.
+    /// Non-urgent rows sent early because they exceeded `cold_queue_rows`. Stays 0 if that is above
+    /// 2,560, as it is by default, because the queue is flushed sooner.
     cold_overflow,
     /// Effects dropped because nobody polled them.
     effects_dropped,

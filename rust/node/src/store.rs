@@ -3,7 +3,8 @@
 //! A *cell* (29 bytes) holds one key's local count and a linked list of *chunks* (16 bytes), each
 //! with the counts of two remote origins. All rules draw these from two bounded pools. The cells of
 //! one (limiter, epoch) are indexed by one *shelf*, which keeps a running digest per origin, and
-//! expire together. A count only rises until its cell expires or is evicted.
+//! expire together. A count only rises until its cell expires or is evicted, or it moves to another
+//! origin, as in compaction (`archive`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -56,7 +57,7 @@ pub enum Refused {
     /// The store is full and the origin holds its share of it; check that member for a key flood.
     #[error("one member has used its share of the cell store: the count was dropped")]
     OriginShare,
-    /// More origins than `max_origins` within the live epochs.
+    /// More origins than `max_origins` within the live epochs, or too many per-origin digests.
     #[error(
         "too many current and past members have counts: the count was dropped; raise max_origins"
     )]
@@ -144,7 +145,7 @@ pub(crate) struct Cells {
     /// Where the next eviction takes its sample.
     hand: u64,
     evicted: u64,
-    /// Published own counts and remote counts on all live shelves.
+    /// Published own counts and remote counts on all shelves that have not been dropped.
     counts: u64,
     cells: Pool<Cell>,
     chunks: Pool<Chunk>,

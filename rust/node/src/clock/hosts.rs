@@ -145,7 +145,8 @@ impl Hosts {
     }
 
     /// How far cluster time moves towards the hosts in one second: a hundredth of the offset that
-    /// more than half of all `members` see. Only the `heard` peers and this member have a vote.
+    /// more than half of all `members` see, capped by [`DECAY_MAX_PPM`]. Only the `heard` peers and
+    /// this member have a vote.
     pub(super) fn decay_ns(&self, heard: impl Iterator<Item = u64>, members: usize) -> i64 {
         let reports = heard.filter_map(|peer| self.peers.get(&peer));
         let mut votes: Vec<i64> = reports

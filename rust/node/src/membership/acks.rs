@@ -1,9 +1,9 @@
 //! Sequence numbers, acks, round-trip estimation and loss detection on one link.
 //! spec: link-7, link-8, link-9
 //!
-//! At most [`MAX_IN_FLIGHT`] frames await an ack. A frame is lost when later ones are acknowledged
-//! first, or after a timeout with exponential backoff. Only frames that request an ack make one
-//! due, so acks never trigger acks.
+//! At most [`MAX_IN_FLIGHT`] frames await an ack. A frame is lost when one at least
+//! [`LOSS_GAP_FRAMES`] numbers later is acknowledged first, or after a timeout with exponential
+//! backoff. Only frames that request an ack make one due, so acks never trigger acks.
 
 use std::collections::VecDeque;
 

@@ -1,8 +1,9 @@
 //! Rate-limits frames from unverified sessions, and replies to unknown senders. spec: link-15
 //!
-//! The limits apply before the signature is checked or the frame is parsed. Each source has its own
-//! budget, by address hash. Sources outside the peer set also share one further budget, so a flood
-//! from them is capped without limiting listed peers as a group.
+//! The limits apply before the signature is checked or more than the header is parsed. Sources are
+//! hashed by address into [`STRANGER_SOURCES`] budgets, so a flood can delay the handshake of a
+//! peer whose budget it shares. Sources outside the peer set (unlisted) also share one further
+//! budget, which caps their total.
 
 use std::net::SocketAddr;
 

@@ -350,7 +350,8 @@ impl Link {
         self.peer.as_ref().map(|p| p.origin)
     }
 
-    /// Whether the peer has acknowledged a frame within 2.5 keepalive intervals and one timeout.
+    /// Whether the peer has acknowledged a frame, or the link came up, within the last 2.5
+    /// keepalive intervals plus the longest retransmission timeout.
     pub(crate) fn hears_us(&self, now_ns: u64, t: &Tunables) -> bool {
         let since = self
             .tx

@@ -1,9 +1,10 @@
 //! The life cycle of links: changes to the peer set, handshakes, and peers going up and down.
 //! spec: link-2 to link-6, link-13
 //!
-//! A session is trusted only after it has echoed a nonce. Until then its address is sent at most
-//! [`UNPROVEN_REPLY_FACTOR`] times the bytes received from it. When two addresses lead to one
-//! member, only one link is used.
+//! A session is trusted only after it has echoed a nonce. Until then, replies to its address total
+//! at most [`UNPROVEN_REPLY_FACTOR`] times the bytes received from it. An address in the peer set
+//! also gets periodic hellos, whatever it has sent. When two addresses lead to one member, only one
+//! link is used.
 
 use std::net::SocketAddr;
 

@@ -2,7 +2,8 @@
 //!
 //! Each member announces in its keepalives the peers that it cannot reach. Of the members that
 //! reach both ends, the one with the lowest node id relays the announcer's rows, naming their
-//! origin explicitly. Relaying stops when the announcements do.
+//! origin explicitly. Relaying stops when the announcements do. A member that uses forwarding
+//! announces nothing.
 
 use gabion_wire::{Heard, Origin};
 

@@ -1,7 +1,9 @@
-//! Exchanges each member's [`Status`] and limit digests with its peers. spec: link-17, link-18
+//! Exchanges each member's [`Status`] with its peers, and compares the digests of their limits with
+//! this member's. spec: link-17, link-18
 //!
-//! A status is sent when a link comes up, when it changes and when its frame is lost, so an idle
-//! link carries none. Received ones reveal peers with another counter secret or an older release.
+//! A status is sent when a link comes up, when peers need a changed field (not merely a new number
+//! of counts) and when its frame is lost, so an idle link normally carries none. Received ones
+//! reveal peers with another counter secret or an older release.
 
 use std::net::SocketAddr;
 

@@ -32,7 +32,7 @@ pub(super) struct Bases {
 }
 
 impl Node {
-    /// Keeps a base until its epoch ends, to be saved with the counts.
+    /// Keeps a base until its epoch stops counting, to be saved with the counts.
     pub fn keep_base(&mut self, base: Base) {
         // A retired member rebuilds every row, and its next incarnation starts without bases.
         if base.count > 0 && !self.is_retired() {

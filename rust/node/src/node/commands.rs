@@ -189,7 +189,8 @@ impl Node {
         self.apply_tombstones(&follow_ups);
     }
 
-    /// Sets whether saved counts are still being restored. Nothing is compacted meanwhile.
+    /// Sets whether saved counts are still being restored. Meanwhile this member retires no origins
+    /// itself, but still applies the retirements that it receives.
     pub fn set_restoring(&mut self, restoring: bool) {
         self.restoring = restoring;
         self.review_tombstones();

@@ -469,13 +469,14 @@ impl Node {
     }
 
     /// Whether the [`crate::Effect::RemoteTotal`] that was just polled is a token bucket's legacy
-    /// total, and rose by hits that may be old. spec: bkt-9
+    /// total (a plain count per epoch, for release 0.1), and rose by hits that may be old.
+    /// spec: bkt-9
     pub fn take_undated(&mut self, limiter: RuleIdx, key: Key, epoch: u64) -> bool {
         self.cx.outbox.take_undated((limiter, key, epoch))
     }
 
     /// Records that a count was dropped between the table and the node. The limiter's bound allows
-    /// for that until the epoch ends. spec: bnd-13
+    /// for that until the epoch stops counting. spec: bnd-13
     pub fn note_loss(&mut self, limiter: RuleIdx, epoch: u64) {
         if usize::from(limiter) < self.cx.limiters.len() {
             self.cx.cells.note_loss(limiter, epoch);

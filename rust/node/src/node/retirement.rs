@@ -95,7 +95,8 @@ impl Node {
             waits |= !self.membership.is_reached(link, now, &self.cx);
             if let Some(peer) = link.origin().filter(|_| link.is_up()) {
                 self.compactor.note_alive(peer.incarnation, now);
-                // Defer to the longest-running member, which knows best who vanished unannounced.
+                // Defer to the member with the oldest clock, normally the longest-running one,
+                // which knows best who vanished unannounced.
                 waits |= self.clock.is_junior_to(peer.node, now);
                 by_range &= DATED.contains(&peer.incarnation);
             }

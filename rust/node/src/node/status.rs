@@ -15,7 +15,7 @@ use crate::replication::Replication;
 use crate::stats::NodeStats;
 
 impl Node {
-    /// The over-admission bounds at `now`. The cost follows links, limiters and recently active
+    /// The over-admission bounds at `now`. The cost grows with links, limiters and recently active
     /// origins, so call it periodically rather than per request.
     pub fn bounds(&self, now: Now) -> Bounds {
         let Node {
@@ -38,7 +38,8 @@ impl Node {
         .estimate(now)
     }
 
-    /// Sets this member's ordinal for strict pacing, which is announced to all peers. spec: pace-6
+    /// Sets this member's ordinal for strict pacing. Keepalives announce it, so that duplicates are
+    /// reported, but not while this member uses forwarding. spec: pace-6
     pub fn set_place(&mut self, place: Option<u32>) {
         self.membership.set_place(place);
     }
@@ -49,8 +50,8 @@ impl Node {
         self.membership.standing(floor_ns, &self.cx)
     }
 
-    /// Whether this member or one of its peers has heard a member of wire revision 0 in about the
-    /// last ten minutes.
+    /// Whether this member or one of its peers has heard a member of wire revision 0 (release 0.1)
+    /// in about the last ten minutes.
     pub fn has_legacy_peer(&self) -> bool {
         self.membership.has_legacy_peer(&self.cx)
     }
@@ -82,7 +83,8 @@ impl Node {
         self.membership.peer_count()
     }
 
-    /// Whether updates flow in both directions between this member and the given node. spec: bnd-6
+    /// Whether the given node is caught up, is not known to use another counter secret, and
+    /// exchanges updates with this member in both directions. spec: bnd-6
     pub fn reaches(&self, node: u64, now: Now) -> bool {
         self.membership.reaches(node, now, &self.cx)
     }
@@ -126,7 +128,8 @@ impl Node {
         now.mono_ns.saturating_sub(self.started_ns) >= wait_ns
     }
 
-    /// Every link, configured or not, for operators.
+    /// Every link, configured or not, for operators. An unused second address of a member is left
+    /// out.
     pub fn peers(&self) -> impl Iterator<Item = PeerView> + '_ {
         let now = self.cx.now.mono_ns;
         self.membership
@@ -161,7 +164,7 @@ impl Node {
         }
     }
 
-    /// Counters since start.
+    /// Counters since start, and gauges.
     pub fn stats(&self) -> &NodeStats {
         &self.cx.stats
     }

@@ -1,8 +1,9 @@
 //! The node's periodic work, and the computation of its next deadline.
 //!
 //! A tick publishes due rows, runs link and repair timers, adjusts the clock and expires epochs.
-//! Once a second it also runs upkeep. A tick or `poll_transmit` at [`Node::next_deadline`] always
-//! clears that deadline, so a caller that waits for it neither spins nor runs late.
+//! Once a second it also runs upkeep. At [`Node::next_deadline`], a tick followed by
+//! `poll_transmit` until `None` clears that deadline, so a caller that waits for it neither spins
+//! nor runs late.
 
 use crate::api::{Effect, Note};
 use crate::context::is_future;

@@ -10,7 +10,8 @@ use crate::node::Node;
 
 impl Node {
     /// Writes the next frame into `buf` (at least 1,200 bytes), and returns its destination and
-    /// length. Call until `None` after each input. `rng` returns random 64-bit numbers.
+    /// length. Call until `None` after each input. `rng` returns random 64-bit numbers. The call
+    /// may also run due timers, which can queue effects.
     pub fn poll_transmit(
         &mut self,
         now: Now,

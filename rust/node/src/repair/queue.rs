@@ -212,8 +212,9 @@ impl Repairs {
         self.queue.iter().filter(|r| r.active)
     }
 
-    /// Positions of the repairs that could take a free slot. Third-party rows come from one peer at
-    /// a time; `peer_on` returns the origin at the other end of a link.
+    /// Positions of the repairs that could take a free slot. Rows of origins other than the peer
+    /// itself come from one peer at a time; `peer_on` returns the origin at the other end of a
+    /// link.
     fn startable<'a>(
         &'a self,
         slots: usize,

@@ -2,7 +2,8 @@
 //! spec: rep-15, rep-16, rep-17
 //!
 //! Each new peer announces how many counts it holds. The largest offer wins, if it exceeds what
-//! this member has, and another peer takes over if the source becomes unusable.
+//! this member has; after a restore from saved state, any non-empty offer qualifies for the first
+//! snapshot. Another peer takes over if the source becomes unusable.
 
 use std::collections::BTreeMap;
 

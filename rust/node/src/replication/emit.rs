@@ -2,7 +2,9 @@
 //!
 //! A row is urgent once its unpublished hits reach this member's share of the error budget, and
 //! goes out in the next send round. All others are cold: they wait for one shared flush, at most a
-//! heartbeat after the oldest of them changed, so that they fill frames together.
+//! heartbeat after the oldest of them changed, so that they fill frames together. As an exception,
+//! a busy member treats a single hit on a key far from its limit as cold, even if that hit is its
+//! whole share.
 
 use crate::api::LimiterSpec;
 use crate::context::Context;
@@ -22,8 +24,8 @@ const SAVED_PACKETS_PART: u64 = 20;
 const BURST_SPEEDUP: u64 = 8;
 /// Most earlier epochs read to compute a key's usage; the rest are extrapolated.
 const EPOCHS_READ: u32 = 8;
-/// More cold rows than this are flushed early. It is half a link's window, which leaves space for
-/// urgent rows.
+/// More cold rows than this are flushed early. It is half of what a link may have in flight, which
+/// leaves space for urgent rows.
 const FLUSH_ROWS: usize = 2_560;
 
 /// When a row's unpublished hits are sent.
@@ -37,7 +39,8 @@ enum Urgency {
     Cold,
 }
 
-/// Whether a key would stay within half its limit even if every member held back one hit.
+/// Whether a key would stay within half its limit even if every member held back one hit. Always
+/// false without an error budget.
 pub(crate) fn is_far_from_limit(spec: &LimiterSpec, used: u64, members: u64) -> bool {
     spec.error_budget_ppm > 0 && used + members <= u64::from(spec.limit / 2)
 }
@@ -190,7 +193,7 @@ impl Replication {
         }
     }
 
-    /// Hits of the same key in the other live epochs.
+    /// Hits of the same key in the earlier live epochs, extrapolated beyond [`EPOCHS_READ`].
     fn used_before(shelf: u32, id: u32, spec: &LimiterSpec, cx: &Context) -> u64 {
         let Some(s) = cx.cells.shelf(shelf) else {
             return 0;
@@ -283,7 +286,8 @@ impl Replication {
         }
     }
 
-    /// Appends a cell to the dirty log with its current own count.
+    /// Publishes a cell's own count if it has risen: to the dirty log, or to forwarding if that is
+    /// active.
     fn publish(&mut self, shelf: u32, id: u32, forwarding: &mut Forwarding, cx: &mut Context) {
         let cell = cx.cells.cell(id);
         if cell.own > cell.emitted {

@@ -1,8 +1,9 @@
-//! Sends every count that this member holds to one peer. spec: rep-15
+//! Sends this member's published counts and those that it holds of other origins to one peer, for
+//! that peer's catch-up or this member's hand-over. spec: rep-15
 //!
-//! The sender walks the cell store by id and emits ordinary rows, paced by the link's window. Rows
-//! of a lost frame are queued again. The cost follows the counts held, whatever the number of
-//! rules, epochs and origins they belong to.
+//! The sender walks the cell store by id and emits ordinary rows, paced by the link's limit on
+//! frames in flight. Rows of a lost frame are queued again. The cost grows with the counts held,
+//! whatever the number of rules, epochs and origins they belong to.
 
 use std::collections::VecDeque;
 

@@ -107,8 +107,8 @@ impl Replication {
     }
 
     /// Publishes pending rows, and sends departed origins' counts to the newest peer that is
-    /// staying. With `everything` it sends all counts, because that peer has lacked a limiter until
-    /// now.
+    /// staying, along with this member's own if that peer is not caught up. With `everything` it
+    /// sends all counts, because that peer has lacked a limiter until now.
     pub(crate) fn begin_hand_over(
         &mut self,
         everything: bool,

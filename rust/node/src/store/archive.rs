@@ -4,7 +4,7 @@
 //! An archive count never exceeds what its retired origins admitted. Counts that arrive late from
 //! such an origin may be in the archive already, so the larger of the two is used, not their sum.
 //! The archive's name is a hash of the retired origins, so only members that agree on them merge
-//! their archives.
+//! their archives. Epochs that count for ten minutes or less are never compacted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -254,7 +254,8 @@ impl Cells {
         (digests, until_ms)
     }
 
-    /// Moves the counts of newly retired origins into the archive. No window's total changes.
+    /// Moves the counts of newly retired origins into the archive. No window's total changes,
+    /// unless an archive count does not fit in the store, which is recorded as a loss.
     pub(crate) fn retire(&mut self, new: Vec<Retirement>, me: Origin) {
         self.retired.extend(new);
         self.retired.set_me(me);

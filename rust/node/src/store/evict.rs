@@ -1,8 +1,8 @@
 //! Evicts counts when the store is full. spec: rep-2, rep-13
 //!
-//! Epochs that no longer count go first. After that the largest rule loses the lowest of a sample
-//! of its counts, which shares the pools max-min fairly between rules. A low count that would
-//! displace a higher one of its own rule is rejected instead.
+//! Epochs that no longer count go first. After that the largest rule loses the cell with the lowest
+//! total in a sample, which shares the pools max-min fairly between rules. A count below half the
+//! limit that would displace a higher one of its own rule is rejected instead.
 
 use super::usage::Usage;
 use super::{Cells, Refused, Shelf, CHAIN_END, CHAIN_MASK};

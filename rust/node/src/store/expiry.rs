@@ -1,8 +1,9 @@
 //! Drops shelves (the cells of one limiter and epoch) whose epoch is over, and frees their records
 //! in bounded batches. spec: time-5
 //!
-//! An epoch that stops counting stays for a grace period. Shelves are queued by deadline, so the
-//! cost depends on how many expire, not on the number of rules.
+//! A window's epoch that stops counting stays for a grace period; a token bucket's slot has none.
+//! Shelves are queued by deadline, so the cost depends on how many expire, not on the number of
+//! rules.
 
 use super::Cells;
 use crate::limits::{GRACE_EPOCHS, GRACE_MAX_NS};

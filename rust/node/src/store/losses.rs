@@ -1,4 +1,6 @@
-//! Remembers which limiters have lost counts to a capacity, for the reported bound. spec: bnd-13
+//! Remembers which limiters have lost counts for lack of capacity, so that the reported bound can
+//! allow for them.
+//! spec: bnd-13
 
 use gabion_wire::Origin;
 

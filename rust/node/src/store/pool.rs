@@ -42,7 +42,7 @@ impl<T: Copy + Default> Pool<T> {
         self.len >= self.capacity
     }
 
-    /// Whether at least an eighth of the capacity is free.
+    /// Whether more than an eighth of the capacity is free.
     pub(super) fn has_headroom(&self) -> bool {
         self.capacity - self.len > self.capacity / 8
     }
