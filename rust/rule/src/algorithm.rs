@@ -12,17 +12,19 @@ use crate::rate::Rate;
 /// How the buckets of a window are summed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 pub enum Sliding {
-    /// The live buckets, the current one included: never denies early.
+    /// The last `window / bucket` buckets, rounded up, including the current partial one. The
+    /// oldest hits are forgotten up to one bucket early.
     #[default]
     Live,
-    /// One more closed bucket, counted in full: never admits more than the limit in any window.
+    /// One more closed bucket, counted in full: the hits that a member knows of stay within the
+    /// limit in any window, but it may deny early.
     Strict,
     /// One more closed bucket, prorated by how much of it is still inside the window.
     Weighted,
 }
 
 impl Sliding {
-    /// The word of a configuration.
+    /// The configuration keyword.
     pub fn word(self) -> &'static str {
         match self {
             Sliding::Live => "live",
@@ -157,8 +159,9 @@ impl Algorithm {
         }
     }
 
-    /// The tag and the numbers that go into the identity of a rule's counters. Tag 5 marks the
-    /// order of a path. Without `with_epoch`, the rate and burst of a token bucket have no effect.
+    /// The tag and the numbers that go into the identity of a rule's counters. Tag 5 is reserved:
+    /// `identity` uses it for the key order of a path. A token bucket's rate and burst enter only
+    /// through its epoch, and not at all without `with_epoch`.
     // spec: rule-11, bkt-1
     pub(crate) fn identity_fields(&self, with_epoch: bool) -> (u8, Vec<u64>) {
         match *self {
@@ -181,7 +184,7 @@ impl Algorithm {
         }
     }
 
-    /// The numbers that go into a rule's digest: those that can change without new counters.
+    /// The numbers that a rule's digest adds to its identity: the limit, or the rate and burst.
     pub(crate) fn digest_fields(&self) -> Vec<u64> {
         match *self {
             Algorithm::Window { limit, .. } => vec![limit.into()],

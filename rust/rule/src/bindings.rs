@@ -1,5 +1,5 @@
-//! Resolves the attribute names in a rule to references when the table is built, so that a request
-//! needs no lookups by name.
+//! Resolves the attribute names in a rule to references when the table is built, so that
+//! `match: request` rules need no lookups by name. Other rules get the placeholder `UNBOUND`.
 
 use crate::attributes::{AttributeRef, BoundAttributes, SourceNames};
 use crate::condition::{Alternative, ClauseRefs};

@@ -1,5 +1,5 @@
-//! Per-rule data that is computed once, when the table is built: flag indexes and attribute
-//! references.
+//! Per-rule data that is computed once, when the table is built: flag indexes, attribute references
+//! and the entries whose values share a counter.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,8 @@
 //! The state that control commands change at run time: reset generations and flags.
 //!
+//! A reset raises a limiter's generation, which is hashed into its keys, so counting starts again
+//! from zero. A flag turns rules on or off, for all keys or a percentage of them.
+//!
 //! Defines the ids by which members refer to limiters and flags, percentage rollouts, and the
 //! packed word from which a decision reads a rule's state. Public names call a control command an
 //! *order* and a reset generation an *era*.
@@ -131,7 +134,7 @@ impl FromStr for Share {
     }
 }
 
-/// A rule's reset generation and flag value, packed so that a decision needs one atomic load.
+/// A rule's reset generation and flag value, packed into one word that can be stored atomically.
 ///
 /// Bits 0 to 31 hold the generation. Bits 32 to 39 hold the flag's percentage plus one, or 0 if the
 /// flag has its default.
@@ -203,7 +206,7 @@ pub fn concerns(names: (u64, Option<u64>), order: Order) -> bool {
     }
 }
 
-/// Returns a rule's state after a command.
+/// Returns a rule's state after a command. The caller checks [`concerns`] first.
 pub fn applied(orders: Orders, order: Order) -> Orders {
     match order {
         Order::Era { era, .. } => orders.with_era(era),

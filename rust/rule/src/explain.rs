@@ -1,6 +1,6 @@
 //! Explains why a rule does not apply to a request, and finds rules that can never apply.
 //!
-//! The results agree with the index. This code allocates and scans every rule, so it is meant for
+//! It reuses the table's own matching. This code allocates and scans every rule, so it is meant for
 //! diagnostics and not for the request path.
 
 use std::fmt;
@@ -47,7 +47,8 @@ pub enum Miss {
         /// Why it takes precedence.
         how: Behind,
     },
-    /// More rules match than can be evaluated.
+    /// The patterns match and no other reason was found. Matching has no cap, so this arises for
+    /// `match: request` rules, which [`RuleTable::explain`] does not evaluate.
     BeyondTheCap,
     /// The descriptor has too many entries to match any rule.
     TooManyEntries,
@@ -107,7 +108,9 @@ impl fmt::Display for Miss {
 
 impl RuleTable {
     /// Returns, for each rule in configuration order, why it does not apply to the descriptor, or
-    /// `None` if it does. Ignores `replaces`, which depends on the whole request.
+    /// `None` if it does. Covers descriptor matching only: it ignores flags, conditions, `replaces`
+    /// and `last`, and its result for a `match: request` rule is not meaningful.
+    /// [`RuleTable::why_dropped`] describes those cases.
     pub fn explain(&self, domain: &[u8], entries: &[(&[u8], &[u8])]) -> Vec<Option<Miss>> {
         let mut matches = Vec::new();
         let report = self.for_each_match(domain, entries, |rule| matches.push(rule));
@@ -168,10 +171,11 @@ impl RuleTable {
         }
     }
 
-    /// Enabled rules that can never apply, each with the rule that always takes precedence.
+    /// Enabled rules that can never apply, each with the rule that always takes precedence. The
+    /// list may be incomplete; for example, it ignores `last` and `match: request` rules.
     pub fn never_apply(&self) -> Vec<(RuleIdx, Miss)> {
         let rules = self.rules();
-        // A rule with a flag, condition or tier does not hide another from every request.
+        // Only rules without a flag, condition or tier are considered as hiding others.
         let paths = Index::new(rules, |rule| {
             rule.matching == Matching::Path && rule.is_plain()
         });
@@ -203,7 +207,8 @@ impl RuleTable {
             .collect()
     }
 
-    /// Why rule `by` takes precedence, if it does. It must match everything that rule `index` does.
+    /// Why rule `by` takes precedence over rule `index`, if it does. The caller ensures that `by`
+    /// matches everything that `index` does.
     fn overrides(&self, by: RuleIdx, index: RuleIdx) -> Option<Behind> {
         let (wide, rule) = (self.rule(by)?, self.rule(index)?);
         if wide.mode == Mode::Unlimited && rule.mode != Mode::Unlimited && covers(rule, wide) {

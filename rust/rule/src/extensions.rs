@@ -13,13 +13,14 @@ use crate::rule::Rule;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Extensions {
-    /// Whether the rule sets `error_budget` to the built-in default.
+    /// Whether the rule sets `error_budget` explicitly to the built-in default, which then takes
+    /// precedence over the member's default like any other written value.
     pub error_budget_explicit: bool,
     /// Whether a cost that crosses the limit is recorded.
     pub overdraft: Overdraft,
     /// How many excess requests of a token bucket nginx serves before it delays the rest.
     pub delay: Option<u32>,
-    /// Set if the rule is a descriptor of a reference tree.
+    /// Set if the rule is matched as in envoyproxy/ratelimit, as a node of its descriptor tree.
     pub reference: Option<crate::reference::entry::Entry>,
     /// A JSON object for the dynamic metadata of requests that are within the limit.
     pub metadata: Option<String>,

@@ -1,8 +1,10 @@
 //! Hashes a rule into the identity of its counters and the digest of its settings.
 //!
-//! Both hash a canonical encoding, so they are the same on every member and in every version,
-//! however the configuration is written. The encoding changes only together with its version byte.
-//! A rule's position in the file is never included.
+//! The identity decides which counters a rule uses; the digest lets members detect that their
+//! settings differ. Both hash a fixed encoding of the validated rule, so they are the same on every
+//! member, in every version and for every file format. The digest does depend on the order of lists
+//! such as `replaces` and `only_if`. The encoding changes only together with its version byte. A
+//! rule's position in the file is never included.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -49,7 +51,8 @@ impl fmt::Debug for CounterIdentity {
     }
 }
 
-/// A 64-bit digest of the settings that affect verdicts. Members gossip it to detect differences.
+/// A 64-bit digest of a rule's settings; see [`Rule::digest`]. Members gossip it to detect
+/// differences.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct LimitDigest(pub u64);
 
@@ -86,20 +89,24 @@ impl Encoder {
 
 impl Rule {
     /// The identity of the rule's counters. Rules with the same domain, limiter, descriptors,
-    /// window, bucket and algorithm have the same identity on every member.
+    /// window, bucket and algorithm have the same identity on every member. For a token bucket, the
+    /// epoch takes the place of window and bucket; for `match: path`, the order of the keys counts
+    /// too.
     // spec: rule-11
     pub fn identity(&self) -> CounterIdentity {
         CounterIdentity(encode_identity(self, true).0.finish128().as_bytes())
     }
 
-    /// A digest of everything that affects verdicts, such as the identity, the limit and the mode.
+    /// A digest of the identity and of most settings that affect verdicts, such as the limit, mode,
+    /// pace and conditions. Flags, `cardinality` and [`Extensions`] are left out.
     // spec: rule-13
     pub fn digest(&self) -> LimitDigest {
         digest_of(self)
     }
 }
 
-/// The identities of `rules` with rate and burst left out of those of token buckets.
+/// The identities of `rules`, with the epoch of token buckets left out so that they do not depend
+/// on rate or burst. Rules whose identities then collide also hash their names.
 // spec: bkt-1
 pub(crate) fn stable_identities(rules: &[Rule]) -> Vec<CounterIdentity> {
     let finish = |out: &Encoder| CounterIdentity(out.0.finish128().as_bytes());
@@ -254,7 +261,7 @@ fn encode_optional(rule: &Rule, out: &mut Encoder) {
     }
 }
 
-/// The digest of a rule with its extensions. Reference configurations keep the rule's own.
+/// The digest of a rule with its extensions, of which only `overdraft: true` changes it.
 pub(crate) fn extended_digest(rule: &Rule, extensions: &Extensions) -> LimitDigest {
     if extensions.overdraft != Overdraft::On {
         return rule.digest();
@@ -265,7 +272,7 @@ pub(crate) fn extended_digest(rule: &Rule, extensions: &Extensions) -> LimitDige
     LimitDigest(out.0.finish128().h1)
 }
 
-/// A fingerprint of a set of rules, independent of their order.
+/// A hash of the digests of a set of rules, independent of their order.
 pub(crate) fn fingerprint_of(digests: &[LimitDigest]) -> u64 {
     let mut sorted = digests.to_vec();
     sorted.sort_unstable();

@@ -1,8 +1,8 @@
 //! Counter keys: a 96-bit keyed hash of a counter identity and a descriptor's values.
 //!
-//! Entries are sorted and values are length-prefixed, so their order does not matter and a client
-//! cannot construct a collision without the secret. Hashing does not allocate, and the secret is
-//! never exposed or printed.
+//! Entries are sorted by key, so their order matters only among duplicate keys. Values are
+//! length-prefixed, so a client cannot construct a collision without the secret. Hashing does not
+//! allocate, and the secret is never exposed or printed.
 
 use std::fmt;
 use std::hash::Hasher;
@@ -58,7 +58,8 @@ impl Share {
     /// not change the outcome.
     // spec: ord-9
     pub fn admits(self, key: Key) -> bool {
-        // Mix the bits, so that the outcome is independent of the key's position in the table.
+        // Mix the bits, so that the outcome is independent of the key's position in the counter
+        // table.
         let mixed = (key.a ^ key.b.rotate_left(16)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
         (mixed * 100) >> 32 < u64::from(self.get())
     }
@@ -97,8 +98,9 @@ impl KeyHasher {
     /// The key of a descriptor for one counter identity and reset generation (`era`).
     ///
     /// Only values are hashed, each with its length, because the identity covers the entries' keys.
-    /// The order of entries is ignored up to [`crate::limits::MAX_DESCRIPTOR_ENTRIES`]; a longer
-    /// descriptor matches no rule. Does not allocate.
+    /// The order of entries with distinct keys is ignored up to
+    /// [`crate::limits::MAX_DESCRIPTOR_ENTRIES`]; a longer descriptor matches no rule. Does not
+    /// allocate.
     // spec: rule-14, rule-15
     pub fn key(&self, identity: &CounterIdentity, entries: &[(&[u8], &[u8])], era: u32) -> Key {
         self.key_sharing(identity, entries, era, 0)

@@ -2,8 +2,13 @@
 //!
 //! The crate parses and validates rules, finds those that match a descriptor, and hashes
 //! descriptors into counter keys. The same configuration gives the same identities and digests on
-//! every member and in every version. Matching and hashing do not allocate. Counting happens
-//! elsewhere, and the crate does no I/O.
+//! every member and in every version. Matching a descriptor and computing its key do not allocate.
+//! Counting happens elsewhere, and the crate does no I/O.
+//!
+//! A *descriptor* is a list of key-value *entries* that describes a request, such as `user=alice`.
+//! A *domain* is a namespace of rules, and a *limiter* is the name of a rule's counters. A *member*
+//! is one instance in the cluster, and an *adapter* is the code that passes it requests, such as
+//! the nginx module. The *reference service* is envoyproxy/ratelimit.
 //!
 //! The clauses cited as `spec: rule-N` are in `docs/spec/rules.md`.
 

@@ -36,7 +36,7 @@ pub const DEFAULT_ERROR_BUDGET_PPM: u32 = 10_000;
 pub const MAX_ERROR_BUDGET_PPM: u32 = 1_000_000;
 /// Maximum size of a policy document.
 pub const MAX_DOCUMENT_BYTES: usize = 64 << 20;
-/// Maximum nodes in a policy document after its aliases are expanded.
+/// Maximum nodes written in a policy document. Aliases may add at most as many again.
 pub const MAX_DOCUMENT_NODES: usize = 4_000_000;
 /// Nodes that aliases and merge keys alone may add, so that a small document stays small.
 pub const MAX_ALIAS_NODES: usize = 100_000;
@@ -46,11 +46,12 @@ pub const MAX_ALIAS_BYTES: usize = 4 << 20;
 pub const ALIAS_NODES_PER_NODE: usize = 32;
 /// Bytes that aliases may add per written node, where that exceeds [`MAX_ALIAS_BYTES`].
 pub const ALIAS_BYTES_PER_NODE: usize = 512;
-/// Maximum nesting depth of a policy document.
+/// Maximum nesting depth of a YAML document as written, before aliases are expanded.
 pub const MAX_DOCUMENT_DEPTH: usize = 64;
 /// Maximum errors reported for one document; the rest are only counted.
 pub const MAX_REPORTED_ERRORS: usize = 64;
-/// Unknown names in `replaces` that get a suggestion, which costs a scan of all limiters.
+/// How many unknown names in `replaces` get a suggestion, each of which costs a scan of all
+/// limiters.
 pub const MAX_SUGGESTED_LIMITERS: usize = 8;
 /// Maximum flags in a configuration, equal to the number that a member stores for its cluster.
 pub const MAX_FLAGS: usize = 1_024;

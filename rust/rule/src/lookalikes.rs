@@ -1,4 +1,7 @@
 //! Warns about values that look like patterns but are compared as plain text, and suggests a fix.
+//!
+//! It also warns about pasted typographic characters, and about rules that need a response status
+//! and so can never deny. The warnings are notices: the rule is still accepted as written.
 
 use std::net::IpAddr;
 

@@ -88,7 +88,8 @@ impl Matches {
 /// Statistics about matching one descriptor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MatchReport {
-    /// Rules that matched, including skipped and shielded ones. At most one has `match: path`.
+    /// Rules that matched, including those counted in `skipped` and `shielded`. At most one has
+    /// `match: path`.
     pub matched: u32,
     /// Rules that did not fit [`Matches`]. Always 0 for [`crate::RuleTable::for_each_match`].
     pub skipped: u32,

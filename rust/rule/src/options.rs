@@ -1,4 +1,5 @@
-//! The table of rule options. It drives YAML, nginx directives, printing and diffs.
+//! The table of rule options. Reading YAML and nginx directives, printing a policy and comparing
+//! two rules all iterate over it.
 //!
 //! A new option takes a row here and a field in [`Extensions`].
 
@@ -37,7 +38,8 @@ pub(crate) enum Input {
     Structured,
 }
 
-/// Every option but `name`, in the order in which they are printed.
+/// Every option but `name`, in the order in which they are printed. In a row, `or` gives the
+/// default, which printing omits.
 #[rustfmt::skip]
 pub static OPTIONS: &[RuleOption] = &[
     spec("domain", |s| &mut s.domain, |r, _| text(&r.domain)),
@@ -147,12 +149,13 @@ impl Extensions {
     }
 }
 
-/// The options that a directive writes as `key=value`.
+/// The options that an nginx directive writes as `key=value`.
 pub fn directive_options() -> impl Iterator<Item = &'static RuleOption> + Clone {
     OPTIONS.iter().filter(|option| option.in_directives)
 }
 
-/// Each option in which two rules differ, with both values on one line.
+/// Each option in which two rules differ: its key, and its old and new value, each shortened to one
+/// line.
 pub fn differences(
     old: (&Rule, &Extensions),
     new: (&Rule, &Extensions),
@@ -193,7 +196,8 @@ impl Draft {
         self.extensions.error_budget_explicit = budget == Some(Ok(DEFAULT_ERROR_BUDGET_PPM));
     }
 
-    /// Whether any option outside [`Draft::spec`] was given a value, valid or not.
+    /// Whether [`Draft::extensions`] differs from its default, or one of its options was given an
+    /// invalid value.
     pub fn is_extended(&self) -> bool {
         !self.errors.is_empty() || self.extensions != *Extensions::NONE
     }

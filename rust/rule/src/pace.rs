@@ -19,7 +19,8 @@ pub enum Pace {
     /// Each member may use only a share of the remaining budget, which reduces the excess caused by
     /// hits that are not yet replicated.
     Paced,
-    /// Each member has a fixed share of the limit, so the cluster never exceeds it.
+    /// Each member has a fixed share of the limit, so the cluster never exceeds it as long as their
+    /// ordinals are unique.
     Strict {
         /// The number of shares; at least 1.
         members: u32,

@@ -1,7 +1,9 @@
 //! Rule precedence: `replaces`, `unlimited` and path order. Lookups do not allocate.
 //!
-//! `replaces` exempts a request from the named limiters. An unlimited rule exempts a descriptor
-//! from rules that cover it, and a `match: path` rule hides later ones that it covers.
+//! `replaces` exempts a request from the named limiters. One rule *covers* another if it matches
+//! every descriptor that the other does. An unlimited rule exempts the descriptors that it matches
+//! from the rules that cover that unlimited rule. A `match: path` rule hides later path rules that
+//! it covers.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +53,8 @@ impl Replacing {
             found.dedup();
             found.into_boxed_slice()
         };
-        // An unlimited rule cannot be replaced, unless it stands in for a reference limit of zero.
+        // An unlimited rule cannot be replaced, unless it stands in for an envoyproxy/ratelimit
+        // limit of zero in shadow or quota mode. No list of replaced limiters holds `u32::MAX`.
         let limiter = |(rule, extensions): (&Rule, &Extensions)| match rule.mode {
             Mode::Unlimited if !extensions.reference.is_some_and(|entry| entry.zero) => u32::MAX,
             _ => number(&rule.domain, &rule.limiter).unwrap_or(u32::MAX),

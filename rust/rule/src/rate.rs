@@ -25,7 +25,7 @@ const UNITS: [(&str, u64); 7] = [
 
 const HINT: &str = "a rate like 100r/s, 0.5r/m, 10/h (units s m h d w mo y)";
 
-/// `hits` per `per_ns` nanoseconds, as written: `per_ns` is the unit times the smallest power of
+/// `hits` per `per_ns` nanoseconds, as written: `per_ns` is the period times the smallest power of
 /// ten that makes `hits` whole. So `600r/m` is 600 per 60 s (not 10 per 1 s), and `0.5r/s` is 5 per
 /// 10 s.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

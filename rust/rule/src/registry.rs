@@ -1,7 +1,8 @@
 //! Translates a container registry's `[api.rate_limit]` TOML block into a policy.
 //!
-//! The result is four ordinary rules and a `client_ip` attribute, which can be printed as YAML and
-//! loaded again.
+//! The result is a `client_ip` attribute and four ordinary token-bucket rules: a global and a
+//! per-client one for `/v2/*` and `/auth/*`, and the same pair for `/admin/*`. It can be printed as
+//! YAML and loaded again.
 
 use crate::attributes::{Attribute, Attributes, Derivation, Glob, Networks};
 use crate::condition::{Alternative, Clause, Test};
@@ -268,7 +269,7 @@ fn spec(block: &Block, name: &str, per_ip: bool, paths: &[&str]) -> Result<RuleS
         ..DescriptorSpec::default()
     };
     let rate = if per_ip { &block.per_ip } else { &block.global };
-    // A disabled rule is printed without rate or burst, so omit them for an exact round trip.
+    // A disabled rule uses neither rate nor burst, so both are omitted.
     let number = |text: &String| block.enabled.then(|| text.clone());
     Ok(RuleSpec {
         name: name.to_owned(),

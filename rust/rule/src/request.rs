@@ -1,8 +1,9 @@
 //! Evaluates rules against a request: which apply, with what key and limit, and why others do not.
 //!
-//! Every adapter follows this order: phase, flag, conditions and key, then `replaces`, then `last`.
-//! Each flag is read once per request. A rule that needs an unreadable attribute is skipped as
-//! [`Dropped::Unreadable`]. Nothing here locks or counts hits, and only [`Aside`] can allocate.
+//! Every adapter follows this order: phase (before or after the response), flag, conditions and
+//! key, then `replaces`, then `last`. Each flag is read once per request. A rule that needs an
+//! unreadable attribute is skipped as [`Dropped::Unreadable`]. Nothing here locks or counts hits,
+//! and only [`Aside`] can allocate.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -206,7 +207,7 @@ impl Aside {
 
 impl RuleTable {
     /// Overwrites `out` with the first [`MAX_MATCHED_RULES`] rules with `match: request` that apply
-    /// and passes every other one to `dropped`. Decisions should use
+    /// and passes the domain's other enabled ones to `dropped`. Decisions should use
     /// [`RuleTable::for_each_request_rule`], which has no cap.
     pub fn gather(
         &self,
@@ -227,8 +228,9 @@ impl RuleTable {
     }
 
     /// Evaluates a domain's rules with `match: request` against one set of attributes and visits
-    /// each outcome in configuration order. `aside` is both honoured and updated. Allocates only in
-    /// [`Aside::note`].
+    /// each outcome in configuration order; `scan` may skip rules that cannot apply. Rules with
+    /// `replaces` or `last` that apply are first added to `aside`, and everything in `aside` can
+    /// then displace a rule. Allocates only in [`Aside::note`].
     // spec: pol-4
     pub fn for_each_request_rule(
         &self,
@@ -499,7 +501,7 @@ impl<V: Values> Evaluation<'_, V> {
         Ok(())
     }
 
-    /// The limit of the request's tier.
+    /// The limit of the request's tier, or else the rule's own. `None` if the rule has no tiers.
     // spec: pol-14
     fn tier(&self) -> Result<Option<u32>, Dropped> {
         let Some(tiers) = &self.rule.tiers else {

@@ -1,7 +1,9 @@
 //! Selects the `match: request` rules that can apply to a request.
 //!
-//! A rule that requires an attribute to have an exact value or a prefix, in its descriptors or in
-//! a single `only_if` alternative, is indexed by that value. Other rules are always candidates.
+//! A rule that requires an attribute to have an exact value or a prefix, in its descriptors or in a
+//! single `only_if` alternative, is indexed by that value. Other rules are always candidates. The
+//! index is used only for domains with more than `MAX_REQUEST_RULES` such rules; smaller ones are
+//! scanned in full.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
 //! A validated rule, its parts and its one-line description.
 //!
-//! A [`Rule`] made by [`crate::RuleSpec::build`] is within all bounds of [`crate::limits`].
-//! Printing it and building it again gives an equal rule. Parsing is in `rate`, `duration` and
-//! `spec`.
+//! A [`Rule`] made by [`crate::RuleSpec::build`] has been validated on its own; conflicts between
+//! rules are checked later. [`Rule::to_spec`] gives the settings that build it again. Parsing is in
+//! `rate`, `duration` and `spec`.
 
 use std::fmt;
 
@@ -29,7 +29,8 @@ pub enum Mode {
     Disabled,
     /// Deny whatever matches, count nothing.
     DenyAll,
-    /// Admit whatever matches, count nothing, and exempt it from broader rules.
+    /// Admit whatever matches and count nothing. Except with `match: request`, the descriptor is
+    /// also exempt from `match: all` and `match: path` rules that are at least as broad.
     Unlimited,
 }
 
@@ -85,9 +86,10 @@ impl Matching {
 pub enum ValuePattern {
     /// These bytes and no others.
     Exact(Vec<u8>),
-    /// Anything; each value has its own counter.
+    /// Anything; each value has its own counter, unless the entry is `shared`.
     Any,
-    /// Anything that starts with these bytes; each value has its own counter.
+    /// Anything that starts with these bytes; each value has its own counter, unless the entry is
+    /// `shared`.
     Prefix(Vec<u8>),
 }
 
@@ -208,9 +210,10 @@ pub struct Rule {
     pub descriptors: Vec<DescriptorPattern>,
     /// How the rule is matched.
     pub matching: Matching,
-    /// Limiters of this domain whose rules are skipped for a request that this rule matches.
+    /// Limiters of this domain whose rules are skipped for a request to which this rule applies. A
+    /// native dry run displaces only other dry runs.
     pub replaces: Vec<String>,
-    /// The rate as written; `1r/s` for a mode that uses none.
+    /// The rate as written; `1r/s` if the mode needs none and none was written.
     pub rate: Rate,
     /// The algorithm and its limit.
     pub algorithm: Algorithm,
@@ -237,7 +240,8 @@ pub struct Rule {
     pub except_if: Vec<Alternative>,
     /// Different limits, selected by the value of an attribute.
     pub tiers: Option<Tiers>,
-    /// When the rule applies, later ones of its domain do not.
+    /// When the rule applies and is not replaced, later ones of its domain do not. A native dry run
+    /// stops only other dry runs.
     pub last: bool,
     /// Set if hits are charged once the response is known.
     pub charge: Option<ChargeAfter>,
@@ -283,7 +287,7 @@ impl Rule {
         unconditional && self.switch.is_none() && self.tiers.is_none()
     }
 
-    /// The whole rule on one line, in configuration syntax.
+    /// A one-line summary for people. It omits some settings, such as `log`, and cannot be parsed.
     pub fn describe(&self) -> String {
         self.to_string()
     }
@@ -310,7 +314,7 @@ impl fmt::Display for Rule {
             }
         }
         f.write_str("]")?;
-        // These modes hold only a placeholder rate.
+        // These modes do not use their rate.
         if !matches!(self.mode, Mode::DenyAll | Mode::Unlimited) {
             write!(f, " rate={}", self.rate)?;
             self.algorithm.write_settings(f)?;

@@ -54,7 +54,7 @@ pub struct RuleSpec {
     pub matching: Option<String>,
     /// Limiters that are skipped for a request that this rule matches.
     pub replaces: Vec<String>,
-    /// `100r/s`; required for `enforce` and `dry_run`.
+    /// `100r/s`; required for `enforce`, `dry_run` and `quota`.
     pub rate: Option<String>,
     /// `1m`; the rate's period by default.
     pub window: Option<String>,
@@ -109,7 +109,7 @@ impl RuleSpec {
     /// Builds the rule.
     ///
     /// # Errors
-    /// Every error of the rule, at least one, in the order of the settings.
+    /// Every error of the rule, at least one, in the order in which settings are checked.
     pub fn build_all(&self) -> Result<(Rule, Vec<Notice>), Vec<RuleError>> {
         let mut check = Validator {
             spec: self,
@@ -512,8 +512,9 @@ impl Validator<'_> {
         Some((rate, algorithm))
     }
 
-    /// The smallest multiple of the bucket that keeps the live buckets within their bound; one that
-    /// divides the window if there is one at most twice as long.
+    /// The bucket length to use. If the window would need more than [`MAX_LIVE_BUCKETS`], this is
+    /// the smallest multiple of `bucket_ns` that fits, with a notice. A multiple up to twice that
+    /// long is preferred if it divides the window.
     // spec: rule-5
     fn coarsened(&mut self, window_ns: u64, bucket_ns: u64, sliding: Sliding) -> u64 {
         let most = match sliding {
@@ -524,8 +525,8 @@ impl Validator<'_> {
             return bucket_ns;
         }
         let least = window_ns.div_ceil(most).div_ceil(bucket_ns);
-        // A window of 400 days in 1 ms buckets starts at least = 540,000,000, so only the first
-        // multiples are tried.
+        // `least` can reach 540,000,000 (400 days in 1 ms buckets), so the search stops 4,096
+        // multiples above it.
         let tried = least..=least.saturating_mul(2).min(least.saturating_add(4096));
         let even = tried.into_iter().find(|k| window_ns % (bucket_ns * k) == 0);
         let to_ns = bucket_ns * even.unwrap_or(least);

@@ -1,4 +1,8 @@
 //! The immutable table of all rules, and descriptor matching over its indexes.
+//!
+//! It is built when a configuration is loaded. Adapters use it to find the rules that match a
+//! descriptor and to compute their counter keys. Flags, conditions and `match: request` rules are
+//! evaluated in `request`.
 
 use crate::attributes::value::Values;
 use crate::attributes::{Attributes, BoundAttributes, SourceNames};
@@ -30,7 +34,8 @@ pub struct RuleTable {
     rules: Vec<Rule>,
     extensions: Vec<Extensions>,
     identities: Vec<CounterIdentity>,
-    /// The identities hashed into keys. Equal to `identities`, except for replayed token buckets.
+    /// The identities hashed into keys. Equal to `identities`, except for token buckets after
+    /// [`RuleTable::with_replayed_buckets`].
     key_identities: Vec<CounterIdentity>,
     digests: Vec<LimitDigest>,
     /// All rules, sorted by domain and name.
@@ -111,8 +116,9 @@ impl RuleTable {
         })
     }
 
-    /// Makes the keys of token buckets independent of rate and burst, so that they survive
-    /// retuning.
+    /// Makes the keys of token buckets independent of rate and burst, so that their counters
+    /// survive a change of either. This is for *replayed* buckets, whose debt is computed from the
+    /// replicated history of hits.
     // spec: bkt-1
     pub fn with_replayed_buckets(mut self) -> RuleTable {
         self.key_identities = stable_identities(&self.rules);
@@ -139,7 +145,8 @@ impl RuleTable {
         self.key_with_identities(&self.key_identities, hasher, rule, entries, era)
     }
 
-    /// [`RuleTable::key`] as release 0.1 computes it. Partial rollouts of flags also use this key.
+    /// [`RuleTable::key`] as release 0.1 computes it, ignoring
+    /// [`RuleTable::with_replayed_buckets`]. Partial rollouts of flags also use this key.
     // spec: bkt-9
     pub fn legacy_key(
         &self,
@@ -151,8 +158,9 @@ impl RuleTable {
         self.key_with_identities(&self.identities, hasher, rule, entries, era)
     }
 
-    /// A faster [`RuleTable::key`], for a rule that counts each value of a single entry, has no
-    /// condition, and supersedes no other rule.
+    /// A faster [`RuleTable::key`], for a rule that counts each value of a single entry, and has no
+    /// flag, condition, tier, `replaces`, `last` or `reference`. `None` for any other rule, and for
+    /// `match: request`.
     pub fn value_hasher(&self, index: RuleIdx) -> Option<ValueHasher> {
         let rule = self.rule(index)?;
         let counts_each = matches!(&*rule.descriptors, [only] if only.value == ValuePattern::Any)
@@ -200,8 +208,9 @@ impl RuleTable {
         self.replacing.replaces(rule, other) && self.may_displace(rule, other)
     }
 
-    /// A dry run displaces only dry runs, so adding one changes no verdict. The reference
-    /// service lets its shadow limits replace any other.
+    /// Whether `rule`'s `replaces` or `last` may affect `other`. A dry run displaces only dry runs,
+    /// so adding one changes no verdict. The reference service lets its shadow limits replace any
+    /// other.
     // spec: pol-4
     pub(crate) fn may_displace(&self, rule: RuleIdx, other: RuleIdx) -> bool {
         let is_dry = |index| {
@@ -231,7 +240,8 @@ impl RuleTable {
         self.compiled.any_displaces
     }
 
-    /// Whether a rule depends only on its descriptor: it has no flag, condition or tier.
+    /// Whether a rule depends only on its descriptor: it has no flag, condition or tier, and is not
+    /// an enabled `match: request` rule.
     #[inline]
     pub fn is_plain(&self, index: RuleIdx) -> bool {
         self.compiled(index)
@@ -314,7 +324,8 @@ impl RuleTable {
         found.ok().map(|at| self.names[at])
     }
 
-    /// A hash of all the rules that ignores their order, for comparing members' configurations.
+    /// A hash of the rules' digests, for comparing members' configurations. It ignores the order of
+    /// the rules, and settings that are in no digest.
     pub fn fingerprint(&self) -> u64 {
         fingerprint_of(&self.digests)
     }
@@ -344,8 +355,9 @@ impl RuleTable {
         MatchReport { skipped, ..report }
     }
 
-    /// Visits the rules that match a descriptor, in configuration order. Skips path rules after the
-    /// first, and rules from which an unlimited rule exempts the descriptor. Never allocates.
+    /// Visits the `match: all` and `match: path` rules that match a descriptor, in configuration
+    /// order, without testing flags or conditions. Skips path rules after the first, and rules from
+    /// which an unlimited rule exempts the descriptor. Never allocates.
     // spec: rule-8, rule-10, rule-19, rule-20
     pub fn for_each_match<'e>(
         &self,

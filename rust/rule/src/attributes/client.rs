@@ -1,7 +1,8 @@
 //! Finds the client's address behind trusted proxies.
 //!
 //! The forwarded header is scanned from the right, and only while each hop is trusted, so a client
-//! cannot spoof its address. The scan takes linear time and does not allocate.
+//! outside the trusted networks cannot spoof its address. The scan takes linear time and does not
+//! allocate.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,6 @@
 //! Declarations of derived attributes, and the checks on their names, sizes and cycles.
+//!
+//! [`Attributes`] also carries each rule's [`Extensions`] from the policy to the rule table.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -237,7 +239,7 @@ impl Attributes {
         self.derived.iter()
     }
 
-    /// Whether there are none.
+    /// Whether there are no derived attributes. Extensions are not counted.
     pub fn is_empty(&self) -> bool {
         self.derived.is_empty()
     }

@@ -1,7 +1,7 @@
 //! Glob patterns for conditions and captures.
 //!
 //! Matching takes at most O(pattern length x value length) steps and does not allocate. A printed
-//! pattern parses to an equal one.
+//! pattern parses to an equal one for the same kind of attribute.
 
 use super::notation::{placeholder, Notation, Subject};
 use crate::duration::shorten;
@@ -10,6 +10,9 @@ use crate::limits::MAX_NAME_BYTES;
 
 /// A glob pattern. A trailing `*` matches any suffix, and any other `*` matches zero or more bytes
 /// except `/`. An absent value matches only the empty pattern, so `*` tests for presence.
+///
+/// Depending on the attribute, a pattern may also hold `{name}` placeholders (paths) or be a
+/// notation such as `4xx`. [`Glob::parse`] recognizes neither.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Glob {
     pieces: Box<[Piece]>,

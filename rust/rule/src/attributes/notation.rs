@@ -1,4 +1,8 @@
-//! Common notations for methods, statuses and networks, and the attributes that they apply to.
+//! Notations that a condition's pattern may use besides `*`: a method in any case (`get`), a class
+//! or range of statuses (`4xx`), a network (`10.0.0.0/8`) and a path placeholder (`{id}`).
+//!
+//! Which of them apply is guessed from the attribute's name. Networks apply to every attribute
+//! except methods and statuses.
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;

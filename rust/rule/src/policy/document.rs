@@ -8,7 +8,7 @@ use crate::rule::Rule;
 /// The contents of a policy file, in the order written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
-    /// The derived attributes.
+    /// The derived attributes, and the rules' [`crate::Extensions`].
     pub attributes: Attributes,
     /// The rules.
     pub rules: Vec<Rule>,

@@ -1,7 +1,8 @@
 //! Parses the text of a policy file into validated rules.
 //!
 //! A file is accepted or rejected as a whole. Each error gives the file, line, column and key, and
-//! suggests a correction for a misspelt key.
+//! suggests a correction for a misspelt key. Errors beyond `MAX_REPORTED_ERRORS` are only counted,
+//! and YAML parsing stops at its first error.
 
 use crate::error::{Notice, NoticeKind, RuleError};
 use crate::extensions::Extensions;

@@ -11,7 +11,7 @@ use crate::tier::{ChargeAfter, Tiers};
 /// Starts each item of a block list.
 pub(super) const ITEM: &str = "\n  - ";
 
-/// A printed value on one line, short enough for a log.
+/// A printed value on one line, cut to 200 characters for a log. `None` gives `none`.
 pub(crate) fn summary(value: Option<String>) -> String {
     let mut value = value.unwrap_or_else(|| "none".to_owned());
     if let Some(items) = value.strip_prefix(ITEM) {

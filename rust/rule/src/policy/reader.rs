@@ -1,7 +1,7 @@
 //! Typed access to a parsed document's mappings.
 //!
-//! Reading continues after an error, so that one run reports them all, each with its position. An
-//! unknown key is reported with the closest known one.
+//! Reading continues after an error, so that one run reports up to `MAX_REPORTED_ERRORS`, each with
+//! its position. An unknown key is reported with the closest known one.
 
 use std::cell::RefCell;
 use std::ops::RangeInclusive;

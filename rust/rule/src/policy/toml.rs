@@ -11,9 +11,10 @@ use super::yaml::{Entry, Node, Pos, Value};
 use crate::limits::{MAX_DOCUMENT_BYTES, MAX_DOCUMENT_NODES};
 use crate::scalar::strip_bom;
 
-/// A value comes with at least one separator.
+/// Maximum tokens in a document: two per node, since a value comes with at least one separator.
 const MAX_TOKENS: usize = 2 * MAX_DOCUMENT_NODES;
-/// Columns are counted from the nearest multiple of this many bytes.
+/// Character counts are stored at every multiple of this many bytes, so that finding a column does
+/// not rescan a long line.
 const BLOCK_BYTES: usize = 64;
 
 /// Parses one document.
@@ -117,7 +118,8 @@ impl<'t> LineIndex<'t> {
     }
 }
 
-/// The parser bounds the depth of a document.
+/// Converts a table, with its entries in the order written. The parser bounds the depth of a
+/// document, and so this recursion.
 fn table(table: &DeTable<'_>, index: &LineIndex<'_>) -> Vec<Entry> {
     let entries = table.iter().map(|(key, value)| Entry {
         key: key.get_ref().clone().into_owned(),

@@ -8,7 +8,8 @@ use crate::error::RuleError;
 use crate::limits::MAX_DESCRIPTOR_ENTRIES;
 use crate::rule::{DescriptorPattern, Rule, ValuePattern};
 
-/// Marks a rule as a descriptor of a reference tree. Its text form is a list of words.
+/// Marks a rule as a node of an envoyproxy/ratelimit descriptor tree, which is matched by that
+/// service's search. Its text form is a list of words, such as `tree named shadow`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Entry {
@@ -22,9 +23,9 @@ pub struct Entry {
     pub shadow: bool,
     /// `quota_mode`.
     pub quota: bool,
-    /// `SHADOW_MODE`.
+    /// The service-wide `SHADOW_MODE` environment variable.
     pub global_shadow: bool,
-    /// `QUOTA_MODE`.
+    /// The service-wide `QUOTA_MODE` environment variable.
     pub global_quota: bool,
     /// `detailed_metric`.
     pub detailed: bool,

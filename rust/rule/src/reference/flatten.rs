@@ -1,4 +1,4 @@
-//! Converts a tree of reference descriptors to a flat list of native rules.
+//! Converts a tree of envoyproxy/ratelimit descriptors to a flat list of native rules.
 //!
 //! Rules are ordered as the service tries them: a level's exact values, its wildcards as written,
 //! then the key alone, each followed by everything below it.
@@ -343,7 +343,8 @@ fn unique_name(taken: &mut BTreeSet<String>, base: &str) -> String {
     name
 }
 
-/// Removes the rules that can never match, with a notice for each.
+/// Removes the rules that can never match, with a notice for each, and drops limiters that no
+/// longer exist from `replaces`.
 fn remove_unreachable(rules: &mut Vec<Rule>, notices: &mut Vec<Notice>) {
     let hidden = never_match(rules);
     for (later, earlier) in &hidden {

@@ -1,6 +1,7 @@
-//! Parses one reference configuration file into a tree of descriptors.
+//! Parses one envoyproxy/ratelimit configuration file into a tree of descriptors.
 //!
-//! No key is ignored silently: each is used, rejected, or mentioned in a notice.
+//! Each key is used, rejected, or mentioned in a notice, except the top-level `name`, which is
+//! accepted and ignored.
 
 use std::collections::BTreeSet;
 

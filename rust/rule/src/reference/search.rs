@@ -1,4 +1,5 @@
-//! The reference service's descriptor search, without allocation.
+//! Matches descriptors as envoyproxy/ratelimit does, for rules with the `reference` option. The
+//! trees are built with the rule table, and searching them does not allocate.
 //!
 //! Each level takes the child named `key_value`, else the first wildcard that matches that text,
 //! else the child named `key`. The search never backtracks.
@@ -155,8 +156,8 @@ impl Forest {
     }
 }
 
-/// The counter of entries that led to `rule`. Their keys can differ from the rule's, because the
-/// search joins keys and values: the entry `a=b_c` finds the descriptor `a_b=c`.
+/// The counter key of entries that led to `rule`. Their keys can differ from the rule's, because
+/// the search joins keys and values: the entry `a=b_c` finds the descriptor `a_b=c`.
 pub(crate) fn counter_key<'e>(
     rule: &'e Rule,
     identity: &CounterIdentity,

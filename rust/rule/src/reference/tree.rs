@@ -1,4 +1,4 @@
-//! Reference configuration as one tree of descriptors per domain.
+//! An envoyproxy/ratelimit configuration as one tree of descriptors per domain.
 //!
 //! Checks that a domain is defined in only one file, unless merging is on, and that the composite
 //! keys (`key_value`) of each level are unique.

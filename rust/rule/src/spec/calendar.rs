@@ -1,4 +1,4 @@
-//! The checks of `window=calendar_month`.
+//! Validates `window=calendar_month`: it must be a fixed window, with a rate per month.
 
 use crate::error::RuleError;
 use crate::limits::CALENDAR_MONTH_NS;
@@ -24,7 +24,8 @@ pub(super) fn check(window_ns: u64, bucket_ns: u64, sliding: Sliding) -> Result<
     })
 }
 
-/// The time over which `rate` gives the limit of a window.
+/// The duration by which `rate` is multiplied to get the limit: the window itself, or 30 days for a
+/// calendar month, so that `1000r/mo` allows 1,000 hits in every month.
 pub(super) fn nominal_ns(rate: Rate, window_ns: u64) -> Result<u64, RuleError> {
     let month_ns = OverrideUnit::Month.window_ns();
     match window_ns {

@@ -41,7 +41,8 @@ fn text(bytes: &[u8]) -> String {
 }
 
 impl Validator<'_> {
-    /// Checks that the settings are compatible with the rule's `match`.
+    /// Checks the sizes of the conditions, and that the settings are compatible with the rule's
+    /// `match`.
     pub(super) fn compatibility(&mut self, matching: Matching, parts: &[DescriptorPattern]) {
         let spec = self.spec;
         self.conditions("only_if", &spec.only_if);
