@@ -15,7 +15,8 @@ pub(crate) fn start_ns(month: u64) -> u64 {
     (days - 719_468).saturating_mul(DAY_NS)
 }
 
-/// The month of `now_ns`, and the offset that leaves the rest of that month until [`LONGEST_NS`].
+/// The month of `now_ns`, and the offset into it. Offsets are shifted so that every month ends at
+/// [`LONGEST_NS`]: a month of 30 days starts at an offset of one day.
 #[cold]
 pub(crate) fn split(now_ns: u64) -> (u64, u64) {
     // Months start within four days of a multiple of their mean length.

@@ -1,5 +1,8 @@
-//! Token bucket as GCRA: one number, the theoretical arrival time (TAT), in ticks of the rule's own
-//! clock. A hit is exactly 2^k ticks, so rates have no rounding error that could add up.
+//! Token bucket arithmetic, by the generic cell rate algorithm (GCRA).
+//!
+//! A bucket is one number: its theoretical arrival time (TAT), at which it is full again, in ticks
+//! of the rule's own clock. A hit is exactly 2^k ticks, so rates have no rounding error that could
+//! add up.
 
 use crate::divide::{clamp_u32, clamp_u64, low, Divisor};
 use crate::limits::{
@@ -44,8 +47,8 @@ impl GcraPlan {
     /// of `epoch_ns`. Zeroes are read as 1.
     pub fn new(hits: u64, per_ns: u64, burst: u32, epoch_ns: u64) -> GcraPlan {
         let (hits, per_ns, burst) = (hits.max(1), per_ns.max(1), burst.max(1));
-        // A tick is a 1024th of the emission interval, but at least a quarter of a nanosecond:
-        // finer ticks would only make the clock wrap sooner. spec: adm-12
+        // A tick is a 1024th of the time that one hit takes to refill, but at least a quarter of a
+        // nanosecond: finer ticks would only make the clock wrap sooner. spec: adm-12
         let quarters = (per_ns / hits).saturating_mul(1 << TICK_FINEST_SHIFT);
         let tick_shift = quarters.checked_ilog2().unwrap_or(0).min(TICK_SHIFT_MAX);
         // There are hits * 2^k / per_ns ticks in a nanosecond.
@@ -95,16 +98,18 @@ impl GcraPlan {
         GcraPlan { epochs, ..self }
     }
 
-    /// The same bucket with its epoch shortened to one replay slot, a quarter to an eighth of its
-    /// fill time. spec: bkt-2
+    /// The same bucket with its epoch shortened to one *slot*, the interval in which hits are
+    /// grouped for replay: an eighth of the epoch, rounded down to `SLOT_MIN_NS` times a power of
+    /// two, and at least `SLOT_MIN_NS`. spec: bkt-2
     pub fn in_slots(self) -> GcraPlan {
         let shift = (self.epoch_ns() / SLOTS_PER_EPOCH / SLOT_MIN_NS).checked_ilog2();
         let epochs = Divisor::new(SLOT_MIN_NS << shift.unwrap_or(0).min(SLOT_SHIFT_MAX));
         GcraPlan { epochs, ..self }
     }
 
-    /// The width of further slots, for checkpoints of debts that outlast this plan's own slots.
-    /// `None` unless [`GcraPlan::with_epoch`] has shortened the epoch. spec: bkt-11
+    /// The width of a second, wider series of slots. They hold checkpoints (replicated records of
+    /// the debt) for debts that outlast this plan's own slots. `None` unless
+    /// [`GcraPlan::with_epoch`] has shortened the epoch. spec: bkt-11
     pub fn long_slot_ns(&self) -> Option<u64> {
         let fill_ns = self.ticks_to_ns(self.depth_ticks);
         let long = self.with_epoch(fill_ns.saturating_mul(2)).in_slots();
@@ -170,7 +175,8 @@ impl GcraPlan {
         self.depth_ticks
     }
 
-    /// The most debt from any source: the depth, any overdraft, and the slack for remote hits.
+    /// The depth, plus any overdraft and the slack for remote hits. Only the replay of replicated
+    /// history can take a debt beyond it.
     #[inline]
     pub fn debt_max_ticks(&self) -> u64 {
         self.depth_ticks + self.overdraft_ticks + self.slack_ticks
@@ -198,8 +204,8 @@ impl GcraPlan {
     }
 
     /// The debt of a TAT that is `ahead` ticks after now, which may be negative. A TAT beyond the
-    /// maximum debt means that the clock stepped back. It is clamped, which avoids both a lockout
-    /// and a free refill. spec: adm-13
+    /// maximum debt is taken for a backward clock step and clamped, which avoids both a lockout and
+    /// a free refill. The table lifts the clamp for a debt that replay has set. spec: adm-13
     #[inline]
     pub fn debt(&self, ahead: i64) -> u64 {
         u64::try_from(ahead).unwrap_or(0).min(self.debt_max_ticks())
@@ -225,7 +231,7 @@ impl GcraPlan {
         after.min(self.depth_ticks + self.overdraft_ticks).max(debt)
     }
 
-    /// Adds `increase` remote hits, capped at the depth and the slack; never lowers the debt.
+    /// Adds `increase` remote hits, capped at [`GcraPlan::debt_max_ticks`]; never lowers the debt.
     /// spec: adm-14
     #[inline]
     pub fn fold(&self, debt: u64, increase: u32) -> u64 {

@@ -1,8 +1,9 @@
 //! The arithmetic of a verdict: window sums, token buckets, remaining quota, reset and retry times.
 //!
-//! Everything here is a pure function of integers that neither overflows nor panics, so every
-//! member computes the same answer. The counters themselves are in `gabion-table`, which calls this
-//! crate to interpret them.
+//! The arithmetic is pure, uses only integers, and neither overflows nor panics for a validated
+//! rule, so every member computes the same answer from the same inputs. The counters themselves are
+//! in `gabion-table`, which calls this crate to interpret them. The crate also divides a limit
+//! among members (pacing) and formats response headers.
 //!
 //! The clauses cited as `spec: adm-N` are in `docs/spec/admission.md`, those cited as
 //! `spec: pace-N` in `docs/spec/pacing.md`.

@@ -1,6 +1,6 @@
 //! The crate's bounds and tunables. Names end in their unit.
 
-/// At most this many buckets of one window count, including the current one. spec: adm-2
+/// A window is divided into at most this many buckets. spec: adm-2
 pub const BUCKETS_MAX: u64 = 64;
 
 /// At most this many *closed* buckets count: `strict` and `weighted` count one more than the window
@@ -14,7 +14,7 @@ pub const FOLD_SLACK_NS: u64 = 20_000_000;
 /// The shortest slot of a replayed token bucket; others are a power of two times as long.
 pub const SLOT_MIN_NS: u64 = 256_000_000;
 
-/// Slots in one epoch of a replayed token bucket, which is at least its fill time.
+/// A replayed token bucket's slot is its epoch divided by this, then rounded to a valid width.
 pub(crate) const SLOTS_PER_EPOCH: u64 = 8;
 
 /// Slots are at most 2^this times the shortest: two years.

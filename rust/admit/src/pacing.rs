@@ -74,7 +74,8 @@ pub struct Crowd {
     pub members: u16,
     /// This member's rank among them, from 0. All members use the same order.
     pub place: u16,
-    /// A slice is 2^this nanoseconds: long enough for an update to reach every live member.
+    /// A slice is 2^this nanoseconds: long enough for an update to reach every live member, but at
+    /// most about a second.
     pub slice_shift: u8,
 }
 
@@ -123,7 +124,8 @@ impl Crowd {
     }
 
     /// Whether `hits` more fit in this member's share. `taken` is what it has admitted in this
-    /// slice, and `left` is the window's remaining quota as seen here. spec: pace-2, pace-4
+    /// slice, and `left` is the window's remaining quota as seen here. The share is
+    /// `(left + taken) / (2 * members)`, and a lone member is not restricted. spec: pace-2, pace-4
     #[inline]
     pub fn admits(self, taken: u64, left: u64, hits: u32, slice: u64) -> bool {
         let members = u64::from(self.members);

@@ -92,7 +92,8 @@ impl Plan {
         self.as_bucket()?.lineage()
     }
 
-    /// The longest time for which a hit can count.
+    /// The longest time for which a hit can count. For a token bucket, the time in which
+    /// [`GcraPlan::debt_max_ticks`] drains.
     pub fn lifetime_ns(&self) -> u64 {
         match self {
             Plan::Window(_) => self.epoch_ns().saturating_mul(self.live_epochs().into()),
@@ -118,7 +119,7 @@ impl Plan {
         }
     }
 
-    /// Length of an epoch, ns.
+    /// Length of an epoch, ns. For calendar months, their mean length.
     #[inline]
     pub fn epoch_ns(&self) -> u64 {
         match self {
@@ -128,8 +129,9 @@ impl Plan {
         }
     }
 
-    /// How many epochs still count, the current one included: B for `live`, B+1 for `strict` and
-    /// `weighted`, 2 for token buckets. spec: adm-4
+    /// How many epochs still count, the current one included: the window's number of buckets for
+    /// `live`, one more for `strict` and `weighted`, and 2 for token buckets and calendar months.
+    /// spec: adm-4
     #[inline]
     pub fn live_epochs(&self) -> u32 {
         match self {

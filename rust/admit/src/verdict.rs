@@ -16,11 +16,12 @@ pub enum Outcome {
 pub struct Reading {
     /// The window's limit, or a token bucket's burst, in hits.
     pub limit: u32,
-    /// Hits that would be admitted now; never more than `limit`.
+    /// Hits of quota left; never more than `limit`. A `paced` member may admit fewer at once.
     pub remaining: u32,
     /// Nanoseconds until the answer can change; 0 = now.
     pub reset_ns: u64,
-    /// Local and remote hits that count now. Can exceed `limit` after over-admission.
+    /// Local and remote hits that count now. For a token bucket, its debt in hits, rounded up. Can
+    /// exceed `limit` after over-admission, an overdraft or a dry run.
     pub used: u64,
 }
 
@@ -48,7 +49,8 @@ impl Reading {
 pub struct Verdict {
     /// Whether the hits are allowed.
     pub outcome: Outcome,
-    /// The counter after the charge, or before it if denied.
+    /// The counter, including the hits if they were recorded. Dry runs and overdrafts record them
+    /// even when denied.
     pub reading: Reading,
     /// Nanoseconds until the same hits can pass; at least 1 when denied, 0 when allowed.
     pub retry_after_ns: u64,

@@ -1,4 +1,7 @@
-//! Fixed and sliding windows over per-epoch counts.
+//! The arithmetic of fixed and sliding windows: usage, remaining quota and waits.
+//!
+//! Time is divided into *epochs*, each one bucket long. The table keeps a count per epoch, and a
+//! bucket is *closed* once its epoch has ended.
 
 use crate::divide::{clamp_u32, clamp_u64, Divisor};
 use crate::limits::BUCKETS_MAX;
@@ -10,7 +13,7 @@ use gabion_rule::Sliding;
 /// one before, and so on. Only ages 0..=`closed` count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WindowPlan {
-    /// Hits a window admits, at least 1.
+    /// Hits a window admits; 0 only through [`WindowPlan::with_limit`].
     pub limit: u32,
     /// The length of a bucket, which is also the replication epoch; at least 1 ns. 31 days for
     /// calendar months.
@@ -24,8 +27,8 @@ pub struct WindowPlan {
     /// How members share the limit.
     pub pacing: Pacing,
     divisor: Divisor,
-    /// How much of the oldest bucket is inside the window when the current one starts: window - (B
-    /// - 1) * bucket for B buckets, in 1..=bucket.
+    /// How much of the oldest bucket is inside the window when the current one starts:
+    /// `window - (B - 1) * bucket` for B buckets, in `1..=bucket`.
     oldest_inside_ns: u64,
 }
 
@@ -133,7 +136,7 @@ impl WindowPlan {
     }
 
     /// The reading of a counter with `used` hits. `reset_ns` is the time to the end of the current
-    /// epoch.
+    /// epoch, or 0 without hits.
     #[inline]
     pub fn reading(&self, used: u64, into_ns: u64) -> Reading {
         let remaining = clamp_u32(u64::from(self.limit).saturating_sub(used));
