@@ -40,7 +40,8 @@ fn row_shape(plan: &Plan) -> (usize, usize, usize) {
         // The ring has a spare word, so that a closing bucket never overwrites a counted one.
         // Remote totals cover the counted epochs, one past and two future ones.
         Plan::Window(w) => (usize::from(w.closed) + 1, usize::from(w.closed) + 4),
-        // Local counts of this epoch and the last; remote totals of the last, this and the next.
+        // Local counts of this epoch and the last; remote totals of the last, this and the next. A
+        // replayed bucket uses those three words as `bucket.rs` describes.
         Plan::Gcra(_) => (2, 3),
     };
     let slice = usize::from(plan.pacing() == Pacing::Paced);
@@ -272,7 +273,7 @@ impl<M: Mem> Table<M> {
                 self.rewind_level(sub, plan, spot, by_ns, now_ns);
                 Rewound::Done
             }
-            // A paced row must keep its local count, which is what limits its share.
+            // A `paced` or `strict` row must keep its local count, which is what limits its share.
             Plan::Window(w) if !sub.shares && ahead(w.split(now_ns).0) > 0 => {
                 match self.release(sub, spot) {
                     true => Rewound::Done,

@@ -1,11 +1,12 @@
 //! Rows of replayed token buckets, which record when local hits happened. The driver replays the
-//! hits of all members, and merges the resulting debt back into the row.
+//! hits of all members, and merges the resulting debt (tokens spent and not yet refilled) back into
+//! the row. Hits are grouped by *slot*, which here means an interval of time.
 //!
 //! ```text
 //! head     the theoretical arrival time (TAT)
 //! 2 words  local hits of the last two slots
 //! 2 words  when the first of them came, in 1024ths of the slot
-//! 1 word   the debt that the driver last set beyond the burst, in hits
+//! 1 word   the ceiling: the last merged debt that exceeded the plan's maximum, in hits
 //! ```
 
 use crate::evict::Claimant;
@@ -29,13 +30,13 @@ const SLOT_PARTS: u64 = 1024;
 pub struct Level {
     /// The debt at the given time, in the plan's ticks.
     pub debt_ticks: u64,
-    /// A time in the latest slot whose hits the debt can include.
+    /// The start of the latest slot whose hits the debt can include.
     pub through_ns: u64,
 }
 
 impl<M: Mem> Table<M> {
-    /// Raises a replayed bucket's debt to at least `debt_ticks`, claiming a row if need be.
-    /// Returns its level, or `None` when it has no row or was written by a later clock.
+    /// Raises a replayed bucket's debt to at least `debt_ticks`, claiming a row if need be. Returns
+    /// its level, or `None` when it has no row, or has hits more than one slot after `now_ns`.
     /// spec: bkt-4
     pub fn merge_level(
         &self,
@@ -47,7 +48,8 @@ impl<M: Mem> Table<M> {
         let sub = self.sub(rule).filter(|sub| sub.is_replayed())?;
         let (plan, lookup) = (sub.gcra()?, Lookup::of(sub, key));
         let debt_ticks = debt_ticks.min(u64::from(u32::MAX) << plan.tick_shift());
-        // A slot is shorter than an eighth of the fill time where callers lower the burst.
+        // Only a debt above an eighth of the burst, or above one slot's refill, may evict a row.
+        // The latter is the smaller where callers lower the burst.
         let who = if debt_ticks > (plan.depth_ticks() / 8).min(plan.ticks(plan.epoch_ns())) {
             Claimant::Remote
         } else {

@@ -100,8 +100,9 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// Copies every unexpired key from the predecessor `old`. Nothing is inherited afterwards.
-    /// `now` returns the cluster time in ns, and `pause` is called periodically.
+    /// Copies the unexpired keys of inherited rules from the predecessor `old`, as far as space
+    /// allows. Nothing is inherited afterwards. `now` returns the cluster time in ns, and `pause`
+    /// is called periodically.
     pub fn take_over(
         &self,
         old: &Table<M>,
@@ -240,7 +241,8 @@ impl<M: Mem> OldRow<M> {
     /// `generation`. `None` when the word is left over from an earlier generation.
     pub(crate) fn word(&self, successor: &Sub, i: usize, generation: u64) -> Option<u64> {
         let sub = self.sub();
-        // Slots of another rate or width are already replicated as such. spec: bkt-7
+        // Hits in time slots of another rate or width are not copied, because they were already
+        // replicated under those settings. spec: bkt-7
         let slots = |sub: &Sub| sub.gcra().map(|g| (g.rate(), g.tick_shift(), g.epoch_ns()));
         if successor.is_replayed() && slots(successor) != slots(sub) {
             return None;
@@ -273,7 +275,8 @@ impl<M: Mem> OldRow<M> {
         fmt.with(fresh, epoch, u64::from(count).min(fmt.count_max()))
     }
 
-    /// The old row's TAT in the ticks of `to`: the same hits are owed, rounded up.
+    /// The old row's TAT in the ticks of `to`: the same hits are owed, rounded up, and capped at
+    /// the maximum debt of `to`.
     pub(crate) fn tat_for(&self, to: &GcraPlan, now_ns: u64) -> u64 {
         let tat = self.spot.head & TAT_MASK;
         let Some(from) = self.sub().gcra().filter(|from| *from != to) else {

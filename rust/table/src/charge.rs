@@ -1,4 +1,6 @@
-//! Charges hits to a row with one compare-and-swap (CAS) on its head.
+//! Charges hits to a row with a compare-and-swap (CAS) on its head, retried if another worker
+//! changes the head first. A window that enters a new epoch saves its old count beforehand, and a
+//! token bucket updates its replicated count afterwards.
 //!
 //! This is the general path for windows and token buckets; `fast` handles the common cases.
 
@@ -16,7 +18,7 @@ use gabion_admit::{GcraPlan, Verdict, WindowPlan};
 /// What to do to a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Act {
-    /// Report the counter's state without any write.
+    /// Report the counter's state without charging it or recording a denial.
     Read,
     /// Return the verdict without charging. A denial is recorded, to protect the row from eviction.
     Peek,
@@ -53,7 +55,8 @@ impl<M: Mem> Gate<M> for Open {
 }
 
 impl<M: Mem> Table<M> {
-    /// Out of line, to keep the path without a limit override short.
+    /// [`Table::charge_window`] for a charge with its own limit. Out of line, to keep the path
+    /// without a limit override short.
     #[inline(never)]
     pub(crate) fn charge_limited(
         &self,
@@ -67,6 +70,7 @@ impl<M: Mem> Table<M> {
         self.charge_window(sub, &plan, fmt, spot, (hits, act), now_ns, Open)
     }
 
+    /// Applies `act` to a window's row. `None` if the row was freed or reused meanwhile.
     #[allow(clippy::too_many_arguments)]
     #[inline(always)]
     pub(crate) fn charge_window(
@@ -168,8 +172,9 @@ impl<M: Mem> Table<M> {
         Some(Verdict::denied(reading, wait))
     }
 
-    /// Saves the head's count in the ring before the head moves to another epoch. Returns `Err`
-    /// with the current head if that has changed. spec: adm-6
+    /// Saves the head's count in the ring before the head moves to another epoch. The count of a
+    /// void head (one implausibly far in the future) is discarded instead. Returns `Err` with the
+    /// current head if that has changed. spec: adm-6
     #[cold]
     #[inline(never)]
     fn close(
@@ -237,6 +242,7 @@ impl<M: Mem> Table<M> {
         Ok(())
     }
 
+    /// Applies `act` to a token bucket's row. `None` if the row was freed or reused meanwhile.
     #[allow(clippy::too_many_arguments)]
     #[inline]
     pub(crate) fn charge_bucket(
@@ -350,6 +356,7 @@ impl<M: Mem> Table<M> {
         }
     }
 
+    /// Marks a row dirty after a charge.
     #[inline(always)]
     pub(crate) fn mark_reserved(&self, sub: &Sub, slot: usize) {
         let skip =

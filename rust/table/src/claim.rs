@@ -3,9 +3,10 @@
 //! A claim sets the row's head to *pending* with the next generation, clears words that could be
 //! mistaken for that generation's, and writes the key and the tag. After a SeqCst fence it searches
 //! both candidate sets again. Two claimers of one key cannot both miss each other, because each
-//! publishes before its fence and searches after it. The lowest slot wins and the others withdraw.
-//! Any worker that finds a complete pending row of its key finishes the claim, so a claimer may die
-//! at any step. spec: adm-25
+//! publishes before its fence and searches after it. A live row wins, or else the lowest slot, and
+//! the others withdraw. Any worker that finds a complete pending row of its key finishes the claim,
+//! and an incomplete one can be taken over after 2 s, so a claimer may die at any step.
+//! spec: adm-25
 
 use crate::evict::{Choice, Claimant};
 use crate::layout::{Sub, HEAD, KEY_A, KEY_B, LINE, RING, TAG_LINE};
@@ -24,7 +25,8 @@ use gabion_rule::Key;
 const TAIL_FP: u64 = 2;
 
 impl<M: Mem> Table<M> {
-    /// A live row for `key`, found or claimed.
+    /// A live row for `key`, found or claimed. `Err` when `who` may take no slot, or the attempts
+    /// ran out.
     #[cold]
     #[inline(never)]
     pub(crate) fn claim(

@@ -1,7 +1,8 @@
 //! Decides a request against one or more counters.
 //!
-//! A request with several charges reads all its counters first, and charges them only if none
-//! denies.
+//! A request with several charges reads all its counters first, and charges (*reserves*) them only
+//! if none denies. Overdrafts are charged regardless. A concurrent request can still make the
+//! second phase deny, and what was reserved by then is not rolled back.
 
 use std::cmp::Reverse;
 
@@ -19,10 +20,10 @@ use gabion_admit::{Outcome, Reading, Verdict};
 use gabion_rule::{Key, Mode, RuleIdx};
 
 impl<M: Mem> Table<M> {
-    /// Decides a request. If any charge would exceed its limit, the one with the longest wait
-    /// denies; otherwise all are charged, least remaining quota first. Writes a verdict into each
-    /// charge, keeps their order, and does not allocate. A denial charges nothing but overdrafts
-    /// and [`Decision::phantom_hits`]. spec: adm-18
+    /// Decides a request. If any enforced charge would exceed its limit, the one with the longest
+    /// wait denies; otherwise all are charged, least remaining quota first. Writes a verdict into
+    /// each charge, keeps their order, and does not allocate. A denial charges nothing but
+    /// overdrafts and [`Decision::phantom_hits`]. spec: adm-18
     #[inline(always)]
     pub fn decide(&self, charges: &mut [Charge], now_ns: u64) -> Decision {
         self.dispatch(charges, now_ns, |decision| decision)
@@ -36,7 +37,8 @@ impl<M: Mem> Table<M> {
         })
     }
 
-    /// Each path calls `keep` itself, so that what it drops is not computed.
+    /// Picks the path for a request. `keep` extracts what the caller needs from the decision, and
+    /// is inlined into each path so that the compiler can omit the rest.
     #[inline(always)]
     fn dispatch<T>(&self, charges: &mut [Charge], now_ns: u64, keep: impl Fn(Decision) -> T) -> T {
         match charges {
@@ -63,8 +65,9 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// Reads a counter without changing it. A key without a row reads as unused, even if other
-    /// members have counted a few hits of it.
+    /// Reads a counter without charging it. During a migration, this may copy its row from the
+    /// predecessor. A key without a row reads as unused, even if other members have counted a few
+    /// hits of it.
     pub fn read(&self, rule: RuleIdx, key: Key, now_ns: u64) -> Reading {
         let Some(sub) = self.sub(rule) else {
             return Reading::unused(0);

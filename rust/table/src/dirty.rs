@@ -52,9 +52,10 @@ impl<M: Mem> Table<M> {
         self.mem.load(self.layout.dirty0 + bit / 64) >> (bit % 64) & 1 == 1
     }
 
-    /// Calls `f` with each live row that changed since it was last drained, and returns how many
-    /// there were. After `budget` rows the rest stay marked, and come first next time. A row with
-    /// short buckets may take several calls, newest epochs first.
+    /// Calls `f` with the recent local counts of each live row that changed since it was last
+    /// drained. Returns the number of marks cleared, including those of rows with nothing to
+    /// report. After `budget` marks the rest stay set, and the next drain resumes near them. A row
+    /// with short buckets may take several calls of `f`, newest epochs first.
     pub fn drain_dirty(&self, budget: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) -> usize {
         let words = self.layout.dirty1_words;
         if words == 0 || budget == 0 {
@@ -165,8 +166,10 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// Exports a window's recent counts. Returns `Err` with the newer head if the row moved to
-    /// another epoch meanwhile; the old head's count must then be read from the ring.
+    /// Exports a window's head count and the closed buckets within `EXPORT_LOOKBACK_NS` of it, at
+    /// least one. Older buckets are left out, even if they still count. Returns `Err` with the
+    /// newer head if the row moved to another epoch meanwhile; the old head's count must then be
+    /// read from the ring.
     pub(crate) fn export_window(
         &self,
         sub: &Sub,

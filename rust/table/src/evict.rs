@@ -2,8 +2,9 @@
 //!
 //! Free slots come first, then rows of a rule that holds more of the pool, then the least valuable
 //! row of the key's own rule. That last step needs the key to have been seen before (the
-//! *doorkeeper* filter), unless it charges a large part of the limit at once. Among equals the last
-//! one is evicted, so that a key flood churns through one row per set. spec: adm-28, adm-35, adm-36
+//! *doorkeeper* filter), unless it charges a large part of the limit at once. A rule at its
+//! cardinality cap first gives up one of its own rows. Among equals the last one examined is
+//! evicted, so that a key flood churns through one row per set. spec: adm-28, adm-35, adm-36
 
 use std::cmp::Reverse;
 
@@ -26,9 +27,10 @@ use gabion_rule::Key;
 pub(crate) enum Claimant {
     /// A request of this many hits under this limit.
     Request { hits: u32, limit: u32 },
-    /// The driver, for a remote total; never at the cost of an exhausted row of its rule.
+    /// A remote total or debt, or a migrated key; never at the cost of an exhausted row of its
+    /// rule.
     Remote,
-    /// The driver, for a small remote total; only if the set has capacity to spare.
+    /// A small remote total or debt; only if the set has capacity to spare.
     Spare,
 }
 
@@ -42,6 +44,7 @@ pub(crate) enum Cost {
     Foreign(Reverse<u64>, u64),
     /// A row of the same rule, by rank.
     Own(u64),
+    /// May not be taken: a claim under way, or another rule's row that is protected.
     Forbidden,
 }
 

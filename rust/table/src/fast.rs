@@ -1,6 +1,7 @@
-//! Fast paths for the common case: a fixed window or token bucket whose row exists and is current.
-//! They take the same steps as `charge`, without the rare cases. Anything else falls back to the
-//! general path, with nothing charged.
+//! Fast paths for the common case: an enforced charge on an unpaced fixed window whose row is in
+//! the current epoch, or on a replayed token bucket that has a row. They take the same steps as
+//! `charge`, without the rare cases. Anything else falls back to the general path, with nothing
+//! charged.
 
 use crate::charge::Act;
 use crate::decide::position;
@@ -152,6 +153,7 @@ impl<M: Mem> Table<M> {
         Some(Ok(()))
     }
 
+    /// Charges by the general path, after another worker changed the head first.
     #[cold]
     #[inline(never)]
     fn retry(&self, sub: &Sub, charge: &mut Charge, now_ns: u64) -> Outcome {
@@ -181,7 +183,7 @@ impl<M: Mem> Table<M> {
         let current = tagged(NARROW.generation(spot.head), slot, 0) >> 32;
         let own = self.mem.load(base + RING + parity);
         let added = own.wrapping_add(charge.hits.into());
-        // A slot that has hits has the time of its first one too.
+        // If this time slot already has hits, the time of its first one is recorded too.
         let continues = own >> 32 == current && added >> 32 == current && tagged_count(own) > 0;
         if !continues {
             self.note_first_hit(sub, plan, spot, now_ns);

@@ -1,4 +1,5 @@
-//! Removes one key's counts, for an operator's reset.
+//! Exports and removes one key's counts, so that the pump can rebuild its row after an operator's
+//! reset or a change of incarnation.
 
 use gabion_rule::{Key, RuleIdx};
 
@@ -17,8 +18,8 @@ impl<M: Mem> Table<M> {
             .map_or(Forget::Absent, |sub| self.forget_in(sub, key))
     }
 
-    /// Calls `f` with the local counts of one key, like [`Table::drain_dirty`]. Returns the hits
-    /// that the key has used, or `None` when it has no row.
+    /// Calls `f` with the local counts of one key, like [`Table::drain_dirty`]. Returns the local
+    /// and remote hits that the key has used, or `None` when it has no row.
     pub fn export_key(
         &self,
         rule: RuleIdx,

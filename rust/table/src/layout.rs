@@ -11,8 +11,9 @@
 //! dirty    level 0: a bit per line; level 1: a bit per level-0 word
 //! ```
 //!
-//! A row of `n` lines takes the same way of `n` neighbouring sets, which is contiguous memory.
-//! spec: adm-34
+//! A *line* is 64 bytes, and a *slot* is the position of one in the pool. Slots are grouped into
+//! *sets* of 16 *ways*, as in a CPU cache, and a key may use two sets. A row of `n` lines takes the
+//! same way of `n` neighbouring sets, which is contiguous memory. spec: adm-34
 
 use crate::limits::{
     CAPPED_ROWS_PER_SET, LARGE_FROM_ROWS, RULES_MAX, SETS_MAX, SLOTS_PERCENT, WAYS,
@@ -34,7 +35,9 @@ pub(crate) const AT_MAGIC: usize = 0;
 pub(crate) const AT_VERSION: usize = 1;
 pub(crate) const AT_DIGEST: usize = 2;
 pub(crate) const AT_RULES: usize = 3;
+/// The level-1 dirty word at which the next drain starts.
 pub(crate) const AT_DRAIN: usize = 8;
+/// The level-1 dirty word that is next checked for missing bits.
 pub(crate) const AT_SWEEP: usize = 9;
 /// The cluster time from which the counters are complete, in ns; 0 until it is set. spec: pace-7
 pub(crate) const AT_COMPLETE_SINCE: usize = 10;
@@ -150,13 +153,14 @@ pub(crate) struct Sub {
     pub(crate) rule: RuleIdx,
     /// Matches the rule with its counterpart in a predecessor table.
     pub(crate) identity: CounterIdentity,
-    /// For a replayed token bucket, the hidden rule that counts as release 0.1 does; for that
-    /// rule, the bucket. spec: bkt-9
+    /// For a replayed token bucket, its *twin*: the hidden rule that counts the same hits as
+    /// release 0.1 does. For a twin, the bucket that it belongs to. spec: bkt-9
     pub(crate) twin: Option<RuleIdx>,
     pub(crate) pool: Pool,
     pub(crate) plan: Plan,
     pub(crate) format: HeadFormat,
-    /// The plan of a fixed window, which `fast.rs` decides.
+    /// The plan, if `fast.rs` can decide it as a fixed window: not with shares, calendar months or
+    /// layout 1.
     pub(crate) fast: Option<WindowPlan>,
     /// Whether decisions check this member's share.
     pub(crate) shares: bool,
@@ -464,8 +468,8 @@ fn too_small(have: usize, need: usize, rules: usize) -> TableError {
 }
 
 /// A hash of the layout and of the meaning of its rows. Two processes may share memory only if
-/// theirs agree. It omits window limits, which a reload may change, but includes a token bucket's
-/// rate, which is the unit of its TAT.
+/// theirs agree. It omits window limits, which a reload may change as long as the head format stays
+/// the same, but includes a token bucket's rate, which is the unit of its TAT.
 fn digest(version: u64, subs: &[Sub], rules: &[SubSpec], words: usize) -> u64 {
     let mut hash = Fnv(0xcbf2_9ce4_8422_2325);
     hash.eat(version);

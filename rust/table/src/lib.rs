@@ -1,14 +1,20 @@
 //! A lock-free counter table in caller-supplied memory, which threads or processes can share.
 //!
 //! Each key of a rule has a *row* of 64-bit atomic words. The crate finds, claims, charges and
-//! evicts rows, stores the totals of other members in them, and marks changed rows for the driver.
-//! A row's *head* word holds its current count and a *generation*, which rises each time the row is
-//! reused.
+//! evicts rows, stores the totals of other members in them, and marks changed rows for the
+//! *driver*, the thread that replicates them. A *worker* is any thread or process that decides
+//! requests.
 //!
-//! While the table has capacity, local admissions never exceed the limit in any window. A row never
-//! serves two keys, and a key never has two live rows. A denied request charges nothing, apart from
-//! overdrafts and races that are counted. A decision takes no lock, makes no system call and does
-//! not allocate, and a process killed at any step blocks no other.
+//! A row's *head* word holds a *generation*, which rises each time the row is reused, and either a
+//! window's local count for one *epoch* (time bucket) or the time at which a token bucket is full
+//! again (its *TAT*). A window's earlier local counts are in the row's *ring*. To *reserve* hits is
+//! to add them to the head.
+//!
+//! While the table has capacity, enforced charges never take a window's local count past the limit;
+//! dry runs and overdrafts can. A row never serves two keys at once, and a key never has two live
+//! rows. A denied request charges nothing, apart from overdrafts and hits reserved before it lost a
+//! race ([`Decision::phantom_hits`]). A decision takes no lock, makes no system call and does not
+//! allocate, and a process killed at any step blocks no other.
 //!
 //! The clauses cited as `spec: adm-N` are in `docs/spec/admission.md`, `spec: pace-N` in
 //! `docs/spec/pacing.md`.
@@ -101,7 +107,7 @@ impl<M: Mem> Table<M> {
     /// Creates a table in memory that is not in use. Wipes it first unless its header is zero.
     ///
     /// # Errors
-    /// When the memory is too small. It is left untouched.
+    /// When the memory is too small, or there are no rules or too many. It is left untouched.
     pub fn format(mem: M, rules: &[SubSpec]) -> Result<Table<M>, TableError> {
         Table::make(mem, rules, None)
     }
@@ -115,7 +121,8 @@ impl<M: Mem> Table<M> {
         Table::join(mem, rules, None)
     }
 
-    /// Opens the same counters with other limits, for a reload that changes nothing else.
+    /// Opens the same counters with other window limits or bursts, for a reload that changes
+    /// nothing else.
     ///
     /// # Errors
     /// [`TableError::OtherLayout`] when `rules` need a different layout.

@@ -13,11 +13,11 @@ pub const RULES_MAX: usize = u16::MAX as usize;
 /// Ways of a set.
 pub const WAYS: usize = 16;
 
-/// Sets of one sub-table at most (rows are named by 32 bits).
+/// The most sets in a pool, so that slot numbers fit in 32 bits.
 pub const SETS_MAX: u64 = 1 << 27;
 
-/// A declared cardinality gets this percentage of slots, so that two sets of sixteen ways rarely
-/// overflow.
+/// A rule may hold this percentage of its declared cardinality in rows, so that two sets of sixteen
+/// ways rarely overflow.
 pub const SLOTS_PERCENT: u64 = 125;
 
 /// A new key considers its second set only when the first has this many rows, per 16 ways.
@@ -75,7 +75,7 @@ pub const REMOTE_GRACE_EPOCHS: i64 = 1;
 /// Requests of at least limit / this many hits pass the doorkeeper.
 pub const DOORKEEPER_SHARE: u32 = 8;
 
-/// A dirty row also exports the closed buckets of this much time.
+/// A dirty row also exports the closed buckets of this much time before its head, and at least one.
 pub const EXPORT_LOOKBACK_NS: u64 = 25_000_000;
 
 /// Allowance for clock skew: a strict rule admits only in windows that begin at least this long
@@ -88,7 +88,7 @@ pub const CHARGES_MAX: usize = 255;
 /// Later times (after the year 2262) are treated as a broken clock.
 pub const NOW_MAX_NS: u64 = 1 << 63;
 
-/// A word further than this many epochs behind now is cleared by the scrub: a quarter of the period
+/// A word further than this many epochs from now is cleared by the scrub: a quarter of the period
 /// of the 22-bit epoch.
 pub const SCRUB_AGE_EPOCHS: i64 = 1 << 20;
 

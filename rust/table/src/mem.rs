@@ -51,7 +51,7 @@ pub trait Mem: Sync {
     }
 
     /// Whether a bug is injected. Always false in production, so the branch is compiled away. The
-    /// explorer injects one at a time, and must then find a counter-example.
+    /// model checker injects one at a time, and must then find a counter-example.
     #[doc(hidden)]
     #[inline(always)]
     fn planted(&self, _fault: Fault) -> bool {

@@ -132,7 +132,8 @@ impl Mem for RawMem {
     }
     #[inline(always)]
     fn load_seq(&self, i: usize) -> u64 {
-        // SeqCst: in one order with `cas` and `swap`, for set-then-look on two words.
+        // SeqCst: in one order with `cas` and `swap`, for writing one word and then reading
+        // another.
         self.words()[i].load(Ordering::SeqCst)
     }
     #[inline(always)]

@@ -1,5 +1,8 @@
-//! Stores the totals that other members counted in a key's row, where decisions add them to the
-//! local count.
+//! Stores the totals that other members counted in a key's row. A window's decisions add them to
+//! the local count, and a token bucket adds each increase to its debt.
+//!
+//! A replayed token bucket gets its debt from [`Table::merge_level`] instead. Totals for it come
+//! from members of release 0.1, and go to its twin (see `legacy`).
 
 use crate::evict::Claimant;
 use crate::layout::{Sub, HEAD};
@@ -14,15 +17,16 @@ use gabion_rule::{Key, RuleIdx};
 /// When the hits behind an increase of a token bucket's total were admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Age {
-    /// Just now, if the row has followed the total.
+    /// Just now, provided that the row holds an earlier total of the epoch or predates the epoch.
     Recent,
     /// At any time of their epoch.
     Unknown,
 }
 
 impl<M: Mem> Table<M> {
-    /// Stores `total`, the hits of all other origins in `epoch`. It only raises the stored value,
-    /// and claims no row. A token bucket is charged the increase. spec: adm-27
+    /// Stores `total`, the cumulative hits in `epoch` that are not in the row's local count: those
+    /// of other origins, and local ones from an evicted row. It only raises the stored value, and
+    /// claims no row. A token bucket is charged the increase. spec: adm-27
     pub fn publish_remote(
         &self,
         rule: RuleIdx,

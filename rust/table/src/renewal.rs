@@ -1,5 +1,6 @@
-//! Records that the local counts belong to a new incarnation. The record is in the table, so that
-//! the next driver continues under the same incarnation. spec: rep-25
+//! Records that the local counts belong to a new *incarnation*, the identity under which a member
+//! replicates its counts. A member takes a new one after peers have retired the old. The record is
+//! in the table, so that the next driver continues under the same incarnation. spec: rep-25
 
 use crate::layout::{AT_INCARNATION, AT_RENEWED};
 use crate::mem::Mem;
@@ -23,7 +24,8 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// For the driver, once no row holds local counts of the previous incarnation.
+    /// Records a change of incarnation. The driver calls it once no row holds local counts of the
+    /// previous incarnation.
     pub fn set_renewal(&self, renewal: Renewal) {
         self.mem.swap(AT_RENEWED, renewal.at_ns);
         self.mem.swap(AT_INCARNATION, renewal.incarnation);

@@ -50,8 +50,9 @@ impl<M: Mem> Table<M> {
     }
 
     /// Adjusts the rows in `slots` to a clock that stepped back `by_ns` to `now_ns`: a replayed
-    /// bucket moves back with it, and a window that is now in the future is freed. Calls `f` for
-    /// each of these, so that the caller restores it from replicated counts. spec: pmp-14
+    /// bucket moves back with it, and an unpaced window whose head is now in the future is freed.
+    /// Calls `f` for each of these, so that the caller restores it from replicated counts.
+    /// spec: pmp-14
     pub fn rewind(
         &self,
         slots: Range<usize>,
@@ -138,7 +139,7 @@ impl<M: Mem> Table<M> {
             let age = epoch_ahead(&self.mem, now, tagged_epoch(word)).abs();
             let old = age > SCRUB_AGE_EPOCHS && tagged_count(word) > 0;
             if old && tagged_is_of(word, fmt.generation(spot.head)) {
-                // Loaded before the head is looked at: see `Table::raise`.
+                // The head is checked between the word's load and its CAS, as in `Table::raise`.
                 if !fmt.same_owner(self.mem.load(base + HEAD), spot.head) {
                     return;
                 }

@@ -1,7 +1,7 @@
 //! The first step of a claim: takes a row's lines from their previous owners.
 //!
-//! The first line becomes pending, and then each further line becomes its tail. A tail line is only
-//! taken from a row that has ended, so no line ever serves two rows. spec: adm-34
+//! The first line becomes pending, and then each further line becomes its tail. Before another
+//! row's tail line is taken, that row is ended, so no line ever serves two rows. spec: adm-34
 
 use crate::claim::stamp;
 use crate::evict::{Cost, Evictee, Victim};

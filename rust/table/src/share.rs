@@ -37,7 +37,8 @@ impl<M: Mem> Gate<M> for Shares<'_, M> {
 }
 
 impl<M: Mem> Shares<'_, M> {
-    /// spec: pace-5, pace-6, pace-7
+    /// The wait if `hits` exceed this member's fixed share, or if its earlier hits in the window
+    /// are unknown. spec: pace-5, pace-6, pace-7
     fn strict_wait_ns(&self, spot: Spot, view: &View, hits: u32, act: Act) -> Option<u64> {
         if view.void {
             if matches!(act, Act::Enforce | Act::Saturate) {
@@ -66,6 +67,7 @@ impl<M: Mem> Shares<'_, M> {
         Some(self.plan.bucket_ns - view.into_ns.min(self.plan.bucket_ns - 1))
     }
 
+    /// The wait until the next time slice, if `hits` exceed this member's share of the current one.
     /// spec: pace-2, pace-3, pace-4
     fn paced_wait_ns(&self, spot: Spot, view: &View, hits: u32, act: Act) -> Option<u64> {
         let crowd = Crowd::from_word(self.table.mem.load(AT_MEMBERSHIP));
@@ -91,7 +93,7 @@ impl<M: Mem> Shares<'_, M> {
         let of_slice = tagged_is_of(old, generation) && tagged_epoch(old) == slice & EPOCH_MASK;
         if of_slice {
             let began = u64::from(tagged_count(old));
-            // A bucket that began since then counts from 0.
+            // A lower count shows that a new bucket began during the slice, from 0.
             return if began > view.current { 0 } else { began };
         }
         if matches!(act, Act::Enforce | Act::Saturate) {
@@ -142,8 +144,8 @@ impl<M: Mem> Table<M> {
         Some(verdict)
     }
 
-    /// Denies by this member's share, although the limit is not reached. `remaining` is 0.
-    /// spec: pace-8
+    /// Denies by this member's share, although the limit is not reached. `remaining` is 0. A check
+    /// of 0 hits gets the same reading, but is allowed. spec: pace-8
     #[cold]
     #[allow(clippy::too_many_arguments)]
     pub(crate) fn deny_share(

@@ -1,4 +1,5 @@
-//! Statistics, kept in header words and updated only on rare events.
+//! The table's statistics, kept in header words that all processes share. An ordinary charge to an
+//! existing row updates none of them.
 
 use crate::layout::AT_STATS;
 use crate::mem::Mem;

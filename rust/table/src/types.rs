@@ -150,9 +150,10 @@ pub enum Overdraft {
 pub enum FailOpen {
     /// No row was available.
     TableFull,
-    /// The key is new and the table is full. Its second request gets a row.
+    /// The key is new and would have to evict a row of its own rule. It may do so if it is seen
+    /// again in this epoch or the next.
     Doorkeeper,
-    /// The table has no such rule.
+    /// The table has no such rule, or the request has more than `CHARGES_MAX` charges.
     UnknownRule,
     /// The time is zero or implausibly large.
     BadClock,
@@ -181,8 +182,9 @@ pub struct DirtyRow {
     pub row: u32,
     /// Raised each time the row is given to another key (modulo 2^16, or 2^8 for wide rules).
     pub generation: u16,
-    /// (full epoch, local hits), newest first. Within a generation and epoch, the hits never
-    /// decrease.
+    /// (full epoch, local hits), newest first. The hits are the row's running total for the epoch,
+    /// not an increase. Within a generation and epoch they never decrease, unless the clock steps
+    /// back. For a replayed token bucket, use [`DirtyRow::slots`] instead.
     pub counts: [(u64, u32); 2],
     /// The number of valid entries in `counts`: 1 or 2.
     pub n: u8,
@@ -197,7 +199,8 @@ impl DirtyRow {
         self.counts[0].0 & Self::TIMED != 0
     }
 
-    /// For each slot, the cluster time of its first local hit and the number of local hits.
+    /// For each time slot, in no particular order, the cluster time of its first local hit and the
+    /// number of local hits.
     pub fn slots(&self) -> impl Iterator<Item = (u64, u32)> + '_ {
         let counts = self.counts.iter().take(usize::from(self.n));
         counts
@@ -232,29 +235,30 @@ pub struct TableStats {
     pub full_admits: u64,
     /// Hits admitted uncounted because the key was new and the table was full.
     pub doorkeeper_hits: u64,
-    /// Rows evicted while their hits still counted.
+    /// Unexpired rows that were evicted while they had local hits or no quota left.
     pub evicted_rows: u64,
-    /// Local hits lost with them.
+    /// The local hits in them, including those that were already announced.
     pub evicted_hits: u64,
     /// Evicted rows that had no quota left.
     pub evicted_exhausted: u64,
     /// Hits that stayed counted on a denied request.
     pub phantom_hits: u64,
-    /// Abandoned claims that were taken over.
+    /// Abandoned claims that were taken over, or freed by the scrub.
     pub takeovers: u64,
     /// Claims withdrawn because another row had the key.
     pub withdrawals: u64,
     /// Heads that were implausibly far in the future, as after a backward clock step.
     pub void_epochs: u64,
-    /// Charges for a rule the table does not have.
+    /// Charges admitted with [`FailOpen::UnknownRule`].
     pub unknown_rules: u64,
     /// Charges with an implausible time.
     pub bad_clock: u64,
     /// Expired rows freed by the scrub.
     pub scrubbed: u64,
-    /// Denials by a member's share, although the limit was not reached.
+    /// Denials by a member's share, although the limit was not reached. Those found while only
+    /// reading, as in the first phase of a request with several charges, are left out.
     pub share_denials: u64,
-    /// Dirty marks that a killed process left half set, and that were repaired.
+    /// Dirty marks that were found half set, as a killed process leaves them, and were repaired.
     pub remarked: u64,
 }
 
@@ -274,7 +278,7 @@ pub enum Forget {
 pub struct Occupancy {
     /// Rows that have not expired.
     pub live: u64,
-    /// Rows that were sampled.
+    /// The part of the rule's capacity that was sampled, in rows.
     pub looked_at: u64,
 }
 

@@ -1,5 +1,8 @@
 //! The bit layout of each kind of word, and comparisons of numbers that wrap.
 //!
+//! Fields are listed from the highest bit, each with its width. `gen` is the row's generation,
+//! `tat` the time at which a token bucket is full again, and `fp` a fingerprint of the key.
+//!
 //! ```text
 //! key     rule8  | gen8 | key48                   two of them; each has half the rule index
 //! head    gen16         | state2 | epoch22 | count24   limit < 2^23

@@ -1,7 +1,8 @@
 //! Ranks the rows of a rule for eviction.
 //!
 //! Expired rows are worth nothing. Others rank by the share of the limit that they have used.
-//! Exhausted rows rank above those, and exhausted rows with a recent denial highest. spec: adm-28
+//! *Exhausted* rows, which have no quota left, rank above those, and exhausted rows with a recent
+//! denial highest. The lowest rank is evicted first. spec: adm-28
 
 use crate::layout::{Sub, REFS_A_WORD, RING};
 use crate::limits::OPEN_LIMIT;
@@ -15,6 +16,7 @@ use gabion_admit::{GcraPlan, WindowPlan};
 /// The properties of a live row that decide its rank.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Worth {
+    /// Expired: nothing in it counts any more.
     pub(crate) dead: bool,
     pub(crate) exhausted: bool,
     pub(crate) local_hits: u64,

@@ -1,7 +1,7 @@
 //! Token buckets that replicate totals per epoch, as release 0.1 does.
 //!
 //! A row keeps its local count for the last two epochs, and an increase of a remote total is
-//! *folded* into its debt. Twins count this way, as do buckets without a lineage.
+//! *folded* into its debt. Twins count this way, as do buckets that are not replayed.
 //! spec: adm-14, adm-15
 
 use crate::dirty::Counts;
@@ -18,8 +18,9 @@ use gabion_admit::GcraPlan;
 use gabion_rule::{Key, RuleIdx};
 
 impl<M: Mem> Table<M> {
-    /// As [`Table::publish_remote`], for a total that rose by catching up. A token bucket is
-    /// charged only what would be left of hits at the start of `epoch`. spec: bkt-9
+    /// As [`Table::publish_remote`], for an increase that may be old, because it came by snapshot,
+    /// repair or state file. A token bucket is charged only what would be left of hits at the start
+    /// of `epoch`. spec: bkt-9
     pub fn publish_undated(
         &self,
         rule: RuleIdx,
