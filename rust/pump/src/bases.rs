@@ -79,7 +79,8 @@ impl Bases {
     }
 }
 
-/// A bounded set of counters whose remote total arrived before their epoch began locally.
+/// A bounded set of counters whose remote total is for an epoch too far ahead for the table. The
+/// total itself stays in the node, and is published when the epoch begins locally.
 #[derive(Debug)]
 pub(crate) struct FutureTotals {
     set: BTreeSet<(RuleIdx, u64, Key)>,

@@ -1,5 +1,8 @@
 //! Moves replayed token buckets between the table and the node: local hits and checkpoints go to
 //! the node, and the debt replayed from all members' history comes back. spec: bkt-3 to bkt-7
+//!
+//! The history is kept in *slots* of time, which expire. A *checkpoint* records a lower bound on
+//! the debt at the end of a slot, so that the debt survives the expiry of the hits that caused it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +16,7 @@ use crate::counters::{Counters, LOCAL};
 use crate::limits::Tunables;
 use crate::replay::{order, rate_code, Entry, Replay, Replayed};
 
-/// A slot this old has had all its hits replicated: at least a second.
+/// After this many slots, which is at least a second, a slot's hits are assumed to have replicated.
 const SETTLED_SLOTS: u32 = 5;
 /// Debt that depends on a slot this old gets a checkpoint ...
 const RENEW_SLOTS: u32 = 11;
@@ -31,7 +34,7 @@ struct Bucket {
     plan: GcraPlan,
     /// The width and rate of the slots that this member writes.
     series: Slot,
-    /// Wider slots for checkpoints, if a debt can outlast those. spec: bkt-11
+    /// Wider slots for checkpoints, if a debt can outlast the slots of `series`. spec: bkt-11
     long: Option<Slot>,
 }
 
@@ -52,7 +55,7 @@ pub(crate) struct Buckets {
     timers_max: usize,
     /// Monotonic time of the first turn under these rules.
     started_ns: u64,
-    /// Reused, so that a replay does not allocate.
+    /// The records of the key being replayed. The buffer is reused between keys.
     history: Vec<Entry>,
 }
 
@@ -202,8 +205,9 @@ impl Buckets {
         ours.then(|| debt.div_ceil(1 << plan.tick_shift()))
     }
 
-    /// Raises a row to the debt that its history gives. With `own_row`, any further debt in the row
-    /// is replicated as a checkpoint.
+    /// Raises a row to the debt that its history gives. With `own_row`, which means that the row's
+    /// local hits were just announced and its debt is current, any further debt in the row is
+    /// replicated as a checkpoint.
     pub(crate) fn replay<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,

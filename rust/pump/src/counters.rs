@@ -1,7 +1,7 @@
 //! The pump's interface to counters: one table, or several tables joined under one numbering.
 //!
-//! [`Joined`] numbers rules and rows consecutively, and gives each table a fair part of a turn's
-//! budget.
+//! [`Joined`] numbers the tables' rules consecutively, scrubs them as one sequence of slots, and
+//! gives each table a fair part of a turn's budget for dirty rows.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,7 +14,8 @@ use gabion_table::{DirtyRow, Forget, Level, Mem, Publish, Renewal, Table};
 /// replicated. spec: pmp-15
 pub const LOCAL: CounterIdentity = CounterIdentity(*b"not replicated  ");
 
-/// Counters that a pump can serve. Each method behaves like the [`Table`] method of the same name.
+/// Counters that a pump can serve. Where [`Table`] has a method of the same name, that defines the
+/// behaviour. The defaults are for counters without the feature.
 pub trait Counters {
     /// The most rows that a rule can hold; 0 when there is no such rule.
     fn capacity(&self, rule: RuleIdx) -> u64;
@@ -63,7 +64,7 @@ pub trait Counters {
         self.publish_remote(rule, key, epoch, total, now_ns)
     }
 
-    /// As `publish_remote`, for a token bucket's total that rose by catching up.
+    /// As `publish_remote`, for a token bucket's total whose increase may be old.
     fn publish_undated(
         &self,
         rule: RuleIdx,
@@ -386,7 +387,8 @@ impl<M: Mem> Counters for Joined<M> {
             .for_each(|p| p.table.set_rebuilds(rebuilds));
     }
 
-    /// Tables differ if one was copied during a renewal. The older record repeats it.
+    /// Tables differ if one was copied during a renewal. Returning the oldest record makes the pump
+    /// repeat the renewal.
     fn renewal(&self) -> Option<Renewal> {
         self.parts.iter().map(|p| p.table.renewal()).min()
     }

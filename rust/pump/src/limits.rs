@@ -6,22 +6,23 @@ pub const DIRTY_ROWS_PER_TURN: usize = 2_048;
 pub const EFFECTS_PER_TURN: usize = 4_096;
 /// Rows the scrub visits in one turn at most (also the speed of the first pass after a start).
 pub const SCRUB_ROWS_PER_TURN: usize = 2_048;
-/// A whole pass of the scrub takes at most this long.
+/// The time over which a pass of the scrub is spread, unless short epochs need faster passes.
 pub const SCRUB_PERIOD_NS: u64 = 60_000_000_000;
 /// Rows of a table carry this many bits of the epoch.
 pub const EPOCH_BITS: u32 = 22;
 /// The scrub passes over a table at least this many times before its epoch numbers wrap. Four would
 /// be the minimum.
 pub const SCRUB_PASSES_PER_WRAP: u64 = 8;
-/// Pause after a turn that moved something.
+/// Pause after a turn that moved something, for a member with peers.
 pub const PAUSE_BUSY_NS: u64 = 1_000_000;
 /// The shortest pause, during a burst of urgent updates.
 pub const PAUSE_BURST_NS: u64 = 200_000;
 /// The longest pause when idle.
 pub const PAUSE_IDLE_MAX_NS: u64 = 10_000_000;
-/// Bases kept at once (about 64 B each).
+/// Bases kept at once (about 64 B each). Replayed token buckets may keep as many again.
 pub const BASES_MAX: usize = 65_536;
-/// Remote totals kept for an epoch that has not begun here (about 40 B each).
+/// Remote totals that may wait for an epoch too far ahead for the table (about 40 B each). Also
+/// bounds the timers of replayed token buckets.
 pub const EARLY_MAX: usize = 65_536;
 /// The most effects queued for the driver. Further ones stay in the node.
 pub const HANDED_ON_MAX: usize = 256;
@@ -30,7 +31,7 @@ pub const HANDED_ON_MAX: usize = 256;
 pub const CROWD_EVERY_NS: u64 = 50_000_000;
 
 /// If cluster time moves against monotonic time by more than this between two turns, it was
-/// stepped.
+/// stepped, and `strict` rules wait for a new window.
 pub const CLOCK_JUMP_NS: u64 = 200_000_000;
 
 /// The tunables of a [`crate::Pump`]; `Default` is what production uses.

@@ -1,4 +1,5 @@
-//! Paces the scrub, so that one pass over the table takes one period. spec: pmp-7
+//! Paces the scrub, so that one pass over the table takes one period. The first pass runs at full
+//! speed, to learn the counts of an existing table. spec: pmp-7
 
 /// The scrub's position and backlog.
 #[derive(Debug, Default)]

@@ -31,7 +31,8 @@ pub struct Turn {
     pub found_rows: usize,
     /// Nothing moved.
     pub idle: bool,
-    /// Pause before the next turn, nanoseconds; 0 when a budget was used up.
+    /// Pause before the next turn, nanoseconds; 0 when a budget was used up, or rows still await a
+    /// reset or a clock adjustment.
     pub next_turn_ns: u64,
 }
 
@@ -52,7 +53,7 @@ pub struct PumpStats {
     pub remote_claims: u64,
     /// Claims the table refused.
     pub remote_claims_refused: u64,
-    /// Remote totals of an epoch that has not begun here, kept for it ([pmp-11]).
+    /// Remote totals of an epoch too far ahead for the table, kept until it begins ([pmp-11]).
     pub early_kept: u64,
     /// Such totals dropped because the set was full. They are published when they next change.
     pub early_refused: u64,
@@ -122,7 +123,7 @@ pub struct Pump {
     seen: RowHistory,
     early: FutureTotals,
     forwarded: VecDeque<Effect>,
-    /// Reused between turns, so that a turn does not allocate once it is warm.
+    /// The buffer for drained and scrubbed rows, reused between turns.
     rows: Vec<DirtyRow>,
     pause_ns: u64,
     members: Option<u64>,
@@ -182,8 +183,9 @@ impl Pump {
         self.buckets.register(node);
     }
 
-    /// One turn. Work is bounded by the tunables; the caller sleeps `next_turn_ns` or until its
-    /// socket is readable, whichever comes first, and then turns again.
+    /// One turn. The tunables bound its work, except that pending key resets are all handled at
+    /// once, and a change of incarnation scans the whole table. The caller sleeps `next_turn_ns` or
+    /// until its socket is readable, whichever comes first, and then turns again.
     pub fn turn<T: Counters + ?Sized>(&mut self, table: &T, node: &mut Node, now: Now) -> Turn {
         if !self.seen.ready() {
             self.measure_table(table);
@@ -257,7 +259,7 @@ impl Pump {
         self.stats
     }
 
-    /// Bases held now (bounded by `Tunables::bases_max`).
+    /// Bases held now (bounded by `Tunables::bases_max`), without those of replayed token buckets.
     pub fn bases(&self) -> usize {
         self.bases.len()
     }
@@ -320,8 +322,8 @@ impl Pump {
         rows.iter().map(is_new).sum()
     }
 
-    /// Announces the local counts of one row, and returns whether any was new to the node.
-    /// spec: pmp-1
+    /// Announces the local counts of one row, each as the absolute value `base + row count`, and
+    /// returns whether any was new to the node. spec: pmp-1
     fn absorb<T: Counters + ?Sized>(
         &mut self,
         table: &T,
@@ -404,6 +406,7 @@ impl Pump {
         }
     }
 
+    /// Stores `base`, and returns the base now in effect. If the map is full, reports the loss.
     fn rebase(&mut self, node: &mut Node, row: &DirtyRow, epoch: u64, base: u32) -> u32 {
         if self.bases.set(row.rule, epoch, row.key, base) {
             self.stats.bases_set += 1;

@@ -1,7 +1,8 @@
 //! Computes a token bucket's debt (tokens spent and not yet refilled) from its replicated history.
 //!
 //! Every hit is replayed no later than it happened, so the result never exceeds the debt of one
-//! ideal bucket that was charged with all of them. spec: bkt-4, bkt-7
+//! ideal bucket that was charged with all of them, apart from what refills during the clock offset
+//! between members. spec: bkt-4, bkt-7
 
 use gabion_admit::limits::TICK_SHIFT_MAX;
 use gabion_admit::GcraPlan;
@@ -93,8 +94,9 @@ impl Replay<'_> {
     }
 
     /// The debt of a history that was written under several rates or bursts. It drains at the
-    /// fastest of those rates, so hits that were within an earlier limit leave no debt.
-    /// If all other rates are slower than this member's, they apply until `raised_ns`.
+    /// fastest of those rates, so hits that were within an earlier limit leave no debt, and is
+    /// capped at this member's burst. If all other rates are slower than this member's, they apply
+    /// until `raised_ns`.
     pub(crate) fn mixed_debt_ticks(&self, entries: &[Entry], raised_ns: u64) -> u64 {
         let fastest = entries.iter().map(|(slot, _)| slot.rate).max();
         let plan = &fastest

@@ -1,4 +1,5 @@
-//! Keeps the table informed of the membership, clock steps and peers of release 0.1.
+//! Writes into the table what decisions need to know about the cluster: the membership for `paced`
+//! rules, clock steps for `strict` rules, and whether any peer runs release 0.1.
 //! spec: pace-3, pace-7
 
 use gabion_admit::Crowd;

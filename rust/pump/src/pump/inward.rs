@@ -10,8 +10,8 @@ use crate::counters::Counters;
 use crate::limits;
 
 impl Pump {
-    /// Raises a remote total in the table. A total for a future epoch is kept until that begins.
-    /// spec: pmp-11
+    /// Raises a remote total in the table, less what a reset has forgiven. If its epoch is too far
+    /// ahead for the table, it is published again when that begins. spec: pmp-11
     pub(super) fn raise<T: Counters + ?Sized>(
         &mut self,
         table: &T,
@@ -105,6 +105,8 @@ impl Pump {
         (totals, true)
     }
 
+    /// Writes the node's remote `total` plus the key's base into its row. Tries to claim a row if
+    /// there is none.
     #[allow(clippy::too_many_arguments)] // the fields of one effect
     pub(super) fn publish<T: Counters + ?Sized>(
         &mut self,
@@ -126,8 +128,9 @@ impl Pump {
         }
     }
 
-    /// Claims a row for a key that has none, so all its announced local hits are published as
-    /// remote. spec: pmp-6
+    /// Tries to claim a row for a key that has none. The new row has no local count, so the
+    /// announced local hits are published as part of the remote total. A key with at most
+    /// `limit / (2 * members)` hits only takes a free row; others may evict one. spec: pmp-6
     pub(super) fn claim<T: Counters + ?Sized>(
         &mut self,
         table: &T,

@@ -1,8 +1,10 @@
 //! Continues under a new incarnation after peers have retired this one. spec: rep-25
 //!
-//! Local counts in the table are absolute, and part of them is in the archive. So every row is
-//! rebuilt with them as remote counts, and only then does the incarnation change. If the process
-//! dies in between, its successor is still retired and starts over.
+//! Local counts in the table are absolute, and peers have already archived part of them under the
+//! retired incarnation, so announcing them under a new one would count them twice. Rows are
+//! therefore rebuilt with them as remote counts, and only then does the incarnation change. Local
+//! and `strict` rules keep their rows, and the latter are not replicated until their next epoch. If
+//! the process dies in between, its successor is still retired and starts over.
 
 use gabion_admit::Pacing;
 use gabion_node::{Node, Now};
@@ -50,7 +52,8 @@ impl Pump {
         self.resume_renewal(table, node, now);
     }
 
-    /// Announces and frees every row with local counts. False when one was too busy to be freed.
+    /// Announces every row with recent local counts, and rebuilds those of rules that are neither
+    /// `strict` nor local. False when one was too busy to be freed.
     fn rebuild_all_rows<T: Counters + ?Sized>(
         &mut self,
         table: &T,

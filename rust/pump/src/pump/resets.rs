@@ -1,5 +1,6 @@
-//! Rebuilds the rows of reset keys, and passes their bases on to the next pump.
-//! spec: ord-13, pmp-16
+//! Rebuilds the rows of keys that an operator has reset: frees each row, and fills a new one with
+//! the node's counts less the forgiven hits. The local hits announced until then become bases,
+//! which are saved with the node's state for the next pump. spec: ord-13, pmp-16
 
 use gabion_node::{Base, Node, Now, Slot};
 use gabion_rule::{Key, RuleIdx};
@@ -20,7 +21,8 @@ impl Pump {
         if self.resets.is_empty() {
             return;
         }
-        // Twice during an upgrade: a request may copy debt from a legacy row until it is gone.
+        // With peers of release 0.1, keys are cleared both here and below, because a request may
+        // copy debt back from a legacy row until that is gone.
         for &(rule, key) in self.resets.iter().filter(|_| node.has_legacy_peer()) {
             table.clear_key(rule, key);
         }
