@@ -9,7 +9,7 @@
     //rust/CRATE:srcs            its sources
 """
 
-load("@crates//:defs.bzl", "aliases", "all_crate_deps")
+load("@crates//:defs.bzl", "all_crate_deps")
 load("@rules_rust//cargo:defs.bzl", "cargo_build_script")
 load("@rules_rust//rust:defs.bzl", "rust_binary", "rust_clippy", "rust_library", "rust_test")
 
@@ -87,7 +87,6 @@ def room(
             ["src/**/*.rs"],
             exclude = ["src/main.rs", "src/bin/**"] + exclude,
         ),
-        aliases = aliases(),
         compile_data = compile_data,
         crate_features = crate_features,
         crate_name = crate_name,
@@ -102,7 +101,6 @@ def room(
     )
     rust_test(
         name = "unit_test",
-        aliases = aliases(normal = True, normal_dev = True),
         crate = ":" + name,
         compile_data = compile_data,
         crate_features = crate_features,
@@ -152,7 +150,6 @@ def integration_tests(deps, data = [], env = {}, tags = {}, sizes = {}, args = {
             size = sizes.get(stem, "medium"),
             timeout = "eternal" if stem == "it" else None,
             srcs = shared if file in shared else [file] + shared,
-            aliases = aliases(normal = True, normal_dev = True),
             args = args.get(stem, []),
             crate_root = file,
             data = data,
@@ -170,7 +167,6 @@ def integration_tests(deps, data = [], env = {}, tags = {}, sizes = {}, args = {
             name = "example_" + stem,
             testonly = True,
             srcs = [file] + shared,
-            aliases = aliases(normal = True, normal_dev = True),
             crate_root = file,
             proc_macro_deps = all_crate_deps(proc_macro = True, proc_macro_dev = True),
             rustc_env = _env(),

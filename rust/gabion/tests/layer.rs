@@ -110,10 +110,12 @@ async fn common_bodies_carry_responses_and_denials() {
     check!(Answer(|| BoxBody::new(full())), "ok");
     check!(Answer(|| full().boxed_unsync()), "ok");
     check!(Answer(|| tonic::body::Body::new(full())), "ok");
+    #[cfg(feature = "tower-http")]
     check!(
         tower_http::trace::TraceLayer::new_for_http().layer(Answer(full)),
         "ok"
     );
+    #[cfg(feature = "tower-http")]
     check!(
         tower_http_06::trace::TraceLayer::new_for_http().layer(Answer(full)),
         "ok"
