@@ -52,7 +52,7 @@ fn two_members_with_the_same_ordinal_log_a_warning() {
     let strict = format!("runtime: {{member_place: 1}}\nlimits: [{STRICT}]\n");
     for member in cluster::<2>(&strict).each_ref() {
         member.log_line("DuplicatePlace");
-        member.log_line("place: 1");
+        member.log_line("ordinal=1");
     }
 }
 
