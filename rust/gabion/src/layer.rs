@@ -78,7 +78,8 @@ impl<F, M> RateLimitLayer<F, M> {
         RateLimitLayer { families, ..self }
     }
 
-    /// Makes the response to a denied request. The rate-limit headers that it lacks are added.
+    /// Makes the whole response to a denied request, including its status and any `grpc-status`.
+    /// The rule's own response is in [`Decision::denial`]. Missing rate-limit headers are added.
     #[must_use]
     pub fn on_denied(
         self,
@@ -172,6 +173,7 @@ where
             let mut response = (layer.on_denied)(&decision, &parts);
             headers.extend(response.headers_mut().drain());
             *response.headers_mut() = headers;
+            response.extensions_mut().insert(Remaining(None));
             return Box::pin(ready(Ok(response.map(Out::denied))));
         }
         let late = decision.charges_response().then(|| LateCharge {
@@ -179,7 +181,7 @@ where
             attributes,
             status: CLIENT_CLOSED,
         });
-        let delay = decision.delay();
+        let (delay, remaining) = (decision.delay(), decision.remaining());
         let response = self.inner.call(Request::from_parts(parts, body));
         Box::pin(async move {
             if let Some(delay) = delay {
@@ -190,11 +192,20 @@ where
                 late.status = response.as_ref().map_or(500, |ok| ok.status().as_u16());
             }
             let mut response = response?;
-            response.headers_mut().extend(headers);
+            let inner = response.extensions().get::<Remaining>();
+            if remaining.is_some() && inner.is_none_or(|inner| remaining < inner.0) {
+                response.headers_mut().extend(headers);
+                response.extensions_mut().insert(Remaining(remaining));
+            }
             Ok(response.map(Out::allowed))
         })
     }
 }
+
+/// What the headers of a response show, or `None` for a denial. Of stacked layers, the tightest
+/// sets the headers.
+#[derive(Clone)]
+struct Remaining(Option<u32>);
 
 /// Charges the rules with `charge: {after: response}` when it is dropped, however the request ends.
 struct LateCharge {

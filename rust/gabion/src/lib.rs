@@ -47,8 +47,9 @@ pub use cluster::{Cluster, Peers};
 pub use gabion_admit::headers::Families;
 #[cfg(feature = "kubernetes")]
 pub use gabion_discovery::KubernetesPeers;
-pub use gabion_discovery::PeerAddress;
+pub use gabion_discovery::{PeerAddress, PeerDiscovery};
 pub use gabion_driver::ClusterId;
+pub use gabion_node::Tunables;
 pub use gabion_pipeline::stats::RuleCounts;
 pub use gabion_rule::Denial;
 pub use gabion_wire::KeyRing;

@@ -119,7 +119,7 @@ impl Limiter {
         self.0.reload(Ok(Source::text(policy.into()))).map(drop)
     }
 
-    /// As [`Limiter::reload`], from a YAML or TOML file.
+    /// As [`Limiter::reload`], from a file as for [`Builder::from_file`].
     ///
     /// # Errors
     /// As [`Limiter::reload`], or the file cannot be read.
@@ -141,7 +141,7 @@ impl Limiter {
         self.0.runtime.state() == State::Ready
     }
 
-    /// The address of the gossip socket, once it is bound.
+    /// The address of the gossip socket. It is bound in the background, soon after the start.
     pub fn gossip_addr(&self) -> Option<SocketAddr> {
         self.0.runtime.driver()?.local_addr()
     }

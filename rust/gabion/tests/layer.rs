@@ -193,3 +193,20 @@ async fn delayed_requests_are_served_no_faster_than_the_rate() {
     }
     assert!(started.elapsed().as_millis() >= 149, "three gaps of 50 ms");
 }
+
+#[tokio::test]
+async fn the_tightest_of_stacked_layers_sets_the_headers() {
+    for bursts in [[2, 99], [99, 2]] {
+        let mut app = Router::new().route("/", get(""));
+        for burst in bursts {
+            let limiter = limiter(&format!("rate: 1r/d, burst: {burst}"));
+            app = app.layer(RateLimitLayer::new(limiter, |_| [("key", "k")]));
+        }
+        for (status, remaining) in [(200, "1"), (200, "0"), (429, "0")] {
+            let response = app.call(request("/")).await.unwrap();
+            assert_eq!(response.status(), status);
+            assert_eq!(response.headers()["x-ratelimit-remaining"], remaining);
+            assert_eq!(response.headers()["x-ratelimit-limit"], "2");
+        }
+    }
+}

@@ -138,6 +138,14 @@ fn the_fast_path_answers_and_counts_as_the_general_one() {
 }
 
 #[test]
+fn a_cost_above_an_enforced_limit_never_fits() {
+    let limiter = limiter(&["name: a, burst: 5", "name: b, burst: 1, mode: dry_run"]);
+    let outcomes = [6, 5, 5].map(|hits| limiter.check_n(&[("key", "k")], hits));
+    let outcomes = outcomes.map(|decision| (decision.is_allowed(), decision.never_fits()));
+    assert_eq!(outcomes, [(false, true), (true, false), (false, false)]);
+}
+
+#[test]
 fn delay_spaces_the_requests_after_the_first_few() {
     let limiter = limiter(&["name: a, burst: 4, delay: 1"]);
     let days = |_| {

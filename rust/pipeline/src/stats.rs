@@ -263,16 +263,18 @@ pub struct RuleCounts {
     pub denied: u64,
     /// Requests it would have denied if it were enforced.
     pub would_deny: u64,
-    /// Requests it allowed with at least [`NEAR_LIMIT_PERCENT`] of its limit used.
+    /// Allowed requests that left 80% or more of the limit used.
     pub near_limit: u64,
     /// Hits it recorded.
     pub hits: u64,
-    /// Requests for which it was skipped, by reason, in the order of [`LEFT_OUT`].
+    /// Requests for which the rule was skipped, by reason: `flag`, `only_if`, `except_if`,
+    /// `absent`, `replaced`, `after_last`, `predicate_failed`.
     pub left_out: [u64; LEFT_OUT.len()],
 }
 
 impl RuleCounts {
     /// Collects a rule's counters from wherever they are stored.
+    #[doc(hidden)]
     pub fn read(get: impl Fn(Counter) -> u64) -> Self {
         use Counter::*;
         Self {

@@ -39,7 +39,7 @@ impl Limiter {
 }
 
 impl AdminService {
-    /// Requires writes to send the first line of this file as a bearer token.
+    /// Requires writes to send the first line of this file as a bearer token. It is read once.
     ///
     /// # Errors
     /// The file cannot be read, or holds no valid token.

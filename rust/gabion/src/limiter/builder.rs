@@ -36,7 +36,7 @@ impl Builder {
         }
     }
 
-    /// Starts from the policy of [`Limiter::per_key`]: one rule, called `default`.
+    /// Starts from the policy of [`Limiter::per_key`]: the rule `default` in the domain `app`.
     pub fn per_key(rate: &str) -> Self {
         let rate = serde_json::Value::from(rate);
         let rule = format!("name: default, domain: app, descriptors: [{{key: key}}], rate: {rate}");
@@ -46,7 +46,8 @@ impl Builder {
         })
     }
 
-    /// Starts from a YAML or TOML policy file. The admin API's `POST /reload` reads it again.
+    /// Starts from a YAML policy file, or a registry's TOML file. The admin API's `POST /reload`
+    /// reads it again.
     ///
     /// # Errors
     /// The file cannot be read.

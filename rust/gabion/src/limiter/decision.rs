@@ -20,6 +20,7 @@ pub struct Decision<'l> {
     enforced: Option<(usize, Shown)>,
     would_deny: Option<usize>,
     charges_response: bool,
+    never_fits: bool,
     delay_ns: u64,
 }
 
@@ -33,13 +34,18 @@ impl<'l> Decision<'l> {
             enforced: summary.enforced.map(|found| (label(found), found.shown())),
             would_deny: summary.would_deny.map(label),
             charges_response: false,
+            never_fits: false,
             delay_ns: 0,
         }
     }
 
-    /// Adds what the rules' `charge` and `delay` ask of an allowed request.
+    /// Adds what only the general path can find: a cost above a limit, `charge` and `delay`.
     #[inline]
     pub(super) fn with_options(mut self, policy: &Policy, summary: &Summary<'_>) -> Self {
+        self.never_fits = summary.denied
+            && summary.findings().any(|Finding { check, charge, .. }| {
+                check.mode == Mode::Enforce && check.hits > charge.verdict.reading.limit.into()
+            });
         for found in summary.findings().filter(|_| !summary.denied) {
             let (rule, rules) = (found.check.rule, &policy.ruleset.rules);
             self.charges_response |= found.check.counted == Counted::Read;
@@ -72,7 +78,12 @@ impl<'l> Decision<'l> {
         Some(self.enforced?.1.remaining())
     }
 
-    /// How long a denied request must wait.
+    /// Whether the request costs more than a rule's limit or burst, so that no retry can succeed.
+    pub fn never_fits(&self) -> bool {
+        self.never_fits
+    }
+
+    /// How long a denied request must wait, unless it [never fits](Decision::never_fits).
     pub fn retry_after(&self) -> Option<Duration> {
         self.enforced?.1.denied_for_ns.map(Duration::from_nanos)
     }

@@ -55,7 +55,7 @@ impl Inner {
             reporter: Reporter {
                 labels,
                 samples,
-                unmatched_logged: false.into(),
+                unmatched_logged: 0.into(),
             },
             settings: Mutex::new((settings, source.path)),
             lent: OnceLock::new(),

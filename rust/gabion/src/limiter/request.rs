@@ -1,7 +1,7 @@
 //! Runs a list of descriptors through the pipeline, and reports the result.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use gabion_admit::headers::Families;
 use gabion_driver::HitWeight;
@@ -14,6 +14,7 @@ use super::policy::{Labels, Policy};
 use crate::explain::Explanation;
 use crate::pipeline::{Batch, Check, Descriptor, Entry, Finding, Matched, Rules as _, Store};
 use crate::runtime::{Counters, Engine, OwnWords, Take, VerdictLine};
+use crate::sampling::text::{fnv1a, FNV_START};
 use crate::sampling::Samples;
 use crate::stats::{Counter, Said};
 
@@ -40,7 +41,8 @@ impl<'r> Attributes<'r> {
 pub(super) struct Reporter {
     pub(super) labels: Labels,
     pub(super) samples: Samples,
-    pub(super) unmatched_logged: AtomicBool,
+    /// One bit for each hash of the attribute names of a check that matched no rule.
+    pub(super) unmatched_logged: AtomicU64,
 }
 
 /// One request under one policy.
@@ -206,10 +208,13 @@ impl Store for Request<'_> {
 }
 
 impl Reporter {
-    /// Logs the first check that meets no rule, since a misspelt attribute switches limits off.
+    /// Logs the first check with these attribute names that meets no rule, since a misspelt name
+    /// switches limits off.
     fn unmatched(&self, attributes: &[Entry<'_>]) {
-        if !self.unmatched_logged.load(Ordering::Relaxed) {
-            self.unmatched_logged.store(true, Ordering::Relaxed);
+        let names = attributes.iter().map(|(name, _)| *name);
+        let bit = 1 << (names.fold(FNV_START, fnv1a) % 64);
+        if self.unmatched_logged.load(Ordering::Relaxed) & bit == 0 {
+            self.unmatched_logged.fetch_or(bit, Ordering::Relaxed);
             let keys = Vec::from_iter(attributes.iter().map(|(key, _)| *key)).join(&b',');
             let keys = self.samples.formatter.value(&keys);
             let (event, keys) = ("unmatched", keys.as_str());

@@ -98,8 +98,15 @@ impl Settings {
         let problem = match (self.domain.as_deref(), &domains[..]) {
             (None, &[domain]) => return Ok(domain.to_owned()),
             (Some(domain), _) if domains.contains(&domain) => return Ok(domain.to_owned()),
-            (_, []) => format!("{}: there are no rules", source.name),
-            _ => format!("set Builder::domain to one of: {}", domains.join(", ")),
+            (_, []) => format!(
+                "{}: there are no rules, and a limiter needs one",
+                source.name
+            ),
+            (domain, _) => {
+                let unknown = domain.map(|domain| format!("no rule has the domain {domain}; "));
+                let (unknown, all) = (unknown.unwrap_or_default(), domains.join(", "));
+                format!("{unknown}set Builder::domain to one of: {all}")
+            }
         };
         Err(Error::Policy(problem))
     }
