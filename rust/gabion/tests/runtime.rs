@@ -145,6 +145,23 @@ fn a_cost_above_an_enforced_limit_never_fits() {
     assert_eq!(outcomes, [(false, true), (true, false), (false, false)]);
 }
 
+// spec: rule-20
+#[test]
+fn an_unlimited_rule_exempts_only_while_its_flag_is_on() {
+    let vip = "name: vip, domain: d, mode: unlimited, descriptors: [{key: key, value: v}]";
+    for (test, flag, exempt) in [
+        ("if", "on", true),
+        ("if", "off", false),
+        ("unless", "on", false),
+    ] {
+        let all = policy(&["name: all, burst: 1"]);
+        let text = format!("flags: {{f: {{default: {flag}}}}}\n{all}- {{{vip}, {test}_flag: f}}");
+        let limiter = Limiter::builder(text).build().unwrap();
+        let verdicts = [(); 2].map(|()| limiter.check_key("v").is_allowed());
+        assert_eq!(verdicts, [true, exempt], "{test}_flag, {flag}");
+    }
+}
+
 #[test]
 fn delay_spaces_the_requests_after_the_first_few() {
     let limiter = limiter(&["name: a, burst: 4, delay: 1"]);

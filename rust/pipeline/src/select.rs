@@ -104,7 +104,13 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
     ) -> Matched {
         let table = self.rules.table();
         let report = descriptor.map_or_else(Default::default, |descriptor| {
-            table.for_each_match(domain, descriptor.0, |rule| {
+            let context = self.context;
+            let is_on = |rule| {
+                table
+                    .ask_entries(rule, descriptor.entries(), &context)
+                    .is_ok()
+            };
+            table.for_each_match_if(domain, descriptor.0, is_on, |rule| {
                 self.rule_by_entries(rule, descriptor.entries())
             })
         });

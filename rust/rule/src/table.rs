@@ -363,6 +363,18 @@ impl RuleTable {
         &self,
         domain: &[u8],
         entries: &[(&'e [u8], &'e [u8])],
+        visit: impl FnMut(RuleIdx),
+    ) -> MatchReport {
+        self.for_each_match_if(domain, entries, |_| true, visit)
+    }
+
+    /// As [`RuleTable::for_each_match`], but an unlimited rule with a flag exempts the descriptor
+    /// only if `is_on` says so.
+    pub fn for_each_match_if<'e>(
+        &self,
+        domain: &[u8],
+        entries: &[(&'e [u8], &'e [u8])],
+        is_on: impl Fn(RuleIdx) -> bool,
         mut visit: impl FnMut(RuleIdx),
     ) -> MatchReport {
         let mut report = MatchReport::default();
@@ -379,10 +391,11 @@ impl RuleTable {
         };
         let rule = |index: &RuleIdx| &self.rules[usize::from(*index)];
         let unlimited = || {
-            lists()
-                .flatten()
-                .map(rule)
-                .filter(|rule| rule.mode == Mode::Unlimited)
+            let exempts = |index: &&RuleIdx| {
+                let rule = rule(index);
+                rule.mode == Mode::Unlimited && (rule.switch.is_none() || is_on(**index))
+            };
+            lists().flatten().filter(exempts).map(rule)
         };
         let any_shield = self.shields && unlimited().next().is_some();
         let is_shielded = |wide: &Rule| {
