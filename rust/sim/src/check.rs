@@ -299,6 +299,7 @@ impl World {
             return;
         }
         let plan = self.plan(sample.rule);
+        let skew_ns = gabion_node::Tunables::default().max_skew_ns;
         let there = self.members.iter().filter(|member| !member.gone);
         let alive: Vec<u32> = there.map(|member| member.life).collect();
         for member in 0..self.members.len() {
@@ -309,7 +310,11 @@ impl World {
             let now = plan.epoch_of(state.clock.cluster_ns(self.now_ns));
             let oldest = now.saturating_sub(u64::from(plan.live_epochs()) - 1);
             let known = state.local(sample.rule).is_some();
-            if !known || sample.epoch < oldest || sample.epoch > now {
+            // A clock that is still behind, as in a tie, drops the hits as future. spec: time-5
+            let age_ns = self.now_ns - sample.at_ns;
+            let then_ns = state.clock.cluster_ns(self.now_ns).saturating_sub(age_ns);
+            let accepted = plan.epoch_of(then_ns + skew_ns).min(now);
+            if !known || sample.epoch < oldest || sample.epoch > accepted {
                 continue;
             }
             let expected: u64 = alive
