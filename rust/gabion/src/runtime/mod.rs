@@ -35,7 +35,7 @@ pub use reload::{Applied, Counts, GOSSIP_PAUSE};
 #[cfg(feature = "tower")]
 pub use serve::serve;
 pub use start::{Error, Options, Setup};
-pub use warnings::{describe, Throttle, Warnings, LOG_WINDOW};
+pub use warnings::{Throttle, Warnings, LOG_WINDOW};
 
 use crate::admin::commands::Controller;
 use crate::control::Registry;
@@ -85,11 +85,6 @@ impl<P: Policy> Runtime<P> {
     #[inline]
     pub fn engine(&self) -> &Arc<Engine<P>> {
         &self.engine
-    }
-
-    /// The reset generations and flag overrides.
-    pub fn registry(&self) -> &Arc<Registry> {
-        &self.registry
     }
 
     /// The driver, which may only keep the state file.

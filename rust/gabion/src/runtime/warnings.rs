@@ -39,8 +39,8 @@ impl Throttle {
     }
 }
 
-/// What happened to a request, in every adapter's words. Adapters add the settings to change.
-pub fn describe(cause: Cause) -> &'static str {
+/// What happened to a request, without the adapter's [`Remedy`].
+fn describe(cause: Cause) -> &'static str {
     match cause {
         Cause::TableFull | Cause::Doorkeeper => {
             "a new key was admitted uncounted because the counter table is full"

@@ -1,7 +1,7 @@
 //! The envelope of frames: checks those that arrive, and writes headers, hellos and acks.
 //!
-//! The checks run in the order length, cluster, source, rate limit, signature, session, replay. A
-//! frame that fails one changes no count. spec: link-4, link-6
+//! The checks run in the order length, cluster, source, rate limit, signature, decoding, session,
+//! replay. A frame that fails one changes no count. spec: link-4, link-6
 
 use std::net::SocketAddr;
 
