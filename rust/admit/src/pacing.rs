@@ -1,9 +1,9 @@
 //! Pacing: how members divide a window's remaining quota.
 //!
 //! With `fast`, any member admits while it sees quota. With `paced`, each member may use a share of
-//! the remaining quota per time slice, small enough that all shares fit together; when too little
-//! remains to divide, members take turns. With `strict`, each member has a fixed share, assigned by
-//! its ordinal, and needs no replication. spec: pace-1
+//! the remaining quota per time slice, small enough that all shares fit together. Members also take
+//! turns at using up to half of it, or all of it when too little remains to divide. With `strict`,
+//! each member has a fixed share, assigned by its ordinal, and needs no replication. spec: pace-1
 
 use gabion_rule::Pace;
 
@@ -125,7 +125,8 @@ impl Crowd {
 
     /// Whether `hits` more fit in this member's share. `taken` is what it has admitted in this
     /// slice, and `left` is the window's remaining quota as seen here. The share is
-    /// `(left + taken) / (2 * members)`, and a lone member is not restricted. spec: pace-2, pace-4
+    /// `(left + taken) / (2 * members)`, or more on this member's turn. A lone member is not
+    /// restricted. spec: pace-2, pace-4
     #[inline]
     pub fn admits(self, taken: u64, left: u64, hits: u32, slice: u64) -> bool {
         let members = u64::from(self.members);

@@ -132,7 +132,8 @@ impl RuleOption {
 }
 
 impl Extensions {
-    /// [`Rule::describe`], followed by these options.
+    /// [`Rule::describe`], followed by these options, except those at their default or with the
+    /// value `reference` or `tree`.
     pub fn describe(&self, rule: &Rule) -> String {
         let mut line = rule.describe();
         for option in OPTIONS

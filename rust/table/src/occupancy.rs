@@ -20,7 +20,8 @@ impl<M: Mem> Table<M> {
 
     /// Estimates a rule's unexpired keys from its row count and the share of expired rows among at
     /// most `rows_max` slots. Unlike [`Occupancy::estimate`], it falls back to the row count when
-    /// the sample has none of the rule's rows, as with few keys in a large table.
+    /// the sample has none of the rule's rows, as with few keys in a large table. A rule with a
+    /// pool of its own has no row count, and gets [`Occupancy::estimate`].
     pub fn live_keys(&self, rule: RuleIdx, now_ns: u64, rows_max: u64) -> u64 {
         let Some(sub) = self.sub(rule) else { return 0 };
         let (found, rows) = self.sample(sub, now_ns, rows_max);

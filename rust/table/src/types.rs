@@ -167,7 +167,8 @@ pub struct Decision {
     /// [`Charge::tag`] of the charge that denied it, or, when allowed, of the enforcing one nearest
     /// to denying; `None` when nothing was enforced.
     pub decider: Option<u8>,
-    /// Hits that stay counted although the request was denied. spec: adm-19
+    /// Hits reserved before the request lost a race and was denied. They stay counted. Overdrafts
+    /// are not included. spec: adm-19
     pub phantom_hits: u64,
 }
 
@@ -216,9 +217,10 @@ pub enum Publish {
     Published,
     /// The row already held at least as much.
     Unchanged,
-    /// No row holds the key; nothing was changed.
+    /// The key has no row, or its row was freed or reused during the call.
     Absent,
-    /// The epoch has expired or is too far ahead, or the rule is unknown; nothing was changed.
+    /// The epoch has expired or is too far ahead, or the rule is unknown or takes no totals (a
+    /// replayed token bucket without a twin). The total was not stored.
     Stale,
 }
 
@@ -241,7 +243,7 @@ pub struct TableStats {
     pub evicted_hits: u64,
     /// Evicted rows that had no quota left.
     pub evicted_exhausted: u64,
-    /// Hits that stayed counted on a denied request.
+    /// The sum of [`Decision::phantom_hits`].
     pub phantom_hits: u64,
     /// Abandoned claims that were taken over, or freed by the scrub.
     pub takeovers: u64,
