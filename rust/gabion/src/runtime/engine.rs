@@ -3,8 +3,8 @@
 //! When counters move to a new table, the last decision under the old policy ends before the first
 //! under the new one begins. If it takes too long, the overlap is counted.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::atomic::{fence, AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
@@ -24,6 +24,8 @@ const SLEEP: Duration = Duration::from_micros(50);
 #[derive(Debug)]
 pub struct Engine<P> {
     active: ArcSwap<Active<P>>,
+    /// Earlier policies on the active table, under which decisions may still be running.
+    earlier: Mutex<Vec<Weak<Active<P>>>>,
     /// The cluster's clock.
     pub clock: Arc<ClusterClock>,
     /// Counts requests, and reports those that were not counted.
@@ -45,6 +47,7 @@ impl<P> Engine<P> {
         let open = true.into();
         Self {
             active: ArcSwap::from_pointee(Active { policy, open }),
+            earlier: Mutex::default(),
             clock,
             warnings,
             waker: OnceLock::new(),
@@ -83,10 +86,19 @@ impl<P> Engine<P> {
         let (policy, open) = (Arc::new(policy), handover.is_none().into());
         let next = Arc::new(Active { policy, open });
         let mut before = self.active.swap(Arc::clone(&next));
-        let Some(handover) = handover else { return };
-        // The swap turned each running decision's guard into a reference. `get_mut` sees the last
-        // one go, and everything that its decision wrote.
-        let ended = wait(SWITCH_PATIENCE, || Arc::get_mut(&mut before).is_some());
+        let mut earlier = self.earlier.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_in_use = |policy: &Weak<_>| policy.strong_count() > 0;
+        let Some(handover) = handover else {
+            earlier.retain(is_in_use);
+            return earlier.push(Arc::downgrade(&before));
+        };
+        // The swap turned each running decision's guard into a reference.
+        let ended = wait(SWITCH_PATIENCE, || {
+            Arc::get_mut(&mut before).is_some() && !earlier.iter().any(is_in_use)
+        });
+        // Pairs with the release of the last reference, so that its decision's hits are seen.
+        fence(Ordering::Acquire);
+        earlier.clear();
         handover();
         next.open.store(true, Ordering::Release);
         if !ended {
@@ -128,5 +140,10 @@ mod tests {
         assert_eq!(races(), 1);
         engine.replace(3, Some(|| {}));
         assert_eq!((races(), *engine.policy()), (1, 3), "no decision ran");
+        engine.decide(|_, _| {
+            engine.replace(4, None::<fn()>);
+            engine.replace(5, Some(|| {}));
+        });
+        assert_eq!(races(), 2, "it also outlasts a reload that kept the table");
     }
 }
