@@ -12,6 +12,8 @@
 
 mod calendar;
 mod divide;
+#[doc(hidden)]
+pub mod exact;
 mod gcra;
 pub mod headers;
 pub mod limits;

@@ -22,6 +22,7 @@ use tokio::sync::{oneshot, watch};
 use crate::blueprint::{Blueprint, DriverConfig};
 use crate::clock::{monotonic_ns, ClusterClock, Steering};
 use crate::error::DriverError;
+use crate::exact::{self, ExactLink};
 use crate::limits::{HAND_OVER_MAX_NS, ORDERS_WAITING, RESTART_MAX_NS, RESTART_MIN_NS};
 use crate::orders::{Command, CommandQueue, OrderError, Registers, Reset};
 use crate::replace::{pair, ReloadReceiver, Replacer, Resume};
@@ -39,6 +40,8 @@ pub struct DriverHandle {
     clock: Arc<ClusterClock>,
     stop: watch::Sender<bool>,
     commands: tokio::sync::mpsc::Sender<Command>,
+    exact: ExactLink,
+    runtime: tokio::runtime::Handle,
     ended: Mutex<mpsc::Receiver<()>>,
     saved: Option<Mutex<mpsc::Receiver<()>>>,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -131,6 +134,18 @@ impl DriverHandle {
     pub fn attach_waker(&self) -> Arc<HitWaker> {
         self.shared.waker.allowance.attach();
         Arc::clone(&self.shared.waker)
+    }
+
+    /// The connection to the owners of exact keys.
+    #[doc(hidden)]
+    pub fn exact(&self) -> ExactLink {
+        self.exact.clone()
+    }
+
+    /// The gossip thread's event loop. Its tasks run between turns, and must not block.
+    #[doc(hidden)]
+    pub fn event_loop(&self) -> &tokio::runtime::Handle {
+        &self.runtime
     }
 
     /// Iterations of the loop so far, for liveness checks.
@@ -243,9 +258,8 @@ pub(crate) fn spawn_with<T: Counters + Send + Sync + 'static, B: Binder>(
         .enable_all()
         .build()
         .map_err(DriverError::Runtime)?;
-    let (stop, stopped) = watch::channel(false);
+    let ((stop, stopped), (ending, ended)) = (watch::channel(false), mpsc::channel());
     let (commands, orders) = tokio::sync::mpsc::channel(ORDERS_WAITING);
-    let (ending, ended) = mpsc::channel();
     let clock = Arc::clone(&config.clock);
     let mut config = config;
     let state = persistence.map(|file| state::start(file, config.cluster, config.incarnation));
@@ -261,7 +275,9 @@ pub(crate) fn spawn_with<T: Counters + Send + Sync + 'static, B: Binder>(
         hand_over_ns: AtomicU64::new(0),
         waker: Arc::default(),
     });
+    let ((link, exact), event_loop) = (exact::pair(), runtime.handle().clone());
     let kept = LoopState {
+        exact,
         binder,
         steering: Steering::new(clock.offset_ns(), monotonic_ns()),
         stats: DriverStats::default(),
@@ -292,6 +308,8 @@ pub(crate) fn spawn_with<T: Counters + Send + Sync + 'static, B: Binder>(
         clock,
         stop,
         commands,
+        exact: link,
+        runtime: event_loop,
         ended: Mutex::new(ended),
         saved: saved.map(Mutex::new),
         thread: Mutex::new(Some(thread)),

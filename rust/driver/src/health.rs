@@ -2,7 +2,7 @@
 //! are logged at most once a minute: a clock offset, a peer with a different counter secret, a
 //! capacity that is used up, or peers that treat this member as departed.
 
-use gabion_node::{Node, Note, PeerView, Progress};
+use gabion_node::{Effect, Node, Note, PeerView, Progress};
 use gabion_pump::PumpStats;
 
 use crate::limits::{CATCH_UP_TIMEOUT_NS, CLOCK_OFFSET_WARN_NS, CONNECT_TIMEOUT_NS, WARN_EVERY_NS};
@@ -164,6 +164,31 @@ impl Warnings {
                  each admits the full limit; give all members the same key secret file"
             );
         }
+    }
+}
+
+/// Logs that a peer came up or went down.
+pub(crate) fn log_peer(effect: &Effect) {
+    match *effect {
+        Effect::PeerUp {
+            addr,
+            node,
+            incarnation,
+        } => {
+            tracing::info!(
+                event = "peer_up",
+                %addr,
+                "peer up: node={node:016x} incarnation={incarnation:016x}"
+            );
+        }
+        Effect::PeerDown { addr, node } => {
+            tracing::info!(
+                event = "peer_down",
+                %addr,
+                "peer down: node={node:016x}. Its hits still count until their windows end"
+            );
+        }
+        _ => {}
     }
 }
 

@@ -14,6 +14,7 @@ mod cluster;
 mod driver;
 mod entropy;
 mod error;
+mod exact;
 mod health;
 pub mod limits;
 mod memory;
@@ -36,6 +37,8 @@ pub use cluster::{node_id_from_seed, ClusterId};
 pub use driver::{spawn, spawn_persistent, spawn_replaceable, DriverHandle};
 pub use entropy::{new_incarnation, random_incarnation, random_node_id};
 pub use error::{ClusterIdError, DriverError};
+#[doc(hidden)]
+pub use exact::ExactLink;
 pub use gabion_pipeline::wake::HitWeight;
 pub use memory::{default_max_cells, memory_bound, size_tunables};
 pub use orders::{OrderError, Registers, StandingOrders};

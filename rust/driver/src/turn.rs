@@ -4,12 +4,10 @@
 //! within fixed budgets. Socket errors do not end the loop, and frames that do not fit in the
 //! kernel's buffer are kept until they do.
 
-use std::future::{poll_fn, Future};
 use std::net::SocketAddr;
-use std::pin::{pin, Pin};
+use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 
 use gabion_discovery::{Health, PeerSet, SelfAddress};
@@ -24,7 +22,8 @@ use crate::batch::{Batch, Inbox};
 use crate::blueprint::Blueprint;
 use crate::clock::{difference_ns, monotonic_ns, Steering};
 use crate::entropy::Entropy;
-use crate::health::{becomes_ready, log_note, log_renewal, Warnings};
+use crate::exact::Exact;
+use crate::health::{becomes_ready, log_note, log_peer, log_renewal, Warnings};
 use crate::limits::{
     BURST_PAUSE_MAX_NS, EFFECTS_PER_TURN, FAREWELL_NS, POLL_MIN_NS, RECEIVES_PER_TURN,
     RESET_CATCH_UP_NS, SENDS_PER_TURN, SNAPSHOT_EVERY_NS, SNAPSHOT_PER_RULE_NS, TIMER_EARLY_NS,
@@ -36,6 +35,7 @@ use crate::shared::Shared;
 use crate::socket::Binder;
 use crate::state::{Jobs, StateLink, FLUSH_MAX_NS};
 use crate::stats::{DriverSnapshot, DriverStats};
+use crate::wake::first_of;
 
 /// Why the loop returned.
 #[derive(Debug, PartialEq, Eq)]
@@ -58,6 +58,7 @@ pub(crate) struct LoopState<B> {
     pub(crate) port: Option<Port>,
     /// Incoming control commands.
     pub(crate) commands: CommandQueue,
+    pub(crate) exact: Exact,
     pub(crate) state: Option<StateLink>,
 }
 
@@ -88,18 +89,6 @@ pub(crate) struct Loop<'a, T: Counters, B> {
     state: Option<Jobs>,
 }
 
-/// Waits for the first enabled future, polling in order. Avoids depending on tokio's macros.
-async fn first_of<const N: usize>(mut events: [(bool, Pin<&mut dyn Future<Output = ()>>); N]) {
-    poll_fn(|cx| {
-        let mut enabled = events.iter_mut().filter(|(enabled, _)| *enabled);
-        match enabled.any(|(_, event)| event.as_mut().poll(cx).is_ready()) {
-            true => Poll::Ready(()),
-            false => Poll::Pending,
-        }
-    })
-    .await;
-}
-
 impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
     pub(crate) fn new(
         table: &'a T,
@@ -112,6 +101,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         // A restarted loop takes the known peer set, and corrects the clock from where it is.
         peers.mark_changed();
         kept.steering = Steering::new(blueprint.clock.offset_ns(), monotonic_ns());
+        kept.exact.grants.restart();
         let port = kept.port.take();
         let mut node = blueprint.node();
         let pump = blueprint.pump(&mut node);
@@ -218,6 +208,10 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         if let Some(jobs) = &mut self.state {
             jobs.run(&mut self.node, now, pump_busy);
         }
+        let is_alone = self.kept.state.as_ref().is_some_and(StateLink::is_alone);
+        let has_peer_set = is_alone || self.discovered.is_some() && self.port.is_open();
+        let member = (self.table, &mut self.pump, &mut self.node);
+        self.kept.exact.turn(member, has_peer_set, now);
         if self
             .node
             .next_deadline()
@@ -342,24 +336,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
                 }
                 self.kept.steering.correct(offset_ns, step, mono_ns);
             }
-            Effect::PeerUp {
-                addr,
-                node,
-                incarnation,
-            } => {
-                tracing::info!(
-                    event = "peer_up",
-                    %addr,
-                    "peer up: node={node:016x} incarnation={incarnation:016x}"
-                );
-            }
-            Effect::PeerDown { addr, node } => {
-                tracing::info!(
-                    event = "peer_down",
-                    %addr,
-                    "peer down: node={node:016x}. Its hits still count until their windows end"
-                );
-            }
+            Effect::PeerUp { .. } | Effect::PeerDown { .. } => log_peer(&effect),
             Effect::Note(note) => {
                 self.kept.stats.notes += 1;
                 log_note(note, &self.node, &self.blueprint.names);
@@ -466,6 +443,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         let interval_ns = SNAPSHOT_PER_RULE_NS * self.blueprint.names.len() as u64;
         self.snapshot_due_ns = mono_ns.saturating_add(interval_ns.max(SNAPSHOT_EVERY_NS));
         self.check_health(mono_ns);
+        self.kept.exact.publish(&self.node, self.now());
         let Origin { node, incarnation } = self.node.origin();
         let bounds = self.node.bounds(self.now());
         self.shared.snapshot.store(Arc::new(DriverSnapshot {
@@ -493,7 +471,8 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
     async fn wait(&mut self) {
         let mono_ns = monotonic_ns();
         let (passes, rounds) = (self.pump.stats().scrub_passes, self.node.stats().rounds);
-        let deadline_ns = self.node.next_deadline();
+        let grants_ns = self.kept.exact.grants.deadline_ns(&self.node);
+        let deadline_ns = self.node.next_deadline().into_iter().chain(grants_ns).min();
         let sleep = self.schedule.sleep(mono_ns, passes, rounds, deadline_ns);
         let mut due_ns = sleep.until_ns.min(self.snapshot_due_ns);
         let held = self.holds_gossip();
@@ -505,7 +484,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             .saturating_sub(TIMER_EARLY_NS);
         let pause = Duration::from_nanos(pause_ns.max(POLL_MIN_NS - TIMER_EARLY_NS));
         let burst_ns = sleep.poll_ns.saturating_sub(mono_ns);
-        if burst_ns < BURST_PAUSE_MAX_NS {
+        if burst_ns < BURST_PAUSE_MAX_NS && !self.kept.exact.is_active(mono_ns) {
             // Urgent updates are due sooner than tokio's timers can fire.
             std::thread::sleep(Duration::from_nanos(burst_ns));
             return tokio::task::yield_now().await;
@@ -526,6 +505,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             (true, pin!(stop)),
             (!discovery_ended && !held, pin!(discovered)),
             (true, pin!(commands.wait())),
+            (true, pin!(self.kept.exact.wait())),
             (true, pin!(Jobs::wait(self.state.as_mut()))),
             (sleep.wakeable, pin!(woken)),
             (true, pin!(port.readable())),
@@ -544,7 +524,8 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         }
         while self.pump_if_due(true) && monotonic_ns() < until_ns {}
         self.node.hand_over(self.now());
-        while !self.node.has_handed_over() {
+        self.kept.exact.grants.leave();
+        while !self.node.has_handed_over() || !self.kept.exact.grants.has_left() {
             if monotonic_ns() >= until_ns {
                 tracing::warn!(
                     event = "hand_over_timed_out",

@@ -1,4 +1,8 @@
-//! Wakes the driver's task when an adapter has spent its [`Allowance`]. spec: pmp-8
+//! Wakes the driver's task, for example when an adapter has spent its [`Allowance`]. spec: pmp-8
+
+use std::future::{poll_fn, Future};
+use std::pin::Pin;
+use std::task::Poll;
 
 use gabion_pipeline::wake::{Allowance, HitWeight};
 use tokio::sync::Notify;
@@ -26,6 +30,20 @@ impl HitWaker {
             spent.await;
         }
     }
+}
+
+/// Waits for the first enabled future, polling in order. Avoids depending on tokio's macros.
+pub(crate) async fn first_of<const N: usize>(
+    mut events: [(bool, Pin<&mut dyn Future<Output = ()>>); N],
+) {
+    poll_fn(|cx| {
+        let mut enabled = events.iter_mut().filter(|(enabled, _)| *enabled);
+        match enabled.any(|(_, event)| event.as_mut().poll(cx).is_ready()) {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        }
+    })
+    .await;
 }
 
 #[cfg(test)]

@@ -54,6 +54,11 @@ pub trait Instance {
     fn samples(&self) -> Option<&Samples> {
         None
     }
+
+    /// [`crate::exact::report::json`]; null unless it asks owners.
+    fn exact(&self) -> &Value {
+        &Value::Null
+    }
 }
 
 /// The state of one rule.

@@ -3,6 +3,7 @@
 mod admin;
 mod attributes;
 mod body;
+mod request;
 
 use std::fmt;
 use std::future::{ready, Future};
@@ -22,11 +23,9 @@ pub use admin::AdminService;
 pub use attributes::peer_ip;
 use body::FromString;
 pub use body::ResponseBody;
+use request::{Described, Passed, Settings};
 
-use crate::limiter::{entries, Decision, Limiter};
-
-/// The status that is charged for a request whose client hung up, as nginx logs it.
-const CLIENT_CLOSED: u16 = 499;
+use crate::limiter::{Decision, Limiter};
 
 type Attributes = Vec<(&'static str, Vec<u8>)>;
 type BoxFuture<T, E> = Pin<Box<dyn Future<Output = Result<T, E>> + Send>>;
@@ -35,6 +34,10 @@ type PeerKey = fn(&Parts) -> Option<(&'static str, String)>;
 
 /// Answers requests over a limit with 429, or gRPC calls with `RESOURCE_EXHAUSTED`, and adds
 /// rate-limit headers to responses. `M` is inferred from the service's [`ResponseBody`].
+///
+/// A request that waits, for a `delay` or for the owner of an exact key, is passed to the service's
+/// `call` at once, and its future is polled afterwards or dropped. axum and tonic do nothing until
+/// then. Put a service that starts work in `call`, such as tower's `Buffer`, outside this layer.
 ///
 /// ```
 /// use axum::{routing::get, Router};
@@ -49,10 +52,8 @@ type PeerKey = fn(&Parts) -> Option<(&'static str, String)>;
 /// ```
 #[derive(Clone)]
 pub struct RateLimitLayer<F, M = FromString> {
-    limiter: Limiter,
+    settings: Settings,
     attributes: F,
-    families: Families,
-    on_denied: Arc<Handler>,
     body: PhantomData<M>,
 }
 
@@ -64,29 +65,32 @@ impl<F, M> RateLimitLayer<F, M> {
         F: Fn(&Parts) -> A,
     {
         RateLimitLayer {
-            limiter,
+            settings: Settings {
+                limiter,
+                families: Families::ALL,
+                on_denied: Arc::new(rejection),
+            },
             attributes,
-            families: Families::ALL,
-            on_denied: Arc::new(rejection),
             body: PhantomData,
         }
     }
 
     /// Selects the response headers. All are sent by default.
     #[must_use]
-    pub fn headers(self, families: Families) -> Self {
-        RateLimitLayer { families, ..self }
+    pub fn headers(mut self, families: Families) -> Self {
+        self.settings.families = families;
+        self
     }
 
     /// Makes the whole response to a denied request, including its status and any `grpc-status`.
     /// The rule's own response is in [`Decision::denial`]. Missing rate-limit headers are added.
     #[must_use]
     pub fn on_denied(
-        self,
+        mut self,
         handler: impl Fn(&Decision<'_>, &Parts) -> Response<String> + Send + Sync + 'static,
     ) -> Self {
-        let on_denied = Arc::new(handler);
-        RateLimitLayer { on_denied, ..self }
+        self.settings.on_denied = Arc::new(handler);
+        self
     }
 }
 
@@ -111,7 +115,7 @@ impl<M> RateLimitLayer<PeerKey, M> {
 impl<F: fmt::Debug, M> fmt::Debug for RateLimitLayer<F, M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RateLimitLayer")
-            .field("limiter", &self.limiter)
+            .field("limiter", &self.settings.limiter)
             .field("attributes", &self.attributes)
             .finish_non_exhaustive()
     }
@@ -164,59 +168,24 @@ where
             .collect();
         let own = attributes.len();
         attributes.extend(attributes::standard(&parts));
-        let decision = layer.limiter.decide(&entries(&attributes), own, 1);
-        let mut headers = HeaderMap::new();
-        decision.headers(layer.families, |name, value| {
-            insert(&mut headers, name, value)
-        });
-        if !decision.is_allowed() {
-            let mut response = (layer.on_denied)(&decision, &parts);
-            headers.extend(response.headers_mut().drain());
-            *response.headers_mut() = headers;
-            response.extensions_mut().insert(Remaining(None));
-            return Box::pin(ready(Ok(response.map(Out::denied))));
-        }
-        let late = decision.charges_response().then(|| LateCharge {
-            limiter: layer.limiter.clone(),
-            attributes,
-            status: CLIENT_CLOSED,
-        });
-        let (delay, remaining) = (decision.delay(), decision.remaining());
+        let passed = match layer.settings.check(Described { attributes, own }, &parts) {
+            Ok(passed) => passed,
+            Err(denial) => return Box::pin(ready(Ok(denial.map(Out::denied)))),
+        };
         let response = self.inner.call(Request::from_parts(parts, body));
         Box::pin(async move {
-            if let Some(delay) = delay {
+            let admitted = match passed {
+                Passed::Admitted(admitted) => admitted,
+                Passed::Parked(parked) => match Box::pin(parked.wait()).await {
+                    Ok(admitted) => admitted,
+                    Err(denial) => return Ok(denial.map(Out::denied)),
+                },
+            };
+            if let Some(delay) = admitted.delay {
                 tokio::time::sleep(delay).await;
             }
-            let response = response.await;
-            if let Some(mut late) = late {
-                late.status = response.as_ref().map_or(500, |ok| ok.status().as_u16());
-            }
-            let mut response = response?;
-            let inner = response.extensions().get::<Remaining>();
-            if remaining.is_some() && inner.is_none_or(|inner| remaining < inner.0) {
-                response.headers_mut().extend(headers);
-                response.extensions_mut().insert(Remaining(remaining));
-            }
-            Ok(response.map(Out::allowed))
+            Ok(admitted.finish(response.await)?.map(Out::allowed))
         })
-    }
-}
-
-/// What the headers of a response show, or `None` for a denial. Of stacked layers, the tightest
-/// sets the headers.
-#[derive(Clone)]
-struct Remaining(Option<u32>);
-
-/// Charges the rules with `charge: {after: response}` when it is dropped, however the request ends.
-struct LateCharge {
-    limiter: Limiter,
-    attributes: Attributes,
-    status: u16,
-}
-
-impl Drop for LateCharge {
-    fn drop(&mut self) {
-        self.limiter.charge_response(&self.attributes, self.status);
     }
 }
 

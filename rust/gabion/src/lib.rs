@@ -29,6 +29,7 @@
 //!
 //! | Feature | Default | Adds |
 //! |---|---|---|
+//! | `exact` | On | `Limiter::check_async`, which `pace: exact` needs |
 //! | `tower` | On | `RateLimitLayer` and `AdminService` |
 //! | `axum`, `tonic`, `tower-http` | On | Their bodies; axum's full path and peer address |
 //! | `tonic-server` | Off | tonic's peer address |
@@ -55,6 +56,8 @@ pub use gabion_rule::Denial;
 pub use gabion_wire::KeyRing;
 #[cfg(feature = "tower")]
 pub use layer::{peer_ip, AdminService, RateLimit, RateLimitLayer, ResponseBody};
+#[cfg(feature = "exact")]
+pub use limiter::Admission;
 pub use limiter::{Builder, Decision, Limiter};
 #[doc(inline)]
 pub use runtime::Error;
@@ -66,6 +69,8 @@ pub mod admin;
 pub mod cluster;
 #[doc(hidden)]
 pub mod control;
+#[doc(hidden)]
+pub mod exact;
 #[doc(hidden)]
 pub mod explain;
 #[doc(hidden)]

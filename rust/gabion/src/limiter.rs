@@ -6,13 +6,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use smallvec::SmallVec;
+use smallvec::{smallvec, SmallVec};
 
 use crate::instance::State;
 use crate::pipeline::Entry;
 use crate::runtime::{Error, Policy as _};
 use crate::stats::RuleCounts;
 
+#[cfg(feature = "exact")]
+mod admission;
 mod builder;
 mod decision;
 mod inner;
@@ -22,15 +24,20 @@ mod policy;
 mod request;
 mod settings;
 
+#[cfg(feature = "exact")]
+pub use admission::Admission;
+#[cfg(feature = "tower")]
+pub(crate) use admission::LateCharge;
 pub use builder::Builder;
 pub use decision::Decision;
 pub(crate) use inner::Inner;
-use request::Attributes;
+pub(crate) use request::{Attributes, Pass};
 use settings::Source;
 
 /// A rate limiter, alone or as a member of a cluster. Clones share their counters.
 ///
-/// A check never waits for another check or for the network, so it is safe to call from async code.
+/// A synchronous check never waits for another check or for the network, so it is safe to call from
+/// async code. It decides rules with `pace: exact` locally; `check_async` asks their keys' owners.
 /// What cannot be counted is allowed, and logged through `tracing`.
 #[derive(Clone)]
 pub struct Limiter(pub(crate) Arc<Inner>);
@@ -69,7 +76,7 @@ impl Limiter {
     pub fn check_n(&self, attributes: &[(&str, impl AsRef<[u8]>)], hits: u64) -> Decision<'_> {
         match (attributes, hits) {
             ([(name, value)], 1) => self.0.decide_one((name.as_bytes(), value.as_ref())),
-            _ => self.decide(&entries(attributes), attributes.len(), hits),
+            _ => (self.0).decide_in(&[Attributes::of(&entries(attributes))], hits, Pass::Local),
         }
     }
 
@@ -92,22 +99,12 @@ impl Limiter {
     ) -> Decision<'_> {
         let all: SmallVec<[_; 4]> = descriptors.iter().map(|each| entries(each)).collect();
         let all: SmallVec<[_; 4]> = all.iter().map(|each| Attributes::of(each)).collect();
-        self.0.decide(&all, hits)
+        self.0.decide_in(&all, hits, Pass::Local)
     }
 
     /// Charges the rules with `charge: {after: response}` for an allowed request.
     pub fn charge_response(&self, attributes: &[(&str, impl AsRef<[u8]>)], status: u16) {
-        let status = status.to_string();
-        let mut all = entries(attributes);
-        all.insert(0, (b"status", status.as_bytes()));
-        let (all, own) = (&*all, None);
-        let _ = self.0.decide(&[Attributes { all, own }], 1);
-    }
-
-    /// Rules that match whole descriptors see only the first `own` entries.
-    pub(crate) fn decide(&self, all: &[Entry<'_>], own: usize, hits: u64) -> Decision<'_> {
-        let own = Some(&all[..own]);
-        self.0.decide(&[Attributes { all, own }], hits)
+        (self.0).charge_response(smallvec![entries(attributes)], status, None);
     }
 
     /// Replaces the policy with the YAML text `policy`. Rules that count the same thing keep their

@@ -6,6 +6,7 @@ use gabion_table::TableStats;
 use serde_core::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::{json, Value};
 
+use crate::exact::report::Exactness;
 use crate::instance::{FlagState, Instance, Limit};
 use crate::metrics::table_counters;
 use crate::stats::{Cause, RuleCounts, Tally, LEFT_OUT};
@@ -73,6 +74,7 @@ pub fn snapshot(instance: &impl Instance, extra: Value) -> impl Serialize + '_ {
         "overrides": (!instance.overrides().is_empty()).then(|| overrides.collect::<Value>()),
         "table": tables(summary.tables.iter().map(|(_, stats)| stats)),
         "gossip": summary.gossip,
+        "exact": instance.exact(),
     });
     let rules = Streamed((0..count).filter_map(move |index| rule(instance, index)));
     Snapshot {
@@ -102,6 +104,8 @@ pub fn rule(instance: &impl Instance, index: usize) -> Option<Value> {
         "window_ms": window.map(|(ns, _)| ns / 1_000_000),
         "bucket_ms": window.map(|(_, ns)| ns / 1_000_000),
         "mode": rule.mode_word(),
+        "pace": extensions.pace_word(rule),
+        "exact": Exactness::of(instance, index).map(|exact| exact.json()),
         "overdraft": extensions.overdraft != Overdraft::Off,
         "error_budget_ppm": rule.error_budget_ppm,
         "capacity_keys": limit.capacity(),

@@ -4,7 +4,7 @@
 //! size. The plan is then written, and yields what to resend if the frame is lost.
 
 use gabion_wire::{
-    Digest, FrameWriter, LimitEntry, NotKept, Scope, Status, WriteError, MAX_FRAME_BYTES,
+    Digest, FrameWriter, LimitEntry, NotKept, Scope, Segment, Status, WriteError, MAX_FRAME_BYTES,
 };
 
 use crate::context::Context;
@@ -119,6 +119,7 @@ pub(crate) struct Plan {
     pub(crate) unreached: Option<Vec<u64>>,
     pub(crate) ordinal: Option<u32>,
     pub(crate) status: Option<Status>,
+    pub(crate) segment: Option<Segment>,
     pub(crate) leave: bool,
     pub(crate) rows: Vec<Row>,
     /// The (shelf, origin) of each rows section needed so far.
@@ -171,6 +172,7 @@ impl Plan {
         }
         complete &= self.ordinal.is_none_or(|ordinal| w.place(ordinal).is_ok());
         complete &= self.status.is_none_or(|status| w.status(&status).is_ok());
+        complete &= self.segment.iter().all(|s| w.grants(s).is_ok());
         complete &= packets(w);
         complete &= self.write_rows(w, cx);
         // Digests follow the rows, so the receiver compares them after applying the rows.
@@ -229,7 +231,8 @@ impl Plan {
         s.registers_out += self.registers.eras_and_flags() as u64;
         s.digests_out += self.digests.len() as u64;
         s.heartbeats_out += u64::from(self.keepalive && !wants_ack);
-        s.ack_frames_out += u64::from(self.ack && !wants_ack && !self.keepalive);
+        s.ack_frames_out +=
+            u64::from(self.ack && !wants_ack && !self.keepalive && self.segment.is_none());
     }
 
     /// Clamps `from` to the log's `tail`, recording the skip if entries were overwritten.
@@ -292,6 +295,7 @@ impl Plan {
             && !self.ack
             && !self.keepalive
             && !self.leave
+            && self.segment.is_none()
             && self.digests.is_empty()
             && self.spread.is_empty()
     }

@@ -10,7 +10,8 @@
 //!
 //! A peer's copy of a count never exceeds what its origin published, and counts converge once links
 //! heal. Memory is bounded, and [`NodeStats`] counts whatever is dropped. The protocol is specified
-//! in `docs/spec`: `links.md`, `repair.md`, `dissemination.md`, `time.md` and `orders.md`.
+//! in `docs/spec`: `links.md`, `repair.md`, `dissemination.md`, `time.md`, `orders.md` and
+//! `exact.md`.
 //!
 //! # Terms
 //!
@@ -34,6 +35,7 @@
 
 mod api;
 mod bound;
+mod channel;
 mod clock;
 mod compaction;
 mod context;
@@ -49,6 +51,8 @@ mod membership;
 mod memory;
 mod node;
 mod outbox;
+#[doc(hidden)]
+pub mod ownership;
 mod registers;
 mod repair;
 mod replication;

@@ -4,6 +4,7 @@
 //! state, and learn of changes to links through [`LinkEvent`]. None of them refers to the node.
 
 pub(crate) mod bases;
+mod channels;
 mod commands;
 mod counts;
 mod receive;
@@ -21,6 +22,7 @@ use crate::flows::Flows;
 use crate::forwarding::Forwarding;
 use crate::membership::{LinkEvent, Membership};
 use crate::node::bases::Bases;
+use crate::node::channels::Channels;
 use crate::node::timers::Timers;
 use crate::registers::Registers;
 use crate::repair::Repairer;
@@ -35,6 +37,7 @@ pub struct Node {
     repair: Repairer,
     forwarding: Forwarding,
     registers: Registers,
+    channels: Channels,
     clock: Clock,
     compactor: Compactor,
     /// Recent hit rates of all origins, for the reported bound.
@@ -72,6 +75,7 @@ impl Node {
             repair: Repairer::default(),
             forwarding: Forwarding::default(),
             registers: Registers::new(cx.t.max_registers()),
+            channels: Channels::default(),
             clock: Clock::new(&cx.t, cx.limiters.shortest_epoch_ns(), cx.me.node, now_ns),
             compactor: Compactor::default(),
             flows: Flows::default(),
@@ -197,6 +201,7 @@ impl Node {
                     self.compactor.note_alive(new.incarnation, now);
                 }
                 LinkEvent::Up(_) => {
+                    self.review_channel(at);
                     self.pace_acks();
                     self.replication
                         .choose_snapshot_source(&mut self.membership, &mut self.cx);
@@ -204,6 +209,7 @@ impl Node {
                         .request_full_list(&mut self.membership, &mut self.cx);
                 }
                 LinkEvent::Down { node, .. } => {
+                    self.close_channel(at);
                     self.clock.forget(node);
                     self.pace_acks();
                     self.replication

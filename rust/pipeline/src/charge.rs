@@ -7,11 +7,13 @@
 
 use std::collections::BTreeMap;
 
+use gabion_admit::exact::Ruling;
 use gabion_admit::{Outcome, Verdict};
 use gabion_rule::{Counted, Key, Mode};
 use gabion_table::limits::CHARGES_MAX;
 use gabion_table::{Charge, FailOpen, Table};
 
+use super::exact::overrule;
 use super::{Batch, Check, Finding, Store, Summary};
 
 impl Check {
@@ -29,7 +31,8 @@ impl Check {
             Mode::Enforce | Mode::DenyAll if self.is_passive() => Mode::DryRun,
             mode => mode,
         };
-        let mut charge = Charge::new(self.index, self.key, hits, mode, 0);
+        let mut charge =
+            Charge::new(self.index, self.key, hits, mode, 0).ignoring_shares(self.is_exact);
         charge.limit = self.limit;
         match (self.counted, self.overdraft) {
             (Counted::Read, _) => charge.peeking(),
@@ -53,10 +56,13 @@ impl Batch {
         let (one_call, upgrading) = self.prepare(store, now_ns);
         let (checks, charges) = (&*self.checks, &mut *self.charges);
         let denied = match checks.first() {
+            _ if !self.rulings.is_empty() => {
+                as_ruled(store, checks, charges, &mut self.rulings, now_ns)
+            }
             None => false,
             Some(first) if one_call => in_zone(store, first.zone, charges, now_ns),
             Some(_) => merged(checks, charges, &|checks, charges| {
-                in_two_passes(store, checks, charges, now_ns)
+                in_two_passes(store, checks, charges, false, now_ns)
             }),
         };
         let mut summary = Summary::new(denied, checks, charges);
@@ -134,6 +140,23 @@ fn in_zone(store: &impl Store, zone: u16, charges: &mut [Charge], now_ns: u64) -
     table.denies(charges, now_ns)
 }
 
+/// Decides a request whose owners have ruled, and consumes the rulings.
+#[cold]
+fn as_ruled(
+    store: &impl Store,
+    checks: &[Check],
+    charges: &mut [Charge],
+    rulings: &mut Vec<(usize, Ruling)>,
+    now_ns: u64,
+) -> bool {
+    let refused = rulings.iter().any(|(_, r)| matches!(r, Ruling::Denied(_)));
+    let denied = merged(checks, charges, &|checks, charges| {
+        in_two_passes(store, checks, charges, refused, now_ns)
+    });
+    overrule(&std::mem::take(rulings), charges, denied);
+    denied
+}
+
 type Pass<'p> = dyn Fn(&[Check], &mut [Charge]) -> bool + 'p;
 
 /// Runs `pass` with one check per counter: checks that share a counter have their hits summed, and
@@ -182,14 +205,15 @@ fn peek(store: &impl Store, checks: &[Check], charges: &mut [Charge], now_ns: u6
 }
 
 /// Reads every counter before charging any. If one fills up in between, the table calls made
-/// before it keep this request's hits.
+/// before it keep this request's hits. A request that an owner has `refused` is denied regardless.
 fn in_two_passes(
     store: &impl Store,
     checks: &[Check],
     charges: &mut [Charge],
+    refused: bool,
     now_ns: u64,
 ) -> bool {
-    let (mut denied, mut done) = (peek(store, checks, charges, now_ns), 0);
+    let (mut denied, mut done) = (peek(store, checks, charges, now_ns) || refused, 0);
     let zones = checks.chunk_by(|a, b| a.zone == b.zone);
     let mut calls = zones.flat_map(|zone| zone.chunks(CHARGES_MAX));
     while let (false, Some(call)) = (denied, calls.next()) {

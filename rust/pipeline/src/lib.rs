@@ -11,12 +11,15 @@
 
 #![forbid(unsafe_code)]
 
+use gabion_admit::exact::Ruling;
 use gabion_rule::{Applies, Counted, FlagIdx, Key, KeyHasher, Mode, RuleIdx, RuleTable, Share};
 use gabion_table::{Charge, Mem, Overdraft, Table};
 use smallvec::SmallVec;
 
 mod charge;
 mod descriptor;
+#[doc(hidden)]
+pub mod exact;
 mod finding;
 mod prepared;
 mod reference;
@@ -85,6 +88,8 @@ pub struct Check {
     pub overdraft: Option<Overdraft>,
     /// The position of the descriptor in the request.
     pub descriptor: usize,
+    /// Set by [`Batch::apply`] if an owner decides, so that the shares of `paced` do not apply.
+    is_exact: bool,
 }
 
 impl Check {
@@ -103,6 +108,7 @@ impl Check {
             refund: cost.refund,
             overdraft: None,
             descriptor: cost.descriptor,
+            is_exact: false,
         }
     }
 
@@ -121,6 +127,8 @@ pub struct Batch {
     /// In the order that breaks ties between equally tight rules.
     pub checks: SmallVec<[Check; INLINE_CHECKS]>,
     charges: SmallVec<[Charge; INLINE_CHECKS]>,
+    /// The owners' rulings for the next decision, with the position of their check.
+    rulings: Vec<(usize, Ruling)>,
 }
 
 impl Batch {
@@ -129,6 +137,7 @@ impl Batch {
         Batch {
             checks: SmallVec::with_capacity(checks),
             charges: SmallVec::with_capacity(checks),
+            rulings: Vec::new(),
         }
     }
 

@@ -32,7 +32,8 @@ impl Prepared {
         let fits = self.checks.is_empty() || self.zone == location.0;
         let enforced = table.rule(rule)?.mode == Mode::Enforce;
         let overdraws = table.extensions(rule).overdraft != Overdraft::Off;
-        if !fits || !enforced || overdraws || self.checks.len() == CHARGES_MAX {
+        let is_local = table.exact_name(rule).is_none();
+        if !fits || !enforced || overdraws || !is_local || self.checks.len() == CHARGES_MAX {
             return None;
         }
         let applies = Applies {

@@ -6,9 +6,9 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use gabion_admit::Crowd;
-use gabion_rule::{CounterIdentity, Key, RuleIdx};
-use gabion_table::{DirtyRow, Forget, Level, Mem, Publish, Renewal, Table};
+use gabion_admit::{Crowd, Verdict};
+use gabion_rule::{CounterIdentity, Key, Mode, RuleIdx};
+use gabion_table::{Charge, DirtyRow, Forget, Level, Mem, Publish, Renewal, Table};
 
 /// The identity that marks a rule given to [`crate::Pump::new`] as local: its counts are not
 /// replicated. spec: pmp-15
@@ -103,6 +103,12 @@ pub trait Counters {
         None
     }
 
+    /// The verdict on (hits, limit) without charging them, and without the shares of `paced`.
+    #[doc(hidden)]
+    fn peek(&self, _rule: RuleIdx, _key: Key, _ask: (u32, u32), _now_ns: u64) -> Option<Verdict> {
+        None
+    }
+
     /// The number that `set_rebuilds` last recorded.
     fn rebuilds(&self) -> u64 {
         0
@@ -166,6 +172,14 @@ macro_rules! delegate_by_rule {
         ) -> Option<u64> {
             let (table, within) = $route(self, rule)?;
             Table::export_key(table, within, key, now_ns, &mut |row| f(DirtyRow { rule, ..row }))
+        }
+
+        fn peek(&self, rule: RuleIdx, key: Key, ask: (u32, u32), now_ns: u64) -> Option<Verdict> {
+            let (table, rule) = $route(self, rule)?;
+            let charge = Charge::new(rule, key, ask.0, Mode::Enforce, 0).with_limit(ask.1);
+            let mut charges = [charge.peeking().ignoring_shares(true)];
+            Table::denies(table, &mut charges, now_ns);
+            charges[0].fail_open.is_none().then_some(charges[0].verdict)
         }
 
         fn clear_key(&self, rule: RuleIdx, key: Key) -> bool {

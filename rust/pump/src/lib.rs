@@ -14,6 +14,7 @@
 mod bases;
 mod buckets;
 mod counters;
+mod grants;
 pub mod limits;
 mod pace;
 mod pump;
@@ -22,5 +23,7 @@ mod rewind;
 mod shares;
 
 pub use counters::{Counters, Joined, LOCAL};
+#[doc(hidden)]
+pub use grants::{Command, Grants};
 pub use limits::Tunables;
 pub use pump::{Pump, PumpStats, Turn};

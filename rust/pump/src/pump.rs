@@ -1,5 +1,6 @@
 //! The pump's turn: announces dirty rows, publishes remote totals and scrubs a slice of the table.
 
+pub(crate) mod books;
 mod inward;
 mod renewal;
 mod resets;

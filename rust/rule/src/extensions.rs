@@ -24,6 +24,8 @@ pub struct Extensions {
     pub reference: Option<crate::reference::entry::Entry>,
     /// A JSON object for the dynamic metadata of requests that are within the limit.
     pub metadata: Option<String>,
+    /// Whether the rule has `pace: exact`. Its [`Rule::pace`] is then the fallback, `fast`.
+    pub exact: bool,
 }
 
 impl Extensions {
@@ -34,6 +36,7 @@ impl Extensions {
         delay: None,
         reference: None,
         metadata: None,
+        exact: false,
     };
 
     /// Checks that these options fit `rule`.
@@ -45,7 +48,8 @@ impl Extensions {
             return Err(RuleError::Conflict {
                 first: "pace",
                 second: "overdraft",
-                why: "a member cannot both stay within its share and overdraw it; use pace=fast",
+                why: "a member cannot both stay within its share and overdraw it; use pace=fast \
+                      or exact",
             });
         }
         let is_tree = self.reference.is_some() && rule.matching == crate::Matching::Path;
@@ -59,6 +63,19 @@ impl Extensions {
             rule.algorithm.check_option("delay")?;
         }
         Ok(())
+    }
+
+    /// The rule's `pace` as written in a configuration.
+    pub fn pace_word(&self, rule: &Rule) -> &'static str {
+        match self.exact {
+            true => crate::pace::EXACT,
+            false => rule.pace.word(),
+        }
+    }
+
+    /// Whether adapters that can wait ask the owners of the rule's keys. spec: exa-1
+    pub fn asks_owner(&self, rule: &Rule) -> bool {
+        (self.exact || rule.pace == Pace::Paced) && rule.mode == crate::Mode::Enforce
     }
 
     /// Whether `rule` has an error budget of its own.

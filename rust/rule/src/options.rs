@@ -60,7 +60,7 @@ pub static OPTIONS: &[RuleOption] = &[
     spec("mode", |s| &mut s.mode, |r, _| text(r.mode_word())).or(|_, _| text("enforce")),
     structured("if_flag", |r, _| flag(r, "if_flag")),
     structured("unless_flag", |r, _| flag(r, "unless_flag")),
-    spec("pace", |s| &mut s.pace, |r, _| text(r.pace.word())).or(|_, _| text("fast")),
+    spec("pace", |s| &mut s.pace, |r, e| text(e.pace_word(r))).or(|_, _| text("fast")),
     spec("members", |s| &mut s.members, |r, _| text(r.pace.members()?)),
     structured("last", |r, _| Some(r.last.to_string())).or(FALSE),
     spec("error_budget", |s| &mut s.error_budget,
@@ -136,6 +136,9 @@ impl Extensions {
     /// value `reference` or `tree`.
     pub fn describe(&self, rule: &Rule) -> String {
         let mut line = rule.describe();
+        if self.exact {
+            line += " pace=exact";
+        }
         for option in OPTIONS
             .iter()
             .filter(|o| matches!(o.input, Input::Extension(_)))
@@ -195,6 +198,10 @@ impl Draft {
         }
         let budget = self.spec.error_budget.as_deref().map(parse_ppm);
         self.extensions.error_budget_explicit = budget == Some(Ok(DEFAULT_ERROR_BUDGET_PPM));
+        if option.key == "pace" {
+            let exact = self.spec.pace.take_if(|pace| pace == crate::pace::EXACT);
+            self.extensions.exact = exact.is_some();
+        }
     }
 
     /// Whether [`Draft::extensions`] differs from its default, or one of its options was given an

@@ -10,6 +10,9 @@ const HITS_PER_MEMBER_MIN: u64 = 4;
 /// The largest value of `members`.
 const MEMBERS_MAX: u32 = 65_535;
 
+/// The value of `pace` that sets [`crate::Extensions::exact`].
+pub(crate) const EXACT: &str = "exact";
+
 /// How the members share a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 pub enum Pace {
@@ -31,7 +34,7 @@ pub enum Pace {
 }
 
 impl Pace {
-    /// The valid values of `pace`.
+    /// The values of `pace` that a [`crate::RuleSpec`] takes. Policies also take `exact`.
     pub const WORDS: [&'static str; 3] = ["fast", "paced", "strict"];
 
     /// The value as written in a configuration.
@@ -108,8 +111,7 @@ pub(crate) fn check_pace(
         return Some(RuleError::Conflict {
             first: "burst",
             second: "pace",
-            why: "a token bucket has no window to share; use window= instead of burst=, or \
-                  pace=fast",
+            why: "a token bucket has no window to share; use pace=exact or fast",
         });
     }
     let members = pace.members()?;
@@ -118,7 +120,7 @@ pub(crate) fn check_pace(
             first: "tiers",
             second: "pace",
             why:
-                "a strict rule has one limit to divide; use pace=fast or paced, or a rule per tier",
+                "a strict rule has one limit to divide; use pace=fast or exact, or a rule per tier",
         });
     }
     let limit = u64::from(algorithm?.limit());
@@ -128,7 +130,7 @@ pub(crate) fn check_pace(
         text: members.to_string(),
         why: format!(
             "a strict rule needs {HITS_PER_MEMBER_MIN} hits per member, {least} in total, \
-             but its limit is {limit}; raise the rate or the window, or use pace=paced"
+             but its limit is {limit}; raise the rate or the window, or use pace=exact"
         ),
     })
 }

@@ -331,8 +331,9 @@ impl Validator<'_> {
 
     fn pace(&mut self) -> Option<Pace> {
         let spec = self.spec;
+        let words = ["fast", crate::pace::EXACT, "paced", "strict"];
         if let Some(text) = spec.pace.as_deref().filter(|t| !Pace::WORDS.contains(t)) {
-            self.unknown_word("pace", text, &Pace::WORDS, "fast, paced, strict");
+            self.unknown_word("pace", text, &words, "fast, exact, paced, strict");
             return None;
         }
         let errors_before = self.errors.len();

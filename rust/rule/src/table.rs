@@ -52,6 +52,7 @@ pub struct RuleTable {
     replacing: Replacing,
     /// Whether any rule is unlimited.
     shields: bool,
+    any_exact: bool,
 }
 
 impl RuleTable {
@@ -108,6 +109,7 @@ impl RuleTable {
             paths,
             requests: RequestIndex::new(&rules, &compiled),
             compiled,
+            any_exact: rules.iter().zip(&extensions).any(|(r, e)| e.asks_owner(r)),
             replacing: Replacing::of(&rules, &extensions),
             forest: Forest::new(&rules, &extensions),
             extensions,
@@ -130,6 +132,18 @@ impl RuleTable {
     pub fn lineage(&self, rule: RuleIdx) -> Option<u64> {
         let stable = self.key_identities.get(usize::from(rule))?;
         (*stable != self.identities[usize::from(rule)]).then(|| stable.short())
+    }
+
+    /// Whether any rule has an [`RuleTable::exact_name`].
+    #[inline]
+    pub fn any_exact(&self) -> bool {
+        self.any_exact
+    }
+
+    /// The wire name of a rule's counters, if their owners are asked: [`Extensions::asks_owner`].
+    pub fn exact_name(&self, rule: RuleIdx) -> Option<u64> {
+        let asks = self.extensions(rule).asks_owner(self.rule(rule)?);
+        asks.then(|| self.key_identities[usize::from(rule)].short())
     }
 
     /// The counter key of a descriptor that matched `rule`, in reset generation `era`. `None` if

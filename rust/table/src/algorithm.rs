@@ -201,9 +201,9 @@ impl<M: Mem> Table<M> {
         op: RowOp,
         now_ns: u64,
     ) -> Option<Verdict> {
-        let RowOp { hits, limit, act } = op;
+        let (hits, limit, act) = (op.hits, op.limit, op.act);
         match (&sub.plan, limit) {
-            (Plan::Window(plan), _) if sub.shares => {
+            (Plan::Window(plan), _) if sub.shares && !op.ignores_shares => {
                 self.charge_shared(sub, plan, fmt, spot, op, now_ns)
             }
             (Plan::Window(plan), None) => {

@@ -35,6 +35,7 @@ pub(crate) struct RowOp {
     /// Overrides the rule's limit.
     pub(crate) limit: Option<u32>,
     pub(crate) act: Act,
+    pub(crate) ignores_shares: bool,
 }
 
 /// A further check on hits that fit in the window.

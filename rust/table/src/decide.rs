@@ -76,6 +76,7 @@ impl<M: Mem> Table<M> {
             hits: 0,
             limit: None,
             act: Act::Read,
+            ignores_shares: false,
         };
         self.peek(sub, key, op, now_ns).0.reading
     }
@@ -375,6 +376,7 @@ impl Charge {
             hits,
             limit: self.limit,
             act,
+            ignores_shares: self.ignores_shares,
         }
     }
 

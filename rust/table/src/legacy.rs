@@ -59,6 +59,7 @@ impl<M: Mem> Table<M> {
         let twin = self.sub(rule).and_then(|sub| self.twin(sub));
         if let Some(twin) = twin.filter(|_| self.has_legacy_peers()) {
             let op = RowOp {
+                ignores_shares: false,
                 hits,
                 limit: None,
                 act: Act::Saturate,

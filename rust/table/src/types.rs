@@ -80,6 +80,8 @@ pub struct Charge {
     pub fail_open: Option<FailOpen>,
     /// See [`Charge::with_overdraft`].
     pub(crate) overdraft: Option<Overdraft>,
+    /// See [`Charge::ignoring_shares`].
+    pub(crate) ignores_shares: bool,
     /// Where the row was when it was read.
     pub(crate) spot: Option<crate::word::Spot>,
     /// Hits to reserve after equal keys were merged; `None` when merged into another charge.
@@ -105,6 +107,7 @@ impl Charge {
             }),
             fail_open: None,
             overdraft: None,
+            ignores_shares: false,
             spot: None,
             merged: Some(hits),
         }
@@ -126,6 +129,16 @@ impl Charge {
     pub fn with_limit(self, limit: u32) -> Charge {
         let limit = Some(limit);
         Charge { limit, ..self }
+    }
+
+    /// The same charge, decided as `fast` if its rule is `paced`. spec: exa-1
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn ignoring_shares(self, ignores_shares: bool) -> Charge {
+        Charge {
+            ignores_shares,
+            ..self
+        }
     }
 
     /// The same charge for a cost that is already spent: its hits are recorded even when the

@@ -2,6 +2,7 @@
 //! iterating over its sections cannot fail.
 
 use crate::error::WireError;
+use crate::grants::{Segment, GRANTS_KIND};
 use crate::header::{split_header, Header};
 use crate::limits::{MAX_SECTIONS_PER_FRAME, TRAILER_BYTES};
 use crate::section::{read_section, Section};
@@ -36,6 +37,12 @@ impl<'a> Frame<'a> {
         Tombstone::decode_all(self.extension(TOMBSTONES_KIND)?).ok()
     }
 
+    /// The frame's grants section, if it holds a readable one. spec: wire-93
+    #[doc(hidden)]
+    pub fn grants(&self) -> Option<Segment> {
+        Segment::decode(self.extension(GRANTS_KIND)?).ok()
+    }
+
     /// The body of the first section of a kind that [`Section`] has no variant for.
     fn extension(&self, wanted: u8) -> Option<&'a [u8]> {
         let mut cursor = Cursor::new(self.sections);
@@ -48,7 +55,7 @@ impl<'a> Frame<'a> {
         None
     }
 
-    /// How many sections are [`Section::Unknown`], status and tombstones included. spec: wire-14
+    /// How many sections are [`Section::Unknown`], including those with an accessor. spec: wire-14
     pub fn unknown_sections(&self) -> usize {
         self.unknown
     }

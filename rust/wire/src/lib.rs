@@ -18,6 +18,7 @@ mod body;
 mod decode;
 mod digest;
 mod error;
+mod grants;
 mod header;
 pub mod limits;
 mod register;
@@ -38,6 +39,8 @@ pub use body::{
 pub use decode::{decode, Frame, Sections};
 pub use digest::{origin_weight, partition_of, row_digest};
 pub use error::{WireError, WriteError};
+#[doc(hidden)]
+pub use grants::{Message, Segment};
 pub use header::{
     peek_header, Header, FLAG_INTRODUCTION, FLAG_SIGNED, FLAG_SPARSE, FLAG_WANT_ACK, VERSION,
     VERSION_WITH_STATUS,

@@ -31,11 +31,13 @@ pub struct Status {
     pub legacy_for_s: u32,
     /// The sender is handing its counts over, and will stop.
     pub leaving: bool,
+    /// The sender has rules with `pace: exact`, and takes grants sections.
+    pub exact: bool,
 }
 
 impl Status {
     /// The longest encoding, section header included.
-    pub const MAX_BYTES: usize = 3 + 4 + 3 * 10 + 3 * 5 + 1;
+    pub const MAX_BYTES: usize = 3 + 4 + 3 * 10 + 3 * 5 + 2;
 
     /// Bytes after the known fields belong to a later release and are ignored.
     pub(crate) fn read(body: &[u8]) -> Result<Status, WireError> {
@@ -50,6 +52,7 @@ impl Status {
             snapshot_served: body.varint_u32(WireError::BadSection)?,
             legacy_for_s: body.varint_u32(WireError::BadSection)?,
             leaving: body.u8(WireError::BadSection) == Ok(1),
+            exact: body.u8(WireError::BadSection) == Ok(1),
         })
     }
 }
@@ -68,8 +71,10 @@ impl FrameWriter<'_> {
             out.varint(u64::from(status.snapshot_wanted));
             out.varint(u64::from(status.snapshot_served));
             out.varint(u64::from(status.legacy_for_s));
-            if status.leaving {
-                out.u8(1);
+            match (status.leaving, status.exact) {
+                (false, false) => {}
+                (true, false) => out.u8(1),
+                (leaving, true) => out.bytes(&[leaving.into(), 1]),
             }
             Ok(())
         })
@@ -93,6 +98,7 @@ mod tests {
                 snapshot_served: u32::MAX - 1,
                 legacy_for_s: u32::MAX - 2,
                 leaving: host_offset_ms < 0,
+                exact: host_offset_ms % 2 != 0,
             };
             let mut buf = [0; MAX_FRAME_BYTES];
             let mut writer = FrameWriter::new(&mut buf, &Header::new(1, 2, 3, 4), None).unwrap();

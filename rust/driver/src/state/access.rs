@@ -53,6 +53,11 @@ impl StateLink {
         }
     }
 
+    /// Whether the member has no cluster, and its counts are loaded.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.persistence.standalone && !self.persistence.status.is_loading()
+    }
+
     /// Whether the socket must stay unbound: always for a standalone member, and otherwise until
     /// the first load is done, so that peers are offered the restored counts.
     pub(crate) fn holds_gossip(&self) -> bool {

@@ -226,10 +226,11 @@ fn explain(admin: &impl Admin, request: &Request) -> Result<Response, Response> 
     let hits = query.number("hits")?.unwrap_or(1);
     match (query.one("domain")?, descriptors.len()) {
         (None, _) | (_, 0) => Err(query.error("a domain and a descriptor are needed")),
-        (Some(domain), ..=DESCRIPTORS_MAX) => Ok(Response::json(
-            200,
-            &admin.explain(domain, &descriptors, hits),
-        )),
+        (Some(domain), ..=DESCRIPTORS_MAX) => {
+            let mut explanation = admin.explain(domain, &descriptors, hits);
+            crate::exact::report::name_owners(&mut explanation, admin);
+            Ok(Response::json(200, &explanation))
+        }
         _ => Err(query.error(&format!("more than {DESCRIPTORS_MAX} descriptors"))),
     }
 }

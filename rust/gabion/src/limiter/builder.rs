@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use gabion_driver::StateFile;
 
@@ -9,6 +10,7 @@ use super::inner::Inner;
 use super::settings::{Settings, Source};
 use super::Limiter;
 use crate::cluster::{Cluster, STANDALONE};
+use crate::exact::Timeout;
 use crate::runtime::{Error, Options};
 use crate::sampling::{Samples, EVERY_DEFAULT};
 
@@ -29,6 +31,7 @@ impl Builder {
                 domain: None,
                 memory: 16 << 20,
                 ordinal: None,
+                exact_timeout: Timeout::default(),
                 cluster: None,
             },
             state_file: None,
@@ -70,6 +73,14 @@ impl Builder {
     /// Sets this member's unique ordinal, from 0. Required by `pace: strict`.
     pub fn ordinal(mut self, ordinal: u32) -> Self {
         self.settings.ordinal = Some(ordinal);
+        self
+    }
+
+    /// Sets how long a request waits for the owners of exact keys: `min` plus four round trips for
+    /// each key, but at most `max`. The defaults are 50 and 500 ms.
+    pub fn exact_timeout(mut self, min: Duration, max: Duration) -> Self {
+        let ns = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
+        self.settings.exact_timeout = Timeout::new(ns(min), ns(max));
         self
     }
 

@@ -6,17 +6,19 @@ use std::time::{Duration, Instant};
 
 use gabion_rule::Rule;
 use serde_json::Value;
+use smallvec::SmallVec;
 
 use super::decision::Decision;
 use super::lanes::Lanes;
 use super::policy::{Labels, Policy};
-use super::request::{Attributes, Reporter, Request};
+use super::request::{Attributes, Pass, Reporter, Request};
 use super::settings::{Settings, Source};
 use crate::admin::{Descriptor, Response};
+use crate::exact::Permit;
 use crate::instance::Instance;
 use crate::metrics::Scrape;
 use crate::pipeline::Entry;
-use crate::runtime::{blocking, lock, Adapter, Error, Options, Runtime};
+use crate::runtime::{blocking, lock, Adapter, Error, Options, Runtime, Throttle};
 use crate::sampling::{is_due, Samples};
 use crate::stats::Cause;
 
@@ -56,6 +58,7 @@ impl Inner {
                 labels,
                 samples,
                 unmatched_logged: 0.into(),
+                local_checks: Throttle::new(),
             },
             settings: Mutex::new((settings, source.path)),
             lent: OnceLock::new(),
@@ -73,12 +76,36 @@ impl Inner {
                 return decision;
             }
         }
-        self.run(&[Attributes::of(&[entry])], 1, is_sampled)
+        self.run(&[Attributes::of(&[entry])], 1, is_sampled, Pass::Local)
     }
 
     /// Without [`Attributes::own`], it charges for a response and counts no request.
-    pub(super) fn decide(&self, descriptors: &[Attributes<'_>], hits: u64) -> Decision<'_> {
-        self.run(descriptors, hits, self.is_sampled())
+    pub(crate) fn decide_in(
+        &self,
+        descriptors: &[Attributes<'_>],
+        hits: u64,
+        pass: Pass<'_>,
+    ) -> Decision<'_> {
+        self.run(descriptors, hits, self.is_sampled(), pass)
+    }
+
+    /// Charges the rules with `charge: {after: response}`, and ends the request's grants.
+    pub(super) fn charge_response(
+        &self,
+        descriptors: SmallVec<[SmallVec<[Entry<'_>; 32]>; 1]>,
+        status: u16,
+        permit: Option<&mut Permit>,
+    ) {
+        let status = status.to_string();
+        let with_status = |each: &[_]| [&[(&b"status"[..], status.as_bytes())], each].concat();
+        let all = Vec::from_iter(descriptors.iter().map(|each| with_status(each)));
+        let all = Vec::from_iter(all.iter().map(|all| Attributes { all, own: None }));
+        let _ = self.decide_in(&all, 1, Pass::Response(permit));
+    }
+
+    #[cfg(feature = "exact")]
+    pub(crate) fn owners(&self) -> &crate::exact::Owners {
+        &self.runtime.engine().owners
     }
 
     #[inline]
@@ -88,7 +115,13 @@ impl Inner {
     }
 
     #[inline(never)]
-    fn run(&self, descriptors: &[Attributes<'_>], hits: u64, is_sampled: bool) -> Decision<'_> {
+    fn run(
+        &self,
+        descriptors: &[Attributes<'_>],
+        hits: u64,
+        is_sampled: bool,
+        mut pass: Pass<'_>,
+    ) -> Decision<'_> {
         let (engine, started) = (self.runtime.engine(), is_sampled.then(Instant::now));
         let decision = engine.decide(|policy, weight| {
             let request = Request {
@@ -97,8 +130,11 @@ impl Inner {
                 hits,
                 is_sampled,
             };
-            request.decide(engine, &self.reporter, weight)
+            request.decide(engine, &self.reporter, weight, &mut pass)
         });
+        if matches!(pass, Pass::First(claims) if !claims.is_empty()) {
+            return decision;
+        }
         if descriptors.iter().all(|each| each.own.is_some()) {
             let tally = &engine.warnings.tally;
             tally.requests(!decision.is_allowed()).add(1);

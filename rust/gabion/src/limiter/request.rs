@@ -11,9 +11,12 @@ use serde_json::Value;
 
 use super::decision::Decision;
 use super::policy::{Labels, Policy};
+use crate::exact::{Claim, Hold, Permit};
 use crate::explain::Explanation;
-use crate::pipeline::{Batch, Check, Descriptor, Entry, Finding, Matched, Rules as _, Store};
-use crate::runtime::{Counters, Engine, OwnWords, Take, VerdictLine};
+use crate::pipeline::{
+    Batch, Check, Descriptor, Entry, Finding, Matched, Rules as _, Store, Summary,
+};
+use crate::runtime::{Counters, Engine, OwnWords, Take, Throttle, VerdictLine};
 use crate::sampling::text::{fnv1a, FNV_START};
 use crate::sampling::Samples;
 use crate::stats::{Counter, Said};
@@ -23,11 +26,11 @@ const DENIALS_PER_SECOND: u16 = 10;
 
 /// One descriptor of a request.
 #[derive(Clone, Copy)]
-pub(super) struct Attributes<'r> {
+pub(crate) struct Attributes<'r> {
     /// What `match: request` rules see.
-    pub(super) all: &'r [Entry<'r>],
+    pub(crate) all: &'r [Entry<'r>],
     /// What other rules see; they are not evaluated after the response.
-    pub(super) own: Option<&'r [Entry<'r>]>,
+    pub(crate) own: Option<&'r [Entry<'r>]>,
 }
 
 impl<'r> Attributes<'r> {
@@ -37,12 +40,26 @@ impl<'r> Attributes<'r> {
     }
 }
 
+/// Which step of a request a decision is.
+#[cfg_attr(not(feature = "exact"), allow(dead_code))] // only async checks take two passes
+pub(crate) enum Pass<'p> {
+    /// The only one, of a check that cannot wait.
+    Local,
+    /// The first. If it leaves any claims here, it has decided nothing.
+    First(&'p mut Vec<Claim>),
+    /// The second, once the owners have ruled.
+    Second(&'p mut Permit),
+    /// The charge for the response.
+    Response(Option<&'p mut Permit>),
+}
+
 /// What a limiter needs to describe its decisions. It outlives reloads.
 pub(super) struct Reporter {
     pub(super) labels: Labels,
     pub(super) samples: Samples,
     /// One bit for each hash of the attribute names of a check that matched no rule.
     pub(super) unmatched_logged: AtomicU64,
+    pub(super) local_checks: Throttle,
 }
 
 /// One request under one policy.
@@ -62,22 +79,38 @@ impl Request<'_> {
         engine: &Engine<Policy>,
         reporter: &'l Reporter,
         weight: &mut HitWeight,
+        pass: &mut Pass<'_>,
     ) -> Decision<'l> {
+        let is_first = !matches!(pass, Pass::Second(_));
         let (policy, warnings, mut batch) = (self.policy, &engine.warnings, Batch::default());
         let stats = |rule: RuleIdx| &policy.states[usize::from(rule)].stats;
         let skipped = |at: usize, rule, why| {
-            let is_request = |_: &_| self.descriptors[at].own.is_some();
+            let is_request = |_: &_| is_first && self.descriptors[at].own.is_some();
             if let Some(counter) = Counter::of_skipped(why).filter(is_request) {
                 stats(rule).add(counter, 1);
             }
         };
         let domain = (policy.domain.as_bytes(), Scan::Indexed);
         self.select(&mut batch, domain, skipped, |own, matched| {
-            if warnings.report_match(matched) {
+            if is_first && warnings.report_match(matched) {
                 reporter.unmatched(own);
             }
         });
-        let now_ns = engine.clock.now_ns();
+        let (now_ns, rules) = (engine.clock.now_ns(), &policy.ruleset.rules);
+        let names = &|check: &Check| rules.exact_name(check.rule);
+        match pass {
+            _ if !rules.any_exact() => {}
+            Pass::Local => self.warn_if_inexact(engine, &batch, reporter, now_ns),
+            Pass::First(claims) => {
+                **claims =
+                    (engine.owners).claims(&mut batch, (names, Hold::Response), self, now_ns);
+                if !claims.is_empty() {
+                    return Decision::new(policy, &reporter.labels, &Summary::default());
+                }
+            }
+            Pass::Second(permit) => batch.apply(names, permit.rulings()),
+            Pass::Response(_) => {}
+        }
         let summary = batch.decide(self, now_ns, |finding, denied| {
             let add = |counter, n| stats(finding.check.rule).add(counter, n);
             count(engine, finding, denied, weight, add);
@@ -85,10 +118,47 @@ impl Request<'_> {
                 self.show(finding, &reporter.samples, now_ns);
             }
         });
+        match pass {
+            Pass::Second(permit) => permit.settle(names, &summary, now_ns),
+            Pass::Response(Some(permit)) => permit.settle_response(names, &summary, now_ns),
+            _ => {}
+        }
         if let Some(counters) = &policy.ruleset.counters {
             warnings.report_evictions(counters);
         }
         Decision::new(policy, &reporter.labels, &summary).with_options(policy, &summary)
+    }
+
+    /// Warns about a synchronous check that an exact rule, or a small paced one, handles badly.
+    // spec: exa-1
+    #[cold]
+    fn warn_if_inexact(&self, engine: &Engine<Policy>, batch: &Batch, by: &Reporter, now_ns: u64) {
+        let (rules, counters) = (&self.policy.ruleset.rules, &self.policy.ruleset.counters);
+        let members = u32::from(counters.as_ref().map_or(0, |table| table.crowd().members));
+        let asked = batch
+            .checks
+            .iter()
+            .filter(|check| rules.exact_name(check.rule).is_some());
+        for check in asked.filter(|_| engine.owners.is_asking()) {
+            let (rule, plan) = (
+                &rules.rules()[usize::from(check.rule)].name,
+                &self.policy.plans,
+            );
+            let limit = check.limit.unwrap_or(plan[usize::from(check.rule)].limit());
+            if rules.extensions(check.rule).exact {
+                if by.local_checks.pass(now_ns) {
+                    let text = "a synchronous check decided an exact rule locally; use check_async";
+                    tracing::warn!(event = "exact_checked_locally", rule, "{text}");
+                }
+            } else if members > 1 && limit < 2 * members && by.local_checks.pass(now_ns) {
+                tracing::warn!(
+                    event = "paced_limit_too_small",
+                    rule,
+                    "a limit of {limit} is too small to divide among {members} members, so \
+                     synchronous checks are denied below it; use check_async"
+                );
+            }
+        }
     }
 
     /// How the request would be decided in `domain`. Charges and counts nothing.

@@ -12,6 +12,7 @@ use gabion_rule::{Rule, RuleTable};
 
 use super::policy::Rules;
 use crate::cluster::Cluster;
+use crate::exact::Timeout;
 use crate::files;
 use crate::runtime::{Error, Setup};
 use crate::specs::TableSpecs;
@@ -43,6 +44,7 @@ pub(super) struct Settings {
     pub(super) domain: Option<String>,
     pub(super) memory: usize,
     pub(super) ordinal: Option<u32>,
+    pub(super) exact_timeout: Timeout,
     /// Its peers are taken by the first setup.
     pub(super) cluster: Option<Cluster>,
 }
@@ -88,6 +90,7 @@ impl Settings {
             table_bytes: self.memory,
             cluster,
             keep_peers: true,
+            exact_timeout: self.exact_timeout,
             notices: policy.notices.iter().map(ToString::to_string).collect(),
         };
         Ok((rules, setup))

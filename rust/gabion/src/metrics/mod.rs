@@ -84,11 +84,12 @@ impl Scrape {
         let rows = summary.tables.iter().map(|(_, stats)| stats.rows).sum();
         let series = rules::gather(instance, rules_max, rows);
         let count = instance.rules().rules().len();
-        let repeat = I::REPEATS_GOSSIP_EVENTS;
+        let (repeat, exact) = (I::REPEATS_GOSSIP_EVENTS, instance.exact().clone());
         Self(vec![samples(instance.samples())]).with(move |page| {
             lifecycle(&summary, page)?;
             requests(&summary, rules_max, page)?;
             rules::write(&series, count, page)?;
+            rules::write_exact(&series, &exact, page)?;
             tables(&summary.tables, page)?;
             state_file(&summary, page)?;
             gossip::write(&summary.gossip, peers_max, page)?;

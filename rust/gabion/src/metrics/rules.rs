@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use gabion_rule::Rate;
+use serde_json::Value;
 
 use super::{label, seconds, Page, OTHERS};
+use crate::exact::{report::Exactness, Waited};
 use crate::instance::{override_name, Instance, Limit, OVERRIDE_DOMAIN};
 use crate::stats::{RuleCounts, LEFT_OUT};
 
@@ -32,6 +34,8 @@ pub(super) struct Series {
     bound_hits: u64,
     staleness_ns: u64,
     conditional: bool,
+    /// Whether all its rules that ask owners are exact at present.
+    is_exact: Option<bool>,
     /// Limit, error budget and refill rate; set only for a rule with its own series.
     settings: Option<(u64, f64, Option<f64>)>,
 }
@@ -81,6 +85,9 @@ pub(super) fn gather(instance: &impl Instance, series_max: usize, table_rows: u6
         series.live += limit.live_keys(now_ns, rows_max);
         series.bound_hits = series.bound_hits.max(bound.bound_hits);
         series.staleness_ns = series.staleness_ns.max(bound.staleness_ns);
+        if let Some(exact) = Exactness::of(instance, limit.index) {
+            series.is_exact = Some(series.is_exact != Some(false) && exact.reason().is_none());
+        }
         series.conditional |= limit.rule.is_some_and(|rule| {
             rule.matching == gabion_rule::Matching::Request
                 || !rules.is_plain(index)
@@ -153,4 +160,25 @@ pub(super) fn write(all: &[Series], rules: usize, page: &mut Page<'_, '_>) -> fm
         "Refill rate of the rule's token bucket",
         settings().filter_map(|(labels, (.., refill))| Some((labels, refill?))),
     )
+}
+
+/// Writes the families of `pace: exact`, if any rule asks owners.
+pub(super) fn write_exact(all: &[Series], exact: &Value, page: &mut Page<'_, '_>) -> fmt::Result {
+    let rules = all
+        .iter()
+        .filter_map(|s| Some((s.labels(), u64::from(s.is_exact?))));
+    if rules.clone().next().is_none() {
+        return Ok(());
+    }
+    let help = "1 if the rule is exact at present; the snapshot says why not";
+    page.gauges("gabion_rule_exact", help, rules)?;
+    let count = |name| exact["decisions"][name].as_u64().unwrap_or(0);
+    let results = Waited::ALL.map(|(_, name)| ([("result", name)], count(name)));
+    let help = "Requests that waited for owners; all but granted and denied were decided locally";
+    page.counters("gabion_exact_decisions", help, results)?;
+    let owners = exact["owners"].as_array().map_or(1, Vec::len) as u64;
+    page.gauge("gabion_exact_owners", "Members that own keys", owners)?;
+    let timeout = exact["timeout_ms"].as_f64().unwrap_or(0.0) / 1e3;
+    let help = "How long a request now waits for one owner";
+    page.gauge("gabion_exact_timeout_seconds", help, timeout)
 }

@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use gabion_driver::DriverSnapshot;
 use gabion_rule::{KeyHasher, OverrideUnit, Rule, RuleIdx, RuleTable};
@@ -71,6 +71,7 @@ pub struct View<R: Deref<Target: Adapter>> {
     adapter: R,
     policy: Arc<<R::Target as Adapter>::Policy>,
     gossip: Option<Arc<DriverSnapshot>>,
+    exact: OnceLock<Value>,
 }
 
 impl<R: Deref<Target: Adapter>> View<R> {
@@ -79,6 +80,7 @@ impl<R: Deref<Target: Adapter>> View<R> {
         Self {
             policy: adapter.runtime().engine().policy(),
             gossip: adapter.runtime().gossip().map(|driver| driver.snapshot()),
+            exact: OnceLock::new(),
             adapter,
         }
     }
@@ -137,6 +139,11 @@ impl<R: Deref<Target: Adapter>> Instance for View<R> {
 
     fn samples(&self) -> Option<&Samples> {
         self.adapter.samples()
+    }
+
+    fn exact(&self) -> &Value {
+        let owners = &self.adapter.runtime().engine().owners;
+        self.exact.get_or_init(|| owners.json())
     }
 }
 

@@ -11,6 +11,7 @@ use arc_swap::ArcSwap;
 use gabion_driver::{ClusterClock, HitWaker, HitWeight};
 
 use super::warnings::Warnings;
+use crate::exact::Owners;
 use crate::stats::Cause;
 
 /// The longest wait of a reload for the last decision under the old policy.
@@ -30,6 +31,8 @@ pub struct Engine<P> {
     pub clock: Arc<ClusterClock>,
     /// Counts requests, and reports those that were not counted.
     pub warnings: Warnings,
+    /// Answers for the keys of exact rules.
+    pub owners: Owners,
     pub(super) waker: OnceLock<Arc<HitWaker>>,
 }
 
@@ -50,6 +53,7 @@ impl<P> Engine<P> {
             earlier: Mutex::default(),
             clock,
             warnings,
+            owners: Owners::default(),
             waker: OnceLock::new(),
         }
     }

@@ -49,6 +49,8 @@ pub struct Runtime<P> {
     hasher: KeyHasher,
     registry: Arc<Registry>,
     driver: ArcSwapOption<DriverHandle>,
+    /// Whether there is no cluster.
+    is_alone: bool,
     persistence: Option<Persistence>,
     /// Locked for the whole of a reload.
     installed: Mutex<Installed>,
@@ -87,14 +89,14 @@ impl<P: Policy> Runtime<P> {
         &self.engine
     }
 
-    /// The driver, which may only keep the state file.
+    /// The driver, which without a cluster only keeps the state file and counts requests in flight.
     pub fn driver(&self) -> Option<Arc<DriverHandle>> {
         self.driver.load_full()
     }
 
     /// The driver, if this member is in a cluster.
     pub fn gossip(&self) -> Option<Arc<DriverHandle>> {
-        self.driver().filter(|_| !self.is_standalone())
+        self.driver().filter(|_| !self.is_alone)
     }
 
     /// Whether there is a state file but no cluster.
@@ -163,7 +165,7 @@ impl<P: Policy> Runtime<P> {
         self.start_draining();
         self.driver().is_none_or(|driver| {
             let left = driver.shutdown(timeout);
-            if !left && !self.is_standalone() {
+            if !left && !self.is_alone {
                 tracing::warn!(
                     event = "leave_timeout",
                     "gossip did not end in time; peers will time this member out"

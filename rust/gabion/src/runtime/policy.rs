@@ -1,6 +1,6 @@
 //! What a reload replaces. A policy never changes, so a request is decided by one configuration.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use gabion_rule::policy::FlagSpec;
@@ -25,6 +25,11 @@ pub trait Policy: Send + Sync + 'static {
     /// The units of the limit overrides that requests may bring.
     fn overrides(&self) -> &[OverrideUnit] {
         &[]
+    }
+
+    /// The wire names of the limiters whose owners are asked.
+    fn exact_names(&self) -> BTreeSet<u64> {
+        crate::exact::names(&self.ruleset().rules)
     }
 
     /// The same configuration, with the same statistics, on another table.

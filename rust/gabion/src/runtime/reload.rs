@@ -153,6 +153,7 @@ impl<P: Policy> Runtime<P> {
         let (changes, rules) = (changes(&before.ruleset().rules, rules), rules.rules().len());
         drop(before);
         let (counts, switched, gossip_rested) = self.migrate(&installed, policy, table, next);
+        self.configure_owners(&mut installed, setup.exact_timeout);
         self.notices.store(Arc::new(setup.notices.clone()));
         Ok(Applied {
             changes,

@@ -11,7 +11,8 @@ use gabion_table::{Table, TableError};
 
 use super::warnings::Remedy;
 use super::{lock, Counters, Engine, Installed, Link, Policy, Resources, Runtime, Warnings};
-use crate::cluster::{key_secret, Cluster, Host};
+use crate::cluster::{key_secret, Cluster, Host, STANDALONE};
+use crate::exact::{holds_grants, Timeout};
 use crate::specs::TableSpecs;
 
 /// Why a limiter could not be built or reloaded.
@@ -74,6 +75,8 @@ pub struct Setup {
     pub keep_peers: bool,
     /// What the operator should know about the configuration.
     pub notices: Vec<String>,
+    /// How long a request waits for the owners of exact keys.
+    pub exact_timeout: Timeout,
 }
 
 impl<P: Policy> Runtime<P> {
@@ -108,6 +111,7 @@ impl<P: Policy> Runtime<P> {
             hasher,
             registry,
             driver: None.into(),
+            is_alone: matches!(secret, KeySecret::Generated(_)),
             persistence: persistence(options.state_file, secret),
             installed: Mutex::new(Installed {
                 specs: setup.specs,
@@ -119,11 +123,37 @@ impl<P: Policy> Runtime<P> {
             started: Instant::now(),
             draining: false.into(),
         };
+        let mut installed = lock(&runtime.installed);
         if let Some((cluster, counters)) = setup.cluster.zip(counters) {
-            let mut installed = lock(&runtime.installed);
             installed.link = Some(runtime.start_driver(cluster, &installed.specs, counters)?);
         }
+        runtime.configure_owners(&mut installed, setup.exact_timeout);
+        drop(installed);
         Ok(runtime)
+    }
+
+    /// Tells the driver which rules of the active policy are exact.
+    pub(super) fn configure_owners(&self, installed: &mut Installed, timeout: Timeout) {
+        let policy = self.engine.policy();
+        let is_needed = !self.is_alone || holds_grants(&policy.ruleset().rules);
+        let counters = policy.ruleset().counters.clone();
+        if let (true, None, Some(counters)) =
+            (is_needed && self.is_alone, &installed.link, counters)
+        {
+            let started = self.start_driver(Cluster::new(STANDALONE), &installed.specs, counters);
+            installed.link = started
+                .inspect_err(|error| {
+                    tracing::error!(
+                        event = "gossip_start_failed",
+                        "requests in flight are not counted: {error}"
+                    );
+                })
+                .ok();
+        }
+        if let Some(driver) = self.driver() {
+            let names = is_needed.then(|| policy.exact_names()).unwrap_or_default();
+            self.engine.owners.configure(driver.exact(), names, timeout);
+        }
     }
 
     /// Returns when the state file, if any, is loaded.
@@ -137,6 +167,12 @@ impl<P: Policy> Runtime<P> {
         let members_hint = cluster.peers.expected();
         let mut host = Host::new(&self.engine.clock, &self.registry);
         host.persistence.clone_from(&self.persistence);
+        if self.is_alone && host.persistence.is_none() {
+            let memory = Persistence::in_memory(KeySecret::Shared(self.hasher.clone()));
+            host.persistence
+                .insert(memory.map_err(DriverError::Thread)?)
+                .standalone = true;
+        }
         let (driver, replacer) = cluster.start_and_load(counters, specs, host)?;
         self.engine.waker.get_or_init(|| driver.attach_waker());
         self.driver.store(Some(Arc::new(driver)));

@@ -51,7 +51,7 @@ impl Membership {
         links.map(|link| link.addr)
     }
 
-    pub(super) fn has_other_secret(&self, link: &Link) -> bool {
+    pub(crate) fn has_other_secret(&self, link: &Link) -> bool {
         let theirs = link.status.peer().map_or(0, |peer| peer.key_fingerprint);
         theirs != 0 && self.key_fingerprint != 0 && theirs != self.key_fingerprint
     }

@@ -495,7 +495,7 @@ impl Node {
             .map_or(0, |id| self.cx.cells.cell(id).own)
     }
 
-    fn cell_of(&self, limiter: RuleIdx, key: Key, epoch: u64) -> Option<u32> {
+    pub(super) fn cell_of(&self, limiter: RuleIdx, key: Key, epoch: u64) -> Option<u32> {
         self.cx
             .cells
             .find(self.cx.cells.shelf_at(limiter, epoch)?, key)

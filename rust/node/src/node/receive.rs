@@ -65,15 +65,19 @@ impl Node {
         if h.version < gabion_wire::VERSION_WITH_STATUS {
             self.membership.on_legacy_frame(&mut self.cx);
         }
-        let (status, tombstones) = (frame.status(), frame.tombstones());
+        let (status, tombstones, segment) = (frame.status(), frame.tombstones(), frame.grants());
         self.cx.stats.sections_unknown += frame.unknown_sections() as u64
             - u64::from(status.is_some())
-            - u64::from(tombstones.is_some());
+            - u64::from(tombstones.is_some())
+            - u64::from(segment.is_some());
         if let Some(tombstones) = tombstones {
             self.on_tombstones(at, &tombstones);
         }
         if let Some(status) = status {
             self.on_status(at, h, status);
+        }
+        if let Some(segment) = segment {
+            self.on_segment(at, segment);
         }
         for section in frame.sections() {
             let (membership, repair, cx) = (&mut self.membership, &mut self.repair, &mut self.cx);
@@ -145,6 +149,7 @@ impl Node {
         else {
             return;
         };
+        self.review_channel(at);
         let report = (status.host_offset_ms, status.clock_age_ms);
         self.clock.on_report(
             header.node,

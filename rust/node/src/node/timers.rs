@@ -197,6 +197,7 @@ impl Node {
             true => self.repair.next_frame_ns(at, &self.cx),
             false => u64::MAX,
         };
+        let content_ns = content_ns.min(self.channels.due_ns(at));
         content_ns.min(link.deadline_ns(&self.cx))
     }
 

@@ -106,6 +106,9 @@ impl Node {
         let mut plan = Plan::new(buffer_bytes, self.membership.is_signed());
         if may_send {
             self.plan_status(at, &mut plan);
+        }
+        self.plan_segment(at, &mut plan);
+        if may_send {
             self.plan_rows(at, &mut plan)?;
         }
         plan.spread.wholes = self
@@ -178,7 +181,7 @@ impl Node {
         if let Some(mut status) = self.membership.take_status(at, plan, &self.cx) {
             (status.host_offset_ms, status.clock_age_ms) = self.clock.report(self.cx.now);
             self.replication.fill_status(at, &mut status, &self.cx);
-            status.leaving = self.handing_over;
+            (status.leaving, status.exact) = (self.handing_over, self.channels.is_enabled);
             plan.status = Some(status);
         }
     }

@@ -75,6 +75,17 @@ impl Replication {
         oldest.map_or(0, |pos| self.log.age_ns(pos, now_ns))
     }
 
+    pub(crate) fn log_head(&self) -> u64 {
+        self.log.head()
+    }
+
+    /// The dirty log position before which the peer has every update.
+    pub(crate) fn acknowledged(&self, link: &Link) -> u64 {
+        let head = self.log.head();
+        let oldest = self.streams[link.id()].oldest_lacked(link.tx(), head);
+        oldest.unwrap_or(head)
+    }
+
     /// Adds the registers that changed after the link's cursor. spec: ord-10
     pub(crate) fn plan_registers(
         &mut self,

@@ -139,6 +139,18 @@ impl Pump {
         rule: RuleIdx,
         key: Key,
     ) {
+        self.claim_as(table, node, now, (rule, key), false);
+    }
+
+    /// As [`Pump::claim`]. A key that `is_needed` may evict a row however few hits it has.
+    pub(super) fn claim_as<T: Counters + ?Sized>(
+        &mut self,
+        table: &T,
+        node: &Node,
+        now: Now,
+        (rule, key): (RuleIdx, Key),
+        is_needed: bool,
+    ) {
         let plan = self.rules[usize::from(rule)];
         let total_of = |epoch: u64| {
             let own = u64::from(node.own_count(rule, key, epoch));
@@ -149,7 +161,10 @@ impl Pump {
         let sum = live
             .clone()
             .fold(0u64, |sum, epoch| sum.saturating_add(total_of(epoch)));
-        let small = sum <= plan.limit / self.members(node).saturating_mul(2);
+        if is_needed && sum == 0 {
+            return;
+        }
+        let small = !is_needed && sum <= plan.limit / self.members(node).saturating_mul(2);
         let publish = match small {
             true => T::publish_remote_if_room,
             false => T::publish_remote_or_claim,

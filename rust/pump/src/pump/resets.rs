@@ -140,7 +140,7 @@ impl Pump {
 }
 
 /// The hits that a key has used, if it has a row, and its local counts.
-fn export<T: Counters + ?Sized>(
+pub(super) fn export<T: Counters + ?Sized>(
     m: &Member<'_, T>,
     rule: RuleIdx,
     key: Key,

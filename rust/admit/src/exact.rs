@@ -1,0 +1,105 @@
+//! What an adapter and a key's owner exchange for `pace: exact`. See `docs/spec/exact.md`.
+
+use gabion_rule::Key;
+
+use crate::{Reading, Verdict};
+
+/// A counter that all members can name: the limiter's name on the wire, and a key.
+pub type Counter = (u64, Key);
+
+/// One request's need for quota on one counter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Claim {
+    /// The counter.
+    pub counter: Counter,
+    /// The cost.
+    pub hits: u32,
+    /// The limit or burst that the asking member enforces for this request.
+    pub limit: u32,
+    /// How long a grant is held.
+    pub hold: Hold,
+}
+
+/// How long a grant keeps its hits from other requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Hold {
+    /// Until the request is decided.
+    Decision,
+    /// Until this member knows the response.
+    Response,
+    /// Until any member reports a response for the counter, or the grant expires.
+    Report,
+}
+
+/// The answer to a [`Claim`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ruling {
+    /// The hits fit. The reading includes earlier grants, but not this one.
+    Granted(Reading),
+    /// They do not.
+    Denied(Verdict),
+    /// There is no answer, so the member decides as `fast` does.
+    Local(Lapse),
+    /// The owner was not asked, because another claim was denied.
+    Unasked,
+}
+
+/// Why a claim was decided without its owner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Lapse {
+    /// The owner did not answer in time.
+    Timeout,
+    /// No member is ready to own the key, or gossip is not running.
+    NoOwner,
+    /// Too many requests are parked.
+    Overloaded,
+}
+
+/// What became of a grant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Ending {
+    /// Its hits were not charged.
+    Unused,
+    /// They were charged to the local table at this cluster time, in nanoseconds.
+    Charged(u64),
+    /// The request was admitted under [`Hold::Report`].
+    Running,
+}
+
+/// The range in which the wait for an owner follows the round-trip time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Timeout {
+    /// The wait at a round trip of zero, in nanoseconds.
+    pub min_ns: u64,
+    /// The longest wait of a request, in nanoseconds. It takes precedence over `min_ns`.
+    pub max_ns: u64,
+}
+
+impl Default for Timeout {
+    fn default() -> Self {
+        Timeout {
+            min_ns: 50_000_000,
+            max_ns: 500_000_000,
+        }
+    }
+}
+
+impl Timeout {
+    /// The highest ceiling: an hour.
+    pub const LONGEST_NS: u64 = 3_600_000_000_000;
+
+    /// A range, in nanoseconds.
+    pub fn new(min_ns: u64, max_ns: u64) -> Timeout {
+        let max_ns = max_ns.min(Self::LONGEST_NS);
+        Timeout { min_ns, max_ns }
+    }
+
+    /// The longest wait of a request for this many claims. A contended claim takes two round trips:
+    /// its own, and that of the grants ahead of it. The rest allows for a retransmission.
+    // spec: exa-9
+    pub fn for_claims(&self, claims: usize, round_trip_ns: u64) -> u64 {
+        let trips_ns = round_trip_ns.saturating_mul(4 * claims as u64);
+        self.min_ns.saturating_add(trips_ns).min(self.max_ns)
+    }
+}

@@ -1,0 +1,130 @@
+//! Carries the commands of `pace: exact` to the driver's loop, and its rulings back.
+
+use std::future::poll_fn;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::task::Poll;
+
+use arc_swap::ArcSwap;
+use gabion_admit::exact::Ruling;
+use gabion_node::ownership::{ExactStatus, PARKED_MAX};
+use gabion_node::{Node, Now};
+use gabion_pump::{Command, Counters, Grants, Pump};
+use tokio::sync::mpsc::{unbounded_channel, UnboundedReceiver, UnboundedSender};
+
+/// How long after a command or a message the loop avoids blocking its thread.
+const ACTIVE_NS: u64 = 1_000_000_000;
+
+type OnRulings = Box<dyn Fn(u64, Vec<Ruling>) + Send + Sync>;
+
+#[derive(Default)]
+struct Common {
+    queued: AtomicUsize,
+    round_trip_ns: AtomicU64,
+    status: ArcSwap<ExactStatus>,
+    on_rulings: OnceLock<OnRulings>,
+}
+
+/// An adapter's connection to the owners of exact keys.
+#[derive(Clone)]
+pub struct ExactLink {
+    commands: UnboundedSender<Command>,
+    common: Arc<Common>,
+}
+
+impl ExactLink {
+    /// Sets the receiver of each ticket's rulings, once. It runs on the gossip thread.
+    pub fn on_rulings(&self, receiver: impl Fn(u64, Vec<Ruling>) + Send + Sync + 'static) {
+        self.common.on_rulings.get_or_init(|| Box::new(receiver));
+    }
+
+    /// Whether so many commands are queued that no request should be parked.
+    pub fn is_overloaded(&self) -> bool {
+        self.common.queued.load(Ordering::Relaxed) >= PARKED_MAX
+    }
+
+    /// Queues a command. Returns false if the driver has ended.
+    pub fn send(&self, command: Command) -> bool {
+        self.common.queued.fetch_add(1, Ordering::Relaxed);
+        let sent = self.commands.send(command).is_ok();
+        if !sent {
+            self.common.queued.fetch_sub(1, Ordering::Relaxed);
+        }
+        sent
+    }
+
+    /// The round trip to the furthest peer with exact rules, in nanoseconds.
+    pub fn round_trip_ns(&self) -> u64 {
+        self.common.round_trip_ns.load(Ordering::Relaxed)
+    }
+
+    /// The state of the exact rules, as old as the driver's snapshot.
+    pub fn status(&self) -> Arc<ExactStatus> {
+        self.common.status.load_full()
+    }
+}
+
+/// The loop's side. It survives reloads, so grants that are held do too.
+pub(crate) struct Exact {
+    pub(crate) grants: Grants,
+    commands: UnboundedReceiver<Command>,
+    common: Arc<Common>,
+    /// Commands that [`Exact::wait`] received.
+    taken: Vec<Command>,
+    active_until_ns: u64,
+}
+
+pub(crate) fn pair() -> (ExactLink, Exact) {
+    let ((commands, receiver), common) = (unbounded_channel(), Arc::default());
+    let exact = Exact {
+        grants: Grants::default(),
+        commands: receiver,
+        common: Arc::clone(&common),
+        taken: Vec::new(),
+        active_until_ns: 0,
+    };
+    (ExactLink { commands, common }, exact)
+}
+
+impl Exact {
+    pub(crate) fn turn<T: Counters>(
+        &mut self,
+        (table, pump, node): (&T, &mut Pump, &mut Node),
+        has_peer_set: bool,
+        now: Now,
+    ) {
+        let queued = std::iter::from_fn(|| self.commands.try_recv().ok());
+        self.taken.extend(queued.take(PARKED_MAX));
+        if !self.taken.is_empty() || node.has_channel_events() {
+            self.active_until_ns = now.mono_ns + ACTIVE_NS;
+            (self.common.queued).fetch_sub(self.taken.len(), Ordering::Relaxed);
+        }
+        self.taken.drain(..).for_each(|c| self.grants.submit(c));
+        for (ticket, rulings) in self.grants.turn((table, pump, node), has_peer_set, now) {
+            if let Some(receiver) = self.common.on_rulings.get() {
+                receiver(ticket, rulings);
+            }
+        }
+    }
+
+    /// Whether requests are likely to be waiting for this member.
+    pub(crate) fn is_active(&self, mono_ns: u64) -> bool {
+        mono_ns < self.active_until_ns
+    }
+
+    pub(crate) fn publish(&self, node: &Node, now: Now) {
+        let (common, status) = (&self.common, self.grants.status(node, now));
+        (common.round_trip_ns).store(node.channel_round_trip_ns(), Ordering::Relaxed);
+        common.status.store(Arc::new(status));
+    }
+
+    /// Resolves when a command arrives.
+    pub(crate) async fn wait(&mut self) {
+        let command = poll_fn(|cx| match self.commands.poll_recv(cx) {
+            Poll::Ready(Some(command)) => Poll::Ready(command),
+            _ => Poll::Pending,
+        });
+        let command = command.await;
+        self.taken.push(command);
+    }
+}

@@ -1,0 +1,189 @@
+//! `pace: exact` for adapters: parks requests until their keys' owners answer, and reports on that.
+//!
+//! [`crate::pipeline::exact`] describes the steps of such a decision.
+
+#[cfg(feature = "exact")]
+mod parked;
+pub mod report;
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use arc_swap::ArcSwap;
+pub use gabion_admit::exact::{Claim, Counter, Ending, Hold, Lapse, Ruling, Timeout};
+use gabion_driver::{monotonic_ns, ExactLink};
+pub use gabion_pipeline::exact::{ending, endings, Names, Waited};
+use gabion_pump::Command;
+use gabion_rule::{RuleIdx, RuleTable};
+use serde_json::Value;
+
+use crate::pipeline::{Batch, Store, Summary};
+use crate::runtime::Throttle;
+
+/// The wire names of the exact rules.
+pub fn names(rules: &RuleTable) -> BTreeSet<u64> {
+    let all = (0..=RuleIdx::MAX).take(rules.rules().len());
+    all.filter_map(|rule| rules.exact_name(rule)).collect()
+}
+
+/// Whether an exact rule is charged after the response. Only then does a member without a cluster
+/// need a driver, which counts the requests in flight.
+pub fn holds_grants(rules: &RuleTable) -> bool {
+    let mut all = (0..=RuleIdx::MAX).zip(rules.rules());
+    all.any(|(at, rule)| rule.charge.is_some() && rules.exact_name(at).is_some())
+}
+
+/// What to log, as the event `exact_lapsed`, when a request was decided without an owner.
+pub fn describe(lapse: Lapse) -> &'static str {
+    match lapse {
+        Lapse::Timeout => {
+            "an exact rule was decided locally because the key's owner did not answer in time; \
+             check the peers, or raise the exact timeout"
+        }
+        Lapse::NoOwner => {
+            "an exact rule was decided locally because no member is ready to own its keys"
+        }
+        Lapse::Overloaded => {
+            "an exact rule was decided locally because too many requests are waiting for owners"
+        }
+    }
+}
+
+/// A member's access to the owners. It outlives reloads.
+#[derive(Default)]
+pub struct Owners {
+    link: OnceLock<ExactLink>,
+    is_asking: AtomicBool,
+    timeout: ArcSwap<Timeout>,
+    #[cfg(feature = "exact")]
+    parked: Arc<parked::Parked>,
+    /// By [`Waited::index`].
+    waited: [AtomicU64; Waited::ALL.len()],
+    throttle: Throttle,
+    /// Whether the adapter logs lapses itself.
+    is_silent: bool,
+}
+
+impl std::fmt::Debug for Owners {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Owners").finish_non_exhaustive()
+    }
+}
+
+impl Owners {
+    /// Owners that log nothing.
+    pub fn silent() -> Self {
+        let is_silent = true;
+        Self {
+            is_silent,
+            ..Self::default()
+        }
+    }
+
+    /// Sets the exact limiters and the timeout. Every call must pass the same driver's link.
+    pub fn configure(&self, link: ExactLink, names: BTreeSet<u64>, timeout: Timeout) {
+        #[cfg(feature = "exact")]
+        link.on_rulings(self.parked.receiver());
+        self.timeout.store(Arc::new(timeout));
+        let is_asking = !names.is_empty();
+        let link = self.link.get_or_init(|| link);
+        link.send(Command::Configure(names, timeout));
+        self.is_asking.store(is_asking, Ordering::Release);
+    }
+
+    /// Whether requests must wait for owners. If not, the local table is the only one.
+    pub fn is_asking(&self) -> bool {
+        self.is_asking.load(Ordering::Acquire)
+    }
+
+    /// [`Batch::claims`], or none while this member is not asking.
+    pub fn claims(
+        &self,
+        batch: &mut Batch,
+        (names, until): (Names<'_>, Hold),
+        store: &impl Store,
+        now_ns: u64,
+    ) -> Vec<Claim> {
+        if self.is_asking() {
+            return batch.claims(names, until, store, now_ns);
+        }
+        batch.apply(names, &[]);
+        Vec::new()
+    }
+
+    /// Reports the response to a request that any member admitted under [`Hold::Report`].
+    pub fn report(&self, counter: Counter, how: Ending) {
+        let link = self.link.get().filter(|link| !link.is_overloaded());
+        link.inspect(|link| _ = link.send(Command::Report(counter, how)));
+    }
+
+    /// Counts how a wait ended, and logs a lapse.
+    pub fn count(&self, waited: Waited) {
+        let total = self.waited[waited.index()].fetch_add(1, Ordering::Relaxed) + 1;
+        if let (Waited::Local(lapse), false) = (waited, self.is_silent) {
+            if self.throttle.pass(monotonic_ns()) {
+                let cause = Waited::ALL[waited.index()].1;
+                tracing::warn!(event = "exact_lapsed", cause, total, "{}", describe(lapse));
+            }
+        }
+    }
+
+    /// See [`report::json`]. Null while this member is not asking.
+    pub fn json(&self) -> Value {
+        let waited = self.waited.each_ref().map(|n| n.load(Ordering::Relaxed));
+        let link = self.link.get().filter(|_| self.is_asking());
+        let timeout = self.timeout.load();
+        let json = |link: &ExactLink| {
+            let timeout_ns = timeout.for_claims(1, link.round_trip_ns());
+            report::json(&link.status(), waited, timeout_ns)
+        };
+        link.map(json).into()
+    }
+}
+
+/// The rulings on a request's claims. Grants that it still holds are returned when it is dropped.
+pub struct Permit {
+    rulings: Vec<(Claim, Ruling)>,
+    /// Whether each claim has yet to be ended.
+    open: Vec<bool>,
+    ticket: u64,
+    /// `None` if the driver does not know the request.
+    link: Option<ExactLink>,
+}
+
+impl Permit {
+    /// For [`Batch::apply`].
+    pub fn rulings(&self) -> &[(Claim, Ruling)] {
+        &self.rulings
+    }
+
+    /// Ends the claim with this index, unless it has ended.
+    pub fn end(&mut self, index: usize, how: Ending) {
+        let was_open = self.open.get_mut(index).is_some_and(std::mem::take);
+        if let (true, Some(link)) = (was_open, &self.link) {
+            link.send(Command::End(self.ticket, index, how));
+        }
+    }
+
+    /// Ends the claims that the request's decision at `now_ns` settles.
+    pub fn settle(&mut self, names: Names<'_>, summary: &Summary<'_>, now_ns: u64) {
+        for (index, how) in Vec::from_iter(endings(&self.rulings, names, summary, now_ns)) {
+            self.end(index, how);
+        }
+    }
+
+    /// Ends the other claims, after the charge for the response.
+    pub fn settle_response(&mut self, names: Names<'_>, summary: &Summary<'_>, now_ns: u64) {
+        for index in 0..self.rulings.len() {
+            let how = ending(self.rulings[index].0.counter, names, summary, now_ns);
+            self.end(index, how);
+        }
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        (0..self.open.len()).for_each(|index| self.end(index, Ending::Unused));
+    }
+}

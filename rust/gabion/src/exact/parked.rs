@@ -1,0 +1,88 @@
+//! The requests that wait for the driver's rulings.
+
+use std::future::poll_fn;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use dashmap::DashMap;
+use gabion_pump::Command;
+
+use super::{Claim, Lapse, Owners, Permit, Ruling, Waited};
+
+/// Parked requests by ticket.
+#[derive(Default)]
+pub(super) struct Parked {
+    requests: DashMap<u64, Request>,
+    tickets: AtomicU64,
+}
+
+#[derive(Default)]
+struct Request {
+    waker: Option<Waker>,
+    rulings: Option<Vec<Ruling>>,
+}
+
+/// Removes a request however its wait ends.
+struct Waiting<'p>(&'p Parked, u64);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.requests.remove(&self.1);
+    }
+}
+
+impl Parked {
+    pub(super) fn receiver(self: &Arc<Self>) -> impl Fn(u64, Vec<Ruling>) + Send + Sync {
+        let parked = Arc::clone(self);
+        move |ticket, rulings| {
+            let waker = parked.requests.get_mut(&ticket).and_then(|mut request| {
+                request.rulings = Some(rulings);
+                request.waker.take()
+            });
+            waker.into_iter().for_each(Waker::wake);
+        }
+    }
+
+    fn poll(&self, ticket: u64, waker: &Waker) -> Poll<Vec<Ruling>> {
+        let mut request = self.requests.entry(ticket).or_default();
+        request.waker = Some(waker.clone());
+        request.rulings.take().map_or(Poll::Pending, Poll::Ready)
+    }
+}
+
+impl Owners {
+    /// Waits for the rulings on these claims. Needs a tokio runtime with timers.
+    pub async fn acquire(&self, claims: Vec<Claim>) -> Permit {
+        let mut permit = Permit {
+            rulings: Vec::new(),
+            open: vec![true; claims.len()],
+            ticket: self.parked.tickets.fetch_add(1, Ordering::Relaxed),
+            link: None,
+        };
+        let rulings = self.wait(&claims, &mut permit).await;
+        let rulings = rulings.unwrap_or_else(|lapse| vec![Ruling::Local(lapse); claims.len()]);
+        permit.rulings = claims.into_iter().zip(rulings).collect();
+        self.count(Waited::of(&permit.rulings));
+        permit
+    }
+
+    async fn wait(&self, claims: &[Claim], permit: &mut Permit) -> Result<Vec<Ruling>, Lapse> {
+        let (link, ticket) = (self.link.get().ok_or(Lapse::NoOwner)?, permit.ticket);
+        if link.is_overloaded() {
+            return Err(Lapse::Overloaded);
+        }
+        self.parked.requests.insert(ticket, Request::default());
+        let _waiting = Waiting(&self.parked, ticket);
+        if !link.send(Command::Ask(ticket, claims.to_vec())) {
+            return Err(Lapse::NoOwner);
+        }
+        permit.link = Some(link.clone());
+        // The driver keeps the deadline. This one is for a driver that is paused or stalled.
+        let timeout_ns = (self.timeout.load()).for_claims(claims.len(), link.round_trip_ns());
+        let rulings = poll_fn(|cx| self.parked.poll(ticket, cx.waker()));
+        let rulings = tokio::time::timeout(Duration::from_nanos(2 * timeout_ns), rulings);
+        rulings.await.map_err(|_| Lapse::Timeout)
+    }
+}

@@ -1,0 +1,118 @@
+//! The state of exact rules as JSON, which can cross processes, and what pages derive from it.
+
+use gabion_node::ownership::{rank, ExactStatus, Owner};
+use gabion_rule::{Key, RuleIdx};
+use serde_json::{json, Map, Value};
+
+use super::Waited;
+use crate::instance::Instance;
+
+/// The `exact` object of the snapshot. `waited` is by [`Waited::index`].
+pub fn json(status: &ExactStatus, waited: [u64; Waited::ALL.len()], timeout_ns: u64) -> Value {
+    let owner = |owner: &Owner| {
+        json!({
+            "member": format!("{:016x}", owner.member),
+            "node": format!("{:016x}", owner.node),
+            "address": owner.addr.map(|addr| addr.to_string()),
+        })
+    };
+    let mut limiters = Map::new();
+    for (name, rule) in &status.rules {
+        let owners = status.owners.iter().enumerate();
+        let without = owners.filter(|(_, owner)| !owner.rules.contains(name));
+        let state = json!({
+            "reason": rule.inexact.map(|why| why.name()),
+            "without": without.map(|(at, _)| at).collect::<Value>(),
+        });
+        limiters.insert(format!("{name:016x}"), state);
+    }
+    json!({
+        "decisions": decisions(waited),
+        "timeout_ms": timeout_ns.div_ceil(1_000_000),
+        "owners": status.owners.iter().map(owner).collect::<Value>(),
+        "limiters": limiters,
+    })
+}
+
+/// The `decisions` field of [`json`].
+pub fn decisions(waited: [u64; Waited::ALL.len()]) -> Value {
+    let names = Waited::ALL.into_iter().map(|(_, name)| name);
+    names.zip(waited).collect()
+}
+
+/// One exact rule in a [`json`] object.
+pub(crate) struct Exactness<'e> {
+    exact: &'e Value,
+    name: u64,
+}
+
+impl<'e> Exactness<'e> {
+    /// `None` unless the rule asks owners.
+    pub(crate) fn of(instance: &'e impl Instance, rule: usize) -> Option<Self> {
+        let name = instance.rules().exact_name(RuleIdx::try_from(rule).ok()?)?;
+        let exact = instance.exact();
+        Some(Self { exact, name })
+    }
+
+    fn state(&self) -> &'e Value {
+        &self.exact["limiters"][format!("{:016x}", self.name)]
+    }
+
+    /// Why the rule is not exact at present. A member without a cluster has no [`json`].
+    pub(crate) fn reason(&self) -> Option<&'e str> {
+        match self.state() {
+            Value::Null if !self.exact.is_null() => Some("starting"),
+            state => state["reason"].as_str(),
+        }
+    }
+
+    fn owners(&self) -> impl Iterator<Item = &'e Value> {
+        let (all, without) = (
+            self.exact["owners"].as_array(),
+            self.state()["without"].as_array(),
+        );
+        let has_rule = move |at: usize| without.is_some_and(|some| !some.contains(&at.into()));
+        let all = all.into_iter().flatten().enumerate();
+        all.filter_map(move |(at, owner)| has_rule(at).then_some(owner))
+    }
+
+    /// The `exact` field of a rule's status.
+    pub(crate) fn json(&self) -> Value {
+        let owners = self.owners().count().max(self.exact.is_null().into());
+        json!({"active": self.reason().is_none(), "reason": self.reason(), "owners": owners})
+    }
+
+    /// The node id and address of a key's owner; the address is null for this member.
+    fn owner(&self, key: Key) -> Option<Value> {
+        let member = |owner: &Value| u64::from_str_radix(owner["member"].as_str()?, 16).ok();
+        let ranked = |owner: &&Value| member(owner).map(|id| rank(id, (self.name, key)));
+        let owner = self.owners().max_by_key(ranked)?;
+        Some(json!({"node": owner["node"], "address": owner["address"]}))
+    }
+}
+
+/// Adds `exact`, with the key's `owner`, to each exact rule that applies in an explanation.
+pub fn name_owners(explanation: &mut Value, instance: &impl Instance) {
+    let domain = explanation["domain"].as_str().unwrap_or("").to_owned();
+    let describe = |rule: &Value| {
+        let index = instance.rules().by_name(&domain, rule["rule"].as_str()?)?;
+        let key = u128::from_str_radix(rule["key"].as_str()?, 16).ok()?;
+        let key = Key::from_bytes(key.to_be_bytes()[4..].try_into().ok()?);
+        let exactness = Exactness::of(instance, index.into())?;
+        let mut exact = exactness.json();
+        exact["owner"] = exactness.owner(key).into();
+        Some(exact)
+    };
+    let descriptors = explanation.get_mut("descriptors");
+    for descriptor in descriptors
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+    {
+        for rule in descriptor["rules"].as_array_mut().into_iter().flatten() {
+            if let Some(exact) = describe(rule) {
+                rule["exact"] = exact;
+            }
+        }
+    }
+}

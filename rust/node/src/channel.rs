@@ -1,0 +1,187 @@
+//! A reliable, ordered stream of [`Message`]s to and from one peer. spec: exa-11, exa-12
+//!
+//! Either side can start the stream again under a higher generation. Both then forget all that the
+//! other has said, which is how the grants of a member that stopped answering come back.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use gabion_wire::{Message, Segment};
+
+use crate::limits::{MS, SECOND};
+use crate::ownership::Event;
+
+/// The most messages that are sent and not acknowledged.
+const WINDOW: usize = 512;
+/// The stream starts again if more messages than this are queued.
+const QUEUE_MAX: usize = 1 << 18;
+/// Added to two round trips for the first retransmission.
+const RETRY_SLACK_NS: u64 = 3 * MS;
+/// The delay doubles up to this, unless the round trip is longer.
+const RETRY_MAX_NS: u64 = 30 * MS;
+/// A peer is silent if it has acknowledged nothing for this long and for this many transmissions.
+const SILENT_NS: u64 = 250 * MS;
+const SILENT_TRIES: u32 = 4;
+/// The interval between attempts to reach a silent peer.
+const PROBE_NS: u64 = SECOND / 4;
+
+/// Both directions of the stream with one peer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Channel {
+    pub(crate) member: u64,
+    generation: u64,
+    /// The peer's generation; 0 until the stream is open.
+    theirs: u64,
+    /// Starts at position `acked`. The first `sent` have been transmitted.
+    queue: VecDeque<Message>,
+    acked: u64,
+    sent: usize,
+    /// Messages that wait until the peer has the dirty log up to a position.
+    pub(crate) deferred: VecDeque<(u64, Message)>,
+    received: u64,
+    early: BTreeMap<u64, Message>,
+    owes_ack: bool,
+    /// Set while a transmission is unanswered.
+    timer: Option<Timer>,
+    pub(crate) is_silent: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Timer {
+    since_ns: u64,
+    retry_ns: u64,
+    tries: u32,
+}
+
+impl Timer {
+    fn start(now_ns: u64, round_trip_ns: u64) -> Timer {
+        Timer {
+            since_ns: now_ns,
+            retry_ns: now_ns + 2 * round_trip_ns + RETRY_SLACK_NS,
+            tries: 1,
+        }
+    }
+}
+
+/// What a channel needs from its node.
+pub(crate) struct Env<'e> {
+    pub(crate) now_ns: u64,
+    pub(crate) round_trip_ns: u64,
+    /// The node's latest generation.
+    pub(crate) generation: &'e mut u64,
+    pub(crate) events: &'e mut VecDeque<Event>,
+}
+
+impl Channel {
+    pub(crate) fn new(member: u64, latest_generation: &mut u64) -> Channel {
+        *latest_generation += 1;
+        Channel {
+            member,
+            generation: *latest_generation,
+            ..Channel::default()
+        }
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        self.theirs != 0
+    }
+
+    pub(crate) fn push(&mut self, message: Message) {
+        // Any unacknowledged message already tests whether the peer is alive.
+        if self.is_open() && (message != Message::Ping || self.queue.is_empty()) {
+            self.queue.push_back(message);
+        }
+    }
+
+    /// When there is next something to send; `u64::MAX` for never.
+    pub(crate) fn due_ns(&self) -> u64 {
+        match self.timer {
+            _ if self.owes_ack || self.sent < self.queue.len().min(WINDOW) => 0,
+            Some(timer) => timer.retry_ns,
+            None if self.is_open() => u64::MAX,
+            None => 0,
+        }
+    }
+
+    pub(crate) fn receive(&mut self, segment: Segment, env: &mut Env<'_>) {
+        if segment.generation < self.theirs.max(1) {
+            return;
+        }
+        if segment.generation > self.theirs {
+            env.events
+                .extend(self.is_open().then_some(Event::Closed(self.member)));
+            env.events.push_back(Event::Opened(self.member));
+            *self = Channel {
+                member: self.member,
+                generation: self.generation,
+                theirs: segment.generation,
+                ..Channel::default()
+            };
+        }
+        let is_current = segment.echo == self.generation;
+        self.owes_ack |= !is_current || !segment.messages.is_empty();
+        if !is_current {
+            return;
+        }
+        let fresh = usize::try_from(segment.received.saturating_sub(self.acked));
+        if let Some(fresh) = fresh.ok().filter(|n| (1..=self.queue.len()).contains(n)) {
+            self.queue.drain(..fresh);
+            (self.acked, self.sent) = (segment.received, self.sent.saturating_sub(fresh));
+            self.timer = (self.sent > 0).then(|| Timer::start(env.now_ns, env.round_trip_ns));
+        }
+        let wanted = self.received..self.received + WINDOW as u64;
+        let numbered = (segment.first..u64::MAX).zip(segment.messages);
+        self.early
+            .extend(numbered.filter(|(at, _)| wanted.contains(at)));
+        while let Some(message) = self.early.remove(&self.received) {
+            self.received += 1;
+            env.events.push_back(Event::Message(self.member, message));
+        }
+    }
+
+    /// The next segment, if one is due. Its messages take at most `bytes`.
+    pub(crate) fn transmit(&mut self, mut bytes: usize, env: &mut Env<'_>) -> Option<Segment> {
+        if self.due_ns() > env.now_ns {
+            return None;
+        }
+        self.retry(env);
+        let unsent = self.queue.iter().take(WINDOW).skip(self.sent);
+        let fits = |message: &&Message| {
+            let left = bytes.checked_sub(message.bytes());
+            left.inspect(|left| bytes = *left).is_some()
+        };
+        let messages: Vec<Message> = unsent.take_while(fits).copied().collect();
+        let first = self.acked + self.sent as u64;
+        (self.sent, self.owes_ack) = (self.sent + messages.len(), false);
+        if self.sent > 0 || !self.is_open() {
+            let first_try = Timer::start(env.now_ns, env.round_trip_ns);
+            self.timer.get_or_insert(first_try);
+        }
+        Some(Segment {
+            generation: self.generation,
+            echo: self.theirs,
+            received: self.received,
+            first,
+            messages,
+        })
+    }
+
+    /// If the timer has run out, goes back to the first unacknowledged message or gives up.
+    fn retry(&mut self, env: &mut Env<'_>) {
+        let Some(mut timer) = self.timer.filter(|timer| timer.retry_ns <= env.now_ns) else {
+            return;
+        };
+        let timed_out = timer.tries >= SILENT_TRIES && env.now_ns - timer.since_ns >= SILENT_NS;
+        if self.is_open() && (timed_out || self.queue.len() > QUEUE_MAX) {
+            env.events.push_back(Event::Closed(self.member));
+            *self = Channel::new(self.member, env.generation);
+        }
+        self.is_silent |= timed_out;
+        let backoff_ns = (RETRY_SLACK_NS << timer.tries.min(8)).min(RETRY_MAX_NS);
+        let delay_ns = match self.is_silent {
+            true => PROBE_NS,
+            false => env.round_trip_ns + backoff_ns,
+        };
+        (timer.retry_ns, timer.tries) = (env.now_ns + delay_ns, timer.tries.saturating_add(1));
+        (self.timer, self.sent) = (Some(timer), 0);
+    }
+}

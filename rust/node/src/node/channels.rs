@@ -1,0 +1,252 @@
+//! Keeps a [`Channel`] to each peer that has exact rules, and connects them to an [`Ownership`].
+
+use std::collections::{BTreeMap, VecDeque};
+
+use gabion_rule::{Key, RuleIdx};
+use gabion_wire::{origin_weight, Message, Origin, Segment};
+
+use crate::api::Now;
+use crate::channel::{Channel, Env};
+use crate::frame::Plan;
+use crate::membership::link::Link;
+use crate::node::Node;
+use crate::ownership::{Event, ExactStatus, Inexact, Outgoing, Owner, Ownership, RuleStatus};
+
+/// The channels of a node. There are none unless it has exact rules.
+#[derive(Debug, Default)]
+pub(super) struct Channels {
+    pub(super) is_enabled: bool,
+    by_link: BTreeMap<usize, Channel>,
+    link_of: BTreeMap<u64, usize>,
+    generation: u64,
+    events: VecDeque<Event>,
+}
+
+impl Channels {
+    pub(super) fn due_ns(&self, at: usize) -> u64 {
+        self.by_link.get(&at).map_or(u64::MAX, Channel::due_ns)
+    }
+
+    fn close(&mut self, at: usize) {
+        if let Some(channel) = self.by_link.remove(&at) {
+            self.link_of.remove(&channel.member);
+            self.events.push_back(Event::Closed(channel.member));
+        }
+    }
+}
+
+#[doc(hidden)]
+impl Node {
+    /// This member's id among the owners. It changes with the incarnation.
+    pub fn member_id(&self) -> u64 {
+        origin_weight(self.cx.me)
+    }
+
+    /// Starts all channels again for a new [`Ownership`], or closes them.
+    pub fn reset_channels(&mut self, is_enabled: bool) {
+        if is_enabled || self.channels.is_enabled {
+            self.channels = Channels {
+                is_enabled,
+                generation: self.channels.generation,
+                ..Channels::default()
+            };
+            self.membership.announce_status(&mut self.cx);
+            (0..self.membership.links().len()).for_each(|at| self.review_channel(at));
+        }
+    }
+
+    /// The next event of any channel.
+    pub fn poll_channels(&mut self) -> Option<Event> {
+        self.channels.events.pop_front()
+    }
+
+    /// Whether an event is waiting.
+    pub fn has_channel_events(&self) -> bool {
+        !self.channels.events.is_empty()
+    }
+
+    /// Whether a peer with exact rules has neither answered yet nor been given up on.
+    pub fn is_opening_channels(&self) -> bool {
+        let mut all = self.channels.by_link.values();
+        all.any(|channel| !channel.is_open() && !channel.is_silent)
+    }
+
+    /// The longest smoothed round trip over an open channel, in nanoseconds.
+    pub fn channel_round_trip_ns(&self) -> u64 {
+        let open = self.channels.by_link.iter().filter(|(_, c)| c.is_open());
+        let links = open.filter_map(|(at, _)| self.membership.links().get(*at));
+        links.map(|link| link.tx().srtt_ns).max().unwrap_or(0)
+    }
+
+    /// Queues messages. Call [`Node::publish_all`] first if any is [`Outgoing::after_counts`].
+    pub fn send_messages(&mut self, messages: impl Iterator<Item = Outgoing>) {
+        for out in messages {
+            let Some(&at) = self.channels.link_of.get(&out.to) else {
+                continue;
+            };
+            let open = self.channels.by_link.get_mut(&at).filter(|c| c.is_open());
+            match (open, out.after_counts) {
+                (Some(channel), false) => channel.push(out.message),
+                (Some(channel), true) => channel
+                    .deferred
+                    .push_back((self.replication.log_head(), out.message)),
+                (None, _) => continue,
+            }
+            self.touch(at);
+        }
+    }
+
+    /// Queues the messages whose counts have arrived, and returns whether others still wait. With
+    /// `prompt`, those peers are pinged, because an ack for rows alone is delayed. spec: exa-6
+    pub fn release_deferred(&mut self, prompt: bool) -> bool {
+        let (mut waiting, mut changed) = (false, Vec::new());
+        for (at, channel) in &mut self.channels.by_link {
+            let link = self.membership.links().get(*at);
+            let Some(link) = link.filter(|_| !channel.deferred.is_empty()) else {
+                continue;
+            };
+            let acked = self.replication.acknowledged(link);
+            while let Some(&(_, message)) = channel.deferred.front().filter(|d| d.0 <= acked) {
+                channel.deferred.pop_front();
+                channel.push(message);
+            }
+            waiting |= !channel.deferred.is_empty();
+            if prompt && !channel.deferred.is_empty() {
+                channel.push(Message::Ping);
+            }
+            changed.push(*at);
+        }
+        changed.into_iter().for_each(|at| self.touch(at));
+        waiting
+    }
+
+    /// The index of the limiter with this name on the wire.
+    pub fn limiter_named(&self, name: u64) -> Option<RuleIdx> {
+        self.cx.limiters.named(name)
+    }
+
+    /// The origin of a peer that has a channel.
+    pub fn origin_of(&self, member: u64) -> Option<Origin> {
+        self.link_to(member)?.origin()
+    }
+
+    /// One origin's replicated count; 0 when unknown.
+    pub fn count_of(&self, origin: Origin, limiter: RuleIdx, key: Key, epoch: u64) -> u32 {
+        let cells = &self.cx.cells;
+        let found = self.cell_of(limiter, key, epoch);
+        let found = found.zip(cells.origins().find(origin));
+        found.map_or(0, |(id, origin)| cells.count_of(id, origin))
+    }
+
+    /// Which rules are exact, and who owns their keys. Scans every link for every rule.
+    // spec: exa-14
+    pub fn exact_status(&self, ownership: &Ownership, now: Now) -> ExactStatus {
+        let roster = ownership.roster();
+        let links = || self.membership.links().iter().filter(|l| !l.is_alias());
+        let is_unreachable = |link: &Link| match self.channels.by_link.get(&link.id()) {
+            Some(channel) => channel.is_silent,
+            None if link.is_up() => !self.membership.can_share(link, &self.cx),
+            None => link.is_configured(),
+        };
+        let unreachable = links().any(is_unreachable);
+        let peers = links().filter(|link| link.is_up());
+        let peers = Vec::from_iter(peers.filter_map(|l| Some((l, origin_weight(l.origin()?)))));
+        let status = |&name: &u64| {
+            let limiter = self.limiter_named(name);
+            let decides_alone = |(link, member): &(&Link, u64)| {
+                limiter.is_some_and(|at| link.enforces(at)) && !roster.has_rule(*member, name)
+            };
+            let owners = roster.owners(name).count();
+            let inexact = match () {
+                () if owners == 0 || !self.is_warm(now) => Some(Inexact::Starting),
+                () if unreachable => Some(Inexact::PeerUnreachable),
+                () if !roster.is_agreed() || self.is_opening_channels() => {
+                    Some(Inexact::OwnersChanging)
+                }
+                () if peers.iter().any(decides_alone) => Some(Inexact::PeerNotExact),
+                () => None,
+            };
+            (name, RuleStatus { inexact })
+        };
+        let owner = |(member, rules)| {
+            let link = self.link_to(member);
+            let origin = link.and_then(Link::origin).unwrap_or(self.cx.me);
+            Owner {
+                member,
+                node: origin.node,
+                addr: link.map(Link::addr),
+                rules,
+            }
+        };
+        ExactStatus {
+            rules: roster.rules().iter().map(status).collect(),
+            owners: roster.all_owners().map(owner).collect(),
+        }
+    }
+}
+
+impl Node {
+    fn link_to(&self, member: u64) -> Option<&Link> {
+        let at = self.channels.link_of.get(&member)?;
+        self.membership.links().get(*at)
+    }
+
+    /// Creates or closes a link's channel, after a change of the link or of its peer's status.
+    pub(super) fn review_channel(&mut self, at: usize) {
+        if !self.channels.is_enabled {
+            return;
+        }
+        let wants = |link: &&Link| {
+            link.is_up()
+                && link.status().peer().is_some_and(|status| status.exact)
+                && !self.membership.has_other_secret(link)
+        };
+        let link = self.membership.links().get(at).filter(wants);
+        let member = link.and_then(Link::origin).map(origin_weight);
+        let channels = &mut self.channels;
+        if channels.by_link.get(&at).map(|channel| channel.member) == member {
+            return;
+        }
+        channels.close(at);
+        if let Some(member) = member {
+            if let Some(&other) = channels.link_of.get(&member) {
+                channels.close(other);
+            }
+            let channel = Channel::new(member, &mut channels.generation);
+            channels.by_link.insert(at, channel);
+            channels.link_of.insert(member, at);
+        }
+        self.cx.due.invalidate();
+    }
+
+    /// Closes the channel of a link that went down, even if it has come back up since.
+    pub(super) fn close_channel(&mut self, at: usize) {
+        self.channels.close(at);
+    }
+
+    pub(super) fn on_segment(&mut self, at: usize, segment: Segment) {
+        if let Some((channel, mut env)) = self.channel(at) {
+            channel.receive(segment, &mut env);
+        }
+    }
+
+    pub(super) fn plan_segment(&mut self, at: usize, plan: &mut Plan) {
+        let bytes = plan.free_bytes.saturating_sub(Segment::HEAD_BYTES);
+        let channel = self.channel(at);
+        plan.segment = channel.and_then(|(channel, mut env)| channel.transmit(bytes, &mut env));
+        if let Some(segment) = &plan.segment {
+            plan.free_bytes = bytes - segment.messages.iter().map(Message::bytes).sum::<usize>();
+        }
+    }
+
+    fn channel(&mut self, at: usize) -> Option<(&mut Channel, Env<'_>)> {
+        let channel = self.channels.by_link.get_mut(&at)?;
+        let env = Env {
+            now_ns: self.cx.now.mono_ns,
+            round_trip_ns: self.membership.links().get(at)?.tx().srtt_ns,
+            generation: &mut self.channels.generation,
+            events: &mut self.channels.events,
+        };
+        Some((channel, env))
+    }
+}

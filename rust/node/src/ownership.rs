@@ -1,0 +1,235 @@
+//! The protocol of `pace: exact`: each key has an owner, which grants its quota to the members.
+//!
+//! The roster finds the owners, the asker collects the grants that a request needs, and the ledger
+//! answers for the keys that this member owns. They exchange messages over ordered channels and
+//! read counters through [`Books`], so a model checker can run them without a node or a table.
+//! See `docs/spec/exact.md`.
+
+mod asker;
+mod ledger;
+mod roster;
+mod status;
+
+use std::collections::BTreeSet;
+
+use gabion_admit::exact::{Claim, Counter, Ending, Ruling, Timeout};
+use gabion_admit::Verdict;
+use gabion_wire::Message;
+
+use asker::Asker;
+pub use asker::PARKED_MAX;
+use ledger::Ledger;
+pub use roster::rank;
+use roster::Roster;
+pub use status::{ExactStatus, Inexact, Owner, RuleStatus};
+
+/// What happened on the channel to a peer, which is named by its member id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Event {
+    /// Messages can be sent.
+    Opened(u64),
+    /// All that the peer said is void.
+    Closed(u64),
+    /// Its next message.
+    Message(u64, Message),
+}
+
+/// A message for a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Outgoing {
+    /// The peer's member id.
+    pub to: u64,
+    /// The message.
+    pub message: Message,
+    /// Whether it must wait until the peer has all counts that this member has now.
+    pub after_counts: bool,
+}
+
+/// The hits of a grant that has ended.
+#[derive(Clone, Copy, Debug)]
+pub struct Settled {
+    /// The member that reports them.
+    pub member: u64,
+    /// The hits that it charged under a grant of this owner.
+    pub hits: u32,
+    /// When, in cluster time.
+    pub at_ns: u64,
+    /// Its [`Books::own_counts`] at that time.
+    pub counts: [u32; 2],
+}
+
+/// This member's counters.
+pub trait Books {
+    /// The verdict on a claim by all hits that this member knows of, without charging it.
+    fn peek(&mut self, claim: &Claim) -> Option<Verdict>;
+    /// This member's counts of a window in the epoch of `at_ns` and in the next.
+    fn own_counts(&mut self, counter: Counter, at_ns: u64) -> [u32; 2];
+    /// Called before a counter's first grant, and with `false` after its last has ended.
+    fn set_granting(&mut self, counter: Counter, is_granting: bool);
+    /// Makes [`Books::peek`] include hits that may not have been replicated yet.
+    fn settle(&mut self, counter: Counter, settled: Settled);
+}
+
+/// The times that one step works with, in nanoseconds.
+#[derive(Clone, Copy, Debug)]
+pub struct Times {
+    /// Monotonic time.
+    pub mono_ns: u64,
+    /// Cluster time.
+    pub cluster_ns: u64,
+    /// The round trip to the furthest peer.
+    pub round_trip_ns: u64,
+    /// How long requests wait.
+    pub timeout: Timeout,
+}
+
+/// What the asker and the ledger work with.
+struct Step<'s> {
+    roster: &'s Roster,
+    books: &'s mut dyn Books,
+    out: &'s mut Vec<Outgoing>,
+    times: Times,
+}
+
+fn send(out: &mut Vec<Outgoing>, to: u64, message: Message) {
+    out.push(Outgoing {
+        to,
+        message,
+        after_counts: false,
+    });
+}
+
+/// One member's part in the protocol. After any other call, [`Ownership::advance`] must run.
+#[derive(Clone, Debug, Default)]
+pub struct Ownership {
+    roster: Roster,
+    asker: Asker,
+    ledger: Ledger,
+    out: Vec<Outgoing>,
+}
+
+impl Ownership {
+    /// Starts as member `me` with these exact limiters, and no peers. Requests that are parked or
+    /// hold grants continue.
+    pub fn restart(&mut self, me: u64, rules: BTreeSet<u64>) {
+        (self.roster, self.ledger) = (Roster::new(me, rules), Ledger::default());
+        self.out.clear();
+        self.asker.forget(|_| true);
+    }
+
+    /// The member id given to [`Ownership::restart`].
+    pub fn me(&self) -> u64 {
+        self.roster.me()
+    }
+
+    /// Whether this member is in its own view or in a peer's.
+    pub fn is_named(&self) -> bool {
+        self.roster.is_named()
+    }
+
+    pub(crate) fn roster(&self) -> &Roster {
+        &self.roster
+    }
+
+    /// Says whether this member has its peers' counts and is not leaving, and whether it has
+    /// peers whose channel is not open yet. spec: exa-3
+    pub fn set_ready(&mut self, is_ready: bool, is_opening: bool) {
+        self.roster.set_ready(is_ready, is_opening);
+    }
+
+    fn parts<'s>(
+        &'s mut self,
+        books: &'s mut dyn Books,
+        times: Times,
+    ) -> (&'s mut Asker, &'s mut Ledger, Step<'s>) {
+        let step = Step {
+            roster: &self.roster,
+            books,
+            out: &mut self.out,
+            times,
+        };
+        (&mut self.asker, &mut self.ledger, step)
+    }
+
+    /// Parks a request. `ticket` must be new, and `claims` sorted. Each claim needs an
+    /// [`Ownership::end`], whatever its ruling.
+    pub fn ask(&mut self, ticket: u64, claims: Vec<Claim>, books: &mut dyn Books, times: Times) {
+        let (asker, _, mut step) = self.parts(books, times);
+        asker.ask(ticket, claims, &mut step);
+    }
+
+    /// Ends a request's claim with this index. A request that is still parked is abandoned.
+    pub fn end(&mut self, claim: (u64, usize), how: Ending, books: &mut dyn Books, times: Times) {
+        let (asker, _, mut step) = self.parts(books, times);
+        asker.end(claim, how, &mut step);
+    }
+
+    /// Ends the oldest grant of a counter that any member holds until it is reported.
+    pub fn report(&mut self, counter: Counter, how: Ending, books: &mut dyn Books, times: Times) {
+        let (_, _, mut step) = self.parts(books, times);
+        if let Some(owner) = step.roster.owner(counter) {
+            let message = asker::release(0, counter, how, &mut step);
+            send(step.out, owner, message);
+        }
+    }
+
+    /// Processes an event of a channel.
+    pub fn handle(&mut self, event: Event, books: &mut dyn Books, times: Times) {
+        self.roster.handle(event, &mut self.out);
+        if let Event::Closed(member) = event {
+            self.out.retain(|out| out.to != member);
+        }
+        let (asker, ledger, mut step) = self.parts(books, times);
+        match event {
+            Event::Opened(_) => {}
+            Event::Closed(member) => {
+                asker.forget(|other| other == member);
+                ledger.forget(member, step.books);
+            }
+            Event::Message(from, message) => {
+                asker.handle(from, message, &mut step);
+                ledger.handle(from, message, &mut step);
+            }
+        }
+    }
+
+    /// Does all that is due. Returns the messages for peers.
+    pub fn advance(&mut self, books: &mut dyn Books, times: Times) -> Vec<Outgoing> {
+        if self.roster.review() {
+            let (asker, _, mut step) = self.parts(books, times);
+            // An owner must know of held grants before it learns that it may answer. spec: exa-6
+            asker.follow_owners(&mut step);
+            self.roster.announce(&mut self.out);
+        }
+        let (me, mut for_peers) = (self.me(), Vec::new());
+        loop {
+            while !self.out.is_empty() {
+                for out in std::mem::take(&mut self.out) {
+                    match out.to == me {
+                        true => self.handle(Event::Message(me, out.message), books, times),
+                        false => for_peers.push(out),
+                    }
+                }
+            }
+            let (asker, ledger, mut step) = self.parts(books, times);
+            ledger.answer(&mut step);
+            if step.out.is_empty() {
+                asker.expire(&mut step);
+            }
+            if self.out.is_empty() {
+                return for_peers;
+            }
+        }
+    }
+
+    /// The tickets of the requests that no longer wait, with a ruling for each claim.
+    pub fn take_rulings(&mut self) -> Vec<(u64, Vec<Ruling>)> {
+        self.asker.take_rulings()
+    }
+
+    /// The monotonic time at which [`Ownership::advance`] is next due.
+    pub fn deadline_ns(&self) -> Option<u64> {
+        let deadlines = [self.asker.deadline_ns(), self.ledger.deadline_ns()];
+        deadlines.into_iter().flatten().min()
+    }
+}

@@ -1,0 +1,349 @@
+//! The asking side: parks requests, and collects a grant for each of their claims.
+//!
+//! A request takes its claims one at a time, in an order that all members share, so that requests
+//! cannot wait for each other in a cycle. spec: exa-7 to exa-10, exa-13
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gabion_admit::exact::{Claim, Counter, Ending, Hold, Lapse, Ruling};
+use gabion_admit::{Outcome, Reading, Verdict};
+use gabion_wire::Message;
+
+use super::{send, Outgoing, Step};
+use crate::limits::{MS, SECOND};
+
+/// The most requests that one member parks, and the most grants that it holds.
+pub const PARKED_MAX: usize = 1 << 16;
+/// How long a grant waits for the report of its response: Envoy's default route timeout.
+const REPORT_NS: u64 = 15 * SECOND;
+/// The least wait for a claim that follows one which timed out, besides its round trips.
+const NEXT_CLAIM_NS: u64 = 2 * MS;
+
+/// A request's ticket, and the index of one of its claims.
+type ClaimId = (u64, usize);
+
+/// A parked request.
+#[derive(Clone, Debug)]
+struct Request {
+    claims: Vec<Claim>,
+    /// For the claims before the one that is being asked.
+    rulings: Vec<Ruling>,
+    started_ns: u64,
+    deadline_ns: u64,
+}
+
+/// A claim that has been asked.
+#[derive(Clone, Debug)]
+struct Ask {
+    id: u64,
+    claim: Claim,
+    is_granted: bool,
+    /// The member that was asked, while its channel lasts.
+    owner: Option<u64>,
+    /// The later owners that were told of the grant.
+    heirs: Vec<u64>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Asker {
+    parked: BTreeMap<u64, Request>,
+    /// The hits that parked requests want from each counter.
+    wanted: BTreeMap<Counter, u64>,
+    /// The parked requests whose owner has said that grants exhaust the limit.
+    full: BTreeSet<u64>,
+    deadlines: BTreeSet<(u64, u64)>,
+    asks: BTreeMap<ClaimId, Ask>,
+    by_id: BTreeMap<u64, ClaimId>,
+    last_id: u64,
+    /// When grants that wait for a report expire.
+    expiries: BTreeSet<(u64, ClaimId)>,
+    rulings: Vec<(u64, Vec<Ruling>)>,
+}
+
+impl Ask {
+    fn message(&self) -> Message {
+        Message::Ask {
+            id: self.id,
+            counter: self.claim.counter,
+            hits: self.claim.hits,
+            limit: self.claim.limit,
+            held: self.is_granted,
+            shared: self.claim.hold == Hold::Report,
+        }
+    }
+}
+
+/// The message that ends an ask.
+pub(super) fn release(id: u64, counter: Counter, how: Ending, step: &mut Step<'_>) -> Message {
+    let (charged, at_ns) = match how {
+        Ending::Charged(at_ns) => (true, at_ns),
+        Ending::Unused | Ending::Running => (false, step.times.cluster_ns),
+    };
+    Message::Release {
+        id,
+        counter,
+        charged,
+        at_ns,
+        counts: step.books.own_counts(counter, at_ns),
+    }
+}
+
+fn reading(claim: &Claim, used: u64, reset_ns: u64) -> Reading {
+    let remaining = u64::from(claim.limit).saturating_sub(used);
+    Reading {
+        limit: claim.limit,
+        remaining: u32::try_from(remaining).unwrap_or(0),
+        reset_ns,
+        used,
+    }
+}
+
+/// The denial of a claim whose limit is taken up by requests in flight.
+fn crowded_out(claim: &Claim) -> Ruling {
+    let reading = reading(claim, claim.limit.into(), SECOND);
+    Ruling::Denied(Verdict::denied(reading, SECOND))
+}
+
+impl Asker {
+    pub(super) fn ask(&mut self, ticket: u64, claims: Vec<Claim>, step: &mut Step<'_>) {
+        // One key must not fill the queue, and so have its requests decided locally.
+        let is_crowded = |claim: &Claim| {
+            let wanted = self.wanted.get(&claim.counter).copied().unwrap_or(0);
+            self.parked.len() >= PARKED_MAX / 2 && wanted >= claim.limit.into()
+        };
+        if self.asks.len() >= PARKED_MAX || claims.iter().any(is_crowded) {
+            let ruling = |claim: &Claim| match is_crowded(claim) {
+                true => crowded_out(claim),
+                false => Ruling::Local(Lapse::Overloaded),
+            };
+            let rulings = claims.iter().map(ruling).collect();
+            return self.rulings.push((ticket, rulings));
+        }
+        for claim in &claims {
+            *self.wanted.entry(claim.counter).or_default() += u64::from(claim.hits);
+        }
+        let request = Request {
+            rulings: Vec::with_capacity(claims.len()),
+            claims,
+            started_ns: step.times.mono_ns,
+            deadline_ns: 0,
+        };
+        self.parked.insert(ticket, request);
+        self.proceed(ticket, None, step);
+    }
+
+    /// Records the ruling on a request's current claim, and asks for the next or finishes.
+    fn proceed(&mut self, ticket: u64, ruling: Option<Ruling>, step: &mut Step<'_>) {
+        let Some(request) = self.parked.get_mut(&ticket) else {
+            return;
+        };
+        request.rulings.extend(ruling);
+        let (index, times) = (request.rulings.len(), step.times);
+        let last_ns = request.started_ns + times.timeout.max_ns;
+        let rest = match ruling {
+            Some(Ruling::Denied(_)) => Some(Ruling::Unasked),
+            _ if times.mono_ns >= last_ns => Some(Ruling::Local(Lapse::Timeout)),
+            _ => (index == request.claims.len()).then_some(Ruling::Unasked),
+        };
+        if let Some(rest) = rest {
+            return self.finish(ticket, rest);
+        }
+        self.deadlines.remove(&(request.deadline_ns, ticket));
+        let wait_ns = times.timeout.for_claims(index + 1, times.round_trip_ns);
+        let least_ns = times.mono_ns + 4 * times.round_trip_ns + NEXT_CLAIM_NS;
+        request.deadline_ns = (request.started_ns + wait_ns).max(least_ns).min(last_ns);
+        self.deadlines.insert((request.deadline_ns, ticket));
+        let claim = request.claims[index];
+        self.send_ask((ticket, index), claim, step);
+    }
+
+    /// Each attempt has its own id, so that an earlier owner's answer is not taken for this one's.
+    fn send_ask(&mut self, at: ClaimId, claim: Claim, step: &mut Step<'_>) {
+        self.last_id += 1;
+        let ask = Ask {
+            id: self.last_id,
+            claim,
+            is_granted: false,
+            owner: step.roster.owner(claim.counter),
+            heirs: Vec::new(),
+        };
+        ask.owner.inspect(|to| send(step.out, *to, ask.message()));
+        self.full.remove(&at.0);
+        self.by_id.insert(ask.id, at);
+        self.asks.insert(at, ask);
+    }
+
+    /// Hands out a request's rulings, with `rest` for the claims that have none.
+    fn finish(&mut self, ticket: u64, rest: Ruling) {
+        if let Some(mut request) = self.unpark(ticket) {
+            request.rulings.resize(request.claims.len(), rest);
+            self.rulings.push((ticket, request.rulings));
+        }
+    }
+
+    fn unpark(&mut self, ticket: u64) -> Option<Request> {
+        let request = self.parked.remove(&ticket)?;
+        self.deadlines.remove(&(request.deadline_ns, ticket));
+        self.full.remove(&ticket);
+        for claim in &request.claims {
+            let wanted = self.wanted.entry(claim.counter).or_default();
+            *wanted -= u64::from(claim.hits);
+            if *wanted == 0 {
+                self.wanted.remove(&claim.counter);
+            }
+        }
+        Some(request)
+    }
+
+    pub(super) fn end(&mut self, at: ClaimId, how: Ending, step: &mut Step<'_>) {
+        self.unpark(at.0);
+        if how == Ending::Running && self.asks.get(&at).is_some_and(|ask| ask.is_granted) {
+            self.expiries.insert((step.times.mono_ns + REPORT_NS, at));
+        } else {
+            self.withdraw(at, how, step);
+        }
+    }
+
+    fn take(&mut self, at: ClaimId) -> Option<Ask> {
+        let ask = self.asks.remove(&at)?;
+        self.by_id.remove(&ask.id);
+        Some(ask)
+    }
+
+    /// Ends an ask at every member that knows of it.
+    fn withdraw(&mut self, at: ClaimId, how: Ending, step: &mut Step<'_>) -> Option<Ask> {
+        let ask = self.take(at)?;
+        let message = release(ask.id, ask.claim.counter, how, step);
+        ask.owner.inspect(|to| send(step.out, *to, message));
+        // An heir learns a token bucket's hits from gossip alone.
+        step.out.extend(ask.heirs.iter().map(|&to| Outgoing {
+            to,
+            message,
+            after_counts: how != Ending::Unused,
+        }));
+        Some(ask)
+    }
+
+    pub(super) fn handle(&mut self, from: u64, message: Message, step: &mut Step<'_>) {
+        let (Message::Answer { id, .. } | Message::Full(id) | Message::Ended(id)) = message else {
+            return;
+        };
+        let Some(&at) = self.by_id.get(&id) else {
+            return;
+        };
+        let waiting = self.asks.get_mut(&at);
+        let waiting = waiting.filter(|ask| !ask.is_granted && ask.owner == Some(from));
+        match (message, waiting) {
+            (Message::Ended(_), _) => _ = self.withdraw(at, Ending::Unused, step),
+            (Message::Full(_), Some(_)) if self.parked.contains_key(&at.0) => {
+                self.full.insert(at.0);
+            }
+            (
+                Message::Answer {
+                    used,
+                    reset_ns,
+                    wait_ns,
+                    ..
+                },
+                Some(ask),
+            ) => {
+                let reading = reading(&ask.claim, used, reset_ns);
+                ask.is_granted = wait_ns == 0;
+                let ruling = match wait_ns {
+                    0 => Ruling::Granted(reading),
+                    _ => Ruling::Denied(Verdict::denied(reading, wait_ns)),
+                };
+                if wait_ns > 0 {
+                    self.take(at);
+                }
+                self.proceed(at.0, Some(ruling), step);
+            }
+            _ => {}
+        }
+    }
+
+    /// Notes that these members no longer know of any ask.
+    pub(super) fn forget(&mut self, is_gone: impl Fn(u64) -> bool) {
+        for (at, ask) in &mut self.asks {
+            ask.heirs.retain(|heir| !is_gone(*heir));
+            if ask.owner.take_if(|owner| is_gone(*owner)).is_some() && !ask.is_granted {
+                self.full.remove(&at.0);
+            }
+        }
+    }
+
+    /// Moves waiting asks to their new owners, and tells those of the grants that are held.
+    pub(super) fn follow_owners(&mut self, step: &mut Step<'_>) {
+        let mut moved = Vec::new();
+        for (at, ask) in &mut self.asks {
+            match step.roster.owner(ask.claim.counter) {
+                owner if owner == ask.owner => {}
+                _ if !ask.is_granted => moved.push((*at, ask.claim)),
+                Some(heir) if !ask.heirs.contains(&heir) => {
+                    ask.heirs.push(heir);
+                    send(step.out, heir, ask.message());
+                }
+                _ => {}
+            }
+        }
+        for (at, claim) in moved {
+            self.withdraw(at, Ending::Unused, step);
+            self.send_ask(at, claim, step);
+        }
+    }
+
+    /// Ends the waits and grants whose time is up.
+    pub(super) fn expire(&mut self, step: &mut Step<'_>) {
+        self.deny_hopeless(step);
+        let now_ns = step.times.mono_ns;
+        while let Some(&(_, ticket)) = self.deadlines.first().filter(|due| due.0 <= now_ns) {
+            let at = (ticket, self.parked[&ticket].rulings.len());
+            let ruling = match self.withdraw(at, Ending::Unused, step) {
+                // Otherwise a burst would pass by making its own requests time out.
+                Some(ask) if self.full.contains(&ticket) => crowded_out(&ask.claim),
+                Some(Ask { owner: Some(_), .. }) => Ruling::Local(Lapse::Timeout),
+                _ => Ruling::Local(Lapse::NoOwner),
+            };
+            self.proceed(ticket, Some(ruling), step);
+        }
+        while let Some(&(_, at)) = self.expiries.first().filter(|due| due.0 <= now_ns) {
+            self.expiries.pop_first();
+            self.withdraw(at, Ending::Unused, step);
+        }
+    }
+
+    /// Denies requests that queue for one counter while a later one is exhausted. Each would take
+    /// a grant for a round trip, and so make requests that do fit miss their deadline.
+    fn deny_hopeless(&mut self, step: &mut Step<'_>) {
+        let (mut known, mut hopeless) = (BTreeMap::new(), Vec::new());
+        for ticket in &self.full {
+            let request = &self.parked[ticket];
+            let mut later = request.claims.iter().enumerate();
+            let denial = |(index, claim): (usize, &Claim)| {
+                let verdict = *known
+                    .entry(*claim)
+                    .or_insert_with(|| step.books.peek(claim));
+                Some((index, verdict.filter(|v| v.outcome == Outcome::Denied)?))
+            };
+            let current = later.nth(request.rulings.len()).map_or(0, |(at, _)| at);
+            hopeless.extend(later.find_map(denial).map(|d| (*ticket, current, d)));
+        }
+        for (ticket, current, (index, verdict)) in hopeless {
+            self.withdraw((ticket, current), Ending::Unused, step);
+            if let Some(request) = self.parked.get_mut(&ticket) {
+                request.rulings.resize(index, Ruling::Unasked);
+            }
+            self.proceed(ticket, Some(Ruling::Denied(verdict)), step);
+        }
+    }
+
+    pub(super) fn take_rulings(&mut self) -> Vec<(u64, Vec<Ruling>)> {
+        std::mem::take(&mut self.rulings)
+    }
+
+    pub(super) fn deadline_ns(&self) -> Option<u64> {
+        let deadline_ns = self.deadlines.first().map(|due| due.0);
+        let expiry_ns = self.expiries.first().map(|due| due.0);
+        deadline_ns.into_iter().chain(expiry_ns).min()
+    }
+}

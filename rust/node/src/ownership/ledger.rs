@@ -1,0 +1,247 @@
+//! The owner's side: grants hits while charged and granted ones leave room. spec: exa-7, exa-8
+//!
+//! A grant ends in the same message that reports its hits, so they count at every moment. If gossip
+//! brings them sooner, they count twice for a while, which can delay an ask but never denies one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gabion_admit::exact::{Claim, Counter, Hold};
+use gabion_admit::{Outcome, Verdict};
+use gabion_wire::Message;
+
+use super::{send, Books, Settled, Step};
+use crate::limits::MS;
+
+/// The most asks and grants that a ledger holds. Further asks get no answer.
+const RECORDS_MAX: usize = 1 << 19;
+/// How often waiting asks are evaluated again, since quota also returns with time.
+const RETRY_NS: u64 = 2 * MS;
+/// How often the members that hold grants are pinged.
+const PING_NS: u64 = 100 * MS;
+
+/// The asking member, and its id for the ask.
+type AskId = (u64, u64);
+
+#[derive(Clone, Copy, Debug)]
+struct Record {
+    claim: Claim,
+    /// Orders the records by arrival.
+    number: u64,
+    /// Whether another owner granted it.
+    is_inherited: bool,
+    is_told_full: bool,
+}
+
+/// One counter's grants, and the asks that wait.
+#[derive(Clone, Debug, Default)]
+struct Account {
+    grants: BTreeMap<AskId, Record>,
+    granted_hits: u64,
+    asks: BTreeMap<AskId, Record>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Ledger {
+    accounts: BTreeMap<Counter, Account>,
+    /// The counters that may have waiting asks.
+    asked: BTreeSet<Counter>,
+    records: usize,
+    arrivals: u64,
+    retry_ns: u64,
+    ping_ns: u64,
+}
+
+impl Account {
+    fn grant(&mut self, id: AskId, record: Record, books: &mut dyn Books) {
+        if self.grants.is_empty() {
+            books.set_granting(record.claim.counter, true);
+        }
+        self.granted_hits += u64::from(record.claim.hits);
+        self.grants.insert(id, record);
+    }
+
+    /// Answers the waiting asks in order of arrival. Returns how many were denied.
+    fn answer(&mut self, step: &mut Step<'_>) -> usize {
+        let asks = self.asks.iter();
+        let asks = asks.filter(|((member, _), _)| step.roster.has_synced(*member));
+        let mut asks: Vec<_> = asks.map(|(id, record)| (*id, *record)).collect();
+        asks.sort_unstable_by_key(|(_, record)| record.number);
+        let (mut last, mut denied) = (None::<(Claim, Option<Verdict>)>, 0);
+        for ((member, id), record) in asks {
+            let claim = record.claim;
+            last = last.filter(|(known, _)| *known == claim);
+            let (_, verdict) = *last.get_or_insert_with(|| (claim, step.books.peek(&claim)));
+            let Some(verdict) = verdict else { continue };
+            let mut used = verdict.reading.used;
+            if verdict.outcome == Outcome::Denied {
+                denied += 1;
+            } else if self.granted_hits + u64::from(claim.hits) <= verdict.reading.remaining.into()
+            {
+                used += self.granted_hits;
+                self.grant((member, id), record, step.books);
+            } else {
+                if !record.is_told_full {
+                    let is_told_full = true;
+                    let told = Record {
+                        is_told_full,
+                        ..record
+                    };
+                    self.asks.insert((member, id), told);
+                    send(step.out, member, Message::Full(id));
+                }
+                continue;
+            }
+            self.asks.remove(&(member, id));
+            let answer = Message::Answer {
+                id,
+                used,
+                reset_ns: verdict.reading.reset_ns,
+                wait_ns: verdict.retry_after_ns,
+            };
+            send(step.out, member, answer);
+        }
+        denied
+    }
+}
+
+impl Ledger {
+    pub(super) fn handle(&mut self, from: u64, message: Message, step: &mut Step<'_>) {
+        match message {
+            Message::Ask {
+                id,
+                counter,
+                hits,
+                limit,
+                held,
+                shared,
+            } if self.records < RECORDS_MAX => {
+                let hold = if shared { Hold::Report } else { Hold::Decision };
+                let claim = Claim {
+                    counter,
+                    hits,
+                    limit,
+                    hold,
+                };
+                self.add((from, id), claim, held, step);
+            }
+            Message::Release {
+                id,
+                counter,
+                charged,
+                at_ns,
+                counts,
+            } => {
+                let id = match id {
+                    0 => self.end_shared(counter, step),
+                    _ => Some((from, id)),
+                };
+                let account = self.accounts.get(&counter);
+                let grant = account.zip(id).and_then(|(a, id)| a.grants.get(&id));
+                let own = grant.filter(|grant| charged && !grant.is_inherited);
+                let settled = Settled {
+                    member: from,
+                    hits: own.map_or(0, |grant| grant.claim.hits),
+                    at_ns,
+                    counts,
+                };
+                step.books.settle(counter, settled);
+                id.inspect(|id| self.remove(counter, *id, step.books));
+            }
+            _ => {}
+        }
+    }
+
+    fn add(&mut self, id: AskId, claim: Claim, is_inherited: bool, step: &mut Step<'_>) {
+        self.remove(claim.counter, id, step.books);
+        if self.accounts.is_empty() {
+            self.ping_ns = step.times.mono_ns + PING_NS;
+        }
+        (self.records, self.arrivals) = (self.records + 1, self.arrivals + 1);
+        let record = Record {
+            claim,
+            number: self.arrivals,
+            is_inherited,
+            is_told_full: false,
+        };
+        let account = self.accounts.entry(claim.counter).or_default();
+        if is_inherited {
+            return account.grant(id, record, step.books);
+        }
+        account.asks.insert(id, record);
+        self.asked.insert(claim.counter);
+    }
+
+    /// Finds the oldest grant that any member may end, and tells its holder. spec: exa-10
+    fn end_shared(&self, counter: Counter, step: &mut Step<'_>) -> Option<AskId> {
+        let grants = self.accounts.get(&counter)?.grants.iter();
+        let shared = grants.filter(|(_, grant)| grant.claim.hold == Hold::Report);
+        let (&(holder, id), _) = shared.min_by_key(|(_, grant)| grant.number)?;
+        send(step.out, holder, Message::Ended(id));
+        Some((holder, id))
+    }
+
+    fn remove(&mut self, counter: Counter, id: AskId, books: &mut dyn Books) {
+        let Some(account) = self.accounts.get_mut(&counter) else {
+            return;
+        };
+        self.records -= usize::from(account.asks.remove(&id).is_some());
+        if let Some(grant) = account.grants.remove(&id) {
+            self.records -= 1;
+            account.granted_hits -= u64::from(grant.claim.hits);
+            if account.grants.is_empty() {
+                books.set_granting(counter, false);
+            }
+        }
+        if account.grants.is_empty() && account.asks.is_empty() {
+            self.accounts.remove(&counter);
+        }
+    }
+
+    /// Takes back a member's grants, and drops its asks.
+    pub(super) fn forget(&mut self, member: u64, books: &mut dyn Books) {
+        let mut found = Vec::new();
+        for (counter, account) in &self.accounts {
+            let ids = account.grants.keys().chain(account.asks.keys());
+            found.extend(ids.filter(|id| id.0 == member).map(|id| (*counter, *id)));
+        }
+        for (counter, id) in found {
+            self.remove(counter, id, books);
+        }
+    }
+
+    /// Answers what can be answered, and pings the members whose death would change an answer.
+    pub(super) fn answer(&mut self, step: &mut Step<'_>) {
+        let (now_ns, mut pinged) = (step.times.mono_ns, BTreeSet::new());
+        let has_paused = now_ns >= self.retry_ns;
+        if has_paused {
+            self.retry_ns = now_ns + RETRY_NS;
+        }
+        self.asked.retain(|counter| {
+            let Some(account) = self.accounts.get_mut(counter) else {
+                return false;
+            };
+            match step.roster.may_answer(*counter) {
+                Ok(()) => self.records -= account.answer(step),
+                Err(rival) => pinged.extend(rival.filter(|_| has_paused)),
+            }
+            let has_asks = !account.asks.is_empty();
+            if !has_asks && account.grants.is_empty() {
+                self.accounts.remove(counter);
+            }
+            has_asks
+        });
+        if now_ns >= self.ping_ns {
+            self.ping_ns = now_ns + PING_NS;
+            let grants = self.accounts.values().flat_map(|a| a.grants.keys());
+            pinged.extend(grants.map(|(holder, _)| *holder));
+        }
+        for member in pinged {
+            send(step.out, member, Message::Ping);
+        }
+    }
+
+    pub(super) fn deadline_ns(&self) -> Option<u64> {
+        let retry_ns = (!self.asked.is_empty()).then_some(self.retry_ns);
+        retry_ns.or((!self.accounts.is_empty()).then_some(self.ping_ns))
+    }
+}

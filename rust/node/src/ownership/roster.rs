@@ -1,0 +1,217 @@
+//! Finds the owner of a key, and makes sure that only one member answers for it.
+//!
+//! A member's *view* is the set of members that it takes for owners. It asks the one that ranks
+//! highest for the key, and announces its view to every peer. A member answers only for keys on
+//! which all announced views agree. spec: exa-2 to exa-6
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use gabion_admit::exact::Counter;
+use gabion_wire::Message;
+
+use super::{send, Event, Outgoing};
+use crate::limits::{MAX_LIMITERS, MAX_PEERS};
+
+/// A member's rank for a counter, by rendezvous hashing. spec: exa-2
+pub fn rank(member: u64, (_, key): Counter) -> (u64, u64) {
+    let mix = |x: u64| {
+        let x = (x ^ x >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let x = (x ^ x >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+        x ^ x >> 31
+    };
+    (mix(mix(member ^ key.a) ^ key.b), member)
+}
+
+/// What a peer with an open channel has said, and has been told.
+#[derive(Clone, Debug, Default)]
+struct Peer {
+    rules: Arc<BTreeSet<u64>>,
+    view: BTreeSet<u64>,
+    has_greeted: bool,
+    has_synced: bool,
+    told: BTreeSet<u64>,
+    is_told_all: bool,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Roster {
+    me: u64,
+    rules: Arc<BTreeSet<u64>>,
+    peers: BTreeMap<u64, Peer>,
+    is_owner: bool,
+    is_stale: bool,
+    view: BTreeSet<u64>,
+    /// The union of this member's view and its peers'.
+    named: BTreeSet<u64>,
+    /// Whether this member is in all those views.
+    is_accepted: bool,
+}
+
+impl Roster {
+    pub(super) fn new(me: u64, rules: BTreeSet<u64>) -> Roster {
+        Roster {
+            me,
+            rules: Arc::new(rules),
+            ..Roster::default()
+        }
+    }
+
+    pub(super) fn me(&self) -> u64 {
+        self.me
+    }
+
+    pub(crate) fn rules(&self) -> &BTreeSet<u64> {
+        &self.rules
+    }
+
+    fn rules_of(&self, member: u64) -> Option<&Arc<BTreeSet<u64>>> {
+        let peer = self.peers.get(&member).filter(|peer| peer.has_greeted);
+        let own = (member == self.me).then_some(&self.rules);
+        own.or(peer.map(|peer| &peer.rules))
+    }
+
+    pub(crate) fn has_rule(&self, member: u64, name: u64) -> bool {
+        self.rules_of(member)
+            .is_some_and(|rules| rules.contains(&name))
+    }
+
+    pub(crate) fn owners(&self, name: u64) -> impl Iterator<Item = u64> + '_ {
+        let view = self.view.iter().copied();
+        view.filter(move |member| self.has_rule(*member, name))
+    }
+
+    pub(crate) fn all_owners(&self) -> impl Iterator<Item = (u64, Arc<BTreeSet<u64>>)> + '_ {
+        let with_rules = |member: &u64| Some((*member, Arc::clone(self.rules_of(*member)?)));
+        self.view.iter().filter_map(with_rules)
+    }
+
+    /// Whether every peer has this member's view.
+    pub(crate) fn is_agreed(&self) -> bool {
+        let agrees = |peer: &Peer| peer.has_synced && peer.view == self.view;
+        self.peers.values().all(agrees)
+    }
+
+    pub(super) fn is_named(&self) -> bool {
+        self.named.contains(&self.me)
+    }
+
+    /// The member to ask.
+    pub(super) fn owner(&self, counter: Counter) -> Option<u64> {
+        let owners = self.owners(counter.0);
+        owners.max_by_key(|member| rank(*member, counter))
+    }
+
+    /// `Ok` if this member may answer for a counter. Otherwise names the member, if any, that
+    /// someone may be asking instead. spec: exa-5
+    pub(super) fn may_answer(&self, counter: Counter) -> Result<(), Option<u64>> {
+        let may_have_rule = |member: &u64| {
+            let rules = self.rules_of(*member);
+            rules.is_none_or(|rules| rules.contains(&counter.0))
+        };
+        let named = self.named.iter().copied().filter(may_have_rule);
+        match named.max_by_key(|member| rank(*member, counter)) {
+            Some(first) if first == self.me => self.is_accepted.then_some(()).ok_or(None),
+            other => Err(other),
+        }
+    }
+
+    /// Whether a member's grants and counts from before the channel opened have arrived.
+    pub(super) fn has_synced(&self, member: u64) -> bool {
+        member == self.me || self.peers.get(&member).is_some_and(|peer| peer.has_synced)
+    }
+
+    /// A member becomes an owner once it has heard from all peers, since any may hold grants.
+    pub(super) fn set_ready(&mut self, is_ready: bool, is_opening: bool) {
+        let has_heard = || !is_opening && self.peers.values().all(|peer| peer.has_synced);
+        let is_owner = is_ready && (self.is_owner || has_heard());
+        self.is_stale |= std::mem::replace(&mut self.is_owner, is_owner) != is_owner;
+    }
+
+    pub(super) fn handle(&mut self, event: Event, out: &mut Vec<Outgoing>) {
+        match event {
+            Event::Opened(member) => {
+                let told = BTreeSet::from_iter(self.is_owner.then_some(self.me));
+                let rules = self.rules.iter().copied().map(Message::Rule);
+                let greeting = rules.chain(told.iter().copied().map(Message::Added));
+                for message in greeting.chain([Message::Greeted]) {
+                    send(out, member, message);
+                }
+                let peer = Peer::default();
+                self.peers.insert(member, Peer { told, ..peer });
+            }
+            Event::Closed(member) => {
+                let had_synced = self.peers.remove(&member).is_some_and(|p| p.has_synced);
+                // After a stall, all peers may have given this member's keys to others.
+                self.is_owner &= !had_synced || self.peers.values().any(|peer| peer.has_synced);
+                self.is_stale = true;
+            }
+            Event::Message(from, message) => self.on_message(from, message, out),
+        }
+    }
+
+    fn on_message(&mut self, from: u64, message: Message, out: &mut Vec<Outgoing>) {
+        let Some(peer) = self.peers.get_mut(&from) else {
+            return;
+        };
+        match message {
+            Message::Rule(name) if peer.rules.len() < MAX_LIMITERS => {
+                Arc::make_mut(&mut peer.rules).insert(name);
+                return;
+            }
+            Message::Greeted => peer.has_greeted = true,
+            Message::Synced => peer.has_synced = true,
+            Message::Added(member) if peer.view.len() < 2 * MAX_PEERS => {
+                peer.view.insert(member);
+            }
+            Message::Removed(member) => {
+                peer.view.remove(&member);
+                // Find out whether it has died. spec: exa-12
+                send(out, member, Message::Ping);
+            }
+            _ => return,
+        }
+        self.is_stale = true;
+    }
+
+    /// Recomputes the view if anything has changed, and returns whether it did so.
+    pub(super) fn review(&mut self) -> bool {
+        if !std::mem::take(&mut self.is_stale) {
+            return false;
+        }
+        let owners = self.peers.iter();
+        let owners = owners.filter(|(id, peer)| peer.has_greeted && peer.view.contains(id));
+        let own = self.is_owner.then_some(self.me);
+        self.view = owners.map(|(id, _)| *id).chain(own).collect();
+        let others = || self.peers.values().filter(|peer| peer.has_synced);
+        self.is_accepted = self.is_owner && others().all(|peer| peer.view.contains(&self.me));
+        self.named.clone_from(&self.view);
+        others().for_each(|peer| self.named.extend(&peer.view));
+        true
+    }
+
+    /// Sends each peer what has changed in the view. No prefix of those messages lets the peer
+    /// answer for a key that neither the old nor the new view gives it.
+    pub(super) fn announce(&mut self, out: &mut Vec<Outgoing>) {
+        for (&to, peer) in self.peers.iter_mut().filter(|(_, peer)| peer.has_greeted) {
+            let added = self.view.difference(&peer.told).copied();
+            let removed = peer.told.difference(&self.view).copied();
+            let mut changes: Vec<_> = (added.map(Message::Added))
+                .chain(removed.map(Message::Removed))
+                .collect();
+            changes.sort_by_key(|change| match *change {
+                Message::Removed(member) if member == to => 0,
+                Message::Added(member) if member != to => 1,
+                _ => 2,
+            });
+            changes.extend((!peer.is_told_all).then_some(Message::Synced));
+            out.extend(changes.into_iter().map(|message| Outgoing {
+                to,
+                message,
+                after_counts: true,
+            }));
+            peer.told.clone_from(&self.view);
+            peer.is_told_all = true;
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! Shows an owner the hits of its grants before gossip brings them. spec: exa-8
+//!
+//! What members report goes into the table only, so each replicated count keeps one writer. Every
+//! value written is a lower bound that the table merges by maximum, so no hit counts twice.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use gabion_admit::exact::{Claim, Counter};
+use gabion_admit::{GcraPlan, Outcome, Verdict};
+use gabion_node::ownership::{Books, Settled};
+use gabion_rule::{Key, RuleIdx};
+use gabion_table::Publish;
+use gabion_wire::Origin;
+
+use super::resets::export;
+use super::Pump;
+use crate::buckets::Member;
+use crate::counters::Counters;
+
+/// How long reports are kept. Gossip normally brings their hits within a second.
+const KEPT_NS: u64 = 5_000_000_000;
+/// The most keys whose reports are kept.
+const KEYS_MAX: usize = 1 << 16;
+/// The most charges of a token bucket that are kept for reordering.
+const CHARGES_MAX: usize = 64;
+
+/// The reports on recently granted keys.
+#[derive(Debug, Default)]
+pub(crate) struct Recent {
+    keys: BTreeMap<(RuleIdx, Key), Reports>,
+    /// Each key once, with the time at which to look at it again.
+    queue: VecDeque<(u64, (RuleIdx, Key))>,
+}
+
+#[derive(Debug, Default)]
+struct Reports {
+    until_ns: u64,
+    /// A window's counts by epoch and origin, where they may be ahead of the node's.
+    counts: BTreeMap<(u64, Origin), u32>,
+    /// Set while a token bucket has grants.
+    debt: Option<Debt>,
+}
+
+/// A token bucket's exact history since its first open grant. The replicated history dates hits
+/// early, and so would let a burst overdraw it.
+#[derive(Debug)]
+struct Debt {
+    /// The theoretical arrival time before `charges`, in ticks.
+    tat: u64,
+    /// The tick and the hits of each charge, in order of time.
+    charges: VecDeque<(u64, u32)>,
+    /// [`Counters::rebuilds`] at the start. A key reset raises it, and may have voided `tat`.
+    rebuilds: u64,
+}
+
+impl Debt {
+    /// Returns the new theoretical arrival time.
+    fn add(&mut self, plan: &GcraPlan, charge: (u64, u32)) -> u64 {
+        let apply = |tat: u64, &(tick, hits): &(u64, u32)| {
+            tat.max(tick)
+                .saturating_add(u64::from(hits) << plan.tick_shift())
+        };
+        let at = self.charges.partition_point(|earlier| *earlier < charge);
+        self.charges.insert(at, charge);
+        let excess = self.charges.len().saturating_sub(CHARGES_MAX);
+        self.tat = (self.charges.drain(..excess)).fold(self.tat, |tat, old| apply(tat, &old));
+        self.charges.iter().fold(self.tat, apply)
+    }
+}
+
+impl Recent {
+    fn touch(&mut self, at: (RuleIdx, Key), now_ns: u64) -> &mut Reports {
+        let until_ns = now_ns + KEPT_NS;
+        let reports = self.keys.entry(at).or_insert_with(|| {
+            self.queue.push_back((until_ns, at));
+            Reports::default()
+        });
+        reports.until_ns = until_ns;
+        reports
+    }
+}
+
+pub(crate) struct TableBooks<'b, T: ?Sized> {
+    pub(crate) pump: &'b mut Pump,
+    pub(crate) recent: &'b mut Recent,
+    pub(crate) m: Member<'b, T>,
+}
+
+impl Pump {
+    /// Whether the node has the table's counts, and the table those of the node.
+    pub(crate) fn has_counts(&self) -> bool {
+        self.is_warm && self.scrub.first_pass_done
+    }
+}
+
+impl<T: Counters + ?Sized> TableBooks<'_, T> {
+    fn locate(&self, (name, key): Counter) -> Option<(RuleIdx, Key)> {
+        let rule = self.m.node.limiter_named(name)?;
+        let plan = self.pump.rules.get(usize::from(rule))?;
+        (!plan.is_local()).then_some((rule, key))
+    }
+
+    fn bucket(&self, rule: RuleIdx) -> Option<GcraPlan> {
+        self.pump.rules[usize::from(rule)].plan.as_bucket().copied()
+    }
+
+    /// Announces a key's local hits. Returns whether it has a row.
+    fn absorb(&mut self, (rule, key): (RuleIdx, Key)) -> bool {
+        let (used, rows) = export(&self.m, rule, key);
+        self.pump.absorb_all(&mut self.m, &rows);
+        used.is_some()
+    }
+
+    /// Writes all that is known of a key into its row, and gives it one if it has any hits.
+    fn refresh(&mut self, (rule, key): (RuleIdx, Key)) {
+        let has_row = self.absorb((rule, key));
+        if self.bucket(rule).is_some() {
+            if !has_row {
+                self.pump.buckets.replay(&mut self.m, rule, key, false);
+            }
+            return;
+        }
+        let (table, node, now) = (self.m.table, &mut *self.m.node, self.m.now);
+        if !has_row {
+            self.pump.claim_as(table, node, now, (rule, key), true);
+        }
+        let Some(reports) = self.recent.keys.get_mut(&(rule, key)) else {
+            return;
+        };
+        let mut ahead = BTreeMap::<u64, u64>::new();
+        reports.counts.retain(|&(epoch, origin), count| {
+            let lead = count.saturating_sub(node.count_of(origin, rule, key, epoch));
+            *ahead.entry(epoch).or_default() += u64::from(lead);
+            lead > 0
+        });
+        for (epoch, lead) in ahead.into_iter().filter(|(_, lead)| *lead > 0) {
+            let base = u64::from(self.pump.bases.get(rule, epoch, key));
+            let total = (node.remote_total(rule, key, epoch) + lead + base)
+                .saturating_sub(node.forgiven(rule, key, epoch));
+            if table.publish_remote_or_claim(rule, key, epoch, total, now.cluster_ns)
+                == Publish::Stale
+            {
+                reports.counts.retain(|(other, _), _| *other != epoch);
+            }
+        }
+    }
+
+    /// Replicates the part of a token bucket's debt that its history does not show. spec: bkt-6
+    fn checkpoint(&mut self, (rule, key): (RuleIdx, Key)) {
+        let is_stale = self.pump.rewind.is_running() || self.pump.resets.contains(&(rule, key));
+        if self.bucket(rule).is_some() && !is_stale && self.absorb((rule, key)) {
+            self.pump.buckets.replay(&mut self.m, rule, key, true);
+        }
+    }
+
+    /// Leaves recent debts to whichever member owns their keys next.
+    pub(crate) fn checkpoint_all(&mut self) {
+        for at in Vec::from_iter(self.recent.keys.keys().copied()) {
+            self.checkpoint(at);
+        }
+    }
+
+    /// Drops the reports that gossip has had time to replace.
+    pub(crate) fn expire(&mut self) {
+        let now_ns = self.m.now.mono_ns;
+        while let Some(&(due_ns, at)) = self.recent.queue.front() {
+            let is_full = self.recent.keys.len() > KEYS_MAX;
+            if due_ns > now_ns && !is_full {
+                break;
+            }
+            self.recent.queue.pop_front();
+            let reports = &self.recent.keys[&at];
+            if !is_full && (reports.until_ns > now_ns || reports.debt.is_some()) {
+                self.recent.queue.push_back((now_ns + KEPT_NS, at));
+            } else {
+                self.recent.keys.remove(&at);
+                self.checkpoint(at);
+            }
+        }
+    }
+}
+
+impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
+    fn peek(&mut self, claim: &Claim) -> Option<Verdict> {
+        let (rule, key) = self.locate(claim.counter)?;
+        self.refresh((rule, key));
+        let (table, now_ns) = (self.m.table, self.m.now.cluster_ns);
+        let verdict = table.peek(rule, key, (claim.hits, claim.limit), now_ns)?;
+        if verdict.outcome == Outcome::Denied {
+            // Lets the other members deny without asking.
+            self.checkpoint((rule, key));
+        }
+        Some(verdict)
+    }
+
+    fn own_counts(&mut self, counter: Counter, at_ns: u64) -> [u32; 2] {
+        let Some((rule, key)) = self.locate(counter) else {
+            return [0; 2];
+        };
+        self.absorb((rule, key));
+        let plan = self.pump.rules[usize::from(rule)].plan;
+        let count = |epoch| self.m.node.own_count(rule, key, epoch);
+        let epoch = plan.as_window().map(|_| plan.epoch_of(at_ns));
+        epoch.map_or([0; 2], |epoch| [count(epoch), count(epoch + 1)])
+    }
+
+    fn set_granting(&mut self, counter: Counter, is_granting: bool) {
+        let Some((rule, key)) = self.locate(counter) else {
+            return;
+        };
+        let Some(plan) = self.bucket(rule) else {
+            return;
+        };
+        let (table, now) = (self.m.table, self.m.now);
+        self.recent.touch((rule, key), now.mono_ns).debt = is_granting.then(|| {
+            let level = table.merge_level(rule, key, 0, now.cluster_ns);
+            Debt {
+                tat: plan.ticks(now.cluster_ns) + level.map_or(0, |level| level.debt_ticks),
+                charges: VecDeque::new(),
+                rebuilds: table.rebuilds(),
+            }
+        });
+    }
+
+    fn settle(&mut self, counter: Counter, settled: Settled) {
+        let Some((rule, key)) = self.locate(counter) else {
+            return;
+        };
+        let (table, now) = (self.m.table, self.m.now);
+        let at_ns = settled.at_ns.min(now.cluster_ns);
+        if let Some(plan) = self.bucket(rule) {
+            let debt = &mut self.recent.touch((rule, key), now.mono_ns).debt;
+            debt.take_if(|debt| debt.rebuilds != table.rebuilds() || self.pump.rewind.is_running());
+            if let Some(debt) = debt.as_mut().filter(|_| settled.hits > 0) {
+                let tat = debt.add(&plan, (plan.ticks(at_ns), settled.hits));
+                let ticks = tat.saturating_sub(plan.ticks(now.cluster_ns));
+                table.merge_level(rule, key, ticks, now.cluster_ns);
+            }
+        } else if let Some(origin) = self.m.node.origin_of(settled.member) {
+            let plan = self.pump.rules[usize::from(rule)].plan;
+            let counts = &mut self.recent.touch((rule, key), now.mono_ns).counts;
+            for (epoch, count) in (plan.epoch_of(settled.at_ns)..u64::MAX).zip(settled.counts) {
+                let known = counts.entry((epoch, origin)).or_default();
+                *known = count.max(*known);
+            }
+            self.refresh((rule, key));
+        }
+    }
+}

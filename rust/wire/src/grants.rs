@@ -1,0 +1,207 @@
+//! The grants section, which carries the messages of `pace: exact`. spec: wire-93
+//!
+//! It is sent only to members whose status announces it. [`crate::Frame::sections`] yields it as an
+//! unknown section, and [`crate::Frame::grants`] reads it.
+
+use gabion_rule::Key;
+
+use crate::error::{WireError, WriteError};
+use crate::varint::{Cursor, Sink};
+use crate::writer::FrameWriter;
+
+pub(crate) const GRANTS_KIND: u8 = 18;
+
+/// A part of the ordered stream of messages from one member to another.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Segment {
+    /// Rises each time that the sender starts the stream again.
+    pub generation: u64,
+    /// The receiver's generation as the sender knows it; 0 if it does not.
+    pub echo: u64,
+    /// How many of the receiver's messages have arrived without a gap.
+    pub received: u64,
+    /// The position of the first message in the stream.
+    pub first: u64,
+    /// The messages.
+    pub messages: Vec<Message>,
+}
+
+/// A message about ownership or a grant. Ask ids are chosen by the asking member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[allow(missing_docs)] // the fields are specified in wire-94
+pub enum Message {
+    /// Only needs an acknowledgement.
+    Ping,
+    /// The sender treats this limiter as exact.
+    Rule(u64),
+    /// The sender has named its limiters, and itself if it is an owner.
+    Greeted,
+    /// The sender now counts this member among the owners.
+    Added(u64),
+    /// It no longer does.
+    Removed(u64),
+    /// The sender has named all owners that it knows, and may start to ask.
+    Synced,
+    /// Asks for hits, or with `held` registers hits that another owner granted. With `shared`, any
+    /// member may end the grant.
+    Ask {
+        id: u64,
+        counter: (u64, Key),
+        hits: u32,
+        limit: u32,
+        held: bool,
+        shared: bool,
+    },
+    /// Grants an ask, or denies it if `wait_ns` is not 0.
+    Answer {
+        id: u64,
+        used: u64,
+        reset_ns: u64,
+        wait_ns: u64,
+    },
+    /// Grants to others exhaust the limit, so the ask waits.
+    Full(u64),
+    /// Ends an ask, or with id 0 the oldest shared grant. `counts` are the sender's in the epoch of
+    /// `at_ns` and the next.
+    Release {
+        id: u64,
+        counter: (u64, Key),
+        charged: bool,
+        at_ns: u64,
+        counts: [u32; 2],
+    },
+    /// Another member has ended this shared grant.
+    Ended(u64),
+}
+
+impl Segment {
+    /// The longest encoding without messages, section header included.
+    pub const HEAD_BYTES: usize = 3 + 4 * 10;
+
+    /// Decodes a section's body.
+    ///
+    /// # Errors
+    /// It is truncated, or has an unknown tag or a value out of range.
+    pub fn decode(body: &[u8]) -> Result<Segment, WireError> {
+        let mut input = Cursor::new(body);
+        let mut segment = Segment {
+            generation: input.varint()?,
+            echo: input.varint()?,
+            received: input.varint()?,
+            first: input.varint()?,
+            messages: Vec::new(),
+        };
+        while !input.is_empty() {
+            segment.messages.push(Message::read(&mut input)?);
+        }
+        Ok(segment)
+    }
+}
+
+impl Message {
+    /// The length of the encoding.
+    pub fn bytes(&self) -> usize {
+        let mut buf = [0; 64];
+        let mut out = Sink::new(&mut buf);
+        self.write(&mut out);
+        out.finish().unwrap_or(usize::MAX)
+    }
+
+    fn write(&self, out: &mut Sink<'_>) {
+        let mut put = |tag, name: Option<u64>, key: Option<Key>, varints: &[u64]| {
+            out.u8(tag);
+            name.into_iter().for_each(|name| out.u64(name));
+            key.into_iter().for_each(|key| out.bytes(&key.to_bytes()));
+            varints.iter().for_each(|value| out.varint(*value));
+        };
+        match *self {
+            Message::Ping => put(1, None, None, &[]),
+            Message::Greeted => put(2, None, None, &[]),
+            Message::Synced => put(3, None, None, &[]),
+            Message::Rule(name) => put(4, Some(name), None, &[]),
+            Message::Added(member) => put(5, Some(member), None, &[]),
+            Message::Removed(member) => put(6, Some(member), None, &[]),
+            Message::Full(id) => put(7, None, None, &[id]),
+            Message::Ended(id) => put(8, None, None, &[id]),
+            Message::Answer {
+                id,
+                used,
+                reset_ns,
+                wait_ns,
+            } => put(9, None, None, &[id, used, reset_ns, wait_ns]),
+            Message::Release {
+                id,
+                counter: (name, key),
+                charged,
+                at_ns,
+                counts: [count, next],
+            } => {
+                let varints = [id, at_ns, count.into(), next.into()];
+                put(10 | u8::from(charged), Some(name), Some(key), &varints);
+            }
+            Message::Ask {
+                id,
+                counter: (name, key),
+                hits,
+                limit,
+                held,
+                shared,
+            } => {
+                let tag = 12 | u8::from(held) | u8::from(shared) << 1;
+                put(tag, Some(name), Some(key), &[id, hits.into(), limit.into()]);
+            }
+        }
+    }
+
+    fn read(input: &mut Cursor<'_>) -> Result<Message, WireError> {
+        let bad = WireError::BadSection;
+        Ok(match input.u8(bad)? {
+            1 => Message::Ping,
+            2 => Message::Greeted,
+            3 => Message::Synced,
+            4 => Message::Rule(input.u64(bad)?),
+            5 => Message::Added(input.u64(bad)?),
+            6 => Message::Removed(input.u64(bad)?),
+            7 => Message::Full(input.varint()?),
+            8 => Message::Ended(input.varint()?),
+            9 => Message::Answer {
+                id: input.varint()?,
+                used: input.varint()?,
+                reset_ns: input.varint()?,
+                wait_ns: input.varint()?,
+            },
+            tag @ 10..=11 => Message::Release {
+                counter: (input.u64(bad)?, Key::from_bytes(input.array(bad)?)),
+                id: input.varint()?,
+                at_ns: input.varint()?,
+                counts: [input.varint_u32(bad)?, input.varint_u32(bad)?],
+                charged: tag & 1 != 0,
+            },
+            tag @ 12..=15 => Message::Ask {
+                counter: (input.u64(bad)?, Key::from_bytes(input.array(bad)?)),
+                id: input.varint()?,
+                hits: input.varint_u32(bad)?,
+                limit: input.varint_u32(bad)?,
+                held: tag & 1 != 0,
+                shared: tag & 2 != 0,
+            },
+            _ => return Err(bad),
+        })
+    }
+}
+
+impl FrameWriter<'_> {
+    /// Writes a grants section.
+    ///
+    /// # Errors
+    /// As [`FrameWriter::ack`].
+    pub fn grants(&mut self, segment: &Segment) -> Result<(), WriteError> {
+        self.section(GRANTS_KIND, |out| {
+            let s = segment;
+            let head = [s.generation, s.echo, s.received, s.first];
+            head.into_iter().for_each(|value| out.varint(value));
+            s.messages.iter().for_each(|message| message.write(out));
+            Ok(())
+        })
+    }
+}
