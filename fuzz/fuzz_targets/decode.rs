@@ -24,4 +24,12 @@ fuzz_target!(|bytes: &[u8]| {
     if frame.header.version == VERSION && frame.header.flags & !0x0e == 0 && unknown == 0 {
         assert_eq!(&buf[..n], bytes);
     }
+    // These sections are parsed on demand.
+    drop((frame.status(), frame.tombstones()));
+    if let Some(segment) = frame.grants() {
+        let mut w = FrameWriter::new(&mut buf, &frame.header, None).expect("the same header");
+        w.grants(&segment).expect("a decoded segment writes");
+        let n = w.finish();
+        assert_eq!(decode(&buf[..n]).ok().and_then(|f| f.grants()), Some(segment));
+    }
 });

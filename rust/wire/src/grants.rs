@@ -205,3 +205,46 @@ impl FrameWriter<'_> {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{decode, Header, MAX_FRAME_BYTES};
+
+    #[test]
+    fn every_message_round_trips_at_its_largest_and_truncated_ones_are_refused() {
+        let key = Key::from_bytes([0xa5; 12]);
+        let body = |tag: u8| {
+            let (name, big, word) = ([7; 8], [[0xff; 9].as_slice(), &[1]].concat(), [0xff; 4]);
+            let small = [word.as_slice(), &[0x0f]].concat();
+            let fields: &[&[u8]] = match tag {
+                1..=3 => &[],
+                4..=6 => &[&name],
+                7 | 8 => &[&big],
+                9 => &[&big, &big, &big, &big],
+                10 | 11 => &[&name, &key.to_bytes(), &big, &big, &small, &small],
+                _ => &[&name, &key.to_bytes(), &big, &small, &small],
+            };
+            [[1, 2, 3, 4, tag].as_slice(), &fields.concat()].concat()
+        };
+        let mut kinds = std::collections::BTreeSet::new();
+        for body in (1..=15).map(body) {
+            let segment = Segment::decode(&body).unwrap();
+            assert_eq!(segment.messages[0].bytes(), body.len() - 4);
+            let mut buf = [0; MAX_FRAME_BYTES];
+            let mut writer = FrameWriter::new(&mut buf, &Header::new(1, 2, 3, 4), None).unwrap();
+            writer.grants(&segment).unwrap();
+            let len = writer.finish();
+            assert!(buf[..len].ends_with(&body));
+            assert_eq!(
+                decode(&buf[..len]).unwrap().grants().as_ref(),
+                Some(&segment)
+            );
+            assert!((5..body.len()).all(|len| Segment::decode(&body[..len]).is_err()));
+            assert!(kinds.insert(segment.messages[0]));
+        }
+        assert!([0, 16]
+            .iter()
+            .all(|tag| Segment::decode(&body(*tag)).is_err()));
+    }
+}

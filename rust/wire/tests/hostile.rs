@@ -31,6 +31,12 @@ fn check(bytes: &[u8]) -> Result<(), WireError> {
     if plain {
         assert_eq!(&buf[..n], bytes);
     }
+    if let Some(segment) = frame.grants() {
+        let mut w = FrameWriter::new(&mut buf, &frame.header, None).unwrap();
+        w.grants(&segment).unwrap();
+        let n = w.finish();
+        assert_eq!(decode(&buf[..n]).unwrap().grants(), Some(segment));
+    }
     Ok(())
 }
 

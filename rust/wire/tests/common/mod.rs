@@ -472,5 +472,62 @@ pub fn varied_frames() -> Vec<(&'static str, Vec<u8>)> {
     let mut unknown = write_frame(&header, &[ACK], None).0;
     unknown.extend_from_slice(&[200, 3, 1, 2, 3]);
     out.push(("unknown-section", unknown));
+    out.push(("grants", grants_frame(&header, None)));
+    let auth = Auth {
+        receiver: Receiver {
+            node: 9,
+            session: 3,
+        },
+        ..auth
+    };
+    out.push(("grants-signed", grants_frame(&header, Some(auth))));
     out
+}
+
+/// A frame with one message of each kind.
+fn grants_frame(header: &Header, auth: Option<Auth<'_>>) -> Vec<u8> {
+    let (id, counter) = (300, (0x0102_0304_0506_0708, Key::new(1, 2)));
+    let messages = vec![
+        Message::Ping,
+        Message::Rule(counter.0),
+        Message::Greeted,
+        Message::Added(7),
+        Message::Removed(8),
+        Message::Synced,
+        Message::Ask {
+            id,
+            counter,
+            hits: 1,
+            limit: 5,
+            held: false,
+            shared: true,
+        },
+        Message::Full(id),
+        Message::Answer {
+            id,
+            used: 4,
+            reset_ns: 1 << 30,
+            wait_ns: 0,
+        },
+        Message::Release {
+            id,
+            counter,
+            charged: true,
+            at_ns: 1 << 60,
+            counts: [3, 0],
+        },
+        Message::Ended(id),
+    ];
+    let segment = Segment {
+        generation: 1,
+        echo: 2,
+        received: 3,
+        first: 200,
+        messages,
+    };
+    let mut buf = [0; MAX_FRAME_BYTES];
+    let mut writer = FrameWriter::new(&mut buf, header, auth).unwrap();
+    writer.grants(&segment).unwrap();
+    let len = writer.finish();
+    buf[..len].to_vec()
 }
