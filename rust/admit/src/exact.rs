@@ -32,7 +32,7 @@ pub enum Hold {
 }
 
 /// The answer to a [`Claim`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Ruling {
     /// The hits fit. The reading includes earlier grants, but not this one.
     Granted(Reading),

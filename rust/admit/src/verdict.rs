@@ -12,7 +12,7 @@ pub enum Outcome {
 }
 
 /// A counter's state, as reported to callers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Reading {
     /// The window's limit, or a token bucket's burst, in hits.
     pub limit: u32,
@@ -45,7 +45,7 @@ impl Reading {
 }
 
 /// The answer to one charge.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Verdict {
     /// Whether the hits are allowed.
     pub outcome: Outcome,

@@ -25,7 +25,7 @@ const SILENT_TRIES: u32 = 4;
 const PROBE_NS: u64 = SECOND / 4;
 
 /// Both directions of the stream with one peer.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Debug, Default)]
 pub(crate) struct Channel {
     pub(crate) member: u64,
     generation: u64,
@@ -45,7 +45,7 @@ pub(crate) struct Channel {
     pub(crate) is_silent: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug)]
 struct Timer {
     since_ns: u64,
     retry_ns: u64,
@@ -185,3 +185,6 @@ impl Channel {
         (self.timer, self.sent) = (Some(timer), 0);
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -100,7 +100,7 @@ fn send(out: &mut Vec<Outgoing>, to: u64, message: Message) {
 }
 
 /// One member's part in the protocol. After any other call, [`Ownership::advance`] must run.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub struct Ownership {
     roster: Roster,
     asker: Asker,

@@ -23,7 +23,7 @@ const NEXT_CLAIM_NS: u64 = 2 * MS;
 type ClaimId = (u64, usize);
 
 /// A parked request.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 struct Request {
     claims: Vec<Claim>,
     /// For the claims before the one that is being asked.
@@ -33,7 +33,7 @@ struct Request {
 }
 
 /// A claim that has been asked.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 struct Ask {
     id: u64,
     claim: Claim,
@@ -44,7 +44,7 @@ struct Ask {
     heirs: Vec<u64>,
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Asker {
     parked: BTreeMap<u64, Request>,
     /// The hits that parked requests want from each counter.

@@ -22,7 +22,7 @@ const PING_NS: u64 = 100 * MS;
 /// The asking member, and its id for the ask.
 type AskId = (u64, u64);
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Hash)]
 struct Record {
     claim: Claim,
     /// Orders the records by arrival.
@@ -33,14 +33,14 @@ struct Record {
 }
 
 /// One counter's grants, and the asks that wait.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 struct Account {
     grants: BTreeMap<AskId, Record>,
     granted_hits: u64,
     asks: BTreeMap<AskId, Record>,
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Ledger {
     accounts: BTreeMap<Counter, Account>,
     /// The counters that may have waiting asks.

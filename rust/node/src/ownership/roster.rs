@@ -24,7 +24,7 @@ pub fn rank(member: u64, (_, key): Counter) -> (u64, u64) {
 }
 
 /// What a peer with an open channel has said, and has been told.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 struct Peer {
     rules: Arc<BTreeSet<u64>>,
     view: BTreeSet<u64>,
@@ -34,7 +34,7 @@ struct Peer {
     is_told_all: bool,
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Roster {
     me: u64,
     rules: Arc<BTreeSet<u64>>,
