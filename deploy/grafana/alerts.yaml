@@ -139,6 +139,20 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} drops frames ({{ $labels.cause }})"
       description: Members have other keys, ids or clusters than this one, or somebody sends forged frames.
+  - alert: GabionExactLapses
+    expr: >-
+      sum by (instance, result) (increase(gabion_exact_decisions_total{result=~"timeout|no_owner|overloaded"}[15m])) > 0
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.instance }} decided exact rules locally ({{ $labels.result }})"
+      description: The owners of some keys did not answer, so those limits may have been exceeded.
+  - alert: GabionNotExact
+    expr: gabion_rule_exact == 0
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: "Rule {{ $labels.rule }} is not exact at {{ $labels.instance }}"
+      description: A peer is unreachable, or enforces the rule without asking. The status names the reason.
   - alert: GabionRowsRefused
     expr: >-
       sum by (instance, cause) (increase(gabion_gossip_rows_dropped_total{cause=~"refused_full|refused_origin_share|refused_origins|refused_shelves|refused_registers"}[15m])) > 0
