@@ -3,6 +3,7 @@
 //! Runs a protobuf request through the pipeline. A denied request charges only rules with
 //! overdraft; whatever cannot be decided is admitted, counted and logged. A decision takes no lock,
 //! allocates only for an unusually large request, and waits only while a reload moves counters.
+//! A request that needs the owners of exact keys is handed back to the caller, to be parked.
 
 use std::sync::Arc;
 
@@ -21,10 +22,12 @@ use crate::protocol::{RateLimitRequest, RateLimitResponse};
 use crate::reference::Process;
 use crate::tally::{Cause, Said, Tally};
 
+mod exact;
 pub mod explain;
 mod gather;
 mod overdraft;
 
+pub(crate) use exact::{Parked, Pass};
 use gather::{bytes_of, counted_by, keys_and_values, Call};
 
 /// Everything a decision needs, shared by all connections.
@@ -32,6 +35,8 @@ use gather::{bytes_of, counted_by, keys_and_values, Call};
 pub struct Engine {
     core: Arc<runtime::Engine<Policy>>,
     observer: Arc<Observer>,
+    /// Takes the warnings of a selection that must not be counted.
+    silent: Warnings,
     /// A copy of every policy's `process`, readable without loading the active policy.
     pub(crate) process: Option<&'static Process>,
 }
@@ -68,6 +73,7 @@ impl Engine {
         Self {
             core,
             observer,
+            silent: Warnings::silent(),
             process,
         }
     }
@@ -102,11 +108,22 @@ impl Engine {
         self.core.warnings.fail_open(cause, count);
     }
 
-    /// Decides one request.
+    /// Decides one request from this member's counts, without asking the owners of exact keys.
     pub fn answer(&self, request: &RateLimitRequest) -> RateLimitResponse {
-        let watch = self.observer.begin();
+        self.answer_in(request, &mut Pass::Local)
+    }
+
+    pub(crate) fn answer_in(
+        &self,
+        request: &RateLimitRequest,
+        pass: &mut Pass<'_>,
+    ) -> RateLimitResponse {
+        let mut watch = match pass {
+            Pass::Second(_, is_sampled) => Watch::new(*is_sampled),
+            _ => self.observer.begin(),
+        };
         self.core.decide(|policy, weight| {
-            let answer = self.decide(policy, request, &watch, weight);
+            let answer = self.decide(Call { policy, request }, pass, &mut watch, weight);
             self.observer.end(watch);
             answer
         })
@@ -114,25 +131,33 @@ impl Engine {
 
     fn decide(
         &self,
-        policy: &Policy,
-        request: &RateLimitRequest,
-        watch: &Watch,
+        call @ Call { policy, request }: Call<'_>,
+        pass: &mut Pass<'_>,
+        watch: &mut Watch,
         weight: &mut HitWeight,
     ) -> RateLimitResponse {
-        let descriptors = &request.descriptors;
-        self.tally().descriptors.add(descriptors.len() as u64);
+        let (descriptors, is_first) = (&request.descriptors, !matches!(pass, Pass::Second(..)));
+        let warnings = match is_first {
+            true => &self.core.warnings,
+            false => &self.silent,
+        };
+        warnings.tally.descriptors.add(descriptors.len() as u64);
         if descriptors.len() > DESCRIPTORS_MAX as usize {
             return self.deny_too_large(policy, 0);
         }
         if bytes_of(descriptors) > policy.settings.bounds.max_descriptor_bytes {
             return self.deny_too_large(policy, descriptors.len());
         }
-        let (call, warnings) = (Call { policy, request }, &self.core.warnings);
         let mut batch = Batch::default(); // in a tuple, its kilobytes would be copied
         call.gather(warnings, &mut batch, Scan::Indexed, |_, rule, why| {
-            self.left_out(policy, rule, why);
+            if is_first {
+                self.left_out(policy, rule, why);
+            }
         });
         let now_ns = self.now_ns();
+        if policy.any_exact && self.parks(call, &mut batch, pass, watch, now_ns) {
+            return RateLimitResponse::default();
+        }
         let shows_all = watch.looks() || decision_log_enabled();
         let summary = batch.decide_in(call.mode(), &call, now_ns, |finding, withheld| {
             self.count(call, finding, withheld);
@@ -142,6 +167,9 @@ impl Engine {
                 self.show(call, watch, finding, now_ns);
             }
         });
+        if policy.any_exact {
+            self.settle(call, &summary, pass, now_ns);
+        }
         let mut response = policy.respond(request, &summary);
         if let Some(reference) = &policy.reference {
             reference.adapt(policy.active(), (request, &summary), now_ns, &mut response);

@@ -39,10 +39,10 @@ async fn health(Shared(member): Shared<Arc<Member>>) -> Response {
 
 async fn decide(Shared(member): Shared<Arc<Member>>, body: Bytes) -> Response {
     let service = Service::new(Arc::clone(member.engine()));
-    let answer = request_of(&body).and_then(|request| {
-        let answer = service.decide(&request);
-        answer.map_err(str::to_owned)
-    });
+    let answer = match request_of(&body) {
+        Ok(request) => service.decide_async(request).await.map_err(str::to_owned),
+        Err(why) => Err(why),
+    };
     match answer {
         Ok(answer) => http_response(&answer),
         Err(why) => (StatusCode::BAD_REQUEST, format!("Bad Request: {why}\n")).into_response(),

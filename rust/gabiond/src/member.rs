@@ -127,12 +127,13 @@ impl Member {
             Some(_) => None,
         };
         config.notices.extend(notice.map(str::to_owned));
-        let mut options = Options::default();
+        let (mut options, exact_timeout) = (Options::default(), full.state.exact_timeout());
         options.shared_hasher = shared.map(|own| cluster::hasher(&own.cluster, own.key_secret));
         options.state_file = full.state.file;
         options.clock_ahead_ns = config.runtime.clock_ahead_ns;
         options.remedy = Some(engine::remedy);
         let (mut setup, settings) = translate(&mut config, specs, process);
+        setup.exact_timeout = exact_timeout;
         let peers = config
             .gossip
             .as_ref()
@@ -187,6 +188,7 @@ impl Member {
             .differences(&StartupSettings::of(&config, &full.state));
         let (mut setup, mut settings) = translate(&mut config, specs, self.engine.process);
         settings.value_series = self.observe.value_series;
+        setup.exact_timeout = full.state.exact_timeout();
         let (mut peers, running) = (lock(&self.peers), self.runtime.driver().is_some());
         // Switching gossip on or off takes a restart. Until then it goes on as it was.
         let same_mode = full.state.standalone == self.runtime.is_standalone();

@@ -4,7 +4,7 @@
 
 use gabion::admit::Plan;
 use gabion::node::LimiterSpec;
-use gabion::rule::{OverrideUnit, RuleIdx};
+use gabion::rule::{OverrideUnit, RuleIdx, RuleTable};
 use gabion::specs::TableSpecs;
 use gabion::table::limits::OPEN_LIMIT;
 use gabion::table::SubSpec;
@@ -21,6 +21,16 @@ const UNCAPPED: u32 = u32::MAX;
 /// The most keys per unit; 0 disables limit overrides. By default only the table limits them.
 pub fn cardinality(storage: &Storage) -> u32 {
     storage.override_cardinality.unwrap_or(UNCAPPED)
+}
+
+/// Limit overrides are exact if all the reference rules are, unless a global mode relaxes them.
+pub(crate) fn are_exact(rules: &RuleTable) -> bool {
+    let all = (0..=RuleIdx::MAX).take(rules.rules().len());
+    let each = all.map(|at| rules.extensions(at)).filter_map(|rule| {
+        let entry = rule.reference?;
+        Some(rule.exact && !entry.global_shadow && !entry.global_quota)
+    });
+    each.reduce(|all, one| all && one).unwrap_or(false)
 }
 
 /// The fixed window of a unit. A month has 30 days, unless months follow the `calendar`.

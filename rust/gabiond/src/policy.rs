@@ -1,5 +1,6 @@
 //! One configuration: the rules, and everything that gabiond derives from them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use gabion::control::Registry;
@@ -68,6 +69,11 @@ pub struct Policy {
     /// Limit overrides follow the reference service when its configuration is served.
     pub(crate) override_overdraft: Overdraft,
     pub(crate) reference: Option<Reference>,
+    /// Whether anything has a [`Policy::exact_name`].
+    pub(crate) any_exact: bool,
+    /// Whether an exact rule is charged after the response.
+    pub(crate) holds_grants: bool,
+    exact_overrides: bool,
 }
 
 impl Rules for Policy {
@@ -102,6 +108,11 @@ impl runtime::Policy for Policy {
             true => &OverrideUnit::ALL,
             false => &[],
         }
+    }
+
+    fn exact_names(&self) -> BTreeSet<u64> {
+        let all = (0..=RuleIdx::MAX).take(self.shown.len());
+        all.filter_map(|index| self.exact_name(index)).collect()
     }
 
     fn moved_to(&self, resources: Resources) -> Self {
@@ -150,7 +161,11 @@ impl Policy {
         let mut overdrafts = (0..)
             .zip(rules)
             .map(|(at, _)| table.extensions(at).overdraft);
+        let exact_overrides = settings.overrides && overrides::are_exact(table);
         Self {
+            any_exact: table.any_exact() || exact_overrides,
+            holds_grants: gabion::exact::holds_grants(table),
+            exact_overrides,
             values: Values::new(settings.value_series, rules, &tallies, values_before),
             reference: Reference::new(table, settings.process),
             any_quota: rules.iter().any(|rule| rule.quota),
@@ -168,6 +183,15 @@ impl Policy {
     /// The rules.
     pub fn rules(&self) -> &RuleTable {
         &self.ruleset.rules
+    }
+
+    /// The wire name of a rule's or a limit override's counters, if their owners are asked.
+    pub(crate) fn exact_name(&self, index: RuleIdx) -> Option<u64> {
+        let Some(unit) = usize::from(index).checked_sub(self.rules().rules().len()) else {
+            return self.rules().exact_name(index);
+        };
+        let unit = OverrideUnit::ALL.get(unit).filter(|_| self.exact_overrides);
+        unit.map(|unit| unit.identity().short())
     }
 
     pub(crate) fn active(&self) -> Active<'_> {

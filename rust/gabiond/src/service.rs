@@ -1,16 +1,23 @@
 //! The gRPC service. It rejects invalid calls, and admits a request whose decision panics.
 
+use std::mem::take;
+use std::ops::ControlFlow;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::Arc;
 
+use futures_util::future::{BoxFuture, FutureExt as _};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
-use crate::engine::Engine;
+use crate::engine::{Engine, Parked, Pass};
 use crate::protocol::{
     Code, DescriptorStatus, RateLimitRequest, RateLimitResponse, RateLimitService,
 };
 use crate::tally::Cause;
+use crate::{observe, reference};
+
+/// The response to a parked request. Dropping it returns the request's grants.
+pub(crate) type Waiting = BoxFuture<'static, RateLimitResponse>;
 
 /// Exposes an [`Engine`] over gRPC.
 #[derive(Clone, Debug)]
@@ -24,11 +31,31 @@ impl Service {
         Self { engine }
     }
 
-    /// Decides one request, from gRPC or JSON.
+    /// Decides one request from this member's counts, without asking the owners of exact keys.
     ///
     /// # Errors
     /// The request has no domain or no descriptors.
     pub fn decide(&self, request: &RateLimitRequest) -> Result<RateLimitResponse, &'static str> {
+        self.validate(request)?;
+        Ok(self.answer(request, &mut Pass::Local))
+    }
+
+    /// Decides one JSON request.
+    pub(crate) async fn decide_async(
+        &self,
+        request: RateLimitRequest,
+    ) -> Result<RateLimitResponse, &'static str> {
+        self.validate(&request)?;
+        let mut parked = None;
+        let answer = self.answer(&request, &mut Pass::First(&mut parked));
+        Ok(match parked {
+            Some(parked) => self.park(parked, request, (None, None)).await,
+            None => answer,
+        })
+    }
+
+    #[inline]
+    fn validate(&self, request: &RateLimitRequest) -> Result<(), &'static str> {
         if request.domain.is_empty() {
             self.engine.fail_open(Cause::NoDomain, 1);
             return Err("the request has no domain");
@@ -37,36 +64,79 @@ impl Service {
             self.engine.fail_open(Cause::NoDescriptors, 1);
             return Err("the request has no descriptors");
         }
-        let answer = catch_unwind(AssertUnwindSafe(|| self.engine.answer(request)));
-        Ok(answer.unwrap_or_else(|_panic| {
-            self.engine.fail_open(Cause::Internal, 1);
-            let ok = DescriptorStatus {
-                code: Code::Ok.into(),
-                ..DescriptorStatus::default()
-            };
-            RateLimitResponse {
-                overall_code: Code::Ok.into(),
-                statuses: vec![ok; request.descriptors.len()],
-                ..RateLimitResponse::default()
-            }
-        }))
+        Ok(())
     }
 
-    /// Decides and traces one gRPC call.
+    fn answer(&self, request: &RateLimitRequest, pass: &mut Pass<'_>) -> RateLimitResponse {
+        let answer = catch_unwind(AssertUnwindSafe(|| self.engine.answer_in(request, pass)));
+        answer.unwrap_or_else(|_panic| self.admit(request.descriptors.len()))
+    }
+
+    /// The response after a panic.
+    #[cold]
+    fn admit(&self, descriptors: usize) -> RateLimitResponse {
+        self.engine.fail_open(Cause::Internal, 1);
+        let ok = DescriptorStatus {
+            code: Code::Ok.into(),
+            ..DescriptorStatus::default()
+        };
+        RateLimitResponse {
+            overall_code: Code::Ok.into(),
+            statuses: vec![ok; descriptors],
+            ..RateLimitResponse::default()
+        }
+    }
+
+    /// Decides and traces one gRPC call, or takes its request and parks it.
     pub(crate) fn call(
         &self,
         metadata: &MetadataMap,
-        request: &RateLimitRequest,
-    ) -> Result<RateLimitResponse, Status> {
-        let _timed =
-            crate::reference::Call::start(self.engine.process.and_then(|p| p.stats.as_ref()));
-        let Some(traces) = self.engine.observer().traces() else {
-            return self.decide(request).map_err(Status::invalid_argument);
+        request: &mut RateLimitRequest,
+    ) -> ControlFlow<Waiting, Result<RateLimitResponse, Status>> {
+        let timed = reference::Call::start(self.engine.process.and_then(|p| p.stats.as_ref()));
+        let traces = self.engine.observer().traces();
+        let (span, mut parked) = (traces.map(|traces| traces.begin(metadata)), None);
+        let valid = self.validate(request);
+        let answer = valid.map(|()| self.answer(request, &mut Pass::First(&mut parked)));
+        if let Some(parked) = parked {
+            return ControlFlow::Break(self.park(parked, take(request), (span, timed)));
+        }
+        if let Some(span) = span {
+            span.end(request, answer.as_ref().map_err(|refused| *refused));
+        }
+        ControlFlow::Continue(answer.map_err(Status::invalid_argument))
+    }
+
+    /// Decides a request once its keys' owners have ruled.
+    #[cold]
+    fn park(
+        &self,
+        parked: Parked,
+        request: RateLimitRequest,
+        (span, timed): (Option<observe::Call>, Option<reference::Call>),
+    ) -> Waiting {
+        let (service, descriptors) = (self.clone(), request.descriptors.len());
+        let decision = async move {
+            let acquire = AssertUnwindSafe(service.engine.owners().acquire(parked.claims));
+            let answer = match acquire.catch_unwind().await {
+                Ok(mut permit) => {
+                    service.answer(&request, &mut Pass::Second(&mut permit, parked.is_sampled))
+                }
+                Err(_panic) => service.admit(descriptors),
+            };
+            if let Some(span) = span {
+                span.end(&request, Ok(&answer));
+            }
+            drop(timed);
+            answer
         };
-        let span = traces.begin(metadata);
-        let answer = self.decide(request);
-        span.end(request, answer.as_ref().map_err(|refused| *refused));
-        answer.map_err(Status::invalid_argument)
+        if !parked.has_overdraft {
+            return decision.boxed();
+        }
+        // The cost may have been incurred already, so it is charged even if the caller leaves.
+        let (service, task) = (self.clone(), tokio::spawn(decision));
+        task.map(move |answer| answer.unwrap_or_else(|_| service.admit(descriptors)))
+            .boxed()
     }
 
     /// Whether the caller may be Envoy. Its own client sends no user agent, its other client is
@@ -104,7 +174,10 @@ impl RateLimitService for Service {
         &self,
         request: Request<RateLimitRequest>,
     ) -> Result<Response<RateLimitResponse>, Status> {
-        self.call(request.metadata(), request.get_ref())
-            .map(Response::new)
+        let (metadata, _, mut request) = request.into_parts();
+        match self.call(&metadata, &mut request) {
+            ControlFlow::Continue(answer) => answer.map(Response::new),
+            ControlFlow::Break(waiting) => Ok(Response::new(waiting.await)),
+        }
     }
 }

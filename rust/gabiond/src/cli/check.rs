@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use gabion::rule::policy::{policy_to_yaml, Policy};
+use gabion::rule::RuleIdx;
 
 use super::{load, ReferenceArgs};
 use crate::config::{Bind, Config, FullConfig, StartupSettings, WARNING};
@@ -85,7 +86,11 @@ impl Check {
                 rule.name
             ))
         });
-        let rule_lines = rules.iter().map(ToString::to_string);
+        let line = |(rule, at)| match config.rules.extensions(at).exact {
+            true => format!("{rule} pace=exact"),
+            false => format!("{rule}"),
+        };
+        let rule_lines = rules.iter().zip(0..=RuleIdx::MAX).map(line);
         let noun = if rules.len() == 1 { "rule" } else { "rules" };
         let last = format!("{}: ok, {} {noun}", checked.display(), rules.len());
         let lines: Vec<String> = notes

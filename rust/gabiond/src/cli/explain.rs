@@ -108,6 +108,22 @@ fn members_of(gossip: Option<&Gossip>) -> u64 {
     1 + (others.count() + gossip.discovery.names().count()) as u64
 }
 
+/// Says whether a rule that asks owners is exact at present, and which member owns the key.
+fn exactness(exact: &Value) -> String {
+    let state = match exact["reason"].as_str() {
+        _ if exact.is_null() => return String::new(),
+        Some(reason) => format!("no ({reason})"),
+        None => "yes, unless the owner does not answer".to_owned(),
+    };
+    let owner = &exact["owner"];
+    let owner = match (owner["node"].as_str(), owner["address"].as_str()) {
+        (Some(node), Some(address)) => format!("{address} (node {node})"),
+        (None, _) if exact["active"] == false => "none yet".to_owned(),
+        _ => "this member".to_owned(),
+    };
+    format!("    exact: {state}; owner: {owner}\n")
+}
+
 /// Describes how far the cluster as a whole may exceed this key's limit.
 fn over_admission(bound: &Value) -> String {
     let hits = |what: &str| bound[what].as_u64().unwrap_or(0);
@@ -166,6 +182,7 @@ fn render(explanation: &Value) -> String {
                     counter_note(rule),
                     field(rule, "key"),
                 );
+                text.push_str(&exactness(&rule["exact"]));
                 text.push_str(&over_admission(&rule["over_admission"]));
             } else {
                 let _ = writeln!(text, "  {name}: does not apply: {}", field(rule, "why"));

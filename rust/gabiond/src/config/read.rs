@@ -57,7 +57,8 @@ pub(super) fn config(
     let admin_token = file_of(&mut map, "admin_token_file", files::admin_token);
     let discovery = discovery(&mut map, storage.tuning.peers_max);
     let gossip = gossip(&mut map, discovery, &mut notices, &mut watched);
-    let (gossip, state) = storage.driver(gossip, &policy.rules);
+    let (gossip, mut state) = storage.driver(gossip, &policy.rules);
+    state.exact_timeout = state::exact_timeout(&mut map);
     check_ordinal(&policy.rules, &runtime, &map);
     let rules = match RuleTable::with_attributes(policy.rules, &policy.attributes) {
         Ok(rules) => Some(rules.with_replayed_buckets()),
@@ -186,7 +187,12 @@ impl StorageRead {
         let standalone = gossip.is_none() && file.is_some();
         let driver = gossip.or_else(|| standalone.then(state::standalone_driver));
         let sized = driver.map(|driver| self.size(driver, rules));
-        (sized, StateSettings { file, standalone })
+        let state = StateSettings {
+            file,
+            standalone,
+            exact_timeout: None,
+        };
+        (sized, state)
     }
 
     /// Sets the cell budget: `max_cells`, or the default for the table's size.

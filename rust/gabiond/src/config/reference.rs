@@ -104,6 +104,10 @@ pub(super) fn section(
         },
     };
     let calendar_months = switch("calendar_months");
+    let pace = map.text("pace").unwrap_or("fast");
+    if !["fast", "exact"].contains(&pace) {
+        map.problem("pace", format!("{pace} is not one of: fast, exact"));
+    }
     let path = map.required_text("directory").map(PathBuf::from);
     map.finish();
     let found = match xds {
@@ -119,12 +123,24 @@ pub(super) fn section(
             if calendar_months {
                 reference::use_calendar_months(&mut directory.policy);
             }
+            if pace == "exact" {
+                make_exact(&mut directory.policy);
+            }
             Some(directory)
         }
         Err(errors) => {
             errors.into_iter().for_each(|error| problems.add(error));
             None
         }
+    }
+}
+
+/// Gives every rule `pace: exact`. Only those that are enforced ask owners.
+fn make_exact(policy: &mut Policy) {
+    for rule in &policy.rules {
+        let mut extensions = policy.attributes.extensions(rule).clone();
+        extensions.exact = true;
+        (policy.attributes).set_extensions(&rule.domain, &rule.name, extensions);
     }
 }
 

@@ -1,4 +1,4 @@
-//! `storage.state_file` and `storage.state_interval`.
+//! `storage.state_file`, `storage.state_interval` and the timeout of exact rules.
 //!
 //! They are kept outside [`Config`], which callers build as a literal and so cannot gain a field.
 
@@ -6,18 +6,31 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use gabion::driver::{ClusterId, StateFile};
+use gabion::exact::Timeout;
 use gabion::rule::policy::MapReader;
 
 use super::{Config, Discovery, Gossip};
+
+/// On a LAN, this lets a request that lapses be answered within Envoy's default timeout of 20 ms.
+const EXACT_TIMEOUT_MIN_NS: u64 = 15_000_000;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StateSettings {
     pub(crate) file: Option<StateFile>,
     /// Gossip is not configured, and `Config::gossip` only describes the file's driver.
     pub(crate) standalone: bool,
+    /// `None` unless it is set.
+    pub(super) exact_timeout: Option<Timeout>,
 }
 
-/// A configuration with its state file.
+impl StateSettings {
+    pub(crate) fn exact_timeout(&self) -> Timeout {
+        let default = Timeout::new(EXACT_TIMEOUT_MIN_NS, Timeout::default().max_ns);
+        self.exact_timeout.unwrap_or(default)
+    }
+}
+
+/// A configuration with its state file and the timeout of exact rules.
 #[derive(Debug)]
 pub struct FullConfig {
     pub(crate) config: Config,
@@ -37,15 +50,30 @@ impl FullConfig {
     pub(crate) fn without_state(self) -> Config {
         let Self { mut config, state } = self;
         config.gossip.take_if(|_| state.standalone);
-        if state.file.is_some() {
-            let notice = "storage.state_file is ignored; use FullConfig and Member::start_full";
-            config.notices.push(notice.to_owned());
-        }
+        let file = state.file.map(|_| "storage.state_file");
+        let timeout = state.exact_timeout.map(|_| "the exact timeout");
+        let notice = |what| format!("{what} is ignored; use FullConfig and Member::start_full");
+        let ignored = file.into_iter().chain(timeout);
+        config.notices.extend(ignored.map(notice));
         config
     }
 }
 
-/// Reads both settings. A relative path starts at `base`, the configuration's directory.
+/// Reads `exact_timeout_min` and `exact_timeout_max`. The default of either yields to the other.
+pub(super) fn exact_timeout(map: &mut MapReader<'_, '_>) -> Option<Timeout> {
+    let [min_ns, max_ns] = ["exact_timeout_min", "exact_timeout_max"]
+        .map(|key| map.duration_ns(key, 1_000_000..=Timeout::LONGEST_NS));
+    if min_ns.zip(max_ns).is_some_and(|(min, max)| min > max) {
+        let why = "it exceeds exact_timeout_max; lower it, or raise that";
+        map.problem("exact_timeout_min", why);
+    }
+    min_ns.or(max_ns)?;
+    let min_ns = min_ns.unwrap_or(EXACT_TIMEOUT_MIN_NS);
+    let max_ns = max_ns.unwrap_or(min_ns.max(Timeout::default().max_ns));
+    Some(Timeout::new(min_ns, max_ns))
+}
+
+/// Reads the state file's settings. A relative path starts at the configuration's directory.
 pub(super) fn read(
     storage: &mut MapReader<'_, '_>,
     base: &Path,

@@ -5,7 +5,6 @@ use std::collections::HashMap;
 use gabion::explain::Explanation;
 use gabion::pipeline::Batch;
 use gabion::rule::{Rule, Scan};
-use gabion::runtime::Warnings;
 use serde_json::Value;
 
 use super::gather::{keys_and_values, Call};
@@ -33,14 +32,10 @@ pub(crate) fn request_costing(
 pub fn explain(engine: &Engine, request: &RateLimitRequest, bound: &BoundOf<'_>) -> Value {
     let (policy, mut dropped) = (&*engine.policy(), HashMap::new());
     let (call, mut batch) = (Call { policy, request }, Batch::default());
-    call.gather(
-        &Warnings::silent(),
-        &mut batch,
-        Scan::All,
-        |at, rule, why| {
-            dropped.entry((at, rule)).or_insert(why);
-        },
-    );
+    call.gather(&engine.silent, &mut batch, Scan::All, |at, rule, why| {
+        dropped.entry((at, rule)).or_insert(why);
+    });
+    batch.apply(&|check| policy.exact_name(check.rule), &[]);
     let summary = batch.preview_in(call.mode(), &call, engine.now_ns());
     let explanation = Explanation {
         rules: policy.rules(),

@@ -2,6 +2,7 @@
 
 use std::io::Read;
 use std::mem::take;
+use std::ops::ControlFlow;
 use std::task::{ready, Context, Poll};
 
 use bytes::{Buf as _, Bytes, BytesMut};
@@ -18,7 +19,7 @@ use super::{Client, Server};
 use crate::limits::METADATA_VALUE_BYTES;
 use crate::net::Failure;
 use crate::protocol::{RateLimitRequest, RateLimitResponse};
-use crate::service::Service;
+use crate::service::{Service, Waiting};
 
 pub(super) const PATH: &str = "/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit";
 
@@ -39,6 +40,8 @@ pub(super) struct Call {
     body: RecvStream,
     received: Bytes,
     respond: SendResponse<Bytes>,
+    /// Set while the request is parked.
+    waiting: Option<Waiting>,
 }
 
 impl Call {
@@ -49,6 +52,7 @@ impl Call {
             body,
             received: Bytes::new(),
             respond,
+            waiting: None,
         }
     }
 
@@ -59,15 +63,7 @@ impl Call {
         client: &Client,
         cx: &mut Context<'_>,
     ) -> Poll<()> {
-        let limit = server.settings.max_request_bytes;
-        let sent = ready!(self.receive(limit, cx)).and_then(|()| {
-            let result = match self.decode(limit) {
-                Ok(request) => server.service.call(&self.metadata, &request),
-                Err(unread) => self.refuse(server, client, unread),
-            };
-            self.reply(result)
-        });
-        match sent {
+        match ready!(self.answer(server, client, cx)) {
             // The server's own resets are counted as they are written.
             Err(error) if !error.is_library() => {
                 client.failed(Failure::Cancelled, &"reset by the client")
@@ -75,6 +71,36 @@ impl Call {
             _ => {}
         }
         Poll::Ready(())
+    }
+
+    fn answer(
+        &mut self,
+        server: &Server,
+        client: &Client,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), h2::Error>> {
+        let result = loop {
+            if let Some(waiting) = &mut self.waiting {
+                if let Poll::Ready(reason) = self.respond.poll_reset(cx)? {
+                    client.failed(Failure::Cancelled, &reason);
+                    return Poll::Ready(Ok(()));
+                }
+                break Ok(ready!(waiting.as_mut().poll(cx)));
+            }
+            let limit = server.settings.max_request_bytes;
+            ready!(self.receive(limit, cx))?;
+            match self.decode(limit) {
+                Ok(mut request) => match server.service.call(&self.metadata, &mut request) {
+                    ControlFlow::Continue(result) => break result,
+                    ControlFlow::Break(waiting) => self.waiting = Some(waiting),
+                },
+                Err(unread) => break self.refuse(server, client, unread),
+            }
+            // A parked call must not hold the connection's window.
+            let window = self.body.flow_control();
+            window.release_capacity(window.used_capacity())?;
+        };
+        Poll::Ready(self.reply(result))
     }
 
     /// Frees the headers that no decision reads, since a waiting call could hold megabytes.

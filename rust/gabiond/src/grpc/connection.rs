@@ -35,7 +35,7 @@ struct Connection<'s> {
     http2: h2::server::Connection<Metered<'s>, Bytes>,
     meter: &'s Meter,
     batch: Vec<Call>,
-    /// Timers, and calls that wait for the client.
+    /// Timers, and calls that wait for the client or for owners.
     events: FuturesUnordered<BoxFuture<'s, Event>>,
     /// Set by each call and cleared by the keepalive timer.
     active: &'s AtomicBool,

@@ -1,8 +1,8 @@
 //! The gRPC server, built directly on h2.
 //!
-//! One task serves each connection. A decision never waits, so the task answers all calls that
-//! one read delivered and sends the responses in one write, with no task or future per call.
-//! Health checks and reflection are passed to tonic.
+//! One task serves each connection. It answers all calls that one read delivered and sends the
+//! responses in one write. Only a call that waits, for its client or for the owner of an exact key,
+//! gets a future. Health checks and reflection are passed to tonic.
 
 mod bridge;
 mod call;

@@ -79,6 +79,11 @@ pub(crate) fn decision_log_enabled() -> bool {
 }
 
 impl Watch {
+    #[inline]
+    pub(crate) fn new(is_sampled: bool) -> Self {
+        Self(is_sampled.then(Instant::now))
+    }
+
     /// Whether this decision is sampled.
     #[inline]
     pub fn looks(&self) -> bool {
@@ -116,7 +121,7 @@ impl Observer {
     /// Starts a decision and chooses whether to sample it.
     #[inline]
     pub fn begin(&self) -> Watch {
-        Watch(is_due(self.samples.every).then(Instant::now))
+        Watch::new(is_due(self.samples.every))
     }
 
     /// Records one verdict of a decision.

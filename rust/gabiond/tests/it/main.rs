@@ -13,6 +13,7 @@ mod decisions;
 mod deploy;
 mod docs;
 mod envoy_calls;
+mod exact;
 mod framing;
 mod guide;
 mod image_swap;
