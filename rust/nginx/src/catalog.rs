@@ -131,13 +131,12 @@ impl Catalog {
         let mut notices = Vec::new();
         let mut rules = bind_all(settings, &mut notices)?;
         for bound in &mut rules {
+            let extensions = settings.attributes.extensions(&bound.rule);
             if let Some(ppm) = settings.error_budget_ppm {
-                settings
-                    .attributes
-                    .extensions(&bound.rule)
-                    .inherit_error_budget(&mut bound.rule, ppm);
+                extensions.inherit_error_budget(&mut bound.rule, ppm);
             }
-            if settings.is_local(&bound.rule.name, bound.zone) && bound.rule.pace != Pace::Fast {
+            let is_fast = bound.rule.pace == Pace::Fast && !extensions.exact;
+            if settings.is_local(&bound.rule.name, bound.zone) && !is_fast {
                 let why = "it is local, so there are no members to share its limit; remove pace=";
                 return Err(ConfError::new(DIRECTIVE, &bound.rule.name, why));
             }

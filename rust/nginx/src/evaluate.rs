@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
-use gabion::pipeline::{Batch, Check, Finding, Rules, Store};
+use gabion::pipeline::{Batch, Check, Finding, Rules, Store, Summary};
 use gabion::rule::{Counted, FlagIdx, Key, KeyHasher, Mode, RuleIdx, RuleTable, Share};
 use gabion::stats::{Cause, Counter};
 use gabion::table::{RawMem, Table};
@@ -58,6 +58,13 @@ pub(crate) trait Host {
     fn monotonic_ns(&self) -> u64;
     /// Whether no location or stage has seen the request yet.
     fn is_first_evaluation(&self) -> bool;
+    /// Parks the request if it must wait for owners, and returns whether it did. The stage is then
+    /// evaluated again, and this gives their rulings to the batch.
+    fn parks(&self, stage: Stage, batch: &mut Batch, store: &impl Store, now_ns: u64) -> bool;
+    /// Whether the request was parked, so that it is selected for the second time.
+    fn is_resumed(&self) -> bool;
+    /// Ends the claims that a stage's decision settles, or with `None` those of a late charge.
+    fn settle(&self, stage: Option<Stage>, summary: Summary<'_>, now_ns: u64);
 }
 
 /// The rules of a location.
@@ -67,6 +74,8 @@ pub(crate) struct Scope<'a> {
     pub(crate) domain: Option<&'a str>,
     /// Whether no rule needs attributes.
     pub(crate) is_plain: bool,
+    /// The stage, if any rule asks owners.
+    pub(crate) exact: Option<Stage>,
 }
 
 /// A worker's buffers for one decision. They have capacity for every rule, so they never grow.
@@ -155,7 +164,8 @@ impl<H: Host> Store for Evaluator<'_, H> {
 }
 
 impl<'a, H: Host> Evaluator<'a, H> {
-    /// Decides the request; `None` if its values exceed `gabion_storage_max_descriptor_bytes`.
+    /// Decides the request; `None` if it is parked, or if its values exceed
+    /// `gabion_storage_max_descriptor_bytes`.
     /// `earlier` has the evaluations before a redirect, in which no enforced rule counted.
     #[inline(always)]
     pub(crate) fn evaluate(
@@ -177,6 +187,10 @@ impl<'a, H: Host> Evaluator<'a, H> {
             outcomes,
             late,
         } = scratch;
+        let now_ns = self.now_ns(batch);
+        if (scope.exact).is_some_and(|stage| self.host.parks(stage, batch, self, now_ns)) {
+            return None;
+        }
         let (mut status, mut is_final) = (Status::Exempted, false);
         for &(rule, counter) in outcomes.iter() {
             self.count_skipped(rule, counter);
@@ -185,7 +199,7 @@ impl<'a, H: Host> Evaluator<'a, H> {
             }
         }
         late.clear();
-        let summary = batch.decide(self, self.now_ns(batch), |finding, denied| {
+        let summary = batch.decide(self, now_ns, |finding, denied| {
             self.record(finding, denied, Counter::Denied);
             status = status.after(finding);
             let Finding { check, charge, .. } = finding;
@@ -195,6 +209,9 @@ impl<'a, H: Host> Evaluator<'a, H> {
                 late.push(*check);
             }
         });
+        if scope.exact.is_some() {
+            self.host.settle(scope.exact, summary, now_ns);
+        }
         if let Some(zone) = self
             .first_zone()
             .filter(|_| self.host.is_first_evaluation() || summary.denied)
@@ -224,9 +241,13 @@ impl<'a, H: Host> Evaluator<'a, H> {
                 None => self.count_skipped(check.rule, Counter::Unreadable),
             }
         }
-        batch.decide(self, self.now_ns(batch), |finding, denied| {
+        let now_ns = self.now_ns(batch);
+        let summary = batch.decide(self, now_ns, |finding, denied| {
             self.record(finding, denied, Counter::Denied)
         });
+        if self.table().any_exact() {
+            self.host.settle(None, summary, now_ns);
+        }
     }
 
     /// Counts a delay for the rule that causes it.

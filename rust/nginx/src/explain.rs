@@ -8,7 +8,7 @@ use gabion::admit::headers::{headers, Families};
 use gabion::explain::Explanation;
 use gabion::instance::Instance as _;
 use gabion::pipeline::{Batch, Check, Descriptor, Entry, Rules, Store};
-use gabion::rule::{FlagIdx, Key, KeyHasher, RuleIdx, RuleTable, Scan, Share};
+use gabion::rule::{Context, FlagIdx, FlagStates, Key, KeyHasher, RuleIdx, RuleTable, Scan, Share};
 use gabion::table::{Mem, Table};
 use serde_json::Value;
 
@@ -70,6 +70,12 @@ pub(crate) fn explain<M: Mem>(
     let preview = Preview(member.view, member.hasher.unwrap_or(&without_rules));
     let (mut batch, mut skipped) = (Batch::default(), HashMap::new());
     let skip = |at, rule, why| _ = skipped.entry((at, rule)).or_insert(why);
+    let (flag, era) = (|flag| preview.flag(flag), |rule| preview.generation(rule));
+    let context = Context {
+        hasher: preview.1,
+        era: &era,
+        flags: &FlagStates::new(&flag),
+    };
     batch.select(&preview, skip, |selector| {
         (selector.scan, selector.cost.hits) = (Scan::All, hits.into());
         for (at, given) in descriptors.iter().enumerate() {
@@ -80,7 +86,13 @@ pub(crate) fn explain<M: Mem>(
                     .map(|(k, v)| (k.clone(), decode(catalog, rule.into(), k, v)))
                     .collect()
             };
-            rules.for_each_match(domain, &borrowed(given), |rule| {
+            let is_on = |rule| {
+                let decoded = decoded(rule);
+                let entries = borrowed(&decoded);
+                let applies = rules.ask_entries(rule, Descriptor(&entries).entries(), &context);
+                applies.is_ok()
+            };
+            rules.for_each_match_if(domain, &borrowed(given), is_on, |rule| {
                 selector.rule_by_entries(rule, Descriptor(&borrowed(&decoded(rule))).entries());
             });
             if let Some(rule) = rules.request_rules(domain).first() {
@@ -89,6 +101,7 @@ pub(crate) fn explain<M: Mem>(
             }
         }
     });
+    batch.apply(&|check| rules.exact_name(check.rule), &[]);
     let summary = batch.preview(&preview, member.now_ns());
     let mut sent = Vec::new();
     if let Some(finding) = summary.enforced {

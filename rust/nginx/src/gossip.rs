@@ -13,11 +13,13 @@ use std::time::Duration;
 use gabion::cluster::{self, Cluster, Host, Peers};
 use gabion::discovery::{KubernetesPeers, PeerAddress, PeerSet};
 use gabion::driver::{monotonic_ns, ClusterClock, DriverHandle};
+use gabion::exact::Owners;
 use gabion::node::LimiterSpec;
 use gabion::pump::Joined;
 use gabion::specs::TableSpecs;
 use gabion::table::{Mem, SubSpec};
 
+use crate::exact::server;
 use crate::health::Monitor;
 use crate::lease::tick_of;
 use crate::limits::{LEASE_LOOK_MS, LEAVE_PATIENCE_MS, POST_EVERY_MS, RETRY_AFTER_FAILURE_MS};
@@ -102,6 +104,7 @@ pub struct Leader<M: Mem> {
 /// A running driver, and when its status was last published.
 struct Running {
     driver: Arc<DriverHandle>,
+    owners: Option<Arc<Owners>>,
     /// Whether it started with the previous driver's peers. Their published list is not overwritten
     /// until this driver has a peer set.
     inherited_peers: bool,
@@ -269,7 +272,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
     }
 
     fn start(&self, settings: &Settings) -> Result<Running, String> {
-        // Without an address the driver only maintains the state file, and binds no socket.
+        // Without an address the driver binds no socket.
         let bind = settings.bind.unwrap_or(cluster::STANDALONE);
         let lead = &self.parts.first().ok_or("no zone")?.zone;
         let kept = lead.kept();
@@ -293,7 +296,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
             node: kept.node,
             incarnation: kept.incarnation,
             session: next_session(&zones),
-            persistence: state::persistence(settings, lead),
+            persistence: state::persistence(settings, lead).map_err(|error| error.to_string())?,
             clock: Arc::new(ClusterClock::with_offset(kept.offset_ns)),
             on_offset: Some(Box::new(move |offset_ns| {
                 zones.iter().for_each(|zone| zone.set_offset(offset_ns));
@@ -310,8 +313,10 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
             specs.names.extend_from_slice(&part.names);
         }
         let started = cluster.start(tables, &specs, host);
+        let (driver, _) = started.map_err(|error| error.to_string())?;
         Ok(Running {
-            driver: Arc::new(started.map_err(|error| error.to_string())?.0),
+            owners: server::start(&driver, &settings.exact).map_err(|error| error.to_string())?,
+            driver: Arc::new(driver),
             inherited_peers,
             ready: lead.posted(false).is_ok_and(|state| state["ready"] == true),
             posted_mono_ns: 0,
@@ -370,6 +375,9 @@ fn publish_status<M: Mem>(lead: &Zone<M>, running: &mut Running) {
     lead.post(|max| {
         let mut state = snapshot.json(max);
         state["bounds"] = snapshot.packed_bounds(max);
+        if let (Some(owners), 1..) = (&running.owners, max) {
+            state["exact"] = owners.json();
+        }
         state["ready"] = running.ready.into();
         state["taken_mono_ns"] = snapshot.taken_mono_ns.into();
         state

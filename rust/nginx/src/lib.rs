@@ -18,6 +18,7 @@ pub mod catalog;
 pub mod error;
 #[cfg(feature = "ngx-module")]
 mod evaluate;
+mod exact;
 mod explain;
 #[cfg(feature = "ngx-module")]
 #[allow(unsafe_code)] // the interface to nginx

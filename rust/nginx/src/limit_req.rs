@@ -10,7 +10,7 @@ use gabion::admit::headers::RuleText;
 use gabion::admit::{Outcome, Verdict};
 use gabion::rule::limits::{MAX_HITS_PER_SECOND, MAX_WINDOW_NS};
 use gabion::rule::policy::yaml::nearest;
-use gabion::rule::Place;
+use gabion::rule::{Extensions, Place};
 
 use crate::error::ConfError;
 use crate::level::{severity, Severity};
@@ -44,6 +44,7 @@ pub(crate) struct Zone {
     /// Thousandths of a request per second, rounded down as in nginx.
     rate: u64,
     is_local: bool,
+    is_exact: bool,
     place: Place,
     /// The name of its rule: its own, unless a native rule or zone has that.
     rule: String,
@@ -73,12 +74,13 @@ struct Use {
 }
 
 impl Zones {
-    /// Parses `KEY zone=NAME:SIZE rate=RATE [sync | local]`.
+    /// Parses `KEY zone=NAME:SIZE rate=RATE [sync | local] [exact]`.
     pub(crate) fn declare(&mut self, args: &[&str], place: Place) -> Result<(), ConfError> {
         let bad = |value: &str, why: &str| ConfError::new(ZONE_DIRECTIVE, value, why);
-        let usage = |value: &str| bad(value, "write KEY zone=NAME:SIZE rate=RATE [sync | local]");
+        let syntax = "write KEY zone=NAME:SIZE rate=RATE [sync | local] [exact]";
+        let usage = |value: &str| bad(value, syntax);
         let (key, options) = args.split_first().ok_or_else(|| usage(""))?;
-        let (mut zone, mut rate) = (None, None);
+        let (mut zone, mut rate, mut scope, mut is_exact) = (None, None, None, false);
         for &word in options {
             match word.split_once('=') {
                 Some(("zone", text)) if zone.is_none() => {
@@ -89,11 +91,17 @@ impl Zones {
                     let why = "write a positive whole number of r/s or r/m, such as rate=30r/m";
                     rate = Some(parse_rate(text).ok_or_else(|| bad(word, why))?);
                 }
-                None if matches!(word, "sync" | "local") && options.len() <= 3 => {}
+                None if matches!(word, "sync" | "local") && scope.is_none() => scope = Some(word),
+                None if word == "exact" && !is_exact => is_exact = true,
                 _ => return Err(usage(word)),
             }
         }
         let ((name, size), rate) = zone.zip(rate).ok_or_else(|| usage(&args.join(" ")))?;
+        let is_local = scope == Some("local");
+        if is_local && is_exact {
+            let why = "it is local, so there are no members to share its limit; remove exact";
+            return Err(bad(name, why));
+        }
         let (key, rule) = ((*key).to_owned(), name.to_owned());
         match self.declared.insert(
             name.to_owned(),
@@ -101,7 +109,8 @@ impl Zones {
                 key,
                 size,
                 rate,
-                is_local: options.contains(&"local"),
+                is_local,
+                is_exact,
                 place,
                 rule,
             },
@@ -162,6 +171,9 @@ impl Zones {
             if zone.is_local {
                 settings.sharing.local_zones.insert(zone.rule.clone());
             }
+            let mut extensions = Extensions::default();
+            extensions.exact = zone.is_exact;
+            (settings.attributes).set_extensions(DOMAIN, &zone.rule, extensions);
             let rate = format!("rate={}.{:03}r/s", zone.rate / MILLI, zone.rate % MILLI);
             // Zone names and keys allow more than the native syntax, so they are set afterwards.
             let words = ["name", "$key", &rate, &format!("burst={depth}")];

@@ -56,3 +56,9 @@ pub const RULE_SERIES_MAX: usize = 512;
 pub const PEER_SERIES_MAX: usize = 256;
 /// Minimum interval between log lines of one kind about uncounted requests.
 pub const LOG_EVERY_S: u64 = 10;
+/// Pause before a worker reconnects to the leader, or a new leader asks an owner again.
+pub(crate) const EXACT_RETRY_MS: u64 = 5;
+/// Bytes of one read from the connection between them.
+pub(crate) const EXACT_READ_BYTES: usize = 4 << 10;
+/// Unsent bytes from which a worker parks no more requests.
+pub(crate) const EXACT_UNSENT_BYTES_MAX: usize = 8 << 20;

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use gabion::driver::{memory_bound, unpacked};
+use gabion::exact::report as exact;
 use gabion::instance::{FlagState, Instance, RuleState, State, Summary};
+use gabion::node::ownership::ExactStatus;
 use gabion::rule::policy::FlagSpec;
 use gabion::rule::{KeyHasher, RuleTable};
 use gabion::sampling::Samples;
@@ -40,6 +42,7 @@ impl<M: Mem> View<'_, M> {
         let summary = member.summary();
         let mut report = member.own_fields(true);
         report["gossip"] = summary.gossip;
+        report["exact"] = member.exact.clone();
         report["fail_open"] = status::fail_open(&summary.tally);
         report["flags"] = summary.flags.iter().map(status::flag).collect();
         report["untrusted_forwarded_requests"] =
@@ -109,6 +112,20 @@ impl<M: Mem> View<'_, M> {
         zone.map_or([0; 2], |zone| zone.delays(rule.index.into()))
     }
 
+    /// The state of the exact rules, from the one that the leader `posted` with its gossip status.
+    fn exact(&self, posted: Option<Value>) -> Value {
+        let (lead, settings) = (self.zones.iter().flatten().next(), &self.settings.exact);
+        let Some(lead) = lead.filter(|_| settings.is_asking()) else {
+            return Value::Null;
+        };
+        let alone = || Some(lead.posted(true).ok()?.get_mut("exact")?.take());
+        let timeout_ns = settings.timeout.for_claims(1, 0);
+        let starting = || exact::json(&ExactStatus::default(), lead.waits(), timeout_ns);
+        let mut state = posted.or_else(alone).unwrap_or_else(starting);
+        state["decisions"] = exact::decisions(lead.waits());
+        state
+    }
+
     /// The status that the gossip worker published last, and which worker that is. Null when gossip
     /// is not configured.
     pub(crate) fn gossip(&self) -> Value {
@@ -140,6 +157,7 @@ pub struct Member<'a, M: Mem> {
     pub(crate) hasher: Option<&'a KeyHasher>,
     shared: Option<&'a Shared>,
     gossip: Value,
+    exact: Value,
     /// The packed over-admission bounds, in the driver's order.
     bounds: Value,
     /// The driver's index of each zone's first rule.
@@ -154,7 +172,7 @@ impl<'a, M: Mem> Member<'a, M> {
         shared: Option<&'a Shared>,
     ) -> Self {
         let mut gossip = view.gossip();
-        let bounds = gossip.as_object_mut().and_then(|map| map.remove("bounds"));
+        let [bounds, exact] = ["bounds", "exact"].map(|key| gossip.as_object_mut()?.remove(key));
         let sizes = view.catalog.zones.iter().map(|zone| zone.rules.len());
         let offsets = sizes.scan(0, |next, size| Some(std::mem::replace(next, *next + size)));
         Self {
@@ -162,6 +180,7 @@ impl<'a, M: Mem> Member<'a, M> {
             hasher,
             shared,
             gossip,
+            exact: view.exact(exact),
             bounds: bounds.unwrap_or_default(),
             offsets: offsets.collect(),
         }
@@ -208,7 +227,7 @@ impl<'a, M: Mem> Member<'a, M> {
     fn rule(&self, index: usize) -> Option<Value> {
         let (mut all, bound) = (status::rule(self, index)?, &self.view.catalog.rules[index]);
         let mut rule = json!({ "identity": all["short"], "capacity": all["capacity_keys"] });
-        for key in "name domain limiter rule limit digest over_admission".split(' ') {
+        for key in "name domain limiter rule limit digest over_admission pace exact".split(' ') {
             rule[key] = all[key].take();
         }
         rule["local"] = self
@@ -284,5 +303,9 @@ impl<M: Mem> Instance for Member<'_, M> {
 
     fn samples(&self) -> Option<&Samples> {
         self.shared.map(|shared| &shared.samples)
+    }
+
+    fn exact(&self) -> &Value {
+        &self.exact
     }
 }

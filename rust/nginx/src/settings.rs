@@ -4,6 +4,7 @@
 //! limiters need but this one does not are validated, then ignored with a notice. The files that
 //! directives name are read here.
 
+mod exact;
 mod kubernetes;
 mod values;
 mod zones;
@@ -30,6 +31,7 @@ use crate::limits::{
 };
 use crate::words::RuleWords;
 
+pub(crate) use exact::Exact;
 use kubernetes::is_kubernetes;
 pub use kubernetes::Kubernetes;
 use values::{add, address, duration, number, one, peer, size_of, words};
@@ -128,6 +130,7 @@ pub struct Settings {
     state_interval_ns: Option<u64>,
     seen: BTreeSet<String>,
     pub(crate) sharing: zones::Sharing,
+    pub(crate) exact: Exact,
     /// The notices to log as warnings: those about a rule that probably never matches.
     warnings: BTreeSet<String>,
     /// Where the old master keeps its process id during a binary upgrade.
@@ -171,6 +174,7 @@ impl Default for Settings {
             seen: BTreeSet::new(),
             warnings: BTreeSet::new(),
             sharing: zones::Sharing::default(),
+            exact: Exact::default(),
             old_pid_file: OnceLock::new(),
         }
     }
@@ -223,6 +227,7 @@ pub const DIRECTIVES: [&str; 40] = [
 /// The directives added since 0.1. The length of [`DIRECTIVES`] is part of its public type.
 pub const LATER_DIRECTIVES: &[&str] = &[
     "gabion_admin_token_file",
+    exact::DIRECTIVE,
     "gabion_state_file",
     "gabion_state_interval",
 ];
@@ -255,6 +260,7 @@ impl Settings {
             "gabion_discovery_dns" => self.add_dns_names(args),
             "gabion_flag" => self.flag(args, place),
             "gabion_bind" => self.bind_key(args, place),
+            exact::DIRECTIVE => self.exact.set_timeout(args),
             "gabion_gossip_cluster" | "gabion_node_id_seed" | "gabion_runtime_rng_seed" => {
                 self.identity(name, one(name, args)?)
             }
@@ -534,9 +540,9 @@ impl Settings {
         ))
     }
 
-    /// Whether one worker runs the driver: for gossip, for the state file, or both.
+    /// Whether one worker runs the driver: for gossip, the state file or exact rules.
     pub fn needs_driver(&self) -> bool {
-        self.bind.is_some() || self.state_path.is_some()
+        self.bind.is_some() || self.state_path.is_some() || self.exact.is_asking()
     }
 
     /// Whether one of the notices is logged as a warning.

@@ -47,14 +47,17 @@ pub(crate) fn snapshot<M: Mem>(lead: &Zone<M>) -> StateStatus {
 pub(crate) fn persistence<M: Mem + Send + Sync + 'static>(
     settings: &Settings,
     lead: &Arc<Zone<M>>,
-) -> Option<Persistence> {
+) -> std::io::Result<Option<Persistence>> {
     let generated = KeySecret::Generated(lead.kept().secret);
     let secret = shared_hasher(settings).map_or(generated, KeySecret::Shared);
-    let Some(file) = settings.state_file() else {
-        let mut in_memory = IN_MEMORY.get()?.clone();
-        in_memory.secret = secret;
-        return Some(in_memory);
-    };
     let standalone = settings.bind.is_none();
-    Some(Persistence::new(file, secret, status(lead), standalone))
+    let mut persistence = match (settings.state_file(), IN_MEMORY.get()) {
+        (Some(file), _) => Persistence::new(file, secret.clone(), status(lead), standalone),
+        // There are no peers' counts to pass on.
+        (None, _) if standalone => Persistence::in_memory(secret.clone())?,
+        (None, Some(in_memory)) => in_memory.clone(),
+        (None, None) => return Ok(None),
+    };
+    (persistence.secret, persistence.standalone) = (secret, standalone);
+    Ok(Some(persistence))
 }

@@ -17,6 +17,7 @@ use crate::limits::LOG_EVERY_S;
 
 mod layout;
 mod state;
+mod waits;
 
 pub use layout::Layout;
 use layout::ORDER_WORDS;
@@ -153,6 +154,7 @@ pub struct Zone<M: Mem> {
     head: M,
     layout: Layout,
     annex: OnceLock<M>,
+    waits: OnceLock<M>,
     /// The counters.
     pub table: Arc<Table<M>>,
 }
@@ -178,6 +180,7 @@ impl<M: Mem> Zone<M> {
         }
         let zone = Zone {
             annex: OnceLock::new(),
+            waits: OnceLock::new(),
             head,
             layout,
             table,
@@ -226,6 +229,7 @@ impl<M: Mem> Zone<M> {
         let layout = Layout::read(&head, rules);
         Zone {
             annex: OnceLock::new(),
+            waits: OnceLock::new(),
             head,
             layout,
             table,

@@ -163,7 +163,7 @@ fn short(bytes: u64) -> String {
 fn defaults() -> BTreeMap<&'static str, String> {
     let (settings, level) = (Settings::default(), Level::default());
     let ms = |ns: u64| format!("{}ms", ns / 1_000_000);
-    let tunables = &settings.tunables;
+    let (tunables, exact) = (&settings.tunables, gabion::exact::Timeout::default());
     let on = |on: bool| if on { "on" } else { "off" }.to_owned();
     let bps = gabion::rule::limits::DEFAULT_ERROR_BUDGET_PPM / 100;
     BTreeMap::from([
@@ -224,6 +224,10 @@ fn defaults() -> BTreeMap<&'static str, String> {
         (
             "gabion_state_interval",
             format!("{:?}", gabion::driver::StateFile::new("", None).interval),
+        ),
+        (
+            "gabion_exact_timeout",
+            format!("min={} max={}", ms(exact.min_ns), ms(exact.max_ns)),
         ),
         ("gabion_after_access", "off".to_owned()),
         ("gabion_status", "json".to_owned()), // what nginx's callback takes for no word

@@ -4,7 +4,7 @@ use gabion::pipeline::{Check, Cost, Finding, Rules, Summary};
 use gabion::rule::{Applies, Counted, Mode, RuleIdx};
 use gabion::stats::{Counter, Said};
 
-use super::{Evaluator, Host, Scratch, Trial, Variable};
+use super::{Evaluator, Host, Scratch, Stage, Trial, Variable};
 use crate::answer::{Answer, Status};
 use crate::limit_req::Bucket;
 
@@ -59,13 +59,15 @@ impl<'b> Limited<'b> {
 }
 
 impl<H: Host> Evaluator<'_, H> {
-    /// Decides as `limit_req` does; `None` if every key is empty. A `dry_run` is charged like an
-    /// enforced request. Zones that `trial` has charged are left out.
+    /// Decides as `limit_req` does; `None` if every key is empty or the request is parked. A
+    /// `dry_run` is charged like an enforced request. Zones that `trial` has charged are left out.
+    /// `exact` is the stage, if any zone asks owners.
     #[inline(always)]
     pub(crate) fn limit_req<'b>(
         &self,
         buckets: &'b [Bucket],
         dry_run: bool,
+        exact: Option<Stage>,
         trial: Option<&Trial<'_>>,
         scratch: &mut Scratch,
     ) -> Option<Limited<'b>> {
@@ -77,6 +79,7 @@ impl<H: Host> Evaluator<'_, H> {
                 continue;
             }
             match self.host.value(Variable::Binding(bucket.rule, 0)) {
+                Some([]) | None if exact.is_some() && self.host.is_resumed() => {}
                 Some([]) if is_first => self.count_skipped(bucket.rule, Counter::Absent),
                 Some([]) => {}
                 Some(value) => batch.checks.extend(self.bucket_check(bucket, value)),
@@ -88,10 +91,16 @@ impl<H: Host> Evaluator<'_, H> {
         } else {
             Counter::Denied
         };
-        let matched = !batch.checks.is_empty();
-        let summary = batch.decide(self, self.now_ns(batch), |finding, denied| {
+        let (matched, now_ns) = (!batch.checks.is_empty(), self.now_ns(batch));
+        if exact.is_some_and(|stage| self.host.parks(stage, batch, self, now_ns)) {
+            return None;
+        }
+        let summary = batch.decide(self, now_ns, |finding, denied| {
             self.record(finding, denied, denial)
         });
+        if exact.is_some() {
+            self.host.settle(exact, summary, now_ns);
+        }
         self.finish_sample(start, &summary);
         let rejected = summary.denied && !dry_run;
         if let Some(zone) = self.first_zone().filter(|_| is_first || rejected) {

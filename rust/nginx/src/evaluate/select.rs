@@ -71,7 +71,8 @@ impl<'a, H: Host> Evaluator<'a, H> {
                 if let Some(domain) = scope.domain {
                     selector.domain(domain.as_bytes(), values, scope.rules);
                 }
-                if let (Some(peer), Some(zone)) = (values.untrusted_peer(), self.first_zone()) {
+                let peer = values.untrusted_peer().filter(|_| !self.host.is_resumed());
+                if let (Some(peer), Some(zone)) = (peer, self.first_zone()) {
                     zone.note_event(Cause::UntrustedForwarded);
                     self.host.warn(Warning::UntrustedPeer(peer));
                 }

@@ -9,7 +9,7 @@ use super::{Evaluation, Trial};
 use crate::answer::Status;
 
 /// A group of limits that is decided together, and counts a request at most once.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stage {
     Rules,
     LimitReq,

@@ -73,6 +73,7 @@ impl<H: Host> Evaluator<'_, H> {
         &self,
         trial: &Trial<'_>,
         buckets: &'b [Bucket],
+        exact: Option<Stage>,
         scratch: &mut Scratch,
     ) -> Option<Limited<'b>> {
         let judged = buckets
@@ -85,7 +86,7 @@ impl<H: Host> Evaluator<'_, H> {
             self.first_zone()?.note_request(true, true);
             return Some(rejected);
         }
-        let fresh = self.limit_req(buckets, false, Some(trial), scratch);
+        let fresh = self.limit_req(buckets, false, exact, Some(trial), scratch);
         let all = judged.chain(fresh);
         all.max_by_key(|limited| (is_rejected(limited), limited.delay.map(|delay| delay.ms)))
     }

@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use gabion::pipeline::Prepared;
+use gabion::pipeline::{Batch, Prepared, Store, Summary};
 use gabion::Families;
 use ngx::ffi::ngx_int_t;
 
@@ -53,6 +53,23 @@ impl Host for Asked<'_> {
 
     fn is_first_evaluation(&self) -> bool {
         self.is_first
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn parks(&self, stage: Stage, batch: &mut Batch, store: &impl Store, now_ns: u64) -> bool {
+        self.consult(stage, batch, store, now_ns)
+    }
+
+    #[cold]
+    fn is_resumed(&self) -> bool {
+        self.resumed().is_some()
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn settle(&self, stage: Option<Stage>, summary: Summary<'_>, now_ns: u64) {
+        self.end_claims(stage, &summary, now_ns);
     }
 
     #[cold]
@@ -153,9 +170,13 @@ impl<'r> Asked<'r> {
             rules: &limits.rules,
             domain: limits.domain.as_deref(),
             is_plain: limits.is_plain,
+            exact: limits.has_exact_rules.then_some(stage),
         };
         let mut scratch = self.ready.scratch.borrow_mut();
         let Some(decided) = evaluator.evaluate(scope, earlier, &mut scratch) else {
+            if self.r.is_parked() {
+                return code::AGAIN;
+            }
             self.report_too_large();
             return TOO_LARGE;
         };

@@ -122,6 +122,10 @@ pub(super) struct Limits {
     pub(super) rules: Vec<u16>,
     pub(super) domain: Option<Box<str>>,
     pub(super) buckets: Vec<Bucket>,
+    /// Whether any of the rules asks owners.
+    pub(super) has_exact_rules: bool,
+    /// Whether any of the buckets does.
+    pub(super) has_exact_buckets: bool,
     pub(super) prepared_rules: Shortcut,
     pub(super) prepared_bucket: Shortcut,
 }
@@ -223,6 +227,7 @@ fn build(
         log::say(log::WARN, NO_RULES, "no_rules");
     }
     settings.size_tunables(&catalog);
+    prepare_exact(&mut settings, &catalog)?;
     let compiled = catalog.rules.iter().map(|bound| compiled(cf, bound));
     let compiled = compiled.collect::<Result<Vec<_>, _>>()?;
     let (sources, status) = compiled_sources(cf, &catalog)?;
@@ -252,6 +257,16 @@ fn build(
         compiled,
         sources,
         status,
+    })
+}
+
+/// Opens the socket through which workers reach the owners, if any rule asks them.
+fn prepare_exact(settings: &mut Settings, catalog: &Catalog) -> Result<(), ConfError> {
+    settings.find_exact(&catalog.table);
+    let opened = settings.exact.is_asking().then(crate::exact::listen);
+    opened.unwrap_or(Ok(())).map_err(|error| {
+        let why = format!("exact rules need a Unix socket between the workers: {error}");
+        ConfError::new("gabion_limit_rule", "pace=exact", why)
     })
 }
 
@@ -355,6 +370,12 @@ fn resolve(loc: &LocConf, ready: &Ready) -> Result<[Limits; 2], ConfError> {
         phases[phase(&bucket.zone)].buckets.push(bucket);
     }
     for limits in &mut phases {
+        let is_exact = |rule: &u16| catalog.table.exact_name(*rule).is_some();
+        let domain = limits.domain.iter().filter(|_| catalog.table.any_exact());
+        let of_domain = domain.flat_map(|name| catalog.table.request_rules(name.as_bytes()));
+        limits.has_exact_rules = limits.rules.iter().chain(of_domain).any(is_exact);
+        limits.has_exact_buckets =
+            !loc.limit_req.is_dry_run() && limits.buckets.iter().any(|b| is_exact(&b.rule));
         limits.is_plain =
             limits.domain.is_none() && limits.rules.iter().all(|at| catalog.is_plain(*at));
         if limits.is_plain {

@@ -22,19 +22,32 @@ impl Request<'_> {
         let r = self.as_ptr();
         // SAFETY: the request, its connection and their events are valid; this is nginx's thread.
         unsafe {
-            let (read, write) = ((*(*r).connection).read, (*(*r).connection).write);
-            // A client that has already left will not trigger another edge.
-            if (*read).ready() != 0 {
-                ngx_post_event(read, &raw mut ngx_posted_events);
-            } else if ngx_handle_read_event(read, 0) != code::OK {
+            if self.watch_client().is_none() {
                 return code::INTERNAL_SERVER_ERROR;
             }
-            (*r).read_event_handler = Some(ngx_http_test_reading);
+            let write = (*(*r).connection).write;
             (*r).write_event_handler = Some(resume);
             (*write).set_delayed(1);
             ngx_add_timer(write, ms);
         }
         code::AGAIN
+    }
+
+    /// Ends the request if its client leaves. `None` if nginx cannot watch the connection.
+    pub(super) fn watch_client(self) -> Option<()> {
+        let r = self.as_ptr();
+        // SAFETY: the request, its connection and their events are valid; this is nginx's thread.
+        unsafe {
+            let read = (*(*r).connection).read;
+            // A client that has already left will not trigger another edge.
+            if (*read).ready() != 0 {
+                ngx_post_event(read, &raw mut ngx_posted_events);
+            } else if ngx_handle_read_event(read, 0) != code::OK {
+                return None;
+            }
+            (*r).read_event_handler = Some(ngx_http_test_reading);
+        }
+        Some(())
     }
 }
 

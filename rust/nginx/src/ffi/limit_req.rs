@@ -20,23 +20,34 @@ impl<'r> Asked<'r> {
         });
         match limited {
             Some(limited) => self.enforce(stage, &limits.buckets, limited, None),
-            None => self.select_buckets(stage, &limits.buckets),
+            None => self.select_buckets(stage, limits),
         }
     }
 
     #[inline(never)]
-    fn select_buckets(&self, stage: Stage, buckets: &'r [Bucket]) -> ngx_int_t {
-        let dry_run = self.loc.limit_req.is_dry_run();
-        // Creating the state marks the request as seen.
-        let (Some(state), Some(evaluator)) = (self.r.state_or_default(), self.evaluator()) else {
+    fn select_buckets(&self, stage: Stage, limits: &'r Limits) -> ngx_int_t {
+        let (buckets, dry_run) = (&*limits.buckets, self.loc.limit_req.is_dry_run());
+        let (state, exact) = (self.r.state(), limits.has_exact_buckets.then_some(stage));
+        let Some(evaluator) = self.evaluator() else {
             self.report_internal_error();
             return code::DECLINED;
         };
-        let (mut scratch, previous) = (self.ready.scratch.borrow_mut(), state.trial.get());
+        let previous = state.and_then(|state| state.trial.get());
+        let mut scratch = self.ready.scratch.borrow_mut();
         let limited = match previous {
             Some(trial) if dry_run && trial.covers(stage) => None,
-            Some(trial) if !dry_run => evaluator.limit_req_after(trial, buckets, &mut scratch),
-            _ => evaluator.limit_req(buckets, dry_run, previous, &mut scratch),
+            Some(trial) if !dry_run => {
+                evaluator.limit_req_after(trial, buckets, exact, &mut scratch)
+            }
+            _ => evaluator.limit_req(buckets, dry_run, exact, previous, &mut scratch),
+        };
+        if exact.is_some() && self.r.is_parked() {
+            return code::AGAIN;
+        }
+        // Creating the state marks the request as seen.
+        let Some(state) = state.or_else(|| self.r.state_or_default()) else {
+            self.report_internal_error();
+            return code::DECLINED;
         };
         let Some(limited) = limited else {
             return code::DECLINED;

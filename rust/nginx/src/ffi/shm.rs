@@ -8,6 +8,7 @@ use std::sync::Arc;
 use gabion::driver::{
     monotonic_ns, new_incarnation, random_incarnation, random_node_id, ClusterClock,
 };
+use gabion::exact::Waited;
 use gabion::rule::{CounterIdentity, KeyHasher};
 use gabion::table::{carry, RawMem, SubSpec, Table};
 use ngx::ffi::{
@@ -41,9 +42,12 @@ enum Content {
     Shared,
     /// See [`Zone::set_annex`].
     Annex,
+    /// See [`Zone::set_waits`].
+    Waits,
 }
 
 const ANNEX_ZONE: &str = "gabion-annex-1";
+const WAITS_ZONE: &str = "gabion-waits-1";
 /// For the slab pool's own pages, which can have 64 KiB each.
 const SLAB_BYTES: u64 = 512 << 10;
 
@@ -118,6 +122,9 @@ pub(super) fn add_zones(cf: &Conf<'_>) -> Result<(), ConfError> {
             ANNEX_ZONE,
             annex_bytes(rules) + SLAB_BYTES,
         ));
+    }
+    if ready.settings.exact.is_asking() {
+        zones.push((Content::Waits, WAITS_ZONE, WAITS_ZONE, SLAB_BYTES));
     }
     if ready.settings.serves_metrics {
         let bytes = Shared::bytes(ready.settings.serves_admin) as u64 + SLAB_BYTES;
@@ -236,7 +243,10 @@ fn open_own(content: Content, region: &Region, ready: &Ready) -> Result<(), Stri
         let shared = Shared::open(ready.settings.serves_admin, |at, n| region.slice(at, n))?;
         ready.shared.get_or_init(|| Arc::new(shared));
     } else if let Some(lead) = ready.zones.iter().find_map(|zone| zone.get()) {
-        lead.set_annex(region.slice(0, region.words)?);
+        match content {
+            Content::Waits => lead.set_waits(region.slice(0, Waited::ALL.len())?),
+            _ => lead.set_annex(region.slice(0, region.words)?),
+        }
     }
     Ok(())
 }

@@ -1,0 +1,37 @@
+//! `pace: exact` between workers. Only the leader runs the driver, so every worker sends its claims
+//! to the leader over a Unix socket, and gets the owners' rulings back. See `docs/spec/exact.md`.
+//!
+//! The master opens the listening socket and all workers inherit it, so connections wait in its
+//! queue while the lease changes hands. A closed connection returns the worker's grants.
+
+#![cfg_attr(not(feature = "ngx-module"), allow(dead_code))] // the workers' side needs nginx
+
+mod record;
+pub(crate) mod server;
+pub(crate) mod tickets;
+
+use std::io;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixListener};
+use std::sync::OnceLock;
+
+use gabion::driver::random_node_id;
+
+static LISTENER: OnceLock<UnixListener> = OnceLock::new();
+
+/// Opens the listening socket, once. For the master. The socket has a random abstract name, and is
+/// closed on exec, so the new master of a binary upgrade gets its own.
+pub(crate) fn listen() -> io::Result<()> {
+    if LISTENER.get().is_none() {
+        let name = format!("gabion-exact-{:016x}", random_node_id());
+        let listener = UnixListener::bind_addr(&SocketAddr::from_abstract_name(name)?)?;
+        listener.set_nonblocking(true)?;
+        LISTENER.get_or_init(|| listener);
+    }
+    Ok(())
+}
+
+/// The socket that [`listen`] opened.
+pub(crate) fn listener() -> Option<&'static UnixListener> {
+    LISTENER.get()
+}

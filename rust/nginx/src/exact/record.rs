@@ -1,0 +1,104 @@
+//! The fixed-size records between a worker and the leader. Both run the same build of the module.
+
+use gabion::admit::{Reading, Verdict};
+use gabion::exact::{Claim, Ending, Hold, Lapse, Ruling};
+use gabion::rule::Key;
+
+/// A kind, a ticket and their fields.
+type Words = [u64; 9];
+
+/// What a worker says about one claim of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Asks for it. The request has this many claims, which are sent in a row.
+    Ask(usize),
+    End(Ending),
+}
+
+fn put(words: Words, out: &mut Vec<u8>) {
+    out.extend(words.iter().flat_map(|word| word.to_ne_bytes()));
+}
+
+/// Removes the complete records from `input`.
+fn take(input: &mut Vec<u8>) -> Vec<Words> {
+    let (records, rest) = input.as_chunks::<{ size_of::<Words>() }>();
+    let words =
+        |bytes: &[u8]| std::array::from_fn(|at| u64::from_ne_bytes(bytes.as_chunks().0[at]));
+    let records = records.iter().map(|record| words(record)).collect();
+    input.drain(..input.len() - rest.len());
+    records
+}
+
+fn narrow(word: u64) -> u32 {
+    u32::try_from(word).unwrap_or(u32::MAX)
+}
+
+pub(super) fn put_step(ticket: u64, claim: &Claim, step: Step, out: &mut Vec<u8>) {
+    let (kind, value) = match step {
+        Step::Ask(claims) => (0, claims as u64),
+        Step::End(Ending::Charged(at_ns)) => (1, at_ns),
+        Step::End(Ending::Unused | Ending::Running) => (2, 0),
+    };
+    let ((name, Key { a, b }), is_held) = (claim.counter, claim.hold != Hold::Decision);
+    let (hits, limit, is_held) = (claim.hits.into(), claim.limit.into(), is_held.into());
+    put([kind, ticket, value, name, a, b, hits, limit, is_held], out);
+}
+
+pub(super) fn take_steps(input: &mut Vec<u8>) -> impl Iterator<Item = (u64, Claim, Step)> {
+    let decode = |[kind, ticket, value, name, a, b, hits, limit, is_held]: Words| {
+        let claim = Claim {
+            counter: (name, Key::new(a, b)),
+            hits: narrow(hits),
+            limit: narrow(limit),
+            hold: match is_held {
+                0 => Hold::Decision,
+                _ => Hold::Response,
+            },
+        };
+        let step = match kind {
+            0 => Step::Ask(narrow(value) as usize),
+            1 => Step::End(Ending::Charged(value)),
+            _ => Step::End(Ending::Unused),
+        };
+        (ticket, claim, step)
+    };
+    take(input).into_iter().map(decode)
+}
+
+/// A request's rulings are sent in the order of its claims.
+pub(super) fn put_ruling(ticket: u64, ruling: Ruling, out: &mut Vec<u8>) {
+    let none = Reading::unused(0);
+    let (kind, reading, wait_ns) = match ruling {
+        Ruling::Granted(reading) => (0, reading, 0),
+        Ruling::Denied(verdict) => (1, verdict.reading, verdict.retry_after_ns),
+        Ruling::Unasked => (2, none, 0),
+        Ruling::Local(Lapse::Timeout) => (3, none, 0),
+        Ruling::Local(Lapse::NoOwner) => (4, none, 0),
+        Ruling::Local(Lapse::Overloaded) => (5, none, 0),
+    };
+    let Reading { reset_ns, used, .. } = reading;
+    let (limit, left) = (reading.limit.into(), reading.remaining.into());
+    let words = [kind, ticket, limit, left, reset_ns, used, wait_ns, 0, 0];
+    put(words, out);
+}
+
+pub(super) fn take_rulings(input: &mut Vec<u8>) -> impl Iterator<Item = (u64, Ruling)> {
+    let decode = |[kind, ticket, limit, left, reset_ns, used, wait_ns, ..]: Words| {
+        let reading = Reading {
+            limit: narrow(limit),
+            remaining: narrow(left),
+            reset_ns,
+            used,
+        };
+        let ruling = match kind {
+            0 => Ruling::Granted(reading),
+            1 => Ruling::Denied(Verdict::denied(reading, wait_ns)),
+            2 => Ruling::Unasked,
+            3 => Ruling::Local(Lapse::Timeout),
+            4 => Ruling::Local(Lapse::NoOwner),
+            _ => Ruling::Local(Lapse::Overloaded),
+        };
+        (ticket, ruling)
+    };
+    take(input).into_iter().map(decode)
+}

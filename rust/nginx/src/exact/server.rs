@@ -1,0 +1,141 @@
+//! The leader's side: serves the workers' connections on the driver's event loop.
+
+use std::collections::HashMap;
+use std::future::poll_fn;
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use gabion::driver::{monotonic_ns, DriverHandle};
+use gabion::exact::{Claim, Lapse, Owners, Permit, Waited};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::task::{AbortHandle, JoinSet};
+
+use super::record::{self, Step};
+use crate::limits::{EXACT_READ_BYTES, EXACT_RETRY_MS};
+use crate::settings::Exact;
+
+const RETRY: Duration = Duration::from_millis(EXACT_RETRY_MS);
+
+/// Serves the workers until the driver ends. `None` if no rule asks owners.
+pub(crate) fn start(driver: &DriverHandle, exact: &Exact) -> io::Result<Option<Arc<Owners>>> {
+    let Some(listener) = super::listener().filter(|_| exact.is_asking()) else {
+        return Ok(None);
+    };
+    let owners = Arc::new(Owners::silent());
+    owners.configure(driver.exact(), exact.names.clone(), exact.timeout);
+    let _entered = driver.event_loop().enter();
+    let listener = UnixListener::from_std(listener.try_clone()?)?;
+    let own_user = UnixStream::pair()?.0.peer_cred()?.uid();
+    let (shared, starting_until_ns) = (Arc::clone(&owners), monotonic_ns() + exact.timeout.max_ns);
+    tokio::spawn(async move {
+        loop {
+            let Ok((stream, _)) = listener.accept().await else {
+                tokio::time::sleep(RETRY).await; // out of file descriptors
+                continue;
+            };
+            // An abstract name has no permissions.
+            if stream.peer_cred().is_ok_and(|peer| peer.uid() == own_user) {
+                let mut worker = Worker {
+                    owners: Arc::clone(&shared),
+                    starting_until_ns,
+                    ..Worker::default()
+                };
+                tokio::spawn(poll_fn(move |cx| worker.poll(&stream, cx)));
+            }
+        }
+    });
+    Ok(Some(owners))
+}
+
+/// One worker's requests. Dropping it returns their grants.
+#[derive(Default)]
+struct Worker {
+    owners: Arc<Owners>,
+    /// Until then the driver may still be looking for its peers.
+    starting_until_ns: u64,
+    input: Vec<u8>,
+    output: Vec<u8>,
+    /// The claims of the request that is being read.
+    claims: Vec<Claim>,
+    tasks: JoinSet<(u64, Permit)>,
+    waiting: HashMap<u64, AbortHandle>,
+    /// Each permit with the number of its claims that have not ended.
+    held: HashMap<u64, (Permit, usize)>,
+}
+
+impl Worker {
+    /// Ready when the connection has ended.
+    fn poll(&mut self, stream: &UnixStream, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut buffer = [0; EXACT_READ_BYTES];
+        while stream.poll_read_ready(cx)?.is_ready() {
+            match stream.try_read(&mut buffer) {
+                Ok(0) => return Poll::Ready(Ok(())),
+                Ok(read) => self.receive(&buffer[..read]),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                Err(error) => return Poll::Ready(Err(error)),
+            }
+        }
+        while let Poll::Ready(Some(done)) = self.tasks.poll_join_next(cx) {
+            let done = done.ok().filter(|d| self.waiting.remove(&d.0).is_some());
+            let Some((ticket, permit)) = done else {
+                continue;
+            };
+            for (_, ruling) in permit.rulings() {
+                record::put_ruling(ticket, *ruling, &mut self.output);
+            }
+            let open = permit.rulings().len();
+            self.held.insert(ticket, (permit, open));
+        }
+        while !self.output.is_empty() && stream.poll_write_ready(cx)?.is_ready() {
+            match stream.try_write(&self.output) {
+                Ok(written) => drop(self.output.drain(..written)),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                Err(error) => return Poll::Ready(Err(error)),
+            }
+        }
+        Poll::Pending
+    }
+
+    fn receive(&mut self, bytes: &[u8]) {
+        self.input.extend_from_slice(bytes);
+        for (ticket, claim, step) in record::take_steps(&mut self.input) {
+            match (step, self.held.get_mut(&ticket)) {
+                (Step::Ask(claims), _) => {
+                    self.claims.push(claim);
+                    if self.claims.len() >= claims {
+                        self.ask(ticket);
+                    }
+                }
+                (Step::End(how), Some((permit, open))) => {
+                    let index = permit.rulings().iter().position(|own| own.0 == claim);
+                    index.into_iter().for_each(|index| permit.end(index, how));
+                    *open -= 1;
+                    if *open == 0 {
+                        self.held.remove(&ticket);
+                    }
+                }
+                (Step::End(_), None) => _ = self.waiting.remove(&ticket).map(|task| task.abort()),
+            }
+        }
+    }
+
+    fn ask(&mut self, ticket: u64) {
+        let (owners, claims) = (Arc::clone(&self.owners), std::mem::take(&mut self.claims));
+        let starting_until_ns = self.starting_until_ns;
+        let task = self.tasks.spawn(async move {
+            // Asking again keeps a reload from causing lapses.
+            while monotonic_ns() < starting_until_ns {
+                let permit = owners.acquire(claims.clone()).await;
+                match Waited::of(permit.rulings()) {
+                    Waited::Local(Lapse::NoOwner | Lapse::Timeout) => drop(permit),
+                    _ => return (ticket, permit),
+                }
+                tokio::time::sleep(RETRY).await;
+            }
+            (ticket, owners.acquire(claims).await)
+        });
+        self.waiting.insert(ticket, task);
+    }
+}

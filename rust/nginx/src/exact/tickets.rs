@@ -1,0 +1,121 @@
+//! A worker's side: its requests that are parked or hold grants. Does no I/O.
+
+use std::collections::BTreeMap;
+
+use gabion::exact::{Claim, Ending, Lapse, Ruling};
+use gabion::node::ownership::PARKED_MAX;
+
+use super::record::{self, Step};
+use crate::limits::EXACT_UNSENT_BYTES_MAX;
+
+/// The open requests by ticket. A `W` resumes a parked one.
+pub(crate) struct Tickets<W> {
+    open: BTreeMap<u64, Request<W>>,
+    last: u64,
+    input: Vec<u8>,
+    /// What has yet to be sent to the leader.
+    pub(crate) output: Vec<u8>,
+}
+
+struct Request<W> {
+    /// The claims that have not ended. One without an answer has timed out.
+    rulings: Vec<(Claim, Ruling)>,
+    answered: usize,
+    /// Set until the request is answered or resumes.
+    waiter: Option<W>,
+}
+
+impl<W> Request<W> {
+    fn ask(&self, ticket: u64, out: &mut Vec<u8>) {
+        for (claim, _) in &self.rulings {
+            record::put_step(ticket, claim, Step::Ask(self.rulings.len()), out);
+        }
+    }
+}
+
+impl<W> Tickets<W> {
+    pub(crate) const fn new() -> Self {
+        Tickets {
+            open: BTreeMap::new(),
+            last: 0,
+            input: Vec::new(),
+            output: Vec::new(),
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.open.len() >= PARKED_MAX || self.output.len() >= EXACT_UNSENT_BYTES_MAX
+    }
+
+    /// Returns the request's ticket.
+    pub(crate) fn ask(&mut self, claims: Vec<Claim>, waiter: W) -> u64 {
+        let unanswered = |claim| (claim, Ruling::Local(Lapse::Timeout));
+        let request = Request {
+            rulings: claims.into_iter().map(unanswered).collect(),
+            answered: 0,
+            waiter: Some(waiter),
+        };
+        self.last += 1;
+        request.ask(self.last, &mut self.output);
+        self.open.insert(self.last, request);
+        self.last
+    }
+
+    /// Starts over on a new connection. Grants that are held are asked for again, so that the next
+    /// leader counts their requests as in flight.
+    pub(crate) fn restart(&mut self) {
+        self.input.clear();
+        self.output.clear();
+        for (ticket, request) in &mut self.open {
+            request.answered = 0;
+            request.ask(*ticket, &mut self.output);
+        }
+    }
+
+    /// Takes bytes from the leader, and calls `wake` for each request that they complete.
+    pub(crate) fn receive(&mut self, bytes: &[u8], mut wake: impl FnMut(W)) {
+        self.input.extend_from_slice(bytes);
+        for (ticket, ruling) in record::take_rulings(&mut self.input) {
+            let request = self.open.get_mut(&ticket);
+            let Some(request) = request.filter(|request| request.waiter.is_some()) else {
+                continue;
+            };
+            request.rulings[request.answered].1 = ruling;
+            request.answered += 1;
+            if request.answered == request.rulings.len() {
+                request.waiter.take().map(&mut wake);
+            }
+        }
+    }
+
+    /// Ignores further answers to a request. Returns whether it still lacked any.
+    pub(crate) fn stop_waiting(&mut self, ticket: u64) -> bool {
+        let request = self.open.get_mut(&ticket);
+        request.is_some_and(|request| request.waiter.take().is_some())
+    }
+
+    /// The rulings on the claims that have not ended.
+    pub(crate) fn rulings(&self, ticket: u64) -> &[(Claim, Ruling)] {
+        self.open.get(&ticket).map_or(&[], |open| &open.rulings)
+    }
+
+    /// Ends each claim for which `how`, given its index in [`Tickets::rulings`], has an ending.
+    pub(crate) fn end(&mut self, ticket: u64, how: &dyn Fn(usize, &Claim) -> Option<Ending>) {
+        let Some(request) = self.open.get_mut(&ticket) else {
+            return;
+        };
+        let mut indices = 0..;
+        request.rulings.retain(|(claim, _)| {
+            let ending = indices.next().and_then(|index| how(index, claim));
+            let put = |how| record::put_step(ticket, claim, Step::End(how), &mut self.output);
+            ending.map(put).is_none()
+        });
+        if request.rulings.is_empty() {
+            self.open.remove(&ticket);
+        }
+    }
+}

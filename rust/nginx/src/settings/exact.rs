@@ -1,0 +1,58 @@
+//! `gabion_exact_timeout`, and which rules ask their keys' owners.
+
+use std::collections::BTreeSet;
+
+use gabion::exact::{holds_grants, names, Timeout};
+use gabion::rule::RuleTable;
+
+use super::values::duration;
+use super::Settings;
+use crate::error::ConfError;
+
+pub(super) const DIRECTIVE: &str = "gabion_exact_timeout";
+
+/// The settings of `pace: exact`.
+#[derive(Debug, Default)]
+pub(crate) struct Exact {
+    pub(crate) timeout: Timeout,
+    /// The wire names of the limiters whose owners are asked.
+    pub(crate) names: BTreeSet<u64>,
+}
+
+impl Exact {
+    pub(crate) fn is_asking(&self) -> bool {
+        !self.names.is_empty()
+    }
+
+    /// Parses `[min=TIME] [max=TIME]`.
+    pub(super) fn set_timeout(&mut self, args: &[&str]) -> Result<(), ConfError> {
+        let bad = |value: &str, why: &str| ConfError::new(DIRECTIVE, value, why);
+        let (mut min, mut max) = (None, None);
+        for &word in args {
+            let (bound, text) = match word.split_once('=') {
+                Some(("min", text)) if min.is_none() => (&mut min, text),
+                Some(("max", text)) if max.is_none() => (&mut max, text),
+                _ => return Err(bad(word, "write min=TIME, max=TIME or both")),
+            };
+            let ns = duration(DIRECTIVE, text, 1_000_000..=Timeout::LONGEST_NS);
+            *bound = Some(ns.map_err(|_| bad(word, "expected a time from 1ms to 1h"))?);
+        }
+        let max = max.unwrap_or(self.timeout.max_ns);
+        if min.is_some_and(|min| min > max) {
+            let why = format!("min is above max, {}ms; raise max=", max / 1_000_000);
+            return Err(bad(&args.join(" "), &why));
+        }
+        self.timeout = Timeout::new(min.unwrap_or(self.timeout.min_ns), max);
+        Ok(())
+    }
+}
+
+impl Settings {
+    /// Finds the limiters whose owners are asked. spec: exa-1
+    #[cfg_attr(not(feature = "ngx-module"), allow(dead_code))]
+    pub(crate) fn find_exact(&mut self, rules: &RuleTable) {
+        if self.bind.is_some() || holds_grants(rules) {
+            self.exact.names = names(rules);
+        }
+    }
+}
