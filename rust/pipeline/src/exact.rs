@@ -77,9 +77,8 @@ pub(super) fn overrule(rulings: &[(usize, Ruling)], charges: &mut [Charge], deni
             Ruling::Denied(verdict) if charge.verdict.outcome == Outcome::Allowed => {
                 charge.verdict = verdict;
             }
-            Ruling::Granted(before)
-                if !denied && before.used + u64::from(charge.hits) > local.used =>
-            {
+            // The local reading may include later grants, and so give two requests one delay.
+            Ruling::Granted(before) if !denied => {
                 charge.verdict.reading = Reading {
                     limit: local.limit,
                     remaining: before.remaining.saturating_sub(charge.hits),

@@ -37,6 +37,9 @@ struct Record {
 struct Account {
     grants: BTreeMap<AskId, Record>,
     granted_hits: u64,
+    /// The reading after the latest grant, which bounds the next one. Delays follow the readings,
+    /// so hits that count twice for a while must not show in them.
+    latest_used: u64,
     asks: BTreeMap<AskId, Record>,
 }
 
@@ -77,7 +80,8 @@ impl Account {
                 denied += 1;
             } else if self.granted_hits + u64::from(claim.hits) <= verdict.reading.remaining.into()
             {
-                used += self.granted_hits;
+                used = self.latest_used.clamp(used, used + self.granted_hits);
+                self.latest_used = used + u64::from(claim.hits);
                 self.grant((member, id), record, step.books);
             } else {
                 if !record.is_told_full {
@@ -165,6 +169,7 @@ impl Ledger {
         };
         let account = self.accounts.entry(claim.counter).or_default();
         if is_inherited {
+            account.latest_used = u64::MAX;
             return account.grant(id, record, step.books);
         }
         account.asks.insert(id, record);
