@@ -68,6 +68,21 @@ pub(crate) const RESIDENT_MB_MAX: f64 = 25.0;
 pub const REFERENCE_ROUNDS: usize = 5;
 /// 99th percentile of gabiond, as a multiple of the reference service's.
 pub const REFERENCE_P99_MAX: f64 = 1.0;
+
+/// Members that share a small exact limit.
+pub(crate) const OWNER_MEMBERS: usize = 8;
+/// That limit, in hits.
+pub(crate) const OWNER_LIMIT: u64 = 5;
+/// Parallel attempts at it.
+pub(crate) const OWNER_ATTEMPTS: usize = 64;
+/// Such bursts, each on its own key.
+pub(crate) const OWNER_BURSTS: u64 = 21;
+/// Calls on a key that is exhausted.
+pub(crate) const OWNER_FLOOD_CALLS: usize = 10_000;
+/// Calls per second at which exact decisions are compared with the reference service.
+pub(crate) const OWNER_PER_S: u64 = 2_000;
+/// Their CPU time on all members, as a multiple of the reference service's with its Redis.
+pub(crate) const OWNER_CPU_RATIO_MAX: f64 = 0.6;
 /// Rounds of each server, taken in turns.
 pub const RATIO_ROUNDS: usize = 7;
 /// Length of one round.

@@ -1,7 +1,7 @@
 //! The `gabion-bench` binary; `tools/bench` builds what it needs and runs it.
 #![forbid(unsafe_code)]
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
@@ -9,7 +9,7 @@ use gabion_bench::core::{self, keys, CoreOptions};
 use gabion_bench::gossip;
 use gabion_bench::nginx::{self, NginxOptions};
 use gabion_bench::report::Report;
-use gabion_bench::served::{self, ratio, versus, ServedOptions};
+use gabion_bench::served::{self, owners, ratio, versus, ServedOptions};
 use gabion_bench::{limits, BenchError};
 
 /// Measures Gabion against its targets.
@@ -115,8 +115,15 @@ struct GossipArguments {
     scenarios: Option<PathBuf>,
     /// Only scenarios with this in their kind: burst, hot_row, loss, new_keys, heal, mesh, cluster,
     /// fanout, skew, full_mesh, scale, state_file, oracle, catch_up, replacements, cost.
+    /// On processes with exact rules: owner_limit, owner_versus.
     #[arg(long, value_name = "KIND")]
     only: Option<String>,
+    /// Envoy's reference rate-limit service, for owner_versus.
+    #[arg(long, value_name = "PROGRAM")]
+    reference: Option<PathBuf>,
+    /// The Redis server, for owner_versus.
+    #[arg(long, value_name = "PROGRAM", default_value = "redis-server")]
+    redis: PathBuf,
 }
 
 fn main() -> ExitCode {
@@ -143,6 +150,28 @@ fn work(suite: Suite) -> Result<ExitCode, BenchError> {
         Suite::Nginx(_) | Suite::Gossip(_) => {}
     }
     Ok(ExitCode::SUCCESS)
+}
+
+async fn run_gossip(
+    arguments: GossipArguments,
+    gabiond: PathBuf,
+    json: Option<&Path>,
+    report: &mut Report,
+) -> Result<(), BenchError> {
+    let (only, redis) = (arguments.only.as_deref(), arguments.redis);
+    if let Some(file) = &arguments.scenarios {
+        return gossip::run(gossip::scenarios(Some(file))?, only, gabiond, json, report).await;
+    }
+    gossip::run_targets(only, gabiond.clone(), json, report).await?;
+    let programs = (arguments.reference).map(|reference| versus::Programs { reference, redis });
+    let only = arguments.only;
+    owners::run(
+        &ServedOptions { gabiond, only },
+        programs.as_ref(),
+        json,
+        report,
+    )
+    .await
 }
 
 fn run(arguments: Arguments) -> Result<ExitCode, BenchError> {
@@ -182,14 +211,9 @@ fn run(arguments: Arguments) -> Result<ExitCode, BenchError> {
             };
             runtime()?.block_on(nginx::run(&options, report));
         }
-        Suite::Gossip(GossipArguments { scenarios, only }) => {
-            let (only, json) = (only.as_deref(), json.take()); // it has its own JSON format
-            if scenarios.is_some() {
-                let scenarios = gossip::scenarios(scenarios.as_deref())?;
-                runtime()?.block_on(gossip::run(scenarios, only, gabiond, json, report))?;
-            } else {
-                runtime()?.block_on(gossip::run_targets(only, gabiond, json, report))?;
-            }
+        Suite::Gossip(arguments) => {
+            let json = json.take(); // it has its own JSON format
+            runtime()?.block_on(run_gossip(arguments, gabiond, json, report))?;
         }
         Suite::Versus { reference, redis } => {
             let options = ServedOptions {

@@ -5,6 +5,7 @@ pub mod echo;
 pub mod exact;
 pub(crate) mod gossip_cost;
 mod load;
+pub mod owners;
 pub mod ratio;
 pub mod reload;
 mod side;

@@ -92,6 +92,18 @@ async fn service(
     Ok((process, addr))
 }
 
+/// Starts the service and its Redis, and waits until they count.
+pub(super) async fn start(
+    programs: &Programs,
+    dir: &RunDir,
+    settings: &[(&str, &str)],
+) -> Result<([Process; 2], SocketAddr), BenchError> {
+    let (redis, port) = redis(programs, dir).await?;
+    let (process, addr) = service(programs, dir, port, settings).await?;
+    retry(|| async { load::remaining(&mut load::connect(addr).await?, "loaded").await }).await?;
+    Ok(([process, redis], addr))
+}
+
 /// Measures both ways of the reference service.
 ///
 /// # Errors
@@ -103,15 +115,12 @@ pub async fn measure(
     let mut figures = Vec::new();
     for (variant, settings) in VARIANTS {
         let dir = RunDir::new("gabion-versus")?;
-        let (redis, port) = redis(programs, &dir).await?;
-        let (process, addr) = service(programs, &dir, port, settings).await?;
-        retry(|| async { load::remaining(&mut load::connect(addr).await?, "loaded").await })
-            .await?;
+        let (processes, addr) = start(programs, &dir, settings).await?;
         let command = Core::Server.command(&options.gabiond)?;
         let gabiond = single(command, &dir, "gabiond", &one_rule()).await?;
         let theirs = Side {
             addr,
-            pids: vec![process.id(), redis.id()],
+            pids: processes.iter().map(Process::id).collect(),
             descriptors: 1,
         };
         let targets = Targets {
