@@ -5,6 +5,7 @@
 mod addresses;
 mod common;
 mod embedding;
+mod exact;
 mod ideal;
 mod packages;
 mod parity;

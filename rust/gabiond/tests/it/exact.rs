@@ -1,6 +1,9 @@
 //! `pace: exact` in running members: parked calls, reports of responses, lapses and settings.
 
 use futures_util::future::join_all;
+use gabion_server::config::{FullConfig, Variables};
+use gabion_server::protocol::RateLimitService as _;
+use gabion_server::{service::Service, snapshot};
 use tokio::task::JoinHandle;
 
 use crate::common::*;
@@ -119,6 +122,19 @@ fn any_member_takes_the_report_of_a_response() {
     members[0].expect("d user=a", "login 1");
     members[1].hit("d user=a,status=401");
     assert_eq!(burst(&members, "d user=a"), 0);
+}
+
+#[tokio::test]
+async fn the_tonic_service_asks_owners_and_the_synchronous_one_does_not() {
+    let config = FullConfig::parse("g", &format!("{PATIENT}{RULES}"), &Variables::default());
+    let member = gabion_server::member::Member::start_full(config.unwrap()).unwrap();
+    let service = Service::new(member.engine().clone());
+    let granted = || snapshot::of(&member)["exact"]["decisions"]["granted"].clone();
+    assert_eq!(service.decide(&call("d k=a")).unwrap().overall_code(), OK);
+    assert_eq!(granted(), 0);
+    let answer = service.should_rate_limit(tonic::Request::new(call("d k=a")));
+    assert_eq!(answer.await.unwrap().get_ref().overall_code(), OK);
+    assert_eq!(granted(), 1);
 }
 
 /// Sends a call, and returns when the member has seen it.
