@@ -50,6 +50,7 @@ fn engine() -> Engine {
         - {name: b, domain: d, rate: 90r/s, burst: 900, descriptors: [{key: k}]}\n\
         - {name: c, domain: d, rate: 3r/h, descriptors: [{key: tight}]}\n\
         - {name: e, domain: d, rate: 9r/h, descriptors: [{key: flagged}], if_flag: some}\n\
+        - {name: x, domain: d, rate: 9r/h, descriptors: [{key: exact}], pace: exact}\n\
         - {name: skip, domain: d, match: request, descriptors: [], mode: unlimited,\n\
            only_if: [{path: /skip*}], if_flag: by, replaces: [f]}\n\
         - {name: f, domain: d, match: request,\n\

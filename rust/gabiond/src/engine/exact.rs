@@ -102,7 +102,8 @@ impl Engine {
 fn admitted(call: &RateLimitRequest) -> Option<RateLimitRequest> {
     let is_status = |entry: &Entry| entry.key == "status";
     let before = |descriptor: &RateLimitDescriptor| {
-        let status = descriptor.entries.iter().find(|entry| is_status(entry))?;
+        let status = descriptor.entries.iter().find(|entry| is_status(entry));
+        let status = status.filter(|status| !status.value.is_empty())?; // as rules read it
         (!MAYBE_NOT_ADMITTED.contains(&&*status.value)).then(|| {
             let mut descriptor = descriptor.clone();
             descriptor.entries.retain(|entry| !is_status(entry));

@@ -5,7 +5,7 @@ use crate::common::*;
 use crate::common::prometheus::parse;
 
 const RULES: &str = "flags: {on: }\nlimits:\n- {name: ip, domain: edge, rate: 3r/h, \
-                     burst: 3, if_flag: on, \
+                     burst: 3, pace: exact, if_flag: on, \
     descriptors: [{key: ip}], \
                      metric_values: [ip]}\n";
 

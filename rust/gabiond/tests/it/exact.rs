@@ -185,7 +185,7 @@ async fn an_overdraft_is_charged_although_its_call_is_cancelled() {
 #[test]
 fn the_report_of_a_request_that_may_not_have_been_admitted_releases_nothing() {
     let member = Member::start(&format!("{PATIENT}{RULES}"));
-    assert_eq!(member.code("d user=a"), OK);
+    assert_eq!(member.code("d user=a,status="), OK);
     member.hit("d user=a,status=429");
     member.hit("d user=a,status=0");
     member.reload(&member.config().replace("2m", "100ms"));

@@ -412,9 +412,10 @@ fn files(scratch: &Scratch) -> Vec<(&'static str, String)> {
 }
 
 /// First words that mark a YAML block as another program's configuration.
-const NOT_OURS: [&str; 5] = [
+const NOT_OURS: [&str; 6] = [
     "apiVersion:",
     "http_filters:",
+    "layered_runtime:",
     "load_assignment:",
     "transport_socket:",
     "typed_per_filter_config:",
