@@ -21,10 +21,16 @@ const LIMITS: &str = "
 limits:
   - {name: api, domain: edge, descriptors: [{key: route, value: api}], rate: 600r/m}
   - {name: probe, domain: edge, descriptors: [{key: probe}], rate: 60r/h}
+  - {name: login_fast, domain: edge, descriptors: [{key: login_fast}], rate: 5r/h, burst: 5}
+  - {name: login_exact, domain: edge, descriptors: [{key: login_exact}], rate: 5r/h, burst: 5,
+     pace: exact}
 ";
 /// Binds the rules' descriptor keys to nginx variables.
 const BINDINGS: &str = "gabion_limit_rule api route:\"api\";
-    gabion_limit_rule probe probe:$arg_value;";
+    gabion_limit_rule probe probe:$arg_value;
+    gabion_limit_rule login_fast login_fast:$arg_user;
+    gabion_limit_rule login_exact login_exact:$arg_user;
+    gabion_exact_timeout min=500ms;";
 
 pub(crate) struct Cluster {
     pub(crate) members: Vec<Member>,
@@ -50,7 +56,9 @@ impl Cluster {
         let mut launcher = Launcher::new(dir.path(), MEMBERS).await?;
         let spec = nginx_spec(programs, &launcher.gossip, behind_nginx.address());
         let started = async {
-            launcher.gabiond_pair(&programs.gabiond, LIMITS).await?;
+            // The logins bypass Envoy, and so need not fit into its timeout.
+            let config = format!("exact_timeout_min: 500ms{LIMITS}");
+            launcher.gabiond_pair(&programs.gabiond, &config).await?;
             let nginx = Nginx::start(&spec, dir.path()).await?;
             Ok::<_, AnyError>((nginx, launcher.shipped_envoy(Timeouts::AsShipped).await?))
         };
@@ -133,7 +141,9 @@ impl Cluster {
 fn nginx_spec(programs: &Programs, gossip: &[SocketAddr], upstream: SocketAddr) -> NginxSpec {
     let locations = format!(
         "location /api/ {{ gabion_limit api; proxy_pass http://{upstream}; }}
-        location = /probe {{ gabion_limit probe; proxy_pass http://{upstream}; }}"
+        location = /probe {{ gabion_limit probe; proxy_pass http://{upstream}; }}
+        location = /login_fast {{ gabion_limit login_fast; empty_gif; }}
+        location = /login_exact {{ gabion_limit login_exact; empty_gif; }}"
     );
     NginxSpec {
         program: programs.nginx.clone(),

@@ -8,6 +8,7 @@
 #![allow(clippy::cast_precision_loss)]
 
 mod cluster;
+mod login;
 mod measure;
 mod outcome;
 mod window;
@@ -92,7 +93,8 @@ async fn demo(cli: &Cli) -> Result<(cluster::Cluster, bool), AnyError> {
     if let Some(path) = &cli.json {
         std::fs::write(path, outcome.json()).map_err(|e| format!("{}: {e}", path.display()))?;
     }
-    let failures = outcome.failures();
+    let mut failures = outcome.failures();
+    failures.extend(login::show(&cluster).await?);
     for reason in &failures {
         eprintln!("demo: {reason}");
     }

@@ -106,7 +106,7 @@ async fn hit_nginx(nginx: &Nginx, value: &str) -> Result<(), AnyError> {
     }
 }
 
-async fn connect(member: &Member) -> Result<Channel, AnyError> {
+pub(crate) async fn connect(member: &Member) -> Result<Channel, AnyError> {
     Ok(Endpoint::from_shared(format!("http://{}", member.envoy))?
         .connect()
         .await?)
