@@ -26,6 +26,7 @@ pub(super) struct Described {
 }
 
 /// A request that local counts do not deny.
+#[allow(clippy::large_enum_variant)] // boxing the common variant would allocate for every request
 pub(super) enum Passed {
     Admitted(Admitted),
     Parked(Box<Parked>),

@@ -1,5 +1,6 @@
 //! Start-up: makes the clock and the counters, loads the state file and starts gossip.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
@@ -151,7 +152,10 @@ impl<P: Policy> Runtime<P> {
                 .ok();
         }
         if let Some(driver) = self.driver() {
-            let names = is_needed.then(|| policy.exact_names()).unwrap_or_default();
+            let names = match is_needed {
+                true => policy.exact_names(),
+                false => BTreeSet::new(),
+            };
             self.engine.owners.configure(driver.exact(), names, timeout);
         }
     }
