@@ -114,7 +114,7 @@ struct GossipArguments {
     #[arg(long, value_name = "FILE")]
     scenarios: Option<PathBuf>,
     /// Only scenarios with this in their kind: burst, hot_row, loss, new_keys, heal, mesh, cluster,
-    /// fanout, skew, full_mesh, scale, state_file, oracle, catch_up, replacements, cost.
+    /// fanout, skew, full_mesh, scale, state_file, oracle, catch_up, replacements, cost, exact.
     /// On processes with exact rules: owner_limit, owner_versus.
     #[arg(long, value_name = "KIND")]
     only: Option<String>,
