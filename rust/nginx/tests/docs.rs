@@ -164,6 +164,9 @@ fn defaults() -> BTreeMap<&'static str, String> {
     let (settings, level) = (Settings::default(), Level::default());
     let ms = |ns: u64| format!("{}ms", ns / 1_000_000);
     let (tunables, exact) = (&settings.tunables, gabion::exact::Timeout::default());
+    let timeout = format!("min={} max={}", ms(exact.min_ns), ms(exact.max_ns));
+    let reject_status = limits::REJECT_STATUS_DEFAULT.to_string();
+    let cluster = settings.cluster().text().to_owned();
     let on = |on: bool| if on { "on" } else { "off" }.to_owned();
     let bps = gabion::rule::limits::DEFAULT_ERROR_BUDGET_PPM / 100;
     BTreeMap::from([
@@ -171,18 +174,12 @@ fn defaults() -> BTreeMap<&'static str, String> {
         ("gabion_limit", on(level.names.is_some())),
         ("gabion_domain", on(level.domain.is_some())),
         ("gabion_headers", on(level.families() == Families::ALL)),
-        (
-            "gabion_reject_status",
-            limits::REJECT_STATUS_DEFAULT.to_string(),
-        ),
+        ("gabion_reject_status", reject_status),
         (
             "gabion_log_level",
             format!("{:?}", level.severity()).to_lowercase(),
         ),
-        (
-            "gabion_gossip_cluster",
-            settings.cluster().text().to_owned(),
-        ),
+        ("gabion_gossip_cluster", cluster),
         (
             "gabion_gossip_fanout",
             format!("{:?}", tunables.fanout).to_lowercase(),
@@ -225,10 +222,7 @@ fn defaults() -> BTreeMap<&'static str, String> {
             "gabion_state_interval",
             format!("{:?}", gabion::driver::StateFile::new("", None).interval),
         ),
-        (
-            "gabion_exact_timeout",
-            format!("min={} max={}", ms(exact.min_ns), ms(exact.max_ns)),
-        ),
+        ("gabion_exact_timeout", timeout),
         ("gabion_after_access", "off".to_owned()),
         ("gabion_status", "json".to_owned()), // what nginx's callback takes for no word
     ])

@@ -119,3 +119,53 @@ impl<W> Tickets<W> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use gabion::admit::Reading;
+    use gabion::exact::Hold;
+    use gabion::rule::Key;
+
+    use super::*;
+
+    fn claim(name: u64, hold: Hold) -> Claim {
+        Claim {
+            counter: (name, Key::new(2, 3)),
+            hits: 4,
+            limit: 5,
+            hold,
+        }
+    }
+
+    #[test]
+    fn a_new_leader_is_asked_only_for_the_claims_that_are_still_held() {
+        let (mut tickets, held) = (Tickets::new(), claim(9, Hold::Response));
+        let ticket = tickets.ask(vec![claim(1, Hold::Decision), held], "request");
+        let (granted, mut answer, mut woken) =
+            (Ruling::Granted(Reading::unused(5)), vec![], vec![]);
+        (0..2).for_each(|_| record::put_ruling(ticket, granted, &mut answer));
+        for piece in answer.chunks(7) {
+            assert!(woken.is_empty());
+            tickets.receive(piece, |waiter| woken.push(waiter));
+        }
+        assert_eq!(woken, ["request"]);
+        tickets.end(ticket, &|at, _| (at == 0).then_some(Ending::Charged(7)));
+        assert_eq!(tickets.rulings(ticket), [(held, granted)]);
+        tickets.restart();
+        let sent = Vec::from_iter(record::take_steps(&mut tickets.output));
+        assert_eq!(sent, [(ticket, held, Step::Ask(1))]);
+    }
+
+    #[test]
+    fn open_requests_and_unsent_bytes_are_bounded() {
+        for is_ended in [false, true] {
+            let mut tickets = Tickets::new();
+            while !tickets.is_full() {
+                let ticket = tickets.ask(vec![claim(1, Hold::Decision)], ());
+                tickets.end(ticket, &|_, _| is_ended.then_some(Ending::Unused));
+                assert!(ticket <= PARKED_MAX as u64);
+            }
+            assert_eq!(tickets.is_empty(), is_ended);
+        }
+    }
+}

@@ -175,3 +175,20 @@ fn routes_access_and_bad_input() {
         assert!(!accepted && printed.contains(error), "{printed}");
     }
 }
+
+// spec: rule-20
+#[test]
+fn an_unlimited_rule_is_explained_as_exempting_only_while_its_flag_is_on() {
+    let vip = "- {name: vip, domain: edge, mode: unlimited, if_flag: g, \
+               descriptors: [{key: b, value: v}]}";
+    for (flag, is_limited) in [("on", false), ("off", true)] {
+        let folder = Folder::new();
+        let policy = format!("flags: {{g: {{default: {flag}}}}}\n{POLICY}{vip}");
+        folder.write("token", TOKEN);
+        folder.write("policy.yaml", &policy);
+        let nginx = Nginx::start_in(folder, "1", &config("gabion_limit_rule vip b:$arg_b;"));
+        let explained = cli(&nginx, "explain edge b=v");
+        let applies = explained.contains("bucket: allows");
+        assert_eq!(applies, is_limited, "{explained}");
+    }
+}

@@ -15,6 +15,7 @@ mod cost;
 mod delay;
 mod differential;
 mod dry_run;
+mod exact;
 mod failures;
 mod gossip;
 mod guide;
