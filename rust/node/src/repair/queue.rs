@@ -165,7 +165,7 @@ impl Repairs {
     pub(crate) fn push(&mut self, link: usize, subject: Subject, announced: (u32, u64), held: u32) {
         let (limiter, epoch, origin) = subject;
         let (rows, peer_has_fewer) = match origin {
-            ALL => (announced.0.max(held), false),
+            ALL => (announced.0.max(held), announced.0 < held),
             _ => (announced.0, announced.0 < held),
         };
         self.queue.push(Repair {
@@ -203,7 +203,11 @@ impl Repairs {
             let at = self.queue.iter().position(over)?;
             stats.repairs_timed_out += u64::from(!self.queue[at].answered);
             if !self.queue[at].schedule_retry(now_ns) {
-                return Some(self.queue.swap_remove(at));
+                // Whole repairs run from one peer at a time, so none may overtake. spec: dis-8
+                return Some(match self.queue[at].origin {
+                    ALL => self.queue.remove(at),
+                    _ => self.queue.swap_remove(at),
+                });
             }
         }
     }
