@@ -166,11 +166,7 @@ impl Ownership {
 
     /// Ends the oldest grant of a counter that any member holds until it is reported.
     pub fn report(&mut self, counter: Counter, how: Ending, books: &mut dyn Books, times: Times) {
-        let (_, _, mut step) = self.parts(books, times);
-        if let Some(owner) = step.roster.owner(counter) {
-            let message = asker::release(0, counter, how, &mut step);
-            send(step.out, owner, message);
-        }
+        asker::report(counter, how, &mut self.parts(books, times).2);
     }
 
     /// Processes an event of a channel.
@@ -225,6 +221,16 @@ impl Ownership {
     /// The tickets of the requests that no longer wait, with a ruling for each claim.
     pub fn take_rulings(&mut self) -> Vec<(u64, Vec<Ruling>)> {
         self.asker.take_rulings()
+    }
+
+    /// Whether it holds grants that other members' reports will end.
+    pub fn awaits_reports(&self) -> bool {
+        self.asker.awaits_reports()
+    }
+
+    /// Whether it has no ask and no grant, as an asker or as an owner.
+    pub fn is_idle(&self) -> bool {
+        self.asker.is_idle() && self.deadline_ns().is_none()
     }
 
     /// The monotonic time at which [`Ownership::advance`] is next due.

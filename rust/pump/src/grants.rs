@@ -135,9 +135,15 @@ impl Grants {
         soonest_ns.filter(|_| !self.rules.is_empty())
     }
 
-    /// Whether no peer can still be asking this member, after [`Grants::leave`].
+    /// Whether every request has ended, every grant has returned and no message is deferred.
+    pub fn is_idle(&self) -> bool {
+        self.ownership.is_idle() && self.prompt_ns.is_none()
+    }
+
+    /// Whether no peer can still be asking this member, after [`Grants::leave`], and no grant
+    /// awaits a report. It would return early if this member stopped.
     pub fn has_left(&self) -> bool {
-        self.rules.is_empty() || !self.ownership.is_named()
+        self.rules.is_empty() || !self.ownership.is_named() && !self.ownership.awaits_reports()
     }
 
     /// Which rules are exact at present, and who owns their keys.

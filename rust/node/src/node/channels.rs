@@ -8,6 +8,7 @@ use gabion_wire::{origin_weight, Message, Origin, Segment};
 use crate::api::Now;
 use crate::channel::{Channel, Env};
 use crate::frame::Plan;
+use crate::limits::WARM_CONNECT_NS;
 use crate::membership::link::Link;
 use crate::node::Node;
 use crate::ownership::{Event, ExactStatus, Inexact, Outgoing, Owner, Ownership, RuleStatus};
@@ -65,10 +66,14 @@ impl Node {
         !self.channels.events.is_empty()
     }
 
-    /// Whether a peer with exact rules has neither answered yet nor been given up on.
+    /// Whether a peer with exact rules has neither answered yet nor been given up on. A new node
+    /// also waits for its peers' statuses, which say whether they have such rules. spec: exa-3
     pub fn is_opening_channels(&self) -> bool {
+        let is_new = self.cx.now.mono_ns.saturating_sub(self.started_ns) < WARM_CONNECT_NS;
+        let is_unknown = |link: &Link| link.is_up() && link.status().peer().is_none();
         let mut all = self.channels.by_link.values();
         all.any(|channel| !channel.is_open() && !channel.is_silent)
+            || is_new && self.membership.links().iter().any(is_unknown)
     }
 
     /// The longest smoothed round trip over an open channel, in nanoseconds.

@@ -9,13 +9,15 @@ use gabion_admit::exact::{Claim, Counter, Ending, Hold, Lapse, Ruling};
 use gabion_admit::{Outcome, Reading, Verdict};
 use gabion_wire::Message;
 
-use super::{send, Outgoing, Step};
+use super::{send, Outgoing, Step, Times};
 use crate::limits::{MS, SECOND};
 
 /// The most requests that one member parks, and the most grants that it holds.
 pub const PARKED_MAX: usize = 1 << 16;
 /// How long a grant waits for the report of its response: Envoy's default route timeout.
 const REPORT_NS: u64 = 15 * SECOND;
+/// How many withdrawn asks are remembered, for reports that cross their release.
+const WITHDRAWN_MAX: usize = 4_096;
 /// The least wait for a claim that follows one which timed out, besides its round trips.
 const NEXT_CLAIM_NS: u64 = 2 * MS;
 
@@ -30,6 +32,8 @@ struct Request {
     rulings: Vec<Ruling>,
     started_ns: u64,
     deadline_ns: u64,
+    /// Whether the deadline has been put off for a change of owners.
+    is_extended: bool,
 }
 
 /// A claim that has been asked.
@@ -42,6 +46,10 @@ struct Ask {
     owner: Option<u64>,
     /// The later owners that were told of the grant.
     heirs: Vec<u64>,
+    /// Whether its request was admitted, and awaits a report.
+    is_running: bool,
+    /// The reports that ended the grant before that.
+    reports: u8,
 }
 
 #[derive(Clone, Debug, Default, Hash)]
@@ -55,8 +63,12 @@ pub(super) struct Asker {
     asks: BTreeMap<ClaimId, Ask>,
     by_id: BTreeMap<u64, ClaimId>,
     last_id: u64,
+    /// When any view last changed.
+    changed_ns: u64,
     /// When grants that wait for a report expire.
     expiries: BTreeSet<(u64, ClaimId)>,
+    /// The counters of the latest shared asks that were withdrawn, by id.
+    withdrawn: BTreeMap<u64, Counter>,
     rulings: Vec<(u64, Vec<Ruling>)>,
 }
 
@@ -74,7 +86,7 @@ impl Ask {
 }
 
 /// The message that ends an ask.
-pub(super) fn release(id: u64, counter: Counter, how: Ending, step: &mut Step<'_>) -> Message {
+fn release(id: u64, counter: Counter, how: Ending, step: &mut Step<'_>) -> Message {
     let (charged, at_ns) = match how {
         Ending::Charged(at_ns) => (true, at_ns),
         Ending::Unused | Ending::Running => (false, step.times.cluster_ns),
@@ -85,6 +97,14 @@ pub(super) fn release(id: u64, counter: Counter, how: Ending, step: &mut Step<'_
         charged,
         at_ns,
         counts: step.books.own_counts(counter, at_ns),
+    }
+}
+
+/// Ends the oldest shared grant of a counter. spec: exa-10
+pub(super) fn report(counter: Counter, how: Ending, step: &mut Step<'_>) {
+    if let Some(owner) = step.roster.owner(counter) {
+        let message = release(0, counter, how, step);
+        send(step.out, owner, message);
     }
 }
 
@@ -127,6 +147,7 @@ impl Asker {
             claims,
             started_ns: step.times.mono_ns,
             deadline_ns: 0,
+            is_extended: false,
         };
         self.parked.insert(ticket, request);
         self.proceed(ticket, None, step);
@@ -166,6 +187,8 @@ impl Asker {
             is_granted: false,
             owner: step.roster.owner(claim.counter),
             heirs: Vec::new(),
+            is_running: false,
+            reports: 0,
         };
         ask.owner.inspect(|to| send(step.out, *to, ask.message()));
         self.full.remove(&at.0);
@@ -197,10 +220,16 @@ impl Asker {
 
     pub(super) fn end(&mut self, at: ClaimId, how: Ending, step: &mut Step<'_>) {
         self.unpark(at.0);
-        if how == Ending::Running && self.asks.get(&at).is_some_and(|ask| ask.is_granted) {
+        let is_running = how == Ending::Running;
+        let granted = self.asks.get_mut(&at).filter(|ask| ask.is_granted);
+        if let Some(ask) = granted.filter(|ask| is_running && ask.reports == 0) {
+            ask.is_running = true;
             self.expiries.insert((step.times.mono_ns + REPORT_NS, at));
-        } else {
-            self.withdraw(at, how, step);
+        } else if let Some(ask) = self.withdraw(at, how, step) {
+            // A grant stands in for the one that its report was for only if it gets a report too.
+            for _ in u8::from(is_running)..ask.reports {
+                report(ask.claim.counter, Ending::Unused, step);
+            }
         }
     }
 
@@ -213,6 +242,12 @@ impl Asker {
     /// Ends an ask at every member that knows of it.
     fn withdraw(&mut self, at: ClaimId, how: Ending, step: &mut Step<'_>) -> Option<Ask> {
         let ask = self.take(at)?;
+        if ask.claim.hold == Hold::Report {
+            self.withdrawn.insert(ask.id, ask.claim.counter);
+            if self.withdrawn.len() > WITHDRAWN_MAX {
+                self.withdrawn.pop_first();
+            }
+        }
         let message = release(ask.id, ask.claim.counter, how, step);
         ask.owner.inspect(|to| send(step.out, *to, message));
         // An heir learns a token bucket's hits from gossip alone.
@@ -229,12 +264,19 @@ impl Asker {
             return;
         };
         let Some(&at) = self.by_id.get(&id) else {
+            if let (Message::Ended(_), Some(&counter)) = (message, self.withdrawn.get(&id)) {
+                // The grant had ended anyway, so the report must end another.
+                report(counter, Ending::Unused, step);
+            }
             return;
         };
         let waiting = self.asks.get_mut(&at);
         let waiting = waiting.filter(|ask| !ask.is_granted && ask.owner == Some(from));
         match (message, waiting) {
-            (Message::Ended(_), _) => _ = self.withdraw(at, Ending::Unused, step),
+            (Message::Ended(_), _) => match self.asks.get_mut(&at) {
+                Some(ask) if !ask.is_running => ask.reports = ask.reports.saturating_add(1),
+                _ => _ = self.withdraw(at, Ending::Unused, step),
+            },
             (Message::Full(_), Some(_)) if self.parked.contains_key(&at.0) => {
                 self.full.insert(at.0);
             }
@@ -274,6 +316,7 @@ impl Asker {
 
     /// Moves waiting asks to their new owners, and tells those of the grants that are held.
     pub(super) fn follow_owners(&mut self, step: &mut Step<'_>) {
+        self.changed_ns = step.times.mono_ns;
         let mut moved = Vec::new();
         for (at, ask) in &mut self.asks {
             match step.roster.owner(ask.claim.counter) {
@@ -297,6 +340,9 @@ impl Asker {
         self.deny_hopeless(step);
         let now_ns = step.times.mono_ns;
         while let Some(&(_, ticket)) = self.deadlines.first().filter(|due| due.0 <= now_ns) {
+            if self.extend(ticket, step) {
+                continue;
+            }
             let at = (ticket, self.parked[&ticket].rulings.len());
             let ruling = match self.withdraw(at, Ending::Unused, step) {
                 // Otherwise a burst would pass by making its own requests time out.
@@ -310,6 +356,29 @@ impl Asker {
             self.expiries.pop_first();
             self.withdraw(at, Ending::Unused, step);
         }
+    }
+
+    /// Puts off a lapse, once, while views are changing: a key takes several round trips to move.
+    /// The wait stays below the adapter's, which is twice the usual one. spec: exa-9
+    fn extend(&mut self, ticket: u64, step: &Step<'_>) -> bool {
+        let Some(request) = self.parked.get_mut(&ticket) else {
+            return false;
+        };
+        let waited_ns = request.deadline_ns - request.started_ns;
+        let is_moving = self.changed_ns + waited_ns >= request.started_ns;
+        if !is_moving || request.is_extended || self.full.contains(&ticket) {
+            return false;
+        }
+        let Times {
+            timeout,
+            round_trip_ns,
+            ..
+        } = step.times;
+        let wait_ns = timeout.for_claims(request.rulings.len() + 1, round_trip_ns) / 4 * 7;
+        self.deadlines.remove(&(request.deadline_ns, ticket));
+        request.deadline_ns = request.started_ns + wait_ns.min(timeout.max_ns);
+        request.is_extended = true;
+        self.deadlines.insert((request.deadline_ns, ticket))
     }
 
     /// Denies requests that queue for one counter while a later one is exhausted. Each would take
@@ -335,6 +404,14 @@ impl Asker {
             }
             self.proceed(ticket, Some(Ruling::Denied(verdict)), step);
         }
+    }
+
+    pub(super) fn awaits_reports(&self) -> bool {
+        self.asks.values().any(|ask| ask.is_running)
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.asks.is_empty() && self.wanted.is_empty()
     }
 
     pub(super) fn take_rulings(&mut self) -> Vec<(u64, Vec<Ruling>)> {

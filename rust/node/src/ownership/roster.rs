@@ -39,6 +39,8 @@ pub(crate) struct Roster {
     me: u64,
     rules: Arc<BTreeSet<u64>>,
     peers: BTreeMap<u64, Peer>,
+    is_ready: bool,
+    is_opening: bool,
     is_owner: bool,
     is_stale: bool,
     view: BTreeSet<u64>,
@@ -121,10 +123,17 @@ impl Roster {
         member == self.me || self.peers.get(&member).is_some_and(|peer| peer.has_synced)
     }
 
-    /// A member becomes an owner once it has heard from all peers, since any may hold grants.
     pub(super) fn set_ready(&mut self, is_ready: bool, is_opening: bool) {
-        let has_heard = || !is_opening && self.peers.values().all(|peer| peer.has_synced);
-        let is_owner = is_ready && (self.is_owner || has_heard());
+        (self.is_ready, self.is_opening) = (is_ready, is_opening);
+    }
+
+    /// A member becomes an owner once it has heard from all peers, since any may hold grants.
+    fn review_role(&mut self) {
+        // A peer's view can name a member whose channel does not exist yet.
+        let is_known = |member: &u64| *member == self.me || self.peers.contains_key(member);
+        let is_heard = |peer: &Peer| peer.has_synced && peer.view.iter().all(is_known);
+        let has_heard = || !self.is_opening && self.peers.values().all(is_heard);
+        let is_owner = self.is_ready && (self.is_owner || has_heard());
         self.is_stale |= std::mem::replace(&mut self.is_owner, is_owner) != is_owner;
     }
 
@@ -151,6 +160,10 @@ impl Roster {
     }
 
     fn on_message(&mut self, from: u64, message: Message, out: &mut Vec<Outgoing>) {
+        if message == Message::Synced {
+            // A member that was alone must hear from all others first, as a new one does.
+            self.is_owner &= self.peers.values().any(|peer| peer.has_synced);
+        }
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };
@@ -176,6 +189,7 @@ impl Roster {
 
     /// Recomputes the view if anything has changed, and returns whether it did so.
     pub(super) fn review(&mut self) -> bool {
+        self.review_role();
         if !std::mem::take(&mut self.is_stale) {
             return false;
         }
