@@ -2,11 +2,13 @@
 //!
 //! A test records requests, answers and reported bounds in a [`History`] and calls
 //! [`History::check`]. A test that waits for replication can instead check each answer against a
-//! [`Counter`]. The crate has no dependencies, so it shares no code with the product.
+//! [`Counter`]. Exact rules are held to the stricter [`exact::ExactHistory`]. The crate has no
+//! dependencies, so it shares no code with the product.
 #![forbid(unsafe_code)]
 
 mod check;
 mod counter;
+pub mod exact;
 mod history;
 mod limiter;
 mod summary;

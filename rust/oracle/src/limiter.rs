@@ -87,6 +87,11 @@ impl Rule {
         matches!(self.initial, Policy::TokenBucket { .. })
     }
 
+    /// The tokens that a bucket gains within the resolution of its replicated history.
+    pub(crate) fn slot_refill(&self) -> f64 {
+        self.initial.rate() * self.initial.resolution_ns() / 1e9
+    }
+
     /// The lowest or highest limit that any member has during a period.
     pub(crate) fn limit(&self, period: Range<u64>, estimate: Estimate) -> f64 {
         let begun = self

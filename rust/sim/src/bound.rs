@@ -71,7 +71,7 @@ impl World {
             return;
         };
         let rough = plan.sliding == Sliding::Weighted && plan.closed > 0;
-        if rough || matches!(config.pace, Pace::Strict { .. }) || !self.config.roomy {
+        if rough || matches!(config.local_pace(), Pace::Strict { .. }) || !self.config.roomy {
             return;
         }
         if matches!(self.config.node.fanout, Fanout::Members(_)) {

@@ -22,7 +22,7 @@ use gabion_node::Fanout;
 use gabion_wire::MAX_FRAME_BYTES;
 
 use crate::check::RECOVERY_NS;
-use crate::config::{Plant, SECOND};
+use crate::config::{Plant, SimRule, SECOND};
 use crate::world::World;
 
 /// The time that members take to connect, during which they send more.
@@ -80,6 +80,8 @@ impl World {
         let rows = self.rows_that_may_count();
         let well_ns = self.last_fault_ns.saturating_add(RECOVERY_NS);
         let met = self.now_ns > CONNECT_NS;
+        // Asks and grants are held only to the budget that always applies.
+        let met = met && !self.config.rules.iter().any(SimRule::is_exact);
         let calm = met && (self.last_fault_ns == 0 || self.now_ns > well_ns + SECOND);
         let forwards = matches!(self.config.node.fanout, Fanout::Members(_));
         let all = |count: fn(&Traffic) -> u64| -> u64 {

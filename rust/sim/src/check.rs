@@ -171,9 +171,10 @@ impl World {
 
     /// `strict`: the cluster's total in a window is within the limit.
     pub(crate) fn check_strict(&mut self, member: usize, rule: RuleIdx, key: Key, epoch: u64) {
-        let (Plan::Window(plan), Pace::Strict { .. }) =
-            (self.plan(rule), self.config.rules[usize::from(rule)].pace)
-        else {
+        let (Plan::Window(plan), Pace::Strict { .. }) = (
+            self.plan(rule),
+            self.config.rules[usize::from(rule)].local_pace(),
+        ) else {
             return;
         };
         if plan.sliding == gabion_rule::Sliding::Weighted

@@ -25,10 +25,16 @@ pub struct SimRule {
     /// Error budget, parts per million.
     #[serde(default = "one_percent")]
     pub error_budget_ppm: u32,
-    /// How members share the limit.
-    #[serde(default, with = "forms::PaceForm", skip_serializing_if = "is_fast")]
+    /// How members share the limit. See also [`SimRule::exact`].
+    #[serde(default, with = "forms::pace", skip_serializing_if = "is_fast")]
     pub pace: Pace,
 }
+
+/// Stands for `pace: exact`, which [`Pace`] has no variant for. No strict rule has zero members.
+pub(crate) const EXACT: Pace = Pace::Strict {
+    members: 0,
+    place: None,
+};
 
 fn is_fast(pace: &Pace) -> bool {
     *pace == Pace::Fast
@@ -46,6 +52,28 @@ impl SimRule {
             cardinality: None,
             error_budget_ppm: one_percent(),
             pace: Pace::Fast,
+        }
+    }
+
+    /// The same rule with `pace: exact`.
+    pub fn exact(self) -> Self {
+        SimRule {
+            pace: EXACT,
+            ..self
+        }
+    }
+
+    /// Whether its requests ask the key's owner. Those of `paced` do not: they keep to shares, as
+    /// in the library's synchronous check.
+    pub fn is_exact(&self) -> bool {
+        self.pace == EXACT
+    }
+
+    /// The pace of a decision without an owner.
+    pub fn local_pace(&self) -> Pace {
+        match self.is_exact() {
+            true => Pace::Fast,
+            false => self.pace,
         }
     }
 

@@ -3,7 +3,7 @@
 //! Values round-trip, unknown names are rejected, and tunables are written only if they differ from
 //! the defaults. [`crate::scenario`] validates the result.
 
-use gabion_rule::{Algorithm, Pace, Sliding};
+use gabion_rule::{Algorithm, Sliding};
 use serde::{Deserialize, Serialize};
 
 /// [`Algorithm`] as JSON.
@@ -34,17 +34,44 @@ pub(crate) enum SlidingForm {
     Weighted,
 }
 
-/// [`Pace`] as JSON. Ordinals default to the members' indices.
-#[derive(Serialize, Deserialize)]
-#[serde(remote = "Pace", rename_all = "snake_case", deny_unknown_fields)]
-pub(crate) enum PaceForm {
-    Fast,
-    Paced,
-    Strict {
-        members: u32,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        place: Option<u32>,
-    },
+/// A rule's pace as JSON. Ordinals default to the members' indices.
+pub(crate) mod pace {
+    use gabion_rule::Pace;
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    use crate::config::EXACT;
+
+    #[derive(Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case", deny_unknown_fields)]
+    enum Form {
+        Fast,
+        Exact,
+        Paced,
+        Strict {
+            members: u32,
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            place: Option<u32>,
+        },
+    }
+
+    pub(crate) fn serialize<S: Serializer>(pace: &Pace, to: S) -> Result<S::Ok, S::Error> {
+        let form = match *pace {
+            Pace::Fast => Form::Fast,
+            EXACT => Form::Exact,
+            Pace::Paced => Form::Paced,
+            Pace::Strict { members, place } => Form::Strict { members, place },
+        };
+        form.serialize(to)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Pace, D::Error> {
+        Ok(match Form::deserialize(from)? {
+            Form::Fast => Pace::Fast,
+            Form::Exact => EXACT,
+            Form::Paced => Pace::Paced,
+            Form::Strict { members, place } => Pace::Strict { members, place },
+        })
+    }
 }
 
 /// A bit per member, as the list of members.

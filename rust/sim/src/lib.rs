@@ -16,6 +16,7 @@ mod check;
 pub mod clock;
 pub mod config;
 pub mod differential;
+pub mod exact;
 pub mod flock;
 mod forms;
 mod inflict;

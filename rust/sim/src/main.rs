@@ -9,6 +9,7 @@ use std::sync::mpsc;
 use clap::Parser;
 use gabion_sim::config::{Plant, WorldConfig};
 use gabion_sim::differential::Workload;
+use gabion_sim::exact::{self, Bug, Tally};
 use gabion_sim::run::{run_caught, run_oracle, run_seed, run_watched};
 use gabion_sim::shrink::{shrink, TRIES};
 use gabion_sim::year::{Week, Year};
@@ -47,6 +48,9 @@ struct Args {
     /// Run or replay only the comparison with a single limiter, without the fault scenarios.
     #[arg(long, conflicts_with_all = ["plant", "export", "watch"])]
     oracle: bool,
+    /// Run or replay only the campaign for `pace: exact`. It has bugs of its own for --plant.
+    #[arg(long, conflicts_with_all = ["oracle", "export", "watch", "year"])]
+    exact: bool,
     /// Run a year of deployments, or another size such as '{"members": 10, "weeks": 4}'.
     #[arg(long, value_name = "JSON", num_args = 0..=1, default_missing_value = "{}")]
     #[arg(value_parser = Year::parse)]
@@ -87,6 +91,12 @@ fn main() -> ExitCode {
         let outcome = year.run(|week| print_line!("{week}"));
         print_line!("{}", outcome.to_string().trim_end());
         return ExitCode::from(u8::from(!outcome.faults().is_empty()));
+    }
+    if args.exact {
+        return sweep_exact(args).unwrap_or_else(|message| {
+            eprintln!("{message}");
+            ExitCode::from(2)
+        });
     }
     let plant = match plant_named(args.plant.as_deref()) {
         Ok(plant) => plant,
@@ -256,6 +266,35 @@ fn sweep_oracle(args: &Args) -> bool {
         failed.len()
     );
     failed.is_empty()
+}
+
+fn sweep_exact(mut args: Args) -> Result<ExitCode, String> {
+    let named = |name: &str| {
+        let found = Bug::ALL.iter().find(|(_, named, _)| *named == name);
+        let names = Vec::from_iter(Bug::ALL.iter().map(|(_, named, _)| *named)).join(", ");
+        found
+            .map(|bug| bug.0)
+            .ok_or(format!("--exact --plant: one of {names}"))
+    };
+    let bug = args.plant.as_deref().map(named).transpose()?;
+    if let Some(seed) = &args.replay {
+        let error = |_| format!("--exact --replay: {seed} is not a seed");
+        (args.from, args.seeds) = (seed.parse().map_err(error)?, 1);
+        print_line!("{}", exact::describe(args.from));
+    }
+    let plant = args.plant.as_ref().map(|name| format!(" --plant {name}"));
+    let flags = format!(" --exact{}", plant.unwrap_or_default());
+    let (mut passed, mut sum) = (0, Tally::default());
+    let run = |seed| exact::run(seed, bug);
+    let failed = each_seed(&args, &flags, run, |tally| {
+        passed += 1;
+        sum.add(&tally);
+    });
+    print_line!(
+        "exact: {passed} seeds passed, {} failed; {sum}",
+        failed.len()
+    );
+    Ok(ExitCode::from(u8::from(!failed.is_empty())))
 }
 
 fn sweep_faults(args: &Args, plant: Plant) -> bool {

@@ -1,15 +1,18 @@
 //! One simulated member: a real table, pump and node under simulated clocks.
 
+mod asking;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use gabion_admit::exact::Ruling;
 use gabion_admit::{Pacing, Plan, Reading};
 use gabion_node::{
     Config as NodeConfig, Effect, Input, LimiterSpec, Node, Note, Now, Record, Slot,
 };
 use gabion_pipeline::wake::{Allowance, HitWeight, PollSchedule};
-use gabion_pump::Pump;
+use gabion_pump::{Grants, Pump};
 use gabion_rule::{CounterIdentity, Key, Pace, RuleIdx};
 use gabion_table::{Fault, RawMem, SubSpec, Table};
 use gabion_wire::{KeyRing, MAX_FRAME_BYTES};
@@ -107,6 +110,11 @@ pub struct Member {
     /// Whether a spent allowance ends the driver's current sleep.
     wakeable: bool,
     pub(crate) unpolled: Unpolled,
+    pub(crate) grants: Grants,
+    /// The wire name of each of its rules that asks owners.
+    exact_names: Vec<Option<u64>>,
+    /// The rulings of the last turn, by ticket.
+    pub(crate) rulings: Vec<(u64, Vec<Ruling>)>,
     rng: Rng,
 }
 
@@ -145,7 +153,7 @@ fn rules_of(config: &WorldConfig, index: usize) -> Vec<usize> {
 
 /// The pacing of a rule at member `index`.
 fn pacing(config: &WorldConfig, rule: usize, index: usize) -> Pacing {
-    match config.rules[rule].pace {
+    match config.rules[rule].local_pace() {
         Pace::Strict { .. } if config.plant == Plant::WholePart => Pacing::strict(1, 0),
         pace => Pacing::of(pace.at(u32::try_from(index).ok())),
     }
@@ -304,8 +312,12 @@ impl Member {
             schedule: PollSchedule::default(),
             wakeable: false,
             unpolled: Unpolled::default(),
+            grants: Grants::default(),
+            exact_names: Vec::new(),
+            rulings: Vec::new(),
             rng,
         }
+        .asking(config)
     }
 
     /// Starts its node again, with a limit for `rule` that is below the table's. spec: bkt-11
@@ -405,6 +417,7 @@ impl Member {
         let now = self.now(now_ns);
         while self.pump.turn(&self.table, &mut self.node, now).dirty_rows > 0 {}
         self.node.hand_over(now);
+        self.grants.leave();
     }
 
     /// Stops gracefully: publishes all counts and sends the leave message.
@@ -447,6 +460,7 @@ impl Member {
         self.node = make_node(config, self.index, self.identity, self.now(now_ns));
         self.node.remember(&eras, &flags);
         self.pump = Pump::new(&sub_specs(config, self.index), members, config.pump);
+        self.grants.restart();
         self.pump_due_ns = now_ns;
         (self.schedule, self.unpolled) = Default::default();
     }
@@ -486,6 +500,8 @@ impl Member {
             self.turn(plant, now_ns);
         }
         let now = self.now(now_ns);
+        let parts = (&self.table, &mut self.pump, &mut self.node);
+        self.rulings.extend(self.grants.turn(parts, true, now));
         if self
             .node
             .next_deadline()
@@ -503,7 +519,8 @@ impl Member {
             out.push((to, buffer[..length].to_vec()));
         }
         let (passes, rounds) = (self.pump.stats().scrub_passes, self.node.stats().rounds);
-        let deadline = self.node.next_deadline();
+        let grants_ns = self.grants.deadline_ns(&self.node);
+        let deadline = self.node.next_deadline().into_iter().chain(grants_ns).min();
         let deadline_ns = deadline.map(|mono_ns| self.clock.when(mono_ns, now_ns));
         let sleep = self.schedule.sleep(now_ns, passes, rounds, deadline_ns);
         if plant == Plant::LateTurns {

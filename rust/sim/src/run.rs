@@ -79,7 +79,9 @@ pub fn run_oracle(seed: u64) -> Result<Summary, Violation> {
     }
 }
 
-fn caught<T>(work: impl FnOnce() -> Result<T, Violation> + UnwindSafe) -> Result<T, Violation> {
+pub(crate) fn caught<T>(
+    work: impl FnOnce() -> Result<T, Violation> + UnwindSafe,
+) -> Result<T, Violation> {
     std::panic::catch_unwind(work).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));

@@ -1,5 +1,6 @@
 //! The event loop: virtual time, members, network, loads and faults.
 
+pub(crate) mod parked;
 mod request;
 mod skip;
 
@@ -55,6 +56,7 @@ pub(crate) enum Event {
     Sample(Box<Sample>),
     Recover(usize),
     Discover(usize),
+    Parked(u64, parked::Next),
     Sweep,
 }
 
@@ -125,6 +127,7 @@ pub struct World {
     pub(crate) recent: crate::bound::RecentHits,
     /// The control commands given so far.
     pub(crate) commands: Vec<AcceptedCommand>,
+    pub(crate) parked: parked::Parked,
     pub(crate) rng: Rng,
     pub(crate) watch: Option<crate::watch::Watch>,
     pub(crate) recorder: Option<Box<crate::record::Recorder>>,
@@ -177,6 +180,7 @@ impl World {
             sweeps: true,
             recent: Default::default(),
             commands: Vec::new(),
+            parked: Default::default(),
             rng: rng.fork(2),
             watch: None,
             recorder: None,
@@ -385,6 +389,7 @@ impl World {
             Event::Sample(sample) => self.check_sample(&sample),
             Event::Recover(index) => self.on_recover(index),
             Event::Discover(index) => self.update_peers(index),
+            Event::Parked(ticket, next) => self.on_parked(ticket, next),
             Event::Sweep if !self.sweeps => {}
             Event::Sweep => {
                 self.note_active_fault();
@@ -424,6 +429,7 @@ impl World {
             self.send(index, to, bytes);
         }
         self.out = out;
+        self.take_rulings(index);
         self.watch_views(index);
         self.wake(index, due);
     }

@@ -3,13 +3,15 @@
 use gabion_admit::{Outcome, Plan};
 use gabion_rule::{Key, RuleIdx};
 
+use super::parked::Call;
 use super::{head_ahead, Answer, World};
 use crate::adapter::check;
 use crate::config::Plant;
 use crate::member;
 
 impl World {
-    /// One request of one rule at one member; `None` when the member is away.
+    /// One request of one rule at one member; `None` when the member is away, or when the request
+    /// waits for an owner. It is then answered as time passes.
     pub fn request(&mut self, member: usize, rule: RuleIdx, n: u32, hits: u32) -> Option<Answer> {
         let now_ns = self.now_ns;
         if !self.members[member].here(now_ns) {
@@ -17,28 +19,45 @@ impl World {
         }
         let key = member::key(rule, n);
         let local = self.members[member].local(rule)?;
+        if self.config.rules[usize::from(rule)].is_exact() {
+            let (charges, response) = (vec![(rule, n, hits)], None);
+            return self.call(member, Call { charges, response });
+        }
         let cluster_ns = self.members[member].clock.cluster_ns(now_ns);
         let mut answer = self.decide(member, [check(local, key, hits, None)]).1[0];
         if self.config.plant == Plant::DenyEarly && answer.verdict.reading.remaining < 3 {
             answer.verdict.outcome = Outcome::Denied;
         }
+        if !answer.allowed() {
+            self.check_denial(member, rule, key, hits, &answer.verdict);
+        }
+        self.note_answer(member, (rule, n, hits), &answer, cluster_ns);
+        Some(answer)
+    }
+
+    pub(super) fn note_answer(
+        &mut self,
+        member: usize,
+        (rule, n, hits): (RuleIdx, u32, u32),
+        answer: &Answer,
+        cluster_ns: u64,
+    ) {
+        let key = member::key(rule, n);
         self.report.requests += 1;
         if !answer.allowed() {
             self.report.denied += 1;
-            self.check_denial(member, rule, key, hits, &answer.verdict);
         } else if answer.fail_open.is_some() {
             self.report.failed_open += 1;
         } else {
             self.report.admitted += 1;
             self.members[member].traffic.admitted += 1;
-            self.note_unpolled(member, hits, &answer);
+            self.note_unpolled(member, hits, answer);
             self.admitted(member, rule, key, hits, cluster_ns);
         }
-        self.trace_answer(member, &answer);
-        self.record_answer(member, rule, &answer);
-        self.watch_answer(member, rule, key, &answer);
+        self.trace_answer(member, answer);
+        self.record_answer(member, rule, answer);
+        self.watch_answer(member, rule, key, answer);
         self.check_counter(member, rule, key);
-        Some(answer)
     }
 
     fn admitted(&mut self, member: usize, rule: RuleIdx, key: Key, hits: u32, cluster_ns: u64) {

@@ -3,6 +3,7 @@
 
 mod accuracy;
 mod bound;
+mod exact;
 mod faults;
 mod hostile;
 mod key_reset;

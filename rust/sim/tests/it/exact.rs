@@ -1,0 +1,104 @@
+//! `pace: exact`: the first seeds of the campaign, its injected bugs, and scripted cases.
+
+use gabion_sim::config::{Fault, Keys, Load, SimRule, WorldConfig, MS, SECOND};
+use gabion_sim::exact::{run, Bug, Tally};
+use gabion_sim::swarm::{bucket, fixed};
+use gabion_sim::{scenario, World};
+use gabion_wire::Message;
+
+const HOUR: u64 = 3_600 * SECOND;
+
+#[test]
+fn a_cluster_answers_as_one_limiter() {
+    let mut sum = Tally::default();
+    for seed in 0..200 {
+        match run(seed, None) {
+            Ok(tally) => sum.add(&tally),
+            Err(found) => panic!("{found}\n  replay: ./tools/sim --exact --replay {seed}"),
+        }
+    }
+    let excused: u64 = sum.excused.values().sum();
+    assert!(sum.strict > 10 * excused && sum.strict_runs > 60, "{sum}");
+    assert!(sum.lapsed > 0 && sum.parked > 10 * sum.lapsed, "{sum}");
+}
+
+#[test]
+fn each_injected_bug_is_found_by_its_checker() {
+    for &(bug, name, checkers) in Bug::ALL {
+        let mut found = (0..200).filter_map(|seed| run(seed, Some(bug)).err());
+        assert!(found.any(|v| checkers.contains(&v.checker)), "{name}");
+    }
+}
+
+#[test]
+fn a_seed_determines_its_run() {
+    (0..5).for_each(|seed| assert_eq!(run(seed, None), run(seed, None)));
+}
+
+/// Eight members, and 64 requests for one key at the same moment.
+fn burst(rule: SimRule) -> World {
+    let mut world = World::new(WorldConfig::calm(1, 8, vec![rule]));
+    world.run_until(3 * SECOND);
+    for n in 0..64 {
+        world.request(n % 8, 0, 1, 1);
+    }
+    world.run_for(SECOND);
+    assert_eq!((world.violation(), world.report().requests), (None, 64));
+    world
+}
+
+#[test]
+fn five_attempts_means_five() {
+    for rule in [fixed(5, HOUR), bucket(5, HOUR, 5)] {
+        assert_eq!(burst(rule.clone()).report().admitted, 40);
+        assert_eq!(burst(rule.exact()).report().admitted, 5);
+    }
+}
+
+#[test]
+fn a_flood_on_an_exhausted_key_sends_no_ask() {
+    let asks = |world: &World| {
+        let frames = world.captured().iter();
+        let frames = frames.map(|(.., bytes)| gabion_wire::decode(bytes).unwrap());
+        let messages = frames
+            .filter_map(|frame| frame.grants())
+            .flat_map(|s| s.messages);
+        messages
+            .filter(|m| matches!(m, Message::Ask { .. }))
+            .count()
+    };
+    for rule in [fixed(5, HOUR), bucket(5, HOUR, 5)] {
+        let mut world = burst(rule.exact());
+        world.capture(usize::MAX);
+        for n in 0..4_000 {
+            assert!(!world.request(n % 8, 0, 1, 1).unwrap().allowed());
+            world.run_for(MS);
+        }
+        assert_eq!(asks(&world), 0);
+        (0..8).for_each(|member| assert_eq!(world.request(member, 0, 2, 1), None));
+        world.run_for(SECOND);
+        assert_eq!(asks(&world), 7, "all but the owner ask for a fresh key");
+    }
+}
+
+#[test]
+fn a_dead_owner_causes_lapses_for_less_than_a_second() {
+    let mut config = WorldConfig::calm(1, 4, vec![fixed(1_000, HOUR).exact()]);
+    let crash = Fault::Restart {
+        member: 0,
+        down_ns: HOUR,
+        moves: false,
+        wall_error_ns: 0,
+    };
+    config.faults.push((3 * SECOND, crash));
+    let load = Load::poisson(Keys::Uniform(50), 5 * MS, 2 * SECOND..8 * SECOND);
+    config.loads.push(load);
+    let mut world = World::new(scenario::parse("".as_ref(), &scenario::text(&config)).unwrap());
+    world.run_until(9 * SECOND);
+    let lapses = world.lapses_ns().unwrap();
+    assert!(
+        *lapses.start() > 2_999 * MS && *lapses.end() < 4 * SECOND,
+        "{lapses:?}"
+    );
+    assert_eq!((world.violation(), world.report().denied), (None, 0));
+}
