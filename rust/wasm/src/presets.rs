@@ -16,6 +16,7 @@ macro_rules! presets {
 presets! {
     "first-steps",
     "burst",
+    "exact",
     "cut-in-half",
     "one-alone",
     "loss-30",

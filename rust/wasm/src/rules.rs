@@ -44,7 +44,7 @@ pub struct RuleInfo {
     pub window_ns: u64,
     /// The length of an epoch.
     pub epoch_ns: u64,
-    /// `fast`, `paced` or `strict`.
+    /// `fast`, `exact`, `paced` or `strict`.
     pub pace: &'static str,
     /// Error budget, parts per million.
     pub error_budget_ppm: u32,
@@ -280,7 +280,12 @@ fn to_simulated((rule, extensions, notices): &Built, members: usize) -> Understo
         error_budget_ppm: rule.error_budget_ppm,
         pace: rule.pace,
     };
+    let sim = if extensions.exact { sim.exact() } else { sim };
     let mut notices: Vec<String> = notices.iter().map(Notice::to_string).collect();
+    if rule.pace == Pace::Paced {
+        let text = "paced is simulated as the library's synchronous check; elsewhere it is exact";
+        notices.push(text.to_owned());
+    }
     if rule.mode != Mode::Enforce {
         notices.push(format!(
             "mode={} is taken as enforce here",
@@ -324,7 +329,7 @@ fn info(name: &str, rule: &SimRule, members: usize) -> RuleInfo {
             u64::try_from(fills_ns).unwrap_or(u64::MAX)
         }
     };
-    let bound = match rule.pace {
+    let bound = match rule.local_pace() {
         Pace::Strict { .. } => 0,
         _ => bound_at_rest_hits(plan.limit(), rule.error_budget_ppm, members as u64),
     };
@@ -335,7 +340,11 @@ fn info(name: &str, rule: &SimRule, members: usize) -> RuleInfo {
         limit: plan.limit(),
         window_ns,
         epoch_ns: plan.epoch_ns(),
-        pace: rule.pace.word(),
+        pace: if rule.is_exact() {
+            "exact"
+        } else {
+            rule.pace.word()
+        },
         error_budget_ppm: rule.error_budget_ppm,
         bound_at_rest_hits: bound,
         notices: Vec::new(),
@@ -372,6 +381,7 @@ fn describe(rule: &SimRule) -> String {
         }
     };
     let how = match rule.pace {
+        _ if rule.is_exact() => "members ask the key's owner before they admit",
         Pace::Fast => "each member decides on its latest counts",
         Pace::Paced => "each member takes a share of the remaining quota",
         Pace::Strict { .. } => "each member has a fixed share, so the limit is never exceeded",
@@ -429,6 +439,16 @@ mod tests {
             assert_eq!(one.rule.pace, other.rule.pace);
         }
         assert!(printed[3].ends_with("pace=strict members=6"), "{printed:?}");
+    }
+
+    #[test]
+    fn both_forms_take_pace_exact() {
+        let yaml = "limits: [{name: a, domain: d, match: request, rate: 9/min, pace: exact}]";
+        for text in [yaml, "a rate=9/min burst=3 pace=exact"] {
+            let Understood { info, rule } = &read(text, 3).unwrap()[0];
+            assert!(rule.is_exact() && info.pace == "exact", "{info:?}");
+            assert!(info.words.contains(" pace=exact"), "{info:?}");
+        }
     }
 
     #[test]

@@ -136,7 +136,7 @@ impl<'w> Counter<'w> {
 
     fn is_strict(&self) -> bool {
         let rule = &self.world.config().rules[usize::from(self.rule)];
-        matches!(rule.pace, Pace::Strict { .. })
+        matches!(rule.local_pace(), Pace::Strict { .. })
     }
 }
 

@@ -37,6 +37,8 @@ fn presets_end_as_their_text_says() {
     assert_eq!((first.truth, first.admitted, first.denied), (100, 100, 20));
     let burst = ends("burst");
     assert!(burst.over > 0 && burst.denied >= 140, "{burst:?}");
+    let exact = ends("exact");
+    assert_eq!((exact.truth, exact.admitted, exact.denied), (40, 45, 83));
     let halves = ends("cut-in-half");
     assert!(
         (200..=206).contains(&halves.truth),

@@ -97,7 +97,7 @@ test('who opens the page sees a burst spread and the disagreement fall to zero',
 test('every scene ends where its file says, as in native runs', async () => {
   const page = await open();
   const ids = await page.$$eval('[data-preset]', (all) => all.map((one) => one.dataset.preset));
-  assert.ok(ids.length >= 9, ids.join());
+  assert.ok(ids.length >= 10, ids.join());
   for (const id of ids) {
     await choose(page, id);
     const info = await page.evaluate(() => globalThis.gabion.engine.info);
@@ -108,6 +108,19 @@ test('every scene ends where its file says, as in native runs', async () => {
     const ends = { truth, over, disagreement, admitted, denied, frames, bytes };
     assert.deepEqual({ ...ends, trace: await trace(page) }, info.ends, id);
   }
+});
+
+test('the same burst passes a fast limit of 5 many times, and an exact one 5 times', async () => {
+  const page = await open({}, '#preset=exact');
+  const info = await page.evaluate(() => globalThis.gabion.engine.info);
+  assert.deepEqual(
+    info.rules.map((rule) => rule.pace),
+    ['fast', 'exact'],
+  );
+  await goTo(page, info.end_ns);
+  // The truth is that of the first rule. Admissions are those of both.
+  const { truth, admitted } = await numbers(page);
+  assert.deepEqual([truth, admitted - truth], [40, 5]);
 });
 
 test('a click sends a burst', async () => {

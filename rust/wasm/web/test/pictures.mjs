@@ -11,6 +11,7 @@ const MS = 1e6;
 const MOMENTS = {
   'first-steps': 3048,
   burst: 12_040,
+  exact: 3600,
   'cut-in-half': 5200,
   'one-alone': 4200,
   'loss-30': 5300,

@@ -15,7 +15,8 @@ const HINTS: Record<Key, [label: string, hint: string]> = {
   error_budget: ['Error budget', 'Share of the remaining quota that may be unreplicated: 1%.'],
   pace: [
     'Pace',
-    'fast: never denies below the limit. paced: rations the remaining quota. ' +
+    'fast: never denies below the limit. exact: asks the owner of the key. ' +
+      'paced: rations the remaining quota, as the synchronous library check does. ' +
       'strict: each member has a fixed share.',
   ],
 };
@@ -88,7 +89,8 @@ export class RulePanel {
     let control: HTMLInputElement | HTMLSelectElement;
     if (key === 'pace') {
       control = h('select', {});
-      for (const pace of ['fast', 'paced', 'strict']) control.append(h('option', {}, pace));
+      const paces = ['fast', 'exact', 'paced', 'strict'];
+      control.append(...paces.map((pace) => h('option', {}, pace)));
     } else {
       control = h('input', { type: 'text', autocomplete: 'off', spellcheck: 'false' });
     }
