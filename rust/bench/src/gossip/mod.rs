@@ -5,6 +5,7 @@
 //! defaults.
 
 mod curves;
+mod exact;
 mod fanout;
 mod full_mesh;
 mod rollouts;
@@ -30,7 +31,8 @@ use crate::BenchError;
 const STANDARD: &str = include_str!("../../scenarios/gossip.json");
 
 /// Benchmarks that take no parameters. They run with the standard scenarios.
-const FIXED: [&str; 6] = [
+const FIXED: [&str; 7] = [
+    "exact",
     "state_file",
     "oracle",
     "catch_up",
@@ -249,7 +251,7 @@ pub enum Scenario {
 pub enum PaceWord {
     /// `pace=fast`.
     Fast,
-    /// `pace=paced`.
+    /// The shares of `pace=paced`, which only the library's synchronous check keeps to.
     Paced,
     /// `pace=strict` with as many parts as members.
     Strict,
@@ -338,6 +340,7 @@ async fn run_with(
     for kind in fixed.iter().filter(|kind| is_selected(kind, only)) {
         let replacements = |keys, keys_each| rollouts::replacements(1_000, keys, keys_each);
         let figures = match *kind {
+            "exact" => exact::measure(),
             "state_file" => state_file::measure(),
             "oracle" => Ok(rollouts::oracle(10_000)),
             "catch_up" => Ok(rollouts::catch_up(1_000_000)),

@@ -6,7 +6,7 @@ use gabion_sim::swarm::fixed;
 use gabion_sim::World;
 
 use super::setup::{check, hit_each, lag_us, prime, sized_for, wait_known, world, CONNECTED_NS};
-use super::{curves, full_mesh, scale, skew, Scenario};
+use super::{curves, full_mesh, scale, skew, PaceWord, Scenario};
 use crate::report::{percentile, Bar, Figure};
 use crate::BenchError;
 
@@ -117,7 +117,10 @@ fn burst(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
         worst = worst.max(percent);
         sum += percent;
     }
-    let word = pace.of(members).word();
+    let word = match pace {
+        PaceWord::Paced => "paced (synchronous check)",
+        _ => pace.of(members).word(),
+    };
     let name =
         format!("{members} members, {word}, {offered} x {limit} in {length_ms} ms, admitted");
     let mean = Figure::stated(format!("{name}, mean"), sum / seeds as f64, "% of limit");
