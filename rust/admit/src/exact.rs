@@ -24,11 +24,11 @@ pub struct Claim {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Hold {
     /// Until the request is decided.
-    Decision,
-    /// Until this member knows the response.
-    Response,
+    Decision = 0,
     /// Until any member reports a response for the counter, or the grant expires.
-    Report,
+    Report = 1,
+    /// Until this member knows the response.
+    Response = 2,
 }
 
 /// The answer to a [`Claim`].

@@ -58,6 +58,9 @@ pub const PEER_SERIES_MAX: usize = 256;
 pub const LOG_EVERY_S: u64 = 10;
 /// Pause before a worker reconnects to the leader, or a new leader asks an owner again.
 pub(crate) const EXACT_RETRY_MS: u64 = 5;
+/// How long a new leader waits for workers to register their grants. The previous leader may take
+/// [`LEASE_LOOK_MS`] to notice a reload, and keeps their connections until then.
+pub(crate) const EXACT_HOLDS_MS: u64 = 2 * LEASE_LOOK_MS;
 /// Bytes of one read from the connection between them.
 pub(crate) const EXACT_READ_BYTES: usize = 4 << 10;
 /// Unsent bytes from which a worker parks no more requests.

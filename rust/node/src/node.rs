@@ -208,8 +208,11 @@ impl Node {
                     self.repair
                         .request_full_list(&mut self.membership, &mut self.cx);
                 }
-                LinkEvent::Down { node, .. } => {
-                    self.close_channel(at);
+                LinkEvent::Down { node, restarts, .. } => {
+                    // A new nonce is usually the same process. If not, the channel times out.
+                    if !restarts {
+                        self.close_channel(at);
+                    }
                     self.clock.forget(node);
                     self.pace_acks();
                     self.replication

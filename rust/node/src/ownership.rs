@@ -158,6 +158,14 @@ impl Ownership {
         asker.ask(ticket, claims, &mut step);
     }
 
+    /// Takes over the grants of a request that an earlier driver admitted. They end as usual.
+    pub fn hold(&mut self, ticket: u64, claims: &[Claim], books: &mut dyn Books, times: Times) {
+        let (asker, _, mut step) = self.parts(books, times);
+        for (index, claim) in claims.iter().enumerate() {
+            asker.send_ask((ticket, index), (*claim, true), &mut step);
+        }
+    }
+
     /// Ends a request's claim with this index. A request that is still parked is abandoned.
     pub fn end(&mut self, claim: (u64, usize), how: Ending, books: &mut dyn Books, times: Times) {
         let (asker, _, mut step) = self.parts(books, times);
@@ -180,7 +188,7 @@ impl Ownership {
             Event::Opened(_) => {}
             Event::Closed(member) => {
                 asker.forget(|other| other == member);
-                ledger.forget(member, step.books);
+                ledger.forget(member, &mut step);
             }
             Event::Message(from, message) => {
                 asker.handle(from, message, &mut step);

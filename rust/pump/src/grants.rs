@@ -14,6 +14,9 @@ use crate::Pump;
 /// How often peers are prompted to acknowledge the counts that a message waits for.
 const PROMPT_NS: u64 = 2_000_000;
 
+/// How often the next member is pinged. The table is polled more often, so this needs no timer.
+const PING_NS: u64 = 200_000_000;
+
 /// What an adapter wants from the owners.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
@@ -21,6 +24,8 @@ pub enum Command {
     Configure(BTreeSet<u64>, Timeout),
     /// Parks a request under a new ticket. Its claims are sorted.
     Ask(u64, Vec<Claim>),
+    /// Takes over the grants of a request that an earlier driver admitted, under a new ticket.
+    Hold(u64, Vec<Claim>),
     /// Ends the claim with this ticket and index. Needed for each claim, whatever its ruling.
     End(u64, usize, Ending),
     /// Reports the response to a request that any member admitted under `Hold::Report`.
@@ -40,6 +45,7 @@ pub struct Grants {
     is_leaving: bool,
     /// When to prompt peers next; `None` unless a message waits for counts.
     prompt_ns: Option<u64>,
+    ping_ns: u64,
 }
 
 impl Grants {
@@ -89,6 +95,7 @@ impl Grants {
             match command {
                 Command::Configure(..) => {}
                 Command::Ask(ticket, claims) => ownership.ask(ticket, claims, books, times),
+                Command::Hold(ticket, claims) => ownership.hold(ticket, &claims, books, times),
                 Command::End(ticket, at, how) => ownership.end((ticket, at), how, books, times),
                 Command::Report(counter, how) => ownership.report(counter, how, books, times),
             }
@@ -102,6 +109,10 @@ impl Grants {
         }
         let node = &mut *books.m.node;
         node.send_messages(messages.into_iter());
+        if now.mono_ns >= self.ping_ns {
+            self.ping_ns = now.mono_ns + PING_NS;
+            node.ping_successor();
+        }
         if let Some(prompt_ns) = self.prompt_ns {
             let is_due = now.mono_ns >= prompt_ns;
             let next_ns = match is_due {

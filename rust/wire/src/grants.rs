@@ -42,15 +42,15 @@ pub enum Message {
     Removed(u64),
     /// The sender has named all owners that it knows, and may start to ask.
     Synced,
-    /// Asks for hits, or with `held` registers hits that another owner granted. With `shared`, any
-    /// member may end the grant.
+    /// Asks for hits, or with `held` registers hits that were granted earlier. `until` is 0 for a
+    /// grant that ends with the decision, 1 with any member's report, and 2 with the response.
     Ask {
         id: u64,
         counter: (u64, Key),
         hits: u32,
         limit: u32,
         held: bool,
-        shared: bool,
+        until: u8,
     },
     /// Grants an ask, or denies it if `wait_ns` is not 0.
     Answer {
@@ -145,9 +145,9 @@ impl Message {
                 hits,
                 limit,
                 held,
-                shared,
+                until,
             } => {
-                let tag = 12 | u8::from(held) | u8::from(shared) << 1;
+                let tag = 12 + 2 * until.min(2) + u8::from(held);
                 put(tag, Some(name), Some(key), &[id, hits.into(), limit.into()]);
             }
         }
@@ -177,13 +177,13 @@ impl Message {
                 counts: [input.varint_u32(bad)?, input.varint_u32(bad)?],
                 charged: tag & 1 != 0,
             },
-            tag @ 12..=15 => Message::Ask {
+            tag @ 12..=17 => Message::Ask {
                 counter: (input.u64(bad)?, Key::from_bytes(input.array(bad)?)),
                 id: input.varint()?,
                 hits: input.varint_u32(bad)?,
                 limit: input.varint_u32(bad)?,
                 held: tag & 1 != 0,
-                shared: tag & 2 != 0,
+                until: (tag - 12) / 2,
             },
             _ => return Err(bad),
         })
@@ -228,7 +228,7 @@ mod tests {
             [[1, 2, 3, 4, tag].as_slice(), &fields.concat()].concat()
         };
         let mut kinds = std::collections::BTreeSet::new();
-        for body in (1..=15).map(body) {
+        for body in (1..=17).map(body) {
             let segment = Segment::decode(&body).unwrap();
             assert_eq!(segment.messages[0].bytes(), body.len() - 4);
             let mut buf = [0; MAX_FRAME_BYTES];
@@ -243,7 +243,7 @@ mod tests {
             assert!((5..body.len()).all(|len| Segment::decode(&body[..len]).is_err()));
             assert!(kinds.insert(segment.messages[0]));
         }
-        assert!([0, 16]
+        assert!([0, 18]
             .iter()
             .all(|tag| Segment::decode(&body(*tag)).is_err()));
     }

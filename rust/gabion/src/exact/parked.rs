@@ -7,6 +7,7 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use dashmap::DashMap;
+use gabion_driver::ExactLink;
 use gabion_pump::Command;
 
 use super::{Claim, Lapse, Owners, Permit, Ruling, Waited};
@@ -55,17 +56,33 @@ impl Parked {
 impl Owners {
     /// Waits for the rulings on these claims. Needs a tokio runtime with timers.
     pub async fn acquire(&self, claims: Vec<Claim>) -> Permit {
-        let mut permit = Permit {
-            rulings: Vec::new(),
-            open: vec![true; claims.len()],
-            ticket: self.parked.tickets.fetch_add(1, Ordering::Relaxed),
-            link: None,
-        };
+        let mut permit = self.permit(&claims);
         let rulings = self.wait(&claims, &mut permit).await;
         let rulings = rulings.unwrap_or_else(|lapse| vec![Ruling::Local(lapse); claims.len()]);
         permit.rulings = claims.into_iter().zip(rulings).collect();
         self.count(Waited::of(&permit.rulings));
         permit
+    }
+
+    /// Takes over the grants of a request that was admitted under an earlier driver.
+    pub fn hold(&self, claims: Vec<Claim>) -> Permit {
+        let mut permit = self.permit(&claims);
+        permit.rulings = claims
+            .iter()
+            .map(|claim| (*claim, Ruling::Unasked))
+            .collect();
+        let is_sent = |link: &&ExactLink| link.send(Command::Hold(permit.ticket, claims));
+        permit.link = self.link.get().filter(is_sent).cloned();
+        permit
+    }
+
+    fn permit(&self, claims: &[Claim]) -> Permit {
+        Permit {
+            rulings: Vec::new(),
+            open: vec![true; claims.len()],
+            ticket: self.parked.tickets.fetch_add(1, Ordering::Relaxed),
+            link: None,
+        }
     }
 
     async fn wait(&self, claims: &[Claim], permit: &mut Permit) -> Result<Vec<Ruling>, Lapse> {

@@ -12,6 +12,8 @@ type Words = [u64; 9];
 pub(super) enum Step {
     /// Asks for it. The request has this many claims, which are sent in a row.
     Ask(usize),
+    /// Likewise, for a request that an earlier leader has answered.
+    Hold(usize),
     End(Ending),
 }
 
@@ -38,6 +40,7 @@ pub(super) fn put_step(ticket: u64, claim: &Claim, step: Step, out: &mut Vec<u8>
         Step::Ask(claims) => (0, claims as u64),
         Step::End(Ending::Charged(at_ns)) => (1, at_ns),
         Step::End(Ending::Unused | Ending::Running) => (2, 0),
+        Step::Hold(claims) => (3, claims as u64),
     };
     let ((name, Key { a, b }), is_held) = (claim.counter, claim.hold != Hold::Decision);
     let (hits, limit, is_held) = (claim.hits.into(), claim.limit.into(), is_held.into());
@@ -58,7 +61,8 @@ pub(super) fn take_steps(input: &mut Vec<u8>) -> impl Iterator<Item = (u64, Clai
         let step = match kind {
             0 => Step::Ask(narrow(value) as usize),
             1 => Step::End(Ending::Charged(value)),
-            _ => Step::End(Ending::Unused),
+            2 => Step::End(Ending::Unused),
+            _ => Step::Hold(narrow(value) as usize),
         };
         (ticket, claim, step)
     };

@@ -13,7 +13,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::record::{self, Step};
-use crate::limits::{EXACT_READ_BYTES, EXACT_RETRY_MS};
+use crate::limits::{EXACT_HOLDS_MS, EXACT_READ_BYTES, EXACT_RETRY_MS};
 use crate::settings::Exact;
 
 const RETRY: Duration = Duration::from_millis(EXACT_RETRY_MS);
@@ -28,7 +28,9 @@ pub(crate) fn start(driver: &DriverHandle, exact: &Exact) -> io::Result<Option<A
     let _entered = driver.event_loop().enter();
     let listener = UnixListener::from_std(listener.try_clone()?)?;
     let own_user = UnixStream::pair()?.0.peer_cred()?.uid();
+    let asks_from_ns = monotonic_ns() + u64::from(exact.holds_grants) * EXACT_HOLDS_MS * 1_000_000;
     let (shared, starting_until_ns) = (Arc::clone(&owners), monotonic_ns() + exact.timeout.max_ns);
+    let asks_from_ns = asks_from_ns.min(starting_until_ns);
     tokio::spawn(async move {
         loop {
             let Ok((stream, _)) = listener.accept().await else {
@@ -39,6 +41,7 @@ pub(crate) fn start(driver: &DriverHandle, exact: &Exact) -> io::Result<Option<A
             if stream.peer_cred().is_ok_and(|peer| peer.uid() == own_user) {
                 let mut worker = Worker {
                     owners: Arc::clone(&shared),
+                    asks_from_ns,
                     starting_until_ns,
                     ..Worker::default()
                 };
@@ -53,6 +56,8 @@ pub(crate) fn start(driver: &DriverHandle, exact: &Exact) -> io::Result<Option<A
 #[derive(Default)]
 struct Worker {
     owners: Arc<Owners>,
+    /// Until then workers may still be registering the grants that they hold.
+    asks_from_ns: u64,
     /// Until then the driver may still be looking for its peers.
     starting_until_ns: u64,
     input: Vec<u8>,
@@ -108,6 +113,13 @@ impl Worker {
                         self.ask(ticket);
                     }
                 }
+                (Step::Hold(claims), _) => {
+                    self.claims.push(claim);
+                    if self.claims.len() >= claims {
+                        let permit = self.owners.hold(std::mem::take(&mut self.claims));
+                        self.held.insert(ticket, (permit, claims));
+                    }
+                }
                 (Step::End(how), Some((permit, open))) => {
                     let index = permit.rulings().iter().position(|own| own.0 == claim);
                     index.into_iter().for_each(|index| permit.end(index, how));
@@ -123,8 +135,11 @@ impl Worker {
 
     fn ask(&mut self, ticket: u64) {
         let (owners, claims) = (Arc::clone(&self.owners), std::mem::take(&mut self.claims));
-        let starting_until_ns = self.starting_until_ns;
+        let (asks_from_ns, starting_until_ns) = (self.asks_from_ns, self.starting_until_ns);
         let task = self.tasks.spawn(async move {
+            if let Some(early_ns) = asks_from_ns.checked_sub(monotonic_ns()) {
+                tokio::time::sleep(Duration::from_nanos(early_ns)).await;
+            }
             // Asking again keeps a reload from causing lapses.
             while monotonic_ns() < starting_until_ns {
                 let permit = owners.acquire(claims.clone()).await;

@@ -27,8 +27,12 @@ struct Request<W> {
 
 impl<W> Request<W> {
     fn ask(&self, ticket: u64, out: &mut Vec<u8>) {
+        let step = match self.waiter {
+            Some(_) => Step::Ask(self.rulings.len()),
+            None => Step::Hold(self.rulings.len()),
+        };
         for (claim, _) in &self.rulings {
-            record::put_step(ticket, claim, Step::Ask(self.rulings.len()), out);
+            record::put_step(ticket, claim, step, out);
         }
     }
 }
@@ -65,8 +69,8 @@ impl<W> Tickets<W> {
         self.last
     }
 
-    /// Starts over on a new connection. Grants that are held are asked for again, so that the next
-    /// leader counts their requests as in flight.
+    /// Starts over on a new connection. Grants that are held are registered again, so that the
+    /// next leader counts their requests as in flight.
     pub(crate) fn restart(&mut self) {
         self.input.clear();
         self.output.clear();

@@ -17,6 +17,8 @@ pub(crate) struct Exact {
     pub(crate) timeout: Timeout,
     /// The wire names of the limiters whose owners are asked.
     pub(crate) names: BTreeSet<u64>,
+    /// Whether any of them counts requests in flight.
+    pub(crate) holds_grants: bool,
 }
 
 impl Exact {
@@ -37,7 +39,7 @@ impl Exact {
             let ns = duration(DIRECTIVE, text, 1_000_000..=Timeout::LONGEST_NS);
             *bound = Some(ns.map_err(|_| bad(word, "expected a time from 1ms to 1h"))?);
         }
-        let max = max.unwrap_or(self.timeout.max_ns);
+        let max = max.unwrap_or(self.timeout.max_ns.max(min.unwrap_or(0)));
         if min.is_some_and(|min| min > max) {
             let why = format!("min is above max, {}ms; raise max=", max / 1_000_000);
             return Err(bad(&args.join(" "), &why));
@@ -51,7 +53,8 @@ impl Settings {
     /// Finds the limiters whose owners are asked. spec: exa-1
     #[cfg_attr(not(feature = "ngx-module"), allow(dead_code))]
     pub(crate) fn find_exact(&mut self, rules: &RuleTable) {
-        if self.bind.is_some() || holds_grants(rules) {
+        self.exact.holds_grants = holds_grants(rules);
+        if self.bind.is_some() || self.exact.holds_grants {
             self.exact.names = names(rules);
         }
     }

@@ -127,7 +127,7 @@ gabion_exact_timeout 50ms => write min=TIME, max=TIME
     max=1s max=2s => write min=TIME, max=TIME
     max=0 => from 1ms to 1h
     min=soon => from 1ms to 1h
-    min=1s => above max, 500ms
+    min=1s max=500ms => above max, 500ms
 gabion_node_id_seed '' => leave it out
 "#;
 

@@ -101,6 +101,19 @@ impl Node {
         }
     }
 
+    /// Pings the next peer by member id, so that a death is noticed without traffic. spec: exa-12
+    pub fn ping_successor(&mut self) {
+        let all = &self.channels.link_of;
+        let mut ring = all.range(self.member_id()..).chain(all);
+        let next = ring.find(|(_, at)| self.channels.by_link[*at].is_open());
+        let ping = next.map(|(&to, _)| Outgoing {
+            to,
+            message: Message::Ping,
+            after_counts: false,
+        });
+        self.send_messages(ping.into_iter());
+    }
+
     /// Queues the messages whose counts have arrived, and returns whether others still wait. With
     /// `prompt`, those peers are pinged, because an ack for rows alone is delayed. spec: exa-6
     pub fn release_deferred(&mut self, prompt: bool) -> bool {

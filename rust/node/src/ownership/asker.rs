@@ -80,7 +80,7 @@ impl Ask {
             hits: self.claim.hits,
             limit: self.claim.limit,
             held: self.is_granted,
-            shared: self.claim.hold == Hold::Report,
+            until: self.claim.hold as u8,
         }
     }
 }
@@ -175,22 +175,29 @@ impl Asker {
         request.deadline_ns = (request.started_ns + wait_ns).max(least_ns).min(last_ns);
         self.deadlines.insert((request.deadline_ns, ticket));
         let claim = request.claims[index];
-        self.send_ask((ticket, index), claim, step);
+        self.send_ask((ticket, index), (claim, false), step);
     }
 
     /// Each attempt has its own id, so that an earlier owner's answer is not taken for this one's.
-    fn send_ask(&mut self, at: ClaimId, claim: Claim, step: &mut Step<'_>) {
+    /// A claim that `is_granted` already is only registered.
+    pub(super) fn send_ask(
+        &mut self,
+        at: ClaimId,
+        (claim, is_granted): (Claim, bool),
+        step: &mut Step<'_>,
+    ) {
         self.last_id += 1;
+        let to = step.roster.owner(claim.counter);
         let ask = Ask {
             id: self.last_id,
             claim,
-            is_granted: false,
-            owner: step.roster.owner(claim.counter),
-            heirs: Vec::new(),
+            is_granted,
+            owner: to.filter(|_| !is_granted),
+            heirs: Vec::from_iter(to.filter(|_| is_granted)),
             is_running: false,
             reports: 0,
         };
-        ask.owner.inspect(|to| send(step.out, *to, ask.message()));
+        to.inspect(|to| send(step.out, *to, ask.message()));
         self.full.remove(&at.0);
         self.by_id.insert(ask.id, at);
         self.asks.insert(at, ask);
@@ -331,7 +338,7 @@ impl Asker {
         }
         for (at, claim) in moved {
             self.withdraw(at, Ending::Unused, step);
-            self.send_ask(at, claim, step);
+            self.send_ask(at, (claim, false), step);
         }
     }
 

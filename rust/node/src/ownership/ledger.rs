@@ -19,6 +19,11 @@ const RETRY_NS: u64 = 2 * MS;
 /// How often the members that hold grants are pinged.
 const PING_NS: u64 = 100 * MS;
 
+/// How long the grants of requests in flight outlast their member's channel, which covers a reload.
+const ORPHAN_NS: u64 = 1_000 * MS;
+/// Marks the ask ids of those grants. Members count theirs from 1.
+const ORPHAN: u64 = 1 << 63;
+
 /// The asking member, and its id for the ask.
 type AskId = (u64, u64);
 
@@ -48,6 +53,8 @@ pub(super) struct Ledger {
     accounts: BTreeMap<Counter, Account>,
     /// The counters that may have waiting asks.
     asked: BTreeSet<Counter>,
+    /// The grants without a channel, by the time at which they end.
+    orphans: BTreeSet<(u64, Counter, AskId)>,
     records: usize,
     arrivals: u64,
     retry_ns: u64,
@@ -117,16 +124,24 @@ impl Ledger {
                 hits,
                 limit,
                 held,
-                shared,
+                until,
             } if self.records < RECORDS_MAX => {
-                let hold = if shared { Hold::Report } else { Hold::Decision };
+                let hold = [Hold::Decision, Hold::Report, Hold::Response][usize::from(until % 3)];
                 let claim = Claim {
                     counter,
                     hits,
                     limit,
                     hold,
                 };
+                let grants = self
+                    .accounts
+                    .get(&counter)
+                    .filter(|_| held)
+                    .map(|a| &a.grants);
+                let own = (from, ORPHAN)..=(from, u64::MAX);
+                let orphan = grants.and_then(|all| Some(*all.range(own).next()?.0));
                 self.add((from, id), claim, held, step);
+                orphan.inspect(|orphan| self.remove(counter, *orphan, step.books));
             }
             Message::Release {
                 id,
@@ -202,21 +217,40 @@ impl Ledger {
         }
     }
 
-    /// Takes back a member's grants, and drops its asks.
-    pub(super) fn forget(&mut self, member: u64, books: &mut dyn Books) {
+    /// Drops a member's asks and takes back its grants. Those of requests in flight stay for a
+    /// while, or until the member registers them again. spec: exa-11
+    pub(super) fn forget(&mut self, member: u64, step: &mut Step<'_>) {
         let mut found = Vec::new();
-        for (counter, account) in &self.accounts {
-            let ids = account.grants.keys().chain(account.asks.keys());
-            found.extend(ids.filter(|id| id.0 == member).map(|id| (*counter, *id)));
+        for account in self.accounts.values() {
+            let own = (member, 0)..(member, ORPHAN);
+            let stays = |grant: &Record| grant.claim.hold != Hold::Decision;
+            let grants = account.grants.range(own.clone());
+            found.extend(grants.map(|(id, grant)| (*id, grant.claim, stays(grant))));
+            found.extend(
+                account
+                    .asks
+                    .range(own)
+                    .map(|(id, ask)| (*id, ask.claim, false)),
+            );
         }
-        for (counter, id) in found {
-            self.remove(counter, id, books);
+        for (id, claim, stays) in found {
+            if stays {
+                let (orphan, hold) = ((member, ORPHAN | self.arrivals), Hold::Response);
+                self.add(orphan, Claim { hold, ..claim }, true, step);
+                let until_ns = step.times.mono_ns + ORPHAN_NS;
+                self.orphans.insert((until_ns, claim.counter, orphan));
+            }
+            self.remove(claim.counter, id, step.books);
         }
     }
 
     /// Answers what can be answered, and pings the members whose death would change an answer.
     pub(super) fn answer(&mut self, step: &mut Step<'_>) {
         let (now_ns, mut pinged) = (step.times.mono_ns, BTreeSet::new());
+        while let Some(&(_, counter, id)) = self.orphans.first().filter(|due| due.0 <= now_ns) {
+            self.orphans.pop_first();
+            self.remove(counter, id, step.books);
+        }
         let has_paused = now_ns >= self.retry_ns;
         if has_paused {
             self.retry_ns = now_ns + RETRY_NS;

@@ -397,3 +397,55 @@ fn two_keys_stay_exact_while_an_owner_changes_and_asks() {
         assert!(explore(&scenario).unwrap() > 100_000);
     }
 }
+
+// spec: exa-11
+#[test]
+fn a_grant_in_flight_outlasts_its_channel_until_it_is_registered_again_or_expires() {
+    for returns in [true, false] {
+        let (mut world, counter) = (World::new(&PLAIN), counter(0));
+        let (owner, books) = (
+            Rc::make_mut(&mut world.members[FIRST].0),
+            &mut world.known[FIRST],
+        );
+        let mut step = |ms: u64, events: &[Event]| {
+            let times = Times {
+                mono_ns: ms * 1_000_000,
+                cluster_ns: 0,
+                round_trip_ns: 0,
+                timeout: Timeout::default(),
+            };
+            events.iter().for_each(|e| owner.handle(*e, books, times));
+            let mut sent = owner.advance(books, times).into_iter();
+            sent.any(|out| matches!(out.message, Message::Answer { wait_ns: 0, .. }))
+        };
+        let ask = |member, held| {
+            let ask = Message::Ask {
+                id: 1,
+                counter,
+                hits: 1,
+                limit: 1,
+                held,
+                until: 2,
+            };
+            Event::Message(id(member), ask)
+        };
+        assert!(step(0, &[ask(0, false)]));
+        assert!(!step(1, &[Event::Closed(id(0)), ask(1, false)]));
+        if returns {
+            let release = Message::Release {
+                id: 1,
+                counter,
+                charged: false,
+                at_ns: 0,
+                counts: [0; 2],
+            };
+            assert!(!step(2, &[Event::Opened(id(0)), ask(0, true)]));
+            assert!(
+                step(3, &[Event::Message(id(0), release)]),
+                "it counted once"
+            );
+        } else {
+            assert_eq!([step(1_000, &[]), step(1_001, &[])], [false, true]);
+        }
+    }
+}

@@ -500,7 +500,7 @@ fn grants_frame(header: &Header, auth: Option<Auth<'_>>) -> Vec<u8> {
             hits: 1,
             limit: 5,
             held: false,
-            shared: true,
+            until: 1,
         },
         Message::Full(id),
         Message::Answer {
