@@ -7,10 +7,10 @@
 
 use std::sync::Arc;
 
-use gabion::driver::{ClusterClock, HitWeight};
+use gabion::driver::{monotonic_ns, ClusterClock, HitWeight};
 use gabion::pipeline::{Batch, Check, Descriptor, Finding, Rules as _};
 use gabion::rule::{Dropped, Mode, RuleIdx, Scan};
-use gabion::runtime::{self, Warnings};
+use gabion::runtime::{self, Throttle, Warnings};
 
 use crate::answer::too_large;
 use crate::limits::DESCRIPTORS_MAX;
@@ -18,7 +18,7 @@ use crate::observe::{
     decision_log_enabled, Observer, OwnWords, Seen, Take, Values, Verdict, Watch,
 };
 use crate::policy::Policy;
-use crate::protocol::{RateLimitRequest, RateLimitResponse};
+use crate::protocol::{RateLimitDescriptor, RateLimitRequest, RateLimitResponse};
 use crate::reference::Process;
 use crate::tally::{Cause, Said, Tally};
 
@@ -59,6 +59,22 @@ pub(crate) fn remedy(cause: Cause) -> Option<&'static str> {
         }
         _ => return None,
     })
+}
+
+/// Warns if Envoy has sent a format string as the status, since no response is then charged.
+#[cold]
+fn warn_if_unexpanded(descriptor: &RateLimitDescriptor) {
+    static THROTTLE: Throttle = Throttle::new();
+    let mut entries = descriptor.entries.iter();
+    if entries.any(|entry| entry.key == "status" && entry.value.starts_with(b"%"))
+        && THROTTLE.pass(monotonic_ns())
+    {
+        tracing::warn!(
+            event = "status_not_expanded",
+            "Envoy did not fill in a response's status, so rules with charge count nothing; enable \
+             envoy.reloadable_features.enable_formatter_for_ratelimit_action_descriptor_value"
+        );
+    }
 }
 
 impl Engine {
@@ -149,9 +165,12 @@ impl Engine {
             return self.deny_too_large(policy, descriptors.len());
         }
         let mut batch = Batch::default(); // in a tuple, its kilobytes would be copied
-        call.gather(warnings, &mut batch, Scan::Indexed, |_, rule, why| {
+        call.gather(warnings, &mut batch, Scan::Indexed, |at, rule, why| {
             if is_first {
                 self.left_out(policy, rule, why);
+            }
+            if why == Dropped::Status {
+                descriptors.get(at).inspect(|own| warn_if_unexpanded(own));
             }
         });
         let now_ns = self.now_ns();

@@ -183,7 +183,11 @@ fn render(explanation: &Value) -> String {
                     field(rule, "key"),
                 );
                 text.push_str(&exactness(&rule["exact"]));
-                text.push_str(&over_admission(&rule["over_admission"]));
+                let bound = over_admission(&rule["over_admission"]);
+                text.push_str(&match rule["exact"]["active"] == true {
+                    true => bound.replace("over-admission:", "over-admission if it does not:"),
+                    false => bound,
+                });
             } else {
                 let _ = writeln!(text, "  {name}: does not apply: {}", field(rule, "why"));
             }
