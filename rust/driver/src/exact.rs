@@ -28,7 +28,8 @@ struct Common {
 /// An adapter's connection to the owners of exact keys.
 #[derive(Clone)]
 pub struct ExactLink {
-    commands: UnboundedSender<Command>,
+    /// A command in the first queue wakes the loop. One in the second waits for its next turn.
+    commands: [UnboundedSender<Command>; 2],
     common: Arc<Common>,
 }
 
@@ -45,8 +46,13 @@ impl ExactLink {
 
     /// Queues a command. Returns false if the driver has ended.
     pub fn send(&self, command: Command) -> bool {
+        self.queue(command, false)
+    }
+
+    /// As [`ExactLink::send`]. A command that `may_wait` is taken at the next poll of the table.
+    pub fn queue(&self, command: Command, may_wait: bool) -> bool {
         self.common.queued.fetch_add(1, Ordering::Relaxed);
-        let sent = self.commands.send(command).is_ok();
+        let sent = self.commands[usize::from(may_wait)].send(command).is_ok();
         if !sent {
             self.common.queued.fetch_sub(1, Ordering::Relaxed);
         }
@@ -67,7 +73,7 @@ impl ExactLink {
 /// The loop's side. It survives reloads, so grants that are held do too.
 pub(crate) struct Exact {
     pub(crate) grants: Grants,
-    commands: UnboundedReceiver<Command>,
+    commands: [UnboundedReceiver<Command>; 2],
     common: Arc<Common>,
     /// Commands that [`Exact::wait`] received.
     taken: Vec<Command>,
@@ -75,10 +81,11 @@ pub(crate) struct Exact {
 }
 
 pub(crate) fn pair() -> (ExactLink, Exact) {
-    let ((commands, receiver), common) = (unbounded_channel(), Arc::default());
+    let [(urgent, first), (other, second)] = [(); 2].map(|()| unbounded_channel());
+    let (commands, common) = ([urgent, other], Arc::default());
     let exact = Exact {
         grants: Grants::default(),
-        commands: receiver,
+        commands: [first, second],
         common: Arc::clone(&common),
         taken: Vec::new(),
         active_until_ns: 0,
@@ -93,8 +100,10 @@ impl Exact {
         has_peer_set: bool,
         now: Now,
     ) {
-        let queued = std::iter::from_fn(|| self.commands.try_recv().ok());
-        self.taken.extend(queued.take(PARKED_MAX));
+        for commands in &mut self.commands {
+            let queued = std::iter::from_fn(|| commands.try_recv().ok());
+            self.taken.extend(queued.take(PARKED_MAX));
+        }
         if !self.taken.is_empty() || node.has_channel_events() {
             self.active_until_ns = now.mono_ns + ACTIVE_NS;
             (self.common.queued).fetch_sub(self.taken.len(), Ordering::Relaxed);
@@ -120,7 +129,7 @@ impl Exact {
 
     /// Resolves when a command arrives.
     pub(crate) async fn wait(&mut self) {
-        let command = poll_fn(|cx| match self.commands.poll_recv(cx) {
+        let command = poll_fn(|cx| match self.commands[0].poll_recv(cx) {
             Poll::Ready(Some(command)) => Poll::Ready(command),
             _ => Poll::Pending,
         });

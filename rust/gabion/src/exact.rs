@@ -162,7 +162,11 @@ impl Permit {
     pub fn end(&mut self, index: usize, how: Ending) {
         let was_open = self.open.get_mut(index).is_some_and(std::mem::take);
         if let (true, Some(link)) = (was_open, &self.link) {
-            link.send(Command::End(self.ticket, index, how));
+            // No request waits for a charge while most of the limit is left.
+            let has_room = matches!(self.rulings.get(index),
+                Some((_, Ruling::Granted(before))) if before.remaining / 2 > before.limit / 4);
+            let may_wait = has_room && matches!(how, Ending::Charged(_));
+            link.queue(Command::End(self.ticket, index, how), may_wait);
         }
     }
 

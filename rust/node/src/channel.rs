@@ -14,8 +14,10 @@ use crate::ownership::Event;
 const WINDOW: usize = 512;
 /// The stream starts again if more messages than this are queued.
 const QUEUE_MAX: usize = 1 << 18;
-/// Added to two round trips for the first retransmission.
-const RETRY_SLACK_NS: u64 = 3 * MS;
+/// How long an ack, or the release of a charged grant, waits for another frame to carry it.
+const DELAY_NS: u64 = 2 * MS;
+/// Added to two round trips for the first retransmission. It covers that delay.
+const RETRY_SLACK_NS: u64 = 5 * MS;
 /// The delay doubles up to this, unless the round trip is longer.
 const RETRY_MAX_NS: u64 = 30 * MS;
 /// A peer is silent if it has acknowledged nothing for this long and for this many transmissions.
@@ -28,6 +30,7 @@ const PROBE_NS: u64 = SECOND / 4;
 #[derive(Debug, Default)]
 pub(crate) struct Channel {
     pub(crate) member: u64,
+    /// Odd if it began by giving up on the peer.
     generation: u64,
     /// The peer's generation; 0 until the stream is open.
     theirs: u64,
@@ -39,7 +42,8 @@ pub(crate) struct Channel {
     pub(crate) deferred: VecDeque<(u64, Message)>,
     received: u64,
     early: BTreeMap<u64, Message>,
-    owes_ack: bool,
+    /// When the ack or the unsent messages must go out; `None` if there is neither.
+    send_ns: Option<u64>,
     /// Set while a transmission is unanswered.
     timer: Option<Timer>,
     pub(crate) is_silent: bool,
@@ -73,7 +77,7 @@ pub(crate) struct Env<'e> {
 
 impl Channel {
     pub(crate) fn new(member: u64, latest_generation: &mut u64) -> Channel {
-        *latest_generation += 1;
+        *latest_generation += 2;
         Channel {
             member,
             generation: *latest_generation,
@@ -85,21 +89,32 @@ impl Channel {
         self.theirs != 0
     }
 
-    pub(crate) fn push(&mut self, message: Message) {
+    pub(crate) fn push(&mut self, message: Message, now_ns: u64) {
         // Any unacknowledged message already tests whether the peer is alive.
         if self.is_open() && (message != Message::Ping || self.queue.is_empty()) {
             self.queue.push_back(message);
+            self.send_by(
+                now_ns,
+                matches!(message, Message::Release { charged: true, .. }),
+            );
         }
+    }
+
+    fn send_by(&mut self, now_ns: u64, may_wait: bool) {
+        let due_ns = now_ns + u64::from(may_wait) * DELAY_NS;
+        self.send_ns = Some(self.send_ns.map_or(due_ns, |earlier| earlier.min(due_ns)));
     }
 
     /// When there is next something to send; `u64::MAX` for never.
     pub(crate) fn due_ns(&self) -> u64 {
-        match self.timer {
-            _ if self.owes_ack || self.sent < self.queue.len().min(WINDOW) => 0,
-            Some(timer) => timer.retry_ns,
-            None if self.is_open() => u64::MAX,
-            None => 0,
-        }
+        let idle_ns = if self.is_open() { u64::MAX } else { 0 };
+        let retry_ns = self.timer.map_or(idle_ns, |timer| timer.retry_ns);
+        self.send_ns.map_or(retry_ns, |due_ns| due_ns.min(retry_ns))
+    }
+
+    /// Whether the segment shows that the peer gave up on this member, which had not noticed.
+    pub(crate) fn is_given_up(&self, segment: &Segment) -> bool {
+        self.is_open() && segment.generation > self.theirs && segment.generation % 2 == 1
     }
 
     pub(crate) fn receive(&mut self, segment: Segment, env: &mut Env<'_>) {
@@ -118,12 +133,21 @@ impl Channel {
             };
         }
         let is_current = segment.echo == self.generation;
-        self.owes_ack |= !is_current || !segment.messages.is_empty();
+        if !is_current || !segment.messages.is_empty() {
+            let is_next = is_current && segment.first == self.received;
+            self.send_by(
+                env.now_ns,
+                is_next && !segment.messages.contains(&Message::Ping),
+            );
+        }
         if !is_current {
             return;
         }
         let fresh = usize::try_from(segment.received.saturating_sub(self.acked));
         if let Some(fresh) = fresh.ok().filter(|n| (1..=self.queue.len()).contains(n)) {
+            if self.queue.len() > WINDOW {
+                self.send_by(env.now_ns, false);
+            }
             self.queue.drain(..fresh);
             (self.acked, self.sent) = (segment.received, self.sent.saturating_sub(fresh));
             self.timer = (self.sent > 0).then(|| Timer::start(env.now_ns, env.round_trip_ns));
@@ -138,9 +162,9 @@ impl Channel {
         }
     }
 
-    /// The next segment, if one is due. Its messages take at most `bytes`.
+    /// The next segment, if one is due or waiting. Its messages take at most `bytes`.
     pub(crate) fn transmit(&mut self, mut bytes: usize, env: &mut Env<'_>) -> Option<Segment> {
-        if self.due_ns() > env.now_ns {
+        if self.send_ns.is_none() && self.due_ns() > env.now_ns {
             return None;
         }
         self.retry(env);
@@ -151,7 +175,8 @@ impl Channel {
         };
         let messages: Vec<Message> = unsent.take_while(fits).copied().collect();
         let first = self.acked + self.sent as u64;
-        (self.sent, self.owes_ack) = (self.sent + messages.len(), false);
+        self.sent += messages.len();
+        self.send_ns = (self.sent < self.queue.len().min(WINDOW)).then_some(env.now_ns);
         if self.sent > 0 || !self.is_open() {
             let first_try = Timer::start(env.now_ns, env.round_trip_ns);
             self.timer.get_or_insert(first_try);
@@ -174,9 +199,10 @@ impl Channel {
         if self.is_open() && (timed_out || self.queue.len() > QUEUE_MAX) {
             env.events.push_back(Event::Closed(self.member));
             *self = Channel::new(self.member, env.generation);
+            self.generation += 1;
         }
         self.is_silent |= timed_out;
-        let backoff_ns = (RETRY_SLACK_NS << timer.tries.min(8)).min(RETRY_MAX_NS);
+        let backoff_ns = (DELAY_NS << timer.tries.min(8)).min(RETRY_MAX_NS);
         let delay_ns = match self.is_silent {
             true => PROBE_NS,
             false => env.round_trip_ns + backoff_ns,

@@ -17,6 +17,9 @@ const PROMPT_NS: u64 = 2_000_000;
 /// How often the next member is pinged. The table is polled more often, so this needs no timer.
 const PING_NS: u64 = 200_000_000;
 
+/// After a pause this long, peers may have given up on this member. Turns are at most 10 ms apart.
+const STALL_NS: u64 = 250_000_000;
+
 /// What an adapter wants from the owners.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
@@ -46,6 +49,7 @@ pub struct Grants {
     /// When to prompt peers next; `None` unless a message waits for counts.
     prompt_ns: Option<u64>,
     ping_ns: u64,
+    turned_ns: u64,
 }
 
 impl Grants {
@@ -75,6 +79,10 @@ impl Grants {
         if self.rules.is_empty() && self.commands.is_empty() {
             return Vec::new();
         }
+        // Others may have taken over its keys, so it must hear from all of them again. spec: exa-3
+        let paused_ns = now.mono_ns.saturating_sub(self.turned_ns);
+        self.turned_ns = now.mono_ns;
+        self.is_started &= !node.was_given_up() && (paused_ns < STALL_NS || node.peers_up() == 0);
         self.configure(node);
         self.is_ready = self.is_ready || has_peer_set && pump.has_counts() && node.is_warm(now);
         let times = Times {
@@ -134,7 +142,7 @@ impl Grants {
         if !self.is_started || self.ownership.me() != node.member_id() {
             self.ownership.restart(node.member_id(), self.rules.clone());
             node.reset_channels(!self.rules.is_empty());
-            (self.recent, self.is_started, self.is_ready) = (Recent::default(), true, false);
+            (self.recent, self.is_started) = (Recent::default(), true);
         }
     }
 

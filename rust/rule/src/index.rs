@@ -156,6 +156,7 @@ impl Index {
 
 /// A fast hash for finding a group before comparing strings. It needs no secret: only the author of
 /// the rules could make groups collide, and that would only slow down lookups.
+#[inline(always)]
 fn group_hash<'k>(domain: &[u8], keys: impl Iterator<Item = &'k [u8]>) -> u64 {
     const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
     let mix = |hash: u64, word: u64| (hash ^ word).wrapping_mul(ODD).rotate_left(29);

@@ -65,7 +65,7 @@ impl Pair {
             .collect::<Vec<_>>()
         {
             let label = Self::label(side.channel.generation, side.channel.theirs, side.sent);
-            side.channel.push(label);
+            side.channel.push(label, self.now_ns);
             side.sent += 1;
         }
     }

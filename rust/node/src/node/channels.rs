@@ -20,6 +20,7 @@ pub(super) struct Channels {
     by_link: BTreeMap<usize, Channel>,
     link_of: BTreeMap<u64, usize>,
     generation: u64,
+    was_given_up: bool,
     events: VecDeque<Event>,
 }
 
@@ -54,6 +55,11 @@ impl Node {
             self.membership.announce_status(&mut self.cx);
             (0..self.membership.links().len()).for_each(|at| self.review_channel(at));
         }
+    }
+
+    /// Whether a peer has taken this member for dead since the channels were reset.
+    pub fn was_given_up(&self) -> bool {
+        self.channels.was_given_up
     }
 
     /// The next event of any channel.
@@ -91,7 +97,7 @@ impl Node {
             };
             let open = self.channels.by_link.get_mut(&at).filter(|c| c.is_open());
             match (open, out.after_counts) {
-                (Some(channel), false) => channel.push(out.message),
+                (Some(channel), false) => channel.push(out.message, self.cx.now.mono_ns),
                 (Some(channel), true) => channel
                     .deferred
                     .push_back((self.replication.log_head(), out.message)),
@@ -126,11 +132,11 @@ impl Node {
             let acked = self.replication.acknowledged(link);
             while let Some(&(_, message)) = channel.deferred.front().filter(|d| d.0 <= acked) {
                 channel.deferred.pop_front();
-                channel.push(message);
+                channel.push(message, self.cx.now.mono_ns);
             }
             waiting |= !channel.deferred.is_empty();
             if prompt && !channel.deferred.is_empty() {
-                channel.push(Message::Ping);
+                channel.push(Message::Ping, self.cx.now.mono_ns);
             }
             changed.push(*at);
         }
@@ -244,7 +250,9 @@ impl Node {
 
     pub(super) fn on_segment(&mut self, at: usize, segment: Segment) {
         if let Some((channel, mut env)) = self.channel(at) {
+            let is_given_up = channel.is_given_up(&segment);
             channel.receive(segment, &mut env);
+            self.channels.was_given_up |= is_given_up;
         }
     }
 
