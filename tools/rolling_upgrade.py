@@ -39,6 +39,9 @@ RULES = {
     "sliding": {"rate": f"{LIMIT}r/d", "bucket": "6h"},
     "bucket": {"rate": f"{TOKENS_PER_WEEK}r/w", "burst": str(LIMIT)},
 }
+RULES["exact_bucket"] = RULES["bucket"]
+# Upgraded members give these `pace: exact`, and still share them with the others.
+EXACT = ("sliding", "exact_bucket")
 
 
 def fetch(port: int, path: str, body: str | None = None) -> tuple[http.client.HTTPResponse, bytes]:
@@ -71,6 +74,10 @@ class Member:
 
     def __str__(self) -> str:
         return f"{'new' if self.is_new else 'old'} {self.directory.name}"
+
+    def rules(self) -> dict[str, dict[str, str]]:
+        exact = {"pace": "exact"} if self.is_new else {}
+        return {rule: RULES[rule] | (exact if rule in EXACT else {}) for rule in RULES}
 
     def configure(self, build: Path, peers: list[str]) -> list[str]:
         """Writes the configuration and returns the command."""
@@ -119,7 +126,7 @@ class Gabiond(Member):
             "discovery": {"static": peers},
             "limits": [
                 {"name": rule, "domain": "edge", "descriptors": [{"key": rule}], **options}
-                for rule, options in RULES.items()
+                for rule, options in self.rules().items()
             ],
         }
         path = self.directory / "gabiond.yaml"
@@ -137,7 +144,7 @@ class Nginx(Member):
 
     def configure(self, build: Path, peers: list[str]) -> list[str]:
         rules = locations = ""
-        for rule, options in RULES.items():
+        for rule, options in self.rules().items():
             words = " ".join(f"{name}={value}" for name, value in options.items())
             rules += f"gabion_limit_rule {rule} {rule}:$arg_k domain=edge {words};\n"
             locations += f"location /{rule} {{ gabion_limit {rule}; empty_gif; }}\n"
@@ -184,7 +191,7 @@ class Counter:
         self.admitted += status == 200
         missing = min(self.admitted, LIMIT) - (LIMIT - remaining)
         assert missing >= 0, f"{member} counts {-missing} hits too many for {self}"
-        if self.rule == "bucket":
+        if "burst" in RULES[self.rule]:
             missing -= refill(START - START % EPOCH_S if FROM_0_1_0 else self.created)
         return max(missing, 0)
 
