@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_is_asked_only_for_the_claims_that_are_still_held() {
+    fn a_new_leader_learns_the_grants_still_held_and_is_asked_for_the_rest() {
         let (mut tickets, held) = (Tickets::new(), claim(9, Hold::Response));
         let ticket = tickets.ask(vec![claim(1, Hold::Decision), held], "request");
         let (granted, mut answer, mut woken) =
@@ -155,9 +155,11 @@ mod tests {
         assert_eq!(woken, ["request"]);
         tickets.end(ticket, &|at, _| (at == 0).then_some(Ending::Charged(7)));
         assert_eq!(tickets.rulings(ticket), [(held, granted)]);
+        let waiting = tickets.ask(vec![held], "another");
         tickets.restart();
         let sent = Vec::from_iter(record::take_steps(&mut tickets.output));
-        assert_eq!(sent, [(ticket, held, Step::Ask(1))]);
+        let (hold, ask) = ((ticket, held, Step::Hold(1)), (waiting, held, Step::Ask(1)));
+        assert_eq!(sent, [hold, ask]);
     }
 
     #[test]
