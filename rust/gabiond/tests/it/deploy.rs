@@ -12,7 +12,7 @@ const OF_THE_TARGET: [&str; 3] = ["instance", "job", "le"];
 /// PromQL keywords that are followed by a list of labels.
 const LISTS: [&str; 4] = ["by", "without", "on", "ignoring"];
 /// Labels with a fixed set of values, so that a value in an expression can be checked.
-const CLOSED: [&str; 8] = [
+const CLOSED: [&str; 9] = [
     "cause",
     "state",
     "kind",
@@ -21,18 +21,20 @@ const CLOSED: [&str; 8] = [
     "event",
     "log",
     "part",
+    "result",
 ];
 
 type Exported = BTreeMap<String, Family>;
 
 fn exported() -> Exported {
     let rules = "limits:\n- {name: ip, domain: edge, rate: 3r/h, \
-                 burst: 3, descriptors: [{key: ip}]}\n";
+                 burst: 3, pace: exact, descriptors: [{key: ip}]}\n";
     let members = cluster::<2>(rules);
     until("a round trip and a clock offset were measured", || {
         let page = parse(&members[0].get("/metrics").1);
         let measured = !page["gabion_peer_round_trip_seconds"].series.is_empty()
-            && !page["gabion_peer_clock_offset_seconds"].series.is_empty();
+            && !page["gabion_peer_clock_offset_seconds"].series.is_empty()
+            && page.contains_key("gabion_exact_decisions_total");
         measured.then_some(page)
     })
 }
