@@ -27,7 +27,7 @@ RUN release="$(nginx -v 2>&1 | cut -d ' ' -f 3 | tr / -)" && \
     curl -fsSL -o /server.tar.gz "$site/$release.tar.gz" && \
     tar -xzf /server.tar.gz --strip-components=1 && \
     sed -i '/push.*--without-pcre2/d' configure && \
-    ./configure --with-compat --with-threads --with-http_ssl_module --with-http_v2_module
+    ./configure --with-compat --with-threads --with-http_ssl_module --with-http_v2_module --with-stream
 WORKDIR /src
 COPY . .
 # On musl, both the module and bindgen need dynamic linking.

@@ -223,12 +223,14 @@ for program in {programs}; do ln -s "$PWD/$program" "$programs/"; done
 export NGINX_BINARY=$PWD/{server}/nginx GABION_MODULE=$PWD/{module}/ngx_http_gabion_module.so
 export GABION_PROGRAMS=$programs PATH=$PATH:/usr/sbin:/sbin
 {lua}
+export GABION_PACKAGES={packages}
 # Those that are skipped need a module with debug assertions (matrix/smoke.py).
 {test} {filters} --skip failures:: | tee "$programs/log"
 grep -q 'test result: ok. [1-9]' "$programs/log" || {{ echo 'no test ran' >&2; exit 1; }}
 """.format(
         filters = " ".join(row["smoke"]) + ("" if lua else " --skip lua::"),
         lua = lua,
+        packages = origin.get("root") or "/",
         module = module.short_path,
         programs = " ".join([file.short_path for file in ctx.files.programs]),
         server = server.short_path,

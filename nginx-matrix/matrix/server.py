@@ -64,7 +64,7 @@ def get(row, rows):
         cross.check_tools(row)
     if row.from_packages:
         root = fetch.packages(row)
-        key = (root / ".versions").read_text(encoding="utf-8")
+        key = (root / ".versions").read_text(encoding="utf-8") + "--with-stream\n"
     else:
         archive = fetch.source(row)
         key = fetch.sha256(archive) + "\n" + "\n".join(row.configure) + "\n"
@@ -147,8 +147,9 @@ def from_packages(row, root, folder):
     root = root.resolve()  # the binary keeps these paths
     shutil.copytree(root / "usr/share/nginx/src", tree)
     fetch.say(f"{row.name}: configuring its headers (a minute; log {log})")
-    run(row, ["bash", "-c", '. ./conf_flags; exec ./configure "${NGX_CONF_FLAGS[@]}"'], log,
-        cwd=tree)
+    run(row, ["bash", "-c",
+              '. ./conf_flags; exec ./configure "${NGX_CONF_FLAGS[@]}" --with-stream'],
+        log, cwd=tree)
     shutil.copy2(root / "usr/sbin/nginx", folder / "nginx")
     loader = next(root.glob("lib*/ld-linux-*.so.*"), None)
     if loader is None:

@@ -54,6 +54,7 @@ def run(row, server, module, tests, log):
         "NGINX_BINARY": str(server.nginx),
         "GABION_MODULE": str(module),
         "GABION_PROGRAMS": str(tests.programs),
+        "GABION_PACKAGES": str(server.libc or "/"),
     }
     lua = server.libc and server.libc / "usr/lib/nginx/modules/ngx_http_lua_module.so"
     env.pop("GABION_LUA", None)
