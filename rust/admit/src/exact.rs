@@ -29,6 +29,31 @@ pub enum Hold {
     Report = 1,
     /// Until this member knows the response.
     Response = 2,
+    /// Until the request has its slot. Slots in use count against the claim. spec: slt-7
+    Slot = 3,
+    /// As [`Hold::Slot`], but the asking member judges the claim itself. spec: slt-6
+    Confirm = 4,
+}
+
+impl Hold {
+    /// All values, in the order of their discriminants.
+    pub const ALL: [Hold; 5] = [
+        Hold::Decision,
+        Hold::Report,
+        Hold::Response,
+        Hold::Slot,
+        Hold::Confirm,
+    ];
+
+    /// Whether the claim is for a slot.
+    pub fn is_for_slot(self) -> bool {
+        matches!(self, Hold::Slot | Hold::Confirm)
+    }
+
+    /// Whether the grant lasts while the request runs.
+    pub fn outlasts_decision(self) -> bool {
+        matches!(self, Hold::Report | Hold::Response)
+    }
 }
 
 /// The answer to a [`Claim`].
@@ -62,6 +87,8 @@ pub enum Ending {
     Unused,
     /// They were charged to the local table at this cluster time, in nanoseconds.
     Charged(u64),
+    /// As [`Ending::Charged`], for a reservation whose real cost was this many hits.
+    Settled(u64, u32),
     /// The request was admitted under [`Hold::Report`].
     Running,
 }
@@ -93,6 +120,14 @@ impl Timeout {
     pub fn new(min_ns: u64, max_ns: u64) -> Timeout {
         let max_ns = max_ns.min(Self::LONGEST_NS);
         Timeout { min_ns, max_ns }
+    }
+
+    /// How long an adapter waits for a driver that is paused or stalled.
+    pub fn backstop_ns(&self, claims: &[Claim], round_trip_ns: u64) -> u64 {
+        match claims.iter().any(|claim| claim.hold.is_for_slot()) {
+            true => 2 * self.max_ns,
+            false => 2 * self.for_claims(claims.len(), round_trip_ns),
+        }
     }
 
     /// The longest wait of a request for this many claims. A contended claim takes two round trips:

@@ -61,14 +61,16 @@ pub struct RuleText {
     /// Its name as a quoted string of structured fields.
     pub quoted: String,
     /// The `w` parameter of `RateLimit-Policy`: the window or a token bucket's fill time, in
-    /// seconds, rounded up.
+    /// seconds, rounded up. 0 for a limit on requests in flight.
     pub window_s: u64,
 }
 
 impl RuleText {
     /// Precomputes the header text of a rule.
     pub fn new(rule: &Rule) -> Self {
-        RuleText::named(&rule.name, rule.algorithm.period_ns())
+        let mut text = RuleText::named(&rule.name, rule.algorithm.period_ns());
+        text.window_s *= u64::from(!rule.is_concurrency());
+        text
     }
 
     /// Precomputes the header text of a limit with this name and window.
@@ -106,6 +108,16 @@ impl Shown {
         self.reading.remaining.min(self.reading.limit)
     }
 
+    /// As [`Shown::remaining`], where the reading's limit is `limit` saturated to 32 bits.
+    #[doc(hidden)]
+    #[inline]
+    pub fn remaining_of(&self, limit: u64) -> u64 {
+        match self.remaining() {
+            u32::MAX => limit.saturating_sub(self.reading.used).max(u32::MAX.into()),
+            left => left.into(),
+        }
+    }
+
     /// Whether the request was denied by this member's share, although the limit is not reached.
     /// spec: pace-8
     pub fn is_on_share(&self) -> bool {
@@ -136,11 +148,26 @@ pub fn headers<E>(
     shown: &Shown,
     send: &mut Send<'_, E>,
 ) -> Result<(), E> {
+    full_headers(families, rule, (shown, shown.reading.limit.into()), send)
+}
+
+/// As [`headers`], with the limit before it was saturated to 32 bits.
+///
+/// # Errors
+/// As [`headers`].
+#[doc(hidden)]
+#[inline(always)]
+pub fn full_headers<E>(
+    families: Families,
+    rule: &RuleText,
+    (shown, full): (&Shown, u64),
+    send: &mut Send<'_, E>,
+) -> Result<(), E> {
     let mut digits = [itoa::Buffer::new(); 4];
     let [limit, left, reset, window] = &mut digits;
-    let limit = limit.format(shown.reading.limit);
+    let limit = limit.format(full);
     let (left, reset) = (
-        left.format(shown.remaining()),
+        left.format(shown.remaining_of(full)),
         reset.format(shown.reset_s()),
     );
     if families.x {
@@ -153,11 +180,11 @@ pub fn headers<E>(
     }
     if families.ietf {
         let mut text = Text(ArrayVec::new());
-        text.add(&rule.quoted)
-            .add(";q=")
-            .add(limit)
-            .add(";w=")
-            .add(window.format(rule.window_s));
+        text.add(&rule.quoted).add(";q=").add(limit);
+        match rule.window_s {
+            0 => text.add(";qu=\"concurrent-requests\""),
+            seconds => text.add(";w=").add(window.format(seconds)),
+        };
         send("RateLimit-Policy", &text.0)?;
         text.0.truncate(rule.quoted.len());
         text.add(";r=").add(left).add(";t=").add(reset);

@@ -30,6 +30,8 @@ pub struct WindowPlan {
     /// How much of the oldest bucket is inside the window when the current one starts:
     /// `window - (B - 1) * bucket` for B buckets, in `1..=bucket`.
     oldest_inside_ns: u64,
+    /// The hits in one unit of the counts and of `limit`. spec: bud-1
+    unit: u32,
 }
 
 impl WindowPlan {
@@ -56,6 +58,7 @@ impl WindowPlan {
             pacing: Pacing::Fast,
             divisor: Divisor::new(bucket_ns),
             oldest_inside_ns: window_ns - (buckets - 1) * bucket_ns,
+            unit: 1,
         }
     }
 
@@ -67,6 +70,29 @@ impl WindowPlan {
     /// The same window with another pacing.
     pub fn with_pacing(self, pacing: Pacing) -> WindowPlan {
         WindowPlan { pacing, ..self }
+    }
+
+    /// The same window, counted in units of this many hits.
+    #[doc(hidden)]
+    pub fn with_unit(self, unit: u32) -> WindowPlan {
+        WindowPlan { unit, ..self }
+    }
+
+    /// See [`WindowPlan::with_unit`].
+    #[doc(hidden)]
+    pub fn unit(&self) -> u32 {
+        self.unit
+    }
+
+    /// Subtracts refunds from hits, both by age. A refund cancels the latest hits that are not
+    /// younger than itself, so it stops counting when they do. spec: bud-5
+    #[doc(hidden)]
+    pub fn cancel(&self, by_age: &mut [u64], refunds: &[u64]) {
+        let mut left = 0;
+        for (hits, refunded) in by_age.iter_mut().zip(refunds) {
+            let cancelled = (left + refunded).min(*hits);
+            (*hits, left) = (*hits - cancelled, left + refunded - cancelled);
+        }
     }
 
     /// Whether the epochs are calendar months.

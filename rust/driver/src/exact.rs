@@ -21,6 +21,7 @@ type OnRulings = Box<dyn Fn(u64, Vec<Ruling>) + Send + Sync>;
 struct Common {
     queued: AtomicUsize,
     round_trip_ns: AtomicU64,
+    member: AtomicU64,
     status: ArcSwap<ExactStatus>,
     on_rulings: OnceLock<OnRulings>,
 }
@@ -62,6 +63,11 @@ impl ExactLink {
     /// The round trip to the furthest peer with exact rules, in nanoseconds.
     pub fn round_trip_ns(&self) -> u64 {
         self.common.round_trip_ns.load(Ordering::Relaxed)
+    }
+
+    /// This member's id among its peers.
+    pub fn member(&self) -> u64 {
+        self.common.member.load(Ordering::Relaxed)
     }
 
     /// The state of the exact rules, as old as the driver's snapshot.
@@ -107,6 +113,7 @@ impl Exact {
         if !self.taken.is_empty() || node.has_channel_events() {
             self.active_until_ns = now.mono_ns + ACTIVE_NS;
             (self.common.queued).fetch_sub(self.taken.len(), Ordering::Relaxed);
+            (self.common.member).store(node.member_id(), Ordering::Relaxed);
         }
         self.taken.drain(..).for_each(|c| self.grants.submit(c));
         for (ticket, rulings) in self.grants.turn((table, pump, node), has_peer_set, now) {

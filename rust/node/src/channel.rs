@@ -13,7 +13,7 @@ use crate::ownership::Event;
 /// The most messages that are sent and not acknowledged.
 const WINDOW: usize = 512;
 /// The stream starts again if more messages than this are queued.
-const QUEUE_MAX: usize = 1 << 18;
+const QUEUE_MAX: usize = 1 << 21;
 /// How long an ack, or the release of a charged grant, waits for another frame to carry it.
 const DELAY_NS: u64 = 2 * MS;
 /// Added to two round trips for the first retransmission. It covers that delay.
@@ -149,6 +149,9 @@ impl Channel {
                 self.send_by(env.now_ns, false);
             }
             self.queue.drain(..fresh);
+            if self.queue.is_empty() {
+                self.queue.shrink_to(WINDOW);
+            }
             (self.acked, self.sent) = (segment.received, self.sent.saturating_sub(fresh));
             self.timer = (self.sent > 0).then(|| Timer::start(env.now_ns, env.round_trip_ns));
         }

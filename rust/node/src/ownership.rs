@@ -1,23 +1,25 @@
 //! The protocol of `pace: exact`: each key has an owner, which grants its quota to the members.
 //!
 //! The roster finds the owners, the asker collects the grants that a request needs, and the ledger
-//! answers for the keys that this member owns. They exchange messages over ordered channels and
-//! read counters through [`Books`], so a model checker can run them without a node or a table.
-//! See `docs/spec/exact.md`.
+//! answers for the keys that this member owns. The gauges hold the slots that peers have in use.
+//! They exchange messages over ordered channels and read counters through [`Books`], so a model
+//! checker can run them without a node or a table. See `docs/spec/exact.md` and `slots.md`.
 
 mod asker;
+mod gauges;
 mod ledger;
 mod roster;
 mod status;
 
 use std::collections::BTreeSet;
 
-use gabion_admit::exact::{Claim, Counter, Ending, Ruling, Timeout};
+use gabion_admit::exact::{Claim, Counter, Ending, Hold, Ruling, Timeout};
 use gabion_admit::Verdict;
 use gabion_wire::Message;
 
 use asker::Asker;
 pub use asker::PARKED_MAX;
+use gauges::Gauges;
 use ledger::Ledger;
 pub use roster::rank;
 use roster::Roster;
@@ -68,6 +70,35 @@ pub trait Books {
     fn set_granting(&mut self, counter: Counter, is_granting: bool);
     /// Makes [`Books::peek`] include hits that may not have been replicated yet.
     fn settle(&mut self, counter: Counter, settled: Settled);
+
+    /// Whether this member has a slot table. The defaults below are for one that has none.
+    fn has_slots(&self) -> bool {
+        false
+    }
+    /// The weight of this member's slots for an id.
+    fn own_slots(&self, _id: u64) -> u64 {
+        0
+    }
+    /// That weight, if peers have another. They are then sent it.
+    fn publish(&mut self, _id: u64) -> Option<u32> {
+        None
+    }
+    /// Whether peers have been sent a weight above 0.
+    fn is_published(&self, _id: u64) -> bool {
+        false
+    }
+    /// All such ids, with their weights.
+    fn published(&self) -> Vec<(u64, u32)> {
+        Vec::new()
+    }
+    /// Stores the peers' weight of an id. False if there is no memory for it.
+    fn set_remote(&mut self, _id: u64, _weight: u64) -> bool {
+        true
+    }
+    /// The ids that have one.
+    fn remote_ids(&self) -> Vec<u64> {
+        Vec::new()
+    }
 }
 
 /// The times that one step works with, in nanoseconds.
@@ -86,9 +117,20 @@ pub struct Times {
 /// What the asker and the ledger work with.
 struct Step<'s> {
     roster: &'s Roster,
+    gauges: &'s Gauges,
     books: &'s mut dyn Books,
     out: &'s mut Vec<Outgoing>,
     times: Times,
+}
+
+impl Step<'_> {
+    /// The member that rules on a claim.
+    fn judge(&self, claim: &Claim) -> Option<u64> {
+        match claim.hold {
+            Hold::Confirm => Some(self.roster.me()),
+            _ => self.roster.owner(claim.counter),
+        }
+    }
 }
 
 fn send(out: &mut Vec<Outgoing>, to: u64, message: Message) {
@@ -105,6 +147,7 @@ pub struct Ownership {
     roster: Roster,
     asker: Asker,
     ledger: Ledger,
+    gauges: Gauges,
     out: Vec<Outgoing>,
 }
 
@@ -115,6 +158,8 @@ impl Ownership {
         (self.roster, self.ledger) = (Roster::new(me, rules), Ledger::default());
         self.out.clear();
         self.asker.forget(|_| true);
+        self.gauges.doubt(|_| true);
+        self.gauges.is_complete = false;
     }
 
     /// The member id given to [`Ownership::restart`].
@@ -144,6 +189,7 @@ impl Ownership {
     ) -> (&'s mut Asker, &'s mut Ledger, Step<'s>) {
         let step = Step {
             roster: &self.roster,
+            gauges: &self.gauges,
             books,
             out: &mut self.out,
             times,
@@ -177,15 +223,34 @@ impl Ownership {
         asker::report(counter, how, &mut self.parts(books, times).2);
     }
 
+    /// Sends peers the weights of these ids, where they have changed.
+    pub fn publish(&mut self, ids: &[u64], books: &mut dyn Books) {
+        for id in ids {
+            gauges::publish(*id, &self.roster, books, &mut self.out);
+        }
+    }
+
+    /// Queues a message. False if the member has no open channel.
+    pub fn send(&mut self, to: u64, message: Message) -> bool {
+        send(&mut self.out, to, message);
+        self.roster.peers().any(|peer| peer == to)
+    }
+
+    /// The peers' gauges that there was no memory for.
+    pub fn dropped_gauges(&self) -> u64 {
+        self.gauges.dropped
+    }
+
     /// Processes an event of a channel.
     pub fn handle(&mut self, event: Event, books: &mut dyn Books, times: Times) {
+        (self.gauges).handle(event, &self.roster, books, &mut self.out);
         self.roster.handle(event, &mut self.out);
         if let Event::Closed(member) = event {
             self.out.retain(|out| out.to != member);
         }
         let (asker, ledger, mut step) = self.parts(books, times);
         match event {
-            Event::Opened(_) => {}
+            Event::Opened(member) => ledger.ask_again(member),
             Event::Closed(member) => {
                 asker.forget(|other| other == member);
                 ledger.forget(member, &mut step);
@@ -205,6 +270,7 @@ impl Ownership {
             asker.follow_owners(&mut step);
             self.roster.announce(&mut self.out);
         }
+        self.gauges.advance(&self.roster, books, times.mono_ns);
         let (me, mut for_peers) = (self.me(), Vec::new());
         loop {
             while !self.out.is_empty() {

@@ -59,6 +59,10 @@ impl Counter<'_> {
         shelves.filter_map(|(epoch, shelf)| Some((epoch, self.cells.find(shelf, self.key)?)))
     }
 
+    pub(crate) fn is_known(&self) -> bool {
+        self.cells().next().is_some()
+    }
+
     /// All hits of a cell, or its highest checkpoint.
     fn level(&self, epoch: u64, id: u32) -> u64 {
         let Some(slot) = Slot::of(epoch) else {

@@ -9,24 +9,26 @@ use std::collections::BTreeMap;
 
 use gabion_admit::exact::Ruling;
 use gabion_admit::{Outcome, Verdict};
-use gabion_rule::{Counted, Key, Mode};
+use gabion_rule::{Counted, Holds, Key, Mode};
 use gabion_table::limits::CHARGES_MAX;
 use gabion_table::{Charge, FailOpen, Table};
 
 use super::exact::overrule;
+use super::metered::{self, Action, Sight};
 use super::{Batch, Check, Finding, Store, Summary};
 
 impl Check {
     /// Whether it is denied because no counter can hold its hits.
     #[inline]
     fn is_impossible(&self) -> bool {
-        self.hits > u64::from(u32::MAX) && self.mode == Mode::Enforce && !self.is_passive()
+        let is_too_many = self.hits > u64::from(u32::MAX) && self.meter.unit == 1;
+        is_too_many && self.mode == Mode::Enforce && !self.is_passive()
     }
 
     // spec: pol-16
     #[inline(always)]
     pub(super) fn charge(&self) -> Charge {
-        let hits = u32::try_from(self.hits).unwrap_or(u32::MAX);
+        let hits = u32::try_from(self.hits).unwrap_or(u32::MAX) * u32::from(!self.refund);
         let mode = match self.mode {
             Mode::Enforce | Mode::DenyAll if self.is_passive() => Mode::DryRun,
             mode => mode,
@@ -35,6 +37,7 @@ impl Check {
             Charge::new(self.index, self.key, hits, mode, 0).ignoring_shares(self.is_exact);
         charge.limit = self.limit;
         match (self.counted, self.overdraft) {
+            _ if self.meter.holds == Holds::Slot => charge.peeking(),
             (Counted::Read, _) => charge.peeking(),
             (_, Some(overdraft)) => charge.with_overdraft(overdraft),
             (_, None) => charge,
@@ -54,17 +57,14 @@ impl Batch {
         mut record: impl FnMut(Finding<'_>, bool),
     ) -> Summary<'_> {
         let (one_call, upgrading) = self.prepare(store, now_ns);
-        let (checks, charges) = (&*self.checks, &mut *self.charges);
-        let denied = match checks.first() {
-            _ if !self.rulings.is_empty() => {
-                as_ruled(store, checks, charges, &mut self.rulings, now_ns)
-            }
+        let denied = match self.checks.first() {
             None => false,
-            Some(first) if one_call => in_zone(store, first.zone, charges, now_ns),
-            Some(_) => merged(checks, charges, &|checks, charges| {
-                in_two_passes(store, checks, charges, false, now_ns)
-            }),
+            Some(first) if one_call && self.rulings.is_empty() => {
+                in_zone(store, first.zone, &mut self.charges, now_ns)
+            }
+            Some(_) => self.decide_slowly(store, now_ns),
         };
+        let (checks, charges) = (&*self.checks, &*self.charges);
         let mut summary = Summary::new(denied, checks, charges);
         for finding in summary.findings() {
             if upgrading {
@@ -76,11 +76,41 @@ impl Batch {
         summary
     }
 
-    /// Finds the verdicts that [`Batch::decide`] would give, without charging.
+    /// Decides a request that one table call cannot, and consumes the owners' rulings.
+    #[cold]
+    fn decide_slowly(&mut self, store: &impl Store, now_ns: u64) -> bool {
+        let rulings = std::mem::take(&mut self.rulings);
+        let refused = rulings.iter().any(|(_, r)| matches!(r, Ruling::Denied(_)));
+        let mut slots = self.takes_slots.then_some(&mut self.slots);
+        let unsettled = self
+            .checks
+            .iter_mut()
+            .filter(|c| c.reserves() && slots.is_none());
+        unsettled.for_each(|check| check.counted = Counted::Now);
+        let denied = merged(&self.checks, &mut self.charges, &mut |checks, charges| {
+            let slots = slots.as_deref_mut();
+            let action = Action::Decide { refused, slots };
+            metered::run(store, checks, charges, action, now_ns)
+        });
+        overrule(&rulings, &self.checks, &mut self.charges, denied);
+        denied
+    }
+
+    /// Finds the verdicts that [`Batch::decide`] would give, without charging. It assumes that
+    /// peers still hold the slots that they last reported.
     pub fn preview(&mut self, store: &impl Store, now_ns: u64) -> Summary<'_> {
+        self.preview_with(store, Sight::All, now_ns)
+    }
+
+    pub(super) fn preview_with(
+        &mut self,
+        store: &impl Store,
+        sight: Sight,
+        now_ns: u64,
+    ) -> Summary<'_> {
         self.prepare(store, now_ns);
-        let denied = merged(&self.checks, &mut self.charges, &|checks, charges| {
-            peek(store, checks, charges, now_ns)
+        let denied = merged(&self.checks, &mut self.charges, &mut |checks, charges| {
+            metered::run(store, checks, charges, Action::Preview(sight), now_ns)
         });
         let mut summary = Summary::new(denied, &self.checks, &self.charges);
         self.findings().for_each(|finding| summary.add(finding));
@@ -99,6 +129,7 @@ impl Batch {
         for check in checks {
             self.charges.push(check.charge());
             one_call &= check.zone == checks[0].zone && !check.is_impossible();
+            one_call &= !check.is_metered(store);
             if let Some((table, key)) = legacy(store, check) {
                 table.import_legacy(check.index, check.key, key, now_ns);
                 upgrading = true;
@@ -140,29 +171,12 @@ fn in_zone(store: &impl Store, zone: u16, charges: &mut [Charge], now_ns: u64) -
     table.denies(charges, now_ns)
 }
 
-/// Decides a request whose owners have ruled, and consumes the rulings.
-#[cold]
-fn as_ruled(
-    store: &impl Store,
-    checks: &[Check],
-    charges: &mut [Charge],
-    rulings: &mut Vec<(usize, Ruling)>,
-    now_ns: u64,
-) -> bool {
-    let refused = rulings.iter().any(|(_, r)| matches!(r, Ruling::Denied(_)));
-    let denied = merged(checks, charges, &|checks, charges| {
-        in_two_passes(store, checks, charges, refused, now_ns)
-    });
-    overrule(&std::mem::take(rulings), charges, denied);
-    denied
-}
-
-type Pass<'p> = dyn Fn(&[Check], &mut [Charge]) -> bool + 'p;
+type Pass<'p> = dyn FnMut(&[Check], &mut [Charge]) -> bool + 'p;
 
 /// Runs `pass` with one check per counter: checks that share a counter have their hits summed, and
 /// all get the verdict of the sum. Only different descriptors can share a counter.
 #[cold]
-fn merged(checks: &[Check], charges: &mut [Charge], pass: &Pass<'_>) -> bool {
+fn merged(checks: &[Check], charges: &mut [Charge], pass: &mut Pass<'_>) -> bool {
     if checks.iter().all(|check| check.descriptor == 0) {
         return pass(checks, charges);
     }
@@ -186,7 +200,12 @@ fn merged(checks: &[Check], charges: &mut [Charge], pass: &Pass<'_>) -> bool {
 
 /// Gives each charge the verdict that it would get alone, without charging. Returns whether any of
 /// them denies the request.
-fn peek(store: &impl Store, checks: &[Check], charges: &mut [Charge], now_ns: u64) -> bool {
+pub(super) fn peek(
+    store: &impl Store,
+    checks: &[Check],
+    charges: &mut [Charge],
+    now_ns: u64,
+) -> bool {
     let mut denied = false;
     for (check, charge) in checks.iter().zip(charges) {
         let mut probe = [charge.clone().peeking()];
@@ -206,7 +225,7 @@ fn peek(store: &impl Store, checks: &[Check], charges: &mut [Charge], now_ns: u6
 
 /// Reads every counter before charging any. If one fills up in between, the table calls made
 /// before it keep this request's hits. A request that an owner has `refused` is denied regardless.
-fn in_two_passes(
+pub(super) fn in_two_passes(
     store: &impl Store,
     checks: &[Check],
     charges: &mut [Charge],

@@ -1,4 +1,4 @@
-//! The steps that `pace: exact` adds to a decision. spec: exa-7
+//! The steps that `pace: exact` and peers' slots add to a decision. spec: exa-7, slt-6
 //!
 //! An adapter calls [`Batch::claims`] after selection. If there are any, it parks the request until
 //! their owners have ruled, selects again, and calls [`Batch::apply`] before it decides.
@@ -7,19 +7,52 @@
 use std::collections::BTreeMap;
 
 use gabion_admit::exact::{Claim, Counter, Ending, Hold, Lapse, Ruling};
-use gabion_admit::{Outcome, Reading};
-use gabion_rule::{Counted, Mode};
+use gabion_admit::{Outcome, Reading, Verdict};
+use gabion_rule::{Counted, Holds, Mode};
 use gabion_table::Charge;
 
+use super::metered::Sight;
+use super::stats::Said;
 use super::{Batch, Check, Store, Summary};
 
 /// The wire name of a check's limiter if its rule is exact: [`gabion_rule::RuleTable::exact_name`].
 pub type Names<'n> = &'n dyn Fn(&Check) -> Option<u64>;
 
+impl Check {
+    fn is_enforced(&self) -> bool {
+        self.mode == Mode::Enforce && !self.is_passive()
+    }
+
+    /// Whether its key's owner is asked.
+    fn asks(&self) -> bool {
+        let reserves = self.meter.holds == Holds::Reservation;
+        self.is_exact && self.is_enforced() && (self.hits > 0 || reserves)
+    }
+
+    /// Whether slots that are not `sure` to be in use could deny it.
+    fn is_in_doubt(&self, store: &impl Store, sure: Sight) -> bool {
+        let slots = (self.holds() && self.is_enforced()).then(|| store.slots());
+        slots.flatten().is_some_and(|slots| {
+            let in_use = slots.read(self.slot_id(store));
+            let unsure = in_use.remote + in_use.own * u64::from(sure == Sight::None);
+            let is_over = in_use.own + in_use.remote + self.hits > self.full_limit;
+            unsure > 0 && (is_over || self.meter.holds == Holds::Reservation)
+        })
+    }
+
+    /// The counter, if a claim can be made on it.
+    fn counter(&self, names: Names<'_>) -> Option<Counter> {
+        let holds = self.meter.holds != Holds::Nothing;
+        Some((names(self).or(holds.then_some(self.meter.name))?, self.key))
+    }
+}
+
 impl Batch {
-    /// The claims that owners must grant, sorted. There are none if no enforced check is exact, or
-    /// if local counts deny the request at `now_ns`; it is then decided at once, at that time.
-    /// Checks that are charged after the response are held as `until` says.
+    /// The claims that must be ruled on, sorted: those of exact checks, and those of checks that
+    /// unconfirmed slots would deny. There are none if the request is denied regardless at
+    /// `now_ns`; it is then decided at once, at that time. Checks that are charged after the
+    /// response are held as `until` says. With [`Hold::Report`] even this member's slots are
+    /// released late.
     pub fn claims(
         &mut self,
         names: Names<'_>,
@@ -28,22 +61,38 @@ impl Batch {
         now_ns: u64,
     ) -> Vec<Claim> {
         self.apply(names, &[]);
-        let asks = |check: &Check| {
-            check.is_exact && check.mode == Mode::Enforce && !check.is_passive() && check.hits > 0
+        let sure = match until {
+            Hold::Report => Sight::None,
+            _ => Sight::Own,
         };
-        if !self.checks.iter().any(asks) || self.preview(store, now_ns).denied {
+        let has_doubt = self
+            .checks
+            .iter()
+            .any(|check| check.is_in_doubt(store, sure));
+        let may_wait = has_doubt || self.checks.iter().any(Check::asks);
+        if !may_wait || self.preview_with(store, sure, now_ns).denied {
             return Vec::new();
         }
+        if has_doubt {
+            self.preview(store, now_ns);
+        }
         let mut claims = BTreeMap::<_, u32>::new();
-        for finding in self.findings().filter(|finding| asks(finding.check)) {
-            let (check, limit) = (finding.check, finding.charge.verdict.reading.limit);
-            if let (Some(name), None) = (names(check), finding.charge.fail_open) {
-                let hold = match check.counted {
-                    Counted::Read => until,
-                    _ => Hold::Decision,
-                };
-                let hits = claims.entry(((name, check.key), limit, hold)).or_default();
-                *hits = hits.saturating_add(u32::try_from(check.hits).unwrap_or(u32::MAX));
+        for finding in self.findings().filter(|f| f.charge.fail_open.is_none()) {
+            let (check, verdict) = (finding.check, finding.charge.verdict);
+            let is_crowded = check.holds() && finding.said() == Said::Denied;
+            let hold = match (check.asks(), check.meter.holds, check.counted) {
+                (false, ..) if is_crowded => Hold::Confirm,
+                (false, ..) => continue,
+                (true, Holds::Slot, _) => Hold::Slot,
+                (true, Holds::Reservation, _) => Hold::Response,
+                (true, _, Counted::Read) => until,
+                (true, ..) => Hold::Decision,
+            };
+            let limit = check.full_limit().map(|_| check.limit_in_units());
+            if let Some(counter) = check.counter(names) {
+                let limit = limit.unwrap_or(verdict.reading.limit);
+                let hits = claims.entry((counter, limit, hold)).or_default();
+                *hits = hits.saturating_add(check.weight().max(1));
             }
         }
         let claim = |((counter, limit, hold), hits)| Claim {
@@ -59,26 +108,36 @@ impl Batch {
     pub fn apply(&mut self, names: Names<'_>, rulings: &[(Claim, Ruling)]) {
         self.rulings.clear();
         for (at, check) in self.checks.iter_mut().enumerate() {
-            let counter = names(check).map(|name| (name, check.key));
-            check.is_exact = counter.is_some();
-            let own = rulings.iter().filter(|(c, _)| Some(c.counter) == counter);
-            let own = own.filter(|_| check.mode == Mode::Enforce && !check.is_passive());
+            check.is_exact = names(check).is_some();
+            let own = rulings.iter().filter(|_| check.is_enforced());
+            let own = own.filter(|(claim, _)| Some(claim.counter) == check.counter(names));
             self.rulings.extend(own.map(|(_, ruling)| (at, *ruling)));
         }
     }
 }
 
 /// Writes the owners' verdicts and readings over the local ones. `denied` is the request's outcome.
-pub(super) fn overrule(rulings: &[(usize, Ruling)], charges: &mut [Charge], denied: bool) {
+pub(super) fn overrule(
+    rulings: &[(usize, Ruling)],
+    checks: &[Check],
+    charges: &mut [Charge],
+    denied: bool,
+) {
     for (at, ruling) in rulings {
         let charge = &mut charges[*at];
         let local = charge.verdict.reading;
+        // An owner's reading is in units, and leaves out slots.
+        let is_plain = checks[*at].meter.is_plain();
         match *ruling {
             Ruling::Denied(verdict) if charge.verdict.outcome == Outcome::Allowed => {
-                charge.verdict = verdict;
+                let reset_ns = verdict.retry_after_ns;
+                charge.verdict = match is_plain {
+                    true => verdict,
+                    false => Verdict::denied(Reading { reset_ns, ..local }, reset_ns),
+                };
             }
             // The local reading may include later grants, and so give two requests one delay.
-            Ruling::Granted(before) if !denied => {
+            Ruling::Granted(before) if !denied && is_plain => {
                 charge.verdict.reading = Reading {
                     limit: local.limit,
                     remaining: before.remaining.saturating_sub(charge.hits),
@@ -97,13 +156,15 @@ pub(super) fn overrule(rulings: &[(usize, Ruling)], charges: &mut [Charge], deni
 /// Whether a decision at `now_ns` charged a counter.
 pub fn ending(counter: Counter, names: Names<'_>, summary: &Summary<'_>, now_ns: u64) -> Ending {
     let withheld = summary.denied && !summary.denied_by_quotas;
-    let mut own = summary.findings();
-    match own.any(|found| {
-        (names(found.check), found.check.key) == (Some(counter.0), counter.1)
-            && found.recorded_hits(withheld) > 0
-    }) {
-        true => Ending::Charged(now_ns),
-        false => Ending::Unused,
+    let mut own = summary
+        .findings()
+        .filter(|found| found.check.counter(names) == Some(counter));
+    match own.find(|found| found.recorded_hits(withheld) > 0) {
+        Some(found) if found.check.meter.holds == Holds::Reservation => {
+            Ending::Settled(now_ns, found.check.weight())
+        }
+        Some(_) => Ending::Charged(now_ns),
+        None => Ending::Unused,
     }
 }
 

@@ -57,6 +57,31 @@ impl<'b> Finding<'b> {
         }
     }
 
+    /// The limit, which the reading saturates to 32 bits.
+    #[doc(hidden)]
+    #[inline]
+    pub fn limit(self) -> u64 {
+        let saturated = self.charge.verdict.reading.limit.into();
+        self.check.full_limit().unwrap_or(saturated)
+    }
+
+    /// As [`Finding::recorded_hits`], with the weight of a slot instead if it holds one.
+    #[doc(hidden)]
+    #[inline]
+    pub fn weight(self, denied: bool) -> u32 {
+        match self.check.holds() && !denied {
+            true => self.check.weight(),
+            false => self.recorded_hits(denied),
+        }
+    }
+
+    /// Whether it is a refund of more than could be given back.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_short_refund(self) -> bool {
+        self.check.refund && self.charge.verdict.outcome == Outcome::Denied
+    }
+
     /// How long an allowed request waits under a token bucket that serves `undelayed` excess
     /// requests at once. Zero for other plans.
     #[inline]
@@ -73,7 +98,10 @@ impl<'b> Finding<'b> {
     #[inline]
     pub fn is_near_limit(self) -> bool {
         let reading = &self.charge.verdict.reading;
-        is_near(reading.used, reading.limit)
+        match u64::from(self.check.meter.unit) {
+            1 => is_near(reading.used, reading.limit),
+            unit => is_near(reading.used / unit, self.check.limit_in_units()),
+        }
     }
 
     /// The statistic that this finding increments.
@@ -94,8 +122,10 @@ impl<'b> Finding<'b> {
         if counter == Counter::Allowed && self.is_near_limit() {
             add(Counter::NearLimit, 1);
         }
-        if let hits @ 1.. = self.recorded_hits(denied) {
-            add(Counter::Hits, hits.into());
+        match self.recorded_hits(denied) {
+            0 => {}
+            _ if self.check.meter.unit > 1 => add(Counter::Hits, self.check.hits),
+            hits => add(Counter::Hits, hits.into()),
         }
     }
 

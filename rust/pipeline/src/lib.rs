@@ -12,7 +12,10 @@
 #![forbid(unsafe_code)]
 
 use gabion_admit::exact::Ruling;
-use gabion_rule::{Applies, Counted, FlagIdx, Key, KeyHasher, Mode, RuleIdx, RuleTable, Share};
+use gabion_rule::{
+    Applies, Counted, FlagIdx, Holds, Key, KeyHasher, Meter, Mode, RuleIdx, RuleTable, Share,
+};
+use gabion_table::in_flight::{Slot, Slots};
 use gabion_table::{Charge, Mem, Overdraft, Table};
 use smallvec::SmallVec;
 
@@ -21,6 +24,7 @@ mod descriptor;
 #[doc(hidden)]
 pub mod exact;
 mod finding;
+mod metered;
 mod prepared;
 mod reference;
 mod select;
@@ -59,6 +63,16 @@ pub trait Store {
     fn counters(&self, zone: u16) -> Option<&Table<Self::Mem>>;
     /// The check's [`RuleTable::legacy_key`]. Called only during an upgrade from release 0.1.
     fn legacy_key(&self, check: &Check) -> Option<Key>;
+    /// The slots in use. Checks that need them fail open if there are none.
+    #[doc(hidden)]
+    fn slots(&self) -> Option<&dyn Slots> {
+        None
+    }
+    /// Whether peers learn of a check's slots.
+    #[doc(hidden)]
+    fn is_shared(&self, _check: &Check) -> bool {
+        true
+    }
 }
 
 /// One rule that applies to a request.
@@ -81,8 +95,7 @@ pub struct Check {
     pub limit: Option<u32>,
     /// When the hits are counted.
     pub counted: Counted,
-    /// Whether the caller asked for hits back, which is not supported. Such a check cannot deny,
-    /// and the adapter gives it 0 hits, so that the counter is only read.
+    /// Whether the hits are given back instead of charged. Such a check cannot deny.
     pub refund: bool,
     /// Set if the hits are recorded even when the request is denied.
     pub overdraft: Option<Overdraft>,
@@ -90,6 +103,10 @@ pub struct Check {
     pub descriptor: usize,
     /// Set by [`Batch::apply`] if an owner decides, so that the shares of `paced` do not apply.
     is_exact: bool,
+    /// See [`Check::metered`].
+    meter: Meter,
+    /// The limit in hits if the rule has a meter that is not plain, and otherwise 0.
+    full_limit: u64,
 }
 
 impl Check {
@@ -109,7 +126,57 @@ impl Check {
             overdraft: None,
             descriptor: cost.descriptor,
             is_exact: false,
+            meter: Meter::PLAIN,
+            full_limit: 0,
         }
+    }
+
+    /// The same check for a rule with a [`RuleTable::meter`], and this limit in hits.
+    #[doc(hidden)]
+    #[inline]
+    pub fn metered(mut self, meter: Meter, full_limit: u64) -> Self {
+        (self.meter, self.full_limit) = (meter, full_limit);
+        match meter.holds {
+            Holds::Slot => self.hits = self.hits.min(1),
+            Holds::Reservation if !self.refund => self.counted = Counted::Read,
+            _ => {}
+        }
+        self
+    }
+
+    /// How its rule measures requests.
+    #[doc(hidden)]
+    #[inline]
+    pub fn meter(&self) -> &Meter {
+        &self.meter
+    }
+
+    /// Its limit in hits, unless the meter is plain.
+    #[doc(hidden)]
+    #[inline]
+    pub fn full_limit(&self) -> Option<u64> {
+        (self.full_limit > 0).then_some(self.full_limit)
+    }
+
+    /// Whether it holds a slot or a reservation while its request runs.
+    #[doc(hidden)]
+    #[inline]
+    pub fn holds(&self) -> bool {
+        self.meter.holds != Holds::Nothing && !self.is_passive()
+    }
+
+    /// Whether it reserves its hits.
+    #[doc(hidden)]
+    #[inline]
+    pub fn reserves(&self) -> bool {
+        self.holds() && self.meter.holds == Holds::Reservation
+    }
+
+    /// The charge that ends this reservation: `cost`, or else the estimate. spec: slt-8
+    #[doc(hidden)]
+    pub fn settled(mut self, cost: Option<u64>) -> Self {
+        (self.counted, self.hits) = (Counted::Late, cost.unwrap_or(self.hits));
+        self
     }
 
     /// Whether it cannot deny: it is a refund, or the response has been sent.
@@ -129,6 +196,13 @@ pub struct Batch {
     charges: SmallVec<[Charge; INLINE_CHECKS]>,
     /// The owners' rulings for the next decision, with the position of their check.
     rulings: Vec<(usize, Ruling)>,
+    /// Set by an adapter that releases [`Batch::slots`]. Otherwise decisions take none, and
+    /// charge the estimates of reservations at once.
+    #[doc(hidden)]
+    pub takes_slots: bool,
+    /// The slots that decisions have taken, until the adapter removes them.
+    #[doc(hidden)]
+    pub slots: SmallVec<[Slot; 8]>,
 }
 
 impl Batch {
@@ -137,8 +211,14 @@ impl Batch {
         Batch {
             checks: SmallVec::with_capacity(checks),
             charges: SmallVec::with_capacity(checks),
-            rulings: Vec::new(),
+            ..Batch::default()
         }
+    }
+
+    /// The checks that must be [settled](Check::settled) if the request is admitted.
+    #[doc(hidden)]
+    pub fn reservations(&self) -> impl Iterator<Item = Check> + '_ {
+        self.checks.iter().copied().filter(Check::reserves)
     }
 
     /// The result of each check, after a decision or a preview.

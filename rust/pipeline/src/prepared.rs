@@ -3,7 +3,7 @@
 
 use std::cmp::Reverse;
 
-use gabion_rule::{Applies, Counted, Key, Mode, Overdraft, RuleIdx, RuleTable, ValueHasher};
+use gabion_rule::{Applies, Counted, Key, Meter, Mode, Overdraft, RuleIdx, RuleTable, ValueHasher};
 use gabion_table::limits::CHARGES_MAX;
 use gabion_table::{Charge, Mem, Table};
 
@@ -32,7 +32,7 @@ impl Prepared {
         let fits = self.checks.is_empty() || self.zone == location.0;
         let enforced = table.rule(rule)?.mode == Mode::Enforce;
         let overdraws = table.extensions(rule).overdraft != Overdraft::Off;
-        let is_local = table.exact_name(rule).is_none();
+        let is_local = table.exact_name(rule).is_none() && table.meter(rule).is_none();
         if !fits || !enforced || overdraws || !is_local || self.checks.len() == CHARGES_MAX {
             return None;
         }
@@ -56,9 +56,9 @@ impl Prepared {
         self.zone
     }
 
-    /// As [`super::Batch::decide`]. Charges nothing and returns `None` if `key` returns `None` or
-    /// a token bucket is shared with release 0.1; the caller then uses a [`super::Batch`]. `ONE`
-    /// compiles the loops away, and gives `None` unless there is exactly one rule.
+    /// As [`super::Batch::decide`]. Charges nothing and returns `None` if `key` returns `None`, a
+    /// rule has refunds, or a token bucket is shared with release 0.1; the caller then uses a
+    /// [`super::Batch`]. `ONE` compiles the loops away, and gives `None` unless there is one rule.
     #[inline(always)]
     pub fn decide<const ONE: bool>(
         &mut self,
@@ -71,7 +71,7 @@ impl Prepared {
         let checks = Some(&mut *self.checks).filter(|checks| checks.len() == count)?;
         let charges = self.charges.get_mut(..count)?;
         for (at, hasher) in self.hashers.get_mut(..count)?.iter_mut().enumerate() {
-            if table.needs_legacy_key(checks[at].index) {
+            if table.needs_legacy_key(checks[at].index) || table.has_refunds(checks[at].index) {
                 return None;
             }
             let key = key(&checks[at], hasher)?;
@@ -87,6 +87,8 @@ impl Prepared {
                 counted: Counted::Now,
                 refund: false,
                 overdraft: None,
+                meter: Meter::PLAIN,
+                full_limit: 0,
                 ..*finding.check
             };
             record(Finding { check, ..finding }, denied);

@@ -29,7 +29,7 @@ impl ReferenceRule {
 
     /// Whether a descriptor is over this limit, outside `shadow_mode`.
     pub fn is_exceeded(&self, found: InOrder) -> bool {
-        (found.over || self.entry.zero) && !self.entry.shadow
+        (found.over || self.entry.zero && !found.is_refund) && !self.entry.shadow
     }
 }
 
@@ -41,6 +41,7 @@ pub struct InOrder {
     pub used: u64,
     /// Whether that is over the limit.
     pub over: bool,
+    is_refund: bool,
 }
 
 impl InOrder {
@@ -50,18 +51,23 @@ impl InOrder {
         let (own, reading) = (finding.check, finding.charge.verdict.reading);
         let (mut so_far, mut later) = (0u64, 0u64);
         for Finding { check, .. } in summary.findings() {
-            if (check.rule, check.key) == (own.rule, own.key) {
+            if (check.rule, check.key) == (own.rule, own.key) && !check.refund {
                 let is_later = check.descriptor > own.descriptor;
                 let sum = if is_later { &mut later } else { &mut so_far };
                 *sum = sum.saturating_add(check.hits);
             }
         }
         let used = match !summary.denied || summary.denied_by_quotas || own.overdraft.is_some() {
+            _ if own.refund => reading.used,
             true => reading.used.saturating_sub(later).max(so_far),
             false => reading.used.saturating_add(so_far),
         };
         let over = finding.said() != Said::Allowed && (later == 0 || used > reading.limit.into());
-        Self { used, over }
+        Self {
+            used,
+            over,
+            is_refund: own.refund,
+        }
     }
 }
 

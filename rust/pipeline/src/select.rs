@@ -2,7 +2,9 @@
 
 use std::net::IpAddr;
 
-use gabion_rule::{Applies, Aside, Context, Dropped, Entries, FlagStates, RuleIdx, Scan, Values};
+use gabion_rule::{
+    Applies, Aside, Context, Dropped, Entries, FlagStates, Meter, RuleIdx, RuleTable, Scan, Values,
+};
 use gabion_table::Overdraft;
 
 use super::{Batch, Check, Descriptor, Rules};
@@ -196,6 +198,16 @@ impl Batch {
         if overdraws && !cost.refund {
             check.overdraft = Some(Overdraft::AtLimit);
         }
+        if let Some(meter) = table.meter(rule) {
+            check = metered(check, table, *meter);
+        }
         self.checks.push(check);
     }
+}
+
+#[cold]
+fn metered(check: Check, table: &RuleTable, meter: Meter) -> Check {
+    let rule = &table.rules()[usize::from(check.rule)];
+    let units = check.limit.unwrap_or(rule.algorithm.limit());
+    check.metered(meter, rule.limit_in_hits(units, meter.unit))
 }

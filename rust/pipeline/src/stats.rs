@@ -28,7 +28,7 @@ pub enum Cause {
     KeyTooLong,
     /// Always 0: every rule that matches is charged. Kept for dashboards that name it.
     TooManyRules,
-    /// A descriptor that requests a refund; its counter is read but not charged.
+    /// A refund of more than could be given back.
     NegativeHits,
     /// A limit override that was ignored; the configured rules are used instead.
     OverrideIgnored,

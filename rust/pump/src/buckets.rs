@@ -14,7 +14,7 @@ use gabion_table::{DirtyRow, SubSpec};
 use crate::bases::Bases;
 use crate::counters::{Counters, LOCAL};
 use crate::limits::Tunables;
-use crate::replay::{order, rate_code, Entry, Replay, Replayed};
+use crate::replay::{cancel, order, rate_code, Entry, Replay, Replayed};
 
 /// After this many slots, which is at least a second, a slot's hits are assumed to have replicated.
 const SETTLED_SLOTS: u32 = 5;
@@ -57,6 +57,8 @@ pub(crate) struct Buckets {
     started_ns: u64,
     /// The records of the key being replayed. The buffer is reused between keys.
     history: Vec<Entry>,
+    /// The rules, of any algorithm, that have refunds.
+    pub(crate) refunded: BTreeSet<RuleIdx>,
 }
 
 impl Buckets {
@@ -82,6 +84,7 @@ impl Buckets {
             timers: BTreeSet::new(),
             timers_max: tunables.early_max,
             history: Vec::new(),
+            refunded: BTreeSet::new(),
             started_ns: 0,
         }
     }
@@ -215,6 +218,20 @@ impl Buckets {
         key: Key,
         own_row: bool,
     ) {
+        if self.refunded.contains(&rule) {
+            // Nothing shows whether a key counts hits or the refunds of another.
+            self.replay_key(m, rule, key.refunded(), false);
+        }
+        self.replay_key(m, rule, key, own_row);
+    }
+
+    fn replay_key<T: Counters + ?Sized>(
+        &mut self,
+        m: &mut Member<'_, T>,
+        rule: RuleIdx,
+        key: Key,
+        own_row: bool,
+    ) {
         let Some(&Bucket { plan, series, long }) =
             self.rules.get(&rule).filter(|_| key != RATE_RAISED)
         else {
@@ -225,7 +242,8 @@ impl Buckets {
             plan: &plan,
             now_ns,
         };
-        self.gather(m.node, rule, key, series.at(now_ns), now_ns);
+        let has_refunds = self.gather(m.node, rule, key, series.at(now_ns), now_ns);
+        let own_row = own_row && !has_refunds;
         let ours = |(slot, _): &Entry| (slot.width_ns, slot.rate) == (series.width_ns, series.rate);
         let mut debt = 0;
         if !self.history.iter().all(ours) {
@@ -235,6 +253,10 @@ impl Buckets {
         }
         let mut replayed = replay.run(self.history.iter());
         debt = debt.max(replayed.debt_ticks());
+        if has_refunds {
+            // Local hits that the history lacks come back when they are announced. spec: bud-7
+            m.table.lower_level(rule, key, debt, now_ns);
+        }
         let level = m.table.merge_level(rule, key, debt, now_ns);
         // spec: bkt-6
         let least_depth = plan.depth_ticks().min(plan.ticks(plan.epoch_ns()));
@@ -297,8 +319,8 @@ impl Buckets {
     }
 
     /// Collects a key's history in order. Records from a faster clock are deferred until they are
-    /// due.
-    fn gather(&mut self, node: &Node, rule: RuleIdx, key: Key, current: Slot, now_ns: u64) {
+    /// due. Returns whether refunds were subtracted.
+    fn gather(&mut self, node: &Node, rule: RuleIdx, key: Key, current: Slot, now_ns: u64) -> bool {
         self.history.clear();
         let mut early = false;
         node.each_record(rule, key, &mut |slot, record| {
@@ -313,6 +335,12 @@ impl Buckets {
         if early {
             self.wake(current.after_ns(1), rule, key);
         }
+        let mut refunds = Vec::new();
+        if self.refunded.contains(&rule) && !self.history.is_empty() {
+            let mut keep = |slot, record| refunds.push((slot, record));
+            node.each_record(rule, key.refunds(), &mut keep);
+        }
+        cancel(&mut self.history, refunds)
     }
 
     /// Writes a checkpoint before the slots that a debt depends on expire. spec: bkt-5

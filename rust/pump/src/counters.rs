@@ -7,8 +7,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use gabion_admit::{Crowd, Verdict};
-use gabion_rule::{CounterIdentity, Key, Mode, RuleIdx};
-use gabion_table::{Charge, DirtyRow, Forget, Level, Mem, Publish, Renewal, Table};
+use gabion_rule::{CounterIdentity, Key, RuleIdx};
+use gabion_table::{DirtyRow, Forget, Level, Mem, Publish, Renewal, Table};
 
 /// The identity that marks a rule given to [`crate::Pump::new`] as local: its counts are not
 /// replicated. spec: pmp-15
@@ -109,6 +109,14 @@ pub trait Counters {
         None
     }
 
+    /// Makes decisions on a rule allow for refunds.
+    #[doc(hidden)]
+    fn expect_refunds(&self, _rule: RuleIdx) {}
+
+    /// Lowers the debt of a token bucket.
+    #[doc(hidden)]
+    fn lower_level(&self, _rule: RuleIdx, _key: Key, _debt_ticks: u64, _now_ns: u64) {}
+
     /// The number that `set_rebuilds` last recorded.
     fn rebuilds(&self) -> u64 {
         0
@@ -176,10 +184,17 @@ macro_rules! delegate_by_rule {
 
         fn peek(&self, rule: RuleIdx, key: Key, ask: (u32, u32), now_ns: u64) -> Option<Verdict> {
             let (table, rule) = $route(self, rule)?;
-            let charge = Charge::new(rule, key, ask.0, Mode::Enforce, 0).with_limit(ask.1);
-            let mut charges = [charge.peeking().ignoring_shares(true)];
-            Table::denies(table, &mut charges, now_ns);
-            charges[0].fail_open.is_none().then_some(charges[0].verdict)
+            Table::net_verdict(table, rule, key, ask, now_ns)
+        }
+
+        fn expect_refunds(&self, rule: RuleIdx) {
+            $route(self, rule).inspect(|(table, rule)| Table::expect_refunds(table, *rule));
+        }
+
+        fn lower_level(&self, rule: RuleIdx, key: Key, debt_ticks: u64, now_ns: u64) {
+            if let Some((table, rule)) = $route(self, rule) {
+                Table::lower_level(table, rule, key, debt_ticks, now_ns);
+            }
         }
 
         fn clear_key(&self, rule: RuleIdx, key: Key) -> bool {

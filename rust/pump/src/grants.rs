@@ -1,14 +1,17 @@
-//! Runs the protocol of `pace: exact` over a member's table and node.
+//! Runs the protocol of `pace: exact` and of slots over a member's table and node.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use gabion_admit::exact::{Claim, Counter, Ending, Ruling, Timeout};
-use gabion_node::ownership::{ExactStatus, Ownership, Times};
+use gabion_admit::exact::{Claim, Counter, Ending, Lapse, Ruling, Timeout};
+use gabion_node::ownership::{Books, Event, ExactStatus, Ownership, Times};
 use gabion_node::{Node, Now};
+use gabion_wire::Message;
 
 use crate::buckets::Member;
 use crate::counters::Counters;
 use crate::pump::books::{Recent, TableBooks};
+use crate::slots::InFlight;
 use crate::Pump;
 
 /// How often peers are prompted to acknowledge the counts that a message waits for.
@@ -21,7 +24,7 @@ const PING_NS: u64 = 200_000_000;
 const STALL_NS: u64 = 250_000_000;
 
 /// What an adapter wants from the owners.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub enum Command {
     /// Sets the exact limiters, by their names on the wire, and how long requests wait.
     Configure(BTreeSet<u64>, Timeout),
@@ -33,6 +36,11 @@ pub enum Command {
     End(u64, usize, Ending),
     /// Reports the response to a request that any member admitted under `Hold::Report`.
     Report(Counter, Ending),
+    /// Sets the slots that are shared with peers.
+    Share(Option<InFlight>),
+    /// Under a new ticket, has a member end a lease at this cost. The ruling is
+    /// [`Ruling::Unasked`] if the lease was open.
+    Settle(u64, (u64, u64), Option<u64>),
 }
 
 /// A member's parked requests and grants. It outlives nodes and pumps.
@@ -41,6 +49,7 @@ pub struct Grants {
     ownership: Ownership,
     recent: Recent,
     rules: BTreeSet<u64>,
+    slots: Option<InFlight>,
     timeout: Timeout,
     commands: Vec<Command>,
     is_started: bool,
@@ -76,7 +85,7 @@ impl Grants {
         has_peer_set: bool,
         now: Now,
     ) -> Vec<(u64, Vec<Ruling>)> {
-        if self.rules.is_empty() && self.commands.is_empty() {
+        if !self.is_enabled() && self.commands.is_empty() {
             return Vec::new();
         }
         // Others may have taken over its keys, so it must hear from all of them again. spec: exa-3
@@ -91,22 +100,29 @@ impl Grants {
             round_trip_ns: node.channel_round_trip_ns(),
             timeout: self.timeout,
         };
-        let (ownership, recent) = (&mut self.ownership, &mut self.recent);
-        let m = Member { table, node, now };
-        let books = &mut TableBooks { pump, recent, m };
+        let (table_of_slots, m) = (self.slots.as_ref(), Member { table, node, now });
+        let slots = table_of_slots.map(|slots| Arc::clone(&slots.table));
+        let mut recent = std::mem::take(&mut self.recent);
+        let books = &mut TableBooks {
+            pump,
+            recent: &mut recent,
+            slots: slots.as_deref(),
+            m,
+        };
+        let mut rulings = Vec::new();
         while let Some(event) = books.m.node.poll_channels() {
-            ownership.handle(event, books, times);
+            rulings.extend(self.on_event(event, now));
+            self.ownership.handle(event, books, times);
         }
         let is_ready = self.is_ready && !self.is_leaving;
-        ownership.set_ready(is_ready, books.m.node.is_opening_channels());
-        for command in self.commands.drain(..) {
-            match command {
-                Command::Configure(..) => {}
-                Command::Ask(ticket, claims) => ownership.ask(ticket, claims, books, times),
-                Command::Hold(ticket, claims) => ownership.hold(ticket, &claims, books, times),
-                Command::End(ticket, at, how) => ownership.end((ticket, at), how, books, times),
-                Command::Report(counter, how) => ownership.report(counter, how, books, times),
-            }
+        (self.ownership).set_ready(is_ready, books.m.node.is_opening_channels());
+        for command in std::mem::take(&mut self.commands) {
+            rulings.extend(self.execute(command, books, times));
+        }
+        let ownership = &mut self.ownership;
+        if let Some(slots) = &mut self.slots {
+            let ids = slots.poll(books.m.node.peers_up() + 1, now.mono_ns);
+            ownership.publish(&ids, books);
         }
         let messages = ownership.advance(books, times);
         books.expire();
@@ -129,7 +145,53 @@ impl Grants {
             };
             self.prompt_ns = node.release_deferred(is_due).then_some(next_ns);
         }
-        ownership.take_rulings()
+        rulings.extend(ownership.take_rulings());
+        self.recent = recent;
+        rulings
+    }
+
+    fn is_enabled(&self) -> bool {
+        !self.rules.is_empty() || self.slots.is_some()
+    }
+
+    /// Handles the messages about leases. Returns the ruling on a [`Command::Settle`].
+    fn on_event(&mut self, event: Event, now: Now) -> Option<(u64, Vec<Ruling>)> {
+        match event {
+            Event::Message(_, Message::Gauge { .. }) => {
+                self.slots.as_mut()?.note_activity(now.mono_ns);
+            }
+            Event::Message(from, Message::Settle { id, lease, cost }) => {
+                let leases = self.slots.as_ref().and_then(|slots| slots.leases.as_ref());
+                let was_known = leases.is_some_and(|leases| leases.settle(lease, cost));
+                (self.ownership).send(from, Message::Settled { id, was_known });
+            }
+            Event::Message(_, Message::Settled { id, was_known }) => {
+                return Some(settled(id, was_known));
+            }
+            _ => {}
+        }
+        None
+    }
+
+    fn execute(
+        &mut self,
+        command: Command,
+        books: &mut dyn Books,
+        times: Times,
+    ) -> Option<(u64, Vec<Ruling>)> {
+        let ownership = &mut self.ownership;
+        match command {
+            Command::Configure(..) | Command::Share(_) => {}
+            Command::Ask(ticket, claims) => ownership.ask(ticket, claims, books, times),
+            Command::Hold(ticket, claims) => ownership.hold(ticket, &claims, books, times),
+            Command::End(ticket, at, how) => ownership.end((ticket, at), how, books, times),
+            Command::Report(counter, how) => ownership.report(counter, how, books, times),
+            Command::Settle(id, (member, lease), cost) => {
+                let is_sent = ownership.send(member, Message::Settle { id, lease, cost });
+                return (!is_sent).then(|| settled(id, false));
+            }
+        }
+        None
     }
 
     fn configure(&mut self, node: &mut Node) {
@@ -137,11 +199,14 @@ impl Grants {
             if let Command::Configure(rules, timeout) = command {
                 self.is_started &= *rules == self.rules;
                 (self.rules, self.timeout) = (rules.clone(), *timeout);
+            } else if let Command::Share(slots) = command {
+                self.is_started &= slots.is_some() == self.slots.is_some();
+                self.slots.clone_from(slots);
             }
         }
         if !self.is_started || self.ownership.me() != node.member_id() {
             self.ownership.restart(node.member_id(), self.rules.clone());
-            node.reset_channels(!self.rules.is_empty());
+            node.reset_channels(self.is_enabled());
             (self.recent, self.is_started) = (Recent::default(), true);
         }
     }
@@ -149,9 +214,10 @@ impl Grants {
     /// The monotonic time at which a turn is due even if nothing else happens.
     pub fn deadline_ns(&self, node: &Node) -> Option<u64> {
         let now = node.has_channel_events().then_some(0);
-        let deadlines = [now, self.ownership.deadline_ns(), self.prompt_ns];
+        let poll_ns = (self.slots.as_ref()).and_then(|slots| slots.deadline_ns(self.turned_ns));
+        let deadlines = [now, self.ownership.deadline_ns(), self.prompt_ns, poll_ns];
         let soonest_ns = deadlines.into_iter().flatten().min();
-        soonest_ns.filter(|_| !self.rules.is_empty())
+        soonest_ns.filter(|_| self.is_enabled())
     }
 
     /// Whether every request has ended, every grant has returned and no message is deferred.
@@ -160,16 +226,25 @@ impl Grants {
     }
 
     /// Whether no peer can still be asking this member, after [`Grants::leave`], and no grant
-    /// awaits a report. It would return early if this member stopped.
+    /// or lease awaits a report. It would return early if this member stopped.
     pub fn has_left(&self) -> bool {
-        self.rules.is_empty() || !self.ownership.is_named() && !self.ownership.awaits_reports()
+        let leases = self.slots.as_ref().and_then(|slots| slots.leases.as_ref());
+        let awaits = self.ownership.awaits_reports() || leases.is_some_and(|all| !all.is_empty());
+        !self.is_enabled() || !self.ownership.is_named() && !awaits
     }
 
     /// Which rules are exact at present, and who owns their keys.
     pub fn status(&self, node: &Node, now: Now) -> ExactStatus {
-        match self.rules.is_empty() {
-            true => ExactStatus::default(),
-            false => node.exact_status(&self.ownership, now),
+        match self.is_enabled() {
+            true => node.exact_status(&self.ownership, now),
+            false => ExactStatus::default(),
         }
+    }
+}
+
+fn settled(ticket: u64, was_known: bool) -> (u64, Vec<Ruling>) {
+    match was_known {
+        true => (ticket, vec![Ruling::Unasked]),
+        false => (ticket, vec![Ruling::Local(Lapse::NoOwner)]),
     }
 }

@@ -21,9 +21,12 @@ mod pump;
 mod replay;
 mod rewind;
 mod shares;
+mod slots;
 
 pub use counters::{Counters, Joined, LOCAL};
 #[doc(hidden)]
 pub use grants::{Command, Grants};
 pub use limits::Tunables;
 pub use pump::{Pump, PumpStats, Turn};
+#[doc(hidden)]
+pub use slots::{InFlight, Leases};

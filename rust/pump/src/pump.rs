@@ -313,6 +313,19 @@ impl Pump {
         });
     }
 
+    /// Notes that a rule has refunds, which its mark shows. spec: bud-6
+    #[cold]
+    fn expect_refunds<T: Counters + ?Sized>(&mut self, table: &T, rule: RuleIdx) {
+        table.expect_refunds(rule);
+        let is_bucket = |plan: &RulePlan| plan.plan.as_bucket().is_some();
+        if self.buckets.refunded.insert(rule)
+            && self.rules.get(usize::from(rule)).is_some_and(is_bucket)
+        {
+            // A refund may have arrived before the mark.
+            self.rewind.restart(self.scrub.rows_total);
+        }
+    }
+
     /// Absorbs each row, and returns how many had counts that were new to the node.
     fn absorb_all<T: Counters + ?Sized>(
         &mut self,
@@ -338,6 +351,9 @@ impl Pump {
         let change = self.seen.visit(row.rule, row.row, row.generation, row.key);
         if rule.is_local() {
             return false;
+        }
+        if row.key == Key::REFUND_MARK {
+            self.expect_refunds(table, row.rule);
         }
         let claimed = change == RowChange::Changed
             || change == RowChange::First && self.scrub.first_pass_done;

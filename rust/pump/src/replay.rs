@@ -41,6 +41,30 @@ pub(crate) fn order(&(slot, record): &Entry) -> u64 {
     }
 }
 
+/// Subtracts refunds from a sorted history: each cancels the latest hits up to its own slot, and
+/// lowers the checkpoints that include those. Returns whether there were any. spec: bud-7
+pub(crate) fn cancel(history: &mut [Entry], mut refunds: Vec<Entry>) -> bool {
+    refunds.retain(|(_, record)| matches!(record, Record::Hits { .. }));
+    refunds.sort_unstable_by_key(order);
+    for (refunded_in, refund) in &refunds {
+        let Record::Hits { hits: mut left, .. } = *refund else {
+            continue;
+        };
+        let earlier = |(slot, _): &&mut Entry| slot.start_ns < refunded_in.after_ns(1);
+        for (_, record) in history.iter_mut().rev().filter(earlier) {
+            match record {
+                Record::Hits { hits, .. } => {
+                    (*hits, left) = (hits.saturating_sub(left), left.saturating_sub(*hits));
+                }
+                Record::Checkpoint(debt) => {
+                    *debt = debt.saturating_sub(u64::from(left) << TICK_SHIFT_MAX);
+                }
+            }
+        }
+    }
+    !refunds.is_empty()
+}
+
 /// A bucket at one moment. Times are in its ticks, counted from that moment.
 pub(crate) struct Replay<'p> {
     pub(crate) plan: &'p GcraPlan,

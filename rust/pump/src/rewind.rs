@@ -29,6 +29,11 @@ impl Rewind {
         }
     }
 
+    /// Starts a pass without a step, which replays every token bucket.
+    pub(crate) fn restart(&mut self, rows: u64) {
+        self.unvisited = 0..usize::try_from(rows).unwrap_or(usize::MAX);
+    }
+
     /// Whether some rows may still be on the old clock.
     pub(crate) fn is_running(&self) -> bool {
         self.by_ns > 0

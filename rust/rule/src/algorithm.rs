@@ -39,7 +39,7 @@ impl Sliding {
 pub enum Algorithm {
     /// At most `limit` hits in `window_ns`. The window is fixed when `bucket_ns == window_ns`.
     Window {
-        /// Hits, at least 1.
+        /// Hits, at least 1; in [`crate::Rule::unit`]s if the rule has a limit beyond 32 bits.
         limit: u32,
         /// The length of the window, in ns.
         window_ns: u64,
@@ -159,8 +159,8 @@ impl Algorithm {
         }
     }
 
-    /// The tag and the numbers that go into the identity of a rule's counters. Tag 5 is reserved:
-    /// `identity` uses it for the key order of a path. A token bucket's rate and burst enter only
+    /// The tag and the numbers that go into the identity of a rule's counters. Tags 5 and 6 are
+    /// taken by the key order of a path and by a unit. A token bucket's rate and burst enter only
     /// through its epoch, and not at all without `with_epoch`.
     // spec: rule-11, bkt-1
     pub(crate) fn identity_fields(&self, with_epoch: bool) -> (u8, Vec<u64>) {
@@ -218,13 +218,13 @@ impl Algorithm {
     }
 
     /// Writes the settings that follow the rate in a rule's one-line description.
-    pub(crate) fn write_settings(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    pub(crate) fn write_settings(&self, f: &mut fmt::Formatter<'_>, limit: u64) -> fmt::Result {
         match *self {
             Algorithm::Window {
-                limit,
                 window_ns,
                 bucket_ns,
                 sliding,
+                ..
             } => {
                 write!(f, " window={}", DurationText(window_ns))?;
                 if bucket_ns != window_ns || sliding != Sliding::Live {

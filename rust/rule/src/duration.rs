@@ -1,12 +1,12 @@
 //! Parses and prints durations such as `30s`, `2h30m` and `500ms`.
 //!
 //! A unit is required and nothing is rounded, so a printed duration parses to the same value.
-//! The exception is `calendar_month`, which parses only for the `window` and `bucket` settings.
+//! The exceptions are the named windows, which parse only for the `window` and `bucket` settings.
 
 use std::fmt;
 
 use crate::error::RuleError;
-use crate::limits::CALENDAR_MONTH_NS;
+use crate::limits::{CALENDAR_MONTH_NS, IN_FLIGHT_NS};
 use crate::scalar::Decimal;
 
 /// Units from long to short with their length in nanoseconds.
@@ -23,6 +23,12 @@ const UNITS: [(&str, u64); 8] = [
 ];
 
 pub(crate) const CALENDAR_MONTH: &str = "calendar_month";
+/// The window of a `concurrency` rule, in its [`crate::RuleSpec`].
+pub(crate) const IN_FLIGHT: &str = "in_flight";
+const NAMED: [(&str, u64); 2] = [
+    (CALENDAR_MONTH, CALENDAR_MONTH_NS),
+    (IN_FLIGHT, IN_FLIGHT_NS),
+];
 
 const HINT: &str = "a duration like 500ms, 30s or 2h30m";
 
@@ -54,8 +60,9 @@ pub(crate) fn unit_ns(name: &str) -> Option<u64> {
 /// [`RuleError::Malformed`] if the text does not follow the grammar, and [`RuleError::OutOfRange`]
 /// if the result overflows a `u64`.
 pub fn parse_duration_ns(setting: &'static str, text: &str) -> Result<u64, RuleError> {
-    if text == CALENDAR_MONTH && matches!(setting, "window" | "bucket") {
-        return Ok(CALENDAR_MONTH_NS);
+    let named = NAMED.into_iter().find(|(name, _)| *name == text);
+    if let (Some((_, ns)), "window" | "bucket") = (named, setting) {
+        return Ok(ns);
     }
     let malformed = |why: String| RuleError::Malformed {
         setting,
@@ -116,8 +123,8 @@ impl fmt::Display for DurationText {
         if self.0 == 0 {
             return f.write_str("0s");
         }
-        if self.0 == CALENDAR_MONTH_NS {
-            return f.write_str(CALENDAR_MONTH);
+        if let Some((name, _)) = NAMED.into_iter().find(|(_, ns)| *ns == self.0) {
+            return f.write_str(name);
         }
         let mut rest = self.0;
         for (name, ns) in UNITS {

@@ -122,10 +122,10 @@ pub enum RuleError {
         /// Shortest window that holds one hit.
         least: String,
     },
-    /// The limit of the window does not fit 32 bits.
+    /// The limit of the window is too large.
     #[error(
-        "{rate} over {window} is {limit} hits, more than 4294967295; write a shorter window, or \
-         burst= instead of a window"
+        "{rate} over {window} is {limit} hits, more than 200000000000000000; write a lower rate or \
+         a shorter window"
     )]
     LimitTooLarge {
         /// The rate as written.

@@ -26,6 +26,10 @@ pub struct Extensions {
     pub metadata: Option<String>,
     /// Whether the rule has `pace: exact`. Its [`Rule::pace`] is then the fallback, `fast`.
     pub exact: bool,
+    /// Whether a request's hits are an estimate, which is held until its real cost is known.
+    pub reserve: bool,
+    /// How long gabiond keeps a slot or a reservation that is not released.
+    pub expiry_ns: Option<u64>,
 }
 
 impl Extensions {
@@ -37,6 +41,8 @@ impl Extensions {
         reference: None,
         metadata: None,
         exact: false,
+        reserve: false,
+        expiry_ns: None,
     };
 
     /// Checks that these options fit `rule`.
@@ -62,7 +68,31 @@ impl Extensions {
         if self.delay.is_some() {
             rule.algorithm.check_option("delay")?;
         }
-        Ok(())
+        self.check_holds(rule)
+    }
+
+    /// Checks the options that go with `concurrency` and `reserve`.
+    fn check_holds(&self, rule: &Rule) -> Result<(), RuleError> {
+        let is_slot = rule.is_concurrency();
+        let first = if is_slot { "concurrency" } else { "reserve" };
+        let late = "it sets when a request is charged, and this rule does that itself; remove it";
+        let (second, why) = match () {
+            () if !is_slot && !self.reserve && self.expiry_ns.is_some() => {
+                let hint = "concurrency or reserve: true, without which nothing is held";
+                let setting = "expiry";
+                return Err(RuleError::Missing { setting, hint });
+            }
+            () if !is_slot && !self.reserve => return Ok(()),
+            () if rule.pace != Pace::Fast => ("pace", "slots have no shares; use fast or exact"),
+            () if rule.charge.is_some() => ("charge", late),
+            () if self.overdraft != Overdraft::Off => ("overdraft", late),
+            () if is_slot && self.reserve => ("reserve", "a reservation needs a rate; remove one"),
+            () if is_slot && rule.cardinality.is_some() => {
+                ("cardinality", "a key takes memory only while it is in use")
+            }
+            () => return Ok(()),
+        };
+        Err(RuleError::Conflict { first, second, why })
     }
 
     /// The rule's `pace` as written in a configuration.

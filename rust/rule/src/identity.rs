@@ -153,6 +153,10 @@ fn encode_identity(rule: &Rule, with_epoch: bool) -> Encoder {
     out.byte(tag);
     numbers.into_iter().for_each(|number| out.number(number));
     encode_order(rule, &mut out);
+    if let unit @ 2.. = rule.unit() {
+        out.byte(6);
+        out.number(unit.into());
+    }
     out
 }
 
@@ -261,14 +265,16 @@ fn encode_optional(rule: &Rule, out: &mut Encoder) {
     }
 }
 
-/// The digest of a rule with its extensions, of which only `overdraft: true` changes it.
+/// The digest of a rule with its extensions, of which `overdraft: true` and `reserve` change it.
 pub(crate) fn extended_digest(rule: &Rule, extensions: &Extensions) -> LimitDigest {
-    if extensions.overdraft != Overdraft::On {
-        return rule.digest();
-    }
+    let option: &[u8] = match extensions.overdraft {
+        Overdraft::On => b"overdraft",
+        _ if extensions.reserve => b"reserve",
+        _ => return rule.digest(),
+    };
     let mut out = Encoder::new(DIGEST_KEY);
     out.number(rule.digest().0);
-    out.text(b"overdraft");
+    out.text(option);
     LimitDigest(out.0.finish128().h1)
 }
 

@@ -15,6 +15,8 @@ use crate::identity::{flag_identity, CounterIdentity};
 use crate::override_unit::OverrideUnit;
 
 const HALF: u64 = (1 << 48) - 1;
+/// What [`Key::refunds`] adds to the halves of a key.
+const REFUNDS: (u64, u64) = (0x9e37_79b9_7f4b, 0xc2b2_ae3d_27d5);
 /// The fixed key for deriving a secret from a cluster id. Anyone can compute that secret.
 const CLUSTER_KEY: &[u8; 16] = b"gabion cluster 1";
 
@@ -34,6 +36,35 @@ impl Key {
             a: a & HALF,
             b: b & HALF,
         }
+    }
+
+    /// The key under which a rule counts that it has refunds. spec: bud-6
+    #[doc(hidden)]
+    pub const REFUND_MARK: Key = Key {
+        a: 0,
+        b: 0x7265_6675_6e64,
+    };
+
+    /// The key under which this key's refunds are counted. spec: bud-5
+    #[doc(hidden)]
+    pub fn refunds(self) -> Key {
+        Key::new(self.a + REFUNDS.0, self.b + REFUNDS.1)
+    }
+
+    /// The inverse of [`Key::refunds`].
+    #[doc(hidden)]
+    pub fn refunded(self) -> Key {
+        Key::new(
+            self.a.wrapping_sub(REFUNDS.0),
+            self.b.wrapping_sub(REFUNDS.1),
+        )
+    }
+
+    /// The shorter name under which its slots are counted. spec: slt-2
+    #[doc(hidden)]
+    #[inline]
+    pub fn slot_id(self) -> u64 {
+        self.a ^ self.b << 16
     }
 
     /// The wire form: both halves, little endian, six bytes each.

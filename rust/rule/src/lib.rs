@@ -34,6 +34,7 @@ pub mod limits;
 mod log_line;
 mod lookalikes;
 mod matches;
+mod meter;
 mod notice;
 pub mod options;
 mod overdraft;
@@ -66,6 +67,8 @@ pub use key::{Key, KeyHasher, ValueHasher};
 pub use limits::MAX_MATCHED_RULES;
 pub use log_line::{LogLine, LogValues};
 pub use matches::{MatchReport, Matches};
+#[doc(hidden)]
+pub use meter::{Holds, Meter};
 pub use overdraft::Overdraft;
 pub use override_unit::OverrideUnit;
 pub use pace::Pace;

@@ -24,6 +24,8 @@ pub const MIN_BUCKET_NS: u64 = 1_000_000;
 pub const MAX_WINDOW_NS: u64 = 400 * 86_400 * 1_000_000_000;
 /// A sentinel window length that means calendar months in UTC: 1 ns less than their mean length.
 pub const CALENDAR_MONTH_NS: u64 = 2_629_746_000_000_000 - 1;
+/// A sentinel window length that makes the limit one on requests in flight.
+pub(crate) const IN_FLIGHT_NS: u64 = 1_000_000_007;
 /// Fastest rate of a token bucket, in hits per second.
 pub const MAX_HITS_PER_SECOND: u64 = u32::MAX as u64;
 /// Shortest replication epoch of a token bucket.

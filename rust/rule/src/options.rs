@@ -3,7 +3,7 @@
 //!
 //! A new option takes a row here and a field in [`Extensions`].
 
-use crate::duration::{shorten, DurationText};
+use crate::duration::{parse_duration_ns, shorten, DurationText, IN_FLIGHT};
 use crate::error::{Notice, RuleError};
 use crate::extensions::Extensions;
 use crate::limits::DEFAULT_ERROR_BUDGET_PPM;
@@ -12,6 +12,7 @@ use crate::policy::print::{self, scalar};
 use crate::rate::{parse_ppm, Rate};
 use crate::reference::{drop_native_notices, parse_metadata};
 use crate::rule::Rule;
+use crate::scalar::parse_bool;
 use crate::spec::RuleSpec;
 
 /// Gives a value of an option as YAML, or `None` if the rule has none.
@@ -34,6 +35,8 @@ pub struct RuleOption {
 pub(crate) enum Input {
     Spec(fn(&mut RuleSpec) -> &mut Option<String>),
     Extension(Parse),
+    /// The option stands for several settings of the spec.
+    Shorthand(fn(&mut RuleSpec, &str) -> Result<(), RuleError>),
     /// The option is not a plain scalar, and has its own reader.
     Structured,
 }
@@ -47,14 +50,21 @@ pub static OPTIONS: &[RuleOption] = &[
     spec("match", |s| &mut s.matching, |r, _| text(r.matching.word()))
         .or(|_, _| text("all")).yaml_only(),
     // A disabled rule keeps its rate, which gives its window and so its counters.
-    spec("rate", |s| &mut s.rate, |r, _| text(r.rate))
+    spec("rate", |s| &mut s.rate, |r, _| text(r.rate).filter(|_| !r.is_concurrency()))
         .or(|r, _| text(Rate::UNUSED).filter(|_| !r.mode.counts())),
     spec("window", |s| &mut s.window, window).or(|r, _| text(DurationText(r.rate.unit_ns()))),
-    spec("bucket", |s| &mut s.bucket, |r, _| text(DurationText(r.algorithm.bucket_ns()?)))
+    spec("bucket", |s| &mut s.bucket,
+        |r, e| window(r, e).and(text(DurationText(r.algorithm.bucket_ns()?))))
         .or(window),
     spec("sliding", |s| &mut s.sliding, |r, _| text(r.algorithm.sliding()?.word()))
         .or(|_, _| text("live")),
     spec("burst", |s| &mut s.burst, |r, _| text(r.algorithm.burst()?)),
+    option("concurrency", Input::Shorthand(concurrency),
+        |r, _| r.is_concurrency().then(|| r.algorithm.limit().to_string())),
+    extension("reserve", |e, t| switch("reserve", t).map(|on| e.reserve = on),
+        |_, e| Some(e.reserve.to_string())).or(FALSE),
+    extension("expiry", |e, t| expiry(t).map(|ns| e.expiry_ns = Some(ns)),
+        |_, e| text(DurationText(e.expiry_ns?))).yaml_only(),
     extension("delay", |e, t| count("delay", t).map(|n| e.delay = Some(n)), |_, e| text(e.delay?)),
     spec("cardinality", |s| &mut s.cardinality, |r, _| text(r.cardinality?)),
     spec("mode", |s| &mut s.mode, |r, _| text(r.mode_word())).or(|_, _| text("enforce")),
@@ -75,7 +85,7 @@ pub static OPTIONS: &[RuleOption] = &[
     structured("metric_values", |r, _| print::names(&r.metric_values)),
     structured("only_if", |r, _| print::conditions(&r.only_if)),
     structured("except_if", |r, _| print::conditions(&r.except_if)),
-    structured("tiers", |r, _| r.tiers.as_ref().map(print::tiers)),
+    structured("tiers", |r, _| r.tiers_spec().as_ref().map(print::tiers)),
     structured("charge", |r, _| r.charge.as_ref().map(print::charge)),
     structured("log", |r, _| r.log.as_ref().map(print::log)),
     structured("raw_body", |r, _| text(r.denial.as_ref()?.body.as_ref()?)),
@@ -194,6 +204,7 @@ impl Draft {
         match option.input {
             Input::Spec(field) => *field(&mut self.spec) = Some(text.to_owned()),
             Input::Extension(parse) => self.errors.extend(parse(&mut self.extensions, text).err()),
+            Input::Shorthand(set) => self.errors.extend(set(&mut self.spec, text).err()),
             Input::Structured => {}
         }
         let budget = self.spec.error_budget.as_deref().map(parse_ppm);
@@ -237,7 +248,58 @@ fn text(value: impl ToString) -> Option<String> {
 }
 
 fn window(rule: &Rule, _: &Extensions) -> Option<String> {
-    text(DurationText(rule.algorithm.window_ns()?))
+    text(DurationText(rule.algorithm.window_ns()?)).filter(|_| !rule.is_concurrency())
+}
+
+/// Replaces the settings of a rate, which have been read by now. spec: slt-1
+fn concurrency(spec: &mut RuleSpec, text: &str) -> Result<(), RuleError> {
+    let slots = text.trim().parse().ok().filter(|slots: &u32| *slots > 0);
+    let others = [
+        (
+            "rate",
+            spec.rate.replace(format!("{}r/s", slots.unwrap_or(1))),
+        ),
+        ("window", spec.window.replace(IN_FLIGHT.to_owned())),
+        ("bucket", spec.bucket.take()),
+        ("sliding", spec.sliding.take()),
+        ("burst", spec.burst.take()),
+    ];
+    match others.into_iter().find(|(_, given)| given.is_some()) {
+        Some((second, _)) => Err(RuleError::Conflict {
+            first: "concurrency",
+            second,
+            why: "a rule limits either a rate or the requests in flight; write two rules",
+        }),
+        None => slots.map(drop).ok_or_else(|| not_slots(text)),
+    }
+}
+
+pub(crate) fn not_slots(text: &str) -> RuleError {
+    RuleError::Malformed {
+        setting: "concurrency",
+        text: shorten(text),
+        why: "it is not a number of requests in flight".to_owned(),
+        hint: "a whole number from 1",
+    }
+}
+
+fn switch(setting: &'static str, text: &str) -> Result<bool, RuleError> {
+    parse_bool(text).ok_or_else(|| RuleError::Malformed {
+        setting,
+        text: shorten(text),
+        why: "the estimate is the request's number of hits, not a setting".to_owned(),
+        hint: "true or false",
+    })
+}
+
+fn expiry(text: &str) -> Result<u64, RuleError> {
+    const RANGE_NS: std::ops::RangeInclusive<u64> = 100_000_000..=7 * 86_400_000_000_000;
+    let ns = Some(parse_duration_ns("expiry", text)?).filter(|ns| RANGE_NS.contains(ns));
+    ns.ok_or_else(|| RuleError::OutOfRange {
+        setting: "expiry",
+        text: shorten(text),
+        why: "it is 100ms to 1w".to_owned(),
+    })
 }
 
 fn flag(rule: &Rule, key: &str) -> Option<String> {

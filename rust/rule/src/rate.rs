@@ -156,19 +156,24 @@ fn split_rate(text: &str) -> Option<(&str, &str)> {
         .or_else(abbreviated)
 }
 
-/// Parses `100`, `0.5r`, `100 requests` or `2.5k`.
+/// Parses `100`, `0.5r`, `100 requests`, `2.5k`, `30G tokens` or `5TB`.
 fn parse_count(text: &str) -> Option<Decimal> {
-    const NOUNS: [&str; 8] = ["", "r", "req", "reqs", "request", "requests", "hit", "hits"];
+    const NOUNS: &str = "r req reqs request requests hit hits token tokens byte bytes";
+    const PREFIXES: [(char, u32); 5] = [('k', 3), ('K', 3), ('M', 6), ('G', 9), ('T', 12)];
     let (mut count, mut noun) = Decimal::split(text)?;
-    if let Some(rest) = noun.strip_prefix(['k', 'K']) {
-        let cancelled = count.scale.min(1_000);
-        count.digits = count.digits.saturating_mul(1_000 / cancelled);
+    let is_noun = |word: &str| {
+        let word = word.trim().to_ascii_lowercase();
+        word.is_empty() || NOUNS.split(' ').any(|noun| noun == word)
+    };
+    let prefix = |&(letter, power): &(char, u32)| Some((noun.strip_prefix(letter)?, power));
+    if let Some((rest, power)) = PREFIXES.iter().find_map(prefix).filter(|_| !is_noun(noun)) {
+        let cancelled = count.scale.min(10u128.pow(power));
+        count.digits = count.digits.saturating_mul(10u128.pow(power) / cancelled);
         count.scale /= cancelled;
-        noun = rest;
+        // A `B` by itself could mean billions.
+        noun = if rest.trim() == "B" { "" } else { rest };
     }
-    NOUNS
-        .contains(&noun.trim().to_ascii_lowercase().as_str())
-        .then_some(count)
+    is_noun(noun).then_some(count)
 }
 
 /// Checks that the period of a rate can serve as its window.

@@ -315,9 +315,11 @@ impl fmt::Display for Rule {
         }
         f.write_str("]")?;
         // These modes do not use their rate.
-        if !matches!(self.mode, Mode::DenyAll | Mode::Unlimited) {
+        if self.is_concurrency() {
+            write!(f, " concurrency={}", self.algorithm.limit())?;
+        } else if !matches!(self.mode, Mode::DenyAll | Mode::Unlimited) {
             write!(f, " rate={}", self.rate)?;
-            self.algorithm.write_settings(f)?;
+            self.algorithm.write_settings(f, self.full_limit())?;
         }
         if let Some(cardinality) = self.cardinality {
             write!(f, " cardinality={cardinality}")?;
@@ -346,12 +348,9 @@ impl fmt::Display for Rule {
 }
 
 impl Rule {
-    /// The limit to report: the algorithm's, or 0 if the rule denies everything.
+    /// [`Rule::full_limit`], saturated.
     pub fn reported_limit(&self) -> u32 {
-        match self.mode {
-            Mode::DenyAll => 0,
-            _ => self.algorithm.limit(),
-        }
+        u32::try_from(self.full_limit()).unwrap_or(u32::MAX)
     }
 
     /// Writes the settings that most rules do not have.
@@ -362,10 +361,10 @@ impl Rule {
         if !self.except_if.is_empty() {
             write!(f, " except_if({})", Shown(&self.except_if))?;
         }
-        if let Some(tiers) = &self.tiers {
-            write!(f, " tiers({}:", String::from_utf8_lossy(tiers.by()))?;
-            for tier in tiers.all() {
-                write!(f, " {}={}", String::from_utf8_lossy(&tier.value), tier.rate)?;
+        if let Some(tiers) = self.tiers_spec() {
+            write!(f, " tiers({}:", String::from_utf8_lossy(&tiers.by))?;
+            for (value, rate) in &tiers.rates {
+                write!(f, " {}={rate}", String::from_utf8_lossy(value))?;
             }
             f.write_str(")")?;
         }

@@ -13,13 +13,14 @@ use crate::limits::{
     MAX_WINDOW_NS, MIN_BUCKET_NS,
 };
 use crate::log_line::LogLine;
+use crate::meter::{limit_of, unit_for};
 use crate::pace::{check_pace, pace_of, Pace};
 use crate::rate::{bounded_period, parse_ppm, Rate};
 use crate::rule::{Algorithm, Fallback, Matching, Mode, Rule, Sliding, ValuePattern, QUOTA};
 use crate::scalar::Decimal;
 use crate::tier::ChargeAfter;
 
-mod calendar;
+pub(crate) mod calendar;
 mod canonical;
 mod descriptors;
 mod vocabulary;
@@ -113,6 +114,7 @@ impl RuleSpec {
     pub fn build_all(&self) -> Result<(Rule, Vec<Notice>), Vec<RuleError>> {
         let mut check = Validator {
             spec: self,
+            unit: 1,
             errors: Vec::new(),
             notices: Vec::new(),
         };
@@ -138,12 +140,9 @@ impl RuleSpec {
             self.tiers.is_some(),
             algorithm,
         ));
-        let tiers = check.tiers(limit.as_ref().map(|(_, algorithm)| algorithm));
-        let Validator {
-            errors,
-            mut notices,
-            ..
-        } = check;
+        check.pace_of_units(pace.unwrap_or_default());
+        let tiers = check.tiers(algorithm);
+        let (errors, mut notices) = (check.errors, check.notices);
         match (name, domain, limiter, limit) {
             (Some(name), Some(domain), Some(limiter), Some((rate, algorithm)))
                 if errors.is_empty() =>
@@ -194,6 +193,8 @@ const SLIDINGS: [Sliding; 3] = [Sliding::Live, Sliding::Strict, Sliding::Weighte
 /// Validates one spec, collecting errors and notices.
 struct Validator<'s> {
     spec: &'s RuleSpec,
+    /// The [`Rule::unit`], once the window is known.
+    unit: u32,
     errors: Vec<RuleError>,
     notices: Vec<Notice>,
 }
@@ -348,6 +349,16 @@ impl Validator<'_> {
         self.keep(pace)
     }
 
+    fn pace_of_units(&mut self, pace: Pace) {
+        if self.unit > 1 && pace != Pace::Fast {
+            self.errors.push(RuleError::Conflict {
+                first: "rate",
+                second: "pace",
+                why: "a limit above 4294967295 cannot be divided into shares; use fast or exact",
+            });
+        }
+    }
+
     fn sliding(&mut self) -> Sliding {
         let Some(text) = self.spec.sliding.as_deref() else {
             return Sliding::Live;
@@ -415,7 +426,8 @@ impl Validator<'_> {
             None if used => {
                 self.errors.push(RuleError::Missing {
                     setting: "rate",
-                    hint: "a rate like 100r/s; mode=disabled, deny and unlimited need none",
+                    hint: "a rate like 100r/s, or concurrency; mode=disabled, deny and unlimited \
+                           need none",
                 });
                 None
             }
@@ -499,7 +511,10 @@ impl Validator<'_> {
             return None;
         }
         self.keep(calendar::check(window_ns, bucket_ns, sliding))?;
-        let checked = limit_of(rate, window_ns);
+        let tiers = spec.tiers.iter().flat_map(|tiers| &tiers.rates);
+        let tiers = tiers.filter_map(|(_, rate)| rate.parse().ok());
+        self.unit = unit_for(tiers.chain([rate]), window_ns);
+        let checked = limit_of(rate, window_ns, self.unit);
         let limit = self.keep(checked)?;
         let bucket_ns = self.coarsened(window_ns, bucket_ns, sliding);
         let counted_ns = window_ns.div_ceil(bucket_ns).saturating_mul(bucket_ns);
@@ -552,26 +567,6 @@ fn bounded(setting: &'static str, text: &str, ns: u64) -> Result<u64, RuleError>
             DurationText(MIN_BUCKET_NS),
             DurationText(MAX_WINDOW_NS)
         ),
-    })
-}
-
-/// The hits that `rate` allows in a window. Fails unless that is 1 to 2^32 - 1.
-// spec: rule-3
-fn limit_of(rate: Rate, window_ns: u64) -> Result<u32, RuleError> {
-    let limit = rate.limit_over(calendar::nominal_ns(rate, window_ns)?);
-    let (rate_text, window) = (rate.to_string(), DurationText(window_ns).to_string());
-    if limit == 0 {
-        let least = DurationText(rate.least_window_ns()).to_string();
-        return Err(RuleError::LimitBelowOne {
-            rate: rate_text,
-            window,
-            least,
-        });
-    }
-    u32::try_from(limit).map_err(|_| RuleError::LimitTooLarge {
-        rate: rate_text,
-        window,
-        limit,
     })
 }
 

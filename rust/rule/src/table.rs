@@ -21,6 +21,7 @@ use crate::key::{Key, KeyHasher, ValueHasher};
 use crate::limits::MAX_MATCHED_RULES;
 use crate::log_line::LogValues;
 use crate::matches::{merge, MatchReport, Matches};
+use crate::meter::{Holds, Meter};
 use crate::precedence::{covers, Replacing};
 use crate::reference::{self, Forest};
 use crate::request_index::RequestIndex;
@@ -53,6 +54,9 @@ pub struct RuleTable {
     /// Whether any rule is unlimited.
     shields: bool,
     any_exact: bool,
+    /// By rule; empty if all are plain.
+    meters: Vec<Meter>,
+    any_holds: bool,
 }
 
 impl RuleTable {
@@ -100,7 +104,9 @@ impl RuleTable {
             .collect();
         let mut names: Vec<RuleIdx> = (0..=RuleIdx::MAX).take(rules.len()).collect();
         names.sort_by_key(|index| full_name(&rules, *index));
-        Ok(RuleTable {
+        let table = RuleTable {
+            meters: Vec::new(),
+            any_holds: false,
             names,
             key_identities: identities.clone(),
             identities,
@@ -115,7 +121,47 @@ impl RuleTable {
             extensions,
             shields: rules.iter().any(|rule| rule.mode == Mode::Unlimited),
             rules,
-        })
+        };
+        Ok(table.with_meters())
+    }
+
+    fn with_meters(mut self) -> RuleTable {
+        let all = (self.rules.iter().zip(&self.extensions)).zip(&self.key_identities);
+        let all = all.map(|((rule, extensions), id)| Meter::of(rule, extensions, id.short()));
+        self.meters = all.collect();
+        self.any_holds = self.meters.iter().any(|m| m.holds != Holds::Nothing);
+        if self.meters.iter().all(Meter::is_plain) {
+            self.meters = Vec::new();
+        }
+        self
+    }
+
+    /// A rule's meter, unless it only counts hits.
+    #[doc(hidden)]
+    #[inline]
+    pub fn meter(&self, rule: RuleIdx) -> Option<&Meter> {
+        self.meters.get(usize::from(rule)).filter(|m| !m.is_plain())
+    }
+
+    /// The rule whose [`Meter::name`] this is. Takes time linear in the rules.
+    #[doc(hidden)]
+    pub fn metered(&self, name: u64) -> Option<RuleIdx> {
+        let is_named = |meter: &Meter| meter.name == name && !meter.is_plain();
+        self.meters.iter().position(is_named)?.try_into().ok()
+    }
+
+    /// Whether a rule has `concurrency` or `reserve`.
+    #[doc(hidden)]
+    pub fn holds(&self, rule: RuleIdx) -> bool {
+        self.meter(rule)
+            .is_some_and(|meter| meter.holds != Holds::Nothing)
+    }
+
+    /// Whether any rule has `concurrency` or `reserve`.
+    #[doc(hidden)]
+    #[inline]
+    pub fn any_holds(&self) -> bool {
+        self.any_holds
     }
 
     /// Makes the keys of token buckets independent of rate and burst, so that their counters
@@ -124,7 +170,7 @@ impl RuleTable {
     // spec: bkt-1
     pub fn with_replayed_buckets(mut self) -> RuleTable {
         self.key_identities = stable_identities(&self.rules);
-        self
+        self.with_meters()
     }
 
     /// The rate-independent id of a token bucket's counters. `None` for any other rule, or without

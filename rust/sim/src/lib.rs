@@ -31,6 +31,7 @@ pub mod rng;
 pub mod run;
 pub mod scenario;
 pub mod shrink;
+pub mod slots;
 pub mod swarm;
 pub mod trace;
 pub mod truth;

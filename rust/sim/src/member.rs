@@ -134,7 +134,7 @@ pub fn key(rule: RuleIdx, n: u32) -> Key {
     }
 }
 
-fn identity_of(index: usize) -> CounterIdentity {
+pub(crate) fn identity_of(index: usize) -> CounterIdentity {
     let half = mix(u64::try_from(index).unwrap_or(0) ^ 0xface);
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&half.to_le_bytes());

@@ -44,8 +44,10 @@ fn row_shape(plan: &Plan) -> (usize, usize, usize) {
         // replayed bucket uses those three words as `bucket.rs` describes.
         Plan::Gcra(_) => (2, 3),
     };
-    let slice = usize::from(plan.pacing() == Pacing::Paced);
-    (ring, remote, RING + ring + remote + slice)
+    // A last word holds the slice of `paced`, or the hits that do not make a whole unit yet.
+    let has_units = plan.as_window().is_some_and(|w| w.unit() > 1);
+    let last = usize::from(plan.pacing() == Pacing::Paced || has_units);
+    (ring, remote, RING + ring + remote + last)
 }
 
 /// How far ahead of now a head still counts. spec: adm-23

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use crate::evict::Claimant;
-use crate::layout::Sub;
+use crate::layout::{Sub, AT_REFUNDS};
 use crate::limits::CARRY_ROWS_PER_PAUSE;
 use crate::mem::Mem;
 use crate::pool::Row;
@@ -89,6 +89,7 @@ impl<M: Mem> Table<M> {
         self.set_legacy_peers(old.has_legacy_peers());
         self.set_renewal(old.renewal());
         self.set_rebuilds(old.rebuilds());
+        self.mem.fetch_or(AT_REFUNDS, old.mem.load(AT_REFUNDS));
     }
 
     /// Adds the statistics of `old`, so that exported counters never decrease. Call it once, when

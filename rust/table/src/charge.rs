@@ -38,6 +38,18 @@ pub(crate) struct RowOp {
     pub(crate) ignores_shares: bool,
 }
 
+impl RowOp {
+    /// An operation that the shares of `paced` and `strict` apply to.
+    pub(crate) fn of(hits: u32, limit: Option<u32>, act: Act) -> RowOp {
+        RowOp {
+            hits,
+            limit,
+            act,
+            ignores_shares: false,
+        }
+    }
+}
+
 /// A further check on hits that fit in the window.
 pub(crate) trait Gate<M: Mem> {
     /// The nanoseconds that `hits` must wait, or `None` to admit them.

@@ -72,12 +72,7 @@ impl<M: Mem> Table<M> {
         let Some(sub) = self.sub(rule) else {
             return Reading::unused(0);
         };
-        let op = RowOp {
-            hits: 0,
-            limit: None,
-            act: Act::Read,
-            ignores_shares: false,
-        };
+        let op = RowOp::of(0, None, Act::Read);
         self.peek(sub, key, op, now_ns).0.reading
     }
 

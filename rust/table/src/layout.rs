@@ -35,6 +35,8 @@ pub(crate) const AT_MAGIC: usize = 0;
 pub(crate) const AT_VERSION: usize = 1;
 pub(crate) const AT_DIGEST: usize = 2;
 pub(crate) const AT_RULES: usize = 3;
+/// A bit for each rule that has had a refund, chosen by its name. spec: bud-6
+pub(crate) const AT_REFUNDS: usize = 4;
 /// The level-1 dirty word at which the next drain starts.
 pub(crate) const AT_DRAIN: usize = 8;
 /// The level-1 dirty word that is next checked for missing bits.

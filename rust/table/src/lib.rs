@@ -29,6 +29,8 @@ mod dirty;
 mod evict;
 mod fast;
 mod forget;
+#[doc(hidden)]
+pub mod in_flight;
 mod inspect;
 mod layout;
 mod legacy;
@@ -38,6 +40,7 @@ mod occupancy;
 mod pool;
 mod probe;
 mod raw;
+mod refund;
 mod remote;
 mod renewal;
 mod row;
@@ -48,6 +51,7 @@ mod stats;
 #[cfg(test)]
 mod tests;
 mod types;
+mod units;
 mod word;
 mod worth;
 
@@ -193,6 +197,12 @@ impl<M: Mem> Table<M> {
     /// table, so capacities do not add up.
     pub fn capacity(&self, rule: RuleIdx) -> u64 {
         self.sub(rule).map_or(0, Sub::capacity)
+    }
+
+    /// A rule's plan.
+    #[doc(hidden)]
+    pub fn plan(&self, rule: RuleIdx) -> Option<&gabion_admit::Plan> {
+        Some(&self.sub(rule)?.plan)
     }
 
     /// The slots that one pass of [`Table::scrub`] visits. A long row takes several.

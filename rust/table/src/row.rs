@@ -180,19 +180,33 @@ impl<M: Mem> Table<M> {
         hits: u32,
     ) -> u64 {
         let time = self.head_time(sub, fmt, spot.head, now);
-        let count = if time.void { 0 } else { fmt.count(spot.head) };
         if plan.closed == 0 {
             // Nothing of a fixed window outlives its end.
             let full = [u64::MAX];
             return plan.wait_ns(&full, time.into_ns, hits) + lag_ns(plan, now, time.epoch);
         }
+        let by_age = self.by_age(sub, plan, fmt, spot, now);
+        plan.wait_ns(&by_age, time.into_ns, hits) + lag_ns(plan, now, time.epoch)
+    }
+
+    /// The local and remote hits of each bucket that counts, youngest first.
+    pub(crate) fn by_age(
+        &self,
+        sub: &Sub,
+        plan: &WindowPlan,
+        fmt: HeadFormat,
+        spot: Spot,
+        now: (u64, u64),
+    ) -> [u64; CLOSED_BUCKETS_MAX + 1] {
+        let time = self.head_time(sub, fmt, spot.head, now);
+        let count = if time.void { 0 } else { fmt.count(spot.head) };
         let mut by_age = [0u64; CLOSED_BUCKETS_MAX + 1];
         self.each_counted(sub, plan, fmt, spot, time, count, |age, hits| {
             if let Some(sum) = usize::try_from(age).ok().and_then(|a| by_age.get_mut(a)) {
                 *sum = sum.saturating_add(hits);
             }
         });
-        plan.wait_ns(&by_age, time.into_ns, hits) + lag_ns(plan, now, time.epoch)
+        by_age
     }
 
     /// A row's reading. The reset of a sliding window is when `remaining` next rises. spec: adm-39

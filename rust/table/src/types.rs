@@ -29,7 +29,7 @@ impl SubSpec {
     /// The specification for replication. A rule with tiers gets its smallest limit, which sets
     /// when an update is urgent.
     pub fn least(rule: &Rule) -> SubSpec {
-        let mut plan = Plan::new(&rule.algorithm);
+        let mut plan = Plan::new(&rule.algorithm).map_window(|w| w.with_unit(rule.unit()));
         if rule.tiers.is_some() {
             plan = plan.map_window(|w| w.with_limit(rule.limit_min()));
         }
@@ -42,7 +42,7 @@ impl SubSpec {
 
     /// The same counters with the rule's further options. Call it before [`SubSpec::replayed`].
     pub fn extended(mut self, extensions: &gabion_rule::Extensions) -> SubSpec {
-        if extensions.overdraft != gabion_rule::Overdraft::Off {
+        if extensions.overdraft != gabion_rule::Overdraft::Off || extensions.reserve {
             self.plan = self.plan.map_bucket(GcraPlan::with_overdraft);
         }
         self

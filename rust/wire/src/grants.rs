@@ -1,4 +1,4 @@
-//! The grants section, which carries the messages of `pace: exact`. spec: wire-93
+//! The grants section, which carries the messages of `pace: exact` and of slots. spec: wire-93
 //!
 //! It is sent only to members whose status announces it. [`crate::Frame::sections`] yields it as an
 //! unknown section, and [`crate::Frame::grants`] reads it.
@@ -43,7 +43,8 @@ pub enum Message {
     /// The sender has named all owners that it knows, and may start to ask.
     Synced,
     /// Asks for hits, or with `held` registers hits that were granted earlier. `until` is 0 for a
-    /// grant that ends with the decision, 1 with any member's report, and 2 with the response.
+    /// grant that ends with the decision, 1 with any member's report, 2 with the response, and 3
+    /// once the request has a slot.
     Ask {
         id: u64,
         counter: (u64, Key),
@@ -62,16 +63,33 @@ pub enum Message {
     /// Grants to others exhaust the limit, so the ask waits.
     Full(u64),
     /// Ends an ask, or with id 0 the oldest shared grant. `counts` are the sender's in the epoch of
-    /// `at_ns` and the next.
+    /// `at_ns` and the next. `cost` replaces the granted hits, unless it is 0.
     Release {
         id: u64,
         counter: (u64, Key),
         charged: bool,
         at_ns: u64,
         counts: [u32; 2],
+        cost: u32,
     },
     /// Another member has ended this shared grant.
     Ended(u64),
+    /// The weight of the sender's slots for a key.
+    Gauge { id: u64, weight: u32 },
+    /// Asks for a key's gauge if it has changed, and then for the same message as a reply.
+    Confirm {
+        counter: (u64, Key),
+        token: u64,
+        is_reply: bool,
+    },
+    /// Asks the receiver to end one of its leases.
+    Settle {
+        id: u64,
+        lease: u64,
+        cost: Option<u64>,
+    },
+    /// The reply to that.
+    Settled { id: u64, was_known: bool },
 }
 
 impl Segment {
@@ -135,8 +153,9 @@ impl Message {
                 charged,
                 at_ns,
                 counts: [count, next],
+                cost,
             } => {
-                let varints = [id, at_ns, count.into(), next.into()];
+                let varints = [id, at_ns, count.into(), next.into(), cost.into()];
                 put(10 | u8::from(charged), Some(name), Some(key), &varints);
             }
             Message::Ask {
@@ -147,9 +166,20 @@ impl Message {
                 held,
                 until,
             } => {
-                let tag = 12 + 2 * until.min(2) + u8::from(held);
+                let tag = 12 + 2 * until.min(3) + u8::from(held);
                 put(tag, Some(name), Some(key), &[id, hits.into(), limit.into()]);
             }
+            Message::Gauge { id, weight } => put(20, Some(id), None, &[weight.into()]),
+            Message::Confirm {
+                counter: (name, key),
+                token,
+                is_reply,
+            } => put(22 | u8::from(is_reply), Some(name), Some(key), &[token]),
+            Message::Settle { id, lease, cost } => match cost {
+                None => put(24, Some(lease), None, &[id]),
+                Some(cost) => put(25, Some(lease), None, &[id, cost]),
+            },
+            Message::Settled { id, was_known } => put(26 | u8::from(was_known), None, None, &[id]),
         }
     }
 
@@ -175,15 +205,34 @@ impl Message {
                 id: input.varint()?,
                 at_ns: input.varint()?,
                 counts: [input.varint_u32(bad)?, input.varint_u32(bad)?],
+                cost: input.varint_u32(bad)?,
                 charged: tag & 1 != 0,
             },
-            tag @ 12..=17 => Message::Ask {
+            tag @ 12..=19 => Message::Ask {
                 counter: (input.u64(bad)?, Key::from_bytes(input.array(bad)?)),
                 id: input.varint()?,
                 hits: input.varint_u32(bad)?,
                 limit: input.varint_u32(bad)?,
                 held: tag & 1 != 0,
                 until: (tag - 12) / 2,
+            },
+            20 => Message::Gauge {
+                id: input.u64(bad)?,
+                weight: input.varint_u32(bad)?,
+            },
+            tag @ 22..=23 => Message::Confirm {
+                counter: (input.u64(bad)?, Key::from_bytes(input.array(bad)?)),
+                token: input.varint()?,
+                is_reply: tag & 1 != 0,
+            },
+            tag @ 24..=25 => Message::Settle {
+                lease: input.u64(bad)?,
+                id: input.varint()?,
+                cost: (tag == 25).then(|| input.varint()).transpose()?,
+            },
+            tag @ 26..=27 => Message::Settled {
+                id: input.varint()?,
+                was_known: tag & 1 != 0,
             },
             _ => return Err(bad),
         })
@@ -220,15 +269,19 @@ mod tests {
             let fields: &[&[u8]] = match tag {
                 1..=3 => &[],
                 4..=6 => &[&name],
-                7 | 8 => &[&big],
+                7 | 8 | 26 | 27 => &[&big],
                 9 => &[&big, &big, &big, &big],
-                10 | 11 => &[&name, &key.to_bytes(), &big, &big, &small, &small],
+                10 | 11 => &[&name, &key.to_bytes(), &big, &big, &small, &small, &small],
+                20 => &[&name, &small],
+                22 | 23 => &[&name, &key.to_bytes(), &big],
+                24 => &[&name, &big],
+                25 => &[&name, &big, &big],
                 _ => &[&name, &key.to_bytes(), &big, &small, &small],
             };
             [[1, 2, 3, 4, tag].as_slice(), &fields.concat()].concat()
         };
         let mut kinds = std::collections::BTreeSet::new();
-        for body in (1..=17).map(body) {
+        for body in (1..=20).chain(22..=27).map(body) {
             let segment = Segment::decode(&body).unwrap();
             assert_eq!(segment.messages[0].bytes(), body.len() - 4);
             let mut buf = [0; MAX_FRAME_BYTES];
@@ -243,7 +296,7 @@ mod tests {
             assert!((5..body.len()).all(|len| Segment::decode(&body[..len]).is_err()));
             assert!(kinds.insert(segment.messages[0]));
         }
-        assert!([0, 18]
+        assert!([0, 21, 28]
             .iter()
             .all(|tag| Segment::decode(&body(*tag)).is_err()));
     }

@@ -5,7 +5,7 @@ use gabion::exact::{Claim, Ending, Hold, Lapse, Ruling};
 use gabion::rule::Key;
 
 /// A kind, a ticket and their fields.
-type Words = [u64; 9];
+type Words = [u64; 10];
 
 /// What a worker says about one claim of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,33 +36,35 @@ fn narrow(word: u64) -> u32 {
 }
 
 pub(super) fn put_step(ticket: u64, claim: &Claim, step: Step, out: &mut Vec<u8>) {
-    let (kind, value) = match step {
-        Step::Ask(claims) => (0, claims as u64),
-        Step::End(Ending::Charged(at_ns)) => (1, at_ns),
-        Step::End(Ending::Unused | Ending::Running) => (2, 0),
-        Step::Hold(claims) => (3, claims as u64),
+    let (kind, value, cost) = match step {
+        Step::Ask(claims) => (0, claims as u64, 0),
+        Step::End(Ending::Charged(at_ns)) => (1, at_ns, 0),
+        Step::End(Ending::Unused | Ending::Running) => (2, 0, 0),
+        Step::Hold(claims) => (3, claims as u64, 0),
+        Step::End(Ending::Settled(at_ns, cost)) => (4, at_ns, cost.into()),
     };
-    let ((name, Key { a, b }), is_held) = (claim.counter, claim.hold != Hold::Decision);
-    let (hits, limit, is_held) = (claim.hits.into(), claim.limit.into(), is_held.into());
-    put([kind, ticket, value, name, a, b, hits, limit, is_held], out);
+    let ((name, Key { a, b }), hold) = (claim.counter, claim.hold as u64);
+    let (hits, limit) = (claim.hits.into(), claim.limit.into());
+    put(
+        [kind, ticket, value, name, a, b, hits, limit, hold, cost],
+        out,
+    );
 }
 
 pub(super) fn take_steps(input: &mut Vec<u8>) -> impl Iterator<Item = (u64, Claim, Step)> {
-    let decode = |[kind, ticket, value, name, a, b, hits, limit, is_held]: Words| {
+    let decode = |[kind, ticket, value, name, a, b, hits, limit, hold, cost]: Words| {
         let claim = Claim {
             counter: (name, Key::new(a, b)),
             hits: narrow(hits),
             limit: narrow(limit),
-            hold: match is_held {
-                0 => Hold::Decision,
-                _ => Hold::Response,
-            },
+            hold: Hold::ALL[narrow(hold) as usize % Hold::ALL.len()],
         };
         let step = match kind {
             0 => Step::Ask(narrow(value) as usize),
             1 => Step::End(Ending::Charged(value)),
             2 => Step::End(Ending::Unused),
-            _ => Step::Hold(narrow(value) as usize),
+            3 => Step::Hold(narrow(value) as usize),
+            _ => Step::End(Ending::Settled(value, narrow(cost))),
         };
         (ticket, claim, step)
     };
@@ -82,7 +84,7 @@ pub(super) fn put_ruling(ticket: u64, ruling: Ruling, out: &mut Vec<u8>) {
     };
     let Reading { reset_ns, used, .. } = reading;
     let (limit, left) = (reading.limit.into(), reading.remaining.into());
-    let words = [kind, ticket, limit, left, reset_ns, used, wait_ns, 0, 0];
+    let words = [kind, ticket, limit, left, reset_ns, used, wait_ns, 0, 0, 0];
     put(words, out);
 }
 

@@ -30,7 +30,7 @@ gabion_limit_rule $uri rate=1r/s => first word is the rule's name
     b $uri rate=-1r/s => rate=-1r/s
     b $uri rate=1r/q => rate=1r/q
     b $uri rate=1r/s rate=2r/s => rate is 1r/s already
-    b $uri rate=4294967296r/s => 4294967295
+    b $uri rate=300000T/s => more than 200000000000000000
     b $uri rate=1r/m window=1s => less than one hit
     b $uri rate=1r/s window=1 => window=1
     b $uri rate=1r/s window=500d => window=500d

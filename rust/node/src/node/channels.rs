@@ -205,6 +205,7 @@ impl Node {
         ExactStatus {
             rules: roster.rules().iter().map(status).collect(),
             owners: roster.all_owners().map(owner).collect(),
+            dropped_gauges: ownership.dropped_gauges(),
         }
     }
 }

@@ -154,9 +154,11 @@ impl Node {
     /// [`OrderError::TooManyResets`]; nothing changed.
     pub fn reset_keys(&mut self, keys: &[(RuleIdx, Key)], now: Now) -> Result<(), OrderError> {
         self.advance_to(now);
-        let resets = keys
-            .iter()
-            .flat_map(|&(limiter, key)| self.counter(limiter, key).reset_all());
+        // Refunds that stayed would cancel later hits. spec: bud-5
+        let refunds = keys.iter().map(|&(limiter, key)| (limiter, key.refunds()));
+        let refunds = refunds.filter(|&(limiter, key)| self.counter(limiter, key).is_known());
+        let resets = (keys.iter().copied().chain(refunds))
+            .flat_map(|(limiter, key)| self.counter(limiter, key).reset_all());
         let resets: Vec<_> = resets.map(Tombstone::Reset).collect();
         if resets.len() > self.registers.tombstones().resets_left() {
             return Err(OrderError::TooManyResets);

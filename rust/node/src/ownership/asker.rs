@@ -9,7 +9,7 @@ use gabion_admit::exact::{Claim, Counter, Ending, Hold, Lapse, Ruling};
 use gabion_admit::{Outcome, Reading, Verdict};
 use gabion_wire::Message;
 
-use super::{send, Outgoing, Step, Times};
+use super::{gauges, send, Outgoing, Step, Times};
 use crate::limits::{MS, SECOND};
 
 /// The most requests that one member parks, and the most grants that it holds.
@@ -72,6 +72,13 @@ pub(super) struct Asker {
     rulings: Vec<(u64, Vec<Ruling>)>,
 }
 
+impl Request {
+    fn is_for_slot(&self) -> bool {
+        let current = self.claims.get(self.rulings.len());
+        current.is_some_and(|claim| claim.hold.is_for_slot())
+    }
+}
+
 impl Ask {
     fn message(&self) -> Message {
         Message::Ask {
@@ -87,9 +94,10 @@ impl Ask {
 
 /// The message that ends an ask.
 fn release(id: u64, counter: Counter, how: Ending, step: &mut Step<'_>) -> Message {
-    let (charged, at_ns) = match how {
-        Ending::Charged(at_ns) => (true, at_ns),
-        Ending::Unused | Ending::Running => (false, step.times.cluster_ns),
+    let (charged, at_ns, cost) = match how {
+        Ending::Charged(at_ns) => (true, at_ns, 0),
+        Ending::Settled(at_ns, cost) => (cost > 0, at_ns, cost),
+        Ending::Unused | Ending::Running => (false, step.times.cluster_ns, 0),
     };
     Message::Release {
         id,
@@ -97,6 +105,7 @@ fn release(id: u64, counter: Counter, how: Ending, step: &mut Step<'_>) -> Messa
         charged,
         at_ns,
         counts: step.books.own_counts(counter, at_ns),
+        cost,
     }
 }
 
@@ -187,7 +196,7 @@ impl Asker {
         step: &mut Step<'_>,
     ) {
         self.last_id += 1;
-        let to = step.roster.owner(claim.counter);
+        let to = step.judge(&claim);
         let ask = Ask {
             id: self.last_id,
             claim,
@@ -255,6 +264,11 @@ impl Asker {
                 self.withdrawn.pop_first();
             }
         }
+        if ask.claim.hold.is_for_slot() && ask.is_granted {
+            // The slot must count at every peer before its grant stops counting. spec: slt-7
+            let id = ask.claim.counter.1.slot_id();
+            gauges::publish(id, step.roster, step.books, step.out);
+        }
         let message = release(ask.id, ask.claim.counter, how, step);
         ask.owner.inspect(|to| send(step.out, *to, message));
         // An heir learns a token bucket's hits from gossip alone.
@@ -286,6 +300,12 @@ impl Asker {
             },
             (Message::Full(_), Some(_)) if self.parked.contains_key(&at.0) => {
                 self.full.insert(at.0);
+                let request = self.parked.get_mut(&at.0);
+                if let Some(request) = request.filter(|r| r.is_for_slot() && r.is_extended) {
+                    self.deadlines.remove(&(request.deadline_ns, at.0));
+                    request.deadline_ns = step.times.mono_ns;
+                    self.deadlines.insert((request.deadline_ns, at.0));
+                }
             }
             (
                 Message::Answer {
@@ -326,7 +346,7 @@ impl Asker {
         self.changed_ns = step.times.mono_ns;
         let mut moved = Vec::new();
         for (at, ask) in &mut self.asks {
-            match step.roster.owner(ask.claim.counter) {
+            match step.judge(&ask.claim) {
                 owner if owner == ask.owner => {}
                 _ if !ask.is_granted => moved.push((*at, ask.claim)),
                 Some(heir) if !ask.heirs.contains(&heir) => {
@@ -366,14 +386,22 @@ impl Asker {
     }
 
     /// Puts off a lapse, once, while views are changing: a key takes several round trips to move.
-    /// The wait stays below the adapter's, which is twice the usual one. spec: exa-9
+    /// The wait stays below the adapter's, which is twice the usual one. A request for a slot waits
+    /// as long as any may, until the holders of the others have answered. spec: exa-9, slt-6
     fn extend(&mut self, ticket: u64, step: &Step<'_>) -> bool {
         let Some(request) = self.parked.get_mut(&ticket) else {
             return false;
         };
+        let last_ns = request.started_ns + step.times.timeout.max_ns;
+        if request.is_for_slot() && !self.full.contains(&ticket) && request.deadline_ns < last_ns {
+            self.deadlines.remove(&(request.deadline_ns, ticket));
+            (request.deadline_ns, request.is_extended) = (last_ns, true);
+            return self.deadlines.insert((last_ns, ticket));
+        }
         let waited_ns = request.deadline_ns - request.started_ns;
         let is_moving = self.changed_ns + waited_ns >= request.started_ns;
-        if !is_moving || request.is_extended || self.full.contains(&ticket) {
+        if !is_moving || request.is_extended || request.is_for_slot() || self.full.contains(&ticket)
+        {
             return false;
         }
         let Times {

@@ -46,6 +46,9 @@ struct Account {
     /// so hits that count twice for a while must not show in them.
     latest_used: u64,
     asks: BTreeMap<AskId, Record>,
+    /// For each holder of slots, the [`Record::number`] up to which its gauge has been asked for,
+    /// and up to which it has been confirmed.
+    confirmed: BTreeMap<u64, (u64, u64)>,
 }
 
 #[derive(Clone, Debug, Default, Hash)]
@@ -70,6 +73,39 @@ impl Account {
         self.grants.insert(id, record);
     }
 
+    /// The weight of the slots that count against an ask, and of those that are known to have been
+    /// in use since it arrived. spec: slt-6
+    fn slots(&self, record: &Record, step: &Step<'_>) -> (u64, u64) {
+        if !record.claim.hold.is_for_slot() {
+            return (0, 0);
+        }
+        let id = record.claim.counter.1.slot_id();
+        let own = step.books.own_slots(id);
+        step.gauges
+            .holders(id)
+            .fold((own, own), |(all, sure), (member, weight)| {
+                let is_sure = (self.confirmed.get(&member)).is_some_and(|c| c.1 >= record.number);
+                (all + weight, sure + weight * u64::from(is_sure))
+            })
+    }
+
+    /// Asks the holders of slots to confirm them for all asks up to `record`, one round at a time.
+    fn confirm(&mut self, record: &Record, step: &mut Step<'_>) {
+        let (counter, token) = (record.claim.counter, record.number);
+        for (member, _) in step.gauges.holders(counter.1.slot_id()) {
+            let (asked, confirmed) = self.confirmed.entry(member).or_default();
+            if *asked == *confirmed && *asked < token {
+                *asked = token;
+                let message = Message::Confirm {
+                    counter,
+                    token,
+                    is_reply: false,
+                };
+                send(step.out, member, message);
+            }
+        }
+    }
+
     /// Answers the waiting asks in order of arrival. Returns how many were denied.
     fn answer(&mut self, step: &mut Step<'_>) -> usize {
         let asks = self.asks.iter();
@@ -77,19 +113,25 @@ impl Account {
         let mut asks: Vec<_> = asks.map(|(id, record)| (*id, *record)).collect();
         asks.sort_unstable_by_key(|(_, record)| record.number);
         let (mut last, mut denied) = (None::<(Claim, Option<Verdict>)>, 0);
+        let mut in_doubt = None;
         for ((member, id), record) in asks {
             let claim = record.claim;
             last = last.filter(|(known, _)| *known == claim);
             let (_, verdict) = *last.get_or_insert_with(|| (claim, step.books.peek(&claim)));
             let Some(verdict) = verdict else { continue };
             let mut used = verdict.reading.used;
+            let (slots, confirmed) = self.slots(&record, step);
+            let wanted = self.granted_hits + u64::from(claim.hits);
+            let fits = |slots: u64| wanted + slots <= verdict.reading.remaining.into();
             if verdict.outcome == Outcome::Denied {
                 denied += 1;
-            } else if self.granted_hits + u64::from(claim.hits) <= verdict.reading.remaining.into()
-            {
+            } else if fits(slots) {
                 used = self.latest_used.clamp(used, used + self.granted_hits);
                 self.latest_used = used + u64::from(claim.hits);
                 self.grant((member, id), record, step.books);
+            } else if fits(confirmed) {
+                in_doubt = Some(record);
+                continue;
             } else {
                 if !record.is_told_full {
                     let is_told_full = true;
@@ -111,6 +153,7 @@ impl Account {
             };
             send(step.out, member, answer);
         }
+        in_doubt.inspect(|record| self.confirm(record, step));
         denied
     }
 }
@@ -126,7 +169,7 @@ impl Ledger {
                 held,
                 until,
             } if self.records < RECORDS_MAX => {
-                let hold = [Hold::Decision, Hold::Report, Hold::Response][usize::from(until % 3)];
+                let hold = Hold::ALL[usize::from(until) % Hold::ALL.len()];
                 let claim = Claim {
                     counter,
                     hits,
@@ -149,6 +192,7 @@ impl Ledger {
                 charged,
                 at_ns,
                 counts,
+                cost,
             } => {
                 let id = match id {
                     0 => self.end_shared(counter, step),
@@ -159,14 +203,33 @@ impl Ledger {
                 let own = grant.filter(|grant| charged && !grant.is_inherited);
                 let settled = Settled {
                     member: from,
-                    hits: own.map_or(0, |grant| grant.claim.hits),
+                    hits: own.map_or(0, |grant| if cost > 0 { cost } else { grant.claim.hits }),
                     at_ns,
                     counts,
                 };
                 step.books.settle(counter, settled);
                 id.inspect(|id| self.remove(counter, *id, step.books));
             }
+            Message::Confirm {
+                counter,
+                token,
+                is_reply: true,
+            } => self.on_confirmed(from, counter, token),
             _ => {}
+        }
+    }
+
+    fn on_confirmed(&mut self, member: u64, counter: Counter, token: u64) {
+        let account = self.accounts.get_mut(&counter);
+        if let Some((asked, confirmed)) = account.and_then(|a| a.confirmed.get_mut(&member)) {
+            *confirmed = token.min(*asked).max(*confirmed);
+        }
+    }
+
+    /// Forgets what was asked of a member over an earlier channel.
+    pub(super) fn ask_again(&mut self, member: u64) {
+        for account in self.accounts.values_mut() {
+            account.confirmed.remove(&member);
         }
     }
 
@@ -223,7 +286,7 @@ impl Ledger {
         let mut found = Vec::new();
         for account in self.accounts.values() {
             let own = (member, 0)..(member, ORPHAN);
-            let stays = |grant: &Record| grant.claim.hold != Hold::Decision;
+            let stays = |grant: &Record| grant.claim.hold.outlasts_decision();
             let grants = account.grants.range(own.clone());
             found.extend(grants.map(|(id, grant)| (*id, grant.claim, stays(grant))));
             found.extend(
@@ -259,7 +322,12 @@ impl Ledger {
             let Some(account) = self.accounts.get_mut(counter) else {
                 return false;
             };
-            match step.roster.may_answer(*counter) {
+            let is_own = (account.asks.values().next()).map(|ask| ask.claim.hold == Hold::Confirm);
+            let may_answer = match is_own {
+                Some(true) => step.gauges.is_complete.then_some(()).ok_or(None),
+                _ => step.roster.may_answer(*counter),
+            };
+            match may_answer {
                 Ok(()) => self.records -= account.answer(step),
                 Err(rival) => pinged.extend(rival.filter(|_| has_paused)),
             }

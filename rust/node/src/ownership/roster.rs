@@ -63,6 +63,15 @@ impl Roster {
         self.me
     }
 
+    /// The members that have an open channel.
+    pub(super) fn peers(&self) -> impl Iterator<Item = u64> + '_ {
+        self.peers.keys().copied()
+    }
+
+    pub(super) fn is_owner(&self) -> bool {
+        self.is_owner
+    }
+
     pub(crate) fn rules(&self) -> &BTreeSet<u64> {
         &self.rules
     }

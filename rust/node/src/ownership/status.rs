@@ -12,6 +12,8 @@ pub struct ExactStatus {
     pub rules: BTreeMap<u64, RuleStatus>,
     /// The members that own keys.
     pub owners: Vec<Owner>,
+    /// The gauges of peers that there was no memory for.
+    pub dropped_gauges: u64,
 }
 
 /// The state of one exact rule.

@@ -438,6 +438,7 @@ fn a_grant_in_flight_outlasts_its_channel_until_it_is_registered_again_or_expire
                 charged: false,
                 at_ns: 0,
                 counts: [0; 2],
+                cost: 0,
             };
             assert!(!step(2, &[Event::Opened(id(0)), ask(0, true)]));
             assert!(

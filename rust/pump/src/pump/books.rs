@@ -9,6 +9,7 @@ use gabion_admit::exact::{Claim, Counter};
 use gabion_admit::{GcraPlan, Outcome, Verdict};
 use gabion_node::ownership::{Books, Settled};
 use gabion_rule::{Key, RuleIdx};
+use gabion_table::in_flight::{SlotTable, Slots as _};
 use gabion_table::Publish;
 use gabion_wire::Origin;
 
@@ -83,6 +84,7 @@ impl Recent {
 pub(crate) struct TableBooks<'b, T: ?Sized> {
     pub(crate) pump: &'b mut Pump,
     pub(crate) recent: &'b mut Recent,
+    pub(crate) slots: Option<&'b SlotTable>,
     pub(crate) m: Member<'b, T>,
 }
 
@@ -245,5 +247,35 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
             }
             self.refresh((rule, key));
         }
+    }
+
+    fn has_slots(&self) -> bool {
+        self.slots.is_some()
+    }
+
+    fn own_slots(&self, id: u64) -> u64 {
+        self.slots.map_or(0, |slots| slots.read(id).own)
+    }
+
+    fn publish(&mut self, id: u64) -> Option<u32> {
+        self.slots?.publish(id)
+    }
+
+    fn is_published(&self, id: u64) -> bool {
+        self.slots.is_some_and(|slots| slots.is_published(id))
+    }
+
+    fn published(&self) -> Vec<(u64, u32)> {
+        let ids = self.slots.into_iter().flat_map(SlotTable::published_ids);
+        let gauge = |id| (id, u32::try_from(self.own_slots(id)).unwrap_or(u32::MAX));
+        ids.map(gauge).collect()
+    }
+
+    fn set_remote(&mut self, id: u64, weight: u64) -> bool {
+        self.slots.is_none_or(|slots| slots.set_remote(id, weight))
+    }
+
+    fn remote_ids(&self) -> Vec<u64> {
+        self.slots.map_or_else(Vec::new, SlotTable::remote_ids)
     }
 }

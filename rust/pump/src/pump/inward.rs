@@ -89,6 +89,9 @@ impl Pump {
                     total,
                 }) => {
                     totals += 1;
+                    if key == Key::REFUND_MARK {
+                        self.expect_refunds(table, limiter);
+                    }
                     match Slot::of(epoch) {
                         Some(_) => self.buckets.replay(
                             &mut Member { table, node, now },
@@ -164,6 +167,8 @@ impl Pump {
         if is_needed && sum == 0 {
             return;
         }
+        // A key without the row of its refunds would be denied too early.
+        let is_needed = is_needed || self.buckets.refunded.contains(&rule);
         let small = !is_needed && sum <= plan.limit / self.members(node).saturating_mul(2);
         let publish = match small {
             true => T::publish_remote_if_room,

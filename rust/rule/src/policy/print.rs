@@ -6,7 +6,8 @@ use crate::condition::{Alternative, Clause, Test};
 use crate::denial::Denial;
 use crate::log_line::LogLine;
 use crate::rule::{DescriptorPattern, ValuePattern};
-use crate::tier::{ChargeAfter, Tiers};
+use crate::spec::TiersSpec;
+use crate::tier::ChargeAfter;
 
 /// Starts each item of a block list.
 pub(super) const ITEM: &str = "\n  - ";
@@ -57,10 +58,10 @@ pub(crate) fn conditions(alternatives: &[Alternative]) -> Option<String> {
     )
 }
 
-pub(crate) fn tiers(tiers: &Tiers) -> String {
-    let rates = tiers.all().iter();
-    let rates = mapping(rates.map(|t| (bytes(&t.value), Some(scalar(&t.rate.to_string())))));
-    format!("{{by: {}, rates: {rates}}}", bytes(tiers.by()))
+pub(crate) fn tiers(tiers: &TiersSpec) -> String {
+    let rates = tiers.rates.iter();
+    let rates = mapping(rates.map(|(value, rate)| (bytes(value), Some(scalar(rate)))));
+    format!("{{by: {}, rates: {rates}}}", bytes(&tiers.by))
 }
 
 pub(crate) fn charge(charge: &ChargeAfter) -> String {

@@ -1,7 +1,7 @@
 //! Validates `window=calendar_month`: it must be a fixed window, with a rate per month.
 
 use crate::error::RuleError;
-use crate::limits::CALENDAR_MONTH_NS;
+use crate::limits::{CALENDAR_MONTH_NS, IN_FLIGHT_NS};
 use crate::override_unit::OverrideUnit;
 use crate::rate::Rate;
 use crate::rule::Sliding;
@@ -26,7 +26,7 @@ pub(super) fn check(window_ns: u64, bucket_ns: u64, sliding: Sliding) -> Result<
 
 /// The duration by which `rate` is multiplied to get the limit: the window itself, or 30 days for a
 /// calendar month, so that `1000r/mo` allows 1,000 hits in every month.
-pub(super) fn nominal_ns(rate: Rate, window_ns: u64) -> Result<u64, RuleError> {
+pub(crate) fn nominal_ns(rate: Rate, window_ns: u64) -> Result<u64, RuleError> {
     let month_ns = OverrideUnit::Month.window_ns();
     match window_ns {
         CALENDAR_MONTH_NS if rate.unit_ns() == month_ns => Ok(month_ns),
@@ -35,6 +35,7 @@ pub(super) fn nominal_ns(rate: Rate, window_ns: u64) -> Result<u64, RuleError> {
             second: "rate",
             why: "months differ in length; write the rate per month, like 1000r/mo",
         }),
+        IN_FLIGHT_NS => Ok(rate.per_ns),
         _ => Ok(window_ns),
     }
 }

@@ -5,6 +5,18 @@ use crate::duration::DurationText;
 use crate::rule::{Rule, ValuePattern};
 
 impl Rule {
+    /// The tiers as they are written: rates, or plain numbers in a `concurrency` rule.
+    pub(crate) fn tiers_spec(&self) -> Option<TiersSpec> {
+        let tiers = self.tiers.as_ref()?;
+        let mut spec = TiersSpec::of(tiers);
+        for ((_, text), tier) in spec.rates.iter_mut().zip(tiers.all()) {
+            if self.is_concurrency() {
+                *text = tier.limit.to_string();
+            }
+        }
+        Some(spec)
+    }
+
     /// The settings that build this rule again, in canonical form.
     pub fn to_spec(&self) -> RuleSpec {
         let duration = |ns| DurationText(ns).to_string();
@@ -38,7 +50,7 @@ impl Rule {
             switch: self.switch.clone(),
             only_if: self.only_if.clone(),
             except_if: self.except_if.clone(),
-            tiers: self.tiers.as_ref().map(TiersSpec::of),
+            tiers: self.tiers_spec(),
             last: self.last,
             charge: self.charge.clone(),
             denial: self.denial.clone(),

@@ -88,8 +88,11 @@ fn limits_at_the_edges_are_exact_or_refused_with_a_reason() {
     assert_eq!(window("rate=700000r/s").0, 700_000);
     assert_eq!(window("rate=4294967295r/s").0, u32::MAX);
     for (words, advice) in [
-        ("rate=4294967296r/s", "4294967296 hits, more than"),
-        ("rate=1000000r/s window=1d", "86400000000 hits"),
+        (
+            "rate=200000000000000001r/s",
+            "200000000000000001 hits, more than",
+        ),
+        ("rate=10T/s window=1d", "864000000000000000 hits"),
         ("rate=1r/d window=1h", "write window=1d or longer"),
         ("rate=0.5r/s", "write window=2s or longer"),
         ("rate=0r/s", "admits nothing"),

@@ -9,7 +9,9 @@ use crate::condition::{Alternative, Test};
 use crate::control::Switch;
 use crate::duration::shorten;
 use crate::error::RuleError;
-use crate::limits::{MAX_ALTERNATIVES, MAX_CLAUSES, MAX_NAME_BYTES, MAX_PATTERNS, MAX_TIERS};
+use crate::limits::{
+    IN_FLIGHT_NS, MAX_ALTERNATIVES, MAX_CLAUSES, MAX_NAME_BYTES, MAX_PATTERNS, MAX_TIERS,
+};
 use crate::rate::Rate;
 use crate::rule::{Algorithm, DescriptorPattern, Matching, Mode, ValuePattern};
 use crate::tier::{Tier, Tiers};
@@ -208,12 +210,18 @@ impl Validator<'_> {
                     why: format!("a tier's value has 1 to {MAX_NAME_BYTES} bytes"),
                 });
             }
-            let parsed = rate.parse::<Rate>();
+            // The tiers of a `concurrency` rule are plain numbers.
+            let parsed = match (window_ns, rate.trim().parse::<u32>()) {
+                (Some(IN_FLIGHT_NS), Ok(slots)) => format!("{slots}r/s").parse(),
+                (Some(IN_FLIGHT_NS), Err(_)) => Err(crate::options::not_slots(rate)),
+                _ => rate.parse::<Rate>(),
+            };
             let Some(rate) = self.keep(parsed.map_err(|error| in_tier(value, &error))) else {
                 continue;
             };
             let Some(window_ns) = window_ns else { continue };
-            let limit = limit_of(rate, window_ns).map_err(|error| in_tier(value, &error));
+            let limit =
+                limit_of(rate, window_ns, self.unit).map_err(|error| in_tier(value, &error));
             if let Some(limit) = self.keep(limit) {
                 tiers.push(Tier {
                     value: value.clone(),

@@ -76,6 +76,8 @@ pub(crate) struct Parked {
     /// When channels timed out, if requests are kept.
     pub(crate) timeouts_ns: Vec<u64>,
     pub(crate) bug: Option<Bug>,
+    /// If set, it receives all rulings, for an adapter outside the world.
+    pub(crate) diverted: Option<Vec<(u64, Vec<Ruling>)>>,
     tickets: u64,
     lapses_ns: Option<RangeInclusive<u64>>,
 }
@@ -149,13 +151,16 @@ impl World {
         errors.max().unwrap_or(0)
     }
 
-    fn submit(&mut self, index: usize, command: Command) {
+    pub(crate) fn submit(&mut self, index: usize, command: Command) {
         self.members[index].grants.submit(command);
         self.wake(index, self.now_ns + BATCH_NS);
     }
 
     /// Passes on the rulings of a driver's turn.
     pub(super) fn take_rulings(&mut self, index: usize) {
+        if let Some(diverted) = &mut self.parked.diverted {
+            diverted.append(&mut self.members[index].rulings);
+        }
         for (ticket, rulings) in std::mem::take(&mut self.members[index].rulings) {
             let event = Event::Parked(ticket, Next::Ruled(rulings));
             self.push(self.now_ns + BATCH_NS, event);

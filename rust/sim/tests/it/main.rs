@@ -12,4 +12,5 @@ mod pacing;
 mod plants;
 mod scenarios;
 mod shrink;
+mod slots;
 mod year;

@@ -515,8 +515,24 @@ fn grants_frame(header: &Header, auth: Option<Auth<'_>>) -> Vec<u8> {
             charged: true,
             at_ns: 1 << 60,
             counts: [3, 0],
+            cost: 2,
         },
         Message::Ended(id),
+        Message::Gauge { id, weight: 3 },
+        Message::Confirm {
+            counter,
+            token: 6,
+            is_reply: true,
+        },
+        Message::Settle {
+            id,
+            lease: 7,
+            cost: Some(1 << 40),
+        },
+        Message::Settled {
+            id,
+            was_known: true,
+        },
     ];
     let segment = Segment {
         generation: 1,

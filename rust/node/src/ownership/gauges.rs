@@ -1,0 +1,140 @@
+//! The slots that peers hold, as one absolute weight per key and peer. spec: slt-5
+//!
+//! A channel delivers a peer's gauges in order, so the last one is the latest. When it closes they
+//! become stale: they still make requests wait, but cannot be confirmed and so deny none.
+
+use std::collections::BTreeMap;
+
+use gabion_wire::Message;
+
+use super::{send, Books, Event, Outgoing, Roster};
+use crate::limits::MS;
+
+/// The most gauges that a member keeps.
+const GAUGES_MAX: usize = 1 << 22;
+/// How long gauges outlast their channel, which covers a reload of their member.
+const STALE_NS: u64 = 500 * MS;
+
+#[derive(Clone, Copy, Debug, Hash)]
+struct Gauge {
+    weight: u32,
+    is_stale: bool,
+}
+
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Gauges {
+    /// By id and member.
+    all: BTreeMap<(u64, u64), Gauge>,
+    /// When the stale gauges of each member are dropped; `None` until the next step.
+    stale: BTreeMap<u64, Option<u64>>,
+    /// Whether every peer has sent its gauges since this member started.
+    pub(super) is_complete: bool,
+    /// The gauges that there was no memory for.
+    pub(super) dropped: u64,
+}
+
+/// Sends every peer this member's weight of an id, if that has changed.
+pub(super) fn publish(id: u64, roster: &Roster, books: &mut dyn Books, out: &mut Vec<Outgoing>) {
+    if let Some(weight) = books.publish(id) {
+        (roster.peers()).for_each(|to| send(out, to, Message::Gauge { id, weight }));
+    }
+}
+
+impl Gauges {
+    /// The members that have slots of an id, with their weights.
+    pub(super) fn holders(&self, id: u64) -> impl Iterator<Item = (u64, u64)> + '_ {
+        let gauges = self.all.range((id, 0)..=(id, u64::MAX));
+        gauges.map(|((_, member), gauge)| (*member, gauge.weight.into()))
+    }
+
+    fn store(&mut self, id: u64, books: &mut dyn Books) {
+        let total = self.holders(id).map(|(_, weight)| weight).sum();
+        self.dropped += u64::from(!books.set_remote(id, total));
+    }
+
+    /// Marks the gauges of these members as stale.
+    pub(super) fn doubt(&mut self, is_gone: impl Fn(u64) -> bool) {
+        for (&(_, member), gauge) in self.all.iter_mut().filter(|(at, _)| is_gone(at.1)) {
+            gauge.is_stale = true;
+            self.stale.entry(member).or_default();
+        }
+    }
+
+    fn drop_stale(&mut self, member: u64, books: &mut dyn Books) {
+        if self.stale.remove(&member).is_some() {
+            let stale = self
+                .all
+                .extract_if(.., |at, gauge| at.1 == member && gauge.is_stale);
+            for id in Vec::from_iter(stale.map(|((id, _), _)| id)) {
+                self.store(id, books);
+            }
+        }
+    }
+
+    /// Call it before the roster sees the event: a peer's gauges are complete at its greeting.
+    pub(super) fn handle(
+        &mut self,
+        event: Event,
+        roster: &Roster,
+        books: &mut dyn Books,
+        out: &mut Vec<Outgoing>,
+    ) {
+        match event {
+            Event::Opened(to) => {
+                for (id, weight) in books.published() {
+                    send(out, to, Message::Gauge { id, weight });
+                }
+            }
+            Event::Closed(member) => self.doubt(|other| other == member),
+            Event::Message(from, Message::Greeted) => self.drop_stale(from, books),
+            Event::Message(from, Message::Gauge { id, weight }) if books.has_slots() => {
+                let is_stale = false;
+                self.all.remove(&(id, from));
+                if weight > 0 && self.all.len() < GAUGES_MAX {
+                    self.all.insert((id, from), Gauge { weight, is_stale });
+                } else {
+                    self.dropped += u64::from(weight > 0);
+                }
+                self.store(id, books);
+                // The key is in use elsewhere, so slots that seemed far from the limit may not be.
+                if weight > 0 && !books.is_published(id) {
+                    publish(id, roster, books, out);
+                }
+            }
+            Event::Message(
+                from,
+                Message::Confirm {
+                    counter,
+                    token,
+                    is_reply: false,
+                },
+            ) => {
+                publish(counter.1.slot_id(), roster, books, out);
+                let reply = Message::Confirm {
+                    counter,
+                    token,
+                    is_reply: true,
+                };
+                send(out, from, reply);
+            }
+            Event::Message(..) => {}
+        }
+    }
+
+    /// Drops the stale gauges that are due, and the weights that an earlier driver left.
+    pub(super) fn advance(&mut self, roster: &Roster, books: &mut dyn Books, now_ns: u64) {
+        let mut due = Vec::new();
+        for (member, until_ns) in &mut self.stale {
+            due.extend((*until_ns.get_or_insert(now_ns + STALE_NS) <= now_ns).then_some(*member));
+        }
+        due.into_iter()
+            .for_each(|member| self.drop_stale(member, books));
+        if !self.is_complete && roster.is_owner() && books.has_slots() {
+            self.is_complete = true;
+            books
+                .remote_ids()
+                .into_iter()
+                .for_each(|id| self.store(id, books));
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! What the driver needs of a member's slots in use: their table, when to look at it, and the
+//! leases of requests that callers hold. See `docs/spec/slots.md`.
+
+use std::sync::Arc;
+
+use gabion_table::in_flight::SlotTable;
+
+/// The interval between rounds, which send the changes that are not urgent. spec: slt-4
+const ROUND_NS: u64 = 100_000_000;
+/// The interval between polls for a round's time after an urgent change here or at a peer.
+const POLL_NS: u64 = 1_000_000;
+
+/// Requests in flight that have an id, and that any member may be asked to end. spec: slt-9
+pub trait Leases: Send + Sync {
+    /// Ends a lease of this member, and charges its reservations `cost` or else their estimates.
+    /// Returns whether it was open.
+    fn settle(&self, lease: u64, cost: Option<u64>) -> bool;
+    /// Ends the leases that have expired.
+    fn expire(&self, mono_ns: u64);
+    /// Whether none is open.
+    fn is_empty(&self) -> bool;
+}
+
+/// A member's slots in use.
+#[derive(Clone)]
+pub struct InFlight {
+    pub(crate) table: Arc<SlotTable>,
+    pub(crate) leases: Option<Arc<dyn Leases>>,
+    round_ns: u64,
+    active_until_ns: u64,
+}
+
+impl std::fmt::Debug for InFlight {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("InFlight").finish_non_exhaustive()
+    }
+}
+
+impl InFlight {
+    /// The slots in `table`, of which `leases` holds some.
+    pub fn new(table: Arc<SlotTable>, leases: Option<Arc<dyn Leases>>) -> Self {
+        InFlight {
+            table,
+            leases,
+            round_ns: 0,
+            active_until_ns: 0,
+        }
+    }
+
+    /// Expires leases, and returns the ids whose weights are due to be sent.
+    pub(crate) fn poll(&mut self, members: usize, mono_ns: u64) -> Vec<u64> {
+        self.table.set_members(members as u64);
+        let mut ids = self.table.urgent_ids();
+        if !ids.is_empty() {
+            self.note_activity(mono_ns);
+        }
+        if mono_ns >= self.round_ns {
+            self.round_ns = mono_ns + ROUND_NS;
+            self.leases.iter().for_each(|leases| leases.expire(mono_ns));
+            ids.extend(self.table.round());
+        }
+        ids
+    }
+
+    pub(crate) fn note_activity(&mut self, mono_ns: u64) {
+        self.active_until_ns = mono_ns + ROUND_NS;
+    }
+
+    /// When to poll next, if that is sooner than the counters are.
+    pub(crate) fn deadline_ns(&self, polled_ns: u64) -> Option<u64> {
+        (polled_ns < self.active_until_ns).then_some(polled_ns + POLL_NS)
+    }
+}

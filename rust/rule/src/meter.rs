@@ -1,0 +1,165 @@
+//! Rules that do more than count hits: `concurrency`, `reserve`, and limits beyond 32 bits.
+//!
+//! Counters have 32 bits, so a larger limit is counted in *units* of several hits. The limits in
+//! [`crate::Algorithm`] and [`crate::Tier`] are then in units, rounded up. See `docs/spec/slots.md`
+//! and `docs/spec/budgets.md`.
+
+use crate::error::RuleError;
+use crate::extensions::Extensions;
+use crate::limits::IN_FLIGHT_NS;
+use crate::rate::Rate;
+use crate::rule::{Mode, Rule};
+use crate::spec::calendar::nominal_ns;
+
+/// The most units in a limit beyond 32 bits. The rest of a counter is for overdrafts and refunds.
+const UNITS_MAX: u128 = 2_000_000_000;
+/// The units to choose from. There are few, because a change of unit restarts the counters.
+const UNITS: [u32; 4] = [100, 10_000, 1_000_000, 100_000_000];
+/// The fewest units in any limit of such a rule.
+const UNITS_MIN: u128 = 100;
+
+/// What a request holds until it ends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Holds {
+    /// Nothing.
+    #[default]
+    Nothing,
+    /// One slot of a `concurrency` rule.
+    Slot,
+    /// Its estimated cost, for a rule with `reserve`.
+    Reservation,
+}
+
+/// How a rule measures requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Meter {
+    /// The name of the rule's counters on the wire.
+    pub name: u64,
+    /// The hits in one unit of its counters.
+    pub unit: u32,
+    /// What its requests hold.
+    pub holds: Holds,
+}
+
+impl Meter {
+    /// That of a rule which only counts hits.
+    pub const PLAIN: Meter = Meter::new(0, 1, Holds::Nothing);
+
+    /// A meter with these fields.
+    pub const fn new(name: u64, unit: u32, holds: Holds) -> Meter {
+        Meter { name, unit, holds }
+    }
+
+    /// Whether the rule only counts hits.
+    #[inline]
+    pub fn is_plain(&self) -> bool {
+        self.unit == 1 && self.holds == Holds::Nothing
+    }
+
+    pub(crate) fn of(rule: &Rule, extensions: &Extensions, name: u64) -> Meter {
+        let holds = match () {
+            () if rule.is_concurrency() => Holds::Slot,
+            () if extensions.reserve => Holds::Reservation,
+            () => Holds::Nothing,
+        };
+        match rule.mode.counts() {
+            true => Meter::new(name, rule.unit(), holds),
+            false => Meter::PLAIN,
+        }
+    }
+}
+
+/// The hits that `rate` allows in a window, rounded down.
+fn hits_in(rate: Rate, window_ns: u64) -> u128 {
+    nominal_ns(rate, window_ns).map_or(0, |ns| rate.limit_over(ns))
+}
+
+/// The unit of a rule with these rates. spec: bud-1
+pub(crate) fn unit_for(rates: impl Iterator<Item = Rate>, window_ns: u64) -> u32 {
+    let most = rates.map(|rate| hits_in(rate, window_ns)).max();
+    let most = most.filter(|hits| *hits > u32::MAX.into() && window_ns != IN_FLIGHT_NS);
+    let fits = |hits| {
+        UNITS
+            .into_iter()
+            .find(|u| hits <= UNITS_MAX * u128::from(*u))
+    };
+    most.map_or(1, |hits| fits(hits).unwrap_or(UNITS[UNITS.len() - 1]))
+}
+
+/// The units that `rate` allows in a window.
+// spec: rule-3, bud-1
+pub(crate) fn limit_of(rate: Rate, window_ns: u64, unit: u32) -> Result<u32, RuleError> {
+    let limit = rate.limit_over(nominal_ns(rate, window_ns)?);
+    let (text, window) = (rate.to_string(), crate::DurationText(window_ns).to_string());
+    let units = limit.div_ceil(unit.into());
+    if limit == 0 {
+        let least = crate::DurationText(rate.least_window_ns()).to_string();
+        return Err(RuleError::LimitBelowOne {
+            rate: text,
+            window,
+            least,
+        });
+    }
+    if unit > 1 && units < UNITS_MIN {
+        let why = format!(
+            "the rule's largest limit makes members share counts in units of {unit} hits, which is \
+             too coarse for this one; give it a rule of its own with only_if"
+        );
+        let setting = "rate";
+        return Err(RuleError::OutOfRange { setting, text, why });
+    }
+    let fitting = u32::try_from(units).ok();
+    let fitting = fitting.filter(|_| unit == 1 || units <= UNITS_MAX);
+    fitting.ok_or(RuleError::LimitTooLarge {
+        rate: text,
+        window,
+        limit,
+    })
+}
+
+impl Rule {
+    /// Whether its limit is on the requests in flight.
+    pub fn is_concurrency(&self) -> bool {
+        self.algorithm.window_ns() == Some(IN_FLIGHT_NS)
+    }
+
+    /// The rule's own rate with its limit, then those of its tiers.
+    fn limits(&self) -> impl Iterator<Item = (Rate, u32)> + '_ {
+        let tiers = self.tiers.iter().flat_map(|tiers| tiers.all());
+        let own = (self.rate, self.algorithm.limit());
+        std::iter::once(own).chain(tiers.map(|tier| (tier.rate, tier.limit)))
+    }
+
+    /// The hits in one unit of its counters: 1, unless one of its limits exceeds 32 bits.
+    pub fn unit(&self) -> u32 {
+        let Some(window_ns) = self.algorithm.window_ns() else {
+            return 1;
+        };
+        let unit = unit_for(self.limits().map(|(rate, _)| rate), window_ns);
+        // A program can build a rule whose limit does not follow from its rate.
+        let units = hits_in(self.rate, window_ns).div_ceil(unit.into());
+        match units == self.algorithm.limit().into() {
+            true => unit,
+            false => 1,
+        }
+    }
+
+    /// In hits, a limit of the rule or of one of its tiers that is given in [`Rule::unit`]s.
+    pub fn limit_in_hits(&self, units: u32, unit: u32) -> u64 {
+        let exact = || {
+            let (rate, _) = self.limits().find(|(_, limit)| *limit == units)?;
+            u64::try_from(hits_in(rate, self.algorithm.window_ns()?)).ok()
+        };
+        let rounded = u64::from(units) * u64::from(unit);
+        (unit > 1).then(exact).flatten().unwrap_or(rounded)
+    }
+
+    /// The limit to report, in hits: the algorithm's, or 0 if the rule denies everything.
+    pub fn full_limit(&self) -> u64 {
+        match self.mode {
+            Mode::DenyAll => 0,
+            _ => self.limit_in_hits(self.algorithm.limit(), self.unit()),
+        }
+    }
+}

@@ -1,0 +1,301 @@
+//! A lock-free table of the slots that requests in flight hold. See `docs/spec/slots.md`.
+//!
+//! It is independent of the rules, so it outlives reloads. A *row* has the id of a key, the name of
+//! its rule, and a head with flags, a generation and a weight. The weight is either this member's
+//! or the sum of its peers'. An id can have several rows, in two sets of eight, and they are added
+//! up. A row without weight keeps its id until another id takes it.
+//!
+//! ```text
+//! header    8 words: the number of members, and whether any set is urgent
+//! occupied  a bit per set that may have rows in use
+//! urgent    a bit per set with a change that peers need at once
+//! sets      8 ids, 8 heads, 8 names
+//! ```
+
+mod export;
+
+use std::ops::Range;
+
+use crate::limits::CLAIM_ATTEMPTS_MAX;
+use crate::mem::Mem;
+use crate::word::index;
+use crate::RawMem;
+
+const AT_MEMBERS: usize = 0;
+const AT_ANY_URGENT: usize = 1;
+const HEADER_WORDS: usize = 8;
+const WAYS: usize = 8;
+/// The distances from a row's id to its head and to its name.
+const HEAD: usize = WAYS;
+const NAME: usize = 2 * WAYS;
+const SET_WORDS: usize = 3 * WAYS;
+
+const WEIGHT: u64 = u32::MAX as u64;
+const GENERATION: u64 = 0xff_ffff << 32;
+/// Its id is being written.
+const PENDING: u64 = 1 << 63;
+/// It holds the peers' weight.
+const REMOTE: u64 = 1 << 62;
+/// It is never sent to peers.
+const PRIVATE: u64 = 1 << 61;
+/// Peers have a weight for it, so it must stay until they have been sent 0.
+const PUBLISHED: u64 = 1 << 60;
+/// Its weight changed after it was last sent.
+const CHANGED: u64 = 1 << 59;
+/// It has had weight since the previous round.
+const SEEN: u64 = 1 << 58;
+/// The latest request found it near the limit, so that changes are urgent.
+const NEAR: u64 = 1 << 57;
+
+/// The weight of a key's slots.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct InUse {
+    /// Those of this member.
+    pub own: u64,
+    /// Those of its peers, which may have been released since.
+    pub remote: u64,
+}
+
+/// A request for a slot.
+#[derive(Clone, Copy, Debug)]
+pub struct Want {
+    /// [`gabion_rule::Key::slot_id`].
+    pub id: u64,
+    /// The name of the rule.
+    pub name: u64,
+    /// The slot's weight.
+    pub weight: u32,
+    /// The most weight that the key may have.
+    pub room: u64,
+    /// Whether the slot is refused if this member's weight would exceed `room`.
+    pub is_enforced: bool,
+    /// Whether peers learn of it.
+    pub is_shared: bool,
+}
+
+/// A slot that has been taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Slot {
+    /// See [`Want::id`].
+    pub id: u64,
+    /// Its weight.
+    pub weight: u32,
+    /// For whoever keeps records of the slots.
+    pub record: u32,
+}
+
+/// Why a slot was not taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// The key has too much weight.
+    NoRoom(InUse),
+    /// There is no memory for it.
+    Full,
+}
+
+/// Slots in use: a [`SlotTable`], or a wrapper that keeps records.
+pub trait Slots {
+    /// The weight of a key.
+    fn read(&self, id: u64) -> InUse;
+
+    /// Takes a slot, and returns it with the key's weight before it.
+    ///
+    /// # Errors
+    /// Nothing was taken.
+    fn take(&self, want: &Want) -> Result<(Slot, InUse), Refusal>;
+
+    /// Releases a slot. A key's weight never falls below 0.
+    fn release(&self, slot: Slot);
+}
+
+/// The table, in memory that threads or processes can share.
+#[derive(Debug)]
+pub struct SlotTable<M: Mem = RawMem> {
+    mem: M,
+    sets: usize,
+    /// The length of each bitmap.
+    bitmap_words: usize,
+}
+
+/// A row's position, and its head when it was found.
+type Row = (usize, u64);
+
+fn is_free(head: u64) -> bool {
+    head & (WEIGHT | PENDING | PUBLISHED) == 0
+}
+
+impl<M: Mem> SlotTable<M> {
+    /// Opens zeroed memory, or that of another table. `None` if it is too small.
+    pub fn open(mem: M) -> Option<Self> {
+        let words = mem.len().checked_sub(HEADER_WORDS)?;
+        let bitmap_words = (words / SET_WORDS).div_ceil(64).next_multiple_of(WAYS);
+        let sets = words.checked_sub(2 * bitmap_words)? / SET_WORDS;
+        (sets >= 2).then_some(SlotTable {
+            mem,
+            sets,
+            bitmap_words,
+        })
+    }
+
+    /// The number of rows.
+    pub fn capacity(&self) -> u64 {
+        (self.sets * WAYS) as u64
+    }
+
+    fn occupied(&self) -> Range<usize> {
+        HEADER_WORDS..HEADER_WORDS + self.bitmap_words
+    }
+
+    fn urgent(&self) -> Range<usize> {
+        self.occupied().end..self.occupied().end + self.bitmap_words
+    }
+
+    /// The positions of a set's rows.
+    #[inline]
+    fn rows(&self, set: usize) -> Range<usize> {
+        let first = self.urgent().end + set * SET_WORDS;
+        first..first + WAYS
+    }
+
+    /// The two sets of an id, which differ.
+    #[inline]
+    fn sets_of(&self, id: u64) -> [usize; 2] {
+        let below = |bits: u64, end: usize| index(((bits & WEIGHT) * end as u64) >> 32);
+        let (first, second) = (below(id, self.sets), below(id >> 32, self.sets - 1));
+        [first, second + usize::from(second >= first)]
+    }
+
+    /// Calls `f` with each row of an id.
+    #[inline(always)]
+    fn each_row(&self, id: u64, mut f: impl FnMut(Row)) {
+        for set in self.sets_of(id) {
+            for at in self.rows(set).filter(|at| self.mem.load(*at) == id) {
+                // An id changes only after the head has, so a CAS of this head is for this id.
+                let head = self.mem.load_seq(at + HEAD);
+                if head & PENDING == 0 && self.mem.load(at) == id {
+                    f((at, head));
+                }
+            }
+        }
+    }
+
+    /// The weight of an id, and its first row of a `kind`: 0 or [`REMOTE`].
+    #[inline(always)]
+    fn find(&self, id: u64, kind: u64) -> (InUse, Option<Row>) {
+        let (mut in_use, mut first) = (InUse::default(), None);
+        self.each_row(id, |(at, head)| {
+            match head & REMOTE {
+                0 => in_use.own += head & WEIGHT,
+                _ => in_use.remote += head & WEIGHT,
+            }
+            first = first.or((head & REMOTE == kind).then_some((at, head)));
+        });
+        (in_use, first)
+    }
+
+    /// Gives a free row to an id: one of its first set, unless the second is much emptier.
+    /// `Ok(None)` if another writer took the row first.
+    fn claim(&self, id: u64, name: u64, flags: u64) -> Result<Option<Row>, Refusal> {
+        let free = |set: usize| {
+            let rows = self.rows(set).map(|at| (at, self.mem.load(at + HEAD)));
+            let rows = rows.filter(|(_, head)| is_free(*head));
+            rows.fold((0, None), |(n, first), row| (n + 1, first.or(Some(row))))
+        };
+        let [first, second] = self.sets_of(id);
+        let (_, row) = match free(first) {
+            found if found.0 > WAYS / 2 => found,
+            found => std::cmp::max_by_key(free(second), found, |found| found.0),
+        };
+        let (at, old) = row.ok_or(Refusal::Full)?;
+        let head = (old & GENERATION).wrapping_add(1 << 32) & GENERATION | flags;
+        if self.mem.cas(at + HEAD, old, head | PENDING).is_err() {
+            return Ok(None);
+        }
+        self.mem.swap(at, id);
+        self.mem.swap(at + NAME, name);
+        self.mem.swap(at + HEAD, head);
+        Ok(Some((at, head)))
+    }
+
+    /// Sets a row's bit in a bitmap. The driver clears a bit before it reads the rows, and both
+    /// sides use SeqCst, so one of them sees the other's write.
+    #[inline]
+    fn mark(&self, bitmap: Range<usize>, at: usize) {
+        let set = (at - self.urgent().end) / SET_WORDS;
+        self.raise(bitmap.start + set / 64, 1 << (set % 64));
+    }
+
+    #[inline]
+    fn raise(&self, at: usize, bit: u64) {
+        if self.mem.load_seq(at) & bit == 0 {
+            self.mem.fetch_or(at, bit);
+        }
+    }
+
+    /// Replaces a row's head after a change of weight. False if another writer was first.
+    #[inline]
+    fn change(&self, (at, old): Row, new: u64) -> bool {
+        let is_done = self.mem.cas(at + HEAD, old, new | CHANGED).is_ok();
+        if is_done && !is_free(new) {
+            self.mark(self.occupied(), at);
+            if new & NEAR != 0 {
+                self.mark(self.urgent(), at);
+                self.raise(AT_ANY_URGENT, 1);
+            }
+        }
+        is_done
+    }
+}
+
+impl<M: Mem> Slots for SlotTable<M> {
+    fn read(&self, id: u64) -> InUse {
+        self.find(id, 0).0
+    }
+
+    // spec: slt-3, slt-4
+    fn take(&self, want: &Want) -> Result<(Slot, InUse), Refusal> {
+        let &Want { id, weight, .. } = want;
+        let (members, record) = (self.mem.load(AT_MEMBERS), 0);
+        let is_over = |own: u64| want.is_enforced && own > want.room;
+        for _ in 0..CLAIM_ATTEMPTS_MAX {
+            let (before, row) = self.find(id, 0);
+            let own = before.own + u64::from(weight);
+            if is_over(own) {
+                return Err(Refusal::NoRoom(before));
+            }
+            let row = match row {
+                None => self.claim(id, want.name, PRIVATE * u64::from(!want.is_shared))?,
+                found => found,
+            };
+            let Some(row) = row.filter(|_| own <= WEIGHT) else {
+                continue;
+            };
+            let is_near = own * 2 * members > want.room.saturating_sub(before.remote);
+            let near = NEAR * u64::from(is_near && members > 1 && want.is_shared);
+            if !self.change(row, ((row.1 & !NEAR) + u64::from(weight)) | near) {
+                continue;
+            }
+            // Concurrent claims can give an id two rows, which one CAS does not protect.
+            let slot = Slot { id, weight, record };
+            if !is_over(self.read(id).own) {
+                return Ok((slot, before));
+            }
+            self.release(slot);
+        }
+        Err(Refusal::Full)
+    }
+
+    fn release(&self, slot: Slot) {
+        let (mut left, mut is_contended) = (u64::from(slot.weight), true);
+        while left > 0 && std::mem::take(&mut is_contended) {
+            self.each_row(slot.id, |row @ (_, head)| {
+                let taken = left.min(head & WEIGHT) * u64::from(head & REMOTE == 0);
+                let kept = if head & WEIGHT == taken { !SEEN } else { !0 };
+                match taken > 0 && self.change(row, (head - taken) & kept) {
+                    true => left -= taken,
+                    false => is_contended |= taken > 0,
+                }
+            });
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! The driver's side of the slot table: finds the weights that peers need, and stores theirs.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use super::{
+    is_free, Row, SlotTable, AT_ANY_URGENT, AT_MEMBERS, CHANGED, HEAD, NAME, NEAR, PENDING,
+    PRIVATE, PUBLISHED, REMOTE, SEEN, WEIGHT,
+};
+use crate::limits::CLAIM_ATTEMPTS_MAX;
+use crate::mem::Mem;
+
+fn is_shared(head: u64) -> bool {
+    head & (PENDING | REMOTE | PRIVATE) == 0
+}
+
+impl<M: Mem> SlotTable<M> {
+    /// Records the size of the cluster, which sets how soon a key is near its limit.
+    pub fn set_members(&self, members: u64) {
+        if self.mem.load(AT_MEMBERS) != members {
+            self.mem.swap(AT_MEMBERS, members);
+        }
+    }
+
+    /// Calls `f` with the rows in use in the sets of a bitmap. With `clear`, it takes the bits.
+    fn each_marked(&self, bitmap: Range<usize>, clear: bool, f: &mut dyn FnMut(Row)) {
+        for (word, at) in bitmap.enumerate() {
+            let mut bits = match self.mem.load_seq(at) {
+                1.. if clear => self.mem.swap(at, 0),
+                bits => bits,
+            };
+            while bits != 0 {
+                let rows = self.rows(word * 64 + bits.trailing_zeros() as usize);
+                let rows = rows.map(|at| (at, self.mem.load_seq(at + HEAD)));
+                rows.filter(|(_, head)| !is_free(*head)).for_each(&mut *f);
+                bits &= bits - 1;
+            }
+        }
+    }
+
+    /// The ids that changed near their limit. spec: slt-4
+    pub fn urgent_ids(&self) -> Vec<u64> {
+        let mut ids = Vec::new();
+        if self.mem.load_seq(AT_ANY_URGENT) != 0 {
+            self.mem.swap(AT_ANY_URGENT, 0);
+            self.each_marked(self.urgent(), true, &mut |(at, head)| {
+                let is_due = is_shared(head) && head & (NEAR | CHANGED) == NEAR | CHANGED;
+                ids.extend(is_due.then(|| self.mem.load(at)));
+            });
+        }
+        ids
+    }
+
+    /// The ids that changed, except those that were unused at some time since the previous round
+    /// and that peers know nothing of. spec: slt-4
+    pub fn round(&self) -> Vec<u64> {
+        let mut ids = Vec::new();
+        self.each_marked(self.occupied(), false, &mut |(at, head)| {
+            if !is_shared(head) || head & CHANGED == 0 {
+            } else if head & (SEEN | PUBLISHED) != 0 {
+                ids.push(self.mem.load(at));
+            } else {
+                let _ = self.mem.cas(at + HEAD, head, head | SEEN);
+            }
+        });
+        self.forget_empty_sets();
+        ids
+    }
+
+    fn forget_empty_sets(&self) {
+        let is_empty = |set| (self.rows(set)).all(|at| is_free(self.mem.load_seq(at + HEAD)));
+        for (word, at) in self.occupied().enumerate() {
+            let empty = |bits: u64| {
+                let marked = (0..64).filter(|bit| bits >> bit & 1 == 1);
+                let empty = marked.filter(|bit| is_empty(word * 64 + bit));
+                empty.fold(0, |bits, bit| bits | 1 << bit)
+            };
+            let bits = self.mem.load_seq(at);
+            let cleared = if bits == 0 { 0 } else { empty(bits) };
+            if cleared != 0 && self.mem.cas(at, bits, bits & !cleared).is_ok() {
+                // A request may have come in between, and found the bit still set.
+                self.mem.fetch_or(at, cleared & !empty(cleared));
+            }
+        }
+    }
+
+    /// This member's weight of an id, if peers have another. They must then be sent it.
+    pub fn publish(&self, id: u64) -> Option<u32> {
+        let (mut total, mut is_news) = (0, false);
+        self.each_row(id, |(at, mut head)| {
+            while is_shared(head) && self.mem.load(at) == id {
+                let published = PUBLISHED * u64::from(head & WEIGHT > 0);
+                let sent = head & !(CHANGED | PUBLISHED) | published;
+                if let Err(newer) = self.mem.cas(at + HEAD, head, sent) {
+                    head = newer;
+                    continue;
+                }
+                total += head & WEIGHT;
+                is_news |= head & CHANGED != 0 && !is_free(head);
+                break;
+            }
+        });
+        is_news.then(|| u32::try_from(total).unwrap_or(u32::MAX))
+    }
+
+    /// Whether peers have a weight of this member for an id.
+    pub fn is_published(&self, id: u64) -> bool {
+        let mut is_published = false;
+        self.each_row(id, |(_, head)| is_published |= head & PUBLISHED != 0);
+        is_published
+    }
+
+    /// The ids that have a row with any of these flags.
+    fn ids_with(&self, flags: u64) -> Vec<u64> {
+        let mut ids = Vec::new();
+        self.each_marked(self.occupied(), false, &mut |(at, head)| {
+            ids.extend((head & flags != 0).then(|| self.mem.load(at)));
+        });
+        ids
+    }
+
+    /// The ids for which [`SlotTable::is_published`] holds.
+    pub fn published_ids(&self) -> Vec<u64> {
+        self.ids_with(PUBLISHED)
+    }
+
+    /// The ids that have a weight from peers.
+    pub fn remote_ids(&self) -> Vec<u64> {
+        self.ids_with(REMOTE)
+    }
+
+    /// Stores the peers' weight of an id. False if there is no memory for it.
+    pub fn set_remote(&self, id: u64, weight: u64) -> bool {
+        (0..CLAIM_ATTEMPTS_MAX).any(|_| {
+            let row = match self.find(id, REMOTE).1 {
+                None if weight == 0 => return true,
+                None => self.claim(id, 0, REMOTE).ok().flatten(),
+                found => found,
+            };
+            row.is_some_and(|row| self.change(row, row.1 & !WEIGHT | weight.min(WEIGHT)))
+        })
+    }
+
+    /// This member's weight, by the name of the rule.
+    pub fn totals(&self) -> BTreeMap<u64, u64> {
+        let mut totals = BTreeMap::new();
+        self.each_marked(self.occupied(), false, &mut |(at, head)| {
+            if head & (PENDING | REMOTE) == 0 {
+                *totals.entry(self.mem.load(at + NAME)).or_default() += head & WEIGHT;
+            }
+        });
+        totals
+    }
+}

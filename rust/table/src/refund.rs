@@ -1,0 +1,230 @@
+//! Gives hits back. Counts only grow, so a key's refunds are counted under a second key, which is
+//! replicated and saved like any other. spec: bud-5 to bud-8
+//!
+//! A window subtracts them when it is read. A token bucket's debt is lowered at once, and the
+//! second key's row only carries the refund to the driver.
+
+use gabion_admit::limits::CLOSED_BUCKETS_MAX;
+use gabion_admit::{GcraPlan, Outcome, Verdict, WindowPlan};
+use gabion_rule::{Key, Mode, RuleIdx};
+
+use crate::charge::{Act, RowOp};
+use crate::layout::{Sub, AT_REFUNDS, HEAD, NARROW_LIMIT};
+use crate::limits::CLAIM_ATTEMPTS_MAX;
+use crate::mem::Mem;
+use crate::word::{tat_ahead, with_tat, NARROW, TAT_MASK};
+use crate::{Charge, Table};
+
+type ByAge = [u64; CLOSED_BUCKETS_MAX + 1];
+
+/// A rule's bit in [`AT_REFUNDS`]. Rules that share one only take the slower path together.
+fn bit(sub: &Sub) -> u64 {
+    1 << (sub.plan.lineage().unwrap_or(sub.identity.short()) % 64)
+}
+
+#[doc(hidden)]
+impl<M: Mem> Table<M> {
+    /// Whether decisions on a rule must allow for [`Table::refunded`]. Takes one load.
+    #[inline(always)]
+    pub fn has_refunds(&self, rule: RuleIdx) -> bool {
+        let bits = self.mem.load(AT_REFUNDS);
+        bits != 0 && self.sub(rule).is_some_and(|sub| bits & bit(sub) != 0)
+    }
+
+    /// Makes [`Table::has_refunds`] true for the life of the counters.
+    pub fn expect_refunds(&self, rule: RuleIdx) {
+        if let Some(sub) = self.sub(rule).filter(|_| !self.has_refunds(rule)) {
+            self.mem.fetch_or(AT_REFUNDS, bit(sub));
+        }
+    }
+
+    /// How much of what [`Table::read`] shows for a window has been refunded. It also makes room
+    /// for the next charge, which refunds let take the count past the limit.
+    pub fn refunded(&self, rule: RuleIdx, key: Key, now_ns: u64) -> u64 {
+        let Some((sub, plan)) = self.window(rule).filter(|_| self.has_refunds(rule)) else {
+            return 0;
+        };
+        self.spill(sub, plan, key, now_ns);
+        let (charged, net) = self.net_history(sub, plan, key, now_ns);
+        let into_ns = plan.split(now_ns).1;
+        plan.sum(&charged, into_ns) - plan.sum(&net, into_ns)
+    }
+
+    /// The time until `hits` fit under `limit` in a window, allowing for refunds.
+    pub fn net_wait_ns(
+        &self,
+        rule: RuleIdx,
+        key: Key,
+        ask: (u32, u32),
+        now_ns: u64,
+    ) -> Option<u64> {
+        let (sub, plan) = self.window(rule)?;
+        let (_, net) = self.net_history(sub, plan, key, now_ns);
+        let (hits, plan) = (ask.0, plan.with_limit(ask.1));
+        Some(plan.wait_ns(&net, plan.split(now_ns).1, hits))
+    }
+
+    /// The verdict on (hits, limit) after refunds, without charging and without the shares of
+    /// `paced`. `None` if it would fail open.
+    pub fn net_verdict(
+        &self,
+        rule: RuleIdx,
+        key: Key,
+        ask: (u32, u32),
+        now_ns: u64,
+    ) -> Option<Verdict> {
+        let ((hits, limit), refunded) = (ask, self.refunded(rule, key, now_ns));
+        let raised = u32::try_from(u64::from(limit) + refunded).unwrap_or(u32::MAX);
+        let charge = Charge::new(rule, key, hits, Mode::Enforce, 0).with_limit(raised);
+        let mut charges = [charge.peeking().ignoring_shares(true)];
+        let (denied, mut verdict) = (self.denies(&mut charges, now_ns), charges[0].verdict);
+        if refunded > 0 {
+            verdict.reading.limit = limit;
+            verdict.reading.used = verdict.reading.used.saturating_sub(refunded);
+            let wait_ns = denied.then(|| self.net_wait_ns(rule, key, ask, now_ns));
+            verdict.retry_after_ns = wait_ns.flatten().unwrap_or(0);
+        }
+        charges[0].fail_open.is_none().then_some(verdict)
+    }
+
+    /// Refunds up to `hits` of a key's usage under `limit`, and returns how many. A rule that
+    /// members divide into shares refunds none.
+    pub fn refund(&self, rule: RuleIdx, key: Key, (hits, limit): (u32, u32), now_ns: u64) -> u32 {
+        let Some(sub) = self.sub(rule).filter(|sub| !sub.shares) else {
+            return 0;
+        };
+        self.expect_refunds(rule);
+        match (sub.plan.as_window(), sub.gcra()) {
+            (Some(plan), _) => self.refund_window(sub, plan, key, (hits, limit), now_ns),
+            (_, Some(plan)) => self.refund_bucket(sub, plan, key, hits, now_ns),
+            _ => None,
+        }
+        .unwrap_or(0)
+    }
+
+    /// Lowers a token bucket's debt to at most `ticks`.
+    pub fn lower_level(&self, rule: RuleIdx, key: Key, ticks: u64, now_ns: u64) {
+        if let Some((sub, plan)) = self.sub(rule).and_then(|sub| Some((sub, sub.gcra()?))) {
+            self.lower(sub, plan, key, &|debt| debt.min(ticks), now_ns);
+        }
+    }
+
+    fn window(&self, rule: RuleIdx) -> Option<(&Sub, &WindowPlan)> {
+        self.sub(rule)
+            .and_then(|sub| Some((sub, sub.plan.as_window()?)))
+    }
+
+    fn history(&self, sub: &Sub, plan: &WindowPlan, key: Key, now_ns: u64) -> ByAge {
+        let by_age = |spot| self.by_age(sub, plan, sub.format, spot, plan.split(now_ns));
+        (self.live(sub, key, now_ns)).map_or([0; CLOSED_BUCKETS_MAX + 1], by_age)
+    }
+
+    /// A key's hits by age, before and after its refunds.
+    fn net_history(&self, sub: &Sub, plan: &WindowPlan, key: Key, now_ns: u64) -> (ByAge, ByAge) {
+        let charged = self.history(sub, plan, key, now_ns);
+        let (mut net, counted) = (charged, ..=usize::from(plan.closed));
+        let refunds = self.history(sub, plan, key.refunds(), now_ns);
+        plan.cancel(&mut net[counted], &refunds);
+        (charged, net)
+    }
+
+    fn refund_window(
+        &self,
+        sub: &Sub,
+        plan: &WindowPlan,
+        key: Key,
+        (hits, limit): (u32, u32),
+        now_ns: u64,
+    ) -> Option<u32> {
+        self.spill(sub, plan, key.refunds(), now_ns);
+        let sum = |by_age: ByAge| plan.sum(&by_age, plan.split(now_ns).1);
+        (0..CLAIM_ATTEMPTS_MAX).find_map(|_| {
+            // Read first, so that a concurrent refund of the same hits makes the charge fail.
+            let before = sum(self.history(sub, plan, key.refunds(), now_ns));
+            let used = sum(self.net_history(sub, plan, key, now_ns).1);
+            // The limit must stay within reach of a count that includes all refunded hits.
+            let most = (before + used).min((u32::MAX - limit).into());
+            let hits = u32::try_from(most.saturating_sub(before).min(hits.into())).ok()?;
+            if hits == 0 {
+                return Some(0);
+            }
+            let mark = RowOp::of(1, None, Act::Saturate);
+            let spot = self.live_or_claimed(sub, Key::REFUND_MARK, now_ns).ok();
+            self.charge(sub, Key::REFUND_MARK, mark, spot, now_ns);
+            let op = RowOp::of(hits, most.try_into().ok(), Act::Enforce);
+            let spot = self.live_or_claimed(sub, key.refunds(), now_ns).ok();
+            match self.charge(sub, key.refunds(), op, spot, now_ns) {
+                (_, Some(_)) => Some(0),
+                (verdict, None) => (verdict.outcome == Outcome::Allowed).then_some(hits),
+            }
+        })
+    }
+
+    /// Empties a narrow head before it can saturate, by moving the key to a new row whose remote
+    /// totals hold all its hits. The driver handles that as an eviction. spec: bud-8
+    fn spill(&self, sub: &Sub, plan: &WindowPlan, key: Key, now_ns: u64) {
+        let is_high = |head| sub.format == NARROW && NARROW.count(head) >= NARROW_LIMIT.into();
+        let Some(spot) = self
+            .live(sub, key, now_ns)
+            .filter(|spot| is_high(spot.head))
+        else {
+            return;
+        };
+        let by_age = self.by_age(sub, plan, sub.format, spot, plan.split(now_ns));
+        let epochs = (0..=plan.split(now_ns).0).rev();
+        if self.release(sub, spot) {
+            for (epoch, total) in epochs.zip(by_age).filter(|(_, total)| *total > 0) {
+                self.publish_remote_or_claim(sub.rule, key, epoch, total, now_ns);
+            }
+        }
+    }
+
+    fn refund_bucket(
+        &self,
+        sub: &Sub,
+        plan: &GcraPlan,
+        key: Key,
+        hits: u32,
+        now_ns: u64,
+    ) -> Option<u32> {
+        let ticks = u64::from(hits) << plan.tick_shift();
+        let lowered = self.lower(sub, plan, key, &|debt| debt.saturating_sub(ticks), now_ns)?;
+        let hits = u32::try_from(lowered.div_ceil(1 << plan.tick_shift())).ok()?;
+        let records = [(Key::REFUND_MARK, 1), (key.refunds(), hits)];
+        for (key, hits) in records
+            .into_iter()
+            .filter(|_| hits > 0 && sub.is_replayed())
+        {
+            if let Ok(spot) = self.live_or_claimed(sub, key, now_ns) {
+                self.note_first_hit(sub, plan, spot, now_ns);
+                self.add_local(sub, plan, NARROW, spot, hits, now_ns);
+                self.mark_reserved(sub, spot.slot);
+            }
+        }
+        Some(hits)
+    }
+
+    /// Replaces a token bucket's debt by a lower one, and returns the difference in ticks.
+    fn lower(
+        &self,
+        sub: &Sub,
+        plan: &GcraPlan,
+        key: Key,
+        new: &dyn Fn(u64) -> u64,
+        now_ns: u64,
+    ) -> Option<u64> {
+        let (mut spot, now) = (self.live(sub, key, now_ns)?, plan.ticks(now_ns));
+        loop {
+            let debt = self.debt(sub, plan, spot, tat_ahead(spot.head & TAT_MASK, now));
+            let head = with_tat(spot.head, now.wrapping_add(new(debt)));
+            if new(debt) == debt {
+                return Some(0);
+            }
+            match self.mem.cas(sub.row(spot.slot) + HEAD, spot.head, head) {
+                Ok(_) => return Some(debt - new(debt)),
+                Err(head) if NARROW.same_owner(head, spot.head) => spot.head = head,
+                Err(_) => return None,
+            }
+        }
+    }
+}
