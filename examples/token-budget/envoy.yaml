@@ -1,5 +1,6 @@
-# A token budget: Envoy checks it before each request and charges the cost that the upstream
-# reports in x-tokens-used afterwards. An authenticating filter or proxy must set x-user.
+# Token budgets. The upstream reports a request's cost in x-tokens-used. Under /v1/, a request takes
+# a slot and reserves an estimate; elsewhere it is only checked before it is charged.
+# An authenticating filter or proxy must set x-user.
 #
 #   gabiond examples/token-budget/gabiond.yaml
 #   envoy -c examples/token-budget/envoy.yaml
@@ -43,9 +44,29 @@ static_resources:
                     - name: edge
                       domains: ["*"]
                       routes:
-                        - match: { prefix: / }
+                        - match: { prefix: /v1/ }
                           route: { cluster: upstream }
                           # Envoy honours hits_addend here, but not in route.rate_limits.
+                          typed_per_filter_config:
+                            envoy.filters.http.ratelimit:
+                              "@type": type.googleapis.com/envoy.extensions.filters.http.ratelimit.v3.RateLimitPerRoute
+                              rate_limits:
+                                # Before the request: take a slot and reserve the estimate.
+                                - actions:
+                                    - request_headers: { header_name: x-user, descriptor_key: user }
+                                  hits_addend: { number: 300 }
+                                # After it: release both. A denied request has no slot, so no call is made.
+                                - actions: &slot
+                                    - metadata:
+                                        descriptor_key: gabion_slot
+                                        metadata_key: { key: envoy.filters.http.ratelimit, path: [{ key: slot }] }
+                                  apply_on_stream_done: true
+                                # In the same call: the real cost, if the upstream reported one.
+                                - actions: *slot
+                                  hits_addend: { format: "%RESP(x-tokens-used)%" }
+                                  apply_on_stream_done: true
+                        - match: { prefix: / }
+                          route: { cluster: upstream }
                           typed_per_filter_config:
                             envoy.filters.http.ratelimit:
                               "@type": type.googleapis.com/envoy.extensions.filters.http.ratelimit.v3.RateLimitPerRoute

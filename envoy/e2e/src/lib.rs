@@ -162,7 +162,7 @@ pub fn check_config(path: &str) -> Result<(bool, String), AnyError> {
 }
 
 /// `gabiond`: `GABIOND`, or the one built from the present sources beside this test.
-fn gabiond() -> Result<PathBuf, AnyError> {
+pub fn gabiond() -> Result<PathBuf, AnyError> {
     if let Some(path) = std::env::var_os("GABIOND") {
         return Ok(PathBuf::from(path));
     }

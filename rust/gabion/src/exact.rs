@@ -14,7 +14,7 @@ use arc_swap::ArcSwap;
 pub use gabion_admit::exact::{Claim, Counter, Ending, Hold, Lapse, Ruling, Timeout};
 use gabion_driver::{monotonic_ns, ExactLink};
 pub use gabion_pipeline::exact::{ending, endings, Names, Waited};
-use gabion_pump::Command;
+use gabion_pump::{Command, InFlight};
 use gabion_rule::{RuleIdx, RuleTable};
 use serde_json::Value;
 
@@ -81,13 +81,20 @@ impl Owners {
         }
     }
 
-    /// Sets the exact limiters and the timeout. Every call must pass the same driver's link.
-    pub fn configure(&self, link: ExactLink, names: BTreeSet<u64>, timeout: Timeout) {
+    /// Sets the exact limiters, the shared slots and the timeout. Every call must pass the same
+    /// driver's link.
+    pub fn configure(
+        &self,
+        link: ExactLink,
+        (names, slots): (BTreeSet<u64>, Option<InFlight>),
+        timeout: Timeout,
+    ) {
         #[cfg(feature = "exact")]
         link.on_rulings(self.parked.receiver());
         self.timeout.store(Arc::new(timeout));
-        let is_asking = !names.is_empty();
+        let is_asking = !names.is_empty() || slots.is_some();
         let link = self.link.get_or_init(|| link);
+        link.send(Command::Share(slots));
         link.send(Command::Configure(names, timeout));
         self.is_asking.store(is_asking, Ordering::Release);
     }
@@ -143,6 +150,7 @@ impl Owners {
 }
 
 /// The rulings on a request's claims. Grants that it still holds are returned when it is dropped.
+#[derive(Default)]
 pub struct Permit {
     rulings: Vec<(Claim, Ruling)>,
     /// Whether each claim has yet to be ended.
@@ -177,11 +185,18 @@ impl Permit {
         }
     }
 
-    /// Ends the other claims, after the charge for the response.
+    /// Whether any claim has yet to be ended.
+    pub fn is_open(&self) -> bool {
+        self.open.contains(&true)
+    }
+
+    /// Ends the claims that a charge for the response has used.
     pub fn settle_response(&mut self, names: Names<'_>, summary: &Summary<'_>, now_ns: u64) {
         for index in 0..self.rulings.len() {
-            let how = ending(self.rulings[index].0.counter, names, summary, now_ns);
-            self.end(index, how);
+            match ending(self.rulings[index].0.counter, names, summary, now_ns) {
+                Ending::Unused => {}
+                how => self.end(index, how),
+            }
         }
     }
 }

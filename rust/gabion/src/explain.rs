@@ -106,7 +106,11 @@ impl Explanation<'_> {
             (_, true) if on_share => "denies on this member's share; the limit has room",
             (_, true) if overdraft && check.hits == 0 => "denies: the budget is spent",
             (_, true) if overdraft && charge.hits > 0 => "denies, and records the hits: overdraft",
+            (_, true) if check.reserves() => "denies: the estimate does not fit",
+            (_, true) if check.holds() => "denies: every slot is in use",
             (_, true) => "denies",
+            (_, false) if check.reserves() => "allows, and reserves the hits until it is settled",
+            (_, false) if check.holds() => "allows, and holds a slot until it ends",
             (_, false) if check.counted == Counted::Late => "charged: the response is known",
             (_, false) if check.counted == Counted::Read => {
                 "allows; charged when the response is known"
@@ -124,9 +128,9 @@ impl Explanation<'_> {
             "counts_by": counts,
             "tier_by": tier,
             "hits": check.hits,
-            "limit": reading.limit,
+            "limit": finding.limit(),
             "used": reading.used,
-            "remaining": reading.remaining,
+            "remaining": finding.shown().remaining_of(finding.limit()),
             "reset_seconds": reading.reset_ns.div_ceil(1_000_000_000),
             "on_share": on_share,
             "overdraft": overdraft,

@@ -12,6 +12,7 @@ use gabion_table::{Mem, Table, TableStats};
 use serde_core::ser::{Serialize, SerializeStruct, Serializer};
 use serde_json::Value;
 
+use crate::in_flight::Usage;
 use crate::sampling::Samples;
 use crate::stats::{RuleCounts, Tally};
 
@@ -52,6 +53,11 @@ pub trait Instance {
 
     /// Samples of its decisions, if it takes any.
     fn samples(&self) -> Option<&Samples> {
+        None
+    }
+
+    /// Its slots in use, if any rule has needed them. Takes time linear in their number.
+    fn slots(&self) -> Option<Usage> {
         None
     }
 

@@ -35,6 +35,8 @@ type PeerKey = fn(&Parts) -> Option<(&'static str, String)>;
 /// Answers requests over a limit with 429, or gRPC calls with `RESOURCE_EXHAUSTED`, and adds
 /// rate-limit headers to responses. `M` is inferred from the service's [`ResponseBody`].
 ///
+/// A request holds its `concurrency` slots until its response's body is dropped.
+///
 /// A request that waits, for a `delay` or for the owner of an exact key, is passed to the service's
 /// `call` at once, and its future is polled afterwards or dropped. axum and tonic do nothing until
 /// then. Put a service that starts work in `call`, such as tower's `Buffer`, outside this layer.
@@ -184,7 +186,7 @@ where
             if let Some(delay) = admitted.delay {
                 tokio::time::sleep(delay).await;
             }
-            Ok(admitted.finish(response.await)?.map(Out::allowed))
+            admitted.finish(response.await)
         })
     }
 }

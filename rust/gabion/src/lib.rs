@@ -29,7 +29,7 @@
 //!
 //! | Feature | Default | Adds |
 //! |---|---|---|
-//! | `exact` | On | `Limiter::check_async`, which `pace: exact` needs |
+//! | `exact` | On | `Limiter::check_async`, which `pace: exact`, `concurrency` and `reserve` need |
 //! | `tower` | On | `RateLimitLayer` and `AdminService` |
 //! | `axum`, `tonic`, `tower-http` | On | Their bodies; axum's full path and peer address |
 //! | `tonic-server` | Off | tonic's peer address |
@@ -57,7 +57,7 @@ pub use gabion_wire::KeyRing;
 #[cfg(feature = "tower")]
 pub use layer::{peer_ip, AdminService, RateLimit, RateLimitLayer, ResponseBody};
 #[cfg(feature = "exact")]
-pub use limiter::Admission;
+pub use limiter::{Admission, Guard};
 pub use limiter::{Builder, Decision, Limiter};
 #[doc(inline)]
 pub use runtime::Error;
@@ -75,6 +75,8 @@ pub mod exact;
 pub mod explain;
 #[doc(hidden)]
 pub mod files;
+#[doc(hidden)]
+pub mod in_flight;
 #[doc(hidden)]
 pub mod instance;
 #[doc(hidden)]

@@ -25,12 +25,12 @@ mod request;
 mod settings;
 
 #[cfg(feature = "exact")]
-pub use admission::Admission;
-#[cfg(feature = "tower")]
-pub(crate) use admission::LateCharge;
+pub use admission::{Admission, Guard};
 pub use builder::Builder;
 pub use decision::Decision;
 pub(crate) use inner::Inner;
+#[cfg(feature = "exact")]
+pub(crate) use request::Flight;
 pub(crate) use request::{Attributes, Pass};
 use settings::Source;
 
@@ -38,6 +38,7 @@ use settings::Source;
 ///
 /// A synchronous check never waits for another check or for the network, so it is safe to call from
 /// async code. It decides rules with `pace: exact` locally; `check_async` asks their keys' owners.
+/// Only `check_async` holds a slot under a `concurrency` rule.
 /// What cannot be counted is allowed, and logged through `tracing`.
 #[derive(Clone)]
 pub struct Limiter(pub(crate) Arc<Inner>);

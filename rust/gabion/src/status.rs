@@ -75,6 +75,7 @@ pub fn snapshot(instance: &impl Instance, extra: Value) -> impl Serialize + '_ {
         "table": tables(summary.tables.iter().map(|(_, stats)| stats)),
         "gossip": summary.gossip,
         "exact": instance.exact(),
+        "slots": instance.slots().map(|slots| slots.json()),
     });
     let rules = Streamed((0..count).filter_map(move |index| rule(instance, index)));
     Snapshot {
@@ -88,8 +89,15 @@ pub fn snapshot(instance: &impl Instance, extra: Value) -> impl Serialize + '_ {
 pub fn rule(instance: &impl Instance, index: usize) -> Option<Value> {
     let limit = Limit::at(instance, index)?;
     let (rule, rules) = (limit.rule?, instance.rules());
-    let extensions = rules.extensions(RuleIdx::try_from(index).ok()?);
+    let at = RuleIdx::try_from(index).ok()?;
+    let extensions = rules.extensions(at);
     let window = rule.algorithm.window_ns().zip(rule.algorithm.bucket_ns());
+    let (kind, window) = match window {
+        _ if rule.is_concurrency() => ("concurrency", None),
+        Some(_) => ("window", window),
+        None => ("token_bucket", None),
+    };
+    let slots = rules.meter(at).and_then(|_| instance.slots());
     Some(json!({
         "name": rule.name,
         "domain": rule.domain,
@@ -98,9 +106,10 @@ pub fn rule(instance: &impl Instance, index: usize) -> Option<Value> {
         "identity": format!("{:032x}", u128::from_be_bytes(limit.identity.0)),
         "short": format!("{:016x}", limit.identity.short()),
         "digest": format!("{:016x}", rules.digests()[index].0),
-        "kind": window.map_or("token_bucket", |_| "window"),
-        "limit": rule.reported_limit(),
-        "rate": rule.rate.to_string(),
+        "kind": kind,
+        "limit": rule.full_limit(),
+        "rate": (!rule.is_concurrency()).then(|| rule.rate.to_string()),
+        "in_flight": slots.and_then(|slots| slots.of_rule(rules, at)),
         "window_ms": window.map(|(ns, _)| ns / 1_000_000),
         "bucket_ms": window.map(|(_, ns)| ns / 1_000_000),
         "mode": rule.mode_word(),

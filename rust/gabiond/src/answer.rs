@@ -4,7 +4,7 @@
 use std::convert::Infallible;
 
 use bytes::Bytes;
-use gabion::admit::headers::headers;
+use gabion::admit::headers::full_headers;
 use gabion::pipeline::{Finding, Summary};
 use gabion::rule::Mode;
 use gabion::stats::Said;
@@ -100,7 +100,12 @@ impl Policy {
             Ok::<(), Infallible>(())
         };
         let families = self.settings.answers.families;
-        let Ok(()) = headers(families, &shown.text, &found.shown(), &mut keep);
+        let Ok(()) = full_headers(
+            families,
+            &shown.text,
+            (&found.shown(), found.limit()),
+            &mut keep,
+        );
         all
     }
 
@@ -115,7 +120,7 @@ impl Policy {
             return None;
         }
         let would_deny = summary.would_deny;
-        let refunds = request.descriptors.iter().filter(|d| d.is_negative_hits);
+        let refunds = summary.findings().filter(|found| found.is_short_refund());
         let refunds = refunds.count() as u64;
         let is_notable = summary.denied || would_deny.is_some() || refunds > 0;
         if !when.holds(is_notable) {
@@ -134,7 +139,7 @@ impl Policy {
         if let Some(found) = summary.reported() {
             let rule = self.rules().rule(found.charge.rule);
             metadata.limit_name(rule.ok_or(self.name_of(&found)), &request.domain);
-            metadata.counter(&found.shown());
+            metadata.counter(&found.shown(), found.limit());
         }
         if refunds > 0 {
             metadata.number("refunds_refused", refunds);
@@ -194,15 +199,22 @@ pub(crate) fn too_large(policy: &Policy, descriptors: usize) -> RateLimitRespons
     let mut metadata = Metadata::default();
     metadata.text("verdict", "denied");
     metadata.text("cause", "too_large");
-    let over = DescriptorStatus {
-        code: Code::OverLimit.into(),
+    RateLimitResponse {
+        dynamic_metadata: (policy.settings.answers.metadata != When::Off)
+            .then(|| metadata.finish()),
+        ..uniform(Code::OverLimit, descriptors)
+    }
+}
+
+/// A response with one code for the request and for each of its descriptors.
+pub(crate) fn uniform(code: Code, descriptors: usize) -> RateLimitResponse {
+    let status = DescriptorStatus {
+        code: code.into(),
         ..DescriptorStatus::default()
     };
     RateLimitResponse {
-        overall_code: Code::OverLimit.into(),
-        statuses: vec![over; descriptors],
-        dynamic_metadata: (policy.settings.answers.metadata != When::Off)
-            .then(|| metadata.finish()),
+        overall_code: code.into(),
+        statuses: vec![status; descriptors],
         ..RateLimitResponse::default()
     }
 }

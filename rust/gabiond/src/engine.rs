@@ -3,7 +3,7 @@
 //! Runs a protobuf request through the pipeline. A denied request charges only rules with
 //! overdraft; whatever cannot be decided is admitted, counted and logged. A decision takes no lock,
 //! allocates only for an unusually large request, and waits only while a reload moves counters.
-//! A request that needs the owners of exact keys is handed back to the caller, to be parked.
+//! A request that must wait for other members is handed back to the caller, to be parked.
 
 use std::sync::Arc;
 
@@ -26,9 +26,11 @@ mod exact;
 pub mod explain;
 mod gather;
 mod overdraft;
+mod returns;
 
 pub(crate) use exact::{Parked, Pass};
 use gather::{bytes_of, counted_by, keys_and_values, Call};
+pub(crate) use returns::{gives_back, lease_of};
 
 /// Everything a decision needs, shared by all connections.
 #[derive(Debug)]
@@ -124,7 +126,8 @@ impl Engine {
         self.core.warnings.fail_open(cause, count);
     }
 
-    /// Decides one request from this member's counts, without asking the owners of exact keys.
+    /// Decides one request from this member's counts, without asking the owners of exact keys. It
+    /// neither takes nor releases slots.
     pub fn answer(&self, request: &RateLimitRequest) -> RateLimitResponse {
         self.answer_in(request, &mut Pass::Local)
     }
@@ -174,19 +177,19 @@ impl Engine {
             }
         });
         let now_ns = self.now_ns();
-        if policy.any_exact && self.parks(call, &mut batch, pass, watch, now_ns) {
+        if policy.may_park && self.parks(call, &mut batch, pass, watch, now_ns) {
             return RateLimitResponse::default();
         }
         let shows_all = watch.looks() || decision_log_enabled();
         let summary = batch.decide_in(call.mode(), &call, now_ns, |finding, withheld| {
             self.count(call, finding, withheld);
             let reading = &finding.charge.verdict.reading;
-            weight.include(finding.recorded_hits(withheld), reading);
+            weight.include(finding.weight(withheld), reading);
             if shows_all || finding.said() != Said::Allowed {
                 self.show(call, watch, finding, now_ns);
             }
         });
-        if policy.any_exact {
+        if policy.may_park {
             self.settle(call, &summary, pass, now_ns);
         }
         let mut response = policy.respond(request, &summary);
@@ -194,6 +197,9 @@ impl Engine {
             reference.adapt(policy.active(), (request, &summary), now_ns, &mut response);
         }
         self.tally().requests(summary.denied).add(1);
+        if !summary.denied && batch.takes_slots {
+            self.lease(policy, &mut batch, pass, &mut response);
+        }
         response
     }
 
@@ -220,6 +226,9 @@ impl Engine {
         let (check, said) = (finding.check, finding.said());
         if let Some(cause) = finding.charge.fail_open {
             self.fail_open(cause.into(), 1);
+        }
+        if finding.is_short_refund() {
+            self.fail_open(Cause::NegativeHits, 1);
         }
         if let Some(tally) = policy.tallies.get(usize::from(check.rule)) {
             overdraft::observe(policy, tally, check, said);

@@ -188,3 +188,10 @@ pub const CHANGES_LOGGED: usize = 200;
 pub const SWITCH_PATIENCE: Duration = gabion::runtime::SWITCH_PATIENCE;
 /// How long a reload waits for the gossip thread to pause and release the table.
 pub const GOSSIP_REST: Duration = gabion::runtime::GOSSIP_PAUSE;
+/// Default `expiry` of a rule. It is Envoy's default `stream_idle_timeout`.
+pub(crate) const SLOT_EXPIRY_NS: u64 = 300_000_000_000;
+/// The waits of a refund for hits that a peer may have admitted. They add up to twice the default
+/// `gossip.heartbeat_interval`.
+pub(crate) const REFUND_WAITS_MS: [u64; 10] = [2, 8, 30, 60, 100, 100, 100, 100, 200, 300];
+/// The latest slots of a connection that are taken back if their calls are cancelled.
+pub(crate) const REVOCABLE_SLOTS: usize = 1_024;

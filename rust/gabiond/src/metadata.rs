@@ -12,9 +12,9 @@ use gabion::admit::retry_after_seconds;
 
 use crate::protocol::RateLimitRequest;
 
-/// Saturates at `u32::MAX`, which a double represents exactly.
+#[allow(clippy::cast_precision_loss)] // the protocol's only numbers are doubles
 fn number(value: u64) -> Kind {
-    Kind::NumberValue(f64::from(u32::try_from(value).unwrap_or(u32::MAX)))
+    Kind::NumberValue(value as f64)
 }
 
 fn list(kinds: Vec<Kind>) -> Kind {
@@ -155,9 +155,9 @@ impl Metadata {
     }
 
     /// Adds the state of the deciding limit's counter.
-    pub(crate) fn counter(&mut self, shown: &Shown) {
-        self.number("limit", u64::from(shown.reading.limit));
-        self.number("remaining", u64::from(shown.remaining()));
+    pub(crate) fn counter(&mut self, shown: &Shown, limit: u64) {
+        self.number("limit", limit);
+        self.number("remaining", shown.remaining_of(limit));
         self.number("reset", shown.reset_s());
         if let Some(ns) = shown.denied_for_ns {
             self.number("retry_after", retry_after_seconds(ns));

@@ -8,6 +8,7 @@ use gabion::pipeline::Rules;
 use gabion::rule::policy::FlagSpec;
 use gabion::rule::{CounterIdentity, KeyHasher, Overdraft, OverrideUnit, RuleIdx, RuleTable};
 use gabion::runtime::{self, Resources, Ruleset};
+use gabion::stats::RuleStats;
 
 use crate::config::{Answers, Storage};
 use crate::observe::{Counted, Values};
@@ -69,8 +70,8 @@ pub struct Policy {
     /// Limit overrides follow the reference service when its configuration is served.
     pub(crate) override_overdraft: Overdraft,
     pub(crate) reference: Option<Reference>,
-    /// Whether anything has a [`Policy::exact_name`].
-    pub(crate) any_exact: bool,
+    /// Whether anything has a [`Policy::exact_name`], or holds slots.
+    pub(crate) may_park: bool,
     /// Whether an exact rule is charged after the response.
     pub(crate) holds_grants: bool,
     exact_overrides: bool,
@@ -95,12 +96,14 @@ impl Rules for Policy {
 }
 
 impl runtime::Policy for Policy {
+    const HAS_LEASES: bool = true;
+
     fn ruleset(&self) -> &Ruleset {
         &self.ruleset
     }
 
-    fn counts(&self, rule: usize) -> RuleCounts {
-        Policy::counts(self, rule)
+    fn stats(&self, rule: usize) -> Option<&RuleStats> {
+        Some(&self.tallies.get(rule)?.stats)
     }
 
     fn overrides(&self) -> &[OverrideUnit] {
@@ -131,6 +134,7 @@ impl Policy {
             hasher: parts.hasher,
             counters: parts.counters,
             registry: parts.orders,
+            slot_memory: before.map_or_else(Arc::default, |p| Arc::clone(&p.ruleset.slot_memory)),
         };
         let settings = Settings {
             process: None,
@@ -163,7 +167,7 @@ impl Policy {
             .map(|(at, _)| table.extensions(at).overdraft);
         let exact_overrides = settings.overrides && overrides::are_exact(table);
         Self {
-            any_exact: table.any_exact() || exact_overrides,
+            may_park: table.any_exact() || exact_overrides || table.any_holds(),
             holds_grants: gabion::exact::holds_grants(table),
             exact_overrides,
             values: Values::new(settings.value_series, rules, &tallies, values_before),
@@ -244,10 +248,7 @@ impl Policy {
 
     /// The statistics of the rule at this index; zero if the index is out of range.
     pub fn counts(&self, rule: usize) -> RuleCounts {
-        self.tallies
-            .get(rule)
-            .map(|tally| tally.counts())
-            .unwrap_or_default()
+        runtime::Policy::counts(self, rule)
     }
 }
 

@@ -1,23 +1,27 @@
 //! The gRPC service. It rejects invalid calls, and admits a request whose decision panics.
 
+use std::future::Future;
 use std::mem::take;
 use std::ops::ControlFlow;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, FutureExt as _};
+use gabion::in_flight::LeaseId;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
-use crate::engine::{Engine, Parked, Pass};
-use crate::protocol::{
-    Code, DescriptorStatus, RateLimitRequest, RateLimitResponse, RateLimitService,
-};
+use crate::answer::uniform;
+use crate::engine::{gives_back, Engine, Parked, Pass};
+use crate::protocol::{Code, RateLimitRequest, RateLimitResponse, RateLimitService};
 use crate::tally::Cause;
 use crate::{observe, reference};
 
 /// The response to a parked request. Dropping it returns the request's grants.
 pub(crate) type Waiting = BoxFuture<'static, RateLimitResponse>;
+
+/// What measures a call until it is answered.
+type Timing = (Option<observe::Call>, Option<reference::Call>);
 
 /// Exposes an [`Engine`] over gRPC.
 #[derive(Clone, Debug)]
@@ -31,7 +35,8 @@ impl Service {
         Self { engine }
     }
 
-    /// Decides one request from this member's counts, without asking the owners of exact keys.
+    /// Decides one request from this member's counts, without asking the owners of exact keys. It
+    /// neither takes nor releases slots.
     ///
     /// # Errors
     /// The request has no domain or no descriptors.
@@ -46,12 +51,55 @@ impl Service {
         request: RateLimitRequest,
     ) -> Result<RateLimitResponse, &'static str> {
         self.validate(&request)?;
+        Ok(match gives_back(&request) {
+            true => self.take_back(request, (None, None)).await,
+            false => self.answer_async(request).await,
+        })
+    }
+
+    async fn answer_async(&self, request: RateLimitRequest) -> RateLimitResponse {
         let mut parked = None;
         let answer = self.answer(&request, &mut Pass::First(&mut parked));
-        Ok(match parked {
+        match parked {
             Some(parked) => self.park(parked, request, (None, None)).await,
             None => answer,
+        }
+    }
+
+    /// Decides a request that has a release or a refund.
+    #[cold]
+    fn take_back(&self, request: RateLimitRequest, (span, timed): Timing) -> Waiting {
+        let (service, descriptors) = (self.clone(), request.descriptors.len());
+        self.detach(descriptors, async move {
+            let unknown = service.engine.take_back(&request).await;
+            let traced = span.map(|span| (span, request.clone()));
+            let mut answer = service.answer_async(request).await;
+            if unknown > 0 {
+                let fields = &mut answer.dynamic_metadata.get_or_insert_default().fields;
+                fields.insert("slots_unknown".to_owned(), unknown.into());
+            }
+            if let Some((span, request)) = traced {
+                span.end(&request, Ok(&answer));
+            }
+            drop(timed);
+            answer
         })
+    }
+
+    /// Finishes a decision even if the caller leaves.
+    fn detach(
+        &self,
+        descriptors: usize,
+        decision: impl Future<Output = RateLimitResponse> + Send + 'static,
+    ) -> Waiting {
+        let (service, task) = (self.clone(), tokio::spawn(decision));
+        task.map(move |answer| answer.unwrap_or_else(|_| service.admit(descriptors)))
+            .boxed()
+    }
+
+    /// See [`Engine::revoke`].
+    pub(crate) fn revoke(&self, id: LeaseId) {
+        self.engine.revoke(id);
     }
 
     #[inline]
@@ -76,15 +124,7 @@ impl Service {
     #[cold]
     fn admit(&self, descriptors: usize) -> RateLimitResponse {
         self.engine.fail_open(Cause::Internal, 1);
-        let ok = DescriptorStatus {
-            code: Code::Ok.into(),
-            ..DescriptorStatus::default()
-        };
-        RateLimitResponse {
-            overall_code: Code::Ok.into(),
-            statuses: vec![ok; descriptors],
-            ..RateLimitResponse::default()
-        }
+        uniform(Code::Ok, descriptors)
     }
 
     /// Decides and traces one gRPC call, or takes its request and parks it.
@@ -97,6 +137,9 @@ impl Service {
         let traces = self.engine.observer().traces();
         let (span, mut parked) = (traces.map(|traces| traces.begin(metadata)), None);
         let valid = self.validate(request);
+        if valid.is_ok() && gives_back(request) {
+            return ControlFlow::Break(self.take_back(take(request), (span, timed)));
+        }
         let answer = valid.map(|()| self.answer(request, &mut Pass::First(&mut parked)));
         if let Some(parked) = parked {
             return ControlFlow::Break(self.park(parked, take(request), (span, timed)));
@@ -109,12 +152,7 @@ impl Service {
 
     /// Decides a request once its keys' owners have ruled.
     #[cold]
-    fn park(
-        &self,
-        parked: Parked,
-        request: RateLimitRequest,
-        (span, timed): (Option<observe::Call>, Option<reference::Call>),
-    ) -> Waiting {
+    fn park(&self, parked: Parked, request: RateLimitRequest, (span, timed): Timing) -> Waiting {
         let (service, descriptors) = (self.clone(), request.descriptors.len());
         let decision = async move {
             let acquire = AssertUnwindSafe(service.engine.owners().acquire(parked.claims));
@@ -134,9 +172,7 @@ impl Service {
             return decision.boxed();
         }
         // The cost may have been incurred already, so it is charged even if the caller leaves.
-        let (service, task) = (self.clone(), tokio::spawn(decision));
-        task.map(move |answer| answer.unwrap_or_else(|_| service.admit(descriptors)))
-            .boxed()
+        self.detach(descriptors, decision)
     }
 
     /// Whether the caller may be Envoy. Its own client sends no user agent, its other client is

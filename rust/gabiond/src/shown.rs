@@ -46,11 +46,13 @@ impl Shown {
     /// A window of exactly one unit reports its limit, since `limit_remaining` counts down from it.
     /// Other rules report their rate in the configured unit, or in the shortest longer one that
     /// makes it a whole number. If that is below the limit (or burst), they report the limit
-    /// without a unit. A rule that denies everything reports 0.
+    /// without a unit. So does a concurrency rule. A rule that denies everything reports 0.
     pub(crate) fn new(rule: &Rule) -> Self {
-        let limit = rule.algorithm.limit();
+        let limit = rule.limit_in_hits(rule.algorithm.limit(), rule.unit());
+        let limit = u32::try_from(limit).unwrap_or(u32::MAX);
         let as_limit = rule.algorithm.window_ns().and_then(unit_of);
         let (requests_per_unit, unit) = match (as_limit, rate_per_unit(rule.rate)) {
+            _ if rule.is_concurrency() => (limit, Unit::Unknown),
             (Some(unit), _) => (limit, unit),
             (None, (least, _)) if least < limit => (limit, Unit::Unknown),
             (None, rate) => rate,

@@ -30,7 +30,10 @@ fn from_guide(part: &str) -> String {
 
 /// Envoy with the guide's route for failed logins, which calls the members in turn.
 fn start_envoy(dir: &RunDir, members: &[Member], upstream: SocketAddr) -> Envoy {
-    let example = envoy::patient(&recipe("envoy.yaml"));
+    let example = replaced(
+        envoy::patient(&recipe("envoy.yaml")),
+        &[("prefix: /v1/", "prefix: /")],
+    );
     let (head, rest) = example.split_once("typed_per_filter_config:").unwrap();
     let route = from_guide("%RESPONSE_CODE%").replace('\n', &format!("\n{:26}", ""));
     let mut text = format!(

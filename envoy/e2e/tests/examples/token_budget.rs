@@ -1,11 +1,17 @@
 //! The recipe in `examples/token-budget`, through real Envoy.
 
-use std::net::SocketAddr;
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::time::Duration;
 
 use gabion_envoy_e2e::doors::{until, wire};
 use gabion_envoy_e2e::start_alone;
 use gabion_loader::local::upstream::Upstream;
 use gabion_loader::local::{envoy, source_root, RunDir};
+use gabion_testkit::cluster::Launcher;
+use gabion_testkit::member::Member;
+use gabion_testkit::raw::Connection;
+use gabion_testkit::wait::{block_on, wait_for};
 
 pub(crate) fn recipe(file: &str) -> String {
     std::fs::read_to_string(source_root().join("examples/token-budget").join(file)).unwrap()
@@ -78,4 +84,125 @@ async fn a_reference_budget_of_1000_admits_4_of_30_requests_that_cost_300() {
     );
     // The reference service denies only above the limit, so a budget spent exactly admits one more.
     assert_admits(&config, &[(300, 4), (250, 5), (5_000, 1)]).await;
+}
+
+/// Sends a request for `/v1/`, and returns the connection without reading from it.
+fn begin(listener: SocketAddr, user: &str) -> TcpStream {
+    let mut client = TcpStream::connect(listener).unwrap();
+    write!(
+        client,
+        "GET /v1/chat HTTP/1.1\r\nHost: x\r\nx-user: {user}\r\n\r\n"
+    )
+    .unwrap();
+    client
+}
+
+fn status(client: TcpStream) -> u16 {
+    Connection::over_tcp(client)
+        .unwrap()
+        .receive()
+        .unwrap()
+        .status
+}
+
+/// Envoy with the recipe, which spreads its calls over two members.
+async fn start_pair<'d>(dir: &'d RunDir, upstream: &TcpListener) -> (Launcher<'d>, envoy::Envoy) {
+    let config = recipe("gabiond.yaml");
+    let limits = &config[config.find("limits:").unwrap()..];
+    let limits = format!("exact_timeout_min: 1s\nexact_timeout_max: 60s\n{limits}");
+    let mut cluster = Launcher::new(dir.path(), 2).await.unwrap();
+    cluster
+        .gabiond_pair(&gabion_envoy_e2e::gabiond().unwrap(), &limits)
+        .await
+        .unwrap();
+    let [first, second] = [0, 1].map(|at| cluster.members[at].envoy.port());
+    let address = format!("{{socket_address: {{address: 127.0.0.1, port_value: {second}}}}}");
+    let text = envoy::patient(&recipe("envoy.yaml"));
+    let text = format!("{text}\n{:14}- endpoint: {{address: {address}}}", "");
+    let ports = [
+        ("envoy-admin", 0),
+        ("envoy", 0),
+        ("upstream", upstream.local_addr().unwrap().port()),
+        ("gabiond", first),
+    ];
+    let envoy = envoy::start_text(&envoy::find().unwrap(), dir.path(), &text, &ports).await;
+    (cluster, envoy.unwrap())
+}
+
+fn answer((client, mut upstream): (TcpStream, TcpStream), cost: &str) {
+    assert!(upstream.read(&mut [0; 4096]).unwrap() > 0);
+    let head = "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0";
+    write!(upstream, "{head}\r\n{cost}\r\n").unwrap();
+    assert_eq!(status(client), 200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn slots_and_reservations_end_with_their_streams_at_any_member() {
+    gabion_testkit::wait::avoid_midnight(120);
+    let (dir, upstream) = (
+        RunDir::new("gabion-slots").unwrap(),
+        TcpListener::bind("127.0.0.1:0").unwrap(),
+    );
+    let (cluster, envoy) = start_pair(&dir, &upstream).await;
+    let members = &cluster.members;
+    let total = |pointer: &str| -> u64 {
+        let own = |member: &Member| {
+            block_on(member.snapshot())
+                .unwrap()
+                .pointer(pointer)?
+                .as_u64()
+        };
+        members.iter().map(|member| own(member).unwrap()).sum()
+    };
+    let run = |user| {
+        upstream.set_nonblocking(true).unwrap();
+        let client = begin(envoy.listener, user);
+        (
+            client,
+            gabion_testkit::wait::until("the request", || upstream.accept().ok()).0,
+        )
+    };
+
+    let (first, second) = (run("ann"), run("ann"));
+    for member in members {
+        let explain = || {
+            wire::ask(
+                member.admin,
+                "GET /explain?domain=edge&descriptor=user%3Dann",
+                &[],
+            )
+            .unwrap()
+        };
+        wait_for("the gauges", || {
+            explain().body.contains("every slot is in use")
+        });
+    }
+    for _ in 0..3 {
+        assert_eq!(
+            status(begin(envoy.listener, "ann")),
+            429,
+            "a denial releases nothing"
+        );
+    }
+    answer(first, "x-tokens-used: 20\r\n");
+    drop(second.0); // a client that leaves is charged the estimate
+    (0..30).for_each(|_| answer(run("ann"), "x-tokens-used: 10\r\n"));
+    answer(run("ann"), "x-tokens-used: many\r\n");
+    wait_for("the releases", || total("/slots/leases/released") == 33);
+    assert_eq!(total("/rules/1/counts/hits"), 20 + 300 + 30 * 10 + 300);
+    assert_eq!(
+        (total("/rules/0/in_flight"), total("/slots/leases/unknown")),
+        (0, 0)
+    );
+
+    // Clients that leave at once make Envoy cancel calls that may have been answered.
+    (0..200).for_each(|n| {
+        drop((
+            begin(envoy.listener, &format!("user-{n}")),
+            std::thread::sleep(Duration::from_micros(n * 10)),
+        ))
+    });
+    wait_for("the slots of clients that left", || {
+        total("/rules/0/in_flight") == 0
+    });
 }

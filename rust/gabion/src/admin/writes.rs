@@ -192,6 +192,7 @@ async fn reset_key(
             }
         } else {
             table.forget_legacy(at, legacy);
+            table.forget(at, key.refunds());
             table.forget(at, key)
         };
         let result = match outcome {

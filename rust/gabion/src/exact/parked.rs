@@ -46,6 +46,23 @@ impl Parked {
         }
     }
 
+    /// Sends a command, and waits for the rulings under its ticket.
+    async fn ask(
+        &self,
+        link: &ExactLink,
+        (ticket, command): (u64, Command),
+        timeout_ns: u64,
+    ) -> Result<Vec<Ruling>, Lapse> {
+        self.requests.insert(ticket, Request::default());
+        let _waiting = Waiting(self, ticket);
+        if !link.send(command) {
+            return Err(Lapse::NoOwner);
+        }
+        let rulings = poll_fn(|cx| self.poll(ticket, cx.waker()));
+        let rulings = tokio::time::timeout(Duration::from_nanos(timeout_ns), rulings);
+        rulings.await.map_err(|_| Lapse::Timeout)
+    }
+
     fn poll(&self, ticket: u64, waker: &Waker) -> Poll<Vec<Ruling>> {
         let mut request = self.requests.entry(ticket).or_default();
         request.waker = Some(waker.clone());
@@ -86,20 +103,35 @@ impl Owners {
     }
 
     async fn wait(&self, claims: &[Claim], permit: &mut Permit) -> Result<Vec<Ruling>, Lapse> {
-        let (link, ticket) = (self.link.get().ok_or(Lapse::NoOwner)?, permit.ticket);
+        let link = self.link.get().ok_or(Lapse::NoOwner)?;
         if link.is_overloaded() {
             return Err(Lapse::Overloaded);
         }
-        self.parked.requests.insert(ticket, Request::default());
-        let _waiting = Waiting(&self.parked, ticket);
-        if !link.send(Command::Ask(ticket, claims.to_vec())) {
-            return Err(Lapse::NoOwner);
-        }
         permit.link = Some(link.clone());
         // The driver keeps the deadline. This one is for a driver that is paused or stalled.
-        let timeout_ns = (self.timeout.load()).for_claims(claims.len(), link.round_trip_ns());
-        let rulings = poll_fn(|cx| self.parked.poll(ticket, cx.waker()));
-        let rulings = tokio::time::timeout(Duration::from_nanos(2 * timeout_ns), rulings);
-        rulings.await.map_err(|_| Lapse::Timeout)
+        let timeout_ns = (self.timeout.load()).backstop_ns(claims, link.round_trip_ns());
+        let command = Command::Ask(permit.ticket, claims.to_vec());
+        (self.parked.ask(link, (permit.ticket, command), timeout_ns)).await
+    }
+
+    /// This member's id among its peers.
+    pub(crate) fn member(&self) -> u64 {
+        self.link.get().map_or(0, ExactLink::member)
+    }
+
+    /// Has a peer end one of its leases, and returns whether that was open.
+    pub(crate) async fn settle(&self, lease: (u64, u64), cost: Option<u64>) -> bool {
+        let Some(link) = self
+            .link
+            .get()
+            .filter(|link| self.is_asking() && !link.is_overloaded())
+        else {
+            return false;
+        };
+        let ticket = self.parked.tickets.fetch_add(1, Ordering::Relaxed);
+        let command = (ticket, Command::Settle(ticket, lease, cost));
+        let timeout_ns = self.timeout.load().max_ns;
+        let rulings = self.parked.ask(link, command, timeout_ns).await;
+        rulings.is_ok_and(|rulings| rulings == [Ruling::Unasked])
     }
 }

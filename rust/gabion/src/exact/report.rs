@@ -31,6 +31,7 @@ pub fn json(status: &ExactStatus, waited: [u64; Waited::ALL.len()], timeout_ns: 
         "timeout_ms": timeout_ns.div_ceil(1_000_000),
         "owners": status.owners.iter().map(owner).collect::<Value>(),
         "limiters": limiters,
+        "dropped_gauges": status.dropped_gauges,
     })
 }
 

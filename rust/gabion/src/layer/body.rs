@@ -3,21 +3,27 @@
 //! Rust allows no blanket implementation beside those for other crates' types, so a marker type
 //! keeps them apart. The compiler infers it.
 
+use std::any::Any;
+
 use bytes::Bytes;
-use http_body_util::combinators::{BoxBody, UnsyncBoxBody};
-use http_body_util::{BodyExt as _, Either, Empty, Full, Limited, StreamBody};
+use http_body_util::combinators::{BoxBody, MapErr, UnsyncBoxBody};
+use http_body_util::{BodyExt, Either, Empty, Full, Limited, StreamBody};
+
+use crate::limiter::Guard;
 
 /// The body of a wrapped service's responses. It is implemented for every type that has
 /// `From<String>`, such as axum's, and for those of tonic, `http-body-util` and `tower-http`'s
 /// tracing. Map any other body to one of these with `tower`'s `map_response`.
+///
+/// A `From<String>` body other than axum's holds slots only until the response's head is sent.
 #[diagnostic::on_unimplemented(
     note = "map the response's body to one that has `From<String>`, such as `axum::body::Body`"
 )]
 pub trait ResponseBody<Marker> {
     /// The body of the layer's responses.
     type Output;
-    /// The body of an allowed request's response.
-    fn allowed(self) -> Self::Output;
+    /// The body of an allowed request's response. It takes the guard if it can keep it.
+    fn allowed(self, guard: &mut Option<Guard>) -> Self::Output;
     /// The body of a denial.
     fn denied(text: String) -> Self::Output;
 }
@@ -30,13 +36,29 @@ pub enum FromString {}
 #[derive(Clone, Debug)]
 pub enum Listed {}
 
+/// A body that can be made to keep a guard.
+pub trait Keeps {
+    /// A body with the same frames and size hint.
+    type Keeping;
+    /// Keeps the guard until the result is dropped.
+    fn keeping(self, guard: Option<Guard>) -> Self::Keeping;
+}
+
+impl<B: BodyExt> Keeps for B {
+    type Keeping = MapErr<B, Box<dyn FnMut(B::Error) -> B::Error + Send + Sync>>;
+
+    fn keeping(self, guard: Option<Guard>) -> Self::Keeping {
+        self.map_err(Box::new(move |error| (&guard, error).1))
+    }
+}
+
 macro_rules! body {
-    ($marker:ident, [$($params:tt)*] $body:ty => $output:ty, $allowed:expr, $denied:expr) => {
-        impl<$($params)*> ResponseBody<$marker> for $body {
+    ([$($params:tt)*] $body:ty => $output:ty, $allowed:expr, $denied:expr) => {
+        impl<$($params)*> ResponseBody<Listed> for $body where Self: Keeps {
             type Output = $output;
 
-            fn allowed(self) -> $output {
-                $allowed(self)
+            fn allowed(self, guard: &mut Option<Guard>) -> $output {
+                $allowed(self, guard.take())
             }
 
             fn denied(text: String) -> $output {
@@ -44,13 +66,16 @@ macro_rules! body {
             }
         }
     };
-    ([$($params:tt)*] $body:ty, $denied:expr) => {
-        body!(Listed, [$($params)*] $body => Self, std::convert::identity, $denied);
+    ([$($params:tt)*] $body:ty, $erase:expr) => {
+        body!([$($params)*] $body => Self, |body: Self, guard: Option<Guard>| match guard {
+            None => body,
+            guard => $erase(body.map_err(move |error| (&guard, error).1)),
+        }, |text| $erase(full(text).map_err(|no| match no {})));
     };
     ([$($params:tt)*] $body:ty) => {
-        body!(Listed, [$($params)*] $body => Either<Self, Full<Bytes>>, Either::Left, |text| {
-            Either::Right(full(text))
-        });
+        body!([$($params)*] $body => Either<<Self as Keeps>::Keeping, Full<Bytes>>,
+            |body: Self, guard| Either::Left(body.keeping(guard)),
+            |text| Either::Right(full(text)));
     };
 }
 
@@ -58,11 +83,27 @@ fn full(text: String) -> Full<Bytes> {
     text.into()
 }
 
-body!(FromString, [B: From<String>] B => B, std::convert::identity, B::from);
-body!([E: 'static] BoxBody<Bytes, E>, |text| full(text).map_err(|no| match no {}).boxed());
-body!([E: 'static] UnsyncBoxBody<Bytes, E>, |text| {
-    full(text).map_err(|no| match no {}).boxed_unsync()
-});
+impl<B: From<String> + Any> ResponseBody<FromString> for B {
+    type Output = B;
+
+    #[cfg_attr(not(feature = "axum"), allow(unused))] // no other such type is known to stream
+    fn allowed(mut self, guard: &mut Option<Guard>) -> B {
+        #[cfg(feature = "axum")]
+        if let Some(body) = (&mut self as &mut dyn Any).downcast_mut::<axum::body::Body>() {
+            if guard.is_some() {
+                *body = axum::body::Body::new(std::mem::take(body).keeping(guard.take()));
+            }
+        }
+        self
+    }
+
+    fn denied(text: String) -> B {
+        B::from(text)
+    }
+}
+
+body!([E: 'static] BoxBody<Bytes, E>, BoxBody::new);
+body!([E: 'static] UnsyncBoxBody<Bytes, E>, UnsyncBoxBody::new);
 body!([] Empty<Bytes>);
 body!([S] StreamBody<S>);
 body!([B] Limited<B>);
@@ -70,7 +111,10 @@ body!([L, R] Either<L, R>);
 #[cfg(feature = "axum")]
 body!([] hyper::body::Incoming);
 #[cfg(feature = "tonic")]
-body!([] tonic::body::Body, |text| Self::new(full(text)));
+body!([] tonic::body::Body => Self, |body: Self, guard: Option<Guard>| match guard {
+    None => body,
+    guard => Self::new(body.keeping(guard)),
+}, |text| Self::new(full(text)));
 #[cfg(feature = "tower-http")]
 body!([B, C, D, E, F] tower_http::trace::ResponseBody<B, C, D, E, F>);
 #[cfg(feature = "tower-http")]

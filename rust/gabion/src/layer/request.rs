@@ -7,9 +7,8 @@ use gabion_admit::headers::Families;
 use http::request::Parts;
 use http::{HeaderMap, Response};
 
-use super::{insert, Attributes, Handler};
-use crate::exact::{Claim, Permit};
-use crate::limiter::{entries, Attributes as Descriptor, Decision, LateCharge, Limiter, Pass};
+use super::{insert, Attributes, Handler, ResponseBody};
+use crate::limiter::{entries, Attributes as Descriptor, Decision, Flight, Guard, Limiter, Pass};
 
 /// The settings of a layer that do not depend on its types.
 #[derive(Clone)]
@@ -37,13 +36,13 @@ pub(super) struct Parked {
     settings: Settings,
     request: Described,
     parts: Parts,
-    claims: Vec<Claim>,
+    flight: Flight,
 }
 
 /// What is left to do for an admitted request.
 pub(super) struct Admitted {
     headers: HeaderMap,
-    late: Option<LateCharge>,
+    guard: Guard,
     pub(super) delay: Option<Duration>,
     remaining: Option<u32>,
 }
@@ -56,26 +55,30 @@ type Denial = Box<Response<String>>;
 #[derive(Clone)]
 struct Remaining(Option<u32>);
 
+/// The guards that a response's body cannot hold. They are dropped with its head.
+#[derive(Clone, Default)]
+struct Guards(Vec<Arc<Guard>>);
+
 impl Settings {
     pub(super) fn check(&self, request: Described, parts: &Parts) -> Result<Passed, Denial> {
-        let mut claims = Vec::new();
-        let decision = self.decide(&request, Pass::First(&mut claims));
-        if claims.is_empty() {
-            let admitted = self.admit(&decision, request, parts, None);
+        let mut flight = Flight::default();
+        let decision = self.decide(&request, &mut flight);
+        if flight.claims.is_empty() {
+            let admitted = self.admit(&decision, request, parts, flight);
             return admitted.map(Passed::Admitted);
         }
         Ok(Passed::Parked(Box::new(Parked {
             settings: self.clone(),
             request,
             parts: parts.clone(),
-            claims,
+            flight,
         })))
     }
 
-    fn decide(&self, request: &Described, pass: Pass<'_>) -> Decision<'_> {
+    fn decide(&self, request: &Described, flight: &mut Flight) -> Decision<'_> {
         let all = &*entries(&request.attributes);
         let own = Some(&all[..request.own]);
-        (self.limiter.0).decide_in(&[Descriptor { all, own }], 1, pass)
+        (self.limiter.0).decide_in(&[Descriptor { all, own }], 1, Pass::Async(flight))
     }
 
     fn admit(
@@ -83,7 +86,7 @@ impl Settings {
         decision: &Decision<'_>,
         request: Described,
         parts: &Parts,
-        permit: Option<Permit>,
+        flight: Flight,
     ) -> Result<Admitted, Denial> {
         let mut headers = HeaderMap::new();
         decision.headers(self.families, |name, value| {
@@ -98,10 +101,10 @@ impl Settings {
         }
         let owned = request.attributes.into_iter();
         let owned = owned.map(|(key, value)| (key.into(), value));
-        let late = || LateCharge::new(&self.limiter, vec![owned.collect()], permit);
+        let late = decision.charges_response().then(|| owned.collect());
         Ok(Admitted {
             headers,
-            late: decision.charges_response().then(late),
+            guard: Guard::new(&self.limiter, Vec::from_iter(late), flight.held),
             delay: decision.delay(),
             remaining: decision.remaining(),
         })
@@ -109,21 +112,30 @@ impl Settings {
 }
 
 impl Parked {
-    pub(super) async fn wait(self: Box<Self>) -> Result<Admitted, Denial> {
+    pub(super) async fn wait(mut self: Box<Self>) -> Result<Admitted, Denial> {
         let settings = &self.settings;
-        let mut permit = settings.limiter.0.owners().acquire(self.claims).await;
-        let decision = settings.decide(&self.request, Pass::Second(&mut permit));
-        settings.admit(&decision, self.request, &self.parts, Some(permit))
+        settings.limiter.0.acquire(&mut self.flight).await;
+        let decision = settings.decide(&self.request, &mut self.flight);
+        settings.admit(&decision, self.request, &self.parts, self.flight)
     }
 }
 
 impl Admitted {
-    /// Charges for the response, and adds its headers.
-    pub(super) fn finish<B, E>(self, response: Result<Response<B>, E>) -> Result<Response<B>, E> {
-        if let Some(mut late) = self.late {
-            late.status = response.as_ref().map_or(500, |ok| ok.status().as_u16());
+    /// Charges for the response, adds its headers, and ties the request's slots to its body.
+    pub(super) fn finish<B: ResponseBody<M>, M, E>(
+        mut self,
+        response: Result<Response<B>, E>,
+    ) -> Result<Response<B::Output>, E> {
+        let status = response.as_ref().map_or(500, |ok| ok.status().as_u16());
+        let mut guard = self.guard.respond(status).then_some(self.guard);
+        let (mut response, remaining) = (
+            response?.map(|body| body.allowed(&mut guard)),
+            self.remaining,
+        );
+        if let Some(guard) = guard {
+            let outer = response.extensions_mut().get_or_insert_default::<Guards>();
+            outer.0.push(Arc::new(guard));
         }
-        let (mut response, remaining) = (response?, self.remaining);
         let inner = response.extensions().get::<Remaining>();
         if remaining.is_some() && inner.is_none_or(|inner| remaining < inner.0) {
             response.headers_mut().extend(self.headers);

@@ -1,12 +1,12 @@
-//! Checks that can wait for the owners of exact keys.
+//! Checks that can wait for other members, and what their requests hold until they end.
 
 use std::ops::Deref;
 
 use smallvec::SmallVec;
 
-use super::request::{Attributes, Pass};
+use super::request::{Attributes, Flight, Pass};
 use super::{entries, Decision, Limiter};
-use crate::exact::Permit;
+use crate::in_flight::Held;
 use crate::pipeline::Entry;
 
 /// The status that is charged for a request whose client hung up, as nginx logs it.
@@ -17,19 +17,28 @@ pub(crate) type Owned = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// The result of [`Limiter::check_async`]. It dereferences to its [`Decision`].
 ///
-/// Until it is finished or dropped, the request counts against exact rules that have
-/// `charge: {after: response}`.
+/// Until it is finished or dropped, the request holds its slots and reservations, and counts
+/// against exact rules that have `charge: {after: response}`.
 #[must_use = "a check limits nothing unless its result is used"]
 pub struct Admission<'l> {
     decision: Decision<'l>,
-    late: Option<LateCharge>,
+    guard: Guard,
 }
 
 impl Admission<'_> {
-    /// Charges the rules with `charge: {after: response}` for a response with this HTTP status.
-    /// Dropping the admission instead charges them for status 499, a client that hung up.
-    pub fn finish(mut self, status: u16) {
-        self.late.iter_mut().for_each(|late| late.status = status);
+    /// See [`Guard::finish`].
+    pub fn finish(self, status: u16) {
+        self.guard.finish(status);
+    }
+
+    /// See [`Guard::settle`].
+    pub fn settle(self, cost: u64) {
+        self.guard.settle(cost);
+    }
+
+    /// What the request holds, as a value that can move to another task.
+    pub fn into_guard(self) -> Guard {
+        self.guard
     }
 }
 
@@ -47,37 +56,77 @@ impl std::fmt::Debug for Admission<'_> {
     }
 }
 
-/// Charges the rules with `charge: {after: response}` when it is dropped, however the request ends.
-pub(crate) struct LateCharge {
+/// What an admitted request holds. Dropping it frees the slots, charges each reservation its
+/// estimate, and charges `charge: {after: response}` rules for status 499, a client that hung up.
+#[must_use = "dropping a guard ends its request"]
+pub struct Guard(Option<Open>);
+
+struct Open {
     limiter: Limiter,
+    /// Empty unless the response has yet to be charged.
     descriptors: Vec<Owned>,
-    permit: Option<Permit>,
-    pub(crate) status: u16,
+    held: Held,
 }
 
-impl LateCharge {
-    pub(crate) fn new(limiter: &Limiter, descriptors: Vec<Owned>, permit: Option<Permit>) -> Self {
-        Self {
+impl Guard {
+    pub(crate) fn new(limiter: &Limiter, descriptors: Vec<Owned>, held: Held) -> Self {
+        Guard((!descriptors.is_empty() || !held.is_empty()).then(|| Open {
             limiter: limiter.clone(),
             descriptors,
-            permit,
-            status: CLIENT_CLOSED,
+            held,
+        }))
+    }
+
+    /// Ends the request, and charges the rules with `charge: {after: response}` for this status.
+    pub fn finish(mut self, status: u16) {
+        self.respond(status);
+    }
+
+    /// Ends a request that succeeded, and charges its reservations the real cost, even if that
+    /// exceeds the limit. Rules with `charge: {after: response}` see status 200.
+    pub fn settle(mut self, cost: u64) {
+        self.end(200, Some(cost));
+    }
+
+    /// Charges for the response, and returns whether the request still holds anything.
+    pub(crate) fn respond(&mut self, status: u16) -> bool {
+        let Some(open) = &mut self.0 else {
+            return false;
+        };
+        let descriptors = std::mem::take(&mut open.descriptors);
+        if !descriptors.is_empty() {
+            let all = descriptors.iter();
+            let all = all.map(|each| each.iter().map(|(key, value)| (&**key, &**value)).collect());
+            (open.limiter.0).charge_response(all.collect(), status, open.held.permit());
+        }
+        open.held.outlasts_response()
+    }
+
+    fn end(&mut self, status: u16, cost: Option<u64>) {
+        self.respond(status);
+        if let Some(open) = self.0.take().filter(|open| open.held.outlasts_response()) {
+            open.limiter.0.runtime.engine().release(open.held, cost);
         }
     }
 }
 
-impl Drop for LateCharge {
+impl Drop for Guard {
     fn drop(&mut self) {
-        let all = self.descriptors.iter();
-        let all = all.map(|each| each.iter().map(|(key, value)| (&**key, &**value)).collect());
-        (self.limiter.0).charge_response(all.collect(), self.status, self.permit.as_mut());
+        self.end(CLIENT_CLOSED, None);
+    }
+}
+
+impl std::fmt::Debug for Guard {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Guard").finish_non_exhaustive()
     }
 }
 
 impl Limiter {
     /// As [`Limiter::check`], but asks each key's owner for the rules with `pace: exact` or
     /// `paced`. That takes a round trip, unless the key is known to be exhausted. If an owner does
-    /// not answer in time, this decides locally. Needs a tokio runtime with timers.
+    /// not answer in time, this decides locally. Under a `concurrency` rule, the result holds a
+    /// slot. Needs a tokio runtime with timers.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_time().build()?.block_on(async {
@@ -103,22 +152,58 @@ impl Limiter {
         descriptors: &[&[(&str, impl AsRef<[u8]>)]],
         hits: u64,
     ) -> Admission<'_> {
-        let decide = |pass: Pass<'_>| {
+        self.admit(descriptors, hits, None).await
+    }
+
+    /// As [`Limiter::check_async`], for a request whose cost is not known yet. Rules with
+    /// `reserve: true` hold `estimate` until it is settled. Other rules count one hit.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_time().build()?.block_on(async {
+    /// let limiter = gabion::Limiter::builder("limits:
+    /// - {name: tokens, domain: llm, descriptors: [{key: user}], rate: 1r/h, burst: 1000,
+    ///    reserve: true}")
+    /// .build()?;
+    /// let call = limiter.reserve(&[("user", "ann")], 800).await;
+    /// assert!(!limiter.reserve(&[("user", "ann")], 800).await.is_allowed());
+    /// call.settle(150);
+    /// assert_eq!(limiter.reserve(&[("user", "ann")], 800).await.remaining(), Some(50));
+    /// # Ok::<(), gabion::Error>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub async fn reserve(
+        &self,
+        attributes: &[(&str, impl AsRef<[u8]>)],
+        estimate: u64,
+    ) -> Admission<'_> {
+        self.admit(&[attributes], 1, Some(estimate)).await
+    }
+
+    async fn admit(
+        &self,
+        descriptors: &[&[(&str, impl AsRef<[u8]>)]],
+        hits: u64,
+        estimate: Option<u64>,
+    ) -> Admission<'_> {
+        let decide = |flight: &mut Flight| {
             let all: SmallVec<[_; 4]> = descriptors.iter().map(|each| entries(each)).collect();
             let all: SmallVec<[_; 4]> = all.iter().map(|each| Attributes::of(each)).collect();
-            self.0.decide_in(&all, hits, pass)
+            self.0.decide_in(&all, hits, Pass::Async(flight))
         };
-        let (mut claims, mut permit) = (Vec::new(), None);
-        let mut decision = decide(Pass::First(&mut claims));
-        if !claims.is_empty() {
-            let permit = permit.insert(self.0.owners().acquire(claims).await);
-            decision = decide(Pass::Second(permit));
+        let mut flight = Flight {
+            estimate,
+            ..Flight::default()
+        };
+        let mut decision = decide(&mut flight);
+        if !flight.claims.is_empty() {
+            self.0.acquire(&mut flight).await;
+            decision = decide(&mut flight);
         }
         let own = |(key, value): Entry<'_>| (key.to_vec(), value.to_vec());
-        let owned = descriptors.iter();
-        let owned = owned.map(|each| entries(each).into_iter().map(own).collect());
-        let late = decision.charges_response();
-        let late = late.then(|| LateCharge::new(self, owned.collect(), permit));
-        Admission { decision, late }
+        let late = descriptors.iter().filter(|_| decision.charges_response());
+        let late = late.map(|each| entries(each).into_iter().map(own).collect());
+        let guard = Guard::new(self, late.collect(), flight.held);
+        Admission { decision, guard }
     }
 }

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use gabion_admit::headers::{headers, Families, Shown};
+use gabion_admit::headers::{full_headers, Families, Shown};
 use gabion_rule::{Counted, Denial, Mode};
 
 use super::policy::{Labels, Policy};
@@ -18,6 +18,8 @@ pub struct Decision<'l> {
     /// Rules are indices into these, so that a caller who wants only the verdict looks up none.
     labels: &'l Labels,
     enforced: Option<(usize, Shown)>,
+    /// The enforced rule's limit if its reading may have saturated, and otherwise 0.
+    full_limit: u64,
     would_deny: Option<usize>,
     charges_response: bool,
     never_fits: bool,
@@ -33,6 +35,7 @@ impl<'l> Decision<'l> {
             labels,
             enforced: summary.enforced.map(|found| (label(found), found.shown())),
             would_deny: summary.would_deny.map(label),
+            full_limit: 0,
             charges_response: false,
             never_fits: false,
             delay_ns: 0,
@@ -42,13 +45,14 @@ impl<'l> Decision<'l> {
     /// Adds what only the general path can find: a cost above a limit, `charge` and `delay`.
     #[inline]
     pub(super) fn with_options(mut self, policy: &Policy, summary: &Summary<'_>) -> Self {
-        self.never_fits = summary.denied
-            && summary.findings().any(|Finding { check, charge, .. }| {
-                check.mode == Mode::Enforce && check.hits > charge.verdict.reading.limit.into()
-            });
+        self.full_limit = summary.enforced.map_or(0, Finding::limit);
+        let is_too_large = |found: Finding<'_>| {
+            found.check.mode == Mode::Enforce && found.check.hits > found.limit()
+        };
+        self.never_fits = summary.denied && summary.findings().any(is_too_large);
         for found in summary.findings().filter(|_| !summary.denied) {
             let (rule, rules) = (found.check.rule, &policy.ruleset.rules);
-            self.charges_response |= found.check.counted == Counted::Read;
+            self.charges_response |= found.check.counted == Counted::Read && !found.check.holds();
             if let (Some(after), Mode::Enforce) = (rules.extensions(rule).delay, found.check.mode) {
                 let delay_ns = found.delay_ns(&policy.plans[usize::from(rule)], after);
                 self.delay_ns = self.delay_ns.max(delay_ns);
@@ -68,12 +72,12 @@ impl<'l> Decision<'l> {
         Some(&self.labels.get(self.enforced?.0).name)
     }
 
-    /// The window's limit, or the token bucket's burst.
+    /// The window's limit, the token bucket's burst, or the number of slots. Saturates at 32 bits.
     pub fn limit(&self) -> Option<u32> {
         Some(self.enforced?.1.reading.limit)
     }
 
-    /// The hits left after this request.
+    /// The hits left after this request. Saturates at 32 bits; the headers do not.
     pub fn remaining(&self) -> Option<u32> {
         Some(self.enforced?.1.remaining())
     }
@@ -113,7 +117,8 @@ impl<'l> Decision<'l> {
     pub fn headers(&self, families: Families, mut add: impl FnMut(&'static str, &[u8])) {
         if let Some((label, shown)) = &self.enforced {
             let text = &self.labels.get(*label).text;
-            let Ok(()) = headers::<Infallible>(families, text, shown, &mut |name, value| {
+            let shown = (shown, self.full_limit.max(shown.reading.limit.into()));
+            let Ok(()) = full_headers::<Infallible>(families, text, shown, &mut |name, value| {
                 add(name, value);
                 Ok(())
             });

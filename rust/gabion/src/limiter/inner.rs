@@ -89,7 +89,7 @@ impl Inner {
         self.run(descriptors, hits, self.is_sampled(), pass)
     }
 
-    /// Charges the rules with `charge: {after: response}`, and ends the request's grants.
+    /// Charges the rules with `charge: {after: response}`, and ends the grants that this uses.
     pub(super) fn charge_response(
         &self,
         descriptors: SmallVec<[SmallVec<[Entry<'_>; 32]>; 1]>,
@@ -103,9 +103,11 @@ impl Inner {
         let _ = self.decide_in(&all, 1, Pass::Response(permit));
     }
 
+    /// Waits for the rulings on a check's claims.
     #[cfg(feature = "exact")]
-    pub(crate) fn owners(&self) -> &crate::exact::Owners {
-        &self.runtime.engine().owners
+    pub(crate) async fn acquire(&self, flight: &mut super::Flight) {
+        let claims = std::mem::take(&mut flight.claims);
+        flight.permit = Some(self.runtime.engine().owners.acquire(claims).await);
     }
 
     #[inline]
@@ -132,7 +134,7 @@ impl Inner {
             };
             request.decide(engine, &self.reporter, weight, &mut pass)
         });
-        if matches!(pass, Pass::First(claims) if !claims.is_empty()) {
+        if matches!(pass, Pass::Async(flight) if !flight.claims.is_empty()) {
             return decision;
         }
         if descriptors.iter().all(|each| each.own.is_some()) {

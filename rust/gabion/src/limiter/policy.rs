@@ -9,7 +9,7 @@ use gabion_rule::policy::FlagSpec;
 use gabion_rule::{Denial, Rule, RuleTable};
 
 use crate::runtime::{self, Gate, Resources, Ruleset};
-use crate::stats::{RuleCounts, RuleStats};
+use crate::stats::RuleStats;
 
 /// A policy as it was read.
 pub(super) struct Rules {
@@ -59,9 +59,8 @@ impl runtime::Policy for Policy {
         &self.ruleset
     }
 
-    fn counts(&self, rule: usize) -> RuleCounts {
-        let counts = self.states.get(rule).map(|state| state.stats.counts());
-        counts.unwrap_or_default()
+    fn stats(&self, rule: usize) -> Option<&RuleStats> {
+        Some(&self.states.get(rule)?.stats)
     }
 
     fn moved_to(&self, resources: Resources) -> Self {

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use gabion_admit::headers::Families;
 use gabion_driver::HitWeight;
 use gabion_rule::{Dropped, Key, Matching, Rule, RuleIdx, Scan};
+use gabion_table::in_flight::Slots;
 use gabion_table::RawMem;
 use serde_json::Value;
 
@@ -13,6 +14,7 @@ use super::decision::Decision;
 use super::policy::{Labels, Policy};
 use crate::exact::{Claim, Hold, Permit};
 use crate::explain::Explanation;
+use crate::in_flight::Held;
 use crate::pipeline::{
     Batch, Check, Descriptor, Entry, Finding, Matched, Rules as _, Store, Summary,
 };
@@ -45,12 +47,21 @@ impl<'r> Attributes<'r> {
 pub(crate) enum Pass<'p> {
     /// The only one, of a check that cannot wait.
     Local,
-    /// The first. If it leaves any claims here, it has decided nothing.
-    First(&'p mut Vec<Claim>),
-    /// The second, once the owners have ruled.
-    Second(&'p mut Permit),
+    /// One of a check that can wait. If it leaves any claims, it has decided nothing, and must be
+    /// repeated with the permit.
+    Async(&'p mut Flight),
     /// The charge for the response.
     Response(Option<&'p mut Permit>),
+}
+
+/// The state of a check that can wait.
+#[derive(Default)]
+pub(crate) struct Flight {
+    /// What rules with `reserve` count instead of the request's hits.
+    pub(crate) estimate: Option<u64>,
+    pub(crate) claims: Vec<Claim>,
+    pub(crate) permit: Option<Permit>,
+    pub(crate) held: Held,
 }
 
 /// What a limiter needs to describe its decisions. It outlives reloads.
@@ -81,7 +92,7 @@ impl Request<'_> {
         weight: &mut HitWeight,
         pass: &mut Pass<'_>,
     ) -> Decision<'l> {
-        let is_first = !matches!(pass, Pass::Second(_));
+        let is_first = !matches!(pass, Pass::Async(flight) if flight.permit.is_some());
         let (policy, warnings, mut batch) = (self.policy, &engine.warnings, Batch::default());
         let stats = |rule: RuleIdx| &policy.states[usize::from(rule)].stats;
         let skipped = |at: usize, rule, why| {
@@ -97,19 +108,9 @@ impl Request<'_> {
             }
         });
         let (now_ns, rules) = (engine.clock.now_ns(), &policy.ruleset.rules);
-        let names = &|check: &Check| rules.exact_name(check.rule);
-        match pass {
-            _ if !rules.any_exact() => {}
-            Pass::Local => self.warn_if_inexact(engine, &batch, reporter, now_ns),
-            Pass::First(claims) => {
-                **claims =
-                    (engine.owners).claims(&mut batch, (names, Hold::Response), self, now_ns);
-                if !claims.is_empty() {
-                    return Decision::new(policy, &reporter.labels, &Summary::default());
-                }
-            }
-            Pass::Second(permit) => batch.apply(names, permit.rulings()),
-            Pass::Response(_) => {}
+        let may_wait = rules.any_exact() || rules.any_holds();
+        if may_wait && self.parks((engine, reporter), &mut batch, pass, now_ns) {
+            return Decision::new(policy, &reporter.labels, &Summary::default());
         }
         let summary = batch.decide(self, now_ns, |finding, denied| {
             let add = |counter, n| stats(finding.check.rule).add(counter, n);
@@ -118,23 +119,79 @@ impl Request<'_> {
                 self.show(finding, &reporter.samples, now_ns);
             }
         });
-        match pass {
-            Pass::Second(permit) => permit.settle(names, &summary, now_ns),
-            Pass::Response(Some(permit)) => permit.settle_response(names, &summary, now_ns),
-            _ => {}
-        }
         if let Some(counters) = &policy.ruleset.counters {
             warnings.report_evictions(counters);
         }
-        Decision::new(policy, &reporter.labels, &summary).with_options(policy, &summary)
+        let decision =
+            Decision::new(policy, &reporter.labels, &summary).with_options(policy, &summary);
+        let names = &|check: &Check| rules.exact_name(check.rule);
+        match pass {
+            Pass::Async(flight) if may_wait => {
+                let mut permit = flight.permit.take();
+                permit
+                    .iter_mut()
+                    .for_each(|permit| permit.settle(names, &summary, now_ns));
+                if decision.is_allowed() {
+                    flight.held = Held::of(&mut batch);
+                    permit
+                        .into_iter()
+                        .for_each(|permit| flight.held.keep(permit));
+                }
+            }
+            Pass::Response(Some(permit)) => permit.settle_response(names, &summary, now_ns),
+            _ => {}
+        }
+        decision
     }
 
-    /// Warns about a synchronous check that an exact rule, or a small paced one, handles badly.
+    /// Prepares the batch for its decision, or leaves claims. Returns whether it did that.
+    #[cold]
+    fn parks(
+        &self,
+        (engine, reporter): (&Engine<Policy>, &Reporter),
+        batch: &mut Batch,
+        pass: &mut Pass<'_>,
+        now_ns: u64,
+    ) -> bool {
+        let names = &|check: &Check| self.policy.ruleset.rules.exact_name(check.rule);
+        match pass {
+            Pass::Local => self.warn_if_inexact(engine, batch, reporter, now_ns),
+            Pass::Async(flight) => {
+                let reserving = batch.checks.iter_mut().filter(|check| check.reserves());
+                reserving.for_each(|check| check.hits = flight.estimate.unwrap_or(check.hits));
+                batch.takes_slots = true;
+                match &flight.permit {
+                    Some(permit) => batch.apply(names, permit.rulings()),
+                    None => {
+                        flight.claims =
+                            (engine.owners).claims(batch, (names, Hold::Response), self, now_ns)
+                    }
+                }
+                return !flight.claims.is_empty();
+            }
+            Pass::Response(_) => {}
+        }
+        false
+    }
+
+    /// Warns about a synchronous check under an exact, a concurrency or a small paced rule.
     // spec: exa-1
     #[cold]
     fn warn_if_inexact(&self, engine: &Engine<Policy>, batch: &Batch, by: &Reporter, now_ns: u64) {
         let (rules, counters) = (&self.policy.ruleset.rules, &self.policy.ruleset.counters);
         let members = u32::from(counters.as_ref().map_or(0, |table| table.crowd().members));
+        let mut needs_slot = batch.checks.iter().filter(|c| c.holds() && !c.reserves());
+        if let Some(check) = needs_slot.next().filter(|_| by.local_checks.pass(now_ns)) {
+            let (event, rule) = (
+                "slot_not_taken",
+                &rules.rules()[usize::from(check.rule)].name,
+            );
+            tracing::warn!(
+                event,
+                rule,
+                "a synchronous check holds no slot; use check_async"
+            );
+        }
         let asked = batch
             .checks
             .iter()
@@ -260,7 +317,7 @@ pub(super) fn count(
     }
     if engine.waker().is_some() {
         let reading = &finding.charge.verdict.reading;
-        weight.include(finding.recorded_hits(denied), reading);
+        weight.include(finding.weight(denied), reading);
     }
 }
 
@@ -274,6 +331,10 @@ impl Store for Request<'_> {
     fn legacy_key(&self, check: &Check) -> Option<Key> {
         self.descriptor(check)?
             .legacy_key(&self.policy.ruleset, check.rule)
+    }
+
+    fn slots(&self) -> Option<&dyn Slots> {
+        self.policy.ruleset.slots()
     }
 }
 

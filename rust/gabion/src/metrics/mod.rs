@@ -82,13 +82,17 @@ impl Scrape {
     pub fn of<I: Instance>(instance: &I, rules_max: usize, peers_max: usize) -> Self {
         let summary = instance.summary();
         let rows = summary.tables.iter().map(|(_, stats)| stats.rows).sum();
-        let series = rules::gather(instance, rules_max, rows);
+        let slots = instance.slots();
+        let series = rules::gather(instance, slots.as_ref(), rules_max, rows);
         let count = instance.rules().rules().len();
         let (repeat, exact) = (I::REPEATS_GOSSIP_EVENTS, instance.exact().clone());
         Self(vec![samples(instance.samples())]).with(move |page| {
             lifecycle(&summary, page)?;
             requests(&summary, rules_max, page)?;
             rules::write(&series, count, page)?;
+            slots
+                .iter()
+                .try_for_each(|slots| rules::write_slots(&series, slots, page))?;
             rules::write_exact(&series, &exact, page)?;
             tables(&summary.tables, page)?;
             state_file(&summary, page)?;

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::{label, seconds, Page, OTHERS};
 use crate::exact::{report::Exactness, Waited};
+use crate::in_flight::{Usage, LEASE_RESULTS};
 use crate::instance::{override_name, Instance, Limit, OVERRIDE_DOMAIN};
 use crate::stats::{RuleCounts, LEFT_OUT};
 
@@ -36,6 +37,8 @@ pub(super) struct Series {
     conditional: bool,
     /// Whether all its rules that ask owners are exact at present.
     is_exact: Option<bool>,
+    /// The slots or reserved hits of its rules, if any holds them.
+    in_flight: Option<u64>,
     /// Limit, error budget and refill rate; set only for a rule with its own series.
     settings: Option<(u64, f64, Option<f64>)>,
 }
@@ -53,7 +56,12 @@ impl Series {
     }
 }
 
-pub(super) fn gather(instance: &impl Instance, series_max: usize, table_rows: u64) -> Vec<Series> {
+pub(super) fn gather(
+    instance: &impl Instance,
+    slots: Option<&Usage>,
+    series_max: usize,
+    table_rows: u64,
+) -> Vec<Series> {
     let (rules, now_ns) = (instance.rules(), instance.now_ns());
     let rows_max = Limit::scan_budget(Limit::all(instance), now_ns);
     let others = || (OTHERS.to_owned(), OTHERS.to_owned());
@@ -73,7 +81,7 @@ pub(super) fn gather(instance: &impl Instance, series_max: usize, table_rows: u6
                     .burst()
                     .map(|_| hits as f64 / seconds(per_ns.max(1)));
                 let budget = f64::from(rule.error_budget_ppm) / 1e6;
-                (rule.reported_limit().into(), budget, refill)
+                (rule.full_limit(), budget, refill)
             });
             &mut all[next]
         } else {
@@ -87,6 +95,9 @@ pub(super) fn gather(instance: &impl Instance, series_max: usize, table_rows: u6
         series.staleness_ns = series.staleness_ns.max(bound.staleness_ns);
         if let Some(exact) = Exactness::of(instance, limit.index) {
             series.is_exact = Some(series.is_exact != Some(false) && exact.reason().is_none());
+        }
+        if let Some(held) = slots.and_then(|slots| slots.of_rule(rules, index)) {
+            *series.in_flight.get_or_insert(0) += held;
         }
         series.conditional |= limit.rule.is_some_and(|rule| {
             rule.matching == gabion_rule::Matching::Request
@@ -162,16 +173,35 @@ pub(super) fn write(all: &[Series], rules: usize, page: &mut Page<'_, '_>) -> fm
     )
 }
 
+/// Writes the families of slots and reservations.
+pub(super) fn write_slots(all: &[Series], slots: &Usage, page: &mut Page<'_, '_>) -> fmt::Result {
+    let rules = all.iter().filter_map(|s| Some((s.labels(), s.in_flight?)));
+    let help = "Slots, or reserved hits, that this member's requests hold";
+    page.gauges("gabion_rule_in_flight", help, rules)?;
+    let help = "Maximum keys with slots in use, here and at peers";
+    page.gauge("gabion_slots_capacity_keys", help, slots.capacity)?;
+    let Some(ended) = slots.leases else {
+        return Ok(());
+    };
+    let results = LEASE_RESULTS
+        .map(|name| [("result", name)])
+        .into_iter()
+        .zip(ended);
+    let help = "Slot ids that were released or expired, and releases of an unknown id";
+    page.counters("gabion_slot_ends", help, results)
+}
+
 /// Writes the families of `pace: exact`, if any rule asks owners.
 pub(super) fn write_exact(all: &[Series], exact: &Value, page: &mut Page<'_, '_>) -> fmt::Result {
     let rules = all
         .iter()
         .filter_map(|s| Some((s.labels(), u64::from(s.is_exact?))));
-    if rules.clone().next().is_none() {
+    if rules.clone().next().is_some() {
+        let help = "1 if the rule is exact at present; the snapshot says why not";
+        page.gauges("gabion_rule_exact", help, rules)?;
+    } else if exact.is_null() {
         return Ok(());
     }
-    let help = "1 if the rule is exact at present; the snapshot says why not";
-    page.gauges("gabion_rule_exact", help, rules)?;
     let count = |name| exact["decisions"][name].as_u64().unwrap_or(0);
     let results = Waited::ALL.map(|(_, name)| ([("result", name)], count(name)));
     let help = "Requests that waited for owners; all but granted and denied were decided locally";

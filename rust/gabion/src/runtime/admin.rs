@@ -11,6 +11,7 @@ use serde_json::{json, Value};
 
 use super::{Policy, Runtime};
 use crate::admin::{Admin, Descriptor, Response};
+use crate::in_flight::Usage;
 use crate::instance::{Instance, RuleState, State, Summary};
 use crate::metrics::Scrape;
 use crate::pipeline::Rules as _;
@@ -139,6 +140,16 @@ impl<R: Deref<Target: Adapter>> Instance for View<R> {
 
     fn samples(&self) -> Option<&Samples> {
         self.adapter.samples()
+    }
+
+    fn slots(&self) -> Option<Usage> {
+        let mut usage = Usage::of(self.policy.ruleset().slot_memory.table()?);
+        #[cfg(feature = "exact")]
+        let leases = Some(self.adapter.runtime().engine().leases.ended());
+        #[cfg(not(feature = "exact"))]
+        let leases = None;
+        usage.leases = leases.filter(|_| <R::Target as Adapter>::Policy::HAS_LEASES);
+        Some(usage)
     }
 
     fn exact(&self) -> &Value {

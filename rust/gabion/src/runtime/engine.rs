@@ -33,6 +33,8 @@ pub struct Engine<P> {
     pub warnings: Warnings,
     /// Answers for the keys of exact rules.
     pub owners: Owners,
+    #[cfg(feature = "exact")]
+    pub(crate) leases: crate::in_flight::Leases,
     pub(super) waker: OnceLock<Arc<HitWaker>>,
 }
 
@@ -54,6 +56,8 @@ impl<P> Engine<P> {
             clock,
             warnings,
             owners: Owners::default(),
+            #[cfg(feature = "exact")]
+            leases: Default::default(),
             waker: OnceLock::new(),
         }
     }

@@ -8,19 +8,28 @@ use gabion_rule::{FlagIdx, KeyHasher, OverrideUnit, RuleIdx, RuleTable, Share};
 use gabion_table::{RawMem, Table};
 
 use crate::control::{Registry, Switches};
+use crate::in_flight::SlotMemory;
 use crate::pipeline::Rules;
-use crate::stats::RuleCounts;
+use crate::stats::{RuleCounts, RuleStats};
 
 /// A counter table in the memory of this process.
 pub type Counters = Table<RawMem>;
 
 /// One configuration: a [`Ruleset`], and what an adapter derives from it.
 pub trait Policy: Send + Sync + 'static {
+    /// Whether the adapter keeps slots for callers, who may never release them.
+    const HAS_LEASES: bool = false;
+
     /// The rules and their counters.
     fn ruleset(&self) -> &Ruleset;
 
-    /// The decisions so far under a rule, or under one of the overrides that follow the rules.
-    fn counts(&self, rule: usize) -> RuleCounts;
+    /// The statistics of a rule, or of one of the overrides that follow the rules.
+    fn stats(&self, rule: usize) -> Option<&RuleStats>;
+
+    /// The decisions so far, by the index of [`Policy::stats`].
+    fn counts(&self, rule: usize) -> RuleCounts {
+        self.stats(rule).map(RuleStats::counts).unwrap_or_default()
+    }
 
     /// The units of the limit overrides that requests may bring.
     fn overrides(&self) -> &[OverrideUnit] {
@@ -45,6 +54,8 @@ pub struct Resources {
     pub counters: Option<Arc<Counters>>,
     /// The reset generations and flag overrides.
     pub registry: Arc<Registry>,
+    /// The slots in use.
+    pub slot_memory: Arc<SlotMemory>,
 }
 
 /// The part of a policy that every adapter has.
@@ -59,13 +70,19 @@ pub struct Ruleset {
     pub hasher: KeyHasher,
     /// In the order of the rules; `None` if there is nothing to count.
     pub counters: Option<Arc<Counters>>,
+    /// The slots in use.
+    pub slot_memory: Arc<SlotMemory>,
     switches: Arc<Switches>,
 }
 
 impl Ruleset {
     /// Binds rules to a runtime.
     pub fn new(rules: Arc<RuleTable>, flags: Vec<FlagSpec>, resources: Resources) -> Self {
+        if rules.any_holds() {
+            resources.slot_memory.allocate();
+        }
         Self {
+            slot_memory: resources.slot_memory,
             switches: resources.registry.board(&rules),
             rules,
             flags,

@@ -171,6 +171,7 @@ impl<P: Policy> Runtime<P> {
             hasher: self.hasher.clone(),
             counters: table.counters(),
             registry: Arc::clone(&self.registry),
+            slot_memory: Arc::clone(&self.engine.policy().ruleset().slot_memory),
         }
     }
 

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use arc_swap::ArcSwap;
 use gabion_driver::{ClusterClock, DriverError, KeySecret, Persistence, StateFile, StateStatus};
+use gabion_pump::{InFlight, Leases};
 use gabion_rule::KeyHasher;
 use gabion_table::{Table, TableError};
 
@@ -14,6 +15,7 @@ use super::warnings::Remedy;
 use super::{lock, Counters, Engine, Installed, Link, Policy, Resources, Runtime, Warnings};
 use crate::cluster::{key_secret, Cluster, Host, STANDALONE};
 use crate::exact::{holds_grants, Timeout};
+use crate::in_flight::SlotMemory;
 use crate::specs::TableSpecs;
 
 /// Why a limiter could not be built or reloaded.
@@ -105,6 +107,7 @@ impl<P: Policy> Runtime<P> {
             hasher: hasher.clone(),
             counters: counters.clone(),
             registry: Arc::clone(&registry),
+            slot_memory: SlotMemory::new(setup.table_bytes).into(),
         }));
         let warnings = Warnings::new(options.remedy.unwrap_or(|_| None));
         let runtime = Self {
@@ -133,10 +136,12 @@ impl<P: Policy> Runtime<P> {
         Ok(runtime)
     }
 
-    /// Tells the driver which rules of the active policy are exact.
+    /// Tells the driver which rules of the active policy are exact, and where the slots are.
     pub(super) fn configure_owners(&self, installed: &mut Installed, timeout: Timeout) {
         let policy = self.engine.policy();
-        let is_needed = !self.is_alone || holds_grants(&policy.ruleset().rules);
+        let slots = policy.ruleset().slot_memory.table();
+        let has_leases = P::HAS_LEASES && slots.is_some();
+        let is_needed = !self.is_alone || has_leases || holds_grants(&policy.ruleset().rules);
         let counters = policy.ruleset().counters.clone();
         if let (true, None, Some(counters)) =
             (is_needed && self.is_alone, &installed.link, counters)
@@ -156,8 +161,20 @@ impl<P: Policy> Runtime<P> {
                 true => policy.exact_names(),
                 false => BTreeSet::new(),
             };
-            self.engine.owners.configure(driver.exact(), names, timeout);
+            let slots = slots.filter(|_| is_needed);
+            let slots = slots.map(|table| InFlight::new(Arc::clone(table), self.leases()));
+            (self.engine.owners).configure(driver.exact(), (names, slots), timeout);
         }
+    }
+
+    fn leases(&self) -> Option<Arc<dyn Leases>> {
+        #[cfg(feature = "exact")]
+        if P::HAS_LEASES {
+            return Some(Arc::new(crate::in_flight::Lessor(Arc::downgrade(
+                &self.engine,
+            ))));
+        }
+        None
     }
 
     /// Returns when the state file, if any, is loaded.

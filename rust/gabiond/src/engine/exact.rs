@@ -51,6 +51,7 @@ impl Engine {
         now_ns: u64,
     ) -> bool {
         let names = &|check: &Check| call.policy.exact_name(check.rule);
+        batch.takes_slots = call.policy.rules().any_holds() && !matches!(pass, Pass::Local);
         match pass {
             Pass::Local => batch.apply(names, &[]),
             Pass::Second(permit, _) => batch.apply(names, permit.rulings()),
@@ -59,7 +60,10 @@ impl Engine {
                 **parked = (!claims.is_empty()).then(|| Parked {
                     claims,
                     is_sampled: replace(watch, Watch::new(false)).looks(),
-                    has_overdraft: batch.checks.iter().any(|c| c.overdraft.is_some()),
+                    has_overdraft: batch
+                        .checks
+                        .iter()
+                        .any(|c| c.overdraft.is_some() && c.hits > 0),
                 });
                 return parked.is_some();
             }
@@ -87,7 +91,10 @@ impl Engine {
         if let Some(request) = &request.flatten() {
             let mut batch = Batch::default();
             Call { request, ..call }.gather(&self.silent, &mut batch, Scan::Indexed, |_, _, _| {});
-            let held = batch.checks.iter().filter(|c| c.counted == Counted::Read);
+            let held = batch
+                .checks
+                .iter()
+                .filter(|c| c.counted == Counted::Read && !c.holds());
             let held = held.filter_map(|check| Some((names(check)?, check.key)));
             for counter in BTreeSet::from_iter(held) {
                 let how = ending(counter, names, summary, now_ns);

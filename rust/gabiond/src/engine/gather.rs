@@ -3,10 +3,12 @@
 use gabion::pipeline::{Batch, Check, Cost, Descriptor, Entry, ReferenceMode, Selector, Store};
 use gabion::rule::{Applies, Counted, Dropped, Key, OverrideUnit, RuleIdx, Scan};
 use gabion::runtime::{Ruleset, Warnings};
+use gabion::table::in_flight::Slots;
 use gabion::table::RawMem;
 use smallvec::SmallVec;
 
 use super::overdraft;
+use super::returns::released_by;
 use crate::limits::ENTRIES_MAX;
 use crate::policy::Policy;
 use crate::protocol::{RateLimitDescriptor, RateLimitRequest};
@@ -31,6 +33,10 @@ impl Store for Call<'_> {
     fn legacy_key(&self, check: &Check) -> Option<Key> {
         let descriptor = self.request.descriptors.get(check.descriptor)?;
         Descriptor(&keys_and_values(descriptor)).legacy_key(&self.policy.ruleset, check.rule)
+    }
+
+    fn slots(&self) -> Option<&dyn Slots> {
+        self.policy.ruleset.slots()
     }
 }
 
@@ -61,7 +67,7 @@ impl<'c> Call<'c> {
             for (index, descriptor) in request.descriptors.iter().take(most).enumerate() {
                 selector.cost = Cost {
                     descriptor: index,
-                    hits: self.hits_of(warnings, descriptor),
+                    hits: self.hits_of(descriptor),
                     refund: descriptor.is_negative_hits,
                 };
                 self.gather_one(warnings, descriptor, selector);
@@ -72,11 +78,7 @@ impl<'c> Call<'c> {
         }
     }
 
-    fn hits_of(self, warnings: &Warnings, descriptor: &RateLimitDescriptor) -> u64 {
-        if descriptor.is_negative_hits {
-            warnings.fail_open(Cause::NegativeHits, 1);
-            return 0;
-        }
+    fn hits_of(self, descriptor: &RateLimitDescriptor) -> u64 {
         descriptor
             .hits_addend
             .unwrap_or_else(|| u64::from(self.request.hits_addend.max(1)))
@@ -128,7 +130,9 @@ impl<'c> Call<'c> {
             };
             return selector.add(rule, Ok(applies));
         }
-        warnings.report_match(selector.descriptor(domain, Descriptor(&entries)));
+        if released_by(descriptor).is_none() {
+            warnings.report_match(selector.descriptor(domain, Descriptor(&entries)));
+        }
     }
 }
 

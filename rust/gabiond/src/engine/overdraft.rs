@@ -3,7 +3,8 @@
 //! Envoy ignores the verdict of the second call, so its cost has to be recorded even when it
 //! crosses the limit. Native rules opt in with `overdraft`. Reference configurations have no such
 //! setting and the protocol does not mark the second call, so the pattern is recognised: the call
-//! states a cost, or the rule has been checked with 0 hits.
+//! states a cost, or the rule has been checked with 0 hits. A rule that has had a refund also
+//! records denied requests, since Envoy refunds those too.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -27,8 +28,13 @@ pub(super) fn assign(policy: &Policy, request: &RateLimitRequest, checks: &mut [
             .map(|_| policy.rules().extensions(check.rule));
         let tally = policy.tallies.get(usize::from(check.rule));
         let checked = || tally.is_some_and(|tally| tally.checked.load(Relaxed));
+        let refunded = || {
+            policy
+                .counters()
+                .is_some_and(|table| table.has_refunds(check.index))
+        };
         check.overdraft = match rule.map_or(policy.override_overdraft, |rule| rule.overdraft) {
-            Setting::Reference if has_cost || checked() => Some(Overdraft::PastLimit),
+            Setting::Reference if has_cost || checked() || refunded() => Some(Overdraft::PastLimit),
             _ => check.overdraft,
         };
     }
@@ -37,7 +43,7 @@ pub(super) fn assign(policy: &Policy, request: &RateLimitRequest, checks: &mut [
 /// Remembers a 0-hit check, and warns when a checked rule without `overdraft` drops a cost.
 #[inline]
 pub(super) fn observe(policy: &Policy, tally: &RuleTally, check: &Check, said: Said) {
-    if check.hits == 0 && !check.refund {
+    if check.hits == 0 && !check.refund && !check.holds() {
         tally.checked.store(true, Relaxed);
     } else if said == Said::Denied && check.overdraft.is_none() && tally.checked.load(Relaxed) {
         warn(policy, tally, check);

@@ -16,6 +16,7 @@ use tonic::metadata::{MetadataMap, MetadataValue, GRPC_CONTENT_TYPE};
 use tonic::Status;
 
 use super::{Client, Server};
+use crate::engine::lease_of;
 use crate::limits::METADATA_VALUE_BYTES;
 use crate::net::Failure;
 use crate::protocol::{RateLimitRequest, RateLimitResponse};
@@ -100,7 +101,14 @@ impl Call {
             let window = self.body.flow_control();
             window.release_capacity(window.used_capacity())?;
         };
-        Poll::Ready(self.reply(result))
+        let slot = result.as_ref().ok().and_then(lease_of);
+        let sent = self.reply(result);
+        match (slot, &sent) {
+            (Some(id), Ok(())) => client.handed.add(self.respond.stream_id().into(), id),
+            (Some(id), Err(_)) => server.service.revoke(id),
+            (None, _) => {}
+        }
+        Poll::Ready(sent)
     }
 
     /// Frees the headers that no decision reads, since a waiting call could hold megabytes.

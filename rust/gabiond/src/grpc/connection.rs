@@ -54,7 +54,7 @@ pub(super) async fn serve(
         .max_header_list_size(settings.max_header_bytes)
         .max_pending_accept_reset_streams(usize::MAX) // bounded by the meter
         .max_local_error_reset_streams(Some(FAULTY_STREAMS))
-        .handshake(Metered(socket, meter))
+        .handshake(Metered(socket, meter, &client.handed))
         .await?;
     let active = &AtomicBool::new(false);
     let events = FuturesUnordered::new();

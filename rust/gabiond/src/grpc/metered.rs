@@ -11,6 +11,7 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use super::handed::Handed;
 use crate::limits::BATCH_BYTES;
 use crate::net::Visitor;
 
@@ -29,7 +30,11 @@ impl Meter {
 }
 
 /// A socket whose reads are pending from [`BATCH_BYTES`] until [`Meter::reset`].
-pub(super) struct Metered<'m>(pub(super) Visitor, pub(super) &'m Meter);
+pub(super) struct Metered<'m>(
+    pub(super) Visitor,
+    pub(super) &'m Meter,
+    pub(super) &'m Handed,
+);
 
 impl AsyncRead for Metered<'_> {
     fn poll_read(
@@ -43,6 +48,8 @@ impl AsyncRead for Metered<'_> {
         }
         let read = Pin::new(&mut self.0).poll_read(cx, buf);
         self.1 .0.store(used + buf.filled().len() - start, Relaxed);
+        let Metered(socket, _, handed) = &mut *self;
+        socket.cancelled().for_each(|stream| handed.cancel(stream));
         read
     }
 }

@@ -7,6 +7,7 @@
 mod bridge;
 mod call;
 mod connection;
+mod handed;
 mod metered;
 mod repoll;
 
@@ -37,6 +38,7 @@ pub(crate) struct Server {
 struct Client {
     peer: String,
     events: Arc<Events>,
+    handed: handed::Handed,
 }
 
 impl Client {
@@ -56,7 +58,8 @@ impl Server {
                     let server = Arc::clone(&server);
                     connections.spawn(async move {
                         let (peer, events) = socket.origin();
-                        let client = Client { peer, events };
+                        let handed = handed::Handed::new(server.service.clone());
+                        let client = Client { peer, events, handed };
                         match connection::serve(&server, &client, socket).await {
                             Err(error) if error.is_library() => {
                                 client.failed(Failure::ConnectionError, &error);

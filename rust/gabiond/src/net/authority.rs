@@ -9,6 +9,7 @@
 const PREFACE_BYTES: usize = 24;
 const HEADER_BYTES: usize = 9;
 const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
 const CONTINUATION: u8 = 9;
 const PADDED: u8 = 0x08;
 const PRIORITY: u8 = 0x20;
@@ -28,6 +29,8 @@ pub(super) struct AuthorityMask {
     /// Bytes left of the current frame: before its header block, in it, and after it.
     left: [usize; 3],
     fields: Fields,
+    /// The streams that the client has reset, which h2 reports only while they are open.
+    pub(super) cancelled: Vec<u32>,
 }
 
 impl Default for AuthorityMask {
@@ -37,6 +40,7 @@ impl Default for AuthorityMask {
             filled: 0,
             left: [PREFACE_BYTES, 0, 0],
             fields: Fields::default(),
+            cancelled: Vec::new(),
         }
     }
 }
@@ -58,12 +62,15 @@ impl AuthorityMask {
 
     /// Divides the payload once the frame header is complete.
     fn start_frame(&mut self) {
-        let [a, b, c, kind, flags, .., pad_length] = self.header;
+        let [a, b, c, kind, flags, stream @ .., pad_length] = self.header;
         let has = |flag: u8| usize::from(kind == HEADERS && flags & flag != 0);
         if self.filled < HEADER_BYTES + has(PADDED) {
             return;
         }
         self.filled = 0;
+        if kind == RST_STREAM {
+            self.cancelled.push(u32::from_be_bytes(stream));
+        }
         let length = (u32::from_be_bytes([0, a, b, c]) as usize).saturating_sub(has(PADDED));
         let before = has(PRIORITY) * PRIORITY_BYTES;
         let after = has(PADDED) * usize::from(pad_length);

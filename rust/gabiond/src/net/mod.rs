@@ -369,6 +369,13 @@ impl Visitor {
         (self.peer.clone(), Arc::clone(&self.slot.events))
     }
 
+    /// Takes the HTTP/2 streams that the client has reset.
+    pub(crate) fn cancelled(&mut self) -> impl Iterator<Item = u32> + '_ {
+        self.frames
+            .iter_mut()
+            .flat_map(|(input, _)| input.cancelled.drain(..))
+    }
+
     /// Records the stream resets in the part of `slices` that a write accepted.
     fn scan(&mut self, slices: &[io::IoSlice<'_>], written: &Poll<io::Result<usize>>) {
         let (Some((_, frames)), &Poll::Ready(Ok(mut left))) = (&mut self.frames, written) else {

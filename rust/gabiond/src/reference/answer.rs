@@ -34,6 +34,7 @@ struct Outcome {
     descriptor: usize,
     rule: RuleIdx,
     hits: u64,
+    is_refund: bool,
     limit: u32,
     found: InOrder,
 }
@@ -141,6 +142,7 @@ impl Reference {
             descriptor: finding.check.descriptor,
             rule: finding.check.rule,
             hits: finding.check.hits,
+            is_refund: finding.check.refund,
             limit: finding.charge.verdict.reading.limit,
             found: InOrder::of(finding, summary),
         }));
@@ -164,7 +166,10 @@ impl Reference {
                 let series = limit.series(stats, policy, request, outcome);
                 let (entry, used) = (limit.rule.entry, outcome.found.used);
                 let most = if entry.zero { 0 } else { outcome.limit };
-                stats.count(&series, outcome.hits, used, most, entry.shadow);
+                match outcome.is_refund {
+                    true => series.total_negative_hits.add(outcome.hits),
+                    false => stats.count(&series, outcome.hits, used, most, entry.shadow),
+                }
             }
             let is_exceeded = limit.rule.is_exceeded(outcome.found);
             match (&limit.metadata, &response.dynamic_metadata) {

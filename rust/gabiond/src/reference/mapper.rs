@@ -72,7 +72,7 @@ pub(super) fn map<'m>(
 pub(super) fn defaults(time_scale: f64) -> Vec<Mapping> {
     let limit = concat!(
         r"^ratelimit\.service\.rate_limit\.([^.]*)\.([^.]*)(?:\.([^.]*).*)?",
-        r"\.(total_hits|(?:over|near|within)_limit|shadow_mode)$"
+        r"\.(total_(?:negative_)?hits|(?:over|near|within)_limit|shadow_mode)$"
     );
     let table = [
         (limit, "rate_limit_$4", "domain key1 key2", 1.0),

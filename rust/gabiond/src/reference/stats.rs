@@ -42,6 +42,7 @@ pub(super) struct Series {
     within_limit: Count,
     shadow_mode: Count,
     pub(super) domain_not_found: Count,
+    pub(super) total_negative_hits: Count,
 }
 
 #[derive(Debug)]
@@ -158,7 +159,10 @@ impl Stats {
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
         for (name, series) in copy {
-            let mut counters = vec![("domain_not_found", &series.domain_not_found)];
+            let mut counters = vec![
+                ("domain_not_found", &series.domain_not_found),
+                ("total_negative_hits", &series.total_negative_hits),
+            ];
             counters.retain(|(_, count)| count.get() > 0);
             if series.total_hits.get() > 0 {
                 counters.extend([

@@ -15,7 +15,7 @@ limits:
 ";
 
 /// The metadata of an answer, as text.
-fn metadata(answer: &RateLimitResponse) -> BTreeMap<String, String> {
+pub(crate) fn metadata(answer: &RateLimitResponse) -> BTreeMap<String, String> {
     let fields = answer.dynamic_metadata.iter().flat_map(|s| &s.fields);
     fields
         .map(|(name, value)| {
@@ -239,20 +239,6 @@ fn metadata_comes_always_or_never_as_it_is_set() {
     let answer = small.hit(&format!("edge ip={}", "a".repeat(2_000)));
     assert_eq!(answer.overall_code(), OVER);
     assert_eq!(metadata(&answer)["cause"], "too_large");
-}
-
-#[tokio::test]
-async fn refunds_are_refused_and_reported_in_the_metadata() {
-    let member = Member::start(RULES);
-    member.expect("edge*3 ip=a", "ip 0");
-    let mut refund = call("edge ip=a*2");
-    refund.descriptors[0].is_negative_hits = true;
-    let answer = member.evaluate(refund).await;
-    assert_eq!(answer.overall_code(), OK, "the request does not fail");
-    assert_eq!(answer.statuses[0].limit_remaining, 0, "nothing given back");
-    assert_eq!(metadata(&answer)["refunds_refused"], "1");
-    assert_eq!(member.code("edge ip=a"), OVER);
-    assert_eq!(member.snapshot()["fail_open"]["negative_hits"], 1);
 }
 
 #[test]

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use gabion::driver::{monotonic_ns, DriverHandle};
 use gabion::exact::{Claim, Lapse, Owners, Permit, Waited};
+use gabion::pump::InFlight;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::{AbortHandle, JoinSet};
 
@@ -24,7 +25,9 @@ pub(crate) fn start(driver: &DriverHandle, exact: &Exact) -> io::Result<Option<A
         return Ok(None);
     };
     let owners = Arc::new(Owners::silent());
-    owners.configure(driver.exact(), exact.names.clone(), exact.timeout);
+    let slots = exact.slots.get().filter(|_| exact.shares_slots);
+    let slots = slots.map(|table| InFlight::new(Arc::clone(table), None));
+    owners.configure(driver.exact(), (exact.names.clone(), slots), exact.timeout);
     let _entered = driver.event_loop().enter();
     let listener = UnixListener::from_std(listener.try_clone()?)?;
     let own_user = UnixStream::pair()?.0.peer_cred()?.uid();

@@ -1,9 +1,11 @@
 //! `gabion_exact_timeout`, and which rules ask their keys' owners.
 
 use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
 
 use gabion::exact::{holds_grants, names, Timeout};
 use gabion::rule::RuleTable;
+use gabion::table::in_flight::SlotTable;
 
 use super::values::duration;
 use super::Settings;
@@ -11,7 +13,7 @@ use crate::error::ConfError;
 
 pub(super) const DIRECTIVE: &str = "gabion_exact_timeout";
 
-/// The settings of `pace: exact`.
+/// The settings of `pace: exact`, and of the slots that use its protocol.
 #[derive(Debug, Default)]
 pub(crate) struct Exact {
     pub(crate) timeout: Timeout,
@@ -19,11 +21,14 @@ pub(crate) struct Exact {
     pub(crate) names: BTreeSet<u64>,
     /// Whether any of them counts requests in flight.
     pub(crate) holds_grants: bool,
+    pub(crate) shares_slots: bool,
+    /// Set when nginx has mapped it, if any rule needs it.
+    pub(crate) slots: OnceLock<Arc<SlotTable>>,
 }
 
 impl Exact {
     pub(crate) fn is_asking(&self) -> bool {
-        !self.names.is_empty()
+        !self.names.is_empty() || self.shares_slots
     }
 
     /// Parses `[min=TIME] [max=TIME]`.
@@ -54,6 +59,7 @@ impl Settings {
     #[cfg_attr(not(feature = "ngx-module"), allow(dead_code))]
     pub(crate) fn find_exact(&mut self, rules: &RuleTable) {
         self.exact.holds_grants = holds_grants(rules);
+        self.exact.shares_slots = self.bind.is_some() && rules.any_holds();
         if self.bind.is_some() || self.exact.holds_grants {
             self.exact.names = names(rules);
         }

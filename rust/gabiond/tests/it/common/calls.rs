@@ -10,6 +10,7 @@ pub const OK: Code = Code::Ok;
 pub const OVER: Code = Code::OverLimit;
 
 /// Parses `DOMAIN[*HITS]` followed by descriptors, each `key=value,...[@LIMIT/UNIT][*HITS]`.
+/// A descriptor that starts with `-` is a refund.
 pub fn call(text: &str) -> RateLimitRequest {
     let mut words = text.split(' ').map(|word| match word.split_once('*') {
         Some((word, hits)) => (word, Some(hits.parse::<u64>().unwrap())),
@@ -20,9 +21,10 @@ pub fn call(text: &str) -> RateLimitRequest {
     request.hits_addend = hits.unwrap_or(0).try_into().unwrap();
     for (word, hits) in words {
         let (entries, limit) = word.split_once('@').unwrap_or((word, ""));
-        let entries = entries.split_terminator(',');
+        let refund = entries.strip_prefix('-');
+        let entries = refund.unwrap_or(entries).split_terminator(',');
         let mut one = descriptor(&Vec::from_iter(entries.map(|e| e.split_once('=').unwrap())));
-        one.hits_addend = hits;
+        (one.hits_addend, one.is_negative_hits) = (hits, refund.is_some());
         one.limit = limit.split_once('/').map(|(n, unit)| RateLimitOverride {
             requests_per_unit: n.parse().unwrap(),
             unit: RateLimitUnit::from_str_name(unit).unwrap().into(),

@@ -1,0 +1,198 @@
+//! What requests in flight hold in one process: slots, reservations and their release.
+//! See `docs/spec/slots.md`.
+
+#[cfg(feature = "exact")]
+mod leases;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+
+use gabion_rule::{Holds, Key, RuleIdx, RuleTable};
+use gabion_table::in_flight::{Slot, SlotTable, Slots};
+use gabion_table::RawMem;
+#[cfg(feature = "exact")]
+pub use leases::LeaseId;
+#[cfg(feature = "exact")]
+pub(crate) use leases::{Leases, Lessor};
+use serde_json::{json, Value};
+
+use crate::exact::Permit;
+use crate::pipeline::{Batch, Check, Store};
+use crate::runtime::{Counters, Engine, Policy, Ruleset};
+
+/// The least memory for slots, which has rows for 170,000 keys.
+const BYTES_MIN: usize = 4 << 20;
+/// A larger counter table gets this fraction of its size in addition.
+const TABLE_FRACTION: usize = 16;
+
+/// The slot table of a process. It is allocated for the first rule that needs it, and then kept.
+#[derive(Debug, Default)]
+pub struct SlotMemory {
+    table_bytes: usize,
+    table: OnceLock<Option<Arc<SlotTable>>>,
+}
+
+impl SlotMemory {
+    /// The memory that goes with a counter table of this size.
+    pub fn new(table_bytes: usize) -> Self {
+        let table = OnceLock::new();
+        Self { table_bytes, table }
+    }
+
+    pub(crate) fn allocate(&self) {
+        self.table.get_or_init(|| {
+            let mem = RawMem::private(BYTES_MIN.max(self.table_bytes / TABLE_FRACTION));
+            SlotTable::open(mem.ok()?).map(Arc::new)
+        });
+    }
+
+    pub(crate) fn table(&self) -> Option<&Arc<SlotTable>> {
+        self.table.get()?.as_ref()
+    }
+}
+
+/// What an admitted request holds until it is passed to [`Engine::release`].
+#[derive(Default)]
+pub struct Held {
+    slot: Option<Slot>,
+    /// Most requests hold one slot and nothing else.
+    rest: Option<Box<Rest>>,
+}
+
+#[derive(Default)]
+struct Rest {
+    slots: Vec<Slot>,
+    reserved: Vec<Check>,
+    permit: Option<Permit>,
+}
+
+impl Held {
+    /// Takes the slots and reservations of a batch that was admitted.
+    pub fn of(batch: &mut Batch) -> Self {
+        let mut held = Held {
+            slot: batch.slots.pop(),
+            rest: None,
+        };
+        let reserved = Vec::from_iter(batch.reservations());
+        if !reserved.is_empty() || !batch.slots.is_empty() {
+            let rest = held.rest.get_or_insert_default();
+            (rest.slots, rest.reserved) = (batch.slots.drain(..).collect(), reserved);
+        }
+        held
+    }
+
+    /// Keeps the grants that last until the response.
+    pub fn keep(&mut self, permit: Permit) {
+        if permit.is_open() {
+            self.rest.get_or_insert_default().permit = Some(permit);
+        }
+    }
+
+    /// See [`Held::keep`].
+    pub fn permit(&mut self) -> Option<&mut Permit> {
+        self.rest.as_mut()?.permit.as_mut()
+    }
+
+    /// Whether it has slots or reservations, and not only grants.
+    pub fn outlasts_response(&self) -> bool {
+        self.slot.is_some() || self.rest.iter().any(|rest| !rest.reserved.is_empty())
+    }
+
+    /// Whether there is nothing to release.
+    pub fn is_empty(&self) -> bool {
+        self.slot.is_none() && self.rest.is_none()
+    }
+}
+
+impl<P: Policy> Engine<P> {
+    /// Ends a request: charges each reservation `cost`, or else its estimate, and frees the slots.
+    // spec: slt-8
+    pub fn release(&self, held: Held, cost: Option<u64>) {
+        let mut rest = held.rest.map_or_else(Rest::default, |rest| *rest);
+        self.decide(|policy, weight| {
+            let (ruleset, mut batch) = (policy.ruleset(), Batch::default());
+            // A reload may have moved or removed the rules.
+            batch.checks.extend(rest.reserved.iter().filter_map(|held| {
+                let (mut check, rule) = (
+                    held.settled(cost),
+                    ruleset.rules.metered(held.meter().name)?,
+                );
+                (check.rule, check.index) = (rule, rule);
+                Some(check)
+            }));
+            if !batch.checks.is_empty() {
+                let now_ns = self.clock.now_ns();
+                let summary = batch.decide(ruleset, now_ns, |finding, denied| {
+                    let stats = policy.stats(finding.check.rule.into());
+                    finding.count(denied, |counter, n| {
+                        _ = stats.inspect(|s| s.add(counter, n))
+                    });
+                    if let Some(why) = finding.charge.fail_open {
+                        self.warnings.fail_open(why.into(), 1);
+                    }
+                    weight.include(finding.weight(denied), &finding.charge.verdict.reading);
+                });
+                let names = &|check: &Check| ruleset.rules.exact_name(check.rule);
+                if let Some(permit) = &mut rest.permit {
+                    permit.settle_response(names, &summary, now_ns);
+                }
+            }
+            for slot in held.slot.iter().chain(&rest.slots) {
+                ruleset.slots().inspect(|table| table.release(*slot));
+            }
+        });
+    }
+}
+
+impl Store for Ruleset {
+    type Mem = RawMem;
+
+    #[inline]
+    fn counters(&self, _zone: u16) -> Option<&Counters> {
+        self.counters.as_deref()
+    }
+
+    fn legacy_key(&self, _check: &Check) -> Option<Key> {
+        None
+    }
+
+    fn slots(&self) -> Option<&dyn Slots> {
+        Some(&**self.slot_memory.table()?)
+    }
+}
+
+/// How leases have ended, in the order of [`Usage::leases`].
+pub const LEASE_RESULTS: [&str; 3] = ["released", "expired", "unknown"];
+
+/// The slots of one member, for metrics and status.
+#[derive(Debug)]
+pub struct Usage {
+    pub(crate) capacity: u64,
+    totals: BTreeMap<u64, u64>,
+    /// How many leases have ended in each way; `None` unless the adapter gives out leases.
+    pub(crate) leases: Option<[u64; LEASE_RESULTS.len()]>,
+}
+
+impl Usage {
+    /// Reads a table.
+    pub fn of(table: &SlotTable) -> Self {
+        Self {
+            capacity: table.capacity(),
+            totals: table.totals(),
+            leases: None,
+        }
+    }
+
+    /// The slots of a rule, or the hits that it has reserved; `None` if it holds neither.
+    pub(crate) fn of_rule(&self, rules: &RuleTable, rule: RuleIdx) -> Option<u64> {
+        let meter = rules.meter(rule).filter(|m| m.holds != Holds::Nothing)?;
+        Some(self.totals.get(&meter.name).unwrap_or(&0) * u64::from(meter.unit))
+    }
+
+    pub(crate) fn json(&self) -> Value {
+        let leases = self
+            .leases
+            .map(|all| Value::from_iter(LEASE_RESULTS.into_iter().zip(all)));
+        json!({"capacity_keys": self.capacity, "leases": leases})
+    }
+}

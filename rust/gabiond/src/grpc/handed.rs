@@ -1,0 +1,41 @@
+//! Takes back the slots of calls that were cancelled after they had been answered.
+//!
+//! Envoy cancels a call when it times out or its client leaves. If the response was already on its
+//! way, Envoy never learns the slot's id, and the slot would stay in use until its expiry.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use gabion::in_flight::LeaseId;
+
+use crate::limits::REVOCABLE_SLOTS;
+use crate::service::Service;
+
+/// The latest slots that one connection was sent, with their streams.
+pub(super) struct Handed {
+    service: Service,
+    slots: Mutex<VecDeque<(u32, LeaseId)>>,
+}
+
+impl Handed {
+    pub(super) fn new(service: Service) -> Self {
+        let slots = Mutex::default();
+        Self { service, slots }
+    }
+
+    fn slots(&self) -> MutexGuard<'_, VecDeque<(u32, LeaseId)>> {
+        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn add(&self, stream: u32, id: LeaseId) {
+        let mut slots = self.slots();
+        slots.truncate(REVOCABLE_SLOTS - 1);
+        slots.push_front((stream, id));
+    }
+
+    #[cold]
+    pub(super) fn cancel(&self, stream: u32) {
+        let found = self.slots().iter().copied().find(|(own, _)| *own == stream);
+        found.inspect(|(_, id)| self.service.revoke(*id));
+    }
+}

@@ -1,0 +1,210 @@
+//! Slots and reservations in running members: ids, releases, expiry and cancelled calls.
+
+use futures_util::future::join_all;
+use serde_json::{json, Value};
+
+use crate::common::*;
+use crate::protocol::metadata;
+
+const RULES: &str = "json_bind: 127.0.0.1:0
+exact_timeout_max: 2m
+limits:
+- {name: one, domain: d, concurrency: 1, descriptors: [{key: one}]}
+- {name: two, domain: d, concurrency: 2, pace: exact, descriptors: [{key: two}]}
+- {name: brief, domain: d, concurrency: 1, expiry: 200ms, descriptors: [{key: brief}]}
+- {name: guess, domain: d, rate: 100r/mo, reserve: true, expiry: 200ms, descriptors: [{key: guess}]}
+- {name: tokens, domain: d, rate: 10000r/mo, reserve: true, pace: exact,
+   descriptors: [{key: tokens}]}
+";
+
+fn slot(answer: &RateLimitResponse) -> Option<String> {
+    let slot = metadata(answer).remove("slot");
+    assert_eq!(slot.is_some(), answer.overall_code() == OK, "{answer:?}");
+    slot
+}
+
+/// Whether the slot was open. `cost` is empty, or `*HITS`.
+fn release(member: &Member, id: &str, cost: &str) -> bool {
+    let answer = member.hit(&format!("d gabion_slot={id}{cost}"));
+    assert_eq!(answer.overall_code(), OK);
+    !metadata(&answer).contains_key("slots_unknown")
+}
+
+fn connected<const N: usize>(more: &str) -> [Member; N] {
+    let members = cluster(&format!("{more}{RULES}"));
+    for member in &members {
+        wait_for("exact rules", || {
+            let exact = member.snapshot()["rules"][1]["exact"].take();
+            exact["active"] == true && exact["owners"] == N
+        });
+    }
+    members
+}
+
+// spec: slt-9
+#[test]
+fn a_release_that_is_unknown_or_repeated_frees_nothing() {
+    let member = Member::start(RULES);
+    let first = slot(&member.hit("d one=a")).unwrap();
+    assert!(release(&member, &first, ""));
+    let second = slot(&member.hit("d one=a")).unwrap();
+    for id in [&*first, "", "nonsense", &"0".repeat(32), &"é".repeat(16)] {
+        assert!(!release(&member, id, ""), "{id}");
+        let denial = member.expect("d one=a", "one 0 OVER");
+        assert_eq!((slot(&denial), limit(&denial)), (None, (1, Unit::Unknown)));
+    }
+    member.log_line("a release changed nothing");
+    let state = member.snapshot();
+    assert_eq!(
+        state["slots"]["leases"],
+        json!({"released": 1, "expired": 0, "unknown": 5})
+    );
+    assert_eq!(
+        (&state["rules"][0]["kind"], &state["rules"][0]["in_flight"]),
+        (&json!("concurrency"), &json!(1))
+    );
+    assert_eq!(state["decisions"]["unmatched_descriptors"], 0);
+    stdout(&[
+        "explain",
+        "--member",
+        &member.admin.to_string(),
+        "d",
+        "one=a",
+    ])
+    .assert_contains("every slot is in use");
+    assert!(release(&member, &second.to_uppercase(), ""));
+    assert_eq!(
+        member.metric("gabion_rule_in_flight domain=d,rule=one"),
+        0.0
+    );
+}
+
+#[test]
+fn what_is_not_released_expires_and_charges_nothing() {
+    let member = Member::start(RULES);
+    let ids = ["d brief=a", "d guess=a*100"].map(|text| slot(&member.hit(text)).unwrap());
+    member.wait_state("/slots/leases/expired", 2);
+    member.log_line("a slot was not released before its expiry");
+    assert!(!release(&member, &ids[1], "*50"));
+    assert_eq!(
+        (member.code("d brief=a"), member.code("d guess=a*100")),
+        (OK, OK)
+    );
+}
+
+// spec: slt-6, slt-9
+#[test]
+fn a_slot_is_released_at_any_member_even_after_the_next_request_has_come() {
+    let members = connected::<3>("exact_timeout_min: 2m\n");
+    let mut id = slot(&members[0].hit("d one=a")).unwrap();
+    for n in 0..45 {
+        let (next, releaser) = (&members[n % 3], &members[n / 3 % 3]);
+        let release = releaser.evaluate(call(&format!("d gabion_slot={id}")));
+        let (answer, released) =
+            block_on(async { tokio::join!(next.evaluate(call("d one=a")), release) });
+        assert!(released.dynamic_metadata.is_none(), "{released:?}");
+        id = slot(&answer).unwrap();
+    }
+}
+
+// spec: slt-5
+#[test]
+fn the_slots_of_a_member_that_crashes_come_back() {
+    let [mut holder, other] = connected::<2>("");
+    for key in ["d one=a", "d two=a", "d two=a"] {
+        slot(&holder.hit(key)).unwrap();
+    }
+    all_see([&other], "d one=a", 0);
+    assert_eq!((other.code("d one=a"), other.code("d two=a")), (OVER, OVER));
+    holder.kill();
+    wait_for("the slots", || {
+        other.left("d one=a*0") + other.left("d two=a*0") == 3
+    });
+    assert_eq!((other.admits("d one=a"), other.admits("d two=a")), (1, 2));
+}
+
+// spec: slt-8
+#[test]
+fn ten_of_200_reservations_fit_and_the_count_ends_at_what_was_settled() {
+    let members = connected::<3>("exact_timeout_min: 3s\n");
+    let calls = members.iter().cycle().take(200);
+    let answers = block_on(join_all(
+        calls.map(|member| member.evaluate(call("d tokens=a*1000"))),
+    ));
+    let ids = Vec::from_iter(answers.iter().filter_map(slot));
+    assert_eq!(ids.len(), 10);
+    for (id, member) in ids[1..].iter().zip(members.iter().cycle()) {
+        // Envoy names the slot with and without its cost.
+        assert!(release(member, id, &format!(" gabion_slot={id}*70")));
+    }
+    assert!(release(&members[0], &ids[0], ""));
+    all_see(&members, "d tokens=a", 10_000 - 9 * 70 - 1_000);
+}
+
+#[test]
+fn an_application_reserves_and_settles_over_http() {
+    let member = Member::start(RULES);
+    let post = |key: &str, value: &Value, hits: u64| {
+        let descriptor = json!({"entries": [{"key": key, "value": value}], "hitsAddend": hits});
+        let body = json!({"domain": "d", "descriptors": [descriptor]});
+        let (status, text) = http_post(
+            member.ports.get("json").unwrap(),
+            "/json",
+            &body.to_string(),
+        );
+        (status, serde_json::from_str::<Value>(&text).unwrap())
+    };
+    let (_, reserved) = post("tokens", &json!("a"), 6_000);
+    assert_eq!(post("tokens", &json!("a"), 6_000).0, 429);
+    assert_eq!(
+        post("gabion_slot", &reserved["dynamicMetadata"]["slot"], 25).0,
+        200
+    );
+    assert_eq!(member.left("d tokens=a*0"), 9_975);
+}
+
+/// A client that resets its stream once it has the response, as Envoy does if that comes too late.
+#[test]
+fn the_slot_of_a_call_that_is_cancelled_after_its_answer_comes_back() {
+    use prost::Message as _;
+    use std::io::Write as _;
+
+    let member = Member::start(RULES);
+    let frame = |kind: u8, flags: u8, stream: u8, payload: &[u8]| {
+        [
+            &[
+                0,
+                0,
+                payload.len().try_into().unwrap(),
+                kind,
+                flags,
+                0,
+                0,
+                0,
+                stream,
+            ],
+            payload,
+        ]
+        .concat()
+    };
+    let path = b"/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit";
+    let head = [&[0x83, 0x86, 4, 60], &path[..]].concat();
+    let message = call("d one=a").encode_to_vec();
+    let body = [&[0, 0, 0, 0, message.len().try_into().unwrap()], &*message].concat();
+    let mut client = std::net::TcpStream::connect(member.envoy).unwrap();
+    let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+    client
+        .write_all(
+            &[
+                preface,
+                frame(4, 0, 0, &[]),
+                frame(1, 4, 1, &head),
+                frame(0, 1, 1, &body),
+            ]
+            .concat(),
+        )
+        .unwrap();
+    member.wait_state("/rules/0/in_flight", 1);
+    client.write_all(&frame(3, 0, 1, &[0, 0, 0, 8])).unwrap();
+    member.wait_state("/rules/0/in_flight", 0);
+}
