@@ -11,6 +11,7 @@ fn main() {
         println!("cargo::rerun-if-env-changed={name}");
     }
     println!("cargo::rerun-if-changed=build.rs");
+    println!("cargo::rustc-check-cfg=cfg(ngx_stream)");
     let of = |name: &str| std::env::var(name).unwrap_or_default();
     let build = of("DEP_NGINX_BUILD");
     println!("cargo::rustc-env=GABION_NGINX_BUILD={build}");
@@ -25,6 +26,11 @@ fn main() {
             "the nginx sources are configured without {needed}; configure them with --with-compat, \
              and with PCRE installed (docs/install.md)"
         );
+    }
+    if features.split(',').any(|feature| feature == "stream") {
+        println!("cargo::rustc-cfg=ngx_stream");
+    } else {
+        println!("cargo::warning=without --with-stream, the module will work only in http");
     }
     let config = Path::new(&of("DEP_NGINX_BUILD_DIR")).join("ngx_auto_config.h");
     let text = std::fs::read_to_string(&config).unwrap_or_default();

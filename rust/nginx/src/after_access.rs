@@ -67,7 +67,7 @@ impl AfterAccess {
             return Ok(());
         };
         let near = nearest(word, known).map_or(String::new(), |n| format!("; did you mean {n}?"));
-        let why = format!("at {place}, name a rule, a domain or a gabion_limit_req zone{near}");
+        let why = format!("at {place}, name a rule, a domain or a zone{near}");
         Err(ConfError::new(DIRECTIVE, word, why))
     }
 }

@@ -118,6 +118,13 @@ pub struct Answer {
 pub(crate) type InHeaders = Option<(u16, Shown)>;
 
 impl Answer {
+    #[cfg(feature = "ngx-module")]
+    pub(crate) const PASSED: Answer = Answer {
+        status: Status::Passed,
+        shown: None,
+        in_headers: false,
+    };
+
     /// `admitted` is the status unless a rule is over its limit.
     #[inline(always)]
     pub(crate) fn new(admitted: Status, summary: &Summary<'_>) -> (Answer, InHeaders) {

@@ -154,6 +154,16 @@ impl Catalog {
             let lines: Vec<String> = errors.iter().map(ToString::to_string).collect();
             ConfError::new(DIRECTIVE, "", lines.join("; "))
         })?;
+        for (bound, at) in rules
+            .iter()
+            .zip(0..)
+            .filter(|(bound, _)| bound.rule.mode.counts())
+        {
+            let costs = settings.costs.get(&bound.rule.name);
+            costs.map_or(Ok(()), |costs| {
+                costs.check(&bound.rule.name, table.meter(at))
+            })?;
+        }
         let sources = sources::resolve(&table, settings, &mut notices)?;
         let mut catalog = Catalog {
             table: Arc::new(table.with_replayed_buckets()),
@@ -233,6 +243,13 @@ impl Catalog {
         let used = self.zones.iter().filter(|zone| !zone.subs.is_empty());
         let rules = used.clone().flat_map(|zone| zone.pump.clone());
         (used.map(|zone| zone.bytes).sum(), rules.collect())
+    }
+
+    /// Whether any rule has `reserve`.
+    #[cfg(feature = "ngx-module")]
+    pub(crate) fn reserves(&self) -> bool {
+        let mut rules = (0..=u16::MAX).take(self.rules.len());
+        rules.any(|rule| self.table.extensions(rule).reserve)
     }
 
     /// Whether a rule depends only on its bindings and does not affect other rules.
@@ -526,6 +543,8 @@ pub(crate) fn memory_name(name: &str, subs: &[SubSpec], hasher: Option<&KeyHashe
             Some(window) if window.pacing == Pacing::Paced => {
                 format!("{}|paced", window.limit >= WIDE_LIMIT)
             }
+            // So has one that counts in units.
+            Some(window) if window.unit() > 1 => format!("{}|units", window.limit >= WIDE_LIMIT),
             Some(window) => format!("{}", window.limit >= WIDE_LIMIT),
             None => sub
                 .plan

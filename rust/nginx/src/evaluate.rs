@@ -7,14 +7,17 @@ use std::sync::{Arc, OnceLock};
 use gabion::pipeline::{Batch, Check, Finding, Rules, Store, Summary};
 use gabion::rule::{Counted, FlagIdx, Key, KeyHasher, Mode, RuleIdx, RuleTable, Share};
 use gabion::stats::{Cause, Counter};
+use gabion::table::in_flight::Slots;
 use gabion::table::{RawMem, Table};
 
 use crate::answer::{Answer, InHeaders, Status};
 use crate::catalog::{Bound, Catalog};
+use crate::cost;
 use crate::settings::Settings;
 use crate::zone::Zone;
 
 mod buckets;
+mod connections;
 mod prepared;
 mod redirect;
 mod sample;
@@ -23,6 +26,7 @@ mod state;
 mod trial;
 
 pub(crate) use buckets::{Delay, Limited};
+pub(crate) use connections::Cap;
 pub(crate) use prepared::{Shortcut, Shortcuts};
 pub(crate) use redirect::Evaluation;
 pub(crate) use state::{Sent, Stage, State};
@@ -35,6 +39,8 @@ pub(crate) enum Variable {
     Binding(RuleIdx, usize),
     ExceptIf(RuleIdx),
     OnlyIf(RuleIdx),
+    Cost(RuleIdx),
+    Estimate(RuleIdx),
     /// An attribute, by slot.
     Attribute(usize),
     Status,
@@ -46,16 +52,21 @@ pub(crate) enum Warning<'a> {
     Uncounted(&'a Bound, Cause),
     Evictions(&'a Bound, &'a Zone<RawMem>),
     UntrustedPeer(IpAddr),
+    /// A cost or an estimate has this value, which is not a number.
+    NotANumber(&'a Bound, &'a [u8]),
     /// The request was counted in memory that a reload has replaced.
     RetiredZone,
 }
 
 /// The request inside nginx.
 pub(crate) trait Host {
-    /// Empty if a variable is unset; `None` if evaluating it failed.
+    /// Empty if a variable is unset; `None` if evaluating it failed, or there is no such template.
     fn value(&self, variable: Variable) -> Option<&[u8]>;
     fn warn(&self, warning: Warning<'_>);
     fn monotonic_ns(&self) -> u64;
+    fn slots(&self) -> Option<&dyn Slots>;
+    /// Whether peers learn of a rule's slots.
+    fn is_shared(&self, rule: RuleIdx) -> bool;
     /// Whether no location or stage has seen the request yet.
     fn is_first_evaluation(&self) -> bool;
     /// Parks the request if it must wait for owners, and returns whether it did. The stage is then
@@ -74,7 +85,9 @@ pub(crate) struct Scope<'a> {
     pub(crate) domain: Option<&'a str>,
     /// Whether no rule needs attributes.
     pub(crate) is_plain: bool,
-    /// The stage, if any rule asks owners.
+    /// Whether any rule has `cost=` or `reserve=`.
+    pub(crate) has_costs: bool,
+    /// The stage, if any rule may wait for other members.
     pub(crate) exact: Option<Stage>,
 }
 
@@ -88,8 +101,10 @@ pub(crate) struct Scratch {
 
 impl Scratch {
     pub(crate) fn new(rules: usize) -> Self {
+        let mut batch = Batch::with_capacity(rules);
+        batch.takes_slots = true;
         Scratch {
-            batch: Batch::with_capacity(rules),
+            batch,
             outcomes: Vec::with_capacity(rules),
             late: Vec::with_capacity(rules),
         }
@@ -161,6 +176,14 @@ impl<H: Host> Store for Evaluator<'_, H> {
                 .legacy_key(self.hasher, rule, entries, self.generation(rule))
         })?
     }
+
+    fn slots(&self) -> Option<&dyn Slots> {
+        self.host.slots()
+    }
+
+    fn is_shared(&self, check: &Check) -> bool {
+        self.host.is_shared(check.rule)
+    }
 }
 
 impl<'a, H: Host> Evaluator<'a, H> {
@@ -187,13 +210,16 @@ impl<'a, H: Host> Evaluator<'a, H> {
             outcomes,
             late,
         } = scratch;
+        if scope.has_costs {
+            self.read_costs(batch);
+        }
         let now_ns = self.now_ns(batch);
         if (scope.exact).is_some_and(|stage| self.host.parks(stage, batch, self, now_ns)) {
             return None;
         }
         let (mut status, mut is_final) = (Status::Exempted, false);
         for &(rule, counter) in outcomes.iter() {
-            self.count_skipped(rule, counter);
+            self.count_outcome(rule, counter);
             if counter.cause().is_some() {
                 status = Status::Bypassed;
             }
@@ -205,7 +231,7 @@ impl<'a, H: Host> Evaluator<'a, H> {
             let Finding { check, charge, .. } = finding;
             is_final |= denied
                 || charge.hits > 0 && check.mode == Mode::Enforce && charge.fail_open.is_none();
-            if check.counted == Counted::Read {
+            if check.counted == Counted::Read || check.meter().unit > 1 {
                 late.push(*check);
             }
         });
@@ -227,18 +253,41 @@ impl<'a, H: Host> Evaluator<'a, H> {
         })
     }
 
-    /// Charges the rules that waited for the response, if its status is one that they count.
-    // spec: pol-16
+    /// Gives each check its cost, or its estimate. A cost that is read later stays 1 meanwhile.
+    #[cold]
+    fn read_costs(&self, batch: &mut Batch) {
+        for check in &mut batch.checks {
+            let variable = match check.counted {
+                _ if check.reserves() => Variable::Estimate(check.rule),
+                Counted::Now => Variable::Cost(check.rule),
+                _ => continue,
+            };
+            check.hits = self.cost(check.rule, variable).unwrap_or(check.hits);
+        }
+    }
+
+    fn cost(&self, rule: RuleIdx, variable: Variable) -> Option<u64> {
+        let text = self.host.value(variable)?;
+        let hits = cost::parse(text);
+        if hits.is_none() {
+            self.host.warn(Warning::NotANumber(self.bound(rule), text));
+        }
+        hits
+    }
+
+    /// Settles reservations, and charges the rules that count the response's status.
+    // spec: pol-16, slt-8
     pub(crate) fn charge_late(&self, evaluation: &Evaluation<'_>, scratch: &mut Scratch) {
         let batch = &mut scratch.batch;
         batch.checks.clear();
-        for mut check in evaluation.pending() {
+        for check in evaluation.pending() {
             let charge = self.bound(check.rule).rule.charge.as_ref();
-            check.counted = Counted::Late;
-            match self.host.value(Variable::Status) {
-                Some(status) if charge.is_some_and(|c| c.fits(status)) => batch.checks.push(check),
-                Some(_) => {}
-                None => self.count_skipped(check.rule, Counter::Unreadable),
+            match charge.map(|charge| Some(charge.fits(self.host.value(Variable::Status)?))) {
+                Some(None) => self.count_outcome(check.rule, Counter::Unreadable),
+                Some(Some(false)) => {}
+                _ => batch
+                    .checks
+                    .push(check.settled(self.cost(check.rule, Variable::Cost(check.rule)))),
             }
         }
         let now_ns = self.now_ns(batch);
@@ -317,7 +366,7 @@ impl<'a, H: Host> Evaluator<'a, H> {
         }
     }
 
-    fn count_skipped(&self, rule: RuleIdx, counter: Counter) {
+    fn count_outcome(&self, rule: RuleIdx, counter: Counter) {
         let (zone, index) = self.locate(rule);
         if let Some(add) = self
             .zone(zone)

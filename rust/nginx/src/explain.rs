@@ -4,11 +4,12 @@ use std::collections::HashMap;
 use std::convert::Infallible;
 
 use gabion::admin;
-use gabion::admit::headers::{headers, Families};
+use gabion::admit::headers::{full_headers, Families};
 use gabion::explain::Explanation;
 use gabion::instance::Instance as _;
 use gabion::pipeline::{Batch, Check, Descriptor, Entry, Rules, Store};
 use gabion::rule::{Context, FlagIdx, FlagStates, Key, KeyHasher, RuleIdx, RuleTable, Scan, Share};
+use gabion::table::in_flight::Slots;
 use gabion::table::{Mem, Table};
 use serde_json::Value;
 
@@ -52,6 +53,15 @@ impl<M: Mem> Store for Preview<'_, M> {
 
     fn legacy_key(&self, _: &Check) -> Option<Key> {
         None
+    }
+
+    fn slots(&self) -> Option<&dyn Slots> {
+        Some(&**self.0.settings.exact.slots.get()?)
+    }
+
+    fn is_shared(&self, check: &Check) -> bool {
+        let bound = &self.0.catalog.rules[usize::from(check.rule)];
+        !self.0.settings.is_local(&bound.rule.name, bound.zone)
     }
 }
 
@@ -106,10 +116,15 @@ pub(crate) fn explain<M: Mem>(
     let mut sent = Vec::new();
     if let Some(finding) = summary.enforced {
         let text = &catalog.rules[usize::from(finding.check.rule)].text;
-        let Ok(()) = headers(Families::ALL, text, &finding.shown(), &mut |name, value| {
-            sent.push((name.as_bytes().to_vec(), value.to_vec()));
-            Ok::<_, Infallible>(())
-        });
+        let Ok(()) = full_headers(
+            Families::ALL,
+            text,
+            (&finding.shown(), finding.limit()),
+            &mut |name, value| {
+                sent.push((name.as_bytes().to_vec(), value.to_vec()));
+                Ok::<_, Infallible>(())
+            },
+        );
     }
     let explanation = Explanation {
         rules,

@@ -15,6 +15,7 @@ pub mod answer;
 pub mod board;
 pub mod body;
 pub mod catalog;
+mod cost;
 pub mod error;
 #[cfg(feature = "ngx-module")]
 mod evaluate;
@@ -45,7 +46,11 @@ pub mod report;
 mod retention;
 pub mod settings;
 pub mod shared;
+#[cfg(feature = "ngx-module")]
+mod slots;
 pub mod state;
+#[cfg(feature = "ngx-module")]
+mod stock;
 pub mod truth;
 pub mod words;
 pub mod zone;

@@ -65,3 +65,12 @@ pub(crate) const EXACT_HOLDS_MS: u64 = 2 * LEASE_LOOK_MS;
 pub(crate) const EXACT_READ_BYTES: usize = 4 << 10;
 /// Unsent bytes from which a worker parks no more requests.
 pub(crate) const EXACT_UNSENT_BYTES_MAX: usize = 8 << 20;
+/// The least memory for slots in use, bytes.
+#[cfg(feature = "ngx-module")]
+pub(crate) const SLOT_BYTES_MIN: u64 = 2 << 20;
+/// A `gabion_limit_zone` whose rules hold slots adds this fraction of its size to their memory.
+#[cfg(feature = "ngx-module")]
+pub(crate) const SLOT_ZONE_FRACTION: u64 = 8;
+/// How often a worker looks for the slots of workers that have crashed.
+#[cfg(feature = "ngx-module")]
+pub(crate) const SLOT_REAP_MS: usize = 250;

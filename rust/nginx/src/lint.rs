@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::after_access::key_templates;
 use crate::catalog::Catalog;
-use crate::limit_req;
 use crate::settings::Settings;
+use crate::stock::Family;
 use crate::words::variables;
 
 pub(crate) mod outline;
@@ -23,12 +23,6 @@ const PER_INSTANCE: [&str; 8] = [
     "connections_writing",
     "pid",
 ];
-/// The settings of `limit_req` that a level inherits.
-const SETTINGS: [&str; 3] = [
-    "limit_req_dry_run",
-    "limit_req_status",
-    "limit_req_log_level",
-];
 
 fn flatten(block: &[Directive]) -> Vec<&Directive> {
     let below = block.iter().flat_map(|directive| flatten(&directive.block));
@@ -37,80 +31,93 @@ fn flatten(block: &[Directive]) -> Vec<&Directive> {
 
 fn zone_of(directive: &Directive) -> Option<&str> {
     let mut words = directive.words.iter();
-    words.find_map(|word| word.strip_prefix("zone=")?.split(':').next())
+    let named = words.find_map(|word| word.strip_prefix("zone=")?.split(':').next());
+    named.or(directive.words.get(1).map(String::as_str))
 }
 
-/// Warnings about `limit_req` directives and variables that lack the `gabion_` prefix.
-pub(crate) fn missed_prefixes(outline: &[Directive], gossips: bool) -> BTreeSet<String> {
+/// Warnings about a family's directives and variable where they lack the `gabion_` prefix.
+pub(crate) fn missed_prefixes(
+    outline: &[Directive],
+    family: Family,
+    gossips: bool,
+) -> BTreeSet<String> {
     let (all, mut warnings) = (flatten(outline), BTreeSet::new());
     let named = |name: &'static str| all.iter().copied().filter(move |d| d.words[0] == name);
     let zones = |name| BTreeSet::from_iter(named(name).filter_map(zone_of));
-    let (ours, theirs) = (zones(limit_req::ZONE_DIRECTIVE), zones("limit_req_zone"));
-    let used = zones("gabion_limit_req");
+    let (our_limit, our_zone) = (family.directives()[0], family.zone_directive());
+    let (their_limit, their_zone) = (family.name(), unprefixed(our_zone));
+    let (ours, theirs, used) = (zones(our_zone), zones(their_zone), zones(our_limit));
     let mut warn = |directive: &Directive, name: &str, effect: &str| {
         let place = &directive.place;
         warnings.insert(format!(
             "\"{name}\" at {place} lacks the gabion_ prefix, so {effect}"
         ));
     };
-    for directive in named("limit_req_zone") {
+    for directive in named(their_zone) {
         let zone = zone_of(directive).unwrap_or_default();
         if used.contains(zone) && !ours.contains(zone) {
-            warn(
-                directive,
-                "limit_req_zone",
-                "gabion_limit_req cannot use it",
-            );
+            warn(directive, their_zone, &format!("{our_limit} cannot use it"));
         } else if gossips {
             let effect = "it is not shared; add the prefix, and local if that is intended";
-            warn(directive, "limit_req_zone", effect);
+            warn(directive, their_zone, effect);
         }
     }
-    for directive in named("limit_req") {
+    for directive in named(their_limit) {
         if zone_of(directive).is_some_and(|zone| ours.contains(zone) && !theirs.contains(zone)) {
             warn(
                 directive,
-                "limit_req",
-                "it cannot use a gabion_limit_req_zone",
+                their_limit,
+                &format!("it cannot use a {our_zone}"),
             );
         }
     }
-    if named("limit_req").next().is_none() {
-        let reads = |word: &String| variables(word).iter().any(|v| v == "limit_req_status");
+    if named(their_limit).next().is_none() {
+        let status = format!("${their_limit}_status");
+        let reads = |word: &String| variables(word).iter().any(|v| *v == status[1..]);
         for directive in all.iter().filter(|d| d.words.iter().any(reads)) {
-            warn(directive, "$limit_req_status", "it is always empty");
+            warn(directive, &status, "it is always empty");
         }
     }
-    unused_settings(outline, &BTreeMap::new(), &mut |directive| {
+    unused_settings(outline, family, &BTreeMap::new(), &mut |directive| {
         warn(
             directive,
             &directive.words[0],
-            "it does not apply to gabion_limit_req",
+            &format!("it does not apply to {our_limit}"),
         );
     });
     warnings
 }
 
-/// Finds `limit_req` settings that apply where only `gabion_limit_req` is used, and that differ
-/// from their prefixed counterparts.
+fn unprefixed(directive: &str) -> &str {
+    directive.trim_start_matches("gabion_")
+}
+
+/// Finds nginx's settings that apply where only the prefixed limit is used, and that differ from
+/// their prefixed counterparts.
 fn unused_settings<'d>(
     block: &'d [Directive],
+    family: Family,
     above: &BTreeMap<&'d str, &'d Directive>,
     found: &mut dyn FnMut(&Directive),
 ) {
-    let mut level = above.clone();
-    let own = block.iter().filter(|d| d.words[0].contains("limit_req"));
+    let (mut level, [limit, settings @ ..]) = (above.clone(), family.directives());
+    let own = block.iter().filter(|d| d.words[0].contains(family.name()));
     level.extend(own.map(|directive| (&*directive.words[0], directive)));
-    if level.contains_key("gabion_limit_req") && !level.contains_key("limit_req") {
-        for setting in SETTINGS.iter().filter_map(|name| level.get(name)) {
-            let twin = level.get(&*format!("gabion_{}", setting.words[0]));
-            if twin.is_none_or(|twin| twin.words[1..] != setting.words[1..]) {
-                found(setting);
-            }
+    if level.contains_key(limit) && !level.contains_key(family.name()) {
+        for name in settings {
+            let differs = |theirs: &&&Directive| {
+                level
+                    .get(name)
+                    .is_none_or(|ours| ours.words[1..] != theirs.words[1..])
+            };
+            level
+                .get(unprefixed(name))
+                .filter(differs)
+                .inspect(|theirs| found(theirs));
         }
     }
     for directive in block.iter().filter(|d| !d.block.is_empty()) {
-        unused_settings(&directive.block, &level, found);
+        unused_settings(&directive.block, family, &level, found);
     }
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use gabion::driver::{memory_bound, unpacked};
 use gabion::exact::report as exact;
+use gabion::in_flight::Usage;
 use gabion::instance::{FlagState, Instance, RuleState, State, Summary};
 use gabion::node::ownership::ExactStatus;
 use gabion::rule::policy::FlagSpec;
@@ -303,6 +304,10 @@ impl<M: Mem> Instance for Member<'_, M> {
 
     fn samples(&self) -> Option<&Samples> {
         self.shared.map(|shared| &shared.samples)
+    }
+
+    fn slots(&self) -> Option<Usage> {
+        Some(Usage::of(self.view.settings.exact.slots.get()?))
     }
 
     fn exact(&self) -> &Value {

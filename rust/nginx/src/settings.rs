@@ -1,4 +1,4 @@
-//! The directives of the `http` level, which configure the whole instance.
+//! The directives of the `http` and `stream` levels, which together configure the whole instance.
 //!
 //! An invalid or repeated directive is rejected with its value and a fix. Settings that other
 //! limiters need but this one does not are validated, then ignored with a notice. The files that
@@ -9,7 +9,7 @@ mod kubernetes;
 mod values;
 mod zones;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::OnceLock;
@@ -131,6 +131,8 @@ pub struct Settings {
     seen: BTreeSet<String>,
     pub(crate) sharing: zones::Sharing,
     pub(crate) exact: Exact,
+    /// By the name of the rule.
+    pub(crate) costs: BTreeMap<String, crate::cost::Costs>,
     /// The notices to log as warnings: those about a rule that probably never matches.
     warnings: BTreeSet<String>,
     /// Where the old master keeps its process id during a binary upgrade.
@@ -175,6 +177,7 @@ impl Default for Settings {
             warnings: BTreeSet::new(),
             sharing: zones::Sharing::default(),
             exact: Exact::default(),
+            costs: BTreeMap::new(),
             old_pid_file: OnceLock::new(),
         }
     }
@@ -250,7 +253,7 @@ impl Settings {
                 | "gabion_bind"
         );
         if !many && !self.seen.insert(name.to_owned()) {
-            let why = "it was given already; keep one of the two";
+            let why = "it was given already; keep one of the two, which serves http and stream";
             return Err(ConfError::new(name, args.join(" "), why));
         }
         match name {
@@ -489,11 +492,7 @@ impl Settings {
     /// # Errors
     /// The directives contradict each other, or a required one is missing.
     pub fn finish(&mut self) -> Result<(), ConfError> {
-        if self.zones.is_empty() && !(self.rules.is_empty() && self.file_rules.is_empty()) {
-            let why = "there are rules and no zone that holds their counters; write \
-                       gabion_limit_zone zone=gabion:16m";
-            return Err(ConfError::new("gabion_limit_zone", "", why));
-        }
+        self.check_zones()?;
         if self.state_interval_ns.is_some() && !self.seen.contains("gabion_state_file") {
             let notice = "gabion_state_interval has no effect without gabion_state_file";
             self.notices.push(notice.to_owned());

@@ -259,7 +259,13 @@ fn set<'w>(
         _ => {
             let near = match setting {
                 "flag" => Some("if_flag"), // its former name
-                _ => nearest(setting, SETTINGS.into_iter().chain(options)),
+                _ => nearest(
+                    setting,
+                    SETTINGS
+                        .into_iter()
+                        .chain(options)
+                        .chain(crate::cost::OPTIONS),
+                ),
             };
             let near = near.map_or(String::new(), |n| format!("; did you mean {n}=?"));
             let why = format!("\"{setting}\" is not a rule option{near}");

@@ -19,10 +19,17 @@ const CALLGRIND: [&str; 3] = [
     "--callgrind-out-file=/dev/null",
 ];
 
+const CONNECTION_ZONES: &str = "limit_conn_zone $binary_remote_addr zone=open:10m;
+    gabion_limit_conn_zone $binary_remote_addr zone=open:10m;";
+
 /// Instructions of a whole run with `count` requests.
 async fn run(options: &NginxOptions, case: Case, count: u64) -> Result<f64, BenchError> {
     let mode = Launch::Under(&CALLGRIND);
-    let server = Server::start(options, mode, RULES, &location(case.1)).await?;
+    let rules = match case.1.contains("limit_conn") {
+        true => CONNECTION_ZONES,
+        false => RULES,
+    };
+    let server = Server::start(options, mode, rules, &location(case.1)).await?;
     let mut connection = Connection::to(server.addr)?;
     for _ in 0..count {
         connection.get("/a")?;
@@ -56,6 +63,8 @@ pub(super) async fn measure(options: &NginxOptions) -> Result<Vec<Figure>, Bench
     for (case, most) in [
         (rates::STOCK, None),
         (rates::PREFIXED, None),
+        (("limit_conn", "limit_conn open 100;"), None),
+        (("gabion_limit_conn", "gabion_limit_conn open 100;"), None),
         (rates::ONE, Some(NGINX_REQUEST_INSTRUCTIONS_MAX)),
         (rates::BUCKET, Some(1_200.0)),
         (rates::FOUR, Some(3_600.0)),

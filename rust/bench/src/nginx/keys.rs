@@ -42,7 +42,7 @@ fn fill(server: &Server) -> Result<(), BenchError> {
 }
 
 /// Sends random keys to the first server; returns each server's CPU microseconds per request.
-async fn turn(servers: &[Server], seed: usize) -> Result<Vec<f64>, BenchError> {
+pub(super) async fn turn(servers: &[Server], seed: usize) -> Result<Vec<f64>, BenchError> {
     let script = format!(
         r#"math.randomseed({seed})
         function request()

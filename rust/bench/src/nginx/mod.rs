@@ -3,6 +3,7 @@
 //! Rates are requests per CPU second of nginx's workers, so other load on the host matters little.
 //! The alternatives take turns, and results from the same turn are compared.
 
+mod connections;
 mod delay;
 mod idle;
 mod instructions;
@@ -42,6 +43,9 @@ pub async fn run(options: &NginxOptions, report: &mut Report) {
     }
     if wanted("keys") {
         report.take("keys", keys::measure(options).await);
+    }
+    if wanted("connections") {
+        report.take("connections", connections::measure(options).await);
     }
     if wanted("pacing") {
         report.take("pacing", delay::pacing(options).await);

@@ -80,10 +80,10 @@ impl<H: Host> Evaluator<'_, H> {
             }
             match self.host.value(Variable::Binding(bucket.rule, 0)) {
                 Some([]) | None if exact.is_some() && self.host.is_resumed() => {}
-                Some([]) if is_first => self.count_skipped(bucket.rule, Counter::Absent),
+                Some([]) if is_first => self.count_outcome(bucket.rule, Counter::Absent),
                 Some([]) => {}
                 Some(value) => batch.checks.extend(self.bucket_check(bucket, value)),
-                None => self.count_skipped(bucket.rule, Counter::Unreadable),
+                None => self.count_outcome(bucket.rule, Counter::Unreadable),
             }
         }
         let denial = if dry_run {

@@ -2,8 +2,9 @@
 
 use std::iter;
 
+use gabion::admit::headers::Shown;
 use gabion::pipeline::Check;
-use gabion::rule::{Matching, RuleIdx, RuleTable};
+use gabion::rule::{Counted, Matching, RuleIdx, RuleTable};
 use gabion::stats::Counter;
 
 use super::{Delay, Scratch, Stage, State};
@@ -15,7 +16,7 @@ pub(crate) struct Evaluation<'r> {
     pub(crate) delay: Option<Delay>,
     /// See [`super::Decided::is_final`].
     pub(crate) is_final: bool,
-    /// What is charged once the response is known.
+    /// What is charged once the response is known, and checks whose limit exceeds 32 bits.
     pub(crate) late: &'r [Check],
     /// What happened to each rule, sorted by rule; empty when final.
     pub(crate) outcomes: &'r [(RuleIdx, Counter)],
@@ -68,7 +69,8 @@ impl Evaluation<'_> {
     /// The checks that wait for the response.
     pub(super) fn pending(&self) -> impl Iterator<Item = Check> + '_ {
         let all = self.history().flat_map(|evaluation| evaluation.late);
-        all.copied().filter(|check| check.mode.counts())
+        all.copied()
+            .filter(|check| check.mode.counts() && check.counted == Counted::Read)
     }
 
     /// Whether a rule had such an outcome here or in an earlier location.
@@ -99,6 +101,21 @@ impl Evaluation<'_> {
 }
 
 impl State<'_> {
+    /// The limit that a rule's figures may have saturated.
+    #[inline]
+    pub(crate) fn full_limit(&self, rule: RuleIdx, shown: &Shown) -> u64 {
+        let wide = || {
+            let all = Stage::ALL.iter().filter_map(|stage| self.latest(*stage));
+            let mut checks = all.flat_map(Evaluation::history).flat_map(|each| each.late);
+            checks.find(|check| check.rule == rule)?.full_limit()
+        };
+        let limit = shown.reading.limit;
+        (limit == u32::MAX)
+            .then(wide)
+            .flatten()
+            .unwrap_or(limit.into())
+    }
+
     /// Removes the rules whose earlier outcome still holds after a redirect. The target may
     /// evaluate a rule in the other stage.
     #[cold]

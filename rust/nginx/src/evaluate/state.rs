@@ -15,14 +15,17 @@ pub(crate) enum Stage {
     LimitReq,
     RulesAfterAccess,
     LimitReqAfterAccess,
+    /// Runs once, before or after access. Only its rejections are kept as evaluations.
+    LimitConn,
 }
 
 impl Stage {
-    pub(crate) const ALL: [Stage; 4] = [
+    pub(crate) const ALL: [Stage; 5] = [
         Stage::Rules,
         Stage::LimitReq,
         Stage::RulesAfterAccess,
         Stage::LimitReqAfterAccess,
+        Stage::LimitConn,
     ];
 
     /// The stages that are done once this one has counted. A deferred stage includes its early
@@ -36,7 +39,7 @@ impl Stage {
     }
 }
 
-const REJECTED: u8 = u8::MAX;
+const REJECTED: u8 = 1 << 7;
 
 /// Status words, from least to most severe.
 const WORDS: [&str; 7] = [
@@ -55,6 +58,7 @@ pub(crate) struct Sent<'r> {
     pub(crate) families: Families,
     pub(crate) rule: &'r RuleText,
     pub(crate) shown: Shown,
+    pub(crate) limit: u64,
 }
 
 /// The module's per-request state. It lives in the request's pool.
@@ -64,6 +68,8 @@ pub(crate) struct State<'r> {
     latest: [Cell<Option<&'r Evaluation<'r>>>; Stage::ALL.len()],
     /// A bit for each stage that is not evaluated again.
     done: Cell<u8>,
+    /// `$gabion_limit_conn_status`.
+    pub(crate) connection: Cell<Option<Status>>,
     /// The response headers so far.
     pub(crate) in_headers: Cell<Option<Sent<'r>>>,
     /// The last dry run of `gabion_limit_req`.
@@ -80,17 +86,32 @@ impl<'r> State<'r> {
     }
 
     pub(crate) fn is_rejected(&self) -> bool {
-        self.done.get() == REJECTED
+        self.done.get() & REJECTED != 0
     }
 
     #[inline]
     pub(crate) fn push(&self, stage: Stage, evaluation: &'r Evaluation<'r>) {
         self.latest[stage as usize].set(Some(evaluation));
         if evaluation.answer.status == Status::Rejected {
-            self.done.set(REJECTED);
+            // As in nginx, `limit_req` still applies to the error page of `limit_conn`.
+            self.done.set(match stage {
+                Stage::LimitConn => {
+                    self.done.get() | REJECTED | Stage::RulesAfterAccess.completes()
+                }
+                _ => u8::MAX,
+            });
         } else if evaluation.is_final || evaluation.delay.is_some_and(|delay| delay.is_enforced) {
             self.done.set(self.done.get() | stage.completes());
         }
+    }
+
+    /// `$gabion_status`.
+    pub(crate) fn status(&self) -> Option<&'static str> {
+        let word = self.report(&Stage::ALL).map(|(word, _)| word);
+        let all = word
+            .into_iter()
+            .chain(self.connection.get().map(Status::word));
+        all.max_by_key(|word| WORDS.iter().position(|known| known == word))
     }
 
     /// The most severe status among `stages`, with its rule and figures.

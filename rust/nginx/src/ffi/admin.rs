@@ -11,6 +11,7 @@ use ngx::ffi::ngx_int_t;
 
 use super::parser::Conf;
 use super::request::Request;
+use super::subject::Subject as _;
 use super::{caught, code};
 use crate::error::ConfError;
 
@@ -35,7 +36,7 @@ pub(super) fn directive(cf: &mut Conf<'_>, args: &[&str]) -> Result<(), ConfErro
         location: cf.location().to_vec(),
         token: token.transpose().map_err(error)?,
     };
-    let settings = &mut cf.main_mut().settings;
+    let settings = &mut cf.draft().settings;
     (settings.serves_admin, settings.serves_metrics) = (true, true);
     match cf.loc_mut().admin.replace(endpoint) {
         Some(_) => Err(error("it was given already; keep one of the two".into())),

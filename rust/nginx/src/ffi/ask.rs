@@ -4,15 +4,19 @@ use std::cell::{Cell, RefCell};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use gabion::pipeline::{Batch, Prepared, Store, Summary};
+use gabion::table::in_flight::Slots;
 use gabion::Families;
 use ngx::ffi::ngx_int_t;
 
 use super::conf::{Limits, LocConf, Ready};
 use super::request::{monotonic_ns, worker, Request};
-use super::{code, log, phase, planted};
+use super::subject::Subject;
+use super::{code, log, planted};
 use crate::answer::{Answer, Status};
 use crate::catalog::Bound;
-use crate::evaluate::{Evaluation, Evaluator, Host, Scope, Stage, State, Variable, Warning};
+use crate::evaluate::{
+    Decided, Delay, Evaluation, Evaluator, Host, Scope, Scratch, Stage, State, Variable, Warning,
+};
 
 /// Status of a request whose descriptors are too long.
 const TOO_LARGE: ngx_int_t = 400;
@@ -25,16 +29,16 @@ pub(super) fn counted_late() -> u64 {
     COUNTED_LATE.load(Ordering::Relaxed)
 }
 
-/// A request that is asked.
-pub(super) struct Asked<'r> {
-    pub(super) r: Request<'r>,
+/// A request or session that is being decided.
+pub(super) struct Asked<'r, R = Request<'r>> {
+    pub(super) r: R,
     pub(super) loc: &'r LocConf,
     pub(super) ready: &'r Ready,
     /// Whether no location or stage has seen the request yet.
     pub(super) is_first: bool,
 }
 
-impl Host for Asked<'_> {
+impl<'r, R: Subject<'r>> Host for Asked<'r, R> {
     #[inline(always)]
     fn value(&self, variable: Variable) -> Option<&[u8]> {
         let compiled = |rule| self.ready.compiled.get(usize::from(rule));
@@ -42,6 +46,8 @@ impl Host for Asked<'_> {
             Variable::Binding(rule, at) => compiled(rule)?.bindings.get(at)?,
             Variable::ExceptIf(rule) => compiled(rule)?.except_if.as_ref()?,
             Variable::OnlyIf(rule) => compiled(rule)?.only_if.as_ref()?,
+            Variable::Cost(rule) => compiled(rule)?.cost.as_ref()?,
+            Variable::Estimate(rule) => compiled(rule)?.estimate.as_ref()?,
             Variable::Attribute(slot) => self.ready.sources.get(slot)?,
             Variable::Status => self.ready.status.as_ref()?,
         })
@@ -49,6 +55,14 @@ impl Host for Asked<'_> {
 
     fn monotonic_ns(&self) -> u64 {
         monotonic_ns()
+    }
+
+    fn slots(&self) -> Option<&dyn Slots> {
+        Some(self.ready.slots.get()?)
+    }
+
+    fn is_shared(&self, rule: u16) -> bool {
+        !self.ready.compiled[usize::from(rule)].is_local
     }
 
     fn is_first_evaluation(&self) -> bool {
@@ -61,7 +75,6 @@ impl Host for Asked<'_> {
         self.consult(stage, batch, store, now_ns)
     }
 
-    #[cold]
     fn is_resumed(&self) -> bool {
         self.resumed().is_some()
     }
@@ -78,12 +91,13 @@ impl Host for Asked<'_> {
             Warning::Uncounted(bound, cause) => self.report_uncounted(bound, cause),
             Warning::Evictions(bound, zone) => self.report_evictions(bound, zone),
             Warning::UntrustedPeer(peer) => self.report_untrusted(peer),
+            Warning::NotANumber(bound, text) => self.report_cost(bound, text),
             Warning::RetiredZone => _ = COUNTED_LATE.fetch_add(1, Ordering::Relaxed),
         }
     }
 }
 
-impl<'r> Asked<'r> {
+impl<'r, R: Subject<'r>> Asked<'r, R> {
     /// `None` in a configuration without counters.
     #[inline(always)]
     pub(super) fn evaluator(&self) -> Option<Evaluator<'_, Self>> {
@@ -101,6 +115,85 @@ impl<'r> Asked<'r> {
         })
     }
 
+    /// Keeps an evaluation; `None` if nginx is out of memory.
+    #[inline(always)]
+    pub(super) fn remember(&self, stage: Stage, evaluation: Evaluation<'r>) -> Option<&'r Answer> {
+        let Some((state, evaluation)) = self.r.pool().state_with(evaluation) else {
+            self.report_internal_error();
+            return None;
+        };
+        state.push(stage, evaluation);
+        Some(&evaluation.answer)
+    }
+
+    /// Keeps the answer, and what is to be charged when the response is known.
+    #[inline(always)]
+    fn remember_all(
+        &self,
+        stage: Stage,
+        decided: &Decided,
+        delay: Option<Delay>,
+        scratch: &mut Scratch,
+    ) -> Option<()> {
+        let (r, (state, _)) = (self.r, self.r.pool().state_with(())?);
+        let (late, outcomes) = scratch.retained(decided.is_final);
+        let evaluation = Evaluation {
+            answer: decided.answer,
+            delay,
+            is_final: decided.is_final,
+            late: r.pool().copy(late)?,
+            outcomes: r.pool().copy(outcomes)?,
+            previous: state.latest(stage),
+        };
+        state.push(stage, r.pool().store(evaluation)?);
+        Some(())
+    }
+
+    /// Selects and decides the rules of a stage. The error is the handler's result.
+    #[inline(always)]
+    pub(super) fn decide(
+        &self,
+        stage: Stage,
+        limits: &Limits,
+        earlier: Option<&State<'_>>,
+    ) -> Result<(Decided, Option<Delay>), ngx_int_t> {
+        let evaluator = self.evaluator().ok_or(code::DECLINED)?;
+        let scope = Scope {
+            rules: &limits.rules,
+            domain: limits.domain.as_deref(),
+            is_plain: limits.is_plain,
+            has_costs: limits.has_costs,
+            exact: limits.may_park.then_some(stage),
+        };
+        let mut scratch = self.ready.scratch.borrow_mut();
+        let Some(decided) = evaluator.evaluate(scope, earlier, &mut scratch) else {
+            if self.r.is_parked() {
+                return Err(code::AGAIN);
+            }
+            self.report_too_large();
+            return Err(TOO_LARGE);
+        };
+        if limits.may_park {
+            self.hold_slots(&mut scratch);
+        }
+        let may_delay = self.ready.has_delays && decided.answer.status != Status::Rejected;
+        let mut delay = may_delay.then(|| evaluator.delay(&scratch)).flatten();
+        if self
+            .remember_all(stage, &decided, delay, &mut scratch)
+            .is_none()
+        {
+            delay = None; // the request would be counted again when it resumes
+            self.report_internal_error();
+        }
+        Ok((decided, delay))
+    }
+
+    pub(super) fn bound(&self, rule: u16) -> &'r Bound {
+        &self.ready.catalog.rules[usize::from(rule)]
+    }
+}
+
+impl Asked<'_> {
     /// Decides the request and responds. For `earlier`, see [`Evaluator::evaluate`].
     #[inline(always)]
     pub(super) fn ask(
@@ -145,17 +238,6 @@ impl<'r> Asked<'r> {
         })
     }
 
-    /// Keeps an evaluation; `None` if nginx is out of memory.
-    #[inline(always)]
-    pub(super) fn remember(&self, stage: Stage, evaluation: Evaluation<'r>) -> Option<&'r Answer> {
-        let Some((state, evaluation)) = self.r.state_with(evaluation) else {
-            self.report_internal_error();
-            return None;
-        };
-        state.push(stage, evaluation);
-        Some(&evaluation.answer)
-    }
-
     #[inline(never)]
     fn select_and_decide(
         &self,
@@ -163,37 +245,12 @@ impl<'r> Asked<'r> {
         limits: &Limits,
         earlier: Option<&State<'_>>,
     ) -> ngx_int_t {
-        let Some(evaluator) = self.evaluator() else {
-            return code::DECLINED;
-        };
-        let scope = Scope {
-            rules: &limits.rules,
-            domain: limits.domain.as_deref(),
-            is_plain: limits.is_plain,
-            exact: limits.has_exact_rules.then_some(stage),
-        };
-        let mut scratch = self.ready.scratch.borrow_mut();
-        let Some(decided) = evaluator.evaluate(scope, earlier, &mut scratch) else {
-            if self.r.is_parked() {
-                return code::AGAIN;
-            }
-            self.report_too_large();
-            return TOO_LARGE;
-        };
         let redirected = earlier.is_some_and(|state| state.latest(stage).is_some());
-        let may_delay = self.ready.has_delays && decided.answer.status != Status::Rejected;
-        let mut delay = may_delay.then(|| evaluator.delay(&scratch)).flatten();
-        if phase::remember(self.r, stage, &decided, delay, &mut scratch).is_none() {
-            delay = None; // the request would be counted again when it resumes
-            self.report_internal_error();
-        }
-        // Sending a response calls back into the module.
-        drop(scratch);
+        let (decided, delay) = match self.decide(stage, limits, earlier) {
+            Ok(decided) => decided,
+            Err(code) => return code,
+        };
         let result = self.tell(&decided.answer, decided.in_headers, redirected);
         delay.map_or(result, |delay| self.delay(delay))
-    }
-
-    pub(super) fn bound(&self, rule: u16) -> &'r Bound {
-        &self.ready.catalog.rules[usize::from(rule)]
     }
 }

@@ -3,6 +3,7 @@
 use super::log;
 use super::parser::Conf;
 use super::request::Request;
+use super::subject::Subject as _;
 use super::text::Text;
 use crate::body::{parts, Escape, Format};
 use crate::error::ConfError;

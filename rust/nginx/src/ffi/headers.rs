@@ -3,7 +3,7 @@
 
 use std::{iter, ptr};
 
-use gabion::admit::headers::headers;
+use gabion::admit::headers::full_headers;
 use ngx::ffi::{
     ngx_http_output_header_filter_pt, ngx_http_top_header_filter, ngx_int_t, ngx_list_part_t,
     ngx_list_push, ngx_table_elt_t, ngx_uint_t,
@@ -13,6 +13,7 @@ use super::code;
 use super::parser::Conf;
 use super::pool::ngx_str;
 use super::request::{raw_handler, Request};
+use super::subject::Subject as _;
 use crate::evaluate::{Sent, Stage};
 
 /// The `hash` that marks this module's headers. nginx sends every header whose hash is not 0.
@@ -103,9 +104,13 @@ impl<'r> Request<'r> {
             families,
             rule,
             shown,
+            limit,
         }) = state.in_headers.get()
         {
-            headers(families, rule, &shown, &mut |name, value| add(name, value)).ok()?;
+            full_headers(families, rule, (&shown, limit), &mut |name, value| {
+                add(name, value)
+            })
+            .ok()?;
         }
         if state.is_rejected() {
             let (rule, _) = state.report(&Stage::ALL)?.1?;

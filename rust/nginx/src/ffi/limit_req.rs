@@ -4,6 +4,7 @@ use ngx::ffi::ngx_int_t;
 
 use super::ask::Asked;
 use super::conf::Limits;
+use super::subject::Subject as _;
 use super::{code, log};
 use crate::answer::Status;
 use crate::evaluate::{Evaluation, Limited, Stage, State, Trial};
@@ -91,7 +92,7 @@ impl<'r> Asked<'r> {
         {
             if let Some(bucket) = buckets.iter().find(|bucket| bucket.rule == *rule) {
                 // Without memory for headers the decision still stands.
-                let _ = self.add_limit_headers(families, &bucket.text, shown, false);
+                let _ = self.add_limit_headers(families, (*rule, &bucket.text), shown, false);
             }
         }
         let Some((Bucket { zone, .. }, excess)) = cause else {

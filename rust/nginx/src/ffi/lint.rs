@@ -3,7 +3,6 @@
 use std::ffi::{CStr, CString};
 use std::fs;
 
-use super::log;
 use super::parser::Conf;
 use crate::lint::outline::{self, Directive};
 
@@ -36,10 +35,4 @@ pub(super) fn outline(cf: &Conf<'_>) -> Vec<Directive> {
         let read = |path: String| fs::read(&path).ok().map(|text| (path, text));
         regular.filter_map(read).collect()
     })
-}
-
-pub(super) fn report(warnings: impl IntoIterator<Item = String>) {
-    for warning in warnings {
-        log::say(log::WARN, &warning, "config_warning");
-    }
 }

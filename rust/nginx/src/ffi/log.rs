@@ -70,6 +70,10 @@ impl Log<'_> {
         Log(log, PhantomData)
     }
 
+    pub(super) fn as_ptr(self) -> *mut ngx_log_t {
+        self.0
+    }
+
     pub(super) fn enabled(self, level: ngx_uint_t) -> bool {
         // SAFETY: null or valid, as `new` requires.
         unsafe { self.0.as_ref() }.is_some_and(|log| log.log_level >= level)

@@ -7,12 +7,14 @@
 mod admin;
 mod ask;
 mod body;
+mod build;
 mod conf;
 mod delay;
 mod exact;
 mod guard;
 mod headers;
 mod leader;
+mod limit_conn;
 mod limit_req;
 mod lint;
 mod log;
@@ -22,8 +24,13 @@ mod pool;
 mod process;
 mod reloads;
 mod request;
+mod resolve;
 mod shm;
+mod slots;
 mod status;
+#[cfg(ngx_stream)]
+mod stream;
+mod subject;
 mod tables;
 mod tell;
 mod text;

@@ -4,20 +4,21 @@ use std::ffi::CStr;
 use std::marker::PhantomData;
 
 use gabion::rule::Place;
+use ngx::core::CoreModuleMainConf as _;
 use ngx::ffi::{
     ngx_array_push, ngx_array_t, ngx_conf_t, ngx_hash_key_t, ngx_http_handler_pt, ngx_http_phases,
     ngx_http_variable_t, ngx_str_t, ngx_uint_t,
 };
 use ngx::http::{HttpModuleConfExt, HttpModuleLocationConf, HttpModuleMainConf, NgxHttpCoreModule};
 
-use super::conf::{LocConf, MainConf, Ready};
+use super::conf::{Draft, LocConf, MainConf, Ready};
 use super::log;
 use super::pool::Pool;
 use super::request::{raw_handler, Handler};
-use super::tables::Module;
+use super::tables::{Module, Root};
 use crate::error::ConfError;
 
-/// The parser during one callback inside `http`. `'c` is within the configuration's lifetime.
+/// The parser during one callback. `'c` is within the configuration's lifetime.
 pub(super) struct Conf<'c>(*mut ngx_conf_t, PhantomData<&'c ()>);
 
 /// The names of the variables in a configuration.
@@ -72,15 +73,28 @@ impl<'c> Conf<'c> {
     }
 
     pub(super) fn main_mut(&mut self) -> &mut MainConf {
-        Module::main_conf_mut(self.raw()).expect("nginx creates it on entering http")
+        Root::main_conf_mut(self.raw()).expect("nginx creates it on loading the module")
+    }
+
+    pub(super) fn draft(&mut self) -> &mut Draft {
+        &mut self.main_mut().draft
+    }
+
+    /// Whether it is inside `stream`, past its preconfiguration.
+    pub(super) fn is_stream(&self) -> bool {
+        self.raw().module_type == u32::from_le_bytes(*b"STRM") as ngx_uint_t
     }
 
     pub(super) fn loc_mut(&mut self) -> &mut LocConf {
+        #[cfg(ngx_stream)]
+        if self.is_stream() {
+            return self.server_mut();
+        }
         Module::location_conf_mut(self.raw()).expect("nginx creates it on entering a block")
     }
 
     pub(super) fn ready(&self) -> Option<&Ready> {
-        Module::main_conf(self.raw())?.ready.as_deref()
+        Root::main_conf(self.raw())?.ready.as_deref()
     }
 
     /// The words of the current directive, and its file and line.

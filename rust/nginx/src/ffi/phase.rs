@@ -17,37 +17,15 @@ use super::code;
 use super::conf::Limits;
 use super::parser::Conf;
 use super::request::Request;
-use crate::evaluate::{Decided, Delay, Evaluation, Scratch, Stage};
-
-/// Keeps the answer, and what is to be charged when the response is known.
-#[inline(always)]
-pub(super) fn remember(
-    r: Request<'_>,
-    stage: Stage,
-    decided: &Decided,
-    delay: Option<Delay>,
-    scratch: &mut Scratch,
-) -> Option<()> {
-    let state = r.state_or_default()?;
-    let (late, outcomes) = scratch.retained(decided.is_final);
-    let evaluation = Evaluation {
-        answer: decided.answer,
-        delay,
-        is_final: decided.is_final,
-        late: r.pool().copy(late)?,
-        outcomes: r.pool().copy(outcomes)?,
-        previous: state.latest(stage),
-    };
-    state.push(stage, r.pool().store(evaluation)?);
-    Some(())
-}
+use super::subject::Subject;
+use crate::evaluate::Stage;
 
 /// Runs `body`. A panic is reported, and the request goes on.
 #[inline(always)]
-fn guarded<'r>(
-    r: Request<'r>,
+pub(super) fn guarded<'r, R: Subject<'r>>(
+    r: R,
     is_first: bool,
-    body: impl FnOnce(&Asked<'r>) -> ngx_int_t,
+    body: impl FnOnce(&Asked<'r, R>) -> ngx_int_t,
 ) -> ngx_int_t {
     let (Some(loc), Some(ready)) = (r.loc(), r.ready()) else {
         return code::DECLINED;
@@ -64,13 +42,17 @@ fn guarded<'r>(
     })
 }
 
-/// The response is known, or there will be none.
 extern "C" fn log_handler(r: Request<'_>) -> ngx_int_t {
+    match r.is_main() {
+        true => charge_late(r),
+        false => code::OK,
+    }
+}
+
+/// The response is known, or there will be none.
+pub(super) fn charge_late<'r>(r: impl Subject<'r>) -> ngx_int_t {
     // spec: pol-16. A rejected request is never charged.
-    let Some(state) = r
-        .state()
-        .filter(|state| r.is_main() && !state.is_rejected())
-    else {
+    let Some(state) = r.pool().state().filter(|state| !state.is_rejected()) else {
         return code::OK;
     };
     guarded(r, false, |asked| {
@@ -114,18 +96,30 @@ fn apply<'r>(r: Request<'r>, limits: &'r Limits, [rules, limit_req]: [Stage; 2])
             });
         }
     }
+    if result == code::DECLINED && !limits.caps.is_empty() {
+        let state = r.state();
+        if state.is_none_or(|state| state.connection.get().is_none()) {
+            result = guarded(r, state.is_none(), |asked| match asked.limit_conn(limits) {
+                Ok(None) => code::DECLINED,
+                Ok(Some(answer)) => asked.reject(&answer, asked.loc.limit_conn.status()),
+                Err(code) => code,
+            });
+        }
+    }
     result
 }
 
 /// Registers the phase handlers.
 pub(super) fn install(cf: &mut Conf<'_>) -> Option<()> {
-    if cf.ready()?.settings.serves_admin {
+    let catalog = &cf.draft().plan.as_ref()?.catalog;
+    let charges_late = catalog.reserves() || catalog.sources.iter().any(|s| s.is_status);
+    if cf.draft().settings.serves_admin {
         cf.phase(PRECONTENT, &[super::admin::handler])?;
     }
-    if cf.ready()?.status.is_some() {
+    if charges_late {
         cf.phase(LOG, &[log_handler])?;
     }
-    if cf.main_mut().defers_limits {
+    if cf.draft().defers_limits {
         // Added last, so it runs before `try_files` and `mirror`.
         cf.phase(PRECONTENT, &[precontent_handler])?;
     }

@@ -1,15 +1,26 @@
-//! Allocation in nginx's pools.
+//! Allocation in nginx's pools, and the state that hangs off their cleanups.
 
 use std::alloc::Layout;
+use std::ffi::c_void;
 use std::marker::PhantomData;
-use std::slice;
+use std::{iter, ptr, slice};
 
 use ngx::allocator::{Allocator, Box};
 use ngx::collections::Vec;
-use ngx::ffi::ngx_str_t;
+use ngx::ffi::{ngx_pool_cleanup_t, ngx_str_t};
+
+use crate::evaluate::State;
+
+pub(super) type Cleanup = unsafe extern "C" fn(*mut c_void);
+
+/// Identifies the pool cleanup that holds a [`State`].
+static STATE_MARKER: Cleanup = {
+    extern "C" fn marker(_: *mut c_void) {}
+    marker
+};
 
 /// A pool whose allocations live for `'p`. Methods return `None` when nginx is out of memory.
-pub(super) struct Pool<'p>(ngx::core::Pool, PhantomData<&'p ()>);
+pub(super) struct Pool<'p>(ngx::core::Pool, PhantomData<std::cell::Cell<&'p ()>>);
 
 impl<'p> Pool<'p> {
     /// # Safety
@@ -46,6 +57,59 @@ impl<'p> Pool<'p> {
             all.push(item);
         }
         Some(all.leak())
+    }
+
+    /// The data of the cleanups with this handler, newest first.
+    #[inline(always)]
+    pub(super) fn cleanups(self, handler: Cleanup) -> impl Iterator<Item = *mut c_void> + 'p {
+        // SAFETY: the cleanups form a valid list.
+        let all =
+            unsafe { iter::successors(self.0.as_ref().cleanup.as_ref(), |e| e.next.as_ref()) };
+        let own =
+            all.filter(move |entry| entry.handler.is_some_and(|h| ptr::fn_addr_eq(h, handler)));
+        own.map(|entry| entry.data)
+    }
+
+    /// As `ngx_pool_cleanup_add`, with one allocation for the entry and its data.
+    #[inline(always)]
+    pub(super) fn add_cleanup<T>(self, handler: Cleanup, data: T) -> Option<&'p mut T> {
+        #[repr(C)]
+        struct Entry<T>(ngx_pool_cleanup_t, T);
+        let mut pool = self.0.clone();
+        let entry = ngx_pool_cleanup_t {
+            handler: Some(handler),
+            data: ptr::null_mut(),
+            next: pool.as_ref().cleanup,
+        };
+        let Entry(entry, data) = self.store(Entry(entry, data))?;
+        entry.data = ptr::from_mut(data).cast();
+        pool.as_mut().cleanup = entry;
+        Some(data)
+    }
+
+    /// The module's state, which subrequests share. It hangs off a cleanup because internal
+    /// redirects clear module contexts.
+    #[inline(always)]
+    pub(super) fn state(self) -> Option<&'p State<'p>> {
+        // SAFETY: only `state_with` uses the marker, and its data starts with a state.
+        unsafe {
+            self.cleanups(STATE_MARKER)
+                .next()?
+                .cast::<State<'p>>()
+                .as_ref()
+        }
+    }
+
+    /// Moves `value` into the pool, and creates the state if needed.
+    #[inline(always)]
+    pub(super) fn state_with<T>(self, value: T) -> Option<(&'p State<'p>, &'p T)> {
+        #[repr(C)]
+        struct Both<'p, T>(State<'p>, T);
+        if let Some(state) = Pool(self.0.clone(), PhantomData).state() {
+            return Some((state, self.store(value)?));
+        }
+        let Both(state, value) = self.add_cleanup(STATE_MARKER, Both(State::default(), value))?;
+        Some((state, value))
     }
 
     /// Joins the pieces that `write` passes to its argument.

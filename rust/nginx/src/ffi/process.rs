@@ -11,7 +11,7 @@ use ngx::ffi::{
 };
 
 use super::conf::Ready;
-use super::{ask, caught, code, log, planted, shm};
+use super::{ask, caught, code, log, planted, shm, slots};
 use crate::gossip::{Leader, Part, Say, Stop};
 
 /// The gossip thread of this process.
@@ -60,14 +60,18 @@ pub(super) unsafe extern "C" fn init_process(cycle: *mut ngx_cycle_t) -> ngx_int
         };
         // Not in the cache's helpers, which have number 0 as well.
         if let Ok(NGX_PROCESS_WORKER | NGX_PROCESS_SINGLE) = u32::try_from(process) {
+            ready.inspect(|ready| slots::release_own(ready));
+            ready.inspect(|ready| slots::watch(ready));
             ready.inspect(|ready| start(ready));
         }
         code::OK
     })
 }
 
-pub(super) extern "C" fn exit_process(_cycle: *mut ngx_cycle_t) {
+pub(super) unsafe extern "C" fn exit_process(cycle: *mut ngx_cycle_t) {
     caught((), || {
+        // SAFETY: nginx hands a valid cycle.
+        unsafe { shm::ready_in(cycle) }.inspect(|ready| slots::release_own(ready));
         stop();
         if let late @ 1.. = ask::counted_late() {
             let text = format!(
@@ -89,6 +93,10 @@ fn retire_zones(old: &Ready, new: Option<&Ready>) {
         if let (false, Some(zone)) = (goes_on, zone.get()) {
             zone.retire();
         }
+    }
+    if old.slot_bytes > 0 && new.is_some_and(|new| new.slot_bytes > old.slot_bytes) {
+        let text = "the memory for slots has grown, so requests of old workers no longer count";
+        log::say(log::WARN, text, "slots_forgotten");
     }
 }
 

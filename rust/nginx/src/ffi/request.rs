@@ -3,12 +3,12 @@
 use std::cell::Cell;
 use std::ffi::c_void;
 use std::marker::PhantomData;
-use std::ptr;
-use std::{iter, mem};
+use std::{mem, ptr};
 
 use ngx::ffi::{
-    ngx_http_complex_value_t, ngx_http_request_t, ngx_http_send_response, ngx_int_t,
-    ngx_pool_cleanup_t, ngx_worker,
+    ngx_handle_read_event, ngx_http_block_reading, ngx_http_complex_value_t,
+    ngx_http_core_run_phases, ngx_http_post_request, ngx_http_request_t,
+    ngx_http_run_posted_requests, ngx_http_send_response, ngx_int_t, ngx_worker,
 };
 use ngx::http::{HttpModuleLocationConf, HttpModuleMainConf, NgxHttpCoreModule};
 
@@ -16,7 +16,9 @@ use super::code;
 use super::conf::{LocConf, Ready};
 use super::log::Log;
 use super::pool::{ngx_str, Pool};
+use super::subject::{Spare, Subject, Wake};
 use super::tables::Module;
+use super::text::Text;
 use crate::evaluate::State;
 
 /// A request during one callback. It has the ABI of `ngx_http_request_t *`, so handlers take it
@@ -52,11 +54,71 @@ pub(super) fn monotonic_ns() -> u64 {
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
-/// Identifies the pool cleanup that holds a [`State`].
-static STATE_MARKER: unsafe extern "C" fn(*mut c_void) = {
-    extern "C" fn marker(_: *mut c_void) {}
-    marker
+/// Identifies a parked request, as its write handler.
+static STAY_PARKED: RawHandler<()> = {
+    extern "C" fn stay_parked(_: *mut ngx_http_request_t) {}
+    stay_parked
 };
+
+impl<'r> Subject<'r> for Request<'r> {
+    const LIMITING: &'static str = "limiting requests";
+
+    fn address(self) -> *mut c_void {
+        self.0.cast()
+    }
+
+    fn pool(self) -> Pool<'r> {
+        // SAFETY: the pool is destroyed with the main request.
+        unsafe { Pool::new(self.inner().pool()) }
+    }
+
+    fn log(self) -> Log<'r> {
+        // SAFETY: a connection's log outlives its requests.
+        unsafe { Log::new(self.inner().log()) }
+    }
+
+    fn ready(self) -> Option<&'r Ready> {
+        Module::main_conf(self.inner())?.ready.as_deref()
+    }
+
+    fn loc(self) -> Option<&'r LocConf> {
+        Module::location_conf(self.inner())
+    }
+
+    #[inline(always)]
+    fn evaluate(self, text: &'r Text) -> Option<&'r [u8]> {
+        text.in_request(self)
+    }
+
+    fn suspend(self, _: &mut Spare) -> Option<Wake> {
+        self.watch_client()?;
+        // SAFETY: the request is valid.
+        unsafe { (*self.0).write_event_handler = Some(STAY_PARKED) };
+        Some(wake)
+    }
+
+    fn is_parked(self) -> bool {
+        let handler = self.inner().as_ref().write_event_handler;
+        handler.is_some_and(|handler| ptr::fn_addr_eq(handler, STAY_PARKED))
+    }
+}
+
+unsafe fn wake(r: *mut c_void, spare: *mut Spare) {
+    // SAFETY: the request is valid, and is not used after the last call, which may free it.
+    unsafe {
+        let r = r.cast::<ngx_http_request_t>();
+        let connection = (*r).connection;
+        // A request that nginx is terminating has another handler.
+        if Request::new(r).is_parked() {
+            // A failure only means that a client which leaves is noticed later.
+            ngx_handle_read_event((*connection).read, 0);
+            (*r).read_event_handler = Some(ngx_http_block_reading);
+            (*r).write_event_handler = Some(ngx_http_core_run_phases);
+            ngx_http_post_request(r, &raw mut (*spare).posted);
+            ngx_http_run_posted_requests(connection);
+        }
+    }
+}
 
 impl<'r> Request<'r> {
     /// # Safety
@@ -74,24 +136,6 @@ impl<'r> Request<'r> {
         // SAFETY: ngx's type is a transparent wrapper. Callers read a field and drop the reference
         // before nginx runs again.
         unsafe { &*self.0.cast() }
-    }
-
-    pub(super) fn pool(self) -> Pool<'r> {
-        // SAFETY: the pool is destroyed with the main request.
-        unsafe { Pool::new(self.inner().pool()) }
-    }
-
-    pub(super) fn log(self) -> Log<'r> {
-        // SAFETY: a connection's log outlives its requests.
-        unsafe { Log::new(self.inner().log()) }
-    }
-
-    pub(super) fn ready(self) -> Option<&'r Ready> {
-        Module::main_conf(self.inner())?.ready.as_deref()
-    }
-
-    pub(super) fn loc(self) -> Option<&'r LocConf> {
-        Module::location_conf(self.inner())
     }
 
     pub(super) fn is_main(self) -> bool {
@@ -134,43 +178,13 @@ impl<'r> Request<'r> {
         found.map(|(_, value)| value.as_bytes())
     }
 
-    /// The module's state, which subrequests share. It hangs off a pool cleanup because internal
-    /// redirects clear module contexts.
-    pub(super) fn state(self) -> Option<&'r State<'r>> {
-        let first = self.inner().pool().as_ref().cleanup;
-        // SAFETY: the cleanups form a valid list, and only `state_with` uses the marker.
-        unsafe {
-            iter::successors(first.as_ref(), |entry| entry.next.as_ref())
-                .find(|entry| {
-                    entry
-                        .handler
-                        .is_some_and(|h| ptr::fn_addr_eq(h, STATE_MARKER))
-                })
-                .and_then(|entry| entry.data.cast::<State<'r>>().as_ref())
-        }
-    }
-
-    /// Moves `value` into the pool, and creates the state if needed; `None` when out of memory.
     #[inline(always)]
-    pub(super) fn state_with<T>(self, value: T) -> Option<(&'r State<'r>, &'r T)> {
-        if let Some(state) = self.state() {
-            return Some((state, self.pool().store(value)?));
-        }
-        // As `ngx_pool_cleanup_add`, with one allocation for the entry and its data.
-        let mut pool = self.inner().pool();
-        let entry = ngx_pool_cleanup_t {
-            handler: Some(STATE_MARKER),
-            data: ptr::null_mut(),
-            next: pool.as_ref().cleanup,
-        };
-        let (entry, state, value) = self.pool().store((entry, State::default(), value))?;
-        entry.data = ptr::from_ref(state).cast_mut().cast();
-        pool.as_mut().cleanup = entry;
-        Some((state, value))
+    pub(super) fn state(self) -> Option<&'r State<'r>> {
+        self.pool().state()
     }
 
     pub(super) fn state_or_default(self) -> Option<&'r State<'r>> {
-        self.state_with(()).map(|(state, _)| state)
+        self.pool().state_with(()).map(|(state, _)| state)
     }
 
     /// Sends a whole response. A content handler returns the result.

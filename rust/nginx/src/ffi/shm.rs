@@ -11,22 +11,23 @@ use gabion::driver::{
 use gabion::exact::Waited;
 use gabion::rule::{CounterIdentity, KeyHasher};
 use gabion::table::{carry, RawMem, SubSpec, Table};
+use ngx::core::CoreModuleMainConf as _;
 use ngx::ffi::{
     ngx_cycle, ngx_cycle_t, ngx_inherited, ngx_int_t, ngx_pagesize, ngx_shared_memory_add,
     ngx_shm_zone_t, ngx_slab_alloc, ngx_slab_pool_t,
 };
-use ngx::http::HttpModuleMainConf;
 
 use super::conf::{Ready, SharedZone};
 use super::log::{self, Log};
 use super::parser::{out_of_memory, Conf};
 use super::pool::ngx_str;
-use super::tables::{ngx_http_gabion_module, Module};
+use super::tables::{ngx_http_gabion_module, Root};
 use super::{caught, code};
 use crate::catalog::ZonePlan;
 use crate::error::ConfError;
 use crate::orders;
 use crate::shared::Shared;
+use crate::slots::SlotZone;
 use crate::zone::{annex_bytes, Kept, Layout, Zone, HEADER_WORDS};
 
 /// What a zone's callback needs.
@@ -44,6 +45,7 @@ enum Content {
     Annex,
     /// See [`Zone::set_waits`].
     Waits,
+    Slots,
 }
 
 const ANNEX_ZONE: &str = "gabion-annex-1";
@@ -125,6 +127,14 @@ pub(super) fn add_zones(cf: &Conf<'_>) -> Result<(), ConfError> {
     }
     if ready.settings.exact.is_asking() {
         zones.push((Content::Waits, WAITS_ZONE, WAITS_ZONE, SLAB_BYTES));
+    }
+    if ready.slot_bytes > 0 {
+        zones.push((
+            Content::Slots,
+            SlotZone::ZONE,
+            SlotZone::ZONE,
+            ready.slot_bytes,
+        ));
     }
     if ready.settings.serves_metrics {
         let bytes = Shared::bytes(ready.settings.serves_admin) as u64 + SLAB_BYTES;
@@ -208,7 +218,9 @@ unsafe extern "C" fn init(zone: *mut ngx_shm_zone_t, old: *mut c_void) -> ngx_in
         let plan = &ready.catalog.zones[index];
         let previous = previous.filter(|active| !ptr::eq(*active, ready));
         let is_first = ready.zones.iter().all(|zone| zone.get().is_none());
-        let check = |old: &Ready| ready.limit_req.check_reload(&old.limit_req).err();
+        let check = |old: &Ready| {
+            (ready.stock.iter().zip(&old.stock)).find_map(|(new, old)| new.check_reload(old).err())
+        };
         if let Some(error) = previous.filter(|_| is_first).and_then(check) {
             log.line(log::EMERG, &error.to_string(), "config_rejected");
             return code::ERROR;
@@ -242,6 +254,10 @@ fn open_own(content: Content, region: &Region, ready: &Ready) -> Result<(), Stri
     if let Content::Shared = content {
         let shared = Shared::open(ready.settings.serves_admin, |at, n| region.slice(at, n))?;
         ready.shared.get_or_init(|| Arc::new(shared));
+    } else if let Content::Slots = content {
+        let zone = SlotZone::open(region.words, |at, n| region.slice(at, n))?;
+        (ready.settings.exact.slots).get_or_init(|| Arc::clone(&zone.table));
+        ready.slots.get_or_init(|| zone);
     } else if let Some(lead) = ready.zones.iter().find_map(|zone| zone.get()) {
         match content {
             Content::Waits => lead.set_waits(region.slice(0, Waited::ALL.len())?),
@@ -396,7 +412,7 @@ pub(super) unsafe fn ready_in<'a>(cycle: *const ngx_cycle_t) -> Option<&'a Ready
         let modules = std::slice::from_raw_parts(cycle.modules, cycle.modules_n);
         modules
             .contains(&ours)
-            .then(|| Module::main_conf(cycle))??
+            .then(|| Root::main_conf(cycle))??
             .ready
             .as_deref()
     }

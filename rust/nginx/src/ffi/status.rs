@@ -5,6 +5,7 @@ use ngx::ffi::ngx_int_t;
 use super::caught;
 use super::parser::Conf;
 use super::request::Request;
+use super::subject::Subject as _;
 use crate::error::ConfError;
 
 /// How it answers.
@@ -29,7 +30,7 @@ pub(super) fn directive(cf: &mut Conf<'_>, args: &[&str]) -> Result<(), ConfErro
             return Err(ConfError::new("gabion_status", args.join(" "), why));
         }
     });
-    cf.main_mut().settings.serves_metrics |= args == ["prometheus"];
+    cf.draft().settings.serves_metrics |= args == ["prometheus"];
     cf.set_content_handler(handler);
     Ok(())
 }

@@ -5,25 +5,31 @@
 use std::ffi::{c_char, c_void};
 use std::ptr;
 
-use ngx::core::{NGX_CONF_ERROR, NGX_CONF_OK};
+use ngx::core::{CoreModule, CoreModuleMainConf, NGX_CONF_ERROR, NGX_CONF_OK};
 use ngx::ffi::{
-    ngx_command_t, ngx_conf_t, ngx_http_module_t, ngx_int_t, ngx_module_t, ngx_uint_t,
-    NGX_ALIGNMENT, NGX_CONF_1MORE, NGX_CONF_ANY, NGX_CONF_NOARGS, NGX_CONF_TAKE1, NGX_CONF_TAKE123,
-    NGX_HTTP_LOC_CONF, NGX_HTTP_MAIN_CONF, NGX_HTTP_MODULE, NGX_HTTP_SRV_CONF,
+    ngx_command_t, ngx_conf_t, ngx_core_module_t, ngx_cycle_t, ngx_http_module_t, ngx_int_t,
+    ngx_module_t, ngx_uint_t, NGX_ALIGNMENT, NGX_CONF_1MORE, NGX_CONF_ANY, NGX_CONF_NOARGS,
+    NGX_CONF_TAKE1, NGX_CONF_TAKE123, NGX_CORE_MODULE, NGX_HTTP_LOC_CONF, NGX_HTTP_MAIN_CONF,
+    NGX_HTTP_MODULE, NGX_HTTP_SRV_CONF,
 };
 use ngx::http::{HttpModule, HttpModuleLocationConf, HttpModuleMainConf};
 
 use super::conf::{self, LocConf, MainConf};
 use super::parser::{out_of_memory, Conf};
 use super::pool::ngx_str;
-use super::{code, guard, headers, log, phase, process, vars};
+#[cfg(ngx_stream)]
+use super::stream::MODULE as STREAM_MODULE;
+use super::{build, code, guard, headers, log, phase, process, resolve, vars};
 use crate::error::ConfError;
-use crate::{after_access, level, limit_req, settings};
+use crate::stock::Family;
+use crate::{after_access, level, settings};
 
 const ANY_LEVEL: u32 = NGX_HTTP_MAIN_CONF | NGX_HTTP_SRV_CONF | NGX_HTTP_LOC_CONF;
 
 /// Directives, with their contexts and argument counts. [`conf::apply`] handles all of them.
-const GROUPS: &[(&[&str], u32)] = &[
+pub(super) type Groups = &'static [(&'static [&'static str], u32)];
+
+const GROUPS: Groups = &[
     (&settings::DIRECTIVES, NGX_HTTP_MAIN_CONF | NGX_CONF_1MORE),
     (
         settings::LATER_DIRECTIVES,
@@ -31,10 +37,11 @@ const GROUPS: &[(&[&str], u32)] = &[
     ),
     (&level::DIRECTIVES, ANY_LEVEL | NGX_CONF_1MORE),
     (
-        &[limit_req::ZONE_DIRECTIVE],
+        &[Family::Req.zone_directive(), Family::Conn.zone_directive()],
         NGX_HTTP_MAIN_CONF | NGX_CONF_ANY,
     ),
-    (limit_req::DIRECTIVES, ANY_LEVEL | NGX_CONF_ANY),
+    (Family::Req.directives(), ANY_LEVEL | NGX_CONF_ANY),
+    (Family::Conn.directives(), ANY_LEVEL | NGX_CONF_ANY),
     (&[after_access::DIRECTIVE], ANY_LEVEL | NGX_CONF_1MORE),
     (&["gabion_reject_body"], ANY_LEVEL | NGX_CONF_TAKE123),
     (
@@ -43,8 +50,7 @@ const GROUPS: &[(&[&str], u32)] = &[
     ),
 ];
 
-const fn nth_directive(mut n: usize) -> Option<(&'static [u8], u32)> {
-    let mut groups = GROUPS;
+const fn nth_directive(mut groups: Groups, mut n: usize) -> Option<(&'static [u8], u32)> {
     while let [(names, flags), rest @ ..] = groups {
         if n < names.len() {
             return Some((names[n].as_bytes(), *flags));
@@ -55,45 +61,47 @@ const fn nth_directive(mut n: usize) -> Option<(&'static [u8], u32)> {
     None
 }
 
-const COUNT: usize = {
+/// The number of commands, with the empty one that ends their list.
+pub(super) const fn count(groups: Groups) -> usize {
     let mut n = 0;
-    while nth_directive(n).is_some() {
+    while nth_directive(groups, n).is_some() {
         n += 1;
     }
-    n
-};
+    n + 1
+}
 
 /// The names with the terminating zero that nginx compares.
-static NAMES: [[u8; 64]; COUNT] = {
-    let (mut all, mut n) = ([[0; 64]; COUNT], 0);
-    while let Some((name, _)) = nth_directive(n) {
+pub(super) const fn names<const N: usize>(groups: Groups) -> [[u8; 48]; N] {
+    let (mut all, mut n) = ([[0; 48]; N], 0);
+    while let Some((name, _)) = nth_directive(groups, n) {
         assert!(name.len() < all[n].len());
-        let mut at = 0;
-        while at < name.len() {
-            all[n][at] = name[at];
-            at += 1;
-        }
+        all[n].split_at_mut(name.len()).0.copy_from_slice(name);
         n += 1;
     }
     all
-};
+}
 
-/// An empty command ends the list.
-static mut COMMANDS: [ngx_command_t; COUNT + 1] = {
-    let (mut all, mut n) = ([ngx_command_t::empty(); COUNT + 1], 0);
-    while let Some((name, flags)) = nth_directive(n) {
-        all[n].name = ngx_str(&NAMES[n]);
+pub(super) const fn commands<const N: usize>(
+    groups: Groups,
+    names: &'static [[u8; 48]; N],
+) -> [ngx_command_t; N] {
+    let (mut all, mut n) = ([ngx_command_t::empty(); N], 0);
+    while let Some((name, flags)) = nth_directive(groups, n) {
+        all[n].name = ngx_str(&names[n]);
         all[n].name.len = name.len();
         all[n].type_ = flags as ngx_uint_t;
         all[n].set = Some(directive);
         n += 1;
     }
     all
-};
+}
+
+static NAMES: [[u8; 48]; count(GROUPS)] = names(GROUPS);
+static mut COMMANDS: [ngx_command_t; count(GROUPS)] = commands(GROUPS, &NAMES);
 
 /// The results of a callback, for failure and success.
 const CONF_RESULTS: [*mut c_char; 2] = [NGX_CONF_ERROR, NGX_CONF_OK];
-const CODES: [ngx_int_t; 2] = [code::ERROR, code::OK];
+pub(super) const CODES: [ngx_int_t; 2] = [code::ERROR, code::OK];
 
 unsafe extern "C" fn directive(
     cf: *mut ngx_conf_t,
@@ -111,7 +119,7 @@ unsafe extern "C" fn directive(
 
 pub(super) struct Module;
 
-// SAFETY: `CONTEXT` creates the main configuration with this type.
+// SAFETY: `CONTEXT` returns that of [`Root`].
 unsafe impl HttpModuleMainConf for Module {
     type MainConf = MainConf;
 }
@@ -131,25 +139,13 @@ impl HttpModule for Module {
     }
 
     unsafe extern "C" fn preconfiguration(cf: *mut ngx_conf_t) -> ngx_int_t {
-        let prepare = |cf: &mut Conf<'_>| match guard::other_layout() {
-            Some(why) => Err(ConfError::new("load_module", "", why)),
-            None => vars::add(cf).ok_or_else(out_of_memory),
-        };
-        // SAFETY: `cf` comes from nginx. Its log is the active cycle's, until `init_module`.
-        unsafe {
-            log::use_log((*cf).log);
-            Conf::run(cf, CODES, prepare)
-        }
-    }
-
-    unsafe extern "C" fn init_main_conf(cf: *mut ngx_conf_t, _: *mut c_void) -> *mut c_char {
         // SAFETY: `cf` comes from nginx.
-        unsafe { Conf::run(cf, CONF_RESULTS, conf::init_main) }
+        unsafe { begin_block(cf, vars::add) }
     }
 
     unsafe extern "C" fn postconfiguration(cf: *mut ngx_conf_t) -> ngx_int_t {
         let install = |cf: &mut Conf<'_>| {
-            cf.ready().inspect(|ready| vars::name_unknown(cf, ready));
+            vars::name_unknown(cf);
             headers::install_filter(cf);
             phase::install(cf).ok_or_else(out_of_memory)
         };
@@ -158,8 +154,38 @@ impl HttpModule for Module {
     }
 }
 
+/// Checks that this is the nginx that the module was built for, and defines its variables.
+///
+/// # Safety
+/// `cf` is the argument of a preconfiguration callback.
+pub(super) unsafe fn begin_block(
+    cf: *mut ngx_conf_t,
+    add_variables: fn(&mut Conf<'_>) -> Option<()>,
+) -> ngx_int_t {
+    let prepare = |cf: &mut Conf<'_>| match guard::other_layout() {
+        Some(why) => Err(ConfError::new("load_module", "", why)),
+        None => add_variables(cf).ok_or_else(out_of_memory),
+    };
+    // SAFETY: the caller's promise. The log is the active cycle's, until `init_module`.
+    unsafe {
+        log::use_log((*cf).log);
+        Conf::run(cf, CODES, prepare)
+    }
+}
+
+pub(super) unsafe extern "C" fn share_main_conf(cf: *mut ngx_conf_t) -> *mut c_void {
+    // SAFETY: `cf` comes from nginx.
+    let main = Root::main_conf_mut(unsafe { &*cf });
+    main.map_or(ptr::null_mut(), |main| ptr::from_mut(main).cast())
+}
+
+pub(super) unsafe extern "C" fn end_block(cf: *mut ngx_conf_t, _: *mut c_void) -> *mut c_char {
+    // SAFETY: `cf` comes from nginx.
+    unsafe { Conf::run(cf, CONF_RESULTS, build::end_block) }
+}
+
 /// ngx's `Merge` trait has no access to the parser, which resolving names needs.
-unsafe extern "C" fn merge(
+pub(super) unsafe extern "C" fn merge(
     cf: *mut ngx_conf_t,
     above: *mut c_void,
     loc: *mut c_void,
@@ -167,7 +193,7 @@ unsafe extern "C" fn merge(
     // SAFETY: nginx passes its parser and two distinct location configurations of this module.
     unsafe {
         Conf::run(cf, CONF_RESULTS, |cf| {
-            conf::merge(cf, &*above.cast(), &mut *loc.cast())
+            resolve::merge(cf, &*above.cast(), &mut *loc.cast())
         })
     }
 }
@@ -175,8 +201,8 @@ unsafe extern "C" fn merge(
 static CONTEXT: ngx_http_module_t = ngx_http_module_t {
     preconfiguration: Some(Module::preconfiguration),
     postconfiguration: Some(Module::postconfiguration),
-    create_main_conf: Some(Module::create_main_conf),
-    init_main_conf: Some(Module::init_main_conf),
+    create_main_conf: Some(share_main_conf),
+    init_main_conf: Some(end_block),
     create_srv_conf: None,
     merge_srv_conf: None,
     create_loc_conf: Some(Module::create_loc_conf),
@@ -194,17 +220,83 @@ pub static mut ngx_http_gabion_module: ngx_module_t = ngx_module_t {
     ..ngx_module_t::default()
 };
 
+/// The core module, which owns the configuration that `http` and `stream` share.
+pub(super) struct Root;
+
+impl CoreModule for Root {
+    fn module() -> &'static ngx_module_t {
+        // SAFETY: as for the HTTP module.
+        unsafe { &*ptr::addr_of!(ROOT_MODULE) }
+    }
+}
+
+// SAFETY: `create_root` creates it with this type.
+unsafe impl CoreModuleMainConf for Root {
+    type MainConf = MainConf;
+}
+
+unsafe extern "C" fn create_root(cycle: *mut ngx_cycle_t) -> *mut c_void {
+    // SAFETY: nginx passes the cycle that it is building, whose pool drops the value.
+    let pool = unsafe { ngx::core::Pool::from_ngx_pool((*cycle).pool) };
+    pool.allocate(MainConf::default()).cast()
+}
+
+unsafe extern "C" fn finish_root(cycle: *mut ngx_cycle_t, _: *mut c_void) -> *mut c_char {
+    // SAFETY: declaring zones and logging errors use only these fields of a parser.
+    unsafe {
+        let (pool, log) = ((*cycle).pool, (*cycle).log);
+        let mut cf = ngx_conf_t {
+            cycle,
+            pool,
+            log,
+            ..std::mem::zeroed()
+        };
+        Conf::run(&mut cf, CONF_RESULTS, build::finish)
+    }
+}
+
+static mut ROOT_CONTEXT: ngx_core_module_t = ngx_core_module_t {
+    name: ngx_str(b"gabion"),
+    create_conf: Some(create_root),
+    init_conf: Some(finish_root),
+};
+
+static mut ROOT_MODULE: ngx_module_t = ngx_module_t {
+    ctx: ptr::addr_of_mut!(ROOT_CONTEXT).cast(),
+    type_: NGX_CORE_MODULE as ngx_uint_t,
+    ..ngx_module_t::default()
+};
+
 /// A list of pointers that nginx reads and nobody writes.
 #[repr(transparent)]
 pub struct List<T, const N: usize>([*const T; N]);
 // SAFETY: the pointers are never changed, and what they point to is nginx's to guard.
 unsafe impl<T, const N: usize> Sync for List<T, N> {}
 
-#[no_mangle]
+#[export_name = "ngx_modules"]
+static MODULES: List<ngx_module_t, 4> = List([
+    ptr::addr_of!(ngx_http_gabion_module),
+    ptr::addr_of!(ROOT_MODULE),
+    #[cfg(ngx_stream)]
+    ptr::addr_of!(STREAM_MODULE),
+    #[cfg(not(ngx_stream))]
+    ptr::null(),
+    ptr::null(),
+]);
+
+#[export_name = "ngx_module_names"]
+static MODULE_NAMES: List<c_char, 4> = List([
+    c"ngx_http_gabion_module".as_ptr(),
+    c"ngx_gabion_module".as_ptr(),
+    c"ngx_stream_gabion_module".as_ptr(),
+    ptr::null(),
+]);
+
+/// The HTTP module, as release 0.1 listed it. nginx reads a longer list under this name.
 pub static ngx_modules: List<ngx_module_t, 2> =
     List([ptr::addr_of!(ngx_http_gabion_module), ptr::null()]);
 
-#[no_mangle]
+/// See [`ngx_modules`].
 pub static ngx_module_names: List<c_char, 2> =
     List([c"ngx_http_gabion_module".as_ptr(), ptr::null()]);
 

@@ -1,18 +1,16 @@
 //! What a request is told: headers, a line in the log, a response.
 
-use gabion::admit::headers::{headers, Families, RuleText, Shown};
+use gabion::admit::headers::{full_headers, Families, RuleText, Shown};
 use ngx::ffi::{ngx_int_t, ngx_uint_t};
 
 use super::ask::Asked;
 use super::log::LineThrottle;
+use super::subject::Subject;
 use super::{code, log};
 use crate::answer::{Answer, InHeaders, Status};
 use crate::catalog::Bound;
 use crate::evaluate::{Delay, Sent};
 use crate::lines::fields;
-
-/// What is said of a rejection by a rule that brings no words of its own.
-const LINE: &str = "limiting requests";
 
 /// What is said where the limit itself had room.
 const ON_SHARE: &str = ", on this member's share";
@@ -31,7 +29,12 @@ impl<'r> Asked<'r> {
         let families = self.loc.level.families();
         let (mut sent, mut may_repeat) = (Ok(()), false);
         if let Some((rule, shown)) = in_headers.filter(|_| families != Families::NONE) {
-            sent = self.add_limit_headers(families, &self.bound(rule).text, &shown, redirected);
+            sent = self.add_limit_headers(
+                families,
+                (rule, &self.bound(rule).text),
+                &shown,
+                redirected,
+            );
         }
         if let (Status::Rejected, Some((bound, _))) = (answer.status, &shown) {
             let own = bound.rule.denial.iter().flat_map(|denial| &denial.headers);
@@ -50,29 +53,7 @@ impl<'r> Asked<'r> {
                 "headers_omitted",
             );
         }
-        if self.logs(log::DEBUG) {
-            self.line_of_decision(answer);
-        }
-        let said = match answer.status {
-            Status::Rejected => Some(("", "request_rejected", log::of(self.loc.level.severity()))),
-            Status::RejectedDryRun => Some((
-                ", dry run",
-                "request_rejected_dry_run",
-                log::milder(log::of(self.loc.level.severity())),
-            )),
-            _ => None,
-        };
-        if let (Some((how, event, level)), Some((bound, shown))) = (said, &shown) {
-            if self.logs(level) {
-                let wait_s = gabion::admit::retry_after_seconds(shown.denied_for_ns.unwrap_or(0));
-                let (name, limit) = (&bound.rule.name, shown.reading.limit);
-                let what = self.of_request(answer, bound);
-                let on = if shown.is_on_share() { ON_SHARE } else { "" };
-                let text =
-                    format!("{what}{how}, rule \"{name}\", limit {limit}{on}, retry in {wait_s} s");
-                self.line(level, &text, event);
-            }
-        }
+        self.log_decision(answer);
         match answer.status {
             Status::Rejected => self.reject(answer, self.loc.level.status()),
             _ => code::DECLINED,
@@ -84,7 +65,7 @@ impl<'r> Asked<'r> {
     pub(super) fn add_limit_headers(
         &self,
         families: Families,
-        rule: &'r RuleText,
+        (index, rule): (u16, &'r RuleText),
         shown: &Shown,
         replace: bool,
     ) -> Result<(), ()> {
@@ -97,13 +78,15 @@ impl<'r> Asked<'r> {
         if is_looser && !replace && shown.denied_for_ns.is_none() {
             return Ok(());
         }
-        headers(families, rule, shown, &mut |name, value| {
+        let limit = state.full_limit(index, shown);
+        full_headers(families, rule, (shown, limit), &mut |name, value| {
             self.r.add_header(name, value)
         })?;
         state.in_headers.set(Some(Sent {
             families,
             rule,
             shown: *shown,
+            limit,
         }));
         if earlier.is_some() {
             self.r.deduplicate_headers();
@@ -153,14 +136,52 @@ impl<'r> Asked<'r> {
             None => ngx_int_t::try_from(status).unwrap_or(429),
         }
     }
+}
+
+impl<'r, R: Subject<'r>> Asked<'r, R> {
+    /// Logs a rejection, and at debug level any decision.
+    #[inline(always)]
+    pub(super) fn log_decision(&self, answer: &Answer) {
+        if self.logs(log::DEBUG) {
+            self.line_of_decision(answer);
+        }
+        let said = match answer.status {
+            Status::Rejected => Some(("", "request_rejected", log::of(self.loc.level.severity()))),
+            Status::RejectedDryRun => Some((
+                ", dry run",
+                "request_rejected_dry_run",
+                log::milder(log::of(self.loc.level.severity())),
+            )),
+            _ => None,
+        };
+        if let (Some((how, event, level)), Some((rule, shown))) = (said, &answer.shown) {
+            let bound = self.bound(*rule);
+            if self.logs(level) {
+                let wait_s = gabion::admit::retry_after_seconds(shown.denied_for_ns.unwrap_or(0));
+                let (name, limit) = (&bound.rule.name, self.full_limit(*rule, shown));
+                let what = self.of_request(answer, bound);
+                let on = if shown.is_on_share() { ON_SHARE } else { "" };
+                let text =
+                    format!("{what}{how}, rule \"{name}\", limit {limit}{on}, retry in {wait_s} s");
+                self.line(level, &text, event);
+            }
+        }
+    }
+
+    fn full_limit(&self, rule: u16, shown: &Shown) -> u64 {
+        let state = self.r.pool().state();
+        state.map_or(shown.reading.limit.into(), |state| {
+            state.full_limit(rule, shown)
+        })
+    }
 
     /// What the rule's own line says of the request.
     // spec: pol-21
     fn of_request(&self, answer: &Answer, bound: &Bound) -> String {
         let (Some(line), Some((rule, _))) = (&bound.rule.log, answer.shown) else {
-            return LINE.to_owned();
+            return R::LIMITING.to_owned();
         };
-        let message = line.message.as_deref().unwrap_or(LINE);
+        let message = line.message.as_deref().unwrap_or(R::LIMITING);
         let mut text = message.to_owned();
         if let Some(evaluator) = self.evaluator() {
             text += &evaluator.with_log_values(rule, |values| fields(values.iter().copied()));

@@ -14,13 +14,17 @@ use super::pool::ngx_str;
 use super::request::Request;
 
 /// A compiled template.
-pub(super) struct Text(Form);
+#[derive(Clone)]
+pub(super) struct Text(pub(super) Form);
 
-enum Form {
+#[derive(Clone)]
+pub(super) enum Form {
     Literal(Box<[u8]>),
     /// A single variable, which needs no script.
     Variable(ngx_uint_t),
     Complex(ngx_http_complex_value_t),
+    #[cfg(ngx_stream)]
+    Stream(super::stream::Script),
 }
 
 impl Text {
@@ -32,6 +36,12 @@ impl Text {
 impl Conf<'_> {
     /// Compiles a template. On failure nginx has logged the reason.
     pub(super) fn compile(&self, template: &str) -> Option<Text> {
+        #[cfg(ngx_stream)]
+        if self.is_stream() {
+            return self
+                .compile_script(template)
+                .map(|script| Text(Form::Stream(script)));
+        }
         let variable = sole_variable(template);
         let mut source = ngx_str(self.pool().copy(variable.unwrap_or(template).as_bytes())?);
         // SAFETY: the source lives in the configuration's pool. Both structures start zeroed.
@@ -63,17 +73,19 @@ fn sole_variable(text: &str) -> Option<&str> {
     (plain && !captured && !name.is_empty()).then_some(name)
 }
 
-impl<'r> Request<'r> {
-    /// The value of a template: empty when a variable is not set, `None` when one fails.
+impl Text {
+    /// See [`super::subject::Subject::evaluate`].
     #[inline(always)]
-    pub(super) fn evaluate(self, text: &'r Text) -> Option<&'r [u8]> {
+    pub(super) fn in_request<'r>(&'r self, r: Request<'r>) -> Option<&'r [u8]> {
         // SAFETY: nginx only reads a complex value. Results point into the configuration, the
         // connection or the request's pool, which all outlive the request.
         unsafe {
-            match &text.0 {
+            match &self.0 {
+                #[cfg(ngx_stream)]
+                Form::Stream(_) => None,
                 Form::Literal(bytes) => Some(bytes),
                 Form::Variable(index) => {
-                    let value = ngx_http_get_flushed_variable(self.as_ptr(), *index).as_ref()?;
+                    let value = ngx_http_get_flushed_variable(r.as_ptr(), *index).as_ref()?;
                     // The length is the first 28 bits. bindgen's getter reads them one by one.
                     let bits = ptr::from_ref(value).cast::<u32>().read();
                     let len = match cfg!(target_endian = "little") {
@@ -89,8 +101,7 @@ impl<'r> Request<'r> {
                 }
                 Form::Complex(script) => {
                     let (script, mut value) = (ptr::from_ref(script), ngx_str_t::empty());
-                    let result =
-                        ngx_http_complex_value(self.as_ptr(), script.cast_mut(), &mut value);
+                    let result = ngx_http_complex_value(r.as_ptr(), script.cast_mut(), &mut value);
                     (result == code::OK).then(|| &*ptr::from_ref(value.as_bytes()))
                 }
             }

@@ -11,22 +11,25 @@ use std::fmt::Write as _;
 use gabion::rule::policy::yaml::nearest;
 
 use super::ask::Asked;
-use super::conf::Ready;
 use super::parser::Conf;
 use super::pool::ngx_str;
 use super::request::Request;
+use super::subject::Subject;
 use super::{caught, code, log};
+use crate::catalog::Catalog;
 use crate::evaluate::Stage;
+use crate::network;
+use crate::stock::Family;
 use crate::words::variables;
-use crate::{limit_req, network};
 
-const NAMES: &[&str] = &[
+/// The variables of both `http` and `stream`.
+pub(super) const SHARED_NAMES: &[&str] = &[
     "gabion_status",
     "gabion_rule",
     "gabion_limit",
     "gabion_remaining",
     "gabion_reset",
-    "gabion_limit_req_status",
+    "gabion_limit_conn_status",
     "gabion_client_network",
 ];
 
@@ -35,7 +38,10 @@ const ATTRIBUTE: &str = "gabion_attr_";
 
 /// Defines the module's variables.
 pub(super) fn add(cf: &mut Conf<'_>) -> Option<()> {
-    let plain = NAMES.iter().map(|name| (*name, NGX_HTTP_VAR_NOCACHEABLE));
+    let plain = SHARED_NAMES
+        .iter()
+        .chain(&["gabion_limit_req_status"])
+        .map(|name| (*name, NGX_HTTP_VAR_NOCACHEABLE));
     for (name, flags) in plain.chain([(ATTRIBUTE, NGX_HTTP_VAR_PREFIX)]) {
         let mut name = ngx_str(name.as_bytes());
         // SAFETY: nginx copies the name, and returns a variable in its pool or null.
@@ -49,10 +55,13 @@ pub(super) fn add(cf: &mut Conf<'_>) -> Option<()> {
 }
 
 /// nginx names an unknown variable alone when it refuses it; this says which rule it stands in.
-pub(super) fn name_unknown(cf: &Conf<'_>, ready: &Ready) {
-    let Some(known) = cf.variables() else { return };
-    name_unknown_attributes(ready, &known.used);
-    for source in &ready.catalog.sources {
+pub(super) fn name_unknown(cf: &mut Conf<'_>) {
+    let (known, draft) = (cf.variables(), &*cf.draft());
+    let Some((known, plan)) = known.zip(draft.plan.as_ref()) else {
+        return;
+    };
+    name_unknown_attributes(&plan.catalog, &known.used);
+    for source in &plan.catalog.sources {
         for name in variables(&source.template) {
             if known.is_defined(&name) {
                 continue;
@@ -66,11 +75,15 @@ pub(super) fn name_unknown(cf: &Conf<'_>, ready: &Ready) {
         }
     }
     let mut checked = BTreeSet::new();
-    for bound in &ready.catalog.rules {
-        let templates = bound.bindings.iter().map(|binding| &binding.template);
-        for name in templates
-            .chain(&bound.except_if)
-            .chain(&bound.only_if)
+    for bound in plan
+        .catalog
+        .rules
+        .iter()
+        .filter(|bound| !draft.is_in_stream(bound))
+    {
+        let (bindings, options) = draft.templates(bound);
+        for name in bindings
+            .chain(options.into_iter().flatten())
             .flat_map(|text| variables(text))
             .filter(|name| checked.insert(name.clone()))
         {
@@ -79,10 +92,10 @@ pub(super) fn name_unknown(cf: &Conf<'_>, ready: &Ready) {
             }
             let place = bound.rule.place.as_ref();
             let place = place.map_or(String::new(), |place| format!(" (rule at {place})"));
-            let directive = match &*bound.rule.domain {
-                limit_req::DOMAIN => limit_req::ZONE_DIRECTIVE,
-                _ => "gabion_limit_rule",
-            };
+            let family = Family::ALL
+                .into_iter()
+                .find(|own| own.name() == bound.rule.domain);
+            let directive = family.map_or("gabion_limit_rule", Family::zone_directive);
             let text = format!(
                 "\"{directive}\" value \"${name}\": rule {} uses a variable that is not \
                  defined; define it with map, geo or set, or correct its name{place}",
@@ -94,8 +107,8 @@ pub(super) fn name_unknown(cf: &Conf<'_>, ready: &Ready) {
 }
 
 /// The same of attributes: an unknown one would be empty for ever.
-fn name_unknown_attributes(ready: &Ready, used: &[String]) {
-    let table = &ready.catalog.table;
+fn name_unknown_attributes(catalog: &Catalog, used: &[String]) {
+    let table = &catalog.table;
     let derived = table.attributes().attributes().iter();
     let mut known: Vec<String> = derived.map(|a| a.name.to_ascii_lowercase()).collect();
     let text = |name: &[u8]| String::from_utf8_lossy(name).to_ascii_lowercase();
@@ -118,12 +131,28 @@ unsafe extern "C" fn get(
     out: *mut ngx_http_variable_value_t,
     name: usize,
 ) -> ngx_int_t {
-    // SAFETY: nginx passes a valid request, room for a value, and the address that `add` describes.
-    let (r, out, name) = unsafe {
+    // SAFETY: nginx passes a valid request, and what `answer` needs.
+    unsafe {
+        let r = Request::new(r);
+        answer(out, name, |name| value(r, name))
+    }
+}
+
+/// Sets a variable's value.
+///
+/// # Safety
+/// `out` has room for a value, and `name` is the address of the variable's name.
+pub(super) unsafe fn answer<'r>(
+    out: *mut ngx_http_variable_value_t,
+    name: usize,
+    value: impl FnOnce(&[u8]) -> Option<&'r [u8]>,
+) -> ngx_int_t {
+    // SAFETY: the caller's promise.
+    let (out, name) = unsafe {
         out.write_bytes(0, 1);
-        (Request::new(r), &mut *out, &*(name as *const ngx_str_t))
+        (&mut *out, &*(name as *const ngx_str_t))
     };
-    match caught(None, || value(r, name.as_bytes())) {
+    match caught(None, || value(name.as_bytes())) {
         Some(value) => {
             out.data = value.as_ptr().cast_mut();
             out.set_len(u32::try_from(value.len()).unwrap_or(0));
@@ -148,23 +177,35 @@ fn value<'r>(r: Request<'r>, name: &[u8]) -> Option<&'r [u8]> {
         .with_attribute(attribute, |value| copy = r.pool().copy(value));
         return copy;
     }
+    shared_value(r, r.client(), name)
+}
+
+/// The value of a variable that is not an attribute. `client` is the client's address.
+pub(super) fn shared_value<'r>(
+    r: impl Subject<'r>,
+    client: &'r [u8],
+    name: &[u8],
+) -> Option<&'r [u8]> {
+    if name == b"gabion_client_network" {
+        let network = network::of_ipv6(client);
+        return network.map_or(Some(client), |text| r.pool().copy(text.as_bytes()));
+    }
+    let state = r.pool().state()?;
     let (rule, shown) = match name {
-        b"gabion_client_network" => {
-            let network = network::of_ipv6(r.client());
-            return network.map_or(Some(r.client()), |text| r.pool().copy(text.as_bytes()));
-        }
         b"gabion_limit_req_status" => {
             let stages = [Stage::LimitReq, Stage::LimitReqAfterAccess];
-            return Some(r.state()?.report(&stages)?.0.as_bytes());
+            return Some(state.report(&stages)?.0.as_bytes());
         }
-        b"gabion_status" => return Some(r.state()?.report(&Stage::ALL)?.0.as_bytes()),
-        _ => r.state()?.report(&Stage::ALL)?.1?,
+        b"gabion_limit_conn_status" => return Some(state.connection.get()?.word().as_bytes()),
+        b"gabion_status" => return Some(state.status()?.as_bytes()),
+        _ => state.report(&Stage::ALL)?.1?,
     };
+    let limit = state.full_limit(rule, &shown);
     let bound = r.ready()?.catalog.rules.get(usize::from(rule))?;
     let mut number = ArrayString::<20>::new();
     let written = match name {
-        b"gabion_limit" => write!(number, "{}", shown.reading.limit),
-        b"gabion_remaining" => write!(number, "{}", shown.remaining()),
+        b"gabion_limit" => write!(number, "{limit}"),
+        b"gabion_remaining" => write!(number, "{}", shown.remaining_of(limit)),
         b"gabion_reset" => write!(number, "{}", shown.reset_s()),
         _ => return Some(bound.rule.name.as_bytes()),
     };

@@ -9,12 +9,14 @@ use ngx::ffi::ngx_uint_t;
 use super::ask::Asked;
 use super::conf::SharedZone;
 use super::log::{self, LineThrottle};
+use super::subject::Subject;
 use crate::catalog::Bound;
+use crate::lines::fields;
 
 static THROTTLES: [LineThrottle; Cause::ALL.len()] =
     [const { LineThrottle::new() }; Cause::ALL.len()];
 
-impl Asked<'_> {
+impl<'r, R: Subject<'r>> Asked<'r, R> {
     /// Logs a line that names its cause, unless one of that cause was logged recently.
     fn report(&self, cause: Cause, level: ngx_uint_t, text: Arguments<'_>) {
         self.throttled(&THROTTLES[cause as usize], level, "fail_open", &|| {
@@ -63,6 +65,17 @@ impl Asked<'_> {
             );
             self.line(log::ERROR, &text, "keys_evicted");
         }
+    }
+
+    #[cold]
+    pub(super) fn report_cost(&self, bound: &Bound, value: &[u8]) {
+        static THROTTLE: LineThrottle = LineThrottle::new();
+        self.throttled(&THROTTLE, log::ERROR, "cost_invalid", &|| {
+            let (rule, value) = (&bound.rule.name, fields([("value", value)]));
+            format!(
+                "a cost is not a number, so the estimate or 1 was used, rule \"{rule}\",{value}"
+            )
+        });
     }
 
     #[cold]

@@ -55,7 +55,7 @@ impl Scanner {
                 }
                 _ => {}
             }
-            let matters = |word: &String| word.contains('$') || word.contains("limit_req");
+            let matters = |word: &String| word.contains('$') || word.contains("limit_");
             if !words.is_empty() && (!block.is_empty() || words.iter().any(matters)) {
                 let place = Place::new(file, line, 0);
                 all.push(Directive {

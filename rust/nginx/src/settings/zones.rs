@@ -6,6 +6,7 @@ use gabion::rule::Place;
 
 use super::values::size_of;
 use super::{Settings, ZoneWords};
+use crate::cost::Costs;
 use crate::error::ConfError;
 use crate::limits::{RULES_MAX, ZONES_MAX, ZONE_BYTES_MAX, ZONE_BYTES_MIN};
 use crate::words::read_rule;
@@ -17,6 +18,9 @@ pub(crate) struct Sharing {
     local_rules: BTreeSet<String>,
     /// The smallest depth that a location gives a token bucket.
     pub(crate) least_bursts: BTreeMap<String, u32>,
+    /// How many of the zones come from `gabion_limit_req_zone` or `gabion_limit_conn_zone`. They
+    /// follow the others, and have one rule each.
+    pub(crate) derived: usize,
 }
 
 impl Settings {
@@ -46,26 +50,48 @@ impl Settings {
         if args.len() > 1 {
             self.sharing.local_zones.insert(name.clone());
         }
-        self.zones.push(ZoneWords { name, bytes });
+        let at = self.zones.len() - self.sharing.derived;
+        self.zones.insert(at, ZoneWords { name, bytes });
         Ok(())
     }
 
     pub(super) fn rule(&mut self, args: &[&str], place: Place) -> Result<(), ConfError> {
-        // The first word is the name, which may be "local".
-        let others = args
-            .iter()
-            .enumerate()
-            .filter(|(at, word)| *at == 0 || **word != "local");
-        let others: Vec<&str> = others.map(|(_, word)| *word).collect();
-        let words = read_rule(&others, place, &mut self.attributes)?;
+        let (mut others, mut costs, mut is_local) = (Vec::new(), Costs::default(), false);
+        for (at, &word) in args.iter().enumerate() {
+            // The first word is the name, which may be "local".
+            if at > 0 && word == "local" {
+                is_local = true;
+            } else if at == 0 || !costs.take(word)? {
+                others.push(word);
+            }
+        }
+        let mut words = read_rule(&others, place.clone(), &mut self.attributes)?;
+        if costs.estimate.is_some() && !words.bare {
+            others.push("reserve=true");
+            words = read_rule(&others, place, &mut self.attributes)?;
+        }
         if self.rules.len() >= RULES_MAX {
             let why = format!("more than {RULES_MAX} rules");
             return Err(ConfError::new("gabion_limit_rule", &words.spec.name, why));
         }
-        if others.len() < args.len() {
+        if costs != Costs::default() {
+            self.costs.insert(words.spec.name.clone(), costs);
+        }
+        if is_local {
             self.sharing.local_rules.insert(words.spec.name.clone());
         }
         self.rules.push(words);
+        Ok(())
+    }
+
+    /// Refuses rules for which there is no `gabion_limit_zone`.
+    pub(crate) fn check_zones(&self) -> Result<(), ConfError> {
+        let derived = self.sharing.derived;
+        if self.zones.len() == derived && self.rules.len() + self.file_rules.len() > derived {
+            let why = "there are rules and no zone that holds their counters; write \
+                       gabion_limit_zone zone=gabion:16m";
+            return Err(ConfError::new("gabion_limit_zone", "", why));
+        }
         Ok(())
     }
 

@@ -5,8 +5,9 @@ use std::path::Path;
 use crate::server::{check_in, module, tcp_port, whole_file_check, Folder, Nginx};
 
 /// Pages with nginx examples, relative to `docs`.
-const PAGES: [&str; 6] = [
+const PAGES: [&str; 7] = [
     "guides/nginx.md",
+    "guides/in-flight.md",
     "guides/migrate-limit-req.md",
     "guides/policies.md",
     "operations/security.md",

@@ -15,7 +15,7 @@ const GO_AWAY: u8 = 7;
 const END_STREAM_AND_HEADERS: u8 = 1 | 4;
 
 pub(crate) struct Http2 {
-    stream: TcpStream,
+    pub(crate) stream: TcpStream,
 }
 
 impl Http2 {
@@ -38,19 +38,25 @@ impl Http2 {
         self.stream.write_all(&frame).expect("sent");
     }
 
+    /// Opens the connection's `nth` stream.
+    pub(crate) fn send(&mut self, nth: usize, path: &str) {
+        let mut block = vec![0x82, 0x86]; // GET, http
+        for (index, value) in [(4, path), (1, "localhost")] {
+            // Literals without indexing, of the names :path and :authority.
+            block.push(index);
+            push_length(&mut block, value.len());
+            block.extend(value.as_bytes());
+        }
+        let id = u32::try_from(2 * nth + 1).expect("few streams");
+        self.frame(HEADERS, END_STREAM_AND_HEADERS, id, &block);
+    }
+
     /// Opens a stream for each path before reading any response, and returns the statuses in order.
     pub(crate) fn get_all(&mut self, paths: &[&str]) -> Vec<u16> {
-        let id = |at: usize| u32::try_from(2 * at + 1).expect("few streams");
-        for (at, path) in paths.iter().enumerate() {
-            let mut block = vec![0x82, 0x86]; // GET, http
-            for (index, value) in [(4, *path), (1, "localhost")] {
-                // Literals without indexing, of the names :path and :authority.
-                block.push(index);
-                push_length(&mut block, value.len());
-                block.extend(value.as_bytes());
-            }
-            self.frame(HEADERS, END_STREAM_AND_HEADERS, id(at), &block);
-        }
+        paths
+            .iter()
+            .enumerate()
+            .for_each(|(at, path)| self.send(at, path));
         let mut statuses = vec![0; paths.len()];
         while statuses.contains(&0) {
             let mut head = [0; 9];

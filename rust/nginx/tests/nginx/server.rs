@@ -318,6 +318,15 @@ impl Nginx {
         });
     }
 
+    /// Reloads, and waits until the old workers accept no more. They may still have requests.
+    pub(crate) fn reload_while_busy(&self, http: &str) {
+        let stopping = || self.log().matches("gracefully shutting down").count();
+        let expected = stopping() + count(self.workers);
+        self.change(http);
+        self.signal(self.master_pid(), "HUP");
+        wait_for("the old workers", || stopping() >= expected);
+    }
+
     /// Rewrites the configuration without reloading.
     pub(crate) fn change(&self, http: &str) {
         let text = full_config(

@@ -1,0 +1,100 @@
+//! Decides as nginx's `limit_conn` does.
+
+use gabion::pipeline::{Check, Cost, Finding, Rules};
+use gabion::rule::{Applies, Counted, Mode, RuleIdx};
+use gabion::stats::{Counter, Said};
+
+use super::{Evaluator, Host, Scratch, Stage, Variable};
+use crate::answer::{Answer, Status};
+
+/// One `gabion_limit_conn`.
+pub(crate) struct Cap {
+    pub(crate) zone: String,
+    /// The index of its rule in the catalog.
+    pub(crate) rule: RuleIdx,
+    pub(crate) connections: u64,
+}
+
+impl<H: Host> Evaluator<'_, H> {
+    /// `None` if every key is empty or the request is parked. The slots that it takes are left in
+    /// the batch. `is_exact` if any zone asks owners.
+    #[inline(always)]
+    pub(crate) fn limit_conn(
+        &self,
+        caps: &[Cap],
+        (dry_run, is_exact): (bool, bool),
+        scratch: &mut Scratch,
+    ) -> Option<Answer> {
+        let (batch, is_first) = (&mut scratch.batch, self.host.is_first_evaluation());
+        batch.checks.clear();
+        for cap in caps {
+            match self.host.value(Variable::Binding(cap.rule, 0)) {
+                Some([]) if is_first => self.count_outcome(cap.rule, Counter::Absent),
+                Some([]) => {}
+                Some(value) => batch.checks.extend(self.connection_check(cap, value)),
+                None => self.count_outcome(cap.rule, Counter::Unreadable),
+            }
+        }
+        let (mut answer, matched) = (Answer::PASSED, !batch.checks.is_empty());
+        let count = |check: &Check, is_near: bool| {
+            let zone = self.zone(check.zone);
+            if let Some(add) = zone.and_then(|zone| zone.counters(self.worker, check.index.into()))
+            {
+                add(Counter::Allowed, 1);
+                is_near.then(|| add(Counter::NearLimit, 1));
+            }
+        };
+        if matched && (is_exact || self.host.is_resumed() || !batch.take_if_free(self, count)) {
+            answer = self.limit_conn_slowly(dry_run, scratch)?;
+        }
+        let rejected = answer.status == Status::Rejected;
+        if let Some(zone) = self.first_zone().filter(|_| is_first || rejected) {
+            zone.note_request(rejected, matched);
+        }
+        matched.then_some(answer)
+    }
+
+    /// nginx reports the first zone that is full. A dry run that it would reject holds no slot.
+    #[inline(never)]
+    fn limit_conn_slowly(&self, dry_run: bool, scratch: &mut Scratch) -> Option<Answer> {
+        let (now_ns, batch) = (self.now_ns(&scratch.batch), &mut scratch.batch);
+        let status = if dry_run && batch.preview(self, now_ns).denied {
+            batch
+                .findings()
+                .for_each(|found| self.record(found, true, Counter::WouldDeny));
+            Status::RejectedDryRun
+        } else if !dry_run && self.host.parks(Stage::LimitConn, batch, self, now_ns) {
+            return None;
+        } else {
+            let summary = batch.decide(self, now_ns, |found, denied| {
+                self.record(found, denied, Counter::Denied)
+            });
+            self.host.settle(Some(Stage::LimitConn), summary, now_ns);
+            if dry_run {
+                Status::RejectedDryRun
+            } else {
+                Status::Rejected
+            }
+        };
+        let full = batch.findings().find(|found| found.said() == Said::Denied);
+        let rejection = |found: Finding<'_>| Answer {
+            status,
+            shown: Some((found.check.rule, found.shown())),
+            in_headers: false,
+        };
+        Some(full.map_or(Answer::PASSED, rejection))
+    }
+
+    #[inline(always)]
+    fn connection_check(&self, cap: &Cap, value: &[u8]) -> Option<Check> {
+        let (rule, table) = (cap.rule, self.table());
+        let applies = Applies {
+            rule,
+            key: table.key(self.hasher, rule, &[(b"key", value)], self.generation(rule))?,
+            limit: None,
+            counted: Counted::Now,
+        };
+        let check = Check::new(applies, self.locate(rule), Mode::Enforce, Cost::ONE);
+        Some(check.metered(*table.meter(rule)?, cap.connections))
+    }
+}

@@ -1,0 +1,280 @@
+//! Builds the configuration: a catalog at the end of `http` and of `stream`, where their variables
+//! can be compiled, and everything else once nginx has read all blocks.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
+
+use gabion::driver::monotonic_ns;
+
+use super::body::Body;
+use super::conf::{Compiled, Draft, Plan, Ready};
+use super::parser::Conf;
+use super::text::Text;
+use super::{lint, log, resolve, shm};
+use crate::catalog::{Bound, Catalog};
+use crate::error::ConfError;
+use crate::evaluate::{Scratch, Shortcuts};
+use crate::gossip::shared_hasher;
+use crate::limits::{SLOT_BYTES_MIN, SLOT_ZONE_FRACTION};
+use crate::lint::{missed_prefixes, unshareable_keys};
+use crate::retention::Retention;
+use crate::settings::Settings;
+use crate::stock::Family;
+
+const DIRECTIVE: &str = "gabion_limit_rule";
+const NO_RULES: &str = "there are no rules, so every request is admitted. An nginx that starts \
+                        without any does not gossip, and cannot keep counts for its peers";
+
+/// Builds the rules so far, and compiles the templates of the block that ends.
+pub(super) fn end_block(cf: &mut Conf<'_>) -> Result<(), ConfError> {
+    let mut draft = std::mem::take(cf.draft());
+    let result = draft.end_block(cf);
+    *cf.draft() = draft;
+    result
+}
+
+/// Completes the configuration and declares its zones.
+pub(super) fn finish(cf: &mut Conf<'_>) -> Result<(), ConfError> {
+    let mut draft = std::mem::take(cf.draft());
+    let Some(mut plan) = draft.plan.take() else {
+        return Ok(());
+    };
+    let previous = shm::active(cf);
+    let retention = draft.finish_catalog(cf, &mut plan.catalog, previous)?;
+    let shortcuts = Shortcuts::default();
+    for level in &draft.levels {
+        // SAFETY: the level is in the configuration's pool, and nginx has finished merging.
+        resolve::finish(unsafe { &mut **level }, (&draft, &plan), &shortcuts)?;
+    }
+    let ready = draft.into_ready(plan.catalog, retention, previous);
+    cf.main_mut().ready = Some(Box::new(ready));
+    shm::add_zones(cf)
+}
+
+impl Draft {
+    fn end_block(&mut self, cf: &Conf<'_>) -> Result<(), ConfError> {
+        if !std::mem::take(&mut self.has_changed) && (self.plan.is_some() || cf.is_stream()) {
+            return Ok(());
+        }
+        self.settings.check_zones()?;
+        for family in Family::ALL {
+            if self.stock[family as usize].is_mentioned() {
+                let outline = self.outline.get_or_insert_with(|| lint::outline(cf));
+                let warnings = missed_prefixes(outline, family, self.settings.bind.is_some());
+                self.warn(warnings);
+            }
+            self.stock[family as usize].add_to(&mut self.settings)?;
+        }
+        let settings = &self.settings;
+        let catalog = Catalog::build(settings, shared_hasher(settings).as_ref())?;
+        if cf.is_stream() {
+            self.claim_for_stream(&catalog)?;
+        }
+        self.compile(cf, &catalog)?;
+        let names = catalog.rules.iter().map(|bound| &bound.rule.name).zip(0..);
+        let named = names.filter(|(name, _)| self.settings.named.rules.contains(*name));
+        let named = named.map(|(name, at)| (name.clone(), at)).collect();
+        self.plan = Some(Plan { catalog, named });
+        Ok(())
+    }
+
+    /// Logs the warnings that are new.
+    pub(super) fn warn(&mut self, warnings: impl IntoIterator<Item = String>) {
+        for warning in warnings
+            .into_iter()
+            .filter(|new| self.warnings.insert(new.clone()))
+        {
+            log::say(log::WARN, &warning, "config_warning");
+        }
+    }
+
+    /// Notes the rules that `http` has not declared.
+    fn claim_for_stream(&mut self, catalog: &Catalog) -> Result<(), ConfError> {
+        let of_http = self.plan.iter().flat_map(|plan| &plan.catalog.rules);
+        let of_http = BTreeSet::from_iter(of_http.map(|bound| &bound.rule.name));
+        for (Bound { rule, .. }, at) in catalog.rules.iter().zip(0..) {
+            if of_http.contains(&rule.name) {
+                continue;
+            }
+            if catalog.table.extensions(at).delay.is_some() {
+                let why = "a rule in stream cannot delay connections; remove delay=";
+                return Err(ConfError::new(DIRECTIVE, &rule.name, why));
+            }
+            self.stream_rules.insert(rule.name.clone());
+        }
+        Ok(())
+    }
+
+    /// A rule's templates: its bindings, then `except_if`, `only_if`, its cost and its estimate.
+    pub(super) fn templates<'b>(
+        &'b self,
+        bound: &'b Bound,
+    ) -> (impl Iterator<Item = &'b String>, [Option<&'b String>; 4]) {
+        let costs = self.settings.costs.get(&bound.rule.name);
+        let (cost, estimate) = (
+            costs.and_then(|c| c.cost.as_ref()),
+            costs.and_then(|c| c.estimate.as_ref()),
+        );
+        let options = [
+            bound.except_if.as_ref(),
+            bound.only_if.as_ref(),
+            cost,
+            estimate,
+        ];
+        (
+            bound.bindings.iter().map(|binding| &binding.template),
+            options,
+        )
+    }
+
+    pub(super) fn is_in_stream(&self, bound: &Bound) -> bool {
+        self.stream_rules.contains(&bound.rule.name)
+    }
+
+    fn compile(&mut self, cf: &Conf<'_>, catalog: &Catalog) -> Result<(), ConfError> {
+        let mut texts = BTreeMap::new();
+        let mut compile = |text: &String| {
+            texts.contains_key(text)
+                || cf
+                    .compile(text)
+                    .is_some_and(|own| texts.insert(text.clone(), own).is_none())
+        };
+        for bound in catalog
+            .rules
+            .iter()
+            .filter(|b| self.is_in_stream(b) == cf.is_stream())
+        {
+            let (bindings, options) = self.templates(bound);
+            if let Some(text) = bindings
+                .chain(options.into_iter().flatten())
+                .find(|t| !compile(t))
+            {
+                let why = format!("rule {}: its text cannot be compiled", bound.rule.name);
+                return Err(ConfError::new(DIRECTIVE, text, why));
+            }
+        }
+        let mut sources = catalog.sources.iter().filter(|_| !cf.is_stream());
+        if let Some(source) = sources.find(|source| !compile(&source.template)) {
+            return Err(ConfError::new(
+                "gabion_bind",
+                &source.template,
+                "it cannot be compiled",
+            ));
+        }
+        self.texts[usize::from(cf.is_stream())] = texts;
+        Ok(())
+    }
+
+    /// Checks the settings as a whole, and adds the rules that earlier configurations had.
+    fn finish_catalog(
+        &mut self,
+        cf: &Conf<'_>,
+        catalog: &mut Catalog,
+        previous: Option<&Ready>,
+    ) -> Result<Retention, ConfError> {
+        self.settings.finish()?;
+        if self.settings.bind.is_some() {
+            let outline = self.outline.get_or_insert_with(|| lint::outline(cf));
+            let warnings = unshareable_keys(outline, catalog, &self.settings);
+            self.warn(warnings);
+        }
+        let settings = &mut self.settings;
+        let retention = previous.map_or_else(Retention::default, |old| {
+            let (catalogs, hasher) = ((&*old.catalog, &mut *catalog), shared_hasher(settings));
+            log::listening(|| (old.retention).carry_over(catalogs, hasher.as_ref(), monotonic_ns()))
+        });
+        if catalog.rules.is_empty() && settings.bind.is_some() {
+            log::say(log::WARN, NO_RULES, "no_rules");
+        }
+        settings.size_tunables(catalog);
+        prepare_exact(settings, catalog)?;
+        for notice in settings.notices.iter().chain(&catalog.notices) {
+            match settings.is_warning(notice) {
+                true => log::say(log::WARN, notice, "config_warning"),
+                false => log::say(log::NOTICE, notice, "config_notice"),
+            }
+        }
+        Ok(retention)
+    }
+
+    fn into_ready(self, catalog: Catalog, retention: Retention, previous: Option<&Ready>) -> Ready {
+        let mut rules = (0..=u16::MAX).take(catalog.rules.len());
+        let source = |template: &String| self.texts[0][template].clone();
+        let status = catalog.sources.iter().find(|source| source.is_status);
+        Ready {
+            retention,
+            has_delays: rules.any(|rule| catalog.table.extensions(rule).delay.is_some()),
+            slot_bytes: self.slot_bytes(&catalog, previous.map_or(0, |old| old.slot_bytes)),
+            slots: OnceLock::new(),
+            inherited: OnceLock::new(),
+            hasher: shared_hasher(&self.settings).map_or_else(OnceLock::new, OnceLock::from),
+            identity: OnceLock::new(),
+            scratch: RefCell::new(Scratch::new(catalog.rules.len())),
+            zones: catalog.zones.iter().map(|_| OnceLock::new()).collect(),
+            compiled: catalog
+                .rules
+                .iter()
+                .map(|bound| self.compiled(bound))
+                .collect(),
+            sources: catalog
+                .sources
+                .iter()
+                .map(|each| source(&each.template))
+                .collect(),
+            status: status.map(|status| source(&status.template)),
+            shared: OnceLock::new(),
+            stock: self.stock,
+            settings: Arc::new(self.settings),
+            catalog: Arc::new(catalog),
+        }
+    }
+
+    /// Old workers keep their slots only in the same memory, so a reload keeps its size unless it
+    /// needs more than twice as much.
+    fn slot_bytes(&self, catalog: &Catalog, before: u64) -> u64 {
+        let holds = |at: &usize| {
+            let is_native = catalog.rules[*at].rule.domain != Family::Conn.name();
+            is_native && u16::try_from(*at).is_ok_and(|at| catalog.table.holds(at))
+        };
+        let native = catalog
+            .zones
+            .iter()
+            .filter(|zone| zone.rules.iter().any(holds));
+        let native: u64 = native.map(|zone| zone.bytes / SLOT_ZONE_FRACTION).sum();
+        match SLOT_BYTES_MIN.max(native + self.stock[Family::Conn as usize].bytes()) {
+            _ if !catalog.table.any_holds() => 0,
+            needed if needed > 2 * before => needed,
+            _ => before,
+        }
+    }
+
+    fn compiled(&self, bound: &Bound) -> Compiled {
+        let texts = &self.texts[usize::from(self.is_in_stream(bound))];
+        let text = |template: &String| -> Text { texts[template].clone() };
+        let (bindings, options) = self.templates(bound);
+        let [except_if, only_if, cost, estimate] = options.map(|option| option.map(text));
+        let denial = bound.rule.denial.as_ref();
+        let kind = denial.and_then(|denial| denial.content_type.as_deref());
+        Compiled {
+            bindings: bindings.map(text).collect(),
+            except_if,
+            only_if,
+            cost,
+            estimate,
+            is_local: self.settings.is_local(&bound.rule.name, bound.zone),
+            body: denial.and_then(|denial| Some(Body::literal(denial.body.as_deref()?, kind))),
+        }
+    }
+}
+
+/// Opens the socket through which workers reach the owners, if any rule asks them.
+fn prepare_exact(settings: &mut Settings, catalog: &Catalog) -> Result<(), ConfError> {
+    settings.find_exact(&catalog.table);
+    let opened = settings.exact.is_asking().then(crate::exact::listen);
+    opened.unwrap_or(Ok(())).map_err(|error| {
+        let why =
+            format!("exact rules and shared slots need a Unix socket between the workers: {error}");
+        ConfError::new("gabion_limit_rule", "pace=exact", why)
+    })
+}

@@ -1,0 +1,53 @@
+//! Applies `gabion_limit_conn`, with the log lines of nginx's `limit_conn`.
+
+use ngx::ffi::ngx_int_t;
+
+use super::ask::Asked;
+use super::conf::Limits;
+use super::subject::Subject;
+use super::{code, log};
+use crate::answer::{Answer, Status};
+use crate::evaluate::{Evaluation, Stage};
+
+impl<'r, R: Subject<'r>> Asked<'r, R> {
+    /// Takes the slots, or returns the rejection. The error is the handler's result.
+    #[inline(never)]
+    pub(super) fn limit_conn(&self, limits: &Limits) -> Result<Option<Answer>, ngx_int_t> {
+        let (level, mut scratch) = (&self.loc.limit_conn, self.ready.scratch.borrow_mut());
+        let (evaluator, options) = (
+            self.evaluator().ok_or(code::DECLINED)?,
+            (level.is_dry_run(), limits.has_exact_caps),
+        );
+        let answer = evaluator.limit_conn(&limits.caps, options, &mut scratch);
+        if answer.is_none() && self.r.is_parked() {
+            return Err(code::AGAIN);
+        }
+        self.hold_slots(&mut scratch);
+        let (state, _) = self
+            .r
+            .pool()
+            .state_with(())
+            .ok_or(code::INTERNAL_SERVER_ERROR)?;
+        state.connection.set(answer.map(|answer| answer.status));
+        let Some(
+            answer @ Answer {
+                shown: Some((rule, _)),
+                ..
+            },
+        ) = answer
+        else {
+            return Ok(None);
+        };
+        let evaluation = Evaluation {
+            is_final: false,
+            ..Evaluation::new(answer, None)
+        };
+        self.remember(Stage::LimitConn, evaluation);
+        let cap = limits.caps.iter().find(|cap| cap.rule == rule);
+        let zone = cap.map_or("", |cap| &cap.zone);
+        let mode = if level.is_dry_run() { ", dry run," } else { "" };
+        let text = format_args!("limiting connections{mode} by zone \"{zone}\"");
+        self.r.log().write(log::of(level.severity()), text);
+        Ok((answer.status == Status::Rejected).then_some(answer))
+    }
+}

@@ -1,0 +1,174 @@
+//! Gives each level what it inherits, and turns the names in it into rules.
+
+use super::conf::{Draft, Limits, LocConf, Plan};
+use super::parser::Conf;
+use crate::after_access;
+use crate::catalog::Catalog;
+use crate::error::ConfError;
+use crate::evaluate::{Cap, Shortcuts};
+use crate::level::{Domain, Names};
+use crate::limit_req::Bucket;
+use crate::stock::{Family, Limit};
+
+/// Inherits from the level above, and checks the names. [`finish`] completes the level.
+pub(super) fn merge(
+    cf: &mut Conf<'_>,
+    above: &LocConf,
+    loc: &mut LocConf,
+) -> Result<(), ConfError> {
+    loc.level.inherit(&above.level);
+    // For `if` blocks. Nested locations do not inherit the handler that reads it.
+    loc.report = loc.report.or(above.report);
+    loc.admin = loc.admin.take().or_else(|| above.admin.clone());
+    loc.body = loc.body.take().or_else(|| above.body.clone());
+    loc.limit_req.inherit(&above.limit_req);
+    loc.after_access.inherit(&above.after_access);
+    loc.limit_conn.inherit(&above.limit_conn);
+    loc.is_stream = cf.is_stream();
+    let unset = (!loc.is_stream)
+        .then(|| cf.auth_request_variables())
+        .flatten();
+    let draft = cf.draft();
+    // OpenResty merges levels of its own in each worker.
+    let Some(plan) = &draft.plan else {
+        return Ok(());
+    };
+    let [early, _] = select(loc, (draft, plan))?;
+    let warnings = unset
+        .filter(|_| loc.level.is_on())
+        .map(|unset| too_early(&early, &plan.catalog, &unset));
+    draft.warn(warnings.into_iter().flatten());
+    draft.levels.push(loc);
+    Ok(())
+}
+
+/// Gives a level its limits under the final catalog.
+pub(super) fn finish(
+    loc: &mut LocConf,
+    (draft, plan): (&Draft, &Plan),
+    shortcuts: &Shortcuts,
+) -> Result<(), ConfError> {
+    let (catalog, mut phases) = (&plan.catalog, select(loc, (draft, plan))?);
+    for limits in &mut phases {
+        let is_exact = |rule: &u16| catalog.table.exact_name(*rule).is_some();
+        let domain = limits.domain.iter();
+        let of_domain = domain.flat_map(|name| catalog.table.request_rules(name.as_bytes()));
+        let mut all = limits.rules.iter().chain(of_domain);
+        let name = |rule: &u16| &catalog.rules[usize::from(*rule)].rule.name;
+        let (table, costs) = (&catalog.table, &draft.settings.costs);
+        limits.has_costs =
+            !costs.is_empty() && all.clone().any(|rule| costs.contains_key(name(rule)));
+        limits.may_park = (table.any_exact() || table.any_holds())
+            && all.any(|rule| is_exact(rule) || table.holds(*rule));
+        limits.has_exact_buckets =
+            !loc.limit_req.is_dry_run() && limits.buckets.iter().any(|b| is_exact(&b.rule));
+        limits.has_exact_caps = limits.caps.iter().any(|cap| is_exact(&cap.rule));
+        limits.is_plain =
+            limits.domain.is_none() && limits.rules.iter().all(|at| catalog.is_plain(*at));
+        if limits.is_plain && !limits.has_costs {
+            let rules = limits.rules.iter().map(|rule| (*rule, None));
+            limits.prepared_rules = shortcuts.get(catalog, rules.collect());
+        }
+        if let ([only], false) = (&*limits.buckets, loc.limit_req.is_dry_run()) {
+            limits.prepared_bucket = shortcuts.get(catalog, vec![(only.rule, only.depth)]);
+        }
+    }
+    if loc.level.is_on() {
+        [loc.early, loc.deferred] = phases;
+    }
+    Ok(())
+}
+
+/// A level's early and deferred limits.
+fn select(loc: &LocConf, (draft, plan): (&Draft, &Plan)) -> Result<[Limits; 2], ConfError> {
+    let (catalog, mut phases) = (&plan.catalog, <[Limits; 2]>::default());
+    let known = catalog
+        .rules
+        .iter()
+        .flat_map(|bound| [&*bound.rule.name, &bound.rule.domain]);
+    let zones = draft.stock.iter().flat_map(|zones| zones.names());
+    loc.after_access.check(known.chain(zones))?;
+    let phase = |name: &str| usize::from(loc.after_access.defers(name));
+    let find = |directive: &str, name: &str| {
+        let at = plan.named.get(name).copied();
+        let at = at.map_or_else(|| catalog.find(name), Ok)?;
+        if draft.is_in_stream(&catalog.rules[at]) != loc.is_stream {
+            let why = "http and stream have different variables, so each declares its own";
+            return Err(ConfError::new(directive, name, why));
+        }
+        Ok(u16::try_from(at).unwrap_or(u16::MAX))
+    };
+    if let Some(Names::Rules(names)) = &loc.level.names {
+        for name in names {
+            let at = find("gabion_limit", name)?;
+            let phase = phase(name).max(phase(&catalog.rules[usize::from(at)].rule.domain));
+            phases[phase].rules.push(at);
+        }
+    }
+    if let Some(Domain::Of(name)) = &loc.level.domain {
+        catalog.check_domain(name)?;
+        loc.after_access.check_domain(catalog, name)?;
+        phases[phase(name)].domain = Some(name.as_str().into());
+    }
+    let rule_of = |family: Family, limit: &Limit| {
+        let zone = draft.stock[family as usize].declared.get(&limit.zone);
+        find(
+            family.directives()[0],
+            zone.and_then(|zone| zone.rule.as_ref())
+                .unwrap_or(&limit.zone),
+        )
+    };
+    for limit in &loc.limit_req.limits {
+        let bucket = Bucket::new(
+            limit,
+            &draft.stock[Family::Req as usize],
+            rule_of(Family::Req, limit)?,
+        );
+        phases[phase(&limit.zone)].buckets.extend(bucket);
+    }
+    // They are decided together, so one that waits for access checks makes all wait.
+    let caps = &mut phases[loc
+        .limit_conn
+        .limits
+        .iter()
+        .map(|l| phase(&l.zone))
+        .max()
+        .unwrap_or(0)]
+    .caps;
+    for limit in &loc.limit_conn.limits {
+        let (zone, connections, rule) = (
+            limit.zone.clone(),
+            limit.size,
+            rule_of(Family::Conn, limit)?,
+        );
+        caps.push(Cap {
+            zone,
+            rule,
+            connections,
+        });
+    }
+    Ok(phases)
+}
+
+/// Warnings about the limits that read a variable which is still `unset`.
+fn too_early(limits: &Limits, catalog: &Catalog, unset: &[String]) -> Vec<String> {
+    let rules = limits
+        .rules
+        .iter()
+        .map(|at| (*at, &*catalog.rules[usize::from(*at)].rule.name));
+    let zones = limits
+        .buckets
+        .iter()
+        .map(|bucket| (bucket.rule, &*bucket.zone));
+    let caps = limits.caps.iter().map(|cap| (cap.rule, &*cap.zone));
+    let of_domain = limits.domain.iter().flat_map(|domain| {
+        catalog
+            .table
+            .request_rules(domain.as_bytes())
+            .iter()
+            .map(move |at| (*at, &**domain))
+    });
+    let all = rules.chain(zones).chain(caps).chain(of_domain);
+    all.filter_map(|(rule, name)| after_access::warning(catalog, rule, name, unset))
+        .collect()
+}

@@ -1,0 +1,334 @@
+//! The module for `stream {}`: rules and `gabion_limit_conn` for TCP and UDP sessions.
+//!
+//! nginx may lack the stream module, or load it later. Its functions are therefore looked up when
+//! they are needed, so that this library links to none of them.
+
+use std::cell::Cell;
+use std::ffi::{c_void, CStr};
+use std::marker::PhantomData;
+use std::{mem, ptr};
+
+use ngx::ffi::{
+    ngx_array_push, ngx_command_t, ngx_conf_t, ngx_connection_t, ngx_event_t, ngx_int_t,
+    ngx_module_t, ngx_str_t, ngx_stream_compile_complex_value_t, ngx_stream_complex_value_t,
+    ngx_stream_conf_ctx_t, ngx_stream_core_main_conf_t, ngx_stream_module_t,
+    ngx_stream_phases_NGX_STREAM_LOG_PHASE as LOG,
+    ngx_stream_phases_NGX_STREAM_PREACCESS_PHASE as PREACCESS, ngx_stream_session_t,
+    ngx_stream_variable_t, ngx_stream_variable_value_t, ngx_uint_t, NGX_CONF_1MORE, NGX_CONF_ANY,
+    NGX_STREAM_MAIN_CONF, NGX_STREAM_MODULE, NGX_STREAM_SERVICE_UNAVAILABLE, NGX_STREAM_SRV_CONF,
+    NGX_STREAM_VAR_NOCACHEABLE,
+};
+use ngx::http::HttpModule as _;
+
+use super::conf::{LocConf, MainConf, Ready};
+use super::log::Log;
+use super::parser::{out_of_memory, Conf};
+use super::phase::{charge_late, guarded};
+use super::pool::{ngx_str, Pool};
+use super::subject::{Spare, Subject, Wake};
+use super::tables::{self, commands, count, names, Groups, CODES};
+use super::text::{Form, Text};
+use super::{code, vars};
+use crate::answer::Status;
+use crate::evaluate::Stage;
+use crate::settings;
+use crate::stock::Family;
+
+const ANY_LEVEL: u32 = NGX_STREAM_MAIN_CONF | NGX_STREAM_SRV_CONF;
+const REJECTED: ngx_int_t = NGX_STREAM_SERVICE_UNAVAILABLE as _;
+
+const GROUPS: Groups = &[
+    (&settings::DIRECTIVES, NGX_STREAM_MAIN_CONF | NGX_CONF_1MORE),
+    (
+        settings::LATER_DIRECTIVES,
+        NGX_STREAM_MAIN_CONF | NGX_CONF_1MORE,
+    ),
+    (
+        &["gabion", "gabion_limit", "gabion_log_level"],
+        ANY_LEVEL | NGX_CONF_1MORE,
+    ),
+    (
+        &[Family::Conn.zone_directive()],
+        NGX_STREAM_MAIN_CONF | NGX_CONF_ANY,
+    ),
+    // All but the status.
+    (
+        Family::Conn.directives().split_at(3).0,
+        ANY_LEVEL | NGX_CONF_ANY,
+    ),
+];
+
+static NAMES: [[u8; 48]; count(GROUPS)] = names(GROUPS);
+static mut COMMANDS: [ngx_command_t; count(GROUPS)] = commands(GROUPS, &NAMES);
+
+static CONTEXT: ngx_stream_module_t = ngx_stream_module_t {
+    preconfiguration: Some(preconfiguration),
+    postconfiguration: Some(postconfiguration),
+    create_main_conf: Some(tables::share_main_conf),
+    init_main_conf: Some(tables::end_block),
+    create_srv_conf: Some(tables::Module::create_loc_conf),
+    merge_srv_conf: Some(tables::merge),
+};
+
+pub(super) static mut MODULE: ngx_module_t = ngx_module_t {
+    ctx: ptr::addr_of!(CONTEXT).cast_mut().cast(),
+    commands: ptr::addr_of_mut!(COMMANDS).cast(),
+    type_: NGX_STREAM_MODULE as ngx_uint_t,
+    ..ngx_module_t::default()
+};
+
+type AddVariable =
+    unsafe extern "C" fn(*mut ngx_conf_t, *mut ngx_str_t, ngx_uint_t) -> *mut ngx_stream_variable_t;
+type Compile = unsafe extern "C" fn(*mut ngx_stream_compile_complex_value_t) -> ngx_int_t;
+type Evaluate = unsafe extern "C" fn(
+    *mut ngx_stream_session_t,
+    *const ngx_stream_complex_value_t,
+    *mut ngx_str_t,
+) -> ngx_int_t;
+type RunPhases = unsafe extern "C" fn(*mut ngx_stream_session_t);
+
+/// A function of the stream module, or the address of one of its variables.
+///
+/// # Safety
+/// `T` is the matching pointer type.
+unsafe fn symbol<T>(name: &CStr) -> Option<T> {
+    // SAFETY: the caller's promise.
+    unsafe {
+        let address = libc::dlsym(libc::RTLD_DEFAULT, name.as_ptr());
+        (!address.is_null()).then(|| mem::transmute_copy(&address))
+    }
+}
+
+/// This module's entry in an array of main or server configurations.
+///
+/// # Safety
+/// `all` is such an array, whose entry has type `T`.
+unsafe fn own<'c, T>(all: *mut *mut c_void) -> &'c mut T {
+    // SAFETY: the caller's promise. nginx sets the index before it creates the arrays.
+    unsafe { &mut *(*all.add(MODULE.ctx_index)).cast() }
+}
+
+/// A compiled template, and the function that evaluates it.
+#[derive(Clone)]
+pub(super) struct Script(Box<ngx_stream_complex_value_t>, Evaluate);
+
+impl Conf<'_> {
+    fn stream(&self) -> &ngx_stream_conf_ctx_t {
+        assert!(self.is_stream());
+        // SAFETY: that is the type of the context inside `stream`.
+        unsafe { &*(*self.as_ptr()).ctx.cast() }
+    }
+
+    pub(super) fn server_mut(&mut self) -> &mut LocConf {
+        // SAFETY: `CONTEXT` creates server configurations with this type.
+        unsafe { own(self.stream().srv_conf) }
+    }
+
+    pub(super) fn compile_script(&self, template: &str) -> Option<Script> {
+        let mut source = ngx_str(self.pool().copy(template.as_bytes())?);
+        // SAFETY: the source lives in the configuration's pool. Both structures start zeroed.
+        unsafe {
+            let mut script = Script(
+                Box::new(mem::zeroed()),
+                symbol(c"ngx_stream_complex_value")?,
+            );
+            let mut job = ngx_stream_compile_complex_value_t {
+                cf: self.as_ptr(),
+                value: &mut source,
+                complex_value: &mut *script.0,
+                ..mem::zeroed()
+            };
+            let compile: Compile = symbol(c"ngx_stream_compile_complex_value")?;
+            (compile(&mut job) == code::OK).then_some(script)
+        }
+    }
+
+    fn add_stream_handler(
+        &mut self,
+        phase: u32,
+        handler: extern "C" fn(Session<'_>) -> ngx_int_t,
+    ) -> Option<()> {
+        // SAFETY: the core module's configuration has this type, and its phases hold handlers,
+        // which a `Session` is ABI-compatible with.
+        unsafe {
+            let core: &ngx_module_t = symbol(c"ngx_stream_core_module")?;
+            let core = (*self.stream().main_conf.add(core.ctx_index))
+                .cast::<ngx_stream_core_main_conf_t>();
+            let slot = ngx_array_push(&raw mut (*core).phases[phase as usize].handlers);
+            ptr::NonNull::new(slot)?.cast().write(handler);
+        }
+        Some(())
+    }
+}
+
+unsafe extern "C" fn preconfiguration(cf: *mut ngx_conf_t) -> ngx_int_t {
+    // SAFETY: `cf` comes from nginx.
+    unsafe { tables::begin_block(cf, |_| Some(())) }
+}
+
+unsafe extern "C" fn postconfiguration(cf: *mut ngx_conf_t) -> ngx_int_t {
+    let install = |cf: &mut Conf<'_>| {
+        add_variables(cf)?;
+        if cf
+            .draft()
+            .plan
+            .as_ref()
+            .is_some_and(|plan| plan.catalog.reserves())
+        {
+            cf.add_stream_handler(LOG, log_handler)?;
+        }
+        cf.add_stream_handler(PREACCESS, preaccess_handler)
+    };
+    // SAFETY: `cf` comes from nginx.
+    unsafe { Conf::run(cf, CODES, |cf| install(cf).ok_or_else(out_of_memory)) }
+}
+
+/// The stream core has no table of variables before its own preconfiguration, which may follow this
+/// module's. It resolves names after all postconfigurations.
+fn add_variables(cf: &mut Conf<'_>) -> Option<()> {
+    for name in vars::SHARED_NAMES {
+        // SAFETY: nginx copies the name, and returns a variable in its pool or null.
+        let variable = unsafe {
+            let add: AddVariable = symbol(c"ngx_stream_add_variable")?;
+            add(
+                cf.as_ptr(),
+                &mut ngx_str(name.as_bytes()),
+                NGX_STREAM_VAR_NOCACHEABLE as _,
+            )
+            .as_mut()?
+        };
+        variable.get_handler = Some(get);
+        variable.data = &raw const variable.name as usize;
+    }
+    Some(())
+}
+
+unsafe extern "C" fn get(
+    s: *mut ngx_stream_session_t,
+    out: *mut ngx_stream_variable_value_t,
+    name: usize,
+) -> ngx_int_t {
+    // SAFETY: nginx passes a valid session, and what `answer` needs.
+    unsafe {
+        let s = Session(s, PhantomData);
+        vars::answer(out, name, |name| {
+            vars::shared_value(s, s.connection().addr_text.as_bytes(), name)
+        })
+    }
+}
+
+/// A session during one callback. It has the ABI of `ngx_stream_session_t *`.
+#[derive(Clone, Copy)]
+#[repr(transparent)]
+struct Session<'s>(*mut ngx_stream_session_t, PhantomData<Cell<&'s ()>>);
+
+/// Identifies a parked session, as its read handler.
+static STAY_PARKED: unsafe extern "C" fn(*mut ngx_event_t) = {
+    extern "C" fn stay_parked(_: *mut ngx_event_t) {}
+    stay_parked
+};
+
+impl<'s> Session<'s> {
+    fn connection(self) -> &'s ngx_connection_t {
+        // SAFETY: a session lives in its connection's pool.
+        unsafe { &*(*self.0).connection }
+    }
+}
+
+impl<'s> Subject<'s> for Session<'s> {
+    const LIMITING: &'static str = "limiting connections";
+
+    fn address(self) -> *mut c_void {
+        self.0.cast()
+    }
+
+    fn pool(self) -> Pool<'s> {
+        // SAFETY: the pool is destroyed with the session.
+        unsafe { Pool::new(ngx::core::Pool::from_ngx_pool(self.connection().pool)) }
+    }
+
+    fn log(self) -> Log<'s> {
+        // SAFETY: likewise.
+        unsafe { Log::new(self.connection().log) }
+    }
+
+    fn ready(self) -> Option<&'s Ready> {
+        // SAFETY: the session is valid, and `CONTEXT` shares the main configuration.
+        unsafe { own::<MainConf>((*self.0).main_conf) }
+            .ready
+            .as_deref()
+    }
+
+    fn loc(self) -> Option<&'s LocConf> {
+        // SAFETY: as in `server_mut`.
+        Some(unsafe { own((*self.0).srv_conf) })
+    }
+
+    fn evaluate(self, text: &'s Text) -> Option<&'s [u8]> {
+        let (Form::Stream(Script(script, evaluate)), mut value) = (&text.0, ngx_str_t::empty())
+        else {
+            return None;
+        };
+        // SAFETY: nginx only reads the script. The result is in the configuration or the pool.
+        unsafe {
+            (evaluate(self.0, &**script, &mut value) == code::OK)
+                .then(|| &*ptr::from_ref(value.as_bytes()))
+        }
+    }
+
+    fn suspend(self, spare: &mut Spare) -> Option<Wake> {
+        // SAFETY: the connection has a read event.
+        spare.read_handler = unsafe { (*self.connection().read).handler.replace(STAY_PARKED) };
+        Some(wake)
+    }
+
+    fn is_parked(self) -> bool {
+        // SAFETY: likewise.
+        let handler = unsafe { (*self.connection().read).handler };
+        handler.is_some_and(|handler| ptr::fn_addr_eq(handler, STAY_PARKED))
+    }
+}
+
+unsafe fn wake(s: *mut c_void, spare: *mut Spare) {
+    // SAFETY: the session is valid, and is not used after the last call, which may free it.
+    unsafe {
+        (*(*(*s.cast::<ngx_stream_session_t>()).connection).read).handler = (*spare).read_handler;
+        symbol::<RunPhases>(c"ngx_stream_core_run_phases").inspect(|run| run(s.cast()));
+    }
+}
+
+/// nginx calls it again when a parked session resumes.
+extern "C" fn preaccess_handler(s: Session<'_>) -> ngx_int_t {
+    let Some(limits) = s.loc().map(|loc| &loc.early) else {
+        return code::DECLINED;
+    };
+    let mut result = code::DECLINED;
+    if !limits.rules.is_empty() && s.pool().state().is_none() {
+        result = guarded(s, true, |asked| {
+            match asked.decide(Stage::Rules, limits, None) {
+                Ok((decided, _)) => {
+                    asked.log_decision(&decided.answer);
+                    if decided.answer.status == Status::Rejected {
+                        REJECTED
+                    } else {
+                        code::DECLINED
+                    }
+                }
+                Err(code) => code,
+            }
+        });
+    }
+    if result == code::DECLINED && !limits.caps.is_empty() {
+        result = guarded(s, limits.rules.is_empty(), |asked| {
+            match asked.limit_conn(limits) {
+                Ok(rejection) => rejection.map_or(code::DECLINED, |_| REJECTED),
+                Err(code) => code,
+            }
+        });
+    }
+    result
+}
+
+extern "C" fn log_handler(s: Session<'_>) -> ngx_int_t {
+    charge_late(s)
+}

@@ -1,0 +1,393 @@
+//! The directives that mirror nginx's own `limit_req` and `limit_conn`: zones, limits and levels.
+//!
+//! Each zone becomes one rule in a zone of its own. The rule has the largest burst or number of
+//! connections that any level uses, and each level passes its own with every request.
+
+use std::collections::BTreeMap;
+
+use gabion::rule::policy::yaml::nearest;
+use gabion::rule::{Extensions, Place};
+
+use crate::error::ConfError;
+use crate::level::{severity, Severity};
+use crate::limit_req::{self, Rate};
+use crate::limits::{ZONE_BYTES_MAX, ZONE_BYTES_MIN};
+use crate::settings::{Settings, ZoneWords};
+use crate::words::rule_words;
+
+const MIN_SIZE: u64 = 32 << 10;
+/// Added to each zone for its header, so that a small one holds as many keys as nginx's.
+const OVERHEAD: u64 = ZONE_BYTES_MIN - MIN_SIZE;
+
+/// The module of nginx that some directives mirror.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Family {
+    Req,
+    Conn,
+}
+
+impl Family {
+    pub(crate) const ALL: [Family; 2] = [Family::Req, Family::Conn];
+
+    /// The module's name, which is also the domain of the zones' rules.
+    pub(crate) const fn name(self) -> &'static str {
+        ["limit_req", "limit_conn"][self as usize]
+    }
+
+    pub(crate) const fn zone_directive(self) -> &'static str {
+        ["gabion_limit_req_zone", "gabion_limit_conn_zone"][self as usize]
+    }
+
+    /// The directives of any level: the limit, its log level, its dry run and its status.
+    pub(crate) const fn directives(self) -> &'static [&'static str; 4] {
+        match self {
+            Family::Req => &[
+                "gabion_limit_req",
+                "gabion_limit_req_log_level",
+                "gabion_limit_req_dry_run",
+                "gabion_limit_req_status",
+            ],
+            Family::Conn => &[
+                "gabion_limit_conn",
+                "gabion_limit_conn_log_level",
+                "gabion_limit_conn_dry_run",
+                "gabion_limit_conn_status",
+            ],
+        }
+    }
+
+    /// The family of a directive.
+    pub(crate) fn of(name: &str) -> Option<Family> {
+        let has = |own: &Family| own.zone_directive() == name || own.directives().contains(&name);
+        Family::ALL.into_iter().find(has)
+    }
+}
+
+/// One `gabion_limit_req_zone` or `gabion_limit_conn_zone`.
+pub(crate) struct Zone {
+    key: String,
+    size: u64,
+    /// `None` in a zone of connections.
+    pub(crate) rate: Option<Rate>,
+    is_local: bool,
+    is_exact: bool,
+    place: Place,
+    /// The name of its rule, once that is added: its own, unless another rule or zone has that.
+    pub(crate) rule: Option<String>,
+}
+
+/// How levels use a zone.
+pub(crate) struct Use {
+    smallest: u64,
+    pub(crate) largest: u64,
+    first: Place,
+}
+
+/// The zones of one family.
+pub(crate) struct Zones {
+    family: Family,
+    pub(crate) declared: BTreeMap<String, Zone>,
+    /// A zone's use may precede its declaration.
+    pub(crate) used: BTreeMap<String, Use>,
+}
+
+impl Zones {
+    pub(crate) fn new(family: Family) -> Self {
+        let (declared, used) = Default::default();
+        Zones {
+            family,
+            declared,
+            used,
+        }
+    }
+
+    /// Parses `KEY zone=NAME:SIZE [rate=RATE] [sync | local] [exact]`.
+    pub(crate) fn declare(&mut self, args: &[&str], place: Place) -> Result<(), ConfError> {
+        let bad = |value: &str, why: &str| ConfError::new(self.family.zone_directive(), value, why);
+        let needs_rate = self.family == Family::Req;
+        let rate = if needs_rate { " rate=RATE" } else { "" };
+        let syntax = format!("write KEY zone=NAME:SIZE{rate} [sync | local] [exact]");
+        let usage = |value: &str| bad(value, &syntax);
+        let (key, options) = args.split_first().ok_or_else(|| usage(""))?;
+        let (mut zone, mut rate, mut scope, mut is_exact) = (None, None, None, false);
+        for &word in options {
+            match word.split_once('=') {
+                Some(("zone", text)) if zone.is_none() => {
+                    let why = "write zone=NAME:SIZE in k or m, at least 32k, as in zone=api:10m";
+                    zone = Some(parse_zone(text).ok_or_else(|| bad(word, why))?);
+                }
+                Some(("rate", text)) if needs_rate && rate.is_none() => {
+                    let why = "write a positive whole number of r/s or r/m, such as rate=30r/m";
+                    rate = Some(Rate::parse(text).ok_or_else(|| bad(word, why))?);
+                }
+                None if matches!(word, "sync" | "local") && scope.is_none() => scope = Some(word),
+                None if word == "exact" && !is_exact => is_exact = true,
+                _ => return Err(usage(word)),
+            }
+        }
+        let zone = zone.filter(|_| rate.is_some() == needs_rate);
+        let (name, size) = zone.ok_or_else(|| usage(&args.join(" ")))?;
+        let is_local = scope == Some("local");
+        if is_local && is_exact {
+            let why = "it is local, so there are no members to share its limit; remove exact";
+            return Err(bad(name, why));
+        }
+        let (key, rule) = ((*key).to_owned(), None);
+        match self.declared.insert(
+            name.to_owned(),
+            Zone {
+                key,
+                size,
+                rate,
+                is_local,
+                is_exact,
+                place,
+                rule,
+            },
+        ) {
+            Some(Zone { key, .. }) => Err(bad(
+                name,
+                &format!("it is already bound to key \"{key}\"; rename one zone"),
+            )),
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn note_use(&mut self, limit: Limit, place: Place) {
+        let used = self.used.entry(limit.zone).or_insert(Use {
+            smallest: u64::MAX,
+            largest: 0,
+            first: place,
+        });
+        used.smallest = limit.size.min(used.smallest);
+        used.largest = limit.size.max(used.largest);
+    }
+
+    /// Whether any zone is declared or used.
+    pub(crate) fn is_mentioned(&self) -> bool {
+        !self.declared.is_empty() || !self.used.is_empty()
+    }
+
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> + Clone {
+        self.declared.keys().map(String::as_str)
+    }
+
+    /// The sum of the zones' sizes.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.declared.values().map(|zone| zone.size).sum()
+    }
+
+    fn check_declared(&self) -> Result<(), ConfError> {
+        let (family, mut used) = (self.family, self.used.iter());
+        if let Some((name, Use { first, .. })) =
+            used.find(|used| !self.declared.contains_key(used.0))
+        {
+            let near = nearest(name, self.names());
+            let near = near.map_or(String::new(), |near| format!("; did you mean {near}?"));
+            let why = format!(
+                "unknown zone at {first}; declare it with {}{near}",
+                family.zone_directive()
+            );
+            return Err(ConfError::new(
+                family.directives()[0],
+                format!("zone={name}"),
+                why,
+            ));
+        }
+        Ok(())
+    }
+
+    /// Adds a zone and a rule to `settings` for each new declaration.
+    pub(crate) fn add_to(&mut self, settings: &mut Settings) -> Result<(), ConfError> {
+        self.check_declared()?;
+        let domain = self.family.name();
+        let rules = settings.rules.iter().map(|words| &words.spec.name);
+        let rules = rules.chain(settings.file_rules.iter().map(|rule| &rule.name));
+        let taken = rules.chain(settings.zones.iter().map(|zone| &zone.name));
+        let taken = Vec::from_iter(
+            taken
+                .filter(|name| self.declared.contains_key(*name))
+                .cloned(),
+        );
+        for (name, zone) in self
+            .declared
+            .iter_mut()
+            .filter(|(_, zone)| zone.rule.is_none())
+        {
+            let own = match taken.contains(name) {
+                true => format!("{domain}:{name}"),
+                false => name.clone(),
+            };
+            let [smallest, largest] = self
+                .used
+                .get(name)
+                .map_or([0; 2], |used| [used.smallest, used.largest]);
+            let mut words = vec!["name".to_owned(), "$key".to_owned()];
+            match zone.rate {
+                Some(rate) => {
+                    (settings.sharing.least_bursts).insert(own.clone(), rate.cap(smallest) + 1);
+                    words.extend(rate.options(largest));
+                }
+                None => words.push(format!("concurrency={}", largest.max(1))),
+            }
+            if zone.is_local {
+                settings.sharing.local_zones.insert(own.clone());
+            }
+            let mut extensions = Extensions::default();
+            extensions.exact = zone.is_exact;
+            (settings.attributes).set_extensions(domain, &own, extensions);
+            // Zone names and keys allow more than the native syntax, so they are set afterwards.
+            let words = Vec::from_iter(words.iter().map(String::as_str));
+            let mut rule = rule_words(&words, zone.place.clone())?;
+            rule.spec.name.clone_from(&own);
+            rule.spec.limiter = Some(name.clone());
+            rule.spec.domain = Some(domain.to_owned());
+            rule.bindings[0].template.clone_from(&zone.key);
+            rule.zone = Some(own.clone());
+            settings.rules.push(rule);
+            settings.named.rules.insert(own.clone());
+            // The keys of connections are in the memory for slots.
+            let bytes = OVERHEAD + zone.rate.map_or(MIN_SIZE, |_| zone.size);
+            settings.zones.push(ZoneWords {
+                name: zone.rule.insert(own).clone(),
+                bytes,
+            });
+            settings.sharing.derived += 1;
+        }
+        Ok(())
+    }
+
+    /// Refuses a reload that changes a zone's key but not its size, as nginx does.
+    pub(crate) fn check_reload(&self, previous: &Zones) -> Result<(), ConfError> {
+        for (name, zone) in &self.declared {
+            let old = previous.declared.get(name);
+            if let Some(old) = old.filter(|old| old.size == zone.size && old.key != zone.key) {
+                let why = format!(
+                    "it uses the \"{}\" key while previously it used the \"{}\" key; rename the \
+                     zone at {}, or restart nginx",
+                    zone.key, old.key, zone.place
+                );
+                return Err(ConfError::new(self.family.zone_directive(), name, why));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A positive number as nginx reads it: digits only.
+pub(crate) fn positive(text: &str) -> Option<u64> {
+    let number = text
+        .parse::<i64>()
+        .ok()
+        .filter(|n| *n > 0 && !text.starts_with('+'));
+    number.map(i64::unsigned_abs)
+}
+
+fn parse_zone(text: &str) -> Option<(&str, u64)> {
+    let (name, size) = text.split_once(':')?;
+    let size = match (size.strip_suffix(['k', 'K']), size.strip_suffix(['m', 'M'])) {
+        (Some(kilobytes), _) => positive(kilobytes)?.checked_mul(1 << 10)?,
+        (_, Some(megabytes)) => positive(megabytes)?.checked_mul(1 << 20)?,
+        _ => positive(size)?,
+    };
+    (!name.is_empty() && (MIN_SIZE..ZONE_BYTES_MAX).contains(&size)).then_some((name, size))
+}
+
+/// One `gabion_limit_req` or `gabion_limit_conn`.
+#[derive(Clone, Default)]
+pub(crate) struct Limit {
+    pub(crate) zone: String,
+    /// The burst, or the number of connections.
+    pub(crate) size: u64,
+    pub(crate) delay: u64,
+}
+
+impl Limit {
+    /// Parses the arguments of `gabion_limit_conn`.
+    fn of_connections(args: &[&str]) -> Result<Limit, ConfError> {
+        let size = args.get(1).and_then(|text| positive(text));
+        match (args, size) {
+            ([zone, _], Some(size @ ..=65_535)) => Ok(Limit {
+                zone: (*zone).to_owned(),
+                size,
+                delay: 0,
+            }),
+            _ => {
+                let why = "write the zone's name and a number of connections from 1 to 65535";
+                Err(ConfError::new(
+                    Family::Conn.directives()[0],
+                    args.join(" "),
+                    why,
+                ))
+            }
+        }
+    }
+}
+
+/// The directives of one configuration level.
+#[derive(Clone, Default)]
+pub(crate) struct Level {
+    pub(crate) limits: Vec<Limit>,
+    status: Option<u16>,
+    log_level: Option<Severity>,
+    dry_run: Option<bool>,
+}
+
+impl Level {
+    /// Applies one of [`Family::directives`].
+    pub(crate) fn apply(
+        &mut self,
+        family: Family,
+        name: &str,
+        args: &[&str],
+    ) -> Result<(), ConfError> {
+        let bad = |why: &str| ConfError::new(name, args.join(" "), why);
+        let value = args.join(" ").to_ascii_lowercase();
+        let is_duplicate = match name.trim_start_matches(family.directives()[0]) {
+            "" => {
+                let limit = match family {
+                    Family::Req => limit_req::parse_limit(args)?,
+                    Family::Conn => Limit::of_connections(args)?,
+                };
+                let is_duplicate = self.limits.iter().any(|other| other.zone == limit.zone);
+                self.limits.push(limit);
+                is_duplicate
+            }
+            "_status" => match positive(&value).map(u16::try_from) {
+                Some(Ok(status @ 400..=599)) => self.status.replace(status).is_some(),
+                _ => return Err(bad("write a status between 400 and 599")),
+            },
+            "_log_level" => match severity(&value) {
+                Ok(level) => self.log_level.replace(level).is_some(),
+                Err(_) => return Err(bad("write info, notice, warn or error")),
+            },
+            _ if value == "on" || value == "off" => self.dry_run.replace(value == "on").is_some(),
+            _ => return Err(bad("write on or off")),
+        };
+        match is_duplicate {
+            true => Err(bad("it is duplicate at this level; keep one of the two")),
+            false => Ok(()),
+        }
+    }
+
+    pub(crate) fn inherit(&mut self, above: &Level) {
+        if self.limits.is_empty() {
+            self.limits.clone_from(&above.limits);
+        }
+        self.status = self.status.or(above.status);
+        self.log_level = self.log_level.or(above.log_level);
+        self.dry_run = self.dry_run.or(above.dry_run);
+    }
+
+    pub(crate) fn status(&self) -> u16 {
+        self.status.unwrap_or(503)
+    }
+
+    pub(crate) fn severity(&self) -> Severity {
+        self.log_level.unwrap_or(Severity::Error)
+    }
+
+    pub(crate) fn is_dry_run(&self) -> bool {
+        self.dry_run == Some(true)
+    }
+}

@@ -1,0 +1,218 @@
+//! `stream {}`: TCP and UDP sessions, alone and beside `http`.
+//!
+//! `GABION_PACKAGES` names the folder that Debian's packages are unpacked in, if nginx is a copy.
+#![allow(clippy::unwrap_used)] // a test fails by panicking
+
+use std::net::UdpSocket;
+use std::path::PathBuf;
+use std::process::Command;
+
+use gabion_testkit::process::Process;
+use gabion_testkit::wait::{avoid_midnight, block_on, until};
+
+use crate::backend::{connect, drain, Backend};
+use crate::server::*;
+
+/// Loads nginx's stream module, unless it is built in.
+fn load_stream() -> String {
+    let version = Command::new(nginx_binary()).arg("-V").output().unwrap();
+    let root = std::env::var_os("GABION_PACKAGES").map(PathBuf::from);
+    let root = root.unwrap_or_else(|| nginx_binary().parent().unwrap().join("../.."));
+    let module = root.join("usr/lib/nginx/modules/ngx_stream_module.so");
+    let is_dynamic = String::from_utf8_lossy(&version.stderr).contains("--with-stream=dynamic");
+    String::from_iter(is_dynamic.then(|| format!("load_module {};", module.display())))
+}
+
+/// A configuration with these blocks. The module comes first, so it cannot link to the other.
+fn file(blocks: &str) -> String {
+    let (ours, theirs) = (module().display().to_string(), load_stream());
+    format!(
+        "load_module {ours}; {theirs} user root; error_log error.log info; events {{}} {blocks}"
+    )
+}
+
+/// An nginx with only these blocks.
+struct Proxy(Process, Folder);
+
+impl Proxy {
+    fn start(blocks: &str) -> Proxy {
+        avoid_midnight(120);
+        let folder = Folder::new();
+        let own = format!(
+            "http {{ {} access_log off;",
+            gabion_testkit::nginx::TEMP_PATHS
+        );
+        let text = file(&format!(
+            "daemon off; pid nginx.pid; {}",
+            blocks.replace("http {", &own)
+        ));
+        folder.write("nginx.conf", &text);
+        let process = block_on(gabion_testkit::nginx::launch(
+            Command::new(nginx_binary()),
+            &folder.0,
+            1,
+        ));
+        Proxy(process.unwrap(), folder)
+    }
+
+    fn wait_for(&self, file: &str, part: &str) {
+        let read = || std::fs::read_to_string(self.1 .0.join(file)).unwrap_or_default();
+        wait_for(part, || read().contains(part));
+        assert!(!self.0.log().contains("[alert]"));
+    }
+}
+
+#[test]
+fn tcp_sessions_are_limited_in_number_rate_and_bytes_without_http() {
+    let (backend, [open, trial, rate, bytes]) = (Backend::new(), [(); 4].map(|()| tcp_port()));
+    let proxy = Proxy::start(&format!(
+        "stream {{ gabion_limit_conn_zone $binary_remote_addr zone=addr:1m;
+          gabion_limit_zone zone=z:1m;
+          gabion_limit_rule new $binary_remote_addr rate=1r/d burst=2;
+          gabion_limit_rule bytes $remote_addr rate=6r/d cost=$bytes_sent charge=response;
+          log_format told '$server_port $status $gabion_limit_conn_status $gabion_status '
+            '$gabion_rule';
+          access_log sessions.log told; gabion_limit_conn addr 2;
+          server {{ listen 127.0.0.1:{open}; proxy_pass {}; gabion_limit_conn_log_level warn; }}
+          server {{ listen 127.0.0.1:{trial}; gabion_limit_conn_dry_run on; return ok; }}
+          server {{ listen 127.0.0.1:{rate}; gabion_limit new; return ok; }}
+          server {{ listen 127.0.0.1:{bytes}; gabion_limit bytes; return ok; }} }}",
+        backend.address()
+    ));
+    let running = [(); 2].map(|()| backend.open(open, "/").unwrap());
+    assert!(backend.open(open, "/").is_none());
+    proxy.wait_for("error.log", "limiting connections by zone \"addr\"");
+    proxy.wait_for(
+        "sessions.log",
+        &format!("{open} 503 REJECTED REJECTED addr"),
+    );
+    assert_eq!(drain(&connect(trial, "")), b"ok");
+    proxy.wait_for("sessions.log", &format!("{trial} 200 REJECTED_DRY_RUN"));
+    running
+        .into_iter()
+        .for_each(|session| drop(session.finish("", "")));
+    let served = |port| {
+        (0..5)
+            .take_while(|_| drain(&connect(port, "")) == b"ok")
+            .count()
+    };
+    assert_eq!((served(rate), served(bytes)), (2, 3));
+    proxy.wait_for("sessions.log", &format!("{rate} 503 - REJECTED new"));
+    proxy.wait_for("error.log", "limiting connections, rule \"new\", limit 2");
+}
+
+#[test]
+fn a_udp_session_holds_its_slot_until_it_is_answered() {
+    let socket = || {
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket
+    };
+    let (backend, port) = (socket(), udp_port());
+    let proxy = Proxy::start(&format!(
+        "stream {{ gabion_limit_conn_zone $binary_remote_addr zone=addr:1m;
+          log_format told '$status $gabion_limit_conn_status'; access_log sessions.log told;
+          server {{ listen 127.0.0.1:{port} udp; gabion_limit_conn addr 1; proxy_responses 1;
+            proxy_pass {}; }} }}",
+        backend.local_addr().unwrap()
+    ));
+    let (clients, mut got) = ([(); 3].map(|()| socket()), [0]);
+    let send = |n: u8| {
+        clients[usize::from(n)]
+            .send_to(&[n], ("127.0.0.1", port))
+            .unwrap()
+    };
+    send(0);
+    let (_, from) = backend.recv_from(&mut got).unwrap();
+    send(1);
+    proxy.wait_for("sessions.log", "503 REJECTED");
+    backend.send_to(b"!", from).unwrap();
+    proxy.wait_for("sessions.log", "200 PASSED");
+    send(2);
+    backend.recv(&mut got).unwrap();
+    assert_eq!(got, [2]);
+}
+
+/// One instance has `stream` before `http`, one after it, and one has only `stream`.
+#[test]
+fn stream_and_http_share_one_cluster_in_any_order() {
+    let (backend, peers) = (
+        Backend::new(),
+        [(); 3].map(|()| format!("127.0.0.1:{}", udp_port())),
+    );
+    let (streams, pages) = ([(); 3].map(|()| tcp_port()), [(); 3].map(|()| tcp_port()));
+    let _members = [0, 1, 2].map(|n| {
+        let (own, all) = (&peers[n], peers.join(" "));
+        let gossip =
+            format!("gabion_gossip_bind {own}; gabion_peers {all}; gabion_exact_timeout max=60s;");
+        let (in_stream, in_http) = if n == 0 {
+            ("", &*gossip)
+        } else {
+            (&*gossip, "")
+        };
+        let stream = format!(
+            "stream {{ {in_stream} gabion_limit_conn_zone $remote_addr zone=tcp:1m exact;
+              server {{ listen 127.0.0.1:{}; gabion_limit_conn tcp 2; proxy_pass {}; }} }}",
+            streams[n],
+            backend.address()
+        );
+        let http = format!(
+            "http {{ {in_http} gabion_limit_zone zone=z:1m;
+              gabion_limit_rule page $remote_addr rate=1000r/d;
+              server {{ listen 127.0.0.1:{}; location /page {{ gabion_limit page; empty_gif; }}
+                location /metrics {{ gabion_status prometheus; }} }} }}",
+            pages[n]
+        );
+        Proxy::start(&[stream.clone() + &http, http + &stream, stream][n])
+    });
+    let get = |n: usize, path| crate::http::get_with(pages[n], path, "");
+    for n in 0..2 {
+        let is_exact = |page: String| {
+            page.contains("gabion_exact_owners 3\n")
+                && page.contains("gabion_rule_exact{domain=\"limit_conn\",rule=\"tcp\"} 1")
+        };
+        wait_for("all owners", || is_exact(get(n, "/metrics").body));
+    }
+    get(0, "/page");
+    wait_for_remaining(999, || get(1, "/page").number("X-RateLimit-Remaining"));
+    let [first, _second] = [0, 1].map(|n| backend.open(streams[n], "/").unwrap());
+    // The instance without a status page may be the last to be ready.
+    until("a denial", || {
+        backend
+            .open(streams[2], "/")
+            .map_or(Some(()), |early| (early.finish("", ""), None).1)
+    });
+    assert!(backend.open(streams[0], "/").is_none());
+    first.finish("", "");
+    assert!(backend.open(streams[2], "/").is_some());
+}
+
+#[test]
+fn what_only_http_has_is_refused_in_stream() {
+    let http = "http { gabion_limit_zone zone=z:1m; gabion_limit_rule web $host rate=1r/s; }";
+    for (directives, part) in [
+        (
+            "server { listen 127.0.0.1:1; gabion_limit web; return ok; }",
+            "each declares its own",
+        ),
+        (
+            "gabion_limit_rule a $remote_addr rate=1r/s burst=5 delay=1;",
+            "remove delay=",
+        ),
+        (
+            "gabion_limit_rule a $host rate=1r/s;",
+            "unknown \"host\" variable",
+        ),
+        ("gabion_bind a $pid;", "it describes HTTP requests"),
+        ("gabion_limit_conn_status 429;", "not allowed here"),
+    ] {
+        let (accepted, printed) = whole_file_check(
+            &Folder::new(),
+            &file(&format!("{http} stream {{ {directives} }}")),
+        );
+        assert!(
+            !accepted && printed.contains(part),
+            "{directives}: {printed}"
+        );
+    }
+}
