@@ -38,8 +38,8 @@ pub fn holds_grants(rules: &RuleTable) -> bool {
 pub fn describe(lapse: Lapse) -> &'static str {
     match lapse {
         Lapse::Timeout => {
-            "an exact rule was decided locally because the key's owner did not answer in time; \
-             check the peers, or raise the exact timeout"
+            "an exact rule was decided locally, or a peer's slots were ignored, because a member \
+             did not answer in time; check the peers, or raise the exact timeout"
         }
         Lapse::NoOwner => {
             "an exact rule was decided locally because no member is ready to own its keys"

@@ -167,18 +167,18 @@ pub const LEASE_RESULTS: [&str; 3] = ["released", "expired", "unknown"];
 /// The slots of one member, for metrics and status.
 #[derive(Debug)]
 pub struct Usage {
-    pub(crate) capacity: u64,
-    totals: BTreeMap<u64, u64>,
+    pub(crate) table: Arc<SlotTable>,
+    totals: OnceLock<BTreeMap<u64, u64>>,
     /// How many leases have ended in each way; `None` unless the adapter gives out leases.
     pub(crate) leases: Option<[u64; LEASE_RESULTS.len()]>,
 }
 
 impl Usage {
     /// Reads a table.
-    pub fn of(table: &SlotTable) -> Self {
+    pub fn of(table: &Arc<SlotTable>) -> Self {
         Self {
-            capacity: table.capacity(),
-            totals: table.totals(),
+            table: Arc::clone(table),
+            totals: OnceLock::new(),
             leases: None,
         }
     }
@@ -186,13 +186,20 @@ impl Usage {
     /// The slots of a rule, or the hits that it has reserved; `None` if it holds neither.
     pub(crate) fn of_rule(&self, rules: &RuleTable, rule: RuleIdx) -> Option<u64> {
         let meter = rules.meter(rule).filter(|m| m.holds != Holds::Nothing)?;
-        Some(self.totals.get(&meter.name).unwrap_or(&0) * u64::from(meter.unit))
+        let totals = self.totals.get_or_init(|| self.table.totals());
+        Some(totals.get(&meter.name).unwrap_or(&0) * u64::from(meter.unit))
+    }
+
+    /// The weight of a key's slots in the cluster, or here if its rule is local.
+    pub(crate) fn of_key(&self, key: Key) -> u64 {
+        let [shared, local] = [key.slot_id(), !key.slot_id()].map(|id| self.table.read(id));
+        shared.own + shared.remote + local.own
     }
 
     pub(crate) fn json(&self) -> Value {
         let leases = self
             .leases
             .map(|all| Value::from_iter(LEASE_RESULTS.into_iter().zip(all)));
-        json!({"capacity_keys": self.capacity, "leases": leases})
+        json!({"capacity_keys": self.table.capacity(), "leases": leases})
     }
 }

@@ -56,7 +56,7 @@ pub trait Instance {
         None
     }
 
-    /// Its slots in use, if any rule has needed them. Takes time linear in their number.
+    /// Its slots in use, if any rule has needed them.
     fn slots(&self) -> Option<Usage> {
         None
     }

@@ -159,10 +159,14 @@ impl Catalog {
             .zip(0..)
             .filter(|(bound, _)| bound.rule.mode.counts())
         {
-            let costs = settings.costs.get(&bound.rule.name);
-            costs.map_or(Ok(()), |costs| {
-                costs.check(&bound.rule.name, table.meter(at))
-            })?;
+            let (name, costs) = (&bound.rule.name, settings.costs.get(&bound.rule.name));
+            if costs.is_none() && table.extensions(at).reserve {
+                notices.push(format!(
+                    "rule {name} reserves and charges 1 hit per request; write gabion_limit_rule \
+                     {name} reserve=N cost=$variable"
+                ));
+            }
+            costs.map_or(Ok(()), |costs| costs.check(&bound.rule, table.meter(at)))?;
         }
         let sources = sources::resolve(&table, settings, &mut notices)?;
         let mut catalog = Catalog {

@@ -1,11 +1,24 @@
 //! The `cost=`, `reserve=` and `charge=` options of `gabion_limit_rule`.
 
-use gabion::rule::{Holds, Meter};
+use gabion::rule::{Holds, Meter, Rule};
 
 use crate::error::ConfError;
+use crate::words::variables;
 
 const DIRECTIVE: &str = "gabion_limit_rule";
 pub(crate) const OPTIONS: [&str; 3] = ["cost", "reserve", "charge"];
+
+/// The names, or their starts, of the variables that have no value before the response.
+const OF_RESPONSE: [&str; 8] = [
+    "body_bytes_sent",
+    "bytes_sent",
+    "bytes_received",
+    "request_time",
+    "session_time",
+    "sent_http_",
+    "sent_trailer_",
+    "upstream_",
+];
 
 /// The templates of a rule's costs.
 #[derive(Debug, Default, PartialEq)]
@@ -27,7 +40,7 @@ impl Costs {
             _ => return Ok(false),
         };
         if !value.contains('$') && parse(value.as_bytes()).is_none() {
-            return bad("write a number of hits or a variable");
+            return bad("write a number of hits in digits, or a variable");
         }
         match option.replace(value.to_owned()) {
             Some(_) => bad("it is given already; charge=response is the same as reserve=0"),
@@ -35,15 +48,32 @@ impl Costs {
         }
     }
 
+    /// Without a cost, a request that reserves nothing would never be charged.
+    pub(crate) fn complete(&mut self) {
+        if self.estimate.as_deref() == Some("0") {
+            self.cost.get_or_insert_with(|| "1".to_owned());
+        }
+    }
+
     /// Refuses options that the rule cannot use.
-    pub(crate) fn check(&self, rule: &str, meter: Option<&Meter>) -> Result<(), ConfError> {
+    pub(crate) fn check(&self, rule: &Rule, meter: Option<&Meter>) -> Result<(), ConfError> {
+        let is_late = |template: &Option<String>| {
+            let mut names = template.iter().flat_map(|template| variables(template));
+            names.any(|name| OF_RESPONSE.iter().any(|start| name.starts_with(start)))
+        };
         let why = match meter.map(|meter| meter.holds) {
             Some(Holds::Slot) => "a request takes one slot; remove cost=",
+            _ if is_late(&self.estimate) => {
+                "reserve= is read before the response; move its variable to cost="
+            }
             Some(Holds::Reservation) => return Ok(()),
-            _ if self.estimate.is_none() => return Ok(()),
-            _ => "it is charged after the response, so add reserve: true to the rule in its file",
+            _ if self.estimate.is_some() => "add reserve: true to the rule in its file",
+            _ if is_late(&self.cost) && rule.charge.is_none() => {
+                "its cost is known only after the response; add charge=response, or reserve=N"
+            }
+            _ => return Ok(()),
         };
-        Err(ConfError::new(DIRECTIVE, rule, why))
+        Err(ConfError::new(DIRECTIVE, &rule.name, why))
     }
 }
 

@@ -167,6 +167,11 @@ impl Ownership {
         self.roster.me()
     }
 
+    /// Whether any channel is open.
+    pub fn has_peers(&self) -> bool {
+        self.roster.peers().next().is_some()
+    }
+
     /// Whether this member is in its own view or in a peer's.
     pub fn is_named(&self) -> bool {
         self.roster.is_named()

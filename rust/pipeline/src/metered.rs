@@ -46,8 +46,12 @@ impl Check {
     }
 
     /// Its hits in units, rounded up.
+    #[inline]
     pub(super) fn weight(&self) -> u32 {
-        narrow(self.hits.div_ceil(self.meter.unit.into()))
+        match self.meter.unit {
+            1 => narrow(self.hits),
+            unit => narrow(self.hits.div_ceil(unit.into())),
+        }
     }
 
     pub(super) fn limit_in_units(&self) -> u32 {
@@ -55,6 +59,7 @@ impl Check {
     }
 
     /// A rule that counts alone must not see the slots of peers that share it.
+    #[inline]
     pub(super) fn slot_id(&self, store: &impl Store) -> u64 {
         match store.is_shared(self) {
             true => self.key.slot_id(),
@@ -62,7 +67,7 @@ impl Check {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn want(&self, store: &impl Store, room: u64) -> Want {
         Want {
             id: self.slot_id(store),

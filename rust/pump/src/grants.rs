@@ -229,7 +229,9 @@ impl Grants {
     /// or lease awaits a report. It would return early if this member stopped.
     pub fn has_left(&self) -> bool {
         let leases = self.slots.as_ref().and_then(|slots| slots.leases.as_ref());
-        let awaits = self.ownership.awaits_reports() || leases.is_some_and(|all| !all.is_empty());
+        // Its own port is closed, so a release can only come from a peer.
+        let has_leases = leases.is_some_and(|all| !all.is_empty()) && self.ownership.has_peers();
+        let awaits = self.ownership.awaits_reports() || has_leases;
         !self.is_enabled() || !self.ownership.is_named() && !awaits
     }
 

@@ -78,9 +78,9 @@ impl Extensions {
         let late = "it sets when a request is charged, and this rule does that itself; remove it";
         let (second, why) = match () {
             () if !is_slot && !self.reserve && self.expiry_ns.is_some() => {
-                let hint = "concurrency or reserve: true, without which nothing is held";
-                let setting = "expiry";
-                return Err(RuleError::Missing { setting, hint });
+                let why = "only a rule with concurrency or reserve: true holds anything; remove it";
+                let (first, second) = ("rate", "expiry");
+                return Err(RuleError::Conflict { first, second, why });
             }
             () if !is_slot && !self.reserve => return Ok(()),
             () if rule.pace != Pace::Fast => ("pace", "slots have no shares; use fast or exact"),

@@ -181,11 +181,11 @@ pub fn differences(
         });
         (old != new).then(|| (option.key, print::summary(old), print::summary(new)))
     };
-    OPTIONS
-        .iter()
-        .filter(|_| old != new)
-        .filter_map(changed)
-        .collect()
+    let units = [old, new].map(|(rule, _)| rule.unit());
+    let unit = (units[0] != units[1])
+        .then(|| ("hits per count", units[0].to_string(), units[1].to_string()));
+    let options = OPTIONS.iter().filter(|_| old != new).filter_map(changed);
+    options.chain(unit).collect()
 }
 
 /// A rule whose options are being read.
@@ -279,7 +279,7 @@ pub(crate) fn not_slots(text: &str) -> RuleError {
         setting: "concurrency",
         text: shorten(text),
         why: "it is not a number of requests in flight".to_owned(),
-        hint: "a whole number from 1",
+        hint: "a whole number from 1 to 4294967295",
     }
 }
 

@@ -123,8 +123,9 @@ impl Rate {
         if period_ns == 0 {
             return Err(out_of_range("the period must be longer than 0"));
         }
-        let count = parse_count(count)
-            .ok_or_else(|| malformed("the number is not plain digits with at most one point"))?;
+        let count = parse_count(count).ok_or_else(|| {
+            malformed("the number is not plain digits with at most one point, then k, M, G or T")
+        })?;
         if count.digits == 0 {
             let text = shorten(text);
             return Err(RuleError::ZeroRate { text });

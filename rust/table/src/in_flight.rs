@@ -158,7 +158,7 @@ impl<M: Mem> SlotTable<M> {
     }
 
     /// The two sets of an id, which differ.
-    #[inline]
+    #[inline(always)]
     fn sets_of(&self, id: u64) -> [usize; 2] {
         let below = |bits: u64, end: usize| index(((bits & WEIGHT) * end as u64) >> 32);
         let (first, second) = (below(id, self.sets), below(id >> 32, self.sets - 1));
@@ -168,14 +168,21 @@ impl<M: Mem> SlotTable<M> {
     /// Calls `f` with each row of an id.
     #[inline(always)]
     fn each_row(&self, id: u64, mut f: impl FnMut(Row)) {
-        for set in self.sets_of(id) {
-            for at in self.rows(set).filter(|at| self.mem.load(*at) == id) {
-                // An id changes only after the head has, so a CAS of this head is for this id.
-                let head = self.mem.load_seq(at + HEAD);
-                if head & PENDING == 0 && self.mem.load(at) == id {
-                    f((at, head));
-                }
+        let [first, second] = self.sets_of(id).map(|set| self.rows(set).start);
+        let mut ways = self.mem.match8(first, id) | self.mem.match8(second, id) << WAYS;
+        while ways != 0 {
+            let way = ways.trailing_zeros() as usize;
+            let at = if way < WAYS {
+                first + way
+            } else {
+                second + way - WAYS
+            };
+            // An id changes only after the head has, so a CAS of this head is for this id.
+            let head = self.mem.load_seq(at + HEAD);
+            if head & PENDING == 0 && self.mem.load(at) == id {
+                f((at, head));
             }
+            ways &= ways - 1;
         }
     }
 
@@ -195,6 +202,7 @@ impl<M: Mem> SlotTable<M> {
 
     /// Gives a free row to an id: one of its first set, unless the second is much emptier.
     /// `Ok(None)` if another writer took the row first.
+    #[inline(never)]
     fn claim(&self, id: u64, name: u64, flags: u64) -> Result<Option<Row>, Refusal> {
         let free = |set: usize| {
             let rows = self.rows(set).map(|at| (at, self.mem.load(at + HEAD)));
@@ -248,6 +256,7 @@ impl<M: Mem> SlotTable<M> {
 }
 
 impl<M: Mem> Slots for SlotTable<M> {
+    #[inline(always)]
     fn read(&self, id: u64) -> InUse {
         self.find(id, 0).0
     }
@@ -256,6 +265,11 @@ impl<M: Mem> Slots for SlotTable<M> {
     fn take(&self, want: &Want) -> Result<(Slot, InUse), Refusal> {
         let &Want { id, weight, .. } = want;
         let (members, record) = (self.mem.load(AT_MEMBERS), 0);
+        // A new key needs all of its first set, which is rarely in the cache.
+        let first = self.rows(self.sets_of(id)[0]).start;
+        [HEAD, NAME]
+            .into_iter()
+            .for_each(|line| self.mem.prefetch(first + line));
         let is_over = |own: u64| want.is_enforced && own > want.room;
         for _ in 0..CLAIM_ATTEMPTS_MAX {
             let (before, row) = self.find(id, 0);

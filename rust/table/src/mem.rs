@@ -50,6 +50,15 @@ pub trait Mem: Sync {
         [self.load(i), self.load(i + 1), last]
     }
 
+    /// A bit for each of the words `i..i + 8` that equals `value`, by Acquire loads.
+    #[doc(hidden)]
+    #[inline(always)]
+    fn match8(&self, i: usize, value: u64) -> u32 {
+        (0..8).fold(0, |bits, at| {
+            bits | u32::from(self.load(i + at) == value) << at
+        })
+    }
+
     /// Whether a bug is injected. Always false in production, so the branch is compiled away. The
     /// model checker injects one at a time, and must then find a counter-example.
     #[doc(hidden)]

@@ -131,6 +131,14 @@ impl Mem for RawMem {
         self.words()[i].load(Ordering::Acquire)
     }
     #[inline(always)]
+    fn match8(&self, i: usize, value: u64) -> u32 {
+        // Acquire: as `load`, with one bounds check.
+        let words = self.words()[i..][..8].iter().rev();
+        words.fold(0, |bits, word| {
+            bits * 2 + u32::from(word.load(Ordering::Acquire) == value)
+        })
+    }
+    #[inline(always)]
     fn load_seq(&self, i: usize) -> u64 {
         // SeqCst: in one order with `cas` and `swap`, for writing one word and then reading
         // another.

@@ -79,7 +79,7 @@ pub fn read(text: &str, members: usize) -> Result<Vec<Understood>, Vec<RuleFault
         return Err(vec![error_in_text(message)]);
     }
     let policy = |line: &str| POLICY_KEYS.iter().any(|key| line.starts_with(key));
-    let read = if text.lines().any(policy) {
+    let read: Vec<Built> = if text.lines().any(policy) {
         let policy = parse_limits("rules", text);
         let policy = policy.map_err(|errors| errors.iter().map(of_policy).collect::<Vec<_>>())?;
         let of = |rule: &Rule| -> Vec<Notice> {
@@ -102,6 +102,12 @@ pub fn read(text: &str, members: usize) -> Result<Vec<Understood>, Vec<RuleFault
     } else {
         read_lines(text, members)?
     };
+    let is_metered =
+        |(rule, more, _): &&Built| more.reserve || rule.is_concurrency() || rule.unit() > 1;
+    if let Some((Rule { name, .. }, ..)) = read.iter().find(is_metered) {
+        let why = "concurrency, reserve and limits beyond 32 bits are not simulated here";
+        return Err(vec![error_in_text(format!("{name}: {why}"))]);
+    }
     let understood: Vec<Understood> = read
         .iter()
         .map(|built| to_simulated(built, members))
@@ -448,6 +454,17 @@ mod tests {
             let Understood { info, rule } = &read(text, 3).unwrap()[0];
             assert!(rule.is_exact() && info.pace == "exact", "{info:?}");
             assert!(info.words.contains(" pace=exact"), "{info:?}");
+        }
+    }
+
+    #[test]
+    fn rules_that_count_more_than_hits_are_refused() {
+        for text in [
+            "a concurrency=2",
+            "a rate=9/min reserve=true",
+            "a rate=5T/d",
+        ] {
+            assert!(faults(text)[0].message.contains("not simulated"), "{text}");
         }
     }
 

@@ -9,6 +9,7 @@ pub mod owners;
 pub mod ratio;
 pub mod reload;
 mod side;
+mod slots;
 pub mod versus;
 
 use std::path::PathBuf;
@@ -46,6 +47,9 @@ pub async fn run(options: &ServedOptions, report: &mut Report) {
     }
     if wanted("reload") {
         report.take("reload", reload::measure(options).await);
+    }
+    if wanted("slots") {
+        report.take("slots", slots::measure(options).await);
     }
     if wanted("cluster") {
         report.take("cluster", cluster::measure(options).await);

@@ -1,10 +1,13 @@
 //! The `rules` and `keys` pages: each rule's statistics, and its busiest keys.
 
 use gabion_rule::policy::yaml::nearest;
+use gabion_rule::{Key, Rule};
+use gabion_table::Mem;
 use serde_json::{json, Value};
 
 use super::query::Query;
 use super::{Request, Response};
+use crate::in_flight::Usage;
 use crate::instance::{Instance, Limit};
 use crate::sampling::HALF_LIFE_S;
 use crate::status::{self, Streamed};
@@ -59,6 +62,17 @@ pub(super) fn rules(instance: &impl Instance, request: &Request) -> Result<Respo
     Ok(Response::json(200, &rules))
 }
 
+/// A key's hits after refunds, plus what requests in flight hold.
+fn used(limit: &Limit<'_, impl Mem>, slots: Option<&Usage>, key: Key, now_ns: u64) -> Option<u64> {
+    let ((table, at), unit) = (limit.state.table?, limit.rule.map_or(1, Rule::unit));
+    let charged = table.read(at, key, now_ns).used;
+    let units = charged.saturating_sub(table.refunded(at, key, now_ns));
+    let units = units + slots.map_or(0, |slots| slots.of_key(key));
+    let [rest, refunded] =
+        [key, key.refunds()].map(|key| u64::from(table.remainder(at, key, now_ns)));
+    Some((units * u64::from(unit) + rest).saturating_sub(refunded))
+}
+
 pub(super) fn keys(instance: &impl Instance, request: &Request) -> Result<Response, Response> {
     let query = parse(request)?;
     let count = query.number("top")?.unwrap_or(KEYS_SHOWN);
@@ -70,16 +84,18 @@ pub(super) fn keys(instance: &impl Instance, request: &Request) -> Result<Respon
         return Err(Response::error(404, error));
     };
     let (now_ns, mono_ns) = (instance.now_ns(), gabion_driver::monotonic_ns());
+    let slots = instance.slots();
     let rules = select(instance, &query, true)?.filter_map(|limit| {
         let top = sketches.top(&limit.identity, limit.state.generation, count, mono_ns);
         let keys = top.keys.iter().map(|key| {
+            let wide = limit.rule.filter(|_| key.limit == u32::MAX);
             json!({
                 "key": key.text,
                 "hits": key.hits,
                 "hits_error": key.hits_error,
                 "over_limit": key.over,
-                "used": limit.state.table.map(|(table, at)| table.read(at, key.key, now_ns).used),
-                "limit": key.limit,
+                "used": used(&limit, slots.as_ref(), key.key, now_ns),
+                "limit": wide.map_or(key.limit.into(), Rule::full_limit),
             })
         });
         (named || top.held > 0).then(|| {

@@ -115,6 +115,7 @@ impl<'a> Target<'a> {
 }
 
 const ABSENT: &str = "nothing was counted here";
+const HELD: &str = "held by requests in flight";
 
 async fn reset(
     admin: &impl Admin,
@@ -131,7 +132,12 @@ async fn reset(
             limiter,
             "one key of a limiter was reset"
         );
+        let holds = counters.iter().any(|counter| counter["result"] == HELD);
         let message = match counters.iter().all(|counter| counter["result"] == ABSENT) {
+            _ if holds => format!(
+                "its hits were reset {scope}, but requests in flight keep their slots and \
+                 reservations; reset the whole limiter to free those"
+            ),
             true => format!("check the value: no count was found. The reset applies {scope}"),
             false => format!("the key was reset {scope}"),
         };
@@ -164,7 +170,8 @@ async fn reset_key(
         else {
             continue;
         };
-        let is_counted = |key| table.read(at, key, admin.now_ns()).used > 0;
+        let is_held = |key| admin.slots().is_some_and(|slots| slots.of_key(key) > 0);
+        let is_counted = |key| table.read(at, key, admin.now_ns()).used > 0 || is_held(key);
         let rule = (limit.index, limit.state.generation);
         // Logs join a key's entries with commas.
         let joined = match (&target.entries[..], limit.rule) {
@@ -196,6 +203,7 @@ async fn reset_key(
             table.forget(at, key)
         };
         let result = match outcome {
+            Forget::Forgotten | Forget::Absent if is_held(key) => HELD,
             Forget::Forgotten => "forgotten",
             Forget::Absent => ABSENT,
             Forget::Busy => "too busy at this moment, nothing changed; try again",

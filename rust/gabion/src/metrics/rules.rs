@@ -179,7 +179,7 @@ pub(super) fn write_slots(all: &[Series], slots: &Usage, page: &mut Page<'_, '_>
     let help = "Slots, or reserved hits, that this member's requests hold";
     page.gauges("gabion_rule_in_flight", help, rules)?;
     let help = "Maximum keys with slots in use, here and at peers";
-    page.gauge("gabion_slots_capacity_keys", help, slots.capacity)?;
+    page.gauge("gabion_slots_capacity_keys", help, slots.table.capacity())?;
     let Some(ended) = slots.leases else {
         return Ok(());
     };

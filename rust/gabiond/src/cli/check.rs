@@ -86,10 +86,7 @@ impl Check {
                 rule.name
             ))
         });
-        let line = |(rule, at)| match config.rules.extensions(at).exact {
-            true => format!("{rule} pace=exact"),
-            false => format!("{rule}"),
-        };
+        let line = |(rule, at)| config.rules.extensions(at).describe(rule);
         let rule_lines = rules.iter().zip(0..=RuleIdx::MAX).map(line);
         let noun = if rules.len() == 1 { "rule" } else { "rules" };
         let last = format!("{}: ok, {} {noun}", checked.display(), rules.len());

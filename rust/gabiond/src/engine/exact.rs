@@ -52,6 +52,14 @@ impl Engine {
     ) -> bool {
         let names = &|check: &Check| call.policy.exact_name(check.rule);
         batch.takes_slots = call.policy.rules().any_holds() && !matches!(pass, Pass::Local);
+        // With an estimate of 0 it is still a request, and not only a reading.
+        if batch.reservations().next().is_some() {
+            let slots = batch
+                .checks
+                .iter_mut()
+                .filter(|c| c.holds() && !c.reserves());
+            slots.for_each(|check| check.hits = 1);
+        }
         match pass {
             Pass::Local => batch.apply(names, &[]),
             Pass::Second(permit, _) => batch.apply(names, permit.rulings()),

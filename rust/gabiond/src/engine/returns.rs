@@ -85,12 +85,17 @@ impl Engine {
         for descriptor in request.descriptors.iter().take(DESCRIPTORS_MAX as usize) {
             if let Some(id) = released_by(descriptor) {
                 let cost = costs.entry(LeaseId::parse(id)).or_default();
-                *cost = descriptor.hits_addend.max(*cost);
+                let own = descriptor
+                    .hits_addend
+                    .filter(|_| !descriptor.is_negative_hits);
+                *cost = own.max(*cost);
             }
         }
+        // Envoy's calls have a `hits_addend` of 1 by default.
+        let of_call = Some(request.hits_addend.into()).filter(|hits| *hits > 1);
         let ends = costs
             .into_iter()
-            .map(|(id, cost)| self.core.end_lease(id, cost));
+            .map(|(id, cost)| self.core.end_lease(id, cost.or(of_call)));
         let unknown = join_all(ends)
             .await
             .into_iter()

@@ -11,6 +11,8 @@ exact_timeout_max: 2m
 limits:
 - {name: one, domain: d, concurrency: 1, descriptors: [{key: one}]}
 - {name: two, domain: d, concurrency: 2, pace: exact, descriptors: [{key: two}]}
+- {name: few, domain: d, concurrency: 1, descriptors: [{key: both}]}
+- {name: late, domain: d, rate: 100r/mo, reserve: true, descriptors: [{key: both}]}
 - {name: brief, domain: d, concurrency: 1, expiry: 200ms, descriptors: [{key: brief}]}
 - {name: guess, domain: d, rate: 100r/mo, reserve: true, expiry: 200ms, descriptors: [{key: guess}]}
 - {name: tokens, domain: d, rate: 10000r/mo, reserve: true, pace: exact,
@@ -76,6 +78,24 @@ fn a_release_that_is_unknown_or_repeated_frees_nothing() {
     assert_eq!(
         member.metric("gabion_rule_in_flight domain=d,rule=one"),
         0.0
+    );
+}
+
+#[test]
+fn a_request_that_reserves_0_takes_its_slot_and_shows_on_the_admin_pages() {
+    let member = Member::start(&format!("{RULES}observe: {{sample: 1}}\n"));
+    let id = slot(&member.hit("d both=a*0")).unwrap();
+    assert_eq!(member.code("d both=a*0"), OVER);
+    assert_eq!(
+        member.json("GET /keys?rule=few", 200)["rules"][0]["keys"][0]["used"],
+        1
+    );
+    let reset = member.post("/reset?limiter=few&entry=both%3Da").to_string();
+    reset.assert_contains("requests in flight keep their slots");
+    member.hit(&format!("d*30 gabion_slot={id}"));
+    assert_eq!(
+        member.json("GET /keys?rule=late", 200)["rules"][0]["keys"][0]["used"],
+        30
     );
 }
 

@@ -1,18 +1,44 @@
 //! Decides as nginx's `limit_conn` does.
 
-use gabion::pipeline::{Check, Cost, Finding, Rules};
-use gabion::rule::{Applies, Counted, Mode, RuleIdx};
+use std::cell::RefCell;
+
+use gabion::pipeline::{Check, Cost, Finding};
+use gabion::rule::{Applies, Counted, Key, Mode, RuleIdx, ValueHasher};
 use gabion::stats::{Counter, Said};
 
 use super::{Evaluator, Host, Scratch, Stage, Variable};
 use crate::answer::{Answer, Status};
+use crate::catalog::Catalog;
+use crate::stock::Limit;
 
 /// One `gabion_limit_conn`.
 pub(crate) struct Cap {
     pub(crate) zone: String,
     /// The index of its rule in the catalog.
     pub(crate) rule: RuleIdx,
-    pub(crate) connections: u64,
+    /// Complete but for its key.
+    check: Check,
+    hasher: RefCell<ValueHasher>,
+}
+
+impl Cap {
+    pub(crate) fn new(limit: &Limit, catalog: &Catalog, rule: RuleIdx) -> Option<Cap> {
+        let applies = Applies {
+            rule,
+            key: Key::new(0, 0),
+            limit: None,
+            counted: Counted::Now,
+        };
+        let (bound, table) = (&catalog.rules[usize::from(rule)], &catalog.table);
+        let location = (bound.zone.try_into().ok()?, bound.index);
+        let check = Check::new(applies, location, Mode::Enforce, Cost::ONE);
+        Some(Cap {
+            zone: limit.zone.clone(),
+            rule,
+            check: check.metered(*table.meter(rule)?, limit.size),
+            hasher: table.value_hasher(rule)?.into(),
+        })
+    }
 }
 
 impl<H: Host> Evaluator<'_, H> {
@@ -31,7 +57,7 @@ impl<H: Host> Evaluator<'_, H> {
             match self.host.value(Variable::Binding(cap.rule, 0)) {
                 Some([]) if is_first => self.count_outcome(cap.rule, Counter::Absent),
                 Some([]) => {}
-                Some(value) => batch.checks.extend(self.connection_check(cap, value)),
+                Some(value) => batch.checks.push(self.connection_check(cap, value)),
                 None => self.count_outcome(cap.rule, Counter::Unreadable),
             }
         }
@@ -86,15 +112,12 @@ impl<H: Host> Evaluator<'_, H> {
     }
 
     #[inline(always)]
-    fn connection_check(&self, cap: &Cap, value: &[u8]) -> Option<Check> {
-        let (rule, table) = (cap.rule, self.table());
-        let applies = Applies {
-            rule,
-            key: table.key(self.hasher, rule, &[(b"key", value)], self.generation(rule))?,
-            limit: None,
-            counted: Counted::Now,
-        };
-        let check = Check::new(applies, self.locate(rule), Mode::Enforce, Cost::ONE);
-        Some(check.metered(*table.meter(rule)?, cap.connections))
+    fn connection_check(&self, cap: &Cap, value: &[u8]) -> Check {
+        let mut check = cap.check;
+        let generation = self
+            .zone(check.zone)
+            .map_or(0, |zone| zone.era(check.index.into()));
+        check.key = cap.hasher.borrow_mut().key(self.hasher, value, generation);
+        check
     }
 }

@@ -101,7 +101,12 @@ fn select(loc: &LocConf, (draft, plan): (&Draft, &Plan)) -> Result<[Limits; 2], 
     if let Some(Names::Rules(names)) = &loc.level.names {
         for name in names {
             let at = find("gabion_limit", name)?;
-            let phase = phase(name).max(phase(&catalog.rules[usize::from(at)].rule.domain));
+            let domain = &catalog.rules[usize::from(at)].rule.domain;
+            if domain == Family::Conn.name() && catalog.table.holds(at) {
+                let why = "it is a zone of connections; write gabion_limit_conn ZONE NUMBER";
+                return Err(ConfError::new("gabion_limit", name, why));
+            }
+            let phase = phase(name).max(phase(domain));
             phases[phase].rules.push(at);
         }
     }
@@ -136,16 +141,7 @@ fn select(loc: &LocConf, (draft, plan): (&Draft, &Plan)) -> Result<[Limits; 2], 
         .unwrap_or(0)]
     .caps;
     for limit in &loc.limit_conn.limits {
-        let (zone, connections, rule) = (
-            limit.zone.clone(),
-            limit.size,
-            rule_of(Family::Conn, limit)?,
-        );
-        caps.push(Cap {
-            zone,
-            rule,
-            connections,
-        });
+        caps.extend(Cap::new(limit, catalog, rule_of(Family::Conn, limit)?));
     }
     Ok(phases)
 }

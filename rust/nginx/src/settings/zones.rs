@@ -74,6 +74,7 @@ impl Settings {
             let why = format!("more than {RULES_MAX} rules");
             return Err(ConfError::new("gabion_limit_rule", &words.spec.name, why));
         }
+        costs.complete();
         if costs != Costs::default() {
             self.costs.insert(words.spec.name.clone(), costs);
         }

@@ -101,10 +101,9 @@ fn five_terabytes_a_day_hold() {
 #[test]
 fn costs_that_cannot_work_are_refused() {
     for (options, part) in [
-        (
-            "rate=1r/s cost=many",
-            "write a number of hits or a variable",
-        ),
+        ("rate=1r/s cost=many", "write a number of hits in digits"),
+        ("rate=1r/s cost=$body_bytes_sent", "add charge=response"),
+        ("rate=1r/s reserve=$upstream_http_cost", "move its variable"),
         ("rate=1r/s cost=1 cost=2", "given already"),
         ("rate=1r/s charge=later", "write charge=response"),
         ("rate=1r/s cots=$a", "did you mean cost=?"),

@@ -275,6 +275,10 @@ fn what_nginx_refuses_is_refused() {
         assert!(!check(&text.replace('@', "")).0, "{text}");
         refused(&text.replace('@', "gabion_"), part);
     }
+    refused(
+        &format!("{zone} @limit a; server {{ listen 127.0.0.1:PORT; }}").replace('@', "gabion_"),
+        "write gabion_limit_conn ZONE NUMBER",
+    );
     let forgotten = format!("{zone} @limit_conn a 1; limit_conn_status 429;");
     check(&forgotten.replace('@', "gabion_"))
         .1

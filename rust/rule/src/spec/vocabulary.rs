@@ -240,6 +240,13 @@ fn in_tier(value: &[u8], error: &RuleError) -> RuleError {
         setting: "tiers",
         text: text(value),
         why: error.to_string(),
-        hint: "a rate that gives at least one hit in the rule's window",
+        hint: match error {
+            RuleError::OutOfRange { .. }
+            | RuleError::Malformed {
+                setting: "concurrency",
+                ..
+            } => "another limit",
+            _ => "a rate that gives at least one hit in the rule's window",
+        },
     }
 }
