@@ -2,11 +2,14 @@
 //!
 //! It is independent of the rules, so it outlives reloads. A *row* has the id of a key, the name of
 //! its rule, and a head with flags, a generation and a weight. The weight is either this member's
-//! or the sum of its peers'. An id can have several rows, in two sets of eight, and they are added
-//! up. A row without weight keeps its id until another id takes it.
+//! or the sum of its peers'. An id can have several rows, in three sets of eight, and they are
+//! added up. A row without weight keeps its id until another id takes it.
+//!
+//! An id's first set is one of a few *front* sets, which stay in the cache. Its two *back* sets are
+//! used when that is full, and are read only while some back set may be in use.
 //!
 //! ```text
-//! header    8 words: the number of members, and whether any set is urgent
+//! header    8 words: the number of members, whether any set is urgent, whether the back is used
 //! occupied  a bit per set that may have rows in use
 //! urgent    a bit per set with a change that peers need at once
 //! sets      8 ids, 8 heads, 8 names
@@ -23,6 +26,13 @@ use crate::RawMem;
 
 const AT_MEMBERS: usize = 0;
 const AT_ANY_URGENT: usize = 1;
+/// 0 while no back set is in use. Writers set it to [`BACK_USED`].
+const AT_BACK: usize = 2;
+const BACK_USED: u64 = 1;
+/// The driver is checking whether the back is empty.
+const BACK_CHECKED: u64 = 2;
+/// A whole number of bitmap words.
+const FRONT_SETS: usize = 128;
 const HEADER_WORDS: usize = 8;
 const WAYS: usize = 8;
 /// The distances from a row's id to its head and to its name.
@@ -130,7 +140,7 @@ impl<M: Mem> SlotTable<M> {
         let words = mem.len().checked_sub(HEADER_WORDS)?;
         let bitmap_words = (words / SET_WORDS).div_ceil(64).next_multiple_of(WAYS);
         let sets = words.checked_sub(2 * bitmap_words)? / SET_WORDS;
-        (sets >= 2).then_some(SlotTable {
+        (sets >= FRONT_SETS + 2).then_some(SlotTable {
             mem,
             sets,
             bitmap_words,
@@ -157,26 +167,33 @@ impl<M: Mem> SlotTable<M> {
         first..first + WAYS
     }
 
-    /// The two sets of an id, which differ.
+    /// The position of the first row of an id's front set.
     #[inline(always)]
-    fn sets_of(&self, id: u64) -> [usize; 2] {
+    fn front(&self, id: u64) -> usize {
+        self.rows(index(id % FRONT_SETS as u64)).start
+    }
+
+    /// The same for its two back sets, which differ.
+    #[inline]
+    fn back(&self, id: u64) -> [usize; 2] {
         let below = |bits: u64, end: usize| index(((bits & WEIGHT) * end as u64) >> 32);
-        let (first, second) = (below(id, self.sets), below(id >> 32, self.sets - 1));
-        [first, second + usize::from(second >= first)]
+        let sets = self.sets - FRONT_SETS;
+        let (first, second) = (below(id, sets), below(id >> 32, sets - 1));
+        [first, second + usize::from(second >= first)].map(|set| self.rows(FRONT_SETS + set).start)
     }
 
     /// Calls `f` with each row of an id.
     #[inline(always)]
     fn each_row(&self, id: u64, mut f: impl FnMut(Row)) {
-        let [first, second] = self.sets_of(id).map(|set| self.rows(set).start);
-        let mut ways = self.mem.match8(first, id) | self.mem.match8(second, id) << WAYS;
+        let mut sets = [self.front(id), 0, 0];
+        let mut ways = self.mem.match8(sets[0], id);
+        if self.mem.load_seq(AT_BACK) != 0 {
+            [sets[1], sets[2]] = self.back(id);
+            ways |= (self.mem.match8(sets[1], id) | self.mem.match8(sets[2], id) << WAYS) << WAYS;
+        }
         while ways != 0 {
             let way = ways.trailing_zeros() as usize;
-            let at = if way < WAYS {
-                first + way
-            } else {
-                second + way - WAYS
-            };
+            let at = sets[way / WAYS] + way % WAYS;
             // An id changes only after the head has, so a CAS of this head is for this id.
             let head = self.mem.load_seq(at + HEAD);
             if head & PENDING == 0 && self.mem.load(at) == id {
@@ -200,20 +217,20 @@ impl<M: Mem> SlotTable<M> {
         (in_use, first)
     }
 
-    /// Gives a free row to an id: one of its first set, unless the second is much emptier.
+    /// Gives a free row to an id: one of its front set, or else of the emptier back set.
     /// `Ok(None)` if another writer took the row first.
     #[inline(never)]
     fn claim(&self, id: u64, name: u64, flags: u64) -> Result<Option<Row>, Refusal> {
-        let free = |set: usize| {
-            let rows = self.rows(set).map(|at| (at, self.mem.load(at + HEAD)));
-            let rows = rows.filter(|(_, head)| is_free(*head));
-            rows.fold((0, None), |(n, first), row| (n + 1, first.or(Some(row))))
+        let free = |first: usize| {
+            let rows = (first..first + WAYS).map(|at| (at, self.mem.load(at + HEAD)));
+            rows.filter(|(_, head)| is_free(*head))
         };
-        let [first, second] = self.sets_of(id);
-        let (_, row) = match free(first) {
-            found if found.0 > WAYS / 2 => found,
-            found => std::cmp::max_by_key(free(second), found, |found| found.0),
+        let back = || {
+            self.back(id)
+                .into_iter()
+                .max_by_key(|set| free(*set).count())
         };
+        let row = free(self.front(id)).next().or_else(|| free(back()?).next());
         let (at, old) = row.ok_or(Refusal::Full)?;
         let head = (old & GENERATION).wrapping_add(1 << 32) & GENERATION | flags;
         if self.mem.cas(at + HEAD, old, head | PENDING).is_err() {
@@ -246,6 +263,11 @@ impl<M: Mem> SlotTable<M> {
         let is_done = self.mem.cas(at + HEAD, old, new | CHANGED).is_ok();
         if is_done && !is_free(new) {
             self.mark(self.occupied(), at);
+            // After the mark, so that the driver sees one or the other. Until this, the row can be
+            // missed, so `take` reads all rows again.
+            if at >= self.rows(FRONT_SETS).start && self.mem.load_seq(AT_BACK) != BACK_USED {
+                self.mem.swap(AT_BACK, BACK_USED);
+            }
             if new & NEAR != 0 {
                 self.mark(self.urgent(), at);
                 self.raise(AT_ANY_URGENT, 1);
@@ -265,11 +287,6 @@ impl<M: Mem> Slots for SlotTable<M> {
     fn take(&self, want: &Want) -> Result<(Slot, InUse), Refusal> {
         let &Want { id, weight, .. } = want;
         let (members, record) = (self.mem.load(AT_MEMBERS), 0);
-        // A new key needs all of its first set, which is rarely in the cache.
-        let first = self.rows(self.sets_of(id)[0]).start;
-        [HEAD, NAME]
-            .into_iter()
-            .for_each(|line| self.mem.prefetch(first + line));
         let is_over = |own: u64| want.is_enforced && own > want.room;
         for _ in 0..CLAIM_ATTEMPTS_MAX {
             let (before, row) = self.find(id, 0);

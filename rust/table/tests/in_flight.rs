@@ -11,7 +11,7 @@ use gabion_table::in_flight::{InUse, Refusal, Slot, SlotTable, Slots as _, Want}
 use gabion_table::RawMem;
 
 fn table() -> SlotTable {
-    SlotTable::open(RawMem::private(64 << 10).unwrap()).unwrap()
+    SlotTable::open(RawMem::private(256 << 10).unwrap()).unwrap()
 }
 
 fn want(key: u64, weight: u32, room: u64) -> Want {
@@ -31,7 +31,7 @@ fn weights_equal_those_of_a_map() {
     let (table, mut random) = (table(), Random(1));
     let (mut model, mut held) = (BTreeMap::<u64, InUse>::new(), Vec::<(u64, Slot)>::new());
     for _ in 0..100_000 {
-        let key = random.below(600);
+        let key = random.below(1_500);
         match random.below(5) {
             0 | 1 if !held.is_empty() => {
                 let (key, slot) =
@@ -39,6 +39,7 @@ fn weights_equal_those_of_a_map() {
                 table.release(slot);
                 model.get_mut(&key).unwrap().own -= u64::from(slot.weight);
             }
+            2 if key == 0 => _ = table.round(),
             2 => {
                 let weight = random.below(3);
                 assert!(table.set_remote(mix(key), weight));
@@ -70,22 +71,45 @@ fn weights_equal_those_of_a_map() {
 }
 
 #[test]
-fn four_fifths_of_the_rows_can_be_used_and_a_full_table_evicts_nothing() {
+fn three_quarters_of_the_rows_can_be_used_and_a_full_table_evicts_nothing() {
     let table = table();
     let taken = Vec::from_iter((0..).map_while(|key| table.take(&want(key, 1, 1)).ok()));
     assert!(
-        taken.len() as u64 * 10 >= table.capacity() * 8,
+        taken.len() as u64 * 4 >= table.capacity() * 3,
         "{}",
         taken.len()
     );
-    (10_000..20_000).for_each(|key| _ = table.take(&want(key, 1, 1)));
-    assert_eq!(table.take(&want(20_000, 1, 1)), Err(Refusal::Full));
+    (20_000..90_000).for_each(|key| _ = table.take(&want(key, 1, 1)));
+    assert_eq!(table.take(&want(90_000, 1, 1)), Err(Refusal::Full));
     assert!(taken.iter().all(|(slot, _)| table.read(slot.id).own == 1));
+}
+
+#[test]
+fn a_slot_in_the_back_counts_through_rounds_and_after_the_back_was_empty() {
+    let table = table();
+    let in_one_set = |n: u64| Want {
+        id: mix(n) << 7,
+        ..want(0, 1, 1)
+    };
+    for _ in 0..3 {
+        let slots = Vec::from_iter((0..20).map(|n| table.take(&in_one_set(n)).unwrap().0));
+        for (n, slot) in (0..).zip(slots) {
+            table.round();
+            assert!(table.take(&in_one_set(n)).is_err());
+            table.release(slot);
+        }
+        assert!(table.round().is_empty() && table.totals().is_empty());
+    }
 }
 
 #[test]
 fn threads_never_exceed_a_limit_and_leave_nothing() {
     let (table, running) = (&table(), &[(); 3].map(|()| AtomicU64::new(0)));
+    // With few free rows in the front, the keys keep moving between it and the back.
+    let others = (1 << 40..(1 << 40) + 20_000).filter_map(|key| table.take(&want(key, 1, 1)).ok());
+    let others = Vec::from_iter(others.map(|(slot, _)| slot));
+    let (kept, rest) = others.split_at(900);
+    rest.iter().for_each(|slot| table.release(*slot));
     std::thread::scope(|scope| {
         for seed in 0..6 {
             scope.spawn(move || {
@@ -115,5 +139,6 @@ fn threads_never_exceed_a_limit_and_leave_nothing() {
             })
         });
     });
+    kept.iter().for_each(|slot| table.release(*slot));
     assert_eq!(table.totals().values().sum::<u64>(), 0);
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::{
-    is_free, Row, SlotTable, AT_ANY_URGENT, AT_MEMBERS, CHANGED, HEAD, NAME, NEAR, PENDING,
-    PRIVATE, PUBLISHED, REMOTE, SEEN, WEIGHT,
+    is_free, Row, SlotTable, AT_ANY_URGENT, AT_BACK, AT_MEMBERS, BACK_CHECKED, BACK_USED, CHANGED,
+    FRONT_SETS, HEAD, NAME, NEAR, PENDING, PRIVATE, PUBLISHED, REMOTE, SEEN, WEIGHT,
 };
 use crate::limits::CLAIM_ATTEMPTS_MAX;
 use crate::mem::Mem;
@@ -64,6 +64,13 @@ impl<M: Mem> SlotTable<M> {
             }
         });
         self.forget_empty_sets();
+        if self.mem.cas(AT_BACK, BACK_USED, BACK_CHECKED).is_ok() {
+            let mut back = self.occupied().skip(FRONT_SETS / 64);
+            let is_used = back.any(|at| self.mem.load_seq(at) != 0);
+            let _ = self
+                .mem
+                .cas(AT_BACK, BACK_CHECKED, BACK_USED * u64::from(is_used));
+        }
         ids
     }
 
