@@ -30,6 +30,7 @@ const NO_RULES: &str = "there are no rules, so every request is admitted. An ngi
 pub(super) fn end_block(cf: &mut Conf<'_>) -> Result<(), ConfError> {
     let mut draft = std::mem::take(cf.draft());
     let result = draft.end_block(cf);
+    draft.end = Some(cf.place());
     *cf.draft() = draft;
     result
 }
@@ -41,7 +42,14 @@ pub(super) fn finish(cf: &mut Conf<'_>) -> Result<(), ConfError> {
         return Ok(());
     };
     let previous = shm::active(cf);
-    let retention = draft.finish_catalog(cf, &mut plan.catalog, previous)?;
+    let retention = draft.finish_catalog(cf, &mut plan.catalog, previous);
+    // nginx has closed the files, so it no longer adds a place.
+    let retention = retention.map_err(|mut error| {
+        error
+            .why
+            .extend(draft.end.iter().map(|end| format!(" in {end}")));
+        error
+    })?;
     let shortcuts = Shortcuts::default();
     for level in &draft.levels {
         // SAFETY: the level is in the configuration's pool, and nginx has finished merging.

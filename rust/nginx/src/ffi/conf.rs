@@ -102,6 +102,8 @@ pub(super) struct Draft {
     pub(super) stock: [stock::Zones; 2],
     /// The rules as of the end of the latest block.
     pub(super) plan: Option<Plan>,
+    /// Where that block ends.
+    pub(super) end: Option<Place>,
     /// Whether a directive was read since then.
     pub(super) has_changed: bool,
     /// The names of the rules that `stream` declares.
@@ -123,6 +125,7 @@ impl Default for Draft {
             settings: Settings::default(),
             stock: Family::ALL.map(stock::Zones::new),
             plan: None,
+            end: None,
             has_changed: false,
             stream_rules: BTreeSet::new(),
             texts: Default::default(),

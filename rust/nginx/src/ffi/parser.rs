@@ -99,18 +99,25 @@ impl<'c> Conf<'c> {
 
     /// The words of the current directive, and its file and line.
     pub(super) fn directive(&self) -> Result<(Vec<String>, Place), ConfError> {
-        let raw = self.raw();
-        // SAFETY: `args` is an array of strings; `conf_file` is null or the file being read.
-        let (args, file) = unsafe { ((*raw.args).as_slice::<ngx_str_t>(), raw.conf_file.as_ref()) };
+        // SAFETY: `args` is an array of strings.
+        let args = unsafe { (*self.raw().args).as_slice::<ngx_str_t>() };
         let word = |arg: &ngx_str_t| {
             let invalid = |_| ConfError::new(&text(&args[0]), text(arg), "it is not valid UTF-8");
             arg.to_str().map(str::to_owned).map_err(invalid)
         };
-        let place = match file {
+        Ok((
+            args.iter().map(word).collect::<Result<_, _>>()?,
+            self.place(),
+        ))
+    }
+
+    /// The current file and line.
+    pub(super) fn place(&self) -> Place {
+        // SAFETY: `conf_file` is null or the file being read.
+        match unsafe { self.raw().conf_file.as_ref() } {
             Some(at) => Place::new(text(&at.file.name), u32::try_from(at.line).unwrap_or(0), 0),
             None => Place::new("command line", 0, 0),
-        };
-        Ok((args.iter().map(word).collect::<Result<_, _>>()?, place))
+        }
     }
 
     /// Resolves a path against the directory of the main configuration file.
