@@ -1,14 +1,16 @@
 //! `pace: exact` through the public API, on real members. No window ends during a test.
 #![allow(clippy::unwrap_used)] // a test fails by panicking
 
+mod common;
+
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
 use axum::routing::get;
 use axum::Router;
-use gabion::{Cluster, Limiter, RateLimitLayer};
-use gabion_testkit::wait::{until, wait_for, PATIENCE};
+use gabion::{Limiter, RateLimitLayer};
+use gabion_testkit::wait::{wait_for, PATIENCE};
 use tokio::task::JoinSet;
 use tower_service::Service;
 
@@ -23,16 +25,7 @@ const POLICY: &str = "limits:
 
 /// Members that wait for owners however busy the machine is.
 fn cluster(members: usize) -> Vec<Limiter> {
-    let mut all = Vec::<Limiter>::new();
-    for _ in 0..members {
-        let mut cluster = Cluster::new("127.0.0.1:0".parse().unwrap());
-        for peer in &all {
-            let address = until("an address", || peer.gossip_addr()).to_string();
-            cluster.peers.listed.push(address.parse().unwrap());
-        }
-        let builder = Limiter::builder(POLICY).exact_timeout(PATIENCE, PATIENCE);
-        all.push(builder.cluster(cluster).build().unwrap());
-    }
+    let all = common::start_members(POLICY, members, PATIENCE);
     await_owners(&all, members);
     all
 }

@@ -1,13 +1,15 @@
 //! `concurrency`, `reserve` and large budgets through the public API. No window ends during a test.
 #![allow(clippy::unwrap_used)] // a test fails by panicking
 
+mod common;
+
 use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use axum::http::{Request, Response};
-use gabion::{Cluster, Families, Guard, Limiter, RateLimitLayer, ResponseBody};
-use gabion_testkit::wait::{avoid_midnight, until, wait_for, PATIENCE};
+use gabion::{Families, Guard, Limiter, RateLimitLayer, ResponseBody};
+use gabion_testkit::wait::{avoid_midnight, wait_for, PATIENCE};
 use gabion_testkit::AssertText as _;
 use http_body_util::{BodyExt as _, Empty, Full};
 use tokio::task::JoinSet;
@@ -33,16 +35,7 @@ fn alone() -> Limiter {
 /// A denial takes `least`, and nothing is decided for want of an answer.
 fn cluster(members: usize, least: Duration) -> Vec<Limiter> {
     avoid_midnight(120);
-    let mut all = Vec::<Limiter>::new();
-    for _ in 0..members {
-        let mut cluster = Cluster::new("127.0.0.1:0".parse().unwrap());
-        for peer in &all {
-            let address = until("an address", || peer.gossip_addr()).to_string();
-            cluster.peers.listed.push(address.parse().unwrap());
-        }
-        let builder = Limiter::builder(POLICY).exact_timeout(least, PATIENCE);
-        all.push(builder.cluster(cluster).build().unwrap());
-    }
+    let all = common::start_members(POLICY, members, least);
     let is_exact = |member: &Limiter| {
         let metrics = member.metrics();
         metrics.contains(&format!("gabion_exact_owners {members}\n"))
