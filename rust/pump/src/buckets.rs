@@ -14,6 +14,7 @@ use gabion_table::{DirtyRow, SubSpec};
 use crate::bases::Bases;
 use crate::counters::{Counters, LOCAL};
 use crate::limits::Tunables;
+use crate::rates::Rates;
 use crate::replay::{cancel, order, rate_code, Entry, Replay, Replayed};
 
 /// After this many slots, which is at least a second, a slot's hits are assumed to have replicated.
@@ -22,12 +23,6 @@ const SETTLED_SLOTS: u32 = 5;
 const RENEW_SLOTS: u32 = 11;
 /// ... if it would last until the slot is this old, shortly before it expires.
 const OUTLIVE_SLOTS: u32 = Slot::LIVE - 2;
-
-/// A hit of this key marks when the rate of its slot was replaced by a higher one. spec: bkt-10
-const RATE_RAISED: Key = Key {
-    a: 0,
-    b: 0x7261_6973_6564,
-};
 
 #[derive(Clone, Copy, Debug)]
 struct Bucket {
@@ -53,8 +48,7 @@ pub(crate) struct Buckets {
     /// Keys to replay again at a cluster time. Keys that do not fit are left to the scrub.
     timers: BTreeSet<(u64, RuleIdx, Key)>,
     timers_max: usize,
-    /// Monotonic time of the first turn under these rules.
-    started_ns: u64,
+    rates: Rates,
     /// The records of the key being replayed. The buffer is reused between keys.
     history: Vec<Entry>,
     /// The rules, of any algorithm, that have refunds.
@@ -85,12 +79,12 @@ impl Buckets {
             timers_max: tunables.early_max,
             history: Vec::new(),
             refunded: BTreeSet::new(),
-            started_ns: 0,
+            rates: Rates::default(),
         }
     }
 
     pub(crate) fn start(&mut self, now: Now) {
-        self.started_ns = now.mono_ns;
+        self.rates.start(now);
     }
 
     pub(crate) fn forget_bases(&mut self, tunables: &Tunables) {
@@ -195,6 +189,9 @@ impl Buckets {
     ) -> Option<u64> {
         let (Bucket { plan, series, .. }, now_ns) = (*self.rules.get(&rule)?, m.now.cluster_ns);
         self.gather(m.node, rule, key, series.at(now_ns), now_ns);
+        if self.rates.was_faster(rule) {
+            return None;
+        }
         let ours = self
             .history
             .iter()
@@ -232,11 +229,12 @@ impl Buckets {
         key: Key,
         own_row: bool,
     ) {
-        let Some(&Bucket { plan, series, long }) =
-            self.rules.get(&rule).filter(|_| key != RATE_RAISED)
-        else {
+        let Some(&Bucket { plan, series, long }) = self.rules.get(&rule) else {
             return;
         };
+        if self.rates.is_marker(key) {
+            return;
+        }
         let now_ns = m.now.cluster_ns;
         let replay = Replay {
             plan: &plan,
@@ -244,10 +242,11 @@ impl Buckets {
         };
         let has_refunds = self.gather(m.node, rule, key, series.at(now_ns), now_ns);
         let own_row = own_row && !has_refunds;
+        self.rates.credit(m, rule, series, &mut self.history);
         let ours = |(slot, _): &Entry| (slot.width_ns, slot.rate) == (series.width_ns, series.rate);
         let mut debt = 0;
         if !self.history.iter().all(ours) {
-            let raised_ns = self.rate_raised_ns(m, rule, series);
+            let raised_ns = self.rates.raised_ns(m, rule, series, &self.history);
             debt = replay.mixed_debt_ticks(&self.history, raised_ns);
             self.history.retain(ours);
         }
@@ -283,39 +282,6 @@ impl Buckets {
         let used = debt.div_ceil(1 << plan.tick_shift());
         m.node.reconsider(rule, key, series.at(now_ns), used);
         self.keep_debt(m, (rule, key), &replay, replayed);
-    }
-
-    /// When the slower rates in the gathered history ended. The first member to see them dates that
-    /// at its own start, and leaves a marker for those that start later. spec: bkt-10
-    fn rate_raised_ns<T: ?Sized>(&self, m: &mut Member<'_, T>, rule: RuleIdx, series: Slot) -> u64 {
-        let slower = || {
-            self.history
-                .iter()
-                .map(|entry| entry.0)
-                .filter(|slot| slot.rate < series.rate)
-        };
-        let Some(widest) = slower().max_by_key(|slot| slot.width_ns) else {
-            return 0;
-        };
-        let uptime_ns = m.now.mono_ns.saturating_sub(self.started_ns);
-        let first_ns = m.now.cluster_ns.saturating_sub(uptime_ns);
-        let mut marked_ns = u64::MAX;
-        m.node.each_record(rule, RATE_RAISED, &mut |slot, record| {
-            if slower().any(|old| old.rate == slot.rate) {
-                marked_ns = marked_ns.min(order(&(slot, record)));
-            }
-        });
-        let slot = widest.at(first_ns);
-        if marked_ns == u64::MAX && slot.after_ns(Slot::LIVE) > m.now.cluster_ns {
-            m.node.record(
-                rule,
-                RATE_RAISED,
-                slot,
-                Record::Hits { hits: 1, first_ns },
-                m.now,
-            );
-        }
-        marked_ns.min(first_ns)
     }
 
     /// Collects a key's history in order. Records from a faster clock are deferred until they are

@@ -18,6 +18,7 @@ mod grants;
 pub mod limits;
 mod pace;
 mod pump;
+mod rates;
 mod replay;
 mod rewind;
 mod shares;

@@ -24,6 +24,11 @@ pub(crate) fn rate_code(plan: &GcraPlan) -> u16 {
     u16::try_from(code).unwrap_or(u16::MAX).min(Slot::RATE_MAX)
 }
 
+/// A number that is proportional to the rate with this code.
+pub(crate) fn speed(rate: u16) -> f64 {
+    f64::from(32 + (rate & 31)) * (1u64 << (rate >> 5)) as f64
+}
+
 fn plan_of(rate: u16) -> GcraPlan {
     GcraPlan::new(
         32 + u64::from(rate & 31),
@@ -146,7 +151,6 @@ impl Replay<'_> {
         let own_entries = entries.iter().filter(|(slot, _)| slot.rate == own);
         let raised_ns = own_entries.map(order).fold(raised_ns, u64::min);
         // Codes round up, so the one below this member's errs towards more refill.
-        let speed = |rate: u16| f64::from(32 + (rate & 31)) * (1u64 << (rate >> 5)) as f64;
         let ratio = speed(slow) / speed(own - 1);
         for (slot, record) in entries.iter_mut().filter(|(slot, _)| slot.rate < own) {
             let at_ns = match record {

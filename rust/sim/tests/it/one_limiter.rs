@@ -282,6 +282,27 @@ fn a_rate_raised_by_restart_applies_from_then_on() {
 }
 
 #[test]
+fn a_rate_that_is_raised_and_restored_keeps_what_it_refilled() {
+    // The first bucket's slots are shorter than the raise, and the second's are longer.
+    for (per_minute, size, step_ns) in [(60, 10, 10 * MS), (6, 100, SECOND)] {
+        for (steps, hits_meanwhile) in [(20, 0), (20, 1), (60, 0), (60, 5), (200, 0), (200, 1)] {
+            let usual = bucket(per_minute, MINUTE, size);
+            let mut trial = cluster(2, 2, std::slice::from_ref(&usual));
+            burst(&mut trial, 0, 100);
+            trial.run_for(SECOND);
+            trial.change_rule(0, bucket(10 * per_minute, MINUTE, size));
+            trial.run_for(steps * step_ns);
+            burst(&mut trial, 1, hits_meanwhile);
+            trial.change_rule(0, usual);
+            trial.run_for(2 * SECOND);
+            burst(&mut trial, 0, 100);
+            let summary = verified(trial);
+            assert!(summary.admitted.abs_diff(summary.ideal) <= 1);
+        }
+    }
+}
+
+#[test]
 fn hits_that_wait_for_the_flush_survive_a_change_of_burst() {
     assert_eq!(Workload::new(6_890).run().findings.first(), None);
 }
