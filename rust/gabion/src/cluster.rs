@@ -252,9 +252,20 @@ impl Cluster {
         specs: &TableSpecs,
         host: Host,
     ) -> Result<(DriverHandle, Replacer<T>), DriverError> {
+        self.take_over(table, specs, host, false)
+    }
+
+    /// As [`Cluster::start_and_load`]. A predecessor is first asked to save its counts.
+    pub(crate) fn take_over<T: Counters + Send + Sync + 'static>(
+        self,
+        table: Arc<T>,
+        specs: &TableSpecs,
+        host: Host,
+        has_predecessor: bool,
+    ) -> Result<(DriverHandle, Replacer<T>), DriverError> {
         let durable = host.persistence.as_ref().filter(|p| p.is_durable());
         let status = durable.map(|p| p.status.clone());
-        let status = status.inspect(|status| status.expect_load(false));
+        let status = status.inspect(|status| status.expect_load(has_predecessor));
         let started = self.start(table, specs, host)?;
         status.inspect(StateStatus::wait_until_loaded);
         Ok(started)

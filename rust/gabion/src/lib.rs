@@ -62,11 +62,14 @@ pub use limiter::{Builder, Decision, Limiter};
 #[doc(inline)]
 pub use runtime::Error;
 
-// What follows is for adapters: the nginx module and gabiond. Start at `runtime` and `pipeline`.
+// What follows is for adapters: the two modules and gabiond. Start at `runtime` and `pipeline`.
 #[doc(hidden)]
 pub mod admin;
 #[doc(hidden)]
 pub mod cluster;
+#[cfg(feature = "kubernetes")]
+#[doc(hidden)]
+pub mod config;
 #[doc(hidden)]
 pub mod control;
 #[doc(hidden)]
@@ -92,6 +95,9 @@ pub mod specs;
 #[doc(hidden)]
 pub mod status;
 
+#[cfg(all(feature = "exact", feature = "kubernetes"))]
+#[doc(hidden)]
+pub use limiter::proxy;
 #[doc(hidden)]
 pub use {
     gabion_admit as admit, gabion_discovery as discovery, gabion_driver as driver,

@@ -21,6 +21,8 @@ mod inner;
 mod lanes;
 mod observe;
 mod policy;
+#[cfg(all(feature = "exact", feature = "kubernetes"))]
+pub mod proxy;
 mod request;
 mod settings;
 
@@ -105,7 +107,7 @@ impl Limiter {
 
     /// Charges the rules with `charge: {after: response}` for an allowed request.
     pub fn charge_response(&self, attributes: &[(&str, impl AsRef<[u8]>)], status: u16) {
-        (self.0).charge_response(smallvec![entries(attributes)], status, None);
+        (self.0).charge_response(None, smallvec![entries(attributes)], status, None);
     }
 
     /// Replaces the policy with the YAML text `policy`. Rules that count the same thing keep their
@@ -114,7 +116,7 @@ impl Limiter {
     /// # Errors
     /// The policy is invalid or does not fit. The active one stays.
     pub fn reload(&self, policy: impl Into<String>) -> Result<(), Error> {
-        self.0.reload(Ok(Source::text(policy.into()))).map(drop)
+        self.0.reload_from(Ok(Source::text(policy.into())))
     }
 
     /// As [`Limiter::reload`], from a file as for [`Builder::from_file`].
@@ -122,7 +124,7 @@ impl Limiter {
     /// # Errors
     /// As [`Limiter::reload`], or the file cannot be read.
     pub fn reload_file(&self, path: impl AsRef<Path>) -> Result<(), Error> {
-        self.0.reload(Source::file(path.as_ref())).map(drop)
+        self.0.reload_from(Source::file(path.as_ref()))
     }
 
     /// This member's decisions under the rule called `name`.

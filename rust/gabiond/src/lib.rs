@@ -12,7 +12,6 @@ mod bound;
 pub mod cli;
 pub mod codec;
 pub mod config;
-mod discovery;
 pub mod encode;
 pub mod engine;
 mod environment;

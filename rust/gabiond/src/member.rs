@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use gabion::cluster::{self, Cluster, Peers};
+use gabion::cluster::{self, Cluster};
 use gabion::driver::{DriverError, DriverSnapshot};
 pub use gabion::instance::{ReloadRecord, State};
 use gabion::node::Reach;
@@ -17,7 +17,6 @@ use serde::Serialize;
 use thiserror::Error;
 
 use crate::config::{self, Bind, Config, Discovery, FullConfig, Gossip, Observe, StartupSettings};
-use crate::discovery;
 use crate::engine::{self, Engine};
 use crate::guard::Guard;
 use crate::memory::Memory;
@@ -384,18 +383,9 @@ fn translate(
 
 fn cluster_of(gossip: Gossip, runtime: &config::Runtime, with_peers: bool) -> Cluster {
     Cluster {
-        bind: gossip.bind,
-        self_addr: gossip.discovery.self_addr,
-        id: gossip.cluster,
-        keys: gossip.keys,
-        key_secret: gossip.key_secret,
-        tunables: gossip.tunables,
-        peers: match with_peers {
-            true => discovery::peers(gossip.discovery, gossip.bind),
-            false => Peers::default(),
-        },
         node_id_seed: runtime.node_id_seed.clone(),
         rng_seed: runtime.rng_seed,
+        ..gossip.into_cluster(with_peers)
     }
 }
 

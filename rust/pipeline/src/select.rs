@@ -30,7 +30,7 @@ impl Cost {
 }
 
 /// What [`Selector::descriptor`] found.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct Matched {
     /// Whether any rule matches this descriptor.
@@ -105,18 +105,8 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
         attributes: Descriptor<'_>,
     ) -> Matched {
         let table = self.rules.table();
-        let report = descriptor.map_or_else(Default::default, |descriptor| {
-            let context = self.context;
-            let is_on = |rule| {
-                table
-                    .ask_entries(rule, descriptor.entries(), &context)
-                    .is_ok()
-            };
-            table.for_each_match_if(domain, descriptor.0, is_on, |rule| {
-                self.rule_by_entries(rule, descriptor.entries())
-            })
-        });
-        let (mut any, mut untrusted_peer) = (report.matched > 0, None);
+        let matched = descriptor.map_or_else(Matched::default, |own| self.whole(domain, own));
+        let (mut any, mut untrusted_peer) = (matched.any, None);
         if table.any_requests() {
             attributes.with_attributes(table, |values| {
                 any |= self.domain(domain, values, &[]);
@@ -125,8 +115,22 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
         }
         Matched {
             any,
-            too_many_entries: report.too_many_entries && !any,
+            too_many_entries: matched.too_many_entries && !any,
             untrusted_peer,
+        }
+    }
+
+    /// Selects the rules of `domain` that match a whole descriptor.
+    #[inline(always)]
+    pub fn whole(&mut self, domain: &[u8], descriptor: Descriptor<'_>) -> Matched {
+        let (table, context, entries) = (self.rules.table(), self.context, descriptor.entries());
+        let is_on = |rule| table.ask_entries(rule, entries, &context).is_ok();
+        let select = |rule| self.rule_by_entries(rule, entries);
+        let report = table.for_each_match_if(domain, descriptor.0, is_on, select);
+        Matched {
+            any: report.matched > 0,
+            too_many_entries: report.too_many_entries,
+            untrusted_peer: None,
         }
     }
 

@@ -77,8 +77,8 @@ impl Settings {
 
     fn decide(&self, request: &Described, flight: &mut Flight) -> Decision<'_> {
         let all = &*entries(&request.attributes);
-        let own = Some(&all[..request.own]);
-        (self.limiter.0).decide_in(&[Descriptor { all, own }], 1, Pass::Async(flight))
+        let (domain, own) = (None, Some(&all[..request.own]));
+        (self.limiter.0).decide_in(&[Descriptor { domain, all, own }], 1, Pass::Async(flight))
     }
 
     fn admit(
@@ -104,7 +104,7 @@ impl Settings {
         let late = decision.charges_response().then(|| owned.collect());
         Ok(Admitted {
             headers,
-            guard: Guard::new(&self.limiter, Vec::from_iter(late), flight.held),
+            guard: Guard::new(&self.limiter, (None, Vec::from_iter(late)), flight.held),
             delay: decision.delay(),
             remaining: decision.remaining(),
         })

@@ -21,8 +21,8 @@ pub(crate) type Owned = Vec<(Vec<u8>, Vec<u8>)>;
 /// against exact rules that have `charge: {after: response}`.
 #[must_use = "a check limits nothing unless its result is used"]
 pub struct Admission<'l> {
-    decision: Decision<'l>,
-    guard: Guard,
+    pub(super) decision: Decision<'l>,
+    pub(super) guard: Guard,
 }
 
 impl Admission<'_> {
@@ -63,15 +63,21 @@ pub struct Guard(Option<Open>);
 
 struct Open {
     limiter: Limiter,
+    domain: Option<Box<[u8]>>,
     /// Empty unless the response has yet to be charged.
     descriptors: Vec<Owned>,
     held: Held,
 }
 
 impl Guard {
-    pub(crate) fn new(limiter: &Limiter, descriptors: Vec<Owned>, held: Held) -> Self {
+    pub(crate) fn new(
+        limiter: &Limiter,
+        (domain, descriptors): (Option<&[u8]>, Vec<Owned>),
+        held: Held,
+    ) -> Self {
         Guard((!descriptors.is_empty() || !held.is_empty()).then(|| Open {
             limiter: limiter.clone(),
+            domain: domain.filter(|_| !descriptors.is_empty()).map(Box::from),
             descriptors,
             held,
         }))
@@ -89,7 +95,8 @@ impl Guard {
     }
 
     /// Charges for the response, and returns whether the request still holds anything.
-    pub(crate) fn respond(&mut self, status: u16) -> bool {
+    #[doc(hidden)]
+    pub fn respond(&mut self, status: u16) -> bool {
         let Some(open) = &mut self.0 else {
             return false;
         };
@@ -97,7 +104,12 @@ impl Guard {
         if !descriptors.is_empty() {
             let all = descriptors.iter();
             let all = all.map(|each| each.iter().map(|(key, value)| (&**key, &**value)).collect());
-            (open.limiter.0).charge_response(all.collect(), status, open.held.permit());
+            (open.limiter.0).charge_response(
+                open.domain.as_deref(),
+                all.collect(),
+                status,
+                open.held.permit(),
+            );
         }
         open.held.outlasts_response()
     }
@@ -203,7 +215,7 @@ impl Limiter {
         let own = |(key, value): Entry<'_>| (key.to_vec(), value.to_vec());
         let late = descriptors.iter().filter(|_| decision.charges_response());
         let late = late.map(|each| entries(each).into_iter().map(own).collect());
-        let guard = Guard::new(self, late.collect(), flight.held);
+        let guard = Guard::new(self, (None, late.collect()), flight.held);
         Admission { decision, guard }
     }
 }

@@ -28,11 +28,8 @@ impl Builder {
         Builder {
             source,
             settings: Settings {
-                domain: None,
                 memory: 16 << 20,
-                ordinal: None,
-                exact_timeout: Timeout::default(),
-                cluster: None,
+                ..Settings::default()
             },
             state_file: None,
             samples_keys: false,
@@ -122,7 +119,9 @@ impl Builder {
             ..Options::default()
         };
         let samples = Samples::private(EVERY_DEFAULT, true, self.samples_keys);
-        let inner = Inner::start(self.settings, self.source, options, samples)?;
+        let loaded = self.settings.read(&self.source)?;
+        let settings = (self.settings, self.source.loader());
+        let inner = Inner::start(settings, loaded, options, samples)?;
         Ok(Limiter(Arc::new(inner)))
     }
 }

@@ -1,6 +1,5 @@
 //! The state that the clones of a limiter share: its runtime, as an adapter of it.
 
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -12,7 +11,7 @@ use super::decision::Decision;
 use super::lanes::Lanes;
 use super::policy::{Labels, Policy};
 use super::request::{Attributes, Pass, Reporter, Request};
-use super::settings::{Settings, Source};
+use super::settings::{Loaded, Loader, Settings, Source};
 use crate::admin::{Descriptor, Response};
 use crate::exact::Permit;
 use crate::instance::Instance;
@@ -28,9 +27,9 @@ const SERIES_MAX: usize = 512;
 pub(crate) struct Inner {
     pub(super) runtime: Runtime<Policy>,
     lanes: Lanes,
-    reporter: Reporter,
-    /// With the file of the active policy. Locked for the whole of a reload.
-    settings: Mutex<(Settings, Option<PathBuf>)>,
+    pub(super) reporter: Reporter,
+    /// With what reads the active policy again, if it can be. Locked for the whole of a reload.
+    settings: Mutex<(Settings, Option<Loader>)>,
     /// The policy that [`Instance`] describes, which lends it out for the life of the limiter.
     pub(super) lent: OnceLock<Arc<Policy>>,
 }
@@ -42,14 +41,13 @@ fn remedy(cause: Cause) -> Option<&'static str> {
 
 impl Inner {
     pub(super) fn start(
-        mut settings: Settings,
-        source: Source,
+        (settings, loader): (Settings, Option<Loader>),
+        (rules, setup): Loaded,
         mut options: Options,
         samples: Samples,
     ) -> Result<Self, Error> {
-        let (rules, setup) = settings.read(&source)?;
         let labels = Labels::default();
-        options.remedy = Some(remedy);
+        options.remedy.get_or_insert(remedy);
         let policy = |resources| Policy::new(rules, &labels, resources, None);
         let inner = Inner {
             runtime: Runtime::start(options, setup, policy)?,
@@ -60,7 +58,7 @@ impl Inner {
                 unmatched_logged: 0.into(),
                 local_checks: Throttle::new(),
             },
-            settings: Mutex::new((settings, source.path)),
+            settings: Mutex::new((settings, loader)),
             lent: OnceLock::new(),
         };
         inner.set_lanes(true);
@@ -92,6 +90,7 @@ impl Inner {
     /// Charges the rules with `charge: {after: response}`, and ends the grants that this uses.
     pub(super) fn charge_response(
         &self,
+        domain: Option<&[u8]>,
         descriptors: SmallVec<[SmallVec<[Entry<'_>; 32]>; 1]>,
         status: u16,
         permit: Option<&mut Permit>,
@@ -99,7 +98,8 @@ impl Inner {
         let status = status.to_string();
         let with_status = |each: &[_]| [&[(&b"status"[..], status.as_bytes())], each].concat();
         let all = Vec::from_iter(descriptors.iter().map(|each| with_status(each)));
-        let all = Vec::from_iter(all.iter().map(|all| Attributes { all, own: None }));
+        let own = None;
+        let all = Vec::from_iter(all.iter().map(|all| Attributes { domain, all, own }));
         let _ = self.decide_in(&all, 1, Pass::Response(permit));
     }
 
@@ -158,17 +158,26 @@ impl Inner {
         self.lanes.set(policy.as_ref(), &engine.warnings.tally);
     }
 
+    pub(super) fn reload_from(&self, source: Result<Source, Error>) -> Result<(), Error> {
+        let loader = source.as_ref().ok().and_then(Source::loader);
+        self.reload(|settings| settings.read(&source?), loader)
+            .map(drop)
+    }
+
     /// Logs and counts the result, and returns its description.
-    pub(super) fn reload(&self, source: Result<Source, Error>) -> Result<String, Error> {
-        let (settings, path) = &mut *lock(&self.settings);
-        let applied = source.and_then(|source| {
-            let (rules, setup) = settings.read(&source)?;
+    pub(super) fn reload(
+        &self,
+        load: impl FnOnce(&mut Settings) -> Result<Loaded, Error>,
+        loader: Option<Loader>,
+    ) -> Result<String, Error> {
+        let (settings, active) = &mut *lock(&self.settings);
+        let applied = load(settings).and_then(|(rules, setup)| {
             self.set_lanes(false);
             let applied = self.runtime.reload(setup, |resources, before| {
                 Policy::new(rules, &self.reporter.labels, resources, Some(before))
             });
             self.set_lanes(true);
-            applied.inspect(|_| *path = source.path)
+            applied.inspect(|_| *active = loader)
         });
         let refusal = applied.as_ref().err().map(ToString::to_string);
         if let Some(error) = &refusal {
@@ -234,9 +243,10 @@ impl Adapter for Inner {
     async fn reload(self: &Arc<Self>) -> Result<String, Response> {
         let inner = Arc::clone(self);
         let reload = move || {
-            let path = lock(&inner.settings).1.clone();
-            let path = path.ok_or("the policy is not from a file; call Limiter::reload")?;
-            Inner::reload(&inner, Source::file(&path)).map_err(|error| error.to_string())
+            let loader = lock(&inner.settings).1.clone();
+            let loader = loader.ok_or("the policy is not from a file; call Limiter::reload")?;
+            let reloaded = Inner::reload(&inner, &*loader, Some(Arc::clone(&loader)));
+            reloaded.map_err(|error| error.to_string())
         };
         let refused = |error: String| Response::error(409, error);
         blocking(reload).await?.map_err(refused)

@@ -1,6 +1,6 @@
 //! One configuration of a limiter, and the rule labels that outlive it.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use gabion_admit::headers::RuleText;
@@ -11,11 +11,21 @@ use gabion_rule::{Denial, Rule, RuleTable};
 use crate::runtime::{self, Gate, Resources, Ruleset};
 use crate::stats::RuleStats;
 
+/// What a proxy reads from a request for the rules of one domain.
+#[derive(Default)]
+#[cfg_attr(not(all(feature = "exact", feature = "kubernetes")), allow(dead_code))]
+pub(super) struct Needs {
+    pub(super) attributes: Vec<String>,
+    /// For the rules that match whole descriptors: each set of keys, as indices of `attributes`.
+    pub(super) descriptors: Vec<Vec<usize>>,
+}
+
 /// A policy as it was read.
 pub(super) struct Rules {
     pub(super) table: Arc<RuleTable>,
     pub(super) flags: Vec<FlagSpec>,
     pub(super) domain: String,
+    pub(super) needs: Arc<BTreeMap<String, Needs>>,
     pub(super) plans: Vec<Plan>,
 }
 
@@ -23,6 +33,7 @@ pub(super) struct Rules {
 pub(crate) struct Policy {
     pub(super) ruleset: Ruleset,
     pub(super) domain: String,
+    pub(super) needs: Arc<BTreeMap<String, Needs>>,
     pub(super) plans: Vec<Plan>,
     pub(super) states: Vec<Arc<RuleState>>,
     /// Indices into [`Labels`].
@@ -46,6 +57,7 @@ impl Policy {
         let ruleset = Ruleset::new(rules.table, rules.flags, resources);
         Self {
             domain: rules.domain,
+            needs: rules.needs,
             plans: rules.plans,
             states: ruleset.inherit(before.map(|before| (&before.ruleset, &*before.states))),
             labels: labels.intern(ruleset.rules.rules()),
@@ -67,6 +79,7 @@ impl runtime::Policy for Policy {
         Self {
             ruleset: self.ruleset.moved_to(resources),
             domain: self.domain.clone(),
+            needs: Arc::clone(&self.needs),
             plans: self.plans.clone(),
             states: self.states.clone(),
             labels: self.labels.clone(),

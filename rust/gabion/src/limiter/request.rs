@@ -29,7 +29,9 @@ const DENIALS_PER_SECOND: u16 = 10;
 /// One descriptor of a request.
 #[derive(Clone, Copy)]
 pub(crate) struct Attributes<'r> {
-    /// What `match: request` rules see.
+    /// `None` is the policy's own.
+    pub(crate) domain: Option<&'r [u8]>,
+    /// What `match: request` rules see. They skip a descriptor that has only `own` entries.
     pub(crate) all: &'r [Entry<'r>],
     /// What other rules see; they are not evaluated after the response.
     pub(crate) own: Option<&'r [Entry<'r>]>,
@@ -37,8 +39,8 @@ pub(crate) struct Attributes<'r> {
 
 impl<'r> Attributes<'r> {
     pub(super) fn of(all: &'r [Entry<'r>]) -> Self {
-        let own = Some(all);
-        Self { all, own }
+        let (domain, own) = (None, Some(all));
+        Self { domain, all, own }
     }
 }
 
@@ -258,9 +260,13 @@ impl Request<'_> {
     ) {
         batch.select(&self.policy.ruleset, skipped, |selector| {
             (selector.scan, selector.cost.hits) = (scan, self.hits);
-            for (at, &Attributes { all, own }) in self.descriptors.iter().enumerate() {
+            for (at, each) in self.descriptors.iter().enumerate() {
+                let (domain, own) = (each.domain.unwrap_or(domain), each.own);
                 selector.cost.descriptor = at;
-                let found = selector.request(domain, own.map(Descriptor), Descriptor(all));
+                let found = match (each.all, own) {
+                    ([], Some(own @ [_, ..])) => selector.whole(domain, Descriptor(own)),
+                    (all, _) => selector.request(domain, own.map(Descriptor), Descriptor(all)),
+                };
                 own.inspect(|own| matched(own, found));
             }
         });

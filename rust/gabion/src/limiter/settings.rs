@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use gabion_driver::size_tunables;
 use gabion_node::Tunables;
-use gabion_rule::policy::parse_file;
+use gabion_rule::policy::{parse_file, Policy};
 use gabion_rule::{Rule, RuleTable};
 
 use super::policy::Rules;
@@ -16,6 +16,11 @@ use crate::exact::Timeout;
 use crate::files;
 use crate::runtime::{Error, Setup};
 use crate::specs::TableSpecs;
+
+/// A policy that is ready to be activated.
+pub(super) type Loaded = (Rules, Setup);
+/// Reads a policy from where it came.
+pub(super) type Loader = Arc<dyn Fn(&mut Settings) -> Result<Loaded, Error> + Send + Sync>;
 
 /// The text of a policy.
 pub(super) struct Source {
@@ -37,9 +42,17 @@ impl Source {
         let (name, path) = (path.display().to_string(), Some(path.into()));
         Ok(Source { name, text, path })
     }
+
+    pub(super) fn loader(&self) -> Option<Loader> {
+        let path = self.path.clone()?;
+        Some(Arc::new(move |settings| {
+            settings.read(&Source::file(&path)?)
+        }))
+    }
 }
 
 /// The settings that apply to every policy of a limiter.
+#[derive(Default)]
 pub(super) struct Settings {
     pub(super) domain: Option<String>,
     pub(super) memory: usize,
@@ -55,14 +68,19 @@ fn invalid(errors: impl IntoIterator<Item: Display>) -> Error {
 }
 
 impl Settings {
-    pub(super) fn read(&mut self, source: &Source) -> Result<(Rules, Setup), Error> {
-        let mut policy = match parse_file(&source.name, &source.text) {
+    pub(super) fn read(&mut self, source: &Source) -> Result<Loaded, Error> {
+        let policy = match parse_file(&source.name, &source.text) {
             Err(all) if source.name.is_empty() => Err(invalid(all.iter().map(|e| &e.message))),
             parsed => parsed.map_err(invalid),
         }?;
         for notice in &policy.notices {
             tracing::warn!(event = "config_warning", "{notice}");
         }
+        let domain = self.domain_of(&policy.rules, source)?;
+        self.prepare(policy, domain)
+    }
+
+    pub(super) fn prepare(&mut self, mut policy: Policy, domain: String) -> Result<Loaded, Error> {
         for Rule { name, pace, .. } in &mut policy.rules {
             if pace.members().is_some() && self.ordinal.is_none() {
                 let problem = format!("rule {name} has pace: strict; set Builder::ordinal");
@@ -70,7 +88,6 @@ impl Settings {
             }
             *pace = pace.at(self.ordinal);
         }
-        let domain = self.domain_of(&policy.rules, source)?;
         let table = RuleTable::with_attributes(policy.rules, &policy.attributes);
         let table = table.map_err(invalid)?.with_replayed_buckets();
         let specs = TableSpecs::of(&table);
@@ -83,6 +100,7 @@ impl Settings {
             table: Arc::new(table),
             flags: policy.flags,
             domain,
+            needs: Arc::default(),
             plans: specs.table.iter().map(|spec| spec.plan).collect(),
         };
         let setup = Setup {

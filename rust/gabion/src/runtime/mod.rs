@@ -52,6 +52,7 @@ pub struct Runtime<P> {
     /// Whether there is no cluster.
     is_alone: bool,
     persistence: Option<Persistence>,
+    has_predecessor: bool,
     /// Locked for the whole of a reload.
     installed: Mutex<Installed>,
     reloads: Mutex<ReloadRecord>,

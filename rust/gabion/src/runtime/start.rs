@@ -57,6 +57,8 @@ pub struct Options {
     pub shared_hasher: Option<KeyHasher>,
     /// Where counts are saved.
     pub state_file: Option<StateFile>,
+    /// Whether a process that this one replaces still runs, and has newer counts than the file.
+    pub has_predecessor: bool,
     /// Sets the clock ahead, for tests of clock skew.
     pub clock_ahead_ns: u64,
     /// See [`Warnings::new`].
@@ -117,6 +119,7 @@ impl<P: Policy> Runtime<P> {
             driver: None.into(),
             is_alone: matches!(secret, KeySecret::Generated(_)),
             persistence: persistence(options.state_file, secret),
+            has_predecessor: options.has_predecessor,
             installed: Mutex::new(Installed {
                 specs: setup.specs,
                 table_bytes: setup.table_bytes,
@@ -194,7 +197,7 @@ impl<P: Policy> Runtime<P> {
                 .insert(memory.map_err(DriverError::Thread)?)
                 .standalone = true;
         }
-        let (driver, replacer) = cluster.start_and_load(counters, specs, host)?;
+        let (driver, replacer) = cluster.take_over(counters, specs, host, self.has_predecessor)?;
         self.engine.waker.get_or_init(|| driver.attach_waker());
         self.driver.store(Some(Arc::new(driver)));
         Ok(Link {

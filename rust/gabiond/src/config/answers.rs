@@ -1,42 +1,8 @@
 //! The settings `response_headers` and `dynamic_metadata`.
 
 use gabion::admit::headers::Families;
-use gabion::rule::policy::yaml::nearest;
+use gabion::config::{response_headers, unknown, When, FAMILIES};
 use gabion::rule::policy::MapReader;
-
-/// Which responses carry headers or metadata.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub enum When {
-    /// Denials only.
-    #[default]
-    Denied,
-    /// Every response to which a limit applies.
-    Always,
-    /// None.
-    Off,
-}
-
-impl When {
-    const WORDS: [&'static str; 3] = ["denied", "always", "off"];
-
-    fn of(word: &str) -> Option<When> {
-        match word {
-            "denied" => Some(When::Denied),
-            "always" => Some(When::Always),
-            "off" => Some(When::Off),
-            _ => None,
-        }
-    }
-
-    /// Whether a response with this verdict is included.
-    pub fn holds(self, denied: bool) -> bool {
-        match self {
-            When::Denied => denied,
-            When::Always => true,
-            When::Off => false,
-        }
-    }
-}
 
 /// What responses carry in addition to the verdict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,38 +31,13 @@ impl Default for Answers {
 /// The `dynamic_metadata` value that enables the fields of envoyproxy/ratelimit.
 const REFERENCE: &str = "reference";
 
-/// The header families that are sent by default.
-const FAMILIES: Families = Families {
-    x: true,
-    retry_after: true,
-    ..Families::NONE
-};
-
 pub(super) fn answers(map: &mut MapReader<'_, '_>) -> Answers {
-    let mut answers = Answers::default();
-    let words = map.texts("response_headers").unwrap_or_default();
-    let (mut when, mut families) = (None, None);
-    for word in words {
-        let before = (when, families);
-        if let Some(parsed) = When::of(word) {
-            when = Some(parsed);
-            if before.0.is_some() {
-                let message = "denied, always and off cannot be combined; keep one";
-                map.problem("response_headers", message);
-            }
-        } else if word == "all" {
-            families = Some(Families::ALL);
-        } else if !families.get_or_insert(Families::NONE).add(word) {
-            let words: [&[&str]; 3] = [&When::WORDS, &Families::WORDS, &["all"]];
-            unknown(map, "response_headers", word, &words);
-        }
-    }
-    if when == Some(When::Off) && families.is_some() {
-        let message = "off sends no headers; remove the header families, or write denied or always";
-        map.problem("response_headers", message);
-    }
-    answers.headers = when.unwrap_or_default();
-    answers.families = families.unwrap_or(FAMILIES);
+    let (headers, families) = response_headers(map);
+    let mut answers = Answers {
+        headers,
+        families,
+        ..Answers::default()
+    };
     metadata(map, &mut answers);
     answers
 }
@@ -121,14 +62,4 @@ fn metadata(map: &mut MapReader<'_, '_>, answers: &mut Answers) {
         );
     }
     answers.metadata = when.unwrap_or_default();
-}
-
-fn unknown(map: &MapReader<'_, '_>, key: &'static str, word: &str, known: &[&[&'static str]]) {
-    let words: Vec<&str> = known.concat();
-    let near = nearest(word, words.iter().copied());
-    let near = near.map_or(String::new(), |near| format!("; did you mean {near}?"));
-    map.problem(
-        key,
-        format!("{word} is not one of: {}{near}", words.join(", ")),
-    );
 }

@@ -23,3 +23,10 @@ pub(crate) fn read_bounded(path: &Path, most: u64) -> Result<Vec<u8>, ConfigErro
         }
     })
 }
+
+/// For a registry's TOML file, the YAML of a configuration that only names it in `rules_file`.
+pub(super) fn toml_as_yaml(path: &Path) -> Option<String> {
+    let is_toml = path.extension()?.eq_ignore_ascii_case("toml");
+    let name = path.file_name()?.to_str()?;
+    is_toml.then(|| format!("rules_file: '{}'\n", name.replace('\'', "''")))
+}

@@ -7,25 +7,13 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use gabion::config::ADDRESS_ADVICE;
 use gabion::rule::policy::MapReader;
 use gabion::settings::parse_address;
 use serde::{Serialize, Serializer};
 
 use crate::limits;
 use crate::tls::{self, Tls, TlsFile};
-
-const ADDRESS_ADVICE: &str = "not an address with a port from 0 to 65535; write \
-     127.0.0.1:8081, [::1]:8081, or :8081 for every address";
-
-/// `127.0.0.1:8081`, `[::1]:8081`, `localhost:8081`, or `:8081` for every address.
-pub(super) fn address(map: &mut MapReader<'_, '_>, key: &'static str) -> Option<SocketAddr> {
-    let text = map.text(key)?;
-    let parsed = parse_address(text);
-    if parsed.is_none() {
-        map.problem(key, format!("`{text}` is {ADDRESS_ADVICE}"));
-    }
-    parsed
-}
 
 /// An address that can be listened on.
 #[derive(Clone, Debug, PartialEq, Eq)]

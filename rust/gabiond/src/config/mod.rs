@@ -3,23 +3,18 @@
 //! A configuration is accepted or rejected as a whole. All errors are reported together, each with
 //! its location, and a number that is out of range is an error rather than truncated.
 
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use gabion::discovery::kubernetes::Watched;
-use gabion::driver::ClusterId;
 use gabion::rule::attributes::Attributes;
 use gabion::rule::policy::yaml;
 use gabion::rule::policy::FlagSpec;
 use gabion::rule::policy::{MapReader, Problems};
 use gabion::rule::RuleTable;
-use gabion::wire::KeyRing;
 
 use crate::limits;
 
 mod answers;
-mod discovery;
 mod env;
 mod error;
 mod files;
@@ -27,18 +22,18 @@ mod listen;
 mod observe;
 mod read;
 mod reference;
-mod rules_file;
 mod schema;
 mod startup;
 mod state;
 
 pub use crate::storage::Storage;
 pub use crate::tls::Tls;
-pub use answers::{Answers, When};
+pub use answers::Answers;
 pub use env::Variables;
 pub(crate) use error::lines;
 pub use error::ConfigError;
 pub(crate) use files::read_bounded;
+pub use gabion::config::{Discovery, Gossip, Kubernetes, When};
 pub(crate) use gabion::files::without_bom;
 pub use gabion::files::AdminToken;
 pub use listen::{Bind, Server};
@@ -171,50 +166,6 @@ impl Default for Observe {
     }
 }
 
-/// Gossip settings.
-#[derive(Debug)]
-pub struct Gossip {
-    /// Where the one UDP socket is bound.
-    pub bind: SocketAddr,
-    /// The cluster.
-    pub cluster: ClusterId,
-    /// The keys that authenticate frames; `None` disables authentication.
-    pub keys: Option<KeyRing>,
-    /// The secret for hashing counter keys; `None` derives it from the cluster id.
-    pub key_secret: Option<[u8; 16]>,
-    /// Protocol parameters.
-    pub tunables: gabion::node::Tunables,
-    /// The default error budget of rules, in parts per million.
-    pub error_budget_ppm: Option<u32>,
-    /// How peers are found.
-    pub discovery: Discovery,
-}
-
-/// The sources of peer addresses, whose results are merged.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Discovery {
-    /// Static addresses.
-    pub addresses: Vec<SocketAddr>,
-    /// Names that are re-resolved periodically: a comma-separated list of `name:port`, split at its
-    /// last colon. [`Discovery::names`] lists them.
-    pub dns: Option<(String, u16)>,
-    /// A file with one address per line.
-    pub file: Option<PathBuf>,
-    /// What to watch in Kubernetes.
-    pub kubernetes: Option<Kubernetes>,
-    /// This member's own address as the others see it.
-    pub self_addr: Option<SocketAddr>,
-}
-
-/// Discovery through Kubernetes EndpointSlices.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Kubernetes {
-    /// Namespaces, Services and the port.
-    pub watched: Watched,
-    /// The most endpoints to use as peers; `None` uses the node's capacity.
-    pub peers_max: Option<usize>,
-}
-
 /// Threads and seeds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Runtime {
@@ -265,7 +216,7 @@ impl FullConfig {
     pub fn load(path: &Path, variables: &Variables) -> Result<Self, ConfigError> {
         let bytes = files::read_config(path)?;
         let name = path.display().to_string();
-        let root = match rules_file::toml_as_yaml(path) {
+        let root = match files::toml_as_yaml(path) {
             Some(named) => yaml::parse(&name, &named),
             None => yaml::parse_bytes(&name, &bytes),
         };

@@ -6,20 +6,16 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use gabion::driver::ClusterId;
+use gabion::config::{check_ordinal, discovery, file_of, gossip, state_file, tuning};
 use gabion::files;
-use gabion::rule::policy::{read_limits, MapReader, Policy, Problems};
+use gabion::rule::policy::{MapReader, Policy, Problems};
 use gabion::rule::{Rule, RuleTable};
-use gabion::settings::{Missing, Syntax, Tuning, SETTINGS};
+use gabion::settings::Tuning;
 use gabion::table::SubSpec;
 
 use super::answers::answers;
-use super::discovery::discovery;
 use super::state::{self, FullConfig, StateSettings};
-use super::{
-    listen, observe, reference, rules_file, Bind, Config, Discovery, Gossip, Runtime, Storage,
-    WARNING,
-};
+use super::{listen, observe, reference, Bind, Config, Gossip, Runtime, Storage, WARNING};
 use crate::options::{source_variable, Files};
 use crate::{limits, overrides};
 
@@ -58,8 +54,8 @@ pub(super) fn config(
     let discovery = discovery(&mut map, storage.tuning.peers_max);
     let gossip = gossip(&mut map, discovery, &mut notices, &mut watched);
     let (gossip, mut state) = storage.driver(gossip, &policy.rules);
-    state.exact_timeout = state::exact_timeout(&mut map);
-    check_ordinal(&policy.rules, &runtime, &map);
+    state.exact_timeout = gabion::config::exact_timeout(&mut map, state::EXACT_TIMEOUT_MIN_NS);
+    check_ordinal(&policy.rules, runtime.member_place, &map);
     let rules = match RuleTable::with_attributes(policy.rules, &policy.attributes) {
         Ok(rules) => Some(rules.with_replayed_buckets()),
         Err(_) if !problems.is_empty() => None, // already reported, with a location
@@ -112,12 +108,7 @@ fn policy(
             "this key is required; write limits: [] for no rules, or name a rules_file",
         );
     }
-    let mut policy = read_limits(map, problems);
-    let files = rules_file::section(map, base, problems);
-    for error in rules_file::join(&mut policy, files.policy) {
-        map.problem("rules_file", error);
-    }
-    let mut watched = files.watched;
+    let (mut policy, mut watched) = gabion::config::policy(map, base, problems);
     let reference = reference::section(map, xds, problems);
     if let Some(found) = reference {
         notices.extend(found.notices);
@@ -251,30 +242,10 @@ fn storage(map: &mut MapReader<'_, '_>, base: &Path, notices: &mut Vec<String>) 
                 .to_owned(),
         );
     }
-    read.state_file = state::read(&mut map, base, notices);
+    read.state_file = state_file(&mut map, base, notices);
     read.tuning = tuning(&mut map, "storage.", notices);
     map.finish();
     read
-}
-
-/// Reads the settings of one section that gabiond shares with nginx.
-fn tuning(map: &mut MapReader<'_, '_>, section: &str, notices: &mut Vec<String>) -> Tuning {
-    let mut tuning = Tuning::default();
-    for setting in SETTINGS {
-        let Some(key) = setting.path.strip_prefix(section) else {
-            continue;
-        };
-        let text = map.node(key).and_then(|node| node.as_text());
-        let value = match setting.syntax {
-            _ if text.is_some_and(|text| setting.apply_keyword(text, &mut tuning)) => None,
-            Syntax::Number => map.u64_in(key, setting.range.clone()),
-            Syntax::Size => map.size_bytes(key, setting.range.clone()),
-            Syntax::Duration => map.duration_ns(key, setting.range.clone()),
-        };
-        let notice = value.and_then(|value| setting.apply(value, &mut tuning));
-        notices.extend(notice.map(|notice| format!("{}: {notice}", setting.path)));
-    }
-    tuning
 }
 
 fn runtime(map: &mut MapReader<'_, '_>) -> Runtime {
@@ -300,117 +271,4 @@ fn runtime(map: &mut MapReader<'_, '_>) -> Runtime {
     }
     map.finish();
     runtime
-}
-
-/// A strict rule splits its limit among members, so each member needs an ordinal.
-fn check_ordinal(rules: &[Rule], runtime: &Runtime, map: &MapReader<'_, '_>) {
-    let strict = rules.iter().find(|rule| rule.pace.members().is_some());
-    if let (Some(rule), None) = (strict, runtime.member_place) {
-        let text = format!(
-            "rule {} is pace=strict, so each member needs a unique ordinal; set \
-             runtime.member_place to 0 on the first member, 1 on the next, and so on",
-            rule.name
-        );
-        map.problem("runtime", text);
-    }
-}
-
-fn gossip(
-    map: &mut MapReader<'_, '_>,
-    discovery: Option<Discovery>,
-    notices: &mut Vec<String>,
-    watched: &mut Vec<PathBuf>,
-) -> Option<Gossip> {
-    let Some(mut map) = map.map("gossip") else {
-        let has_sources = discovery.is_some_and(|found| {
-            Discovery {
-                kubernetes: None,
-                ..found
-            } != Discovery::default()
-        });
-        if has_sources {
-            map.problem(
-                "discovery",
-                "it requires a gossip section; add gossip: {bind: ...} or remove it",
-            );
-        }
-        return None;
-    };
-    if map.node("bind").is_none() {
-        map.problem(
-            "bind",
-            "this key is required; write the UDP address, such as 0.0.0.0:7946",
-        );
-    }
-    let bind = listen::address(&mut map, "bind").unwrap_or(ADMIN_BIND);
-    let cluster = cluster(&mut map);
-    for key in ["auth_key_file", "key_secret_file"] {
-        notices.extend(map.text(key).and_then(files::permission_notice));
-    }
-    if let Some(path) = map.text("auth_key_file") {
-        watched.push(PathBuf::from(path)); // keys are rotated by changing the file
-    }
-    let keys = file_of(&mut map, "auth_key_file", files::key_ring);
-    let key_secret = file_of(&mut map, "key_secret_file", files::key_secret);
-    let tuning = tuning(&mut map, "gossip.", notices);
-    map.finish();
-    let discovery = discovery.unwrap_or_default();
-    let alone =
-        discovery.members_hint() == 0 && discovery.file.is_none() && discovery.kubernetes.is_none();
-    let missing = Missing {
-        cluster_id: cluster.is_none().then_some("gossip.cluster_id"),
-        peers: alone.then_some("discovery.static, dns, file or kubernetes"),
-        auth_keys: keys.is_none().then_some("gossip.auth_key_file"),
-        key_secret: key_secret.is_none().then_some("gossip.key_secret_file"),
-    };
-    notices.extend(missing.notices(bind));
-    Some(Gossip {
-        bind,
-        cluster: cluster.unwrap_or_else(gabion::cluster::default_id),
-        keys,
-        key_secret,
-        tunables: tuning.tunables,
-        error_budget_ppm: tuning.error_budget_ppm,
-        discovery,
-    })
-}
-
-fn cluster(map: &mut MapReader<'_, '_>) -> Option<ClusterId> {
-    let (name, hash) = (map.text("cluster_id"), map.text("cluster_id_hash"));
-    let (key, text) = match (name, hash) {
-        (Some(_), Some(_)) => {
-            map.problem(
-                "cluster_id_hash",
-                "cluster_id names the cluster already; keep one of them",
-            );
-            return None;
-        }
-        (Some(text), None) => ("cluster_id", text),
-        (None, Some(text)) => ("cluster_id_hash", text),
-        (None, None) => return None,
-    };
-    if key == "cluster_id_hash" && !text.starts_with(|c: char| c.is_ascii_digit()) {
-        map.problem(
-            key,
-            format!("`{text}` is not a number; write cluster_id: {text} for a name"),
-        );
-        return None;
-    }
-    let id = ClusterId::parse(text);
-    id.map_err(|error| map.problem(key, error.to_string())).ok()
-}
-
-fn file_of<T>(
-    map: &mut MapReader<'_, '_>,
-    key: &'static str,
-    read: impl FnOnce(&str) -> Result<T, String>,
-) -> Option<T> {
-    let path = map.text(key)?;
-    match read(path) {
-        Ok(content) => Some(content),
-        Err(error) => {
-            map.problem(key, format!("{path}: {error}"));
-            None
-        }
-    }
 }

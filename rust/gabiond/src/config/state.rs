@@ -3,16 +3,14 @@
 //! They are kept outside [`Config`], which callers build as a literal and so cannot gain a field.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
 
 use gabion::driver::{ClusterId, StateFile};
 use gabion::exact::Timeout;
-use gabion::rule::policy::MapReader;
 
 use super::{Config, Discovery, Gossip};
 
 /// On a LAN, this lets a request that lapses be answered within Envoy's default timeout of 20 ms.
-const EXACT_TIMEOUT_MIN_NS: u64 = 15_000_000;
+pub(super) const EXACT_TIMEOUT_MIN_NS: u64 = 15_000_000;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StateSettings {
@@ -57,43 +55,6 @@ impl FullConfig {
         config.notices.extend(ignored.map(notice));
         config
     }
-}
-
-/// Reads `exact_timeout_min` and `exact_timeout_max`. The default of either yields to the other.
-pub(super) fn exact_timeout(map: &mut MapReader<'_, '_>) -> Option<Timeout> {
-    let [min_ns, max_ns] = ["exact_timeout_min", "exact_timeout_max"]
-        .map(|key| map.duration_ns(key, 1_000_000..=Timeout::LONGEST_NS));
-    if min_ns.zip(max_ns).is_some_and(|(min, max)| min > max) {
-        let why = "it exceeds exact_timeout_max; lower it, or raise that";
-        map.problem("exact_timeout_min", why);
-    }
-    min_ns.or(max_ns)?;
-    let min_ns = min_ns.unwrap_or(EXACT_TIMEOUT_MIN_NS);
-    let max_ns = max_ns.unwrap_or(min_ns.max(Timeout::default().max_ns));
-    Some(Timeout::new(min_ns, max_ns))
-}
-
-/// Reads the state file's settings. A relative path starts at the configuration's directory.
-pub(super) fn read(
-    storage: &mut MapReader<'_, '_>,
-    base: &Path,
-    notices: &mut Vec<String>,
-) -> Option<StateFile> {
-    let interval_ns = storage.duration_ns("state_interval", StateFile::INTERVALS_NS);
-    let Some(path) = storage.text("state_file") else {
-        if interval_ns.is_some() {
-            notices.push("storage.state_interval has no effect without state_file".to_owned());
-        }
-        return None;
-    };
-    if path.is_empty() || path.ends_with('/') {
-        storage.problem(
-            "state_file",
-            "expected a file such as /var/lib/gabion/state, or off",
-        );
-    }
-    let file = (path != "off").then(|| StateFile::new(base.join(path), interval_ns));
-    file.inspect(|file| notices.extend(file.warning()))
 }
 
 /// Settings for a driver that has no peers and binds no socket.

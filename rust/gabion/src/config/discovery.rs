@@ -1,14 +1,40 @@
 //! The section `discovery`.
 
 use std::fmt::Display;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use gabion::discovery::kubernetes::{namespace, Watched};
-use gabion::discovery::PeerAddress;
-use gabion::rule::policy::MapReader;
+use gabion_discovery::kubernetes::{namespace, Place, Watched};
+use gabion_discovery::{KubernetesPeers, PeerAddress};
+use gabion_rule::policy::MapReader;
 
-use super::listen::address;
-use super::{Discovery, Kubernetes};
+use super::address;
+use crate::cluster::Peers;
+
+/// The sources of peer addresses, whose results are merged.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Discovery {
+    /// Static addresses.
+    pub addresses: Vec<SocketAddr>,
+    /// Names that are re-resolved periodically: a comma-separated list of `name:port`, split at its
+    /// last colon. [`Discovery::names`] lists them.
+    pub dns: Option<(String, u16)>,
+    /// A file with one address per line.
+    pub file: Option<PathBuf>,
+    /// What to watch in Kubernetes.
+    pub kubernetes: Option<Kubernetes>,
+    /// This member's own address as the others see it.
+    pub self_addr: Option<SocketAddr>,
+}
+
+/// Discovery through Kubernetes EndpointSlices.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Kubernetes {
+    /// Namespaces, Services and the port.
+    pub watched: Watched,
+    /// The most endpoints to use as peers; `None` uses the node's capacity.
+    pub peers_max: Option<usize>,
+}
 
 impl Discovery {
     /// Every name to resolve: the host names of `discovery.static`, then `discovery.dns`.
@@ -21,16 +47,14 @@ impl Discovery {
     }
 
     /// How many peers to expect before discovery has answered.
-    pub(crate) fn members_hint(&self) -> u32 {
+    #[doc(hidden)]
+    pub fn members_hint(&self) -> u32 {
         u32::try_from(self.addresses.len() + self.names().count()).unwrap_or(u32::MAX)
     }
 }
 
 /// `None` when the section is absent.
-pub(super) fn discovery(
-    map: &mut MapReader<'_, '_>,
-    peers_max: Option<usize>,
-) -> Option<Discovery> {
+pub fn discovery(map: &mut MapReader<'_, '_>, peers_max: Option<usize>) -> Option<Discovery> {
     let mut map = map.map("discovery")?;
     let mut found = Discovery::default();
     let mut names = Vec::new();
@@ -100,4 +124,25 @@ fn words<T, E: Display>(
         }
     }
     all
+}
+
+/// The peer sources of a member that is bound to `bind`.
+pub(super) fn peers(config: Discovery, bind: SocketAddr) -> Peers {
+    let pods = |kubernetes| Box::new(pods(kubernetes, bind, config.self_addr)) as _;
+    Peers {
+        dns: config.names().collect(),
+        listed: config.addresses.into_iter().map(Into::into).collect(),
+        file: config.file,
+        other: config.kubernetes.map(pods),
+        ..Peers::default()
+    }
+}
+
+fn pods(config: Kubernetes, bind: SocketAddr, own: Option<SocketAddr>) -> KubernetesPeers {
+    let place = Place::here().with_kubeconfig();
+    for notice in place.notices() {
+        tracing::warn!(event = "config_warning", "{notice}");
+    }
+    let most = config.peers_max.unwrap_or(gabion_node::limits::MAX_PEERS);
+    KubernetesPeers::new(config.watched, place, bind, own).capacity(most)
 }

@@ -5,56 +5,51 @@
 
 use std::path::{Path, PathBuf};
 
-use gabion::rule::policy::{parse_file, FlagSpec, MapReader, Policy, PolicyError, Problems};
-use gabion::rule::Place;
+use gabion_rule::limits::MAX_DOCUMENT_BYTES;
+use gabion_rule::policy::{parse_file, read_limits};
+use gabion_rule::policy::{FlagSpec, MapReader, Policy, PolicyError, Problems};
+use gabion_rule::Place;
 
-use super::files::read_config;
+use crate::files::{self, FileError};
 
-/// The merged content of the policy files that could be read.
-pub(super) struct Files {
-    pub(super) policy: Policy,
-    /// Every listed file, whether readable or not.
-    pub(super) watched: Vec<PathBuf>,
-}
-
-/// Reads `rules_file`, which is one path or a list. Relative paths start at `base`.
-pub(super) fn section(map: &mut MapReader<'_, '_>, base: &Path, problems: &Problems) -> Files {
-    let mut files = Files {
-        policy: Policy::default(),
-        watched: Vec::new(),
-    };
-    for text in map.texts("rules_file").unwrap_or_default() {
-        let path = base.join(text);
-        match read(&path) {
+/// Reads the inline rules and `rules_file`, which is one path or a list. Relative paths start at
+/// `base`. Also returns every listed file, whether readable or not.
+pub fn policy(
+    map: &mut MapReader<'_, '_>,
+    base: &Path,
+    problems: &Problems,
+) -> (Policy, Vec<PathBuf>) {
+    let (mut all, mut from_files) = (read_limits(map, problems), Policy::default());
+    let paths = map.texts("rules_file").unwrap_or_default();
+    let paths = Vec::from_iter(paths.into_iter().map(|text| base.join(text)));
+    for path in &paths {
+        match read(path) {
             Ok(policy) => {
-                for message in join(&mut files.policy, policy) {
+                for message in join(&mut from_files, policy) {
                     map.problem("rules_file", format!("{}: {message}", path.display()));
                 }
             }
-            Err(ReadError::Unreadable(message)) => map.problem("rules_file", message),
+            Err(ReadError::Unreadable(why)) => {
+                map.problem("rules_file", format!("{}: {why}", path.display()));
+            }
             Err(ReadError::Invalid(errors)) => {
                 errors.into_iter().for_each(|error| problems.add(error))
             }
         }
-        files.watched.push(path);
     }
-    files
-}
-
-/// For a registry's TOML file, the YAML of a configuration that only names it in `rules_file`.
-pub(super) fn toml_as_yaml(path: &Path) -> Option<String> {
-    let is_toml = path.extension()?.eq_ignore_ascii_case("toml");
-    let name = path.file_name()?.to_str()?;
-    is_toml.then(|| format!("rules_file: '{}'\n", name.replace('\'', "''")))
+    for error in join(&mut all, from_files) {
+        map.problem("rules_file", error);
+    }
+    (all, paths)
 }
 
 enum ReadError {
-    Unreadable(String),
+    Unreadable(FileError),
     Invalid(Vec<PolicyError>),
 }
 
 fn read(path: &Path) -> Result<Policy, ReadError> {
-    let bytes = read_config(path).map_err(|error| ReadError::Unreadable(error.to_string()))?;
+    let bytes = files::read(path, MAX_DOCUMENT_BYTES as u64).map_err(ReadError::Unreadable)?;
     let name = path.display().to_string();
     let text = std::str::from_utf8(&bytes).map_err(|error| {
         ReadError::Invalid(vec![PolicyError {
@@ -72,7 +67,7 @@ fn read(path: &Path) -> Result<Policy, ReadError> {
 
 /// Merges `more` into `all` and returns any conflicts between flags or attributes. Conflicts
 /// between rules are found later, when the rule table is built.
-pub(super) fn join(all: &mut Policy, more: Policy) -> Vec<String> {
+fn join(all: &mut Policy, more: Policy) -> Vec<String> {
     let mut conflicts = Vec::new();
     match all.attributes.merge(&more.attributes) {
         Ok(attributes) => all.attributes = attributes,

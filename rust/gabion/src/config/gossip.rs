@@ -1,0 +1,158 @@
+//! The section `gossip`, and the numeric settings that nginx also has.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use gabion_driver::ClusterId;
+use gabion_rule::policy::MapReader;
+use gabion_wire::KeyRing;
+
+use super::discovery::peers;
+use super::{address, file_of, Discovery};
+use crate::cluster::{Cluster, Peers, STANDALONE};
+use crate::files;
+use crate::settings::{Missing, Syntax, Tuning, SETTINGS};
+
+/// Gossip settings.
+#[derive(Debug)]
+pub struct Gossip {
+    /// Where the one UDP socket is bound.
+    pub bind: SocketAddr,
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The keys that authenticate frames; `None` disables authentication.
+    pub keys: Option<KeyRing>,
+    /// The secret for hashing counter keys; `None` derives it from the cluster id.
+    pub key_secret: Option<[u8; 16]>,
+    /// Protocol parameters.
+    pub tunables: gabion_node::Tunables,
+    /// The default error budget of rules, in parts per million.
+    pub error_budget_ppm: Option<u32>,
+    /// How peers are found.
+    pub discovery: Discovery,
+}
+
+impl Gossip {
+    /// The library's settings. Without `with_peers` they have no source of peers.
+    #[doc(hidden)]
+    pub fn into_cluster(self, with_peers: bool) -> Cluster {
+        Cluster {
+            self_addr: self.discovery.self_addr,
+            id: self.cluster,
+            keys: self.keys,
+            key_secret: self.key_secret,
+            tunables: self.tunables,
+            peers: match with_peers {
+                true => peers(self.discovery, self.bind),
+                false => Peers::default(),
+            },
+            ..Cluster::new(self.bind)
+        }
+    }
+}
+
+/// Reads the section `gossip`, and adds the files that should be watched to `watched`.
+pub fn gossip(
+    map: &mut MapReader<'_, '_>,
+    discovery: Option<Discovery>,
+    notices: &mut Vec<String>,
+    watched: &mut Vec<PathBuf>,
+) -> Option<Gossip> {
+    let Some(mut map) = map.map("gossip") else {
+        let has_sources = discovery.is_some_and(|found| {
+            Discovery {
+                kubernetes: None,
+                ..found
+            } != Discovery::default()
+        });
+        if has_sources {
+            map.problem(
+                "discovery",
+                "it requires a gossip section; add gossip: {bind: ...} or remove it",
+            );
+        }
+        return None;
+    };
+    if map.node("bind").is_none() {
+        map.problem(
+            "bind",
+            "this key is required; write the UDP address, such as 0.0.0.0:7946",
+        );
+    }
+    let bind = address(&mut map, "bind").unwrap_or(STANDALONE);
+    let cluster = cluster(&mut map);
+    for key in ["auth_key_file", "key_secret_file"] {
+        notices.extend(map.text(key).and_then(files::permission_notice));
+    }
+    if let Some(path) = map.text("auth_key_file") {
+        watched.push(PathBuf::from(path)); // keys are rotated by changing the file
+    }
+    let keys = file_of(&mut map, "auth_key_file", files::key_ring);
+    let key_secret = file_of(&mut map, "key_secret_file", files::key_secret);
+    let tuning = tuning(&mut map, "gossip.", notices);
+    map.finish();
+    let discovery = discovery.unwrap_or_default();
+    let alone =
+        discovery.members_hint() == 0 && discovery.file.is_none() && discovery.kubernetes.is_none();
+    let missing = Missing {
+        cluster_id: cluster.is_none().then_some("gossip.cluster_id"),
+        peers: alone.then_some("discovery.static, dns, file or kubernetes"),
+        auth_keys: keys.is_none().then_some("gossip.auth_key_file"),
+        key_secret: key_secret.is_none().then_some("gossip.key_secret_file"),
+    };
+    notices.extend(missing.notices(bind));
+    Some(Gossip {
+        bind,
+        cluster: cluster.unwrap_or_else(crate::cluster::default_id),
+        keys,
+        key_secret,
+        tunables: tuning.tunables,
+        error_budget_ppm: tuning.error_budget_ppm,
+        discovery,
+    })
+}
+
+fn cluster(map: &mut MapReader<'_, '_>) -> Option<ClusterId> {
+    let (name, hash) = (map.text("cluster_id"), map.text("cluster_id_hash"));
+    let (key, text) = match (name, hash) {
+        (Some(_), Some(_)) => {
+            map.problem(
+                "cluster_id_hash",
+                "cluster_id names the cluster already; keep one of them",
+            );
+            return None;
+        }
+        (Some(text), None) => ("cluster_id", text),
+        (None, Some(text)) => ("cluster_id_hash", text),
+        (None, None) => return None,
+    };
+    if key == "cluster_id_hash" && !text.starts_with(|c: char| c.is_ascii_digit()) {
+        map.problem(
+            key,
+            format!("`{text}` is not a number; write cluster_id: {text} for a name"),
+        );
+        return None;
+    }
+    let id = ClusterId::parse(text);
+    id.map_err(|error| map.problem(key, error.to_string())).ok()
+}
+
+/// Reads the settings of one section that nginx also has.
+pub fn tuning(map: &mut MapReader<'_, '_>, section: &str, notices: &mut Vec<String>) -> Tuning {
+    let mut tuning = Tuning::default();
+    for setting in SETTINGS {
+        let Some(key) = setting.path.strip_prefix(section) else {
+            continue;
+        };
+        let text = map.node(key).and_then(|node| node.as_text());
+        let value = match setting.syntax {
+            _ if text.is_some_and(|text| setting.apply_keyword(text, &mut tuning)) => None,
+            Syntax::Number => map.u64_in(key, setting.range.clone()),
+            Syntax::Size => map.size_bytes(key, setting.range.clone()),
+            Syntax::Duration => map.duration_ns(key, setting.range.clone()),
+        };
+        let notice = value.and_then(|value| setting.apply(value, &mut tuning));
+        notices.extend(notice.map(|notice| format!("{}: {notice}", setting.path)));
+    }
+    tuning
+}

@@ -1,0 +1,85 @@
+//! The setting `response_headers`.
+
+use gabion_admit::headers::Families;
+use gabion_rule::policy::yaml::nearest;
+use gabion_rule::policy::MapReader;
+
+/// Which responses carry headers or metadata.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+pub enum When {
+    /// Denials only.
+    #[default]
+    Denied,
+    /// Every response to which a limit applies.
+    Always,
+    /// None.
+    Off,
+}
+
+impl When {
+    #[doc(hidden)]
+    pub const WORDS: [&'static str; 3] = ["denied", "always", "off"];
+
+    #[doc(hidden)]
+    pub fn of(word: &str) -> Option<When> {
+        match word {
+            "denied" => Some(When::Denied),
+            "always" => Some(When::Always),
+            "off" => Some(When::Off),
+            _ => None,
+        }
+    }
+
+    /// Whether a response with this verdict is included.
+    pub fn holds(self, denied: bool) -> bool {
+        match self {
+            When::Denied => denied,
+            When::Always => true,
+            When::Off => false,
+        }
+    }
+}
+
+/// The header families that are sent by default.
+pub const FAMILIES: Families = Families {
+    x: true,
+    retry_after: true,
+    ..Families::NONE
+};
+
+/// Which responses carry headers, and of which families.
+pub fn response_headers(map: &mut MapReader<'_, '_>) -> (When, Families) {
+    let words = map.texts("response_headers").unwrap_or_default();
+    let (mut when, mut families) = (None, None);
+    for word in words {
+        let before = (when, families);
+        if let Some(parsed) = When::of(word) {
+            when = Some(parsed);
+            if before.0.is_some() {
+                let message = "denied, always and off cannot be combined; keep one";
+                map.problem("response_headers", message);
+            }
+        } else if word == "all" {
+            families = Some(Families::ALL);
+        } else if !families.get_or_insert(Families::NONE).add(word) {
+            let words: [&[&str]; 3] = [&When::WORDS, &Families::WORDS, &["all"]];
+            unknown(map, "response_headers", word, &words);
+        }
+    }
+    if when == Some(When::Off) && families.is_some() {
+        let message = "off sends no headers; remove the header families, or write denied or always";
+        map.problem("response_headers", message);
+    }
+    (when.unwrap_or_default(), families.unwrap_or(FAMILIES))
+}
+
+/// Reports a word that is not among the `known` ones.
+pub fn unknown(map: &MapReader<'_, '_>, key: &'static str, word: &str, known: &[&[&str]]) {
+    let words: Vec<&str> = known.concat();
+    let near = nearest(word, words.iter().copied());
+    let near = near.map_or(String::new(), |near| format!("; did you mean {near}?"));
+    map.problem(
+        key,
+        format!("{word} is not one of: {}{near}", words.join(", ")),
+    );
+}

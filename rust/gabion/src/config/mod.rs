@@ -1,0 +1,107 @@
+//! Reads the YAML settings that gabiond and the Envoy module share.
+//!
+//! Errors are collected by the reader and reading continues, so that all are reported at once.
+
+mod discovery;
+mod gossip;
+mod headers;
+mod rules_file;
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+pub use discovery::{discovery, Discovery, Kubernetes};
+use gabion_driver::StateFile;
+use gabion_rule::policy::MapReader;
+use gabion_rule::Rule;
+pub use gossip::{gossip, tuning, Gossip};
+pub use headers::{response_headers, unknown, When, FAMILIES};
+pub use rules_file::policy;
+
+use crate::exact::Timeout;
+use crate::settings::parse_address;
+
+/// The default of `storage.table_bytes`.
+pub const TABLE_BYTES_DEFAULT: u64 = 64 << 20;
+/// The range of `storage.table_bytes`.
+pub const TABLE_BYTES: std::ops::RangeInclusive<u64> = 64 << 10..=1 << 40;
+
+/// What to say about an invalid address.
+pub const ADDRESS_ADVICE: &str = "not an address with a port from 0 to 65535; write \
+     127.0.0.1:8081, [::1]:8081, or :8081 for every address";
+
+/// `127.0.0.1:8081`, `[::1]:8081`, `localhost:8081`, or `:8081` for every address.
+pub fn address(map: &mut MapReader<'_, '_>, key: &'static str) -> Option<SocketAddr> {
+    let text = map.text(key)?;
+    let parsed = parse_address(text);
+    if parsed.is_none() {
+        map.problem(key, format!("`{text}` is {ADDRESS_ADVICE}"));
+    }
+    parsed
+}
+
+/// The content of the file that `key` names.
+pub fn file_of<T>(
+    map: &mut MapReader<'_, '_>,
+    key: &'static str,
+    read: impl FnOnce(&str) -> Result<T, String>,
+) -> Option<T> {
+    let path = map.text(key)?;
+    match read(path) {
+        Ok(content) => Some(content),
+        Err(error) => {
+            map.problem(key, format!("{path}: {error}"));
+            None
+        }
+    }
+}
+
+/// Reads `exact_timeout_min` and `exact_timeout_max`. The default of either yields to the other.
+pub fn exact_timeout(map: &mut MapReader<'_, '_>, default_min_ns: u64) -> Option<Timeout> {
+    let [min_ns, max_ns] = ["exact_timeout_min", "exact_timeout_max"]
+        .map(|key| map.duration_ns(key, 1_000_000..=Timeout::LONGEST_NS));
+    if min_ns.zip(max_ns).is_some_and(|(min, max)| min > max) {
+        let why = "it exceeds exact_timeout_max; lower it, or raise that";
+        map.problem("exact_timeout_min", why);
+    }
+    min_ns.or(max_ns)?;
+    let min_ns = min_ns.unwrap_or(default_min_ns);
+    let max_ns = max_ns.unwrap_or(min_ns.max(Timeout::default().max_ns));
+    Some(Timeout::new(min_ns, max_ns))
+}
+
+/// Reads the state file's settings. A relative path starts at `base`.
+pub fn state_file(
+    storage: &mut MapReader<'_, '_>,
+    base: &Path,
+    notices: &mut Vec<String>,
+) -> Option<StateFile> {
+    let interval_ns = storage.duration_ns("state_interval", StateFile::INTERVALS_NS);
+    let Some(path) = storage.text("state_file") else {
+        if interval_ns.is_some() {
+            notices.push("storage.state_interval has no effect without state_file".to_owned());
+        }
+        return None;
+    };
+    if path.is_empty() || path.ends_with('/') {
+        storage.problem(
+            "state_file",
+            "expected a file such as /var/lib/gabion/state, or off",
+        );
+    }
+    let file = (path != "off").then(|| StateFile::new(base.join(path), interval_ns));
+    file.inspect(|file| notices.extend(file.warning()))
+}
+
+/// A strict rule splits its limit among members, so each member needs an ordinal.
+pub fn check_ordinal(rules: &[Rule], ordinal: Option<u32>, map: &MapReader<'_, '_>) {
+    let strict = rules.iter().find(|rule| rule.pace.members().is_some());
+    if let (Some(rule), None) = (strict, ordinal) {
+        let text = format!(
+            "rule {} is pace=strict, so each member needs a unique ordinal; set \
+             runtime.member_place to 0 on the first member, 1 on the next, and so on",
+            rule.name
+        );
+        map.problem("runtime", text);
+    }
+}

@@ -1,0 +1,183 @@
+//! A limiter inside a proxy that has its own threads and event loop, such as Envoy.
+//!
+//! The proxy names a domain for each request, and supplies the attributes that its rules read.
+
+mod config;
+
+use std::borrow::Cow;
+use std::ops::Deref;
+use std::sync::{Arc, Mutex};
+
+pub use config::Config;
+use config::Started;
+use smallvec::SmallVec;
+
+use super::inner::Inner;
+use super::settings::{Loader, Settings};
+use super::{Admission, Attributes, Flight, Guard, Limiter, Pass};
+use crate::pipeline::Entry;
+use crate::runtime::{lock, Error, Options, Policy as _, Warnings};
+use crate::sampling::{Samples, EVERY_DEFAULT};
+use crate::stats::{Cause, RuleCounts};
+
+/// Reads a member's configuration, again for each reload.
+pub type Source = Arc<dyn Fn() -> Result<Config, String> + Send + Sync>;
+
+/// A [`Limiter`] with any number of domains.
+#[derive(Clone)]
+pub struct Member {
+    limiter: Limiter,
+    started: Arc<Mutex<Started>>,
+}
+
+/// The part of a request that is not an attribute.
+#[derive(Clone, Copy, Debug)]
+pub struct Request<'r> {
+    /// Whose rules apply.
+    pub domain: &'r str,
+    /// What it costs.
+    pub hits: u64,
+    /// What rules with `reserve` hold instead.
+    pub estimate: Option<u64>,
+}
+
+/// A request that needs an answer from other members.
+pub struct Parked(Flight);
+
+/// The result of [`Member::attempt`].
+#[allow(clippy::large_enum_variant)] // boxing would allocate for every request
+pub enum Attempt<'m> {
+    /// The verdict.
+    Decided(Admission<'m>),
+    /// Pass this to [`Member::wait`], and the result to a second attempt, which decides.
+    Parked(Parked),
+    /// The policy has no rule in that domain.
+    UnknownDomain,
+}
+
+fn remedy(cause: Cause) -> Option<&'static str> {
+    let is_full = matches!(cause, Cause::TableFull | Cause::Doorkeeper);
+    is_full.then_some("raise the rule's cardinality if it has one, or storage.table_bytes")
+}
+
+fn loader(source: Source, started: &Arc<Mutex<Started>>) -> Loader {
+    let started = Arc::clone(started);
+    Arc::new(move |_| source().map_err(Error::Policy)?.load(&mut lock(&started)))
+}
+
+impl Member {
+    /// Starts a member with a `config` that came from `source`. `has_predecessor` means that the
+    /// process which this one replaces is still running.
+    ///
+    /// # Errors
+    /// See [`enum@Error`].
+    pub fn start(config: Config, source: Source, has_predecessor: bool) -> Result<Self, Error> {
+        let hasher = |g: &crate::config::Gossip| crate::cluster::hasher(&g.cluster, g.key_secret);
+        let options = Options {
+            shared_hasher: config.gossip.as_ref().map(hasher),
+            state_file: config.state_file.clone(),
+            has_predecessor,
+            remedy: Some(remedy),
+            ..Options::default()
+        };
+        let started = Arc::new(Mutex::new(config.started()));
+        let loaded = config.load(&mut lock(&started))?;
+        let settings = (Settings::default(), Some(loader(source, &started)));
+        let samples = Samples::private(EVERY_DEFAULT, true, true);
+        let mut inner = Inner::start(settings, loaded, options, samples)?;
+        // Most proxies see requests that no rule is meant for.
+        inner.reporter.unmatched_logged = u64::MAX.into();
+        let limiter = Limiter(Arc::new(inner));
+        Ok(Member { limiter, started })
+    }
+
+    /// Switches to the configuration of `source`, as [`Limiter::reload`] does, and logs the result.
+    ///
+    /// # Errors
+    /// The configuration is invalid. The active one stays.
+    pub fn reconfigure(&self, source: Source) -> Result<(), Error> {
+        let loader = loader(source, &self.started);
+        (self.0)
+            .reload(&*loader, Some(Arc::clone(&loader)))
+            .map(drop)
+    }
+
+    /// Decides a request without blocking. `value` returns an attribute by its name. A rule that
+    /// matches whole descriptors applies if all its keys have a value.
+    pub fn attempt<'v>(
+        &self,
+        request: Request<'_>,
+        parked: Option<Parked>,
+        value: impl Fn(&str) -> Option<Cow<'v, [u8]>>,
+    ) -> Attempt<'_> {
+        let policy = self.0.runtime.engine().policy();
+        let Some(needs) = policy.needs.get(request.domain) else {
+            return Attempt::UnknownDomain;
+        };
+        let values = needs.attributes.iter().map(|name| value(name));
+        let values: SmallVec<[_; 16]> = values.collect();
+        let entry = |at: usize| {
+            let value = values[at].as_deref().filter(|value| !value.is_empty())?;
+            Some((needs.attributes[at].as_bytes(), value))
+        };
+        let all: SmallVec<[Entry<'_>; 16]> = (0..values.len()).filter_map(entry).collect();
+        let whole = |keys: &Vec<usize>| keys.iter().map(|at| entry(*at)).collect();
+        let whole: SmallVec<[SmallVec<[Entry<'_>; 4]>; 8]> =
+            needs.descriptors.iter().filter_map(whole).collect();
+        let domain = Some(request.domain.as_bytes());
+        let parts = [(&*all, &[][..])]
+            .into_iter()
+            .chain(whole.iter().map(|own| (&[][..], &**own)));
+        let descriptor = |(all, own)| Attributes {
+            domain,
+            all,
+            own: Some(own),
+        };
+        let descriptors: SmallVec<[_; 9]> = parts.map(descriptor).collect();
+        let mut flight = parked.map_or_else(Flight::default, |parked| parked.0);
+        flight.estimate = request.estimate;
+        let decision = (self.0).decide_in(&descriptors, request.hits, Pass::Async(&mut flight));
+        if !flight.claims.is_empty() {
+            return Attempt::Parked(Parked(flight));
+        }
+        let own = |(key, value): &Entry<'_>| (key.to_vec(), value.to_vec());
+        let late = decision
+            .charges_response()
+            .then(|| all.iter().map(own).collect());
+        let guard = Guard::new(self, (domain, Vec::from_iter(late)), flight.held);
+        Attempt::Decided(Admission { decision, guard })
+    }
+
+    /// Waits for the other members. Needs a tokio runtime with timers.
+    pub async fn wait(&self, mut parked: Parked) -> Parked {
+        self.0.acquire(&mut parked.0).await;
+        parked
+    }
+
+    /// The counts of its requests, and of those that it could not count.
+    pub fn warnings(&self) -> &Warnings {
+        &self.0.runtime.engine().warnings
+    }
+
+    /// Calls `take` with the domain, name and counts of each of the first `most` rules.
+    pub fn each_rule(&self, most: usize, mut take: impl FnMut(&str, &str, RuleCounts)) {
+        let policy = self.0.runtime.engine().policy();
+        for (at, rule) in policy.ruleset.rules.rules().iter().enumerate().take(most) {
+            take(&rule.domain, &rule.name, policy.counts(at));
+        }
+    }
+
+    /// How many members the cluster has, and how many of its peers are unreachable.
+    pub fn members(&self) -> (u64, u64) {
+        let snapshot = self.0.runtime.gossip().map(|driver| driver.snapshot());
+        snapshot.map_or((1, 0), |s| (s.bounds.members, s.bounds.unreachable))
+    }
+}
+
+impl Deref for Member {
+    type Target = Limiter;
+
+    fn deref(&self) -> &Limiter {
+        &self.limiter
+    }
+}

@@ -1,0 +1,228 @@
+//! A proxy's settings, in the keys of gabiond's configuration file.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use gabion_driver::StateFile;
+use gabion_rule::policy::{MapReader, Policy, Problems};
+use gabion_rule::{Matching, Rule, RuleTable};
+
+use crate::cluster::{Cluster, STANDALONE};
+use crate::config::{self, Discovery, Gossip};
+use crate::exact::Timeout;
+use crate::limiter::policy::Needs;
+use crate::limiter::settings::{Loaded, Settings};
+use crate::runtime::{Counters, Error};
+use crate::settings::Tuning;
+
+/// A validated policy, with the settings of the member that enforces it.
+pub struct Config {
+    policy: Policy,
+    needs: Arc<BTreeMap<String, Needs>>,
+    pub(super) gossip: Option<Gossip>,
+    pub(super) state_file: Option<StateFile>,
+    table_bytes: u64,
+    tuning: Tuning,
+    exact_timeout: Timeout,
+    ordinal: Option<u32>,
+    /// What the operator should know.
+    pub notices: Vec<String>,
+    /// The files whose changes call for a reload.
+    pub watched: Vec<PathBuf>,
+}
+
+/// What a running member cannot change, and its sources of peers.
+pub(super) struct Started {
+    fixed: [(&'static str, String); 6],
+    discovery: Option<Discovery>,
+}
+
+impl Config {
+    /// Reads its keys from a larger document. The result means nothing if there are `problems`.
+    pub fn read(map: &mut MapReader<'_, '_>, problems: &Problems) -> Self {
+        if map.node("limits").or(map.node("rules_file")).is_none() {
+            map.problem(
+                "limits",
+                "this key is required, unless there is a rules_file",
+            );
+        }
+        let (mut policy, mut watched) = config::policy(map, Path::new(""), problems);
+        let mut notices = Vec::from_iter(policy.notices.drain(..).map(|each| each.to_string()));
+        if policy.rules.is_empty() {
+            notices.push("there are no rules, so every request is admitted".into());
+        }
+        let (mut table_bytes, mut state_file, mut tuning) = Default::default();
+        if let Some(mut map) = map.map("storage") {
+            table_bytes = map.size_bytes("table_bytes", config::TABLE_BYTES);
+            state_file = config::state_file(&mut map, Path::new(""), &mut notices);
+            tuning = config::tuning(&mut map, "storage.", &mut notices);
+            map.finish();
+        }
+        let ordinal = map.map("runtime").and_then(|mut map| {
+            let ordinal = map.u64_in("member_place", 0..=65_534);
+            map.finish();
+            u32::try_from(ordinal?).ok()
+        });
+        config::check_ordinal(&policy.rules, ordinal, map);
+        let discovery = config::discovery(map, tuning.peers_max);
+        let gossip = config::gossip(map, discovery, &mut notices, &mut watched);
+        if let Some(ppm) = gossip.as_ref().and_then(|gossip| gossip.error_budget_ppm) {
+            for rule in &mut policy.rules {
+                (policy.attributes.extensions(rule)).inherit_error_budget(rule, ppm);
+            }
+        }
+        let timeout = Timeout::default();
+        let config = Config {
+            needs: needs(&policy).into(),
+            policy,
+            gossip,
+            state_file,
+            table_bytes: table_bytes.unwrap_or(config::TABLE_BYTES_DEFAULT),
+            tuning,
+            exact_timeout: config::exact_timeout(map, timeout.min_ns).unwrap_or(timeout),
+            ordinal,
+            notices,
+            watched,
+        };
+        match problems.is_empty().then(|| config.check()) {
+            Some(Err(Error::Table(why))) => map.problem("storage", format!("table_bytes: {why}")),
+            Some(Err(why)) => map.problem("limits", why.to_string()),
+            _ => {}
+        }
+        config
+    }
+
+    /// Each domain, with the names of the attributes that its rules read.
+    pub fn domains(&self) -> impl Iterator<Item = (&str, &[String])> {
+        (self.needs.iter()).map(|(domain, needs)| (&**domain, &*needs.attributes))
+    }
+
+    /// Whether its counts can outlive the process.
+    pub fn keeps_counts(&self) -> bool {
+        self.gossip.is_some() || self.state_file.is_some()
+    }
+
+    fn settings(&self) -> Settings {
+        Settings {
+            memory: usize::try_from(self.table_bytes).unwrap_or(usize::MAX),
+            ordinal: self.ordinal,
+            exact_timeout: self.exact_timeout,
+            ..Settings::default()
+        }
+    }
+
+    fn check(&self) -> Result<(), Error> {
+        let (_, setup) = self
+            .settings()
+            .prepare(self.policy.clone(), String::new())?;
+        match &*setup.specs.table {
+            [] => Ok(()),
+            specs => Ok(Counters::validate(setup.table_bytes, specs)?),
+        }
+    }
+
+    pub(super) fn started(&self) -> Started {
+        let of = |value: fn(&Gossip) -> String| self.gossip.as_ref().map_or(String::new(), value);
+        let file = self.state_file.as_ref();
+        let fixed = [
+            ("gossip.bind", of(|g| g.bind.to_string())),
+            ("gossip.cluster_id", of(|g| format!("{:?}", g.cluster))),
+            (
+                "gossip.key_secret_file",
+                of(|g| format!("{:?}", g.key_secret)),
+            ),
+            (
+                "discovery.self_addr",
+                of(|g| format!("{:?}", g.discovery.self_addr)),
+            ),
+            ("storage.state_file", format!("{:?}", file.map(|f| &f.path))),
+            (
+                "storage.state_interval",
+                format!("{:?}", file.map(|f| f.interval)),
+            ),
+        ];
+        let discovery = self.gossip.as_ref().map(|gossip| gossip.discovery.clone());
+        Started { fixed, discovery }
+    }
+
+    /// Logs the notices, among them the settings that differ from those `started` with.
+    pub(super) fn load(mut self, started: &mut Started) -> Result<Loaded, Error> {
+        let (mut settings, next) = (self.settings(), self.started());
+        let pairs = started.fixed.iter().zip(&next.fixed);
+        let changed = Vec::from_iter(pairs.filter(|(a, b)| a != b).map(|(a, _)| a.0));
+        if !changed.is_empty() {
+            let names = changed.join(", ");
+            (self.notices).push(format!(
+                "changed, but in effect only after a restart: {names}"
+            ));
+        }
+        for notice in &self.notices {
+            tracing::warn!(event = "config_warning", "{notice}");
+        }
+        settings.cluster = match (self.gossip, &started.discovery) {
+            (Some(gossip), Some(_)) if started.fixed[..4] == next.fixed[..4] => {
+                Some(gossip.into_cluster(true))
+            }
+            (_, None) if self.state_file.is_some() => Some(Cluster::new(STANDALONE)),
+            _ => None,
+        };
+        if let Some((cluster, cells)) = settings.cluster.as_mut().zip(self.tuning.max_cells) {
+            cluster.tunables.max_cells = cells;
+        }
+        let (mut rules, mut setup) = settings.prepare(self.policy, String::new())?;
+        (rules.needs, setup.notices) = (self.needs, self.notices);
+        if started.discovery.is_some() && setup.cluster.is_some() {
+            setup.keep_peers = started.discovery == next.discovery;
+            started.discovery = next.discovery;
+        }
+        Ok((rules, setup))
+    }
+}
+
+fn needs(policy: &Policy) -> BTreeMap<String, Needs> {
+    let mut domains = BTreeMap::<&str, Vec<Rule>>::new();
+    for rule in &policy.rules {
+        domains.entry(&rule.domain).or_default().push(rule.clone());
+    }
+    let of = |(domain, rules): (&str, _)| {
+        let table = RuleTable::with_attributes(rules, &policy.attributes).ok()?;
+        Some((domain.to_owned(), needs_of(&table)))
+    };
+    domains.into_iter().filter_map(of).collect()
+}
+
+fn needs_of(table: &RuleTable) -> Needs {
+    let (mut attributes, mut descriptors) = (Vec::new(), BTreeMap::new());
+    let mut index = |name: &[u8]| {
+        let name = String::from_utf8_lossy(name);
+        let known = attributes.iter().position(|known| *known == name);
+        known.unwrap_or_else(|| {
+            attributes.push(name.into_owned());
+            attributes.len() - 1
+        })
+    };
+    if table.any_requests() {
+        let sources = table.sources().iter();
+        sources
+            .filter(|name| name != b"status")
+            .for_each(|name| _ = index(name));
+    }
+    for rule in table
+        .rules()
+        .iter()
+        .filter(|r| r.matching != Matching::Request)
+    {
+        let keys = Vec::from_iter(rule.descriptors.iter().map(|part| index(&part.key)));
+        let mut set = keys.clone();
+        set.sort_unstable();
+        // One descriptor serves all rules with these keys, and only a path cares about their order.
+        if rule.matching == Matching::Path || !descriptors.contains_key(&set) {
+            descriptors.insert(set, keys);
+        }
+    }
+    Needs {
+        attributes,
+        descriptors: descriptors.into_values().collect(),
+    }
+}
