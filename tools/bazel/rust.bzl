@@ -11,7 +11,7 @@
 
 load("@crates//:defs.bzl", "all_crate_deps")
 load("@rules_rust//cargo:defs.bzl", "cargo_build_script")
-load("@rules_rust//rust:defs.bzl", "rust_binary", "rust_clippy", "rust_library", "rust_test")
+load("@rules_rust//rust:defs.bzl", "rust_binary", "rust_clippy", "rust_library", "rust_shared_library", "rust_test")
 
 # The version in the root Cargo.toml; tools/tidy checks that they match.
 VERSION = "0.1.0"
@@ -115,6 +115,25 @@ def room(
         name = "clippy",
         testonly = True,
         deps = [":" + name, ":unit_test"],
+    )
+
+def shared_library(name, crate_name, deps):
+    """A crate that another program loads, and its sources."""
+    native.filegroup(
+        name = "srcs",
+        srcs = native.glob(["src/**/*.rs"]),
+        visibility = ["//nginx-matrix:__subpackages__"],
+    )
+    rust_shared_library(
+        name = name,
+        srcs = native.glob(["src/**/*.rs"], exclude = ["src/bin/**"]),
+        crate_name = crate_name,
+        proc_macro_deps = all_crate_deps(proc_macro = True),
+        rustc_env = _env(),
+        rustc_flags = FLAGS,
+        version = VERSION,
+        visibility = ["//visibility:public"],
+        deps = deps + all_crate_deps(normal = True),
     )
 
 def binary(name, srcs, crate_root, deps, **kwargs):

@@ -10,6 +10,8 @@ use super::{http, source_root, LocalError};
 
 const INSTALL: &str = "Envoy is needed: run `./tools/test --install`, or set ENVOY_BINARY to one";
 
+const SEARCH_PATH: &str = "ENVOY_DYNAMIC_MODULES_SEARCH_PATH";
+
 /// Which timeouts Envoy gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Timeouts {
@@ -86,23 +88,38 @@ pub async fn start_text(
 ) -> Result<Envoy, LocalError> {
     let config = dir.join("envoy.yaml");
     std::fs::write(&config, render(text, ports)?).map_err(LocalError::file(&config))?;
-    let admin_file = dir.join("envoy.admin");
+    let mut command = command(program, &config);
+    command.args(["--concurrency", "1", "--disable-hot-restart"]);
+    command.args(["--log-level", "warning"]);
+    launch(command, dir).await
+}
+
+/// The directory of `libgabion_envoy.so`: Envoy's own variable, or where Cargo put this program.
+pub fn module_dir() -> PathBuf {
+    std::env::var_os(SEARCH_PATH)
+        .map(PathBuf::from)
+        .unwrap_or_else(|| {
+            let program = std::env::current_exe().unwrap_or_default();
+            let mut dirs = program.ancestors().skip(1);
+            dirs.find(|dir| !dir.ends_with("deps"))
+                .map(PathBuf::from)
+                .unwrap_or_default()
+        })
+}
+
+/// A command that runs Envoy on `config`, and lets it find the module.
+pub fn command(program: &Path, config: &Path) -> Command {
     let mut command = Command::new(program);
+    command.arg("-c").arg(config).env(SEARCH_PATH, module_dir());
+    // Access log lines come at once, not after ten seconds.
+    command.args(["--file-flush-interval-msec", "50"]);
     command
-        .arg("-c")
-        .arg(&config)
-        .arg("--admin-address-path")
-        .arg(&admin_file)
-        .args([
-            "--concurrency",
-            "1",
-            "--disable-hot-restart",
-            "--log-level",
-            "warning",
-            // Access log lines come at once, not after ten seconds.
-            "--file-flush-interval-msec",
-            "50",
-        ]);
+}
+
+/// Runs a [`command`], with its log in `dir`, and waits until it serves.
+pub async fn launch(mut command: Command, dir: &Path) -> Result<Envoy, LocalError> {
+    let admin_file = dir.join("envoy.admin");
+    command.arg("--admin-address-path").arg(&admin_file);
     let mut process = Process::start("envoy", command, dir, INSTALL)?;
     let read = || {
         std::fs::read_to_string(&admin_file)

@@ -8,6 +8,7 @@ mod assert;
 pub mod cluster;
 mod dir;
 pub mod envoy;
+pub mod envoy_config;
 pub mod http;
 pub mod kubernetes;
 pub mod member;

@@ -153,7 +153,8 @@ pub fn peers_up(snapshot: &serde_json::Value) -> usize {
     up.count()
 }
 
-pub(crate) fn config_text(limits: &str, name: &str, i: usize, gossip: &[SocketAddr]) -> String {
+/// The configuration of gabiond as member `i` of those that gossip on these addresses.
+pub fn config_text(limits: &str, name: &str, i: usize, gossip: &[SocketAddr]) -> String {
     let mut text = String::from("envoy_bind: 127.0.0.1:0\nadmin_bind: 127.0.0.1:0\n");
     if !limits.contains("response_headers:") {
         // As in envoy/gabiond.yaml; Envoy writes the other headers.
@@ -174,6 +175,14 @@ pub(crate) fn config_text(limits: &str, name: &str, i: usize, gossip: &[SocketAd
     );
     text.push_str(limits);
     text
+}
+
+/// The same for the Envoy module, with its admin API on `admin`.
+pub fn module_text(limits: &str, admin: SocketAddr, i: usize, gossip: &[SocketAddr]) -> String {
+    let (own, peers) = (gossip[i], serde_json::json!(gossip));
+    format!(
+        "admin_bind: {admin}\ngossip: {{bind: {own}}}\ndiscovery: {{static: {peers}}}\n{limits}"
+    )
 }
 
 /// Reserves `n` gossip addresses with [`port::reserve`].

@@ -1,10 +1,17 @@
-//! Seeded random policies and requests get the same answers from nginx, gabiond and the library.
+//! Seeded random policies and requests get the same answers from both modules, gabiond and the
+//! library.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::time::Instant;
 
 use gabion::{Families, Limiter};
 use gabion_envoy_e2e::doors::{compare, wire, Answer, Cluster, Doors, Programs};
+use gabion_testkit::envoy::{self, Envoy};
+use gabion_testkit::envoy_config::{bootstrap, cluster, listener, module_filter, route, ANY_PORT};
+use gabion_testkit::port;
+use gabion_testkit::wait::block_on;
+use serde_json::json;
 
 struct Random(u64);
 
@@ -15,6 +22,15 @@ impl Random {
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1);
         items[(self.0 >> 33) as usize % items.len()]
+    }
+
+    fn policy(&mut self) -> (Vec<String>, String) {
+        let rules = Vec::from_iter((0..self.pick(&[2, 3, 5, 9])).map(|at| self.rule(at)));
+        let text = format!(
+            "flags: {{half: {{default: 50%}}}}\nlimits:\n{}",
+            rules.concat()
+        );
+        (rules, text)
     }
 
     fn rule(&mut self, index: usize) -> String {
@@ -74,7 +90,7 @@ impl Random {
     }
 }
 
-/// The samples of the counters that decisions raise. Only nginx can delay a request.
+/// The samples of the counters that decisions raise. Only nginx counts delays.
 fn counts(metrics: &str) -> BTreeSet<&str> {
     let wanted = |line: &&str| {
         let name = line.split(['{', ' ']).next().unwrap();
@@ -105,6 +121,30 @@ fn adapters(policy: &str) -> Doors {
     .unwrap()
 }
 
+/// Envoy with the module, and the address of its admin API.
+fn module(doors: &Doors, policy: &str) -> (Envoy, SocketAddr) {
+    let (dir, admin) = (doors.folder().join("module"), port::reserve().unwrap());
+    let yaml = format!(
+        "admin_bind: {admin}\ngossip: {{bind: '127.0.0.1:0', cluster_id: edge}}\n\
+         response_headers: [always, all]\n\
+         bind: {{user: {{header: x-user}}, plan: {{header: x-plan}}}}\n{policy}"
+    );
+    let listener = listener(
+        ANY_PORT,
+        &[module_filter(&yaml)],
+        &[route("/", "")],
+        json!({}),
+    );
+    let upstream = cluster("upstream", doors.upstream.address(), false);
+    let config = format!("{:#}", bootstrap(&[listener], &[upstream]));
+    std::fs::create_dir(&dir).unwrap();
+    let program = envoy::find().unwrap();
+    (
+        block_on(envoy::start_text(&program, &dir, &config, &[])).unwrap(),
+        admin,
+    )
+}
+
 fn answer(limiter: &Limiter, attributes: &[(&str, &str)]) -> Answer {
     let decision = limiter.check(attributes);
     let mut headers = vec![("content-type".to_owned(), "text/plain".to_owned())];
@@ -127,15 +167,10 @@ fn random_policies_give_equal_verdicts_headers_and_counts() {
     let seeds = std::env::var("GABION_PARITY_SEEDS").map_or(8, |seeds| seeds.parse().unwrap());
     for seed in 1..=seeds {
         let mut random = Random(seed);
-        let rules: Vec<_> = (0..random.pick(&[2, 3, 5, 9]))
-            .map(|at| random.rule(at))
-            .collect();
-        let policy = format!(
-            "flags: {{half: {{default: 50%}}}}\nlimits:\n{}",
-            rules.concat()
-        );
+        let (rules, policy) = random.policy();
         println!("seed {seed}\n{policy}");
         let doors = adapters(&policy);
+        let (module, module_admin) = module(&doors, &policy);
         // The same cluster id, and so the same keys for the partial flag, but no peers.
         let mut cluster = gabion::Cluster::new(([127, 0, 0, 1], 0).into());
         cluster.id = gabion::ClusterId::parse("edge").unwrap();
@@ -150,20 +185,21 @@ fn random_policies_give_equal_verdicts_headers_and_counts() {
                 random.pick(&["", "ann", "bob", "cy", &long]),
                 random.pick(&["", "free", "pro"]),
             );
-            let served = doors.both(
-                &format!("{method} {path}"),
-                &[("x-user", user), ("x-plan", plan)],
+            let (line, headers) = (
+                format!("{method} {path}"),
+                [("x-user", user), ("x-plan", plan)],
             );
-            let embedded = answer(
-                &limiter,
-                &[
-                    ("method", method),
-                    ("path", path),
-                    ("user", user),
-                    ("plan", plan),
-                ],
-            );
-            compare::same_within(&served, &embedded, start.elapsed().as_secs()).unwrap();
+            let served = doors.both(&line, &headers);
+            let attributes = [
+                ("method", method),
+                ("path", path),
+                ("user", user),
+                ("plan", plan),
+            ];
+            let inside_envoy = wire::ask(module.listener, &line, &headers).unwrap();
+            for other in [answer(&limiter, &attributes), inside_envoy] {
+                compare::same_within(&served, &other, start.elapsed().as_secs()).unwrap();
+            }
             let shown = served.header("ratelimit-name");
             let rule = shown.map(|name| &rules[name[1..].parse::<usize>().unwrap()]);
             assert!(
@@ -176,10 +212,9 @@ fn random_policies_give_equal_verdicts_headers_and_counts() {
         let mut expected = counts(&gabiond);
         expected.retain(|line| !line.contains("(overrides)"));
         assert!(expected.len() > 4 * rules.len(), "{gabiond}");
-        assert_eq!(
-            counts(&wire::ask(doors.nginx, "GET /gabion", &[]).unwrap().body),
-            expected
-        );
+        for (to, page) in [(doors.nginx, "GET /gabion"), (module_admin, "GET /metrics")] {
+            assert_eq!(counts(&wire::ask(to, page, &[]).unwrap().body), expected);
+        }
         assert_eq!(counts(&limiter.metrics()), expected);
     }
     assert_eq!(seen, [(200, false), (200, true), (429, true)].into());

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 
+use gabion_testkit::envoy_config::{bootstrap, cluster, listener, typed, ANY_PORT};
 use gabion_testkit::nginx::TEMP_PATHS;
 use serde_json::{json, Value};
 
@@ -125,31 +126,6 @@ impl Shared<'_> {
     }
 }
 
-fn socket(address: SocketAddr) -> Value {
-    json!({"socket_address": {"address": address.ip(), "port_value": address.port()}})
-}
-
-fn typed(name: &str, mut config: Value) -> Value {
-    config["@type"] = format!("type.googleapis.com/envoy.{name}").into();
-    config
-}
-
-fn envoy_cluster(name: &str, address: SocketAddr, is_grpc: bool) -> Value {
-    const OPTIONS: &str = "extensions.upstreams.http.v3.HttpProtocolOptions";
-    let endpoints = json!([{"lb_endpoints": [{"endpoint": {"address": socket(address)}}]}]);
-    let mut cluster = json!({
-        "name": name,
-        "connect_timeout": "120s",
-        "load_assignment": {"cluster_name": name, "endpoints": endpoints},
-    });
-    if is_grpc {
-        let http2 = json!({"explicit_http_config": {"http2_protocol_options": {}}});
-        cluster["typed_extension_protocol_options"] =
-            json!({format!("envoy.{OPTIONS}"): typed(OPTIONS, http2)});
-    }
-    cluster
-}
-
 fn envoy_route(name: &str, domain: &str, key: &str) -> Value {
     let descriptor = |n| {
         let header = json!({"header_name": format!("x-value-{n}"), "descriptor_key": key});
@@ -184,12 +160,12 @@ pub(crate) fn envoy(
     let grpc = |name: &str| json!({"envoy_grpc": {"cluster_name": name}});
     let keys = BTreeSet::from_iter(rules.iter().map(|r| (&r.domain, r.descriptor_key())));
     let mut clusters = vec![
-        envoy_cluster("upstream", upstream, false),
-        envoy_cluster("collector", collector, true),
+        cluster("upstream", upstream, false),
+        cluster("collector", collector, true),
     ];
     let (mut filters, mut routes) = (Vec::new(), Vec::new());
     for &(name, address) in members {
-        clusters.push(envoy_cluster(name, address, true));
+        clusters.push(cluster(name, address, true));
         let filter = json!({
             "domain": "edge",
             "timeout": "120s",
@@ -203,24 +179,12 @@ pub(crate) fn envoy(
                 .map(|(domain, key)| envoy_route(name, domain, key)),
         );
     }
-    let router = typed("extensions.filters.http.router.v3.Router", json!({}));
-    filters.push(json!({"name": "router", "typed_config": router}));
     let tracer = json!({"service_name": "edge", "grpc_service": grpc("collector")});
     let tracer = typed("config.trace.v3.OpenTelemetryConfig", tracer);
-    let manager = json!({
-        "stat_prefix": "edge",
-        "tracing": {
-            "random_sampling": {"value": 2},
-            "provider": {"name": "envoy.tracers.opentelemetry", "typed_config": tracer},
-        },
-        "http_filters": filters,
-        "route_config": {"virtual_hosts": [{"name": "all", "domains": ["*"], "routes": routes}]},
-    });
-    let kind = "extensions.filters.network.http_connection_manager.v3.HttpConnectionManager";
-    let chain = json!({"filters": [{"name": "http", "typed_config": typed(kind, manager)}]});
-    let any_port = socket(([127, 0, 0, 1], 0).into());
-    let listener = json!({"name": "edge", "address": any_port, "filter_chains": [chain]});
-    let resources = json!({"listeners": [listener], "clusters": clusters});
-    let config = json!({"admin": {"address": any_port}, "static_resources": resources});
-    format!("{config:#}")
+    let tracing = json!({"tracing": {
+        "random_sampling": {"value": 2},
+        "provider": {"name": "envoy.tracers.opentelemetry", "typed_config": tracer},
+    }});
+    let listener = listener(ANY_PORT, &filters, &routes, tracing);
+    format!("{:#}", bootstrap(&[listener], &clusters))
 }

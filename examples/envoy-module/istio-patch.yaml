@@ -1,0 +1,16 @@
+# Adds the module and its keys to the Deployment of Istio's ingress gateway.
+spec:
+  template:
+    spec:
+      initContainers:
+        - name: module
+          image: localhost/gabion/envoy-module:0.1.0
+          volumeMounts: [{name: modules, mountPath: /modules}]
+      containers:
+        - name: istio-proxy
+          volumeMounts:
+            - {name: modules, mountPath: /modules, readOnly: true}
+            - {name: gabion-keys, mountPath: /etc/gabion-keys, readOnly: true}
+      volumes:
+        - {name: modules, emptyDir: {}}
+        - {name: gabion-keys, secret: {secretName: gabion-keys}}

@@ -1,0 +1,74 @@
+//! Serves the library's admin API on `admin_bind`.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use gabion::Limiter;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+use tower_service::Service as _;
+
+const RETRY: Duration = Duration::from_millis(200);
+/// Connections use Envoy's file descriptors, so further ones wait in the kernel's queue.
+const CONNECTIONS_MAX: usize = 64;
+
+#[derive(Clone, PartialEq)]
+pub(crate) struct Admin {
+    pub(crate) bind: SocketAddr,
+    pub(crate) token_file: Option<String>,
+}
+
+impl Admin {
+    pub(crate) async fn serve(self, limiter: Limiter) {
+        let (listener, mut connections) = (self.listen().await, JoinSet::new());
+        loop {
+            while connections.try_join_next().is_some() {}
+            if connections.len() >= CONNECTIONS_MAX {
+                connections.join_next().await;
+            }
+            let Ok((socket, _)) = listener.accept().await else {
+                tokio::time::sleep(RETRY).await;
+                continue;
+            };
+            let mut service = limiter.admin();
+            // The file is read for each connection, so that the token can be rotated. Without it,
+            // writes are refused.
+            match self
+                .token_file
+                .as_ref()
+                .map(|path| service.clone().token_file(path))
+            {
+                Some(Ok(with_token)) => service = with_token,
+                Some(Err(error)) => tracing::warn!(event = "admin_token_unreadable", "{error}"),
+                None if self.bind.ip().is_loopback() => service = service.loopback(),
+                None => {}
+            }
+            let service = service_fn(move |request| service.clone().call(request));
+            let mut server = http1::Builder::new();
+            let server = server.timer(TokioTimer::new());
+            connections.spawn(server.serve_connection(TokioIo::new(socket), service));
+        }
+    }
+
+    /// During a hot restart, the old process holds the address until it exits.
+    async fn listen(&self) -> TcpListener {
+        let mut is_first = true;
+        loop {
+            match TcpListener::bind(self.bind).await {
+                Ok(listener) => {
+                    let addr = listener.local_addr().unwrap_or(self.bind);
+                    tracing::info!(event = "admin_bound", %addr, "the admin API is listening");
+                    return listener;
+                }
+                Err(error) if std::mem::take(&mut is_first) => tracing::warn!(
+                    event = "admin_bind_failed", addr = %self.bind, %error,
+                    "the admin API starts once its address is free"
+                ),
+                Err(_) => tokio::time::sleep(RETRY).await,
+            }
+        }
+    }
+}

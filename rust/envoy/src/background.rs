@@ -1,0 +1,34 @@
+//! The thread on which requests wait, and the admin API is served.
+
+use std::sync::OnceLock;
+
+use tokio::runtime::{Builder, Handle};
+use tokio::task::AbortHandle;
+
+static RUNTIME: OnceLock<Handle> = OnceLock::new();
+
+/// Called on the main thread, before any [`spawn`].
+pub(crate) fn start() -> std::io::Result<()> {
+    if RUNTIME.get().is_none() {
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let handle = runtime.handle().clone();
+        let thread = std::thread::Builder::new().name("gabion-waits".into());
+        thread.spawn(move || runtime.block_on(std::future::pending::<()>()))?;
+        RUNTIME.get_or_init(|| handle);
+    }
+    Ok(())
+}
+
+/// A task that ends when this is dropped.
+pub(crate) struct Task(AbortHandle);
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+pub(crate) fn spawn(task: impl std::future::Future<Output = ()> + Send + 'static) -> Task {
+    let runtime = RUNTIME.get().expect("a member has started it");
+    Task(runtime.spawn(task).abort_handle())
+}

@@ -1,0 +1,192 @@
+//! Reads the YAML, or JSON, of a filter and of a route.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
+
+use gabion::config::{address, file_of, response_headers, unknown, When};
+use gabion::rule::policy::yaml::{self, Node, Value};
+use gabion::rule::policy::{MapReader, PolicyError, Problems};
+use gabion::{proxy, Families};
+
+use crate::admin::Admin;
+use crate::source::{Purpose, Source, STANDARD};
+
+/// The keys in which the filters of one member may differ.
+const OWN_KEYS: [&str; 7] = [
+    "domain",
+    "bind",
+    "hits",
+    "estimate",
+    "cost",
+    "reject_status",
+    "response_headers",
+];
+
+/// How requests are described and answered. A route's settings replace those of its filter.
+#[derive(Default)]
+pub(crate) struct Route {
+    /// `Some(None)` turns limiting off.
+    pub(crate) domain: Option<Option<String>>,
+    pub(crate) bind: BTreeMap<String, Source>,
+    pub(crate) hits: Option<Source>,
+    pub(crate) estimate: Option<Source>,
+    pub(crate) cost: Option<Arc<Source>>,
+    pub(crate) reject_status: Option<u16>,
+    pub(crate) headers: Option<(When, Families)>,
+}
+
+/// A filter's configuration.
+pub(crate) struct Config {
+    pub(crate) member: proxy::Config,
+    pub(crate) admin: Option<Admin>,
+    pub(crate) route: Route,
+    /// Equal for texts that configure the member alike.
+    pub(crate) fingerprint: u64,
+}
+
+fn parse<T>(
+    name: &str,
+    text: &[u8],
+    read: impl FnOnce(&Node, &mut MapReader<'_, '_>, &Problems) -> T,
+) -> Result<T, String> {
+    let lines = |errors: Vec<PolicyError>| {
+        Vec::from_iter(errors.iter().map(ToString::to_string)).join("\n")
+    };
+    let (root, problems) = (
+        yaml::parse_bytes(name, text).map_err(lines)?,
+        Problems::new(name),
+    );
+    let read = MapReader::new(&root, "", &problems).map(|mut map| {
+        let read = read(&root, &mut map, &problems);
+        map.finish();
+        read
+    });
+    read.filter(|_| problems.is_empty())
+        .ok_or_else(|| lines(problems.into_errors()))
+}
+
+impl Route {
+    pub(crate) fn parse(text: &[u8]) -> Result<Self, String> {
+        parse("filter_config of a route", text, |_, map, problems| {
+            Self::read(map, problems)
+        })
+    }
+
+    fn read(map: &mut MapReader<'_, '_>, problems: &Problems) -> Self {
+        let mut bind = BTreeMap::new();
+        let entries = map.map("bind").and(map.node("bind")).and_then(Node::as_map);
+        for entry in entries.unwrap_or_default() {
+            let path = format!("bind.{}", entry.key);
+            let source = Source::parse(&entry.value, &path, Purpose::Attribute, problems);
+            bind.extend(source.map(|source| (entry.key.clone(), source)));
+        }
+        let mut cost = |key, purpose| Source::parse(map.node(key)?, key, purpose, problems);
+        // Envoy's own parser turns an unquoted `off` into `false`.
+        let unless_off = |name: &str| (!["off", "false"].contains(&name)).then(|| name.to_owned());
+        Route {
+            bind,
+            hits: cost("hits", Purpose::Hits),
+            estimate: cost("estimate", Purpose::Hits),
+            cost: cost("cost", Purpose::FinalCost).map(Arc::new),
+            domain: map.text("domain").map(unless_off),
+            reject_status: (map.u64_in("reject_status", 400..=599)).and_then(|n| n.try_into().ok()),
+            headers: map.has("response_headers").then(|| response_headers(map)),
+        }
+    }
+}
+
+impl Config {
+    pub(crate) fn parse(name: &str, text: &[u8]) -> Result<Self, String> {
+        parse(
+            &format!("filter_config of {name}"),
+            text,
+            |root, map, problems| {
+                let mut config = Config {
+                    member: proxy::Config::read(map, problems),
+                    admin: admin(map),
+                    route: Route::read(map, problems),
+                    fingerprint: fingerprint(root, &OWN_KEYS),
+                };
+                if problems.is_empty() {
+                    config.check_domains(map);
+                }
+                config
+            },
+        )
+    }
+
+    /// Chooses the default domain. An attribute without a value would switch its rules off, so each
+    /// needs a binding. Those of other domains may be on routes, which Envoy configures separately.
+    fn check_domains(&mut self, map: &MapReader<'_, '_>) {
+        let names = Vec::from_iter(self.member.domains().map(|(name, _)| name));
+        match (&self.route.domain, &names[..]) {
+            (None, [] | [_]) => {
+                self.route.domain = Some(names.first().map(|name| name.to_string()))
+            }
+            (None, _) => map.problem(
+                "domain",
+                format!(
+                    "this key is required; write off, or one of: {}",
+                    names.join(", ")
+                ),
+            ),
+            (Some(Some(name)), [_, ..]) if !names.contains(&&**name) => {
+                unknown(map, "domain", name, &[&names])
+            }
+            _ => {}
+        }
+        let mut notices = Vec::new();
+        for (domain, attributes) in self.member.domains() {
+            let is_bound =
+                |name: &str| STANDARD.contains(&name) || self.route.bind.contains_key(name);
+            for name in attributes.iter().filter(|name| !is_bound(name)) {
+                let text = format!(
+                    "the rules of {domain} read {name}, which is not bound; write bind: {{{name}: \
+                     {{header: NAME}}}}, or {{{name}: off}} if only routes bind it. An \
+                     attribute that the policy derives needs match: request"
+                );
+                match self
+                    .route
+                    .domain
+                    .iter()
+                    .flatten()
+                    .any(|default| default == domain)
+                {
+                    true => map.problem("bind", text),
+                    false => notices.push(text),
+                }
+            }
+        }
+        self.member.notices.extend(notices);
+    }
+}
+
+fn admin(map: &mut MapReader<'_, '_>) -> Option<Admin> {
+    let token = file_of(map, "admin_token_file", gabion::files::admin_token);
+    let token_file = token.and(map.text("admin_token_file")).map(str::to_owned);
+    map.text("admin_bind")
+        .filter(|text| !["off", "false"].contains(text))?;
+    let bind = address(map, "admin_bind")?;
+    Some(Admin { bind, token_file })
+}
+
+/// A hash that ignores layout, the order of keys, and the keys in `except`.
+fn fingerprint(node: &Node, except: &[&str]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    match &node.value {
+        Value::Null => {}
+        Value::Text(text) => text.hash(&mut hasher),
+        Value::List(items) => items
+            .iter()
+            .for_each(|item| fingerprint(item, &[]).hash(&mut hasher)),
+        Value::Map(entries) => {
+            let kept = entries
+                .iter()
+                .filter(|entry| !except.contains(&&*entry.key));
+            let hashed = kept.map(|entry| (&entry.key, fingerprint(&entry.value, &[])));
+            BTreeMap::from_iter(hashed).hash(&mut hasher);
+        }
+    }
+    hasher.finish()
+}

@@ -1,0 +1,97 @@
+//! Envoy's types and callbacks. The callbacks are looked up at run time, so that an Envoy which
+//! lacks one gets an explanation instead of the dynamic linker's error.
+
+use std::ffi::{c_void, CStr};
+use std::sync::OnceLock;
+
+/// The first release that has every callback below.
+pub(super) const ENVOY_MIN: &str = "1.40";
+/// The revision of Envoy's ABI that these declarations follow.
+pub(super) const VERSION: &CStr = c"v0.2.0";
+
+/// A pointer to one of Envoy's objects.
+pub(super) type Object = *mut c_void;
+
+#[derive(Clone, Copy)]
+#[repr(C)]
+pub(super) struct Buffer {
+    start: *const u8,
+    length: usize,
+}
+
+impl Buffer {
+    pub(super) fn of(bytes: &(impl AsRef<[u8]> + ?Sized)) -> Self {
+        let bytes = bytes.as_ref();
+        let (start, length) = (bytes.as_ptr(), bytes.len());
+        Buffer { start, length }
+    }
+
+    /// # Safety
+    /// The bytes stay valid and unchanged for `'b`.
+    pub(super) unsafe fn bytes<'b>(self) -> &'b [u8] {
+        match self.start.is_null() {
+            true => &[],
+            // SAFETY: as the caller guarantees.
+            false => unsafe { std::slice::from_raw_parts(self.start, self.length) },
+        }
+    }
+}
+
+macro_rules! callbacks {
+    ($($name:ident($($argument:ty),*) $(-> $result:ty)?;)*) => {
+        pub(super) struct Callbacks {
+            $(pub(super) $name: unsafe extern "C" fn($($argument),*) $(-> $result)?,)*
+        }
+
+        /// Looks the callbacks up, or returns the name of one that is missing.
+        pub(super) fn resolve() -> Result<(), &'static str> {
+            let all = Callbacks {$($name: {
+                let name = concat!("envoy_dynamic_module_callback_", stringify!($name), "\0");
+                type Found = Option<unsafe extern "C" fn($($argument),*) $(-> $result)?>;
+                // SAFETY: the name ends in a NUL, and Envoy never changes a released signature.
+                let found = unsafe {
+                    let address = libc::dlsym(libc::RTLD_DEFAULT, name.as_ptr().cast());
+                    std::mem::transmute::<Object, Found>(address)
+                };
+                found.ok_or(stringify!($name))?
+            },)*};
+            CALLBACKS.get_or_init(|| all);
+            Ok(())
+        }
+    };
+}
+
+callbacks! {
+    is_validation_mode() -> bool;
+    log_v2(u32, Buffer, Buffer, u32);
+    get_most_specific_route_config(Object) -> Object;
+    http_get_header(Object, u32, Buffer, *mut Buffer, usize, *mut usize) -> bool;
+    http_set_header(Object, u32, Buffer, Buffer) -> bool;
+    http_send_response(Object, u32, *const [Buffer; 2], usize, Buffer, Buffer);
+    http_get_metadata_string(Object, u32, Buffer, Buffer, *mut Buffer) -> bool;
+    http_get_metadata_number(Object, u32, Buffer, Buffer, *mut f64) -> bool;
+    http_get_metadata_bool(Object, u32, Buffer, Buffer, *mut bool) -> bool;
+    http_set_dynamic_metadata_string(Object, Buffer, Buffer, Buffer);
+    http_get_filter_state_typed(Object, Buffer, *mut Buffer) -> bool;
+    http_get_downstream_direct_remote_address(Object, *mut Buffer) -> bool;
+    http_filter_get_attribute_string(Object, u32, *mut Buffer) -> bool;
+    http_filter_get_attribute_int(Object, u32, *mut u64) -> bool;
+    http_filter_continue_decoding(Object);
+    http_filter_scheduler_new(Object) -> Object;
+    http_filter_scheduler_commit(Object, u64);
+    http_filter_scheduler_delete(Object);
+    http_filter_config_scheduler_new(Object) -> Object;
+    http_filter_config_scheduler_commit(Object, u64);
+    http_filter_config_scheduler_delete(Object);
+    http_filter_config_define_counter(Object, Buffer, *const Buffer, usize, *mut usize) -> u32;
+    http_filter_config_define_gauge(Object, Buffer, *const Buffer, usize, *mut usize) -> u32;
+    http_filter_config_increment_counter(Object, usize, *const Buffer, usize, u64) -> u32;
+    http_filter_config_set_gauge(Object, usize, *const Buffer, usize, u64) -> u32;
+}
+
+static CALLBACKS: OnceLock<Callbacks> = OnceLock::new();
+
+/// Envoy calls no other hook unless the first one has found these.
+pub(super) fn envoy() -> &'static Callbacks {
+    CALLBACKS.get().expect("the module is initialized")
+}

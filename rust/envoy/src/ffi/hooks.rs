@@ -1,0 +1,198 @@
+//! The functions that Envoy calls. None lets a panic through.
+//!
+//! Envoy passes back the pointers that the `_new` hooks return, until their `_destroy` hooks, and
+//! keeps a filter alive for its streams. Its own objects and buffers are valid during a hook.
+
+use std::ffi::c_char;
+use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::ptr::{null, null_mut};
+
+use super::abi::{self, Buffer, Object};
+use super::{HostFilter, HostStream};
+use crate::config::Route;
+use crate::members::Filter;
+use crate::stream::{Step, Stream};
+
+const CONTINUE: u32 = 0;
+const STOP: u32 = 1;
+/// Also holds back the body and trailers, with flow control.
+const STOP_ALL: u32 = 4;
+
+/// The panic hook has logged the message of a panic.
+fn caught<T>(body: impl FnOnce() -> T) -> Option<T> {
+    catch_unwind(AssertUnwindSafe(body)).ok()
+}
+
+/// A null pointer makes Envoy reject the configuration.
+fn configured<T>(read: impl FnOnce() -> Result<T, String>) -> *mut T {
+    let report = |errors: &String| {
+        for error in errors.lines() {
+            tracing::error!(event = "config_rejected", "{error}");
+        }
+    };
+    let read = caught(|| read().inspect_err(report).ok()).flatten();
+    read.map_or(null_mut(), |read| Box::into_raw(Box::new(read)))
+}
+
+unsafe fn destroy<T>(boxed: *mut T) {
+    if !boxed.is_null() {
+        // SAFETY: it is from a `_new` hook, and is destroyed once.
+        caught(|| drop(unsafe { Box::from_raw(boxed) }));
+    }
+}
+
+/// A stream and its filter. Hooks can nest, so they only ever share it.
+struct Bound(Stream, *const Filter);
+
+unsafe fn on_stream<T>(
+    (host, bound): (Object, *const Bound),
+    hook: impl FnOnce(&Stream, &Filter, &mut HostStream<'_>) -> T,
+) -> Option<T> {
+    // SAFETY: both are arguments of the running hook.
+    let (Bound(stream, filter), mut host) = unsafe { (bound.as_ref()?, HostStream::new(host)) };
+    // SAFETY: a filter outlives its streams.
+    let filter = unsafe { &**filter };
+    let result = caught(|| hook(stream, filter, &mut host));
+    if result.is_none() {
+        caught(|| filter.report_panic());
+    }
+    result
+}
+
+#[no_mangle]
+extern "C" fn envoy_dynamic_module_on_program_init() -> *const c_char {
+    if let Err(missing) = abi::resolve() {
+        let least = abi::ENVOY_MIN;
+        eprintln!("gabion: this module needs Envoy {least} or later; this one lacks {missing}");
+        return null();
+    }
+    // The module's threads outlive its filters, so Envoy must not unload it with the last of them.
+    // SAFETY: `dladdr` fills in the name that `dlopen` reads, or leaves it null.
+    unsafe {
+        let mut module = std::mem::zeroed();
+        libc::dladdr(abi::VERSION.as_ptr().cast(), &mut module);
+        libc::dlopen(
+            module.dli_fname,
+            libc::RTLD_LAZY | libc::RTLD_NOLOAD | libc::RTLD_NODELETE,
+        );
+    }
+    caught(crate::log::start).map_or(null(), |()| abi::VERSION.as_ptr())
+}
+
+#[no_mangle]
+unsafe extern "C" fn envoy_dynamic_module_on_http_filter_config_new(
+    host: Object,
+    name: Buffer,
+    text: Buffer,
+) -> *mut Filter {
+    // SAFETY: as in the module's comment.
+    let (host, name, text) = unsafe { (HostFilter::new(host), name.bytes(), text.bytes()) };
+    configured(|| Filter::new(&host, &String::from_utf8_lossy(name), text))
+}
+
+#[no_mangle]
+unsafe extern "C" fn envoy_dynamic_module_on_http_filter_config_scheduled(
+    host: Object,
+    filter: *const Filter,
+) {
+    // SAFETY: as in the module's comment.
+    caught(|| unsafe { (*filter).on_main_thread(&HostFilter::new(host)) });
+}
+
+#[no_mangle]
+unsafe extern "C" fn envoy_dynamic_module_on_http_filter_config_destroy(filter: *mut Filter) {
+    // SAFETY: as in the module's comment.
+    unsafe { destroy(filter) }
+}
+
+#[no_mangle]
+unsafe extern "C" fn envoy_dynamic_module_on_http_filter_per_route_config_new(
+    _name: Buffer,
+    text: Buffer,
+) -> *mut Route {
+    // SAFETY: as in the module's comment.
+    configured(|| Route::parse(unsafe { text.bytes() }))
+}
+
+#[no_mangle]
+unsafe extern "C" fn envoy_dynamic_module_on_http_filter_per_route_config_destroy(
+    route: *mut Route,
+) {
+    // SAFETY: as in the module's comment.
+    unsafe { destroy(route) }
+}
+
+#[no_mangle]
+extern "C" fn envoy_dynamic_module_on_http_filter_new(filter: *const Filter) -> *mut Bound {
+    Box::into_raw(Box::new(Bound(Stream::default(), filter)))
+}
+
+#[no_mangle]
+unsafe extern "C" fn envoy_dynamic_module_on_http_filter_request_headers(
+    host: Object,
+    stream: *const Bound,
+) -> u32 {
+    // SAFETY: as in the module's comment.
+    match unsafe { on_stream((host, stream), Stream::start) } {
+        Some(Step::Pass) | None => CONTINUE,
+        Some(Step::Answered) => STOP,
+        Some(Step::Wait) => STOP_ALL,
+    }
+}
+
+#[no_mangle]
+unsafe extern "C" fn envoy_dynamic_module_on_http_filter_scheduled(
+    host: Object,
+    stream: *const Bound,
+) {
+    // SAFETY: as in the module's comment.
+    if let Some(Step::Pass) | None = unsafe { on_stream((host, stream), Stream::wake) } {
+        // SAFETY: as in the module's comment.
+        unsafe { HostStream::new(host) }.resume();
+    }
+}
+
+#[no_mangle]
+unsafe extern "C" fn envoy_dynamic_module_on_http_filter_response_headers(
+    host: Object,
+    stream: *const Bound,
+) -> u32 {
+    // SAFETY: as in the module's comment.
+    unsafe { on_stream((host, stream), |stream, _, host| stream.respond(host)) };
+    CONTINUE
+}
+
+#[no_mangle]
+unsafe extern "C" fn envoy_dynamic_module_on_http_filter_stream_complete(
+    host: Object,
+    stream: *const Bound,
+) {
+    // SAFETY: as in the module's comment.
+    unsafe { on_stream((host, stream), |stream, _, host| stream.complete(host)) };
+}
+
+#[no_mangle]
+unsafe extern "C" fn envoy_dynamic_module_on_http_filter_destroy(stream: *mut Bound) {
+    // SAFETY: as in the module's comment.
+    unsafe { destroy(stream) }
+}
+
+/// Defines the hooks that Envoy requires and the module has no use for. As in the hooks above,
+/// the C calling convention lets a function leave out arguments at the end.
+macro_rules! unused {
+    ($($name:literal)*) => {$(
+        const _: () = {
+            #[export_name = concat!("envoy_dynamic_module_on_http_filter_", $name)]
+            extern "C" fn hook() -> u32 {
+                CONTINUE
+            }
+        };
+    )*};
+}
+
+unused! {
+    "request_body" "request_trailers" "response_body" "response_trailers" "local_reply"
+    "http_callout_done" "http_stream_headers" "http_stream_data" "http_stream_trailers"
+    "http_stream_complete" "http_stream_reset"
+    "downstream_above_write_buffer_high_watermark" "downstream_below_write_buffer_low_watermark"
+}

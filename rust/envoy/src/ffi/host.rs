@@ -1,0 +1,261 @@
+//! Safe wrappers of Envoy's callbacks.
+
+use std::borrow::Cow;
+use std::marker::PhantomData;
+use std::ptr::null_mut;
+
+use tracing::Level;
+
+use super::abi::{envoy, Buffer, Object};
+
+macro_rules! call {
+    ($name:ident($($argument:expr),* $(,)?)) => {{
+        let callback = envoy().$name;
+        // SAFETY: the types here hold an object of Envoy's only during its hook. Envoy reads
+        // buffers only during a call, and checks a metric's id and the number of its labels.
+        unsafe { callback($($argument),*) }
+    }};
+}
+
+const ATTRIBUTE_RESPONSE_SIZE: u32 = 21;
+const ATTRIBUTE_SOURCE_ADDRESS: u32 = 24;
+
+#[derive(Clone, Copy)]
+pub(crate) enum Headers {
+    Request = 0,
+    Response = 2,
+    ResponseTrailers = 3,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Metadata {
+    Dynamic = 0,
+    Route = 1,
+}
+
+/// Whether Envoy only checks its configuration. For the main thread.
+pub(crate) fn is_validating() -> bool {
+    call!(is_validation_mode())
+}
+
+/// For any thread.
+pub(crate) fn log(level: Level, line: &[u8]) {
+    let level = match level {
+        Level::ERROR => 4,
+        Level::WARN => 3,
+        _ => 2,
+    };
+    call!(log_v2(level, Buffer::of(line), Buffer::of("gabion"), 1))
+}
+
+pub(crate) fn on_exit(handler: extern "C" fn()) {
+    // SAFETY: the module is never unloaded.
+    unsafe { libc::atexit(handler) };
+}
+
+/// A request, for the duration of one hook. What it returns is valid until a setter is called.
+pub(crate) struct HostStream<'h>(Object, PhantomData<&'h ()>);
+
+impl HostStream<'_> {
+    /// # Safety
+    /// `stream` is the argument of the running hook, and the result does not outlive that.
+    pub(super) unsafe fn new(stream: Object) -> Self {
+        HostStream(stream, PhantomData)
+    }
+
+    fn get(&self, call: impl FnOnce(*mut Buffer) -> bool) -> Option<&[u8]> {
+        let mut result = Buffer::of("");
+        // SAFETY: the result borrows `self`, which every setter takes mutably.
+        call(&mut result).then(|| unsafe { result.bytes() })
+    }
+
+    /// The first value of a header.
+    pub(crate) fn header(&self, of: Headers, name: &str) -> Option<&[u8]> {
+        let (of, name) = (of as u32, Buffer::of(name));
+        self.get(|to| call!(http_get_header(self.0, of, name, to, 0, null_mut())))
+    }
+
+    /// A string, number or boolean, as text.
+    pub(crate) fn metadata(&self, of: Metadata, space: &str, key: &str) -> Option<Cow<'_, [u8]>> {
+        let (at, of, space, key) = (self.0, of as u32, Buffer::of(space), Buffer::of(key));
+        let text = self.get(|to| call!(http_get_metadata_string(at, of, space, key, to)));
+        text.map(Cow::from).or_else(|| {
+            let (mut number, mut flag) = (0.0, false);
+            let text = if call!(http_get_metadata_number(at, of, space, key, &mut number)) {
+                number.to_string()
+            } else {
+                let found = call!(http_get_metadata_bool(at, of, space, key, &mut flag));
+                found.then(|| flag.to_string())?
+            };
+            Some(text.into_bytes().into())
+        })
+    }
+
+    /// A copy, because the next call reuses Envoy's buffer.
+    pub(crate) fn filter_state(&self, key: &str) -> Option<Vec<u8>> {
+        let key = Buffer::of(key);
+        let found = self.get(|to| call!(http_get_filter_state_typed(self.0, key, to)));
+        found.map(Vec::from)
+    }
+
+    /// The address and port at the other end of the connection.
+    pub(crate) fn peer(&self) -> Option<&[u8]> {
+        self.get(|to| call!(http_get_downstream_direct_remote_address(self.0, to)))
+    }
+
+    /// The address and port that Envoy takes for the client's.
+    pub(crate) fn remote_address(&self) -> Option<&[u8]> {
+        let id = ATTRIBUTE_SOURCE_ADDRESS;
+        self.get(|to| call!(http_filter_get_attribute_string(self.0, id, to)))
+    }
+
+    pub(crate) fn response_bytes(&self) -> Option<u64> {
+        let (id, mut bytes) = (ATTRIBUTE_RESPONSE_SIZE, 0);
+        call!(http_filter_get_attribute_int(self.0, id, &mut bytes)).then_some(bytes)
+    }
+
+    pub(crate) fn route(&self) -> Option<&crate::config::Route> {
+        let route = call!(get_most_specific_route_config(self.0));
+        // SAFETY: it is null or from the hook that reads routes, and the request keeps its route.
+        unsafe { route.cast::<crate::config::Route>().as_ref() }
+    }
+
+    pub(crate) fn set_response_header(&mut self, name: &str, value: &[u8]) {
+        let (of, name, value) = (
+            Headers::Response as u32,
+            Buffer::of(name),
+            Buffer::of(value),
+        );
+        call!(http_set_header(self.0, of, name, value));
+    }
+
+    pub(crate) fn set_metadata(&mut self, space: &str, key: &str, value: &str) {
+        let [space, key, value] = [space, key, value].map(Buffer::of);
+        call!(http_set_dynamic_metadata_string(self.0, space, key, value))
+    }
+
+    /// Answers the request. Envoy may call the stream's other hooks before this returns.
+    pub(crate) fn respond(
+        &mut self,
+        status: u16,
+        headers: &[(&str, Vec<u8>)],
+        body: &str,
+        details: &str,
+    ) {
+        let headers = headers.iter();
+        let headers =
+            Vec::from_iter(headers.map(|(name, value)| [Buffer::of(name), Buffer::of(value)]));
+        let (all, count) = (headers.as_ptr(), headers.len());
+        let [body, details] = [body, details].map(Buffer::of);
+        call!(http_send_response(
+            self.0,
+            status.into(),
+            all,
+            count,
+            body,
+            details
+        ))
+    }
+
+    /// Passes a stopped request on. Envoy may call the stream's other hooks before this returns.
+    pub(crate) fn resume(&mut self) {
+        call!(http_filter_continue_decoding(self.0))
+    }
+
+    pub(crate) fn scheduler(&self) -> Scheduler {
+        Scheduler {
+            object: call!(http_filter_scheduler_new(self.0)),
+            commit: envoy().http_filter_scheduler_commit,
+            delete: envoy().http_filter_scheduler_delete,
+        }
+    }
+}
+
+/// A filter's configuration, for the duration of one hook on the main thread.
+pub(crate) struct HostFilter<'h>(Object, PhantomData<&'h ()>);
+
+/// A family of counters or gauges in Envoy's statistics.
+#[derive(Clone, Copy)]
+pub(crate) struct Metric(usize);
+
+impl HostFilter<'_> {
+    /// # Safety
+    /// As [`HostStream::new`].
+    pub(super) unsafe fn new(filter: Object) -> Self {
+        HostFilter(filter, PhantomData)
+    }
+
+    pub(crate) fn counter<const N: usize>(&self, name: &str, labels: [&str; N]) -> Metric {
+        let (name, labels, mut id) = (Buffer::of(name), labels.map(Buffer::of), usize::MAX);
+        call!(http_filter_config_define_counter(
+            self.0,
+            name,
+            labels.as_ptr(),
+            N,
+            &mut id
+        ));
+        Metric(id)
+    }
+
+    pub(crate) fn gauge(&self, name: &str) -> Metric {
+        let (name, mut id) = (Buffer::of(name), usize::MAX);
+        call!(http_filter_config_define_gauge(
+            self.0,
+            name,
+            null_mut(),
+            0,
+            &mut id
+        ));
+        Metric(id)
+    }
+
+    pub(crate) fn add(&self, counter: Metric, labels: &[&str], count: u64) {
+        let labels = Vec::from_iter(labels.iter().map(Buffer::of));
+        let (id, all, length) = (counter.0, labels.as_ptr(), labels.len());
+        call!(http_filter_config_increment_counter(
+            self.0, id, all, length, count
+        ));
+    }
+
+    pub(crate) fn set(&self, gauge: Metric, value: u64) {
+        call!(http_filter_config_set_gauge(
+            self.0,
+            gauge.0,
+            null_mut(),
+            0,
+            value
+        ));
+    }
+
+    pub(crate) fn scheduler(&self) -> Scheduler {
+        Scheduler {
+            object: call!(http_filter_config_scheduler_new(self.0)),
+            commit: envoy().http_filter_config_scheduler_commit,
+            delete: envoy().http_filter_config_scheduler_delete,
+        }
+    }
+}
+
+/// Has Envoy call the `scheduled` hook of a stream or filter on its own thread, unless it is gone.
+pub(crate) struct Scheduler {
+    object: Object,
+    commit: unsafe extern "C" fn(Object, u64),
+    delete: unsafe extern "C" fn(Object),
+}
+
+// SAFETY: Envoy allows both calls on any thread.
+unsafe impl Send for Scheduler {}
+
+impl Scheduler {
+    pub(crate) fn schedule(&self) {
+        // SAFETY: the object is valid until it is deleted.
+        unsafe { (self.commit)(self.object, 0) }
+    }
+}
+
+impl Drop for Scheduler {
+    fn drop(&mut self) {
+        // SAFETY: it is deleted once.
+        unsafe { (self.delete)(self.object) }
+    }
+}

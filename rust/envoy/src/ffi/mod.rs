@@ -1,0 +1,13 @@
+//! The border with Envoy: the part of its dynamic module ABI that this module uses.
+
+mod abi;
+mod hooks;
+mod host;
+
+pub(crate) use host::{is_validating, log, on_exit};
+pub(crate) use host::{Headers, HostFilter, HostStream, Metadata, Metric, Scheduler};
+
+// Envoy's distroless images have no libgcc_s, so the module brings its own unwinder.
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+#[link(name = "gcc_eh", kind = "static", modifiers = "-bundle,+whole-archive")]
+extern "C" {}

@@ -1,0 +1,23 @@
+//! An Envoy dynamic module: an HTTP filter that is a cluster member, and decides in the worker.
+//!
+//! `ffi` is the border with Envoy. `config` reads a filter's or route's YAML, `members` ties the
+//! life of a member to that of its filters, and `stream` follows one request.
+
+#![deny(unsafe_code)]
+
+mod admin;
+mod background;
+mod config;
+#[allow(unsafe_code)] // the C ABI
+mod ffi;
+mod log;
+mod members;
+mod source;
+mod stats;
+mod stream;
+
+fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex
+        .lock()
+        .unwrap_or_else(std::sync::PoisonError::into_inner)
+}

@@ -1,0 +1,52 @@
+//! Sends the library's events, and panics, to Envoy's log.
+
+use std::io::{self, Write};
+
+use tracing::{Level, Metadata};
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::fmt::{self, MakeWriter};
+use tracing_subscriber::layer::SubscriberExt as _;
+
+/// The formatter writes each event with one call.
+struct Log(Level);
+
+impl Write for Log {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        crate::ffi::log(self.0, line.trim_ascii());
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl MakeWriter<'_> for Log {
+    type Writer = Log;
+
+    fn make_writer(&self) -> Log {
+        Log(self.0)
+    }
+
+    fn make_writer_for(&self, event: &Metadata<'_>) -> Log {
+        Log(*event.level())
+    }
+}
+
+/// Each module has its own subscriber and panic hook, so this affects no other.
+pub(crate) fn start() {
+    let lines = fmt::layer().with_writer(Log(Level::INFO)).with_ansi(false);
+    let lines = lines.without_time().with_level(false).with_target(false);
+    let own = Targets::new().with_target("gabion", Level::INFO);
+    // It is set already if Envoy loads the module a second time.
+    let _ = tracing::subscriber::set_global_default(
+        tracing_subscriber::registry().with(own).with(lines),
+    );
+    std::panic::set_hook(Box::new(|panic| {
+        static THROTTLE: gabion::runtime::Throttle = gabion::runtime::Throttle::new();
+        if THROTTLE.pass(gabion::driver::monotonic_ns()) {
+            let line = format!("{panic}; please report it event=\"panic\"");
+            crate::ffi::log(Level::ERROR, line.replace('\n', " ").as_bytes());
+        }
+    }));
+}

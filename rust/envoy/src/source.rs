@@ -1,0 +1,152 @@
+//! Where in a request an attribute or a cost is found.
+
+use std::borrow::Cow;
+
+use gabion::rule::policy::yaml::Node;
+use gabion::rule::policy::{MapReader, Problems};
+
+use crate::ffi::{Headers, HostStream, Metadata};
+
+type Value<'s> = Option<Cow<'s, [u8]>>;
+
+#[derive(Clone)]
+pub(crate) enum Source {
+    Value(String),
+    Header(String),
+    Metadata(Metadata, String, String),
+    FilterState(String),
+    /// A header or, failing that, a trailer.
+    ResponseHeader(String),
+    ResponseBytes,
+}
+
+/// What a source is read for, which decides the forms that it may have.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Purpose {
+    Attribute,
+    Hits,
+    FinalCost,
+}
+
+impl Source {
+    pub(crate) fn parse(
+        node: &Node,
+        path: &str,
+        purpose: Purpose,
+        problems: &Problems,
+    ) -> Option<Self> {
+        let bad = |why: &str| {
+            problems.at(node.pos, path, why);
+            None
+        };
+        match (node.as_text(), purpose) {
+            (None, _) => {}
+            (Some("off" | "false"), Purpose::Attribute) => return Some(Self::Value(String::new())),
+            (Some(_), Purpose::Attribute) => {
+                return bad("write {header: NAME}, or {value: TEXT} for a constant")
+            }
+            (Some("response_bytes"), Purpose::FinalCost) => return Some(Self::ResponseBytes),
+            (Some(text), _) if text.parse::<u64>().is_ok() => {
+                return Some(Self::Value(text.into()))
+            }
+            (Some(_), _) => {
+                return bad("write a whole number, or a source such as {filter_state: KEY}")
+            }
+        }
+        let mut map = MapReader::new(node, path, problems)?;
+        let mut found = Vec::from_iter(
+            map.text("filter_state")
+                .map(|key| Self::FilterState(key.into())),
+        );
+        found.extend(header(&mut map, "header").map(Self::Header));
+        for (key, of) in [
+            ("metadata", Metadata::Dynamic),
+            ("route_metadata", Metadata::Route),
+        ] {
+            if let Some(space) = map.text(key) {
+                let key = map.required_text("key").unwrap_or_default();
+                found.push(Self::Metadata(of, space.into(), key.into()));
+            }
+        }
+        match purpose {
+            Purpose::Attribute => {
+                found.extend(map.text("value").map(|text| Self::Value(text.into())))
+            }
+            Purpose::FinalCost => {
+                found.extend(header(&mut map, "response_header").map(Self::ResponseHeader))
+            }
+            Purpose::Hits => {}
+        }
+        map.finish();
+        match found.len() {
+            1 => found.pop(),
+            _ if problems.is_empty() => bad("name exactly one source, such as {header: NAME}"),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn read<'s>(&'s self, host: &'s HostStream<'_>) -> Value<'s> {
+        Some(match self {
+            Self::Value(text) => text.as_bytes().into(),
+            Self::Header(name) => host.header(Headers::Request, name)?.into(),
+            Self::Metadata(of, space, key) => host.metadata(*of, space, key)?,
+            Self::FilterState(key) => host.filter_state(key)?.into(),
+            Self::ResponseHeader(name) => {
+                let trailer = || host.header(Headers::ResponseTrailers, name);
+                host.header(Headers::Response, name)
+                    .or_else(trailer)?
+                    .into()
+            }
+            Self::ResponseBytes => host.response_bytes()?.to_string().into_bytes().into(),
+        })
+    }
+}
+
+fn header(map: &mut MapReader<'_, '_>, key: &'static str) -> Option<String> {
+    let name = map.text(key)?;
+    if name
+        .trim_start_matches(':')
+        .parse::<hyper::header::HeaderName>()
+        .is_err()
+    {
+        map.problem(key, format!("`{name}` is not a header's name"));
+    }
+    Some(name.to_ascii_lowercase())
+}
+
+/// The attributes that need no binding.
+pub(crate) const STANDARD: [&str; 6] = [
+    "path",
+    "method",
+    "host",
+    "peer",
+    "forwarded",
+    "remote_address",
+];
+
+pub(crate) fn standard<'s>(name: &str, host: &'s HostStream<'_>) -> Value<'s> {
+    let header = |name| host.header(Headers::Request, name);
+    Some(match name {
+        "path" => header(":path")?.into(),
+        "method" => header(":method")?.into(),
+        "forwarded" => header("x-forwarded-for")?.into(),
+        "peer" => without_port(host.peer()?).into(),
+        "remote_address" => without_port(host.remote_address()?).into(),
+        "host" => {
+            let name = without_port(header(":authority")?);
+            name.strip_suffix(b".")
+                .unwrap_or(name)
+                .to_ascii_lowercase()
+                .into()
+        }
+        _ => return None,
+    })
+}
+
+/// The host of `host:port` or `[host]:port`.
+fn without_port(address: &[u8]) -> &[u8] {
+    let (rest, end) = address
+        .strip_prefix(b"[")
+        .map_or((address, b':'), |rest| (rest, b']'));
+    rest.split(|byte| *byte == end).next().unwrap_or(rest)
+}

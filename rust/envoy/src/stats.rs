@@ -1,0 +1,76 @@
+//! Copies a member's main counters to Envoy's statistics, so that requests pay nothing for them.
+
+use std::collections::HashMap;
+
+use gabion::proxy::Member;
+use gabion::stats::Cause;
+
+use crate::ffi::{HostFilter, Metric};
+
+/// The most rules that get statistics of their own.
+const RULES_MAX: usize = 512;
+const OF_RULES: [&str; 4] = ["allowed", "denied", "dry_run_denied", "near_limit"];
+
+/// The totals that Envoy has been given, by name and labels. They outlive filters.
+#[derive(Default)]
+pub(crate) struct Reported(HashMap<Vec<String>, u64>);
+
+/// The metrics of one filter.
+pub(crate) struct Stats {
+    requests: Metric,
+    fail_open: Metric,
+    of_rules: [Metric; OF_RULES.len()],
+    gauges: [Metric; 2],
+}
+
+impl Stats {
+    pub(crate) fn define(host: &HostFilter<'_>, prefix: &str) -> Self {
+        Stats {
+            requests: host.counter(&format!("{prefix}_requests"), ["decision"]),
+            fail_open: host.counter(&format!("{prefix}_fail_open"), ["cause"]),
+            of_rules: OF_RULES
+                .map(|name| host.counter(&format!("{prefix}_rule_{name}"), ["domain", "rule"])),
+            gauges: ["members", "unreachable_peers"]
+                .map(|name| host.gauge(&format!("{prefix}_{name}"))),
+        }
+    }
+
+    pub(crate) fn report(&self, host: &HostFilter<'_>, member: &Member, reported: &mut Reported) {
+        let before = std::mem::take(&mut reported.0);
+        let mut report = |metric, name: &str, labels: &[&str], total: u64| {
+            let key = Vec::from_iter([name].iter().chain(labels).map(|part| part.to_string()));
+            // A rule that was removed and restored counts from zero again.
+            let known = before.get(&key).copied().filter(|known| *known <= total);
+            host.add(metric, labels, total - known.unwrap_or(0));
+            reported.0.insert(key, total);
+        };
+        let tally = &member.warnings().tally;
+        report(self.requests, "requests", &["allowed"], tally.allowed.get());
+        report(self.requests, "requests", &["denied"], tally.denied.get());
+        for cause in Cause::ALL
+            .into_iter()
+            .filter(|cause| tally.of_cause(*cause) > 0)
+        {
+            report(
+                self.fail_open,
+                "fail_open",
+                &[cause.name()],
+                tally.of_cause(cause),
+            );
+        }
+        member.each_rule(RULES_MAX, |domain, rule, counts| {
+            let totals = [
+                counts.allowed,
+                counts.denied,
+                counts.would_deny,
+                counts.near_limit,
+            ];
+            for ((metric, name), total) in self.of_rules.into_iter().zip(OF_RULES).zip(totals) {
+                report(metric, name, &[domain, rule], total);
+            }
+        });
+        let (members, unreachable) = member.members();
+        host.set(self.gauges[0], members);
+        host.set(self.gauges[1], unreachable);
+    }
+}
