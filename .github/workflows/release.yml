@@ -22,7 +22,7 @@ jobs:
       - uses: dtolnay/rust-toolchain@stable
       - uses: mlugg/setup-zig@v2
         with: {version: 0.15.2}
-      - run: ./tools/deb check
+      - run: ./tools/deb check && ./tools/envoy-module
       # The matrix skips unreachable rows; a release must not.
       - run: ./tools/verify-sources && ./tools/matrix fetch debian-12 debian-13
       - run: ./tools/matrix && ./tools/matrix install-check
@@ -30,7 +30,7 @@ jobs:
           rustup target add "$(uname -m)-unknown-linux-musl"
           ./tools/matrix --target "$(uname -m)-unknown-linux-musl"
       - run: mkdir dist && cp target/deb/*.deb target/deb/*.tar.gz target/nginx-matrix/*.deb
-          target/nginx-matrix/*.tar.gz dist
+          target/nginx-matrix/*.tar.gz target/envoy/*.tar.gz dist
       - uses: actions/upload-artifact@v4
         with: {name: "packages-${{ matrix.runner }}", path: dist}
 
@@ -44,11 +44,11 @@ jobs:
       - uses: ./.github/setup
       - uses: bazel-contrib/setup-bazel@0.14.0
       - run: ./tools/matrix ubuntu-24.04
-      - run: bazel build --config=release //images:gabiond //images:nginx
+      - run: bazel build --config=release //images:gabiond //images:nginx //images:envoy-module
       - run: |
           mkdir dist && cp target/nginx-matrix/*.{deb,tar.gz} dist
           version="${GITHUB_REF_NAME#v}"
-          for image in gabiond nginx; do
+          for image in gabiond nginx envoy-module; do
             python3 images/oci.py archive "bazel-bin/images/$image" \
               "localhost/gabion/$image:$version" "dist/image-$image-$version-$(uname -m).tar"
           done

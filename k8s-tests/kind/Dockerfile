@@ -5,6 +5,7 @@ RUN apt-get update && apt-get install -y --no-install-recommends \
 WORKDIR /src
 COPY . .
 RUN cargo build --release --locked -p gabion-server --bin gabiond -p gabion-loader --bin gabion-loader
+RUN cargo build --release --locked -p gabion-envoy
 RUN tools/nginx-module build && python3 images/ca_roots.py target/ca-certificates.crt
 
 FROM debian:bookworm-slim AS gabiond
@@ -22,6 +23,12 @@ COPY images/passwd images/group /etc/
 COPY --from=build /src/target/release/gabion-loader /usr/bin/
 USER 65532:65532
 ENTRYPOINT ["/usr/bin/gabion-loader"]
+
+FROM debian:bookworm-slim AS envoy-module
+COPY --from=build /src/target/release/copy-module /src/target/release/libgabion_envoy.so /gabion/
+USER 65532:65532
+ENTRYPOINT ["/gabion/copy-module"]
+CMD ["/modules"]
 
 FROM debian:bookworm-slim AS nginx
 RUN apt-get update && apt-get install -y --no-install-recommends nginx-core

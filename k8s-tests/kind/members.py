@@ -21,7 +21,8 @@ def listed():
             continue
         if not status.get("containerStatuses", [{}])[0].get("ready"):
             sys.exit(f"{meta['name']} is not ready")
-        kind = "gabiond" if meta["labels"]["app.kubernetes.io/name"] == "gabion" else "nginx"
+        name = meta["labels"]["app.kubernetes.io/name"]
+        kind = "gabiond" if name == "gabion" else name
         print(meta["name"], pod["spec"]["nodeName"], status["podIP"], kind)
 
 
