@@ -1,4 +1,5 @@
-//! The demo's cluster: two gabiond, nginx, Envoy, and an upstream behind each proxy.
+//! The demo's cluster: nginx, an Envoy with the module, another that calls two gabiond, and an
+//! upstream behind each proxy.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -10,10 +11,11 @@ use gabion_loader::local::nginx::{Nginx, NginxSpec};
 use gabion_loader::local::upstream::Upstream;
 use gabion_loader::local::RunDir;
 
+use crate::module::Module;
 use crate::{AnyError, Programs};
 
-/// Members of the demo: two gabiond, and nginx.
-pub(crate) const MEMBERS: usize = 3;
+/// Members of the demo: two gabiond, nginx, and the Envoy with the module.
+pub(crate) const MEMBERS: usize = 4;
 /// The limit, per minute of UTC, over all members.
 pub(crate) const LIMIT: u64 = 600;
 /// `probe` measures replication lag. Its limit is so low that every hit is replicated at once.
@@ -36,6 +38,7 @@ pub(crate) struct Cluster {
     pub(crate) members: Vec<Member>,
     pub(crate) nginx: Nginx,
     pub(crate) envoy: Envoy,
+    pub(crate) module: Module,
     behind_envoy: Upstream,
     behind_nginx: Upstream,
     dir: RunDir,
@@ -46,6 +49,7 @@ pub(crate) struct Cluster {
 pub(crate) struct Served {
     pub(crate) envoy: u64,
     pub(crate) nginx: u64,
+    pub(crate) module: u64,
 }
 
 impl Cluster {
@@ -60,11 +64,13 @@ impl Cluster {
             let config = format!("exact_timeout_min: 500ms{LIMITS}");
             launcher.gabiond_pair(&programs.gabiond, &config).await?;
             let nginx = Nginx::start(&spec, dir.path()).await?;
-            Ok::<_, AnyError>((nginx, launcher.shipped_envoy(Timeouts::AsShipped).await?))
+            let module = Module::start(dir.path(), &launcher.gossip, &config).await?;
+            let envoy = launcher.shipped_envoy(Timeouts::AsShipped).await?;
+            Ok::<_, AnyError>((nginx, envoy, module))
         };
         let started = started.await;
         let (members, behind_envoy) = (launcher.members, launcher.upstream);
-        let (nginx, envoy) = started.map_err(|error| {
+        let (nginx, envoy, module) = started.map_err(|error| {
             dir.keep();
             let files = dir.path().display();
             format!("{error}\n(configuration and logs: {files})")
@@ -73,6 +79,7 @@ impl Cluster {
             members,
             nginx,
             envoy,
+            module,
             behind_envoy,
             behind_nginx,
             dir,
@@ -83,7 +90,7 @@ impl Cluster {
 
     /// Bytes that the members, nginx among them, have sent to each other so far.
     pub(crate) async fn gossip_bytes(&self) -> Result<u64, AnyError> {
-        let mut total = self.nginx.gossip_bytes().await?;
+        let mut total = self.nginx.gossip_bytes().await? + self.module.gossip_bytes().await?;
         for member in &self.members {
             total += member.gossip_bytes().await?;
         }
@@ -95,6 +102,7 @@ impl Cluster {
         Served {
             envoy: self.behind_envoy.served(),
             nginx: self.behind_nginx.served(),
+            module: self.module.upstream.served(),
         }
     }
 
@@ -115,7 +123,9 @@ impl Cluster {
         } = self.envoy;
         format!(
             "{text}  nginx      {nginx}  2 workers, deciding locally  (pid {pid})\n  \
-             Envoy      {listener}  admin {admin}  (calls both gabiond)\n"
+             Envoy      {listener}  admin {admin}  (calls both gabiond)\n  \
+             module     {}  admin {}  (another Envoy, deciding locally)\n",
+            self.module.envoy.listener, self.module.admin
         )
     }
 
@@ -151,7 +161,7 @@ fn nginx_spec(programs: &Programs, gossip: &[SocketAddr], upstream: SocketAddr) 
         limits: LIMITS.to_owned(),
         bindings: BINDINGS.to_owned(),
         locations,
-        gossip: gossip[MEMBERS - 1],
+        gossip: gossip[2],
         peers: gossip.to_owned(),
     }
 }

@@ -49,6 +49,7 @@ pub(crate) async fn show(cluster: &Cluster) -> Result<Option<String>, AnyError> 
 /// Each member's `exact` status.
 async fn states(cluster: &Cluster) -> Result<Vec<Value>, AnyError> {
     let mut all = vec![cluster.nginx.status().await?["exact"].take()];
+    all.push(cluster.module.snapshot().await?["exact"].take());
     for member in &cluster.members {
         all.push(member.snapshot().await?["exact"].take());
     }
@@ -57,7 +58,8 @@ async fn states(cluster: &Cluster) -> Result<Vec<Value>, AnyError> {
 
 /// Spreads the attempts over all members at once, and returns how many were admitted.
 async fn burst(cluster: &Cluster, rule: &'static str) -> Result<usize, AnyError> {
-    let (mut channels, nginx) = (Vec::new(), cluster.nginx.listener);
+    let mut channels = Vec::new();
+    let proxies = [cluster.nginx.listener, cluster.module.envoy.listener];
     for member in &cluster.members {
         channels.push(connect(member).await?);
     }
@@ -68,7 +70,7 @@ async fn burst(cluster: &Cluster, rule: &'static str) -> Result<usize, AnyError>
             Ok::<_, AnyError>(match channel {
                 Some(channel) => charge(channel, "edge", &[(rule, "ann")], 1).await?.code == OK,
                 None => {
-                    http::get(nginx, &format!("/{rule}?user=ann"), &[])
+                    http::get(proxies[at % 2], &format!("/{rule}?user=ann"), &[])
                         .await?
                         .status
                         == 200

@@ -10,6 +10,7 @@
 mod cluster;
 mod login;
 mod measure;
+mod module;
 mod outcome;
 mod window;
 
@@ -20,7 +21,7 @@ use clap::Parser;
 
 type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
-/// nginx, two gabiond, Envoy, one limit of 600 per minute, 2,400 requests in 10 seconds.
+/// nginx, two gabiond, two Envoys, one limit of 600 per minute, 2,400 requests in 10 seconds.
 #[derive(Debug, Parser)]
 #[command(name = "gabion-demo", version)]
 struct Cli {

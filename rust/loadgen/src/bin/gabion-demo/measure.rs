@@ -21,10 +21,10 @@ use crate::AnyError;
 
 /// How long the load lasts.
 pub(crate) const SECONDS: f64 = 10.0;
-/// Requests per second to each target: nginx, Envoy, and gabiond directly.
-const RATE_EACH_PER_S: f64 = 80.0;
+/// Requests per second to each target: nginx, both Envoys, and gabiond directly.
+const RATE_EACH_PER_S: f64 = 60.0;
 /// Requests per second in all.
-pub(crate) const RATE_PER_S: f64 = 3.0 * RATE_EACH_PER_S;
+pub(crate) const RATE_PER_S: f64 = 4.0 * RATE_EACH_PER_S;
 /// Hits whose replication is timed.
 const PROBES: usize = 30;
 /// The limit of the probe's rule.
@@ -36,6 +36,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct Load {
     pub(crate) nginx: Report,
     pub(crate) envoy: Report,
+    pub(crate) module: Report,
     /// Direct gRPC calls to gabiond.
     pub(crate) direct: Report,
     /// Requests that reached the upstreams.
@@ -118,7 +119,7 @@ async fn charge_probe(channel: &Channel, value: &str, hits: u64) -> Result<u32, 
     Ok(status.limit_remaining)
 }
 
-/// Sends the load on one key, a third to each target. Arrivals are random, determined by `seed`.
+/// Sends the load on one key, a quarter to each target. Arrivals are random, determined by `seed`.
 pub(crate) async fn load(cluster: &Cluster, seed: u64) -> Result<Load, AnyError> {
     let plan = |targets: Vec<Target>, shape: Shape, seed: u64| -> Result<Plan, AnyError> {
         Ok(Plan {
@@ -145,19 +146,22 @@ pub(crate) async fn load(cluster: &Cluster, seed: u64) -> Result<Load, AnyError>
     };
     let envoy = http(cluster.envoy.listener, seed + 1)?;
     let nginx = http(cluster.nginx.listener, seed + 2)?;
-    let total = direct.schedule.count() + envoy.schedule.count() + nginx.schedule.count();
+    let module = http(cluster.module.envoy.listener, seed + 3)?;
+    let all = [&direct, &envoy, &nginx, &module];
+    let total = all.iter().map(|plan| plan.schedule.count()).sum();
     println!(
-        "Sending {total} requests in {SECONDS} s, a third each to nginx, to Envoy and to gabiond \
-         itself (seed {seed}):"
+        "Sending {total} requests in {SECONDS} s, a quarter each to nginx, to both Envoys and to \
+         gabiond itself (seed {seed}):"
     );
     let live = Arc::new(Live::default());
     let before = cluster.served();
     let bytes = cluster.gossip_bytes().await?;
     let start = Instant::now();
     let shown = progress::show(Arc::clone(&live), total);
-    let (direct, envoy, nginx) = tokio::join!(
+    let (direct, envoy, module, nginx) = tokio::join!(
         run(direct, Arc::clone(&live)),
         run(envoy, Arc::clone(&live)),
+        run(module, Arc::clone(&live)),
         run(nginx, live)
     );
     drop(shown);
@@ -166,10 +170,12 @@ pub(crate) async fn load(cluster: &Cluster, seed: u64) -> Result<Load, AnyError>
     Ok(Load {
         nginx: nginx?,
         envoy: envoy?,
+        module: module?,
         direct: direct?,
         served: Served {
             envoy: after.envoy - before.envoy,
             nginx: after.nginx - before.nginx,
+            module: after.module - before.module,
         },
         gossip_bytes_per_s: bytes as f64 / start.elapsed().as_secs_f64(),
     })

@@ -60,7 +60,7 @@ pub(crate) struct Outcome {
     gossip_bytes_per_s: f64,
     convergence_p50_us: f64,
     convergence_max_us: f64,
-    doors: [TargetResult; 3],
+    doors: [TargetResult; 4],
     members: usize,
 }
 
@@ -70,6 +70,7 @@ impl Outcome {
             TargetResult::new("nginx", &load.nginx, Some(load.served.nginx)),
             TargetResult::new("Envoy", &load.envoy, Some(load.served.envoy)),
             TargetResult::new("gabiond", &load.direct, None),
+            TargetResult::new("module", &load.module, Some(load.served.module)),
         ];
         let admitted = doors.iter().map(|target| target.admitted).sum::<u64>();
         let over_admitted = admitted.saturating_sub(LIMIT);
@@ -238,8 +239,13 @@ mod tests {
         let load = Load {
             nginx: report(nginx),
             envoy: report(envoy),
-            direct: report(direct),
-            served: Served { envoy, nginx },
+            direct: report(direct - 100),
+            module: report(100),
+            served: Served {
+                envoy,
+                nginx,
+                module: 100,
+            },
             gossip_bytes_per_s: 1.0,
         };
         Outcome::new(
