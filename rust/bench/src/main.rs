@@ -9,7 +9,7 @@ use gabion_bench::core::{self, keys, CoreOptions};
 use gabion_bench::gossip;
 use gabion_bench::nginx::{self, NginxOptions};
 use gabion_bench::report::Report;
-use gabion_bench::served::{self, owners, ratio, versus, ServedOptions};
+use gabion_bench::served::{self, envoy, owners, ratio, versus, ServedOptions};
 use gabion_bench::{limits, BenchError};
 
 /// Measures Gabion against its targets.
@@ -61,6 +61,15 @@ enum Suite {
         /// The Redis server.
         #[arg(long, value_name = "PROGRAM", default_value = "redis-server")]
         redis: PathBuf,
+    },
+    /// What each way of limiting adds to a request that Envoy proxies.
+    Envoy {
+        /// Only groups with this in their name: cpu, instructions.
+        #[arg(long, value_name = "GROUP")]
+        only: Option<String>,
+        /// Envoy's reference rate-limit service; Redis is taken from the path.
+        #[arg(long, value_name = "PROGRAM")]
+        reference: Option<PathBuf>,
     },
     /// The nginx module: its cost beside core `limit_req` and no limiter, exactness.
     Nginx(NginxArguments),
@@ -147,7 +156,7 @@ fn work(suite: Suite) -> Result<ExitCode, BenchError> {
         Suite::WorkHash { n } => println!("{}", core::decision::hash_work(n)),
         Suite::WorkGarbage { kind, n } => println!("{}", core::garbage::work(&kind, n)?),
         Suite::Core { .. } | Suite::Gabiond { .. } | Suite::Versus { .. } => {}
-        Suite::Nginx(_) | Suite::Gossip(_) => {}
+        Suite::Envoy { .. } | Suite::Nginx(_) | Suite::Gossip(_) => {}
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -216,13 +225,18 @@ fn run(arguments: Arguments) -> Result<ExitCode, BenchError> {
             runtime()?.block_on(run_gossip(arguments, gabiond, json, report))?;
         }
         Suite::Versus { reference, redis } => {
-            let options = ServedOptions {
-                gabiond,
-                only: None,
-            };
+            let only = None;
+            let options = ServedOptions { gabiond, only };
             let programs = versus::Programs { reference, redis };
             let figures = runtime()?.block_on(versus::measure(&options, &programs));
             report.take("versus", figures);
+        }
+        Suite::Envoy { only, reference } => {
+            runtime()?.block_on(envoy::run(
+                ServedOptions { gabiond, only },
+                reference,
+                report,
+            ));
         }
         suite => return work(suite),
     }

@@ -2,6 +2,7 @@
 
 pub mod cluster;
 pub mod echo;
+pub mod envoy;
 pub mod exact;
 pub(crate) mod gossip_cost;
 mod load;

@@ -1,0 +1,357 @@
+//! What each way of limiting adds to a request that Envoy proxies, in every process involved.
+//!
+//! Each variant is an Envoy with one worker, on the same core as its service or peers. They take
+//! turns under 32 connections, and a variant's cost is the median of its differences from the plain
+//! Envoy in the same round.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use gabion_sim::rng::mix;
+use gabion_testkit::envoy::{self, Envoy};
+use gabion_testkit::envoy_config::{self as config, filter, module_filter, ANY_PORT};
+use gabion_testkit::member::{config_text, free_udp_ports, module_text, Member};
+use gabion_testkit::process::Process;
+use gabion_testkit::raw::Connection;
+use gabion_testkit::upstream::Upstream;
+use gabion_testkit::wait::retry;
+use gabion_testkit::{http, RunDir};
+use serde_json::{json, Value};
+
+use super::ratio::one_rule;
+use super::{single, versus, ServedOptions};
+use crate::report::{median, Bar, Figure, Report};
+use crate::system::{cpu_seconds, Core};
+use crate::BenchError;
+
+const CONNECTIONS: u64 = 32;
+const KEYS: u64 = 10_000;
+const ROUNDS: u64 = 40;
+const REQUESTS_PER_TURN: u64 = 150 * CONNECTIONS;
+const COUNTED_REQUESTS: u64 = 300 * CONNECTIONS;
+
+const LOCAL: &str = "local_ratelimit";
+const MODULE: &str = "the module";
+const REFERENCE: &str = "ratelimit + Redis";
+
+/// The parts of a variant that depend on its limiter.
+#[derive(Default)]
+struct Limiter {
+    filter: Option<Value>,
+    service: Option<SocketAddr>,
+    /// The end of the name of the statistic that counts its verdicts.
+    verdicts: Option<&'static str>,
+    others: Vec<Process>,
+}
+
+struct Variant {
+    name: &'static str,
+    limiter: Limiter,
+    envoy: Envoy,
+    sent: u64,
+    /// Microseconds per request in each round: of Envoy, and of the other processes.
+    costs: Vec<[f64; 2]>,
+    _dir: RunDir,
+}
+
+fn rate_limits() -> Value {
+    json!([{"actions": [{"request_headers": {"header_name": ":path", "descriptor_key": "key"}}]}])
+}
+
+/// A bucket for each key.
+fn local() -> Limiter {
+    let always = json!({"default_value": {"numerator": 100}});
+    let bucket = json!({"max_tokens": 4_000_000_000u32, "fill_interval": "3600s"});
+    let settings = json!({
+        "stat_prefix": "local", "filter_enabled": always, "filter_enforced": always,
+        "token_bucket": bucket, "always_consume_default_token_bucket": false,
+        "descriptors": [{"entries": [{"key": "key"}], "token_bucket": bucket}],
+        "max_dynamic_descriptors": KEYS, "rate_limits": rate_limits(),
+    });
+    Limiter {
+        filter: Some(filter(
+            "local",
+            "local_ratelimit.v3.LocalRateLimit",
+            settings,
+        )),
+        verdicts: Some("http_local_rate_limit.ok"),
+        ..Limiter::default()
+    }
+}
+
+fn remote(service: SocketAddr, others: Vec<Process>) -> Limiter {
+    let grpc = json!({"envoy_grpc": {"cluster_name": "service"}});
+    let settings = json!({
+        "domain": "bench", "timeout": "120s", "rate_limits": rate_limits(),
+        "rate_limit_service": {"transport_api_version": "V3", "grpc_service": grpc},
+    });
+    Limiter {
+        filter: Some(filter("remote", "ratelimit.v3.RateLimit", settings)),
+        service: Some(service),
+        verdicts: Some("ratelimit.ok"),
+        others,
+    }
+}
+
+fn module(settings: &str) -> Limiter {
+    let yaml = format!(
+        "{settings}\nbind: {{key: {{header: ':path'}}}}\n{}",
+        one_rule()
+    );
+    Limiter {
+        filter: Some(module_filter(&yaml)),
+        verdicts: (settings != "domain: off").then_some("gabion_requests.decision.allowed"),
+        ..Limiter::default()
+    }
+}
+
+/// The module in a cluster with two gabiond.
+async fn module_with_peers(gabiond: &Path, dir: &RunDir) -> Result<Limiter, BenchError> {
+    let gossip = free_udp_ports(3)?;
+    let text = |at| config_text(&one_rule(), "peer", at, &gossip);
+    let mut limiter = module(&module_text("", ANY_PORT, 2, &gossip));
+    for at in 0..2 {
+        let (name, mut command) = (format!("peer-{at}"), Core::Server.command(gabiond)?);
+        let file = dir.path().join(format!("{name}.yaml"));
+        std::fs::write(&file, text(at))?;
+        command.arg(file);
+        limiter
+            .others
+            .push(Member::launch(&name, command, dir.path()).await?.process);
+    }
+    Ok(limiter)
+}
+
+impl Variant {
+    /// Starts Envoy as an argument of `wrapper`.
+    async fn start(
+        (name, limiter): (&'static str, Limiter),
+        mut wrapper: Command,
+        upstream: &Upstream,
+    ) -> Result<Variant, BenchError> {
+        let dir = RunDir::new("gabion-envoy")?;
+        let mut clusters = vec![config::cluster("upstream", upstream.address(), false)];
+        clusters.extend(
+            limiter
+                .service
+                .map(|at| config::cluster("service", at, true)),
+        );
+        let routes = [config::route("/", "")];
+        let listener = config::listener(ANY_PORT, limiter.filter.as_slice(), &routes, json!({}));
+        let file = dir.path().join("envoy.json");
+        std::fs::write(&file, config::bootstrap(&[listener], &clusters).to_string())?;
+        let plain = envoy::command(&envoy::find()?, &file);
+        wrapper.arg(plain.get_program()).args(plain.get_args());
+        wrapper.envs(
+            plain
+                .get_envs()
+                .filter_map(|(name, value)| Some((name, value?))),
+        );
+        wrapper.args([
+            "--concurrency",
+            "1",
+            "--disable-hot-restart",
+            "-l",
+            "warning",
+        ]);
+        Ok(Variant {
+            name,
+            limiter,
+            envoy: envoy::launch(wrapper, dir.path()).await?,
+            sent: 0,
+            costs: Vec::new(),
+            _dir: dir,
+        })
+    }
+
+    fn send(&mut self, requests: u64) -> Result<(), BenchError> {
+        let (to, first) = (self.envoy.listener, self.sent);
+        let client = move |client: u64| -> std::io::Result<()> {
+            let mut connection = Connection::to(to)?;
+            for n in (client..requests).step_by(CONNECTIONS.try_into().unwrap_or(1)) {
+                let status = connection
+                    .get(&format!("/{}", mix(first + n) % KEYS))?
+                    .status;
+                if status != 200 {
+                    return Err(std::io::Error::other(format!("Envoy answered {status}")));
+                }
+            }
+            Ok(())
+        };
+        let all = Vec::from_iter((0..CONNECTIONS).map(|n| std::thread::spawn(move || client(n))));
+        self.sent += requests;
+        let panicked = |_| BenchError::Void("a client panicked".into());
+        all.into_iter()
+            .try_for_each(|each| Ok(each.join().map_err(panicked)??))
+    }
+
+    fn cpu_seconds(&self) -> Result<[f64; 2], BenchError> {
+        let others = Vec::from_iter(self.limiter.others.iter().map(Process::id));
+        Ok([
+            cpu_seconds(&[self.envoy.process.id()])?,
+            cpu_seconds(&others)?,
+        ])
+    }
+
+    /// The turn includes a pause in which the last counts are replicated.
+    fn take_turn(&mut self) -> Result<(), BenchError> {
+        let before = self.cpu_seconds()?;
+        self.send(REQUESTS_PER_TURN)?;
+        if self.name == MODULE {
+            std::thread::sleep(std::time::Duration::from_millis(500));
+        }
+        let after = self.cpu_seconds()?;
+        let per_request = |at: usize| (after[at] - before[at]) * 1e6 / REQUESTS_PER_TURN as f64;
+        self.costs.push([0, 1].map(per_request));
+        Ok(())
+    }
+
+    async fn wait_for_stat(&self, name: &str, value: u64) -> Result<(), BenchError> {
+        retry(|| async {
+            let page = http::get(self.envoy.admin, "/stats", &[]).await?.body;
+            let is_there = page.contains(&format!("{name}: {value}\n")).then_some(());
+            is_there
+                .ok_or_else(|| BenchError::Void(format!("{}: {name} is not {value}", self.name)))
+        })
+        .await
+    }
+
+    /// Envoy admits a request that its limiter fails on, so the statistics must confirm each.
+    async fn check_verdicts(&self) -> Result<(), BenchError> {
+        match self.limiter.verdicts {
+            Some(name) => self.wait_for_stat(name, self.sent).await,
+            None => Ok(()),
+        }
+    }
+}
+
+/// Runs the selected groups. Without the `reference` service, that variant is left out.
+pub async fn run(options: ServedOptions, reference: Option<PathBuf>, report: &mut Report) {
+    let wanted = |group: &str| group.contains(options.only.as_deref().unwrap_or_default());
+    let redis = "redis-server".into();
+    let reference = reference.map(|reference| versus::Programs { reference, redis });
+    if wanted("cpu") {
+        report.take("cpu", measure(&options, reference.as_ref()).await);
+    }
+    if wanted("instructions") {
+        report.take("instructions", instructions().await);
+    }
+}
+
+async fn measure(
+    options: &ServedOptions,
+    reference: Option<&versus::Programs>,
+) -> Result<Vec<Figure>, BenchError> {
+    let (dir, upstream) = (RunDir::new("gabion-envoy")?, Upstream::start().await?);
+    let command = Core::Server.command(&options.gabiond)?;
+    let gabiond = single(command, &dir, "gabiond", &one_rule()).await?;
+    let mut limiters = vec![
+        ("Envoy alone", Limiter::default()),
+        ("the module, turned off", module("domain: off")),
+        (LOCAL, local()),
+        (MODULE, module_with_peers(&options.gabiond, &dir).await?),
+        ("gabiond", remote(gabiond.envoy, vec![gabiond.process])),
+    ];
+    if let Some(programs) = reference {
+        let (processes, service) = versus::start(programs, &dir, &[]).await?;
+        limiters.push((REFERENCE, remote(service, processes.into())));
+    }
+    let mut variants = Vec::new();
+    for limiter in limiters {
+        let mut variant = Variant::start(limiter, Core::Server.command("env")?, &upstream).await?;
+        if variant.name == MODULE {
+            variant.wait_for_stat("gabion_members", 3).await?;
+        }
+        variant.send(4 * KEYS)?;
+        variants.push(variant);
+    }
+    for _ in 0..ROUNDS {
+        variants.iter_mut().try_for_each(Variant::take_turn)?;
+    }
+    for variant in &variants {
+        variant.check_verdicts().await?;
+    }
+    Ok(figures(&variants))
+}
+
+fn figures(variants: &[Variant]) -> Vec<Figure> {
+    let alone = &variants[0].costs;
+    // What Envoy's process adds, and what all processes add.
+    let added = |variant: &Variant| {
+        let rounds = variant.costs.iter().zip(alone);
+        [0.0, 1.0].map(|others| median(rounds.clone().map(|(a, b)| a[0] + others * a[1] - b[0])))
+    };
+    let per_request = median(alone.iter().map(|cost| cost[0]));
+    let mut figures = vec![Figure::stated(
+        "Envoy alone: CPU per request",
+        per_request,
+        "us",
+    )];
+    for variant in &variants[1..] {
+        let ([own, all], name) = (added(variant), variant.name);
+        figures.push(Figure::stated(format!("{name}: added in Envoy"), own, "us"));
+        if !variant.limiter.others.is_empty() {
+            figures.push(Figure::stated(
+                format!("{name}: added in all processes"),
+                all,
+                "us",
+            ));
+        }
+    }
+    let of = |name| {
+        variants
+            .iter()
+            .find(|variant| variant.name == name)
+            .map(added)
+    };
+    for (at, scope) in ["in Envoy", "with its peers"].into_iter().enumerate() {
+        for (other, most) in [(LOCAL, 1.0), (REFERENCE, 1.0 / 15.0)] {
+            let name = format!("{MODULE} {scope}, against {other}");
+            let ratio = of(MODULE)
+                .zip(of(other))
+                .map(|(own, other)| own[at] / other[1]);
+            figures.extend(ratio.map(|ratio| Figure::barred(name, ratio, "x", Bar::AtMost(most))));
+        }
+    }
+    figures
+}
+
+/// Counts instructions with callgrind, as the difference between a longer and a shorter run. The
+/// module has no peers here, because gossip follows the clock and not the slowed requests.
+async fn instructions() -> Result<Vec<Figure>, BenchError> {
+    let upstream = Upstream::start().await?;
+    let (mut figures, mut alone) = (Vec::new(), None);
+    let limiters: [(_, fn() -> Limiter); 4] = [
+        ("Envoy alone", Limiter::default),
+        ("added by the module, turned off", || module("domain: off")),
+        ("added by local_ratelimit", local),
+        ("added by the module", || module("")),
+    ];
+    for (name, limiter) in limiters {
+        let mut totals = Vec::new();
+        for requests in [COUNTED_REQUESTS, 2 * COUNTED_REQUESTS] {
+            let mut valgrind = Command::new("valgrind");
+            valgrind.args(["--tool=callgrind", "--callgrind-out-file=/dev/null"]);
+            let mut variant = Variant::start((name, limiter()), valgrind, &upstream).await?;
+            variant.send(requests)?;
+            variant.check_verdicts().await?;
+            let process = &mut variant.envoy.process;
+            process.stop(gabion_testkit::wait::PATIENCE).await?;
+            let line = process.log_line("Collected :");
+            let total = line
+                .rsplit(' ')
+                .next()
+                .and_then(|number| number.parse().ok());
+            totals.push(total.unwrap_or(f64::NAN));
+        }
+        let each = (totals[1] - totals[0]) / COUNTED_REQUESTS as f64;
+        figures.push(Figure::stated(
+            name,
+            each - alone.unwrap_or(0.0),
+            "instructions",
+        ));
+        alone.get_or_insert(each);
+    }
+    Ok(figures)
+}
