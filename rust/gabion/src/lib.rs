@@ -1,5 +1,5 @@
 //! A distributed rate limiter. Each process decides from its own memory, and gossips its counts to
-//! the others over UDP. The nginx module and gabiond are built on this crate.
+//! the others over UDP. The nginx and Envoy modules and gabiond are built on this crate.
 //!
 //! ```
 //! let limiter = gabion::Limiter::per_key("100r/m")?;
