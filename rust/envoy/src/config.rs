@@ -28,6 +28,8 @@ const OWN_KEYS: [&str; 7] = [
 pub(crate) struct Route {
     /// `Some(None)` turns limiting off.
     pub(crate) domain: Option<Option<String>>,
+    /// The domain was not written: it was the policy's only one, or empty without rules.
+    pub(crate) is_implied: bool,
     pub(crate) bind: BTreeMap<String, Source>,
     pub(crate) hits: Option<Source>,
     pub(crate) estimate: Option<Source>,
@@ -86,6 +88,7 @@ impl Route {
         let unless_off = |name: &str| (!["off", "false"].contains(&name)).then(|| name.to_owned());
         Route {
             bind,
+            is_implied: false,
             hits: cost("hits", Purpose::Hits),
             estimate: cost("estimate", Purpose::Hits),
             cost: cost("cost", Purpose::FinalCost).map(Arc::new),
@@ -98,6 +101,11 @@ impl Route {
 
 impl Config {
     pub(crate) fn parse(name: &str, text: &[u8]) -> Result<Self, String> {
+        if text.trim_ascii().is_empty() {
+            return Err(format!(
+                "filter_config of {name} is missing or empty; it needs limits or a rules_file"
+            ));
+        }
         parse(
             &format!("filter_config of {name}"),
             text,
@@ -122,7 +130,8 @@ impl Config {
         let names = Vec::from_iter(self.member.domains().map(|(name, _)| name));
         match (&self.route.domain, &names[..]) {
             (None, [] | [_]) => {
-                self.route.domain = Some(names.first().map(|name| name.to_string()))
+                self.route.domain = Some(Some(names.concat()));
+                self.route.is_implied = true;
             }
             (None, _) => map.problem(
                 "domain",

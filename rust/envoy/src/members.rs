@@ -135,7 +135,12 @@ impl Filter {
         if !is_newest {
             return;
         }
-        let version = entry.version();
+        let (version, entry) = (entry.version(), &hosted.filters[&self.id]);
+        if version.0 != hosted.applied.0 && hosted.filters.len() > 1 {
+            let text = "older filters of this name now follow the newest one's rules; if their \
+                        listeners are to stay as they were, give it another filter_name";
+            tracing::info!(event = "filters_superseded", name = self.name, "{text}");
+        }
         if version != hosted.applied {
             hosted.applied = version;
             // The member logs a refusal, and keeps its configuration.

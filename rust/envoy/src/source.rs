@@ -5,15 +5,14 @@ use std::borrow::Cow;
 use gabion::rule::policy::yaml::Node;
 use gabion::rule::policy::{MapReader, Problems};
 
-use crate::ffi::{Headers, HostStream, Metadata};
+use crate::ffi::{Headers, HostStream, LastType, Metadata};
 
 type Value<'s> = Option<Cow<'s, [u8]>>;
 
-#[derive(Clone)]
 pub(crate) enum Source {
     Value(String),
     Header(String),
-    Metadata(Metadata, String, String),
+    Metadata(Metadata, String, String, LastType),
     FilterState(String),
     /// A header or, failing that, a trailer.
     ResponseHeader(String),
@@ -65,7 +64,12 @@ impl Source {
         ] {
             if let Some(space) = map.text(key) {
                 let key = map.required_text("key").unwrap_or_default();
-                found.push(Self::Metadata(of, space.into(), key.into()));
+                found.push(Self::Metadata(
+                    of,
+                    space.into(),
+                    key.into(),
+                    LastType::default(),
+                ));
             }
         }
         match purpose {
@@ -89,7 +93,7 @@ impl Source {
         Some(match self {
             Self::Value(text) => text.as_bytes().into(),
             Self::Header(name) => host.header(Headers::Request, name)?.into(),
-            Self::Metadata(of, space, key) => host.metadata(*of, space, key)?,
+            Self::Metadata(of, space, key, last) => host.metadata(*of, space, key, last)?,
             Self::FilterState(key) => host.filter_state(key)?.into(),
             Self::ResponseHeader(name) => {
                 let trailer = || host.header(Headers::ResponseTrailers, name);

@@ -83,10 +83,8 @@ impl Stream {
 
     fn decide(&self, filter: &Filter, host: &mut HostStream<'_>, parked: Option<Parked>) -> Step {
         let settings = Settings([host.route(), Some(&filter.route)]);
-        let domain = settings
-            .get(|s| s.domain.as_ref())
-            .and_then(Option::as_deref);
-        let Some((member, domain)) = filter.member.as_ref().zip(domain) else {
+        let domain = settings.get(|s| Some((s.domain.as_ref()?.as_deref(), s.is_implied)));
+        let (Some(member), Some((Some(domain), is_implied))) = (&filter.member, domain) else {
             return Step::Pass;
         };
         #[cfg(debug_assertions)]
@@ -96,6 +94,7 @@ impl Stream {
         );
         let request = Request {
             domain,
+            is_implied,
             hits: settings
                 .get(|s| number(s.hits.as_ref()?, host, "hits").or(Some(1)))
                 .unwrap_or(1),
@@ -113,6 +112,7 @@ impl Stream {
                 let member = member.clone();
                 return self.wait(host, async move { Some(member.wait(parked).await) });
             }
+            Attempt::UnknownDomain if is_implied && domain.is_empty() => return Step::Pass,
             Attempt::UnknownDomain => return unknown_domain(member, domain),
         };
         let (decision, mut headers) = (*admission, Vec::new());
@@ -165,8 +165,7 @@ impl Stream {
             host.set_response_header(name, &value);
         }
         if admitted.charges_response {
-            let status = host.header(Headers::Response, ":status").and_then(parse);
-            admitted.guard.respond(status.unwrap_or(500));
+            admitted.guard.respond(status(host).unwrap_or(500));
         }
         self.admitted.set(Some(admitted));
     }
@@ -183,6 +182,19 @@ impl Stream {
             admitted.guard.settle(cost);
         }
     }
+}
+
+/// Envoy answers a request that claims to be gRPC with 200 and a `grpc-status`, even if a filter
+/// has refused it. That must not hide a failed login.
+fn status(host: &HostStream<'_>) -> Option<u16> {
+    const OF_GRPC: [u16; 17] = [
+        200, 499, 500, 400, 504, 404, 409, 403, 429, 400, 409, 400, 501, 500, 503, 500, 401,
+    ];
+    let header = |name| host.header(Headers::Response, name);
+    let status = parse(header(":status")?)?;
+    let grpc = header("grpc-status").filter(|_| status == 200);
+    let grpc = grpc.and_then(|code| OF_GRPC.get(parse::<usize>(code)?));
+    Some(grpc.copied().unwrap_or(status))
 }
 
 fn parse<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
@@ -226,7 +238,7 @@ fn annotate(host: &mut HostStream<'_>, decision: &Decision<'_>) {
     };
     let fields = [
         ("verdict", Some(verdict)),
-        ("rule", decision.rule()),
+        ("rule", decision.delayed_by().or(decision.rule())),
         ("would_deny", decision.would_deny()),
     ];
     for (key, value) in fields {

@@ -181,6 +181,14 @@ fn delay_spaces_the_requests_after_the_first_few() {
 }
 
 #[test]
+fn a_delay_names_its_own_rule_and_not_the_one_nearest_its_limit() {
+    let limiter = limiter(&["name: tight, burst: 3", "name: slow, burst: 9, delay: 0"]);
+    let [first, second] = [0; 2].map(|_| limiter.check_key("k"));
+    assert_eq!((first.delayed_by(), second.rule()), (None, Some("tight")));
+    assert_eq!(second.delayed_by(), Some("slow"));
+}
+
+#[test]
 fn a_rule_with_log_writes_its_denials_with_the_key_as_text() {
     let policy = policy(&["name: a, burst: 1, log: {message: slow down, fields: [user]}"]);
     let limiter = Limiter::builder(policy.replace("key: key", "key: user"));

@@ -48,6 +48,7 @@ fn listener_updates_keep_counts_and_the_socket_and_a_rejected_one_changes_nothin
     http_filters(&mut by_path)[0]["typed_config"]["dynamic_module_config"] =
         json!({"module": {"local": {"filename": path}}});
     publish(&[by_path]);
+    proxy.envoy.process.log_line("filters_superseded");
     proxy.envoy.process.log_line("reloaded");
     assert_eq!(proxy.remaining("ann"), 17);
 
@@ -79,15 +80,8 @@ fn listener_updates_keep_counts_and_the_socket_and_a_rejected_one_changes_nothin
         15
     );
     assert_eq!(binds(), 1);
-    assert_eq!(
-        proxy
-            .envoy
-            .process
-            .log()
-            .matches("event=\"reloaded\"")
-            .count(),
-        1
-    );
+    let log = proxy.envoy.process.log();
+    assert_eq!(log.matches("event=\"reloaded\"").count(), 1);
 }
 
 #[test]
@@ -118,6 +112,23 @@ fn a_rules_file_is_reloaded_when_it_changes_and_writes_need_the_token() {
         [&[][..], &bearer].map(|headers| proxy.admin("POST /reload", headers).status),
         [401, 409]
     );
+}
+
+#[test]
+fn a_filter_without_a_domain_follows_the_only_one_of_its_rules_file() {
+    let (backend, dir) = (Backend::start(), Scratch::new());
+    let rules = dir.file("policy.yaml", "limits: []");
+    let yaml = format!("rules_file: {rules:?}\nadmin_bind: 127.0.0.1:0\nresponse_headers: always");
+    let proxy = backend.plain(&yaml);
+    assert_eq!(proxy.get("/", &[]).status, 200);
+    for (domain, burst) in [("first", 5), ("second", 9)] {
+        let rule = "name: a, match: request, descriptors: [{key: peer}], rate: 1r/d";
+        let policy = format!("limits: [{{{rule}, domain: {domain}, burst: {burst}}}]");
+        dir.replace("policy.yaml", &policy);
+        assert_eq!(proxy.admin("POST /reload", &[]).status, 200);
+        assert_eq!(proxy.remaining("ann"), burst - 1);
+    }
+    assert!(!proxy.envoy.process.log().contains("unknown_domain"));
 }
 
 /// Whether Envoy accepts these listeners, and its log.
@@ -159,7 +170,8 @@ fn a_wrong_configuration_is_rejected_with_its_place_and_reason() {
         );
         assert!(!accepted && log.contains(reason), "{yaml}\n{reason}\n{log}");
     };
-    rejects("", "", "a mapping is expected");
+    rejects("", "", "is missing or empty");
+    rejects("[]", "", "expected a mapping");
     rejects("domain: edge", "", "limits: this key is required");
     rejects("rules_file: no.yaml", "", "no.yaml: it cannot be read");
     rejects(&good, "hits: lots", "route:1:7: hits: write a whole number");

@@ -118,3 +118,15 @@ limits:
         .map(|s| proxy.get("/", &[("x-answer", s)]).status);
     assert_eq!(statuses, [200, 401, 200, 403, 401, 429]);
 }
+
+#[test]
+fn a_client_that_claims_to_speak_grpc_is_still_charged_for_failures() {
+    let yaml = "limits: [{name: logins, domain: a, match: request, descriptors: [{key: peer}],
+        rate: 1r/d, burst: 2, charge: {after: response, status: [401]}}]";
+    let refusal = json!({"match": {"prefix": "/"}, "direct_response": {"status": 401}});
+    let listener = listener(ANY_PORT, &[module_filter(yaml)], &[refusal], json!({}));
+    let proxy = Proxy::start(&Backend::start().behind(&[listener]));
+    let answers = [0; 3].map(|_| proxy.get("/", &[("content-type", "application/grpc")]));
+    let codes = answers.each_ref().map(|each| each.number("grpc-status"));
+    assert_eq!(codes, [16, 16, 8]);
+}

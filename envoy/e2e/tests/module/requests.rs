@@ -138,6 +138,9 @@ fn attributes_come_from_every_kind_of_source() {
             .status
     };
     assert_eq!(["one", "other", "one"].map(status), [200, 200, 429]);
+    // Envoy logs each read with the wrong type: one for the number, and two for the boolean.
+    let log = proxy.envoy.process.log();
+    assert_eq!(log.matches("[error]").count(), 3, "{log}");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::marker::PhantomData;
 use std::ptr::null_mut;
+use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 
 use tracing::Level;
 
@@ -32,6 +33,11 @@ pub(crate) enum Metadata {
     Dynamic = 0,
     Route = 1,
 }
+
+/// The type that a metadata value last had. It is tried first, since Envoy logs an error for each
+/// read with the wrong one.
+#[derive(Default)]
+pub(crate) struct LastType(AtomicU8);
 
 /// Whether Envoy only checks its configuration. For the main thread.
 pub(crate) fn is_validating() -> bool {
@@ -76,18 +82,27 @@ impl HostStream<'_> {
     }
 
     /// A string, number or boolean, as text.
-    pub(crate) fn metadata(&self, of: Metadata, space: &str, key: &str) -> Option<Cow<'_, [u8]>> {
+    pub(crate) fn metadata(
+        &self,
+        of: Metadata,
+        space: &str,
+        key: &str,
+        last: &LastType,
+    ) -> Option<Cow<'_, [u8]>> {
         let (at, of, space, key) = (self.0, of as u32, Buffer::of(space), Buffer::of(key));
-        let text = self.get(|to| call!(http_get_metadata_string(at, of, space, key, to)));
-        text.map(Cow::from).or_else(|| {
-            let (mut number, mut flag) = (0.0, false);
-            let text = if call!(http_get_metadata_number(at, of, space, key, &mut number)) {
-                number.to_string()
-            } else {
-                let found = call!(http_get_metadata_bool(at, of, space, key, &mut flag));
-                found.then(|| flag.to_string())?
-            };
-            Some(text.into_bytes().into())
+        let (mut number, mut flag) = (0.0, false);
+        let mut read = |kind| match kind {
+            0 => (self.get(|to| call!(http_get_metadata_string(at, of, space, key, to))))
+                .map(Cow::from),
+            1 => call!(http_get_metadata_number(at, of, space, key, &mut number))
+                .then(|| number.to_string().into_bytes().into()),
+            _ => call!(http_get_metadata_bool(at, of, space, key, &mut flag))
+                .then(|| flag.to_string().into_bytes().into()),
+        };
+        let first = last.0.load(Relaxed);
+        read(first).or_else(|| {
+            let mut others = (0..3).filter(|kind| *kind != first);
+            others.find_map(|kind| read(kind).inspect(|_| last.0.store(kind, Relaxed)))
         })
     }
 

@@ -5,7 +5,7 @@ mod hooks;
 mod host;
 
 pub(crate) use host::{is_validating, log, on_exit};
-pub(crate) use host::{Headers, HostFilter, HostStream, Metadata, Metric, Scheduler};
+pub(crate) use host::{Headers, HostFilter, HostStream, LastType, Metadata, Metric, Scheduler};
 
 // Envoy's distroless images have no libgcc_s, so the module brings its own unwinder.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]

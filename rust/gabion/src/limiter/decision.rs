@@ -23,7 +23,8 @@ pub struct Decision<'l> {
     would_deny: Option<usize>,
     charges_response: bool,
     never_fits: bool,
-    delay_ns: u64,
+    /// The longest delay, and its rule.
+    delay: (u64, usize),
 }
 
 impl<'l> Decision<'l> {
@@ -38,7 +39,7 @@ impl<'l> Decision<'l> {
             full_limit: 0,
             charges_response: false,
             never_fits: false,
-            delay_ns: 0,
+            delay: (0, 0),
         }
     }
 
@@ -55,7 +56,7 @@ impl<'l> Decision<'l> {
             self.charges_response |= found.check.counted == Counted::Read && !found.check.holds();
             if let (Some(after), Mode::Enforce) = (rules.extensions(rule).delay, found.check.mode) {
                 let delay_ns = found.delay_ns(&policy.plans[usize::from(rule)], after);
-                self.delay_ns = self.delay_ns.max(delay_ns);
+                self.delay = self.delay.max((delay_ns, policy.labels[usize::from(rule)]));
             }
         }
         self
@@ -99,7 +100,12 @@ impl<'l> Decision<'l> {
 
     /// How long an allowed request should wait before it is served, for a rule with `delay`.
     pub fn delay(&self) -> Option<Duration> {
-        (self.delay_ns > 0).then(|| Duration::from_nanos(self.delay_ns))
+        (self.delay.0 > 0).then(|| Duration::from_nanos(self.delay.0))
+    }
+
+    /// The name of the rule that asks for the [delay](Decision::delay).
+    pub fn delayed_by(&self) -> Option<&'l str> {
+        self.delay().map(|_| &*self.labels.get(self.delay.1).name)
     }
 
     /// Whether a rule expects a call of [`crate::Limiter::charge_response`].

@@ -35,6 +35,8 @@ pub struct Member {
 pub struct Request<'r> {
     /// Whose rules apply.
     pub domain: &'r str,
+    /// Whether the policy's only domain applies instead if a reload has removed that one.
+    pub is_implied: bool,
     /// What it costs.
     pub hits: u64,
     /// What rules with `reserve` hold instead.
@@ -111,7 +113,9 @@ impl Member {
         value: impl Fn(&str) -> Option<Cow<'v, [u8]>>,
     ) -> Attempt<'_> {
         let policy = self.0.runtime.engine().policy();
-        let Some(needs) = policy.needs.get(request.domain) else {
+        let has_only_one = || request.is_implied && policy.needs.len() == 1;
+        let only = || policy.needs.first_key_value().filter(|_| has_only_one());
+        let Some((domain, needs)) = policy.needs.get_key_value(request.domain).or_else(only) else {
             return Attempt::UnknownDomain;
         };
         let values = needs.attributes.iter().map(|name| value(name));
@@ -124,7 +128,7 @@ impl Member {
         let whole = |keys: &Vec<usize>| keys.iter().map(|at| entry(*at)).collect();
         let whole: SmallVec<[SmallVec<[Entry<'_>; 4]>; 8]> =
             needs.descriptors.iter().filter_map(whole).collect();
-        let domain = Some(request.domain.as_bytes());
+        let domain = Some(domain.as_bytes());
         let parts = [(&*all, &[][..])]
             .into_iter()
             .chain(whole.iter().map(|own| (&[][..], &**own)));
