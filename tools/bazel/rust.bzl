@@ -117,7 +117,7 @@ def room(
         deps = [":" + name, ":unit_test"],
     )
 
-def shared_library(name, crate_name, deps):
+def shared_library(name, crate_name, link_arg, deps):
     """A crate that another program loads, and its sources."""
     native.filegroup(
         name = "srcs",
@@ -130,7 +130,7 @@ def shared_library(name, crate_name, deps):
         crate_name = crate_name,
         proc_macro_deps = all_crate_deps(proc_macro = True),
         rustc_env = _env(),
-        rustc_flags = FLAGS,
+        rustc_flags = FLAGS + ["-Clink-arg=" + link_arg],
         version = VERSION,
         visibility = ["//visibility:public"],
         deps = deps + all_crate_deps(normal = True),
