@@ -497,8 +497,11 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             let _ = peers.changed().await;
             peers.mark_changed();
         };
-        let woken = async {
-            self.shared.waker.woken().await;
+        // Polling whenever the timer fires saves a second wake-up if it fires early.
+        let poll = async {
+            let timer = pin!(tokio::time::sleep(pause));
+            let woken = pin!(self.shared.waker.woken());
+            first_of([(sleep.wakeable, woken), (true, timer)]).await;
             self.schedule.wake();
         };
         first_of([
@@ -507,10 +510,9 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             (true, pin!(commands.wait())),
             (true, pin!(self.kept.exact.wait())),
             (true, pin!(Jobs::wait(self.state.as_mut()))),
-            (sleep.wakeable, pin!(woken)),
+            (true, pin!(poll)),
             (true, pin!(port.readable())),
             (full, pin!(port.writable())),
-            (true, pin!(tokio::time::sleep(pause))),
         ])
         .await;
     }

@@ -17,6 +17,10 @@ pub(crate) const PAGE_SLOTS_MIN: usize = 7;
 pub(crate) const PAGE_SLOTS_SPLIT: usize = 896;
 /// Deepest split of the index directory: 2^20 pages.
 pub(crate) const INDEX_DEPTH_MAX: u8 = 20;
+/// Keys whose cells are prefetched together. It is more than the rows of one frame.
+pub(crate) const PREFETCH_KEYS: usize = 96;
+/// A store with fewer cells stays in the CPU's caches, and is not prefetched.
+pub(crate) const PREFETCH_FROM_CELLS: u32 = 4_096;
 /// Most epochs ahead of the current one that are accepted, whatever the clock skew. spec: time-5
 pub const FUTURE_EPOCHS_MAX: u64 = 2;
 /// Epochs older than the live ones that are still accepted and kept. spec: time-5
@@ -25,6 +29,8 @@ pub const GRACE_EPOCHS: u64 = 1;
 pub(crate) const GRACE_MAX_NS: u64 = 24 * 3_600 * SECOND;
 /// Frames that may be unacknowledged on one link. spec: link-8
 pub const MAX_IN_FLIGHT: usize = 64;
+/// Most frames of published rows that one link sends before the next link's turn. spec: link-10
+pub(crate) const FRAMES_IN_A_ROW: u64 = 32;
 /// Unacknowledged frames after which an ack is sent immediately. spec: link-7
 pub const ACK_EVERY_FRAMES: u32 = 32;
 /// A frame is lost when one this many numbers later is acknowledged first. spec: link-9

@@ -129,8 +129,8 @@ impl Membership {
         self.keys.is_some()
     }
 
-    pub(crate) fn pass_turn(&mut self, at: usize) {
-        self.links.pass_turn(at);
+    pub(crate) fn pass_turn(&mut self, at: usize, goes_on: bool) {
+        self.links.pass_turn(at, goes_on);
     }
 
     /// Records whether a peer sends infrequent keepalives; true if that changed. spec: dis-9

@@ -47,6 +47,7 @@ pub struct Node {
     /// The configured ack delay. The one in the context is stretched to match the send rounds.
     ack_delay_ns: u64,
     bases: Bases,
+    received: counts::Batch,
     restoring: bool,
     handing_over: bool,
     /// Monotonic time at which this node was created.
@@ -83,6 +84,7 @@ impl Node {
             timers: Timers::default(),
             ack_delay_ns: cx.t.ack_delay_ns,
             bases: Bases::default(),
+            received: counts::Batch::default(),
             restoring: false,
             handing_over: false,
             started_ns: now_ns,

@@ -71,6 +71,11 @@ impl Outbox {
         !self.totals.is_empty()
     }
 
+    /// The cells whose totals are polled next.
+    pub(crate) fn next_totals(&self) -> impl Iterator<Item = u32> + '_ {
+        self.totals.iter().copied()
+    }
+
     /// Queues a cell once, however often its total rises before it is polled.
     pub(crate) fn total_rose(&mut self, cells: &mut Cells, id: u32) {
         if !cells.cell(id).has(TOTAL_QUEUED) {

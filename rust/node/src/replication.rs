@@ -82,6 +82,10 @@ impl Replication {
         self.catch_up.note_restore();
     }
 
+    pub(crate) fn has_urgent_rows(&self) -> bool {
+        !self.emit.urgent.is_empty()
+    }
+
     pub(crate) fn held_since(&self, since_ns: u64) -> bool {
         self.emit.held_since(since_ns)
     }

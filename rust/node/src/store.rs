@@ -20,6 +20,8 @@ mod index;
 mod losses;
 pub(crate) mod origins;
 mod pool;
+mod prefetch;
+mod records;
 mod retained;
 mod shelf;
 mod usage;
@@ -33,20 +35,10 @@ use archive::{Retired, Role};
 use evict::{Claim, Resource};
 use index::{DroppedPages, Index};
 use pool::Pool;
+pub(crate) use records::{Cell, COLD, TOTAL_QUEUED, URGENT};
+use records::{Chunk, CHAIN_END, CHAIN_MASK};
 pub(crate) use shelf::{Backoff, OriginSum, Shelf};
 use usage::Usage;
-
-/// Chunk ids take 29 bits of a cell's chain word; three bits are flags.
-const CHAIN_BITS: u32 = 29;
-const CHAIN_MASK: u32 = (1 << CHAIN_BITS) - 1;
-const CHAIN_END: u32 = CHAIN_MASK;
-
-/// Cell flag: queued for the next flush.
-pub(crate) const COLD: u32 = 1 << 29;
-/// Cell flag: queued for the next send round.
-pub(crate) const URGENT: u32 = 1 << 30;
-/// Cell flag: its new total is waiting to be polled.
-pub(crate) const TOTAL_QUEUED: u32 = 1 << 31;
 
 /// Why a count was not stored. It stays with its origin, and repair offers it again later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -65,66 +57,6 @@ pub enum Refused {
     /// More (limiter, epoch) pairs than `max_shelves`.
     #[error("too many time buckets are in use: the count was dropped; raise max_shelves")]
     Shelves,
-}
-
-/// One key's counts in one epoch. Packed into 29 bytes, since there may be ten million.
-#[derive(Clone, Copy, Debug)]
-#[repr(C, packed)]
-pub(crate) struct Cell {
-    key: [u8; 12],
-    /// Own count of this incarnation.
-    pub(crate) own: u32,
-    /// The published part of `own`, which links send and the digest covers.
-    pub(crate) emitted: u32,
-    /// The low byte of its latest dirty log position. One superseded entry in 256 is mistaken for
-    /// the latest, which only costs a duplicate row.
-    pub(crate) pos: u8,
-    /// The id of its first chunk, and the flags.
-    chain: u32,
-    shelf: u32,
-}
-
-/// The value that a free id reads as: no counts and no shelf.
-impl Default for Cell {
-    fn default() -> Self {
-        Cell {
-            key: [0; 12],
-            own: 0,
-            emitted: 0,
-            pos: 0,
-            chain: CHAIN_END,
-            shelf: u32::MAX,
-        }
-    }
-}
-
-impl Cell {
-    pub(crate) fn key(&self) -> Key {
-        Key::from_bytes(self.key)
-    }
-
-    pub(crate) fn has(&self, flag: u32) -> bool {
-        self.chain & flag != 0
-    }
-}
-
-/// Two remote origins' counts.
-#[derive(Clone, Copy, Debug)]
-#[repr(C)]
-struct Chunk {
-    origin: [OriginIdx; 2],
-    count: [u32; 2],
-    next: u32,
-}
-
-impl Default for Chunk {
-    fn default() -> Self {
-        Chunk {
-            origin: [NO_ORIGIN; 2],
-            count: [0; 2],
-            next: CHAIN_END,
-        }
-    }
 }
 
 #[derive(Debug)]
@@ -235,7 +167,10 @@ impl Cells {
     }
 
     /// The epochs of a limiter with their shelves.
-    pub(crate) fn shelves_of(&self, limiter: u16) -> impl Iterator<Item = (u64, u32)> + '_ {
+    pub(crate) fn shelves_of(
+        &self,
+        limiter: u16,
+    ) -> impl DoubleEndedIterator<Item = (u64, u32)> + '_ {
         let shelves = self.by_epoch.range((limiter, 0)..=(limiter, u64::MAX));
         shelves.map(|(name, at)| (name.1, *at))
     }

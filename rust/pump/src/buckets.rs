@@ -53,6 +53,8 @@ pub(crate) struct Buckets {
     history: Vec<Entry>,
     /// The rules, of any algorithm, that have refunds.
     pub(crate) refunded: BTreeSet<RuleIdx>,
+    /// Whether this turn has met a key, of any algorithm, that has used half of its limit.
+    pub(crate) saw_half_used: bool,
 }
 
 impl Buckets {
@@ -79,6 +81,7 @@ impl Buckets {
             timers_max: tunables.early_max,
             history: Vec::new(),
             refunded: BTreeSet::new(),
+            saw_half_used: false,
             rates: Rates::default(),
         }
     }
@@ -280,6 +283,7 @@ impl Buckets {
                 .record(rule, key, slot, replay.coarse_checkpoint(slot, debt), m.now);
         }
         let used = debt.div_ceil(1 << plan.tick_shift());
+        self.saw_half_used |= used >= u64::from(plan.burst() / 2);
         m.node.reconsider(rule, key, series.at(now_ns), used);
         self.keep_debt(m, (rule, key), &replay, replayed);
     }

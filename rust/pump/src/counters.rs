@@ -109,6 +109,10 @@ pub trait Counters {
         None
     }
 
+    /// A hint that the rows of these keys are about to be written.
+    #[doc(hidden)]
+    fn prefetch_rows(&self, _rule: RuleIdx, _keys: &[Key]) {}
+
     /// Makes decisions on a rule allow for refunds.
     #[doc(hidden)]
     fn expect_refunds(&self, _rule: RuleIdx) {}
@@ -185,6 +189,10 @@ macro_rules! delegate_by_rule {
         fn peek(&self, rule: RuleIdx, key: Key, ask: (u32, u32), now_ns: u64) -> Option<Verdict> {
             let (table, rule) = $route(self, rule)?;
             Table::net_verdict(table, rule, key, ask, now_ns)
+        }
+
+        fn prefetch_rows(&self, rule: RuleIdx, keys: &[Key]) {
+            $route(self, rule).inspect(|(table, rule)| Table::prefetch_rows(table, *rule, keys));
         }
 
         fn expect_refunds(&self, rule: RuleIdx) {

@@ -4,6 +4,8 @@
 pub const DIRTY_ROWS_PER_TURN: usize = 2_048;
 /// Effects taken from the node in one turn.
 pub const EFFECTS_PER_TURN: usize = 4_096;
+/// Rows or totals whose memory is prefetched together.
+pub(crate) const PREFETCH_ROWS: usize = 64;
 /// Rows the scrub visits in one turn at most (also the speed of the first pass after a start).
 pub const SCRUB_ROWS_PER_TURN: usize = 2_048;
 /// The time over which a pass of the scrub is spread, unless short epochs need faster passes.
@@ -15,6 +17,8 @@ pub const EPOCH_BITS: u32 = 22;
 pub const SCRUB_PASSES_PER_WRAP: u64 = 8;
 /// Pause after a turn that moved something, for a member with peers.
 pub const PAUSE_BUSY_NS: u64 = 1_000_000;
+/// With this many cells, a turn that moves only keys far from their limit counts as idle.
+pub(crate) const CALM_FROM_CELLS: u64 = 65_536;
 /// The shortest pause, during a burst of urgent updates.
 pub const PAUSE_BURST_NS: u64 = 200_000;
 /// The longest pause when idle.

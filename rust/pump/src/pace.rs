@@ -1,6 +1,10 @@
 //! Paces the scrub, so that one pass over the table takes one period. The first pass runs at full
 //! speed, to learn the counts of an existing table. spec: pmp-7
 
+/// Rows wait until they fill half a turn's budget or this part of the table, since a short scan is
+/// mostly cache misses.
+const SLICES_MAX: u64 = 512;
+
 /// The scrub's position and backlog.
 #[derive(Debug, Default)]
 pub(crate) struct Scrub {
@@ -35,6 +39,9 @@ impl Scrub {
         let rows =
             u128::from(self.owed_ns) * u128::from(self.rows_total) / u128::from(self.period_ns);
         let rows = usize::try_from(rows).unwrap_or(usize::MAX);
+        if rows < (most / 2).min(usize::try_from(self.rows_total / SLICES_MAX).unwrap_or(most)) {
+            return 0;
+        }
         if rows >= most {
             // Behind schedule, as after a driver stall: run at full speed, and cap the backlog at
             // one period.

@@ -106,6 +106,19 @@ impl RulePlan {
     }
 }
 
+/// Calls `f` with each run of keys of one rule, among the first [`limits::PREFETCH_ROWS`].
+fn in_runs(counters: impl Iterator<Item = (RuleIdx, Key)>, mut f: impl FnMut(RuleIdx, &[Key])) {
+    let mut counters = counters.take(limits::PREFETCH_ROWS).peekable();
+    while let Some((rule, key)) = counters.next() {
+        let (mut keys, mut len) = ([key; limits::PREFETCH_ROWS], 1);
+        while let Some((_, key)) = counters.next_if(|next| next.0 == rule) {
+            keys[len] = key;
+            len += 1;
+        }
+        f(rule, &keys[..len]);
+    }
+}
+
 /// Moves state between one table and one node. spec: pmp-1 to pmp-13
 #[derive(Debug)]
 pub struct Pump {
@@ -225,16 +238,7 @@ impl Pump {
             || more_effects
             || (self.is_warm && !self.resets.is_empty())
             || self.rewind.is_running();
-        self.pause_ns = match (idle, self.scrub.first_pass_done) {
-            (_, false) => self.tunables.pause_busy_ns,
-            // Without peers there is nothing to replicate.
-            (false, true) if node.peer_count() == 0 => self.tunables.pause_idle_max_ns,
-            (false, true) => self.tunables.pause_busy_ns,
-            (true, true) => self
-                .pause_ns
-                .saturating_mul(2)
-                .clamp(1, self.tunables.pause_idle_max_ns),
-        };
+        self.choose_pause(node, idle);
         let next_turn_ns = match (full, node.hurries_ns()) {
             (true, _) => 0,
             (false, Some(soon)) => self.pause_ns.min(soon.max(limits::PAUSE_BURST_NS)),
@@ -247,6 +251,23 @@ impl Pump {
             idle,
             next_turn_ns,
         }
+    }
+
+    /// Among very many keys some hit is always waiting, so only those that matter keep the turns
+    /// frequent. spec: pmp-8
+    fn choose_pause(&mut self, node: &Node, idle: bool) {
+        let is_pressing = std::mem::take(&mut self.buckets.saw_half_used) || node.has_urgent_rows();
+        let is_calm = !is_pressing && node.stats().cells >= limits::CALM_FROM_CELLS;
+        self.pause_ns = match (idle || is_calm, self.scrub.first_pass_done) {
+            (_, false) => self.tunables.pause_busy_ns,
+            // Without peers there is nothing to replicate.
+            (false, true) if node.peer_count() == 0 => self.tunables.pause_idle_max_ns,
+            (false, true) => self.tunables.pause_busy_ns,
+            (true, true) => self
+                .pause_ns
+                .saturating_mul(2)
+                .clamp(1, self.tunables.pause_idle_max_ns),
+        };
     }
 
     /// The next effect of the node that the pump does not handle itself. Drain these after each
@@ -332,8 +353,15 @@ impl Pump {
         m: &mut Member<'_, T>,
         rows: &[DirtyRow],
     ) -> usize {
-        let is_new = |row| usize::from(self.absorb(m.table, m.node, m.now, row));
-        rows.iter().map(is_new).sum()
+        let mut new = 0;
+        for batch in rows.chunks(limits::PREFETCH_ROWS) {
+            let counters = batch.iter().map(|row| (row.rule, row.key));
+            in_runs(counters, |rule, keys| m.node.prefetch(rule, keys));
+            for row in batch {
+                new += usize::from(self.absorb(m.table, m.node, m.now, row));
+            }
+        }
+        new
     }
 
     /// Announces the local counts of one row, each as the absolute value `base + row count`, and

@@ -469,3 +469,61 @@ fn after_a_clock_was_set_back_no_hit_is_announced_twice() {
         "the row was started again"
     );
 }
+
+#[test]
+fn tables_and_stores_that_are_prefetched_get_every_count() {
+    const KEYS: u64 = 12_000;
+    let mut rules = rules(1_000, HOUR, HOUR, 1);
+    rules[0].cardinality = None;
+    let members = [1, 2].map(|id| Member {
+        table: Table::private(16 << 20, &rules).unwrap(),
+        ..Member::new(id, &rules)
+    });
+    assert!(members[0].table.slots() >= gabion_table::limits::LARGE_FROM_ROWS as u64);
+    let mut pair = Pair { members };
+    pair.introduce();
+    // New keys, and then the same keys again.
+    for round in 1..=2 {
+        for n in 0..KEYS {
+            assert!(pair.members[0].hit(n, 1));
+            assert!(n % 3 == 0 || pair.members[1].hit(n, 2));
+        }
+        pair.run(2 * SECOND);
+        for n in 0..KEYS {
+            let hits = round * if n % 3 == 0 { 1 } else { 3 };
+            assert_eq!(pair.members.each_ref().map(|m| m.used(n)), [hits; 2], "{n}");
+        }
+    }
+}
+
+#[test]
+fn among_many_keys_only_a_half_used_one_keeps_turns_frequent() {
+    let mut rules = rules(100_000, HOUR, HOUR, 1);
+    rules[0].cardinality = None;
+    let members = [1, 2].map(|id| Member {
+        table: Table::private(16 << 20, &rules).unwrap(),
+        ..Member::new(id, &rules)
+    });
+    let mut pair = Pair { members };
+    pair.introduce();
+    pair.run(2 * SECOND);
+    let pause_after_hits = |member: &mut Member| {
+        let pauses = (0..8).map(|n| member.hit(n, 1).then(|| member.turn().next_turn_ns));
+        pauses.collect::<Vec<_>>()[7]
+    };
+    assert_eq!(pause_after_hits(&mut pair.members[0]), Some(MS));
+    assert!((0..70_000).all(|n| pair.members[0].hit(n, 1)));
+    pair.run(2 * SECOND);
+    assert_eq!(pause_after_hits(&mut pair.members[0]), Some(10 * MS));
+    // An urgent row here, and its total at the peer.
+    assert!(pair.members[0].hit(1, 60_000));
+    assert_eq!(pair.members[0].turn().next_turn_ns, MS);
+    let (now, mut buffer) = (pair.members[0].now(), [0; 1_200]);
+    let [sender, receiver] = &mut pair.members;
+    assert_eq!(receiver.turn().next_turn_ns, 10 * MS);
+    while let Some((_, length)) = sender.node.poll_transmit(now, &mut buffer, &mut || 1) {
+        let (from, bytes) = (sender.addr, &buffer[..length]);
+        receiver.node.handle(Input::Datagram { from, bytes }, now);
+    }
+    assert_eq!(receiver.turn().next_turn_ns, MS);
+}

@@ -6,7 +6,7 @@
 //! that worker's count. spec: adm-29
 
 use crate::layout::{Pool, Sub, AT_DRAIN, AT_SWEEP, HEAD, RING};
-use crate::limits::EXPORT_LOOKBACK_NS;
+use crate::limits::{EXPORT_LOOKBACK_NS, LARGE_FROM_ROWS};
 use crate::mem::{Fault, Mem};
 use crate::pool::Row;
 use crate::types::DirtyRow;
@@ -64,8 +64,10 @@ impl<M: Mem> Table<M> {
         self.sweep();
         let start = index(self.mem.load(AT_DRAIN)) % words;
         let mut left = budget;
-        for i in 0..words {
-            let high = (start + i) % words;
+        if self.layout.slots >= LARGE_FROM_ROWS {
+            self.prefetch_dirty(start, budget);
+        }
+        for high in (start..words).chain(0..start) {
             let at = self.layout.dirty1 + high;
             if self.mem.load(at) == 0 {
                 continue;
@@ -83,6 +85,21 @@ impl<M: Mem> Table<M> {
             }
         }
         budget - left
+    }
+
+    /// Starts to load the first dirty row of up to `budget` level-0 words. The drain's atomic swaps
+    /// would keep those cache misses from overlapping.
+    fn prefetch_dirty(&self, start: usize, mut budget: usize) {
+        for high in (start..self.layout.dirty1_words).chain(0..start) {
+            let mut lows = self.mem.load(self.layout.dirty1 + high);
+            while lows != 0 && budget > 0 {
+                let low = high * 64 + lows.trailing_zeros() as usize;
+                let first = self.mem.load(self.layout.dirty0 + low).trailing_zeros() % 64;
+                let (pool, slot) = self.layout.locate(low * 64 + first as usize);
+                self.mem.prefetch(pool.row(slot));
+                (lows, budget) = (lows & (lows - 1), budget - 1);
+            }
+        }
     }
 
     /// Drains the rows of one level-0 word; false when the budget ended before they did.

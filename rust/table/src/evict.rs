@@ -16,8 +16,9 @@ use crate::limits::{
 use crate::mem::{Fault, Mem};
 use crate::pool::{Occupant, Row};
 use crate::probe::Lookup;
+use crate::stats::Stat;
 use crate::types::FailOpen;
-use crate::word::{Spot, State};
+use crate::word::{index, Spot, State};
 use crate::worth::{Worth, RANK_EXHAUSTED};
 use crate::Table;
 use gabion_rule::Key;
@@ -105,6 +106,9 @@ impl<M: Mem> Table<M> {
         } else {
             FIRST_SET_FILL_WAYS
         };
+        if matches!(who, Claimant::Spare) && self.looks_crowded(sub, lookup, now_ns) {
+            return Err(FailOpen::TableFull);
+        }
         let mut best: Option<Survey<'_>> = None;
         for &set in lookup.distinct() {
             let found = match self.survey(sub, set, key, now_ns) {
@@ -129,6 +133,26 @@ impl<M: Mem> Table<M> {
         let victim = best.ok_or(FailOpen::TableFull)?.cheapest;
         self.permit(sub, lookup, victim.cost, who, now_ns)?;
         Ok(Choice::Row(victim))
+    }
+
+    /// Whether a sample suggests that neither set has capacity to spare. In a large table that is
+    /// mostly full, this saves reading all their rows for a total that does not need one.
+    fn looks_crowded(&self, sub: &Sub, lookup: &Lookup, now_ns: u64) -> bool {
+        let (pool, ways) = (&sub.pool, FIRST_SET_FILL_WAYS);
+        let is_full = sub.large
+            && !pool.mixed
+            && pool.ways == WAYS
+            && self.stat(Stat::Live).saturating_mul(3) > 2 * pool.slots() as u64;
+        // A set fills in the order of its ways.
+        let sample = [ways - 1, index(lookup.fp() >> 1) % (ways - 1)];
+        let is_taken = |set, way| {
+            self.was_used(pool, set, way)
+                && self.appraise_row(sub, pool.slot(set, way), now_ns).cost > Cost::Expired
+        };
+        is_full
+            && sample
+                .iter()
+                .all(|way| lookup.sets.iter().all(|set| is_taken(*set, *way)))
     }
 
     /// Checks that the claimant may evict at this cost.

@@ -1,11 +1,11 @@
 //! Looks up a key's row. A key hashes to two candidate sets, and each set has a cache line of
 //! fingerprints (*tags*) that is searched before any row is read.
 
-use crate::layout::{Sub, HEAD, KEY_A, KEY_B, TAG_LINE};
+use crate::layout::{Sub, HEAD, KEY_A, KEY_B, REFS_A_WORD, TAG_LINE};
 use crate::mem::Mem;
 use crate::word::{tag_hits, HeadFormat, Spot, FP_MASK};
 use crate::Table;
-use gabion_rule::Key;
+use gabion_rule::{Key, RuleIdx};
 
 /// A key's two candidate sets and its fingerprint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,6 +121,38 @@ impl<M: Mem> Table<M> {
         match (&found, &self.predecessor) {
             (None, Some(_)) => self.inherit_row(sub, key, now_ns).and_then(Result::ok),
             _ => found,
+        }
+    }
+
+    /// Starts to load the rows of up to 64 keys, or those that they would claim. Each step is taken
+    /// for all keys before the next, so that the cache misses overlap.
+    #[doc(hidden)]
+    pub fn prefetch_rows(&self, rule: RuleIdx, keys: &[Key]) {
+        let Some(sub) = self.sub(rule).filter(|s| s.large && s.pool.owner.is_none()) else {
+            return;
+        };
+        let (pool, mut missed) = (&sub.pool, 0u64);
+        let mixes = || keys.iter().take(64).map(|key| Mix::of(sub, *key));
+        let prefetch_tags = |set| self.mem.prefetch(pool.tags + set * TAG_LINE);
+        mixes().for_each(|mix| prefetch_tags(mix.first(sub)));
+        for (at, mix) in mixes().enumerate() {
+            match self.first_tagged(sub, mix.first(sub), mix.fp_twice()) {
+                Some(slot) => self.mem.prefetch(pool.row(slot)),
+                None => {
+                    prefetch_tags(mix.second(sub));
+                    missed |= 1 << at;
+                }
+            }
+        }
+        while missed != 0 {
+            let mix = Mix::of(sub, keys[missed.trailing_zeros() as usize]);
+            missed &= missed - 1;
+            let tagged = self.first_tagged(sub, mix.second(sub), mix.fp_twice());
+            // The tag of a slot that was never used is 0.
+            if let Some(slot) = tagged.or_else(|| self.first_tagged(sub, mix.first(sub), 0)) {
+                self.mem.prefetch(pool.row(slot));
+                self.mem.prefetch(pool.refs + slot / REFS_A_WORD);
+            }
         }
     }
 

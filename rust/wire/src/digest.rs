@@ -15,8 +15,10 @@ use crate::limits::MAX_PARTITIONS_LOG2;
 /// The hash key is public. Digests detect loss; the MAC detects forgery.
 pub fn row_digest(key: Key, count: u32) -> u64 {
     let mut h = SipHasher13::new_with_keys(0x6761_6269_6f6e_2e64, 0x6967_6573_742e_7631);
-    h.write(&key.to_bytes());
-    h.write(&count.to_le_bytes());
+    // The key's 12 bytes and then the count's 4, as whole words, which need no buffering.
+    let [a, b] = [key.a, key.b].map(|half| half & ((1 << 48) - 1));
+    h.write_u64((a | b << 48).to_le());
+    h.write_u64((b >> 16 | u64::from(count) << 32).to_le());
     h.finish()
 }
 

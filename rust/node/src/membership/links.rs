@@ -117,10 +117,10 @@ impl Links {
         self.turn
     }
 
-    /// A link sent a frame, so the turn passes to the next one.
-    pub(super) fn pass_turn(&mut self, at: usize) {
+    /// A link sent a frame, so the turn passes to the next one unless it `goes_on`.
+    pub(super) fn pass_turn(&mut self, at: usize, goes_on: bool) {
         self.reserve_seq(self.get(at).map_or(0, |link| link.tx.next_seq - 1));
-        self.turn = (at + 1) % self.slots.len();
+        self.turn = (at + usize::from(!goes_on)) % self.slots.len();
     }
 }
 
@@ -174,7 +174,7 @@ mod tests {
         let mut links = Links::new(10);
         let (first, second) = (add(&mut links, 1), add(&mut links, 2));
         links.get_mut(first).unwrap().tx.next_seq += 5;
-        links.pass_turn(first);
+        links.pass_turn(first, false);
         assert_eq!((links.turn(), links.unused_seq()), (second, 16));
     }
 }

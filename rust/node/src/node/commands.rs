@@ -171,6 +171,9 @@ impl Node {
 
     /// How much of a key's total in a window's epoch was forgiven by a reset.
     pub fn forgiven(&self, limiter: RuleIdx, key: Key, epoch: u64) -> u64 {
+        if self.registers.tombstones().is_empty() {
+            return 0;
+        }
         self.counter(limiter, key).forgiven(epoch)
     }
 

@@ -4,7 +4,7 @@
 //! queues the key's new total as an effect, and may be relayed or forwarded.
 
 use gabion_rule::{Key, RuleIdx};
-use gabion_wire::{Origin, Rows, Spread};
+use gabion_wire::{Origin, Row, Rows, Scope, Spread};
 
 use crate::api::{Count, Input, Now};
 use crate::membership::link::Link;
@@ -16,6 +16,20 @@ use crate::store::Refused;
 /// Hits wait at most a heartbeat, which is two of the shortest slots.
 const WAITING_SLOTS: u64 = 2;
 
+/// The rows of a received section, decoded once. The buffers are reused between sections.
+#[derive(Default)]
+pub(super) struct Batch {
+    keys: Vec<Key>,
+    counts: Vec<u32>,
+}
+
+impl Batch {
+    fn rows(&self) -> impl Iterator<Item = Row> + '_ {
+        let pairs = self.keys.iter().zip(&self.counts);
+        pairs.map(|(&key, &count)| Row { key, count })
+    }
+}
+
 impl Node {
     /// During a burst, the time until the next send round may run, so that the caller can collect
     /// new hits by then. `None` unless a round has just run and saved rounds remain.
@@ -23,6 +37,12 @@ impl Node {
     pub fn hurries_ns(&self) -> Option<u64> {
         self.replication
             .burst_round_in_ns(&self.forwarding, &self.cx)
+    }
+
+    /// Whether any row waits for the next send round.
+    #[doc(hidden)]
+    pub fn has_urgent_rows(&self) -> bool {
+        self.replication.has_urgent_rows()
     }
 
     /// Publishes the hits that wait for a flush or a round, before this node is replaced.
@@ -71,37 +91,53 @@ impl Node {
 
     /// Merges a rows section received on link `at`.
     pub(super) fn on_rows(&mut self, at: usize, rows: &Rows<'_>) {
-        let count = rows.rows.count() as u64;
+        let mut batch = std::mem::take(&mut self.received);
+        batch.keys.clear();
+        batch.counts.clear();
+        for row in rows.rows {
+            batch.keys.push(row.key);
+            batch.counts.push(row.count);
+        }
+        self.on_batch(at, &rows.scope, &batch);
+        self.received = batch;
+    }
+
+    fn on_batch(&mut self, at: usize, scope: &Scope, batch: &Batch) {
+        let count = batch.keys.len() as u64;
         self.cx.stats.rows_in += count;
-        let Some(limiter) = self
-            .cx
-            .accept_scope(rows.scope.limiter, rows.scope.epoch, count)
-        else {
+        let Some(limiter) = self.cx.accept_scope(scope.limiter, scope.epoch, count) else {
             return;
         };
         let Some(peer) = self.membership.links().get(at).and_then(|l| l.origin()) else {
             return;
         };
-        let origin = rows.scope.origin.unwrap_or(peer);
+        let origin = scope.origin.unwrap_or(peer);
         let before = self.cx.stats.rows_raised;
-        self.take_rows(at, limiter, origin, rows);
+        self.take_rows(at, (limiter, origin), scope, batch);
         let raised = self.cx.stats.rows_raised - before;
         self.repair.repair_progressed(
             at,
-            (limiter, rows.scope.epoch, origin),
+            (limiter, scope.epoch, origin),
             raised,
             &self.membership,
             &self.cx,
         );
     }
 
-    fn take_rows(&mut self, at: usize, limiter: RuleIdx, origin: Origin, rows: &Rows<'_>) {
-        let shelf = match self.cx.cells.shelf_or_new(limiter, rows.scope.epoch) {
+    fn take_rows(
+        &mut self,
+        at: usize,
+        (limiter, origin): (RuleIdx, Origin),
+        scope: &Scope,
+        batch: &Batch,
+    ) {
+        let shelf = match self.cx.cells.shelf_or_new(limiter, scope.epoch) {
             Ok(shelf) => shelf,
             Err(why) => return self.cx.refused(why, Some(origin)),
         };
+        self.cx.cells.prefetch(shelf, &batch.keys);
         if origin == self.cx.me {
-            self.on_own_echo(shelf, rows);
+            self.on_own_echo(shelf, batch);
             return;
         }
         if !self.cx.cells.accepts(shelf, origin) {
@@ -116,11 +152,11 @@ impl Node {
             .get(at)
             .is_some_and(Link::is_caught_up);
         let is_recent = caught_up
-            && rows.scope.origin.is_none()
-            && !self.repair.awaits(at, (limiter, rows.scope.epoch, origin));
+            && scope.origin.is_none()
+            && !self.repair.awaits(at, (limiter, scope.epoch, origin));
         let relays = self.membership.relay_targets(origin, at);
         let (mut hits, mut jump) = (0u64, 0u32);
-        for row in rows.rows {
+        for row in batch.rows() {
             let raised = self
                 .cx
                 .cells
@@ -129,7 +165,7 @@ impl Node {
             match raised {
                 Ok((_, 0)) => {}
                 Ok((id, rise)) => {
-                    let rise = hits_between(rows.scope.epoch, row.count - rise, row.count);
+                    let rise = hits_between(scope.epoch, row.count - rise, row.count);
                     (hits, jump) = (hits + u64::from(rise), jump.max(rise));
                     self.cx.stats.rows_raised += 1;
                     match is_recent {
@@ -155,8 +191,8 @@ impl Node {
 
     /// Adopts counts of this incarnation that a peer kept and this node lacks, after a takeover or
     /// an eviction, and publishes them. spec: rep-11
-    fn on_own_echo(&mut self, shelf: u32, rows: &Rows<'_>) {
-        for row in rows.rows {
+    fn on_own_echo(&mut self, shelf: u32, batch: &Batch) {
+        for row in batch.rows() {
             match self
                 .cx
                 .cells
@@ -480,6 +516,26 @@ impl Node {
     pub fn note_loss(&mut self, limiter: RuleIdx, epoch: u64) {
         if usize::from(limiter) < self.cx.limiters.len() {
             self.cx.cells.note_loss(limiter, epoch);
+        }
+    }
+
+    /// The counters of the next `count` totals that will be polled. Prefetches their cells.
+    #[doc(hidden)]
+    pub fn next_totals(&self, count: usize) -> impl Iterator<Item = (RuleIdx, Key)> + '_ {
+        let (cells, ids) = (&self.cx.cells, || self.cx.outbox.next_totals().take(count));
+        cells.prefetch_counts(ids());
+        ids().filter_map(|id| {
+            let shelf = cells.shelf(cells.shelf_of(id)?)?;
+            Some((shelf.limiter, cells.cell(id).key()))
+        })
+    }
+
+    /// A hint that the recent counts of these keys are about to be read.
+    #[doc(hidden)]
+    pub fn prefetch(&self, limiter: RuleIdx, keys: &[Key]) {
+        let newest = self.cx.cells.shelves_of(limiter).rev();
+        for (_, shelf) in newest.take(Slot::LIVE as usize) {
+            self.cx.cells.prefetch(shelf, keys);
         }
     }
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use crate::api::Now;
 use crate::frame::Plan;
-use crate::limits::MS;
+use crate::limits::{FRAMES_IN_A_ROW, MS};
 use crate::node::Node;
 
 impl Node {
@@ -48,8 +48,11 @@ impl Node {
                 let sent = self.frame_for(at, buf, rng);
                 self.touch(at);
                 if let Some((addr, len)) = sent {
-                    self.membership.pass_turn(at);
                     self.cx.stats.frames_out += 1;
+                    // A peer that gets its frames together wakes up once for them.
+                    let goes_on = self.replication.backlog(at) > 0
+                        && self.cx.stats.frames_out % FRAMES_IN_A_ROW != 0;
+                    self.membership.pass_turn(at, goes_on);
                     self.cx.stats.bytes_out += len as u64;
                     return Some((addr, len));
                 }

@@ -275,7 +275,9 @@ impl Replication {
     }
 
     fn flush_cold(&mut self, forwarding: &mut Forwarding, cx: &mut Context) {
-        for id in std::mem::take(&mut self.emit.cold) {
+        let ids = std::mem::take(&mut self.emit.cold);
+        cx.cells.prefetch_cells(&ids);
+        for id in ids {
             // The id may have been reused, so publish only cells that are still flagged.
             if cx.cells.cell(id).has(COLD) {
                 cx.cells.clear_flag(id, COLD);

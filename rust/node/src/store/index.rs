@@ -66,9 +66,16 @@ impl Page {
 
     fn resize(&mut self, slots: usize, key_of: &impl Fn(u32) -> Key) {
         let old = std::mem::replace(self, Page::new(self.depth, slots));
-        for id in old.ids() {
-            self.put(key_of(id), id);
+        for (key, id) in old.entries(key_of) {
+            self.put(key, id);
         }
+    }
+
+    /// Reads all keys in one loop without branches, in which the cache misses overlap.
+    fn entries(&self, key_of: &impl Fn(u32) -> Key) -> Vec<(Key, u32)> {
+        let mut ids = Vec::with_capacity(self.used as usize);
+        ids.extend(self.ids());
+        ids.into_iter().map(|id| (key_of(id), id)).collect()
     }
 }
 
@@ -123,9 +130,19 @@ impl Index {
         }
     }
 
+    fn page(&self, key: Key) -> &Page {
+        &self.pages[self.directory[prefix(key, self.depth)] as usize]
+    }
+
+    /// The content of the slot at which a search for `key` starts.
+    pub(crate) fn first_slot(&self, key: Key) -> u32 {
+        let slots = &self.page(key).slots;
+        slots[home(key, slots.len())]
+    }
+
     /// The id whose key is `key`; `key_of` reads the key of an id.
     pub(crate) fn find(&self, key: Key, key_of: &impl Fn(u32) -> Key) -> Option<u32> {
-        let page = &self.pages[self.directory[prefix(key, self.depth)] as usize];
+        let page = self.page(key);
         let slots = page.slots.len();
         let mut at = home(key, slots);
         let tag = page.tag(key);
@@ -199,26 +216,26 @@ impl Index {
         if depth >= INDEX_DEPTH_MAX {
             return false;
         }
-        let old = &self.pages[at];
-        let one = |id: u32| prefix(key_of(id), depth + 1) & 1 == 1;
-        let ones = old.ids().filter(|id| one(*id)).count();
-        let used = old.used as usize;
+        let entries = self.pages[at].entries(key_of);
+        let one = |key: Key| prefix(key, depth + 1) & 1 == 1;
+        let ones = entries.iter().filter(|(key, _)| one(*key)).count();
+        let used = entries.len();
         if ones.min(used - ones) < used / 8 {
             return false;
         }
         let Ok(new_page) = u32::try_from(self.pages.len()) else {
             return false;
         };
-        let (mut low, mut high) = (
-            Page::new(depth + 1, PAGE_SLOTS_SPLIT),
-            Page::new(depth + 1, PAGE_SLOTS_SPLIT),
-        );
-        for id in old.ids() {
-            let side = if one(id) { &mut high } else { &mut low };
+        let [mut low, mut high] = [(); 2].map(|()| Page {
+            tag_bits: self.pages[at].tag_bits,
+            ..Page::new(depth + 1, PAGE_SLOTS_SPLIT)
+        });
+        for &(key, id) in &entries {
+            let side = if one(key) { &mut high } else { &mut low };
             while (side.used as usize + 1) * 5 > side.slots.len() * 4 {
                 side.resize(bigger(side.slots.len()), key_of);
             }
-            side.put(key_of(id), id);
+            side.put(key, id);
         }
         if depth == self.depth {
             self.directory = self.directory.iter().flat_map(|p| [*p, *p]).collect();
@@ -226,13 +243,10 @@ impl Index {
         }
         self.pages[at] = low;
         self.pages.push(high);
-        let old_page = u32::try_from(at).unwrap_or(EMPTY);
-        let shift = self.depth - depth - 1;
-        for (i, entry) in self.directory.iter_mut().enumerate() {
-            if *entry == old_page && (i >> shift) & 1 == 1 {
-                *entry = new_page;
-            }
-        }
+        // The page's directory entries are consecutive, and the upper half moves.
+        let half = 1 << (self.depth - depth - 1);
+        let first = prefix(entries[0].0, depth) * 2 * half;
+        self.directory[first + half..][..half].fill(new_page);
         true
     }
 

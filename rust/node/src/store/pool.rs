@@ -8,6 +8,12 @@ use std::collections::BTreeSet;
 /// Records per page: one for each bit of the occupancy mask.
 const PAGE_RECORDS: u32 = u128::BITS;
 
+/// What a pool holds. A free id holds the default.
+pub(super) trait Record: Copy + Default {
+    /// True at least for the default.
+    fn is_blank(&self) -> bool;
+}
+
 #[derive(Debug)]
 struct Page<T> {
     occupied: u128,
@@ -23,7 +29,7 @@ pub(super) struct Pool<T> {
     capacity: u32,
 }
 
-impl<T: Copy + Default> Pool<T> {
+impl<T: Record> Pool<T> {
     pub(super) fn new(capacity: u32) -> Self {
         Pool {
             pages: Vec::new(),
@@ -73,14 +79,18 @@ impl<T: Copy + Default> Pool<T> {
         Some(number * PAGE_RECORDS + slot)
     }
 
+    /// `None` when the id is free.
     pub(super) fn remove(&mut self, id: u32) -> Option<T> {
-        let record = std::mem::take(self.get_mut(id)?);
-        let number = id / PAGE_RECORDS;
-        let page = self.pages[number as usize].as_mut()?;
+        let (number, slot) = (id / PAGE_RECORDS, id % PAGE_RECORDS);
+        let page = self.pages.get_mut(number as usize)?.as_mut()?;
+        if page.occupied >> slot & 1 == 0 {
+            return None;
+        }
+        let record = std::mem::take(&mut page.records[slot as usize]);
         if page.occupied == u128::MAX {
             self.open.insert(number);
         }
-        page.occupied &= !(1 << (id % PAGE_RECORDS));
+        page.occupied &= !(1 << slot);
         if page.occupied == 0 {
             self.pages[number as usize] = None;
         }
@@ -100,7 +110,9 @@ impl<T: Copy + Default> Pool<T> {
     pub(super) fn get_mut(&mut self, id: u32) -> Option<&mut T> {
         let page = self.pages.get_mut((id / PAGE_RECORDS) as usize)?.as_mut()?;
         let slot = id % PAGE_RECORDS;
-        (page.occupied >> slot & 1 == 1).then(|| &mut page.records[slot as usize])
+        let record = &mut page.records[slot as usize];
+        // The mask is in another cache line, and is only needed for a record that looks free.
+        (!record.is_blank() || page.occupied >> slot & 1 == 1).then_some(record)
     }
 
     /// Bytes held.
@@ -114,6 +126,12 @@ impl<T: Copy + Default> Pool<T> {
 mod tests {
     use super::*;
 
+    impl Record for u32 {
+        fn is_blank(&self) -> bool {
+            *self == 0
+        }
+    }
+
     #[test]
     fn ids_are_reused_lowest_first_and_empty_pages_are_freed() {
         let mut pool = Pool::<u32>::new(300);
@@ -121,7 +139,9 @@ mod tests {
         assert_eq!(pool.insert(0), None);
         assert_eq!((pool.remove(200), pool.remove(7)), (Some(201), Some(8)));
         assert_eq!((pool.remove(7), pool.get(7)), (None, 0));
-        assert_eq!((pool.insert(1), pool.insert(1)), (Some(7), Some(200)));
+        assert_eq!(pool.get_mut(7), None);
+        assert_eq!((pool.insert(0), pool.insert(1)), (Some(7), Some(200)));
+        assert_eq!(pool.get_mut(7), Some(&mut 0));
         (0..300).for_each(|id| assert!(pool.remove(id).is_some()));
         assert!(pool.bytes() < size_of::<Page<u32>>());
     }

@@ -54,3 +54,20 @@ fn held_hits_leave_at_once_when_their_key_nears_its_limit() {
         assert!(net.all_see(0, hot, epoch, u64::from(count) + 7));
     }
 }
+
+#[test]
+fn a_flush_reaches_each_peer_in_runs_of_frames() {
+    let mut net = Net::mesh(3, 4, &[hour()]);
+    net.run(2 * SECOND);
+    let epoch = net.epoch(&hour());
+    (0..2_000).for_each(|n| net.own(0, 0, key(n), epoch, 1));
+    let (now, mut buffer, mut peers) = (net.clock(0), [0; 1_200], Vec::new());
+    let node = &mut net.members[0].node;
+    node.publish_all();
+    while let Some((to, _)) = node.poll_transmit(now, &mut buffer, &mut || 1) {
+        peers.push(to);
+    }
+    let runs: Vec<_> = peers.chunk_by(|a, b| a == b).map(<[_]>::len).collect();
+    assert!(peers.len() > 60 && runs.len() <= 6, "{runs:?}");
+    assert!(runs.iter().all(|frames| *frames <= 32), "{runs:?}");
+}

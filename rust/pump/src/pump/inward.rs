@@ -4,7 +4,7 @@ use gabion_node::{Effect, Node, Now, Slot};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::Publish;
 
-use super::{Pump, RulePlan};
+use super::{in_runs, Pump, RulePlan};
 use crate::buckets::Member;
 use crate::counters::Counters;
 use crate::limits;
@@ -76,9 +76,12 @@ impl Pump {
         now: Now,
     ) -> (usize, bool) {
         let mut totals = 0;
-        for _ in 0..self.tunables.effects_per_turn {
+        for taken in 0..self.tunables.effects_per_turn {
             if self.forwarded.len() >= limits::HANDED_ON_MAX {
                 return (totals, false);
+            }
+            if taken % limits::PREFETCH_ROWS == 0 {
+                self.prefetch_totals(table, node);
             }
             match node.poll_effect() {
                 None => return (totals, false),
@@ -108,6 +111,17 @@ impl Pump {
         (totals, true)
     }
 
+    /// Prefetches what the next totals will read and write.
+    fn prefetch_totals<T: Counters + ?Sized>(&self, table: &T, node: &Node) {
+        in_runs(node.next_totals(limits::PREFETCH_ROWS), |rule, keys| {
+            table.prefetch_rows(rule, keys);
+            let is_bucket = |rule: &RulePlan| rule.plan.as_bucket().is_some();
+            if self.rules.get(usize::from(rule)).is_some_and(is_bucket) {
+                node.prefetch(rule, keys);
+            }
+        });
+    }
+
     /// Writes the node's remote `total` plus the key's base into its row. Tries to claim a row if
     /// there is none.
     #[allow(clippy::too_many_arguments)] // the fields of one effect
@@ -121,9 +135,11 @@ impl Pump {
         epoch: u64,
         total: u64,
     ) {
-        if usize::from(rule) >= self.rules.len() {
+        let Some(plan) = self.rules.get(usize::from(rule)) else {
             return;
-        }
+        };
+        // As if every live epoch had as many hits.
+        self.buckets.saw_half_used |= total.saturating_mul(plan.live_epochs) >= plan.limit / 2;
         let base = u64::from(self.bases.get(rule, epoch, key));
         let total = total.saturating_add(base);
         if self.raise(table, node, now, (rule, key), epoch, total) == Publish::Absent {

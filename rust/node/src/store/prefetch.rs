@@ -1,0 +1,77 @@
+//! Brings the cells of a batch of keys into the CPU's caches.
+//!
+//! Finding a key's counts is a chain of cache misses: its index slot, its cell, then each chunk.
+//! The chains of different keys are independent, so taking one step for all keys before the next
+//! lets the processor overlap them. The loads are ordinary ones, whose results are discarded.
+
+use std::hint::black_box;
+
+use gabion_rule::Key;
+
+use super::{Cells, CHAIN_END, CHAIN_MASK};
+use crate::limits::{PREFETCH_FROM_CELLS, PREFETCH_KEYS};
+
+impl Cells {
+    /// Loads what a shelf holds for the first [`PREFETCH_KEYS`] of `keys`.
+    pub(crate) fn prefetch(&self, shelf: u32, keys: &[Key]) {
+        let Some(shelf) = self.shelf(shelf).filter(|_| self.exceeds_caches()) else {
+            return;
+        };
+        let keys = &keys[..keys.len().min(PREFETCH_KEYS)];
+        black_box(
+            keys.iter()
+                .fold(0, |all, key| all ^ shelf.index.first_slot(*key)),
+        );
+        let (mut ids, mut found) = ([0; PREFETCH_KEYS], 0);
+        for key in keys {
+            // Accepting the first matching tag reads no cell.
+            if let Some(id) = shelf.index.find(*key, &|_| *key) {
+                ids[found] = id;
+                found += 1;
+            }
+        }
+        self.prefetch_batch(&mut ids[..found]);
+    }
+
+    /// Loads the first [`PREFETCH_KEYS`] of these cells, with their chunks.
+    pub(crate) fn prefetch_counts(&self, ids: impl Iterator<Item = u32>) {
+        if self.exceeds_caches() {
+            let mut batch = [0; PREFETCH_KEYS];
+            let len = batch.iter_mut().zip(ids).map(|(to, id)| *to = id).count();
+            self.prefetch_batch(&mut batch[..len]);
+        }
+    }
+
+    /// Loads cells without their chunks.
+    pub(crate) fn prefetch_cells(&self, ids: &[u32]) {
+        for id in ids {
+            black_box(self.first_chunk(*id));
+        }
+    }
+
+    #[inline]
+    fn first_chunk(&self, id: u32) -> u32 {
+        let cell = self.cells.get(id);
+        black_box((cell.key[0], cell.shelf)); // a cell may span two cache lines
+        cell.chain & CHAIN_MASK
+    }
+
+    fn exceeds_caches(&self) -> bool {
+        self.count >= PREFETCH_FROM_CELLS
+    }
+
+    /// Overwrites `ids` with those of the chunks to load next, until every chain has ended.
+    fn prefetch_batch(&self, mut ids: &mut [u32]) {
+        ids.iter_mut().for_each(|id| *id = self.first_chunk(*id));
+        while !ids.is_empty() {
+            let mut left = 0;
+            for at in 0..ids.len() {
+                ids[left] = ids[at];
+                left += usize::from(ids[at] != CHAIN_END);
+            }
+            ids = &mut ids[..left];
+            ids.iter_mut()
+                .for_each(|id| *id = self.chunks.get(*id).next);
+        }
+    }
+}
