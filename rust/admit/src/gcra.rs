@@ -117,6 +117,7 @@ impl GcraPlan {
     }
 
     /// The same counter as a caller with a smaller burst sees it. spec: bkt-8
+    #[inline(always)]
     pub fn with_burst(self, burst: u32) -> GcraPlan {
         let burst = burst.min(self.burst);
         let depth_ticks = u64::from(burst) << self.tick_shift;
@@ -196,7 +197,7 @@ impl GcraPlan {
     }
 
     /// Nanoseconds in which `ticks` drain, rounded up.
-    #[inline]
+    #[inline(always)]
     pub fn ticks_to_ns(&self, ticks: u64) -> u64 {
         let product = u128::from(ticks) * u128::from(self.to_ns);
         let below = product.checked_sub(1);
@@ -260,7 +261,7 @@ impl GcraPlan {
     }
 
     /// The reading of a bucket with `debt`. `reset_ns` is the time until the next hit is refilled.
-    #[inline]
+    #[inline(always)]
     pub fn reading(&self, debt: u64) -> Reading {
         let left = self.depth_ticks.saturating_sub(debt);
         let hit = 1u64 << self.tick_shift;

@@ -27,7 +27,7 @@ mod trial;
 
 pub(crate) use buckets::{Delay, Limited};
 pub(crate) use connections::Cap;
-pub(crate) use prepared::{Shortcut, Shortcuts};
+pub(crate) use prepared::{Begun, Shortcut, Shortcuts};
 pub(crate) use redirect::Evaluation;
 pub(crate) use state::{Sent, Stage, State};
 pub(crate) use trial::Trial;
@@ -307,17 +307,20 @@ impl<'a, H: Host> Evaluator<'a, H> {
         }
     }
 
+    #[inline(always)]
     fn bound(&self, rule: RuleIdx) -> &'a Bound {
         &self.catalog.rules[usize::from(rule)]
     }
 
+    #[inline(always)]
     fn zone(&self, zone: impl Into<usize>) -> Option<&'a Zone<RawMem>> {
         Some(self.zones.get(zone.into())?.get()?)
     }
 
     /// The zone that holds instance-wide statistics.
+    #[inline(always)]
     fn first_zone(&self) -> Option<&'a Zone<RawMem>> {
-        (0..self.zones.len()).find_map(|zone| self.zone(zone))
+        Some(self.zones.iter().find_map(OnceLock::get)?)
     }
 
     #[inline(always)]

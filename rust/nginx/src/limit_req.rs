@@ -98,6 +98,7 @@ impl Bucket {
     }
 
     /// The requests ahead of this one, in thousandths.
+    #[inline(always)]
     pub(crate) fn excess(&self, verdict: &Verdict) -> u64 {
         let (whole, rest_ns) = match (verdict.outcome, verdict.reading.used) {
             (Outcome::Denied, _) => (u64::from(self.burst), verdict.retry_after_ns),
@@ -115,6 +116,7 @@ impl Bucket {
     }
 
     /// How long an admitted request waits.
+    #[inline(always)]
     pub(crate) fn delay_ms(&self, excess: u64) -> u64 {
         match excess.checked_sub(self.delay) {
             Some(queued @ 1..) => queued * 1_000 / self.rate,

@@ -457,12 +457,15 @@ impl<M: Mem> Zone<M> {
     }
 
     /// Returns a function that adds to a rule's counters in a worker's slot.
-    #[inline]
+    #[inline(always)]
     pub fn counters(&self, slot: usize, rule: usize) -> Option<impl Fn(Counter, u64) + '_> {
         let line = self.layout.stats(slot & (self.layout.slots - 1), rule);
-        (rule < self.layout.rules).then_some(move |counter, n| {
-            self.head.fetch_add(line + counter as usize, n);
-        })
+        (rule < self.layout.rules).then_some(
+            #[inline(always)]
+            move |counter, n| {
+                self.head.fetch_add(line + counter as usize, n);
+            },
+        )
     }
 
     /// Counts a request that a rule delayed, or would have in a dry run.

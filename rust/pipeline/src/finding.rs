@@ -95,7 +95,7 @@ impl<'b> Finding<'b> {
     }
 
     /// Whether the counter is near its limit.
-    #[inline]
+    #[inline(always)]
     pub fn is_near_limit(self) -> bool {
         let reading = &self.charge.verdict.reading;
         match u64::from(self.check.meter.unit) {
@@ -117,11 +117,7 @@ impl<'b> Finding<'b> {
     /// Adds this finding to its rule's statistics.
     #[inline(always)]
     pub fn count(self, denied: bool, add: impl Fn(Counter, u64)) {
-        let counter = self.counter();
-        add(counter, 1);
-        if counter == Counter::Allowed && self.is_near_limit() {
-            add(Counter::NearLimit, 1);
-        }
+        count_outcome(self.counter(), self.is_near_limit(), &add);
         match self.recorded_hits(denied) {
             0 => {}
             _ if self.check.meter.unit > 1 => add(Counter::Hits, self.check.hits),
@@ -156,6 +152,15 @@ impl<'b> Finding<'b> {
         } else {
             self
         }
+    }
+}
+
+/// Counts one check's outcome, and whether an allowed one is near its limit.
+#[inline(always)]
+pub(super) fn count_outcome(counter: Counter, is_near: bool, add: &impl Fn(Counter, u64)) {
+    add(counter, 1);
+    if counter == Counter::Allowed && is_near {
+        add(Counter::NearLimit, 1);
     }
 }
 

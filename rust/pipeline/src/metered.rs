@@ -12,7 +12,8 @@ use gabion_table::{Charge, FailOpen, Mem, Overdraft, Table};
 use smallvec::SmallVec;
 
 use super::charge::{in_two_passes, peek};
-use super::stats::is_near;
+use super::finding::count_outcome;
+use super::stats::{is_near, Counter};
 use super::{Batch, Check, Store};
 
 /// Which slots in use count against an enforced check.
@@ -82,11 +83,11 @@ impl Check {
 
 impl Batch {
     /// A short path for checks of concurrency rules that are not exact. If every key has room,
-    /// counting the slots of peers, it takes all slots and calls `count` with each check and
-    /// whether it is near its limit. Otherwise it takes none.
+    /// counting the slots of peers, it takes all slots and calls `add` with each check's
+    /// statistics. Otherwise it takes none.
     #[doc(hidden)]
     #[inline]
-    pub fn take_if_free(&mut self, store: &impl Store, count: impl Fn(&Check, bool)) -> bool {
+    pub fn take_if_free(&mut self, store: &impl Store, add: impl Fn(&Check, Counter, u64)) -> bool {
         let (Some(table), mut near) = (store.slots(), SmallVec::<[bool; 16]>::new()) else {
             return false;
         };
@@ -99,7 +100,11 @@ impl Batch {
             })
         });
         match is_free {
-            true => (self.checks.iter().zip(&near)).for_each(|(check, near)| count(check, *near)),
+            true => (self.checks.iter().zip(&near)).for_each(|(check, near)| {
+                count_outcome(Counter::Allowed, *near, &|counter, n| {
+                    add(check, counter, n)
+                });
+            }),
             false => self.slots.drain(..).for_each(|slot| table.release(slot)),
         }
         is_free

@@ -3,11 +3,14 @@
 
 use std::cmp::Reverse;
 
+use gabion_admit::Reading;
 use gabion_rule::{Applies, Counted, Key, Meter, Mode, Overdraft, RuleIdx, RuleTable, ValueHasher};
 use gabion_table::limits::CHARGES_MAX;
 use gabion_table::{Charge, Mem, Table};
 
+use super::finding::count_outcome;
 use super::{Check, Cost, Finding, Summary};
+use crate::stats::{is_near, Counter};
 
 /// Enforced rules of one zone, each of which charges every request one hit, keyed by one value.
 /// It gives the results of a [`super::Batch`] without selecting the rules again.
@@ -16,13 +19,28 @@ pub struct Prepared {
     zone: u16,
     checks: Vec<Check>,
     charges: Vec<Charge>,
-    hashers: Vec<ValueHasher>,
+    /// `None` for a rule with several values.
+    hashers: Vec<Option<ValueHasher>>,
 }
 
 impl Prepared {
     /// Adds a rule with its [`super::Rules::locate`] and [`Check::limit`]. Returns `None` if the
     /// rule needs selection, or cannot be decided in one table call with the others.
     pub fn with(
+        self,
+        table: &RuleTable,
+        rule: RuleIdx,
+        location: (u16, RuleIdx),
+        limit: Option<u32>,
+    ) -> Option<Self> {
+        let prepared = self.with_any_key(table, rule, location, limit)?;
+        prepared.hashers.last()?.is_some().then_some(prepared)
+    }
+
+    /// As [`Prepared::with`], for [`Prepared::decide_by`]. The caller knows that the rule depends
+    /// only on its key, and does not affect other rules.
+    #[doc(hidden)]
+    pub fn with_any_key(
         mut self,
         table: &RuleTable,
         rule: RuleIdx,
@@ -44,7 +62,7 @@ impl Prepared {
         };
         let check = Check::new(applies, location, Mode::Enforce, Cost::ONE);
         self.zone = check.zone;
-        self.hashers.push(table.value_hasher(rule)?);
+        self.hashers.push(table.value_hasher(rule));
         self.charges.push(check.charge());
         self.checks.push(check);
         Some(self)
@@ -65,6 +83,25 @@ impl Prepared {
         table: &Table<impl Mem>,
         mut key: impl FnMut(&Check, &mut ValueHasher) -> Option<Key>,
         now_ns: impl FnOnce() -> u64,
+        record: impl FnMut(Finding<'_>, bool),
+    ) -> Option<Summary<'_>> {
+        self.decide_by::<ONE>(
+            table,
+            #[inline(always)]
+            |check, hasher| key(check, hasher?),
+            now_ns,
+            record,
+        )
+    }
+
+    /// As [`Prepared::decide`]. A rule with several values has no hasher.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn decide_by<const ONE: bool>(
+        &mut self,
+        table: &Table<impl Mem>,
+        mut key: impl FnMut(&Check, Option<&mut ValueHasher>) -> Option<Key>,
+        now_ns: impl FnOnce() -> u64,
         mut record: impl FnMut(Finding<'_>, bool),
     ) -> Option<Summary<'_>> {
         let count = if ONE { 1 } else { self.checks.len() };
@@ -74,7 +111,7 @@ impl Prepared {
             if table.needs_legacy_key(checks[at].index) || table.has_refunds(checks[at].index) {
                 return None;
             }
-            let key = key(&checks[at], hasher)?;
+            let key = key(&checks[at], hasher.as_mut())?;
             (checks[at].key, charges[at].key) = (key, key);
         }
         let denied = table.denies(charges, now_ns());
@@ -104,5 +141,23 @@ impl Prepared {
             summary.enforced = summary.findings().reduce(Finding::tighter);
         }
         Some(summary)
+    }
+
+    /// The check and the hasher, if there is one rule with one value.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn only(&mut self) -> Option<(&Check, &mut ValueHasher)> {
+        match (&*self.checks, self.hashers.first_mut()) {
+            ([check], Some(Some(hasher))) => Some((check, hasher)),
+            _ => None,
+        }
+    }
+
+    /// As [`Finding::count`], for a hit that [`Table::admit_hit`] has admitted.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn count_hit(reading: &Reading, add: impl Fn(Counter, u64)) {
+        count_outcome(Counter::Allowed, is_near(reading.used, reading.limit), &add);
+        add(Counter::Hits, 1);
     }
 }

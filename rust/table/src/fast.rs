@@ -6,6 +6,7 @@
 use crate::charge::Act;
 use crate::decide::position;
 use crate::layout::{Sub, HEAD, LINE, NARROW_LIMIT, RING, TAG_LINE};
+use crate::limits::NOW_MAX_NS;
 use crate::mem::{Fault, Mem};
 use crate::probe::Mix;
 use crate::types::{Charge, Decision};
@@ -14,8 +15,8 @@ use crate::word::{
     NARROW, TAT_MASK, WIDE,
 };
 use crate::Table;
-use gabion_admit::{Outcome, Verdict, WindowPlan};
-use gabion_rule::{Key, Mode};
+use gabion_admit::{Outcome, Reading, Verdict, WindowPlan};
+use gabion_rule::{Key, Mode, RuleIdx};
 
 /// The most charges that [`Table::decide_few`] takes.
 const FEW: usize = 8;
@@ -162,9 +163,36 @@ impl<M: Mem> Table<M> {
         charge.verdict.outcome
     }
 
+    /// Admits one hit on a replayed token bucket that has a row, under a burst of at most `limit`.
+    /// Otherwise, or if the rule has refunds or legacy keys, it charges nothing.
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn admit_hit(
+        &self,
+        rule: RuleIdx,
+        key: Key,
+        limit: Option<u32>,
+        now_ns: u64,
+    ) -> Option<Reading> {
+        let has_time = now_ns.wrapping_sub(1) < NOW_MAX_NS;
+        let sub = self.sub(rule)?;
+        if !has_time || self.needs_legacy_key(rule) || self.has_refunds(rule) {
+            return None;
+        }
+        let mut charge = Charge::new(rule, key, 1, Mode::Enforce, 0);
+        charge.limit = limit;
+        self.admit_in(sub, &mut charge, now_ns)?;
+        Some(charge.verdict.reading)
+    }
+
     /// Admits an enforced charge on a replayed token bucket, or charges nothing.
     #[inline(never)]
     pub(crate) fn admit_bucket(&self, sub: &Sub, charge: &mut Charge, now_ns: u64) -> Option<()> {
+        self.admit_in(sub, charge, now_ns)
+    }
+
+    #[inline(always)]
+    fn admit_in(&self, sub: &Sub, charge: &mut Charge, now_ns: u64) -> Option<()> {
         let is_layout_2 = sub.pool.owner.is_none();
         let plan = sub.gcra().filter(|_| is_layout_2 && sub.is_replayed())?;
         let spot = self.probe_first(sub, charge.key)?;

@@ -107,6 +107,7 @@ impl<M: Mem> Table<M> {
     }
 
     /// Rows of a rule, including expired ones that are not freed yet; 0 in layout 1.
+    #[inline(always)]
     pub(crate) fn held(&self, sub: &Sub) -> u64 {
         let count = sub.held_at().map_or(0, |at| self.mem.load(at));
         u64::try_from(count as i64).unwrap_or(0)

@@ -12,10 +12,9 @@ use crate::charge::{Act, RowOp};
 use crate::layout::{Sub, AT_REFUNDS, HEAD, NARROW_LIMIT};
 use crate::limits::CLAIM_ATTEMPTS_MAX;
 use crate::mem::Mem;
+use crate::row::ByAge;
 use crate::word::{tat_ahead, with_tat, NARROW, TAT_MASK};
 use crate::{Charge, Table};
-
-type ByAge = [u64; CLOSED_BUCKETS_MAX + 1];
 
 /// A rule's bit in [`AT_REFUNDS`]. Rules that share one only take the slower path together.
 fn bit(sub: &Sub) -> u64 {
@@ -115,7 +114,7 @@ impl<M: Mem> Table<M> {
     }
 
     fn history(&self, sub: &Sub, plan: &WindowPlan, key: Key, now_ns: u64) -> ByAge {
-        let by_age = |spot| self.by_age(sub, plan, sub.format, spot, plan.split(now_ns));
+        let by_age = |spot| self.by_age(sub, plan, spot, now_ns);
         (self.live(sub, key, now_ns)).map_or([0; CLOSED_BUCKETS_MAX + 1], by_age)
     }
 
@@ -170,7 +169,7 @@ impl<M: Mem> Table<M> {
         else {
             return;
         };
-        let by_age = self.by_age(sub, plan, sub.format, spot, plan.split(now_ns));
+        let by_age = self.by_age(sub, plan, spot, now_ns);
         let epochs = (0..=plan.split(now_ns).0).rev();
         if self.release(sub, spot) {
             for (epoch, total) in epochs.zip(by_age).filter(|(_, total)| *total > 0) {

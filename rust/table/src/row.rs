@@ -13,6 +13,9 @@ use gabion_admit::limits::CLOSED_BUCKETS_MAX;
 use gabion_admit::{Reading, WindowPlan};
 use gabion_rule::Sliding;
 
+/// Hits of each bucket of a window, youngest first.
+pub(crate) type ByAge = [u64; CLOSED_BUCKETS_MAX + 1];
+
 /// A window's row at one moment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct View {
@@ -185,20 +188,24 @@ impl<M: Mem> Table<M> {
             let full = [u64::MAX];
             return plan.wait_ns(&full, time.into_ns, hits) + lag_ns(plan, now, time.epoch);
         }
-        let by_age = self.by_age(sub, plan, fmt, spot, now);
+        let by_age = self.by_age_at(sub, plan, fmt, spot, time);
         plan.wait_ns(&by_age, time.into_ns, hits) + lag_ns(plan, now, time.epoch)
     }
 
     /// The local and remote hits of each bucket that counts, youngest first.
-    pub(crate) fn by_age(
+    pub(crate) fn by_age(&self, sub: &Sub, plan: &WindowPlan, spot: Spot, now_ns: u64) -> ByAge {
+        let time = self.head_time(sub, sub.format, spot.head, plan.split(now_ns));
+        self.by_age_at(sub, plan, sub.format, spot, time)
+    }
+
+    fn by_age_at(
         &self,
         sub: &Sub,
         plan: &WindowPlan,
         fmt: HeadFormat,
         spot: Spot,
-        now: (u64, u64),
-    ) -> [u64; CLOSED_BUCKETS_MAX + 1] {
-        let time = self.head_time(sub, fmt, spot.head, now);
+        time: HeadTime,
+    ) -> ByAge {
         let count = if time.void { 0 } else { fmt.count(spot.head) };
         let mut by_age = [0u64; CLOSED_BUCKETS_MAX + 1];
         self.each_counted(sub, plan, fmt, spot, time, count, |age, hits| {

@@ -1,5 +1,7 @@
 //! Token buckets that delay requests: `gabion_limit_req` zones, and rules with `delay`.
 
+use gabion::admit::headers::Shown;
+use gabion::admit::{Reading, Verdict};
 use gabion::pipeline::{Check, Cost, Finding, Rules, Summary};
 use gabion::rule::{Applies, Counted, Mode, RuleIdx};
 use gabion::stats::{Counter, Said};
@@ -25,6 +27,32 @@ pub(crate) struct Limited<'b> {
 }
 
 impl<'b> Limited<'b> {
+    /// The result of one enforced bucket that has admitted the request.
+    #[inline(always)]
+    pub(crate) fn admitted(bucket: &'b Bucket, reading: Reading) -> Self {
+        let excess = bucket.excess(&Verdict::allowed(reading));
+        let (ms, rule, denied_for_ns) = (bucket.delay_ms(excess), bucket.rule, None);
+        Limited {
+            answer: Answer {
+                status: Status::Passed,
+                shown: Some((
+                    rule,
+                    Shown {
+                        reading,
+                        denied_for_ns,
+                    },
+                )),
+                in_headers: true,
+            },
+            delay: (ms > 0).then_some(Delay {
+                is_enforced: true,
+                ms,
+                rule,
+            }),
+            cause: (ms > 0).then_some((bucket, excess)),
+        }
+    }
+
     #[inline(always)]
     pub(crate) fn new(buckets: &'b [Bucket], dry_run: bool, summary: &Summary<'_>) -> Option<Self> {
         let (mut answer, _) = Answer::new(Status::Passed, summary);

@@ -62,12 +62,11 @@ impl<H: Host> Evaluator<'_, H> {
             }
         }
         let (mut answer, matched) = (Answer::PASSED, !batch.checks.is_empty());
-        let count = |check: &Check, is_near: bool| {
+        let count = |check: &Check, counter, n| {
             let zone = self.zone(check.zone);
             if let Some(add) = zone.and_then(|zone| zone.counters(self.worker, check.index.into()))
             {
-                add(Counter::Allowed, 1);
-                is_near.then(|| add(Counter::NearLimit, 1));
+                add(counter, n);
             }
         };
         if matched && (is_exact || self.host.is_resumed() || !batch.take_if_free(self, count)) {

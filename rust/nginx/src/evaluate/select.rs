@@ -105,6 +105,12 @@ impl<'a, H: Host> Evaluator<'a, H> {
 
     #[inline(always)]
     fn read_bindings(&self, rule: RuleIdx, entries: &mut KeyEntries<'a>) -> Result<(), Dropped> {
+        self.check_conditions(rule)?;
+        self.read_values(rule, entries)
+    }
+
+    #[inline(always)]
+    pub(super) fn check_conditions(&self, rule: RuleIdx) -> Result<(), Dropped> {
         let bound = self.bound(rule);
         let holds = |variable| {
             self.host
@@ -118,6 +124,16 @@ impl<'a, H: Host> Evaluator<'a, H> {
         {
             return Err(Dropped::ExceptIf);
         }
+        Ok(())
+    }
+
+    #[inline(always)]
+    pub(super) fn read_values(
+        &self,
+        rule: RuleIdx,
+        entries: &mut KeyEntries<'a>,
+    ) -> Result<(), Dropped> {
+        let bound = self.bound(rule);
         for (at, pattern) in bound.rule.descriptors.iter().enumerate() {
             let value = match self
                 .read(Variable::Binding(rule, at))

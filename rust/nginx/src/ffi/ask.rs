@@ -205,8 +205,8 @@ impl Asked<'_> {
         planted("decision");
         let result = match &limits.prepared_rules {
             Some(prepared) if self.is_first => match limits.rules.len() {
-                1 => self.decide_prepared::<true>(stage, prepared),
-                _ => self.decide_prepared::<false>(stage, prepared),
+                1 => self.decide_prepared::<true>(stage, limits, prepared),
+                _ => self.decide_prepared::<false>(stage, limits, prepared),
             },
             _ => None,
         };
@@ -217,10 +217,14 @@ impl Asked<'_> {
     fn decide_prepared<const ONE: bool>(
         &self,
         stage: Stage,
+        limits: &Limits,
         prepared: &RefCell<Prepared>,
     ) -> Option<ngx_int_t> {
-        let mut prepared = prepared.borrow_mut();
-        let summary = self.evaluator()?.decide_prepared::<ONE>(&mut prepared)?;
+        let (mut prepared, evaluator) = (prepared.borrow_mut(), self.evaluator()?);
+        if limits.has_conditions && !evaluator.all_apply(&limits.rules) {
+            return None;
+        }
+        let summary = evaluator.decide_prepared::<ONE>(&mut prepared, evaluator.begin())?;
         // A counted rule is tighter than one that failed open.
         let status = summary
             .enforced

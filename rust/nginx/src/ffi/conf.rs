@@ -174,6 +174,8 @@ pub(super) struct Limits {
     pub(super) caps: Vec<Cap>,
     /// Whether any of the rules has `cost=` or `reserve=`.
     pub(super) has_costs: bool,
+    /// Whether any of the rules has `except_if=` or `only_if=`.
+    pub(super) has_conditions: bool,
     /// Whether any of the rules may wait for other members.
     pub(super) may_park: bool,
     /// Whether any of the buckets asks owners.

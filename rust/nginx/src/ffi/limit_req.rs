@@ -1,5 +1,6 @@
 //! Applies `gabion_limit_req` to a request, with the log lines of nginx's `limit_req`.
 
+use gabion::admit::Reading;
 use ngx::ffi::ngx_int_t;
 
 use super::ask::Asked;
@@ -7,16 +8,47 @@ use super::conf::Limits;
 use super::subject::Subject as _;
 use super::{code, log};
 use crate::answer::Status;
-use crate::evaluate::{Evaluation, Limited, Stage, State, Trial};
+use crate::evaluate::{Begun, Evaluation, Limited, Stage, State, Trial};
 use crate::limit_req::Bucket;
 
 impl<'r> Asked<'r> {
     #[inline(never)]
     pub(super) fn limit_req(&self, stage: Stage, limits: &'r Limits) -> ngx_int_t {
-        let prepared = limits.prepared_bucket.as_ref().filter(|_| self.is_first);
-        let limited = prepared.and_then(|prepared| {
+        let (Some(prepared), [bucket], true) =
+            (&limits.prepared_bucket, &*limits.buckets, self.is_first)
+        else {
+            return self.select_buckets(stage, limits);
+        };
+        let Some(evaluator) = self.evaluator() else {
+            return self.select_buckets(stage, limits);
+        };
+        let mut begun = evaluator.begin();
+        let Some(reading) = evaluator.admit_prepared(&mut prepared.borrow_mut(), &mut begun) else {
+            return self.decide_bucket(stage, limits, begun);
+        };
+        let limited = Limited::admitted(bucket, reading);
+        if limited.delay.is_some() || self.loc.level.headers.is_some() {
+            return self.enforce_admitted(stage, limits, reading);
+        }
+        self.remember(stage, Evaluation::new(limited.answer, None));
+        code::DECLINED
+    }
+
+    /// Delays an admitted request, or adds headers to its response.
+    #[inline(never)]
+    fn enforce_admitted(&self, stage: Stage, limits: &'r Limits, reading: Reading) -> ngx_int_t {
+        let limited = Limited::admitted(&limits.buckets[0], reading);
+        self.enforce(stage, &limits.buckets, limited, None)
+    }
+
+    /// Decides a prepared bucket for a key that is new or over its limit, or for a sample.
+    #[inline(never)]
+    fn decide_bucket(&self, stage: Stage, limits: &'r Limits, begun: Begun) -> ngx_int_t {
+        let limited = limits.prepared_bucket.as_ref().and_then(|prepared| {
             let mut prepared = prepared.borrow_mut();
-            let summary = self.evaluator()?.decide_prepared::<true>(&mut prepared)?;
+            let summary = self
+                .evaluator()?
+                .decide_prepared::<true>(&mut prepared, begun)?;
             Limited::new(&limits.buckets, false, &summary)
         });
         match limited {

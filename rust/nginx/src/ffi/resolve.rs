@@ -66,6 +66,11 @@ pub(super) fn finish(
         limits.is_plain =
             limits.domain.is_none() && limits.rules.iter().all(|at| catalog.is_plain(*at));
         if limits.is_plain && !limits.has_costs {
+            let mut bound = limits
+                .rules
+                .iter()
+                .map(|at| &catalog.rules[usize::from(*at)]);
+            limits.has_conditions = bound.any(|b| b.except_if.is_some() || b.only_if.is_some());
             let rules = limits.rules.iter().map(|rule| (*rule, None));
             limits.prepared_rules = shortcuts.get(catalog, rules.collect());
         }
