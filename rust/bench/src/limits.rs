@@ -134,6 +134,16 @@ pub const NGINX_CONNECTIONS: usize = 8;
 pub const NGINX_TURNS: usize = 11;
 /// Instructions that one admitting rule adds to a request.
 pub const NGINX_REQUEST_INSTRUCTIONS_MAX: f64 = 1_000.0;
+/// The same for `gabion_limit_req`.
+pub(crate) const NGINX_PREFIXED_INSTRUCTIONS_MAX: f64 = 800.0;
+/// Instances of the large and the small fleet.
+pub(crate) const FLEET_SIZES: [usize; 2] = [16, 2];
+/// Requests to a whole fleet.
+pub(crate) const FLEET_REQUESTS_PER_SECOND: usize = 40_000;
+/// The large fleet's CPU as a multiple of the small one's.
+pub(crate) const FLEET_CPU_RATIO_MAX: f64 = 1.5;
+/// A receiver's CPU per update as a share of release b706ed4's.
+pub(crate) const RECEIVER_CPU_RATIO_MAX: f64 = 0.25;
 /// Requests of the shorter of two counted runs.
 pub const NGINX_COUNTED_REQUESTS: u64 = 1_000;
 

@@ -102,8 +102,8 @@ enum Suite {
 
 #[derive(Args)]
 struct NginxArguments {
-    /// Only groups with this in their name: instructions, rates, hot, keys, pacing, memory,
-    /// exact.
+    /// Only groups with this in their name: instructions, rates, hot, keys, fleet,
+    /// fleet-receiver, connections, pacing, memory, idle-zones, exact.
     #[arg(long, value_name = "GROUP")]
     only: Option<String>,
     /// nginx's binary.
@@ -112,6 +112,9 @@ struct NginxArguments {
     /// The module, built for it.
     #[arg(long, default_value = "target/nginx/ngx_http_gabion_module.so")]
     module: PathBuf,
+    /// An earlier release's module, to compare a receiver's CPU with.
+    #[arg(long, value_name = "MODULE")]
+    baseline: Option<PathBuf>,
     /// Turns of each location, one second each.
     #[arg(long, default_value_t = limits::NGINX_TURNS)]
     turns: usize,
@@ -215,6 +218,7 @@ fn run(arguments: Arguments) -> Result<ExitCode, BenchError> {
                 nginx: arguments.nginx,
                 // nginx looks for relative paths in its own folder.
                 module: std::path::absolute(arguments.module)?,
+                baseline: arguments.baseline.map(std::path::absolute).transpose()?,
                 only: arguments.only,
                 turns: arguments.turns,
             };

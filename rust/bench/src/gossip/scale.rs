@@ -65,6 +65,12 @@ fn hit(world: &World, n: u32, hitters: usize) -> Result<(), BenchError> {
     Ok(())
 }
 
+/// The frames and bytes that all members have received.
+fn received(world: &World) -> [u64; 2] {
+    let all = (0..world.members()).map(|m| world.member(m).node.stats());
+    all.fold([0; 2], |sum, s| [sum[0] + s.frames_in, sum[1] + s.bytes_in])
+}
+
 /// Measures `keys` live keys, each hit at `hitters` of the members.
 pub(super) fn measure(
     members: usize,
@@ -76,6 +82,8 @@ pub(super) fn measure(
     let mut config = setup::world(13, members, LIMIT, delay_us);
     config.rules = vec![fixed(LIMIT, WINDOW_NS)];
     config.node = gabion_node::Tunables::default();
+    config.node.max_cells = config.node.max_cells.max(keys);
+    config.node.max_chunks = config.node.max_chunks.max(keys);
     config.starve_ns = 0;
     // 64 bytes per slot plus its tag, with headroom for collisions.
     config.table_bytes = usize::try_from(own * 128).unwrap_or(usize::MAX) + (1 << 20);
@@ -85,6 +93,7 @@ pub(super) fn measure(
         longest: Duration::ZERO,
     };
     steps.run(&mut world, CONNECTED_NS);
+    let before = received(&world);
     let per_step = u32::try_from(KEYS_PER_S * STEP_NS / 1_000_000_000).unwrap_or(1);
     let mut n = 0;
     while n < keys {
@@ -115,7 +124,13 @@ pub(super) fn measure(
         }
     }
     let known_ns = world.now_ns() - filled_ns;
-    let figures = figures(&world, members, keys, hitters, known_ns, &mut steps)?;
+    let mut figures = figures(&world, members, keys, hitters, known_ns, &mut steps)?;
+    let updates = f64::from(keys) * hitters as f64 * (members - 1) as f64;
+    for (at, unit) in ["frames", "bytes"].into_iter().enumerate() {
+        let name = format!("{keys} keys x {members} members: received per 1,000 updates");
+        let amount = (received(&world)[at] - before[at]) as f64 * 1e3 / updates;
+        figures.push(Figure::stated(format!("{name}, {unit}"), amount, unit));
+    }
     setup::check(&world)?;
     Ok(figures)
 }

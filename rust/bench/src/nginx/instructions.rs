@@ -9,7 +9,9 @@ use gabion_testkit::raw::Connection;
 use super::rates::{self, location, Case, RULES};
 use super::server::{Launch, Server};
 use super::NginxOptions;
-use crate::limits::{NGINX_COUNTED_REQUESTS, NGINX_REQUEST_INSTRUCTIONS_MAX};
+use crate::limits::{
+    NGINX_COUNTED_REQUESTS, NGINX_PREFIXED_INSTRUCTIONS_MAX, NGINX_REQUEST_INSTRUCTIONS_MAX,
+};
 use crate::report::{Bar, Figure};
 use crate::BenchError;
 
@@ -21,6 +23,15 @@ const CALLGRIND: [&str; 3] = [
 
 const CONNECTION_ZONES: &str = "limit_conn_zone $binary_remote_addr zone=open:10m;
     gabion_limit_conn_zone $binary_remote_addr zone=open:10m;";
+
+const CONDITION: Case = (
+    "one rule with a condition",
+    "gabion_headers off; gabion_limit unless;",
+);
+const TWO_KEYS: Case = (
+    "one rule with two keys",
+    "gabion_headers off; gabion_limit pair;",
+);
 
 /// Instructions of a whole run with `count` requests.
 async fn run(options: &NginxOptions, case: Case, count: u64) -> Result<f64, BenchError> {
@@ -62,11 +73,13 @@ pub(super) async fn measure(options: &NginxOptions) -> Result<Vec<Figure>, Bench
     )];
     for (case, most) in [
         (rates::STOCK, None),
-        (rates::PREFIXED, None),
+        (rates::PREFIXED, Some(NGINX_PREFIXED_INSTRUCTIONS_MAX)),
         (("limit_conn", "limit_conn open 100;"), None),
         (("gabion_limit_conn", "gabion_limit_conn open 100;"), None),
         (rates::ONE, Some(NGINX_REQUEST_INSTRUCTIONS_MAX)),
         (rates::BUCKET, Some(1_200.0)),
+        (CONDITION, None),
+        (TWO_KEYS, None),
         (rates::FOUR, Some(3_600.0)),
         (rates::HEADERS, Some(2_500.0)),
     ] {

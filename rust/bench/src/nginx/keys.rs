@@ -13,20 +13,22 @@ use crate::limits::{NGINX_PREFIXED_RATIO_MIN, NGINX_TO_LIMIT_REQ_RATIO_MIN};
 use crate::report::{median, Bar, Figure};
 use crate::BenchError;
 
-const KEYS: u64 = 1_000_000;
+pub(super) const KEYS: u64 = 1_000_000;
 const PIPELINED: u64 = 100;
 /// Longer than gossip holds back an update.
-const FLUSH: Duration = Duration::from_millis(600);
+pub(super) const FLUSH: Duration = Duration::from_millis(600);
 
 // No key expires or reaches its limit during a run.
 const ZONE: &str = "limit_req_zone $args zone=z:160m rate=1r/m;";
 const LIMIT: &str = "limit_req zone=z burst=1000 nodelay;";
 const RULE: &str = "gabion_limit_zone zone=z:96m; gabion_limit_rule a $args rate=1000r/d;";
 
-/// Hits every key once.
-fn fill(server: &Server) -> Result<(), BenchError> {
-    let mut connection = Connection::to(server.addr)?;
-    for batch in 0..KEYS / PIPELINED {
+/// Hits every key once, at the servers in turn.
+pub(super) fn fill(servers: &[Server]) -> Result<(), BenchError> {
+    let connections = servers.iter().map(|server| Connection::to(server.addr));
+    let mut connections: Vec<_> = connections.collect::<Result<_, _>>()?;
+    for (batch, at) in (0..KEYS / PIPELINED).zip((0..servers.len()).cycle()) {
+        let connection = &mut connections[at];
         let request = |n| {
             format!(
                 "HEAD /a?{} HTTP/1.1\r\nHost: x\r\n\r\n",
@@ -39,6 +41,13 @@ fn fill(server: &Server) -> Result<(), BenchError> {
         }
     }
     Ok(())
+}
+
+/// Waits until a server has a cell for every key.
+pub(super) async fn wait_for_all(server: &Server) -> Result<(), BenchError> {
+    let cells = |status: &serde_json::Value| status["gossip"]["node_counters"]["cells"].as_u64();
+    let has_all = |status: &_| cells(status) >= Some(KEYS);
+    server.wait_for("the peer has every key", has_all).await
 }
 
 /// Sends random keys to the first server; returns each server's CPU microseconds per request.
@@ -64,7 +73,7 @@ pub(super) async fn turn(servers: &[Server], seed: usize) -> Result<Vec<f64>, Be
 pub(super) async fn measure(options: &NginxOptions) -> Result<Vec<Figure>, BenchError> {
     gabion_testkit::wait::avoid_midnight(600);
     let stock = [Server::start(options, Launch::Workers(1), ZONE, &location(LIMIT)).await?];
-    fill(&stock[0])?;
+    fill(&stock)?;
     let native = [RULE, "gabion_headers off; gabion_limit a;"].map(str::to_owned);
     let prefixed = [ZONE, LIMIT].map(|directive| format!("gabion_{directive}"));
     let mut figures = Vec::new();
@@ -73,13 +82,8 @@ pub(super) async fn measure(options: &NginxOptions) -> Result<Vec<Figure>, Bench
         ("gabion_limit_req", prefixed, NGINX_PREFIXED_RATIO_MIN),
     ] {
         let cluster = Server::cluster(options, 2, &http, &location(&limit)).await?;
-        fill(&cluster[0])?;
-        let cells =
-            |status: &serde_json::Value| status["gossip"]["node_counters"]["cells"].as_u64();
-        let has_all = |status: &_| cells(status) >= Some(KEYS);
-        cluster[1]
-            .wait_for("the peer has every key", has_all)
-            .await?;
+        fill(&cluster[..1])?;
+        wait_for_all(&cluster[1]).await?;
         let mut turns = Vec::new();
         for seed in 1..=options.turns {
             turns.push([turn(&stock, seed).await?, turn(&cluster, seed).await?].concat());

@@ -5,6 +5,7 @@
 
 mod connections;
 mod delay;
+mod fleet;
 mod idle;
 mod instructions;
 mod keys;
@@ -22,6 +23,8 @@ pub struct NginxOptions {
     pub nginx: PathBuf,
     /// The module, built with `--release` for it.
     pub module: PathBuf,
+    /// An earlier release's module, for the receiver's CPU.
+    pub baseline: Option<PathBuf>,
     /// Only measurements whose group contains this.
     pub only: Option<String>,
     /// Turns of each location.
@@ -43,6 +46,16 @@ pub async fn run(options: &NginxOptions, report: &mut Report) {
     }
     if wanted("keys") {
         report.take("keys", keys::measure(options).await);
+    }
+    if wanted("fleet") {
+        report.take("fleet", fleet::measure(options).await);
+    }
+    if let Some(baseline) = options
+        .baseline
+        .as_ref()
+        .filter(|_| wanted("fleet-receiver"))
+    {
+        report.take("receiver", fleet::measure_receiver(options, baseline).await);
     }
     if wanted("connections") {
         report.take("connections", connections::measure(options).await);

@@ -21,6 +21,8 @@ pub(super) const RULES: &str = "
     gabion_limit_rule b b:$remote_addr rate=4000000000r/w;
     gabion_limit_rule c c:$host rate=4000000000r/w;
     gabion_limit_rule d d:$server_port rate=4000000000r/w;
+    gabion_limit_rule unless f:$binary_remote_addr rate=4000000000r/w except_if=$is_args;
+    gabion_limit_rule pair g:$binary_remote_addr h:$uri rate=4000000000r/w;
     gabion_limit_rule burst e:$binary_remote_addr rate=1000000000r/s burst=1000000000;
     gabion_limit_rule rejects $binary_remote_addr rate=1r/w limiter=rejects;";
 
