@@ -237,6 +237,7 @@ impl Pump {
         let full = dirty_rows >= self.tunables.dirty_rows_per_turn
             || more_effects
             || (self.is_warm && !self.resets.is_empty())
+            || (!self.scrub.first_pass_done && self.scrub.rows_total > 0)
             || self.rewind.is_running();
         self.choose_pause(node, idle);
         let next_turn_ns = match (full, node.hurries_ns()) {

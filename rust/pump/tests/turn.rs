@@ -387,6 +387,14 @@ fn sliding_windows_carry_every_live_bucket() {
 }
 
 #[test]
+fn the_first_pass_over_a_large_table_does_not_pause() {
+    let mut member = Member::new(1, &rules(100, HOUR, HOUR, 10_000));
+    let turns = (0..10_000).take_while(|_| member.turn().next_turn_ns == 0);
+    assert!((4..10_000).contains(&turns.count()));
+    assert_eq!(member.pump.stats().scrub_passes, 1);
+}
+
+#[test]
 fn at_rest_the_pause_grows_to_ten_milliseconds_and_a_hit_ends_it() {
     let mut member = Member::new(1, &rules(100, HOUR, HOUR, 1_000));
     let mut pauses = Vec::new();
@@ -419,6 +427,9 @@ fn a_turn_is_bounded_and_what_is_left_comes_at_once() {
         ..Tunables::default()
     };
     member.pump = Pump::new(&rules, 1, tunables);
+    while member.pump.stats().scrub_passes == 0 {
+        member.turn();
+    }
     let counted = (0..350).filter(|&n| member.hit(n, 1)).count();
     assert_eq!(counted, 350);
     let mut rows = Vec::new();
