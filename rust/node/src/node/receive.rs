@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use gabion_wire::{Ack, Frame, Header, Section, Status, WireError};
+use gabion_wire::{peek_header, Ack, Frame, Header, Section, Status, WireError};
 
 use crate::api::Note;
 use crate::membership::acks::Sent;
@@ -17,6 +17,9 @@ impl Node {
             self.cx.stats.drop_frame(cause);
             match cause {
                 WireError::WrongCluster => self.cx.note(Note::ForeignCluster { addr: from }),
+                // After a reload, peers still sign for the earlier session. A peer with the wrong
+                // key never gets beyond introductions.
+                WireError::BadMac if !peek_header(bytes).is_ok_and(|h| h.is_introduction()) => {}
                 WireError::BadMac | WireError::UnknownKey | WireError::NotSigned => {
                     self.cx.note(Note::BadSignature { addr: from });
                 }

@@ -163,6 +163,28 @@ fn a_capture_replayed_to_a_restarted_receiver_or_to_another_member_is_refused() 
     assert_eq!(net.members[2].node.peers_up(), down);
 }
 
+#[test]
+fn only_a_wrong_secret_is_reported_and_not_the_frames_for_an_earlier_session() {
+    let same_id = KEY_B.replace("2:", "1:");
+    for (file, is_wrong) in [(KEY_A, false), (&same_id, true)] {
+        let mut net = signed(2, KEY_A);
+        let reloaded = Config {
+            session: 2,
+            keys: keys(file),
+            ..config(2, 101, &[minute()])
+        };
+        net.restart(1, reloaded);
+        let to_one = net.tap.iter().rfind(|t| t.1 == addr(1)).cloned();
+        let (from, _, bytes) = &to_one.unwrap();
+        net.handle(1, Input::Datagram { from: *from, bytes });
+        net.run(10 * SECOND);
+        let member = &net.members[1];
+        assert!(member.node.stats().dropped(WireError::BadMac) > 0);
+        let reported = |n: &Note| matches!(n, Note::BadSignature { .. });
+        assert_eq!(member.notes.iter().any(reported), is_wrong);
+    }
+}
+
 fn forged(cluster: u32, node: u64) -> Vec<u8> {
     let mut buf = [0u8; 1200];
     let header = Header::new(cluster, node, 4, 1);
