@@ -218,11 +218,11 @@ fn run(arguments: Arguments) -> Result<ExitCode, BenchError> {
                 nginx: arguments.nginx,
                 // nginx looks for relative paths in its own folder.
                 module: std::path::absolute(arguments.module)?,
-                baseline: arguments.baseline.map(std::path::absolute).transpose()?,
                 only: arguments.only,
                 turns: arguments.turns,
             };
-            runtime()?.block_on(nginx::run(&options, report));
+            let baseline = arguments.baseline.map(std::path::absolute).transpose()?;
+            runtime()?.block_on(nginx::run_against(&options, baseline.as_deref(), report));
         }
         Suite::Gossip(arguments) => {
             let json = json.take(); // it has its own JSON format

@@ -12,7 +12,7 @@ mod keys;
 mod rates;
 mod server;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::report::Report;
 
@@ -23,8 +23,6 @@ pub struct NginxOptions {
     pub nginx: PathBuf,
     /// The module, built with `--release` for it.
     pub module: PathBuf,
-    /// An earlier release's module, for the receiver's CPU.
-    pub baseline: Option<PathBuf>,
     /// Only measurements whose group contains this.
     pub only: Option<String>,
     /// Turns of each location.
@@ -33,6 +31,11 @@ pub struct NginxOptions {
 
 /// Measures; every figure goes into the report.
 pub async fn run(options: &NginxOptions, report: &mut Report) {
+    run_against(options, None, report).await;
+}
+
+/// As [`run`]. A receiver's CPU is compared with that of an earlier release's module, if given.
+pub async fn run_against(options: &NginxOptions, baseline: Option<&Path>, report: &mut Report) {
     let only = options.only.as_deref();
     let wanted = |group: &str| only.is_none_or(|only| group.contains(only));
     if wanted("instructions") {
@@ -50,11 +53,7 @@ pub async fn run(options: &NginxOptions, report: &mut Report) {
     if wanted("fleet") {
         report.take("fleet", fleet::measure(options).await);
     }
-    if let Some(baseline) = options
-        .baseline
-        .as_ref()
-        .filter(|_| wanted("fleet-receiver"))
-    {
+    if let Some(baseline) = baseline.filter(|_| wanted("fleet-receiver")) {
         report.take("receiver", fleet::measure_receiver(options, baseline).await);
     }
     if wanted("connections") {
