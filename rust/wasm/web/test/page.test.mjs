@@ -355,7 +355,8 @@ test('everything can be done with keys, and is said', async () => {
 test('the table says what the stage shows', async () => {
   const page = await open();
   await goTo(page, 4 * SECOND);
-  await page.click('#table summary');
+  // A click can miss while the page is still settling.
+  await page.press('#table summary', 'Enter');
   await page.waitForFunction(() => document.querySelectorAll('#table tbody tr').length === 5);
   const sees = await page.$$eval('#table tbody tr', (rows) =>
     rows.map((row) => row.children[2].textContent),
