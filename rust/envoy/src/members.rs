@@ -173,15 +173,20 @@ impl Drop for Filter {
     }
 }
 
-fn start(config: gabion::proxy::Config, source: Source) -> Result<Member, String> {
+fn start_threads() -> std::io::Result<()> {
     static TICKS: Once = Once::new();
-    let mut started = background::start();
+    background::start()?;
+    let mut spawned = Ok(());
     TICKS.call_once(|| {
         let thread = std::thread::Builder::new().name("gabion-tick".into());
-        started = std::mem::replace(&mut started, Ok(())).and(thread.spawn(tick).map(drop));
+        spawned = thread.spawn(tick).map(drop);
         ffi::on_exit(leave);
     });
-    started.map_err(|error| format!("no thread could be started: {error}"))?;
+    spawned
+}
+
+fn start(config: gabion::proxy::Config, source: Source) -> Result<Member, String> {
+    start_threads().map_err(|error| format!("no thread could be started: {error}"))?;
     let has_predecessor = is_hot_restart();
     if has_predecessor && !config.keeps_counts() {
         let text = "counts start from zero; to keep them over a hot restart, set gossip.bind or \

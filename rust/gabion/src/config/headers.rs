@@ -52,10 +52,8 @@ pub fn response_headers(map: &mut MapReader<'_, '_>) -> (When, Families) {
     let words = map.texts("response_headers").unwrap_or_default();
     let (mut when, mut families) = (None, None);
     for word in words {
-        let before = (when, families);
         if let Some(parsed) = When::of(word) {
-            when = Some(parsed);
-            if before.0.is_some() {
+            if when.replace(parsed).is_some() {
                 let message = "denied, always and off cannot be combined; keep one";
                 map.problem("response_headers", message);
             }

@@ -93,6 +93,11 @@ pub fn state_file(
     file.inspect(|file| notices.extend(file.warning()))
 }
 
+/// Reads `member_place` from the section `runtime`.
+pub fn ordinal(runtime: &mut MapReader<'_, '_>) -> Option<u32> {
+    u32::try_from(runtime.u64_in("member_place", 0..=65_534)?).ok()
+}
+
 /// A strict rule splits its limit among members, so each member needs an ordinal.
 pub fn check_ordinal(rules: &[Rule], ordinal: Option<u32>, map: &MapReader<'_, '_>) {
     let strict = rules.iter().find(|rule| rule.pace.members().is_some());

@@ -12,7 +12,6 @@ use crate::runtime::{self, Gate, Resources, Ruleset};
 use crate::stats::RuleStats;
 
 /// What a proxy reads from a request for the rules of one domain.
-#[derive(Default)]
 #[cfg_attr(not(all(feature = "exact", feature = "kubernetes")), allow(dead_code))]
 pub(super) struct Needs {
     pub(super) attributes: Vec<String>,

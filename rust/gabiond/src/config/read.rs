@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use gabion::config::{check_ordinal, discovery, file_of, gossip, state_file, tuning};
+use gabion::config::{check_ordinal, discovery, file_of, gossip, ordinal, state_file, tuning};
 use gabion::files;
 use gabion::rule::policy::{MapReader, Policy, Problems};
 use gabion::rule::{Rule, RuleTable};
@@ -259,9 +259,7 @@ fn runtime(map: &mut MapReader<'_, '_>) -> Runtime {
         rng_seed: map.u64_in("rng_seed", 0..=u64::MAX),
         node_id_seed: map.text("node_id_seed").map(str::to_owned),
         clock_ahead_ns: map.duration_ns("clock_ahead", 0..=HOUR_NS).unwrap_or(0),
-        member_place: map
-            .u64_in("member_place", 0..=65_534)
-            .and_then(|place| u32::try_from(place).ok()),
+        member_place: ordinal(&mut map),
     };
     if runtime.node_id_seed.as_deref() == Some("") {
         map.problem(

@@ -60,9 +60,9 @@ impl Config {
             map.finish();
         }
         let ordinal = map.map("runtime").and_then(|mut map| {
-            let ordinal = map.u64_in("member_place", 0..=65_534);
+            let ordinal = config::ordinal(&mut map);
             map.finish();
-            u32::try_from(ordinal?).ok()
+            ordinal
         });
         config::check_ordinal(&policy.rules, ordinal, map);
         let discovery = config::discovery(map, tuning.peers_max);
