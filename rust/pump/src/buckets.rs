@@ -52,7 +52,9 @@ pub(crate) struct Buckets {
     /// The records of the key being replayed. The buffer is reused between keys.
     history: Vec<Entry>,
     /// The rules, of any algorithm, that have refunds.
-    pub(crate) refunded: BTreeSet<RuleIdx>,
+    refunded: BTreeSet<RuleIdx>,
+    /// Whether rows may differ from their history until all are replayed.
+    pub(crate) needs_rescan: bool,
     /// Whether this turn has met a key, of any algorithm, that has used half of its limit.
     pub(crate) saw_half_used: bool,
 }
@@ -81,6 +83,7 @@ impl Buckets {
             timers_max: tunables.early_max,
             history: Vec::new(),
             refunded: BTreeSet::new(),
+            needs_rescan: false,
             saw_half_used: false,
             rates: Rates::default(),
         }
@@ -100,6 +103,15 @@ impl Buckets {
         }
     }
 
+    /// Notes that a rule has refunds. Some may have arrived before this was known. spec: bud-6
+    pub(crate) fn expect_refunds(&mut self, rule: RuleIdx) {
+        self.needs_rescan |= self.refunded.insert(rule) && self.rules.contains_key(&rule);
+    }
+
+    pub(crate) fn has_refunds(&self, rule: RuleIdx) -> bool {
+        self.refunded.contains(&rule)
+    }
+
     /// Announces a row's local hits, and returns whether any were new to the node. `claimed` means
     /// that the row started from zero since the last visit. spec: pmp-2, pmp-12
     pub(crate) fn absorb<T: Counters + ?Sized>(
@@ -112,7 +124,7 @@ impl Buckets {
         let Some(&Bucket { series, .. }) = self.rules.get(&rule) else {
             return false;
         };
-        let mut raised = false;
+        let (mut raised, mut rebased) = (false, false);
         for (first_ns, hits) in row.slots() {
             let slot = series.at(first_ns);
             if slot.after_ns(Slot::LIVE) <= now_ns {
@@ -126,7 +138,7 @@ impl Buckets {
                 known.saturating_sub(hits)
             };
             if least > base && self.bases.set(rule, slot.start_ns, key, least) {
-                base = least;
+                (base, rebased) = (least, true);
             }
             // The node may have evicted its record of when the base's hits came.
             let undated = base > 0 && known == 0;
@@ -148,6 +160,10 @@ impl Buckets {
             if let Some((known, _)) = m.node.own_hits(rule, key, series.at(now_ns)) {
                 self.bases.set(rule, series.at(now_ns).start_ns, key, known);
             }
+        }
+        if rebased && m.table.has_refunds(rule) {
+            // Without the base, a replay may have taken this row's refunds for announced.
+            self.replay(m, rule, key, false);
         }
         raised
     }
@@ -210,7 +226,7 @@ impl Buckets {
 
     /// Raises a row to the debt that its history gives. With `own_row`, which means that the row's
     /// local hits were just announced and its debt is current, any further debt in the row is
-    /// replicated as a checkpoint.
+    /// replicated as a checkpoint. Without it, refunds in the history can also lower the row.
     pub(crate) fn replay<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -218,11 +234,23 @@ impl Buckets {
         key: Key,
         own_row: bool,
     ) {
-        if self.refunded.contains(&rule) {
+        let may_lower = !own_row;
+        if m.table.has_refunds(rule) {
+            self.expect_refunds(rule);
             // Nothing shows whether a key counts hits or the refunds of another.
-            self.replay_key(m, rule, key.refunded(), false);
+            self.replay_key(m, rule, key.refunded(), false, may_lower);
         }
-        self.replay_key(m, rule, key, own_row);
+        self.replay_key(m, rule, key, own_row, may_lower);
+    }
+
+    /// How many of the hits that a key's row holds for the slot at `at_ns` are announced.
+    fn announced<T: ?Sized>(&self, m: &Member<'_, T>, rule: RuleIdx, key: Key, at_ns: u64) -> u32 {
+        let slot = self.rules[&rule].series.at(at_ns);
+        if slot.after_ns(Slot::LIVE) <= m.now.cluster_ns {
+            return u32::MAX;
+        }
+        let (known, _) = m.node.own_hits(rule, key, slot).unwrap_or_default();
+        known.saturating_sub(self.bases.get(rule, slot.start_ns, key))
     }
 
     fn replay_key<T: Counters + ?Sized>(
@@ -231,6 +259,7 @@ impl Buckets {
         rule: RuleIdx,
         key: Key,
         own_row: bool,
+        may_lower: bool,
     ) {
         let Some(&Bucket { plan, series, long }) = self.rules.get(&rule) else {
             return;
@@ -239,6 +268,12 @@ impl Buckets {
             return;
         }
         let now_ns = m.now.cluster_ns;
+        // Part of a history can have hits without their refunds, or the reverse. spec: bud-7
+        let is_partial = m.node.is_restoring() && self.has_refunds(rule);
+        if is_partial && m.table.merge_level(rule, key, 0, now_ns).is_some() {
+            self.needs_rescan = true;
+            return;
+        }
         let replay = Replay {
             plan: &plan,
             now_ns,
@@ -255,11 +290,11 @@ impl Buckets {
         }
         let mut replayed = replay.run(self.history.iter());
         debt = debt.max(replayed.debt_ticks());
-        if has_refunds {
-            // Local hits that the history lacks come back when they are announced. spec: bud-7
-            m.table.lower_level(rule, key, debt, now_ns);
+        let announced = |key, at_ns| self.announced(m, rule, key, at_ns);
+        if has_refunds && may_lower {
+            m.table.lower_level(rule, key, debt, &announced, now_ns);
         }
-        let level = m.table.merge_level(rule, key, debt, now_ns);
+        let level = m.table.merge_net_level(rule, key, debt, &announced, now_ns);
         // spec: bkt-6
         let least_depth = plan.depth_ticks().min(plan.ticks(plan.epoch_ns()));
         let tolerance = (least_depth / 100).max((1 << plan.tick_shift()) / 8);
@@ -306,7 +341,7 @@ impl Buckets {
             self.wake(current.after_ns(1), rule, key);
         }
         let mut refunds = Vec::new();
-        if self.refunded.contains(&rule) && !self.history.is_empty() {
+        if self.has_refunds(rule) && !self.history.is_empty() {
             let mut keep = |slot, record| refunds.push((slot, record));
             node.each_record(rule, key.refunds(), &mut keep);
         }
@@ -340,7 +375,7 @@ impl Buckets {
         }
     }
 
-    fn wake(&mut self, at_ns: u64, rule: RuleIdx, key: Key) {
+    pub(crate) fn wake(&mut self, at_ns: u64, rule: RuleIdx, key: Key) {
         if self.timers.len() < self.timers_max {
             self.timers.insert((at_ns, rule, key));
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use gabion_admit::{Crowd, Verdict};
 use gabion_rule::{CounterIdentity, Key, RuleIdx};
 use gabion_table::denied::DeniedKeys;
-use gabion_table::{DirtyRow, Forget, Level, Mem, Publish, Renewal, Table};
+use gabion_table::{Announced, DirtyRow, Forget, Level, Mem, Publish, Renewal, Table};
 
 /// The identity that marks a rule given to [`crate::Pump::new`] as local: its counts are not
 /// replicated. spec: pmp-15
@@ -118,9 +118,28 @@ pub trait Counters {
     #[doc(hidden)]
     fn expect_refunds(&self, _rule: RuleIdx) {}
 
-    /// Lowers the debt of a token bucket.
+    /// Whether a rule may have refunds.
     #[doc(hidden)]
-    fn lower_level(&self, _rule: RuleIdx, _key: Key, _debt_ticks: u64, _now_ns: u64) {}
+    fn has_refunds(&self, _rule: RuleIdx) -> bool {
+        false
+    }
+
+    /// Lowers the debt of a token bucket: [`Table::lower_level`].
+    #[doc(hidden)]
+    fn lower_level(&self, _: RuleIdx, _: Key, _ticks: u64, _: Announced<'_>, _now_ns: u64) {}
+
+    /// Raises the debt of a token bucket: [`Table::merge_net_level`].
+    #[doc(hidden)]
+    fn merge_net_level(
+        &self,
+        rule: RuleIdx,
+        key: Key,
+        ticks: u64,
+        _announced: Announced<'_>,
+        now_ns: u64,
+    ) -> Option<Level> {
+        self.merge_level(rule, key, ticks, now_ns)
+    }
 
     /// The member's denied and banned keys.
     #[doc(hidden)]
@@ -206,10 +225,26 @@ macro_rules! delegate_by_rule {
             $route(self, rule).inspect(|(table, rule)| Table::expect_refunds(table, *rule));
         }
 
-        fn lower_level(&self, rule: RuleIdx, key: Key, debt_ticks: u64, now_ns: u64) {
+        fn has_refunds(&self, rule: RuleIdx) -> bool {
+            $route(self, rule).is_some_and(|(table, rule)| Table::has_refunds(table, rule))
+        }
+
+        fn lower_level(&self, rule: RuleIdx, key: Key, ticks: u64, known: Announced<'_>, now: u64) {
             if let Some((table, rule)) = $route(self, rule) {
-                Table::lower_level(table, rule, key, debt_ticks, now_ns);
+                Table::lower_level(table, rule, key, ticks, known, now);
             }
+        }
+
+        fn merge_net_level(
+            &self,
+            rule: RuleIdx,
+            key: Key,
+            ticks: u64,
+            announced: Announced<'_>,
+            now_ns: u64,
+        ) -> Option<Level> {
+            let (table, rule) = $route(self, rule)?;
+            Table::merge_net_level(table, rule, key, ticks, announced, now_ns)
         }
 
         fn clear_key(&self, rule: RuleIdx, key: Key) -> bool {
@@ -465,117 +500,4 @@ impl<M: Mem> Counters for Joined<M> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use gabion_admit::Plan;
-    use gabion_rule::{Algorithm, Mode, Sliding};
-    use gabion_table::{Charge, RawMem, SubSpec};
-    use std::collections::BTreeMap;
-
-    const HOUR_NS: u64 = 3_600_000_000_000;
-    const NOW_NS: u64 = 1_700_000_000_000_000_000;
-
-    fn sub(name: u8) -> SubSpec {
-        SubSpec {
-            identity: CounterIdentity([name; 16]),
-            plan: Plan::new(&Algorithm::Window {
-                limit: 1_000,
-                window_ns: HOUR_NS,
-                bucket_ns: HOUR_NS,
-                sliding: Sliding::Live,
-            }),
-            cardinality: None,
-        }
-    }
-
-    /// Joins tables with two rules, no rule and one rule.
-    fn tables() -> (Vec<Arc<Table<RawMem>>>, Joined<RawMem>) {
-        let rules = [vec![sub(1), sub(2)], vec![sub(3)]];
-        let tables: Vec<_> = rules
-            .iter()
-            .map(|rules| Arc::new(Table::private(1 << 17, rules).unwrap()))
-            .collect();
-        let joined = Joined::new([
-            (Arc::clone(&tables[0]), 2),
-            (Arc::clone(&tables[0]), 0),
-            (Arc::clone(&tables[1]), 1),
-        ]);
-        (tables, joined)
-    }
-
-    fn hit(table: &Table<RawMem>, rule: RuleIdx, key: u64) {
-        let mut one = [Charge::new(rule, Key::new(key, key), 1, Mode::Enforce, 0)];
-        table.decide(&mut one, NOW_NS);
-    }
-
-    #[test]
-    fn rules_are_numbered_consecutively_and_each_total_goes_to_its_table() {
-        let (tables, joined) = tables();
-        hit(&tables[0], 1, 7);
-        hit(&tables[1], 0, 8);
-        let mut seen = BTreeMap::new();
-        joined.drain_dirty(10, NOW_NS, &mut |row| {
-            seen.insert(row.rule, row.key);
-        });
-        assert_eq!(seen, [(1, Key::new(7, 7)), (2, Key::new(8, 8))].into());
-        assert_eq!(joined.capacity(2), tables[1].capacity(0));
-        assert_eq!(joined.capacity(3), 0);
-        let epoch = NOW_NS / HOUR_NS;
-        let key = Key::new(8, 8);
-        let done = joined.publish_remote(2, key, epoch, 40, NOW_NS);
-        assert_eq!(done, Publish::Published);
-        assert_eq!(tables[1].read(0, key, NOW_NS).used, 41);
-        let gone = joined.publish_remote_or_claim(3, key, epoch, 40, NOW_NS);
-        assert_eq!(gone, Publish::Stale);
-    }
-
-    #[test]
-    fn the_last_of_a_thousand_tables_is_drained() {
-        let table = |_| Arc::new(Table::private(1 << 12, &[sub(1)]).unwrap());
-        let tables: Vec<_> = (0..1_000).map(table).collect();
-        hit(&tables[999], 0, 7);
-        let joined = Joined::new(tables.into_iter().map(|table| (table, 1)));
-        let mut rules = Vec::new();
-        joined.drain_dirty(2_048, NOW_NS, &mut |row| rules.push(row.rule));
-        assert_eq!(rules, [999]);
-    }
-
-    #[test]
-    fn a_flooded_table_leaves_the_other_its_share_and_the_budget_is_kept() {
-        let (tables, joined) = tables();
-        (1..=400).for_each(|key| hit(&tables[0], 0, key));
-        (1..=20).for_each(|key| hit(&tables[1], 0, key));
-        let mut by_rule: BTreeMap<RuleIdx, usize> = BTreeMap::new();
-        let taken = joined.drain_dirty(90, NOW_NS, &mut |row| {
-            *by_rule.entry(row.rule).or_default() += 1;
-        });
-        assert_eq!((taken, by_rule[&2]), (90, 20));
-        let mut rest = 0;
-        while joined.drain_dirty(90, NOW_NS, &mut |_| rest += 1) > 0 {}
-        assert_eq!(rest, 400 - 70, "what was left over stays marked");
-    }
-
-    #[test]
-    fn the_scrub_visits_every_row_of_every_table_once_a_pass() {
-        let (tables, joined) = tables();
-        for key in 1..=50 {
-            hit(&tables[0], 0, key);
-            hit(&tables[0], 1, key);
-            hit(&tables[1], 0, key);
-        }
-        let total: u64 = tables.iter().map(|table| table.slots()).sum();
-        for step in [1, 17, 100_000] {
-            let (mut cursor, mut seen, mut visited) = (total - 3, BTreeMap::new(), 0);
-            while visited < total {
-                let rows = usize::try_from(total - visited).unwrap().min(step);
-                joined.scrub(&mut cursor, rows, NOW_NS, &mut |row| {
-                    *seen.entry((row.rule, row.key.a)).or_insert(0) += 1;
-                });
-                visited += rows as u64;
-            }
-            assert_eq!(cursor, total - 3);
-            assert_eq!(seen.len(), 150, "step {step}");
-            assert!(seen.values().all(|times| *times == 1), "step {step}");
-        }
-    }
-}
+mod tests;

@@ -221,6 +221,9 @@ impl Pump {
         self.members = None;
         self.shares.turn(table, node, now);
         self.rewind.observe(now, self.scrub.rows_total);
+        if !node.is_restoring() && std::mem::take(&mut self.buckets.needs_rescan) {
+            self.rewind.restart(self.scrub.rows_total);
+        }
         let begun = self.begin_epochs(table, node, now);
         let dirty_rows = self.drain(table, node, now);
         if self.is_warm {
@@ -243,7 +246,9 @@ impl Pump {
             || more_effects
             || (self.is_warm && !self.resets.is_empty())
             || (!self.scrub.first_pass_done && self.scrub.rows_total > 0)
-            || self.rewind.is_running();
+            || (self.buckets.needs_rescan && !node.is_restoring())
+            || self.rewind.is_running()
+            || self.rewind.has_rows_left();
         self.choose_pause(node, idle);
         let next_turn_ns = match (full, node.hurries_ns()) {
             (true, _) => 0,
@@ -344,13 +349,7 @@ impl Pump {
     #[cold]
     fn expect_refunds<T: Counters + ?Sized>(&mut self, table: &T, rule: RuleIdx) {
         table.expect_refunds(rule);
-        let is_bucket = |plan: &RulePlan| plan.plan.as_bucket().is_some();
-        if self.buckets.refunded.insert(rule)
-            && self.rules.get(usize::from(rule)).is_some_and(is_bucket)
-        {
-            // A refund may have arrived before the mark.
-            self.rewind.restart(self.scrub.rows_total);
-        }
+        self.buckets.expect_refunds(rule);
     }
 
     /// Absorbs each row, and returns how many had counts that were new to the node.

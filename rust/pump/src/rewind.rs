@@ -39,6 +39,10 @@ impl Rewind {
         self.by_ns > 0
     }
 
+    pub(crate) fn has_rows_left(&self) -> bool {
+        !self.unvisited.is_empty()
+    }
+
     /// The slots to visit next, and the size of the step.
     pub(crate) fn take(&mut self, budget: usize) -> Option<(Range<usize>, u64)> {
         if self.unvisited.is_empty() {

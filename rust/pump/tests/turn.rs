@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)] // helpers of tests
 
 mod operations;
+mod refunds;
 
 use std::net::SocketAddr;
 

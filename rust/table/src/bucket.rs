@@ -13,6 +13,7 @@ use crate::evict::Claimant;
 use crate::layout::{Sub, HEAD, RING};
 use crate::mem::Mem;
 use crate::probe::Lookup;
+use crate::refund::Announced;
 use crate::word::{
     epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of, tat_ahead, with_tat, Spot,
     NARROW, TAT_MASK,
@@ -45,6 +46,19 @@ impl<M: Mem> Table<M> {
         debt_ticks: u64,
         now_ns: u64,
     ) -> Option<Level> {
+        self.merge_net_level(rule, key, debt_ticks, &|_, _| u32::MAX, now_ns)
+    }
+
+    /// As [`Table::merge_level`], less the local refunds that are not `announced`. spec: bud-7
+    #[doc(hidden)]
+    pub fn merge_net_level(
+        &self,
+        rule: RuleIdx,
+        key: Key,
+        debt_ticks: u64,
+        announced: Announced<'_>,
+        now_ns: u64,
+    ) -> Option<Level> {
         let sub = self.sub(rule).filter(|sub| sub.is_replayed())?;
         let (plan, lookup) = (sub.gcra()?, Lookup::of(sub, key));
         let debt_ticks = debt_ticks.min(u64::from(u32::MAX) << plan.tick_shift());
@@ -62,7 +76,14 @@ impl<M: Mem> Table<M> {
         };
         let (now, slot) = (plan.ticks(now_ns), plan.split(now_ns).0);
         let ahead = |spot: Spot| tat_ahead(spot.head & TAT_MASK, now);
-        while debt_ticks > ahead(spot).max(0).unsigned_abs() {
+        let owed = |spot: Spot| ahead(spot).max(0).unsigned_abs();
+        while debt_ticks > owed(spot) {
+            // Read after the head: a worker records its refund before it lowers the TAT.
+            let refunded = self.unannounced_ticks(sub, plan, key.refunds(), announced, now_ns);
+            let debt_ticks = debt_ticks.saturating_sub(refunded);
+            if debt_ticks <= owed(spot) {
+                break;
+            }
             if debt_ticks > plan.debt_max_ticks() {
                 let hits = u32::try_from((debt_ticks >> plan.tick_shift()) + 1);
                 self.write_word(sub, spot, CEILING, slot, |_| Some(hits.unwrap_or(u32::MAX)));

@@ -63,6 +63,8 @@ pub use inspect::{RowState, RowView};
 pub use layout::Geometry;
 pub use mem::{Fault, Mem};
 pub use raw::RawMem;
+#[doc(hidden)]
+pub use refund::Announced;
 pub use renewal::Renewal;
 pub use types::{
     Charge, Decision, DirtyRow, FailOpen, Forget, Occupancy, Overdraft, Publish, SubSpec,

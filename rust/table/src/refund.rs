@@ -16,6 +16,9 @@ use crate::row::ByAge;
 use crate::word::{tat_ahead, with_tat, NARROW, TAT_MASK};
 use crate::{Charge, Table};
 
+/// How many hits of a key's row, in the slot of the given time, the driver's history includes.
+pub type Announced<'a> = &'a dyn Fn(Key, u64) -> u32;
+
 /// A rule's bit in [`AT_REFUNDS`]. Rules that share one only take the slower path together.
 fn bit(sub: &Sub) -> u64 {
     1 << (sub.plan.lineage().unwrap_or(sub.identity.short()) % 64)
@@ -101,11 +104,39 @@ impl<M: Mem> Table<M> {
         .unwrap_or(0)
     }
 
-    /// Lowers a token bucket's debt to at most `ticks`.
-    pub fn lower_level(&self, rule: RuleIdx, key: Key, ticks: u64, now_ns: u64) {
+    /// Lowers a token bucket's debt to at most `ticks`, corrected by the local hits and refunds
+    /// that are not `announced`.
+    pub fn lower_level(
+        &self,
+        rule: RuleIdx,
+        key: Key,
+        ticks: u64,
+        announced: Announced<'_>,
+        now_ns: u64,
+    ) {
         if let Some((sub, plan)) = self.sub(rule).and_then(|sub| Some((sub, sub.gcra()?))) {
-            self.lower(sub, plan, key, &|debt| debt.min(ticks), now_ns);
+            let missing = |key| self.unannounced_ticks(sub, plan, key, announced, now_ns);
+            let net = || (ticks + missing(key)).saturating_sub(missing(key.refunds()));
+            self.lower(sub, plan, key, &|debt| debt.min(net()), now_ns);
         }
+    }
+
+    /// The local hits in a key's row beyond those `announced`, in ticks; 0 without refunds.
+    pub(crate) fn unannounced_ticks(
+        &self,
+        sub: &Sub,
+        plan: &GcraPlan,
+        key: Key,
+        announced: Announced<'_>,
+        now_ns: u64,
+    ) -> u64 {
+        let find = || self.live(sub, key, now_ns);
+        let Some(spot) = self.has_refunds(sub.rule).then(find).flatten() else {
+            return 0;
+        };
+        let missing = |(at_ns, hits): (u64, u32)| hits.saturating_sub(announced(key, at_ns));
+        let [first, second] = self.local_slots(sub, plan, spot, now_ns).map(missing);
+        (u64::from(first) + u64::from(second)) << plan.tick_shift()
     }
 
     fn window(&self, rule: RuleIdx) -> Option<(&Sub, &WindowPlan)> {
@@ -186,43 +217,41 @@ impl<M: Mem> Table<M> {
         hits: u32,
         now_ns: u64,
     ) -> Option<u32> {
-        let ticks = u64::from(hits) << plan.tick_shift();
-        let lowered = self.lower(sub, plan, key, &|debt| debt.saturating_sub(ticks), now_ns)?;
-        let hits = u32::try_from(lowered.div_ceil(1 << plan.tick_shift())).ok()?;
-        let records = [(Key::REFUND_MARK, 1), (key.refunds(), hits)];
-        for (key, hits) in records
-            .into_iter()
-            .filter(|_| hits > 0 && sub.is_replayed())
-        {
-            if let Ok(spot) = self.live_or_claimed(sub, key, now_ns) {
-                self.note_first_hit(sub, plan, spot, now_ns);
-                self.add_local(sub, plan, NARROW, spot, hits, now_ns);
-                self.mark_reserved(sub, spot.slot);
-            }
+        let spot = self.live(sub, key, now_ns)?;
+        let ahead = tat_ahead(spot.head & TAT_MASK, plan.ticks(now_ns));
+        let ticks = (u64::from(hits) << plan.tick_shift()).min(self.debt(sub, plan, spot, ahead));
+        let hits = u32::try_from(ticks.div_ceil(1 << plan.tick_shift())).ok()?;
+        // Recorded first, so that a driver that sees the lower debt does not raise it again.
+        let slots = [(Key::REFUND_MARK, 1), (key.refunds(), hits)].map(|(key, hits)| {
+            let claim = || self.live_or_claimed(sub, key, now_ns).ok();
+            let spot = (ticks > 0 && sub.is_replayed()).then(claim).flatten()?;
+            self.note_first_hit(sub, plan, spot, now_ns);
+            self.add_local(sub, plan, NARROW, spot, hits, now_ns);
+            Some(spot.slot)
+        });
+        self.lower(sub, plan, key, &|debt| debt.saturating_sub(ticks), now_ns);
+        for slot in slots.into_iter().flatten() {
+            self.mark_reserved(sub, slot);
         }
         Some(hits)
     }
 
-    /// Replaces a token bucket's debt by a lower one, and returns the difference in ticks.
-    fn lower(
-        &self,
-        sub: &Sub,
-        plan: &GcraPlan,
-        key: Key,
-        new: &dyn Fn(u64) -> u64,
-        now_ns: u64,
-    ) -> Option<u64> {
-        let (mut spot, now) = (self.live(sub, key, now_ns)?, plan.ticks(now_ns));
+    /// Replaces a token bucket's debt by a lower one.
+    fn lower(&self, sub: &Sub, plan: &GcraPlan, key: Key, new: &dyn Fn(u64) -> u64, now_ns: u64) {
+        let Some(mut spot) = self.live(sub, key, now_ns) else {
+            return;
+        };
+        let now = plan.ticks(now_ns);
         loop {
             let debt = self.debt(sub, plan, spot, tat_ahead(spot.head & TAT_MASK, now));
-            let head = with_tat(spot.head, now.wrapping_add(new(debt)));
-            if new(debt) == debt {
-                return Some(0);
+            let lowered = new(debt);
+            if lowered == debt {
+                return;
             }
+            let head = with_tat(spot.head, now.wrapping_add(lowered));
             match self.mem.cas(sub.row(spot.slot) + HEAD, spot.head, head) {
-                Ok(_) => return Some(debt - new(debt)),
                 Err(head) if NARROW.same_owner(head, spot.head) => spot.head = head,
-                Err(_) => return None,
+                _ => return,
             }
         }
     }

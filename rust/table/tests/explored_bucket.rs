@@ -69,3 +69,28 @@ fn a_replayed_bucket_shows_the_driver_exactly_what_it_admitted() {
         found.holds();
     }
 }
+
+/// The driver's history has the hits and not yet the refund.
+// spec: bud-7
+#[test]
+fn the_driver_never_undoes_a_refund() {
+    let spec = sub(1, bucket(1, 3_600 * SECOND_NS, 9)).replayed(Some(7));
+    let world = World::new("refund", &[spec], Geometry { ways: 4, sets: 1 });
+    let world = world.before(|table| assert_eq!(charge_one(table, 0, key(1), 6, NOW_NS), ADMITTED));
+    let (table, other) = (world.handle(), world.handle());
+    let worker = Program::new("worker").then("refund", move || {
+        vec![table.refund(0, key(1), (5, 9), NOW_NS).into()]
+    });
+    let driver = Program::new("driver").then("merge", move || {
+        other.merge_net_level(0, key(1), 6 << 10, &|_, _| 0, NOW_NS);
+        Vec::new()
+    });
+    let world = world.workers(1, worker).workers(1, driver);
+    let found = world.search(|table, view| {
+        match view.all_done().then(|| table.read(0, key(1), NOW_NS).used) {
+            None | Some(1) => Ok(()),
+            Some(used) => Err(format!("{used} used")),
+        }
+    });
+    found.holds();
+}

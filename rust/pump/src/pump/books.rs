@@ -237,6 +237,10 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
                 let tat = debt.add(&plan, (plan.ticks(at_ns), settled.hits));
                 let ticks = tat.saturating_sub(plan.ticks(now.cluster_ns));
                 table.merge_level(rule, key, ticks, now.cluster_ns);
+                // That debt ignores refunds. A peer's hits bring a replay when they arrive.
+                if table.has_refunds(rule) && settled.member == self.m.node.origin().node {
+                    self.pump.buckets.wake(now.cluster_ns, rule, key);
+                }
             }
         } else if let Some(origin) = self.m.node.origin_of(settled.member) {
             let plan = self.pump.rules[usize::from(rule)].plan;

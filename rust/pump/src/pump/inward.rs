@@ -184,7 +184,7 @@ impl Pump {
             return;
         }
         // A key without the row of its refunds would be denied too early.
-        let is_needed = is_needed || self.buckets.refunded.contains(&rule);
+        let is_needed = is_needed || self.buckets.has_refunds(rule);
         let small = !is_needed && sum <= plan.limit / self.members(node).saturating_mul(2);
         let publish = match small {
             true => T::publish_remote_if_room,
