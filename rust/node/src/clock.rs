@@ -25,7 +25,7 @@ const ADJUST_EVERY_NS: u64 = SECOND;
 const FIRST_ADJUST_NS: u64 = 50 * MS;
 /// Offsets below this are noise, nanoseconds.
 const DEAD_BAND_NS: i64 = 20_000;
-/// How many adjustments a tie-break is deferred while some members have no samples. spec: time-8
+/// How many adjustments a tie-break waits for members without a sample or an age. spec: time-8
 const TIE_WAIT_ROUNDS: u32 = 3;
 /// Ages this close count as equal, nanoseconds. The margin doubles while a tie lasts, in case the
 /// two sides measured differently.
@@ -201,13 +201,13 @@ impl Clock {
         let noise = trips.get(trips.len() / 2).copied().unwrap_or(0);
         let noise = i64::try_from(noise).unwrap_or(i64::MAX);
         let by = self.consensus(noise, now_ns);
-        let undecided =
-            (1..=TIE_WAIT_ROUNDS).contains(&self.ties) && self.peers.len() + 1 < members;
+        let lacks_age = |peer: &u64| self.hosts.age_ns(*peer, now_ns).is_none();
+        let undecided = (1..=TIE_WAIT_ROUNDS).contains(&self.ties)
+            && (self.peers.len() + 1 < members || self.peers.keys().any(lacks_age));
         let by = if undecided { 0 } else { by };
-        let by = self
-            .hosts
-            .overrule(by, self.peers.keys().copied(), members, now)
-            .unwrap_or(by);
+        let newest = self.peers.iter();
+        let newest = newest.filter_map(|(peer, samples)| Some((*peer, *samples.last()?)));
+        let by = self.hosts.overrule(by, newest, members, now).unwrap_or(by);
         let far = by.abs() > self.step_ns.max(noise).max(DEAD_BAND_NS);
         // Peers may have stepped at the same time, so the remaining offset is stepped too.
         // spec: time-3
@@ -362,6 +362,37 @@ mod tests {
         let (end, steps) = run(&[0, 0, 0, 20 * s], 10, true);
         assert_eq!((end[3].abs() < MS as i64, steps), (true, 1), "{end:?}");
         assert!(end[..3].iter().all(|e| e.abs() <= DEAD_BAND_NS));
+    }
+
+    fn at(mono_ns: u64) -> Now {
+        Now {
+            mono_ns,
+            cluster_ns: mono_ns,
+        }
+    }
+
+    #[test]
+    fn a_tie_is_not_settled_before_the_peer_has_reported_its_age() {
+        let hour = 3_600 * SECOND as i64;
+        let mut clock = Clock::new(&Tunables::default(), SECOND, 0, 0);
+        clock.sample(1, hour, MS, 0);
+        assert_eq!(clock.adjust(at(FIRST_ADJUST_NS), false, 2), None);
+        assert!(!clock.is_compared(), "the member would report ready");
+        clock.on_report(1, (0, 5_000), hour as u64 + SECOND, SECOND);
+        let correction = clock.adjust(at(2 * SECOND), false, 2);
+        assert_eq!(correction.map(|c| c.offset_ns), Some(hour));
+    }
+
+    #[test]
+    fn a_member_of_a_new_cluster_steps_back_after_its_monotonic_clock_has_jumped() {
+        let mut clock = Clock::new(&Tunables::default(), SECOND, 0, 0);
+        clock.read_host(0, at(0));
+        for peer in [1, 2] {
+            clock.on_report(peer, (0, 0), 0, 0);
+            clock.sample(peer, -6 * SECOND as i64, MS, 7 * SECOND);
+        }
+        let correction = clock.adjust(at(7 * SECOND), true, 3);
+        assert_eq!(correction.map(|c| c.offset_ns), Some(-6 * SECOND as i64));
     }
 
     #[test]

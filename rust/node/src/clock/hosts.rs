@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::MS_I64;
+use super::{Sample, MS_I64};
 use crate::limits::{DECAY_MAX_PPM, MS, SECOND};
 use crate::Now;
 
@@ -84,11 +84,12 @@ impl Hosts {
     }
 
     /// While the cluster is new, returns the offset that most hosts show, if it is far from
-    /// `followed_ns`, the median of the cluster clocks. spec: time-8
+    /// `followed_ns`, the median of the cluster clocks. `heard` has each peer's newest sample.
+    /// spec: time-8
     pub(super) fn overrule(
         &self,
         followed_ns: i64,
-        heard: impl Iterator<Item = u64>,
+        heard: impl Iterator<Item = (u64, Sample)>,
         members: usize,
         now: Now,
     ) -> Option<i64> {
@@ -96,12 +97,20 @@ impl Hosts {
             return None;
         }
         let mut votes = vec![offset_ns(self.base_ns?, now)];
-        for peer in heard {
+        let is_near = |a: i64, b: i64| u128::from(a.abs_diff(b)) <= JUMP_NS;
+        for (peer, sample) in heard {
             self.age_ns(peer, now.mono_ns)
                 .filter(|age| *age < ESTABLISHED_NS)?;
-            votes.push(offset_ns(self.peers.get(&peer)?.base_ns, now));
+            let report = self.peers.get(&peer)?;
+            let vote = offset_ns(report.base_ns, now);
+            // A jump of this member's monotonic clock outdates reports, and no peer resends them.
+            let host_ahead_ns = report.offset_ms.saturating_mul(MS_I64);
+            let sampled = sample.offset_ns.saturating_add(host_ahead_ns);
+            if sample.at_ns > report.received_ns && !is_near(vote, sampled) {
+                return None;
+            }
+            votes.push(vote);
         }
-        let is_near = |a: i64, b: i64| u128::from(a.abs_diff(b)) <= JUMP_NS;
         votes.sort_unstable();
         let median = votes[votes.len() / 2];
         let agreeing = votes.iter().filter(|vote| is_near(**vote, median)).count();
