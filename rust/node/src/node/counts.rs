@@ -321,6 +321,12 @@ impl Node {
             self.cx.stats.rows_raised += 1;
             self.own_count_returned(shelf, id);
         }
+        // A full store cannot tell a new count from one that it has evicted. spec: dis-15
+        let mut doubtful = Vec::new();
+        if forward && self.cx.cells.is_saturated(shelf) {
+            let origins = all.iter().map(|(origin, _)| *origin);
+            doubtful.extend(origins.filter(|origin| self.cx.cells.count_of(id, *origin) == 0));
+        }
         if let Err(why) = self.cx.cells.raise_many(shelf, id, counts) {
             let refused: Vec<_> = all
                 .iter()
@@ -342,7 +348,7 @@ impl Node {
         self.rises_in_hits(shelf, id, counts);
         if forward {
             for (origin, _) in counts.iter() {
-                if !self.cx.cells.origins().is_archive(*origin) {
+                if !self.cx.cells.origins().is_archive(*origin) && !doubtful.contains(origin) {
                     self.forwarding
                         .queue_update(shelf, id, *origin, &mut self.cx);
                 }

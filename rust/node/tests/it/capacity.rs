@@ -120,6 +120,32 @@ fn full_stores_stop_repairing_and_never_count_twice() {
     }
 }
 
+// spec: dis-15
+#[test]
+fn full_stores_do_not_forward_evicted_rows_in_circles() {
+    let mut net = cluster(&[100; 6], &rules(1), Fanout::Members(1));
+    net.delay_ns = (20 * MS, 60 * MS);
+    let epoch = net.epoch(&hour());
+    for k in 0..1_000 {
+        net.own(k as usize % 6, 0, key(k), epoch, 1);
+        net.run(MS);
+    }
+    let rounds = |net: &Net| -> u64 {
+        let members = net.members.iter();
+        members.map(|m| m.node.stats().spread_rounds).sum()
+    };
+    net.run(2 * SECOND);
+    let before = rounds(&net);
+    net.run(5 * SECOND);
+    assert_eq!(rounds(&net), before);
+    for count in 2..10 {
+        net.own(0, 0, key(5_000), epoch, count);
+        net.run(100 * MS);
+    }
+    net.run(SECOND);
+    assert!(net.all_see(0, key(5_000), epoch, 9), "a busy key spreads");
+}
+
 #[test]
 fn fifty_thousand_rules_replicate() {
     let mut net = cluster(&[400_000; 2], &rules(50_000), Fanout::Mesh);
