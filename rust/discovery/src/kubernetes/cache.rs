@@ -205,18 +205,19 @@ impl SliceCache {
 
     fn portless(&self) -> Option<DiscoveryError> {
         let (mut lacking, mut found): (Vec<String>, _) = (Vec::new(), None);
+        let is_real = |cached: &&CachedSlice| !cached.is_placeholder;
         if self.services.is_empty() {
             // Unrelated Services may lack the port, as long as one Service has it.
             if self.slices().any(|cached| cached.port.is_ok()) {
                 return None;
             }
-            if let Some(cached) = self.slices().next() {
+            if let Some(cached) = self.slices().find(is_real) {
                 lacking.push(format!("every Service in {}", self.describe_namespaces()));
                 found = cached.port.as_ref().err();
             }
         }
         for service in &self.services {
-            let mut slices = self.slices_of(service).peekable();
+            let mut slices = self.slices_of(service).filter(is_real).peekable();
             let first = slices.peek().and_then(|cached| cached.port.as_ref().err());
             if let (Some(ports), true) = (first, slices.all(|cached| cached.port.is_err())) {
                 lacking.push(format!("Service {service}"));

@@ -93,6 +93,8 @@ pub(super) struct CachedSlice {
     pub(super) service: Box<str>,
     /// The gossip port or, if it is missing, a description of the ports that exist.
     pub(super) port: Result<u16, Box<str>>,
+    /// Whether it stands for a Service that has no pods yet, and so says nothing about its ports.
+    pub(super) is_placeholder: bool,
     /// Empty without the port.
     pub(super) endpoints: Box<[EndpointAddress]>,
 }
@@ -108,6 +110,7 @@ impl Slice {
     pub(super) fn into_cached(self, wanted: &GossipPort, named: bool) -> CachedSlice {
         let labels = self.metadata.labels.unwrap_or_default();
         let ports = self.ports.unwrap_or_default();
+        let is_placeholder = ports.is_empty() && self.endpoints.as_ref().is_none_or(Vec::is_empty);
         let port = find(&ports, wanted, named);
         let endpoints = match port {
             Ok(_) => self.endpoints.unwrap_or_default(),
@@ -132,6 +135,7 @@ impl Slice {
                 .unwrap_or_default()
                 .into(),
             port,
+            is_placeholder,
             endpoints: endpoints.collect(),
         }
     }

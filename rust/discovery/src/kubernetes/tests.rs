@@ -218,6 +218,19 @@ async fn several_namespaces_are_one_set_and_one_that_is_refused_hides_no_other()
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_service_without_pods_is_not_said_to_lack_the_port() {
+    let (fake, mut placeholder) = (Fake::default(), slice("web", "gossip", 7946, &[]));
+    placeholder["ports"].take();
+    placeholder["endpoints"].take();
+    fake.put("here", "web-1", placeholder);
+    for watched in [services(&["web"]), Watched::default()] {
+        let mut member = Member::new(&fake, watched);
+        assert!(member.set().await.is_empty());
+        assert_eq!(member.reports(), [""; 0]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn services_and_ports_that_are_not_there_are_named() {
     let fake = Fake::default();
     fake.put(
