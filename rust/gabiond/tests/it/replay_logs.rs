@@ -172,6 +172,17 @@ fn log_text_cannot_control_the_terminal() {
 }
 
 #[test]
+fn a_binding_can_name_an_attribute_instead_of_a_field() {
+    let log = LINE.replace("- - [", "- frank [").repeat(3);
+    let bound_to = |field: &str| {
+        let binding = format!("--bind=account={field}");
+        printed(log.as_bytes(), &["--key=account", &binding])
+    };
+    assert!(bound_to("user").contains("frank"));
+    assert_eq!(bound_to("user"), bound_to("remote_user"));
+}
+
+#[test]
 fn mistakes_are_explained() {
     for (arguments, message) in [
         ("--rate fast", "--rate: "),

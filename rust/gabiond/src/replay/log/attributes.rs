@@ -73,15 +73,21 @@ fn is_forwarded(field: &str) -> bool {
     names.any(|name| significant(name).eq(significant(field)))
 }
 
+fn kind_of(name: &str) -> Option<&'static Kind> {
+    let is_named = |kind: &&Kind| kind.attributes.split(' ').any(|known| known == name);
+    KINDS.iter().find(is_named)
+}
+
 /// The fields that may hold an attribute, best first.
 fn candidates<'n>(name: &'n str, bindings: &'n [(String, String)]) -> Vec<(&'n str, Part)> {
-    let is_named = |kind: &&Kind| kind.attributes.split(' ').any(|known| known == name);
-    let usual = KINDS.iter().find(is_named).map(|kind| kind.fields);
+    let usual = kind_of(name).map(|kind| kind.fields);
     let each = |(names, part): (&'n str, Part)| names.split(' ').map(move |name| (name, part));
     match (bindings.iter().rfind(|(bound, _)| bound == name), usual) {
         (Some((_, field)), _) => match usual.map_or(Part::Whole, |usual| usual[0].1) {
             // Only the last address of a forwarded header is not the client's to choose.
             Part::Address if is_forwarded(field) => each((FORWARDED, Part::LastHop)).collect(),
+            // `account=user` names an attribute, which a log may have under another name.
+            part if usual.is_none() => [vec![(&**field, part)], candidates(field, &[])].concat(),
             part => vec![(field, part)],
         },
         (None, None) => vec![(name, Part::Whole)],
@@ -93,14 +99,11 @@ fn candidates<'n>(name: &'n str, bindings: &'n [(String, String)]) -> Vec<(&'n s
 /// forwarded header. Otherwise the usual one, if there is any.
 pub(in crate::replay) fn nginx_variable(name: &str, bindings: &[(String, String)]) -> String {
     const PREFIXES: &str = "http_ arg_ cookie_ ssl_ remote_ request_ server_ upstream_ realip_";
-    let usual = KINDS
-        .iter()
-        .find(|kind| kind.attributes.split(' ').any(|known| known == name));
-    let field = match (candidates(name, bindings)[0], usual) {
+    let field = match (candidates(name, bindings)[0], kind_of(name)) {
         ((_, Part::LastHop), _) => "remote_addr",
         ((field, _), _) if PREFIXES.split(' ').any(|p| field.starts_with(p)) => field,
         (_, Some(_)) => candidates(name, &[])[0].0,
-        ((field, _), None) => field,
+        ((field, _), None) => candidates(field, &[])[0].0,
     };
     format!("${}", field.replace(|c: char| !c.is_alphanumeric(), "_"))
 }
