@@ -37,11 +37,7 @@ fn select<'a, I: Instance>(
         Some(rule) => {
             name.is_none_or(|n| n == rule.name) && domain.is_none_or(|d| d == rule.domain)
         }
-        None => {
-            overrides
-                && domain.filter(|_| name.is_none()).is_none()
-                && name.is_none_or(|n| n == limit.name)
-        }
+        None => overrides && name.map_or(domain.is_none(), |n| n == limit.name),
     });
     if name.or(domain).is_none() || selected.clone().next().is_some() {
         return Ok(selected);

@@ -89,13 +89,13 @@ pub(super) async fn reset(
         );
         let holds = counters.iter().any(|counter| counter["result"] == HELD);
         let found = counters.iter().any(|counter| counter["result"] != ABSENT);
-        let message = match !found {
+        let message = match found {
             _ if holds => format!(
                 "its hits were reset {scope}, but requests in flight keep their slots and \
                  reservations; reset the whole limiter to free those"
             ),
-            true => format!("check the value: no count was found. The reset applies {scope}"),
-            false => format!("the key was reset {scope}"),
+            false => format!("check the value: no count was found. The reset applies {scope}"),
+            true => format!("the key was reset {scope}"),
         };
         return Ok(json!({
             "limiter": limiter, "reach": reach, "counters": counters, "found": found,

@@ -41,10 +41,10 @@ pub enum ConfigError {
 }
 
 /// Formats errors one per line.
-pub(crate) fn lines(errors: &[PolicyError]) -> String {
+pub(crate) fn lines(errors: impl IntoIterator<Item = impl ToString>) -> String {
     errors
-        .iter()
-        .map(ToString::to_string)
+        .into_iter()
+        .map(|error| error.to_string())
         .collect::<Vec<_>>()
         .join("\n")
 }

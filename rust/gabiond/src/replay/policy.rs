@@ -10,7 +10,7 @@ use gabion::rule::{FlagIdx, KeyHasher, Matching, Mode, Pace, Rule, RuleIdx, Rule
 use serde_json::json;
 
 use super::log::nginx_variable;
-use crate::config::{FullConfig, Variables, WARNING};
+use crate::config::{lines, FullConfig, Variables, WARNING};
 
 /// The rules of one domain, as a single limiter enforces them.
 pub(super) struct Policy {
@@ -98,10 +98,6 @@ impl OneRule<'_> {
         })?;
         Policy::new(policy.rules, &policy.attributes)
     }
-}
-
-fn lines(items: impl IntoIterator<Item = impl ToString>) -> String {
-    Vec::from_iter(items.into_iter().map(|item| item.to_string())).join("\n")
 }
 
 impl Policy {
