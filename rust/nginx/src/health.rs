@@ -100,7 +100,7 @@ impl Monitor {
             return None;
         } else if lasts(self.bound_ns) {
             let text = format!(
-                "the gossip port is still not available: {bind}. Peers cannot reach this instance \
+                "the gossip port {bind} cannot be bound. Peers cannot reach this instance \
                  there, so limits may not be shared; free it or change gabion_gossip_bind"
             );
             (text, "gossip_port_unavailable")

@@ -246,7 +246,7 @@ impl Worker {
             Err(error) if error.kind() == Interrupted => {}
             Err(error) => {
                 self.save_failed = true;
-                let advice = "The previous file is kept and requests are served. Check that the \
+                let advice = "Any previous file is kept and requests are served. Check that the \
                               directory has free space and is writable by this process's user";
                 self.report(
                     Word::Write,

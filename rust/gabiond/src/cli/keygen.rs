@@ -42,8 +42,21 @@ impl Keygen {
         let runtime = tokio::runtime::Runtime::new().map_err(|error| error.to_string())?;
         runtime
             .block_on(create_secret(&name, &cluster, &self.peer_namespaces))
-            .map_err(|error| format!("cannot create the Secret {name}: {error}"))
+            .map_err(|error| format!("cannot create the Secret {name}: {}", explain(&*error)))
     }
+}
+
+/// The error's text, with its cause and a remedy if the API server could not be reached.
+fn explain(error: &(dyn Error + 'static)) -> String {
+    let Some(kube::Error::Service(_)) = error.downcast_ref() else {
+        return error.to_string();
+    };
+    let causes = std::iter::successors(Some(error), |&error| error.source());
+    format!(
+        "the Kubernetes API server cannot be reached: {}. In a default-deny namespace, set \
+         networkPolicy.egress=true",
+        causes.last().unwrap_or(error)
+    )
 }
 
 /// The setting, file name and random content of each key file.
@@ -147,4 +160,17 @@ fn runs_without_keys(pods: &[Pod]) -> bool {
     };
     let required: Vec<_> = running.map(requires_keys).collect();
     required.contains(&None) && !required.contains(&Some(true))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unreachable_api_server_is_named_with_the_remedy() {
+        let text = explain(&kube::Error::Service("timed out".into()));
+        assert!(text.contains("cannot be reached: timed out. "), "{text}");
+        assert!(text.ends_with("networkPolicy.egress=true"), "{text}");
+        assert_eq!(explain(&std::io::Error::other("no token")), "no token");
+    }
 }

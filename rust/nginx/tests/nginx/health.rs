@@ -58,7 +58,7 @@ fn every_broken_cluster_is_an_error_that_names_its_cause() {
         ),
         (
             alone(occupied.local_addr().unwrap().port(), &absent),
-            "the gossip port is still not",
+            "cannot be bound. Peers cannot reach",
         ),
         (alone(udp_port(), &absent), "check that they run"),
         (vec![survivor], "check that they run"),
@@ -127,6 +127,8 @@ fn an_idle_worker_dates_the_lines_of_gossip_by_the_clock() {
     let started = local_time();
     wait_for("a later second", || local_time() > started);
     let before = local_time();
+    // The log's clock is the kernel's coarse one, which enters a second a little after `date`.
+    wait_for("another second", || local_time() > before);
     signal_to(leaving.master_pid(), "QUIT");
     idle.log_line("peer down");
     let (log, after) = (idle.log(), local_time());
