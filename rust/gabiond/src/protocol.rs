@@ -1,8 +1,9 @@
-//! The protocol types that `build.rs` generates from `proto/`, under short names.
+//! The protocol types, under short names. `generated/` is made from `proto/` by
+//! `tests/it/generated.rs`, so that a build needs no protobuf compiler.
 
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic)]
 mod generated {
-    include!(concat!(env!("OUT_DIR"), "/protocol.rs"));
+    include!("../generated/protocol.rs");
 }
 
 pub use generated::envoy::config::core::v3::HeaderValue;
@@ -22,8 +23,7 @@ pub use generated::envoy::service::ratelimit::v3::{
 pub const SERVICE_NAME: &str = "envoy.service.ratelimit.v3.RateLimitService";
 
 /// The vendored protocol files as a `FileDescriptorSet`, with text fields as `bytes`.
-pub const FILE_DESCRIPTORS: &[u8] =
-    include_bytes!(concat!(env!("OUT_DIR"), "/protocol.descriptors"));
+pub const FILE_DESCRIPTORS: &[u8] = include_bytes!("../generated/protocol.descriptors");
 
 /// The fields that Envoy's API declares as `bytes`. The other `bytes` fields here are strings
 /// there.

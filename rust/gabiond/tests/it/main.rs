@@ -18,6 +18,7 @@ mod envoy_calls;
 mod exact;
 mod forward_auth;
 mod framing;
+mod generated;
 mod guide;
 mod image_swap;
 mod input_forms;
