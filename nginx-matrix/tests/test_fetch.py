@@ -26,7 +26,8 @@ class Sources(unittest.TestCase):
         self.folder = Path(scratch.name)
         for patch in (mock.patch.object(fetch, "CACHE", self.folder / "cache"),
                       mock.patch.object(fetch, "_offline", []),
-                      mock.patch.dict(os.environ, {"GABION_SOURCES": str(self.folder)}),
+                      mock.patch.dict(os.environ, {"GABION_SOURCES": str(self.folder),
+                                                   "GABION_NO_UPSTREAM": ""}),
                       contextlib.redirect_stdout(io.StringIO())):
             patch.__enter__()
             self.addCleanup(patch.__exit__, None, None, None)

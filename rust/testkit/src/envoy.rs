@@ -3,9 +3,10 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Instant;
 
 use super::process::Process;
-use super::wait::{retry, PATIENCE};
+use super::wait::{PATIENCE, POLL};
 use super::{http, source_root, LocalError};
 
 const INSTALL: &str = "Envoy is needed: run `./tools/test --install`, or set ENVOY_BINARY to one";
@@ -127,18 +128,28 @@ pub async fn launch(mut command: Command, dir: &Path) -> Result<Envoy, LocalErro
             .and_then(|t| t.trim().parse().ok())
     };
     let admin: SocketAddr = process.wait_until(PATIENCE, read).await?;
-    let listener = retry(|| async {
-        let ready = http::get(admin, "/ready", &[]).await?;
-        let listeners = http::get_json(admin, "/listeners?format=json").await?;
-        let address = listener_address(&listeners).filter(|_| ready.status == 200);
-        address.ok_or_else(|| process.failed(format!("is not ready: {ready:?}")))
-    })
-    .await?;
+    // The admin port opens before the configuration is loaded, which can still end Envoy.
+    let give_up = Instant::now() + PATIENCE;
+    let listener = loop {
+        match ready_listener(admin).await {
+            Ok(listener) => break listener,
+            Err(error) if Instant::now() > give_up => return Err(process.failed(error.to_string())),
+            Err(_) => process.check_running()?,
+        }
+        tokio::time::sleep(POLL).await;
+    };
     Ok(Envoy {
         process,
         listener,
         admin,
     })
+}
+
+async fn ready_listener(admin: SocketAddr) -> Result<SocketAddr, LocalError> {
+    let ready = http::get(admin, "/ready", &[]).await?;
+    let listeners = http::get_json(admin, "/listeners?format=json").await?;
+    let address = listener_address(&listeners).filter(|_| ready.status == 200);
+    address.ok_or_else(|| LocalError::answer("Envoy", format!("is not ready: {ready:?}")))
 }
 
 fn listener_address(listeners: &serde_json::Value) -> Option<SocketAddr> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use gabion_envoy_e2e::doors::{until, Answer, Cluster, Doors, Programs};
 use gabion_loader::local::process::without_settings;
+use gabion_testkit::nginx::TEMP_PATHS;
 
 pub(crate) const OCI_BODY: &str =
     r#"{"errors":[{"code":"TOOMANYREQUESTS","message":"rate limit exceeded"}]}"#;
@@ -127,9 +128,10 @@ pub(crate) fn checked(file: &str, content: &str) -> [(bool, String); 2] {
         "nginx.conf",
         &format!(
             "load_module {}; pid nginx.pid; events {{}}\nhttp {{ gabion_limit_zone zone=z:1m;\n\
-             gabion_rules_file {file};\n\
-             server {{ listen 127.0.0.1:1; location / {{ root /nowhere; }} }} }}\n",
-            programs.module.display()
+             gabion_rules_file {file}; access_log off; {TEMP_PATHS}\n\
+             server {{ listen unix:{}/socket; location / {{ root /nowhere; }} }} }}\n",
+            programs.module.display(),
+            dir.path().display()
         ),
     );
     let mut check = without_settings(&programs.gabiond);

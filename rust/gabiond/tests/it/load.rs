@@ -459,7 +459,7 @@ fn quarters(what: &str, all: &[Sample], of: fn(&Sample) -> u64) -> [u64; 4] {
 /// Reloads with a new rate for an unused rule, leaving the active rules unchanged.
 fn reload(member: &Member, rules: &str, round: u32) {
     let before = member.config();
-    let settings = &before[..before.find("limits:").unwrap()];
+    let settings = &before[..before.find("storage:").unwrap()];
     let rate = 10 + round % 2;
     let text = format!(
         "{settings}{rules}- {{name: idle, domain: edge, rate: {rate}r/h, \
@@ -474,8 +474,11 @@ fn reload(member: &Member, rules: &str, round: u32) {
 async fn a_soak_leaves_memory_files_threads_and_cpu_time_flat() {
     let seconds = std::env::var("GABION_SOAK_SECONDS").ok();
     let seconds: u32 = seconds.map_or(60, |text| text.parse().unwrap()).max(20);
+    // Pages become resident as keys touch them. A small table is done with that in the first
+    // quarter, so later growth is a leak.
     let rules = format!(
-        "{}- {{name: tight, domain: edge, rate: 50r/s, descriptors: [{{key: tight}}]}}\n",
+        "storage: {{table_bytes: 1m}}\n\
+         {}- {{name: tight, domain: edge, rate: 50r/s, descriptors: [{{key: tight}}]}}\n",
         RULES.replace("4000000000r/h", "1000r/s")
     );
     let members = cluster::<2>(&rules);

@@ -10,14 +10,17 @@ const MILLISECOND_NS: u64 = 1_000_000;
 
 /// Preloaded into nginx. The time is the target of a symbolic link, which changes atomically.
 const SHIM: &str = r#"
-#include <stdlib.h>
 #include <sys/syscall.h>
 #include <sys/time.h>
 #include <time.h>
 #include <unistd.h>
 static long long now(void) {
-    char text[32] = {0};
-    return readlink("LINK", text, sizeof text - 1) > 0 ? atoll(text) : 0;
+    char text[32];
+    long long ns = 0;
+    /* Not atoll: compiled against glibc 2.38, it would not load into an older system's nginx. */
+    for (ssize_t i = 0, length = readlink("LINK", text, sizeof text); i < length; i++)
+        ns = ns * 10 + (text[i] - '0');
+    return ns;
 }
 int clock_gettime(clockid_t id, struct timespec *time) {
     if (id != CLOCK_MONOTONIC || syscall(SYS_gettid) != getpid())

@@ -210,8 +210,10 @@ fn a_parallel_burst_gets_exactly_the_limit() {
         node.as_str().unwrap().to_owned()
     };
     assert!(cluster.members.iter().all(|m| owner(m) == owner(first)));
-    let metrics = first.get("/admin/metrics").body;
-    metrics.assert_contains("gabion_exact_owners 3");
+    wait_for("three owners in the metrics", || {
+        let metrics = first.get("/admin/metrics").body;
+        metrics.contains("gabion_exact_owners 3")
+    });
     cluster.assert_clean();
 }
 

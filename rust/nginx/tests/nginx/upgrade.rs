@@ -79,21 +79,24 @@ fn counts_come_back_from_a_peer() {
 
 #[test]
 fn hits_counted_in_replaced_memory_are_logged_when_the_worker_exits() {
-    let of = |size: &str| member(udp_port(), "").replace("zone=z:1m", &format!("zone=z:{size}"));
-    let nginx = Nginx::start("1", &of("1m"));
+    let old_port = udp_port();
+    let nginx = Nginx::start("1", &member(old_port, ""));
     assert_eq!(nginx.statuses("/?k=x", 4), [200; 4]);
     let session = || nginx.state()["gossip"]["session"].as_u64();
     let first = gabion_testkit::wait::until("a driver", session);
     let mut slow = nginx.slow_client("/?k=x");
     let old = nginx.workers();
-    nginx.change(&of("2m"));
+    nginx.change(&member(udp_port(), "").replace("zone=z:1m", "zone=z:2m"));
     nginx.signal(nginx.master_pid(), "HUP");
     wait_for("the new worker", || {
         nginx.workers().iter().any(|pid| !old.contains(pid))
     });
     let shut = "gracefully shutting down";
     wait_for("the old worker to leave", || nginx.log().contains(shut));
-    // Until it has handed over, the old driver would still pass the hit on.
+    // Until it has stopped, the old driver would still pass the hit on.
+    wait_for("the old driver's end", || {
+        std::net::UdpSocket::bind(("127.0.0.1", old_port)).is_ok()
+    });
     wait_for("the next driver", || session() > Some(first));
     slow.send_raw("Connection: close\r\n\r\n").expect("sent");
     wait_for("the old worker's end", || {
