@@ -22,6 +22,7 @@ jobs:
       - uses: actions/checkout@v4
       - uses: ./.github/setup
       - run: ./tools/nginx-module valgrind
+      - run: ./tools/envoy-valgrind
 
   dependencies:
     runs-on: ubuntu-24.04

@@ -1,0 +1,62 @@
+# The system packages of the demo and the tests, gathered so that one message names all that are
+# missing before anything is built. Source it after tools/lib.
+# shellcheck shell=bash
+
+NGINX_SOURCES=/usr/share/nginx/src
+
+# Each note_ function adds to MISSING, for install_missing.
+note_nginx() {
+    # Installing the distribution's packages would replace another vendor's nginx.
+    if [ -z "${NGINX_BUILD_DIR:-}" ] && have nginx &&
+        [[ "$(nginx -V 2>&1)" != *-temp-path=/var/lib/nginx/body* ]]; then
+        die "$(type -P nginx) is not Debian's or Ubuntu's build: set NGINX_BUILD_DIR to its" \
+            "configured source (docs/install.md)"
+    fi
+    if [ -z "${NGINX_BUILD_DIR:-}" ] && ! { have nginx && [ -f "$NGINX_SOURCES/configure" ]; }; then
+        MISSING+=(nginx-core libnginx-mod-stream nginx-dev libpcre2-dev zlib1g-dev libssl-dev)
+        say "missing: nginx-core, nginx-dev (the server the module is for, and its headers)"
+    fi
+    if [ -n "${LIBCLANG_PATH:-}" ]; then
+        [ -f "$LIBCLANG_PATH" ] || any_exists "$LIBCLANG_PATH"/libclang*.so* ||
+            die "LIBCLANG_PATH=$LIBCLANG_PATH holds no libclang: correct it or unset it"
+    elif ! any_exists /usr/lib*/libclang.so* /usr/lib/llvm*/lib/libclang.so*; then
+        MISSING+=(libclang-dev)
+        say "missing: libclang (reads nginx's headers; or set LIBCLANG_PATH)"
+    fi
+}
+
+note_nginx_tests() {
+    need curl curl "a client with HTTP/2"
+    need strace strace "proves that a decision makes no system call"
+    if [ -z "${NGINX_BUILD_DIR:-}" ] && [ -f "$NGINX_SOURCES/configure" ] &&
+        [ ! -f /usr/lib/nginx/modules/ngx_stream_module.so ]; then
+        MISSING+=(libnginx-mod-stream)
+        say "missing: libnginx-mod-stream (TCP and UDP in nginx)"
+    fi
+}
+
+note_venv() {
+    python3 -c 'import ensurepip, venv' 2>/dev/null && return 0
+    MISSING+=(python3-venv)
+    say "missing: python3-venv (Envoy and the linters come as Python packages)"
+}
+
+need_for_demo() {
+    note_nginx
+    [ -n "${ENVOY_BINARY:-}" ] || find_envoy || note_venv
+    need_build
+}
+
+need_for_tests() {
+    local component
+    for component in fmt:rustfmt clippy:clippy; do
+        ! have cargo || cargo "${component%:*}" --version >/dev/null 2>&1 ||
+            die "cargo ${component%:*} does not run: rustup component add ${component#*:}"
+    done
+    note_nginx
+    note_nginx_tests
+    note_venv
+    need valgrind valgrind "counts instructions and finds memory errors"
+    need shellcheck shellcheck "lints shell scripts"
+    need_build
+}
