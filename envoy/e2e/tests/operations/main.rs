@@ -1,6 +1,6 @@
 //! An oracle for operations: two nginx and two gabiond behind Envoy go through reloads, resets,
 //! restarts and upgrades, and every answer is compared with a textbook limiter's.
-//! `docs/dev/operations-test.md` describes the steps and variables.
+//! `docs/dev/operations-test.md` describes how to run it.
 #![allow(clippy::unwrap_used)] // helpers of tests
 
 mod background;
@@ -77,13 +77,25 @@ mod full_run {
 
     #[test]
     #[ignore = "run by tools/operations-test"]
+    fn from_the_first_release_halfway_and_back() {
+        check(200, Release::First, |random| plan::rollback(random, 1));
+    }
+
+    #[test]
+    #[ignore = "run by tools/operations-test"]
+    fn from_the_second_release_halfway_and_back() {
+        check(200, Release::Second, |random| plan::rollback(random, 1));
+    }
+
+    #[test]
+    #[ignore = "run by tools/operations-test"]
     fn from_the_first_release_and_back() {
-        check(200, Release::First, plan::rollback);
+        check(200, Release::First, |random| plan::rollback(random, 0));
     }
 
     #[test]
     #[ignore = "run by tools/operations-test"]
     fn from_the_second_release_and_back() {
-        check(200, Release::Second, plan::rollback);
+        check(200, Release::Second, |random| plan::rollback(random, 0));
     }
 }

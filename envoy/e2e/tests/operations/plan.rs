@@ -185,11 +185,11 @@ pub(crate) fn upgrade(random: &mut Random) -> String {
     format!("requests+requests+sweep burst {upgrades} tracestate {afterwards}")
 }
 
-/// An upgrade that is abandoned before the last member and rolled back. Only the current build's
-/// readings are all compared, so a complete upgrade follows.
-pub(crate) fn rollback(random: &mut Random) -> String {
-    let members = random.shuffled(MEMBERS.to_vec());
-    let each = |verb: &str| Vec::from_iter(members[1..].iter().map(|at| format!("{verb}:{at}")));
+/// An upgrade of all members but the first `kept`, which is then rolled back. Only the current
+/// build's readings are all compared, so a complete upgrade follows.
+pub(crate) fn rollback(random: &mut Random, kept: usize) -> String {
+    let members = &random.shuffled(MEMBERS.to_vec())[kept..];
+    let each = |verb: &str| Vec::from_iter(members.iter().map(|at| format!("{verb}:{at}")));
     let (there, back) = (each("upgrade").join(" "), each("roll-back").join(" "));
     let again = rolling(random, "upgrade", "+");
     format!("requests+sweep {there} {back} {again}")

@@ -180,6 +180,10 @@ impl Run {
     /// cluster `is_undisturbed`, it therefore gets only as long as markers take.
     pub(super) fn agree(&mut self, is_undisturbed: bool) -> Result<(), AnyError> {
         self.exchange_markers()?;
+        let (_, now) = timed(|| ());
+        for entry in &mut self.entries {
+            entry.settle(now.end);
+        }
         let busy = self.busy_entries();
         let (refilling, others): (Vec<_>, Vec<_>) =
             (0..self.entries.len()).partition(|&i| self.rules[self.entries[i].rule].refills());

@@ -198,7 +198,10 @@ impl Run {
                 // That release replicates one total per epoch, without the times of the hits.
                 during.start -= during.start % rule.legacy_epoch_ns();
             }
-            entry.record(member, during);
+            match rule.is_bucket() && self.cluster.original.release == Release::First {
+                true => entry.record_in_transit(member, during.start),
+                false => entry.record(member, during),
+            }
         }
         Ok(())
     }
