@@ -49,6 +49,8 @@ pub(crate) struct Passage {
     pub(crate) rulings: Vec<(Claim, Ruling)>,
     /// Whether the adapter gave up on its driver, and not just because the round trip has grown.
     pub(crate) is_overdue: bool,
+    /// The adapter's patience at the longest round trip that the driver has seen since it was sent.
+    peak_patience_ns: u64,
     /// When it was answered, and whether it was admitted.
     pub(crate) answer: Option<(u64, bool)>,
     pub(crate) responded_ns: Option<u64>,
@@ -125,6 +127,7 @@ impl World {
             sent_ns: self.now_ns,
             rulings: Vec::new(),
             is_overdue: false,
+            peak_patience_ns: 0,
             answer: None,
             responded_ns: None,
             dated_ns: [0; 2],
@@ -165,9 +168,17 @@ impl World {
             let event = Event::Parked(ticket, Next::Ruled(rulings));
             self.push(self.now_ns + BATCH_NS, event);
         }
+        if self.parked.done.is_none() {
+            return;
+        }
+        let member = &self.members[index];
         // Only a timeout leaves an event after the turn.
-        if self.parked.done.is_some() && self.members[index].node.has_channel_events() {
+        if member.node.has_channel_events() {
             self.parked.timeouts_ns.push(self.now_ns);
+        }
+        for passage in self.parked.open.values_mut().filter(|p| p.member == index) {
+            let wait_ns = patience_ns(member, passage.rulings.len());
+            passage.peak_patience_ns = passage.peak_patience_ns.max(wait_ns);
         }
     }
 
@@ -197,6 +208,7 @@ impl World {
             Next::Respond => return self.respond(ticket, passage, member.index),
             Next::GiveUp => {
                 let wait_ns = patience_ns(member, passage.rulings.len());
+                let wait_ns = wait_ns.max(passage.peak_patience_ns);
                 passage.is_overdue = self.now_ns - passage.sent_ns > wait_ns / 8 * 7;
             }
             Next::Ruled(rulings) => {

@@ -88,6 +88,17 @@ impl Traffic {
         }
     }
 
+    /// Records that the hits which `member` has admitted since `from_ns` may never be replicated.
+    pub(super) fn may_have_lost(&self, member: usize, from_ns: u64) {
+        let requests = &mut self.history.borrow_mut().requests;
+        let affected = |r: &&mut Request| r.member == member && r.answered_ns >= from_ns;
+        for request in requests.iter_mut().filter(affected) {
+            for charge in &mut request.charges {
+                charge.replicated_ns = u64::MAX;
+            }
+        }
+    }
+
     /// Sends requests until `work` ends, then checks the answers.
     pub(super) async fn run_during(
         &self,
