@@ -44,6 +44,8 @@ ENTRYPOINT ["/usr/sbin/nginx", "-e", "stderr"]
 CMD ["-g", "daemon off;"]
 
 FROM source AS build-gabiond
+# For `gabiond --version`: the build context has no .git.
+ARG GABION_COMMIT
 RUN cargo build --release --locked -p gabion-server --bin gabiond && \
     python3 images/ca_roots.py target/ca-certificates.crt
 

@@ -5,7 +5,7 @@
 #   nix develop .#openresty      also OpenResty
 #   nix develop .#k8s            also what talks to a Kubernetes cluster
 #   nix develop .#simulator      also what compiles for browsers
-#   nix build                    gabiond; `nix build .#module-nginx-1_28` is the module
+#   nix build                    gabiond; `.#module-nginx-1_28` and `.#envoy-module` are the modules
 {
   description = "A distributed rate limiter for nginx and Envoy";
 
@@ -38,7 +38,7 @@
         builtins.listToAttrs (map (name: module name built.${name}) (builtins.attrNames built))
         // {
           default = gabion.gabiond;
-          inherit (gabion) gabiond;
+          inherit (gabion) gabiond envoy-module;
         }
       );
 

@@ -41,6 +41,15 @@ jobs:
       - run: ./deploy/check
       - run: ./k8s-tests/kind/run --provider kind
 
+  dockerfile:
+    strategy:
+      matrix:
+        target: [gabiond, nginx, envoy-module]
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - run: docker build --target ${{ matrix.target }} .
+
   official-images:
     strategy:
       matrix:
@@ -75,7 +84,7 @@ jobs:
       - uses: actions/checkout@v4
       - uses: DeterminateSystems/nix-installer-action@v16
       - run: nix flake check --all-systems --no-build
-      - run: nix build .#gabiond
+      - run: nix build .#gabiond .#envoy-module
       - run: nix develop --command cargo check --workspace --locked
       - run: nix develop .#nginx-1_28 --command ./tools/nginx-module build
       - run: nix develop .#openresty --command ./tools/nginx-module test lua

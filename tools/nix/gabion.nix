@@ -1,4 +1,4 @@
-# gabiond, and the module for a server of servers.nix.
+# gabiond, the Envoy module, and the nginx module for a server of servers.nix.
 { pkgs, version }:
 let
   src = pkgs.lib.cleanSource ../..;
@@ -18,6 +18,19 @@ in
       cargoBuildFlags = [
         "--package=gabion-server"
         "--bin=gabiond"
+      ];
+      nativeBuildInputs = [ pkgs.git ];
+    }
+  );
+
+  # The package builder installs the shared object into lib.
+  envoy-module = pkgs.rustPlatform.buildRustPackage (
+    common
+    // {
+      pname = "gabion-envoy";
+      cargoBuildFlags = [
+        "--package=gabion-envoy"
+        "--lib"
       ];
       nativeBuildInputs = [ pkgs.git ];
     }
