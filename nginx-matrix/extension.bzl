@@ -12,9 +12,11 @@ exports_files(["Cargo.lock"])
 
 def _rows_impl(rctx):
     python = rctx.which("python3") or fail("no python3 (3.11 or later) in PATH")
-    for name in ["bazel", "fetch", "module", "pack", "rows", "sbom", "server"]:
-        rctx.path(Label("//nginx-matrix:matrix/%s.py" % name))
-    rctx.path(Label("//nginx-matrix:versions.toml"))
+    rctx.watch_tree(rctx.path(Label("//nginx-matrix:matrix/rows.py")).dirname)
+    rctx.watch(Label("//nginx-matrix:versions.toml"))
+
+    # The names of the tarballs contain Gabion's version.
+    rctx.watch(Label("//:Cargo.toml"))
     tool = rctx.path(Label("//tools:matrix"))
     done = rctx.execute(
         [python, tool, "bazel", "repository", rctx.path(".")],

@@ -78,7 +78,8 @@ def key_of(server, root):
     """What a module is made of: the sources, the compiler, the server's headers, the C library."""
     key = hashlib.sha256()
     key.update(rustc("-vV").encode())
-    names = [path for kind in ("*.rs", "Cargo.toml") for path in (root / "rust").rglob(kind)]
+    names = [path for kind in ("*.rs", "Cargo.toml") for path in (root / "rust").rglob(kind)
+             if "tests" not in path.relative_to(root).parts]
     for path in sorted(names) + [root / "Cargo.toml", root / "Cargo.lock", Path(__file__)]:
         key.update(f"{path.name} {fetch.sha256(path)}\n".encode())
     key.update((server.folder / ".key").read_bytes())

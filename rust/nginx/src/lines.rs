@@ -56,6 +56,7 @@ impl fmt::Display for Line<'_> {
     }
 }
 
+#[cfg_attr(not(feature = "ngx-module"), allow(dead_code))]
 fn needs_escape(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}')
