@@ -2,6 +2,20 @@
 //!
 //! A seed gives a [`Plan`] of requests and operations. The run records every request, and `judge`
 //! hands the record to the oracle, with the faults that excuse single requests. spec: exa-15
+//!
+//! - `excess`: every hit fits the limit when it is charged.
+//! - `wrong-denial`: at some moment of a denied request's wait, charged hits left no room for it.
+//! - `bound`: excused excess stays within the reported bound.
+//! - `deadline`: every request is answered within the timeout.
+//! - `lapse`: only loss and faults cause lapses, and a single crash for at most 1 s.
+//! - `returned`: at the end no member has an ask or a grant.
+//!
+//! A fault excuses only the requests that lapsed, and those that the affected member had in flight,
+//! had admitted within 0.6 s before, or admitted until 1.5 s after a stall, leader change or
+//! partition. A denial at the deadline is excused if requests then in flight fill the limit. A
+//! token bucket may forgive one slot's refill for each change of members.
+//!
+//! `--plant` takes `hide-hits`, `deny-last`, `keep-grants` or `lose-answers`.
 
 mod judge;
 mod plan;

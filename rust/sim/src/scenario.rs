@@ -1,7 +1,22 @@
-//! Reads, writes and validates scenario files: the JSON form of a [`WorldConfig`], documented in
-//! `docs/dev/simulator.md`.
+//! Reads, writes and validates scenario files: the JSON form of a [`WorldConfig`].
+//! `docs/dev/simulator.md` has an example.
 //!
 //! Scenarios round-trip. An invalid file is rejected with the position or name of the error.
+//!
+//! Fields are those of [`WorldConfig`] and the types in it, with variants in snake case. These are
+//! defined elsewhere:
+//!
+//! - `algorithm`: `window` (`limit`, `window_ns`, `bucket_ns`, `sliding`) or `token_bucket`
+//!   (`hits`, `per_ns`, `burst`, `epoch_ns`).
+//! - `pace`: `"fast"`, `"exact"`, `"paced"` or `strict` (`members`).
+//! - `calm`, and the fault `network`: `delay_min_ns`, `delay_max_ns`, `loss_ppm`, `duplicate_ppm`,
+//!   `late_ppm`, `late_max_ns`, `replay_ppm`, `corrupt_ppm`, `truncate_ppm`.
+//! - `links`: `from`, `to` and a `delay` of `constant` (`ns`), `uniform` (`min_ns`, `max_ns`) or
+//!   `exponential` (`min_ns`, `mean_ns`, `most_ns`).
+//! - `clocks`: `wall_error_ns` and `drift_ppm`.
+//! - `node`, `pump`: tunables, named as in those crates' `limits.rs`.
+//! - `faults`, `orders`: `at_ns` and `do`. An order is `raise` (`member`, `limiter`) or `set`
+//!   (`member`, `flag`, `percent`).
 
 use std::path::{Path, PathBuf};
 

@@ -2,6 +2,25 @@
 //!
 //! Deployments and traffic run on the production table, pump and node. The quiet hours between two
 //! deployments are skipped. See `docs/dev/simulator.md`.
+//!
+//! The long rules are 60 hits in 30 days, 720 in 365 days, and a token bucket of 60 per 30 days.
+//! In each deployment, a new client also asks for 100 hits of a rule of 50 an hour.
+//!
+//! These figures may be 1.2 times as high in the last week as in the first:
+//!
+//! - The time from a member's start until it is ready.
+//! - The origins and tombstones of a member that leaves. Up to twice the number of members, they
+//!   count as that.
+//! - The worst rule's error in admissions against the ideal limiter, in either direction, and its
+//!   mean error in Remaining as a share of the limit. Errors below 1% count as 1%.
+//!
+//! The token bucket's history grows for 99 days, so these may be 1.2 times as high as in week 16:
+//!
+//! - The cells, forwarding buffers and tombstones of a member that leaves, but not its links.
+//! - The bytes that a member receives until it is ready.
+//!
+//! The oracle allows hits from the last 526 ms before a crash to be lost. It holds an excess to the
+//! bound that the member reports then or 25 ms later.
 
 mod cluster;
 mod tenants;

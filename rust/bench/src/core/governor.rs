@@ -1,4 +1,9 @@
 //! `Limiter::check_key` beside governor's, as timed by the crate in `tools/versus-governor`.
+//!
+//! That crate is built with Cargo's default release profile, and times the two in turns. The
+//! table's lookup and charge, mostly cache misses, take half to three quarters of a check, so the
+//! result follows the host's memory latency. The rest is chiefly the system clock, where governor
+//! reads the cycle counter, and the keyed 128-bit hash that all members must agree on.
 
 use std::path::Path;
 use std::process::Command;

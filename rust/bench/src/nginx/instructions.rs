@@ -3,6 +3,9 @@
 //! nginx runs as one process. A location's cost is the difference between two runs of different
 //! length, which excludes start-up and shutdown. A rule's cost is its location's minus that of a
 //! location without a limiter.
+//!
+//! The heap's layout moves the counts by about 200 instructions. The rules of these locations are
+//! selected at configuration time, which is the fast path; a rule with `ban` is not.
 
 use gabion_testkit::raw::Connection;
 

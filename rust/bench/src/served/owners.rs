@@ -1,4 +1,7 @@
 //! `pace: exact` on running members: what a burst gets, and what asking the owner costs.
+//!
+//! The servers are mostly idle, so a decision costs far more than under full load. The extra cost
+//! of `exact` is the datagrams to the owner and the threads that they wake.
 
 use std::net::SocketAddr;
 use std::path::Path;

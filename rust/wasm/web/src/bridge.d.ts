@@ -235,7 +235,7 @@ export interface Ends {
   bytes: number;
   trace: string;
 }
-/** docs/dev/simulator.md, "Scenarios as JSON". Only what the page may want to write. */
+/** docs/dev/simulator.md, "Scenario files". Only what the page may want to write. */
 export interface Scenario {
   seed: number;
   members: number;
