@@ -4,7 +4,7 @@ spec:
     spec:
       initContainers:
         - name: module
-          image: localhost/gabion/envoy-module:0.1.0
+          image: localhost/gabion/envoy-module:0.2.0
           volumeMounts: [{name: modules, mountPath: /modules}]
       containers:
         - name: istio-proxy

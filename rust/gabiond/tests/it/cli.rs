@@ -10,7 +10,8 @@ fn top_shows_a_member_s_rules_and_ends_after_its_pages() {
     let admin = member.admin.to_string();
     member.hit_times("edge ip=1.2.3.4", 4);
     let page = stdout(&["top", "--member", &admin, "-n", "1", "-d", "0.1"]);
-    for word in ["gabiond 0.1.0", "ready", "NAME", "\nip ", "counts alone"] {
+    let version = concat!("gabiond ", env!("CARGO_PKG_VERSION"));
+    for word in [version, "ready", "NAME", "\nip ", "counts alone"] {
         assert!(page.contains(word), "{word}: {page}");
     }
     let admin = format!("http://{admin}/");
@@ -292,7 +293,7 @@ fn completions_and_man_pages_know_every_command() {
 fn the_version_says_what_it_was_built_from() {
     let version = stdout(&["--version"]);
     let target = std::env::consts::ARCH;
-    version.assert_contains_all(&[target, "0.1.0 ("]);
+    version.assert_contains_all(&[target, concat!(env!("CARGO_PKG_VERSION"), " (")]);
 }
 
 #[test]
