@@ -1,9 +1,7 @@
 //! Any input yields a named error, or a frame that re-encodes to the same bytes.
 #![no_main]
 
-use gabion_wire::{
-    decode, peek_header, FrameWriter, Section, MAX_FRAME_BYTES, VERSION,
-};
+use gabion_wire::{decode, peek_header, FrameWriter, Section, MAX_FRAME_BYTES, VERSION};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {
@@ -30,6 +28,9 @@ fuzz_target!(|bytes: &[u8]| {
         let mut w = FrameWriter::new(&mut buf, &frame.header, None).expect("the same header");
         w.grants(&segment).expect("a decoded segment writes");
         let n = w.finish();
-        assert_eq!(decode(&buf[..n]).ok().and_then(|f| f.grants()), Some(segment));
+        assert_eq!(
+            decode(&buf[..n]).ok().and_then(|f| f.grants()),
+            Some(segment)
+        );
     }
 });
