@@ -65,7 +65,7 @@ pub(crate) fn from_json<T: serde::de::DeserializeOwned>(
     serde_json::from_str(text).map_err(|error| json_error(what, &error))
 }
 
-pub(crate) fn json_error(what: &'static str, error: &serde_json::Error) -> BridgeError {
+fn json_error(what: &'static str, error: &serde_json::Error) -> BridgeError {
     let place = format!(" at line {} column {}", error.line(), error.column());
     BridgeError::Json {
         what,

@@ -8,7 +8,7 @@ use gabion_sim::scenario;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::error::{from_json, json_error, BridgeError};
+use crate::error::{from_json, BridgeError};
 use crate::limits::TABLE_BYTES;
 use crate::rules::{self, Understood};
 
@@ -131,7 +131,7 @@ pub fn read(text: &str) -> Result<Read, BridgeError> {
     }
     // Parse the text again, since a `Value` has no positions for errors.
     let mut run: Run = from_json("run", text)?;
-    let mut config = world(&run.scenario)?;
+    let mut config = world(&run, text)?;
     let rules = if config.rules.is_empty() {
         let read = rules::read(&run.rules, config.members);
         read.map_err(|mut faults| {
@@ -160,13 +160,17 @@ fn named(rules: &[SimRule], members: usize) -> Vec<Understood> {
         .collect()
 }
 
-/// Parses a run's scenario, with small tables by default.
-fn world(scenario: &Value) -> Result<WorldConfig, BridgeError> {
-    let mut scenario = scenario.clone();
-    if let Some(map) = scenario.as_object_mut() {
-        map.entry("table_bytes").or_insert(TABLE_BYTES.into());
+/// Parses the scenario in the text of `run`, with small tables by default.
+fn world(run: &Run, text: &str) -> Result<WorldConfig, BridgeError> {
+    #[derive(Deserialize)]
+    struct Outer {
+        scenario: WorldConfig,
     }
-    serde_json::from_value(scenario).map_err(|error| json_error("scenario", &error))
+    let Outer { mut scenario } = from_json("scenario", text)?;
+    if run.scenario.get("table_bytes").is_none() {
+        scenario.table_bytes = TABLE_BYTES;
+    }
+    Ok(scenario)
 }
 
 fn of_scenario(text: &str) -> Result<Read, BridgeError> {
@@ -195,7 +199,8 @@ fn of_scenario(text: &str) -> Result<Read, BridgeError> {
 impl Run {
     /// This run with an updated scenario and focus, ending at `now_ns`.
     pub fn with(&self, config: &WorldConfig, now_ns: u64, focus: Focus) -> Run {
-        let mut scenario = serde_json::to_value(config).unwrap_or_default();
+        // `to_value` would put a second serializer of worlds into the page's download.
+        let mut scenario: Value = scenario::text(config).parse().unwrap_or_default();
         if !self.rules.is_empty() {
             if let Some(map) = scenario.as_object_mut() {
                 map.remove("rules");

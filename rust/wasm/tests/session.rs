@@ -266,7 +266,7 @@ fn an_invalid_run_is_rejected_with_its_position() {
         ),
         (
             r#"{"format": "gabion-run-1", "end_ns": 0, "scenario": {"membrs": 3}}"#,
-            "membrs",
+            "scenario:1:61: unknown field `membrs`",
         ),
         (
             r#"{"format": "gabion-run-1", "end_ns": 0, "rules": "a rate=x", "scenario": {}}"#,
