@@ -60,3 +60,19 @@ need_for_tests() {
     need shellcheck shellcheck "lints shell scripts"
     need_build
 }
+
+# What would otherwise stop `tools/test --all` hours after its start.
+need_for_slow_tests() {
+    local refused
+    [ "$(id -u)" -eq 0 ] || die "the slow suites use network namespaces and chroot: run" \
+        "sudo -E env \"PATH=\$PATH\" ./tools/test --all"
+    need_network_tools
+    refused="$(network_refused)"
+    [ -z "$refused" ] || die "$refused"
+    [ "$(git rev-parse --is-shallow-repository 2>/dev/null)" = false ] ||
+        die "the upgrade tests need the git history: clone it, or run git fetch --unshallow"
+    need_reference || die "the benchmarks need envoyproxy/ratelimit: install Go and Redis"
+    "$ROOT/tools/proxy-test" --install
+    # This also provides the Helm and kustomize that deploy/check uses.
+    "$ROOT/k8s-tests/kind/run" --install
+}
