@@ -9,6 +9,13 @@ RELEASE_WORK="$TARGET/previous/work"
 NGINX_BINARY="${NGINX_BINARY:-$(type -P nginx || echo nginx)}"
 export NGINX_BINARY
 
+# share_dev_profile DIRECTORY: builds there use this tree's dev profile. With any other, Cargo
+# would compile every third-party crate again.
+share_dev_profile() {
+    mkdir -p "$1/.cargo"
+    awk '/^\[/ { on = /^\[profile\.dev[].]/ } on' "$ROOT/Cargo.toml" >"$1/.cargo/config.toml"
+}
+
 # check_out_release COMMIT DIRECTORY: replaces DIRECTORY with the release's sources.
 check_out_release() {
     git cat-file -e "$1^{commit}" ||
@@ -16,6 +23,7 @@ check_out_release() {
     rm -rf "$2"
     mkdir -p "$2"
     git archive "$1" | tar -x -C "$2"
+    share_dev_profile "$2"
 }
 
 # prepare_release COMMIT PROFILE: puts the release's sources in $RELEASE_WORK.
@@ -40,7 +48,7 @@ build_release() {
     prepare_release "$1" debug
     (
         cd "$work" || exit
-        export CARGO_TARGET_DIR="$work/target" CARGO_PROFILE_DEV_DEBUG=false
+        export CARGO_TARGET_DIR="$work/target"
         ./tools/nginx-module build --dev
         # In 0.1.0, that builds only the module.
         [ -f target/debug/gabiond ] || cargo build --workspace --locked --bin gabiond
