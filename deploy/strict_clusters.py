@@ -27,6 +27,31 @@ PROBES = ("169.254.7.127/32", "fd16:9254:7127:1337:ffff:ffff:ffff:ffff/128")
 EGRESS = "networkPolicy.egress=true"
 PULL = "imagePullSecrets[0].name=pull"
 KEYS = "gabion-gabion-generated-keys"
+KINDS = {
+    "v1": ("ConfigMap", "Pod", "Secret", "Service", "ServiceAccount"),
+    "apps/v1": ("Deployment",),
+    "batch/v1": ("Job",),
+    "networking.k8s.io/v1": ("NetworkPolicy",),
+    "policy/v1": ("PodDisruptionBudget",),
+    "rbac.authorization.k8s.io/v1": ("Role", "RoleBinding"),
+}
+
+
+def discovery() -> dict[str, Object]:
+    """The API's description, by path. Helm 4 looks up every kind that it renders."""
+    groups = [{"name": api.partition("/")[0], "versions": [{"groupVersion": api, "version": "v1"}]}
+              for api in KINDS if "/" in api]
+    documents: dict[str, Object] = {
+        "/version": {"major": "1", "minor": "30", "gitVersion": "v1.30.0"},
+        "/api": {"kind": "APIVersions", "versions": ["v1"]},
+        "/apis": {"kind": "APIGroupList", "groups": groups},
+    }
+    for api, kinds in KINDS.items():
+        resources = [{"name": f"{kind.lower()}s", "kind": kind, "namespaced": True}
+                     for kind in kinds]
+        documents[f"/apis/{api}" if "/" in api else f"/api/{api}"] = {
+            "kind": "APIResourceList", "groupVersion": api, "resources": resources}
+    return documents
 
 
 class Api(BaseHTTPRequestHandler):
@@ -39,9 +64,7 @@ class Api(BaseHTTPRequestHandler):
             f"/api/v1/namespaces/gabion/secrets/{name}":
                 {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}}
             for name in self.secrets}
-        for path, kind in (("/api/v1", "Secret"), ("/apis/apps/v1", "Deployment")):
-            resource = {"name": f"{kind.lower()}s", "kind": kind, "namespaced": True}
-            found[path] = {"kind": "APIResourceList", "resources": [resource]}
+        found |= discovery()
         body = found.get(self.path.partition("?")[0])
         self.send_response(200 if body else 404)
         self.send_header("Content-Type", "application/json")
@@ -66,7 +89,7 @@ def render(*values: str, parent: bool = False, upgrade: bool = False,
             shutil.copytree(CHART, chart / "charts/gabion")
             (chart / "Chart.yaml").write_text("{apiVersion: v2, name: parent, version: 1.0.0}")
         command = [os.environ["HELM"], "template", "gabion", str(chart), "--namespace=gabion",
-                   "--kube-version=1.30.0", "--dry-run=server",
+                   "--kube-version=1.30.0", "--dry-run=server", "--disable-openapi-validation",
                    f"--kube-apiserver=http://127.0.0.1:{api.server_port}"]
         command += [f"--set={'gabion.' * parent}{value}" for value in values]
         command += ["--is-upgrade"] * upgrade
