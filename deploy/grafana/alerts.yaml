@@ -146,6 +146,12 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} decided exact rules locally ({{ $labels.result }})"
       description: The owners of some keys did not answer, so those limits may have been exceeded.
+  - alert: GabionExactPeerTimeouts
+    expr: increase(gabion_exact_peer_timeouts_total[15m]) > 0
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.instance }} gave up on an owner of exact keys"
+      description: A peer crashed, stalled or was cut off, so exact limits may have been exceeded.
   - alert: GabionNotExact
     expr: gabion_rule_exact == 0
     for: 15m

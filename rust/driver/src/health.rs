@@ -96,6 +96,8 @@ pub(crate) struct Warnings {
     clock_ns: u64,
     secret_ns: u64,
     retired_ns: u64,
+    /// The peer timeouts when they were last logged, and when they may be again.
+    peer_timeouts: (u64, u64),
     /// For each capacity, its refusals when it was last logged, and when it may be again.
     capacities: [(u64, u64); 4],
 }
@@ -152,6 +154,16 @@ impl Warnings {
                 event = "member_retired",
                 "gossip: peers compacted this member's counts while it was away, and may miss its \
                  hits until the current windows end; restart it"
+            );
+        }
+        let total = node.peer_timeouts();
+        if total > self.peer_timeouts.0 && now_ns >= self.peer_timeouts.1 {
+            self.peer_timeouts = (total, now_ns + WARN_EVERY_NS);
+            tracing::warn!(
+                event = "exact_peer_timeout",
+                total,
+                "gossip: a peer did not answer in time, and its exact keys moved. If it is still \
+                 running, they may have exceeded their limits; check its CPU and packet loss"
             );
         }
         let mismatched = node.peers_with_other_secret().next();

@@ -32,6 +32,7 @@ pub fn json(status: &ExactStatus, waited: [u64; Waited::ALL.len()], timeout_ns: 
         "owners": status.owners.iter().map(owner).collect::<Value>(),
         "limiters": limiters,
         "dropped_gauges": status.dropped_gauges,
+        "peer_timeouts": status.peer_timeouts,
     })
 }
 

@@ -236,6 +236,9 @@ pub(super) fn write_exact(all: &[Series], exact: &Value, page: &mut Page<'_, '_>
     let results = Waited::ALL.map(|(_, name)| ([("result", name)], count(name)));
     let help = "Requests that waited for owners; all but granted and denied were decided locally";
     page.counters("gabion_exact_decisions", help, results)?;
+    let timeouts = exact["peer_timeouts"].as_u64().unwrap_or(0);
+    let help = "Times that a peer fell silent, so that its keys may have had two owners";
+    page.counter("gabion_exact_peer_timeouts", help, timeouts)?;
     let owners = exact["owners"].as_array().map_or(1, Vec::len) as u64;
     page.gauge("gabion_exact_owners", "Members that own keys", owners)?;
     let timeout = exact["timeout_ms"].as_f64().unwrap_or(0.0) / 1e3;

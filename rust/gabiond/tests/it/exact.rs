@@ -214,6 +214,20 @@ fn a_stopped_owner_causes_lapses_until_it_is_replaced() {
     decisions.assert_fields("granted=5 timeout=1 no_owner=0");
 }
 
+// spec: exa-12
+#[test]
+fn a_peer_timeout_is_still_reported_after_the_peer_is_back() {
+    let members = exact_cluster::<2>();
+    let timeouts = || total(&members[..1], "/exact/peer_timeouts");
+    let before = timeouts();
+    members[1].freeze();
+    wait_for("the timeout", || timeouts() > before);
+    members[1].thaw();
+    await_owners(&members, 4);
+    members[0].log_line("exact_peer_timeout");
+    assert!(members[0].metric("gabion_exact_peer_timeouts_total") >= 1.0);
+}
+
 const REFERENCE: &str = "domain: d
 descriptors:
 - {key: k, rate_limit: {unit: hour, requests_per_unit: 5}}

@@ -21,6 +21,7 @@ pub(super) struct Channels {
     link_of: BTreeMap<u64, usize>,
     generation: u64,
     was_given_up: bool,
+    peer_timeouts: u64,
     events: VecDeque<Event>,
 }
 
@@ -50,6 +51,7 @@ impl Node {
             self.channels = Channels {
                 is_enabled,
                 generation: self.channels.generation,
+                peer_timeouts: self.channels.peer_timeouts,
                 ..Channels::default()
             };
             self.membership.announce_status(&mut self.cx);
@@ -60,6 +62,11 @@ impl Node {
     /// Whether a peer has taken this member for dead since the channels were reset.
     pub fn was_given_up(&self) -> bool {
         self.channels.was_given_up
+    }
+
+    /// How often this member has given up on a silent peer. spec: exa-12
+    pub fn peer_timeouts(&self) -> u64 {
+        self.channels.peer_timeouts
     }
 
     /// The next event of any channel.
@@ -206,6 +213,7 @@ impl Node {
             rules: roster.rules().iter().map(status).collect(),
             owners: roster.all_owners().map(owner).collect(),
             dropped_gauges: ownership.dropped_gauges(),
+            peer_timeouts: self.peer_timeouts(),
         }
     }
 }
@@ -259,8 +267,12 @@ impl Node {
 
     pub(super) fn plan_segment(&mut self, at: usize, plan: &mut Plan) {
         let bytes = plan.free_bytes.saturating_sub(Segment::HEAD_BYTES);
-        let channel = self.channel(at);
-        plan.segment = channel.and_then(|(channel, mut env)| channel.transmit(bytes, &mut env));
+        let Some((channel, mut env)) = self.channel(at) else {
+            return;
+        };
+        let was_silent = channel.is_silent;
+        plan.segment = channel.transmit(bytes, &mut env);
+        self.channels.peer_timeouts += u64::from(channel.is_silent && !was_silent);
         if let Some(segment) = &plan.segment {
             plan.free_bytes = bytes - segment.messages.iter().map(Message::bytes).sum::<usize>();
         }

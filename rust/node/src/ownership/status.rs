@@ -14,6 +14,8 @@ pub struct ExactStatus {
     pub owners: Vec<Owner>,
     /// The gauges of peers that there was no memory for.
     pub dropped_gauges: u64,
+    /// How often a peer fell silent, so that its keys may have had two owners.
+    pub peer_timeouts: u64,
 }
 
 /// The state of one exact rule.
