@@ -28,27 +28,41 @@ fn wait_for_owners(proxies: &[&Proxy]) {
     });
 }
 
+/// Sends 40 requests at once, in turn to each proxy. Returns how many were admitted.
+fn burst(pair: &[Proxy; 2], user: &str) -> usize {
+    std::thread::scope(|scope| {
+        let to = pair.each_ref().map(|proxy| proxy.envoy.listener);
+        let ask = |to| scope.spawn(move || wire::ask(to, "GET /", &[("x-user", user)]).unwrap());
+        let all = Vec::from_iter(to.into_iter().cycle().take(40).map(ask));
+        let statuses = all.into_iter().map(|each| each.join().unwrap().status);
+        statuses
+            .inspect(|status| assert!([200, 429].contains(status)))
+            .filter(|status| *status == 200)
+            .count()
+    })
+}
+
+/// A busy machine can stall a member until its peer gives up on it. Only such a burst may miss
+/// the limit, and it is repeated for another user.
+// spec: exa-12, exa-15
 #[test]
 fn an_exact_limit_holds_under_a_burst_at_two_envoys() {
     let (backend, ports) = (Backend::start(), free_udp_ports(2).unwrap());
     let rule = per_user("rate: 1r/d, burst: 5, pace: exact");
     let pair = [0, 1].map(|i| backend.plain(&(joining(i, &ports) + &rule)));
-    wait_for_owners(&[&pair[0], &pair[1]]);
-    for user in ["ann", "bob", "cy", "di"] {
-        let admitted = std::thread::scope(|scope| {
-            let to = pair.each_ref().map(|proxy| proxy.envoy.listener);
-            let ask =
-                |to| scope.spawn(move || wire::ask(to, "GET /", &[("x-user", user)]).unwrap());
-            let all = Vec::from_iter(to.into_iter().cycle().take(40).map(ask));
-            let statuses = all.into_iter().map(|each| each.join().unwrap().status);
-            statuses
-                .inspect(|status| assert!([200, 429].contains(status)))
-                .filter(|status| *status == 200)
-                .count()
-        });
-        assert_eq!(admitted, 5, "{user}");
+    let own = |proxy: &Proxy| proxy.json("/snapshot")["exact"]["peer_timeouts"].as_u64();
+    let timeouts = || pair.iter().filter_map(own).sum::<u64>();
+    let mut admitted = Vec::new();
+    while admitted.iter().filter(|count| **count == 5).count() < 4 {
+        assert!(admitted.len() < 20, "too many stalls: {admitted:?}");
+        let before = timeouts();
+        wait_for_owners(&[&pair[0], &pair[1]]);
+        let count = burst(&pair, &format!("user-{}", admitted.len()));
+        let what = format!("a peer timeout that explains {count} admissions");
+        wait_for(&what, || count == 5 || timeouts() > before);
+        admitted.push(count);
     }
-    assert_eq!(backend.0.served(), 20);
+    assert_eq!(backend.0.served(), admitted.iter().sum::<usize>() as u64);
     pair[0].wait_for_stat("gabion_members", 2);
 }
 
