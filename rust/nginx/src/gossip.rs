@@ -5,6 +5,8 @@
 //! the worker begins to shut down. Requests never wait for this thread, and are decided on local
 //! counts if gossip fails. This module does not call nginx.
 
+mod fence;
+
 use std::net::SocketAddr;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
@@ -15,10 +17,10 @@ use gabion::discovery::{KubernetesPeers, PeerAddress, PeerSet};
 use gabion::driver::{monotonic_ns, ClusterClock, DriverHandle};
 use gabion::exact::Owners;
 use gabion::node::LimiterSpec;
-use gabion::pump::Joined;
 use gabion::specs::TableSpecs;
 use gabion::table::{Mem, SubSpec};
 
+use self::fence::Fence;
 use crate::exact::server;
 use crate::health::Monitor;
 use crate::lease::tick_of;
@@ -102,8 +104,9 @@ pub struct Leader<M: Mem> {
 }
 
 /// A running driver, and when its status was last published.
-struct Running {
+struct Running<M: Mem> {
     driver: Arc<DriverHandle>,
+    fence: Arc<Fence<M>>,
     owners: Option<Arc<Owners>>,
     /// Whether it started with the previous driver's peers. Their published list is not overwritten
     /// until this driver has a peer set.
@@ -181,7 +184,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         say: &Logger<'_>,
         execute: &mut Executor<'_>,
     ) {
-        let mut running: Option<Running> = None;
+        let mut running: Option<Running<M>> = None;
         loop {
             if leaving() {
                 self.resign(lead, running.take());
@@ -212,7 +215,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
     }
 
     /// Stops the driver and frees the lease, and only then waits for the last save.
-    fn resign(&self, lead: &Zone<M>, mut running: Option<Running>) {
+    fn resign(&self, lead: &Zone<M>, mut running: Option<Running<M>>) {
         if running.is_some() {
             mark_saved(&self.parts);
         }
@@ -238,7 +241,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
     fn poll_lease(
         &self,
         lead: &Zone<M>,
-        running: &mut Option<Running>,
+        running: &mut Option<Running<M>>,
         settings: &Settings,
         say: &Logger<'_>,
     ) {
@@ -249,6 +252,10 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
                 &Say::Notice("this worker runs gossip from now on"),
                 "lease_acquired",
             );
+        }
+        if is_holder && running.as_ref().is_some_and(|r| r.fence.has_ended()) {
+            // Another worker had the lease in between.
+            stop_driver(running);
         }
         match (is_holder, running.is_some()) {
             (true, false) => match self.start(settings) {
@@ -271,11 +278,11 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         }
     }
 
-    fn start(&self, settings: &Settings) -> Result<Running, String> {
+    fn start(&self, settings: &Settings) -> Result<Running<M>, String> {
         // Without an address the driver binds no socket.
         let bind = settings.bind.unwrap_or(cluster::STANDALONE);
         let lead = &self.parts.first().ok_or("no zone")?.zone;
-        let kept = lead.kept();
+        let (fence, kept) = (Fence::new(lead), lead.kept());
         let remembered = previous_peers(lead);
         let inherited_peers = !remembered.is_empty();
         let zones: Vec<Arc<Zone<M>>> = self.parts.iter().map(|p| Arc::clone(&p.zone)).collect();
@@ -303,9 +310,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
             })),
             control: standing(named.collect()),
         };
-        let parts = self.parts.iter();
-        let tables = parts.map(|p| (Arc::clone(&p.zone.table), p.subs.len()));
-        let tables = Arc::new(Joined::new(tables));
+        let tables = Arc::new(fence.tables(&self.parts));
         let mut specs = TableSpecs::default();
         for part in &self.parts {
             specs.pump.extend_from_slice(&part.subs);
@@ -317,6 +322,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         Ok(Running {
             owners: server::start(&driver, &settings.exact).map_err(|error| error.to_string())?,
             driver: Arc::new(driver),
+            fence,
             inherited_peers,
             ready: lead.posted(false).is_ok_and(|state| state["ready"] == true),
             posted_mono_ns: 0,
@@ -361,7 +367,7 @@ fn next_session<M: Mem>(zones: &[Arc<Zone<M>>]) -> u32 {
 }
 
 /// Publishes the driver's latest snapshot, at most every [`POST_EVERY_MS`].
-fn publish_status<M: Mem>(lead: &Zone<M>, running: &mut Running) {
+fn publish_status<M: Mem>(lead: &Zone<M>, running: &mut Running<M>) {
     let snapshot = running.driver.snapshot();
     let due_ns = running.posted_mono_ns + POST_EVERY_MS * 1_000_000;
     if running.inherited_peers && snapshot.stats.peer_sets == 0 {
@@ -385,7 +391,7 @@ fn publish_status<M: Mem>(lead: &Zone<M>, running: &mut Running) {
 }
 
 /// Stops the driver. Call it before releasing the lease, so that the next holder can bind the port.
-fn stop_driver(running: &mut Option<Running>) -> Option<Arc<DriverHandle>> {
+fn stop_driver<M: Mem>(running: &mut Option<Running<M>>) -> Option<Arc<DriverHandle>> {
     let driver = running.take()?.driver;
     driver.shutdown(Duration::from_millis(LEAVE_PATIENCE_MS));
     Some(driver)
@@ -431,7 +437,7 @@ mod tests {
     use std::cell::{Cell, RefCell};
     use std::time::Instant;
 
-    fn part(name: u8) -> Part<RawMem> {
+    pub(super) fn part(name: u8) -> Part<RawMem> {
         let sub = SubSpec {
             identity: CounterIdentity([name; 16]),
             plan: Plan::new(&Algorithm::Window {

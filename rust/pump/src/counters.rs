@@ -4,6 +4,7 @@
 //! gives each table a fair part of a turn's budget for dirty rows.
 
 use std::ops::Range;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use gabion_admit::{Crowd, Verdict};
@@ -327,6 +328,8 @@ impl<M: Mem> Counters for Table<M> {
 
 struct Part<M: Mem> {
     table: Arc<Table<M>>,
+    /// Its position among the tables that were given.
+    position: usize,
     /// Number of its first rule.
     first: RuleIdx,
     rules: RuleIdx,
@@ -337,7 +340,10 @@ struct Part<M: Mem> {
 /// the second, and so on. spec: pmp-13
 pub struct Joined<M: Mem> {
     parts: Vec<Part<M>>,
+    fence: Option<AssertUnwindSafe<Box<Fence>>>,
 }
+
+type Fence = dyn Fn(usize) -> bool + Send + Sync;
 
 impl<M: Mem> Joined<M> {
     /// Joins tables, each with its number of rules; those without rules and rules beyond 65,535
@@ -345,7 +351,7 @@ impl<M: Mem> Joined<M> {
     pub fn new(tables: impl IntoIterator<Item = (Arc<Table<M>>, usize)>) -> Self {
         let mut parts = Vec::new();
         let mut first: RuleIdx = 0;
-        for (table, rules) in tables {
+        for (position, (table, rules)) in tables.into_iter().enumerate() {
             let unused = RuleIdx::MAX - first;
             let rules = RuleIdx::try_from(rules).unwrap_or(RuleIdx::MAX).min(unused);
             if rules == 0 {
@@ -354,13 +360,39 @@ impl<M: Mem> Joined<M> {
             let rows = table.slots();
             parts.push(Part {
                 table,
+                position,
                 first,
                 rules,
                 rows,
             });
             first += rules;
         }
-        Joined { parts }
+        Joined { parts, fence: None }
+    }
+
+    /// Stops reading a table's rows once `is_fenced` holds for its position. spec: pmp-17
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fenced(mut self, is_fenced: impl Fn(usize) -> bool + Send + Sync + 'static) -> Self {
+        self.fence = Some(AssertUnwindSafe(Box::new(is_fenced)));
+        self
+    }
+
+    fn is_fenced(&self, part: &Part<M>) -> bool {
+        self.fence.as_ref().is_some_and(|f| f.0(part.position))
+    }
+
+    /// Passes on a row under its joint rule index, unless the fence closed while it was read.
+    fn pass(&self, part: &Part<M>, mut row: DirtyRow, f: &mut dyn FnMut(DirtyRow)) {
+        if !self.is_fenced(part) {
+            row.rule = row.rule.saturating_add(part.first);
+            f(row);
+        }
+    }
+
+    /// A renewal needs the rows of all tables.
+    fn may_renew(&self) -> bool {
+        !self.parts.iter().any(|part| self.is_fenced(part))
     }
 
     fn part_of(&self, rule: RuleIdx) -> Option<(&Table<M>, RuleIdx)> {
@@ -369,12 +401,6 @@ impl<M: Mem> Joined<M> {
         let within = rule.checked_sub(part.first).filter(|r| *r < part.rules)?;
         Some((&part.table, within))
     }
-}
-
-/// Converts a row's rule index from its table's numbering to the joint one.
-fn numbered(first: RuleIdx, mut row: DirtyRow) -> DirtyRow {
-    row.rule = row.rule.saturating_add(first);
-    row
 }
 
 impl<M: Mem> Counters for Joined<M> {
@@ -392,11 +418,11 @@ impl<M: Mem> Counters for Joined<M> {
         // out the rest.
         for most in [share, budget] {
             let mut has_more = false;
-            for part in &self.parts {
-                let (most, first) = (most.min(left), part.first);
+            for part in self.parts.iter().filter(|part| !self.is_fenced(part)) {
+                let most = most.min(left);
                 let taken = part
                     .table
-                    .drain_dirty(most, now_ns, &mut |row| f(numbered(first, row)));
+                    .drain_dirty(most, now_ns, &mut |row| self.pass(part, row, f));
                 left = left.saturating_sub(taken);
                 has_more |= taken == most;
             }
@@ -425,10 +451,9 @@ impl<M: Mem> Counters for Joined<M> {
             });
             let Some(part) = part else { return };
             let count = left.min(part.rows - within);
-            let first = part.first;
             let rows = usize::try_from(count).unwrap_or(usize::MAX);
             part.table.scrub(&mut within, rows, now_ns, &mut |row| {
-                f(numbered(first, row))
+                self.pass(part, row, f)
             });
             *cursor = (*cursor + count) % total;
             left -= count;
@@ -481,7 +506,9 @@ impl<M: Mem> Counters for Joined<M> {
     }
 
     fn set_renewal(&self, renewal: Renewal) {
-        self.parts.iter().for_each(|p| p.table.set_renewal(renewal));
+        if self.may_renew() {
+            self.parts.iter().for_each(|p| p.table.set_renewal(renewal));
+        }
     }
 
     fn mark_started(&self, now_ns: u64) {

@@ -1,0 +1,137 @@
+//! Keeps a replaced driver from reading rows that its successor owns.
+//!
+//! A driver can outlive its lease: its worker stalled, or a reload replaced the zone that holds the
+//! lease. If it announced a new row, the successor would take those hits for an evicted row's, and
+//! count them twice. spec: pmp-17
+
+use std::sync::Arc;
+
+use gabion::pump::Joined;
+use gabion::table::Mem;
+
+use crate::gossip::Part;
+use crate::zone::Zone;
+
+/// One term of the lease.
+pub(super) struct Fence<M: Mem> {
+    lead: Arc<Zone<M>>,
+    takeovers: u64,
+}
+
+impl<M: Mem + Send + Sync + 'static> Fence<M> {
+    /// The current term of the lease in `lead`.
+    pub(super) fn new(lead: &Arc<Zone<M>>) -> Arc<Self> {
+        let (lead, takeovers) = (Arc::clone(lead), lead.leader().1);
+        Arc::new(Fence { lead, takeovers })
+    }
+
+    /// Whether the lease has been acquired again since.
+    pub(super) fn has_ended(&self) -> bool {
+        self.lead.leader().1 != self.takeovers
+    }
+
+    /// The tables of `parts`, for the driver of this term.
+    pub(super) fn tables(self: &Arc<Self>, parts: &[Part<M>]) -> Joined<M> {
+        let tables = parts.iter();
+        let tables = tables.map(|part| (Arc::clone(&part.zone.table), part.subs.len()));
+        let zones = Vec::from_iter(parts.iter().map(|part| Arc::clone(&part.zone)));
+        let fence = Arc::clone(self);
+        Joined::new(tables).fenced(move |at| {
+            fence.has_ended() || fence.lead.is_retired() && !zones[at].is_retired()
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use gabion::node::{Config, Input, Node, Now};
+    use gabion::pump::Pump;
+    use gabion::rule::{Key, Mode};
+    use gabion::table::{Charge, RawMem};
+
+    use super::*;
+    use crate::gossip::tests::part;
+    use crate::limits::LEASE_TERM_TICKS;
+
+    const EPOCH: u64 = 1_800_000_000;
+    const NOW: Now = Now {
+        mono_ns: 1,
+        cluster_ns: EPOCH * 1_000_000_000,
+    };
+    const KEY: Key = Key { a: 7, b: 7 };
+
+    struct Driver(Joined<RawMem>, Pump, Node);
+
+    impl Driver {
+        /// Acquires the lease in term `term`, and completes the first pass over the tables.
+        fn start(parts: &[Part<RawMem>], term: u32) -> Driver {
+            let lead = &parts[0].zone;
+            assert!(lead.look_at_lease(term, term, term * LEASE_TERM_TICKS).1);
+            let config = Config {
+                node: 12,
+                incarnation: 11,
+                session: term,
+                cluster: 1,
+                keys: None,
+                limiters: parts.iter().flat_map(|p| p.limiters.clone()).collect(),
+                tunables: Default::default(),
+            };
+            let subs = Vec::from_iter(parts.iter().flat_map(|p| p.subs.clone()));
+            let pump = Pump::new(&subs, 1, Default::default());
+            let mut driver = Driver(Fence::new(lead).tables(parts), pump, Node::new(config, 1));
+            while driver.1.stats().scrub_passes == 0 {
+                driver.announce(0);
+            }
+            driver
+        }
+
+        fn announce(&mut self, rule: u16) -> u32 {
+            self.1.turn(&self.0, &mut self.2, NOW);
+            self.2.own_count(rule, KEY, EPOCH)
+        }
+    }
+
+    fn hit(part: &Part<RawMem>) {
+        let mut charges = [Charge::new(0, KEY, 1, Mode::Enforce, 0)];
+        part.zone.table.decide(&mut charges, NOW.cluster_ns);
+    }
+
+    /// Two hits on the second zone, the first of which `old` may read and pass on to `new`, as a
+    /// peer or the state file would. Returns the count in the table and in the new node.
+    fn two_hits(shared: &Part<RawMem>, old: &mut Driver, new: &mut Driver) -> (u64, u32) {
+        hit(shared);
+        let count = old.announce(1);
+        let (limiter, key, epoch) = (1, KEY, EPOCH);
+        let learned = Input::Own {
+            limiter,
+            key,
+            epoch,
+            count,
+        };
+        new.2.handle(learned, NOW);
+        hit(shared);
+        let announced = new.announce(1);
+        let used = shared.zone.table.read(0, KEY, NOW.cluster_ns).used;
+        (used, announced)
+    }
+
+    #[test]
+    fn a_driver_that_lost_its_lease_counts_no_hit_twice() {
+        let parts = [part(3), part(8)];
+        let [mut old, mut new] = [1, 2].map(|term| Driver::start(&parts, term));
+        assert_eq!(two_hits(&parts[1], &mut old, &mut new), (2, 2));
+    }
+
+    #[test]
+    fn a_reload_that_replaces_the_first_zone_counts_no_hit_twice_in_another() {
+        let parts = [part(3), part(8)];
+        let mut old = Driver::start(&parts, 1);
+        let mut next = [part(3), part(8)];
+        next[1].zone = Arc::clone(&parts[1].zone);
+        parts[0].zone.retire();
+        let mut new = Driver::start(&next, 1);
+        assert_eq!(two_hits(&parts[1], &mut old, &mut new), (2, 2));
+        hit(&parts[0]);
+        assert_eq!(old.announce(0), 1, "nobody else reads the replaced zone");
+    }
+}
