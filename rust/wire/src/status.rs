@@ -19,7 +19,7 @@ pub struct Status {
     pub host_offset_ms: i64,
     /// How long the sender's clock has run undisturbed, milliseconds.
     pub clock_age_ms: u64,
-    /// How many (limiter, epoch, key, origin) counts the sender holds.
+    /// How many (limiter, epoch, key, origin) counts the sender offers as a snapshot.
     pub counts: u64,
     /// The number of the snapshot (a transfer of all counts) that the sender wants from the
     /// receiver; 0 for none. The requester chooses the number.

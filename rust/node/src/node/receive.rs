@@ -167,7 +167,7 @@ impl Node {
         );
         if self
             .replication
-            .follow_status(at, &status, first, &mut self.membership)
+            .follow_status(at, &status, first, &mut self.membership, &self.cx)
         {
             self.repair.drop_matching_repairs(&mut self.cx);
         }

@@ -4,8 +4,14 @@
 //! Each new peer announces how many counts it holds. The largest offer wins, if it exceeds what
 //! this member has; after a restore from saved state, any non-empty offer qualifies for the first
 //! snapshot. Another peer takes over if the source becomes unusable.
+//!
+//! Members that join together must not settle for each other's partial counts. So a member does not
+//! offer what a running snapshot has delivered, and a far larger offer replaces the source.
 
 use std::collections::BTreeMap;
+
+/// A source that offered this many times fewer counts than exist was itself catching up.
+const PARTIAL_FACTOR: u64 = 2;
 
 /// How far a member has caught up with its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,9 +32,11 @@ pub(crate) struct CatchUp {
     offers: BTreeMap<usize, u64>,
     pub(super) source: Option<usize>,
     request: u32,
-    /// The largest offer taken so far.
+    /// The largest offer taken so far, from a peer that was not catching up itself.
     pub(super) taken: Option<u64>,
     restored: bool,
+    /// The counts that this member held before the running snapshot and those that led up to it.
+    held_before: Option<u64>,
     /// The head of the dirty log when the hand-over began.
     pub(super) hand_over_head: u64,
 }
@@ -52,34 +60,52 @@ impl CatchUp {
         }
     }
 
+    /// How many of its `held` counts this member offers. At least one, if it has any, since a peer
+    /// may know no other source.
+    pub(super) fn own_offer(&self, held: u64) -> u64 {
+        self.held_before
+            .map_or(held, |before| held.min(before.max(1)))
+    }
+
     pub(crate) fn offer(&mut self, link: usize, counts: u64) {
         self.offers.insert(link, counts);
     }
 
     /// Whether `served` completes the running snapshot.
-    pub(crate) fn complete(&mut self, link: usize, served: u32) -> bool {
+    pub(crate) fn complete(&mut self, link: usize, served: u32, held: u64) -> bool {
         let done = self.source == Some(link) && served == self.request;
         if done {
             self.source = None;
-            self.taken = self.taken.max(self.offers.remove(&link));
+            let is_whole = |offer: &u64| self.restored || *offer >= held / PARTIAL_FACTOR;
+            self.taken = self.taken.max(self.offers.remove(&link).filter(is_whole));
         }
         done
     }
 
-    /// Keeps the source while it is usable, or else picks the largest offer worth taking.
+    /// Keeps the source while it is usable and no offer is far larger, or else picks the largest
+    /// offer worth taking.
     pub(super) fn choose(&mut self, held: u64, usable: impl Fn(usize) -> bool) {
-        if self.source.is_some_and(&usable) {
-            return;
-        }
         // After one snapshot, digests repair a small difference more cheaply than another would.
         let fresh = if self.restored { 0 } else { held };
         let enough = self.taken.map_or(fresh, |taken| {
             let known = taken.max(held);
             known.saturating_add(known / 16)
         });
+        if let Some(source) = self.source.filter(|link| usable(*link)) {
+            let offered = self.offers.get(&source).copied().unwrap_or(0);
+            let least = enough.max(offered.saturating_mul(PARTIAL_FACTOR));
+            if !self
+                .offers
+                .iter()
+                .any(|(link, counts)| *counts > least && usable(*link))
+            {
+                return;
+            }
+        }
         self.offers.retain(|_, counts| *counts > enough);
         let offers = self.offers.iter().filter(|(link, _)| usable(**link));
         self.source = offers.max_by_key(|offer| offer.1).map(|offer| *offer.0);
+        self.held_before = self.source.map(|_| self.held_before.unwrap_or(held));
         self.request += u32::from(self.source.is_some());
     }
 }
@@ -98,6 +124,23 @@ mod tests {
     }
 
     #[test]
+    fn a_snapshot_from_a_peer_that_is_catching_up_is_not_the_last() {
+        let mut peer = CatchUp::default();
+        peer.offer(0, 1_000);
+        peer.choose(0, |_| true);
+        for completes_first in [false, true] {
+            let mut catch_up = CatchUp::default();
+            catch_up.offer(0, peer.own_offer(990));
+            catch_up.choose(0, |_| true);
+            assert_eq!(catch_up.wanted_from(0), 1);
+            assert!(!completes_first || catch_up.complete(0, 1, 990));
+            catch_up.offer(1, 1_000);
+            catch_up.choose(990, |_| true);
+            assert_eq!(catch_up.wanted_from(1), 2);
+        }
+    }
+
+    #[test]
     fn the_largest_usable_offer_is_taken_and_similar_ones_are_dropped() {
         let mut catch_up = CatchUp::default();
         for (link, counts) in [(0, 10), (1, 1_000), (2, 1_010)] {
@@ -107,7 +150,7 @@ mod tests {
         assert_eq!(catch_up.wanted_from(2), 1);
         catch_up.choose(500, |link| link != 2);
         assert_eq!((catch_up.wanted_from(2), catch_up.wanted_from(1)), (0, 2));
-        assert!(!catch_up.complete(1, 1) && catch_up.complete(1, 2));
+        assert!(!catch_up.complete(1, 1, 500) && catch_up.complete(1, 2, 500));
         // The store kept only half, and would keep no more of another snapshot.
         catch_up.choose(500, |_| true);
         assert!(!catch_up.is_running());

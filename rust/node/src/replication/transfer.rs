@@ -84,7 +84,7 @@ impl Replication {
     }
 
     pub(crate) fn fill_status(&self, at: usize, status: &mut Status, cx: &Context) {
-        status.counts = cx.cells.counts();
+        status.counts = self.catch_up.own_offer(cx.cells.counts());
         status.snapshot_wanted = self.catch_up.wanted_from(at);
         status.snapshot_served = self.streams[at].snapshot.served();
     }
@@ -96,12 +96,14 @@ impl Replication {
         status: &Status,
         first: bool,
         membership: &mut Membership,
+        cx: &Context,
     ) -> bool {
         self.streams[at].snapshot.request(status.snapshot_wanted);
         if first {
             self.catch_up.offer(at, status.counts);
         }
-        let done = self.catch_up.complete(at, status.snapshot_served);
+        let held = cx.cells.counts();
+        let done = self.catch_up.complete(at, status.snapshot_served, held);
         if let Some(link) = membership.link_mut(at).filter(|_| done) {
             link.resend_status();
         }

@@ -47,6 +47,33 @@ fn a_rolling_restart_that_waits_for_readiness_loses_nothing() {
 }
 
 #[test]
+fn a_member_that_first_meets_another_newcomer_holds_every_count_when_ready() {
+    const KEYS: u64 = 20_000;
+    let cells = |net: &Net, member: usize| net.members[member].node.stats().cells;
+    for meets_founder_at in [1, KEYS * 95 / 100] {
+        let mut net = Net::mesh(7, 3, &[hour()]);
+        net.run(SECOND);
+        load(&mut net, 2, 0..KEYS * 96 / 100, 50);
+        net.run(3 * SECOND);
+        net.cut = [(2, 1)].into();
+        net.delay_ns = (MS, 4 * MS);
+        net.restart(1, config(11, 7, &[hour()]));
+        until(&mut net, |net| cells(net, 1) >= KEYS * 95 / 100);
+        // Only the founder, member 0, gets the last counts.
+        net.cut = [(2, 1), (0, 1)].into();
+        load(&mut net, 2, KEYS * 96 / 100..KEYS, 50);
+        until(&mut net, |net| cells(net, 0) == KEYS);
+        net.cut = [(0, 1), (0, 2)].into();
+        net.restart(2, config(12, 7, &[hour()]));
+        until(&mut net, |net| cells(net, 2) >= meets_founder_at);
+        assert_eq!(net.members[1].node.progress(), Progress::Transferring);
+        net.cut = [(0, 1)].into();
+        until_ready(&mut net, 2);
+        assert_eq!(cells(&net, 2), KEYS);
+    }
+}
+
+#[test]
 fn catch_up_time_does_not_follow_rules_times_past_members() {
     let rules: Vec<_> = (1..=100)
         .map(|short| LimiterSpec { short, ..hour() })
