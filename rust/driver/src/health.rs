@@ -96,10 +96,25 @@ pub(crate) struct Warnings {
     clock_ns: u64,
     secret_ns: u64,
     retired_ns: u64,
-    /// The peer timeouts when they were last logged, and when they may be again.
-    peer_timeouts: (u64, u64),
-    /// For each capacity, its refusals when it was last logged, and when it may be again.
-    capacities: [(u64, u64); 4],
+    peer_timeouts: LoggedTotal,
+    capacities: [LoggedTotal; 4],
+}
+
+/// A total as it was last logged, and when it may be logged again.
+#[derive(Debug, Default)]
+struct LoggedTotal {
+    total: u64,
+    next_ns: u64,
+}
+
+impl LoggedTotal {
+    /// The increase to log now, if any.
+    fn take_increase(&mut self, total: u64, now_ns: u64) -> Option<u64> {
+        (total > self.total && now_ns >= self.next_ns).then(|| {
+            self.next_ns = now_ns + WARN_EVERY_NS;
+            total - std::mem::replace(&mut self.total, total)
+        })
+    }
 }
 
 impl Warnings {
@@ -123,17 +138,15 @@ impl Warnings {
                 "check NTP on all members",
             ),
         ];
-        for ((refused, capacity, remedy), (logged, next_ns)) in
-            refusals.into_iter().zip(&mut self.capacities)
+        for ((refused, capacity, remedy), logged) in refusals.into_iter().zip(&mut self.capacities)
         {
-            if refused > *logged && now_ns >= *next_ns {
+            if let Some(dropped) = logged.take_increase(refused, now_ns) {
                 tracing::warn!(
                     event = "capacity_exhausted",
                     capacity,
-                    dropped = refused - *logged,
+                    dropped,
                     "gossip: a capacity is used up and counts are not shared; {remedy}"
                 );
-                (*logged, *next_ns) = (refused, now_ns + WARN_EVERY_NS);
             }
         }
     }
@@ -157,8 +170,7 @@ impl Warnings {
             );
         }
         let total = node.peer_timeouts();
-        if total > self.peer_timeouts.0 && now_ns >= self.peer_timeouts.1 {
-            self.peer_timeouts = (total, now_ns + WARN_EVERY_NS);
+        if self.peer_timeouts.take_increase(total, now_ns).is_some() {
             tracing::warn!(
                 event = "exact_peer_timeout",
                 total,
