@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use gabion_rule::KeyHasher;
 
-pub(crate) use access::{Jobs, StateLink};
+pub(crate) use access::{Jobs, PumpState, StateLink};
 pub use status::{StateMetric, StateStatus, StatusWords};
 pub(crate) use worker::start;
 

@@ -22,6 +22,7 @@ use crate::socket::{Binder, Link, UdpBinder};
 use crate::{random_incarnation, random_node_id, ClusterClock, OrderError, StandingOrders};
 
 mod reset;
+mod saves;
 
 const KEY: Key = Key { a: 7, b: 9 };
 const LIMIT: u32 = 1_000;
@@ -86,6 +87,27 @@ impl PeerDiscovery for Silent {
     }
 }
 
+fn config(bind: SocketAddr, peers: impl PeerDiscovery + 'static) -> DriverConfig {
+    DriverConfig {
+        bind,
+        self_addr: None,
+        node: random_node_id(),
+        incarnation: random_incarnation(),
+        session: 1,
+        cluster: 77,
+        keys: None,
+        rule_names: Vec::new(),
+        discovery: Box::new(peers),
+        members_hint: 2,
+        node_tunables: gabion_node::Tunables::default(),
+        pump_tunables: gabion_pump::Tunables::default(),
+        rng_seed: None,
+        clock: clock(),
+        on_offset: None,
+        orders: StandingOrders::default(),
+    }
+}
+
 struct Member {
     table: Arc<Table<RawMem>>,
     driver: DriverHandle,
@@ -112,22 +134,9 @@ impl Member {
         let table = Arc::new(Table::private(1 << 20, std::slice::from_ref(&sub)).unwrap());
         let (peers, current) = watch::channel(PeerSet::new());
         let config = DriverConfig {
-            bind,
-            self_addr: None,
-            node: random_node_id(),
-            incarnation: random_incarnation(),
-            session: 1,
-            cluster: 77,
             keys,
-            rule_names: Vec::new(),
-            discovery: Box::new(ManualPeers(current)),
-            members_hint: 2,
-            node_tunables: gabion_node::Tunables::default(),
-            pump_tunables: gabion_pump::Tunables::default(),
-            rng_seed: None,
-            clock: clock(),
-            on_offset: None,
             orders,
+            ..config(bind, ManualPeers(current))
         };
         let (driver, replacer) = spawn_with(
             config,

@@ -33,7 +33,7 @@ use crate::port::{Port, Step};
 use crate::replace::ReloadReceiver;
 use crate::shared::Shared;
 use crate::socket::Binder;
-use crate::state::{Jobs, StateLink, FLUSH_MAX_NS};
+use crate::state::{Jobs, PumpState, StateLink, FLUSH_MAX_NS};
 use crate::stats::{DriverSnapshot, DriverStats};
 use crate::wake::first_of;
 
@@ -161,13 +161,11 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
     pub(crate) fn finish(mut self, end: &End) {
         if self.state.is_some() && *end == End::Stopped {
             let until_ns = monotonic_ns() + FLUSH_MAX_NS;
-            while (self.pump_if_due(true) || self.pump.stats().scrub_passes == 0)
-                && monotonic_ns() < until_ns
-            {}
+            while self.pump_if_due(true) && monotonic_ns() < until_ns {}
         }
         let now = self.now();
         if let Some(jobs) = self.state {
-            jobs.finish(self.node, now);
+            jobs.finish(self.node, now, PumpState::of(self.table, &self.pump, false));
         }
     }
 
@@ -205,8 +203,9 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         let pump_busy = self.pump_if_due(received > 0 || has_job);
         self.reset_keys();
         let now = self.now();
-        if let Some(jobs) = &mut self.state {
-            jobs.run(&mut self.node, now, pump_busy);
+        if let Some(jobs) = self.state.as_mut().filter(|_| has_job) {
+            let pump = PumpState::of(self.table, &self.pump, pump_busy);
+            jobs.run(&mut self.node, now, pump);
         }
         let is_alone = self.kept.state.as_ref().is_some_and(StateLink::is_alone);
         let has_peer_set = is_alone || self.discovered.is_some() && self.port.is_open();
@@ -264,7 +263,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
     /// it covers the latest hits, and after it, to clear the rows.
     fn reset_keys(&mut self) {
         let now = self.now();
-        let read_table = self.pump.stats().scrub_passes > 0
+        let read_table = self.pump.has_read_table()
             || now.mono_ns.saturating_sub(self.node_started_ns) >= RESET_CATCH_UP_NS;
         let knows_counts = || read_table && self.node.is_warm(now);
         for reset in self.kept.commands.take_resets(knows_counts) {

@@ -148,6 +148,12 @@ pub trait Counters {
         None
     }
 
+    /// Whether another pump has taken over some of the rows. spec: pmp-17
+    #[doc(hidden)]
+    fn is_superseded(&self) -> bool {
+        false
+    }
+
     /// The number that `set_rebuilds` last recorded.
     fn rebuilds(&self) -> u64 {
         0
@@ -390,11 +396,6 @@ impl<M: Mem> Joined<M> {
         }
     }
 
-    /// A renewal needs the rows of all tables.
-    fn may_renew(&self) -> bool {
-        !self.parts.iter().any(|part| self.is_fenced(part))
-    }
-
     fn part_of(&self, rule: RuleIdx) -> Option<(&Table<M>, RuleIdx)> {
         let after = self.parts.partition_point(|part| part.first <= rule);
         let part = self.parts.get(after.checked_sub(1)?)?;
@@ -485,6 +486,10 @@ impl<M: Mem> Counters for Joined<M> {
         self.parts.first()?.table.denied_keys()
     }
 
+    fn is_superseded(&self) -> bool {
+        self.parts.iter().any(|part| self.is_fenced(part))
+    }
+
     fn rebuilds(&self) -> u64 {
         self.parts
             .iter()
@@ -506,7 +511,8 @@ impl<M: Mem> Counters for Joined<M> {
     }
 
     fn set_renewal(&self, renewal: Renewal) {
-        if self.may_renew() {
+        // The fence may have closed while the renewal read the rows.
+        if !self.is_superseded() {
             self.parts.iter().for_each(|p| p.table.set_renewal(renewal));
         }
     }

@@ -215,7 +215,7 @@ impl Pump {
         self.restore_bases(table, node, now);
         // Before a renewal reads the rows: the debt of a reset key must not become a checkpoint.
         self.resets.extend(node.take_reset_keys());
-        if self.is_warm && node.is_retired() {
+        if self.is_warm && node.is_retired() && !table.is_superseded() {
             self.renew(table, node, now);
         }
         self.members = None;
@@ -245,7 +245,7 @@ impl Pump {
         let full = dirty_rows >= self.tunables.dirty_rows_per_turn
             || more_effects
             || (self.is_warm && !self.resets.is_empty())
-            || (!self.scrub.first_pass_done && self.scrub.rows_total > 0)
+            || !self.has_read_table()
             || (self.buckets.needs_rescan && !node.is_restoring())
             || self.rewind.is_running()
             || self.rewind.has_rows_left();
@@ -285,6 +285,12 @@ impl Pump {
     /// turn.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         self.forwarded.pop_front()
+    }
+
+    /// After a turn, whether the first pass over the table is complete. spec: pmp-7
+    #[doc(hidden)]
+    pub fn has_read_table(&self) -> bool {
+        self.scrub.first_pass_done || self.scrub.rows_total == 0
     }
 
     /// Counters since the start.

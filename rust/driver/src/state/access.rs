@@ -6,9 +6,11 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use gabion_node::{Node, Now};
+use gabion_pump::{Counters, Pump};
 use tokio::sync::mpsc::{unbounded_channel, UnboundedReceiver, UnboundedSender};
 
 use super::Persistence;
+use crate::clock::wall_clock_ns;
 
 /// Differs after counts, resets or flags have changed or expired. An equal one skips a save.
 pub(super) type Revision = [u64; 3];
@@ -18,8 +20,32 @@ pub(super) type Revision = [u64; 3];
 pub(super) struct Moment {
     pub(super) now: Now,
     pub(super) revision: Revision,
-    /// The pump has more to move between the node and the table.
-    pub(super) pump_busy: bool,
+    pub(super) pump: PumpState,
+    /// The host's clock, in nanoseconds since 1970.
+    pub(super) wall_ns: u64,
+}
+
+/// How closely the node follows the table.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PumpState {
+    /// The node lacks the rows that the first pass has yet to read.
+    Starting,
+    /// There is more to move between the node and the table.
+    Busy,
+    Idle,
+    /// Another driver reads the table, so the node lacks the latest hits.
+    Superseded,
+}
+
+impl PumpState {
+    pub(crate) fn of(table: &impl Counters, pump: &Pump, is_busy: bool) -> Self {
+        match (table.is_superseded(), pump.has_read_table(), is_busy) {
+            (true, _, _) => Self::Superseded,
+            (_, false, _) => Self::Starting,
+            (_, _, true) => Self::Busy,
+            _ => Self::Idle,
+        }
+    }
 }
 
 type Job = Box<dyn FnOnce(&mut Node, Moment) + Send>;
@@ -96,23 +122,24 @@ impl Jobs {
         std::future::pending().await
     }
 
-    pub(crate) fn run(&mut self, node: &mut Node, now: Now, pump_busy: bool) {
+    pub(crate) fn run(&mut self, node: &mut Node, now: Now, pump: PumpState) {
         if let Some(job) = self.next.take() {
-            job(node, self.moment(node, now, pump_busy));
+            job(node, self.moment(node, now, pump));
         }
     }
 
     /// Gives the node to the state thread for a last save.
-    pub(crate) fn finish(self, node: Node, now: Now) {
-        let moment = self.moment(&node, now, false);
+    pub(crate) fn finish(self, node: Node, now: Now, pump: PumpState) {
+        let moment = self.moment(&node, now, pump);
         let _ = self.end.send(Box::new((node, moment)));
     }
 
-    fn moment(&self, node: &Node, now: Now, pump_busy: bool) -> Moment {
+    fn moment(&self, node: &Node, now: Now, pump: PumpState) -> Moment {
         Moment {
             now,
             revision: [self.changes, node.orders_head(), node.stats().cells],
-            pump_busy,
+            pump,
+            wall_ns: wall_clock_ns(),
         }
     }
 }

@@ -13,13 +13,12 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use super::access::{Access, Revision, StateLink};
+use super::access::{Access, Moment, PumpState, Revision, StateLink};
 use super::format::{Header, Rejection};
 use super::status::Word;
 use super::store::{self, Stamp};
 use super::transfer::{self, POLL};
 use super::{Medium, Persistence, StateStatus};
-use crate::clock::wall_clock_ns;
 
 const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(5);
 const LOG_EVERY: Duration = Duration::from_secs(60);
@@ -161,8 +160,14 @@ impl Worker {
             }
         }
         self.node.call(|node, _| node.set_restoring(false))?;
-        while self.status.is_loading() && self.node.call(|_, moment| moment.pump_busy)? {}
-        Ok(())
+        loop {
+            match self.node.call(|_, moment| moment.pump)? {
+                // The next save must include the rows that an earlier driver left unsaved.
+                PumpState::Starting => {}
+                PumpState::Busy if self.status.is_loading() => {}
+                _ => return Ok(()),
+            }
+        }
     }
 
     fn merge_changed_files(&mut self) -> io::Result<()> {
@@ -230,9 +235,9 @@ impl Worker {
                 (file.stamp, file.rejection, self.saved) = (None, None, None);
             }
         }
-        let (path, started_s) = (self.files[0].path.clone(), wall_clock_ns() / SECOND_NS);
+        let path = self.files[0].path.clone();
         match self.save_if_changed() {
-            Ok(()) => {
+            Ok(moment) => {
                 if std::mem::take(&mut self.save_failed) {
                     tracing::info!(
                         event = "state_save_recovered",
@@ -241,7 +246,9 @@ impl Worker {
                     );
                 }
                 self.update_health();
-                self.status.set(Word::SavedAt, started_s);
+                if let PumpState::Busy | PumpState::Idle = moment.pump {
+                    self.status.set(Word::SavedAt, moment.wall_ns / SECOND_NS);
+                }
             }
             Err(error) if error.kind() == Interrupted => {}
             Err(error) => {
@@ -257,10 +264,11 @@ impl Worker {
         }
     }
 
-    fn save_if_changed(&mut self) -> io::Result<()> {
+    /// Returns the moment whose counts the file now holds.
+    fn save_if_changed(&mut self) -> io::Result<Moment> {
         let moment = self.node.call(|_, moment| moment)?;
         if self.saved == Some(moment.revision) {
-            return Ok(());
+            return Ok(moment);
         }
         let _lock = store::lock(&self.files[0].path)?;
         self.merge_changed_files()?;
@@ -287,7 +295,7 @@ impl Worker {
         self.status
             .set(Word::Bytes, target.stamp.map_or(0, |stamp| stamp.bytes));
         self.status.increment(Word::Saves);
-        Ok(())
+        Ok(moment)
     }
 
     /// Renames files that were written under a different secret. Called only before the first save,
