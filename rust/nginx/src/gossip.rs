@@ -6,6 +6,7 @@
 //! counts if gossip fails. This module does not call nginx.
 
 mod fence;
+mod renewal;
 
 use std::net::SocketAddr;
 use std::panic::{catch_unwind, AssertUnwindSafe};
@@ -21,6 +22,7 @@ use gabion::specs::TableSpecs;
 use gabion::table::{Mem, SubSpec};
 
 use self::fence::Fence;
+use self::renewal::keeping_lease;
 use crate::exact::server;
 use crate::health::Monitor;
 use crate::lease::tick_of;
@@ -255,10 +257,10 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         }
         if is_holder && running.as_ref().is_some_and(|r| r.fence.has_ended()) {
             // Another worker had the lease in between.
-            stop_driver(running);
+            keeping_lease(lead, self.me, || stop_driver(running));
         }
         match (is_holder, running.is_some()) {
-            (true, false) => match self.start(settings) {
+            (true, false) => match keeping_lease(lead, self.me, || self.start(settings)) {
                 Ok(started) => *running = Some(started),
                 Err(error) => {
                     let text = format!("gossip could not start, next try soon: {error}");
@@ -350,11 +352,14 @@ fn mark_saved<M: Mem>(parts: &[Part<M>]) {
     }
 }
 
-/// Whether requests arrived after [`mark_saved`]. Not so once a reload has replaced the first zone:
-/// its lease no longer excludes the current leader.
+/// Whether requests arrived after [`mark_saved`]. Not so once a reload has moved the lease:
+/// the old one no longer excludes the current leader.
 fn has_unsaved<M: Mem>(parts: &[Part<M>]) -> bool {
     let changed = |part: &Part<M>| part.zone.head().load(AT_SAVED_REQUESTS) != requests(part);
-    parts.first().is_some_and(|lead| !lead.zone.is_retired()) && parts.iter().any(changed)
+    parts
+        .first()
+        .is_some_and(|lead| !lead.zone.has_lease_moved())
+        && parts.iter().any(changed)
 }
 
 /// Allocates a session higher than any recorded in the zones, so that each driver gets its own even

@@ -26,8 +26,8 @@ pub use state::annex_bytes;
 const MAGIC: u64 = u64::from_le_bytes(*b"gabionzn");
 /// Raise it when the meaning of any word changes.
 const VERSION: u64 = 6;
-/// Earlier versions are this one with zeros in the header: version 5 in [`AT_HAS_DELAYS`], and
-/// version 4 from [`AT_EVICTIONS`] on.
+/// Earlier versions are this one with zeros in the header: version 5 in [`AT_HAS_DELAYS`] and
+/// [`AT_NOT_FIRST`], and version 4 from [`AT_EVICTIONS`] on.
 const OLDEST_VERSION: u64 = 4;
 /// Words before the statistics.
 pub const HEADER_WORDS: usize = 64;
@@ -36,7 +36,7 @@ const AT_VERSION: usize = 1;
 const AT_INCARNATION: usize = 2;
 const AT_NODE: usize = 3;
 const AT_OFFSET: usize = 4;
-const AT_LEASE: usize = 5;
+pub(crate) const AT_LEASE: usize = 5;
 const AT_SESSION: usize = 6;
 const AT_SECRET: usize = 7; // and 8
 const AT_LEADER_PID: usize = 9;
@@ -51,6 +51,8 @@ const AT_EVICTIONS: usize = 15; // to 17
 const AT_NEXT_REPORT: usize = 18;
 const AT_SLOTS: usize = 19;
 const AT_HAS_DELAYS: usize = 20;
+/// Set while another zone is the first of the configuration, and so holds the lease.
+const AT_NOT_FIRST: usize = 21;
 /// One counter for each [`Cause`].
 const AT_CAUSES: usize = 24; // to 43
 /// The zone's requests as of the last save of the state file by a leaving worker.
@@ -297,7 +299,31 @@ impl<M: Mem> Zone<M> {
         } else {
             0
         };
-        (pid, self.head.load(AT_TAKEOVERS))
+        (pid, self.takeovers())
+    }
+
+    pub(crate) fn takeovers(&self) -> u64 {
+        self.head.load(AT_TAKEOVERS)
+    }
+
+    /// Extends the lease if `me` still holds it. Never acquires it.
+    pub(crate) fn renew_lease(&self, me: u32, now_tick: u32) {
+        let word = self.head.load(AT_LEASE);
+        if let Step::Renew(next) = step(word, me, now_tick) {
+            // A failure means that another worker has taken it over.
+            let _ = self.head.cas(AT_LEASE, word, next);
+        }
+    }
+
+    /// Records whether this zone is the first of the configuration that has just been loaded.
+    #[cfg(any(test, feature = "ngx-module"))]
+    pub(crate) fn set_first(&self, is_first: bool) {
+        self.store(AT_NOT_FIRST, (!is_first).into());
+    }
+
+    /// Whether new workers elect their leader in another zone, since a reload.
+    pub(crate) fn has_lease_moved(&self) -> bool {
+        self.is_retired() || self.head.load(AT_NOT_FIRST) != 0
     }
 
     /// Raises the stored session to at least `session`.

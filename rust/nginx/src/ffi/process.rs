@@ -35,6 +35,10 @@ pub(super) unsafe extern "C" fn init_module(cycle: *mut ngx_cycle_t) -> ngx_int_
         }
         super::reloads::activated(ready.and_then(|ready| ready.shared.get()));
         old.inspect(|old| retire_zones(old, ready));
+        let zones = ready.iter().flat_map(|ready| &ready.zones);
+        for (position, zone) in zones.filter_map(|zone| zone.get()).enumerate() {
+            zone.set_first(position == 0);
+        }
         if let Some(Err(error)) = ready.map(|r| crate::state::prepare_handoff(&r.settings)) {
             log::say(
                 log::ERROR,

@@ -1,7 +1,7 @@
 //! Keeps a replaced driver from reading rows that its successor owns.
 //!
-//! A driver can outlive its lease: its worker stalled, or a reload replaced the zone that holds the
-//! lease. If it announced a new row, the successor would take those hits for an evicted row's, and
+//! A driver can outlive its lease: its worker stalled, or a reload moved the lease to another
+//! zone. If it announced a new row, the successor would take those hits for an evicted row's, and
 //! count them twice. spec: pmp-17
 
 use std::sync::Arc;
@@ -21,13 +21,13 @@ pub(super) struct Fence<M: Mem> {
 impl<M: Mem + Send + Sync + 'static> Fence<M> {
     /// The current term of the lease in `lead`.
     pub(super) fn new(lead: &Arc<Zone<M>>) -> Arc<Self> {
-        let (lead, takeovers) = (Arc::clone(lead), lead.leader().1);
+        let (lead, takeovers) = (Arc::clone(lead), lead.takeovers());
         Arc::new(Fence { lead, takeovers })
     }
 
     /// Whether the lease has been acquired again since.
     pub(super) fn has_ended(&self) -> bool {
-        self.lead.leader().1 != self.takeovers
+        self.lead.takeovers() != self.takeovers
     }
 
     /// The tables of `parts`, for the driver of this term.
@@ -37,7 +37,7 @@ impl<M: Mem + Send + Sync + 'static> Fence<M> {
         let zones = Vec::from_iter(parts.iter().map(|part| Arc::clone(&part.zone)));
         let fence = Arc::clone(self);
         Joined::new(tables).fenced(move |at| {
-            fence.has_ended() || fence.lead.is_retired() && !zones[at].is_retired()
+            fence.has_ended() || fence.lead.has_lease_moved() && !zones[at].is_retired()
         })
     }
 }
@@ -133,5 +133,17 @@ mod tests {
         assert_eq!(two_hits(&parts[1], &mut old, &mut new), (2, 2));
         hit(&parts[0]);
         assert_eq!(old.announce(0), 1, "nobody else reads the replaced zone");
+    }
+
+    #[test]
+    fn a_reload_that_puts_another_zone_first_counts_no_hit_twice() {
+        let parts = [part(3), part(8)];
+        let mut old = Driver::start(&parts, 1);
+        let mut next = [part(5), part(8), part(3)];
+        next[1].zone = Arc::clone(&parts[1].zone);
+        next[2].zone = Arc::clone(&parts[0].zone);
+        parts[0].zone.set_first(false);
+        let mut new = Driver::start(&next, 1);
+        assert_eq!(two_hits(&parts[1], &mut old, &mut new), (2, 2));
     }
 }

@@ -1,0 +1,69 @@
+//! Renews the lease while its holder starts or stops a driver.
+//!
+//! With many rules or little CPU, that can outlast a term. Workers would then take the lease from
+//! each other in turn, and none would replicate or save.
+
+use std::sync::mpsc::{channel, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
+
+use gabion::driver::monotonic_ns;
+use gabion::table::Mem;
+
+use crate::lease::tick_of;
+use crate::limits::LEASE_LOOK_MS;
+use crate::zone::Zone;
+
+/// Runs `work` while another thread renews the lease of worker `me`.
+pub(super) fn keeping_lease<M: Mem + Send + Sync, R>(
+    lead: &Zone<M>,
+    me: u32,
+    work: impl FnOnce() -> R,
+) -> R {
+    thread::scope(|scope| {
+        // Dropping the sender ends the thread, also if `work` panics.
+        let (_working, done) = channel::<()>();
+        let pause = Duration::from_millis(LEASE_LOOK_MS);
+        let renew = move || {
+            while done.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+                lead.renew_lease(me, tick_of(monotonic_ns()));
+            }
+        };
+        // Without the thread, `work` still has one term.
+        let _ = thread::Builder::new().spawn_scoped(scope, renew);
+        work()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use super::*;
+    use crate::gossip::tests::part;
+    use crate::lease::Lease;
+    use crate::limits::LEASE_TERM_TICKS;
+    use crate::zone::AT_LEASE;
+
+    #[test]
+    fn a_start_that_outlasts_a_term_keeps_the_lease() {
+        let (lead, began, tick) = (part(3).zone, Instant::now(), tick_of(monotonic_ns()));
+        assert_eq!(lead.look_at_lease(1, 1, tick), (true, true));
+        let expiry = tick.wrapping_add(LEASE_TERM_TICKS);
+        keeping_lease(&lead, 1, || {
+            while Lease::from_word(lead.head().load(AT_LEASE)).until == expiry {
+                assert!(began.elapsed() < Duration::from_secs(90), "never renewed");
+                thread::sleep(Duration::from_millis(5));
+            }
+            assert_eq!(lead.look_at_lease(2, 2, expiry), (false, false));
+        });
+    }
+
+    #[test]
+    fn a_lost_lease_is_not_taken_back() {
+        let lead = part(3).zone;
+        assert_eq!(lead.look_at_lease(2, 2, 0), (true, true));
+        lead.renew_lease(1, 2 * LEASE_TERM_TICKS);
+        assert_eq!(Lease::from_word(lead.head().load(AT_LEASE)).holder, 2);
+    }
+}
