@@ -25,6 +25,8 @@ const KEYS_PER_S: u64 = 200_000;
 const STEP_NS: u64 = 100_000;
 /// Timeout for replicating every key.
 const TIMEOUT_NS: u64 = 60 * SECOND;
+/// What `docs/operations/sizing.md` asks for. Peers' keys take rows too.
+const TABLE_BYTES_PER_KEY: usize = 90;
 /// Keys that are checked at every member.
 const SAMPLED: u32 = 10_000;
 /// Bytes of a cell, of its index entry, and of two remote origins' counts.
@@ -78,15 +80,13 @@ pub(super) fn measure(
     hitters: usize,
     delay_us: u64,
 ) -> Result<Vec<Figure>, BenchError> {
-    let own = u64::from(keys) * hitters as u64 / members as u64;
     let mut config = setup::world(13, members, LIMIT, delay_us);
     config.rules = vec![fixed(LIMIT, WINDOW_NS)];
     config.node = gabion_node::Tunables::default();
     config.node.max_cells = config.node.max_cells.max(keys);
     config.node.max_chunks = config.node.max_chunks.max(keys);
     config.starve_ns = 0;
-    // 64 bytes per slot plus its tag, with headroom for collisions.
-    config.table_bytes = usize::try_from(own * 128).unwrap_or(usize::MAX) + (1 << 20);
+    config.table_bytes = keys as usize * TABLE_BYTES_PER_KEY + (1 << 20);
     let mut world = World::new(config);
     world.hit_from_outside();
     let mut steps = Steps {
