@@ -1,10 +1,8 @@
 //! Scans read only the memory that is in use, since reading shared memory makes it resident.
 
-mod common;
-
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use common::{fixed, hit, key, sub, START_NS};
+use crate::common::{fixed, hit, key, sub, START_NS};
 use gabion_table::{Mem, RawMem, Table};
 
 const PAGE_WORDS: usize = 512;

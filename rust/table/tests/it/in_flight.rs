@@ -1,12 +1,10 @@
 //! The slot table against a plain map, and under threads.
 #![allow(clippy::unwrap_used)] // a test fails by panicking
 
-mod common;
-
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
-use common::{mix, Random};
+use crate::common::{mix, Random};
 use gabion_table::in_flight::{InUse, Refusal, Slot, SlotTable, Slots as _, Want};
 use gabion_table::RawMem;
 

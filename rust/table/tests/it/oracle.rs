@@ -1,11 +1,9 @@
 //! Checks the table against a map, for every algorithm, over random sequences of charges, time
 //! steps, remote totals and scrubs. The map implements the specification as plainly as possible.
 
-mod common;
-
 use std::collections::HashMap;
 
-use common::{bucket, charge, key, sub, window, SECOND_NS, START_NS};
+use crate::common::{bucket, charge, key, sub, window, SECOND_NS, START_NS};
 use gabion_admit::{Outcome, Plan};
 use gabion_rule::Sliding;
 use gabion_table::{Publish, RawMem, Table};
@@ -297,7 +295,7 @@ fn a_token_bucket_charges_the_increase_of_a_remote_total_once() {
         panic!("a token bucket")
     };
     let epoch = plan.split(now_ns).0;
-    assert!(common::hit(&table, key(1), 1, now_ns));
+    assert!(crate::common::hit(&table, key(1), 1, now_ns));
     let publish = |total| table.publish_remote(0, key(1), epoch, total, now_ns);
     assert_eq!(publish(4), Publish::Published);
     let used = table.read(0, key(1), now_ns).used;
@@ -311,7 +309,7 @@ fn a_token_bucket_charges_the_increase_of_a_remote_total_once() {
     assert_eq!(table.read(0, key(1), now_ns).used, used + 3);
     // A flood of remote hits is capped: after the slack and one hit's time, one hit passes.
     assert_eq!(publish(100_000), Publish::Published);
-    assert!(!common::hit(&table, key(1), 1, now_ns));
-    assert!(common::hit(&table, key(1), 1, now_ns + 121_000_000));
-    assert!(!common::hit(&table, key(1), 1, now_ns + 121_000_000));
+    assert!(!crate::common::hit(&table, key(1), 1, now_ns));
+    assert!(crate::common::hit(&table, key(1), 1, now_ns + 121_000_000));
+    assert!(!crate::common::hit(&table, key(1), 1, now_ns + 121_000_000));
 }

@@ -6,15 +6,12 @@
 //! row) are given here as write, fence, read: what the standard guarantees for SeqCst accesses to
 //! two words is what these fences give. All other orderings are as in production.
 
-mod common;
-mod explore;
-
 use std::cell::Cell;
 use std::sync::Arc;
 
-use common::{fixed, key, sub, SECOND_NS, START_NS};
-use explore::mem::on_memory;
-use explore::ExploreMem;
+use crate::common::{fixed, key, sub, SECOND_NS, START_NS};
+use crate::explore::mem::on_memory;
+use crate::explore::ExploreMem;
 use gabion_admit::Outcome;
 use gabion_rule::{Key, Mode};
 use gabion_table::{Charge, Fault, Geometry, Mem, SubSpec, Table};

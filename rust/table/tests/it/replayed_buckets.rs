@@ -1,10 +1,8 @@
 //! Rows of replayed token buckets: debt, bursts, reloads and members of release 0.1.
 
-mod common;
-
 use std::sync::Arc;
 
-use common::{bucket, charge, hit, key, sub, SECOND_NS, START_NS};
+use crate::common::{bucket, charge, hit, key, sub, SECOND_NS, START_NS};
 use gabion_admit::{Outcome, Plan};
 use gabion_rule::Mode;
 use gabion_table::{carry, Charge, DirtyRow, RawMem, SubSpec, Table};

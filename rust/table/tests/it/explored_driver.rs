@@ -1,14 +1,11 @@
 //! Explores the driver's side under every interleaving: it misses no count, and remote totals only
 //! rise.
 
-mod common;
-mod explore;
-
 use std::collections::BTreeMap;
 
-use common::{bucket, fixed, key, strict, sub, SECOND_NS, START_NS};
-use explore::table::{charge_one, live_rows, use_up, with_fault, Found, World, ADMITTED};
-use explore::{Program, View};
+use crate::common::{bucket, fixed, key, strict, sub, SECOND_NS, START_NS};
+use crate::explore::table::{charge_one, live_rows, use_up, with_fault, Found, World, ADMITTED};
+use crate::explore::{Program, View};
 use gabion_rule::Key;
 use gabion_table::{DirtyRow, Fault, Geometry, RowView};
 

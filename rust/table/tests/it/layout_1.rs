@@ -1,10 +1,8 @@
 //! A table of layout 1 opens with all its counts, in place and by migration.
 
-mod common;
-
 use std::sync::Arc;
 
-use common::{bucket, charge, fixed, key, strict, sub, SECOND_NS, START_NS};
+use crate::common::{bucket, charge, fixed, key, strict, sub, SECOND_NS, START_NS};
 use gabion_table::{carry, Mem, RawMem, SubSpec, Table};
 
 /// The non-zero words of a table written by release 0.1.0, as `index=word` in hexadecimal.

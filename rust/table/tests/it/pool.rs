@@ -1,10 +1,8 @@
 //! Rules share the table's capacity, whatever the length of their rows.
 
-mod common;
-
 use std::collections::BTreeMap;
 
-use common::{bucket, charge, fixed, key, strict, sub, Random, SECOND_NS, START_NS};
+use crate::common::{bucket, charge, fixed, key, strict, sub, Random, SECOND_NS, START_NS};
 use gabion_admit::{Outcome, Plan};
 use gabion_table::{RawMem, SubSpec, Table};
 

@@ -1,11 +1,8 @@
 //! The fast path of replayed token buckets, against the general path and under every interleaving.
 
-mod common;
-mod explore;
-
-use common::{bucket, charge, key, sub, SECOND_NS, START_NS as NOW_NS};
-use explore::table::{charge_one, World, ADMITTED};
-use explore::Program;
+use crate::common::{bucket, charge, key, sub, SECOND_NS, START_NS as NOW_NS};
+use crate::explore::table::{charge_one, World, ADMITTED};
+use crate::explore::Program;
 use gabion_rule::Mode;
 use gabion_table::{Charge, Geometry, Table};
 

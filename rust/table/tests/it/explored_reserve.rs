@@ -1,15 +1,12 @@
 //! Explores charges to an existing row under every interleaving. No window ever exceeds its limit,
 //! and nothing that fits is denied, whichever worker is killed.
 
-mod common;
-mod explore;
-
-use common::{key, sub, window, SECOND_NS, START_NS};
-use explore::table::{
+use crate::common::{key, sub, window, SECOND_NS, START_NS};
+use crate::explore::table::{
     busy, charge_one, charged_epoch, one_row_per_key, use_up, with_fault, Found, Ledger, World,
     ADMITTED, DENIED,
 };
-use explore::Program;
+use crate::explore::Program;
 use gabion_rule::Sliding;
 use gabion_table::{Fault, Geometry};
 

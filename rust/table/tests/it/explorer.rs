@@ -1,10 +1,8 @@
 //! Tests the explorer on small protocols with known answers. It must find real bugs and no false
 //! ones, report a worker that waits for a killed one, and lose nothing by its reduction.
 
-mod explore;
-
-use explore::mem::on_memory;
-use explore::{ExploreMem, Program, Report, Search, View, Violation};
+use crate::explore::mem::on_memory;
+use crate::explore::{ExploreMem, Program, Report, Search, View, Violation};
 
 const PENDING: u64 = 1 << 8;
 const LIVE: u64 = 2 << 8;

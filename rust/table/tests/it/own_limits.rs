@@ -1,11 +1,9 @@
 //! Charges that carry their own limits: each key is held to its own, memory is bounded, and a flood
 //! unblocks no key. spec: adm-30
 
-mod common;
-
 use std::collections::HashMap;
 
-use common::{charge, fixed, key, sub, window, Random, SECOND_NS, START_NS};
+use crate::common::{charge, fixed, key, sub, window, Random, SECOND_NS, START_NS};
 use gabion_admit::{Outcome, Reading};
 use gabion_rule::{Key, Mode, Sliding};
 use gabion_table::limits::OPEN_LIMIT;

@@ -1,11 +1,10 @@
 //! Several rules in one decision, and token buckets, under every interleaving.
 
-mod common;
-mod explore;
-
-use common::{bucket, fixed, key, sub, SECOND_NS, START_NS};
-use explore::table::{busy, use_up, with_fault, Found, World, ADMITTED, DENIED, FAILED_OPEN};
-use explore::Program;
+use crate::common::{bucket, fixed, key, sub, SECOND_NS, START_NS};
+use crate::explore::table::{
+    busy, use_up, with_fault, Found, World, ADMITTED, DENIED, FAILED_OPEN,
+};
+use crate::explore::Program;
 use gabion_admit::{Outcome, Plan};
 use gabion_rule::Mode;
 use gabion_table::{Charge, Fault, Geometry, Publish};

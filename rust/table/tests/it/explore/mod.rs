@@ -10,12 +10,7 @@
 //! A worker that is killed is a worker that is not scheduled any more. Since every state is
 //! checked, and since a survivor that cannot finish exceeds [`search::Limits::steps_per_op`], a
 //! kill at every point is part of every search.
-#![allow(
-    dead_code,
-    unused_imports,
-    reason = "each test binary uses its own part of the toolkit"
-)]
-#![allow(unreachable_pub, reason = "shared by several test binaries")]
+#![allow(unreachable_pub, reason = "a test binary exports nothing")]
 
 pub mod hash;
 pub mod histories;
@@ -25,4 +20,4 @@ pub mod table;
 pub mod trace;
 
 pub use mem::ExploreMem;
-pub use search::{Limits, Program, Report, Search, View, Violation};
+pub use search::{Program, Report, Search, View, Violation};

@@ -1,8 +1,6 @@
 //! Overdraft, and the reset that a sliding window reports.
 
-mod common;
-
-use common::{bucket, charge, fixed, key, strict, sub, window, Random, SECOND_NS, START_NS};
+use crate::common::{bucket, charge, fixed, key, strict, sub, window, Random, SECOND_NS, START_NS};
 use gabion_admit::{Outcome, Plan};
 use gabion_rule::Sliding;
 use gabion_table::{Overdraft, RawMem, Table};

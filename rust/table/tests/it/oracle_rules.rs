@@ -1,10 +1,8 @@
 //! Checks whole requests against a map: several charges, some of them equal, enforced or dry run.
 
-mod common;
-
 use std::collections::BTreeMap;
 
-use common::{fixed, key, strict, sub, SECOND_NS, START_NS};
+use crate::common::{fixed, key, strict, sub, SECOND_NS, START_NS};
 use gabion_admit::Outcome;
 use gabion_rule::Mode;
 use gabion_table::{Charge, RawMem, Table};

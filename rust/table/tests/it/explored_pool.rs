@@ -1,11 +1,8 @@
 //! Every interleaving of workers whose rules compete for the same lines, each killed at every step.
 
-mod common;
-mod explore;
-
-use common::{fixed, key, strict, sub, SECOND_NS, START_NS};
-use explore::search::Program;
-use explore::table::{
+use crate::common::{fixed, key, strict, sub, SECOND_NS, START_NS};
+use crate::explore::search::Program;
+use crate::explore::table::{
     charge_one, hit, live_rows, one_row_per_key, with_fault, Found, TestTable, World, ADMITTED,
 };
 use gabion_rule::Key;

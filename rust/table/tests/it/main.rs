@@ -1,0 +1,27 @@
+//! The integration tests, in one binary so that the table is compiled once for each kind of memory.
+//! Those that measure or re-execute their process have their own.
+
+#[path = "../common/mod.rs"]
+mod common;
+mod explore;
+
+mod budgets;
+mod denied_keys;
+mod explored_bucket;
+mod explored_claims;
+mod explored_driver;
+mod explored_pool;
+mod explored_reserve;
+mod explored_reuse;
+mod explored_rules;
+mod explorer;
+mod in_flight;
+mod layout_1;
+mod oracle;
+mod oracle_rules;
+mod own_limits;
+mod pool;
+mod rejection_writes_nothing;
+mod replayed_buckets;
+mod unused_memory;
+mod weak_memory;
