@@ -169,10 +169,11 @@ impl Warnings {
                  hits until the current windows end; restart it"
             );
         }
-        let total = node.peer_timeouts();
+        let (total, peer) = node.peer_timeouts();
         if self.peer_timeouts.take_increase(total, now_ns).is_some() {
             tracing::warn!(
                 event = "exact_peer_timeout",
+                peer = peer.map(tracing::field::display),
                 total,
                 "gossip: a peer did not answer in time, and its exact keys moved. If it is still \
                  running, they may have exceeded their limits; check its CPU and packet loss"

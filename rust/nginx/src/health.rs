@@ -38,11 +38,10 @@ const REFUSALS: [(&str, &str); 3] = [
 /// Whether a warning of the driver also occurs in a healthy cluster. All others are errors.
 #[cfg(feature = "ngx-module")]
 pub(crate) fn is_routine(warning: &str, uptime_ns: u64) -> bool {
-    const TRANSIENT: [&str; 7] = [
+    const TRANSIENT: [&str; 6] = [
         "gossip goes through another port",
         "ready without an answer from every peer",
         "a peer has a different limit",
-        "a peer did not answer in time",
         "BadSignature",
         "ForeignCluster",
         "OneWay",

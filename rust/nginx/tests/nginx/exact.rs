@@ -303,12 +303,17 @@ fn a_stopped_owner_causes_lapses_that_are_counted_and_logged() {
         unreachable!()
     };
     let timeouts = || asker.state()["exact"]["decisions"]["timeout"].take();
+    let address = owner.state()["gossip"]["bind"].take();
+    let address = address.as_str().unwrap();
     owner
         .workers()
         .iter()
         .for_each(|pid| signal_to(*pid, "STOP"));
     let statuses = (0..40).map(|key| asker.get(&format!("/fixed?k={key}")).status);
     let statuses = Vec::from_iter(statuses);
+    wait_for("an error that names the silent peer", || {
+        asker.errors().contains(&format!("loss peer={address} "))
+    });
     owner
         .workers()
         .iter()

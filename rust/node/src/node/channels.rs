@@ -1,6 +1,7 @@
 //! Keeps a [`Channel`] to each peer that has exact rules, and connects them to an [`Ownership`].
 
 use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
 
 use gabion_rule::{Key, RuleIdx};
 use gabion_wire::{origin_weight, Message, Origin, Segment};
@@ -22,6 +23,7 @@ pub(super) struct Channels {
     generation: u64,
     was_given_up: bool,
     peer_timeouts: u64,
+    last_silent: Option<SocketAddr>,
     events: VecDeque<Event>,
 }
 
@@ -52,6 +54,7 @@ impl Node {
                 is_enabled,
                 generation: self.channels.generation,
                 peer_timeouts: self.channels.peer_timeouts,
+                last_silent: self.channels.last_silent,
                 ..Channels::default()
             };
             self.membership.announce_status(&mut self.cx);
@@ -64,9 +67,9 @@ impl Node {
         self.channels.was_given_up
     }
 
-    /// How often this member has given up on a silent peer. spec: exa-12
-    pub fn peer_timeouts(&self) -> u64 {
-        self.channels.peer_timeouts
+    /// How often this member has given up on a silent peer, and on which last. spec: exa-12
+    pub fn peer_timeouts(&self) -> (u64, Option<SocketAddr>) {
+        (self.channels.peer_timeouts, self.channels.last_silent)
     }
 
     /// The next event of any channel.
@@ -213,7 +216,7 @@ impl Node {
             rules: roster.rules().iter().map(status).collect(),
             owners: roster.all_owners().map(owner).collect(),
             dropped_gauges: ownership.dropped_gauges(),
-            peer_timeouts: self.peer_timeouts(),
+            peer_timeouts: self.channels.peer_timeouts,
         }
     }
 }
@@ -272,7 +275,10 @@ impl Node {
         };
         let was_silent = channel.is_silent;
         plan.segment = channel.transmit(bytes, &mut env);
-        self.channels.peer_timeouts += u64::from(channel.is_silent && !was_silent);
+        if channel.is_silent && !was_silent {
+            self.channels.peer_timeouts += 1;
+            self.channels.last_silent = self.membership.links().get(at).map(Link::addr);
+        }
         if let Some(segment) = &plan.segment {
             plan.free_bytes = bytes - segment.messages.iter().map(Message::bytes).sum::<usize>();
         }
