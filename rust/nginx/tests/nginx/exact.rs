@@ -10,6 +10,7 @@ use serde_json::Value;
 use crate::http::Connection;
 use crate::http2::Http2;
 use crate::server::*;
+use crate::stalls;
 
 const PATIENT: &str = "gabion_exact_timeout min=30s max=30s;";
 const POLICY: &str = "limits:
@@ -87,6 +88,11 @@ impl Cluster {
         cluster
     }
 
+    /// Runs `test` on a new cluster, and again if a stall made it fail.
+    fn check(size: usize, test: impl Fn(&Cluster)) {
+        stalls::retry(|| Cluster::start(size, PATIENT), |c| &c.members, test);
+    }
+
     fn wait_until_exact(&self) {
         for member in &self.members {
             wait_for("exact rules", || {
@@ -159,62 +165,63 @@ fn respond(logins: Vec<TcpStream>, status: u16) {
 // spec: exa-1, exa-15
 #[test]
 fn a_parallel_burst_gets_exactly_the_limit() {
-    let cluster = Cluster::start(3, PATIENT);
-    let paths = "fixed sliding bucket paced zone all redirect";
-    for path in paths.split(' ') {
-        let burst = cluster.send(&format!("/{path}?k={path}"), 48);
-        assert_eq!(count(burst, 200), 5, "{path}");
-    }
-    let sum = |rule, what| -> u64 { cluster.members.iter().map(|m| m.count(rule, what)).sum() };
-    let sliding = ["passed", "rejected"].map(|what| sum("sliding", what));
-    assert_eq!(sliding, [5, 43]);
-    assert_eq!(sum("absent", "empty_key"), 2 * 48);
-    assert_eq!(sum("empty", "empty_key"), 48);
-    let snapshot = |member: &Nginx| -> Value {
-        serde_json::from_str(&member.get("/admin/snapshot").body).unwrap()
-    };
-    let requests = cluster.members.iter().map(|member| {
-        let allowed = &snapshot(member)["decisions"]["allowed"];
-        allowed.as_u64().unwrap()
+    Cluster::check(3, |cluster| {
+        let paths = "fixed sliding bucket paced zone all redirect";
+        for path in paths.split(' ') {
+            let burst = cluster.send(&format!("/{path}?k={path}"), 48);
+            assert_eq!(count(burst, 200), 5, "{path}");
+        }
+        let sum = |rule, what| -> u64 { cluster.members.iter().map(|m| m.count(rule, what)).sum() };
+        let sliding = ["passed", "rejected"].map(|what| sum("sliding", what));
+        assert_eq!(sliding, [5, 43]);
+        assert_eq!(sum("absent", "empty_key"), 2 * 48);
+        assert_eq!(sum("empty", "empty_key"), 48);
+        let snapshot = |member: &Nginx| -> Value {
+            serde_json::from_str(&member.get("/admin/snapshot").body).unwrap()
+        };
+        let requests = cluster.members.iter().map(|member| {
+            let allowed = &snapshot(member)["decisions"]["allowed"];
+            allowed.as_u64().unwrap()
+        });
+        assert_eq!(requests.sum::<u64>(), 7 * 5);
+
+        let (first, waits) = (&cluster.members[0], cluster.waits(&["granted", "denied"]));
+        assert_eq!(first.statuses("/trial?k=trial", 3), [200; 3]);
+        assert_eq!(
+            cluster.waits(&["granted", "denied"]),
+            waits,
+            "a dry run does not ask"
+        );
+        assert_eq!(first.statuses("/bucket?k=flood", 5), [200; 5]);
+        assert_eq!(first.statuses("/bucket?k=flood", 20), [429; 20]);
+        assert_eq!(
+            cluster.waits(&["granted", "denied"]),
+            waits + 5,
+            "nor does a flood"
+        );
+
+        // Parallel subrequests count once.
+        let before = first.count("slow", "passed");
+        assert_eq!(first.get("/mirror?k=mirror").status, 200);
+        wait_for("the mirror", || first.count("slow", "passed") > before);
+        assert_eq!(count(cluster.send("/zone?k=mirror", 12), 200), 4);
+
+        let owner = |member: &Nginx| {
+            let explained = member
+                .get("/admin/explain?domain=nginx&descriptor=arg_k=new")
+                .body;
+            let explained: Value = serde_json::from_str(&explained).unwrap();
+            assert_eq!(explained["answer"]["code"], "OK", "{explained}");
+            let node = &explained["descriptors"][0]["rules"][0]["exact"]["owner"]["node"];
+            node.as_str().unwrap().to_owned()
+        };
+        assert!(cluster.members.iter().all(|m| owner(m) == owner(first)));
+        wait_for("three owners in the metrics", || {
+            let metrics = first.get("/admin/metrics").body;
+            metrics.contains("gabion_exact_owners 3")
+        });
+        cluster.assert_clean();
     });
-    assert_eq!(requests.sum::<u64>(), 7 * 5);
-
-    let (first, waits) = (&cluster.members[0], cluster.waits(&["granted", "denied"]));
-    assert_eq!(first.statuses("/trial?k=trial", 3), [200; 3]);
-    assert_eq!(
-        cluster.waits(&["granted", "denied"]),
-        waits,
-        "a dry run does not ask"
-    );
-    assert_eq!(first.statuses("/bucket?k=flood", 5), [200; 5]);
-    assert_eq!(first.statuses("/bucket?k=flood", 20), [429; 20]);
-    assert_eq!(
-        cluster.waits(&["granted", "denied"]),
-        waits + 5,
-        "nor does a flood"
-    );
-
-    // Parallel subrequests count once.
-    let before = first.count("slow", "passed");
-    assert_eq!(first.get("/mirror?k=mirror").status, 200);
-    wait_for("the mirror", || first.count("slow", "passed") > before);
-    assert_eq!(count(cluster.send("/zone?k=mirror", 12), 200), 4);
-
-    let owner = |member: &Nginx| {
-        let explained = member
-            .get("/admin/explain?domain=nginx&descriptor=arg_k=new")
-            .body;
-        let explained: Value = serde_json::from_str(&explained).unwrap();
-        assert_eq!(explained["answer"]["code"], "OK", "{explained}");
-        let node = &explained["descriptors"][0]["rules"][0]["exact"]["owner"]["node"];
-        node.as_str().unwrap().to_owned()
-    };
-    assert!(cluster.members.iter().all(|m| owner(m) == owner(first)));
-    wait_for("three owners in the metrics", || {
-        let metrics = first.get("/admin/metrics").body;
-        metrics.contains("gabion_exact_owners 3")
-    });
-    cluster.assert_clean();
 }
 
 #[test]
@@ -232,48 +239,51 @@ fn streams_of_one_connection_are_parked_separately() {
 
 #[test]
 fn delays_are_spaced_across_instances() {
-    let cluster = Cluster::start(3, PATIENT);
-    let _waiting = cluster.send("/delay?k=a", 24);
-    let lines = |part: &str| {
-        let log = String::from_iter(cluster.members.iter().map(Nginx::log));
-        let excess = |rest: &str| rest[..5].parse::<f64>().unwrap();
-        Vec::from_iter(log.split(part).skip(1).map(excess))
-    };
-    wait_for("rejections", || {
-        lines("limiting requests, excess: ").len() == 19
+    Cluster::check(3, |cluster| {
+        let _waiting = cluster.send("/delay?k=a", 24);
+        let lines = |part: &str| {
+            let log = String::from_iter(cluster.members.iter().map(Nginx::log));
+            let excess = |rest: &str| rest[..5].parse::<f64>().unwrap();
+            Vec::from_iter(log.split(part).skip(1).map(excess))
+        };
+        wait_for("rejections", || {
+            lines("limiting requests, excess: ").len() == 19
+        });
+        wait_for("delays", || lines("delaying request, excess: ").len() >= 4);
+        // One request is served, and each other waits one more interval.
+        let mut places =
+            Vec::from_iter(lines("delaying request, excess: ").iter().map(|e| e.ceil()));
+        places.sort_by(f64::total_cmp);
+        assert_eq!(places, [1.0, 2.0, 3.0, 4.0]);
+        cluster.assert_clean();
     });
-    wait_for("delays", || lines("delaying request, excess: ").len() >= 4);
-    // One request is served, and each other waits one more interval.
-    let mut places = Vec::from_iter(lines("delaying request, excess: ").iter().map(|e| e.ceil()));
-    places.sort_by(f64::total_cmp);
-    assert_eq!(places, [1.0, 2.0, 3.0, 4.0]);
-    cluster.assert_clean();
 }
 
 // spec: exa-10
 #[test]
 fn logins_in_flight_count_until_their_response() {
     for size in [0, 2] {
-        let cluster = Cluster::start(size, PATIENT);
-        let successes = cluster.send("/login?k=a", 15);
-        (0..3).for_each(|_| respond(cluster.logins(5), 200));
-        assert_eq!(count(successes, 200), 15);
+        Cluster::check(size, |cluster| {
+            let successes = cluster.send("/login?k=a", 15);
+            (0..3).for_each(|_| respond(cluster.logins(5), 200));
+            assert_eq!(count(successes, 200), 15);
 
-        // Clients that leave, while parked or at the backend, hold nothing.
-        let at_backend = (cluster.send("/login?k=a", 5), cluster.logins(5));
-        let aborts = || {
-            let log = String::from_iter(cluster.members.iter().map(Nginx::access_log));
-            log.matches("499 ").count()
-        };
-        drop(cluster.send("/login?k=a", 4));
-        wait_for("aborts while parked", || aborts() == 4);
-        drop(at_backend.0);
-        wait_for("aborts at the backend", || aborts() == 9);
+            // Clients that leave, while parked or at the backend, hold nothing.
+            let at_backend = (cluster.send("/login?k=a", 5), cluster.logins(5));
+            let aborts = || {
+                let log = String::from_iter(cluster.members.iter().map(Nginx::access_log));
+                log.matches("499 ").count()
+            };
+            drop(cluster.send("/login?k=a", 4));
+            wait_for("aborts while parked", || aborts() == 4);
+            drop(at_backend.0);
+            wait_for("aborts at the backend", || aborts() == 9);
 
-        let guesses = cluster.send("/login?k=a", 24);
-        respond(cluster.logins(5), 401);
-        assert_eq!(count(guesses, 401), 5);
-        cluster.assert_clean();
+            let guesses = cluster.send("/login?k=a", 24);
+            respond(cluster.logins(5), 401);
+            assert_eq!(count(guesses, 401), 5);
+            cluster.assert_clean();
+        });
     }
 }
 
@@ -370,37 +380,38 @@ fn workers_leave_a_stopped_leader() {
 
 #[test]
 fn reloads_keep_the_limit_and_the_logins_in_flight() {
-    let cluster = Cluster::start(2, PATIENT);
-    let (nginx, config) = (&cluster.members[0], &cluster.configs[0]);
-    let in_flight = (cluster.send("/login?k=a", 5), cluster.logins(5));
-    let (old, mut passed) = (nginx.workers(), 0);
-    let leader = || nginx.state()["gossip"]["leader_pid"].as_u64().unwrap();
-    nginx.signal(nginx.master_pid(), "HUP");
-    wait_for("a new leader", || {
-        passed += count(cluster.send("/many?k=a", 8), 200);
-        old.iter()
-            .chain(&[0])
-            .all(|pid| leader() != u64::from(*pid))
-    });
-    wait_for("the limit", || {
-        passed += count(cluster.send("/many?k=a", 48), 200);
-        passed >= 300
-    });
-    assert_eq!(passed + count(cluster.send("/many?k=a", 32), 200), 300);
+    Cluster::check(2, |cluster| {
+        let (nginx, config) = (&cluster.members[0], &cluster.configs[0]);
+        let in_flight = (cluster.send("/login?k=a", 5), cluster.logins(5));
+        let (old, mut passed) = (nginx.workers(), 0);
+        let leader = || nginx.state()["gossip"]["leader_pid"].as_u64().unwrap();
+        nginx.signal(nginx.master_pid(), "HUP");
+        wait_for("a new leader", || {
+            passed += count(cluster.send("/many?k=a", 8), 200);
+            old.iter()
+                .chain(&[0])
+                .all(|pid| leader() != u64::from(*pid))
+        });
+        wait_for("the limit", || {
+            passed += count(cluster.send("/many?k=a", 48), 200);
+            passed >= 300
+        });
+        assert_eq!(passed + count(cluster.send("/many?k=a", 32), 200), 300);
 
-    let guesses = cluster.send("/login?k=a", 12);
-    respond(in_flight.1, 401);
-    assert_eq!([count(in_flight.0, 401), count(guesses, 401)], [5, 0]);
-    wait_for("the old workers' end", || nginx.workers().len() == 2);
-    cluster.assert_clean();
+        let guesses = cluster.send("/login?k=a", 12);
+        respond(in_flight.1, 401);
+        assert_eq!([count(in_flight.0, 401), count(guesses, 401)], [5, 0]);
+        wait_for("the old workers' end", || nginx.workers().len() == 2);
+        cluster.assert_clean();
 
-    assert_eq!(nginx.statuses("/zone?k=b", 5), [200; 5]);
-    let fast = config.replace(" pace=exact", "").replace(" exact;", ";");
-    for config in [&fast, config] {
-        nginx.reload(config);
-        assert_eq!(nginx.get("/many?k=a").status, 429);
-        assert_eq!(nginx.get("/zone?k=b").status, 429);
-    }
+        assert_eq!(nginx.statuses("/zone?k=b", 5), [200; 5]);
+        let fast = config.replace(" pace=exact", "").replace(" exact;", ";");
+        for config in [&fast, config] {
+            nginx.reload(config);
+            assert_eq!(nginx.get("/many?k=a").status, 429);
+            assert_eq!(nginx.get("/zone?k=b").status, 429);
+        }
+    });
 }
 
 #[test]

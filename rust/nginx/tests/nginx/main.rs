@@ -50,6 +50,7 @@ mod retention;
 mod rule_options;
 mod server;
 mod slots;
+mod stalls;
 mod state_file;
 mod status;
 mod stream;

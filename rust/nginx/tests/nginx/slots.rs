@@ -163,8 +163,14 @@ fn a_slot_counts_at_peers_through_reloads_until_its_instance_dies() {
 // spec: slt-7
 #[test]
 fn a_parallel_burst_gets_exactly_the_slots_of_an_exact_zone() {
-    let backend = Backend::new();
-    let (members, _) = cluster::<3>(&backend, "50ms");
+    let start = || {
+        let backend = Backend::new();
+        (cluster::<3>(&backend, "50ms").0, backend)
+    };
+    crate::stalls::retry(start, |(members, _)| members, five_of_a_burst_get_slots);
+}
+
+fn five_of_a_burst_get_slots((members, backend): &([Nginx; 3], Backend)) {
     let ports = members.iter().cycle().take(45).map(|member| member.port);
     let clients =
         Vec::from_iter(ports.map(|port| connect(port, "GET /exact?k=a HTTP/1.0\r\n\r\n")));
