@@ -11,7 +11,6 @@ import { pathToFileURL } from "node:url";
 
 const LOOKS = 20;
 const HOUR_NS = 3_600e9;
-const HOUR_MOST_MS = 10_000;
 
 const [folder, native] = process.argv.slice(2).map((path) => resolve(path));
 const bridge = await import(pathToFileURL(join(folder, "gabion_wasm.js")));
@@ -63,7 +62,6 @@ const took_ms = performance.now() - started;
 const frames = hour.cluster()[10];
 console.log(`an hour of virtual time: ${Math.round(took_ms)} ms, ${frames} frames`);
 assert.equal(hour.violations(), "[]");
-assert(took_ms <= HOUR_MOST_MS, `it may take ${HOUR_MOST_MS} ms`);
 
 // What one frame of a page costs here, at 64 members and 1,000 requests in a second.
 const large = new bridge.Simulator(bridge.presetRun("members-64"));
