@@ -47,6 +47,7 @@ def room(
         build_data = None,
         exclude = [],
         test_data = [],
+        test_deps = [],
         test_env = {}):
     """The library of a crate, its unit tests, and clippy.
 
@@ -59,6 +60,7 @@ def room(
       build_data: files that build.rs reads; None where there is no build.rs.
       exclude: files of src that belong to binaries.
       test_data: files that the unit tests read.
+      test_deps: libraries of workspace crates that only the unit tests use.
       test_env: variables that the unit tests read.
     """
     if build_data != None:
@@ -109,7 +111,7 @@ def room(
         proc_macro_deps = all_crate_deps(proc_macro_dev = True),
         rustc_env = _env(),
         rustc_flags = FLAGS,
-        deps = all_crate_deps(normal_dev = True),
+        deps = test_deps + all_crate_deps(normal_dev = True),
     )
     rust_clippy(
         name = "clippy",

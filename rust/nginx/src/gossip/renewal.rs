@@ -37,7 +37,7 @@ pub(super) fn keeping_lease<M: Mem + Send + Sync, R>(
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
+    use gabion_testkit::wait::wait_for;
 
     use super::*;
     use crate::gossip::tests::part;
@@ -47,14 +47,13 @@ mod tests {
 
     #[test]
     fn a_start_that_outlasts_a_term_keeps_the_lease() {
-        let (lead, began, tick) = (part(3).zone, Instant::now(), tick_of(monotonic_ns()));
+        let (lead, tick) = (part(3).zone, tick_of(monotonic_ns()));
         assert_eq!(lead.look_at_lease(1, 1, tick), (true, true));
         let expiry = tick.wrapping_add(LEASE_TERM_TICKS);
         keeping_lease(&lead, 1, || {
-            while Lease::from_word(lead.head().load(AT_LEASE)).until == expiry {
-                assert!(began.elapsed() < Duration::from_secs(90), "never renewed");
-                thread::sleep(Duration::from_millis(5));
-            }
+            wait_for("a renewal", || {
+                Lease::from_word(lead.head().load(AT_LEASE)).until != expiry
+            });
             assert_eq!(lead.look_at_lease(2, 2, expiry), (false, false));
         });
     }
