@@ -33,6 +33,14 @@ struct Bucket {
     long: Option<Slot>,
 }
 
+/// What a key owes by its history.
+struct Debt {
+    ticks: u64,
+    /// The replay of the records that have this member's width and rate.
+    replayed: Replayed,
+    has_refunds: bool,
+}
+
 /// The table, node and time that one step works on.
 pub(crate) struct Member<'m, T: ?Sized> {
     pub(crate) table: &'m T,
@@ -199,29 +207,34 @@ impl Buckets {
         }
     }
 
-    /// The hits that a key owes by its history; `None` if that was written under other settings.
+    /// The hits that a key owes by its history.
     pub(crate) fn owed<T: ?Sized>(
         &mut self,
-        m: &Member<'_, T>,
+        m: &mut Member<'_, T>,
         rule: RuleIdx,
         key: Key,
     ) -> Option<u64> {
-        let (Bucket { plan, series, .. }, now_ns) = (*self.rules.get(&rule)?, m.now.cluster_ns);
-        self.gather(m.node, rule, key, series.at(now_ns), now_ns);
-        if self.rates.was_faster(rule) {
-            return None;
-        }
-        let ours = self
-            .history
-            .iter()
-            .all(|(slot, _)| series.at(slot.start_ns) == *slot);
-        let debt = Replay {
-            plan: &plan,
-            now_ns,
-        }
-        .run(self.history.iter())
-        .debt_ticks();
-        ours.then(|| debt.div_ceil(1 << plan.tick_shift()))
+        let bucket = *self.rules.get(&rule)?;
+        let debt = self.debt(m, &bucket, rule, key);
+        Some(debt.ticks.div_ceil(1 << bucket.plan.tick_shift()))
+    }
+
+    /// Lowers or raises a row to the debt that its history gives. A concurrent hit that this undoes
+    /// stays in the row's local count, and is charged again when that is announced.
+    pub(crate) fn set_level<T: Counters + ?Sized>(
+        &mut self,
+        m: &mut Member<'_, T>,
+        rule: RuleIdx,
+        key: Key,
+    ) {
+        let Some(&bucket) = self.rules.get(&rule) else {
+            return;
+        };
+        let ticks = self.debt(m, &bucket, rule, key).ticks;
+        let announced = |key, at_ns| self.announced(m, rule, key, at_ns);
+        m.table
+            .lower_level(rule, key, ticks, &announced, m.now.cluster_ns);
+        self.replay(m, rule, key, false);
     }
 
     /// Raises a row to the debt that its history gives. With `own_row`, which means that the row's
@@ -261,9 +274,10 @@ impl Buckets {
         own_row: bool,
         may_lower: bool,
     ) {
-        let Some(&Bucket { plan, series, long }) = self.rules.get(&rule) else {
+        let Some(&bucket) = self.rules.get(&rule) else {
             return;
         };
+        let Bucket { plan, series, long } = bucket;
         if self.rates.is_marker(key) {
             return;
         }
@@ -278,18 +292,12 @@ impl Buckets {
             plan: &plan,
             now_ns,
         };
-        let has_refunds = self.gather(m.node, rule, key, series.at(now_ns), now_ns);
+        let Debt {
+            ticks: debt,
+            mut replayed,
+            has_refunds,
+        } = self.debt(m, &bucket, rule, key);
         let own_row = own_row && !has_refunds;
-        self.rates.credit(m, rule, series, &mut self.history);
-        let ours = |(slot, _): &Entry| (slot.width_ns, slot.rate) == (series.width_ns, series.rate);
-        let mut debt = 0;
-        if !self.history.iter().all(ours) {
-            let raised_ns = self.rates.raised_ns(m, rule, series, &self.history);
-            debt = replay.mixed_debt_ticks(&self.history, raised_ns);
-            self.history.retain(ours);
-        }
-        let mut replayed = replay.run(self.history.iter());
-        debt = debt.max(replayed.debt_ticks());
         let announced = |key, at_ns| self.announced(m, rule, key, at_ns);
         if has_refunds && may_lower {
             m.table.lower_level(rule, key, debt, &announced, now_ns);
@@ -321,6 +329,36 @@ impl Buckets {
         self.saw_half_used |= used >= u64::from(plan.burst() / 2);
         m.node.reconsider(rule, key, series.at(now_ns), used);
         self.keep_debt(m, (rule, key), &replay, replayed);
+    }
+
+    /// Replays a key's history. Afterwards, `history` has the records behind [`Debt::replayed`].
+    fn debt<T: ?Sized>(
+        &mut self,
+        m: &mut Member<'_, T>,
+        &Bucket { plan, series, .. }: &Bucket,
+        rule: RuleIdx,
+        key: Key,
+    ) -> Debt {
+        let now_ns = m.now.cluster_ns;
+        let replay = Replay {
+            plan: &plan,
+            now_ns,
+        };
+        let has_refunds = self.gather(m.node, rule, key, series.at(now_ns), now_ns);
+        self.rates.credit(m, rule, series, &mut self.history);
+        let ours = |(slot, _): &Entry| (slot.width_ns, slot.rate) == (series.width_ns, series.rate);
+        let mut ticks = 0;
+        if !self.history.iter().all(ours) {
+            let raised_ns = self.rates.raised_ns(m, rule, series, &self.history);
+            ticks = replay.mixed_debt_ticks(&self.history, raised_ns);
+            self.history.retain(ours);
+        }
+        let replayed = replay.run(self.history.iter());
+        Debt {
+            ticks: ticks.max(replayed.debt_ticks()),
+            replayed,
+            has_refunds,
+        }
     }
 
     /// Collects a key's history in order. Records from a faster clock are deferred until they are

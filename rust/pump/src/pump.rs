@@ -214,7 +214,7 @@ impl Pump {
         }
         self.restore_bases(table, node, now);
         // Before a renewal reads the rows: the debt of a reset key must not become a checkpoint.
-        self.resets.extend(node.take_reset_keys());
+        self.queue_resets(node);
         if self.is_warm && node.is_retired() && !table.is_superseded() {
             self.renew(table, node, now);
         }

@@ -41,16 +41,6 @@ impl Rates {
         key == BEGAN || key == REPLACED
     }
 
-    /// Whether the rule is known to have returned from a higher rate.
-    pub(crate) fn was_faster(&self, rule: RuleIdx) -> bool {
-        let markers = self
-            .began
-            .get(&rule)
-            .map_or(&[][..], |(_, markers)| markers);
-        let mut pairs = markers.windows(2);
-        pairs.any(|pair| pair[0].0.rate > pair[1].0.rate)
-    }
-
     /// When the slower rates in `history` ended. The first member to see them dates that at its own
     /// start, and leaves markers for those that start later.
     pub(crate) fn raised_ns<T: ?Sized>(

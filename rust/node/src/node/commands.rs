@@ -10,6 +10,7 @@ use gabion_rule::{Key, Order, RuleIdx, Share};
 use gabion_wire::{EraEntry, EraIter, FlagEntry, FlagIter, KeyReset, Tombstone};
 
 use crate::api::{Note, Now};
+use crate::limits::MS;
 use crate::node::Node;
 use crate::registers::{Merged, OrderError, Reach};
 use crate::resets::Counter;
@@ -180,6 +181,16 @@ impl Node {
     /// The keys that were reset since the last call. Their rows must be rebuilt.
     pub fn take_reset_keys(&mut self) -> BTreeSet<(RuleIdx, Key)> {
         self.cx.outbox.take_resets()
+    }
+
+    /// Whether a key's latest reset is dated after this node's start.
+    #[doc(hidden)]
+    pub fn was_reset_since_start(&self, limiter: RuleIdx, key: Key) -> bool {
+        let uptime_ns = self.cx.now.mono_ns.saturating_sub(self.started_ns);
+        let started_ms = self.cx.now.cluster_ns.saturating_sub(uptime_ns) / MS;
+        let resets = |name| self.registers.tombstones().resets(key, name, 0);
+        let name = self.cx.limiters.wire_name(limiter, 0);
+        (name.into_iter().flat_map(resets)).any(|reset| reset.at_ms >= started_ms)
     }
 
     /// The tombstones that arrived after a value of [`Node::orders_head`]; all of them after 0.

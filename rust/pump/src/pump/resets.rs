@@ -1,5 +1,5 @@
-//! Rebuilds the rows of keys that an operator has reset: frees each row, and fills a new one with
-//! the node's counts less the forgiven hits. The local hits announced until then become bases,
+//! Gives keys that an operator has reset the node's counts less the forgiven hits. A row that
+//! cannot be corrected in place is replaced, and the local hits announced until then become bases,
 //! which are saved with the node's state for the next pump. spec: ord-13, pmp-16
 
 use gabion_node::{Base, Node, Now, Slot};
@@ -10,7 +10,21 @@ use super::Pump;
 use crate::buckets::Member;
 use crate::counters::Counters;
 
+/// How often a row is compared with the node, since a concurrent hit makes the two differ.
+const COMPARISONS_MAX: usize = 4;
+
 impl Pump {
+    /// Queues the keys that the node has seen reset. A new node learns of earlier resets again, and
+    /// has no counts of a local rule to rebuild its rows from. spec: pmp-15
+    pub(super) fn queue_resets(&mut self, node: &mut Node) {
+        for (rule, key) in node.take_reset_keys() {
+            let plan = self.rules.get(usize::from(rule));
+            if !plan.is_some_and(|plan| plan.is_local()) || node.was_reset_since_start(rule, key) {
+                self.resets.insert((rule, key));
+            }
+        }
+    }
+
     /// Replaces the rows of reset keys by what counts after the reset.
     pub(super) fn rebuild_reset_rows<T: Counters + ?Sized>(
         &mut self,
@@ -37,8 +51,8 @@ impl Pump {
         table.set_rebuilds(rebuild);
     }
 
-    /// Returns false when the row was too contended to be freed. A row that is already correct is
-    /// kept, because requests would find no count between its removal and its replacement.
+    /// Returns false when the row was too contended to be freed. It is kept if possible, because
+    /// requests would find no count between its removal and its replacement.
     fn rebuild_row<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -47,10 +61,11 @@ impl Pump {
         rebuild: u64,
     ) -> bool {
         let (table, now) = (m.table, m.now);
-        let (used, mut rows) = export(m, rule, key);
+        let (used, rows) = export(m, rule, key);
         self.absorb_all(m, &rows);
         let may_stay = used.is_some() && !m.node.is_retired() && !m.node.has_legacy_peer();
-        let stays = may_stay && used == self.used_in_node(m, rule, key);
+        let kept = may_stay.then(|| self.correct_row(m, rule, key)).flatten();
+        let (stays, rows) = (kept.is_some(), kept.unwrap_or_default());
         if !stays {
             // Export again: hits since the first export would be lost with the row.
             let (_, last) = export(m, rule, key);
@@ -58,7 +73,6 @@ impl Pump {
                 return false;
             }
             self.absorb_all(m, &last);
-            rows.clear();
         }
         let mut bases = Vec::from_iter(self.buckets.rebase(m, rule, key, &rows));
         for epoch in self.rules[usize::from(rule)].live(now.cluster_ns) {
@@ -87,10 +101,38 @@ impl Pump {
         true
     }
 
-    /// What a key has used according to the node; `None` if its history has other settings.
+    /// Makes a row agree with the node in place, and returns its local counts. `None` if that
+    /// fails, as it does for a window that holds forgiven hits: its counts cannot fall.
+    fn correct_row<T: Counters + ?Sized>(
+        &mut self,
+        m: &mut Member<'_, T>,
+        rule: RuleIdx,
+        key: Key,
+    ) -> Option<Vec<DirtyRow>> {
+        let plan = self.rules[usize::from(rule)];
+        if plan.plan.as_window().is_some() {
+            // Totals may still be waiting among the node's effects.
+            for epoch in plan.live(m.now.cluster_ns) {
+                if let total @ 1.. = m.node.remote_total(rule, key, epoch) {
+                    self.publish(m.table, m.node, m.now, rule, key, epoch, total);
+                }
+            }
+        }
+        for _ in 0..COMPARISONS_MAX {
+            let (used, rows) = export(m, rule, key);
+            self.absorb_all(m, &rows);
+            if used? == self.used_in_node(m, rule, key)? {
+                return Some(rows);
+            }
+            self.buckets.set_level(m, rule, key);
+        }
+        None
+    }
+
+    /// What a key has used according to the node; `None` for a token bucket without a history.
     fn used_in_node<T: ?Sized>(
         &mut self,
-        m: &Member<'_, T>,
+        m: &mut Member<'_, T>,
         rule: RuleIdx,
         key: Key,
     ) -> Option<u64> {

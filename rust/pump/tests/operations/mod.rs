@@ -1,7 +1,10 @@
 //! Retirements, resets and changes of leader between a real table and real nodes.
 
+use std::sync::Arc;
+
 use gabion_admit::{GcraPlan, Pacing, Plan};
 use gabion_rule::Pace;
+use gabion_table::{carry, SubSpec, Table};
 use gabion_wire::{Retirement, Tombstone};
 
 use super::{key, rules, Pair, HOUR, MS, SECOND};
@@ -81,6 +84,24 @@ fn a_local_rule_is_not_announced() {
 #[test]
 fn a_new_leader_keeps_the_row_of_a_reset_key_until_it_has_the_counts_again() {
     let mut pair = Pair::new(&rules(100, HOUR, HOUR, 100));
+    reset_and_hit_again(&mut pair);
+    pair.members[0].new_leader(2);
+    pair.introduce();
+    for _ in 0..3_000 {
+        pair.step();
+        assert_eq!(pair.members[0].used(1), 14);
+    }
+}
+
+fn bucket(hits_per_hour: u64) -> Vec<SubSpec> {
+    let mut rules = rules(10_000, HOUR, HOUR, 100);
+    let plan = GcraPlan::new(hits_per_hour, HOUR, 10_000, 16_384 * HOUR);
+    rules[0].plan = Plan::Gcra(plan.with_lineage(Some(7)));
+    rules
+}
+
+/// Resets key 1 after 30 hits, and then gives it 14.
+fn reset_and_hit_again(pair: &mut Pair) {
     assert!(pair.members[1].hit(1, 30));
     pair.run(SECOND);
     let now = pair.members[0].now();
@@ -91,11 +112,78 @@ fn a_new_leader_keeps_the_row_of_a_reset_key_until_it_has_the_counts_again() {
     pair.run(SECOND);
     assert!(pair.members[0].hit(1, 9) && pair.members[1].hit(1, 5));
     pair.run(SECOND);
-    pair.members[0].new_leader(2);
-    pair.introduce();
-    for _ in 0..3_000 {
-        pair.step();
-        assert_eq!(pair.members[0].used(1), 14);
+}
+
+/// Where the first member has key 1. A row that was freed and claimed again has another generation.
+fn row_of_key(pair: &Pair) -> Vec<(u32, u64)> {
+    let mut rows = Vec::new();
+    pair.members[0].table.inspect(&mut |view| {
+        if view.key == key(1) {
+            rows.push((view.row, view.generation));
+        }
+    });
+    assert!(!rows.is_empty());
+    rows
+}
+
+// spec: ord-13
+#[test]
+fn a_new_leader_never_frees_the_row_of_a_reset_key_that_peers_keep_charging() {
+    for rules in [rules(10_000, HOUR, HOUR, 100), bucket(1)] {
+        let mut pair = Pair::new(&rules);
+        reset_and_hit_again(&mut pair);
+        let row = row_of_key(&pair);
+        pair.members[0].new_leader(2);
+        pair.introduce();
+        // Enough for an update in every turn.
+        for _ in 0..90 {
+            assert!(pair.members[1].hit(1, 100));
+            pair.step();
+        }
+        pair.run(SECOND);
+        assert_eq!(row_of_key(&pair), row);
+        assert_eq!(pair.members[0].used(1), 9_014);
+    }
+}
+
+// spec: ord-13
+#[test]
+fn a_new_leader_never_frees_the_row_of_a_reset_bucket_whose_rate_has_changed() {
+    for rates in [&[2][..], &[2, 1]] {
+        let mut pair = Pair::new(&bucket(1));
+        reset_and_hit_again(&mut pair);
+        for (session, rules) in (2..).zip(rates.iter().map(|&rate| bucket(rate))) {
+            for at in 0..2 {
+                let member = &mut pair.members[at];
+                let fresh = Table::private(1 << 20, &rules).unwrap();
+                let old = Arc::new(std::mem::replace(&mut member.table, fresh));
+                let new = (&mut member.table, &rules[..]);
+                carry((&old, &member.rules), new, member.at_ns);
+                member.rules.clone_from(&rules);
+                member.new_leader(session);
+                let row = row_of_key(&pair);
+                pair.introduce();
+                pair.run(3 * SECOND);
+                assert_eq!(row_of_key(&pair), row);
+                assert_eq!(pair.members.each_ref().map(|m| m.used(1)), [14; 2]);
+            }
+        }
+    }
+}
+
+// spec: pmp-15
+#[test]
+fn a_new_leader_does_not_repeat_the_reset_of_a_local_key() {
+    for mut rules in [rules(10_000, HOUR, HOUR, 100), bucket(1)] {
+        rules[0].identity = gabion_pump::LOCAL;
+        let mut pair = Pair::new(&rules);
+        for session in 2..4 {
+            reset_and_hit_again(&mut pair);
+            pair.members[0].new_leader(session);
+            pair.introduce();
+            pair.run(3 * SECOND);
+            assert_eq!(pair.members.each_ref().map(|m| m.used(1)), [9, 5]);
+        }
     }
 }
 
