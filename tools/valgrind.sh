@@ -12,13 +12,22 @@ under_valgrind() {
     mkdir -p "$out"
     cat >"$out/$name" <<END
 #!/bin/sh
-exec valgrind --quiet --vgdb=no --fair-sched=yes --log-file='$out/%p.log' \\
-    --suppressions='$suppressions' '$program' "\$@"
+exec valgrind --quiet --vgdb=no --fair-sched=yes --read-inline-info=no \\
+    --log-file='$out/%p.log' --suppressions='$suppressions' '$program' "\$@"
 END
     chmod +x "$out/$name"
     local -x "$variable=$out/$name"
     "$@" || status=$?
     any_exists "$out"/*.log || die "no $name ran under valgrind"
     ! grep '^==' "$out"/*.log >&2 || die "valgrind found memory errors (logs: $out)"
+    return "$status"
+}
+
+# exact_tests_alone COMMAND...: runs the nginx tests of COMMAND, those of exact limits one at a
+# time. A member that waits 250 ms for a core loses its keys, and memcheck needs a core for each.
+exact_tests_alone() {
+    local status=0
+    "$@" --skip exact:: --skip of_an_exact_zone || status=$?
+    "$@" --test-threads 1 exact:: of_an_exact_zone || status=$?
     return "$status"
 }
