@@ -119,7 +119,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl<T> ReloadReceiver<T> {
     /// Reports the node's state to the [`Replacer`], after a turn that left nothing to do.
-    pub(crate) fn observe(&self, node: &Node) {
+    pub(crate) fn observe(&self, node: &Node, has_waiting_keys: bool) {
         if node.is_restoring() {
             return;
         }
@@ -129,7 +129,8 @@ impl<T> ReloadReceiver<T> {
             self.restored.retained.store(Arc::new(retained));
         }
         let (done, resumed) = (&self.restored.done, self.resumed.get());
-        if done.load(Ordering::Relaxed) <= resumed && node.progress() != Progress::Transferring {
+        let is_pending = || has_waiting_keys || node.progress() == Progress::Transferring;
+        if done.load(Ordering::Relaxed) <= resumed && !is_pending() {
             done.store(resumed + 1, Ordering::Release);
         }
     }

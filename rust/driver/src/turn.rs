@@ -150,7 +150,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
                 // More work is waiting; only let the discovery task run.
                 tokio::task::yield_now().await;
             } else {
-                reload.observe(&self.node);
+                reload.observe(&self.node, self.pump.has_waiting_keys());
                 self.wait().await;
             }
         }
@@ -221,7 +221,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         let sent = self.transmit();
         self.steer(now.mono_ns);
         self.publish_if_due(now.mono_ns);
-        self.check_readiness(now.mono_ns);
+        self.check_readiness(now.mono_ns, pump_busy);
         received >= RECEIVES_PER_TURN || sent >= SENDS_PER_TURN || pump_busy
     }
 
@@ -407,13 +407,16 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         }
     }
 
-    fn check_readiness(&mut self, mono_ns: u64) {
+    fn check_readiness(&mut self, mono_ns: u64, pump_busy: bool) {
         if self.shared.ready.load(Ordering::Relaxed) {
             return;
         }
         let connected = self.discovered.is_some() && self.port.is_open();
         let progress = match self.node.progress() {
             Progress::CaughtUp if !connected => Progress::Connecting,
+            Progress::CaughtUp if pump_busy || self.pump.has_waiting_keys() => {
+                Progress::Transferring
+            }
             progress => progress,
         };
         if becomes_ready(progress, mono_ns.saturating_sub(self.kept.started_ns)) {

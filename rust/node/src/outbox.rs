@@ -15,6 +15,8 @@ use notes::Notes;
 
 /// The capacity to which the queue of totals shrinks when it is empty.
 const TOTALS_KEPT: usize = 1 << 14;
+/// The most keys with a returned own count that are listed. The scrub finds the others.
+const RETURNED_MAX: usize = 1 << 14;
 
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
@@ -23,6 +25,8 @@ pub(crate) struct Outbox {
     totals: VecDeque<u32>,
     max_cells: usize,
     resets: BTreeSet<(RuleIdx, Key)>,
+    /// Keys whose own count a peer or a file has raised.
+    returned: Vec<(RuleIdx, Key)>,
     /// Token buckets' plain totals per epoch, kept for release 0.1, that rose by hits of unknown
     /// age.
     undated: BTreeSet<(RuleIdx, Key, u64)>,
@@ -57,6 +61,16 @@ impl Outbox {
 
     pub(crate) fn take_resets(&mut self) -> BTreeSet<(RuleIdx, Key)> {
         std::mem::take(&mut self.resets)
+    }
+
+    pub(crate) fn own_count_returned(&mut self, limiter: RuleIdx, key: Key) {
+        if self.returned.len() < RETURNED_MAX {
+            self.returned.push((limiter, key));
+        }
+    }
+
+    pub(crate) fn take_returned(&mut self) -> Vec<(RuleIdx, Key)> {
+        std::mem::take(&mut self.returned)
     }
 
     pub(crate) fn mark_undated(&mut self, total: (RuleIdx, Key, u64)) {

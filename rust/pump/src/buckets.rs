@@ -4,18 +4,22 @@
 //! The history is kept in *slots* of time, which expire. A *checkpoint* records a lower bound on
 //! the debt at the end of a slot, so that the debt survives the expiry of the hits that caused it.
 
+mod catch_up;
+mod debt;
+
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion_admit::GcraPlan;
 use gabion_node::{Node, Now, Record, Slot};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::{DirtyRow, SubSpec};
 
 use crate::bases::Bases;
-use crate::counters::{Counters, LOCAL};
+use crate::counters::Counters;
 use crate::limits::Tunables;
-use crate::rates::Rates;
-use crate::replay::{cancel, order, rate_code, Entry, Replay, Replayed};
+use crate::rates::{is_marker, Rates};
+use crate::replay::{cancel, order, Entry, Replay, Replayed};
+use catch_up::CatchUp;
+use debt::{Bucket, Debt};
 
 /// After this many slots, which is at least a second, a slot's hits are assumed to have replicated.
 const SETTLED_SLOTS: u32 = 5;
@@ -23,23 +27,6 @@ const SETTLED_SLOTS: u32 = 5;
 const RENEW_SLOTS: u32 = 11;
 /// ... if it would last until the slot is this old, shortly before it expires.
 const OUTLIVE_SLOTS: u32 = Slot::LIVE - 2;
-
-#[derive(Clone, Copy, Debug)]
-struct Bucket {
-    plan: GcraPlan,
-    /// The width and rate of the slots that this member writes.
-    series: Slot,
-    /// Wider slots for checkpoints, if a debt can outlast the slots of `series`. spec: bkt-11
-    long: Option<Slot>,
-}
-
-/// What a key owes by its history.
-struct Debt {
-    ticks: u64,
-    /// The replay of the records that have this member's width and rate.
-    replayed: Replayed,
-    has_refunds: bool,
-}
 
 /// The table, node and time that one step works on.
 pub(crate) struct Member<'m, T: ?Sized> {
@@ -56,49 +43,48 @@ pub(crate) struct Buckets {
     /// Keys to replay again at a cluster time. Keys that do not fit are left to the scrub.
     timers: BTreeSet<(u64, RuleIdx, Key)>,
     timers_max: usize,
+    /// Keys without a row that wait for their whole history; at most `timers_max`.
+    waiting: BTreeSet<(RuleIdx, Key)>,
+    catch_up: CatchUp,
     rates: Rates,
     /// The records of the key being replayed. The buffer is reused between keys.
     history: Vec<Entry>,
     /// The rules, of any algorithm, that have refunds.
     refunded: BTreeSet<RuleIdx>,
     /// Whether rows may differ from their history until all are replayed.
-    pub(crate) needs_rescan: bool,
+    needs_rescan: bool,
+    /// Whether the rescan must also write checkpoints, which waited for the whole history.
+    pub(crate) owes_checkpoints: bool,
     /// Whether this turn has met a key, of any algorithm, that has used half of its limit.
     pub(crate) saw_half_used: bool,
 }
 
 impl Buckets {
     pub(crate) fn new(specs: &[SubSpec], tunables: &Tunables) -> Self {
-        let bucket = |(rule, spec): (RuleIdx, &SubSpec)| match spec.plan.as_bucket() {
-            Some(&plan) if plan.lineage().is_some() && spec.identity != LOCAL => {
-                let (width_ns, rate) = (plan.in_slots().epoch_ns(), rate_code(&plan));
-                let series = Slot {
-                    start_ns: 0,
-                    width_ns,
-                    rate,
-                };
-                let long = plan
-                    .long_slot_ns()
-                    .map(|width_ns| Slot { width_ns, ..series });
-                Some((rule, Bucket { plan, series, long }))
-            }
-            _ => None,
-        };
+        let bucket = |(rule, spec)| Some((rule, Bucket::of(spec)?));
         Buckets {
             rules: (0..=RuleIdx::MAX).zip(specs).filter_map(bucket).collect(),
             bases: Bases::new(tunables.bases_max),
             timers: BTreeSet::new(),
             timers_max: tunables.early_max,
+            waiting: BTreeSet::new(),
             history: Vec::new(),
             refunded: BTreeSet::new(),
             needs_rescan: false,
+            owes_checkpoints: false,
+            catch_up: CatchUp::default(),
             saw_half_used: false,
             rates: Rates::default(),
         }
     }
 
-    pub(crate) fn start(&mut self, now: Now) {
+    pub(crate) fn start<T: Counters + ?Sized>(&mut self, table: &T, now: Now) {
+        self.catch_up = CatchUp::new(table, now);
         self.rates.start(now);
+    }
+
+    pub(crate) fn start_ns(&self, now: Now) -> u64 {
+        self.rates.start_ns(now)
     }
 
     pub(crate) fn forget_bases(&mut self, tunables: &Tunables) {
@@ -160,13 +146,11 @@ impl Buckets {
                 .node
                 .record(rule, key, slot, Record::Hits { hits, first_ns }, m.now);
         }
-        if claimed
-            && !row
-                .slots()
-                .any(|(at_ns, _)| series.at(at_ns) == series.at(now_ns))
-        {
-            if let Some((known, _)) = m.node.own_hits(rule, key, series.at(now_ns)) {
-                self.bases.set(rule, series.at(now_ns).start_ns, key, known);
+        // Announced hits that the row lacks are from an earlier row, or precede a change of rate.
+        let current = series.at(now_ns);
+        if !row.slots().any(|(at_ns, _)| series.at(at_ns) == current) {
+            if let Some((known, _)) = m.node.own_hits(rule, key, current) {
+                self.bases.set(rule, current.start_ns, key, known);
             }
         }
         if rebased && m.table.has_refunds(rule) {
@@ -205,6 +189,41 @@ impl Buckets {
         if is_ours && count > self.bases.get(rule, slot.start_ns, key) {
             self.bases.set(rule, slot.start_ns, key, count);
         }
+    }
+
+    /// Whether a key's `rows` have more local hits in some slot than still count there.
+    pub(crate) fn holds_forgiven<T: ?Sized>(
+        &self,
+        m: &Member<'_, T>,
+        rule: RuleIdx,
+        key: Key,
+        rows: &[DirtyRow],
+    ) -> bool {
+        let Some(bucket) = self.rules.get(&rule) else {
+            return false;
+        };
+        let rows = rows.iter().filter(|row| row.is_replayed());
+        rows.flat_map(DirtyRow::slots).any(|(at_ns, _)| {
+            let slot = bucket.series.at(at_ns);
+            let mut excess = self.announced(m, rule, key, at_ns);
+            m.node.each_record(rule, key, &mut |other, record| {
+                if let (true, Record::Hits { hits, .. }) = (other == slot, record) {
+                    excess = excess.saturating_sub(hits);
+                }
+            });
+            excess > 0 && slot.after_ns(Slot::LIVE) > m.now.cluster_ns
+        })
+    }
+
+    /// All hits in a key's history, without any refill.
+    pub(crate) fn recorded_hits(node: &Node, rule: RuleIdx, key: Key) -> u64 {
+        let mut sum = 0;
+        node.each_record(rule, key, &mut |_, record| {
+            if let Record::Hits { hits, .. } = record {
+                sum += u64::from(hits);
+            }
+        });
+        sum
     }
 
     /// The hits that a key owes by its history.
@@ -266,6 +285,41 @@ impl Buckets {
         known.saturating_sub(self.bases.get(rule, slot.start_ns, key))
     }
 
+    /// Replays a key whose history a peer has changed. One without a row waits until this member
+    /// has caught up. spec: bkt-13
+    pub(crate) fn receive<T: Counters + ?Sized>(
+        &mut self,
+        m: &mut Member<'_, T>,
+        rule: RuleIdx,
+        key: Key,
+    ) {
+        let is_early = self.catch_up.holds_keys(m.node) && !is_marker(key);
+        if !(is_early && !has_row(m, rule, key) && self.hold(rule, key)) {
+            self.replay(m, rule, key, false);
+        }
+    }
+
+    /// Adds a key to those that wait, unless they are too many.
+    fn hold(&mut self, rule: RuleIdx, key: Key) -> bool {
+        let has_room = self.waiting.len() < self.timers_max;
+        self.waiting.extend(has_room.then_some((rule, key)));
+        has_room
+    }
+
+    /// Returns whether a key's replay must wait for its whole history. spec: bkt-13, bud-7
+    fn postpone<T: Counters + ?Sized>(
+        &mut self,
+        m: &Member<'_, T>,
+        rule: RuleIdx,
+        key: Key,
+    ) -> bool {
+        if !(self.catch_up.holds_rows(m.node) || m.node.is_restoring() && self.has_refunds(rule)) {
+            return false;
+        }
+        (self.needs_rescan, self.owes_checkpoints) = (true, true);
+        has_row(m, rule, key) || self.catch_up.is_loading(m.node) && self.hold(rule, key)
+    }
+
     fn replay_key<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -278,34 +332,39 @@ impl Buckets {
             return;
         };
         let Bucket { plan, series, long } = bucket;
-        if self.rates.is_marker(key) {
+        if is_marker(key) {
+            self.rates.refresh(m, rule, bucket.widest());
+            self.needs_rescan |= self.rates.take_change();
+            return;
+        } else if self.postpone(m, rule, key) {
             return;
         }
         let now_ns = m.now.cluster_ns;
-        // Part of a history can have hits without their refunds, or the reverse. spec: bud-7
-        let is_partial = m.node.is_restoring() && self.has_refunds(rule);
-        if is_partial && m.table.merge_level(rule, key, 0, now_ns).is_some() {
-            self.needs_rescan = true;
-            return;
-        }
-        let replay = Replay {
-            plan: &plan,
-            now_ns,
-        };
         let Debt {
             ticks: debt,
             mut replayed,
+            faster,
+            outdated_ticks,
             has_refunds,
         } = self.debt(m, &bucket, rule, key);
+        let replay = Replay {
+            plan: &plan,
+            now_ns,
+            periods: &faster,
+        };
         let own_row = own_row && !has_refunds;
         let announced = |key, at_ns| self.announced(m, rule, key, at_ns);
-        if has_refunds && may_lower {
+        let tolerance = bucket.tolerance_ticks();
+        // A row that owes more than the outdated replay did not get its debt from that.
+        let is_outdated = outdated_ticks.is_some_and(|ticks| {
+            let level = m.table.merge_level(rule, key, 0, now_ns);
+            ticks > debt && level.is_some_and(|level| level.debt_ticks <= ticks + tolerance)
+        });
+        if has_refunds && may_lower || is_outdated {
             m.table.lower_level(rule, key, debt, &announced, now_ns);
         }
         let level = m.table.merge_net_level(rule, key, debt, &announced, now_ns);
         // spec: bkt-6
-        let least_depth = plan.depth_ticks().min(plan.ticks(plan.epoch_ns()));
-        let tolerance = (least_depth / 100).max((1 << plan.tick_shift()) / 8);
         if let Some(level) =
             level.filter(|level| own_row && level.debt_ticks > replayed.debt_ticks() + tolerance)
         {
@@ -335,30 +394,22 @@ impl Buckets {
     fn debt<T: ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
-        &Bucket { plan, series, .. }: &Bucket,
+        bucket: &Bucket,
         rule: RuleIdx,
         key: Key,
     ) -> Debt {
         let now_ns = m.now.cluster_ns;
-        let replay = Replay {
-            plan: &plan,
-            now_ns,
-        };
-        let has_refunds = self.gather(m.node, rule, key, series.at(now_ns), now_ns);
-        self.rates.credit(m, rule, series, &mut self.history);
-        let ours = |(slot, _): &Entry| (slot.width_ns, slot.rate) == (series.width_ns, series.rate);
-        let mut ticks = 0;
-        if !self.history.iter().all(ours) {
-            let raised_ns = self.rates.raised_ns(m, rule, series, &self.history);
-            ticks = replay.mixed_debt_ticks(&self.history, raised_ns);
-            self.history.retain(ours);
-        }
-        let replayed = replay.run(self.history.iter());
-        Debt {
-            ticks: ticks.max(replayed.debt_ticks()),
-            replayed,
+        let has_refunds = self.gather(m.node, rule, key, bucket.series.at(now_ns), now_ns);
+        let history = &self.history;
+        let (timeline, outdated) = self.rates.timelines(m, rule, bucket.widest(), history);
+        let debt = Debt {
+            outdated_ticks: outdated.map(|timeline| bucket.debt(history, timeline, now_ns).ticks),
             has_refunds,
-        }
+            ..bucket.debt(history, timeline, now_ns)
+        };
+        self.history.retain(|entry| bucket.is_ours(entry));
+        self.needs_rescan |= self.rates.take_change();
+        debt
     }
 
     /// Collects a key's history in order. Records from a faster clock are deferred until they are
@@ -400,6 +451,10 @@ impl Buckets {
             return;
         };
         if replay.now_ns >= anchor.after_ns(RENEW_SLOTS) {
+            let is_last_call = replay.now_ns >= anchor.after_ns(OUTLIVE_SLOTS);
+            if self.catch_up.holds_keys(m.node) && !is_last_call {
+                return self.wake(anchor.at(replay.now_ns).after_ns(1), rule, key);
+            }
             anchor = anchor.at(replay.now_ns - u64::from(SETTLED_SLOTS) * anchor.width_ns);
             let settled = self
                 .history
@@ -413,15 +468,46 @@ impl Buckets {
         }
     }
 
+    fn is_rescan_due(&self, node: &Node) -> bool {
+        self.needs_rescan && !node.is_restoring() && !self.catch_up.holds_rows(node)
+    }
+
+    /// Returns whether a pass over all rows must start now. `is_running`: one is under way.
+    pub(crate) fn take_rescan(&mut self, node: &Node, is_running: bool) -> bool {
+        if !self.needs_rescan && !is_running {
+            self.owes_checkpoints = false;
+            self.rates.forget_outdated();
+        }
+        self.is_rescan_due(node) && std::mem::take(&mut self.needs_rescan)
+    }
+
+    /// Whether keys without a row wait for their replay.
+    pub(crate) fn has_waiting_keys(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Whether replays are due that no turn has begun.
+    pub(crate) fn has_backlog(&self, node: &Node) -> bool {
+        self.is_rescan_due(node) || self.has_waiting_keys() && !self.catch_up.holds_keys(node)
+    }
+
     pub(crate) fn wake(&mut self, at_ns: u64, rule: RuleIdx, key: Key) {
         if self.timers.len() < self.timers_max {
             self.timers.insert((at_ns, rule, key));
         }
     }
 
-    /// Runs at most `budget` timers that are due, and drops expired bases.
+    /// Replays at most `budget` waiting keys and as many whose timers are due. Drops expired bases.
     pub(crate) fn turn<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>, budget: usize) {
         let now_ns = m.now.cluster_ns;
+        self.catch_up.observe(m.node, m.now);
+        let is_held = self.catch_up.holds_keys(m.node);
+        for _ in (0..budget).take_while(|_| !is_held) {
+            let Some((rule, key)) = self.waiting.pop_first() else {
+                break;
+            };
+            self.replay(m, rule, key, false);
+        }
         for _ in 0..budget {
             let Some(&(_, rule, key)) = self.timers.first().filter(|timer| timer.0 <= now_ns)
             else {
@@ -433,4 +519,10 @@ impl Buckets {
         let oldest = |rule| now_ns.saturating_sub(3 * self.rules[&rule].series.width_ns);
         self.bases.expire_all(oldest, budget);
     }
+}
+
+fn has_row<T: Counters + ?Sized>(m: &Member<'_, T>, rule: RuleIdx, key: Key) -> bool {
+    m.table
+        .merge_level(rule, key, 0, m.now.cluster_ns)
+        .is_some()
 }

@@ -154,12 +154,18 @@ pub trait Counters {
         false
     }
 
+    /// Whether any key has a row.
+    #[doc(hidden)]
+    fn has_rows(&self) -> bool {
+        false
+    }
+
     /// The number that `set_rebuilds` last recorded.
     fn rebuilds(&self) -> u64 {
         0
     }
 
-    /// Records how often rows of reset keys have been rebuilt.
+    /// Records the number of the latest rebuild of reset keys.
     fn set_rebuilds(&self, _rebuilds: u64) {}
 
     /// Adjusts the given slots of each table after a backward clock step: [`Table::rewind`].
@@ -301,6 +307,10 @@ impl<M: Mem> Counters for Table<M> {
 
     fn denied_keys(&self) -> Option<&Arc<DeniedKeys>> {
         Table::denied_keys(self)
+    }
+
+    fn has_rows(&self) -> bool {
+        self.stats().live > 0
     }
 
     fn rebuilds(&self) -> u64 {
@@ -488,6 +498,10 @@ impl<M: Mem> Counters for Joined<M> {
 
     fn is_superseded(&self) -> bool {
         self.parts.iter().any(|part| self.is_fenced(part))
+    }
+
+    fn has_rows(&self) -> bool {
+        self.parts.iter().any(|part| part.table.has_rows())
     }
 
     fn rebuilds(&self) -> u64 {

@@ -1,5 +1,7 @@
 //! The crate's bounds and tunables. Names end in their unit.
 
+/// A millisecond, in nanoseconds.
+pub(crate) const MS: u64 = 1_000_000;
 /// Dirty rows moved into the node in one turn.
 pub const DIRTY_ROWS_PER_TURN: usize = 2_048;
 /// Effects taken from the node in one turn.
@@ -26,7 +28,7 @@ pub const PAUSE_IDLE_MAX_NS: u64 = 10_000_000;
 /// Bases kept at once (about 64 B each). Replayed token buckets may keep as many again.
 pub const BASES_MAX: usize = 65_536;
 /// Remote totals that may wait for an epoch too far ahead for the table (about 40 B each). Also
-/// bounds the timers of replayed token buckets.
+/// bounds the timers of replayed token buckets, and their keys that wait for saved counts.
 pub const EARLY_MAX: usize = 65_536;
 /// The most effects queued for the driver. Further ones stay in the node.
 pub const HANDED_ON_MAX: usize = 256;

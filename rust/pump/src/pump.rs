@@ -132,6 +132,8 @@ pub struct Pump {
     rewind: Rewind,
     /// Keys that were reset and still have their old row.
     resets: BTreeSet<(RuleIdx, Key)>,
+    /// Those of them that are token buckets, and whose reset an earlier pump has applied.
+    repeated_resets: BTreeSet<(RuleIdx, Key)>,
     /// Whether the node has had time to learn the counts that rows are rebuilt from. spec: ord-13
     is_warm: bool,
     /// [`Counters::rebuilds`] at the first turn.
@@ -179,6 +181,7 @@ impl Pump {
             denials: Exchange::default(),
             rewind: Rewind::default(),
             resets: BTreeSet::new(),
+            repeated_resets: BTreeSet::new(),
             is_warm: false,
             inherited_rebuilds: 0,
             bases: Bases::new(tunables.bases_max),
@@ -206,7 +209,7 @@ impl Pump {
     pub fn turn<T: Counters + ?Sized>(&mut self, table: &T, node: &mut Node, now: Now) -> Turn {
         if !self.seen.ready() {
             self.measure_table(table);
-            self.buckets.start(now);
+            self.buckets.start(table, now);
             self.prepare(node);
             table.mark_started(now.cluster_ns);
             self.resume_renewal(table, node, now);
@@ -214,18 +217,19 @@ impl Pump {
         }
         self.restore_bases(table, node, now);
         // Before a renewal reads the rows: the debt of a reset key must not become a checkpoint.
-        self.queue_resets(node);
+        self.queue_resets(node, now);
         if self.is_warm && node.is_retired() && !table.is_superseded() {
             self.renew(table, node, now);
         }
         self.members = None;
         self.shares.turn(table, node, now);
         self.rewind.observe(now, self.scrub.rows_total);
-        if !node.is_restoring() && std::mem::take(&mut self.buckets.needs_rescan) {
+        if self.buckets.take_rescan(node, self.rewind.has_rows_left()) {
             self.rewind.restart(self.scrub.rows_total);
         }
         let begun = self.begin_epochs(table, node, now);
         let dirty_rows = self.drain(table, node, now);
+        self.revisit_returned(&mut Member { table, node, now });
         if self.is_warm {
             self.rebuild_reset_rows(table, node, now);
         }
@@ -246,7 +250,7 @@ impl Pump {
             || more_effects
             || (self.is_warm && !self.resets.is_empty())
             || !self.has_read_table()
-            || (self.buckets.needs_rescan && !node.is_restoring())
+            || self.buckets.has_backlog(node)
             || self.rewind.is_running()
             || self.rewind.has_rows_left();
         self.choose_pause(node, idle);
@@ -293,6 +297,12 @@ impl Pump {
         self.scrub.first_pass_done || self.scrub.rows_total == 0
     }
 
+    /// Whether the table lacks token buckets that wait for the node to catch up. spec: bkt-13
+    #[doc(hidden)]
+    pub fn has_waiting_keys(&self) -> bool {
+        self.buckets.has_waiting_keys()
+    }
+
     /// Counters since the start.
     pub fn stats(&self) -> PumpStats {
         self.stats
@@ -324,7 +334,20 @@ impl Pump {
         count
     }
 
-    /// After a backward clock step, rebuilds a slice of the rows from the node. spec: pmp-14
+    /// Gives rows the hits that an earlier pump announced, but that were counted in a table which a
+    /// reload had replaced. spec: pmp-12
+    fn revisit_returned<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) {
+        for (rule, key) in m.node.take_returned_keys() {
+            let (_, rows) = resets::export(m, rule, key);
+            // Checked after the read. spec: pmp-17
+            if !m.table.is_superseded() {
+                self.absorb_all(m, &rows);
+            }
+        }
+    }
+
+    /// Rebuilds a slice of the rows from the node, after a backward clock step or when token
+    /// buckets need a rescan. spec: pmp-14
     fn follow_clock<T: Counters + ?Sized>(&mut self, table: &T, node: &mut Node, now: Now) {
         let Some((slots, by_ns)) = self.rewind.take(self.tunables.scrub_rows_per_turn) else {
             return;
@@ -332,9 +355,13 @@ impl Pump {
         table.rewind(slots, by_ns, now.cluster_ns, &mut |rule, key| {
             let plan = self.rules.get(usize::from(rule)).map(|rule| rule.plan);
             let Some(plan) = plan.filter(|plan| plan.as_bucket().is_none()) else {
-                return self
-                    .buckets
-                    .replay(&mut Member { table, node, now }, rule, key, false);
+                let member = &mut Member { table, node, now };
+                self.buckets.replay(member, rule, key, false);
+                if self.buckets.owes_checkpoints {
+                    let (_, rows) = resets::export(member, rule, key);
+                    self.absorb_all(member, &rows);
+                }
+                return;
             };
             let current = plan.epoch_of(now.cluster_ns);
             let oldest = *self.rules[usize::from(rule)].live(now.cluster_ns).start();

@@ -1,5 +1,5 @@
-//! Records when a token bucket's rate changed, as hits on reserved keys, so that its history can
-//! be replayed with the refill of each period. spec: bkt-10, bkt-12
+//! Records when a token bucket's rate changed, as *markers* on reserved keys, so that its history
+//! can be replayed with the refill of each period. spec: bkt-10, bkt-12
 
 use std::collections::BTreeMap;
 
@@ -7,25 +7,95 @@ use gabion_node::{Now, Record, Slot};
 use gabion_rule::{Key, RuleIdx};
 
 use crate::buckets::Member;
-use crate::replay::{order, speed, Entry};
+use crate::limits::MS;
+use crate::replay::{Entry, Period};
 
-/// A hit marks when the rate of its slot was replaced by a higher one.
-const REPLACED: Key = Key {
-    a: 0,
-    b: 0x7261_6973_6564,
-};
-/// A hit marks when the rate of its slot began.
-const BEGAN: Key = Key {
-    a: 0,
-    b: 0x0062_6567_616e,
-};
+/// The first reserved key. Records of one slot merge, so a rate that returns within a slot takes
+/// the next key.
+const FIRST_KEY: u64 = 0x0062_6567_616e;
+const KEYS: u64 = 16;
+
+fn reserved(index: u64) -> Key {
+    Key {
+        a: 0,
+        b: FIRST_KEY + index,
+    }
+}
+
+/// Whether a key holds markers.
+pub(crate) fn is_marker(key: Key) -> bool {
+    key.a == 0 && (FIRST_KEY..FIRST_KEY + KEYS).contains(&key.b)
+}
+
+/// When the rate of a slot began.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Marker {
+    at_ns: u64,
+    slot: Slot,
+}
+
+/// A rule's changes of rate, as one member knows them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Timeline {
+    /// In order of time; neighbours differ in rate.
+    markers: Vec<Marker>,
+    /// Since when this member has had its rate, in cluster time.
+    start_ns: u64,
+}
+
+impl Timeline {
+    fn ended(&self) -> impl Iterator<Item = Period> + '_ {
+        self.markers.windows(2).map(|pair| Period {
+            from_ns: pair[0].at_ns,
+            until_ns: pair[1].at_ns,
+            rate: pair[0].slot.rate,
+        })
+    }
+
+    /// The past periods in which the rate was above `rate`.
+    pub(crate) fn faster(&self, rate: u16) -> Vec<Period> {
+        self.ended().filter(|period| period.rate > rate).collect()
+    }
+
+    /// The periods that apply to a `history` of several rates, which is replayed at the fastest of
+    /// them and this member's `own`. Slower periods count only if all other rates in the history
+    /// are slower, and only until its first record at this member's rate.
+    pub(crate) fn mixed(&self, history: &[Entry], own: u16) -> Vec<Period> {
+        let rates = history.iter().map(|(slot, _)| slot.rate);
+        let other = rates.filter(|rate| *rate != own).max().unwrap_or(own);
+        let ours = history.iter().filter(|(slot, _)| slot.rate == own);
+        let dated_ns = |&(slot, record): &Entry| match record {
+            Record::Hits { first_ns, .. } => first_ns,
+            Record::Checkpoint(_) => slot.start_ns,
+        };
+        let raised_ns = ours.map(dated_ns).fold(self.start_ns, u64::min);
+        let unmarked = Period {
+            from_ns: 0,
+            until_ns: self.markers.first().map_or(0, |first| first.at_ns),
+            rate: 0,
+        };
+        let applied = |period: Period| match period.rate >= other.max(own) {
+            true => Some(period),
+            false => (other < own).then(|| Period {
+                until_ns: period.until_ns.min(raised_ns),
+                rate: period.rate.max(other),
+                ..period
+            }),
+        };
+        self.ended().chain([unmarked]).filter_map(applied).collect()
+    }
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Rates {
     /// Monotonic time of the first turn under these rules.
     started_ns: u64,
-    /// For each rule, its [`BEGAN`] markers in order, and the monotonic time when they were read.
-    began: BTreeMap<RuleIdx, (u64, Vec<Entry>)>,
+    /// Each rule's timeline, and the monotonic time at which it was read.
+    timelines: BTreeMap<RuleIdx, (u64, Timeline)>,
+    /// Timelines that rows were raised under before earlier markers arrived.
+    outdated: BTreeMap<RuleIdx, Timeline>,
+    /// Whether a timeline has become outdated since [`Rates::take_change`].
+    has_changed: bool,
 }
 
 impl Rates {
@@ -33,106 +103,125 @@ impl Rates {
         self.started_ns = now.mono_ns;
     }
 
-    /// Whether `key` is reserved. If so, the markers are read again.
-    pub(crate) fn is_marker(&mut self, key: Key) -> bool {
-        if key == BEGAN {
-            self.began.clear();
-        }
-        key == BEGAN || key == REPLACED
+    /// The cluster time of the first turn, rounded down to a millisecond.
+    pub(crate) fn start_ns(&self, now: Now) -> u64 {
+        let uptime_ns = now.mono_ns.saturating_sub(self.started_ns);
+        now.cluster_ns.saturating_sub(uptime_ns) / MS * MS
     }
 
-    /// When the slower rates in `history` ended. The first member to see them dates that at its own
-    /// start, and leaves markers for those that start later.
-    pub(crate) fn raised_ns<T: ?Sized>(
+    /// Reads a rule's markers again, if any replay has used them.
+    pub(crate) fn refresh<T: ?Sized>(&mut self, m: &mut Member<'_, T>, rule: RuleIdx, own: Slot) {
+        if self.timelines.contains_key(&rule) {
+            self.read(m, rule, own, false);
+        }
+    }
+
+    /// The timeline for a key's `history`, and the outdated one if there is any. `own` has this
+    /// member's rate and its widest slots. The first member to see a slower rate marks its own.
+    pub(crate) fn timelines<T: ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
         rule: RuleIdx,
-        series: Slot,
+        own: Slot,
         history: &[Entry],
-    ) -> u64 {
-        let slots = history.iter().map(|entry| entry.0);
-        let slower = slots.filter(|slot| slot.rate < series.rate);
-        let Some(widest) = slower.clone().max_by_key(|slot| slot.width_ns) else {
-            return 0;
+    ) -> (&Timeline, Option<&Timeline>) {
+        let slower = history.iter().filter(|(slot, _)| slot.rate < own.rate);
+        let slower_ns = slower.map(|(slot, _)| slot.width_ns).max();
+        let is_current = |(read_ns, known): &(u64, Timeline)| {
+            *read_ns == m.now.mono_ns && (slower_ns.is_none() || !known.markers.is_empty())
         };
-        let mut marked_ns = u64::MAX;
-        m.node.each_record(rule, REPLACED, &mut |slot, record| {
-            if slower.clone().any(|old| old.rate == slot.rate) {
-                marked_ns = marked_ns.min(order(&(slot, record)));
+        if !self.timelines.get(&rule).is_some_and(is_current) {
+            let width_ns = own.width_ns.max(slower_ns.unwrap_or(0));
+            self.read(m, rule, Slot { width_ns, ..own }, slower_ns.is_some());
+        }
+        (&self.timelines[&rule].1, self.outdated.get(&rule))
+    }
+
+    /// Whether rows must be replayed again, because they may owe too much.
+    pub(crate) fn take_change(&mut self) -> bool {
+        std::mem::take(&mut self.has_changed)
+    }
+
+    /// Notes that all rows have been replayed since the last change.
+    pub(crate) fn forget_outdated(&mut self) {
+        self.outdated.clear();
+    }
+
+    /// Reads the markers, and adds one if this member's rate followed another or `was_raised`.
+    fn read<T: ?Sized>(
+        &mut self,
+        m: &mut Member<'_, T>,
+        rule: RuleIdx,
+        own: Slot,
+        was_raised: bool,
+    ) {
+        let start_ns = self.start_ns(m.now);
+        let mut markers = stored(m, rule);
+        match markers.last().copied() {
+            Some(last) if last.slot.rate != own.rate && last.at_ns < start_ns => {
+                let width_ns = own.width_ns.max(last.slot.width_ns);
+                let slot = Slot { width_ns, ..own }.at(start_ns);
+                // This slot's checkpoints include the faster refill, and outlive the last marker.
+                if last.slot.rate > own.rate && last.at_ns < slot.start_ns {
+                    let rate = last.slot.rate;
+                    mark(m, rule, Slot { rate, ..slot }, slot.start_ns);
+                }
+                markers.push(mark(m, rule, slot, start_ns));
+            }
+            None if was_raised => markers.push(mark(m, rule, own.at(start_ns), start_ns)),
+            _ => {}
+        }
+        markers.dedup_by_key(|marker| marker.slot.rate);
+        let timeline = Timeline { markers, start_ns };
+        let Some((_, old)) = self.timelines.insert(rule, (m.now.mono_ns, timeline)) else {
+            return;
+        };
+        let is_news = |marker: &Marker| {
+            // One that takes the place of an expired marker of its rate changes nothing.
+            let earlier = old.markers.iter().rfind(|old| old.at_ns <= marker.at_ns);
+            marker.at_ns < start_ns && earlier.is_none_or(|old| old.slot.rate != marker.slot.rate)
+        };
+        if self.timelines[&rule].1.markers.iter().any(is_news) {
+            self.outdated.entry(rule).or_insert(old);
+            self.has_changed = true;
+        }
+    }
+}
+
+/// A rule's markers from all origins, in order of time.
+fn stored<T: ?Sized>(m: &Member<'_, T>, rule: RuleIdx) -> Vec<Marker> {
+    let mut markers = Vec::new();
+    for key in (0..KEYS).map(reserved) {
+        let known = markers.len();
+        m.node.each_record(rule, key, &mut |slot, record| {
+            if let Record::Checkpoint(left_ms @ 1..) = record {
+                let at_ns = slot.after_ns(1) - left_ms.min(slot.width_ns / MS) * MS;
+                markers.push(Marker { at_ns, slot });
             }
         });
-        if marked_ns == u64::MAX {
-            self.mark(m, (rule, REPLACED), widest);
+        if markers.len() == known {
+            break;
         }
-        if self.read(m, rule, series).is_empty() {
-            let rate = series.rate;
-            self.mark(m, (rule, BEGAN), Slot { rate, ..widest });
-            self.began.remove(&rule);
-        }
-        marked_ns.min(self.cluster_start_ns(m.now))
     }
+    markers.sort_unstable_by_key(|marker| (marker.at_ns, marker.slot.rate));
+    markers
+}
 
-    /// Moves the entries that precede a period of a higher rate back in time, by as long as this
-    /// member's rate takes to refill what that period added.
-    pub(crate) fn credit<T: ?Sized>(
-        &mut self,
-        m: &mut Member<'_, T>,
-        rule: RuleIdx,
-        series: Slot,
-        history: &mut [Entry],
-    ) {
-        let periods = self.read(m, rule, series).windows(2);
-        for period in periods.filter(|period| period[0].0.rate > series.rate) {
-            let (from_ns, until_ns) = (order(&period[0]), order(&period[1]));
-            // Codes round up, so the one below this member's errs towards more refill.
-            let ratio = speed(period[0].0.rate) / speed(series.rate - 1);
-            #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // it saturates
-            let credit_ns = ((until_ns - from_ns) as f64 * (ratio - 1.0)) as u64;
-            for (slot, record) in history.iter_mut().filter(|e| e.0.rate <= series.rate) {
-                let at_ns = match record {
-                    Record::Hits { first_ns, .. } => first_ns,
-                    // It may have been written after the period.
-                    Record::Checkpoint(_) if slot.after_ns(1) > until_ns => continue,
-                    Record::Checkpoint(_) => &mut slot.start_ns,
-                };
-                if *at_ns <= from_ns {
-                    *at_ns = at_ns.saturating_sub(credit_ns);
-                }
-            }
+/// Records that the rate of `slot` began at `at_ns`, unless the slot has expired or the saved
+/// markers are still to come.
+fn mark<T: ?Sized>(m: &mut Member<'_, T>, rule: RuleIdx, slot: Slot, at_ns: u64) -> Marker {
+    let is_free = |key: &Key| {
+        let mut is_free = true;
+        m.node
+            .each_record(rule, *key, &mut |other, _| is_free &= other != slot);
+        is_free
+    };
+    if slot.after_ns(Slot::LIVE) > m.now.cluster_ns && !m.node.is_restoring() {
+        if let Some(key) = (0..KEYS).map(reserved).find(is_free) {
+            // Records merge by maximum, so this keeps the earliest.
+            let record = Record::Checkpoint((slot.after_ns(1) - at_ns) / MS);
+            m.node.record(rule, key, slot, record, m.now);
         }
     }
-
-    /// The rule's [`BEGAN`] markers, with one for this member's rate if it followed another.
-    fn read<T: ?Sized>(&mut self, m: &mut Member<'_, T>, rule: RuleIdx, series: Slot) -> &[Entry] {
-        if self.began.get(&rule).map(|known| known.0) != Some(m.now.mono_ns) {
-            let mut markers = Vec::new();
-            m.node.each_record(rule, BEGAN, &mut |slot, record| {
-                markers.push((slot, record))
-            });
-            markers.sort_unstable_by_key(order);
-            let start_ns = self.cluster_start_ns(m.now);
-            let has_ended = |last: &Entry| last.0.rate != series.rate && order(last) < start_ns;
-            if let Some((last, _)) = markers.last().copied().filter(has_ended) {
-                let rate = series.rate;
-                markers.push(self.mark(m, (rule, BEGAN), Slot { rate, ..last }));
-            }
-            self.began.insert(rule, (m.now.mono_ns, markers));
-        }
-        &self.began[&rule].1
-    }
-
-    /// Records a hit at this member's start, unless its slot has expired.
-    fn mark<T: ?Sized>(&self, m: &mut Member<'_, T>, key: (RuleIdx, Key), series: Slot) -> Entry {
-        let first_ns = self.cluster_start_ns(m.now);
-        let (slot, record) = (series.at(first_ns), Record::Hits { hits: 1, first_ns });
-        if slot.after_ns(Slot::LIVE) > m.now.cluster_ns {
-            m.node.record(key.0, key.1, slot, record, m.now);
-        }
-        (slot, record)
-    }
-
-    fn cluster_start_ns(&self, now: Now) -> u64 {
-        let uptime_ns = now.mono_ns.saturating_sub(self.started_ns);
-        now.cluster_ns.saturating_sub(uptime_ns)
-    }
+    Marker { at_ns, slot }
 }

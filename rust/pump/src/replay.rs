@@ -24,11 +24,6 @@ pub(crate) fn rate_code(plan: &GcraPlan) -> u16 {
     u16::try_from(code).unwrap_or(u16::MAX).min(Slot::RATE_MAX)
 }
 
-/// A number that is proportional to the rate with this code.
-pub(crate) fn speed(rate: u16) -> f64 {
-    f64::from(32 + (rate & 31)) * (1u64 << (rate >> 5)) as f64
-}
-
 fn plan_of(rate: u16) -> GcraPlan {
     GcraPlan::new(
         32 + u64::from(rate & 31),
@@ -70,10 +65,20 @@ pub(crate) fn cancel(history: &mut [Entry], mut refunds: Vec<Entry>) -> bool {
     !refunds.is_empty()
 }
 
+/// A time in which a bucket refilled at the rate with this code.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Period {
+    pub(crate) from_ns: u64,
+    pub(crate) until_ns: u64,
+    pub(crate) rate: u16,
+}
+
 /// A bucket at one moment. Times are in its ticks, counted from that moment.
 pub(crate) struct Replay<'p> {
     pub(crate) plan: &'p GcraPlan,
     pub(crate) now_ns: u64,
+    /// The periods in which it did not refill at the plan's rate. They do not overlap.
+    pub(crate) periods: &'p [Period],
 }
 
 /// The outcome of a replay.
@@ -92,12 +97,20 @@ impl Replayed {
 }
 
 impl Replay<'_> {
+    /// A time, as the ticks that refill between now and then. Negative in the past.
     pub(crate) fn ticks(&self, at_ns: u64) -> i64 {
         let (multiplier, shift) = self.plan.rate();
         let ticks = |ns: u64| ((u128::from(ns) * u128::from(multiplier)) >> shift) as i128;
-        let apart =
-            (ticks(at_ns) - ticks(self.now_ns)).clamp((-TICKS_MAX).into(), TICKS_MAX.into());
-        i64::try_from(apart).unwrap_or(0)
+        let mut apart = ticks(at_ns) - ticks(self.now_ns);
+        for period in self.periods {
+            let until_ns = period.until_ns.min(self.now_ns);
+            let ns = until_ns.saturating_sub(period.from_ns.max(at_ns));
+            let refill = (i128::from(ns) * i128::from(32 + (period.rate & 31)))
+                << self.plan.tick_shift()
+                >> (RATE_BIAS + 5 - u32::from(period.rate >> 5));
+            apart -= refill - ticks(ns);
+        }
+        i64::try_from(apart.clamp((-TICKS_MAX).into(), TICKS_MAX.into())).unwrap_or(0)
     }
 
     /// Replays entries that are sorted by [`order`].
@@ -122,46 +135,17 @@ impl Replay<'_> {
         Replayed { tat, anchor }
     }
 
-    /// The debt of a history that was written under several rates or bursts. It drains at the
-    /// fastest of those rates, so hits that were within an earlier limit leave no debt, and is
-    /// capped at this member's burst. If all other rates are slower than this member's, they apply
-    /// until `raised_ns`.
-    pub(crate) fn mixed_debt_ticks(&self, entries: &[Entry], raised_ns: u64) -> u64 {
+    /// The debt of a history that was written under several rates or bursts. Outside the periods it
+    /// drains at the fastest of those rates, so hits that were within an earlier limit leave no
+    /// debt. It is capped at this member's burst.
+    pub(crate) fn mixed_debt_ticks(&self, entries: &[Entry]) -> u64 {
         let fastest = entries.iter().map(|(slot, _)| slot.rate).max();
         let plan = &fastest
             .filter(|rate| *rate > rate_code(self.plan))
             .map_or(*self.plan, plan_of);
-        let entries = self.rescaled(entries, raised_ns);
         let debt = Replay { plan, ..*self }.run(entries.iter()).debt_ticks();
         let debt = debt.min(u64::from(self.plan.burst()) << plan.tick_shift());
         debt << self.plan.tick_shift() >> plan.tick_shift()
-    }
-
-    /// Moves slower entries towards `raised_ns`, so that this member's rate refills as much up to
-    /// then as theirs did. spec: bkt-10
-    fn rescaled(&self, entries: &[Entry], raised_ns: u64) -> Vec<Entry> {
-        let (own, mut entries) = (rate_code(self.plan), entries.to_vec());
-        let others = entries
-            .iter()
-            .map(|(slot, _)| slot.rate)
-            .filter(|rate| *rate != own);
-        let Some(slow) = others.max().filter(|rate| *rate < own) else {
-            return entries;
-        };
-        let own_entries = entries.iter().filter(|(slot, _)| slot.rate == own);
-        let raised_ns = own_entries.map(order).fold(raised_ns, u64::min);
-        // Codes round up, so the one below this member's errs towards more refill.
-        let ratio = speed(slow) / speed(own - 1);
-        for (slot, record) in entries.iter_mut().filter(|(slot, _)| slot.rate < own) {
-            let at_ns = match record {
-                Record::Hits { first_ns, .. } => first_ns,
-                Record::Checkpoint(_) => &mut slot.start_ns,
-            };
-            #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // fits in a u64
-            let later_ns = (raised_ns.saturating_sub(*at_ns) as f64 * (1.0 - ratio)) as u64;
-            *at_ns += later_ns;
-        }
-        entries
     }
 
     /// The checkpoint that gives `tat` at the end of `slot`.

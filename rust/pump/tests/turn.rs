@@ -3,6 +3,7 @@
 
 mod operations;
 mod refunds;
+mod reloads;
 
 use std::net::SocketAddr;
 
@@ -42,6 +43,7 @@ fn rules(limit: u32, window_ns: u64, bucket_ns: u64, cardinality: u32) -> Vec<Su
 
 /// A member with an accurate clock. [`Pair::step`] delivers its messages.
 struct Member {
+    id: u64,
     table: Table<RawMem>,
     node: Node,
     pump: Pump,
@@ -83,6 +85,7 @@ impl Member {
     fn new(id: u64, rules: &[SubSpec]) -> Member {
         let port = u16::try_from(id).unwrap();
         Member {
+            id,
             table: Table::private(1 << 20, rules).unwrap(),
             node: node(rules, id, 1, START),
             pump: Pump::new(rules, 2, Tunables::default()),
@@ -134,12 +137,8 @@ impl Member {
     }
 
     fn new_leader(&mut self, session: u32) {
-        self.node = node(&self.rules, self.random_id(), session, self.at_ns);
+        self.node = node(&self.rules, self.id, session, self.at_ns);
         self.pump = Pump::new(&self.rules, 2, Tunables::default());
-    }
-
-    fn random_id(&self) -> u64 {
-        u64::from(self.addr.port())
     }
 }
 

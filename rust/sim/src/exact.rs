@@ -265,7 +265,7 @@ impl Run {
             }
             Action::AwaitReady(index, since_ns) => {
                 let member = &self.world.members[index];
-                if member.here(now_ns) && member.node.progress() == Progress::CaughtUp
+                if member.here(now_ns) && member.progress() == Progress::CaughtUp
                     || now_ns > since_ns + HAND_OVER_NS
                 {
                     self.serving[index] = true;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use gabion_admit::exact::Ruling;
 use gabion_admit::{Pacing, Plan, Reading};
 use gabion_node::{
-    Config as NodeConfig, Effect, Input, LimiterSpec, Node, Note, Now, Record, Slot,
+    Config as NodeConfig, Effect, Input, LimiterSpec, Node, Note, Now, Progress, Record, Slot,
 };
 use gabion_pipeline::wake::{Allowance, HitWeight, PollSchedule};
 use gabion_pump::{Grants, Pump};
@@ -384,6 +384,14 @@ impl Member {
     pub fn read(&self, rule: RuleIdx, key: Key, now_ns: u64) -> Option<Reading> {
         let rule = self.local(rule)?;
         Some(self.table.read(rule, key, self.clock.cluster_ns(now_ns)))
+    }
+
+    /// How far it has caught up, as the driver's readiness check sees it. spec: rep-16
+    pub(crate) fn progress(&self) -> Progress {
+        match self.node.progress() {
+            Progress::CaughtUp if self.pump.has_waiting_keys() => Progress::Transferring,
+            progress => progress,
+        }
     }
 
     /// Whether it is up and decides requests.

@@ -33,8 +33,8 @@ impl<M: Mem> Table<M> {
         Some(self.read(rule, key, now_ns).used)
     }
 
-    /// The number of rebuilds of reset keys that the driver last recorded. A successor table copies
-    /// it before any row, so it is never ahead of the rows. spec: pmp-16
+    /// The rising number that the driver gave its last rebuild of reset keys. A successor table
+    /// copies it before any row, so it is never ahead of the rows. spec: pmp-16
     pub fn rebuilds(&self) -> u64 {
         self.mem.load(AT_REBUILDS)
     }

@@ -10,7 +10,6 @@ use gabion_rule::{Key, Order, RuleIdx, Share};
 use gabion_wire::{EraEntry, EraIter, FlagEntry, FlagIter, KeyReset, Tombstone};
 
 use crate::api::{Note, Now};
-use crate::limits::MS;
 use crate::node::Node;
 use crate::registers::{Merged, OrderError, Reach};
 use crate::resets::Counter;
@@ -183,14 +182,21 @@ impl Node {
         self.cx.outbox.take_resets()
     }
 
-    /// Whether a key's latest reset is dated after this node's start.
+    /// The keys whose own count a peer or a file has raised since the last call. Their rows may
+    /// lack those hits. spec: pmp-12
     #[doc(hidden)]
-    pub fn was_reset_since_start(&self, limiter: RuleIdx, key: Key) -> bool {
-        let uptime_ns = self.cx.now.mono_ns.saturating_sub(self.started_ns);
-        let started_ms = self.cx.now.cluster_ns.saturating_sub(uptime_ns) / MS;
-        let resets = |name| self.registers.tombstones().resets(key, name, 0);
-        let name = self.cx.limiters.wire_name(limiter, 0);
-        (name.into_iter().flat_map(resets)).any(|reset| reset.at_ms >= started_ms)
+    pub fn take_returned_keys(&mut self) -> Vec<(RuleIdx, Key)> {
+        self.cx.outbox.take_returned()
+    }
+
+    /// The cluster time of a key's latest reset, in milliseconds.
+    #[doc(hidden)]
+    pub fn last_reset_ms(&self, limiter: RuleIdx, key: Key) -> Option<u64> {
+        let series = self.cx.limiters.series(limiter);
+        let epoch = series.map_or(0, |series| series.epoch());
+        let name = self.cx.limiters.wire_name(limiter, epoch)?;
+        let resets = self.registers.tombstones().resets(key, name, 0);
+        resets.map(|reset| reset.at_ms).max()
     }
 
     /// The tombstones that arrived after a value of [`Node::orders_head`]; all of them after 0.
@@ -278,13 +284,13 @@ impl Node {
         self.replication
             .queue(shelf, id, &mut self.forwarding, &mut self.cx);
         let key = self.cx.cells.cell(id).key();
-        if let Some(s) = self
-            .cx
-            .cells
-            .shelf(shelf)
-            .filter(|s| self.forgiven(s.limiter, key, s.epoch) > 0)
-        {
-            self.cx.outbox.key_was_reset(s.limiter, key);
+        let Some((limiter, epoch)) = self.cx.cells.shelf(shelf).map(|s| (s.limiter, s.epoch))
+        else {
+            return;
+        };
+        self.cx.outbox.own_count_returned(limiter, key);
+        if self.forgiven(limiter, key, epoch) > 0 {
+            self.cx.outbox.key_was_reset(limiter, key);
         }
     }
 }

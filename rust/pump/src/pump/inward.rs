@@ -96,12 +96,10 @@ impl Pump {
                         self.expect_refunds(table, limiter);
                     }
                     match Slot::of(epoch) {
-                        Some(_) => self.buckets.replay(
-                            &mut Member { table, node, now },
-                            limiter,
-                            key,
-                            false,
-                        ),
+                        Some(_) => {
+                            self.buckets
+                                .receive(&mut Member { table, node, now }, limiter, key)
+                        }
                         None => self.publish(table, node, now, limiter, key, epoch, total),
                     }
                 }

@@ -6,22 +6,34 @@ use gabion_node::{Base, Node, Now, Slot};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::DirtyRow;
 
-use super::Pump;
-use crate::buckets::Member;
+use super::{Pump, RulePlan};
+use crate::buckets::{Buckets, Member};
 use crate::counters::Counters;
+use crate::limits::MS;
 
 /// How often a row is compared with the node, since a concurrent hit makes the two differ.
 const COMPARISONS_MAX: usize = 4;
 
 impl Pump {
-    /// Queues the keys that the node has seen reset. A new node learns of earlier resets again, and
-    /// has no counts of a local rule to rebuild its rows from. spec: pmp-15
-    pub(super) fn queue_resets(&mut self, node: &mut Node) {
+    /// Queues the keys that the node has seen reset. A new node learns of earlier resets again.
+    /// Repeating one would cost a local rule all its hits, and a token bucket the debt that its
+    /// history does not show. spec: ord-13, pmp-15
+    pub(super) fn queue_resets(&mut self, node: &mut Node, now: Now) {
         for (rule, key) in node.take_reset_keys() {
             let plan = self.rules.get(usize::from(rule));
-            if !plan.is_some_and(|plan| plan.is_local()) || node.was_reset_since_start(rule, key) {
-                self.resets.insert((rule, key));
+            let is_before = |ms| {
+                node.last_reset_ms(rule, key)
+                    .is_some_and(|reset_ms| reset_ms < ms)
+            };
+            if plan.is_some_and(RulePlan::is_local) && is_before(self.buckets.start_ns(now) / MS) {
+                continue;
             }
+            let is_bucket = plan.is_some_and(|plan| plan.plan.as_bucket().is_some());
+            match is_bucket && is_before(self.inherited_rebuilds.saturating_add(1)) {
+                true => self.repeated_resets.insert((rule, key)),
+                false => self.repeated_resets.remove(&(rule, key)),
+            };
+            self.resets.insert((rule, key));
         }
     }
 
@@ -40,12 +52,13 @@ impl Pump {
         for &(rule, key) in self.resets.iter().filter(|_| node.has_legacy_peer()) {
             table.clear_key(rule, key);
         }
-        let rebuild = table.rebuilds() + 1;
+        let rebuild = (table.rebuilds() + 1).max(now.cluster_ns / MS);
         for (rule, key) in self.resets.clone() {
             let member = &mut Member { table, node, now };
             if usize::from(rule) >= self.rules.len() || self.rebuild_row(member, rule, key, rebuild)
             {
                 self.resets.remove(&(rule, key));
+                self.repeated_resets.remove(&(rule, key));
             }
         }
         table.set_rebuilds(rebuild);
@@ -61,13 +74,11 @@ impl Pump {
         rebuild: u64,
     ) -> bool {
         let (table, now) = (m.table, m.now);
-        let (used, rows) = export(m, rule, key);
-        self.absorb_all(m, &rows);
-        let may_stay = used.is_some() && !m.node.is_retired() && !m.node.has_legacy_peer();
+        let may_stay = !m.node.is_retired() && !m.node.has_legacy_peer();
         let kept = may_stay.then(|| self.correct_row(m, rule, key)).flatten();
         let (stays, rows) = (kept.is_some(), kept.unwrap_or_default());
         if !stays {
-            // Export again: hits since the first export would be lost with the row.
+            // Hits since the last export would be lost with the row.
             let (_, last) = export(m, rule, key);
             if !table.clear_key(rule, key) {
                 return false;
@@ -96,13 +107,16 @@ impl Pump {
         }
         if !stays {
             self.claim(table, m.node, now, rule, key);
-            self.buckets.replay(m, rule, key, false);
         }
+        // A row that stays had no checkpoints while it waited.
+        let own_row = stays && !self.rewind.is_running();
+        self.buckets.replay(m, rule, key, own_row);
         true
     }
 
     /// Makes a row agree with the node in place, and returns its local counts. `None` if that
-    /// fails, as it does for a window that holds forgiven hits: its counts cannot fall.
+    /// fails, as it does for a row that holds forgiven hits: its counts cannot fall, and a node
+    /// that has yet to learn of the reset would charge them again.
     fn correct_row<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -121,7 +135,14 @@ impl Pump {
         for _ in 0..COMPARISONS_MAX {
             let (used, rows) = export(m, rule, key);
             self.absorb_all(m, &rows);
-            if used? == self.used_in_node(m, rule, key)? {
+            if self.buckets.holds_forgiven(m, rule, key, &rows) {
+                return None;
+            }
+            // A replay gives only a lower bound.
+            let is_repeated = self.repeated_resets.contains(&(rule, key));
+            if is_repeated && used? <= Buckets::recorded_hits(m.node, rule, key)
+                || used? == self.used_in_node(m, rule, key)?
+            {
                 return Some(rows);
             }
             self.buckets.set_level(m, rule, key);
@@ -129,7 +150,7 @@ impl Pump {
         None
     }
 
-    /// What a key has used according to the node; `None` for a token bucket without a history.
+    /// What a key has used according to the node; `None` for a bucket that is not replayed.
     fn used_in_node<T: ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,

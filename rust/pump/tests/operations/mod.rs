@@ -93,6 +93,27 @@ fn a_new_leader_keeps_the_row_of_a_reset_key_until_it_has_the_counts_again() {
     }
 }
 
+// spec: pmp-12
+#[test]
+fn hits_in_a_replaced_table_reach_its_successor_without_waiting_for_the_scrub() {
+    let rules = rules(100, HOUR, HOUR, 100);
+    let mut pair = Pair::new(&rules);
+    let member = &mut pair.members[0];
+    assert!(member.hit(1, 10));
+    let mut successor = Table::private(1 << 20, &rules).unwrap();
+    let old = Arc::new(std::mem::replace(&mut member.table, successor));
+    carry((&old, &rules), (&mut member.table, &rules), member.at_ns);
+    successor = std::mem::replace(&mut member.table, Arc::into_inner(old).unwrap());
+    assert!(member.hit(1, 3));
+    pair.run(SECOND);
+    pair.members[0].table = successor;
+    pair.members[0].new_leader(2);
+    pair.run(SECOND / 10);
+    pair.introduce();
+    pair.run(SECOND);
+    assert_eq!(pair.members.each_ref().map(|m| m.used(1)), [13; 2]);
+}
+
 fn bucket(hits_per_hour: u64) -> Vec<SubSpec> {
     let mut rules = rules(10_000, HOUR, HOUR, 100);
     let plan = GcraPlan::new(hits_per_hour, HOUR, 10_000, 16_384 * HOUR);

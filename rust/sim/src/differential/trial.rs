@@ -326,7 +326,7 @@ impl Trial {
                 self.world.wake(index, now_ns);
             }
             Step::Replace { .. } if waits && !member.node.has_handed_over() => return,
-            Step::AwaitReady if waits && member.node.progress() != Progress::CaughtUp => return,
+            Step::AwaitReady if waits && member.progress() != Progress::CaughtUp => return,
             Step::Replace { clock_error_ns } => self.world.replace(index, clock_error_ns),
             Step::AwaitReady => self.serving[index] = true,
             Step::Reload => {

@@ -177,15 +177,15 @@ impl Cluster {
             self.run_for(PROBE_NS);
             let waited_ns = self.world.now_ns - began_ns;
             waiting.retain(|&index| {
-                let node = &self.world.member(index).node;
-                let ready = match node.progress() {
+                let member = self.world.member(index);
+                let ready = match member.progress() {
                     Progress::CaughtUp => true,
                     Progress::Connecting => waited_ns >= PEER_WAIT_NS,
                     _ => waited_ns >= READY_WAIT_NS,
                 };
                 if ready {
                     self.tally.catch_up_ns.add(waited_ns);
-                    self.tally.catch_up_bytes.add(node.stats().bytes_in);
+                    self.tally.catch_up_bytes.add(member.node.stats().bytes_in);
                     self.serving.push_front(index);
                 }
                 !ready
