@@ -42,11 +42,17 @@ impl Bucket {
         (slot.width_ns, slot.rate) == (self.series.width_ns, self.series.rate)
     }
 
-    /// By how much a row may differ from its history. spec: bkt-6
-    pub(super) fn tolerance_ticks(&self) -> u64 {
+    /// By how much a row may differ from its history. The owner of an exact key learns of a legacy
+    /// peer's hits only from checkpoints, so then each hit needs one. spec: bkt-6, bkt-9
+    pub(super) fn tolerance_ticks(&self, has_legacy_peer: bool) -> u64 {
         let plan = &self.plan;
         let least_depth = plan.depth_ticks().min(plan.ticks(plan.epoch_ns()));
-        (least_depth / 100).max((1 << plan.tick_shift()) / 8)
+        let share = if has_legacy_peer {
+            0
+        } else {
+            least_depth / 100
+        };
+        share.max((1 << plan.tick_shift()) / 8)
     }
 
     pub(super) fn debt(&self, history: &[Entry], timeline: &Timeline, now_ns: u64) -> Debt {
