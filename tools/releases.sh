@@ -1,10 +1,13 @@
-# Sources and builds of earlier releases. Source it after tools/lib, and call need_release after the
+# Sources and builds of earlier releases. Source it after tools/lib, and call need_releases after a
 # debug build of this tree. Each release is built from git history once and kept in target/previous.
 # shellcheck shell=bash
+
+. "$ROOT/tools/features.sh"
 
 FIRST_RELEASE=bc2c1f8ebf4b0e8cfa91cd8ffcd403f8699646b2 # 0.1.0
 SECOND_RELEASE=b706ed4d59b5407255b2a4aae6376f9b44479cd5
 RELEASE_WORK="$TARGET/previous/work"
+RELEASE_TARGET="$TARGET/previous/target"
 
 NGINX_BINARY="${NGINX_BINARY:-$(type -P nginx || echo nginx)}"
 export NGINX_BINARY
@@ -26,36 +29,37 @@ check_out_release() {
     share_dev_profile "$2"
 }
 
-# prepare_release COMMIT PROFILE: puts the release's sources in $RELEASE_WORK.
-# Cargo gives the crates of both trees the same file names, so they cannot share a target
-# directory. The release gets its own, with a copy of the compiled third-party crates.
-prepare_release() {
-    say "building release ${1:0:7}"
-    check_out_release "$1" "$RELEASE_WORK"
-    mkdir -p "$RELEASE_WORK/target/$2" "$RELEASE_WORK/done"
-    ln -s "$CACHE" "$RELEASE_WORK/.cache"
+# copy_dependencies PROFILE: starts the releases' target directory with this tree's compiled
+# third-party crates. It cannot be this tree's, because their programs have the same names.
+copy_dependencies() {
+    rm -rf "$RELEASE_TARGET"
+    mkdir -p "$RELEASE_TARGET/$1"
     (
-        cd "$TARGET/$2" || exit
-        find .fingerprint build deps -mindepth 1 -maxdepth 1 ! -name '*gabion*' \
+        cd "$TARGET/$1" || exit
+        # Cargo holds this lock while it writes here.
+        flock .cargo-lock find .fingerprint build deps -mindepth 1 -maxdepth 1 ! -name '*gabion*' \
             \( -type d -o -name 'lib*' \) \
-            -exec cp -a --reflink=auto --parents -t "$RELEASE_WORK/target/$2" {} +
+            -exec cp -a --reflink=auto --parents -t "$RELEASE_TARGET/$1" {} +
     )
 }
 
 # build_release COMMIT DIRECTORY
 build_release() {
-    local work="$RELEASE_WORK"
-    prepare_release "$1" debug
+    say "building release ${1:0:7}"
+    local debug="$RELEASE_TARGET/debug" headers
+    headers="$("$ROOT/tools/nginx-module" headers)"
+    check_out_release "$1" "$RELEASE_WORK"
+    # Both releases have the same version, so Cargo would take one's crates for the other's.
+    rm -rf "$debug"/.fingerprint/gabion*
     (
-        cd "$work" || exit
-        export CARGO_TARGET_DIR="$work/target"
-        ./tools/nginx-module build --dev
-        # In 0.1.0, that builds only the module.
-        [ -f target/debug/gabiond ] || cargo build --workspace --locked --bin gabiond
+        cd "$RELEASE_WORK" || exit
+        NGINX_BUILD_DIR="$headers" cargo build --locked --target-dir "$RELEASE_TARGET" \
+            -p gabion-server -p gabion-nginx --lib --bin gabiond \
+            --features "gabion-nginx/ngx-module,$TEST_FEATURES"
     )
-    mv "$work"/target/debug/{gabiond,libgabion_nginx.so} "$work/done"
-    mv -T "$work/done" "$2"
-    rm -rf "$work"
+    mkdir "$RELEASE_WORK/done"
+    cp "$debug"/{gabiond,libgabion_nginx.so} "$RELEASE_WORK/done"
+    mv -T "$RELEASE_WORK/done" "$2"
 }
 
 # release_directory COMMIT: where its builds for this nginx are kept.
@@ -63,16 +67,16 @@ release_directory() {
     echo "$TARGET/previous/$1-$("$NGINX_BINARY" -V 2>&1 | cksum | cut -d ' ' -f 1)"
 }
 
-# need_release first|second: sets RELEASE_BUILD to a directory with its gabiond and nginx module.
-need_release() {
-    local commit
-    case "$1" in
-        first) commit=$FIRST_RELEASE ;;
-        second) commit=$SECOND_RELEASE ;;
-        *) die "there is no $1 release" ;;
-    esac
-    RELEASE_BUILD="$(release_directory "$commit")"
-    [ -d "$RELEASE_BUILD" ] || build_release "$commit" "$RELEASE_BUILD"
+# need_releases: sets FIRST_BUILD and SECOND_BUILD to directories with each release's gabiond and
+# nginx module.
+need_releases() {
+    FIRST_BUILD="$(release_directory "$FIRST_RELEASE")"
+    SECOND_BUILD="$(release_directory "$SECOND_RELEASE")"
+    [ ! -d "$FIRST_BUILD" ] || [ ! -d "$SECOND_BUILD" ] || return 0
+    copy_dependencies debug
+    [ -d "$FIRST_BUILD" ] || build_release "$FIRST_RELEASE" "$FIRST_BUILD"
+    [ -d "$SECOND_BUILD" ] || build_release "$SECOND_RELEASE" "$SECOND_BUILD"
+    rm -rf "$RELEASE_WORK" "$RELEASE_TARGET"
 }
 
 # need_optimised_module COMMIT: sets RELEASE_MODULE to the release's nginx module as it ships. Call
@@ -80,8 +84,11 @@ need_release() {
 need_optimised_module() {
     RELEASE_MODULE="$(release_directory "$1").so"
     [ ! -f "$RELEASE_MODULE" ] || return 0
-    prepare_release "$1" module
-    CARGO_TARGET_DIR="$RELEASE_WORK/target" "$RELEASE_WORK/tools/nginx-module" build
-    mv "$RELEASE_WORK/target/nginx/ngx_http_gabion_module.so" "$RELEASE_MODULE"
-    rm -rf "$RELEASE_WORK"
+    say "building release ${1:0:7}"
+    check_out_release "$1" "$RELEASE_WORK"
+    ln -s "$CACHE" "$RELEASE_WORK/.cache"
+    copy_dependencies module
+    CARGO_TARGET_DIR="$RELEASE_TARGET" "$RELEASE_WORK/tools/nginx-module" build
+    mv "$RELEASE_TARGET/nginx/ngx_http_gabion_module.so" "$RELEASE_MODULE"
+    rm -rf "$RELEASE_WORK" "$RELEASE_TARGET"
 }
