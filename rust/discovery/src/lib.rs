@@ -5,8 +5,7 @@
 //! compare equal, and [`WithoutSelf`] removes this member's own. Sources do not contact peers;
 //! `gabion-node` decides which are alive.
 //!
-//! The `dns` feature adds a DNS client that follows TTLs; without it, host names resolve through
-//! `getaddrinfo`. The `kubernetes` feature adds the EndpointSlice watcher.
+//! The `kubernetes` feature adds the EndpointSlice watcher.
 
 #![forbid(unsafe_code)]
 

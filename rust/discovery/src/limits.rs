@@ -33,9 +33,6 @@ pub const DNS_SEARCH_STAGGER_MS: u64 = 250;
 pub const DNS_FIRST_ANSWER_MS: u64 = 2_500;
 /// Pause between two resolutions of a name that is in the hosts file.
 pub const HOSTS_REFRESH_MS: u64 = 2_000;
-/// Pause between two resolutions of a name without the `dns` feature, where no TTL is known.
-#[cfg(any(test, not(feature = "dns")))]
-pub(crate) const GETADDRINFO_REFRESH_MS: u64 = 5_000;
 /// Names that one source resolves at the same time, which bounds its open sockets.
 pub const MAX_CONCURRENT_RESOLUTIONS: usize = 32;
 /// Minimum interval between reports of the same error.

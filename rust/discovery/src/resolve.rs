@@ -2,7 +2,7 @@
 //!
 //! A name is resolved again when its TTL expires, within bounds. After a failure the last addresses
 //! are kept and the lookup is retried within seconds. A failure of one address family does not hide
-//! the other. Lookups go through hickory with the `dns` feature, and `getaddrinfo` without it.
+//! the other.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -22,9 +22,6 @@ use crate::limits::{
 };
 use crate::{canonical, usable, PeerAddress, PeerSet};
 
-#[cfg(any(test, not(feature = "dns")))]
-mod getaddrinfo;
-#[cfg(feature = "dns")]
 mod hickory;
 
 /// The kinds of error that resolving names can report.
@@ -70,9 +67,6 @@ pub(crate) trait Resolve: Send + Sync {
 }
 
 /// Where host names are looked up. The default uses `/etc/hosts` and `/etc/resolv.conf`.
-///
-/// Without the `dns` feature, names are looked up with `getaddrinfo` every five seconds. That
-/// supports only the default: with other servers or files, every lookup reports an error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resolver {
     servers: Vec<SocketAddr>,
@@ -106,10 +100,7 @@ impl Resolver {
 
 impl Resolve for Resolver {
     fn resolve<'r>(&'r self, name: &'r str) -> Resolving<'r> {
-        #[cfg(feature = "dns")]
         let lookup = self.lookup(name);
-        #[cfg(not(feature = "dns"))]
-        let lookup = getaddrinfo::lookup(self, name);
         Box::pin(async move { lookup.await.unwrap_or_else(Answer::failed) })
     }
 }

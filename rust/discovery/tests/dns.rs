@@ -1,7 +1,5 @@
 //! `DnsPeers` against a real name server on loopback, over UDP and, for long answers, over TCP.
 
-#![cfg(feature = "dns")]
-
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};

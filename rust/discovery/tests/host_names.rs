@@ -1,4 +1,4 @@
-//! Host names resolve with the system's configuration, with or without the `dns` feature.
+//! Host names resolve with the system's configuration.
 
 use std::time::Duration;
 

@@ -33,8 +33,6 @@
 //! | `tower` | On | `RateLimitLayer` and `AdminService` |
 //! | `axum`, `tonic`, `tower-http` | On | Their bodies; axum's full path and peer address |
 //! | `tonic-server` | Off | tonic's peer address |
-//! | `dns` | On | A DNS client that follows TTLs, in place of the system's resolver |
-//! | `prometheus-client` | On | Metrics through that crate, in place of a built-in writer |
 //! | `kubernetes` | Off | `KubernetesPeers` |
 
 #![forbid(unsafe_code)]

@@ -2,37 +2,18 @@
 
 mod gossip;
 mod label;
-mod rules;
-
-// Tests build both writers to compare them, but only one is exported.
-#[cfg(any(test, feature = "prometheus-client"))]
-#[cfg_attr(test, allow(unreachable_pub))]
 mod page;
-#[cfg(test)]
-mod tests;
-#[cfg(any(test, not(feature = "prometheus-client")))]
-#[cfg_attr(test, allow(unreachable_pub))]
-mod text;
-#[cfg(any(test, not(feature = "prometheus-client")))]
-#[cfg_attr(test, allow(unreachable_pub))]
-mod value;
+mod rules;
 
 use std::fmt;
 
 use gabion_table::TableStats;
-#[cfg(feature = "prometheus-client")]
 use prometheus_client::collector::Collector;
-#[cfg(feature = "prometheus-client")]
-use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue as GaugeValue};
+use prometheus_client::encoding::DescriptorEncoder;
 
 pub use label::{label, values_label, LABEL_BYTES};
-#[cfg(feature = "prometheus-client")]
 pub use page::Page;
 pub use rules::{RuleCounter, RULE_COUNTERS};
-#[cfg(not(feature = "prometheus-client"))]
-pub use text::Page;
-#[cfg(not(feature = "prometheus-client"))]
-use value::GaugeValue;
 
 use crate::instance::{Instance, Limit, State, Summary};
 use crate::sampling::{Samples, BOUNDS_NS};
@@ -40,9 +21,6 @@ use crate::stats::Cause;
 
 /// The label value of the series shared by all rules that lack their own.
 pub const OTHERS: &str = "(others)";
-
-const NO_LABELS: [(&str, &str); 0] = [];
-const CPU_SECONDS: (&str, &str) = ("process_cpu_seconds", "User and system time of the process");
 
 /// An exposition format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,15 +95,8 @@ impl Scrape {
     pub fn render(self, format: Format) -> String {
         let mut out = String::with_capacity(64 << 10);
         // Writing into a string cannot fail.
-        #[cfg(feature = "prometheus-client")]
         let _ = page::encode(self, format, &mut out);
-        #[cfg(not(feature = "prometheus-client"))]
-        let _ = text::encode(|page| self.write(page), format, &mut out);
         out
-    }
-
-    fn write(&self, page: &mut Page<'_, '_>) -> fmt::Result {
-        self.0.iter().try_for_each(|section| section(page))
     }
 }
 
@@ -135,24 +106,11 @@ impl fmt::Debug for Scrape {
     }
 }
 
-#[cfg(feature = "prometheus-client")]
 impl Collector for Scrape {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let encoder = &mut encoder;
-        self.write(&mut Page { encoder })
-    }
-}
-
-#[allow(clippy::missing_errors_doc)] // every error is the underlying writer's
-impl Page<'_, '_> {
-    /// Writes a counter without labels.
-    pub fn counter(&mut self, name: &str, help: &str, count: u64) -> fmt::Result {
-        self.counters(name, help, [(NO_LABELS, count)])
-    }
-
-    /// Writes a gauge without labels.
-    pub fn gauge<V: GaugeValue>(&mut self, name: &str, help: &str, value: V) -> fmt::Result {
-        self.gauges(name, help, [(NO_LABELS, value)])
+        let mut page = Page { encoder };
+        self.0.iter().try_for_each(|section| section(&mut page))
     }
 }
 

@@ -9,7 +9,9 @@ use prometheus_client::encoding::{
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
-use super::{Format, CPU_SECONDS};
+use super::Format;
+
+const NO_LABELS: [(&str, &str); 0] = [];
 
 /// A page of metrics being written. Counter names are given without `_total`.
 pub struct Page<'p, 'e> {
@@ -18,6 +20,16 @@ pub struct Page<'p, 'e> {
 
 #[allow(clippy::missing_errors_doc)] // every error is the underlying writer's
 impl Page<'_, '_> {
+    /// Writes a counter without labels.
+    pub fn counter(&mut self, name: &str, help: &str, count: u64) -> fmt::Result {
+        self.counters(name, help, [(NO_LABELS, count)])
+    }
+
+    /// Writes a gauge without labels.
+    pub fn gauge<V: EncodeGaugeValue>(&mut self, name: &str, help: &str, value: V) -> fmt::Result {
+        self.gauges(name, help, [(NO_LABELS, value)])
+    }
+
     /// Writes a family of counters, each with its labels.
     pub fn counters<L: EncodeLabelSet>(
         &mut self,
@@ -37,9 +49,9 @@ impl Page<'_, '_> {
 
     /// Writes `process_cpu_seconds_total`, the only fractional counter.
     pub fn cpu_seconds(&mut self, seconds: f64) -> fmt::Result {
-        let (name, help) = CPU_SECONDS;
+        let help = "User and system time of the process";
         self.encoder
-            .encode_descriptor(name, help, None, MetricType::Counter)?
+            .encode_descriptor("process_cpu_seconds", help, None, MetricType::Counter)?
             .encode_counter::<NoLabelSet, _, f64>(&seconds, None)
     }
 
@@ -78,5 +90,16 @@ pub(super) fn encode(metrics: impl Collector, format: Format, out: &mut String) 
     match format {
         Format::Prometheus => prometheus_text::encode(out, &registry),
         Format::OpenMetrics => text::encode(out, &registry),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_content_type_matches_prometheus_client() {
+        let expected = prometheus_text::CONTENT_TYPE;
+        assert_eq!(Format::Prometheus.content_type(), expected);
     }
 }
