@@ -11,9 +11,10 @@ that see nginx's headers differ. The crates from elsewhere are compiled once for
 
 load("@host_rust//:env.bzl", "HOST_ENV")
 load("@nginx_matrix//:rows.bzl", "ROWS")
-load("@nginx_matrix_crates//:where.bzl", "VENDOR")
 
-# One fixed place, so that neither cargo's fingerprints nor the module depend on the sandbox.
+# One fixed place, so that neither cargo's fingerprints nor the module depend on the sandbox. The
+# vendored crates are found beside their lock file when the action runs: their path differs between
+# clones, and in the command it would be part of the cache key.
 _PREPARE = """set -euo pipefail
 here=$PWD
 work=/tmp/gabion-nginx-matrix
@@ -21,11 +22,12 @@ exec 9>/tmp/gabion-nginx-matrix.lock
 flock 9
 rm -rf $work
 mkdir -p $work/src $work/home/.cargo $work/target $work/cache/sources
+ln -s "$(dirname "$(readlink -f {crates})")/vendor" $work/vendor
 export HOME=$work/home CARGO_HOME=$work/home/.cargo CARGO_TERM_COLOR=never CARGO_NET_OFFLINE=true
-export GABION_MATRIX_LIST=$here/{rows} GABION_CRATES={vendor} PYTHONDONTWRITEBYTECODE=1 GABION_MATRIX_CACHE=$work/cache
+export GABION_MATRIX_LIST=$here/{rows} GABION_CRATES=$work/vendor PYTHONDONTWRITEBYTECODE=1 GABION_MATRIX_CACHE=$work/cache
 export PATH=$(dirname "$(readlink -f {cargo})"):$PATH:/usr/sbin:/sbin
 printf '[source.crates-io]\\nreplace-with = "vendored"\\n[source.vendored]\\ndirectory = "%s"\\n' \\
-    {vendor} >$CARGO_HOME/config.toml
+    $work/vendor >$CARGO_HOME/config.toml
 for file in {files}; do
     mkdir -p $work/src/$(dirname $file)
     cp -L $file $work/src/$file
@@ -66,7 +68,7 @@ def _run(ctx, mnemonic, message, inputs, outputs, command, files = [], stubs = [
             files = _paths(files),
             rows = rows.path,
             stubs = _paths(stubs),
-            vendor = VENDOR,
+            crates = ctx.file._crates.path,
         ) + command,
         env = HOST_ENV,
         inputs = depset(

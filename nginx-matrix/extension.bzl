@@ -25,8 +25,19 @@ def _rows_impl(rctx):
     if done.return_code:
         fail(done.stderr)
 
+    # Unpacked packages are outside the repository, and are fetched again if they go.
+    for root in rctx.read("roots").splitlines():
+        rctx.watch(root + "/.versions")
+
 _rows = repository_rule(
-    environ = ["CARGO_HOME", "GABION_MATRIX_CACHE", "GABION_NO_UPSTREAM", "GABION_SOURCES", "PATH"],
+    environ = [
+        "CARGO_HOME",
+        "GABION_MATRIX_CACHE",
+        "GABION_NO_UPSTREAM",
+        "GABION_SOURCES",
+        "PATH",
+        "XDG_CACHE_HOME",
+    ],
     implementation = _rows_impl,
 )
 
@@ -49,8 +60,7 @@ def _vendor_impl(rctx):
     if done.return_code:
         fail("the crates of Cargo.lock cannot be had: " + done.stderr)
     rctx.file("BUILD.bazel", _VENDOR_BUILD)
-    rctx.symlink(lock, "Cargo.lock")
-    rctx.file("where.bzl", '"""Written for Bazel."""\n\nVENDOR = "%s"\n' % rctx.path("vendor"))
+    rctx.file("Cargo.lock", rctx.read(lock), executable = False)
 
 _vendor = repository_rule(
     environ = ["CARGO_HOME", "CARGO_NET_OFFLINE", "PATH"],

@@ -9,7 +9,7 @@ import json
 import shutil
 from pathlib import Path
 
-from . import fetch, module, pack, rows, server
+from . import fetch, module, pack, rows, server, shared
 from .rows import MatrixError, Unavailable
 
 BUILD = """# Written by tools/matrix for Bazel.
@@ -45,6 +45,8 @@ def repository(folder):
     (folder / "rows.bzl").write_text(
         '"""Written by tools/matrix for Bazel."""\n\nROWS = ' + starlark(facts) + "\n",
         encoding="utf-8")
+    (folder / "roots").write_text("".join(f"{one['root']}\n" for one in facts.values()
+                                          if one["root"]), encoding="utf-8")
     (folder / "BUILD.bazel").write_text(BUILD, encoding="utf-8")
 
 
@@ -61,10 +63,9 @@ def place(row, folder):
     """A row's source in the repository."""
     if row.from_packages:
         root = fetch.packages(row)
-        shutil.rmtree(folder, ignore_errors=True)
-        shutil.copytree(root, folder / "root", symlinks=True)
+        folder.mkdir(parents=True, exist_ok=True)
         shutil.copyfile(root / ".versions", folder / "versions")
-        return {"root": str(folder / "root"), "source": f"{row.name}/versions"}
+        return {"root": str(shared.copy_of(root)), "source": f"{row.name}/versions"}
     if row.from_sources:
         archive = fetch.source(row)
         folder.mkdir(parents=True, exist_ok=True)
