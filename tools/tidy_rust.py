@@ -13,6 +13,7 @@ TEST_MODULE = re.compile(r"^#\[cfg\(test\)\]\n(?:#\[[^\n]*\n)*mod \w+ \{$.*?^\}"
 
 WORDING_EXEMPT = "rust/nginx/src/ffi/"
 FIRST_PERSON = re.compile(r"\bI(?: |\n *//[/!]? )(?:own|promise|never)\b")
+TEST = re.compile(r"#\[(?:tokio::)?test\b")
 NUMBERED_TEST = re.compile(r"\bfn case_\d")
 
 
@@ -31,6 +32,9 @@ def violations(path: str, text: str, code: str) -> Iterator[tuple[int, str]]:
         product = TEST_MODULE.sub(lambda match: "\n" * match[0].count("\n"), code)
         for line in lines_of(VARIANT, product):
             yield line, "names an algorithm's variant: call a method of `Algorithm` or `Plan`"
+    if path.endswith("/src/main.rs"):
+        for line in lines_of(TEST, code):
+            yield line, "a test in main.rs, which has `test = false`: move it to the library"
     if not path.startswith(WORDING_EXEMPT):
         for line in lines_of(FIRST_PERSON, text):
             yield line, "a comment in the first person: write a third-person summary"

@@ -49,6 +49,7 @@ PLANTED = [
     ("rust/rule/src/lib.rs", "// I promise it.\n", "in the first person"),
     ("rust/rule/tests/a.rs", "//! Tests. I\n//! never fail.\n", "in the first person"),
     ("rust/rule/tests/a.rs", "fn case_12_works() {}\n", "a numbered test"),
+    ("rust/rule/src/main.rs", "#[test]\nfn f() {}\n", "a test in main.rs"),
     ("rust/rule/src/main.rs", "//! Fine.\n", "no `#![forbid(unsafe_code)]`"),
     ("docs/spec/abc.md", "- [abc-2] Again.\n", "[abc-2] is already at docs/spec/abc.md:4"),
     ("docs/spec/abc.md", "\nSee [abc-9].\n", "[abc-9] is in no docs/spec"),

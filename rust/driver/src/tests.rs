@@ -391,13 +391,16 @@ fn shutdown_says_goodbye_and_ends_the_thread() {
 fn an_idle_driver_does_not_spin() {
     let a = Member::start();
     a.addr();
-    // A busy machine only makes turns rarer; a loop that spins never gets there.
-    until_true("30 turns take 100 ms or more", || {
-        let (before, start) = (a.driver.turns(), Instant::now());
-        until_true("30 turns", || a.driver.turns() >= before + 30);
-        let turns = u32::try_from(a.driver.turns() - before).unwrap();
-        start.elapsed() / turns >= Duration::from_millis(100) / 30
-    });
+    let before = a.driver.turns();
+    let start = Instant::now();
+    until_true("50 turns", || a.driver.turns() >= before + 50);
+    // An idle turn lasts 10 ms, and a busy machine only makes it longer.
+    let turns = u32::try_from(a.driver.turns() - before).unwrap();
+    let each = start.elapsed() / turns;
+    assert!(
+        each >= Duration::from_millis(3),
+        "{turns} turns of {each:?}"
+    );
 }
 
 /// Collects control commands in one atomic word, as an adapter does.

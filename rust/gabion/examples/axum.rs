@@ -24,6 +24,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let app = Router::new()
         .route("/", get("hello\n"))
         .layer(layer)
+        // In production, serve these two on a private port.
+        .nest_service("/admin", limiter.admin())
         .route("/metrics", get(|| async move { limiter.metrics() }));
 
     let listener = tokio::net::TcpListener::bind(listen).await?;

@@ -276,7 +276,7 @@ async fn a_hung_server_costs_timeouts_and_the_run_still_ends() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let target = format!("http://{}", listener.local_addr().unwrap());
     let mut plan = plan(&[target], Shape::http("/", &[]).unwrap(), 100.0, 0.2);
-    plan.timeout = Duration::from_secs(3);
+    plan.timeout = Duration::from_secs(1);
     plan.concurrency = 4;
     let report = go(plan).await;
     assert_eq!((report.offered, report.admitted), (20, 0));

@@ -10,6 +10,7 @@ mod dir;
 pub mod envoy;
 pub mod envoy_config;
 pub mod http;
+pub mod internal;
 pub mod kubernetes;
 pub mod member;
 pub mod nginx;

@@ -1,6 +1,6 @@
 //! Writes the generated part of the fuzz corpus: `cargo run -p gabion-wire --example corpus`.
 
-#[path = "../tests/common/mod.rs"]
+#[path = "../tests/it/common.rs"]
 mod common;
 
 fn main() -> std::io::Result<()> {

@@ -239,23 +239,36 @@ fn an_exact_rule_holds_under_a_burst_at_several_members() {
 
 #[test]
 fn a_call_in_progress_is_answered_at_shutdown() {
-    // The signal can arrive before gabiond has read the start of the call; then try again.
-    let response = until("a call is answered during the drain", || {
-        let mut member = Member::start(&format!("{LISTEN}drain_timeout: 10m\n{PER_IP}"));
-        let _silent = TcpStream::connect(address(&member)).unwrap();
-        let [mut half, mut idle] = [(); 2].map(|()| Connection::to(address(&member)).unwrap());
-        half.send_raw("GET / HTTP/1.1\r\n").unwrap();
-        assert_eq!(idle.get("/healthcheck").unwrap().status, 200);
-        let open = member.metric("gabion_port_connections port=forward_auth");
-        assert_eq!(open, 3.0);
-        member.terminate();
-        assert!(idle.receive().is_err(), "an idle connection is closed");
-        let rest = describing("192.0.2.1 GET /") + "\r\n";
-        let response = half.send_raw(&rest).and_then(|()| half.receive());
-        assert!(member.wait().success());
-        response.ok()
+    let mut member = Member::start(&format!("{LISTEN}drain_timeout: 10m\n{PER_IP}"));
+    let _silent = TcpStream::connect(address(&member)).unwrap();
+    let [mut half, mut idle] = [(); 2].map(|()| Connection::to(address(&member)).unwrap());
+    half.send_raw("GET / HTTP/1.1\r\n").unwrap();
+    assert_eq!(idle.get("/healthcheck").unwrap().status, 200);
+    let open = member.metric("gabion_port_connections port=forward_auth");
+    assert_eq!(open, 3.0);
+    wait_for("gabiond reads the start of the call", || {
+        has_read_everything(address(&member))
     });
-    assert_eq!(response.status, 200);
+    member.terminate();
+    assert!(idle.receive().is_err(), "an idle connection is closed");
+    half.send_raw(&(describing("192.0.2.1 GET /") + "\r\n"))
+        .unwrap();
+    assert_eq!(half.receive().unwrap().status, 200);
+    assert!(member.wait().success());
+}
+
+/// Whether no connection to `server` has bytes that are undelivered or unread.
+fn has_read_everything(server: SocketAddr) -> bool {
+    let port = format!(":{:04X}", server.port());
+    let sockets = std::fs::read_to_string("/proc/net/tcp").unwrap();
+    sockets.lines().all(|line| {
+        let fields = Vec::from_iter(line.split_whitespace());
+        let [_, local, remote, _, queues, ..] = fields[..] else {
+            panic!("not a socket: {line}");
+        };
+        let is_ours = local.ends_with(&port) || remote.ends_with(&port);
+        !is_ours || queues == "00000000:00000000"
+    })
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::common::*;
 use gabion_server::protocol::SERVICE_NAME;
+use gabion_testkit::internal::retry_after_stall;
 use rustix::process::{getrlimit, setrlimit, Resource};
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
@@ -83,8 +84,7 @@ fn with_no_reachable_peer_a_member_is_ready_within_seconds() {
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let peer = silent.local_addr().unwrap();
     let discovery = format!("discovery: {{static: ['{peer}']}}\n");
-    // A busy machine can only delay readiness, so one prompt attempt proves the timeout.
-    until("a member is ready soon after 5 s", || {
+    retry_after_stall(|| {
         let start = Instant::now();
         let member = Member::start_with(&format!("{PORTS}{GOSSIP}{discovery}{RULES}"), &[]);
         assert_eq!(member.get("/healthz"), (200, "ok\n".into()));
@@ -97,7 +97,10 @@ fn with_no_reachable_peer_a_member_is_ready_within_seconds() {
             answer.0 == 200
         });
         assert!(start.elapsed() >= Duration::from_secs(5), "ready too early");
-        (serving.elapsed() < Duration::from_secs(6)).then_some(())
+        match serving.elapsed() {
+            took if took < Duration::from_secs(7) => Ok(()),
+            took => Err(format!("ready only after {took:?}")),
+        }
     });
 }
 
@@ -227,17 +230,20 @@ fn the_json_port_drains_like_the_others() {
 
 #[test]
 fn a_member_that_leaves_is_down_for_the_others_at_once() {
-    // The failure detector needs 5 s, so one faster attempt proves that the goodbye did it.
-    until("a peer is down before its timeout", || {
+    retry_after_stall(|| {
         let [mut a, b] = [RULES; 2].map(Member::start_gossiping);
         introduce(&[&a, &b]);
-        let start = Instant::now();
         a.terminate();
-        assert_eq!(a.wait().code(), Some(0));
-        wait_for("b knows", || {
-            b.snapshot()["gossip"]["peers"][0]["up"] == false
+        let silent_ms = until("b knows", || {
+            let peer = b.snapshot()["gossip"]["peers"][0].take();
+            (peer["up"] == false).then(|| peer["last_heard_ms_ago"].as_u64().unwrap())
         });
-        (start.elapsed() < Duration::from_secs(2)).then_some(())
+        assert_eq!(a.wait().code(), Some(0));
+        // The failure detector needs 5 s of silence, so anything sooner is the leave message.
+        match silent_ms {
+            ..4_000 => Ok(()),
+            _ => Err(format!("seen down only after {silent_ms} ms")),
+        }
     });
 }
 

@@ -89,22 +89,22 @@ fn reloads_rollouts_upgrades_and_leaves_log_no_errors() {
         wait_for_peer(&two);
     }
     one.log_line("a peer has a different limit");
-    // An instance that starts later shows when a lasting condition would have been logged.
-    let outlast_grace = || expect_error(&Nginx::start("1", &member(0, "")), "no peers");
+    let [stays, leaves] = pair([""; 2]);
+    wait_for_peer(&stays);
+    signal_to(leaves.master_pid(), "QUIT");
+    wait_for("the leave", || {
+        stays.state()["gossip"]["peers"][0]["up"] == false
+    });
     let new_master = upgrade(&one, |_| {
         one.log_line("gossip goes through another port");
-        outlast_grace();
+        // An instance that starts later shows when a lasting condition would have been logged.
+        expect_error(&Nginx::start("1", &member(0, "")), "no peers");
     });
     wait_for("its own port", || {
         one.state()["gossip"]["bound"] == format!("127.0.0.1:{a}")
     });
     wait_for_peer(&one);
-    signal_to(two.master_pid(), "QUIT");
-    wait_for("the leave", || {
-        one.state()["gossip"]["peers"][0]["up"] == false
-    });
-    outlast_grace();
-    let errors = one.errors() + &two.errors();
+    let errors = one.errors() + &two.errors() + &stays.errors() + &leaves.errors();
     end(&one, new_master);
     assert_eq!(errors, "");
 }

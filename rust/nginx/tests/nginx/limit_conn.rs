@@ -234,7 +234,13 @@ fn compare(seed: u64) -> String {
 
 #[test]
 fn it_decides_and_logs_as_limit_conn_does() {
-    let all = String::from_iter((1..=12).map(compare));
+    // A comparison mostly waits for nginx to reload, so four run at a time.
+    let all = std::thread::scope(|scope| {
+        let three_from =
+            |seed| scope.spawn(move || String::from_iter((seed..seed + 3).map(compare)));
+        let running = [1, 4, 7, 10].map(three_from);
+        String::from_iter(running.map(|thread| thread.join().unwrap()))
+    });
     for part in [
         "101 PASSED",
         "200 PASSED",

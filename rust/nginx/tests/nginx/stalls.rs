@@ -2,24 +2,24 @@
 
 use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
 
+use gabion_testkit::internal::retry_after_stall;
 use gabion_testkit::wait::{poll, PATIENCE};
 
 use crate::server::Nginx;
 
-const RETRIES: usize = 3;
 const EVENTS: [&str; 2] = ["exact_peer_timeout", "lease_lost"];
 
 /// Runs `test` on a new cluster. A failed test is repeated only if a member has logged a stall.
 pub(crate) fn retry<C>(start: impl Fn() -> C, members: fn(&C) -> &[Nginx], test: impl Fn(&C)) {
-    for _ in 0..RETRIES {
+    retry_after_stall(|| {
         let cluster = start();
         let Err(failure) = catch_unwind(AssertUnwindSafe(|| test(&cluster))) else {
-            return;
+            return Ok(());
         };
         let events = || members(&cluster).iter().flat_map(Nginx::events);
-        if poll(PATIENCE, || events().find(|e| EVENTS.contains(&e.as_str()))).is_none() {
-            resume_unwind(failure);
+        match poll(PATIENCE, || events().find(|e| EVENTS.contains(&e.as_str()))) {
+            Some(event) => Err(format!("a member logged {event}")),
+            None => resume_unwind(failure),
         }
-    }
-    test(&start());
+    });
 }

@@ -1,0 +1,16 @@
+//! The worked examples, each on both adapters: real nginx with the module, real Envoy with gabiond.
+
+mod addresses;
+mod common;
+mod embedding;
+mod exact;
+mod ideal;
+mod packages;
+mod parity;
+mod plain;
+mod registry;
+mod replay;
+mod runs;
+mod sharing;
+mod token_budget;
+mod vocabulary;

@@ -1,0 +1,11 @@
+//! Real Envoy and nginx in front of real members.
+#![forbid(unsafe_code)]
+#![allow(clippy::unwrap_used)] // a test fails by panicking
+
+mod clients;
+mod examples;
+mod module;
+mod operations;
+mod overrides;
+mod ports;
+mod service;

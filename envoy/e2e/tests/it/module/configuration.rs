@@ -1,0 +1,239 @@
+//! Listener updates, changed files, and configurations that are rejected.
+
+use std::process::Command;
+
+use gabion_envoy_e2e::doors::wire;
+use gabion_testkit::envoy;
+use gabion_testkit::envoy_config::{listener, module_filter, route, typed, ANY_PORT};
+use gabion_testkit::member::free_udp_ports;
+use gabion_testkit::wait::until;
+use gabion_testkit::{port, Scratch};
+use serde_json::{json, Value};
+
+use crate::module::cluster::joining;
+use crate::module::proxy::{allowing, plain_listener, Backend, Proxy};
+
+fn http_filters(listener: &mut Value) -> &mut Vec<Value> {
+    let manager = &mut listener["filter_chains"][0]["filters"][0]["typed_config"];
+    manager["http_filters"].as_array_mut().unwrap()
+}
+
+#[test]
+fn listener_updates_keep_counts_and_the_socket_and_a_rejected_one_changes_nothing() {
+    let (backend, dir, address) = (Backend::start(), Scratch::new(), port::reserve().unwrap());
+    let own = free_udp_ports(1).unwrap()[0];
+    let with = |burst| plain_listener(address, &(joining(0, &[own]) + &allowing(burst)));
+    let publish = |listeners: &[Value]| {
+        let all = listeners
+            .iter()
+            .map(|each| typed("config.listener.v3.Listener", each.clone()));
+        dir.replace(
+            "lds.json",
+            &json!({"resources": Value::from_iter(all)}).to_string(),
+        );
+    };
+    publish(&[with(10)]);
+    let mut config = backend.behind(&[]);
+    config["dynamic_resources"] =
+        json!({"lds_config": {"path_config_source": {"path": dir.0.join("lds.json")}}});
+    let proxy = Proxy::start_with(&config.to_string(), |c| {
+        _ = c.args(["--disable-hot-restart", "--drain-time-s", "1"])
+    });
+    let binds = || proxy.json("/snapshot")["gossip"]["driver_counters"]["binds"].take();
+    assert_eq!([0; 2].map(|_| proxy.remaining("ann")), [9, 8]);
+
+    // Named by its path, as Envoy Gateway does, it is still the same module.
+    let mut by_path = with(20);
+    let path = envoy::module_dir().join("libgabion_envoy.so");
+    http_filters(&mut by_path)[0]["typed_config"]["dynamic_module_config"] =
+        json!({"module": {"local": {"filename": path}}});
+    publish(&[by_path]);
+    proxy.envoy.process.log_line("filters_superseded");
+    proxy.envoy.process.log_line("reloaded");
+    assert_eq!(proxy.remaining("ann"), 17);
+
+    publish(&[plain_listener(
+        address,
+        &allowing(30).replace("burst", "brust"),
+    )]);
+    proxy.wait_for_stat("lds.update_rejected", 1);
+    assert!(proxy
+        .envoy
+        .process
+        .log_line("config_rejected")
+        .contains("did you mean burst?"));
+    // The module accepts this filter, but Envoy rejects the next one.
+    let mut broken = with(40);
+    http_filters(&mut broken).insert(1, json!({"name": "no.such.filter"}));
+    publish(&[broken]);
+    proxy.wait_for_stat("lds.update_rejected", 2);
+    assert_eq!(proxy.remaining("ann"), 16);
+
+    publish(&[]);
+    proxy.wait_for_stat("listener_manager.listener_removed", 1);
+    proxy.wait_for_stat("listener_manager.total_listeners_draining", 0);
+    publish(&[with(20)]);
+    proxy.wait_for_stat("listener_manager.total_listeners_active", 1);
+    let ask = || wire::ask(address, "GET /", &[("x-user", "ann")]).ok();
+    assert_eq!(
+        until("the listener", ask).number("x-ratelimit-remaining"),
+        15
+    );
+    assert_eq!(binds(), 1);
+    let log = proxy.envoy.process.log();
+    assert_eq!(log.matches("event=\"reloaded\"").count(), 1);
+}
+
+#[test]
+fn a_rules_file_is_reloaded_when_it_changes_and_writes_need_the_token() {
+    let (backend, dir) = (Backend::start(), Scratch::new());
+    let policy = |burst| allowing(burst).split_once("all]\n").unwrap().1.to_owned();
+    let (rules, token) = (
+        dir.file("policy.yaml", &policy(10)),
+        dir.file("token", "0123456789abcdef"),
+    );
+    let proxy = backend.plain(&format!(
+        "rules_file: {rules:?}\nadmin_bind: 127.0.0.1:0\nadmin_token_file: {token:?}\n\
+         bind: {{user: {{header: x-user}}}}\nresponse_headers: always"
+    ));
+    assert_eq!(proxy.remaining("ann"), 9);
+    dir.replace("policy.yaml", &policy(20));
+    proxy.envoy.process.log_line("reloaded");
+    assert_eq!(proxy.remaining("ann"), 18);
+    dir.replace("policy.yaml", &policy(30).replace("key: user", "key: usr"));
+    assert!(proxy
+        .envoy
+        .process
+        .log_line("reload_refused")
+        .contains("usr, which is not bound"));
+    assert_eq!(proxy.remaining("ann"), 17);
+    let bearer = [("authorization", "Bearer 0123456789abcdef")];
+    assert_eq!(
+        [&[][..], &bearer].map(|headers| proxy.admin("POST /reload", headers).status),
+        [401, 409]
+    );
+}
+
+#[test]
+fn a_filter_without_a_domain_follows_the_only_one_of_its_rules_file() {
+    let (backend, dir) = (Backend::start(), Scratch::new());
+    let rules = dir.file("policy.yaml", "limits: []");
+    let yaml = format!("rules_file: {rules:?}\nadmin_bind: 127.0.0.1:0\nresponse_headers: always");
+    let proxy = backend.plain(&yaml);
+    assert_eq!(proxy.get("/", &[]).status, 200);
+    for (domain, burst) in [("first", 5), ("second", 9)] {
+        let rule = "name: a, match: request, descriptors: [{key: peer}], rate: 1r/d";
+        let policy = format!("limits: [{{{rule}, domain: {domain}, burst: {burst}}}]");
+        dir.replace("policy.yaml", &policy);
+        assert_eq!(proxy.admin("POST /reload", &[]).status, 200);
+        assert_eq!(proxy.remaining("ann"), burst - 1);
+    }
+    assert!(!proxy.envoy.process.log().contains("unknown_domain"));
+}
+
+/// Whether Envoy accepts these listeners, and its log.
+fn validate(backend: &Backend, listeners: &[Value]) -> (bool, String) {
+    let dir = Scratch::new();
+    let config = dir.file("envoy.json", &backend.behind(listeners).to_string());
+    let mut command = envoy::command(&envoy::find().unwrap(), &config);
+    let output = command
+        .args(["--mode", "validate"])
+        .current_dir(&dir.0)
+        .output()
+        .unwrap();
+    assert_eq!(
+        std::fs::read_dir(&dir.0).unwrap().count(),
+        1,
+        "a check has written a file"
+    );
+    (
+        output.status.success(),
+        String::from_utf8_lossy(&output.stderr).into(),
+    )
+}
+
+#[test]
+fn a_check_starts_nothing() {
+    let yaml = format!("storage: {{state_file: state}}\n{}", allowing(5));
+    let (accepted, log) = validate(&Backend::start(), &[plain_listener(ANY_PORT, &yaml)]);
+    assert!(accepted, "{log}");
+}
+
+#[test]
+fn a_wrong_configuration_is_rejected_with_its_place_and_reason() {
+    let (backend, good) = (Backend::start(), allowing(5));
+    let rejects = |yaml: &str, route_yaml: &str, reason: &str| {
+        let (filters, routes) = ([module_filter(yaml)], [route("/", route_yaml)]);
+        let (accepted, log) = validate(
+            &backend,
+            &[listener(ANY_PORT, &filters, &routes, json!({}))],
+        );
+        assert!(!accepted && log.contains(reason), "{yaml}\n{reason}\n{log}");
+    };
+    rejects("", "", "is missing or empty");
+    rejects("[]", "", "expected a mapping");
+    rejects("domain: edge", "", "limits: this key is required");
+    rejects("rules_file: no.yaml", "", "no.yaml: it cannot be read");
+    rejects(&good, "hits: lots", "route:1:7: hits: write a whole number");
+    rejects(&good, "limits: []", "limits: unknown key");
+    let second = "limits:\n- {name: b, domain: other, descriptors: [{key: peer}], rate: 1r/s}";
+    for (from, to, reason) in [
+        ("{header: x-user}", "x-user", ":1:14: bind.user: write {"),
+        ("header:", "heder:", "did you mean header?"),
+        ("x-user}", "x-user, value: a}", "exactly one source"),
+        ("x-user", "'x user'", "not a header's name"),
+        ("{user", "{usr", "read user, which is not bound"),
+        ("limits:", "domain: egde\nlimits:", "did you mean edge?"),
+        ("limits:", second, "write off, or one of: edge, other"),
+        ("limits:", "gossip: {bind: 1}\nlimits:", "not an address"),
+        ("burst", "cardinality: 9000000, burst", "table_bytes"),
+    ] {
+        rejects(&good.replace(from, to), "", reason);
+    }
+}
+
+#[test]
+fn listeners_share_a_member_only_if_they_configure_it_alike() {
+    let (backend, other) = (Backend::start(), port::reserve().unwrap());
+    let pair = |yaml: &str| {
+        let mut second = plain_listener(other, yaml);
+        second["name"] = "second".into();
+        [plain_listener(ANY_PORT, &allowing(5)), second]
+    };
+    let (accepted, log) = validate(&backend, &pair(&allowing(6)));
+    assert!(
+        !accepted && log.contains("use another filter_name"),
+        "{log}"
+    );
+    let proxy = Proxy::start(&backend.behind(&pair(&allowing(5).replace("x-user", "x-name"))));
+    assert_eq!(proxy.remaining("ann"), 4);
+    let answer = wire::ask(other, "GET /", &[("x-name", "ann")]).unwrap();
+    assert_eq!(answer.number("x-ratelimit-remaining"), 3);
+}
+
+/// Python, like an old Envoy, has none of the callbacks.
+#[test]
+fn a_host_without_the_callbacks_is_told_the_minimum_version() {
+    let script = "import ctypes, sys
+print(ctypes.CDLL(sys.argv[1]).envoy_dynamic_module_on_program_init())";
+    let module = envoy::module_dir().join("libgabion_envoy.so");
+    let output = Command::new("python3")
+        .args(["-c", script])
+        .arg(module)
+        .output()
+        .unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(said.contains("needs Envoy 1.40 or later"), "{said}");
+    assert_eq!(output.stdout, b"0\n");
+}
+
+#[test]
+fn the_module_needs_no_library_that_a_distroless_image_lacks() {
+    let module = envoy::module_dir().join("libgabion_envoy.so");
+    let listed = Command::new("ldd").arg(module).output().unwrap().stdout;
+    let listed = String::from_utf8_lossy(&listed);
+    assert!(
+        listed.contains("libc.so") && !listed.contains("libgcc"),
+        "{listed}"
+    );
+}

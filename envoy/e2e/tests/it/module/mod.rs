@@ -1,0 +1,9 @@
+//! The Envoy module in a real Envoy.
+
+mod cluster;
+mod configuration;
+mod in_flight;
+mod proxy;
+mod recipes;
+mod requests;
+mod restarts;

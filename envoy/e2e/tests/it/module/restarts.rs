@@ -1,0 +1,92 @@
+//! Counts outlive Envoy's process.
+
+use gabion_testkit::member::free_udp_ports;
+use gabion_testkit::wait::wait_for;
+use gabion_testkit::{port, Scratch};
+
+use crate::module::cluster::joining;
+use crate::module::proxy::{allowing, plain_listener, Backend, Proxy};
+
+/// Only an exit or a successor makes it save.
+fn with_state_file(dir: &Scratch) -> String {
+    format!(
+        "storage: {{state_file: {}/state, state_interval: 1h}}\n",
+        dir.0.display()
+    )
+}
+
+#[test]
+fn a_state_file_keeps_counts_over_a_restart() {
+    let (backend, dir) = (Backend::start(), Scratch::new());
+    for remaining in [[9, 8], [7, 6], [5, 4]] {
+        let mut proxy = backend.plain(&(with_state_file(&dir) + &allowing(10)));
+        assert_eq!([0; 2].map(|_| proxy.remaining("ann")), remaining);
+        proxy.envoy.process.terminate();
+        assert!(proxy.envoy.process.wait().success());
+    }
+}
+
+/// Charges three hits, restarts, and returns the new process once the old one has exited.
+fn hot_restart(backend: &Backend, settings: &str) -> Proxy {
+    let yaml = format!("{settings}{}", allowing(10));
+    let mut config = backend.behind(&[plain_listener(port::reserve().unwrap(), &yaml)]);
+    // The new process would inherit an admin socket at the same address.
+    let mut text = || {
+        config["admin"]["address"]["socket_address"]["port_value"] =
+            port::reserve().unwrap().port().into();
+        config.to_string()
+    };
+    let mut old = Proxy::start_with(&text(), |c| {
+        _ = c.args(["--use-dynamic-base-id", "--base-id-path", "id"])
+    });
+    assert_eq!([0; 3].map(|_| old.remaining("ann")), [9, 8, 7]);
+    let id = old.dir.read("id");
+    let new = Proxy::start_with(&text(), |command| {
+        command.args(["--base-id", id.trim(), "--restart-epoch", "1"]);
+        command.args(["--drain-time-s", "0", "--parent-shutdown-time-s", "1"]);
+    });
+    assert!(old.envoy.process.wait().success());
+    // Envoy never removes it.
+    let _ = std::fs::remove_file(format!("/dev/shm/envoy_shared_memory_{}0", id.trim()));
+    new
+}
+
+#[test]
+fn a_hot_restart_hands_over_counts_and_ports_by_gossip() {
+    let (backend, own) = (Backend::start(), free_udp_ports(1).unwrap()[0]);
+    let admin = port::reserve().unwrap().to_string();
+    let new = hot_restart(
+        &backend,
+        &joining(0, &[own]).replace("admin_bind: 127.0.0.1:0", &format!("admin_bind: {admin}")),
+    );
+    assert_eq!(new.remaining("ann"), 6);
+    wait_for("the gossip port", || {
+        new.json("/snapshot")["gossip"]["bound"] == own.to_string()
+    });
+    assert_logged_before_serving(&new, "caught_up");
+}
+
+fn assert_logged_before_serving(proxy: &Proxy, event: &str) {
+    let log = proxy.envoy.process.log();
+    let (before, _) = log.split_once("starting workers").unwrap();
+    assert!(before.contains(event), "it served without the counts");
+}
+
+#[test]
+fn a_hot_restart_hands_over_counts_by_the_state_file() {
+    let (backend, dir) = (Backend::start(), Scratch::new());
+    let new = hot_restart(&backend, &with_state_file(&dir));
+    assert_logged_before_serving(&new, "state_loaded");
+    assert_eq!(new.remaining("ann"), 6);
+}
+
+#[test]
+fn a_hot_restart_with_neither_says_that_counts_are_lost() {
+    let backend = Backend::start();
+    let new = hot_restart(&backend, "");
+    assert!(new
+        .envoy
+        .process
+        .log_line("counts_not_handed_over")
+        .contains("[warning]"));
+}

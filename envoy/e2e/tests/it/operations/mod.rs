@@ -1,0 +1,116 @@
+//! An oracle for operations: two nginx and two gabiond behind Envoy go through reloads, resets,
+//! restarts and upgrades, and every answer is compared with a textbook limiter's.
+//! `docs/dev/operations-test.md` describes how to run it.
+
+mod background;
+mod client;
+mod cluster;
+mod config;
+mod control_plane;
+mod ledger;
+mod plan;
+mod policy;
+mod run;
+
+use cluster::{Build, Release};
+use gabion_envoy_e2e::doors::Programs;
+use plan::{Plan, Random};
+use run::Run;
+
+fn number(variable: &str, default: u64) -> u64 {
+    std::env::var(variable).map_or(default, |text| text.parse().expect(variable))
+}
+
+/// Runs the plan in `OPERATIONS_PLAN`, or else the one that `draw` makes of the seed.
+fn check(tenants: u64, from: Release, draw: fn(&mut Random) -> String) {
+    let programs = Programs::find().unwrap();
+    let seed = number("OPERATIONS_SEED", 1);
+    let text = std::env::var("OPERATIONS_PLAN").unwrap_or_else(|_| draw(&mut Random(seed)));
+    let plan: Plan = text.parse().unwrap();
+    let first = match from {
+        Release::Current => Build::current(&programs),
+        earlier => {
+            let hint = "OPERATIONS_RELEASES lists a directory for each: run tools/operations-test";
+            let directories = std::env::var_os("OPERATIONS_RELEASES").expect(hint);
+            let directory = std::env::split_paths(&directories).nth(earlier as usize);
+            Build::in_directory(earlier, &directory.expect(hint))
+        }
+    };
+    let tenants = number("OPERATIONS_TENANTS", tenants);
+    println!("OPERATIONS_SEED={seed} OPERATIONS_TENANTS={tenants} OPERATIONS_PLAN='{text}'");
+    let mut run = Run::start(programs, &first, tenants, seed).unwrap();
+    if let Err(error) = run.follow(&plan) {
+        let history = run.describe_failure();
+        panic!("{history}\nOPERATIONS_SEED={seed} OPERATIONS_PLAN='{text}'\nFAILED: {error}");
+    }
+}
+
+#[test]
+fn operations_leave_every_count_as_an_ideal_limiter_has_it() {
+    check(200, Release::Current, plan::everything);
+}
+
+/// Runs that take minutes or need earlier releases; `tools/operations-test` starts them.
+mod full_run {
+    use super::{check, plan, Release};
+
+    #[test]
+    #[ignore = "run by tools/operations-test"]
+    fn with_50_000_tenants() {
+        check(50_000, Release::Current, plan::at_scale);
+    }
+
+    #[test]
+    #[ignore = "run by tools/operations-test"]
+    fn from_the_first_release() {
+        check(200, Release::First, plan::upgrade);
+    }
+
+    #[test]
+    #[ignore = "run by tools/operations-test"]
+    fn from_the_second_release() {
+        check(200, Release::Second, plan::upgrade);
+    }
+
+    #[test]
+    #[ignore = "run by tools/operations-test"]
+    fn from_the_third_release() {
+        check(200, Release::Third, plan::upgrade);
+    }
+
+    #[test]
+    #[ignore = "run by tools/operations-test"]
+    fn from_the_first_release_halfway_and_back() {
+        check(200, Release::First, |random| plan::rollback(random, 1));
+    }
+
+    #[test]
+    #[ignore = "run by tools/operations-test"]
+    fn from_the_second_release_halfway_and_back() {
+        check(200, Release::Second, |random| plan::rollback(random, 1));
+    }
+
+    #[test]
+    #[ignore = "run by tools/operations-test"]
+    fn from_the_third_release_halfway_and_back() {
+        check(200, Release::Third, |random| plan::rollback(random, 1));
+    }
+
+    #[test]
+    #[ignore = "run by tools/operations-test"]
+    fn from_the_first_release_and_back() {
+        check(200, Release::First, |random| plan::rollback(random, 0));
+    }
+
+    #[test]
+    #[ignore = "run by tools/operations-test"]
+    fn from_the_second_release_and_back() {
+        check(200, Release::Second, |random| plan::rollback(random, 0));
+    }
+
+    #[test]
+    #[ignore = "run by tools/operations-test"]
+    fn from_the_third_release_and_back() {
+        check(200, Release::Third, |random| plan::rollback(random, 0));
+    }
+}

@@ -1,0 +1,211 @@
+//! The `tower` layer around real routers and bodies.
+
+use std::convert::Infallible;
+use std::future::{pending, ready, Future, Ready};
+use std::net::SocketAddr;
+use std::task::{Context, Poll, Waker};
+use std::time::Instant;
+
+use axum::extract::ConnectInfo;
+use axum::routing::get;
+use axum::Router;
+use bytes::Bytes;
+use gabion::{Limiter, RateLimitLayer};
+use http::{Request, Response};
+use http_body_util::combinators::BoxBody;
+use http_body_util::{BodyExt as _, Empty, Full};
+use tower_layer::Layer as _;
+use tower_service::Service;
+
+fn limiter(options: &str) -> Limiter {
+    let rule = format!("name: a, domain: d, descriptors: [{{key: key}}], {options}");
+    Limiter::builder(format!("limits: [{{{rule}}}]"))
+        .build()
+        .unwrap()
+}
+
+fn once() -> Limiter {
+    limiter("rate: 1r/d, burst: 1, raw_body: denied")
+}
+
+fn request(path: &str) -> Request<String> {
+    Request::get(path).body(String::new()).unwrap()
+}
+
+async fn status(app: &mut Router, request: Request<String>) -> u16 {
+    app.call(request).await.unwrap().status().as_u16()
+}
+
+/// Answers with the body that its function makes.
+#[derive(Clone)]
+struct Answer<F>(F);
+
+impl<F: Fn() -> B, B> Service<Request<String>> for Answer<F> {
+    type Response = Response<B>;
+    type Error = Infallible;
+    type Future = Ready<Result<Response<B>, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _: Request<String>) -> Self::Future {
+        ready(Ok(Response::new(self.0())))
+    }
+}
+
+#[tokio::test]
+async fn a_nested_router_matches_the_full_path() {
+    let limiter = limiter("rate: 1r/d, burst: 1, match: request, only_if: [{path: /api/v1/*}]");
+    let layer = RateLimitLayer::new(limiter, |_| [("key", "k")]);
+    let inner = Router::new().route("/x", get("")).layer(layer);
+    let mut app = Router::new()
+        .nest("/api", Router::new().nest("/v1", inner.clone()))
+        .merge(inner);
+    for (path, expected) in [("/api/v1/x", 200), ("/api/v1/x", 429), ("/x", 200)] {
+        assert_eq!(status(&mut app, request(path)).await, expected, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn a_client_that_hangs_up_is_charged_as_status_499() {
+    for (statuses, expected) in [
+        ("", 429),
+        (", status: ['499']", 429),
+        (", status: ['401']", 200),
+    ] {
+        let charge = format!("charge: {{after: response{statuses}}}");
+        let limiter = limiter(&format!("rate: 1r/d, burst: 1, match: request, {charge}"));
+        let app = Router::new()
+            .route("/", get(""))
+            .route("/slow", get(pending::<()>));
+        let mut app = app.layer(RateLimitLayer::new(limiter, |_| [("key", "k")]));
+        let mut slow = Box::pin(app.call(request("/slow")));
+        assert!(slow
+            .as_mut()
+            .poll(&mut Context::from_waker(Waker::noop()))
+            .is_pending());
+        drop(slow);
+        assert_eq!(status(&mut app, request("/")).await, expected, "{charge}");
+    }
+}
+
+#[tokio::test]
+async fn common_bodies_carry_responses_and_denials() {
+    macro_rules! check {
+        ($inner:expr, $text:expr) => {
+            let mut service = RateLimitLayer::new(once(), |_| [("key", "k")]).layer($inner);
+            for (status, text) in [(200, $text), (429, "denied")] {
+                let response = service.call(request("/")).await.unwrap();
+                assert_eq!(response.status(), status);
+                let body = response.into_body().collect().await.unwrap();
+                assert_eq!(body.to_bytes(), text);
+            }
+        };
+    }
+    let full = || Full::<Bytes>::from("ok");
+    check!(Answer(full), "ok");
+    check!(Answer(Empty::<Bytes>::new), "");
+    check!(Answer(|| BoxBody::new(full())), "ok");
+    check!(Answer(|| full().boxed_unsync()), "ok");
+    check!(Answer(|| tonic::body::Body::new(full())), "ok");
+    #[cfg(feature = "tower-http")]
+    check!(
+        tower_http::trace::TraceLayer::new_for_http().layer(Answer(full)),
+        "ok"
+    );
+    #[cfg(feature = "tower-http")]
+    check!(
+        tower_http_06::trace::TraceLayer::new_for_http().layer(Answer(full)),
+        "ok"
+    );
+}
+
+#[tokio::test]
+async fn a_body_that_has_from_string_keeps_its_type() {
+    let layer = RateLimitLayer::new(once(), |_| [("key", "k")]);
+    let mut service = layer.layer(Answer(Vec::<u8>::new));
+    let _: Response<Vec<u8>> = service.call(request("/")).await.unwrap();
+    assert_eq!(service.call(request("/")).await.unwrap().body(), b"denied");
+}
+
+#[tokio::test]
+async fn a_denied_grpc_call_is_resource_exhausted() {
+    let layer = RateLimitLayer::new(once(), |_| [("key", "k")]);
+    let mut service = layer.layer(Answer(tonic::body::Body::empty));
+    let call = || Request::post("/a.B/C").header("content-type", "application/grpc+proto");
+    for code in [None, Some(tonic::Code::ResourceExhausted)] {
+        let response = service
+            .call(call().body(String::new()).unwrap())
+            .await
+            .unwrap();
+        assert_eq!(response.status(), 200);
+        let status = tonic::Status::from_header_map(response.headers());
+        assert_eq!(status.map(|status| status.code()), code);
+        assert!(hyper::body::Body::is_end_stream(response.body()));
+    }
+}
+
+#[tokio::test]
+async fn peers_are_limited_by_address_and_a_handler_answers_denials() {
+    let layer = RateLimitLayer::per_peer(once()).on_denied(|decision, request| {
+        let text = format!("{} on {}", decision.rule().unwrap(), request.uri);
+        Response::builder()
+            .status(503)
+            .header("retry-after", "7")
+            .body(text)
+            .unwrap()
+    });
+    let mut app = Router::new().route("/", get("")).layer(layer);
+    let from = |peer: &str| {
+        let mut request = request("/");
+        request
+            .extensions_mut()
+            .insert(ConnectInfo::<SocketAddr>(peer.parse().unwrap()));
+        request
+    };
+    assert_eq!(status(&mut app, from("192.0.2.1:1")).await, 200);
+    assert_eq!(status(&mut app, from("192.0.2.2:1")).await, 200);
+    assert_eq!(status(&mut app, request("/")).await, 200, "fails open");
+    let (head, body) = app
+        .call(from("[::ffff:192.0.2.1]:2"))
+        .await
+        .unwrap()
+        .into_parts();
+    assert_eq!(head.status, 503);
+    assert_eq!(Vec::from_iter(head.headers.get_all("retry-after")), ["7"]);
+    assert_eq!(head.headers["x-ratelimit-remaining"], "0");
+    assert_eq!(body.collect().await.unwrap().to_bytes(), "a on /");
+}
+
+#[tokio::test]
+async fn delayed_requests_are_served_no_faster_than_the_rate() {
+    let layer = RateLimitLayer::new(limiter("rate: 20r/s, burst: 9, delay: 0"), |_| {
+        [("key", "k")]
+    });
+    let (mut app, started) = (
+        Router::new().route("/", get("")).layer(layer),
+        Instant::now(),
+    );
+    for _ in 0..4 {
+        assert_eq!(status(&mut app, request("/")).await, 200);
+    }
+    assert!(started.elapsed().as_millis() >= 149, "three gaps of 50 ms");
+}
+
+#[tokio::test]
+async fn the_tightest_of_stacked_layers_sets_the_headers() {
+    for bursts in [[2, 99], [99, 2]] {
+        let mut app = Router::new().route("/", get(""));
+        for burst in bursts {
+            let limiter = limiter(&format!("rate: 1r/d, burst: {burst}"));
+            app = app.layer(RateLimitLayer::new(limiter, |_| [("key", "k")]));
+        }
+        for (status, remaining) in [(200, "1"), (200, "0"), (429, "0")] {
+            let response = app.call(request("/")).await.unwrap();
+            assert_eq!(response.status(), status);
+            assert_eq!(response.headers()["x-ratelimit-remaining"], remaining);
+            assert_eq!(response.headers()["x-ratelimit-limit"], "2");
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! The library as a service embeds it.
+#![allow(clippy::unwrap_used)] // a test fails by panicking
+
+mod common;
+mod exact;
+mod layer;
+mod limiter;
+mod runtime;
+mod slots;

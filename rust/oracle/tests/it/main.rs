@@ -1,0 +1,4 @@
+//! The oracle against worked examples.
+
+mod counter;
+mod histories;

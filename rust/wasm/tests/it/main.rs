@@ -1,0 +1,4 @@
+//! The simulator's bridge to the browser, run natively.
+
+mod presets;
+mod session;
