@@ -4,10 +4,12 @@ Each API is reduced to named facts. A string, such as a signature, must stay the
 what users have to supply or handle, such as bounds or an exhaustive enum's variants, and must not
 grow. Not compared: lifetimes other than 'static, auto traits other than Send and Sync, the auto
 traits of returned futures and `impl Trait` types, type inference, and third-party versions.
+Whatever can be reached only through a module named `internal` is skipped.
 """
 
 import gc
 import json
+import re
 import sys
 import tomllib
 from collections.abc import Iterator
@@ -19,6 +21,7 @@ Json = Any
 Fact = tuple[str, str | set[str]]
 OPEN = "a private field or #[non_exhaustive]"
 REMOVED = "<removed>"
+INTERNAL = re.compile(r"::internal\b(?!\()")
 TYPES = ("struct", "enum", "union", "trait", "type_alias")
 
 
@@ -47,7 +50,8 @@ class Api:
         roots = [(crate, (crate, doc["root"])) for crate, doc in self.crates.items()]
         found = roots + [x for crate, root in roots for x in self.walk(crate, (root,))]
         found.sort(key=lambda x: (x[0].split("::")[0] != x[1][0], x[0].count(":"), x[0]))
-        self.public = dict(found)
+        found.sort(key=lambda x: bool(INTERNAL.search(x[0])))
+        self.public = {path: item for path, item in found if not INTERNAL.search(path)}
         self.names = {item: path for path, item in reversed(found)}
         self.released_parameters: dict[str, int] = {}
 
@@ -80,6 +84,9 @@ class Api:
                 yield from self.walk(path if glob else f"{path}::{name}", (*parents, item))
 
     def facts(self) -> Iterator[Fact]:
+        return (fact for fact in self.all_facts() if not INTERNAL.search(fact[0]))
+
+    def all_facts(self) -> Iterator[Fact]:
         for path, item in self.public.items():
             yield path, self.name(item)
         for item, name in self.names.items():
@@ -275,9 +282,36 @@ def differences(old: Api, new: Api) -> Iterator[tuple[str, str]]:
             yield key, f"was {was}, is {now}"
 
 
+def additions(old: Api, new: Api) -> Iterator[tuple[str, str]]:
+    """Yields each new path, method, field and variant. Call it after `differences`."""
+
+    def names(api: Api) -> set[str]:
+        members = {k.removesuffix(" (type)") for k, _ in api.facts() if k.endswith(" (type)")}
+        return api.public.keys() | {name for name in members if " as " not in name}
+
+    added = names(new) - names(old)
+    for name in added:
+        # A new item is reported once, not for each of its members.
+        parent = re.sub(r"(<.*>)?(::|\.)[^:.]+$", "", name)
+        if parent == name or parent not in added:
+            yield name, "new, and public for ever once released"
+
+
+def compare(tree: Path, releases: tuple[Path, ...]) -> Iterator[tuple[str, str, str]]:
+    """Yields name, difference and release. Each directory has a subdirectory per feature set."""
+    for release in releases:
+        for features in sorted(release.iterdir()):
+            old, new = Api(features), Api(tree / features.name)
+            found = list(differences(old, new))
+            if release == releases[-1] and features.name == "default":
+                found += additions(old, new)
+            for key, difference in found:
+                yield key, difference, f"{release.name[:7]}, {features.name} features"
+
+
 def main(accepted_file: Path, tree: Path, *releases: Path) -> int:
     accepted = tomllib.loads(accepted_file.read_text())
-    found = {(k, d): r.name[:7] for r in releases for k, d in differences(Api(r), Api(tree))}
+    found = {(key, difference): since for key, difference, since in compare(tree, releases)}
     problems = [f"{k}: {d} (since {r})" for (k, d), r in found.items() if k not in accepted]
     unused = accepted.keys() - {key for key, _ in found}
     problems += [f"{key}: no longer differs; remove it from {accepted_file}" for key in unused]

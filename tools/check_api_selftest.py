@@ -48,6 +48,11 @@ BREAKING = {
     "not_dyn": ("+trait T {}", "+trait T { fn f<A>(&self) {} }"),
     "constant": ("+const C: u8 = 0;", "+const C: u16 = 0;"),
     "alias": ("+type A = u8;", "+type A = u16;"),
+    "made_internal": ("+fn f() {}", "+mod internal { +fn f() {} }"),
+    "through_internal": (
+        "+mod internal { +fn f(_: u8) {} } +use internal::f;",
+        "+mod internal { +fn f(_: u16) {} } +use internal::f;",
+    ),
     "derive": ("#[derive(Clone)] +struct S;", "+struct S;"),
     "not_sync": ("+struct S(u8);", "+struct S(std::cell::Cell<u8>);"),
     "associated": (
@@ -66,12 +71,18 @@ COMPATIBLE = {
     "open_enum": ("#[non_exhaustive] +enum E { A }", "#[non_exhaustive] +enum E { A, B }"),
     "getter": ("+struct S { +a: u8 }", "+struct S { +a: u8 } impl S { +fn a(&self) {} }"),
     "provided": ("+trait T {}", "+trait T { fn f(&self) {} }"),
+    "unstable": (
+        "+mod internal { +fn f(_: u8) {} +fn gone() {} +struct S; impl S { +fn m() {} } }",
+        "+mod internal { +fn f(_: u16) {} +fn new() {} +struct S; impl S { +fn n() {} } }",
+    ),
     "defaulted": (
         "+struct S<A>(A); impl<A> S<A> { +fn f<X>(self, _: X) -> S<A> { self } }",
         "+struct S<A, B = u8>(A, B); impl<B: Copy, A> S<A, B> { +fn f<X>(self, _: X) -> Self "
         "{ self } }",
     ),
 }
+# Some of what the compatible changes make public.
+ADDED = {"top::getter::S::a", "top::open_struct::S.c", "top::open_enum::E::B", "base::moved()"}
 
 
 def document(root, side):
@@ -88,7 +99,9 @@ def document(root, side):
     (root / "Cargo.toml").write_text('[workspace]\nresolver = "2"\nmembers = ["base", "top"]')
     environment = os.environ | {"CARGO_TARGET_DIR": str(root / "target")}
     subprocess.run(["cargo", "doc", "--quiet", "--no-deps"], cwd=root, env=environment, check=True)
-    return root / "target/doc"
+    (root / "api").mkdir()
+    (root / "target/doc").rename(root / "api/default")
+    return root / "api"
 
 
 def check(accepted_file, accepted, current, released):
@@ -104,7 +117,11 @@ def main(root):
     released, current = document(root / "released", 0), document(root / "current", 1)
     accepted = root / "accepted.toml"
     code, lines = check(accepted, [], current, released)
-    reported = {name for name in BREAKING | COMPATIBLE if f"top::{name}::" in "".join(lines)}
+    added = {line.split(": ")[0] for line in lines if ": new, and public" in line}
+    assert ADDED <= added, f"not found: {ADDED - added}"
+    assert not [name for name in added if "::internal" in name], added
+    breaks = "".join(line for line in lines if ": new, and public" not in line)
+    reported = {name for name in BREAKING | COMPATIBLE if f"top::{name}::" in breaks}
     assert not BREAKING.keys() - reported, f"not found: {BREAKING.keys() - reported}"
     assert not COMPATIBLE.keys() & reported, "\n".join(["a compatible change is reported:", *lines])
     assert code == 1

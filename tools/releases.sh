@@ -1,11 +1,12 @@
-# Sources and builds of earlier releases. Source it after tools/lib, and call need_releases after a
+# Sources and builds of earlier releases. Source it after tools/lib, and call need_release after a
 # debug build of this tree. Each release is built from git history once and kept in target/previous.
 # shellcheck shell=bash
 
-. "$ROOT/tools/features.sh"
-
 FIRST_RELEASE=bc2c1f8ebf4b0e8cfa91cd8ffcd403f8699646b2 # 0.1.0
 SECOND_RELEASE=b706ed4d59b5407255b2a4aae6376f9b44479cd5
+THIRD_RELEASE=83e4452bf32d70414023662088fb5bf17d7e48f6
+# shellcheck disable=SC2034  # used by the scripts that source this
+RELEASES=("$FIRST_RELEASE" "$SECOND_RELEASE" "$THIRD_RELEASE") # oldest first
 RELEASE_WORK="$TARGET/previous/work"
 RELEASE_TARGET="$TARGET/previous/target"
 
@@ -29,6 +30,22 @@ check_out_release() {
     share_dev_profile "$2"
 }
 
+# share_features DIRECTORY: makes the gabiond of a release that is checked out there depend on a
+# copy of rust/workspace-hack, so that its third-party crates have this tree's features. That
+# changes its lock file, so build it with --offline rather than --locked.
+share_features() {
+    local copy="$1-hack"
+    cargo fetch --quiet --locked --manifest-path "$ROOT/Cargo.toml"
+    cargo fetch --quiet --locked --manifest-path "$1/Cargo.toml"
+    rm -rf "$copy"
+    mkdir -p "$copy/rust"
+    cp "$ROOT/Cargo.toml" "$copy"
+    cp -r "$ROOT/rust/workspace-hack" "$copy/rust"
+    sed -i '/^gabion[ -]/d; s/^name = .*/name = "features"/' "$copy/rust/workspace-hack/Cargo.toml"
+    printf '\n[dependencies.features]\npath = "%s"\n' "$copy/rust/workspace-hack" \
+        >>"$1/rust/gabiond/Cargo.toml"
+}
+
 # copy_dependencies PROFILE: starts the releases' target directory with this tree's compiled
 # third-party crates. It cannot be this tree's, because their programs have the same names.
 copy_dependencies() {
@@ -49,17 +66,17 @@ build_release() {
     local debug="$RELEASE_TARGET/debug" headers
     headers="$("$ROOT/tools/nginx-module" headers)"
     check_out_release "$1" "$RELEASE_WORK"
-    # Both releases have the same version, so Cargo would take one's crates for the other's.
-    rm -rf "$debug"/.fingerprint/gabion*
+    share_features "$RELEASE_WORK"
+    copy_dependencies debug
     (
         cd "$RELEASE_WORK" || exit
-        NGINX_BUILD_DIR="$headers" cargo build --locked --target-dir "$RELEASE_TARGET" \
-            -p gabion-server -p gabion-nginx --lib --bin gabiond \
-            --features "gabion-nginx/ngx-module,$TEST_FEATURES"
+        NGINX_BUILD_DIR="$headers" cargo build --offline --target-dir "$RELEASE_TARGET" \
+            -p gabion-server -p gabion-nginx --lib --bin gabiond --features gabion-nginx/ngx-module
     )
     mkdir "$RELEASE_WORK/done"
     cp "$debug"/{gabiond,libgabion_nginx.so} "$RELEASE_WORK/done"
     mv -T "$RELEASE_WORK/done" "$2"
+    rm -rf "$RELEASE_WORK"{,-hack} "$RELEASE_TARGET"
 }
 
 # release_directory COMMIT: where its builds for this nginx are kept.
@@ -67,16 +84,10 @@ release_directory() {
     echo "$TARGET/previous/$1-$("$NGINX_BINARY" -V 2>&1 | cksum | cut -d ' ' -f 1)"
 }
 
-# need_releases: sets FIRST_BUILD and SECOND_BUILD to directories with each release's gabiond and
-# nginx module.
-need_releases() {
-    FIRST_BUILD="$(release_directory "$FIRST_RELEASE")"
-    SECOND_BUILD="$(release_directory "$SECOND_RELEASE")"
-    [ ! -d "$FIRST_BUILD" ] || [ ! -d "$SECOND_BUILD" ] || return 0
-    copy_dependencies debug
-    [ -d "$FIRST_BUILD" ] || build_release "$FIRST_RELEASE" "$FIRST_BUILD"
-    [ -d "$SECOND_BUILD" ] || build_release "$SECOND_RELEASE" "$SECOND_BUILD"
-    rm -rf "$RELEASE_WORK" "$RELEASE_TARGET"
+# need_release COMMIT: sets RELEASE_BUILD to a directory with its gabiond and nginx module.
+need_release() {
+    RELEASE_BUILD="$(release_directory "$1")"
+    [ -d "$RELEASE_BUILD" ] || build_release "$1" "$RELEASE_BUILD"
 }
 
 # need_optimised_module COMMIT: sets RELEASE_MODULE to the release's nginx module as it ships. Call

@@ -1,6 +1,6 @@
 """Upgrades two gabiond and two nginx members one by one, under load, and checks every counter.
 
-Usage: rolling_upgrade.py OLD NEW [--from-0.1.0]
+Usage: rolling_upgrade.py OLD NEW [--from-0.1.0 | --from-before-exact]
 OLD and NEW are directories with gabiond and libgabion_nginx.so.
 
 A ledger records every admitted request. At each stage, every member spends most of a new key's
@@ -29,6 +29,7 @@ SPENT = 130
 TIMEOUT_S = 90
 START = time.time()
 FROM_0_1_0 = sys.argv[3:] == ["--from-0.1.0"]
+OLD_LACKS_EXACT = FROM_0_1_0 or sys.argv[3:] == ["--from-before-exact"]
 # Release 0.1.0 replicates a bucket as one total per epoch of 2^n ms, and a member that first
 # sees a total dates its hits to the epoch's start. An epoch that began recently keeps that small.
 EPOCH_S = min(((1 << n) / 1000 for n in range(20, 35)), key=lambda s: (START % s + 120) / s)
@@ -40,7 +41,7 @@ RULES = {
     "bucket": {"rate": f"{TOKENS_PER_WEEK}r/w", "burst": str(LIMIT)},
 }
 RULES["exact_bucket"] = RULES["bucket"]
-# Upgraded members give these `pace: exact`, and still share them with the others.
+# Members that have `pace: exact` give it to these, and still share them with the others.
 EXACT = ("sliding", "exact_bucket")
 
 
@@ -76,7 +77,7 @@ class Member:
         return f"{'new' if self.is_new else 'old'} {self.directory.name}"
 
     def rules(self) -> dict[str, dict[str, str]]:
-        exact = {"pace": "exact"} if self.is_new else {}
+        exact = {"pace": "exact"} if self.is_new or not OLD_LACKS_EXACT else {}
         return {rule: RULES[rule] | (exact if rule in EXACT else {}) for rule in RULES}
 
     def configure(self, build: Path, peers: list[str]) -> list[str]:
@@ -291,6 +292,6 @@ def main(old: Path, new: Path) -> None:
 
 
 if __name__ == "__main__":
-    if len(sys.argv) != 3 + FROM_0_1_0:
+    if len(sys.argv) != 3 + OLD_LACKS_EXACT:
         sys.exit(__doc__)
     main(Path(sys.argv[1]).resolve(), Path(sys.argv[2]).resolve())
