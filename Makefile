@@ -3,6 +3,7 @@
 test:
 	./tools/test
 all:
-	./tools/test --all
+	./.ci/run
+	./tools/suite --all
 demo:
 	./tools/demo

@@ -48,31 +48,28 @@ need_for_demo() {
 }
 
 need_for_tests() {
-    local component
-    for component in fmt:rustfmt clippy:clippy; do
-        ! have cargo || cargo "${component%:*}" --version >/dev/null 2>&1 ||
-            die "cargo ${component%:*} does not run: rustup component add ${component#*:}"
-    done
     note_nginx
     note_nginx_tests
-    note_venv
+    [ -n "${ENVOY_BINARY:-}" ] || find_envoy || note_venv
     need valgrind valgrind "counts instructions and finds memory errors"
-    need shellcheck shellcheck "lints shell scripts"
     need_build
 }
 
-# What would otherwise stop `tools/test --all` hours after its start.
-need_for_slow_tests() {
-    local refused
-    [ "$(id -u)" -eq 0 ] || die "the slow suites use network namespaces and chroot: run" \
-        "sudo -E env \"PATH=\$PATH\" ./tools/test --all"
-    need_network_tools
-    refused="$(network_refused)"
-    [ -z "$refused" ] || die "$refused"
-    [ "$(git rev-parse --is-shallow-repository 2>/dev/null)" = false ] ||
-        die "the upgrade tests need the git history: clone it, or run git fetch --unshallow"
-    need_reference || die "the benchmarks need envoyproxy/ratelimit: install Go and Redis"
-    "$ROOT/tools/proxy-test" --install
-    # This also provides the Helm and kustomize that deploy/check uses.
-    "$ROOT/k8s-tests/kind/run" --install
+need_rust_linters() {
+    local component
+    need_build
+    for component in fmt:rustfmt clippy:clippy; do
+        cargo "${component%:*}" --version >/dev/null 2>&1 ||
+            die "cargo ${component%:*} does not run: rustup component add ${component#*:}"
+    done
+}
+
+# need_cargo_tool NAME WHY: puts a Cargo subcommand into PATH, installing it into .cache if need be.
+need_cargo_tool() {
+    PATH="$PATH:$CACHE/tools/bin"
+    ! have "$1" || return 0
+    need_build
+    say "installing $1 into .cache/tools ($2)"
+    CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_LTO=off \
+        cargo install --quiet --locked --root "$CACHE/tools" "$1" || die "cannot install $1 ($2)"
 }

@@ -1,21 +1,18 @@
-# The named steps of tools/test, of which a run may skip the first. Source it after tools/lib.
+# Runs named, timed steps. Source it after tools/lib.
 # shellcheck shell=bash
 
-FIRST_STEP=""
-SKIPPED_STEPS=()
+STEP_TIMES=()
 
-# start_from WORDS: skips the steps before the first one whose name contains WORDS.
-start_from() { FIRST_STEP="$1"; }
+# The CPU time of the commands that have ended, in seconds.
+cpu_seconds() {
+    sed 's/.*) //' "/proc/$$/stat" | awk '{ print int(($14 + $15) / 100) }'
+}
 
 # step NAME WHAT_TO_DO COMMAND...: runs one step. A failure ends the run.
 step() {
-    local name="$1" fix="$2"
+    local name="$1" fix="$2" started=$SECONDS cpu
+    cpu="$(cpu_seconds)"
     shift 2
-    if [[ "${name,,}" != *"${FIRST_STEP,,}"* ]]; then
-        SKIPPED_STEPS+=("$name")
-        return 0
-    fi
-    FIRST_STEP=""
     section "$name"
     if ! "$@"; then
         end_section
@@ -25,16 +22,14 @@ step() {
         say "  what to do: $fix"
         exit 1
     fi
+    cpu=$(($(cpu_seconds) - cpu))
+    STEP_TIMES+=("$(printf '%5d s %5d CPU s  %s' $((SECONDS - started)) "$cpu" "$name")")
 }
 
+# Repeats the times, which are far apart in the output.
 end_steps() {
-    [ -z "$FIRST_STEP" ] || die "no step matches \"$FIRST_STEP\". The steps are:" \
-        "$(printf '\n  %s' "${SKIPPED_STEPS[@]}")"
     end_section
     say ""
-    if [ ${#SKIPPED_STEPS[@]} -eq 0 ]; then
-        say "all passed in $SECONDS s"
-    else
-        say "skipped ${#SKIPPED_STEPS[@]} steps; the rest passed in $SECONDS s"
-    fi
+    printf '%s\n' "${STEP_TIMES[@]}" >&2
+    say "all passed in $SECONDS s"
 }

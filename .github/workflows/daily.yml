@@ -1,4 +1,4 @@
-# Checks that are too slow for every push, or whose result changes without one.
+# Every suite, and the checks whose result changes without a commit.
 name: daily
 on:
   schedule:
@@ -9,45 +9,34 @@ permissions:
   contents: read
 
 jobs:
-  netlab:
-    runs-on: ubuntu-24.04
-    steps:
-      - uses: actions/checkout@v4
-      - uses: ./.github/setup
-      - run: sudo -E env "PATH=$PATH" "HOME=$HOME" ./tools/netlab
+  suites:
+    uses: ./.github/workflows/suites.yml
+    with:
+      selection: --all
+      fuzz-seconds: 600
 
-  valgrind:
-    runs-on: ubuntu-24.04
-    steps:
-      - uses: actions/checkout@v4
-      - uses: ./.github/setup
-      - run: ./tools/nginx-module valgrind
-      - run: ./tools/envoy-valgrind
-
-  dependencies:
+  advisories:
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v4
       - uses: ./.github/setup
       - run: cargo install --locked cargo-deny
-      - run: cargo deny check --hide-inclusion-graph
+      - run: cargo deny check --hide-inclusion-graph advisories
 
-  newest-dependencies:
+  # These need upstream's sources and rustup's other targets.
+  cross-compilation:
     runs-on: ubuntu-24.04
+    container: debian:bookworm
     steps:
-      - uses: actions/checkout@v4
-        with:
-          fetch-depth: 0 # Cargo cannot fetch a git dependency from a shallow clone
+      - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates curl git
+          build-essential python3 qemu-user-static xz-utils
       - uses: dtolnay/rust-toolchain@stable
-      - run: ./tools/check-embedding
-
-  fuzz:
-    runs-on: ubuntu-24.04
-    steps:
+        with: {targets: "x86_64-unknown-linux-musl,aarch64-unknown-linux-gnu"}
+      - uses: mlugg/setup-zig@v2
+        with: {version: 0.15.2}
       - uses: actions/checkout@v4
-      - uses: dtolnay/rust-toolchain@nightly
-      - run: cargo install --locked cargo-fuzz
-      - run: for target in $(cargo fuzz list); do cargo fuzz run "$target" -- -max_total_time=600; done
-      - if: failure()
-        uses: actions/upload-artifact@v4
-        with: {name: fuzz-findings, path: fuzz/artifacts}
+      # The checkout belongs to the runner's user, so git would not tell the build its commit.
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: ./tools/verify-sources
+      - run: ./tools/matrix nginx-1.28.3 --target x86_64-unknown-linux-musl
+      - run: ./tools/matrix nginx-1.28.3 --target aarch64-unknown-linux-gnu

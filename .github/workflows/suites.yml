@@ -1,0 +1,78 @@
+# Runs the named suites of tools/suites.toml as parallel jobs.
+name: suites
+on:
+  workflow_call:
+    inputs:
+      selection:
+        description: Arguments for tools/suite, such as --all.
+        type: string
+        required: true
+      fuzz-seconds:
+        type: number
+        default: 30
+
+permissions:
+  contents: read
+
+jobs:
+  select:
+    runs-on: ubuntu-24.04
+    outputs:
+      suites: ${{ steps.select.outputs.suites }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - id: select
+        shell: bash
+        env:
+          SELECTION: ${{ inputs.selection }}
+        run: |
+          read -ra selection <<<"$SELECTION"
+          # Shared runners are too noisy for benchmarks.
+          suites="$(./tools/suite --dry-run "${selection[@]}" | jq -Rcn '[inputs] - ["benchmarks"]')"
+          echo "suites=$suites" >>"$GITHUB_OUTPUT"
+
+  suite:
+    needs: select
+    if: needs.select.outputs.suites != '[]'
+    name: ${{ matrix.suite }}
+    strategy:
+      fail-fast: false
+      matrix:
+        suite: ${{ fromJSON(needs.select.outputs.suites) }}
+    runs-on: ubuntu-24.04
+    # These suites unpack Debian's packages, and so need a Debian host.
+    container:
+      image: ${{ contains(fromJSON('["browser", "matrix", "packages", "proxies"]'), matrix.suite) && 'buildpack-deps:bookworm' || '' }}
+      options: --privileged
+    env:
+      FUZZ_SECONDS: ${{ inputs.fuzz-seconds }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # for the earlier releases, and for Cargo's git dependency
+      - if: job.container.id == ''
+        uses: ./.github/setup
+      - if: job.container.id != ''
+        uses: dtolnay/rust-toolchain@stable
+      # The checkout belongs to the runner's user, and the image has no package lists.
+      - if: job.container.id != ''
+        run: git config --global --add safe.directory "$GITHUB_WORKSPACE" && apt-get update
+      - if: startsWith(matrix.suite, 'bazel')
+        uses: bazel-contrib/setup-bazel@0.14.0
+        with:
+          bazelisk-cache: true
+          disk-cache: ${{ matrix.suite }}
+          repository-cache: true
+      - if: matrix.suite == 'nix'
+        uses: DeterminateSystems/nix-installer-action@v16
+      - if: matrix.suite == 'proxies'
+        uses: mamba-org/setup-micromamba@v2
+      - if: matrix.suite != 'netlab'
+        run: ./tools/suite ${{ matrix.suite }}
+      - if: matrix.suite == 'netlab'
+        run: sudo -E env "PATH=$PATH" "HOME=$HOME" ./tools/suite netlab
+      - if: failure() && matrix.suite == 'fuzz'
+        uses: actions/upload-artifact@v4
+        with: {name: fuzz-findings, path: fuzz/artifacts}

@@ -1,0 +1,24 @@
+# What every suite starts with. tools/suite runs them from the root of the clone.
+# shellcheck shell=bash
+
+. tools/lib
+. tools/features.sh
+. tools/prerequisites.sh
+
+# Property tests draw the same cases in every run; set another seed to draw others.
+export PROPTEST_RNG_SEED="${PROPTEST_RNG_SEED:-1}"
+
+need_root() {
+    [ "$(id -u)" -eq 0 ] ||
+        die "this suite needs root $1: run sudo -E env \"PATH=\$PATH\" ./tools/suite ${0##*/}"
+}
+
+# Puts a command that runs Bazel into BAZEL: the machine's own, or that of the offline environment.
+need_bazel() {
+    BAZEL=(bazel)
+    ! have bazel || return 0
+    need_root "for the offline environment, since there is no bazel in PATH"
+    ./tools/bazel-offline
+    BAZEL=(./tools/shell "${BAZEL[@]}")
+    trap './tools/shell --stop' EXIT
+}
