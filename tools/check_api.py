@@ -303,6 +303,9 @@ def compare(tree: Path, releases: tuple[Path, ...]) -> Iterator[tuple[str, str, 
         for features in sorted(release.iterdir()):
             old, new = Api(features), Api(tree / features.name)
             found = list(differences(old, new))
+            if features.name == "minimal":
+                # The other crates enable the features that they need.
+                found = [each for each in found if re.match(r"<?gabion(_discovery)?\b", each[0])]
             if release == releases[-1] and features.name == "default":
                 found += additions(old, new)
             for key, difference in found:
