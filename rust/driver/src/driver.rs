@@ -23,7 +23,7 @@ use crate::blueprint::{Blueprint, DriverConfig};
 use crate::clock::{monotonic_ns, ClusterClock, Steering};
 use crate::error::DriverError;
 use crate::exact::{self, ExactLink};
-use crate::limits::{HAND_OVER_MAX_NS, ORDERS_WAITING, RESTART_MAX_NS, RESTART_MIN_NS};
+use crate::limits::{ORDERS_WAITING, RESTART_MAX_NS, RESTART_MIN_NS};
 use crate::orders::{Command, CommandQueue, OrderError, Registers, Reset};
 use crate::replace::{pair, ReloadReceiver, Replacer, Resume};
 use crate::shared::Shared;
@@ -159,14 +159,12 @@ impl DriverHandle {
         thread.as_ref().is_some_and(|thread| !thread.is_finished())
     }
 
-    /// Hands counts over to the peers for up to half of `patience` (5 seconds at most), sends a
-    /// leave message and ends the thread. Waits at most `patience`; returns whether the thread has
-    /// ended. May be called again.
+    /// Hands any leases over to the peers, then counts for up to half of `patience` (5 seconds at
+    /// most), sends a leave message and ends the thread. Waits at most `patience`; returns whether
+    /// the thread has ended. May be called again.
     pub fn shutdown(&self, patience: Duration) -> bool {
-        let half_ns = u64::try_from(patience.as_nanos() / 2).unwrap_or(u64::MAX);
-        self.shared
-            .hand_over_ns
-            .store(half_ns.min(HAND_OVER_MAX_NS), Ordering::Relaxed);
+        let patience_ns = u64::try_from(patience.as_nanos()).unwrap_or(u64::MAX);
+        (self.shared.patience_ns).store(patience_ns.min(u64::MAX / 2), Ordering::Relaxed);
         self.stop.send_replace(true);
         let ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
         // The sender is dropped with the thread, so a disconnect also means that it ended.
@@ -272,7 +270,7 @@ pub(crate) fn spawn_with<T: Counters + Send + Sync + 'static, B: Binder>(
         turns: AtomicU64::new(0),
         ready: AtomicBool::new(false),
         key_fingerprint: AtomicU32::new(0),
-        hand_over_ns: AtomicU64::new(0),
+        patience_ns: AtomicU64::new(0),
         waker: Arc::default(),
     });
     let ((link, exact), event_loop) = (exact::pair(), runtime.handle().clone());

@@ -9,6 +9,7 @@ use arc_swap::ArcSwap;
 use gabion_admit::exact::Ruling;
 use gabion_node::ownership::{ExactStatus, PARKED_MAX};
 use gabion_node::{Node, Now};
+use gabion_pump::internal::{Instruction, Lessor, Requests as _};
 use gabion_pump::{Command, Counters, Grants, Pump};
 use tokio::sync::mpsc::{unbounded_channel, UnboundedReceiver, UnboundedSender};
 
@@ -16,6 +17,11 @@ use tokio::sync::mpsc::{unbounded_channel, UnboundedReceiver, UnboundedSender};
 const ACTIVE_NS: u64 = 1_000_000_000;
 
 type OnRulings = Box<dyn Fn(u64, Vec<Ruling>) + Send + Sync>;
+
+enum Queued {
+    Instruction(Instruction),
+    Lessor(Box<dyn Lessor + Send>),
+}
 
 #[derive(Default)]
 struct Common {
@@ -30,7 +36,7 @@ struct Common {
 #[derive(Clone)]
 pub struct ExactLink {
     /// A command in the first queue wakes the loop. One in the second waits for its next turn.
-    commands: [UnboundedSender<Command>; 2],
+    commands: [UnboundedSender<Queued>; 2],
     common: Arc<Common>,
 }
 
@@ -52,8 +58,12 @@ impl ExactLink {
 
     /// As [`ExactLink::send`]. A command that `may_wait` is taken at the next poll of the table.
     pub fn queue(&self, command: Command, may_wait: bool) -> bool {
+        self.push(Queued::Instruction(Instruction::Command(command)), may_wait)
+    }
+
+    fn push(&self, queued: Queued, may_wait: bool) -> bool {
         self.common.queued.fetch_add(1, Ordering::Relaxed);
-        let sent = self.commands[usize::from(may_wait)].send(command).is_ok();
+        let sent = self.commands[usize::from(may_wait)].send(queued).is_ok();
         if !sent {
             self.common.queued.fetch_sub(1, Ordering::Relaxed);
         }
@@ -76,13 +86,32 @@ impl ExactLink {
     }
 }
 
+/// The rest of an adapter's connection.
+pub trait Instructs {
+    /// Queues an instruction. Returns false if the driver has ended.
+    fn instruct(&self, instruction: Instruction) -> bool;
+    /// Gives the driver access to the adapter's leases.
+    fn lend(&self, lessor: Box<dyn Lessor + Send>);
+}
+
+impl Instructs for ExactLink {
+    fn instruct(&self, instruction: Instruction) -> bool {
+        self.push(Queued::Instruction(instruction), false)
+    }
+
+    fn lend(&self, lessor: Box<dyn Lessor + Send>) {
+        self.push(Queued::Lessor(lessor), false);
+    }
+}
+
 /// The loop's side. It survives reloads, so grants that are held do too.
 pub(crate) struct Exact {
     pub(crate) grants: Grants,
-    commands: [UnboundedReceiver<Command>; 2],
+    commands: [UnboundedReceiver<Queued>; 2],
+    lessor: Option<Box<dyn Lessor + Send>>,
     common: Arc<Common>,
     /// Commands that [`Exact::wait`] received.
-    taken: Vec<Command>,
+    taken: Vec<Queued>,
     active_until_ns: u64,
 }
 
@@ -92,6 +121,7 @@ pub(crate) fn pair() -> (ExactLink, Exact) {
     let exact = Exact {
         grants: Grants::default(),
         commands: [first, second],
+        lessor: None,
         common: Arc::clone(&common),
         taken: Vec::new(),
         active_until_ns: 0,
@@ -115,12 +145,33 @@ impl Exact {
             (self.common.queued).fetch_sub(self.taken.len(), Ordering::Relaxed);
             (self.common.member).store(node.member_id(), Ordering::Relaxed);
         }
-        self.taken.drain(..).for_each(|c| self.grants.submit(c));
-        for (ticket, rulings) in self.grants.turn((table, pump, node), has_peer_set, now) {
+        for queued in self.taken.drain(..) {
+            match queued {
+                Queued::Instruction(instruction) => self.grants.instruct(instruction),
+                Queued::Lessor(lessor) => self.lessor = Some(lessor),
+            }
+        }
+        let lessor = self.lessor.as_deref_mut().map(|lessor| lessor as _);
+        let mut all = self.grants.deliver(node, lessor, now.mono_ns);
+        all.extend(self.grants.turn((table, pump, node), has_peer_set, now));
+        for (ticket, rulings) in all {
             if let Some(receiver) = self.common.on_rulings.get() {
                 receiver(ticket, rulings);
             }
         }
+        if let weight @ 1.. = self.grants.take_lost_weight() {
+            tracing::warn!(
+                event = "peer_slots_dropped",
+                weight,
+                "gossip: a silent peer's slots and reserved hits, {weight} in all, no longer count. \
+                 If it has crashed, the costs of those requests are lost"
+            );
+        }
+    }
+
+    /// Whether the adapter gives out leases.
+    pub(crate) fn has_leases(&self) -> bool {
+        self.lessor.is_some()
     }
 
     /// Whether requests are likely to be waiting for this member.

@@ -16,6 +16,7 @@ mod entropy;
 mod error;
 mod exact;
 mod health;
+pub mod internal;
 pub mod limits;
 mod memory;
 mod orders;

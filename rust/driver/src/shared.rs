@@ -15,7 +15,7 @@ pub(crate) struct Shared {
     pub(crate) turns: AtomicU64,
     pub(crate) ready: AtomicBool,
     pub(crate) key_fingerprint: AtomicU32,
-    /// How long the loop may spend on its hand-over at shutdown.
-    pub(crate) hand_over_ns: AtomicU64,
+    /// How long the loop may take to end, once it is told to.
+    pub(crate) patience_ns: AtomicU64,
     pub(crate) waker: Arc<HitWaker>,
 }

@@ -4,6 +4,8 @@
 //! within fixed budgets. Socket errors do not end the loop, and frames that do not fit in the
 //! kernel's buffer are kept until they do.
 
+mod leave;
+
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::atomic::Ordering;
@@ -25,8 +27,8 @@ use crate::entropy::Entropy;
 use crate::exact::Exact;
 use crate::health::{becomes_ready, log_note, log_peer, log_renewal, Warnings};
 use crate::limits::{
-    BURST_PAUSE_MAX_NS, EFFECTS_PER_TURN, FAREWELL_NS, POLL_MIN_NS, RECEIVES_PER_TURN,
-    RESET_CATCH_UP_NS, SENDS_PER_TURN, SNAPSHOT_EVERY_NS, SNAPSHOT_PER_RULE_NS, TIMER_EARLY_NS,
+    BURST_PAUSE_MAX_NS, EFFECTS_PER_TURN, POLL_MIN_NS, RECEIVES_PER_TURN, RESET_CATCH_UP_NS,
+    SENDS_PER_TURN, SNAPSHOT_EVERY_NS, SNAPSHOT_PER_RULE_NS, TIMER_EARLY_NS,
 };
 use crate::orders::{CommandCursor, CommandQueue};
 use crate::port::{Port, Step};
@@ -517,57 +519,6 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             (full, pin!(port.writable())),
         ])
         .await;
-    }
-
-    /// Keeps gossiping until the peers have acknowledged this member's counts, or the time that
-    /// the shutdown allows is up. spec: rep-17
-    async fn hand_over(&mut self) {
-        let until_ns = monotonic_ns() + self.shared.hand_over_ns.load(Ordering::Relaxed);
-        if monotonic_ns() >= until_ns || !self.port.is_open() || self.node.peers_up() == 0 {
-            return;
-        }
-        while self.pump_if_due(true) && monotonic_ns() < until_ns {}
-        self.node.hand_over(self.now());
-        self.kept.exact.grants.leave();
-        while !self.node.has_handed_over() || !self.kept.exact.grants.has_left() {
-            if monotonic_ns() >= until_ns {
-                tracing::warn!(
-                    event = "hand_over_timed_out",
-                    "gossip: hand-over timed out; peers may lack some counts"
-                );
-                return;
-            }
-            if self.turn() {
-                tokio::task::yield_now().await;
-            } else {
-                let pause = Duration::from_nanos(POLL_MIN_NS);
-                let _ = tokio::time::timeout(pause, self.port.readable()).await;
-            }
-        }
-    }
-
-    /// Sends the last counts and the optional leave message, without waiting for acknowledgements.
-    async fn flush(&mut self, leave: Option<Input<'_>>) {
-        self.receive();
-        self.pump_if_due(true);
-        let now = self.now();
-        match leave {
-            Some(leave) => self.node.handle(leave, now),
-            None => self.node.publish_all(),
-        }
-        let until_ns = monotonic_ns().saturating_add(FAREWELL_NS);
-        while self.port.is_open() {
-            let sent = self.transmit();
-            if monotonic_ns() >= until_ns {
-                return;
-            }
-            if !self.outgoing.is_empty() {
-                let left = Duration::from_nanos(until_ns.saturating_sub(monotonic_ns()));
-                let _ = tokio::time::timeout(left, self.port.writable()).await;
-            } else if sent < SENDS_PER_TURN {
-                return;
-            }
-        }
     }
 }
 

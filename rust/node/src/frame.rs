@@ -4,6 +4,7 @@
 //! size. The plan is then written, and yields what to resend if the frame is lost.
 
 use gabion_rule::denied::Denials;
+use gabion_wire::internal::write_parcels;
 use gabion_wire::{
     Digest, FrameWriter, LimitEntry, NotKept, Scope, Segment, Status, WriteError, MAX_FRAME_BYTES,
 };
@@ -126,6 +127,8 @@ pub(crate) struct Plan {
     pub(crate) ordinal: Option<u32>,
     pub(crate) status: Option<Status>,
     pub(crate) segment: Option<Segment>,
+    /// Encoded, one after the other.
+    pub(crate) parcels: Vec<u8>,
     pub(crate) leave: bool,
     pub(crate) rows: Vec<Row>,
     /// The (shelf, origin) of each rows section needed so far.
@@ -179,6 +182,7 @@ impl Plan {
         complete &= self.ordinal.is_none_or(|ordinal| w.place(ordinal).is_ok());
         complete &= self.status.is_none_or(|status| w.status(&status).is_ok());
         complete &= self.segment.iter().all(|s| w.grants(s).is_ok());
+        complete &= self.parcels.is_empty() || write_parcels(w, &self.parcels).is_ok();
         complete &= self.denials.is_empty() || w.denials(&self.denials).is_ok();
         complete &= packets(w);
         complete &= self.write_rows(w, cx);
@@ -239,8 +243,8 @@ impl Plan {
         s.registers_out += self.registers.eras_and_flags() as u64;
         s.digests_out += self.digests.len() as u64;
         s.heartbeats_out += u64::from(self.keepalive && !wants_ack);
-        s.ack_frames_out +=
-            u64::from(self.ack && !wants_ack && !self.keepalive && self.segment.is_none());
+        let has_message = self.segment.is_some() || !self.parcels.is_empty();
+        s.ack_frames_out += u64::from(self.ack && !wants_ack && !self.keepalive && !has_message);
     }
 
     /// Clamps `from` to the log's `tail`, recording the skip if entries were overwritten.
@@ -305,6 +309,7 @@ impl Plan {
             && !self.keepalive
             && !self.leave
             && self.segment.is_none()
+            && self.parcels.is_empty()
             && self.digests.is_empty()
             && self.spread.is_empty()
     }

@@ -46,6 +46,7 @@ mod flows;
 mod forwarding;
 mod frame;
 mod incarnation;
+pub mod internal;
 mod limiters;
 pub mod limits;
 mod membership;

@@ -8,6 +8,7 @@ pub(crate) mod bases;
 mod channels;
 mod commands;
 mod counts;
+pub(crate) mod parcels;
 mod receive;
 mod retention;
 mod retirement;
@@ -44,6 +45,7 @@ pub struct Node {
     denials: DenialLog,
     received_denials: Vec<(u64, Denials)>,
     channels: Channels,
+    parcels: parcels::Queues,
     clock: Clock,
     compactor: Compactor,
     /// Recent hit rates of all origins, for the reported bound.
@@ -85,6 +87,7 @@ impl Node {
             denials: DenialLog::default(),
             received_denials: Vec::new(),
             channels: Channels::default(),
+            parcels: parcels::Queues::default(),
             clock: Clock::new(&cx.t, cx.limiters.shortest_epoch_ns(), cx.me.node, now_ns),
             compactor: Compactor::default(),
             flows: Flows::default(),

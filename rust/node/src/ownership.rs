@@ -6,6 +6,7 @@
 //! checker can run them without a node or a table. See `docs/spec/exact.md` and `slots.md`.
 
 mod asker;
+pub(crate) mod attempts;
 mod gauges;
 mod ledger;
 mod roster;
@@ -206,7 +207,7 @@ impl Ownership {
     /// [`Ownership::end`], whatever its ruling.
     pub fn ask(&mut self, ticket: u64, claims: Vec<Claim>, books: &mut dyn Books, times: Times) {
         let (asker, _, mut step) = self.parts(books, times);
-        asker.ask(ticket, claims, &mut step);
+        asker.ask(ticket, claims, u64::MAX, &mut step);
     }
 
     /// Takes over the grants of a request that an earlier driver admitted. They end as usual.

@@ -1,8 +1,6 @@
 //! The steps that `pace: exact` and peers' slots add to a decision. spec: exa-7, slt-6
 //!
-//! An adapter calls [`Batch::claims`] after selection. If there are any, it parks the request until
-//! their owners have ruled, selects again, and calls [`Batch::apply`] before it decides.
-//! [`endings`] then says what became of each grant.
+//! [`crate::internal::lifecycle`] puts them in order.
 
 use std::collections::BTreeMap;
 

@@ -4,6 +4,8 @@
 //! 2. [`Batch::decide`] charges the checks if all have quota, and reports a [`Finding`] for each.
 //! 3. Its [`Summary`] names the findings that the response describes.
 //!
+//! [`internal::lifecycle`] adds the steps of a request that waits, or outlasts its decision.
+//!
 //! An adapter supplies its configuration as [`Rules`] and its memory as a [`Store`]. Nothing here
 //! locks. A typical request that fits its [`Batch`] does not allocate. Tracking `replaces` and
 //! `last` can, and so does a request with several descriptors that is previewed or needs more than
@@ -26,6 +28,7 @@ mod descriptor;
 #[doc(hidden)]
 pub mod exact;
 mod finding;
+pub mod internal;
 mod metered;
 mod prepared;
 mod reference;

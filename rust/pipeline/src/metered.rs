@@ -72,7 +72,7 @@ impl Check {
     }
 
     #[inline(always)]
-    fn want(&self, store: &impl Store, room: u64) -> Want {
+    pub(super) fn want(&self, store: &impl Store, room: u64) -> Want {
         Want {
             id: self.slot_id(store),
             name: self.meter.name,

@@ -191,9 +191,17 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
 }
 
 impl Batch {
-    // spec: rule-34
     #[inline(always)]
     fn push(&mut self, rules: &impl Rules, applies: Applies, cost: Cost) {
+        self.checks.push(Check::under(rules, applies, cost));
+    }
+}
+
+impl Check {
+    /// A check with the options of its rule.
+    // spec: rule-34
+    #[inline(always)]
+    pub(super) fn under(rules: &impl Rules, applies: Applies, cost: Cost) -> Check {
         let (table, rule) = (rules.table(), applies.rule);
         let mode = table
             .rule(rule)
@@ -209,7 +217,7 @@ impl Batch {
         if let Some(meter) = table.meter(rule) {
             check = metered(check, table, *meter);
         }
-        self.checks.push(check);
+        check
     }
 }
 

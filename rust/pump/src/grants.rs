@@ -1,15 +1,21 @@
 //! Runs the protocol of `pace: exact` and of slots over a member's table and node.
 
-use std::collections::BTreeSet;
+pub(crate) mod requests;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use gabion_admit::exact::{Claim, Counter, Ending, Lapse, Ruling, Timeout};
+use gabion_node::internal::Attempts as _;
 use gabion_node::ownership::{Books, Event, ExactStatus, Ownership, Times};
 use gabion_node::{Node, Now};
+use gabion_table::in_flight::Slot;
 use gabion_wire::Message;
 
+use self::requests::Instruction;
 use crate::buckets::Member;
 use crate::counters::Counters;
+use crate::courier::Courier;
 use crate::pump::books::{Recent, TableBooks};
 use crate::slots::InFlight;
 use crate::Pump;
@@ -51,7 +57,11 @@ pub struct Grants {
     rules: BTreeSet<u64>,
     slots: Option<InFlight>,
     timeout: Timeout,
-    commands: Vec<Command>,
+    commands: Vec<Instruction>,
+    courier: Courier,
+    /// The slot that counts each attempt which awaits its report, by ticket and index.
+    attempts: BTreeMap<(u64, usize), Slot>,
+    lost_weight: u64,
     is_started: bool,
     is_ready: bool,
     is_leaving: bool,
@@ -64,7 +74,7 @@ pub struct Grants {
 impl Grants {
     /// Queues a command for the next turn.
     pub fn submit(&mut self, command: Command) {
-        self.commands.push(command);
+        self.commands.push(Instruction::Command(command));
     }
 
     /// Call it when the node and the pump have been replaced.
@@ -147,6 +157,7 @@ impl Grants {
         }
         rulings.extend(ownership.take_rulings());
         self.recent = recent;
+        self.follow_attempts();
         rulings
     }
 
@@ -166,7 +177,8 @@ impl Grants {
                 (self.ownership).send(from, Message::Settled { id, was_known });
             }
             Event::Message(_, Message::Settled { id, was_known }) => {
-                return Some(settled(id, was_known));
+                let is_taken = self.courier.releases.on_settled(id, was_known);
+                return (!is_taken).then(|| settled(id, was_known));
             }
             _ => {}
         }
@@ -175,11 +187,24 @@ impl Grants {
 
     fn execute(
         &mut self,
-        command: Command,
+        instruction: Instruction,
         books: &mut dyn Books,
         times: Times,
     ) -> Option<(u64, Vec<Ruling>)> {
         let ownership = &mut self.ownership;
+        let command = match instruction {
+            Instruction::Command(command) => command,
+            Instruction::AskWithin(ticket, claims, patience_ns) => {
+                ownership.ask_within((ticket, claims), patience_ns, books, times);
+                return None;
+            }
+            Instruction::Run(at, claim, attempt) => {
+                self.attempts.insert(at, attempt);
+                ownership.run(at, claim, books, times);
+                return None;
+            }
+            Instruction::Release(..) => return None, // the courier has taken it
+        };
         match command {
             Command::Configure(..) | Command::Share(_) => {}
             Command::Ask(ticket, claims) => ownership.ask(ticket, claims, books, times),
@@ -196,10 +221,10 @@ impl Grants {
 
     fn configure(&mut self, node: &mut Node) {
         for command in &self.commands {
-            if let Command::Configure(rules, timeout) = command {
+            if let Instruction::Command(Command::Configure(rules, timeout)) = command {
                 self.is_started &= *rules == self.rules;
                 (self.rules, self.timeout) = (rules.clone(), *timeout);
-            } else if let Command::Share(slots) = command {
+            } else if let Instruction::Command(Command::Share(slots)) = command {
                 self.is_started &= slots.is_some() == self.slots.is_some();
                 self.slots.clone_from(slots);
             }
@@ -217,7 +242,11 @@ impl Grants {
         let poll_ns = (self.slots.as_ref()).and_then(|slots| slots.deadline_ns(self.turned_ns));
         let deadlines = [now, self.ownership.deadline_ns(), self.prompt_ns, poll_ns];
         let soonest_ns = deadlines.into_iter().flatten().min();
-        soonest_ns.filter(|_| self.is_enabled())
+        let soonest_ns = soonest_ns.filter(|_| self.is_enabled());
+        soonest_ns
+            .into_iter()
+            .chain(self.courier.deadline_ns())
+            .min()
     }
 
     /// Whether every request has ended, every grant has returned and no message is deferred.
@@ -226,13 +255,9 @@ impl Grants {
     }
 
     /// Whether no peer can still be asking this member, after [`Grants::leave`], and no grant
-    /// or lease awaits a report. It would return early if this member stopped.
+    /// awaits a report. It would return early if this member stopped.
     pub fn has_left(&self) -> bool {
-        let leases = self.slots.as_ref().and_then(|slots| slots.leases.as_ref());
-        // Its own port is closed, so a release can only come from a peer.
-        let has_leases = leases.is_some_and(|all| !all.is_empty()) && self.ownership.has_peers();
-        let awaits = self.ownership.awaits_reports() || has_leases;
-        !self.is_enabled() || !self.ownership.is_named() && !awaits
+        !self.is_enabled() || !self.ownership.is_named() && !self.ownership.awaits_reports()
     }
 
     /// Which rules are exact at present, and who owns their keys.

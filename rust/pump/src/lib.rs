@@ -14,8 +14,10 @@
 mod bases;
 mod buckets;
 mod counters;
+mod courier;
 mod denials;
 mod grants;
+pub mod internal;
 pub mod limits;
 mod pace;
 mod pump;

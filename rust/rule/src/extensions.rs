@@ -96,7 +96,11 @@ impl Extensions {
             }
             () if !is_slot && !self.reserve => return Ok(()),
             () if rule.pace != Pace::Fast => ("pace", "slots have no shares; use fast or exact"),
-            () if rule.charge.is_some() => ("charge", late),
+            () if is_slot && rule.charge.is_some() => ("charge", late),
+            () if rule.charge.iter().any(|charge| charge.switch.is_some()) => (
+                "charge",
+                "a reservation is always charged late; remove the flag",
+            ),
             () if self.overdraft != Overdraft::Off => ("overdraft", late),
             () if is_slot && self.reserve => ("reserve", "a reservation needs a rate; remove one"),
             () if is_slot && rule.cardinality.is_some() => {

@@ -32,6 +32,7 @@ mod explain;
 mod extensions;
 mod identity;
 mod index;
+pub mod internal;
 mod key;
 pub mod limits;
 mod log_line;

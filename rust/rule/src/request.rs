@@ -462,6 +462,8 @@ impl<V: Values> Evaluation<'_, V> {
             Found::Failed => return Err(Dropped::Unreadable),
         };
         let charge = match &self.rule.charge {
+            // The end of the request settles a reservation, and no second evaluation.
+            Some(_) if self.table.holds(self.index) => None,
             Some(charge) if self.is_deferred(charge)? => Some(charge),
             _ => None,
         };

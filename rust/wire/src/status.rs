@@ -33,11 +33,43 @@ pub struct Status {
     pub leaving: bool,
     /// The sender has rules with `pace: exact`, and takes grants sections.
     pub exact: bool,
+    /// Sent only with `exact`.
+    lease_role: LeaseRole,
+}
+
+/// What a member does with the leases of requests in flight. spec: slt-9
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LeaseRole {
+    /// It is of a release that has no parcels, and may have leases.
+    #[default]
+    Earlier = 0,
+    /// It has none.
+    Without = 1,
+    /// It has leases, and takes parcels.
+    Lessor = 2,
+}
+
+/// The [`LeaseRole`] in a status.
+pub trait WithLeaseRole {
+    /// The sender's role.
+    fn lease_role(&self) -> LeaseRole;
+    /// Sets it.
+    fn set_lease_role(&mut self, role: LeaseRole);
+}
+
+impl WithLeaseRole for Status {
+    fn lease_role(&self) -> LeaseRole {
+        self.lease_role
+    }
+
+    fn set_lease_role(&mut self, role: LeaseRole) {
+        self.lease_role = role;
+    }
 }
 
 impl Status {
     /// The longest encoding, section header included.
-    pub const MAX_BYTES: usize = 3 + 4 + 3 * 10 + 3 * 5 + 2;
+    pub const MAX_BYTES: usize = 3 + 4 + 3 * 10 + 3 * 5 + 3;
 
     /// Bytes after the known fields belong to a later release and are ignored.
     pub(crate) fn read(body: &[u8]) -> Result<Status, WireError> {
@@ -53,6 +85,11 @@ impl Status {
             legacy_for_s: body.varint_u32(WireError::BadSection)?,
             leaving: body.u8(WireError::BadSection) == Ok(1),
             exact: body.u8(WireError::BadSection) == Ok(1),
+            lease_role: match body.u8(WireError::BadSection) {
+                Ok(2) => LeaseRole::Lessor,
+                Ok(1) => LeaseRole::Without,
+                _ => LeaseRole::Earlier,
+            },
         })
     }
 }
@@ -75,6 +112,9 @@ impl FrameWriter<'_> {
                 (false, false) => {}
                 (true, false) => out.u8(1),
                 (leaving, true) => out.bytes(&[leaving.into(), 1]),
+            }
+            if status.exact && status.lease_role != LeaseRole::Earlier {
+                out.u8(status.lease_role as u8);
             }
             Ok(())
         })
@@ -99,6 +139,11 @@ mod tests {
                 legacy_for_s: u32::MAX - 2,
                 leaving: host_offset_ms < 0,
                 exact: host_offset_ms % 2 != 0,
+                lease_role: match host_offset_ms {
+                    1 => LeaseRole::Without,
+                    i64::MAX => LeaseRole::Lessor,
+                    _ => LeaseRole::Earlier,
+                },
             };
             let mut buf = [0; MAX_FRAME_BYTES];
             let mut writer = FrameWriter::new(&mut buf, &Header::new(1, 2, 3, 4), None).unwrap();

@@ -222,7 +222,7 @@ impl Node {
 }
 
 impl Node {
-    fn link_to(&self, member: u64) -> Option<&Link> {
+    pub(super) fn link_to(&self, member: u64) -> Option<&Link> {
         let at = self.channels.link_of.get(&member)?;
         self.membership.links().get(*at)
     }
@@ -257,6 +257,7 @@ impl Node {
 
     /// Closes the channel of a link that went down, even if it has come back up since.
     pub(super) fn close_channel(&mut self, at: usize) {
+        self.parcels.forget(at);
         self.channels.close(at);
     }
 

@@ -2,10 +2,14 @@
 
 use std::net::SocketAddr;
 
-use gabion_wire::{peek_header, Ack, Frame, Header, Section, Status, WireError};
+use gabion_wire::internal::read_parcels;
+use gabion_wire::{
+    origin_weight, peek_header, Ack, Frame, Header, Origin, Section, Status, WireError,
+};
 
 use crate::api::Note;
 use crate::membership::acks::Sent;
+use crate::node::parcels::Arrival;
 use crate::node::Node;
 
 impl Node {
@@ -70,11 +74,20 @@ impl Node {
         }
         let (status, tombstones, segment) = (frame.status(), frame.tombstones(), frame.grants());
         let denials = frame.denials();
+        let parcels = read_parcels(frame);
+        let sender = origin_weight(Origin {
+            node: h.node,
+            incarnation: h.incarnation,
+        });
         self.cx.stats.sections_unknown += frame.unknown_sections() as u64
             - u64::from(status.is_some())
             - u64::from(tombstones.is_some())
             - u64::from(segment.is_some())
-            - u64::from(denials.is_some());
+            - u64::from(denials.is_some())
+            - u64::from(parcels.is_some());
+        for parcel in parcels.into_iter().flatten() {
+            self.parcels.receive(Arrival::Parcel(sender, parcel));
+        }
         if let Some(tombstones) = tombstones {
             self.on_tombstones(at, &tombstones);
         }
@@ -100,6 +113,7 @@ impl Node {
                 Section::Limits(limits) => membership.on_limits(at, limits, cx),
                 Section::Leave => {
                     self.compactor.note_exit(h.incarnation, now);
+                    self.parcels.receive(Arrival::Left(sender));
                     membership.link_down(at, cx);
                 }
                 Section::Eras(eras) => self.on_eras(at, eras),

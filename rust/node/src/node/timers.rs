@@ -193,7 +193,7 @@ impl Node {
         };
         let content_ns = match link.tx().may_send() {
             _ if !link.is_up() => u64::MAX,
-            _ if self.repair.has_wholes(at) => self.cx.now.mono_ns,
+            _ if self.repair.has_wholes(at) || self.parcels.has_any(at) => self.cx.now.mono_ns,
             true if has_content() => self.cx.now.mono_ns,
             true => self.repair.next_frame_ns(at, &self.cx),
             false => u64::MAX,

@@ -3,6 +3,8 @@
 
 use std::net::SocketAddr;
 
+use gabion_wire::internal::{LeaseRole, WithLeaseRole as _};
+
 use crate::api::Now;
 use crate::frame::Plan;
 use crate::limits::{FRAMES_IN_A_ROW, MS};
@@ -111,6 +113,7 @@ impl Node {
             self.plan_status(at, &mut plan);
         }
         self.plan_segment(at, &mut plan);
+        self.parcels.plan(at, &mut plan);
         if may_send {
             self.plan_rows(at, &mut plan)?;
         }
@@ -186,6 +189,7 @@ impl Node {
             (status.host_offset_ms, status.clock_age_ms) = self.clock.report(self.cx.now);
             self.replication.fill_status(at, &mut status, &self.cx);
             (status.leaving, status.exact) = (self.handing_over, self.channels.is_enabled);
+            status.set_lease_role(self.parcels.role.unwrap_or(LeaseRole::Without));
             plan.status = Some(status);
         }
     }

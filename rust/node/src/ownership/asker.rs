@@ -32,6 +32,8 @@ struct Request {
     rulings: Vec<Ruling>,
     started_ns: u64,
     deadline_ns: u64,
+    /// The longest wait that its caller allows.
+    patience_ns: u64,
     /// Whether the deadline has been put off for a change of owners.
     is_extended: bool,
 }
@@ -50,6 +52,8 @@ struct Ask {
     is_running: bool,
     /// The reports that ended the grant before that.
     reports: u8,
+    /// Whether its end is added to [`Asker::reported`].
+    is_watched: bool,
 }
 
 #[derive(Clone, Debug, Default, Hash)]
@@ -70,9 +74,16 @@ pub(super) struct Asker {
     /// The counters of the latest shared asks that were withdrawn, by id.
     withdrawn: BTreeMap<u64, Counter>,
     rulings: Vec<(u64, Vec<Ruling>)>,
+    /// The watched asks that have ended.
+    pub(super) reported: Vec<ClaimId>,
 }
 
 impl Request {
+    /// The time beyond which no deadline is put off.
+    fn last_ns(&self, times: Times) -> u64 {
+        self.started_ns + times.timeout.max_ns.min(self.patience_ns)
+    }
+
     fn is_for_slot(&self) -> bool {
         let current = self.claims.get(self.rulings.len());
         current.is_some_and(|claim| claim.hold.is_for_slot())
@@ -134,7 +145,13 @@ fn crowded_out(claim: &Claim) -> Ruling {
 }
 
 impl Asker {
-    pub(super) fn ask(&mut self, ticket: u64, claims: Vec<Claim>, step: &mut Step<'_>) {
+    pub(super) fn ask(
+        &mut self,
+        ticket: u64,
+        claims: Vec<Claim>,
+        patience_ns: u64,
+        step: &mut Step<'_>,
+    ) {
         // One key must not fill the queue, and so have its requests decided locally.
         let is_crowded = |claim: &Claim| {
             let wanted = self.wanted.get(&claim.counter).copied().unwrap_or(0);
@@ -156,6 +173,7 @@ impl Asker {
             claims,
             started_ns: step.times.mono_ns,
             deadline_ns: 0,
+            patience_ns,
             is_extended: false,
         };
         self.parked.insert(ticket, request);
@@ -169,7 +187,7 @@ impl Asker {
         };
         request.rulings.extend(ruling);
         let (index, times) = (request.rulings.len(), step.times);
-        let last_ns = request.started_ns + times.timeout.max_ns;
+        let last_ns = request.last_ns(times);
         let rest = match ruling {
             Some(Ruling::Denied(_)) => Some(Ruling::Unasked),
             _ if times.mono_ns >= last_ns => Some(Ruling::Local(Lapse::Timeout)),
@@ -205,6 +223,7 @@ impl Asker {
             heirs: Vec::from_iter(to.filter(|_| is_granted)),
             is_running: false,
             reports: 0,
+            is_watched: false,
         };
         to.inspect(|to| send(step.out, *to, ask.message()));
         self.full.remove(&at.0);
@@ -249,8 +268,23 @@ impl Asker {
         }
     }
 
+    /// See [`super::attempts::Attempts::run`].
+    pub(super) fn run(&mut self, at: ClaimId, claim: Claim, step: &mut Step<'_>) {
+        self.unpark(at.0);
+        if !self.asks.get(&at).is_some_and(|ask| ask.is_granted) {
+            self.withdraw(at, Ending::Unused, step);
+            if self.asks.len() >= PARKED_MAX {
+                return self.reported.push(at);
+            }
+            self.send_ask(at, (claim, true), step);
+        }
+        self.asks.entry(at).and_modify(|ask| ask.is_watched = true);
+        self.end(at, Ending::Running, step);
+    }
+
     fn take(&mut self, at: ClaimId) -> Option<Ask> {
         let ask = self.asks.remove(&at)?;
+        self.reported.extend(ask.is_watched.then_some(at));
         self.by_id.remove(&ask.id);
         Some(ask)
     }
@@ -392,7 +426,7 @@ impl Asker {
         let Some(request) = self.parked.get_mut(&ticket) else {
             return false;
         };
-        let last_ns = request.started_ns + step.times.timeout.max_ns;
+        let last_ns = request.last_ns(step.times);
         if request.is_for_slot() && !self.full.contains(&ticket) && request.deadline_ns < last_ns {
             self.deadlines.remove(&(request.deadline_ns, ticket));
             (request.deadline_ns, request.is_extended) = (last_ns, true);
@@ -411,7 +445,7 @@ impl Asker {
         } = step.times;
         let wait_ns = timeout.for_claims(request.rulings.len() + 1, round_trip_ns) / 4 * 7;
         self.deadlines.remove(&(request.deadline_ns, ticket));
-        request.deadline_ns = request.started_ns + wait_ns.min(timeout.max_ns);
+        request.deadline_ns = (request.started_ns + wait_ns).min(last_ns);
         request.is_extended = true;
         self.deadlines.insert((request.deadline_ns, ticket))
     }

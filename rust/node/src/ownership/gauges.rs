@@ -31,6 +31,8 @@ pub(super) struct Gauges {
     pub(super) is_complete: bool,
     /// The gauges that there was no memory for.
     pub(super) dropped: u64,
+    /// The members whose gauges were dropped for their silence, each with the sum of those.
+    pub(super) forgotten: Vec<(u64, u64)>,
 }
 
 /// Sends every peer this member's weight of an id, if that has changed.
@@ -127,8 +129,14 @@ impl Gauges {
         for (member, until_ns) in &mut self.stale {
             due.extend((*until_ns.get_or_insert(now_ns + STALE_NS) <= now_ns).then_some(*member));
         }
-        due.into_iter()
-            .for_each(|member| self.drop_stale(member, books));
+        for member in due {
+            let own = self.all.iter().filter(|(at, _)| at.1 == member);
+            let stale = own.filter(|(_, gauge)| gauge.is_stale);
+            let weight = stale.map(|(_, gauge)| u64::from(gauge.weight)).sum();
+            self.forgotten
+                .extend((weight > 0).then_some((member, weight)));
+            self.drop_stale(member, books);
+        }
         if !self.is_complete && roster.is_owner() && books.has_slots() {
             self.is_complete = true;
             books

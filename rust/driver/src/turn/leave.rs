@@ -1,0 +1,85 @@
+//! How the loop ends: it hands leases and counts over to the peers, and sends its last frames.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use gabion_node::Input;
+use gabion_pump::internal::Requests as _;
+use gabion_pump::Counters;
+
+use super::Loop;
+use crate::clock::monotonic_ns;
+use crate::limits::{FAREWELL_NS, HAND_OVER_MAX_NS, POLL_MIN_NS, SENDS_PER_TURN};
+use crate::socket::Binder;
+
+impl<T: Counters, B: Binder> Loop<'_, T, B> {
+    /// Keeps gossiping until the peers have this member's leases and have acknowledged its counts,
+    /// or the time that the shutdown allows is up. spec: rep-17
+    pub(super) async fn hand_over(&mut self) {
+        let patience_ns = self.shared.patience_ns.load(Ordering::Relaxed);
+        let end_ns = monotonic_ns() + patience_ns;
+        let reserve_ns = (patience_ns / 4).min(HAND_OVER_MAX_NS);
+        if self.kept.exact.has_leases() {
+            self.kept.exact.grants.hand_over_leases(end_ns - reserve_ns);
+            while !self
+                .kept
+                .exact
+                .grants
+                .has_handed_over_leases(monotonic_ns())
+            {
+                self.turn_or_pause().await;
+            }
+        }
+        let until_ns = monotonic_ns() + (patience_ns / 2).min(HAND_OVER_MAX_NS);
+        let until_ns = until_ns.min(end_ns - reserve_ns / 2);
+        if monotonic_ns() >= until_ns || !self.port.is_open() || self.node.peers_up() == 0 {
+            return;
+        }
+        while self.pump_if_due(true) && monotonic_ns() < until_ns {}
+        self.node.hand_over(self.now());
+        self.kept.exact.grants.leave();
+        while !self.node.has_handed_over() || !self.kept.exact.grants.has_left() {
+            if monotonic_ns() >= until_ns {
+                tracing::warn!(
+                    event = "hand_over_timed_out",
+                    "gossip: hand-over timed out; peers may lack some counts"
+                );
+                return;
+            }
+            self.turn_or_pause().await;
+        }
+    }
+
+    async fn turn_or_pause(&mut self) {
+        if self.turn() {
+            tokio::task::yield_now().await;
+        } else {
+            let pause = Duration::from_nanos(POLL_MIN_NS);
+            let _ = tokio::time::timeout(pause, self.port.readable()).await;
+        }
+    }
+
+    /// Sends the last counts and the optional leave message, without waiting for acknowledgements.
+    pub(super) async fn flush(&mut self, leave: Option<Input<'_>>) {
+        self.receive();
+        self.pump_if_due(true);
+        let now = self.now();
+        match leave {
+            Some(leave) => self.node.handle(leave, now),
+            None => self.node.publish_all(),
+        }
+        let until_ns = monotonic_ns().saturating_add(FAREWELL_NS);
+        while self.port.is_open() {
+            let sent = self.transmit();
+            if monotonic_ns() >= until_ns {
+                return;
+            }
+            if !self.outgoing.is_empty() {
+                let left = Duration::from_nanos(until_ns.saturating_sub(monotonic_ns()));
+                let _ = tokio::time::timeout(left, self.port.writable()).await;
+            } else if sent < SENDS_PER_TURN {
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Sends and receives [`Parcel`]s. Each goes out once, in the link's next frame. spec: wire-96
+
+use std::collections::{BTreeMap, VecDeque};
+
+use gabion_wire::internal::{LeaseRole, Parcel, WithLeaseRole as _};
+use gabion_wire::origin_weight;
+
+use crate::frame::Plan;
+use crate::membership::link::Link;
+use crate::node::Node;
+
+/// The most parcels that wait for one link, and the most that wait to be read.
+const QUEUED_MAX: usize = 4_096;
+
+/// A peer whose link is up, and whose status is known.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Peer {
+    /// Its member id.
+    pub member: u64,
+    /// What it does with leases. `None` if it has neither exact rules nor slots.
+    pub role: Option<LeaseRole>,
+    /// Whether it has begun to stop.
+    pub is_leaving: bool,
+}
+
+/// What a peer has said, with its member id.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Arrival {
+    /// A parcel.
+    Parcel(u64, Parcel),
+    /// It has stopped, or its driver has.
+    Left(u64),
+}
+
+/// A node's queues. They stay empty until it is [opened](Parcels::open_for_parcels).
+#[derive(Debug, Default)]
+pub(super) struct Queues {
+    /// `None` while nobody reads the arrivals.
+    pub(super) role: Option<LeaseRole>,
+    by_link: BTreeMap<usize, VecDeque<Vec<u8>>>,
+    arrivals: VecDeque<Arrival>,
+}
+
+impl Queues {
+    pub(super) fn has_any(&self, at: usize) -> bool {
+        self.by_link.contains_key(&at)
+    }
+
+    pub(super) fn receive(&mut self, arrival: Arrival) {
+        if self.role.is_some() && self.arrivals.len() < QUEUED_MAX {
+            self.arrivals.push_back(arrival);
+        }
+    }
+
+    pub(super) fn plan(&mut self, at: usize, plan: &mut Plan) {
+        let Some(queue) = self.by_link.get_mut(&at) else {
+            return;
+        };
+        let room = plan.free_bytes.saturating_sub(Parcel::HEAD_BYTES);
+        while let Some(next) = queue.front() {
+            if plan.parcels.len() + next.len() > room {
+                break;
+            }
+            plan.parcels.extend(next);
+            queue.pop_front();
+        }
+        if !plan.parcels.is_empty() {
+            plan.free_bytes = room - plan.parcels.len();
+        }
+        if queue.is_empty() {
+            self.by_link.remove(&at);
+        }
+    }
+
+    /// Drops what waits for a link that went down. Its next peer may be another member.
+    pub(super) fn forget(&mut self, at: usize) {
+        self.by_link.remove(&at);
+    }
+}
+
+/// A node as a carrier of parcels.
+pub trait Parcels {
+    /// Starts taking parcels, and tells the peers this member's role.
+    fn open_for_parcels(&mut self, role: LeaseRole);
+    /// The peers that parcels can be sent to. Scans every link.
+    fn parcel_peers(&self) -> Vec<Peer>;
+    /// Queues a parcel, unless the member's link is down or busy.
+    fn send_parcel(&mut self, member: u64, parcel: &Parcel);
+    /// The next thing that a peer has said.
+    fn next_arrival(&mut self) -> Option<Arrival>;
+}
+
+impl Parcels for Node {
+    fn open_for_parcels(&mut self, role: LeaseRole) {
+        if self
+            .parcels
+            .role
+            .replace(role)
+            .unwrap_or(LeaseRole::Without)
+            != role
+        {
+            self.membership.announce_status(&mut self.cx);
+        }
+    }
+
+    fn parcel_peers(&self) -> Vec<Peer> {
+        let peer = |link: &Link| {
+            let status = link.status().peer()?;
+            Some(Peer {
+                member: origin_weight(link.origin()?),
+                role: status.exact.then(|| status.lease_role()),
+                is_leaving: status.leaving,
+            })
+        };
+        self.reachable_links().filter_map(peer).collect()
+    }
+
+    fn send_parcel(&mut self, member: u64, parcel: &Parcel) {
+        let is_its = |link: &&Link| link.origin().map(origin_weight) == Some(member);
+        let known = self.link_to(member).filter(|link| link.is_up());
+        let Some(at) = (known.or_else(|| self.reachable_links().find(is_its))).map(Link::id) else {
+            return;
+        };
+        let queue = self.parcels.by_link.entry(at).or_default();
+        if queue.len() < QUEUED_MAX {
+            queue.push_back(parcel.encode());
+        }
+        self.touch(at);
+    }
+
+    fn next_arrival(&mut self) -> Option<Arrival> {
+        self.parcels.arrivals.pop_front()
+    }
+}
+
+impl Node {
+    fn reachable_links(&self) -> impl Iterator<Item = &Link> {
+        let links = self.membership.links().iter();
+        links.filter(|link| {
+            link.is_up() && !link.is_alias() && !self.membership.has_other_secret(link)
+        })
+    }
+}

@@ -1,0 +1,281 @@
+//! The life cycle of one request, from its selected rules to its last charge. It does no I/O.
+//!
+//! 1. [`Lifecycle::begin`] follows each selection. If it returns claims, the adapter waits for
+//!    their owners, calls [`Lifecycle::resume`], and selects and begins again.
+//! 2. The adapter decides the batch, and calls [`Lifecycle::conclude`].
+//! 3. [`Lifecycle::respond`] takes the status, as soon as that is known.
+//! 4. [`Lifecycle::finish`] takes the cost, and frees the slots.
+//!
+//! After every step the adapter passes [`Lifecycle::endings`] to its driver. A request that leaves
+//! at any other point is [abandoned](Lifecycle::abandon). spec: exa-7, slt-8, pol-16
+
+mod claims;
+mod host;
+mod late;
+
+use gabion_admit::exact::{Claim, Ending, Hold, Ruling};
+use gabion_rule::internal::in_flight::Part;
+use gabion_rule::{Counted, Holds, Key, RuleIdx};
+use gabion_table::in_flight::{Slot, Slots};
+use smallvec::SmallVec;
+
+use crate::exact::ending;
+use crate::{Batch, Check, Summary};
+use claims::Claims;
+pub use claims::{reports, Ended};
+pub use host::{Catalog, Host};
+pub use late::Charging;
+
+/// How an adapter learns that a request has ended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum End {
+    /// It sees the response.
+    #[default]
+    Seen,
+    /// The caller reports it, to any member.
+    Reported,
+    /// It never does. The adapter finishes the request as soon as it is admitted.
+    Unseen,
+}
+
+/// What an adapter knows about a request beyond its checks.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Terms {
+    /// How its end becomes known.
+    pub end: End,
+    /// Whether there is a driver to ask. Otherwise the local table is the only one.
+    pub can_ask: bool,
+    /// What its reservations hold.
+    pub estimate: Estimate,
+}
+
+/// What the reservations of a request hold.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Estimate {
+    /// The request's hits. With 0 hits it only reads.
+    #[default]
+    Hits,
+    /// This many hits.
+    All(u64),
+    /// The hits that the adapter has given each check.
+    Each,
+}
+
+/// The outcome of a decision, without the batch that it borrows.
+#[derive(Clone, Copy, Debug)]
+pub struct Decided {
+    is_denied: bool,
+    is_denied_by_quotas: bool,
+    now_ns: u64,
+}
+
+impl Decided {
+    /// That of a decision at `now_ns`.
+    #[inline]
+    pub fn of(summary: &Summary<'_>, now_ns: u64) -> Self {
+        Decided {
+            is_denied: summary.denied,
+            is_denied_by_quotas: summary.denied_by_quotas,
+            now_ns,
+        }
+    }
+
+    fn summary(self, batch: &Batch) -> Summary<'_> {
+        let mut summary = Summary::new(self.is_denied, &batch.checks, &batch.charges);
+        summary.denied_by_quotas = self.is_denied_by_quotas;
+        summary
+    }
+}
+
+/// A check that the end of the request completes.
+#[derive(Clone, Copy, Debug)]
+struct Pending {
+    part: Part,
+    /// The rule's index when the request began. A reload may have changed it.
+    rule: RuleIdx,
+    /// [`Holds::Nothing`] for a rule that counts the status.
+    holds: Holds,
+    legacy_key: Option<Key>,
+    /// Whether the status is one that the rule does not charge.
+    is_waived: bool,
+}
+
+/// One request. It holds nothing by default.
+#[derive(Debug, Default)]
+pub struct Lifecycle {
+    end: End,
+    claims: Claims,
+    slots: SmallVec<[Slot; 1]>,
+    pending: SmallVec<[Pending; 1]>,
+    has_responded: bool,
+}
+
+impl Lifecycle {
+    /// Prepares a batch for its decision at `now_ns`, or returns the claims to wait for.
+    #[must_use]
+    pub fn begin(
+        &mut self,
+        batch: &mut Batch,
+        host: &impl Host,
+        terms: Terms,
+        now_ns: u64,
+    ) -> Option<Vec<Claim>> {
+        self.end = terms.end;
+        batch.takes_slots = true;
+        if let Estimate::All(hits) = terms.estimate {
+            let reserving = batch.checks.iter_mut().filter(|check| check.reserves());
+            reserving.for_each(|check| check.hits = hits);
+        }
+        if self.is_resumed() || !terms.can_ask {
+            self.claims.apply(batch, host, now_ns);
+            return None;
+        }
+        let until = match terms.end {
+            End::Seen => Hold::Response,
+            End::Reported => Hold::Report,
+            End::Unseen => Hold::Decision,
+        };
+        let names = &|check: &Check| host.exact_name(check);
+        let mut claims = batch.claims(names, until, host, now_ns);
+        if terms.estimate == Estimate::Hits {
+            let has_hits = |claim: &Claim| {
+                let mut checks = batch.checks.iter();
+                checks.any(|check| check.key == claim.counter.1 && check.hits > 0)
+            };
+            claims.retain(|claim| !claim.hold.outlasts_decision() || has_hits(claim));
+        }
+        self.claims = Claims::new(&claims);
+        (!claims.is_empty()).then_some(claims)
+    }
+
+    /// Takes the rulings, in the order of the claims. A claim without one has timed out.
+    pub fn resume(&mut self, rulings: impl IntoIterator<Item = Ruling>) {
+        self.claims.rule(rulings);
+    }
+
+    /// Whether the request has had to wait, so that a selection is its second.
+    #[inline]
+    pub fn is_resumed(&self) -> bool {
+        !self.claims.is_empty()
+    }
+
+    /// Takes over what the batch's decision has left, and ends the claims that it settles.
+    pub fn conclude(&mut self, batch: &mut Batch, host: &impl Host, decided: Decided) {
+        self.slots.extend(batch.slots.drain(..));
+        let summary = decided.summary(batch);
+        let names = &|check: &Check| host.exact_name(check);
+        self.claims.end(host.slots(), |claim| match claim.hold {
+            Hold::Response if !summary.denied => None,
+            Hold::Report if !summary.denied => Some(Ending::Running),
+            _ => Some(ending(claim.counter, names, &summary, decided.now_ns)),
+        });
+        if summary.denied {
+            return self.abandon(host.slots());
+        }
+        let sees_status = self.end == End::Seen;
+        let outlasts = |check: &&Check| match check.counted {
+            _ if check.holds() => check.is_held(),
+            Counted::Read => sees_status && check.mode.counts() && check.hits > 0,
+            Counted::Now | Counted::Late => false,
+        };
+        let checks = batch.checks.iter().filter(outlasts);
+        (self.pending).extend(checks.filter_map(|check| Pending::under(check, host)));
+    }
+
+    /// The slots and reservations of a batch that was admitted without a life cycle.
+    pub fn of_admitted(batch: &mut Batch) -> Self {
+        let holding = batch.checks.iter().filter(|check| check.is_held());
+        Lifecycle {
+            pending: holding
+                .map(|check| Pending::of(check, check.meter.name))
+                .collect(),
+            slots: batch.slots.drain(..).collect(),
+            ..Lifecycle::default()
+        }
+    }
+
+    /// Takes over claims that are held already.
+    pub fn hold(&mut self, claims: &[Claim]) {
+        self.claims = Claims::new(claims);
+    }
+
+    /// Frees the slots and returns the grants. What was not charged yet never is.
+    pub fn abandon(&mut self, slots: Option<&dyn Slots>) {
+        self.pending.clear();
+        self.expire(slots);
+    }
+
+    /// Frees the slots and returns the grants, but still takes a cost. spec: slt-9
+    pub fn expire(&mut self, slots: Option<&dyn Slots>) {
+        self.claims.end(slots, |_| Some(Ending::Unused));
+        for slot in self.slots.drain(..) {
+            slots.inspect(|table| table.release(slot));
+        }
+        self.pending.retain(|each| each.holds != Holds::Slot);
+    }
+
+    /// Removes the endings that the owners have yet to be told.
+    pub fn endings(&mut self) -> impl Iterator<Item = Ended> + '_ {
+        self.claims.take_endings()
+    }
+
+    /// Whether the request's end changes nothing any more.
+    #[inline]
+    pub fn is_over(&self) -> bool {
+        self.pending.is_empty() && !self.holds_any()
+    }
+
+    /// Whether it has a slot or a grant.
+    #[inline]
+    pub fn holds_any(&self) -> bool {
+        !self.slots.is_empty() || self.claims.is_open()
+    }
+
+    /// Whether [`Lifecycle::respond`] would make a difference.
+    pub fn awaits_status(&self) -> bool {
+        !self.has_responded && self.pending.iter().any(|each| each.holds != Holds::Slot)
+    }
+
+    /// Whether [`Lifecycle::finish`] needs a cost.
+    pub fn awaits_cost(&self) -> bool {
+        let reserves = |each: &Pending| each.holds == Holds::Reservation && !each.is_waived;
+        self.pending.iter().any(reserves)
+    }
+}
+
+impl Check {
+    /// Whether an admitted request has a slot for it, or a cost to settle.
+    fn is_held(&self) -> bool {
+        self.holds() && self.hits > 0 || self.reserves()
+    }
+}
+
+impl Pending {
+    fn of(check: &Check, name: u64) -> Self {
+        Pending {
+            part: Part {
+                name,
+                key: check.key,
+                hits: if check.holds() { check.hits } else { 1 },
+                limit: check.limit,
+            },
+            rule: check.rule,
+            holds: check.meter.holds,
+            legacy_key: None,
+            is_waived: false,
+        }
+    }
+
+    fn under(check: &Check, host: &impl Host) -> Option<Self> {
+        let name = match check.meter.is_plain() {
+            true => host.catalog().counter_name(check.rule)?,
+            false => check.meter.name,
+        };
+        let table = host.counters(check.zone);
+        let is_legacy = table.is_some_and(|table| table.needs_legacy_key(check.index));
+        Some(Pending {
+            legacy_key: is_legacy.then(|| host.legacy_key(check)).flatten(),
+            ..Pending::of(check, name)
+        })
+    }
+}

@@ -1,0 +1,191 @@
+//! The claims of one request: their rulings, their endings, and what stands in for a silent owner.
+
+use std::collections::BTreeSet;
+
+use gabion_admit::exact::{Claim, Counter, Ending, Lapse, Ruling};
+use gabion_admit::{Reading, Verdict};
+use gabion_rule::Counted;
+use gabion_table::in_flight::{Slot, Slots, Want};
+
+use super::{Decided, Host};
+use crate::exact::ending;
+use crate::metered::HELD_WAIT_NS;
+use crate::{Batch, Check};
+
+/// A claim that has ended.
+#[derive(Clone, Copy, Debug)]
+pub struct Ended {
+    /// Its position among the request's claims.
+    pub index: usize,
+    /// The claim.
+    pub claim: Claim,
+    /// What became of it.
+    pub how: Ending,
+    /// With [`Ending::Running`], the slot that counts the attempt. The driver frees it once the
+    /// response is reported.
+    pub attempt: Option<Slot>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum State {
+    Open,
+    Ended(Ending),
+    Told,
+}
+
+#[derive(Debug)]
+struct Asked {
+    claim: Claim,
+    ruling: Ruling,
+    /// Counts the request among this member's attempts in flight. spec: exa-16
+    attempt: Option<Slot>,
+    state: State,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Claims(Vec<Asked>);
+
+impl Claims {
+    pub(super) fn new(claims: &[Claim]) -> Self {
+        let asked = |claim: &Claim| Asked {
+            claim: *claim,
+            ruling: Ruling::Local(Lapse::Timeout),
+            attempt: None,
+            state: State::Open,
+        };
+        Claims(claims.iter().map(asked).collect())
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.0.iter().any(|asked| asked.state == State::Open)
+    }
+
+    pub(super) fn rule(&mut self, rulings: impl IntoIterator<Item = Ruling>) {
+        for (asked, ruling) in self.0.iter_mut().zip(rulings) {
+            asked.ruling = ruling;
+        }
+    }
+
+    /// Makes the batch's next decision follow the rulings.
+    pub(super) fn apply(&mut self, batch: &mut Batch, host: &impl Host, now_ns: u64) {
+        let names = &|check: &Check| host.exact_name(check);
+        batch.apply(names, &[]);
+        if self.is_empty() {
+            return;
+        }
+        let is_denied = |asked: &Asked| matches!(asked.ruling, Ruling::Denied(_));
+        if !self.0.iter().any(is_denied) {
+            for asked in &mut self.0 {
+                asked.count_attempt(batch, host, now_ns);
+            }
+        }
+        let rulings = self.0.iter().map(|asked| (asked.claim, asked.ruling));
+        batch.apply(names, &Vec::from_iter(rulings));
+    }
+
+    /// The endings that `how` has for the open claims.
+    pub(super) fn endings_by(
+        &self,
+        how: impl Fn(&Claim) -> Option<Ending>,
+    ) -> Vec<(Claim, Ending)> {
+        let open = self.0.iter().filter(|asked| asked.state == State::Open);
+        Vec::from_iter(open.filter_map(|asked| Some((asked.claim, how(&asked.claim)?))))
+    }
+
+    /// Ends each open claim for which `how` has an ending.
+    pub(super) fn end(
+        &mut self,
+        slots: Option<&dyn Slots>,
+        how: impl Fn(&Claim) -> Option<Ending>,
+    ) {
+        for asked in self.0.iter_mut().filter(|asked| asked.state == State::Open) {
+            let Some(how) = how(&asked.claim) else {
+                continue;
+            };
+            asked.state = State::Ended(how);
+            if let Some(attempt) = asked.attempt.take_if(|_| how != Ending::Running) {
+                slots.inspect(|table| table.release(attempt));
+            }
+        }
+    }
+
+    pub(super) fn take_endings(&mut self) -> impl Iterator<Item = Ended> + '_ {
+        self.0.iter_mut().enumerate().filter_map(|(index, asked)| {
+            let State::Ended(how) = asked.state else {
+                return None;
+            };
+            asked.state = State::Told;
+            Some(Ended {
+                index,
+                claim: asked.claim,
+                how,
+                attempt: asked.attempt.take(),
+            })
+        })
+    }
+}
+
+impl Asked {
+    /// Counts a request whose status will be charged. While the owner does not know of it or of
+    /// another attempt here, it is denied if the attempts in flight could use up the rest of the
+    /// limit. A reservation has its own slot.
+    fn count_attempt(&mut self, batch: &mut Batch, host: &impl Host, now_ns: u64) -> Option<()> {
+        let Claim { counter, hits, .. } = self.claim;
+        let is_own = |check: &Check| awaited_counter(check, host) == Some(counter);
+        let is_awaited = self.claim.hold.outlasts_decision() && batch.checks.iter().any(is_own);
+        let slots = host.slots().filter(|_| is_awaited)?;
+        let is_lapsed = matches!(self.ruling, Ruling::Local(_));
+        let id = |is_lapsed| !counter.1.slot_id() ^ u64::from(is_lapsed);
+        let want = Want {
+            id: id(is_lapsed),
+            name: counter.0,
+            weight: hits,
+            room: u64::MAX,
+            is_enforced: false,
+            is_shared: false,
+        };
+        // An attempt is charged before its slot is freed, so in this order none is missed.
+        let (attempt, alike) = slots.take(&want).ok()?;
+        self.attempt = Some(attempt);
+        let unlike = slots.read(id(!is_lapsed)).own;
+        let others = Some(alike.own + unlike).filter(|_| is_lapsed || unlike > 0)?;
+        let mut findings = batch.preview(host, now_ns).findings();
+        let found = findings.find(|found| is_own(found.check))?.charge;
+        let is_crowded = others + u64::from(hits) > found.verdict.reading.remaining.into();
+        if is_crowded && others > 0 && found.fail_open.is_none() {
+            let reading = Reading {
+                remaining: 0,
+                reset_ns: HELD_WAIT_NS,
+                ..found.verdict.reading
+            };
+            self.ruling = Ruling::Denied(Verdict::denied(reading, HELD_WAIT_NS));
+        }
+        Some(())
+    }
+}
+
+/// The counter of an exact check that is charged by the status of its response.
+fn awaited_counter(check: &Check, host: &impl Host) -> Option<Counter> {
+    let is_awaited = check.counted == Counted::Read && !check.holds();
+    Some((host.exact_name(check).filter(|_| is_awaited)?, check.key))
+}
+
+/// What to tell the owners when a caller reports a response, under [`super::End::Reported`].
+/// `admitted` has the checks of the request that the response is for, and `charged` those that were
+/// just decided for the response. spec: exa-10
+pub fn reports(
+    admitted: &Batch,
+    charged: &Batch,
+    host: &impl Host,
+    decided: Decided,
+) -> Vec<(Counter, Ending)> {
+    let names = &|check: &Check| host.exact_name(check);
+    let summary = decided.summary(charged);
+    let counters = (admitted.checks.iter()).filter_map(|check| awaited_counter(check, host));
+    let report = |counter| (counter, ending(counter, names, &summary, decided.now_ns));
+    Vec::from_iter(BTreeSet::from_iter(counters).into_iter().map(report))
+}

@@ -1,0 +1,74 @@
+//! What a life cycle needs of its adapter.
+
+use gabion_rule::internal::in_flight::Part;
+use gabion_rule::{Applies, Counted, RuleIdx};
+
+use crate::{Check, Cost, Rules, Store};
+
+/// The active rules, as far as a request needs them after selection.
+pub trait Catalog {
+    /// The name of a rule's counters on the wire.
+    fn counter_name(&self, rule: RuleIdx) -> Option<u64>;
+    /// The same, if the owners of its keys are asked.
+    fn exact_name(&self, rule: RuleIdx) -> Option<u64>;
+    /// A check of the rule that has the part's counters, which is probably `likely`. `None` if a
+    /// reload has removed it.
+    fn check_of(&self, part: &Part, likely: RuleIdx) -> Option<Check>;
+    /// Whether a rule charges a response with this status.
+    fn charges(&self, rule: RuleIdx, status: &[u8]) -> bool;
+}
+
+impl<R: Rules> Catalog for R {
+    fn counter_name(&self, rule: RuleIdx) -> Option<u64> {
+        self.table().counter_name(rule)
+    }
+
+    fn exact_name(&self, rule: RuleIdx) -> Option<u64> {
+        self.table().exact_name(rule)
+    }
+
+    fn check_of(&self, part: &Part, likely: RuleIdx) -> Option<Check> {
+        let all = (0..=RuleIdx::MAX).take(self.table().rules().len());
+        let mut candidates = std::iter::once(likely).chain(all);
+        let applies = Applies {
+            rule: candidates.find(|rule| self.counter_name(*rule) == Some(part.name))?,
+            key: part.key,
+            limit: part.limit,
+            counted: Counted::Now,
+        };
+        let cost = Cost {
+            hits: part.hits,
+            ..Cost::ONE
+        };
+        Some(Check::under(self, applies, cost))
+    }
+
+    fn charges(&self, rule: RuleIdx, status: &[u8]) -> bool {
+        let charge = self
+            .table()
+            .rule(rule)
+            .and_then(|rule| rule.charge.as_ref());
+        charge.is_none_or(|charge| charge.fits(status))
+    }
+}
+
+/// The memory and the rules of an adapter. They may differ from one step to the next.
+pub trait Host: Store {
+    /// The rules.
+    fn catalog(&self) -> &impl Catalog;
+
+    /// The wire name of a check's limiter, if it is exact.
+    fn exact_name(&self, check: &Check) -> Option<u64> {
+        self.catalog().exact_name(check.rule)
+    }
+
+    /// Whether a condition on the status takes the request out of the check's rule.
+    fn is_exempt(&self, _check: &Check) -> bool {
+        false
+    }
+
+    /// Whether the adapter has passed a late charge on, because nobody reads its counters any more.
+    fn diverts(&self, _check: &Check) -> bool {
+        false
+    }
+}

@@ -1,0 +1,227 @@
+//! Delivers each release to the member that holds its lease, and hands leases over when this member
+//! stops. spec: slt-9, slt-11, slt-12
+//!
+//! The courier outlives nodes, sessions and channels. It repeats every parcel until it has an
+//! answer, and remembers its own answers, so that a repeated parcel changes nothing.
+
+mod handover;
+mod memory;
+mod releases;
+
+use std::collections::BTreeMap;
+
+use gabion_node::internal::{Arrival, Parcels as _, Peer};
+use gabion_node::Node;
+use gabion_rule::internal::in_flight::{Report, Transfer};
+use gabion_wire::internal::{Answer, LeaseRole, Parcel, Release};
+
+use handover::Handover;
+use memory::Memory;
+use releases::Releases;
+
+const MS: u64 = 1_000_000;
+/// How long a member that went silent is expected back.
+const EXPECTED_NS: u64 = 10_000 * MS;
+/// How often the peers are listed while no parcel needs them.
+const ROLL_CALL_NS: u64 = 100 * MS;
+/// How long a member stays after it has accepted a lease, so that its answer can be asked for again.
+const LINGER_NS: u64 = 500 * MS;
+
+/// The leases of an adapter.
+pub trait Lessor {
+    /// Ends a lease, and returns whether this member had it.
+    fn release(&mut self, lease: u64, report: Report) -> bool;
+    /// Notes a release for which no member had a lease.
+    fn miss(&mut self, report: Report);
+    /// Takes over a lease, and returns whether there was room for it.
+    fn adopt(&mut self, transfer: &Transfer) -> bool;
+    /// Whether every lease has ended or expired.
+    fn is_idle(&self) -> bool;
+    /// Sets all leases aside. They keep their slots, but take no release.
+    fn pack(&mut self) -> Vec<Transfer>;
+    /// Lets go of leases that were set aside.
+    fn unpack(&mut self, transfers: &[Transfer], fate: Fate);
+}
+
+/// What became of a lease when its member stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fate {
+    /// A peer holds it.
+    Moved,
+    /// No peer does.
+    Stranded,
+    /// A peer may hold it, but has not answered.
+    Uncertain,
+}
+
+/// What one turn of the courier works with.
+struct Round<'r> {
+    node: &'r mut Node,
+    lessor: &'r mut dyn Lessor,
+    /// Listed on first use.
+    peers: Option<Vec<Peer>>,
+    now_ns: u64,
+}
+
+impl Round<'_> {
+    fn peers(&mut self) -> &[Peer] {
+        self.peers.get_or_insert_with(|| self.node.parcel_peers())
+    }
+
+    /// The peers that may have a lease, and take parcels.
+    fn lessors(&mut self) -> impl Iterator<Item = &Peer> {
+        let peers = self.peers().iter();
+        peers.filter(|peer| peer.role == Some(LeaseRole::Lessor))
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Courier {
+    pub(crate) releases: Releases,
+    handover: Option<Handover>,
+    /// The token of the release that ended each lease here.
+    ended: Memory<u64>,
+    /// The answer to each offer.
+    offered: Memory<Answer>,
+    /// The members that have said that they leave.
+    left: Memory<()>,
+    /// When each of the others was last up.
+    seen: BTreeMap<u64, u64>,
+    roll_call_ns: u64,
+    stays_until_ns: u64,
+}
+
+impl Courier {
+    /// Notes who has left, for a member without leases.
+    pub(crate) fn listen(&mut self, node: &mut Node) {
+        node.open_for_parcels(LeaseRole::Without);
+        while let Some(arrival) = node.next_arrival() {
+            if let Arrival::Left(member) = arrival {
+                self.left.insert(member, ());
+            }
+        }
+    }
+
+    pub(crate) fn has_left(&self, member: u64) -> bool {
+        self.left.get(member).is_some()
+    }
+
+    /// Answers the peers, and sends what is due.
+    pub(crate) fn turn(&mut self, node: &mut Node, lessor: &mut dyn Lessor, now_ns: u64) {
+        node.open_for_parcels(LeaseRole::Lessor);
+        let round = &mut Round {
+            node,
+            lessor,
+            peers: None,
+            now_ns,
+        };
+        if now_ns >= self.roll_call_ns {
+            self.roll_call_ns = now_ns + ROLL_CALL_NS;
+            self.seen.retain(|_, up_ns| now_ns < *up_ns + EXPECTED_NS);
+            (self.seen).extend(round.peers().iter().map(|peer| (peer.member, now_ns)));
+        }
+        while let Some(arrival) = round.node.next_arrival() {
+            match arrival {
+                Arrival::Parcel(from, parcel) => self.receive(from, parcel, round),
+                Arrival::Left(member) => {
+                    self.left.insert(member, ());
+                    self.seen.remove(&member);
+                    self.handover
+                        .iter_mut()
+                        .for_each(|own| own.give_up_on(member));
+                }
+            }
+        }
+        while let Some(release) = self.releases.next_due(round) {
+            match self.end_here(&release, round) {
+                Answer::Ended => self.releases.close(release.lease, true),
+                _ => {
+                    let is_expected = self.seen.contains_key(&release.issuer);
+                    let is_leaving = self.handover.is_some();
+                    self.releases.send(&release, is_expected, is_leaving, round);
+                }
+            }
+        }
+        if let Some(handover) = &mut self.handover {
+            let is_up = |member: &u64| round.peers().iter().any(|peer| peer.member == *member);
+            let expects_peer = !self.seen.keys().all(is_up);
+            handover.turn(expects_peer, round);
+        }
+    }
+
+    fn receive(&mut self, from: u64, parcel: Parcel, round: &mut Round<'_>) {
+        let (lease, answer) = match parcel {
+            Parcel::Release(release) => (release.lease, self.end_here(&release, round)),
+            Parcel::Entrust(release) => {
+                let is_taken = self.handover.is_none() && self.releases.add(release, None);
+                let answer = if is_taken {
+                    Answer::Entrusted
+                } else {
+                    Answer::Leaving
+                };
+                (release.lease, answer)
+            }
+            Parcel::Offer(transfer) => (transfer.lease, self.consider(&transfer, round)),
+            Parcel::Answer(lease, answer @ (Answer::Accepted | Answer::Refused)) => {
+                let handover = self.handover.iter_mut();
+                return handover.for_each(|own| own.on_answer(from, lease, answer, round));
+            }
+            Parcel::Answer(lease, answer) => {
+                return self.releases.on_answer(from, lease, answer, round)
+            }
+        };
+        round.node.send_parcel(from, &Parcel::Answer(lease, answer));
+    }
+
+    fn end_here(&mut self, release: &Release, round: &mut Round<'_>) -> Answer {
+        if self.ended.get(release.lease) == Some(release.token) {
+            return Answer::Ended;
+        }
+        if self.handover.as_ref().is_some_and(Handover::is_packed) {
+            return Answer::Leaving;
+        }
+        if !round.lessor.release(release.lease, release.report) {
+            return Answer::Unknown;
+        }
+        self.ended.insert(release.lease, release.token);
+        Answer::Ended
+    }
+
+    fn consider(&mut self, transfer: &Transfer, round: &mut Round<'_>) -> Answer {
+        let answer = self.offered.get(transfer.lease).unwrap_or_else(|| {
+            match self.handover.is_none() && round.lessor.adopt(transfer) {
+                true => Answer::Accepted,
+                false => Answer::Refused,
+            }
+        });
+        self.offered.insert(transfer.lease, answer);
+        if answer == Answer::Accepted {
+            self.stays_until_ns = round.now_ns + LINGER_NS;
+        }
+        answer
+    }
+
+    /// Starts to hand over. What is left at `until_ns` is given up.
+    pub(crate) fn leave(&mut self, until_ns: u64) {
+        self.handover.get_or_insert_with(|| Handover::new(until_ns));
+        self.releases.hurry(until_ns);
+    }
+
+    /// Whether the member can stop without losing a lease or a release.
+    pub(crate) fn is_done(&self, now_ns: u64) -> bool {
+        let is_done = |own: &Handover| {
+            let has_lingered = now_ns >= self.stays_until_ns.min(own.until_ns);
+            own.is_done() && self.releases.is_idle() && has_lingered
+        };
+        self.handover.as_ref().is_some_and(is_done)
+    }
+
+    pub(crate) fn deadline_ns(&self) -> Option<u64> {
+        let handover_ns = self.handover.as_ref().and_then(Handover::deadline_ns);
+        self.releases
+            .deadline_ns()
+            .into_iter()
+            .chain(handover_ns)
+            .min()
+    }
+}

@@ -1,0 +1,256 @@
+//! The releases that this member has received and not yet delivered. spec: slt-11
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gabion_node::internal::Parcels as _;
+use gabion_wire::internal::{Answer, LeaseRole, Parcel, Release};
+
+use super::{Round, MS};
+
+/// The most undelivered releases.
+const PENDING_MAX: usize = 1 << 16;
+/// The most of them that are still repeated although every member has answered "unknown".
+const MISSED_MAX: usize = 1 << 12;
+/// How long a release is repeated.
+const PATIENCE_NS: u64 = 60_000 * MS;
+/// The interval is a quarter of the release's age, within these bounds.
+const RETRY_MIN_NS: u64 = 20 * MS;
+const RETRY_MAX_NS: u64 = 4_000 * MS;
+/// The least interval for one that was missed.
+const MISSED_RETRY_NS: u64 = 1_000 * MS;
+
+#[derive(Debug)]
+struct Pending {
+    release: Release,
+    /// The ticket of a caller that waits for the result.
+    ticket: Option<u64>,
+    /// `None` before the first attempt.
+    started_ns: Option<u64>,
+    due_ns: u64,
+    /// Whether its issuer has said that it hands its leases over.
+    has_moved: bool,
+    /// The peers that have yet to deny having the lease, once all were asked and its issuer is gone.
+    unsure: Option<BTreeSet<u64>>,
+    /// Whether it has been reported as unknown. A member that joins may still have the lease.
+    is_missed: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Releases {
+    /// By lease.
+    pending: BTreeMap<u64, Pending>,
+    due: BTreeSet<(u64, u64)>,
+    missed: usize,
+    /// When this member stops.
+    last_ns: Option<u64>,
+    /// For each caller's ticket, whether the lease was known.
+    pub(crate) results: Vec<(u64, bool)>,
+    /// The releases for members of an earlier release, which take them over a channel.
+    pub(crate) for_channels: Vec<Release>,
+    /// The leases that those members have answered for, and whether they knew them.
+    from_channels: Vec<(u64, bool)>,
+    /// The releases that there was no room for, or that repeat a pending one.
+    refused: Vec<Release>,
+}
+
+impl Releases {
+    /// Queues a release, and returns whether it will be delivered.
+    pub(crate) fn add(&mut self, release: Release, ticket: Option<u64>) -> bool {
+        let known = self.pending.get(&release.lease);
+        if known.is_some_and(|known| known.release == release) {
+            return true;
+        }
+        if known.is_some() || self.pending.len() >= PENDING_MAX {
+            self.results.extend(ticket.map(|ticket| (ticket, false)));
+            self.refused.extend(ticket.map(|_| release));
+            return false;
+        }
+        let pending = Pending {
+            release,
+            ticket,
+            started_ns: None,
+            due_ns: 0,
+            has_moved: false,
+            unsure: None,
+            is_missed: false,
+        };
+        self.pending.insert(release.lease, pending);
+        self.due.insert((0, release.lease))
+    }
+
+    /// Takes an earlier release's answer. Returns whether it is for a pending release.
+    pub(crate) fn on_settled(&mut self, lease: u64, was_known: bool) -> bool {
+        let is_pending = self.pending.contains_key(&lease);
+        self.from_channels
+            .extend(is_pending.then_some((lease, was_known)));
+        is_pending
+    }
+
+    /// Ends the releases that are over, and returns the next one to send.
+    pub(super) fn next_due(&mut self, round: &mut Round<'_>) -> Option<Release> {
+        for release in self.refused.drain(..) {
+            round.lessor.miss(release.report);
+        }
+        while let Some((lease, was_known)) = self.from_channels.pop() {
+            match was_known {
+                true => self.close(lease, true),
+                false => self.give_up(lease, round),
+            }
+        }
+        let now_ns = round.now_ns;
+        loop {
+            let &(_, lease) = self.due.first().filter(|due| due.0 <= now_ns)?;
+            let pending = self.pending.get_mut(&lease)?;
+            let is_first = pending.started_ns.is_none();
+            let age_ns = now_ns - *pending.started_ns.get_or_insert(now_ns);
+            if age_ns >= PATIENCE_NS || !is_first && self.last_ns.is_some_and(|ns| now_ns >= ns) {
+                self.give_up(lease, round);
+                continue;
+            }
+            let least_ns = if pending.is_missed {
+                MISSED_RETRY_NS
+            } else {
+                RETRY_MIN_NS
+            };
+            let most_ns = if self.last_ns.is_some() {
+                least_ns
+            } else {
+                RETRY_MAX_NS
+            };
+            let release = pending.release;
+            self.postpone(lease, now_ns + (age_ns / 4).clamp(least_ns, most_ns));
+            return Some(release);
+        }
+    }
+
+    fn postpone(&mut self, lease: u64, due_ns: u64) {
+        if let Some(pending) = self.pending.get_mut(&lease) {
+            self.due.remove(&(pending.due_ns, lease));
+            self.due.insert((due_ns, lease));
+            pending.due_ns = due_ns;
+        }
+    }
+
+    /// Sends a release for which this member has no lease: to its issuer, or else to every peer
+    /// that may have taken the lease over. `is_expected` if the issuer was up a moment ago.
+    pub(super) fn send(
+        &mut self,
+        release: &Release,
+        is_expected: bool,
+        is_leaving: bool,
+        round: &mut Round<'_>,
+    ) {
+        if release.issuer == round.node.member_id() && !is_leaving {
+            return self.give_up(release.lease, round);
+        }
+        let Some(pending) = self.pending.get_mut(&release.lease) else {
+            return;
+        };
+        let issuer = round.peers().iter().find(|p| p.member == release.issuer);
+        let receivers = match issuer.and_then(|peer| peer.role) {
+            Some(LeaseRole::Earlier) => {
+                self.for_channels.push(*release);
+                BTreeSet::new()
+            }
+            Some(LeaseRole::Lessor) if !pending.has_moved => BTreeSet::from([release.issuer]),
+            role => {
+                let all = BTreeSet::from_iter(round.lessors().map(|peer| peer.member));
+                let is_gone = role.is_some() || !is_expected;
+                pending.unsure = is_gone.then(|| all.clone());
+                all
+            }
+        };
+        for member in receivers {
+            round.node.send_parcel(member, &Parcel::Release(*release));
+        }
+        if is_leaving && !pending.is_missed {
+            let heir = round
+                .lessors()
+                .find(|peer| !peer.is_leaving)
+                .map(|peer| peer.member);
+            heir.inspect(|heir| round.node.send_parcel(*heir, &Parcel::Entrust(*release)));
+        }
+        self.miss_if_unknown(release.lease, round);
+    }
+
+    pub(super) fn on_answer(
+        &mut self,
+        from: u64,
+        lease: u64,
+        answer: Answer,
+        round: &mut Round<'_>,
+    ) {
+        let Some(pending) = self.pending.get_mut(&lease) else {
+            return;
+        };
+        let is_issuer = from == pending.release.issuer;
+        match answer {
+            Answer::Ended | Answer::Entrusted => self.close(lease, true),
+            Answer::Unknown if is_issuer => self.give_up(lease, round),
+            Answer::Unknown => {
+                pending
+                    .unsure
+                    .iter_mut()
+                    .for_each(|all| _ = all.remove(&from));
+                self.miss_if_unknown(lease, round);
+            }
+            Answer::Leaving if is_issuer && !pending.has_moved => {
+                pending.has_moved = true;
+                self.postpone(lease, 0);
+            }
+            Answer::Leaving | Answer::Accepted | Answer::Refused => {}
+        }
+    }
+
+    /// Reports a release, once, that every member has answered with "unknown".
+    fn miss_if_unknown(&mut self, lease: u64, round: &mut Round<'_>) {
+        let is_unknown = |pending: &&mut Pending| {
+            !pending.is_missed && pending.unsure.as_ref().is_some_and(BTreeSet::is_empty)
+        };
+        let Some(pending) = self.pending.get_mut(&lease).filter(is_unknown) else {
+            return;
+        };
+        if self.missed >= MISSED_MAX {
+            return self.give_up(lease, round);
+        }
+        self.missed += 1;
+        pending.is_missed = true;
+        round.lessor.miss(pending.release.report);
+        (self.results).extend(pending.ticket.take().map(|ticket| (ticket, false)));
+    }
+
+    fn give_up(&mut self, lease: u64, round: &mut Round<'_>) {
+        let pending = self
+            .pending
+            .get(&lease)
+            .filter(|pending| !pending.is_missed);
+        pending.inspect(|pending| round.lessor.miss(pending.release.report));
+        self.close(lease, false);
+    }
+
+    pub(super) fn close(&mut self, lease: u64, was_known: bool) {
+        if let Some(pending) = self.pending.remove(&lease) {
+            self.due.remove(&(pending.due_ns, lease));
+            self.missed -= usize::from(pending.is_missed);
+            (self.results).extend(pending.ticket.map(|ticket| (ticket, was_known)));
+        }
+    }
+
+    /// Sends everything at once, and gives up at `last_ns`.
+    pub(super) fn hurry(&mut self, last_ns: u64) {
+        self.last_ns = Some(last_ns);
+        for lease in Vec::from_iter(self.pending.keys().copied()) {
+            self.postpone(lease, 0);
+        }
+    }
+
+    /// Whether each release has been delivered or reported.
+    pub(super) fn is_idle(&self) -> bool {
+        self.pending.len() == self.missed
+    }
+
+    pub(super) fn deadline_ns(&self) -> Option<u64> {
+        let has_news = !self.from_channels.is_empty() || !self.refused.is_empty();
+        (has_news.then_some(0)).or(self.due.first().map(|due| due.0))
+    }
+}

@@ -1,0 +1,107 @@
+//! What a life cycle needs of the driver beyond [`Command`]: deadlines, attempts and leases.
+
+use gabion_admit::exact::{Claim, Ruling};
+use gabion_node::internal::Attempts as _;
+use gabion_node::Node;
+use gabion_table::in_flight::{Slot, Slots as _};
+use gabion_wire::internal::Release;
+use gabion_wire::Message;
+
+use super::{settled, Command, Grants};
+use crate::courier::Lessor;
+
+/// What an adapter wants from its driver.
+#[derive(Clone, Debug)]
+pub enum Instruction {
+    /// A command.
+    Command(Command),
+    /// As [`Command::Ask`], for a request that must be ruled on within this many nanoseconds.
+    AskWithin(u64, Vec<Claim>, u64),
+    /// Holds the claim with this ticket and index until its response is reported, and then frees
+    /// the slot that counts the attempt.
+    Run((u64, usize), Claim, Slot),
+    /// Under a new ticket, delivers a release. The ruling is [`Ruling::Unasked`] if some member had
+    /// the lease.
+    Release(u64, Release),
+}
+
+/// The requests in flight of a member.
+pub trait Requests {
+    /// Queues an instruction for the next turn.
+    fn instruct(&mut self, instruction: Instruction);
+    /// Delivers releases and leases. Call it before each [`Grants::turn`]. Returns the results of
+    /// [`Instruction::Release`], by ticket.
+    fn deliver(
+        &mut self,
+        node: &mut Node,
+        lessor: Option<&mut dyn Lessor>,
+        mono_ns: u64,
+    ) -> Vec<(u64, Vec<Ruling>)>;
+    /// Starts to hand the leases over. What is left at `until_ns` is given up.
+    fn hand_over_leases(&mut self, until_ns: u64);
+    /// Whether that has ended.
+    fn has_handed_over_leases(&self, mono_ns: u64) -> bool;
+    /// The weight of the slots that peers held when they fell silent, since the last call.
+    fn take_lost_weight(&mut self) -> u64;
+}
+
+impl Requests for Grants {
+    fn instruct(&mut self, instruction: Instruction) {
+        match instruction {
+            Instruction::Release(ticket, release) => {
+                self.courier.releases.add(release, Some(ticket));
+            }
+            instruction => self.commands.push(instruction),
+        }
+    }
+
+    fn deliver(
+        &mut self,
+        node: &mut Node,
+        lessor: Option<&mut dyn Lessor>,
+        mono_ns: u64,
+    ) -> Vec<(u64, Vec<Ruling>)> {
+        match lessor {
+            Some(lessor) => self.courier.turn(node, lessor, mono_ns),
+            None if self.is_enabled() => self.courier.listen(node),
+            None => {}
+        }
+        let is_enabled = self.is_enabled();
+        let releases = &mut self.courier.releases;
+        for release in releases.for_channels.drain(..).filter(|_| is_enabled) {
+            let message = Message::Settle {
+                id: release.lease,
+                lease: release.lease,
+                cost: (release.report.cost).or(release.report.is_unserved.then_some(0)),
+            };
+            self.ownership.send(release.issuer, message);
+        }
+        let results = releases.results.drain(..);
+        Vec::from_iter(results.map(|(ticket, was_known)| settled(ticket, was_known)))
+    }
+
+    fn hand_over_leases(&mut self, until_ns: u64) {
+        self.courier.leave(until_ns);
+    }
+
+    fn has_handed_over_leases(&self, mono_ns: u64) -> bool {
+        self.courier.is_done(mono_ns)
+    }
+
+    fn take_lost_weight(&mut self) -> u64 {
+        std::mem::take(&mut self.lost_weight)
+    }
+}
+
+impl Grants {
+    /// Frees the slots of the attempts that were reported, and notes what silent peers held.
+    pub(super) fn follow_attempts(&mut self) {
+        for at in self.ownership.take_reported() {
+            let attempt = self.attempts.remove(&at).zip(self.slots.as_ref());
+            attempt.inspect(|(slot, slots)| slots.table.release(*slot));
+        }
+        for (member, weight) in self.ownership.take_forgotten() {
+            self.lost_weight += weight * u64::from(!self.courier.has_left(member));
+        }
+    }
+}

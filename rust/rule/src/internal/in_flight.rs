@@ -1,0 +1,54 @@
+//! What a request in flight owes to its rules, in a form that outlives reloads and can move to
+//! another member. See `docs/spec/slots.md`.
+
+use crate::key::Key;
+
+/// What one rule does when a request ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Part {
+    /// The name of the rule's counters on the wire.
+    pub name: u64,
+    /// The counter.
+    pub key: Key,
+    /// The estimate, or 1.
+    pub hits: u64,
+    /// The limit of the request's tier.
+    pub limit: Option<u32>,
+}
+
+/// How a request ended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    /// Its real cost, if that is known.
+    pub cost: Option<u64>,
+    /// The status of its response, if that is known.
+    pub status: Option<u16>,
+    /// Whether the proxy refused or failed it before any upstream received it.
+    pub is_unserved: bool,
+}
+
+impl Report {
+    /// A request with this cost, or else its estimate.
+    pub fn costing(cost: Option<u64>) -> Self {
+        Report {
+            cost,
+            ..Report::default()
+        }
+    }
+}
+
+/// A lease on its way from a member that stops to one that stays.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Transfer {
+    /// The lease's random number.
+    pub lease: u64,
+    /// When its slots are freed, in cluster time. Its cost is taken after that too.
+    pub expiry_ns: u64,
+    /// At most [`Transfer::PARTS_MAX`].
+    pub parts: Vec<Part>,
+}
+
+impl Transfer {
+    /// As many as always fit one frame.
+    pub const PARTS_MAX: usize = 24;
+}

@@ -1,0 +1,254 @@
+//! The parcels section, which carries releases and leases between members. spec: wire-96
+//!
+//! Parcels are neither ordered nor sent again by the link. Their sender repeats them until it has
+//! an answer, so they do not depend on a session or a channel. Older members skip the section.
+
+use gabion_rule::internal::in_flight::{Part, Report, Transfer};
+use gabion_rule::Key;
+
+use crate::decode::Frame;
+use crate::error::{WireError, WriteError};
+use crate::limits::MAX_FRAME_BYTES;
+use crate::varint::{Cursor, Sink};
+use crate::writer::FrameWriter;
+
+const PARCELS_KIND: u8 = 20;
+const BAD: WireError = WireError::BadSection;
+
+/// A caller's request to end a lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Release {
+    /// The member that gave the lease out.
+    pub issuer: u64,
+    /// The lease.
+    pub lease: u64,
+    /// Tells a repeated parcel from a second release of the same lease.
+    pub token: u64,
+    /// How the request ended.
+    pub report: Report,
+}
+
+/// The reply to a parcel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// The release has ended the lease.
+    Ended = 0,
+    /// The sender does not have the lease.
+    Unknown = 1,
+    /// The sender is handing its leases over, so the release must be repeated.
+    Leaving = 2,
+    /// The sender will deliver the release.
+    Entrusted = 3,
+    /// The sender holds the offered lease from now on.
+    Accepted = 4,
+    /// It never will.
+    Refused = 5,
+}
+
+/// A message about one lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Parcel {
+    /// Ends the lease, if the receiver has it.
+    Release(Release),
+    /// Asks the receiver to deliver a release, because the sender stops.
+    Entrust(Release),
+    /// Asks the receiver to hold a lease, because the sender stops.
+    Offer(Transfer),
+    /// Replies to any of these, for this lease.
+    Answer(u64, Answer),
+}
+
+fn write_option(value: Option<u64>, out: &mut Sink<'_>) {
+    out.u8(value.is_some().into());
+    value.into_iter().for_each(|value| out.varint(value));
+}
+
+fn read_option<T: TryFrom<u64>>(input: &mut Cursor<'_>) -> Result<Option<T>, WireError> {
+    match input.u8(BAD)? {
+        0 => Ok(None),
+        1 => input.varint()?.try_into().map(Some).map_err(|_| BAD),
+        _ => Err(BAD),
+    }
+}
+
+impl Release {
+    fn write(&self, out: &mut Sink<'_>) {
+        out.u64(self.lease);
+        out.u64(self.issuer);
+        out.u64(self.token);
+        write_option(self.report.cost, out);
+        write_option(self.report.status.map(u64::from), out);
+        out.u8(self.report.is_unserved.into());
+    }
+
+    fn read(lease: u64, input: &mut Cursor<'_>) -> Result<Release, WireError> {
+        Ok(Release {
+            lease,
+            issuer: input.u64(BAD)?,
+            token: input.u64(BAD)?,
+            report: Report {
+                cost: read_option(input)?,
+                status: read_option(input)?,
+                is_unserved: input.u8(BAD)? == 1,
+            },
+        })
+    }
+}
+
+fn write_transfer(transfer: &Transfer, out: &mut Sink<'_>) {
+    out.u64(transfer.lease);
+    out.varint(transfer.expiry_ns);
+    out.varint(transfer.parts.len() as u64);
+    for part in &transfer.parts {
+        out.u64(part.name);
+        out.bytes(&part.key.to_bytes());
+        out.varint(part.hits);
+        write_option(part.limit.map(u64::from), out);
+    }
+}
+
+fn read_transfer(lease: u64, input: &mut Cursor<'_>) -> Result<Transfer, WireError> {
+    let expiry_ns = input.varint()?;
+    let count = input.varint()?;
+    if count > Transfer::PARTS_MAX as u64 {
+        return Err(BAD);
+    }
+    let part = |_| {
+        Ok(Part {
+            name: input.u64(BAD)?,
+            key: Key::from_bytes(input.array(BAD)?),
+            hits: input.varint()?,
+            limit: read_option(input)?,
+        })
+    };
+    Ok(Transfer {
+        lease,
+        expiry_ns,
+        parts: (0..count).map(part).collect::<Result<_, _>>()?,
+    })
+}
+
+impl Parcel {
+    /// The length of a section's header, at most.
+    pub const HEAD_BYTES: usize = 3;
+
+    /// The encoding. Several of them in a row are a section's body.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut buffer = [0; MAX_FRAME_BYTES];
+        let mut out = Sink::new(&mut buffer);
+        match self {
+            Parcel::Release(release) | Parcel::Entrust(release) => {
+                out.u8(1 + u8::from(matches!(self, Parcel::Entrust(_))));
+                release.write(&mut out);
+            }
+            Parcel::Offer(transfer) => {
+                out.u8(3);
+                write_transfer(transfer, &mut out);
+            }
+            Parcel::Answer(lease, answer) => {
+                out.u8(4 + *answer as u8);
+                out.u64(*lease);
+            }
+        }
+        let length = out.finish().unwrap_or(0);
+        buffer[..length].to_vec()
+    }
+
+    /// Decodes a section's body.
+    ///
+    /// # Errors
+    /// It is truncated, or has an unknown tag or a value out of range.
+    pub fn decode_all(body: &[u8]) -> Result<Vec<Parcel>, WireError> {
+        let mut input = Cursor::new(body);
+        let mut all = Vec::new();
+        while !input.is_empty() {
+            let tag = input.u8(BAD)?;
+            let lease = input.u64(BAD)?;
+            all.push(match tag {
+                1 => Parcel::Release(Release::read(lease, &mut input)?),
+                2 => Parcel::Entrust(Release::read(lease, &mut input)?),
+                3 => Parcel::Offer(read_transfer(lease, &mut input)?),
+                4 => Parcel::Answer(lease, Answer::Ended),
+                5 => Parcel::Answer(lease, Answer::Unknown),
+                6 => Parcel::Answer(lease, Answer::Leaving),
+                7 => Parcel::Answer(lease, Answer::Entrusted),
+                8 => Parcel::Answer(lease, Answer::Accepted),
+                9 => Parcel::Answer(lease, Answer::Refused),
+                _ => return Err(BAD),
+            });
+        }
+        Ok(all)
+    }
+}
+
+/// The frame's parcels, if it holds a readable section of them.
+pub fn read_parcels(frame: &Frame<'_>) -> Option<Vec<Parcel>> {
+    Parcel::decode_all(frame.extension(PARCELS_KIND)?).ok()
+}
+
+/// Writes a section of [encoded](Parcel::encode) parcels.
+///
+/// # Errors
+/// As [`FrameWriter::ack`].
+pub fn write_parcels(writer: &mut FrameWriter<'_>, body: &[u8]) -> Result<(), WriteError> {
+    writer.section(PARCELS_KIND, |out| {
+        out.bytes(body);
+        Ok(())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::TRAILER_BYTES;
+    use crate::{decode, Header, Section};
+
+    #[test]
+    fn parcels_round_trip_at_their_largest_and_truncated_ones_are_refused() {
+        let release = Release {
+            issuer: 1,
+            lease: u64::MAX,
+            token: 3,
+            report: Report {
+                cost: Some(u64::MAX),
+                status: Some(u16::MAX),
+                is_unserved: true,
+            },
+        };
+        let part = Part {
+            name: 7,
+            key: Key::new(1, 2),
+            hits: u64::MAX,
+            limit: Some(u32::MAX),
+        };
+        let all = [
+            Parcel::Release(release),
+            Parcel::Entrust(Release {
+                report: Report::default(),
+                ..release
+            }),
+            Parcel::Offer(Transfer {
+                lease: 5,
+                expiry_ns: u64::MAX,
+                parts: vec![part; Transfer::PARTS_MAX],
+            }),
+            Parcel::Answer(9, Answer::Ended),
+            Parcel::Answer(9, Answer::Refused),
+        ];
+        for parcel in all {
+            let body = parcel.encode();
+            // A header, an ack, a status and a signature leave room for it.
+            assert!(body.len() + 200 + TRAILER_BYTES < MAX_FRAME_BYTES);
+            let mut buf = [0; MAX_FRAME_BYTES];
+            let mut writer = FrameWriter::new(&mut buf, &Header::new(1, 2, 3, 4), None).unwrap();
+            write_parcels(&mut writer, &body).unwrap();
+            let end = writer.finish();
+            let frame = decode(&buf[..end]).unwrap();
+            assert_eq!(read_parcels(&frame), Some(vec![parcel]));
+            let last = frame.sections().last();
+            assert!(matches!(last, Some(Section::Unknown { kind: 20, .. })));
+            assert!((1..body.len()).all(|end| Parcel::decode_all(&body[..end]).is_err()));
+        }
+        assert!(Parcel::decode_all(&[10; 9]).is_err());
+    }
+}
