@@ -20,6 +20,7 @@ pub mod exact;
 pub mod flock;
 mod forms;
 mod inflict;
+pub mod internal;
 pub mod live;
 mod load;
 pub mod mem;

@@ -10,6 +10,7 @@ use clap::Parser;
 use gabion_sim::config::{Plant, WorldConfig};
 use gabion_sim::differential::Workload;
 use gabion_sim::exact::{self, Bug, Tally};
+use gabion_sim::internal::in_flight;
 use gabion_sim::run::{run_caught, run_oracle, run_seed, run_watched};
 use gabion_sim::shrink::{shrink, TRIES};
 use gabion_sim::year::{Week, Year};
@@ -51,6 +52,9 @@ struct Args {
     /// Run or replay only the campaign for `pace: exact`. It has bugs of its own for --plant.
     #[arg(long, conflicts_with_all = ["oracle", "export", "watch", "year"])]
     exact: bool,
+    /// Run or replay only the campaign for requests in flight.
+    #[arg(long, conflicts_with_all = ["oracle", "exact", "plant", "export", "watch", "year"])]
+    in_flight: bool,
     /// Run a year of deployments, or another size such as '{"members": 10, "weeks": 4}'.
     #[arg(long, value_name = "JSON", num_args = 0..=1, default_missing_value = "{}")]
     #[arg(value_parser = Year::parse)]
@@ -97,6 +101,9 @@ fn main() -> ExitCode {
             eprintln!("{message}");
             ExitCode::from(2)
         });
+    }
+    if args.in_flight {
+        return replay_in_flight(args);
     }
     let plant = match plant_named(args.plant.as_deref()) {
         Ok(plant) => plant,
@@ -209,7 +216,34 @@ fn replay_oracle(seed: &str) -> Result<ExitCode, String> {
 fn sweep(args: &Args, plant: Plant) -> ExitCode {
     let faults_pass = args.oracle || sweep_faults(args, plant);
     let oracle_passes = plant != Plant::None || sweep_oracle(args);
-    ExitCode::from(u8::from(!(faults_pass && oracle_passes)))
+    let costs_arrive = args.oracle || plant != Plant::None || sweep_in_flight(args);
+    ExitCode::from(u8::from(!(faults_pass && oracle_passes && costs_arrive)))
+}
+
+fn replay_in_flight(mut args: Args) -> ExitCode {
+    if let Some(seed) = &args.replay {
+        let Ok(seed) = seed.parse() else {
+            eprintln!("--in-flight --replay: {seed} is not a seed");
+            return ExitCode::from(2);
+        };
+        (args.from, args.seeds) = (seed, 1);
+        print_line!("{}", in_flight::describe(seed));
+    }
+    ExitCode::from(u8::from(!sweep_in_flight(&args)))
+}
+
+fn sweep_in_flight(args: &Args) -> bool {
+    let mut passed = 0;
+    let mut sum = in_flight::Tally::default();
+    let failed = each_seed(args, " --in-flight", in_flight::run, |tally| {
+        passed += 1;
+        sum.add(tally);
+    });
+    print_line!(
+        "in flight: {passed} seeds passed, {} failed; {sum}",
+        failed.len()
+    );
+    failed.is_empty()
 }
 
 /// Runs the seeds in parallel and returns the failures, each printed with the `flags` to replay it.

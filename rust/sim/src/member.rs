@@ -1,6 +1,7 @@
 //! One simulated member: a real table, pump and node under simulated clocks.
 
-mod asking;
+pub(crate) mod asking;
+pub(crate) mod leases;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -111,8 +112,9 @@ pub struct Member {
     wakeable: bool,
     pub(crate) unpolled: Unpolled,
     pub(crate) grants: Grants,
-    /// The wire name of each of its rules that asks owners.
-    exact_names: Vec<Option<u64>>,
+    pub(crate) asking: asking::Asking,
+    /// Set if it gives out leases, as gabiond does.
+    pub(crate) leases: Option<leases::Leases>,
     /// The rulings of the last turn, by ticket.
     pub(crate) rulings: Vec<(u64, Vec<Ruling>)>,
     rng: Rng,
@@ -313,7 +315,8 @@ impl Member {
             wakeable: false,
             unpolled: Unpolled::default(),
             grants: Grants::default(),
-            exact_names: Vec::new(),
+            asking: asking::Asking::default(),
+            leases: None,
             rulings: Vec::new(),
             rng,
         }
@@ -508,6 +511,7 @@ impl Member {
             self.turn(plant, now_ns);
         }
         let now = self.now(now_ns);
+        self.deliver(now, &[]);
         let parts = (&self.table, &mut self.pump, &mut self.node);
         self.rulings.extend(self.grants.turn(parts, true, now));
         if self

@@ -1,5 +1,6 @@
 //! The event loop: virtual time, members, network, loads and faults.
 
+pub(crate) mod holding;
 pub(crate) mod parked;
 mod request;
 mod skip;

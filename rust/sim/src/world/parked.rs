@@ -4,11 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use gabion_admit::exact::{Claim, Ending, Hold, Lapse, Ruling, Timeout};
+use gabion_admit::exact::{Claim, Hold, Lapse, Ruling, Timeout};
 use gabion_admit::Outcome;
-use gabion_pipeline::exact::{ending, endings, Waited};
+use gabion_pipeline::exact::Waited;
+use gabion_pipeline::internal::lifecycle::{reports, Charging, Decided, End, Lifecycle, Terms};
 use gabion_pipeline::wake::HitWeight;
-use gabion_pipeline::{Batch, Check};
+use gabion_pipeline::Batch;
 use gabion_pump::Command;
 use gabion_rule::{Counted, RuleIdx};
 
@@ -16,6 +17,7 @@ use super::{Answer, Event, World, BATCH_NS};
 use crate::adapter::check;
 use crate::clock::WORLD_UNIX_NS;
 use crate::exact::Bug;
+use crate::member::asking::CHARGED;
 use crate::member::{self, Member};
 use crate::truth::Life;
 
@@ -71,6 +73,8 @@ pub(crate) enum Next {
 #[derive(Debug, Default)]
 pub(crate) struct Parked {
     pub(crate) open: BTreeMap<u64, Passage>,
+    /// Their life cycles.
+    lives: BTreeMap<u64, Lifecycle>,
     /// The finished ones, if they are kept.
     pub(crate) done: Option<Vec<Passage>>,
     /// Members that have the exact rules but do not ask, like those of an earlier release.
@@ -92,6 +96,18 @@ fn patience_ns(member: &Member, claims: usize) -> u64 {
 impl Passage {
     pub(crate) fn has_lapsed(&self) -> bool {
         matches!(Waited::of(&self.rulings), Waited::Local(_))
+    }
+
+    fn terms(&self, can_ask: bool) -> Terms {
+        let end = match self.call.response.map(|response| response.hold) {
+            Some(Hold::Report) => End::Reported,
+            _ => End::Seen,
+        };
+        Terms {
+            end,
+            can_ask,
+            ..Terms::default()
+        }
     }
 
     fn batch(&self, member: &Member) -> Batch {
@@ -119,7 +135,6 @@ impl World {
     pub(crate) fn call(&mut self, index: usize, call: Call) -> Option<Answer> {
         self.parked.tickets += 1;
         let (member, ticket) = (&self.members[index], self.parked.tickets);
-        let until = call.response.map_or(Hold::Decision, |late| late.hold);
         let mut passage = Passage {
             call,
             member: index,
@@ -134,10 +149,12 @@ impl World {
             clock_error_ns: self.clock_error_ns(),
         };
         let (mut batch, now_ns) = (passage.batch(member), member.clock.cluster_ns(self.now_ns));
-        let claims = batch.claims(&|check| member.exact_name(check), until, member, now_ns);
-        if claims.is_empty() {
-            return self.answer(ticket, passage);
-        }
+        let mut life = Lifecycle::default();
+        let Some(claims) = life.begin(&mut batch, &member.adapter(), passage.terms(true), now_ns)
+        else {
+            return self.answer(ticket, passage, life);
+        };
+        self.parked.lives.insert(ticket, life);
         let wait_ns = patience_ns(member, claims.len());
         self.push(self.now_ns + wait_ns, Event::Parked(ticket, Next::GiveUp));
         let lapsed = |claim: &Claim| (*claim, Ruling::Local(Lapse::Timeout));
@@ -198,14 +215,16 @@ impl World {
             None => member.gone || member.life != passage.life,
         };
         if is_lost {
+            self.parked.lives.remove(&ticket);
             return self.close(passage);
         }
         if !member.here(self.now_ns) {
             self.parked.open.insert(ticket, passage);
             return self.push(member.away_until_ns, Event::Parked(ticket, next));
         }
+        let mut life = self.parked.lives.remove(&ticket).unwrap_or_default();
         match next {
-            Next::Respond => return self.respond(ticket, passage, member.index),
+            Next::Respond => return self.respond(ticket, passage, life, member.index),
             Next::GiveUp => {
                 let wait_ns = patience_ns(member, passage.rulings.len());
                 let wait_ns = wait_ns.max(passage.peak_patience_ns);
@@ -217,7 +236,8 @@ impl World {
                 }
             }
         }
-        self.answer(ticket, passage);
+        life.resume(passage.rulings.iter().map(|(_, ruling)| *ruling));
+        self.answer(ticket, passage, life);
     }
 
     fn close(&mut self, passage: Passage) {
@@ -226,22 +246,21 @@ impl World {
         }
     }
 
-    fn answer(&mut self, ticket: u64, mut passage: Passage) -> Option<Answer> {
+    fn answer(&mut self, ticket: u64, mut passage: Passage, mut life: Lifecycle) -> Option<Answer> {
         let (index, member) = (passage.member, &self.members[passage.member]);
-        let names = &|check: &Check| member.exact_name(check);
+        let adapter = &member.adapter();
         let (mut batch, now_ns) = (passage.batch(member), member.clock.cluster_ns(self.now_ns));
         let (mut weight, mut answers) = (HitWeight::default(), Vec::new());
-        batch.apply(names, &passage.rulings);
-        let summary = batch.decide(member, now_ns, |finding, denied| {
+        let _ = life.begin(&mut batch, adapter, passage.terms(false), now_ns);
+        let summary = batch.decide(adapter, now_ns, |finding, denied| {
             let (verdict, fail_open) = (finding.charge.verdict, finding.charge.fail_open);
             weight.include(finding.recorded_hits(denied), &verdict.reading);
             answers.push(Answer { verdict, fail_open });
         });
         let is_admitted = !summary.denied;
-        for (at, how) in Vec::from_iter(endings(&passage.rulings, names, &summary, now_ns)) {
-            let how = self.parked.bug.map_or(Some(how), |bug| bug.ending(how));
-            how.inspect(|how| self.submit(index, Command::End(ticket, at, *how)));
-        }
+        let decided = Decided::of(&summary, now_ns);
+        life.conclude(&mut batch, adapter, decided);
+        self.tell(index, ticket, &mut life);
         if self.members[index].report(weight) {
             self.wake(index, self.now_ns + BATCH_NS);
         }
@@ -268,6 +287,7 @@ impl World {
                 let event = Event::Parked(ticket, Next::Respond);
                 self.push(self.now_ns + response.after_ns, event);
                 self.parked.open.insert(ticket, passage);
+                self.parked.lives.insert(ticket, life);
             }
             None => self.close(passage),
         }
@@ -275,22 +295,29 @@ impl World {
     }
 
     /// Charges the response at the member that learns of it, and ends the hold.
-    fn respond(&mut self, ticket: u64, mut passage: Passage, index: usize) {
-        let (member, response) = (&self.members[index], passage.call.response);
-        let names = &|check: &Check| member.exact_name(check);
-        let (mut batch, now_ns) = (passage.batch(member), member.clock.cluster_ns(self.now_ns));
-        let counter = names(&batch.checks[0]).map(|name| (name, batch.checks[0].key));
-        batch.checks[0].counted = Counted::Late;
-        (batch.checks).truncate(usize::from(response.is_some_and(|r| r.is_charged)));
-        let summary = batch.decide(member, now_ns, |_, _| {});
-        let how = counter.map_or(Ending::Unused, |c| ending(c, names, &summary, now_ns));
-        let mut claims = passage.rulings.iter();
-        let command = match response.map(|response| response.hold) {
-            Some(Hold::Report) => counter.map(|counter| Command::Report(counter, how)),
-            _ => (claims.position(|(claim, _)| claim.hold == Hold::Response))
-                .map(|at| Command::End(ticket, at, how)),
-        };
-        command.into_iter().for_each(|c| self.submit(index, c));
+    fn respond(&mut self, ticket: u64, mut passage: Passage, mut life: Lifecycle, index: usize) {
+        let member = &self.members[index];
+        let adapter = &member.adapter();
+        let now_ns = member.clock.cluster_ns(self.now_ns);
+        let is_charged = passage.call.response.is_some_and(|late| late.is_charged);
+        if passage.terms(false).end == End::Reported {
+            let admitted = passage.batch(member);
+            let mut charged = Batch::default();
+            (charged.checks).extend(is_charged.then(|| admitted.checks[0].settled(None)));
+            let decided = Decided::of(&charged.decide(adapter, now_ns, |_, _| {}), now_ns);
+            for (counter, how) in reports(&admitted, &charged, adapter, decided) {
+                self.submit(index, Command::Report(counter, how));
+            }
+        } else {
+            let status = if is_charged { CHARGED } else { 200 }.to_string();
+            let hits = passage.call.charges[0].2.into();
+            let charging = &mut Charging {
+                now_ns,
+                record: &mut |_| {},
+            };
+            life.respond(adapter, status.as_bytes(), |_| Some(hits), charging);
+            self.tell(index, ticket, &mut life);
+        }
         (passage.responded_ns, passage.dated_ns[1]) = (Some(self.now_ns), now_ns);
         self.close(passage);
     }

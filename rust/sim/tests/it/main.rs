@@ -7,6 +7,7 @@ mod bound;
 mod exact;
 mod faults;
 mod hostile;
+mod in_flight;
 mod key_reset;
 mod one_limiter;
 mod pacing;

@@ -1,0 +1,138 @@
+//! The leases of a simulated gabiond.
+
+use std::collections::BTreeMap;
+
+use gabion_node::Now;
+use gabion_pipeline::internal::leases::{Lease, LeaseBook};
+use gabion_pipeline::internal::lifecycle::{Charging, Lifecycle};
+use gabion_pipeline::{Finding, Store as _};
+use gabion_pump::internal::{Fate, Instruction, Lessor, Requests as _};
+use gabion_pump::Command;
+use gabion_rule::internal::in_flight::{Report, Transfer};
+use gabion_rule::Key;
+
+use super::asking::{instruction, Adapter};
+use super::Member;
+
+/// A lease's number is also the ticket of its grants. Its times are cluster times.
+#[derive(Debug)]
+pub(crate) struct Leases {
+    pub(crate) book: LeaseBook<Lifecycle>,
+    packed: BTreeMap<u64, Lease<Lifecycle>>,
+    /// What no peer took, as a state file would keep it.
+    pub(crate) saved: Vec<Transfer>,
+    /// Every late charge, until the campaign takes it.
+    pub(crate) charges: Vec<(Key, u64)>,
+    /// The releases that found no lease.
+    pub(crate) misses: u64,
+    pub(crate) adopted: u64,
+    instructions: Vec<Instruction>,
+}
+
+impl Default for Leases {
+    fn default() -> Self {
+        Leases {
+            book: LeaseBook::new(usize::MAX, usize::MAX),
+            packed: BTreeMap::new(),
+            saved: Vec::new(),
+            charges: Vec::new(),
+            misses: 0,
+            adopted: 0,
+            instructions: Vec::new(),
+        }
+    }
+}
+
+/// The leases during one turn of the driver.
+struct Desk<'d> {
+    leases: &'d mut Leases,
+    adapter: Adapter<'d>,
+    now_ns: u64,
+}
+
+impl Member {
+    /// Expires leases, and lets the courier run. `saved` has leases from a state file.
+    pub(crate) fn deliver(&mut self, now: Now, saved: &[Transfer]) {
+        let Some(leases) = &mut self.leases else {
+            self.grants.deliver(&mut self.node, None, now.mono_ns);
+            return;
+        };
+        let adapter = Adapter(&self.table, &self.asking);
+        let instructions = &mut leases.instructions;
+        leases.book.expire(now.cluster_ns, |lease, life| {
+            life.expire(adapter.slots());
+            instructions.extend(life.endings().map(|ended| instruction(lease, ended)));
+            life.awaits_cost()
+        });
+        let mut desk = Desk {
+            leases,
+            adapter,
+            now_ns: now.cluster_ns,
+        };
+        saved.iter().for_each(|transfer| _ = desk.adopt(transfer));
+        (self.grants).deliver(&mut self.node, Some(&mut desk), now.mono_ns);
+        for instruction in leases.instructions.drain(..) {
+            self.grants.instruct(instruction);
+        }
+    }
+}
+
+impl Desk<'_> {
+    fn tell(&mut self, lease: u64, life: &mut Lifecycle) {
+        let endings = life.endings().map(|ended| instruction(lease, ended));
+        self.leases.instructions.extend(endings);
+    }
+}
+
+impl Lessor for Desk<'_> {
+    fn release(&mut self, lease: u64, report: Report) -> bool {
+        let Some(mut entry) = self.leases.book.remove(lease) else {
+            return false;
+        };
+        let charges = &mut self.leases.charges;
+        let charging = &mut Charging {
+            now_ns: self.now_ns,
+            record: &mut |found: Finding<'_>| charges.push((found.check.key, found.check.hits)),
+        };
+        entry.request.settle(&self.adapter, report, charging);
+        self.tell(lease, &mut entry.request);
+        true
+    }
+
+    fn miss(&mut self, _report: Report) {
+        self.leases.misses += 1;
+    }
+
+    fn adopt(&mut self, transfer: &Transfer) -> bool {
+        let (entry, claims) = Lease::adopt(transfer, &self.adapter, self.now_ns);
+        let hold = Command::Hold(transfer.lease, claims);
+        self.leases.instructions.push(Instruction::Command(hold));
+        self.leases.book.insert(transfer.lease, entry);
+        self.leases.adopted += 1;
+        true
+    }
+
+    fn is_idle(&self) -> bool {
+        self.leases.book.is_idle()
+    }
+
+    fn pack(&mut self) -> Vec<Transfer> {
+        self.leases.packed.extend(self.leases.book.drain());
+        let transfer = |(lease, entry): (&u64, &Lease<Lifecycle>)| Transfer {
+            lease: *lease,
+            expiry_ns: entry.expiry_ns,
+            parts: entry.request.parts(),
+        };
+        self.leases.packed.iter().map(transfer).collect()
+    }
+
+    fn unpack(&mut self, transfers: &[Transfer], fate: Fate) {
+        for transfer in transfers {
+            if let Some(mut entry) = self.leases.packed.remove(&transfer.lease) {
+                entry.request.abandon(self.adapter.slots());
+                self.tell(transfer.lease, &mut entry.request);
+            }
+            (self.leases.saved).extend((fate == Fate::Stranded).then(|| transfer.clone()));
+        }
+    }
+}

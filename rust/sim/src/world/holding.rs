@@ -1,0 +1,67 @@
+//! Requests under rules that hold slots and reservations, for the campaigns that follow them.
+
+use gabion_pipeline::internal::lifecycle::{Decided, End, Lifecycle, Terms};
+use gabion_pipeline::Batch;
+use gabion_pump::internal::{Instruction, Requests as _};
+use gabion_pump::Command;
+use gabion_rule::{Key, RuleIdx};
+
+use super::{World, BATCH_NS};
+use crate::member::asking::instruction;
+
+/// A request that goes through the life cycle at one member.
+#[derive(Debug)]
+pub(crate) struct Holding {
+    pub(crate) member: usize,
+    pub(crate) ticket: u64,
+    pub(crate) end: End,
+    /// The rule, key and hits of each check.
+    pub(crate) checks: Vec<(RuleIdx, Key, u64)>,
+    pub(crate) life: Lifecycle,
+}
+
+impl World {
+    /// Decides a request and returns whether it is admitted, unless it must first be resumed.
+    pub(crate) fn attempt(&mut self, request: &mut Holding) -> Option<bool> {
+        let member = &self.members[request.member];
+        let adapter = &member.adapter();
+        let now_ns = member.clock.cluster_ns(self.now_ns);
+        let mut batch = Batch::default();
+        let check = |&(rule, key, hits): &_| member.asking.check(rule, key, hits);
+        batch.checks.extend(request.checks.iter().map(check));
+        let terms = Terms {
+            end: request.end,
+            can_ask: true,
+            ..Terms::default()
+        };
+        if let Some(claims) = request.life.begin(&mut batch, adapter, terms, now_ns) {
+            self.submit(request.member, Command::Ask(request.ticket, claims));
+            return None;
+        }
+        let summary = batch.decide(adapter, now_ns, |_, _| {});
+        let is_admitted = !summary.denied;
+        let decided = Decided::of(&summary, now_ns);
+        request.life.conclude(&mut batch, adapter, decided);
+        self.tell(request.member, request.ticket, &mut request.life);
+        Some(is_admitted)
+    }
+
+    /// Passes a life cycle's endings to its driver.
+    pub(crate) fn tell(&mut self, index: usize, ticket: u64, life: &mut Lifecycle) {
+        for mut ended in life.endings() {
+            let how = self
+                .parked
+                .bug
+                .map_or(Some(ended.how), |bug| bug.ending(ended.how));
+            if let Some(how) = how {
+                ended.how = how;
+                self.instruct(index, instruction(ticket, ended));
+            }
+        }
+    }
+
+    pub(crate) fn instruct(&mut self, index: usize, instruction: Instruction) {
+        self.members[index].grants.instruct(instruction);
+        self.wake(index, self.now_ns + BATCH_NS);
+    }
+}

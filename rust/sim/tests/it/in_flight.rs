@@ -1,0 +1,17 @@
+//! A short run of the campaign for requests in flight.
+
+use gabion_sim::internal::in_flight::{describe, run, Tally};
+
+// spec: slt-9, slt-11, slt-12
+#[test]
+fn every_cost_is_charged_once_unless_a_member_crashes() {
+    let mut sum = Tally::default();
+    for seed in 0..60 {
+        let judged = run(seed);
+        sum.add(judged.unwrap_or_else(|found| panic!("seed {seed}: {found}\n{}", describe(seed))));
+    }
+    assert!(
+        sum.charged > 1_000 && sum.moved > 100 && sum.lost > 0,
+        "{sum}"
+    );
+}
